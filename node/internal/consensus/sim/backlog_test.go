@@ -17,16 +17,16 @@ func (c *cluster) buildBacklog(host int, d time.Duration) {
 
 func TestFollowerWithApplyBacklogRanksLast(t *testing.T) {
 	t.Parallel()
-	for title, depose := range map[string]func(c *cluster, leader int){
+	for name, depose := range map[string]func(c *cluster, leader int){
 		"crash":     func(c *cluster, leader int) { c.kill(leader) },
 		"dead host": func(c *cluster, leader int) { c.killHost(leader) },
-		"stop":      func(c *cluster, leader int) { c.check(c.stop(leader)) },
+		"stop":      func(c *cluster, leader int) { c.must(c.stop(leader)) },
 		"transfer": func(c *cluster, leader int) {
-			c.check(c.node(leader).Group.TransferLeadership(c.changeContext(), ""))
+			c.must(c.node(leader).Group.TransferLeadership(c.changeContext(), ""))
 		},
 	} {
 		for slow := range 2 {
-			run(t, fmt.Sprintf("%s/follower %d lags", title, slow), setup{}, func(c *cluster) {
+			run(t, fmt.Sprintf("%s/follower %d lags", name, slow), options{}, func(c *cluster) {
 				leader, term := c.leader(), c.term()
 				followers := c.rankedFollowers()
 				c.buildBacklog(followers[slow], time.Minute)
@@ -42,7 +42,7 @@ func TestFollowerWithApplyBacklogRanksLast(t *testing.T) {
 
 func TestFollowerRegainsRankAfterApplyingBacklog(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader, term := c.leader(), c.term()
 		first := c.rankedFollowers()[0]
 		c.buildBacklog(first, 2*heartbeatTimeout)
@@ -50,7 +50,7 @@ func TestFollowerRegainsRankAfterApplyingBacklog(t *testing.T) {
 
 		c.kill(leader)
 
-		c.mustWrite(afterCrash, "after the crash")
+		c.mustWrite(failoverLimit, "after the crash")
 		c.checkLeader(first, term+1)
 	})
 }
@@ -59,7 +59,7 @@ func TestFollowerRegainsRankAfterApplyingBacklog(t *testing.T) {
 func TestBacklogClearingDuringElectionDoesNotSplitVote(t *testing.T) {
 	t.Parallel()
 	for remaining := time.Duration(0); remaining < 900*ms; remaining += 50 * ms {
-		run(t, remaining.String(), setup{slow: conditions{roundTrip: 100 * ms}}, func(c *cluster) {
+		run(t, remaining.String(), options{net: conditions{roundTrip: 100 * ms}}, func(c *cluster) {
 			leader, term := c.leader(), c.term()
 			first := c.rankedFollowers()[0]
 			c.buildBacklog(first, time.Minute)

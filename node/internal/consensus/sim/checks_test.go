@@ -13,7 +13,7 @@ import (
 )
 
 // wantViolation runs steps and checks that want is the first invariant reported as broken.
-func wantBroken(t *testing.T, want invariant, steps func(*invariants)) {
+func wantViolation(t *testing.T, want invariant, steps func(*invariants)) {
 	t.Helper()
 	var reports []string
 	steps(newInvariants(func(report string) { reports = append(reports, report) }))
@@ -28,7 +28,7 @@ func wantBroken(t *testing.T, want invariant, steps func(*invariants)) {
 
 // Each case starts with three voters that have applied their initial configuration, and then makes
 // one of them misbehave.
-func TestLedgerFindsFaults(t *testing.T) {
+func TestLedgerDetectsViolations(t *testing.T) {
 	t.Parallel()
 	voters := func(index uint64, ids ...raft.ServerID) []*raft.Log {
 		var c raft.Configuration
@@ -42,7 +42,7 @@ func TestLedgerFindsFaults(t *testing.T) {
 		for _, m := range members {
 			l.stored(m, logs)
 		}
-		l.applies(members[0], logs[0].Index-1, logs)
+		l.applying(members[0], logs[0].Index-1, logs)
 	}
 
 	for want, steps := range map[invariant]func(l *ledger, a, b, c *member){
@@ -51,7 +51,7 @@ func TestLedgerFindsFaults(t *testing.T) {
 			l.wroteBallot(a, ballot{2, 2, c.id})
 		},
 		voteOnDisk: func(l *ledger, a, b, _ *member) { l.granted(a, b, &raft.RequestVoteRequest{Term: 2}) },
-		voteForNewerLog: func(l *ledger, a, b, _ *member) {
+		upToDateCandidate: func(l *ledger, a, b, _ *member) {
 			l.wroteBallot(a, ballot{2, 2, b.id})
 			l.granted(a, b, &raft.RequestVoteRequest{Term: 2})
 		},
@@ -60,26 +60,26 @@ func TestLedgerFindsFaults(t *testing.T) {
 			l.wroteBallot(a, ballot{term: 2})
 		},
 		oneLeader: func(l *ledger, a, b, _ *member) {
-			l.leads(a, 1)
-			l.leads(b, 1)
+			l.actsAsLeader(a, 1)
+			l.actsAsLeader(b, 1)
 		},
-		electedLeader: func(l *ledger, a, _, _ *member) { l.leads(a, 2) },
-		completeLeader: func(l *ledger, a, b, c *member) {
+		electedLeader: func(l *ledger, a, _, _ *member) { l.actsAsLeader(a, 2) },
+		leaderCompleteness: func(l *ledger, a, b, c *member) {
 			commit(l, command(2, 1), a, b)
-			l.leads(c, 2)
+			l.actsAsLeader(c, 2)
 		},
-		matchingLogs: func(l *ledger, a, _, _ *member) { l.stored(a, command(3, 1)) },
-		acknowledgedDisk: func(l *ledger, a, b, _ *member) {
+		logMatching: func(l *ledger, a, _, _ *member) { l.stored(a, command(3, 1)) },
+		appendOnDisk: func(l *ledger, a, b, _ *member) {
 			l.stored(a, command(2, 1))
 			l.acknowledged(a, b, &raft.AppendEntriesRequest{Term: 1, Entries: command(2, 1)})
 		},
-		majorityOnDisk: func(l *ledger, a, _, _ *member) { commit(l, command(2, 1), a) },
-		keepsCommitted: func(l *ledger, a, _, _ *member) { l.deleted(a, 1, 1) },
+		majorityOnDisk:    func(l *ledger, a, _, _ *member) { commit(l, command(2, 1), a) },
+		committedRetained: func(l *ledger, a, _, _ *member) { l.deleted(a, 1, 1) },
 		equalEntries: func(l *ledger, a, b, c *member) {
 			commit(l, command(2, 1), a, b)
 			commit(l, command(2, 2), c)
 		},
-		appliedInOrder: func(l *ledger, a, _, _ *member) { l.applies(a, 0, command(2, 1)) },
+		appliedInOrder: func(l *ledger, a, _, _ *member) { l.applying(a, 0, command(2, 1)) },
 		equalStates: func(l *ledger, a, _, _ *member) {
 			var other kv.Machine
 			other.Advance(1, 2)
@@ -88,9 +88,9 @@ func TestLedgerFindsFaults(t *testing.T) {
 		oneChange: func(l *ledger, a, b, _ *member) { commit(l, voters(2, "a", "b", "d"), a, b) },
 	} {
 		t.Run(string(want), func(t *testing.T) {
-			wantBroken(t, want, func(v *invariants) {
-				l := v.ledgerOf("cluster")
-				members := []*member{l.memberOf("a"), l.memberOf("b"), l.memberOf("c")}
+			wantViolation(t, want, func(v *invariants) {
+				l := v.ledgerFor("cluster")
+				members := []*member{l.memberFor("a"), l.memberFor("b"), l.memberFor("c")}
 				for _, m := range members {
 					l.opened(m, diskContent{ballot: ballot{term: 1}})
 					l.loaded(m, new(kv.Machine).View())
@@ -104,7 +104,7 @@ func TestLedgerFindsFaults(t *testing.T) {
 }
 
 // Each case executes a put and then reports something that is inconsistent with it.
-func TestModelFindsFaults(t *testing.T) {
+func TestModelDetectsViolations(t *testing.T) {
 	t.Parallel()
 	returns := func(err error) func() (engine.Result, error) {
 		return func() (engine.Result, error) { return engine.Result{}, err }
@@ -112,20 +112,20 @@ func TestModelFindsFaults(t *testing.T) {
 	key := query{key: modelPrefix + "a"}
 
 	for want, steps := range map[invariant]func(m *model, w *write, executeAgain func()){
-		executedOnce:   func(_ *model, _ *write, executeAgain func()) { executeAgain() },
-		truthfulResult: func(m *model, w *write, _ func()) { _, _ = m.call(w, 0, returns(nil)) },
-		truthfulError: func(m *model, w *write, _ func()) {
+		executedOnce:  func(_ *model, _ *write, executeAgain func()) { executeAgain() },
+		correctResult: func(m *model, w *write, _ func()) { _, _ = m.call(w, 0, returns(nil)) },
+		correctError: func(m *model, w *write, _ func()) {
 			_, _ = m.call(w, 0, returns(consensus.NotApplied(errors.New("no leader"))))
 		},
-		modelState:   func(m *model, _ *write, _ func()) { m.compare(new(kv.Machine).Items()) },
-		freshRead:    func(m *model, _ *write, _ func()) { m.checkRead("a read", m.committed(0), 0, "", key.inModel) },
-		truthfulRead: func(m *model, _ *write, _ func()) { m.checkRead("a read", 1, 1, pair(key.key, ""), key.inModel) },
+		modelState:  func(m *model, _ *write, _ func()) { m.compare(new(kv.Machine).Items()) },
+		freshRead:   func(m *model, _ *write, _ func()) { m.checkRead("a read", m.committed(0), 0, "", key.inModel) },
+		correctRead: func(m *model, _ *write, _ func()) { m.checkRead("a read", 1, 1, formatPair(key.key, ""), key.inModel) },
 	} {
 		t.Run(string(want), func(t *testing.T) {
-			wantBroken(t, want, func(v *invariants) {
+			wantViolation(t, want, func(v *invariants) {
 				m := newModel(v, time.Minute)
-				in := &intent{write: new(write), holds: always}
-				put := kv.Command{Op: kv.OpPut, Key: []byte(key.key), Value: tagged(m.register(in), 0)}
+				in := &intent{write: new(write), cond: always}
+				put := kv.Command{Op: kv.OpPut, Key: []byte(key.key), Value: taggedValue(m.register(in), 0)}
 				in.changes = []kv.Change{{Kind: kv.ChangePut, Key: put.Key, Value: put.Value}}
 
 				var machine kv.Machine

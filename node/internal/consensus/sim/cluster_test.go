@@ -40,11 +40,11 @@ const (
 )
 
 // options configures a simulated cluster. The zero value means three nodes with default settings.
-type setup struct {
+type options struct {
 	nodes int
 	seed  uint64 // also selects the log store
 	tls   bool
-	slow  conditions // applied before the nodes first start
+	net   conditions // applied before the nodes first start
 	tune  func(*engine.Config)
 }
 
@@ -54,16 +54,16 @@ type setup struct {
 // Nodes may only be started and stopped from the test's goroutine.
 type cluster struct {
 	*network
-	t      *testing.T
-	random *rand.Rand
-	hosts  []*host
-	logs   logBuffer
+	t     *testing.T
+	rng   *rand.Rand
+	hosts []*host
+	logs  logBuffer
 
 	// invariants monitors every node in every scenario.
 	invariants *invariants
 	trap       atomic.Pointer[trap] // set while a fault is waiting for its trigger event
 	// lastExit is the time of the most recent process exit, in Unix nanoseconds.
-	lastEnd atomic.Int64
+	lastExit atomic.Int64
 }
 
 // A host is a simulated machine. It has one data directory and runs at most one node.
@@ -74,19 +74,19 @@ type host struct {
 	probe   *probe
 	closing sync.WaitGroup
 
-	fsync  atomic.Int64 // latency of each disk write, as a time.Duration
-	isHung atomic.Bool  // while set, disk writes block
+	diskLatency atomic.Int64 // latency of each disk write, as a time.Duration
+	diskHung    atomic.Bool  // while set, disk writes block
 }
 
 // simulate starts a cluster, waits until it has acknowledged a write and all members are connected,
 // and then runs scenario.
-func simulate(t *testing.T, s setup, scenario func(*cluster)) {
+func simulate(t *testing.T, opts options, scenario func(*cluster)) {
 	t.Helper()
-	simulateUnstarted(t, s, func(c *cluster) {
+	simulateUnstarted(t, opts, func(c *cluster) {
 		c.start(c.initialMembers()...)
 		c.mustWrite(slowLimit, "after the first start")
 		c.awaitReady(slowLimit, c.initialMembers()...)
-		time.Sleep(c.between(time.Second, 2*time.Second))
+		time.Sleep(c.randDuration(time.Second, 2*time.Second))
 		scenario(c)
 	})
 }
@@ -97,7 +97,7 @@ func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 const realTimeLimit = 5 * time.Minute
 
 // simulateUnstarted is like simulate but leaves it to scenario to start the nodes.
-func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
+func simulateUnstarted(t *testing.T, opts options, scenario func(*cluster)) {
 	t.Helper()
 	dir := t.TempDir()
 
@@ -109,16 +109,16 @@ func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
 
 	var bubble string
 	defer func() {
-		if problem := recover(); problem != nil && !waitsOnlyForRaft(bubble) {
-			panic(problem)
+		if recovered := recover(); recovered != nil && !leakedOnlyRaftFutures(bubble) {
+			panic(recovered)
 		}
 	}()
 
 	synctest.Test(t, func(t *testing.T) {
 		bubble = bubbleName.FindString(string(debug.Stack()))
-		c := newCluster(t, s, dir)
+		c := newCluster(t, opts, dir)
 		defer c.close()
-		c.set(s.slow)
+		c.setConditions(opts.net)
 		scenario(c)
 	})
 }
@@ -130,11 +130,11 @@ var bubbleName = regexp.MustCompile(`synctest bubble \d+\]`)
 // blocked on raft futures. We tolerate these because raft never completes futures that are still
 // queued at shutdown (see docs/internals/upstream.md). Any other leak is a bug, and synctest's
 // panic should propagate.
-func waitsOnlyForRaft(bubble string) bool {
+func leakedOnlyRaftFutures(bubble string) bool {
 	stacks := make([]byte, 64<<20)
 	stacks = stacks[:runtime.Stack(stacks, true)]
 
-	left := 0
+	leaked := 0
 	for stack := range strings.SplitSeq(string(stacks), "\n\n") {
 		if !strings.Contains(stack, bubble) {
 			continue
@@ -142,54 +142,54 @@ func waitsOnlyForRaft(bubble string) bool {
 		if !strings.Contains(stack, "raft.(*deferError).Error") {
 			return false
 		}
-		left++
+		leaked++
 	}
-	return left > 0
+	return leaked > 0
 }
 
 // run runs a scenario as a parallel subtest.
-func run(t *testing.T, name string, s setup, scenario func(*cluster)) {
+func run(t *testing.T, name string, opts options, scenario func(*cluster)) {
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
-		s.seed += *firstSeed * uint64(len(consensus.LogStores())) // preserves the remainder, which selects the log store
-		simulate(t, s, scenario)
+		opts.seed += *firstSeed * uint64(len(consensus.LogStores())) // preserves the remainder, which selects the log store
+		simulate(t, opts, scenario)
 	})
 }
 
-func newCluster(t *testing.T, s setup, dir string) *cluster {
-	c := &cluster{network: newNetwork(s.seed), t: t, random: rand.New(rand.NewPCG(s.seed, 2))}
+func newCluster(t *testing.T, opts options, dir string) *cluster {
+	c := &cluster{network: newNetwork(opts.seed), t: t, rng: rand.New(rand.NewPCG(opts.seed, 2))}
 	c.invariants = newInvariants(func(report string) {
-		c.note("%s", report)
+		c.logf("%s", report)
 		t.Error(report)
 	})
 
-	initialMembers := cmp.Or(s.nodes, 3)
+	initialMembers := cmp.Or(opts.nodes, 3)
 	var members []consensus.Member
-	var certified []certs.Host
+	var certHosts []certs.Host
 	for i := range initialMembers + 1 {
-		members = append(members, consensus.Member{ID: name(i), Raft: addressOf(i, raftPort), HTTP: addressOf(i, 8081)})
-		certified = append(certified, certs.Host{Kind: certs.Node, Name: name(i)})
+		members = append(members, consensus.Member{ID: nodeName(i), Raft: hostAddr(i, raftPort), HTTP: hostAddr(i, 8081)})
+		certHosts = append(certHosts, certs.Host{Kind: certs.Node, Name: nodeName(i)})
 	}
 
-	if s.tls {
-		_, err := certs.Issue(filepath.Join(dir, "certs"), time.Now(), false, certified...)
-		c.check(err)
+	if opts.tls {
+		_, err := certs.Issue(filepath.Join(dir, "certs"), time.Now(), false, certHosts...)
+		c.must(err)
 	}
 
 	stores := consensus.LogStores()
 	for i := range members {
 		cfg := engine.DefaultConfig()
-		cfg.ID = name(i)
+		cfg.ID = nodeName(i)
 		cfg.DataDir = filepath.Join(dir, cfg.ID)
 		cfg.InitialCluster = members[:initialMembers]
 		cfg.FutureMembers = members[initialMembers:]
-		cfg.LogStore = consensus.LogStore(stores[s.seed%uint64(len(stores))])
+		cfg.LogStore = consensus.LogStore(stores[opts.seed%uint64(len(stores))])
 		cfg.NoInsecureWarning = true
-		if s.tls {
+		if opts.tls {
 			cfg.Certs = filepath.Join(dir, "certs", cfg.ID)
 		}
-		if s.tune != nil {
-			s.tune(&cfg)
+		if opts.tune != nil {
+			opts.tune(&cfg)
 		}
 		c.hosts = append(c.hosts, &host{config: cfg})
 	}
@@ -197,20 +197,20 @@ func newCluster(t *testing.T, s setup, dir string) *cluster {
 	return c
 }
 
-func name(host int) string { return fmt.Sprint("n", host+1) }
+func nodeName(host int) string { return fmt.Sprint("n", host+1) }
 
 // close kills all nodes. If the test has failed, it prints the logs first.
 func (c *cluster) close() {
 	if c.t.Failed() || *logLevel == zapcore.DebugLevel {
-		c.t.Logf("faults and logs:\n%s", c.logs.last(logLines))
+		c.t.Logf("faults and logs:\n%s", c.logs.tail(logLines))
 		for _, i := range c.running() {
 			r := c.node(i).Group.Report()
 			c.t.Logf("final state of %s: role %s, term %d, applied index %d, reason %q, error %v",
-				name(i), r.Role, r.Term, r.Applied, r.Reason, c.node(i).Err())
+				nodeName(i), r.Role, r.Term, r.Applied, r.Reason, c.node(i).Err())
 		}
 	}
 
-	c.set(conditions{})
+	c.setConditions(conditions{})
 	c.kill(c.running()...)
 	for _, h := range c.hosts {
 		h.closing.Wait()
@@ -219,7 +219,7 @@ func (c *cluster) close() {
 }
 
 // must fails the test immediately if err is not nil.
-func (c *cluster) check(err error) {
+func (c *cluster) must(err error) {
 	c.t.Helper()
 	if err != nil {
 		c.t.Fatal(err)
@@ -227,20 +227,20 @@ func (c *cluster) check(err error) {
 }
 
 // randDuration returns a random duration in [lo, hi).
-func (c *cluster) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(c.random.Int64N(int64(most-least)))
+func (c *cluster) randDuration(lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(c.rng.Int64N(int64(hi-lo)))
 }
 
 // pick returns a random element of hosts.
-func (c *cluster) pick(hosts []int) int { return hosts[c.random.IntN(len(hosts))] }
+func (c *cluster) pick(hosts []int) int { return hosts[c.rng.IntN(len(hosts))] }
 
 // initialMembers returns every host except the spare.
-func (c *cluster) initialMembers() []int { return c.everyHost()[:len(c.hosts)-1] }
+func (c *cluster) initialMembers() []int { return c.allHosts()[:len(c.hosts)-1] }
 
 // spareHost returns the host reserved for a node that joins later.
-func (c *cluster) newcomer() int { return len(c.hosts) - 1 }
+func (c *cluster) spareHost() int { return len(c.hosts) - 1 }
 
-func (c *cluster) everyHost() (hosts []int) {
+func (c *cluster) allHosts() (hosts []int) {
 	for i := range c.hosts {
 		hosts = append(hosts, i)
 	}
@@ -249,18 +249,18 @@ func (c *cluster) everyHost() (hosts []int) {
 
 // running returns the hosts that have a running node.
 func (c *cluster) running() []int {
-	return slices.DeleteFunc(c.everyHost(), func(i int) bool { return c.node(i) == nil })
+	return slices.DeleteFunc(c.allHosts(), func(i int) bool { return c.node(i) == nil })
 }
 
-func without(hosts []int, dropped ...int) []int {
-	return slices.DeleteFunc(slices.Clone(hosts), func(i int) bool { return slices.Contains(dropped, i) })
+func without(hosts []int, excluded ...int) []int {
+	return slices.DeleteFunc(slices.Clone(hosts), func(i int) bool { return slices.Contains(excluded, i) })
 }
 
 // node returns the node running on host, or nil if there is none.
 func (c *cluster) node(host int) *engine.Node { return c.hosts[host].node.Load() }
 
 // logf records a scenario event in the combined log.
-func (c *cluster) note(format string, args ...any) {
+func (c *cluster) logf(format string, args ...any) {
 	fmt.Fprintf(&c.logs, "%s\t===== %s\n", time.Now().Format(timeLayout), fmt.Sprintf(format, args...))
 }
 
@@ -268,27 +268,27 @@ var errKilled = errors.New("the process was killed")
 
 // prepareProcess waits for the previous process on host i to exit, sets up a new one and returns
 // its config.
-func (c *cluster) configOf(i int) engine.Config {
+func (c *cluster) prepareProcess(i int) engine.Config {
 	h := c.hosts[i]
 	h.closing.Wait()
 
 	p := &process{net: c.network, host: i}
 	h.process = p
-	h.isHung.Store(false) // otherwise startup would block forever
+	h.diskHung.Store(false) // otherwise startup would block forever
 
 	cfg := h.config
 	cfg.Network = p
-	h.probe = &probe{invariants: c.invariants, process: p, happens: func(e event) { c.happens(e, p) }}
+	h.probe = &probe{invariants: c.invariants, process: p, onEvent: func(e event) { c.onEvent(e, p) }}
 	cfg.Probe = h.probe
 
 	cfg.BeforeDiskWrite = func() error {
-		end := time.Now().Add(time.Duration(h.fsync.Load()))
-		for !p.hasEnded() {
-			switch left := time.Until(end); {
-			case h.isHung.Load() || p.isPaused():
+		deadline := time.Now().Add(time.Duration(h.diskLatency.Load()))
+		for !p.hasExited() {
+			switch remaining := time.Until(deadline); {
+			case h.diskHung.Load() || p.isPaused():
 				time.Sleep(50 * ms)
-			case left > 0:
-				time.Sleep(min(left, 50*ms))
+			case remaining > 0:
+				time.Sleep(min(remaining, 50*ms))
 			default:
 				return nil
 			}
@@ -304,10 +304,10 @@ func (c *cluster) start(hosts ...int) {
 	defer started.Wait()
 
 	for _, i := range hosts {
-		cfg := c.configOf(i)
-		c.note("start %s", name(i))
+		cfg := c.prepareProcess(i)
+		c.logf("start %s", nodeName(i))
 		n, err := engine.New(cfg, c.logs.logger(c.hosts[i].process))
-		c.check(err)
+		c.must(err)
 
 		started.Go(func() {
 			if err := n.Start(); err != nil {
@@ -321,48 +321,48 @@ func (c *cluster) start(hosts ...int) {
 // kill simulates SIGKILL on the given hosts.
 func (c *cluster) kill(hosts ...int) {
 	for _, i := range hosts {
-		c.note("kill %s", name(i))
-		c.end(i, false)
+		c.logf("kill %s", nodeName(i))
+		c.terminate(i, false)
 	}
 }
 
 // pause simulates SIGSTOP for duration d. The process's network traffic, disk writes and state
 // machine are delayed, but nothing is lost. Unlike with a real SIGSTOP, its timers keep running.
 func (c *cluster) pause(i int, d time.Duration) {
-	c.note("pause %s for %v", name(i), d)
+	c.logf("pause %s for %v", nodeName(i), d)
 	p := c.hosts[i].process
 	p.delayApply(d)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.pausedTill = time.Now().Add(d)
+	p.pausedUntil = time.Now().Add(d)
 }
 
 // killHost simulates a machine failure. The process dies, and the host is unreachable until heal is
 // called.
 func (c *cluster) killHost(i int) {
-	c.note("the host of %s dies", name(i))
-	c.separate(i, c.everyHost()...)
-	c.end(i, true)
+	c.logf("the host of %s dies", nodeName(i))
+	c.partition(i, c.allHosts()...)
+	c.terminate(i, true)
 }
 
-func (c *cluster) end(i int, hostDies bool) {
-	c.lastEnd.Store(time.Now().UnixNano())
+func (c *cluster) terminate(i int, hostDies bool) {
+	c.lastExit.Store(time.Now().UnixNano())
 	h := c.hosts[i]
 	n := h.node.Swap(nil)
 	if n == nil {
 		return
 	}
 
-	h.process.end(hostDies)
+	h.process.exit(hostDies)
 	n.Group.Fail(errKilled)
 	h.closing.Go(func() { _ = n.Close() })
 }
 
 // stop shuts a node down gracefully, as on SIGTERM, and returns the error from Close.
 func (c *cluster) stop(i int) error {
-	c.note("stop %s", name(i))
+	c.logf("stop %s", nodeName(i))
 	err := c.node(i).Close()
-	c.end(i, false)
+	c.terminate(i, false)
 	return err
 }
 
@@ -372,15 +372,15 @@ func (c *cluster) dataDir(i int) string {
 	return c.hosts[i].config.DataDir
 }
 
-func (c *cluster) empty(i int) {
-	c.note("remove the data directory of %s", name(i))
-	c.check(os.RemoveAll(c.dataDir(i)))
+func (c *cluster) removeDataDir(i int) {
+	c.logf("remove the data directory of %s", nodeName(i))
+	c.must(os.RemoveAll(c.dataDir(i)))
 }
 
 // setDiskLatency sets how long each disk write takes on the given hosts.
-func (c *cluster) slowDisks(fsync time.Duration, hosts ...int) {
+func (c *cluster) setDiskLatency(latency time.Duration, hosts ...int) {
 	for _, i := range hosts {
-		c.hosts[i].fsync.Store(int64(fsync))
+		c.hosts[i].diskLatency.Store(int64(latency))
 	}
 }
 
@@ -413,22 +413,22 @@ func (c *cluster) gauge(host int, metric string) float64 {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(c.node(host))
 	families, err := registry.Gather()
-	c.check(err)
+	c.must(err)
 
 	for _, f := range families {
 		if f.GetName() == metric {
 			return f.GetMetric()[0].GetGauge().GetValue()
 		}
 	}
-	c.t.Fatalf("%s has no metric %s", name(host), metric)
+	c.t.Fatalf("%s has no metric %s", nodeName(host), metric)
 	return 0
 }
 
 // await polls cond until it returns true. It fails the test if that takes longer than limit.
-func (c *cluster) await(limit time.Duration, what string, isDone func() bool) {
+func (c *cluster) await(limit time.Duration, what string, cond func() bool) {
 	c.t.Helper()
-	for end := time.Now().Add(limit); !isDone(); time.Sleep(50 * ms) {
-		if time.Now().After(end) {
+	for deadline := time.Now().Add(limit); !cond(); time.Sleep(50 * ms) {
+		if time.Now().After(deadline) {
 			c.t.Fatalf("timed out after %v waiting for %s", limit, what)
 		}
 	}
@@ -438,7 +438,7 @@ func (c *cluster) await(limit time.Duration, what string, isDone func() bool) {
 func (c *cluster) awaitReady(limit time.Duration, hosts ...int) {
 	c.t.Helper()
 	for _, i := range hosts {
-		c.await(limit, name(i)+" to become a ready voter", func() bool {
+		c.await(limit, nodeName(i)+" to become a ready voter", func() bool {
 			r := c.node(i).Group.Report()
 			return r.Ready && r.Role != healthcheck.RoleLearner
 		})
@@ -447,8 +447,8 @@ func (c *cluster) awaitReady(limit time.Duration, hosts ...int) {
 
 // timeNextWrite keeps sending writes to all running nodes and returns the time until the first
 // acknowledgement. If none arrives within limit, ok is false.
-func (c *cluster) nextWrite(limit time.Duration) (took time.Duration, ok bool) {
-	began := time.Now()
+func (c *cluster) timeNextWrite(limit time.Duration) (took time.Duration, ok bool) {
+	start := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 
@@ -459,7 +459,7 @@ func (c *cluster) nextWrite(limit time.Duration) (took time.Duration, ok bool) {
 		writers.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(10 * ms) {
 				if _, err := n.Do(ctx, engine.Write{Key: []byte("probe"), Value: []byte("v")}); err == nil {
-					acknowledged <- time.Since(began)
+					acknowledged <- time.Since(start)
 					cancel()
 				}
 			}
@@ -476,11 +476,11 @@ func (c *cluster) nextWrite(limit time.Duration) (took time.Duration, ok bool) {
 // mustWrite is like timeNextWrite but fails the test on timeout.
 func (c *cluster) mustWrite(limit time.Duration, when string) time.Duration {
 	c.t.Helper()
-	took, ok := c.nextWrite(limit)
+	took, ok := c.timeNextWrite(limit)
 	if !ok {
 		c.t.Fatalf("no write was acknowledged within %v %s", limit, when)
 	}
-	c.note("a write took %v %s", took, when)
+	c.logf("a write took %v %s", took, when)
 	return took
 }
 
@@ -488,7 +488,7 @@ func (c *cluster) mustWrite(limit time.Duration, when string) time.Duration {
 func (c *cluster) put(host int, key string, value []byte) {
 	c.t.Helper()
 	_, err := c.node(host).Do(context.Background(), engine.Write{Key: []byte(key), Value: value})
-	c.check(err)
+	c.must(err)
 }
 
 const timeLayout = "04:05.0000"
@@ -515,8 +515,8 @@ func (b *logBuffer) String() string {
 func (b *logBuffer) logger(p *process) *zap.Logger {
 	format := zap.NewDevelopmentEncoderConfig()
 	format.EncodeTime = zapcore.TimeEncoderOfLayout(timeLayout)
-	isEnabled := zap.LevelEnablerFunc(func(l zapcore.Level) bool { return l >= *logLevel && !p.hasEnded() })
-	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(format), zapcore.AddSync(b), isEnabled))
+	enabled := zap.LevelEnablerFunc(func(l zapcore.Level) bool { return l >= *logLevel && !p.hasExited() })
+	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(format), zapcore.AddSync(b), enabled))
 }
 
 // routineLine matches raft's routine snapshot messages, which would drown out everything else.
@@ -525,13 +525,13 @@ var routineLine = regexp.MustCompile(
 
 // tail returns the last count log lines, preceded by all earlier scenario events. Anything after
 // the first broken invariant is omitted. At debug level, it returns the entire log.
-func (b *logBuffer) last(count int) string {
+func (b *logBuffer) tail(count int) string {
 	if *logLevel == zapcore.DebugLevel {
 		return b.String()
 	}
 
 	lines := slices.DeleteFunc(strings.SplitAfter(b.String(), "\n"), routineLine.MatchString)
-	if i := slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, brokenPrefix) }); i >= 0 {
+	if i := slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, violationPrefix) }); i >= 0 {
 		lines = lines[:i+1]
 	}
 

@@ -22,12 +22,12 @@ const (
 
 	// A message under smallMessageBytes waits at most maxQueueDelay behind large messages on other
 	// connections.
-	shortBytes    = 1 << 10
-	maxQueueDelay = 200 * time.Millisecond
+	smallMessageBytes = 1 << 10
+	maxQueueDelay     = 200 * time.Millisecond
 
 	// minRetransmit is Linux's minimum retransmission timeout. The timeout doubles after each loss.
-	minRetransmit = 200 * time.Millisecond
-	writePause    = 10 * time.Millisecond // how often a blocked write is retried
+	minRetransmit      = 200 * time.Millisecond
+	writeRetryInterval = 10 * time.Millisecond // how often a blocked write is retried
 )
 
 // address implements net.Addr.
@@ -36,9 +36,9 @@ type address string
 func (address) Network() string  { return "tcp" }
 func (a address) String() string { return string(a) }
 
-func addressOf(host, port int) string { return fmt.Sprintf("10.0.0.%d:%d", host+1, port) }
+func hostAddr(host, port int) string { return fmt.Sprintf("10.0.0.%d:%d", host+1, port) }
 
-func hostOf(addr string) int { return int(netip.MustParseAddrPort(addr).Addr().As4()[3]) - 1 }
+func parseHost(addr string) int { return int(netip.MustParseAddrPort(addr).Addr().As4()[3]) - 1 }
 
 // A segment is a chunk of data in flight. A segment with nil data signals EOF.
 type segment struct {
@@ -52,24 +52,24 @@ type conn struct {
 	net     *network
 	owner   *process
 	route   route // direction of outgoing data
-	other   *conn
+	peer    *conn
 	changed chan struct{} // wakes Read
-	closed  chan struct{} // wakes Write
+	done    chan struct{} // wakes Write
 
 	incoming      []segment
 	unread        int       // bytes in incoming
-	sendsTill     time.Time // when the last outgoing segment leaves the host
+	sendingUntil  time.Time // when the last outgoing segment leaves the host
 	readDeadline  time.Time
 	writeDeadline time.Time
 
-	isDialled   bool // this end initiated the connection
-	isClosed    bool
-	hasSentEnd  bool
-	isForgotten bool // see network.blackhole
+	outbound   bool // this end initiated the connection
+	closed     bool
+	sentEOF    bool
+	blackholed bool // see network.blackhole
 }
 
-func newConn(owner *process, way route) *conn {
-	return &conn{net: owner.net, owner: owner, route: way, changed: make(chan struct{}, 1), closed: make(chan struct{})}
+func newConn(owner *process, r route) *conn {
+	return &conn{net: owner.net, owner: owner, route: r, changed: make(chan struct{}, 1), done: make(chan struct{})}
 }
 
 func (c *conn) wake() {
@@ -106,23 +106,23 @@ func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
 		wait = time.Until(c.readDeadline)
 	}
 	switch {
-	case c.isClosed:
+	case c.closed:
 		return 0, 0, &net.OpError{Op: "read", Net: "tcp", Err: net.ErrClosed}
 	case wait <= 0:
 		return 0, 0, &net.OpError{Op: "read", Net: "tcp", Err: os.ErrDeadlineExceeded}
-	case len(c.incoming) == 0 || c.isForgotten:
+	case len(c.incoming) == 0 || c.blackholed:
 		return 0, wait, nil
 	}
 
 	first := &c.incoming[0]
-	first.due = clock.Later(first.due, c.owner.pausedTill)
-	isLost := c.net.isCut[c.other.route] || (c.net.dropsLarge[c.other.route] && isLarge(*first))
-	if !first.due.After(time.Now()) && isLost {
+	first.due = clock.Later(first.due, c.owner.pausedUntil)
+	lost := c.net.dropsAll[c.peer.route] || (c.net.dropsLarge[c.peer.route] && isLarge(*first))
+	if !first.due.After(time.Now()) && lost {
 		first.due = time.Now().Add((minRetransmit + c.net.roundTrip) << min(first.losses, 8))
 		first.losses++
 	}
-	if early := time.Until(first.due); early > 0 {
-		return 0, min(wait, early), nil
+	if remaining := time.Until(first.due); remaining > 0 {
+		return 0, min(wait, remaining), nil
 	}
 
 	if first.data == nil {
@@ -145,8 +145,8 @@ func (c *conn) Write(b []byte) (sent int, err error) {
 		}
 		if n == 0 {
 			select {
-			case <-time.After(writePause):
-			case <-c.closed:
+			case <-time.After(writeRetryInterval):
+			case <-c.done:
 			}
 		}
 		sent += n
@@ -160,21 +160,21 @@ func (c *conn) tryWrite(b []byte) (int, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	isLinkBusy := n.mbit > 0 && time.Until(c.sendsTill) > n.sendTime(unsentBytes)
+	linkBusy := n.mbit > 0 && time.Until(c.sendingUntil) > n.sendTime(unsentBytes)
 	switch {
-	case c.isClosed:
+	case c.closed:
 		return 0, net.ErrClosed
 	case !c.writeDeadline.IsZero() && time.Until(c.writeDeadline) <= 0:
 		return 0, os.ErrDeadlineExceeded
-	case c.other.hasSentEnd && c.other.unread > windowBytes:
+	case c.peer.sentEOF && c.peer.unread > windowBytes:
 		return 0, io.ErrClosedPipe
-	case len(b) >= shortBytes && (isLinkBusy || c.other.unread > windowBytes):
+	case len(b) >= smallMessageBytes && (linkBusy || c.peer.unread > windowBytes):
 		return 0, nil
 	}
 
 	c.send(slices.Clone(b))
-	if c.other.isClosed { // a rebooted host resets connections it doesn't recognise
-		c.other.sendEnd()
+	if c.peer.closed { // a rebooted host resets connections it doesn't recognise
+		c.peer.sendEOF()
 	}
 	return len(b), nil
 }
@@ -191,26 +191,26 @@ func (c *conn) send(data []byte) {
 		n.tap(c.route, data)
 	}
 
-	leaves := n.compute(1)
+	departure := n.useCPU(1)
 	if host := c.route.from; n.mbit > 0 {
-		queued := clock.Later(leaves, n.sendsTill[host]).Add(n.sendTime(len(data)))
-		n.sendsTill[host] = queued
-		if len(data) < shortBytes && queued.Sub(leaves) > maxQueueDelay {
-			queued = leaves.Add(maxQueueDelay)
+		queued := clock.Later(departure, n.sendingUntil[host]).Add(n.sendTime(len(data)))
+		n.sendingUntil[host] = queued
+		if len(data) < smallMessageBytes && queued.Sub(departure) > maxQueueDelay {
+			queued = departure.Add(maxQueueDelay)
 		}
-		leaves = queued
+		departure = queued
 	}
-	c.sendsTill = clock.Later(c.sendsTill, leaves)
+	c.sendingUntil = clock.Later(c.sendingUntil, departure)
 
-	leaves = clock.Later(leaves, c.owner.pausedTill)
-	c.other.incoming = append(c.other.incoming, segment{data: data, due: leaves.Add(n.travelTime())})
-	c.other.unread += len(data)
-	c.other.wake()
+	departure = clock.Later(departure, c.owner.pausedUntil)
+	c.peer.incoming = append(c.peer.incoming, segment{data: data, due: departure.Add(n.latency())})
+	c.peer.unread += len(data)
+	c.peer.wake()
 }
 
-func (c *conn) sendEnd() {
-	if !c.hasSentEnd {
-		c.hasSentEnd = true
+func (c *conn) sendEOF() {
+	if !c.sentEOF {
+		c.sentEOF = true
 		c.send(nil)
 	}
 }
@@ -222,15 +222,15 @@ func (c *conn) Close() error {
 	return nil
 }
 
-func (c *conn) closeLocked(tellsOther bool) {
-	if c.isClosed {
+func (c *conn) closeLocked(notifyPeer bool) {
+	if c.closed {
 		return
 	}
-	if tellsOther {
-		c.sendEnd()
+	if notifyPeer {
+		c.sendEOF()
 	}
-	c.isClosed = true
-	close(c.closed)
+	c.closed = true
+	close(c.done)
 	c.wake()
 }
 
@@ -259,5 +259,5 @@ func (c *conn) LocalAddr() net.Addr { return tcpAddr(c.route.from) }
 func (c *conn) RemoteAddr() net.Addr { return tcpAddr(c.route.to) }
 
 func tcpAddr(host int) net.Addr {
-	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(addressOf(host, raftPort)))
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(hostAddr(host, raftPort)))
 }

@@ -11,7 +11,7 @@ import (
 
 // maxRaftTimeout is the longest raft itself can take to notice a missing leader. It requires two
 // heartbeat timeouts without contact, and its checks are up to four heartbeat timeouts apart.
-const pastRaftTimers = 6 * heartbeatTimeout
+const maxRaftTimeout = 6 * heartbeatTimeout
 
 func (c *cluster) suspicions(hosts ...int) int {
 	return c.counter("dengine_node_suspicions_total", hosts...)
@@ -30,10 +30,10 @@ func (c *cluster) killLeader() {
 	term := c.term()
 
 	c.kill(c.leader())
-	c.mustWrite(afterCrash, "after the kill")
+	c.mustWrite(failoverLimit, "after the kill")
 
-	if now := c.term(); now != term+1 {
-		c.t.Errorf("term = %d, want %d", now, term+1)
+	if got := c.term(); got != term+1 {
+		c.t.Errorf("term = %d, want %d", got, term+1)
 	}
 	if got := c.counter("dengine_node_crash_elections_total", c.running()...); got != 1 {
 		c.t.Errorf("the crash triggered %d elections, want 1", got)
@@ -43,21 +43,21 @@ func (c *cluster) killLeader() {
 func TestCrashIsDetected(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
-		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes}, func(c *cluster) { c.killLeader() })
+		run(t, fmt.Sprint("nodes=", nodes), options{nodes: nodes}, func(c *cluster) { c.killLeader() })
 	}
 }
 
 // If a firewall resets a follower's connections, the follower should simply reconnect to the
 // leader.
-func TestResetLivenessConnectionIsNoCrash(t *testing.T) {
+func TestConnectionResetIsNotTreatedAsCrash(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		follower := c.followers()[0]
 
 		c.resetFrom(follower, leader)
-		time.Sleep(pastRaftTimers)
+		time.Sleep(maxRaftTimeout)
 
 		if c.gauge(follower, "dengine_node_liveness_connected") != 1 {
 			c.t.Error("the follower has no liveness connection to its leader")
@@ -70,17 +70,17 @@ func TestResetLivenessConnectionIsNoCrash(t *testing.T) {
 
 // Packet loss must not be mistaken for a refused connection, even if the liveness connection was
 // reset.
-func TestDroppedPacketsAreNoCrash(t *testing.T) {
+func TestPacketLossIsNotTreatedAsCrash(t *testing.T) {
 	t.Parallel()
-	for _, isReset := range []bool{false, true} {
-		run(t, fmt.Sprint("reset=", isReset), setup{}, func(c *cluster) {
+	for _, reset := range []bool{false, true} {
+		run(t, fmt.Sprint("reset=", reset), options{}, func(c *cluster) {
 			leader := c.leader()
-			c.separate(leader, c.followers()...)
-			if isReset {
+			c.partition(leader, c.followers()...)
+			if reset {
 				c.reset(leader)
 			}
 
-			c.mustWrite(heartbeatTimeout+afterReturn, "after the partition")
+			c.mustWrite(heartbeatTimeout+resumeLimit, "after the partition")
 			c.checkNoSuspicion(c.running()...)
 		})
 	}
@@ -88,14 +88,14 @@ func TestDroppedPacketsAreNoCrash(t *testing.T) {
 
 // Followers whose connections are refused must not suspect a crash as long as appends keep
 // arriving.
-func TestAppendsShowThatTheLeaderIsAlive(t *testing.T) {
+func TestLeaderIsNotSuspectedWhileAppendsArrive(t *testing.T) {
 	t.Parallel()
-	for _, s := range []struct{ nodes, refused int }{{3, 1}, {5, 4}} {
-		run(t, fmt.Sprintf("nodes=%d,refused=%d", s.nodes, s.refused), setup{nodes: s.nodes}, func(c *cluster) {
+	for _, tc := range []struct{ nodes, refused int }{{3, 1}, {5, 4}} {
+		run(t, fmt.Sprintf("nodes=%d,refused=%d", tc.nodes, tc.refused), options{nodes: tc.nodes}, func(c *cluster) {
 			leader := c.leader()
 			term := c.term()
 
-			for _, i := range c.followers()[:s.refused] {
+			for _, i := range c.followers()[:tc.refused] {
 				c.refuse(i, leader)
 				c.resetFrom(i, leader)
 			}
@@ -109,9 +109,9 @@ func TestAppendsShowThatTheLeaderIsAlive(t *testing.T) {
 
 // Only one follower thinks the leader has crashed. The others are still in contact with the leader,
 // so they must not support an election.
-func TestOneSuspicionDeposesNoLeader(t *testing.T) {
+func TestSingleFollowerCannotDeposeLeader(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		follower := c.rankedFollowers()[0]
@@ -120,7 +120,7 @@ func TestOneSuspicionDeposesNoLeader(t *testing.T) {
 		c.refuse(leader, follower)
 		c.resetFrom(follower, leader)
 		c.resetFrom(leader, follower)
-		time.Sleep(pastRaftTimers)
+		time.Sleep(maxRaftTimeout)
 
 		if c.suspicions(follower) == 0 {
 			c.t.Error("the follower did not suspect a crash")
@@ -130,9 +130,9 @@ func TestOneSuspicionDeposesNoLeader(t *testing.T) {
 }
 
 // A newly elected leader can crash before every follower has opened a liveness connection to it.
-func TestCrashBeforeTheLivenessConnection(t *testing.T) {
+func TestCrashIsDetectedWithoutLivenessConnection(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		next := c.followers()[0]
 		late := c.followers()[1]
 		c.refuse(late, next)
@@ -150,36 +150,36 @@ func TestCrashBeforeTheLivenessConnection(t *testing.T) {
 }
 
 // A response from an unrelated service on the leader's port is not proof of a crash.
-func TestOtherServiceAtTheLeadersPort(t *testing.T) {
+func TestOtherServiceOnLeaderPortIsNotTreatedAsCrash(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		c.kill(leader)
 
 		service := &process{net: c.network, host: leader}
-		port, err := service.Listen(addressOf(leader, raftPort))
-		c.check(err)
-		defer port.Close()
+		ln, err := service.Listen(hostAddr(leader, raftPort))
+		c.must(err)
+		defer ln.Close()
 		go func() {
 			for {
-				caller, err := port.Accept()
+				conn, err := ln.Accept()
 				if err != nil {
 					return
 				}
-				_, _ = caller.Write([]byte("220 a mail server\r\n"))
-				caller.Close()
+				_, _ = conn.Write([]byte("220 a mail server\r\n"))
+				conn.Close()
 			}
 		}()
 
-		c.mustWrite(heartbeatTimeout+afterReturn, "after the kill")
+		c.mustWrite(heartbeatTimeout+resumeLimit, "after the kill")
 		c.checkNoSuspicion(c.running()...)
 	})
 }
 
 // Learners neither suspect the leader nor take part in elections.
-func TestLearnerDoesNotSuspect(t *testing.T) {
+func TestLearnerDoesNotSuspectLeader(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		learner := c.addLearner()
 		c.killLeader()
 		c.checkNoSuspicion(learner)

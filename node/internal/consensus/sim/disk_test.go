@@ -18,7 +18,7 @@ import (
 const diskTimeout = time.Second
 
 // tolerateHungDisks lets a node keep participating in Raft while its disk is hung.
-func toleratesHungDisks(cfg *engine.Config) { cfg.DiskTimeout = time.Hour }
+func tolerateHungDisks(cfg *engine.Config) { cfg.DiskTimeout = time.Hour }
 
 // writeMany starts a series of writes on the leader without waiting for the results. They are
 // spaced out so that each gets its own log entry until raft stops accepting entries.
@@ -36,13 +36,13 @@ func (c *cluster) writeMany(leader int) (results []<-chan error) {
 // elect a new leader.
 func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		old := c.leader()
 		n := c.node(old)
 
-		c.hosts[old].isHung.Store(true)
+		c.hosts[old].diskHung.Store(true)
 		results := c.writeMany(old)
-		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk hung")
+		c.mustWrite(diskTimeout+heartbeatTimeout+resumeLimit, "after the leader's disk hung")
 
 		r := n.Group.Report()
 		if r.Primary {
@@ -64,8 +64,8 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 			c.t.Errorf("write on the hung node returned %v, want ErrNotApplied", err)
 		}
 
-		c.hosts[old].isHung.Store(false)
-		c.settle(pastRaftTimers)
+		c.hosts[old].diskHung.Store(false)
+		c.settle(maxRaftTimeout)
 
 		disk = n.Status().Disk
 		if disk.Stuck {
@@ -84,33 +84,33 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 
 // Writes that are still queued when the disk hangs have not been executed. They should be rejected
 // after the disk timeout rather than waiting for their own timeout.
-func TestWaitingWritesAreRejected(t *testing.T) {
+func TestQueuedWritesAreRejectedWhenDiskHangs(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 1}, func(c *cluster) {
-		c.hosts[0].isHung.Store(true)
+	simulate(t, options{nodes: 1}, func(c *cluster) {
+		c.hosts[0].diskHung.Store(true)
 		results := c.writeMany(0)
 
-		err := c.resultWithin(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
+		err := c.awaitResult(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
 		c.wantError(err, consensus.ErrNotApplied)
 		c.wantError(err, consensus.ErrDiskStuck)
 
-		c.hosts[0].isHung.Store(false)
-		c.mustWrite(afterReturn, "after the disk recovered")
+		c.hosts[0].diskHung.Store(false)
+		c.mustWrite(resumeLimit, "after the disk recovered")
 	})
 }
 
 // Close must return even if the disk is hung. In-flight writes fail with an unknown outcome.
-func TestCloseOfLeaderWithHungDisk(t *testing.T) {
+func TestCloseReturnsDespiteHungDisk(t *testing.T) {
 	t.Parallel()
-	compactsOften := func(cfg *engine.Config) { cfg.SnapshotInterval = 100 * ms } // so that compaction hangs too
-	simulate(t, setup{tune: compactsOften}, func(c *cluster) {
+	frequentCompaction := func(cfg *engine.Config) { cfg.SnapshotInterval = 100 * ms } // so that compaction hangs too
+	simulate(t, options{tune: frequentCompaction}, func(c *cluster) {
 		leader := c.leader()
 		written := c.hangAndWrite(leader)
 		time.Sleep(300 * ms)
 
 		// Close waits one heartbeat timeout for writes to finish, 5s for a transfer and another 5s
 		// for raft.
-		err := c.resultWithin(heartbeatTimeout+10*time.Second, "Close", inBackground(c.node(leader).Close))
+		err := c.awaitResult(heartbeatTimeout+10*time.Second, "Close", inBackground(c.node(leader).Close))
 		if err == nil || strings.Count(err.Error(), "the disk is stalled") != 1 {
 			c.t.Errorf("Close = %v, want an error that mentions the stalled disk exactly once", err)
 		}
@@ -123,14 +123,14 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 // raft keeps answering heartbeats while a follower's disk is hung. The follower must stop reporting
 // itself as a replica during each stall and catch up afterwards. The longer stalls also cause the
 // leader's connections to time out.
-func TestFollowerWithHungDisk(t *testing.T) {
+func TestFollowerCatchesUpAfterDiskHang(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{tune: toleratesHungDisks}, func(c *cluster) {
+	simulate(t, options{tune: tolerateHungDisks}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
 		for _, stall := range []time.Duration{2 * time.Second, 12 * time.Second, 4 * time.Second, 12 * time.Second} {
 			applied := c.node(leader).Group.Report().Applied
-			c.hosts[follower].isHung.Store(true)
+			c.hosts[follower].diskHung.Store(true)
 			for range 20 {
 				c.put(leader, "a", nil)
 				time.Sleep(stall / 20)
@@ -145,7 +145,7 @@ func TestFollowerWithHungDisk(t *testing.T) {
 				c.t.Errorf("follower's applied index = %d with a hung disk, want at most %d", r.Applied, applied)
 			}
 
-			c.hosts[follower].isHung.Store(false)
+			c.hosts[follower].diskHung.Store(false)
 			c.settle(heartbeatTimeout)
 		}
 	})
@@ -153,25 +153,25 @@ func TestFollowerWithHungDisk(t *testing.T) {
 
 // The leader changes twice while a follower's disk is hung, leaving heartbeats from two terms
 // blocked on that disk. The older heartbeat arrives last.
-func TestTermNeverGoesBack(t *testing.T) {
+func TestTermNeverDecreases(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		followers := c.followers()
 		hung := followers[0]
-		c.hosts[hung].isHung.Store(true)
+		c.hosts[hung].diskHung.Store(true)
 		c.cut(followers[1], hung)
 		for _, next := range followers[1:3] {
-			c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), name(next)))
+			c.must(c.node(c.leader()).Group.TransferLeadership(context.Background(), nodeName(next)))
 			time.Sleep(heartbeatTimeout / 2) // wait for a heartbeat
 		}
 
 		c.heal()
 		time.Sleep(2 * heartbeatTimeout) // wait for retransmissions
-		c.slowDisks(5*ms, hung)          // slow enough to observe every term
-		c.hosts[hung].isHung.Store(false)
+		c.setDiskLatency(5*ms, hung)     // slow enough to observe every term
+		c.hosts[hung].diskHung.Store(false)
 
 		var highest uint64
-		c.within(pastRaftTimers, "the follower to be ready in the latest term", func() bool {
+		c.awaitPrecisely(maxRaftTimeout, "the follower to be ready in the latest term", func() bool {
 			r := c.node(hung).Group.Report()
 			if r.Term < highest {
 				c.t.Fatalf("the follower's term went back from %d to %d", highest, r.Term)
@@ -193,26 +193,26 @@ func (c *cluster) checkWaitsForDisk(leader int, written <-chan error) {
 	if len(written) > 0 {
 		c.t.Fatalf("write returned %v while the leader's disk was hung, want it to block", <-written)
 	}
-	if now := c.node(leader).Group.Report().Applied; now != applied {
-		c.t.Errorf("leader's applied index = %d, want %d until a majority has stored the write", now, applied)
+	if got := c.node(leader).Group.Report().Applied; got != applied {
+		c.t.Errorf("leader's applied index = %d, want %d until a majority has stored the write", got, applied)
 	}
 
-	c.hosts[leader].isHung.Store(false)
-	c.check(c.resultWithin(heartbeatTimeout, "the write after the disk recovered", written))
+	c.hosts[leader].diskHung.Store(false)
+	c.must(c.awaitResult(heartbeatTimeout, "the write after the disk recovered", written))
 }
 
 // hangAndWrite hangs the leader's disk and then starts a write in the background.
 func (c *cluster) hangAndWrite(leader int) <-chan error {
-	c.hosts[leader].isHung.Store(true)
+	c.hosts[leader].diskHung.Store(true)
 	n := c.node(leader)
 	return inBackground(func() error { return writeAsLeader(n, engine.Write{Key: []byte("a")}) })
 }
 
 // The leader replicates entries before they reach its own disk. It must not acknowledge the write
 // that early, because one follower's copy is not a majority in a three-node cluster.
-func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
+func TestLeaderReplicatesBeforeFsyncButAcknowledgesAfter(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
 		down := c.followers()[1]
@@ -220,29 +220,29 @@ func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 		last := c.node(follower).Status().Log.Last
 
 		written := c.hangAndWrite(leader)
-		c.within(10*ms, "the entry to reach the follower", func() bool { return c.node(follower).Status().Log.Last > last })
+		c.awaitPrecisely(10*ms, "the entry to reach the follower", func() bool { return c.node(follower).Status().Log.Last > last })
 		c.checkWaitsForDisk(leader, written)
 
 		c.start(down)
-		c.settle(afterReturn)
+		c.settle(resumeLimit)
 	})
 }
 
 // A sole voter commits on its own, so it has to wait for its disk. This includes the entry that
 // removes the other voter.
-func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
+func TestSoleVoterWaitsForItsDisk(t *testing.T) {
 	t.Parallel()
-	run(t, "from the start", setup{nodes: 1}, func(c *cluster) { c.checkWaitsForDisk(0, c.hangAndWrite(0)) })
-	run(t, "after a removal", setup{nodes: 2}, func(c *cluster) {
+	run(t, "from the start", options{nodes: 1}, func(c *cluster) { c.checkWaitsForDisk(0, c.hangAndWrite(0)) })
+	run(t, "after a removal", options{nodes: 2}, func(c *cluster) {
 		leader := c.leader()
 		other := c.followers()[0]
-		c.slowDisks(200*ms, leader)
-		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(other)))
+		c.setDiskLatency(200*ms, leader)
+		c.must(c.node(leader).Group.RemoveMember(context.Background(), nodeName(other)))
 
 		c.kill(leader, other) // discards anything the leader hasn't written yet
-		c.slowDisks(0, leader)
+		c.setDiskLatency(0, leader)
 		c.start(leader)
-		c.mustWrite(afterReturn, "without the removed member")
+		c.mustWrite(resumeLimit, "without the removed member")
 		c.checkWaitsForDisk(leader, c.hangAndWrite(leader))
 	})
 }
@@ -255,39 +255,39 @@ func TestLogIsKeptForASlowFollower(t *testing.T) {
 		cfg.SnapshotBytes = 2 << 20
 		cfg.DiskTimeout = time.Minute
 	}
-	runOnEachStore(t, setup{tune: tune}, func(c *cluster) {
+	runOnEachStore(t, options{tune: tune}, func(c *cluster) {
 		leader := c.leader()
 		slow := c.followers()[0]
-		has := c.node(slow).Status().Log.Last
+		lastIndex := c.node(slow).Status().Log.Last
 
-		c.hosts[slow].isHung.Store(true)
+		c.hosts[slow].diskHung.Store(true)
 		for range 24 {
 			c.put(leader, "k", make([]byte, 256<<10))
 		}
 
-		c.await(slowLimit, "a snapshot", func() bool { return c.node(leader).Status().Snapshot.Index >= has+12 })
-		if first := c.node(leader).Status().Log.First; first > has+1 {
+		c.await(slowLimit, "a snapshot", func() bool { return c.node(leader).Status().Snapshot.Index >= lastIndex+12 })
+		if first := c.node(leader).Status().Log.First; first > lastIndex+1 {
 			c.t.Errorf("the leader discarded entries that the follower needs: follower's last index = %d, leader's first index = %d",
-				has, first)
+				lastIndex, first)
 		}
 
-		c.hosts[slow].isHung.Store(false)
+		c.hosts[slow].diskHung.Store(false)
 		c.awaitEqualStates(slowLimit)
 	})
 }
 
 // The leader's disk is fast enough, but every commit depends on a follower that has a slow disk and
 // is also compacting its log. Writes must succeed even though they queue up behind several appends.
-func TestWritesOutlastASlowFollower(t *testing.T) {
+func TestWritesSucceedDespiteSlowFollower(t *testing.T) {
 	t.Parallel()
-	runOnEachStore(t, setup{nodes: 5, tune: snapshotsOften}, func(c *cluster) {
+	runOnEachStore(t, options{nodes: 5, tune: frequentSnapshots}, func(c *cluster) {
 		leader := c.leader()
 		followers := c.followers()
 		c.kill(followers[2:]...)
-		c.set(conditions{roundTrip: 50 * ms})
-		c.slowDisks(500*ms, leader)
-		c.slowDisks(800*ms, followers[0])
-		c.slowDisks(2*time.Second, followers[1])
+		c.setConditions(conditions{roundTrip: 50 * ms})
+		c.setDiskLatency(500*ms, leader)
+		c.setDiskLatency(800*ms, followers[0])
+		c.setDiskLatency(2*time.Second, followers[1])
 		c.mustWrite(slowLimit, "on slow disks")
 
 		var clients sync.WaitGroup
@@ -295,11 +295,11 @@ func TestWritesOutlastASlowFollower(t *testing.T) {
 		for i := range 200 {
 			host := c.running()[i%3]
 			clients.Go(func() {
-				began := time.Now()
+				start := time.Now()
 				if _, err := c.node(host).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
-					c.t.Errorf("write %d at %s: %v", i, name(host), err)
+					c.t.Errorf("write %d at %s: %v", i, nodeName(host), err)
 				}
-				longest.Store(max(longest.Load(), int64(time.Since(began))))
+				longest.Store(max(longest.Load(), int64(time.Since(start))))
 			})
 			time.Sleep(300 * ms)
 		}
@@ -310,12 +310,12 @@ func TestWritesOutlastASlowFollower(t *testing.T) {
 
 // When commit time is dominated by network latency, full entries should be pipelined instead of
 // being committed one at a time.
-func TestLargeWritesShareSlowRoundTrips(t *testing.T) {
+func TestLargeWritesArePipelined(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.node(c.leader())
-		c.set(conditions{roundTrip: 600 * ms})
-		c.slowDisks(450*ms, c.followers()...)
+		c.setConditions(conditions{roundTrip: 600 * ms})
+		c.setDiskLatency(450*ms, c.followers()...)
 		c.mustWrite(slowLimit, "on a high-latency network")
 
 		var results []<-chan error
@@ -324,9 +324,9 @@ func TestLargeWritesShareSlowRoundTrips(t *testing.T) {
 			results = append(results, inBackground(func() error { return writeAsLeader(leader, large) }))
 		}
 
-		began := time.Now()
+		start := time.Now()
 		for _, result := range results {
-			c.check(c.resultWithin(8*time.Second-time.Since(began), "a large write", result))
+			c.must(c.awaitResult(8*time.Second-time.Since(start), "a large write", result))
 		}
 	})
 }

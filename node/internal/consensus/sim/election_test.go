@@ -13,29 +13,29 @@ import (
 
 // longElectionTimeout raises the election timeout so that a scenario fails if it ever has to wait
 // for one.
-func patientCandidates(cfg *engine.Config) { cfg.ElectionTimeout = time.Minute }
+func longElectionTimeout(cfg *engine.Config) { cfg.ElectionTimeout = time.Minute }
 
 // awaitCandidate waits until raft enters the candidate state on host.
 func (c *cluster) awaitCandidate(limit time.Duration, host int) {
 	c.t.Helper()
-	c.await(limit, name(host)+" to become a candidate", func() bool {
+	c.await(limit, nodeName(host)+" to become a candidate", func() bool {
 		return c.node(host).Group.Report().Role == healthcheck.RoleCandidate
 	})
 }
 
 // Any two out of three voters should elect a leader as soon as both are running, regardless of what
 // they knew about the previous leader.
-func TestMajorityElectsAtOnce(t *testing.T) {
+func TestMajorityElectsLeaderImmediately(t *testing.T) {
 	t.Parallel()
-	for title, interrupt := range map[string]func(c *cluster, leader, away int){
+	for name, interrupt := range map[string]func(c *cluster, leader, down int){
 		"the leader restarts": func(c *cluster, leader, _ int) {
 			c.kill(leader)
 			c.start(leader)
 		},
-		"a follower with a shorter log returns": func(c *cluster, leader, away int) {
+		"a follower with a shorter log returns": func(c *cluster, leader, down int) {
 			c.put(leader, "a", nil)
 			c.kill(leader)
-			c.start(away)
+			c.start(down)
 		},
 		"both voters restart": func(c *cluster, _, _ int) {
 			both := c.running()
@@ -45,60 +45,60 @@ func TestMajorityElectsAtOnce(t *testing.T) {
 		"the cluster is new": func(c *cluster, _, _ int) { // only the bootstrapping node has log entries
 			c.kill(c.initialMembers()...)
 			for _, i := range c.initialMembers() {
-				c.empty(i)
+				c.removeDataDir(i)
 			}
 			c.start(c.initialMembers()...)
 		},
 	} {
-		run(t, title, setup{}, func(c *cluster) {
-			away := c.followers()[0]
-			c.kill(away)
+		run(t, name, options{}, func(c *cluster) {
+			down := c.followers()[0]
+			c.kill(down)
 
-			interrupt(c, c.leader(), away)
+			interrupt(c, c.leader(), down)
 
-			c.mustWrite(afterReturn, "with a majority running")
+			c.mustWrite(resumeLimit, "with a majority running")
 		})
 	}
 }
 
 func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{tune: patientCandidates}, func(c *cluster) {
+	simulate(t, options{tune: longElectionTimeout}, func(c *cluster) {
 		leader := c.leader()
-		away := c.followers()[0]
+		down := c.followers()[0]
 		survivor := c.followers()[1]
-		c.kill(away)
+		c.kill(down)
 		c.put(leader, "a", nil) // so that only the survivor can win
 		c.kill(leader)
-		c.awaitCandidate(pastRaftTimers, survivor)
+		c.awaitCandidate(maxRaftTimeout, survivor)
 
-		c.start(away)
-		c.mustWrite(afterReturn, "after the voter returned")
-		if now := c.leader(); now != survivor {
-			c.t.Errorf("leader = %s, want %s, which has the longer log", name(now), name(survivor))
+		c.start(down)
+		c.mustWrite(resumeLimit, "after the voter returned")
+		if got := c.leader(); got != survivor {
+			c.t.Errorf("leader = %s, want %s, which has the longer log", nodeName(got), nodeName(survivor))
 		}
 	})
 }
 
 // The voters must stop waiting for a candidate that crashes before requesting their votes.
-func TestCrashedCandidateIsNotAwaited(t *testing.T) {
+func TestVotersDoNotWaitForCrashedCandidate(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5, tune: patientCandidates}, func(c *cluster) {
+	simulate(t, options{nodes: 5, tune: longElectionTimeout}, func(c *cluster) {
 		candidate := c.rankedFollowers()[0]
-		c.hosts[candidate].isHung.Store(true)
+		c.hosts[candidate].diskHung.Store(true)
 		c.kill(c.leader())
-		c.awaitCandidate(afterCrash, candidate)
+		c.awaitCandidate(failoverLimit, candidate)
 		time.Sleep(200 * ms) // let the others learn of the candidate from its polls
 
 		c.kill(candidate)
-		c.mustWrite(afterReturn, "after the candidate's crash")
+		c.mustWrite(resumeLimit, "after the candidate's crash")
 	})
 }
 
 // A voter that is shutting down won't call an election, so the other voter must not defer to it.
 func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		stopping := c.rankedFollowers()[0]
 		c.writeInBackground(stopping) // shutdown blocks until this write completes
 		synctest.Wait()
@@ -110,9 +110,9 @@ func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
 
 // A former leader still has connections in raft's pool. They go stale when a peer restarts, which
 // must not prevent the node from getting that peer's vote.
-func TestVoteOverAnEndedConnection(t *testing.T) {
+func TestVoteSucceedsDespiteStaleConnection(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		former := c.rankedFollowers()[0]
 		restarted := c.rankedFollowers()[1]
@@ -122,7 +122,7 @@ func TestVoteOverAnEndedConnection(t *testing.T) {
 		c.makeLeader(leader)
 		c.kill(restarted)
 		c.start(restarted)
-		c.settle(afterReturn)
+		c.settle(resumeLimit)
 		time.Sleep(heartbeatTimeout) // wait for the liveness connection
 
 		term := c.term()
@@ -133,22 +133,22 @@ func TestVoteOverAnEndedConnection(t *testing.T) {
 
 // At startup, and when the leader goes silent, the voters should agree on a single election before
 // raft's own timers fire. The cause is logged in one line.
-func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
+func TestSilentLeaderIsReplacedInOneElection(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
-		const atStart = "no contact with a leader since this node started"
+	simulate(t, options{}, func(c *cluster) {
+		const startupCause = "no contact with a leader since this node started"
 		before := c.logged("election called")
-		if len(before) == 0 || before[0]["cause"] != atStart {
-			c.t.Errorf("elections logged at startup = %v, want the first to have cause %q", before, atStart)
+		if len(before) == 0 || before[0]["cause"] != startupCause {
+			c.t.Errorf("elections logged at startup = %v, want the first to have cause %q", before, startupCause)
 		}
 
 		leader := c.leader()
 		term := c.term()
-		c.separate(leader, c.followers()...)
-		c.mustWrite(heartbeatTimeout+afterReturn, "after the partition")
+		c.partition(leader, c.followers()...)
+		c.mustWrite(heartbeatTimeout+resumeLimit, "after the partition")
 
-		if now := c.term(); now != term+1 {
-			c.t.Errorf("term = %d, want %d", now, term+1)
+		if got := c.term(); got != term+1 {
+			c.t.Errorf("term = %d, want %d", got, term+1)
 		}
 
 		called := c.logged("election called")[len(before):]
@@ -157,8 +157,8 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 		}
 		for field, want := range map[string]any{
 			"cause":  "no contact with a leader within the leader timeout (250ms)",
-			"node":   name(c.leader()),
-			"leader": name(leader),
+			"node":   nodeName(c.leader()),
+			"leader": nodeName(leader),
 			"term":   float64(term),
 			"agreed": 2.0,
 			"late":   "0s",
@@ -176,13 +176,13 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 
 // After a long outage, a follower should hear from the leader as soon as it returns. Left to
 // itself, raft would back off for a second between heartbeats and even longer between appends.
-func TestLeaderReachesAFollowerThatReturns(t *testing.T) {
+func TestLeaderContactsRestartedFollowerPromptly(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		follower := c.followers()[0]
 		for range 4 {
 			c.kill(follower)
-			time.Sleep(c.between(5*time.Second, 6*time.Second))
+			time.Sleep(c.randDuration(5*time.Second, 6*time.Second))
 			c.start(follower)
 			c.awaitReady(200*ms, follower) // heartbeats are retried every 50 ms
 		}
@@ -192,22 +192,22 @@ func TestLeaderReachesAFollowerThatReturns(t *testing.T) {
 // A candidate stores a new term but is partitioned before it can request votes, so the old leader
 // stays in place. The leader must find out about the new term when the candidate returns, even
 // though raft ignores the term in heartbeat responses.
-func TestMemberReturnsInALaterTerm(t *testing.T) {
+func TestMemberWithHigherTermCanRejoin(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		candidate := c.rankedFollowers()[0]
-		c.slowDisks(2*afterCrash, candidate)
-		c.feignCrash(leader)
-		c.awaitCandidate(afterCrash, candidate)
+		c.setDiskLatency(2*failoverLimit, candidate)
+		c.fakeCrash(leader)
+		c.awaitCandidate(failoverLimit, candidate)
 
 		c.heal()
-		c.feignCrash(candidate)
+		c.fakeCrash(candidate)
 		c.await(heartbeatTimeout, "the term to increase", func() bool { return c.term() > term })
 
 		c.kill(candidate)
-		c.slowDisks(0, candidate)
+		c.setDiskLatency(0, candidate)
 		c.heal()
 		time.Sleep(heartbeatTimeout) // wait for an append to the candidate to fail
 		c.checkLeader(leader, term)
@@ -219,20 +219,20 @@ func TestMemberReturnsInALaterTerm(t *testing.T) {
 
 // A poll takes so long that raft's own timer fires, making the voter a candidate and clearing the
 // leader it suspected. The voter should still call an election when the poll completes.
-func TestSlowCampaignIsFinished(t *testing.T) {
+func TestSlowPollStillStartsElection(t *testing.T) {
 	t.Parallel()
 	const leader, candidate, voter = 0, 1, 2
 	const roundTrip = 600 * ms
 	tune := func(cfg *engine.Config) {
-		patientCandidates(cfg)
+		longElectionTimeout(cfg)
 		cfg.RPCTimeout = 2 * time.Second
 		cfg.HeartbeatTimeout = roundTrip / 10 // raft's timer fires during the first poll
-		if cfg.ID == name(voter) {
+		if cfg.ID == nodeName(voter) {
 			cfg.HeartbeatTimeout = 2 * time.Second // keeps raft in the follower state
 		}
 	}
 
-	simulate(t, setup{tune: tune}, func(c *cluster) {
+	simulate(t, options{tune: tune}, func(c *cluster) {
 		c.makeLeader(leader)
 		time.Sleep(heartbeatTimeout) // wait for the liveness connections
 
@@ -243,47 +243,47 @@ func TestSlowCampaignIsFinished(t *testing.T) {
 		c.reset(leader)
 		c.heal()
 		synctest.Wait() // let crash detection dial while the network is still fast
-		c.set(conditions{roundTrip: roundTrip})
+		c.setConditions(conditions{roundTrip: roundTrip})
 
 		c.awaitCandidate(roundTrip, candidate)
 		// Ending raft's candidacy uses one term, and the election uses another.
 		c.await(roundTrip+roundTrip/2, "the election after the poll", func() bool { return c.term() == term+2 })
-		c.set(lan)
-		c.mustWrite(2*roundTrip+afterReturn, "after the election")
+		c.setConditions(lan)
+		c.mustWrite(2*roundTrip+resumeLimit, "after the election")
 	})
 }
 
 // If a vote can no longer arrive, the candidate should give up on it without waiting for the
 // request's stall timeout.
-func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
+func TestCandidateStopsWaitingForLostVote(t *testing.T) {
 	t.Parallel()
 	// A poll that fails or hangs on a blackholed connection is only counted after the RPC timeout.
 	// Allow additional time for the next poll to reconnect and for the election itself.
 	limit := func(c *cluster, candidate int) time.Duration {
-		return 2*c.node(candidate).Config().RPCTimeout + heartbeatTimeout + afterReturn
+		return 2*c.node(candidate).Config().RPCTimeout + heartbeatTimeout + resumeLimit
 	}
 
-	run(t, "the voter's disk hangs", setup{}, func(c *cluster) {
+	run(t, "the voter's disk hangs", options{}, func(c *cluster) {
 		leader := c.leader()
 		candidate := c.rankedFollowers()[0]
-		c.hosts[c.rankedFollowers()[1]].isHung.Store(true)
+		c.hosts[c.rankedFollowers()[1]].diskHung.Store(true)
 		c.kill(leader)
-		c.awaitCandidate(afterCrash, candidate)
+		c.awaitCandidate(failoverLimit, candidate)
 		c.start(leader)
 		c.mustWrite(limit(c, candidate), "after the old leader's return")
 	})
 
-	run(t, "the request is lost", setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+	run(t, "the request is lost", options{net: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
 		term := c.term()
 		followers := c.rankedFollowers()
 		candidate := followers[0]
 		c.kill(c.leader())
-		c.within(afterReturn, "the election", func() bool { return c.term() > term })
+		c.awaitPrecisely(resumeLimit, "the election", func() bool { return c.term() > term })
 		synctest.Wait() // the request is now in flight
 
-		c.forgetBusy(candidate, followers[1])
+		c.blackholeBusy(candidate, followers[1])
 		c.mustWrite(limit(c, candidate), "after the request was lost")
-		if now := c.term(); now == term+1 {
+		if got := c.term(); got == term+1 {
 			c.t.Error("the first election succeeded, but its vote request should have been lost")
 		}
 	})
@@ -292,17 +292,17 @@ func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
 // The candidate is paused between requesting votes and its next poll, as can happen on a busy
 // machine. The others form a leaderless majority, but must not throw their votes away by starting
 // another election.
-func TestVotersAwaitTheirCandidate(t *testing.T) {
+func TestVotersWaitForPausedCandidate(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5, slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+	simulate(t, options{nodes: 5, net: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
 		term := c.term()
 		candidate := c.rankedFollowers()[0]
 		c.kill(c.leader())
-		c.within(afterReturn, "the election", func() bool { return c.term() > term })
+		c.awaitPrecisely(resumeLimit, "the election", func() bool { return c.term() > term })
 		synctest.Wait() // the requests are now in flight
 
 		c.pause(candidate, 600*ms)
-		c.mustWrite(600*ms+afterReturn, "after the candidate's pause")
+		c.mustWrite(600*ms+resumeLimit, "after the candidate's pause")
 		c.checkLeader(candidate, term+1)
 	})
 }
@@ -311,83 +311,83 @@ func TestVotersAwaitTheirCandidate(t *testing.T) {
 // term. The leader carries on and later goes silent without ever seeing that term. The other
 // follower therefore loses its first election, and must retry without waiting for the silent
 // leader's vote.
-func TestLostVoteCostsNoTimeout(t *testing.T) {
+func TestLostElectionIsRetriedWithoutTimeout(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: lan}, func(c *cluster) {
+	simulate(t, options{net: lan}, func(c *cluster) {
 		leader := c.leader()
 		followers := c.rankedFollowers()
-		spent := followers[0]
+		alreadyVoted := followers[0]
 
-		c.slowDisks(5*ms, spent)
-		c.separate(leader, followers...)
-		c.within(time.Second, "the election to start", func() bool { return c.node(spent).Group.Report().Role == "candidate" })
+		c.setDiskLatency(5*ms, alreadyVoted)
+		c.partition(leader, followers...)
+		c.awaitPrecisely(time.Second, "the election to start", func() bool { return c.node(alreadyVoted).Group.Report().Role == "candidate" })
 
 		c.heal()
-		c.separate(spent, leader, followers[1])
+		c.partition(alreadyVoted, leader, followers[1])
 		time.Sleep(3300 * ms)
 		c.put(leader, "a", nil)
 
 		c.heal()
-		c.separate(leader, followers...)
-		c.t.Log(c.mustWrite(heartbeatTimeout+afterReturn, "after the leader was cut off"))
+		c.partition(leader, followers...)
+		c.t.Log(c.mustWrite(heartbeatTimeout+resumeLimit, "after the leader was cut off"))
 	})
 }
 
 // Before it can call an election, a voter has to end its previous candidacy, which requires a write
 // to its slow disk. raft's timers fire on the other voters in the meantime. They must not start
 // their own elections, because the extra disk writes would delay this one.
-func TestSlowEndOfACandidacyIsNotDisturbed(t *testing.T) {
+func TestVotersWaitWhileSlowNodeEndsCandidacy(t *testing.T) {
 	t.Parallel()
 	const candidate = 4
 	const fsync = 4 * time.Second // upper bound on raft's first timeout after startup
 	tune := func(cfg *engine.Config) {
-		toleratesHungDisks(cfg)
-		if cfg.ID == name(candidate) {
-			patientCandidates(cfg) // keep its first candidacy from timing out
+		tolerateHungDisks(cfg)
+		if cfg.ID == nodeName(candidate) {
+			longElectionTimeout(cfg) // keep its first candidacy from timing out
 		}
 	}
 
-	simulate(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
+	simulate(t, options{nodes: 5, tune: tune}, func(c *cluster) {
 		term := c.term()
 		c.kill(0, 1, 2, 3)
-		c.awaitCandidate(pastRaftTimers, candidate)
+		c.awaitCandidate(maxRaftTimeout, candidate)
 
-		c.slowDisks(fsync, candidate)
+		c.setDiskLatency(fsync, candidate)
 		c.start(1, 2, 3)
-		c.slowDisks(fsync, 1, 2, 3)
+		c.setDiskLatency(fsync, 1, 2, 3)
 
 		// Allow four writes: two terms on the candidate, then a term and a vote on each voter.
-		c.await(4*fsync+afterReturn, "the candidate to win", func() bool { return c.leader() == candidate })
-		if now := c.term(); now != term+2 {
-			c.t.Errorf("term = %d, want %d", now, term+2)
+		c.await(4*fsync+resumeLimit, "the candidate to win", func() bool { return c.leader() == candidate })
+		if got := c.term(); got != term+2 {
+			c.t.Errorf("term = %d, want %d", got, term+2)
 		}
 	})
 }
 
 // Only the lowest-ranked voter can reach a majority, so it skips the others. It must win even
 // though storing its term and vote takes longer than raft's election timeout.
-func TestLastVoterWinsOnASlowDisk(t *testing.T) {
+func TestLowestRankedVoterWinsDespiteSlowDisk(t *testing.T) {
 	t.Parallel()
 	for range 2 { // repeat, since raft's timers are randomised
-		run(t, "star", setup{nodes: 4}, func(c *cluster) {
+		run(t, "star", options{nodes: 4}, func(c *cluster) {
 			const fsync = 2 * time.Second
 			spokes := c.rankedFollowers()[:2]
-			c.slowDisks(fsync, c.rankedFollowers()[2])
+			c.setDiskLatency(fsync, c.rankedFollowers()[2])
 			c.put(c.leader(), "a", nil) // let the hub notice that its disk is slow
 			time.Sleep(fsync)
 			c.settle(heartbeatTimeout)
 
 			term := c.term()
 			for _, i := range spokes {
-				c.separate(i, spokes...)
+				c.partition(i, spokes...)
 			}
 			c.kill(c.leader())
 
 			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
 			// If raft's timer fires just before the election, ending that candidacy uses an extra
 			// term. A second election would use two more.
-			if now := c.term(); now > term+2 {
-				c.t.Errorf("term = %d, want at most %d", now, term+2)
+			if got := c.term(); got > term+2 {
+				c.t.Errorf("term = %d, want at most %d", got, term+2)
 			}
 		})
 	}
@@ -395,16 +395,16 @@ func TestLastVoterWinsOnASlowDisk(t *testing.T) {
 
 // The two top-ranked voters cannot reach each other, so each one ranks first within its own
 // majority. They may split the vote once, but only the higher-ranked one should try again.
-func TestRivalsThatCannotReachEachOther(t *testing.T) {
+func TestPartitionedCandidatesDoNotKeepSplittingVote(t *testing.T) {
 	t.Parallel()
 	for seed, fsync := range []time.Duration{0, 5 * ms, 300 * ms, 900 * ms} {
 		for _, roundTrip := range []time.Duration{lan.roundTrip, 200 * ms} {
-			opts := setup{nodes: 5, seed: uint64(seed), slow: conditions{roundTrip: roundTrip}}
+			opts := options{nodes: 5, seed: uint64(seed), net: conditions{roundTrip: roundTrip}}
 			run(t, fmt.Sprintf("fsync=%v,rtt=%v", fsync, roundTrip), opts, func(c *cluster) {
 				time.Sleep(20 * roundTrip) // wait for the spare connections to open
 				rivals := c.rankedFollowers()[:2]
-				c.separate(rivals[0], rivals[1])
-				c.slowDisks(fsync, c.followers()...)
+				c.partition(rivals[0], rivals[1])
+				c.setDiskLatency(fsync, c.followers()...)
 
 				c.kill(c.leader())
 				c.t.Log(c.mustWrite(heartbeatTimeout+16*(fsync+roundTrip), "after the kill"))
@@ -415,24 +415,24 @@ func TestRivalsThatCannotReachEachOther(t *testing.T) {
 
 // A node logs once when it loses its majority, including the causes, and again when it recovers.
 // raft's repetitive messages in between are demoted to debug level.
-func TestLogOfANodeWithoutAMajority(t *testing.T) {
+func TestLossOfMajorityIsLoggedOnce(t *testing.T) {
 	t.Parallel()
-	const began = "no known leader with a majority; this node cannot accept writes"
-	const ended = "found a leader with a majority again"
+	const outageMsg = "no known leader with a majority; this node cannot accept writes"
+	const recoveredMsg = "found a leader with a majority again"
 	for survivor := range 2 { // n1 is the leader and n2 is a follower
-		run(t, name(survivor), setup{}, func(c *cluster) {
+		run(t, nodeName(survivor), options{}, func(c *cluster) {
 			c.makeLeader(0)
 			down := without(c.initialMembers(), survivor)
 			c.kill(down...)
 			before := len(c.logs.String())
-			time.Sleep(pastRaftTimers + 5*4*heartbeatTimeout) // five times raft's maximum election timeout
+			time.Sleep(maxRaftTimeout + 5*4*heartbeatTimeout) // five times raft's maximum election timeout
 
-			outages := c.logged(began)
+			outages := c.logged(outageMsg)
 			if len(outages) != 1 {
 				c.t.Fatalf("the outage was logged %d times, want once", len(outages))
 			}
 			causes, _ := outages[0]["unreachable"].(map[string]any)
-			if causes[name(down[0])] == nil || causes[name(down[1])] == nil {
+			if causes[nodeName(down[0])] == nil || causes[nodeName(down[1])] == nil {
 				c.t.Errorf("logged causes = %v, want one for each node that is down", causes)
 			}
 
@@ -442,7 +442,7 @@ func TestLogOfANodeWithoutAMajority(t *testing.T) {
 			}
 
 			c.start(down[0])
-			c.await(heartbeatTimeout, "the end of the outage to be logged", func() bool { return len(c.logged(ended)) > 0 })
+			c.await(heartbeatTimeout, "the end of the outage to be logged", func() bool { return len(c.logged(recoveredMsg)) > 0 })
 		})
 	}
 }

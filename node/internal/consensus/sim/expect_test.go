@@ -22,36 +22,36 @@ const (
 
 	// discoveryInterval is the maximum interval between a node's requests to join, or to find out
 	// whether it has been removed.
-	askPause = time.Second
+	discoveryInterval = time.Second
 
 	// checkInterval is the interval between membership checks.
-	checkPause = 250 * ms
+	checkInterval = 250 * ms
 
 	// joinLimit is the time allowed for an empty node to become a voter in a cluster that has a
 	// leader. It covers the join request and up to three membership changes: admitting the node,
 	// removing the member it replaces and promoting it.
-	joinLimit = askPause + 3*checkPause
+	joinLimit = discoveryInterval + 3*checkInterval
 
 	// applyLimit is the time allowed for all members to apply a committed entry. raft propagates
 	// the commit index within 200 ms.
-	spreadLimit = 300 * ms
+	applyLimit = 300 * ms
 
 	// catchUpLimit is the time allowed for a newly started member to catch up. The leader notices
 	// the member on its next heartbeat, which raft sends within 400 ms.
-	catchUpLimit = 400*ms + spreadLimit
+	catchUpLimit = 400*ms + applyLimit
 
 	// quietPeriod is how long to watch for something that must not happen. It is long enough for
 	// every election timeout to expire twice.
-	quietTime = 2 * leaderLimit
+	quietPeriod = 2 * leaderLimit
 )
 
 // runOnEachStore runs a scenario once for each log store.
-func runOnEachStore(t *testing.T, s setup, scenario func(*cluster)) {
+func runOnEachStore(t *testing.T, opts options, scenario func(*cluster)) {
 	for _, store := range consensus.LogStores() {
-		withStore := s
+		withStore := opts
 		withStore.tune = func(cfg *engine.Config) {
-			if s.tune != nil {
-				s.tune(cfg)
+			if opts.tune != nil {
+				opts.tune(cfg)
 			}
 			cfg.LogStore = consensus.LogStore(store)
 		}
@@ -71,12 +71,12 @@ func (c *cluster) changeContext() context.Context {
 func (c *cluster) wipe(hosts ...int) {
 	c.kill(hosts...)
 	for _, i := range hosts {
-		c.empty(i)
+		c.removeDataDir(i)
 	}
 }
 
 // findMember looks up id in the member list reported by host.
-func (c *cluster) listing(host int, id string) (m healthcheck.Member, isListed bool) {
+func (c *cluster) findMember(host int, id string) (m healthcheck.Member, ok bool) {
 	members := c.node(host).Group.Report().Members
 	i := slices.IndexFunc(members, func(m healthcheck.Member) bool { return m.ID == id })
 	if i < 0 {
@@ -89,20 +89,20 @@ func (c *cluster) listing(host int, id string) (m healthcheck.Member, isListed b
 // its current member id.
 func (c *cluster) awaitVoter(limit time.Duration, host int) {
 	c.t.Helper()
-	c.await(limit, "all nodes to list "+name(host)+" as a ready voter", func() bool {
-		own := c.node(host).Group.Report()
-		return own.Ready && !slices.ContainsFunc(c.running(), func(i int) bool {
-			m, _ := c.listing(i, own.ID)
-			return !m.Voter || m.Member != own.Member
+	c.await(limit, "all nodes to list "+nodeName(host)+" as a ready voter", func() bool {
+		self := c.node(host).Group.Report()
+		return self.Ready && !slices.ContainsFunc(c.running(), func(i int) bool {
+			m, _ := c.findMember(i, self.ID)
+			return !m.Voter || m.Member != self.Member
 		})
 	})
 }
 
 // awaitReason waits until the node's Report.Reason contains all the given substrings.
-func (c *cluster) awaitReason(limit time.Duration, host int, texts ...string) {
+func (c *cluster) awaitReason(limit time.Duration, host int, substrings ...string) {
 	c.t.Helper()
-	c.await(limit, fmt.Sprintf("%s to report %q", name(host), texts), func() bool {
-		return containsAll(c.node(host).Group.Report().Reason, texts...)
+	c.await(limit, fmt.Sprintf("%s to report %q", nodeName(host), substrings), func() bool {
+		return containsAll(c.node(host).Group.Report().Reason, substrings...)
 	})
 }
 
@@ -126,7 +126,7 @@ func (c *cluster) awaitEqualStates(limit time.Duration) {
 	c.await(limit, "all nodes to reach the same state", func() bool {
 		states := make(map[string]bool)
 		for _, i := range c.running() {
-			c.check(c.node(i).Err())
+			c.must(c.node(i).Err())
 			states[fmt.Sprint(c.node(i).StateHash())] = true
 		}
 		return len(states) == 1
@@ -134,10 +134,10 @@ func (c *cluster) awaitEqualStates(limit time.Duration) {
 }
 
 // mustNotHappen fails the test if cond returns true at any point during quietPeriod.
-func (c *cluster) mustNotHappen(what string, happens func() bool) {
+func (c *cluster) mustNotHappen(what string, cond func() bool) {
 	c.t.Helper()
-	for end := time.Now().Add(quietTime); time.Now().Before(end); time.Sleep(50 * ms) {
-		if happens() {
+	for deadline := time.Now().Add(quietPeriod); time.Now().Before(deadline); time.Sleep(50 * ms) {
+		if cond() {
 			c.t.Fatal(what)
 		}
 	}
@@ -156,20 +156,20 @@ func (c *cluster) wantValue(host int, key, want string) {
 	c.t.Helper()
 	got, err := c.node(host).Get(context.Background(), []byte(key), engine.ReadOptions{Level: engine.Linearizable})
 	if err != nil {
-		c.t.Errorf("Get(%q) on %s: %v", key, name(host), err)
+		c.t.Errorf("Get(%q) on %s: %v", key, nodeName(host), err)
 		return
 	}
 	if string(got.Value) != want {
-		c.t.Errorf("Get(%q) on %s = %q, want %q", key, name(host), got.Value, want)
+		c.t.Errorf("Get(%q) on %s = %q, want %q", key, nodeName(host), got.Value, want)
 	}
 }
 
 // wantError checks that err wraps target and that its message contains all the given substrings.
-func (c *cluster) wantError(err, target error, texts ...string) {
+func (c *cluster) wantError(err, target error, substrings ...string) {
 	c.t.Helper()
 	if !errors.Is(err, target) {
 		c.t.Errorf("error = %v, want it to wrap %q", err, target)
 		return
 	}
-	c.wantContains("error", err.Error(), texts...)
+	c.wantContains("error", err.Error(), substrings...)
 }

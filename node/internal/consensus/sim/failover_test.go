@@ -17,23 +17,23 @@ import (
 var lan = conditions{roundTrip: 200 * time.Microsecond}
 
 // With a fast network and fast disks, killing the leader should stall writes for at most 100 ms.
-func TestKilledLeaderStallsBriefly(t *testing.T) {
+func TestWritesResumeQuicklyAfterLeaderCrash(t *testing.T) {
 	t.Parallel()
 	for seed, nodes := range []int{3, 3, 5, 5} {
-		run(t, fmt.Sprintf("nodes=%d,seed=%d", nodes, seed), setup{nodes: nodes, seed: uint64(seed), slow: lan}, func(c *cluster) {
+		run(t, fmt.Sprintf("nodes=%d,seed=%d", nodes, seed), options{nodes: nodes, seed: uint64(seed), net: lan}, func(c *cluster) {
 			var longest time.Duration
 			for range 10 {
-				c.slowDisks(c.between(ms/10, 3*ms), c.initialMembers()...)
+				c.setDiskLatency(c.randDuration(ms/10, 3*ms), c.initialMembers()...)
 				leader := c.leader()
 				interrupted := c.writeInBackground(leader)
-				time.Sleep(c.between(0, 3*ms))
+				time.Sleep(c.randDuration(0, 3*ms))
 
 				c.kill(leader)
 				longest = max(longest, c.mustWrite(100*ms, "after the kill"))
 
 				<-interrupted
 				c.start(leader)
-				time.Sleep(c.between(600*ms, 800*ms))
+				time.Sleep(c.randDuration(600*ms, 800*ms))
 			}
 			c.t.Log("longest stall:", longest)
 		})
@@ -42,18 +42,18 @@ func TestKilledLeaderStallsBriefly(t *testing.T) {
 
 // During shutdown, the leader spends about ten round trips checking its successor. It should keep
 // accepting writes in the meantime.
-func TestStoppedLeaderStallsBriefly(t *testing.T) {
+func TestWritesContinueDuringLeaderShutdown(t *testing.T) {
 	t.Parallel()
 	const roundTrip = 20 * ms
-	for first := time.Duration(0); first < 15*roundTrip; first += 2 * roundTrip {
-		run(t, fmt.Sprint("after=", first), setup{slow: conditions{roundTrip: roundTrip}}, func(c *cluster) {
+	for delay := time.Duration(0); delay < 15*roundTrip; delay += 2 * roundTrip {
+		run(t, fmt.Sprint("after=", delay), options{net: conditions{roundTrip: roundTrip}}, func(c *cluster) {
 			time.Sleep(time.Second) // wait for the spare connections to open
 			stopped := inBackground(c.node(c.leader()).Close)
-			time.Sleep(first)
+			time.Sleep(delay)
 
-			_, isAcknowledged := c.nextWrite(5 * roundTrip)
-			c.check(<-stopped) // a concurrent second Close would freeze virtual time
-			if !isAcknowledged {
+			_, ok := c.timeNextWrite(5 * roundTrip)
+			c.must(<-stopped) // a concurrent second Close would freeze virtual time
+			if !ok {
 				c.t.Error("no write was acknowledged within five round trips")
 			}
 		})
@@ -62,12 +62,12 @@ func TestStoppedLeaderStallsBriefly(t *testing.T) {
 
 // The leader restarts before its followers have redialled. They should still detect the crash,
 // because a different process answers on its port.
-func TestLeaderRestartsAtOnce(t *testing.T) {
+func TestImmediateLeaderRestartIsDetected(t *testing.T) {
 	t.Parallel()
 	// The default 250 ms leader timeout could expire during the handshake with the new process.
 	longTimeout := func(cfg *engine.Config) { cfg.HeartbeatTimeout = 2 * time.Second }
 	// Killing a simulated process takes up to 50 ms, and the followers' dials arrive after 75 ms.
-	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}, tune: longTimeout}, func(c *cluster) {
+	simulate(t, options{net: conditions{roundTrip: 50 * ms}, tune: longTimeout}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 
@@ -78,39 +78,39 @@ func TestLeaderRestartsAtOnce(t *testing.T) {
 		if !strings.Contains(c.logs.String(), "the leader has restarted") {
 			c.t.Error("no follower logged the leader's restart")
 		}
-		if now := c.term(); now != term+1 {
-			c.t.Errorf("term = %d, want %d", now, term+1)
+		if got := c.term(); got != term+1 {
+			c.t.Errorf("term = %d, want %d", got, term+1)
 		}
 	})
 }
 
 // Writes should resume as soon as a majority is available, no matter how long the outage lasted.
-func TestMajorityReturns(t *testing.T) {
+func TestWritesResumeWhenMajorityReturns(t *testing.T) {
 	t.Parallel()
-	for _, away := range []time.Duration{700 * ms, 3 * time.Second, 7 * time.Second, 25 * time.Second} {
-		run(t, fmt.Sprint("processes/outage=", away), setup{slow: lan}, func(c *cluster) {
+	for _, outage := range []time.Duration{700 * ms, 3 * time.Second, 7 * time.Second, 25 * time.Second} {
+		run(t, fmt.Sprint("processes/outage=", outage), options{net: lan}, func(c *cluster) {
 			down := c.followers()
 			c.kill(down...)
-			time.Sleep(away)
+			time.Sleep(outage)
 			c.start(down[0])
 			c.mustWrite(500*ms, "after a majority became available")
 		})
 
-		run(t, fmt.Sprint("hosts/outage=", away), setup{slow: lan}, func(c *cluster) {
+		run(t, fmt.Sprint("hosts/outage=", outage), options{net: lan}, func(c *cluster) {
 			down := c.followers()
 			c.killHost(down[0])
 			c.killHost(down[1])
-			time.Sleep(away)
+			time.Sleep(outage)
 			c.heal()
 			c.start(down[0])
 			c.mustWrite(500*ms, "after a majority became available")
 		})
 
-		run(t, fmt.Sprint("network/outage=", away), setup{slow: lan}, func(c *cluster) {
+		run(t, fmt.Sprint("network/outage=", outage), options{net: lan}, func(c *cluster) {
 			for _, i := range c.initialMembers() {
-				c.separate(i, c.initialMembers()...)
+				c.partition(i, c.initialMembers()...)
 			}
-			time.Sleep(away)
+			time.Sleep(outage)
 			c.heal()
 			c.t.Log(c.mustWrite(2*time.Second, "after a majority became available"))
 		})
@@ -119,20 +119,20 @@ func TestMajorityReturns(t *testing.T) {
 
 // A firewall loses its connection table and drops all packets on existing connections. Each node
 // has several spare connections and must not wait for them to time out one by one.
-func TestForgottenConnections(t *testing.T) {
+func TestClusterRecoversFromBlackholedConnections(t *testing.T) {
 	t.Parallel()
-	run(t, "all nodes", setup{slow: lan}, func(c *cluster) {
+	run(t, "all nodes", options{net: lan}, func(c *cluster) {
 		for _, i := range c.initialMembers() {
-			c.forget(i)
+			c.blackhole(i)
 		}
 		c.t.Log(c.mustWrite(5*time.Second, "after the connections were blackholed"))
 		c.awaitReady(15*time.Second, c.initialMembers()...)
 	})
 
 	for range 8 { // the result depends on the order in which the connections are used
-		run(t, "one follower", setup{slow: lan}, func(c *cluster) {
+		run(t, "one follower", options{net: lan}, func(c *cluster) {
 			follower := c.followers()[0]
-			c.forget(follower)
+			c.blackhole(follower)
 			time.Sleep(1500 * ms)
 			c.awaitReady(3*time.Second, follower)
 		})
@@ -141,13 +141,13 @@ func TestForgottenConnections(t *testing.T) {
 
 // Four of the five nodes can only reach the fifth, the hub. If one of them outranks the hub, the
 // hub skips it after two heartbeat timeouts.
-func TestStar(t *testing.T) {
+func TestStarTopologyElectsLeader(t *testing.T) {
 	t.Parallel()
 	for hub := range 4 {
-		run(t, fmt.Sprint("hub=", hub), setup{nodes: 5}, func(c *cluster) {
+		run(t, fmt.Sprint("hub=", hub), options{nodes: 5}, func(c *cluster) {
 			spokes := without(c.initialMembers(), c.followers()[hub])
 			for _, i := range spokes {
-				c.separate(i, spokes...)
+				c.partition(i, spokes...)
 			}
 			c.t.Log(c.mustWrite(4*time.Second, "in a star topology"))
 		})
@@ -155,22 +155,22 @@ func TestStar(t *testing.T) {
 }
 
 // Shutdown must not wait for a vote from a peer whose disk is hung.
-func TestStopBesideAHungVoter(t *testing.T) {
+func TestShutdownDoesNotWaitForHungVoter(t *testing.T) {
 	t.Parallel()
 	for hung := range 2 { // in one of the two runs, the stopping node is the candidate
-		run(t, fmt.Sprint("hung=", hung), setup{}, func(c *cluster) {
+		run(t, fmt.Sprint("hung=", hung), options{}, func(c *cluster) {
 			followers := c.followers()
 			slices.SortFunc(followers, func(a, b int) int {
 				return cmp.Compare(c.node(a).Group.Report().Member, c.node(b).Group.Report().Member)
 			})
 
-			c.hosts[followers[hung]].isHung.Store(true)
+			c.hosts[followers[hung]].diskHung.Store(true)
 			c.kill(c.leader())
 			time.Sleep(300 * ms)
 
-			began := time.Now()
-			c.check(c.stop(followers[1-hung]))
-			if took := time.Since(began); took > 500*ms {
+			start := time.Now()
+			c.must(c.stop(followers[1-hung]))
+			if took := time.Since(start); took > 500*ms {
 				c.t.Errorf("shutdown took %v, want at most 500ms", took)
 			}
 		})
@@ -179,12 +179,12 @@ func TestStopBesideAHungVoter(t *testing.T) {
 
 // A voter's disk hangs while it is storing its vote. Once the old leader is back, the candidate can
 // form a majority without that vote and should stop waiting for it.
-func TestHungVoterDelaysNoMajority(t *testing.T) {
+func TestHungVoterDoesNotBlockElection(t *testing.T) {
 	t.Parallel()
 	for hung := range 2 {
-		run(t, fmt.Sprint("follower=", hung), setup{}, func(c *cluster) {
+		run(t, fmt.Sprint("follower=", hung), options{}, func(c *cluster) {
 			leader := c.leader()
-			c.hosts[c.followers()[hung]].isHung.Store(true)
+			c.hosts[c.followers()[hung]].diskHung.Store(true)
 			c.kill(leader)
 			time.Sleep(500 * ms)
 			c.start(leader)
@@ -195,26 +195,26 @@ func TestHungVoterDelaysNoMajority(t *testing.T) {
 
 // A candidate's disk hangs while it is abandoning a lost election to call a new one. It must still
 // be able to shut down.
-func TestCandidateWithAHungDiskStops(t *testing.T) {
+func TestCandidateWithHungDiskCanShutDown(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		followers := c.rankedFollowers()
 		candidate := followers[0]
 
-		c.hosts[followers[1]].isHung.Store(true)
+		c.hosts[followers[1]].diskHung.Store(true)
 		c.kill(leader)
 		time.Sleep(300 * ms)
-		c.hosts[candidate].isHung.Store(true)
+		c.hosts[candidate].diskHung.Store(true)
 		c.start(leader)
 		time.Sleep(3 * time.Second)
 
 		stopped := inBackground(func() error { return c.stop(candidate) })
 		defer func() { // unblock a stuck shutdown before the cluster is closed
-			c.hosts[candidate].isHung.Store(false)
+			c.hosts[candidate].diskHung.Store(false)
 			time.Sleep(time.Second)
 		}()
-		if err := c.resultWithin(10*time.Second, "shutdown", stopped); err == nil {
+		if err := c.awaitResult(10*time.Second, "shutdown", stopped); err == nil {
 			c.t.Error("Close returned nil, want an error because the disk is hung")
 		}
 	})
@@ -223,26 +223,26 @@ func TestCandidateWithAHungDiskStops(t *testing.T) {
 // The leader's election request has to wait for a new connection and is overtaken by heartbeats.
 // The follower will still act on the request, so its responses to those heartbeats must not count
 // towards the lease.
-func TestLeaderWhoseRequestIsLateIsNotPrimary(t *testing.T) {
+func TestDelayedElectionRequestCancelsLease(t *testing.T) {
 	t.Parallel()
-	for _, away := range []time.Duration{1550 * ms, 1650 * ms, 1750 * ms} {
-		run(t, fmt.Sprint("outage=", away), setup{slow: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
+	for _, outage := range []time.Duration{1550 * ms, 1650 * ms, 1750 * ms} {
+		run(t, fmt.Sprint("outage=", outage), options{net: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
 			old := c.leader()
 			follower := c.followers()[0]
 			absent := c.followers()[1]
 
-			c.separate(absent, old, follower)
-			c.separate(old, follower)
+			c.partition(absent, old, follower)
+			c.partition(old, follower)
 			c.refuse(old, follower)
 			c.resetFrom(old, follower)
-			time.Sleep(away)
+			time.Sleep(outage)
 			c.heal()
-			c.separate(absent, old, follower)
+			c.partition(absent, old, follower)
 
-			var hasAsked atomic.Bool
-			c.listen(func(way route, data []byte) {
-				if way == (route{old, follower}) && bytes.Contains(data, []byte(`"election"`)) {
-					hasAsked.Store(true)
+			var requested atomic.Bool
+			c.setTap(func(r route, data []byte) {
+				if r == (route{old, follower}) && bytes.Contains(data, []byte(`"election"`)) {
+					requested.Store(true)
 				}
 			})
 
@@ -251,7 +251,7 @@ func TestLeaderWhoseRequestIsLateIsNotPrimary(t *testing.T) {
 				before := group.Report()
 				changed := group.Changed(before.Epoch)
 				time.Sleep(ms) // shorter than both a round trip and the report interval
-				if !hasAsked.Swap(false) {
+				if !requested.Swap(false) {
 					continue
 				}
 
@@ -273,35 +273,35 @@ func TestLeaderWhoseRequestIsLateIsNotPrimary(t *testing.T) {
 // A leader that has lost its majority requests an election, and its last follower takes part. The
 // leader then hears from a voter that missed the election. It must not combine that response with
 // the follower's earlier one to become primary again.
-func TestLeaderThatAskedForAnElectionIsNoSecondPrimary(t *testing.T) {
+func TestLeaderIsNotPrimaryAfterRequestingElection(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		old := c.leader()
 		followers := c.followers()
 		last := followers[0]
 		absent := followers[1]
 		electors := without(followers, absent)
 
-		c.separate(absent, electors...)
-		c.separate(old, without(followers, last)...)
+		c.partition(absent, electors...)
+		c.partition(old, without(followers, last)...)
 
-		var hasAsked atomic.Bool
-		c.listen(func(way route, data []byte) {
-			if way == (route{old, last}) && bytes.Contains(data, []byte(`"election"`)) {
-				hasAsked.Store(true)
+		var requested atomic.Bool
+		c.setTap(func(r route, data []byte) {
+			if r == (route{old, last}) && bytes.Contains(data, []byte(`"election"`)) {
+				requested.Store(true)
 			}
 		})
-		c.within(2*time.Second, "the leader to request an election", hasAsked.Load)
+		c.awaitPrecisely(2*time.Second, "the leader to request an election", requested.Load)
 		time.Sleep(ms)
 
-		c.separate(old, last)
-		c.within(500*ms, "the next primary", func() bool {
+		c.partition(old, last)
+		c.awaitPrecisely(500*ms, "the next primary", func() bool {
 			return slices.ContainsFunc(electors, func(i int) bool { return c.node(i).Group.Report().Primary })
 		})
 
 		c.heal()
-		c.separate(old, electors...)
-		c.separate(absent, electors...)
+		c.partition(old, electors...)
+		c.partition(absent, electors...)
 		for range 100 {
 			time.Sleep(10 * ms)
 			if c.node(old).Group.Report().Primary {

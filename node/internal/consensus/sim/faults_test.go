@@ -11,28 +11,28 @@ import (
 // A fault is a failure that a schedule can inject. The victim is always a running member.
 type fault struct {
 	name   string
-	strike func(s *schedule, victim int)
+	inject func(s *schedule, victim int)
 }
 
 // instantFaults take no virtual time to inject, so they can also be triggered by an event.
-var suddenFaults = []fault{
+var instantFaults = []fault{
 	{"kill", func(s *schedule, victim int) { s.kill(victim) }},
 	{"kill all", func(s *schedule, _ int) { s.kill(s.running()...) }},
 	{"dead host", func(s *schedule, victim int) { s.killHost(victim) }},
-	{"pause", func(s *schedule, victim int) { s.pause(victim, s.between(0, 4*time.Second)) }},
-	{"isolate", func(s *schedule, victim int) { s.separate(victim, s.members...) }},
-	{"cut one link", func(s *schedule, victim int) { s.separate(victim, s.pick(without(s.members, victim))) }},
+	{"pause", func(s *schedule, victim int) { s.pause(victim, s.randDuration(0, 4*time.Second)) }},
+	{"isolate", func(s *schedule, victim int) { s.partition(victim, s.members...) }},
+	{"cut one link", func(s *schedule, victim int) { s.partition(victim, s.pick(without(s.members, victim))) }},
 	{"cut one way", func(s *schedule, victim int) { s.cut(victim, s.members...) }},
 	{"split", func(s *schedule, victim int) {
 		minority, majority := s.split(victim)
 		for _, i := range minority {
-			s.separate(i, majority...)
+			s.partition(i, majority...)
 		}
 	}},
 	// To the majority this looks like a crash, so it elects a new leader while the old one is still
 	// active.
 	{"split by a firewall", func(s *schedule, victim int) {
-		s.lastEnd.Store(time.Now().UnixNano())
+		s.lastExit.Store(time.Now().UnixNano())
 		minority, majority := s.split(victim)
 		for _, i := range minority {
 			for _, other := range majority {
@@ -45,22 +45,22 @@ var suddenFaults = []fault{
 	}},
 	{"lose large packets", func(s *schedule, victim int) { s.dropLarge(victim, s.members...) }},
 	{"reset connections", func(s *schedule, victim int) { s.reset(victim) }},
-	{"blackhole connections", func(s *schedule, victim int) { s.forget(victim) }},
-	{"hung disk", func(s *schedule, victim int) { s.hosts[victim].isHung.Store(true) }},
+	{"blackhole connections", func(s *schedule, victim int) { s.blackhole(victim) }},
+	{"hung disk", func(s *schedule, victim int) { s.hosts[victim].diskHung.Store(true) }},
 	{"transfer", (*schedule).transfer},
 }
 
 // faults can be injected at any time.
-var faults = slices.Concat(suddenFaults, []fault{
+var faults = slices.Concat(instantFaults, []fault{
 	{"immediate restart", (*schedule).restart},
 	{"restart loop", func(s *schedule, victim int) {
-		for range 2 + s.random.IntN(4) {
+		for range 2 + s.rng.IntN(4) {
 			s.restart(victim)
-			time.Sleep(s.between(0, 300*ms))
+			time.Sleep(s.randDuration(0, 300*ms))
 		}
 	}},
 	{"stop", func(s *schedule, victim int) { _ = s.stop(victim) }}, // returns an error if the disk is hung
-	{"slow state machine", func(s *schedule, victim int) { s.hosts[victim].process.delayApply(s.between(0, 3*time.Second)) }},
+	{"slow state machine", func(s *schedule, victim int) { s.hosts[victim].process.delayApply(s.randDuration(0, 3*time.Second)) }},
 })
 
 // faultsUnderLoad are injected while many writes are in flight. They expect a cluster that is
@@ -69,15 +69,15 @@ var faultsUnderLoad = []fault{
 	{"burst of writes", (*schedule).burst},
 	{"burst of writes and a fault", func(s *schedule, victim int) {
 		s.burst(s.pick(s.running()))
-		time.Sleep(s.between(0, 200*ms))
-		s.strikeAt(victim, suddenFaults)
+		time.Sleep(s.randDuration(0, 200*ms))
+		s.injectOn(victim, instantFaults)
 	}},
 	{"burst of writes and two faults", func(s *schedule, victim int) {
-		s.strikeAt(victim, suddenFaults)
+		s.injectOn(victim, instantFaults)
 		if running := s.running(); len(running) > 0 {
 			s.burst(s.pick(running))
-			time.Sleep(s.between(0, 1500*ms))
-			s.strikeOneOf(suddenFaults)
+			time.Sleep(s.randDuration(0, 1500*ms))
+			s.injectOneOf(instantFaults)
 		}
 	}},
 	{"forwarded writes lose their connection", func(s *schedule, _ int) {
@@ -85,7 +85,7 @@ var faultsUnderLoad = []fault{
 		follower := s.pick(without(s.running(), leader))
 		s.burst(follower)
 		for range 3 {
-			time.Sleep(s.between(0, 100*ms))
+			time.Sleep(s.randDuration(0, 100*ms))
 			s.resetFrom(follower, leader)
 		}
 	}},
@@ -93,18 +93,18 @@ var faultsUnderLoad = []fault{
 
 // injectUnderLoad repairs the cluster and injects one of faultsUnderLoad. It temporarily gives each
 // fast disk a random latency so that entries stay in flight for a while.
-func (s *schedule) strikeUnderLoad() {
-	s.endCutsAndHangs()
+func (s *schedule) injectUnderLoad() {
+	s.healNetworkAndDisks()
 	s.start(without(s.members, s.running()...)...)
-	s.nextWrite(2 * time.Second)
+	s.timeNextWrite(2 * time.Second)
 
 	for _, i := range s.members {
-		before := time.Duration(s.hosts[i].fsync.Load())
-		defer s.slowDisks(before, i)
-		s.slowDisks(max(before, s.between(0, 200*ms)), i)
+		before := time.Duration(s.hosts[i].diskLatency.Load())
+		defer s.setDiskLatency(before, i)
+		s.setDiskLatency(max(before, s.randDuration(0, 200*ms)), i)
 	}
 
-	s.strikeOneOf(faultsUnderLoad)
+	s.injectOneOf(faultsUnderLoad)
 	time.Sleep(500 * ms)
 }
 
@@ -143,7 +143,7 @@ const (
 	storedEntries     event = "an append"
 	storedMembers     event = "a membership change"
 	committedEntries  event = "a commit"
-	removesEntries    event = "a log truncation"
+	deletedEntries    event = "a log truncation"
 	installedSnapshot event = "a snapshot"
 )
 
@@ -155,33 +155,33 @@ type trap struct {
 }
 
 // onEvent is called when p reaches e. It blocks if a trap is set for that event.
-func (c *cluster) happens(e event, p *process) {
+func (c *cluster) onEvent(e event, p *process) {
 	t := c.trap.Load()
-	if t != nil && t.event == e && !p.hasEnded() && c.trap.CompareAndSwap(t, nil) {
+	if t != nil && t.event == e && !p.hasExited() && c.trap.CompareAndSwap(t, nil) {
 		t.caught <- p.host
 		<-t.released
 	}
 }
 
 // triggeredFaults provoke an event and then inject a fault on the node where it occurs.
-var ambushes = []fault{
-	{"triggered by a vote", func(s *schedule, _ int) { s.ambush(wroteVote, s.replaceLeader) }},
-	{"triggered by an election", func(s *schedule, _ int) { s.ambush(wonElection, s.replaceLeader) }},
-	{"triggered by an append", func(s *schedule, victim int) { s.ambush(storedEntries, func() { s.burst(victim) }) }},
-	{"triggered by a commit", func(s *schedule, victim int) { s.ambush(committedEntries, func() { s.burst(victim) }) }},
-	{"triggered by a log truncation", func(s *schedule, _ int) { s.ambush(removesEntries, s.endCutsAndHangs) }},
+var triggeredFaults = []fault{
+	{"triggered by a vote", func(s *schedule, _ int) { s.injectOnEvent(wroteVote, s.replaceLeader) }},
+	{"triggered by an election", func(s *schedule, _ int) { s.injectOnEvent(wonElection, s.replaceLeader) }},
+	{"triggered by an append", func(s *schedule, victim int) { s.injectOnEvent(storedEntries, func() { s.burst(victim) }) }},
+	{"triggered by a commit", func(s *schedule, victim int) { s.injectOnEvent(committedEntries, func() { s.burst(victim) }) }},
+	{"triggered by a log truncation", func(s *schedule, _ int) { s.injectOnEvent(deletedEntries, s.healNetworkAndDisks) }},
 	{"triggered by a snapshot", func(s *schedule, victim int) {
-		s.separate(victim, s.members...)
+		s.partition(victim, s.members...)
 		time.Sleep(4 * time.Second)
-		s.ambush(installedSnapshot, s.endCutsAndHangs)
+		s.injectOnEvent(installedSnapshot, s.healNetworkAndDisks)
 	}},
 }
 
 func (s *schedule) replaceLeader() {
 	switch leader := s.leader(); {
 	case leader < 0:
-		s.endCutsAndHangs()
-	case s.random.IntN(2) == 0:
+		s.healNetworkAndDisks()
+	case s.rng.IntN(2) == 0:
 		s.transfer(leader)
 	default:
 		s.kill(leader)
@@ -191,7 +191,7 @@ func (s *schedule) replaceLeader() {
 // injectOnEvent calls provoke and injects a fault at the next occurrence of e, giving up if there
 // is none soon. The victim is often killed and restarted immediately, so that it is back in time
 // for the rest of the same election or append.
-func (s *schedule) ambush(e event, provoke func()) {
+func (s *schedule) injectOnEvent(e event, provoke func()) {
 	provoke()
 	t := &trap{event: e, caught: make(chan int, 1), released: make(chan struct{})}
 	s.trap.Store(t)
@@ -206,10 +206,10 @@ func (s *schedule) ambush(e event, provoke func()) {
 		victim = <-t.caught
 	}
 
-	s.note("caught %s at %s", name(victim), e)
+	s.logf("caught %s at %s", nodeName(victim), e)
 	s.covered.add("faults triggered by "+string(e), 1)
-	if s.random.IntN(3) > 0 {
-		s.strikeAt(victim, suddenFaults)
+	if s.rng.IntN(3) > 0 {
+		s.injectOn(victim, instantFaults)
 		close(t.released)
 		return
 	}
@@ -221,37 +221,37 @@ func (s *schedule) ambush(e event, provoke func()) {
 
 // changesDuringFaults start a membership change without waiting for it. finishChange waits once the
 // faults are over.
-var changesAmidFaults = []fault{
-	{"grow during faults", func(s *schedule, _ int) { s.ambush(storedMembers, s.addNewcomer) }},
-	{"remove during faults", func(s *schedule, victim int) { s.ambush(storedMembers, func() { s.remove(victim) }) }},
+var changesDuringFaults = []fault{
+	{"grow during faults", func(s *schedule, _ int) { s.injectOnEvent(storedMembers, s.addSpare) }},
+	{"remove during faults", func(s *schedule, victim int) { s.injectOnEvent(storedMembers, func() { s.remove(victim) }) }},
 	{"grow and remove during faults", func(s *schedule, victim int) {
-		s.addNewcomer()
-		time.Sleep(s.between(0, time.Second))
-		s.ambush(storedMembers, func() { s.remove(victim) })
+		s.addSpare()
+		time.Sleep(s.randDuration(0, time.Second))
+		s.injectOnEvent(storedMembers, func() { s.remove(victim) })
 	}},
 	{"wiped directory during faults", func(s *schedule, victim int) {
 		s.wipe(victim)
-		s.ambush(storedMembers, func() { s.start(victim) })
+		s.injectOnEvent(storedMembers, func() { s.start(victim) })
 	}},
 }
 
-func (s *schedule) addNewcomer() {
-	s.start(s.newcomer())
-	s.members = append(s.members, s.newcomer())
+func (s *schedule) addSpare() {
+	s.start(s.spareHost())
+	s.members = append(s.members, s.spareHost())
 }
 
 // remove tries to remove a member in the background, retrying on random nodes until it succeeds.
 // The removed node is left running.
 func (s *schedule) remove(host int) {
-	s.leaving = []int{host}
+	s.removing = []int{host}
 	c := s.client.fork()
 	s.background.Go(func() {
 		c.repeat(time.Second, func() {
-			if _, n := c.anyNode(false); n != nil && !s.hasLeft.Load() {
+			if _, n := c.anyNode(false); n != nil && !s.removed.Load() {
 				ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 				defer cancel()
-				err := n.Group.RemoveMember(ctx, name(host))
-				s.hasLeft.Store(err == nil || consensus.ChangeCode(err) == "not_a_member")
+				err := n.Group.RemoveMember(ctx, nodeName(host))
+				s.removed.Store(err == nil || consensus.ChangeCode(err) == "not_a_member")
 			}
 		})
 	})
@@ -259,8 +259,8 @@ func (s *schedule) remove(host int) {
 
 // finishChange waits for any pending removal to complete and kills the removed node.
 func (s *schedule) finishChange() {
-	for _, host := range s.leaving {
-		s.await(slowLimit, "the removal of "+name(host), s.hasLeft.Load)
+	for _, host := range s.removing {
+		s.await(slowLimit, "the removal of "+nodeName(host), s.removed.Load)
 		s.kill(host)
 		s.members = without(s.members, host)
 	}

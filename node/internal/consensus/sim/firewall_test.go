@@ -4,11 +4,11 @@ package sim
 // initiated by the other host continue to carry data in both directions.
 
 // A firewallRule determines what happens to new connections. The zero value allows them.
-type rule int
+type firewallRule int
 
 const (
-	refuses rule = iota + 1 // as if nothing were listening on the port
-	drops
+	ruleRefuse firewallRule = iota + 1 // as if nothing were listening on the port
+	ruleDrop
 )
 
 // refuse makes dials from one host to the others fail with ECONNREFUSED until heal is called.
@@ -16,7 +16,7 @@ func (n *network) refuse(from int, to ...int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, host := range to {
-		n.firewall[route{from, host}] = refuses
+		n.firewall[route{from, host}] = ruleRefuse
 	}
 }
 
@@ -25,9 +25,9 @@ func (n *network) refuse(from int, to ...int) {
 func (n *network) block(from, to int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.firewall[route{from, to}] = drops
-	for _, c := range n.endsOf(route{from, to}) {
-		c.isForgotten = true
+	n.firewall[route{from, to}] = ruleDrop
+	for _, c := range n.connsOn(route{from, to}) {
+		c.blackholed = true
 	}
 }
 
@@ -35,7 +35,7 @@ func (n *network) block(from, to int) {
 func (n *network) resetFrom(from, to int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, c := range n.endsOf(route{from, to}) {
+	for _, c := range n.connsOn(route{from, to}) {
 		c.incoming = []segment{{}}
 		c.wake()
 	}
@@ -43,21 +43,21 @@ func (n *network) resetFrom(from, to int) {
 
 // blackholeBusy drops all further packets on the connections from one host to another that
 // currently have data in flight. Idle connections are unaffected.
-func (n *network) forgetBusy(from, to int) {
+func (n *network) blackholeBusy(from, to int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, c := range n.endsOf(route{from, to}) {
+	for _, c := range n.connsOn(route{from, to}) {
 		if c.unread > 0 {
-			c.isForgotten = true
+			c.blackholed = true
 		}
 	}
 }
 
 // connsOn returns both ends of every connection that was dialled along r. n.mu must be held.
-func (n *network) endsOf(way route) (ends []*conn) {
+func (n *network) connsOn(r route) (ends []*conn) {
 	for _, c := range n.conns {
-		if c.isDialled && c.route == way {
-			ends = append(ends, c, c.other)
+		if c.outbound && c.route == r {
+			ends = append(ends, c, c.peer)
 		}
 	}
 	return ends
@@ -65,9 +65,9 @@ func (n *network) endsOf(way route) (ends []*conn) {
 
 // fakeCrash makes a node and its peers appear crashed to each other until heal is called. A leader
 // won't notice that it has been replaced until its heartbeat timeout expires.
-func (c *cluster) feignCrash(host int) {
-	c.note("fake a crash of %s", name(host))
-	for _, other := range without(c.everyHost(), host) {
+func (c *cluster) fakeCrash(host int) {
+	c.logf("fake a crash of %s", nodeName(host))
+	for _, other := range without(c.allHosts(), host) {
 		c.refuse(host, other)
 		c.refuse(other, host)
 	}

@@ -19,23 +19,23 @@ import (
 
 // wan has enough latency that a client almost always has a write in flight, while keeping the total
 // number of writes low.
-var busy = conditions{roundTrip: 10 * ms}
+var wan = conditions{roundTrip: 10 * ms}
 
 // incrementDuring runs disrupt while clients on the given hosts increment a counter without
 // deduplication ids. It checks that every increment succeeds and is executed exactly once. disrupt
 // can call awaitWrites to wait for each client to complete another write.
-func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit time.Duration))) {
+func (c *cluster) incrementDuring(hosts []int, disrupt func(awaitWrites func(limit time.Duration))) {
 	c.t.Helper()
 	var added [6]atomic.Int64 // indexed by client
 	var clients sync.WaitGroup
-	running, stop := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(context.Background())
 	defer clients.Wait()
-	defer stop()
+	defer cancel()
 
 	for i := range added {
 		n := c.node(hosts[i%len(hosts)])
 		clients.Go(func() {
-			for ; running.Err() == nil; time.Sleep(time.Duration(i) * ms) {
+			for ; ctx.Err() == nil; time.Sleep(time.Duration(i) * ms) {
 				add := &kv.Txn{Changes: []kv.Change{{Kind: kv.ChangeAdd, Key: []byte("n"), Delta: 1}}}
 				if _, err := n.Do(context.Background(), engine.Write{Txn: add}); err != nil {
 					c.t.Errorf("client %d: %v", i, err)
@@ -46,14 +46,14 @@ func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit tim
 		})
 	}
 
-	disturb(func(limit time.Duration) {
+	disrupt(func(limit time.Duration) {
 		c.t.Helper()
 		for i := range added {
 			before := added[i].Load()
-			c.within(limit, fmt.Sprint("a write from client ", i), func() bool { return added[i].Load() > before })
+			c.awaitPrecisely(limit, fmt.Sprint("a write from client ", i), func() bool { return added[i].Load() > before })
 		}
 	})
-	stop()
+	cancel()
 	clients.Wait()
 
 	var sum int64
@@ -65,29 +65,29 @@ func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit tim
 
 // When its connection to the leader breaks, a follower must still determine the outcome of every
 // write it forwarded.
-func TestForwardingOverBrokenConnections(t *testing.T) {
+func TestForwardedWritesSurviveConnectionResets(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: busy}, func(c *cluster) {
+	simulate(t, options{net: wan}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
-		c.addDuring([]int{follower}, func(awaitWrites func(time.Duration)) {
+		c.incrementDuring([]int{follower}, func(awaitWrites func(time.Duration)) {
 			for range 8 {
-				time.Sleep(c.between(0, 2*busy.roundTrip))
+				time.Sleep(c.randDuration(0, 2*wan.roundTrip))
 				c.resetFrom(follower, leader)
-				awaitWrites(afterReturn)
+				awaitWrites(resumeLimit)
 			}
 		})
 	})
 }
 
 // Writes sent to any node are executed exactly once, even during leadership transfers.
-func TestForwardingAcrossLeaders(t *testing.T) {
+func TestForwardedWritesSurviveLeadershipTransfers(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: busy}, func(c *cluster) {
-		c.addDuring(c.initialMembers(), func(awaitWrites func(time.Duration)) {
+	simulate(t, options{net: wan}, func(c *cluster) {
+		c.incrementDuring(c.initialMembers(), func(awaitWrites func(time.Duration)) {
 			for range 4 {
-				c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), ""))
-				awaitWrites(afterReturn)
+				c.must(c.node(c.leader()).Group.TransferLeadership(context.Background(), ""))
+				awaitWrites(resumeLimit)
 			}
 		})
 	})
@@ -95,15 +95,15 @@ func TestForwardingAcrossLeaders(t *testing.T) {
 
 // A partitioned leader appends writes that are never committed. When the new leader's entries
 // reveal that they were lost, it should forward them to the new leader.
-func TestForwardingAfterLostEntries(t *testing.T) {
+func TestDeposedLeaderForwardsUncommittedWrites(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: busy}, func(c *cluster) {
+	simulate(t, options{net: wan}, func(c *cluster) {
 		old := c.leader()
 		followers := c.followers()
-		c.addDuring([]int{old, followers[0]}, func(awaitWrites func(time.Duration)) {
-			awaitWrites(afterReturn)
-			c.separate(old, followers...)
-			c.await(heartbeatTimeout+afterReturn, "the next leader", func() bool {
+		c.incrementDuring([]int{old, followers[0]}, func(awaitWrites func(time.Duration)) {
+			awaitWrites(resumeLimit)
+			c.partition(old, followers...)
+			c.await(heartbeatTimeout+resumeLimit, "the next leader", func() bool {
 				return c.leader() != old && c.leader() >= 0
 			})
 
@@ -116,22 +116,22 @@ func TestForwardingAfterLostEntries(t *testing.T) {
 
 // When all nodes contend for one key, every transaction should succeed and no node should be
 // starved.
-func TestHotKey(t *testing.T) {
+func TestHotKeyIsSharedFairlyBetweenNodes(t *testing.T) {
 	t.Parallel()
 	const total = 120
-	errEnough := errors.New("enough")
+	errDone := errors.New("enough")
 	increment := func(tx *txn.Tx) error {
 		text, _ := tx.Get("n")
 		n, _ := strconv.Atoi(text) // a missing key counts as 0
 		if n == total {
-			return errEnough
+			return errDone
 		}
 		tx.Change(kv.Change{Key: []byte("n"), Value: fmt.Append(nil, n+1)})
 		return nil
 	}
 
-	simulate(t, setup{slow: lan}, func(c *cluster) {
-		c.slowDisks(ms, c.initialMembers()...)
+	simulate(t, options{net: lan}, func(c *cluster) {
+		c.setDiskLatency(ms, c.initialMembers()...)
 		var commits [3]atomic.Int64 // indexed by host
 		var clients sync.WaitGroup
 		for i := range 12 {
@@ -139,8 +139,8 @@ func TestHotKey(t *testing.T) {
 				for {
 					_, err := c.node(i%3).Update(context.Background(), engine.DedupID{}, nil, increment)
 					if err != nil {
-						if !errors.Is(err, errEnough) {
-							c.t.Errorf("Update at %s: %v", name(i%3), err)
+						if !errors.Is(err, errDone) {
+							c.t.Errorf("Update at %s: %v", nodeName(i%3), err)
 						}
 						return
 					}
@@ -161,10 +161,10 @@ func TestHotKey(t *testing.T) {
 }
 
 // A retried write returns its original result and does not overwrite a later write.
-func TestRepeatedWriteGetsItsResult(t *testing.T) {
+func TestRetriedWriteReturnsOriginalResult(t *testing.T) {
 	t.Parallel()
-	for title, interrupt := range map[string]func(c *cluster){
-		"from the next leader": func(c *cluster) { c.check(c.stop(c.leader())) },
+	for name, interrupt := range map[string]func(c *cluster){
+		"from the next leader": func(c *cluster) { c.must(c.stop(c.leader())) },
 		"after a restart from snapshots": func(c *cluster) {
 			last := c.node(c.leader()).Group.Report().Applied
 			for range 2 * c.hosts[0].config.TrailingLogs {
@@ -179,9 +179,9 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 			c.restartAll(lan)
 		},
 	} {
-		run(t, title, setup{tune: snapshotsOften}, func(c *cluster) {
+		run(t, name, options{tune: frequentSnapshots}, func(c *cluster) {
 			session, err := c.node(c.leader()).OpenSession(context.Background())
-			c.check(err)
+			c.must(err)
 
 			writes := map[string]engine.Write{
 				"session":   {DedupID: engine.DedupID{Session: session.ID, Sequence: 1}},
@@ -195,7 +195,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 				w.Key = []byte(key)
 				w.Value = []byte("old")
 				result, err := c.node(c.leader()).Do(context.Background(), w)
-				c.check(err)
+				c.must(err)
 				return result
 			}
 
@@ -212,7 +212,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 			}
 
 			interrupt(c)
-			c.mustWrite(afterReturn, "after the interruption")
+			c.mustWrite(resumeLimit, "after the interruption")
 
 			for key, want := range first {
 				want.Replayed = true

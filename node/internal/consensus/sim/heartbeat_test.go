@@ -8,18 +8,18 @@ import (
 
 // If a heartbeat from the old leader arrives while a voter is storing the next term, raft reports
 // the old leader as the leader of the new term. The voter must still follow the real one.
-func TestLateHeartbeatOfTheOldLeader(t *testing.T) {
+func TestVoterFollowsNewLeaderDespiteLateHeartbeat(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		old := c.leader()
 		next := c.followers()[0]
 		voter := c.followers()[1]
 
 		// The old leader keeps sending heartbeats, at most 400 ms apart, until it has stored the
 		// new term itself.
-		c.slowDisks(450*ms, old, voter)
-		time.AfterFunc(100*ms, func() { c.slowDisks(0, old, voter) })
-		c.check(c.node(next).Group.TransferLeadership(context.Background(), name(next)))
+		c.setDiskLatency(450*ms, old, voter)
+		time.AfterFunc(100*ms, func() { c.setDiskLatency(0, old, voter) })
+		c.must(c.node(next).Group.TransferLeadership(context.Background(), nodeName(next)))
 		c.kill(old)
 
 		c.mustWrite(100*ms, "after the transfer")

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	clients = 4
+	numClients = 4
 	// maxUnknown limits the number of writes with an unknown outcome per key. Each one can double
 	// the checker's work, so the clients move on to a new key when the limit is reached.
 	maxUnknown = 5
@@ -85,22 +85,22 @@ func (h *history) record(req request, call int64, response any) {
 
 // runClient sends requests to random nodes until ctx is done. Clients that use idempotency keys
 // retry writes whose outcome is unknown.
-func (h *history) runClient(ctx context.Context, c *cluster, id int, random *rand.Rand) {
+func (h *history) runClient(ctx context.Context, c *cluster, id int, rng *rand.Rand) {
 	// Retrying is only safe if the idempotency key won't expire in the meantime.
-	hasIdempotencyKeys := id%2 == 0 && c.hosts[0].config.IdempotencyWindow > time.Minute
-	anyNode := func() *engine.Node { return c.node(random.IntN(len(c.hosts))) }
+	useIdempotencyKeys := id%2 == 0 && c.hosts[0].config.IdempotencyWindow > time.Minute
+	anyNode := func() *engine.Node { return c.node(rng.IntN(len(c.hosts))) }
 
 	for number := 0; ctx.Err() == nil; number++ {
-		time.Sleep(time.Duration(random.Int64N(int64(300 * ms))))
+		time.Sleep(time.Duration(rng.Int64N(int64(300 * ms))))
 		n := anyNode()
 		switch {
 		case n == nil:
-		case random.IntN(2) == 0:
+		case rng.IntN(2) == 0:
 			h.read(ctx, n)
 		default:
 			key, call := h.begin()
 			w := engine.Write{Key: []byte(key), Value: fmt.Append(nil, id, "/", number)}
-			if hasIdempotencyKeys {
+			if useIdempotencyKeys {
 				w.DedupID.Key = w.Value
 			}
 
@@ -108,7 +108,7 @@ func (h *history) runClient(ctx context.Context, c *cluster, id int, random *ran
 			if errors.Is(err, consensus.ErrNotApplied) {
 				continue
 			}
-			for err != nil && hasIdempotencyKeys && ctx.Err() == nil {
+			for err != nil && useIdempotencyKeys && ctx.Err() == nil {
 				time.Sleep(100 * ms)
 				if n := anyNode(); n != nil {
 					res, err = n.Do(ctx, w)
@@ -159,16 +159,16 @@ func (h *history) check(t *testing.T) (operations int) {
 }
 
 // The checker should accept a correct history and reject each kind of anomaly.
-func TestCheckerFindsFaults(t *testing.T) {
+func TestHistoryCheckerDetectsAnomalies(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		written  string // empty for a read
 		response any
 	}
 
-	for name, s := range map[string]struct {
-		steps        []step
-		isLinearized bool
+	for name, tc := range map[string]struct {
+		steps []step
+		want  bool
 	}{
 		"correct": {
 			[]step{{"a", register{"a", 1}}, {"b", unknown{}}, {"", register{"a", 1}}, {"", register{"b", 2}}},
@@ -179,13 +179,13 @@ func TestCheckerFindsFaults(t *testing.T) {
 		"rejected write executed": {[]step{{"a", register{"a", 2}}}, false},
 	} {
 		h := newHistory()
-		for _, step := range s.steps {
+		for _, step := range tc.steps {
 			key, call := h.begin()
 			h.record(request{key, step.written != "", step.written}, call, step.response)
 		}
 
-		if got := porcupine.CheckOperations(registerModel, h.byKey["key0"]); got != s.isLinearized {
-			t.Errorf("%s: linearizable = %v, want %v", name, got, s.isLinearized)
+		if got := porcupine.CheckOperations(registerModel, h.byKey["key0"]); got != tc.want {
+			t.Errorf("%s: linearizable = %v, want %v", name, got, tc.want)
 		}
 	}
 }

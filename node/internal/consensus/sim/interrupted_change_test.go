@@ -14,9 +14,9 @@ import (
 // in flight.
 
 // crashBeforeDelivery kills the leader and discards its in-flight messages to the given follower.
-func (c *cluster) crashUnheard(leader, follower int) {
+func (c *cluster) crashBeforeDelivery(leader, follower int) {
 	c.cut(leader, follower)
-	time.Sleep(10 * busy.roundTrip) // long enough to reach the other nodes, even over a new connection
+	time.Sleep(10 * wan.roundTrip) // long enough to reach the other nodes, even over a new connection
 	c.kill(leader)
 	c.reset(leader)
 	c.heal()
@@ -28,77 +28,77 @@ func (c *cluster) crashUnheard(leader, follower int) {
 //
 // Without the transport's workaround this test only fails intermittently, because the leader
 // usually disconnects from the removed voter before raft sends the entry.
-func TestLeaderCrashesDuringARemoval(t *testing.T) {
+func TestClusterSurvivesLeaderCrashDuringRemoval(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: busy}, func(c *cluster) {
+	simulate(t, options{net: wan}, func(c *cluster) {
 		leader := c.leader()
 		staying := c.followers()[0]
-		removed := name(c.followers()[1])
+		removed := nodeName(c.followers()[1])
 
 		n := c.node(leader)
 		inBackground(func() error { return n.Group.RemoveMember(context.Background(), removed) })
-		c.within(heartbeatTimeout, "the leader to append the removal", func() bool {
-			_, isListed := c.listing(leader, removed)
-			return !isListed
+		c.awaitPrecisely(heartbeatTimeout, "the leader to append the removal", func() bool {
+			_, ok := c.findMember(leader, removed)
+			return !ok
 		})
 
-		c.crashUnheard(leader, staying)
-		c.mustWrite(afterReturn, "with two of three voters")
+		c.crashBeforeDelivery(leader, staying)
+		c.mustWrite(resumeLimit, "with two of three voters")
 	})
 }
 
 // The leader crashes after a promotion has reached only the promoted node. That node now has the
 // longest log, but needs a vote from a node that still considers it a learner.
-func TestLeaderCrashesDuringAPromotion(t *testing.T) {
+func TestClusterSurvivesLeaderCrashDuringPromotion(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 2, slow: busy}, func(c *cluster) {
+	simulate(t, options{nodes: 2, net: wan}, func(c *cluster) {
 		leader := c.leader()
 		uninformed := c.followers()[0]
-		promoted := c.newcomer()
+		promoted := c.spareHost()
 		c.start(promoted)
-		c.within(2*joinLimit, "the leader to append the promotion", func() bool {
-			m, _ := c.listing(leader, name(promoted))
+		c.awaitPrecisely(2*joinLimit, "the leader to append the promotion", func() bool {
+			m, _ := c.findMember(leader, nodeName(promoted))
 			return m.Voter
 		})
 
-		c.crashUnheard(leader, uninformed)
-		if m, _ := c.listing(uninformed, name(promoted)); m.Voter {
+		c.crashBeforeDelivery(leader, uninformed)
+		if m, _ := c.findMember(uninformed, nodeName(promoted)); m.Voter {
 			c.t.Fatal("the other voter received the promotion, which should have been lost")
 		}
 
-		c.mustWrite(afterReturn, "with two of three voters")
+		c.mustWrite(resumeLimit, "with two of three voters")
 	})
 }
 
 // The promotion reaches everyone except the promoted node. That node still considers itself a
 // learner, but the other voter needs its support to call an election.
-func TestLeaderCrashesBeforeThePromotedNodeKnows(t *testing.T) {
+func TestNodeUnawareOfItsPromotionSupportsElection(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 2, slow: busy}, func(c *cluster) {
+	simulate(t, options{nodes: 2, net: wan}, func(c *cluster) {
 		leader := c.leader()
-		promoted := c.newcomer()
+		promoted := c.spareHost()
 		c.start(promoted)
-		c.within(2*joinLimit, "the leader to append the promotion", func() bool {
-			m, _ := c.listing(leader, name(promoted))
+		c.awaitPrecisely(2*joinLimit, "the leader to append the promotion", func() bool {
+			m, _ := c.findMember(leader, nodeName(promoted))
 			return m.Voter
 		})
 
-		c.crashUnheard(leader, promoted)
-		if m, _ := c.listing(promoted, name(promoted)); m.Voter {
+		c.crashBeforeDelivery(leader, promoted)
+		if m, _ := c.findMember(promoted, nodeName(promoted)); m.Voter {
 			c.t.Fatal("the promoted node received the promotion, which should have been lost")
 		}
 
 		// A learner doesn't support an election until raft has timed out the leader.
-		c.mustWrite(pastRaftTimers+afterReturn, "with two of three voters")
+		c.mustWrite(maxRaftTimeout+resumeLimit, "with two of three voters")
 	})
 }
 
 // The leader retries the first append after a snapshot because the response was lost. Left to
 // itself, raft would reject the duplicate, causing the snapshot to be sent again.
-func TestAppendAfterASnapshotIsRepeated(t *testing.T) {
+func TestRetriedAppendDoesNotResendSnapshot(t *testing.T) {
 	t.Parallel()
 	bolt := uint64(slices.Index(consensus.LogStores(), "bolt")) // see TestFollowerCatchesUpOverSlowLink
-	simulate(t, setup{tune: snapshotsOften, seed: bolt}, func(c *cluster) {
+	simulate(t, options{tune: frequentSnapshots, seed: bolt}, func(c *cluster) {
 		leader := c.leader()
 		behind := c.fallBehind(0)
 		c.putKeys(leader, 40)
@@ -106,9 +106,9 @@ func TestAppendAfterASnapshotIsRepeated(t *testing.T) {
 		c.putKeys(leader, 3) // not enough to trigger another snapshot
 		last := c.node(leader).Status().Log.Last
 
-		c.set(busy)
+		c.setConditions(wan)
 		c.start(behind)
-		c.within(2*catchUpLimit, "the append after the snapshot", func() bool {
+		c.awaitPrecisely(2*catchUpLimit, "the append after the snapshot", func() bool {
 			return c.node(behind).Status().Log.Last == last
 		})
 		c.resetFrom(leader, behind)

@@ -20,50 +20,50 @@ type invariant string
 // checked at the earliest point where it could be violated, because it would take more rare faults
 // for clients to notice.
 const (
-	oneVote          invariant = "a node votes at most once per term"
-	voteOnDisk       invariant = "a vote is on disk before it is counted"
-	voteForNewerLog  invariant = "a node only votes for a candidate whose log is at least as up to date as its own"
-	termOnDisk       invariant = "a node's term is on disk and never decreases"
-	oneLeader        invariant = "each term has at most one leader"
-	electedLeader    invariant = "a leader has the votes of a majority"
-	completeLeader   invariant = "a leader has all committed entries"
-	matchingLogs     invariant = "logs that share an entry are identical up to that entry"
-	acknowledgedDisk invariant = "an append is on both the follower's and the leader's disk before it is counted"
-	majorityOnDisk   invariant = "every committed entry is stored by a majority"
-	keepsCommitted   invariant = "a committed entry is only deleted once a snapshot covers it"
-	keepsItsDisk     invariant = "stored data survives a restart"
-	equalEntries     invariant = "all nodes apply the same entry at each index"
-	appliedInOrder   invariant = "a node applies each committed entry exactly once, in order"
-	equalStates      invariant = "all nodes have the same state at each index"
-	oneChange        invariant = "the voters change one at a time"
+	oneVote            invariant = "a node votes at most once per term"
+	voteOnDisk         invariant = "a vote is on disk before it is counted"
+	upToDateCandidate  invariant = "a node only votes for a candidate whose log is at least as up to date as its own"
+	termOnDisk         invariant = "a node's term is on disk and never decreases"
+	oneLeader          invariant = "each term has at most one leader"
+	electedLeader      invariant = "a leader has the votes of a majority"
+	leaderCompleteness invariant = "a leader has all committed entries"
+	logMatching        invariant = "logs that share an entry are identical up to that entry"
+	appendOnDisk       invariant = "an append is on both the follower's and the leader's disk before it is counted"
+	majorityOnDisk     invariant = "every committed entry is stored by a majority"
+	committedRetained  invariant = "a committed entry is only deleted once a snapshot covers it"
+	durableStorage     invariant = "stored data survives a restart"
+	equalEntries       invariant = "all nodes apply the same entry at each index"
+	appliedInOrder     invariant = "a node applies each committed entry exactly once, in order"
+	equalStates        invariant = "all nodes have the same state at each index"
+	oneChange          invariant = "the voters change one at a time"
 )
 
 // invariants checks a running simulation, based on what each node's probe reports.
 type invariants struct {
-	mu          sync.Mutex // also guards the ledgers
-	report      func(string)
-	isReported  map[invariant]bool
-	ledgers     map[string]*ledger // keyed by cluster id
-	isExchanged map[int]bool       // hosts whose data directory was swapped since they last started
-	model       *model             // nil unless a workload is running
+	mu         sync.Mutex // also guards the ledgers
+	report     func(string)
+	reported   map[invariant]bool
+	ledgers    map[string]*ledger // keyed by cluster id
+	dirSwapped map[int]bool       // hosts whose data directory was swapped since they last started
+	model      *model             // nil unless a workload is running
 }
 
 func newInvariants(report func(string)) *invariants {
 	return &invariants{
-		report:      report,
-		isReported:  make(map[invariant]bool),
-		ledgers:     make(map[string]*ledger),
-		isExchanged: make(map[int]bool),
+		report:     report,
+		reported:   make(map[invariant]bool),
+		ledgers:    make(map[string]*ledger),
+		dirSwapped: make(map[int]bool),
 	}
 }
 
-const brokenPrefix = "broken invariant: "
+const violationPrefix = "broken invariant: "
 
 // violated reports a violation, at most once per invariant. v.mu must be held.
-func (v *invariants) broken(which invariant, format string, args ...any) {
-	if !v.isReported[which] {
-		v.isReported[which] = true
-		v.report(brokenPrefix + string(which) + ": " + fmt.Sprintf(format, args...))
+func (v *invariants) violated(inv invariant, format string, args ...any) {
+	if !v.reported[inv] {
+		v.reported[inv] = true
+		v.report(violationPrefix + string(inv) + ": " + fmt.Sprintf(format, args...))
 	}
 }
 
@@ -72,16 +72,16 @@ func (v *invariants) broken(which invariant, format string, args ...any) {
 func (v *invariants) waive(waived ...invariant) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, which := range waived {
-		v.isReported[which] = true
+	for _, inv := range waived {
+		v.reported[inv] = true
 	}
 }
 
 // markDirSwapped allows the next node on host to start without data that it had previously stored.
-func (v *invariants) noteExchange(host int) {
+func (v *invariants) markDirSwapped(host int) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.isExchanged[host] = true
+	v.dirSwapped[host] = true
 }
 
 func (v *invariants) onCommit(commands []kv.Command, results []kv.Result, state *kv.Machine) {
@@ -90,10 +90,10 @@ func (v *invariants) onCommit(commands []kv.Command, results []kv.Result, state 
 	}
 }
 
-func (v *invariants) ledgerOf(cluster string) *ledger {
+func (v *invariants) ledgerFor(cluster string) *ledger {
 	if v.ledgers[cluster] == nil {
 		v.ledgers[cluster] = &ledger{
-			broken:    v.broken,
+			violated:  v.violated,
 			onCommit:  v.onCommit,
 			members:   make(map[raft.ServerID]*member),
 			leaders:   make(map[uint64]*member),
@@ -108,7 +108,7 @@ func (v *invariants) ledgerOf(cluster string) *ledger {
 // entryID identifies a log entry.
 type entryID struct{ index, term uint64 }
 
-func idOf(l *raft.Log) entryID { return entryID{l.Index, l.Term} }
+func newEntryID(l *raft.Log) entryID { return entryID{l.Index, l.Term} }
 
 func (id entryID) String() string { return fmt.Sprintf("entry %d of term %d", id.index, id.term) }
 
@@ -126,11 +126,13 @@ type entry struct {
 	previousTerm uint64          // term of the preceding entry, or 0 if not yet known
 	voters       []raft.ServerID // only set for configuration entries
 	storedBy     []raft.ServerID // members that have ever stored this entry
-	committedBy  uint64          // term of the first node to apply it, or 0 if none has
+	commitTerm   uint64          // term of the first node to apply it, or 0 if none has
 }
 
 // reachesFSM reports whether raft passes entries of this type to the state machine.
-func (e *entry) isApplied() bool { return e.kind == raft.LogCommand || e.kind == raft.LogConfiguration }
+func (e *entry) reachesFSM() bool {
+	return e.kind == raft.LogCommand || e.kind == raft.LogConfiguration
+}
 
 // A ballot holds a member's current term and most recent vote.
 type ballot struct {
@@ -141,7 +143,7 @@ type ballot struct {
 // A vote records a vote that has been written to disk.
 type vote struct {
 	candidate raft.ServerID
-	logEnd    entryID // the voter's last entry when it voted
+	lastEntry entryID // the voter's last entry when it voted
 }
 
 // A member mirrors the contents of one member's disk. It persists across restarts.
@@ -159,14 +161,14 @@ type member struct {
 	highestSnapshot uint64
 }
 
-func (m *member) noteSnapshot(id entryID) {
+func (m *member) recordSnapshot(id entryID) {
 	m.snapshot = id
 	m.highestSnapshot = max(m.highestSnapshot, id.index)
 }
 
 func (m *member) has(e *entry) bool { return m.log[e.id.index] == e || e.id.index <= m.snapshot.index }
 
-func (m *member) logEnd() entryID {
+func (m *member) lastEntry() entryID {
 	end := m.snapshot
 	for _, e := range m.log {
 		if e.id.compare(end) > 0 {
@@ -186,7 +188,7 @@ type diskContent struct {
 // A ledger records everything that the members of one cluster have stored and applied.
 type ledger struct {
 	// Callbacks supplied by invariants.ledgerFor.
-	broken   func(which invariant, format string, args ...any)
+	violated func(inv invariant, format string, args ...any)
 	onCommit func([]kv.Command, []kv.Result, *kv.Machine) // called after reference applies an entry
 
 	members        map[raft.ServerID]*member
@@ -201,7 +203,7 @@ type ledger struct {
 	states    map[uint64]*kv.View // the reference state at each index
 }
 
-func (l *ledger) memberOf(id raft.ServerID) *member {
+func (l *ledger) memberFor(id raft.ServerID) *member {
 	if l.members[id] == nil {
 		l.members[id] = &member{id: id, name: string(id), votes: make(map[uint64]vote)}
 	}
@@ -210,25 +212,25 @@ func (l *ledger) memberOf(id raft.ServerID) *member {
 
 // entryFor returns the ledger's record for log, creating it if necessary, and checks that m's copy
 // matches.
-func (l *ledger) entryOf(m *member, log *raft.Log) *entry {
+func (l *ledger) entryFor(m *member, log *raft.Log) *entry {
 	checksum := crc32.ChecksumIEEE(log.Data)
-	e := l.entries[idOf(log)]
+	e := l.entries[newEntryID(log)]
 	if e == nil {
-		e = &entry{id: idOf(log), kind: log.Type, checksum: checksum}
+		e = &entry{id: newEntryID(log), kind: log.Type, checksum: checksum}
 		l.entries[e.id] = e
 		if log.Type == raft.LogConfiguration {
-			e.voters = votersOf(log)
+			e.voters = decodeVoters(log)
 			l.configurations = append(l.configurations, e)
 		}
 	}
 
 	if e.kind != log.Type || e.checksum != checksum {
-		l.broken(matchingLogs, "%v on %s differs from an earlier copy", e.id, m.name)
+		l.violated(logMatching, "%v on %s differs from an earlier copy", e.id, m.name)
 	}
 	return e
 }
 
-func votersOf(configuration *raft.Log) (voters []raft.ServerID) {
+func decodeVoters(configuration *raft.Log) (voters []raft.ServerID) {
 	for _, s := range raft.DecodeConfiguration(configuration.Data).Servers {
 		if s.Suffrage == raft.Voter {
 			voters = append(voters, s.ID)
@@ -243,7 +245,7 @@ func (l *ledger) opened(m *member, found diskContent) (lost string) {
 	before := *m
 	m.log = make(map[uint64]*entry)
 	m.ballot = ballot{}
-	m.noteSnapshot(found.snapshot)
+	m.recordSnapshot(found.snapshot)
 	l.stored(m, found.entries)
 	l.wroteBallot(m, found.ballot)
 
@@ -269,43 +271,43 @@ func (l *ledger) wroteBallot(m *member, b ballot) {
 	}
 
 	if b.term < m.ballot.term {
-		l.broken(termOnDisk, "%s wrote term %d after term %d", m.name, b.term, m.ballot.term)
+		l.violated(termOnDisk, "%s wrote term %d after term %d", m.name, b.term, m.ballot.term)
 	}
 	m.ballot = b
 	m.highestTerm = max(m.highestTerm, b.term)
 
-	earlier, hasVoted := m.votes[b.voteTerm]
-	if !hasVoted {
-		m.votes[b.voteTerm] = vote{b.candidate, m.logEnd()}
+	earlier, ok := m.votes[b.voteTerm]
+	if !ok {
+		m.votes[b.voteTerm] = vote{b.candidate, m.lastEntry()}
 	} else if earlier.candidate != b.candidate {
-		l.broken(oneVote, "%s voted for both %s and %s in term %d",
-			m.name, l.memberOf(earlier.candidate).name, l.memberOf(b.candidate).name, b.voteTerm)
+		l.violated(oneVote, "%s voted for both %s and %s in term %d",
+			m.name, l.memberFor(earlier.candidate).name, l.memberFor(b.candidate).name, b.voteTerm)
 	}
 }
 
 // granted checks a vote that a candidate is about to count.
 func (l *ledger) granted(voter, candidate *member, req *raft.RequestVoteRequest) {
-	written, isWritten := voter.votes[req.Term]
-	candidateEnd := entryID{req.LastLogIndex, req.LastLogTerm}
+	written, ok := voter.votes[req.Term]
+	candidateLast := entryID{req.LastLogIndex, req.LastLogTerm}
 	switch {
-	case !isWritten:
-		l.broken(voteOnDisk, "%s voted for %s in term %d, but its last stored vote is from term %d",
+	case !ok:
+		l.violated(voteOnDisk, "%s voted for %s in term %d, but its last stored vote is from term %d",
 			voter.name, candidate.name, req.Term, voter.ballot.voteTerm)
 	case written.candidate != candidate.id:
-		l.broken(oneVote, "%s voted for both %s and %s in term %d",
-			voter.name, l.memberOf(written.candidate).name, candidate.name, req.Term)
-	case candidateEnd.compare(written.logEnd) < 0:
-		l.broken(voteForNewerLog, "%s has %v but voted in term %d for %s, whose log ends with %v",
-			voter.name, written.logEnd, req.Term, candidate.name, candidateEnd)
+		l.violated(oneVote, "%s voted for both %s and %s in term %d",
+			voter.name, l.memberFor(written.candidate).name, candidate.name, req.Term)
+	case candidateLast.compare(written.lastEntry) < 0:
+		l.violated(upToDateCandidate, "%s has %v but voted in term %d for %s, whose log ends with %v",
+			voter.name, written.lastEntry, req.Term, candidate.name, candidateLast)
 	}
 }
 
 // actsAsLeader is called when m sends an append, and checks that m is the legitimate leader of
 // term.
-func (l *ledger) leads(m *member, term uint64) {
+func (l *ledger) actsAsLeader(m *member, term uint64) {
 	if leader := l.leaders[term]; leader != nil {
 		if leader != m {
-			l.broken(oneLeader, "%s and %s are both leaders in term %d", leader.name, m.name, term)
+			l.violated(oneLeader, "%s and %s are both leaders in term %d", leader.name, m.name, term)
 		}
 		return
 	}
@@ -315,17 +317,17 @@ func (l *ledger) leads(m *member, term uint64) {
 		return
 	}
 	for _, e := range l.committed {
-		if e.committedBy < term && !m.has(e) {
-			l.broken(completeLeader, "%s is the leader in term %d but is missing %v", m.name, term, e.id)
+		if e.commitTerm < term && !m.has(e) {
+			l.violated(leaderCompleteness, "%s is the leader in term %d but is missing %v", m.name, term, e.id)
 		}
 	}
 
 	voters := l.lastConfiguration(func(e *entry) bool {
-		return e.id.term < term && (m.log[e.id.index] == e || e.committedBy != 0 && m.has(e))
+		return e.id.term < term && (m.log[e.id.index] == e || e.commitTerm != 0 && m.has(e))
 	})
-	votedForIt := func(id raft.ServerID) bool { return l.memberOf(id).votes[term].candidate == m.id }
-	if voters != nil && !isMajority(voters, votedForIt) {
-		l.broken(electedLeader, "%s is the leader in term %d without stored votes from a majority of %v",
+	votedForLeader := func(id raft.ServerID) bool { return l.memberFor(id).votes[term].candidate == m.id }
+	if voters != nil && !isMajority(voters, votedForLeader) {
+		l.violated(electedLeader, "%s is the leader in term %d without stored votes from a majority of %v",
 			m.name, term, l.names(voters))
 	}
 }
@@ -355,7 +357,7 @@ func isMajority(voters []raft.ServerID, counts func(raft.ServerID) bool) bool {
 
 func (l *ledger) names(ids []raft.ServerID) (names []string) {
 	for _, id := range ids {
-		names = append(names, l.memberOf(id).name)
+		names = append(names, l.memberFor(id).name)
 	}
 	return names
 }
@@ -363,7 +365,7 @@ func (l *ledger) names(ids []raft.ServerID) (names []string) {
 // stored records that entries have been written to a member's disk.
 func (l *ledger) stored(m *member, logs []*raft.Log) {
 	for _, log := range logs {
-		e := l.entryOf(m, log)
+		e := l.entryFor(m, log)
 		if m.log[log.Index] != e {
 			l.deleted(m, log.Index, log.Index)
 		}
@@ -377,12 +379,12 @@ func (l *ledger) stored(m *member, logs []*raft.Log) {
 		}
 		previous := m.log[log.Index-1]
 		if previous == nil {
-			l.broken(matchingLogs, "%s stored %v after a gap", m.name, e.id)
+			l.violated(logMatching, "%s stored %v after a gap", m.name, e.id)
 			continue
 		}
 		e.previousTerm = cmp.Or(e.previousTerm, previous.id.term)
 		if e.previousTerm != previous.id.term {
-			l.broken(matchingLogs, "%s stored %v after %v, but on another node it follows an entry of term %d",
+			l.violated(logMatching, "%s stored %v after %v, but on another node it follows an entry of term %d",
 				m.name, e.id, previous.id, e.previousTerm)
 		}
 	}
@@ -395,9 +397,9 @@ func (l *ledger) deleted(m *member, from, to uint64) {
 	for index := from; index <= to; index++ {
 		e := m.log[index]
 		delete(m.log, index)
-		isCommitted := e != nil && e.committedBy != 0 && e.committedBy <= m.ballot.term
-		if isCommitted && index > m.snapshot.index {
-			l.broken(keepsCommitted, "%s deleted %v, but its snapshot ends with %v", m.name, e.id, m.snapshot)
+		committed := e != nil && e.commitTerm != 0 && e.commitTerm <= m.ballot.term
+		if committed && index > m.snapshot.index {
+			l.violated(committedRetained, "%s deleted %v, but its snapshot ends with %v", m.name, e.id, m.snapshot)
 		}
 	}
 }
@@ -406,42 +408,42 @@ func (l *ledger) deleted(m *member, from, to uint64) {
 // has already counted the leader's own copy.
 func (l *ledger) acknowledged(follower, leader *member, req *raft.AppendEntriesRequest) {
 	if follower.highestTerm < req.Term {
-		l.broken(termOnDisk, "%s acknowledged %s in term %d, but its stored term is %d",
+		l.violated(termOnDisk, "%s acknowledged %s in term %d, but its stored term is %d",
 			follower.name, leader.name, req.Term, follower.highestTerm)
 	}
 	if n := len(req.Entries); n > 0 {
-		l.mustHaveStored(follower, idOf(req.Entries[n-1]))
-		l.mustHaveStored(leader, idOf(req.Entries[n-1]))
+		l.checkStored(follower, newEntryID(req.Entries[n-1]))
+		l.checkStored(leader, newEntryID(req.Entries[n-1]))
 	}
 }
 
-func (l *ledger) mustHaveStored(m *member, id entryID) {
+func (l *ledger) checkStored(m *member, id entryID) {
 	e := l.entries[id]
-	isStored := e != nil && slices.Contains(e.storedBy, m.id)
-	if !isStored && id.index > m.highestSnapshot {
-		l.broken(acknowledgedDisk, "the leader counted %v as stored on %s, whose log ends with %v", id, m.name, m.logEnd())
+	stored := e != nil && slices.Contains(e.storedBy, m.id)
+	if !stored && id.index > m.highestSnapshot {
+		l.violated(appendOnDisk, "the leader counted %v as stored on %s, whose log ends with %v", id, m.name, m.lastEntry())
 	}
 }
 
 // applying checks the entries that a member is about to apply. index is the member's last applied
 // index.
-func (l *ledger) applies(m *member, index uint64, logs []*raft.Log) {
+func (l *ledger) applying(m *member, index uint64, logs []*raft.Log) {
 	for _, log := range logs {
 		if log.Index <= index {
-			l.broken(appliedInOrder, "%s applied entry %d after entry %d", m.name, log.Index, index)
+			l.violated(appliedInOrder, "%s applied entry %d after entry %d", m.name, log.Index, index)
 		}
 		for index++; index < log.Index; index++ {
-			isInLog := index > m.snapshot.index && m.log[index] != nil && m.log[index].isApplied()
-			if isInLog || l.committed[index] != nil {
-				l.broken(appliedInOrder, "%s applied entry %d but skipped entry %d", m.name, log.Index, index)
+			inLog := index > m.snapshot.index && m.log[index] != nil && m.log[index].reachesFSM()
+			if inLog || l.committed[index] != nil {
+				l.violated(appliedInOrder, "%s applied entry %d but skipped entry %d", m.name, log.Index, index)
 			}
 		}
 
-		e := l.entryOf(m, log)
+		e := l.entryFor(m, log)
 		if log.Index > l.reference.Index() {
 			l.commit(m, e, log)
 		} else if first := l.committed[log.Index]; first != e {
-			l.broken(equalEntries, "%s applied %v, but another node applied a different entry at that index", m.name, e.id)
+			l.violated(equalEntries, "%s applied %v, but another node applied a different entry at that index", m.name, e.id)
 		}
 	}
 }
@@ -449,20 +451,20 @@ func (l *ledger) applies(m *member, index uint64, logs []*raft.Log) {
 // commit checks an entry the first time any member applies it, and then applies it to the reference
 // state machine.
 func (l *ledger) commit(m *member, e *entry, log *raft.Log) {
-	voters := l.lastConfiguration(func(c *entry) bool { return c.committedBy != 0 })
+	voters := l.lastConfiguration(func(c *entry) bool { return c.commitTerm != 0 })
 	hasStored := func(id raft.ServerID) bool { return slices.Contains(e.storedBy, id) }
 	// A leader computes the majority from the latest configuration in its log, which may come after
 	// e.
 	isLaterMajority := func(c *entry) bool { return c.id.index >= e.id.index && isMajority(c.voters, hasStored) }
 	if voters != nil && !isMajority(voters, hasStored) && !slices.ContainsFunc(l.configurations, isLaterMajority) {
-		l.broken(majorityOnDisk, "%s applied %v, which is only stored on %v out of the voters %v",
+		l.violated(majorityOnDisk, "%s applied %v, which is only stored on %v out of the voters %v",
 			m.name, e.id, l.names(e.storedBy), l.names(voters))
 	}
-	if voters != nil && e.voters != nil && differences(voters, e.voters) > 1 {
-		l.broken(oneChange, "%v changed the voters from %v to %v", e.id, l.names(voters), l.names(e.voters))
+	if voters != nil && e.voters != nil && countDifferences(voters, e.voters) > 1 {
+		l.violated(oneChange, "%v changed the voters from %v to %v", e.id, l.names(voters), l.names(e.voters))
 	}
 
-	e.committedBy = max(m.ballot.term, e.id.term)
+	e.commitTerm = max(m.ballot.term, e.id.term)
 	l.committed[log.Index] = e
 
 	var decoded kv.Entry
@@ -477,12 +479,12 @@ func (l *ledger) commit(m *member, e *entry, log *raft.Log) {
 }
 
 // countDifferences returns the size of the symmetric difference of a and b.
-func differences(a, b []raft.ServerID) int {
+func countDifferences(a, b []raft.ServerID) int {
 	all := make(map[raft.ServerID]bool)
 	for _, id := range slices.Concat(a, b) {
 		all[id] = slices.Contains(a, id) && slices.Contains(b, id)
 	}
-	maps.DeleteFunc(all, func(_ raft.ServerID, isInBoth bool) bool { return isInBoth })
+	maps.DeleteFunc(all, func(_ raft.ServerID, inBoth bool) bool { return inBoth })
 	return len(all)
 }
 
@@ -507,7 +509,7 @@ func (l *ledger) loaded(m *member, state *kv.View) {
 // the install.
 func (l *ledger) restored(m *member, index uint64, state *kv.View) {
 	if state.Index() < index {
-		l.broken(appliedInOrder, "a snapshot rolled %s back from entry %d to entry %d", m.name, index, state.Index())
+		l.violated(appliedInOrder, "a snapshot rolled %s back from entry %d to entry %d", m.name, index, state.Index())
 	}
 	l.compare(m, state)
 }
@@ -518,6 +520,6 @@ func (l *ledger) compare(m *member, state *kv.View) {
 		return
 	}
 	if want := l.states[state.Index()]; want == nil || want.Hash() != state.Hash() {
-		l.broken(equalStates, "the state of %s at entry %d differs from the reference state", m.name, state.Index())
+		l.violated(equalStates, "the state of %s at entry %d differs from the reference state", m.name, state.Index())
 	}
 }

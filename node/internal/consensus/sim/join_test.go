@@ -19,48 +19,48 @@ import (
 
 // A new cluster is only bootstrapped once all its nodes are running. Until then, each node reports
 // which ones are missing.
-func TestFirstStartWaitsForAll(t *testing.T) {
+func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 	t.Parallel()
-	simulateUnstarted(t, setup{}, func(c *cluster) {
+	simulateUnstarted(t, options{}, func(c *cluster) {
 		c.start(2)
-		c.awaitReason(askPause, 2, "waiting for n1 and n2")
+		c.awaitReason(discoveryInterval, 2, "waiting for n1 and n2")
 		c.start(0)
-		c.awaitReason(askPause, 0, "waiting for n2")
+		c.awaitReason(discoveryInterval, 0, "waiting for n2")
 
 		c.kill(2) // n1 has already seen n3 but must wait for it again
 		c.start(1)
-		c.awaitReason(askPause, 0, "waiting for n3")
+		c.awaitReason(discoveryInterval, 0, "waiting for n3")
 
 		c.start(2)
-		c.mustWrite(askPause+leaderLimit, "after the last initial member has started")
-		c.awaitEqualStates(checkPause + catchUpLimit)
+		c.mustWrite(discoveryInterval+leaderLimit, "after the last initial member has started")
+		c.awaitEqualStates(checkInterval + catchUpLimit)
 	})
 }
 
-func TestSevenNodes(t *testing.T) {
+func TestSevenNodeClusterReplicatesWrites(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 7}, func(c *cluster) {
+	simulate(t, options{nodes: 7}, func(c *cluster) {
 		c.putKeys(c.leader(), 1)
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }
 
 // StateExisting prevents bootstrapping, so no data is lost if the nodes are started without their
 // disks.
-func TestExistingClusterIsNotBootstrappedAnew(t *testing.T) {
+func TestStateExistingPreventsBootstrap(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
 		c.kill(c.initialMembers()...)
 		var disks []string
 		for _, i := range c.initialMembers() {
 			c.hosts[i].config.InitialClusterState = consensus.StateExisting
 			disks = append(disks, c.copyDir(i))
-			c.empty(i)
+			c.removeDataDir(i)
 		}
 
 		c.start(c.initialMembers()...)
-		time.Sleep(quietTime)
+		time.Sleep(quietPeriod)
 		for _, i := range c.initialMembers() {
 			c.awaitReason(0, i, "waiting for a node that has data")
 			c.kill(i)
@@ -78,14 +78,14 @@ func TestExistingClusterIsNotBootstrappedAnew(t *testing.T) {
 // A single-node cluster can be expanded by giving every node the same member list.
 func TestOneNodeGrowsToThree(t *testing.T) {
 	t.Parallel()
-	simulateUnstarted(t, setup{}, func(c *cluster) {
+	simulateUnstarted(t, options{}, func(c *cluster) {
 		first := &c.hosts[0].config
 		all := first.InitialCluster
 		first.InitialCluster = all[:1]
 		c.start(0)
-		c.awaitReady(checkPause, 0) // a sole voter doesn't wait for a timeout
+		c.awaitReady(checkInterval, 0) // a sole voter doesn't wait for a timeout
 		c.put(0, "a", []byte("from before"))
-		c.check(c.stop(0))
+		c.must(c.stop(0))
 
 		first.InitialCluster = all
 		c.start(c.initialMembers()...)
@@ -93,68 +93,68 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 			c.awaitVoter(joinLimit, i)
 			c.wantValue(i, "a", "from before")
 		}
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }
 
 // Nodes whose names continue the naming pattern play no part in bootstrapping, but can join without
 // being added and can become the leader. Once removed, they cannot rejoin on their own.
-func TestPatternGrowsAndShrinks(t *testing.T) {
+func TestFutureMembersCanJoinUntilRemoved(t *testing.T) {
 	t.Parallel()
 	threeInitialMembers := func(cfg *engine.Config) {
 		cfg.FutureMembers = slices.Concat(cfg.InitialCluster[3:], cfg.FutureMembers)
 		cfg.InitialCluster = cfg.InitialCluster[:3]
 	}
-	simulateUnstarted(t, setup{nodes: 4, tune: threeInitialMembers}, func(c *cluster) {
+	simulateUnstarted(t, options{nodes: 4, tune: threeInitialMembers}, func(c *cluster) {
 		c.start(3, 0, 1)
-		c.awaitReason(askPause, 0, "waiting for n3")
+		c.awaitReason(discoveryInterval, 0, "waiting for n3")
 		c.start(2)
-		c.awaitVoter(askPause+leaderLimit+joinLimit, 3)
+		c.awaitVoter(discoveryInterval+leaderLimit+joinLimit, 3)
 
-		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), "n4"))
+		c.must(c.node(0).Group.TransferLeadership(c.changeContext(), "n4"))
 		c.start(4) // must find the leader even though it isn't an initial member
 		c.awaitVoter(joinLimit, 4)
 		if leader := c.leader(); leader != 3 {
-			c.t.Errorf("the leader is %s, want n4", name(leader))
+			c.t.Errorf("the leader is %s, want n4", nodeName(leader))
 		}
 
-		c.check(c.node(0).Group.RemoveMember(c.changeContext(), "n5"))
+		c.must(c.node(0).Group.RemoveMember(c.changeContext(), "n5"))
 		c.wipe(4)
 		c.start(4)
-		c.awaitReason(askPause, 4, "has not been added")
-		c.check(c.node(0).Group.AddMember(c.changeContext(), "n5"))
+		c.awaitReason(discoveryInterval, 4, "has not been added")
+		c.must(c.node(0).Group.AddMember(c.changeContext(), "n5"))
 		c.awaitVoter(joinLimit, 4)
 	})
 }
 
 // A node that has lost its data directory rejoins automatically as a full voter.
-func TestEmptiedNodeComesBack(t *testing.T) {
+func TestWipedNodeRejoinsAsVoter(t *testing.T) {
 	t.Parallel()
-	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
-		emptied := c.followers()[0]
+	runOnEachStore(t, options{tune: frequentSnapshots}, func(c *cluster) {
+		wiped := c.followers()[0]
 		other := c.followers()[1]
 		c.putKeys(c.leader(), 30)
 		c.awaitSnapshot(c.leader(), 30)
 
-		c.wipe(emptied)
-		c.start(emptied)
-		c.awaitVoter(joinLimit, emptied)
-		c.awaitEqualStates(spreadLimit)
+		c.wipe(wiped)
+		c.start(wiped)
+		c.awaitVoter(joinLimit, wiped)
+		c.awaitEqualStates(applyLimit)
 
 		c.kill(other)
 		c.mustWrite(100*ms, "when the majority depended on the wiped node")
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }
 
 // The leader should measure how long a new member has been unresponsive from when it was admitted,
 // not from the start of the term.
-func TestNewMemberIsNotLoggedAsSilent(t *testing.T) {
+func TestNewMemberIsNotLoggedAsUnresponsive(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}}, func(c *cluster) {
+	simulate(t, options{net: conditions{roundTrip: 50 * ms}}, func(c *cluster) {
 		time.Sleep(3 * time.Second)
-		c.start(c.newcomer())
-		c.awaitVoter(10*time.Second, c.newcomer())
+		c.start(c.spareHost())
+		c.awaitVoter(10*time.Second, c.spareHost())
 		if strings.Contains(c.logs.String(), "member is not responding") {
 			c.t.Error("the leader logged a healthy member as not responding")
 		}
@@ -163,12 +163,12 @@ func TestNewMemberIsNotLoggedAsSilent(t *testing.T) {
 
 // A node's config may predate the current leader, in which case the other members tell it where the
 // leader is.
-func TestEmptiedNodeFindsALeaderThatItsSettingsLack(t *testing.T) {
+func TestWipedNodeFindsLeaderMissingFromItsConfig(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
-		c.start(c.newcomer())
-		c.awaitVoter(joinLimit, c.newcomer())
-		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), name(c.newcomer())))
+	simulate(t, options{}, func(c *cluster) {
+		c.start(c.spareHost())
+		c.awaitVoter(joinLimit, c.spareHost())
+		c.must(c.node(0).Group.TransferLeadership(c.changeContext(), nodeName(c.spareHost())))
 
 		c.wipe(0)
 		c.hosts[0].config.FutureMembers = nil
@@ -179,24 +179,24 @@ func TestEmptiedNodeFindsALeaderThatItsSettingsLack(t *testing.T) {
 
 // The leader is killed twice while a wiped node is rejoining. The disk latency is chosen so that
 // the kills hit different steps of the process.
-func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
+func TestWipedNodeRejoinsDuringLeaderChanges(t *testing.T) {
 	t.Parallel()
-	for _, pause := range []time.Duration{0, 30 * ms, 150 * ms} {
-		run(t, fmt.Sprint("delay=", pause), setup{nodes: 5}, func(c *cluster) {
-			emptied := c.followers()[0]
-			c.slowDisks(20*ms, c.initialMembers()...)
-			c.wipe(emptied)
-			c.start(emptied)
+	for _, delay := range []time.Duration{0, 30 * ms, 150 * ms} {
+		run(t, fmt.Sprint("delay=", delay), options{nodes: 5}, func(c *cluster) {
+			wiped := c.followers()[0]
+			c.setDiskLatency(20*ms, c.initialMembers()...)
+			c.wipe(wiped)
+			c.start(wiped)
 
 			for range 2 {
-				time.Sleep(pause)
+				time.Sleep(delay)
 				leader := c.leader()
 				c.kill(leader)
 				c.mustWrite(leaderLimit, "after the kill")
 				c.start(leader)
 			}
 
-			c.awaitVoter(catchUpLimit+joinLimit, emptied)
+			c.awaitVoter(catchUpLimit+joinLimit, wiped)
 			c.awaitEqualStates(catchUpLimit)
 		})
 	}
@@ -204,20 +204,20 @@ func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
 
 // Of the two nodes that stored the latest write, one is down and the other has been wiped. No
 // leader may be elected until the node that still has the write returns.
-func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
+func TestWipedNodeCannotHelpElectStaleLeader(t *testing.T) {
 	t.Parallel()
-	for emptied := range 2 { // include n1, since it is the node that bootstraps clusters
-		run(t, "wiped="+name(emptied), setup{}, func(c *cluster) {
+	for wiped := range 2 { // include n1, since it is the node that bootstraps clusters
+		run(t, "wiped="+nodeName(wiped), options{}, func(c *cluster) {
 			const behind = 2
-			holder := 1 - emptied
+			holder := 1 - wiped
 			c.kill(behind)
 			c.put(holder, "a", []byte("precious"))
 			c.kill(holder)
-			c.wipe(emptied)
+			c.wipe(wiped)
 
-			c.start(emptied, behind)
+			c.start(wiped, behind)
 			c.mustNotHappen("a node became the leader or ready without the latest write", func() bool {
-				return c.leader() >= 0 || c.node(emptied).Group.Report().Ready || c.node(behind).Group.Report().Ready
+				return c.leader() >= 0 || c.node(wiped).Group.Report().Ready || c.node(behind).Group.Report().Ready
 			})
 
 			c.start(holder)
@@ -230,17 +230,17 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 }
 
 // A wiped node must not bootstrap a new cluster with members that are still loading their logs.
-func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
+func TestWipedNodeDoesNotBootstrapWhilePeersAreStarting(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
 		cluster := c.node(0).Group.Cluster()
 		c.kill(c.initialMembers()...)
-		c.empty(0)
+		c.removeDataDir(0)
 
-		c.slowDisks(3*askPause, 1, 2)
+		c.setDiskLatency(3*discoveryInterval, 1, 2)
 		c.start(0, 1, 2)
-		c.slowDisks(0, 1, 2)
+		c.setDiskLatency(0, 1, 2)
 
 		c.awaitVoter(leaderLimit+joinLimit, 0)
 		if got := c.node(0).Group.Cluster(); got != cluster {
@@ -252,25 +252,25 @@ func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 
 // If a node's first start is interrupted before Raft is running, the next start should finish the
 // job.
-func TestInterruptedStart(t *testing.T) {
+func TestInterruptedFirstStartIsResumed(t *testing.T) {
 	t.Parallel()
 	for kind, nodes := range map[string]int{"initial member": 1, "joining node": 3} {
-		run(t, kind, setup{nodes: nodes}, func(c *cluster) {
+		run(t, kind, options{nodes: nodes}, func(c *cluster) {
 			last := nodes - 1
 			c.kill(last)
 
 			// The log is longer than it would be on a real first start. That doesn't affect the
 			// test, but it does mean that the node discards committed entries.
-			c.invariants.waive(keepsCommitted, matchingLogs, equalEntries, equalStates, termOnDisk, appliedInOrder)
-			dir, err := datadir.Open(c.dataDir(last), name(last), "")
-			c.check(err)
+			c.invariants.waive(committedRetained, logMatching, equalEntries, equalStates, termOnDisk, appliedInOrder)
+			dir, err := datadir.Open(c.dataDir(last), nodeName(last), "")
+			c.must(err)
 			err = dir.Change(func(i *datadir.Identity) { i.Joined = false })
-			c.check(errors.Join(err, dir.Close()))
+			c.must(errors.Join(err, dir.Close()))
 
 			c.start(last)
 			c.awaitVoter(joinLimit, last)
 			c.putKeys(last, 1)
-			c.awaitEqualStates(checkPause + catchUpLimit)
+			c.awaitEqualStates(checkInterval + catchUpLimit)
 		})
 	}
 }
@@ -278,78 +278,78 @@ func TestInterruptedStart(t *testing.T) {
 // The leader admits a node and dies before replicating the entry. The node is now running Raft but
 // is unknown to the members, so it should ask to join again, even if it ends up in a different
 // cluster. Once its log has an entry, it can no longer switch clusters.
-func TestForgottenMemberJoinsAgain(t *testing.T) {
+func TestNodeRejoinsIfItsAdmissionIsLost(t *testing.T) {
 	t.Parallel()
 	admitAndForget := func(c *cluster) (leader int) {
 		leader = c.leader()
-		c.start(c.newcomer())
+		c.start(c.spareHost())
 		for _, i := range c.followers() {
-			c.hosts[i].isHung.Store(true)
+			c.hosts[i].diskHung.Store(true)
 		}
-		c.await(joinLimit, "the new node to be admitted", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
+		c.await(joinLimit, "the new node to be admitted", func() bool { return c.node(c.spareHost()).Group.Cluster() != "" })
 
 		c.kill(c.initialMembers()...)
-		c.hosts[c.newcomer()].isHung.Store(false)
-		c.await(askPause, "the new node to run Raft", func() bool {
-			return c.node(c.newcomer()).Group.Report().Role != healthcheck.RoleStarting
+		c.hosts[c.spareHost()].diskHung.Store(false)
+		c.await(discoveryInterval, "the new node to run Raft", func() bool {
+			return c.node(c.spareHost()).Group.Report().Role != healthcheck.RoleStarting
 		})
 		return leader
 	}
 
-	run(t, "the same cluster", setup{}, func(c *cluster) {
+	run(t, "the same cluster", options{}, func(c *cluster) {
 		leader := admitAndForget(c)
 		c.start(without(c.initialMembers(), leader)...)
-		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
+		c.awaitVoter(leaderLimit+joinLimit, c.spareHost())
 		c.awaitEqualStates(catchUpLimit)
 	})
 
 	// If the node had received the log, it would conclude that it had been removed.
-	run(t, "the leader had time to send its log", setup{tune: toleratesHungDisks}, func(c *cluster) {
+	run(t, "the leader had time to send its log", options{tune: tolerateHungDisks}, func(c *cluster) {
 		leader := c.leader()
 		for _, i := range c.followers() {
-			c.hosts[i].isHung.Store(true)
+			c.hosts[i].diskHung.Store(true)
 		}
-		c.start(c.newcomer())
+		c.start(c.spareHost())
 		time.Sleep(joinLimit)
 
 		c.kill(c.initialMembers()...)
 		c.start(without(c.initialMembers(), leader)...)
-		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
+		c.awaitVoter(leaderLimit+joinLimit, c.spareHost())
 	})
 
-	run(t, "another cluster", setup{}, func(c *cluster) {
+	run(t, "another cluster", options{}, func(c *cluster) {
 		leader := admitAndForget(c)
 		first := c.copyDir(leader)
 		c.wipe(c.initialMembers()...)
 		c.start(c.initialMembers()...)
-		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
+		c.awaitVoter(leaderLimit+joinLimit, c.spareHost())
 		c.awaitEqualStates(catchUpLimit)
 		second := c.node(leader).Group.Cluster()
 
 		c.kill(c.initialMembers()...)
 		c.swapDir(leader, first)
 		c.start(leader) // its log still lists the new node
-		cause := c.node(leader).Group.Unreachable()[name(c.newcomer())]
+		cause := c.node(leader).Group.Unreachable()[nodeName(c.spareHost())]
 		c.wantContains("first cluster's error connecting to the node", cause, "another cluster")
-		if got := c.node(c.newcomer()).Group.Cluster(); got != second {
+		if got := c.node(c.spareHost()).Group.Cluster(); got != second {
 			c.t.Errorf("cluster = %s, want %s", got, second)
 		}
 	})
 }
 
 // If a node and its peers belong to different clusters, the error should include both cluster ids.
-func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
+func TestClusterMismatchReportsBothIDs(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 2}, func(c *cluster) {
+	simulate(t, options{nodes: 2}, func(c *cluster) {
 		first := c.node(0).Group.Cluster()
 		c.kill(0, 1)
-		ofFirst := c.copyDir(0)
+		firstDir := c.copyDir(0)
 		c.wipe(0, 1)
 		c.start(0, 1)
 		c.mustWrite(leaderLimit, "in the second cluster")
 
 		c.kill(0)
-		c.swapDir(0, ofFirst)
+		c.swapDir(0, firstDir)
 		c.start(0)
 
 		second := c.node(1).Group.Cluster()
@@ -360,16 +360,16 @@ func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 // relocate copies an initial member's name and settings to the spare host, substituting the spare's
 // addresses. It returns the spare host.
 func (c *cluster) relocate(member int) int {
-	spare := c.newcomer()
+	spare := c.spareHost()
 	cfg := c.hosts[member].config
 	cfg.DataDir = c.dataDir(spare)
 	cfg.FutureMembers = nil
 	cfg.InitialCluster = slices.Clone(cfg.InitialCluster)
 	cfg.InitialCluster[member] = consensus.Member{
 		ID:     cfg.ID,
-		Raft:   addressOf(spare, raftPort),
-		HTTP:   addressOf(spare, 8081),
-		Health: addressOf(spare, 7081),
+		Raft:   hostAddr(spare, raftPort),
+		HTTP:   hostAddr(spare, 8081),
+		Health: hostAddr(spare, 7081),
 	}
 	c.hosts[spare].config = cfg
 	return spare
@@ -379,21 +379,21 @@ func (c *cluster) relocate(member int) int {
 // member. Otherwise it should report why it cannot join, even if the member's host is unreachable.
 func TestOtherHostCannotReplaceAMember(t *testing.T) {
 	t.Parallel()
-	for kind, end := range map[string]func(*cluster, int){
+	for kind, kill := range map[string]func(*cluster, int){
 		"dead process": func(c *cluster, i int) { c.kill(i) },
 		"dead host":    (*cluster).killHost,
 	} {
-		run(t, kind, setup{}, func(c *cluster) {
+		run(t, kind, options{}, func(c *cluster) {
 			leader := c.leader()
 			down := c.followers()[0]
 			before := c.node(leader).Group.Report().Members
 
-			end(c, down)
-			stranger := c.relocate(down)
-			c.start(stranger)
+			kill(c, down)
+			outsider := c.relocate(down)
+			c.start(outsider)
 
-			c.awaitReason(askPause, stranger,
-				"has refused to admit it", "is already a member", addressOf(down, raftPort), "remove "+name(down))
+			c.awaitReason(discoveryInterval, outsider,
+				"has refused to admit it", "is already a member", hostAddr(down, raftPort), "remove "+nodeName(down))
 			c.mustNotHappen("the membership changed", func() bool {
 				return !slices.Equal(c.node(leader).Group.Report().Members, before)
 			})
@@ -403,19 +403,19 @@ func TestOtherHostCannotReplaceAMember(t *testing.T) {
 
 // Anyone can send a join request. To keep a flood of them from tying up its port, the leader only
 // dials addresses that it already has for the requested name.
-func TestJoinFromAnUnknownAddress(t *testing.T) {
+func TestJoinFromUnknownAddressIsRejected(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()
-		stranger := &process{net: c.network, host: c.newcomer()}
-		claimed, err := stranger.Listen(addressOf(stranger.host, 1234))
-		c.check(err)
-		conn, err := stranger.Dial(ctx, addressOf(c.leader(), raftPort))
-		c.check(err)
+		outsider := &process{net: c.network, host: c.spareHost()}
+		claimed, err := outsider.Listen(hostAddr(outsider.host, 1234))
+		c.must(err)
+		conn, err := outsider.Dial(ctx, hostAddr(c.leader(), raftPort))
+		c.must(err)
 
-		join := fmt.Sprintf("new %s %s - -", name(c.followers()[0]), claimed.Addr())
+		join := fmt.Sprintf("new %s %s - -", nodeName(c.followers()[0]), claimed.Addr())
 		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
-		c.check(err)
+		c.must(err)
 		if !resp.Leads {
 			c.t.Error("the responding node does not claim to be the leader")
 		}
@@ -429,24 +429,24 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 }
 
 // The cluster should update the addresses of a member that comes back on a different host.
-func TestMemberMoves(t *testing.T) {
+func TestMemberCanMoveToNewAddress(t *testing.T) {
 	t.Parallel()
 	const moveAfter = 3 * time.Second // how long the old address must be unresponsive
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		from := c.followers()[0]
 
 		c.kill(from)
 		to := c.relocate(from)
-		c.check(os.Rename(c.dataDir(from), c.dataDir(to)))
+		c.must(os.Rename(c.dataDir(from), c.dataDir(to)))
 		c.start(to)
 
 		want := c.hosts[to].config.InitialCluster[from]
-		c.await(moveAfter+2*checkPause, "the member list to show the new addresses", func() bool {
-			m, _ := c.listing(leader, want.ID)
+		c.await(moveAfter+2*checkInterval, "the member list to show the new addresses", func() bool {
+			m, _ := c.findMember(leader, want.ID)
 			return m.Raft == want.Raft && m.HTTP == want.HTTP && m.Health == want.Health
 		})
 		c.awaitVoter(joinLimit, to)
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }

@@ -15,13 +15,13 @@ const (
 	leaderTimeout = 250 * ms
 	// silentFailoverLimit is the time allowed to replace a silent leader when there are no other
 	// delays.
-	silentStall = 400 * ms
+	silentFailoverLimit = 400 * ms
 	// delayWindow is how long a delay can continue to affect the leader timeout.
-	forgetTime = 2*time.Minute + 2*heartbeatTimeout
+	delayWindow = 2*time.Minute + 2*heartbeatTimeout
 )
 
 // currentLeaderTimeout returns the leader timeout reported in host's metrics.
-func (c *cluster) leaderTimeoutOf(host int) time.Duration {
+func (c *cluster) currentLeaderTimeout(host int) time.Duration {
 	return time.Duration(c.gauge(host, "dengine_node_leader_timeout_seconds") * float64(time.Second))
 }
 
@@ -37,11 +37,11 @@ func (c *cluster) primaries() (hosts []int) {
 
 // startWriter writes to host at the given interval until stop is called. Any write error fails the
 // test.
-func (c *cluster) keepWritingAt(host int, pause time.Duration) (end func()) {
+func (c *cluster) startWriter(host int, interval time.Duration) (stop func()) {
 	n := c.node(host)
 	ctx, cancel := context.WithCancel(context.Background())
 	written := inBackground(func() (err error) {
-		for err == nil && clock.Sleep(ctx, pause) {
+		for err == nil && clock.Sleep(ctx, interval) {
 			_, err = n.Do(context.Background(), engine.Write{Key: []byte("k")})
 		}
 		return err
@@ -50,52 +50,52 @@ func (c *cluster) keepWritingAt(host int, pause time.Duration) (end func()) {
 	return func() {
 		cancel()
 		if err := <-written; err != nil {
-			c.t.Errorf("write on %s: %v", name(host), err)
+			c.t.Errorf("write on %s: %v", nodeName(host), err)
 		}
 	}
 }
 
 // Reads and writes in flight to a leader that goes silent should complete on the new leader.
 // Neither the failover nor the old leader's return should slow down the next failover.
-func TestSilentLeaderStallsBriefly(t *testing.T) {
+func TestSilentLeaderIsReplacedQuickly(t *testing.T) {
 	t.Parallel()
-	const away = 3 * time.Second
-	for title, strike := range map[string]func(c *cluster, leader int){
+	const outage = 3 * time.Second
+	for name, inject := range map[string]func(c *cluster, leader int){
 		"dead host":   func(c *cluster, leader int) { c.killHost(leader) },
-		"hung":        func(c *cluster, leader int) { c.pause(leader, away) },
-		"partitioned": func(c *cluster, leader int) { c.separate(leader, c.followers()...) },
+		"hung":        func(c *cluster, leader int) { c.pause(leader, outage) },
+		"partitioned": func(c *cluster, leader int) { c.partition(leader, c.followers()...) },
 	} {
 		for _, nodes := range []int{3, 5} {
-			run(t, fmt.Sprintf("%s/nodes=%d", title, nodes), setup{nodes: nodes, slow: lan}, func(c *cluster) {
+			run(t, fmt.Sprintf("%s/nodes=%d", name, nodes), options{nodes: nodes, net: lan}, func(c *cluster) {
 				for range 3 {
 					leader := c.leader()
 					follower := c.node(c.pick(c.followers()))
 					term := c.term()
 
-					strike(c, leader)
-					began := time.Now()
+					inject(c, leader)
+					start := time.Now()
 					read := inBackground(func() error {
 						_, err := follower.Get(context.Background(), []byte("probe"), linearizable)
 						return err
 					})
 					_, err := follower.Do(context.Background(), engine.Write{Key: []byte("k")})
-					c.check(err)
-					c.check(<-read)
+					c.must(err)
+					c.must(<-read)
 
-					if took := time.Since(began); took > silentStall {
-						c.t.Errorf("failover took %v, want at most %v", took, silentStall)
+					if took := time.Since(start); took > silentFailoverLimit {
+						c.t.Errorf("failover took %v, want at most %v", took, silentFailoverLimit)
 					}
 					if got := c.term(); got != term+1 {
 						c.t.Errorf("term = %d, want %d", got, term+1)
 					}
 
-					time.Sleep(away - time.Since(began))
+					time.Sleep(outage - time.Since(start))
 					c.heal()
 					if c.node(leader) == nil {
 						c.start(leader)
 					}
-					c.settle(pastRaftTimers)
-					time.Sleep(c.between(1500*ms, 1600*ms)) // let the initially announced timeouts expire
+					c.settle(maxRaftTimeout)
+					time.Sleep(c.randDuration(1500*ms, 1600*ms)) // let the initially announced timeouts expire
 				}
 			})
 		}
@@ -108,12 +108,12 @@ func TestSilentLeaderStallsBriefly(t *testing.T) {
 func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
 	t.Parallel()
 	for after := time.Duration(0); after < heartbeatTimeout; after += 170 * ms {
-		cutOff := func(c *cluster) {
+		partitionLeader := func(c *cluster) {
 			time.Sleep(after)
-			c.set(lan)
+			c.setConditions(lan)
 			old := c.leader()
-			c.separate(old, c.followers()...)
-			c.within(heartbeatTimeout+afterReturn+200*ms, "the next primary", func() bool {
+			c.partition(old, c.followers()...)
+			c.awaitPrecisely(heartbeatTimeout+resumeLimit+200*ms, "the next primary", func() bool {
 				primaries := c.primaries()
 				if len(primaries) > 1 {
 					c.t.Fatalf("hosts %v are primary at the same time", primaries)
@@ -122,52 +122,52 @@ func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
 			})
 		}
 
-		run(t, fmt.Sprint("grows/after=", after), setup{slow: lan}, func(c *cluster) {
-			c.set(conditions{roundTrip: 150 * ms})
-			cutOff(c)
+		run(t, fmt.Sprint("grows/after=", after), options{net: lan}, func(c *cluster) {
+			c.setConditions(conditions{roundTrip: 150 * ms})
+			partitionLeader(c)
 		})
 
-		run(t, fmt.Sprint("shrinks/after=", after), setup{slow: lan}, func(c *cluster) {
+		run(t, fmt.Sprint("shrinks/after=", after), options{net: lan}, func(c *cluster) {
 			leader := c.leader()
-			c.slowDisks(600*ms, leader) // the timeout is only raised while the write is in progress
+			c.setDiskLatency(600*ms, leader) // the timeout is only raised while the write is in progress
 			c.put(leader, "k", nil)
 			// The heartbeat sent 240 ms into the write announces 720 ms, and the next isn't due
 			// until the write completes.
-			if got, want := c.leaderTimeoutOf(c.followers()[0]), 700*ms; got < want {
+			if got, want := c.currentLeaderTimeout(c.followers()[0]), 700*ms; got < want {
 				c.t.Errorf("the leader timeout is %v after a slow write, want at least %v", got, want)
 			}
-			cutOff(c)
+			partitionLeader(c)
 		})
 	}
 }
 
-func TestLeaderTimeoutFollowsTheDelays(t *testing.T) {
+func TestLeaderTimeoutAdaptsToLatency(t *testing.T) {
 	t.Parallel()
-	want := func(c *cluster, least, most time.Duration) {
+	want := func(c *cluster, lo, hi time.Duration) {
 		c.t.Helper()
 		for _, i := range c.running() {
-			if got := c.leaderTimeoutOf(i); got < least || got > most {
-				c.t.Errorf("leader timeout on %s = %v, want %v to %v", name(i), got, least, most)
+			if got := c.currentLeaderTimeout(i); got < lo || got > hi {
+				c.t.Errorf("leader timeout on %s = %v, want %v to %v", nodeName(i), got, lo, hi)
 			}
 		}
 	}
 
-	run(t, "default", setup{slow: lan}, func(c *cluster) {
+	run(t, "default", options{net: lan}, func(c *cluster) {
 		want(c, leaderTimeout, leaderTimeout)
-		c.set(conditions{roundTrip: 150 * ms})
+		c.setConditions(conditions{roundTrip: 150 * ms})
 		time.Sleep(time.Second)
 
-		c.set(lan)
+		c.setConditions(lan)
 		time.Sleep(55 * time.Second)
 		want(c, 450*ms, 480*ms)
 
-		time.Sleep(forgetTime - 55*time.Second)
+		time.Sleep(delayWindow - 55*time.Second)
 		want(c, leaderTimeout, leaderTimeout)
 	})
 
 	for _, timeout := range []time.Duration{100 * ms, 3 * time.Second} {
 		tune := func(cfg *engine.Config) { cfg.HeartbeatTimeout = timeout }
-		run(t, fmt.Sprint("fixed=", timeout), setup{slow: lan, tune: tune}, func(c *cluster) {
+		run(t, fmt.Sprint("fixed=", timeout), options{net: lan, tune: tune}, func(c *cluster) {
 			time.Sleep(timeout)
 			want(c, timeout, timeout)
 		})
@@ -178,27 +178,27 @@ func TestLeaderTimeoutFollowsTheDelays(t *testing.T) {
 // throughout.
 func TestSteadyClusterDoesNotFlap(t *testing.T) {
 	t.Parallel()
-	for title, s := range map[string]struct {
+	for name, tc := range map[string]struct {
 		roundTrip time.Duration
-		strike    func(*cluster)
+		inject    func(*cluster)
 	}{
 		"rtt=80ms":          {80 * ms, nil},
 		"rtt=150ms":         {150 * ms, nil},
 		"rtt=250ms":         {250 * ms, nil},
 		"rtt=400ms":         {400 * ms, nil},
-		"fsync=600ms":       {0, func(c *cluster) { c.slowDisks(600*ms, c.running()...) }},
+		"fsync=600ms":       {0, func(c *cluster) { c.setDiskLatency(600*ms, c.running()...) }},
 		"a follower dies":   {0, func(c *cluster) { c.killHost(c.followers()[0]) }},
 		"connections reset": {0, func(c *cluster) { c.reset(c.leader()) }},
 	} {
-		run(t, title, setup{slow: conditions{roundTrip: s.roundTrip}}, func(c *cluster) {
+		run(t, name, options{net: conditions{roundTrip: tc.roundTrip}}, func(c *cluster) {
 			leader := c.leader()
 			term := c.term()
-			if s.strike != nil {
-				s.strike(c)
+			if tc.inject != nil {
+				tc.inject(c)
 			}
 
 			watch := func() {
-				for end := time.Now().Add(8 * time.Second); time.Now().Before(end) && !c.t.Failed(); time.Sleep(5 * ms) {
+				for deadline := time.Now().Add(8 * time.Second); time.Now().Before(deadline) && !c.t.Failed(); time.Sleep(5 * ms) {
 					if !c.node(leader).Group.Report().Primary {
 						c.t.Errorf("the leader stopped being primary; report: %+v", c.node(leader).Group.Report())
 					}
@@ -206,7 +206,7 @@ func TestSteadyClusterDoesNotFlap(t *testing.T) {
 			}
 
 			watch()
-			defer c.keepWritingAt(leader, 100*ms)()
+			defer c.startWriter(leader, 100*ms)()
 			watch()
 			c.checkLeader(leader, term)
 		})
@@ -217,15 +217,15 @@ func TestSteadyClusterDoesNotFlap(t *testing.T) {
 // pause.
 func TestPausingLeaderCausesFewElections(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: lan}, func(c *cluster) {
+	simulate(t, options{net: lan}, func(c *cluster) {
 		term := c.term()
 		for _, i := range c.running() {
-			defer c.keepWritingAt(i, 700*ms)()
+			defer c.startWriter(i, 700*ms)()
 		}
 
 		for range 20 { // runs for longer than delayWindow
 			c.pause(c.leader(), 400*ms)
-			time.Sleep(c.between(9900*ms, 10100*ms))
+			time.Sleep(c.randDuration(9900*ms, 10100*ms))
 		}
 
 		if elections := c.term() - term; elections > 3 {
@@ -241,26 +241,26 @@ func (c *cluster) renewLeaseAfterSupport() (old, candidate, voter int) {
 	candidate = c.rankedFollowers()[0]
 	voter = c.rankedFollowers()[1]
 
-	c.slowDisks(400*ms, candidate) // delays the vote request, since the term is stored first
-	c.separate(old, candidate)
+	c.setDiskLatency(400*ms, candidate) // delays the vote request, since the term is stored first
+	c.partition(old, candidate)
 	c.pause(old, 450*ms)
 	c.awaitCandidate(450*ms, candidate)
-	c.slowDisks(0, candidate)
+	c.setDiskLatency(0, candidate)
 
 	time.Sleep(330 * ms)
 	if !c.node(old).Group.Report().Primary {
 		c.t.Fatal("the old leader did not become primary again")
 	}
-	c.separate(old, voter)
+	c.partition(old, voter)
 	return old, candidate, voter
 }
 
 // The candidate must not become primary while the late heartbeat still counts towards the old leader's lease.
-func TestHeartbeatBetweenSupportAndVote(t *testing.T) {
+func TestLateHeartbeatDelaysVoteUntilLeaseExpires(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: lan}, func(c *cluster) {
+	simulate(t, options{net: lan}, func(c *cluster) {
 		old, candidate, _ := c.renewLeaseAfterSupport()
-		c.within(2*heartbeatTimeout, "the next primary", func() bool { return c.node(candidate).Group.Report().Primary })
+		c.awaitPrecisely(2*heartbeatTimeout, "the next primary", func() bool { return c.node(candidate).Group.Report().Primary })
 		if c.node(old).Group.Report().Primary {
 			c.t.Error("the old and new leaders are both primary")
 		}
@@ -269,17 +269,17 @@ func TestHeartbeatBetweenSupportAndVote(t *testing.T) {
 
 // The vote request makes the voter forget the old leader. If that election fails, the voter must still
 // wait for the lease to expire before it takes part in another one.
-func TestVoterThatDelaysItsVoteJoinsNoOtherElection(t *testing.T) {
+func TestVoterStaysOutOfElectionsUntilLeaseExpires(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: lan}, func(c *cluster) {
+	simulate(t, options{net: lan}, func(c *cluster) {
 		old, candidate, voter := c.renewLeaseAfterSupport()
 		term := c.node(old).Group.Report().Term
-		c.within(heartbeatTimeout, "the vote request", func() bool { return c.node(voter).Group.Report().Term > term })
+		c.awaitPrecisely(heartbeatTimeout, "the vote request", func() bool { return c.node(voter).Group.Report().Term > term })
 
 		c.kill(candidate)
 		c.start(candidate)
 
-		c.within(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
+		c.awaitPrecisely(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
 		if c.node(old).Group.Report().Primary {
 			c.t.Error("the old and new leaders are both primary")
 		}
@@ -288,30 +288,30 @@ func TestVoterThatDelaysItsVoteJoinsNoOtherElection(t *testing.T) {
 
 // A voter misses one election, supports the next, and only then hears from the current leader. Its
 // support still counts even though its term has changed, so it has to delay its vote.
-func TestHeartbeatOfAMissedTermDelaysTheVote(t *testing.T) {
+func TestHeartbeatFromMissedTermDelaysVote(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: lan}, func(c *cluster) {
+	simulate(t, options{net: lan}, func(c *cluster) {
 		candidate := c.leader()
 		old := c.followers()[0]
 		voter := c.followers()[1]
 		c.kill(voter)
-		c.check(c.node(candidate).Group.TransferLeadership(context.Background(), name(old)))
-		c.within(3*heartbeatTimeout, "the leader timeout to shrink", func() bool {
-			return c.leaderTimeoutOf(candidate) == leaderTimeout
+		c.must(c.node(candidate).Group.TransferLeadership(context.Background(), nodeName(old)))
+		c.awaitPrecisely(3*heartbeatTimeout, "the leader timeout to shrink", func() bool {
+			return c.currentLeaderTimeout(candidate) == leaderTimeout
 		})
 		time.Sleep(heartbeatTimeout) // let the earlier, longer timeouts expire
 
-		c.separate(old, candidate)
+		c.partition(old, candidate)
 		c.pause(old, 450*ms)
-		c.slowDisks(400*ms, candidate) // delays the vote request, since the term is stored first
+		c.setDiskLatency(400*ms, candidate) // delays the vote request, since the term is stored first
 		c.start(voter)
 		c.awaitCandidate(450*ms, candidate)
-		c.slowDisks(0, candidate)
+		c.setDiskLatency(0, candidate)
 
-		c.within(400*ms, "the old leader to be primary again", func() bool { return c.node(old).Group.Report().Primary })
-		c.separate(old, voter)
+		c.awaitPrecisely(400*ms, "the old leader to be primary again", func() bool { return c.node(old).Group.Report().Primary })
+		c.partition(old, voter)
 
-		c.within(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
+		c.awaitPrecisely(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
 		if c.node(old).Group.Report().Primary {
 			c.t.Error("the old and new leaders are both primary")
 		}
@@ -321,12 +321,12 @@ func TestHeartbeatOfAMissedTermDelaysTheVote(t *testing.T) {
 // A leader that cannot dial its followers can still answer their polls. If the leader timeout has
 // reached the heartbeat timeout, it supports an election immediately. Although it has the longest
 // log, the followers must not wait for it to call one.
-func TestLeaderThatCannotSendDelaysNoElection(t *testing.T) {
+func TestLeaderThatCannotDialDoesNotDelayElection(t *testing.T) {
 	t.Parallel()
 	const timeout = heartbeatTimeout + ms // a timeout above the default is never shortened
 	tune := func(cfg *engine.Config) { cfg.HeartbeatTimeout = timeout }
 	for _, nodes := range []int{3, 5} {
-		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, slow: lan, tune: tune}, func(c *cluster) {
+		run(t, fmt.Sprint("nodes=", nodes), options{nodes: nodes, net: lan, tune: tune}, func(c *cluster) {
 			leader := c.leader()
 			for _, i := range c.followers() {
 				c.block(leader, i)

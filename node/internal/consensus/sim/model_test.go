@@ -17,17 +17,17 @@ import (
 
 // Invariants that describe the guarantees made to clients.
 const (
-	executedOnce     invariant = "a write is executed at most once"
-	truthfulResult   invariant = "an acknowledged write was executed and returned the correct result"
-	truthfulError    invariant = "an error states the outcome, and a rejected write is never applied"
-	judgedCorrectly  invariant = "a write takes effect if and only if its condition holds"
-	serializable     invariant = "a transaction's reads are still valid when it commits"
-	modelState       invariant = "the stored keys reflect the executed writes"
-	growingRevisions invariant = "each write has a higher revision than all earlier writes"
-	expiresInTime    invariant = "a key expires after its TTL and no sooner"
-	freshRead        invariant = "a read sees all writes that its consistency level guarantees"
-	confirmedRead    invariant = "another node confirms a linearizable read after it starts"
-	truthfulRead     invariant = "a read returns the state at its index"
+	executedOnce        invariant = "a write is executed at most once"
+	correctResult       invariant = "an acknowledged write was executed and returned the correct result"
+	correctError        invariant = "an error states the outcome, and a rejected write is never applied"
+	conditionRespected  invariant = "a write takes effect if and only if its condition holds"
+	serializable        invariant = "a transaction's reads are still valid when it commits"
+	modelState          invariant = "the stored keys reflect the executed writes"
+	increasingRevisions invariant = "each write has a higher revision than all earlier writes"
+	expiresOnTime       invariant = "a key expires after its TTL and no sooner"
+	freshRead           invariant = "a read sees all writes that its consistency level guarantees"
+	confirmedRead       invariant = "another node confirms a linearizable read after it starts"
+	correctRead         invariant = "a read returns the state at its index"
 )
 
 // modelPrefix is the prefix of all keys tracked by the model.
@@ -46,10 +46,10 @@ func (it item) String() string {
 }
 
 // A keyspace is the model's state at one log index.
-type keys map[string]item
+type keyspace map[string]item
 
 // sorted returns the keys that start with prefix, in order.
-func (k keys) sorted(prefix string) (sorted []string) {
+func (k keyspace) sorted(prefix string) (sorted []string) {
 	for key := range k {
 		if strings.HasPrefix(key, prefix) {
 			sorted = append(sorted, key)
@@ -61,13 +61,13 @@ func (k keys) sorted(prefix string) (sorted []string) {
 
 // apply applies one change from a write that the client issued at start. It returns false if the
 // change tries to add to a non-numeric value.
-func (k keys) change(c kv.Change, rev, now uint64, began time.Time) bool {
+func (k keyspace) apply(c kv.Change, rev, now uint64, start time.Time) bool {
 	key := string(c.Key)
 	old, found := k[key]
 	next := item{value: string(c.Value), rev: rev, writes: old.writes + 1}
 	if c.TTL != 0 {
 		next.deadline = now + c.TTL
-		next.notBefore = began.Add(time.Duration(c.TTL))
+		next.notBefore = start.Add(time.Duration(c.TTL))
 	}
 
 	switch c.Kind {
@@ -94,18 +94,18 @@ func (k keys) change(c kv.Change, rev, now uint64, began time.Time) bool {
 // A write tracks one logical write, which must be executed only once no matter how often it is
 // retried.
 type write struct {
-	began      time.Time
+	start      time.Time
 	results    []kv.Result // one per execution; several only if the idempotency key expired
 	executedAt uint64      // cluster time of the most recent execution
-	isInDoubt  bool        // some attempt returned something other than ErrNotApplied
-	isRefused  bool        // every attempt returned ErrNotApplied
+	inDoubt    bool        // some attempt returned something other than ErrNotApplied
+	rejected   bool        // every attempt returned ErrNotApplied
 }
 
 // An intent describes the expected effect of a write. Each attempt of an optimistic transaction has
 // its own intent.
 type intent struct {
 	write   *write
-	holds   func(keys) bool // evaluates the write's condition, or validates the transaction's reads
+	cond    func(keyspace) bool // evaluates the write's condition, or validates the transaction's reads
 	changes []kv.Change
 }
 
@@ -115,11 +115,11 @@ type intent struct {
 const firstTag = 1 << 40
 
 // taggedValue returns a non-numeric value that starts with tag.
-func tagged(tag uint64, padding int) []byte {
+func taggedValue(tag uint64, padding int) []byte {
 	return fmt.Appendf(nil, "#%d %s", tag, strings.Repeat(".", padding))
 }
 
-func tagOf(c *kv.Command) uint64 {
+func parseTag(c *kv.Command) uint64 {
 	value := c.Value
 	switch {
 	case c.Op == kv.OpDelete && len(c.Cond.Revs) > 0:
@@ -148,8 +148,8 @@ type model struct {
 	intents map[uint64]*intent
 	tags    uint64
 
-	present  keys
-	states   map[uint64]keys // keyed by index; immutable once stored
+	current  keyspace
+	states   map[uint64]keyspace // keyed by index; immutable once stored
 	commits  []commitTime
 	rev, now uint64
 
@@ -162,8 +162,8 @@ func newModel(v *invariants, keyWindow time.Duration) *model {
 		invariants: v,
 		keyWindow:  uint64(keyWindow),
 		intents:    make(map[uint64]*intent),
-		present:    make(keys),
-		states:     make(map[uint64]keys),
+		current:    make(keyspace),
+		states:     make(map[uint64]keyspace),
 		counts:     make(map[string]int),
 	}
 
@@ -174,7 +174,7 @@ func newModel(v *invariants, keyWindow time.Duration) *model {
 }
 
 // withLock calls f while holding the model's lock.
-func (m *model) locked(f func()) {
+func (m *model) withLock(f func()) {
 	m.invariants.mu.Lock()
 	defer m.invariants.mu.Unlock()
 	f()
@@ -183,7 +183,7 @@ func (m *model) locked(f func()) {
 // register assigns a tag to an intent. The caller can keep modifying the intent until it sends the
 // write.
 func (m *model) register(in *intent) (tag uint64) {
-	m.locked(func() {
+	m.withLock(func() {
 		tag = firstTag + m.tags
 		m.tags++
 		m.intents[tag] = in
@@ -195,49 +195,49 @@ func (m *model) register(in *intent) (tag uint64) {
 // and actual keys. The caller must hold the lock.
 func (m *model) commit(commands []kv.Command, results []kv.Result, actual kv.Items) {
 	if actual.Now() < m.now {
-		m.invariants.broken(expiresInTime, "entry %d moved the cluster clock backwards", actual.Index())
+		m.invariants.violated(expiresOnTime, "entry %d moved the cluster clock backwards", actual.Index())
 	}
 	m.now = actual.Now()
 
-	m.present = maps.Clone(m.present)
-	for key, it := range m.present {
+	m.current = maps.Clone(m.current)
+	for key, it := range m.current {
 		if it.deadline == 0 || it.deadline > m.now {
 			continue
 		}
-		delete(m.present, key)
+		delete(m.current, key)
 		m.counts["keys that expired"]++
 		if early := time.Until(it.notBefore); early > 0 {
-			m.invariants.broken(expiresInTime, "entry %d expired %s at least %v too early", actual.Index(), key, early)
+			m.invariants.violated(expiresOnTime, "entry %d expired %s at least %v too early", actual.Index(), key, early)
 		}
 	}
 
 	for i := range commands {
-		if in := m.intents[tagOf(&commands[i])]; in != nil {
+		if in := m.intents[parseTag(&commands[i])]; in != nil {
 			m.execute(in, &commands[i], results[i])
 		}
 	}
 
 	m.compare(actual)
-	m.states[actual.Index()] = m.present
+	m.states[actual.Index()] = m.current
 	m.commits = append(m.commits, commitTime{actual.Index(), time.Now()})
 }
 
 // execute applies a write to the model, unless the state machine rejected or deduplicated it.
 func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
-	broken := m.invariants.broken
-	isJudged := res.Status == kv.StatusOK || res.Status == kv.StatusPrecondition || res.Status == kv.StatusNotANumber
-	if res.Replayed || !isJudged {
+	violated := m.invariants.violated
+	evaluated := res.Status == kv.StatusOK || res.Status == kv.StatusPrecondition || res.Status == kv.StatusNotANumber
+	if res.Replayed || !evaluated {
 		m.counts["commands rejected or deduplicated"]++
 		return
 	}
 
 	if res.Status != kv.StatusNotANumber { // this status is reported to the client as not applied
-		mayBeForgotten := len(c.ID.Key) > 0 && c.ID.Sequence == 0 && m.now-in.write.executedAt >= m.keyWindow
-		if len(in.write.results) > 0 && !mayBeForgotten {
-			broken(executedOnce, "entries %d and %d both executed write %d", in.write.results[0].Index, res.Index, tagOf(c))
+		keyMayHaveExpired := len(c.ID.Key) > 0 && c.ID.Sequence == 0 && m.now-in.write.executedAt >= m.keyWindow
+		if len(in.write.results) > 0 && !keyMayHaveExpired {
+			violated(executedOnce, "entries %d and %d both executed write %d", in.write.results[0].Index, res.Index, parseTag(c))
 		}
-		if in.write.isRefused {
-			broken(truthfulError, "entry %d executed write %d, which had been rejected", res.Index, tagOf(c))
+		if in.write.rejected {
+			violated(correctError, "entry %d executed write %d, which had been rejected", res.Index, parseTag(c))
 		}
 		in.write.results = append(in.write.results, res)
 		in.write.executedAt = m.now
@@ -245,27 +245,27 @@ func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
 
 	m.counts["writes that the model executed"]++
 	want := kv.StatusOK
-	next := maps.Clone(m.present)
+	next := maps.Clone(m.current)
 	for i, change := range in.changes {
-		if !next.change(change, res.Rev+uint64(i), m.now, in.write.began) {
+		if !next.apply(change, res.Rev+uint64(i), m.now, in.write.start) {
 			want = kv.StatusNotANumber
 		}
 	}
-	if !in.holds(m.present) {
+	if !in.cond(m.current) {
 		want = kv.StatusPrecondition
 	}
 
 	switch {
 	case want == kv.StatusPrecondition && c.Op == kv.OpTxn && c.Txn.IsOptimistic:
-		broken(serializable, "entry %d committed transaction %d despite a conflicting write", res.Index, tagOf(c))
+		violated(serializable, "entry %d committed transaction %d despite a conflicting write", res.Index, parseTag(c))
 	case want != res.Status:
-		broken(judgedCorrectly, "write %d in entry %d has status %d, want %d", tagOf(c), res.Index, res.Status, want)
+		violated(conditionRespected, "write %d in entry %d has status %d, want %d", parseTag(c), res.Index, res.Status, want)
 	case want == kv.StatusOK:
 		if res.Rev <= m.rev {
-			broken(growingRevisions, "write %d in entry %d has revision %d after revision %d", tagOf(c), res.Index, res.Rev, m.rev)
+			violated(increasingRevisions, "write %d in entry %d has revision %d after revision %d", parseTag(c), res.Index, res.Rev, m.rev)
 		}
 		m.rev = res.Rev + uint64(len(in.changes)-1)
-		m.present = next
+		m.current = next
 	}
 }
 
@@ -274,42 +274,42 @@ func (m *model) compare(actual kv.Items) {
 	count := 0
 	for key, it := range actual.All(modelPrefix, "") {
 		count++
-		want := m.present[key]
+		want := m.current[key]
 		if got := (item{string(it.Value), it.Rev, it.Writes, it.Deadline, want.notBefore}); got != want {
-			m.invariants.broken(modelState, "after entry %d, %s is %v, want %v", actual.Index(), key, got, want)
+			m.invariants.violated(modelState, "after entry %d, %s is %v, want %v", actual.Index(), key, got, want)
 		}
 	}
 
-	if count != len(m.present) {
-		m.invariants.broken(modelState, "after entry %d, there are %d keys, want %v",
-			actual.Index(), count, m.present.sorted(""))
+	if count != len(m.current) {
+		m.invariants.violated(modelState, "after entry %d, there are %d keys, want %v",
+			actual.Index(), count, m.current.sorted(""))
 	}
 }
 
 // call makes one attempt at a write and checks the outcome against the log.
 func (m *model) call(w *write, host int, send func() (engine.Result, error)) (res engine.Result, err error) {
-	m.locked(func() { w.isRefused = false })
+	m.withLock(func() { w.rejected = false })
 	res, err = send()
 
-	m.locked(func() {
-		broken := m.invariants.broken
-		isNotApplied := errors.Is(err, consensus.ErrNotApplied)
-		w.isInDoubt = w.isInDoubt || !isNotApplied
-		w.isRefused = !w.isInDoubt
+	m.withLock(func() {
+		violated := m.invariants.violated
+		notApplied := errors.Is(err, consensus.ErrNotApplied)
+		w.inDoubt = w.inDoubt || !notApplied
+		w.rejected = !w.inDoubt
 
 		switch {
-		case err != nil && isNotApplied == errors.Is(err, consensus.ErrUnknown):
-			broken(truthfulError, "%s returned %q, which must be either not applied or unknown", name(host), err)
-		case w.isRefused && len(w.results) > 0:
-			broken(truthfulError, "%s returned %q, but entry %d executed the write", name(host), err, w.results[0].Index)
-		case err == nil && !slices.ContainsFunc(w.results, func(want kv.Result) bool { return isSameResult(res, want) }):
-			broken(truthfulResult, "%s returned %+v, want one of %+v", name(host), res, w.results)
+		case err != nil && notApplied == errors.Is(err, consensus.ErrUnknown):
+			violated(correctError, "%s returned %q, which must be either not applied or unknown", nodeName(host), err)
+		case w.rejected && len(w.results) > 0:
+			violated(correctError, "%s returned %q, but entry %d executed the write", nodeName(host), err, w.results[0].Index)
+		case err == nil && !slices.ContainsFunc(w.results, func(want kv.Result) bool { return sameResult(res, want) }):
+			violated(correctResult, "%s returned %+v, want one of %+v", nodeName(host), res, w.results)
 		}
 	})
 	return res, err
 }
 
-func isSameResult(got engine.Result, want kv.Result) bool {
+func sameResult(got engine.Result, want kv.Result) bool {
 	return got.Index == want.Index && uint64(got.ETag) == want.Rev && got.Writes == want.Writes &&
 		got.Failed == (want.Status == kv.StatusPrecondition) && got.Found == want.Found && got.Response == want.Response
 }
@@ -318,7 +318,7 @@ func isSameResult(got engine.Result, want kv.Result) bool {
 // far if age is 0. Another client may have observed that index even if the write had not been
 // acknowledged yet.
 func (m *model) committed(age time.Duration) (index uint64) {
-	m.locked(func() {
+	m.withLock(func() {
 		for _, c := range slices.Backward(m.commits) {
 			if age == 0 || time.Since(c.at) > age {
 				index = c.index
@@ -330,21 +330,21 @@ func (m *model) committed(age time.Duration) (index uint64) {
 }
 
 // latest returns the current keyspace. The caller must not modify it.
-func (m *model) latest() (k keys) {
-	m.locked(func() { k = m.present })
+func (m *model) latest() (k keyspace) {
+	m.withLock(func() { k = m.current })
 	return k
 }
 
 // checkRead verifies a read that returned got at the given index. The index must be at least
 // minIndex, and got must match what expect computes from the model's state at that index.
-func (m *model) checkRead(what string, oldest, index uint64, got string, expect func(keys) string) {
-	m.locked(func() {
+func (m *model) checkRead(what string, minIndex, index uint64, got string, expect func(keyspace) string) {
+	m.withLock(func() {
 		m.counts["reads that the model checked"]++
-		if index < oldest {
-			m.invariants.broken(freshRead, "%s was served at index %d, want at least %d", what, index, oldest)
+		if index < minIndex {
+			m.invariants.violated(freshRead, "%s was served at index %d, want at least %d", what, index, minIndex)
 		}
 		if want := expect(m.states[index]); got != want {
-			m.invariants.broken(truthfulRead, "%s returned %q at index %d, want %q", what, got, index, want)
+			m.invariants.violated(correctRead, "%s returned %q at index %d, want %q", what, got, index, want)
 		}
 	})
 }

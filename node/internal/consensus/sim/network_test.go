@@ -18,10 +18,10 @@ type conditions struct {
 	mbit      float64 // outbound bandwidth per host in Mbit/s; zero means unlimited
 	// cpuCost is the time it takes to process one message on the single CPU that all nodes share.
 	// Opening a connection costs as much as dialCost messages.
-	work time.Duration
+	cpuCost time.Duration
 }
 
-const connectionWork = 20
+const dialCost = 20
 
 // A route is a one-way path between two hosts. Hosts are numbered from 0.
 type route struct{ from, to int }
@@ -31,16 +31,16 @@ type route struct{ from, to int }
 type network struct {
 	mu sync.Mutex
 	conditions
-	random    *rand.Rand
+	rng       *rand.Rand
 	listeners map[string]*listener // keyed by address
 	conns     []*conn
 
-	isCut      map[route]bool // routes that drop all packets
-	dropsLarge map[route]bool // routes that drop large packets; see dropLarge
-	firewall   map[route]rule // rules for new connections
+	dropsAll   map[route]bool         // routes that drop all packets
+	dropsLarge map[route]bool         // routes that drop large packets; see dropLarge
+	firewall   map[route]firewallRule // rules for new connections
 
-	sendsTill map[int]time.Time // when each host's queue of large messages will be empty
-	busyTill  time.Time         // when the CPU's queue will be empty
+	sendingUntil map[int]time.Time // when each host's queue of large messages will be empty
+	cpuBusyUntil time.Time         // when the CPU's queue will be empty
 
 	dials int // connections opened since the last takeTraffic
 	bytes int // bytes sent since the last takeTraffic
@@ -50,22 +50,22 @@ type network struct {
 
 func newNetwork(seed uint64) *network {
 	return &network{
-		random:     rand.New(rand.NewPCG(seed, 1)),
-		listeners:  make(map[string]*listener),
-		isCut:      make(map[route]bool),
-		dropsLarge: make(map[route]bool),
-		firewall:   make(map[route]rule),
-		sendsTill:  make(map[int]time.Time),
+		rng:          rand.New(rand.NewPCG(seed, 1)),
+		listeners:    make(map[string]*listener),
+		dropsAll:     make(map[route]bool),
+		dropsLarge:   make(map[route]bool),
+		firewall:     make(map[route]firewallRule),
+		sendingUntil: make(map[int]time.Time),
 	}
 }
 
-func (n *network) set(c conditions) {
+func (n *network) setConditions(c conditions) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.conditions = c
 }
 
-func (n *network) presentRoundTrip() time.Duration {
+func (n *network) currentRoundTrip() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.roundTrip
@@ -76,7 +76,7 @@ func (n *network) cut(from int, to ...int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, host := range to {
-		n.isCut[route{from, host}] = true
+		n.dropsAll[route{from, host}] = true
 	}
 }
 
@@ -96,7 +96,7 @@ func (n *network) dropLarge(from int, to ...int) {
 }
 
 // partition drops all packets between host and others, in both directions.
-func (n *network) separate(host int, others ...int) {
+func (n *network) partition(host int, others ...int) {
 	for _, other := range others {
 		n.cut(host, other)
 		n.cut(other, host)
@@ -107,7 +107,7 @@ func (n *network) separate(host int, others ...int) {
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	clear(n.isCut)
+	clear(n.dropsAll)
 	clear(n.dropsLarge)
 	clear(n.firewall)
 }
@@ -126,18 +126,18 @@ func (n *network) reset(host int) {
 
 // blackhole silently drops all further packets on a host's existing connections, like a firewall
 // that has lost its connection table. New connections are unaffected.
-func (n *network) forget(host int) {
+func (n *network) blackhole(host int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, c := range n.conns {
 		if c.route.from == host || c.route.to == host {
-			c.isForgotten = true
+			c.blackholed = true
 		}
 	}
 }
 
 // takeTraffic returns the number of connections opened and bytes sent, and resets both counters.
-func (n *network) traffic() (dials, bytes int) {
+func (n *network) takeTraffic() (dials, bytes int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	dials = n.dials
@@ -149,23 +149,23 @@ func (n *network) traffic() (dials, bytes int) {
 
 // setTap arranges for tap to be called with all data sent from now on. tap must not call back into
 // the network.
-func (n *network) listen(tap func(way route, data []byte)) {
+func (n *network) setTap(tap func(r route, data []byte)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.tap = tap
 }
 
 // latency returns the one-way delay for a packet, including jitter. n.mu must be held.
-func (n *network) travelTime() time.Duration {
+func (n *network) latency() time.Duration {
 	jitter := n.roundTrip/50 + 100*time.Microsecond
-	return n.roundTrip/2 + 1 + time.Duration(n.random.Int64N(int64(jitter)))
+	return n.roundTrip/2 + 1 + time.Duration(n.rng.Int64N(int64(jitter)))
 }
 
 // useCPU queues the given number of messages for processing and returns when they will be finished.
 // n.mu must be held.
-func (n *network) compute(messages int) time.Time {
-	n.busyTill = clock.Later(n.busyTill, time.Now()).Add(time.Duration(messages) * n.work)
-	return n.busyTill
+func (n *network) useCPU(messages int) time.Time {
+	n.cpuBusyUntil = clock.Later(n.cpuBusyUntil, time.Now()).Add(time.Duration(messages) * n.cpuCost)
+	return n.cpuBusyUntil
 }
 
 // A process gives a node access to the network from startup until it exits. It implements
@@ -175,44 +175,44 @@ type process struct {
 	host int
 
 	// Guarded by net.mu.
-	isEnded     bool
-	pausedTill  time.Time // see cluster.pause
-	appliesFrom time.Time // see delayApply
+	exited       bool
+	pausedUntil  time.Time // see cluster.pause
+	stalledUntil time.Time // see delayApply
 }
 
 func (p *process) isPaused() bool {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	return time.Now().Before(p.pausedTill)
+	return time.Now().Before(p.pausedUntil)
 }
 
 // delayApply stalls the process's state machine for d.
 func (p *process) delayApply(d time.Duration) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	p.appliesFrom = time.Now().Add(d)
+	p.stalledUntil = time.Now().Add(d)
 }
 
 // awaitApply blocks until the state machine is no longer stalled or the process has exited.
 func (p *process) awaitApply() {
 	for {
 		p.net.mu.Lock()
-		left := time.Until(p.appliesFrom)
+		remaining := time.Until(p.stalledUntil)
 		p.net.mu.Unlock()
-		if left <= 0 || p.hasEnded() {
+		if remaining <= 0 || p.hasExited() {
 			return
 		}
-		time.Sleep(min(left, 50*ms))
+		time.Sleep(min(remaining, 50*ms))
 	}
 }
 
 // exit closes all of the process's sockets. If hostDies is set, the peers are not notified.
-func (p *process) end(hostDies bool) {
+func (p *process) exit(hostDies bool) {
 	n := p.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	p.isEnded = true
+	p.exited = true
 	for addr, l := range n.listeners {
 		if l.owner == p {
 			delete(n.listeners, addr)
@@ -226,10 +226,10 @@ func (p *process) end(hostDies bool) {
 	}
 }
 
-func (p *process) hasEnded() bool {
+func (p *process) hasExited() bool {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	return p.isEnded
+	return p.exited
 }
 
 func (p *process) Listen(addr string) (net.Listener, error) {
@@ -241,55 +241,55 @@ func (p *process) Listen(addr string) (net.Listener, error) {
 }
 
 // redialInterval matches the interval at which dial.Eager resends its SYN.
-const redialPause = 100 * time.Millisecond
+const redialInterval = 100 * time.Millisecond
 
 func (p *process) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	way := route{p.host, hostOf(addr)}
+	r := route{p.host, parseHost(addr)}
 	for {
-		wait, isOpen := p.sendSYN(way)
+		wait, answered := p.sendSYN(r)
 		if !clock.Sleep(ctx, wait) {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
 		}
-		if isOpen {
-			return p.connect(way, addr)
+		if answered {
+			return p.connect(r, addr)
 		}
 	}
 }
 
 // sendSYN returns how long the dialler should wait and whether its SYN will have been answered by
 // then.
-func (p *process) sendSYN(way route) (wait time.Duration, isOpen bool) {
+func (p *process) sendSYN(r route) (wait time.Duration, answered bool) {
 	n := p.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if p.isEnded || n.firewall[way] == drops || n.isCut[way] || n.isCut[route{way.to, way.from}] {
-		return redialPause, false
+	if p.exited || n.firewall[r] == ruleDrop || n.dropsAll[r] || n.dropsAll[route{r.to, r.from}] {
+		return redialInterval, false
 	}
-	return n.travelTime() + n.travelTime(), true
+	return n.latency() + n.latency(), true
 }
 
-func (p *process) connect(way route, addr string) (net.Conn, error) {
+func (p *process) connect(r route, addr string) (net.Conn, error) {
 	n := p.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	l := n.listeners[addr]
-	if l == nil || p.isEnded || n.firewall[way] == refuses {
+	if l == nil || p.exited || n.firewall[r] == ruleRefuse {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
 
 	n.dials++
-	n.compute(connectionWork)
-	ours := newConn(p, way)
-	theirs := newConn(l.owner, route{way.to, way.from})
-	ours.isDialled = true
-	ours.other = theirs
-	theirs.other = ours
+	n.useCPU(dialCost)
+	local := newConn(p, r)
+	remote := newConn(l.owner, route{r.to, r.from})
+	local.outbound = true
+	local.peer = remote
+	remote.peer = local
 
-	n.conns = slices.DeleteFunc(n.conns, func(c *conn) bool { return c.isClosed })
-	n.conns = append(n.conns, ours, theirs)
-	l.queue <- theirs
-	return ours, nil
+	n.conns = slices.DeleteFunc(n.conns, func(c *conn) bool { return c.closed })
+	n.conns = append(n.conns, local, remote)
+	l.queue <- remote
+	return local, nil
 }
 
 type listener struct {

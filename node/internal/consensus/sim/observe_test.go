@@ -19,18 +19,18 @@ const (
 	heartbeatTimeout = time.Second
 
 	// failoverLimit is the time allowed to replace a crashed leader on a fast network.
-	afterCrash = 100 * ms
+	failoverLimit = 100 * ms
 
 	// resumeLimit is the time allowed for writes to resume once a majority is running again. A node
 	// without a leader waits 300 ms before requesting an election and then retries every 100 ms.
-	afterReturn = 500 * ms
+	resumeLimit = 500 * ms
 )
 
 // awaitPrecisely is like await but polls every millisecond.
-func (c *cluster) within(limit time.Duration, what string, isDone func() bool) {
+func (c *cluster) awaitPrecisely(limit time.Duration, what string, cond func() bool) {
 	c.t.Helper()
-	for end := time.Now().Add(limit); !isDone(); time.Sleep(ms) {
-		if time.Now().After(end) {
+	for deadline := time.Now().Add(limit); !cond(); time.Sleep(ms) {
+		if time.Now().After(deadline) {
 			c.t.Fatalf("timed out after %v waiting for %s", limit, what)
 		}
 	}
@@ -47,7 +47,7 @@ func inBackground(f func() error) <-chan error {
 
 // awaitResult returns the result of an inBackground call, failing the test if it takes longer than
 // limit.
-func (c *cluster) resultWithin(limit time.Duration, what string, result <-chan error) error {
+func (c *cluster) awaitResult(limit time.Duration, what string, result <-chan error) error {
 	c.t.Helper()
 	select {
 	case err := <-result:
@@ -74,20 +74,20 @@ var (
 )
 
 // get reads key from the node on host.
-func (c *cluster) get(host int, key string, o engine.ReadOptions) (string, error) {
-	got, err := c.node(host).Get(context.Background(), []byte(key), o)
+func (c *cluster) get(host int, key string, opts engine.ReadOptions) (string, error) {
+	got, err := c.node(host).Get(context.Background(), []byte(key), opts)
 	return string(got.Value), err
 }
 
 // mustRead reads key from host and fails the test immediately if the value is not want.
-func (c *cluster) mustRead(host int, key string, o engine.ReadOptions, want string) {
+func (c *cluster) mustRead(host int, key string, opts engine.ReadOptions, want string) {
 	c.t.Helper()
-	got, err := c.get(host, key, o)
+	got, err := c.get(host, key, opts)
 	if err != nil {
-		c.t.Fatalf("Get(%q) on %s: %v", key, name(host), err)
+		c.t.Fatalf("Get(%q) on %s: %v", key, nodeName(host), err)
 	}
 	if got != want {
-		c.t.Fatalf("Get(%q) on %s = %q, want %q", key, name(host), got, want)
+		c.t.Fatalf("Get(%q) on %s = %q, want %q", key, nodeName(host), got, want)
 	}
 }
 
@@ -97,17 +97,17 @@ func (c *cluster) counter(metric string, hosts ...int) (sum int) {
 		registry := prometheus.NewRegistry()
 		registry.MustRegister(c.node(i))
 		families, err := registry.Gather()
-		c.check(err)
+		c.must(err)
 
-		isFound := false
+		found := false
 		for _, f := range families {
 			if f.GetName() == metric {
-				isFound = true
+				found = true
 				sum += int(f.GetMetric()[0].GetCounter().GetValue())
 			}
 		}
-		if !isFound {
-			c.t.Fatalf("%s has no metric %s", name(i), metric)
+		if !found {
+			c.t.Fatalf("%s has no metric %s", nodeName(i), metric)
 		}
 	}
 	return sum
@@ -118,7 +118,7 @@ func (c *cluster) logged(message string) (lines []map[string]any) {
 	for line := range strings.Lines(c.logs.String()) {
 		if _, text, ok := strings.Cut(line, "\t"+message+"\t"); ok {
 			var fields map[string]any
-			c.check(json.Unmarshal([]byte(text), &fields))
+			c.must(json.Unmarshal([]byte(text), &fields))
 			lines = append(lines, fields)
 		}
 	}
@@ -130,10 +130,10 @@ func (c *cluster) checkLeader(host int, term uint64) {
 	c.t.Helper()
 	r := c.node(host).Group.Report()
 	if !r.Primary {
-		c.t.Errorf("%s is not the primary (role %s, reason %q)", name(host), r.Role, r.Reason)
+		c.t.Errorf("%s is not the primary (role %s, reason %q)", nodeName(host), r.Role, r.Reason)
 	}
 	if r.Term != term {
-		c.t.Errorf("term on %s = %d, want %d", name(host), r.Term, term)
+		c.t.Errorf("term on %s = %d, want %d", nodeName(host), r.Term, term)
 	}
 	if got := c.term(); got != term {
 		c.t.Errorf("highest term = %d, want %d", got, term)
@@ -143,11 +143,11 @@ func (c *cluster) checkLeader(host int, term uint64) {
 // settle waits until all running nodes are ready and have the same state.
 func (c *cluster) settle(limit time.Duration) {
 	c.t.Helper()
-	began := time.Now()
+	start := time.Now()
 	c.await(limit, "all nodes to be ready", func() bool {
 		return !slices.ContainsFunc(c.running(), func(i int) bool { return !c.node(i).Group.Report().Ready })
 	})
-	c.awaitEqualStates(limit - time.Since(began))
+	c.awaitEqualStates(limit - time.Since(start))
 }
 
 // rankedFollowers returns the followers in order of election priority, assuming that their logs are
@@ -162,7 +162,7 @@ func (c *cluster) rankedFollowers() []int {
 func (c *cluster) makeLeader(host int) {
 	c.t.Helper()
 	if leader := c.leader(); leader != host {
-		c.check(c.node(leader).Group.TransferLeadership(context.Background(), name(host)))
+		c.must(c.node(leader).Group.TransferLeadership(context.Background(), nodeName(host)))
 	}
 	c.settle(heartbeatTimeout)
 }
@@ -171,7 +171,7 @@ func (c *cluster) makeLeader(host int) {
 // host.
 func (c *cluster) addLearner() int {
 	c.t.Helper()
-	learner := c.newcomer()
+	learner := c.spareHost()
 	c.hosts[learner].config.Learner = true
 	c.start(learner)
 	c.await(slowLimit, "the learner to be ready", func() bool { return c.node(learner).Group.Report().Ready })

@@ -24,7 +24,7 @@ import (
 type probe struct {
 	invariants *invariants
 	process    *process
-	happens    func(event) // calls cluster.onEvent, which may block for a fault; don't hold the lock
+	onEvent    func(event) // calls cluster.onEvent, which may block for a fault; don't hold the lock
 
 	// Set by WrapLog.
 	dir    *datadir.Dir
@@ -34,12 +34,12 @@ type probe struct {
 }
 
 // withLock calls f while holding invariants.mu.
-func (p *probe) locked(f func()) {
+func (p *probe) withLock(f func()) {
 	p.invariants.mu.Lock()
 	defer p.invariants.mu.Unlock()
 
 	// A node with an empty log can switch clusters without restarting.
-	if l := p.invariants.ledgerOf(p.dir.Identity().Cluster); l != p.ledger {
+	if l := p.invariants.ledgerFor(p.dir.Identity().Cluster); l != p.ledger {
 		p.ledger = l
 		if p.member != nil {
 			l.members[p.member.id] = p.member
@@ -63,23 +63,23 @@ func (p *probe) WrapLog(dir *datadir.Dir, log storage.LogDisk) storage.LogDisk {
 		}
 	}
 
-	p.locked(func() {
-		p.member = p.ledger.memberOf(raft.ServerID(identity.Member))
+	p.withLock(func() {
+		p.member = p.ledger.memberFor(raft.ServerID(identity.Member))
 		p.member.name = identity.Name
 		lost := p.ledger.opened(p.member, found)
-		if !p.invariants.isExchanged[p.process.host] {
+		if !p.invariants.dirSwapped[p.process.host] {
 			p.lost = lost
 		}
-		delete(p.invariants.isExchanged, p.process.host)
+		delete(p.invariants.dirSwapped, p.process.host)
 	})
 	return probedLog{log, p}
 }
 
 func (p *probe) WrapRaft(machine *fsm.FSM, network *transport.Transport) (raft.FSM, raft.Transport) {
 	probed := &probedFSM{FSM: machine, probe: p}
-	p.locked(func() {
+	p.withLock(func() {
 		if p.lost != "" {
-			p.invariants.broken(keepsItsDisk, "%s restarted without %s", p.member.name, p.lost)
+			p.invariants.violated(durableStorage, "%s restarted without %s", p.member.name, p.lost)
 		}
 		p.ledger.loaded(p.member, machine.View())
 	})
@@ -127,10 +127,10 @@ func (l probedLog) StoreLogs(entries []*raft.Log) error {
 	}
 
 	p := l.probe
-	p.locked(func() { p.ledger.stored(p.member, entries) })
-	p.happens(storedEntries)
+	p.withLock(func() { p.ledger.stored(p.member, entries) })
+	p.onEvent(storedEntries)
 	if slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration }) {
-		p.happens(storedMembers)
+		p.onEvent(storedMembers)
 	}
 	return nil
 }
@@ -138,29 +138,29 @@ func (l probedLog) StoreLogs(entries []*raft.Log) error {
 func (l probedLog) DeleteRange(from, to uint64) error {
 	p := l.probe
 	snapshot := readSnapshotID(p.dir.Path)
-	p.locked(func() {
-		p.member.noteSnapshot(snapshot)
+	p.withLock(func() {
+		p.member.recordSnapshot(snapshot)
 		p.ledger.deleted(p.member, from, to)
 	})
-	defer p.happens(removesEntries)
+	defer p.onEvent(deletedEntries)
 	return l.LogDisk.DeleteRange(from, to)
 }
 
 func (l probedLog) Set(key, value []byte) error {
-	defer l.probe.happens(wroteVote)
-	defer l.noteBallot()
+	defer l.probe.onEvent(wroteVote)
+	defer l.recordBallot()
 	return l.LogDisk.Set(key, value)
 }
 
 func (l probedLog) SetUint64(key []byte, value uint64) error {
-	defer l.noteBallot()
+	defer l.recordBallot()
 	return l.LogDisk.SetUint64(key, value)
 }
 
-func (l probedLog) noteBallot() {
+func (l probedLog) recordBallot() {
 	p := l.probe
 	written := readBallot(p.dir.Path)
-	p.locked(func() { p.ledger.wroteBallot(p.member, written) })
+	p.withLock(func() { p.ledger.wroteBallot(p.member, written) })
 }
 
 // compareEvery is the number of batches between comparisons with the reference state. Each
@@ -176,20 +176,20 @@ type probedFSM struct {
 
 func (f *probedFSM) ApplyBatch(entries []*raft.Log) []any {
 	p := f.probe
-	p.locked(func() { p.ledger.applies(p.member, f.Index.Load(), entries) })
-	p.happens(committedEntries)
+	p.withLock(func() { p.ledger.applying(p.member, f.Index.Load(), entries) })
+	p.onEvent(committedEntries)
 	p.process.awaitApply()
 
 	results := f.FSM.ApplyBatch(entries)
 	f.batches++
 	if f.batches%compareEvery == 0 {
-		p.locked(func() { p.ledger.compare(p.member, f.View()) })
+		p.withLock(func() { p.ledger.compare(p.member, f.View()) })
 	}
 	return results
 }
 
 func (f *probedFSM) Restore(snapshot io.ReadCloser) error {
-	f.probe.happens(installedSnapshot)
+	f.probe.onEvent(installedSnapshot)
 	before := f.Index.Load()
 	if err := f.FSM.Restore(snapshot); err != nil {
 		return err
@@ -197,8 +197,8 @@ func (f *probedFSM) Restore(snapshot io.ReadCloser) error {
 
 	p := f.probe
 	installed := readSnapshotID(p.dir.Path)
-	p.locked(func() {
-		p.member.noteSnapshot(installed)
+	p.withLock(func() {
+		p.member.recordSnapshot(installed)
 		p.ledger.restored(p.member, before, f.View())
 	})
 	return nil
@@ -215,7 +215,7 @@ func (t probedTransport) RequestVote(
 ) error {
 	err := t.Transport.RequestVote(id, addr, req, resp)
 	if p := t.probe; err == nil && resp.Granted {
-		p.locked(func() { p.ledger.granted(p.ledger.memberOf(id), p.member, req) })
+		p.withLock(func() { p.ledger.granted(p.ledger.memberFor(id), p.member, req) })
 	}
 	return err
 }
@@ -225,24 +225,24 @@ func (t probedTransport) AppendEntries(
 ) error {
 	p := t.probe
 	isNewLeader := false
-	p.locked(func() {
+	p.withLock(func() {
 		isNewLeader = p.ledger.leaders[req.Term] == nil
-		p.ledger.leads(p.member, req.Term)
+		p.ledger.actsAsLeader(p.member, req.Term)
 	})
 	if isNewLeader {
-		p.happens(wonElection)
+		p.onEvent(wonElection)
 	}
 
 	err := t.Transport.AppendEntries(id, addr, req, resp)
 	if err == nil {
-		p.noteResponse(id, req, resp)
+		p.checkResponse(id, req, resp)
 	}
 	return err
 }
 
-func (p *probe) noteResponse(follower raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) {
+func (p *probe) checkResponse(follower raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) {
 	if resp.Success {
-		p.locked(func() { p.ledger.acknowledged(p.ledger.memberOf(follower), p.member, req) })
+		p.withLock(func() { p.ledger.acknowledged(p.ledger.memberFor(follower), p.member, req) })
 	}
 }
 
@@ -252,7 +252,7 @@ func (t probedTransport) InstallSnapshot(
 ) error {
 	err := t.Transport.InstallSnapshot(id, addr, req, resp, state)
 	if p := t.probe; err == nil && resp.Success {
-		p.locked(func() { p.ledger.mustHaveStored(p.ledger.memberOf(id), entryID{req.LastLogIndex, req.LastLogTerm}) })
+		p.withLock(func() { p.ledger.checkStored(p.ledger.memberFor(id), entryID{req.LastLogIndex, req.LastLogTerm}) })
 	}
 	return err
 }
@@ -274,7 +274,7 @@ func (t probedTransport) AppendEntriesPipeline(id raft.ServerID, addr raft.Serve
 				return
 			}
 			if f.Error() == nil {
-				t.probe.noteResponse(id, f.Request(), f.Response())
+				t.probe.checkResponse(id, f.Request(), f.Response())
 			}
 
 			select {

@@ -21,9 +21,9 @@ func (c *cluster) readRounds(leader int) int {
 
 // An acknowledged write is immediately visible on every node, and concurrent reads share
 // confirmation rounds.
-func TestLinearizableReads(t *testing.T) {
+func TestLinearizableReadsAreFreshAndBatched(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		for i := range 20 {
 			c.put(leader, "a", fmt.Append(nil, i))
@@ -37,7 +37,7 @@ func TestLinearizableReads(t *testing.T) {
 		for i := range 300 {
 			reads.Go(func() {
 				if got, err := c.get(i%3, "a", linearizable); got != "19" {
-					c.t.Errorf("Get on %s = %q, %v, want 19", name(i%3), got, err)
+					c.t.Errorf("Get on %s = %q, %v, want 19", nodeName(i%3), got, err)
 				}
 			})
 		}
@@ -51,20 +51,20 @@ func TestLinearizableReads(t *testing.T) {
 
 // raft only tells followers about a commit in its next append, which this test delays by an hour. A
 // follower should fetch the commit index from the leader instead of making reads wait.
-func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
+func TestFollowerReadDoesNotWaitForNextAppend(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.CommitTimeout = time.Hour }}, func(c *cluster) {
+	simulate(t, options{tune: func(cfg *engine.Config) { cfg.CommitTimeout = time.Hour }}, func(c *cluster) {
 		leader := c.leader()
 		for i := range 8 {
 			c.put(leader, "a", fmt.Append(nil, i))
-			o := linearizable
+			opts := linearizable
 			if i >= 4 {
-				o = engine.ReadOptions{Level: engine.Eventual, MinIndex: c.node(leader).Group.Report().Applied}
+				opts = engine.ReadOptions{Level: engine.Eventual, MinIndex: c.node(leader).Group.Report().Applied}
 			}
 
-			began := time.Now()
-			c.mustRead(c.followers()[i%2], "a", o, fmt.Sprint(i))
-			if took := time.Since(began); took > 2*ms { // a round trip takes at most 0.2 ms
+			start := time.Now()
+			c.mustRead(c.followers()[i%2], "a", opts, fmt.Sprint(i))
+			if took := time.Since(start); took > 2*ms { // a round trip takes at most 0.2 ms
 				c.t.Errorf("read %d took %v, want at most 2ms", i, took)
 			}
 		}
@@ -73,16 +73,16 @@ func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 
 // Followers should fetch the commit index even if there are no reads or further writes. Waiting for
 // raft's next append would take a tenth of the heartbeat timeout.
-func TestFollowersLearnOfALoneWrite(t *testing.T) {
+func TestIdleFollowersApplyWritePromptly(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		for range 5 {
 			c.put(leader, "a", nil)
 			time.Sleep(2 * c.hosts[leader].config.CommitTimeout)
 			for _, i := range c.followers() {
 				if got, want := c.node(i).AppliedIndex(), c.node(leader).AppliedIndex(); got != want {
-					c.t.Errorf("applied index on %s = %d, want %d", name(i), got, want)
+					c.t.Errorf("applied index on %s = %d, want %d", nodeName(i), got, want)
 				}
 			}
 		}
@@ -91,9 +91,9 @@ func TestFollowersLearnOfALoneWrite(t *testing.T) {
 
 // A follower with an active watch polls the leader's commit index continuously. If it cannot
 // connect, each request fails immediately, which must not turn into a busy loop.
-func TestWatchAtAFollowerThatCannotAskTheLeader(t *testing.T) {
+func TestWatchDoesNotSpinWhenLeaderIsUnreachable(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
 		errFound := errors.New("the key exists")
@@ -114,24 +114,24 @@ func TestWatchAtAFollowerThatCannotAskTheLeader(t *testing.T) {
 		time.Sleep(heartbeatTimeout)
 
 		c.heal()
-		c.wantError(c.resultWithin(slowLimit, "Watch", watched), errFound)
+		c.wantError(c.awaitResult(slowLimit, "Watch", watched), errFound)
 	})
 }
 
 // If a follower and the leader together form a majority, the follower's read doesn't need a
 // confirmation round. Learners don't vote, so this shortcut does not apply to them.
-func TestFollowerConfirmsItsLeader(t *testing.T) {
+func TestFollowerReadCountsTowardsLeaderConfirmation(t *testing.T) {
 	t.Parallel()
-	for _, s := range []struct {
-		title      string
+	for _, tc := range []struct {
+		name       string
 		nodes      int
 		isLearner  bool
 		needsRound bool
 	}{{"two of three", 3, false, false}, {"two of five", 5, false, true}, {"a learner", 3, true, true}} {
-		run(t, s.title, setup{nodes: s.nodes}, func(c *cluster) {
+		run(t, tc.name, options{nodes: tc.nodes}, func(c *cluster) {
 			leader := c.leader()
 			reader := c.followers()[0]
-			if s.isLearner {
+			if tc.isLearner {
 				reader = c.addLearner()
 			}
 			c.put(leader, "a", []byte("v"))
@@ -139,10 +139,10 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 			before := c.readRounds(leader)
 			c.mustRead(reader, "a", linearizable, "v")
 			rounds := c.readRounds(leader) - before
-			if s.needsRound && rounds <= 0 {
+			if tc.needsRound && rounds <= 0 {
 				c.t.Errorf("the leader ran %d confirmation rounds, want at least 1", rounds)
 			}
-			if !s.needsRound && rounds > 0 {
+			if !tc.needsRound && rounds > 0 {
 				c.t.Errorf("the leader ran %d confirmation rounds, want 0", rounds)
 			}
 		})
@@ -151,34 +151,34 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 
 // The state machine does not execute membership changes. If the log ends with one, reads must not
 // block waiting for another entry.
-func TestReadAfterChangeOfMembers(t *testing.T) {
+func TestReadDoesNotBlockAfterMembershipChange(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		removed := c.followers()[0]
 		c.put(leader, "a", []byte("v"))
-		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(removed)))
+		c.must(c.node(leader).Group.RemoveMember(context.Background(), nodeName(removed)))
 
-		began := time.Now()
+		start := time.Now()
 		for _, i := range without(c.running(), removed) {
 			c.mustRead(i, "a", linearizable, "v")
 		}
-		if took := time.Since(began); took > 10*ms {
+		if took := time.Since(start); took > 10*ms {
 			c.t.Errorf("the reads took %v, want at most 10ms", took)
 		}
 	})
 }
 
 // A partitioned node rejects reads whose consistency it cannot guarantee, and says why.
-func TestReadsOfANodeThatIsCutOff(t *testing.T) {
+func TestPartitionedNodeRejectsReadsThatMustBeFresh(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		follower := c.followers()[0]
 		bounded := engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 100 * ms}
 		c.put(c.leader(), "a", []byte("v"))
 		c.mustRead(follower, "a", linearizable, "v")
 
-		c.separate(follower, c.initialMembers()...)
+		c.partition(follower, c.initialMembers()...)
 		c.mustRead(follower, "a", bounded, "v")
 
 		time.Sleep(bounded.MaxStaleness)
@@ -195,16 +195,16 @@ func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 // A follower that cannot dial the leader still receives appends, because the leader opens those
 // connections. It should report the problem without waiting for a client request, and fail
 // linearizable reads immediately.
-func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
+func TestFollowerReportsUnreachableLeader(t *testing.T) {
 	t.Parallel()
-	for title, impair := range map[string]func(c *cluster, follower, leader int){
+	for name, impair := range map[string]func(c *cluster, follower, leader int){
 		"dropped": func(c *cluster, follower, leader int) { c.block(follower, leader) },
 		"refused": func(c *cluster, follower, leader int) {
 			c.refuse(follower, leader)
 			c.resetFrom(follower, leader)
 		},
 	} {
-		run(t, title, setup{}, func(c *cluster) {
+		run(t, name, options{}, func(c *cluster) {
 			leader := c.leader()
 			term := c.term()
 			follower := c.followers()[0]
@@ -212,8 +212,8 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 			c.put(leader, "a", []byte("v"))
 
 			impair(c, follower, leader)
-			address := addressOf(leader, raftPort) + ": "
-			reason := fmt.Sprintf("node %s cannot connect to leader %s at %s", name(follower), name(leader), address)
+			address := hostAddr(leader, raftPort) + ": "
+			reason := fmt.Sprintf("node %s cannot connect to leader %s at %s", nodeName(follower), nodeName(leader), address)
 			c.awaitReason(2*rpcTimeout, follower, reason)
 
 			r := c.node(follower).Group.Report()
@@ -222,15 +222,15 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 					c.t.Errorf("the follower reports %s = true, want false", field)
 				}
 			}
-			if r.Leader.ID != name(leader) {
-				c.t.Errorf("the follower reports leader %q, want %q", r.Leader.ID, name(leader))
+			if r.Leader.ID != nodeName(leader) {
+				c.t.Errorf("the follower reports leader %q, want %q", r.Leader.ID, nodeName(leader))
 			}
 
 			time.Sleep(20 * ms) // an in-flight round only notices on its next retry
-			began := time.Now()
+			start := time.Now()
 			_, err := c.get(follower, "a", linearizable)
 			c.wantError(err, consensus.ErrLeaderUnreachable, reason)
-			if took := time.Since(began); took > 0 {
+			if took := time.Since(start); took > 0 {
 				c.t.Errorf("linearizable read took %v, want it to fail immediately", took)
 			}
 
@@ -239,7 +239,7 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 			if len(failed) != 1 {
 				c.t.Errorf("Unreachable() = %v, want only the leader", failed)
 			}
-			if got := failed[name(leader)]; !strings.HasPrefix(got, address) {
+			if got := failed[nodeName(leader)]; !strings.HasPrefix(got, address) {
 				c.t.Errorf("error connecting to the leader = %q, want prefix %q", got, address)
 			}
 
@@ -253,17 +253,17 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 }
 
 // A restarted node has stale state, so it must not report that it is ready until it has caught up.
-func TestNodeThatStartsIsNotReady(t *testing.T) {
+func TestRestartedNodeIsNotReadyUntilCaughtUp(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: busy}, func(c *cluster) {
+	simulate(t, options{net: wan}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
-		c.slowDisks(5*ms, follower)
+		c.setDiskLatency(5*ms, follower)
 		for i := range 3 {
 			c.kill(follower)
 			c.put(leader, "a", fmt.Append(nil, i))
 			c.start(follower)
-			c.within(afterReturn, "the follower to be ready", func() bool { return c.node(follower).Group.Report().Ready })
+			c.awaitPrecisely(resumeLimit, "the follower to be ready", func() bool { return c.node(follower).Group.Report().Ready })
 			c.mustRead(follower, "a", eventual, fmt.Sprint(i))
 		}
 	})
@@ -271,9 +271,9 @@ func TestNodeThatStartsIsNotReady(t *testing.T) {
 
 // A node that restarts without a majority cannot tell which of its entries are committed. It must
 // fail reads rather than report an acknowledged key as missing.
-func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
+func TestRestartedNodeRejectsReadsUntilCaughtUp(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
 		c.kill(c.initialMembers()...)
 		c.start(0)
@@ -285,7 +285,7 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 		}
 
 		c.start(1)
-		c.within(heartbeatTimeout, "a read to succeed", func() bool {
+		c.awaitPrecisely(heartbeatTimeout, "a read to succeed", func() bool {
 			got, err := c.get(0, "a", eventual)
 			if err == nil && got != "v" {
 				c.t.Fatalf("Get = %q, want v or an error", got)
@@ -296,9 +296,9 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 }
 
 // An out-of-service node may never be updated again, so reads and watches on it must fail.
-func TestWaitsEndOutOfService(t *testing.T) {
+func TestBlockedCallsFailWhenNodeIsRemoved(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		removed := c.followers()[0]
 		n := c.node(removed)
 		notYet := func(tx *txn.Tx) error {
@@ -312,10 +312,10 @@ func TestWaitsEndOutOfService(t *testing.T) {
 		})
 		time.Sleep(10 * ms) // let both calls read the key
 
-		c.check(c.node(c.leader()).Group.RemoveMember(context.Background(), name(removed)))
+		c.must(c.node(c.leader()).Group.RemoveMember(context.Background(), nodeName(removed)))
 
-		errWatch := c.resultWithin(pastRaftTimers, "Watch", watched)
-		errUpdate := c.resultWithin(ms, "Update", updated)
+		errWatch := c.awaitResult(maxRaftTimeout, "Watch", watched)
+		errUpdate := c.awaitResult(ms, "Update", updated)
 		c.wantError(errWatch, consensus.ErrOutOfService)
 		c.wantError(errUpdate, consensus.ErrOutOfService)
 		c.wantError(n.ViewLocal(func(*txn.Tx) error { return nil }), consensus.ErrOutOfService)

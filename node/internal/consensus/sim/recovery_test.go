@@ -21,7 +21,7 @@ import (
 func (c *cluster) keysInBackup(host int) string {
 	var text strings.Builder
 	_, err := recovery.CopyBackup(&text, bytes.NewReader(c.backup(host)), true)
-	c.check(err)
+	c.must(err)
 	_, keys, _ := strings.Cut(text.String(), "\n") // skip the header line
 	return keys
 }
@@ -31,7 +31,7 @@ func (c *cluster) keysInBackup(host int) string {
 // wiped.
 func TestRecoverFromLostMajority(t *testing.T) {
 	t.Parallel()
-	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
+	runOnEachStore(t, options{tune: frequentSnapshots}, func(c *cluster) {
 		ctx := context.Background()
 		survivor := c.leader()
 		lost := c.followers()
@@ -39,15 +39,15 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		c.awaitSnapshot(survivor, 20)
 		write := engine.Write{Key: []byte("key0"), Value: []byte("after the snapshot")}
 		last, err := c.node(survivor).Do(ctx, write)
-		c.check(err)
+		c.must(err)
 		want := c.keysInBackup(survivor)
 		keys := c.node(survivor).Status().Keys
 		c.kill(c.initialMembers()...)
 
-		s, err := recovery.OpenSurvivor(c.configOf(survivor), nil)
-		c.check(err)
-		if s.Name != name(survivor) {
-			c.t.Errorf("survivor's name = %s, want %s", s.Name, name(survivor))
+		s, err := recovery.OpenSurvivor(c.prepareProcess(survivor), nil)
+		c.must(err)
+		if s.Name != nodeName(survivor) {
+			c.t.Errorf("survivor's name = %s, want %s", s.Name, nodeName(survivor))
 		}
 		if s.Keys != keys {
 			c.t.Errorf("survivor has %d keys, want %d", s.Keys, keys)
@@ -60,32 +60,32 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		}
 
 		cluster, err := s.Recover(ctx)
-		c.check(err)
-		c.check(s.Close())
+		c.must(err)
+		c.must(s.Close())
 		c.start(survivor)
-		c.awaitVoter(checkPause, survivor)
+		c.awaitVoter(checkInterval, survivor)
 		if got := c.keysInBackup(survivor); got != want {
 			c.t.Errorf("recovered keys = %s, want %s", got, want)
 		}
 
 		next, err := c.node(survivor).Do(ctx, write)
-		c.check(err)
+		c.must(err)
 		if next.ETag < last.ETag+1000 { // the old cluster may have issued later ETags
 			c.t.Errorf("ETag = %d, want at least 1000 more than %d", next.ETag, last.ETag)
 		}
 
 		c.start(lost...)
 		for _, i := range lost {
-			c.awaitReason(askPause, i, "has been superseded by another", cluster, "empty its data directory "+c.dataDir(i))
+			c.awaitReason(discoveryInterval, i, "has been superseded by another", cluster, "empty its data directory "+c.dataDir(i))
 			r := c.node(i).Group.Report()
 			if r.SucceededBy != cluster {
-				c.t.Errorf("SucceededBy on %s = %q, want %q", name(i), r.SucceededBy, cluster)
+				c.t.Errorf("SucceededBy on %s = %q, want %q", nodeName(i), r.SucceededBy, cluster)
 			}
 			if r.Primary {
-				c.t.Errorf("%s is primary despite being fenced", name(i))
+				c.t.Errorf("%s is primary despite being fenced", nodeName(i))
 			}
 			if r.Ready {
-				c.t.Errorf("%s is ready despite being fenced", name(i))
+				c.t.Errorf("%s is ready despite being fenced", nodeName(i))
 			}
 			_, err := c.node(i).Do(ctx, write)
 			c.wantError(err, consensus.ErrOutOfService)
@@ -104,7 +104,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 			c.start(i)
 			c.awaitVoter(joinLimit, i)
 		}
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 		c.dirBeforeRecovery(survivor)
 	})
 }
@@ -114,7 +114,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 func (c *cluster) dirBeforeRecovery(host int) string {
 	c.t.Helper()
 	kept, err := filepath.Glob(filepath.Join(c.dataDir(host), "before-*", "node.json"))
-	c.check(err)
+	c.must(err)
 	if len(kept) != 1 {
 		c.t.Fatalf("saved copies of node.json = %q, want exactly one", kept)
 	}
@@ -123,41 +123,41 @@ func (c *cluster) dirBeforeRecovery(host int) string {
 
 // Recovery must fail if the survivor or another member is still running, or if a different survivor
 // has already been recovered.
-func TestRecoveriesThatAreRefused(t *testing.T) {
+func TestUnsafeRecoveriesAreRejected(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()
 		_, err := recovery.OpenSurvivor(c.hosts[0].config, nil)
 		c.wantContains("OpenSurvivor error", fmt.Sprint(err), "is in use by process")
 
 		c.kill(0, 1)
-		cfg := c.configOf(0)
+		cfg := c.prepareProcess(0)
 		cfg.InitialCluster = nil // the members' addresses come from the log
 		first, err := recovery.OpenSurvivor(cfg, nil)
-		c.check(err)
+		c.must(err)
 		_, err = first.Recover(ctx)
 		c.wantError(err, recovery.ErrMemberAnswers, "n3 is responding at")
 
 		c.kill(2)
 		cluster, err := first.Recover(ctx)
-		c.check(err)
-		c.check(first.Close())
+		c.must(err)
+		c.must(first.Close())
 		c.start(0)
 		_, err = first.Recover(ctx)
 		c.wantContains("Recover error", fmt.Sprint(err), "has been closed")
 
-		second, err := recovery.OpenSurvivor(c.configOf(1), nil)
-		c.check(err)
+		second, err := recovery.OpenSurvivor(c.prepareProcess(1), nil)
+		c.must(err)
 		_, err = second.Recover(ctx)
 		c.wantError(err, recovery.ErrMemberAnswers, cluster)
-		c.check(second.Close())
+		c.must(second.Close())
 	})
 }
 
 // If recovery is interrupted while replacing the old files, the next start should finish the job.
-func TestInterruptedRecovery(t *testing.T) {
+func TestInterruptedRecoveryCompletesOnNextStart(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 1}, func(c *cluster) {
+	simulate(t, options{nodes: 1}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
 		old := c.node(0).Group.Cluster()
 		c.kill(0)
@@ -165,14 +165,14 @@ func TestInterruptedRecovery(t *testing.T) {
 
 		dir := c.dataDir(0)
 		before := c.dirBeforeRecovery(0)
-		c.check(os.Mkdir(filepath.Join(dir, "successor"), 0o700))
+		c.must(os.Mkdir(filepath.Join(dir, "successor"), 0o700))
 		for _, file := range []string{"votes", "node.json"} { // undo the final steps of the recovery
-			c.check(os.Rename(filepath.Join(dir, file), filepath.Join(dir, "successor", file)))
-			c.check(os.Rename(filepath.Join(before, file), filepath.Join(dir, file)))
+			c.must(os.Rename(filepath.Join(dir, file), filepath.Join(dir, "successor", file)))
+			c.must(os.Rename(filepath.Join(before, file), filepath.Join(dir, file)))
 		}
 
 		c.start(0)
-		c.awaitVoter(checkPause, 0)
+		c.awaitVoter(checkInterval, 0)
 		if after := c.node(0).Group.Report().After; !slices.Equal(after, []string{old}) {
 			c.t.Errorf("predecessor clusters = %q, want [%q]", after, old)
 		}
@@ -182,10 +182,10 @@ func TestInterruptedRecovery(t *testing.T) {
 
 // restore replaces the data of a stopped host with a backup.
 func (c *cluster) restore(host int, saved []byte) recovery.Restored {
-	c.note("restore a backup on %s", name(host))
-	c.empty(host)
-	restored, err := recovery.Restore(c.configOf(host), bytes.NewReader(saved), nil)
-	c.check(err)
+	c.logf("restore a backup on %s", nodeName(host))
+	c.removeDataDir(host)
+	restored, err := recovery.Restore(c.prepareProcess(host), bytes.NewReader(saved), nil)
+	c.must(err)
 	return restored
 }
 
@@ -202,11 +202,11 @@ func (c *cluster) regrow() {
 // backup predates their cluster.
 func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 	t.Parallel()
-	for title, replace := range map[string]func(c *cluster, saved []byte){
+	for name, replace := range map[string]func(c *cluster, saved []byte){
 		"restored":  func(c *cluster, saved []byte) { c.restore(0, saved) },
 		"recovered": func(c *cluster, _ []byte) { c.recover(0) },
 	} {
-		run(t, title, setup{}, func(c *cluster) {
+		run(t, name, options{}, func(c *cluster) {
 			c.put(0, "a", []byte("saved"))
 			saved := c.backup(0)
 			c.kill(0, 1, 2)
@@ -222,7 +222,7 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 
 			c.start(0, 1, 2)
 			for _, i := range []int{1, 2} {
-				c.awaitReason(askPause, i, "has been superseded by another", restored.Cluster, "may have acknowledged writes")
+				c.awaitReason(discoveryInterval, i, "has been superseded by another", restored.Cluster, "may have acknowledged writes")
 			}
 			c.wantValue(0, "a", "saved")
 		})
@@ -231,9 +231,9 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 
 // If a directory from an earlier restore reappears at a member's address, it must not fence the
 // cluster.
-func TestEarlierRestoreFencesNobody(t *testing.T) {
+func TestEarlierRestoreCannotFenceCluster(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		saved := c.backup(c.leader())
 		c.kill(0, 1, 2)
 		c.restore(0, saved)
@@ -243,7 +243,7 @@ func TestEarlierRestoreFencesNobody(t *testing.T) {
 		c.regrow()
 
 		c.wipe(0)
-		c.check(os.CopyFS(c.dataDir(0), os.DirFS(earlier)))
+		c.must(os.CopyFS(c.dataDir(0), os.DirFS(earlier)))
 		c.start(0)
 		c.mustNotHappen("the earlier restore fenced a member", func() bool { return c.isFenced(1) || c.isFenced(2) })
 		c.put(1, "a", []byte("v"))
@@ -252,30 +252,30 @@ func TestEarlierRestoreFencesNobody(t *testing.T) {
 
 // A trial restore must not affect the live cluster, even if the trial node's config lists the live
 // members and they restart while it is running.
-func TestBackupTriedBesideTheCluster(t *testing.T) {
+func TestTrialRestoreDoesNotAffectLiveCluster(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("before"))
 		saved := c.backup(0)
 
 		// Restoring under a member's name would supersede the live cluster.
 		trial := c.relocate(0)
-		_, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
+		_, err := recovery.Restore(c.prepareProcess(trial), bytes.NewReader(saved), nil)
 		c.wantError(err, recovery.ErrMemberAnswers, "Stop the old nodes first")
 
 		cfg := &c.hosts[trial].config
 		cfg.ID = "trial"
-		self := consensus.Member{ID: cfg.ID, Raft: addressOf(trial, raftPort)}
+		self := consensus.Member{ID: cfg.ID, Raft: hostAddr(trial, raftPort)}
 		cfg.InitialCluster = append([]consensus.Member{self}, c.hosts[0].config.InitialCluster...)
-		restored, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
-		c.check(err)
+		restored, err := recovery.Restore(c.prepareProcess(trial), bytes.NewReader(saved), nil)
+		c.must(err)
 		if len(restored.Replaced) > 0 {
 			c.t.Errorf("nodes to empty = %q, want none", restored.Replaced)
 		}
 
 		c.start(trial)
 		for _, i := range c.initialMembers() {
-			c.check(c.stop(i))
+			c.must(c.stop(i))
 			c.start(i)
 			c.put(i, "a", []byte("after"))
 		}

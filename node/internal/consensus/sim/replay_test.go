@@ -19,23 +19,23 @@ func (c *cluster) restartWithSlowReplay(hosts ...int) {
 	time.Sleep(catchUpLimit)
 	for _, i := range hosts {
 		if c.node(i).Group.Report().Ready {
-			c.t.Fatalf("%s is ready, want it to be replaying its log", name(i))
+			c.t.Fatalf("%s is ready, want it to be replaying its log", nodeName(i))
 		}
 	}
 }
 
 // If logs are equal, prefer a follower that has finished replaying. Electing one that hasn't would
 // block all writes.
-func TestReplayingFollowerComesLast(t *testing.T) {
+func TestReplayingFollowerRanksLast(t *testing.T) {
 	t.Parallel()
-	for title, depose := range map[string]func(c *cluster, leader int){
+	for name, depose := range map[string]func(c *cluster, leader int){
 		"crash": func(c *cluster, leader int) { c.kill(leader) },
-		"stop":  func(c *cluster, leader int) { c.check(c.stop(leader)) },
+		"stop":  func(c *cluster, leader int) { c.must(c.stop(leader)) },
 		"transfer": func(c *cluster, leader int) {
-			c.check(c.node(leader).Group.TransferLeadership(c.changeContext(), ""))
+			c.must(c.node(leader).Group.TransferLeadership(c.changeContext(), ""))
 		},
 	} {
-		run(t, title, setup{nodes: 5}, func(c *cluster) {
+		run(t, name, options{nodes: 5}, func(c *cluster) {
 			leader := c.leader()
 			term := c.term()
 			followers := c.rankedFollowers()
@@ -43,7 +43,7 @@ func TestReplayingFollowerComesLast(t *testing.T) {
 
 			depose(c, leader)
 
-			c.mustWrite(afterCrash, "after the leader change")
+			c.mustWrite(failoverLimit, "after the leader change")
 			c.checkLeader(followers[3], term+1)
 		})
 	}
@@ -51,11 +51,11 @@ func TestReplayingFollowerComesLast(t *testing.T) {
 
 // A follower stops answering appends while raft is blocked on its state machine. The leader must
 // not mistake this for a network fault.
-func TestLeaderOutlastsALongReplay(t *testing.T) {
+func TestLeaderStaysWhileFollowersReplayLogs(t *testing.T) {
 	t.Parallel()
 	const raftQueue = 128 // the number of batches that raft queues for the state machine
 	oneEntryPerBatch := func(cfg *engine.Config) { cfg.MaxValueBytes = 8 << 20 }
-	simulate(t, setup{tune: oneEntryPerBatch}, func(c *cluster) {
+	simulate(t, options{tune: oneEntryPerBatch}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		c.putKeys(leader, 2*raftQueue)
@@ -73,16 +73,16 @@ func TestLeaderOutlastsALongReplay(t *testing.T) {
 
 // A handful of entries can contain so many writes that replaying them is much slower than loading a
 // snapshot.
-func TestSnapshotLimitsTheReplayOfASmallState(t *testing.T) {
+func TestManyBatchedWritesTriggerSnapshot(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 1}, func(c *cluster) {
+	simulate(t, options{nodes: 1}, func(c *cluster) {
 		n := c.node(0)
 		batch := n.NewBatch()
 		for range 20 {
 			for range 1000 {
-				c.check(batch.Add(engine.Write{Key: []byte("k"), Value: make([]byte, 64)}))
+				c.must(batch.Add(engine.Write{Key: []byte("k"), Value: make([]byte, 64)}))
 			}
-			c.check(batch.Do(context.Background())[0].Err)
+			c.must(batch.Do(context.Background())[0].Err)
 		}
 
 		c.awaitSnapshot(0, n.AppliedIndex())

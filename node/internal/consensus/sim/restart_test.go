@@ -20,7 +20,7 @@ import (
 func (c *cluster) stopAndStartAll() {
 	c.t.Helper()
 	for _, i := range c.initialMembers() {
-		c.check(c.stop(i))
+		c.must(c.stop(i))
 	}
 	c.start(c.initialMembers()...)
 	c.awaitReady(leaderLimit, c.initialMembers()...)
@@ -31,12 +31,12 @@ func (c *cluster) stopAndStartAll() {
 func (c *cluster) awaitSnapshot(host int, index uint64) {
 	c.t.Helper()
 	limit := 2 * c.hosts[host].config.SnapshotInterval
-	c.await(limit, "a snapshot on "+name(host), func() bool { return c.node(host).Status().Snapshot.Index >= index })
+	c.await(limit, "a snapshot on "+nodeName(host), func() bool { return c.node(host).Status().Snapshot.Index >= index })
 }
 
 func TestRestartKeepsIdentityAndData(t *testing.T) {
 	t.Parallel()
-	runOnEachStore(t, setup{}, func(c *cluster) {
+	runOnEachStore(t, options{}, func(c *cluster) {
 		c.putKeys(c.leader(), 20)
 		before := c.node(0).Group.Report()
 
@@ -56,15 +56,15 @@ func TestRestartKeepsIdentityAndData(t *testing.T) {
 		for i := range 20 {
 			c.wantValue(i%3, fmt.Sprint("key", i), "v")
 		}
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }
 
 // The leader compacts entries that a follower is missing. The follower should still catch up, and
 // all nodes should be able to restart afterwards.
-func TestSnapshotAndTruncation(t *testing.T) {
+func TestFollowerCatchesUpAfterLogCompaction(t *testing.T) {
 	t.Parallel()
-	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
+	runOnEachStore(t, options{tune: frequentSnapshots}, func(c *cluster) {
 		leader := c.leader()
 		behind := c.followers()[0]
 		last := c.node(behind).Status().Log.Last
@@ -78,7 +78,7 @@ func TestSnapshotAndTruncation(t *testing.T) {
 			c.t.Errorf("leader's first log index = %d, want more than %d", s.Log.First, last+1)
 		}
 
-		c.set(conditions{mbit: 100}) // make the snapshot transfer take measurable time
+		c.setConditions(conditions{mbit: 100}) // make the snapshot transfer take measurable time
 		c.start(behind)
 		c.awaitEqualStates(catchUpLimit)
 		// raft-wal can still read deleted entries from its last segment, so no snapshot is sent
@@ -88,15 +88,15 @@ func TestSnapshotAndTruncation(t *testing.T) {
 		}
 
 		c.stopAndStartAll()
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }
 
 // A follower is killed between storing the leader's snapshot and restoring it, leaving a log that
 // ends before the snapshot.
-func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
+func TestFollowerRecoversFromCrashDuringSnapshotInstall(t *testing.T) {
 	t.Parallel()
-	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
+	runOnEachStore(t, options{tune: frequentSnapshots}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
 		last := c.node(follower).Status().Log.Last
@@ -107,8 +107,8 @@ func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 
 		// Recreate the on-disk state between raft's calls to SnapshotSink.Close and removeOldLogs.
 		snapshots := filepath.Join(c.dataDir(follower), "snapshots")
-		c.check(os.RemoveAll(snapshots))
-		c.check(os.CopyFS(snapshots, os.DirFS(filepath.Join(c.dataDir(leader), "snapshots"))))
+		c.must(os.RemoveAll(snapshots))
+		c.must(os.CopyFS(snapshots, os.DirFS(filepath.Join(c.dataDir(leader), "snapshots"))))
 
 		c.start(leader)
 		c.mustWrite(leaderLimit, "after the leader restarted")
@@ -121,11 +121,11 @@ func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 // A copy of a data directory from before the node's last run is missing entries that the node
 // acknowledged. The node must stop and explain why, even if the peer that can detect this starts
 // later. Putting the current directory back should fix it.
-func TestOlderCopyOfADirectory(t *testing.T) {
+func TestOlderCopyOfDataDirectoryIsRejected(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		const victim = 2
-		wantRefusal := func() {
+		wantRejection := func() {
 			c.t.Helper()
 			c.wantError(c.node(victim).Err(), peer.ErrOlderCopy, c.dataDir(victim), "put the newest copy in its place")
 			c.kill(victim)
@@ -134,7 +134,7 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 		c.kill(victim)
 		other := c.copyDir(victim)
 		pristine := other + ".pristine"
-		c.check(os.CopyFS(pristine, os.DirFS(other)))
+		c.must(os.CopyFS(pristine, os.DirFS(other)))
 		c.start(victim)
 		c.awaitReady(leaderLimit, victim)
 		c.kill(victim)
@@ -142,17 +142,17 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 		c.swapDir(victim, other)
 		for range 2 { // as if restarted by a supervisor
 			c.start(victim)
-			wantRefusal()
+			wantRejection()
 		}
 
 		// The node cannot tell that its directory is stale until a peer is running.
 		c.swapDir(victim, pristine)
 		c.kill(0, 1)
 		c.start(victim)
-		c.check(c.node(victim).Err())
+		c.must(c.node(victim).Err())
 		c.start(0)
-		time.Sleep(2 * checkPause)
-		wantRefusal()
+		time.Sleep(2 * checkInterval)
+		wantRejection()
 
 		c.swapDir(victim, other)
 		c.start(1, victim)
@@ -162,15 +162,15 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 
 // A node rejoins with an empty data directory, and the original directory is later put back. The
 // node must not vote with it, and should report that it has been replaced.
-func TestReplacedDirectoryReturns(t *testing.T) {
+func TestReplacedDirectoryCannotVote(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		victim := c.followers()[0]
 		other := c.followers()[1]
 		c.kill(victim)
 		replaced := c.copyDir(victim)
-		c.empty(victim)
+		c.removeDataDir(victim)
 		c.start(victim)
 		c.awaitVoter(joinLimit, victim)
 
@@ -183,28 +183,28 @@ func TestReplacedDirectoryReturns(t *testing.T) {
 		c.mustNotHappen("a node became the leader without the latest write", func() bool { return c.leader() >= 0 })
 
 		c.start(leader)
-		c.awaitReason(leaderLimit+askPause, victim, c.dataDir(victim)+" has been replaced by another data directory")
+		c.awaitReason(leaderLimit+discoveryInterval, victim, c.dataDir(victim)+" has been replaced by another data directory")
 		c.wantValue(other, "a", "precious")
 	})
 }
 
 // A copy of a member's data directory running on a different host must neither join nor disrupt the
 // cluster.
-func TestCopyElsewhere(t *testing.T) {
+func TestClonedNodeDoesNotDisruptCluster(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		original := c.leader()
-		elsewhere := c.newcomer()
-		c.check(c.stop(original))
+		elsewhere := c.spareHost()
+		c.must(c.stop(original))
 		cfg := c.hosts[original].config
 		cfg.DataDir = c.copyDir(original)
-		cfg.RaftListen = addressOf(elsewhere, raftPort)
+		cfg.RaftListen = hostAddr(elsewhere, raftPort)
 		c.hosts[elsewhere].config = cfg
 
 		c.start(elsewhere)
-		time.Sleep(askPause) // if the members recorded this start, they would reject the original
+		time.Sleep(discoveryInterval) // if the members recorded this start, they would reject the original
 		c.start(original)
-		c.check(c.node(original).Err())
+		c.must(c.node(original).Err())
 		c.awaitReady(leaderLimit, c.initialMembers()...)
 
 		leader := c.leader()
@@ -215,27 +215,27 @@ func TestCopyElsewhere(t *testing.T) {
 		c.kill(elsewhere, original)
 		c.start(original)
 		c.putKeys(original, 1)
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 	})
 }
 
 // A new leader must not report itself as primary until it has applied all previously acknowledged
 // writes. The slow disks ensure that a majority answers its first heartbeat before it has committed
 // anything.
-func TestPrimaryHasAppliedEverything(t *testing.T) {
+func TestLeaderAppliesAllWritesBeforeBecomingPrimary(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
-		c.slowDisks(600*ms, c.initialMembers()...)
+	simulate(t, options{}, func(c *cluster) {
+		c.setDiskLatency(600*ms, c.initialMembers()...)
 		leader := c.leader()
 		written, err := c.node(leader).Do(context.Background(), engine.Write{Key: []byte("a")})
-		c.check(err)
+		c.must(err)
 
 		c.kill(leader)
 		c.await(slowLimit, "the next primary", func() bool {
 			return slices.ContainsFunc(c.running(), func(i int) bool {
 				r := c.node(i).Group.Report()
 				if r.Primary && r.Applied < written.Index {
-					c.t.Errorf("%s is primary at index %d, want at least %d", name(i), r.Applied, written.Index)
+					c.t.Errorf("%s is primary at index %d, want at least %d", nodeName(i), r.Applied, written.Index)
 				}
 				return r.Primary
 			})
@@ -244,16 +244,16 @@ func TestPrimaryHasAppliedEverything(t *testing.T) {
 }
 
 // Writes that are batched into the same log entry are each executed exactly once on every node.
-func TestManyWritersOneState(t *testing.T) {
+func TestConcurrentWritesAreAppliedOnceOnAllNodes(t *testing.T) {
 	t.Parallel()
 	const writers, writes, keys = 64, 20, 30
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()
 		leader := c.node(c.leader())
 
-		var running sync.WaitGroup
+		var wg sync.WaitGroup
 		for w := range writers {
-			running.Go(func() {
+			wg.Go(func() {
 				for i := range writes {
 					write := engine.Write{Key: fmt.Append(nil, (w*7+i)%keys), Value: fmt.Append(nil, w, i)}
 					if _, err := leader.Do(ctx, write); err != nil {
@@ -262,13 +262,13 @@ func TestManyWritersOneState(t *testing.T) {
 				}
 			})
 		}
-		running.Wait()
+		wg.Wait()
 
-		c.awaitEqualStates(spreadLimit)
+		c.awaitEqualStates(applyLimit)
 		var count uint64
 		for i := range keys {
 			v, err := leader.Get(ctx, fmt.Append(nil, i), engine.ReadOptions{})
-			c.check(err)
+			c.must(err)
 			count += v.Writes
 		}
 		if count != writers*writes {
@@ -279,10 +279,10 @@ func TestManyWritersOneState(t *testing.T) {
 
 // A member hears about n3's latest incarnation second-hand and then restarts. It must still reject
 // an older copy of n3's directory, with no other member available to help.
-func TestPassedOnIncarnationOutlastsARestart(t *testing.T) {
+func TestRelayedIncarnationSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	const copied, informed = 2, 3
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		c.kill(copied, informed)
 		older := c.copyDir(copied)
 		c.start(copied)
@@ -303,22 +303,22 @@ func TestPassedOnIncarnationOutlastsARestart(t *testing.T) {
 
 // A follower that is missing many small entries should receive them in a few appends. Left to
 // itself, raft would send eight at a time and take 125 round trips.
-func TestFollowerFarBehindNeedsFewRoundTrips(t *testing.T) {
+func TestLaggingFollowerCatchesUpInFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	const roundTrip = 100 * ms
-	run(t, "three nodes", setup{}, func(c *cluster) {
+	run(t, "three nodes", options{}, func(c *cluster) {
 		leader := c.leader()
 		behind := c.followers()[0]
 		c.kill(behind)
 		c.putKeys(leader, 1000)
 
-		c.set(conditions{roundTrip: roundTrip})
+		c.setConditions(conditions{roundTrip: roundTrip})
 		c.start(behind)
-		began := time.Now()
+		start := time.Now()
 		// Handshakes, including their dial-backs, take up to 20 round trips.
 		c.await(catchUpLimit+30*roundTrip, "the follower to catch up", func() bool {
 			return c.node(behind).AppliedIndex() >= c.node(leader).AppliedIndex()
 		})
-		c.t.Log(time.Since(began))
+		c.t.Log(time.Since(start))
 	})
 }

@@ -35,23 +35,23 @@ import (
 const faultsPerSchedule = 10
 
 // membershipChanges can only be applied to a healthy cluster.
-var changes = []fault{
+var membershipChanges = []fault{
 	{"no membership change", func(*schedule, int) {}},
 	{"grow", func(s *schedule, _ int) {
-		s.start(s.newcomer())
-		s.awaitReady(slowLimit, s.newcomer())
-		s.members = append(s.members, s.newcomer())
+		s.start(s.spareHost())
+		s.awaitReady(slowLimit, s.spareHost())
+		s.members = append(s.members, s.spareHost())
 	}},
 	{"grow and remove", func(s *schedule, victim int) {
-		s.start(s.newcomer())
-		s.awaitReady(slowLimit, s.newcomer())
-		s.check(s.node(s.newcomer()).Group.RemoveMember(s.ctx, name(victim)))
+		s.start(s.spareHost())
+		s.awaitReady(slowLimit, s.spareHost())
+		s.must(s.node(s.spareHost()).Group.RemoveMember(s.ctx, nodeName(victim)))
 		s.kill(victim)
-		s.members = append(without(s.members, victim), s.newcomer())
+		s.members = append(without(s.members, victim), s.spareHost())
 	}},
 	{"wiped directory", func(s *schedule, victim int) {
 		s.kill(victim)
-		s.empty(victim)
+		s.removeDataDir(victim)
 		s.start(victim)
 		s.awaitReady(slowLimit, victim)
 	}},
@@ -77,18 +77,18 @@ var changes = []fault{
 // copyDir copies a stopped node's data directory and returns the path of the copy.
 func (c *cluster) copyDir(host int) string {
 	copied := c.dataDir(host) + ".copy"
-	c.check(os.CopyFS(copied, os.DirFS(c.dataDir(host))))
+	c.must(os.CopyFS(copied, os.DirFS(c.dataDir(host))))
 	return copied
 }
 
 // swapDir swaps the host's data directory with the directory at other.
 func (c *cluster) swapDir(host int, other string) {
-	c.note("swap the data directory of %s", name(host))
+	c.logf("swap the data directory of %s", nodeName(host))
 	dir := c.dataDir(host)
-	c.invariants.noteExchange(host)
-	c.check(os.Rename(dir, dir+".tmp"))
-	c.check(os.Rename(other, dir))
-	c.check(os.Rename(dir+".tmp", other))
+	c.invariants.markDirSwapped(host)
+	c.must(os.Rename(dir, dir+".tmp"))
+	c.must(os.Rename(other, dir))
+	c.must(os.Rename(dir+".tmp", other))
 }
 
 // A schedule holds the state of one randomised run.
@@ -101,20 +101,20 @@ type schedule struct {
 	background sync.WaitGroup
 	client     *client // all other clients are forked from this one
 
-	leaving []int       // the member being removed during the faults, if any
-	hasLeft atomic.Bool // set once the removal has succeeded
+	removing []int       // the member being removed during the faults, if any
+	removed  atomic.Bool // set once the removal has succeeded
 }
 
 // maxCPUCost returns the upper bound on CPU time per message. All nodes share one CPU, and the
 // number of connections is quadratic in the number of nodes.
-func (s *schedule) maxWork() time.Duration {
+func (s *schedule) maxCPUCost() time.Duration {
 	return 40 * ms / time.Duration(len(s.members)*len(s.members))
 }
 
 // writeLimit returns the time allowed for a write after the faults. Adding a member can lower
 // maxCPUCost below the cost already chosen, so the limit is scaled by the resulting overload.
 func (s *schedule) writeLimit() time.Duration {
-	overload := max(1, float64(s.slow.work)/float64(s.maxWork()))
+	overload := max(1, float64(s.slow.cpuCost)/float64(s.maxCPUCost()))
 	return time.Duration(overload * float64(slowLimit))
 }
 
@@ -123,21 +123,21 @@ func TestRandomSchedules(t *testing.T) {
 	covered := &coverage{counts: make(map[string]int)}
 	t.Cleanup(func() { t.Log("covered:\n" + covered.String()) })
 
-	end := time.Now().Add(time.Duration(*minutes * float64(time.Minute)))
+	deadline := time.Now().Add(time.Duration(*minutes * float64(time.Minute)))
 	var started atomic.Uint64
-	var hasFailed atomic.Bool // stops new schedules from starting
+	var failed atomic.Bool // stops new schedules from starting
 	for worker := range runtime.GOMAXPROCS(0) {
 		t.Run(fmt.Sprint("worker=", worker), func(t *testing.T) {
 			t.Parallel()
 			for {
 				number := started.Add(1) - 1
-				isDone := number >= uint64(*schedules) && time.Now().After(end)
-				if isDone || hasFailed.Load() {
+				done := number >= uint64(*schedules) && time.Now().After(deadline)
+				if done || failed.Load() {
 					return
 				}
 				seed := *firstSeed + number
 				if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runSchedule(t, seed, covered) }) {
-					hasFailed.Store(true)
+					failed.Store(true)
 				}
 			}
 		})
@@ -145,8 +145,8 @@ func TestRandomSchedules(t *testing.T) {
 }
 
 func runSchedule(t *testing.T, seed uint64, covered *coverage) {
-	hasTLS := seed%21 == 0 // rare, because handshakes make a schedule four times slower
-	shape := setup{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: hasTLS, slow: lan, tune: tuneForSchedules(seed)}
+	useTLS := seed%21 == 0 // rare, because handshakes make a schedule four times slower
+	opts := options{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: useTLS, net: lan, tune: tuneForSchedules(seed)}
 
 	defer func() { // deferred because a failed simulation exits this goroutine
 		if t.Failed() {
@@ -154,17 +154,17 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 		}
 	}()
 
-	simulate(t, shape, func(c *cluster) {
-		began := time.Now()
-		ctx, endClients := context.WithCancel(context.Background())
+	simulate(t, opts, func(c *cluster) {
+		start := time.Now()
+		ctx, stopClients := context.WithCancel(context.Background())
 		s := &schedule{cluster: c, covered: covered, members: c.initialMembers(), ctx: ctx}
 		defer s.background.Wait()
-		defer endClients()
+		defer stopClients()
 
-		seen := newHistory()
-		for id := range clients {
-			random := rand.New(rand.NewPCG(seed, uint64(3+id)))
-			s.background.Go(func() { seen.runClient(ctx, c, id, random) })
+		hist := newHistory()
+		for id := range numClients {
+			rng := rand.New(rand.NewPCG(seed, uint64(3+id)))
+			s.background.Go(func() { hist.runClient(ctx, c, id, rng) })
 		}
 		s.background.Go(s.watchPrimaries)
 
@@ -173,42 +173,42 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 			model:      newModel(c.invariants, c.hosts[0].config.IdempotencyWindow),
 			ctx:        ctx,
 			background: &s.background,
-			random:     rand.New(rand.NewPCG(seed, 0)),
+			rng:        rand.New(rand.NewPCG(seed, 0)),
 		}
 		s.client.start()
 
-		s.causeFaults()
+		s.injectFaults()
 		for range 3 {
-			covered.noteWait(s.mustWrite(s.writeLimit(), "after the faults stopped"))
+			covered.recordWait(s.mustWrite(s.writeLimit(), "after the faults stopped"))
 		}
 		s.repairAll()
-		endClients()
+		stopClients()
 		s.background.Wait()
-		s.checkEnd(seen)
+		s.checkFinalState(hist)
 
 		covered.add("schedules", 1)
-		covered.add(fmt.Sprintf("schedules with %d nodes", shape.nodes), 1)
+		covered.add(fmt.Sprintf("schedules with %d nodes", opts.nodes), 1)
 		covered.add(fmt.Sprint("schedules with the log store ", c.hosts[0].config.LogStore), 1)
-		covered.add("operations checked", seen.check(c.t))
-		covered.add("writes with an unknown outcome", seen.unknowns)
-		s.client.model.locked(func() {
+		covered.add("operations checked", hist.check(c.t))
+		covered.add("writes with an unknown outcome", hist.unknowns)
+		s.client.model.withLock(func() {
 			for what, count := range s.client.model.counts {
 				covered.add(what, count)
 			}
 		})
 
-		dials, _ := c.traffic()
-		c.note("%d connections were opened", dials)
+		dials, _ := c.takeTraffic()
+		c.logf("%d connections were opened", dials)
 		covered.add("connections opened", dials)
 		covered.add("terms", int(c.term()))
 		covered.add("snapshots installed", strings.Count(c.logs.String(), "Installed remote snapshot"))
-		covered.add("virtual seconds", int(time.Since(began).Seconds()))
+		covered.add("virtual seconds", int(time.Since(start).Seconds()))
 	})
 }
 
 // frequentSnapshots compacts the log so often that a node needs a snapshot after a few seconds of
 // downtime.
-func snapshotsOften(cfg *engine.Config) {
+func frequentSnapshots(cfg *engine.Config) {
 	cfg.SnapshotInterval = time.Second
 	cfg.SnapshotThreshold = 10
 	cfg.TrailingLogs = 10
@@ -219,7 +219,7 @@ func snapshotsOften(cfg *engine.Config) {
 // retention varies from almost nothing to enough for followers to catch up without a snapshot.
 func tuneForSchedules(seed uint64) func(*engine.Config) {
 	return func(cfg *engine.Config) {
-		snapshotsOften(cfg)
+		frequentSnapshots(cfg)
 		cfg.TrailingLogs = []uint64{10, 10, 2, 1000, 10}[seed%5]
 		cfg.SessionTimeout = 10 * time.Second
 		cfg.WeakerReads = true
@@ -231,32 +231,32 @@ func tuneForSchedules(seed uint64) func(*engine.Config) {
 }
 
 // injectFaults runs the first two phases of a schedule, returning when the faults have stopped.
-func (s *schedule) causeFaults() {
-	changeAt := s.random.IntN(2 * faultsPerSchedule)
-	changesAmid := changeAt < faultsPerSchedule
-	if !changesAmid {
-		s.strikeOneOf(changes)
+func (s *schedule) injectFaults() {
+	changeAt := s.rng.IntN(2 * faultsPerSchedule)
+	changeDuringFaults := changeAt < faultsPerSchedule
+	if !changeDuringFaults {
+		s.injectOneOf(membershipChanges)
 	}
 
-	s.becomeSlow()
+	s.slowDown()
 	for i := range faultsPerSchedule {
 		switch {
 		case i == changeAt:
-			s.strikeOneOf(changesAmidFaults)
-		case s.random.IntN(4) == 0:
-			s.strikeOneOf(ambushes)
-		case s.random.IntN(3) == 0:
-			s.strikeUnderLoad()
+			s.injectOneOf(changesDuringFaults)
+		case s.rng.IntN(4) == 0:
+			s.injectOneOf(triggeredFaults)
+		case s.rng.IntN(3) == 0:
+			s.injectUnderLoad()
 		default:
-			s.strikeOneOf(faults)
+			s.injectOneOf(faults)
 		}
-		time.Sleep(s.between(0, 2*time.Second))
+		time.Sleep(s.randDuration(0, 2*time.Second))
 		s.repairSome()
 	}
 
-	s.endCutsAndHangs()
+	s.healNetworkAndDisks()
 	down := without(s.members, s.running()...)
-	if !changesAmid { // leaving a minority down is only safe if we know who the voters are
+	if !changeDuringFaults { // leaving a minority down is only safe if we know who the voters are
 		down = down[min(len(down), (len(s.members)-1)/2):]
 	}
 	s.start(down...)
@@ -264,32 +264,32 @@ func (s *schedule) causeFaults() {
 
 // injectOneOf injects a random fault from choices. Half of the time it targets the leader, and
 // otherwise a random member.
-func (s *schedule) strikeOneOf(choices []fault) {
+func (s *schedule) injectOneOf(choices []fault) {
 	victim := s.pick(s.members)
-	prefersLeader := s.random.IntN(2) == 0
-	if leader := s.leader(); prefersLeader && slices.Contains(s.members, leader) {
+	preferLeader := s.rng.IntN(2) == 0
+	if leader := s.leader(); preferLeader && slices.Contains(s.members, leader) {
 		victim = leader
 	}
 	if s.node(victim) == nil {
 		s.start(victim)
 	}
 
-	s.strikeAt(victim, choices)
+	s.injectOn(victim, choices)
 }
 
 // injectOn injects a random fault from choices on victim, which must be running.
-func (s *schedule) strikeAt(victim int, choices []fault) {
-	f := choices[s.random.IntN(len(choices))]
-	s.note("fault: %s on %s", f.name, name(victim))
+func (s *schedule) injectOn(victim int, choices []fault) {
+	f := choices[s.rng.IntN(len(choices))]
+	s.logf("fault: %s on %s", f.name, nodeName(victim))
 	s.covered.add("fault: "+f.name, 1)
-	f.strike(s, victim)
+	f.inject(s, victim)
 }
 
 // slowDown degrades disk latency, round-trip time, bandwidth and CPU speed, each with a probability
 // of 1/3.
-func (s *schedule) becomeSlow() {
-	isSlow := func(what string) bool {
-		if s.random.IntN(3) > 0 {
+func (s *schedule) slowDown() {
+	pickSlow := func(what string) bool {
+		if s.rng.IntN(3) > 0 {
 			return false
 		}
 		s.covered.add("slow: "+what, 1)
@@ -297,55 +297,55 @@ func (s *schedule) becomeSlow() {
 	}
 
 	slow := lan
-	if isSlow("round trips") {
-		slow.roundTrip = s.between(0, 600*ms)
+	if pickSlow("round trips") {
+		slow.roundTrip = s.randDuration(0, 600*ms)
 	}
-	if isSlow("bandwidth") {
-		slow.mbit = 1 + 9*s.random.Float64()
+	if pickSlow("bandwidth") {
+		slow.mbit = 1 + 9*s.rng.Float64()
 	}
-	if isSlow("CPU") {
-		slow.work = s.between(0, s.maxWork())
+	if pickSlow("CPU") {
+		slow.cpuCost = s.randDuration(0, s.maxCPUCost())
 	}
-	s.set(slow)
+	s.setConditions(slow)
 	s.slow = slow
-	s.note("network and CPU conditions: %+v", slow)
+	s.logf("network and CPU conditions: %+v", slow)
 
 	longest := 3 * ms
-	if isSlow("disks") {
+	if pickSlow("disks") {
 		longest = 2 * time.Second
 	}
 	for _, i := range s.members {
-		fsync := s.between(0, longest)
-		s.note("each fsync on %s takes %v", name(i), fsync)
-		s.slowDisks(fsync, i)
+		fsync := s.randDuration(0, longest)
+		s.logf("each fsync on %s takes %v", nodeName(i), fsync)
+		s.setDiskLatency(fsync, i)
 	}
 }
 
 // repairSome repairs a random subset of the faults, so that the cluster spends most of its time
 // partially degraded.
 func (s *schedule) repairSome() {
-	if s.random.IntN(2) == 0 {
-		s.endCutsAndHangs()
+	if s.rng.IntN(2) == 0 {
+		s.healNetworkAndDisks()
 	}
 	for _, i := range s.members {
-		if isRestarted := s.random.IntN(2) == 0; isRestarted && s.node(i) == nil {
+		if restart := s.rng.IntN(2) == 0; restart && s.node(i) == nil {
 			s.start(i)
 		}
 	}
 }
 
-func (s *schedule) endCutsAndHangs() {
-	s.note("heal the network and hung disks")
+func (s *schedule) healNetworkAndDisks() {
+	s.logf("heal the network and hung disks")
 	s.heal()
 	for _, h := range s.hosts {
-		h.isHung.Store(false)
+		h.diskHung.Store(false)
 	}
 }
 
 func (s *schedule) repairAll() {
-	s.note("restore normal speed")
-	s.set(lan)
-	s.slowDisks(0, s.members...)
+	s.logf("restore normal speed")
+	s.setConditions(lan)
+	s.setDiskLatency(0, s.members...)
 	s.start(without(s.members, s.running()...)...)
 	s.finishChange()
 	s.awaitReady(slowLimit, s.members...)
@@ -359,13 +359,13 @@ func (s *schedule) watchPrimaries() {
 		var primaries []string
 		for i := range s.hosts {
 			if n := s.node(i); n != nil && n.Group.Report().Primary {
-				primaries = append(primaries, name(i))
+				primaries = append(primaries, nodeName(i))
 			}
 		}
 
-		isAfterRestart := time.Since(time.Unix(0, s.lastEnd.Load())) < s.hosts[0].config.HeartbeatTimeout
-		if len(primaries) > 1 && !isAfterRestart {
-			s.note("two primaries")
+		justRestarted := time.Since(time.Unix(0, s.lastExit.Load())) < s.hosts[0].config.HeartbeatTimeout
+		if len(primaries) > 1 && !justRestarted {
+			s.logf("two primaries")
 			s.t.Errorf("%v are primary at the same time", primaries)
 			return
 		}
@@ -374,15 +374,15 @@ func (s *schedule) watchPrimaries() {
 
 // checkFinalState reads every key one last time and checks that all nodes are running and have the
 // same state.
-func (s *schedule) checkEnd(seen *history) {
-	for _, key := range slices.Collect(maps.Keys(seen.byKey)) {
+func (s *schedule) checkFinalState(hist *history) {
+	for _, key := range slices.Collect(maps.Keys(hist.byKey)) {
 		s.await(slowLimit, "the final read of "+key, func() bool {
-			return seen.readKey(context.Background(), s.node(s.members[0]), key) == nil
+			return hist.readKey(context.Background(), s.node(s.members[0]), key) == nil
 		})
 	}
 
 	// With the clients stopped, only the leader's ticks advance the cluster clock.
-	s.await(slowLimit, "the invariant that "+string(expiresInTime), func() bool {
+	s.await(slowLimit, "the invariant that "+string(expiresOnTime), func() bool {
 		items := slices.Collect(maps.Values(s.client.model.latest()))
 		return !slices.ContainsFunc(items, func(it item) bool { return it.deadline != 0 })
 	})
@@ -390,7 +390,7 @@ func (s *schedule) checkEnd(seen *history) {
 	s.await(slowLimit, "all nodes to reach the same state", func() bool {
 		hashes := make(map[string]bool)
 		for _, i := range s.members {
-			s.check(s.node(i).Err())
+			s.must(s.node(i).Err())
 			hash, _ := s.node(i).StateHash()
 			hashes[hash] = true
 		}
@@ -399,7 +399,7 @@ func (s *schedule) checkEnd(seen *history) {
 
 	for _, i := range s.members {
 		p := s.hosts[i].probe
-		p.locked(func() { p.ledger.compare(p.member, s.node(i).Group.State().View()) })
+		p.withLock(func() { p.ledger.compare(p.member, s.node(i).Group.State().View()) })
 	}
 }
 
@@ -416,7 +416,7 @@ func (c *coverage) add(what string, n int) {
 	c.counts[what] += n
 }
 
-func (c *coverage) noteWait(d time.Duration) {
+func (c *coverage) recordWait(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.longestWait = max(c.longestWait, d)

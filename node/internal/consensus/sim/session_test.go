@@ -13,9 +13,9 @@ import (
 
 // After two conflicts, a transaction that reads every key blocks all other writes. Session commands
 // and ticks don't modify keys, so the leader should still execute them.
-func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
+func TestSessionsAndTicksProceedWhileWritesAreHeld(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()
 		leader := c.leader()
 		n := c.node(leader)
@@ -41,7 +41,7 @@ func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
 			if err != nil {
 				return fmt.Errorf("open a session: %w", err)
 			}
-			c.check(n.RenewSession(ctx, session.ID))
+			c.must(n.RenewSession(ctx, session.ID))
 			return n.CloseSession(ctx, session.ID)
 		})
 		if err != nil {

@@ -20,7 +20,7 @@ import (
 // Each test in this file varies one kind of slowness and keeps it in effect until the end.
 
 // checkStable checks that writes keep succeeding without any further elections.
-func (c *cluster) keepsWriting() {
+func (c *cluster) checkStable() {
 	c.t.Helper()
 	c.mustWrite(slowLimit, "under sustained slow conditions")
 
@@ -29,20 +29,20 @@ func (c *cluster) keepsWriting() {
 		time.Sleep(2 * time.Second)
 		c.mustWrite(slowLimit, "under sustained slow conditions")
 	}
-	if now := c.term(); now != term {
-		c.t.Errorf("the term rose from %d to %d even though no new fault was injected", term, now)
+	if got := c.term(); got != term {
+		c.t.Errorf("the term rose from %d to %d even though no new fault was injected", term, got)
 	}
 }
 
 func (c *cluster) restartAll(slow conditions) {
 	c.kill(c.initialMembers()...)
-	c.set(slow)
+	c.setConditions(slow)
 	c.start(c.initialMembers()...)
 }
 
-func TestSlowDisksElect(t *testing.T) {
+func TestElectionSucceedsWithSlowDisks(t *testing.T) {
 	t.Parallel()
-	for i, s := range []struct {
+	for i, tc := range []struct {
 		nodes        int
 		fsync, limit time.Duration
 	}{
@@ -54,24 +54,24 @@ func TestSlowDisksElect(t *testing.T) {
 		{5, 1200 * ms, 20 * time.Second},
 		{5, 2000 * ms, slowLimit},
 	} {
-		run(t, fmt.Sprintf("nodes=%d,fsync=%v", s.nodes, s.fsync), setup{nodes: s.nodes, seed: uint64(i)}, func(c *cluster) {
-			c.slowDisks(s.fsync, c.initialMembers()...)
+		run(t, fmt.Sprintf("nodes=%d,fsync=%v", tc.nodes, tc.fsync), options{nodes: tc.nodes, seed: uint64(i)}, func(c *cluster) {
+			c.setDiskLatency(tc.fsync, c.initialMembers()...)
 			c.kill(c.leader())
-			c.t.Log(c.mustWrite(s.limit, "after the kill"))
-			c.keepsWriting()
+			c.t.Log(c.mustWrite(tc.limit, "after the kill"))
+			c.checkStable()
 		})
 	}
 }
 
 // The one slow disk belongs either to the candidate or to a voter whose vote it needs.
-func TestOneSlowDiskElects(t *testing.T) {
+func TestElectionSucceedsWithOneSlowDisk(t *testing.T) {
 	t.Parallel()
 	for slow := range 2 {
-		run(t, fmt.Sprint("follower=", slow), setup{}, func(c *cluster) {
-			c.slowDisks(2*time.Second, c.followers()[slow])
+		run(t, fmt.Sprint("follower=", slow), options{}, func(c *cluster) {
+			c.setDiskLatency(2*time.Second, c.followers()[slow])
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(20*time.Second, "after the kill"))
-			c.keepsWriting()
+			c.checkStable()
 		})
 	}
 }
@@ -83,17 +83,17 @@ func TestSlowElectionTakesOneTerm(t *testing.T) {
 	t.Parallel()
 	for _, slow := range []int{2, 3, 4} {
 		for _, roundTrip := range []time.Duration{0, 300 * ms} {
-			run(t, fmt.Sprintf("slow disks=%d,rtt=%v", slow, roundTrip), setup{nodes: 5, seed: uint64(slow)}, func(c *cluster) {
-				c.slowDisks(3*time.Second, c.followers()[:slow]...)
-				c.set(conditions{roundTrip: roundTrip})
+			run(t, fmt.Sprintf("slow disks=%d,rtt=%v", slow, roundTrip), options{nodes: 5, seed: uint64(slow)}, func(c *cluster) {
+				c.setDiskLatency(3*time.Second, c.followers()[:slow]...)
+				c.setConditions(conditions{roundTrip: roundTrip})
 				c.mustWrite(slowLimit, "on slow disks")
 				time.Sleep(12 * time.Second) // let all logs catch up
 
 				term := c.term()
 				c.killHost(c.leader()) // raft's timers will fire one second into the election
 				c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
-				if now := c.term(); now != term+1 {
-					c.t.Errorf("term = %d, want %d", now, term+1)
+				if got := c.term(); got != term+1 {
+					c.t.Errorf("term = %d, want %d", got, term+1)
 				}
 			})
 		}
@@ -102,16 +102,16 @@ func TestSlowElectionTakesOneTerm(t *testing.T) {
 
 // Two surviving voters out of five keep polling each other for support. Slow responses must not
 // increase the request rate.
-func TestSlowVoterGetsFewRequests(t *testing.T) {
+func TestSlowVoterIsNotFloodedWithPolls(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
-		c.set(conditions{roundTrip: 600 * ms})
+	simulate(t, options{nodes: 5}, func(c *cluster) {
+		c.setConditions(conditions{roundTrip: 600 * ms})
 		c.kill(append(c.followers()[:2], c.leader())...)
 		time.Sleep(10 * time.Second)
 
-		c.traffic()
+		c.takeTraffic()
 		time.Sleep(10 * time.Second)
-		dials, bytes := c.traffic()
+		dials, bytes := c.takeTraffic()
 		c.t.Log(dials, bytes)
 		if bytes > 20_000 {
 			c.t.Errorf("the voters sent %d bytes in 10 s, want at most 20000", bytes)
@@ -121,48 +121,48 @@ func TestSlowVoterGetsFewRequests(t *testing.T) {
 
 // If all disks become slow, the leader may step aside once, but leadership should be stable after
 // that.
-func TestSlowDisksKeepALeader(t *testing.T) {
+func TestLeadershipStabilisesWithSlowDisks(t *testing.T) {
 	t.Parallel()
 	for _, fsync := range []time.Duration{900 * ms, 1500 * ms, 2 * time.Second} {
-		run(t, fmt.Sprint("fsync=", fsync), setup{}, func(c *cluster) {
-			c.slowDisks(fsync, c.initialMembers()...)
+		run(t, fmt.Sprint("fsync=", fsync), options{}, func(c *cluster) {
+			c.setDiskLatency(fsync, c.initialMembers()...)
 			c.mustWrite(slowLimit, "on slow disks")
 			time.Sleep(10 * time.Second)
-			c.keepsWriting()
+			c.checkStable()
 		})
 	}
 }
 
 // All disks are equally slow, but the followers store in one write what took the leader two. The
 // leader must not conclude that they are faster and step aside.
-func TestEqualDisksAreNotFaster(t *testing.T) {
+func TestLeaderStaysIfAllDisksAreEquallySlow(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.kill(c.initialMembers()...)
 		for _, i := range c.initialMembers() {
-			c.empty(i)
+			c.removeDataDir(i)
 		}
 
-		c.slowDisks(2*time.Second, c.initialMembers()...)
+		c.setDiskLatency(2*time.Second, c.initialMembers()...)
 		c.start(c.initialMembers()...)
 		c.await(slowLimit, "a leader", func() bool { return c.leader() >= 0 })
 
 		term := c.term()
-		c.keepsWriting()
-		if now := c.term(); now != term {
-			c.t.Errorf("the term rose from %d to %d, want no election", term, now)
+		c.checkStable()
+		if got := c.term(); got != term {
+			c.t.Errorf("the term rose from %d to %d, want no election", term, got)
 		}
 	})
 }
 
 // Under constant load, every write has to queue behind others. None should wait long enough to time
 // out with an unknown outcome.
-func TestSlowDisksUnderLoad(t *testing.T) {
+func TestWritesSucceedUnderLoadWithSlowDisks(t *testing.T) {
 	t.Parallel()
 	for _, roundTrip := range []time.Duration{0, 300 * ms, 600 * ms} {
-		run(t, fmt.Sprint("rtt=", roundTrip), setup{nodes: 5}, func(c *cluster) {
-			c.slowDisks(2*time.Second, c.initialMembers()...)
-			c.set(conditions{roundTrip: roundTrip})
+		run(t, fmt.Sprint("rtt=", roundTrip), options{nodes: 5}, func(c *cluster) {
+			c.setDiskLatency(2*time.Second, c.initialMembers()...)
+			c.setConditions(conditions{roundTrip: roundTrip})
 			for range 2 {
 				c.mustWrite(slowLimit, "on slow disks")
 			}
@@ -171,11 +171,11 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 			var longest atomic.Int64
 			for i := range 100 {
 				clients.Go(func() {
-					began := time.Now()
+					start := time.Now()
 					if _, err := c.node(i%3).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
-						c.t.Errorf("write %d at %s: %v", i, name(i%3), err)
+						c.t.Errorf("write %d at %s: %v", i, nodeName(i%3), err)
 					}
-					longest.Store(max(longest.Load(), int64(time.Since(began))))
+					longest.Store(max(longest.Load(), int64(time.Since(start))))
 				})
 				time.Sleep(200 * ms)
 			}
@@ -185,16 +185,16 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 	}
 }
 
-func TestSlowDisksAtTheFirstStart(t *testing.T) {
+func TestBootstrapSucceedsWithSlowDisks(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
-		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes}, func(c *cluster) {
+		run(t, fmt.Sprint("nodes=", nodes), options{nodes: nodes}, func(c *cluster) {
 			c.kill(c.initialMembers()...)
 			for _, i := range c.initialMembers() {
-				c.empty(i)
+				c.removeDataDir(i)
 			}
 
-			c.slowDisks(2*time.Second, c.initialMembers()...)
+			c.setDiskLatency(2*time.Second, c.initialMembers()...)
 			c.start(c.initialMembers()...)
 			c.await(15*time.Second, "raft to run on all nodes", func() bool { // takes six consecutive fsyncs
 				return !slices.ContainsFunc(c.initialMembers(), func(i int) bool {
@@ -209,14 +209,14 @@ func TestSlowDisksAtTheFirstStart(t *testing.T) {
 // Peers must not flood a node with handshakes while it is loading its log.
 func TestSlowStartCausesFewHandshakes(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		follower := c.followers()[0]
 		c.kill(follower)
-		c.slowDisks(5*time.Second, follower)
+		c.setDiskLatency(5*time.Second, follower)
 
-		c.traffic()
+		c.takeTraffic()
 		c.start(follower)
-		if dials, _ := c.traffic(); dials > 30 {
+		if dials, _ := c.takeTraffic(); dials > 30 {
 			c.t.Errorf("the nodes opened %d connections during the start, want at most 30", dials)
 		}
 	})
@@ -224,28 +224,28 @@ func TestSlowStartCausesFewHandshakes(t *testing.T) {
 
 // An earlier slow period must not delay replacing a leader whose disk hangs, even if there has been
 // no fast write since to show that the period is over.
-func TestHungDiskAfterSlowPeriod(t *testing.T) {
+func TestHungDiskIsDetectedPromptlyAfterSlowPeriod(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
-		c.slowDisks(2*time.Second, c.initialMembers()...)
+	simulate(t, options{}, func(c *cluster) {
+		c.setDiskLatency(2*time.Second, c.initialMembers()...)
 		for range 3 {
 			c.mustWrite(slowLimit, "on slow disks")
 		}
-		c.slowDisks(0, c.initialMembers()...)
+		c.setDiskLatency(0, c.initialMembers()...)
 		time.Sleep(10 * time.Second)
 
-		c.hosts[c.leader()].isHung.Store(true)
+		c.hosts[c.leader()].diskHung.Store(true)
 		c.mustWrite(2500*ms, "after the leader's disk hung")
 	})
 }
 
 // If only the leader's disk gradually slows down, a faster node should take over.
-func TestLeaderWithTheOnlySlowDiskGivesWay(t *testing.T) {
+func TestLeaderStepsAsideIfOnlyItsDiskIsSlow(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		for _, fsync := range []time.Duration{900 * ms, 1600 * ms, 3 * time.Second, 3 * time.Second} {
-			c.slowDisks(fsync, leader)
+			c.setDiskLatency(fsync, leader)
 			c.mustWrite(slowLimit, "with one slow disk")
 		}
 		c.mustWrite(100*ms, "although a majority has fast disks")
@@ -256,27 +256,27 @@ func TestLeaderWithTheOnlySlowDiskGivesWay(t *testing.T) {
 // It should step aside anyway, or it would reject queued writes during every stall and starve some
 // clients. At around 2s, a write completes just as the election starts, and the slow node must not
 // win it.
-func TestLeaderGivesWayAlthoughItsWritesEnd(t *testing.T) {
+func TestLeaderStepsAsideAfterRepeatedDiskStalls(t *testing.T) {
 	t.Parallel()
-	for _, s := range []struct{ leader, followers time.Duration }{
+	for _, tc := range []struct{ leader, followers time.Duration }{
 		{1200 * ms, 0},
 		{1600 * ms, 0},
 		{1900 * ms, 300 * ms},
 		{2000 * ms, 300 * ms},
 		{2100 * ms, 300 * ms},
 	} {
-		run(t, fmt.Sprintf("leader=%v,followers=%v", s.leader, s.followers), setup{}, func(c *cluster) {
+		run(t, fmt.Sprintf("leader=%v,followers=%v", tc.leader, tc.followers), options{}, func(c *cluster) {
 			old := c.leader()
-			c.slowDisks(s.leader, old)
-			c.slowDisks(s.followers, c.followers()...)
+			c.setDiskLatency(tc.leader, old)
+			c.setDiskLatency(tc.followers, c.followers()...)
 
 			for range 3 {
 				c.mustWrite(8*time.Second, "with one slow disk")
 			}
 
-			c.keepsWriting()
+			c.checkStable()
 			if c.leader() == old {
-				c.t.Errorf("%s is still the leader even though a majority has faster disks", name(old))
+				c.t.Errorf("%s is still the leader even though a majority has faster disks", nodeName(old))
 			}
 		})
 	}
@@ -285,18 +285,18 @@ func TestLeaderGivesWayAlthoughItsWritesEnd(t *testing.T) {
 // The follower that would rank first by id has a slow disk. Electing it would take seconds, only
 // for it to step aside again. With five voters, two such nodes could pass leadership back and forth
 // for as long as their disks stay slow.
-func TestFollowerWithASlowDiskComesLast(t *testing.T) {
+func TestFollowerWithSlowDiskRanksLast(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		followers := c.rankedFollowers()
-		c.slowDisks(1900*ms, followers[0])
+		c.setDiskLatency(1900*ms, followers[0])
 		c.put(leader, "a", nil)
 		time.Sleep(5 * time.Second) // let all logs catch up
 
 		c.kill(leader)
-		c.mustWrite(afterCrash, "after the leader's crash")
+		c.mustWrite(failoverLimit, "after the leader's crash")
 		c.checkLeader(followers[1], term+1)
 	})
 }
@@ -305,34 +305,34 @@ func TestFollowerWithASlowDiskComesLast(t *testing.T) {
 // timeout.
 func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 
 		for range 3 {
-			c.slowDisks(1200*ms, leader)
+			c.setDiskLatency(1200*ms, leader)
 			c.put(leader, "k", nil)
-			c.slowDisks(0, leader)
+			c.setDiskLatency(0, leader)
 			time.Sleep(15 * time.Second)
 		}
 
-		c.slowDisks(900*ms, leader)
+		c.setDiskLatency(900*ms, leader)
 		for _, result := range c.writeMany(leader) {
-			c.check(c.resultWithin(slowLimit, "a write", result))
+			c.must(c.awaitResult(slowLimit, "a write", result))
 		}
 
-		c.keepsWriting()
-		if now := c.term(); now != term {
-			c.t.Errorf("the term rose from %d to %d, want no election", term, now)
+		c.checkStable()
+		if got := c.term(); got != term {
+			c.t.Errorf("the term rose from %d to %d, want no election", term, got)
 		}
 	})
 }
 
 // makeLeaderStepAside slows down the leader's disk until it goes silent, and returns its host.
-func (c *cluster) makeLeaderGiveWay() int {
+func (c *cluster) makeLeaderStepAside() int {
 	c.t.Helper()
 	old := c.leader()
-	c.slowDisks(1200*ms, old)
+	c.setDiskLatency(1200*ms, old)
 	for range 2 {
 		c.put(old, "k", nil)
 	}
@@ -345,21 +345,21 @@ func (c *cluster) makeLeaderGiveWay() int {
 // The leader steps down before the followers finish their election, as can happen on a high-latency
 // network. If it took part, it could repeatedly win and step aside. The seeds vary the members'
 // ranking.
-func TestLeaderThatGaveWayIsNotElectedAgain(t *testing.T) {
+func TestLeaderIsNotReelectedAfterSteppingAside(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(4) {
-		run(t, fmt.Sprint("seed=", seed), setup{seed: seed}, func(c *cluster) {
+		run(t, fmt.Sprint("seed=", seed), options{seed: seed}, func(c *cluster) {
 			followers := c.followers()
-			old := c.makeLeaderGiveWay()
+			old := c.makeLeaderStepAside()
 
-			c.separate(followers[0], followers[1])
+			c.partition(followers[0], followers[1])
 			c.await(slowLimit, "the leader to step down", func() bool { return c.leader() < 0 })
 			time.Sleep(time.Second)
 			c.heal()
 
 			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
 			if c.leader() == old {
-				c.t.Errorf("%s was re-elected after stepping aside", name(old))
+				c.t.Errorf("%s was re-elected after stepping aside", nodeName(old))
 			}
 		})
 	}
@@ -367,21 +367,21 @@ func TestLeaderThatGaveWayIsNotElectedAgain(t *testing.T) {
 
 // The leader steps aside, but the faster nodes die before electing a replacement. When one returns,
 // the slow node has to participate again to form a majority.
-func TestLeaderThatGaveWayTakesPartAgain(t *testing.T) {
+func TestLeaderThatSteppedAsideRejoinsMajority(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		followers := c.followers()
-		c.makeLeaderGiveWay()
+		c.makeLeaderStepAside()
 		c.kill(followers...)
-		time.Sleep(pastRaftTimers)
+		time.Sleep(maxRaftTimeout)
 		c.start(followers[0])
-		c.keepsWriting()
+		c.checkStable()
 	})
 }
 
-func TestSlowNetwork(t *testing.T) {
+func TestElectionSucceedsOnSlowNetwork(t *testing.T) {
 	t.Parallel()
-	for i, s := range []struct {
+	for i, tc := range []struct {
 		nodes            int
 		roundTrip, limit time.Duration
 	}{
@@ -390,77 +390,77 @@ func TestSlowNetwork(t *testing.T) {
 		{3, 600 * ms, slowLimit},
 		{5, 600 * ms, slowLimit},
 	} {
-		slow := conditions{roundTrip: s.roundTrip}
-		title := fmt.Sprintf("nodes=%d,rtt=%v", s.nodes, s.roundTrip)
-		run(t, title+"/all restart", setup{nodes: s.nodes, seed: uint64(i), tls: true}, func(c *cluster) {
+		slow := conditions{roundTrip: tc.roundTrip}
+		name := fmt.Sprintf("nodes=%d,rtt=%v", tc.nodes, tc.roundTrip)
+		run(t, name+"/all restart", options{nodes: tc.nodes, seed: uint64(i), tls: true}, func(c *cluster) {
 			c.restartAll(slow)
-			c.t.Log(c.mustWrite(s.limit, "after the restart"))
-			c.keepsWriting()
+			c.t.Log(c.mustWrite(tc.limit, "after the restart"))
+			c.checkStable()
 		})
 
-		run(t, title+"/first start and kill", setup{nodes: s.nodes, seed: uint64(i), tls: true, slow: slow}, func(c *cluster) {
+		run(t, name+"/first start and kill", options{nodes: tc.nodes, seed: uint64(i), tls: true, net: slow}, func(c *cluster) {
 			time.Sleep(20 * time.Second) // wait for the liveness and spare connections to open
 			for _, i := range c.followers() {
 				if c.gauge(i, "dengine_node_liveness_connected") != 1 {
-					c.t.Errorf("%s has no liveness connection to its leader", name(i))
+					c.t.Errorf("%s has no liveness connection to its leader", nodeName(i))
 				}
 			}
 
 			c.kill(c.leader())
-			c.t.Log(c.mustWrite(14*s.roundTrip, "after the kill"))
-			c.keepsWriting()
+			c.t.Log(c.mustWrite(14*tc.roundTrip, "after the kill"))
+			c.checkStable()
 		})
 	}
 }
 
 // Adding and replacing nodes should both work with a 600 ms round-trip time.
-func TestMembersChangeOnASlowNetwork(t *testing.T) {
+func TestMembershipChangesSucceedOnSlowNetwork(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{tls: true}, func(c *cluster) {
-		c.set(conditions{roundTrip: 600 * ms})
-		c.start(c.newcomer())
-		c.awaitReady(time.Minute, c.newcomer())
+	simulate(t, options{tls: true}, func(c *cluster) {
+		c.setConditions(conditions{roundTrip: 600 * ms})
+		c.start(c.spareHost())
+		c.awaitReady(time.Minute, c.spareHost())
 
-		emptied := c.followers()[0]
-		c.kill(emptied)
-		c.empty(emptied)
-		c.start(emptied)
-		c.awaitReady(time.Minute, emptied)
+		wiped := c.followers()[0]
+		c.kill(wiped)
+		c.removeDataDir(wiped)
+		c.start(wiped)
+		c.awaitReady(time.Minute, wiped)
 	})
 }
 
 // The nodes share a CPU that is fast enough as long as there is a leader. They should be able to
 // recover from a four-second network outage or a full restart.
-func TestSlowProcessor(t *testing.T) {
+func TestClusterRecoversWithSlowCPU(t *testing.T) {
 	t.Parallel()
-	for _, s := range []struct {
-		nodes int
-		work  time.Duration
+	for _, tc := range []struct {
+		nodes   int
+		cpuCost time.Duration
 	}{{3, 8 * ms}, {5, 3 * ms}} {
-		slow := conditions{work: s.work}
-		name := fmt.Sprintf("nodes=%d,cpu=%v", s.nodes, s.work)
-		run(t, name+"/partition", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
-			c.set(slow)
+		slow := conditions{cpuCost: tc.cpuCost}
+		name := fmt.Sprintf("nodes=%d,cpu=%v", tc.nodes, tc.cpuCost)
+		run(t, name+"/partition", options{nodes: tc.nodes, tls: true}, func(c *cluster) {
+			c.setConditions(slow)
 			time.Sleep(5 * time.Second)
 
 			for _, i := range c.initialMembers() {
-				c.separate(i, c.initialMembers()...)
+				c.partition(i, c.initialMembers()...)
 			}
 			time.Sleep(4 * time.Second)
 
 			c.heal()
-			c.traffic()
+			c.takeTraffic()
 			took := c.mustWrite(25*time.Second, "after the partition")
-			dials, _ := c.traffic()
+			dials, _ := c.takeTraffic()
 			c.t.Log(took, dials)
 
 			// Each node can keep 8 spare connections per peer, plus 3 for raft.
-			if limit := 11 * s.nodes * (s.nodes - 1); dials > limit {
+			if limit := 11 * tc.nodes * (tc.nodes - 1); dials > limit {
 				c.t.Errorf("the nodes opened %d connections, want at most %d", dials, limit)
 			}
 		})
 
-		run(t, name+"/all restart", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
+		run(t, name+"/all restart", options{nodes: tc.nodes, tls: true}, func(c *cluster) {
 			c.restartAll(slow)
 			c.t.Log(c.mustWrite(slowLimit, "after the restart"))
 		})
@@ -482,28 +482,28 @@ func (c *cluster) fallBehind(bytes int) int {
 
 // One follower fails, so writes depend on the other catching up over a low-bandwidth link. No data
 // should be sent twice.
-func TestThinLink(t *testing.T) {
+func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 	t.Parallel()
 	const missing = 5_000_000
 	// Use bolt, because raft-wal can still read deleted entries from its last segment and wouldn't
 	// need a snapshot.
 	bolt := uint64(slices.Index(consensus.LogStores(), "bolt"))
 	for _, mbit := range []float64{1, 8} {
-		for kind, tune := range map[string]func(*engine.Config){"log": nil, "snapshot": snapshotsOften} {
-			run(t, fmt.Sprintf("mbit=%v/%s", mbit, kind), setup{tune: tune, seed: bolt}, func(c *cluster) {
+		for kind, tune := range map[string]func(*engine.Config){"log": nil, "snapshot": frequentSnapshots} {
+			run(t, fmt.Sprintf("mbit=%v/%s", mbit, kind), options{tune: tune, seed: bolt}, func(c *cluster) {
 				other := c.followers()[1]
 				behind := c.fallBehind(missing)
 				time.Sleep(3 * time.Second)
 
-				c.set(conditions{roundTrip: 10 * ms, mbit: mbit})
-				c.traffic()
+				c.setConditions(conditions{roundTrip: 10 * ms, mbit: mbit})
+				c.takeTraffic()
 				c.start(behind)
 				time.Sleep(time.Second)
 				c.kill(other)
 
 				needed := time.Duration(8*missing/mbit) * time.Microsecond
 				took := c.mustWrite(needed*11/10+3*time.Second, "over the slow link")
-				_, sent := c.traffic()
+				_, sent := c.takeTraffic()
 				c.t.Log(took, sent)
 
 				installed := strings.Contains(c.logs.String(), "Installed remote snapshot")
@@ -519,21 +519,21 @@ func TestThinLink(t *testing.T) {
 }
 
 // The forwarded value takes four seconds to cross the follower's link.
-func TestThinLinkForwardsALargeValue(t *testing.T) {
+func TestLargeValueIsForwardedOverSlowLink(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 2}, func(c *cluster) {
-		c.set(conditions{mbit: 1})
+	simulate(t, options{nodes: 2}, func(c *cluster) {
+		c.setConditions(conditions{mbit: 1})
 		c.put(c.followers()[0], "big", make([]byte, 500_000))
 	})
 }
 
-func TestEverythingIsSlow(t *testing.T) {
+func TestFailoverSucceedsWhenEverythingIsSlow(t *testing.T) {
 	t.Parallel()
-	slow := conditions{roundTrip: 600 * ms, mbit: 1, work: ms}
+	slow := conditions{roundTrip: 600 * ms, mbit: 1, cpuCost: ms}
 	for _, nodes := range []int{3, 5} {
-		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, tls: true}, func(c *cluster) {
-			c.set(slow)
-			c.slowDisks(2*time.Second, c.initialMembers()...)
+		run(t, fmt.Sprint("nodes=", nodes), options{nodes: nodes, tls: true}, func(c *cluster) {
+			c.setConditions(slow)
+			c.setDiskLatency(2*time.Second, c.initialMembers()...)
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(slowLimit, "after the kill"))
 			c.mustWrite(slowLimit, "under sustained slow conditions")

@@ -11,9 +11,9 @@ import (
 
 // A snapshot rewrites the whole state, so the larger the state, the more small entries it should
 // take to trigger one.
-func TestSnapshotsFollowTheSizeOfTheState(t *testing.T) {
+func TestSnapshotThresholdScalesWithStateSize(t *testing.T) {
 	t.Parallel()
-	run(t, "one node", setup{nodes: 1}, func(c *cluster) {
+	run(t, "one node", options{nodes: 1}, func(c *cluster) {
 		const largeKeys = 16
 		node := c.leader()
 		for i := range largeKeys {
@@ -30,7 +30,7 @@ func TestSnapshotsFollowTheSizeOfTheState(t *testing.T) {
 
 		for i := range largeKeys {
 			_, err := c.node(node).Do(context.Background(), engine.Write{Key: fmt.Append(nil, "large", i), Delete: true})
-			c.check(err)
+			c.must(err)
 		}
 		c.awaitSnapshot(node, c.node(node).AppliedIndex())
 	})

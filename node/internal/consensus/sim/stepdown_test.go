@@ -14,9 +14,9 @@ import (
 const stallTimeout = 10 * time.Second
 
 // resetOnLarge resets any connection that carries a large packet from one host to the others.
-func (n *network) resetAtLarge(from int, to ...int) {
-	n.listen(func(way route, data []byte) {
-		if way.from != from || !slices.Contains(to, way.to) || len(data) <= mtu {
+func (n *network) resetOnLarge(from int, to ...int) {
+	n.setTap(func(r route, data []byte) {
+		if r.from != from || !slices.Contains(to, r.to) || len(data) <= mtu {
 			return
 		}
 
@@ -24,10 +24,10 @@ func (n *network) resetAtLarge(from int, to ...int) {
 			n.mu.Lock()
 			defer n.mu.Unlock()
 			for _, c := range n.conns {
-				if c.other.route != way || !slices.ContainsFunc(c.incoming, isLarge) {
+				if c.peer.route != r || !slices.ContainsFunc(c.incoming, isLarge) {
 					continue
 				}
-				for _, end := range []*conn{c, c.other} {
+				for _, end := range []*conn{c, c.peer} {
 					end.incoming = []segment{{}}
 					end.wake()
 				}
@@ -46,31 +46,31 @@ func (c *cluster) writeLarge(host, bytes int) {
 
 // The leader's heartbeats get through, but one entry keeps being lost and blocks all the entries
 // after it.
-func TestLeaderWhoseEntriesAreLostGivesWay(t *testing.T) {
+func TestLeaderStepsAsideIfItCannotReplicate(t *testing.T) {
 	t.Parallel()
-	for title, s := range map[string]struct {
+	for name, tc := range map[string]struct {
 		nodes, down, blocked, bytes int
-		strike                      func(n *network, from int, to ...int)
+		inject                      func(n *network, from int, to ...int)
 		limit                       time.Duration
 	}{
 		"wrong MTU":                      {3, 0, 2, 4000, (*network).dropLarge, stallTimeout + 3*time.Second},
 		"wrong MTU and a large entry":    {3, 0, 2, 200_000, (*network).dropLarge, stallTimeout + 10*time.Second},
-		"firewall resets connections":    {3, 0, 2, 4000, (*network).resetAtLarge, stallTimeout + 5*time.Second},
+		"firewall resets connections":    {3, 0, 2, 4000, (*network).resetOnLarge, stallTimeout + 5*time.Second},
 		"only one follower gets entries": {5, 0, 3, 4000, (*network).dropLarge, stallTimeout + 3*time.Second},
 		"one gets entries, one is down":  {5, 1, 2, 4000, (*network).dropLarge, stallTimeout + 3*time.Second},
 	} {
-		run(t, title, setup{nodes: s.nodes, slow: lan}, func(c *cluster) {
+		run(t, name, options{nodes: tc.nodes, net: lan}, func(c *cluster) {
 			old := c.leader()
-			c.kill(c.followers()[:s.down]...)
+			c.kill(c.followers()[:tc.down]...)
 
-			s.strike(c.network, old, c.followers()[:s.blocked]...)
-			c.writeLarge(old, s.bytes)
+			tc.inject(c.network, old, c.followers()[:tc.blocked]...)
+			c.writeLarge(old, tc.bytes)
 
-			c.t.Log(c.mustWrite(s.limit, "after an entry was lost"))
-			c.keepsWriting()
+			c.t.Log(c.mustWrite(tc.limit, "after an entry was lost"))
+			c.checkStable()
 			const message = "leader cannot commit; suspending heartbeats so that another node can become leader"
 			if got := len(c.logged(message)); got != 1 {
-				c.t.Errorf("%s logged stepping aside %d times, want once", name(old), got)
+				c.t.Errorf("%s logged stepping aside %d times, want once", nodeName(old), got)
 			}
 		})
 	}
@@ -78,9 +78,9 @@ func TestLeaderWhoseEntriesAreLostGivesWay(t *testing.T) {
 
 // In these cases commits stall or a follower receives no entries, but changing the leader would not
 // fix the problem.
-func TestLeaderStaysIfAnotherWouldNotHelp(t *testing.T) {
+func TestLeaderStaysIfFailoverWouldNotHelp(t *testing.T) {
 	t.Parallel()
-	for title, strike := range map[string]func(c *cluster, leader int, followers []int){
+	for name, inject := range map[string]func(c *cluster, leader int, followers []int){
 		"one follower gets no entries": func(c *cluster, leader int, followers []int) {
 			c.dropLarge(leader, followers[0])
 		},
@@ -90,17 +90,17 @@ func TestLeaderStaysIfAnotherWouldNotHelp(t *testing.T) {
 		},
 		"both followers have hung disks": func(c *cluster, _ int, followers []int) {
 			for _, i := range followers {
-				c.hosts[i].isHung.Store(true)
+				c.hosts[i].diskHung.Store(true)
 			}
 		},
-		"bandwidth is low": func(c *cluster, _ int, _ []int) { c.set(conditions{mbit: 0.25}) },
+		"bandwidth is low": func(c *cluster, _ int, _ []int) { c.setConditions(conditions{mbit: 0.25}) },
 	} {
 		for _, bytes := range []int{4000, 500_000} {
-			run(t, fmt.Sprintf("%s/bytes=%d", title, bytes), setup{}, func(c *cluster) {
+			run(t, fmt.Sprintf("%s/bytes=%d", name, bytes), options{}, func(c *cluster) {
 				leader := c.leader()
 				term := c.term()
 
-				strike(c, leader, c.followers())
+				inject(c, leader, c.followers())
 				c.writeLarge(leader, bytes)
 				time.Sleep(5 * stallTimeout)
 

@@ -23,21 +23,21 @@ func TestTLSMismatchIsLogged(t *testing.T) {
 			warnings[fields["node"]]++
 		}
 		for _, i := range c.running() {
-			if got := warnings[name(i)]; got != 1 {
-				c.t.Errorf("%s logged %q %d times, want once", name(i), message, got)
+			if got := warnings[nodeName(i)]; got != 1 {
+				c.t.Errorf("%s logged %q %d times, want once", nodeName(i), message, got)
 			}
 		}
 	}
 
-	run(t, "no certificates", setup{tls: true}, func(c *cluster) {
+	run(t, "no certificates", options{tls: true}, func(c *cluster) {
 		restartWith(c, "", "TLS mismatch on the Raft port; give all nodes the same tls and certs settings")
 	})
 
-	run(t, "another CA", setup{tls: true}, func(c *cluster) {
+	run(t, "another CA", options{tls: true}, func(c *cluster) {
 		dir := filepath.Join(c.t.TempDir(), "certs")
-		_, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: name(misconfigured)})
-		c.check(err)
-		restartWith(c, filepath.Join(dir, name(misconfigured)),
+		_, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: nodeName(misconfigured)})
+		c.must(err)
+		restartWith(c, filepath.Join(dir, nodeName(misconfigured)),
 			"rejected a peer's TLS certificate; all nodes need valid certificates from the same CA")
 	})
 }

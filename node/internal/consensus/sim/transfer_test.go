@@ -16,32 +16,32 @@ import (
 // transferInBackground starts a leadership transfer and returns a channel for its result.
 func (c *cluster) transferInBackground(leader, target int) <-chan error {
 	return inBackground(func() error {
-		return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
+		return c.node(leader).Group.TransferLeadership(context.Background(), nodeName(target))
 	})
 }
 
 // A transfer to an unsuitable target fails with an explanation and leaves the leader and term
 // unchanged.
-func TestTransferToANodeThatCannotLead(t *testing.T) {
+func TestTransferToUnsuitableTargetIsRejected(t *testing.T) {
 	t.Parallel()
 	for reason, impair := range map[string]func(c *cluster, leader, target int){
 		"connect to member":    func(c *cluster, _, target int) { c.kill(target) },
 		"it has not responded": func(c *cluster, leader, target int) { c.block(leader, target) },
 		"its log is missing 1 of": func(c *cluster, leader, target int) {
-			c.hosts[target].isHung.Store(true)
+			c.hosts[target].diskHung.Store(true)
 			c.put(leader, "a", nil)
 		},
 		"cannot connect to a majority": func(c *cluster, _, target int) { c.refuse(target, c.initialMembers()...) },
 	} {
-		run(t, reason, setup{}, func(c *cluster) {
+		run(t, reason, options{}, func(c *cluster) {
 			leader := c.leader()
 			term := c.term()
 			target := c.followers()[0]
 			impair(c, leader, target)
 
-			err := c.node(leader).Group.TransferLeadership(context.Background(), name(target))
+			err := c.node(leader).Group.TransferLeadership(context.Background(), nodeName(target))
 			c.wantError(err, election.ErrCannotLead, reason)
-			c.check(writeAsLeader(c.node(leader), engine.Write{Key: []byte("b")}))
+			c.must(writeAsLeader(c.node(leader), engine.Write{Key: []byte("b")}))
 			c.checkLeader(leader, term)
 		})
 	}
@@ -49,44 +49,44 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 
 // If the target crashes during a transfer, the old leader should be re-elected in a single
 // election. It must not wait for raft's election timeout, since raft rejects all writes until then.
-func TestTransferTargetDies(t *testing.T) {
+func TestLeaderIsReelectedIfTransferTargetDies(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		target := c.followers()[0]
 
-		c.hosts[target].isHung.Store(true) // it can't store its term, so it can't win
+		c.hosts[target].diskHung.Store(true) // it can't store its term, so it can't win
 		transferred := c.transferInBackground(leader, target)
-		c.awaitCandidate(afterCrash, target)
+		c.awaitCandidate(failoverLimit, target)
 		c.kill(target)
 
-		c.mustWrite(afterCrash, "after the target's crash")
+		c.mustWrite(failoverLimit, "after the target's crash")
 		c.checkLeader(leader, term+1)
-		c.wantError(c.resultWithin(afterCrash, "the transfer", transferred), election.ErrCannotLead, "its process exited")
+		c.wantError(c.awaitResult(failoverLimit, "the transfer", transferred), election.ErrCannotLead, "its process exited")
 	})
 }
 
 // During the leader's shutdown, the transfer target crashes after requesting votes. The old leader
 // must stop waiting for the target, because the remaining voter needs its vote.
-func TestTargetOfAStoppingLeaderDies(t *testing.T) {
+func TestShutdownDoesNotWaitForDeadTransferTarget(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+	simulate(t, options{net: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
 		followers := c.followers()
 		term := c.term()
 		leader := c.node(c.leader())
 
 		stopped := inBackground(leader.Close)
-		c.within(time.Second, "the vote request", func() bool { return leader.Group.Report().Term > term })
+		c.awaitPrecisely(time.Second, "the vote request", func() bool { return leader.Group.Report().Term > term })
 		for _, host := range followers {
 			if c.node(host).Group.Report().Role == healthcheck.RoleCandidate {
 				c.kill(host)
 			}
 		}
 
-		began := time.Now()
-		c.check(<-stopped)
-		if took, limit := time.Since(began), 700*ms; took > limit {
+		start := time.Now()
+		c.must(<-stopped)
+		if took, limit := time.Since(start), 700*ms; took > limit {
 			c.t.Errorf("shutdown took %v after the crash, want at most %v", took, limit)
 		}
 	})
@@ -94,32 +94,32 @@ func TestTargetOfAStoppingLeaderDies(t *testing.T) {
 
 // The target crashes and its TimeoutNow response is lost. The old leader should be re-elected and
 // accept writes without waiting for that response.
-func TestTransferTargetNeverResponds(t *testing.T) {
+func TestLeaderIsReelectedIfTransferTargetNeverResponds(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
+	simulate(t, options{net: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		target := c.followers()[0]
 
-		c.hosts[target].isHung.Store(true)
+		c.hosts[target].diskHung.Store(true)
 		transferred := c.transferInBackground(leader, target)
-		c.within(time.Second, "TimeoutNow to arrive", func() bool {
+		c.awaitPrecisely(time.Second, "TimeoutNow to arrive", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
-		c.forgetBusy(leader, target)
+		c.blackholeBusy(leader, target)
 		c.kill(target)
 
 		c.mustWrite(500*ms, "after the target's crash")
 		c.checkLeader(leader, term+1)
-		c.wantError(c.resultWithin(time.Second, "the transfer", transferred), election.ErrCannotLead, "its process exited")
+		c.wantError(c.awaitResult(time.Second, "the transfer", transferred), election.ErrCannotLead, "its process exited")
 	})
 }
 
 // A hung disk goes unnoticed until there is something to write, so a stopping leader may pick that
 // follower as its successor. It should then fall back to the other follower.
-func TestTransferFallsBack(t *testing.T) {
+func TestTransferFallsBackToHealthyFollower(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		hung := c.followers()[0]
 		healthy := c.followers()[1]
@@ -128,8 +128,8 @@ func TestTransferFallsBack(t *testing.T) {
 		time.Sleep(10 * ms)
 		c.heal()
 
-		c.hosts[hung].isHung.Store(true)
-		c.check(c.stop(leader))
+		c.hosts[hung].diskHung.Store(true)
+		c.must(c.stop(leader))
 
 		if len(c.logged("transfer target did not take over as leader")) == 0 {
 			c.t.Error("the leader never tried the follower with the hung disk")
@@ -138,20 +138,20 @@ func TestTransferFallsBack(t *testing.T) {
 			c.t.Errorf("healthy follower's role after the shutdown = %s, want leader", role)
 		}
 
-		c.hosts[hung].isHung.Store(false)
+		c.hosts[hung].diskHung.Store(false)
 		c.start(leader)
-		c.settle(pastRaftTimers)
+		c.settle(maxRaftTimeout)
 	})
 }
 
 // While slow followers are busy with writes, their latest acknowledgements are too old to qualify
 // them for a transfer. A stopping leader must check again after its last write.
-func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
+func TestBusyLeaderTransfersToSlowFollower(t *testing.T) {
 	t.Parallel()
 	for busy := 2 * time.Second; busy < 2600*ms; busy += 200 * ms {
-		run(t, fmt.Sprint("busy=", busy), setup{slow: lan}, func(c *cluster) {
+		run(t, fmt.Sprint("busy=", busy), options{net: lan}, func(c *cluster) {
 			leader := c.leader()
-			c.slowDisks(600*ms, c.followers()...)
+			c.setDiskLatency(600*ms, c.followers()...)
 			ctx, cancel := context.WithCancel(context.Background())
 			written := inBackground(func() (err error) {
 				for n := c.node(leader); err == nil; {
@@ -161,9 +161,9 @@ func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
 			})
 			time.Sleep(busy)
 
-			c.check(c.stop(leader))
+			c.must(c.stop(leader))
 			cancel()
-			c.check(<-written)
+			c.must(<-written)
 
 			if strings.Contains(c.logs.String(), membership.ErrNoMajority.Error()) {
 				c.t.Error("the leader did not find a transfer target")
@@ -176,21 +176,21 @@ func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
 // old leader into an election, or a removal that keeps being retried would starve writes.
 func TestTransferWaitsForASlowWrite(t *testing.T) {
 	t.Parallel()
-	patientDisks := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
+	longDiskTimeout := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
 	for fsync, elections := range map[time.Duration]uint64{1500 * ms: 1, 2200 * ms: 0} { // raft gives up after 2 s
-		run(t, fmt.Sprint("fsync=", fsync), setup{slow: lan, tune: patientDisks}, func(c *cluster) {
+		run(t, fmt.Sprint("fsync=", fsync), options{net: lan, tune: longDiskTimeout}, func(c *cluster) {
 			leader := c.node(c.leader())
 			target := c.followers()[0]
 			term := c.term()
-			c.slowDisks(fsync, c.leader())
+			c.setDiskLatency(fsync, c.leader())
 			written := inBackground(func() error {
 				_, err := leader.Do(context.Background(), engine.Write{Key: []byte("a")})
 				return err
 			})
 			time.Sleep(10 * ms)
 
-			err := leader.Group.TransferLeadership(context.Background(), name(target))
-			c.check(<-written)
+			err := leader.Group.TransferLeadership(context.Background(), nodeName(target))
+			c.must(<-written)
 
 			if wantSuccess := elections == 1; (err == nil) != wantSuccess {
 				c.t.Errorf("TransferLeadership returned %v, want success = %v", err, wantSuccess)
@@ -207,15 +207,15 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 // would reject writes forever.
 func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
 	t.Parallel()
-	patientDisks := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
-	simulate(t, setup{slow: lan, tune: patientDisks}, func(c *cluster) {
+	longDiskTimeout := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
+	simulate(t, options{net: lan, tune: longDiskTimeout}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
-		target := name(c.followers()[0])
-		c.slowDisks(3*time.Second, leader)
+		target := nodeName(c.followers()[0])
+		c.setDiskLatency(3*time.Second, leader)
 		written := c.writeInBackground(leader)
 		time.Sleep(10 * ms)
-		c.slowDisks(0, leader) // only the in-flight write is slow
+		c.setDiskLatency(0, leader) // only the in-flight write is slow
 
 		transfer := func() error { return c.node(leader).Group.TransferLeadership(context.Background(), target) }
 		for _, result := range []<-chan error{inBackground(transfer), inBackground(transfer)} {
@@ -223,15 +223,15 @@ func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
 		}
 
 		<-written
-		c.mustWrite(afterCrash, "after the slow write")
+		c.mustWrite(failoverLimit, "after the slow write")
 		c.checkLeader(leader, term)
 	})
 }
 
 // A stopping leader must not transfer leadership to a node that is also stopping.
-func TestStoppingNodeTakesNoLeadership(t *testing.T) {
+func TestTransferSkipsStoppingNode(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		stopping := c.followers()[0]
 		staying := c.followers()[1]
@@ -241,7 +241,7 @@ func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 		c.heal()
 
 		c.node(stopping).Group.Drain()
-		c.check(c.stop(leader))
+		c.must(c.stop(leader))
 
 		if role := c.node(staying).Group.Report().Role; role != healthcheck.RoleLeader {
 			c.t.Errorf("remaining follower's role after the shutdown = %s, want leader", role)
@@ -251,40 +251,40 @@ func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 
 // checkStopsPromptly checks that a leader's Close returns as soon as no voter is able to take over.
 // It always waits for the result, because a concurrent second Close would freeze virtual time.
-func (c *cluster) checkStop(stopped <-chan error) {
+func (c *cluster) checkStopsPromptly(stopped <-chan error) {
 	c.t.Helper()
 	const limit = 150 * ms // the leader polls the voters every 50 ms
-	began := time.Now()
-	c.check(<-stopped)
-	if took := time.Since(began); took > limit {
+	start := time.Now()
+	c.must(<-stopped)
+	if took := time.Since(start); took > limit {
 		c.t.Errorf("shutdown took %v, want at most %v", took, limit)
 	}
 }
 
 // The last node to shut down must not wait for a peer that stopped earlier and missed a write.
-func TestLastNodeStopsAtOnce(t *testing.T) {
+func TestLastNodeStopsImmediately(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		followers := c.followers()
-		c.check(c.stop(followers[0]))
+		c.must(c.stop(followers[0]))
 		c.put(leader, "a", nil)
-		c.check(c.stop(followers[1]))
-		c.checkStop(inBackground(c.node(leader).Close))
+		c.must(c.stop(followers[1]))
+		c.checkStopsPromptly(inBackground(c.node(leader).Close))
 	})
 }
 
 // Nodes that shut down together must not wait for each other to become the leader, even if a
 // transfer has already started.
-func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
+func TestClusterShutdownDoesNotWaitForNewLeader(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 2}, func(c *cluster) {
+	simulate(t, options{nodes: 2}, func(c *cluster) {
 		next := c.followers()[0]
-		c.hosts[next].isHung.Store(true) // it can't store its term, so it can't win
+		c.hosts[next].diskHung.Store(true) // it can't store its term, so it can't win
 		stopped := inBackground(c.node(c.leader()).Close)
-		c.awaitCandidate(afterCrash, next)
+		c.awaitCandidate(failoverLimit, next)
 		c.node(next).Group.Drain()
-		c.checkStop(stopped)
+		c.checkStopsPromptly(stopped)
 	})
 }
 
@@ -292,19 +292,19 @@ func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 // therefore stop being primary without waiting to hear the result.
 func TestTransferLeavesOnePrimary(t *testing.T) {
 	t.Parallel()
-	run(t, "three nodes", setup{}, func(c *cluster) {
+	run(t, "three nodes", options{}, func(c *cluster) {
 		leader := c.leader()
 		target := c.followers()[0]
 
-		c.slowDisks(20*ms, target)
+		c.setDiskLatency(20*ms, target)
 		transfer := c.transferInBackground(leader, target)
-		c.within(time.Second, "the target to call an election", func() bool {
+		c.awaitPrecisely(time.Second, "the target to call an election", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
 		time.Sleep(5 * ms) // the TimeoutNow response arrives while the target is still storing its term
-		c.separate(leader, without(c.running(), leader)...)
+		c.partition(leader, without(c.running(), leader)...)
 
-		c.within(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
+		c.awaitPrecisely(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
 		if c.node(leader).Group.Report().Primary {
 			c.t.Error("the old and new leaders are both primary")
 		}
@@ -317,16 +317,16 @@ func TestTransferLeavesOnePrimary(t *testing.T) {
 // Even if TimeoutNow returns an error, the target may have received it and go on to win.
 func TestTransferWithALostResponseLeavesOnePrimary(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: conditions{roundTrip: 20 * ms}}, func(c *cluster) {
+	simulate(t, options{net: conditions{roundTrip: 20 * ms}}, func(c *cluster) {
 		leader := c.leader()
 		target := c.followers()[0]
 		transfer := c.transferInBackground(leader, target)
-		c.within(time.Second, "the target to call an election", func() bool {
+		c.awaitPrecisely(time.Second, "the target to call an election", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
-		c.feignCrash(leader)
+		c.fakeCrash(leader)
 
-		c.within(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
+		c.awaitPrecisely(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
 		if c.node(leader).Group.Report().Primary {
 			c.t.Error("the old and new leaders are both primary")
 		}

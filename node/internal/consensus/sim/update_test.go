@@ -19,8 +19,8 @@ import (
 // leader.
 func (c *cluster) depose(old int) (next int) {
 	c.t.Helper()
-	c.feignCrash(old)
-	c.mustWrite(afterCrash, "without the old leader")
+	c.fakeCrash(old)
+	c.mustWrite(failoverLimit, "without the old leader")
 	if !c.node(old).Group.Report().Primary {
 		c.t.Fatal("the old leader noticed too early that it was deposed")
 	}
@@ -29,7 +29,7 @@ func (c *cluster) depose(old int) (next int) {
 
 // If a callback runs against a deposed leader's stale state, its writes, errors and panics must all
 // be discarded.
-func TestUpdateAtADeposedLeader(t *testing.T) {
+func TestUpdateOnDeposedLeaderDiscardsStaleOutcome(t *testing.T) {
 	t.Parallel()
 	read := func(tx *txn.Tx) string {
 		value, _ := tx.Get("k")
@@ -39,12 +39,12 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 		tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("copy"), Value: []byte(value)})
 		return value
 	}
-	errOwn := errors.New("callback error")
+	errCallback := errors.New("callback error")
 
 	// position is ahead of the old leader's state, even though nothing under its prefix has
 	// changed.
-	for title, use := range map[string]func(tx *txn.Tx, position string) (seen string, err error){
-		"an error": func(tx *txn.Tx, _ string) (string, error) { return read(tx), errOwn },
+	for name, callback := range map[string]func(tx *txn.Tx, position string) (seen string, err error){
+		"an error": func(tx *txn.Tx, _ string) (string, error) { return read(tx), errCallback },
 		"a read":   func(tx *txn.Tx, _ string) (string, error) { return read(tx), nil },
 		"a write":  func(tx *txn.Tx, _ string) (string, error) { return store(tx, read(tx)), nil },
 		"a panic": func(tx *txn.Tx, _ string) (string, error) {
@@ -60,7 +60,7 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 			return store(tx, "new"), nil
 		},
 	} {
-		run(t, title, setup{}, func(c *cluster) {
+		run(t, name, options{}, func(c *cluster) {
 			old := c.leader()
 			c.put(old, "k", []byte("old"))
 			next := c.depose(old)
@@ -71,10 +71,10 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 				position, err = tx.ChangesSince("unchanged/", "", nil)
 				return err
 			})
-			c.check(err)
+			c.must(err)
 
 			var seen string
-			var hasRun atomic.Bool
+			var ran atomic.Bool
 			updated := inBackground(func() (err error) {
 				defer func() {
 					if recovered := recover(); recovered != nil {
@@ -82,19 +82,19 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 					}
 				}()
 				_, err = c.node(old).Update(context.Background(), engine.DedupID{}, nil, func(tx *txn.Tx) (err error) {
-					hasRun.Store(true)
-					seen, err = use(tx, position)
+					ran.Store(true)
+					seen, err = callback(tx, position)
 					return err
 				})
 				return err
 			})
-			if !hasRun.Load() {
+			if !ran.Load() {
 				c.t.Error("the callback did not run against the stale state")
 			}
 
 			c.heal()
-			err = c.resultWithin(heartbeatTimeout, "Update", updated)
-			if err != nil && !errors.Is(err, errOwn) {
+			err = c.awaitResult(heartbeatTimeout, "Update", updated)
+			if err != nil && !errors.Is(err, errCallback) {
 				c.t.Errorf("Update returned %v, want nil or the callback's error", err)
 			}
 			if seen != "new" {
@@ -102,7 +102,7 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 			}
 
 			got, err := c.get(next, "copy", linearizable)
-			c.check(err)
+			c.must(err)
 			if got == "old" {
 				c.t.Error("a write based on the stale state was committed")
 			}
@@ -112,13 +112,13 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 
 // A deposed leader may still hold a stored result that the cluster replaced after the idempotency
 // window expired.
-func TestStoredResultAtADeposedLeader(t *testing.T) {
+func TestDeposedLeaderDoesNotReturnStaleStoredResult(t *testing.T) {
 	t.Parallel()
 	tune := func(cfg *engine.Config) {
 		cfg.IdempotencyWindow = time.Second
 		cfg.HeartbeatTimeout = 10 * time.Second // keep the old leader in place for longer than the window
 	}
-	simulate(t, setup{tune: tune}, func(c *cluster) {
+	simulate(t, options{tune: tune}, func(c *cluster) {
 		send := func(host int, response string) (string, error) {
 			ctx, cancel := context.WithTimeout(context.Background(), 100*ms)
 			defer cancel()
@@ -131,7 +131,7 @@ func TestStoredResultAtADeposedLeader(t *testing.T) {
 
 		old := c.leader()
 		_, err := send(old, "old")
-		c.check(err)
+		c.must(err)
 
 		next := c.depose(old)
 		c.await(5*time.Second, "the idempotency window to expire", func() bool {
@@ -147,9 +147,9 @@ func TestStoredResultAtADeposedLeader(t *testing.T) {
 }
 
 // If the state was up to date, a panic in the callback propagates to the caller.
-func TestPanicInAnUpdateAtTheLeader(t *testing.T) {
+func TestUpdateOnLeaderPropagatesPanic(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 1}, func(c *cluster) {
+	simulate(t, options{nodes: 1}, func(c *cluster) {
 		defer func() {
 			if got := recover(); got != "own" {
 				c.t.Errorf("recovered %v, want the callback's panic", got)
@@ -160,9 +160,9 @@ func TestPanicInAnUpdateAtTheLeader(t *testing.T) {
 }
 
 // An Update that commits on the leader doesn't need a separate confirmation round.
-func TestUpdateAtTheLeaderNeedsNoRound(t *testing.T) {
+func TestUpdateOnLeaderSkipsConfirmationRound(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		before := c.readRounds(leader)
 
@@ -172,7 +172,7 @@ func TestUpdateAtTheLeaderNeedsNoRound(t *testing.T) {
 				tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("k")})
 				return nil
 			})
-			c.check(err)
+			c.must(err)
 		}
 
 		if rounds := c.readRounds(leader) - before; rounds != 0 {

@@ -28,7 +28,7 @@ const (
 )
 
 const (
-	writers = 3
+	numWriters = 3
 	// maxRetries is the maximum number of retries for a write with a deduplication id.
 	maxRetries = 8
 )
@@ -40,17 +40,17 @@ type client struct {
 	model      *model
 	ctx        context.Context
 	background *sync.WaitGroup
-	random     *rand.Rand
+	rng        *rand.Rand
 
-	id       uint64
-	number   uint64 // number of the most recent write
-	session  engine.SessionID
-	sequence uint64
-	earlier  []outgoing // past writes that had a deduplication id
+	id          uint64
+	writeNumber uint64 // number of the most recent write
+	session     engine.SessionID
+	sequence    uint64
+	pastWrites  []preparedWrite // past writes that had a deduplication id
 }
 
 // A preparedWrite is a write that can be sent more than once.
-type outgoing struct {
+type preparedWrite struct {
 	write *write
 	id    engine.DedupID
 	send  func(*engine.Node) (engine.Result, error)
@@ -58,22 +58,22 @@ type outgoing struct {
 
 // fork returns a new client for use by another goroutine.
 func (c *client) fork() *client {
-	id := c.random.Uint64()
+	id := c.rng.Uint64()
 	return &client{
 		cluster:    c.cluster,
 		model:      c.model,
 		ctx:        c.ctx,
 		background: c.background,
-		random:     rand.New(rand.NewPCG(id, 0)),
+		rng:        rand.New(rand.NewPCG(id, 0)),
 		id:         id,
 	}
 }
 
 // start launches the schedule's clients. They run until c.ctx is done.
 func (c *client) start() {
-	for range writers {
+	for range numWriters {
 		writer := c.fork()
-		c.background.Go(func() { writer.repeat(500*ms, writer.writeSomething) })
+		c.background.Go(func() { writer.repeat(500*ms, writer.writeRandom) })
 	}
 	reader := c.fork()
 	c.background.Go(func() { reader.repeat(200*ms, reader.readInBackground) })
@@ -81,22 +81,22 @@ func (c *client) start() {
 	c.background.Go(follower.followChanges)
 }
 
-func (c *client) repeat(longestPause time.Duration, f func()) {
-	for clock.Sleep(c.ctx, time.Duration(c.random.Int64N(int64(longestPause)))) {
+func (c *client) repeat(maxDelay time.Duration, f func()) {
+	for clock.Sleep(c.ctx, time.Duration(c.rng.Int64N(int64(maxDelay)))) {
 		f()
 	}
 }
 
-func (c *client) oneIn(n int) bool { return c.random.IntN(n) == 0 }
+func (c *client) oneIn(n int) bool { return c.rng.IntN(n) == 0 }
 
-func (c *client) key(prefix string) string { return fmt.Sprint(prefix, c.random.IntN(6)) }
+func (c *client) key(prefix string) string { return fmt.Sprint(prefix, c.rng.IntN(6)) }
 
 // ttl returns a random TTL one time in three, and 0 otherwise.
 func (c *client) ttl() time.Duration {
 	if !c.oneIn(3) {
 		return 0
 	}
-	return time.Second + time.Duration(c.random.Int64N(int64(3*time.Second)))
+	return time.Second + time.Duration(c.rng.Int64N(int64(3*time.Second)))
 }
 
 // value returns a value that starts with tag. Some values are padded to exceed the MTU.
@@ -105,20 +105,20 @@ func (c *client) value(tag uint64) []byte {
 	if c.oneIn(8) {
 		padding = 2 * mtu
 	}
-	return tagged(tag, padding)
+	return taggedValue(tag, padding)
 }
 
 // anyNode returns a random running node, or nil if there is none. If preferLeader is set, it picks
 // a node that considers itself the leader whenever possible.
-func (c *client) anyNode(prefersLeader bool) (host int, n *engine.Node) {
-	for _, i := range c.random.Perm(len(c.cluster.hosts)) {
+func (c *client) anyNode(preferLeader bool) (host int, n *engine.Node) {
+	for _, i := range c.rng.Perm(len(c.cluster.hosts)) {
 		candidate := c.cluster.node(i)
 		if candidate == nil {
 			continue
 		}
 		host = i
 		n = candidate
-		if !prefersLeader || n.Group.Check(consensus.Leading) == nil {
+		if !preferLeader || n.Group.Check(consensus.Leading) == nil {
 			break
 		}
 	}
@@ -127,16 +127,16 @@ func (c *client) anyNode(prefersLeader bool) (host int, n *engine.Node) {
 
 // writeRandom sends a new write. Sometimes it also resends an old one, to simulate a delayed
 // duplicate from a balancer.
-func (c *client) writeSomething() {
+func (c *client) writeRandom() {
 	id := c.nextDedupID()
-	if len(c.earlier) > 0 && c.oneIn(20) {
+	if len(c.pastWrites) > 0 && c.oneIn(20) {
 		// Simulate a client reusing an id by mistake. It must not get the other write's result.
-		id = c.earlier[c.random.IntN(len(c.earlier))].id
+		id = c.pastWrites[c.rng.IntN(len(c.pastWrites))].id
 	}
 
-	kinds := []func(*write, engine.DedupID) outgoing{c.put, c.put, c.deletion, c.transaction, c.update, c.update}
-	r := kinds[c.random.IntN(len(kinds))](&write{began: time.Now()}, id)
-	err := c.send(r)
+	kinds := []func(*write, engine.DedupID) preparedWrite{c.put, c.put, c.deletion, c.transaction, c.update, c.update}
+	pw := kinds[c.rng.IntN(len(kinds))](&write{start: time.Now()}, id)
+	err := c.send(pw)
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return
 	}
@@ -146,24 +146,24 @@ func (c *client) writeSomething() {
 			c.session = engine.SessionID{}
 			break
 		}
-		err = c.send(r)
+		err = c.send(pw)
 	}
 
-	c.earlier = append(c.earlier, r)
+	c.pastWrites = append(c.pastWrites, pw)
 	if c.oneIn(3) {
-		_ = c.send(c.earlier[c.random.IntN(len(c.earlier))])
+		_ = c.send(c.pastWrites[c.rng.IntN(len(c.pastWrites))])
 	}
 }
 
 // send sends a write to a random node. If the write succeeds, it immediately starts a read on a
 // random node.
-func (c *client) send(r outgoing) error {
-	host, n := c.anyNode(r.id.Sequence != 0)
+func (c *client) send(pw preparedWrite) error {
+	host, n := c.anyNode(pw.id.Sequence != 0)
 	if n == nil {
 		return errKilled
 	}
 
-	_, err := c.model.call(r.write, host, func() (engine.Result, error) { return r.send(n) })
+	_, err := c.model.call(pw.write, host, func() (engine.Result, error) { return pw.send(n) })
 	if err == nil {
 		c.readInBackground()
 	}
@@ -173,16 +173,16 @@ func (c *client) send(r outgoing) error {
 // nextDedupID returns a random kind of deduplication id: none, an idempotency key, a series key, a
 // sequence number, or both a key and a sequence number.
 func (c *client) nextDedupID() (id engine.DedupID) {
-	c.number++
-	switch c.random.IntN(6) {
+	c.writeNumber++
+	switch c.rng.IntN(6) {
 	case 0: // other clients use the same key in different scopes
-		id.Key = fmt.Append(nil, c.number)
+		id.Key = fmt.Append(nil, c.writeNumber)
 		id.Scope = fmt.Append(nil, c.id)
 	case 1:
-		id.Key = fmt.Appendf(nil, "%s%d:%d", kv.SeriesPrefix, c.id, c.number)
+		id.Key = fmt.Appendf(nil, "%s%d:%d", kv.SeriesPrefix, c.id, c.writeNumber)
 	}
 
-	if c.oneIn(3) && c.keepSession() {
+	if c.oneIn(3) && c.ensureSession() {
 		c.sequence++
 		if c.oneIn(8) { // reuse the previous write's slot
 			c.sequence += kv.Slots - 1
@@ -195,7 +195,7 @@ func (c *client) nextDedupID() (id engine.DedupID) {
 
 // ensureSession opens a session if the client doesn't have one, and occasionally renews or closes
 // an existing one. It reports whether the client has a session id.
-func (c *client) keepSession() bool {
+func (c *client) ensureSession() bool {
 	_, n := c.anyNode(true)
 	switch {
 	case n == nil:
@@ -212,20 +212,20 @@ func (c *client) keepSession() bool {
 
 // prepare builds a write that has no callback. Some are sent in a batch, like writes from a
 // balancer.
-func (c *client) plain(w *write, content engine.Write) outgoing {
-	isBatched := c.oneIn(4)
-	return outgoing{w, content.DedupID, func(n *engine.Node) (engine.Result, error) {
-		if b := n.NewBatch(); isBatched && n.Group.Check(consensus.Leading) == nil && b.Add(content) == nil {
+func (c *client) prepare(w *write, req engine.Write) preparedWrite {
+	batched := c.oneIn(4)
+	return preparedWrite{w, req.DedupID, func(n *engine.Node) (engine.Result, error) {
+		if b := n.NewBatch(); batched && n.Group.Check(consensus.Leading) == nil && b.Add(req) == nil {
 			outcome := b.Do(c.ctx)[0]
 			return outcome.Result, outcome.Err
 		}
-		return n.Do(c.ctx, content)
+		return n.Do(c.ctx, req)
 	}}
 }
 
-func always(keys) bool { return true }
+func always(keyspace) bool { return true }
 
-func (c *client) put(w *write, id engine.DedupID) outgoing {
+func (c *client) put(w *write, id engine.DedupID) preparedWrite {
 	key := c.key(textPrefix)
 	ttl := c.ttl()
 	if c.oneIn(3) {
@@ -233,38 +233,38 @@ func (c *client) put(w *write, id engine.DedupID) outgoing {
 		ttl += time.Second
 	}
 
-	in := &intent{write: w, holds: always}
-	content := engine.Write{Key: []byte(key), Value: c.value(c.model.register(in)), TTL: ttl, DedupID: id}
-	in.changes = []kv.Change{{Kind: kv.ChangePut, Key: content.Key, Value: content.Value, TTL: uint64(content.TTL)}}
+	in := &intent{write: w, cond: always}
+	req := engine.Write{Key: []byte(key), Value: c.value(c.model.register(in)), TTL: ttl, DedupID: id}
+	in.changes = []kv.Change{{Kind: kv.ChangePut, Key: req.Key, Value: req.Value, TTL: uint64(req.TTL)}}
 
 	seen := c.model.latest()[key].rev
-	switch c.random.IntN(8) {
+	switch c.rng.IntN(8) {
 	case 0:
-		content.Cond = engine.IfAbsent()
-		in.holds = func(k keys) bool { return k[key].rev == 0 }
+		req.Cond = engine.IfAbsent()
+		in.cond = func(k keyspace) bool { return k[key].rev == 0 }
 	case 1:
-		content.Cond = engine.IfExists()
-		in.holds = func(k keys) bool { return k[key].rev != 0 }
+		req.Cond = engine.IfExists()
+		in.cond = func(k keyspace) bool { return k[key].rev != 0 }
 	case 2:
-		content.Cond = engine.IfMatch(engine.ETag(seen))
-		in.holds = func(k keys) bool { return k[key].rev == seen && seen != 0 }
+		req.Cond = engine.IfMatch(engine.ETag(seen))
+		in.cond = func(k keyspace) bool { return k[key].rev == seen && seen != 0 }
 	case 3:
-		content.Cond = engine.IfNoneMatch(engine.ETag(seen))
-		in.holds = func(k keys) bool { return k[key].rev != seen || seen == 0 }
+		req.Cond = engine.IfNoneMatch(engine.ETag(seen))
+		in.cond = func(k keyspace) bool { return k[key].rev != seen || seen == 0 }
 	}
-	return c.plain(w, content)
+	return c.prepare(w, req)
 }
 
-func (c *client) deletion(w *write, id engine.DedupID) outgoing {
+func (c *client) deletion(w *write, id engine.DedupID) preparedWrite {
 	key := c.key(textPrefix)
-	in := &intent{write: w, holds: always, changes: []kv.Change{{Kind: kv.ChangeDelete, Key: []byte(key)}}}
+	in := &intent{write: w, cond: always, changes: []kv.Change{{Kind: kv.ChangeDelete, Key: []byte(key)}}}
 	tag := engine.ETag(c.model.register(in))
-	content := engine.Write{Key: []byte(key), Delete: true, Cond: engine.IfNoneMatch(tag), DedupID: id}
+	req := engine.Write{Key: []byte(key), Delete: true, Cond: engine.IfNoneMatch(tag), DedupID: id}
 	if seen := c.model.latest()[key].rev; seen != 0 && c.oneIn(2) {
-		content.Cond = engine.IfMatch(tag, engine.ETag(seen))
-		in.holds = func(k keys) bool { return k[key].rev == seen }
+		req.Cond = engine.IfMatch(tag, engine.ETag(seen))
+		in.cond = func(k keyspace) bool { return k[key].rev == seen }
 	}
-	return c.plain(w, content)
+	return c.prepare(w, req)
 }
 
 // addChanges registers a transaction's intent and fills it with random changes.
@@ -277,18 +277,18 @@ func (c *client) addChanges(in *intent) {
 	}
 
 	add(kv.ChangePut, c.key(receiptPrefix), kv.Change{Value: c.value(tag)})
-	for range 1 + c.random.IntN(3) {
-		switch c.random.IntN(12) {
+	for range 1 + c.rng.IntN(3) {
+		switch c.rng.IntN(12) {
 		case 0, 1:
 			add(kv.ChangeDelete, c.key(textPrefix), kv.Change{})
 		case 2:
-			add(kv.ChangeDeletePrefix, []string{textPrefix, burstPrefix + "1"}[c.random.IntN(2)], kv.Change{})
+			add(kv.ChangeDeletePrefix, []string{textPrefix, burstPrefix + "1"}[c.rng.IntN(2)], kv.Change{})
 		case 3, 4:
-			add(kv.ChangeTouch, c.key([]string{textPrefix, numberPrefix}[c.random.IntN(2)]), kv.Change{TTL: uint64(c.ttl())})
+			add(kv.ChangeTouch, c.key([]string{textPrefix, numberPrefix}[c.rng.IntN(2)]), kv.Change{TTL: uint64(c.ttl())})
 		case 5: // fails if the key holds text, which must roll back the earlier changes
 			add(kv.ChangeAdd, c.key(textPrefix), kv.Change{Delta: 1})
 		case 6, 7:
-			add(kv.ChangeAdd, c.key(numberPrefix), kv.Change{Delta: c.random.Int64N(20) - 10})
+			add(kv.ChangeAdd, c.key(numberPrefix), kv.Change{Delta: c.rng.Int64N(20) - 10})
 		default:
 			add(kv.ChangePut, c.key(textPrefix), kv.Change{Value: c.value(tag), TTL: uint64(c.ttl())})
 		}
@@ -296,13 +296,13 @@ func (c *client) addChanges(in *intent) {
 }
 
 // transaction returns a transaction that is conditional on a key or prefix being unchanged.
-func (c *client) transaction(w *write, id engine.DedupID) outgoing {
+func (c *client) transaction(w *write, id engine.DedupID) preparedWrite {
 	checked := kv.Range{Key: c.key(textPrefix)}
 	if c.oneIn(2) {
 		checked = kv.Range{Key: textPrefix, IsPrefix: true}
 	}
 
-	summarize := func(k keys) (s kv.Summary) {
+	summarize := func(k keyspace) (s kv.Summary) {
 		for _, key := range k.sorted(checked.Key) { // also works for one key, since no text key is a prefix of another
 			s.Count++
 			s.Rev = max(s.Rev, k[key].rev)
@@ -311,30 +311,30 @@ func (c *client) transaction(w *write, id engine.DedupID) outgoing {
 	}
 
 	seen := summarize(c.model.latest())
-	in := &intent{write: w, holds: func(k keys) bool { return summarize(k) == seen }}
+	in := &intent{write: w, cond: func(k keyspace) bool { return summarize(k) == seen }}
 	c.addChanges(in)
 	tx := &kv.Txn{Checks: []kv.Check{{Range: checked, Summary: seen}}, Changes: in.changes}
-	return c.plain(w, engine.Write{Txn: tx, DedupID: id})
+	return c.prepare(w, engine.Write{Txn: tx, DedupID: id})
 }
 
 // update returns an optimistic transaction that reads, sleeps and then writes. Half of the time, it
 // slips in another write after the read.
-func (c *client) update(w *write, id engine.DedupID) outgoing {
-	identity := fmt.Append(nil, c.id, "/", c.number)
+func (c *client) update(w *write, id engine.DedupID) preparedWrite {
+	identity := fmt.Append(nil, c.id, "/", c.writeNumber)
 	q := c.query()
-	isInterrupted := c.oneIn(2)
+	interrupt := c.oneIn(2)
 
-	return outgoing{w, id, func(n *engine.Node) (engine.Result, error) {
+	return preparedWrite{w, id, func(n *engine.Node) (engine.Result, error) {
 		return n.Update(c.ctx, id, identity, func(tx *txn.Tx) error {
 			seen := q.inTx(tx)
-			time.Sleep(time.Duration(c.random.Int64N(int64(50 * ms))))
-			if isInterrupted {
-				isInterrupted = false
-				other := []func(*write, engine.DedupID) outgoing{c.put, c.deletion}[c.random.IntN(2)]
-				_ = c.send(other(&write{began: time.Now()}, engine.DedupID{}))
+			time.Sleep(time.Duration(c.rng.Int64N(int64(50 * ms))))
+			if interrupt {
+				interrupt = false
+				other := []func(*write, engine.DedupID) preparedWrite{c.put, c.deletion}[c.rng.IntN(2)]
+				_ = c.send(other(&write{start: time.Now()}, engine.DedupID{}))
 			}
 
-			in := &intent{write: w, holds: func(k keys) bool { return q.inModel(k) == seen }}
+			in := &intent{write: w, cond: func(k keyspace) bool { return q.inModel(k) == seen }}
 			c.addChanges(in)
 			for _, change := range in.changes {
 				tx.Change(change)
@@ -347,48 +347,48 @@ func (c *client) update(w *write, id engine.DedupID) outgoing {
 
 // burst sends many writes to one node in quick succession so that entries queue up.
 func (c *client) burst(host int, n *engine.Node) {
-	longestPause := []time.Duration{1, ms, 10 * ms}[c.random.IntN(3)]
-	for i := range 20 + c.random.IntN(60) {
-		in := &intent{write: &write{began: time.Now()}, holds: always}
-		content := engine.Write{Key: fmt.Append(nil, burstPrefix, i), Value: tagged(c.model.register(in), 0)}
-		in.changes = []kv.Change{{Kind: kv.ChangePut, Key: content.Key, Value: content.Value}}
-		r := c.plain(in.write, content)
-		c.background.Go(func() { _, _ = c.model.call(r.write, host, func() (engine.Result, error) { return r.send(n) }) })
-		time.Sleep(time.Duration(c.random.Int64N(int64(longestPause))))
+	maxDelay := []time.Duration{1, ms, 10 * ms}[c.rng.IntN(3)]
+	for i := range 20 + c.rng.IntN(60) {
+		in := &intent{write: &write{start: time.Now()}, cond: always}
+		req := engine.Write{Key: fmt.Append(nil, burstPrefix, i), Value: taggedValue(c.model.register(in), 0)}
+		in.changes = []kv.Change{{Kind: kv.ChangePut, Key: req.Key, Value: req.Value}}
+		pw := c.prepare(in.write, req)
+		c.background.Go(func() { _, _ = c.model.call(pw.write, host, func() (engine.Result, error) { return pw.send(n) }) })
+		time.Sleep(time.Duration(c.rng.Int64N(int64(maxDelay))))
 	}
 }
 
 // A query reads a single key or scans the text keys in either direction.
 type query struct {
-	key        string // empty for a scan
-	limit      int
-	isBackward bool
+	key      string // empty for a scan
+	limit    int
+	backward bool
 }
 
 func (c *client) query() query {
 	if c.oneIn(2) {
 		return query{key: c.key(textPrefix)}
 	}
-	return query{limit: 1 + c.random.IntN(6), isBackward: c.oneIn(2)}
+	return query{limit: 1 + c.rng.IntN(6), backward: c.oneIn(2)}
 }
 
 // formatPair formats a key and value. The value is truncated, since its prefix is enough to
 // identify it.
-func pair(key, value string) string { return fmt.Sprintf("%s=%.16s ", key, value) }
+func formatPair(key, value string) string { return fmt.Sprintf("%s=%.16s ", key, value) }
 
 func (q query) inTx(tx *txn.Tx) string {
 	if q.key != "" {
 		value, _ := tx.Get(q.key)
-		return pair(q.key, value)
+		return formatPair(q.key, value)
 	}
 
 	scan := tx.Scan
-	if q.isBackward {
+	if q.backward {
 		scan = tx.ScanBackward
 	}
 	var pairs []string
 	for key, value := range scan(textPrefix, "") {
-		pairs = append(pairs, pair(key, value))
+		pairs = append(pairs, formatPair(key, value))
 		if len(pairs) == q.limit {
 			break
 		}
@@ -396,18 +396,18 @@ func (q query) inTx(tx *txn.Tx) string {
 	return strings.Join(pairs, "")
 }
 
-func (q query) inModel(k keys) string {
+func (q query) inModel(k keyspace) string {
 	if q.key != "" {
-		return pair(q.key, k[q.key].value)
+		return formatPair(q.key, k[q.key].value)
 	}
 
 	sorted := k.sorted(textPrefix)
-	if q.isBackward {
+	if q.backward {
 		slices.Reverse(sorted)
 	}
 	var pairs []string
 	for _, key := range sorted[:min(len(sorted), q.limit)] {
-		pairs = append(pairs, pair(key, k[key].value))
+		pairs = append(pairs, formatPair(key, k[key].value))
 	}
 	return strings.Join(pairs, "")
 }
@@ -420,67 +420,67 @@ func (c *client) readInBackground() {
 		return
 	}
 
-	o := linearizable
-	oldest := c.model.committed(0)
-	switch c.random.IntN(8) {
+	opts := linearizable
+	minIndex := c.model.committed(0)
+	switch c.rng.IntN(8) {
 	case 0:
-		o = engine.ReadOptions{Level: engine.Eventual, MinIndex: oldest}
+		opts = engine.ReadOptions{Level: engine.Eventual, MinIndex: minIndex}
 	case 1:
-		o = engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 1 + time.Duration(c.random.Int64N(int64(time.Second)))}
-		oldest = c.model.committed(o.MaxStaleness)
+		opts = engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 1 + time.Duration(c.rng.Int64N(int64(time.Second)))}
+		minIndex = c.model.committed(opts.MaxStaleness)
 	case 2:
-		o.Level = engine.Lease
+		opts.Level = engine.Lease
 	}
 
 	reads := []func(*engine.Node, engine.ReadOptions, query) (string, uint64, error){c.get, c.view}
-	if o == linearizable {
+	if opts == linearizable {
 		reads = append(reads, c.readOnlyUpdate)
 	}
-	read := reads[c.random.IntN(len(reads))]
+	read := reads[c.rng.IntN(len(reads))]
 	q := c.query()
 
 	c.background.Go(func() {
-		began := time.Now()
-		roundTrip := c.cluster.presentRoundTrip()
-		got, index, err := read(n, o, q)
+		start := time.Now()
+		roundTrip := c.cluster.currentRoundTrip()
+		got, index, err := read(n, opts, q)
 		if err != nil {
 			return
 		}
 
-		what := fmt.Sprintf("a read on %s with %+v", name(host), o)
-		c.model.checkRead(what, oldest, index, got, q.inModel)
+		what := fmt.Sprintf("a read on %s with %+v", nodeName(host), opts)
+		c.model.checkRead(what, minIndex, index, got, q.inModel)
 		// Schedules always have multiple voters, so confirming a read takes at least one round
 		// trip.
-		if took := time.Since(began); o.Level != engine.Eventual && took < min(roundTrip, c.cluster.presentRoundTrip()) {
-			c.model.locked(func() {
-				c.model.invariants.broken(confirmedRead, "%s took %v, less than the round-trip time of %v", what, took, roundTrip)
+		if took := time.Since(start); opts.Level != engine.Eventual && took < min(roundTrip, c.cluster.currentRoundTrip()) {
+			c.model.withLock(func() {
+				c.model.invariants.violated(confirmedRead, "%s took %v, less than the round-trip time of %v", what, took, roundTrip)
 			})
 		}
 	})
 }
 
-func (c *client) get(n *engine.Node, o engine.ReadOptions, q query) (got string, index uint64, err error) {
-	if q.isBackward {
-		return c.view(n, o, q)
+func (c *client) get(n *engine.Node, opts engine.ReadOptions, q query) (got string, index uint64, err error) {
+	if q.backward {
+		return c.view(n, opts, q)
 	}
 	if q.key != "" {
-		v, err := n.Get(c.ctx, []byte(q.key), o)
-		return pair(q.key, string(v.Value)), v.Index, err
+		v, err := n.Get(c.ctx, []byte(q.key), opts)
+		return formatPair(q.key, string(v.Value)), v.Index, err
 	}
 
-	reader, err := n.Reader(c.ctx, o)
+	reader, err := n.Reader(c.ctx, opts)
 	if err != nil {
 		return "", 0, err
 	}
 	page := reader.Scan(engine.Range{Prefix: []byte(textPrefix), Limit: q.limit})
 	for _, it := range page.Items {
-		got += pair(it.Key, string(it.Value))
+		got += formatPair(it.Key, string(it.Value))
 	}
 	return got, page.Index, nil
 }
 
-func (c *client) view(n *engine.Node, o engine.ReadOptions, q query) (got string, index uint64, err error) {
-	_, err = n.View(c.ctx, o, func(tx *txn.Tx) error {
+func (c *client) view(n *engine.Node, opts engine.ReadOptions, q query) (got string, index uint64, err error) {
+	_, err = n.View(c.ctx, opts, func(tx *txn.Tx) error {
 		got = q.inTx(tx)
 		index = tx.Index()
 		return nil
@@ -511,7 +511,7 @@ func (c *client) readOnlyUpdate(n *engine.Node, _ engine.ReadOptions, q query) (
 // changes from a random node.
 func (c *client) followChanges() {
 	texts := query{limit: engine.MaxReadKeys}
-	copied := make(keys)
+	mirror := make(keyspace)
 	var position kv.Position
 
 	c.repeat(time.Second, func() {
@@ -526,7 +526,7 @@ func (c *client) followChanges() {
 
 		page, err := reader.Changes(engine.Range{Prefix: []byte(textPrefix), Limit: 3}, position)
 		if errors.Is(err, kv.ErrTooOld) {
-			clear(copied)
+			clear(mirror)
 			position = kv.Position{}
 		}
 		if err != nil {
@@ -535,12 +535,12 @@ func (c *client) followChanges() {
 
 		position = page.Since
 		for _, it := range page.Items {
-			copied[it.Key] = item{value: string(it.Value), rev: uint64(it.ETag)}
+			mirror[it.Key] = item{value: string(it.Value), rev: uint64(it.ETag)}
 		}
-		maps.DeleteFunc(copied, func(_ string, it item) bool { return it.rev == 0 })
+		maps.DeleteFunc(mirror, func(_ string, it item) bool { return it.rev == 0 })
 		if !page.More {
-			what := "a read of changes on " + name(host)
-			c.model.checkRead(what, 0, page.Index, texts.inModel(copied), texts.inModel)
+			what := "a read of changes on " + nodeName(host)
+			c.model.checkRead(what, 0, page.Index, texts.inModel(mirror), texts.inModel)
 		}
 	})
 }

@@ -15,23 +15,23 @@ import (
 // pattern.
 func (c *cluster) flipBitAfter(host int, pattern, text string) {
 	c.t.Helper()
-	c.note("corrupt %s on %s", pattern, name(host))
+	c.logf("corrupt %s on %s", pattern, nodeName(host))
 	files, err := filepath.Glob(filepath.Join(c.hosts[host].config.DataDir, pattern))
-	c.check(err)
+	c.must(err)
 
 	flipped := 0
 	for _, file := range files {
 		f, err := os.Open(file)
-		c.check(err)
+		c.must(err)
 		content := make([]byte, 4<<20) // raft-wal segments are large but mostly empty
 		_, _ = f.Read(content)
-		c.check(f.Close())
+		c.must(f.Close())
 
 		parts := bytes.SplitAfter(content, []byte(text))
 		offset := 0
 		for _, part := range parts[:len(parts)-1] {
 			offset += len(part)
-			c.check(harness.FlipBit(file, int64(offset), 2))
+			c.must(harness.FlipBit(file, int64(offset), 2))
 			flipped++
 		}
 	}
@@ -56,20 +56,20 @@ func (c *cluster) replaceFollowerAndRestart(leader int) {
 	c.wipe(follower)
 	c.start(follower)
 	c.awaitVoter(2*joinLimit, follower)
-	c.check(c.node(leader).Err())
+	c.must(c.node(leader).Err())
 
 	c.kill(leader)
 	c.start(leader)
-	c.check(c.node(leader).Err())
+	c.must(c.node(leader).Err())
 	c.mustWrite(leaderLimit, "after the leader restarted")
 	c.awaitEqualStates(catchUpLimit)
 }
 
 // If the leader finds that its snapshot is corrupt, it writes a new one from its in-memory state.
-func TestLeaderReplacesADamagedSnapshot(t *testing.T) {
+func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	t.Parallel()
 	for file, text := range map[string]string{"state.bin": "marked", "meta.json": `"Term":`} {
-		run(t, file, setup{tune: snapshotsOften}, func(c *cluster) {
+		run(t, file, options{tune: frequentSnapshots}, func(c *cluster) {
 			leader := c.leader()
 			c.put(leader, "a", []byte("marked value"))
 			c.putKeys(leader, 20)
@@ -82,10 +82,10 @@ func TestLeaderReplacesADamagedSnapshot(t *testing.T) {
 }
 
 // If the leader finds that an applied entry is corrupt, it sends a new snapshot instead.
-func TestLeaderReplacesADamagedEntry(t *testing.T) {
+func TestLeaderSendsSnapshotInsteadOfCorruptEntry(t *testing.T) {
 	t.Parallel()
 	const memory = 256 << 20
-	runOnEachStore(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = memory }}, func(c *cluster) {
+	runOnEachStore(t, options{tune: func(cfg *engine.Config) { cfg.MemoryBytes = memory }}, func(c *cluster) {
 		leader := c.leader()
 		c.put(leader, "a", []byte("marked value"))
 		for range memory/32>>20 + 1 { // evict the entry from the cache
@@ -99,26 +99,26 @@ func TestLeaderReplacesADamagedEntry(t *testing.T) {
 
 // A single-node cluster can start with a corrupt log entry, provided its snapshot covers that
 // entry.
-func TestDamagedEntryBehindTheSnapshot(t *testing.T) {
+func TestNodeStartsIfSnapshotCoversCorruptEntry(t *testing.T) {
 	t.Parallel()
-	keepsItsLog := func(cfg *engine.Config) {
+	retainLog := func(cfg *engine.Config) {
 		cfg.SnapshotInterval = time.Second
 		cfg.SnapshotThreshold = 10
 	}
-	runOnEachStore(t, setup{nodes: 1, tune: keepsItsLog}, func(c *cluster) {
+	runOnEachStore(t, options{nodes: 1, tune: retainLog}, func(c *cluster) {
 		c.put(0, "a", []byte("marked value"))
-		damaged := c.node(0).AppliedIndex()
+		corruptIndex := c.node(0).AppliedIndex()
 		c.putKeys(0, 20)
-		c.awaitSnapshot(0, damaged)
-		c.check(c.stop(0))
+		c.awaitSnapshot(0, corruptIndex)
+		c.must(c.stop(0))
 
 		c.flipBitInLog(0, "marked")
 		c.start(0)
 
-		c.check(c.node(0).Err())
+		c.must(c.node(0).Err())
 		c.wantValue(0, "a", "marked value")
-		if first := c.node(0).Status().Log.First; first != damaged+1 {
-			c.t.Errorf("first log index = %d, want %d", first, damaged+1)
+		if first := c.node(0).Status().Log.First; first != corruptIndex+1 {
+			c.t.Errorf("first log index = %d, want %d", first, corruptIndex+1)
 		}
 	})
 }

@@ -19,12 +19,12 @@ import (
 
 // n3 starts from an older copy of its directory and can only reach a member that missed its most
 // recent start. That member must reject the copy and still accept the current directory later.
-func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
+func TestMemberThatMissedRestartRejectsOlderCopy(t *testing.T) {
 	t.Parallel()
 	const victim = 2
-	meetCopy := func(c *cluster, uninformed int, older string) {
+	checkCopyRejected := func(c *cluster, uninformed int, older string) {
 		c.swapDir(victim, older)
-		c.separate(victim, without(c.everyHost(), uninformed)...)
+		c.partition(victim, without(c.allHosts(), uninformed)...)
 		c.start(victim)
 		time.Sleep(3 * time.Second)
 		c.kill(victim)
@@ -33,7 +33,7 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 		c.swapDir(victim, older)
 		c.start(victim)
 		time.Sleep(3 * time.Second)
-		c.check(c.node(victim).Err())
+		c.must(c.node(victim).Err())
 		c.awaitReady(time.Second, victim)
 	}
 	runOnce := func(c *cluster) {
@@ -42,67 +42,67 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 		c.kill(victim)
 	}
 
-	run(t, "member has just joined", setup{}, func(c *cluster) {
+	run(t, "member has just joined", options{}, func(c *cluster) {
 		c.kill(victim)
 		older := c.copyDir(victim)
 		runOnce(c)
-		c.start(c.newcomer())
-		c.awaitReady(slowLimit, c.newcomer())
+		c.start(c.spareHost())
+		c.awaitReady(slowLimit, c.spareHost())
 		time.Sleep(time.Second)
-		meetCopy(c, c.newcomer(), older)
+		checkCopyRejected(c, c.spareHost(), older)
 	})
 
-	run(t, "member cannot connect to its peers yet", setup{}, func(c *cluster) {
+	run(t, "member cannot connect to its peers yet", options{}, func(c *cluster) {
 		c.kill(victim)
 		older := c.copyDir(victim)
 		runOnce(c)
 		time.Sleep(time.Second)
-		c.start(c.newcomer())
-		c.within(joinLimit, "the new node to receive the cluster key", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
-		c.refuse(c.newcomer(), 0, 1)
-		c.within(joinLimit, "the new node to receive the member list", func() bool { return c.node(c.newcomer()).AppliedIndex() > 0 })
-		meetCopy(c, c.newcomer(), older)
+		c.start(c.spareHost())
+		c.awaitPrecisely(joinLimit, "the new node to receive the cluster key", func() bool { return c.node(c.spareHost()).Group.Cluster() != "" })
+		c.refuse(c.spareHost(), 0, 1)
+		c.awaitPrecisely(joinLimit, "the new node to receive the member list", func() bool { return c.node(c.spareHost()).AppliedIndex() > 0 })
+		checkCopyRejected(c, c.spareHost(), older)
 	})
 
-	run(t, "member was down", setup{nodes: 5}, func(c *cluster) {
+	run(t, "member was down", options{nodes: 5}, func(c *cluster) {
 		c.kill(victim, 3)
 		older := c.copyDir(victim)
 		runOnce(c)
 		c.start(3)
 		time.Sleep(time.Second)
-		meetCopy(c, 3, older)
+		checkCopyRejected(c, 3, older)
 	})
 }
 
 // recover turns the host's data directory into a new single-member cluster.
 func (c *cluster) recover(host int) {
-	c.note("recover %s", name(host))
-	survivor, err := recovery.OpenSurvivor(c.configOf(host), nil)
-	c.check(err)
+	c.logf("recover %s", nodeName(host))
+	survivor, err := recovery.OpenSurvivor(c.prepareProcess(host), nil)
+	c.must(err)
 	_, err = survivor.Recover(context.Background())
-	c.check(errors.Join(err, survivor.Close()))
+	c.must(errors.Join(err, survivor.Close()))
 }
 
 // trialRestore restores a backup on host under a new name and starts it as a single-node cluster.
-func (c *cluster) restoreOnTrial(host int, saved []byte) {
-	c.note("restore a backup at the address of %s", name(host))
-	c.empty(host)
+func (c *cluster) trialRestore(host int, saved []byte) {
+	c.logf("restore a backup at the address of %s", nodeName(host))
+	c.removeDataDir(host)
 	cfg := &c.hosts[host].config
 	cfg.ID = "trial"
-	cfg.InitialCluster = []consensus.Member{{ID: cfg.ID, Raft: addressOf(host, raftPort)}}
+	cfg.InitialCluster = []consensus.Member{{ID: cfg.ID, Raft: hostAddr(host, raftPort)}}
 	cfg.FutureMembers = nil
 
-	_, err := recovery.Restore(c.configOf(host), bytes.NewReader(saved), nil)
-	c.check(err)
+	_, err := recovery.Restore(c.prepareProcess(host), bytes.NewReader(saved), nil)
+	c.must(err)
 	c.start(host)
 }
 
 // backup takes a backup from the node on host.
 func (c *cluster) backup(host int) []byte {
 	b, err := c.node(host).Group.Backup(context.Background())
-	c.check(err)
+	c.must(err)
 	var saved bytes.Buffer
-	c.check(backup.Write(context.Background(), &saved, b.Lineage, b.State))
+	c.must(backup.Write(context.Background(), &saved, b.Lineage, b.State))
 	return saved.Bytes()
 }
 
@@ -111,22 +111,22 @@ func (c *cluster) isFenced(host int) bool { return c.node(host).Group.Report().S
 func (c *cluster) awaitFence(hosts ...int) {
 	c.t.Helper()
 	for _, i := range hosts {
-		c.await(5*time.Second, name(i)+" to be fenced", func() bool { return c.isFenced(i) })
+		c.await(5*time.Second, nodeName(i)+" to be fenced", func() bool { return c.isFenced(i) })
 	}
 }
 
 func (c *cluster) mustNotWrite(when string) {
 	c.t.Helper()
-	if _, ok := c.nextWrite(10 * time.Second); ok {
+	if _, ok := c.timeNextWrite(10 * time.Second); ok {
 		c.t.Fatal("a write was unexpectedly acknowledged", when)
 	}
 }
 
 // Once the old members have seen the recovered node, they stay fenced even if they restart while it
 // is down.
-func TestFenceOutlastsARestart(t *testing.T) {
+func TestFenceSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.kill(0, 1, 2)
 		c.recover(0)
 		c.start(0)
@@ -145,23 +145,23 @@ func TestFenceOutlastsARestart(t *testing.T) {
 
 // Only one old member can reach the recovered node, and it must tell the others. This has to work
 // even though they are already connected to it and don't need it for a majority.
-func TestFenceIsPassedOn(t *testing.T) {
+func TestFencePropagatesToOtherMembers(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		c.kill(c.initialMembers()...)
 		c.recover(0)
-		c.separate(0, 2, 3, 4)
+		c.partition(0, 2, 3, 4)
 		c.start(1, 2, 3, 4)
 		c.mustWrite(slowLimit, "before any old member knows of the recovery")
-		c.check(c.node(1).Group.TransferLeadership(context.Background(), "n2"))
+		c.must(c.node(1).Group.TransferLeadership(context.Background(), "n2"))
 		time.Sleep(time.Second)
 
 		c.start(0)
 		c.awaitFence(1)
-		began := time.Now()
+		start := time.Now()
 		c.awaitFence(2, 3, 4)
 		// The others first ask n1 whether n2 is still a member, which takes a second to time out.
-		if took := time.Since(began); took > 1300*ms {
+		if took := time.Since(start); took > 1300*ms {
 			c.t.Errorf("the others were fenced %v later, want at most 1.3s", took)
 		}
 
@@ -173,9 +173,9 @@ func TestFenceIsPassedOn(t *testing.T) {
 // A fenced node that acknowledged writes after the recovery must report that and include them in
 // its backup. This also applies after a restart, when there is no leader to tell it which entries
 // are committed.
-func TestFencedNodeGivesABackup(t *testing.T) {
+func TestFencedNodeCanBeBackedUp(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.kill(0, 1, 2)
 		c.recover(0)
 		c.start(1, 2)
@@ -189,8 +189,8 @@ func TestFencedNodeGivesABackup(t *testing.T) {
 				c.t.Errorf("%s: the reason does not mention later writes: %s", when, reason)
 			}
 			state, _, err := backup.ReadState(bytes.NewReader(c.backup(1)))
-			c.check(err)
-			if _, isFound := state.Get([]byte("late")); !isFound {
+			c.must(err)
+			if _, found := state.Get([]byte("late")); !found {
 				c.t.Errorf("%s: the backup is missing an acknowledged write", when)
 			}
 
@@ -204,10 +204,10 @@ func TestFencedNodeGivesABackup(t *testing.T) {
 // Following the instructions in the error message should lift the fence.
 func TestFenceCanBeLifted(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		saved := c.backup(0)
 		c.kill(2)
-		c.restoreOnTrial(2, saved)
+		c.trialRestore(2, saved)
 		c.awaitFence(0, 1)
 
 		const file = "succeeded.json"
@@ -216,8 +216,8 @@ func TestFenceCanBeLifted(t *testing.T) {
 		}
 
 		c.kill(0, 1, 2)
-		c.check(os.Remove(filepath.Join(c.dataDir(0), file)))
-		c.check(os.Remove(filepath.Join(c.dataDir(1), file)))
+		c.must(os.Remove(filepath.Join(c.dataDir(0), file)))
+		c.must(os.Remove(filepath.Join(c.dataDir(1), file)))
 		c.start(0, 1)
 		c.mustWrite(time.Second, "after the fence was lifted")
 	})
@@ -225,24 +225,24 @@ func TestFenceCanBeLifted(t *testing.T) {
 
 // n4 and n5 are removed while n3 is down. A trial restore at n5's address then fences n4. The fence
 // must not spread to the remaining members, even though n3's log still lists both removed nodes.
-func TestRemovedNodesFenceNoMember(t *testing.T) {
+func TestRemovedNodesCannotFenceMembers(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		saved := c.backup(0)
 		c.kill(2, 4)
 		c.mustWrite(slowLimit, "with two nodes down")
-		c.check(c.node(0).Group.TransferLeadership(context.Background(), "n1"))
+		c.must(c.node(0).Group.TransferLeadership(context.Background(), "n1"))
 
 		stale := c.hosts[3].config.DataDir + ".copy" // n4's state before the removals
-		c.check(os.CopyFS(stale, os.DirFS(c.hosts[3].config.DataDir)))
-		c.check(c.node(0).Group.RemoveMember(context.Background(), "n5"))
-		c.check(c.node(0).Group.RemoveMember(context.Background(), "n4"))
+		c.must(os.CopyFS(stale, os.DirFS(c.hosts[3].config.DataDir)))
+		c.must(c.node(0).Group.RemoveMember(context.Background(), "n5"))
+		c.must(c.node(0).Group.RemoveMember(context.Background(), "n4"))
 		c.mustWrite(time.Second, "after the removals")
 
 		c.kill(3)
 		c.swapDir(3, stale)
-		c.restoreOnTrial(4, saved)
-		c.separate(3, 0, 1)
+		c.trialRestore(4, saved)
+		c.partition(3, 0, 1)
 		c.start(3)
 		c.awaitFence(3)
 
@@ -253,7 +253,7 @@ func TestRemovedNodesFenceNoMember(t *testing.T) {
 
 		for _, i := range []int{0, 1, 2} {
 			if c.isFenced(i) {
-				c.t.Errorf("%s is fenced: %s", name(i), c.node(i).Group.Report().Reason)
+				c.t.Errorf("%s is fenced: %s", nodeName(i), c.node(i).Group.Report().Reason)
 			}
 		}
 	})
@@ -262,16 +262,16 @@ func TestRemovedNodesFenceNoMember(t *testing.T) {
 // n5 is removed while n3 is down, and a trial restore takes over its address. n3 contacts the
 // restored node before learning of the removal and is fenced by mistake. This must not fence or
 // disrupt the other members.
-func TestMisledMemberFencesNoOther(t *testing.T) {
+func TestMistakenFenceDoesNotSpread(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{nodes: 5}, func(c *cluster) {
+	simulate(t, options{nodes: 5}, func(c *cluster) {
 		saved := c.backup(0)
 		c.kill(2, 4)
 		c.mustWrite(slowLimit, "with two nodes down")
-		c.check(c.node(0).Group.RemoveMember(context.Background(), "n5"))
+		c.must(c.node(0).Group.RemoveMember(context.Background(), "n5"))
 
-		c.restoreOnTrial(4, saved)
-		c.separate(2, 0, 1, 3)
+		c.trialRestore(4, saved)
+		c.partition(2, 0, 1, 3)
 		c.start(2)
 		c.awaitFence(2)
 
@@ -282,10 +282,10 @@ func TestMisledMemberFencesNoOther(t *testing.T) {
 		for _, i := range []int{0, 1, 3} {
 			r := c.node(i).Group.Report()
 			if !r.Ready {
-				c.t.Errorf("%s is not ready: %s", name(i), r.Reason)
+				c.t.Errorf("%s is not ready: %s", nodeName(i), r.Reason)
 			}
 			if r.Term != term {
-				c.t.Errorf("term on %s = %d, want %d", name(i), r.Term, term)
+				c.t.Errorf("term on %s = %d, want %d", nodeName(i), r.Term, term)
 			}
 		}
 	})
@@ -293,13 +293,13 @@ func TestMisledMemberFencesNoOther(t *testing.T) {
 
 // If the leader fails to record one member's restart, it must still be able to connect to the other
 // member.
-func TestUnstoredStartConcernsOneMember(t *testing.T) {
+func TestFailureToRecordRestartAffectsOnlyThatMember(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
 		restarted := c.followers()[0]
 		partial := filepath.Join(c.hosts[leader].config.DataDir, peer.IncarnationsFile+durable.PartialSuffix)
-		c.check(os.MkdirAll(filepath.Join(partial, "obstacle"), 0o700))
+		c.must(os.MkdirAll(filepath.Join(partial, "obstacle"), 0o700))
 
 		c.kill(restarted)
 		c.start(restarted)

@@ -31,16 +31,16 @@ func (c *cluster) startRepeatedly(host int) {
 
 // awaitFatalError waits for a node to fail, checks the error as wantError does, and then kills the
 // process.
-func (c *cluster) awaitRefusal(host int, target error, texts ...string) {
+func (c *cluster) awaitFatalError(host int, target error, substrings ...string) {
 	c.t.Helper()
-	c.await(leaderLimit, name(host)+" to stop", func() bool { return c.node(host).Err() != nil })
-	c.wantError(c.node(host).Err(), target, texts...)
+	c.await(leaderLimit, nodeName(host)+" to stop", func() bool { return c.node(host).Err() != nil })
+	c.wantError(c.node(host).Err(), target, substrings...)
 	c.kill(host)
 }
 
 // No matter how often a node restarts, the members must keep rejecting an older copy of its
 // directory and accepting the current one.
-func TestRefusalLasts(t *testing.T) {
+func TestOlderCopyStaysRejectedAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	const informed, other, copied = 0, 1, 2
 
@@ -56,38 +56,38 @@ func TestRefusalLasts(t *testing.T) {
 		return path
 	}
 
-	run(t, "the copy restarts while its peers are down", setup{}, func(c *cluster) {
+	run(t, "the copy restarts while its peers are down", options{}, func(c *cluster) {
 		newest := useOlderCopy(c)
 		c.kill(informed, other)
 		c.startRepeatedly(copied)
 		c.start(informed, other, copied)
-		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.awaitFatalError(copied, peer.ErrOlderCopy)
 		c.swapDir(copied, newest)
 		c.start(copied)
 		c.awaitReady(slowLimit, copied)
 	})
 
-	run(t, "the member that rejected the copy goes down", setup{}, func(c *cluster) {
+	run(t, "the member that rejected the copy goes down", options{}, func(c *cluster) {
 		c.kill(other)
 		useOlderCopy(c)
 		c.start(copied)
-		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.awaitFatalError(copied, peer.ErrOlderCopy)
 		c.kill(informed)
 		c.start(other, copied)
-		c.awaitRefusal(copied, peer.ErrOlderCopy, c.hosts[copied].config.DataDir, "refused.json")
+		c.awaitFatalError(copied, peer.ErrOlderCopy, c.hosts[copied].config.DataDir, "refused.json")
 	})
 
-	run(t, "the newest directory is copied over the rejected one", setup{}, func(c *cluster) {
+	run(t, "the newest directory is copied over the rejected one", options{}, func(c *cluster) {
 		newest := useOlderCopy(c)
 		c.start(copied)
-		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.awaitFatalError(copied, peer.ErrOlderCopy)
 		c.swapDir(copied, newest)
-		c.check(os.Rename(filepath.Join(newest, "refused.json"), filepath.Join(c.dataDir(copied), "refused.json")))
+		c.must(os.Rename(filepath.Join(newest, "refused.json"), filepath.Join(c.dataDir(copied), "refused.json")))
 		c.start(copied)
 		c.awaitReady(slowLimit, copied)
 	})
 
-	run(t, "an uninformed member has accepted the copy", setup{}, func(c *cluster) {
+	run(t, "an uninformed member has accepted the copy", options{}, func(c *cluster) {
 		c.kill(other)
 		useOlderCopy(c)
 		c.kill(informed)
@@ -100,10 +100,10 @@ func TestRefusalLasts(t *testing.T) {
 		c.start(informed)
 		time.Sleep(time.Second) // let the uninformed member spread the copy's history
 		c.start(copied)
-		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.awaitFatalError(copied, peer.ErrOlderCopy)
 	})
 
-	run(t, "a healthy node restarts while a member is down", setup{}, func(c *cluster) {
+	run(t, "a healthy node restarts while a member is down", options{}, func(c *cluster) {
 		c.kill(other, copied)
 		c.startRepeatedly(copied)
 		c.start(other, copied)
@@ -112,7 +112,7 @@ func TestRefusalLasts(t *testing.T) {
 		c.kill(copied)
 
 		var stored struct{ Runs []string }
-		c.check(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
+		c.must(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
 		if len(stored.Runs) >= manyStarts {
 			c.t.Errorf("%d incarnations are still stored after all members accepted the latest, want fewer than %d",
 				len(stored.Runs), manyStarts)
@@ -121,20 +121,20 @@ func TestRefusalLasts(t *testing.T) {
 }
 
 // aheadHost is the one host that forkHistory does not roll back.
-const ahead = 2
+const aheadHost = 2
 
 // copyRunningMajority copies the directories of n1 and n2 while they are running, so that a
 // rollback to the copies goes undetected.
 func (c *cluster) copyRunningMajority() {
 	for _, i := range []int{0, 1} {
 		dir := c.hosts[i].config.DataDir
-		c.check(os.CopyFS(dir+".copy", os.DirFS(dir)))
+		c.must(os.CopyFS(dir+".copy", os.DirFS(dir)))
 	}
 }
 
 // startMajorityFromCopies starts n1 and n2 from the copies made by copyRunningMajority.
 func (c *cluster) startMajorityFromCopies() {
-	c.invariants.waive(oneVote, oneLeader, completeLeader, matchingLogs, equalEntries, appliedInOrder, equalStates)
+	c.invariants.waive(oneVote, oneLeader, leaderCompleteness, logMatching, equalEntries, appliedInOrder, equalStates)
 	for _, i := range []int{0, 1} {
 		c.swapDir(i, c.dataDir(i)+".copy")
 	}
@@ -144,16 +144,16 @@ func (c *cluster) startMajorityFromCopies() {
 // forkHistory rolls n1 and n2 back to live copies of their directories and then sends them the
 // given number of writes. It leaves n3 stopped, with a snapshot containing writes that the rollback
 // discarded. afterCopy is called right after the copies are taken.
-func (c *cluster) beginSecondHistory(writes int, meanwhile func()) {
+func (c *cluster) forkHistory(writes int, afterCopy func()) {
 	c.makeLeader(0)
 	c.put(0, "owner", []byte("alice"))
-	time.Sleep(spreadLimit)
+	time.Sleep(applyLimit)
 	c.copyRunningMajority()
 
-	meanwhile()
+	afterCopy()
 	c.put(0, "owner", []byte("bob"))
 	c.putKeys(0, 20)
-	c.awaitSnapshot(ahead, c.node(0).AppliedIndex()-1)
+	c.awaitSnapshot(aheadHost, c.node(0).AppliedIndex()-1)
 
 	c.kill(c.running()...)
 	c.startMajorityFromCopies()
@@ -166,88 +166,88 @@ func (c *cluster) beginSecondHistory(writes int, meanwhile func()) {
 // If a node's snapshot contains writes that are missing from the leader's history, it must fail
 // linearizable reads and stop with instructions for the operator. Both suggested fixes, wiping and
 // recovering, should work.
-func TestConflictStopsANode(t *testing.T) {
+func TestNodeWithConflictingHistoryStops(t *testing.T) {
 	t.Parallel()
-	keepsItsLog := setup{tune: func(cfg *engine.Config) {
-		if cfg.ID == name(ahead) {
+	retainLog := options{tune: func(cfg *engine.Config) {
+		if cfg.ID == nodeName(aheadHost) {
 			cfg.SnapshotInterval = time.Second
 			cfg.SnapshotThreshold = 1
 		}
 	}}
-	meetLeader := func(c *cluster) {
-		c.start(ahead)
-		if got, err := c.get(ahead, "owner", engine.ReadOptions{Level: engine.Linearizable}); err == nil {
+	startAndCheckConflict := func(c *cluster) {
+		c.start(aheadHost)
+		if got, err := c.get(aheadHost, "owner", engine.ReadOptions{Level: engine.Linearizable}); err == nil {
 			c.t.Errorf("a linearizable read returned %q, want an error", got)
 		}
-		c.awaitRefusal(ahead, transport.ErrConflict, c.hosts[ahead].config.DataDir, "dengine-node recover")
+		c.awaitFatalError(aheadHost, transport.ErrConflict, c.hosts[aheadHost].config.DataDir, "dengine-node recover")
 	}
 
 	t.Run("the leader has a longer log", func(t *testing.T) {
 		t.Parallel()
-		runOnEachStore(t, keepsItsLog, func(c *cluster) {
-			c.beginSecondHistory(40, func() {})
-			meetLeader(c)
-			c.empty(ahead)
-			c.start(ahead)
-			c.awaitVoter(joinLimit, ahead)
-			c.wantValue(ahead, "owner", "alice")
+		runOnEachStore(t, retainLog, func(c *cluster) {
+			c.forkHistory(40, func() {})
+			startAndCheckConflict(c)
+			c.removeDataDir(aheadHost)
+			c.start(aheadHost)
+			c.awaitVoter(joinLimit, aheadHost)
+			c.wantValue(aheadHost, "owner", "alice")
 		})
 	})
 
 	t.Run("the leader has a shorter log", func(t *testing.T) {
 		t.Parallel()
-		runOnEachStore(t, keepsItsLog, func(c *cluster) {
-			c.beginSecondHistory(0, func() {})
-			meetLeader(c)
+		runOnEachStore(t, retainLog, func(c *cluster) {
+			c.forkHistory(0, func() {})
+			startAndCheckConflict(c)
 			c.kill(0, 1)
-			c.start(ahead)
-			c.awaitRefusal(ahead, transport.ErrConflict)
-			c.recover(ahead)
-			c.start(ahead)
+			c.start(aheadHost)
+			c.awaitFatalError(aheadHost, transport.ErrConflict)
+			c.recover(aheadHost)
+			c.start(aheadHost)
 			c.mustWrite(slowLimit, "after the recovery")
-			c.wantValue(ahead, "owner", "bob")
+			c.wantValue(aheadHost, "owner", "bob")
 		})
 	})
 
 	t.Run("both histories have the same terms", func(t *testing.T) {
 		t.Parallel()
-		runOnEachStore(t, keepsItsLog, func(c *cluster) {
-			c.beginSecondHistory(3, func() { c.makeLeader(1) })
-			meetLeader(c)
+		runOnEachStore(t, retainLog, func(c *cluster) {
+			c.forkHistory(3, func() { c.makeLeader(1) })
+			startAndCheckConflict(c)
 		})
 	})
 
 	t.Run("the terms are the same, and the leader sends only later entries", func(t *testing.T) {
 		t.Parallel()
-		runOnEachStore(t, keepsItsLog, func(c *cluster) {
-			c.beginSecondHistory(40, func() { c.makeLeader(1) })
+		runOnEachStore(t, retainLog, func(c *cluster) {
+			c.forkHistory(40, func() { c.makeLeader(1) })
 			c.makeLeader(c.followers()[0])
-			meetLeader(c)
+			startAndCheckConflict(c)
 		})
 	})
 }
 
 // A node that stays up while the others are rolled back knows which of its entries are committed.
 // It must keep protecting them after a restart, even though raft loses the commit index.
-func TestConflictOutlastsARestart(t *testing.T) {
+func TestConflictIsRememberedAfterRestart(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
 		c.makeLeader(0)
-		time.Sleep(spreadLimit)
+		time.Sleep(applyLimit)
 		c.copyRunningMajority()
 		c.putKeys(0, 5)
-		time.Sleep(spreadLimit)
+		time.Sleep(applyLimit)
 
-		c.separate(ahead, 0, 1)
+		c.partition(aheadHost, 0, 1)
 		c.kill(0, 1)
 		c.startMajorityFromCopies()
 		c.awaitReady(slowLimit, 0, 1)
 
 		c.heal()
-		c.awaitRefusal(ahead, transport.ErrConflict)
+		c.awaitFatalError(aheadHost, transport.ErrConflict)
 
-		c.start(ahead)
-		if err := c.node(ahead).Err(); !errors.Is(err, transport.ErrConflict) {
+		c.start(aheadHost)
+		if err := c.node(aheadHost).Err(); !errors.Is(err, transport.ErrConflict) {
 			c.t.Errorf("error after restarting = %v, want %v", err, transport.ErrConflict)
 		}
 	})
@@ -257,35 +257,35 @@ func TestConflictOutlastsARestart(t *testing.T) {
 // entry that the leader has lost, and the leader has reused its index. It leaves the leader
 // partitioned and the followers stopped.
 func (c *cluster) revertLeader() (leader int, followers []int) {
-	c.invariants.waive(completeLeader, matchingLogs, appliedInOrder, equalStates)
+	c.invariants.waive(leaderCompleteness, logMatching, appliedInOrder, equalStates)
 	leader = c.leader()
 	followers = c.followers()
 	forgotten := &raft.Log{Index: c.node(leader).AppliedIndex() + 1, Term: c.term(), Type: raft.LogNoop}
 
 	c.kill(followers...)
-	c.separate(leader, followers...)
+	c.partition(leader, followers...)
 	for range 3 { // give the leader the longest log
 		c.writeInBackground(leader)
 		time.Sleep(10 * ms)
 	}
 
 	for _, i := range followers {
-		dir, err := datadir.Open(c.dataDir(i), name(i), "")
-		c.check(err)
-		store, err := offline.OpenStore(dir, zap.NewNop(), c.check)
-		c.check(err)
-		c.check(store.Load(nil, func(*raft.Log) {}))
-		c.check(errors.Join(store.StoreLog(forgotten), store.Close(), dir.Close()))
-		c.invariants.noteExchange(i)
+		dir, err := datadir.Open(c.dataDir(i), nodeName(i), "")
+		c.must(err)
+		store, err := offline.OpenStore(dir, zap.NewNop(), c.must)
+		c.must(err)
+		c.must(store.Load(nil, func(*raft.Log) {}))
+		c.must(errors.Join(store.StoreLog(forgotten), store.Close(), dir.Close()))
+		c.invariants.markDirSwapped(i)
 	}
 	return leader, followers
 }
 
 // A reverted leader must stop without taking any other node down, even if no new leader has been
 // elected. The transport's conflict tests cover the messages it sends from an earlier term.
-func TestRevertedLeaderHarmsOnlyItself(t *testing.T) {
+func TestRevertedLeaderDoesNotStopOtherNodes(t *testing.T) {
 	t.Parallel()
-	for title, meet := range map[string]func(c *cluster, reverted int, healthy []int){
+	for name, reconnect := range map[string]func(c *cluster, reverted int, healthy []int){
 		"the same term": func(c *cluster, _ int, healthy []int) {
 			c.heal()
 			c.start(healthy...)
@@ -296,11 +296,11 @@ func TestRevertedLeaderHarmsOnlyItself(t *testing.T) {
 			c.start(append(healthy, reverted)...)
 		},
 	} {
-		run(t, title, setup{}, func(c *cluster) {
+		run(t, name, options{}, func(c *cluster) {
 			reverted, healthy := c.revertLeader()
-			meet(c, reverted, healthy)
-			c.awaitRefusal(reverted, transport.ErrConflict)
-			c.mustWrite(afterCrash, "without the reverted node")
+			reconnect(c, reverted, healthy)
+			c.awaitFatalError(reverted, transport.ErrConflict)
+			c.mustWrite(failoverLimit, "without the reverted node")
 			c.settle(catchUpLimit)
 		})
 	}
@@ -309,19 +309,19 @@ func TestRevertedLeaderHarmsOnlyItself(t *testing.T) {
 // A deposed leader with uncommitted entries installs a snapshot and is later re-elected. If a
 // follower's log ends within the range of those stale entries, it must not receive them or treat
 // them as a conflict.
-func TestOutdatedEntriesAreNoConflict(t *testing.T) {
+func TestStaleUncommittedEntriesDoNotCauseConflict(t *testing.T) {
 	t.Parallel()
 	const deposed = 0
 	tune := func(cfg *engine.Config) {
 		cfg.MaxValueBytes = 8 << 20 // makes raft read one entry at a time, so it misses any gap that follows
-		if cfg.ID != name(deposed) {
-			snapshotsOften(cfg)
+		if cfg.ID != nodeName(deposed) {
+			frequentSnapshots(cfg)
 		}
 	}
 
-	runOnEachStore(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
+	runOnEachStore(t, options{nodes: 5, tune: tune}, func(c *cluster) {
 		c.makeLeader(deposed)
-		c.separate(deposed, c.everyHost()...)
+		c.partition(deposed, c.allHosts()...)
 		for range 6 {
 			c.writeInBackground(deposed)
 			time.Sleep(10 * ms)
