@@ -216,7 +216,7 @@ func TestRetriedWriteReturnsOriginalResult(t *testing.T) {
 
 			for key, want := range first {
 				want.Replayed = true
-				if diff := cmp.Diff(want, send(key)); diff != "" {
+				if diff := cmp.Diff(want, send(key), cmp.AllowUnexported(engine.Conflicts{})); diff != "" {
 					c.t.Errorf("result of retrying the write of %q (-want +got):\n%s", key, diff)
 				}
 				c.mustRead(c.leader(), key, linearizable, "new")
