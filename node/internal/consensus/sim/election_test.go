@@ -320,7 +320,9 @@ func TestLostElectionIsRetriedWithoutTimeout(t *testing.T) {
 
 		c.setDiskLatency(5*ms, alreadyVoted)
 		c.partition(leader, followers...)
-		c.awaitPrecisely(time.Second, "the election to start", func() bool { return c.node(alreadyVoted).Group.Report().Role == "candidate" })
+		c.awaitPrecisely(time.Second, "the election to start", func() bool {
+			return c.node(alreadyVoted).Group.Report().Role == "candidate"
+		})
 
 		c.heal()
 		c.partition(alreadyVoted, leader, followers[1])

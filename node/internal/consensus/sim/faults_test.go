@@ -60,7 +60,9 @@ var faults = slices.Concat(instantFaults, []fault{
 		}
 	}},
 	{"stop", func(s *schedule, victim int) { _ = s.stop(victim) }}, // returns an error if the disk is hung
-	{"slow state machine", func(s *schedule, victim int) { s.hosts[victim].process.delayApply(s.randDuration(0, 3*time.Second)) }},
+	{"slow state machine", func(s *schedule, victim int) {
+		s.hosts[victim].process.delayApply(s.randDuration(0, 3*time.Second))
+	}},
 })
 
 // faultsUnderLoad are injected while many writes are in flight. They expect a cluster that is

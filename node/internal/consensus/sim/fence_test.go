@@ -58,9 +58,13 @@ func TestMemberThatMissedRestartRejectsOlderCopy(t *testing.T) {
 		runOnce(c)
 		time.Sleep(time.Second)
 		c.start(c.spareHost())
-		c.awaitPrecisely(joinLimit, "the new node to receive the cluster key", func() bool { return c.node(c.spareHost()).Group.Cluster() != "" })
+		c.awaitPrecisely(joinLimit, "the new node to receive the cluster key", func() bool {
+			return c.node(c.spareHost()).Group.Cluster() != ""
+		})
 		c.refuse(c.spareHost(), 0, 1)
-		c.awaitPrecisely(joinLimit, "the new node to receive the member list", func() bool { return c.node(c.spareHost()).AppliedIndex() > 0 })
+		c.awaitPrecisely(joinLimit, "the new node to receive the member list", func() bool {
+			return c.node(c.spareHost()).AppliedIndex() > 0
+		})
 		checkCopyRejected(c, c.spareHost(), older)
 	})
 

@@ -262,7 +262,8 @@ func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
 		violated(conditionRespected, "write %d in entry %d has status %d, want %d", parseTag(c), res.Index, res.Status, want)
 	case want == kv.StatusOK:
 		if res.Rev <= m.rev {
-			violated(increasingRevisions, "write %d in entry %d has revision %d after revision %d", parseTag(c), res.Index, res.Rev, m.rev)
+			violated(increasingRevisions, "write %d in entry %d has revision %d after revision %d",
+				parseTag(c), res.Index, res.Rev, m.rev)
 		}
 		m.rev = res.Rev + uint64(len(in.changes)-1)
 		m.current = next
