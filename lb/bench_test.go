@@ -16,52 +16,53 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// BenchmarkProxyGet measures successive GETs through the balancer. Client and backend allocate no
-// memory, so all allocations are those of the balancer.
+// BenchmarkProxyGet measures sequential GETs through the balancer. The client and backend do not
+// allocate, so any reported allocations come from the balancer.
 func BenchmarkProxyGet(b *testing.B) {
 	benchmarkProxy(b, benched{request: shortGet})
 }
 
-// BenchmarkProxyPut measures short writes.
+// BenchmarkProxyPut measures small writes without sequence numbers.
 func BenchmarkProxyPut(b *testing.B) {
 	benchmarkProxy(b, benched{request: shortPut})
 }
 
-// BenchmarkProxyPutWithSequence measures writes with sequence numbers.
 func BenchmarkProxyPutWithSequence(b *testing.B) {
 	benchmarkProxy(b, benched{withSequence: true, request: shortPut})
 }
 
-// BenchmarkProxyPutMuxed measures writes on a mux.
 func BenchmarkProxyPutMuxed(b *testing.B) {
 	benchmarkProxy(b, benched{withSequence: true, muxed: true, request: shortPut})
 }
 
-// BenchmarkProxyGetMuxed measures GETs on a mux.
 func BenchmarkProxyGetMuxed(b *testing.B) {
 	benchmarkProxy(b, benched{withSequence: true, muxed: true, request: shortGet})
 }
 
-// In the steady state, a request allocates no memory if the access log is off.
+// With the access log off, the balancer should not allocate per request once it has warmed up.
 func TestRequestsAllocateNothing(t *testing.T) {
 	if harness.Race {
 		t.Skip("with the race detector, sync.Pool drops some objects")
 	}
+
 	for name, bench := range map[string]func(*testing.B){
-		"GET": BenchmarkProxyGet, "GET, over a mux": BenchmarkProxyGetMuxed,
-		"PUT":                         BenchmarkProxyPut,
-		"PUT, with a sequence number": BenchmarkProxyPutWithSequence, "PUT, over a mux": BenchmarkProxyPutMuxed,
+		"GET":                        BenchmarkProxyGet,
+		"GET over a mux":             BenchmarkProxyGetMuxed,
+		"PUT":                        BenchmarkProxyPut,
+		"PUT with a sequence number": BenchmarkProxyPutWithSequence,
+		"PUT over a mux":             BenchmarkProxyPutMuxed,
 	} {
 		r := testing.Benchmark(bench)
 		if r.N == 0 {
 			t.Errorf("%s: the benchmark failed", name)
 		}
+
 		allowed := int64(0)
 		if strings.HasPrefix(name, "PUT") {
-			allowed = 1 // fasthttp makes an io.LimitReader after each request with a body
+			allowed = 1 // fasthttp allocates an io.LimitReader after every request with a body
 		}
 		if n := r.AllocsPerOp(); n > allowed {
-			t.Errorf("%s: %d allocations of %d bytes for each request, want at most %v allocations", name, n, r.AllocedBytesPerOp(), allowed)
+			t.Errorf("%s: %d allocations (%d bytes) per request, want at most %d", name, n, r.AllocedBytesPerOp(), allowed)
 		}
 	}
 }
@@ -71,10 +72,10 @@ const (
 	shortPut = "PUT /kv/username HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nContent-Length: 5\r\n\r\nalice"
 )
 
-// benched is what a benchmark measures.
+// benchCase describes the requests that benchmarkProxy sends.
 type benched struct {
-	withSequence bool // writes have sequence numbers
-	muxed        bool // requests use a mux
+	withSequence bool // assign sequence numbers to writes
+	muxed        bool // send requests over a mux
 	request      string
 }
 
@@ -106,6 +107,7 @@ func benchmarkProxy(b *testing.B, what benched) {
 					return
 				}
 			}
+
 			if muxes {
 				serveFrames(c, r)
 				return
@@ -118,6 +120,7 @@ func benchmarkProxy(b *testing.B, what benched) {
 			}
 		}
 	})
+
 	cfg, leader := foreign(b, addr), addr
 	if what.withSequence {
 		n := startNode(b, "n1")
@@ -127,7 +130,7 @@ func benchmarkProxy(b *testing.B, what benched) {
 		cfg.Backends[0].HTTP = addr
 	}
 	cfg.AccessLog = lb.AccessLogOff
-	cfg.Checks.Interval = time.Hour // the allocations of health checks must not count
+	cfg.Checks.Interval = time.Hour // keep health checks out of the allocation count
 	if what.muxed {
 		lb.AlwaysMux(&cfg)
 	}
@@ -136,11 +139,13 @@ func benchmarkProxy(b *testing.B, what benched) {
 	if what.withSequence {
 		p.session(b, "open")
 	}
+
 	conn, err := net.Dial("tcp", p.Addr())
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer conn.Close()
+
 	buf := make([]byte, 4096)
 	exchange := func(req []byte) {
 		if _, err := conn.Write(req); err != nil {
@@ -154,34 +159,38 @@ func benchmarkProxy(b *testing.B, what benched) {
 			n += m
 		}
 	}
+
 	req := []byte(what.request)
-	// On a busy machine, the first requests may be served in another way.
+	// Warm up. On a busy machine, the first requests may bypass the mux.
 	arrived := func() bool { return !what.muxed || p.Muxed()+p.MuxedReads() > 0 }
 	for n := 0; n < 100 || !arrived(); n++ {
 		if exchange(req); n == 1_000_000 {
-			b.Fatal("requests are not served in the way that the benchmark measures")
+			b.Fatal("no request used a mux during the warm-up")
 		}
 	}
+
 	b.ReportAllocs()
 	for b.Loop() {
 		exchange(req)
 	}
 }
 
-// sequence is the header with a write's number, which nodes return.
+// sequenceHeader is the start of the sequence number header, which nodes echo in their responses.
 var sequence = []byte("Dengine-Sequence: ")
 
-// appendAlice appends a node's response. number is the header line with a sequence number, or empty.
+// appendResponse appends a canned node response to out. seqLine is the sequence number header to
+// include, if any.
 func appendAlice(out, number []byte) []byte {
 	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), number...)
 	return append(out, "Content-Type: application/json\r\nDengine-Node: n1\r\nDengine-Index: 12345\r\nContent-Length: 17\r\n\r\n"+`{"value":"alice"}`...)
 }
 
-// serveFrames sends the same response to all requests on a mux.
+// serveFrames upgrades c to a mux and answers every request with the canned response.
 func serveFrames(c net.Conn, r *bufio.Reader) {
 	if _, err := io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+protocol.Mux+"\r\n\r\n"); err != nil {
 		return
 	}
+
 	frames := protocol.NewFrameReader(r)
 	var answer, out []byte
 	for {
@@ -189,6 +198,7 @@ func serveFrames(c net.Conn, r *bufio.Reader) {
 		if err != nil {
 			return
 		}
+
 		var number []byte
 		if at := bytes.Index(request, sequence); at >= 0 {
 			number = request[at:]

@@ -18,26 +18,27 @@ import (
 
 const plainGet = "GET /plain HTTP/1.1\r\nHost: x\r\n\r\n"
 
-// plainPost returns a short POST to a path.
+// plainPost returns a raw POST request for path with a small body.
 func plainPost(path string) string {
 	return "POST " + path + " HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"
 }
 
-// plainPut returns a short PUT to a path.
+// plainPut returns a raw PUT request for path with a small body.
 func plainPut(path string) string {
 	return "PUT " + path + " HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"
 }
 
-// warm sends a request over c, so that the balancer has a connection to the backend.
+// warmUp sends a request on c so that the balancer opens a backend connection.
 func warm(t testing.TB, c net.Conn) {
 	t.Helper()
 	write(t, c, plainGet)
 	if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
-		t.Fatalf("a plain GET: got %+v, want 200", a)
+		t.Fatalf("warm-up request: got %+v, want 200", a)
 	}
 }
 
-// readResponse reads a final response. It removes Date and X-Request-Id.
+// readResponse reads a response, skipping any 103 Early Hints. It strips the Date and X-Request-Id
+// headers.
 func readResponse(t testing.TB, r *bufio.Reader, method string) reply {
 	t.Helper()
 	resp, err := http.ReadResponse(r, &http.Request{Method: method})
@@ -47,20 +48,22 @@ func readResponse(t testing.TB, r *bufio.Reader, method string) reply {
 	if resp.StatusCode == http.StatusEarlyHints {
 		return readResponse(t, r, method)
 	}
+
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp.Header.Del("Date")
 	resp.Header.Del("X-Request-Id")
 	if resp.Close {
-		resp.Header.Set("Connection", "close") // ReadResponse has removed it
+		resp.Header.Set("Connection", "close") // restore the header that ReadResponse strips
 	}
 	return reply{resp.StatusCode, resp.Header, string(body)}
 }
 
-// scripted starts a backend with a response for each path in answers. The response to all other
-// paths is okResponse.
+// cannedBackend starts a backend that looks up its raw response by request path, defaulting to
+// okResponse.
 func scripted(t testing.TB, answers map[string]string) string {
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -68,6 +71,7 @@ func scripted(t testing.TB, answers map[string]string) string {
 			if err != nil {
 				return
 			}
+
 			answer, ok := answers[req.URL.Path]
 			if !ok {
 				answer = okResponse
@@ -79,10 +83,12 @@ func scripted(t testing.TB, answers map[string]string) string {
 	})
 }
 
-// parting at the end of a scripted response means that the backend then closes the connection.
+// thenClose can be appended to a canned response to make the backend close the connection after
+// sending it.
 const parting = "\x00"
 
-// startBefore starts a balancer with one backend, which is no dengine node.
+// startServiceBalancer starts a balancer in front of a single non-dengine backend and waits for the
+// backend to come up. configure may be nil.
 func startBefore(t testing.TB, addr string, change func(*lb.Config)) *proxy {
 	t.Helper()
 	cfg := foreign(t, addr)
@@ -94,8 +100,8 @@ func startBefore(t testing.TB, addr string, change func(*lb.Config)) *proxy {
 	return p
 }
 
-// The client gets each kind of response as the backend has sent it, or 502, and its connection
-// stays usable.
+// Valid responses are relayed unchanged and invalid ones become a 502. Either way, the client's
+// connection remains usable.
 func TestKindsOfResponses(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
@@ -123,11 +129,13 @@ func TestKindsOfResponses(t *testing.T) {
 		"/nonsense":     {"nonsense\r\n\r\n" + parting, 502, ""},
 		"/nothing":      {parting, 502, ""},
 	}
+
 	responses := make(map[string]string)
 	for path, c := range cases {
 		responses[path] = c.response
 	}
 	p := startBefore(t, scripted(t, responses), nil)
+
 	for path, want := range cases {
 		for _, request := range []string{"GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n", plainPost(path)} {
 			c := dial(t, p.Addr())
@@ -141,11 +149,11 @@ func TestKindsOfResponses(t *testing.T) {
 	}
 }
 
-// The balancer forwards the headers for consistency unchanged.
 func TestConsistencyHeadersAreForwarded(t *testing.T) {
 	t.Parallel()
 	addr, heads, _ := recorder(t, okResponse)
 	p := startBefore(t, addr, nil)
+
 	const head = "GET /kv/a?consistency=eventual&max_staleness=5s HTTP/1.1\r\nHost: x\r\n" +
 		"dengine-consistency: lease\r\nDengine-Max-Staleness: 1s\r\nDengine-Min-Index: 3\r\n"
 	raw(t, p.Addr(), head+"Connection: close\r\n\r\n")
@@ -154,15 +162,15 @@ func TestConsistencyHeadersAreForwarded(t *testing.T) {
 	}
 }
 
-// A write without a number is not sent again, whatever happens to the connection. The client gets
-// the outcome unknown.
+// A write without a sequence number is never retried, no matter how the connection fails. The
+// client is told that the outcome is unknown.
 func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(net.Conn){
-		"closed": func(c net.Conn) { _ = c.Close() },
-		"reset":  func(c net.Conn) { _ = c.(*net.TCPConn).SetLinger(0); _ = c.Close() },
-		"silent": func(net.Conn) {},
-		"partly": func(c net.Conn) { _, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-"); _ = c.Close() },
+		"closed":           func(c net.Conn) { _ = c.Close() },
+		"reset":            func(c net.Conn) { _ = c.(*net.TCPConn).SetLinger(0); _ = c.Close() },
+		"no response":      func(net.Conn) {},
+		"partial response": func(c net.Conn) { _, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-"); _ = c.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -181,9 +189,11 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 					_, _ = io.WriteString(c, okResponse)
 				}
 			})
+
 			p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = 2 * time.Second })
 			c := dial(t, p.Addr())
 			warm(t, c)
+
 			write(t, c, plainPost("/a"))
 			a := readResponse(t, bufio.NewReader(c), http.MethodPost)
 			if a.status < 500 || a.header.Get("Dengine-Outcome") != "unknown" {
@@ -196,7 +206,8 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 	}
 }
 
-// Before a write is sent, the balancer notices that the backend has closed the idle connection.
+// The balancer must detect that the backend has closed an idle connection before it sends a write
+// on it.
 func TestClosedConnectionIsNotReused(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -212,15 +223,18 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 			_, _ = io.WriteString(c, okResponse)
 		}
 	})
+
 	p := startBefore(t, addr, nil)
 	c := dial(t, p.Addr())
 	warm(t, c)
 	r := bufio.NewReader(c)
+
 	for i := range 50 {
 		write(t, c, plainPost("/a"))
 		if a := readResponse(t, r, http.MethodPost); a.body != "ok" {
 			t.Fatalf("write %d: got %+v, want body ok", i, a)
 		}
+
 		mu.Lock()
 		idle := open
 		open = nil
@@ -232,7 +246,6 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 	}
 }
 
-// Responses to pipelined requests are in order.
 func TestPipelinedResponsesAreInOrder(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -245,10 +258,12 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 			fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(said), said)
 		}
 	})
+
 	p := startBefore(t, addr, nil)
 	c := dial(t, p.Addr())
 	warm(t, c)
 	r := bufio.NewReader(c)
+
 	for round := range 20 {
 		var all, want strings.Builder
 		for i := range 30 {
@@ -262,12 +277,14 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 			}
 			want.WriteString(path)
 		}
-		// The data arrives in small parts.
+
+		// Send the requests in small fragments of varying size.
 		for rest, n := all.String(), 1; len(rest) > 0; n = n*5%97 + 1 {
 			n = min(n, len(rest))
 			write(t, c, rest[:n])
 			rest = rest[n:]
 		}
+
 		var got strings.Builder
 		for range 30 {
 			got.WriteString(readResponse(t, r, http.MethodGet).body)
@@ -278,8 +295,8 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 	}
 }
 
-// held starts a backend that answers /held after a value is sent to answer, and all other requests
-// at once.
+// blockingBackend starts a backend on which requests for /held signal arrived and then block until
+// they receive from release. Other requests are answered immediately.
 func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct{}) {
 	asked, let := make(chan struct{}, 64), make(chan struct{})
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -299,19 +316,21 @@ func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct
 	}), asked, let
 }
 
-// If a client leaves, the next client does not get its response.
+// A response meant for a disconnected client must not be delivered to the next one.
 func TestClientLeavesDuringItsRequest(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
 	p := startBefore(t, addr, nil)
 	c := dial(t, p.Addr())
 	warm(t, c)
+
 	write(t, c, plainPost("/held"))
 	<-came
 	_ = c.(*net.TCPConn).SetLinger(0)
 	_ = c.Close()
-	eventually(t, "the client to be forgotten", func() bool { return p.Status().Clients.Open == 0 })
+	eventually(t, "the client connection to close", func() bool { return p.Status().Clients.Open == 0 })
 	close(answer)
+
 	c = dial(t, p.Addr())
 	warm(t, c)
 	write(t, c, plainGet)
@@ -320,8 +339,7 @@ func TestClientLeavesDuringItsRequest(t *testing.T) {
 	}
 }
 
-// During the drain, requests get their responses, and then their connections are closed. Idle
-// connections are closed.
+// Draining closes idle connections, and closes busy ones once their response has been sent.
 func TestDrainEndsConnections(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
@@ -332,10 +350,12 @@ func TestDrainEndsConnections(t *testing.T) {
 	warm(t, busy)
 	write(t, busy, plainPost("/held"))
 	<-came
+
 	p.stop()
 	if n, err := idle.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("an idle connection: got %d bytes, %v, want EOF", n, err)
+		t.Errorf("read from idle connection: got %d bytes, %v, want EOF", n, err)
 	}
+
 	answer <- struct{}{}
 	if a := readResponse(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
 		t.Errorf("got %+v, want body ok, Connection: close", a)
@@ -345,7 +365,7 @@ func TestDrainEndsConnections(t *testing.T) {
 	}
 }
 
-// A request that hangs does not delay the end beyond the drain timeout.
+// A hung request must not delay shutdown beyond the drain timeout.
 func TestDrainCutsOffAHungRequest(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
@@ -357,13 +377,13 @@ func TestDrainCutsOffAHungRequest(t *testing.T) {
 	warm(t, c)
 	write(t, c, plainPost("/held"))
 	<-came
+
 	p.stop()
 	if <-p.done; p.err == nil {
-		t.Error("Run returned no error")
+		t.Error("Run returned nil, want an error for the hung request")
 	}
 }
 
-// Requests wait for a connection to the backend if there are too few.
 func TestRequestsShareFewConnections(t *testing.T) {
 	t.Parallel()
 	var open, most atomic.Int64
@@ -380,6 +400,7 @@ func TestRequestsShareFewConnections(t *testing.T) {
 		}
 	})
 	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendConns = 1 })
+
 	var clients sync.WaitGroup
 	for range 4 {
 		clients.Go(func() {
@@ -402,15 +423,16 @@ func TestRequestsShareFewConnections(t *testing.T) {
 		})
 	}
 	clients.Wait()
+
 	if n := most.Load(); n != 1 {
-		t.Errorf("%d connections at the same time, want 1", n)
+		t.Errorf("peak backend connections = %d, want 1", n)
 	}
 	if s := p.Status().Requests; s.Writes != 400 || s.InFlight != 0 {
 		t.Errorf("of 400 writes %d were counted, and %d are in flight", s.Writes, s.InFlight)
 	}
 }
 
-// No client gets data that a backend sends behind a response.
+// Extra bytes that a backend sends after a response must never reach a client.
 func TestDataBehindAResponse(t *testing.T) {
 	t.Parallel()
 	let := make(chan struct{}, 1)
@@ -427,10 +449,12 @@ func TestDataBehindAResponse(t *testing.T) {
 			}
 		}
 	})
+
 	p := startBefore(t, addr, nil)
 	c := dial(t, p.Addr())
 	warm(t, c)
 	r := bufio.NewReader(c)
+
 	for range 50 {
 		for _, path := range []string{"/more", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -13,17 +13,18 @@ import (
 var ErrDrain = errors.New("requests were still in flight when the drain timeout expired")
 
 const (
-	// lastResponses is how long the responses to the remaining requests may take after the drain
-	// timeout.
+	// responseGrace is the extra time allowed for sending responses after the drain timeout
+	// expires.
 	lastResponses = time.Second
-	// lastErrors replaces lastResponses while new connections wait for a successor. It is enough for
-	// the errors of the requests that wait for a backend.
+	// handoverResponseGrace replaces responseGrace when new connections are queuing for a
+	// successor. It leaves enough time to send errors for held requests.
 	lastErrors = 25 * time.Millisecond
-	// shortRequest is the time for which a balancer lets new connections wait for its successor, so
-	// that its own last requests can end.
+	// shortRequestTimeout is how long new connections may queue for the successor while this
+	// balancer finishes its last requests.
 	shortRequest = time.Second
-	// slowWrite replaces shortRequest while a backend is processing one of the last writes. New
-	// connections are merely delayed by the wait, whereas an aborted write has an unknown outcome.
+	// slowWriteTimeout replaces shortRequestTimeout while a backend is processing one of the last
+	// writes. Waiting merely delays new connections, whereas aborting a write leaves its outcome
+	// unknown.
 	slowWrite = 3 * time.Second
 )
 
@@ -54,15 +55,17 @@ func (b *Balancer) drain() error {
 	hasSuccessor := b.hasSuccessor.Load()
 	b.log.Info("draining", zap.Int64("in_flight", b.traffic.InFlight.Load()),
 		zap.Int64("held", b.proxy.Queue.Requests.Used()), zap.Bool("accepting", hasSuccessor))
+
 	ctx, cancel := context.WithTimeout(context.Background(), b.cfg.Load().DrainTimeout)
 	defer cancel()
 	if hasSuccessor {
 		b.handOver(ctx)
 		return b.closeConns(lastErrors)
 	}
+
 	b.closePorts()
 	b.awaitConns(ctx, anyTime)
-	_ = b.server.AwaitTunnels(ctx) // closeConns finds what is left
+	_ = b.server.AwaitTunnels(ctx) // closeConns deals with any that remain
 	return b.closeConns(lastResponses)
 }
 
@@ -76,9 +79,11 @@ func (b *Balancer) handOver(ctx context.Context) {
 		// wait, the older the requests we tolerate.
 		return time.Since(opened) > min(time.Since(began)/10, shortRequest)
 	})
+
 	recently := time.Now().Add(-shortRequest)
-	b.closePorts() // first accepts the connections that have arrived
+	b.closePorts() // accepts any queued connections before closing
 	closed := time.Now()
+
 	ctx, cancel := context.WithTimeout(context.Background(), slowWrite)
 	defer cancel()
 	b.awaitConns(ctx, func(opened time.Time) bool {
@@ -87,11 +92,11 @@ func (b *Balancer) handOver(ctx context.Context) {
 	})
 }
 
-// anyTime selects all connections for awaitConns.
+// allConns is a waitForConns filter that matches every connection.
 func anyTime(time.Time) bool { return true }
 
-// awaitConns blocks until ctx is done or mustEnd returns false for the opening time of every client
-// connection. Tunnels are ignored.
+// waitForConns blocks until ctx is done or no client connection satisfies match, which is passed
+// the time at which the connection was opened. Tunnels are ignored.
 func (b *Balancer) awaitConns(ctx context.Context, mustEnd func(opened time.Time) bool) {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
@@ -104,10 +109,11 @@ func (b *Balancer) awaitConns(ctx context.Context, mustEnd func(opened time.Time
 	}
 }
 
-// closePorts closes the ports for clients. Afterwards, all connections that were accepted are known.
+// closePorts closes the client listeners. By the time it returns, every accepted connection has
+// been registered.
 func (b *Balancer) closePorts() {
 	for _, ln := range b.ports {
-		_ = ln.Close() // an error means that it is closed
+		_ = ln.Close() // fails only if already closed
 	}
 	b.accepting.Wait()
 	if err := b.server.ClosePort(); err != nil {
@@ -115,27 +121,30 @@ func (b *Balancer) closePorts() {
 	}
 }
 
-// closeConns closes the remaining client connections. If they have requests in flight, it allows
-// grace for the responses and returns ErrDrain.
+// closeConns closes the remaining client connections. If any requests are in flight, it waits up to
+// grace for their responses and returns ErrDrain.
 func (b *Balancer) closeConns(grace time.Duration) (err error) {
 	if b.server.HasConn(anyTime) {
 		err = ErrDrain
-		close(b.overdue) // requests that wait for a backend get an error
+		close(b.overdue) // fail any held requests
 		ctx, cancel := context.WithTimeout(context.Background(), grace)
 		defer cancel()
 		b.awaitConns(ctx, anyTime)
 	}
-	// If nothing is left, the connections to backends stay, so that the session can be closed.
+
+	// Abort the backend connections only if they are still in use. Otherwise, keep them so that we
+	// can close the session.
 	if b.traffic.InFlight.Load() > 0 || b.stream.HasConn(anyTime) {
 		b.cancel()
 		b.registry.Abort()
 	}
-	_ = b.server.Close() // closePorts has reported any error of the port
+
+	_ = b.server.Close() // closePorts has already logged any listener error
 	b.stream.Wait()
 	return err
 }
 
-// closeAdmin closes the admin port. It is the last port, so that operators can watch the drain.
+// closeAdmin shuts down the admin port. It is closed last so that operators can watch the drain.
 func (b *Balancer) closeAdmin() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*adminIdleGrace)
 	defer cancel()

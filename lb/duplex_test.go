@@ -20,7 +20,7 @@ const (
 	chunkedOK   = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
 
-// connect opens a client's connection, with TLS if the balancer accepts that.
+// connect opens a client connection to the balancer, using TLS if clientTLS is set.
 func (p *proxy) connect(t *testing.T) net.Conn {
 	t.Helper()
 	c := dial(t, p.Addr())
@@ -30,7 +30,8 @@ func (p *proxy) connect(t *testing.T) net.Conn {
 	return tls.Client(c, p.clientTLS)
 }
 
-// readHead reads the head of a response with status 200, and returns its body.
+// readHeaders reads a response's headers, checks that the status is 200 and returns the unread
+// body.
 func readHead(t *testing.T, c net.Conn) io.Reader {
 	t.Helper()
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
@@ -40,7 +41,7 @@ func readHead(t *testing.T, c net.Conn) io.Reader {
 	return resp.Body
 }
 
-// echoBodies returns each part of a request's body as it arrives.
+// echoBodies is a backend handler that streams each request body back as it arrives.
 func echoBodies(c net.Conn, r *bufio.Reader) {
 	for {
 		req, err := http.ReadRequest(r)
@@ -55,43 +56,49 @@ func echoBodies(c net.Conn, r *bufio.Reader) {
 	}
 }
 
-// A backend returns a body while it arrives. The body is longer than the buffers of all connections.
+// The backend echoes the body during the upload. The body is too large to fit in the socket
+// buffers, so both directions have to make progress concurrently.
 func TestResponseStreamsDuringAnUpload(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("the test sends 160 MiB")
 	}
+
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
 		const size = 40 << 20
 		c := front(echoBodies).connect(t)
+
 		write(t, c, fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
-		body := readHead(t, c) // before the first byte of the request's body
+		body := readHead(t, c) // the headers arrive before any of the request body is sent
 		go func() { _, _ = c.Write(make([]byte, size)) }()
 		if n, err := io.Copy(io.Discard, body); n != size || err != nil {
-			t.Errorf("got %d bytes, %v, want %d", n, err, size)
+			t.Errorf("echoed body: got %d bytes, %v; want %d bytes", n, err, size)
 		}
 	})
 }
 
-// Client and backend take turns, each with short chunks.
+// The client and the backend take turns sending small chunks.
 func TestDialogueInChunks(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
 		c := front(echoBodies).connect(t)
-		write(t, c, chunkedPost+"3\r\none\r\n000000000") // the buffering ends within a size
+
+		write(t, c, chunkedPost+"3\r\none\r\n000000000") // buffering stops in the middle of a chunk size
 		body := readHead(t, c)
 		expect(t, body, "one")
+
 		write(t, c, "0000003\r\ntwo\r\n")
 		expect(t, body, "two")
+
 		write(t, c, "0\r\n\r\n")
 		if rest, err := io.ReadAll(body); len(rest) > 0 || err != nil {
-			t.Errorf("at the end: got %q, %v, want nothing", rest, err)
+			t.Errorf("after the last chunk: got %q, %v; want EOF", rest, err)
 		}
 	})
 }
 
-// A backend accepts an upload with a complete response before it reads the body. The client gets the
-// whole response at once, and the backend still gets the whole body.
+// The backend sends a complete success response before reading the upload. The client should
+// receive it immediately, and the backend should still receive the whole body.
 func TestUploadGoesOnAfterItsResponse(t *testing.T) {
 	t.Parallel()
 	for name, response := range map[string]string{
@@ -107,26 +114,30 @@ func TestUploadGoesOnAfterItsResponse(t *testing.T) {
 					if req, err := http.ReadRequest(r); err == nil {
 						_, _ = io.WriteString(c, response)
 						body, err := io.ReadAll(req.Body)
-						_ = c.SetReadDeadline(time.Now().Add(20 * time.Second)) // before the pool would close it
-						_, errNext := r.Peek(1)                                 // a backend that had skipped the body would take it for a request
+						_ = c.SetReadDeadline(time.Now().Add(20 * time.Second)) // shorter than the pool's idle timeout
+						// The connection must not be reused, because a backend that had skipped the
+						// body would parse it as a request.
+						_, errNext := r.Peek(1)
 						received <- fmt.Sprintf("%s %v %v", body, err, errNext)
 					}
 				}).connect(t)
+
 				write(t, c, chunkedPost+"1\r\na\r\n")
 				if r := readResponse(t, bufio.NewReader(c), "POST"); r.body != "home" && r.status != 204 {
-					t.Fatalf("response = %+v, want the backend's", r)
+					t.Fatalf("response = %+v, want the backend's early response", r)
 				}
+
 				write(t, c, "1\r\nb\r\n0\r\n\r\n")
 				if got := <-received; got != "ab <nil> EOF" {
-					t.Errorf("the backend got %q, want ab without an error, and the end of the connection", got)
+					t.Errorf("backend's body, read error and next read = %q, want \"ab <nil> EOF\"", got)
 				}
 			})
 		})
 	}
 }
 
-// After any other complete response, the rest of the body is dropped, and with it the connection to
-// the backend, which would read the next request as that rest.
+// After a complete non-2xx response, the rest of the upload is dropped. The backend connection has
+// to be closed too, or the backend would read the next request as part of the body.
 func TestUploadEndsWithARefusal(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
@@ -138,25 +149,27 @@ func TestUploadEndsWithARefusal(t *testing.T) {
 				ended <- err
 			}
 		})
+
 		for _, framing := range []string{"Content-Length: 5", "Transfer-Encoding: chunked"} {
 			c := p.connect(t)
 			write(t, c, "POST / HTTP/1.1\r\nHost: a\r\nFraming: "+framing+"\r\nContent-Length: 100000\r\n\r\na")
 			if got, err := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 307") || err != nil {
-				t.Errorf("%s: got %q, %v, want status 307 and the end of the connection", framing, got, err)
+				t.Errorf("%s: got %q, %v, want status 307 followed by EOF", framing, got, err)
 			}
 			if err := <-ended; err == nil {
-				t.Errorf("%s: the backend got a complete body", framing)
+				t.Errorf("%s: the backend received a complete body, want it truncated", framing)
 			}
 		}
 	})
 }
 
-// The backend's time does not run while the client uploads, before or after the head of the response.
+// The backend timeout is suspended during an upload, whether or not the response headers have
+// arrived.
 func TestUploadOutlastsTheBackendTimeout(t *testing.T) {
 	t.Parallel()
 	const timeout = 2 * time.Second
 	for _, early := range []string{"", chunkedOK} {
-		t.Run(fmt.Sprint("early head=", early != ""), func(t *testing.T) {
+		t.Run(fmt.Sprint("early headers=", early != ""), func(t *testing.T) {
 			t.Parallel()
 			addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 				if req, err := http.ReadRequest(r); err == nil {
@@ -167,17 +180,19 @@ func TestUploadOutlastsTheBackendTimeout(t *testing.T) {
 				}
 			})
 			c := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = timeout }).connect(t)
+
 			write(t, c, chunkedPost)
 			<-time.After(2 * timeout)
 			write(t, c, "0\r\n\r\n")
+
 			if got, err := io.ReadAll(readHead(t, c)); string(got) != "ok" || err == nil {
-				t.Errorf("body = %q, %v; want ok, and then an error because the backend is silent", got, err)
+				t.Errorf("body = %q, %v; want ok followed by an error when the backend times out", got, err)
 			}
 		})
 	}
 }
 
-// Any request without a body can switch protocols, also one that is pipelined behind chunks.
+// Any request without a body can be upgraded, even if it is pipelined after a chunked request.
 func TestUpgradeWithoutABody(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
@@ -189,6 +204,7 @@ func TestUpgradeWithoutABody(t *testing.T) {
 			_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n")
 			_, _ = io.Copy(c, r)
 		})
+
 		const upgrade = " / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n"
 		for _, request := range []string{
 			"GET" + upgrade + "Content-Length: 0\r\n",
@@ -209,13 +225,16 @@ func TestUpgradeWithoutABody(t *testing.T) {
 	})
 }
 
-// A write to the nodes' API is kept although its chunks are slow, so that it gets a sequence number.
+// A chunked write to the node API is buffered even if it arrives slowly, so that it can be assigned
+// a sequence number.
 func TestSlowChunksForTheAPIAreKept(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
 	p := k.start(t, config(k.nodes...))
-	pause := strings.Repeat("\x00", 20) // a second
+
+	pause := strings.Repeat("\x00", 20) // one second in total; see sendRaw
 	got := raw(t, p.Addr(), "PUT /kv/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"+pause+"1\r\na\r\n0\r\n\r\n")
+
 	k.locked(func() {
 		if !strings.HasPrefix(got, "HTTP/1.1 200") || len(k.numbers["/kv/a"]) != 1 {
 			t.Errorf("got %q after the numbers %v, want status 200 and one number", got, k.numbers["/kv/a"])

@@ -13,23 +13,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// At the limit, the connection that has been idle for longest is closed, also if a part of a
-// request has arrived. Busy connections stay.
+// At the connection limit, the longest-idle connection is evicted, even if it has sent a partial
+// request. Active connections are left alone.
 func TestIdleClientsMakeRoom(t *testing.T) {
 	t.Parallel()
 	addr := scripted(t, nil)
-	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // one address may have 6
+	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // at most 6 per client address
+
 	works := dial(t, p.Addr())
 	idle := map[string]net.Conn{}
-	for _, name := range []string{"silent", "used", "part of a head", "part of a body", "part of a head, used"} {
+	for _, name := range []string{"silent", "used", "partial headers", "partial body", "partial headers, used"} {
 		idle[name] = dial(t, p.Addr())
 		if strings.HasSuffix(name, "used") {
 			warm(t, idle[name])
 		}
 	}
-	write(t, idle["part of a head"], "GET / HTTP/1.1\r\nHost:")
-	write(t, idle["part of a head, used"], "GET / HTTP/1.1\r\nHost:")
-	write(t, idle["part of a body"], "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\nabc")
+	write(t, idle["partial headers"], "GET / HTTP/1.1\r\nHost:")
+	write(t, idle["partial headers, used"], "GET / HTTP/1.1\r\nHost:")
+	write(t, idle["partial body"], "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\nabc")
+
 	for range 10 {
 		warm(t, works)
 		for range 2 {
@@ -37,6 +39,7 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 			warm(t, works)
 		}
 	}
+
 	for name, c := range idle {
 		if _, err := io.Copy(io.Discard, c); err != nil && !errors.Is(err, unix.ECONNRESET) {
 			t.Errorf("%s: got %v, want a closed connection", name, err)
@@ -47,7 +50,8 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 	}
 }
 
-// Connections that wait for a response stay open, and a new client is rejected.
+// Connections that are waiting for a response are never evicted. The new client is rejected
+// instead.
 func TestBusyClientsStay(t *testing.T) {
 	t.Parallel()
 	asked, let := make(chan struct{}), make(chan struct{})
@@ -63,6 +67,7 @@ func TestBusyClientsStay(t *testing.T) {
 		}
 	})
 	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 2 })
+
 	fresh, used := dial(t, p.Addr()), dial(t, p.Addr())
 	warm(t, used)
 	const wait = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -70,6 +75,7 @@ func TestBusyClientsStay(t *testing.T) {
 		write(t, c, wait)
 		<-asked
 	}
+
 	got := raw(t, p.Addr(), plainGet)
 	if !strings.HasPrefix(got, "HTTP/1.1 503") || !strings.Contains(got, `"too_many_connections"`) {
 		t.Errorf("the new client got %q, want 503 too_many_connections", got)
@@ -79,8 +85,9 @@ func TestBusyClientsStay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(resp.Body); err != nil {
-		t.Errorf("its body: got %v, want it complete", err)
+		t.Errorf("reading the rejection's body: %v", err)
 	}
+
 	close(let)
 	for _, c := range []net.Conn{fresh, used} {
 		if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {

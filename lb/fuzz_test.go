@@ -21,12 +21,13 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// fuzzed starts a balancer with short waits and one backend, which always leads.
+// startFuzzBalancer starts a balancer with a short hold timeout in front of a single backend that
+// is always the leader.
 func fuzzed(f *testing.F, serve func(net.Conn, *bufio.Reader)) *proxy {
 	f.Helper()
 	addr := rawBackend(f, serve)
 	cfg := small(foreign(f, addr))
-	// The function exchange closes the sending half, so no timeout passes.
+	// roundTrip half-closes its connection, so these timeouts should never fire.
 	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = deadline, deadline
 	cfg.HoldTimeout = 20 * time.Millisecond
 	p := start(f, cfg)
@@ -34,15 +35,15 @@ func fuzzed(f *testing.F, serve func(net.Conn, *bufio.Reader)) *proxy {
 	return p
 }
 
-// arrivals has the requests that a backend has received.
+// A strictBackend records the requests it receives, along with any protocol violations.
 type arrivals struct {
 	mu       sync.Mutex
 	requests []fuzzing.Request
 	problems []string
 }
 
-// serve reads requests strictly, and records invalid ones. A request may be incomplete if its
-// client, or the balancer, has given it up.
+// serve parses requests strictly and records malformed ones as problems. Truncated requests are
+// allowed, since the client or the balancer may have aborted them.
 func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 	for {
 		q, err := fuzzing.ReadRequest(r)
@@ -59,6 +60,7 @@ func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 		if err != nil {
 			return
 		}
+
 		said := okResponse
 		if q.Method == http.MethodHead {
 			said = strings.TrimSuffix(okResponse, "ok")
@@ -69,7 +71,7 @@ func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 	}
 }
 
-// take returns the requests and problems since the last call.
+// take returns and clears the recorded requests and problems.
 func (a *arrivals) take() ([]fuzzing.Request, []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -78,9 +80,9 @@ func (a *arrivals) take() ([]fuzzing.Request, []string) {
 	return requests, problems
 }
 
-// Whatever a client sends, the backend gets only complete requests, which the parser of the
-// standard library finds in the same data and order. They have no headers that only the balancer
-// may set. The client gets responses.
+// FuzzForward sends arbitrary bytes to the balancer. Every complete request that reaches the
+// backend must match one that net/http parses from the same input, in the same order, and must not
+// carry headers reserved for the balancer. The client must receive valid responses.
 func FuzzForward(f *testing.F) {
 	for _, in := range []string{
 		"GET /a HTTP/1.1\r\nHost: x\r\n\r\nPOST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nIdempotency-Key: 1\r\n\r\nabcGET /c HTTP/1.1\r\nHost: x:80\r\nConnection: keep-alive\r\n\r\n",
@@ -101,8 +103,10 @@ func FuzzForward(f *testing.F) {
 	} {
 		f.Add([]byte(in))
 	}
+
 	got := new(arrivals)
 	p := fuzzed(f, got.serve)
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		out := exchange(t, p, in)
 		requests, problems := got.take()
@@ -113,16 +117,17 @@ func FuzzForward(f *testing.F) {
 		for _, a := range fuzzing.Answers(t, in, out) {
 			reads := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, a.To.Method)
 			if a.Status >= 400 && !reads && a.Header.Get("Dengine-Outcome") == "" {
-				t.Errorf("%q: the write has no outcome: %+v", in, a)
+				t.Errorf("%q: failed write is missing Dengine-Outcome: %+v", in, a)
 			}
 		}
 	})
 }
 
-// dialed counts the connections of newClient.
+// dialerCount is used by uniqueDialer to generate source addresses.
 var dialed atomic.Uint32
 
-// newClient returns a dialer with a client address of its own.
+// uniqueDialer returns a dialer with a fresh source address, so that it counts as a separate
+// client.
 func newClient(t testing.TB) *net.Dialer {
 	t.Helper()
 	n := dialed.Add(1)
@@ -131,9 +136,9 @@ func newClient(t testing.TB) *net.Dialer {
 	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: ip}}
 }
 
-// exchange sends bytes to a balancer over a new connection, and returns all that comes back. Each
-// connection has a client address of its own, because the ports of an address are not free again
-// for a minute.
+// roundTrip sends raw bytes on a new connection and returns everything the balancer sends back. It
+// uses a fresh source address each time to avoid running out of ports, which take a minute to
+// become reusable.
 func exchange(t testing.TB, p *proxy, in []byte) []byte {
 	c, err := newClient(t).Dial("tcp", p.Addr())
 	if err != nil {
@@ -143,16 +148,17 @@ func exchange(t testing.TB, p *proxy, in []byte) []byte {
 	if err := c.SetDeadline(time.Now().Add(deadline)); err != nil {
 		t.Fatal(err)
 	}
-	_, _ = c.Write(in) // fails if the balancer has responded and closed the connection
+
+	_, _ = c.Write(in) // fails if the balancer has already responded and closed the connection
 	_ = c.(*net.TCPConn).CloseWrite()
-	out, err := io.ReadAll(c) // may end with a reset after the response
+	out, err := io.ReadAll(c) // the response may be followed by a reset
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("%q: the connection never ends, after %q", in, out)
+		t.Errorf("%q: connection was not closed after response %q", in, out)
 	}
 	return out
 }
 
-// checkForwarded checks that the client has sent each request that arrived.
+// checkForwarded verifies that every request the backend received appears in the client's input.
 func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(in))
@@ -160,13 +166,14 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 		if why := improper(q.Header); why != "" {
 			t.Errorf("%q: the backend got %s: %+v", in, why, q)
 		}
+
 		for {
 			sent, err := fuzzing.ReadRequest(r)
 			if errors.Is(err, fuzzing.ErrMalformed) {
-				return // another parser may read the rest differently
+				return // parsers may disagree about the remaining input
 			}
 			if err != nil {
-				t.Errorf("%q: the backend got %+v, which the client has not sent", in, q)
+				t.Errorf("%q: the backend got %+v, which the client never sent", in, q)
 				return
 			}
 			if q.Method == sent.Method && q.Target == sent.Target && bytes.Equal(q.Body, sent.Body) && (q.Host == sent.Host || sent.Host == "") {
@@ -176,7 +183,8 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 	}
 }
 
-// improper returns what is wrong with the head of a forwarded request, or "".
+// headerViolation describes what is wrong with a forwarded request's headers, or returns "" if they
+// are valid.
 func improper(h http.Header) string {
 	for _, name := range []string{
 		"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Expect", "Http2-Settings", "Dengine-Session", "Dengine-Sequence",
@@ -186,20 +194,21 @@ func improper(h http.Header) string {
 			return name
 		}
 	}
+
 	upgrade := h.Get("Connection") == "Upgrade"
 	switch {
 	case len(h["Connection"]) > 1 || h.Get("Connection") != "" && !upgrade, upgrade != (h.Get("Upgrade") != ""):
-		return "headers of another hop"
-		// The address of the test's clients.
+		return "hop-by-hop headers"
+		// All test clients connect from loopback addresses.
 	case len(h["X-Forwarded-For"]) != 1 || !strings.HasPrefix(h.Get("X-Forwarded-For"), "127."):
 		return "a forged address"
 	}
 	return ""
 }
 
-// Whatever a backend sends, the client gets one response and nothing behind it. If that response is
-// complete, it is an error of the balancer, or what the parser of the standard library finds in the
-// same data.
+// FuzzAnswer makes the backend respond with arbitrary bytes. The client must receive exactly one
+// response. If it is complete, it must either be a balancer error or match what net/http parses
+// from the same bytes.
 func FuzzAnswer(f *testing.F) {
 	for method, answer := range []string{
 		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 200 OK\r\n\r\n",
@@ -213,12 +222,14 @@ func FuzzAnswer(f *testing.F) {
 	} {
 		f.Add(byte(method), []byte(answer))
 	}
+
 	var answer atomic.Pointer[[]byte]
 	p := fuzzed(f, func(c net.Conn, r *bufio.Reader) {
 		if _, err := fuzzing.ReadRequest(r); err == nil {
 			_, _ = c.Write(*answer.Load())
 		}
 	})
+
 	methods := []string{http.MethodGet, http.MethodPut, http.MethodHead}
 	f.Fuzz(func(t *testing.T, which byte, in []byte) {
 		answer.Store(&in)
@@ -231,27 +242,30 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-// checkResponse compares what the backend has sent with what the client has received.
+// checkResponse compares the response that the client received with the bytes that the backend
+// sent.
 func checkResponse(t *testing.T, method string, said, out []byte) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(out))
 	got, err := fuzzing.ReadAnswer(r, method)
 	if got.Status == 0 {
-		t.Fatalf("%s is answered %q, of which the client gets %q: %v", method, said, out, err)
+		t.Fatalf("%s: backend sent %q; client received invalid response %q: %v", method, said, out, err)
 	}
 	if err != nil {
-		return // the client notices that the response is incomplete
+		return // the client can tell that the response is truncated
 	}
+
 	if rest, _ := io.ReadAll(r); len(rest) > 0 {
-		t.Errorf("%s is answered %q, and behind its answer the client gets %q", method, said, rest)
+		t.Errorf("%s: backend sent %q; client received extra data %q after the response", method, said, rest)
 	}
 	for _, name := range []string{"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Upgrade"} {
 		if got.Header.Get(name) != "" {
-			t.Errorf("%s is answered %q, of which the client gets %s", method, said, name)
+			t.Errorf("%s: backend sent %q; client received hop-by-hop header %s", method, said, name)
 		}
 	}
+
 	if got.Status >= http.StatusBadGateway && got.Status <= http.StatusGatewayTimeout {
-		return // may be an error of the balancer
+		return // possibly generated by the balancer itself
 	}
 	want, err := fuzzing.ReadAnswer(bufio.NewReader(bytes.NewReader(said)), method)
 	if got.Status != want.Status || !bytes.Equal(got.Body, want.Body) || errors.Is(err, io.ErrUnexpectedEOF) {

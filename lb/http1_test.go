@@ -15,7 +15,9 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-// recorder starts a backend that records the head of each request.
+// recordingBackend starts a backend that reports the raw headers of each request on a channel and
+// replies with a fixed response. Truncated and invalid requests are reported with a prefix that
+// says what was wrong.
 func recorder(t testing.TB, answer string) (addr string, heads chan string, connections *atomic.Int64) {
 	heads, connections = make(chan string, 100), new(atomic.Int64)
 	addr = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -26,22 +28,24 @@ func recorder(t testing.TB, answer string) (addr string, heads chan string, conn
 				b, err := r.ReadByte()
 				if err != nil {
 					if head.Len() > 0 {
-						heads <- "partial: " + head.String()
+						heads <- "truncated headers: " + head.String()
 					}
 					return
 				}
 				head.WriteByte(b)
 			}
+
 			req, err := http.ReadRequest(bufio.NewReader(io.MultiReader(strings.NewReader(head.String()), r)))
 			if err != nil {
 				heads <- "not HTTP: " + head.String()
 				return
 			}
-			// The parser may have read more than the head, so it must also read the body.
+			// Read the body through the parser, which may have buffered part of it already.
 			if _, err := io.ReadAll(req.Body); err != nil {
-				heads <- "half: " + head.String()
+				heads <- "truncated body: " + head.String()
 				return
 			}
+
 			heads <- head.String()
 			_, _ = io.WriteString(c, answer)
 		}
@@ -57,50 +61,52 @@ func small(cfg lb.Config) lb.Config {
 	return cfg
 }
 
-// A request that two parsers could understand differently never reaches a backend.
+// To prevent request smuggling, a request that parsers could interpret differently must never reach
+// a backend.
 func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 	t.Parallel()
 	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, small(foreign(t, addr)))
 	p.settled(t, 1, addr)
+
 	host := "Host: x\r\n"
 	smuggled := "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	t.Run("cases", func(t *testing.T) {
 		for name, c := range map[string]struct{ raw, status string }{
-			"two lengths":          {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400"},
-			"length list":          {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400"},
-			"signed length":        {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400"},
-			"length and chunked":   {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
-			"gzip encoding":        {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n" + smuggled, "400"},
-			"gzip, chunked":        {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
-			"vertical tab":         {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: \vchunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
-			"chunked in 1.0":       {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400"},
-			"obs-fold":             {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400"},
-			"bare LF":              {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400"},
-			"bare CR":              {"GET / HTTP/1.1\r\n" + host + "A: b\rC: d\r\n\r\n", "400"},
-			"NUL in a value":       {"GET / HTTP/1.1\r\n" + host + "A: b\x01c\r\n\r\n", "400"},
-			"HTTP/1.2":             {"GET / HTTP/1.2\r\n" + host + "\r\n", "505"},
-			"HTTP/2.0":             {"GET / HTTP/2.0\r\n" + host + "\r\n", "505"},
-			"no host":              {"GET / HTTP/1.1\r\n\r\n", "400"},
-			"two hosts":            {"GET / HTTP/1.1\r\n" + host + "Host: y\r\n\r\n", "400"},
-			"space before colon":   {"POST / HTTP/1.1\r\n" + host + "Content-Length : 1\r\n\r\na", "400"},
-			"space in a name":      {"POST / HTTP/1.1\r\n" + host + "Content Length: 1\r\n\r\n", "400"},
-			"connect":              {"CONNECT x:443 HTTP/1.1\r\n" + host + "\r\n", "405"},
-			"trace":                {"TRACE / HTTP/1.1\r\n" + host + "\r\n", "405"},
-			"lower-case method":    {"get / HTTP/1.1\r\n" + host + "\r\n", "501"},
-			"other authority":      {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400"},
-			"fragment":             {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400"},
-			"odd expectation":      {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417"},
-			"header too large":     {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431"},
-			"body too large":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\na", "413"},
-			"expected too large":   {"POST / HTTP/1.1\r\n" + host + "Expect: 100-continue\r\nContent-Length: 1025\r\n\r\n", "413"},
-			"slow header":          {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 100), "408"},
-			"body never comes":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408"},
-			"bad chunk size":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\nxyz\r\n", "400"},
-			"too many options":     {"GET / HTTP/1.1\r\n" + host + "Connection: " + strings.Repeat("a,", 100) + "\r\n\r\n", "400"},
-			"lost condition":       {"PUT /kv/a HTTP/1.1\r\n" + host + "If-Match: \"x\"\r\nConnection: close, If-Match\r\nContent-Length: 0\r\n\r\n", "400"},
-			"many option lines":    {"GET / HTTP/1.1\r\n" + host + strings.Repeat("Connection: a\r\n", 100) + "\r\n", "400"},
-			"chunk longer than it": {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n1\r\nabc\r\n0\r\n\r\n", "400"},
+			"two lengths":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400"},
+			"length list":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400"},
+			"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400"},
+			"length and chunked":  {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
+			"gzip encoding":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n" + smuggled, "400"},
+			"gzip, chunked":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
+			"vertical tab":        {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: \vchunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
+			"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400"},
+			"obs-fold":            {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400"},
+			"bare LF":             {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400"},
+			"bare CR":             {"GET / HTTP/1.1\r\n" + host + "A: b\rC: d\r\n\r\n", "400"},
+			"NUL in a value":      {"GET / HTTP/1.1\r\n" + host + "A: b\x01c\r\n\r\n", "400"},
+			"HTTP/1.2":            {"GET / HTTP/1.2\r\n" + host + "\r\n", "505"},
+			"HTTP/2.0":            {"GET / HTTP/2.0\r\n" + host + "\r\n", "505"},
+			"no host":             {"GET / HTTP/1.1\r\n\r\n", "400"},
+			"two hosts":           {"GET / HTTP/1.1\r\n" + host + "Host: y\r\n\r\n", "400"},
+			"space before colon":  {"POST / HTTP/1.1\r\n" + host + "Content-Length : 1\r\n\r\na", "400"},
+			"space in a name":     {"POST / HTTP/1.1\r\n" + host + "Content Length: 1\r\n\r\n", "400"},
+			"connect":             {"CONNECT x:443 HTTP/1.1\r\n" + host + "\r\n", "405"},
+			"trace":               {"TRACE / HTTP/1.1\r\n" + host + "\r\n", "405"},
+			"lower-case method":   {"get / HTTP/1.1\r\n" + host + "\r\n", "501"},
+			"other authority":     {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400"},
+			"fragment":            {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400"},
+			"unknown Expect":      {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417"},
+			"header too large":    {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431"},
+			"body too large":      {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\na", "413"},
+			"expected too large":  {"POST / HTTP/1.1\r\n" + host + "Expect: 100-continue\r\nContent-Length: 1025\r\n\r\n", "413"},
+			"slow header":         {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 100), "408"},
+			"stalled body":        {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408"},
+			"bad chunk size":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\nxyz\r\n", "400"},
+			"too many options":    {"GET / HTTP/1.1\r\n" + host + "Connection: " + strings.Repeat("a,", 100) + "\r\n\r\n", "400"},
+			"hop-by-hop If-Match": {"PUT /kv/a HTTP/1.1\r\n" + host + "If-Match: \"x\"\r\nConnection: close, If-Match\r\nContent-Length: 0\r\n\r\n", "400"},
+			"many option lines":   {"GET / HTTP/1.1\r\n" + host + strings.Repeat("Connection: a\r\n", 100) + "\r\n", "400"},
+			"oversized chunk":     {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n1\r\nabc\r\n0\r\n\r\n", "400"},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -115,6 +121,7 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 			})
 		}
 	})
+
 	select {
 	case head := <-heads:
 		t.Errorf("the backend got %q, want nothing", head)
@@ -125,25 +132,27 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 	}
 }
 
-// If a streamed body exceeds the limit, the client gets status 413, and the backend gets an
-// incomplete request.
+// If a streamed body exceeds the limit, the client receives a 413 and the backend sees a truncated
+// request.
 func TestChunkedBodyOverTheLimit(t *testing.T) {
 	t.Parallel()
 	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, small(foreign(t, addr)))
 	p.settled(t, 1, addr)
+
 	chunk := fmt.Sprintf("%x\r\n%s\r\n", 400, strings.Repeat("a", 400))
 	got := raw(t, p.Addr(), "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"+chunk+chunk+"\x00"+chunk+"0\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 413") || !strings.Contains(got, "body_too_large") {
 		t.Errorf("chunked body over the limit: got %q, want 413 body_too_large", got)
 	}
+
 	select {
 	case head := <-heads:
-		if !strings.HasPrefix(head, "half: ") {
+		if !strings.HasPrefix(head, "truncated body: ") {
 			t.Errorf("the backend got %q, want no complete request", head)
 		}
 	case <-time.After(deadline):
-		t.Error("the backend was left waiting")
+		t.Error("timed out waiting for the backend to see the truncated request")
 	}
 }
 
@@ -152,6 +161,7 @@ func TestRequestHeaders(t *testing.T) {
 	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	got := raw(t, p.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\nConnection: close, X-Secret, content-length, Host\r\n"+
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nX-Secret: 1\r\nKeep-Alive: 1\r\nProxy-Connection: x\r\nProxy-Authorization: x\r\nTE: trailers\r\nTrailer: X\r\n"+
 		"Upgrade: x\r\nExpect: 100-continue\r\nX-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: evil\r\nX-Real-IP: 6.6.6.6\r\nForwarded: for=6.6.6.6\r\n"+
@@ -159,16 +169,19 @@ func TestRequestHeaders(t *testing.T) {
 	if !strings.HasSuffix(got, "\r\n\r\nok") {
 		t.Fatalf("PUT with hop-by-hop and forwarding headers: got %q, want body ok", got)
 	}
+
 	want := "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\n" +
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\n" +
 		"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Proto: http\r\nX-Forwarded-Host: Example:80\r\nX-Request-Id: mine\r\nContent-Length: 3\r\n\r\n"
 	if head := <-heads; head != want {
 		t.Errorf("the backend got\n%q, want\n%q", head, want)
 	}
+
 	raw(t, p.Addr(), "GET http://x/abs?q HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if head := <-heads; !strings.HasPrefix(head, "GET /abs?q HTTP/1.1\r\nHost: x\r\n") {
 		t.Errorf("absolute form: got %q, want GET /abs?q with Host x", head)
 	}
+
 	raw(t, p.Addr(), "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if head := <-heads; !strings.HasPrefix(head, "OPTIONS * HTTP/1.1\r\n") {
 		t.Errorf("asterisk form: got %q, want OPTIONS *", head)
@@ -182,19 +195,21 @@ func TestTrustedForwardedIsAppendedTo(t *testing.T) {
 	cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	p := start(t, cfg)
 	p.settled(t, 1, addr)
+
 	do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-For", "1.1.1.1", "X-Forwarded-For", "2.2.2.2", "X-Forwarded-Proto", "https", "X-Real-Ip", "3.3.3.3")
 	head := <-heads
 	for _, want := range []string{"\r\nX-Forwarded-For: 1.1.1.1, 2.2.2.2, 127.0.0.1\r\n", "\r\nX-Forwarded-Proto: https\r\n", "\r\nX-Forwarded-Host: 127.0.0.1:", "\r\nX-Real-Ip: 3.3.3.3\r\n"} {
 		if strings.Count(head, want) != 1 {
-			t.Errorf("%q is not once in %q", want, head)
+			t.Errorf("want %q exactly once in %q", want, head)
 		}
 	}
 	if strings.Count(head, "X-Forwarded-For") != 1 || strings.Count(head, "X-Forwarded-Proto") != 1 {
 		t.Errorf("the backend got %q, want X-Forwarded-For and X-Forwarded-Proto once each", head)
 	}
+
 	raw(t, p.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
 	if head := <-heads; !strings.Contains(head, "\r\nX-Forwarded-For: 192.0.2.1\r\n") {
-		t.Errorf("the client that a PROXY header names is trusted, or not in %q", head)
+		t.Errorf("backend received %q, want only the PROXY header's address in X-Forwarded-For", head)
 	}
 }
 
@@ -205,6 +220,7 @@ func TestResponseHeaders(t *testing.T) {
 		"Content-Encoding: gzip\r\nContent-Encoding: br\r\nETag: \"x\"\r\nContent-Length: 2\r\n\r\nok")
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	got := raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 299 Fine by me\r\n") || !strings.HasSuffix(got, "\r\n\r\nok") {
 		t.Errorf("GET: got %q, want the backend's status line with 299 and body ok", got)
@@ -212,12 +228,12 @@ func TestResponseHeaders(t *testing.T) {
 	for _, want := range []string{"x-lower-Case: kept", "X-Twice: 1", "X-Twice: 2", "Set-Cookie: a=b; Path=/", "Set-Cookie: c=d", "Server: theirs",
 		"Content-Type: text/odd", "Content-Encoding: gzip, br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: "} {
 		if strings.Count(got, "\r\n"+want) != 1 {
-			t.Errorf("%q is not once in %q", want, got)
+			t.Errorf("want %q exactly once in %q", want, got)
 		}
 	}
 	for _, bad := range []string{"X-Hop", "Keep-Alive", "Proxy-Authenticate", "Trailer"} {
 		if strings.Contains(got, bad) {
-			t.Errorf("got %q, want no %s", got, bad)
+			t.Errorf("response = %q, want no %s header", got, bad)
 		}
 	}
 }
@@ -227,6 +243,7 @@ func TestConnectionsAreReused(t *testing.T) {
 	addr, _, connections := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	c := dial(t, p.Addr())
 	r := bufio.NewReader(c)
 	for range 20 {
@@ -235,8 +252,9 @@ func TestConnectionsAreReused(t *testing.T) {
 		write(t, c, plainPost("/"))
 		readResponse(t, r, http.MethodPost)
 	}
+
 	if n := connections.Load(); n != 1 {
-		t.Errorf("%d connections for successive requests, want 1", n)
+		t.Errorf("sequential requests used %d backend connections, want 1", n)
 	}
 }
 
@@ -245,18 +263,19 @@ func TestPipelinedRequests(t *testing.T) {
 	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	got := raw(t, p.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\naGET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Count(got, "HTTP/1.1 200") != 3 {
 		t.Errorf("three pipelined requests: got %q, want 200 three times", got)
 	}
 	for _, want := range []string{"PUT /1 ", "GET /2 ", "GET /3 "} {
 		if head := <-heads; !strings.HasPrefix(head, want) {
-			t.Errorf("got %q, want %q", head, want)
+			t.Errorf("backend received %q, want prefix %q", head, want)
 		}
 	}
 }
 
-// If a backend sends data on an idle connection, no client gets it.
+// Unsolicited data on an idle backend connection must never reach a client.
 func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
 	t.Parallel()
 	speak, spoke := make(chan struct{}, 1), make(chan struct{}, 1)
@@ -272,6 +291,7 @@ func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
 	})
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	c := client(t)
 	for i := range 3 {
 		if r := do(t, c, "GET", p.url("/"), ""); r.status != 200 || r.body != "ok" {
@@ -282,7 +302,7 @@ func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
 	}
 }
 
-// Many Connection options would be expensive, because each is compared with each header.
+// Connection options are limited because each one has to be compared with every header.
 func TestConnectionOptionsAreBounded(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := recorder(t, okResponse)
@@ -291,10 +311,11 @@ func TestConnectionOptionsAreBounded(t *testing.T) {
 	ask := func(n int) string {
 		return raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close"+strings.Repeat(", a", n-1)+"\r\n\r\n")
 	}
+
 	if got := ask(32); !strings.HasPrefix(got, "HTTP/1.1 200") {
 		t.Errorf("32 options: got %q, want 200", got)
 	}
 	if got := ask(33); !strings.HasPrefix(got, "HTTP/1.1 400") || !strings.Contains(got, "at most 32 options") {
-		t.Errorf("33 options: got %q, want 400 that names the limit of 32", got)
+		t.Errorf("33 options: got %q, want 400 mentioning the limit of 32", got)
 	}
 }

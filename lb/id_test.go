@@ -11,7 +11,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// The client, the backend and the log see the same id of a request.
+// The client and the backend see the same request id. A missing or invalid id is replaced with a
+// generated one.
 func TestRequestHasOneID(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -21,6 +22,7 @@ func TestRequestHasOneID(t *testing.T) {
 	})
 	p := start(t, config(n))
 	p.settled(t, 1, "")
+
 	c := client(t)
 	made := make(map[string]bool)
 	for _, given := range []string{"", "abc-123", strings.Repeat("a", 128), strings.Repeat("a", 129), `"x"`, "a b", "", "abc-123"} {
@@ -33,7 +35,6 @@ func TestRequestHasOneID(t *testing.T) {
 	}
 }
 
-// The access log lists the failed attempts of a request, with their causes.
 func TestAccessLogHasFailedAttempts(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -43,15 +44,18 @@ func TestAccessLogHasFailedAttempts(t *testing.T) {
 	cfg.AccessLog = path
 	p := start(t, cfg)
 	p.settled(t, 3, "")
+
 	c := client(t)
 	for range 3 {
 		do(t, c, "GET", p.url("/kv/a"), "", "X-Request-Id", "mine", "Traceparent", "00-1-2-01")
 	}
-	eventually(t, "a line about the read that was sent to the broken node", func() bool {
+
+	eventually(t, "the failed attempt to be logged", func() bool {
 		log, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, line := range bytes.Split(log, []byte("\n")) {
 			var l struct {
 				ID, Trace, Backend string

@@ -13,48 +13,59 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// keepers has scripted nodes that share one state. Like dengine nodes, they execute each sequence
-// number once.
+// A dedupCluster is a set of fake nodes that share one state machine. Like real nodes, they execute
+// each sequence number only once.
 type keepers struct {
 	nodes []*node
 
 	mu       sync.Mutex
 	sessions map[string]*kept
-	opened   []string // ids, in order
+	opened   []string // session ids, in the order they were opened
 	closed   []string
-	renewed  map[string]int // number of renewals, by id
-	refuse   bool           // open no session
+	renewed  map[string]int // renewal count by session id
+	refuse   bool           // reject requests to open a session
 	refused  int
 	slots    uint64
-	timeout  int // ms
+	timeout  int // session timeout in milliseconds
+
+	// Write counters, keyed by request path.
 	executed map[string]int
-	arrived  map[string]int            // attempts that reached a node, by path
-	numbers  map[string]map[string]int // by path: how often each deduplication id arrived
-	plain    map[string]int            // attempts without a number, by path
-	faults   map[string]fault          // by node
-	slowOpen chan struct{}             // if it is not nil, the opening of a session waits until it is closed
+	arrived  map[string]int            // attempts that reached a leader
+	numbers  map[string]map[string]int // attempts per session id and sequence number
+	plain    map[string]int            // attempts without a sequence number
+
+	faults   map[string]fault // keyed by node id
+	slowOpen chan struct{}    // if non-nil, opening a session blocks until this is closed
 }
 
-// kept is a session.
+// fakeSession holds the deduplication state for one session.
 type kept struct {
-	newest  map[uint64]uint64 // number, by slot
-	answers map[uint64]string // by number
+	newest  map[uint64]uint64 // highest sequence number seen in each slot
+	answers map[uint64]string // stored responses by sequence number
 }
 
-// fault is what goes wrong at a leader when a write arrives. The functions return true if they have
-// answered the write.
+// A fault injects a failure into a leader's handling of writes. Each hook returns true if it has
+// handled the request.
 type fault struct {
 	before func(*fasthttp.RequestCtx) bool // called before the write is executed
-	after  func(*fasthttp.RequestCtx) bool // called after that
+	after  func(*fasthttp.RequestCtx) bool // called after the write is executed
 }
 
-// startKeepers starts three nodes. The first one leads in term 2.
+// startDedupCluster starts three nodes, with n1 as the leader in term 2.
 func startKeepers(t testing.TB) *keepers {
 	k := &keepers{
-		nodes: cluster(t), slots: 1024, timeout: 60_000,
-		sessions: make(map[string]*kept), renewed: make(map[string]int), executed: make(map[string]int), arrived: make(map[string]int),
-		numbers: make(map[string]map[string]int), plain: make(map[string]int), faults: make(map[string]fault),
+		nodes:    cluster(t),
+		slots:    1024,
+		timeout:  60_000,
+		sessions: make(map[string]*kept),
+		renewed:  make(map[string]int),
+		executed: make(map[string]int),
+		arrived:  make(map[string]int),
+		numbers:  make(map[string]map[string]int),
+		plain:    make(map[string]int),
+		faults:   make(map[string]fault),
 	}
+
 	for _, n := range k.nodes {
 		n.answer(func(ctx *fasthttp.RequestCtx) { k.serve(n, ctx) })
 		n.set(func(r *healthcheck.Report) { r.Deduplicates = true })
@@ -63,7 +74,7 @@ func startKeepers(t testing.TB) *keepers {
 	return k
 }
 
-// start runs a balancer and waits for its session.
+// startBalancer starts a balancer and waits for it to open a session.
 func (k *keepers) start(t testing.TB, cfg lb.Config) *proxy {
 	t.Helper()
 	p := start(t, cfg)
@@ -77,14 +88,14 @@ func (p *proxy) session(t testing.TB, state string) {
 	eventually(t, "the session to be "+state, func() bool { return p.Status().Session.State == state })
 }
 
-// fail sets the fault of a node.
+// setFault replaces the fault that is injected on n.
 func (k *keepers) fail(n *node, f fault) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.faults[n.id] = f
 }
 
-// elect makes a node the leader, and the old leader a follower.
+// elect makes n the leader and demotes the previous leader to a follower.
 func (k *keepers) elect(n *node, term uint64) {
 	for _, other := range k.nodes {
 		if other != n && other.Report().Primary {
@@ -94,18 +105,20 @@ func (k *keepers) elect(n *node, term uint64) {
 	n.lead(term)
 }
 
-// locked calls f while it holds the lock.
+// withLock calls f with dc.mu held.
 func (k *keepers) locked(f func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	f()
 }
 
-// once checks that a write was executed once, after this number of attempts.
+// checkExecutedOnce verifies that the write to path was sent the given number of times but executed
+// only once.
 func (k *keepers) once(t testing.TB, path string, attempts int) {
 	t.Helper()
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if n := k.executed[path]; n != 1 {
 		t.Errorf("%s was executed %d times, want once", path, n)
 	}
@@ -134,10 +147,12 @@ func (k *keepers) serve(n *node, ctx *fasthttp.RequestCtx) {
 		k.serveSession(ctx)
 		return
 	}
+
 	k.mu.Lock()
 	k.arrived[path]++
 	f := k.faults[n.id]
 	k.mu.Unlock()
+
 	if f.before != nil && f.before(ctx) {
 		return
 	}
@@ -147,7 +162,8 @@ func (k *keepers) serve(n *node, ctx *fasthttp.RequestCtx) {
 	}
 }
 
-// hangUp closes the connection without a response.
+// hangUp closes the connection without responding. It returns true so that it can be used as a
+// fault hook.
 func hangUp(ctx *fasthttp.RequestCtx) bool {
 	if n, ok := ctx.UserValue("node").(*node); ok {
 		n.end(ctx)
@@ -165,6 +181,7 @@ func (k *keepers) serveSession(ctx *fasthttp.RequestCtx) {
 	if slow != nil && ctx.IsPost() {
 		<-slow
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch {
@@ -193,10 +210,11 @@ func (k *keepers) serveSession(ctx *fasthttp.RequestCtx) {
 	}
 }
 
-// apply executes a write, like the state machine of a node.
+// apply executes a write unless it is a duplicate, mimicking a node's state machine.
 func (k *keepers) apply(ctx *fasthttp.RequestCtx, path string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	h := &ctx.Request.Header
 	if len(h.Peek("Dengine-Session")) == 0 {
 		k.plain[path]++
@@ -204,11 +222,13 @@ func (k *keepers) apply(ctx *fasthttp.RequestCtx, path string) {
 		ctx.SetBodyString(path)
 		return
 	}
+
 	id, sequence := string(h.Peek("Dengine-Session")), string(h.Peek("Dengine-Sequence"))
 	if k.numbers[path] == nil {
 		k.numbers[path] = make(map[string]int)
 	}
 	k.numbers[path][id+" "+sequence]++
+
 	s := k.sessions[id]
 	if s == nil {
 		problem(ctx, 409, "session_unknown", "unknown")
@@ -220,6 +240,7 @@ func (k *keepers) apply(ctx *fasthttp.RequestCtx, path string) {
 	}
 	s.newest[n%k.slots] = max(n, s.newest[n%k.slots])
 	ctx.Response.Header.Set("Dengine-Sequence", sequence)
+
 	answer, repeated := s.answers[n]
 	switch {
 	case n < s.newest[n%k.slots]:

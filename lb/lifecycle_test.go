@@ -16,13 +16,13 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// ended waits until Run has returned. Only the drain timeout may delay that.
+// waitForExit waits for Run to return, which should take no longer than the drain timeout.
 func (p *proxy) ended(t testing.TB) {
 	t.Helper()
 	select {
 	case <-p.done:
 	case <-time.After(deadline):
-		t.Fatal("Run has not returned")
+		t.Fatal("timed out waiting for Run to return")
 	}
 }
 
@@ -33,6 +33,7 @@ func TestReloadWhileDraining(t *testing.T) {
 	cfg := config(n)
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
+
 	if r := do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", ""); r.status != 202 {
 		t.Fatalf("drain: got %+v, want 202", r)
 	}
@@ -40,6 +41,7 @@ func TestReloadWhileDraining(t *testing.T) {
 	if err := p.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
+
 	p.stop()
 	p.ended(t)
 	if p.err != nil {
@@ -47,11 +49,12 @@ func TestReloadWhileDraining(t *testing.T) {
 	}
 }
 
-// The context of Run may end before the ports are served.
+// Run must return even if its context is cancelled before it starts serving.
 func TestStopRightAfterStart(t *testing.T) {
 	t.Parallel()
 	cfg := config()
 	cfg.Backends = []lb.Backend{{HTTP: "127.0.0.1:1"}}
+
 	for i := range 20 {
 		b, err := lb.New(cfg, nolog{}.zap())
 		if err != nil {
@@ -61,6 +64,7 @@ func TestStopRightAfterStart(t *testing.T) {
 		if i%2 == 0 {
 			stop()
 		}
+
 		p := &proxy{Balancer: b, done: make(chan struct{})}
 		go func() { defer close(p.done); p.err = b.Run(ctx) }()
 		stop()
@@ -68,7 +72,7 @@ func TestStopRightAfterStart(t *testing.T) {
 	}
 }
 
-// The drain timeout also ends requests on backends that a reload has removed.
+// The drain timeout also applies to requests on backends that were removed by a reload.
 func TestDrainEndsRequestsOnRemovedBackends(t *testing.T) {
 	t.Parallel()
 	stays, goes := startNode(t, "n1"), startNode(t, "n2")
@@ -77,17 +81,20 @@ func TestDrainEndsRequestsOnRemovedBackends(t *testing.T) {
 	goes.answer(func(*fasthttp.RequestCtx) { <-hang })
 	cfg := config(goes)
 	cfg.DrainTimeout = 200 * time.Millisecond
-	cfg.BackendTimeout = 3 * deadline // only the drain timeout may end the request
+	cfg.BackendTimeout = 3 * deadline // ensure that the drain timeout fires first
 	p := start(t, cfg)
 	p.settled(t, 1, "")
+
 	hung := async(client(t), "GET", p.url("/a"), "")
 	eventually(t, "the read to arrive", func() bool { return goes.hits.Load() == 1 })
+
 	cfg.Backends = config(stays).Backends
 	if err := p.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
 	p.stop()
 	p.ended(t)
+
 	if !errors.Is(p.err, lb.ErrDrain) {
 		t.Errorf("Run: got %v, want ErrDrain", p.err)
 	}
@@ -102,6 +109,7 @@ func TestReloadBeforeRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := b.Reload(config(n2)); err != nil {
 		t.Fatal(err)
 	}
@@ -109,13 +117,13 @@ func TestReloadBeforeRun(t *testing.T) {
 	p.settled(t, 1, "n2")
 }
 
-// After the end, Reload returns an error.
 func TestReloadAfterTheEnd(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNode(t, "n1"))
 	p := start(t, cfg)
 	p.stop()
 	p.ended(t)
+
 	closed, err := lb.New(cfg, nil)
 	if err == nil {
 		err = closed.Close()
@@ -123,14 +131,16 @@ func TestReloadAfterTheEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, b := range []*lb.Balancer{p.Balancer, closed} {
 		if err := b.Reload(cfg); err == nil || !strings.Contains(err.Error(), "has shut down") {
-			t.Errorf("Reload after the end: got %v, want an error that the balancer has ended", err)
+			t.Errorf("Reload after shutdown = %v, want a \"has shut down\" error", err)
 		}
 	}
 }
 
-// Streams and tunnels count as requests in flight, because operators wait for zero during a drain.
+// Streams and tunnels must count as in flight, because operators wait for that count to reach zero
+// during a drain.
 func TestInFlightCountsStreams(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -138,6 +148,7 @@ func TestInFlightCountsStreams(t *testing.T) {
 		if err != nil {
 			return
 		}
+
 		answer := "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
 		if req.Header.Get("Upgrade") != "" {
 			answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\nhello"
@@ -145,8 +156,10 @@ func TestInFlightCountsStreams(t *testing.T) {
 		_, _ = io.WriteString(c, answer)
 		_, _ = io.Copy(io.Discard, r)
 	})
+
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	var conns []net.Conn
 	for _, request := range []string{
 		"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -163,21 +176,24 @@ func TestInFlightCountsStreams(t *testing.T) {
 			}
 			got += string(b)
 		}
+
 		conns = append(conns, c)
 		if n := p.Status().Requests.InFlight; n != int64(len(conns)) {
 			t.Errorf("%q: %d in flight, want %d", request, n, len(conns))
 		}
 	}
+
 	for _, c := range conns {
 		_ = c.Close()
 	}
-	eventually(t, "none in flight", func() bool { return p.Status().Requests.InFlight == 0 })
+	eventually(t, "all requests to finish", func() bool { return p.Status().Requests.InFlight == 0 })
 	if s := p.Status(); s.Requests.Reads != 3 {
-		t.Errorf("%d reads are counted, want 3", s.Requests.Reads)
+		t.Errorf("read count = %d, want 3", s.Requests.Reads)
 	}
 }
 
-// A client that has closed its sending half counts as gone, but its response must be correct.
+// A client that half-closes its connection is treated as disconnected, but it can still read the
+// response, so the outcome must be accurate.
 func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -186,29 +202,34 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 	cfg.AccessLog = path
 	p := start(t, cfg)
 	p.settled(t, 1, "")
+
 	c := dial(t, p.Addr())
 	write(t, c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := io.ReadAll(c)
 	if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"client_left"`) ||
 		!strings.Contains(string(got), "Dengine-Outcome: not-applied") {
 		t.Errorf("half-closed client: got %q, %v, want 503 client_left with outcome not-applied", got, err)
 	}
-	eventually(t, "the log to say that the client left", func() bool {
+
+	eventually(t, "the disconnect to be logged", func() bool {
 		b, err := os.ReadFile(path)
 		return err == nil && strings.Contains(string(b), `"status":499`)
 	})
 }
 
-// The same holds after the request was sent. The client must not hear that its request is invalid.
+// A client that half-closes after its request was forwarded must also get an accurate error, not
+// one that calls the request invalid.
 func TestHalfClosedClientOfASlowRequest(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
 	defer close(answer)
 	p := startBefore(t, addr, nil)
+
 	for request, want := range map[string]string{
 		"GET /held HTTP/1.1\r\nHost: x\r\n\r\n": "client_left",
 		plainPost("/held"):                      "outcome_unknown",

@@ -17,8 +17,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// overloaded checks that a response has the error overloaded with this message, and the outcome
-// not-applied.
+// wantOverloaded checks that r is a retryable "overloaded" error containing message.
 func overloaded(t testing.TB, r reply, message string) {
 	t.Helper()
 	if r.status != 503 || r.code() != "overloaded" || !strings.Contains(r.body, message) ||
@@ -27,7 +26,8 @@ func overloaded(t testing.TB, r reply, message string) {
 	}
 }
 
-// All request bodies that are kept share one memory limit. Beyond it, bodies are streamed.
+// Buffered request bodies share one memory budget. Once it is exhausted, bodies are streamed
+// instead.
 func TestBufferedBodiesAreBounded(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -36,22 +36,26 @@ func TestBufferedBodiesAreBounded(t *testing.T) {
 	lb.Tune(&cfg).Limits.MemoryBytes = 1 << 20
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
+
 	var most atomic.Int64
 	n.answer(func(*fasthttp.RequestCtx) { most.Store(max(most.Load(), p.Status().Requests.BufferedBytes)) })
 	c := client(t)
 	body := strings.Repeat("x", 600<<10)
+
 	slow := dial(t, p.Addr())
 	write(t, slow, fmt.Sprintf("PUT /kv/slow HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body[1:]))
-	eventually(t, "the slow request to have its memory", func() bool { return p.Status().Requests.BufferedBytes >= int64(len(body)) })
+	eventually(t, "the slow request to be buffered", func() bool { return p.Status().Requests.BufferedBytes >= int64(len(body)) })
+
 	if r := do(t, c, "PUT", p.url("/kv/a"), body); r.status != 200 {
-		t.Errorf("a long body: got %+v, want 200", r)
+		t.Errorf("large body: got %+v, want 200", r)
 	}
 	if got := most.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
 		t.Errorf("request bodies took %d bytes of memory, the limit is %d", got, lb.Tune(&cfg).Limits.MemoryBytes)
 	}
 	if r := do(t, c, "PUT", p.url("/kv/a"), "short"); r.status != 200 {
-		t.Errorf("a short body: got %+v, want 200", r)
+		t.Errorf("small body: got %+v, want 200", r)
 	}
+
 	write(t, slow, "x")
 	if b, err := bufio.NewReader(slow).ReadString('\n'); err != nil || !strings.Contains(b, "200") {
 		t.Errorf("the slow request: got %q, %v, want 200", b, err)
@@ -70,21 +74,23 @@ func TestAllConnectionsInUse(t *testing.T) {
 	cfg.BackendConns = 1
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
+
 	async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the connection to be in use", func() bool { return n.hits.Load() == 1 })
-	// Only the second request may reach its timeout.
+
+	// Shorten the timeouts now, so that they apply only to the second request.
 	cfg.HoldTimeout, cfg.ConnectTimeout = 3*time.Second, 50*time.Millisecond
 	if err := p.Reload(sameListeners(p, cfg)); err != nil {
 		t.Fatal(err)
 	}
 	overloaded(t, do(t, client(t), "PUT", p.url("/kv/b"), "x"), "connections to the backend")
 	if s := p.Status(); s.Held.Total != 1 {
-		t.Errorf("one request waited, %d are counted, want 1", s.Held.Total)
+		t.Errorf("total held requests = %d, want 1", s.Held.Total)
 	}
 }
 
-// Streamed requests use at most half of the connections to a backend. Further ones wait, while
-// short requests are served.
+// Streamed uploads may use at most half of a backend's connections. Additional uploads wait, while
+// small requests are still served.
 func TestLongRequestsAreLimited(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -94,13 +100,15 @@ func TestLongRequestsAreLimited(t *testing.T) {
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
 	c := client(t)
+
 	var uploads []net.Conn
 	for range 2 {
 		up := dial(t, p.Addr())
 		write(t, up, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n"+strings.Repeat("x", 9000))
 		uploads = append(uploads, up)
 	}
-	eventually(t, "both uploads to begin", func() bool { return p.Status().Backends[0].Connections == 2 })
+	eventually(t, "both uploads to start", func() bool { return p.Status().Backends[0].Connections == 2 })
+
 	third := async(client(t), "PUT", p.url("/kv/b"), strings.Repeat("x", 100))
 	eventually(t, "the third upload to wait", func() bool { return p.Status().Held.Now == 1 })
 	for _, method := range []string{"PUT", "GET"} {
@@ -108,6 +116,7 @@ func TestLongRequestsAreLimited(t *testing.T) {
 			t.Errorf("%s during the uploads: got %+v, want 200", method, r)
 		}
 	}
+
 	short := cfg
 	short.HoldTimeout = 50 * time.Millisecond
 	if err := p.Reload(sameListeners(p, short)); err != nil {
@@ -117,19 +126,20 @@ func TestLongRequestsAreLimited(t *testing.T) {
 	if err := p.Reload(sameListeners(p, cfg)); err != nil {
 		t.Fatal(err)
 	}
+
 	_ = uploads[0].Close()
 	if r := await(t, third); r.status != 200 {
 		t.Errorf("the upload that waited: got %+v, want 200", r)
 	}
 	for range 5 {
 		if r := do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100)); r.status != 200 {
-			t.Errorf("a connection was not freed: %+v", r)
+			t.Errorf("upload after a connection was freed: got %+v, want 200", r)
 		}
 	}
 }
 
-// The slow downloads of one client can take all connections to a backend. When another client needs
-// a connection, one download ends.
+// One client's slow downloads can occupy every backend connection. When another client needs a
+// connection, one of the downloads is aborted.
 func TestShareOfLongRequests(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -143,35 +153,39 @@ func TestShareOfLongRequests(t *testing.T) {
 				continue
 			}
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n")
-			_, _ = io.CopyN(c, zeros{}, 1e9) // ends with the connection
+			_, _ = io.CopyN(c, zeros{}, 1e9) // returns when the connection closes
 			return
 		}
 	})
+
 	cfg := foreign(t, addr)
 	cfg.BackendConns, cfg.TrustedProxies = 4, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	lb.Tune(&cfg).Limits.WriteTimeout = time.Hour // the downloads do not end by themselves
+	lb.Tune(&cfg).Limits.WriteTimeout = time.Hour // keep the stalled downloads from timing out
 	p := start(t, cfg)
 	p.settled(t, 1, addr)
+
 	for range 4 {
 		write(t, dial(t, p.Addr()), "GET /film HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n")
 	}
-	eventually(t, "the downloads to begin", func() bool { return p.Status().Backends[0].Connections == 4 })
+	eventually(t, "the downloads to start", func() bool { return p.Status().Backends[0].Connections == 4 })
+
 	own := async(client(t), "GET", p.url("/"), "", "X-Forwarded-For", "10.0.0.1")
-	eventually(t, "another request of the client to wait", func() bool { return p.Status().Requests.InFlight == 5 })
+	eventually(t, "the downloading client's next request to wait", func() bool { return p.Status().Requests.InFlight == 5 })
 	if r := do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-For", "10.0.0.1, 10.0.0.2"); r.status != 200 {
 		t.Errorf("another client got %+v, want 200", r)
 	}
 	if r := await(t, own); r.status != 200 {
-		t.Errorf("the client of the downloads got %+v, want 200", r)
+		t.Errorf("the downloading client got %+v, want 200", r)
 	}
-	eventually(t, "the requests to end", func() bool { return p.Status().Requests.InFlight <= 3 })
+
+	eventually(t, "the small requests to finish", func() bool { return p.Status().Requests.InFlight <= 3 })
 	if n := p.Status().Requests.InFlight; n != 3 {
-		t.Errorf("%d of 4 downloads continue, want 3", n)
+		t.Errorf("%d of 4 downloads are still running, want 3", n)
 	}
 }
 
-// Behind a trusted proxy, each client that the proxy names has its own share. Addresses that the
-// client has written do not count.
+// Behind a trusted proxy, per-client limits use the address that the proxy reports. Addresses
+// supplied by the client itself are ignored.
 func TestSharesBehindAProxy(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -179,17 +193,20 @@ func TestSharesBehindAProxy(t *testing.T) {
 	lb.Tune(&cfg).HoldRequests, cfg.TrustedProxies = 4, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	p := start(t, cfg)
 	p.settled(t, 3, "")
+
 	var held []<-chan reply
 	hold := func(from string) {
 		t.Helper()
 		held = append(held, async(client(t), "PUT", p.url("/kv/a"), "x", "X-Forwarded-For", from))
 		eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == int64(len(held)) })
 	}
+
 	for _, from := range []string{"10.0.0.1", "10.0.0.1:4711", "10.0.0.3, 10.0.0.1, 127.0.0.5"} {
 		hold(from)
 	}
 	overloaded(t, do(t, client(t), "PUT", p.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"), "too many requests are waiting")
 	hold("10.0.0.2")
+
 	nodes[2].lead(2)
 	for _, ch := range held {
 		if r := await(t, ch); r.status != 200 {
@@ -198,7 +215,7 @@ func TestSharesBehindAProxy(t *testing.T) {
 	}
 }
 
-// A client that withdraws its write gets the leader's reason for the wait.
+// A client that gives up on a held write is told why the leader was rejecting it.
 func TestWithdrawnWriteToAnOverloadedLeader(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -208,20 +225,22 @@ func TestWithdrawnWriteToAnOverloadedLeader(t *testing.T) {
 	cfg.HoldTimeout = deadline
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
+
 	c := dial(t, p.Addr())
 	write(t, c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "a long pause between attempts", func() bool { return n.writes.Load() >= 10 && p.Status().Held.Now == 1 })
+	eventually(t, "the retry backoff to grow", func() bool { return n.writes.Load() >= 10 && p.Status().Held.Now == 1 })
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
+
 	r := readResponse(t, bufio.NewReader(c), "PUT")
 	if r.code() != "table_full" || r.header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("got %+v, want table_full with the outcome not-applied", r)
 	}
 }
 
-// If the leader rejects a write because of overload, the pauses between attempts grow, and the
-// client gets the leader's message.
+// When an overloaded leader rejects a write, the balancer retries with backoff and eventually
+// relays the leader's error.
 func TestOverloadedLeader(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -229,13 +248,16 @@ func TestOverloadedLeader(t *testing.T) {
 	n.answer(func(ctx *fasthttp.RequestCtx) {
 		ctx.SetStatusCode(503)
 		ctx.Response.Header.Set("Dengine-Outcome", "not-applied")
-		ctx.Response.Header.Set("Retry-After", "1") // this response is forwarded if the hold timeout ends during an attempt
+		// This response is relayed as is if the hold timeout expires during an attempt.
+		ctx.Response.Header.Set("Retry-After", "1")
 		ctx.SetBodyString(`{"error":"table_full","message":"delete something"}`)
 	})
+
 	cfg := config(n)
 	cfg.HoldTimeout = 1500 * time.Millisecond
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
+
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	if r.status != 503 || r.code() != "table_full" || !strings.Contains(r.body, "delete something") ||
 		r.header.Get("Dengine-Outcome") != "not-applied" || r.header.Get("Retry-After") == "" {
@@ -245,11 +267,10 @@ func TestOverloadedLeader(t *testing.T) {
 		t.Errorf("write to an overloaded leader: got %d attempts, want 2 to 15", n)
 	}
 	if s := p.Status(); s.Held.Total != 1 {
-		t.Errorf("one request waited, %d are counted, want 1", s.Held.Total)
+		t.Errorf("total held requests = %d, want 1", s.Held.Total)
 	}
 }
 
-// A backend may respond before it has read the body.
 func TestResponseBeforeTheBodyWasRead(t *testing.T) {
 	t.Parallel()
 	done := make(chan struct{})
@@ -266,13 +287,15 @@ func TestResponseBeforeTheBodyWasRead(t *testing.T) {
 		_, _ = io.WriteString(c, "HTTP/1.1 413 Content Too Large\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbig")
 		<-done
 	})
+
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
 	defer close(done)
-	for name, size := range map[string]int{"kept": 7 << 20, "streamed": 30 << 20} {
+
+	for name, size := range map[string]int{"buffered": 7 << 20, "streamed": 30 << 20} {
 		t.Run(name, func(t *testing.T) {
 			conn := dial(t, p.Addr())
-			go func() { // ends with the connection
+			go func() { // exits when the connection closes
 				_, _ = fmt.Fprintf(conn, "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size)
 				_, _ = io.CopyN(conn, zeros{}, int64(size))
 			}()
@@ -284,8 +307,8 @@ func TestResponseBeforeTheBodyWasRead(t *testing.T) {
 	}
 }
 
-// If a backend rejects a request before it has read the whole body, the connection is closed.
-// Otherwise the backend would read the next request as the rest of the body.
+// If a backend rejects a request without reading the whole body, the connection must be closed.
+// Otherwise, the backend would read the next request as part of that body.
 func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 	t.Parallel()
 	refused := make(chan struct{})
@@ -298,6 +321,7 @@ func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 			_, _ = io.WriteString(c, okResponse)
 			return
 		}
+
 		_, _ = io.WriteString(c, "HTTP/1.1 503 Service Unavailable\r\nDengine-Node: n1\r\nDengine-Outcome: not-applied\r\nContent-Length: 22\r\n\r\n"+`{"error":"overloaded"}`)
 		<-refused
 		for {
@@ -310,16 +334,19 @@ func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 			}
 		}
 	})
+
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	conn := dial(t, p.Addr())
-	go func() { // ends with the connection
+	go func() { // exits when the connection closes
 		_, _ = fmt.Fprintf(conn, "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", 30<<20)
 		_, _ = io.CopyN(conn, zeros{}, 30<<20)
 	}()
 	if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, "HTTP/1.1 503") {
-		t.Fatalf("early refusal: got %q, %v, want 503", line, err)
+		t.Fatalf("early rejection: got %q, %v, want 503", line, err)
 	}
+
 	close(refused)
 	if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 || r.body != "ok" {
 		t.Errorf("the next request got %d %q, want 200 with body ok", r.status, r.body)
@@ -330,24 +357,27 @@ type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { return len(p), nil }
 
-// A write that waits for a connection to its backend is dropped if its client leaves meanwhile.
+// A write that is waiting for a backend connection is dropped if its client disconnects.
 func TestAbandonedWriteGetsNoConnection(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
 	p := startBefore(t, addr, func(cfg *lb.Config) {
 		cfg.BackendConns = 1
-		cfg.ConnectTimeout = deadline // the write does not go on to the queue, which has a check of its own
+		cfg.ConnectTimeout = deadline // keep the write out of the hold queue, which has its own disconnect check
 		cfg.HoldTimeout = deadline
 	})
+
 	first := async(client(t), "GET", p.url("/held"), "")
 	<-came
+
 	c := dial(t, p.Addr())
 	write(t, c, plainPost("/"))
 	eventually(t, "the write to wait", func() bool { return p.Status().Requests.InFlight == 2 })
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(150*time.Millisecond, func() { close(answer) }) // shorter waits do not count
+
+	time.AfterFunc(150*time.Millisecond, func() { close(answer) }) // shorter waits skip the disconnect check
 	r := readResponse(t, bufio.NewReader(c), "POST")
 	if r.code() != "client_left" || r.header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("got %+v, want client_left with the outcome not-applied", r)

@@ -9,8 +9,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// After /drain, a long poll keeps its full time, or its client would reconnect in a loop. Once the
-// balancer stops, the poll returns early.
+// POST /drain must not cut long polls short, or their clients would reconnect in a tight loop. They
+// return early only when the balancer shuts down.
 func TestOnlyAStopCutsLongPollsShort(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -28,8 +28,10 @@ func TestOnlyAStopCutsLongPollsShort(t *testing.T) {
 		case <-t.Context().Done():
 		}
 	})
+
 	p := start(t, config(n))
 	p.settled(t, 1, "n1")
+
 	do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", "")
 	if r := do(t, client(t), "GET", p.url("/kv/a?wait=1s"), ""); r.body != "timed out" {
 		t.Errorf("long poll after /drain: body = %q, want %q", r.body, "timed out")

@@ -14,7 +14,8 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-// answers returns what a node sends over a mux for a request at a place.
+// A muxResponder returns the raw bytes that a node sends in response to a request on the given mux
+// stream.
 type answers func(place uint32, request *http.Request) []byte
 
 func inFrame(place uint32, answer string) []byte {
@@ -27,8 +28,8 @@ func fine(r *http.Request) string {
 		r.Header.Get("Dengine-Sequence"), len(r.URL.Path), r.URL.Path)
 }
 
-// startMuxer starts a leader that answers the first write on a mux with first, and all other writes
-// correctly.
+// startMuxLeader starts a leader that uses first to respond to the first muxed write and responds
+// correctly after that. It also returns a counter of muxed writes.
 func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 	var scripted atomic.Int64
 	k := startKeepers(t)
@@ -42,6 +43,7 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 			if req.Header.Get("Upgrade") != "" {
 				break
 			}
+
 			answer := fine(req)
 			if req.URL.Path == "/dengine/session" {
 				body := `{"session":"00000000000000000000000000000001","slots":1024,"timeout_ms":600000}`
@@ -51,9 +53,11 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 				return
 			}
 		}
+
 		if _, err := c.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
 			return
 		}
+
 		frames := protocol.NewFrameReader(r)
 		for {
 			place, block, err := protocol.ReadFrame(frames)
@@ -65,6 +69,7 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 				t.Error(err)
 				return
 			}
+
 			out := inFrame(place, fine(req))
 			if scripted.Add(1) == 1 {
 				out = first(place, req)
@@ -77,30 +82,30 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 	return n, &scripted
 }
 
-// If a response on a mux has the wrong place, belongs to another write or is not complete, the
-// connection is closed, and the write is sent again.
+// If a muxed response is on the wrong stream, belongs to another request or is incomplete, the
+// balancer closes the mux and replays the write.
 func TestMuxRejectsOtherResponses(t *testing.T) {
 	t.Parallel()
 	for name, first := range map[string]answers{
-		"another place": func(p uint32, r *http.Request) []byte { return inFrame(p+1, fine(r)) },
-		"far place":     func(p uint32, r *http.Request) []byte { return inFrame(protocol.MaxStreams, fine(r)) },
-		"another write": func(p uint32, r *http.Request) []byte {
+		"wrong stream":        func(p uint32, r *http.Request) []byte { return inFrame(p+1, fine(r)) },
+		"stream out of range": func(p uint32, r *http.Request) []byte { return inFrame(protocol.MaxStreams, fine(r)) },
+		"wrong sequence number": func(p uint32, r *http.Request) []byte {
 			r.Header.Set("Dengine-Sequence", "999")
 			return inFrame(p, fine(r))
 		},
-		"a read": func(p uint32, r *http.Request) []byte {
+		"response to a read": func(p uint32, r *http.Request) []byte {
 			return inFrame(p, "HTTP/1.1 200 OK\r\nDengine-Node: n1\r\nContent-Length: 2\r\n\r\nno")
 		},
-		"two in one":   func(p uint32, r *http.Request) []byte { return inFrame(p, fine(r)+fine(r)) },
-		"cut short":    func(p uint32, r *http.Request) []byte { return inFrame(p, fine(r)[:len(fine(r))-1]) },
-		"no head":      func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 200 OK\r\n") },
-		"interim":      func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 103 Early Hints\r\n\r\n") },
-		"of no length": func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 200 OK\r\n\r\n"+r.URL.Path) },
+		"two responses":   func(p uint32, r *http.Request) []byte { return inFrame(p, fine(r)+fine(r)) },
+		"truncated body":  func(p uint32, r *http.Request) []byte { return inFrame(p, fine(r)[:len(fine(r))-1]) },
+		"partial headers": func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 200 OK\r\n") },
+		"interim":         func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 103 Early Hints\r\n\r\n") },
+		"no length":       func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 200 OK\r\n\r\n"+r.URL.Path) },
 		"chunked": func(p uint32, r *http.Request) []byte {
 			return inFrame(p, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 		},
-		"no frame":       func(uint32, *http.Request) []byte { return []byte("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") },
-		"an empty frame": func(p uint32, _ *http.Request) []byte { return inFrame(p, "") },
+		"unframed":    func(uint32, *http.Request) []byte { return []byte("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") },
+		"empty frame": func(p uint32, _ *http.Request) []byte { return inFrame(p, "") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -110,6 +115,7 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 			p := start(t, cfg)
 			p.settled(t, 1, "n1")
 			p.session(t, "open")
+
 			c := client(t)
 			for i := 0; scripted.Load() < 3; i++ {
 				path := fmt.Sprintf("/kv/%d", i)
@@ -120,6 +126,7 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 					t.Fatal("no mux was used after 10,000 writes")
 				}
 			}
+
 			if s := p.Status().Session; s.Doubts == 0 || s.Replays == 0 {
 				t.Errorf("session: got %+v, want some doubts and replays", s)
 			}

@@ -14,14 +14,14 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// node is a scripted dengine node with a health port and an HTTP port.
+// A fakeNode simulates a dengine node's health and HTTP ports.
 type node struct {
 	id     string
 	http   string
 	health string
 	hits   atomic.Int64
 	writes atomic.Int64
-	// isBlocked makes the HTTP port close connections without responding.
+	// blocked makes the HTTP port close connections without responding.
 	isBlocked atomic.Bool
 
 	mu      sync.Mutex
@@ -30,8 +30,8 @@ type node struct {
 	epoch   int
 	handle  fasthttp.RequestHandler
 	server  *fasthttp.Server
-	muxes   int  // number of muxes that were opened
-	alone   bool // the node accepts no muxes
+	muxes   int  // number of muxes opened so far
+	alone   bool // reject mux upgrades
 }
 
 func (n *node) Report() healthcheck.Report {
@@ -51,7 +51,7 @@ func (n *node) Changed(epoch string) <-chan struct{} {
 	return n.changed
 }
 
-// set changes the report, and ends the long polls on /primary.
+// update modifies the node's health report and wakes any long polls on /primary.
 func (n *node) set(change func(*healthcheck.Report)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -74,14 +74,14 @@ func (n *node) follow(term uint64) {
 	})
 }
 
-// locked calls f while it holds the lock.
+// withLock calls f with n.mu held.
 func (n *node) locked(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
 }
 
-// answer scripts the HTTP port.
+// setHandler sets the handler for the HTTP port. If h is nil, the node responds with its id.
 func (n *node) answer(h fasthttp.RequestHandler) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -100,11 +100,13 @@ func (n *node) serve(ctx *fasthttp.RequestCtx) {
 	if string(ctx.Path()) == "/dengine/mux" && n.mux(ctx) {
 		return
 	}
+
 	n.hits.Add(1)
 	ctx.SetUserValue("node", n)
 	if !ctx.IsGet() && !ctx.IsHead() {
 		n.writes.Add(1)
 	}
+
 	n.mu.Lock()
 	h := n.handle
 	n.mu.Unlock()
@@ -116,18 +118,19 @@ func (n *node) serve(ctx *fasthttp.RequestCtx) {
 	ctx.SetBodyString(n.id)
 }
 
-// mux turns the connection into a mux if the request asks for it, and reports whether it did.
+// tryUpgrade upgrades the connection to a mux if requested, and reports whether it did.
 func (n *node) mux(ctx *fasthttp.RequestCtx) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.alone || string(ctx.Request.Header.Peek("Upgrade")) != protocol.Mux {
 		return false
 	}
+
 	ctx.SetStatusCode(101)
 	ctx.Response.Header.Set("Connection", "Upgrade")
 	ctx.Response.Header.Set("Upgrade", protocol.Mux)
 	ctx.Hijack(func(c net.Conn) {
-		own := c.(interface{ UnsafeConn() net.Conn }).UnsafeConn() // Close of the hijacked connection does nothing
+		own := c.(interface{ UnsafeConn() net.Conn }).UnsafeConn() // Close is a no-op on the hijacked wrapper
 		n.mu.Lock()
 		n.muxes++
 		n.mu.Unlock()
@@ -136,8 +139,8 @@ func (n *node) mux(ctx *fasthttp.RequestCtx) bool {
 	return true
 }
 
-// serveMux answers each request on a mux in a goroutine of its own, so that tests can delay single
-// ones.
+// serveMux handles each muxed request in a separate goroutine so that tests can delay requests
+// individually.
 func (n *node) serveMux(c net.Conn) {
 	frames := protocol.NewFrameReader(c)
 	for {
@@ -150,35 +153,37 @@ func (n *node) serveMux(c net.Conn) {
 	}
 }
 
-// serveFrame answers a request that arrived on a mux.
+// serveFrame handles one muxed request and returns the serialised response.
 func (n *node) serveFrame(over net.Conn, request []byte) []byte {
 	var ctx fasthttp.RequestCtx
 	ctx.Init2(over, nolog{}, false)
 	ctx.Request.Header.DisableNormalizing()
 	if err := ctx.Request.Read(bufio.NewReaderSize(bytes.NewReader(request), len(request))); err != nil {
-		panic(err) // the balancer sends valid requests
+		panic(err) // the balancer should never send an invalid request
 	}
+
 	ctx.SetUserValue(muxedConn, over)
 	n.serve(&ctx)
 	b := new(bytes.Buffer)
-	_, _ = ctx.Response.WriteTo(b) // memory accepts everything
+	_, _ = ctx.Response.WriteTo(b) // writing to a bytes.Buffer cannot fail
 	return b.Bytes()
 }
 
-// muxedConn is the user value with the connection of a request that arrived on a mux.
+// muxConnKey is the user value key under which a muxed request's connection is stored.
 const muxedConn = "muxed"
 
 func isMuxed(ctx *fasthttp.RequestCtx) bool { return ctx.UserValue(muxedConn) != nil }
 
-// end closes the connection of a request. If that is a mux, all requests on it end.
+// closeConn closes the request's connection. For a mux, this aborts every request on it.
 func (n *node) end(ctx *fasthttp.RequestCtx) { _ = ctx.Conn().Close() }
 
-// startNode starts a follower of term 1.
+// startNode starts a fake node as a follower in term 1.
 func startNode(t testing.TB, id string) *node {
 	t.Helper()
 	n := &node{id: id, changed: make(chan struct{})}
 	n.report.ID = id
 	n.follow(1)
+
 	done := make(chan struct{})
 	h := &healthcheck.Handler{Source: n, Done: done}
 	n.health = startServer(t, &fasthttp.Server{Handler: h.Serve, NoDefaultServerHeader: true}, func() { close(done) })

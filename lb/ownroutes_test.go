@@ -10,8 +10,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// If the nodes report no routes, other paths get no sequence number. So if a response is lost, the
-// write is not sent again, and the client gets the outcome unknown.
+// Unless the nodes report that they have routes, writes outside the node API carry no sequence
+// number. If the response is lost, the write is not retried and its outcome is unknown.
 func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 	t.Parallel()
 	for _, request := range []string{"POST /order", "POST /kv/a/%2e%2e/..%2forder"} {
@@ -23,10 +23,12 @@ func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 				k.elect(k.nodes[1], 3)
 				return hangUp(ctx)
 			}})
+
 			got := raw(t, p.Addr(), request+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx")
 			if !strings.HasPrefix(got, "HTTP/1.1 502") || !strings.Contains(got, "Dengine-Outcome: unknown") {
-				t.Errorf("write to another route: got %q, want 502 with outcome unknown", got)
+				t.Errorf("route write: got %q, want 502 with outcome unknown", got)
 			}
+
 			p.settled(t, 3, "n2")
 			k.once(t, "/order", 1)
 			k.locked(func() {
@@ -38,7 +40,7 @@ func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 	}
 }
 
-// Requests to other routes use no mux, because only the node's API answers there.
+// Route requests must not use a mux, because muxes serve only the node API.
 func TestOtherRoutesUseNoMux(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -51,9 +53,11 @@ func TestOtherRoutesUseNoMux(t *testing.T) {
 			k.serve(n, ctx)
 		})
 	}
+
 	p := k.start(t, config(k.nodes...))
 	writers(t, p, 16)
 	p.muxed(t, 1)
+
 	var wg sync.WaitGroup
 	for i := range 16 {
 		c := client(t)
@@ -69,8 +73,8 @@ func TestOtherRoutesUseNoMux(t *testing.T) {
 	wg.Wait()
 }
 
-// A new leader gets writes to its API before it reports that it takes writes. Writes to other
-// routes wait for that report.
+// A newly elected leader receives API writes immediately, but route writes are held until it
+// reports that it is accepting writes.
 func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -80,23 +84,27 @@ func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 		ctx.SetBodyString(next.id + string(ctx.Path()))
 	})
 	p := k.start(t, config(k.nodes...))
+
 	k.nodes[0].follow(3)
 	next.set(func(r *healthcheck.Report) {
 		r.Role, r.Term, r.Primary, r.Replica, r.Following, r.Ready = healthcheck.RoleLeader, 3, false, false, false, false
 	})
 	p.settled(t, 2, "n2")
+
 	order := async(client(t), "POST", p.url("/order"), "x")
 	eventually(t, "the request to wait", func() bool { return p.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n2/kv/a" {
 		t.Errorf("a write to the API: got %+v, want body n2/kv/a", r)
 	}
+
 	next.lead(3)
 	if r := await(t, order); r.body != "n2/order" {
 		t.Errorf("got %+v, want body n2/order", r)
 	}
 }
 
-// withRoutes starts a balancer in front of nodes that report routes.
+// startWithRoutes starts a cluster whose nodes report that they have routes, and a balancer in
+// front of it.
 func withRoutes(t *testing.T) (*keepers, *proxy) {
 	k := startKeepers(t)
 	for _, n := range k.nodes {
@@ -105,7 +113,8 @@ func withRoutes(t *testing.T) (*keepers, *proxy) {
 	return k, k.start(t, config(k.nodes...))
 }
 
-// A write to a route is repeated at the next leader, but not at a third one: it may end processes.
+// A route write is replayed on a second leader but not on a third, in case its handler is crashing
+// the nodes.
 func TestRouteIsRepeatedOnce(t *testing.T) {
 	t.Parallel()
 	for losses, want := range map[int]int{1: 200, 2: 502} {
@@ -116,14 +125,16 @@ func TestRouteIsRepeatedOnce(t *testing.T) {
 				return hangUp(ctx)
 			}})
 		}
+
 		if r := do(t, client(t), "POST", p.url("/order"), "x"); r.status != want {
-			t.Errorf("after %d losses: got %+v, want %d", losses, r, want)
+			t.Errorf("after %d lost responses: got %+v, want %d", losses, r, want)
 		}
 		k.once(t, "/order", 2)
 	}
 }
 
-// A route that declines a number gets the write without one, unless an earlier copy is in doubt.
+// If a route declines the sequence number, the write is resent without one, unless an earlier
+// attempt is in doubt.
 func TestRouteDeclinesTheNumber(t *testing.T) {
 	t.Parallel()
 	k, p := withRoutes(t)
@@ -134,23 +145,25 @@ func TestRouteDeclinesTheNumber(t *testing.T) {
 		}
 		return hasSequence
 	}}
+
 	k.fail(k.nodes[0], decline)
 	if r := do(t, client(t), "POST", p.url("/plain"), "x"); r.status != 200 {
 		t.Errorf("got %+v, want 200", r)
 	}
+
 	k.fail(k.nodes[1], decline)
 	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
 		k.elect(k.nodes[1], 3)
 		return hangUp(ctx)
 	}})
 	if r := do(t, client(t), "POST", p.url("/order"), "x"); r.header.Get("Dengine-Outcome") != "unknown" {
-		t.Errorf("after an upgrade of the program: got %+v, want the outcome unknown", r)
+		t.Errorf("replay declined by the new leader: got %+v, want outcome unknown", r)
 	}
 	k.once(t, "/order", 2)
 }
 
-// A write whose number was declined is not sent again after its client has left, because it could
-// overwrite the client's next write.
+// A write whose sequence number was declined must not be resent after the client disconnects,
+// because it could overwrite the client's next write.
 func TestDeclinedWriteEndsWithItsClient(t *testing.T) {
 	t.Parallel()
 	k, p := withRoutes(t)
@@ -160,10 +173,12 @@ func TestDeclinedWriteEndsWithItsClient(t *testing.T) {
 		problem(ctx, 421, "not_once", "not-applied")
 		return true
 	}})
+
 	if _, err := fmt.Fprint(c, "POST /order HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the write to end", func() bool { return p.Status().Requests.Writes == 1 })
+	eventually(t, "the write to finish", func() bool { return p.Status().Requests.Writes == 1 })
+
 	k.locked(func() {
 		if n := k.arrived["/order"]; n != 1 {
 			t.Errorf("the write was sent %d times, want 1", n)

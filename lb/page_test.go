@@ -14,19 +14,21 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-// The page is small, and loads nothing from other addresses.
 func TestPageFiles(t *testing.T) {
 	t.Parallel()
 	p := start(t, config(startNode(t, "n1")))
 	admin, c := "http://"+p.AdminAddr(), client(t)
+
 	page := do(t, c, "GET", admin+"/", "")
 	if page.status != 200 || !strings.HasPrefix(page.header.Get("Content-Type"), "text/html") {
 		t.Fatalf("got %+v, want status 200, HTML", page)
 	}
+
 	policy := page.header.Get("Content-Security-Policy")
 	if !strings.HasPrefix(policy, "default-src 'none'; ") || strings.Contains(policy, "unsafe") || strings.Contains(policy, "http") {
 		t.Errorf("the policy is %q, want default-src 'none', nothing unsafe and no URL", policy)
 	}
+
 	total := len(page.body)
 	files := regexp.MustCompile(`(?:src|href)="([^"]+)"`).FindAllStringSubmatch(page.body, -1)
 	for _, f := range files {
@@ -41,6 +43,7 @@ func TestPageFiles(t *testing.T) {
 	if len(files) < 3 || total > 200<<10 {
 		t.Errorf("the page: got %d files, %d bytes, want at least 3 files and at most 200 KiB", len(files), total)
 	}
+
 	for _, path := range []string{"/static/page.js", "/..%2fpage.go", "/page.go"} {
 		if r := do(t, c, "GET", admin+path, ""); r.status != 404 {
 			t.Errorf("%s: got %+v, want 404", path, r)
@@ -51,7 +54,7 @@ func TestPageFiles(t *testing.T) {
 	}
 }
 
-// message is a message of the page's event stream.
+// pageUpdate is one message in the live page's event stream.
 type message struct {
 	TCP    bool
 	Kind   string
@@ -61,7 +64,8 @@ type message struct {
 	Sample *struct{ Writes, Held int }
 }
 
-// watchPage opens an event stream. The returned function waits for the next message.
+// watchPage subscribes to the live page's event stream and returns a function that blocks until the
+// next message.
 func watchPage(t *testing.T, p *proxy) func() message {
 	t.Helper()
 	resp, err := client(t).Get("http://" + p.AdminAddr() + "/events")
@@ -69,6 +73,7 @@ func watchPage(t *testing.T, p *proxy) func() message {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = resp.Body.Close() })
+
 	lines := bufio.NewReader(resp.Body)
 	return func() message {
 		t.Helper()
@@ -81,6 +86,7 @@ func watchPage(t *testing.T, p *proxy) func() message {
 			if !ok {
 				continue
 			}
+
 			var m message
 			if err := json.Unmarshal([]byte(data), &m); err != nil {
 				t.Fatal(err)
@@ -90,8 +96,8 @@ func watchPage(t *testing.T, p *proxy) func() message {
 	}
 }
 
-// An open page gets a message about a new leader, and about writes. A page that is opened later
-// gets the history.
+// A connected viewer is told about the new leader and about writes. A viewer that connects later
+// sees the failover in the history.
 func TestPageShowsAFailover(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -101,9 +107,11 @@ func TestPageShowsAFailover(t *testing.T) {
 	next := watchPage(t, p)
 	for m := next(); m.Leader != "n1"; m = next() {
 	}
+
 	nodes[0].follow(2)
 	nodes[1].lead(2)
 	do(t, client(t), "PUT", p.url("/kv/a"), "x")
+
 	changed, wrote := false, 0
 	for !changed || wrote == 0 {
 		m := next()
@@ -114,16 +122,18 @@ func TestPageShowsAFailover(t *testing.T) {
 			wrote += m.Sample.Writes
 		}
 	}
+
 	before := watchPage(t, p)()
 	if n := len(before.Events); n == 0 || before.Events[n-1].From != "n1" {
-		t.Errorf("a page that is opened later gets %+v, want a last event from n1", before.Events)
+		t.Errorf("history = %+v, want it to end with the failover from n1", before.Events)
 	}
+
 	p.stop()
-	<-p.done // open pages do not delay the end
+	<-p.done // connected viewers must not delay shutdown
 }
 
-// The page calls a node by the name that it reports, although the settings have only its address.
-// Learning the name is no event.
+// The page shows the id that a node reports, even if it was configured only by address. Learning
+// the id must not show up as an event.
 func TestPageNamesNodes(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -134,17 +144,19 @@ func TestPageNamesNodes(t *testing.T) {
 	}
 	p := start(t, cfg)
 	p.settled(t, 3, "n2")
+
 	next := watchPage(t, p)
 	m := next()
 	for m.Leader == "" {
 		m = next()
 	}
 	if m.Leader != "n2" {
-		t.Errorf("the leader is called %q, want n2", m.Leader)
+		t.Errorf("leader = %q, want n2", m.Leader)
 	}
+
 	for _, e := range watchPage(t, p)().Events {
 		if e.Kind != "leader" {
-			t.Errorf("the history has %+v, want only the leader", e)
+			t.Errorf("history contains %+v, want only leader events", e)
 		}
 	}
 }
@@ -155,9 +167,11 @@ func TestViewersAreLimited(t *testing.T) {
 	for range 24 {
 		watchPage(t, p)()
 	}
+
 	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
-		t.Errorf("one more: got %+v, want 503 too_many_viewers", r)
+		t.Errorf("viewer over the limit: got %+v, want 503 too_many_viewers", r)
 	}
+
 	other := dialAs(t, newClient(t), p.AdminAddr())
 	write(t, other, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
 	if a, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || a.StatusCode != http.StatusOK {
@@ -165,7 +179,7 @@ func TestViewersAreLimited(t *testing.T) {
 	}
 }
 
-// launcher is a control socket that accepts and records all commands.
+// fakeLauncher serves a control socket and records the commands it receives.
 type launcher struct {
 	socket string
 	mu     sync.Mutex
@@ -176,6 +190,7 @@ func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.got = append(l.got, r.Method+" "+r.RequestURI)
+
 	for order, why := range map[string]string{"/start": "running", "/resume": "not_paused"} {
 		if strings.HasSuffix(r.URL.Path, order) {
 			w.WriteHeader(http.StatusConflict)
@@ -201,6 +216,7 @@ func startLauncher(t *testing.T) *launcher {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	srv := &http.Server{Handler: l}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(ln) }()
@@ -208,8 +224,8 @@ func startLauncher(t *testing.T) *launcher {
 	return l
 }
 
-// The buttons work only from the page itself, with the token. No request that a website can make a
-// browser send has the same effect.
+// The buttons must work only from the page itself, and only with the token. No cross-site request
+// may trigger them.
 func TestNoWebsitePressesButtons(t *testing.T) {
 	t.Parallel()
 	l := startLauncher(t)
@@ -218,8 +234,9 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 	p := start(t, cfg)
 	p.settled(t, 1, "")
 	_, port, _ := net.SplitHostPort(p.AdminAddr())
-	// press sends a request like a browser that shows a page of origin. host is the name that the
-	// browser uses for this machine.
+
+	// press sends the request that a browser would send from a page at origin, and returns the
+	// status code. host is the name under which the browser reaches this machine.
 	press := func(method, path, host, origin, site, token string) string {
 		head := method + " " + path + " HTTP/1.1\r\nHost: " + host + "\r\nConnection: close\r\nContent-Length: 0\r\n"
 		for name, value := range map[string]string{"Origin": origin, "Sec-Fetch-Site": site, "Authorization": token} {
@@ -227,34 +244,36 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 				head += name + ": " + value + "\r\n"
 			}
 		}
+
 		answer := raw(t, p.AdminAddr(), head+"\r\n")
 		if len(answer) < 12 {
 			t.Fatalf("%s %s: got %q, want a status line", method, path, answer)
 		}
 		return answer[9:12]
 	}
+
 	here, right := "localhost:"+port, "Bearer secret"
 	evil := "evil.example:" + port
 	for name, c := range map[string]struct{ method, path, host, origin, site, token, want string }{
-		"another website":              {"POST", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "403"},
-		"that knows the token":         {"POST", "/nodes/n1/kill", here, "http://evil.example", "cross-site", right, "403"},
-		"another port here":            {"POST", "/nodes/n1/kill", here, "http://localhost:1", "same-site", right, "403"},
-		"the same by https":            {"POST", "/nodes/n1/kill", here, "https://" + here, "cross-site", right, "403"},
-		"a sandboxed frame":            {"POST", "/nodes/n1/kill", here, "null", "cross-site", right, "403"},
-		"a name for this machine":      {"POST", "/nodes/n1/kill", evil, "http://" + evil, "same-origin", right, "403"},
-		"localhost in a longer name":   {"POST", "/nodes/n1/kill", "localhost.evil.example", "http://localhost.evil.example", "same-origin", right, "403"},
-		"an address in a longer name":  {"POST", "/nodes/n1/kill", "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", right, "403"},
-		"no origin":                    {"POST", "/nodes/n1/kill", here, "", "", right, "403"},
-		"this page by a link":          {"POST", "/nodes/n1/kill", here, "http://" + here, "none", right, "403"},
-		"no token":                     {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "", "403"},
-		"an empty token":               {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "Bearer ", "403"},
-		"a part of the token":          {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "Bearer secre", "403"},
-		"an image":                     {"GET", "/nodes/n1/kill", here, "", "same-origin", right, "405"},
-		"a preflight":                  {"OPTIONS", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "405"},
-		"another command":              {"POST", "/nodes/n1/remove", here, "http://" + here, "same-origin", right, "404"},
-		"no node":                      {"POST", "/nodes/lb/kill", here, "http://" + here, "same-origin", right, "404"},
-		"a way out of the path":        {"POST", "/nodes/..%2f..%2fdown%3f/kill", here, "http://" + here, "same-origin", right, "404"},
-		"a way out of the path, plain": {"POST", "/nodes/n1/../../down", here, "http://" + here, "same-origin", right, "404"},
+		"another website":         {"POST", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "403"},
+		"cross-site with token":   {"POST", "/nodes/n1/kill", here, "http://evil.example", "cross-site", right, "403"},
+		"another local port":      {"POST", "/nodes/n1/kill", here, "http://localhost:1", "same-site", right, "403"},
+		"different scheme":        {"POST", "/nodes/n1/kill", here, "https://" + here, "cross-site", right, "403"},
+		"a sandboxed frame":       {"POST", "/nodes/n1/kill", here, "null", "cross-site", right, "403"},
+		"DNS rebinding":           {"POST", "/nodes/n1/kill", evil, "http://" + evil, "same-origin", right, "403"},
+		"localhost as subdomain":  {"POST", "/nodes/n1/kill", "localhost.evil.example", "http://localhost.evil.example", "same-origin", right, "403"},
+		"IP address as subdomain": {"POST", "/nodes/n1/kill", "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", right, "403"},
+		"no origin":               {"POST", "/nodes/n1/kill", here, "", "", right, "403"},
+		"direct navigation":       {"POST", "/nodes/n1/kill", here, "http://" + here, "none", right, "403"},
+		"no token":                {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "", "403"},
+		"an empty token":          {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "Bearer ", "403"},
+		"truncated token":         {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "Bearer secre", "403"},
+		"an image":                {"GET", "/nodes/n1/kill", here, "", "same-origin", right, "405"},
+		"a preflight":             {"OPTIONS", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "405"},
+		"unknown command":         {"POST", "/nodes/n1/remove", here, "http://" + here, "same-origin", right, "404"},
+		"not a node":              {"POST", "/nodes/lb/kill", here, "http://" + here, "same-origin", right, "404"},
+		"encoded path traversal":  {"POST", "/nodes/..%2f..%2fdown%3f/kill", here, "http://" + here, "same-origin", right, "404"},
+		"path traversal":          {"POST", "/nodes/n1/../../down", here, "http://" + here, "same-origin", right, "404"},
 	} {
 		if got := press(c.method, c.path, c.host, c.origin, c.site, c.token); got != c.want {
 			t.Errorf("%s: status %s, want %s", name, got, c.want)
@@ -263,6 +282,7 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 			t.Errorf("%s: the launcher got %s, want no command", name, got)
 		}
 	}
+
 	for path, want := range map[string]string{
 		"/nodes/n1/kill":      "POST /processes/n1/kill",
 		"/nodes/n1/pause":     "POST /processes/n1/pause",
@@ -278,10 +298,11 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 			}
 		}
 	}
-	// A page with another name for this machine cannot read this page either.
+
+	// DNS rebinding must not allow another site to read the page either.
 	for _, path := range []string{"/", "/events"} {
 		if got := press("GET", path, evil, "", "same-origin", ""); got != "403" {
-			t.Errorf("%s by another name: got status %s, want 403", path, got)
+			t.Errorf("%s with an untrusted Host: got status %s, want 403", path, got)
 		}
 	}
 }

@@ -29,14 +29,14 @@ func (p *proxy) awaitReady(t testing.TB) {
 // awaitNotReady waits until /readyz fails for the given reason.
 func (p *proxy) awaitNotReady(t testing.TB, reason string) {
 	t.Helper()
-	eventually(t, "the problem "+reason, func() bool { return strings.Contains(p.Problem(), reason) })
+	eventually(t, "/readyz to report: "+reason, func() bool { return strings.Contains(p.Problem(), reason) })
 	if r := p.readyz(t); r.status != http.StatusServiceUnavailable || r.code() != "not_ready" {
 		t.Errorf("/readyz: got %+v, want 503 not_ready", r)
 	}
 }
 
-// The balancer becomes ready with the first leader. After that, only an outage that outlasts a normal
-// failover fails /readyz.
+// The balancer becomes ready once it has seen a leader. From then on, /readyz fails only if an
+// outage lasts longer than a normal failover.
 func TestReadyDuringAFailover(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -45,9 +45,11 @@ func TestReadyDuringAFailover(t *testing.T) {
 	if r := p.readyz(t); r.status != http.StatusServiceUnavailable {
 		t.Errorf("/readyz before the first leader: got %+v, want 503", r)
 	}
+
 	nodes[0].lead(2)
 	p.settled(t, 3, "n1")
 	p.awaitReady(t)
+
 	lost := time.Now()
 	nodes[0].follow(3)
 	p.awaitNotReady(t, "no leader")
@@ -56,8 +58,7 @@ func TestReadyDuringAFailover(t *testing.T) {
 	}
 }
 
-// If only the nodes' HTTP ports are blocked, the balancer notices that and recovers, both without any
-// client traffic.
+// The balancer should detect blocked HTTP ports, and their recovery, without any client traffic.
 func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 	t.Parallel()
 	for reason, blocked := range map[string]int{"no backend can serve reads": 3, "the leader cannot serve writes": 1} {
@@ -69,6 +70,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 			cfg.HoldTimeout = 100 * time.Millisecond
 			p := start(t, cfg)
 			p.settled(t, 3, "n1")
+
 			for _, n := range nodes[:blocked] {
 				n.isBlocked.Store(true)
 			}
@@ -80,6 +82,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 			if line := regexp.MustCompile(`dengine_lb_backend_(up|leader)\{.*"n1"\} 1`).FindString(metrics); line != "" {
 				t.Errorf("metrics contain %s, want 0", line)
 			}
+
 			for _, n := range nodes {
 				n.isBlocked.Store(false)
 			}
@@ -88,8 +91,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 	}
 }
 
-// For other services, a single request or connection that fails to connect starts the checks of the
-// port.
+// For other services, one failed dial is enough to start checking the client port.
 func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
 	t.Parallel()
 	for name, isTCP := range map[string]bool{"http": false, "tcp": true} {
@@ -109,6 +111,7 @@ func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
 			_ = ln.Close()
 			raw(t, p.Addr(), "GET / HTTP/1.0\r\n\r\n")
 			p.awaitNotReady(t, "the health port is responding but the client port is not")
+
 			ln, err = net.Listen("tcp", addr)
 			if err != nil {
 				t.Fatal(err)
@@ -178,7 +181,8 @@ func TestNotReadyOnceNodesRequireTLS(t *testing.T) {
 	})
 }
 
-// Attempts to connect count towards the hold timeout, and the error reports the real wait.
+// Time spent dialling counts towards the hold timeout, and the error reports how long the request
+// actually waited.
 func TestErrorReportsTheRealWait(t *testing.T) {
 	t.Parallel()
 	cfg := config(cluster(t)...)
@@ -190,6 +194,7 @@ func TestErrorReportsTheRealWait(t *testing.T) {
 	}
 	p := start(t, cfg)
 	p.settled(t, 3, "")
+
 	r := do(t, client(t), "GET", p.url("/kv/a"), "")
 	match := regexp.MustCompile(`within (\S+); the limit is 300ms \(--hold-timeout\)`).FindStringSubmatch(r.body)
 	if match == nil {
@@ -198,6 +203,7 @@ func TestErrorReportsTheRealWait(t *testing.T) {
 	if waited, err := time.ParseDuration(match[1]); err != nil || waited < 3*cfg.ConnectTimeout {
 		t.Errorf("the error reports a wait of %s, want at least three connect timeouts", match[1])
 	}
+
 	for _, be := range p.Status().Backends {
 		if be.Requests != 1 {
 			t.Errorf("%s had %d attempts, want 1", be.ID, be.Requests)

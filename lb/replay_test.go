@@ -16,8 +16,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// If a leader dies with a write, the next leader gets the write under the same number, and the
-// client sees no error.
+// If the leader dies during a write, the write is replayed on the next leader with the same
+// sequence number and the client sees no error.
 func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]func(func(*fasthttp.RequestCtx) bool) fault{
@@ -32,11 +32,13 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 				k.elect(k.nodes[1], 3)
 				return hangUp(ctx)
 			}))
+
 			r := do(t, client(t), "PUT", p.url("/kv/a"), strings.Repeat("x", 20_000))
 			if r.status != 200 || r.body != "/kv/a" || r.header.Get("Dengine-Sequence") != "" || r.header.Get("Dengine-Outcome") != "" {
 				t.Errorf("got %+v, want status 200, body /kv/a, no Dengine-Sequence, no Dengine-Outcome", r)
 			}
 			k.once(t, "/kv/a", 2)
+
 			if s := p.Status(); s.Session.Doubts != 1 || s.Session.Replays == 0 || s.Session.InFlight != 0 || s.Requests.WritesInDoubt != 0 {
 				t.Errorf("session: got %+v, %d answered as unknown, want 1 doubt, some replays, nothing in flight and none unknown", s.Session, s.Requests.WritesInDoubt)
 			}
@@ -44,7 +46,6 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 	}
 }
 
-// If a leader reports an unknown outcome, the write is sent again.
 func TestUnknownOutcomeIsAskedForAgain(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -57,16 +58,18 @@ func TestUnknownOutcomeIsAskedForAgain(t *testing.T) {
 		}
 		return true
 	}})
+
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
 		t.Errorf("got %+v, want status 200, body /kv/a", r)
 	}
 	k.once(t, "/kv/a", 2)
 }
 
-// A write does not accept the response to another request.
+// A response that does not echo the write's sequence number is discarded, and the write is
+// replayed.
 func TestWriteRejectsOtherResponses(t *testing.T) {
 	t.Parallel()
-	for name, number := range map[string]string{"a read's": "", "another write's": "999"} {
+	for name, number := range map[string]string{"no sequence number": "", "wrong sequence number": "999"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			k := startKeepers(t)
@@ -80,9 +83,11 @@ func TestWriteRejectsOtherResponses(t *testing.T) {
 				}
 				return true
 			}})
+
 			cfg := config(k.nodes...)
-			lb.Tune(&cfg).MuxFrom = 0 // without a mux: see TestMuxRejectsOtherResponses
+			lb.Tune(&cfg).MuxFrom = 0 // TestMuxRejectsMismatchedResponses covers muxes
 			p := k.start(t, cfg)
+
 			if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
 				t.Errorf("got %+v, want status 200, body /kv/a", r)
 			}
@@ -91,7 +96,8 @@ func TestWriteRejectsOtherResponses(t *testing.T) {
 	}
 }
 
-// Writes leave a leader that hangs as soon as there is another one, and do not wait for a timeout.
+// Writes stuck on a hung leader are replayed as soon as a new leader appears, without waiting for a
+// timeout.
 func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 	t.Parallel()
 	for name, executed := range map[string]bool{"executed": true, "not executed": false} {
@@ -107,21 +113,25 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 			} else {
 				k.fail(k.nodes[0], fault{before: hang})
 			}
+
 			cfg := config(k.nodes...)
-			cfg.BackendTimeout, lb.Tune(&cfg).MuxFrom = 10*deadline, 0 // each write has its own connection
+			cfg.BackendTimeout, lb.Tune(&cfg).MuxFrom = 10*deadline, 0 // one connection per write
 			p := k.start(t, cfg)
+
 			var answers []<-chan reply
 			for i := range 20 {
 				answers = append(answers, async(client(t), "PUT", p.url(fmt.Sprintf("/kv/%d", i)), "x"))
 			}
 			eventually(t, "the writes to hang", func() bool { return hung.Load() == 20 })
-			k.nodes[1].lead(3) // n1 continues to report that it leads in term 2
+
+			k.nodes[1].lead(3) // n1 still claims to be the leader in term 2
 			for i, ch := range answers {
 				if r := await(t, ch); r.status != 200 {
 					t.Errorf("got %+v, want status 200", r)
 				}
 				k.once(t, fmt.Sprintf("/kv/%d", i), 2)
 			}
+
 			if s := p.Status().Session; s.BrokenOff != 20 || s.Doubts != 20 || s.InFlight != 0 {
 				t.Errorf("session: got %+v, want 20 broken off, 20 doubts and nothing in flight", s)
 			}
@@ -129,7 +139,7 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 	}
 }
 
-// The hold timeout of a write that hangs at a leader begins with the loss of that leader.
+// For a write stuck on a hung leader, the hold timeout restarts when that leader is lost.
 func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -138,21 +148,23 @@ func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
 	var began atomic.Int64
 	k.fail(k.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { began.Store(time.Now().UnixNano()); <-release; return true }})
 	cfg := config(k.nodes...)
-	cfg.HoldTimeout = 6 * time.Second // half of it is for the first attempt
+	cfg.HoldTimeout = 6 * time.Second // the first attempt is limited to half of this
 	p := k.start(t, cfg)
+
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
-	eventually(t, "the hold time to be over", func() bool {
+	eventually(t, "the hold timeout to pass", func() bool {
 		at := began.Load()
 		return at > 0 && time.Since(time.Unix(0, at)) > 2*cfg.HoldTimeout
 	})
+
 	k.nodes[1].lead(3)
 	if r := await(t, answer); r.status != 200 {
 		t.Errorf("got %+v, want status 200", r)
 	}
-	k.once(t, "/kv/a", 3) // the second attempt went to the leader that hangs
+	k.once(t, "/kv/a", 3) // the second attempt also went to the hung leader
 }
 
-// Only another leader breaks off writes, and only those with sequence numbers.
+// A write is aborted only if it has a sequence number and a different node becomes the leader.
 func TestBreakingOffSparesOtherWrites(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -160,10 +172,10 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 		deduplicates bool
 		elect        func(*keepers)
 	}{
-		"without a number":   {func(*lb.Config) {}, false, func(k *keepers) { k.nodes[1].lead(3) }},
+		"no sequence number": {func(*lb.Config) {}, false, func(k *keepers) { k.nodes[1].lead(3) }},
 		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(k *keepers) { k.nodes[1].lead(3) }},
-		"the same leader":    {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].lead(3) }},
-		"no leader for once": {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].follow(3); k.nodes[0].lead(4) }},
+		"leader re-elected":  {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].lead(3) }},
+		"briefly leaderless": {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].follow(3); k.nodes[0].lead(4) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -174,6 +186,7 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			for _, n := range k.nodes {
 				n.set(func(r *healthcheck.Report) { r.Deduplicates = c.deduplicates })
 			}
+
 			cfg := config(k.nodes...)
 			c.change(&cfg)
 			p := start(t, cfg)
@@ -181,11 +194,13 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			if c.deduplicates {
 				p.session(t, "open")
 			}
+
 			answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 			eventually(t, "the write to hang", func() bool { return hung.Load() == 1 })
 			c.elect(k)
 			eventually(t, "the election to be seen", func() bool { return p.Status().Term > 2 })
 			close(release)
+
 			if r := await(t, answer); r.status != 200 || r.body != "/kv/a" {
 				t.Errorf("got %+v, want status 200, body /kv/a", r)
 			}
@@ -204,7 +219,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 		cluster func(*keepers)
 	}{
 		"streamed": {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*keepers) {}},
-		"not kept": {func(*lb.Config) {}, func(k *keepers) {
+		"no deduplication": {func(*lb.Config) {}, func(k *keepers) {
 			for _, n := range k.nodes {
 				n.set(func(r *healthcheck.Report) { r.Deduplicates = false })
 			}
@@ -218,10 +233,12 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 			c.config(&cfg)
 			p := start(t, cfg)
 			p.settled(t, 3, "n1")
+
 			k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
 				k.elect(k.nodes[1], 3)
 				return hangUp(ctx)
 			}})
+
 			r := do(t, client(t), "PUT", p.url("/kv/a"), "xyz")
 			if r.status != 502 || r.code() != "backend_broken" || r.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("got %+v, want status 502, code backend_broken, Dengine-Outcome: unknown", r)
@@ -236,7 +253,6 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 	}
 }
 
-// A write in doubt waits for a leader that executes each number once.
 func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -246,17 +262,20 @@ func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 		k.elect(k.nodes[1], 3)
 		return hangUp(ctx)
 	}})
+
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 	p.settled(t, 3, "n2")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", p.url("/kv/b"), "x"); r.status != 200 {
-		t.Errorf("a write that is not in doubt got %+v", r)
+		t.Errorf("new write: got %+v, want 200", r)
 	}
+
 	k.elect(k.nodes[2], 4)
 	if r := await(t, answer); r.status != 200 {
 		t.Errorf("got %+v, want status 200", r)
 	}
 	k.once(t, "/kv/a", 2)
+
 	k.locked(func() {
 		if k.plain["/kv/b"] != 1 {
 			t.Error("a backend that does not support numbers received one")
@@ -264,29 +283,28 @@ func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 	})
 }
 
-// The client of a write in doubt never gets the outcome not-applied, even if later nodes reject the
-// write.
+// A write in doubt must never be reported as not-applied, even if later leaders reject it.
 func TestDoubtEndsAsUnknown(t *testing.T) {
 	t.Parallel()
 	refusing := func(code string) func(ctx *fasthttp.RequestCtx) bool {
 		return func(ctx *fasthttp.RequestCtx) bool { problem(ctx, 503, code, "not-applied"); return true }
 	}
 	for name, c := range map[string]struct {
-		next   func(*keepers) // what n2 does with the write; nil: n2 does not lead
+		next   func(*keepers) // configures n2; if nil, n2 never becomes the leader
 		status int
 		code   string
-		breaks bool // attempts at n2 bring no valid response
+		breaks bool // attempts on n2 fail without a valid response
 	}{
 		"no leader":  {nil, 504, "outcome_unknown", false},
 		"overloaded": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("overloaded")}) }, 504, "outcome_unknown", false},
 		"not leader": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("not_leader")}) }, 504, "outcome_unknown", false},
-		"dies as well": {func(k *keepers) {
+		"next leader also dies": {func(k *keepers) {
 			k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { k.nodes[1].follow(4); return hangUp(ctx) }})
 		}, 504, "outcome_unknown", true},
-		"speaks of no number": {func(k *keepers) {
+		"sequence number not echoed": {func(k *keepers) {
 			k.fail(k.nodes[1], fault{after: func(ctx *fasthttp.RequestCtx) bool { ctx.Response.Header.Del("Dengine-Sequence"); return true }})
 		}, 504, "outcome_unknown", true},
-		"refuses for good": {func(k *keepers) {
+		"permanent rejection": {func(k *keepers) {
 			k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { problem(ctx, 413, "body_too_large", "not-applied"); return true }})
 		}, 413, "body_too_large", false},
 	} {
@@ -294,10 +312,11 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 			t.Parallel()
 			k := startKeepers(t)
 			cfg := config(k.nodes...)
-			if c.status == 504 { // the write waits until the hold timeout
+			if c.status == 504 { // these cases wait for the hold timeout
 				cfg.HoldTimeout = 2 * time.Second
 			}
 			p := k.start(t, cfg)
+
 			k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
 				k.nodes[0].follow(3)
 				if c.next != nil {
@@ -306,13 +325,16 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 				}
 				return hangUp(ctx)
 			}})
+
 			r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
-			// If the hold timeout expires during an attempt that breaks, the error names that cause.
+			// If the hold timeout expires during a failing attempt, the client sees that attempt's
+			// error instead.
 			endsInAttempt := c.breaks && r.status == 502 && r.code() == "backend_broken"
 			isExpected := endsInAttempt || (r.status == c.status && r.code() == c.code)
 			if !isExpected || len(r.header.Values("Dengine-Outcome")) != 1 || r.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("got %+v, want status %v, code %v, one outcome header, Dengine-Outcome: unknown", r, c.status, c.code)
 			}
+
 			if s := p.Status().Session; s.InFlight != 0 || s.Doubts != 1 {
 				t.Errorf("session: got %+v, want 1 doubt and nothing in flight", s)
 			}
@@ -320,7 +342,7 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 	}
 }
 
-// A refusal does not end the doubt, and the write continues to wait.
+// A rejected replay leaves the write in doubt, so the balancer keeps retrying.
 func TestDoubtOutlastsRefusals(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -337,14 +359,15 @@ func TestDoubtOutlastsRefusals(t *testing.T) {
 		k.elect(k.nodes[1], 3)
 		return hangUp(ctx)
 	}})
+
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.header.Get("Dengine-Outcome") != "" {
 		t.Errorf("got %+v, want status 200, no Dengine-Outcome", r)
 	}
 	k.once(t, "/kv/a", 5)
 }
 
-// If a client leaves while its write waits for another attempt, the write is not sent, and its
-// number is freed.
+// If the client disconnects while its write is waiting to be replayed, the write is dropped and its
+// sequence number is released.
 func TestLeavingEndsADoubt(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -353,12 +376,15 @@ func TestLeavingEndsADoubt(t *testing.T) {
 		k.nodes[0].follow(3)
 		return hangUp(ctx)
 	}})
+
 	conn := dial(t, p.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	eventually(t, "the write to be held", func() bool { s := p.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 && s.Leader == "" })
+
 	_ = conn.Close()
-	k.elect(k.nodes[1], 4) // at the same time: the client is checked before the write is sent
-	eventually(t, "its end", func() bool { s := p.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
+	k.elect(k.nodes[1], 4) // no need to wait, since the balancer checks for a disconnect before replaying
+	eventually(t, "the write to be dropped", func() bool { s := p.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
+
 	k.locked(func() {
 		if k.arrived["/kv/a"] != 1 || k.executed["/kv/a"] != 0 {
 			t.Errorf("the write arrived %d times and was executed %d times, want 1 and 0", k.arrived["/kv/a"], k.executed["/kv/a"])
@@ -366,7 +392,8 @@ func TestLeavingEndsADoubt(t *testing.T) {
 	})
 }
 
-// A client that has closed its sending half counts as gone, but its response must be correct.
+// A client that half-closes its connection is treated as disconnected, but must still be told that
+// the outcome is unknown.
 func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -375,25 +402,28 @@ func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 		k.nodes[0].follow(3)
 		return hangUp(ctx)
 	}})
+
 	conn := dial(t, p.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	eventually(t, "the write to be held", func() bool { s := p.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 })
 	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := io.ReadAll(conn)
 	if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 504") || !strings.Contains(string(got), "Dengine-Outcome: unknown") {
 		t.Errorf("half-closed client in doubt: got %q, %v, want 504 with outcome unknown", got, err)
 	}
 }
 
-// Many clients write while one leader after another fails in different ways. Each write gets a
-// response, and is executed once.
+// Many clients write concurrently while successive leaders fail in different ways. Every write must
+// succeed and be executed exactly once.
 func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
-	k.locked(func() { k.slots = 4 }) // small, so that writes have to wait for numbers
+	k.locked(func() { k.slots = 4 }) // few enough that writes have to wait for a slot
 	p := k.start(t, config(k.nodes...))
+
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	kinds := []func(*fasthttp.RequestCtx) bool{
@@ -405,6 +435,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 			return true
 		},
 	}
+
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
 	wg.Go(func() {
@@ -420,6 +451,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 				k.elect(k.nodes[0], term)
 				return
 			}
+
 			kind := kinds[rand.IntN(len(kinds))]
 			k.fail(k.nodes[lead], []fault{{before: kind}, {after: kind}}[rand.IntN(2)])
 			old := k.nodes[lead]
@@ -431,6 +463,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 			}
 		}
 	})
+
 	const clients = 32
 	each := repetitions(12)
 	var writers sync.WaitGroup
@@ -448,6 +481,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	writers.Wait()
 	close(stop)
 	wg.Wait()
+
 	k.locked(func() {
 		for w := range clients {
 			for i := range each {
@@ -457,6 +491,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 			}
 		}
 	})
+
 	s := p.Status()
 	if s.Session.InFlight != 0 || s.Session.Replays == 0 || s.Session.BrokenOff == 0 {
 		t.Errorf("session: got %+v, want some replays, some broken off and nothing in flight", s.Session)
@@ -464,17 +499,18 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	t.Logf("%+v", s.Session)
 }
 
-// If a write is lost without an error, it is sent again, and neither its client nor others get an
-// error.
+// A write that is silently lost is replayed without causing errors for any client.
 func TestLostWriteIsSentAgain(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
-		t.Skip("the test sends 1,200 writes, one after the other")
+		t.Skip("the test sends 1,200 sequential writes")
 	}
+
 	k := startKeepers(t)
 	cfg := config(k.nodes...)
 	cfg.BackendTimeout, cfg.HoldTimeout = 9*time.Second, 3*time.Second // the same ratio as the defaults, 30 s and 10 s
 	p := k.start(t, cfg)
+
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	var hung atomic.Int64
@@ -485,6 +521,7 @@ func TestLostWriteIsSentAgain(t *testing.T) {
 		}
 		return false
 	}})
+
 	lost := async(client(t), "PUT", p.url("/kv/lost"), "x")
 	eventually(t, "the write to hang", func() bool { return hung.Load() > 0 })
 	c := client(t)
@@ -494,6 +531,7 @@ func TestLostWriteIsSentAgain(t *testing.T) {
 			break
 		}
 	}
+
 	if r := await(t, lost); r.status != 200 {
 		t.Errorf("the lost write got %+v, want 200", r)
 	}

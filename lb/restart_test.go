@@ -11,16 +11,17 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-// stopForSuccessor begins the drain of a balancer that expects a successor. The drain timeout must be
-// longer than the test, unless the test waits for its end.
+// stopForSuccessor starts a handover and waits for the drain to begin. Use a drain timeout longer
+// than the test unless the test expects it to expire.
 func (p *proxy) stopForSuccessor(t *testing.T) {
 	t.Helper()
 	p.ExpectSuccessor()
 	p.stop()
-	eventually(t, "the drain", func() bool { return p.Status().Draining })
+	eventually(t, "the drain to start", func() bool { return p.Status().Draining })
 }
 
-// upgrading is a backend that accepts each upgrade, and answers other requests after their bodies.
+// serveUpgrades is a backend handler that accepts every upgrade. It responds to other requests once
+// it has read their body.
 func upgrading(c net.Conn, r *bufio.Reader) {
 	for {
 		req, _, err := readRequest(r)
@@ -31,11 +32,12 @@ func upgrading(c net.Conn, r *bufio.Reader) {
 		if req.Header.Get("Upgrade") != "" {
 			response = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
 		}
-		_, _ = io.WriteString(c, response) // the next read fails too
+		_, _ = io.WriteString(c, response) // on error, the next read fails too
 	}
 }
 
-// Before a restart, new connections are served while an upload gets its time. A tunnel delays nothing.
+// During a handover, the balancer keeps serving new connections while it waits for an upload to
+// finish. Tunnels do not delay shutdown.
 func TestHandOverServesNewConnections(t *testing.T) {
 	t.Parallel()
 	p := startBefore(t, rawBackend(t, upgrading), func(cfg *lb.Config) { cfg.DrainTimeout = 3 * deadline })
@@ -44,7 +46,7 @@ func TestHandOverServesNewConnections(t *testing.T) {
 	expect(t, bufio.NewReader(tunnel), "HTTP/1.1 101")
 	upload := dial(t, p.Addr())
 	write(t, upload, "PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na")
-	eventually(t, "two requests", func() bool { return p.Status().Requests.InFlight == 2 })
+	eventually(t, "both requests to arrive", func() bool { return p.Status().Requests.InFlight == 2 })
 
 	p.stopForSuccessor(t)
 	for range 20 {
@@ -52,6 +54,7 @@ func TestHandOverServesNewConnections(t *testing.T) {
 			t.Fatalf("new connection during the drain: got %+v, want 200", r)
 		}
 	}
+
 	write(t, upload, "b")
 	if r := readResponse(t, bufio.NewReader(upload), "PUT"); r.status != 200 {
 		t.Errorf("upload: got %+v, want 200", r)
@@ -62,12 +65,13 @@ func TestHandOverServesNewConnections(t *testing.T) {
 	}
 }
 
-// The drain timeout ends a request that never ends by itself.
+// A request that never completes is aborted when the drain timeout expires.
 func TestHandOverEndsAtTheDrainTimeout(t *testing.T) {
 	t.Parallel()
 	p := startBefore(t, rawBackend(t, upgrading), func(cfg *lb.Config) { cfg.DrainTimeout = 50 * time.Millisecond })
 	write(t, dial(t, p.Addr()), "PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na")
-	eventually(t, "the upload", func() bool { return p.Status().Requests.InFlight == 1 })
+	eventually(t, "the upload to start", func() bool { return p.Status().Requests.InFlight == 1 })
+
 	p.stopForSuccessor(t)
 	p.ended(t)
 	if !errors.Is(p.err, lb.ErrDrain) {
@@ -75,7 +79,7 @@ func TestHandOverEndsAtTheDrainTimeout(t *testing.T) {
 	}
 }
 
-// With TCP, both ports serve new connections while an old one is open.
+// In TCP mode, both ports keep accepting connections as long as an older connection is open.
 func TestHandOverServesNewTCPConnections(t *testing.T) {
 	t.Parallel()
 	var replicas string
@@ -87,6 +91,7 @@ func TestHandOverServesNewTCPConnections(t *testing.T) {
 	if got := old.ask(); got != "a" {
 		t.Fatalf("response = %q, want a", got)
 	}
+
 	p.stopForSuccessor(t)
 	for range 10 {
 		for _, addr := range []string{p.Addr(), replicas} {
@@ -97,12 +102,13 @@ func TestHandOverServesNewTCPConnections(t *testing.T) {
 			_ = s.Close()
 		}
 	}
+
 	_ = old.Close()
 	p.ended(t)
 }
 
-// A complete write that arrives just before the ports close gets its response, although it takes longer
-// than a short request. Cutting it off would leave its outcome unknown.
+// A write that is fully received just before the ports close is allowed to exceed
+// shortRequestTimeout, because aborting it would leave its outcome unknown.
 func TestHandOverFinishesASlowWrite(t *testing.T) {
 	t.Parallel()
 	const backendTime = 1500 * time.Millisecond
@@ -113,10 +119,12 @@ func TestHandOverFinishesASlowWrite(t *testing.T) {
 		}
 	}
 	p := startBefore(t, rawBackend(t, slow), func(cfg *lb.Config) { cfg.DrainTimeout = 10 * time.Millisecond })
-	do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", "") // the drain has begun, and the ports are still open
+
+	do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", "") // start draining but leave the ports open
 	c := dial(t, p.Addr())
 	write(t, c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
-	eventually(t, "the write", func() bool { return p.Status().Requests.InFlight == 1 })
+	eventually(t, "the write to arrive", func() bool { return p.Status().Requests.InFlight == 1 })
+
 	p.stopForSuccessor(t)
 	if r := readResponse(t, bufio.NewReader(c), "POST"); r.status != 200 {
 		t.Errorf("write: got %+v, want 200", r)

@@ -20,9 +20,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// withAndWithoutTLS runs a test twice. The test calls its argument to start a balancer in front of
-// a scripted backend, whose connections are plain in one run and have TLS in the other. So have those
-// of proxy.connect.
+// withAndWithoutTLS runs test twice, once in plaintext and once with TLS. The test calls start to
+// put a balancer in front of a raw backend handler. TLS applies both to backend connections and to
+// those opened with testBalancer.connect.
 func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve func(net.Conn, *bufio.Reader)) *proxy)) {
 	for _, hasTLS := range []bool{false, true} {
 		t.Run(fmt.Sprint("TLS=", hasTLS), func(t *testing.T) {
@@ -38,12 +38,14 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve fu
 						serve(c, r)
 					}
 				})
+
 				cfg := foreign(t, addr)
 				if hasTLS {
 					cfg.Backends = []lb.Backend{{HTTP: "https://" + addr, Health: cfg.Backends[0].Health}}
 					cfg.Certs = filepath.Join(dir, "lb")
 					cfg.TLS = "both"
 				}
+
 				p := start(t, cfg)
 				if hasTLS {
 					ca, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
@@ -61,27 +63,27 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve fu
 
 const homePage = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nhome"
 
-// A connection is not reused after the backend has sent anything that no request asked for.
-// Otherwise, the next client would get those bytes as its response, or 502.
+// A connection must not be reused after the backend has sent unsolicited data. Otherwise, the next
+// client would receive that data as its response, or a 502.
 func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 	t.Parallel()
 	const forged = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
 	const head = "HTTP/1.1 200 OK\r\nContent-Length: 44\r\n\r\n"
 	for name, misbehave := range map[string]func(c net.Conn, hasResponded <-chan struct{}){
-		"a body behind the head": func(c net.Conn, _ <-chan struct{}) {
+		"body sent with the headers": func(c net.Conn, _ <-chan struct{}) {
 			_, _ = io.WriteString(c, head+forged)
 		},
-		"a body in a write of its own": func(c net.Conn, _ <-chan struct{}) {
+		"body in a separate write": func(c net.Conn, _ <-chan struct{}) {
 			_, _ = io.WriteString(c, head)
 			_, _ = io.WriteString(c, forged)
 		},
-		"a body while the connection is idle": func(c net.Conn, hasResponded <-chan struct{}) {
+		"body on an idle connection": func(c net.Conn, hasResponded <-chan struct{}) {
 			_, _ = io.WriteString(c, head)
 			<-hasResponded
 			_, _ = io.WriteString(c, forged)
 			harness.WaitForDelivery(t, c)
 		},
-		"the end of the stream, with TLS only as close_notify": func(c net.Conn, hasResponded <-chan struct{}) {
+		"half-close or TLS close_notify": func(c net.Conn, hasResponded <-chan struct{}) {
 			_, _ = io.WriteString(c, head)
 			<-hasResponded
 			_ = c.(interface{ CloseWrite() error }).CloseWrite()
@@ -107,19 +109,21 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 						close(hasMisbehaved)
 					}
 				})
+
 				do(t, client(t), "HEAD", p.url("/file"), "")
 				close(hasResponded)
 				<-hasMisbehaved
+
 				if r := do(t, client(t), "POST", p.url("/"), ""); r.body != "home" {
-					t.Errorf("the next client gets %d %q, want the home page", r.status, r.body)
+					t.Errorf("the next client received %d %q, want the home page", r.status, r.body)
 				}
 			})
 		})
 	}
 }
 
-// A backend takes each later request on a connection for that of the user who has logged in on it.
-// No such connection is used again. A login that concerns one request does not cost the connection.
+// Schemes such as NTLM authenticate the whole connection, so reusing it would let the next client
+// inherit the login. Per-request authentication does not prevent reuse.
 func TestConnectionWithALoginIsNotReused(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
@@ -130,6 +134,7 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 				if err != nil {
 					return
 				}
+
 				head := "HTTP/1.1 200 OK\r\n" + cmp.Or(req.Header.Get("Respond-With"), "A: b")
 				if req.URL.Path == "/visit" {
 					fmt.Fprintf(c, "%s\r\nContent-Length: %d\r\n\r\n%s", head, len(user), user)
@@ -143,8 +148,10 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 				}
 			}
 		})
+
 		c := client(t)
 		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return p.connect(t), nil }
+
 		for _, login := range [][]string{
 			{"Authorization", "NTLM abc"},
 			{"Authorization", "negotiate abc"},
@@ -156,19 +163,20 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 			for _, path := range []string{"/short", "/streamed"} {
 				do(t, c, "GET", p.url(path), "", login...)
 				if got := do(t, c, "GET", p.url("/visit"), "").body; got != "none" {
-					t.Fatalf("after %q, a visitor has the login of %s", login, got)
+					t.Fatalf("after %q, the next request inherited the login from %s", login, got)
 				}
 			}
 		}
+
 		do(t, c, "GET", p.url("/short"), "", "Authorization", "Bearer NTLM")
 		if got := do(t, c, "GET", p.url("/visit"), "").body; got != "/short" {
-			t.Errorf("after a bearer token, the user of the connection = %q, want /short", got)
+			t.Errorf("after a bearer token, connection's user = %q, want /short (connection reused)", got)
 		}
 	})
 }
 
-// Some servers, such as Python's http.server, read a body only if the handler asks for it, and take
-// it for the next request otherwise. The next client must not get the response to that request.
+// Some servers, such as Python's http.server, parse a body as the next request if the handler does
+// not read it. The response to that smuggled request must not reach the next client.
 func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
@@ -179,25 +187,26 @@ func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
 					return
 				}
 				if req.URL.Path == "/hidden" {
-					_, _ = r.Peek(1) // the response takes until the next request arrives
+					_, _ = r.Peek(1) // delay the response until the next request arrives
 				}
 				fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nPath: %s\r\nContent-Length: 0\r\n\r\n", req.URL.Path)
 			}
 		})
+
 		const hidden = "GET /hidden HTTP/1.1\r\nHost: a\r\n\r\n"
 		c := client(t)
 		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return p.connect(t), nil }
 		for _, method := range []string{"GET", "HEAD", "DELETE", "OPTIONS"} {
 			do(t, c, method, p.url("/"), hidden)
 			if got := do(t, c, "GET", p.url("/visit"), "").header.Get("Path"); got != "/visit" {
-				t.Fatalf("after %s with a body, a visitor gets the response for %s", method, got)
+				t.Fatalf("after %s with a body, GET /visit received the response for %s", method, got)
 			}
 		}
 	})
 }
 
-// A backend refuses an upload, and neither reads it nor closes the connection. The client gets the
-// refusal at once, and not after the backend timeout.
+// The backend rejects an upload without reading it or closing the connection. The client should
+// receive the rejection immediately rather than after the backend timeout.
 func TestRefusalOfAnUnreadUpload(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
@@ -207,7 +216,8 @@ func TestRefusalOfAnUnreadUpload(t *testing.T) {
 				<-t.Context().Done()
 			}
 		})
-		const size = 64 << 20 // more than the buffers of two connections hold
+
+		const size = 64 << 20 // too large for the socket buffers of both connections
 		c := p.connect(t)
 		write(t, c, fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
 		go func() {
@@ -218,6 +228,7 @@ func TestRefusalOfAnUnreadUpload(t *testing.T) {
 				}
 			}
 		}()
+
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil || resp.StatusCode != 403 {
 			t.Errorf("response = %+v, %v; want status 403", resp, err)

@@ -18,25 +18,28 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	k := startKeepers(t)
 	p := k.start(t, config(k.nodes...))
 	c := client(t)
-	// The balancer replaces the deduplication id that a client sends.
+
+	// The balancer must overwrite a client-supplied session and sequence number.
 	r := do(t, c, "PUT", p.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7")
 	if r.status != 200 || r.body != "/kv/a" {
 		t.Fatalf("got %+v, want status 200, body /kv/a", r)
 	}
 	for name := range r.header {
 		if strings.EqualFold(name, "Dengine-Sequence") || strings.EqualFold(name, "Dengine-Session") {
-			t.Errorf("the client got the header %s", name)
+			t.Errorf("internal header %s leaked to the client", name)
 		}
 	}
+
 	do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100_000))
 	do(t, c, "DELETE", p.url("/kv/c"), "")
 	k.locked(func() {
 		for path, want := range map[string]string{"/kv/a": " 1", "/kv/b": " 1025", "/kv/c": " 2049"} {
 			if k.numbers[path][k.opened[0]+want] != 1 {
-				t.Errorf("%s arrived under %v, want %q once", path, k.numbers[path], k.opened[0]+want)
+				t.Errorf("%s: sequence numbers = %v, want %q once", path, k.numbers[path], k.opened[0]+want)
 			}
 		}
 	})
+
 	if s := p.Status().Session; s.State != "open" || s.InFlight != 0 || s.Replays != 0 || s.Doubts != 0 {
 		t.Errorf("session: got %+v, want it open, with nothing in flight, no replays and no doubts", s)
 	}
@@ -47,12 +50,14 @@ func TestClientsHaveNoSessions(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
 	p := k.start(t, config(k.nodes...))
+
 	for _, method := range []string{"DELETE", "PUT", "POST"} {
 		r := do(t, client(t), method, p.url("/dengine/session"), "", "Dengine-Session", "new")
 		if r.status == 200 {
-			t.Errorf("%s: got %+v, want a refusal", method, r)
+			t.Errorf("%s: got %+v, want an error status", method, r)
 		}
 	}
+
 	k.locked(func() {
 		if len(k.closed) != 0 || len(k.opened) != 1 || len(k.renewed) != 0 {
 			t.Errorf("sessions: got %d opened, %d closed, %d renewed, want 1, 0 and 0", len(k.opened), len(k.closed), len(k.renewed))
@@ -65,13 +70,15 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	k := startKeepers(t)
 	k.locked(func() { k.timeout = 90 })
 	cfg := config(k.nodes...)
-	lb.Tune(&cfg).SessionCloseTimeout = deadline // the default may pass before the request is sent
+	lb.Tune(&cfg).SessionCloseTimeout = deadline // the default could expire before the request is even sent
 	p := k.start(t, cfg)
+
 	do(t, client(t), "PUT", p.url("/kv/a"), "x")
-	eventually(t, "renewals", func() (done bool) {
+	eventually(t, "three session renewals", func() (done bool) {
 		k.locked(func() { done = k.renewed[k.opened[len(k.opened)-1]] >= 3 })
 		return done
 	})
+
 	p.stop()
 	p.ended(t)
 	k.locked(func() {
@@ -79,7 +86,8 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 			t.Errorf("opened sessions %v and closed %v, want the same one", k.opened, k.closed)
 		}
 	})
-	// After a restart, the balancer has another session.
+
+	// A restarted balancer opens a new session.
 	again := k.start(t, config(k.nodes...))
 	do(t, client(t), "PUT", again.url("/kv/a"), "x")
 	k.locked(func() {
@@ -98,12 +106,14 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	p := start(t, cfg)
 	p.settled(t, 3, "n1")
 	p.session(t, "opening")
+
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the write to arrive", func() bool { return p.Status().Requests.InFlight == 1 })
 	close(slow)
 	if r := await(t, answer); r.status != 200 {
 		t.Fatalf("got %+v, want status 200", r)
 	}
+
 	k.locked(func() {
 		if len(k.numbers["/kv/a"]) != 1 {
 			t.Error("the write was sent without a number")
@@ -140,8 +150,8 @@ func TestWriteKeepsDeduplicationAfterTransientSessionFailure(t *testing.T) {
 	}
 }
 
-// If there is no session when the hold timeout is over, or none is to be expected, writes are sent
-// without a number.
+// Writes are sent without a sequence number if no session opens within the hold timeout, or if none
+// is expected to open.
 func TestWriteGoesWithoutASession(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -149,7 +159,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 		state  string
 	}{
 		"slow": {func(k *keepers) { k.slowOpen = make(chan struct{}) }, "opening"},
-		"no room": {func(k *keepers) {
+		"disk nearly full": {func(k *keepers) {
 			k.nodes[0].answer(func(ctx *fasthttp.RequestCtx) {
 				if ctx.IsPost() {
 					problem(ctx, 503, "disk_nearly_full", "not-applied")
@@ -158,8 +168,8 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 				k.serve(k.nodes[0], ctx)
 			})
 		}, "opening"},
-		"full":        {func(k *keepers) { k.refuse = true }, "refused"},
-		"none is had": {func(k *keepers) { k.nodes[0].set(func(r *healthcheck.Report) { r.Deduplicates = false }) }, "none"},
+		"session table full": {func(k *keepers) { k.refuse = true }, "refused"},
+		"no deduplication":   {func(k *keepers) { k.nodes[0].set(func(r *healthcheck.Report) { r.Deduplicates = false }) }, "none"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -170,6 +180,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 					t.Cleanup(func() { close(slow) })
 				}
 			})
+
 			cfg := config(k.nodes...)
 			cfg.HoldTimeout = time.Hour
 			if name == "slow" {
@@ -178,6 +189,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			p := start(t, cfg)
 			p.settled(t, 3, "n1")
 			p.session(t, c.state)
+
 			for range 3 {
 				if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 {
 					t.Fatalf("got %+v, want status 200", r)
@@ -186,6 +198,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			if s := p.Status().Session; s.State != c.state {
 				t.Errorf("session: got %+v, want state %s", s, c.state)
 			}
+
 			p.awaitReady(t)
 			ready := do(t, client(t), "OPTIONS", "http://"+p.AdminAddr()+"/readyz", "")
 			if ready.status != 200 || strings.Contains(ready.body, "refuse to open a session") != (c.state == "refused") {
@@ -200,16 +213,18 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 	}
 }
 
-// If a session has expired, its write was not executed. The write moves to the next session, unless
-// an earlier attempt is in doubt.
+// An attempt that is rejected because its session has expired was not executed. The write is
+// therefore retried in the next session, unless an earlier attempt is in doubt.
 func TestSessionExpires(t *testing.T) {
 	t.Parallel()
 	expire := func(k *keepers) { k.locked(func() { clear(k.sessions) }) }
+
 	t.Run("never in doubt", func(t *testing.T) {
 		t.Parallel()
 		k := startKeepers(t)
 		cfg := config(k.nodes...)
 		p := k.start(t, cfg)
+
 		expire(k)
 		if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
 			t.Fatalf("got %+v, want status 200, body /kv/a", r)
@@ -221,6 +236,7 @@ func TestSessionExpires(t *testing.T) {
 			}
 		})
 	})
+
 	t.Run("in doubt", func(t *testing.T) {
 		t.Parallel()
 		k := startKeepers(t)
@@ -230,27 +246,29 @@ func TestSessionExpires(t *testing.T) {
 			k.elect(k.nodes[1], 3)
 			return hangUp(ctx)
 		}})
+
 		r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 		if r.status != 504 || r.header.Get("Dengine-Outcome") != "unknown" || r.code() != "outcome_unknown" {
 			t.Errorf("got %+v, want status 504, Dengine-Outcome: unknown, code outcome_unknown", r)
 		}
 		k.once(t, "/kv/a", 2)
-		eventually(t, "another session", func() bool { return p.Status().Session.State == "open" })
+		eventually(t, "a new session to open", func() bool { return p.Status().Session.State == "open" })
 	})
+
 	t.Run("while idle", func(t *testing.T) {
 		t.Parallel()
 		k := startKeepers(t)
 		k.locked(func() { k.timeout = 90 })
 		p := k.start(t, config(k.nodes...))
 		expire(k)
-		eventually(t, "another session", func() (done bool) {
+		eventually(t, "a new session to open", func() (done bool) {
 			k.locked(func() { done = len(k.opened) == 2 })
 			return done && p.Status().Session.State == "open"
 		})
 	})
 }
 
-// A write waits for a free number, and is not sent meanwhile.
+// When all slots are in use, a write waits for one instead of being sent without a sequence number.
 func TestSlotsAreInUse(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -263,43 +281,48 @@ func TestSlotsAreInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	cfg.ConnectTimeout = 200 * time.Millisecond // only the third write may reach its timeout
+	cfg.ConnectTimeout = 200 * time.Millisecond // only the third write should time out
 	p := k.start(t, cfg)
+
 	release := make(chan struct{})
 	k.fail(k.nodes[0], fault{after: func(*fasthttp.RequestCtx) bool { <-release; return true }})
 	first, second := async(client(t), "PUT", p.url("/kv/1"), "x"), async(client(t), "PUT", p.url("/kv/2"), "x")
-	eventually(t, "both to be in flight", func() bool { return p.Status().Session.InFlight == 2 })
+	eventually(t, "both writes to be in flight", func() bool { return p.Status().Session.InFlight == 2 })
+
 	hold(p, 200*time.Millisecond)
 	r := do(t, client(t), "PUT", p.url("/kv/3"), "x")
 	hold(p, 2*deadline)
 	if r.status != 503 || r.code() != "overloaded" || r.header.Get("Dengine-Outcome") != "not-applied" || r.header.Get("Retry-After") == "" {
 		t.Errorf("the third got %+v, want 503 overloaded, not-applied, with Retry-After", r)
 	}
+
 	gone := dial(t, p.Addr())
 	write(t, gone, "PUT /kv/4 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the fourth to wait", func() bool { return p.Status().Session.Waits == 2 })
+	eventually(t, "the fourth write to wait", func() bool { return p.Status().Session.Waits == 2 })
 	_ = gone.Close()
-	eventually(t, "its end", func() bool { return p.Status().Requests.InFlight == 2 })
+	eventually(t, "the fourth write to be dropped", func() bool { return p.Status().Requests.InFlight == 2 })
+
 	fifth := async(client(t), "PUT", p.url("/kv/5"), "x")
-	eventually(t, "the fifth to wait", func() bool { return p.Status().Session.Waits == 3 })
+	eventually(t, "the fifth write to wait", func() bool { return p.Status().Session.Waits == 3 })
 	close(release)
 	for i, ch := range []<-chan reply{first, second, fifth} {
 		if r := await(t, ch); r.status != 200 {
 			t.Errorf("write %d: got %+v, want 200", i, r)
 		}
 	}
+
 	k.locked(func() {
 		if k.arrived["/kv/3"]+k.arrived["/kv/4"] != 0 {
 			t.Error("a write without a number was sent")
 		}
 	})
 	if s := p.Status().Session; s.InFlight != 0 {
-		t.Errorf("%d numbers are in use, want 0", s.InFlight)
+		t.Errorf("sequence numbers in use = %d, want 0", s.InFlight)
 	}
 }
 
-// A write that is rejected for the moment waits without its number. Otherwise, such writes could
-// use up the slots.
+// A temporarily rejected write releases its sequence number while it waits. Otherwise, such writes
+// could exhaust the slots.
 func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -315,13 +338,15 @@ func TestRefusedWriteFreesItsNumber(t *testing.T) {
 		problem(ctx, 503, "overloaded", "not-applied")
 		return true
 	}})
+
 	answer := async(client(t), "PUT", p.url("/kv/refused"), "x")
-	eventually(t, "the refusal", func() bool { return refused.Load() > 0 })
-	for i := range 20 { // none of them waits for the refused write
+	eventually(t, "the write to be rejected", func() bool { return refused.Load() > 0 })
+	for i := range 20 { // these must not block behind the rejected write
 		if r := do(t, client(t), "PUT", p.url(fmt.Sprintf("/kv/%d", i)), "x"); r.status != 200 {
 			t.Fatalf("write %d: got %+v, want 200", i, r)
 		}
 	}
+
 	open.Store(true)
 	if r := await(t, answer); r.status != 200 {
 		t.Errorf("got %+v, want status 200", r)

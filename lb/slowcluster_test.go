@@ -14,8 +14,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// defaultTimeouts returns the settings for a balancer of these nodes, with the timeouts that users
-// get. Only the hold timeout stays long.
+// configWithDefaultTimeouts is like config but uses the production timeouts, except for the hold
+// timeout.
 func defaultTimeouts(nodes ...*node) lb.Config {
 	cfg := config(nodes...)
 	defaults := lb.DefaultConfig()
@@ -25,7 +25,7 @@ func defaultTimeouts(nodes ...*node) lb.Config {
 	return cfg
 }
 
-// behindRelays moves both ports of a node behind the relays of a new network.
+// addRelays puts both of n's ports behind relays and returns the network that controls them.
 func behindRelays(t *testing.T, n *node) *relay.Network {
 	network := relay.New(func(string) bool { return false })
 	t.Cleanup(network.Close)
@@ -37,7 +37,8 @@ func behindRelays(t *testing.T, n *node) *relay.Network {
 	return network
 }
 
-// A node is served although each health check, or each TLS handshake, takes longer than its timeout.
+// A node remains usable even if every health check or TLS handshake takes longer than the
+// configured timeout.
 func TestSlowLinkToANode(t *testing.T) {
 	t.Parallel()
 	for _, slowEnd := range []string{relay.Clients, relay.Probers} {
@@ -49,10 +50,12 @@ func TestSlowLinkToANode(t *testing.T) {
 			n.http = behindTLS(t, of("n1"), "127.0.0.1", n.http)
 			n.set(func(r *healthcheck.Report) { r.TLS = true })
 			behindRelays(t, n).Slow(400*time.Millisecond, relay.Both(n.id, slowEnd)...)
+
 			cfg := defaultTimeouts(n)
 			cfg.Certs = filepath.Join(dir, "lb")
 			cfg.TLS = "both"
 			p := start(t, cfg)
+
 			tooLongForAMux := strings.Repeat("x", 20_000)
 			if r := do(t, client(t), "PUT", p.url("/kv/a"), tooLongForAMux); r.status != 200 {
 				t.Fatalf("write: got %+v, want status 200", r)
@@ -60,6 +63,7 @@ func TestSlowLinkToANode(t *testing.T) {
 			if r := do(t, client(t), "GET", p.url("/kv/a"), ""); r.status != 200 {
 				t.Fatalf("read: got %+v, want status 200", r)
 			}
+
 			eventually(t, "the muxes to open", p.HasMuxes)
 			var downAt time.Time
 			eventually(t, "the node to stay up for several checks", func() bool {
@@ -72,8 +76,8 @@ func TestSlowLinkToANode(t *testing.T) {
 	}
 }
 
-// With slow disks, the opening of a session takes as long as any write. Writes wait for it, because
-// without a number they would fail with their leader.
+// On slow disks, opening a session is as slow as any other write. Writes must wait for it, because
+// they could not survive a failover without a sequence number.
 func TestSessionOpensOnSlowDisks(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -85,6 +89,7 @@ func TestSessionOpensOnSlowDisks(t *testing.T) {
 		k.serve(leader, ctx)
 	})
 	p := start(t, defaultTimeouts(k.nodes...))
+
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 {
 		t.Fatalf("got %+v, want status 200", r)
 	}
@@ -95,7 +100,7 @@ func TestSessionOpensOnSlowDisks(t *testing.T) {
 	})
 }
 
-// When all nodes become slow, only the first reads are sent twice.
+// When every node slows down, only the first few reads should be sent twice.
 func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -108,9 +113,11 @@ func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 			<-time.After(800 * time.Millisecond)
 		})
 	}
+
 	cfg := defaultTimeouts(k.nodes...)
 	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
+
 	c := client(t)
 	eventually(t, "two rounds of reads in which none is sent twice", func() bool {
 		arrived.Store(0)
@@ -129,22 +136,24 @@ func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 	})
 }
 
-// Reads leave a node from which nothing arrives within 0.6 s. A busy machine delays some attempts,
-// so the test passes with the first one that is in time.
+// Reads should fail over from an unresponsive node within 0.6 s. A busy machine can delay any one
+// run, so the test retries until a run is fast enough.
 func TestReadsLeaveASilentNodeSoon(t *testing.T) {
 	t.Parallel()
-	for name, muxFrom := range map[string]int{"on a mux": 1, "on a connection of their own": 0} {
+	for name, muxFrom := range map[string]int{"on a mux": 1, "on a dedicated connection": 0} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			k := startKeepers(t)
 			network := behindRelays(t, k.nodes[1])
 			cfg := defaultTimeouts(k.nodes...)
 			lb.Tune(&cfg).MuxFrom = muxFrom
+
 			c := client(t)
-			eventually(t, "reads that leave the node in time", func() bool {
+			eventually(t, "reads to fail over within 600ms", func() bool {
 				p := k.start(t, cfg)
 				defer p.stop()
 				eventually(t, "the muxes to open", func() bool { return muxFrom == 0 || p.HasMuxes() })
+
 				heal := network.Isolate("n2")
 				defer heal()
 				began := time.Now()

@@ -8,14 +8,15 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-// A request whose body stops to arrive is rejected after the body timeout. The backend gets nothing
-// of a buffered body, and only a part of a streamed one. A body in chunks is streamed after a pause.
+// A request whose body stalls is rejected after the body timeout. The backend sees none of a
+// buffered body and only part of a streamed one. A chunked body switches to streaming when it
+// stalls.
 func TestStalledBody(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ raw, outcome, arrives string }{
-		"read whole": {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 500\r\n\r\nab", "not-applied", ""},
-		"in chunks":  {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab", "unknown", "half: "},
-		"streamed":   {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 300000\r\n\r\n" + strings.Repeat("a", 200_000), "unknown", "half: "},
+		"buffered": {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 500\r\n\r\nab", "not-applied", ""},
+		"chunked":  {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab", "unknown", "truncated body: "},
+		"streamed": {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 300000\r\n\r\n" + strings.Repeat("a", 200_000), "unknown", "truncated body: "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -24,16 +25,18 @@ func TestStalledBody(t *testing.T) {
 			lb.Tune(&cfg).Limits.HeaderTimeout, cfg.Limits.BodyBytes = time.Hour, 1<<20
 			p := start(t, cfg)
 			p.settled(t, 1, addr)
+
 			got := raw(t, p.Addr(), c.raw)
 			for _, want := range []string{"HTTP/1.1 408", "Connection: close", "Dengine-Outcome: " + c.outcome, "timed out"} {
 				if !strings.Contains(got, want) {
 					t.Errorf("no %q in %q", want, got)
 				}
 			}
+
 			if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 {
 				t.Errorf("the next request got %+v, want 200", r)
 			}
-			if c.arrives != "" { // on another connection, so the next request may arrive first
+			if c.arrives != "" { // the requests use different connections, so they can arrive in either order
 				if got := []string{<-heads, <-heads}; !strings.HasPrefix(got[0], c.arrives) && !strings.HasPrefix(got[1], c.arrives) {
 					t.Errorf("the backend got %q, want one that starts with %q", got, c.arrives)
 				}

@@ -17,8 +17,9 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// storm makes the nodes close connections, respond slowly and reject writes, before and after their
-// execution. The response to a GET is its path. Some responses are late or long.
+// injectRandomFaults makes the nodes randomly delay or reject writes, and drop connections before
+// or after executing them. Reads echo their path, and are occasionally dropped, delayed or padded
+// to a large size.
 func (k *keepers) storm(roll func(int) int) {
 	slow := func() { time.Sleep(time.Duration(roll(30)) * time.Millisecond) }
 	for _, n := range k.nodes {
@@ -37,11 +38,13 @@ func (k *keepers) storm(roll func(int) int) {
 			},
 			after: func(ctx *fasthttp.RequestCtx) bool { return roll(300) == 0 && hangUp(ctx) },
 		})
+
 		n.answer(func(ctx *fasthttp.RequestCtx) {
 			if !ctx.IsGet() {
 				k.serve(n, ctx)
 				return
 			}
+
 			long := ""
 			switch roll(400) {
 			case 0:
@@ -57,18 +60,18 @@ func (k *keepers) storm(roll func(int) int) {
 	}
 }
 
-// stormClient sends single and pipelined requests, and sometimes leaves before the response. It
-// reports wrong responses.
+// A stressClient sends a mix of single and pipelined requests and verifies the responses. It
+// sometimes disconnects without reading them.
 type stormClient struct {
 	t       *testing.T
 	addr    string
 	id      int
 	dice    *rand.Rand
 	sent    int
-	refused []string // paths of writes with the outcome not-applied
+	refused []string // paths of writes that were reported as not-applied
 }
 
-// connection sends requests over a new connection, at most until over is closed.
+// runConn sends a random number of requests on a new connection, stopping early if done is closed.
 func (s *stormClient) connection(over <-chan struct{}) {
 	c, err := net.Dial("tcp", s.addr)
 	if err != nil {
@@ -76,6 +79,7 @@ func (s *stormClient) connection(over <-chan struct{}) {
 		return
 	}
 	defer c.Close()
+
 	r := bufio.NewReader(c)
 	for range 1 + s.dice.IntN(200) {
 		if err := c.SetDeadline(time.Now().Add(deadline)); err != nil {
@@ -86,6 +90,7 @@ func (s *stormClient) connection(over <-chan struct{}) {
 			return
 		default:
 		}
+
 		var all strings.Builder
 		var asked []*http.Request
 		for range 1 + s.dice.IntN(4)*s.dice.IntN(2) {
@@ -105,8 +110,9 @@ func (s *stormClient) connection(over <-chan struct{}) {
 			}
 			asked = append(asked, req)
 		}
+
 		_, _ = io.WriteString(c, all.String())
-		if s.dice.IntN(40) == 0 { // leave without the responses
+		if s.dice.IntN(40) == 0 { // disconnect without reading the responses
 			if s.dice.IntN(2) == 0 {
 				_ = c.(*net.TCPConn).SetLinger(0)
 			}
@@ -120,33 +126,35 @@ func (s *stormClient) connection(over <-chan struct{}) {
 	}
 }
 
-// answered checks a response, and reports whether the connection can be used again.
+// checkResponse reads and verifies the response to req. It reports whether the connection is still
+// usable.
 func (s *stormClient) answered(r *bufio.Reader, req *http.Request) bool {
 	resp, err := http.ReadResponse(r, req)
 	if err != nil {
 		s.t.Errorf("%s %s: %v", req.Method, req.URL, err)
 		return false
 	}
+
 	body, err := io.ReadAll(resp.Body)
 	switch outcome := resp.Header.Get("Dengine-Outcome"); {
-	case err != nil: // a long response is incomplete
+	case err != nil: // a large response was truncated
 		return false
 	case resp.StatusCode == http.StatusOK && strings.TrimRight(string(body), " ") != req.URL.Path:
 		s.t.Errorf("%s %s got %.80q, want its own path", req.Method, req.URL, body)
 	case resp.StatusCode != http.StatusOK && outcome == "not-applied":
 		s.refused = append(s.refused, req.URL.Path)
 	case resp.StatusCode != http.StatusOK && req.Method == http.MethodPut && outcome != "unknown":
-		s.t.Errorf("%s %s: %d %s, and no outcome", req.Method, req.URL, resp.StatusCode, body)
+		s.t.Errorf("%s %s: got %d %s without a Dengine-Outcome header", req.Method, req.URL, resp.StatusCode, body)
 	}
 	if n := resp.Header.Get("Dengine-Sequence"); n != "" {
-		s.t.Errorf("%s %s: the client got the sequence number %s", req.Method, req.URL, n)
+		s.t.Errorf("%s %s: sequence number %s leaked to the client", req.Method, req.URL, n)
 	}
 	return !resp.Close
 }
 
-// Many things fail at the same time. Each client gets the responses to its own requests, no write
-// is executed twice, and no executed write has the outcome not-applied. At the end, all connections
-// and numbers are free, and all counters are correct.
+// Under many simultaneous faults, each client must receive the responses to its own requests, no
+// write may be executed twice, and no executed write may be reported as not-applied. Afterwards, no
+// connections, sequence numbers or in-flight counts may have leaked.
 func TestEverythingGoesWrongAtOnce(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -176,6 +184,7 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 			}
 		})
 	}
+
 	executed := func() (n int) { k.locked(func() { n = len(k.executed) }); return n }
 	for round := range repetitions(12) {
 		before := executed()
@@ -197,8 +206,10 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 			})
 		}
 	}
+
 	stop()
 	clients.Wait()
+
 	k.all(t)
 	for _, s := range all {
 		for _, path := range s.refused {
@@ -209,7 +220,8 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 			})
 		}
 	}
-	eventually(t, "all connections and numbers to be free", func() bool {
+
+	eventually(t, "all connections and sequence numbers to be released", func() bool {
 		s := p.Status()
 		return s.Requests.InFlight == 0 && s.Session.InFlight == 0 && s.Clients.Open == 0 && len(p.Audit()) == 0
 	})
@@ -218,11 +230,11 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 	}
 }
 
-// Run ends in time although a leader hangs with a write on a mux, whose client has its response or
-// has left.
+// A muxed write stuck on a hung leader must not block shutdown once its client has received an
+// error or disconnected.
 func TestRunEndsDespiteAHungMux(t *testing.T) {
 	t.Parallel()
-	for name, leaves := range map[string]bool{"answered": false, "left": true} {
+	for name, leaves := range map[string]bool{"write timed out": false, "client disconnected": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			k := startKeepers(t)
@@ -235,6 +247,7 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				}
 				return false
 			}})
+
 			cfg := config(k.nodes...)
 			lb.AlwaysMux(&cfg)
 			cfg.DrainTimeout = 10 * time.Millisecond
@@ -242,24 +255,26 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				cfg.BackendTimeout, cfg.HoldTimeout, cfg.DrainTimeout = 5*time.Second, 5*time.Second, deadline/2
 			}
 			p := k.start(t, cfg)
+
 			c := dial(t, p.Addr())
-			eventually(t, "muxes", p.HasMuxes)
+			eventually(t, "the muxes to open", p.HasMuxes)
 			write(t, c, "PUT /kv/hang HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 			<-came
 			if leaves {
 				_ = c.(*net.TCPConn).SetLinger(0)
 				_ = c.Close()
 			} else if a := readResponse(t, bufio.NewReader(c), http.MethodPut); a.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v, want Dengine-Outcome: unknown", a)
+				t.Errorf("hung write: got %+v, want outcome unknown", a)
 			}
+
 			p.stop()
 			select {
 			case <-p.done:
 			case <-time.After(deadline):
-				t.Fatal("Run does not end")
+				t.Fatal("timed out waiting for Run to return")
 			}
 			if p.err != nil && !(leaves && errors.Is(p.err, lb.ErrDrain)) {
-				t.Errorf("Run: got %v, want no error, or ErrDrain if the client leaves", p.err)
+				t.Errorf("Run: got %v, want no error, or ErrDrain if the client disconnected", p.err)
 			}
 		})
 	}

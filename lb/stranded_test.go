@@ -19,9 +19,9 @@ import (
 // backend, "new", is out of rotation until it takes over.
 type takeover struct {
 	*proxy
-	oldStatus atomic.Int64 // of its checks, or noAnswer
+	oldStatus atomic.Int64 // status code for health checks, or noAnswer
 	newStatus atomic.Int64
-	received  atomic.Bool // the old leader has a request
+	received  atomic.Bool // set once a request has reached the old leader
 	release   func()
 }
 

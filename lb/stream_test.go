@@ -17,14 +17,14 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// The parts of a streamed response reach the client as they arrive, with each kind of framing.
+// A streamed response is forwarded to the client as it arrives, regardless of its framing.
 func TestResponseStreams(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ head, first, rest string }{
-		"events":     {"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n", "6\r\nfirst \r\n", "4;ext=1\r\nlast\r\n0\r\nTrailing: x\r\n\r\n"},
-		"to the end": {"Connection: close\r\n\r\n", "first ", "last"},
-		"short":      {"Content-Length: 10\r\n\r\n", "first ", "last"},
-		"length":     {fmt.Sprintf("Content-Length: %d\r\n\r\n", 6+100000), "first ", strings.Repeat("x", 100000)},
+		"events":    {"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n", "6\r\nfirst \r\n", "4;ext=1\r\nlast\r\n0\r\nTrailing: x\r\n\r\n"},
+		"until EOF": {"Connection: close\r\n\r\n", "first ", "last"},
+		"short":     {"Content-Length: 10\r\n\r\n", "first ", "last"},
+		"length":    {fmt.Sprintf("Content-Length: %d\r\n\r\n", 6+100000), "first ", strings.Repeat("x", 100000)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -39,18 +39,21 @@ func TestResponseStreams(t *testing.T) {
 			})
 			p := start(t, foreign(t, addr))
 			p.settled(t, 1, addr)
+
 			resp, err := client(t).Get(p.url("/"))
 			if err != nil {
 				close(more)
 				t.Fatal(err)
 			}
 			defer resp.Body.Close()
+
 			got := make([]byte, 6)
 			_, err = io.ReadFull(resp.Body, got)
-			close(more) // only now, so that the read above ends only if the first part is forwarded
+			close(more) // withheld until now to prove that the first part was forwarded on its own
 			if err != nil || string(got) != "first " {
 				t.Fatalf("first part of the response: got %q, %v, want \"first \"", got, err)
 			}
+
 			rest, err := io.ReadAll(resp.Body)
 			if err != nil || len(rest) == 0 || (name != "length" && string(rest) != "last") || (name == "length" && len(rest) != 100000) {
 				t.Errorf("the rest: got %d bytes, %v, want 100000 bytes with a length, otherwise \"last\"", len(rest), err)
@@ -59,7 +62,6 @@ func TestResponseStreams(t *testing.T) {
 	}
 }
 
-// The client notices that a body is incomplete.
 func TestBrokenStreamIsIncomplete(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]string{
@@ -76,13 +78,14 @@ func TestBrokenStreamIsIncomplete(t *testing.T) {
 			})
 			p := start(t, foreign(t, addr))
 			p.settled(t, 1, addr)
+
 			resp, err := client(t).Get(p.url("/"))
 			if err != nil {
-				return // the connection broke before the head was sent
+				return // the connection broke before the headers were sent
 			}
 			defer resp.Body.Close()
 			if b, err := io.ReadAll(resp.Body); err == nil {
-				t.Errorf("an incomplete response looks complete: %q", b)
+				t.Errorf("read truncated body %q without an error", b)
 			}
 		})
 	}
@@ -98,6 +101,7 @@ func TestLargeBodies(t *testing.T) {
 	cfg.Limits.BodyBytes = 2 << 20
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
+
 	c := client(t)
 	for _, size := range []int{0, 1, 16 << 10, 16<<10 + 1, 64 << 10, 64<<10 + 1, 1 << 20, 2 << 20} {
 		body := bytes.Repeat([]byte("0123456789abcdef"), size/16+1)[:size]
@@ -112,6 +116,7 @@ func TestLargeBodies(t *testing.T) {
 					req.Body = http.NoBody
 				}
 			}
+
 			resp, err := c.Do(req)
 			if err != nil {
 				t.Fatalf("%d bytes, length known %v: %v", size, framed, err)
@@ -125,7 +130,7 @@ func TestLargeBodies(t *testing.T) {
 	}
 }
 
-// The parts of a long request reach the backend as they arrive.
+// A large request body is forwarded to the backend as it arrives.
 func TestRequestStreams(t *testing.T) {
 	t.Parallel()
 	arrived := make(chan string, 1)
@@ -140,10 +145,12 @@ func TestRequestStreams(t *testing.T) {
 		rest, _ := io.ReadAll(req.Body)
 		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(rest), rest)
 	})
+
 	cfg := foreign(t, addr)
 	lb.Tune(&cfg).BufferBody = 4
 	p := start(t, cfg)
 	p.settled(t, 1, addr)
+
 	conn := dial(t, p.Addr())
 	write(t, conn, "POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nfirst \r\n")
 	select {
@@ -152,8 +159,9 @@ func TestRequestStreams(t *testing.T) {
 			t.Fatalf("first part of the request: got %q, want \"first \"", got)
 		}
 	case <-time.After(deadline):
-		t.Fatal("nothing arrived before the end")
+		t.Fatal("timed out waiting for the first chunk to reach the backend")
 	}
+
 	write(t, conn, "4\r\nlast\r\n0\r\n\r\n")
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
@@ -164,7 +172,8 @@ func TestRequestStreams(t *testing.T) {
 	}
 }
 
-// If a client leaves during a streamed body, the backend notices that the request is incomplete.
+// If the client disconnects in the middle of a streamed body, the backend must see a truncated
+// request.
 func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 	t.Parallel()
 	result := make(chan error, 1)
@@ -177,10 +186,12 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 		_, _, err := readRequest(r)
 		result <- err
 	})
+
 	cfg := foreign(t, addr)
 	lb.Tune(&cfg).BufferBody = 4
 	p := start(t, cfg)
 	p.settled(t, 1, addr)
+
 	conn := dial(t, p.Addr())
 	write(t, conn, "POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nfirst \r\n")
 
@@ -190,10 +201,10 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 	select {
 	case err := <-result:
 		if err == nil {
-			t.Error("the backend got a complete request")
+			t.Error("the backend received a complete request, want it truncated")
 		}
 	case <-time.After(deadline):
-		t.Fatal("the backend was left waiting")
+		t.Fatal("timed out waiting for the backend to see the truncated request")
 	}
 }
 
@@ -217,19 +228,24 @@ func TestHeadAndEmptyResponses(t *testing.T) {
 			}
 		}
 	})
+
 	cfg := foreign(t, addr)
 	p := start(t, cfg)
 	p.settled(t, 1, addr)
 	c := client(t)
+
 	if r := do(t, c, "HEAD", p.url("/head"), ""); r.status != 200 || r.header.Get("Content-Length") != "12345" || r.header.Get("Etag") != `"a"` {
 		t.Errorf("HEAD: got %+v, want 200 with Content-Length 12345 and the backend's Etag", r)
 	}
+
 	if r := do(t, c, "GET", p.url("/204"), ""); r.status != 204 || r.body != "" || r.header.Get("Content-Length") != "" {
 		t.Errorf("204: got %+v, want 204 without a body or Content-Length", r)
 	}
+
 	if got := raw(t, p.Addr(), "GET /304 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 304") || !strings.HasSuffix(got, "\r\n\r\n") || !strings.Contains(got, "Content-Length: 7\r\n") {
 		t.Errorf("304: got %q, want 304 with Content-Length 7 and no body", got)
 	}
+
 	const early, hints = " /early HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
 	date := regexp.MustCompile("Date: .*\r\n")
 	for request, want := range map[string]string{
@@ -262,21 +278,25 @@ func TestHTTP10Client(t *testing.T) {
 			_, _ = fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(req.Proto), req.Proto)
 		}
 	})
+
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	if got := raw(t, p.Addr(), "GET /a HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nHTTP/1.1") {
-		t.Errorf("the backend did not get HTTP/1.1: %q", got)
+		t.Errorf("response = %q, want the backend to report an HTTP/1.1 request", got)
 	}
+
 	got := raw(t, p.Addr(), "GET /chunked HTTP/1.0\r\nHost: x\r\n\r\n")
 	if !strings.HasSuffix(got, "\r\n\r\nhello world") || strings.Contains(got, "chunked") || !strings.Contains(got, "Connection: close") {
 		t.Errorf("chunks to an HTTP/1.0 client: %q", got)
 	}
+
 	c := dial(t, p.Addr())
 	_, _ = io.WriteString(c, "GET /broken HTTP/1.0\r\nHost: x\r\n\r\n")
-	if got, err := io.ReadAll(c); err == nil { // the end of the connection would be the end of the response
-		t.Errorf("a part of a response looks complete: %q", got)
+	if got, err := io.ReadAll(c); err == nil { // a clean EOF would make the response look complete
+		t.Errorf("read truncated response %q without an error", got)
 	}
-	eventually(t, "the connections to be counted out", func() bool { return p.Status().Clients.Open == 0 })
+	eventually(t, "the connections to close", func() bool { return p.Status().Clients.Open == 0 })
 }
 
 func TestUpgrade(t *testing.T) {
@@ -293,30 +313,34 @@ func TestUpgrade(t *testing.T) {
 		_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: "+req.Header.Get("Upgrade")+"\r\nSec-WebSocket-Accept: yes\r\n\r\nwelcome")
 		_, _ = io.Copy(c, r)
 	})
+
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
 	conn := dial(t, p.Addr())
-	// Data that the client sends before the response belongs to the tunnel.
+
+	// Data that the client sends ahead of the 101 response must be forwarded through the tunnel.
 	write(t, conn, "GET /ws HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\nearly")
 	r := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Sec-Websocket-Accept") != "yes" {
 		t.Fatalf("upgrade: got %+v, %v, want 101 with the backend's WebSocket headers", resp, err)
 	}
+
 	expect(t, r, "welcomeearly")
 	write(t, conn, "ping")
 	expect(t, r, "ping")
+
 	_ = conn.(*net.TCPConn).CloseWrite()
 	if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 {
-		t.Errorf("after the end: got %q, %v, want EOF", rest, err)
+		t.Errorf("read after half-close: got %q, %v, want EOF", rest, err)
 	}
-	eventually(t, "the connection to be counted out", func() bool { return p.Status().Clients.Open == 0 })
+	eventually(t, "the connection to close", func() bool { return p.Status().Clients.Open == 0 })
 
 	for name, header := range map[string]string{
-		"h2c":                "Connection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n",
-		"TLS":                "Connection: Upgrade, close\r\nUpgrade: TLS/1.2\r\n",
-		"not in Connection":  "Connection: close\r\nUpgrade: websocket\r\n",
-		"with a body as GET": "Connection: Upgrade, close\r\nUpgrade: websocket\r\nContent-Length: 1\r\n",
+		"h2c":               "Connection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n",
+		"TLS":               "Connection: Upgrade, close\r\nUpgrade: TLS/1.2\r\n",
+		"not in Connection": "Connection: close\r\nUpgrade: websocket\r\n",
+		"GET with a body":   "Connection: Upgrade, close\r\nUpgrade: websocket\r\nContent-Length: 1\r\n",
 	} {
 		got := raw(t, p.Addr(), "GET /ws HTTP/1.1\r\nHost: x\r\n"+header+"\r\nx")
 		if !strings.HasPrefix(got, "HTTP/1.1 200") || !strings.Contains(got, "no upgrade") {
@@ -325,10 +349,11 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
+// mustRead reads len(want) bytes from r and fails the test unless they match want.
 func expect(t *testing.T, r io.Reader, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(r, got); err != nil || string(got) != want {
-		t.Fatalf("got %q, %v; want %q", got, err, want)
+		t.Fatalf("read %q, %v; want %q", got, err, want)
 	}
 }

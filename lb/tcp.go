@@ -10,10 +10,11 @@ import (
 	"github.com/dengine/dengine/lb/internal/stream"
 )
 
-// With Config.TCP, package stream serves the clients. The HTTP server then only owns the port, so
-// that /status, the metrics, the page, the drain and reloads work in the same way.
+// In TCP mode, the TCP proxy serves the clients. The HTTP server is still created and owns the
+// port, so that /status, metrics, the live page, draining and reloading work the same way in both
+// modes.
 
-// stream returns the settings for TCP connections.
+// tcpSettings returns the settings for the TCP proxy.
 func (c *Config) stream() stream.Settings {
 	return stream.Settings{
 		Conns:          c.Limits.Conns,
@@ -23,7 +24,7 @@ func (c *Config) stream() stream.Settings {
 	}
 }
 
-// healthOf returns the address for health checks of a backend.
+// healthAddr returns the address to use for be's health checks.
 func (c *Config) healthOf(be Backend) string {
 	if c.HealthPort != 0 && be.Health == "" {
 		return be.HTTP[:strings.LastIndexByte(be.HTTP, ':')+1] + strconv.Itoa(c.HealthPort)
@@ -44,14 +45,17 @@ func (c *Config) validateTCP() error {
 				"set health-port, or health= in each backend",
 				be.HTTP)
 		}
+
 		if other := byHealth[health]; c.TCP && other != "" {
 			return fmt.Errorf("backends %q and %q have the same health port %s; give each its own, as in http=%s,health=HOST:PORT",
 				other, be.HTTP, health, be.HTTP)
 		}
 		byHealth[health] = be.HTTP
+
 		if err := validateAddr("backend health", c.healthOf(be)); err != nil {
 			return err
 		}
 	}
+
 	return validateAddr("listen replicas", cmp.Or(c.ListenReplicas, c.Listen))
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// database is a simulated database. It answers each line of a client with its name.
+// A fakeDB simulates a database. It responds to every line it receives with its own name.
 type database struct {
 	name, addr, health string
-	primary, replica   atomic.Int32 // statuses of /primary and /replica; 0: no response
-	isStopping         atomic.Bool  // Patroni reports that PostgreSQL is shutting down
-	checks             atomic.Int64 // requests for /replica
-	sessions           atomic.Int64 // since the start
+	primary, replica   atomic.Int32 // status codes for /primary and /replica; zero makes the check hang
+	isStopping         atomic.Bool  // report, as Patroni does, that PostgreSQL is shutting down
+	checks             atomic.Int64 // number of requests for /replica
+	sessions           atomic.Int64 // total connections accepted
 }
 
 func newDatabase(t testing.TB, name string, primary, replica int32) *database {
@@ -39,6 +39,7 @@ func newDatabase(t testing.TB, name string, primary, replica int32) *database {
 			}
 		}
 	})
+
 	quit := make(chan struct{})
 	d.health = startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
 		status := &d.primary
@@ -46,6 +47,7 @@ func newDatabase(t testing.TB, name string, primary, replica int32) *database {
 			status = &d.replica
 			d.checks.Add(1)
 		}
+
 		n := status.Load()
 		if n == 0 {
 			<-quit
@@ -69,7 +71,7 @@ func (d *database) awaitPortCheck(t testing.TB) {
 	eventually(t, "the port check", func() bool { return d.sessions.CompareAndSwap(1, 0) })
 }
 
-// startTCP runs a balancer for TCP in front of databases.
+// startTCP starts a balancer in TCP mode in front of the given databases. configure may be nil.
 func startTCP(t testing.TB, change func(*lb.Config), all ...*database) *proxy {
 	cfg := config()
 	cfg.TCP, cfg.ListenReplicas = true, harness.FreePorts(t, 1)[0]
@@ -82,7 +84,7 @@ func startTCP(t testing.TB, change func(*lb.Config), all ...*database) *proxy {
 	return start(t, cfg)
 }
 
-// session is a connection of a client.
+// A dbSession is a client connection to a fakeDB through the balancer.
 type session struct {
 	net.Conn
 	r *bufio.Reader
@@ -93,20 +95,22 @@ func connect(t testing.TB, addr string) session {
 	return session{c, bufio.NewReader(c)}
 }
 
-// ask sends a line, and returns the name of the database that answers; "" if the session has ended.
+// query sends a line and returns the name of the database that responds, or "" if the connection is
+// closed.
 func (s session) ask() string {
 	_, _ = io.WriteString(s, "?\n")
 	name, _ := s.r.ReadString('\n')
 	return strings.TrimSpace(name)
 }
 
-// ended reports whether the session ends, although the client sends nothing.
+// waitForEOF blocks on a read without sending anything, and reports whether the peer closed the
+// connection.
 func (s session) ended() bool {
 	_, err := s.r.ReadByte()
 	return errors.Is(err, io.EOF)
 }
 
-// isSilent reports whether nothing has arrived yet.
+// nothingReceived reports whether the connection is open and has no data to read.
 func (s session) isSilent(t testing.TB) bool {
 	if err := s.SetReadDeadline(time.Now().Add(time.Millisecond)); err != nil {
 		t.Fatal(err)
@@ -118,44 +122,51 @@ func (s session) isSilent(t testing.TB) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-// While no database accepts writes, connections wait: during the shutdown, when /primary still
-// returns 200, and during the promotion, when /replica does, too. The shutdown alone ends no
-// session.
+// New connections are held while no database accepts writes. That covers the old primary's
+// shutdown, when /primary still returns 200, and the promotion, when both /primary and /replica do.
+// The shutdown itself does not close existing connections.
 func TestTCPSwitchover(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
 	p := startTCP(t, nil, a, b)
 	p.settled(t, 2, "a")
 	b.awaitPortCheck(t)
+
 	next := watchPage(t, p)
 	if m := next(); !m.TCP {
-		t.Errorf("the page gets %+v, want TCP mode", m)
+		t.Errorf("live page update = %+v, want TCP mode", m)
 	}
+
 	idle := connect(t, p.Addr())
 	if got := idle.ask(); got != "a" {
-		t.Fatalf("%q answers, want the primary", got)
+		t.Fatalf("connected to %q, want the primary", got)
 	}
+
 	a.isStopping.Store(true)
 	p.settled(t, 1, "")
 	if got := idle.ask(); got != "a" {
-		t.Errorf("%q answers in a session to the primary that is shutting down", got)
+		t.Errorf("query during the primary's shutdown = %q, want a", got)
 	}
+
 	waits := connect(t, p.Addr())
 	write(t, waits, "?\n")
 	a.become(503, 503)
 	if !idle.ended() {
-		t.Error("the session to the former primary stays open")
+		t.Error("connection to the former primary was not closed")
 	}
+
 	b.become(200, 200)
 	seen := b.checks.Load()
 	eventually(t, "five checks", func() bool { return b.checks.Load() >= seen+5 })
 	if !waits.isSilent(t) || b.sessions.Load() != 0 {
 		t.Error("a connection does not wait for the end of the promotion")
 	}
+
 	b.become(200, 503)
 	if name, err := waits.r.ReadString('\n'); name != "b\n" {
-		t.Errorf("%q answers, want the new primary: %v", name, err)
+		t.Errorf("connected to %q, want the new primary: %v", name, err)
 	}
+
 	connections, held := 0, 0
 	eventually(t, "the page to show both connections", func() bool {
 		if m := next(); m.Sample != nil {
@@ -180,39 +191,44 @@ func TestTCPHealthPortMayBeTheServicePort(t *testing.T) {
 	}
 }
 
-// A health port that does not answer ends no session. A later claim of another database does.
+// An unresponsive health port does not cause connections to be closed until another database claims
+// to be the primary.
 func TestTCPSilence(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
 	p := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
 	s := connect(t, p.Addr())
 	s.ask()
+
 	a.become(0, 0)
 	p.settled(t, 1, "")
 	if got := s.ask(); got != "a" {
-		t.Errorf("%q answers in a session whose database only fails its checks", got)
+		t.Errorf("query while health checks time out = %q, want a", got)
 	}
+
 	b.become(200, 503)
 	if !s.ended() {
-		t.Error("the session stays open although another database is the primary")
+		t.Error("connection was not closed after another database became the primary")
 	}
 }
 
-// If two databases claim to be the primary, the later claim wins, even if the earlier one stops to
-// answer for a while.
+// If two databases claim to be the primary, the later claim wins, even if the first database comes
+// back after being unresponsive.
 func TestTCPLaterClaimWins(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
 	p := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
 	p.settled(t, 2, "a")
+
 	a.become(0, 0)
 	p.settled(t, 1, "")
 	b.become(200, 503)
 	p.settled(t, 1, "b")
 	a.become(200, 503)
 	p.settled(t, 2, "b")
+
 	if got := connect(t, p.Addr()).ask(); got != "b" {
-		t.Errorf("%q answers, want the database with the later claim", got)
+		t.Errorf("connected to %q, want the database with the later claim", got)
 	}
 }
 
@@ -222,6 +238,7 @@ func TestTCPReplicas(t *testing.T) {
 	var replicas string
 	p := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b, c)
 	p.settled(t, 3, "a")
+
 	var all []session
 	answers := make(map[string]int)
 	for range 4 {
@@ -230,18 +247,20 @@ func TestTCPReplicas(t *testing.T) {
 		all = append(all, s)
 	}
 	if answers["b"] != 2 || answers["c"] != 2 {
-		t.Errorf("answers in four sessions: got %v, want 2 each from b and c", answers)
+		t.Errorf("connections per database = %v, want 2 each for b and c", answers)
 	}
+
 	b.become(503, 503)
 	c.become(503, 503)
 	p.settled(t, 1, "a")
 	for _, s := range all {
 		if s.ask() == "" {
-			t.Error("a failed check has ended a session of a replica")
+			t.Error("replica connection was closed after a failed check, want it kept open")
 		}
 	}
+
 	if got := connect(t, replicas).ask(); got != "a" {
-		t.Errorf("%q answers, want the primary while there is no replica", got)
+		t.Errorf("connected to %q, want the primary while there is no replica", got)
 	}
 }
 
@@ -265,12 +284,14 @@ func TestTCPUnreachableReplicas(t *testing.T) {
 				}
 			}, a, b, c)
 			p.settled(t, 3, "a")
+
 			s := connect(t, replicas)
 			if got := s.ask(); got != want {
 				t.Errorf("answer = %q, want %q", got, want)
 			}
 			_ = s.Close()
 			eventually(t, "the slot to be freed", func() bool { return p.Status().Clients.Open == 0 })
+
 			wantAttempts := uint64(2)
 			if want == "" {
 				wantAttempts = 1
@@ -289,15 +310,18 @@ func TestTCPLimits(t *testing.T) {
 	a.awaitPortCheck(t)
 	first := connect(t, p.Addr())
 	first.ask()
+
 	second, left := connect(t, p.Addr()), connect(t, p.Addr())
 	eventually(t, "two connections to wait", func() bool { return p.Status().Held.Now == 2 })
 	_ = left.Close()
-	eventually(t, "a client to leave", func() bool { return p.Status().Held.Now == 1 })
+	eventually(t, "the closed connection to leave the queue", func() bool { return p.Status().Held.Now == 1 })
+
 	_ = first.Close()
 	if got := second.ask(); got != "a" {
-		t.Errorf("%q answers after another connection has ended", got)
+		t.Errorf("query after a slot was freed = %q, want a", got)
 	}
-	eventually(t, "two connections to end", func() bool { return p.Status().Clients.Open == 1 })
+
+	eventually(t, "two connections to close", func() bool { return p.Status().Clients.Open == 1 })
 	if s := p.Status(); s.Backends[0].Connections != 1 || a.sessions.Load() != 2 {
 		t.Errorf("%d connections to the backend, which had %d sessions, want 1 and 2", s.Backends[0].Connections, a.sessions.Load())
 	}
@@ -306,31 +330,35 @@ func TestTCPLimits(t *testing.T) {
 	}
 }
 
-// Connections that find no backend are closed after the hold timeout. A drain ends idle sessions.
+// A connection that cannot get a backend is closed after the hold timeout, and idle connections are
+// closed by the drain.
 func TestTCPEnds(t *testing.T) {
 	t.Parallel()
 	a := newDatabase(t, "a", 200, 503)
 	p := startTCP(t, func(cfg *lb.Config) {
 		cfg.HoldTimeout, cfg.DrainTimeout, cfg.BackendConns = 50*time.Millisecond, 50*time.Millisecond, 1
 	}, a)
+
 	var s session
-	eventually(t, "a session", func() bool { // the hold timeout may pass before the backend is known
+	eventually(t, "a connection to succeed", func() bool { // the hold timeout may expire before the backend has been checked
 		s = connect(t, p.Addr())
 		return s.ask() == "a"
 	})
+
 	if !connect(t, p.Addr()).ended() {
-		t.Error("a connection waits for longer than the hold timeout")
+		t.Error("held connection was not closed after the hold timeout")
 	}
+
 	p.stop()
 	if !s.ended() {
-		t.Error("the balancer leaves a session open")
+		t.Error("idle connection was not closed at shutdown")
 	}
 	if <-p.done; p.err != nil {
 		t.Errorf("Run: got %v, want no error", p.err)
 	}
 }
 
-// After a server has closed its sending half, it still receives what the client sends.
+// A server that half-closes its connection can still receive data from the client.
 func TestTCPServerClosesItsHalf(t *testing.T) {
 	t.Parallel()
 	received := make(chan string, 1)
@@ -343,35 +371,40 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 		}
 	})
 	p := startTCP(t, nil, a)
+
 	s := connect(t, p.Addr())
 	if s.ask() != "go" || !s.ended() {
 		t.Fatal("the client does not get the greeting and its end")
 	}
+
 	seen := a.checks.Load()
-	eventually(t, "the checks of two seconds", func() bool { return a.checks.Load() >= seen+40 })
+	eventually(t, "two seconds of health checks", func() bool { return a.checks.Load() >= seen+40 })
 	write(t, s, "late")
 	_ = s.Close()
 	if got := <-received; got != "?\nlate" {
-		t.Errorf("the server receives %q, want %q", got, "?\nlate")
+		t.Errorf("the server received %q, want %q", got, "?\nlate")
 	}
 }
 
-// A client that has sent its request and closed its sending half waits for a primary like any other.
+// A client that sends its request and then half-closes is held for a primary like any other.
 func TestTCPClientClosesItsHalf(t *testing.T) {
 	t.Parallel()
 	a := newDatabase(t, "a", 503, 200)
 	p := startTCP(t, nil, a)
+
 	s := connect(t, p.Addr())
 	write(t, s, "?\n")
 	_ = s.Conn.(*net.TCPConn).CloseWrite()
 	eventually(t, "the connection to wait", func() bool { return p.Status().Held.Total == 1 })
+
 	a.become(200, 503)
 	if got, err := io.ReadAll(s); string(got) != "a\n" {
-		t.Errorf("the client receives %q (%v), want %q", got, err, "a\n")
+		t.Errorf("the client received %q (%v), want %q", got, err, "a\n")
 	}
 }
 
-// A replica that ends each connection at once has the fewest, but does not get all new ones.
+// A replica that immediately closes every connection always looks the least busy, but must not
+// attract all new connections.
 func TestTCPReplicaThatFailsFast(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 503, 200), newDatabase(t, "b", 503, 200)
@@ -379,16 +412,17 @@ func TestTCPReplicaThatFailsFast(t *testing.T) {
 	var replicas string
 	p := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b)
 	p.settled(t, 2, "")
+
 	for range 60 {
 		connect(t, replicas).ask()
 	}
 	if n := a.sessions.Load(); n < 20 {
-		t.Errorf("the working replica gets %d of 60 connections, want about half", n)
+		t.Errorf("the healthy replica received %d of 60 connections, want about half", n)
 	}
 }
 
-// The first message of a PostgreSQL client moves to another server if there is no response. Other
-// bytes are sent once, because they may have had an effect.
+// A PostgreSQL startup message is retried if it gets no response. Any other data is sent only once,
+// because it may have had an effect.
 func TestTCPFirstMessage(t *testing.T) {
 	t.Parallel()
 	const startup = "\x00\x00\x00\x08\x00\x03\x00\x00"
@@ -401,11 +435,13 @@ func TestTCPFirstMessage(t *testing.T) {
 	a := newDatabase(t, "a", 200, 503)
 	a.addr = addr
 	p := startTCP(t, nil, a)
+
 	s := connect(t, p.Addr())
 	write(t, s, startup)
 	if got, err := s.r.Peek(8); string(got) != startup {
-		t.Errorf("got %q and error %v, want the response to the third attempt", got, err)
+		t.Errorf("read %q, %v; want the startup message echoed on the third attempt", got, err)
 	}
+
 	received.Store(0)
 	s = connect(t, p.Addr())
 	write(t, s, "DELETE 1")
@@ -414,7 +450,7 @@ func TestTCPFirstMessage(t *testing.T) {
 	}
 }
 
-// A PostgreSQL client that connects to a primary that hangs gets its response from the next primary.
+// A PostgreSQL client that is connecting to a hung primary is moved to the next primary.
 func TestTCPHungPrimary(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
@@ -426,11 +462,13 @@ func TestTCPHungPrimary(t *testing.T) {
 	})
 	p := startTCP(t, nil, a, b)
 	p.settled(t, 2, "a")
+
 	s := connect(t, p.Addr())
 	write(t, s, "\x00\x00\x00\x09\x00\x03\x00\x00\n")
 	<-received
+
 	b.become(200, 503)
 	if name, err := s.r.ReadString('\n'); name != "b\n" {
-		t.Errorf("%q answers, want the new primary: %v", name, err)
+		t.Errorf("connected to %q, want the new primary: %v", name, err)
 	}
 }

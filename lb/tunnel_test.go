@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// If a client leaves before its tunnel or its stream begins, the connection to the backend is
-// closed, and the balancer can end.
+// If a client disconnects before its tunnel or streamed response starts, the backend connection
+// must be closed so that it does not block shutdown.
 func TestClientLeavesBeforeItsStream(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ request, answer string }{
@@ -34,6 +34,7 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 						_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
 						continue
 					}
+
 					arrived <- struct{}{}
 					<-left
 					_, _ = io.WriteString(conn, c.answer)
@@ -41,10 +42,12 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 					return
 				}
 			})
+
 			cfg := foreign(t, addr)
-			cfg.BackendTimeout = 3 * deadline // the test must not take that long
+			cfg.BackendTimeout = 3 * deadline // long enough that it cannot hide a leak
 			p := start(t, cfg)
 			p.settled(t, 1, addr)
+
 			for range 5 {
 				conn := dial(t, p.Addr())
 				write(t, conn, "GET /small HTTP/1.1\r\nHost: x\r\n\r\n"+c.request)
@@ -55,10 +58,12 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 				_ = conn.Close()
 				left <- struct{}{}
 			}
-			eventually(t, "the connections to the backend to end", func() bool {
+
+			eventually(t, "the backend connections to close", func() bool {
 				s := p.Status()
 				return s.Backends[0].Connections <= 1 && s.Clients.Open == 0
 			})
+
 			p.stop()
 			p.ended(t)
 			if p.err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
+// startNodes starts three followers named n1, n2 and n3.
 func cluster(t testing.TB) []*node {
 	return []*node{startNode(t, "n1"), startNode(t, "n2"), startNode(t, "n3")}
 }
@@ -26,11 +27,13 @@ func TestWritesGoToTheLeaderReadsToAll(t *testing.T) {
 	p := start(t, config(nodes...))
 	p.settled(t, 3, "n2")
 	c := client(t)
+
 	for _, method := range []string{"POST", "PUT", "PATCH", "DELETE", "PROPFIND"} {
 		if r := do(t, c, method, p.url("/kv/a"), "x"); r.status != 200 || r.body != "n2" {
-			t.Errorf("%s: got %d %q, want the leader's answer", method, r.status, r.body)
+			t.Errorf("%s: got %d %q, want 200 from the leader n2", method, r.status, r.body)
 		}
 	}
+
 	for _, request := range []string{"GET /kv/a", "HEAD /kv/a", "OPTIONS /kv/a", "GET /kv/a?consistency=linearizable"} {
 		method, path, _ := strings.Cut(request, " ")
 		seen := map[string]bool{}
@@ -38,7 +41,7 @@ func TestWritesGoToTheLeaderReadsToAll(t *testing.T) {
 			seen[do(t, c, method, p.url(path), "").header.Get("Dengine-Node")] = true
 		}
 		if len(seen) != 3 {
-			t.Errorf("%s: only %v of three nodes served it", request, seen)
+			t.Errorf("%s: served by %v, want all three nodes", request, seen)
 		}
 	}
 }
@@ -49,13 +52,14 @@ func TestHigherTermLeads(t *testing.T) {
 	nodes[0].lead(4)
 	nodes[2].lead(5)
 	p := start(t, config(nodes...))
-	p.settled(t, 2, "n3") // n1 has been deposed, so its data may be old
+	p.settled(t, 2, "n3") // n1 is not a reader, because a deposed leader's data may be stale
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n3" {
 		t.Errorf("the write went to %q, want n3", r.body)
 	}
 }
 
-// A leader that hangs continues to report that it leads.
+// A hung leader keeps claiming leadership, so it must be ignored even after its successor steps
+// down.
 func TestLeaderOfAnOlderTermGetsNoWrites(t *testing.T) {
 	t.Parallel()
 	nodes := []*node{startNode(t, "n1"), startNode(t, "n2")}
@@ -64,10 +68,12 @@ func TestLeaderOfAnOlderTermGetsNoWrites(t *testing.T) {
 	cfg.HoldTimeout = 200 * time.Millisecond
 	p := start(t, cfg)
 	p.settled(t, 2, "n1")
+
 	nodes[1].lead(5)
 	p.settled(t, 1, "n2")
 	nodes[1].follow(5)
 	p.settled(t, 1, "")
+
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 503 || r.code() != "no_leader" {
 		t.Errorf("got %+v, want status 503, code no_leader", r)
 	}
@@ -81,12 +87,14 @@ func TestHeldWriteGoesOutWithTheNewLeader(t *testing.T) {
 	nodes := cluster(t)
 	p := start(t, config(nodes...))
 	p.settled(t, 3, "")
+
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 	nodes[1].lead(2)
 	if r := await(t, answer); r.status != 200 || r.body != "n2" {
 		t.Fatalf("held write: got %d %q, want 200 from n2", r.status, r.body)
 	}
+
 	if s := p.Status(); s.Held.Total != 1 || s.Held.Now != 0 || s.Held.Bytes != 0 {
 		t.Errorf("held: got %+v, want 1 in total, and no writes or bytes now", s.Held)
 	}
@@ -97,9 +105,10 @@ func TestHeldWriteOfAClientThatLeftIsNotSent(t *testing.T) {
 	nodes := cluster(t)
 	p := start(t, config(nodes...))
 	p.settled(t, 3, "")
+
 	for name, leave := range map[string]func(net.Conn){
 		"closed": func(c net.Conn) { _ = c.Close() },
-		// With a pipelined request, there is data on the socket.
+		// The pipelined request leaves unread data on the socket.
 		"pipelined": func(c net.Conn) { write(t, c, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); _ = c.Close() },
 	} {
 		dropped := p.Status().Held.Dropped
@@ -109,18 +118,21 @@ func TestHeldWriteOfAClientThatLeftIsNotSent(t *testing.T) {
 		leave(conn)
 		eventually(t, "the write to be dropped", func() bool { return p.Status().Held.Dropped == dropped+1 })
 	}
-	// The client leaves while a leader is elected: it is checked before the write is sent.
+
+	// Disconnect just as a leader is elected. The balancer has to check the client again before
+	// sending the write.
 	conn := dial(t, p.Addr())
 	write(t, conn, "PUT /kv/last HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 	_ = conn.Close()
 	nodes[0].lead(2)
 	eventually(t, "the write to be dropped", func() bool { return p.Status().Held.Dropped == 3 })
+
 	if r := do(t, client(t), "PUT", p.url("/kv/b"), "x"); r.body != "n1" {
 		t.Fatalf("next write: got %q, want n1", r.body)
 	}
 	if n := nodes[0].writes.Load(); n != 1 {
-		t.Errorf("the leader saw %d writes, want only that of the client that stayed", n)
+		t.Errorf("the leader received %d writes, want 1 (abandoned writes must be dropped)", n)
 	}
 }
 
@@ -130,26 +142,29 @@ func TestHoldEndsIn503(t *testing.T) {
 	cfg.HoldTimeout = 150 * time.Millisecond
 	p := start(t, cfg)
 	p.settled(t, 3, "")
+
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	if r.status != 503 || r.code() != "no_leader" || r.header.Get("Retry-After") != "1" || r.header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("got %+v, want status 503, code no_leader, Retry-After: 1, Dengine-Outcome: not-applied", r)
 	}
 }
 
-// The time that a client takes to send the body does not shorten the wait for a leader.
+// Time spent receiving the body does not count towards the hold timeout.
 func TestHoldTimeBeginsAfterTheBody(t *testing.T) {
 	t.Parallel()
 	cfg := config(cluster(t)...)
 	cfg.HoldTimeout = 150 * time.Millisecond
 	p := start(t, cfg)
 	p.settled(t, 3, "")
+
 	c := dial(t, p.Addr())
 	const size = 100_000
 	write(t, c, fmt.Sprintf("PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size))
 	write(t, c, strings.Repeat("x", size-1))
-	<-time.After(cfg.HoldTimeout) // a slow client
+	<-time.After(cfg.HoldTimeout) // simulate a slow client
 	completed := time.Now()
 	write(t, c, "x")
+
 	r := readResponse(t, bufio.NewReader(c), "PUT")
 	if waited := time.Since(completed); r.code() != "no_leader" || waited < cfg.HoldTimeout {
 		t.Errorf("got %+v after %v, want no_leader after at least %v", r, waited, cfg.HoldTimeout)
@@ -169,21 +184,23 @@ func TestHoldBudget(t *testing.T) {
 			lb.Tune(&cfg).HoldRequests, lb.Tune(&cfg).HoldBytes = limit.requests, limit.bytes
 			p := start(t, cfg)
 			p.settled(t, 3, "")
+
 			first := async(client(t), "PUT", p.url("/kv/a"), "x")
 			eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 			r := do(t, client(t), "PUT", p.url("/kv/b"), strings.Repeat("x", 200))
 			if r.status != 503 || r.code() != "overloaded" || r.header.Get("Retry-After") == "" || r.header.Get("Dengine-Outcome") != "not-applied" {
 				t.Errorf("the second got %+v, want 503 overloaded, not-applied, with Retry-After", r)
 			}
+
 			nodes[2].lead(2)
 			if r := await(t, first); r.status != 200 {
-				t.Errorf("the first got %+v, want 200", r)
+				t.Errorf("the first write got %+v, want 200", r)
 			}
 		})
 	}
 }
 
-// A write that the leader has rejected waits for the next leader, without many attempts.
+// A write rejected with not_leader waits for the next leader instead of retrying in a tight loop.
 func TestNotAppliedIsSentAgain(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -191,25 +208,27 @@ func TestNotAppliedIsSentAgain(t *testing.T) {
 	p := start(t, config(nodes...))
 	p.settled(t, 3, "n1")
 	nodes[0].answer(func(ctx *fasthttp.RequestCtx) { problem(ctx, 503, "not_leader", "not-applied") })
+
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 	nodes[0].follow(3)
 	nodes[2].lead(3)
+
 	if r := await(t, answer); r.status != 200 || r.body != "n3" {
-		t.Fatalf("after a hold: got %+v, want 200 from n3", r)
+		t.Fatalf("held write: got %+v, want 200 from n3", r)
 	}
 	if n := nodes[0].hits.Load(); n > 100 {
-		t.Errorf("%d attempts on a node that rejects the write", n)
+		t.Errorf("attempts on the former leader = %d, want at most 100", n)
 	}
 }
 
-// After a refusal, the write is not sent to another node if its client has left.
 func TestRefusedWriteOfAClientThatLeftIsNotSentAgain(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
 	nodes[0].lead(2)
 	p := start(t, config(nodes...))
 	p.settled(t, 3, "n1")
+
 	gone := make(chan struct{})
 	nodes[0].answer(func(ctx *fasthttp.RequestCtx) {
 		<-gone
@@ -217,35 +236,38 @@ func TestRefusedWriteOfAClientThatLeftIsNotSentAgain(t *testing.T) {
 		nodes[1].lead(3)
 		problem(ctx, 503, "not_leader", "not-applied")
 	})
+
 	conn := dial(t, p.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	eventually(t, "the write to arrive", func() bool { return nodes[0].writes.Load() == 1 })
 	_ = conn.Close()
 	close(gone)
-	eventually(t, "its end", func() bool { return p.Status().Requests.InFlight == 0 })
+
+	eventually(t, "the write to be dropped", func() bool { return p.Status().Requests.InFlight == 0 })
 	if n := nodes[1].writes.Load(); n != 0 {
 		t.Errorf("the next leader received %d writes, want 0", n)
 	}
 }
 
-// A write without a number is sent once, whatever the backend does after it has read the write.
+// A write without a sequence number is never retried once the backend has read it, no matter how
+// the backend fails.
 func TestSentWriteIsNotSentAgain(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		after  string // what the backend sends before it closes the connection
+		after  string // sent by the backend before it closes the connection
 		status int
 		code   string
 		hang   bool
 	}{
-		"closes":        {"", 502, "backend_broken", false},
-		"half a head":   {"HTTP/1.1 200 OK\r\nConte", 502, "backend_broken", false},
-		"half a body":   {"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", 502, "backend_broken", false},
-		"no HTTP":       {"SSH-2.0-OpenSSH_9\r\n\r\n", 502, "backend_broken", false},
-		"two lengths":   {"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab", 502, "backend_broken", false},
-		"both framings": {"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 502, "backend_broken", false},
-		"folded":        {"HTTP/1.1 200 OK\r\nA: b\r\n c\r\nContent-Length: 0\r\n\r\n", 502, "backend_broken", false},
-		"unasked 101":   {"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n", 502, "backend_broken", false},
-		"never answers": {"", 504, "backend_timeout", true},
+		"closes":          {"", 502, "backend_broken", false},
+		"partial headers": {"HTTP/1.1 200 OK\r\nConte", 502, "backend_broken", false},
+		"partial body":    {"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", 502, "backend_broken", false},
+		"not HTTP":        {"SSH-2.0-OpenSSH_9\r\n\r\n", 502, "backend_broken", false},
+		"two lengths":     {"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab", 502, "backend_broken", false},
+		"both framings":   {"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 502, "backend_broken", false},
+		"folded":          {"HTTP/1.1 200 OK\r\nA: b\r\n c\r\nContent-Length: 0\r\n\r\n", 502, "backend_broken", false},
+		"unsolicited 101": {"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n", 502, "backend_broken", false},
+		"never answers":   {"", 504, "backend_timeout", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -260,12 +282,14 @@ func TestSentWriteIsNotSentAgain(t *testing.T) {
 					_, _ = r.ReadByte()
 				}
 			})
+
 			cfg := foreign(t, addr)
 			if c.hang {
 				cfg.BackendTimeout = 2 * time.Second
 			}
 			p := start(t, cfg)
 			p.settled(t, 1, addr)
+
 			r := do(t, client(t), "PUT", p.url("/a"), "x")
 			if r.status != c.status || r.code() != c.code || r.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("got %+v, want status %v, code %v, Dengine-Outcome: unknown", r, c.status, c.code)
@@ -277,7 +301,6 @@ func TestSentWriteIsNotSentAgain(t *testing.T) {
 	}
 }
 
-// If a backend has closed an idle connection, the next write uses another one.
 func TestStaleConnectionDoesNotFailAWrite(t *testing.T) {
 	t.Parallel()
 	closed := make(chan struct{}, 100)
@@ -286,12 +309,13 @@ func TestStaleConnectionDoesNotFailAWrite(t *testing.T) {
 			return
 		}
 		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
-		_ = c.Close() // without Connection: close
+		_ = c.Close() // close without announcing it in a Connection header
 		harness.WaitForDelivery(t, c)
 		closed <- struct{}{}
 	})
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
+
 	c := client(t)
 	for i := range 20 {
 		r := do(t, c, "PUT", p.url("/a"), "x")
@@ -307,9 +331,10 @@ func TestRefusedConnectionIsHeldNotFailed(t *testing.T) {
 	nodes := cluster(t)
 	nodes[0].lead(2)
 	cfg := config(nodes...)
-	cfg.Backends[0].HTTP = harness.FreePorts(t, 1)[0] // no program listens there
+	cfg.Backends[0].HTTP = harness.FreePorts(t, 1)[0] // nothing is listening on this port
 	p := start(t, cfg)
 	p.settled(t, 3, "n1")
+
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Total > 0 })
 	nodes[1].lead(3)
@@ -329,9 +354,11 @@ func TestForeign503IsPassedOn(t *testing.T) {
 	})
 	p := start(t, config(n))
 	p.settled(t, 1, "n1")
+
 	if r := do(t, client(t), "PUT", p.url("/a"), "x"); r.status != 503 || r.body != "later" || n.hits.Load() != 1 {
 		t.Errorf("PUT: got %+v after %d attempts, want the backend's 503 \"later\" after 1", r, n.hits.Load())
 	}
+
 	n.answer(func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("Dengine-Outcome", "unknown")
 		ctx.SetStatusCode(504)
