@@ -182,12 +182,14 @@ var sequence = []byte("Dengine-Sequence: ")
 // include, if any.
 func appendAlice(out, number []byte) []byte {
 	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), number...)
-	return append(out, "Content-Type: application/json\r\nDengine-Node: n1\r\nDengine-Index: 12345\r\nContent-Length: 17\r\n\r\n"+`{"value":"alice"}`...)
+	return append(out, "Content-Type: application/json\r\nDengine-Node: n1\r\nDengine-Index: 12345\r\n"+
+		"Content-Length: 17\r\n\r\n"+`{"value":"alice"}`...)
 }
 
 // serveFrames upgrades c to a mux and answers every request with the canned response.
 func serveFrames(c net.Conn, r *bufio.Reader) {
-	if _, err := io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+protocol.Mux+"\r\n\r\n"); err != nil {
+	const upgraded = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + protocol.Mux + "\r\n\r\n"
+	if _, err := io.WriteString(c, upgraded); err != nil {
 		return
 	}
 

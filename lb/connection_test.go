@@ -59,12 +59,13 @@ func readResponse(t testing.TB, r *bufio.Reader, method string) reply {
 	if resp.Close {
 		resp.Header.Set("Connection", "close") // restore the header that ReadResponse strips
 	}
-	return reply{resp.StatusCode, resp.Header, string(body)}
+	return reply{request: method, status: resp.StatusCode, header: resp.Header, body: string(body)}
 }
 
 // cannedBackend starts a backend that looks up its raw response by request path, defaulting to
 // okResponse.
 func scripted(t testing.TB, answers map[string]string) string {
+	t.Helper()
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
 			req, _, err := readRequest(r)
@@ -158,7 +159,7 @@ func TestConsistencyHeadersAreForwarded(t *testing.T) {
 		"dengine-consistency: lease\r\nDengine-Max-Staleness: 1s\r\nDengine-Min-Index: 3\r\n"
 	raw(t, p.Addr(), head+"Connection: close\r\n\r\n")
 	if got := <-heads; !strings.HasPrefix(got, head) {
-		t.Errorf("the backend got %q, want %q", got, head)
+		t.Errorf("the backend received %q, want %q", got, head)
 	}
 }
 
@@ -196,9 +197,10 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 
 			write(t, c, plainPost("/a"))
 			a := readResponse(t, bufio.NewReader(c), http.MethodPost)
-			if a.status < 500 || a.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v, want status 5xx, Dengine-Outcome: unknown", a)
+			if a.status < 500 {
+				t.Errorf("status = %d, want 5xx", a.status)
 			}
+			wantOutcome(t, a, "unknown")
 			if n := writes.Load(); n != 1 {
 				t.Errorf("the write was sent %d times, want once", n)
 			}
@@ -298,6 +300,7 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 // blockingBackend starts a backend on which requests for /held signal arrived and then block until
 // they receive from release. Other requests are answered immediately.
 func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct{}) {
+	t.Helper()
 	asked, let := make(chan struct{}, 64), make(chan struct{})
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -334,9 +337,7 @@ func TestClientLeavesDuringItsRequest(t *testing.T) {
 	c = dial(t, p.Addr())
 	warm(t, c)
 	write(t, c, plainGet)
-	if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.body != "ok" {
-		t.Errorf("got %+v, want body ok", a)
-	}
+	wantBody(t, readResponse(t, bufio.NewReader(c), http.MethodGet), "ok")
 }
 
 // Draining closes idle connections, and closes busy ones once their response has been sent.
@@ -357,11 +358,11 @@ func TestDrainEndsConnections(t *testing.T) {
 	}
 
 	answer <- struct{}{}
-	if a := readResponse(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
-		t.Errorf("got %+v, want body ok, Connection: close", a)
-	}
+	resp := readResponse(t, bufio.NewReader(busy), http.MethodPost)
+	wantBody(t, resp, "ok")
+	wantHeader(t, resp, "Connection", "close")
 	if <-p.done; p.err != nil {
-		t.Errorf("Run: got %v, want no error", p.err)
+		t.Errorf("Run() = %v, want nil", p.err)
 	}
 }
 
@@ -427,9 +428,9 @@ func TestRequestsShareFewConnections(t *testing.T) {
 	if n := most.Load(); n != 1 {
 		t.Errorf("peak backend connections = %d, want 1", n)
 	}
-	if s := p.Status().Requests; s.Writes != 400 || s.InFlight != 0 {
-		t.Errorf("of 400 writes %d were counted, and %d are in flight", s.Writes, s.InFlight)
-	}
+	requests := p.Status().Requests
+	wantEqual(t, "writes", requests.Writes, 400)
+	wantEqual(t, "requests in flight", requests.InFlight, 0)
 }
 
 // Extra bytes that a backend sends after a response must never reach a client.

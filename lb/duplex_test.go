@@ -144,7 +144,8 @@ func TestUploadEndsWithARefusal(t *testing.T) {
 		ended := make(chan error, 1)
 		p := front(func(c net.Conn, r *bufio.Reader) {
 			if req, err := http.ReadRequest(r); err == nil {
-				_, _ = io.WriteString(c, "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 307 Elsewhere\r\n"+req.Header.Get("Framing")+"\r\n\r\n0\r\n\r\n")
+				_, _ = io.WriteString(c, "HTTP/1.1 103 Early Hints\r\n\r\n"+
+					"HTTP/1.1 307 Elsewhere\r\n"+req.Header.Get("Framing")+"\r\n\r\n0\r\n\r\n")
 				_, err := io.ReadAll(req.Body)
 				ended <- err
 			}
@@ -235,9 +236,6 @@ func TestSlowChunksForTheAPIAreKept(t *testing.T) {
 	pause := strings.Repeat("\x00", 20) // one second in total; see sendRaw
 	got := raw(t, p.Addr(), "PUT /kv/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"+pause+"1\r\na\r\n0\r\n\r\n")
 
-	k.locked(func() {
-		if !strings.HasPrefix(got, "HTTP/1.1 200") || len(k.numbers["/kv/a"]) != 1 {
-			t.Errorf("got %q after the numbers %v, want status 200 and one number", got, k.numbers["/kv/a"])
-		}
-	})
+	wantPrefix(t, "response", got, "HTTP/1.1 200")
+	k.locked(func() { wantEqual(t, "sequence numbers used", len(k.numbers["/kv/a"]), 1) })
 }

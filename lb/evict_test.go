@@ -45,9 +45,9 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 			t.Errorf("%s: got %v, want a closed connection", name, err)
 		}
 	}
-	if s := p.Status().Clients; s.Rejected > 0 || s.Evicted < uint64(len(idle)) {
-		t.Errorf("got %+v, want no rejected connection, all idle ones evicted", s)
-	}
+	clients := p.Status().Clients
+	wantEqual(t, "rejected connections", clients.Rejected, 0)
+	wantAtLeast(t, "evicted connections", clients.Evicted, uint64(len(idle)))
 }
 
 // Connections that are waiting for a response are never evicted. The new client is rejected
@@ -91,7 +91,7 @@ func TestBusyClientsStay(t *testing.T) {
 	close(let)
 	for _, c := range []net.Conn{fresh, used} {
 		if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
-			t.Errorf("a waiting client got %+v, want 200", a)
+			t.Errorf("waiting client: got %+v, want 200", a)
 		}
 	}
 }

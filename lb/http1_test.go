@@ -19,6 +19,7 @@ import (
 // replies with a fixed response. Truncated and invalid requests are reported with a prefix that
 // says what was wrong.
 func recorder(t testing.TB, answer string) (addr string, heads chan string, connections *atomic.Int64) {
+	t.Helper()
 	heads, connections = make(chan string, 100), new(atomic.Int64)
 	addr = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		connections.Add(1)
@@ -112,11 +113,11 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 				t.Parallel()
 				got := raw(t, p.Addr(), c.raw)
 				head, body, _ := strings.Cut(got, "\r\n\r\n")
-				if !strings.HasPrefix(head, "HTTP/1.1 "+c.status) || !strings.Contains(body, `"error"`) || !strings.Contains(head, "Connection: close") {
-					t.Errorf("got %q, want %s", got, c.status)
-				}
-				if strings.Count(got, "\r\nDate: ") != 1 {
-					t.Errorf("more than one answer: %q", got)
+				wantPrefix(t, "response", head, "HTTP/1.1 "+c.status)
+				wantContains(t, "response headers", head, "Connection: close")
+				wantContains(t, "response body", body, `"error"`)
+				if n := strings.Count(got, "\r\nDate: "); n != 1 {
+					t.Errorf("got %d responses, want 1: %q", n, got)
 				}
 			})
 		}
@@ -124,11 +125,11 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 
 	select {
 	case head := <-heads:
-		t.Errorf("the backend got %q, want nothing", head)
+		t.Errorf("the backend received %q, want nothing", head)
 	default:
 	}
 	if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 {
-		t.Errorf("the next request got %+v, want 200", r)
+		t.Errorf("next request: got %+v, want 200", r)
 	}
 }
 
@@ -149,7 +150,7 @@ func TestChunkedBodyOverTheLimit(t *testing.T) {
 	select {
 	case head := <-heads:
 		if !strings.HasPrefix(head, "truncated body: ") {
-			t.Errorf("the backend got %q, want no complete request", head)
+			t.Errorf("the backend received %q, want no complete request", head)
 		}
 	case <-time.After(deadline):
 		t.Error("timed out waiting for the backend to see the truncated request")
@@ -174,7 +175,7 @@ func TestRequestHeaders(t *testing.T) {
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\n" +
 		"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Proto: http\r\nX-Forwarded-Host: Example:80\r\nX-Request-Id: mine\r\nContent-Length: 3\r\n\r\n"
 	if head := <-heads; head != want {
-		t.Errorf("the backend got\n%q, want\n%q", head, want)
+		t.Errorf("the backend received\n%q, want\n%q", head, want)
 	}
 
 	raw(t, p.Addr(), "GET http://x/abs?q HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -198,13 +199,18 @@ func TestTrustedForwardedIsAppendedTo(t *testing.T) {
 
 	do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-For", "1.1.1.1", "X-Forwarded-For", "2.2.2.2", "X-Forwarded-Proto", "https", "X-Real-Ip", "3.3.3.3")
 	head := <-heads
-	for _, want := range []string{"\r\nX-Forwarded-For: 1.1.1.1, 2.2.2.2, 127.0.0.1\r\n", "\r\nX-Forwarded-Proto: https\r\n", "\r\nX-Forwarded-Host: 127.0.0.1:", "\r\nX-Real-Ip: 3.3.3.3\r\n"} {
+	for _, want := range []string{
+		"\r\nX-Forwarded-For: 1.1.1.1, 2.2.2.2, 127.0.0.1\r\n",
+		"\r\nX-Forwarded-Proto: https\r\n",
+		"\r\nX-Forwarded-Host: 127.0.0.1:",
+		"\r\nX-Real-Ip: 3.3.3.3\r\n",
+	} {
 		if strings.Count(head, want) != 1 {
 			t.Errorf("want %q exactly once in %q", want, head)
 		}
 	}
 	if strings.Count(head, "X-Forwarded-For") != 1 || strings.Count(head, "X-Forwarded-Proto") != 1 {
-		t.Errorf("the backend got %q, want X-Forwarded-For and X-Forwarded-Proto once each", head)
+		t.Errorf("the backend received %q, want X-Forwarded-For and X-Forwarded-Proto once each", head)
 	}
 
 	raw(t, p.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
@@ -225,8 +231,10 @@ func TestResponseHeaders(t *testing.T) {
 	if !strings.HasPrefix(got, "HTTP/1.1 299 Fine by me\r\n") || !strings.HasSuffix(got, "\r\n\r\nok") {
 		t.Errorf("GET: got %q, want the backend's status line with 299 and body ok", got)
 	}
-	for _, want := range []string{"x-lower-Case: kept", "X-Twice: 1", "X-Twice: 2", "Set-Cookie: a=b; Path=/", "Set-Cookie: c=d", "Server: theirs",
-		"Content-Type: text/odd", "Content-Encoding: gzip, br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: "} {
+	for _, want := range []string{
+		"x-lower-Case: kept", "X-Twice: 1", "X-Twice: 2", "Set-Cookie: a=b; Path=/", "Set-Cookie: c=d", "Server: theirs",
+		"Content-Type: text/odd", "Content-Encoding: gzip, br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: ",
+	} {
 		if strings.Count(got, "\r\n"+want) != 1 {
 			t.Errorf("want %q exactly once in %q", want, got)
 		}

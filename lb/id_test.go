@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -27,9 +28,19 @@ func TestRequestHasOneID(t *testing.T) {
 	made := make(map[string]bool)
 	for _, given := range []string{"", "abc-123", strings.Repeat("a", 128), strings.Repeat("a", 129), `"x"`, "a b", "", "abc-123"} {
 		r := do(t, c, "GET", p.url("/kv/a"), "", "X-Request-Id", given, "Traceparent", "00-1-2-01")
-		kept := given == "abc-123" || len(given) == 128
-		if ids := r.header["X-Request-Id"]; len(ids) != 1 || ids[0] != r.body || (r.body == given) != kept || !kept && (len(r.body) != 16 || made[r.body]) {
-			t.Errorf("%q: the backend gets %q, and the client %q", given, r.body, ids)
+		if ids := r.header["X-Request-Id"]; !slices.Equal(ids, []string{r.body}) {
+			t.Errorf("id %q: client received %q, want the backend's id %q", given, ids, r.body)
+		}
+
+		switch valid := given == "abc-123" || len(given) == 128; {
+		case valid:
+			wantEqual(t, "forwarded id", r.body, given)
+		case r.body == given:
+			t.Errorf("invalid id %q was forwarded, want a generated one", given)
+		case len(r.body) != 16:
+			t.Errorf("id %q: generated %q, want 16 characters", given, r.body)
+		case made[r.body]:
+			t.Errorf("id %q: generated duplicate id %q", given, r.body)
 		}
 		made[r.body] = true
 	}
@@ -63,8 +74,15 @@ func TestAccessLogHasFailedAttempts(t *testing.T) {
 				Tries              []struct{ Backend, Cause string }
 			}
 			if json.Unmarshal(line, &l) == nil && len(l.Tries) > 0 {
-				if l.ID != "mine" || l.Trace != "00-1-2-01" || l.Backend == "n1" || l.Attempts != 2 || l.Tries[0].Backend != "n1" || l.Tries[0].Cause == "" {
-					t.Errorf("access log: got %s, want id mine, trace 00-1-2-01 and 2 attempts, of which the first failed on n1 with a cause", line)
+				wantEqual(t, "logged id", l.ID, "mine")
+				wantEqual(t, "logged trace", l.Trace, "00-1-2-01")
+				wantEqual(t, "logged attempts", l.Attempts, 2)
+				wantEqual(t, "backend of the failed attempt", l.Tries[0].Backend, "n1")
+				if l.Tries[0].Cause == "" {
+					t.Errorf("failed attempt was logged without a cause: %s", line)
+				}
+				if l.Backend == "n1" {
+					t.Error("logged backend = n1, want the node that served the retry")
 				}
 				return true
 			}

@@ -53,6 +53,7 @@ type fault struct {
 
 // startDedupCluster starts three nodes, with n1 as the leader in term 2.
 func startKeepers(t testing.TB) *keepers {
+	t.Helper()
 	k := &keepers{
 		nodes:    cluster(t),
 		slots:    1024,
@@ -190,7 +191,8 @@ func (k *keepers) serveSession(ctx *fasthttp.RequestCtx) {
 		problem(ctx, 503, "deduplication_full", "not-applied")
 	case ctx.IsPost() && id == "new":
 		id = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
-		k.opened, k.sessions[id] = append(k.opened, id), &kept{newest: make(map[uint64]uint64), answers: make(map[uint64]string)}
+		k.opened = append(k.opened, id)
+		k.sessions[id] = &kept{newest: make(map[uint64]uint64), answers: make(map[uint64]string)}
 		body, err := json.Marshal(map[string]any{"session": id, "slots": k.slots, "timeout_ms": k.timeout})
 		if err != nil {
 			panic(err)

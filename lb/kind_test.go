@@ -63,6 +63,7 @@ func TestStrayNodeDoesNotAffectOtherBackends(t *testing.T) {
 
 // tlsDetector starts a server, and returns a function that checks that its first connection uses TLS.
 func tlsDetector(t *testing.T) (addr string, check func(port string)) {
+	t.Helper()
 	firstByte := make(chan byte, 1)
 	addr = rawBackend(t, func(_ net.Conn, r *bufio.Reader) {
 		b, _ := r.ReadByte() // rawBackend has already buffered it

@@ -45,7 +45,7 @@ func TestReloadWhileDraining(t *testing.T) {
 	p.stop()
 	p.ended(t)
 	if p.err != nil {
-		t.Errorf("Run: got %v, want no error", p.err)
+		t.Errorf("Run() = %v, want nil", p.err)
 	}
 }
 
@@ -96,7 +96,7 @@ func TestDrainEndsRequestsOnRemovedBackends(t *testing.T) {
 	p.ended(t)
 
 	if !errors.Is(p.err, lb.ErrDrain) {
-		t.Errorf("Run: got %v, want ErrDrain", p.err)
+		t.Errorf("Run() = %v, want ErrDrain", p.err)
 	}
 	await(t, hung)
 }
@@ -125,10 +125,10 @@ func TestReloadAfterTheEnd(t *testing.T) {
 	p.ended(t)
 
 	closed, err := lb.New(cfg, nil)
-	if err == nil {
-		err = closed.Close()
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := closed.Close(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -211,10 +211,11 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 	}
 
 	got, err := io.ReadAll(c)
-	if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"client_left"`) ||
-		!strings.Contains(string(got), "Dengine-Outcome: not-applied") {
-		t.Errorf("half-closed client: got %q, %v, want 503 client_left with outcome not-applied", got, err)
+	if err != nil {
+		t.Fatalf("reading the response: %v", err)
 	}
+	wantPrefix(t, "response", string(got), "HTTP/1.1 503")
+	wantContains(t, "response", string(got), `"client_left"`, "Dengine-Outcome: not-applied")
 
 	eventually(t, "the disconnect to be logged", func() bool {
 		b, err := os.ReadFile(path)

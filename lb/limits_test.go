@@ -20,10 +20,10 @@ import (
 // wantOverloaded checks that r is a retryable "overloaded" error containing message.
 func overloaded(t testing.TB, r reply, message string) {
 	t.Helper()
-	if r.status != 503 || r.code() != "overloaded" || !strings.Contains(r.body, message) ||
-		r.header.Get("Retry-After") != "1" || r.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("got %+v, want overloaded and %q", r, message)
-	}
+	wantError(t, r, 503, "overloaded")
+	wantBodyContains(t, r, message)
+	wantHeader(t, r, "Retry-After", "1")
+	wantOutcome(t, r, "not-applied")
 }
 
 // Buffered request bodies share one memory budget. Once it is exhausted, bodies are streamed
@@ -50,7 +50,7 @@ func TestBufferedBodiesAreBounded(t *testing.T) {
 		t.Errorf("large body: got %+v, want 200", r)
 	}
 	if got := most.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
-		t.Errorf("request bodies took %d bytes of memory, the limit is %d", got, lb.Tune(&cfg).Limits.MemoryBytes)
+		t.Errorf("peak buffered bytes = %d, want between %d and %d", got, len(body), lb.Tune(&cfg).Limits.MemoryBytes)
 	}
 	if r := do(t, c, "PUT", p.url("/kv/a"), "short"); r.status != 200 {
 		t.Errorf("small body: got %+v, want 200", r)
@@ -129,7 +129,7 @@ func TestLongRequestsAreLimited(t *testing.T) {
 
 	_ = uploads[0].Close()
 	if r := await(t, third); r.status != 200 {
-		t.Errorf("the upload that waited: got %+v, want 200", r)
+		t.Errorf("upload that waited: got %+v, want 200", r)
 	}
 	for range 5 {
 		if r := do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100)); r.status != 200 {
@@ -175,7 +175,7 @@ func TestShareOfLongRequests(t *testing.T) {
 		t.Errorf("another client got %+v, want 200", r)
 	}
 	if r := await(t, own); r.status != 200 {
-		t.Errorf("the downloading client got %+v, want 200", r)
+		t.Errorf("downloading client: got %+v, want 200", r)
 	}
 
 	eventually(t, "the small requests to finish", func() bool { return p.Status().Requests.InFlight <= 3 })
@@ -210,7 +210,7 @@ func TestSharesBehindAProxy(t *testing.T) {
 	nodes[2].lead(2)
 	for _, ch := range held {
 		if r := await(t, ch); r.status != 200 {
-			t.Errorf("a write that waited got %+v, want 200", r)
+			t.Errorf("write that waited: got %+v, want 200", r)
 		}
 	}
 }
@@ -234,9 +234,8 @@ func TestWithdrawnWriteToAnOverloadedLeader(t *testing.T) {
 	}
 
 	r := readResponse(t, bufio.NewReader(c), "PUT")
-	if r.code() != "table_full" || r.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("got %+v, want table_full with the outcome not-applied", r)
-	}
+	wantCode(t, r, "table_full")
+	wantOutcome(t, r, "not-applied")
 }
 
 // When an overloaded leader rejects a write, the balancer retries with backoff and eventually
@@ -259,10 +258,10 @@ func TestOverloadedLeader(t *testing.T) {
 	p.settled(t, 1, "n1")
 
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
-	if r.status != 503 || r.code() != "table_full" || !strings.Contains(r.body, "delete something") ||
-		r.header.Get("Dengine-Outcome") != "not-applied" || r.header.Get("Retry-After") == "" {
-		t.Errorf("got %+v, want status 503, code table_full, the text 'delete something', Dengine-Outcome: not-applied, Retry-After", r)
-	}
+	wantError(t, r, 503, "table_full")
+	wantBodyContains(t, r, "delete something")
+	wantOutcome(t, r, "not-applied")
+	wantRetryAfter(t, r)
 	if n := n.writes.Load(); n < 2 || n > 15 {
 		t.Errorf("write to an overloaded leader: got %d attempts, want 2 to 15", n)
 	}
@@ -379,8 +378,7 @@ func TestAbandonedWriteGetsNoConnection(t *testing.T) {
 
 	time.AfterFunc(150*time.Millisecond, func() { close(answer) }) // shorter waits skip the disconnect check
 	r := readResponse(t, bufio.NewReader(c), "POST")
-	if r.code() != "client_left" || r.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("got %+v, want client_left with the outcome not-applied", r)
-	}
+	wantCode(t, r, "client_left")
+	wantOutcome(t, r, "not-applied")
 	await(t, first)
 }

@@ -31,6 +31,7 @@ func fine(r *http.Request) string {
 // startMuxLeader starts a leader that uses first to respond to the first muxed write and responds
 // correctly after that. It also returns a counter of muxed writes.
 func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
+	t.Helper()
 	var scripted atomic.Int64
 	k := startKeepers(t)
 	n := k.nodes[0]
@@ -54,7 +55,8 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 			}
 		}
 
-		if _, err := c.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
+		const upgraded = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"
+		if _, err := c.Write([]byte(upgraded)); err != nil {
 			return
 		}
 
@@ -127,9 +129,9 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 				}
 			}
 
-			if s := p.Status().Session; s.Doubts == 0 || s.Replays == 0 {
-				t.Errorf("session: got %+v, want some doubts and replays", s)
-			}
+			s := p.Status().Session
+			wantAtLeast(t, "writes in doubt", s.Doubts, 1)
+			wantAtLeast(t, "replays", s.Replays, 1)
 		})
 	}
 }

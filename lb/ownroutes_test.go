@@ -31,11 +31,7 @@ func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 
 			p.settled(t, 3, "n2")
 			k.once(t, "/order", 1)
-			k.locked(func() {
-				if k.plain["/order"] != 1 {
-					t.Error("the write had a number")
-				}
-			})
+			k.locked(func() { wantEqual(t, "attempts without a sequence number", k.plain["/order"], 1) })
 		})
 	}
 }
@@ -64,9 +60,7 @@ func TestOtherRoutesUseNoMux(t *testing.T) {
 		wg.Go(func() {
 			for n := range 25 {
 				path := fmt.Sprintf("/order/%d-%d", i, n)
-				if r, err := try(c, "POST", p.url(path), "x"); err != nil || r.status != 200 || r.body != path {
-					t.Errorf("%s: got %+v, %v, want 200 with the path as its body", path, r, err)
-				}
+				checkEchoesPath(t, c, p, "POST", path, "x")
 			}
 		})
 	}
@@ -94,18 +88,17 @@ func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 	order := async(client(t), "POST", p.url("/order"), "x")
 	eventually(t, "the request to wait", func() bool { return p.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n2/kv/a" {
-		t.Errorf("a write to the API: got %+v, want body n2/kv/a", r)
+		t.Errorf("write to the API: got %+v, want body n2/kv/a", r)
 	}
 
 	next.lead(3)
-	if r := await(t, order); r.body != "n2/order" {
-		t.Errorf("got %+v, want body n2/order", r)
-	}
+	wantBody(t, await(t, order), "n2/order")
 }
 
 // startWithRoutes starts a cluster whose nodes report that they have routes, and a balancer in
 // front of it.
 func withRoutes(t *testing.T) (*keepers, *proxy) {
+	t.Helper()
 	k := startKeepers(t)
 	for _, n := range k.nodes {
 		n.set(func(r *healthcheck.Report) { r.Routes = true })
@@ -147,9 +140,7 @@ func TestRouteDeclinesTheNumber(t *testing.T) {
 	}}
 
 	k.fail(k.nodes[0], decline)
-	if r := do(t, client(t), "POST", p.url("/plain"), "x"); r.status != 200 {
-		t.Errorf("got %+v, want 200", r)
-	}
+	wantStatus(t, do(t, client(t), "POST", p.url("/plain"), "x"), 200)
 
 	k.fail(k.nodes[1], decline)
 	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {

@@ -20,14 +20,14 @@ func TestPageFiles(t *testing.T) {
 	admin, c := "http://"+p.AdminAddr(), client(t)
 
 	page := do(t, c, "GET", admin+"/", "")
-	if page.status != 200 || !strings.HasPrefix(page.header.Get("Content-Type"), "text/html") {
-		t.Fatalf("got %+v, want status 200, HTML", page)
+	if page.status != 200 {
+		t.Fatalf("GET /: status = %d, want 200", page.status)
 	}
+	wantPrefix(t, "Content-Type", page.header.Get("Content-Type"), "text/html")
 
 	policy := page.header.Get("Content-Security-Policy")
-	if !strings.HasPrefix(policy, "default-src 'none'; ") || strings.Contains(policy, "unsafe") || strings.Contains(policy, "http") {
-		t.Errorf("the policy is %q, want default-src 'none', nothing unsafe and no URL", policy)
-	}
+	wantPrefix(t, "Content-Security-Policy", policy, "default-src 'none'; ")
+	wantNotContains(t, "Content-Security-Policy", policy, "unsafe", "http")
 
 	total := len(page.body)
 	files := regexp.MustCompile(`(?:src|href)="([^"]+)"`).FindAllStringSubmatch(page.body, -1)
@@ -36,12 +36,16 @@ func TestPageFiles(t *testing.T) {
 		if r.status != 200 || r.header.Get("Content-Type") == "" {
 			t.Errorf("%s: got %+v, want 200 with a Content-Type", f[1], r)
 		}
-		if total += len(r.body); strings.Contains(r.body, "://") && !strings.Contains(r.body, `xmlns="http://www.w3.org/2000/svg"`) && !strings.Contains(r.body, "createElementNS") {
-			t.Errorf("%s has the address of another server", f[1])
+		total += len(r.body)
+
+		usesSVG := strings.Contains(r.body, `xmlns="http://www.w3.org/2000/svg"`) || strings.Contains(r.body, "createElementNS")
+		if strings.Contains(r.body, "://") && !usesSVG {
+			t.Errorf("%s contains an external URL", f[1])
 		}
 	}
-	if len(files) < 3 || total > 200<<10 {
-		t.Errorf("the page: got %d files, %d bytes, want at least 3 files and at most 200 KiB", len(files), total)
+	wantAtLeast(t, "linked files", len(files), 3)
+	if total > 200<<10 {
+		t.Errorf("total page size = %d bytes, want at most 200 KiB", total)
 	}
 
 	for _, path := range []string{"/static/page.js", "/..%2fpage.go", "/page.go"} {
@@ -254,20 +258,21 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 
 	here, right := "localhost:"+port, "Bearer secret"
 	evil := "evil.example:" + port
+	const kill = "/nodes/n1/kill"
 	for name, c := range map[string]struct{ method, path, host, origin, site, token, want string }{
-		"another website":         {"POST", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "403"},
-		"cross-site with token":   {"POST", "/nodes/n1/kill", here, "http://evil.example", "cross-site", right, "403"},
-		"another local port":      {"POST", "/nodes/n1/kill", here, "http://localhost:1", "same-site", right, "403"},
-		"different scheme":        {"POST", "/nodes/n1/kill", here, "https://" + here, "cross-site", right, "403"},
-		"a sandboxed frame":       {"POST", "/nodes/n1/kill", here, "null", "cross-site", right, "403"},
-		"DNS rebinding":           {"POST", "/nodes/n1/kill", evil, "http://" + evil, "same-origin", right, "403"},
-		"localhost as subdomain":  {"POST", "/nodes/n1/kill", "localhost.evil.example", "http://localhost.evil.example", "same-origin", right, "403"},
-		"IP address as subdomain": {"POST", "/nodes/n1/kill", "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", right, "403"},
-		"no origin":               {"POST", "/nodes/n1/kill", here, "", "", right, "403"},
-		"direct navigation":       {"POST", "/nodes/n1/kill", here, "http://" + here, "none", right, "403"},
-		"no token":                {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "", "403"},
-		"an empty token":          {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "Bearer ", "403"},
-		"truncated token":         {"POST", "/nodes/n1/kill", here, "http://" + here, "same-origin", "Bearer secre", "403"},
+		"another website":         {"POST", kill, here, "http://evil.example", "cross-site", "", "403"},
+		"cross-site with token":   {"POST", kill, here, "http://evil.example", "cross-site", right, "403"},
+		"another local port":      {"POST", kill, here, "http://localhost:1", "same-site", right, "403"},
+		"different scheme":        {"POST", kill, here, "https://" + here, "cross-site", right, "403"},
+		"a sandboxed frame":       {"POST", kill, here, "null", "cross-site", right, "403"},
+		"DNS rebinding":           {"POST", kill, evil, "http://" + evil, "same-origin", right, "403"},
+		"localhost as subdomain":  {"POST", kill, "localhost.evil.example", "http://localhost.evil.example", "same-origin", right, "403"},
+		"IP address as subdomain": {"POST", kill, "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", right, "403"},
+		"no origin":               {"POST", kill, here, "", "", right, "403"},
+		"direct navigation":       {"POST", kill, here, "http://" + here, "none", right, "403"},
+		"no token":                {"POST", kill, here, "http://" + here, "same-origin", "", "403"},
+		"an empty token":          {"POST", kill, here, "http://" + here, "same-origin", "Bearer ", "403"},
+		"truncated token":         {"POST", kill, here, "http://" + here, "same-origin", "Bearer secre", "403"},
 		"an image":                {"GET", "/nodes/n1/kill", here, "", "same-origin", right, "405"},
 		"a preflight":             {"OPTIONS", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "405"},
 		"unknown command":         {"POST", "/nodes/n1/remove", here, "http://" + here, "same-origin", right, "404"},

@@ -75,9 +75,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 				n.isBlocked.Store(true)
 			}
 			p.awaitNotReady(t, reason)
-			if be := p.backend("n1"); be.State != "down" || !strings.Contains(be.Reason, "client port") {
-				t.Errorf("n1 is %s (%s), want down because of its port for requests", be.State, be.Reason)
-			}
+			wantState(t, p.backend("n1"), "down", "client port")
 			metrics := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body
 			if line := regexp.MustCompile(`dengine_lb_backend_(up|leader)\{.*"n1"\} 1`).FindString(metrics); line != "" {
 				t.Errorf("metrics contain %s, want 0", line)
@@ -198,7 +196,7 @@ func TestErrorReportsTheRealWait(t *testing.T) {
 	r := do(t, client(t), "GET", p.url("/kv/a"), "")
 	match := regexp.MustCompile(`within (\S+); the limit is 300ms \(--hold-timeout\)`).FindStringSubmatch(r.body)
 	if match == nil {
-		t.Fatalf("got %+v, want an error with the wait and the hold timeout", r)
+		t.Fatalf("write: got %+v, want an error with the wait and the hold timeout", r)
 	}
 	if waited, err := time.ParseDuration(match[1]); err != nil || waited < 3*cfg.ConnectTimeout {
 		t.Errorf("the error reports a wait of %s, want at least three connect timeouts", match[1])

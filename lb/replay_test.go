@@ -34,14 +34,16 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 			}))
 
 			r := do(t, client(t), "PUT", p.url("/kv/a"), strings.Repeat("x", 20_000))
-			if r.status != 200 || r.body != "/kv/a" || r.header.Get("Dengine-Sequence") != "" || r.header.Get("Dengine-Outcome") != "" {
-				t.Errorf("got %+v, want status 200, body /kv/a, no Dengine-Sequence, no Dengine-Outcome", r)
-			}
+			wantOK(t, r, "/kv/a")
+			wantHeader(t, r, "Dengine-Sequence", "")
+			wantOutcome(t, r, "")
 			k.once(t, "/kv/a", 2)
 
-			if s := p.Status(); s.Session.Doubts != 1 || s.Session.Replays == 0 || s.Session.InFlight != 0 || s.Requests.WritesInDoubt != 0 {
-				t.Errorf("session: got %+v, %d answered as unknown, want 1 doubt, some replays, nothing in flight and none unknown", s.Session, s.Requests.WritesInDoubt)
-			}
+			s := p.Status()
+			wantEqual(t, "writes in doubt", s.Session.Doubts, 1)
+			wantAtLeast(t, "replays", s.Session.Replays, 1)
+			wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
+			wantEqual(t, "unknown outcomes", s.Requests.WritesInDoubt, 0)
 		})
 	}
 }
@@ -59,9 +61,7 @@ func TestUnknownOutcomeIsAskedForAgain(t *testing.T) {
 		return true
 	}})
 
-	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
-		t.Errorf("got %+v, want status 200, body /kv/a", r)
-	}
+	wantOK(t, do(t, client(t), "PUT", p.url("/kv/a"), "x"), "/kv/a")
 	k.once(t, "/kv/a", 2)
 }
 
@@ -88,9 +88,7 @@ func TestWriteRejectsOtherResponses(t *testing.T) {
 			lb.Tune(&cfg).MuxFrom = 0 // TestMuxRejectsMismatchedResponses covers muxes
 			p := k.start(t, cfg)
 
-			if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
-				t.Errorf("got %+v, want status 200, body /kv/a", r)
-			}
+			wantOK(t, do(t, client(t), "PUT", p.url("/kv/a"), "x"), "/kv/a")
 			k.once(t, "/kv/a", 2)
 		})
 	}
@@ -126,15 +124,14 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 
 			k.nodes[1].lead(3) // n1 still claims to be the leader in term 2
 			for i, ch := range answers {
-				if r := await(t, ch); r.status != 200 {
-					t.Errorf("got %+v, want status 200", r)
-				}
+				wantStatus(t, await(t, ch), 200)
 				k.once(t, fmt.Sprintf("/kv/%d", i), 2)
 			}
 
-			if s := p.Status().Session; s.BrokenOff != 20 || s.Doubts != 20 || s.InFlight != 0 {
-				t.Errorf("session: got %+v, want 20 broken off, 20 doubts and nothing in flight", s)
-			}
+			s := p.Status().Session
+			wantEqual(t, "aborted connections", s.BrokenOff, 20)
+			wantEqual(t, "writes in doubt", s.Doubts, 20)
+			wantEqual(t, "sequence numbers in use", s.InFlight, 0)
 		})
 	}
 }
@@ -158,9 +155,7 @@ func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
 	})
 
 	k.nodes[1].lead(3)
-	if r := await(t, answer); r.status != 200 {
-		t.Errorf("got %+v, want status 200", r)
-	}
+	wantStatus(t, await(t, answer), 200)
 	k.once(t, "/kv/a", 3) // the second attempt also went to the hung leader
 }
 
@@ -201,13 +196,11 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			eventually(t, "the election to be seen", func() bool { return p.Status().Term > 2 })
 			close(release)
 
-			if r := await(t, answer); r.status != 200 || r.body != "/kv/a" {
-				t.Errorf("got %+v, want status 200, body /kv/a", r)
-			}
+			wantOK(t, await(t, answer), "/kv/a")
 			k.once(t, "/kv/a", 1)
-			if s := p.Status().Session; s.BrokenOff != 0 || s.Doubts != 0 {
-				t.Errorf("session: got %+v, want none broken off and no doubts", s)
-			}
+			s := p.Status().Session
+			wantEqual(t, "aborted connections", s.BrokenOff, 0)
+			wantEqual(t, "writes in doubt", s.Doubts, 0)
 		})
 	}
 }
@@ -240,15 +233,10 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 			}})
 
 			r := do(t, client(t), "PUT", p.url("/kv/a"), "xyz")
-			if r.status != 502 || r.code() != "backend_broken" || r.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v, want status 502, code backend_broken, Dengine-Outcome: unknown", r)
-			}
+			wantError(t, r, 502, "backend_broken")
+			wantOutcome(t, r, "unknown")
 			k.once(t, "/kv/a", 1)
-			k.locked(func() {
-				if k.plain["/kv/a"] != 1 {
-					t.Errorf("the write arrived under %v, want once without a number", k.numbers["/kv/a"])
-				}
-			})
+			k.locked(func() { wantEqual(t, "attempts without a sequence number", k.plain["/kv/a"], 1) })
 		})
 	}
 }
@@ -271,16 +259,10 @@ func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 	}
 
 	k.elect(k.nodes[2], 4)
-	if r := await(t, answer); r.status != 200 {
-		t.Errorf("got %+v, want status 200", r)
-	}
+	wantStatus(t, await(t, answer), 200)
 	k.once(t, "/kv/a", 2)
 
-	k.locked(func() {
-		if k.plain["/kv/b"] != 1 {
-			t.Error("a backend that does not support numbers received one")
-		}
-	})
+	k.locked(func() { wantEqual(t, "writes to n2 without a sequence number", k.plain["/kv/b"], 1) })
 }
 
 // A write in doubt must never be reported as not-applied, even if later leaders reject it.
@@ -330,14 +312,15 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 			// If the hold timeout expires during a failing attempt, the client sees that attempt's
 			// error instead.
 			endsInAttempt := c.breaks && r.status == 502 && r.code() == "backend_broken"
-			isExpected := endsInAttempt || (r.status == c.status && r.code() == c.code)
-			if !isExpected || len(r.header.Values("Dengine-Outcome")) != 1 || r.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v, want status %v, code %v, one outcome header, Dengine-Outcome: unknown", r, c.status, c.code)
+			if !endsInAttempt {
+				wantError(t, r, c.status, c.code)
 			}
+			wantOutcome(t, r, "unknown")
+			wantEqual(t, "number of Dengine-Outcome headers", len(r.header.Values("Dengine-Outcome")), 1)
 
-			if s := p.Status().Session; s.InFlight != 0 || s.Doubts != 1 {
-				t.Errorf("session: got %+v, want 1 doubt and nothing in flight", s)
-			}
+			s := p.Status().Session
+			wantEqual(t, "writes in doubt", s.Doubts, 1)
+			wantEqual(t, "sequence numbers in use", s.InFlight, 0)
 		})
 	}
 }
@@ -360,9 +343,9 @@ func TestDoubtOutlastsRefusals(t *testing.T) {
 		return hangUp(ctx)
 	}})
 
-	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.header.Get("Dengine-Outcome") != "" {
-		t.Errorf("got %+v, want status 200, no Dengine-Outcome", r)
-	}
+	resp := do(t, client(t), "PUT", p.url("/kv/a"), "x")
+	wantStatus(t, resp, 200)
+	wantOutcome(t, resp, "")
 	k.once(t, "/kv/a", 5)
 }
 
@@ -386,9 +369,8 @@ func TestLeavingEndsADoubt(t *testing.T) {
 	eventually(t, "the write to be dropped", func() bool { s := p.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
 
 	k.locked(func() {
-		if k.arrived["/kv/a"] != 1 || k.executed["/kv/a"] != 0 {
-			t.Errorf("the write arrived %d times and was executed %d times, want 1 and 0", k.arrived["/kv/a"], k.executed["/kv/a"])
-		}
+		wantEqual(t, "attempts", k.arrived["/kv/a"], 1)
+		wantEqual(t, "executions", k.executed["/kv/a"], 0)
 	})
 }
 
@@ -411,9 +393,11 @@ func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 	}
 
 	got, err := io.ReadAll(conn)
-	if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 504") || !strings.Contains(string(got), "Dengine-Outcome: unknown") {
-		t.Errorf("half-closed client in doubt: got %q, %v, want 504 with outcome unknown", got, err)
+	if err != nil {
+		t.Fatalf("reading the response: %v", err)
 	}
+	wantPrefix(t, "response", string(got), "HTTP/1.1 504")
+	wantContains(t, "response", string(got), "Dengine-Outcome: unknown")
 }
 
 // Many clients write concurrently while successive leaders fail in different ways. Every write must
@@ -472,9 +456,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 		writers.Go(func() {
 			for i := range each {
 				path := fmt.Sprintf("/kv/%d-%d", w, i)
-				if r, err := try(c, "PUT", p.url(path), "x"); err != nil || r.status != 200 || r.body != path {
-					t.Errorf("%s: got %+v, %v, want 200 with the path as its body", path, r, err)
-				}
+				checkEchoesPath(t, c, p, "PUT", path, "x")
 			}
 		})
 	}
@@ -493,10 +475,10 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	})
 
 	s := p.Status()
-	if s.Session.InFlight != 0 || s.Session.Replays == 0 || s.Session.BrokenOff == 0 {
-		t.Errorf("session: got %+v, want some replays, some broken off and nothing in flight", s.Session)
-	}
-	t.Logf("%+v", s.Session)
+	wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
+	wantAtLeast(t, "replays", s.Session.Replays, 1)
+	wantAtLeast(t, "aborted connections", s.Session.BrokenOff, 1)
+	t.Logf("session status: %+v", s.Session)
 }
 
 // A write that is silently lost is replayed without causing errors for any client.
@@ -533,6 +515,6 @@ func TestLostWriteIsSentAgain(t *testing.T) {
 	}
 
 	if r := await(t, lost); r.status != 200 {
-		t.Errorf("the lost write got %+v, want 200", r)
+		t.Errorf("lost write: got %+v, want 200", r)
 	}
 }

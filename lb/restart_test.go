@@ -61,7 +61,7 @@ func TestHandOverServesNewConnections(t *testing.T) {
 	}
 	p.ended(t)
 	if p.err != nil {
-		t.Errorf("Run: got %v, want no error", p.err)
+		t.Errorf("Run() = %v, want nil", p.err)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestHandOverEndsAtTheDrainTimeout(t *testing.T) {
 	p.stopForSuccessor(t)
 	p.ended(t)
 	if !errors.Is(p.err, lb.ErrDrain) {
-		t.Errorf("Run: got %v, want ErrDrain", p.err)
+		t.Errorf("Run() = %v, want ErrDrain", p.err)
 	}
 }
 

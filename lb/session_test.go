@@ -22,7 +22,7 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	// The balancer must overwrite a client-supplied session and sequence number.
 	r := do(t, c, "PUT", p.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7")
 	if r.status != 200 || r.body != "/kv/a" {
-		t.Fatalf("got %+v, want status 200, body /kv/a", r)
+		t.Fatalf("write: got %+v, want status 200 with body /kv/a", r)
 	}
 	for name := range r.header {
 		if strings.EqualFold(name, "Dengine-Sequence") || strings.EqualFold(name, "Dengine-Session") {
@@ -40,9 +40,11 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 		}
 	})
 
-	if s := p.Status().Session; s.State != "open" || s.InFlight != 0 || s.Replays != 0 || s.Doubts != 0 {
-		t.Errorf("session: got %+v, want it open, with nothing in flight, no replays and no doubts", s)
-	}
+	s := p.Status().Session
+	wantEqual(t, "session state", s.State, "open")
+	wantEqual(t, "sequence numbers in use", s.InFlight, 0)
+	wantEqual(t, "replays", s.Replays, 0)
+	wantEqual(t, "writes in doubt", s.Doubts, 0)
 }
 
 // Clients cannot open, renew or close sessions through the balancer.
@@ -59,9 +61,9 @@ func TestClientsHaveNoSessions(t *testing.T) {
 	}
 
 	k.locked(func() {
-		if len(k.closed) != 0 || len(k.opened) != 1 || len(k.renewed) != 0 {
-			t.Errorf("sessions: got %d opened, %d closed, %d renewed, want 1, 0 and 0", len(k.opened), len(k.closed), len(k.renewed))
-		}
+		wantEqual(t, "sessions opened", len(k.opened), 1)
+		wantEqual(t, "sessions closed", len(k.closed), 0)
+		wantEqual(t, "sessions renewed", len(k.renewed), 0)
 	})
 }
 
@@ -82,8 +84,9 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	p.stop()
 	p.ended(t)
 	k.locked(func() {
-		if len(k.opened) != 1 || !slices.Equal(k.closed, k.opened) {
-			t.Errorf("opened sessions %v and closed %v, want the same one", k.opened, k.closed)
+		wantEqual(t, "sessions opened", len(k.opened), 1)
+		if !slices.Equal(k.closed, k.opened) {
+			t.Errorf("closed sessions = %v, want %v", k.closed, k.opened)
 		}
 	})
 
@@ -91,9 +94,13 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	again := k.start(t, config(k.nodes...))
 	do(t, client(t), "PUT", again.url("/kv/a"), "x")
 	k.locked(func() {
-		if len(k.opened) != 2 || k.opened[0] == k.opened[1] || k.numbers["/kv/a"][k.opened[1]+" 1"] != 1 {
-			t.Errorf("opened %d, the write arrived under %v, want 2 different sessions and number 1 of the second", len(k.opened), k.numbers["/kv/a"])
+		if len(k.opened) != 2 {
+			t.Fatalf("sessions opened = %d, want 2", len(k.opened))
 		}
+		if k.opened[0] == k.opened[1] {
+			t.Errorf("session id %s was reused after the restart", k.opened[0])
+		}
+		wantEqual(t, "attempts with sequence number 1 in the new session", k.numbers["/kv/a"][k.opened[1]+" 1"], 1)
 	})
 }
 
@@ -111,14 +118,10 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	eventually(t, "the write to arrive", func() bool { return p.Status().Requests.InFlight == 1 })
 	close(slow)
 	if r := await(t, answer); r.status != 200 {
-		t.Fatalf("got %+v, want status 200", r)
+		t.Fatalf("write: got %+v, want status 200", r)
 	}
 
-	k.locked(func() {
-		if len(k.numbers["/kv/a"]) != 1 {
-			t.Error("the write was sent without a number")
-		}
-	})
+	k.locked(func() { wantEqual(t, "sequence numbers used", len(k.numbers["/kv/a"]), 1) })
 }
 
 func TestWriteKeepsDeduplicationAfterTransientSessionFailure(t *testing.T) {
@@ -192,7 +195,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 
 			for range 3 {
 				if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 {
-					t.Fatalf("got %+v, want status 200", r)
+					t.Fatalf("write: got %+v, want status 200", r)
 				}
 			}
 			if s := p.Status().Session; s.State != c.state {
@@ -201,14 +204,9 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 
 			p.awaitReady(t)
 			ready := do(t, client(t), "OPTIONS", "http://"+p.AdminAddr()+"/readyz", "")
-			if ready.status != 200 || strings.Contains(ready.body, "refuse to open a session") != (c.state == "refused") {
-				t.Errorf("/readyz: got %+v, want 200, with a warning exactly if the session is refused", ready)
-			}
-			k.locked(func() {
-				if k.plain["/kv/a"] != 3 {
-					t.Errorf("%d arrived without a number, others under %v, want 3 without", k.plain["/kv/a"], k.numbers["/kv/a"])
-				}
-			})
+			wantStatus(t, ready, 200)
+			wantEqual(t, "session warning in /readyz", strings.Contains(ready.body, "refuse to open a session"), c.state == "refused")
+			k.locked(func() { wantEqual(t, "writes without a sequence number", k.plain["/kv/a"], 3) })
 		})
 	}
 }
@@ -227,13 +225,15 @@ func TestSessionExpires(t *testing.T) {
 
 		expire(k)
 		if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
-			t.Fatalf("got %+v, want status 200, body /kv/a", r)
+			t.Fatalf("write: got %+v, want status 200 with body /kv/a", r)
 		}
 		k.once(t, "/kv/a", 2)
 		k.locked(func() {
-			if len(k.opened) != 2 || k.numbers["/kv/a"][k.opened[0]+" 1"] != 1 || k.numbers["/kv/a"][k.opened[1]+" 1"] != 1 {
-				t.Errorf("opened %d; the write arrived under %v, want 2 sessions and number 1 of each", len(k.opened), k.numbers["/kv/a"])
+			if len(k.opened) != 2 {
+				t.Fatalf("sessions opened = %d, want 2", len(k.opened))
 			}
+			wantEqual(t, "attempts with sequence number 1 in the old session", k.numbers["/kv/a"][k.opened[0]+" 1"], 1)
+			wantEqual(t, "attempts with sequence number 1 in the new session", k.numbers["/kv/a"][k.opened[1]+" 1"], 1)
 		})
 	})
 
@@ -248,9 +248,9 @@ func TestSessionExpires(t *testing.T) {
 		}})
 
 		r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
-		if r.status != 504 || r.header.Get("Dengine-Outcome") != "unknown" || r.code() != "outcome_unknown" {
-			t.Errorf("got %+v, want status 504, Dengine-Outcome: unknown, code outcome_unknown", r)
-		}
+		wantStatus(t, r, 504)
+		wantOutcome(t, r, "unknown")
+		wantCode(t, r, "outcome_unknown")
 		k.once(t, "/kv/a", 2)
 		eventually(t, "a new session to open", func() bool { return p.Status().Session.State == "open" })
 	})
@@ -292,9 +292,9 @@ func TestSlotsAreInUse(t *testing.T) {
 	hold(p, 200*time.Millisecond)
 	r := do(t, client(t), "PUT", p.url("/kv/3"), "x")
 	hold(p, 2*deadline)
-	if r.status != 503 || r.code() != "overloaded" || r.header.Get("Dengine-Outcome") != "not-applied" || r.header.Get("Retry-After") == "" {
-		t.Errorf("the third got %+v, want 503 overloaded, not-applied, with Retry-After", r)
-	}
+	wantError(t, r, 503, "overloaded")
+	wantOutcome(t, r, "not-applied")
+	wantRetryAfter(t, r)
 
 	gone := dial(t, p.Addr())
 	write(t, gone, "PUT /kv/4 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
@@ -312,9 +312,8 @@ func TestSlotsAreInUse(t *testing.T) {
 	}
 
 	k.locked(func() {
-		if k.arrived["/kv/3"]+k.arrived["/kv/4"] != 0 {
-			t.Error("a write without a number was sent")
-		}
+		wantEqual(t, "attempts for the write that timed out", k.arrived["/kv/3"], 0)
+		wantEqual(t, "attempts for the abandoned write", k.arrived["/kv/4"], 0)
 	})
 	if s := p.Status().Session; s.InFlight != 0 {
 		t.Errorf("sequence numbers in use = %d, want 0", s.InFlight)
@@ -348,12 +347,9 @@ func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	}
 
 	open.Store(true)
-	if r := await(t, answer); r.status != 200 {
-		t.Errorf("got %+v, want status 200", r)
-	}
+	wantStatus(t, await(t, answer), 200)
 	k.locked(func() {
-		if k.executed["/kv/refused"] != 1 || k.plain["/kv/refused"] != 0 {
-			t.Errorf("executed %d times, %d without a number, want 1 and 0", k.executed["/kv/refused"], k.plain["/kv/refused"])
-		}
+		wantEqual(t, "executions", k.executed["/kv/refused"], 1)
+		wantEqual(t, "attempts without a sequence number", k.plain["/kv/refused"], 0)
 	})
 }

@@ -27,6 +27,7 @@ func defaultTimeouts(nodes ...*node) lb.Config {
 
 // addRelays puts both of n's ports behind relays and returns the network that controls them.
 func behindRelays(t *testing.T, n *node) *relay.Network {
+	t.Helper()
 	network := relay.New(func(string) bool { return false })
 	t.Cleanup(network.Close)
 	ports := harness.FreePorts(t, 2)
@@ -91,12 +92,11 @@ func TestSessionOpensOnSlowDisks(t *testing.T) {
 	p := start(t, defaultTimeouts(k.nodes...))
 
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 {
-		t.Fatalf("got %+v, want status 200", r)
+		t.Fatalf("write: got %+v, want status 200", r)
 	}
 	k.locked(func() {
-		if len(k.opened) != 1 || k.plain["/kv/a"] != 0 {
-			t.Errorf("%d sessions were opened, and %d writes had no number, want 1 and 0", len(k.opened), k.plain["/kv/a"])
-		}
+		wantEqual(t, "sessions opened", len(k.opened), 1)
+		wantEqual(t, "writes without a sequence number", k.plain["/kv/a"], 0)
 	})
 }
 
@@ -128,7 +128,7 @@ func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 			}
 			for _, ch := range replies {
 				if r := await(t, ch); r.status != 200 {
-					t.Fatalf("got %+v, want status 200", r)
+					t.Fatalf("write: got %+v, want status 200", r)
 				}
 			}
 		}
@@ -159,7 +159,7 @@ func TestReadsLeaveASilentNodeSoon(t *testing.T) {
 				began := time.Now()
 				for range k.nodes {
 					if r := do(t, c, "GET", p.url("/kv/a"), ""); r.status != 200 {
-						t.Fatalf("got %+v, want status 200", r)
+						t.Fatalf("read: got %+v, want status 200", r)
 					}
 				}
 				return time.Since(began) < 600*time.Millisecond

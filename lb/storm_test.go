@@ -225,9 +225,8 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 		s := p.Status()
 		return s.Requests.InFlight == 0 && s.Session.InFlight == 0 && s.Clients.Open == 0 && len(p.Audit()) == 0
 	})
-	if p.Muxed() == 0 || p.MuxedReads() == 0 {
-		t.Error("not all paths were tested")
-	}
+	wantAtLeast(t, "muxed writes", p.Muxed(), 1)
+	wantAtLeast(t, "muxed reads", p.MuxedReads(), 1)
 }
 
 // A muxed write stuck on a hung leader must not block shutdown once its client has received an
@@ -274,7 +273,7 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				t.Fatal("timed out waiting for Run to return")
 			}
 			if p.err != nil && !(leaves && errors.Is(p.err, lb.ErrDrain)) {
-				t.Errorf("Run: got %v, want no error, or ErrDrain if the client disconnected", p.err)
+				t.Errorf("Run() = %v, want no error, or ErrDrain if the client disconnected", p.err)
 			}
 		})
 	}

@@ -28,6 +28,7 @@ type takeover struct {
 const noAnswer = 0
 
 func startTakeover(t *testing.T) *takeover {
+	t.Helper()
 	released := make(chan struct{})
 	s := &takeover{release: sync.OnceFunc(func() { close(released) })}
 	s.oldStatus.Store(http.StatusOK)

@@ -21,7 +21,10 @@ import (
 func TestResponseStreams(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ head, first, rest string }{
-		"events":    {"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n", "6\r\nfirst \r\n", "4;ext=1\r\nlast\r\n0\r\nTrailing: x\r\n\r\n"},
+		"events": {
+			"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n",
+			"6\r\nfirst \r\n", "4;ext=1\r\nlast\r\n0\r\nTrailing: x\r\n\r\n",
+		},
 		"until EOF": {"Connection: close\r\n\r\n", "first ", "last"},
 		"short":     {"Content-Length: 10\r\n\r\n", "first ", "last"},
 		"length":    {fmt.Sprintf("Content-Length: %d\r\n\r\n", 6+100000), "first ", strings.Repeat("x", 100000)},
@@ -55,8 +58,13 @@ func TestResponseStreams(t *testing.T) {
 			}
 
 			rest, err := io.ReadAll(resp.Body)
-			if err != nil || len(rest) == 0 || (name != "length" && string(rest) != "last") || (name == "length" && len(rest) != 100000) {
-				t.Errorf("the rest: got %d bytes, %v, want 100000 bytes with a length, otherwise \"last\"", len(rest), err)
+			if err != nil {
+				t.Fatalf("reading the rest of the body: %v", err)
+			}
+			if name == "length" {
+				wantEqual(t, "remaining bytes", len(rest), 100000)
+			} else {
+				wantEqual(t, "rest of the body", string(rest), "last")
 			}
 		})
 	}
@@ -123,8 +131,13 @@ func TestLargeBodies(t *testing.T) {
 			}
 			got, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
-			if err != nil || resp.StatusCode != 200 || !bytes.Equal(got, body) {
-				t.Errorf("%d bytes, length known %v: %d, %d bytes back, %v, want 200 and the same body", size, framed, resp.StatusCode, len(got), err)
+			switch label := fmt.Sprintf("%d bytes, length known %v", size, framed); {
+			case err != nil:
+				t.Errorf("%s: reading the response: %v", label, err)
+			case resp.StatusCode != 200:
+				t.Errorf("%s: status = %d, want 200", label, resp.StatusCode)
+			case !bytes.Equal(got, body):
+				t.Errorf("%s: echoed body (%d bytes) differs from the request body", label, len(got))
 			}
 		}
 	}
@@ -234,16 +247,21 @@ func TestHeadAndEmptyResponses(t *testing.T) {
 	p.settled(t, 1, addr)
 	c := client(t)
 
-	if r := do(t, c, "HEAD", p.url("/head"), ""); r.status != 200 || r.header.Get("Content-Length") != "12345" || r.header.Get("Etag") != `"a"` {
-		t.Errorf("HEAD: got %+v, want 200 with Content-Length 12345 and the backend's Etag", r)
-	}
+	resp := do(t, c, "HEAD", p.url("/head"), "")
+	wantStatus(t, resp, 200)
+	wantHeader(t, resp, "Content-Length", "12345")
+	wantHeader(t, resp, "Etag", `"a"`)
 
-	if r := do(t, c, "GET", p.url("/204"), ""); r.status != 204 || r.body != "" || r.header.Get("Content-Length") != "" {
-		t.Errorf("204: got %+v, want 204 without a body or Content-Length", r)
-	}
+	resp = do(t, c, "GET", p.url("/204"), "")
+	wantStatus(t, resp, 204)
+	wantBody(t, resp, "")
+	wantHeader(t, resp, "Content-Length", "")
 
-	if got := raw(t, p.Addr(), "GET /304 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 304") || !strings.HasSuffix(got, "\r\n\r\n") || !strings.Contains(got, "Content-Length: 7\r\n") {
-		t.Errorf("304: got %q, want 304 with Content-Length 7 and no body", got)
+	got := raw(t, p.Addr(), "GET /304 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	wantPrefix(t, "304 response", got, "HTTP/1.1 304")
+	wantContains(t, "304 response", got, "Content-Length: 7\r\n")
+	if !strings.HasSuffix(got, "\r\n\r\n") {
+		t.Errorf("304 response = %q, want no body", got)
 	}
 
 	const early, hints = " /early HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
@@ -253,7 +271,8 @@ func TestHeadAndEmptyResponses(t *testing.T) {
 		"GET" + strings.Replace(early, "1.1", "1.0", 1):        "HTTP/1.1 200",
 		"GET /204 HTTP/1.1\r\nHost: x\r\n\r\n" + "GET" + early: "HTTP/1.1 204",
 	} {
-		if got := date.ReplaceAllString(raw(t, p.Addr(), request), ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "\r\n\r\nok") {
+		got := date.ReplaceAllString(raw(t, p.Addr(), request), "")
+		if !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "\r\n\r\nok") {
 			t.Errorf("%q: got %q, want %q at the start and body ok", request, got, want)
 		}
 	}
@@ -287,9 +306,11 @@ func TestHTTP10Client(t *testing.T) {
 	}
 
 	got := raw(t, p.Addr(), "GET /chunked HTTP/1.0\r\nHost: x\r\n\r\n")
-	if !strings.HasSuffix(got, "\r\n\r\nhello world") || strings.Contains(got, "chunked") || !strings.Contains(got, "Connection: close") {
-		t.Errorf("chunks to an HTTP/1.0 client: %q", got)
+	if !strings.HasSuffix(got, "\r\n\r\nhello world") {
+		t.Errorf("HTTP/1.0 response = %q, want body \"hello world\"", got)
 	}
+	wantNotContains(t, "HTTP/1.0 response", got, "chunked")
+	wantContains(t, "HTTP/1.0 response", got, "Connection: close")
 
 	c := dial(t, p.Addr())
 	_, _ = io.WriteString(c, "GET /broken HTTP/1.0\r\nHost: x\r\n\r\n")
@@ -322,9 +343,14 @@ func TestUpgrade(t *testing.T) {
 	write(t, conn, "GET /ws HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\nearly")
 	r := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(r, nil)
-	if err != nil || resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Sec-Websocket-Accept") != "yes" {
-		t.Fatalf("upgrade: got %+v, %v, want 101 with the backend's WebSocket headers", resp, err)
+	if err != nil {
+		t.Fatalf("reading the upgrade response: %v", err)
 	}
+	if resp.StatusCode != 101 {
+		t.Fatalf("status = %d, want 101", resp.StatusCode)
+	}
+	wantEqual(t, "Upgrade", resp.Header.Get("Upgrade"), "websocket")
+	wantEqual(t, "Sec-WebSocket-Accept", resp.Header.Get("Sec-Websocket-Accept"), "yes")
 
 	expect(t, r, "welcomeearly")
 	write(t, conn, "ping")

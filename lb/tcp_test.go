@@ -26,6 +26,7 @@ type database struct {
 }
 
 func newDatabase(t testing.TB, name string, primary, replica int32) *database {
+	t.Helper()
 	d := &database{name: name}
 	d.become(primary, replica)
 	d.addr = tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -73,6 +74,7 @@ func (d *database) awaitPortCheck(t testing.TB) {
 
 // startTCP starts a balancer in TCP mode in front of the given databases. configure may be nil.
 func startTCP(t testing.TB, change func(*lb.Config), all ...*database) *proxy {
+	t.Helper()
 	cfg := config()
 	cfg.TCP, cfg.ListenReplicas = true, harness.FreePorts(t, 1)[0]
 	for _, d := range all {
@@ -91,6 +93,7 @@ type session struct {
 }
 
 func connect(t testing.TB, addr string) session {
+	t.Helper()
 	c := dial(t, addr)
 	return session{c, bufio.NewReader(c)}
 }
@@ -112,6 +115,7 @@ func (s session) ended() bool {
 
 // nothingReceived reports whether the connection is open and has no data to read.
 func (s session) isSilent(t testing.TB) bool {
+	t.Helper()
 	if err := s.SetReadDeadline(time.Now().Add(time.Millisecond)); err != nil {
 		t.Fatal(err)
 	}
@@ -158,9 +162,10 @@ func TestTCPSwitchover(t *testing.T) {
 	b.become(200, 200)
 	seen := b.checks.Load()
 	eventually(t, "five checks", func() bool { return b.checks.Load() >= seen+5 })
-	if !waits.isSilent(t) || b.sessions.Load() != 0 {
-		t.Error("a connection does not wait for the end of the promotion")
+	if !waits.isSilent(t) {
+		t.Error("connection was answered or closed during the promotion, want it held")
 	}
+	wantEqual(t, "connections to b during its promotion", b.sessions.Load(), 0)
 
 	b.become(200, 503)
 	if name, err := waits.r.ReadString('\n'); name != "b\n" {
@@ -174,9 +179,9 @@ func TestTCPSwitchover(t *testing.T) {
 		}
 		return connections >= 2 && held >= 1
 	})
-	if total := p.Status().Held.Total; connections != 2 || held != 1 || total != 1 {
-		t.Errorf("the page shows %d connections, and that %d waited; /status shows %d", connections, held, total)
-	}
+	wantEqual(t, "connections on the live page", connections, 2)
+	wantEqual(t, "held connections on the live page", held, 1)
+	wantEqual(t, "held connections in /status", p.Status().Held.Total, 1)
 }
 
 func TestTCPHealthPortMayBeTheServicePort(t *testing.T) {
@@ -322,12 +327,10 @@ func TestTCPLimits(t *testing.T) {
 	}
 
 	eventually(t, "two connections to close", func() bool { return p.Status().Clients.Open == 1 })
-	if s := p.Status(); s.Backends[0].Connections != 1 || a.sessions.Load() != 2 {
-		t.Errorf("%d connections to the backend, which had %d sessions, want 1 and 2", s.Backends[0].Connections, a.sessions.Load())
-	}
-	if m := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body; !strings.Contains(m, `dengine_lb_connections_closed_total{backend="a",reason="client"} 1`) {
-		t.Errorf("metrics: want 1 connection to a that the client closed:\n%s", m)
-	}
+	wantEqual(t, "open backend connections", p.Status().Backends[0].Connections, 1)
+	wantEqual(t, "total backend connections", a.sessions.Load(), 2)
+	metrics := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body
+	wantContains(t, "/metrics", metrics, `dengine_lb_connections_closed_total{backend="a",reason="client"} 1`)
 }
 
 // A connection that cannot get a backend is closed after the hold timeout, and idle connections are
@@ -354,7 +357,7 @@ func TestTCPEnds(t *testing.T) {
 		t.Error("idle connection was not closed at shutdown")
 	}
 	if <-p.done; p.err != nil {
-		t.Errorf("Run: got %v, want no error", p.err)
+		t.Errorf("Run() = %v, want nil", p.err)
 	}
 }
 
@@ -373,8 +376,11 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 	p := startTCP(t, nil, a)
 
 	s := connect(t, p.Addr())
-	if s.ask() != "go" || !s.ended() {
-		t.Fatal("the client does not get the greeting and its end")
+	if got := s.ask(); got != "go" {
+		t.Fatalf("greeting = %q, want go", got)
+	}
+	if !s.ended() {
+		t.Fatal("the server's half-close did not reach the client")
 	}
 
 	seen := a.checks.Load()
@@ -445,9 +451,10 @@ func TestTCPFirstMessage(t *testing.T) {
 	received.Store(0)
 	s = connect(t, p.Addr())
 	write(t, s, "DELETE 1")
-	if _, err := s.r.ReadByte(); err == nil || received.Load() != 1 {
-		t.Errorf("the backend received a command %d times, and the client got error %v", received.Load(), err)
+	if _, err := s.r.ReadByte(); err == nil {
+		t.Error("read succeeded after the backend dropped the command, want an error")
 	}
+	wantEqual(t, "times the command was sent", received.Load(), 1)
 }
 
 // A PostgreSQL client that is connecting to a hung primary is moved to the next primary.

@@ -67,7 +67,7 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 			p.stop()
 			p.ended(t)
 			if p.err != nil {
-				t.Errorf("Run: got %v, want no error", p.err)
+				t.Errorf("Run() = %v, want nil", p.err)
 			}
 		})
 	}

@@ -17,6 +17,7 @@ import (
 
 // startNodes starts three followers named n1, n2 and n3.
 func cluster(t testing.TB) []*node {
+	t.Helper()
 	return []*node{startNode(t, "n1"), startNode(t, "n2"), startNode(t, "n3")}
 }
 
@@ -74,9 +75,7 @@ func TestLeaderOfAnOlderTermGetsNoWrites(t *testing.T) {
 	nodes[1].follow(5)
 	p.settled(t, 1, "")
 
-	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 503 || r.code() != "no_leader" {
-		t.Errorf("got %+v, want status 503, code no_leader", r)
-	}
+	wantError(t, do(t, client(t), "PUT", p.url("/kv/a"), "x"), 503, "no_leader")
 	if n := nodes[0].writes.Load(); n != 0 {
 		t.Errorf("the leader of term 4 got %d writes, want 0", n)
 	}
@@ -95,9 +94,10 @@ func TestHeldWriteGoesOutWithTheNewLeader(t *testing.T) {
 		t.Fatalf("held write: got %d %q, want 200 from n2", r.status, r.body)
 	}
 
-	if s := p.Status(); s.Held.Total != 1 || s.Held.Now != 0 || s.Held.Bytes != 0 {
-		t.Errorf("held: got %+v, want 1 in total, and no writes or bytes now", s.Held)
-	}
+	stats := p.Status().Held
+	wantEqual(t, "Held.Total", stats.Total, 1)
+	wantEqual(t, "Held.Now", stats.Now, 0)
+	wantEqual(t, "Held.Bytes", stats.Bytes, 0)
 }
 
 func TestHeldWriteOfAClientThatLeftIsNotSent(t *testing.T) {
@@ -144,9 +144,9 @@ func TestHoldEndsIn503(t *testing.T) {
 	p.settled(t, 3, "")
 
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
-	if r.status != 503 || r.code() != "no_leader" || r.header.Get("Retry-After") != "1" || r.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("got %+v, want status 503, code no_leader, Retry-After: 1, Dengine-Outcome: not-applied", r)
-	}
+	wantError(t, r, 503, "no_leader")
+	wantHeader(t, r, "Retry-After", "1")
+	wantOutcome(t, r, "not-applied")
 }
 
 // Time spent receiving the body does not count towards the hold timeout.
@@ -166,9 +166,8 @@ func TestHoldTimeBeginsAfterTheBody(t *testing.T) {
 	write(t, c, "x")
 
 	r := readResponse(t, bufio.NewReader(c), "PUT")
-	if waited := time.Since(completed); r.code() != "no_leader" || waited < cfg.HoldTimeout {
-		t.Errorf("got %+v after %v, want no_leader after at least %v", r, waited, cfg.HoldTimeout)
-	}
+	wantAtLeast(t, "time held", time.Since(completed), cfg.HoldTimeout)
+	wantCode(t, r, "no_leader")
 }
 
 func TestHoldBudget(t *testing.T) {
@@ -188,13 +187,13 @@ func TestHoldBudget(t *testing.T) {
 			first := async(client(t), "PUT", p.url("/kv/a"), "x")
 			eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 			r := do(t, client(t), "PUT", p.url("/kv/b"), strings.Repeat("x", 200))
-			if r.status != 503 || r.code() != "overloaded" || r.header.Get("Retry-After") == "" || r.header.Get("Dengine-Outcome") != "not-applied" {
-				t.Errorf("the second got %+v, want 503 overloaded, not-applied, with Retry-After", r)
-			}
+			wantError(t, r, 503, "overloaded")
+			wantRetryAfter(t, r)
+			wantOutcome(t, r, "not-applied")
 
 			nodes[2].lead(2)
 			if r := await(t, first); r.status != 200 {
-				t.Errorf("the first write got %+v, want 200", r)
+				t.Errorf("first write: got %+v, want 200", r)
 			}
 		})
 	}
@@ -291,9 +290,8 @@ func TestSentWriteIsNotSentAgain(t *testing.T) {
 			p.settled(t, 1, addr)
 
 			r := do(t, client(t), "PUT", p.url("/a"), "x")
-			if r.status != c.status || r.code() != c.code || r.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v, want status %v, code %v, Dengine-Outcome: unknown", r, c.status, c.code)
-			}
+			wantError(t, r, c.status, c.code)
+			wantOutcome(t, r, "unknown")
 			if n := executed.Load(); n != 1 {
 				t.Errorf("the write was executed %d times, want once", n)
 			}
@@ -338,9 +336,7 @@ func TestRefusedConnectionIsHeldNotFailed(t *testing.T) {
 	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Total > 0 })
 	nodes[1].lead(3)
-	if r := await(t, answer); r.status != 200 || r.body != "n2" {
-		t.Errorf("got %+v, want status 200, body n2", r)
-	}
+	wantOK(t, await(t, answer), "n2")
 }
 
 func TestForeign503IsPassedOn(t *testing.T) {
@@ -355,16 +351,18 @@ func TestForeign503IsPassedOn(t *testing.T) {
 	p := start(t, config(n))
 	p.settled(t, 1, "n1")
 
-	if r := do(t, client(t), "PUT", p.url("/a"), "x"); r.status != 503 || r.body != "later" || n.hits.Load() != 1 {
-		t.Errorf("PUT: got %+v after %d attempts, want the backend's 503 \"later\" after 1", r, n.hits.Load())
-	}
+	resp := do(t, client(t), "PUT", p.url("/a"), "x")
+	wantStatus(t, resp, 503)
+	wantBody(t, resp, "later")
+	wantEqual(t, "attempts", n.hits.Load(), 1)
 
 	n.answer(func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("Dengine-Outcome", "unknown")
 		ctx.SetStatusCode(504)
 		ctx.SetBodyString(`{"error":"outcome_unknown"}`)
 	})
-	if r := do(t, client(t), "PUT", p.url("/a"), "x"); r.status != 504 || r.header.Get("Dengine-Outcome") != "unknown" || r.code() != "outcome_unknown" {
-		t.Errorf("got %+v, want status 504, Dengine-Outcome: unknown, code outcome_unknown", r)
-	}
+	resp = do(t, client(t), "PUT", p.url("/a"), "x")
+	wantStatus(t, resp, 504)
+	wantOutcome(t, resp, "unknown")
+	wantCode(t, resp, "outcome_unknown")
 }
