@@ -50,26 +50,26 @@ func wantNotContains(t testing.TB, name, got string, substrings ...string) {
 	}
 }
 
-func wantStatus(t testing.TB, resp reply, want int) {
+func wantStatus(t testing.TB, resp response, want int) {
 	t.Helper()
 	if resp.status != want {
 		t.Errorf("%s: status = %d, want %d; body: %.500q", resp.request, resp.status, want, resp.body)
 	}
 }
 
-func wantBody(t testing.TB, resp reply, want string) {
+func wantBody(t testing.TB, resp response, want string) {
 	t.Helper()
 	if resp.body != want {
 		t.Errorf("%s: body = %.500q, want %q", resp.request, resp.body, want)
 	}
 }
 
-func wantBodyContains(t testing.TB, resp reply, want string) {
+func wantBodyContains(t testing.TB, resp response, want string) {
 	t.Helper()
 	wantContains(t, resp.request+": body", resp.body, want)
 }
 
-func wantCode(t testing.TB, resp reply, want string) {
+func wantCode(t testing.TB, resp response, want string) {
 	t.Helper()
 	if got := resp.code(); got != want {
 		t.Errorf("%s: error code = %q, want %q", resp.request, got, want)
@@ -77,19 +77,19 @@ func wantCode(t testing.TB, resp reply, want string) {
 }
 
 // wantHeader checks a response header. A missing header is treated as empty.
-func wantHeader(t testing.TB, resp reply, name, want string) {
+func wantHeader(t testing.TB, resp response, name, want string) {
 	t.Helper()
 	if got := resp.header.Get(name); got != want {
 		t.Errorf("%s: %s = %q, want %q", resp.request, name, got, want)
 	}
 }
 
-func wantOutcome(t testing.TB, resp reply, want string) {
+func wantOutcome(t testing.TB, resp response, want string) {
 	t.Helper()
 	wantHeader(t, resp, "Dengine-Outcome", want)
 }
 
-func wantRetryAfter(t testing.TB, resp reply) {
+func wantRetryAfter(t testing.TB, resp response) {
 	t.Helper()
 	if resp.header.Get("Retry-After") == "" {
 		t.Errorf("%s: Retry-After header is missing", resp.request)
@@ -97,14 +97,14 @@ func wantRetryAfter(t testing.TB, resp reply) {
 }
 
 // wantOK checks that resp has status 200 and the given body.
-func wantOK(t testing.TB, resp reply, body string) {
+func wantOK(t testing.TB, resp response, body string) {
 	t.Helper()
 	wantStatus(t, resp, http.StatusOK)
 	wantBody(t, resp, body)
 }
 
 // wantError checks that resp has the given status and error code.
-func wantError(t testing.TB, resp reply, status int, code string) {
+func wantError(t testing.TB, resp response, status int, code string) {
 	t.Helper()
 	wantStatus(t, resp, status)
 	wantCode(t, resp, code)
@@ -120,9 +120,9 @@ func wantState(t testing.TB, be lb.BackendStatus, state, reason string) {
 
 // checkEchoesPath sends a request and verifies that it succeeds with its own path as the response
 // body. It reports whether the check passed.
-func checkEchoesPath(t testing.TB, c *http.Client, p *proxy, method, path, body string) bool {
+func checkEchoesPath(t testing.TB, c *http.Client, bal *testBalancer, method, path, body string) bool {
 	t.Helper()
-	resp, err := try(c, method, p.url(path), body)
+	resp, err := tryDo(c, method, bal.url(path), body)
 	if err != nil {
 		t.Errorf("%s %s: %v", method, path, err)
 		return false

@@ -19,28 +19,28 @@ import (
 // BenchmarkProxyGet measures sequential GETs through the balancer. The client and backend do not
 // allocate, so any reported allocations come from the balancer.
 func BenchmarkProxyGet(b *testing.B) {
-	benchmarkProxy(b, benched{request: shortGet})
+	benchmarkProxy(b, benchCase{request: smallGet})
 }
 
 // BenchmarkProxyPut measures small writes without sequence numbers.
 func BenchmarkProxyPut(b *testing.B) {
-	benchmarkProxy(b, benched{request: shortPut})
+	benchmarkProxy(b, benchCase{request: smallPut})
 }
 
 func BenchmarkProxyPutWithSequence(b *testing.B) {
-	benchmarkProxy(b, benched{withSequence: true, request: shortPut})
+	benchmarkProxy(b, benchCase{withSequence: true, request: smallPut})
 }
 
 func BenchmarkProxyPutMuxed(b *testing.B) {
-	benchmarkProxy(b, benched{withSequence: true, muxed: true, request: shortPut})
+	benchmarkProxy(b, benchCase{withSequence: true, muxed: true, request: smallPut})
 }
 
 func BenchmarkProxyGetMuxed(b *testing.B) {
-	benchmarkProxy(b, benched{withSequence: true, muxed: true, request: shortGet})
+	benchmarkProxy(b, benchCase{withSequence: true, muxed: true, request: smallGet})
 }
 
 // With the access log off, the balancer should not allocate per request once it has warmed up.
-func TestRequestsAllocateNothing(t *testing.T) {
+func TestRequestsDoNotAllocate(t *testing.T) {
 	if harness.Race {
 		t.Skip("with the race detector, sync.Pool drops some objects")
 	}
@@ -68,51 +68,51 @@ func TestRequestsAllocateNothing(t *testing.T) {
 }
 
 const (
-	shortGet = "GET /kv/username HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n"
-	shortPut = "PUT /kv/username HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nContent-Length: 5\r\n\r\nalice"
+	smallGet = "GET /kv/username HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n"
+	smallPut = "PUT /kv/username HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nContent-Length: 5\r\n\r\nalice"
 )
 
 // benchCase describes the requests that benchmarkProxy sends.
-type benched struct {
+type benchCase struct {
 	withSequence bool // assign sequence numbers to writes
 	muxed        bool // send requests over a mux
 	request      string
 }
 
-func benchmarkProxy(b *testing.B, what benched) {
+func benchmarkProxy(b *testing.B, bc benchCase) {
 	session := []byte("HTTP/1.1 200 OK\r\nContent-Length: 79\r\n\r\n" +
 		`{"session":"00000000000000000000000000000001","slots":1024,"timeout_ms":600000}`)
 	addr := rawBackend(b, func(c net.Conn, r *bufio.Reader) {
-		var number, out []byte
+		var seqLine, out []byte
 		for {
-			number = number[:0]
-			body, opens, muxes := false, false, false
+			seqLine = seqLine[:0]
+			hasBody, opensSession, opensMux := false, false, false
 			for {
 				line, err := r.ReadSlice('\n')
 				if err != nil {
 					return
 				}
-				body = body || bytes.HasPrefix(line, []byte("Content-Length: 5"))
-				muxes = muxes || what.muxed && bytes.HasPrefix(line, []byte("GET /dengine/mux"))
-				if bytes.HasPrefix(line, sequence) {
-					number = append(number, line...)
+				hasBody = hasBody || bytes.HasPrefix(line, []byte("Content-Length: 5"))
+				opensMux = opensMux || bc.muxed && bytes.HasPrefix(line, []byte("GET /dengine/mux"))
+				if bytes.HasPrefix(line, sequenceHeader) {
+					seqLine = append(seqLine, line...)
 				}
-				opens = opens || bytes.HasPrefix(line, []byte("POST /dengine/session"))
+				opensSession = opensSession || bytes.HasPrefix(line, []byte("POST /dengine/session"))
 				if len(line) == 2 {
 					break
 				}
 			}
-			if body {
+			if hasBody {
 				if _, err := r.Discard(5); err != nil {
 					return
 				}
 			}
 
-			if muxes {
+			if opensMux {
 				serveFrames(c, r)
 				return
 			}
-			if out = appendAlice(out[:0], number); opens {
+			if out = appendResponse(out[:0], seqLine); opensSession {
 				out = append(out[:0], session...)
 			}
 			if _, err := c.Write(out); err != nil {
@@ -121,33 +121,33 @@ func benchmarkProxy(b *testing.B, what benched) {
 		}
 	})
 
-	cfg, leader := foreign(b, addr), addr
-	if what.withSequence {
+	cfg, leader := serviceConfig(b, addr), addr
+	if bc.withSequence {
 		n := startNode(b, "n1")
-		n.set(func(r *healthcheck.Report) { r.Deduplicates = true })
-		n.lead(2)
+		n.update(func(r *healthcheck.Report) { r.Deduplicates = true })
+		n.becomeLeader(2)
 		cfg, leader = config(n), "n1"
 		cfg.Backends[0].HTTP = addr
 	}
 	cfg.AccessLog = lb.AccessLogOff
 	cfg.Checks.Interval = time.Hour // keep health checks out of the allocation count
-	if what.muxed {
+	if bc.muxed {
 		lb.AlwaysMux(&cfg)
 	}
-	p := start(b, cfg)
-	p.settled(b, 1, leader)
-	if what.withSequence {
-		p.session(b, "open")
+	bal := startBalancer(b, cfg)
+	bal.waitForView(b, 1, leader)
+	if bc.withSequence {
+		bal.waitForSession(b, "open")
 	}
 
-	conn, err := net.Dial("tcp", p.Addr())
+	conn, err := net.Dial("tcp", bal.Addr())
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer conn.Close()
 
 	buf := make([]byte, 4096)
-	exchange := func(req []byte) {
+	roundTrip := func(req []byte) {
 		if _, err := conn.Write(req); err != nil {
 			b.Fatal(err)
 		}
@@ -160,28 +160,28 @@ func benchmarkProxy(b *testing.B, what benched) {
 		}
 	}
 
-	req := []byte(what.request)
+	req := []byte(bc.request)
 	// Warm up. On a busy machine, the first requests may bypass the mux.
-	arrived := func() bool { return !what.muxed || p.Muxed()+p.MuxedReads() > 0 }
-	for n := 0; n < 100 || !arrived(); n++ {
-		if exchange(req); n == 1_000_000 {
+	warmedUp := func() bool { return !bc.muxed || bal.MuxedWrites()+bal.MuxedReads() > 0 }
+	for n := 0; n < 100 || !warmedUp(); n++ {
+		if roundTrip(req); n == 1_000_000 {
 			b.Fatal("no request used a mux during the warm-up")
 		}
 	}
 
 	b.ReportAllocs()
 	for b.Loop() {
-		exchange(req)
+		roundTrip(req)
 	}
 }
 
 // sequenceHeader is the start of the sequence number header, which nodes echo in their responses.
-var sequence = []byte("Dengine-Sequence: ")
+var sequenceHeader = []byte("Dengine-Sequence: ")
 
 // appendResponse appends a canned node response to out. seqLine is the sequence number header to
 // include, if any.
-func appendAlice(out, number []byte) []byte {
-	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), number...)
+func appendResponse(out, seqLine []byte) []byte {
+	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), seqLine...)
 	return append(out, "Content-Type: application/json\r\nDengine-Node: n1\r\nDengine-Index: 12345\r\n"+
 		"Content-Length: 17\r\n\r\n"+`{"value":"alice"}`...)
 }
@@ -194,20 +194,20 @@ func serveFrames(c net.Conn, r *bufio.Reader) {
 	}
 
 	frames := protocol.NewFrameReader(r)
-	var answer, out []byte
+	var resp, out []byte
 	for {
-		place, request, err := protocol.ReadFrame(frames)
+		stream, request, err := protocol.ReadFrame(frames)
 		if err != nil {
 			return
 		}
 
-		var number []byte
-		if at := bytes.Index(request, sequence); at >= 0 {
-			number = request[at:]
+		var seqLine []byte
+		if at := bytes.Index(request, sequenceHeader); at >= 0 {
+			seqLine = request[at:]
 		}
-		answer = appendAlice(answer[:0], number[:bytes.IndexByte(number, '\n')+1])
-		out = binary.BigEndian.AppendUint32(out[:0], uint32(len(answer)))
-		out = append(binary.BigEndian.AppendUint32(out, place), answer...)
+		resp = appendResponse(resp[:0], seqLine[:bytes.IndexByte(seqLine, '\n')+1])
+		out = binary.BigEndian.AppendUint32(out[:0], uint32(len(resp)))
+		out = append(binary.BigEndian.AppendUint32(out, stream), resp...)
 		if _, err := c.Write(out); err != nil {
 			return
 		}

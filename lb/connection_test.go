@@ -29,17 +29,17 @@ func plainPut(path string) string {
 }
 
 // warmUp sends a request on c so that the balancer opens a backend connection.
-func warm(t testing.TB, c net.Conn) {
+func warmUp(t testing.TB, c net.Conn) {
 	t.Helper()
 	write(t, c, plainGet)
-	if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
-		t.Fatalf("warm-up request: got %+v, want 200", a)
+	if resp := readResponse(t, bufio.NewReader(c), http.MethodGet); resp.status != http.StatusOK {
+		t.Fatalf("warm-up request: got %+v, want 200", resp)
 	}
 }
 
 // readResponse reads a response, skipping any 103 Early Hints. It strips the Date and X-Request-Id
 // headers.
-func readResponse(t testing.TB, r *bufio.Reader, method string) reply {
+func readResponse(t testing.TB, r *bufio.Reader, method string) response {
 	t.Helper()
 	resp, err := http.ReadResponse(r, &http.Request{Method: method})
 	if err != nil {
@@ -59,12 +59,12 @@ func readResponse(t testing.TB, r *bufio.Reader, method string) reply {
 	if resp.Close {
 		resp.Header.Set("Connection", "close") // restore the header that ReadResponse strips
 	}
-	return reply{request: method, status: resp.StatusCode, header: resp.Header, body: string(body)}
+	return response{request: method, status: resp.StatusCode, header: resp.Header, body: string(body)}
 }
 
 // cannedBackend starts a backend that looks up its raw response by request path, defaulting to
 // okResponse.
-func scripted(t testing.TB, answers map[string]string) string {
+func cannedBackend(t testing.TB, responses map[string]string) string {
 	t.Helper()
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -73,11 +73,11 @@ func scripted(t testing.TB, answers map[string]string) string {
 				return
 			}
 
-			answer, ok := answers[req.URL.Path]
+			resp, ok := responses[req.URL.Path]
 			if !ok {
-				answer = okResponse
+				resp = okResponse
 			}
-			if _, err := io.WriteString(c, strings.TrimSuffix(answer, parting)); err != nil || strings.HasSuffix(answer, parting) {
+			if _, err := io.WriteString(c, strings.TrimSuffix(resp, thenClose)); err != nil || strings.HasSuffix(resp, thenClose) {
 				return
 			}
 		}
@@ -86,24 +86,24 @@ func scripted(t testing.TB, answers map[string]string) string {
 
 // thenClose can be appended to a canned response to make the backend close the connection after
 // sending it.
-const parting = "\x00"
+const thenClose = "\x00"
 
 // startServiceBalancer starts a balancer in front of a single non-dengine backend and waits for the
 // backend to come up. configure may be nil.
-func startBefore(t testing.TB, addr string, change func(*lb.Config)) *proxy {
+func startServiceBalancer(t testing.TB, addr string, configure func(*lb.Config)) *testBalancer {
 	t.Helper()
-	cfg := foreign(t, addr)
-	if change != nil {
-		change(&cfg)
+	cfg := serviceConfig(t, addr)
+	if configure != nil {
+		configure(&cfg)
 	}
-	p := start(t, cfg)
-	p.settled(t, 1, addr)
-	return p
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
+	return bal
 }
 
 // Valid responses are relayed unchanged and invalid ones become a 502. Either way, the client's
 // connection remains usable.
-func TestKindsOfResponses(t *testing.T) {
+func TestResponseIsRelayedOrBecomes502(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
 	long := strings.Repeat("l", 200000)
@@ -122,52 +122,52 @@ func TestKindsOfResponses(t *testing.T) {
 		"/early":        {"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" + okResponse, 200, "ok"},
 		"/long":         {ok + "Content-Length: 200000\r\n\r\n" + long, 200, long},
 		"/whole":        {ok + "Content-Length: 60000\r\n\r\n" + long[:60000], 200, long[:60000]},
-		"/closes":       {ok + "Connection: close\r\nContent-Length: 2\r\n\r\nok" + parting, 200, "ok"},
-		"/to-the-end":   {ok + "\r\nthe end" + parting, 200, "the end"},
-		"/old":          {"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok" + parting, 200, "ok"},
+		"/closes":       {ok + "Connection: close\r\nContent-Length: 2\r\n\r\nok" + thenClose, 200, "ok"},
+		"/to-the-end":   {ok + "\r\nthe end" + thenClose, 200, "the end"},
+		"/old":          {"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok" + thenClose, 200, "ok"},
 		"/unasked":      {ok + "Content-Length: 2\r\n\r\nok" + ok + "Content-Length: 5\r\n\r\nwrong", 200, "ok"},
 		"/two-lengths":  {ok + "Content-Length: 2\r\nContent-Length: 3\r\n\r\nok", 502, ""},
-		"/nonsense":     {"nonsense\r\n\r\n" + parting, 502, ""},
-		"/nothing":      {parting, 502, ""},
+		"/nonsense":     {"nonsense\r\n\r\n" + thenClose, 502, ""},
+		"/nothing":      {thenClose, 502, ""},
 	}
 
 	responses := make(map[string]string)
 	for path, c := range cases {
 		responses[path] = c.response
 	}
-	p := startBefore(t, scripted(t, responses), nil)
+	bal := startServiceBalancer(t, cannedBackend(t, responses), nil)
 
 	for path, want := range cases {
 		for _, request := range []string{"GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n", plainPost(path)} {
-			c := dial(t, p.Addr())
+			c := dial(t, bal.Addr())
 			write(t, c, request)
 			got := readResponse(t, bufio.NewReader(c), http.MethodGet)
 			if got.status != want.status || (got.status != 502 && got.body != want.body) {
 				t.Errorf("%.20q: got %d %.40q, want %d %.40q", request, got.status, got.body, want.status, want.body)
 			}
-			warm(t, c)
+			warmUp(t, c)
 		}
 	}
 }
 
 func TestConsistencyHeadersAreForwarded(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okResponse)
-	p := startBefore(t, addr, nil)
+	addr, requests, _ := recordingBackend(t, okResponse)
+	bal := startServiceBalancer(t, addr, nil)
 
-	const head = "GET /kv/a?consistency=eventual&max_staleness=5s HTTP/1.1\r\nHost: x\r\n" +
+	const headers = "GET /kv/a?consistency=eventual&max_staleness=5s HTTP/1.1\r\nHost: x\r\n" +
 		"dengine-consistency: lease\r\nDengine-Max-Staleness: 1s\r\nDengine-Min-Index: 3\r\n"
-	raw(t, p.Addr(), head+"Connection: close\r\n\r\n")
-	if got := <-heads; !strings.HasPrefix(got, head) {
-		t.Errorf("the backend received %q, want %q", got, head)
+	sendRaw(t, bal.Addr(), headers+"Connection: close\r\n\r\n")
+	if got := <-requests; !strings.HasPrefix(got, headers) {
+		t.Errorf("the backend received %q, want %q", got, headers)
 	}
 }
 
 // A write without a sequence number is never retried, no matter how the connection fails. The
 // client is told that the outcome is unknown.
-func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
+func TestUnnumberedWriteIsSentOnce(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(net.Conn){
+	for name, fail := range map[string]func(net.Conn){
 		"closed":           func(c net.Conn) { _ = c.Close() },
 		"reset":            func(c net.Conn) { _ = c.(*net.TCPConn).SetLinger(0); _ = c.Close() },
 		"no response":      func(net.Conn) {},
@@ -184,23 +184,23 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 					}
 					if req.Method == http.MethodPost {
 						writes.Add(1)
-						end(c)
+						fail(c)
 						continue
 					}
 					_, _ = io.WriteString(c, okResponse)
 				}
 			})
 
-			p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = 2 * time.Second })
-			c := dial(t, p.Addr())
-			warm(t, c)
+			bal := startServiceBalancer(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = 2 * time.Second })
+			c := dial(t, bal.Addr())
+			warmUp(t, c)
 
 			write(t, c, plainPost("/a"))
-			a := readResponse(t, bufio.NewReader(c), http.MethodPost)
-			if a.status < 500 {
-				t.Errorf("status = %d, want 5xx", a.status)
+			resp := readResponse(t, bufio.NewReader(c), http.MethodPost)
+			if resp.status < 500 {
+				t.Errorf("status = %d, want 5xx", resp.status)
 			}
-			wantOutcome(t, a, "unknown")
+			wantOutcome(t, resp, "unknown")
 			if n := writes.Load(); n != 1 {
 				t.Errorf("the write was sent %d times, want once", n)
 			}
@@ -226,15 +226,15 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 		}
 	})
 
-	p := startBefore(t, addr, nil)
-	c := dial(t, p.Addr())
-	warm(t, c)
+	bal := startServiceBalancer(t, addr, nil)
+	c := dial(t, bal.Addr())
+	warmUp(t, c)
 	r := bufio.NewReader(c)
 
 	for i := range 50 {
 		write(t, c, plainPost("/a"))
-		if a := readResponse(t, r, http.MethodPost); a.body != "ok" {
-			t.Fatalf("write %d: got %+v, want body ok", i, a)
+		if resp := readResponse(t, r, http.MethodPost); resp.body != "ok" {
+			t.Fatalf("write %d: got %+v, want body ok", i, resp)
 		}
 
 		mu.Lock()
@@ -256,14 +256,14 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 			if err != nil {
 				return
 			}
-			said := req.URL.Path + string(body)
-			fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(said), said)
+			payload := req.URL.Path + string(body)
+			fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(payload), payload)
 		}
 	})
 
-	p := startBefore(t, addr, nil)
-	c := dial(t, p.Addr())
-	warm(t, c)
+	bal := startServiceBalancer(t, addr, nil)
+	c := dial(t, bal.Addr())
+	warmUp(t, c)
 	r := bufio.NewReader(c)
 
 	for round := range 20 {
@@ -299,9 +299,9 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 
 // blockingBackend starts a backend on which requests for /held signal arrived and then block until
 // they receive from release. Other requests are answered immediately.
-func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct{}) {
+func blockingBackend(t testing.TB) (addr string, arrived <-chan struct{}, release chan<- struct{}) {
 	t.Helper()
-	asked, let := make(chan struct{}, 64), make(chan struct{})
+	arrivals, unblock := make(chan struct{}, 64), make(chan struct{})
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
 			req, _, err := readRequest(r)
@@ -309,89 +309,89 @@ func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct
 				return
 			}
 			if req.URL.Path == "/held" {
-				asked <- struct{}{}
-				<-let
+				arrivals <- struct{}{}
+				<-unblock
 			}
 			if _, err := io.WriteString(c, okResponse); err != nil {
 				return
 			}
 		}
-	}), asked, let
+	}), arrivals, unblock
 }
 
 // A response meant for a disconnected client must not be delivered to the next one.
-func TestClientLeavesDuringItsRequest(t *testing.T) {
+func TestAbandonedResponseDoesNotReachNextClient(t *testing.T) {
 	t.Parallel()
-	addr, came, answer := held(t)
-	p := startBefore(t, addr, nil)
-	c := dial(t, p.Addr())
-	warm(t, c)
+	addr, arrived, release := blockingBackend(t)
+	bal := startServiceBalancer(t, addr, nil)
+	c := dial(t, bal.Addr())
+	warmUp(t, c)
 
 	write(t, c, plainPost("/held"))
-	<-came
+	<-arrived
 	_ = c.(*net.TCPConn).SetLinger(0)
 	_ = c.Close()
-	eventually(t, "the client connection to close", func() bool { return p.Status().Clients.Open == 0 })
-	close(answer)
+	eventually(t, "the client connection to close", func() bool { return bal.Status().Clients.Open == 0 })
+	close(release)
 
-	c = dial(t, p.Addr())
-	warm(t, c)
+	c = dial(t, bal.Addr())
+	warmUp(t, c)
 	write(t, c, plainGet)
 	wantBody(t, readResponse(t, bufio.NewReader(c), http.MethodGet), "ok")
 }
 
 // Draining closes idle connections, and closes busy ones once their response has been sent.
-func TestDrainEndsConnections(t *testing.T) {
+func TestDrainClosesConnections(t *testing.T) {
 	t.Parallel()
-	addr, came, answer := held(t)
-	defer close(answer)
-	p := startBefore(t, addr, nil)
-	idle, busy := dial(t, p.Addr()), dial(t, p.Addr())
-	warm(t, idle)
-	warm(t, busy)
+	addr, arrived, release := blockingBackend(t)
+	defer close(release)
+	bal := startServiceBalancer(t, addr, nil)
+	idle, busy := dial(t, bal.Addr()), dial(t, bal.Addr())
+	warmUp(t, idle)
+	warmUp(t, busy)
 	write(t, busy, plainPost("/held"))
-	<-came
+	<-arrived
 
-	p.stop()
+	bal.stop()
 	if n, err := idle.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("read from idle connection: got %d bytes, %v, want EOF", n, err)
 	}
 
-	answer <- struct{}{}
+	release <- struct{}{}
 	resp := readResponse(t, bufio.NewReader(busy), http.MethodPost)
 	wantBody(t, resp, "ok")
 	wantHeader(t, resp, "Connection", "close")
-	if <-p.done; p.err != nil {
-		t.Errorf("Run() = %v, want nil", p.err)
+	if <-bal.done; bal.err != nil {
+		t.Errorf("Run() = %v, want nil", bal.err)
 	}
 }
 
 // A hung request must not delay shutdown beyond the drain timeout.
-func TestDrainCutsOffAHungRequest(t *testing.T) {
+func TestDrainAbortsHungRequest(t *testing.T) {
 	t.Parallel()
-	addr, came, answer := held(t)
-	defer close(answer)
-	p := startBefore(t, addr, func(cfg *lb.Config) {
+	addr, arrived, release := blockingBackend(t)
+	defer close(release)
+	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) {
 		cfg.DrainTimeout = 10 * time.Millisecond
 	})
-	c := dial(t, p.Addr())
-	warm(t, c)
+	c := dial(t, bal.Addr())
+	warmUp(t, c)
 	write(t, c, plainPost("/held"))
-	<-came
+	<-arrived
 
-	p.stop()
-	if <-p.done; p.err == nil {
+	bal.stop()
+	if <-bal.done; bal.err == nil {
 		t.Error("Run returned nil, want an error for the hung request")
 	}
 }
 
-func TestRequestsShareFewConnections(t *testing.T) {
+func TestRequestsWaitAtBackendConnectionLimit(t *testing.T) {
 	t.Parallel()
-	var open, most atomic.Int64
+	var open, peak atomic.Int64
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		defer open.Add(-1)
-		if n := open.Add(1); n > most.Load() {
-			most.Store(n)
+		if n := open.Add(1); n > peak.Load() {
+			peak.Store(n)
 		}
 		for {
 			if _, _, err := readRequest(r); err != nil {
@@ -400,12 +400,12 @@ func TestRequestsShareFewConnections(t *testing.T) {
 			_, _ = io.WriteString(c, okResponse)
 		}
 	})
-	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendConns = 1 })
+	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) { cfg.BackendConns = 1 })
 
 	var clients sync.WaitGroup
 	for range 4 {
 		clients.Go(func() {
-			c, err := net.Dial("tcp", p.Addr())
+			c, err := net.Dial("tcp", bal.Addr())
 			if err != nil {
 				t.Error(err)
 				return
@@ -425,18 +425,18 @@ func TestRequestsShareFewConnections(t *testing.T) {
 	}
 	clients.Wait()
 
-	if n := most.Load(); n != 1 {
+	if n := peak.Load(); n != 1 {
 		t.Errorf("peak backend connections = %d, want 1", n)
 	}
-	requests := p.Status().Requests
+	requests := bal.Status().Requests
 	wantEqual(t, "writes", requests.Writes, 400)
 	wantEqual(t, "requests in flight", requests.InFlight, 0)
 }
 
 // Extra bytes that a backend sends after a response must never reach a client.
-func TestDataBehindAResponse(t *testing.T) {
+func TestDataAfterResponseIsDiscarded(t *testing.T) {
 	t.Parallel()
-	let := make(chan struct{}, 1)
+	unblock := make(chan struct{}, 1)
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
 			req, _, err := readRequest(r)
@@ -446,24 +446,24 @@ func TestDataBehindAResponse(t *testing.T) {
 			_, _ = io.WriteString(c, okResponse)
 			if req.URL.Path == "/more" {
 				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong")
-				let <- struct{}{}
+				unblock <- struct{}{}
 			}
 		}
 	})
 
-	p := startBefore(t, addr, nil)
-	c := dial(t, p.Addr())
-	warm(t, c)
+	bal := startServiceBalancer(t, addr, nil)
+	c := dial(t, bal.Addr())
+	warmUp(t, c)
 	r := bufio.NewReader(c)
 
 	for range 50 {
 		for _, path := range []string{"/more", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
-			if a := readResponse(t, r, http.MethodGet); a.body != "ok" {
-				t.Fatalf("%s: got %+v, want body ok", path, a)
+			if resp := readResponse(t, r, http.MethodGet); resp.body != "ok" {
+				t.Fatalf("%s: got %+v, want body ok", path, resp)
 			}
 			if path == "/more" {
-				<-let
+				<-unblock
 			}
 		}
 	}

@@ -15,24 +15,24 @@ var ErrDrain = errors.New("requests were still in flight when the drain timeout 
 const (
 	// responseGrace is the extra time allowed for sending responses after the drain timeout
 	// expires.
-	lastResponses = time.Second
+	responseGrace = time.Second
 	// handoverResponseGrace replaces responseGrace when new connections are queuing for a
 	// successor. It leaves enough time to send errors for held requests.
-	lastErrors = 25 * time.Millisecond
+	handoverResponseGrace = 25 * time.Millisecond
 	// shortRequestTimeout is how long new connections may queue for the successor while this
 	// balancer finishes its last requests.
-	shortRequest = time.Second
+	shortRequestTimeout = time.Second
 	// slowWriteTimeout replaces shortRequestTimeout while a backend is processing one of the last
 	// writes. Waiting merely delays new connections, whereas aborting a write leaves its outcome
 	// unknown.
-	slowWrite = 3 * time.Second
+	slowWriteTimeout = 3 * time.Second
 )
 
 // Linger gives clients time to notice that the balancer is about to shut down. It makes /readyz
 // fail and closes each connection after its next response, but leaves the port open and blocks for
 // d. It returns immediately if the port is reachable only from this host.
 func (b *Balancer) Linger(d time.Duration) {
-	if addr, isTCP := b.server.Addr().(*net.TCPAddr); !isTCP || addr.IP.IsLoopback() {
+	if addr, ok := b.server.Addr().(*net.TCPAddr); !ok || addr.IP.IsLoopback() {
 		return
 	}
 	b.server.Drain()
@@ -60,47 +60,47 @@ func (b *Balancer) drain() error {
 	defer cancel()
 	if hasSuccessor {
 		b.handOver(ctx)
-		return b.closeConns(lastErrors)
+		return b.closeConns(handoverResponseGrace)
 	}
 
 	b.closePorts()
-	b.awaitConns(ctx, anyTime)
+	b.waitForConns(ctx, allConns)
 	_ = b.server.AwaitTunnels(ctx) // closeConns deals with any that remain
-	return b.closeConns(lastResponses)
+	return b.closeConns(responseGrace)
 }
 
 // handOver accepts connections until only short requests are in flight or ctx is done. It then
 // closes the ports and waits for the short requests and the last writes. See DESIGN.md for the
 // rationale.
 func (b *Balancer) handOver(ctx context.Context) {
-	began := time.Now()
-	b.awaitConns(ctx, func(opened time.Time) bool {
+	start := time.Now()
+	b.waitForConns(ctx, func(opened time.Time) bool {
 		// Ideally no request is in flight, but that never happens on a busy balancer, so the longer we
 		// wait, the older the requests we tolerate.
-		return time.Since(opened) > min(time.Since(began)/10, shortRequest)
+		return time.Since(opened) > min(time.Since(start)/10, shortRequestTimeout)
 	})
 
-	recently := time.Now().Add(-shortRequest)
+	cutoff := time.Now().Add(-shortRequestTimeout)
 	b.closePorts() // accepts any queued connections before closing
-	closed := time.Now()
+	closedAt := time.Now()
 
-	ctx, cancel := context.WithTimeout(context.Background(), slowWrite)
+	ctx, cancel := context.WithTimeout(context.Background(), slowWriteTimeout)
 	defer cancel()
-	b.awaitConns(ctx, func(opened time.Time) bool {
-		isShort := opened.After(recently) && time.Since(closed) < shortRequest
-		return isShort || b.proxy.LastWrites.Load() > 0
+	b.waitForConns(ctx, func(opened time.Time) bool {
+		short := opened.After(cutoff) && time.Since(closedAt) < shortRequestTimeout
+		return short || b.proxy.LastWrites.Load() > 0
 	})
 }
 
 // allConns is a waitForConns filter that matches every connection.
-func anyTime(time.Time) bool { return true }
+func allConns(time.Time) bool { return true }
 
 // waitForConns blocks until ctx is done or no client connection satisfies match, which is passed
 // the time at which the connection was opened. Tunnels are ignored.
-func (b *Balancer) awaitConns(ctx context.Context, mustEnd func(opened time.Time) bool) {
+func (b *Balancer) waitForConns(ctx context.Context, match func(opened time.Time) bool) {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	for b.server.HasConn(mustEnd) || b.stream.HasConn(mustEnd) {
+	for b.server.HasConn(match) || b.stream.HasConn(match) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -112,7 +112,7 @@ func (b *Balancer) awaitConns(ctx context.Context, mustEnd func(opened time.Time
 // closePorts closes the client listeners. By the time it returns, every accepted connection has
 // been registered.
 func (b *Balancer) closePorts() {
-	for _, ln := range b.ports {
+	for _, ln := range b.tcpListeners {
 		_ = ln.Close() // fails only if already closed
 	}
 	b.accepting.Wait()
@@ -124,17 +124,17 @@ func (b *Balancer) closePorts() {
 // closeConns closes the remaining client connections. If any requests are in flight, it waits up to
 // grace for their responses and returns ErrDrain.
 func (b *Balancer) closeConns(grace time.Duration) (err error) {
-	if b.server.HasConn(anyTime) {
+	if b.server.HasConn(allConns) {
 		err = ErrDrain
-		close(b.overdue) // fail any held requests
+		close(b.drainExpired) // fail any held requests
 		ctx, cancel := context.WithTimeout(context.Background(), grace)
 		defer cancel()
-		b.awaitConns(ctx, anyTime)
+		b.waitForConns(ctx, allConns)
 	}
 
 	// Abort the backend connections only if they are still in use. Otherwise, keep them so that we
 	// can close the session.
-	if b.traffic.InFlight.Load() > 0 || b.stream.HasConn(anyTime) {
+	if b.traffic.InFlight.Load() > 0 || b.stream.HasConn(allConns) {
 		b.cancel()
 		b.registry.Abort()
 	}

@@ -21,18 +21,18 @@ const (
 )
 
 // connect opens a client connection to the balancer, using TLS if clientTLS is set.
-func (p *proxy) connect(t *testing.T) net.Conn {
+func (bal *testBalancer) connect(t *testing.T) net.Conn {
 	t.Helper()
-	c := dial(t, p.Addr())
-	if p.clientTLS == nil {
+	c := dial(t, bal.Addr())
+	if bal.clientTLS == nil {
 		return c
 	}
-	return tls.Client(c, p.clientTLS)
+	return tls.Client(c, bal.clientTLS)
 }
 
 // readHeaders reads a response's headers, checks that the status is 200 and returns the unread
 // body.
-func readHead(t *testing.T, c net.Conn) io.Reader {
+func readHeaders(t *testing.T, c net.Conn) io.Reader {
 	t.Helper()
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil || resp.StatusCode != 200 {
@@ -64,12 +64,12 @@ func TestResponseStreamsDuringAnUpload(t *testing.T) {
 		t.Skip("the test sends 160 MiB")
 	}
 
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 		const size = 40 << 20
-		c := front(echoBodies).connect(t)
+		c := start(echoBodies).connect(t)
 
 		write(t, c, fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
-		body := readHead(t, c) // the headers arrive before any of the request body is sent
+		body := readHeaders(t, c) // the headers arrive before any of the request body is sent
 		go func() { _, _ = c.Write(make([]byte, size)) }()
 		if n, err := io.Copy(io.Discard, body); n != size || err != nil {
 			t.Errorf("echoed body: got %d bytes, %v; want %d bytes", n, err, size)
@@ -78,17 +78,17 @@ func TestResponseStreamsDuringAnUpload(t *testing.T) {
 }
 
 // The client and the backend take turns sending small chunks.
-func TestDialogueInChunks(t *testing.T) {
+func TestChunksStreamInBothDirections(t *testing.T) {
 	t.Parallel()
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-		c := front(echoBodies).connect(t)
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
+		c := start(echoBodies).connect(t)
 
 		write(t, c, chunkedPost+"3\r\none\r\n000000000") // buffering stops in the middle of a chunk size
-		body := readHead(t, c)
-		expect(t, body, "one")
+		body := readHeaders(t, c)
+		mustRead(t, body, "one")
 
 		write(t, c, "0000003\r\ntwo\r\n")
-		expect(t, body, "two")
+		mustRead(t, body, "two")
 
 		write(t, c, "0\r\n\r\n")
 		if rest, err := io.ReadAll(body); len(rest) > 0 || err != nil {
@@ -99,7 +99,7 @@ func TestDialogueInChunks(t *testing.T) {
 
 // The backend sends a complete success response before reading the upload. The client should
 // receive it immediately, and the backend should still receive the whole body.
-func TestUploadGoesOnAfterItsResponse(t *testing.T) {
+func TestUploadContinuesAfterEarlySuccess(t *testing.T) {
 	t.Parallel()
 	for name, response := range map[string]string{
 		"length":  homePage,
@@ -108,9 +108,9 @@ func TestUploadGoesOnAfterItsResponse(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+			withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 				received := make(chan string, 1)
-				c := front(func(c net.Conn, r *bufio.Reader) {
+				c := start(func(c net.Conn, r *bufio.Reader) {
 					if req, err := http.ReadRequest(r); err == nil {
 						_, _ = io.WriteString(c, response)
 						body, err := io.ReadAll(req.Body)
@@ -138,11 +138,11 @@ func TestUploadGoesOnAfterItsResponse(t *testing.T) {
 
 // After a complete non-2xx response, the rest of the upload is dropped. The backend connection has
 // to be closed too, or the backend would read the next request as part of the body.
-func TestUploadEndsWithARefusal(t *testing.T) {
+func TestUploadStopsAfterEarlyRejection(t *testing.T) {
 	t.Parallel()
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 		ended := make(chan error, 1)
-		p := front(func(c net.Conn, r *bufio.Reader) {
+		bal := start(func(c net.Conn, r *bufio.Reader) {
 			if req, err := http.ReadRequest(r); err == nil {
 				_, _ = io.WriteString(c, "HTTP/1.1 103 Early Hints\r\n\r\n"+
 					"HTTP/1.1 307 Elsewhere\r\n"+req.Header.Get("Framing")+"\r\n\r\n0\r\n\r\n")
@@ -152,7 +152,7 @@ func TestUploadEndsWithARefusal(t *testing.T) {
 		})
 
 		for _, framing := range []string{"Content-Length: 5", "Transfer-Encoding: chunked"} {
-			c := p.connect(t)
+			c := bal.connect(t)
 			write(t, c, "POST / HTTP/1.1\r\nHost: a\r\nFraming: "+framing+"\r\nContent-Length: 100000\r\n\r\na")
 			if got, err := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 307") || err != nil {
 				t.Errorf("%s: got %q, %v, want status 307 followed by EOF", framing, got, err)
@@ -166,7 +166,7 @@ func TestUploadEndsWithARefusal(t *testing.T) {
 
 // The backend timeout is suspended during an upload, whether or not the response headers have
 // arrived.
-func TestUploadOutlastsTheBackendTimeout(t *testing.T) {
+func TestBackendTimeoutExcludesUploadTime(t *testing.T) {
 	t.Parallel()
 	const timeout = 2 * time.Second
 	for _, early := range []string{"", chunkedOK} {
@@ -180,13 +180,13 @@ func TestUploadOutlastsTheBackendTimeout(t *testing.T) {
 					<-t.Context().Done()
 				}
 			})
-			c := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = timeout }).connect(t)
+			c := startServiceBalancer(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = timeout }).connect(t)
 
 			write(t, c, chunkedPost)
 			<-time.After(2 * timeout)
 			write(t, c, "0\r\n\r\n")
 
-			if got, err := io.ReadAll(readHead(t, c)); string(got) != "ok" || err == nil {
+			if got, err := io.ReadAll(readHeaders(t, c)); string(got) != "ok" || err == nil {
 				t.Errorf("body = %q, %v; want ok followed by an error when the backend times out", got, err)
 			}
 		})
@@ -194,10 +194,10 @@ func TestUploadOutlastsTheBackendTimeout(t *testing.T) {
 }
 
 // Any request without a body can be upgraded, even if it is pipelined after a chunked request.
-func TestUpgradeWithoutABody(t *testing.T) {
+func TestAnyRequestWithoutBodyCanUpgrade(t *testing.T) {
 	t.Parallel()
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-		p := front(func(c net.Conn, r *bufio.Reader) {
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
+		bal := start(func(c net.Conn, r *bufio.Reader) {
 			req, _, err := readRequest(r)
 			for ; err == nil && req.Header.Get("Upgrade") == ""; req, _, err = readRequest(r) {
 				_, _ = io.WriteString(c, homePage)
@@ -213,14 +213,14 @@ func TestUpgradeWithoutABody(t *testing.T) {
 			"POST" + upgrade + "Transfer-Encoding: chunked\r\n\r\n0\r\n",
 			"OPTIONS" + upgrade,
 		} {
-			c := p.connect(t)
+			c := bal.connect(t)
 			write(t, c, chunkedPost+"0\r\n\r\n"+request+"\r\nearly")
 			r := bufio.NewReader(c)
 			readResponse(t, r, "POST")
 			if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 101 {
 				t.Fatalf("%q: got %+v, %v, want 101", request, resp, err)
 			}
-			expect(t, r, "early")
+			mustRead(t, r, "early")
 			_ = c.Close()
 		}
 	})
@@ -228,14 +228,14 @@ func TestUpgradeWithoutABody(t *testing.T) {
 
 // A chunked write to the node API is buffered even if it arrives slowly, so that it can be assigned
 // a sequence number.
-func TestSlowChunksForTheAPIAreKept(t *testing.T) {
+func TestSlowChunkedAPIWriteIsBuffered(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	p := k.start(t, config(k.nodes...))
+	dc := startDedupCluster(t)
+	bal := dc.startBalancer(t, config(dc.nodes...))
 
 	pause := strings.Repeat("\x00", 20) // one second in total; see sendRaw
-	got := raw(t, p.Addr(), "PUT /kv/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"+pause+"1\r\na\r\n0\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "PUT /kv/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"+pause+"1\r\na\r\n0\r\n\r\n")
 
 	wantPrefix(t, "response", got, "HTTP/1.1 200")
-	k.locked(func() { wantEqual(t, "sequence numbers used", len(k.numbers["/kv/a"]), 1) })
+	dc.withLock(func() { wantEqual(t, "sequence numbers used", len(dc.sequences["/kv/a"]), 1) })
 }

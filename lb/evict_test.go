@@ -15,17 +15,17 @@ import (
 
 // At the connection limit, the longest-idle connection is evicted, even if it has sent a partial
 // request. Active connections are left alone.
-func TestIdleClientsMakeRoom(t *testing.T) {
+func TestIdleClientsAreEvictedAtLimit(t *testing.T) {
 	t.Parallel()
-	addr := scripted(t, nil)
-	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // at most 6 per client address
+	addr := cannedBackend(t, nil)
+	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // at most 6 per client address
 
-	works := dial(t, p.Addr())
+	active := dial(t, bal.Addr())
 	idle := map[string]net.Conn{}
 	for _, name := range []string{"silent", "used", "partial headers", "partial body", "partial headers, used"} {
-		idle[name] = dial(t, p.Addr())
+		idle[name] = dial(t, bal.Addr())
 		if strings.HasSuffix(name, "used") {
-			warm(t, idle[name])
+			warmUp(t, idle[name])
 		}
 	}
 	write(t, idle["partial headers"], "GET / HTTP/1.1\r\nHost:")
@@ -33,10 +33,10 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 	write(t, idle["partial body"], "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\nabc")
 
 	for range 10 {
-		warm(t, works)
+		warmUp(t, active)
 		for range 2 {
-			warm(t, dialAs(t, newClient(t), p.Addr()))
-			warm(t, works)
+			warmUp(t, dialWith(t, uniqueDialer(t), bal.Addr()))
+			warmUp(t, active)
 		}
 	}
 
@@ -45,38 +45,38 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 			t.Errorf("%s: got %v, want a closed connection", name, err)
 		}
 	}
-	clients := p.Status().Clients
+	clients := bal.Status().Clients
 	wantEqual(t, "rejected connections", clients.Rejected, 0)
 	wantAtLeast(t, "evicted connections", clients.Evicted, uint64(len(idle)))
 }
 
 // Connections that are waiting for a response are never evicted. The new client is rejected
 // instead.
-func TestBusyClientsStay(t *testing.T) {
+func TestBusyClientsAreNotEvicted(t *testing.T) {
 	t.Parallel()
-	asked, let := make(chan struct{}), make(chan struct{})
+	arrived, unblock := make(chan struct{}), make(chan struct{})
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
 			if req, _, err := readRequest(r); err != nil {
 				return
 			} else if req.URL.Path == "/wait" {
-				asked <- struct{}{}
-				<-let
+				arrived <- struct{}{}
+				<-unblock
 			}
 			_, _ = io.WriteString(c, okResponse)
 		}
 	})
-	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 2 })
+	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 2 })
 
-	fresh, used := dial(t, p.Addr()), dial(t, p.Addr())
-	warm(t, used)
+	fresh, used := dial(t, bal.Addr()), dial(t, bal.Addr())
+	warmUp(t, used)
 	const wait = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"
 	for _, c := range []net.Conn{fresh, used} {
 		write(t, c, wait)
-		<-asked
+		<-arrived
 	}
 
-	got := raw(t, p.Addr(), plainGet)
+	got := sendRaw(t, bal.Addr(), plainGet)
 	if !strings.HasPrefix(got, "HTTP/1.1 503") || !strings.Contains(got, `"too_many_connections"`) {
 		t.Errorf("the new client got %q, want 503 too_many_connections", got)
 	}
@@ -88,10 +88,10 @@ func TestBusyClientsStay(t *testing.T) {
 		t.Errorf("reading the rejection's body: %v", err)
 	}
 
-	close(let)
+	close(unblock)
 	for _, c := range []net.Conn{fresh, used} {
-		if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
-			t.Errorf("waiting client: got %+v, want 200", a)
+		if resp := readResponse(t, bufio.NewReader(c), http.MethodGet); resp.status != http.StatusOK {
+			t.Errorf("waiting client: got %+v, want 200", resp)
 		}
 	}
 }

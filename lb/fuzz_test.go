@@ -23,20 +23,20 @@ import (
 
 // startFuzzBalancer starts a balancer with a short hold timeout in front of a single backend that
 // is always the leader.
-func fuzzed(f *testing.F, serve func(net.Conn, *bufio.Reader)) *proxy {
+func startFuzzBalancer(f *testing.F, serve func(net.Conn, *bufio.Reader)) *testBalancer {
 	f.Helper()
 	addr := rawBackend(f, serve)
-	cfg := small(foreign(f, addr))
+	cfg := withSmallLimits(serviceConfig(f, addr))
 	// roundTrip half-closes its connection, so these timeouts should never fire.
-	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = deadline, deadline
+	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = waitTimeout, waitTimeout
 	cfg.HoldTimeout = 20 * time.Millisecond
-	p := start(f, cfg)
-	p.settled(f, 1, addr)
-	return p
+	bal := startBalancer(f, cfg)
+	bal.waitForView(f, 1, addr)
+	return bal
 }
 
 // A strictBackend records the requests it receives, along with any protocol violations.
-type arrivals struct {
+type strictBackend struct {
 	mu       sync.Mutex
 	requests []fuzzing.Request
 	problems []string
@@ -44,39 +44,39 @@ type arrivals struct {
 
 // serve parses requests strictly and records malformed ones as problems. Truncated requests are
 // allowed, since the client or the balancer may have aborted them.
-func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
+func (b *strictBackend) serve(c net.Conn, r *bufio.Reader) {
 	for {
-		q, err := fuzzing.ReadRequest(r)
-		a.mu.Lock()
+		req, err := fuzzing.ReadRequest(r)
+		b.mu.Lock()
 		switch {
 		case errors.Is(err, fuzzing.ErrMalformed):
-			a.problems = append(a.problems, fmt.Sprintf("%v: %+v", err, q))
+			b.problems = append(b.problems, fmt.Sprintf("%v: %+v", err, req))
 		case err == nil && r.Buffered() > 0:
-			a.problems = append(a.problems, fmt.Sprintf("%d bytes behind %+v", r.Buffered(), q))
+			b.problems = append(b.problems, fmt.Sprintf("%d bytes behind %+v", r.Buffered(), req))
 		case err == nil:
-			a.requests = append(a.requests, q)
+			b.requests = append(b.requests, req)
 		}
-		a.mu.Unlock()
+		b.mu.Unlock()
 		if err != nil {
 			return
 		}
 
-		said := okResponse
-		if q.Method == http.MethodHead {
-			said = strings.TrimSuffix(okResponse, "ok")
+		payload := okResponse
+		if req.Method == http.MethodHead {
+			payload = strings.TrimSuffix(okResponse, "ok")
 		}
-		if _, err := io.WriteString(c, said); err != nil {
+		if _, err := io.WriteString(c, payload); err != nil {
 			return
 		}
 	}
 }
 
 // take returns and clears the recorded requests and problems.
-func (a *arrivals) take() ([]fuzzing.Request, []string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	requests, problems := a.requests, a.problems
-	a.requests, a.problems = nil, nil
+func (b *strictBackend) take() ([]fuzzing.Request, []string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	requests, problems := b.requests, b.problems
+	b.requests, b.problems = nil, nil
 	return requests, problems
 }
 
@@ -104,33 +104,33 @@ func FuzzForward(f *testing.F) {
 		f.Add([]byte(in))
 	}
 
-	got := new(arrivals)
-	p := fuzzed(f, got.serve)
+	backend := new(strictBackend)
+	bal := startFuzzBalancer(f, backend.serve)
 
 	f.Fuzz(func(t *testing.T, in []byte) {
-		out := exchange(t, p, in)
-		requests, problems := got.take()
-		for _, why := range problems {
-			t.Errorf("%q: the backend received %s", in, why)
+		out := roundTrip(t, bal, in)
+		requests, problems := backend.take()
+		for _, reason := range problems {
+			t.Errorf("%q: the backend received %s", in, reason)
 		}
 		checkForwarded(t, in, requests)
-		for _, a := range fuzzing.Answers(t, in, out) {
-			reads := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, a.To.Method)
-			if a.Status >= 400 && !reads && a.Header.Get("Dengine-Outcome") == "" {
-				t.Errorf("%q: failed write is missing Dengine-Outcome: %+v", in, a)
+		for _, resp := range fuzzing.Answers(t, in, out) {
+			isRead := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, resp.To.Method)
+			if resp.Status >= 400 && !isRead && resp.Header.Get("Dengine-Outcome") == "" {
+				t.Errorf("%q: failed write is missing Dengine-Outcome: %+v", in, resp)
 			}
 		}
 	})
 }
 
 // dialerCount is used by uniqueDialer to generate source addresses.
-var dialed atomic.Uint32
+var dialerCount atomic.Uint32
 
 // uniqueDialer returns a dialer with a fresh source address, so that it counts as a separate
 // client.
-func newClient(t testing.TB) *net.Dialer {
+func uniqueDialer(t testing.TB) *net.Dialer {
 	t.Helper()
-	n := dialed.Add(1)
+	n := dialerCount.Add(1)
 	ip := net.IPv4(127, 1, byte(n>>8), byte(n))
 	harness.RequireAddress(t, ip.String())
 	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: ip}}
@@ -139,14 +139,14 @@ func newClient(t testing.TB) *net.Dialer {
 // roundTrip sends raw bytes on a new connection and returns everything the balancer sends back. It
 // uses a fresh source address each time to avoid running out of ports, which take a minute to
 // become reusable.
-func exchange(t testing.TB, p *proxy, in []byte) []byte {
+func roundTrip(t testing.TB, bal *testBalancer, in []byte) []byte {
 	t.Helper()
-	c, err := newClient(t).Dial("tcp", p.Addr())
+	c, err := uniqueDialer(t).Dial("tcp", bal.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(deadline)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 
@@ -163,9 +163,9 @@ func exchange(t testing.TB, p *proxy, in []byte) []byte {
 func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(in))
-	for _, q := range arrived {
-		if why := improper(q.Header); why != "" {
-			t.Errorf("%q: the backend received %s: %+v", in, why, q)
+	for _, req := range arrived {
+		if reason := headerViolation(req.Header); reason != "" {
+			t.Errorf("%q: the backend received %s: %+v", in, reason, req)
 		}
 
 		for {
@@ -174,10 +174,10 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 				return // parsers may disagree about the remaining input
 			}
 			if err != nil {
-				t.Errorf("%q: the backend received %+v, which the client never sent", in, q)
+				t.Errorf("%q: the backend received %+v, which the client never sent", in, req)
 				return
 			}
-			if q.Method == sent.Method && q.Target == sent.Target && bytes.Equal(q.Body, sent.Body) && (q.Host == sent.Host || sent.Host == "") {
+			if req.Method == sent.Method && req.Target == sent.Target && bytes.Equal(req.Body, sent.Body) && (req.Host == sent.Host || sent.Host == "") {
 				break
 			}
 		}
@@ -186,7 +186,7 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 
 // headerViolation describes what is wrong with a forwarded request's headers, or returns "" if they
 // are valid.
-func improper(h http.Header) string {
+func headerViolation(h http.Header) string {
 	for _, name := range []string{
 		"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Expect", "Http2-Settings", "Dengine-Session", "Dengine-Sequence",
 		"Dengine-Cluster",
@@ -211,7 +211,7 @@ func improper(h http.Header) string {
 // response. If it is complete, it must either be a balancer error or match what net/http parses
 // from the same bytes.
 func FuzzAnswer(f *testing.F) {
-	for method, answer := range []string{
+	for method, payload := range []string{
 		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 200 OK\r\n\r\n",
 		"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 Fine\r\nTransfer-Encoding: chunked\r\n\r\n2;x\r\nok\r\n0\r\nA: b\r\n\r\n",
 		"HTTP/1.1 200 OK\r\nConnection: X-Own\r\nX-Own: 1\r\nKeep-Alive: 5\r\n\r\nup to the end",
@@ -221,61 +221,61 @@ func FuzzAnswer(f *testing.F) {
 		"HTTP/1.1 503 No\r\nDengine-Node: n1\r\nDengine-Outcome: not-applied\r\nContent-Length: 22\r\n\r\n" + `{"error":"not_leader"}`,
 		"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
 	} {
-		f.Add(byte(method), []byte(answer))
+		f.Add(byte(method), []byte(payload))
 	}
 
-	var answer atomic.Pointer[[]byte]
-	p := fuzzed(f, func(c net.Conn, r *bufio.Reader) {
+	var payload atomic.Pointer[[]byte]
+	bal := startFuzzBalancer(f, func(c net.Conn, r *bufio.Reader) {
 		if _, err := fuzzing.ReadRequest(r); err == nil {
-			_, _ = c.Write(*answer.Load())
+			_, _ = c.Write(*payload.Load())
 		}
 	})
 
 	methods := []string{http.MethodGet, http.MethodPut, http.MethodHead}
 	f.Fuzz(func(t *testing.T, which byte, in []byte) {
-		answer.Store(&in)
+		payload.Store(&in)
 		method := methods[int(which)%len(methods)]
 		request := method + " /x HTTP/1.1\r\nHost: x\r\n\r\n"
 		if method == http.MethodPut {
 			request = method + " /x HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na"
 		}
-		checkResponse(t, method, in, exchange(t, p, []byte(request)))
+		checkResponse(t, method, in, roundTrip(t, bal, []byte(request)))
 	})
 }
 
 // checkResponse compares the response that the client received with the bytes that the backend
 // sent.
-func checkResponse(t *testing.T, method string, said, out []byte) {
+func checkResponse(t *testing.T, method string, payload, out []byte) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(out))
 	got, err := fuzzing.ReadAnswer(r, method)
 	if got.Status == 0 {
-		t.Fatalf("%s: backend sent %q; client received invalid response %q: %v", method, said, out, err)
+		t.Fatalf("%s: backend sent %q; client received invalid response %q: %v", method, payload, out, err)
 	}
 	if err != nil {
 		return // the client can tell that the response is truncated
 	}
 
 	if rest, _ := io.ReadAll(r); len(rest) > 0 {
-		t.Errorf("%s: backend sent %q; client received extra data %q after the response", method, said, rest)
+		t.Errorf("%s: backend sent %q; client received extra data %q after the response", method, payload, rest)
 	}
 	for _, name := range []string{"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Upgrade"} {
 		if got.Header.Get(name) != "" {
-			t.Errorf("%s: backend sent %q; client received hop-by-hop header %s", method, said, name)
+			t.Errorf("%s: backend sent %q; client received hop-by-hop header %s", method, payload, name)
 		}
 	}
 
 	if got.Status >= http.StatusBadGateway && got.Status <= http.StatusGatewayTimeout {
 		return // possibly generated by the balancer itself
 	}
-	want, err := fuzzing.ReadAnswer(bufio.NewReader(bytes.NewReader(said)), method)
+	want, err := fuzzing.ReadAnswer(bufio.NewReader(bytes.NewReader(payload)), method)
 	if errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Errorf("%s: backend sent truncated response %q; client received a complete one", method, said)
+		t.Errorf("%s: backend sent truncated response %q; client received a complete one", method, payload)
 	}
 	if got.Status != want.Status {
-		t.Errorf("%s: backend sent %q; client received status %d, want %d", method, said, got.Status, want.Status)
+		t.Errorf("%s: backend sent %q; client received status %d, want %d", method, payload, got.Status, want.Status)
 	}
 	if !bytes.Equal(got.Body, want.Body) {
-		t.Errorf("%s: backend sent %q; client received body %q, want %q", method, said, got.Body, want.Body)
+		t.Errorf("%s: backend sent %q; client received body %q, want %q", method, payload, got.Body, want.Body)
 	}
 }

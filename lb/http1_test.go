@@ -18,45 +18,45 @@ import (
 // recordingBackend starts a backend that reports the raw headers of each request on a channel and
 // replies with a fixed response. Truncated and invalid requests are reported with a prefix that
 // says what was wrong.
-func recorder(t testing.TB, answer string) (addr string, heads chan string, connections *atomic.Int64) {
+func recordingBackend(t testing.TB, rawResponse string) (addr string, requests chan string, connections *atomic.Int64) {
 	t.Helper()
-	heads, connections = make(chan string, 100), new(atomic.Int64)
+	requests, connections = make(chan string, 100), new(atomic.Int64)
 	addr = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		connections.Add(1)
 		for {
-			var head strings.Builder
-			for !strings.HasSuffix(head.String(), "\r\n\r\n") {
+			var headers strings.Builder
+			for !strings.HasSuffix(headers.String(), "\r\n\r\n") {
 				b, err := r.ReadByte()
 				if err != nil {
-					if head.Len() > 0 {
-						heads <- "truncated headers: " + head.String()
+					if headers.Len() > 0 {
+						requests <- "truncated headers: " + headers.String()
 					}
 					return
 				}
-				head.WriteByte(b)
+				headers.WriteByte(b)
 			}
 
-			req, err := http.ReadRequest(bufio.NewReader(io.MultiReader(strings.NewReader(head.String()), r)))
+			req, err := http.ReadRequest(bufio.NewReader(io.MultiReader(strings.NewReader(headers.String()), r)))
 			if err != nil {
-				heads <- "not HTTP: " + head.String()
+				requests <- "not HTTP: " + headers.String()
 				return
 			}
 			// Read the body through the parser, which may have buffered part of it already.
 			if _, err := io.ReadAll(req.Body); err != nil {
-				heads <- "truncated body: " + head.String()
+				requests <- "truncated body: " + headers.String()
 				return
 			}
 
-			heads <- head.String()
-			_, _ = io.WriteString(c, answer)
+			requests <- headers.String()
+			_, _ = io.WriteString(c, rawResponse)
 		}
 	})
-	return addr, heads, connections
+	return addr, requests, connections
 }
 
 const okResponse = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
-func small(cfg lb.Config) lb.Config {
+func withSmallLimits(cfg lb.Config) lb.Config {
 	cfg.Limits.HeaderBytes, cfg.Limits.BodyBytes, lb.Tune(&cfg).BufferBody = 4096, 1024, 512
 	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = 2*time.Second, 2*time.Second
 	return cfg
@@ -64,16 +64,16 @@ func small(cfg lb.Config) lb.Config {
 
 // To prevent request smuggling, a request that parsers could interpret differently must never reach
 // a backend.
-func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
+func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okResponse)
-	p := start(t, small(foreign(t, addr)))
-	p.settled(t, 1, addr)
+	addr, requests, _ := recordingBackend(t, okResponse)
+	bal := startBalancer(t, withSmallLimits(serviceConfig(t, addr)))
+	bal.waitForView(t, 1, addr)
 
 	host := "Host: x\r\n"
 	smuggled := "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	t.Run("cases", func(t *testing.T) {
-		for name, c := range map[string]struct{ raw, status string }{
+		for name, tt := range map[string]struct{ raw, status string }{
 			"two lengths":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400"},
 			"length list":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400"},
 			"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400"},
@@ -111,10 +111,10 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				got := raw(t, p.Addr(), c.raw)
-				head, body, _ := strings.Cut(got, "\r\n\r\n")
-				wantPrefix(t, "response", head, "HTTP/1.1 "+c.status)
-				wantContains(t, "response headers", head, "Connection: close")
+				got := sendRaw(t, bal.Addr(), tt.raw)
+				headers, body, _ := strings.Cut(got, "\r\n\r\n")
+				wantPrefix(t, "response", headers, "HTTP/1.1 "+tt.status)
+				wantContains(t, "response headers", headers, "Connection: close")
 				wantContains(t, "response body", body, `"error"`)
 				if n := strings.Count(got, "\r\nDate: "); n != 1 {
 					t.Errorf("got %d responses, want 1: %q", n, got)
@@ -124,46 +124,46 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 	})
 
 	select {
-	case head := <-heads:
-		t.Errorf("the backend received %q, want nothing", head)
+	case headers := <-requests:
+		t.Errorf("the backend received %q, want nothing", headers)
 	default:
 	}
-	if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 {
-		t.Errorf("next request: got %+v, want 200", r)
+	if resp := do(t, client(t), "GET", bal.url("/next"), ""); resp.status != 200 {
+		t.Errorf("next request: got %+v, want 200", resp)
 	}
 }
 
 // If a streamed body exceeds the limit, the client receives a 413 and the backend sees a truncated
 // request.
-func TestChunkedBodyOverTheLimit(t *testing.T) {
+func TestOversizedChunkedBodyIsRejected(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okResponse)
-	p := start(t, small(foreign(t, addr)))
-	p.settled(t, 1, addr)
+	addr, requests, _ := recordingBackend(t, okResponse)
+	bal := startBalancer(t, withSmallLimits(serviceConfig(t, addr)))
+	bal.waitForView(t, 1, addr)
 
 	chunk := fmt.Sprintf("%x\r\n%s\r\n", 400, strings.Repeat("a", 400))
-	got := raw(t, p.Addr(), "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"+chunk+chunk+"\x00"+chunk+"0\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"+chunk+chunk+"\x00"+chunk+"0\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 413") || !strings.Contains(got, "body_too_large") {
 		t.Errorf("chunked body over the limit: got %q, want 413 body_too_large", got)
 	}
 
 	select {
-	case head := <-heads:
-		if !strings.HasPrefix(head, "truncated body: ") {
-			t.Errorf("the backend received %q, want no complete request", head)
+	case headers := <-requests:
+		if !strings.HasPrefix(headers, "truncated body: ") {
+			t.Errorf("the backend received %q, want no complete request", headers)
 		}
-	case <-time.After(deadline):
+	case <-time.After(waitTimeout):
 		t.Error("timed out waiting for the backend to see the truncated request")
 	}
 }
 
-func TestRequestHeaders(t *testing.T) {
+func TestRequestHeadersAreFiltered(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okResponse)
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	addr, requests, _ := recordingBackend(t, okResponse)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
-	got := raw(t, p.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\nConnection: close, X-Secret, content-length, Host\r\n"+
+	got := sendRaw(t, bal.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\nConnection: close, X-Secret, content-length, Host\r\n"+
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nX-Secret: 1\r\nKeep-Alive: 1\r\nProxy-Connection: x\r\nProxy-Authorization: x\r\nTE: trailers\r\nTrailer: X\r\n"+
 		"Upgrade: x\r\nExpect: 100-continue\r\nX-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: evil\r\nX-Real-IP: 6.6.6.6\r\nForwarded: for=6.6.6.6\r\n"+
 		"Via: 1.0 other\r\nX-Request-Id: mine\r\nDengine-Session: s\r\nDengine-Sequence: 1\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\nContent-Length: 3\r\n\r\nabc")
@@ -174,60 +174,60 @@ func TestRequestHeaders(t *testing.T) {
 	want := "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\n" +
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\n" +
 		"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Proto: http\r\nX-Forwarded-Host: Example:80\r\nX-Request-Id: mine\r\nContent-Length: 3\r\n\r\n"
-	if head := <-heads; head != want {
-		t.Errorf("the backend received\n%q, want\n%q", head, want)
+	if headers := <-requests; headers != want {
+		t.Errorf("the backend received\n%q, want\n%q", headers, want)
 	}
 
-	raw(t, p.Addr(), "GET http://x/abs?q HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-	if head := <-heads; !strings.HasPrefix(head, "GET /abs?q HTTP/1.1\r\nHost: x\r\n") {
-		t.Errorf("absolute form: got %q, want GET /abs?q with Host x", head)
+	sendRaw(t, bal.Addr(), "GET http://x/abs?q HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	if headers := <-requests; !strings.HasPrefix(headers, "GET /abs?q HTTP/1.1\r\nHost: x\r\n") {
+		t.Errorf("absolute form: got %q, want GET /abs?q with Host x", headers)
 	}
 
-	raw(t, p.Addr(), "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-	if head := <-heads; !strings.HasPrefix(head, "OPTIONS * HTTP/1.1\r\n") {
-		t.Errorf("asterisk form: got %q, want OPTIONS *", head)
+	sendRaw(t, bal.Addr(), "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	if headers := <-requests; !strings.HasPrefix(headers, "OPTIONS * HTTP/1.1\r\n") {
+		t.Errorf("asterisk form: got %q, want OPTIONS *", headers)
 	}
 }
 
-func TestTrustedForwardedIsAppendedTo(t *testing.T) {
+func TestForwardingHeadersFromTrustedProxyArePreserved(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okResponse)
-	cfg := foreign(t, addr)
+	addr, requests, _ := recordingBackend(t, okResponse)
+	cfg := serviceConfig(t, addr)
 	cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	p := start(t, cfg)
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
 
-	do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-For", "1.1.1.1", "X-Forwarded-For", "2.2.2.2", "X-Forwarded-Proto", "https", "X-Real-Ip", "3.3.3.3")
-	head := <-heads
+	do(t, client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "1.1.1.1", "X-Forwarded-For", "2.2.2.2", "X-Forwarded-Proto", "https", "X-Real-Ip", "3.3.3.3")
+	headers := <-requests
 	for _, want := range []string{
 		"\r\nX-Forwarded-For: 1.1.1.1, 2.2.2.2, 127.0.0.1\r\n",
 		"\r\nX-Forwarded-Proto: https\r\n",
 		"\r\nX-Forwarded-Host: 127.0.0.1:",
 		"\r\nX-Real-Ip: 3.3.3.3\r\n",
 	} {
-		if strings.Count(head, want) != 1 {
-			t.Errorf("want %q exactly once in %q", want, head)
+		if strings.Count(headers, want) != 1 {
+			t.Errorf("want %q exactly once in %q", want, headers)
 		}
 	}
-	if strings.Count(head, "X-Forwarded-For") != 1 || strings.Count(head, "X-Forwarded-Proto") != 1 {
-		t.Errorf("the backend received %q, want X-Forwarded-For and X-Forwarded-Proto once each", head)
+	if strings.Count(headers, "X-Forwarded-For") != 1 || strings.Count(headers, "X-Forwarded-Proto") != 1 {
+		t.Errorf("the backend received %q, want X-Forwarded-For and X-Forwarded-Proto once each", headers)
 	}
 
-	raw(t, p.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
-	if head := <-heads; !strings.Contains(head, "\r\nX-Forwarded-For: 192.0.2.1\r\n") {
-		t.Errorf("backend received %q, want only the PROXY header's address in X-Forwarded-For", head)
+	sendRaw(t, bal.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
+	if headers := <-requests; !strings.Contains(headers, "\r\nX-Forwarded-For: 192.0.2.1\r\n") {
+		t.Errorf("backend received %q, want only the PROXY header's address in X-Forwarded-For", headers)
 	}
 }
 
-func TestResponseHeaders(t *testing.T) {
+func TestResponseHeadersAreFiltered(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := recorder(t, "HTTP/1.1 299 Fine by me\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authenticate: x\r\nTrailer: T\r\n"+
+	addr, _, _ := recordingBackend(t, "HTTP/1.1 299 Fine by me\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authenticate: x\r\nTrailer: T\r\n"+
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nSet-Cookie: a=b; Path=/\r\nSet-Cookie: c=d\r\nServer: theirs\r\nContent-Type: text/odd\r\n"+
 		"Content-Encoding: gzip\r\nContent-Encoding: br\r\nETag: \"x\"\r\nContent-Length: 2\r\n\r\nok")
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
-	got := raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 299 Fine by me\r\n") || !strings.HasSuffix(got, "\r\n\r\nok") {
 		t.Errorf("GET: got %q, want the backend's status line with 299 and body ok", got)
 	}
@@ -248,11 +248,11 @@ func TestResponseHeaders(t *testing.T) {
 
 func TestConnectionsAreReused(t *testing.T) {
 	t.Parallel()
-	addr, _, connections := recorder(t, okResponse)
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	addr, _, connections := recordingBackend(t, okResponse)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
-	c := dial(t, p.Addr())
+	c := dial(t, bal.Addr())
 	r := bufio.NewReader(c)
 	for range 20 {
 		write(t, c, plainGet)
@@ -266,64 +266,64 @@ func TestConnectionsAreReused(t *testing.T) {
 	}
 }
 
-func TestPipelinedRequests(t *testing.T) {
+func TestPipelinedRequestsAreForwardedInOrder(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okResponse)
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	addr, requests, _ := recordingBackend(t, okResponse)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
-	got := raw(t, p.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\naGET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\naGET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Count(got, "HTTP/1.1 200") != 3 {
 		t.Errorf("three pipelined requests: got %q, want 200 three times", got)
 	}
 	for _, want := range []string{"PUT /1 ", "GET /2 ", "GET /3 "} {
-		if head := <-heads; !strings.HasPrefix(head, want) {
-			t.Errorf("backend received %q, want prefix %q", head, want)
+		if headers := <-requests; !strings.HasPrefix(headers, want) {
+			t.Errorf("backend received %q, want prefix %q", headers, want)
 		}
 	}
 }
 
 // Unsolicited data on an idle backend connection must never reach a client.
-func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
+func TestDataOnIdleConnectionIsDiscarded(t *testing.T) {
 	t.Parallel()
-	speak, spoke := make(chan struct{}, 1), make(chan struct{}, 1)
+	inject, injected := make(chan struct{}, 1), make(chan struct{}, 1)
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		if _, _, err := readRequest(r); err != nil {
 			return
 		}
 		_, _ = io.WriteString(c, okResponse)
-		<-speak
+		<-inject
 		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\npoison")
-		spoke <- struct{}{}
+		injected <- struct{}{}
 		_, _ = io.Copy(io.Discard, r)
 	})
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
 	c := client(t)
 	for i := range 3 {
-		if r := do(t, c, "GET", p.url("/"), ""); r.status != 200 || r.body != "ok" {
+		if r := do(t, c, "GET", bal.url("/"), ""); r.status != 200 || r.body != "ok" {
 			t.Fatalf("read %d got %+v, want 200 with body ok", i, r)
 		}
-		speak <- struct{}{}
-		<-spoke
+		inject <- struct{}{}
+		<-injected
 	}
 }
 
 // Connection options are limited because each one has to be compared with every header.
 func TestConnectionOptionsAreBounded(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := recorder(t, okResponse)
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
-	ask := func(n int) string {
-		return raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close"+strings.Repeat(", a", n-1)+"\r\n\r\n")
+	addr, _, _ := recordingBackend(t, okResponse)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
+	send := func(n int) string {
+		return sendRaw(t, bal.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close"+strings.Repeat(", a", n-1)+"\r\n\r\n")
 	}
 
-	if got := ask(32); !strings.HasPrefix(got, "HTTP/1.1 200") {
+	if got := send(32); !strings.HasPrefix(got, "HTTP/1.1 200") {
 		t.Errorf("32 options: got %q, want 200", got)
 	}
-	if got := ask(33); !strings.HasPrefix(got, "HTTP/1.1 400") || !strings.Contains(got, "at most 32 options") {
+	if got := send(33); !strings.HasPrefix(got, "HTTP/1.1 400") || !strings.Contains(got, "at most 32 options") {
 		t.Errorf("33 options: got %q, want 400 mentioning the limit of 32", got)
 	}
 }

@@ -14,18 +14,18 @@ import (
 
 func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
 	t.Parallel()
-	forgotten, _ := application(t, 2, func(int, string) int { return 200 })
+	forgotten, _ := startService(t, 2, func(int, string) int { return 200 })
 	forgotten.Checks.PrimaryPath = ""
-	superfluous := config(cluster(t)...)
+	superfluous := config(startNodes(t)...)
 	superfluous.Checks.PrimaryPath = "/primary"
 
 	for advice, cfg := range map[string]lb.Config{"pass --primary-path": forgotten, "remove --primary-path": superfluous} {
 		t.Run(advice, func(t *testing.T) {
 			cfg.HoldTimeout = time.Hour // the client times out if its request is held
-			p, logs := logged(t, cfg)
+			bal, logs := startWithLogs(t, cfg)
 
 			for _, method := range []string{"GET", "PUT"} {
-				resp := do(t, client(t), method, p.url("/a"), "")
+				resp := do(t, client(t), method, bal.url("/a"), "")
 				if resp.status != http.StatusServiceUnavailable {
 					t.Fatalf("%s: status = %d, want 503", method, resp.status)
 				}
@@ -34,7 +34,7 @@ func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
 				}
 			}
 
-			p.awaitNotReady(t, advice)
+			bal.waitUntilNotReady(t, advice)
 			entries := logs.FilterMessage("backend is out of rotation").All()
 			if len(entries) == 0 {
 				t.Fatal("no backend was logged as out of rotation")
@@ -49,13 +49,13 @@ func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
 func TestStrayNodeDoesNotAffectOtherBackends(t *testing.T) {
 	t.Parallel()
 	stray := startNode(t, "stray")
-	stray.lead(2)
-	cfg, posts := application(t, 1, func(int, string) int { return 200 })
+	stray.becomeLeader(2)
+	cfg, posts := startService(t, 1, func(int, string) int { return 200 })
 	cfg.Backends = append(cfg.Backends, config(stray).Backends...)
-	p := start(t, cfg)
-	eventually(t, "the stray node to be checked", func() bool { return p.backend("stray").State != "unchecked" })
+	bal := startBalancer(t, cfg)
+	eventually(t, "the stray node to be checked", func() bool { return bal.backend("stray").State != "unchecked" })
 
-	do(t, client(t), "POST", p.url("/order"), "x")
+	do(t, client(t), "POST", bal.url("/order"), "x")
 	if got := posts[0].Load(); got != 1 {
 		t.Errorf("the service received %d writes, want 1", got)
 	}
@@ -85,14 +85,14 @@ func tlsDetector(t *testing.T) (addr string, check func(port string)) {
 
 func TestNodesGetTLSFromFirstByte(t *testing.T) {
 	t.Parallel()
-	dir, _ := certify(t)
+	dir, _ := issueCerts(t)
 	api, checkAPI := tlsDetector(t)
 	health, checkHealth := tlsDetector(t)
 
 	cfg := config()
 	cfg.Certs = filepath.Join(dir, "lb")
 	cfg.Backends = []lb.Backend{{HTTP: api, Health: health}}
-	start(t, cfg)
+	startBalancer(t, cfg)
 
 	checkHealth("health port")
 	checkAPI("API port")
@@ -100,24 +100,24 @@ func TestNodesGetTLSFromFirstByte(t *testing.T) {
 
 func TestDiscoveredNodesInheritHTTPS(t *testing.T) {
 	t.Parallel()
-	dir, serverTLS := certify(t)
+	dir, serverTLS := issueCerts(t)
 	api, checkAPI := tlsDetector(t)
 	health, checkHealth := tlsDetector(t)
 
 	seed := startNode(t, "n1")
-	seed.http = behindTLS(t, serverTLS("n1"), "127.0.0.1", seed.http)
-	seed.health = behindTLS(t, serverTLS("n1"), "127.0.0.1", seed.health)
+	seed.http = startTLSProxy(t, serverTLS("n1"), "127.0.0.1", seed.http)
+	seed.health = startTLSProxy(t, serverTLS("n1"), "127.0.0.1", seed.health)
 	discovered := startNode(t, "n2")
 	discovered.http = api
 	discovered.health = health
-	belong("x", seed, discovered)
-	seed.lead(2)
+	formCluster("x", seed, discovered)
+	seed.becomeLeader(2)
 
 	cfg := config()
 	cfg.Certs = filepath.Join(dir, "lb")
 	cfg.TLS = "off"
 	cfg.Backends = []lb.Backend{{HTTP: "https://" + seed.http, Health: "https://" + seed.health}}
-	start(t, cfg)
+	startBalancer(t, cfg)
 
 	checkHealth("discovered health port")
 	checkAPI("discovered API port")

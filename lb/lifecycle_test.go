@@ -17,46 +17,46 @@ import (
 )
 
 // waitForExit waits for Run to return, which should take no longer than the drain timeout.
-func (p *proxy) ended(t testing.TB) {
+func (bal *testBalancer) waitForExit(t testing.TB) {
 	t.Helper()
 	select {
-	case <-p.done:
-	case <-time.After(deadline):
+	case <-bal.done:
+	case <-time.After(waitTimeout):
 		t.Fatal("timed out waiting for Run to return")
 	}
 }
 
-func TestReloadWhileDraining(t *testing.T) {
+func TestReloadSucceedsWhileDraining(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
+	n.becomeLeader(1)
 	cfg := config(n)
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	if r := do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", ""); r.status != 202 {
-		t.Fatalf("drain: got %+v, want 202", r)
+	if resp := do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", ""); resp.status != 202 {
+		t.Fatalf("drain: got %+v, want 202", resp)
 	}
 	cfg.Limits.IdleTimeout++
-	if err := p.Reload(cfg); err != nil {
+	if err := bal.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
 
-	p.stop()
-	p.ended(t)
-	if p.err != nil {
-		t.Errorf("Run() = %v, want nil", p.err)
+	bal.stop()
+	bal.waitForExit(t)
+	if bal.err != nil {
+		t.Errorf("Run() = %v, want nil", bal.err)
 	}
 }
 
 // Run must return even if its context is cancelled before it starts serving.
-func TestStopRightAfterStart(t *testing.T) {
+func TestRunReturnsWhenCancelledImmediately(t *testing.T) {
 	t.Parallel()
 	cfg := config()
 	cfg.Backends = []lb.Backend{{HTTP: "127.0.0.1:1"}}
 
 	for i := range 20 {
-		b, err := lb.New(cfg, nolog{}.zap())
+		b, err := lb.New(cfg, nopLogger{}.zap())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -65,47 +65,47 @@ func TestStopRightAfterStart(t *testing.T) {
 			stop()
 		}
 
-		p := &proxy{Balancer: b, done: make(chan struct{})}
-		go func() { defer close(p.done); p.err = b.Run(ctx) }()
+		bal := &testBalancer{Balancer: b, done: make(chan struct{})}
+		go func() { defer close(bal.done); bal.err = b.Run(ctx) }()
 		stop()
-		p.ended(t)
+		bal.waitForExit(t)
 	}
 }
 
 // The drain timeout also applies to requests on backends that were removed by a reload.
-func TestDrainEndsRequestsOnRemovedBackends(t *testing.T) {
+func TestDrainAbortsRequestsOnRemovedBackends(t *testing.T) {
 	t.Parallel()
-	stays, goes := startNode(t, "n1"), startNode(t, "n2")
+	kept, removed := startNode(t, "n1"), startNode(t, "n2")
 	hang := make(chan struct{})
 	t.Cleanup(func() { close(hang) })
-	goes.answer(func(*fasthttp.RequestCtx) { <-hang })
-	cfg := config(goes)
+	removed.setHandler(func(*fasthttp.RequestCtx) { <-hang })
+	cfg := config(removed)
 	cfg.DrainTimeout = 200 * time.Millisecond
-	cfg.BackendTimeout = 3 * deadline // ensure that the drain timeout fires first
-	p := start(t, cfg)
-	p.settled(t, 1, "")
+	cfg.BackendTimeout = 3 * waitTimeout // ensure that the drain timeout fires first
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "")
 
-	hung := async(client(t), "GET", p.url("/a"), "")
-	eventually(t, "the read to arrive", func() bool { return goes.hits.Load() == 1 })
+	hung := doAsync(client(t), "GET", bal.url("/a"), "")
+	eventually(t, "the read to arrive", func() bool { return removed.hits.Load() == 1 })
 
-	cfg.Backends = config(stays).Backends
-	if err := p.Reload(cfg); err != nil {
+	cfg.Backends = config(kept).Backends
+	if err := bal.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
-	p.stop()
-	p.ended(t)
+	bal.stop()
+	bal.waitForExit(t)
 
-	if !errors.Is(p.err, lb.ErrDrain) {
-		t.Errorf("Run() = %v, want ErrDrain", p.err)
+	if !errors.Is(bal.err, lb.ErrDrain) {
+		t.Errorf("Run() = %v, want ErrDrain", bal.err)
 	}
 	await(t, hung)
 }
 
-func TestReloadBeforeRun(t *testing.T) {
+func TestReloadBeforeRunTakesEffect(t *testing.T) {
 	t.Parallel()
 	n1, n2 := startNode(t, "n1"), startNode(t, "n2")
-	n2.lead(1)
-	b, err := lb.New(config(n1), nolog{}.zap())
+	n2.becomeLeader(1)
+	b, err := lb.New(config(n1), nopLogger{}.zap())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,16 +113,16 @@ func TestReloadBeforeRun(t *testing.T) {
 	if err := b.Reload(config(n2)); err != nil {
 		t.Fatal(err)
 	}
-	p := run(t, b)
-	p.settled(t, 1, "n2")
+	bal := runBalancer(t, b)
+	bal.waitForView(t, 1, "n2")
 }
 
-func TestReloadAfterTheEnd(t *testing.T) {
+func TestReloadFailsAfterShutdown(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNode(t, "n1"))
-	p := start(t, cfg)
-	p.stop()
-	p.ended(t)
+	bal := startBalancer(t, cfg)
+	bal.stop()
+	bal.waitForExit(t)
 
 	closed, err := lb.New(cfg, nil)
 	if err != nil {
@@ -132,7 +132,7 @@ func TestReloadAfterTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, b := range []*lb.Balancer{p.Balancer, closed} {
+	for _, b := range []*lb.Balancer{bal.Balancer, closed} {
 		if err := b.Reload(cfg); err == nil || !strings.Contains(err.Error(), "has shut down") {
 			t.Errorf("Reload after shutdown = %v, want a \"has shut down\" error", err)
 		}
@@ -149,16 +149,16 @@ func TestInFlightCountsStreams(t *testing.T) {
 			return
 		}
 
-		answer := "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
+		resp := "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
 		if req.Header.Get("Upgrade") != "" {
-			answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\nhello"
+			resp = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\nhello"
 		}
-		_, _ = io.WriteString(c, answer)
+		_, _ = io.WriteString(c, resp)
 		_, _ = io.Copy(io.Discard, r)
 	})
 
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
 	var conns []net.Conn
 	for _, request := range []string{
@@ -166,7 +166,7 @@ func TestInFlightCountsStreams(t *testing.T) {
 		"GET / HTTP/1.0\r\nHost: x\r\n\r\n",
 		"GET / HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
 	} {
-		c := dial(t, p.Addr())
+		c := dial(t, bal.Addr())
 		write(t, c, request)
 		r := bufio.NewReader(c)
 		for got := ""; !strings.Contains(got, "hello"); {
@@ -178,7 +178,7 @@ func TestInFlightCountsStreams(t *testing.T) {
 		}
 
 		conns = append(conns, c)
-		if n := p.Status().Requests.InFlight; n != int64(len(conns)) {
+		if n := bal.Status().Requests.InFlight; n != int64(len(conns)) {
 			t.Errorf("%q: %d in flight, want %d", request, n, len(conns))
 		}
 	}
@@ -186,8 +186,8 @@ func TestInFlightCountsStreams(t *testing.T) {
 	for _, c := range conns {
 		_ = c.Close()
 	}
-	eventually(t, "all requests to finish", func() bool { return p.Status().Requests.InFlight == 0 })
-	if s := p.Status(); s.Requests.Reads != 3 {
+	eventually(t, "all requests to finish", func() bool { return bal.Status().Requests.InFlight == 0 })
+	if s := bal.Status(); s.Requests.Reads != 3 {
 		t.Errorf("read count = %d, want 3", s.Requests.Reads)
 	}
 }
@@ -200,12 +200,12 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "access.log")
 	cfg := config(n)
 	cfg.AccessLog = path
-	p := start(t, cfg)
-	p.settled(t, 1, "")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "")
 
-	c := dial(t, p.Addr())
+	c := dial(t, bal.Addr())
 	write(t, c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
+	eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == 1 })
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
@@ -225,19 +225,19 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 
 // A client that half-closes after its request was forwarded must also get an accurate error, not
 // one that calls the request invalid.
-func TestHalfClosedClientOfASlowRequest(t *testing.T) {
+func TestHalfCloseDuringSlowRequestReturnsAccurateError(t *testing.T) {
 	t.Parallel()
-	addr, came, answer := held(t)
-	defer close(answer)
-	p := startBefore(t, addr, nil)
+	addr, arrived, release := blockingBackend(t)
+	defer close(release)
+	bal := startServiceBalancer(t, addr, nil)
 
 	for request, want := range map[string]string{
 		"GET /held HTTP/1.1\r\nHost: x\r\n\r\n": "client_left",
 		plainPost("/held"):                      "outcome_unknown",
 	} {
-		c := dial(t, p.Addr())
+		c := dial(t, bal.Addr())
 		write(t, c, request)
-		<-came
+		<-arrived
 		if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}

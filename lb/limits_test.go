@@ -18,7 +18,7 @@ import (
 )
 
 // wantOverloaded checks that r is a retryable "overloaded" error containing message.
-func overloaded(t testing.TB, r reply, message string) {
+func wantOverloaded(t testing.TB, r response, message string) {
 	t.Helper()
 	wantError(t, r, 503, "overloaded")
 	wantBodyContains(t, r, message)
@@ -31,28 +31,28 @@ func overloaded(t testing.TB, r reply, message string) {
 func TestBufferedBodiesAreBounded(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
+	n.becomeLeader(1)
 	cfg := config(n)
 	lb.Tune(&cfg).Limits.MemoryBytes = 1 << 20
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	var most atomic.Int64
-	n.answer(func(*fasthttp.RequestCtx) { most.Store(max(most.Load(), p.Status().Requests.BufferedBytes)) })
+	var peak atomic.Int64
+	n.setHandler(func(*fasthttp.RequestCtx) { peak.Store(max(peak.Load(), bal.Status().Requests.BufferedBytes)) })
 	c := client(t)
 	body := strings.Repeat("x", 600<<10)
 
-	slow := dial(t, p.Addr())
+	slow := dial(t, bal.Addr())
 	write(t, slow, fmt.Sprintf("PUT /kv/slow HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body[1:]))
-	eventually(t, "the slow request to be buffered", func() bool { return p.Status().Requests.BufferedBytes >= int64(len(body)) })
+	eventually(t, "the slow request to be buffered", func() bool { return bal.Status().Requests.BufferedBytes >= int64(len(body)) })
 
-	if r := do(t, c, "PUT", p.url("/kv/a"), body); r.status != 200 {
+	if r := do(t, c, "PUT", bal.url("/kv/a"), body); r.status != 200 {
 		t.Errorf("large body: got %+v, want 200", r)
 	}
-	if got := most.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
+	if got := peak.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
 		t.Errorf("peak buffered bytes = %d, want between %d and %d", got, len(body), lb.Tune(&cfg).Limits.MemoryBytes)
 	}
-	if r := do(t, c, "PUT", p.url("/kv/a"), "short"); r.status != 200 {
+	if r := do(t, c, "PUT", bal.url("/kv/a"), "short"); r.status != 200 {
 		t.Errorf("small body: got %+v, want 200", r)
 	}
 
@@ -60,87 +60,87 @@ func TestBufferedBodiesAreBounded(t *testing.T) {
 	if b, err := bufio.NewReader(slow).ReadString('\n'); err != nil || !strings.Contains(b, "200") {
 		t.Errorf("the slow request: got %q, %v, want 200", b, err)
 	}
-	eventually(t, "the memory to be free", func() bool { return p.Status().Requests.BufferedBytes == 0 })
+	eventually(t, "the memory to be free", func() bool { return bal.Status().Requests.BufferedBytes == 0 })
 }
 
-func TestAllConnectionsInUse(t *testing.T) {
+func TestWriteFailsWhenAllConnectionsStayBusy(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
+	n.becomeLeader(1)
 	hang := make(chan struct{})
 	t.Cleanup(func() { close(hang) })
-	n.answer(func(*fasthttp.RequestCtx) { <-hang })
+	n.setHandler(func(*fasthttp.RequestCtx) { <-hang })
 	cfg := config(n)
 	cfg.BackendConns = 1
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	async(client(t), "PUT", p.url("/kv/a"), "x")
+	doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
 	eventually(t, "the connection to be in use", func() bool { return n.hits.Load() == 1 })
 
 	// Shorten the timeouts now, so that they apply only to the second request.
 	cfg.HoldTimeout, cfg.ConnectTimeout = 3*time.Second, 50*time.Millisecond
-	if err := p.Reload(sameListeners(p, cfg)); err != nil {
+	if err := bal.Reload(sameListeners(bal, cfg)); err != nil {
 		t.Fatal(err)
 	}
-	overloaded(t, do(t, client(t), "PUT", p.url("/kv/b"), "x"), "connections to the backend")
-	if s := p.Status(); s.Held.Total != 1 {
+	wantOverloaded(t, do(t, client(t), "PUT", bal.url("/kv/b"), "x"), "connections to the backend")
+	if s := bal.Status(); s.Held.Total != 1 {
 		t.Errorf("total held requests = %d, want 1", s.Held.Total)
 	}
 }
 
 // Streamed uploads may use at most half of a backend's connections. Additional uploads wait, while
 // small requests are still served.
-func TestLongRequestsAreLimited(t *testing.T) {
+func TestUploadsUseAtMostHalfOfConnections(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
+	n.becomeLeader(1)
 	cfg := config(n)
 	cfg.BackendConns, lb.Tune(&cfg).BufferBody = 4, 10
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 	c := client(t)
 
 	var uploads []net.Conn
 	for range 2 {
-		up := dial(t, p.Addr())
+		up := dial(t, bal.Addr())
 		write(t, up, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n"+strings.Repeat("x", 9000))
 		uploads = append(uploads, up)
 	}
-	eventually(t, "both uploads to start", func() bool { return p.Status().Backends[0].Connections == 2 })
+	eventually(t, "both uploads to start", func() bool { return bal.Status().Backends[0].Connections == 2 })
 
-	third := async(client(t), "PUT", p.url("/kv/b"), strings.Repeat("x", 100))
-	eventually(t, "the third upload to wait", func() bool { return p.Status().Held.Now == 1 })
+	third := doAsync(client(t), "PUT", bal.url("/kv/b"), strings.Repeat("x", 100))
+	eventually(t, "the third upload to wait", func() bool { return bal.Status().Held.Now == 1 })
 	for _, method := range []string{"PUT", "GET"} {
-		if r := do(t, c, method, p.url("/kv/b"), ""); r.status != 200 {
-			t.Errorf("%s during the uploads: got %+v, want 200", method, r)
+		if resp := do(t, c, method, bal.url("/kv/b"), ""); resp.status != 200 {
+			t.Errorf("%s during the uploads: got %+v, want 200", method, resp)
 		}
 	}
 
 	short := cfg
 	short.HoldTimeout = 50 * time.Millisecond
-	if err := p.Reload(sameListeners(p, short)); err != nil {
+	if err := bal.Reload(sameListeners(bal, short)); err != nil {
 		t.Fatal(err)
 	}
-	overloaded(t, do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100)), "uploads")
-	if err := p.Reload(sameListeners(p, cfg)); err != nil {
+	wantOverloaded(t, do(t, c, "PUT", bal.url("/kv/b"), strings.Repeat("x", 100)), "uploads")
+	if err := bal.Reload(sameListeners(bal, cfg)); err != nil {
 		t.Fatal(err)
 	}
 
 	_ = uploads[0].Close()
-	if r := await(t, third); r.status != 200 {
-		t.Errorf("upload that waited: got %+v, want 200", r)
+	if resp := await(t, third); resp.status != 200 {
+		t.Errorf("upload that waited: got %+v, want 200", resp)
 	}
 	for range 5 {
-		if r := do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100)); r.status != 200 {
-			t.Errorf("upload after a connection was freed: got %+v, want 200", r)
+		if resp := do(t, c, "PUT", bal.url("/kv/b"), strings.Repeat("x", 100)); resp.status != 200 {
+			t.Errorf("upload after a connection was freed: got %+v, want 200", resp)
 		}
 	}
 }
 
 // One client's slow downloads can occupy every backend connection. When another client needs a
 // connection, one of the downloads is aborted.
-func TestShareOfLongRequests(t *testing.T) {
+func TestSlowDownloadIsEvictedForAnotherClient(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -153,82 +153,82 @@ func TestShareOfLongRequests(t *testing.T) {
 				continue
 			}
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n")
-			_, _ = io.CopyN(c, zeros{}, 1e9) // returns when the connection closes
+			_, _ = io.CopyN(c, zeroReader{}, 1e9) // returns when the connection closes
 			return
 		}
 	})
 
-	cfg := foreign(t, addr)
+	cfg := serviceConfig(t, addr)
 	cfg.BackendConns, cfg.TrustedProxies = 4, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	lb.Tune(&cfg).Limits.WriteTimeout = time.Hour // keep the stalled downloads from timing out
-	p := start(t, cfg)
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
 
 	for range 4 {
-		write(t, dial(t, p.Addr()), "GET /film HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n")
+		write(t, dial(t, bal.Addr()), "GET /film HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n")
 	}
-	eventually(t, "the downloads to start", func() bool { return p.Status().Backends[0].Connections == 4 })
+	eventually(t, "the downloads to start", func() bool { return bal.Status().Backends[0].Connections == 4 })
 
-	own := async(client(t), "GET", p.url("/"), "", "X-Forwarded-For", "10.0.0.1")
-	eventually(t, "the downloading client's next request to wait", func() bool { return p.Status().Requests.InFlight == 5 })
-	if r := do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-For", "10.0.0.1, 10.0.0.2"); r.status != 200 {
+	own := doAsync(client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "10.0.0.1")
+	eventually(t, "the downloading client's next request to wait", func() bool { return bal.Status().Requests.InFlight == 5 })
+	if r := do(t, client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "10.0.0.1, 10.0.0.2"); r.status != 200 {
 		t.Errorf("another client got %+v, want 200", r)
 	}
 	if r := await(t, own); r.status != 200 {
 		t.Errorf("downloading client: got %+v, want 200", r)
 	}
 
-	eventually(t, "the small requests to finish", func() bool { return p.Status().Requests.InFlight <= 3 })
-	if n := p.Status().Requests.InFlight; n != 3 {
+	eventually(t, "the small requests to finish", func() bool { return bal.Status().Requests.InFlight <= 3 })
+	if n := bal.Status().Requests.InFlight; n != 3 {
 		t.Errorf("%d of 4 downloads are still running, want 3", n)
 	}
 }
 
 // Behind a trusted proxy, per-client limits use the address that the proxy reports. Addresses
 // supplied by the client itself are ignored.
-func TestSharesBehindAProxy(t *testing.T) {
+func TestPerClientLimitsApplyBehindProxy(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
+	nodes := startNodes(t)
 	cfg := config(nodes...)
 	lb.Tune(&cfg).HoldRequests, cfg.TrustedProxies = 4, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	p := start(t, cfg)
-	p.settled(t, 3, "")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "")
 
-	var held []<-chan reply
+	var held []<-chan response
 	hold := func(from string) {
 		t.Helper()
-		held = append(held, async(client(t), "PUT", p.url("/kv/a"), "x", "X-Forwarded-For", from))
-		eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == int64(len(held)) })
+		held = append(held, doAsync(client(t), "PUT", bal.url("/kv/a"), "x", "X-Forwarded-For", from))
+		eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == int64(len(held)) })
 	}
 
 	for _, from := range []string{"10.0.0.1", "10.0.0.1:4711", "10.0.0.3, 10.0.0.1, 127.0.0.5"} {
 		hold(from)
 	}
-	overloaded(t, do(t, client(t), "PUT", p.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"), "too many requests are waiting")
+	wantOverloaded(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"), "too many requests are waiting")
 	hold("10.0.0.2")
 
-	nodes[2].lead(2)
+	nodes[2].becomeLeader(2)
 	for _, ch := range held {
-		if r := await(t, ch); r.status != 200 {
-			t.Errorf("write that waited: got %+v, want 200", r)
+		if resp := await(t, ch); resp.status != 200 {
+			t.Errorf("write that waited: got %+v, want 200", resp)
 		}
 	}
 }
 
 // A client that gives up on a held write is told why the leader was rejecting it.
-func TestWithdrawnWriteToAnOverloadedLeader(t *testing.T) {
+func TestAbandonedWriteReportsLeaderOverload(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
-	n.answer(func(ctx *fasthttp.RequestCtx) { problem(ctx, 503, "table_full", "not-applied") })
+	n.becomeLeader(1)
+	n.setHandler(func(ctx *fasthttp.RequestCtx) { writeError(ctx, 503, "table_full", "not-applied") })
 	cfg := config(n)
-	cfg.HoldTimeout = deadline
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	cfg.HoldTimeout = waitTimeout
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	c := dial(t, p.Addr())
+	c := dial(t, bal.Addr())
 	write(t, c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the retry backoff to grow", func() bool { return n.writes.Load() >= 10 && p.Status().Held.Now == 1 })
+	eventually(t, "the retry backoff to grow", func() bool { return n.writes.Load() >= 10 && bal.Status().Held.Now == 1 })
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
@@ -240,11 +240,11 @@ func TestWithdrawnWriteToAnOverloadedLeader(t *testing.T) {
 
 // When an overloaded leader rejects a write, the balancer retries with backoff and eventually
 // relays the leader's error.
-func TestOverloadedLeader(t *testing.T) {
+func TestRetriesBackOffWhenLeaderIsOverloaded(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
-	n.answer(func(ctx *fasthttp.RequestCtx) {
+	n.becomeLeader(1)
+	n.setHandler(func(ctx *fasthttp.RequestCtx) {
 		ctx.SetStatusCode(503)
 		ctx.Response.Header.Set("Dengine-Outcome", "not-applied")
 		// This response is relayed as is if the hold timeout expires during an attempt.
@@ -254,23 +254,23 @@ func TestOverloadedLeader(t *testing.T) {
 
 	cfg := config(n)
 	cfg.HoldTimeout = 1500 * time.Millisecond
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
-	wantError(t, r, 503, "table_full")
-	wantBodyContains(t, r, "delete something")
-	wantOutcome(t, r, "not-applied")
-	wantRetryAfter(t, r)
+	resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x")
+	wantError(t, resp, 503, "table_full")
+	wantBodyContains(t, resp, "delete something")
+	wantOutcome(t, resp, "not-applied")
+	wantRetryAfter(t, resp)
 	if n := n.writes.Load(); n < 2 || n > 15 {
 		t.Errorf("write to an overloaded leader: got %d attempts, want 2 to 15", n)
 	}
-	if s := p.Status(); s.Held.Total != 1 {
+	if s := bal.Status(); s.Held.Total != 1 {
 		t.Errorf("total held requests = %d, want 1", s.Held.Total)
 	}
 }
 
-func TestResponseBeforeTheBodyWasRead(t *testing.T) {
+func TestBackendMayRespondBeforeReadingBody(t *testing.T) {
 	t.Parallel()
 	done := make(chan struct{})
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -287,16 +287,16 @@ func TestResponseBeforeTheBodyWasRead(t *testing.T) {
 		<-done
 	})
 
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 	defer close(done)
 
 	for name, size := range map[string]int{"buffered": 7 << 20, "streamed": 30 << 20} {
 		t.Run(name, func(t *testing.T) {
-			conn := dial(t, p.Addr())
+			conn := dial(t, bal.Addr())
 			go func() { // exits when the connection closes
 				_, _ = fmt.Fprintf(conn, "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size)
-				_, _ = io.CopyN(conn, zeros{}, int64(size))
+				_, _ = io.CopyN(conn, zeroReader{}, int64(size))
 			}()
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, "HTTP/1.1 413") {
@@ -308,7 +308,7 @@ func TestResponseBeforeTheBodyWasRead(t *testing.T) {
 
 // If a backend rejects a request without reading the whole body, the connection must be closed.
 // Otherwise, the backend would read the next request as part of that body.
-func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
+func TestConnectionIsClosedAfterEarlyRejection(t *testing.T) {
 	t.Parallel()
 	refused := make(chan struct{})
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -334,49 +334,49 @@ func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 		}
 	})
 
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	go func() { // exits when the connection closes
 		_, _ = fmt.Fprintf(conn, "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", 30<<20)
-		_, _ = io.CopyN(conn, zeros{}, 30<<20)
+		_, _ = io.CopyN(conn, zeroReader{}, 30<<20)
 	}()
 	if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, "HTTP/1.1 503") {
 		t.Fatalf("early rejection: got %q, %v, want 503", line, err)
 	}
 
 	close(refused)
-	if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 || r.body != "ok" {
+	if r := do(t, client(t), "GET", bal.url("/next"), ""); r.status != 200 || r.body != "ok" {
 		t.Errorf("the next request got %d %q, want 200 with body ok", r.status, r.body)
 	}
 }
 
-type zeros struct{}
+type zeroReader struct{}
 
-func (zeros) Read(p []byte) (int, error) { return len(p), nil }
+func (zeroReader) Read(buf []byte) (int, error) { return len(buf), nil }
 
 // A write that is waiting for a backend connection is dropped if its client disconnects.
-func TestAbandonedWriteGetsNoConnection(t *testing.T) {
+func TestWriteWaitingForConnectionIsDroppedOnDisconnect(t *testing.T) {
 	t.Parallel()
-	addr, came, answer := held(t)
-	p := startBefore(t, addr, func(cfg *lb.Config) {
+	addr, arrived, release := blockingBackend(t)
+	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) {
 		cfg.BackendConns = 1
-		cfg.ConnectTimeout = deadline // keep the write out of the hold queue, which has its own disconnect check
-		cfg.HoldTimeout = deadline
+		cfg.ConnectTimeout = waitTimeout // keep the write out of the hold queue, which has its own disconnect check
+		cfg.HoldTimeout = waitTimeout
 	})
 
-	first := async(client(t), "GET", p.url("/held"), "")
-	<-came
+	first := doAsync(client(t), "GET", bal.url("/held"), "")
+	<-arrived
 
-	c := dial(t, p.Addr())
+	c := dial(t, bal.Addr())
 	write(t, c, plainPost("/"))
-	eventually(t, "the write to wait", func() bool { return p.Status().Requests.InFlight == 2 })
+	eventually(t, "the write to wait", func() bool { return bal.Status().Requests.InFlight == 2 })
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 
-	time.AfterFunc(150*time.Millisecond, func() { close(answer) }) // shorter waits skip the disconnect check
+	time.AfterFunc(150*time.Millisecond, func() { close(release) }) // shorter waits skip the disconnect check
 	r := readResponse(t, bufio.NewReader(c), "POST")
 	wantCode(t, r, "client_left")
 	wantOutcome(t, r, "not-applied")

@@ -16,25 +16,25 @@ import (
 
 // A muxResponder returns the raw bytes that a node sends in response to a request on the given mux
 // stream.
-type answers func(place uint32, request *http.Request) []byte
+type muxResponder func(stream uint32, request *http.Request) []byte
 
-func inFrame(place uint32, answer string) []byte {
-	b := binary.BigEndian.AppendUint32(nil, uint32(len(answer)))
-	return append(binary.BigEndian.AppendUint32(b, place), answer...)
+func frame(stream uint32, resp string) []byte {
+	b := binary.BigEndian.AppendUint32(nil, uint32(len(resp)))
+	return append(binary.BigEndian.AppendUint32(b, stream), resp...)
 }
 
-func fine(r *http.Request) string {
+func validResponse(r *http.Request) string {
 	return fmt.Sprintf("HTTP/1.1 200 OK\r\nDengine-Node: n1\r\nDengine-Sequence: %s\r\nContent-Length: %d\r\n\r\n%s",
 		r.Header.Get("Dengine-Sequence"), len(r.URL.Path), r.URL.Path)
 }
 
 // startMuxLeader starts a leader that uses first to respond to the first muxed write and responds
 // correctly after that. It also returns a counter of muxed writes.
-func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
+func startMuxLeader(t *testing.T, first muxResponder) (*fakeNode, *atomic.Int64) {
 	t.Helper()
-	var scripted atomic.Int64
-	k := startKeepers(t)
-	n := k.nodes[0]
+	var muxedWrites atomic.Int64
+	dc := startDedupCluster(t)
+	n := dc.nodes[0]
 	n.http = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
 			req, _, err := readRequest(r)
@@ -45,12 +45,12 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 				break
 			}
 
-			answer := fine(req)
+			resp := validResponse(req)
 			if req.URL.Path == "/dengine/session" {
 				body := `{"session":"00000000000000000000000000000001","slots":1024,"timeout_ms":600000}`
-				answer = fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
+				resp = fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 			}
-			if _, err := c.Write([]byte(answer)); err != nil {
+			if _, err := c.Write([]byte(resp)); err != nil {
 				return
 			}
 		}
@@ -62,7 +62,7 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 
 		frames := protocol.NewFrameReader(r)
 		for {
-			place, block, err := protocol.ReadFrame(frames)
+			stream, block, err := protocol.ReadFrame(frames)
 			if err != nil {
 				return
 			}
@@ -72,56 +72,58 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 				return
 			}
 
-			out := inFrame(place, fine(req))
-			if scripted.Add(1) == 1 {
-				out = first(place, req)
+			out := frame(stream, validResponse(req))
+			if muxedWrites.Add(1) == 1 {
+				out = first(stream, req)
 			}
 			if _, err := c.Write(out); err != nil {
 				return
 			}
 		}
 	})
-	return n, &scripted
+	return n, &muxedWrites
 }
 
 // If a muxed response is on the wrong stream, belongs to another request or is incomplete, the
 // balancer closes the mux and replays the write.
-func TestMuxRejectsOtherResponses(t *testing.T) {
+func TestMuxRejectsMismatchedResponses(t *testing.T) {
 	t.Parallel()
-	for name, first := range map[string]answers{
-		"wrong stream":        func(p uint32, r *http.Request) []byte { return inFrame(p+1, fine(r)) },
-		"stream out of range": func(p uint32, r *http.Request) []byte { return inFrame(protocol.MaxStreams, fine(r)) },
-		"wrong sequence number": func(p uint32, r *http.Request) []byte {
+	for name, first := range map[string]muxResponder{
+		"wrong stream":        func(bal uint32, r *http.Request) []byte { return frame(bal+1, validResponse(r)) },
+		"stream out of range": func(bal uint32, r *http.Request) []byte { return frame(protocol.MaxStreams, validResponse(r)) },
+		"wrong sequence number": func(bal uint32, r *http.Request) []byte {
 			r.Header.Set("Dengine-Sequence", "999")
-			return inFrame(p, fine(r))
+			return frame(bal, validResponse(r))
 		},
-		"response to a read": func(p uint32, r *http.Request) []byte {
-			return inFrame(p, "HTTP/1.1 200 OK\r\nDengine-Node: n1\r\nContent-Length: 2\r\n\r\nno")
+		"response to a read": func(bal uint32, r *http.Request) []byte {
+			return frame(bal, "HTTP/1.1 200 OK\r\nDengine-Node: n1\r\nContent-Length: 2\r\n\r\nno")
 		},
-		"two responses":   func(p uint32, r *http.Request) []byte { return inFrame(p, fine(r)+fine(r)) },
-		"truncated body":  func(p uint32, r *http.Request) []byte { return inFrame(p, fine(r)[:len(fine(r))-1]) },
-		"partial headers": func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 200 OK\r\n") },
-		"interim":         func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 103 Early Hints\r\n\r\n") },
-		"no length":       func(p uint32, r *http.Request) []byte { return inFrame(p, "HTTP/1.1 200 OK\r\n\r\n"+r.URL.Path) },
-		"chunked": func(p uint32, r *http.Request) []byte {
-			return inFrame(p, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
+		"two responses": func(bal uint32, r *http.Request) []byte { return frame(bal, validResponse(r)+validResponse(r)) },
+		"truncated body": func(bal uint32, r *http.Request) []byte {
+			return frame(bal, validResponse(r)[:len(validResponse(r))-1])
+		},
+		"partial headers": func(bal uint32, r *http.Request) []byte { return frame(bal, "HTTP/1.1 200 OK\r\n") },
+		"interim":         func(bal uint32, r *http.Request) []byte { return frame(bal, "HTTP/1.1 103 Early Hints\r\n\r\n") },
+		"no length":       func(bal uint32, r *http.Request) []byte { return frame(bal, "HTTP/1.1 200 OK\r\n\r\n"+r.URL.Path) },
+		"chunked": func(bal uint32, r *http.Request) []byte {
+			return frame(bal, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 		},
 		"unframed":    func(uint32, *http.Request) []byte { return []byte("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") },
-		"empty frame": func(p uint32, _ *http.Request) []byte { return inFrame(p, "") },
+		"empty frame": func(bal uint32, _ *http.Request) []byte { return frame(bal, "") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, scripted := startMuxer(t, first)
+			n, muxedWrites := startMuxLeader(t, first)
 			cfg := config(n)
 			lb.AlwaysMux(&cfg)
-			p := start(t, cfg)
-			p.settled(t, 1, "n1")
-			p.session(t, "open")
+			bal := startBalancer(t, cfg)
+			bal.waitForView(t, 1, "n1")
+			bal.waitForSession(t, "open")
 
 			c := client(t)
-			for i := 0; scripted.Load() < 3; i++ {
+			for i := 0; muxedWrites.Load() < 3; i++ {
 				path := fmt.Sprintf("/kv/%d", i)
-				if r := do(t, c, "PUT", p.url(path), "x"); r.status != 200 || r.body != path {
+				if r := do(t, c, "PUT", bal.url(path), "x"); r.status != 200 || r.body != path {
 					t.Fatalf("%s: got %+v, want 200 with the path as its body", path, r)
 				}
 				if i > 10_000 {
@@ -129,7 +131,7 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 				}
 			}
 
-			s := p.Status().Session
+			s := bal.Status().Session
 			wantAtLeast(t, "writes in doubt", s.Doubts, 1)
 			wantAtLeast(t, "replays", s.Replays, 1)
 		})

@@ -14,10 +14,10 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-func TestPageFiles(t *testing.T) {
+func TestPageIsSmallAndSelfContained(t *testing.T) {
 	t.Parallel()
-	p := start(t, config(startNode(t, "n1")))
-	admin, c := "http://"+p.AdminAddr(), client(t)
+	bal := startBalancer(t, config(startNode(t, "n1")))
+	admin, c := "http://"+bal.AdminAddr(), client(t)
 
 	page := do(t, c, "GET", admin+"/", "")
 	if page.status != 200 {
@@ -32,14 +32,14 @@ func TestPageFiles(t *testing.T) {
 	total := len(page.body)
 	files := regexp.MustCompile(`(?:src|href)="([^"]+)"`).FindAllStringSubmatch(page.body, -1)
 	for _, f := range files {
-		r := do(t, c, "GET", admin+"/"+f[1], "")
-		if r.status != 200 || r.header.Get("Content-Type") == "" {
-			t.Errorf("%s: got %+v, want 200 with a Content-Type", f[1], r)
+		resp := do(t, c, "GET", admin+"/"+f[1], "")
+		if resp.status != 200 || resp.header.Get("Content-Type") == "" {
+			t.Errorf("%s: got %+v, want 200 with a Content-Type", f[1], resp)
 		}
-		total += len(r.body)
+		total += len(resp.body)
 
-		usesSVG := strings.Contains(r.body, `xmlns="http://www.w3.org/2000/svg"`) || strings.Contains(r.body, "createElementNS")
-		if strings.Contains(r.body, "://") && !usesSVG {
+		usesSVG := strings.Contains(resp.body, `xmlns="http://www.w3.org/2000/svg"`) || strings.Contains(resp.body, "createElementNS")
+		if strings.Contains(resp.body, "://") && !usesSVG {
 			t.Errorf("%s contains an external URL", f[1])
 		}
 	}
@@ -49,17 +49,17 @@ func TestPageFiles(t *testing.T) {
 	}
 
 	for _, path := range []string{"/static/page.js", "/..%2fpage.go", "/page.go"} {
-		if r := do(t, c, "GET", admin+path, ""); r.status != 404 {
-			t.Errorf("%s: got %+v, want 404", path, r)
+		if resp := do(t, c, "GET", admin+path, ""); resp.status != 404 {
+			t.Errorf("%s: got %+v, want 404", path, resp)
 		}
 	}
-	if r := do(t, c, "POST", admin+"/", ""); r.status != 405 {
-		t.Errorf("POST: got %+v, want 405", r)
+	if resp := do(t, c, "POST", admin+"/", ""); resp.status != 405 {
+		t.Errorf("POST: got %+v, want 405", resp)
 	}
 }
 
 // pageUpdate is one message in the live page's event stream.
-type message struct {
+type pageUpdate struct {
 	TCP    bool
 	Kind   string
 	Leader string
@@ -70,16 +70,16 @@ type message struct {
 
 // watchPage subscribes to the live page's event stream and returns a function that blocks until the
 // next message.
-func watchPage(t *testing.T, p *proxy) func() message {
+func watchPage(t *testing.T, bal *testBalancer) func() pageUpdate {
 	t.Helper()
-	resp, err := client(t).Get("http://" + p.AdminAddr() + "/events")
+	resp, err := client(t).Get("http://" + bal.AdminAddr() + "/events")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = resp.Body.Close() })
 
 	lines := bufio.NewReader(resp.Body)
-	return func() message {
+	return func() pageUpdate {
 		t.Helper()
 		for {
 			line, err := lines.ReadString('\n')
@@ -91,7 +91,7 @@ func watchPage(t *testing.T, p *proxy) func() message {
 				continue
 			}
 
-			var m message
+			var m pageUpdate
 			if err := json.Unmarshal([]byte(data), &m); err != nil {
 				t.Fatal(err)
 			}
@@ -104,17 +104,17 @@ func watchPage(t *testing.T, p *proxy) func() message {
 // sees the failover in the history.
 func TestPageShowsAFailover(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
-	nodes[0].lead(1)
-	p := start(t, config(nodes...))
-	p.settled(t, 3, "n1")
-	next := watchPage(t, p)
+	nodes := startNodes(t)
+	nodes[0].becomeLeader(1)
+	bal := startBalancer(t, config(nodes...))
+	bal.waitForView(t, 3, "n1")
+	next := watchPage(t, bal)
 	for m := next(); m.Leader != "n1"; m = next() {
 	}
 
-	nodes[0].follow(2)
-	nodes[1].lead(2)
-	do(t, client(t), "PUT", p.url("/kv/a"), "x")
+	nodes[0].becomeFollower(2)
+	nodes[1].becomeLeader(2)
+	do(t, client(t), "PUT", bal.url("/kv/a"), "x")
 
 	changed, wrote := false, 0
 	for !changed || wrote == 0 {
@@ -127,29 +127,29 @@ func TestPageShowsAFailover(t *testing.T) {
 		}
 	}
 
-	before := watchPage(t, p)()
+	before := watchPage(t, bal)()
 	if n := len(before.Events); n == 0 || before.Events[n-1].From != "n1" {
 		t.Errorf("history = %+v, want it to end with the failover from n1", before.Events)
 	}
 
-	p.stop()
-	<-p.done // connected viewers must not delay shutdown
+	bal.stop()
+	<-bal.done // connected viewers must not delay shutdown
 }
 
 // The page shows the id that a node reports, even if it was configured only by address. Learning
 // the id must not show up as an event.
-func TestPageNamesNodes(t *testing.T) {
+func TestPageShowsReportedNodeIDs(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
-	nodes[1].lead(1)
+	nodes := startNodes(t)
+	nodes[1].becomeLeader(1)
 	cfg := config(nodes...)
 	for i := range cfg.Backends {
 		cfg.Backends[i].ID = ""
 	}
-	p := start(t, cfg)
-	p.settled(t, 3, "n2")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "n2")
 
-	next := watchPage(t, p)
+	next := watchPage(t, bal)
 	m := next()
 	for m.Leader == "" {
 		m = next()
@@ -158,7 +158,7 @@ func TestPageNamesNodes(t *testing.T) {
 		t.Errorf("leader = %q, want n2", m.Leader)
 	}
 
-	for _, e := range watchPage(t, p)().Events {
+	for _, e := range watchPage(t, bal)().Events {
 		if e.Kind != "leader" {
 			t.Errorf("history contains %+v, want only leader events", e)
 		}
@@ -167,45 +167,45 @@ func TestPageNamesNodes(t *testing.T) {
 
 func TestViewersAreLimited(t *testing.T) {
 	t.Parallel()
-	p := start(t, config(startNode(t, "n1")))
+	bal := startBalancer(t, config(startNode(t, "n1")))
 	for range 24 {
-		watchPage(t, p)()
+		watchPage(t, bal)()
 	}
 
-	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
+	if r := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
 		t.Errorf("viewer over the limit: got %+v, want 503 too_many_viewers", r)
 	}
 
-	other := dialAs(t, newClient(t), p.AdminAddr())
+	other := dialWith(t, uniqueDialer(t), bal.AdminAddr())
 	write(t, other, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-	if a, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || a.StatusCode != http.StatusOK {
-		t.Errorf("another client got %+v, %v, want 200", a, err)
+	if resp, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || resp.StatusCode != http.StatusOK {
+		t.Errorf("another client got %+v, %v, want 200", resp, err)
 	}
 }
 
 // fakeLauncher serves a control socket and records the commands it receives.
-type launcher struct {
+type fakeLauncher struct {
 	socket string
 	mu     sync.Mutex
 	got    []string
 }
 
-func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (l *fakeLauncher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.got = append(l.got, r.Method+" "+r.RequestURI)
 
-	for order, why := range map[string]string{"/start": "running", "/resume": "not_paused"} {
-		if strings.HasSuffix(r.URL.Path, order) {
+	for command, reason := range map[string]string{"/start": "running", "/resume": "not_paused"} {
+		if strings.HasSuffix(r.URL.Path, command) {
 			w.WriteHeader(http.StatusConflict)
-			_, _ = w.Write([]byte(`{"error":"` + why + `","message":"it is well"}`))
+			_, _ = w.Write([]byte(`{"error":"` + reason + `","message":"it is well"}`))
 			return
 		}
 	}
 	_, _ = w.Write([]byte(`{"message":"done"}`))
 }
 
-func (l *launcher) commands() string {
+func (l *fakeLauncher) commands() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := strings.Join(l.got, ", ")
@@ -213,9 +213,9 @@ func (l *launcher) commands() string {
 	return out
 }
 
-func startLauncher(t *testing.T) *launcher {
+func startLauncher(t *testing.T) *fakeLauncher {
 	t.Helper()
-	l := &launcher{socket: filepath.Join(t.TempDir(), "s")}
+	l := &fakeLauncher{socket: filepath.Join(t.TempDir(), "s")}
 	ln, err := net.Listen("unix", l.socket)
 	if err != nil {
 		t.Fatal(err)
@@ -230,58 +230,58 @@ func startLauncher(t *testing.T) *launcher {
 
 // The buttons must work only from the page itself, and only with the token. No cross-site request
 // may trigger them.
-func TestNoWebsitePressesButtons(t *testing.T) {
+func TestButtonsRejectCrossSiteRequests(t *testing.T) {
 	t.Parallel()
 	l := startLauncher(t)
 	cfg := config(startNode(t, "n1"))
 	cfg.Control = lb.Control{Socket: l.socket, Token: "secret", Faults: true}
-	p := start(t, cfg)
-	p.settled(t, 1, "")
-	_, port, _ := net.SplitHostPort(p.AdminAddr())
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "")
+	_, port, _ := net.SplitHostPort(bal.AdminAddr())
 
 	// press sends the request that a browser would send from a page at origin, and returns the
 	// status code. host is the name under which the browser reaches this machine.
 	press := func(method, path, host, origin, site, token string) string {
-		head := method + " " + path + " HTTP/1.1\r\nHost: " + host + "\r\nConnection: close\r\nContent-Length: 0\r\n"
+		headers := method + " " + path + " HTTP/1.1\r\nHost: " + host + "\r\nConnection: close\r\nContent-Length: 0\r\n"
 		for name, value := range map[string]string{"Origin": origin, "Sec-Fetch-Site": site, "Authorization": token} {
 			if value != "" {
-				head += name + ": " + value + "\r\n"
+				headers += name + ": " + value + "\r\n"
 			}
 		}
 
-		answer := raw(t, p.AdminAddr(), head+"\r\n")
-		if len(answer) < 12 {
-			t.Fatalf("%s %s: got %q, want a status line", method, path, answer)
+		resp := sendRaw(t, bal.AdminAddr(), headers+"\r\n")
+		if len(resp) < 12 {
+			t.Fatalf("%s %s: got %q, want a status line", method, path, resp)
 		}
-		return answer[9:12]
+		return resp[9:12]
 	}
 
-	here, right := "localhost:"+port, "Bearer secret"
+	local, token := "localhost:"+port, "Bearer secret"
 	evil := "evil.example:" + port
 	const kill = "/nodes/n1/kill"
-	for name, c := range map[string]struct{ method, path, host, origin, site, token, want string }{
-		"another website":         {"POST", kill, here, "http://evil.example", "cross-site", "", "403"},
-		"cross-site with token":   {"POST", kill, here, "http://evil.example", "cross-site", right, "403"},
-		"another local port":      {"POST", kill, here, "http://localhost:1", "same-site", right, "403"},
-		"different scheme":        {"POST", kill, here, "https://" + here, "cross-site", right, "403"},
-		"a sandboxed frame":       {"POST", kill, here, "null", "cross-site", right, "403"},
-		"DNS rebinding":           {"POST", kill, evil, "http://" + evil, "same-origin", right, "403"},
-		"localhost as subdomain":  {"POST", kill, "localhost.evil.example", "http://localhost.evil.example", "same-origin", right, "403"},
-		"IP address as subdomain": {"POST", kill, "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", right, "403"},
-		"no origin":               {"POST", kill, here, "", "", right, "403"},
-		"direct navigation":       {"POST", kill, here, "http://" + here, "none", right, "403"},
-		"no token":                {"POST", kill, here, "http://" + here, "same-origin", "", "403"},
-		"an empty token":          {"POST", kill, here, "http://" + here, "same-origin", "Bearer ", "403"},
-		"truncated token":         {"POST", kill, here, "http://" + here, "same-origin", "Bearer secre", "403"},
-		"an image":                {"GET", "/nodes/n1/kill", here, "", "same-origin", right, "405"},
-		"a preflight":             {"OPTIONS", "/nodes/n1/kill", here, "http://evil.example", "cross-site", "", "405"},
-		"unknown command":         {"POST", "/nodes/n1/remove", here, "http://" + here, "same-origin", right, "404"},
-		"not a node":              {"POST", "/nodes/lb/kill", here, "http://" + here, "same-origin", right, "404"},
-		"encoded path traversal":  {"POST", "/nodes/..%2f..%2fdown%3f/kill", here, "http://" + here, "same-origin", right, "404"},
-		"path traversal":          {"POST", "/nodes/n1/../../down", here, "http://" + here, "same-origin", right, "404"},
+	for name, tt := range map[string]struct{ method, path, host, origin, site, token, want string }{
+		"another website":         {"POST", kill, local, "http://evil.example", "cross-site", "", "403"},
+		"cross-site with token":   {"POST", kill, local, "http://evil.example", "cross-site", token, "403"},
+		"another local port":      {"POST", kill, local, "http://localhost:1", "same-site", token, "403"},
+		"different scheme":        {"POST", kill, local, "https://" + local, "cross-site", token, "403"},
+		"a sandboxed frame":       {"POST", kill, local, "null", "cross-site", token, "403"},
+		"DNS rebinding":           {"POST", kill, evil, "http://" + evil, "same-origin", token, "403"},
+		"localhost as subdomain":  {"POST", kill, "localhost.evil.example", "http://localhost.evil.example", "same-origin", token, "403"},
+		"IP address as subdomain": {"POST", kill, "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", token, "403"},
+		"no origin":               {"POST", kill, local, "", "", token, "403"},
+		"direct navigation":       {"POST", kill, local, "http://" + local, "none", token, "403"},
+		"no token":                {"POST", kill, local, "http://" + local, "same-origin", "", "403"},
+		"an empty token":          {"POST", kill, local, "http://" + local, "same-origin", "Bearer ", "403"},
+		"truncated token":         {"POST", kill, local, "http://" + local, "same-origin", "Bearer secre", "403"},
+		"an image":                {"GET", "/nodes/n1/kill", local, "", "same-origin", token, "405"},
+		"a preflight":             {"OPTIONS", "/nodes/n1/kill", local, "http://evil.example", "cross-site", "", "405"},
+		"unknown command":         {"POST", "/nodes/n1/remove", local, "http://" + local, "same-origin", token, "404"},
+		"not a node":              {"POST", "/nodes/lb/kill", local, "http://" + local, "same-origin", token, "404"},
+		"encoded path traversal":  {"POST", "/nodes/..%2f..%2fdown%3f/kill", local, "http://" + local, "same-origin", token, "404"},
+		"path traversal":          {"POST", "/nodes/n1/../../down", local, "http://" + local, "same-origin", token, "404"},
 	} {
-		if got := press(c.method, c.path, c.host, c.origin, c.site, c.token); got != c.want {
-			t.Errorf("%s: status %s, want %s", name, got, c.want)
+		if got := press(tt.method, tt.path, tt.host, tt.origin, tt.site, tt.token); got != tt.want {
+			t.Errorf("%s: status %s, want %s", name, got, tt.want)
 		}
 		if got := l.commands(); got != "" {
 			t.Errorf("%s: the launcher got %s, want no command", name, got)
@@ -294,8 +294,8 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 		"/nodes/n1/partition": "POST /processes/n1/partition",
 		"/nodes/n1/back":      "POST /processes/n1/start, POST /processes/n1/resume, POST /processes/n1/heal",
 	} {
-		for _, host := range []string{here, "127.0.0.1:" + port, "[::1]:" + port} {
-			if got := press("POST", path, host, "http://"+host, "same-origin", right); got != "200" {
+		for _, host := range []string{local, "127.0.0.1:" + port, "[::1]:" + port} {
+			if got := press("POST", path, host, "http://"+host, "same-origin", token); got != "200" {
 				t.Errorf("%s at %s: got status %s, want 200", path, host, got)
 			}
 			if got := l.commands(); got != want {

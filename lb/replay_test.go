@@ -26,20 +26,20 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
-			p := k.start(t, config(k.nodes...))
-			k.fail(k.nodes[0], when(func(ctx *fasthttp.RequestCtx) bool {
-				k.elect(k.nodes[1], 3)
+			dc := startDedupCluster(t)
+			bal := dc.startBalancer(t, config(dc.nodes...))
+			dc.setFault(dc.nodes[0], when(func(ctx *fasthttp.RequestCtx) bool {
+				dc.elect(dc.nodes[1], 3)
 				return hangUp(ctx)
 			}))
 
-			r := do(t, client(t), "PUT", p.url("/kv/a"), strings.Repeat("x", 20_000))
-			wantOK(t, r, "/kv/a")
-			wantHeader(t, r, "Dengine-Sequence", "")
-			wantOutcome(t, r, "")
-			k.once(t, "/kv/a", 2)
+			resp := do(t, client(t), "PUT", bal.url("/kv/a"), strings.Repeat("x", 20_000))
+			wantOK(t, resp, "/kv/a")
+			wantHeader(t, resp, "Dengine-Sequence", "")
+			wantOutcome(t, resp, "")
+			dc.checkExecutedOnce(t, "/kv/a", 2)
 
-			s := p.Status()
+			s := bal.Status()
 			wantEqual(t, "writes in doubt", s.Session.Doubts, 1)
 			wantAtLeast(t, "replays", s.Session.Replays, 1)
 			wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
@@ -48,34 +48,34 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 	}
 }
 
-func TestUnknownOutcomeIsAskedForAgain(t *testing.T) {
+func TestWriteWithUnknownOutcomeIsReplayed(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	p := k.start(t, config(k.nodes...))
-	var times atomic.Int64
-	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
-		if times.Add(1) == 1 {
+	dc := startDedupCluster(t)
+	bal := dc.startBalancer(t, config(dc.nodes...))
+	var calls atomic.Int64
+	dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+		if calls.Add(1) == 1 {
 			ctx.Response.Header.Del("Dengine-Sequence")
-			problem(ctx, 504, "outcome_unknown", "unknown")
+			writeError(ctx, 504, "outcome_unknown", "unknown")
 		}
 		return true
 	}})
 
-	wantOK(t, do(t, client(t), "PUT", p.url("/kv/a"), "x"), "/kv/a")
-	k.once(t, "/kv/a", 2)
+	wantOK(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), "/kv/a")
+	dc.checkExecutedOnce(t, "/kv/a", 2)
 }
 
 // A response that does not echo the write's sequence number is discarded, and the write is
 // replayed.
-func TestWriteRejectsOtherResponses(t *testing.T) {
+func TestWriteRejectsMismatchedResponses(t *testing.T) {
 	t.Parallel()
 	for name, number := range map[string]string{"no sequence number": "", "wrong sequence number": "999"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
-			var times atomic.Int64
-			k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
-				if times.Add(1) == 1 {
+			dc := startDedupCluster(t)
+			var calls atomic.Int64
+			dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				if calls.Add(1) == 1 {
 					if ctx.Response.Header.Del("Dengine-Sequence"); number != "" {
 						ctx.Response.Header.Set("Dengine-Sequence", number)
 					}
@@ -84,51 +84,51 @@ func TestWriteRejectsOtherResponses(t *testing.T) {
 				return true
 			}})
 
-			cfg := config(k.nodes...)
+			cfg := config(dc.nodes...)
 			lb.Tune(&cfg).MuxFrom = 0 // TestMuxRejectsMismatchedResponses covers muxes
-			p := k.start(t, cfg)
+			bal := dc.startBalancer(t, cfg)
 
-			wantOK(t, do(t, client(t), "PUT", p.url("/kv/a"), "x"), "/kv/a")
-			k.once(t, "/kv/a", 2)
+			wantOK(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), "/kv/a")
+			dc.checkExecutedOnce(t, "/kv/a", 2)
 		})
 	}
 }
 
 // Writes stuck on a hung leader are replayed as soon as a new leader appears, without waiting for a
 // timeout.
-func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
+func TestLeaderChangeAbortsHungWrites(t *testing.T) {
 	t.Parallel()
 	for name, executed := range map[string]bool{"executed": true, "not executed": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
+			dc := startDedupCluster(t)
 			release := make(chan struct{})
 			t.Cleanup(func() { close(release) })
 			var hung atomic.Int64
 			hang := func(*fasthttp.RequestCtx) bool { hung.Add(1); <-release; return true }
 			if executed {
-				k.fail(k.nodes[0], fault{after: hang})
+				dc.setFault(dc.nodes[0], fault{after: hang})
 			} else {
-				k.fail(k.nodes[0], fault{before: hang})
+				dc.setFault(dc.nodes[0], fault{before: hang})
 			}
 
-			cfg := config(k.nodes...)
-			cfg.BackendTimeout, lb.Tune(&cfg).MuxFrom = 10*deadline, 0 // one connection per write
-			p := k.start(t, cfg)
+			cfg := config(dc.nodes...)
+			cfg.BackendTimeout, lb.Tune(&cfg).MuxFrom = 10*waitTimeout, 0 // one connection per write
+			bal := dc.startBalancer(t, cfg)
 
-			var answers []<-chan reply
+			var pending []<-chan response
 			for i := range 20 {
-				answers = append(answers, async(client(t), "PUT", p.url(fmt.Sprintf("/kv/%d", i)), "x"))
+				pending = append(pending, doAsync(client(t), "PUT", bal.url(fmt.Sprintf("/kv/%d", i)), "x"))
 			}
 			eventually(t, "the writes to hang", func() bool { return hung.Load() == 20 })
 
-			k.nodes[1].lead(3) // n1 still claims to be the leader in term 2
-			for i, ch := range answers {
+			dc.nodes[1].becomeLeader(3) // n1 still claims to be the leader in term 2
+			for i, ch := range pending {
 				wantStatus(t, await(t, ch), 200)
-				k.once(t, fmt.Sprintf("/kv/%d", i), 2)
+				dc.checkExecutedOnce(t, fmt.Sprintf("/kv/%d", i), 2)
 			}
 
-			s := p.Status().Session
+			s := bal.Status().Session
 			wantEqual(t, "aborted connections", s.BrokenOff, 20)
 			wantEqual(t, "writes in doubt", s.Doubts, 20)
 			wantEqual(t, "sequence numbers in use", s.InFlight, 0)
@@ -137,188 +137,191 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 }
 
 // For a write stuck on a hung leader, the hold timeout restarts when that leader is lost.
-func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
+func TestHoldTimeoutRestartsWhenLeaderIsLost(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
+	dc := startDedupCluster(t)
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
-	var began atomic.Int64
-	k.fail(k.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { began.Store(time.Now().UnixNano()); <-release; return true }})
-	cfg := config(k.nodes...)
+	var startNanos atomic.Int64
+	dc.setFault(dc.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { startNanos.Store(time.Now().UnixNano()); <-release; return true }})
+	cfg := config(dc.nodes...)
 	cfg.HoldTimeout = 6 * time.Second // the first attempt is limited to half of this
-	p := k.start(t, cfg)
+	bal := dc.startBalancer(t, cfg)
 
-	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
+	pending := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
 	eventually(t, "the hold timeout to pass", func() bool {
-		at := began.Load()
+		at := startNanos.Load()
 		return at > 0 && time.Since(time.Unix(0, at)) > 2*cfg.HoldTimeout
 	})
 
-	k.nodes[1].lead(3)
-	wantStatus(t, await(t, answer), 200)
-	k.once(t, "/kv/a", 3) // the second attempt also went to the hung leader
+	dc.nodes[1].becomeLeader(3)
+	wantStatus(t, await(t, pending), 200)
+	dc.checkExecutedOnce(t, "/kv/a", 3) // the second attempt also went to the hung leader
 }
 
 // A write is aborted only if it has a sequence number and a different node becomes the leader.
-func TestBreakingOffSparesOtherWrites(t *testing.T) {
+func TestElectionDoesNotAbortWritesUnnecessarily(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		change       func(*lb.Config)
+	for name, tt := range map[string]struct {
+		configure    func(*lb.Config)
 		deduplicates bool
-		elect        func(*keepers)
+		elect        func(*dedupCluster)
 	}{
-		"no sequence number": {func(*lb.Config) {}, false, func(k *keepers) { k.nodes[1].lead(3) }},
-		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(k *keepers) { k.nodes[1].lead(3) }},
-		"leader re-elected":  {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].lead(3) }},
-		"briefly leaderless": {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].follow(3); k.nodes[0].lead(4) }},
+		"no sequence number": {func(*lb.Config) {}, false, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) }},
+		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) }},
+		"leader re-elected":  {func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeLeader(3) }},
+		"briefly leaderless": {func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeFollower(3); dc.nodes[0].becomeLeader(4) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
+			dc := startDedupCluster(t)
 			release := make(chan struct{})
 			var hung atomic.Int64
-			k.fail(k.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { hung.Add(1); <-release; return false }})
-			for _, n := range k.nodes {
-				n.set(func(r *healthcheck.Report) { r.Deduplicates = c.deduplicates })
+			dc.setFault(dc.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { hung.Add(1); <-release; return false }})
+			for _, n := range dc.nodes {
+				n.update(func(r *healthcheck.Report) { r.Deduplicates = tt.deduplicates })
 			}
 
-			cfg := config(k.nodes...)
-			c.change(&cfg)
-			p := start(t, cfg)
-			p.settled(t, 3, "n1")
-			if c.deduplicates {
-				p.session(t, "open")
+			cfg := config(dc.nodes...)
+			tt.configure(&cfg)
+			bal := startBalancer(t, cfg)
+			bal.waitForView(t, 3, "n1")
+			if tt.deduplicates {
+				bal.waitForSession(t, "open")
 			}
 
-			answer := async(client(t), "PUT", p.url("/kv/a"), "x")
+			pending := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
 			eventually(t, "the write to hang", func() bool { return hung.Load() == 1 })
-			c.elect(k)
-			eventually(t, "the election to be seen", func() bool { return p.Status().Term > 2 })
+			tt.elect(dc)
+			eventually(t, "the election to be seen", func() bool { return bal.Status().Term > 2 })
 			close(release)
 
-			wantOK(t, await(t, answer), "/kv/a")
-			k.once(t, "/kv/a", 1)
-			s := p.Status().Session
+			wantOK(t, await(t, pending), "/kv/a")
+			dc.checkExecutedOnce(t, "/kv/a", 1)
+			s := bal.Status().Session
 			wantEqual(t, "aborted connections", s.BrokenOff, 0)
 			wantEqual(t, "writes in doubt", s.Doubts, 0)
 		})
 	}
 }
 
-func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
+func TestUnnumberedWriteInDoubtIsNotReplayed(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		config  func(*lb.Config)
-		cluster func(*keepers)
+		cluster func(*dedupCluster)
 	}{
-		"streamed": {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*keepers) {}},
-		"no deduplication": {func(*lb.Config) {}, func(k *keepers) {
-			for _, n := range k.nodes {
-				n.set(func(r *healthcheck.Report) { r.Deduplicates = false })
+		"streamed": {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*dedupCluster) {}},
+		"no deduplication": {func(*lb.Config) {}, func(dc *dedupCluster) {
+			for _, n := range dc.nodes {
+				n.update(func(r *healthcheck.Report) { r.Deduplicates = false })
 			}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
-			c.cluster(k)
-			cfg := config(k.nodes...)
-			c.config(&cfg)
-			p := start(t, cfg)
-			p.settled(t, 3, "n1")
+			dc := startDedupCluster(t)
+			tt.cluster(dc)
+			cfg := config(dc.nodes...)
+			tt.config(&cfg)
+			bal := startBalancer(t, cfg)
+			bal.waitForView(t, 3, "n1")
 
-			k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
-				k.elect(k.nodes[1], 3)
+			dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				dc.elect(dc.nodes[1], 3)
 				return hangUp(ctx)
 			}})
 
-			r := do(t, client(t), "PUT", p.url("/kv/a"), "xyz")
+			r := do(t, client(t), "PUT", bal.url("/kv/a"), "xyz")
 			wantError(t, r, 502, "backend_broken")
 			wantOutcome(t, r, "unknown")
-			k.once(t, "/kv/a", 1)
-			k.locked(func() { wantEqual(t, "attempts without a sequence number", k.plain["/kv/a"], 1) })
+			dc.checkExecutedOnce(t, "/kv/a", 1)
+			dc.withLock(func() { wantEqual(t, "attempts without a sequence number", dc.unnumbered["/kv/a"], 1) })
 		})
 	}
 }
 
-func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
+func TestReplayWaitsForDeduplicatingLeader(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	k.nodes[1].set(func(r *healthcheck.Report) { r.Deduplicates = false })
-	p := k.start(t, config(k.nodes...))
-	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
-		k.elect(k.nodes[1], 3)
+	dc := startDedupCluster(t)
+	dc.nodes[1].update(func(r *healthcheck.Report) { r.Deduplicates = false })
+	bal := dc.startBalancer(t, config(dc.nodes...))
+	dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+		dc.elect(dc.nodes[1], 3)
 		return hangUp(ctx)
 	}})
 
-	answer := async(client(t), "PUT", p.url("/kv/a"), "x")
-	p.settled(t, 3, "n2")
-	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
-	if r := do(t, client(t), "PUT", p.url("/kv/b"), "x"); r.status != 200 {
+	pending := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
+	bal.waitForView(t, 3, "n2")
+	eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == 1 })
+	if r := do(t, client(t), "PUT", bal.url("/kv/b"), "x"); r.status != 200 {
 		t.Errorf("new write: got %+v, want 200", r)
 	}
 
-	k.elect(k.nodes[2], 4)
-	wantStatus(t, await(t, answer), 200)
-	k.once(t, "/kv/a", 2)
+	dc.elect(dc.nodes[2], 4)
+	wantStatus(t, await(t, pending), 200)
+	dc.checkExecutedOnce(t, "/kv/a", 2)
 
-	k.locked(func() { wantEqual(t, "writes to n2 without a sequence number", k.plain["/kv/b"], 1) })
+	dc.withLock(func() { wantEqual(t, "writes to n2 without a sequence number", dc.unnumbered["/kv/b"], 1) })
 }
 
 // A write in doubt must never be reported as not-applied, even if later leaders reject it.
-func TestDoubtEndsAsUnknown(t *testing.T) {
+func TestFailedReplayReportsUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	refusing := func(code string) func(ctx *fasthttp.RequestCtx) bool {
-		return func(ctx *fasthttp.RequestCtx) bool { problem(ctx, 503, code, "not-applied"); return true }
+	rejectWith := func(code string) func(ctx *fasthttp.RequestCtx) bool {
+		return func(ctx *fasthttp.RequestCtx) bool { writeError(ctx, 503, code, "not-applied"); return true }
 	}
-	for name, c := range map[string]struct {
-		next   func(*keepers) // configures n2; if nil, n2 never becomes the leader
+	for name, tt := range map[string]struct {
+		next   func(*dedupCluster) // configures n2; if nil, n2 never becomes the leader
 		status int
 		code   string
 		breaks bool // attempts on n2 fail without a valid response
 	}{
 		"no leader":  {nil, 504, "outcome_unknown", false},
-		"overloaded": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("overloaded")}) }, 504, "outcome_unknown", false},
-		"not leader": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("not_leader")}) }, 504, "outcome_unknown", false},
-		"next leader also dies": {func(k *keepers) {
-			k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { k.nodes[1].follow(4); return hangUp(ctx) }})
+		"overloaded": {func(dc *dedupCluster) { dc.setFault(dc.nodes[1], fault{before: rejectWith("overloaded")}) }, 504, "outcome_unknown", false},
+		"not leader": {func(dc *dedupCluster) { dc.setFault(dc.nodes[1], fault{before: rejectWith("not_leader")}) }, 504, "outcome_unknown", false},
+		"next leader also dies": {func(dc *dedupCluster) {
+			dc.setFault(dc.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { dc.nodes[1].becomeFollower(4); return hangUp(ctx) }})
 		}, 504, "outcome_unknown", true},
-		"sequence number not echoed": {func(k *keepers) {
-			k.fail(k.nodes[1], fault{after: func(ctx *fasthttp.RequestCtx) bool { ctx.Response.Header.Del("Dengine-Sequence"); return true }})
+		"sequence number not echoed": {func(dc *dedupCluster) {
+			dc.setFault(dc.nodes[1], fault{after: func(ctx *fasthttp.RequestCtx) bool { ctx.Response.Header.Del("Dengine-Sequence"); return true }})
 		}, 504, "outcome_unknown", true},
-		"permanent rejection": {func(k *keepers) {
-			k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { problem(ctx, 413, "body_too_large", "not-applied"); return true }})
+		"permanent rejection": {func(dc *dedupCluster) {
+			dc.setFault(dc.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+				writeError(ctx, 413, "body_too_large", "not-applied")
+				return true
+			}})
 		}, 413, "body_too_large", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
-			cfg := config(k.nodes...)
-			if c.status == 504 { // these cases wait for the hold timeout
+			dc := startDedupCluster(t)
+			cfg := config(dc.nodes...)
+			if tt.status == 504 { // these cases wait for the hold timeout
 				cfg.HoldTimeout = 2 * time.Second
 			}
-			p := k.start(t, cfg)
+			bal := dc.startBalancer(t, cfg)
 
-			k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
-				k.nodes[0].follow(3)
-				if c.next != nil {
-					c.next(k)
-					k.nodes[1].lead(3)
+			dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				dc.nodes[0].becomeFollower(3)
+				if tt.next != nil {
+					tt.next(dc)
+					dc.nodes[1].becomeLeader(3)
 				}
 				return hangUp(ctx)
 			}})
 
-			r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
+			resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x")
 			// If the hold timeout expires during a failing attempt, the client sees that attempt's
 			// error instead.
-			endsInAttempt := c.breaks && r.status == 502 && r.code() == "backend_broken"
-			if !endsInAttempt {
-				wantError(t, r, c.status, c.code)
+			expiredMidAttempt := tt.breaks && resp.status == 502 && resp.code() == "backend_broken"
+			if !expiredMidAttempt {
+				wantError(t, resp, tt.status, tt.code)
 			}
-			wantOutcome(t, r, "unknown")
-			wantEqual(t, "number of Dengine-Outcome headers", len(r.header.Values("Dengine-Outcome")), 1)
+			wantOutcome(t, resp, "unknown")
+			wantEqual(t, "number of Dengine-Outcome headers", len(resp.header.Values("Dengine-Outcome")), 1)
 
-			s := p.Status().Session
+			s := bal.Status().Session
 			wantEqual(t, "writes in doubt", s.Doubts, 1)
 			wantEqual(t, "sequence numbers in use", s.InFlight, 0)
 		})
@@ -326,68 +329,68 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 }
 
 // A rejected replay leaves the write in doubt, so the balancer keeps retrying.
-func TestDoubtOutlastsRefusals(t *testing.T) {
+func TestReplayContinuesAfterRejections(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	p := k.start(t, config(k.nodes...))
+	dc := startDedupCluster(t)
+	bal := dc.startBalancer(t, config(dc.nodes...))
 	var refused atomic.Int64
-	k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+	dc.setFault(dc.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool {
 		if refused.Add(1) > 3 {
 			return false
 		}
-		problem(ctx, 503, "overloaded", "not-applied")
+		writeError(ctx, 503, "overloaded", "not-applied")
 		return true
 	}})
-	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
-		k.elect(k.nodes[1], 3)
+	dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+		dc.elect(dc.nodes[1], 3)
 		return hangUp(ctx)
 	}})
 
-	resp := do(t, client(t), "PUT", p.url("/kv/a"), "x")
+	resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x")
 	wantStatus(t, resp, 200)
 	wantOutcome(t, resp, "")
-	k.once(t, "/kv/a", 5)
+	dc.checkExecutedOnce(t, "/kv/a", 5)
 }
 
 // If the client disconnects while its write is waiting to be replayed, the write is dropped and its
 // sequence number is released.
-func TestLeavingEndsADoubt(t *testing.T) {
+func TestDisconnectCancelsReplay(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	p := k.start(t, config(k.nodes...))
-	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
-		k.nodes[0].follow(3)
+	dc := startDedupCluster(t)
+	bal := dc.startBalancer(t, config(dc.nodes...))
+	dc.setFault(dc.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		dc.nodes[0].becomeFollower(3)
 		return hangUp(ctx)
 	}})
 
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the write to be held", func() bool { s := p.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 && s.Leader == "" })
+	eventually(t, "the write to be held", func() bool { s := bal.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 && s.Leader == "" })
 
 	_ = conn.Close()
-	k.elect(k.nodes[1], 4) // no need to wait, since the balancer checks for a disconnect before replaying
-	eventually(t, "the write to be dropped", func() bool { s := p.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
+	dc.elect(dc.nodes[1], 4) // no need to wait, since the balancer checks for a disconnect before replaying
+	eventually(t, "the write to be dropped", func() bool { s := bal.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
 
-	k.locked(func() {
-		wantEqual(t, "attempts", k.arrived["/kv/a"], 1)
-		wantEqual(t, "executions", k.executed["/kv/a"], 0)
+	dc.withLock(func() {
+		wantEqual(t, "attempts", dc.arrived["/kv/a"], 1)
+		wantEqual(t, "executions", dc.executed["/kv/a"], 0)
 	})
 }
 
 // A client that half-closes its connection is treated as disconnected, but must still be told that
 // the outcome is unknown.
-func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
+func TestHalfClosedClientIsToldOutcomeIsUnknown(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	p := k.start(t, config(k.nodes...))
-	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
-		k.nodes[0].follow(3)
+	dc := startDedupCluster(t)
+	bal := dc.startBalancer(t, config(dc.nodes...))
+	dc.setFault(dc.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		dc.nodes[0].becomeFollower(3)
 		return hangUp(ctx)
 	}})
 
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the write to be held", func() bool { s := p.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 })
+	eventually(t, "the write to be held", func() bool { s := bal.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 })
 	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
@@ -404,9 +407,9 @@ func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 // succeed and be executed exactly once.
 func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	k.locked(func() { k.slots = 4 }) // few enough that writes have to wait for a slot
-	p := k.start(t, config(k.nodes...))
+	dc := startDedupCluster(t)
+	dc.withLock(func() { dc.slots = 4 }) // few enough that writes have to wait for a slot
+	bal := dc.startBalancer(t, config(dc.nodes...))
 
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
@@ -415,7 +418,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 		func(*fasthttp.RequestCtx) bool { <-release; return true },
 		func(ctx *fasthttp.RequestCtx) bool {
 			ctx.Response.Header.Del("Dengine-Sequence")
-			problem(ctx, 504, "outcome_unknown", "unknown")
+			writeError(ctx, 504, "outcome_unknown", "unknown")
 			return true
 		},
 	}
@@ -429,34 +432,34 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 			select {
 			case <-tick.C:
 			case <-stop:
-				for _, n := range k.nodes {
-					k.fail(n, fault{})
+				for _, n := range dc.nodes {
+					dc.setFault(n, fault{})
 				}
-				k.elect(k.nodes[0], term)
+				dc.elect(dc.nodes[0], term)
 				return
 			}
 
 			kind := kinds[rand.IntN(len(kinds))]
-			k.fail(k.nodes[lead], []fault{{before: kind}, {after: kind}}[rand.IntN(2)])
-			old := k.nodes[lead]
+			dc.setFault(dc.nodes[lead], []fault{{before: kind}, {after: kind}}[rand.IntN(2)])
+			old := dc.nodes[lead]
 			lead = (lead + 1 + rand.IntN(2)) % 3
-			k.fail(k.nodes[lead], fault{})
-			k.nodes[lead].lead(term)
+			dc.setFault(dc.nodes[lead], fault{})
+			dc.nodes[lead].becomeLeader(term)
 			if rand.IntN(2) == 0 {
-				old.follow(term)
+				old.becomeFollower(term)
 			}
 		}
 	})
 
 	const clients = 32
-	each := repetitions(12)
+	perClient := repetitions(12)
 	var writers sync.WaitGroup
 	for w := range clients {
 		c := client(t)
 		writers.Go(func() {
-			for i := range each {
+			for i := range perClient {
 				path := fmt.Sprintf("/kv/%d-%d", w, i)
-				checkEchoesPath(t, c, p, "PUT", path, "x")
+				checkEchoesPath(t, c, bal, "PUT", path, "x")
 			}
 		})
 	}
@@ -464,17 +467,17 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	close(stop)
 	wg.Wait()
 
-	k.locked(func() {
+	dc.withLock(func() {
 		for w := range clients {
-			for i := range each {
-				if n := k.executed[fmt.Sprintf("/kv/%d-%d", w, i)]; n != 1 {
+			for i := range perClient {
+				if n := dc.executed[fmt.Sprintf("/kv/%d-%d", w, i)]; n != 1 {
 					t.Errorf("/kv/%d-%d was executed %d times, want once", w, i, n)
 				}
 			}
 		}
 	})
 
-	s := p.Status()
+	s := bal.Status()
 	wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
 	wantAtLeast(t, "replays", s.Session.Replays, 1)
 	wantAtLeast(t, "aborted connections", s.Session.BrokenOff, 1)
@@ -482,21 +485,21 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 }
 
 // A write that is silently lost is replayed without causing errors for any client.
-func TestLostWriteIsSentAgain(t *testing.T) {
+func TestSilentlyLostWriteIsReplayed(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("the test sends 1,200 sequential writes")
 	}
 
-	k := startKeepers(t)
-	cfg := config(k.nodes...)
+	dc := startDedupCluster(t)
+	cfg := config(dc.nodes...)
 	cfg.BackendTimeout, cfg.HoldTimeout = 9*time.Second, 3*time.Second // the same ratio as the defaults, 30 s and 10 s
-	p := k.start(t, cfg)
+	bal := dc.startBalancer(t, cfg)
 
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	var hung atomic.Int64
-	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+	dc.setFault(dc.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
 		if string(ctx.Path()) == "/kv/lost" && hung.Add(1) == 1 {
 			<-release
 			return true
@@ -504,17 +507,17 @@ func TestLostWriteIsSentAgain(t *testing.T) {
 		return false
 	}})
 
-	lost := async(client(t), "PUT", p.url("/kv/lost"), "x")
+	lost := doAsync(client(t), "PUT", bal.url("/kv/lost"), "x")
 	eventually(t, "the write to hang", func() bool { return hung.Load() > 0 })
 	c := client(t)
 	for i := range 1200 {
-		if r := do(t, c, "PUT", p.url(fmt.Sprintf("/kv/%d", i)), "x"); r.status != 200 {
-			t.Errorf("write %d: got %+v, want 200", i, r)
+		if resp := do(t, c, "PUT", bal.url(fmt.Sprintf("/kv/%d", i)), "x"); resp.status != 200 {
+			t.Errorf("write %d: got %+v, want 200", i, resp)
 			break
 		}
 	}
 
-	if r := await(t, lost); r.status != 200 {
-		t.Errorf("lost write: got %+v, want 200", r)
+	if resp := await(t, lost); resp.status != 200 {
+		t.Errorf("lost write: got %+v, want 200", resp)
 	}
 }

@@ -23,15 +23,15 @@ import (
 // withAndWithoutTLS runs test twice, once in plaintext and once with TLS. The test calls start to
 // put a balancer in front of a raw backend handler. TLS applies both to backend connections and to
 // those opened with testBalancer.connect.
-func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve func(net.Conn, *bufio.Reader)) *proxy)) {
-	for _, hasTLS := range []bool{false, true} {
-		t.Run(fmt.Sprint("TLS=", hasTLS), func(t *testing.T) {
+func withAndWithoutTLS(t *testing.T, test func(t *testing.T, start func(serve func(net.Conn, *bufio.Reader)) *testBalancer)) {
+	for _, useTLS := range []bool{false, true} {
+		t.Run(fmt.Sprint("TLS=", useTLS), func(t *testing.T) {
 			t.Parallel()
-			dir, configOf := certify(t)
-			test(t, func(serve func(net.Conn, *bufio.Reader)) *proxy {
+			dir, serverTLS := issueCerts(t)
+			test(t, func(serve func(net.Conn, *bufio.Reader)) *testBalancer {
 				addr := tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
-					if hasTLS {
-						c = tls.Server(c, configOf("n1"))
+					if useTLS {
+						c = tls.Server(c, serverTLS("n1"))
 						r = bufio.NewReader(c)
 					}
 					if _, err := r.Peek(1); err == nil { // the port check sends nothing
@@ -39,23 +39,23 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve fu
 					}
 				})
 
-				cfg := foreign(t, addr)
-				if hasTLS {
+				cfg := serviceConfig(t, addr)
+				if useTLS {
 					cfg.Backends = []lb.Backend{{HTTP: "https://" + addr, Health: cfg.Backends[0].Health}}
 					cfg.Certs = filepath.Join(dir, "lb")
 					cfg.TLS = "both"
 				}
 
-				p := start(t, cfg)
-				if hasTLS {
+				bal := startBalancer(t, cfg)
+				if useTLS {
 					ca, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
 					if err != nil {
 						t.Fatal(err)
 					}
-					p.clientTLS = ca.HostClient("localhost")
+					bal.clientTLS = ca.HostClient("localhost")
 				}
-				eventually(t, "the backend to be ready", func() bool { return p.Status().Backends[0].Ready })
-				return p
+				eventually(t, "the backend to be ready", func() bool { return bal.Status().Backends[0].Ready })
+				return bal
 			})
 		})
 	}
@@ -68,34 +68,34 @@ const homePage = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nhome"
 func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 	t.Parallel()
 	const forged = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
-	const head = "HTTP/1.1 200 OK\r\nContent-Length: 44\r\n\r\n"
-	for name, misbehave := range map[string]func(c net.Conn, hasResponded <-chan struct{}){
+	const headers = "HTTP/1.1 200 OK\r\nContent-Length: 44\r\n\r\n"
+	for name, misbehave := range map[string]func(c net.Conn, responded <-chan struct{}){
 		"body sent with the headers": func(c net.Conn, _ <-chan struct{}) {
-			_, _ = io.WriteString(c, head+forged)
+			_, _ = io.WriteString(c, headers+forged)
 		},
 		"body in a separate write": func(c net.Conn, _ <-chan struct{}) {
-			_, _ = io.WriteString(c, head)
+			_, _ = io.WriteString(c, headers)
 			_, _ = io.WriteString(c, forged)
 		},
-		"body on an idle connection": func(c net.Conn, hasResponded <-chan struct{}) {
-			_, _ = io.WriteString(c, head)
-			<-hasResponded
+		"body on an idle connection": func(c net.Conn, responded <-chan struct{}) {
+			_, _ = io.WriteString(c, headers)
+			<-responded
 			_, _ = io.WriteString(c, forged)
 			harness.WaitForDelivery(t, c)
 		},
-		"half-close or TLS close_notify": func(c net.Conn, hasResponded <-chan struct{}) {
-			_, _ = io.WriteString(c, head)
-			<-hasResponded
+		"half-close or TLS close_notify": func(c net.Conn, responded <-chan struct{}) {
+			_, _ = io.WriteString(c, headers)
+			<-responded
 			_ = c.(interface{ CloseWrite() error }).CloseWrite()
 			harness.WaitForDelivery(t, c)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-				hasResponded := make(chan struct{})
-				hasMisbehaved := make(chan struct{})
-				p := front(func(c net.Conn, r *bufio.Reader) {
+			withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
+				responded := make(chan struct{})
+				misbehaved := make(chan struct{})
+				bal := start(func(c net.Conn, r *bufio.Reader) {
 					for {
 						req, _, err := readRequest(r)
 						if err != nil {
@@ -105,16 +105,16 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 							_, _ = io.WriteString(c, homePage)
 							continue
 						}
-						misbehave(c, hasResponded)
-						close(hasMisbehaved)
+						misbehave(c, responded)
+						close(misbehaved)
 					}
 				})
 
-				do(t, client(t), "HEAD", p.url("/file"), "")
-				close(hasResponded)
-				<-hasMisbehaved
+				do(t, client(t), "HEAD", bal.url("/file"), "")
+				close(responded)
+				<-misbehaved
 
-				if r := do(t, client(t), "POST", p.url("/"), ""); r.body != "home" {
+				if r := do(t, client(t), "POST", bal.url("/"), ""); r.body != "home" {
 					t.Errorf("the next client received %d %q, want the home page", r.status, r.body)
 				}
 			})
@@ -124,10 +124,10 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 
 // Schemes such as NTLM authenticate the whole connection, so reusing it would let the next client
 // inherit the login. Per-request authentication does not prevent reuse.
-func TestConnectionWithALoginIsNotReused(t *testing.T) {
+func TestAuthenticatedConnectionIsNotReused(t *testing.T) {
 	t.Parallel()
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-		p := front(func(c net.Conn, r *bufio.Reader) {
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
+		bal := start(func(c net.Conn, r *bufio.Reader) {
 			user := "none"
 			for {
 				req, _, err := readRequest(r)
@@ -135,22 +135,22 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 					return
 				}
 
-				head := "HTTP/1.1 200 OK\r\n" + cmp.Or(req.Header.Get("Respond-With"), "A: b")
+				headers := "HTTP/1.1 200 OK\r\n" + cmp.Or(req.Header.Get("Respond-With"), "A: b")
 				if req.URL.Path == "/visit" {
-					fmt.Fprintf(c, "%s\r\nContent-Length: %d\r\n\r\n%s", head, len(user), user)
+					fmt.Fprintf(c, "%s\r\nContent-Length: %d\r\n\r\n%s", headers, len(user), user)
 					continue
 				}
 				user = req.URL.Path
 				if user == "/short" {
-					fmt.Fprintf(c, "%s\r\nContent-Length: 0\r\n\r\n", head)
+					fmt.Fprintf(c, "%s\r\nContent-Length: 0\r\n\r\n", headers)
 				} else {
-					fmt.Fprintf(c, "%s\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", head)
+					fmt.Fprintf(c, "%s\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", headers)
 				}
 			}
 		})
 
 		c := client(t)
-		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return p.connect(t), nil }
+		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return bal.connect(t), nil }
 
 		for _, login := range [][]string{
 			{"Authorization", "NTLM abc"},
@@ -161,15 +161,15 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 			{"Respond-With", "Persistent-Auth: true"},
 		} {
 			for _, path := range []string{"/short", "/streamed"} {
-				do(t, c, "GET", p.url(path), "", login...)
-				if got := do(t, c, "GET", p.url("/visit"), "").body; got != "none" {
+				do(t, c, "GET", bal.url(path), "", login...)
+				if got := do(t, c, "GET", bal.url("/visit"), "").body; got != "none" {
 					t.Fatalf("after %q, the next request inherited the login from %s", login, got)
 				}
 			}
 		}
 
-		do(t, c, "GET", p.url("/short"), "", "Authorization", "Bearer NTLM")
-		if got := do(t, c, "GET", p.url("/visit"), "").body; got != "/short" {
+		do(t, c, "GET", bal.url("/short"), "", "Authorization", "Bearer NTLM")
+		if got := do(t, c, "GET", bal.url("/visit"), "").body; got != "/short" {
 			t.Errorf("after a bearer token, connection's user = %q, want /short (connection reused)", got)
 		}
 	})
@@ -179,8 +179,8 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 // not read it. The response to that smuggled request must not reach the next client.
 func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
 	t.Parallel()
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-		p := front(func(c net.Conn, r *bufio.Reader) {
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
+		bal := start(func(c net.Conn, r *bufio.Reader) {
 			for {
 				req, err := http.ReadRequest(r) // the body is never read
 				if err != nil {
@@ -195,10 +195,10 @@ func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
 
 		const hidden = "GET /hidden HTTP/1.1\r\nHost: a\r\n\r\n"
 		c := client(t)
-		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return p.connect(t), nil }
+		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return bal.connect(t), nil }
 		for _, method := range []string{"GET", "HEAD", "DELETE", "OPTIONS"} {
-			do(t, c, method, p.url("/"), hidden)
-			if got := do(t, c, "GET", p.url("/visit"), "").header.Get("Path"); got != "/visit" {
+			do(t, c, method, bal.url("/"), hidden)
+			if got := do(t, c, "GET", bal.url("/visit"), "").header.Get("Path"); got != "/visit" {
 				t.Fatalf("after %s with a body, GET /visit received the response for %s", method, got)
 			}
 		}
@@ -207,10 +207,10 @@ func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
 
 // The backend rejects an upload without reading it or closing the connection. The client should
 // receive the rejection immediately rather than after the backend timeout.
-func TestRefusalOfAnUnreadUpload(t *testing.T) {
+func TestUploadRejectionIsRelayedImmediately(t *testing.T) {
 	t.Parallel()
-	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-		p := front(func(c net.Conn, r *bufio.Reader) {
+	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
+		bal := start(func(c net.Conn, r *bufio.Reader) {
 			if _, err := http.ReadRequest(r); err == nil {
 				_, _ = io.WriteString(c, "HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno")
 				<-t.Context().Done()
@@ -218,7 +218,7 @@ func TestRefusalOfAnUnreadUpload(t *testing.T) {
 		})
 
 		const size = 64 << 20 // too large for the socket buffers of both connections
-		c := p.connect(t)
+		c := bal.connect(t)
 		write(t, c, fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
 		go func() {
 			part := strings.Repeat("x", 1<<20)

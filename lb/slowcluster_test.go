@@ -16,7 +16,7 @@ import (
 
 // configWithDefaultTimeouts is like config but uses the production timeouts, except for the hold
 // timeout.
-func defaultTimeouts(nodes ...*node) lb.Config {
+func configWithDefaultTimeouts(nodes ...*fakeNode) lb.Config {
 	cfg := config(nodes...)
 	defaults := lb.DefaultConfig()
 	cfg.Checks = defaults.Checks
@@ -26,7 +26,7 @@ func defaultTimeouts(nodes ...*node) lb.Config {
 }
 
 // addRelays puts both of n's ports behind relays and returns the network that controls them.
-func behindRelays(t *testing.T, n *node) *relay.Network {
+func addRelays(t *testing.T, n *fakeNode) *relay.Network {
 	t.Helper()
 	network := relay.New(func(string) bool { return false })
 	t.Cleanup(network.Close)
@@ -40,35 +40,35 @@ func behindRelays(t *testing.T, n *node) *relay.Network {
 
 // A node remains usable even if every health check or TLS handshake takes longer than the
 // configured timeout.
-func TestSlowLinkToANode(t *testing.T) {
+func TestNodeOnSlowLinkStaysUp(t *testing.T) {
 	t.Parallel()
 	for _, slowEnd := range []string{relay.Clients, relay.Probers} {
 		t.Run(slowEnd, func(t *testing.T) {
 			t.Parallel()
-			dir, of := certify(t)
-			k := startKeepers(t)
-			n := k.nodes[0]
-			n.http = behindTLS(t, of("n1"), "127.0.0.1", n.http)
-			n.set(func(r *healthcheck.Report) { r.TLS = true })
-			behindRelays(t, n).Slow(400*time.Millisecond, relay.Both(n.id, slowEnd)...)
+			dir, serverTLS := issueCerts(t)
+			dc := startDedupCluster(t)
+			n := dc.nodes[0]
+			n.http = startTLSProxy(t, serverTLS("n1"), "127.0.0.1", n.http)
+			n.update(func(r *healthcheck.Report) { r.TLS = true })
+			addRelays(t, n).Slow(400*time.Millisecond, relay.Both(n.id, slowEnd)...)
 
-			cfg := defaultTimeouts(n)
+			cfg := configWithDefaultTimeouts(n)
 			cfg.Certs = filepath.Join(dir, "lb")
 			cfg.TLS = "both"
-			p := start(t, cfg)
+			bal := startBalancer(t, cfg)
 
-			tooLongForAMux := strings.Repeat("x", 20_000)
-			if r := do(t, client(t), "PUT", p.url("/kv/a"), tooLongForAMux); r.status != 200 {
+			tooLargeForMux := strings.Repeat("x", 20_000)
+			if r := do(t, client(t), "PUT", bal.url("/kv/a"), tooLargeForMux); r.status != 200 {
 				t.Fatalf("write: got %+v, want status 200", r)
 			}
-			if r := do(t, client(t), "GET", p.url("/kv/a"), ""); r.status != 200 {
+			if r := do(t, client(t), "GET", bal.url("/kv/a"), ""); r.status != 200 {
 				t.Fatalf("read: got %+v, want status 200", r)
 			}
 
-			eventually(t, "the muxes to open", p.HasMuxes)
+			eventually(t, "the muxes to open", bal.HasMuxes)
 			var downAt time.Time
 			eventually(t, "the node to stay up for several checks", func() bool {
-				if downAt.IsZero() || !p.Status().Backends[0].Up {
+				if downAt.IsZero() || !bal.Status().Backends[0].Up {
 					downAt = time.Now()
 				}
 				return time.Since(downAt) > 4*time.Second
@@ -81,32 +81,32 @@ func TestSlowLinkToANode(t *testing.T) {
 // they could not survive a failover without a sequence number.
 func TestSessionOpensOnSlowDisks(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	leader := k.nodes[0]
-	leader.answer(func(ctx *fasthttp.RequestCtx) {
+	dc := startDedupCluster(t)
+	leader := dc.nodes[0]
+	leader.setHandler(func(ctx *fasthttp.RequestCtx) {
 		if ctx.IsPost() {
 			<-time.After(3 * time.Second)
 		}
-		k.serve(leader, ctx)
+		dc.serve(leader, ctx)
 	})
-	p := start(t, defaultTimeouts(k.nodes...))
+	bal := startBalancer(t, configWithDefaultTimeouts(dc.nodes...))
 
-	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 {
-		t.Fatalf("write: got %+v, want status 200", r)
+	if resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); resp.status != 200 {
+		t.Fatalf("write: got %+v, want status 200", resp)
 	}
-	k.locked(func() {
-		wantEqual(t, "sessions opened", len(k.opened), 1)
-		wantEqual(t, "writes without a sequence number", k.plain["/kv/a"], 0)
+	dc.withLock(func() {
+		wantEqual(t, "sessions opened", len(dc.opened), 1)
+		wantEqual(t, "writes without a sequence number", dc.unnumbered["/kv/a"], 0)
 	})
 }
 
 // When every node slows down, only the first few reads should be sent twice.
 func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
+	dc := startDedupCluster(t)
 	var arrived atomic.Int64
-	for _, n := range k.nodes {
-		k.reads(n, func(ctx *fasthttp.RequestCtx) {
+	for _, n := range dc.nodes {
+		dc.setReadHandler(n, func(ctx *fasthttp.RequestCtx) {
 			if string(ctx.Path()) == "/kv/a" {
 				arrived.Add(1)
 			}
@@ -114,55 +114,55 @@ func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 		})
 	}
 
-	cfg := defaultTimeouts(k.nodes...)
+	cfg := configWithDefaultTimeouts(dc.nodes...)
 	lb.AlwaysMux(&cfg)
-	p := k.start(t, cfg)
+	bal := dc.startBalancer(t, cfg)
 
 	c := client(t)
 	eventually(t, "two rounds of reads in which none is sent twice", func() bool {
 		arrived.Store(0)
 		for range 2 {
-			var replies []<-chan reply
-			for range k.nodes {
-				replies = append(replies, async(c, "GET", p.url("/kv/a"), ""))
+			var replies []<-chan response
+			for range dc.nodes {
+				replies = append(replies, doAsync(c, "GET", bal.url("/kv/a"), ""))
 			}
 			for _, ch := range replies {
-				if r := await(t, ch); r.status != 200 {
-					t.Fatalf("write: got %+v, want status 200", r)
+				if resp := await(t, ch); resp.status != 200 {
+					t.Fatalf("write: got %+v, want status 200", resp)
 				}
 			}
 		}
-		return arrived.Load() == int64(2*len(k.nodes))
+		return arrived.Load() == int64(2*len(dc.nodes))
 	})
 }
 
 // Reads should fail over from an unresponsive node within 0.6 s. A busy machine can delay any one
 // run, so the test retries until a run is fast enough.
-func TestReadsLeaveASilentNodeSoon(t *testing.T) {
+func TestReadsFailOverQuicklyFromUnresponsiveNode(t *testing.T) {
 	t.Parallel()
 	for name, muxFrom := range map[string]int{"on a mux": 1, "on a dedicated connection": 0} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startKeepers(t)
-			network := behindRelays(t, k.nodes[1])
-			cfg := defaultTimeouts(k.nodes...)
+			dc := startDedupCluster(t)
+			network := addRelays(t, dc.nodes[1])
+			cfg := configWithDefaultTimeouts(dc.nodes...)
 			lb.Tune(&cfg).MuxFrom = muxFrom
 
 			c := client(t)
 			eventually(t, "reads to fail over within 600ms", func() bool {
-				p := k.start(t, cfg)
-				defer p.stop()
-				eventually(t, "the muxes to open", func() bool { return muxFrom == 0 || p.HasMuxes() })
+				bal := dc.startBalancer(t, cfg)
+				defer bal.stop()
+				eventually(t, "the muxes to open", func() bool { return muxFrom == 0 || bal.HasMuxes() })
 
 				heal := network.Isolate("n2")
 				defer heal()
-				began := time.Now()
-				for range k.nodes {
-					if r := do(t, c, "GET", p.url("/kv/a"), ""); r.status != 200 {
-						t.Fatalf("read: got %+v, want status 200", r)
+				start := time.Now()
+				for range dc.nodes {
+					if resp := do(t, c, "GET", bal.url("/kv/a"), ""); resp.status != 200 {
+						t.Fatalf("read: got %+v, want status 200", resp)
 					}
 				}
-				return time.Since(began) < 600*time.Millisecond
+				return time.Since(start) < 600*time.Millisecond
 			})
 		})
 	}

@@ -18,7 +18,7 @@ import (
 // takeover is a service whose first leader, "old", holds each request until it is released. Its other
 // backend, "new", is out of rotation until it takes over.
 type takeover struct {
-	*proxy
+	*testBalancer
 	oldStatus atomic.Int64 // status code for health checks, or noAnswer
 	newStatus atomic.Int64
 	received  atomic.Bool // set once a request has reached the old leader
@@ -58,9 +58,9 @@ func startTakeover(t *testing.T) *takeover {
 	}
 	lb.Tune(&cfg).StrandedTimeout = time.Millisecond
 	lb.Tune(&cfg).BufferBody = 1024
-	s.proxy = start(t, cfg)
+	s.testBalancer = startBalancer(t, cfg)
 	t.Cleanup(s.release)
-	s.settled(t, 1, "old")
+	s.waitForView(t, 1, "old")
 	return s
 }
 
@@ -70,7 +70,7 @@ func (s *takeover) replaceLeader(t *testing.T, oldStatus int64) {
 	eventually(t, "the request to arrive", s.received.Load)
 	s.oldStatus.Store(oldStatus)
 	s.newStatus.Store(http.StatusOK)
-	s.settled(t, 1, "new")
+	s.waitForView(t, 1, "new")
 }
 
 func checkUnknownOutcome(t *testing.T, status int, header http.Header) {
@@ -83,10 +83,10 @@ func checkUnknownOutcome(t *testing.T, status int, header http.Header) {
 	}
 }
 
-func TestStrandedReadMoves(t *testing.T) {
+func TestStrandedReadFailsOver(t *testing.T) {
 	t.Parallel()
 	s := startTakeover(t)
-	pending := async(client(t), "GET", s.url("/a"), "")
+	pending := doAsync(client(t), "GET", s.url("/a"), "")
 	s.replaceLeader(t, noAnswer)
 
 	if got := await(t, pending).body; got != "new" {
@@ -99,7 +99,7 @@ func TestStrandedWriteFails(t *testing.T) {
 	for name, status := range map[string]int64{"leader dies": noAnswer, "leader steps down and then dies": 503} {
 		t.Run(name, func(t *testing.T) {
 			s := startTakeover(t)
-			pending := async(client(t), "PUT", s.url("/a"), "x")
+			pending := doAsync(client(t), "PUT", s.url("/a"), "x")
 			s.replaceLeader(t, status)
 			s.oldStatus.Store(noAnswer)
 
@@ -123,7 +123,7 @@ func TestStrandedUploadFails(t *testing.T) {
 func TestWriteCompletesOnLeaderThatSteppedDown(t *testing.T) {
 	t.Parallel()
 	s := startTakeover(t)
-	pending := async(client(t), "PUT", s.url("/a"), "x")
+	pending := doAsync(client(t), "PUT", s.url("/a"), "x")
 	s.replaceLeader(t, http.StatusServiceUnavailable)
 
 	// Waiting requests are checked at least once a second.

@@ -18,9 +18,9 @@ import (
 )
 
 // A streamed response is forwarded to the client as it arrives, regardless of its framing.
-func TestResponseStreams(t *testing.T) {
+func TestResponseBodyIsStreamed(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ head, first, rest string }{
+	for name, tt := range map[string]struct{ headers, first, rest string }{
 		"events": {
 			"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n",
 			"6\r\nfirst \r\n", "4;ext=1\r\nlast\r\n0\r\nTrailing: x\r\n\r\n",
@@ -36,14 +36,14 @@ func TestResponseStreams(t *testing.T) {
 				if _, _, err := readRequest(r); err != nil {
 					return
 				}
-				_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\n"+c.head+c.first)
+				_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\n"+tt.headers+tt.first)
 				<-more
-				_, _ = io.WriteString(conn, c.rest)
+				_, _ = io.WriteString(conn, tt.rest)
 			})
-			p := start(t, foreign(t, addr))
-			p.settled(t, 1, addr)
+			bal := startBalancer(t, serviceConfig(t, addr))
+			bal.waitForView(t, 1, addr)
 
-			resp, err := client(t).Get(p.url("/"))
+			resp, err := client(t).Get(bal.url("/"))
 			if err != nil {
 				close(more)
 				t.Fatal(err)
@@ -70,9 +70,9 @@ func TestResponseStreams(t *testing.T) {
 	}
 }
 
-func TestBrokenStreamIsIncomplete(t *testing.T) {
+func TestClientCanDetectTruncatedResponse(t *testing.T) {
 	t.Parallel()
-	for name, answer := range map[string]string{
+	for name, payload := range map[string]string{
 		"chunked":   "Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n",
 		"bad chunk": "Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\nzz\r\n",
 		"bare LF":   "Transfer-Encoding: chunked\r\n\r\n5\nhello\n0\n\n",
@@ -82,12 +82,12 @@ func TestBrokenStreamIsIncomplete(t *testing.T) {
 			t.Parallel()
 			addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 				_, _, _ = readRequest(r)
-				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\n"+answer)
+				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\n"+payload)
 			})
-			p := start(t, foreign(t, addr))
-			p.settled(t, 1, addr)
+			bal := startBalancer(t, serviceConfig(t, addr))
+			bal.waitForView(t, 1, addr)
 
-			resp, err := client(t).Get(p.url("/"))
+			resp, err := client(t).Get(bal.url("/"))
 			if err != nil {
 				return // the connection broke before the headers were sent
 			}
@@ -99,26 +99,26 @@ func TestBrokenStreamIsIncomplete(t *testing.T) {
 	}
 }
 
-func TestLargeBodies(t *testing.T) {
+func TestLargeBodiesRoundTrip(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
-	n.answer(func(ctx *fasthttp.RequestCtx) { ctx.SetBody(ctx.PostBody()) })
+	n.becomeLeader(1)
+	n.setHandler(func(ctx *fasthttp.RequestCtx) { ctx.SetBody(ctx.PostBody()) })
 	cfg := config(n)
 	lb.Tune(&cfg).BufferBody = 64 << 10
 	cfg.Limits.BodyBytes = 2 << 20
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
 	c := client(t)
 	for _, size := range []int{0, 1, 16 << 10, 16<<10 + 1, 64 << 10, 64<<10 + 1, 1 << 20, 2 << 20} {
 		body := bytes.Repeat([]byte("0123456789abcdef"), size/16+1)[:size]
-		for _, framed := range []bool{true, false} {
-			req, err := http.NewRequest("POST", p.url("/echo"), struct{ io.Reader }{bytes.NewReader(body)})
+		for _, knownLength := range []bool{true, false} {
+			req, err := http.NewRequest("POST", bal.url("/echo"), struct{ io.Reader }{bytes.NewReader(body)})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if framed {
+			if knownLength {
 				req.ContentLength = int64(size)
 				if size == 0 {
 					req.Body = http.NoBody
@@ -127,11 +127,11 @@ func TestLargeBodies(t *testing.T) {
 
 			resp, err := c.Do(req)
 			if err != nil {
-				t.Fatalf("%d bytes, length known %v: %v", size, framed, err)
+				t.Fatalf("%d bytes, length known %v: %v", size, knownLength, err)
 			}
 			got, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
-			switch label := fmt.Sprintf("%d bytes, length known %v", size, framed); {
+			switch label := fmt.Sprintf("%d bytes, length known %v", size, knownLength); {
 			case err != nil:
 				t.Errorf("%s: reading the response: %v", label, err)
 			case resp.StatusCode != 200:
@@ -144,7 +144,7 @@ func TestLargeBodies(t *testing.T) {
 }
 
 // A large request body is forwarded to the backend as it arrives.
-func TestRequestStreams(t *testing.T) {
+func TestRequestBodyIsStreamed(t *testing.T) {
 	t.Parallel()
 	arrived := make(chan string, 1)
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -159,19 +159,19 @@ func TestRequestStreams(t *testing.T) {
 		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(rest), rest)
 	})
 
-	cfg := foreign(t, addr)
+	cfg := serviceConfig(t, addr)
 	lb.Tune(&cfg).BufferBody = 4
-	p := start(t, cfg)
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
 
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	write(t, conn, "POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nfirst \r\n")
 	select {
 	case got := <-arrived:
 		if got != "first " {
 			t.Fatalf("first part of the request: got %q, want \"first \"", got)
 		}
-	case <-time.After(deadline):
+	case <-time.After(waitTimeout):
 		t.Fatal("timed out waiting for the first chunk to reach the backend")
 	}
 
@@ -200,12 +200,12 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 		result <- err
 	})
 
-	cfg := foreign(t, addr)
+	cfg := serviceConfig(t, addr)
 	lb.Tune(&cfg).BufferBody = 4
-	p := start(t, cfg)
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
 
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	write(t, conn, "POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nfirst \r\n")
 
 	// If the client disconnected any earlier, the balancer could drop the request altogether.
@@ -216,12 +216,12 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 		if err == nil {
 			t.Error("the backend received a complete request, want it truncated")
 		}
-	case <-time.After(deadline):
+	case <-time.After(waitTimeout):
 		t.Fatal("timed out waiting for the backend to see the truncated request")
 	}
 }
 
-func TestHeadAndEmptyResponses(t *testing.T) {
+func TestResponsesWithoutBodyAreRelayed(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -242,22 +242,22 @@ func TestHeadAndEmptyResponses(t *testing.T) {
 		}
 	})
 
-	cfg := foreign(t, addr)
-	p := start(t, cfg)
-	p.settled(t, 1, addr)
+	cfg := serviceConfig(t, addr)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
 	c := client(t)
 
-	resp := do(t, c, "HEAD", p.url("/head"), "")
+	resp := do(t, c, "HEAD", bal.url("/head"), "")
 	wantStatus(t, resp, 200)
 	wantHeader(t, resp, "Content-Length", "12345")
 	wantHeader(t, resp, "Etag", `"a"`)
 
-	resp = do(t, c, "GET", p.url("/204"), "")
+	resp = do(t, c, "GET", bal.url("/204"), "")
 	wantStatus(t, resp, 204)
 	wantBody(t, resp, "")
 	wantHeader(t, resp, "Content-Length", "")
 
-	got := raw(t, p.Addr(), "GET /304 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "GET /304 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	wantPrefix(t, "304 response", got, "HTTP/1.1 304")
 	wantContains(t, "304 response", got, "Content-Length: 7\r\n")
 	if !strings.HasSuffix(got, "\r\n\r\n") {
@@ -271,14 +271,14 @@ func TestHeadAndEmptyResponses(t *testing.T) {
 		"GET" + strings.Replace(early, "1.1", "1.0", 1):        "HTTP/1.1 200",
 		"GET /204 HTTP/1.1\r\nHost: x\r\n\r\n" + "GET" + early: "HTTP/1.1 204",
 	} {
-		got := date.ReplaceAllString(raw(t, p.Addr(), request), "")
+		got := date.ReplaceAllString(sendRaw(t, bal.Addr(), request), "")
 		if !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "\r\n\r\nok") {
 			t.Errorf("%q: got %q, want %q at the start and body ok", request, got, want)
 		}
 	}
 }
 
-func TestHTTP10Client(t *testing.T) {
+func TestHTTP10ClientsAreSupported(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -298,29 +298,29 @@ func TestHTTP10Client(t *testing.T) {
 		}
 	})
 
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
 
-	if got := raw(t, p.Addr(), "GET /a HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nHTTP/1.1") {
+	if got := sendRaw(t, bal.Addr(), "GET /a HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nHTTP/1.1") {
 		t.Errorf("response = %q, want the backend to report an HTTP/1.1 request", got)
 	}
 
-	got := raw(t, p.Addr(), "GET /chunked HTTP/1.0\r\nHost: x\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "GET /chunked HTTP/1.0\r\nHost: x\r\n\r\n")
 	if !strings.HasSuffix(got, "\r\n\r\nhello world") {
 		t.Errorf("HTTP/1.0 response = %q, want body \"hello world\"", got)
 	}
 	wantNotContains(t, "HTTP/1.0 response", got, "chunked")
 	wantContains(t, "HTTP/1.0 response", got, "Connection: close")
 
-	c := dial(t, p.Addr())
+	c := dial(t, bal.Addr())
 	_, _ = io.WriteString(c, "GET /broken HTTP/1.0\r\nHost: x\r\n\r\n")
 	if got, err := io.ReadAll(c); err == nil { // a clean EOF would make the response look complete
 		t.Errorf("read truncated response %q without an error", got)
 	}
-	eventually(t, "the connections to close", func() bool { return p.Status().Clients.Open == 0 })
+	eventually(t, "the connections to close", func() bool { return bal.Status().Clients.Open == 0 })
 }
 
-func TestUpgrade(t *testing.T) {
+func TestOnlyValidUpgradesOpenTunnel(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		req, _, err := readRequest(r)
@@ -335,9 +335,9 @@ func TestUpgrade(t *testing.T) {
 		_, _ = io.Copy(c, r)
 	})
 
-	p := start(t, foreign(t, addr))
-	p.settled(t, 1, addr)
-	conn := dial(t, p.Addr())
+	bal := startBalancer(t, serviceConfig(t, addr))
+	bal.waitForView(t, 1, addr)
+	conn := dial(t, bal.Addr())
 
 	// Data that the client sends ahead of the 101 response must be forwarded through the tunnel.
 	write(t, conn, "GET /ws HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\nearly")
@@ -352,15 +352,15 @@ func TestUpgrade(t *testing.T) {
 	wantEqual(t, "Upgrade", resp.Header.Get("Upgrade"), "websocket")
 	wantEqual(t, "Sec-WebSocket-Accept", resp.Header.Get("Sec-Websocket-Accept"), "yes")
 
-	expect(t, r, "welcomeearly")
+	mustRead(t, r, "welcomeearly")
 	write(t, conn, "ping")
-	expect(t, r, "ping")
+	mustRead(t, r, "ping")
 
 	_ = conn.(*net.TCPConn).CloseWrite()
 	if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 {
 		t.Errorf("read after half-close: got %q, %v, want EOF", rest, err)
 	}
-	eventually(t, "the connection to close", func() bool { return p.Status().Clients.Open == 0 })
+	eventually(t, "the connection to close", func() bool { return bal.Status().Clients.Open == 0 })
 
 	for name, header := range map[string]string{
 		"h2c":               "Connection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n",
@@ -368,7 +368,7 @@ func TestUpgrade(t *testing.T) {
 		"not in Connection": "Connection: close\r\nUpgrade: websocket\r\n",
 		"GET with a body":   "Connection: Upgrade, close\r\nUpgrade: websocket\r\nContent-Length: 1\r\n",
 	} {
-		got := raw(t, p.Addr(), "GET /ws HTTP/1.1\r\nHost: x\r\n"+header+"\r\nx")
+		got := sendRaw(t, bal.Addr(), "GET /ws HTTP/1.1\r\nHost: x\r\n"+header+"\r\nx")
 		if !strings.HasPrefix(got, "HTTP/1.1 200") || !strings.Contains(got, "no upgrade") {
 			t.Errorf("%s: got %q, want 200 with \"no upgrade\"", name, got)
 		}
@@ -376,7 +376,7 @@ func TestUpgrade(t *testing.T) {
 }
 
 // mustRead reads len(want) bytes from r and fails the test unless they match want.
-func expect(t *testing.T, r io.Reader, want string) {
+func mustRead(t *testing.T, r io.Reader, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(r, got); err != nil || string(got) != want {

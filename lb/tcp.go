@@ -15,7 +15,7 @@ import (
 // modes.
 
 // tcpSettings returns the settings for the TCP proxy.
-func (c *Config) stream() stream.Settings {
+func (c *Config) tcpSettings() stream.Settings {
 	return stream.Settings{
 		Conns:          c.Limits.Conns,
 		BackendConns:   c.BackendConns,
@@ -25,7 +25,7 @@ func (c *Config) stream() stream.Settings {
 }
 
 // healthAddr returns the address to use for be's health checks.
-func (c *Config) healthOf(be Backend) string {
+func (c *Config) healthAddr(be Backend) string {
 	if c.HealthPort != 0 && be.Health == "" {
 		return be.HTTP[:strings.LastIndexByte(be.HTTP, ':')+1] + strconv.Itoa(c.HealthPort)
 	}
@@ -35,7 +35,7 @@ func (c *Config) healthOf(be Backend) string {
 func (c *Config) validateTCP() error {
 	byHealth := make(map[string]string)
 	for _, be := range c.Backends {
-		health := strings.TrimPrefix(c.healthOf(be), healthcheck.HTTPS)
+		health := strings.TrimPrefix(c.healthAddr(be), healthcheck.HTTPS)
 		if c.TCP && strings.HasPrefix(be.HTTP, healthcheck.HTTPS) {
 			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged; use HOST:PORT, and health=https://HOST:PORT if the health port uses TLS",
 				be.HTTP)
@@ -52,7 +52,7 @@ func (c *Config) validateTCP() error {
 		}
 		byHealth[health] = be.HTTP
 
-		if err := validateAddr("backend health", c.healthOf(be)); err != nil {
+		if err := validateAddr("backend health", c.healthAddr(be)); err != nil {
 			return err
 		}
 	}

@@ -17,18 +17,18 @@ import (
 )
 
 // A fakeDB simulates a database. It responds to every line it receives with its own name.
-type database struct {
+type fakeDB struct {
 	name, addr, health string
 	primary, replica   atomic.Int32 // status codes for /primary and /replica; zero makes the check hang
-	isStopping         atomic.Bool  // report, as Patroni does, that PostgreSQL is shutting down
+	stopping           atomic.Bool  // report, as Patroni does, that PostgreSQL is shutting down
 	checks             atomic.Int64 // number of requests for /replica
 	sessions           atomic.Int64 // total connections accepted
 }
 
-func newDatabase(t testing.TB, name string, primary, replica int32) *database {
+func startDB(t testing.TB, name string, primary, replica int32) *fakeDB {
 	t.Helper()
-	d := &database{name: name}
-	d.become(primary, replica)
+	d := &fakeDB{name: name}
+	d.setHealth(primary, replica)
 	d.addr = tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 		d.sessions.Add(1)
 		for {
@@ -54,53 +54,53 @@ func newDatabase(t testing.TB, name string, primary, replica int32) *database {
 			<-quit
 		}
 		ctx.SetStatusCode(int(n))
-		if d.isStopping.Load() {
+		if d.stopping.Load() {
 			ctx.SetBodyString(`{"state": "stopping", "role": "primary"}`)
 		}
 	}}, func() { close(quit) })
 	return d
 }
 
-func (d *database) become(primary, replica int32) {
+func (d *fakeDB) setHealth(primary, replica int32) {
 	d.primary.Store(primary)
 	d.replica.Store(replica)
 }
 
-// awaitPortCheck waits for the balancer's initial connection, and excludes it from the session count.
-func (d *database) awaitPortCheck(t testing.TB) {
+// waitForPortCheck waits for the balancer's initial connection, and excludes it from the session count.
+func (d *fakeDB) waitForPortCheck(t testing.TB) {
 	t.Helper()
 	eventually(t, "the port check", func() bool { return d.sessions.CompareAndSwap(1, 0) })
 }
 
 // startTCP starts a balancer in TCP mode in front of the given databases. configure may be nil.
-func startTCP(t testing.TB, change func(*lb.Config), all ...*database) *proxy {
+func startTCP(t testing.TB, configure func(*lb.Config), dbs ...*fakeDB) *testBalancer {
 	t.Helper()
 	cfg := config()
 	cfg.TCP, cfg.ListenReplicas = true, harness.FreePorts(t, 1)[0]
-	for _, d := range all {
+	for _, d := range dbs {
 		cfg.Backends = append(cfg.Backends, lb.Backend{ID: d.name, HTTP: d.addr, Health: d.health})
 	}
-	if change != nil {
-		change(&cfg)
+	if configure != nil {
+		configure(&cfg)
 	}
-	return start(t, cfg)
+	return startBalancer(t, cfg)
 }
 
 // A dbSession is a client connection to a fakeDB through the balancer.
-type session struct {
+type dbSession struct {
 	net.Conn
 	r *bufio.Reader
 }
 
-func connect(t testing.TB, addr string) session {
+func connect(t testing.TB, addr string) dbSession {
 	t.Helper()
 	c := dial(t, addr)
-	return session{c, bufio.NewReader(c)}
+	return dbSession{c, bufio.NewReader(c)}
 }
 
 // query sends a line and returns the name of the database that responds, or "" if the connection is
 // closed.
-func (s session) ask() string {
+func (s dbSession) query() string {
 	_, _ = io.WriteString(s, "?\n")
 	name, _ := s.r.ReadString('\n')
 	return strings.TrimSpace(name)
@@ -108,19 +108,19 @@ func (s session) ask() string {
 
 // waitForEOF blocks on a read without sending anything, and reports whether the peer closed the
 // connection.
-func (s session) ended() bool {
+func (s dbSession) waitForEOF() bool {
 	_, err := s.r.ReadByte()
 	return errors.Is(err, io.EOF)
 }
 
 // nothingReceived reports whether the connection is open and has no data to read.
-func (s session) isSilent(t testing.TB) bool {
+func (s dbSession) nothingReceived(t testing.TB) bool {
 	t.Helper()
 	if err := s.SetReadDeadline(time.Now().Add(time.Millisecond)); err != nil {
 		t.Fatal(err)
 	}
 	_, err := s.r.Peek(1)
-	if err := s.SetReadDeadline(time.Now().Add(2 * deadline)); err != nil {
+	if err := s.SetReadDeadline(time.Now().Add(2 * waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return errors.Is(err, os.ErrDeadlineExceeded)
@@ -129,46 +129,46 @@ func (s session) isSilent(t testing.TB) bool {
 // New connections are held while no database accepts writes. That covers the old primary's
 // shutdown, when /primary still returns 200, and the promotion, when both /primary and /replica do.
 // The shutdown itself does not close existing connections.
-func TestTCPSwitchover(t *testing.T) {
+func TestTCPHoldsConnectionsDuringSwitchover(t *testing.T) {
 	t.Parallel()
-	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
-	p := startTCP(t, nil, a, b)
-	p.settled(t, 2, "a")
-	b.awaitPortCheck(t)
+	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
+	bal := startTCP(t, nil, a, b)
+	bal.waitForView(t, 2, "a")
+	b.waitForPortCheck(t)
 
-	next := watchPage(t, p)
+	next := watchPage(t, bal)
 	if m := next(); !m.TCP {
 		t.Errorf("live page update = %+v, want TCP mode", m)
 	}
 
-	idle := connect(t, p.Addr())
-	if got := idle.ask(); got != "a" {
+	idle := connect(t, bal.Addr())
+	if got := idle.query(); got != "a" {
 		t.Fatalf("connected to %q, want the primary", got)
 	}
 
-	a.isStopping.Store(true)
-	p.settled(t, 1, "")
-	if got := idle.ask(); got != "a" {
+	a.stopping.Store(true)
+	bal.waitForView(t, 1, "")
+	if got := idle.query(); got != "a" {
 		t.Errorf("query during the primary's shutdown = %q, want a", got)
 	}
 
-	waits := connect(t, p.Addr())
-	write(t, waits, "?\n")
-	a.become(503, 503)
-	if !idle.ended() {
+	waiting := connect(t, bal.Addr())
+	write(t, waiting, "?\n")
+	a.setHealth(503, 503)
+	if !idle.waitForEOF() {
 		t.Error("connection to the former primary was not closed")
 	}
 
-	b.become(200, 200)
+	b.setHealth(200, 200)
 	seen := b.checks.Load()
 	eventually(t, "five checks", func() bool { return b.checks.Load() >= seen+5 })
-	if !waits.isSilent(t) {
+	if !waiting.nothingReceived(t) {
 		t.Error("connection was answered or closed during the promotion, want it held")
 	}
 	wantEqual(t, "connections to b during its promotion", b.sessions.Load(), 0)
 
-	b.become(200, 503)
-	if name, err := waits.r.ReadString('\n'); name != "b\n" {
+	b.setHealth(200, 503)
+	if name, err := waiting.r.ReadString('\n'); name != "b\n" {
 		t.Errorf("connected to %q, want the new primary: %v", name, err)
 	}
 
@@ -181,38 +181,38 @@ func TestTCPSwitchover(t *testing.T) {
 	})
 	wantEqual(t, "connections on the live page", connections, 2)
 	wantEqual(t, "held connections on the live page", held, 1)
-	wantEqual(t, "held connections in /status", p.Status().Held.Total, 1)
+	wantEqual(t, "held connections in /status", bal.Status().Held.Total, 1)
 }
 
 func TestTCPHealthPortMayBeTheServicePort(t *testing.T) {
 	t.Parallel()
-	addr := newDatabase(t, "a", 200, 503).health
-	p := startTCP(t, func(cfg *lb.Config) {
+	addr := startDB(t, "a", 200, 503).health
+	bal := startTCP(t, func(cfg *lb.Config) {
 		cfg.Backends = []lb.Backend{{ID: "a", HTTP: addr, Health: addr}}
 	})
 
-	if resp := do(t, client(t), "GET", p.url("/"), ""); resp.status != 200 {
+	if resp := do(t, client(t), "GET", bal.url("/"), ""); resp.status != 200 {
 		t.Errorf("status = %d, want 200", resp.status)
 	}
 }
 
 // An unresponsive health port does not cause connections to be closed until another database claims
 // to be the primary.
-func TestTCPSilence(t *testing.T) {
+func TestTCPConnectionsSurviveHealthCheckTimeouts(t *testing.T) {
 	t.Parallel()
-	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
-	p := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
-	s := connect(t, p.Addr())
-	s.ask()
+	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
+	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
+	s := connect(t, bal.Addr())
+	s.query()
 
-	a.become(0, 0)
-	p.settled(t, 1, "")
-	if got := s.ask(); got != "a" {
+	a.setHealth(0, 0)
+	bal.waitForView(t, 1, "")
+	if got := s.query(); got != "a" {
 		t.Errorf("query while health checks time out = %q, want a", got)
 	}
 
-	b.become(200, 503)
-	if !s.ended() {
+	b.setHealth(200, 503)
+	if !s.waitForEOF() {
 		t.Error("connection was not closed after another database became the primary")
 	}
 }
@@ -221,151 +221,151 @@ func TestTCPSilence(t *testing.T) {
 // back after being unresponsive.
 func TestTCPLaterClaimWins(t *testing.T) {
 	t.Parallel()
-	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
-	p := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
-	p.settled(t, 2, "a")
+	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
+	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
+	bal.waitForView(t, 2, "a")
 
-	a.become(0, 0)
-	p.settled(t, 1, "")
-	b.become(200, 503)
-	p.settled(t, 1, "b")
-	a.become(200, 503)
-	p.settled(t, 2, "b")
+	a.setHealth(0, 0)
+	bal.waitForView(t, 1, "")
+	b.setHealth(200, 503)
+	bal.waitForView(t, 1, "b")
+	a.setHealth(200, 503)
+	bal.waitForView(t, 2, "b")
 
-	if got := connect(t, p.Addr()).ask(); got != "b" {
+	if got := connect(t, bal.Addr()).query(); got != "b" {
 		t.Errorf("connected to %q, want the database with the later claim", got)
 	}
 }
 
-func TestTCPReplicas(t *testing.T) {
+func TestTCPBalancesAcrossReplicas(t *testing.T) {
 	t.Parallel()
-	a, b, c := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200), newDatabase(t, "c", 503, 200)
+	a, b, c := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200), startDB(t, "c", 503, 200)
 	var replicas string
-	p := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b, c)
-	p.settled(t, 3, "a")
+	bal := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b, c)
+	bal.waitForView(t, 3, "a")
 
-	var all []session
-	answers := make(map[string]int)
+	var all []dbSession
+	counts := make(map[string]int)
 	for range 4 {
 		s := connect(t, replicas)
-		answers[s.ask()]++
+		counts[s.query()]++
 		all = append(all, s)
 	}
-	if answers["b"] != 2 || answers["c"] != 2 {
-		t.Errorf("connections per database = %v, want 2 each for b and c", answers)
+	if counts["b"] != 2 || counts["c"] != 2 {
+		t.Errorf("connections per database = %v, want 2 each for b and c", counts)
 	}
 
-	b.become(503, 503)
-	c.become(503, 503)
-	p.settled(t, 1, "a")
+	b.setHealth(503, 503)
+	c.setHealth(503, 503)
+	bal.waitForView(t, 1, "a")
 	for _, s := range all {
-		if s.ask() == "" {
+		if s.query() == "" {
 			t.Error("replica connection was closed after a failed check, want it kept open")
 		}
 	}
 
-	if got := connect(t, replicas).ask(); got != "a" {
+	if got := connect(t, replicas).query(); got != "a" {
 		t.Errorf("connected to %q, want the primary while there is no replica", got)
 	}
 }
 
 // If the replicas pass their checks but drop connections, a connection falls back to the primary. If
 // the primary drops them too, the connection is closed at the hold timeout and frees its slot.
-func TestTCPUnreachableReplicas(t *testing.T) {
+func TestTCPFallsBackWhenReplicasAreUnreachable(t *testing.T) {
 	t.Parallel()
 	for _, want := range []string{"a", ""} {
 		t.Run("answer="+want, func(t *testing.T) {
 			t.Parallel()
-			a, b, c := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200), newDatabase(t, "c", 503, 200)
-			b.addr = silentPort(t)
-			c.addr = silentPort(t)
+			a, b, c := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200), startDB(t, "c", 503, 200)
+			b.addr = blackholePort(t)
+			c.addr = blackholePort(t)
 			var replicas string
-			p := startTCP(t, func(cfg *lb.Config) {
+			bal := startTCP(t, func(cfg *lb.Config) {
 				replicas = cfg.ListenReplicas
 				cfg.ConnectTimeout = 200 * time.Millisecond
 				if want == "" {
-					cfg.Backends[0].HTTP = silentPort(t)
+					cfg.Backends[0].HTTP = blackholePort(t)
 					cfg.HoldTimeout = 100 * time.Millisecond
 				}
 			}, a, b, c)
-			p.settled(t, 3, "a")
+			bal.waitForView(t, 3, "a")
 
 			s := connect(t, replicas)
-			if got := s.ask(); got != want {
+			if got := s.query(); got != want {
 				t.Errorf("answer = %q, want %q", got, want)
 			}
 			_ = s.Close()
-			eventually(t, "the slot to be freed", func() bool { return p.Status().Clients.Open == 0 })
+			eventually(t, "the slot to be freed", func() bool { return bal.Status().Clients.Open == 0 })
 
 			wantAttempts := uint64(2)
 			if want == "" {
 				wantAttempts = 1
 			}
-			if be := p.Status().Backends; be[1].Requests+be[2].Requests != wantAttempts {
+			if be := bal.Status().Backends; be[1].Requests+be[2].Requests != wantAttempts {
 				t.Errorf("the replicas had %d and %d attempts, want %d in total", be[1].Requests, be[2].Requests, wantAttempts)
 			}
 		})
 	}
 }
 
-func TestTCPLimits(t *testing.T) {
+func TestTCPHoldsConnectionsAtBackendLimit(t *testing.T) {
 	t.Parallel()
-	a := newDatabase(t, "a", 200, 503)
-	p := startTCP(t, func(cfg *lb.Config) { cfg.BackendConns = 1 }, a)
-	a.awaitPortCheck(t)
-	first := connect(t, p.Addr())
-	first.ask()
+	a := startDB(t, "a", 200, 503)
+	bal := startTCP(t, func(cfg *lb.Config) { cfg.BackendConns = 1 }, a)
+	a.waitForPortCheck(t)
+	first := connect(t, bal.Addr())
+	first.query()
 
-	second, left := connect(t, p.Addr()), connect(t, p.Addr())
-	eventually(t, "two connections to wait", func() bool { return p.Status().Held.Now == 2 })
-	_ = left.Close()
-	eventually(t, "the closed connection to leave the queue", func() bool { return p.Status().Held.Now == 1 })
+	second, abandoned := connect(t, bal.Addr()), connect(t, bal.Addr())
+	eventually(t, "two connections to wait", func() bool { return bal.Status().Held.Now == 2 })
+	_ = abandoned.Close()
+	eventually(t, "the closed connection to leave the queue", func() bool { return bal.Status().Held.Now == 1 })
 
 	_ = first.Close()
-	if got := second.ask(); got != "a" {
+	if got := second.query(); got != "a" {
 		t.Errorf("query after a slot was freed = %q, want a", got)
 	}
 
-	eventually(t, "two connections to close", func() bool { return p.Status().Clients.Open == 1 })
-	wantEqual(t, "open backend connections", p.Status().Backends[0].Connections, 1)
+	eventually(t, "two connections to close", func() bool { return bal.Status().Clients.Open == 1 })
+	wantEqual(t, "open backend connections", bal.Status().Backends[0].Connections, 1)
 	wantEqual(t, "total backend connections", a.sessions.Load(), 2)
-	metrics := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body
+	metrics := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/metrics", "").body
 	wantContains(t, "/metrics", metrics, `dengine_lb_connections_closed_total{backend="a",reason="client"} 1`)
 }
 
 // A connection that cannot get a backend is closed after the hold timeout, and idle connections are
 // closed by the drain.
-func TestTCPEnds(t *testing.T) {
+func TestTCPClosesConnectionsOnHoldTimeoutAndDrain(t *testing.T) {
 	t.Parallel()
-	a := newDatabase(t, "a", 200, 503)
-	p := startTCP(t, func(cfg *lb.Config) {
+	a := startDB(t, "a", 200, 503)
+	bal := startTCP(t, func(cfg *lb.Config) {
 		cfg.HoldTimeout, cfg.DrainTimeout, cfg.BackendConns = 50*time.Millisecond, 50*time.Millisecond, 1
 	}, a)
 
-	var s session
+	var s dbSession
 	eventually(t, "a connection to succeed", func() bool { // the hold timeout may expire before the backend has been checked
-		s = connect(t, p.Addr())
-		return s.ask() == "a"
+		s = connect(t, bal.Addr())
+		return s.query() == "a"
 	})
 
-	if !connect(t, p.Addr()).ended() {
+	if !connect(t, bal.Addr()).waitForEOF() {
 		t.Error("held connection was not closed after the hold timeout")
 	}
 
-	p.stop()
-	if !s.ended() {
+	bal.stop()
+	if !s.waitForEOF() {
 		t.Error("idle connection was not closed at shutdown")
 	}
-	if <-p.done; p.err != nil {
-		t.Errorf("Run() = %v, want nil", p.err)
+	if <-bal.done; bal.err != nil {
+		t.Errorf("Run() = %v, want nil", bal.err)
 	}
 }
 
 // A server that half-closes its connection can still receive data from the client.
-func TestTCPServerClosesItsHalf(t *testing.T) {
+func TestTCPSupportsServerHalfClose(t *testing.T) {
 	t.Parallel()
 	received := make(chan string, 1)
-	a := newDatabase(t, "a", 200, 503)
+	a := startDB(t, "a", 200, 503)
 	a.addr = tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 		_, _ = io.WriteString(c, "go\n")
 		_ = c.(*net.TCPConn).CloseWrite()
@@ -373,13 +373,13 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 			received <- string(all)
 		}
 	})
-	p := startTCP(t, nil, a)
+	bal := startTCP(t, nil, a)
 
-	s := connect(t, p.Addr())
-	if got := s.ask(); got != "go" {
+	s := connect(t, bal.Addr())
+	if got := s.query(); got != "go" {
 		t.Fatalf("greeting = %q, want go", got)
 	}
-	if !s.ended() {
+	if !s.waitForEOF() {
 		t.Fatal("the server's half-close did not reach the client")
 	}
 
@@ -393,17 +393,17 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 }
 
 // A client that sends its request and then half-closes is held for a primary like any other.
-func TestTCPClientClosesItsHalf(t *testing.T) {
+func TestTCPSupportsClientHalfClose(t *testing.T) {
 	t.Parallel()
-	a := newDatabase(t, "a", 503, 200)
-	p := startTCP(t, nil, a)
+	a := startDB(t, "a", 503, 200)
+	bal := startTCP(t, nil, a)
 
-	s := connect(t, p.Addr())
+	s := connect(t, bal.Addr())
 	write(t, s, "?\n")
 	_ = s.Conn.(*net.TCPConn).CloseWrite()
-	eventually(t, "the connection to wait", func() bool { return p.Status().Held.Total == 1 })
+	eventually(t, "the connection to wait", func() bool { return bal.Status().Held.Total == 1 })
 
-	a.become(200, 503)
+	a.setHealth(200, 503)
 	if got, err := io.ReadAll(s); string(got) != "a\n" {
 		t.Errorf("the client received %q (%v), want %q", got, err, "a\n")
 	}
@@ -411,16 +411,16 @@ func TestTCPClientClosesItsHalf(t *testing.T) {
 
 // A replica that immediately closes every connection always looks the least busy, but must not
 // attract all new connections.
-func TestTCPReplicaThatFailsFast(t *testing.T) {
+func TestTCPFailingReplicaDoesNotAttractTraffic(t *testing.T) {
 	t.Parallel()
-	a, b := newDatabase(t, "a", 503, 200), newDatabase(t, "b", 503, 200)
+	a, b := startDB(t, "a", 503, 200), startDB(t, "b", 503, 200)
 	b.addr = tcpBackend(t, func(c net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(c, "too many clients\n") })
 	var replicas string
-	p := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b)
-	p.settled(t, 2, "")
+	bal := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b)
+	bal.waitForView(t, 2, "")
 
 	for range 60 {
-		connect(t, replicas).ask()
+		connect(t, replicas).query()
 	}
 	if n := a.sessions.Load(); n < 20 {
 		t.Errorf("the healthy replica received %d of 60 connections, want about half", n)
@@ -429,7 +429,7 @@ func TestTCPReplicaThatFailsFast(t *testing.T) {
 
 // A PostgreSQL startup message is retried if it gets no response. Any other data is sent only once,
 // because it may have had an effect.
-func TestTCPFirstMessage(t *testing.T) {
+func TestTCPRetriesOnlyStartupMessage(t *testing.T) {
 	t.Parallel()
 	const startup = "\x00\x00\x00\x08\x00\x03\x00\x00"
 	var received atomic.Int64
@@ -438,18 +438,18 @@ func TestTCPFirstMessage(t *testing.T) {
 			_, _ = io.CopyN(c, r, 8)
 		}
 	})
-	a := newDatabase(t, "a", 200, 503)
+	a := startDB(t, "a", 200, 503)
 	a.addr = addr
-	p := startTCP(t, nil, a)
+	bal := startTCP(t, nil, a)
 
-	s := connect(t, p.Addr())
+	s := connect(t, bal.Addr())
 	write(t, s, startup)
 	if got, err := s.r.Peek(8); string(got) != startup {
 		t.Errorf("read %q, %v; want the startup message echoed on the third attempt", got, err)
 	}
 
 	received.Store(0)
-	s = connect(t, p.Addr())
+	s = connect(t, bal.Addr())
 	write(t, s, "DELETE 1")
 	if _, err := s.r.ReadByte(); err == nil {
 		t.Error("read succeeded after the backend dropped the command, want an error")
@@ -458,23 +458,23 @@ func TestTCPFirstMessage(t *testing.T) {
 }
 
 // A PostgreSQL client that is connecting to a hung primary is moved to the next primary.
-func TestTCPHungPrimary(t *testing.T) {
+func TestTCPFailsOverFromHungPrimary(t *testing.T) {
 	t.Parallel()
-	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
+	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
 	received := make(chan struct{})
 	a.addr = rawBackend(t, func(_ net.Conn, r *bufio.Reader) {
 		_, _ = r.ReadString('\n')
 		close(received)
 		_, _ = io.Copy(io.Discard, r)
 	})
-	p := startTCP(t, nil, a, b)
-	p.settled(t, 2, "a")
+	bal := startTCP(t, nil, a, b)
+	bal.waitForView(t, 2, "a")
 
-	s := connect(t, p.Addr())
+	s := connect(t, bal.Addr())
 	write(t, s, "\x00\x00\x00\x09\x00\x03\x00\x00\n")
 	<-received
 
-	b.become(200, 503)
+	b.setHealth(200, 503)
 	if name, err := s.r.ReadString('\n'); name != "b\n" {
 		t.Errorf("connected to %q, want the new primary: %v", name, err)
 	}

@@ -9,9 +9,9 @@ import (
 
 // If a client disconnects before its tunnel or streamed response starts, the backend connection
 // must be closed so that it does not block shutdown.
-func TestClientLeavesBeforeItsStream(t *testing.T) {
+func TestDisconnectBeforeStreamReleasesBackendConnection(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ request, answer string }{
+	for name, tt := range map[string]struct{ request, response string }{
 		"upgrade": {
 			"GET /ws HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
 			"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
@@ -23,7 +23,7 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			arrived, left := make(chan struct{}), make(chan struct{})
+			arrived, disconnected := make(chan struct{}), make(chan struct{})
 			addr := rawBackend(t, func(conn net.Conn, r *bufio.Reader) {
 				for {
 					req, _, err := readRequest(r)
@@ -36,38 +36,38 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 					}
 
 					arrived <- struct{}{}
-					<-left
-					_, _ = io.WriteString(conn, c.answer)
+					<-disconnected
+					_, _ = io.WriteString(conn, tt.response)
 					_, _ = io.Copy(io.Discard, r)
 					return
 				}
 			})
 
-			cfg := foreign(t, addr)
-			cfg.BackendTimeout = 3 * deadline // long enough that it cannot hide a leak
-			p := start(t, cfg)
-			p.settled(t, 1, addr)
+			cfg := serviceConfig(t, addr)
+			cfg.BackendTimeout = 3 * waitTimeout // long enough that it cannot hide a leak
+			bal := startBalancer(t, cfg)
+			bal.waitForView(t, 1, addr)
 
 			for range 5 {
-				conn := dial(t, p.Addr())
-				write(t, conn, "GET /small HTTP/1.1\r\nHost: x\r\n\r\n"+c.request)
+				conn := dial(t, bal.Addr())
+				write(t, conn, "GET /small HTTP/1.1\r\nHost: x\r\n\r\n"+tt.request)
 				<-arrived
 				if err := conn.(*net.TCPConn).SetLinger(0); err != nil {
 					t.Fatal(err)
 				}
 				_ = conn.Close()
-				left <- struct{}{}
+				disconnected <- struct{}{}
 			}
 
 			eventually(t, "the backend connections to close", func() bool {
-				s := p.Status()
+				s := bal.Status()
 				return s.Backends[0].Connections <= 1 && s.Clients.Open == 0
 			})
 
-			p.stop()
-			p.ended(t)
-			if p.err != nil {
-				t.Errorf("Run() = %v, want nil", p.err)
+			bal.stop()
+			bal.waitForExit(t)
+			if bal.err != nil {
+				t.Errorf("Run() = %v, want nil", bal.err)
 			}
 		})
 	}

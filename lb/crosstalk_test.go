@@ -20,11 +20,11 @@ import (
 
 // flakyBackend starts a backend that responds to GET /ID with ID. It occasionally closes the
 // connection, stalls or uses different framing.
-func unruly(t testing.TB, seed uint64) string {
+func flakyBackend(t testing.TB, seed uint64) string {
 	t.Helper()
 	var mu sync.Mutex
-	dice := rand.New(rand.NewPCG(seed, 1))
-	roll := func(n int) int { mu.Lock(); defer mu.Unlock(); return dice.IntN(n) }
+	rng := rand.New(rand.NewPCG(seed, 1))
+	randN := func(n int) int { mu.Lock(); defer mu.Unlock(); return rng.IntN(n) }
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		out := bufio.NewWriter(c)
 		defer out.Flush()
@@ -36,11 +36,11 @@ func unruly(t testing.TB, seed uint64) string {
 
 			id := strings.TrimPrefix(req.URL.Path, "/")
 			whole := fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(id), id)
-			switch roll(400) {
+			switch randN(400) {
 			case 0:
 				return
 			case 1:
-				_, _ = out.WriteString(whole[:roll(len(whole))])
+				_, _ = out.WriteString(whole[:randN(len(whole))])
 				return
 			case 2:
 				_, _ = out.WriteString("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + whole)
@@ -69,7 +69,7 @@ func unruly(t testing.TB, seed uint64) string {
 				_, _ = out.WriteString(whole)
 			}
 
-			if r.Buffered() == 0 || roll(3) == 0 {
+			if r.Buffered() == 0 || randN(3) == 0 {
 				if out.Flush() != nil {
 					return
 				}
@@ -85,13 +85,13 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 	cfg := config()
 	cfg.Checks.PrimaryPath = "/primary"
 	for i := range 3 {
-		addr := unruly(t, uint64(i))
+		addr := flakyBackend(t, uint64(i))
 		cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: addr, Health: alwaysPrimary(t)})
 	}
-	p := start(t, cfg)
+	bal := startBalancer(t, cfg)
 	eventually(t, "three readers", func() bool {
 		n := 0
-		for _, be := range p.Status().Backends {
+		for _, be := range bal.Status().Backends {
 			if be.Ready {
 				n++
 			}
@@ -100,11 +100,11 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 	})
 
 	const clients = 32
-	each := repetitions(150)
+	perClient := repetitions(150)
 	var wg sync.WaitGroup
 	for i := range clients {
 		wg.Go(func() {
-			c := dial(t, p.Addr())
+			c := dial(t, bal.Addr())
 			defer c.Close()
 			if err := c.SetDeadline(time.Now().Add(2 * time.Minute)); err != nil {
 				t.Error(err)
@@ -112,7 +112,7 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 			}
 
 			r := bufio.NewReader(c)
-			for n := range each {
+			for n := range perClient {
 				id := fmt.Sprintf("c%d-%d-%s", i, n, strings.Repeat("x", (i*7+n*13)%200))
 				if _, err := io.WriteString(c, "GET /"+id+" HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 					t.Errorf("client %d, request %d: %v", i, n, err)
@@ -146,13 +146,13 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 // or ask for a retry on a dedicated connection.
 func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
+	dc := startDedupCluster(t)
 	var arrived atomic.Int64
 	late := make(chan struct{})
-	for _, n := range k.nodes {
-		n.answer(func(ctx *fasthttp.RequestCtx) {
+	for _, n := range dc.nodes {
+		n.setHandler(func(ctx *fasthttp.RequestCtx) {
 			if !ctx.IsGet() {
-				k.serve(n, ctx)
+				dc.serve(n, ctx)
 				return
 			}
 
@@ -179,18 +179,18 @@ func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
 		})
 	}
 
-	cfg := config(k.nodes...)
+	cfg := config(dc.nodes...)
 	lb.AlwaysMux(&cfg)
 	lb.Tune(&cfg).MuxReadTimeout = 50 * time.Millisecond
-	p := k.start(t, cfg)
+	bal := dc.startBalancer(t, cfg)
 
 	c := client(t)
 	var readers sync.WaitGroup
 	for i := range 16 {
 		readers.Go(func() {
-			for n := 0; p.MuxedReads() < 1500 && n < 100_000; n++ {
+			for n := 0; bal.MuxedReads() < 1500 && n < 100_000; n++ {
 				path := fmt.Sprintf("/kv/%d-%d", i, n)
-				if !checkEchoesPath(t, c, p, "GET", path, "") {
+				if !checkEchoesPath(t, c, bal, "GET", path, "") {
 					return
 				}
 			}
@@ -198,7 +198,7 @@ func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
 	}
 	readers.Wait()
 
-	if p.MuxedReads() == 0 {
+	if bal.MuxedReads() == 0 {
 		t.Error("no read used a mux")
 	}
 }

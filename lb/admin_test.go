@@ -24,11 +24,11 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-func TestDrainNeedsTheRightAdmin(t *testing.T) {
+func TestDrainRequiresAdminPermission(t *testing.T) {
 	t.Parallel()
 	lines, secrets := "", []string{""}
-	for _, right := range []string{"read:", "admin"} {
-		line, secret, err := access.New(strings.TrimSuffix(right, ":"), right)
+	for _, permission := range []string{"read:", "admin"} {
+		line, secret, err := access.New(strings.TrimSuffix(permission, ":"), permission)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -40,88 +40,88 @@ func TestDrainNeedsTheRightAdmin(t *testing.T) {
 	if err := os.WriteFile(cfg.Tokens, []byte(lines), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	p := start(t, cfg)
+	bal := startBalancer(t, cfg)
 
 	for i, want := range []int{401, 403, 202} {
-		r := do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", "", "Authorization", "Bearer "+secrets[i])
-		wantStatus(t, r, want)
-		wantEqual(t, "Draining", p.Status().Draining, want == 202)
+		resp := do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", "", "Authorization", "Bearer "+secrets[i])
+		wantStatus(t, resp, want)
+		wantEqual(t, "Draining", bal.Status().Draining, want == 202)
 	}
 }
 
-func TestDrainFinishesWhatIsInFlight(t *testing.T) {
+func TestDrainCompletesInFlightRequests(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
+	nodes := startNodes(t)
 	release := make(chan struct{})
 	for _, n := range nodes {
-		n.answer(func(ctx *fasthttp.RequestCtx) { <-release; ctx.SetBodyString("late") })
+		n.setHandler(func(ctx *fasthttp.RequestCtx) { <-release; ctx.SetBodyString("late") })
 	}
 	cfg := config(nodes...)
-	cfg.DrainTimeout = 2 * deadline
-	p := start(t, cfg)
-	p.settled(t, 3, "")
+	cfg.DrainTimeout = 2 * waitTimeout
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "")
 
-	addr := p.Addr()
+	addr := bal.Addr()
 	dial(t, addr)
-	read := async(client(t), "GET", p.url("/kv/a"), "")
-	held := async(client(t), "PUT", p.url("/kv/a"), "x")
-	eventually(t, "both requests to arrive", func() bool { s := p.Status(); return s.Held.Now == 1 && s.Requests.InFlight == 2 })
+	read := doAsync(client(t), "GET", bal.url("/kv/a"), "")
+	held := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
+	eventually(t, "both requests to arrive", func() bool { s := bal.Status(); return s.Held.Now == 1 && s.Requests.InFlight == 2 })
 
-	p.stop()
-	refused(t, addr)
-	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/readyz", ""); r.status != 503 {
-		t.Errorf("readyz while draining: got %+v, want 503", r)
+	bal.stop()
+	waitUntilClosed(t, addr)
+	if resp := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/readyz", ""); resp.status != 503 {
+		t.Errorf("readyz while draining: got %+v, want 503", resp)
 	}
 
-	nodes[0].lead(2)
+	nodes[0].becomeLeader(2)
 	close(release)
-	for _, ch := range []<-chan reply{read, held} {
+	for _, ch := range []<-chan response{read, held} {
 		wantOK(t, await(t, ch), "late")
 	}
 
-	<-p.done // the idle connection must not delay shutdown
-	if p.err != nil {
-		t.Errorf("Run() = %v, want nil", p.err)
+	<-bal.done // the idle connection must not delay shutdown
+	if bal.err != nil {
+		t.Errorf("Run() = %v, want nil", bal.err)
 	}
 }
 
-func TestDrainHasAnEnd(t *testing.T) {
+func TestDrainTimeoutFailsRemainingRequests(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
+	nodes := startNodes(t)
 	cfg := config(nodes...)
 	cfg.DrainTimeout = 200 * time.Millisecond
-	p := start(t, cfg)
-	p.settled(t, 3, "")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "")
 
-	held := async(client(t), "PUT", p.url("/kv/a"), "x")
-	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
+	held := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
+	eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == 1 })
 
 	hang := make(chan struct{})
 	for _, n := range nodes {
-		n.answer(func(*fasthttp.RequestCtx) { <-hang })
+		n.setHandler(func(*fasthttp.RequestCtx) { <-hang })
 	}
 	t.Cleanup(func() { close(hang) })
-	hung := async(client(t), "GET", p.url("/kv/a"), "")
-	eventually(t, "the read to be in flight", func() bool { return p.Status().Requests.InFlight == 2 })
+	hung := doAsync(client(t), "GET", bal.url("/kv/a"), "")
+	eventually(t, "the read to be in flight", func() bool { return bal.Status().Requests.InFlight == 2 })
 
-	p.stop()
-	if r := await(t, held); r.status != 503 || r.code() != "no_leader" {
-		t.Errorf("held write: got %+v, want 503 no_leader", r)
+	bal.stop()
+	if resp := await(t, held); resp.status != 503 || resp.code() != "no_leader" {
+		t.Errorf("held write: got %+v, want 503 no_leader", resp)
 	}
 	await(t, hung)
-	<-p.done
-	if !errors.Is(p.err, lb.ErrDrain) {
-		t.Errorf("Run() = %v, want ErrDrain", p.err)
+	<-bal.done
+	if !errors.Is(bal.err, lb.ErrDrain) {
+		t.Errorf("Run() = %v, want ErrDrain", bal.err)
 	}
 }
 
-func TestDrainByAdminPort(t *testing.T) {
+func TestDrainEndpointFailsReadinessButKeepsServing(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
-	p := start(t, config(n))
-	p.settled(t, 1, "n1")
-	admin := "http://" + p.AdminAddr()
+	n.becomeLeader(1)
+	bal := startBalancer(t, config(n))
+	bal.waitForView(t, 1, "n1")
+	admin := "http://" + bal.AdminAddr()
 	c := client(t)
 
 	resp := do(t, c, "GET", admin+"/drain", "")
@@ -131,7 +131,7 @@ func TestDrainByAdminPort(t *testing.T) {
 		t.Errorf("POST /drain from a browser: got %+v, want 403 forbidden", r)
 	}
 
-	p.awaitReady(t)
+	bal.waitUntilReady(t)
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 200 {
 		t.Errorf("/readyz before the drain: got %+v, want 200", r)
 	}
@@ -144,7 +144,7 @@ func TestDrainByAdminPort(t *testing.T) {
 	}
 
 	// An upstream balancer keeps sending new clients until it notices the drain.
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	write(t, conn, "GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
 	got, err := io.ReadAll(conn)
 	if !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
@@ -156,7 +156,7 @@ func TestDrainByAdminPort(t *testing.T) {
 }
 
 // A drained backend stops receiving reads, but still receives writes as long as it is the leader.
-func TestDrainBackend(t *testing.T) {
+func TestDrainedBackendReceivesNoReads(t *testing.T) {
 	t.Parallel()
 	cfg := config()
 	cfg.Checks.PrimaryPath = "/primary"
@@ -175,54 +175,54 @@ func TestDrainBackend(t *testing.T) {
 		cfg.Backends = append(cfg.Backends, lb.Backend{ID: name, HTTP: startServer(t, server, nil)})
 	}
 
-	p := start(t, cfg)
-	p.settled(t, 3, "a")
-	c, drain := client(t), "http://"+p.AdminAddr()+"/drain"
-	get := func() reply { return do(t, c, "GET", p.url("/"), "") }
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "a")
+	c, drain := client(t), "http://"+bal.AdminAddr()+"/drain"
+	get := func() response { return do(t, c, "GET", bal.url("/"), "") }
 	eventually(t, "backend a to serve a read", func() bool { return get().body == "a" })
 
-	if r := do(t, c, "POST", drain+"?backend=a", ""); r.status != 202 || !strings.Contains(r.body, `"state":"drained"`) {
-		t.Errorf("drain a backend: got %+v, want 202 with state drained", r)
+	if resp := do(t, c, "POST", drain+"?backend=a", ""); resp.status != 202 || !strings.Contains(resp.body, `"state":"drained"`) {
+		t.Errorf("drain a backend: got %+v, want 202 with state drained", resp)
 	}
 	for range 6 {
-		if r := get(); r.body == "a" {
+		if resp := get(); resp.body == "a" {
 			t.Error("the drained backend served a read")
 		}
 	}
-	if r := do(t, c, "POST", p.url("/"), ""); r.body != "a" {
-		t.Errorf("write went to %q, want the drained leader a", r.body)
+	if resp := do(t, c, "POST", bal.url("/"), ""); resp.body != "a" {
+		t.Errorf("write went to %q, want the drained leader a", resp.body)
 	}
-	eventually(t, "the drained backend's connections to close", func() bool { return p.Status().Backends[0].Connections == 0 })
+	eventually(t, "the drained backend's connections to close", func() bool { return bal.Status().Backends[0].Connections == 0 })
 
 	for _, query := range []string{"?backend=", "?backend=d", "?backedn=b"} {
 		wantStatus(t, do(t, c, "POST", drain+query, ""), 404)
-		if p.Status().Draining {
+		if bal.Status().Draining {
 			t.Errorf("POST /drain%s drained the balancer itself", query)
 		}
 	}
 
-	if r := do(t, c, "DELETE", drain+"?backend=a", "", "Origin", "http://evil"); r.status != 403 {
-		t.Errorf("DELETE from a browser: got %+v, want 403", r)
+	if resp := do(t, c, "DELETE", drain+"?backend=a", "", "Origin", "http://evil"); resp.status != 403 {
+		t.Errorf("DELETE from a browser: got %+v, want 403", resp)
 	}
-	if r := do(t, c, "DELETE", drain+"?backend="+cfg.Backends[0].HTTP, ""); r.status != 202 {
-		t.Errorf("undraining the backend: got %+v, want 202", r)
+	if resp := do(t, c, "DELETE", drain+"?backend="+cfg.Backends[0].HTTP, ""); resp.status != 202 {
+		t.Errorf("undraining the backend: got %+v, want 202", resp)
 	}
 	eventually(t, "backend a to serve reads again", func() bool { return get().body == "a" })
 }
 
 func TestReloadKeepsConnections(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
+	nodes := startNodes(t)
 	for _, n := range nodes {
-		n.lead(1)
+		n.becomeLeader(1)
 	}
 	cfg := config(nodes[0])
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	conn := dial(t, p.Addr())
+	conn := dial(t, bal.Addr())
 	r := bufio.NewReader(conn)
-	ask := func() string {
+	put := func() string {
 		write(t, conn, "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 		resp, err := http.ReadResponse(r, nil)
 		if err != nil {
@@ -231,54 +231,54 @@ func TestReloadKeepsConnections(t *testing.T) {
 		defer resp.Body.Close()
 		return resp.Header.Get("Dengine-Node")
 	}
-	if got := ask(); got != "n1" {
+	if got := put(); got != "n1" {
 		t.Fatalf("before the reload: got %q, want n1", got)
 	}
 
 	next := config(nodes[1])
 	next.Limits.HeaderBytes = 2048
 	next.Checks.Interval = 20 * time.Millisecond
-	if err := p.Reload(next); err != nil {
+	if err := bal.Reload(next); err != nil {
 		t.Fatal(err)
 	}
-	p.settled(t, 1, "n2")
+	bal.waitForView(t, 1, "n2")
 
-	if got := ask(); got != "n2" {
+	if got := put(); got != "n2" {
 		t.Errorf("after the reload, on the same connection: got %q, want n2", got)
 	}
-	got := raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nA: "+strings.Repeat("a", 3000)+"\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nA: "+strings.Repeat("a", 3000)+"\r\n\r\n")
 	wantPrefix(t, "response to headers over the new limit", got, "HTTP/1.1 431")
 
-	for name, change := range map[string]func(*lb.Config){
+	for name, configure := range map[string]func(*lb.Config){
 		"listen":          func(c *lb.Config) { c.Listen = "127.0.0.1:1" },
 		"admin-listen":    func(c *lb.Config) { c.AdminListen = "127.0.0.1:1" },
 		"health interval": func(c *lb.Config) { c.Checks.Interval = 0 },
 		"open":            func(c *lb.Config) { c.AccessLog = filepath.Join(t.TempDir(), "no", "such") },
 	} {
 		bad := config(nodes[2])
-		change(&bad)
-		if err := p.Reload(bad); err == nil || !strings.Contains(err.Error(), name) {
+		configure(&bad)
+		if err := bal.Reload(bad); err == nil || !strings.Contains(err.Error(), name) {
 			t.Errorf("Reload: want an error containing %q, got %v", name, err)
 		}
 	}
-	if got := ask(); got != "n2" {
+	if got := put(); got != "n2" {
 		t.Errorf("after rejected reloads: got %q, want n2", got)
 	}
 }
 
 // To guard against DNS rebinding, both ports reject a Host header that is not in allowed-hosts.
-func TestForeignHost(t *testing.T) {
+func TestUnlistedHostIsRejected(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
+	n.becomeLeader(1)
 	cfg := config(n)
 	cfg.AllowedHosts = []string{"localhost"}
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	for _, addr := range []string{p.Addr(), p.AdminAddr()} {
+	for _, addr := range []string{bal.Addr(), bal.AdminAddr()} {
 		for host, want := range map[string]string{"localhost": "HTTP/1.1 200", "evil.example": "HTTP/1.1 403"} {
-			got := raw(t, addr, "GET /status HTTP/1.1\r\nConnection: close\r\nHost: "+host+"\r\n\r\n")
+			got := sendRaw(t, addr, "GET /status HTTP/1.1\r\nConnection: close\r\nHost: "+host+"\r\n\r\n")
 			if !strings.HasPrefix(got, want) {
 				t.Errorf("%s with Host %s: %q, want %s", addr, host, got, want)
 			}
@@ -286,11 +286,11 @@ func TestForeignHost(t *testing.T) {
 	}
 }
 
-func TestAccessLog(t *testing.T) {
+func TestAccessLogRecordsRequestsAndRotates(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
-	n.answer(func(ctx *fasthttp.RequestCtx) {
+	n.becomeLeader(1)
+	n.setHandler(func(ctx *fasthttp.RequestCtx) {
 		if string(ctx.Path()) == "/bad" {
 			ctx.SetStatusCode(500)
 		}
@@ -300,14 +300,14 @@ func TestAccessLog(t *testing.T) {
 	cfg := config(n)
 	path := filepath.Join(t.TempDir(), "access.log")
 	cfg.AccessLog = path
-	p := start(t, cfg)
-	p.settled(t, 1, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
 	c := client(t)
 	for range 2 {
-		do(t, c, "PUT", p.url("/kv/a?x=1"), "x")
+		do(t, c, "PUT", bal.url("/kv/a?x=1"), "x")
 	}
-	do(t, c, "GET", p.url("/bad"), "")
+	do(t, c, "GET", bal.url("/bad"), "")
 
 	var lines [][]byte
 	eventually(t, "three access log entries", func() bool {
@@ -349,30 +349,30 @@ func TestAccessLog(t *testing.T) {
 	if err := os.Rename(path, path+".1"); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.Reload(cfg); err != nil {
+	if err := bal.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
-	do(t, c, "GET", p.url("/bad"), "")
+	do(t, c, "GET", bal.url("/bad"), "")
 	eventually(t, "a line in the new file", func() bool {
 		b, err := os.ReadFile(path)
 		return err == nil && bytes.Contains(b, []byte("/bad"))
 	})
 }
 
-func TestAdmin(t *testing.T) {
+func TestAdminPortServesStatusAndMetrics(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
-	nodes[0].lead(7)
+	nodes := startNodes(t)
+	nodes[0].becomeLeader(7)
 	cfg := config(nodes...)
 	cfg.Version = "v1.2.3"
-	p := start(t, cfg)
-	p.settled(t, 3, "n1")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "n1")
 
 	c := client(t)
-	do(t, c, "PUT", p.url("/kv/a"), "x")
-	do(t, c, "GET", p.url("/kv/a"), "")
+	do(t, c, "PUT", bal.url("/kv/a"), "x")
+	do(t, c, "GET", bal.url("/kv/a"), "")
 
-	admin := "http://" + p.AdminAddr()
+	admin := "http://" + bal.AdminAddr()
 	var s lb.Status
 	if err := json.Unmarshal([]byte(do(t, c, "GET", admin+"/status", "").body), &s); err != nil {
 		t.Fatal(err)
@@ -435,13 +435,13 @@ func TestAdmin(t *testing.T) {
 	wantHeader(t, resp, "Allow", "GET, HEAD, OPTIONS")
 }
 
-func TestValidateNamesTheField(t *testing.T) {
+func TestValidateIdentifiesInvalidField(t *testing.T) {
 	t.Parallel()
 	if err := lb.DefaultConfig().Validate(); err != nil {
 		t.Fatalf("default configuration is invalid: %v", err)
 	}
 
-	for want, change := range map[string]func(*lb.Config){
+	for want, configure := range map[string]func(*lb.Config){
 		`listen "x"`:                       func(c *lb.Config) { c.Listen = "x" },
 		`admin-listen "x:99999"`:           func(c *lb.Config) { c.AdminListen = "x:99999" },
 		"backends: at least one is":        func(c *lb.Config) { c.Backends = nil },
@@ -456,7 +456,7 @@ func TestValidateNamesTheField(t *testing.T) {
 		"max header bytes":                 func(c *lb.Config) { c.Limits.HeaderBytes = 0 },
 	} {
 		cfg := lb.DefaultConfig()
-		change(&cfg)
+		configure(&cfg)
 		if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Validate() = %v, want an error containing %q", err, want)
 		}
@@ -469,12 +469,12 @@ func TestNewClosesItsPortsAfterAnError(t *testing.T) {
 	cfg := config(startNode(t, "n1"))
 	cfg.Listen = harness.FreePorts(t, 1)[0]
 	cfg.AdminListen = taken.Addr().String()
-	if _, err := lb.New(cfg, nolog{}.zap()); err == nil || !strings.Contains(err.Error(), "listen for operators") {
+	if _, err := lb.New(cfg, nopLogger{}.zap()); err == nil || !strings.Contains(err.Error(), "listen for operators") {
 		t.Errorf("New with the admin port in use = %v, want a \"listen for operators\" error", err)
 	}
 
 	cfg.AdminListen = "127.0.0.1:0"
-	b, err := lb.New(cfg, nolog{}.zap())
+	b, err := lb.New(cfg, nopLogger{}.zap())
 	if err != nil {
 		t.Fatal(err)
 	}

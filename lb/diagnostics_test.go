@@ -24,74 +24,74 @@ import (
 )
 
 // startWithLogs is like startBalancer but also captures the balancer's log.
-func logged(t *testing.T, cfg lb.Config) (*proxy, *observer.ObservedLogs) {
+func startWithLogs(t *testing.T, cfg lb.Config) (*testBalancer, *observer.ObservedLogs) {
 	t.Helper()
 	core, logs := observer.New(zap.InfoLevel)
 	b, err := lb.New(cfg, zap.New(core))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return run(t, b), logs
+	return runBalancer(t, b), logs
 }
 
 // Both the log and /status explain why a backend is out of rotation.
-func TestBackendThatIsLeftOutHasAReason(t *testing.T) {
+func TestDownBackendReportsReason(t *testing.T) {
 	t.Parallel()
 	login := startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("Location", "/login")
 		ctx.SetStatusCode(302)
 	}}, nil)
 	closed := harness.FreePorts(t, 1)[0]
-	cfg := foreign(t, login)
+	cfg := serviceConfig(t, login)
 	cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: login, Health: login}, lb.Backend{HTTP: closed, Health: closed})[1:]
 	cfg.Checks.PrimaryPath, cfg.Checks.ReplicaPath, cfg.Checks.Interval = "/health", "", 5*time.Millisecond
-	p, logs := logged(t, cfg)
+	bal, logs := startWithLogs(t, cfg)
 
 	want := map[string]string{login: `/health returned 302 to "/login"`, closed: "connection refused"}
 	eventually(t, "both backends to be checked", func() bool {
-		return !slices.ContainsFunc(p.Status().Backends, func(be lb.BackendStatus) bool { return be.State == "unchecked" })
+		return !slices.ContainsFunc(bal.Status().Backends, func(be lb.BackendStatus) bool { return be.State == "unchecked" })
 	})
-	since := p.Status().Backends[0].Since
+	since := bal.Status().Backends[0].Since
 	checked := time.Now()
 	eventually(t, "more checks", func() bool { return time.Since(checked) > 20*cfg.Checks.Interval })
 
-	for _, be := range p.Status().Backends {
+	for _, be := range bal.Status().Backends {
 		wantState(t, be, "down", want[be.HTTP])
 		lines := logs.FilterMessage("backend is out of rotation").FilterField(zap.String("http", be.HTTP)).All()
 		if len(lines) != 1 || lines[0].ContextMap()["reason"] != be.Reason {
 			t.Errorf("%s: logged %v, want one entry with reason %q", be.HTTP, lines, be.Reason)
 		}
 	}
-	if got := p.Status().Backends[0].Since; !got.Equal(since) || since.IsZero() {
+	if got := bal.Status().Backends[0].Since; !got.Equal(since) || since.IsZero() {
 		t.Errorf("Since was %v and is now %v, want the same non-zero time", since, got)
 	}
 }
 
 // If the response headers are too large, the request is not retried and the error mentions the
 // relevant flag.
-func TestResponseWithALongHead(t *testing.T) {
+func TestOversizedResponseHeadersAreRejected(t *testing.T) {
 	t.Parallel()
-	var asked atomic.Int64
+	var attempts atomic.Int64
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
 			if _, _, err := readRequest(r); err != nil {
 				return
 			}
-			asked.Add(1)
+			attempts.Add(1)
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nSet-Cookie: a="+strings.Repeat("x", 17_000)+"\r\nContent-Length: 0\r\n\r\n")
 		}
 	})
 
-	cfg := foreign(t, addr)
+	cfg := serviceConfig(t, addr)
 	cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: strings.Replace(addr, "127.0.0.1", "localhost", 1), Health: alwaysPrimary(t)})
-	p, logs := logged(t, cfg)
-	eventually(t, "both backends to be ready", func() bool { s := p.Status(); return s.Backends[0].Ready && s.Backends[1].Ready })
+	bal, logs := startWithLogs(t, cfg)
+	eventually(t, "both backends to be ready", func() bool { s := bal.Status(); return s.Backends[0].Ready && s.Backends[1].Ready })
 
 	for i := range 5 {
-		r := do(t, client(t), "GET", p.url("/"), "")
+		r := do(t, client(t), "GET", bal.url("/"), "")
 		wantError(t, r, 502, "backend_header_too_large")
 		wantBodyContains(t, r, "--max-header limit of 16384 bytes")
-		if n := asked.Load(); n != int64(i+1) {
+		if n := attempts.Load(); n != int64(i+1) {
 			t.Errorf("%d requests were executed %d times, want once each", i+1, n)
 		}
 	}
@@ -102,22 +102,22 @@ func TestResponseWithALongHead(t *testing.T) {
 }
 
 // Balancer errors describe the cause and, if a limit was hit, mention the flag that controls it.
-func TestErrorsNameTheirCause(t *testing.T) {
+func TestErrorsExplainTheirCause(t *testing.T) {
 	t.Parallel()
-	answer := func(said string) func(net.Conn) { return func(c net.Conn) { _, _ = io.WriteString(c, said) } }
+	respond := func(payload string) func(net.Conn) { return func(c net.Conn) { _, _ = io.WriteString(c, payload) } }
 	for name, c := range map[string]struct {
-		backend func(net.Conn)
-		change  func(*lb.Config)
-		status  int
-		want    string
+		backend   func(net.Conn)
+		configure func(*lb.Config)
+		status    int
+		want      string
 	}{
 		"closes": {func(net.Conn) {}, nil, 502, "closed the connection before its response was complete"},
 		"resets": {func(c net.Conn) { _ = c.(*net.TCPConn).SetLinger(0) }, nil, 502, "reset the connection"},
 		"truncated body": {
-			answer("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab"), nil,
+			respond("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab"), nil,
 			502, "closed the connection before its response was complete",
 		},
-		"not HTTP": {answer("SSH-2.0-OpenSSH_9\r\n\r\n"), nil, 502, "response is not valid HTTP/1.1: status line"},
+		"not HTTP": {respond("SSH-2.0-OpenSSH_9\r\n\r\n"), nil, 502, "response is not valid HTTP/1.1: status line"},
 		"too slow": {
 			func(c net.Conn) { _, _ = c.Read(make([]byte, 1)) },
 			func(cfg *lb.Config) { cfg.BackendTimeout = 300 * time.Millisecond },
@@ -140,31 +140,31 @@ func TestErrorsNameTheirCause(t *testing.T) {
 					})
 				}
 
-				cfg := foreign(t, addr)
-				if c.change != nil {
-					c.change(&cfg)
+				cfg := serviceConfig(t, addr)
+				if c.configure != nil {
+					c.configure(&cfg)
 				}
-				p, logs := logged(t, cfg)
-				p.settled(t, 1, addr)
+				bal, logs := startWithLogs(t, cfg)
+				bal.waitForView(t, 1, addr)
 
-				r := do(t, client(t), method, p.url("/"), "")
+				r := do(t, client(t), method, bal.url("/"), "")
 				if r.status != c.status || !strings.Contains(r.body, c.want) {
 					t.Errorf("%s: got %d %s, want %d with %q", method, r.status, r.body, c.status, c.want)
 				}
-				said := logs.FilterMessage("requests are failing").All()
-				if len(said) != 1 || !strings.Contains(fmt.Sprint(said[0].ContextMap()["cause"]), c.want) {
-					t.Errorf("logged %v, want one entry with cause %q", said, c.want)
+				payload := logs.FilterMessage("requests are failing").All()
+				if len(payload) != 1 || !strings.Contains(fmt.Sprint(payload[0].ContextMap()["cause"]), c.want) {
+					t.Errorf("logged %v, want one entry with cause %q", payload, c.want)
 				}
 			})
 		}
 	}
 }
 
-func TestOtherProblemsAreLogged(t *testing.T) {
+func TestTruncatedResponseAndMissingAddressAreLogged(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.lead(1)
-	n.set(func(r *healthcheck.Report) {
+	n.becomeLeader(1)
+	n.update(func(r *healthcheck.Report) {
 		r.Members = []healthcheck.Member{{ID: "n1", HTTP: n.http, Health: n.health}, {ID: "n2", Health: "127.0.0.1:1"}}
 	})
 	cfg := config(n)
@@ -175,22 +175,22 @@ func TestOtherProblemsAreLogged(t *testing.T) {
 	})
 
 	cfg.AccessLog = filepath.Join(t.TempDir(), "access")
-	p, logs := logged(t, cfg)
-	p.settled(t, 1, "n1")
+	bal, logs := startWithLogs(t, cfg)
+	bal.waitForView(t, 1, "n1")
 
-	if _, err := try(client(t), "GET", p.url("/"), ""); err == nil {
+	if _, err := tryDo(client(t), "GET", bal.url("/"), ""); err == nil {
 		t.Error("reading a truncated response succeeded, want an error")
 	}
-	const why = "the backend closed the connection before its response was complete"
+	const reason = "the backend closed the connection before its response was complete"
 	eventually(t, "the truncated response to be logged", func() bool {
 		access, err := os.ReadFile(cfg.AccessLog)
-		return err == nil && strings.Contains(string(access), "broken: "+why)
+		return err == nil && strings.Contains(string(access), "broken: "+reason)
 	})
-	if lines := logs.FilterField(zap.String("cause", why)).Len(); lines != 1 {
+	if lines := logs.FilterField(zap.String("cause", reason)).Len(); lines != 1 {
 		t.Errorf("the cause was logged %d times, want 1", lines)
 	}
 
-	n.set(func(*healthcheck.Report) {}) // an identical report must not be logged again
+	n.update(func(*healthcheck.Report) {}) // an identical report must not be logged again
 	eventually(t, "the member to be logged", func() bool { return logs.FilterField(zap.String("member", "n2")).Len() > 0 })
 	if lines := logs.FilterField(zap.String("member", "n2")).Len(); lines != 1 {
 		t.Errorf("member n2 was logged %d times, want 1", lines)
@@ -199,32 +199,32 @@ func TestOtherProblemsAreLogged(t *testing.T) {
 
 // A backend aborts its response when the request is aborted, so both sides fail. The log should
 // blame the one that failed first.
-func TestBrokenEchoNamesItsCause(t *testing.T) {
+func TestBrokenStreamLogsWhichSideFailed(t *testing.T) {
 	t.Parallel()
-	for why, isClientFirst := range map[string]bool{"the client did not send the whole request": true, "the backend ": false} {
-		t.Run(why, func(t *testing.T) {
+	for reason, clientFirst := range map[string]bool{"the client did not send the whole request": true, "the backend ": false} {
+		t.Run(reason, func(t *testing.T) {
 			t.Parallel()
 			n := startNode(t, "n1")
-			n.lead(1)
+			n.becomeLeader(1)
 			cfg := config(n)
-			hasBegun := make(chan struct{})
+			started := make(chan struct{})
 			cfg.Backends[0].HTTP = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 				request, err := http.ReadRequest(r)
 				if err != nil || request.URL.Path != "/echo" {
 					return
 				}
 				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
-				<-hasBegun
-				if isClientFirst {
+				<-started
+				if clientFirst {
 					_, _ = io.Copy(io.Discard, request.Body)
 				}
 			})
 
 			cfg.AccessLog = filepath.Join(t.TempDir(), "access")
-			p, logs := logged(t, cfg)
-			p.settled(t, 1, "n1")
+			bal, logs := startWithLogs(t, cfg)
+			bal.waitForView(t, 1, "n1")
 
-			c, err := net.Dial("tcp", strings.TrimPrefix(p.url(""), "http://"))
+			c, err := net.Dial("tcp", strings.TrimPrefix(bal.url(""), "http://"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -232,12 +232,12 @@ func TestBrokenEchoNamesItsCause(t *testing.T) {
 			_ = c.SetDeadline(time.Now().Add(time.Minute))
 			_, _ = io.WriteString(c, "POST /echo HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
 			_, err = http.ReadResponse(bufio.NewReader(c), nil)
-			close(hasBegun)
+			close(started)
 			if err != nil {
 				t.Fatal(err)
 			}
 
-			if isClientFirst {
+			if clientFirst {
 				_ = c.Close()
 			}
 
@@ -246,11 +246,11 @@ func TestBrokenEchoNamesItsCause(t *testing.T) {
 				access, _ = os.ReadFile(cfg.AccessLog)
 				return strings.Contains(string(access), "broken: ")
 			})
-			if !strings.Contains(string(access), "broken: "+why) {
-				t.Errorf("access log = %s, want cause %q", access, why)
+			if !strings.Contains(string(access), "broken: "+reason) {
+				t.Errorf("access log = %s, want cause %q", access, reason)
 			}
-			if isLogged := logs.FilterField(zap.String("code", "response_incomplete")).Len() > 0; isLogged == isClientFirst {
-				t.Errorf("response_incomplete logged = %v, want %v", isLogged, !isClientFirst)
+			if logged := logs.FilterField(zap.String("code", "response_incomplete")).Len() > 0; logged == clientFirst {
+				t.Errorf("response_incomplete logged = %v, want %v", logged, !clientFirst)
 			}
 		})
 	}
@@ -258,29 +258,29 @@ func TestBrokenEchoNamesItsCause(t *testing.T) {
 
 // A firewall may let health checks through but drop connections to the HTTP port. Reads should then
 // avoid that backend, and write errors should identify the unreachable leader.
-func TestBackendWithoutConnections(t *testing.T) {
+func TestUnreachableBackendIsAvoidedAndReported(t *testing.T) {
 	t.Parallel()
-	k := startKeepers(t)
-	cfg := config(k.nodes...)
+	dc := startDedupCluster(t)
+	cfg := config(dc.nodes...)
 	lb.Tune(&cfg).Discover, cfg.ConnectTimeout, cfg.HoldTimeout = false, 50*time.Millisecond, time.Second
-	cfg.Backends[0].HTTP, cfg.Backends[1].HTTP = silentPort(t), silentPort(t)
-	p := start(t, cfg)
-	p.settled(t, len(k.nodes), "n1")
+	cfg.Backends[0].HTTP, cfg.Backends[1].HTTP = blackholePort(t), blackholePort(t)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, len(dc.nodes), "n1")
 
 	c := client(t)
 	eventually(t, "reads to avoid n2", func() bool {
-		do(t, c, "GET", p.url("/kv/a"), "")
-		state := p.Status().Backends[1].State
+		do(t, c, "GET", bal.url("/kv/a"), "")
+		state := bal.Status().Backends[1].State
 		return state == "hangs" || state == "down" // "down" once the port check has also timed out
 	})
 
-	resp := do(t, c, "PUT", p.url("/kv/a"), "x")
+	resp := do(t, c, "PUT", bal.url("/kv/a"), "x")
 	wantCode(t, resp, "no_leader")
 	wantBodyContains(t, resp, "leader n1 at "+cfg.Backends[0].HTTP)
 }
 
 // blackholePort returns an address on which dials hang because the accept queue is full.
-func silentPort(t testing.TB) string {
+func blackholePort(t testing.TB) string {
 	t.Helper()
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -311,10 +311,10 @@ func silentPort(t testing.TB) string {
 
 // With a custom primary path, the balancer cannot tell at startup that the backends are dengine
 // nodes. It has to report the mistake once it has checked them.
-func TestNodesWithAnotherPrimaryPath(t *testing.T) {
+func TestCustomPrimaryPathOnNodesIsReported(t *testing.T) {
 	t.Parallel()
-	cfg := config(cluster(t)...)
+	cfg := config(startNodes(t)...)
 	cfg.Checks.PrimaryPath = "/leader"
-	p := start(t, cfg)
-	eventually(t, "the advice to remove --primary-path", func() bool { return strings.Contains(p.Status().Backends[0].Reason, "remove --primary-path") })
+	bal := startBalancer(t, cfg)
+	eventually(t, "the advice to remove --primary-path", func() bool { return strings.Contains(bal.Status().Backends[0].Reason, "remove --primary-path") })
 }

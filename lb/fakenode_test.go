@@ -15,32 +15,32 @@ import (
 )
 
 // A fakeNode simulates a dengine node's health and HTTP ports.
-type node struct {
+type fakeNode struct {
 	id     string
 	http   string
 	health string
 	hits   atomic.Int64
 	writes atomic.Int64
 	// blocked makes the HTTP port close connections without responding.
-	isBlocked atomic.Bool
+	blocked atomic.Bool
 
 	mu      sync.Mutex
 	report  healthcheck.Report
 	changed chan struct{}
 	epoch   int
-	handle  fasthttp.RequestHandler
+	handler fasthttp.RequestHandler
 	server  *fasthttp.Server
 	muxes   int  // number of muxes opened so far
-	alone   bool // reject mux upgrades
+	noMux   bool // reject mux upgrades
 }
 
-func (n *node) Report() healthcheck.Report {
+func (n *fakeNode) Report() healthcheck.Report {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.report
 }
 
-func (n *node) Changed(epoch string) <-chan struct{} {
+func (n *fakeNode) Changed(epoch string) <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if epoch != n.report.Epoch {
@@ -52,7 +52,7 @@ func (n *node) Changed(epoch string) <-chan struct{} {
 }
 
 // update modifies the node's health report and wakes any long polls on /primary.
-func (n *node) set(change func(*healthcheck.Report)) {
+func (n *fakeNode) update(change func(*healthcheck.Report)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change(&n.report)
@@ -62,42 +62,42 @@ func (n *node) set(change func(*healthcheck.Report)) {
 	n.changed = make(chan struct{})
 }
 
-func (n *node) lead(term uint64) {
-	n.set(func(r *healthcheck.Report) {
+func (n *fakeNode) becomeLeader(term uint64) {
+	n.update(func(r *healthcheck.Report) {
 		r.Role, r.Term, r.Primary, r.Replica, r.Following, r.Ready = healthcheck.RoleLeader, term, true, false, false, true
 	})
 }
 
-func (n *node) follow(term uint64) {
-	n.set(func(r *healthcheck.Report) {
+func (n *fakeNode) becomeFollower(term uint64) {
+	n.update(func(r *healthcheck.Report) {
 		r.Role, r.Term, r.Primary, r.Replica, r.Following, r.Ready = healthcheck.RoleFollower, term, false, true, true, true
 	})
 }
 
 // withLock calls f with n.mu held.
-func (n *node) locked(f func()) {
+func (n *fakeNode) withLock(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
 }
 
 // setHandler sets the handler for the HTTP port. If h is nil, the node responds with its id.
-func (n *node) answer(h fasthttp.RequestHandler) {
+func (n *fakeNode) setHandler(h fasthttp.RequestHandler) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.handle = h
+	n.handler = h
 }
 
-func (n *node) serve(ctx *fasthttp.RequestCtx) {
-	if n.isBlocked.Load() {
-		n.end(ctx)
+func (n *fakeNode) serve(ctx *fasthttp.RequestCtx) {
+	if n.blocked.Load() {
+		n.closeConn(ctx)
 		return
 	}
 	isPortCheck := string(ctx.Path()) == healthcheck.PathPrimary && string(ctx.UserAgent()) == "dengine-lb"
 	if isPortCheck {
 		return
 	}
-	if string(ctx.Path()) == "/dengine/mux" && n.mux(ctx) {
+	if string(ctx.Path()) == "/dengine/mux" && n.tryUpgrade(ctx) {
 		return
 	}
 
@@ -108,7 +108,7 @@ func (n *node) serve(ctx *fasthttp.RequestCtx) {
 	}
 
 	n.mu.Lock()
-	h := n.handle
+	h := n.handler
 	n.mu.Unlock()
 	ctx.Response.Header.Set("Dengine-Node", n.id)
 	if h != nil {
@@ -119,10 +119,10 @@ func (n *node) serve(ctx *fasthttp.RequestCtx) {
 }
 
 // tryUpgrade upgrades the connection to a mux if requested, and reports whether it did.
-func (n *node) mux(ctx *fasthttp.RequestCtx) bool {
+func (n *fakeNode) tryUpgrade(ctx *fasthttp.RequestCtx) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.alone || string(ctx.Request.Header.Peek("Upgrade")) != protocol.Mux {
+	if n.noMux || string(ctx.Request.Header.Peek("Upgrade")) != protocol.Mux {
 		return false
 	}
 
@@ -130,18 +130,18 @@ func (n *node) mux(ctx *fasthttp.RequestCtx) bool {
 	ctx.Response.Header.Set("Connection", "Upgrade")
 	ctx.Response.Header.Set("Upgrade", protocol.Mux)
 	ctx.Hijack(func(c net.Conn) {
-		own := c.(interface{ UnsafeConn() net.Conn }).UnsafeConn() // Close is a no-op on the hijacked wrapper
+		conn := c.(interface{ UnsafeConn() net.Conn }).UnsafeConn() // Close is a no-op on the hijacked wrapper
 		n.mu.Lock()
 		n.muxes++
 		n.mu.Unlock()
-		n.serveMux(own)
+		n.serveMux(conn)
 	})
 	return true
 }
 
 // serveMux handles each muxed request in a separate goroutine so that tests can delay requests
 // individually.
-func (n *node) serveMux(c net.Conn) {
+func (n *fakeNode) serveMux(c net.Conn) {
 	frames := protocol.NewFrameReader(c)
 	for {
 		stream, request, err := protocol.ReadFrame(frames)
@@ -154,15 +154,15 @@ func (n *node) serveMux(c net.Conn) {
 }
 
 // serveFrame handles one muxed request and returns the serialised response.
-func (n *node) serveFrame(over net.Conn, request []byte) []byte {
+func (n *fakeNode) serveFrame(conn net.Conn, request []byte) []byte {
 	var ctx fasthttp.RequestCtx
-	ctx.Init2(over, nolog{}, false)
+	ctx.Init2(conn, nopLogger{}, false)
 	ctx.Request.Header.DisableNormalizing()
 	if err := ctx.Request.Read(bufio.NewReaderSize(bytes.NewReader(request), len(request))); err != nil {
 		panic(err) // the balancer should never send an invalid request
 	}
 
-	ctx.SetUserValue(muxedConn, over)
+	ctx.SetUserValue(muxConnKey, conn)
 	n.serve(&ctx)
 	b := new(bytes.Buffer)
 	_, _ = ctx.Response.WriteTo(b) // writing to a bytes.Buffer cannot fail
@@ -170,19 +170,19 @@ func (n *node) serveFrame(over net.Conn, request []byte) []byte {
 }
 
 // muxConnKey is the user value key under which a muxed request's connection is stored.
-const muxedConn = "muxed"
+const muxConnKey = "muxed"
 
-func isMuxed(ctx *fasthttp.RequestCtx) bool { return ctx.UserValue(muxedConn) != nil }
+func isMuxed(ctx *fasthttp.RequestCtx) bool { return ctx.UserValue(muxConnKey) != nil }
 
 // closeConn closes the request's connection. For a mux, this aborts every request on it.
-func (n *node) end(ctx *fasthttp.RequestCtx) { _ = ctx.Conn().Close() }
+func (n *fakeNode) closeConn(ctx *fasthttp.RequestCtx) { _ = ctx.Conn().Close() }
 
 // startNode starts a fake node as a follower in term 1.
-func startNode(t testing.TB, id string) *node {
+func startNode(t testing.TB, id string) *fakeNode {
 	t.Helper()
-	n := &node{id: id, changed: make(chan struct{})}
+	n := &fakeNode{id: id, changed: make(chan struct{})}
 	n.report.ID = id
-	n.follow(1)
+	n.becomeFollower(1)
 
 	done := make(chan struct{})
 	h := &healthcheck.Handler{Source: n, Done: done}

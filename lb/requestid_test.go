@@ -14,51 +14,51 @@ import (
 
 // The client and the backend see the same request id. A missing or invalid id is replaced with a
 // generated one.
-func TestRequestHasOneID(t *testing.T) {
+func TestClientAndBackendSeeSameRequestID(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.answer(func(ctx *fasthttp.RequestCtx) {
+	n.setHandler(func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("X-Request-Id", "the backend's own")
 		ctx.SetBody(ctx.Request.Header.Peek("X-Request-Id"))
 	})
-	p := start(t, config(n))
-	p.settled(t, 1, "")
+	bal := startBalancer(t, config(n))
+	bal.waitForView(t, 1, "")
 
 	c := client(t)
-	made := make(map[string]bool)
+	seen := make(map[string]bool)
 	for _, given := range []string{"", "abc-123", strings.Repeat("a", 128), strings.Repeat("a", 129), `"x"`, "a b", "", "abc-123"} {
-		r := do(t, c, "GET", p.url("/kv/a"), "", "X-Request-Id", given, "Traceparent", "00-1-2-01")
-		if ids := r.header["X-Request-Id"]; !slices.Equal(ids, []string{r.body}) {
-			t.Errorf("id %q: client received %q, want the backend's id %q", given, ids, r.body)
+		resp := do(t, c, "GET", bal.url("/kv/a"), "", "X-Request-Id", given, "Traceparent", "00-1-2-01")
+		if ids := resp.header["X-Request-Id"]; !slices.Equal(ids, []string{resp.body}) {
+			t.Errorf("id %q: client received %q, want the backend's id %q", given, ids, resp.body)
 		}
 
 		switch valid := given == "abc-123" || len(given) == 128; {
 		case valid:
-			wantEqual(t, "forwarded id", r.body, given)
-		case r.body == given:
+			wantEqual(t, "forwarded id", resp.body, given)
+		case resp.body == given:
 			t.Errorf("invalid id %q was forwarded, want a generated one", given)
-		case len(r.body) != 16:
-			t.Errorf("id %q: generated %q, want 16 characters", given, r.body)
-		case made[r.body]:
-			t.Errorf("id %q: generated duplicate id %q", given, r.body)
+		case len(resp.body) != 16:
+			t.Errorf("id %q: generated %q, want 16 characters", given, resp.body)
+		case seen[resp.body]:
+			t.Errorf("id %q: generated duplicate id %q", given, resp.body)
 		}
-		made[r.body] = true
+		seen[resp.body] = true
 	}
 }
 
-func TestAccessLogHasFailedAttempts(t *testing.T) {
+func TestAccessLogListsFailedAttempts(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t)
-	nodes[0].answer(func(ctx *fasthttp.RequestCtx) { nodes[0].end(ctx) })
+	nodes := startNodes(t)
+	nodes[0].setHandler(func(ctx *fasthttp.RequestCtx) { nodes[0].closeConn(ctx) })
 	cfg := config(nodes...)
 	path := filepath.Join(t.TempDir(), "access.log")
 	cfg.AccessLog = path
-	p := start(t, cfg)
-	p.settled(t, 3, "")
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 3, "")
 
 	c := client(t)
 	for range 3 {
-		do(t, c, "GET", p.url("/kv/a"), "", "X-Request-Id", "mine", "Traceparent", "00-1-2-01")
+		do(t, c, "GET", bal.url("/kv/a"), "", "X-Request-Id", "mine", "Traceparent", "00-1-2-01")
 	}
 
 	eventually(t, "the failed attempt to be logged", func() bool {

@@ -8,13 +8,13 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-// validateEffects returns an error if a setting has no effect given the other settings. A setting
+// rejectUnusedSettings returns an error if a setting has no effect given the other settings. A setting
 // at its default value counts as unset, so that the output of --check is a valid configuration.
-func (c *Config) validateEffects() error {
+func (c *Config) rejectUnusedSettings() error {
 	defaults := DefaultConfig()
-	lacksHealth := func(be Backend) bool { return be.Health == "" }
+	missingHealth := func(be Backend) bool { return be.Health == "" }
 	switch {
-	case c.HealthPort != 0 && !slices.ContainsFunc(c.Backends, lacksHealth):
+	case c.HealthPort != 0 && !slices.ContainsFunc(c.Backends, missingHealth):
 		return errors.New("health-port has no effect because every backend sets health=; remove one or the other")
 	case c.ListenReplicas != "" && !c.TCP:
 		return errors.New("listen-replicas has no effect without tcp; remove it or set tcp")
@@ -27,7 +27,7 @@ func (c *Config) validateEffects() error {
 			"let the database handle TLS, and set tls to off if certs is only for health ports")
 	}
 
-	for name, isSet := range map[string]bool{
+	for name, set := range map[string]bool{
 		"read-path":       len(c.ReadPaths) > 0,
 		"trusted-proxies": len(c.TrustedProxies) > 0,
 		"max-header":      c.Limits.HeaderBytes != defaults.Limits.HeaderBytes,
@@ -36,7 +36,7 @@ func (c *Config) validateEffects() error {
 		"backend-timeout": c.BackendTimeout != defaults.BackendTimeout,
 		"access-log":      c.AccessLog != AccessLogOff,
 	} {
-		if isSet {
+		if set {
 			return fmt.Errorf("%s has no effect with tcp, which only forwards bytes to a database's primary and replicas; remove it", name)
 		}
 	}

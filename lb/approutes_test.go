@@ -1,0 +1,178 @@
+package lb_test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/valyala/fasthttp"
+)
+
+// Unless the nodes report that they have routes, writes outside the node API carry no sequence
+// number. If the response is lost, the write is not retried and its outcome is unknown.
+func TestWritesOutsideAPIAreNotReplayed(t *testing.T) {
+	t.Parallel()
+	for _, request := range []string{"POST /order", "POST /kv/a/%2e%2e/..%2forder"} {
+		t.Run(request, func(t *testing.T) {
+			t.Parallel()
+			dc := startDedupCluster(t)
+			bal := dc.startBalancer(t, config(dc.nodes...))
+			dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				dc.elect(dc.nodes[1], 3)
+				return hangUp(ctx)
+			}})
+
+			got := sendRaw(t, bal.Addr(), request+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx")
+			if !strings.HasPrefix(got, "HTTP/1.1 502") || !strings.Contains(got, "Dengine-Outcome: unknown") {
+				t.Errorf("route write: got %q, want 502 with outcome unknown", got)
+			}
+
+			bal.waitForView(t, 3, "n2")
+			dc.checkExecutedOnce(t, "/order", 1)
+			dc.withLock(func() { wantEqual(t, "attempts without a sequence number", dc.unnumbered["/order"], 1) })
+		})
+	}
+}
+
+// Route requests must not use a mux, because muxes serve only the node API.
+func TestRoutesDoNotUseMux(t *testing.T) {
+	t.Parallel()
+	dc := startDedupCluster(t)
+	for _, n := range dc.nodes {
+		n.setHandler(func(ctx *fasthttp.RequestCtx) {
+			if isMuxed(ctx) && !strings.HasPrefix(string(ctx.Path()), "/kv") {
+				ctx.SetStatusCode(404)
+				return
+			}
+			dc.serve(n, ctx)
+		})
+	}
+
+	bal := dc.startBalancer(t, config(dc.nodes...))
+	startWriters(t, bal, 16)
+	bal.waitForMuxedWrites(t, 1)
+
+	var wg sync.WaitGroup
+	for i := range 16 {
+		c := client(t)
+		wg.Go(func() {
+			for n := range 25 {
+				path := fmt.Sprintf("/order/%d-%d", i, n)
+				checkEchoesPath(t, c, bal, "POST", path, "x")
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// A newly elected leader receives API writes immediately, but route writes are held until it
+// reports that it is accepting writes.
+func TestRouteWritesWaitUntilLeaderIsReady(t *testing.T) {
+	t.Parallel()
+	dc := startDedupCluster(t)
+	next := dc.nodes[1]
+	next.setHandler(func(ctx *fasthttp.RequestCtx) {
+		ctx.Response.Header.SetBytesV("Dengine-Sequence", ctx.Request.Header.Peek("Dengine-Sequence"))
+		ctx.SetBodyString(next.id + string(ctx.Path()))
+	})
+	bal := dc.startBalancer(t, config(dc.nodes...))
+
+	dc.nodes[0].becomeFollower(3)
+	next.update(func(r *healthcheck.Report) {
+		r.Role, r.Term, r.Primary, r.Replica, r.Following, r.Ready = healthcheck.RoleLeader, 3, false, false, false, false
+	})
+	bal.waitForView(t, 2, "n2")
+
+	order := doAsync(client(t), "POST", bal.url("/order"), "x")
+	eventually(t, "the request to wait", func() bool { return bal.Status().Held.Now == 1 })
+	if r := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); r.body != "n2/kv/a" {
+		t.Errorf("write to the API: got %+v, want body n2/kv/a", r)
+	}
+
+	next.becomeLeader(3)
+	wantBody(t, await(t, order), "n2/order")
+}
+
+// startWithRoutes starts a cluster whose nodes report that they have routes, and a balancer in
+// front of it.
+func startWithRoutes(t *testing.T) (*dedupCluster, *testBalancer) {
+	t.Helper()
+	dc := startDedupCluster(t)
+	for _, n := range dc.nodes {
+		n.update(func(r *healthcheck.Report) { r.Routes = true })
+	}
+	return dc, dc.startBalancer(t, config(dc.nodes...))
+}
+
+// A route write is replayed on a second leader but not on a third, in case its handler is crashing
+// the nodes.
+func TestRouteWriteIsReplayedOnlyOnce(t *testing.T) {
+	t.Parallel()
+	for losses, want := range map[int]int{1: 200, 2: 502} {
+		dc, bal := startWithRoutes(t)
+		for i := range losses {
+			dc.setFault(dc.nodes[i], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				dc.elect(dc.nodes[i+1], uint64(3+i))
+				return hangUp(ctx)
+			}})
+		}
+
+		if resp := do(t, client(t), "POST", bal.url("/order"), "x"); resp.status != want {
+			t.Errorf("after %d lost responses: got %+v, want %d", losses, resp, want)
+		}
+		dc.checkExecutedOnce(t, "/order", 2)
+	}
+}
+
+// If a route declines the sequence number, the write is resent without one, unless an earlier
+// attempt is in doubt.
+func TestRouteCanDeclineSequenceNumber(t *testing.T) {
+	t.Parallel()
+	dc, bal := startWithRoutes(t)
+	decline := fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		hasSequence := len(ctx.Request.Header.Peek("Dengine-Sequence")) > 0
+		if hasSequence {
+			writeError(ctx, 421, "not_once", "not-applied")
+		}
+		return hasSequence
+	}}
+
+	dc.setFault(dc.nodes[0], decline)
+	wantStatus(t, do(t, client(t), "POST", bal.url("/plain"), "x"), 200)
+
+	dc.setFault(dc.nodes[1], decline)
+	dc.setFault(dc.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+		dc.elect(dc.nodes[1], 3)
+		return hangUp(ctx)
+	}})
+	if resp := do(t, client(t), "POST", bal.url("/order"), "x"); resp.header.Get("Dengine-Outcome") != "unknown" {
+		t.Errorf("replay declined by the new leader: got %+v, want outcome unknown", resp)
+	}
+	dc.checkExecutedOnce(t, "/order", 2)
+}
+
+// A write whose sequence number was declined must not be resent after the client disconnects,
+// because it could overwrite the client's next write.
+func TestDeclinedWriteIsDroppedOnDisconnect(t *testing.T) {
+	t.Parallel()
+	dc, bal := startWithRoutes(t)
+	c := dial(t, bal.Addr())
+	dc.setFault(dc.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		_ = c.Close()
+		writeError(ctx, 421, "not_once", "not-applied")
+		return true
+	}})
+
+	if _, err := fmt.Fprint(c, "POST /order HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx"); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the write to finish", func() bool { return bal.Status().Requests.Writes == 1 })
+
+	dc.withLock(func() {
+		if n := dc.arrived["/order"]; n != 1 {
+			t.Errorf("the write was sent %d times, want 1", n)
+		}
+	})
+}
