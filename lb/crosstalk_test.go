@@ -54,7 +54,8 @@ func flakyBackend(t testing.TB, seed uint64) string {
 				time.Sleep(150 * time.Millisecond) // longer than the interval at which pending requests are checked
 				_, _ = out.WriteString(whole)
 			case 6:
-				fmt.Fprintf(out, "HTTP/1.1 404 Not Found\r\nX-Id: %s\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", id, len(id), id)
+				fmt.Fprintf(out, "HTTP/1.1 404 Not Found\r\nX-Id: %s\r\nContent-Length: %d\r\n"+
+					"Connection: close\r\n\r\n%s", id, len(id), id)
 				return
 			case 7:
 				_, _ = out.WriteString(whole[:len(whole)-1])

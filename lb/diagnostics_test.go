@@ -316,5 +316,7 @@ func TestCustomPrimaryPathOnNodesIsReported(t *testing.T) {
 	cfg := config(startNodes(t)...)
 	cfg.Checks.PrimaryPath = "/leader"
 	bal := startBalancer(t, cfg)
-	eventually(t, "the advice to remove --primary-path", func() bool { return strings.Contains(bal.Status().Backends[0].Reason, "remove --primary-path") })
+	eventually(t, "the advice to remove --primary-path", func() bool {
+		return strings.Contains(bal.Status().Backends[0].Reason, "remove --primary-path")
+	})
 }

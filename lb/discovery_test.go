@@ -87,7 +87,10 @@ func TestBackendsTrackMembership(t *testing.T) {
 
 	moved := startNode(t, "n3")
 	formCluster("x", nodes[1], moved, n4)
-	eventually(t, "n3 to be found at its new address", func() bool { be := bal.backend("n3"); return be.HTTP == moved.http && be.Ready })
+	eventually(t, "n3 to be found at its new address", func() bool {
+		be := bal.backend("n3")
+		return be.HTTP == moved.http && be.Ready
+	})
 	hits := nodes[2].hits.Load()
 	bal.sampleReaders(t)
 	if nodes[2].hits.Load() != hits {

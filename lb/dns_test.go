@@ -170,7 +170,9 @@ func TestMembersAreDiscoveredThroughSharedName(t *testing.T) {
 				dns.set(t, nil, ips...)
 
 				eventually(t, "the members to be discovered", func() bool {
-					return slices.EqualFunc(bal.Status().Backends, nodes, func(be lb.BackendStatus, n *fakeNode) bool { return be.HTTP == n.http && be.Ready })
+					return slices.EqualFunc(bal.Status().Backends, nodes, func(be lb.BackendStatus, n *fakeNode) bool {
+						return be.HTTP == n.http && be.Ready
+					})
 				})
 				if resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); resp.body != "n1" {
 					t.Errorf("write: got %+v, want body n1", resp)

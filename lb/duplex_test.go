@@ -234,7 +234,8 @@ func TestSlowChunkedAPIWriteIsBuffered(t *testing.T) {
 	bal := dc.startBalancer(t, config(dc.nodes...))
 
 	pause := strings.Repeat("\x00", 20) // one second in total; see sendRaw
-	got := sendRaw(t, bal.Addr(), "PUT /kv/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"+pause+"1\r\na\r\n0\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "PUT /kv/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n"+
+		"Transfer-Encoding: chunked\r\n\r\n"+pause+"1\r\na\r\n0\r\n\r\n")
 
 	wantPrefix(t, "response", got, "HTTP/1.1 200")
 	dc.withLock(func() { wantEqual(t, "sequence numbers used", len(dc.sequences["/kv/a"]), 1) })

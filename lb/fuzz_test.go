@@ -85,11 +85,15 @@ func (b *strictBackend) take() ([]fuzzing.Request, []string) {
 // carry headers reserved for the balancer. The client must receive valid responses.
 func FuzzForward(f *testing.F) {
 	for _, in := range []string{
-		"GET /a HTTP/1.1\r\nHost: x\r\n\r\nPOST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nIdempotency-Key: 1\r\n\r\nabcGET /c HTTP/1.1\r\nHost: x:80\r\nConnection: keep-alive\r\n\r\n",
-		"DELETE /a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\nGET /b HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 9.9.9.9\r\nKeep-Alive: 1\r\n\r\n",
-		"GET /kv/a?b=c HTTP/1.1\r\nHost: x\r\nConnection: close, X-Own\r\nX-Own: 1\r\nDengine-Min-Index: 0000000000000000000000000007\r\n\r\n",
+		"GET /a HTTP/1.1\r\nHost: x\r\n\r\nPOST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n" +
+			"Idempotency-Key: 1\r\n\r\nabcGET /c HTTP/1.1\r\nHost: x:80\r\nConnection: keep-alive\r\n\r\n",
+		"DELETE /a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n" +
+			"GET /b HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 9.9.9.9\r\nKeep-Alive: 1\r\n\r\n",
+		"GET /kv/a?b=c HTTP/1.1\r\nHost: x\r\nConnection: close, X-Own\r\nX-Own: 1\r\n" +
+			"Dengine-Min-Index: 0000000000000000000000000007\r\n\r\n",
 		"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabcGET /b HTTP/1.1\r\nHost: x\r\n\r\n",
-		"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3;a=b\r\nabc\r\n0\r\n\r\nHEAD /b HTTP/1.1\r\nHost: x\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3;a=b\r\nabc\r\n0\r\n\r\n" +
+			"HEAD /b HTTP/1.1\r\nHost: x\r\n\r\n",
 		"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n258\r\n" + strings.Repeat("a", 600) + "\r\n0\r\n\r\n",
 		"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 600\r\n\r\n" + strings.Repeat("a", 600) + "GET /c HTTP/1.1\r\nHost: x\r\n\r\n",
 		"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc",
@@ -177,7 +181,8 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 				t.Errorf("%q: the backend received %+v, which the client never sent", in, req)
 				return
 			}
-			if req.Method == sent.Method && req.Target == sent.Target && bytes.Equal(req.Body, sent.Body) && (req.Host == sent.Host || sent.Host == "") {
+			if req.Method == sent.Method && req.Target == sent.Target && bytes.Equal(req.Body, sent.Body) &&
+				(req.Host == sent.Host || sent.Host == "") {
 				break
 			}
 		}
@@ -218,7 +223,8 @@ func FuzzAnswer(f *testing.F) {
 		"HTTP/1.0 304 Not Modified\r\nContent-Length: 5\r\n\r\n",
 		"HTTP/1.1 204 No Content\r\n\r\nx",
 		"HTTP/1.1 200 OK\r\nContent-Length: 70000\r\n\r\nbroken off",
-		"HTTP/1.1 503 No\r\nDengine-Node: n1\r\nDengine-Outcome: not-applied\r\nContent-Length: 22\r\n\r\n" + `{"error":"not_leader"}`,
+		"HTTP/1.1 503 No\r\nDengine-Node: n1\r\nDengine-Outcome: not-applied\r\n" +
+			"Content-Length: 22\r\n\r\n" + `{"error":"not_leader"}`,
 		"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
 	} {
 		f.Add(byte(method), []byte(payload))

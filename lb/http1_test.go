@@ -74,40 +74,46 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	smuggled := "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	t.Run("cases", func(t *testing.T) {
 		for name, tt := range map[string]struct{ raw, status string }{
-			"two lengths":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400"},
-			"length list":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400"},
-			"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400"},
-			"length and chunked":  {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
-			"gzip encoding":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n" + smuggled, "400"},
-			"gzip, chunked":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
-			"vertical tab":        {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: \vchunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
-			"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400"},
-			"obs-fold":            {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400"},
-			"bare LF":             {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400"},
-			"bare CR":             {"GET / HTTP/1.1\r\n" + host + "A: b\rC: d\r\n\r\n", "400"},
-			"NUL in a value":      {"GET / HTTP/1.1\r\n" + host + "A: b\x01c\r\n\r\n", "400"},
-			"HTTP/1.2":            {"GET / HTTP/1.2\r\n" + host + "\r\n", "505"},
-			"HTTP/2.0":            {"GET / HTTP/2.0\r\n" + host + "\r\n", "505"},
-			"no host":             {"GET / HTTP/1.1\r\n\r\n", "400"},
-			"two hosts":           {"GET / HTTP/1.1\r\n" + host + "Host: y\r\n\r\n", "400"},
-			"space before colon":  {"POST / HTTP/1.1\r\n" + host + "Content-Length : 1\r\n\r\na", "400"},
-			"space in a name":     {"POST / HTTP/1.1\r\n" + host + "Content Length: 1\r\n\r\n", "400"},
-			"connect":             {"CONNECT x:443 HTTP/1.1\r\n" + host + "\r\n", "405"},
-			"trace":               {"TRACE / HTTP/1.1\r\n" + host + "\r\n", "405"},
-			"lower-case method":   {"get / HTTP/1.1\r\n" + host + "\r\n", "501"},
-			"other authority":     {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400"},
-			"fragment":            {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400"},
-			"unknown Expect":      {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417"},
-			"header too large":    {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431"},
-			"body too large":      {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\na", "413"},
-			"expected too large":  {"POST / HTTP/1.1\r\n" + host + "Expect: 100-continue\r\nContent-Length: 1025\r\n\r\n", "413"},
-			"slow header":         {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 100), "408"},
-			"stalled body":        {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408"},
-			"bad chunk size":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\nxyz\r\n", "400"},
-			"too many options":    {"GET / HTTP/1.1\r\n" + host + "Connection: " + strings.Repeat("a,", 100) + "\r\n\r\n", "400"},
-			"hop-by-hop If-Match": {"PUT /kv/a HTTP/1.1\r\n" + host + "If-Match: \"x\"\r\nConnection: close, If-Match\r\nContent-Length: 0\r\n\r\n", "400"},
-			"many option lines":   {"GET / HTTP/1.1\r\n" + host + strings.Repeat("Connection: a\r\n", 100) + "\r\n", "400"},
-			"oversized chunk":     {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n1\r\nabc\r\n0\r\n\r\n", "400"},
+			"two lengths":   {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400"},
+			"length list":   {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400"},
+			"signed length": {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400"},
+			"length and chunked": {
+				"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + smuggled, "400",
+			},
+			"gzip encoding": {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n" + smuggled, "400"},
+			"gzip, chunked": {
+				"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n" + smuggled, "400",
+			},
+			"vertical tab":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: \vchunked\r\n\r\n0\r\n\r\n" + smuggled, "400"},
+			"chunked in 1.0":     {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400"},
+			"obs-fold":           {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400"},
+			"bare LF":            {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400"},
+			"bare CR":            {"GET / HTTP/1.1\r\n" + host + "A: b\rC: d\r\n\r\n", "400"},
+			"NUL in a value":     {"GET / HTTP/1.1\r\n" + host + "A: b\x01c\r\n\r\n", "400"},
+			"HTTP/1.2":           {"GET / HTTP/1.2\r\n" + host + "\r\n", "505"},
+			"HTTP/2.0":           {"GET / HTTP/2.0\r\n" + host + "\r\n", "505"},
+			"no host":            {"GET / HTTP/1.1\r\n\r\n", "400"},
+			"two hosts":          {"GET / HTTP/1.1\r\n" + host + "Host: y\r\n\r\n", "400"},
+			"space before colon": {"POST / HTTP/1.1\r\n" + host + "Content-Length : 1\r\n\r\na", "400"},
+			"space in a name":    {"POST / HTTP/1.1\r\n" + host + "Content Length: 1\r\n\r\n", "400"},
+			"connect":            {"CONNECT x:443 HTTP/1.1\r\n" + host + "\r\n", "405"},
+			"trace":              {"TRACE / HTTP/1.1\r\n" + host + "\r\n", "405"},
+			"lower-case method":  {"get / HTTP/1.1\r\n" + host + "\r\n", "501"},
+			"other authority":    {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400"},
+			"fragment":           {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400"},
+			"unknown Expect":     {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417"},
+			"header too large":   {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431"},
+			"body too large":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\na", "413"},
+			"expected too large": {"POST / HTTP/1.1\r\n" + host + "Expect: 100-continue\r\nContent-Length: 1025\r\n\r\n", "413"},
+			"slow header":        {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 100), "408"},
+			"stalled body":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408"},
+			"bad chunk size":     {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\nxyz\r\n", "400"},
+			"too many options":   {"GET / HTTP/1.1\r\n" + host + "Connection: " + strings.Repeat("a,", 100) + "\r\n\r\n", "400"},
+			"hop-by-hop If-Match": {
+				"PUT /kv/a HTTP/1.1\r\n" + host + "If-Match: \"x\"\r\nConnection: close, If-Match\r\nContent-Length: 0\r\n\r\n", "400",
+			},
+			"many option lines": {"GET / HTTP/1.1\r\n" + host + strings.Repeat("Connection: a\r\n", 100) + "\r\n", "400"},
+			"oversized chunk":   {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n1\r\nabc\r\n0\r\n\r\n", "400"},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -142,7 +148,8 @@ func TestOversizedChunkedBodyIsRejected(t *testing.T) {
 	bal.waitForView(t, 1, addr)
 
 	chunk := fmt.Sprintf("%x\r\n%s\r\n", 400, strings.Repeat("a", 400))
-	got := sendRaw(t, bal.Addr(), "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"+chunk+chunk+"\x00"+chunk+"0\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "POST / HTTP/1.1\r\nHost: x\r\n"+
+		"Transfer-Encoding: chunked\r\n\r\n"+chunk+chunk+"\x00"+chunk+"0\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 413") || !strings.Contains(got, "body_too_large") {
 		t.Errorf("chunked body over the limit: got %q, want 413 body_too_large", got)
 	}
@@ -163,17 +170,22 @@ func TestRequestHeadersAreFiltered(t *testing.T) {
 	bal := startBalancer(t, serviceConfig(t, addr))
 	bal.waitForView(t, 1, addr)
 
-	got := sendRaw(t, bal.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\nConnection: close, X-Secret, content-length, Host\r\n"+
-		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nX-Secret: 1\r\nKeep-Alive: 1\r\nProxy-Connection: x\r\nProxy-Authorization: x\r\nTE: trailers\r\nTrailer: X\r\n"+
-		"Upgrade: x\r\nExpect: 100-continue\r\nX-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: evil\r\nX-Real-IP: 6.6.6.6\r\nForwarded: for=6.6.6.6\r\n"+
-		"Via: 1.0 other\r\nX-Request-Id: mine\r\nDengine-Session: s\r\nDengine-Sequence: 1\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\nContent-Length: 3\r\n\r\nabc")
+	got := sendRaw(t, bal.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\n"+
+		"Connection: close, X-Secret, content-length, Host\r\n"+
+		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nX-Secret: 1\r\nKeep-Alive: 1\r\nProxy-Connection: x\r\n"+
+		"Proxy-Authorization: x\r\nTE: trailers\r\nTrailer: X\r\n"+
+		"Upgrade: x\r\nExpect: 100-continue\r\nX-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: https\r\n"+
+		"X-Forwarded-Host: evil\r\nX-Real-IP: 6.6.6.6\r\nForwarded: for=6.6.6.6\r\n"+
+		"Via: 1.0 other\r\nX-Request-Id: mine\r\nDengine-Session: s\r\nDengine-Sequence: 1\r\n"+
+		"Dengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasSuffix(got, "\r\n\r\nok") {
 		t.Fatalf("PUT with hop-by-hop and forwarding headers: got %q, want body ok", got)
 	}
 
 	want := "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\n" +
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\n" +
-		"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Proto: http\r\nX-Forwarded-Host: Example:80\r\nX-Request-Id: mine\r\nContent-Length: 3\r\n\r\n"
+		"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Proto: http\r\nX-Forwarded-Host: Example:80\r\n" +
+		"X-Request-Id: mine\r\nContent-Length: 3\r\n\r\n"
 	if headers := <-requests; headers != want {
 		t.Errorf("the backend received\n%q, want\n%q", headers, want)
 	}
@@ -197,7 +209,8 @@ func TestForwardingHeadersFromTrustedProxyArePreserved(t *testing.T) {
 	bal := startBalancer(t, cfg)
 	bal.waitForView(t, 1, addr)
 
-	do(t, client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "1.1.1.1", "X-Forwarded-For", "2.2.2.2", "X-Forwarded-Proto", "https", "X-Real-Ip", "3.3.3.3")
+	do(t, client(t), "GET", bal.url("/"), "",
+		"X-Forwarded-For", "1.1.1.1", "X-Forwarded-For", "2.2.2.2", "X-Forwarded-Proto", "https", "X-Real-Ip", "3.3.3.3")
 	headers := <-requests
 	for _, want := range []string{
 		"\r\nX-Forwarded-For: 1.1.1.1, 2.2.2.2, 127.0.0.1\r\n",
@@ -213,7 +226,8 @@ func TestForwardingHeadersFromTrustedProxyArePreserved(t *testing.T) {
 		t.Errorf("the backend received %q, want X-Forwarded-For and X-Forwarded-Proto once each", headers)
 	}
 
-	sendRaw(t, bal.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
+	sendRaw(t, bal.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\n"+
+		"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
 	if headers := <-requests; !strings.Contains(headers, "\r\nX-Forwarded-For: 192.0.2.1\r\n") {
 		t.Errorf("backend received %q, want only the PROXY header's address in X-Forwarded-For", headers)
 	}
@@ -221,8 +235,10 @@ func TestForwardingHeadersFromTrustedProxyArePreserved(t *testing.T) {
 
 func TestResponseHeadersAreFiltered(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := recordingBackend(t, "HTTP/1.1 299 Fine by me\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authenticate: x\r\nTrailer: T\r\n"+
-		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nSet-Cookie: a=b; Path=/\r\nSet-Cookie: c=d\r\nServer: theirs\r\nContent-Type: text/odd\r\n"+
+	addr, _, _ := recordingBackend(t, "HTTP/1.1 299 Fine by me\r\nConnection: X-Hop\r\nX-Hop: 1\r\n"+
+		"Keep-Alive: timeout=5\r\nProxy-Authenticate: x\r\nTrailer: T\r\n"+
+		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nSet-Cookie: a=b; Path=/\r\nSet-Cookie: c=d\r\n"+
+		"Server: theirs\r\nContent-Type: text/odd\r\n"+
 		"Content-Encoding: gzip\r\nContent-Encoding: br\r\nETag: \"x\"\r\nContent-Length: 2\r\n\r\nok")
 	bal := startBalancer(t, serviceConfig(t, addr))
 	bal.waitForView(t, 1, addr)
@@ -272,7 +288,8 @@ func TestPipelinedRequestsAreForwardedInOrder(t *testing.T) {
 	bal := startBalancer(t, serviceConfig(t, addr))
 	bal.waitForView(t, 1, addr)
 
-	got := sendRaw(t, bal.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\naGET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	got := sendRaw(t, bal.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na"+
+		"GET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Count(got, "HTTP/1.1 200") != 3 {
 		t.Errorf("three pipelined requests: got %q, want 200 three times", got)
 	}

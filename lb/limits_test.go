@@ -204,7 +204,8 @@ func TestPerClientLimitsApplyBehindProxy(t *testing.T) {
 	for _, from := range []string{"10.0.0.1", "10.0.0.1:4711", "10.0.0.3, 10.0.0.1, 127.0.0.5"} {
 		hold(from)
 	}
-	wantOverloaded(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"), "too many requests are waiting")
+	wantOverloaded(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"),
+		"too many requests are waiting")
 	hold("10.0.0.2")
 
 	nodes[2].becomeLeader(2)
@@ -321,7 +322,8 @@ func TestConnectionIsClosedAfterEarlyRejection(t *testing.T) {
 			return
 		}
 
-		_, _ = io.WriteString(c, "HTTP/1.1 503 Service Unavailable\r\nDengine-Node: n1\r\nDengine-Outcome: not-applied\r\nContent-Length: 22\r\n\r\n"+`{"error":"overloaded"}`)
+		_, _ = io.WriteString(c, "HTTP/1.1 503 Service Unavailable\r\nDengine-Node: n1\r\n"+
+			"Dengine-Outcome: not-applied\r\nContent-Length: 22\r\n\r\n"+`{"error":"overloaded"}`)
 		<-refused
 		for {
 			line, err := r.ReadSlice('\n')

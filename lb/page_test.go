@@ -260,25 +260,29 @@ func TestButtonsRejectCrossSiteRequests(t *testing.T) {
 	evil := "evil.example:" + port
 	const kill = "/nodes/n1/kill"
 	for name, tt := range map[string]struct{ method, path, host, origin, site, token, want string }{
-		"another website":         {"POST", kill, local, "http://evil.example", "cross-site", "", "403"},
-		"cross-site with token":   {"POST", kill, local, "http://evil.example", "cross-site", token, "403"},
-		"another local port":      {"POST", kill, local, "http://localhost:1", "same-site", token, "403"},
-		"different scheme":        {"POST", kill, local, "https://" + local, "cross-site", token, "403"},
-		"a sandboxed frame":       {"POST", kill, local, "null", "cross-site", token, "403"},
-		"DNS rebinding":           {"POST", kill, evil, "http://" + evil, "same-origin", token, "403"},
-		"localhost as subdomain":  {"POST", kill, "localhost.evil.example", "http://localhost.evil.example", "same-origin", token, "403"},
-		"IP address as subdomain": {"POST", kill, "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", token, "403"},
-		"no origin":               {"POST", kill, local, "", "", token, "403"},
-		"direct navigation":       {"POST", kill, local, "http://" + local, "none", token, "403"},
-		"no token":                {"POST", kill, local, "http://" + local, "same-origin", "", "403"},
-		"an empty token":          {"POST", kill, local, "http://" + local, "same-origin", "Bearer ", "403"},
-		"truncated token":         {"POST", kill, local, "http://" + local, "same-origin", "Bearer secre", "403"},
-		"an image":                {"GET", "/nodes/n1/kill", local, "", "same-origin", token, "405"},
-		"a preflight":             {"OPTIONS", "/nodes/n1/kill", local, "http://evil.example", "cross-site", "", "405"},
-		"unknown command":         {"POST", "/nodes/n1/remove", local, "http://" + local, "same-origin", token, "404"},
-		"not a node":              {"POST", "/nodes/lb/kill", local, "http://" + local, "same-origin", token, "404"},
-		"encoded path traversal":  {"POST", "/nodes/..%2f..%2fdown%3f/kill", local, "http://" + local, "same-origin", token, "404"},
-		"path traversal":          {"POST", "/nodes/n1/../../down", local, "http://" + local, "same-origin", token, "404"},
+		"another website":       {"POST", kill, local, "http://evil.example", "cross-site", "", "403"},
+		"cross-site with token": {"POST", kill, local, "http://evil.example", "cross-site", token, "403"},
+		"another local port":    {"POST", kill, local, "http://localhost:1", "same-site", token, "403"},
+		"different scheme":      {"POST", kill, local, "https://" + local, "cross-site", token, "403"},
+		"a sandboxed frame":     {"POST", kill, local, "null", "cross-site", token, "403"},
+		"DNS rebinding":         {"POST", kill, evil, "http://" + evil, "same-origin", token, "403"},
+		"localhost as subdomain": {
+			"POST", kill, "localhost.evil.example", "http://localhost.evil.example", "same-origin", token, "403",
+		},
+		"IP address as subdomain": {
+			"POST", kill, "127.0.0.1.evil.example", "http://127.0.0.1.evil.example", "same-origin", token, "403",
+		},
+		"no origin":              {"POST", kill, local, "", "", token, "403"},
+		"direct navigation":      {"POST", kill, local, "http://" + local, "none", token, "403"},
+		"no token":               {"POST", kill, local, "http://" + local, "same-origin", "", "403"},
+		"an empty token":         {"POST", kill, local, "http://" + local, "same-origin", "Bearer ", "403"},
+		"truncated token":        {"POST", kill, local, "http://" + local, "same-origin", "Bearer secre", "403"},
+		"an image":               {"GET", "/nodes/n1/kill", local, "", "same-origin", token, "405"},
+		"a preflight":            {"OPTIONS", "/nodes/n1/kill", local, "http://evil.example", "cross-site", "", "405"},
+		"unknown command":        {"POST", "/nodes/n1/remove", local, "http://" + local, "same-origin", token, "404"},
+		"not a node":             {"POST", "/nodes/lb/kill", local, "http://" + local, "same-origin", token, "404"},
+		"encoded path traversal": {"POST", "/nodes/..%2f..%2fdown%3f/kill", local, "http://" + local, "same-origin", token, "404"},
+		"path traversal":         {"POST", "/nodes/n1/../../down", local, "http://" + local, "same-origin", token, "404"},
 	} {
 		if got := press(tt.method, tt.path, tt.host, tt.origin, tt.site, tt.token); got != tt.want {
 			t.Errorf("%s: status %s, want %s", name, got, tt.want)

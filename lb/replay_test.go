@@ -143,7 +143,11 @@ func TestHoldTimeoutRestartsWhenLeaderIsLost(t *testing.T) {
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	var startNanos atomic.Int64
-	dc.setFault(dc.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { startNanos.Store(time.Now().UnixNano()); <-release; return true }})
+	dc.setFault(dc.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool {
+		startNanos.Store(time.Now().UnixNano())
+		<-release
+		return true
+	}})
 	cfg := config(dc.nodes...)
 	cfg.HoldTimeout = 6 * time.Second // the first attempt is limited to half of this
 	bal := dc.startBalancer(t, cfg)
@@ -168,9 +172,13 @@ func TestElectionDoesNotAbortWritesUnnecessarily(t *testing.T) {
 		elect        func(*dedupCluster)
 	}{
 		"no sequence number": {func(*lb.Config) {}, false, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) }},
-		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) }},
-		"leader re-elected":  {func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeLeader(3) }},
-		"briefly leaderless": {func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeFollower(3); dc.nodes[0].becomeLeader(4) }},
+		"streamed": {
+			func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) },
+		},
+		"leader re-elected": {func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeLeader(3) }},
+		"briefly leaderless": {
+			func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeFollower(3); dc.nodes[0].becomeLeader(4) },
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -277,14 +285,24 @@ func TestFailedReplayReportsUnknownOutcome(t *testing.T) {
 		code   string
 		breaks bool // attempts on n2 fail without a valid response
 	}{
-		"no leader":  {nil, 504, "outcome_unknown", false},
-		"overloaded": {func(dc *dedupCluster) { dc.setFault(dc.nodes[1], fault{before: rejectWith("overloaded")}) }, 504, "outcome_unknown", false},
-		"not leader": {func(dc *dedupCluster) { dc.setFault(dc.nodes[1], fault{before: rejectWith("not_leader")}) }, 504, "outcome_unknown", false},
+		"no leader": {nil, 504, "outcome_unknown", false},
+		"overloaded": {
+			func(dc *dedupCluster) { dc.setFault(dc.nodes[1], fault{before: rejectWith("overloaded")}) }, 504, "outcome_unknown", false,
+		},
+		"not leader": {
+			func(dc *dedupCluster) { dc.setFault(dc.nodes[1], fault{before: rejectWith("not_leader")}) }, 504, "outcome_unknown", false,
+		},
 		"next leader also dies": {func(dc *dedupCluster) {
-			dc.setFault(dc.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { dc.nodes[1].becomeFollower(4); return hangUp(ctx) }})
+			dc.setFault(dc.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+				dc.nodes[1].becomeFollower(4)
+				return hangUp(ctx)
+			}})
 		}, 504, "outcome_unknown", true},
 		"sequence number not echoed": {func(dc *dedupCluster) {
-			dc.setFault(dc.nodes[1], fault{after: func(ctx *fasthttp.RequestCtx) bool { ctx.Response.Header.Del("Dengine-Sequence"); return true }})
+			dc.setFault(dc.nodes[1], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				ctx.Response.Header.Del("Dengine-Sequence")
+				return true
+			}})
 		}, 504, "outcome_unknown", true},
 		"permanent rejection": {func(dc *dedupCluster) {
 			dc.setFault(dc.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool {
@@ -365,7 +383,10 @@ func TestDisconnectCancelsReplay(t *testing.T) {
 
 	conn := dial(t, bal.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the write to be held", func() bool { s := bal.Status(); return s.Held.Now == 1 && s.Session.Doubts == 1 && s.Leader == "" })
+	eventually(t, "the write to be held", func() bool {
+		s := bal.Status()
+		return s.Held.Now == 1 && s.Session.Doubts == 1 && s.Leader == ""
+	})
 
 	_ = conn.Close()
 	dc.elect(dc.nodes[1], 4) // no need to wait, since the balancer checks for a disconnect before replaying

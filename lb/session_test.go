@@ -172,7 +172,9 @@ func TestWriteProceedsWhenSessionIsUnavailable(t *testing.T) {
 			})
 		}, "opening"},
 		"session table full": {func(dc *dedupCluster) { dc.rejectOpen = true }, "refused"},
-		"no deduplication":   {func(dc *dedupCluster) { dc.nodes[0].update(func(r *healthcheck.Report) { r.Deduplicates = false }) }, "none"},
+		"no deduplication": {
+			func(dc *dedupCluster) { dc.nodes[0].update(func(r *healthcheck.Report) { r.Deduplicates = false }) }, "none",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -36,7 +36,8 @@ func TestStalledBodyTimesOut(t *testing.T) {
 				t.Errorf("next request: got %+v, want 200", resp)
 			}
 			if tt.backendPrefix != "" { // the requests use different connections, so they can arrive in either order
-				if got := []string{<-requests, <-requests}; !strings.HasPrefix(got[0], tt.backendPrefix) && !strings.HasPrefix(got[1], tt.backendPrefix) {
+				got := []string{<-requests, <-requests}
+				if !strings.HasPrefix(got[0], tt.backendPrefix) && !strings.HasPrefix(got[1], tt.backendPrefix) {
 					t.Errorf("the backend received %q, want one that starts with %q", got, tt.backendPrefix)
 				}
 			} else if headers := <-requests; !strings.HasPrefix(headers, "GET /next") {

@@ -237,7 +237,8 @@ func TestResponsesWithoutBodyAreRelayed(t *testing.T) {
 			case "/304":
 				_, _ = io.WriteString(c, "HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n")
 			case "/early":
-				_, _ = io.WriteString(c, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+				_, _ = io.WriteString(c, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n"+
+					"Content-Length: 2\r\n\r\nok")
 			}
 		}
 	})
@@ -291,7 +292,8 @@ func TestHTTP10ClientsAreSupported(t *testing.T) {
 				return
 			}
 			if req.URL.Path == "/chunked" {
-				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n6\r\n world\r\n0\r\n\r\n")
+				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\n"+
+					"Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n6\r\n world\r\n0\r\n\r\n")
 				continue
 			}
 			_, _ = fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(req.Proto), req.Proto)
@@ -331,7 +333,8 @@ func TestOnlyValidUpgradesOpenTunnel(t *testing.T) {
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nno upgrade")
 			return
 		}
-		_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: "+req.Header.Get("Upgrade")+"\r\nSec-WebSocket-Accept: yes\r\n\r\nwelcome")
+		_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\n"+
+			"Upgrade: "+req.Header.Get("Upgrade")+"\r\nSec-WebSocket-Accept: yes\r\n\r\nwelcome")
 		_, _ = io.Copy(c, r)
 	})
 

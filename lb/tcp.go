@@ -37,7 +37,8 @@ func (c *Config) validateTCP() error {
 	for _, be := range c.Backends {
 		health := strings.TrimPrefix(c.healthAddr(be), healthcheck.HTTPS)
 		if c.TCP && strings.HasPrefix(be.HTTP, healthcheck.HTTPS) {
-			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged; use HOST:PORT, and health=https://HOST:PORT if the health port uses TLS",
+			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged; "+
+				"use HOST:PORT, and health=https://HOST:PORT if the health port uses TLS",
 				be.HTTP)
 		}
 		if c.TCP && be.Health == "" && c.HealthPort == 0 {

@@ -263,7 +263,9 @@ func TestWriteIsNotRetriedAfterInvalidResponse(t *testing.T) {
 		"partial body":    {"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", 502, "backend_broken", false},
 		"not HTTP":        {"SSH-2.0-OpenSSH_9\r\n\r\n", 502, "backend_broken", false},
 		"two lengths":     {"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab", 502, "backend_broken", false},
-		"both framings":   {"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 502, "backend_broken", false},
+		"both framings": {
+			"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 502, "backend_broken", false,
+		},
 		"folded":          {"HTTP/1.1 200 OK\r\nA: b\r\n c\r\nContent-Length: 0\r\n\r\n", 502, "backend_broken", false},
 		"unsolicited 101": {"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n", 502, "backend_broken", false},
 		"never answers":   {"", 504, "backend_timeout", true},
