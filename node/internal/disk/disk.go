@@ -14,11 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MinFreeBytes is the free space, in bytes, below which a disk counts as full.
+// MinFreeBytes is the amount of free space below which a disk is considered full.
 const MinFreeBytes = 256 << 10
 
-// Size returns the size in bytes of the file system that holds dir, and how many bytes an
-// unprivileged process may still write to it. known is false if the file system reports no size.
+// Size returns the total size of the file system containing dir and the space available to
+// unprivileged processes, both in bytes. ok is false if the file system does not report a size.
 func Size(dir string) (size, free uint64, known bool) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil || st.Blocks == 0 {
@@ -27,7 +27,7 @@ func Size(dir string) (size, free uint64, known bool) {
 	return st.Blocks * uint64(st.Bsize), st.Bavail * uint64(st.Bsize), true
 }
 
-// Free returns the free space that Size reports, or the maximum if it is unknown.
+// Free returns the free space reported by Size, or math.MaxUint64 if it is unknown.
 func Free(dir string) uint64 {
 	if _, free, known := Size(dir); known {
 		return free
@@ -35,23 +35,23 @@ func Free(dir string) uint64 {
 	return math.MaxUint64
 }
 
-// minFreeInodes is the number of free inodes below which a file system counts as having none. A failed
-// snapshot frees a few before its error is explained.
+// minFreeInodes is the threshold below which a file system is considered to be out of inodes. It is
+// above zero because a failed snapshot releases a few inodes before we diagnose the error.
 const minFreeInodes = 8
 
-// lacksInodes reports whether the file system that holds dir can take no more files. Some file systems
-// have no such limit.
+// outOfInodes reports whether the file system containing dir has run out of inodes. Not all file
+// systems have an inode limit.
 func lacksInodes(dir string) bool {
 	var st unix.Statfs_t
 	return unix.Statfs(dir, &st) == nil && st.Files > 0 && st.Ffree < minFreeInodes
 }
 
-// CacheUnitBytes is the size of the largest units (folios) in which Linux caches a file. DropCache
-// keeps a unit of which a part is outside the given range.
+// CacheUnitBytes is the size of the largest unit (folio) in the Linux page cache. DropCache only
+// evicts units that lie entirely within the given range.
 const CacheUnitBytes = 2 << 20
 
-// DataEnd returns an offset after which f has only zeros, without reading f. It returns the maximum
-// if the file system cannot tell. DataEnd changes the position of f.
+// DataEnd returns an offset beyond which f contains only zeros, or math.MaxInt64 if the file system
+// cannot provide one. It does not read f, but it does move the file offset.
 func DataEnd(f *os.File) int64 {
 	for end := int64(0); ; {
 		data, err := f.Seek(end, unix.SEEK_DATA)
@@ -61,6 +61,7 @@ func DataEnd(f *os.File) int64 {
 		if err != nil {
 			return math.MaxInt64
 		}
+
 		end, err = f.Seek(data, unix.SEEK_HOLE)
 		if err != nil || end <= data {
 			return math.MaxInt64
@@ -71,10 +72,11 @@ func DataEnd(f *os.File) int64 {
 // MiB formats n bytes in mebibytes, such as "1.5 MiB".
 func MiB(n uint64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
-// Remedy returns what an operator can do about err, with which a write to file failed.
+// SuggestFix returns advice for the operator after a write to file has failed with err.
 func Remedy(file string, err error) string {
 	dir := filepath.Dir(file)
 	_, free, known := Size(dir)
+
 	switch {
 	case errors.Is(err, syscall.EDQUOT):
 		return "the disk quota for " + dir + " is exhausted: raise the quota or free up space"
@@ -90,8 +92,8 @@ func Remedy(file string, err error) string {
 	return "check the kernel log for disk errors, and replace the disk if it is failing"
 }
 
-// Replace is durable.WriteFile for a file that only its owner can read. Its error says what an
-// operator can do.
+// Replace is like durable.WriteFile, but makes the file readable only by its owner and adds a
+// suggested fix to any error.
 func Replace(path string, b []byte) error {
 	if err := durable.WriteFile(path, b, 0o600); err != nil {
 		return fmt.Errorf("write %s: %w: %s", path, err, Remedy(path, err))

@@ -6,33 +6,32 @@ import (
 	"time"
 )
 
-// The log and the snapshots share a disk. If a snapshot were written at full speed, hundreds of MB
-// would be queued at the disk, and every append to the log would wait behind them. Therefore a
-// snapshot is written in pieces: each piece is flushed before the next one, and the disk is left to
-// the log for some time in between.
+// The log and the snapshots share a disk. Writing a snapshot at full speed would queue up hundreds
+// of megabytes of I/O, and every log append would have to wait behind it. To avoid this, we write
+// snapshots in chunks, flushing each one and then pausing to let appends through.
 const (
 	pieceBytes  = 256 << 10
-	pauseFactor = 3                     // a pause is this many times as long as the write before it
-	maxPause    = 25 * time.Millisecond // the pauses alone allow at least 10 MB/s
+	pauseFactor = 3                     // length of a pause relative to the preceding write
+	maxPause    = 25 * time.Millisecond // pauses alone never throttle writes below 10 MB/s
 )
 
-// PauseAfter returns how long to leave the disk to the log after a large write that took the given
-// time.
+// PauseAfter returns how long to pause for log appends after a large write of the given duration.
 func PauseAfter(took time.Duration) time.Duration { return min(pauseFactor*took, maxPause) }
 
-// pacedWriter implements Paced.
+// pacedWriter is the writer returned by Paced.
 type pacedWriter struct {
 	dst      io.Writer
 	flush    func() error
 	pause    func(time.Duration)
-	pieceLen int       // bytes written of the current piece
-	began    time.Time // when the current piece began
+	pieceLen int       // bytes written so far in the current chunk
+	began    time.Time // start time of the current chunk
 }
 
-// Paced returns a writer to w for large amounts of data, which must not delay the log. After every
-// 256 KiB, it calls flush, which blocks until the data written so far has been sent to its
-// destination. Then it calls pause, which blocks for the given time, or for less if the data has
-// become urgent.
+// Paced wraps w so that bulk writes do not delay the log. After every 256 KiB, the returned writer
+// calls flush and then pause.
+//
+// flush must block until everything written so far has been sent to its destination. pause should
+// sleep for the given duration, but may return early if the write has become urgent.
 func Paced(w io.Writer, flush func() error, pause func(time.Duration)) io.Writer {
 	return &pacedWriter{dst: w, flush: flush, pause: pause}
 }
@@ -43,6 +42,7 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 		if w.pieceLen == 0 {
 			w.began = time.Now()
 		}
+
 		end := min(len(b), written+pieceBytes-w.pieceLen)
 		n, err := w.dst.Write(b[written:end])
 		written += n
@@ -50,6 +50,7 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 		if err != nil {
 			return written, err
 		}
+
 		if w.pieceLen == pieceBytes {
 			w.pieceLen = 0
 			if err := w.flush(); err != nil {
@@ -61,17 +62,20 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// ShrinkBytes is how much of a file Shrink frees at a time.
+// ShrinkBytes is the number of bytes that Shrink frees in each step.
 const ShrinkBytes = 4 << 20
 
-// Shrink frees the space of f in pieces, because freeing a large file at once delays the fsync of the
-// log. It calls pause after each piece. If pause returns false, Shrink stops and returns false.
-// Otherwise it returns true, and the caller removes the rest: the last piece, or more after an error.
+// Shrink truncates f incrementally, because freeing a large file in one go delays the log's fsyncs.
+// It calls pause after each step, and gives up and returns false if pause returns false.
+//
+// Otherwise it returns true, and the caller should delete the file. Unless an error occurred, only
+// one chunk is left by then.
 func Shrink(f *os.File, pause func(time.Duration) bool) bool {
 	info, err := f.Stat()
 	if err != nil {
 		return true
 	}
+
 	for size := info.Size() - ShrinkBytes; size > 0; size -= ShrinkBytes {
 		began := time.Now()
 		if f.Truncate(size) != nil {

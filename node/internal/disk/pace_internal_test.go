@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// slowSink is a disk on which every flush takes a given time.
+// slowSink simulates a disk with a fixed flush latency.
 type slowSink struct {
 	bytes.Buffer
 	flushTakes time.Duration
-	flushed    int // bytes that the last flush covered
-	largest    int // most bytes written between two calls of flush
+	flushed    int // total bytes written as of the last flush
+	largest    int // largest number of bytes written between flushes
 	pauses     []time.Duration
 }
 
@@ -24,14 +24,14 @@ func (s *slowSink) flush() error {
 
 func (s *slowSink) pause(d time.Duration) { s.pauses = append(s.pauses, d) }
 
-// Paced flushes and pauses after every piece, regardless of the length of the writes. The pauses are
-// three times as long as the writes, up to maxPause.
+// Paced should flush and pause after every chunk, regardless of the write size. Each pause lasts
+// three times as long as the chunk took to write, capped at maxPause.
 func TestSnapshotIsPaced(t *testing.T) {
 	t.Parallel()
 	const length = 10*pieceBytes + 17
 	for _, c := range []struct {
 		flushTakes, pause time.Duration
-		writes            []int // bytes that each call of Write gets
+		writes            []int // bytes per Write call
 	}{
 		{2 * time.Millisecond, 6 * time.Millisecond, []int{1000, pieceBytes, 3*pieceBytes + 1, length}},
 		{time.Second, maxPause, []int{length}},
@@ -41,12 +41,14 @@ func TestSnapshotIsPaced(t *testing.T) {
 				data := bytes.Repeat([]byte("0123456789"), length/10+1)[:length]
 				s := &slowSink{flushTakes: c.flushTakes}
 				w := Paced(s, s.flush, s.pause)
+
 				for from := 0; from < length; from += n {
 					b := data[from:min(from+n, length)]
 					if written, err := w.Write(b); written != len(b) || err != nil {
 						t.Fatalf("Write returned %d, %v, want %d, nil", written, err, len(b))
 					}
 				}
+
 				if !bytes.Equal(s.Bytes(), data) {
 					t.Error("the sink received other bytes than were written")
 				}
@@ -56,7 +58,7 @@ func TestSnapshotIsPaced(t *testing.T) {
 				}
 				for _, d := range s.pauses {
 					if d != c.pause {
-						t.Errorf("got a pause of %v after a write of %v, want %v", d, c.flushTakes, c.pause)
+						t.Errorf("paused for %v after a %v flush, want %v", d, c.flushTakes, c.pause)
 					}
 				}
 			})

@@ -7,17 +7,18 @@ import (
 	"os"
 )
 
-// SyncData blocks until the data of f is on disk.
+// SyncData flushes f's data to disk.
 func SyncData(f *os.File) error { return f.Sync() }
 
-// WriteOut blocks until the data of f is on disk.
+// WriteOut is the same as SyncData on this platform.
 func WriteOut(f *os.File) error { return f.Sync() }
 
 // PunchHole is not supported on this platform.
 func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }
 
-// DropCache has no effect on this platform.
+// DropCache is a no-op on this platform.
 func DropCache(*os.File, int64, int64) error { return nil }
 
-// IsUnshared returns false, because this platform cannot tell whether f is open elsewhere.
+// IsUnshared always returns false, since this platform has no way to check whether a file is open
+// elsewhere.
 func IsUnshared(*os.File) bool { return false }

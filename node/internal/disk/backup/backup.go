@@ -21,9 +21,11 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A backup begins with a line that has magic and the Info as JSON. Then come the state, encoded as
-// in a snapshot, and the SHA-256 of everything before, in 32 bytes. So a damaged or truncated
-// backup is always recognised.
+// magic marks the start of a binary backup. A backup consists of:
+//
+//   - a header line containing magic and the JSON-encoded Info
+//   - the state, in snapshot encoding
+//   - a 32-byte SHA-256 checksum of the above, to detect corruption and truncation
 const magic = magicPrefix + "1 "
 
 // magicPrefix is common to all versions of the binary format.
@@ -32,24 +34,24 @@ const magicPrefix = "dengine backup "
 // gzipMagic identifies a gzip file (RFC 1952, section 2.3.1).
 const gzipMagic = "\x1f\x8b"
 
-// ErrBad says that the input is not a backup, or is incomplete or damaged.
+// ErrInvalid is returned if the input is truncated, damaged or not a backup at all.
 var ErrBad = errors.New("not a complete backup")
 
 // Info describes a backup.
 type Info struct {
-	Cluster string    `json:"cluster"` // whose data it holds
-	Index   uint64    `json:"index"`   // log index of the state
-	Term    uint64    `json:"term"`    // of the entry at Index
+	Cluster string    `json:"cluster"` // ID of the cluster that was backed up
+	Index   uint64    `json:"index"`   // last log index included in the backup
+	Term    uint64    `json:"term"`    // term of the entry at Index
 	Keys    int       `json:"keys"`
 	Time    time.Time `json:"time"`
-	Version string    `json:"version"` // of the node that wrote it
-	// Lineage has the keys of the cluster and of its predecessors, with which a restored cluster
-	// proves that it succeeds them.
+	Version string    `json:"version"` // version of the node that wrote the backup
+	// Lineage contains the keys of the cluster and its predecessors. A restored cluster uses them
+	// to prove that it is their successor.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
 }
 
-// Write writes the state of a cluster with this lineage, with pauses that leave time for the node's
-// own writes.
+// Write writes a backup of view to w, recording lineage in the header. The output is paced so that
+// it does not hold up the node's own writes.
 func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view *kv.View) error {
 	info, err := json.Marshal(Info{
 		Cluster: lineage[0].Cluster,
@@ -63,6 +65,7 @@ func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view
 	if err != nil {
 		return err
 	}
+
 	sum := sha256.New()
 	w = disk.Paced(w, ctx.Err, func(d time.Duration) { clock.Sleep(ctx, d) })
 	all := io.MultiWriter(w, sum)
@@ -72,24 +75,27 @@ func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view
 	if _, err := view.WriteTo(all); err != nil {
 		return err
 	}
+
 	_, err = w.Write(sum.Sum(nil))
 	return err
 }
 
-// Reader reads the state in a backup. Read returns io.EOF only if the checksum matches.
+// Reader reads the state from a backup. Its Read method returns io.EOF only if the checksum
+// matches.
 type Reader struct {
 	Info
 	br  *bufio.Reader
 	sum hash.Hash
 }
 
-// Open reads the first line of a backup.
+// Open parses the backup header from r and returns a Reader for the state that follows.
 func Open(r io.Reader) (*Reader, error) {
 	b := &Reader{br: bufio.NewReaderSize(r, 256<<10), sum: sha256.New()}
 	head, err := b.br.ReadSlice('\n')
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
 		return nil, err
 	}
+
 	if bytes.HasPrefix(head, []byte(gzipMagic)) {
 		return nil, fmt.Errorf("%w: it is compressed with gzip; decompress it first with gunzip", ErrBad)
 	}
@@ -102,13 +108,14 @@ func Open(r io.Reader) (*Reader, error) {
 	if !found || err != nil || json.Unmarshal(info, &b.Info) != nil {
 		return nil, fmt.Errorf("%w: its first line is not a backup header that this version can read", ErrBad)
 	}
+
 	b.sum.Write(head)
 	return b, nil
 }
 
 // Read implements io.Reader.
 func (b *Reader) Read(p []byte) (int, error) {
-	// The last bytes of the input are the checksum, so Read always holds that many back.
+	// The input ends with the checksum, so always leave enough bytes in the buffer for it.
 	last, err := b.br.Peek(sha256.Size + 1)
 	if len(last) <= sha256.Size {
 		switch {
@@ -119,14 +126,15 @@ func (b *Reader) Read(p []byte) (int, error) {
 		}
 		return 0, io.EOF
 	}
+
 	n, err := b.br.Read(p[:min(len(p), b.br.Buffered()-sha256.Size)])
 	b.sum.Write(p[:n])
 	return n, err
 }
 
-// Finish reads the rest of the backup, and verifies the checksum. err is the result of processing
-// the state. If the checksum does not match, Finish returns that error instead, since it is the
-// cause of err.
+// Finish consumes the rest of the backup and verifies the checksum. The caller passes in any error
+// from decoding the state. Finish returns that error unless verification fails, since a bad
+// checksum would be the root cause.
 func (b *Reader) Finish(err error) error {
 	if _, damage := io.Copy(io.Discard, b); damage != nil {
 		return damage
@@ -134,13 +142,14 @@ func (b *Reader) Finish(err error) error {
 	return err
 }
 
-// ReadState reads the state and the description in a backup, which may be in JSON (see
-// Reader.WriteJSON).
+// ReadState loads the state and metadata from a backup in either the binary or the JSON format; see
+// Reader.WriteJSON.
 func ReadState(r io.Reader) (*kv.Machine, Info, error) {
 	br := bufio.NewReaderSize(r, 256<<10)
 	if first, err := br.Peek(1); err == nil && first[0] == '{' {
 		return readJSON(br)
 	}
+
 	b, err := Open(br)
 	if err != nil {
 		return nil, Info{}, err

@@ -20,7 +20,7 @@ func put(key string, ttl time.Duration) kv.Command {
 	return kv.Command{Op: kv.OpPut, Key: []byte(key), Value: []byte("value of " + key), TTL: uint64(ttl)}
 }
 
-// shown returns the item of a key, with the time that is left in place of the deadline.
+// visibleItem returns the item stored under key, with its deadline converted to the remaining TTL.
 func shown(m *kv.Machine, key string) kv.Item {
 	it, _ := m.Get([]byte(key))
 	if it.Deadline != 0 {
@@ -29,19 +29,23 @@ func shown(m *kv.Machine, key string) kv.Item {
 	return it
 }
 
-// Each format has all that a read can show of a key.
+// Both backup formats must preserve every field of an item that clients can read.
 func TestFormatsKeepWholeItems(t *testing.T) {
 	t.Parallel()
+
 	old := new(kv.Machine)
 	apply(old, time.Hour, put("plain", 0), put("lock", time.Minute), put("lock", time.Minute), put("\xff", kv.MaxTTL))
 	apply(old, time.Hour+time.Minute-1500*time.Microsecond, put("plain", 0))
 	apply(old, 0, kv.Command{Op: kv.OpPut, Key: []byte("empty")})
+
+	// Make sure that the fixture exercises every field.
 	lock := reflect.ValueOf(shown(old, "lock"))
 	for i := range lock.NumField() {
 		if lock.Field(i).IsZero() {
-			t.Fatalf("the test does not cover the field %s of kv.Item", lock.Type().Field(i).Name)
+			t.Fatalf("fixture does not set kv.Item.%s", lock.Type().Field(i).Name)
 		}
 	}
+
 	var binary, text bytes.Buffer
 	if err := backup.Write(t.Context(), &binary, []datadir.Predecessor{{Cluster: "c"}}, old.View()); err != nil {
 		t.Fatal(err)
@@ -53,12 +57,15 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 	if err := r.WriteJSON(&text); err != nil {
 		t.Fatal(err)
 	}
+
 	for format, file := range map[string]*bytes.Buffer{"binary": &binary, "json": &text} {
 		restored, _, err := backup.ReadState(file)
 		if err != nil {
 			t.Fatalf("%s: %v", format, err)
 		}
-		// The terms of the new cluster follow from these, and so does the warning of a fenced node.
+
+		// The index and term determine the new cluster's terms and the warning that a fenced node
+		// logs.
 		if restored.Index() != old.Index() || restored.Term() != old.Term() {
 			t.Errorf("%s: the state is at index %d of term %d, want index %d of term %d",
 				format, restored.Index(), restored.Term(), old.Index(), old.Term())
@@ -74,28 +81,32 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 	}
 }
 
-// A write after a restore gets an ETag that no restored key has, even if the clock is behind.
+// Writes after a restore must not reuse an ETag from the backup, even if the clock is behind.
 func TestETagsContinueAfterThoseOfTheBackup(t *testing.T) {
 	t.Parallel()
 	m, _, err := backup.ReadState(strings.NewReader(`{"key":"a","value":"1","etag":"\"4000000000000000000\""}`))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := apply(m, 0, put("b", 0))[0].Rev; got <= 4e18 {
-		t.Errorf("revision = %d, want more than 4e18", got)
+		t.Errorf("first revision after the restore = %d, want more than 4e18", got)
 	}
 }
 
-// An edited backup must keep its first line. Without the lineage in it, the restored cluster would not
-// fence the old nodes, and balancers would not switch to it.
+// The error for an edited backup should tell the user to correct the header, not delete it. Without
+// the header's lineage, the restored cluster would not fence the old nodes and balancers would not
+// switch to it.
 func TestAdviceForAnEditedBackupKeepsItsLineage(t *testing.T) {
 	t.Parallel()
 	const edited = `{"dengine_backup":1,"keys":2,"lineage":[{"cluster":"c"}]}` + "\n" + `{"key":"a","value":"1"}`
 	const advice = `set "keys" to 1 in that line`
+
 	_, _, err := backup.ReadState(strings.NewReader(edited))
 	if err == nil || !strings.Contains(err.Error(), advice) {
-		t.Fatalf("error = %v, want one that contains %q", err, advice)
+		t.Fatalf("ReadState error = %v, want it to contain %q", err, advice)
 	}
+
 	corrected := strings.Replace(edited, `"keys":2`, `"keys":1`, 1)
 	_, info, err := backup.ReadState(strings.NewReader(corrected))
 	if err != nil || len(info.Lineage) != 1 {

@@ -9,21 +9,22 @@ import (
 	"github.com/dengine/dengine/node/internal/disk"
 )
 
-// ErrDamaged means that a file in the data directory does not contain what the node wrote. Errors
-// that wrap it identify the file and the fix.
+// ErrDamaged indicates that a file in the data directory no longer contains what the node wrote. It
+// is wrapped in an error that identifies the file and suggests a fix.
 var ErrDamaged = errors.New("a data file is damaged")
 
-// AdviceAfterLoss tells an operator what to do with a data directory that a node cannot use. It holds for
-// every size of cluster, because a node with a damaged directory may not know its members.
+// DataLossAdvice tells the operator how to recover from an unusable data directory. It covers all
+// cluster sizes, because a node with a damaged directory may not know the membership.
 const AdviceAfterLoss = "If the other members have a leader, move the directory aside and start the node with an empty one; the leader will send it the data. " +
 	"In a single-node cluster, or without a majority, an empty node cannot fetch the data, so " +
 	`run "dengine-node recover" on the member with the newest data. If that fails, run "dengine-node restore" with a backup and a different directory`
 
-// Damaged returns an error that names the damaged file of a data directory, the cause and the fix. It
-// returns cause itself if that wraps ErrDamaged already.
+// Damaged wraps cause in an error that identifies the damaged file and suggests a fix. If cause
+// already wraps ErrDamaged, it is returned unchanged.
 //
-// The node does not ignore damage to data of which it has no second copy. If it lost acknowledged writes
-// or votes, the whole cluster could lose writes. A node that stays down only costs redundancy.
+// A node never ignores damage unless it has another copy of the data. Forgetting an acknowledged
+// write or vote could make the whole cluster lose writes, whereas staying down only reduces
+// redundancy.
 func Damaged(dir, file string, cause error) error {
 	if errors.Is(cause, ErrDamaged) {
 		return cause
@@ -33,8 +34,8 @@ func Damaged(dir, file string, cause error) error {
 		ErrDamaged, file, cause, dir, AdviceAfterLoss)
 }
 
-// Unreadable returns an error for a file that could not be opened or read. If the operating system
-// refused access, the error says how to fix that; otherwise it is that of Damaged.
+// Unreadable returns the error for a file that could not be opened or read. If the operating system
+// denied access, the error suggests a fix. Anything else is reported as damage; see Damaged.
 func Unreadable(dir, file string, err error) error {
 	var errno syscall.Errno
 	isRefused := errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO
@@ -44,8 +45,8 @@ func Unreadable(dir, file string, err error) error {
 	return Damaged(dir, file, err)
 }
 
-// RecoverPanic runs f, and returns an error if f panics or causes a memory fault. It is for
-// libraries that do not check damaged files. It covers only the calling goroutine.
+// RecoverPanic calls f and converts any panic or memory fault into an error. Use it around
+// libraries that can crash on damaged files. It only protects the calling goroutine.
 func RecoverPanic(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {

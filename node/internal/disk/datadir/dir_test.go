@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// Only the owner may read a data directory, because it has all keys. This includes one that
-// "dengine-node restore" creates.
+// A data directory contains all the keys, so only its owner should be able to read it. This also
+// applies to directories created by "dengine-node restore".
 func TestOthersDoNotReadTheDirectory(t *testing.T) {
 	t.Parallel()
 	d, err := Lock(filepath.Join(t.TempDir(), "n1"))
@@ -15,11 +15,12 @@ func TestOthersDoNotReadTheDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
+
 	info, err := os.Stat(d.Path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if mode := info.Mode().Perm(); mode != 0o700 {
-		t.Errorf("the directory has mode %o, want 700", mode)
+		t.Errorf("directory mode = %o, want 700", mode)
 	}
 }

@@ -7,13 +7,14 @@ import (
 	"path/filepath"
 )
 
-// identityFormat is the format of the whole directory. Development builds wrote formats 1 to 4.
+// identityFormat is the format version of the entire directory. Versions 1 to 4 were used by
+// development builds.
 const identityFormat = 5
 
-// checkFormat returns an error that explains the fix if a data directory has another format. It
-// only reads, so the build that wrote the directory can still use it.
+// checkFormat returns an error with instructions if the data directory is in an unsupported format.
+// It does not modify the directory, so the build that created it can still use it.
 func checkFormat(dir string) error {
-	// After an interrupted restore, only the successor has an identity.
+	// After an interrupted restore, the only identity file may be in the successor subdirectory.
 	for _, file := range []string{identityFile, filepath.Join(successorDir, identityFile)} {
 		switch format := formatOf(dir, file); {
 		case format > identityFormat:
@@ -28,8 +29,8 @@ func checkFormat(dir string) error {
 	return nil
 }
 
-// formatOf returns the format that an identity file names, or 0 if the file is missing or damaged.
-// Identify reports damage.
+// readFormat returns the format version from an identity file, or zero if the file is missing or
+// damaged. Reporting the damage is left to Identify.
 func formatOf(dir, file string) int {
 	path := filepath.Join(dir, file)
 	var id Identity

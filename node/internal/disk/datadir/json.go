@@ -11,8 +11,8 @@ import (
 	"github.com/dengine/dengine/node/internal/disk"
 )
 
-// checksummed is the format of the small files in a data directory. Sum is the checksum of Data
-// without white space.
+// checksummed is the envelope for the small JSON files in a data directory. Sum is computed over
+// Data with whitespace removed.
 type checksummed struct {
 	Sum  string          `json:"crc32c"`
 	Data json.RawMessage `json:"data"`
@@ -22,8 +22,8 @@ func checksum(b []byte) string {
 	return fmt.Sprintf("%08x", crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// ReadJSON reads a file of the data directory dir, which WriteJSON wrote, into v. Its errors are
-// those of Unreadable, or wrap os.ErrNotExist.
+// ReadJSON decodes a file written by WriteJSON into v. dir is the enclosing data directory. If the
+// file is missing, the error wraps os.ErrNotExist. Other errors are wrapped by Unreadable.
 func ReadJSON(dir, path string, v any) error {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -43,6 +43,7 @@ func decodeChecksummed(b []byte, v any) error {
 	if err := json.Unmarshal(b, &file); err != nil {
 		return err
 	}
+
 	var compact bytes.Buffer
 	err := json.Compact(&compact, file.Data)
 	if err != nil || file.Sum != checksum(compact.Bytes()) {
@@ -51,8 +52,8 @@ func decodeChecksummed(b []byte, v any) error {
 	return json.Unmarshal(file.Data, v)
 }
 
-// WriteJSON replaces a file with v and a checksum. After a crash, either the old or the new file is
-// there.
+// WriteJSON atomically replaces the file at path with a checksummed JSON encoding of v. A crash
+// leaves either the old or the new version.
 func WriteJSON(path string, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {

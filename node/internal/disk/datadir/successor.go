@@ -12,23 +12,25 @@ import (
 	"github.com/dengine/dengine/internal/files/durable"
 )
 
-// A restore and a recovery turn a data directory into that of a new member, the successor, in a
-// cluster of its own. They first create the successor's files in a subdirectory. Once these are
-// complete, the subdirectory gets its final name. From then on, Lock moves the files into place,
-// and the old files into another subdirectory. So after a crash, the directory is either the old
-// member's or the new one's. This also works if the data directory is a mount point.
+// Both restore and recover hand a data directory over to a new member of a new cluster, called the
+// successor. The successor's files are staged in a temporary subdirectory, which is renamed once
+// they are complete. That rename is the commit point. After it, Lock moves the new files into place
+// and the old ones into another subdirectory.
+//
+// A crash therefore leaves the directory with either the old member or the new one. This works even
+// if the data directory is a mount point.
 
-// The subdirectories. partialSuffix marks a successor that is not complete, and keptPrefix is
-// followed by the first digits of the new cluster's id.
+// Subdirectory names. partialSuffix marks a successor that is still being staged. The old files are
+// archived under archivePrefix plus the first few digits of the new cluster ID.
 const (
 	successorDir  = "successor"
 	partialSuffix = ".tmp"
 	keptPrefix    = "before-"
 )
 
-// BecomeNewCluster turns the directory into the only member of a new cluster, which succeeds the
-// clusters in after. It returns the new cluster's id. fill writes the log and the state of the new
-// member into next. If fill fails, the old member stays as it is.
+// BecomeNewCluster makes this node the sole member of a new cluster that supersedes predecessors,
+// and returns the new cluster ID. It calls fill to write the new member's log and state to next. If
+// fill fails, the old member is left untouched.
 func (d *Dir) BecomeNewCluster(
 	name, store string, after []Predecessor, fill func(next *Dir) error,
 ) (cluster string, err error) {
@@ -40,21 +42,24 @@ func (d *Dir) BecomeNewCluster(
 	if err != nil {
 		return "", err
 	}
+
 	err = fill(next)
 	if err == nil {
 		err = next.Change(SuccessorOf(after))
 	}
 	if err := errors.Join(err, next.Close()); err != nil {
-		_ = os.RemoveAll(path) // frees the space on a full disk
+		_ = os.RemoveAll(path) // reclaim the space in case the disk is full
 		return "", err
 	}
+
 	if err := durable.Rename(path, d.File(successorDir)); err != nil {
 		return "", err
 	}
 	return next.Identity().Cluster, d.installSuccessor()
 }
 
-// EndedAt returns a lineage in which the latest cluster has ended with a log entry.
+// EndedAt returns a copy of lineage that records index and term as the last log entry of the newest
+// cluster.
 func EndedAt(lineage []Predecessor, index, term uint64) []Predecessor {
 	lineage = slices.Clone(lineage)
 	if len(lineage) > 0 {
@@ -64,13 +69,15 @@ func EndedAt(lineage []Predecessor, index, term uint64) []Predecessor {
 	return lineage
 }
 
-// SuccessorOf returns the change of an identity that bootstraps a cluster with the data of the
-// clusters in after.
+// SuccessorOf returns an identity update that bootstraps a new cluster as the successor of
+// predecessors.
 func SuccessorOf(after []Predecessor) func(*Identity) {
 	generation := uint64(time.Now().UnixMicro())
-	if len(after) > 0 { // a cluster succeeds its own predecessors even if the clock is wrong
+	if len(after) > 0 {
+		// The generation must increase even if the clock is wrong.
 		generation = max(generation, after[0].Generation+1)
 	}
+
 	return func(i *Identity) {
 		i.Cluster = RandomID()
 		i.Key = NewKey()
@@ -80,9 +87,8 @@ func SuccessorOf(after []Predecessor) func(*Identity) {
 	}
 }
 
-// installSuccessor moves a successor's files into place, and the old files aside. After an
-// interruption, it continues with the files that are still in the successor's subdirectory. The
-// identity is moved last.
+// installSuccessor moves the successor's files into place and archives the old ones. If
+// interrupted, it can be called again to move the remaining files. The identity file is moved last.
 func (d *Dir) installSuccessor() error {
 	from := d.File(successorDir)
 	entries, err := os.ReadDir(from)
@@ -92,18 +98,22 @@ func (d *Dir) installSuccessor() error {
 	if err != nil {
 		return err
 	}
-	// The process that has renamed or moved something last may have been killed before its sync.
+
+	// A previous process may have been killed between a rename and the following sync.
 	if err := durable.SyncDir(d.Path); err != nil {
 		return err
 	}
+
 	var next Identity
 	err = ReadJSON(d.Path, filepath.Join(from, identityFile), &next)
-	if errors.Is(err, fs.ErrNotExist) { // the identity has been moved, so nothing else is left to do
+	if errors.Is(err, fs.ErrNotExist) {
+		// The identity file is moved last, so only the cleanup remains.
 		return os.RemoveAll(from)
 	}
 	if err != nil {
 		return err
 	}
+
 	aside := d.File(keptPrefix + next.Cluster[:min(8, len(next.Cluster))])
 	for _, e := range entries {
 		if e.Name() != lockFile && e.Name() != identityFile {
@@ -118,8 +128,8 @@ func (d *Dir) installSuccessor() error {
 	return os.RemoveAll(from)
 }
 
-// moveOne moves one file or directory of the successor into place, after the old one with the same
-// name was moved aside.
+// installEntry moves one of the successor's files or directories into place. Any existing entry
+// with that name is first moved to archiveDir.
 func (d *Dir) moveOne(name, aside string) error {
 	if _, err := os.Lstat(d.File(name)); err == nil {
 		if err := durable.MkdirAll(aside, 0o700); err != nil {

@@ -13,37 +13,38 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// Writes to an open file succeed even if the file was deleted. So if the data directory is removed,
-// moved or unmounted, the node would continue to acknowledge writes that are lost when its process
-// exits. Therefore the node checks every second that its files are where the next start will look for
+// Writes to an open file still succeed after it has been deleted. If the data directory were
+// removed, moved or unmounted, the node would keep acknowledging writes and then lose them on exit.
+// To catch this, it checks once a second that its files are still where a restart would look for
 // them.
 //
-// Writes that it acknowledges before the check are safe as long as a majority of the members keep
-// their directories. If the directories of a majority disappear within the same second, the writes
-// of that second can be lost.
+// Writes acknowledged before the next check are safe as long as a majority of the members still
+// have their directories. If a majority lose them within the same second, that second's writes can
+// be lost.
 
-// watchInterval is the time between two checks. A missing file must still be missing after
-// recheckDelay: the log lists a new segment before it creates the file, and a removed segment until
-// it has deleted the file.
+// Files are checked every watchInterval. A missing file is only reported if it is still missing
+// after recheckDelay, because the log's segment list is briefly out of step with the directory
+// while a segment is being created or deleted.
 const (
 	watchInterval = time.Second
 	recheckDelay  = 100 * time.Millisecond
 )
 
-// File is a file that must exist in a data directory.
+// File describes a file that is expected to exist in a data directory.
 type File struct {
 	Name     string
-	InPlace  bool // the node writes to the open file, so another file under the same name is a loss too
-	MayBeNew bool // the file may not exist yet when it is listed for the first time
+	InPlace  bool // kept open for writing, so replacing the file also loses data
+	MayBeNew bool // may not exist yet the first time it is listed
 }
 
-// Watch detects the loss of files in a data directory.
+// A Watch detects files disappearing from a data directory.
 type Watch struct {
-	path string                 // absolute, because a program that embeds the node may change its working directory
-	seen map[string]os.FileInfo // as of the last check; nil for a file that did not exist yet
+	path string                 // absolute, in case an embedding application changes its working directory
+	seen map[string]os.FileInfo // results of the last check; nil if the file did not exist yet
 }
 
-// Watch returns a Watch of the directory, which expects the lock file that this process has open.
+// Watch returns a Watch for the directory. It expects the lock file to remain the one that this
+// process has open.
 func (d *Dir) Watch() (*Watch, error) {
 	path, err := filepath.Abs(d.Path)
 	if err != nil {
@@ -56,9 +57,9 @@ func (d *Dir) Watch() (*Watch, error) {
 	return &Watch{path: path, seen: map[string]os.FileInfo{lockFile: lock}}, nil
 }
 
-// Run blocks until a file is missing, and returns an error that names it. It returns nil when ctx is
-// done. files returns the files that must exist now, except for the lock and the identity, which Run
-// adds.
+// Run blocks until a file goes missing and returns an error identifying it, or returns nil once ctx
+// is done. It calls files before each check to find out which files should exist. The lock and
+// identity files are always checked as well.
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
 	for pause := watchInterval; clock.Sleep(ctx, pause); {
 		checked := make(chan error, 1)
@@ -69,6 +70,7 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 			return nil
 		case err = <-checked:
 		}
+
 		switch {
 		case err == nil:
 			pause = watchInterval
@@ -83,8 +85,8 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 	return nil
 }
 
-// check returns an error if a file is missing or was replaced. Other errors, such as a lack of
-// memory or permissions, do not mean that a file is lost, and are ignored.
+// check returns an error if a file is missing or has been replaced. It ignores errors that do not
+// imply data loss, such as permission errors or running out of memory.
 func (w *Watch) check(files []File) error {
 	own := []File{{Name: lockFile, InPlace: true}, {Name: identityFile}}
 	seen := map[string]os.FileInfo{}
@@ -102,6 +104,7 @@ func (w *Watch) check(files []File) error {
 		}
 		seen[f.Name] = info
 	}
+
 	w.seen = seen
 	return nil
 }

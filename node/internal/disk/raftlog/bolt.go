@@ -14,18 +14,19 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// boltLog implements backend with raft-boltdb.
+// boltLog is a backend that uses raft-boltdb.
 type boltLog struct{ *raftboltdb.BoltStore }
 
 func (boltLog) IsMonotonic() bool     { return false }
 func (boltLog) IsFreeingSpace() bool  { return false }
 func (boltLog) Files() []datadir.File { return []datadir.File{{InPlace: true}} }
 
-// boltLeafEntries is how many entries of any size bbolt keeps in one leaf before it splits the leaf.
+// boltLeafEntries is the number of entries that bbolt keeps in a leaf, however large they are,
+// before splitting it.
 const boltLeafEntries = 4
 
-// ReserveBytes implements backend. bbolt writes a new copy of each leaf that it changes. An append
-// copies the last leaf, and the compaction after it the leaf at which the log then begins.
+// ReserveBytes implements backend. Since bbolt is copy-on-write, we need space for two leaves: the
+// last one, copied by an append, and the new first one, copied by the compaction that follows.
 func (boltLog) ReserveBytes(maxEntryBytes uint64) uint64 { return 2 * boltLeafEntries * maxEntryBytes }
 
 func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
@@ -34,6 +35,7 @@ func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
 			return nil, err
 		}
 	}
+
 	b, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions(), MsgpackUseNewTimeFormat: true})
 	if err != nil {
 		return nil, err
@@ -41,13 +43,16 @@ func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
 	return boltLog{b}, nil
 }
 
-// prepareBolt verifies an existing file, and compacts it if necessary.
+// prepareBolt verifies an existing bbolt file and compacts it if necessary.
 func prepareBolt(path string, joined bool) error {
 	if err := syncBolt(path); err != nil {
 		return err
 	}
+
 	pages, err := checkBolt(path, !joined, "conf", "logs")
-	if err != nil && !joined { // a power failure has torn the new file, and nothing was acknowledged yet
+	if err != nil && !joined {
+		// The power failed while the file was being created. Nothing has been acknowledged yet, so
+		// start over.
 		return os.Remove(path)
 	}
 	if err != nil {
@@ -56,64 +61,69 @@ func prepareBolt(path string, joined bool) error {
 	return pages.compactIfLarge(path)
 }
 
-// syncBolt ensures that the meta pages are read as they are on disk. The last one may be only in the
-// page cache: the node was killed before its fsync, or the fsync failed. The next transaction would
-// then overwrite pages that the state on disk still uses.
+// syncBolt makes sure that the meta pages we read match what is on disk. If the node was killed
+// before an fsync or the fsync failed, the latest meta page may exist only in the page cache. The
+// next transaction would then overwrite pages that the on-disk state still refers to.
 func syncBolt(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	defer f.Close() // nothing is written to f
+	defer f.Close() // nothing was written, so the error can be ignored
+
 	if err := f.Sync(); err != nil {
 		return err
 	}
 	return disk.DropCache(f, 0, disk.CacheUnitBytes)
 }
 
-// compactedSuffix is appended to the name of a bbolt file while its compacted copy is being written.
+// compactedSuffix marks the temporary copy written while compacting a bbolt file.
 const compactedSuffix = ".shorter"
 
-// boltOptions returns the options with which every bbolt file is opened.
+// boltOptions returns the options used to open all bbolt files.
 func boltOptions() *bbolt.Options {
 	return &bbolt.Options{
 		Timeout:        time.Second,
-		NoFreelistSync: true, // bbolt rebuilds the free list when it opens the file
+		NoFreelistSync: true, // bbolt rebuilds the freelist on open
 		FreelistType:   bbolt.FreelistMapType,
 	}
 }
 
-// compactIfLarge replaces the bbolt file at path by a copy without unused pages, if these take more
-// space than the disk has free. bbolt reuses such pages but never shrinks its file, and snapshots
-// need space too.
+// compactIfLarge rewrites the bbolt file at path without its unused pages if they add up to more
+// than the free disk space. bbolt reuses free pages but never shrinks the file, which could leave
+// no space for snapshots.
 func (p *boltPages) compactIfLarge(path string) error {
 	next := path + compactedSuffix
-	if err := os.RemoveAll(next); err != nil { // left behind by an interrupted start
+	if err := os.RemoveAll(next); err != nil { // left over from an interrupted startup
 		return err
 	}
+
 	unusedBytes := uint64(len(p.used))*p.pageBytes - p.usedBytes
 	if unusedBytes <= disk.Free(path) {
 		return nil
 	}
+
 	if err := p.punchHoles(path); err != nil {
 		return err
 	}
 	if p.usedBytes+p.usedBytes/4 >= disk.Free(path) { // the copy would not fit
 		return nil
 	}
+
 	if err := copyBolt(next, path); err != nil {
 		return errors.Join(fmt.Errorf("compact the file: %w", err), os.Remove(next))
 	}
 	return durable.Rename(next, path)
 }
 
-// punchHoles returns the disk space of unused pages to the file system, which makes room for the
-// copy. It has no effect if the file system does not support holes.
+// punchHoles deallocates the unused pages to make space for the compacted copy. It does nothing if
+// the file system does not support holes.
 func (p *boltPages) punchHoles(path string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
+
 	pageBytes := int64(p.pageBytes)
 	for from := 2; from < len(p.used); from++ { // pages 0 and 1 are the meta pages
 		to := from
@@ -128,10 +138,11 @@ func (p *boltPages) punchHoles(path string) error {
 		}
 		from = to
 	}
+
 	return f.Close()
 }
 
-// copyBolt writes the contents of the bbolt file from into the new file to.
+// copyBolt writes a compacted copy of the bbolt file at srcPath to a new file at dstPath.
 func copyBolt(to, from string) error {
 	options := boltOptions()
 	options.ReadOnly = true
@@ -139,7 +150,8 @@ func copyBolt(to, from string) error {
 	if err != nil {
 		return err
 	}
-	defer src.Close() // it is only read
+	defer src.Close() // read-only
+
 	dst, err := bbolt.Open(to, 0o600, boltOptions())
 	if err != nil {
 		return err

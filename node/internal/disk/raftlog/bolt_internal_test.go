@@ -13,14 +13,15 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// If a bbolt file with many unused pages has filled the disk, the next start compacts the file.
-// That works even if the pages in use take more space than the disk has free.
+// If the disk is full and the bbolt file has many unused pages, the file should be compacted at
+// startup, even if the live pages exceed the free space.
 func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 	const entry = 1 << 20
 	disks := harness.NewSmallDisks(t)
 	dir := t.TempDir()
 	disks.Mount(dir, 64<<10)
 	path := filepath.Join(dir, "raft.db")
+
 	b, err := openBolt(path, false, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
@@ -36,13 +37,15 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	disks.Leave(dir, 3<<10) // less than the four remaining entries take
+
+	disks.Leave(dir, 3<<10) // too little for a copy of the four remaining entries
 	if b, err = openBolt(path, true, hclog.NewNullLogger()); err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close()
+
 	if free := disk.Free(dir); free < 10*entry {
-		t.Errorf("after the start, %s are free, want at least %s", disk.MiB(free), disk.MiB(10*entry))
+		t.Errorf("free space after reopening = %s, want at least %s", disk.MiB(free), disk.MiB(10*entry))
 	}
 	for i := uint64(13); i <= 16; i++ {
 		var l raft.Log
@@ -52,13 +55,15 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 	}
 }
 
-// An append and the compaction after it fit into the reserve, wherever the leaves of the file end.
+// ReserveBytes must cover an append and the following compaction, no matter where the leaf
+// boundaries fall.
 func TestBoltReserveIsEnough(t *testing.T) {
 	const entry = 64 << 10
 	disks := harness.NewSmallDisks(t)
 	dir := t.TempDir()
 	disks.Mount(dir, 8<<10)
 	path := filepath.Join(dir, "raft.db")
+
 	for last := uint64(2); last <= 12; last++ {
 		for removed := uint64(1); removed < last; removed++ {
 			disks.Leave(dir, 8<<10)
@@ -70,21 +75,23 @@ func TestBoltReserveIsEnough(t *testing.T) {
 			for index := uint64(1); index < last; index++ {
 				must(t, store(index))
 			}
-			disks.Leave(dir, int(2*entry+b.ReserveBytes(entry))>>10) // as storage.Store does
+
+			disks.Leave(dir, int(2*entry+b.ReserveBytes(entry))>>10) // same reserve as storage.Store
 			if err := store(last); err != nil {
 				t.Fatalf("append entry %d: %v", last, err)
 			}
 			if err := b.DeleteRange(1, removed); err != nil {
 				t.Fatalf("remove %d of %d entries: %v", removed, last, err)
 			}
+
 			must(t, b.Close())
 			must(t, os.Remove(path))
 		}
 	}
 }
 
-// A power failure can tear raft.db while the first start creates it. For a member, the same file is
-// damage.
+// A power failure during the first startup can leave raft.db partially written. A new node should
+// recreate the file, but a node that has already joined must treat it as damaged.
 func TestTornFirstBoltFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "raft.db")
@@ -92,6 +99,7 @@ func TestTornFirstBoltFile(t *testing.T) {
 	must(t, err)
 	must(t, db.Close())
 	whole := readFile(t, path)
+
 	page := os.Getpagesize()
 	for lost := range 4 {
 		zeroed := bytes.Clone(whole)
@@ -101,6 +109,7 @@ func TestTornFirstBoltFile(t *testing.T) {
 			if _, err := openBolt(path, true, hclog.NewNullLogger()); err == nil || !bytes.Equal(readFile(t, path), torn) {
 				t.Fatalf("without page %d: a member has accepted or changed the file (%v)", lost, err)
 			}
+
 			b, err := openBolt(path, false, hclog.NewNullLogger())
 			must(t, err)
 			must(t, b.StoreLogs(entries(1, 1)))

@@ -13,45 +13,45 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The parts of bbolt's file format 2 that checkBolt reads (go.etcd.io/bbolt/internal/common).
+// Constants from version 2 of bbolt's file format; see go.etcd.io/bbolt/internal/common.
 //
-// A page begins with a header: id, flags, number of elements, and number of overflow pages that
-// continue the page. The headers of the elements follow, and then their keys and values without
-// gaps. Pages 0 and 1 are meta pages; the one with the higher transaction id is valid.
+// Each page starts with a header containing its ID, flags, element count and overflow page count.
+// This is followed by the element headers and then the tightly packed keys and values. Pages 0 and
+// 1 are meta pages, and the one with the higher transaction ID is current.
 const (
-	boltHeaderBytes = 16 // of a page, of an element, and of a bucket inside a value
-	boltMetaSummed  = 56 // the bytes of a meta page that its checksum covers
+	boltHeaderBytes = 16 // size of a page, element or bucket header
+	boltMetaSummed  = 56 // number of meta page bytes covered by the checksum
 	boltMagic       = 0xED0CDAED
 	boltVersion     = 2
 	boltBranch      = 0x01 // page flags
 	boltLeaf        = 0x02
 	boltFreelist    = 0x10
-	boltBucket      = 0x01       // flag of a leaf element whose value is a bucket
-	boltNoFreelist  = ^uint64(0) // page id of the free list if the file has none
+	boltBucket      = 0x01       // leaf element flag: the value is a bucket
+	boltNoFreelist  = ^uint64(0) // freelist page ID in a file without a freelist
 )
 
-// boltMeta is the contents of a meta page. Root and Freelist are page ids.
+// boltMeta is a decoded meta page. Root and Freelist are page IDs.
 type boltMeta struct {
 	Magic, Version, PageBytes, Flags                       uint32
 	Root, Sequence, Freelist, Pages, Transaction, Checksum uint64
 }
 
-// boltPages verifies the pages of a bbolt file, and records which of them are in use.
+// boltPages verifies the pages of a bbolt file and tracks which ones are in use.
 type boltPages struct {
-	file      []byte // contents of the file; nil after the check
+	file      []byte // memory-mapped file; nil once the check is done
 	pageBytes uint64
-	used      []bool // by page id
-	usedBytes uint64 // total length of the used pages
+	used      []bool // indexed by page ID
+	usedBytes uint64 // total size of the pages in use
 }
 
-// checkBolt verifies a bbolt file before bbolt opens it: every page in use must be well formed and
-// referenced once, and the file must have the given buckets. If isNew, the file may also be empty
-// or have no buckets, because the node may have been killed while it created the file.
+// checkBolt verifies a file before it is handed to bbolt. Every page in use must be well formed and
+// referenced exactly once, and the file must contain the given buckets. If isNew is set, the file
+// may also be empty or have no buckets, since the node could have been killed while creating it.
 //
-// bbolt trusts its pages. A damaged one can make bbolt hide entries, or crash the program with a
-// fault on one of bbolt's own goroutines. If a meta page is damaged, bbolt silently uses the other
-// one, which lacks the last transaction and thus the last entry. A crash cannot damage a meta page,
-// since the bytes that matter are in one sector.
+// bbolt does not validate its pages, so a damaged page can hide entries or crash the process with a
+// fault on one of bbolt's goroutines. If a meta page is damaged, bbolt silently falls back to the
+// other one and loses the last transaction, including the last entry. A crash alone cannot damage a
+// meta page, because all the relevant bytes are in one sector.
 func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -62,6 +62,7 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := new(boltPages)
 	if info.Size() == 0 {
 		if isNew {
@@ -69,11 +70,13 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		}
 		return nil, errors.New("the file is empty")
 	}
+
 	p.file, err = unix.Mmap(int(f.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {
 		return nil, err
 	}
-	// Lengths and positions outside the file or the page cause a panic.
+
+	// Out-of-range lengths and offsets show up as panics.
 	err = datadir.RecoverPanic(func() error {
 		found, err := p.check()
 		isUnfinished := isNew && len(found) == 0
@@ -82,12 +85,13 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		}
 		return err
 	})
+
 	err = errors.Join(err, unix.Munmap(p.file))
 	p.file = nil
 	return p, err
 }
 
-// check verifies all pages in use, and returns the names of the buckets.
+// check verifies every page in use and returns the bucket names.
 func (p *boltPages) check() (buckets []string, err error) {
 	first, err := p.meta(0)
 	if err != nil {
@@ -101,17 +105,21 @@ func (p *boltPages) check() (buckets []string, err error) {
 	if first.Transaction > meta.Transaction {
 		meta = first
 	}
+
 	if size := uint64(len(p.file)); meta.Pages > size/p.pageBytes {
 		return nil, fmt.Errorf("the file is truncated: it is %d bytes, expected %d", size, meta.Pages*p.pageBytes)
 	}
 	p.used = make([]bool, meta.Pages)
-	// openBolt turns the free list off. A file can only have the empty list that it was created with.
+
+	// openBolt disables freelist syncing, so the only valid freelist is the empty one written when
+	// the file was created.
 	if meta.Freelist != boltNoFreelist {
 		list, err := p.page(meta.Freelist)
 		if err != nil || list.flags != boltFreelist || list.count != 0 {
 			return nil, errors.Join(errors.New("unexpected freelist"), err)
 		}
 	}
+
 	root, err := p.page(meta.Root)
 	if err != nil {
 		return nil, err
@@ -129,7 +137,7 @@ func (p *boltPages) check() (buckets []string, err error) {
 	return buckets, nil
 }
 
-// bucket verifies an element of the root page, which must be a bucket.
+// checkBucket verifies an element of the root page, which must be a bucket.
 func (p *boltPages) bucket(e boltElement) error {
 	if e.flags != boltBucket {
 		return errors.New("non-bucket key in the root bucket")
@@ -137,14 +145,15 @@ func (p *boltPages) bucket(e boltElement) error {
 	if id := binary.LittleEndian.Uint64(e.value); id != 0 {
 		return p.tree(id, nil, nil)
 	}
-	inline := newBoltPage(e.value[boltHeaderBytes:]) // a small bucket has its only page in the value
+
+	inline := newBoltPage(e.value[boltHeaderBytes:]) // small buckets are stored inline in the value
 	if inline.flags != boltLeaf {
 		return errors.New("invalid inline bucket")
 	}
 	return p.subtree(inline, nil, nil)
 }
 
-// meta returns the meta page at an offset.
+// readMeta decodes and verifies the meta page at offset.
 func (p *boltPages) meta(offset uint64) (m boltMeta, err error) {
 	b := p.file[offset+boltHeaderBytes:]
 	_, err = binary.Decode(b, binary.LittleEndian, &m)
@@ -156,7 +165,7 @@ func (p *boltPages) meta(offset uint64) (m boltMeta, err error) {
 	return m, err
 }
 
-// boltPage is a page with its overflow pages.
+// A boltPage is a page together with its overflow pages.
 type boltPage struct {
 	b            []byte
 	flags, count uint16
@@ -166,17 +175,19 @@ func newBoltPage(b []byte) boltPage {
 	return boltPage{slices.Clip(b), binary.LittleEndian.Uint16(b[8:]), binary.LittleEndian.Uint16(b[10:])}
 }
 
-// page returns the page id, and marks it as used.
+// readPage returns the page with the given ID and marks it as used.
 func (p *boltPages) page(id uint64) (boltPage, error) {
 	if id < 2 || id >= uint64(len(p.used)) {
 		return boltPage{}, fmt.Errorf("invalid reference to page %d of %d", id, len(p.used))
 	}
+
 	b := p.file[id*p.pageBytes:]
 	count := uint64(binary.LittleEndian.Uint32(b[12:])) + 1
 	used := p.used[id:][:count]
 	if binary.LittleEndian.Uint64(b) != id || slices.Contains(used, true) {
 		return boltPage{}, fmt.Errorf("page %d has an invalid header, or is referenced twice", id)
 	}
+
 	for i := range used {
 		used[i] = true
 	}
@@ -184,8 +195,8 @@ func (p *boltPages) page(id uint64) (boltPage, error) {
 	return newBoltPage(b[:count*p.pageBytes]), nil
 }
 
-// tree verifies the tree that begins at page id. All keys must be at least low, and less than high
-// unless high is nil.
+// checkTree verifies the tree rooted at the given page. All keys must be in the range [low, high).
+// If high is nil, there is no upper bound.
 func (p *boltPages) tree(id uint64, low, high []byte) error {
 	page, err := p.page(id)
 	if err != nil {
@@ -194,22 +205,24 @@ func (p *boltPages) tree(id uint64, low, high []byte) error {
 	return p.subtree(page, low, high)
 }
 
-// subtree verifies a page, and the trees that begin at the pages that it refers to.
+// checkPage verifies page and, recursively, its children.
 func (p *boltPages) subtree(page boltPage, low, high []byte) error {
 	elements, err := p.elements(page)
 	if err != nil {
 		return err
 	}
+
 	for i, e := range elements {
 		next := high
 		if i+1 < len(elements) {
 			next = elements[i+1].key
 		}
+
 		switch {
 		case bytes.Compare(e.key, low) < 0 || (next != nil && bytes.Compare(e.key, next) >= 0):
 			err = errors.New("a key is out of order")
 		case e.flags != 0:
-			err = errors.New("unexpected nested bucket") // raft-boltdb creates none
+			err = errors.New("unexpected nested bucket") // raft-boltdb never nests buckets
 		case page.flags == boltBranch:
 			err = p.tree(e.child, e.key, next)
 		}
@@ -220,27 +233,29 @@ func (p *boltPages) subtree(page boltPage, low, high []byte) error {
 	return nil
 }
 
-// boltElement is an element of a leaf, which has a value, or of a branch, which has a child.
+// A boltElement is an entry in a page. Leaf elements have a value, and branch elements have a
+// child.
 type boltElement struct {
 	flags      uint32
 	key, value []byte
-	child      uint64 // id of the page whose first key is key
+	child      uint64 // ID of the child page, which starts with key
 }
 
-// elements decodes a branch or a leaf. bbolt writes keys and values in the order of the elements
-// and without gaps, so a damaged count or length is detected.
+// elements decodes a branch or leaf page. bbolt packs keys and values contiguously in element
+// order, which lets us detect a corrupt count or length.
 func (p *boltPages) elements(page boltPage) ([]boltElement, error) {
 	isBranch := page.flags == boltBranch && page.count > 0
 	if !isBranch && page.flags != boltLeaf {
 		return nil, errors.New("neither a valid branch nor a valid leaf")
 	}
+
 	le := binary.LittleEndian
 	elements := make([]boltElement, page.count)
 	end := boltHeaderBytes * (1 + int(page.count))
 	for i := range elements {
 		start := boltHeaderBytes * (1 + i)
 		header := page.b[start:]
-		var position, keyBytes, valueBytes uint32 // position counts from start
+		var position, keyBytes, valueBytes uint32 // position is relative to start
 		e := &elements[i]
 		if isBranch {
 			position = le.Uint32(header)
@@ -252,6 +267,7 @@ func (p *boltPages) elements(page boltPage) ([]boltElement, error) {
 			keyBytes = le.Uint32(header[8:])
 			valueBytes = le.Uint32(header[12:])
 		}
+
 		if start+int(position) != end || keyBytes == 0 {
 			return nil, fmt.Errorf("element %d has an invalid position or length", i)
 		}
@@ -259,6 +275,7 @@ func (p *boltPages) elements(page boltPage) ([]boltElement, error) {
 		e.value = page.b[end+int(keyBytes):][:valueBytes]
 		end += int(keyBytes) + int(valueBytes)
 	}
+
 	if len(page.b)-end >= int(p.pageBytes) {
 		return nil, errors.New("too many overflow pages")
 	}

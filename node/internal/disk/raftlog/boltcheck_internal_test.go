@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// boltBytes returns a small bbolt file that has branches, leaves, a value with overflow pages, and
-// an inline bucket.
+// sampleBoltFile returns the contents of a small bbolt file with branch pages, leaf pages, overflow
+// pages and an inline bucket.
 func boltBytes(t testing.TB) []byte {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "raft.db")
@@ -18,6 +18,7 @@ func boltBytes(t testing.TB) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	logs := entries(1, 300)
 	logs[100].Data = make([]byte, 9000)
 	for _, l := range logs {
@@ -28,6 +29,7 @@ func boltBytes(t testing.TB) []byte {
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -35,14 +37,15 @@ func boltBytes(t testing.TB) []byte {
 	return b
 }
 
-// checkBolt never panics or hangs on a damaged file. If it accepts a file, bbolt can open, read and
-// write that file: otherwise bbolt would end the whole program.
+// checkBolt must not panic or hang on a damaged file. Any file that it accepts must be safe for
+// bbolt to open, read and write, or bbolt could crash the process.
 func FuzzBoltFile(f *testing.F) {
 	intact := boltBytes(f)
 	f.Add(uint32(0), byte(0), uint32(0), byte(0), uint32(len(intact)))
 	f.Add(uint32(16+48), byte(1), uint32(0), byte(0), uint32(len(intact)))
 	f.Add(uint32(4096*3+12), byte(0x80), uint32(4096*4+10), byte(3), uint32(len(intact)))
 	f.Add(uint32(4096*5+20), byte(8), uint32(0), byte(0), uint32(4096*9))
+
 	f.Fuzz(func(t *testing.T, at1 uint32, flip1 byte, at2 uint32, flip2 byte, size uint32) {
 		b := append([]byte(nil), intact...)
 		b[int(at1)%len(b)] ^= flip1
@@ -52,23 +55,26 @@ func FuzzBoltFile(f *testing.F) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := checkBolt(path, false, "conf", "logs"); err != nil {
 			return
 		}
+
 		d, err := openBolt(path, false, hclog.NewNullLogger())
 		if err != nil {
-			t.Fatalf("checkBolt accepts the file, but bbolt cannot open it: %v", err)
+			t.Fatalf("checkBolt accepted the file, but bbolt cannot open it: %v", err)
 		}
 		first, err1 := d.FirstIndex()
 		last, err2 := d.LastIndex()
 		if err1 != nil || err2 != nil || last-first > 1<<20 {
-			t.Logf("the log has the entries %d to %d (errors %v, %v): only the first is read", first, last, err1, err2)
+			t.Logf("implausible log range %d to %d (errors %v, %v); reading only the first entry", first, last, err1, err2)
 			last = first
 		}
 		for i := first; i <= last; i++ {
 			var l raft.Log
-			_ = d.GetLog(i, &l) // damage inside a value is detected by the checksums of Log
+			_ = d.GetLog(i, &l) // corrupt values are caught by Log's checksums
 		}
+
 		if err := d.StoreLogs(entries(500, 501)); err != nil {
 			t.Fatal(err)
 		}

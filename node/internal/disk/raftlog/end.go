@@ -12,37 +12,37 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// endFileName is the name of the endFile in the data directory.
+// endFileName is the end marker's file name within the data directory.
 const endFileName = "log.end"
 
-// endFile records the index and term of the last entry that was written to the log. A start compares
-// them with the log, and so detects a log that has lost its end. The log itself cannot show that:
-// raft-wal mistakes a damaged last write for one that a crash interrupted, and bbolt falls back to an
-// earlier state of its file.
+// An endMarker is a file that records the index and term of the last entry written to the log. It
+// is compared with the log at startup to detect truncation. The log alone is not enough for this,
+// because raft-wal mistakes a damaged final write for a torn one and bbolt falls back to an earlier
+// state.
 //
-// The file is overwritten in place after each append, when the entries are already on disk. That
-// costs a copy into the page cache, since the file is not synced. The file therefore survives a
-// killed process. After a power failure it may name an earlier entry than the last one, but never a
-// later one. For the same reason, the file is lowered and synced before entries are removed from
-// the end of the log.
+// The marker is overwritten in place after each append has reached the disk. It is not synced, so
+// this only costs a copy into the page cache, which is enough to survive the process being killed.
+// After a power failure, the marker may be behind the log but is never ahead of it. To maintain
+// that invariant, it is rewound and synced before entries are removed from the end of the log.
 //
-// An endFile is not safe for concurrent use: storage.DiskWatch serialises all writes to the log.
+// An endMarker is not safe for concurrent use. It relies on storage.DiskWatch to serialise log
+// writes.
 type endFile struct {
 	file *os.File
 	last entryID
 }
 
-// entryID identifies a log entry. The term is 0 if it is unknown.
+// entryID identifies a log entry. The term is zero if unknown.
 type entryID struct{ index, term uint64 }
 
-// encode returns the contents of an endFile. They always have the same length and fit in one
-// sector, so overwriting them is atomic.
+// encode formats e for the end marker. The result has a fixed length and fits in one sector, so it
+// can be overwritten atomically.
 func (e entryID) encode() []byte {
 	b := fmt.Appendf(nil, "%020d %020d ", e.index, e.term)
 	return fmt.Appendf(b, "%08x\n", crc32.Checksum(b, castagnoli))
 }
 
-// decode sets e from the contents of an endFile.
+// decode parses the contents of an end marker into e.
 func (e *entryID) decode(b []byte) error {
 	if _, err := fmt.Sscanf(string(b), "%d %d", &e.index, &e.term); err != nil {
 		return fmt.Errorf("read an index and a term: %w", err)
@@ -53,16 +53,16 @@ func (e *entryID) decode(b []byte) error {
 	return nil
 }
 
-// openEnd opens the file at path; see openInPlace.
+// openEndMarker opens the end marker at path; see openInPlace.
 func openEnd(path string, joined bool) (e *endFile, err error) {
 	e = new(endFile)
 	e.file, err = openInPlace(path, joined, e.last.encode(), e.last.decode)
 	return e, err
 }
 
-// openInPlace opens the file at path for writing, and calls decode with its contents. If the file
-// does not exist, openInPlace creates it with the initial contents, unless the node has joined a
-// cluster: then the missing file is damage.
+// openInPlace passes the contents of the file at path to decode and opens the file for writing. A
+// missing file is created with the initial contents, unless the node has joined a cluster, in which
+// case it is reported as damage.
 func openInPlace(path string, joined bool, initial []byte, decode func([]byte) error) (f *os.File, err error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) && !joined {
@@ -81,7 +81,7 @@ func openInPlace(path string, joined bool, initial []byte, decode func([]byte) e
 	return f, nil
 }
 
-// record writes last, which must be on disk in the log already.
+// record updates the marker to last. That entry must already be on disk.
 func (e *endFile) record(last entryID) error {
 	if _, err := e.file.WriteAt(last.encode(), 0); err != nil {
 		return fmt.Errorf("record the end of the log: %w", err)
@@ -90,8 +90,9 @@ func (e *endFile) record(last entryID) error {
 	return nil
 }
 
-// lower must be called before entries after index are removed. The file then names none of them.
-// lower also writes a file that seems low enough: an earlier run may have lowered it without a sync.
+// rewind makes sure that the marker does not point past index. It must be called before any later
+// entries are removed. It writes and syncs the marker even if it already looks low enough, since a
+// previous run may have rewound it without syncing.
 func (e *endFile) lower(index uint64) error {
 	last := e.last
 	if index < last.index {

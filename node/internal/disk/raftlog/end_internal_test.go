@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// watchedBackend calls beforeDelete before it removes entries.
+// hookedBackend is a backend that calls beforeDelete at the start of DeleteRange.
 type watchedBackend struct {
 	backend
 	beforeDelete func(lo, hi uint64)
@@ -22,8 +22,8 @@ func (w watchedBackend) DeleteRange(lo, hi uint64) error {
 	return w.backend.DeleteRange(lo, hi)
 }
 
-// The endFile names the last entry of the log after every append. It never names an entry that the
-// log does not have, even if the node is killed while it removes entries.
+// The end marker should point to the last entry after every append. It must never point past the
+// end of the log, even if the node is killed while deleting entries.
 func TestEndFileNamesTheLastEntry(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {
@@ -39,6 +39,7 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer d.Close()
+
 			readEnd := func() entryID {
 				b, err := os.ReadFile(dir.File(endFileName))
 				if err != nil {
@@ -50,6 +51,7 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 				}
 				return e
 			}
+
 			removals := 0
 			d.backend = watchedBackend{d.backend, func(lo, hi uint64) {
 				removals++
@@ -58,13 +60,14 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 					t.Errorf("the entries %d to %d, the last of the log, are removed while the file names %+v (%v)", lo, hi, end, err)
 				}
 			}}
+
 			for i, step := range []struct {
 				do   func() error
 				want entryID
 			}{
 				{func() error { return d.StoreLogs(entries(1, 700)) }, entryID{700, 1}},
 				{func() error { return d.DeleteRange(1, 100) }, entryID{700, 1}},
-				// Package storage removes an end in chunks, the last one first.
+				// Package storage truncates the log in chunks, newest first.
 				{func() error { return d.DeleteRange(445, 700) }, entryID{444, 0}},
 				{func() error { return d.DeleteRange(301, 444) }, entryID{300, 0}},
 				{func() error { return d.StoreLogs(entries(301, 302)) }, entryID{302, 1}},
@@ -75,14 +78,16 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 					t.Errorf("step %d: the file names %+v, want %+v (%v)", i, readEnd(), step.want, err)
 				}
 			}
+
 			if removals != 4 {
-				t.Errorf("the backend removed entries %d times, want 4", removals)
+				t.Errorf("backend received %d DeleteRange calls, want 4", removals)
 			}
 		})
 	}
 }
 
-// The format of the endFile stays the same, so that this version can read the files of earlier ones.
+// The end marker's format must not change, or files written by earlier versions would become
+// unreadable.
 func TestEndFileFormat(t *testing.T) {
 	t.Parallel()
 	for e, want := range map[entryID]string{
@@ -92,15 +97,15 @@ func TestEndFileFormat(t *testing.T) {
 	} {
 		want += fmt.Sprintf("%08x\n", crc32.Checksum([]byte(want), castagnoli))
 		if got := string(e.encode()); got != want {
-			t.Errorf("%+v is written as %q, want %q", e, got, want)
+			t.Errorf("encode(%+v) = %q, want %q", e, got, want)
 		}
+
 		if got, err := parseLine(e.encode()); got != e || err != nil {
 			t.Errorf("%+v is read as %+v (%v), want the same value", e, got, err)
 		}
 	}
 }
 
-// parseLine decodes the contents of an endFile.
 func parseLine(b []byte) (e entryID, err error) {
 	err = e.decode(b)
 	return e, err

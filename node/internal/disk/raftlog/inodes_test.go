@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// If a file cannot be created for lack of inodes, the error says so, and does not call the disk full.
+// When the file system runs out of inodes, errors should say so rather than claim that the disk is
+// full.
 func TestLackOfInodesIsNamed(t *testing.T) {
 	disks := harness.NewSmallDisks(t)
 	path := t.TempDir()
@@ -22,10 +23,12 @@ func TestLackOfInodesIsNamed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer dir.Close()
+
 	disks.UseUpInodes(path)
 	_, errLog := raftlog.Open(dir, hclog.NewNullLogger())
 	_, errDir := datadir.Open(filepath.Join(path, "n2"), "n2", raftlog.WAL)
 	errFile := datadir.WriteJSON(dir.File("small.json"), 1)
+
 	for _, err := range []error{errLog, errDir, errFile} {
 		if text := fmt.Sprint(err); !strings.Contains(text, "no free inodes") || strings.Contains(text, "the disk is full") {
 			t.Errorf("error = %v, want one that names the inodes", err)

@@ -20,58 +20,61 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Names of the log stores, in settings and in data directories.
+// Log store names, as used in the configuration and recorded in data directories.
 const (
-	Bolt = "bolt" // raft-boltdb: a B+tree in a single file, two fsyncs for each append
-	WAL  = "wal"  // raft-wal: segment files, one fsync for each append
+	Bolt = "bolt" // raft-boltdb: single-file B+tree, two fsyncs per append
+	WAL  = "wal"  // raft-wal: segment files, one fsync per append
 )
 
 var backends = map[string]struct {
-	file string // name of the log's file or directory in the data directory; never ""
-	main string // if file is a directory: name of the file in it that every log has
-	// open opens the log at path, or creates it. If joined, the node has been a member of a cluster,
-	// so a missing or empty log is damage.
+	file string // the log's file or directory within the data directory; never empty
+	main string // if file is a directory, a file that it must always contain
+	// open opens or creates the log at path. If joined is set, the node has been a cluster member,
+	// so a missing or empty log is treated as damaged.
 	open func(path string, joined bool, log hclog.Logger) (backend, error)
 }{
 	Bolt: {"raft.db", "", openBolt},
 	WAL:  {"wal", walMetaFile, openWAL},
 }
 
-// backend stores entries on disk. When StoreLogs returns, the entries are synced. A backend need not
-// verify the entries that it reads: Log stores a checksum with each.
+// A backend stores log entries on disk. StoreLogs must sync the entries before returning. Backends
+// do not need to verify what they read, because Log adds a checksum to every entry.
 type backend interface {
 	raft.LogStore
-	// IsMonotonic reports whether the log can have no gap. DeleteRange of such a backend takes the
-	// same time for any number of entries.
+	// IsMonotonic reports whether the backend disallows gaps in the log. If it does, DeleteRange
+	// takes the same time regardless of the number of entries.
 	raft.MonotonicLogStore
 	io.Closer
-	// IsFreeingSpace reports whether the disk space of removed entries is still being freed.
+
+	// IsFreeingSpace reports whether space from deleted entries is still being reclaimed.
 	IsFreeingSpace() bool
-	// ReserveBytes returns how much disk space the log may need at once, in addition to that of its
-	// entries, of which the largest has maxEntryBytes.
+
+	// ReserveBytes returns how much extra disk space the log may need at any one time, on top of
+	// the entries themselves. maxEntryBytes is the size of the largest entry.
 	ReserveBytes(maxEntryBytes uint64) uint64
-	// Files returns the files that must exist now. Their names are relative to the log's path, and ""
-	// is that path itself.
+
+	// Files returns the files that should currently exist. Names are relative to the log's path, so
+	// an empty name refers to the path itself.
 	Files() []datadir.File
 }
 
-// Names returns the names of all log stores, sorted.
+// Names returns the sorted names of all log stores.
 func Names() []string { return slices.Sorted(maps.Keys(backends)) }
 
-// Log is raft's log store and stable store in a data directory. It consists of a backend for the
-// entries, a file for the term and the vote, and a file that records where the log ends.
+// Log implements raft.LogStore and raft.StableStore on top of a data directory. It combines a
+// backend for the entries, a file for the term and vote, and an end marker.
 //
-// Log stores a checksum with each entry and verifies the checksum when the entry is read. Neither
-// bbolt nor raft-wal does so.
+// Log stores a checksum with every entry and verifies it on read, since neither bbolt nor raft-wal
+// does.
 type Log struct {
-	backend // Log passes on the methods that need no checksum
+	backend // provides the methods that do not involve checksums
 	*voteFile
-	dir  string // path of the data directory
-	Path string // path of the log's file or directory
+	dir  string // data directory
+	Path string // the log's file or directory
 	end  *endFile
 }
 
-// Open opens the log of dir. The error wraps datadir.ErrDamaged if a file is missing or damaged.
+// Open opens the log in dir. If a file is missing or damaged, the error wraps datadir.ErrDamaged.
 func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	identity := dir.Identity()
 	kind, known := backends[identity.LogStore]
@@ -79,6 +82,7 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 		return nil, fmt.Errorf("data directory %s uses log store %q, which this version does not support; use the version that wrote the directory",
 			dir.Path, identity.LogStore)
 	}
+
 	path := dir.File(kind.file)
 	main := filepath.Join(path, kind.main)
 	var b backend
@@ -92,6 +96,7 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	if err != nil {
 		return nil, datadir.Unreadable(dir.Path, path, err)
 	}
+
 	v, err := openVotes(dir.File(votesFile), identity.Joined)
 	if err != nil {
 		return nil, errors.Join(err, b.Close())
@@ -103,31 +108,33 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	return &Log{backend: b, voteFile: v, dir: dir.Path, Path: path, end: end}, nil
 }
 
-// The checksum of an entry is stored at the end of the entry's Extensions: sumMark, then CRC-32C in
-// little-endian order. GetLog removes both, so neither raft nor other nodes see them.
+// Each entry's checksum is appended to its Extensions as checksumTag followed by a little-endian
+// CRC-32C. GetLog strips it again, so raft and other nodes never see it.
 const (
 	sumMark  = 1
 	sumBytes = 5
 )
 
-// castagnoli is the table for CRC-32C (RFC 3720), which processors compute in hardware.
+// castagnoli is the table for CRC-32C (RFC 3720), which is hardware-accelerated.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var errChecksum = errors.New("checksum mismatch")
 
-// checksumOf returns the checksum of all fields of l that matter to raft: not of AppendedAt.
+// entryChecksum computes the checksum of an entry. It covers every field except AppendedAt, which
+// raft does not depend on.
 func checksumOf(l *raft.Log, extensions []byte) uint32 {
 	var head [25]byte
 	binary.LittleEndian.PutUint64(head[:], l.Index)
 	binary.LittleEndian.PutUint64(head[8:], l.Term)
 	head[16] = byte(l.Type)
 	binary.LittleEndian.PutUint64(head[17:], uint64(len(l.Data)))
+
 	sum := crc32.Update(0, castagnoli, head[:])
 	sum = crc32.Update(sum, castagnoli, l.Data)
 	return crc32.Update(sum, castagnoli, extensions)
 }
 
-// withChecksum returns the Extensions of l, followed by the entry's checksum.
+// withChecksum returns a copy of the entry's Extensions with the checksum appended.
 func withChecksum(l *raft.Log) []byte {
 	b := make([]byte, 0, len(l.Extensions)+sumBytes)
 	b = append(b, l.Extensions...)
@@ -135,17 +142,20 @@ func withChecksum(l *raft.Log) []byte {
 	return binary.LittleEndian.AppendUint32(b, checksumOf(l, l.Extensions))
 }
 
-// verifyChecksum verifies the entry l, which was read at index, and removes the checksum from it.
+// verifyChecksum checks that entry is intact and has the expected index, and then strips its
+// checksum.
 func verifyChecksum(index uint64, l *raft.Log) error {
 	n := len(l.Extensions) - sumBytes
 	if n < 0 || l.Extensions[n] != sumMark {
 		return errors.New("checksum is missing")
 	}
+
 	extensions := l.Extensions[:n]
 	sum := binary.LittleEndian.Uint32(l.Extensions[n+1:])
 	if l.Index != index || sum != checksumOf(l, extensions) {
 		return errChecksum
 	}
+
 	l.Extensions = extensions
 	if n == 0 {
 		l.Extensions = nil
@@ -156,7 +166,7 @@ func verifyChecksum(index uint64, l *raft.Log) error {
 // GetLog implements raft.LogStore. It returns an error if the entry is damaged.
 func (d *Log) GetLog(index uint64, l *raft.Log) error {
 	*l = raft.Log{}
-	// The decoder panics on some damaged entries.
+	// A damaged entry can make the decoder panic.
 	err := datadir.RecoverPanic(func() error { return d.backend.GetLog(index, l) })
 	if err != nil {
 		return err
@@ -167,12 +177,13 @@ func (d *Log) GetLog(index uint64, l *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (d *Log) StoreLog(l *raft.Log) error { return d.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements raft.LogStore. The checksums are added to copies, because raft sends logs to
-// other nodes at the same time.
+// StoreLogs implements raft.LogStore. It copies the entries before adding checksums, because raft
+// sends the originals to other nodes concurrently.
 func (d *Log) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
+
 	copies := make([]raft.Log, len(logs)) // one allocation for all entries
 	out := make([]*raft.Log, len(logs))
 	for i, l := range logs {
@@ -183,6 +194,7 @@ func (d *Log) StoreLogs(logs []*raft.Log) error {
 	if err := d.backend.StoreLogs(out); err != nil {
 		return err
 	}
+
 	last := logs[len(logs)-1]
 	return d.end.record(entryID{last.Index, last.Term})
 }
@@ -193,7 +205,9 @@ func (d *Log) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return err
 	}
-	// If the node is killed during the removal, the next start must not miss these entries.
+
+	// Rewind the end marker first. Otherwise, a crash during the deletion would look like data loss
+	// at the next startup.
 	if hi >= last && lo > 0 {
 		if err := d.end.lower(lo - 1); err != nil {
 			return err
@@ -202,23 +216,25 @@ func (d *Log) DeleteRange(lo, hi uint64) error {
 	return d.backend.DeleteRange(lo, hi)
 }
 
-// Damaged returns the error for a damaged entry. It wraps datadir.ErrDamaged and names the log's
-// file or directory.
+// Damaged returns the error for a damaged entry. The error wraps datadir.ErrDamaged and includes
+// the log's path.
 func (d *Log) Damaged(index uint64, cause error) error {
 	return datadir.Damaged(d.dir, d.Path, fmt.Errorf("log entry %d: %w", index, cause))
 }
 
-// End returns the index and term of the last entry that was written, even if the log itself has
-// lost that entry. The term is 0 if it is unknown.
+// End returns the index and term of the last entry written, even if that entry has since been lost
+// from the log. The term is zero if unknown.
 func (d *Log) End() (index, term uint64) { return d.end.last.index, d.end.last.term }
 
-// CatchUpEnd records the last entry of the log as its end, if the record is behind after a crash. raft
-// acknowledges that entry without storing it again. Call CatchUpEnd once the log has been verified.
+// CatchUpEnd advances the end marker to the last log entry if a crash left it behind. This is
+// needed because raft acknowledges existing entries without storing them again. Call it after the
+// log has been verified.
 func (d *Log) CatchUpEnd() error {
 	index, err := d.LastIndex()
 	if err != nil || index <= d.end.last.index {
 		return err
 	}
+
 	var last raft.Log
 	if err := d.GetLog(index, &last); err != nil {
 		return d.Damaged(index, err)
@@ -226,8 +242,8 @@ func (d *Log) CatchUpEnd() error {
 	return d.end.record(entryID{index, last.Term})
 }
 
-// Files returns the files of the log, the votes and the log's end that must be in the data
-// directory now.
+// Files returns the files that should currently exist in the data directory for the log, the votes
+// and the end marker.
 func (d *Log) Files() []datadir.File {
 	out := []datadir.File{{Name: votesFile, InPlace: true}, {Name: endFileName, InPlace: true}}
 	for _, f := range d.backend.Files() {

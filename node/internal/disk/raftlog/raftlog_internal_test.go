@@ -12,9 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// After raft has replaced conflicting entries at the end of the log, a restart finds all entries.
-// raft-wal v0.4.0 could read none of the entries before the conflict (its issue 31), and the node
-// could not start.
+// All entries must be readable after raft overwrites a conflicting suffix and the node restarts. In
+// raft-wal v0.4.0, the entries before the conflict became unreadable and the node failed to start
+// (raft-wal issue 31).
 func TestLogAfterItsEndWasDropped(t *testing.T) {
 	t.Parallel()
 	for kind, b := range backends {
@@ -33,6 +33,7 @@ func TestLogAfterItsEndWasDropped(t *testing.T) {
 			}
 			return out
 		}
+
 		d := open()
 		for _, err := range []error{
 			d.StoreLogs(entries(1, 10, "old")), d.DeleteRange(8, 10), d.StoreLogs(entries(8, 9, "new")), d.Close(),
@@ -41,6 +42,7 @@ func TestLogAfterItsEndWasDropped(t *testing.T) {
 				t.Fatalf("%s: %v", kind, err)
 			}
 		}
+
 		d = open()
 		for _, want := range append(entries(1, 7, "old"), entries(8, 9, "new")...) {
 			var got raft.Log
@@ -49,16 +51,16 @@ func TestLogAfterItsEndWasDropped(t *testing.T) {
 			}
 		}
 		if last, err := d.LastIndex(); err != nil || last != 9 {
-			t.Errorf("%s: the last entry is %d (%v), want 9", kind, last, err)
+			t.Errorf("%s: LastIndex() = %d, %v; want 9, nil", kind, last, err)
 		}
+
 		if err := d.Close(); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-// If only one file of a log is left in a data directory, the node does not take the directory for a
-// new one.
+// A data directory must not be mistaken for a new one as long as any of the log's files remains.
 func TestLogWithoutIdentity(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {
@@ -74,20 +76,23 @@ func TestLogWithoutIdentity(t *testing.T) {
 		if err := errors.Join(d.Close(), dir.Close()); err != nil {
 			t.Fatal(err)
 		}
+
 		files, err := os.ReadDir(path)
 		if err != nil || len(files) != 5 { // with LOCK and node.json
 			t.Fatalf("ReadDir of the data directory: got %v (%v), want 5 files", files, err)
 		}
+
 		for _, f := range files {
 			if f.Name() == "LOCK" || f.Name() == "node.json" {
 				continue
 			}
+
 			rest := t.TempDir()
 			if err := os.Rename(filepath.Join(path, f.Name()), filepath.Join(rest, f.Name())); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := datadir.Open(rest, "n1", kind); !errors.Is(err, datadir.ErrDamaged) {
-				t.Errorf("a directory with nothing but %s: got error %v, want %v", f.Name(), err, datadir.ErrDamaged)
+				t.Errorf("opening a directory containing only %s: error = %v, want %v", f.Name(), err, datadir.ErrDamaged)
 			}
 		}
 	}

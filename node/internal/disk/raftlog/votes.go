@@ -13,58 +13,60 @@ import (
 	"github.com/dengine/dengine/node/internal/disk"
 )
 
-// votesFile is the name of the voteFile in the data directory.
+// voteFileName is the vote file's name within the data directory.
 const votesFile = "votes"
 
-// votesBytes is the length of a voteFile: one sector, which disks write atomically. A checksum
-// mismatch is therefore damage, and not the trace of a write that a power failure interrupted.
+// voteFileBytes is the size of the vote file. It is a single sector, which disks write atomically,
+// so a checksum mismatch always means corruption rather than a torn write.
 const votesBytes = 512
 
-// The keys that raft uses in its stable store.
+// Keys that raft uses in its stable store.
 const (
 	keyTerm          = "CurrentTerm"
 	keyVoteTerm      = "LastVoteTerm"
 	keyVoteCandidate = "LastVoteCand"
 )
 
-// voteFile is raft's stable store. It holds the current term, the last vote, and the term of that
-// vote.
+// voteFile implements raft.StableStore. It stores the current term, the last vote and the term in
+// which that vote was cast.
 //
-// The file is overwritten in place, which takes one write and one fdatasync. The stable store of
-// bbolt takes two fdatasyncs, and that of raft-wal replaces a file. An election makes four such
-// writes in a row, and clients wait for it.
+// The file is overwritten in place with one write and one fdatasync, whereas bbolt's stable store
+// needs two fdatasyncs and raft-wal's replaces a file. This matters because an election performs
+// four of these writes in sequence while clients are waiting.
 //
-// raft writes a vote in two steps: first the term of the vote, then the candidate. After a crash
-// between them, the node would believe that it voted for its earlier candidate in the new term, and
-// would repeat that vote without comparing the logs. voteFile therefore writes the term and the
-// candidate together.
+// raft stores a vote in two steps: first the term, then the candidate. A crash in between would
+// make it look as if the node had voted for its previous candidate in the new term, and it would
+// grant that vote again without comparing logs. To prevent this, voteFile writes both values
+// together.
 type voteFile struct {
 	file     *os.File
 	mu       sync.Mutex
 	saved    votes
-	voteTerm uint64 // term of the vote whose candidate raft is about to write
+	voteTerm uint64 // buffered until raft sets the candidate
 }
 
-// votes is the contents of a voteFile. Terms are 8 bytes, big-endian.
+// voteState is the data stored in a voteFile. Terms are encoded as 8-byte big-endian integers.
 type votes struct {
 	Term []byte `json:"term"`
-	Vote []byte `json:"vote"` // the term of the last vote, then the candidate
+	Vote []byte `json:"vote"` // term of the last vote, followed by the candidate
 }
 
-// encode returns the bytes of the file: a checksum, the JSON of v, and spaces up to votesBytes.
+// encode returns the file contents for v: a checksum followed by JSON, padded with spaces to
+// voteFileBytes.
 func (v votes) encode() []byte {
-	data, _ := json.Marshal(v) // byte slices can always be encoded
+	data, _ := json.Marshal(v) // marshalling byte slices cannot fail
 	line := fmt.Sprintf("%08x %s", crc32.Checksum(data, castagnoli), data)
 	return fmt.Appendf(nil, "%-*s\n", votesBytes-1, line)
 }
 
-// decode sets v from the bytes of the file.
+// decode parses the file contents into v.
 func (v *votes) decode(b []byte) error {
 	line := bytes.TrimRight(b, " \n")
 	sum, data, _ := bytes.Cut(line, []byte{' '})
 	if len(b) != votesBytes || string(sum) != fmt.Sprintf("%08x", crc32.Checksum(data, castagnoli)) {
 		return errChecksum
 	}
+
 	if err := json.Unmarshal(data, v); err != nil {
 		return err
 	}
@@ -74,7 +76,8 @@ func (v *votes) decode(b []byte) error {
 	return nil
 }
 
-// openVotes opens the file at path; see openInPlace. A new file has term 0 and no vote.
+// openVoteFile opens the vote file at path; see openInPlace. A new file starts at term 0 with no
+// vote.
 func openVotes(path string, joined bool) (f *voteFile, err error) {
 	initial := votes{Term: make([]byte, 8), Vote: make([]byte, 8)}
 	f = new(voteFile)
@@ -86,11 +89,12 @@ func openVotes(path string, joined bool) (f *voteFile, err error) {
 func (f *voteFile) SetUint64(key []byte, value uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	switch string(key) {
 	case keyTerm:
 		return f.write(votes{binary.BigEndian.AppendUint64(nil, value), f.saved.Vote})
 	case keyVoteTerm:
-		f.voteTerm = value // Set writes it, together with the candidate
+		f.voteTerm = value // written by Set, along with the candidate
 		return nil
 	}
 	return errKey(key)
@@ -101,6 +105,7 @@ func (f *voteFile) Set(key, candidate []byte) error {
 	if string(key) != keyVoteCandidate {
 		return errKey(key)
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	vote := binary.BigEndian.AppendUint64(nil, f.voteTerm)
@@ -108,18 +113,20 @@ func (f *voteFile) Set(key, candidate []byte) error {
 	return f.write(votes{f.saved.Term, vote})
 }
 
-// write replaces the contents of the file, and syncs it.
+// write overwrites the file with next and syncs it.
 func (f *voteFile) write(next votes) error {
 	b := next.encode()
 	if len(b) > votesBytes {
 		return fmt.Errorf("the term and vote take %d bytes but the limit is %d", len(b), votesBytes)
 	}
+
 	if _, err := f.file.WriteAt(b, 0); err != nil {
 		return err
 	}
 	if err := disk.SyncData(f.file); err != nil {
 		return err
 	}
+
 	f.saved = next
 	return nil
 }
@@ -128,6 +135,7 @@ func (f *voteFile) write(next votes) error {
 func (f *voteFile) GetUint64(key []byte) (uint64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	switch string(key) {
 	case keyTerm:
 		return binary.BigEndian.Uint64(f.saved.Term), nil

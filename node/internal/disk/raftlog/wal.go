@@ -23,25 +23,28 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// walLog implements backend with raft-wal.
+// walLog is a backend that uses raft-wal.
 type walLog struct {
 	*wal.WAL
 	filer *walFiler
 }
 
-// openWAL opens the raft-wal log in the directory path, and creates both if necessary.
+// openWAL opens the raft-wal log in the directory at path, creating it if necessary.
 func openWAL(path string, _ bool, log hclog.Logger) (backend, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
-	// A node that was killed may have left the list of segments, or the name of the last one, unsynced.
+	// If the node was killed, the directory entries for the segment list and the last segment may
+	// not have been synced.
 	if err := durable.SyncDir(path); err != nil {
 		return nil, err
 	}
+
 	f, err := newWALFiler(path, uint32(maxSegmentBytes(path)))
 	if err != nil {
 		return nil, err
 	}
+
 	open := func() (*wal.WAL, error) {
 		return wal.Open(path, wal.WithLogger(log.Named("wal")), wal.WithMetaStore(f.meta), wal.WithSegmentFiler(f))
 	}
@@ -59,7 +62,7 @@ func openWAL(path string, _ bool, log hclog.Logger) (backend, error) {
 // StoreLogs implements raft.LogStore.
 func (d walLog) StoreLogs(logs []*raft.Log) error {
 	err := d.WAL.StoreLogs(logs)
-	if errors.Is(err, wal.ErrSealed) { // the last segment is full, and creating the next one failed
+	if errors.Is(err, wal.ErrSealed) { // the last segment is full and the next could not be created
 		err = fmt.Errorf("the next log segment needs %s: %w: %w",
 			disk.MiB(uint64(d.filer.maxSegmentBytes)), err, syscall.ENOSPC)
 	}
@@ -69,8 +72,9 @@ func (d walLog) StoreLogs(logs []*raft.Log) error {
 // IsFreeingSpace implements backend.
 func (d walLog) IsFreeingSpace() bool { return d.filer.remover.pending.Load() > 0 }
 
-// ReserveBytes implements backend. A full segment needs a successor. Removing conflicting entries
-// from the end of the log creates another segment before old ones are deleted.
+// ReserveBytes implements backend. We need space for two segments: one for when the current segment
+// fills up, and one because truncating conflicting entries creates a new segment before deleting
+// the old ones.
 func (d walLog) ReserveBytes(uint64) uint64 { return 2 * uint64(d.filer.maxSegmentBytes) }
 
 // Files implements backend.
@@ -82,21 +86,22 @@ func (d walLog) Files() []datadir.File {
 	return out
 }
 
-// Close implements io.Closer. Segments that have not been removed yet are removed by the next start.
+// Close implements io.Closer. Any segments still awaiting removal are cleaned up at the next
+// startup.
 func (d walLog) Close() error {
 	err := d.WAL.Close()
 	d.filer.remover.close()
 	return err
 }
 
-// raft-wal allocates a segment at its full size, and removes it only as a whole. Segments must
-// therefore be short on a small disk: at most 1/16 of it, but at least 4 MiB.
+// raft-wal preallocates each segment and can only delete whole segments, so small disks need small
+// segments. We limit a segment to 1/16 of the disk, with a minimum of 4 MiB.
 const (
 	minSegmentBytes    = 4 << 20
 	minSegmentsPerDisk = 16
 )
 
-// maxSegmentBytes returns the size of the segments for a log in dir.
+// maxSegmentBytes returns the segment size to use for a log in dir.
 func maxSegmentBytes(dir string) uint64 {
 	usual := uint64(wal.DefaultSegmentSize)
 	if size, _, known := disk.Size(dir); known {
@@ -105,22 +110,23 @@ func maxSegmentBytes(dir string) uint64 {
 	return usual
 }
 
-// walMetaFile is the name of a walMeta's file, in the directory of the segments.
+// walMetaFile is the name of walMeta's file, which is stored alongside the segments.
 const walMetaFile = "meta.json"
 
-// walMeta implements types.MetaStore: it stores the list of segments that make up a raft-wal log. It
-// replaces raft-wal's own MetaStore, a bbolt file without checksums. One flipped bit there can hide a
-// segment, and raft-wal deletes segments that are not in the list.
+// walMeta is a types.MetaStore that holds the list of segments in a raft-wal log. We avoid the
+// default MetaStore because it is a bbolt file without checksums. A single flipped bit could drop a
+// segment from the list, and raft-wal would then delete it.
 type walMeta struct {
 	path  string
 	mu    sync.Mutex
 	saved types.PersistentState
 }
 
-// Load implements types.MetaStore. If the file does not exist, the log is new.
+// Load implements types.MetaStore. A missing file means that the log is new.
 func (m *walMeta) Load(dir string) (types.PersistentState, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.path = filepath.Join(dir, walMetaFile)
 	err := datadir.ReadJSON(filepath.Dir(dir), m.path, &m.saved)
 	if errors.Is(err, os.ErrNotExist) {
@@ -137,20 +143,21 @@ func (m *walMeta) CommitState(s types.PersistentState) error {
 	return m.save(s)
 }
 
-// segments returns the segments of the log. The caller must not change them.
+// segments returns the log's segments. The caller must not modify the result.
 func (m *walMeta) segments() []types.SegmentInfo {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.saved.Segments
 }
 
-// GetStable implements types.MetaStore. It is not used: a voteFile stores the term and the vote.
+// GetStable implements types.MetaStore. It is never called, since the term and vote are stored in a
+// voteFile.
 func (*walMeta) GetStable([]byte) ([]byte, error) { return nil, errors.ErrUnsupported }
 
 // SetStable implements types.MetaStore; see GetStable.
 func (*walMeta) SetStable(_, _ []byte) error { return errors.ErrUnsupported }
 
-// save writes s to the file. If that fails, m.saved stays as it is.
+// save writes s to disk and, on success, updates m.saved.
 func (m *walMeta) save(s types.PersistentState) error {
 	if err := datadir.WriteJSON(m.path, s); err != nil {
 		return err
@@ -159,18 +166,20 @@ func (m *walMeta) save(s types.PersistentState) error {
 	return nil
 }
 
-// Close implements types.MetaStore. There is no open file to close.
+// Close implements types.MetaStore. It is a no-op.
 func (m *walMeta) Close() error { return nil }
 
-// recordSeal records that the last segment is full and ends with the entry at index last, and that
-// another segment follows. See walFiler.RecoverTail.
+// recordSeal marks the tail segment as sealed at index last and adds a new segment after it; see
+// walFiler.RecoverTail.
 func (m *walMeta) recordSeal(last uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	segments := slices.Clone(m.saved.Segments)
 	tail := &segments[len(segments)-1]
 	tail.SealTime = time.Now()
 	tail.MaxIndex = last
+
 	next := types.SegmentInfo{
 		ID:         m.saved.NextSegmentID,
 		BaseIndex:  last + 1,
@@ -182,20 +191,21 @@ func (m *walMeta) recordSeal(last uint64) error {
 	return m.save(types.PersistentState{NextSegmentID: next.ID + 1, Segments: append(segments, next)})
 }
 
-// removedSuffix is appended to the names of segments that wait to be removed.
+// removedSuffix marks segment files that are awaiting removal.
 const removedSuffix = ".removed"
 
-// walRemover removes files in the background. It removes one file at a time, in pieces with pauses:
-// removing a whole segment at once would delay the fsync of the log.
+// walRemover deletes segment files in the background, one at a time. Each file is shrunk gradually,
+// because deleting a whole segment at once would delay the log's fsyncs.
 type walRemover struct {
 	ctx     context.Context // cancelled by close
 	stop    context.CancelFunc
-	queue   chan string  // paths
-	pending atomic.Int64 // number of files that are in the queue or being removed
+	queue   chan string  // paths of the files to remove
+	pending atomic.Int64 // number of files queued or being removed
 	wg      sync.WaitGroup
 }
 
-// newWALRemover returns a walRemover, after it has removed the files that an earlier run left in dir.
+// newWALRemover deletes any files in dir that a previous run had queued for removal, and starts a
+// walRemover.
 func newWALRemover(dir string) (*walRemover, error) {
 	left, _ := filepath.Glob(filepath.Join(dir, "*"+removedSuffix)) // the pattern is valid
 	for _, path := range left {
@@ -203,13 +213,14 @@ func newWALRemover(dir string) (*walRemover, error) {
 			return nil, err
 		}
 	}
+
 	r := &walRemover{queue: make(chan string, 1024)}
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.wg.Go(r.run)
 	return r, nil
 }
 
-// add queues the file at path. After close, it has no effect.
+// add queues the file at path for removal. It has no effect after close.
 func (r *walRemover) add(path string) {
 	r.pending.Add(1)
 	select {
@@ -231,8 +242,8 @@ func (r *walRemover) run() {
 	}
 }
 
-// remove truncates the file at path step by step, and then removes it. Errors are ignored, because
-// the next start tries again and reports them.
+// remove truncates the file at path incrementally and then deletes it. Errors are ignored here,
+// since the next startup will retry and report them.
 func (r *walRemover) remove(path string) {
 	if f, err := os.OpenFile(path, os.O_WRONLY, 0); err == nil {
 		isRunning := disk.Shrink(f, func(d time.Duration) bool { return clock.Sleep(r.ctx, d) })
@@ -244,7 +255,7 @@ func (r *walRemover) remove(path string) {
 	_ = os.Remove(path)
 }
 
-// close stops the removal, and blocks until run has returned.
+// close stops the background goroutine and waits for it to exit.
 func (r *walRemover) close() {
 	r.stop()
 	r.wg.Wait()

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// openTestWAL opens the log in dir until the test ends.
+// openTestWAL opens the log in dir and closes it when the test finishes.
 func openTestWAL(t *testing.T, dir string) walLog {
 	t.Helper()
 	d, err := openWAL(dir, false, hclog.NewNullLogger())
@@ -22,11 +22,11 @@ func openTestWAL(t *testing.T, dir string) walLog {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = d.Close() })
-	return d.(walLog) // openWAL returns no other type
+	return d.(walLog)
 }
 
-// dropSegments writes several segments and then removes all entries but the last, whose index it
-// returns.
+// dropSegments fills several segments and then deletes every entry except the last. It returns that
+// entry's index.
 func dropSegments(t *testing.T, d walLog) (last uint64) {
 	t.Helper()
 	entry := []byte(strings.Repeat("x", 1<<20))
@@ -40,6 +40,7 @@ func dropSegments(t *testing.T, d walLog) (last uint64) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := d.DeleteRange(1, last-1); err != nil {
 		t.Fatal(err)
 	}
@@ -55,20 +56,22 @@ func files(t *testing.T, dir, pattern string) []string {
 	return found
 }
 
-// DeleteRange and later appends do not wait until the files of the removed entries are gone. The
-// next start removes files that are left.
+// Neither DeleteRange nor later appends should wait for segment files to be deleted. Any leftover
+// files are cleaned up at the next startup.
 func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
 	d := openTestWAL(t, dir)
 	d.filer.remover.close()
+
 	last := dropSegments(t, d)
 	if n := len(files(t, dir, "*"+removedSuffix)); n < 2 {
-		t.Fatalf("%d segments wait to be removed, want at least 2", n)
+		t.Fatalf("%d segments are awaiting removal, want at least 2", n)
 	}
 	if n := len(files(t, dir, "*.wal")); n > 2 {
 		t.Errorf("the log still has %d segments, want at most 2", n)
 	}
+
 	if err := d.StoreLog(&raft.Log{Index: last + 1, Term: 1, Data: []byte("next")}); err != nil {
 		t.Error(err)
 	}
@@ -78,14 +81,14 @@ func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
 
 	d = openTestWAL(t, dir)
 	if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
-		t.Errorf("after a start, the removed segments %v are left, want none", left)
+		t.Errorf("segments awaiting removal after a restart = %v, want none", left)
 	}
 	var l raft.Log
 	if err := d.GetLog(last+1, &l); err != nil || string(l.Data) != "next" {
 		t.Errorf("entry %d is %q (%v), want \"next\"", last+1, l.Data, err)
 	}
 	if first, err := d.FirstIndex(); first != last || err != nil {
-		t.Errorf("the log begins with entry %d (%v), want %d", first, err, last)
+		t.Errorf("FirstIndex() = %d, %v; want %d, nil", first, err, last)
 	}
 }
 
@@ -93,15 +96,17 @@ func TestSegmentsAreRemoved(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
 	dropSegments(t, openTestWAL(t, dir))
-	harness.Eventually(t, "the removal of the segments", func() error {
+
+	harness.Eventually(t, "segment removal", func() error {
 		if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
-			return fmt.Errorf("%v are left", left)
+			return fmt.Errorf("segments %v still exist", left)
 		}
 		return nil
 	})
 }
 
-// A walRemover removes a file in pieces, and stops after the current piece when it is closed.
+// A walRemover shrinks files one chunk at a time. Once closed, it should stop after the current
+// chunk.
 func TestRemoverStops(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -114,8 +119,10 @@ func TestRemoverStops(t *testing.T) {
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
 		t.Fatal(err)
 	}
+
 	r.close()
 	r.remove(path)
+
 	if info, err := os.Stat(path); err != nil || info.Size() != size-disk.ShrinkBytes {
 		t.Errorf("the file is now %+v (%v), want it truncated once, to %d bytes", info, err, size-disk.ShrinkBytes)
 	}

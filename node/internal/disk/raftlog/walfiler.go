@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// walFiler is raft-wal's SegmentFiler, with limits on the size and the mode of its files, faster
-// reads (walReader), faster deletes (walRemover), and a safe start after a crash (tailFile).
+// walFiler wraps raft-wal's SegmentFiler to restrict segment sizes and permissions. It also adds
+// faster reads (walReader), faster deletes (walRemover) and safe crash recovery (tailFile).
 type walFiler struct {
 	types.SegmentFiler
 	dir             string
@@ -36,14 +36,15 @@ func (f *walFiler) path(info types.SegmentInfo) string {
 	return filepath.Join(f.dir, segment.FileName(info))
 }
 
-// Create implements types.SegmentFiler. The size in info can exceed the limit: it may have been
-// recorded on a larger disk, before creating the segment failed.
+// Create implements types.SegmentFiler. It caps the size in info, which may have been recorded on a
+// larger disk before an earlier attempt to create the segment failed.
 func (f *walFiler) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 	info.SizeLimit = min(info.SizeLimit, f.maxSegmentBytes)
 	w, err := f.SegmentFiler.Create(info)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.Chmod(f.path(info), 0o600); err != nil { // raft-wal uses 0644
 		return nil, errors.Join(err, w.Close())
 	}
@@ -55,6 +56,7 @@ func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	if info.IndexStart == 0 { // see RecoverTail
 		return f.scan(info)
 	}
+
 	plain, err := f.SegmentFiler.Open(info)
 	if err != nil {
 		return nil, err
@@ -63,7 +65,8 @@ func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	if err != nil {
 		return nil, errors.Join(err, plain.Close())
 	}
-	// A sealed segment ends with an index block, which has an offset of 4 bytes for each entry.
+
+	// A sealed segment ends with an index block containing a 4-byte offset per entry.
 	offset := func(index uint64) (uint32, error) {
 		if index < info.MinIndex || index > info.MaxIndex {
 			return 0, types.ErrNotFound
@@ -75,31 +78,33 @@ func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	return walReader{plain, file, offset}, nil
 }
 
-// errSealRecorded is returned by RecoverTail if the log must be opened again.
+// errSealRecorded is returned by RecoverTail when the log needs to be reopened.
 var errSealRecorded = errors.New("the last segment of the log is full")
 
 // RecoverTail implements types.SegmentFiler.
 //
-// raft-wal v0.4.1 first seals a full segment and then records the seal. If the node is killed in
-// between, raft-wal accepts no more entries after a restart ("segment is sealed"). RecoverTail
-// therefore records the seal. The index block at the end of the segment may be incomplete in this
-// case, so it is not used: IndexStart stays 0.
+// raft-wal v0.4.1 seals a full segment before recording the seal in its metadata. If the node is
+// killed in between, every append after the restart fails with "segment is sealed". We work around
+// this by recording the seal here. The segment's index block may be incomplete in that case, so
+// IndexStart is left at zero to keep it from being used.
 func (f *walFiler) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, error) {
 	info.SizeLimit = min(info.SizeLimit, f.maxSegmentBytes)
 	tail, err := f.scan(info)
 	if err != nil {
 		return nil, err
 	}
+
 	last := tail.LastIndex()
 	if sealed, _, err := tail.Sealed(); !sealed {
 		return tail, err
 	}
+
 	closeErr := tail.Close()
 	sealErr := f.meta.recordSeal(last)
 	return nil, errors.Join(closeErr, sealErr, errSealRecorded)
 }
 
-// scan opens a segment whose index block is missing, and finds its entries by reading all of it.
+// scan opens a segment that has no index block, reading the whole file to locate the entries.
 func (f *walFiler) scan(info types.SegmentInfo) (walTail, error) {
 	plain, err := f.SegmentFiler.RecoverTail(info)
 	if err != nil {
@@ -109,14 +114,14 @@ func (f *walFiler) scan(info types.SegmentInfo) (walTail, error) {
 	if err != nil {
 		return walTail{}, errors.Join(err, plain.Close())
 	}
+
 	reader := walReader{plain, file, plain.(*segment.Writer).OffsetForFrame}
 	return walTail{plain, reader}, nil
 }
 
-// Delete implements types.SegmentFiler. raft-wal calls Delete while it holds the lock that appends
-// need, and freeing the space of a segment can take tens of milliseconds. Delete therefore only
-// renames the segment, and a walRemover removes it. If a crash undoes the renaming, raft-wal calls
-// Delete again at the next start.
+// Delete implements types.SegmentFiler. raft-wal calls it with the append lock held, and deleting a
+// segment can take tens of milliseconds, so we only rename the file and leave the rest to
+// walRemover. If the rename is lost in a crash, raft-wal calls Delete again at the next startup.
 func (f *walFiler) Delete(base, id uint64) error {
 	path := f.path(types.SegmentInfo{BaseIndex: base, ID: id})
 	removed := path + removedSuffix
@@ -127,7 +132,7 @@ func (f *walFiler) Delete(base, id uint64) error {
 	return nil
 }
 
-// walTail is a walReader that can take new entries.
+// walTail is a writable segment that uses a walReader for reads.
 type walTail struct {
 	types.SegmentWriter
 	reader walReader
@@ -139,25 +144,26 @@ func (t walTail) GetLog(index uint64) (*types.PooledBuffer, error) { return t.re
 // Close implements io.Closer.
 func (t walTail) Close() error { return t.reader.Close() }
 
-// walReader reads a segment that exists when the node starts. For every entry, however short,
-// raft-wal reads 64 KiB. A start reads the whole log three times: to check it, to find the latest
-// configuration, and to apply the entries. With raft-wal alone, reading a log of short entries
-// takes longer than applying it.
+// walReader speeds up reads from the segments that exist at startup. raft-wal reads 64 KiB for
+// every entry, however small, and startup goes through the log three times: to verify it, to find
+// the latest configuration and to apply it. Without walReader, a log of small entries takes longer
+// to read than to apply.
 type walReader struct {
-	plain  types.SegmentReader // raft-wal's
+	plain  types.SegmentReader // raft-wal's own reader
 	file   *os.File
-	offset func(index uint64) (uint32, error) // returns where the frame of an entry begins
+	offset func(index uint64) (uint32, error) // returns the file offset of an entry's frame
 }
 
-// shortBytes is the largest frame that is read in a single call.
+// smallFrameBytes is the size of the largest frame that walReader fetches with a single read.
 const shortBytes = 1 << 10
 
-// GetLog implements types.SegmentReader. raft-wal reads the entries that are long or damaged.
+// GetLog implements types.SegmentReader. It falls back to raft-wal for large or damaged entries.
 func (r walReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 	offset, err := r.offset(index)
 	if err != nil {
 		return nil, err
 	}
+
 	b := make([]byte, shortBytes)
 	n, _ := r.file.ReadAt(b, int64(offset))
 	if n >= frameHeaderBytes && b[0] == segment.FrameEntry {
@@ -165,6 +171,7 @@ func (r walReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 			return &types.PooledBuffer{Bs: b[frameHeaderBytes:][:length]}, nil
 		}
 	}
+
 	return r.plain.GetLog(index)
 }
 

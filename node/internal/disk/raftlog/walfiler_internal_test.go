@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// countingFiler counts the entries that raft-wal itself reads from sealed segments.
+// countingFiler counts the reads from sealed segments that reach raft-wal's own reader.
 type countingFiler struct {
 	types.SegmentFiler
 	reads *atomic.Int64
@@ -36,14 +36,15 @@ func (r countingReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 	return r.SegmentReader.GetLog(index)
 }
 
-// openCounting opens the log in dir with a walFiler, and counts the entries that raft-wal reads
-// without it.
+// openCountingWAL opens the log in dir. It also returns a counter of the reads that fall back from
+// walReader to raft-wal.
 func openCounting(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
 	t.Helper()
 	f, err := newWALFiler(dir, 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	reads := new(atomic.Int64)
 	f.SegmentFiler = countingFiler{f.SegmentFiler, reads}
 	w, err := wal.Open(dir, wal.WithMetaStore(f.meta), wal.WithSegmentFiler(f))
@@ -54,21 +55,22 @@ func openCounting(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
 	return w, reads
 }
 
-// A walReader returns the entries that were written: in order, backwards and at random, with one or
-// several readers, and for entries both shorter and longer than what is read at once.
+// walReader must return the entries as written, whether they are read forwards, backwards, at
+// random or concurrently, and whether or not they fit in smallFrameBytes.
 func TestReadSegments(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	const n = 3000
 	r := rand.New(rand.NewPCG(1, 2))
 	w, _ := openCounting(t, dir)
-	want, long := make([][]byte, n+1), int64(0) // long counts the entries that raft-wal may have to read
+	want, long := make([][]byte, n+1), int64(0) // large counts the entries that may fall back to raft-wal
 	var batch []*raft.Log
 	for i := uint64(1); i <= n; i++ {
-		size := r.IntN(shortBytes - 100) // the encoded entry is longer
+		size := r.IntN(shortBytes - 100) // allow for encoding overhead
 		switch r.IntN(100) {
 		case 0:
 			size = 256 << 10
@@ -78,6 +80,7 @@ func TestReadSegments(t *testing.T) {
 		if want[i] = bytes.Repeat([]byte{byte(i), byte(i >> 8)}, size/2); size >= shortBytes-100 {
 			long++
 		}
+
 		if batch = append(batch, &raft.Log{Index: i, Term: 1, Data: want[i]}); len(batch) < 20 {
 			continue
 		}
@@ -89,6 +92,7 @@ func TestReadSegments(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	w, reads := openCounting(t, dir)
 	check := func(i uint64) error {
 		var l raft.Log
@@ -97,6 +101,7 @@ func TestReadSegments(t *testing.T) {
 		}
 		return nil
 	}
+
 	for i := uint64(1); i <= n; i++ {
 		if err := check(i); err != nil {
 			t.Fatal(err)
@@ -106,8 +111,9 @@ func TestReadSegments(t *testing.T) {
 		t.Errorf("raft-wal read %d entries, want at most the %d long ones; the log has %d segments, want at least 4", got, long, segments)
 	}
 	if err := w.GetLog(n+1, new(raft.Log)); err != raft.ErrLogNotFound {
-		t.Errorf("reading behind the last entry: got error %v, want %v", err, raft.ErrLogNotFound)
+		t.Errorf("GetLog past the last entry = %v, want %v", err, raft.ErrLogNotFound)
 	}
+
 	var readers sync.WaitGroup
 	for g := range 4 {
 		readers.Go(func() {

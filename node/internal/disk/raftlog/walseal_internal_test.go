@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// failingMeta is a walMeta whose CommitState fails if fails is set.
+// failingMeta is a walMeta whose CommitState can be made to fail.
 type failingMeta struct {
 	*walMeta
 	fails bool
@@ -23,7 +23,7 @@ func (b *failingMeta) CommitState(s types.PersistentState) error {
 	return b.walMeta.CommitState(s)
 }
 
-// openSmallWAL opens a raft-wal with segments of 4 KiB.
+// openSmallWAL opens a raft-wal log with 4 KiB segments.
 func openSmallWAL(t *testing.T, dir string) (*wal.WAL, *failingMeta) {
 	t.Helper()
 	f, err := newWALFiler(dir, 4<<10)
@@ -31,6 +31,7 @@ func openSmallWAL(t *testing.T, dir string) (*wal.WAL, *failingMeta) {
 		t.Fatal(err)
 	}
 	f.remover.close()
+
 	meta := &failingMeta{walMeta: f.meta}
 	w, err := wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(f))
 	if err != nil {
@@ -39,7 +40,7 @@ func openSmallWAL(t *testing.T, dir string) (*wal.WAL, *failingMeta) {
 	return w, meta
 }
 
-// checkLog verifies that w holds exactly the entries from first to last.
+// checkLog checks that w contains the entries from first to last and no others.
 func checkLog(t *testing.T, w raft.LogStore, first, last uint64) {
 	t.Helper()
 	f, err1 := w.FirstIndex()
@@ -47,6 +48,7 @@ func checkLog(t *testing.T, w raft.LogStore, first, last uint64) {
 	if err1 != nil || err2 != nil || f != first || l != last {
 		t.Fatalf("the log has the entries %d to %d (errors %v, %v), want %d to %d", f, l, err1, err2, first, last)
 	}
+
 	for i := first; i <= last; i++ {
 		var e raft.Log
 		if err := w.GetLog(i, &e); err != nil || string(e.Data) != fmt.Sprintf("entry %d", i) {
@@ -55,12 +57,12 @@ func checkLog(t *testing.T, w raft.LogStore, first, last uint64) {
 	}
 }
 
-// After conflicting entries were removed from the end of the log, a restart can read all others. In
-// raft-wal v0.4.0, no entry of the segment with the conflict could be read (its issue 31), and raft
-// panicked.
+// After a conflicting suffix is truncated, the remaining entries must survive a restart. In
+// raft-wal v0.4.0, the truncated segment became entirely unreadable and raft panicked (raft-wal
+// issue 31).
 func TestLogSurvivesAConflictAndARestart(t *testing.T) {
 	t.Parallel()
-	for _, removed := range []uint64{1, 20, 60, 200} { // these entries are in one segment, or in several
+	for _, removed := range []uint64{1, 20, 60, 200} { // within one segment and across several
 		dir := t.TempDir()
 		w, _ := openSmallWAL(t, dir)
 		last := uint64(300)
@@ -77,24 +79,27 @@ func TestLogSurvivesAConflictAndARestart(t *testing.T) {
 			if err := w.DeleteRange(last-removed+1, last); err != nil {
 				t.Fatal(err)
 			}
+
 			if err := w.Close(); err != nil {
 				t.Fatal(err)
 			}
 			w, _ = openSmallWAL(t, dir)
 			checkLog(t, w, 1, last-removed)
 		}
+
 		if err := w.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// A node can be killed, or its disk can be full, after a segment was sealed and before the seal was
-// recorded. After a restart, the log accepts new entries.
+// The node can be killed, or the disk can fill up, between sealing a segment and recording the
+// seal. The log must still accept new entries after a restart.
 func TestLogSurvivesAnUnrecordedSeal(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w, meta := openSmallWAL(t, dir)
+
 	meta.fails = true
 	last := uint64(0)
 	for w.StoreLogs(entries(last+1, last+2)) == nil {
@@ -105,12 +110,14 @@ func TestLogSurvivesAnUnrecordedSeal(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	d := openTestWAL(t, dir)
 	checkLog(t, d, 1, last)
 	if err := d.StoreLogs(entries(last+1, last+2)); err != nil {
-		t.Errorf("append after the restart: got %v, want no error", err)
+		t.Errorf("appending after the restart: %v", err)
 	}
 	checkLog(t, d, 1, last+2)
+
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}

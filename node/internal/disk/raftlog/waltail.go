@@ -18,19 +18,21 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// The format of a segment (raft-wal/segment/format.go): a header, and then frames, which are aligned
-// to 8 bytes. An append is a frame for each entry, an index frame if the segment is full, and a
-// commit frame. The header of a frame has its type, and at byte 4 the length of its data. A commit
-// frame has no data, and instead of a length the CRC-32C of all bytes since the last commit frame.
+// A segment consists of a header followed by 8-byte-aligned frames; see raft-wal/segment/format.go.
+// Each append writes one frame per entry, an index frame if the segment is now full, and a commit
+// frame.
+//
+// A frame header holds the frame type and, at offset 4, the payload length. Commit frames have no
+// payload and use the length field for a CRC-32C of everything since the previous commit frame.
 const (
 	segmentHeaderBytes = 32
 	frameHeaderBytes   = 8
 )
 
-// walFS is raft-wal's file system, except that it opens existing segments as tailFiles.
+// walFS wraps raft-wal's file system so that existing segments are opened as tailFiles.
 type walFS struct{ types.VFS }
 
-// OpenWriter implements types.VFS. raft-wal calls it for a segment that it must scan for entries.
+// OpenWriter implements types.VFS. raft-wal calls it when it needs to scan a segment for entries.
 func (walFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 	f, err := os.OpenFile(filepath.Join(dir, name), os.O_RDWR, 0)
 	if err != nil {
@@ -43,17 +45,18 @@ func (walFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 	return &tailFile{File: f, end: end}, nil
 }
 
-// tailFile is a segment without the remains of an interrupted append.
+// tailFile wraps a segment file to hide the leftovers of an interrupted append.
 //
-// raft-wal leaves these remains in the file. Once a shorter append has overwritten their beginning,
-// the next start would read frames from the middle of a value. raft-wal also treats the segment as full
-// if the remains have an index frame.
+// raft-wal does not clean these up. If a shorter append later overwrote the start of them, the next
+// startup would parse the middle of a value as frames. A leftover index frame would also make
+// raft-wal treat the segment as full.
 //
-// The remains read as zeros, and are erased before the first write. They are not erased earlier,
-// because they may be acknowledged entries with damage: a start that finds damage changes nothing.
+// The leftovers read as zeros, but are not erased until just before the first write. They could
+// turn out to be acknowledged entries that were damaged, and a startup that finds damage must not
+// modify anything.
 type tailFile struct {
 	*os.File
-	end      int64 // offset after the last complete append, when the file was opened
+	end      int64 // end offset of the last complete append when the file was opened
 	isErased atomic.Bool
 }
 
@@ -66,7 +69,7 @@ func (t *tailFile) ReadAt(b []byte, offset int64) (int, error) {
 	return n, err
 }
 
-// WriteAt implements io.WriterAt. raft-wal writes on one goroutine at a time.
+// WriteAt implements io.WriterAt. raft-wal never calls it concurrently.
 func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
 	if !t.isErased.Load() {
 		if err := t.erase(); err != nil {
@@ -77,16 +80,17 @@ func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
 	return t.File.WriteAt(b, offset)
 }
 
-// scanBytes is how much of a segment is read at a time.
+// scanBytes is the buffer size for scanning a segment.
 const scanBytes = 256 << 10
 
-// erase overwrites the remains with zeros, and syncs them: the next append may be torn too, and
-// must not mix with them. Without remains, erase writes nothing.
+// erase zeroes out the leftovers and syncs the file, so that they cannot get mixed up with the next
+// append if that is also torn. It writes nothing if there are no leftovers.
 func (t *tailFile) erase() error {
 	b := make([]byte, scanBytes)
 	zeros := make([]byte, scanBytes)
 	hasWritten := false
 	dataEnd := disk.DataEnd(t.File)
+
 	for offset := t.end; offset < dataEnd; offset += scanBytes {
 		n, err := t.File.ReadAt(b, offset)
 		if err != nil && !errors.Is(err, io.EOF) {
@@ -98,22 +102,24 @@ func (t *tailFile) erase() error {
 		if bytes.Equal(b[:n], zeros[:n]) {
 			continue
 		}
+
 		if _, err := t.File.WriteAt(zeros[:n], offset); err != nil {
 			return err
 		}
 		hasWritten = true
 	}
+
 	if !hasWritten {
 		return nil
 	}
 	return t.Sync()
 }
 
-// durableEnd returns the offset after the last append that is complete on disk.
+// durableEnd returns the end offset of the last append that is completely on disk.
 //
-// raft acknowledges the entries that it finds in the log without storing them again. But the last
-// append may be only in the page cache: the node was killed before its fsync, or the fsync failed.
-// So durableEnd syncs the file, and reads that append again from the disk.
+// raft acknowledges entries that it finds in the log without storing them again. However, the last
+// append may exist only in the page cache if the node was killed before the fsync or the fsync
+// failed. We therefore sync the file and reread that append from disk.
 func durableEnd(f *os.File) (int64, error) {
 	if err := f.Sync(); err != nil {
 		return 0, err
@@ -122,6 +128,7 @@ func durableEnd(f *os.File) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	if err := disk.DropCache(f, begin-begin%disk.CacheUnitBytes, 0); err != nil {
 		return 0, err
 	}
@@ -129,17 +136,21 @@ func durableEnd(f *os.File) (int64, error) {
 	return end, err
 }
 
-// lastAppend returns the offsets at which the last append with a valid checksum begins and ends.
-// It reads the segment from the offset from, at which an append must begin. Without a valid append,
-// both results are from. An invalid append before a valid one is damage, which Log.GetLog reports.
+// lastAppend returns the start and end offsets of the last append with a valid checksum. The scan
+// starts at from, which must be an append boundary. If there is no valid append, both results equal
+// from.
+//
+// An invalid append followed by a valid one indicates corruption, which is left for Log.GetLog to
+// report.
 func lastAppend(f io.ReaderAt, from int64) (begin, end int64, err error) {
 	s := frameScanner{in: bufio.NewReaderSize(io.NewSectionReader(f, from, math.MaxInt64), scanBytes), offset: from}
 	if from == 0 {
 		s.skip(segmentHeaderBytes)
 	}
+
 	begin = from
 	end = from
-	current := from // where the append begins that is being read
+	current := from // start of the append being scanned
 	for {
 		kind, number := s.peek()
 		switch kind {
@@ -164,15 +175,15 @@ func lastAppend(f io.ReaderAt, from int64) (begin, end int64, err error) {
 	}
 }
 
-// frameScanner reads the frames of a segment. After an error, it finds no more frames.
+// frameScanner iterates over the frames in a segment, stopping at the first error.
 type frameScanner struct {
 	in     *bufio.Reader
-	offset int64  // in the segment
-	sum    uint32 // of the bytes that were skipped
+	offset int64  // current position in the segment
+	sum    uint32 // running checksum of the skipped bytes
 	err    error
 }
 
-// peek returns the type of the next frame, and its length or checksum.
+// peek returns the next frame's type and its length or checksum.
 func (s *frameScanner) peek() (kind uint8, number uint32) {
 	var header []byte
 	if s.err == nil {
@@ -184,7 +195,7 @@ func (s *frameScanner) peek() (kind uint8, number uint32) {
 	return header[0], binary.LittleEndian.Uint32(header[4:])
 }
 
-// skip reads n bytes, and adds them to the checksum.
+// skip consumes n bytes and adds them to the checksum.
 func (s *frameScanner) skip(n int64) {
 	for n > 0 && s.err == nil {
 		var b []byte
@@ -192,6 +203,6 @@ func (s *frameScanner) skip(n int64) {
 		s.sum = crc32.Update(s.sum, castagnoli, b)
 		s.offset += int64(len(b))
 		n -= int64(len(b))
-		_, _ = s.in.Discard(len(b)) // cannot fail, since the bytes are in the buffer
+		_, _ = s.in.Discard(len(b)) // cannot fail, since the bytes are already buffered
 	}
 }

@@ -25,7 +25,8 @@ func readFile(t *testing.T, path string) []byte {
 	return b
 }
 
-// likeFrames returns an entry whose data looks like frames: small 64-bit integers, after some bytes.
+// frameLikeEntry returns an entry whose data could be mistaken for frame headers. The data is a
+// random amount of padding followed by small 64-bit integers.
 func likeFrames(r *rand.Rand, index uint64, size int) []*raft.Log {
 	data := make([]byte, r.IntN(8))
 	for len(data) < size {
@@ -34,8 +35,9 @@ func likeFrames(r *rand.Rand, index uint64, size int) []*raft.Log {
 	return []*raft.Log{{Index: index, Term: 1, Data: data}}
 }
 
-// tearAppend appends an entry of the given size to the log in dir, which has a single segment of 4
-// KiB and ends with the entry last. Then it undoes a part of the append, as a power failure does.
+// tearAppend simulates a power failure during an append. It creates a log in dir with a single 4
+// KiB segment containing the entries up to last, appends an entry of the given size, and then
+// reverts one of the modified sectors. It returns the segment's path.
 func tearAppend(t *testing.T, r *rand.Rand, dir string, last uint64, size int) (segment string) {
 	t.Helper()
 	w, meta := openSmallWAL(t, dir)
@@ -44,11 +46,13 @@ func tearAppend(t *testing.T, r *rand.Rand, dir string, last uint64, size int) (
 	}
 	segment = files(t, dir, "*.wal")[0]
 	before := readFile(t, segment)
-	meta.fails = true // the node does not get as far as the next segment
+
+	meta.fails = true // crash before rolling over to the next segment
 	must(t, w.StoreLogs(likeFrames(r, last+1, size)))
 	must(t, w.Close())
 	after := readFile(t, segment)
 	before = append(before, make([]byte, len(after)-len(before))...)
+
 	const sector = 512
 	var changed []int
 	for at := 0; at < len(after); at += sector {
@@ -57,33 +61,35 @@ func tearAppend(t *testing.T, r *rand.Rand, dir string, last uint64, size int) (
 			changed = append(changed, at)
 		}
 	}
+
 	lost := changed[r.IntN(len(changed))]
 	copy(after[lost:], before[lost:min(lost+sector, len(after))])
 	must(t, os.WriteFile(segment, after, 0o600))
 	return segment
 }
 
-// After a torn append, the log opens at every later start, with all complete entries and no others.
+// After a torn append, every later restart must find all the complete entries and nothing else.
 func TestTornAppendLeavesNothing(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		last uint64 // before the torn append
+		last uint64 // last index before the torn append
 		size int
 	}{
-		"first append":              {0, 2000},
-		"later append":              {3, 2000},
-		"fills an empty segment":    {0, 5000},
-		"fills the rest of segment": {3, 5000},
+		"first append":                {0, 2000},
+		"later append":                {3, 2000},
+		"fills an empty segment":      {0, 5000},
+		"fills a partly used segment": {3, 5000},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for seed := range uint64(12) {
 				dir := t.TempDir()
 				segment := tearAppend(t, rand.New(rand.NewPCG(seed, 0)), dir, tt.last, tt.size)
+
 				for last := tt.last; last < tt.last+3; last++ {
 					w, _ := openSmallWAL(t, dir)
 					if got, err := w.LastIndex(); got != last || err != nil {
-						t.Fatalf("seed %d: last index = %d (%v), want %d", seed, got, err, last)
+						t.Fatalf("seed %d: LastIndex() = %d, %v; want %d, nil", seed, got, err, last)
 					}
 					must(t, w.StoreLogs(entries(last+1, last+1)))
 					checkLog(t, w, 1, last+1)
@@ -95,7 +101,7 @@ func TestTornAppendLeavesNothing(t *testing.T) {
 	}
 }
 
-// wantNoRemains verifies that a segment has only zeros after its last append.
+// wantNoLeftovers checks that the segment contains only zeros after its last append.
 func wantNoRemains(t *testing.T, segment string) {
 	t.Helper()
 	b := readFile(t, segment)
@@ -106,24 +112,29 @@ func wantNoRemains(t *testing.T, segment string) {
 	}
 }
 
-// Removing conflicting entries also writes to the segment, and the node may crash right after that.
+// Truncating conflicting entries also writes to the segment. It has to erase any leftovers too,
+// since the node could crash right afterwards.
 func TestRemovalErasesATornAppend(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	segment := tearAppend(t, rand.New(rand.NewPCG(1, 0)), dir, 3, 2000)
+
 	w, _ := openSmallWAL(t, dir)
 	must(t, w.DeleteRange(3, 3))
 	must(t, w.Close())
+
 	wantNoRemains(t, segment)
 }
 
-// What looks like a torn append may be damage, which the caller finds only later.
+// Opening the log must not erase an apparently torn append, since the caller may later find that it
+// is really corruption.
 func TestOpeningErasesNothing(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{2000, 5000} {
 		dir := t.TempDir()
 		segment := tearAppend(t, rand.New(rand.NewPCG(1, 0)), dir, 3, size)
 		before := readFile(t, segment)
+
 		must(t, openTestWAL(t, dir).Close())
 		if !bytes.Equal(readFile(t, segment), before) || len(files(t, dir, "*.wal")) != 1 {
 			t.Errorf("append of %d bytes: opening the log has changed its segments", size)
@@ -131,13 +142,14 @@ func TestOpeningErasesNothing(t *testing.T) {
 	}
 }
 
-// Earlier builds appended to a segment without erasing the remains.
+// Older builds appended to a segment without first erasing the leftovers of a torn append.
 func TestRemainsOfEarlierBuildsAreIgnored(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w, _ := openSmallWAL(t, dir)
 	must(t, w.StoreLogs(entries(1, 3)))
 	must(t, w.Close())
+
 	segment := files(t, dir, "*.wal")[0]
 	b := readFile(t, segment)
 	_, end, err := lastAppend(bytes.NewReader(b), 0)
@@ -146,12 +158,13 @@ func TestRemainsOfEarlierBuildsAreIgnored(t *testing.T) {
 		binary.LittleEndian.PutUint64(b[int(end)+8*i:], frame)
 	}
 	must(t, os.WriteFile(segment, b, 0o600))
+
 	d := openTestWAL(t, dir)
 	must(t, d.StoreLogs(entries(4, 4)))
 	checkLog(t, d, 1, 4)
 }
 
-// A damaged append is not taken for the end of the log if a complete one follows it.
+// A damaged append must not be mistaken for the end of the log if it is followed by a complete one.
 func TestDamageInTheMiddleHidesNoEntries(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -160,9 +173,11 @@ func TestDamageInTheMiddleHidesNoEntries(t *testing.T) {
 		must(t, w.StoreLogs(entries(i+1, i+1)))
 	}
 	must(t, w.Close())
+
 	segment := files(t, dir, "*.wal")[0]
 	must(t, os.WriteFile(segment, bytes.Replace(readFile(t, segment), []byte("entry 2"), []byte("entry X"), 1), 0o600))
+
 	if last, err := openTestWAL(t, dir).LastIndex(); last != 3 || err != nil {
-		t.Errorf("last index = %d (%v), want 3", last, err)
+		t.Errorf("LastIndex() = %d, %v; want 3, nil", last, err)
 	}
 }

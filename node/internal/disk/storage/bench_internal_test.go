@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkVote measures how long writing a term or a vote takes.
+// BenchmarkVote measures the cost of persisting a term or vote.
 func BenchmarkVote(b *testing.B) {
 	s := openIn(b, b.TempDir(), raftlog.Bolt)
 	for i := range uint64(b.N) {
@@ -19,8 +19,8 @@ func BenchmarkVote(b *testing.B) {
 	}
 }
 
-// BenchmarkCheckLog measures how long a start takes to verify the log of a node that is about to
-// take a snapshot: 18,432 entries of 1 KiB.
+// BenchmarkCheckLog measures log verification at startup. It uses 18,432 entries of 1 KiB to model
+// a node that is about to take a snapshot.
 func BenchmarkCheckLog(b *testing.B) {
 	for _, kind := range kinds {
 		b.Run(kind, func(b *testing.B) {
@@ -33,6 +33,7 @@ func BenchmarkCheckLog(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			for from := uint64(1); from < 18_432; from += 64 {
 				logs := entries(from, from+63)
 				for _, l := range logs {
@@ -45,6 +46,7 @@ func BenchmarkCheckLog(b *testing.B) {
 			if err := errors.Join(s.Close(), dir.Change(func(i *datadir.Identity) { i.Joined = true })); err != nil {
 				b.Fatal(err)
 			}
+
 			for b.Loop() {
 				s, err := openDir(dir)
 				if err == nil {

@@ -12,39 +12,40 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides when to take a snapshot, and which log entries to keep after one. raft itself
-// would count entries, but the disk has room for a number of bytes: a key of 1 MiB that is
-// overwritten again and again fills a disk after few entries.
+// This file decides when to take a snapshot and how much of the log to keep afterwards. raft only
+// counts entries, but disk space is measured in bytes, and repeatedly overwriting a 1 MiB value can
+// fill a disk with very few entries.
 //
-//   - A snapshot is due when the log since the last snapshot is as large as that snapshot. It is
-//     due earlier if the disk would otherwise lack the space for the next snapshot.
-//   - Many short writes take longer to replay than their size suggests, so a periodic check also
-//     limits the log in proportion to the state, both in entries and in bytes.
-//   - The log that is kept after a snapshot, for followers that lag, is limited in the same way.
-//   - While a snapshot needs the last free space, the log waits: the leader holds writes, and a
-//     follower rejects appends.
+//   - A snapshot is due once the log written since the last snapshot is as large as that snapshot,
+//     or sooner if the next one might otherwise not fit on the disk.
+//   - Small writes take longer to replay than their size suggests, so a periodic check also limits
+//     the log's entry count and size relative to the state.
+//   - Similar limits apply to the log that is retained after a snapshot for lagging followers.
+//   - If a snapshot needs the last of the free space, the log stops growing until it is done. The
+//     leader holds writes and followers reject appends.
 const (
-	// minLogBytes is the minimum of maxGrowth. Without it, the snapshot of a small state would be
-	// written again and again.
+	// minLogBytes is the lower bound for maxGrowth. It keeps a small state from being snapshotted
+	// constantly.
 	minLogBytes = 256 << 20
-	// minEntries is the minimum of maxEntries, for the same reason.
+	// minEntries is the corresponding lower bound for maxEntries.
 	minEntries = 8192
-	// stateBytesPerEntry is how many bytes of state allow one more log entry between snapshots. A lower
-	// value means fewer disk writes but slower restarts.
+	// stateBytesPerEntry scales maxEntries with the state size: one entry is allowed between
+	// snapshots for every this many bytes. Lowering it reduces disk writes but slows down restarts.
 	stateBytesPerEntry = 512
-	// minGrowth is how much the log must grow between two snapshots even if the disk lacks space.
+	// minGrowth is the minimum log growth between snapshots, even when disk space is low.
 	minGrowth = 1 << 20
-	// removalPoll is how often FreeDiskSpace checks whether removed segments have freed enough space.
+	// removalPollInterval is how often FreeDiskSpace rechecks the free space while segments are
+	// being deleted.
 	removalPoll = 5 * time.Millisecond
-	// applyPoll is how often a node that has just started checks whether it has applied enough
-	// entries for an overdue snapshot.
+	// applyPollInterval is how often a newly started node checks whether it has applied enough
+	// entries to take an overdue snapshot.
 	applyPoll = 100 * time.Millisecond
 )
 
-// ErrNoRoom is returned for entries that the log cannot take until a snapshot has been written.
+// ErrNoSpace is returned when the log cannot accept more entries until a snapshot has been written.
 var ErrNoRoom = errors.New("the disk is nearly full: the log cannot grow until a snapshot is written")
 
-// maxGrowth returns how many bytes the log may grow after a snapshot before the next snapshot is due.
+// maxGrowth returns the number of bytes by which the log can grow before another snapshot is due.
 func (s *Store) maxGrowth() uint64 {
 	if s.cfg.SnapshotBytes > 0 {
 		return s.cfg.SnapshotBytes
@@ -52,9 +53,9 @@ func (s *Store) maxGrowth() uint64 {
 	return max(minLogBytes, s.Snapshots.last().size)
 }
 
-// maxEntries returns the number of entries after a snapshot that makes the next snapshot due. It
-// depends on the present state, not on the last snapshot, so that the disk follows when much data has
-// been added or deleted.
+// maxEntries returns the number of entries after which another snapshot is due. It is based on the
+// current state rather than the last snapshot, so that disk usage adapts when a lot of data is
+// added or deleted.
 func (s *Store) maxEntries() uint64 {
 	if s.cfg.SnapshotThreshold > 0 {
 		return s.cfg.SnapshotThreshold
@@ -62,10 +63,10 @@ func (s *Store) maxEntries() uint64 {
 	return max(minEntries, s.cfg.StateBytes()/stateBytesPerEntry)
 }
 
-// isSlowToReplay reports whether the log since the last snapshot is out of proportion to the state.
-// Counting entries is not enough, because one entry can hold thousands of writes.
+// isSlowToReplay reports whether the log since the last snapshot is too large relative to the
+// state. It checks bytes as well as entries, because one entry can hold thousands of writes.
 func (s *Store) isSlowToReplay() bool {
-	last, _ := s.LastIndex() // 0 if the store is closed already
+	last, _ := s.LastIndex() // zero if the store is closed
 	if last >= s.Snapshots.last().index+s.maxEntries() {
 		return true
 	}
@@ -73,15 +74,15 @@ func (s *Store) isSlowToReplay() bool {
 	return s.cfg.SnapshotBytes == 0 && since >= max(minGrowth, 2*s.cfg.StateBytes())
 }
 
-// snapshotMayNotFit reports whether the disk may soon lack the space for the next snapshot, given
-// the log size since the last one. The next snapshot is at most as large as the last one plus that
-// log. While it is being written, the log may grow by twice as much.
+// snapshotMayNotFit reports whether the disk may soon be too full for the next snapshot, given the
+// number of bytes logged since the last one. In the worst case, the snapshot grows by that amount,
+// and the log grows by twice that amount while the snapshot is being written.
 func (s *Store) snapshotMayNotFit(since uint64) bool {
 	return s.Snapshots.last().size+3*since+s.reserve > disk.Free(s.cfg.Dir.Path)
 }
 
-// snapshotDue reports whether the log has grown enough for another snapshot. attemptedAt is the
-// number of bytes that had been written to the log in total when the last snapshot was attempted.
+// snapshotDue reports whether the log has grown enough to need another snapshot.
+// writtenAtLastAttempt is the log's cumulative byte count at the time of the last snapshot attempt.
 func (s *Store) snapshotDue(attemptedAt uint64) bool {
 	since, written := s.sinceSnapshot()
 	growth := max(minGrowth, s.Snapshots.last().size/8)
@@ -91,19 +92,25 @@ func (s *Store) snapshotDue(attemptedAt uint64) bool {
 	return since >= s.maxGrowth() || s.snapshotMayNotFit(since)
 }
 
-// removable returns the last entry that may be removed after a snapshot. The entries after it
-// exceed neither TrailingLogs nor maxGrowth, nor a quarter of the free space. For a reachable
-// follower that lacks earlier entries, removable keeps up to four times maxGrowth, but at most half
-// of the free space. Otherwise, under many writes, this follower would need one snapshot after
-// another. If a snapshot has failed for lack of space, removable keeps nothing. It never keeps a
-// damaged entry. The caller must hold s.mu.
+// lastRemovable returns the highest index that can be compacted after a snapshot. The caller must
+// hold s.mu.
+//
+// Normally, the retained log is limited by TrailingLogs, maxGrowth and a quarter of the free space.
+// If a reachable follower needs older entries, we retain up to four times maxGrowth or half the
+// free space, whichever is less. Otherwise, a heavy write load would force that follower to install
+// one snapshot after another.
+//
+// Nothing is retained if a snapshot has failed for lack of space, and a damaged entry is never
+// retained.
 func (s *Store) removable(last uint64) uint64 {
 	if s.Snapshots.lacksRoom() {
 		return last
 	}
+
 	free := disk.Free(s.cfg.Dir.Path)
 	usualBytes := min(s.maxGrowth(), free/4)
 	maxBytes := min(4*s.maxGrowth(), free/2)
+
 	index := max(last-min(last, s.cfg.TrailingLogs), s.size.cutoff(usualBytes))
 	if slowest := s.minMatchIndex(); slowest < index {
 		index = max(slowest, s.size.cutoff(maxBytes))
@@ -111,8 +118,8 @@ func (s *Store) removable(last uint64) uint64 {
 	return max(index, s.damage.entry.Load())
 }
 
-// minMatchIndex returns the last index that all reachable followers have, or the maximum if this
-// node is not leader.
+// minMatchIndex returns the highest index replicated to all reachable followers, or math.MaxUint64
+// if this node is not the leader.
 func (s *Store) minMatchIndex() uint64 {
 	if r := s.raft(); r != nil && r.State() == raft.Leader {
 		return s.cfg.MinMatchIndex(r.CurrentTerm(), clock.Now().Add(-s.cfg.FollowerTimeout))
@@ -120,50 +127,53 @@ func (s *Store) minMatchIndex() uint64 {
 	return math.MaxUint64
 }
 
-// compact removes the entries that need not be kept after the newest snapshot. raft does the same
-// after each snapshot.
+// compact deletes the entries that are no longer needed given the latest snapshot, just as raft
+// does after taking one.
 func (s *Store) compact() error {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
 	if err := errors.Join(err1, err2); err != nil || first == 0 {
 		return err
 	}
-	// The last entry stays: DeleteRange would mistake its removal for the removal of conflicting entries.
+
+	// Keep the last entry, or DeleteRange would treat this as truncating a conflicting suffix.
 	return s.DeleteRange(first, min(s.Snapshots.last().index, last-1))
 }
 
-// belowReserve reports whether the disk has less free space than the next append may need, together
-// with the rest of a snapshot that is being written.
+// belowReserve reports whether there is too little free space for the next append plus the
+// remainder of any snapshot being written.
 func (s *Store) belowReserve() bool {
 	unwritten := uint64(max(0, s.Snapshots.unwritten.Load()))
 	return disk.Free(s.cfg.Dir.Path) < s.reserve+unwritten && !s.Snapshots.isAbandoned()
 }
 
-// LacksRoom reports whether the log must not grow until disk space is freed, by a snapshot or by
-// the removal of segments. If neither is under way, LacksRoom is false, and the log may use all of
-// the disk.
+// LowOnSpace reports whether the log must stop growing until a snapshot or segment deletion frees
+// some disk space. If neither is in progress, it returns false and the log is allowed to fill the
+// disk.
 func (s *Store) LacksRoom() bool {
 	return (s.snapshotting.Load() > 0 || s.files.IsFreeingSpace()) && s.belowReserve()
 }
 
-// MustHoldWrites reports whether a leader must hold its writes. That is the case if LacksRoom, and
-// after a start if a snapshot of the earlier log is overdue. Followers accept entries in the latter
-// case: they may need them to learn what is committed.
+// MustHoldWrites reports whether the leader has to hold writes. This is the case when LowOnSpace is
+// true, and also when space is low after a restart and a snapshot is overdue. In the second case
+// followers still accept entries, since they may need them to learn the commit index.
 func (s *Store) MustHoldWrites() bool {
 	needsSnapshotFirst := s.isOverdue.Load() && s.snapshotDue(0) && s.belowReserve()
 	return needsSnapshotFirst || s.LacksRoom()
 }
 
-// TakeSnapshots takes a snapshot whenever one is due, until ctx is done. raft's own schedule is turned
-// off. applied returns the index of the last entry that the state machine has applied.
+// TakeSnapshots takes snapshots as they become due until ctx is done. It replaces raft's own
+// snapshot schedule, which is disabled. applied must return the state machine's last applied index.
 func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
-	lastAtStart, _ := s.LastIndex() // 0 if the store is closed already
-	// The interval is randomised, so that the nodes take their snapshots at different times.
+	lastAtStart, _ := s.LastIndex() // zero if the store is closed
+
+	// Add jitter so that the nodes don't all take snapshots at the same time.
 	interval := func() <-chan time.Time {
 		return time.After(s.cfg.SnapshotInterval + rand.N(s.cfg.SnapshotInterval))
 	}
 	timer := interval()
 	var attemptedAt uint64
+
 	for {
 		isDue := false
 		select {
@@ -173,7 +183,7 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 			timer = interval()
 			isDue = s.isSlowToReplay() || s.snapshotDue(0) || s.needsRepair()
 			if !isDue {
-				runUntil(ctx, s.compact) // a follower for which entries were kept may have become unreachable
+				runUntil(ctx, s.compact) // we may be retaining entries for a follower that is now unreachable
 			}
 		case <-ctx.Done():
 			return
@@ -181,26 +191,28 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 		if !isDue {
 			continue
 		}
+
 		index := applied()
 		isSaved := index <= s.Snapshots.last().index && !s.isSnapshotDamaged()
 		if s.isReplaying(index, lastAtStart) || isSaved {
-			timer = time.After(applyPoll) // the state machine has not applied enough entries yet
+			timer = time.After(applyPoll) // wait for the state machine to catch up
 			continue
 		}
+
 		_, attemptedAt = s.sinceSnapshot()
 		s.Snapshot(ctx, func() error { return s.raft().Snapshot().Error() })
 		s.isOverdue.Store(false)
 	}
 }
 
-// isReplaying reports whether an overdue snapshot must wait, because the log of the earlier run has
-// not been applied yet. A leader may have replaced the end of that log by fewer entries.
+// isReplaying reports whether an overdue snapshot still has to wait for the previous run's log to
+// be applied. It allows for the leader having truncated that log since startup.
 func (s *Store) isReplaying(applied, lastAtStart uint64) bool {
-	last, _ := s.LastIndex() // 0 if the store is closed already
+	last, _ := s.LastIndex() // zero if the store is closed
 	return s.isOverdue.Load() && applied < min(lastAtStart, last)
 }
 
-// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx is done.
+// Snapshot runs take, which must take a snapshot, and waits until it returns or ctx is done.
 func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	s.snapshotting.Add(1)
 	defer s.snapshotting.Add(-1)
@@ -210,15 +222,16 @@ func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	}
 }
 
-// runUntil calls write, and blocks until it returns or ctx is done. So a node can stop although write
-// hangs on its disk. The error is dropped: raft logs a snapshot that has failed, and a failed write
-// to the log has already stopped the node.
+// runOrAbandon runs write and waits until it returns or ctx is done, so that a hung disk cannot
+// block shutdown. The error can be ignored, because raft logs failed snapshots and a failed log
+// write stops the node by itself.
 func runUntil(ctx context.Context, write func() error) {
 	done := make(chan struct{})
 	go func() {
 		_ = write()
 		close(done)
 	}()
+
 	select {
 	case <-done:
 	case <-ctx.Done():

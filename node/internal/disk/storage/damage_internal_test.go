@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// damage is a way to damage a file.
+// A corruption is one way of damaging a file.
 type damage struct {
 	name  string
 	apply func(path string) error
@@ -31,8 +31,8 @@ func flipBit(offset int64, bit int) damage {
 	return damage{fmt.Sprintf("bit %d of byte %d flipped", bit, offset), func(path string) error { return harness.FlipBit(path, offset, bit) }}
 }
 
-// damages returns the ways in which the test damages file f: removing it, truncating it, and
-// flipping single bits. In a small file, it flips one bit of each byte.
+// corruptionsFor returns the corruptions to try on f: deletion, truncation and single-bit flips. If
+// the file is small, there is a bit flip for every byte.
 func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
 	out := []damage{{"removed", os.Remove}}
 	for _, size := range []int64{0, 1, f.Size / 2, int64(len(f.Data)) / 2, int64(len(f.Data)) - 1, f.Size - 4096, f.Size - 1} {
@@ -40,12 +40,14 @@ func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
 			out = append(out, truncateTo(size))
 		}
 	}
-	if len(f.Data) <= 512 { // the votes
+
+	if len(f.Data) <= 512 { // small enough to cover exhaustively, like the vote file
 		for offset := range f.Data {
 			out = append(out, flipBit(int64(offset), rnd.IntN(8)))
 		}
 		return out
 	}
+
 	for range flips {
 		out = append(out, flipBit(rnd.Int64N(int64(len(f.Data))), rnd.IntN(8)))
 	}
@@ -55,14 +57,14 @@ func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
 	return out
 }
 
-// persisted is everything that raft reads from a Store.
+// persistedState holds everything that raft reads from a Store.
 type persisted struct {
 	logs  []raft.Log
 	term  uint64
 	voted string
 }
 
-// writeStore writes a log that includes a compaction, a conflict and a vote.
+// writeStore creates a store whose history includes a compaction, a conflict and a vote.
 func writeStore(t *testing.T, kind, path string) {
 	t.Helper()
 	s := openIn(t, path, kind)
@@ -82,6 +84,7 @@ func writeStore(t *testing.T, kind, path string) {
 			}
 		}
 	}
+
 	add(1, 150, 1)
 	err := errors.Join(s.DeleteRange(1, 40), s.DeleteRange(141, 150))
 	add(141, 160, 7)
@@ -92,8 +95,8 @@ func writeStore(t *testing.T, kind, path string) {
 	}
 }
 
-// readStore opens the store like a node whose newest snapshot ends with the given entry, and returns
-// what raft would read.
+// readStore opens and verifies the store as if its latest snapshot ended at snapshotIndex, and
+// returns what raft would read from it.
 func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
 	dir, err := datadir.Open(path, "n1", kind)
 	if err != nil {
@@ -108,14 +111,16 @@ func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
 	if err := s.check(snapshot, func(*raft.Log) {}); err != nil {
 		return out, err
 	}
+
 	votes := s.StableStore()
 	term, err1 := votes.GetUint64([]byte("CurrentTerm"))
 	voteTerm, err2 := votes.GetUint64([]byte("LastVoteTerm"))
 	vote, err3 := votes.Get([]byte("LastVoteCand"))
 	out.term, out.voted = term, fmt.Sprint(string(vote), " in ", voteTerm)
+
 	first, err4 := s.FirstIndex()
 	last, err5 := s.LastIndex()
-	// raft reads the entries after the snapshot, and the last one in any case.
+	// raft reads the entries after the snapshot, and always reads the last entry.
 	for i := min(max(first, snapshot+1), last); i <= last && last > 0; i++ {
 		var l raft.Log
 		err = errors.Join(err, s.GetLog(i, &l))
@@ -127,27 +132,31 @@ func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
 
 func (s persisted) equal(o persisted) bool {
 	return s.term == o.term && s.voted == o.voted && slices.EqualFunc(s.logs, o.logs, func(a, b raft.Log) bool {
-		return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && bytes.Equal(a.Data, b.Data) && len(a.Extensions) == len(b.Extensions)
+		return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type &&
+			bytes.Equal(a.Data, b.Data) && len(a.Extensions) == len(b.Extensions)
 	})
 }
 
-// If a file of the log, the term or the vote is damaged, the start either fails with an error that
-// names the file, or the damage is harmless: raft reads exactly what was written.
+// Damage to the log or the vote file must either make startup fail with an error that identifies
+// the file, or be harmless, meaning that raft reads back exactly what was written.
 func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
-		t.Skip("the files are read by one goroutine, and the race detector would watch each byte")
+		t.Skip("too slow under the race detector, and only one goroutine reads the files")
 	}
+
 	for _, kind := range kinds {
 		dir := t.TempDir()
 		writeStore(t, kind, dir)
 		files := harness.ReadDir(t, dir)
+
 		want, err := readStore(kind, dir, 50)
 		if err != nil || len(want.logs) != 110 || want.term != 7 || want.voted != "n2 in 7" {
 			t.Fatalf("before any damage, got %d entries, term %d and vote %s (%v), want 110, 7 and n2 in 7", len(want.logs), want.term, want.voted, err)
 		}
+
 		for name, file := range files {
-			if name == "LOCK" || name == "node.json" { // node/damage_test.go covers them
+			if name == "LOCK" || name == "node.json" { // covered by the tests in package node
 				continue
 			}
 			t.Run(fmt.Sprint(kind, " ", name), func(t *testing.T) {
@@ -155,6 +164,7 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 				rnd := rand.New(rand.NewPCG(rand.Uint64(), 0))
 				refused := 0
 				damages := damages(file, rnd, 100)
+
 				for _, d := range damages {
 					dir := t.TempDir()
 					files.Write(t, dir)
@@ -162,6 +172,7 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 					if err := d.apply(path); err != nil {
 						t.Fatal(err)
 					}
+
 					switch got, err := readStore(kind, dir, 50); {
 					case err != nil:
 						refused++
@@ -171,8 +182,10 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 							t.Errorf("%s: the error does not name the file, or does not wrap ErrDamaged: %v", d.name, err)
 						}
 					case !got.equal(want):
-						t.Errorf("%s: the damage was not detected: got %d entries, term %d and vote %s", d.name, len(got.logs), got.term, got.voted)
+						t.Errorf("%s: damage went undetected and changed the data (read %d entries, term %d, vote %q)",
+							d.name, len(got.logs), got.term, got.voted)
 					}
+
 					if err := os.RemoveAll(dir); err != nil {
 						t.Fatal(err)
 					}
@@ -183,8 +196,9 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 	}
 }
 
-// A log may lose entries that the snapshot covers. But if raft could not read the rest, the start
-// fails with ErrDamaged, and not with an error of raft that names no file.
+// It is fine for the log to lose entries that the snapshot covers. If that leaves it unreadable,
+// though, startup must fail with ErrDamaged rather than with a raft error that does not identify
+// the file.
 func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kinds {
@@ -198,6 +212,7 @@ func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 		if err := errors.Join(err, s.DeleteRange(1, 100), s.SetTerm(1), s.Close(), s.cfg.Dir.Change(markJoined), s.cfg.Dir.Close()); err != nil {
 			t.Fatal(err)
 		}
+
 		files := harness.ReadDir(t, dir)
 		for name, file := range files {
 			if filepath.Ext(name) != ".wal" && filepath.Ext(name) != ".db" {
@@ -210,20 +225,22 @@ func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 				if err := d.apply(filepath.Join(dir, name)); err != nil {
 					t.Fatal(err)
 				}
+
 				if _, err := readStore(kind, dir, 160); err != nil && !errors.Is(err, datadir.ErrDamaged) {
-					t.Errorf("%s %s: got %v, want no error or ErrDamaged", name, d.name, err)
+					t.Errorf("%s %s: startup error = %v, want nil or ErrDamaged", name, d.name, err)
 				}
 			}
 		}
 	}
 }
 
-// After a power failure, log.end can be behind the log. The next start catches up, so that later damage
-// to the last entries is refused, and not erased as a torn append.
+// A power failure can leave log.end behind the log. The next startup must bring it up to date, so
+// that later damage to the last entries is reported instead of being erased as a torn append.
 func TestDamageIsRefusedAfterAPowerFailure(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
 	s := openIn(t, path, "wal")
+
 	endFile := filepath.Join(path, "log.end")
 	stale, err := os.ReadFile(endFile)
 	err = errors.Join(err, s.StoreLog(&raft.Log{Index: 1, Term: 1, Data: []byte("acknowledged")}),
@@ -231,15 +248,18 @@ func TestDamageIsRefusedAfterAPowerFailure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s = openIn(t, path, "wal")
 	if err := errors.Join(s.Load(nil, func(*raft.Log) {}), s.Close(), s.cfg.Dir.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	segments, _ := filepath.Glob(filepath.Join(path, "wal", "*.wal"))
-	if err := harness.FlipBit(segments[0], 48, 0); err != nil { // in the entry
+	if err := harness.FlipBit(segments[0], 48, 0); err != nil { // offset 48 is inside the entry
 		t.Fatal(err)
 	}
+
 	if got, err := readStore("wal", path, 0); !errors.Is(err, datadir.ErrDamaged) {
-		t.Errorf("the log has %d entries, error = %v, want damage", len(got.logs), err)
+		t.Errorf("startup read %d entries with error %v, want ErrDamaged", len(got.logs), err)
 	}
 }

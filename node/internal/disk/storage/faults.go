@@ -13,26 +13,26 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// Tests inject faults into a running node through a file in the node's data directory, with one fault
-// per line. The file is only read by programs built with the tag faults. "slow" and "clock" are
-// followed by a space and a duration.
+// Tests inject faults into a running node by writing a file to its data directory, with one fault
+// per line. The file is only read by binaries built with the "faults" tag. "slow" and "clock" take
+// a duration argument, separated by a space.
 const (
-	FaultFile   = "fault"  // name of the file
-	faultHang   = "hang"   // writes hang until the line is removed, and then succeed
+	FaultFile   = "fault"  // file name within the data directory
+	faultHang   = "hang"   // writes block until the line is removed, then succeed
 	faultError  = "error"  // writes fail with EIO
 	faultNoRoom = "enospc" // writes fail with ENOSPC
-	faultSlow   = "slow"   // each write takes longer by the duration
-	faultClock  = "clock"  // the wall clock is ahead by the duration; see package clock
+	faultSlow   = "slow"   // writes are delayed by the given duration
+	faultClock  = "clock"  // the wall clock jumps ahead by the given duration; see package clock
 )
 
 const (
 	faultPoll = 5 * time.Millisecond
-	maxHang   = 60 * time.Second      // so that a node whose test was killed does not hang forever
-	lateBy    = 60 * time.Millisecond // each write takes longer by this if losesWrites
+	maxHang   = 60 * time.Second      // don't hang forever if the test is killed
+	lateBy    = 60 * time.Millisecond // added to every write when losesWrites is true
 )
 
-// injectFault is called before each write to the log. It applies the faults in the data directory
-// dir, and returns the error with which the write must fail.
+// injectFault is called before every log write to apply the faults configured in dir. If it returns
+// an error, the write fails with that error.
 func injectFault(dir string) error {
 	path := filepath.Join(dir, FaultFile)
 	end := time.Now().Add(maxHang)
@@ -41,6 +41,7 @@ func injectFault(dir string) error {
 		time.Sleep(faultPoll)
 		faults = readFaults(path)
 	}
+
 	var ahead, slow time.Duration
 	for name, d := range map[string]*time.Duration{faultClock: &ahead, faultSlow: &slow} {
 		if _, arg, ok := strings.Cut(faults[name], " "); ok {
@@ -50,6 +51,7 @@ func injectFault(dir string) error {
 			}
 		}
 	}
+
 	clock.Jump(ahead)
 	switch {
 	case faults[faultError] != "":
@@ -57,6 +59,7 @@ func injectFault(dir string) error {
 	case faults[faultNoRoom] != "":
 		return &os.PathError{Op: "write", Path: path, Err: syscall.ENOSPC}
 	}
+
 	if losesWrites() {
 		slow += lateBy
 	}
@@ -64,9 +67,9 @@ func injectFault(dir string) error {
 	return nil
 }
 
-// readFaults returns the lines of the file of faults, by their first words.
+// readFaults returns the lines of the fault file, keyed by their first word.
 func readFaults(path string) map[string]string {
-	b, _ := os.ReadFile(path) // usually, the file does not exist
+	b, _ := os.ReadFile(path) // the file usually does not exist
 	out := map[string]string{}
 	for line := range strings.Lines(string(b)) {
 		line = strings.TrimSpace(line)
@@ -76,7 +79,8 @@ func readFaults(path string) map[string]string {
 	return out
 }
 
-// losesWrites reports whether a test asks, through the environment, for a node that acknowledges
-// entries before they are on disk. Killing such a node loses acknowledged writes, as a power
-// failure would if the node did not call fsync. The test must detect that writes are lost.
+// losesWrites reports whether a test has set the environment variable that makes the node
+// acknowledge entries before they are on disk. Killing the node then loses acknowledged writes,
+// just as a power failure would without fsync. The test uses this to confirm that it can detect
+// lost writes.
 func losesWrites() bool { return os.Getenv("DENGINE_FAULT_LATE_DISK") == "1" }

@@ -11,12 +11,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// deleteChunk is how many entries one bbolt transaction removes. Appends wait for the transaction,
-// so it must be short.
+// deleteBatchSize is the number of entries deleted per bbolt transaction. Transactions block
+// appends, so they need to be short.
 const deleteChunk = 256
 
-// logDisk stores the log, the term and the vote. It is a raftlog.Log, which tests can wrap to
-// inject faults.
+// logDisk is the on-disk store for the log, term and vote. It is implemented by raftlog.Log, which
+// tests can wrap to inject faults.
 type logDisk interface {
 	raft.LogStore
 	raft.MonotonicLogStore
@@ -24,10 +24,11 @@ type logDisk interface {
 	Close() error
 }
 
-// LogDisk is the name of logDisk for Config.WrapLog. A Store embeds it without exporting it.
+// LogDisk is an exported alias for use with Config.WrapLog. Store embeds the unexported name to
+// keep the field private.
 type LogDisk = logDisk
 
-// write calls do through DiskWatch.Do, and stops the node if do fails.
+// write runs fn under DiskWatch.Do and stops the node if it fails.
 func (s *Store) write(what string, do func() error) error {
 	err := s.Disk.Do(what, func() error {
 		if err := injectFault(s.cfg.Dir.Path); err != nil {
@@ -48,23 +49,26 @@ func (s *Store) write(what string, do func() error) error {
 	return err
 }
 
-// GetLog implements raft.LogStore. A damaged entry that has been applied counts as compacted, so raft
-// sends a snapshot instead. If another entry is damaged, GetLog stops the node and terminates the calling
-// goroutine: raft would panic if it got an error for an entry that it must apply.
+// GetLog implements raft.LogStore. A damaged entry that has already been applied is reported as
+// compacted, so that raft sends a snapshot instead. For any other damaged entry, GetLog stops the
+// node and exits the calling goroutine, because raft panics if it cannot read an entry that it
+// needs to apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if s.exceedsBacklog(index) {
 		syncs.Await(context.Background(), func() bool { return !s.exceedsBacklog(index) }, s.cfg.ApplyingChanged)
 	}
+
 	s.mu.RLock()
 	hit := s.cache.get(index)
 	s.mu.RUnlock()
 	if hit == nil {
-		hit = s.behind.get(index) // the cache may be too small for all entries that are not on disk yet
+		hit = s.behind.get(index) // unwritten entries may not all fit in the cache
 	}
 	if hit != nil {
 		*log = *hit
 		return nil
 	}
+
 	err := s.logDisk.GetLog(index, log)
 	if errors.Is(err, raft.ErrLogNotFound) && s.isReplacedBySnapshot(index) {
 		*log = raft.Log{Index: index, Type: logReplaced}
@@ -73,6 +77,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
+
 	if r := s.raft(); r != nil && index <= r.AppliedIndex() {
 		s.giveUpEntry(index, err)
 		return raft.ErrLogNotFound
@@ -82,35 +87,41 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	return err
 }
 
-// logReplaced is the type of the entry that GetLog returns if isReplacedBySnapshot. The entry has term 0,
-// so it conflicts with the leader's. Neither raft nor a peer would apply an entry of this type.
+// logReplaced is the type of the placeholder entry that GetLog returns when isReplacedBySnapshot is
+// true. The placeholder has term 0, so it always conflicts with the leader's entry. Neither raft
+// nor a peer would apply an entry of this type.
 const logReplaced raft.LogType = 255
 
-// isReplacedBySnapshot reports whether a missing entry is the first one after the snapshot, and raft
-// still counts it as part of the log. When raft installs a snapshot, it empties the log, but keeps the
-// old last index. It would then reject each append, because it cannot compare the entries. A conflict
-// makes raft store the leader's entries, and correct its last index.
+// isReplacedBySnapshot reports whether the missing entry at index directly follows the snapshot and
+// raft still believes that it is in the log.
+//
+// After installing a snapshot, raft empties the log but keeps its old last index. It would then
+// reject every append because it has no entry to compare with. Faking a conflict makes it store the
+// leader's entries and correct its last index.
 func (s *Store) isReplacedBySnapshot(index uint64) bool {
 	r := s.raft()
 	return r != nil && index == s.Snapshots.last().index+1 && index <= r.LastIndex()
 }
 
-// LastEntry returns the last entry that the log or the snapshot has. raft's own last index may be that of
-// a log that a snapshot has replaced. If the entry cannot be read, the term is that of the snapshot.
+// LastEntry returns the index and term of the last entry in the log or snapshot. Unlike raft's last
+// index, it never refers to a log that has been replaced by a snapshot. If the entry cannot be
+// read, the snapshot's term is returned.
 func (s *Store) LastEntry() (index, term uint64) {
 	index, term = s.SnapshotEnd()
-	last, _ := s.LastIndex() // 0 if the store is closed
+	last, _ := s.LastIndex() // zero if the store is closed
 	if last <= index {
 		return index, term
 	}
+
 	var entry raft.Log
 	_ = s.GetLog(last, &entry)
 	return last, max(term, entry.Term)
 }
 
-// exceedsBacklog reports whether GetLog must wait until the state machine is closer to an index. raft
-// queues 128 batches of any size for the state machine, so after a start it would hold the whole log
-// in memory. An idle state machine delays nothing, since it may be waiting for this very entry.
+// exceedsBacklog reports whether index is so far ahead of the state machine that GetLog should
+// block. raft queues up to 128 batches regardless of their size, so without backpressure it would
+// load the whole log into memory at startup. We never block while the state machine is idle, since
+// it may be waiting for this entry.
 func (s *Store) exceedsBacklog(index uint64) bool {
 	if s.cfg.ApplyingIndex == nil {
 		return false
@@ -119,6 +130,7 @@ func (s *Store) exceedsBacklog(index uint64) bool {
 	if applying == 0 {
 		return false
 	}
+
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.size.after(applying) > s.size.after(index)+s.cfg.BacklogBytes
@@ -127,8 +139,8 @@ func (s *Store) exceedsBacklog(index uint64) bool {
 // StoreLog implements raft.LogStore.
 func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. When it returns, the entries are on disk, except for those that
-// mayWriteBehind lets a leader send first.
+// StoreLogs implements raft.LogStore. It waits for the entries to reach the disk, unless
+// canWriteBehind allows the leader to replicate them first.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	err := s.checkGap(logs)
 	if err != nil {
@@ -145,6 +157,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, l := range logs {
@@ -153,7 +166,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// track adds l, the next entry of the log, to the cache and to the size of the log.
+// track updates the cache and the log size for a newly appended entry.
 func (s *Store) track(l *raft.Log) {
 	s.cache.add(l)
 	isNewStep := s.size.add(l.Index, uint64(logBytes(l)))
@@ -162,7 +175,7 @@ func (s *Store) track(l *raft.Log) {
 	}
 }
 
-// checkForSnapshot makes TakeSnapshots check now whether a snapshot is due.
+// checkForSnapshot wakes up TakeSnapshots to check whether a snapshot is due.
 func (s *Store) checkForSnapshot() {
 	select {
 	case s.mayBeDue <- struct{}{}:
@@ -170,8 +183,8 @@ func (s *Store) checkForSnapshot() {
 	}
 }
 
-// sinceSnapshot returns the size of the entries after the newest snapshot, and how many bytes have
-// been written to the log in total.
+// sinceSnapshot returns the number of bytes written to the log since the latest snapshot, and in
+// total.
 func (s *Store) sinceSnapshot() (since, written uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -183,12 +196,12 @@ func (s *Store) append(logs []*raft.Log) error {
 	return s.write("append to the log", func() error { return s.logDisk.StoreLogs(logs) })
 }
 
-// IsMonotonic implements raft.MonotonicLogStore. It returns true for every log store, so that raft
-// empties the log after it has installed a snapshot. Otherwise, the log could keep entries that were
-// never committed, and this node would send them to followers once it leads.
+// IsMonotonic implements raft.MonotonicLogStore. It returns true regardless of the backend so that
+// raft empties the log after installing a snapshot. Otherwise, entries that were never committed
+// could stay in the log and be replicated if this node became the leader.
 func (s *Store) IsMonotonic() bool { return true }
 
-// Close writes all entries that are not on disk yet, and closes the log.
+// Close flushes any queued entries and closes the log.
 func (s *Store) Close() error {
 	err := s.behind.flush()
 	s.behind.wg.Wait()
@@ -198,11 +211,11 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.logDisk.Close())
 }
 
-// DeleteRange implements raft.LogStore. When raft compacts the log, DeleteRange may remove fewer
-// entries than raft asks for; see Store.removable.
+// DeleteRange implements raft.LogStore. During compaction, it may delete fewer entries than
+// requested; see Store.lastRemovable.
 //
-// The order of removal leaves no gap in the log if the node is killed in the meantime. Compaction removes
-// the oldest entries first. Conflicting entries at the end of the log are removed newest first.
+// To avoid leaving a gap if the node is killed partway through, compaction deletes the oldest
+// entries first, while truncation of a conflicting suffix deletes the newest first.
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err := s.checkCommitted(lo, hi); err != nil {
 		return err
@@ -210,18 +223,23 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err := s.behind.flush(); err != nil {
 		return err
 	}
+
 	last, err := s.logDisk.LastIndex()
 	if err != nil {
 		return fmt.Errorf("read the log's last index: %w", err)
 	}
-	if last == 0 { // raft compacts an empty log from index 0, at which the loop below would not end
+	if last == 0 {
+		// raft compacts an empty log starting at index 0, which would make the loop below run
+		// forever.
 		return nil
 	}
+
 	hi = s.prepareDelete(lo, hi, last)
 	chunk := uint64(deleteChunk)
-	if s.logDisk.IsMonotonic() { // raft-wal removes any number of entries with one fsync
+	if s.logDisk.IsMonotonic() { // raft-wal can delete any range with a single fsync
 		chunk = hi - lo + 1
 	}
+
 	isCompaction := hi < last
 	for lo <= hi {
 		from := lo
@@ -233,6 +251,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 			from = hi - min(hi-lo, chunk-1)
 			hi = from - 1
 		}
+
 		err := s.write("remove log entries", func() error { return s.logDisk.DeleteRange(from, to) })
 		if err != nil {
 			return err
@@ -241,17 +260,19 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	return nil
 }
 
-// prepareDelete decides which of the entries from lo to hi are to be removed, and returns the last
-// of them. It drops these entries from memory.
+// prepareDelete decides how much of the range [lo, hi] to delete, drops those entries from memory
+// and returns the new upper bound.
 func (s *Store) prepareDelete(lo, hi, last uint64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if hi >= last {
 		s.size.dropFrom(lo)
 	} else {
 		hi = min(hi, s.removable(last))
 		s.size.dropTo(hi)
 	}
+
 	if hi >= lo {
 		s.cache.drop(lo, hi)
 	}
@@ -261,7 +282,7 @@ func (s *Store) prepareDelete(lo, hi, last uint64) uint64 {
 // Path returns the path of the log's file or directory.
 func (s *Store) Path() string { return s.files.Path }
 
-// Bytes returns the size of all entries in the log.
+// Bytes returns the total size of the entries in the log.
 func (s *Store) Bytes() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -278,14 +299,16 @@ const keyTerm = "CurrentTerm"
 
 // SetUint64 implements raft.StableStore.
 func (s *Store) SetUint64(key []byte, val uint64) error {
-	if string(key) != keyTerm { // the term of a vote stays in memory until Set writes the candidate
+	if string(key) != keyTerm { // a vote's term is only buffered until Set writes the candidate
 		return s.logDisk.SetUint64(key, val)
 	}
-	// raft sets the same term again when a candidate hears from the leader. On a slow disk, that write
-	// would delay the response until the new leader has given up.
+
+	// raft sets the same term again when a candidate hears from the leader. Skip the redundant
+	// write, since on a slow disk it would delay our response until the new leader had given up.
 	if val != 0 && val == s.writtenTerm.Load() {
 		return s.Disk.Failure()
 	}
+
 	s.Disk.BeginTerm()
 	return s.write("write the term", func() error {
 		err := s.logDisk.SetUint64(key, val)
@@ -296,12 +319,12 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	})
 }
 
-// SetTerm sets raft's current term. Call it only before raft runs.
+// SetTerm sets raft's current term. It must only be called before raft starts.
 func (s *Store) SetTerm(term uint64) error { return s.SetUint64([]byte(keyTerm), term) }
 
-// StableStore returns the StableStore for a running raft. If a write fails, it terminates the calling
-// goroutine instead of returning an error: raft would panic, and with it the whole program. By
-// then, the failed write has already stopped the node.
+// StableStore returns the stable store to pass to raft. If a write fails, it exits the calling
+// goroutine instead of returning the error, because raft would panic and crash the process. The
+// failed write has already stopped the node by then.
 func (s *Store) StableStore() raft.StableStore { return votes{s} }
 
 type votes struct{ *Store }
@@ -312,7 +335,7 @@ func (v votes) Set(key, val []byte) error { return orExit(v.Store.Set(key, val))
 // SetUint64 implements raft.StableStore.
 func (v votes) SetUint64(key []byte, val uint64) error { return orExit(v.Store.SetUint64(key, val)) }
 
-// orExit returns nil, or terminates the calling goroutine if err is not nil.
+// goexitOnError exits the calling goroutine if err is non-nil. Otherwise it returns nil.
 func orExit(err error) error {
 	if err != nil {
 		runtime.Goexit()

@@ -21,7 +21,7 @@ import (
 
 var kinds = raftlog.Names()
 
-// openDir opens a Store in dir. change can modify its Config.
+// openStore opens a Store in dir, applying opts to the default test configuration.
 func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
 	cfg := Config{
 		Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(error) {}, CacheBytes: 1 << 20,
@@ -33,14 +33,15 @@ func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
 	return Open(cfg)
 }
 
-// openIn opens a Store in the directory path until the test ends. The test fails if the Store
-// reports a failure, unless change replaces Config.Failed.
+// openTestStore opens a Store at path and closes it when the test finishes. Any failure reported by
+// the Store fails the test, unless opts override Config.OnFailure.
 func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
 	t.Helper()
 	dir, err := datadir.Open(path, "n1", kind)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := openDir(dir, append([]func(*Config){func(c *Config) { c.OnFailure = func(err error) { t.Error(err) } }}, change...)...)
 	if err != nil {
 		t.Fatal(err)
@@ -57,8 +58,7 @@ func entries(from, to uint64) []*raft.Log {
 	return out
 }
 
-// GetLog returns the same entries from the cache as from the disk, after appends, compactions and
-// the removal of conflicting entries.
+// The cache must stay consistent with the disk across appends, compactions and truncations.
 func TestLogCacheAgreesWithDisk(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kinds {
@@ -83,17 +83,20 @@ func checkAgainstDisk(t *testing.T, s *Store) {
 		{func() error { return s.StoreLogs(entries(680, 690)) }, 601, 690},
 		{func() error { return s.DeleteRange(601, 690) }, 0, 0},
 		{func() error { return s.StoreLogs(entries(1000, 1800)) }, 1000, 1800},
-		{func() error { return s.DeleteRange(1001, 1800) }, 1000, 1000}, // newest first, in chunks
+		{func() error { return s.DeleteRange(1001, 1800) }, 1000, 1000}, // large enough to be deleted in batches, newest first
 	}
+
 	for i, step := range steps {
 		if err := step.do(); err != nil {
 			t.Fatal(err)
 		}
+
 		first, _ := s.FirstIndex()
 		last, _ := s.LastIndex()
 		if first != step.first || last != step.last {
-			t.Errorf("step %d: the log has the entries %d to %d, want %d to %d", i, first, last, step.first, step.last)
+			t.Errorf("step %d: log contains entries %d to %d, want %d to %d", i, first, last, step.first, step.last)
 		}
+
 		for index := uint64(1); index <= 1801; index += 3 {
 			var got, disk raft.Log
 			err, diskErr := s.GetLog(index, &got), s.logDisk.GetLog(index, &disk)
@@ -101,13 +104,14 @@ func checkAgainstDisk(t *testing.T, s *Store) {
 				t.Fatalf("step %d: GetLog returns %q (%v) for entry %d, and the disk has %q (%v)", i, got.Data, err, index, disk.Data, diskErr)
 			}
 		}
+
 		if s.cache.bytes > s.cache.max {
-			t.Errorf("step %d: the cache holds %d bytes, limit is %d", i, s.cache.bytes, s.cache.max)
+			t.Errorf("step %d: cache size = %d bytes, want at most %d", i, s.cache.bytes, s.cache.max)
 		}
 	}
 }
 
-// A failed write to the log, or of the term, stops the node.
+// Failing to write either a log entry or the term must stop the node.
 func TestFailedWriteEndsTheNode(t *testing.T) {
 	t.Parallel()
 	var cause error
@@ -115,17 +119,20 @@ func TestFailedWriteEndsTheNode(t *testing.T) {
 	if err := s.logDisk.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := s.StoreLogs(entries(1, 1)); err == nil || cause == nil || !strings.Contains(cause.Error(), "append to the log") {
 		t.Errorf("StoreLogs returned %v, and the node stops with %v, want two errors, the second with \"append to the log\"", err, cause)
 	}
+
 	cause = nil
 	if err := s.SetUint64([]byte("CurrentTerm"), 1); err == nil || cause == nil {
 		t.Errorf("SetUint64 returned %v, and the node stops with %v, want two errors", err, cause)
 	}
 }
 
-// raft sets the term again when a candidate hears from the leader. A process writes each term once,
-// also the one that it has found on the disk: the process before it may have ended before its fsync.
+// raft sets the term again when a candidate hears from the leader, but each term should only be
+// written once per process. The term found at startup still needs that one write, since the
+// previous process may have exited before syncing it.
 func TestTermIsWrittenOnce(t *testing.T) {
 	t.Parallel()
 	writes := 0
@@ -133,6 +140,7 @@ func TestTermIsWrittenOnce(t *testing.T) {
 	if err := s.logDisk.SetUint64([]byte(keyTerm), 1); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, step := range []struct {
 		term   uint64
 		writes int
@@ -143,8 +151,8 @@ func TestTermIsWrittenOnce(t *testing.T) {
 	}
 }
 
-// If a running node reads a damaged entry, it stops with an error that names the entry. raft does
-// not panic.
+// Reading a damaged entry should stop the node with an error that identifies the entry, rather than
+// make raft panic.
 func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	t.Parallel()
 	var cause error
@@ -152,14 +160,16 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	if s := openIn(t, path, raftlog.Bolt); errors.Join(s.StoreLogs(entries(1, 3)), s.Close(), s.cfg.Dir.Close()) != nil {
 		t.Fatal("the log cannot be written")
 	}
+
+	// Overwrite entry 2 with one that has no checksum.
 	raw, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(path, "raft.db"), MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Without a checksum.
 	if err := errors.Join(raw.StoreLog(&raft.Log{Index: 2, Term: 1, Data: []byte("other")}), raw.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	s := openIn(t, path, raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
 	returned := false
 	done := make(chan struct{})
@@ -170,44 +180,49 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 		returned = true
 	}()
 	<-done
+
 	if returned || !errors.Is(cause, datadir.ErrDamaged) || !strings.Contains(fmt.Sprint(cause), filepath.Join(path, "raft.db")+": log entry 2") {
 		t.Errorf("GetLog returned: %v, want false; the node stops with %v, want an error that names entry 2", returned, cause)
 	}
 }
 
-// CheckMembers never panics, and raft can start with every configuration that it accepts.
+// CheckMembers must never panic, and must only accept configurations that raft can start with.
 func FuzzMembers(f *testing.F) {
 	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1", Suffrage: raft.Nonvoter}}}))
 	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1", Suffrage: 7}}}))
 	f.Add([]byte("\x81\xa7Servers\xdd\xff\xff\xff\xff"))
 	f.Add([]byte{0xc0})
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if CheckMembers(data) != nil {
 			return
 		}
+
 		cfg, store := raft.DefaultConfig(), raft.NewInmemStore()
 		cfg.LocalID = "a"
 		_, trans := raft.NewInmemTransport("")
 		if err := raft.BootstrapCluster(cfg, store, store, raft.NewInmemSnapshotStore(), trans, raft.DecodeConfiguration(data)); err != nil {
-			t.Errorf("CheckMembers accepts %q, but raft does not: %v", data, err)
+			t.Errorf("CheckMembers accepted %q, but raft rejected it: %v", data, err)
 		}
 	})
 }
 
-// An earlier version may have stored a configuration that raft cannot decode. A start then returns
-// an error, and raft does not panic.
+// An earlier version may have stored a configuration that raft cannot decode. Startup should fail
+// with an error instead of letting raft panic.
 func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 	t.Parallel()
 	s := openIn(t, t.TempDir(), raftlog.WAL)
 	if err := s.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: []byte("garbage")}); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := s.check(0, func(*raft.Log) {}); !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), "the member list") {
 		t.Errorf("got error %v, want ErrDamaged because of the list of members", err)
 	}
 }
 
-// GetLog does not run far ahead of a busy state machine, and never waits for an idle one.
+// GetLog should block rather than get too far ahead of a busy state machine, but must never wait
+// for an idle one.
 func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 	t.Parallel()
 	var applying atomic.Uint64
@@ -217,6 +232,7 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 		c.ApplyingChanged = &changed
 		c.BacklogBytes = 3 * logSizeStep
 	})
+
 	logs := entries(1, 8)
 	for _, l := range logs {
 		l.Data = make([]byte, logSizeStep)
@@ -224,6 +240,7 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 	if err := s.StoreLogs(logs); err != nil {
 		t.Fatal(err)
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		var read atomic.Uint64
 		applying.Store(1)
@@ -235,34 +252,36 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 				read.Store(l.Index)
 			}
 		}()
+
 		for _, step := range []struct{ applying, want uint64 }{{1, 3}, {3, 5}, {0, 8}} {
 			applying.Store(step.applying)
 			changed.Notify()
-			<-time.After(time.Second) // of the test's own clock
+			<-time.After(time.Second) // virtual time
 			if got := read.Load(); got != step.want {
-				t.Errorf("while entry %d is applied: last entry read = %d, want %d", step.applying, got, step.want)
+				t.Errorf("while applying entry %d: last entry read = %d, want %d", step.applying, got, step.want)
 			}
 		}
 	})
 }
 
-// After raft has installed a snapshot and emptied the log, a late append may bring the first entries of
-// the log. If the log took them, the entries after the snapshot would leave a gap.
+// A delayed append can deliver old entries after raft has installed a snapshot and emptied the log.
+// Accepting them would leave a gap before the entries that follow the snapshot.
 func TestEmptiedLogRefusesCoveredEntries(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kinds {
 		s := openIn(t, t.TempDir(), kind)
 		s.Snapshots.newest.Store(&snapshotInfo{index: 10, term: 1})
+
 		if err := s.StoreLogs(entries(1, 3)); err == nil {
-			t.Errorf("%s: the log has taken entries that end before the snapshot", kind)
+			t.Errorf("%s: StoreLogs accepted entries older than the snapshot, want an error", kind)
 		}
 		if err := s.StoreLogs(entries(11, 12)); err != nil {
-			t.Errorf("%s: %v", kind, err)
+			t.Errorf("%s: storing the entries after the snapshot: %v", kind, err)
 		}
 	}
 }
 
-// raft compacts from index 0 if a snapshot of its own ends after it has emptied the log.
+// If a local snapshot finishes after the log has been emptied, raft compacts starting at index 0.
 func TestEmptiedLogIsCompacted(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kinds {
@@ -271,19 +290,20 @@ func TestEmptiedLogIsCompacted(t *testing.T) {
 			c.BeforeWrite = func() error {
 				writes++
 				if writes > 10 {
-					return errors.New("the removal does not end")
+					return errors.New("DeleteRange is stuck in a loop")
 				}
 				return nil
 			}
 		})
+
 		if err := s.DeleteRange(0, 5); err != nil {
-			t.Errorf("%s: %v", kind, err)
+			t.Errorf("%s: DeleteRange on an empty log: %v", kind, err)
 		}
 	}
 }
 
-// On a full disk, writes wait for an overdue snapshot. So the snapshot must not wait for an index that only
-// further writes would reach.
+// On a full disk, writes are held until an overdue snapshot is taken. It would deadlock if the
+// snapshot in turn waited for an index that can only be reached by more writes.
 func TestOverdueSnapshotDoesNotWaitForRemovedEntries(t *testing.T) {
 	t.Parallel()
 	const lastAtStart = 10
@@ -291,14 +311,16 @@ func TestOverdueSnapshotDoesNotWaitForRemovedEntries(t *testing.T) {
 	if err := s.StoreLogs(entries(1, lastAtStart)); err != nil {
 		t.Fatal(err)
 	}
+
 	s.isOverdue.Store(true)
 	if !s.isReplaying(6, lastAtStart) {
-		t.Error("the snapshot does not wait for the entries 7 to 10")
+		t.Error("isReplaying = false with entries 7 to 10 unapplied, want true")
 	}
+
 	if err := s.DeleteRange(7, lastAtStart); err != nil {
 		t.Fatal(err)
 	}
 	if s.isReplaying(6, lastAtStart) {
-		t.Error("the snapshot waits, although the whole log is applied")
+		t.Error("isReplaying = true after the unapplied entries were deleted, want false")
 	}
 }

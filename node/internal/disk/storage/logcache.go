@@ -2,17 +2,17 @@ package storage
 
 import "github.com/hashicorp/raft"
 
-// logCache holds the newest entries of the log in memory.
+// logCache keeps the most recent log entries in memory.
 type logCache struct {
-	max   int // limit for bytes
+	max   int
 	bytes int
-	logs  []*raft.Log // consecutive
+	logs  []*raft.Log // consecutive entries, oldest first
 }
 
-// get returns the entry at index, or nil.
+// get returns the entry at index, or nil if it is not cached.
 func (c *logCache) get(index uint64) *raft.Log { return entryIn(c.logs, index) }
 
-// add adds the newest entry, and evicts the oldest ones if the cache exceeds its limit.
+// add appends an entry, evicting the oldest ones as needed to stay within the size limit.
 func (c *logCache) add(l *raft.Log) {
 	if n := len(c.logs); n > 0 && c.logs[n-1].Index+1 != l.Index {
 		c.reset()
@@ -24,17 +24,19 @@ func (c *logCache) add(l *raft.Log) {
 	}
 }
 
-// drop removes the entries from lo to hi. If these include the newest entry, or do not begin with
-// the oldest one, drop empties the whole cache for simplicity.
+// drop evicts the entries from lo to hi. For simplicity, it clears the whole cache if the range
+// includes the newest entry or starts after the oldest.
 func (c *logCache) drop(lo, hi uint64) {
 	if len(c.logs) == 0 {
 		return
 	}
+
 	first := c.logs[0].Index
 	last := c.logs[len(c.logs)-1].Index
 	if hi < first || lo > last {
 		return
 	}
+
 	if hi >= last || lo > first {
 		c.reset()
 		return
@@ -46,7 +48,7 @@ func (c *logCache) drop(lo, hi uint64) {
 
 func (c *logCache) evictOldest() {
 	c.bytes -= logBytes(c.logs[0])
-	c.logs[0] = nil // the backing array stays in use
+	c.logs[0] = nil // don't let the backing array keep the entry alive
 	c.logs = c.logs[1:]
 }
 
@@ -55,5 +57,5 @@ func (c *logCache) reset() {
 	c.bytes = 0
 }
 
-// logBytes returns the approximate memory use of an entry.
+// entryBytes estimates how much memory an entry uses.
 func logBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + 128 }

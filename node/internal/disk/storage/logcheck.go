@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// check verifies the log before raft reads it: the log must have every entry after the newest
-// snapshot, which covers the entries up to snapshot, and neither these nor the last entry may be
-// damaged. check also calls visit with each entry, and loads the newest entries into the cache.
+// verifyLog checks the log before raft reads it. Every entry after snapshotIndex must be present
+// and intact, as must the last entry. Along the way, it calls visit for each entry and warms the
+// cache.
 func (s *Store) check(snapshot uint64, visit func(*raft.Log)) error {
 	err := datadir.RecoverPanic(func() error { return s.checkEntries(snapshot, visit) })
 	if err != nil {
@@ -34,6 +34,7 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 		return datadir.Damaged(dir, s.Snapshots.path,
 			fmt.Errorf("the snapshot covering entries up to %d is missing, and the log starts after them", first-1))
 	}
+
 	for index := first; index <= last && last > 0; index++ {
 		l := new(raft.Log)
 		err := s.logDisk.GetLog(index, l)
@@ -50,11 +51,13 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 		if err != nil {
 			return s.files.Damaged(index, err)
 		}
+
 		visit(l)
 		s.track(l)
 	}
-	// A truncated segment can make the log end before its first entry. raft reads the last entry
-	// even if the snapshot covers it.
+
+	// If a segment was truncated, the last index can be lower than the first. raft reads the last
+	// entry even if the snapshot covers it.
 	if max(last, snapshot) < endIndex || last < first {
 		return datadir.Damaged(dir, s.files.Path,
 			fmt.Errorf("the log ends at entry %d, but entry %d was written", last, endIndex))
@@ -62,9 +65,9 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	return nil
 }
 
-// RemoveReplacedLog empties a log that ends before the newest snapshot, or has another entry at its
-// end (Raft, figure 13). raft empties the log after it has installed a snapshot, but the node may have
-// been killed in between.
+// RemoveReplacedLog empties the log if it ends before the latest snapshot or conflicts with the
+// snapshot's last entry (Raft paper, figure 13). raft normally does this after installing a
+// snapshot, but the node may have been killed before it got that far.
 func (s *Store) RemoveReplacedLog() error {
 	index, term := s.SnapshotEnd()
 	first, err1 := s.FirstIndex()
@@ -72,6 +75,7 @@ func (s *Store) RemoveReplacedLog() error {
 	if err := errors.Join(err1, err2); err != nil || last == 0 {
 		return err
 	}
+
 	var end raft.Log
 	hasOtherEnd := s.logDisk.GetLog(index, &end) == nil && end.Term != term
 	if last < index || hasOtherEnd {
@@ -80,8 +84,8 @@ func (s *Store) RemoveReplacedLog() error {
 	return nil
 }
 
-// CheckMembers returns an error if data, the encoded configuration in a log entry, is invalid. raft
-// would panic at every start if such an entry were in the log.
+// CheckMembers validates the encoded configuration from a log entry. An invalid configuration in
+// the log would make raft panic on every startup.
 func CheckMembers(data []byte) error {
 	var c raft.Configuration
 	err := datadir.RecoverPanic(func() error {
@@ -91,6 +95,7 @@ func CheckMembers(data []byte) error {
 	if err != nil {
 		return fmt.Errorf("decode the member list: %w", err)
 	}
+
 	ids := map[raft.ServerID]bool{}
 	addresses := map[raft.ServerAddress]bool{}
 	for _, s := range c.Servers {
@@ -101,6 +106,7 @@ func CheckMembers(data []byte) error {
 		ids[s.ID] = true
 		addresses[s.Address] = true
 	}
+
 	if countVoters(c) == 0 {
 		return errors.New("the member list contains no voters")
 	}
@@ -116,23 +122,25 @@ func countVoters(c raft.Configuration) (voters int) {
 	return voters
 }
 
-// checkGap returns an error if storing logs would leave a gap in the log that the newest snapshot
-// does not cover, or if an empty log would then end before that snapshot.
+// checkGap returns an error if appending logs would create a gap that the latest snapshot does not
+// cover, or if the log is empty and the new entries end before that snapshot does.
 func (s *Store) checkGap(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
+
 	from := logs[0].Index
 	to := logs[len(logs)-1].Index
 	if to != from+uint64(len(logs)-1) {
 		return fmt.Errorf("%d entries from %d to %d are not consecutive", len(logs), from, to)
 	}
+
 	last, err := s.LastIndex()
 	if err != nil {
-		return nil // if the log cannot be read, the append will fail and stop the node
+		return nil // the append will fail too, and stop the node
 	}
 	covered := s.Snapshots.last().index
-	if last == 0 && to < covered { // the entries after the snapshot could not follow
+	if last == 0 && to < covered { // would leave a gap before the entries that follow the snapshot
 		return fmt.Errorf("the log would end at entry %d, but the newest snapshot ends at entry %d", to, covered)
 	}
 	if last > 0 && from > max(last, covered)+1 {
@@ -142,13 +150,14 @@ func (s *Store) checkGap(logs []*raft.Log) error {
 	return nil
 }
 
-// checkCommitted returns an error if the entries from lo to hi include committed ones that no
-// snapshot covers. raft would remove them if a leader sent other entries for the same indexes.
+// checkCommitted returns an error if the range [lo, hi] includes committed entries that are not
+// covered by a snapshot. raft would delete them if a leader sent conflicting entries.
 func (s *Store) checkCommitted(lo, hi uint64) error {
 	r := s.raft()
 	if r == nil || lo > r.CommitIndex() {
 		return nil
 	}
+
 	covered := s.Snapshots.last().index
 	committed := min(hi, r.CommitIndex())
 	if committed > covered {

@@ -2,9 +2,9 @@
 
 package storage
 
-// injectFault returns nil. Builds with the tag faults inject faults here.
+// injectFault is a no-op unless built with the "faults" tag.
 func injectFault(string) error { return nil }
 
-// losesWrites returns false. Builds with the tag faults can acknowledge entries that are not on
-// disk yet.
+// losesWrites is always false unless built with the "faults" tag, which lets tests make a node
+// acknowledge entries before they are on disk.
 func losesWrites() bool { return false }

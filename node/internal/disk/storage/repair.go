@@ -8,44 +8,46 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// A node notices damage to its snapshot or to an old log entry only when it reads them, usually because
-// a follower needs them. If the node stopped then, the cluster would be down two members. So a node
-// replaces what it has a second copy of:
+// A node only notices that its snapshot or an old log entry is damaged when it reads it, usually on
+// behalf of a lagging follower. Stopping at that point would leave the cluster two members short,
+// so the node repairs anything that it has another copy of:
 //
-//   - The state in memory covers the snapshot and all applied entries. The node writes a new
-//     snapshot.
-//   - The snapshot covers all entries up to its last index. The node removes a damaged one, with all
-//     earlier ones, as a compaction would.
+//   - The in-memory state covers the snapshot and all applied entries, so these can be replaced by
+//     writing a new snapshot.
+//   - The snapshot covers all entries up to its last index, so a damaged one can be compacted away
+//     along with everything before it.
 
-// knownDamage is the damage that a Store has found and can repair.
+// knownDamage records repairable damage that a Store has found.
 type knownDamage struct {
-	snapshot atomic.Value  // the id of the last snapshot that could not be read
-	entry    atomic.Uint64 // the index of the last log entry that could not be read; the log is removed up to it
+	snapshot atomic.Value  // ID of the most recent unreadable snapshot
+	entry    atomic.Uint64 // index of the last unreadable entry; the log will be compacted up to here
 }
 
-// isSnapshotDamaged reports whether the newest snapshot could not be read.
+// isSnapshotDamaged reports whether the latest snapshot was found to be unreadable.
 func (s *Store) isSnapshotDamaged() bool { return s.damage.snapshot.Load() == s.Snapshots.last().id }
 
-// needsRepair reports whether damage has been found that only a new snapshot repairs.
+// needsRepair reports whether there is known damage that requires a new snapshot.
 func (s *Store) needsRepair() bool { return s.isSnapshotDamaged() || s.awaitsSnapshotOfEntry() }
 
-// awaitsSnapshotOfEntry reports whether a damaged entry follows the newest snapshot.
+// hasDamageAfterSnapshot reports whether there is a damaged entry that the latest snapshot does not
+// cover.
 func (s *Store) awaitsSnapshotOfEntry() bool { return s.damage.entry.Load() > s.Snapshots.last().index }
 
-// errSnapshotTooOld keeps raft from sending a snapshot in place of a later entry. The follower would
-// drop its log, which may continue after that snapshot.
+// errSnapshotTooOld prevents raft from replacing a damaged entry with a snapshot that does not
+// cover it. The follower would discard its log, which may extend beyond that snapshot.
 var errSnapshotTooOld = errors.New("the snapshot ends before a damaged log entry; writing a new snapshot")
 
-// unreadableSnapshot returns the error for a file of a snapshot that could not be read. If the file
-// is damaged and raft runs, it also makes a new snapshot due.
+// unreadableSnapshot returns the error for a snapshot file that could not be read. If the file is
+// damaged and raft is running, it also schedules a new snapshot.
 func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 	err := datadir.Unreadable(s.cfg.Dir.Path, file, cause)
 	if s.raft() == nil || !errors.Is(err, datadir.ErrDamaged) {
 		return err
 	}
-	if id != s.Snapshots.last().id { // a newer snapshot has just replaced it
+	if id != s.Snapshots.last().id { // just superseded by a newer snapshot
 		return fmt.Errorf("read %s: %w", file, cause)
 	}
+
 	if s.damage.snapshot.Swap(id) != id {
 		s.checkForSnapshot()
 	}
@@ -53,14 +55,15 @@ func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 		datadir.ErrDamaged, file, cause)
 }
 
-// giveUpEntry records damage to a log entry whose effect is already in the state or the snapshot. The
-// next compaction after a snapshot that covers the entry removes it.
+// markEntryDamaged records damage to an entry that is already reflected in the state or the
+// snapshot. The entry is compacted away once a snapshot covers it.
 func (s *Store) giveUpEntry(index uint64, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if index <= s.damage.entry.Load() {
 		return
 	}
+
 	s.damage.entry.Store(index)
 	s.cfg.Logger.Error("replacing a damaged log entry with a snapshot; no data was lost, but check the disk",
 		"log-path", s.files.Path, "index", index, "error", cause)

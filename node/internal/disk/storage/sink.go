@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Create implements raft.SnapshotStore. WriteSnapshot writes to the returned sink.
+// Create implements raft.SnapshotStore. Use WriteSnapshot to write to the returned sink.
 func (s *Snapshots) Create(
 	version raft.SnapshotVersion, index, term uint64,
 	members raft.Configuration, membersIndex uint64, trans raft.Transport,
@@ -33,6 +33,7 @@ func (s *Snapshots) Create(
 	if err != nil {
 		return nil, errors.Join(s.explain(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
 	}
+
 	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, term: term, began: time.Now()}
 	header := snapshotHeader(raft.SnapshotMeta{
 		Version:            version,
@@ -48,8 +49,7 @@ func (s *Snapshots) Create(
 	return sink, nil
 }
 
-// explain wraps err, the reason why a snapshot could not be written, and adds advice for the
-// operator.
+// withAdvice adds advice for the operator to an error from writing a snapshot.
 func (s *Snapshots) explain(err error) error {
 	return fmt.Errorf("%w: %s; %s", err, disk.Remedy(filepath.Join(s.path, snapshotState), err), retryNote)
 }
@@ -58,10 +58,10 @@ const retryNote = "the node will retry, and the log will grow until a snapshot i
 
 // removePartial removes the incomplete snapshots whose names match pattern.
 func (s *Snapshots) removePartial(pattern string) error {
-	paths, _ := filepath.Glob(filepath.Join(s.path, pattern+partialSuffix)) // all patterns are valid
+	paths, _ := filepath.Glob(filepath.Join(s.path, pattern+partialSuffix)) // callers only pass valid patterns
 	for _, path := range paths {
-		// A failed sink keeps the state file open, so removing the file alone would not free its
-		// space.
+		// Truncate first. A failed sink still has the state file open, so unlinking it would not
+		// free the space.
 		_ = os.Truncate(filepath.Join(path, snapshotState), 0) // the file may not exist
 		if err := os.RemoveAll(path); err != nil {
 			return fmt.Errorf("remove an incomplete snapshot: %w", err)
@@ -70,29 +70,29 @@ func (s *Snapshots) removePartial(pattern string) error {
 	return nil
 }
 
-// errSnapshotStopped aborts a snapshot that is being written when the node stops.
+// errSnapshotStopped aborts an in-progress snapshot at shutdown.
 var errSnapshotStopped = errors.New("the node is stopping")
 
-// errSnapshotOvertaken aborts a snapshot during which the leader has sent a newer one. raft v1.7.3
-// would record the older snapshot as its last one. If the log is empty, raft would then treat the older
-// snapshot as the end of the log, and could vote for a candidate that lacks entries that this node has
-// acknowledged.
+// errSnapshotSuperseded aborts a snapshot if the leader sends a newer one in the meantime.
+// Otherwise, raft v1.7.3 would record the older snapshot as its latest. With an empty log, it would
+// take that snapshot to be the end of the log, and could vote for a candidate that is missing
+// entries we have acknowledged.
 var errSnapshotOvertaken = errors.New("snapshot no longer needed: the leader has sent a newer one")
 
-// snapshotSink writes one snapshot.
+// A snapshotSink writes a single snapshot.
 type snapshotSink struct {
 	raft.SnapshotSink
 	snapshots *Snapshots
-	index     uint64 // last log index that the snapshot covers
-	term      uint64 // of that entry
+	index     uint64 // index of the last entry in the snapshot
+	term      uint64 // term of the last entry in the snapshot
 	began     time.Time
 	size      uint64   // bytes written so far
-	isClosed  bool     // the snapshot is complete
-	state     *os.File // the state file, opened a second time by the first flush
+	isClosed  bool     // set once the snapshot is complete
+	state     *os.File // second handle to the state file, opened lazily by flush
 }
 
-// WriteSnapshot writes state to sink and closes the sink, or cancels the sink if that fails. A sink
-// of Snapshots is written in paced pieces, which leaves disk time to the log; see disk.Paced.
+// WriteSnapshot writes state to sink and closes it, or cancels the sink if the write fails. If the
+// sink came from Snapshots.Create, writes are paced to avoid delaying the log; see disk.Paced.
 func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
 	var w io.Writer = sink
 	finish := sink.Close
@@ -113,21 +113,23 @@ func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
 	return nil
 }
 
-// checkRoom returns an error if the disk has no room for a snapshot of state, before a part of that
-// snapshot fills the disk.
+// checkSpace returns an error if a snapshot of state would not fit. Checking up front avoids
+// filling the disk with a partial snapshot.
 func (s *Snapshots) checkRoom(state io.WriterTo) error {
 	s.neededBytes.Store(0)
 	since, _ := s.store.sinceSnapshot()
 	if !s.store.snapshotMayNotFit(since) {
 		return nil
 	}
-	size, err := state.WriteTo(io.Discard) // only measures the state
+
+	size, err := state.WriteTo(io.Discard) // dry run to measure the size
 	s.unwritten.Store(size)
 	free := disk.Free(s.path)
 	need := uint64(size) + disk.MinFreeBytes
 	if err != nil || need <= free {
 		return err
 	}
+
 	s.neededBytes.Store(need)
 	return fmt.Errorf("the snapshot needs %s but %s has only %s free: free up space; %s",
 		disk.MiB(need), s.path, disk.MiB(free), retryNote)
@@ -138,6 +140,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	if s.snapshots.isAbandoned() {
 		return 0, errSnapshotStopped
 	}
+
 	n, err := s.SnapshotSink.Write(b)
 	s.size += uint64(n)
 	s.snapshots.unwritten.Add(-int64(n))
@@ -147,18 +150,20 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Close implements raft.SnapshotSink. raft calls Close a second time, right before it records the
-// snapshot as its last one.
+// Close implements raft.SnapshotSink. Note that raft calls it a second time, just before recording
+// the snapshot as its latest.
 func (s *snapshotSink) Close() error {
 	s.snapshots.unwritten.Store(0)
 	s.snapshots.closing.Lock()
 	defer s.snapshots.closing.Unlock()
+
 	if s.snapshots.last().index > s.index {
 		return errors.Join(errSnapshotOvertaken, s.Cancel())
 	}
 	if s.isClosed {
 		return nil
 	}
+
 	s.release()
 	if err := s.SnapshotSink.Close(); err != nil {
 		return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
@@ -166,33 +171,39 @@ func (s *snapshotSink) Close() error {
 	s.isClosed = true
 	s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.term, s.size})
 	s.snapshots.took.Store(int64(time.Since(s.began)))
-	// This can fail on NFS while a file is open. The next snapshot or the next start removes the rest.
+
+	// On NFS, this can fail while a file is still open. The next snapshot or restart will finish
+	// the cleanup.
 	if err := s.snapshots.removeAllBut(s.ID()); err != nil {
 		s.snapshots.store.cfg.Logger.Warn("failed to remove an old snapshot", "error", err)
 	}
 	return nil
 }
 
-// closePaced closes the sink, and frees the space of the previous snapshot in pieces. Close removes
-// that snapshot, so closePaced first gives its state a second name. If the node is killed
-// in the meantime, the next start removes that name.
+// closePaced is like Close but frees the previous snapshot's space incrementally. Since Close
+// deletes that snapshot, we first create a hard link to its state file. If the node is killed
+// partway through, the link is removed at the next startup.
 func (s *snapshotSink) closePaced() error {
 	previous := s.snapshots.last()
 	state := filepath.Join(s.snapshots.path, previous.id, snapshotState)
 	link := filepath.Join(s.snapshots.path, previousState)
-	if previous.size <= disk.ShrinkBytes || os.Link(state, link) != nil { // not all file systems have links
+	if previous.size <= disk.ShrinkBytes || os.Link(state, link) != nil { // hard links may not be supported
 		return s.Close()
 	}
 	defer os.Remove(link)
+
 	if err := s.Close(); err != nil {
 		return err
 	}
+
 	f, err := os.OpenFile(link, os.O_WRONLY, 0)
 	if err != nil {
-		return nil // the file is freed immediately
+		return nil // fall back to freeing it all at once
 	}
 	defer f.Close()
-	if disk.IsUnshared(f) { // raft may still send it to a follower, or a program may copy it
+	// Don't truncate the file if raft is still sending it to a follower or another process is
+	// copying it.
+	if disk.IsUnshared(f) {
 		disk.Shrink(f, func(d time.Duration) bool {
 			s.pause(d)
 			return !s.snapshots.isAbandoned()
@@ -201,8 +212,8 @@ func (s *snapshotSink) closePaced() error {
 	return nil
 }
 
-// Cancel implements raft.SnapshotSink. It removes the files itself: raft's Cancel first flushes its
-// buffer, and removes nothing if that fails because the disk is full.
+// Cancel implements raft.SnapshotSink. We delete the files ourselves, because raft's Cancel flushes
+// its buffer first and leaves the files behind if the disk is full.
 func (s *snapshotSink) Cancel() error {
 	s.snapshots.unwritten.Store(0)
 	s.release()
@@ -210,7 +221,7 @@ func (s *snapshotSink) Cancel() error {
 	return s.snapshots.removePartial(s.ID())
 }
 
-// flush blocks until the state written so far has been sent to the disk.
+// flush blocks until everything written so far has been sent to the disk.
 func (s *snapshotSink) flush() (err error) {
 	if s.state == nil {
 		s.state, err = os.Open(filepath.Join(s.snapshots.path, s.ID()+partialSuffix, snapshotState))
@@ -224,8 +235,8 @@ func (s *snapshotSink) flush() (err error) {
 	return err
 }
 
-// pause blocks for d, but not if the snapshot is urgent, because the log grows too fast or the disk
-// may lack space.
+// pause sleeps for d unless the snapshot is urgent, meaning that the log is growing too fast or
+// disk space may run out.
 func (s *snapshotSink) pause(d time.Duration) {
 	store := s.snapshots.store
 	since, _ := store.sinceSnapshot()
@@ -234,10 +245,10 @@ func (s *snapshotSink) pause(d time.Duration) {
 	}
 }
 
-// release closes the file that flush has opened.
+// closeStateFile closes the file opened by flush, if any.
 func (s *snapshotSink) release() {
 	if s.state != nil {
-		_ = s.state.Close() // it was opened for reading only
+		_ = s.state.Close() // read-only
 		s.state = nil
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Open returns the state that WriteSnapshot has written.
 func TestSnapshotIsWritten(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
@@ -24,6 +23,7 @@ func TestSnapshotIsWritten(t *testing.T) {
 	if err := WriteSnapshot(sink, bytes.NewReader(state)); err != nil {
 		t.Fatal(err)
 	}
+
 	_, back, err := store.Open(sink.ID())
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +34,8 @@ func TestSnapshotIsWritten(t *testing.T) {
 	}
 }
 
-// WriteSnapshot flushes long states piece by piece. Here, flush fails because the file is gone.
+// WriteSnapshot should flush a large state in chunks. To detect a flush, we delete the state file
+// so that flushing fails.
 func TestSnapshotIsPaced(t *testing.T) {
 	t.Parallel()
 	for size, flushes := range map[int]bool{1 << 10: false, 1 << 20: true} {
@@ -42,14 +43,15 @@ func TestSnapshotIsPaced(t *testing.T) {
 		if err := os.Remove(filepath.Join(store.path, sink.ID()+partialSuffix, snapshotState)); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size))); errors.Is(err, os.ErrNotExist) != flushes {
 			t.Errorf("a snapshot of %d bytes: got error %v, want it flushed: %v", size, err, flushes)
 		}
 	}
 }
 
-// Abandon ends a snapshot that is being written, without waiting for its pauses. Cancel then
-// removes its files.
+// Abandon should abort an in-progress snapshot without waiting out its pauses, and Cancel should
+// then delete its files.
 func TestSnapshotIsAbandoned(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
@@ -58,12 +60,14 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 	if _, err := w.Write(make([]byte, 300<<10)); err != nil {
 		t.Fatal(err)
 	}
+
 	store.Abandon()
 	store.Abandon()
 	s.pause(time.Hour)
 	if _, err := w.Write([]byte("more")); !errors.Is(err, errSnapshotStopped) {
 		t.Errorf("Write after Abandon returned %v, want %v", err, errSnapshotStopped)
 	}
+
 	if err := sink.Cancel(); err != nil {
 		t.Error(err)
 	}
@@ -72,9 +76,9 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 	}
 }
 
-// If the leader sends a newer snapshot while this node writes its own, Close refuses the older one.
-// This also holds if the older one was already closed once, because raft records a snapshot as its
-// last one only after the second Close.
+// If the leader sends a newer snapshot while we are writing our own, closing the older one must
+// fail. This applies even if it has been closed once already, because raft only records a snapshot
+// as its latest after the second Close.
 func TestSnapshotIsOvertaken(t *testing.T) {
 	t.Parallel()
 	for _, closedBefore := range []bool{false, true} {
@@ -84,6 +88,7 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		newer, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -91,6 +96,7 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 		if err := newer.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := sink.Close(); !errors.Is(err, errSnapshotOvertaken) {
 			t.Errorf("closed before: %v: Close of the older snapshot returned %v, want %v", closedBefore, err, errSnapshotOvertaken)
 		}
@@ -106,7 +112,8 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 	}
 }
 
-// A new snapshot replaces the previous one, even if the damaged metadata of that one names a later term.
+// A new snapshot must replace the previous one even if corrupt metadata makes the previous one
+// appear to have a later term.
 func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 	t.Parallel()
 	store, first := openSink(t)
@@ -115,6 +122,7 @@ func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 	if err := errors.Join(first.Close(), os.WriteFile(meta, damaged, 0o600)); err != nil {
 		t.Fatal(err)
 	}
+
 	second, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -122,13 +130,14 @@ func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 	if err := second.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if left, err := store.ids(); err != nil || len(left) != 1 || left[0] != second.ID() {
 		t.Errorf("the snapshots %v are left (%v), want %s", left, err, second.ID())
 	}
 }
 
-// If the node is killed just before raft replaces a snapshot, the state of that snapshot has a second
-// name. The next start removes the name, and keeps the state.
+// If the node is killed just before a snapshot is replaced, a hard link to its state file is left
+// behind. The next startup should remove the link but keep the snapshot.
 func TestSecondNameOfASnapshotIsRemoved(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
@@ -136,20 +145,22 @@ func TestSecondNameOfASnapshotIsRemoved(t *testing.T) {
 	if err := errors.Join(sink.Close(), os.Link(filepath.Join(store.path, sink.ID(), snapshotState), link)); err != nil {
 		t.Fatal(err)
 	}
+
 	again, err := openSnapshots(store.store)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := again.load(io.ReadCloser.Close); err != nil {
-		t.Errorf("reading the snapshot returned %v, want nil", err)
+		t.Errorf("loading the snapshot: %v", err)
 	}
 	if _, err := os.Stat(link); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("looking for the second name returned %v, want %v", err, os.ErrNotExist)
+		t.Errorf("Stat of the leftover hard link = %v, want %v", err, os.ErrNotExist)
 	}
 }
 
-// If this node completes its own snapshot while the leader's newer one arrives, the newer one is
-// the newest afterwards. The node would stop if it looked for the files of the other.
+// If a local snapshot finishes just as a newer one arrives from the leader, the leader's must win.
+// Otherwise the node would find its snapshot files missing and stop.
 func TestSnapshotsAreClosedTogether(t *testing.T) {
 	t.Parallel()
 	for range 20 {
@@ -158,19 +169,21 @@ func TestSnapshotsAreClosedTogether(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var closed sync.WaitGroup
-		closed.Go(func() { _ = sink.Close() }) // may be overtaken
+		closed.Go(func() { _ = sink.Close() }) // may fail with errSnapshotSuperseded
 		if err := newer.Close(); err != nil {
 			t.Error(err)
 		}
 		closed.Wait()
+
 		if newest := store.last(); newest.id != newer.ID() {
-			t.Fatalf("the newest snapshot is %+v, want %s", newest, newer.ID())
+			t.Fatalf("latest snapshot = %+v, want %s", newest, newer.ID())
 		}
 	}
 }
 
-// openSink begins a snapshot that ends with entry 7.
+// openSink starts a snapshot at index 7 in a new store.
 func openSink(t *testing.T) (*Snapshots, raft.SnapshotSink) {
 	t.Helper()
 	store := openIn(t, t.TempDir(), raftlog.Bolt).Snapshots
@@ -179,7 +192,7 @@ func openSink(t *testing.T) (*Snapshots, raft.SnapshotSink) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(store.path, sink.ID()+partialSuffix, snapshotState)); err != nil {
-		t.Fatalf("raft writes the state to another file than the one that flush opens: %v", err)
+		t.Fatalf("raft's state file is not where flush expects it: %v", err)
 	}
 	return store, sink
 }

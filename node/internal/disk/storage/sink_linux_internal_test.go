@@ -14,12 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A new snapshot frees the previous one in pieces, unless something else still uses that file, or the
-// new snapshot fails.
+// The previous snapshot should be shrunk incrementally, unless its file is still in use or the new
+// snapshot fails.
 func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 	t.Parallel()
 	state := bytes.Repeat([]byte("x"), 2*disk.ShrinkBytes)
-	for _, user := range []string{"none", "reader", "hard link", "failed snapshot"} {
+	for _, user := range []string{"not in use", "open reader", "hard link", "failed snapshot"} {
 		t.Run(user, func(t *testing.T) {
 			t.Parallel()
 			store, first := openSink(t)
@@ -32,21 +32,23 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 			check(WriteSnapshot(first, bytes.NewReader(state)))
 			path := filepath.Join(store.path, first.ID(), snapshotState)
 			requireLeases(t, path)
-			watcher, err := os.OpenFile(path, unix.O_PATH, 0) // shows the size, but does not count as a reader
+			// O_PATH lets us check the size without counting as a reader.
+			watcher, err := os.OpenFile(path, unix.O_PATH, 0)
 			check(err)
 			defer watcher.Close()
 
 			index := uint64(8)
 			switch user {
-			case "reader":
+			case "open reader":
 				_, reader, err := store.Open(first.ID())
 				check(err)
 				defer reader.Close()
 			case "hard link":
 				check(os.Link(path, filepath.Join(t.TempDir(), "link")))
 			case "failed snapshot":
-				index = 6 // older than the first
+				index = 6 // fails because it is older than the first snapshot
 			}
+
 			second, err := store.Create(raft.SnapshotVersionMax, index, 1, raft.Configuration{}, 1, nil)
 			check(err)
 			if err := WriteSnapshot(second, bytes.NewReader(nil)); (err != nil) != (index == 6) {
@@ -55,7 +57,7 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 
 			info, err := watcher.Stat()
 			check(err)
-			if isWhole, want := info.Size() > int64(len(state)), user != "none"; isWhole != want {
+			if isWhole, want := info.Size() > int64(len(state)), user != "not in use"; isWhole != want {
 				t.Errorf("the previous snapshot of %d bytes now has %d, want it whole: %v", len(state), info.Size(), want)
 			}
 			if left, err := filepath.Glob(filepath.Join(store.path, "*"+partialSuffix)); len(left) != 0 || err != nil {
@@ -65,7 +67,8 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 	}
 }
 
-// requireLeases skips the test unless Linux grants a write lease on a file that is open with O_PATH.
+// requireLeases skips the test unless we can take a write lease on a file that is also open with
+// O_PATH.
 func requireLeases(t *testing.T, path string) {
 	t.Helper()
 	for _, flag := range []int{unix.O_PATH, unix.O_WRONLY} {
@@ -75,7 +78,7 @@ func requireLeases(t *testing.T, path string) {
 		}
 		defer f.Close()
 		if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil && flag == unix.O_WRONLY {
-			harness.Skip(t, "this machine grants no file leases:", err)
+			harness.Skip(t, "file leases are not available:", err)
 		}
 	}
 }

@@ -20,68 +20,73 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Names that raft.FileSnapshotStore uses.
+// File names used by raft.FileSnapshotStore.
 const (
 	snapshotsDir  = "snapshots"
 	snapshotMeta  = "meta.json"
 	snapshotState = "state.bin"
-	partialSuffix = ".tmp" // of the directory of a snapshot that is still being written
+	partialSuffix = ".tmp" // marks a snapshot directory that is still being written
 )
 
-// previousState is the name of the previous snapshot's state while closePaced frees its space.
+// previousState is the name of the hard link that closePaced uses to shrink the previous snapshot.
 const previousState = "previous" + partialSuffix
 
-// Snapshots is raft's SnapshotStore. It uses raft.FileSnapshotStore, and is stricter in three ways:
-//   - Damaged metadata is detected. The state file, which has a checksum, begins with a copy of it.
-//   - Only the newest snapshot is offered to raft. If that were damaged, raft would silently
-//     restore an older one, and the log entries after the older one may be gone.
-//   - The files of a failed snapshot are removed, so that they do not fill the disk.
+// Snapshots implements raft.SnapshotStore. It wraps raft.FileSnapshotStore and adds three
+// safeguards:
+//
+//   - It detects damaged metadata by storing a copy at the start of the checksummed state file.
+//   - It only shows raft the latest snapshot. Otherwise, if that were damaged, raft would silently
+//     fall back to an older one whose subsequent log entries may be gone.
+//   - It deletes failed snapshots so that they do not fill up the disk.
 type Snapshots struct {
-	// Abandon cancels the snapshots that are being written, and prevents new ones.
+	// Abandon aborts any snapshots in progress and prevents new ones.
 	Abandon context.CancelFunc
 	ctx     context.Context // cancelled by Abandon
 
-	store       *Store
-	files       *raft.FileSnapshotStore
-	path        string
-	closing     sync.Mutex                   // held while a sink is closed, which changes newest
-	newest      atomic.Pointer[snapshotInfo] // zero if there is none
-	took        atomic.Int64                 // see Took
-	neededBytes atomic.Uint64                // of the last snapshot, if they were not free; else 0
+	store *Store
+	files *raft.FileSnapshotStore
+	path  string
 
-	// unwritten is how many bytes of a snapshot are still to be written, while the disk may lack
-	// space. The log must leave them free.
+	closing     sync.Mutex                   // serialises closing sinks, which updates newest
+	newest      atomic.Pointer[snapshotInfo] // points to a zero value if there is no snapshot
+	took        atomic.Int64                 // in nanoseconds; see LastDuration
+	neededBytes atomic.Uint64                // space needed by the last snapshot if it did not fit, otherwise zero
+
+	// unwritten is the number of bytes that the current snapshot has yet to write, which the log
+	// must leave free. It is only set when disk space may run out.
 	unwritten atomic.Int64
 }
 
-// snapshotInfo is what a Store needs to know of a snapshot.
+// snapshotInfo is the subset of a snapshot's metadata that a Store uses.
 type snapshotInfo struct {
-	id    string // name of the directory
-	index uint64 // last log index that the snapshot covers
-	term  uint64 // of that entry
+	id    string // also the directory name
+	index uint64 // index of the last entry in the snapshot
+	term  uint64 // term of the last entry in the snapshot
 	size  uint64 // in bytes
 }
 
-// last returns the newest snapshot, or the zero value if there is none.
+// latest returns the most recent snapshot, or the zero value if there is none.
 func (s *Snapshots) last() snapshotInfo { return *s.newest.Load() }
 
-// SnapshotEnd returns the index and the term of the last entry that the newest snapshot covers, or
-// zeros if there is no snapshot.
+// SnapshotEnd returns the index and term of the last entry in the latest snapshot, or zeros if
+// there is no snapshot.
 func (s *Store) SnapshotEnd() (index, term uint64) {
 	newest := s.Snapshots.last()
 	return newest.index, newest.term
 }
 
-// openSnapshots removes incomplete snapshots, and reads the metadata of the newest complete one.
+// openSnapshots deletes any incomplete snapshots and loads the metadata of the latest complete one.
 func openSnapshots(store *Store) (*Snapshots, error) {
 	dir := store.cfg.Dir.Path
 	s := &Snapshots{store: store, path: filepath.Join(dir, snapshotsDir)}
 	s.newest.Store(new(snapshotInfo))
 	s.ctx, s.Abandon = context.WithCancel(context.Background())
+
 	err := s.removePartial("*")
 	if err != nil {
 		return nil, err
 	}
+
 	// A node that was killed may have left the name of the newest snapshot unsynced. The log must not
 	// be compacted up to a snapshot that a power failure can take away.
 	err = durable.SyncDir(s.path)
@@ -94,6 +99,7 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
 	}
+
 	newest, err := s.List()
 	if len(newest) > 0 {
 		meta := newest[0]
@@ -102,8 +108,8 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	return s, err
 }
 
-// idNumbers returns the term, the index and the time of creation, of which the id of a snapshot
-// consists. It returns nil if id is not that of a snapshot.
+// parseSnapshotID splits a snapshot ID into its term, index and creation time. It returns nil if id
+// is malformed.
 func idNumbers(id string) []uint64 {
 	n := make([]uint64, 3)
 	_, err := fmt.Sscanf(id, "%d-%d-%d", &n[0], &n[1], &n[2])
@@ -113,23 +119,26 @@ func idNumbers(id string) []uint64 {
 	return n
 }
 
-// ids returns the ids of all complete snapshots, the newest first. It ignores other files.
+// ids returns the IDs of all complete snapshots, newest first. Unrelated files are ignored.
 func (s *Snapshots) ids() (ids []string, err error) {
 	entries, err := os.ReadDir(s.path)
 	if err != nil {
 		return nil, fmt.Errorf("list the snapshots: %w", err)
 	}
+
 	for _, e := range entries {
 		if idNumbers(e.Name()) != nil {
 			ids = append(ids, e.Name())
 		}
 	}
+
 	slices.SortFunc(ids, func(a, b string) int { return slices.Compare(idNumbers(b), idNumbers(a)) })
 	return ids, nil
 }
 
-// removeAllBut removes all complete snapshots but one. It goes by their names. raft would go by their
-// metadata, and so could keep a damaged snapshot in place of the new one.
+// removeAllExcept deletes every complete snapshot other than the given one. It relies only on
+// directory names. raft's own cleanup uses the metadata, so it could keep a damaged snapshot and
+// delete the new one.
 func (s *Snapshots) removeAllBut(newest string) error {
 	ids, err := s.ids()
 	for _, id := range ids {
@@ -140,7 +149,7 @@ func (s *Snapshots) removeAllBut(newest string) error {
 	return err
 }
 
-// readMeta reads the metadata of a snapshot, and compares it with the snapshot's id.
+// readMeta reads a snapshot's metadata and checks that it is consistent with id.
 func (s *Snapshots) readMeta(id string) (*raft.SnapshotMeta, error) {
 	path := filepath.Join(s.path, id, snapshotMeta)
 	var meta raft.SnapshotMeta
@@ -159,7 +168,7 @@ func (s *Snapshots) readMeta(id string) (*raft.SnapshotMeta, error) {
 	return &meta, nil
 }
 
-// List implements raft.SnapshotStore. It returns only the newest snapshot.
+// List implements raft.SnapshotStore. It returns only the latest snapshot.
 func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	ids, err := s.ids()
 	if err != nil || len(ids) == 0 {
@@ -172,12 +181,12 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	return []*raft.SnapshotMeta{meta}, nil
 }
 
-// Open implements raft.SnapshotStore. It reads the whole state once to verify the checksum before
-// it returns.
+// Open implements raft.SnapshotStore. It reads the entire state up front to verify the checksum.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if s.store.awaitsSnapshotOfEntry() {
 		return nil, nil, errSnapshotTooOld
 	}
+
 	meta, state, err := s.files.Open(id)
 	if err == nil {
 		if err = s.readHeader(meta, state); err != nil {
@@ -191,14 +200,15 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return meta, state, nil
 }
 
-// readHeader reads the header at the start of state and compares it with meta. It then sets
-// meta.Size to the size of what follows the header.
+// readHeader consumes the state file's header, checks it against meta and subtracts its length from
+// meta.Size.
 func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	want := snapshotHeader(*meta)
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(state, got); err != nil || string(got) != string(want) {
 		return errors.New("the metadata in the two files differs")
 	}
+
 	info, err := os.Stat(filepath.Join(s.path, meta.ID, snapshotState))
 	if err != nil {
 		return err
@@ -206,48 +216,51 @@ func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	if info.Size() != meta.Size {
 		return fmt.Errorf("the state is %d bytes, but the metadata says %d", info.Size(), meta.Size)
 	}
+
 	meta.Size -= int64(len(want))
 	return nil
 }
 
-// snapshotHeader returns the line with which a state file begins. It holds the metadata, except for
-// the size, which is unknown at that time, and Peers, which raft no longer uses.
+// snapshotHeader returns the first line of a state file. It contains all the metadata except Size,
+// which is not known yet, and Peers, which raft no longer uses.
 func snapshotHeader(meta raft.SnapshotMeta) []byte {
 	meta.Size = 0
 	meta.Peers = nil
-	b, _ := json.Marshal(meta) // all fields are plain values, which can always be encoded
+	b, _ := json.Marshal(meta) // cannot fail, since all fields are plain values
 	return fmt.Appendf(nil, "dengine snapshot 1 %s\n", b)
 }
 
-// load calls restore with the state of the newest snapshot, if there is one.
+// load passes the latest snapshot, if any, to restore.
 func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
 	id := s.last().id
 	if id == "" {
 		return nil
 	}
+
 	_, state, err := s.Open(id)
 	if err != nil {
 		return err
 	}
-	// The checksum matches, so an error here is not damage: another version has written the state.
+
+	// The checksum matched, so an error here means that a different version wrote the snapshot, not
+	// that it is damaged.
 	if err := restore(state); err != nil {
 		return fmt.Errorf("restore snapshot %s in %s: %w", id, s.store.cfg.Dir.Path, err)
 	}
 	return nil
 }
 
-// LastDuration returns how long the last complete snapshot took, or 0 if none was taken since the
-// start.
+// LastDuration returns how long the last successful snapshot took, or zero if there has not been
+// one since startup.
 func (s *Snapshots) LastDuration() time.Duration { return time.Duration(s.took.Load()) }
 
 func (s *Snapshots) isAbandoned() bool { return s.ctx.Err() != nil }
 
-// lacksRoom reports whether the last snapshot failed for lack of space, and the disk still has too
-// little.
+// outOfSpace reports whether the last snapshot failed for lack of space and would still not fit.
 func (s *Snapshots) lacksRoom() bool { return disk.Free(s.path) < s.neededBytes.Load() }
 
-// roomHint returns an addition to the error of a failed write to the log. It says how much space a
-// snapshot needs, if the log could not be shortened because that space is missing.
+// spaceHint returns text to append to a log write error. If compaction is blocked by a snapshot
+// that does not fit, it says how much space is needed. Otherwise it is empty.
 func (s *Snapshots) roomHint() string {
 	if !s.lacksRoom() {
 		return ""

@@ -11,20 +11,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A node that was killed while it removed an old snapshot starts again, and removes the rest of that
-// snapshot. Missing files of the newest snapshot are damage.
+// A node that was killed while deleting an old snapshot should restart and finish the job. Files
+// missing from the latest snapshot must still be reported as damage.
 func TestHalfRemovedSnapshot(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		lost    string // pattern of the files that are missing
-		newest  bool   // they are missing from the newest snapshot, not from the old one
-		damaged bool   // the start fails with ErrDamaged
+		lost    string // glob pattern of the files to delete
+		newest  bool   // delete them from the latest snapshot instead of the old one
+		damaged bool   // startup should fail with ErrDamaged
 	}{
 		"nothing is missing":              {"", false, false},
-		"metadata of the old snapshot":    {snapshotMeta, false, false},
-		"state of the old snapshot":       {snapshotState, false, false},
-		"all files of the old snapshot":   {"*", false, false},
-		"metadata of the newest snapshot": {snapshotMeta, true, true},
+		"old snapshot has no metadata":    {snapshotMeta, false, false},
+		"old snapshot has no state":       {snapshotState, false, false},
+		"old snapshot is empty":           {"*", false, false},
+		"latest snapshot has no metadata": {snapshotMeta, true, true},
 	} {
 		dir := t.TempDir()
 		open := func() (*Snapshots, error) {

@@ -26,56 +26,58 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Config configures a Store.
+// Config configures a Store. In a running node, the callbacks are supplied by package consensus.
 type Config struct {
-	Dir           *datadir.Dir // its Identity names the log store
+	Dir           *datadir.Dir // its Identity determines which log store is used
 	Logger        hclog.Logger
-	OnFailure     func(error)   // called if the log cannot be written or read: the node must stop
-	CacheBytes    int           // size of the newest entries that stay in memory
-	MaxEntryBytes uint64        // size of the largest entry on disk
-	DiskTimeout   time.Duration // a write that takes longer counts as stuck
-	// BeforeWrite is called before each write of the log, the term or the vote, which fails with its
-	// error. The simulator uses it to slow down disks. It may be nil.
+	OnFailure     func(error)   // called if the log cannot be read or written; must stop the node
+	CacheBytes    int           // size limit for the in-memory cache of recent entries
+	MaxEntryBytes uint64        // maximum on-disk size of an entry
+	DiskTimeout   time.Duration // writes that take longer are considered stuck
+
+	// BeforeWrite, if non-nil, is called before every write of the log, term or vote. Returning an
+	// error fails the write. The simulator uses it to slow down disks.
 	BeforeWrite func() error
-	// WrapLog returns what the Store uses in place of the files of the log. The simulator uses it to
-	// see what reaches the disk. It may be nil.
+	// WrapLog, if non-nil, wraps the on-disk log. The simulator uses it to observe what reaches the
+	// disk.
 	WrapLog func(LogDisk) LogDisk
-	// Raft returns the raft that uses the Store, or nil until it runs. Until then, StoreLogs syncs all
-	// entries before it returns. The function is nil for a Store that no raft uses.
+
+	// Raft returns the raft instance using the Store, or nil if it has not started yet. Until it
+	// has, StoreLogs is fully synchronous. Raft itself is nil if the Store is used without raft.
 	Raft func() *raft.Raft
-	// OnRecovered is called when a stuck write has completed or failed.
+	// OnRecovered is called when a stuck write finally completes or fails.
 	OnRecovered func(took time.Duration, write string)
 
-	// SnapshotInterval is how often to check whether a snapshot is due. It is randomised up to
-	// twice this.
+	// SnapshotInterval is how often to check whether a snapshot is due. Up to 100% jitter is added.
 	SnapshotInterval time.Duration
-	// SnapshotThreshold is the number of entries since the last snapshot that makes another one due.
-	// For 0, see Store.maxEntries.
+	// SnapshotThreshold is the number of new entries that triggers a snapshot. If zero, it depends
+	// on the state size; see Store.maxEntries.
 	SnapshotThreshold uint64
-	// StateBytes returns the approximate size of the present state. Only TakeSnapshots calls it.
+	// StateBytes returns the approximate size of the state machine's data. It is only used by
+	// TakeSnapshots.
 	StateBytes func() uint64
-	// SnapshotBytes is the size of the log since the last snapshot that makes another one due. For
-	// 0, see Store.maxGrowth.
+	// SnapshotBytes is the amount of log growth that triggers a snapshot. If zero, it depends on
+	// the last snapshot's size; see Store.maxGrowth.
 	SnapshotBytes uint64
 	// TrailingLogs is the maximum number of entries to keep after a snapshot.
 	TrailingLogs uint64
 
-	// MinMatchIndex returns the last log index of the follower that lags most, among those that have
-	// acknowledged an append in the given term since the given time. It returns math.MaxUint64 if
-	// there is no such follower.
+	// MinMatchIndex returns the lowest match index among the followers that have acknowledged an
+	// append in term since the given time, or math.MaxUint64 if there are none. It is implemented
+	// by package transport.
 	MinMatchIndex func(term uint64, since time.Time) uint64
-	// FollowerTimeout is the time without acknowledgements after which a follower counts as
-	// unreachable.
+	// FollowerTimeout is how long a follower can go without acknowledging an append before it is
+	// considered unreachable.
 	FollowerTimeout time.Duration
 
-	ApplyingIndex   *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
-	ApplyingChanged *syncs.Signal  // notified at each change of ApplyingIndex
-	BacklogBytes    uint64         // how far GetLog may be ahead of that entry
+	ApplyingIndex   *atomic.Uint64 // index that the state machine is applying, or zero if idle; may be nil
+	ApplyingChanged *syncs.Signal  // signalled whenever ApplyingIndex changes
+	BacklogBytes    uint64         // how far GetLog can read ahead of ApplyingIndex
 }
 
-// Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method StableStore
-// returns raft's StableStore. The first write that fails stops the node: a node that cannot write
-// must not win any more elections.
+// Store implements raft.LogStore, and provides raft's other two stores through the Snapshots field
+// and the StableStore method. Any failed write stops the node, because a node that cannot write
+// must not win elections.
 type Store struct {
 	logDisk
 	Snapshots *Snapshots
@@ -83,30 +85,32 @@ type Store struct {
 
 	cfg     Config
 	files   *raftlog.Log
-	reserve uint64 // free space in bytes that the next append may need
+	reserve uint64 // bytes of free space that the next append may need
 	behind  writeBehind
 
-	// writtenTerm is the last term that this Store has made durable, or 0.
+	// writtenTerm is the last term that this Store synced to disk, or zero if there is none.
 	writtenTerm atomic.Uint64
-	// snapshotting is the number of snapshots being taken, including the compaction that follows.
+	// snapshotting counts the snapshots in progress, including their subsequent compaction.
 	snapshotting atomic.Int32
-	// isOverdue means that a snapshot has been due since the start, and has not been tried yet.
+	// snapshotOverdue is set if a snapshot was already due at startup and has not been attempted
+	// yet.
 	isOverdue atomic.Bool
-	// mayBeDue receives a value when the log has grown by another logSizeStep, or damage was found.
+	// snapshotCheck wakes up TakeSnapshots when the log grows by logSizeStep or damage is found.
 	mayBeDue chan struct{}
 	damage   knownDamage
 
-	mu    sync.RWMutex // guards what follows
-	cache logCache     // the newest entries
+	mu    sync.RWMutex // guards the fields below
+	cache logCache
 	size  logSize
 }
 
-// Open opens the files of a Store. Call Load before passing the Store to raft.
+// Open opens the Store's files. Load must be called before the Store is passed to raft.
 func Open(cfg Config) (*Store, error) {
 	files, err := raftlog.Open(cfg.Dir, cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Store{
 		logDisk:  files,
 		Disk:     NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
@@ -119,6 +123,7 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.WrapLog != nil {
 		s.logDisk = cfg.WrapLog(files)
 	}
+
 	s.Snapshots, err = openSnapshots(s)
 	if err != nil {
 		return nil, errors.Join(err, files.Close())
@@ -126,25 +131,25 @@ func Open(cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// Load verifies the log and the newest snapshot, and calls restore with the state in that snapshot,
-// if there is one, and visit with each log entry. If Load returns an error, the caller must discard
-// the restored state.
+// Load verifies the log and the latest snapshot. It passes the snapshot, if any, to restore and
+// each log entry to visit. If Load fails, the caller must discard the restored state.
 //
-// Load reads the log and the snapshot in parallel. raft would read them one after another, and is
-// configured not to restore snapshots itself (NoSnapshotRestoreOnStart).
+// Load reads the log and the snapshot in parallel, whereas raft would read them sequentially.
+// raft's own restore is disabled with NoSnapshotRestoreOnStart.
 func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) error {
 	restored := make(chan error, 1)
 	go func() { restored <- s.Snapshots.load(restore) }()
 	err := s.check(s.Snapshots.last().index, visit)
 	restoreErr := <-restored
+
 	if err := cmp.Or(err, restoreErr); err != nil {
 		return err
 	}
 	return s.files.CatchUpEnd()
 }
 
-// FreeDiskSpace removes log entries and snapshots that need not be kept, and returns an error if the
-// disk still lacks the space to start. Call it after Load and before raft starts.
+// FreeDiskSpace deletes log entries and snapshots that are no longer needed. It returns an error if
+// there is still not enough space to start. Call it after Load and before starting raft.
 func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	if err := s.Snapshots.removeAllBut(s.Snapshots.last().id); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
@@ -155,10 +160,12 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	if err := s.compact(); err != nil {
 		return err
 	}
-	s.isOverdue.Store(s.snapshotDue(0)) // before raft can accept a write
+
+	s.isOverdue.Store(s.snapshotDue(0)) // must be set before raft accepts any writes
+
 	for {
-		// The order matters: once the removal has finished, the check sees all the space that it has
-		// freed.
+		// Call IsFreeingSpace first, so that if deletion has finished, CheckFreeSpace sees all of
+		// the reclaimed space.
 		isFreeing := s.files.IsFreeingSpace()
 		err := s.cfg.Dir.CheckFreeSpace(s.cfg.MaxEntryBytes)
 		if err == nil || !isFreeing {
@@ -170,7 +177,7 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	}
 }
 
-// raft returns the raft that uses the Store, or nil.
+// raft returns the raft instance using the Store, or nil if there is none.
 func (s *Store) raft() *raft.Raft {
 	if s.cfg.Raft == nil {
 		return nil
@@ -178,8 +185,8 @@ func (s *Store) raft() *raft.Raft {
 	return s.cfg.Raft()
 }
 
-// ResetLog removes all log entries and resets the term. It is for a node that was stopped while it
-// bootstrapped a cluster, before raft ran for the first time.
+// ResetLog deletes all log entries and resets the term. It is used when a node was stopped while
+// bootstrapping a cluster, before raft had ever run.
 func (s *Store) ResetLog() error {
 	last, err := s.LastIndex()
 	if err == nil && last > 0 {
@@ -191,13 +198,14 @@ func (s *Store) ResetLog() error {
 	return s.SetTerm(0)
 }
 
-// RemoveInterruptedRestore removes the snapshots of a directory that has never taken part in Raft.
-// Only an interrupted restore leaves them. Call it before Open.
+// RemoveInterruptedRestore deletes any snapshots from a directory that has never participated in
+// Raft. They can only have been left by an interrupted restore. Call it before Open.
 func RemoveInterruptedRestore(d *datadir.Dir) error {
 	if d.Identity().Joined {
 		return nil
 	}
-	// The directory itself stays, because it may be a mount point.
+
+	// Keep the directory itself, since it may be a mount point.
 	entries, err := os.ReadDir(d.File(snapshotsDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -208,7 +216,7 @@ func RemoveInterruptedRestore(d *datadir.Dir) error {
 	return err
 }
 
-// Files returns the files that must be in the data directory now.
+// Files returns the files that should currently exist in the data directory.
 func (s *Store) Files() []datadir.File {
 	out := s.files.Files()
 	if id := s.Snapshots.last().id; id != "" {

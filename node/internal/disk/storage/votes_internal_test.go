@@ -14,10 +14,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// voteFailer makes the writes of a vote fail from a given one on, like a disk that becomes full.
+// failingVoteDisk simulates a disk that fills up while a vote is being written.
 type voteFailer struct {
 	logDisk
-	failFrom int // 1: the next write of a vote fails, and all later ones; 0: none fails
+	failFrom int // first vote write to fail, counting from 1; zero disables failures
 }
 
 func (f *voteFailer) fail(key []byte) error {
@@ -45,14 +45,14 @@ func (f *voteFailer) SetUint64(k []byte, v uint64) error {
 	return f.logDisk.SetUint64(k, v)
 }
 
-// raft writes a vote in two steps. If the node fails between them, it must not believe after a
-// restart that it has voted for its earlier candidate in the new term: it would grant that vote
-// again, even if the candidate's log lacks acknowledged entries.
+// raft stores a vote in two steps. A failure between them must not make it look as if the node
+// voted for its previous candidate in the new term. After a restart, the node would grant that vote
+// again even if the candidate were missing acknowledged entries.
 func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		kind  string
-		fails int // which write of a vote, from 1
+		fails int // which step of the vote fails, counting from 1
 	}{{raftlog.Bolt, 1}, {raftlog.Bolt, 2}, {raftlog.WAL, 1}, {raftlog.WAL, 2}} {
 		kind := c.kind
 		t.Run(fmt.Sprint(kind, c.fails), func(t *testing.T) {
@@ -64,6 +64,7 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 				s.logDisk = failer
 				return s
 			}
+
 			s := open()
 			snaps := raft.NewInmemSnapshotStore()
 			cfg := raft.DefaultConfig()
@@ -75,12 +76,14 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 			if err := raft.BootstrapCluster(cfg, s, s, snaps, tr, servers); err != nil {
 				t.Fatal(err)
 			}
-			// Entry 2 is acknowledged: a and c have it, but b does not.
+
+			// Entry 2 has been acknowledged by a and c, but b does not have it.
 			if err := s.StoreLog(&raft.Log{Index: 2, Term: 1, Type: raft.LogNoop}); err != nil {
 				t.Fatal(err)
 			}
-			// requestVote reports whether c votes for candidate in term, if the candidate's log
-			// ends with index.
+
+			// requestVote reports whether c grants its vote in term to a candidate whose log ends
+			// at index.
 			requestVote := func(tr *raft.InmemTransport, candidate raft.ServerAddress, term, index uint64) bool {
 				_, from := raft.NewInmemTransport(candidate)
 				from.Connect("c", tr)
@@ -91,6 +94,7 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 				}, &resp)
 				return resp.Granted && err == nil
 			}
+
 			run := func(s *Store, f func(tr *raft.InmemTransport)) {
 				_, tr := raft.NewInmemTransport("c")
 				var r *raft.Raft
@@ -104,22 +108,25 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 				f(tr)
 				r.Shutdown().Error()
 			}
+
 			run(s, func(tr *raft.InmemTransport) {
 				if !requestVote(tr, "b", 2, 2) {
-					t.Fatal("b did not get the vote in term 2")
+					t.Fatal("b was denied the vote in term 2, want it granted")
 				}
 			})
+
 			failer.failFrom = c.fails
 			granted := false
 			run(s, func(tr *raft.InmemTransport) { granted = requestVote(tr, "a", 3, 2) })
 			failer.failFrom = 0
+
 			_ = errors.Join(s.Close(), s.cfg.Dir.Close())
 			run(open(), func(tr *raft.InmemTransport) {
 				if requestVote(tr, "b", 3, 1) {
-					t.Error("b got the vote in term 3, although its log lacks an entry that a majority has")
+					t.Error("b was granted the vote in term 3 despite missing an acknowledged entry")
 				}
 				if granted && !requestVote(tr, "a", 3, 2) {
-					t.Error("a got the vote in term 3, but not a second time after the restart")
+					t.Error("the vote for node a in term 3 was granted before the restart but denied after it")
 				}
 			})
 		})

@@ -13,38 +13,39 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// ErrDiskStuck is returned while a write to the log takes longer than its limit, and while a leader
-// steps aside because of its disk: see DiskWatch.
+// ErrDiskStuck is returned while a log write is over its time limit, or while a leader is stepping
+// aside because its disk is slow; see DiskWatch.
 var ErrDiskStuck = errors.New("the disk is not responding")
 
-// DiskWatch runs all writes to the log, and detects writes that hang or fail.
+// DiskWatch runs all log writes and detects when they hang or fail.
 //
-// raft sends heartbeats and empty appends from goroutines other than the one that writes. A leader
-// whose disk is stalled would therefore stay leader forever. To prevent that, the transport calls Check
-// and sends no such messages while the disk is stuck.
+// raft sends heartbeats and empty appends independently of the goroutine that writes, so a leader
+// with a stalled disk would never be replaced. To prevent this, the transport calls Check and
+// suppresses those messages while the disk is stuck.
 //
-// Stepping aside helps only if the next leader's disk is faster, and cloud volumes are often throttled
-// together. So the limit follows the disk. It is twice the duration of the last write, and each fast
-// write halves it, down to the disk timeout. A leader steps aside at its first slow write. If the next
-// leader is slow too, it stays, because writing its term and vote has just raised its limit. The limit
-// is reset if a leader finds that a majority is faster: see NoteFasterMajority.
+// Stepping aside only helps if the next leader has a faster disk, and cloud volumes are often
+// throttled together, so the time limit is adaptive. A slow write raises it to twice that write's
+// duration, and each fast write halves it, down to the disk timeout. A leader thus steps aside on
+// its first slow write, but an equally slow successor stays on, because writing its term and vote
+// has just raised its limit. The limit is reset if the leader finds that a majority is faster; see
+// ReportFasterMajority.
 //
-// DiskWatch never abandons a write that hangs. The write may still complete, and then the log would
-// hold entries that raft does not know of.
+// A hung write is never abandoned. It could still complete, leaving entries in the log that raft
+// does not know about.
 type DiskWatch struct {
 	timeout     time.Duration
 	onRecovered func(took time.Duration, write string)
 
-	writing syncs.Mutex               // serialises the writes, so that current is the write that hangs
-	current atomic.Pointer[diskWrite] // nil if there is none
-	limit   atomic.Int64              // after which a write counts as stuck, in ns
+	writing syncs.Mutex               // serialises writes, so a hung write is always the current one
+	current atomic.Pointer[diskWrite] // write in progress, or nil
+	limit   atomic.Int64              // nanoseconds before a write is considered stuck
 	stalls  atomic.Uint64
-	failed  atomic.Pointer[error] // the first failure
+	failed  atomic.Pointer[error] // first error, if any
 
-	// WriteDuration measures the duration of the writes, including their fsync.
+	// WriteDuration records write latencies, including fsync.
 	WriteDuration prometheus.Histogram
 	recent        recentWrites
-	// slowestInTerm is the duration of the slowest write since BeginTerm, in ns.
+	// slowestInTerm is the highest write latency since BeginTerm, in nanoseconds.
 	slowestInTerm atomic.Int64
 }
 
@@ -53,31 +54,34 @@ type diskWrite struct {
 	began time.Time
 }
 
-// maxLimit caps the time limit for a write, as a multiple of the disk timeout.
+// maxLimitFactor caps the adaptive time limit at this multiple of the disk timeout.
 const maxLimit = 10
 
-// NewDiskWatch returns a DiskWatch that calls unstuck after each write that took longer than its limit.
+// NewDiskWatch returns a DiskWatch that calls onRecovered after each write that exceeded the time
+// limit.
 func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write string)) *DiskWatch {
 	took := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_fsync_duration_seconds",
 		Help:    "Time taken to write log entries, the term and votes, including fsync.",
-		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
+		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // up to 6.5s
 	})
 	w := &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
 	w.limit.Store(int64(timeout))
 	return w
 }
 
-// NoteFasterMajority is for a leader that has found the disks of a majority to be faster. It makes the
-// disk timeout the limit again, including for the current write.
+// ReportFasterMajority is called when the leader finds that a majority of the nodes have faster
+// disks. It resets the time limit to the disk timeout, including for the write in progress.
 //
-// A slow write may complete before the followers notice the silence, and the leader then stays. That is
-// best after a single one. But if more follow, each would interrupt the service again. And if a write
-// completes while the followers begin an election, the slow node would win it with its longer log.
-// Therefore, once slow writes add up to two disk timeouts within a window of maxLimit disk timeouts, it
-// returns an error that wraps ErrDiskStuck, and the leader must step aside.
+// If a slow write completes before the followers time out, the leader stays on. That is the best
+// outcome for a one-off stall, but repeated stalls would keep interrupting service. And if a write
+// completed just as the followers started an election, the slow node would win because of its
+// longer log. So once slow writes add up to two disk timeouts within a window of maxLimitFactor
+// disk timeouts, ReportFasterMajority returns an error wrapping ErrDiskStuck, and the leader must
+// step aside.
 func (w *DiskWatch) NoteFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
+
 	var stalled time.Duration
 	for _, took := range w.recentStalls() {
 		stalled += took
@@ -88,29 +92,31 @@ func (w *DiskWatch) NoteFasterMajority() error {
 	return nil
 }
 
-// LongestStall returns the duration of the slowest of the last 128 writes that completed within the last
-// maxLimit disk timeouts. It returns 0 if that is less than the disk timeout.
+// LongestStall returns the duration of the slowest recent write, or zero if none reached the disk
+// timeout. It considers up to 128 writes from the last maxLimitFactor disk timeouts.
 func (w *DiskWatch) LongestStall() time.Duration {
 	return slices.Max(append(w.recentStalls(), 0))
 }
 
-// recentStalls returns the durations of the recent writes that took at least the disk timeout, and
-// completed within the last maxLimit disk timeouts.
+// recentStalls returns the durations of recent writes that reached the disk timeout. It looks back
+// at most maxLimitFactor disk timeouts.
 func (w *DiskWatch) recentStalls() []time.Duration {
 	isFast := func(took time.Duration) bool { return took < w.timeout }
 	return slices.DeleteFunc(w.recent.sorted(maxLimit*w.timeout), isFast)
 }
 
-// Slowness returns by how much slow writes have raised the limit. It is 0 while the disk is fast.
+// Slowness returns how far slow writes have pushed the time limit above the disk timeout. It is
+// zero while the disk is fast.
 func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load()) - w.timeout }
 
-// Do calls write as soon as all earlier writes have completed, and returns its error. what describes
-// the write in messages, such as "append to the log". After a failure, Do returns that failure and
-// no longer calls write.
+// Do waits for earlier writes to finish, then calls write and returns its error. op describes the
+// write in messages, for example "append to the log". After a failure, Do returns the original
+// error without calling write.
 func (w *DiskWatch) Do(what string, write func() error) error {
 	w.writing.Lock()
 	began := clock.Now()
 	w.current.Store(&diskWrite{what, began})
+
 	err := w.Failure()
 	if err == nil {
 		if err = write(); err != nil {
@@ -118,12 +124,14 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 			w.Fail(err)
 		}
 	}
+
 	took := time.Since(began)
 	w.slowestInTerm.Store(max(w.slowestInTerm.Load(), int64(took)))
 	limit := time.Duration(w.limit.Load())
 	w.limit.Store(int64(min(max(2*took, limit/2, w.timeout), maxLimit*w.timeout)))
 	w.current.Store(nil)
 	w.writing.Unlock()
+
 	w.WriteDuration.Observe(took.Seconds())
 	w.recent.add(took)
 	if took >= w.timeout {
@@ -135,12 +143,12 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 	return err
 }
 
-// Fail records a failure: from now on, the node writes, sends and accepts nothing. While the node
-// stops, raft may believe that entries are in the log although writing the entries before them has
-// failed. raft must not acknowledge such entries.
+// Fail records a permanent failure, after which the node does not write, send or accept anything.
+// During the shutdown that follows, raft may believe that entries are in the log even though
+// earlier ones failed to be written, and it must not acknowledge them.
 func (w *DiskWatch) Fail(err error) { w.failed.CompareAndSwap(nil, &err) }
 
-// Failure returns the first failure, or nil.
+// Failure returns the first recorded failure, or nil if there is none.
 func (w *DiskWatch) Failure() error {
 	if err := w.failed.Load(); err != nil {
 		return *err
@@ -148,8 +156,8 @@ func (w *DiskWatch) Failure() error {
 	return nil
 }
 
-// Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than its
-// limit.
+// Check returns the recorded failure, if any, or an error wrapping ErrDiskStuck if the current
+// write is over the time limit.
 func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
@@ -160,14 +168,14 @@ func (w *DiskWatch) Check() error {
 	return nil
 }
 
-// StuckFor returns how long the current write has taken so far if that exceeds its limit, or else
-// 0.
+// StuckFor returns how long the current write has been running if it is over the time limit, and
+// zero otherwise.
 func (w *DiskWatch) StuckFor() time.Duration {
 	d, _ := w.stuck()
 	return d
 }
 
-// WritingFor returns how long the current write has taken so far, or 0 if there is none.
+// WritingFor returns how long the current write has been running, or zero if there is none.
 func (w *DiskWatch) WritingFor() time.Duration {
 	if c := w.current.Load(); c != nil {
 		return time.Since(c.began)
@@ -175,10 +183,10 @@ func (w *DiskWatch) WritingFor() time.Duration {
 	return 0
 }
 
-// IsWriting reports whether a write is in progress that is not stuck.
+// IsWriting reports whether a write is in progress and not stuck.
 func (w *DiskWatch) IsWriting() bool { return w.current.Load() != nil && w.StuckFor() == 0 }
 
-// Stalls returns how many writes took longer than the timeout. The current write does not count.
+// Stalls returns the number of finished writes that exceeded the disk timeout.
 func (w *DiskWatch) Stalls() uint64 { return w.stalls.Load() }
 
 func (w *DiskWatch) stuck() (time.Duration, string) {
@@ -192,14 +200,15 @@ func (w *DiskWatch) stuck() (time.Duration, string) {
 	return 0, ""
 }
 
-// BeginTerm notes that raft is about to write a new term, with which an election begins on this node.
+// BeginTerm is called when raft is about to write a new term, which marks the start of an election
+// on this node.
 func (w *DiskWatch) BeginTerm() { w.slowestInTerm.Store(0) }
 
 // SlowestInTerm returns the duration of the slowest write since BeginTerm.
 func (w *DiskWatch) SlowestInTerm() time.Duration { return time.Duration(w.slowestInTerm.Load()) }
 
-// Recent returns the median and the maximum duration of recent writes: the last 128, if they completed
-// within the last 5 minutes. Both are 0 if there was none.
+// Recent returns the median and maximum latency of the last 128 writes, ignoring any more than 5
+// minutes old. Both are zero if there are no such writes.
 func (w *DiskWatch) Recent() (median, longest time.Duration) {
 	took := w.recent.sorted(recentAge)
 	if len(took) == 0 {
@@ -208,13 +217,13 @@ func (w *DiskWatch) Recent() (median, longest time.Duration) {
 	return took[len(took)/2], took[len(took)-1]
 }
 
-// Which writes count as recent.
+// Limits on the age and number of writes that are considered recent.
 const (
 	recentAge   = 5 * time.Minute
 	recentCount = 128
 )
 
-// recentWrites is a ring buffer of the last writes.
+// recentWrites is a ring buffer of the most recent writes.
 type recentWrites struct {
 	mu     sync.Mutex
 	writes [recentCount]endedWrite
@@ -233,14 +242,16 @@ func (r *recentWrites) add(took time.Duration) {
 	r.next = (r.next + 1) % recentCount
 }
 
-// sorted returns the durations of the writes that completed within age, the shortest first.
+// sorted returns the durations of the writes that finished less than maxAge ago, in ascending
+// order.
 func (r *recentWrites) sorted(age time.Duration) []time.Duration {
 	r.mu.Lock()
 	writes := r.writes
 	r.mu.Unlock()
+
 	var took []time.Duration
 	for _, w := range writes {
-		if time.Since(w.ended) < age { // false for an unused place, whose time is zero
+		if time.Since(w.ended) < age { // also skips unused slots, which have a zero time
 			took = append(took, w.took)
 		}
 	}

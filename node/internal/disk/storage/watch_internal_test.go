@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// DiskWatch reports a write as stuck once it takes longer than the timeout, and measures the recent
-// writes.
+// DiskWatch should report a write as stuck once it exceeds the adaptive limit, and keep statistics
+// on recent writes.
 func TestDiskWatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var ended []string // stuck writes that have ended
+		var ended []string // calls to onRecovered
 		w := NewDiskWatch(time.Second, func(took time.Duration, what string) { ended = append(ended, what+" "+took.String()) })
 		write := func(took time.Duration, isStuck bool) {
 			t.Helper()
 			_ = w.Do("slow", func() error {
 				time.Sleep(took)
 				if err := w.Check(); errors.Is(err, ErrDiskStuck) != isStuck {
-					t.Errorf("after %v, Check returned %v, want ErrDiskStuck: %v", took, err, isStuck)
+					t.Errorf("%v into a write: Check = %v, want ErrDiskStuck: %v", took, err, isStuck)
 				}
 				if got := w.StuckFor(); isStuck && got != took {
 					t.Errorf("StuckFor = %v, want %v", got, took)
@@ -28,12 +28,15 @@ func TestDiskWatch(t *testing.T) {
 				return nil
 			})
 		}
+
 		write(1500*time.Millisecond, true)
 		if err := w.Check(); err != nil || w.Stalls() != 1 || !slices.Equal(ended, []string{"slow 1.5s"}) {
 			t.Errorf("after the stuck write, Check returned %v, Stalls %d, and unstuck got %q; want nil, 1 and \"slow 1.5s\"", err, w.Stalls(), ended)
 		}
-		write(3*time.Second-1, false) // the limit is twice the last write
-		for range 3 {                 // and each fast write halves it
+
+		// The limit is now twice the last write's duration, and each fast write halves it.
+		write(3*time.Second-1, false)
+		for range 3 {
 			write(0, false)
 		}
 		write(time.Second, true)
@@ -41,24 +44,28 @@ func TestDiskWatch(t *testing.T) {
 		write(maxLimit*time.Second, true)
 		_ = w.NoteFasterMajority()
 		write(time.Second-1, false)
-		for range 2 * recentCount { // replaces the earlier writes
+
+		// Push the slow writes out of the ring buffer.
+		for range 2 * recentCount {
 			_ = w.Do("quick", func() error { time.Sleep(time.Millisecond); return nil })
 		}
 		_ = w.Do("quick", func() error { time.Sleep(time.Second / 2); return nil })
 		if median, longest := w.Recent(); median != time.Millisecond || longest != time.Second/2 {
-			t.Errorf("got a median of %v and a maximum of %v, want 1ms and 500ms", median, longest)
+			t.Errorf("Recent() = %v, %v; want 1ms, 500ms", median, longest)
 		}
+
 		if slowest := w.SlowestInTerm(); slowest != time.Minute {
-			t.Errorf("the slowest write took %v, want 1m0s", slowest)
+			t.Errorf("SlowestInTerm = %v, want 1m0s", slowest)
 		}
 		w.BeginTerm()
 		_ = w.Do("quick", func() error { time.Sleep(time.Millisecond); return nil })
 		if slowest := w.SlowestInTerm(); slowest != time.Millisecond {
-			t.Errorf("the slowest write of the new term took %v, want 1ms", slowest)
+			t.Errorf("SlowestInTerm after BeginTerm = %v, want 1ms", slowest)
 		}
+
 		time.Sleep(recentAge)
 		if median, longest := w.Recent(); median+longest != 0 {
-			t.Errorf("long after the last write, got a median of %v and a maximum of %v, want 0", median, longest)
+			t.Errorf("Recent() after all writes have aged out = %v, %v; want 0, 0", median, longest)
 		}
 	})
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Entries that are added during a write share the next one. Until they are on disk, get returns
-// them and await blocks. After a failed write, nothing more is written.
+// Entries added during a write should be batched into the next one. Until they are on disk, get
+// returns them and await blocks. Nothing more is written after a failure.
 func TestWriteBehind(t *testing.T) {
 	t.Parallel()
 	var b writeBehind
@@ -28,6 +28,7 @@ func TestWriteBehind(t *testing.T) {
 		go func() { done <- b.await(index, t.Context().Done()) }()
 		return done
 	}
+
 	add(5)
 	if n := <-writes; n != 1 {
 		t.Fatalf("the first write has %d entries, want 1", n)
@@ -40,11 +41,12 @@ func TestWriteBehind(t *testing.T) {
 		}
 	}
 	if first, last := b.bounds(); first != 5 || last != 7 {
-		t.Errorf("got the bounds %d and %d, want 5 and 7", first, last)
+		t.Errorf("bounds() = %d, %d; want 5, 7", first, last)
 	}
 	if err := <-await(4); err != nil {
 		t.Errorf("await for an entry on disk returned %v, want nil", err)
 	}
+
 	five, seven := await(5), await(7)
 	results <- nil
 	if err := <-five; err != nil {
@@ -58,6 +60,7 @@ func TestWriteBehind(t *testing.T) {
 		t.Errorf("await(7) returned %v before entry 7 was on disk", err)
 	default:
 	}
+
 	errBroken := errors.New("broken")
 	results <- errBroken
 	if err := <-seven; !errors.Is(err, errBroken) {
@@ -74,8 +77,8 @@ func TestWriteBehind(t *testing.T) {
 	}
 }
 
-// AwaitDurable blocks for a response that acknowledges entries, until these are on this node's
-// disk. It lets refusals and heartbeats pass.
+// AwaitDurable should delay a successful append response until the entries are on the local disk,
+// but let rejections and heartbeats through.
 func TestResponsesWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	var s Store
@@ -84,19 +87,22 @@ func TestResponsesWaitForTheDisk(t *testing.T) {
 	if err := s.behind.add(logs, func([]*raft.Log) error { return <-disk }); err != nil {
 		t.Fatal(err)
 	}
+
 	req := &raft.AppendEntriesRequest{Entries: logs}
 	if err := s.AwaitDurable(req, new(raft.AppendEntriesResponse), gone); err != nil {
-		t.Errorf("for a refusal, AwaitDurable returned %v, want nil", err)
+		t.Errorf("AwaitDurable for a rejected append = %v, want nil", err)
 	}
 	if err := s.AwaitDurable(new(raft.AppendEntriesRequest), &raft.AppendEntriesResponse{Success: true}, gone); err != nil {
-		t.Errorf("for a heartbeat, AwaitDurable returned %v, want nil", err)
+		t.Errorf("AwaitDurable for a heartbeat = %v, want nil", err)
 	}
+
 	close(gone)
 	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, gone); !errors.Is(err, errNotDurable) {
-		t.Errorf("before the entries are on disk, AwaitDurable returned %v, want %v", err, errNotDurable)
+		t.Errorf("AwaitDurable before the write finished = %v, want %v", err, errNotDurable)
 	}
+
 	disk <- nil
 	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, nil); err != nil {
-		t.Errorf("after the entries are on disk, AwaitDurable returned %v, want nil", err)
+		t.Errorf("AwaitDurable after the write finished = %v, want nil", err)
 	}
 }

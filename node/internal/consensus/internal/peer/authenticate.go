@@ -13,47 +13,54 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// Every connection between two members begins with a handshake, in which both prove that they know
-// the key of their cluster. The caller sends a Hello, the acceptor a challenge, the caller its
-// credentials, and the acceptor a HelloReply. A proof is an HMAC (RFC 2104) over the hello and both
-// nonces, so it is worthless on another connection. A DiscoveryResponse, which every node gives to any
-// program, proves nothing either.
+// Every connection between members starts with a handshake in which both sides prove that they know
+// the cluster key:
 //
-// A node with an empty data directory has no key. The members connect to it at the address with
-// which it was admitted, and the first one sends the key. The node accepts the key only if a node
-// in its own settings has the same key. A member that has authenticated itself before has the key,
-// so a process that asks for it in the member's place gets none.
+//  1. The caller sends a Hello.
+//  2. The acceptor responds with a challenge.
+//  3. The caller sends its credentials.
+//  4. The acceptor responds with a HelloReply.
 //
-// Without TLS, an attacker who reads the traffic of such a first connection learns the key.
+// Each proof is an HMAC (RFC 2104) over the hello and both nonces, so it cannot be replayed on
+// another connection. Nor can the proof in a DiscoveryResponse, which anyone can obtain, be used in
+// a handshake.
+//
+// A node with an empty data directory has no key. The members connect to the address at which it
+// was admitted, and the first to do so sends it the key. The node only accepts the key if one of
+// its configured peers has the same one. A member that has authenticated before already has the
+// key, so we never send it to a process that asks under that member's identity.
+//
+// Without TLS, an attacker who eavesdrops on that first connection learns the key.
 
 // challenge is the acceptor's response to a Hello.
 type challenge struct {
 	Nonce string `json:"nonce,omitempty"`
-	// Proof shows that the acceptor knows the key of the cluster that the hello names. With a
-	// Successor, it uses the key of that cluster's origin instead.
+	// Proof shows that the acceptor knows the key for Hello.Cluster. If Successor is set, it is
+	// computed with the origin cluster's key instead.
 	Proof string `json:"proof,omitempty"`
-	// NeedsKey asks for the key, because the acceptor's data directory belongs to no cluster yet.
+	// NeedsKey asks the caller for the key. It is set if the acceptor has not joined a cluster yet.
 	NeedsKey bool `json:"needs_key,omitempty"`
-	// Request is as in Hello, but has numbers of the caller's incarnations.
+	// Request is like Hello.Request but refers to the caller's incarnations.
 	Request []uint64 `json:"request,omitempty"`
-	// Successor is the cluster that succeeds the one that the hello names, if the acceptor knows one.
+	// Successor is set if the acceptor knows that the caller's cluster has been superseded.
 	Successor *Succession `json:"successor,omitempty"`
-	Error     string      `json:"error,omitempty"` // why the acceptor aborts the handshake
+	Error     string      `json:"error,omitempty"` // set if the acceptor is aborting the handshake
 }
 
-// Succession says that a recovered or restored cluster has replaced another one.
+// A Succession records that a cluster has been superseded by a recovered or restored one.
 type Succession struct {
-	Cluster string `json:"cluster"` // the id of the successor
-	// Index and Term are those of the last entry that the successor has of the old cluster's log. They
-	// are 0 if the successor does not descend from the old cluster, but only shares its origin.
+	Cluster string `json:"cluster"` // the successor's cluster ID
+	// Index and Term identify the last log entry that the successor inherited from the old cluster.
+	// They are zero if the successor merely shares an origin with the old cluster rather than
+	// descending from it.
 	Index uint64 `json:"index,omitempty"`
 	Term  uint64 `json:"term,omitempty"`
-	// Member is the id of the old member at whose address the successor was met. It is empty if the
-	// sender belongs to the successor itself.
+	// Member is the ID of the old member at whose address the successor was found. It is empty if
+	// the sender is itself part of the successor.
 	Member string `json:"member,omitempty"`
 }
 
-// proofKind returns the kind of the proof for a succession.
+// proofKind returns a proof kind that binds the proof to the contents of s.
 func (s *Succession) proofKind() string {
 	return fmt.Sprint(bySuccessor, " ", s.Cluster, " ", s.Index, " ", s.Term, " ", s.Member)
 }
@@ -62,28 +69,31 @@ func (s *Succession) proofKind() string {
 type credentials struct {
 	Proof        string `json:"proof"`
 	ProcessToken string `json:"process_token,omitempty"` // see processTokenFor
-	// Requested completes the history in the hello with the ids that the challenge asks for.
+	// Requested contains the incarnation IDs that the challenge asked for. It supplements the
+	// history in the hello.
 	Requested map[uint64]string `json:"requested,omitempty"`
-	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The
-	// caller sends it only if the challenge asks for the key.
+	// Lineage contains the keys of the cluster and its predecessors, newest first. It is only sent
+	// if the challenge asked for the key.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
-	// Others comes with Lineage, and is as in HelloReply: see Incarnations.noteHints.
+	// Others is like HelloReply.Others and is sent along with Lineage; see
+	// Incarnations.recordHints.
 	Others map[string]incarnationHistory `json:"others,omitempty"`
 }
 
-// The kinds of proofs, by the node that makes them. A proof of one kind is not valid as another kind.
+// Proof kinds identify the prover's role, so that a proof made in one role cannot be reused in
+// another.
 const (
 	byAcceptor  = "acceptor"
 	byCaller    = "caller"
 	bySuccessor = "successor" // see Succession.proofKind
-	byDiscovery = "discovery" // see DiscoveryResponse.Knows
+	byDiscovery = "discovery" // see DiscoveryResponse.KnowsKey
 )
 
-// ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims
-// to be.
+// ErrNoKey is returned when a node claims to be a member but cannot prove that it knows the cluster
+// key.
 var ErrNoKey = errors.New("the node did not prove that it knows the cluster key")
 
-// prove returns a proof of this kind for parts of the handshake.
+// prove computes a proof of the given kind over parts.
 func prove(key, kind string, parts ...string) string {
 	mac := hmac.New(sha256.New, []byte(key))
 	for _, part := range append([]string{kind}, parts...) {
@@ -93,28 +103,30 @@ func prove(key, kind string, parts ...string) string {
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
-// proves reports whether proof was made with this key, for this kind and these parts. An empty key
-// proves nothing.
+// validProof reports whether proof matches the given key, kind and parts. It always returns false
+// for an empty key.
 func proves(proof, key, kind string, parts ...string) bool {
 	return key != "" && hmac.Equal([]byte(proof), []byte(prove(key, kind, parts...)))
 }
 
 func newNonce() string { return rand.Text() }
 
-// processTokenFor returns the secret by which a member recognises this process. The key does not show
-// that, because removed members have it too. The member learns the token's hash at this node's
-// address, and the token is worthless at other members.
+// processTokenFor returns the secret that identifies this process to the given member. The cluster
+// key is not enough for that, since removed members know it too. The member obtains the token's
+// hash by contacting our address. Each member is given a different token, so it cannot impersonate
+// us to the others.
 func (p *Port) processTokenFor(member string) string { return prove(p.secret, byCaller, member) }
 
-// hashToken returns a hash of a process token, which any program may know.
+// hashToken returns the hash of a process token, which is safe to reveal to anyone.
 func hashToken(token string) string { return prove(token, byAcceptor) }
 
-// challenge returns the response to a hello, and an error if the connection closes with it. raw is
-// the hello as it was sent.
+// challenge builds the response to a hello. If it also returns an error, the connection must be
+// closed after the response is sent. raw is the hello exactly as received.
 func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	c := challenge{Nonce: newNonce()}
 	own := p.Node.Identity()
 	key := own.KeyOf(h.Cluster)
+
 	_, refusal := membership.Receive(p.Node.Self(), h.membership())
 	c.Successor = p.successorOf(h, own)
 	if c.Successor != nil && refusal == nil {
@@ -123,6 +135,7 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	if refusal != nil {
 		c.Error = refusal.Error()
 	}
+
 	switch {
 	case c.Successor != nil:
 		c.Proof = prove(own.Origin().Key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
@@ -136,9 +149,9 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	return c, refusal
 }
 
-// successorOf returns the successor of the caller's cluster, or nil if this node knows of none. That
-// is this node's own cluster if it is a later generation with the same origin. Members of a replaced
-// cluster also tell each other.
+// successorFor returns the successor of the caller's cluster, or nil if we don't know of one. Our
+// own cluster is the successor if it has the same origin and a later generation. Members of a
+// superseded cluster also pass the news on to each other.
 func (p *Port) successorOf(h Hello, own datadir.Identity) *Succession {
 	if h.Cluster == own.Cluster && p.Successor != nil {
 		return p.Successor()
@@ -146,6 +159,7 @@ func (p *Port) successorOf(h Hello, own datadir.Identity) *Succession {
 	if h.Origin != own.Origin().Cluster || h.Generation >= own.Generation {
 		return nil
 	}
+
 	s := &Succession{Cluster: own.Cluster}
 	for _, before := range own.Predecessors {
 		if before.Cluster == h.Cluster {
@@ -156,13 +170,14 @@ func (p *Port) successorOf(h Hello, own datadir.Identity) *Succession {
 	return s
 }
 
-// credentialsFor returns the caller's credentials for a challenge, or an error if the handshake
+// credentialsFor builds the caller's response to a challenge. It returns an error if the handshake
 // cannot succeed.
 func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
 	own := p.Node.Identity()
 	key := own.KeyOf(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
 	creds := credentials{Proof: prove(key, byCaller, transcript...), ProcessToken: p.processTokenFor(h.To)}
+
 	switch {
 	case c.Successor != nil && proves(c.Proof, own.Origin().Key, c.Successor.proofKind(), transcript...):
 		p.OnSuccessor(*c.Successor, h.To, addr)
@@ -171,20 +186,24 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	case c.Error != "":
 		return creds, errors.New(c.Error)
 	case c.NeedsKey && p.Incarnations.knows(h.To):
-		return creds, fmt.Errorf("%w: member %s had the key before, but a different process is now answering at its address", ErrNoKey, h.To)
+		return creds, fmt.Errorf("%w: member %s had the key before, but a different process is now answering at its address",
+			ErrNoKey, h.To)
 	case c.NeedsKey:
 		creds.Lineage = own.Lineage()
 		creds.Others = p.incarnationsFor(h.To)
-		creds.Others[h.Member] = h.incarnationHistory // the acceptor cannot verify the hello yet, and stores nothing
+		// Include our own history. The acceptor cannot verify the hello yet, so it will not store
+		// the history from there.
+		creds.Others[h.Member] = h.incarnationHistory
 	case !proves(c.Proof, key, byAcceptor, transcript...):
 		return creds, ErrNoKey
 	}
+
 	creds.Requested = p.Incarnations.history(c.Request...).Requested
 	return creds, nil
 }
 
-// authenticate returns the key of the cluster that the hello names, or an error unless the caller
-// knows that key.
+// authenticate verifies that the caller knows the key for the cluster in its hello, and returns
+// that key.
 func (p *Port) authenticate(c challenge, creds credentials, kind byte, h Hello, raw []byte) (key string, err error) {
 	key = p.Node.Identity().KeyOf(h.Cluster)
 	if c.NeedsKey && len(creds.Lineage) > 0 && creds.Lineage[0].Cluster == h.Cluster {

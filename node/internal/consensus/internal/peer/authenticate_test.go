@@ -12,16 +12,17 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// The handshake succeeds or fails depending on the clusters and keys of both sides.
 func TestHandshake(t *testing.T) {
 	t.Parallel()
-	cluster := func(id, key string) datadir.Predecessor { // generations follow the alphabet
+	// Generations increase with the cluster ID in alphabetical order.
+	cluster := func(id, key string) datadir.Predecessor {
 		return datadir.Predecessor{Cluster: id, Key: key, Generation: uint64(id[0] - 'a')}
 	}
+
 	for name, c := range map[string]struct {
 		caller, acceptor []datadir.Predecessor
-		refused          string // part of the caller's error; "" if the connection is accepted
-		successor        string // the successor of the caller's cluster that the caller learns about
+		refused          string // substring of the caller's error, or empty for success
+		successor        string // ID of the successor reported to the caller, if any
 	}{
 		"members of one cluster":            {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("c", "k"))},
 		"a caller with a wrong key":         {caller: lineage(cluster("c", "guess")), acceptor: lineage(cluster("c", "k")), refused: ErrNoKey.Error()},
@@ -43,20 +44,22 @@ func TestHandshake(t *testing.T) {
 			startRaft(a, testHandlers())
 			var successor string
 			b.OnSuccessor = func(s Succession, _, _ string) { successor = s.Cluster }
+
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			conn, err := b.connectTo(ctx, streamRPC, "a", a.Addr().String())
 			if conn != nil {
 				conn.Close()
 			}
+
 			if (err == nil) != (c.refused == "") || err != nil && !strings.Contains(err.Error(), c.refused) {
 				t.Errorf("got error %v, want %q", err, c.refused)
 			}
 			if successor != c.successor {
-				t.Errorf("the caller learns about successor %q, want %q", successor, c.successor)
+				t.Errorf("successor reported to the caller = %q, want %q", successor, c.successor)
 			}
 			if c.acceptor == nil && a.Node.Identity().KeyOf("c") != "k" {
-				t.Error("the new node did not get the key")
+				t.Error("the new node did not receive the cluster key")
 			}
 		})
 	}
@@ -64,26 +67,28 @@ func TestHandshake(t *testing.T) {
 
 func lineage(all ...datadir.Predecessor) []datadir.Predecessor { return all }
 
-// A process that answers in the place of a member, and asks for the key as a new node does, gets
-// none.
+// A process that takes over a known member's address must not be able to obtain the key by posing
+// as a new node.
 func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 	startRaft(a, testHandlers())
+
 	for _, want := range []error{nil, ErrNoKey} {
 		a.Node.(*fakeNode).lineage = nil
 		conn, err := b.connectTo(t.Context(), streamRPC, "a", a.Addr().String())
 		if conn != nil {
 			conn.Close()
 		}
+
 		if !errors.Is(err, want) || (a.Node.Identity().KeyOf("c") == "") != (want != nil) {
 			t.Errorf("got error %v and key %q, want error %v", err, a.Node.Identity().KeyOf("c"), want)
 		}
 	}
 }
 
-// A caller may know the key because it was a member once. Its hints count only at a node that has asked
-// for the key, and they include the caller itself.
+// A caller that knows the key may be a former member, so a node should only accept incarnation
+// hints if it asked for the key. The hints include one for the caller itself.
 func TestOnlyNewNodesTakeHints(t *testing.T) {
 	t.Parallel()
 	for _, isNew := range []bool{true, false} {
@@ -91,6 +96,7 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 		if isNew {
 			a.Node.(*fakeNode).lineage = nil
 		}
+
 		conn, err := net.Dial("tcp", a.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -104,11 +110,13 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, json.RawMessage(raw), &challenged)); err != nil {
 			t.Fatal(err)
 		}
-		challenged.NeedsKey = true // the caller sends the key in any case
+
+		challenged.NeedsKey = true // send the key even if it was not requested
 		creds, err := b.credentialsFor(challenged, "", StreamLiveness, hello, raw)
 		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, creds, new(HelloReply))); err != nil {
 			t.Fatal(err)
 		}
+
 		a.Incarnations.mu.Lock()
 		_, hasHint := a.Incarnations.Stored.Hints["b"]
 		a.Incarnations.mu.Unlock()
@@ -118,7 +126,7 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 	}
 }
 
-// A proof from one connection is not valid on another one.
+// A proof from one connection must not be valid on another.
 func TestProofsAreNotReplayed(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
@@ -131,16 +139,17 @@ func TestProofsAreNotReplayed(t *testing.T) {
 	if _, err := p.authenticate(first, proof, StreamLiveness, h, []byte("hello")); err != nil {
 		t.Fatal(err)
 	}
+
 	second, _ := p.challenge(StreamLiveness, h, []byte("hello"))
 	errorOf := func(_ string, err error) error { return err }
 	for name, err := range map[string]error{
-		"another challenge":      errorOf(p.authenticate(second, proof, StreamLiveness, h, []byte("hello"))),
-		"another kind of stream": errorOf(p.authenticate(first, proof, StreamRaft, h, []byte("hello"))),
-		"another hello":          errorOf(p.authenticate(first, proof, StreamLiveness, h, []byte("hullo"))),
-		"the acceptor's proof":   errorOf(p.authenticate(first, credentials{Proof: first.Proof}, StreamLiveness, h, []byte("hello"))),
+		"different challenge":   errorOf(p.authenticate(second, proof, StreamLiveness, h, []byte("hello"))),
+		"different stream kind": errorOf(p.authenticate(first, proof, StreamRaft, h, []byte("hello"))),
+		"different hello":       errorOf(p.authenticate(first, proof, StreamLiveness, h, []byte("hullo"))),
+		"reflected proof":       errorOf(p.authenticate(first, credentials{Proof: first.Proof}, StreamLiveness, h, []byte("hello"))),
 	} {
 		if !errors.Is(err, ErrNoKey) {
-			t.Errorf("%s: got error %v, want ErrNoKey", name, err)
+			t.Errorf("%s: authenticate error = %v, want ErrNoKey", name, err)
 		}
 	}
 }

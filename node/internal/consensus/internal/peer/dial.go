@@ -17,13 +17,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// Connect returns a spare connection to a member as a stream of one kind. If ctx is done while Connect
-// waits for a handshake, the handshake continues, and its connection serves a later caller.
+// Connect takes a spare connection to the given member and turns it into a stream of the given
+// kind. If ctx is done while Connect is waiting for a handshake, the handshake continues and the
+// connection is saved for a later caller.
 func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, error) {
 	c, err := p.awaitSpare(ctx, to)
 	if err != nil {
 		return nil, err
 	}
+
 	p.mu.Lock()
 	c.kind = kind
 	p.mu.Unlock()
@@ -34,9 +36,9 @@ func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, er
 	return c, nil
 }
 
-// ConnectAt opens a new connection to a member at several addresses concurrently, and returns the first
-// that the member accepts. An address that is no longer in use may drop packets, so trying one
-// address after the other could take too long.
+// ConnectAt dials all of addrs concurrently and returns the first connection that the member
+// accepts. Trying them in turn could take too long, since a stale address may silently drop
+// packets.
 func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (*Outbound, error) {
 	connect := func(ctx context.Context, addr string) (*Outbound, error) {
 		return p.connectTo(ctx, kind, to, addr)
@@ -48,12 +50,13 @@ func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []stri
 	return c, nil
 }
 
-// firstOf calls try for all addresses concurrently, and returns the first success. It passes later
-// successes to drop.
+// firstSuccess calls try for each address concurrently and returns the first successful result. Any
+// later results are passed to discard.
 func firstOf[T any](ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T)) (first T, err error) {
 	if len(addrs) == 0 {
 		return first, errors.New("no known address for the member")
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	succeeded := make(chan T)
@@ -73,6 +76,7 @@ func firstOf[T any](ctx context.Context, addrs []string, try func(context.Contex
 			failed <- err
 		}()
 	}
+
 	var errs []error
 	for range addrs {
 		select {
@@ -85,37 +89,41 @@ func firstOf[T any](ctx context.Context, addrs []string, try func(context.Contex
 	return first, errors.Join(errs...)
 }
 
-// DescribeFailure returns a short text for operators: the addresses at which a node could not be
-// reached, and one cause. The cause that a node gave takes precedence over those of addresses at
-// which no node responds.
+// DescribeFailure summarises a connection failure for operators, listing the addresses tried and a
+// single cause. An error reported by a node is preferred over a network error.
 func DescribeFailure(addrs []string, err error) string {
 	var several interface{ Unwrap() []error }
-	if errors.As(err, &several) { // err has one error for each address
+	if errors.As(err, &several) { // one error per address
 		causes := several.Unwrap()
 		given := slices.IndexFunc(causes, func(err error) bool { return !errors.As(err, new(net.Error)) })
 		err = causes[max(given, 0)]
 	}
+
 	for errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
 	}
 	return fmt.Sprintf("%s: %v", strings.Join(addrs, " or "), err)
 }
 
-// dial connects to the node with this name at an address. If the name is "", any node of the CA can
-// respond. TCP and TLS may each take up to step. TCP takes at most Config.Timeout, because even a slow
-// host responds to it immediately.
+// dial connects to the named node at addr. If name is empty, any node certificate from the CA is
+// accepted.
+//
+// The TCP and TLS handshakes can each take up to stepTimeout. The TCP handshake is also capped at
+// Config.Timeout, since even a slow host completes it immediately.
 func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) (net.Conn, error) {
 	connectTimeout := min(step, p.Timeout)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(connectTimeout+step, func() { cancel(context.DeadlineExceeded) })
 	defer timer.Stop()
+
 	c, err := certs.Dial(ctx, p.Certs.Client(certs.Node, name), p.TLS, func(ctx context.Context) (net.Conn, error) {
 		defer timer.Reset(step)
 		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
 		return p.Network.Dial(ctx, addr)
 	})
+
 	if errors.Is(err, context.Canceled) {
 		return nil, fmt.Errorf("connect to %s: %w", addr, cmp.Or(context.Cause(ctx), err))
 	}
@@ -123,21 +131,24 @@ func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) 
 	return c, err
 }
 
-// connectTo opens a connection to an address, and performs the handshake with the member whose id is to.
+// connectTo dials addr and performs the handshake with the given member.
 func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outbound, error) {
 	conn, err := p.dial(ctx, p.Node.NameOf(to), addr, p.StallTimeout())
 	if err != nil {
 		return nil, err
 	}
+
 	reply, err := p.greet(ctx, conn, kind, to, addr)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("at %s: %w", addr, err)
 	}
+
 	c := &Outbound{Conn: conn, Reply: reply, raw: conn, port: p, member: to, kind: kind, woken: make(chan error, 1)}
 	if encrypted, ok := conn.(*tls.Conn); ok {
 		c.raw = encrypted.NetConn()
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c.remote = p.remoteOf(to)
@@ -145,7 +156,8 @@ func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outb
 	return c, nil
 }
 
-// greet performs the handshake with the member whose id is to, over a new connection to its address.
+// clientHandshake performs the caller's side of the handshake on a new connection to the given
+// member.
 func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string) (reply HelloReply, err error) {
 	own := p.Node.Identity()
 	hello := p.self
@@ -180,20 +192,23 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	case reply.Error != "":
 		return reply, errors.New(reply.Error)
 	}
-	// This fails if the acceptor runs on an older copy of its data directory.
+
+	// This fails if the acceptor is running from an older copy of its data directory.
 	if err := p.Incarnations.noteIncarnation(to, p.Node.NameOf(to), reply.incarnationHistory, true); err != nil {
-		// The acceptor is not told, and finds it out only if it knows a member to call.
+		// We don't tell the acceptor, so it will only find out if it knows of a member to connect
+		// to.
 		p.Log.Warn("rejected a member", zap.String("member", p.Node.NameOf(to)), zap.Error(err))
 		return reply, err
 	}
+
 	p.noteLocation(to, Location{addr, reply.Incarnation, reply.TokenHash})
 	p.learnIncarnations(to, reply.Others)
-	reply.Others = nil // learnIncarnations owns the map
+	reply.Others = nil // now owned by learnIncarnations
 	return reply, nil
 }
 
-// Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id
-// as the address (see package engine).
+// Dial implements raft.StreamLayer. The address that raft passes in is actually a member ID; see
+// package engine.
 func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(p.raftCtx, p.Timeout)
 	defer cancel()
@@ -202,20 +217,22 @@ func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 	case <-ctx.Done():
 		return nil, errors.New("this node has not started Raft yet")
 	}
+
 	c, err := p.Connect(ctx, StreamRaft, string(id))
 	if err != nil {
 		return nil, err
 	}
-	if p.raftCtx.Err() != nil { // CloseRaft may have missed the connection
+	if p.raftCtx.Err() != nil { // we may have raced with CloseRaft
 		c.Close()
 		return nil, net.ErrClosed
 	}
+
 	p.OnRaftDial(string(id), c.Reply)
 	return raftConn{c}, nil
 }
 
-// CloseRaft closes the connections that raft has opened, and opens no more. raft's shutdown would
-// otherwise wait for the response of a follower whose disk is stalled.
+// CloseRaft closes raft's outbound connections and prevents new ones. Without it, raft's shutdown
+// could block waiting for a follower with a stalled disk.
 func (p *Port) CloseRaft() {
 	p.endRaft()
 	p.mu.Lock()

@@ -11,12 +11,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// DiscoveryRequest asks a node which member it is. Nodes accept it from any program, because a new
-// node has no key yet.
+// A DiscoveryRequest asks a node to identify itself. It does not require the cluster key, because a
+// new node does not have one yet.
 type DiscoveryRequest struct {
-	Member string `json:"member,omitempty"` // the caller's member id, for DiscoveryResponse.TokenHash
-	// Join is the caller's address for raft's configuration. It is set if the caller wants to
-	// become a member, or to announce new addresses.
+	Member string `json:"member,omitempty"` // caller's member ID, used for DiscoveryResponse.TokenHash
+	// Join is the caller's address as it should appear in the Raft configuration. It is set if the
+	// caller wants to join or to announce new addresses.
 	Join  string `json:"join,omitempty"`
 	Nonce string `json:"nonce,omitempty"` // makes DiscoveryResponse.Proof unique
 }
@@ -26,23 +26,23 @@ type DiscoveryResponse struct {
 	Cluster     string            `json:"cluster,omitempty"` // empty while the log is empty
 	Member      string            `json:"member"`
 	Name        string            `json:"name"`
-	Address     string            `json:"address"` // the node's address for raft's configuration
+	Address     string            `json:"address"` // as it should appear in the Raft configuration
 	Incarnation string            `json:"incarnation"`
-	Names       []string          `json:"names"`             // the members that the node's settings list
-	Refused     string            `json:"refused,omitempty"` // why the node does not admit the caller, for operators
+	Names       []string          `json:"names"`             // member names from the node's settings
+	Refused     string            `json:"refused,omitempty"` // human-readable reason for not admitting the caller
 	Leads       bool              `json:"leads,omitempty"`
-	LeaderAddr  string            `json:"leader,omitempty"`     // for a request with Join: the Raft address of another node that leads
-	Format      uint64            `json:"format"`               // the newest format of the state that the node reads
-	Proof       string            `json:"proof,omitempty"`      // see Knows
-	TokenHash   string            `json:"token_hash,omitempty"` // of the node's process token for the caller
-	Members     map[string]string `json:"members,omitempty"`    // the names of the members in the node's log, by id
-	Applied     uint64            `json:"applied,omitempty"`    // the last log index that the node has applied
+	LeaderAddr  string            `json:"leader,omitempty"`     // leader's Raft address, if Join was sent to a non-leader
+	Format      uint64            `json:"format"`               // newest state format that the node can read
+	Proof       string            `json:"proof,omitempty"`      // see KnowsKey
+	TokenHash   string            `json:"token_hash,omitempty"` // hash of the node's process token for the caller
+	Members     map[string]string `json:"members,omitempty"`    // member names from the node's log, by ID
+	Applied     uint64            `json:"applied,omitempty"`    // the node's last applied index
 
-	nonce string // of the request
+	nonce string // copied from the request
 }
 
-// SignedBy returns the response with a proof that its sender knows the key of a cluster. nonce
-// is that of the request.
+// SignedBy returns a copy of r with a proof that the sender knows the given cluster's key. nonce
+// must come from the request.
 func (r DiscoveryResponse) SignedBy(key, cluster, nonce string) DiscoveryResponse {
 	if key != "" && nonce != "" {
 		r.Proof = prove(key, byDiscovery, nonce, cluster, r.Member, r.Incarnation, r.Address)
@@ -50,15 +50,17 @@ func (r DiscoveryResponse) SignedBy(key, cluster, nonce string) DiscoveryRespons
 	return r
 }
 
-// Knows reports whether the node that responded to Port.Discover has proven that it knows the key of a
-// cluster.
+// KnowsKey reports whether a response returned by Port.Discover proves that its sender knows the
+// given cluster's key.
 func (r DiscoveryResponse) Knows(key, cluster string) bool {
 	return proves(r.Proof, key, byDiscovery, r.nonce, cluster, r.Member, r.Incarnation, r.Address)
 }
 
-// Discover asks the node at an address which member it is. With TLS, the node's certificate must
-// have the name in the response. TCP, TLS and the response may each take up to step, which allows for a
-// slow network without a longer wait for a hung node.
+// Discover asks the node at addr to identify itself. With TLS, the name in the response must match
+// the node's certificate.
+//
+// stepTimeout applies separately to the TCP handshake, the TLS handshake and the response. This
+// tolerates a slow network without making us wait any longer for a hung node.
 func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, step time.Duration) (resp DiscoveryResponse, err error) {
 	req.Member = p.self.Member
 	req.Nonce = newNonce()
@@ -66,6 +68,7 @@ func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, 
 	if err != nil {
 		return resp, err
 	}
+
 	resp, err = DiscoverOver(ctx, conn, req, step)
 	resp.nonce = req.Nonce
 	if encrypted, ok := conn.(*tls.Conn); ok && err == nil {
@@ -77,8 +80,8 @@ func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, 
 	return resp, err
 }
 
-// DiscoverEach asks the nodes at several addresses concurrently which members they are, and calls handle
-// with each response. Calls of handle never overlap. step is that of Discover.
+// DiscoverEach calls Discover for all of addrs concurrently and passes each response to handle.
+// Calls to handle are serialised.
 func (p *Port) DiscoverEach(ctx context.Context, addrs []string, req DiscoveryRequest, step time.Duration, handle func(addr string, resp DiscoveryResponse)) {
 	ask := func(addr string) (DiscoveryResponse, error) { return p.Discover(ctx, addr, req, step) }
 	callAll(addrs, ask, func(addr string, resp DiscoveryResponse, err error) {
@@ -90,7 +93,7 @@ func (p *Port) DiscoverEach(ctx context.Context, addrs []string, req DiscoveryRe
 	})
 }
 
-// serveDiscovery reads a DiscoveryRequest, and writes the response.
+// serveDiscovery handles a single DiscoveryRequest.
 func (p *Port) serveDiscovery(c net.Conn) error {
 	var req DiscoveryRequest
 	if err := ReadFrame(c, &req); err != nil {
@@ -101,8 +104,8 @@ func (p *Port) serveDiscovery(c net.Conn) error {
 	return WriteFrame(c, resp)
 }
 
-// DiscoverOver sends a discovery request over a new connection, waits at most limit for the response,
-// and closes the connection.
+// DiscoverOver sends a discovery request on a newly opened connection and waits up to timeout for
+// the response. It closes conn before returning.
 func DiscoverOver(ctx context.Context, conn net.Conn, req DiscoveryRequest, limit time.Duration) (resp DiscoveryResponse, err error) {
 	defer conn.Close()
 	if _, err := conn.Write([]byte{StreamDiscovery}); err != nil {

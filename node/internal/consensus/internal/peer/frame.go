@@ -10,14 +10,16 @@ import (
 	"time"
 )
 
-// maxFrameBytes is the size limit of a frame, so that unauthenticated callers cannot use much memory.
+// maxFrameBytes limits the frame size so that unauthenticated callers cannot make us allocate much
+// memory.
 const maxFrameBytes = 64 << 10
 
-// exchange writes a frame that holds request, and reads a frame into response. It returns when ctx is done, or
-// after limit. The connection is useless after an error.
+// exchange is like roundTrip but gives up when ctx is done or the timeout expires. The connection
+// must not be reused after an error.
 func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, response any) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
 	err := WriteFrame(c, request)
 	if err == nil {
@@ -29,8 +31,7 @@ func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, res
 	return err
 }
 
-// WriteFrame writes a frame: the length of the body in four bytes, big-endian, and the body, which
-// holds v as JSON.
+// WriteFrame writes v as JSON, prefixed with its length as a 4-byte big-endian integer.
 func WriteFrame(w io.Writer, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -41,7 +42,7 @@ func WriteFrame(w io.Writer, v any) error {
 	return err
 }
 
-// ReadFrame reads a frame, and decodes its JSON into v.
+// ReadFrame reads a frame and decodes its JSON body into v.
 func ReadFrame(r io.Reader, v any) error {
 	body, err := readFrame(r)
 	if err != nil {
@@ -50,17 +51,19 @@ func ReadFrame(r io.Reader, v any) error {
 	return json.Unmarshal(body, v)
 }
 
-// readFrame returns the body of a frame. It returns an error if the body is longer than
+// readRawFrame reads a frame and returns its body. It fails if the body is larger than
 // maxFrameBytes.
 func readFrame(r io.Reader) ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return nil, err
 	}
+
 	n := binary.BigEndian.Uint32(head[:])
 	if n > maxFrameBytes {
 		return nil, fmt.Errorf("frame is %d bytes but the limit is %d", n, maxFrameBytes)
 	}
+
 	body := make([]byte, n)
 	_, err := io.ReadFull(r, body)
 	return body, err

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// frames returns a frame for each value.
+// encodeFrames encodes values as a sequence of frames.
 func frames(f *testing.F, values ...any) []byte {
 	f.Helper()
 	b := new(bytes.Buffer)
@@ -33,7 +33,7 @@ var (
 	countRPC = RPC[[]string, int]{"change", "counted"}
 )
 
-// testHandlers returns handlers that need no node.
+// testHandlers returns stub handlers that work without a node.
 func testHandlers() *Handlers {
 	return &Handlers{
 		RPCs: map[string]Handler{
@@ -46,8 +46,8 @@ func testHandlers() *Handlers {
 	}
 }
 
-// Whatever a program without the cluster's key sends, it receives at most a challenge and an error,
-// and the connection ends.
+// No matter what it sends, a caller without the cluster key must receive at most a challenge and an
+// error before being disconnected.
 func FuzzRaftPort(f *testing.F) {
 	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Incarnation: "r"}
 	kinds := []byte{StreamRaft, streamRPC, StreamLiveness, StreamTerm, StreamIndex, 'X'}
@@ -57,19 +57,23 @@ func FuzzRaftPort(f *testing.F) {
 	f.Add(append([]byte{streamRPC}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
 	f.Add(append([]byte{streamRPC}, frames(f, Hello{Cluster: "other", To: "m1"})...))
 	f.Add([]byte{streamRPC, 0xff, 0xff, 0xff, 0xff})
+
 	p := openPort(f, "n1", "i")
 	startRaft(p, testHandlers())
 	p.OpenRaft()
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if len(in) > 0 && in[0] == StreamDiscovery {
 			return
 		}
+
 		conn := fuzzing.NewConn(in)
 		go p.handle(&inbound{Conn: conn, raw: conn, port: p})
 		responses := bytes.NewReader(conn.Answered(t))
 		if responses.Len() == 0 {
 			return
 		}
+
 		var c challenge
 		if err := ReadFrame(responses, &c); err != nil || c.NeedsKey {
 			t.Fatalf("response to %q: got challenge %+v and error %v, want a challenge that needs no key", in, c, err)
@@ -77,6 +81,7 @@ func FuzzRaftPort(f *testing.F) {
 		if responses.Len() == 0 {
 			return
 		}
+
 		var v HelloReply
 		if err := ReadFrame(responses, &v); err != nil || v.Error == "" || responses.Len() > 0 {
 			t.Fatalf("response to %q is %+v, error %v, and %d more bytes", in, v, err, responses.Len())
@@ -84,34 +89,40 @@ func FuzzRaftPort(f *testing.F) {
 	})
 }
 
-// packed returns a response as it is sent.
+// wireFormat returns the expected encoding of resp.
 func packed(a ReadIndexResponse) []byte {
-	b, _ := binary.Append(nil, binary.BigEndian, a) // fails only for types without a fixed size
+	b, _ := binary.Append(nil, binary.BigEndian, a) // cannot fail for a fixed-size type
 	return b
 }
 
-// Whatever a member sends, it receives one response for each complete request, and nothing else.
+// No matter what it sends, a member must receive one response per complete request and nothing
+// else.
 func FuzzMember(f *testing.F) {
 	type asks = map[string]any
-	f.Add(byte(streamRPC), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
+	f.Add(byte(streamRPC), frames(f,
+		asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamLiveness), []byte("more"))
-	f.Add(byte(streamRPC), []byte{StreamForward}) // a spare connection can become a stream of any kind
+	f.Add(byte(streamRPC), []byte{StreamForward}) // a spare connection can switch to any stream kind
 	f.Add(byte(streamRPC), []byte{StreamRaft})
+
 	p := openPort(f, "n1", "i")
 	startRaft(p, testHandlers())
 	p.OpenRaft()
-	go func() { // in place of raft, until the port closes
+	// Stand in for raft by accepting connections until the port closes.
+	go func() {
 		for c, err := p.Accept(); err == nil; c, err = p.Accept() {
 			c.Close()
 		}
 	}()
+
 	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
 		switch kind {
 		case streamRPC, StreamTerm, StreamLiveness:
 		default:
 			return
 		}
+
 		conn := fuzzing.NewConn(in)
 		go func() {
 			c := &inbound{Conn: conn, raw: conn, port: p}
@@ -122,7 +133,8 @@ func FuzzMember(f *testing.F) {
 	})
 }
 
-// checkResponses checks that out has the right response to each request in in.
+// checkResponses checks that the port's output contains the correct response to each request in its
+// input.
 func checkResponses(t *testing.T, kind byte, in, out []byte) {
 	t.Helper()
 	requests, responses := bytes.NewReader(in), bytes.NewReader(out)
@@ -131,6 +143,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 		if responses.Len() > 0 {
 			t.Errorf("response on a liveness connection: got %q, want none", out)
 		}
+
 	case StreamTerm:
 		var want []byte
 		for number := make([]byte, requestBytes); ; {
@@ -143,6 +156,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 		if !bytes.Equal(out, want) {
 			t.Errorf("response to %q is %q, want %q", in, out, want)
 		}
+
 	default:
 		for responses.Len() > 0 {
 			if rest := in[len(in)-requests.Len():]; len(rest) > 0 && rest[0] == StreamTerm {
@@ -151,6 +165,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 			} else if len(rest) > 0 && rest[0] == StreamIndex {
 				return
 			}
+
 			var q, r frame
 			if err := errors.Join(ReadFrame(requests, &q), ReadFrame(responses, &r)); err != nil {
 				t.Errorf("response to %q: got %q (%v), want one valid frame for each valid request", in, out, err)
@@ -160,7 +175,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 	}
 }
 
-// Any input is either rejected as a frame, or means the same after it was written again.
+// Any frame that decodes successfully must survive a round trip unchanged.
 func FuzzFrame(f *testing.F) {
 	for _, v := range []any{
 		Hello{Cluster: "c", From: "a", Incarnation: "r"}, HelloReply{Error: "no"},
@@ -174,12 +189,14 @@ func FuzzFrame(f *testing.F) {
 	}
 	f.Add([]byte{0, 1, 0, 1, '{'})
 	f.Add([]byte("\x00\x00\x00\x04null"))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		for _, kind := range []any{Hello{}, HelloReply{}, DiscoveryRequest{}, DiscoveryResponse{}, challenge{}, credentials{}} {
 			first, second := reflect.New(reflect.TypeOf(kind)).Interface(), reflect.New(reflect.TypeOf(kind)).Interface()
 			if ReadFrame(bytes.NewReader(in), first) != nil {
 				continue
 			}
+
 			var b bytes.Buffer
 			if err := errors.Join(WriteFrame(&b, first), ReadFrame(&b, second)); err != nil || !reflect.DeepEqual(first, second) {
 				a, _ := json.Marshal(first)
@@ -189,11 +206,12 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// Whatever a peer sends, a ReadIndexClient accepts each complete response, and sends one request for
-// it.
+// No matter what the peer sends, a ReadIndexClient must accept every complete response and send
+// exactly one request for each.
 func FuzzBriefAnswers(f *testing.F) {
 	f.Add(packed(ReadIndexResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
 	f.Add(append(packed(ReadIndexResponse{Number: 1}), packed(ReadIndexResponse{Number: 1 << 63})...))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var got []ReadIndexResponse
 		conn := fuzzing.NewConn(in)
@@ -204,15 +222,16 @@ func FuzzBriefAnswers(f *testing.F) {
 				got = append(got, b)
 			}
 		}
+
 		requests := conn.Answered(t)
 		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*requestBytes {
 			t.Errorf("%q: got %d responses and %d bytes of requests, want %d and %d", in, len(got), len(requests), len(in)/responseBytes, (1+len(got))*requestBytes)
 		}
 		for i, b := range got {
 			again := packed(b)
-			again[0] = in[i*responseBytes] // any value but 0 means true
+			again[0] = in[i*responseBytes] // any non-zero byte means true
 			if !bytes.Equal(again, in[i*responseBytes:][:responseBytes]) {
-				t.Errorf("%q: response %d is read as %+v, want a value that packs to the same bytes", in, i, b)
+				t.Errorf("input %q: response %d decoded to %+v, which does not match the input", in, i, b)
 			}
 		}
 	})

@@ -17,19 +17,21 @@ import (
 	"go.uber.org/zap"
 )
 
-// maxSlowHandshakes is how many unfinished handshakes from one address may take Port.StallTimeout for
-// each step. Further ones get Config.Timeout, so a stranger cannot hold many connections for long.
-// One limit for all addresses would let a stranger take the time that slow members need.
+// maxSlowHandshakes is the number of pending handshakes per address that are allowed
+// Port.StallTimeout for each step. Any more are limited to Config.Timeout, so that an
+// unauthenticated caller cannot tie up many connections for long. The limit is per address so that
+// such a caller cannot use up the slots that slow members need.
 const maxSlowHandshakes = 32
 
-// beginHandshake returns how long each step of a handshake from an address may take. The caller calls
-// end when the handshake is over.
+// beginHandshake returns the per-step timeout for a handshake from the given address. The caller
+// must call done when the handshake finishes.
 func (p *Port) beginHandshake(from netip.Addr) (step time.Duration, end func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.slowHandshakes[from] >= maxSlowHandshakes {
 		return p.Timeout, func() {}
 	}
+
 	p.slowHandshakes[from]++
 	return p.StallTimeout(), func() {
 		p.mu.Lock()
@@ -41,18 +43,20 @@ func (p *Port) beginHandshake(from netip.Addr) (step time.Duration, end func()) 
 	}
 }
 
-// handshake authenticates the caller of a connection, and returns the connection's kind. It also
-// responds to a DiscoveryRequest.
+// serverHandshake authenticates an inbound connection and returns its stream kind. Discovery
+// requests are also answered here.
 func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	step, end := p.beginHandshake(connlimit.AddressOf(c.raw))
 	defer end()
-	// Setting a deadline fails only if the connection is closed, and then the next step fails too.
+	// SetDeadline only fails on a closed connection, which the next step will report.
 	beginStep := func() { _ = c.SetDeadline(time.Now().Add(step)) }
+
 	beginStep()
 	certified, err := p.encrypt(c)
 	if err != nil {
 		return 0, from, err
 	}
+
 	var first [1]byte
 	if _, err := io.ReadFull(c, first[:]); err != nil {
 		return 0, from, err
@@ -64,6 +68,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if Stranger.Check(string(kind)) == nil {
 		return StreamDiscovery, from, p.serveDiscovery(c)
 	}
+
 	raw, err := readFrame(c)
 	if err == nil {
 		err = json.Unmarshal(raw, &from.hello)
@@ -88,7 +93,9 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if err := ReadFrame(c, &creds); err != nil {
 		return 0, from, err
 	}
-	if !challenged.NeedsKey { // a removed member could otherwise send hints, or a malformed lineage
+	if !challenged.NeedsKey {
+		// Ignore an unsolicited lineage, or a removed member could feed us hints or a malformed
+		// lineage.
 		creds.Lineage = nil
 	}
 	key, refusal := p.authenticate(challenged, creds, kind, hello, raw)
@@ -101,6 +108,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if refusal == nil {
 		refusal = p.mayOpen(kind, from.sender)
 	}
+
 	reply := HelloReply{
 		Incarnation:        p.self.Incarnation,
 		Format:             kv.ReadableFormat,
@@ -117,17 +125,18 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if refusal == nil && from.sender == Member {
 		reply.Others = p.incarnationsFor(hello.Member)
 	}
+
 	beginStep()
 	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
 }
 
-// membership returns the parts of a hello that package membership checks.
+// membership extracts the fields of h that package membership checks.
 func (h Hello) membership() membership.Hello {
 	return membership.Hello{From: membership.Self{Cluster: h.Cluster, ID: h.Member, Name: h.From}, To: h.To}
 }
 
-// identify returns whether a caller that knows the key is a member. It returns an error if the caller
-// only poses as one.
+// identify determines whether a caller that knows the cluster key is a current member. It returns
+// an error if the caller is impersonating one.
 func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) {
 	if !p.Node.IsMember(h.membership().From, key) {
 		return Removed, nil
@@ -137,21 +146,25 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 	}
 	if creds.Lineage != nil {
 		p.Incarnations.noteHints(creds.Others)
-		p.wg.Go(func() { p.warnIfUnsaved(p.Incarnations.save(noMember)) }) // a slow disk must not delay the handshake
+		// Save in the background so that a slow disk does not delay the handshake.
+		p.wg.Go(func() { p.warnIfUnsaved(p.Incarnations.save(noMember)) })
 	}
+
 	if h.Member == p.self.Member {
-		return Stranger, fmt.Errorf("%s and the caller are both member %s; one data directory is a copy of the other", p.self.From, h.Member)
+		return Stranger, fmt.Errorf("%s and the caller are both member %s; one data directory is a copy of the other",
+			p.self.From, h.Member)
 	}
 	isProven, err := p.verifyCaller(h, hashToken(creds.ProcessToken))
 	if err != nil {
 		return Stranger, err
 	}
+
 	h.Requested = creds.Requested
 	return Member, p.Incarnations.noteIncarnation(h.Member, h.From, h.incarnationHistory, isProven)
 }
 
-// mayOpen returns an error unless the sender may open a stream of this kind, and this node can
-// serve it.
+// checkStream checks that sender is allowed to open a stream of the given kind and that we are
+// ready to serve it.
 func (p *Port) mayOpen(kind byte, sender Sender) error {
 	if err := sender.Check(string(kind)); err != nil {
 		return err
@@ -159,9 +172,9 @@ func (p *Port) mayOpen(kind byte, sender Sender) error {
 	return p.awaitRaft(kind)
 }
 
-// awaitRaft returns nil once raft runs far enough for a stream of this kind, or an error after
-// Config.Timeout. A caller that was refused immediately would begin one handshake after the other, for as
-// long as this node loads its log. On a new node, raft starts only when a member connects.
+// awaitRaft waits up to Config.Timeout for raft to be ready for a stream of the given kind. If we
+// rejected callers immediately instead, they would keep retrying the handshake for as long as the
+// log took to load. On a new node, raft does not start until a member connects.
 func (p *Port) awaitRaft(kind byte) error {
 	ready := p.RaftStarted
 	switch kind {
@@ -170,6 +183,7 @@ func (p *Port) awaitRaft(kind byte) error {
 	case StreamRaft:
 		ready = p.isRaftOpen
 	}
+
 	select {
 	case <-ready:
 		return nil
@@ -180,10 +194,10 @@ func (p *Port) awaitRaft(kind byte) error {
 	}
 }
 
-// verifyCaller checks that the caller's process is the one that responds at the member's address.
-// Otherwise, a copy of a data directory that runs elsewhere, or a removed member, could act as the
-// member. tokenHash is the hash of the caller's process token. If this node knows no address of the
-// member, isProven is false.
+// verifyCaller checks that the caller is the same process that is listening at the member's
+// address. This stops a removed member, or a copy of the data directory running elsewhere, from
+// impersonating the member. tokenHash is the hash of the caller's process token. If we have no
+// address for the member, verified is false.
 func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error) {
 	if last := p.LastLocation(h.Member); last.Incarnation == h.Incarnation && last.TokenHash == tokenHash {
 		return true, nil
@@ -192,6 +206,7 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error
 	if len(addrs) == 0 {
 		return false, nil
 	}
+
 	verifyAt := func(ctx context.Context, addr string) (string, error) {
 		resp, err := p.Discover(ctx, addr, DiscoveryRequest{}, p.StallTimeout())
 		switch {
@@ -200,12 +215,15 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error
 		case !resp.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
 			err = fmt.Errorf("%s has the address %s, but a different node is answering there: %w", h.From, addr, ErrNoKey)
 		case resp.Member != h.Member:
-			err = fmt.Errorf("%s has the address %s, but member %s is answering there instead of member %s", h.From, addr, resp.Member, h.Member)
+			err = fmt.Errorf("%s has the address %s, but member %s is answering there instead of member %s",
+				h.From, addr, resp.Member, h.Member)
 		case resp.Incarnation != h.Incarnation || resp.TokenHash != tokenHash:
-			err = fmt.Errorf("%s is running at %s, so the caller must be another process using a copy of its data directory", h.From, addr)
+			err = fmt.Errorf("%s is running at %s, so the caller must be another process using a copy of its data directory",
+				h.From, addr)
 		}
 		return addr, err
 	}
+
 	addr, err := firstOf(p.ctx, addrs, verifyAt, func(string) {})
 	if err != nil {
 		return false, err

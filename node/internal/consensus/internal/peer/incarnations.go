@@ -16,66 +16,69 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node that starts from an older copy of its data directory lacks the entries and votes that it
-// has acknowledged since then. Raft cannot cope with that: if another node is down, acknowledged
-// writes may be lost, or one term may get two leaders.
+// A node started from an older copy of its data directory has forgotten the entries and votes that
+// it acknowledged after the copy was made. Raft cannot tolerate this. If another node is down,
+// acknowledged writes can be lost or two leaders can be elected in one term.
 //
-// Therefore, each start of a node from a directory is an incarnation. The directory counts them, and
-// has their ids. On each connection, both sides state their last incarnations, and each node stores
-// the latest incarnation of every member. If a member then comes with an earlier incarnation, or with
-// a different history, its directory is an older copy. All peers refuse that process, so it cannot
-// vote or acknowledge.
+// To detect this, each startup from a directory, called an incarnation, is recorded there with a
+// number and a random ID. Both sides of a connection report their recent incarnations, and each
+// node stores the latest one for every member. A member that later reports an earlier incarnation
+// or a diverging history must be running from an older copy. Its peers all reject it, so it cannot
+// vote or acknowledge entries.
 //
-// Restarting a copy many times does not hide it. Each side of a handshake asks for the ids of the
-// incarnations that it knows of the other side, however old they are. A directory forgets ids only when
-// all members have accepted a later incarnation.
+// Restarting a copy many times does not defeat the check, because each side asks for the IDs of the
+// incarnations that it knows about, however old they are. A directory only discards IDs once all
+// members have accepted a later incarnation.
 //
-// Two cases are not detected. A copy may have been made while the node ran, and restored before the
-// next start. Or all members that know of a later incarnation may be down.
+// Two cases go undetected: a copy that was made while the node was running and restored before its
+// next startup, and a copy that starts while every member that knows of a later incarnation is
+// down.
 //
-// A member that has just joined, or was down, has missed incarnations. If it met an older copy first,
-// it would accept the copy, and then refuse the newest directory. So the response to each handshake
-// passes on the incarnations that the acceptor knows. Only the caller learns from it, because it has
-// chosen a member, and reached it at its address. A node that joins also gets hints with the cluster's
-// key. A member that was down, and meets the copy before any node that knows better, is still misled.
-// The operator must then empty the directory.
+// A member that has just joined or has been down will have missed some incarnations. If it saw an
+// older copy first, it would accept the copy and later reject the up-to-date directory. To prevent
+// this, every handshake reply relays the incarnations known to the acceptor. Information only flows
+// to the caller, since it chose the member and reached it at its address. A joining node also
+// receives hints along with the cluster key. A member that was down can still be misled if it hears
+// from the copy before any better-informed node, in which case the operator has to empty the
+// directory.
 
-// IncarnationsFile is the name of the file with the incarnations in a data directory.
+// IncarnationsFile is the file in the data directory where incarnations are stored.
 const IncarnationsFile = "starts.json"
 
-// ErrOlderCopy means that a data directory was started again after this copy of it was made.
+// ErrOlderCopy indicates that a data directory is a stale copy: the node has been restarted since
+// the copy was made.
 var ErrOlderCopy = errors.New("the data directory is an older copy")
 
-// errHistoryChanged aborts a handshake during which this node has learned of an incarnation that it has
-// not asked for. The next handshake asks for it.
+// errHistoryChanged aborts a handshake if, partway through, we learn of an incarnation that we did
+// not ask about. The next handshake will ask about it.
 var errHistoryChanged = errors.New("this node learned of another start of the member during the handshake")
 
-// statedIncarnations is how many of its last incarnations a node states without being asked.
+// recentIncarnations is the number of incarnations that a node reports without being asked.
 const statedIncarnations = 16
 
-// incarnation is one start of a data directory.
+// An incarnation is a single run of a node from its data directory.
 type incarnation struct {
-	Number uint64 `json:"number"`         // counts the directory's incarnations from 1
-	ID     string `json:"run"`            // random id of the incarnation
-	Name   string `json:"name,omitempty"` // of the member
+	Number uint64 `json:"number"`         // starts at 1 for each directory
+	ID     string `json:"run"`            // randomly generated
+	Name   string `json:"name,omitempty"` // the member's name
 }
 
-// incarnationHistory is what a node states about the incarnations of its directory.
+// incarnationHistory is a node's report of its own incarnations.
 type incarnationHistory struct {
-	Number uint64   `json:"incarnation_number,omitempty"`  // number of the current incarnation; 0 if the peer does not state it
-	IDs    []string `json:"incarnation_history,omitempty"` // ids of the last incarnations, the current one at the end
-	// Requested has the ids that the other side has asked for, by number. An id is empty if the
-	// directory has forgotten it.
+	Number uint64   `json:"incarnation_number,omitempty"`  // current incarnation number; zero if not reported
+	IDs    []string `json:"incarnation_history,omitempty"` // recent incarnation IDs, ending with the current one
+	// Requested maps the incarnation numbers that the peer asked about to their IDs. An ID is empty
+	// if it has been discarded.
 	Requested map[uint64]string `json:"incarnations_requested,omitempty"`
 }
 
-// storedHistory is an incarnationHistory with the JSON keys of IncarnationsFile.
+// storedHistory is the on-disk form of incarnationHistory, which uses different JSON keys.
 type storedHistory struct {
 	Number uint64   `json:"start,omitempty"`
 	IDs    []string `json:"runs,omitempty"`
 }
 
-// current returns the last incarnation of a history, or the zero value if the history is empty.
+// current returns the latest incarnation in h, or the zero value if h is empty.
 func (h incarnationHistory) current() incarnation {
 	if len(h.IDs) == 0 {
 		return incarnation{}
@@ -83,8 +86,8 @@ func (h incarnationHistory) current() incarnation {
 	return incarnation{Number: h.Number, ID: h.IDs[len(h.IDs)-1]}
 }
 
-// idOf returns the id of an earlier or the current incarnation. isStated is false if the history
-// says nothing about that incarnation.
+// lookup returns the ID of the incarnation with the given number. ok is false if h does not mention
+// it.
 func (h incarnationHistory) idOf(number uint64) (id string, isStated bool) {
 	count := uint64(len(h.IDs))
 	if age := h.Number - number; number <= h.Number && age < count {
@@ -94,48 +97,51 @@ func (h incarnationHistory) idOf(number uint64) (id string, isStated bool) {
 	return id, isStated
 }
 
-// contradicts reports whether the history proves that its directory has not had the incarnation s.
-// No history contradicts the zero incarnation.
+// contradicts reports whether h proves that inc was never an incarnation of the same directory. It
+// returns false if inc is the zero value.
 func (h incarnationHistory) contradicts(s incarnation) bool {
 	id, _ := h.idOf(s.Number)
 	return s.Number > h.Number || (id != "" && id != s.ID)
 }
 
-// omits reports whether the history says nothing about the incarnation s, which is not the zero one.
+// omits reports whether inc is non-zero and is not mentioned in h.
 func (h incarnationHistory) omits(s incarnation) bool {
 	_, isStated := h.idOf(s.Number)
 	return s.Number > 0 && !isStated
 }
 
-// Incarnations has the incarnations of this node's directory and the latest known incarnation of each
-// member, and stores them in a file.
+// Incarnations tracks and persists this node's own incarnations and the latest known incarnation of
+// each member.
 type Incarnations struct {
 	path string
 
-	writing syncs.Mutex // held while the file is written
+	writing syncs.Mutex // serialises writes to the file
 
 	mu               sync.Mutex
-	changes, written uint64            // how many changes Stored has had, and how many of them the file has
-	lastChange       map[string]uint64 // the number of the last change of each member's incarnation
+	changes, written uint64            // number of changes made to Stored, and number saved to disk
+	lastChange       map[string]uint64 // value of changes when each member was last updated
 	Stored           struct {
 		Own     uint64                 `json:"own"`
 		IDs     []string               `json:"runs"`
-		Members map[string]incarnation `json:"members"` // by member id
-		// Histories has the history that ends with each incarnation in Members.
+		Members map[string]incarnation `json:"members"` // latest incarnation, by member ID
+		// Histories holds the history leading up to each incarnation in Members.
 		Histories map[string]storedHistory `json:"histories,omitempty"`
-		// Unlinked has the incarnation that this node knew of a member before another member passed on
-		// a history that does not reach back to it. The member's directory must have had both.
+		// Unlinked holds a member's previously known incarnation if it was replaced by a relayed
+		// history that does not go back that far. The member's directory is later checked against
+		// both.
 		Unlinked map[string]incarnation `json:"unlinked,omitempty"`
-		Hints    map[string]incarnation `json:"hints,omitempty"` // see noteHints
+		Hints    map[string]incarnation `json:"hints,omitempty"` // see recordHints
 	}
 }
 
-// OpenIncarnations reads the file at path, or creates it, and adds a new incarnation with this id.
+// OpenIncarnations loads or creates the file at path and records a new incarnation with the given
+// ID.
 func OpenIncarnations(path, id string) (*Incarnations, error) {
 	s := &Incarnations{path: path, lastChange: make(map[string]uint64)}
 	if err := datadir.ReadJSON(filepath.Dir(path), path, &s.Stored); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	if s.Stored.Members == nil {
 		s.Stored.Members = map[string]incarnation{}
 	}
@@ -145,16 +151,18 @@ func OpenIncarnations(path, id string) (*Incarnations, error) {
 	if s.Stored.Unlinked == nil {
 		s.Stored.Unlinked = map[string]incarnation{}
 	}
+
 	s.Stored.Own++
 	s.Stored.IDs = append(s.Stored.IDs, id)
 	return s, datadir.WriteJSON(path, s.Stored)
 }
 
-// history returns what this node states about its own incarnations to a peer that has asked for the
-// ids of those with some numbers.
+// history returns this node's recent incarnations, plus the IDs for any incarnation numbers that
+// the peer requested.
 func (s *Incarnations) history(requested ...uint64) incarnationHistory {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	all := incarnationHistory{Number: s.Stored.Own, IDs: s.Stored.IDs}
 	stated := incarnationHistory{Number: all.Number, IDs: lastIDs(all.IDs), Requested: map[uint64]string{}}
 	for _, number := range requested {
@@ -163,17 +171,17 @@ func (s *Incarnations) history(requested ...uint64) incarnationHistory {
 	return stated
 }
 
-// Includes reports whether this node's directory remembers an incarnation with this id.
+// Includes reports whether id is one of this node's recorded incarnations.
 func (s *Incarnations) Includes(id string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Contains(s.Stored.IDs, id)
 }
 
-// lastIDs returns the ids that a node states without being asked.
+// recentIDs returns the suffix of ids that a node reports without being asked.
 func lastIDs(ids []string) []string { return ids[max(0, len(ids)-statedIncarnations):] }
 
-// request returns the numbers of the incarnations whose ids a member must state in a handshake.
+// numbersToRequest returns the incarnation numbers to ask member about during a handshake.
 func (s *Incarnations) request(member string) (numbers []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -185,8 +193,8 @@ func (s *Incarnations) request(member string) (numbers []uint64) {
 	return numbers
 }
 
-// forgetEarlier drops the ids of this directory's earlier incarnations. Call it only when all members
-// have accepted the current one. Most calls write nothing, because a few more ids do no harm.
+// prune discards this node's old incarnation IDs. It must only be called once all members have
+// accepted the current incarnation. A few extra IDs are harmless, so most calls skip the write.
 func (s *Incarnations) forgetEarlier() error {
 	s.mu.Lock()
 	if len(s.Stored.IDs) > 2*statedIncarnations {
@@ -197,23 +205,23 @@ func (s *Incarnations) forgetEarlier() error {
 	return s.save(noMember)
 }
 
-// noMember stands for the changes that no handshake waits for.
+// noMember is a placeholder member ID for changes that no handshake has to wait for.
 const noMember = ""
 
-// noteChange makes the next call of save for a member write the file. The caller holds s.mu.
+// markDirty ensures that the next save for member writes the file. The caller must hold s.mu.
 func (s *Incarnations) noteChange(member string) {
 	s.changes++
 	s.lastChange[member] = s.changes
 }
 
-// knows reports whether a member has stated an incarnation to this node before.
+// knows reports whether we have recorded an incarnation for member.
 func (s *Incarnations) knows(member string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.Stored.Members[member].Number > 0
 }
 
-// KnowsName reports whether a member with this name has stated an incarnation to this node before.
+// KnowsName reports whether this node has recorded an incarnation for a member with the given name.
 func (s *Incarnations) KnowsName(name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -225,11 +233,11 @@ func (s *Incarnations) KnowsName(name string) bool {
 	return false
 }
 
-// noteIncarnation stores the incarnation that a member states. It returns an error that wraps
-// ErrOlderCopy if this node knows of a later incarnation of the same directory.
+// record checks and stores the incarnation reported by a member. It returns an error wrapping
+// ErrOlderCopy if we know of a later incarnation of the same directory.
 //
-// If isProven is false, the caller may be a copy of the member's directory elsewhere. The incarnation
-// is then checked but not stored, because otherwise the copy could discredit the original.
+// If verified is false, the peer could be a copy of the member's directory running elsewhere. Its
+// incarnation is then checked but not stored, since storing it could make us reject the original.
 func (s *Incarnations) noteIncarnation(member, name string, history incarnationHistory, isProven bool) error {
 	if err := s.update(member, name, history, isProven); err != nil {
 		return err
@@ -237,10 +245,12 @@ func (s *Incarnations) noteIncarnation(member, name string, history incarnationH
 	return s.save(member)
 }
 
-// noteHints notes the incarnations that came with the cluster's key; save(noMember) stores them. A node
-// that joins cannot verify their sender yet, so they are not a reason to refuse a member. They only keep
-// this node from storing an incarnation that contradicts them, for which it would later refuse the
-// newest directory.
+// recordHints remembers the incarnations that arrived with the cluster key. Call save(noMember) to
+// persist them.
+//
+// A joining node cannot verify the sender yet, so hints are never grounds for rejecting a member.
+// They only stop us from storing a conflicting incarnation, which would make us reject the
+// up-to-date directory later.
 func (s *Incarnations) noteHints(histories map[string]incarnationHistory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,11 +261,12 @@ func (s *Incarnations) noteHints(histories map[string]incarnationHistory) {
 	s.noteChange(noMember)
 }
 
-// update is noteIncarnation without the write to the disk.
+// update is like record but does not write to disk.
 func (s *Incarnations) update(member, name string, history incarnationHistory, isProven bool) error {
 	if history.current().Number == 0 {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.Stored.Members[member]
@@ -269,6 +280,7 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, i
 	case !isProven, history.contradicts(s.Stored.Hints[member]):
 		return nil
 	}
+
 	if hasUnlinked {
 		delete(s.Stored.Unlinked, member)
 		s.noteChange(member)
@@ -278,14 +290,15 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, i
 	return nil
 }
 
-// notePassedOn notes a history of a member that another member has passed on, if it is new. save
-// stores it.
+// recordRelayed records a member's history as relayed by another member, provided that it is newer
+// than ours. Call save to persist it.
 func (s *Incarnations) notePassedOn(member, name string, history incarnationHistory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.isNewsLocked(member, history) {
 		return
 	}
+
 	known := s.Stored.Members[member]
 	if _, hasUnlinked := s.Stored.Unlinked[member]; !hasUnlinked && history.omits(known) {
 		s.Stored.Unlinked[member] = known
@@ -293,24 +306,25 @@ func (s *Incarnations) notePassedOn(member, name string, history incarnationHist
 	s.setLatest(member, name, history)
 }
 
-// setLatest makes a history the latest one of a member. The caller holds s.mu.
+// setLatest records history as the latest for member. The caller must hold s.mu.
 func (s *Incarnations) setLatest(member, name string, history incarnationHistory) {
 	known := s.Stored.Members[member]
 	latest := history.current()
-	// name is empty if the member was removed during the handshake. KnowsName needs it most then.
+	// name is empty if the member was removed during the handshake. Keep the old name, since that
+	// is when KnowsName needs it most.
 	latest.Name = cmp.Or(name, known.Name)
 	if latest == known {
 		return
 	}
+
 	s.Stored.Members[member] = latest
 	s.Stored.Histories[member] = storedHistory{history.Number, history.IDs}
 	s.noteChange(member)
 }
 
-// save returns when the file has the latest known incarnations of some members. Callers that wait at
-// the same time share one write, because a disk may take seconds for each. The incarnations of other
-// members do not count: a disk that is full or hangs must not keep this node from the members that it
-// knows.
+// save blocks until the latest incarnations of the given members are on disk. Concurrent callers
+// share a single write, since each write can take seconds. It does not wait for changes to other
+// members, so that a full or hung disk cannot cut us off from members that we already know.
 func (s *Incarnations) save(members ...string) error {
 	s.mu.Lock()
 	var needed uint64
@@ -322,6 +336,7 @@ func (s *Incarnations) save(members ...string) error {
 	if isSaved {
 		return nil
 	}
+
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	s.mu.Lock()
@@ -336,6 +351,7 @@ func (s *Incarnations) save(members ...string) error {
 	if isSaved {
 		return nil
 	}
+
 	if err := datadir.WriteJSON(s.path, stored); err != nil {
 		return err
 	}
@@ -345,7 +361,7 @@ func (s *Incarnations) save(members ...string) error {
 	return nil
 }
 
-// histories returns the latest known incarnations of the members, by member id.
+// histories returns the latest known history of each member, keyed by member ID.
 func (s *Incarnations) histories() map[string]incarnationHistory {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -356,35 +372,35 @@ func (s *Incarnations) histories() map[string]incarnationHistory {
 	return out
 }
 
-// incarnationsFor returns what this node passes on to a member: the incarnations of the other ones.
+// incarnationsFor returns the other members' histories, for relaying to member.
 func (p *Port) incarnationsFor(member string) map[string]incarnationHistory {
 	others := p.Incarnations.histories()
 	maps.DeleteFunc(others, func(id string, _ incarnationHistory) bool { return id == member || p.Node.NameOf(id) == "" })
 	return others
 }
 
-// isNews reports whether a history of a member is later than the one that this node knows, and
-// contradicts nothing that it knows.
+// isNewer reports whether history is more recent than, and consistent with, what we know about
+// member.
 func (s *Incarnations) isNews(member string, history incarnationHistory) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.isNewsLocked(member, history)
 }
 
-// isNewsLocked is isNews for a caller that holds s.mu.
+// isNewerLocked is like isNewer but requires the caller to hold s.mu.
 func (s *Incarnations) isNewsLocked(member string, history incarnationHistory) bool {
 	known := s.Stored.Members[member]
 	isContradicted := slices.ContainsFunc([]incarnation{known, s.Stored.Unlinked[member], s.Stored.Hints[member]}, history.contradicts)
 	return history.current().Number > known.Number && !isContradicted
 }
 
-// learnIncarnations stores the incarnations that a member has passed on, if they continue those that
-// this node knows. It works in the background, because it first asks whether the sender is still a
-// member.
+// learnIncarnations stores any histories relayed by sender that extend the ones we know. It runs in
+// the background, because it first has to ask the other nodes whether sender is still a member.
 func (p *Port) learnIncarnations(sender string, histories map[string]incarnationHistory) {
 	isOld := func(member string, history incarnationHistory) bool {
 		return member == p.self.Member || !p.Incarnations.isNews(member, history)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	r := p.remoteOf(sender)
@@ -392,10 +408,11 @@ func (p *Port) learnIncarnations(sender string, histories map[string]incarnation
 	if len(histories) == 0 || r.isLearning || p.ctx.Err() != nil {
 		return
 	}
+
 	r.isLearning = true
 	p.wg.Go(func() {
-		// Most updates arrive from the members themselves a moment later, for example after all nodes
-		// have restarted, and then there is no need to ask the others.
+		// Wait a little. Most updates soon arrive first-hand, for example after a full cluster
+		// restart, which saves asking the other nodes.
 		clock.Sleep(p.ctx, refillPause)
 		maps.DeleteFunc(histories, isOld)
 		if len(histories) > 0 && !p.Node.WasRemoved(sender) && p.ctx.Err() == nil {
@@ -404,13 +421,14 @@ func (p *Port) learnIncarnations(sender string, histories map[string]incarnation
 			}
 			p.warnIfUnsaved(p.Incarnations.save(slices.Collect(maps.Keys(histories))...))
 		}
+
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		r.isLearning = false
 	})
 }
 
-// warnIfUnsaved logs the error of a write of the incarnations that no handshake depends on.
+// logSaveError logs err, if any, from a save that no handshake depends on.
 func (p *Port) warnIfUnsaved(err error) {
 	if err != nil {
 		p.Log.Warn("failed to store member incarnations", zap.Error(err))

@@ -11,13 +11,14 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// historyOf returns the history of a node in the incarnation with this number. Each letter of ids is
-// the id of an incarnation.
+// newHistory returns a history ending at the given incarnation number. Each letter in ids is one
+// incarnation ID.
 func historyOf(number uint64, ids string) incarnationHistory {
 	return incarnationHistory{Number: number, IDs: strings.Split(ids, "")}
 }
 
-// A peer is an older copy if its history does not continue the one that it stated earlier.
+// A peer must be rejected as an older copy if its history does not extend the one that it reported
+// earlier.
 func TestOlderCopyIsNoticed(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -25,19 +26,20 @@ func TestOlderCopyIsNoticed(t *testing.T) {
 		now     incarnationHistory
 		older   bool
 	}{
-		"the first":                          {nil, historyOf(1, "a"), false},
-		"the next":                           {[]incarnationHistory{historyOf(1, "a")}, historyOf(2, "ab"), false},
-		"after some unknown incarnations":    {[]incarnationHistory{historyOf(1, "a")}, historyOf(4, "abcd"), false},
-		"another connection":                 {[]incarnationHistory{historyOf(2, "ab")}, historyOf(2, "ab"), false},
-		"an older copy":                      {[]incarnationHistory{historyOf(3, "abc")}, historyOf(2, "ax"), true},
-		"a copy that is one incarnation old": {[]incarnationHistory{historyOf(3, "abc")}, historyOf(3, "abx"), true},
-		"a copy that was started again":      {[]incarnationHistory{historyOf(3, "abc")}, historyOf(5, "abxyz"), true},
-		"a copy from an earlier incarnation": {[]incarnationHistory{historyOf(2, "ab"), historyOf(3, "abc")}, historyOf(2, "ab"), true},
-		"a peer without a history":           {[]incarnationHistory{historyOf(3, "abc")}, incarnationHistory{}, false},
+		"first incarnation":           {nil, historyOf(1, "a"), false},
+		"next incarnation":            {[]incarnationHistory{historyOf(1, "a")}, historyOf(2, "ab"), false},
+		"skipped incarnations":        {[]incarnationHistory{historyOf(1, "a")}, historyOf(4, "abcd"), false},
+		"same incarnation reconnects": {[]incarnationHistory{historyOf(2, "ab")}, historyOf(2, "ab"), false},
+		"copy with a lower number":    {[]incarnationHistory{historyOf(3, "abc")}, historyOf(2, "ax"), true},
+		"copy with the same number":   {[]incarnationHistory{historyOf(3, "abc")}, historyOf(3, "abx"), true},
+		"copy with a higher number":   {[]incarnationHistory{historyOf(3, "abc")}, historyOf(5, "abxyz"), true},
+		"earlier incarnation returns": {[]incarnationHistory{historyOf(2, "ab"), historyOf(3, "abc")}, historyOf(2, "ab"), true},
+		"no history reported":         {[]incarnationHistory{historyOf(3, "abc")}, incarnationHistory{}, false},
 	} {
 		path := filepath.Join(t.TempDir(), IncarnationsFile)
 		for i, l := range append(tt.earlier, tt.now) {
-			kept, err := OpenIncarnations(path, "run") // known incarnations survive a restart of the node
+			// Reopen the file each time to check that incarnations survive a restart.
+			kept, err := OpenIncarnations(path, "run")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -49,7 +51,8 @@ func TestOlderCopyIsNoticed(t *testing.T) {
 	}
 }
 
-// directory is the file of incarnations in a data directory, and what its last start has made of it.
+// testDir stands in for a data directory. It holds an incarnations file and the Incarnations from
+// its most recent startup.
 type directory struct {
 	*Incarnations
 	t    *testing.T
@@ -62,7 +65,7 @@ func newDirectory(t *testing.T) *directory {
 	return d
 }
 
-// start starts the directory's node so many times.
+// start simulates starting the node the given number of times.
 func (d *directory) start(times int) {
 	for range times {
 		var err error
@@ -73,63 +76,69 @@ func (d *directory) start(times int) {
 	}
 }
 
-// copy returns a copy of the directory that has been started so many times.
+// copy clones the directory and starts the clone the given number of times.
 func (d *directory) copy(starts int) *directory {
 	copied := &directory{t: d.t, path: filepath.Join(d.t.TempDir(), IncarnationsFile)}
-	if err := os.Link(d.path, copied.path); err != nil { // a start replaces the file
+	if err := os.Link(d.path, copied.path); err != nil { // a hard link is enough, since startup replaces the file
 		d.t.Fatal(err)
 	}
 	copied.start(starts)
 	return copied
 }
 
-// meet makes the part of a handshake in which d checks the directory of member "m".
+// handshake runs the part of a handshake in which d checks the incarnations of member "m".
 func (d *directory) meet(member *directory) error {
 	return d.noteIncarnation("m", "name", member.history(d.request("m")...), true)
 }
 
-// want checks the result of meet.
+// checkHandshake checks that a handshake with member returns the wanted error.
 func (d *directory) want(want error, what string, member *directory) {
 	d.t.Helper()
 	if err := d.meet(member); !errors.Is(err, want) {
-		d.t.Errorf("%s: error = %v, want %v", what, err, want)
+		d.t.Errorf("%s: handshake error = %v, want %v", what, err, want)
 	}
 }
 
-// manyStarts is more than a node states without being asked, and more than it keeps without need.
+// manyStarts exceeds both the number of incarnations that a node reports unasked and the threshold
+// for pruning.
 const manyStarts = 2*statedIncarnations + 1
 
-// No number of starts makes a peer accept an older copy, or refuse the newest directory.
+// No matter how often either is restarted, a peer must reject an older copy and accept the
+// up-to-date directory.
 func TestManyStartsHideNoCopy(t *testing.T) {
 	t.Parallel()
 	peer := newDirectory(t)
 	newest := newDirectory(t)
 	older := newest.copy(0)
 	newest.start(1)
-	peer.want(nil, "the first meeting", newest)
+	peer.want(nil, "first contact", newest)
+
 	for starts := range manyStarts {
 		older.start(1)
 		peer.want(ErrOlderCopy, fmt.Sprint("the copy after ", starts+1, " starts"), older)
 	}
+
 	newest.start(manyStarts)
 	if err := peer.noteIncarnation("m", "name", newest.history(), true); !errors.Is(err, errHistoryChanged) {
 		t.Errorf("a history without the known incarnation: error = %v, want %v", err, errHistoryChanged)
 	}
-	peer.want(nil, "the newest directory after many starts", newest)
+	peer.want(nil, "the up-to-date directory after many starts", newest)
 }
 
-// A peer that has missed many starts cannot tell whether a history that another member passes on
-// continues the one that it knows. The directory must then have both.
+// A peer that has missed many restarts cannot tell whether a relayed history extends the one that
+// it knows, so it must check the member's directory against both.
 func TestPassedOnHistoryWithAGap(t *testing.T) {
 	t.Parallel()
 	peer := newDirectory(t)
 	newest := newDirectory(t)
 	before := newest.copy(manyStarts)
 	newest.start(1)
-	peer.want(nil, "the first meeting", newest)
+	peer.want(nil, "first contact", newest)
+
 	newest.start(manyStarts)
 	after := newest.copy(1)
 	newest.start(1)
+
 	misled := peer.copy(1)
 	for d, passedOn := range map[*directory]*directory{peer: newest, misled: before} {
 		d.notePassedOn("m", "name", passedOn.history())
@@ -138,47 +147,54 @@ func TestPassedOnHistoryWithAGap(t *testing.T) {
 		}
 		d.start(1)
 	}
+
 	misled.want(ErrOlderCopy, "a copy that another member has accepted", before)
-	peer.want(ErrOlderCopy, "a copy from the time that the peer has missed", after)
-	peer.want(nil, "the newest directory", newest)
+	peer.want(ErrOlderCopy, "a copy made while the peer was offline", after)
+	peer.want(nil, "the up-to-date directory", newest)
 }
 
-// A node that has joined stores no copy that contradicts a hint, even if both have restarted.
+// A newly joined node must not store an incarnation that contradicts a hint, even after both nodes
+// have restarted.
 func TestHintOutlastsARestart(t *testing.T) {
 	t.Parallel()
 	joined := newDirectory(t)
 	newest := newDirectory(t)
 	older := newest.copy(manyStarts)
 	newest.start(1)
+
 	joined.noteHints(map[string]incarnationHistory{"m": newest.history()})
 	if err := joined.save(noMember); err != nil {
 		t.Fatal(err)
 	}
 	joined.start(1)
+
 	joined.want(nil, "the copy", older)
-	joined.want(nil, "the newest directory", newest)
-	joined.want(ErrOlderCopy, "the copy after the newest directory", older)
+	joined.want(nil, "the up-to-date directory", newest)
+	joined.want(ErrOlderCopy, "the copy after the up-to-date directory", older)
 }
 
-// A directory forgets the ids that no member needs. A peer that still asks for one, because its own
-// directory is old, accepts it.
+// Incarnation IDs are pruned once no member needs them. A peer with an outdated directory may still
+// ask for a pruned ID, and should accept the node anyway.
 func TestEarlierIncarnationsAreForgotten(t *testing.T) {
 	t.Parallel()
 	peer := newDirectory(t)
 	d := newDirectory(t)
-	peer.want(nil, "the first meeting", d)
+	peer.want(nil, "first contact", d)
+
 	d.start(manyStarts)
 	if err := d.forgetEarlier(); err != nil {
 		t.Fatal(err)
 	}
 	d.start(1)
+
 	if got, want := len(d.Stored.IDs), statedIncarnations+1; got != want {
-		t.Errorf("the directory has %d ids, want %d", got, want)
+		t.Errorf("%d incarnation IDs remain after pruning, want %d", got, want)
 	}
 	peer.want(nil, "a directory that has forgotten the known incarnation", d)
 }
 
-// If a peer's incarnation cannot be stored, the peer is refused, and its next connection tries again.
+// A peer must be rejected if its incarnation cannot be saved, and the save must be retried on its
+// next connection.
 func TestStartThatCannotBeKept(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "d")
@@ -192,9 +208,10 @@ func TestStartThatCannotBeKept(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 {
 		if err := s.noteIncarnation("n2", "name", historyOf(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
-			t.Errorf("noteIncarnation that cannot store the incarnation: got %v, want an error other than ErrOlderCopy", err)
+			t.Errorf("record with a missing data directory = %v, want an error other than ErrOlderCopy", err)
 		}
 	}
 }
@@ -205,6 +222,7 @@ func TestDamagedIncarnations(t *testing.T) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := OpenIncarnations(path, "run"); err == nil || !strings.Contains(err.Error(), path) {
 		t.Errorf("got error %v, want one that names the file", err)
 	}

@@ -5,18 +5,21 @@ import (
 	"testing"
 )
 
-// A handshake that ends after the removal of a member has no name for it.
+// If a member is removed during a handshake, its incarnation is recorded with an empty name. That
+// must not erase the stored name.
 func TestNameOfARemovedMemberIsKept(t *testing.T) {
 	s, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), "own")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"n3", ""} {
 		if err := s.noteIncarnation("id", name, historyOf(1, "a"), true); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if !s.KnowsName("n3") {
-		t.Error("the name is forgotten, want it kept")
+		t.Error("KnowsName(n3) = false after recording an empty name, want true")
 	}
 }

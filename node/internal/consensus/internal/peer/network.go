@@ -8,15 +8,15 @@ import (
 	"github.com/dengine/dengine/internal/network/dial"
 )
 
-// Network opens all sockets between nodes. Addresses are host:port. The simulator has a Network in
-// memory.
+// Network creates all the sockets used between nodes, so that the simulator can substitute an
+// in-memory implementation. Addresses have the form host:port.
 type Network interface {
 	Listen(addr string) (net.Listener, error)
-	// Dial returns an error that wraps syscall.ECONNREFUSED if no process listens at addr.
+	// Dial connects to addr. If nothing is listening there, the error wraps syscall.ECONNREFUSED.
 	Dial(ctx context.Context, addr string) (net.Conn, error)
 }
 
-// TCP is the real Network.
+// TCP is the Network used in production.
 type TCP struct{}
 
 // Listen implements Network.
@@ -25,6 +25,7 @@ func (TCP) Listen(addr string) (net.Listener, error) { return net.Listen("tcp", 
 // Dial implements Network.
 func (TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := dial.Eager(ctx, addr)
-	connlimit.LimitUnsent(c) // so that a write ends shortly before its last byte is sent: see stall.go
+	// Make writes block until nearly all of their data has been sent; see stall.go.
+	connlimit.LimitUnsent(c)
 	return c, err
 }

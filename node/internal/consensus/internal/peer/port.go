@@ -1,6 +1,6 @@
 // Package peer implements the port that members use to talk to each other. On every connection, both
 // sides first prove that they are members (authenticate.go). Connections carry raft's RPCs, other
-// packages' RPCs (rpc.go) and ReadIndex requests, for which JSON would be too slow. rights.go lists
+// packages' RPCs (rpc.go) and ReadIndex requests, for which JSON would be too slow. authorize.go lists
 // all the messages and who may send them.
 package peer
 
@@ -24,149 +24,159 @@ import (
 	"go.uber.org/zap"
 )
 
-// The kinds of connections. The kind is the first byte that the caller sends.
+// Stream kinds. The caller sends the kind as the first byte of a connection.
 const (
 	StreamRaft      = 'R' // raft's RPCs
-	streamRPC       = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
-	StreamLiveness  = 'W' // no data: a closed connection shows that the process has exited
+	streamRPC       = 'C' // JSON-framed RPCs, until the caller switches to another kind
+	StreamLiveness  = 'W' // carries no data; closes when the process exits
 	StreamTerm      = 'T' // ReadIndex requests for the node's term
 	StreamIndex     = 'I' // ReadIndex requests for the log index that a read must wait for
-	StreamForward   = 'F' // a follower's writes: see package forward
-	StreamDiscovery = 'Q' // one DiscoveryRequest, without a handshake
+	StreamForward   = 'F' // writes forwarded by a follower; see package forward
+	StreamDiscovery = 'Q' // a single DiscoveryRequest, with no handshake
 )
 
-// readIndexIdle is how long a connection for ReadIndex requests stays open without one.
+// readIndexIdleTimeout is how long an idle ReadIndex connection is kept open.
 const readIndexIdle = time.Minute
 
-// Hello is the first frame of a connection. It names the calling member and the member that it
-// wants to reach, because an address identifies neither.
+// Hello is the first frame on a connection. It identifies the caller and the member that it wants
+// to reach, since an address is not enough to identify either.
 type Hello struct {
 	Cluster     string `json:"cluster"`
-	From        string `json:"from"`        // name of the caller, for logs
-	Member      string `json:"member"`      // member id of the caller
-	To          string `json:"to"`          // id of the member that the caller wants to reach
-	Incarnation string `json:"incarnation"` // random id of this start of the caller's process
+	From        string `json:"from"`        // caller's name, for logging
+	Member      string `json:"member"`      // caller's member ID
+	To          string `json:"to"`          // ID of the member being called
+	Incarnation string `json:"incarnation"` // random ID of the caller's current run
 	Nonce       string `json:"nonce"`
-	// Origin and Generation are those of Cluster (see datadir.Identity), and let the acceptor tell
-	// whether its own cluster is a successor.
+	// Origin and Generation describe the caller's cluster; see datadir.Identity. The acceptor uses
+	// them to work out whether its own cluster is a successor.
 	Origin     string `json:"origin"`
 	Generation uint64 `json:"generation,omitempty"`
-	// Request has the numbers of the acceptor's incarnations whose ids the caller wants to know.
+	// Request lists the acceptor's incarnation numbers for which the caller wants the IDs.
 	Request []uint64 `json:"request,omitempty"`
 
-	incarnationHistory // embedded, so that its fields are part of the same JSON object
+	incarnationHistory // embedded to flatten its fields into the JSON object
 }
 
 // HelloReply is the last frame of the handshake.
 type HelloReply struct {
 	Error       string `json:"error,omitempty"`
-	Incarnation string `json:"incarnation"` // as in Hello, but of the acceptor
-	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
+	Incarnation string `json:"incarnation"` // random ID of the acceptor's current run
+	// Format is the newest state format that the acceptor can read. Zero means the original format.
 	Format uint64 `json:"format,omitempty"`
-	// Memory is the acceptor's memory limit in bytes, from which the leader derives the quota.
+	// Memory is the acceptor's memory limit in bytes. The leader uses it to compute the quota.
 	Memory uint64 `json:"memory,omitempty"`
 	incarnationHistory
-	// Others has the latest incarnations that the acceptor knows of the other members, by member id.
+	// Others holds the other members' latest incarnations as known to the acceptor, keyed by member
+	// ID.
 	Others    map[string]incarnationHistory `json:"others,omitempty"`
 	Older     bool                          `json:"older,omitempty"`      // the caller's data directory is an older copy
-	TokenHash string                        `json:"token_hash,omitempty"` // of the acceptor's process token for the caller
+	TokenHash string                        `json:"token_hash,omitempty"` // hash of the acceptor's process token for the caller
 }
 
-// Port is a node's port for the other members. It implements raft.StreamLayer, and serves the
-// cluster's other requests on the same port, as Consul and rqlite do. It is open before raft runs,
-// since new nodes ask each other which member they are. Until then, it refuses raft's connections.
+// Port manages a node's connections to and from other members. It implements raft.StreamLayer and,
+// like Consul and rqlite, multiplexes other cluster traffic on the same port.
+//
+// The port opens before raft starts so that new nodes can discover each other. Raft connections are
+// rejected until then.
 type Port struct {
 	Config
-	ln     *connlimit.Listener // limits the connections that are not authenticated yet
-	self   Hello               // without Cluster, To, Nonce and Request
-	secret string              // of this process, for its process tokens
-	tlsLog *zap.Logger         // sampled, because any caller can cause its warnings
+	ln     *connlimit.Listener // limits unauthenticated connections
+	self   Hello               // template for outgoing hellos; completed by clientHandshake
+	secret string              // per-process secret for deriving process tokens
+	tlsLog *zap.Logger         // rate-limited, since anyone can trigger TLS warnings
 
-	isRaftOpen chan struct{} // closed by OpenRaft
-	streams    chan net.Conn
+	isRaftOpen chan struct{}   // closed by OpenRaft
+	streams    chan net.Conn   // inbound raft connections, for Accept
 	ctx        context.Context // cancelled when the port closes
 	end        context.CancelFunc
 	raftCtx    context.Context // cancelled by CloseRaft
 	endRaft    context.CancelFunc
 	wg         sync.WaitGroup
 
-	locations sync.Map // Location by member id
+	locations sync.Map // maps member IDs to Locations
 
 	mu      sync.Mutex
-	open    map[*inbound]streamGroup // opened by peers; the value is zero unless the peer is a member
-	dialled map[*Outbound]bool       // opened by this node; the value is true for spare ones
-	remotes map[string]*remote       // by member id
-	// slowHandshakes counts the unfinished handshakes that may take long, by the caller's address.
+	open    map[*inbound]streamGroup // the value is zero unless the caller is a member
+	dialled map[*Outbound]bool       // the value is true for spare connections
+	remotes map[string]*remote       // keyed by member ID
+	// slowHandshakes counts, per remote address, the pending handshakes that were given the longer
+	// timeout.
 	slowHandshakes map[netip.Addr]int
 }
 
-// Config has the settings of a Port. The port calls its functions from any goroutine.
+// Config configures a Port. The callbacks are supplied by package consensus and may be called from
+// any goroutine.
 type Config struct {
-	Network      Network // nil: TCP
+	Network      Network // defaults to TCP
 	Listen       string  // host:port
-	Incarnation  string  // random id of this start of the node's process
+	Incarnation  string  // random ID of this run of the node
 	Node         Node
 	Incarnations *Incarnations
-	Memory       uint64        // the node's limit, for HelloReply.Memory and the limit on connections
-	Timeout      time.Duration // after which a member that is silent counts as unreachable: see stall.go
+	Memory       uint64        // memory limit; sent in HelloReply and used to limit connections
+	Timeout      time.Duration // how long before an unresponsive member is considered unreachable; see stall.go
 	Certs        *certs.Store  // nil if TLS is off
 	TLS          certs.Mode
 	Log          *zap.Logger
 
-	// RaftStarted is closed when raft runs. Handlers returns nil until then.
+	// RaftStarted is closed once raft is running. Handlers returns nil until then.
 	RaftStarted <-chan struct{}
 	Handlers    func() *Handlers
 
-	// OnRaftDial is called when a member has accepted a connection for raft, before raft uses it.
+	// OnRaftDial is called after a member accepts a raft connection and before raft uses it.
 	OnRaftDial func(member string, reply HelloReply)
 	// OnOlderCopy is called when a member reports that this node's data directory is an older copy.
 	OnOlderCopy func(error)
-	// OnSuccessor is called when the node at a member's address has proven that this node's cluster
-	// has a successor. It belongs to the successor, or passes on what it has learned.
+	// OnSuccessor is called when the node at a member's address proves that our cluster has been
+	// superseded. That node is either part of the successor or relaying what it has learned.
 	OnSuccessor func(s Succession, member, addr string)
-	// Successor returns the successor that this node knows of, or nil. The function may be nil.
+	// Successor returns our cluster's successor, or nil if none is known. It is optional.
 	Successor func() *Succession
-	// OnFailure is called when the port cannot accept connections any more.
+	// OnFailure is called if the port can no longer accept connections.
 	OnFailure func(error)
 }
 
-// Timeout returns the default of Config.Timeout. Nodes that are far from each other have a longer
-// heartbeat timeout, and need more time for requests too.
+// Timeout returns the default for Config.Timeout. It scales with the heartbeat timeout, since nodes
+// that are far apart need more time for both.
 func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 2*heartbeat) }
 
-// Handlers respond to the requests that need raft.
+// Handlers serves the requests that depend on raft. They are supplied by package consensus.
 type Handlers struct {
 	RPCs      map[string]Handler
-	ReadIndex map[byte]func(member string) ReadIndexResponse // by kind of stream
-	Forward   func(c net.Conn, member string)                // serves a StreamForward until it closes
-	// OnRaftStreamEnd is called when a raft connection opened by a peer closes.
+	ReadIndex map[byte]func(member string) ReadIndexResponse // keyed by stream kind
+	Forward   func(c net.Conn, member string)                // serves a StreamForward connection until it closes
+	// OnRaftStreamEnd is called when an inbound raft connection closes.
 	OnRaftStreamEnd func()
 }
 
-// Location is the address at which a member was reached last, and the incarnation and the token hash
-// of its process that responded there.
+// A Location records the address at which a member was last reached, along with the incarnation and
+// token hash of the process that answered.
 type Location struct{ Addr, Incarnation, TokenHash string }
 
-// Node is what the port needs to know about its node.
+// Node provides the port with the local node's identity and its view of the membership.
 type Node interface {
 	Self() membership.Self
-	Identity() datadir.Identity // of the data directory
-	// Admit returns an error unless the node accepts the caller as a member. lineage has the keys
-	// that the caller sent, and is nil if the node has the cluster's key already.
+	Identity() datadir.Identity
+
+	// Admit returns an error if the node does not accept the caller as a member. lineage contains
+	// the keys sent by the caller, and is nil if the node already has the cluster key.
 	Admit(h membership.Hello, lineage []datadir.Predecessor) error
-	// IsMember reports whether a caller that knows the cluster's key is a member. It may ask other
-	// nodes.
+
+	// IsMember reports whether a caller that knows the cluster key is a current member. It may
+	// query other nodes.
 	IsMember(caller membership.Self, key string) bool
-	// Excludes reports whether the node is certain that no member has this id. It returns immediately.
+
+	// Excludes reports whether the given ID is definitely not a member. It does not block.
 	Excludes(member string) bool
-	// WasRemoved asks the other members whether one that this node's log lists has been removed since.
+
+	// WasRemoved asks the other members whether a member listed in our log has since been removed.
 	WasRemoved(member string) bool
+
 	AddressesOf(member string) []string
-	NameOf(member string) string                // "" if the node does not know the member
-	Receive(DiscoveryRequest) DiscoveryResponse // returns the response to a discovery request
+	NameOf(member string) string                // returns "" for an unknown member
+	Receive(DiscoveryRequest) DiscoveryResponse // handles a discovery request
 }
 
-// Listen opens the port. Serve must be called to accept connections.
+// Listen opens the port. Call Serve to start accepting connections.
 func Listen(cfg Config) (*Port, error) {
 	if cfg.Network == nil {
 		cfg.Network = TCP{}
@@ -175,6 +185,7 @@ func Listen(cfg Config) (*Port, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the raft port: %w", err)
 	}
+
 	cfg.Log = cfg.Log.Named("port")
 	self := cfg.Node.Self()
 	ctx, end := context.WithCancel(context.Background())
@@ -199,7 +210,7 @@ func Listen(cfg Config) (*Port, error) {
 	}, nil
 }
 
-// Serve starts to accept connections, until Close.
+// Serve accepts connections in the background until Close is called.
 func (p *Port) Serve() {
 	p.wg.Go(p.closeStalled)
 	p.wg.Go(func() {
@@ -211,6 +222,7 @@ func (p *Port) Serve() {
 				}
 				return
 			}
+
 			in := &inbound{Conn: c, raw: c, port: p}
 			if !p.ln.Admit(&in.limit, in, connlimit.AddressOf(c)) {
 				c.Close()
@@ -221,45 +233,47 @@ func (p *Port) Serve() {
 	})
 }
 
-// OpenRaft lets raft accept and open connections. Call it once.
+// OpenRaft allows raft to accept and dial connections. It must only be called once.
 func (p *Port) OpenRaft() { close(p.isRaftOpen) }
 
-// inbound is a connection that a peer has opened.
+// inbound is a connection accepted from a peer.
 type inbound struct {
-	limit    connlimit.Client // limits the connections during the handshake
-	net.Conn                  // encrypted after the handshake, if TLS is on
+	limit    connlimit.Client // counts towards the connection limit during the handshake
+	net.Conn                  // replaced by a TLS connection if TLS is on
 	raw      net.Conn
 	port     *Port
-	member   string // id of the caller; empty unless the handshake has shown that it is a member
+	member   string // caller's ID; empty unless it has authenticated as a member
 
 	responding atomic.Bool // an RPC is in progress; see Port.Recheck
 }
 
-// CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to
-// make room for another one.
+// CloseSoon implements connlimit.Holder. A connection that is still in its handshake can be evicted
+// to make room for a new one.
 func (c *inbound) CloseSoon() { c.raw.Close() }
 
-// Close implements net.Conn. When raft closes one of its connections, it has processed everything
-// that the peer sent.
+// Close implements net.Conn. By the time raft closes a connection, it has processed everything that
+// the peer sent on it.
 func (c *inbound) Close() error {
 	err := c.Conn.Close()
+
 	c.port.mu.Lock()
 	group := c.port.open[c]
 	delete(c.port.open, c)
 	c.port.mu.Unlock()
+
 	if h := c.port.Handlers(); h != nil && group.kind == StreamRaft {
 		h.OnRaftStreamEnd()
 	}
 	return err
 }
 
-// caller is the other side of an inbound connection, after the handshake.
+// caller describes the remote end of an inbound connection, as established by the handshake.
 type caller struct {
 	hello  Hello
 	sender Sender
 }
 
-// handle performs the handshake, and then serves the connection.
+// handle performs the handshake and then serves the connection.
 func (p *Port) handle(c *inbound) {
 	defer p.ln.Release(&c.limit)
 	var kind byte
@@ -278,10 +292,10 @@ func (p *Port) handle(c *inbound) {
 	c.Close()
 }
 
-// serve responds to the caller's requests until the connection closes. It returns true immediately if raft
-// has taken over the connection.
+// serve handles requests until the connection closes. If it hands the connection over to raft
+// instead, it returns true right away.
 func (p *Port) serve(c *inbound, kind byte, from caller) bool {
-	if from.sender == Member { // other callers remain under the limits for strangers
+	if from.sender == Member { // non-members stay subject to the handshake limits
 		p.ln.Release(&c.limit)
 		c.member = from.hello.Member
 		group := streamGroup{Process{from.hello.Member, from.hello.Incarnation}, kind}
@@ -289,9 +303,10 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 			return false
 		}
 	}
+
 	switch kind {
 	case StreamRaft:
-		// The directory may have changed its cluster since the handshake.
+		// We may have switched clusters since the handshake.
 		if p.Node.Admit(from.hello.membership(), nil) != nil {
 			return false
 		}
@@ -301,7 +316,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 		case <-p.ctx.Done():
 		}
 	case StreamLiveness:
-		_, _ = io.Copy(io.Discard, c) // until either side closes
+		_, _ = io.Copy(io.Discard, c) // block until either side closes
 	case StreamTerm, StreamIndex:
 		p.serveReadIndex(c, from.hello.Member, p.Handlers().ReadIndex[kind])
 	case StreamForward:
@@ -309,20 +324,21 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	case streamRPC:
 		next, err := p.serveRPCs(c, from)
 		if err == nil && next != kind && p.mayOpen(next, from.sender) == nil {
-			return p.serve(c, next, from) // a spare connection becomes a stream of another kind
+			return p.serve(c, next, from) // the caller is repurposing a spare connection
 		}
 	}
 	return false
 }
 
-// LastLocation returns where a member was reached last, or the zero Location if it never was.
+// LastLocation returns where member was last reached, or the zero value if it has never been
+// reached.
 func (p *Port) LastLocation(member string) Location {
 	stored, _ := p.locations.Load(member)
 	location, _ := stored.(Location)
 	return location
 }
 
-// Accept returns the next connection for raft. It implements net.Listener.
+// Accept implements net.Listener. It returns the next inbound raft connection.
 func (p *Port) Accept() (net.Conn, error) {
 	select {
 	case c := <-p.streams:
@@ -332,11 +348,12 @@ func (p *Port) Accept() (net.Conn, error) {
 	}
 }
 
-// Addr is the address that the port listens on. It implements net.Listener.
+// Addr implements net.Listener.
 func (p *Port) Addr() net.Addr { return p.ln.Addr() }
 
-// Close closes the port, and waits for its goroutines. raft's transport calls it after raft has
-// shut down, and closes the connections that raft has taken over itself.
+// Close closes the port and waits for its goroutines to exit. It is called by raft's transport
+// after raft has shut down. The transport is responsible for closing any connections that were
+// handed to raft.
 func (p *Port) Close() error {
 	p.mu.Lock()
 	p.end()
@@ -351,55 +368,60 @@ func (p *Port) Close() error {
 		}
 	}
 	p.mu.Unlock()
+
 	p.ln.Close()
 	p.wg.Wait()
 	return nil
 }
 
-// Process identifies a process of a member. After a restart, the member has another Incarnation.
+// Process identifies one run of a member. Its Incarnation changes with every restart.
 type Process struct {
-	Member      string // member id
+	Member      string // member ID
 	Incarnation string // see Config.Incarnation
 }
 
-// streamGroup identifies the connections of one kind that one process of a peer has opened.
+// streamGroup groups inbound connections by peer process and stream kind.
 type streamGroup struct {
 	process Process
 	kind    byte
 }
 
-// maxStreams limits the connections of one kind from one process of a peer. So a faulty member cannot
-// use up this node's file descriptors. A correct member has at most 8 spare connections, and 3 in
+// maxStreams limits the number of connections in a streamGroup, so that a faulty member cannot
+// exhaust our file descriptors. A well-behaved member has at most 8 spare connections, plus 3 in
 // raft's pool.
 const maxStreams = 32
 
-// register records what a connection is used for, until it is closed. It returns an error if the
-// peer has too many such connections, or if the port is closed.
+// register assigns c to group until c is closed. It fails if the group is full or the port is
+// closed.
 func (p *Port) register(c *inbound, group streamGroup) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	same := 0
 	for _, other := range p.open {
 		if other == group {
 			same++
 		}
 	}
+
 	switch {
 	case p.ctx.Err() != nil:
 		return net.ErrClosed
 	case group.kind != 0 && same >= maxStreams:
-		return fmt.Errorf("member %s has reached the limit of %d open connections of kind %q", group.process.Member, maxStreams, group.kind)
+		return fmt.Errorf("member %s has reached the limit of %d open connections of kind %q",
+			group.process.Member, maxStreams, group.kind)
 	}
 	p.open[c] = group
 	return nil
 }
 
-// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If
-// peer.Incarnation is empty, any incarnation of the member counts, and if peer.Member is empty, any
-// peer. Whatever raft received over earlier connections is in the log.
+// HasRaftStreamsFrom reports whether peer has an open raft connection to this node. An empty Member
+// or Incarnation acts as a wildcard. Anything that raft received on connections that have since
+// closed is already in the log.
 func (p *Port) HasRaftStreamsOf(peer Process) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, group := range p.open {
 		isSameMember := peer.Member == "" || peer.Member == group.process.Member
 		isSameIncarnation := peer.Incarnation == "" || peer.Incarnation == group.process.Incarnation

@@ -22,13 +22,14 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// openPort opens a Raft port with a fakeNode. The functions change its settings.
+// openPort starts a Port backed by a fakeNode, applying opts to the default test configuration.
 func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Port {
 	t.Helper()
 	known, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), incarnation)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	node := &fakeNode{id: id, incarnation: incarnation, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}
 	node.raftStarted = make(chan struct{})
 	cfg := Config{
@@ -39,6 +40,7 @@ func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Por
 	for _, f := range other {
 		f(&cfg)
 	}
+
 	p, err := Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -48,19 +50,19 @@ func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Por
 	return p
 }
 
-// fakeNode implements Node. Its name is also its member id.
+// fakeNode implements Node. It uses its member ID as its name.
 type fakeNode struct {
 	id          string
 	incarnation string
-	lineage     []datadir.Predecessor // of its cluster; nil for a new node
-	at          map[string][]string   // addresses by member id
-	removed     sync.Map              // has the ids of removed members as keys
+	lineage     []datadir.Predecessor // nil until the node joins a cluster
+	at          map[string][]string   // keyed by member ID
+	removed     sync.Map              // set of removed member IDs
 
 	handlers    atomic.Pointer[Handlers]
 	raftStarted chan struct{}
 }
 
-// startRaft makes a port serve the requests that need raft.
+// startRaft installs h and tells the port that raft has started.
 func startRaft(p *Port, h *Handlers) {
 	node := p.Node.(*fakeNode)
 	node.handlers.Store(h)
@@ -103,20 +105,24 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 	return err
 }
 
-// A liveness connection names the acceptor's incarnation, carries no data, and ends with the port.
+// A liveness connection should report the acceptor's incarnation, carry no data, and close when the
+// port does.
 func TestLivenessStream(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "incarnation of a"), openPort(t, "b", "incarnation of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	if _, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), ", not member c") {
 		t.Errorf("connecting to another member: got %v, want an error that the peer is not member c", err)
 	}
+
 	c, err := b.connectTo(ctx, StreamLiveness, "a", a.Addr().String())
 	if err != nil || c.Reply.Incarnation != "incarnation of a" {
 		t.Fatalf("connectTo = %+v, %v, want a connection to the incarnation of a", c, err)
 	}
 	defer c.Close()
+
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -125,8 +131,8 @@ func TestLivenessStream(t *testing.T) {
 	}
 }
 
-// Connections for raft count from the handshake until raft closes them, for the member and
-// incarnation that opened them.
+// A raft connection should be attributed to the member and incarnation that opened it, from the
+// handshake until raft closes it.
 func TestStreamsAreCounted(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
@@ -134,6 +140,7 @@ func TestStreamsAreCounted(t *testing.T) {
 	a.OpenRaft()
 	b.OpenRaft()
 	b.Node.(*fakeNode).at = map[string][]string{"a": {a.Addr().String()}}
+
 	dialled, err := b.Dial("a", time.Minute)
 	if err != nil {
 		t.Fatal(err)
@@ -143,6 +150,7 @@ func TestStreamsAreCounted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	peer := Process{"b", "2"}
 	anyIncarnation := Process{Member: peer.Member}
 	if !a.HasRaftStreamsOf(peer) || !a.HasRaftStreamsOf(anyIncarnation) {
@@ -151,6 +159,7 @@ func TestStreamsAreCounted(t *testing.T) {
 	if a.HasRaftStreamsOf(Process{"b", "1"}) {
 		t.Error("the connection counts for another incarnation")
 	}
+
 	for range 2 {
 		if err := accepted.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			t.Fatalf("Close: got %v, want nil or net.ErrClosed", err)
@@ -161,8 +170,8 @@ func TestStreamsAreCounted(t *testing.T) {
 	}
 }
 
-// A member with the certificate of another member is refused, even if it has the cluster's key,
-// whichever side opens the connection. The log names both members.
+// A member that presents another member's certificate must be rejected in both directions, even if
+// it knows the cluster key. The logged warning should name both members.
 func TestCertificateOfAnotherMember(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -173,6 +182,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 	if _, err := certs.Issue(dir, time.Now(), false, hosts...); err != nil {
 		t.Fatal(err)
 	}
+
 	core, logs := observer.New(zap.WarnLevel)
 	open := func(id, certificate string) *Port {
 		return openPort(t, id, "i", func(c *Config) {
@@ -183,6 +193,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 			c.Certs, c.TLS, c.Log = store, certs.On, zap.New(core)
 		})
 	}
+
 	n1 := open("n1", "n1")
 	for _, claimed := range []string{"n2", "n3"} {
 		c, err := open(claimed, "n2").connectTo(t.Context(), StreamLiveness, "n1", n1.Addr().String())
@@ -193,19 +204,21 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 			t.Errorf("a member with the certificate of n2 claims to be %s: got %v, want success only as n2", claimed, err)
 		}
 	}
+
 	if _, err := n1.connectTo(t.Context(), StreamLiveness, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
 		t.Errorf("a connection to n3, which has the certificate of n2: got %v, want an error that names n3.node.dengine", err)
 	}
 	if _, err := n1.Discover(t.Context(), open("n3", "n2").Addr().String(), DiscoveryRequest{}, harness.Patience); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
 		t.Errorf("a discovery request at n3, which has the certificate of n2: got %v, want an error that names both nodes", err)
 	}
+
 	const warning = "the caller's certificate is for node n2, but the caller claims to be n3"
 	if warnings := fmt.Sprint(logs.All()); !strings.Contains(warnings, warning) {
-		t.Errorf("the log has %s, want: %s", warnings, warning)
+		t.Errorf("logged warnings = %s, want them to include %q", warnings, warning)
 	}
 }
 
-// Connecting to a peer that does not answer ends with the caller's context.
+// Cancelling the context should abort a connection attempt to an unresponsive peer.
 func TestConnectEndsWithItsContext(t *testing.T) {
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
@@ -214,7 +227,8 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	}
 	defer silent.Close()
 	p := openPort(t, "a", "1")
-	// With a deadline instead, the dialer's own timer could fire before the context's.
+
+	// Cancel explicitly. With a deadline, the dialer's own timer could fire before the context's.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	time.AfterFunc(20*time.Millisecond, cancel)
@@ -223,8 +237,8 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// A stranger gets the long time for only a few unfinished handshakes, and takes none from other
-// addresses.
+// Only a few pending handshakes per address should be given the longer timeout, and one address
+// must not use up another's allowance.
 func TestSlowHandshakesAreLimitedForEachAddress(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
@@ -233,14 +247,16 @@ func TestSlowHandshakesAreLimitedForEachAddress(t *testing.T) {
 	for range maxSlowHandshakes {
 		_, end = p.beginHandshake(stranger)
 	}
+
 	if step, _ := p.beginHandshake(stranger); step != p.Timeout {
-		t.Errorf("step beyond the limit = %v, want %v", step, p.Timeout)
+		t.Errorf("handshake timeout once over the limit = %v, want %v", step, p.Timeout)
 	}
 	if step, _ := p.beginHandshake(netip.MustParseAddr("192.0.2.2")); step != p.StallTimeout() {
-		t.Errorf("step for another address = %v, want %v", step, p.StallTimeout())
+		t.Errorf("handshake timeout for another address = %v, want %v", step, p.StallTimeout())
 	}
+
 	end()
 	if step, _ := p.beginHandshake(stranger); step != p.StallTimeout() {
-		t.Errorf("step after a handshake has ended = %v, want %v", step, p.StallTimeout())
+		t.Errorf("handshake timeout after a slot was freed = %v, want %v", step, p.StallTimeout())
 	}
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/dengine/dengine/node/internal/syncs"
 )
 
-// A ReadIndex request is short, and a node sends one for every few reads, so neither JSON nor
-// reflection encodes it. It is a number of eight bytes, big-endian. The response is a
-// ReadIndexResponse: a byte that is not 0 if it is OK, and then the numbers.
+// A node sends a ReadIndex request every few reads, so these small messages are encoded by hand
+// rather than with JSON or reflection. A request is just its number. A response is one byte that is
+// non-zero for OK, followed by Number, Term and Index. All integers are 8 bytes, big-endian.
 const (
 	requestBytes  = 8
 	responseBytes = 25
@@ -24,8 +24,8 @@ const (
 
 // ReadIndexResponse is the response to a ReadIndex request.
 type ReadIndexResponse struct {
-	OK          bool   // the peer could serve the request
-	Number      uint64 // the request's number
+	OK          bool   // whether the peer was able to serve the request
+	Number      uint64 // echoed from the request
 	Term, Index uint64 // Index is only set on StreamIndex
 }
 
@@ -45,8 +45,9 @@ func decodeResponse(b []byte) ReadIndexResponse {
 	return ReadIndexResponse{OK: b[0] != 0, Number: number(b[1:]), Term: number(b[9:]), Index: number(b[17:])}
 }
 
-// withCheapCalls wraps a plain TCP connection that only one goroutine uses from now on. An ordinary
-// system call wakes the runtime's monitor thread, which cost busy nodes a tenth of their CPU time.
+// withRawSyscalls wraps a plain TCP connection to make its system calls cheaper. Regular system
+// calls wake the runtime's monitor thread, which was costing busy nodes a tenth of their CPU time.
+// The connection must only be used by one goroutine from then on.
 func withCheapCalls(c net.Conn) net.Conn {
 	if _, isPlain := c.(*net.TCPConn); isPlain {
 		return sock.New(c)
@@ -54,8 +55,8 @@ func withCheapCalls(c net.Conn) net.Conn {
 	return c
 }
 
-// serveReadIndex responds to a member's ReadIndex requests on a connection until it closes, or carries
-// none for readIndexIdle.
+// serveReadIndex answers a member's ReadIndex requests until the connection closes or has been idle
+// for readIndexIdleTimeout.
 func (p *Port) serveReadIndex(c *inbound, member string, respond func(member string) ReadIndexResponse) {
 	c.Conn = withCheapCalls(c.Conn)
 	var in [requestBytes]byte
@@ -66,6 +67,7 @@ func (p *Port) serveReadIndex(c *inbound, member string, respond func(member str
 		if _, err := io.ReadFull(c, in[:]); err != nil {
 			return
 		}
+
 		resp := respond(member)
 		resp.Number = binary.BigEndian.Uint64(in[:])
 		if _, err := c.Write(resp.encode()); err != nil {
@@ -74,34 +76,34 @@ func (p *Port) serveReadIndex(c *inbound, member string, respond func(member str
 	}
 }
 
-// ReadIndexClient sends ReadIndex requests of one kind to the peers of this node, over one
-// connection to each. Only one request at a time waits for a peer's response. Of the requests that
-// are made in the meantime, only the newest is sent, since its response is valid for all of them.
+// ReadIndexClient sends one kind of ReadIndex request, using one connection per peer. Each peer has
+// at most one request in flight. Requests made in the meantime are coalesced: only the newest is
+// sent, since its response is valid for all of them.
 type ReadIndexClient struct {
 	port       *Port
 	tasks      *syncs.WaitGroup
-	timeout    time.Duration // for a connection
-	kind       byte          // StreamTerm or StreamIndex
+	timeout    time.Duration
+	kind       byte // StreamTerm or StreamIndex
 	onResponse func(peer string, resp ReadIndexResponse)
 
 	mu     sync.Mutex
-	links  map[string]*readIndexLink // by member id
+	links  map[string]*readIndexLink // keyed by member ID
 	closed bool
 }
 
-// readIndexLink sends the requests to one peer, in a goroutine of its own.
+// A readIndexLink holds the state of the goroutine that sends requests to one peer.
 type readIndexLink struct {
-	next     chan uint64           // has the number of the newest request that was not sent yet
-	inFlight atomic.Uint64         // number of the request that waits for its response; 0 if there is none
-	dialErr  atomic.Pointer[error] // result of the last attempt to connect; nil before the first one
-	end      context.CancelFunc    // stops the goroutine, and closes the connection
-	conn     *Outbound             // nil if there is no connection
-	// stopAfterFunc undoes the registration that closes conn when the goroutine exits.
+	next     chan uint64           // newest request number waiting to be sent
+	inFlight atomic.Uint64         // request number awaiting a response, or zero
+	dialErr  atomic.Pointer[error] // result of the last dial; nil before the first
+	end      context.CancelFunc    // stops the goroutine and closes the connection
+	conn     *Outbound             // nil while disconnected
+	// stopAfterFunc unregisters the context.AfterFunc callback that closes conn.
 	stopAfterFunc func() bool
 }
 
-// NewReadIndexClient returns a ReadIndexClient for one kind of connection, StreamTerm or
-// StreamIndex. timeout limits the wait for a connection. onResponse is called for each response.
+// NewReadIndexClient returns a client for the given stream kind, which must be StreamTerm or
+// StreamIndex. It waits up to dialTimeout for a connection and calls onResponse for each response.
 func NewReadIndexClient(port *Port, tasks *syncs.WaitGroup, timeout time.Duration, kind byte, onResponse func(peer string, resp ReadIndexResponse)) *ReadIndexClient {
 	return &ReadIndexClient{
 		port:       port,
@@ -113,15 +115,16 @@ func NewReadIndexClient(port *Port, tasks *syncs.WaitGroup, timeout time.Duratio
 	}
 }
 
-// Send sends a request to a peer without waiting for the response. The numbers for a peer are not 0
-// and never decrease. A request may get lost. The caller can then send it again under the same
-// number.
+// Send sends a request to peer without waiting for the response. Request numbers must be non-zero
+// and must never decrease for a given peer. If a request is lost, the caller can resend it with the
+// same number.
 func (p *ReadIndexClient) Send(peer string, number uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return
 	}
+
 	link := p.links[peer]
 	if link == nil {
 		ctx, end := context.WithCancel(context.Background())
@@ -129,17 +132,18 @@ func (p *ReadIndexClient) Send(peer string, number uint64) {
 		p.links[peer] = link
 		p.tasks.Go(func() { p.run(ctx, peer, link) })
 	}
+
 	if link.inFlight.Load() == number {
 		return
 	}
 	select {
-	case <-link.next: // the new request replaces this one
+	case <-link.next: // superseded by the new request
 	default:
 	}
 	link.next <- number
 }
 
-// run sends the requests to a peer until ctx is done.
+// run sends requests to peer until ctx is done.
 func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexLink) {
 	for {
 		select {
@@ -147,10 +151,11 @@ func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexL
 			link.inFlight.Store(number)
 			isReused := link.conn != nil
 			resp, err := p.exchange(ctx, peer, link, number)
-			if err != nil && isReused { // the peer may have restarted, or closed the idle connection
+			if err != nil && isReused { // the peer may have restarted or closed the idle connection
 				resp, err = p.exchange(ctx, peer, link, number)
 			}
 			link.inFlight.Store(0)
+
 			if err == nil {
 				p.onResponse(peer, resp)
 			}
@@ -160,7 +165,7 @@ func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexL
 	}
 }
 
-// exchange sends a request and returns the response. It opens a connection if there is none.
+// exchange sends a request and waits for the response, connecting first if necessary.
 func (p *ReadIndexClient) exchange(ctx context.Context, peer string, link *readIndexLink, number uint64) (resp ReadIndexResponse, err error) {
 	if link.conn == nil {
 		dialing, cancel := context.WithTimeout(ctx, p.timeout)
@@ -174,6 +179,7 @@ func (p *ReadIndexClient) exchange(ctx context.Context, peer string, link *readI
 		link.conn = conn
 		link.stopAfterFunc = context.AfterFunc(ctx, func() { conn.Close() })
 	}
+
 	link.conn.BeginWait()
 	defer link.conn.EndWait()
 	_, err = link.conn.Write(binary.BigEndian.AppendUint64(nil, number))
@@ -190,8 +196,8 @@ func (p *ReadIndexClient) exchange(ctx context.Context, peer string, link *readI
 	return resp, err
 }
 
-// DialError returns why the last attempt to connect to a peer failed, or nil if it succeeded or is
-// the first one.
+// DialError returns the error from the last attempt to connect to peer. It returns nil if that
+// attempt succeeded or none has finished yet.
 func (p *ReadIndexClient) DialError(peer string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -203,7 +209,7 @@ func (p *ReadIndexClient) DialError(peer string) error {
 	return nil
 }
 
-// Keep closes the connections to all peers except for these.
+// CloseAllExcept closes the connections to all but the given peers.
 func (p *ReadIndexClient) Keep(peers ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -6,38 +6,38 @@ import (
 	"net"
 )
 
-// Sender is what the sender of a message has proven, or a set of such senders. DESIGN.md lists the
-// proofs.
+// Sender classifies a message's sender by what it has proven. Values can be combined as a bit mask.
+// See DESIGN.md for the required proofs.
 type Sender uint8
 
-// The kinds of senders.
+// Sender classes.
 const (
-	// Stranger has proven nothing about this cluster. A node of another cluster is a stranger too,
-	// even with a certificate of the same CA.
+	// Stranger is a sender with no proven connection to this cluster. This includes nodes from
+	// other clusters, even if their certificates come from the same CA.
 	Stranger Sender = 1 << iota
-	// Applicant is a node that may join, and that responds at the address which it names.
+	// Applicant is a node that is allowed to join and is reachable at the address it gave.
 	Applicant
-	// Removed knows the cluster's key, but is not a member as far as this node can find out.
+	// Removed is a sender that knows the cluster key but, as far as we can tell, is not a member.
 	Removed
-	// Member knows the cluster's key, and is the process of a member, under that member's name.
+	// Member is a sender that knows the cluster key and has been verified as the member it claims
+	// to be, by both name and process.
 	Member
 )
 
-// The messages of a DiscoveryRequest whose field Join is set.
+// Message names for a DiscoveryRequest with Join set.
 const (
 	Join = "join"
-	Grow = "grow" // the name continues the pattern in the leader's settings, which also gives the address
+	Grow = "grow" // joining under a name that extends the leader's cluster pattern, which also determines the address
 )
 
-// rights lists all messages at the Raft port, and the senders that may send each. The port refuses
-// a message that is missing here. Streams are listed by their first byte, and RPCs by
-// RPC.Name.
+// permissions maps each message on the Raft port to the senders that are allowed to send it.
+// Unlisted messages are rejected. Streams are keyed by their kind and RPCs by RPC.Name.
 var rights = map[string]Sender{
 	string(StreamDiscovery): Stranger | Applicant | Removed | Member,
 	Join:                    Applicant | Member,
 	Grow:                    Applicant | Member,
 	string(streamRPC):       Removed | Member,
-	"progress":              Removed | Member, // a removed node learns of its removal in this way
+	"progress":              Removed | Member, // lets a node find out that it has been removed
 	"change":                Member,
 	"election":              Member,
 	"stops":                 Member,
@@ -49,10 +49,10 @@ var rights = map[string]Sender{
 	string(StreamForward):   Member,
 }
 
-// errNoRight means that the sender of a message may not send it.
+// errNotPermitted is returned when a sender is not allowed to send a message.
 var errNoRight = errors.New("the sender is not a member of the cluster")
 
-// Check returns an error unless the sender may send the message.
+// Check returns an error if s is not allowed to send message.
 func (s Sender) Check(message string) error {
 	allowed, isKnown := rights[message]
 	switch {
@@ -64,7 +64,7 @@ func (s Sender) Check(message string) error {
 	return nil
 }
 
-// Read implements net.Conn. It drops what a member sends after its removal, even before Recheck runs.
+// Read implements net.Conn. It discards data from a removed member even if Recheck has not run yet.
 func (c *inbound) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if c.member != "" && c.port.Node.Excludes(c.member) {
@@ -73,8 +73,8 @@ func (c *inbound) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Disconnect closes the connections that members have opened. Their next handshakes tell them of this
-// node's successor.
+// Disconnect closes all inbound connections, so that members learn about the cluster's successor
+// when they reconnect.
 func (p *Port) Disconnect() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -88,6 +88,7 @@ func (p *Port) Disconnect() {
 func (p *Port) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for c, group := range p.open {
 		if c.responding.Load() {
 			continue // serveRPCs checks the sender after responding
@@ -96,6 +97,7 @@ func (p *Port) Recheck() {
 			c.raw.Close()
 		}
 	}
+
 	for c := range p.dialled {
 		if p.Node.Excludes(c.member) {
 			c.raw.Close()

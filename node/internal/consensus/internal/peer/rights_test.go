@@ -12,14 +12,15 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// TestRightsAtTheRaftPort in package node tries the table of DESIGN.md, so no message may be
-// missing there.
+// Every message must appear in the table in DESIGN.md, because that table drives
+// TestRightsAtTheRaftPort.
 func TestEveryMessageIsDocumented(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for message := range rights {
 		if !strings.Contains(string(text), "\n| `"+message+"` |") {
 			t.Errorf("the table in DESIGN.md has no row for %q", message)
@@ -27,7 +28,7 @@ func TestEveryMessageIsDocumented(t *testing.T) {
 	}
 }
 
-// pair returns two ports that run raft, and know each other's addresses.
+// openPortPair returns two ports that are ready for raft and know each other's addresses.
 func pair(t *testing.T) (a, b *Port) {
 	a = openPort(t, "a", "1")
 	b = openPort(t, "b", "2")
@@ -42,11 +43,11 @@ func pair(t *testing.T) (a, b *Port) {
 
 func (f *fakeNode) remove(member string) { f.removed.Store(member, true) }
 
-// checkEnded checks that the other side closes a connection without a response.
+// wantClosed checks that c is closed without the peer sending anything.
 func checkEnded(t *testing.T, c net.Conn) {
 	t.Helper()
 	defer c.Close()
-	_ = c.SetReadDeadline(time.Now().Add(harness.Patience)) // fails if c is closed already
+	_ = c.SetReadDeadline(time.Now().Add(harness.Patience)) // fails if c is already closed
 	if n, err := io.Copy(io.Discard, c); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("read %d bytes with error %v, want the end of the connection", n, err)
 	}
@@ -55,15 +56,15 @@ func checkEnded(t *testing.T, c net.Conn) {
 func TestRemovalEndsConnections(t *testing.T) {
 	t.Parallel()
 	for name, remove := range map[string]func(a, b *Port, c net.Conn){
-		"at the acceptor": func(a, _ *Port, _ net.Conn) {
+		"closed by the acceptor": func(a, _ *Port, _ net.Conn) {
 			a.Node.(*fakeNode).remove("b")
 			a.Recheck()
 		},
-		"at the caller": func(_, b *Port, _ net.Conn) {
+		"closed by the caller": func(_, b *Port, _ net.Conn) {
 			b.Node.(*fakeNode).remove("a")
 			b.Recheck()
 		},
-		"at the next message": func(a, _ *Port, c net.Conn) {
+		"closed on the next message": func(a, _ *Port, c net.Conn) {
 			a.Node.(*fakeNode).remove("b")
 			_, _ = c.Write(make([]byte, requestBytes))
 		},
@@ -81,42 +82,48 @@ func TestRemovalEndsConnections(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			remove(a, b, c)
 			checkEnded(t, c)
 		})
 	}
 }
 
-// A removed node may open a connection for requests, but cannot turn it into a stream of another
-// kind.
+// A removed node is allowed to open an RPC connection, but must not be able to switch it to another
+// stream kind.
 func TestSpareConnectionGivesNoRights(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
 	a.Node.(*fakeNode).remove("b")
 	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
-		t.Fatal("no spare connection")
+		t.Fatal("Refill failed to open a spare connection")
 	}
+
 	c, err := b.Connect(t.Context(), StreamTerm, "a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, _ = c.Write(make([]byte, requestBytes)) // fails if the connection has ended already
+	_, _ = c.Write(make([]byte, requestBytes)) // fails if the connection is already closed
 	checkEnded(t, c)
 }
 
-// RPCs and raft need no new connection, and a request leaves its connection for the next one.
+// RPCs and raft should use spare connections instead of dialling, and each RPC should return its
+// connection to the pool.
 func TestSpareConnectionsAreUsed(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
 	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
-		t.Fatal("no spare connection")
+		t.Fatal("Refill failed to open a spare connection")
 	}
+
+	// Close the listener so that any new dial fails.
 	a.ln.Close()
 	for range 2 * wantedSpares {
 		if name, err := nameRPC.Call(t.Context(), b, "a", struct{}{}); name != "b" || err != nil {
 			t.Fatalf("response = %q with error %v, want b", name, err)
 		}
 	}
+
 	dialled, err := b.Dial("a", harness.Patience)
 	if err != nil {
 		t.Fatal(err)
@@ -127,7 +134,8 @@ func TestSpareConnectionsAreUsed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
+
 	if !a.HasRaftStreamsOf(Process{"b", "2"}) {
-		t.Error("the connection does not count as one for raft")
+		t.Error("HasRaftStreamsFrom = false after raft took over a spare connection, want true")
 	}
 }

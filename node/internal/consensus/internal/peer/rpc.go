@@ -11,27 +11,27 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 )
 
-// RPC is a kind of request between members, besides raft's own RPCs. Its request and its response
-// are JSON objects with one field each, whose values have the types Req and Resp.
+// RPC defines a type of request between members, other than raft's own. The request and response
+// are each sent as a JSON object with a single field, of type Req and Resp respectively.
 type RPC[Req, Resp any] struct {
-	Name          string // the request's field, and the key in Handlers.RPCs and in rights
+	Name          string // request field name; also the key in Handlers.RPCs and permissions
 	ResponseField string
 }
 
-// frame has the only field of a request or of a response.
+// An envelope is the single-field JSON object that wraps a request or response.
 type frame map[string]json.RawMessage
 
-// fieldError is the field of a response that has the text of an error.
+// errorField is the response field that carries an error message.
 const fieldError = "error"
 
-// errUnknownMessage means that this node does not know a kind of message, because it runs an older
-// version.
+// errUnknownMessage is returned for a message that this node does not recognise because it is
+// running an older version.
 var errUnknownMessage = errors.New("unknown message; the nodes are running different versions")
 
-// Handler responds to the requests of one RPC. from is the member that sent the request.
+// A Handler serves one type of RPC. from identifies the member that sent the request.
 type Handler func(from membership.Self, req json.RawMessage) (response any, err error)
 
-// HandledBy returns a Handler that calls handle for each request of this kind.
+// HandledBy returns a Handler that decodes requests for this RPC and passes them to handle.
 func (r RPC[Req, Resp]) HandledBy(handle func(from membership.Self, req Req) (Resp, error)) Handler {
 	return func(from membership.Self, data json.RawMessage) (any, error) {
 		var req Req
@@ -43,27 +43,31 @@ func (r RPC[Req, Resp]) HandledBy(handle func(from membership.Self, req Req) (Re
 	}
 }
 
-// Call sends a request to a member and returns the response. If the member's handler failed, the
-// error has the text of the handler's error. If ctx is done first, the connection waits for the
-// response in the background, and is then used again.
+// Call sends a request to the given member and returns the response. If the remote handler fails,
+// only the text of its error is preserved. If ctx is done first, the response is drained in the
+// background so that the connection can be reused.
 func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (Resp, error) {
 	return r.CallAfter(ctx, p, to, req, func() {})
 }
 
-// CallAfter is like Call, but calls beforeSend once it has a connection, just before it sends the request.
+// CallWithHook is like Call but runs beforeSend after obtaining a connection, just before sending
+// the request.
 func (r RPC[Req, Resp]) CallAfter(ctx context.Context, p *Port, to string, req Req, beforeSend func()) (result Resp, err error) {
 	c, err := p.awaitSpare(ctx, to)
 	if err != nil {
 		return result, err
 	}
+
 	beforeSend()
 	var response frame
 	done := make(chan error, 1)
-	go func() { // exits with the connection, which the port closes if it stalls
+	// This goroutine cannot leak, because the port closes stalled connections.
+	go func() {
 		var err error
 		response, err = c.call(map[string]Req{r.Name: req})
 		done <- err
 	}()
+
 	select {
 	case err = <-done:
 	case <-ctx.Done():
@@ -72,6 +76,7 @@ func (r RPC[Req, Resp]) CallAfter(ctx context.Context, p *Port, to string, req R
 	if err != nil {
 		return result, err
 	}
+
 	if failed := response[fieldError]; failed != nil {
 		var text string
 		if err := json.Unmarshal(failed, &text); err != nil {
@@ -83,10 +88,12 @@ func (r RPC[Req, Resp]) CallAfter(ctx context.Context, p *Port, to string, req R
 	return result, err
 }
 
-// call sends a request and returns the response. Afterwards, the connection is a spare one, or closed.
+// call sends a request and returns the response. It returns c to the pool on success and closes it
+// on failure.
 func (c *Outbound) call(request any) (response frame, err error) {
 	stop := context.AfterFunc(c.port.ctx, func() { c.Close() })
 	defer stop()
+
 	c.BeginWait()
 	err = WriteFrame(c, request)
 	if err == nil {
@@ -97,19 +104,19 @@ func (c *Outbound) call(request any) (response frame, err error) {
 		c.Close()
 		return nil, err
 	}
+
 	c.release()
 	return response, nil
 }
 
-// CallAll sends a request to several members concurrently, and calls handle with each response or error.
-// It returns when all members have responded, or their requests have failed, at the latest when ctx
-// is done. Calls of handle never overlap.
+// CallAll sends req to the given members concurrently and passes each response or error to handle.
+// It returns once every request has completed or failed, or when ctx is done. Calls to handle are
+// serialised.
 func (r RPC[Req, Resp]) CallAll(ctx context.Context, p *Port, to []string, req Req, handle func(member string, resp Resp, err error)) {
 	callAll(to, func(m string) (Resp, error) { return r.Call(ctx, p, m, req) }, handle)
 }
 
-// callAll runs call for all elements of to concurrently, and handle with each result. Calls of handle
-// never overlap.
+// callAll runs call for each target concurrently and passes the results to handle, one at a time.
 func callAll[Resp any](to []string, call func(string) (Resp, error), handle func(string, Resp, error)) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -124,8 +131,8 @@ func callAll[Resp any](to []string, call func(string) (Resp, error), handle func
 	wg.Wait()
 }
 
-// serveRPCs responds to the requests of a connection, until the caller sends the first byte of
-// another kind of stream in place of a frame. It returns that kind. The first byte of a frame is 0.
+// serveRPCs handles requests until the caller switches to another stream kind, and returns that
+// kind. Frames always start with a zero byte, so any other byte signals a switch.
 func (p *Port) serveRPCs(c *inbound, from caller) (next byte, err error) {
 	for {
 		first := make([]byte, 1)
@@ -144,7 +151,7 @@ func (p *Port) serveRPCs(c *inbound, from caller) (next byte, err error) {
 			return 0, err
 		}
 
-		if from.sender != Member { // the caller may be a member by the time of its next request
+		if from.sender != Member { // force a new handshake, since the caller may become a member
 			return 0, errNoRight
 		}
 		if p.Node.Excludes(c.member) { // removed during the request
@@ -153,7 +160,8 @@ func (p *Port) serveRPCs(c *inbound, from caller) (next byte, err error) {
 	}
 }
 
-// respond returns the response to a request, which has one field.
+// respond dispatches a request to its handler and returns the response. The request must have
+// exactly one field.
 func (h *Handlers) respond(from caller, request frame) (response any) {
 	err := errUnknownMessage
 	for kind, data := range request {
@@ -163,6 +171,7 @@ func (h *Handlers) respond(from caller, request frame) (response any) {
 			}
 		}
 	}
+
 	if err != nil {
 		return map[string]string{fieldError: err.Error()}
 	}

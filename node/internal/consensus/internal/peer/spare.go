@@ -13,52 +13,54 @@ import (
 	"go.uber.org/zap"
 )
 
-// A new connection costs four round trips, and a failover needs several connections between nodes
-// that had nothing to tell each other before. So each node keeps spare connections to every member.
-// A spare connection carries one RPC after the other, or becomes a stream of another kind.
+// Opening a connection takes four round trips, and a failover needs several connections between
+// nodes that were not talking to each other before. Each node therefore keeps a pool of spare
+// connections to every member. A spare can be used for one RPC at a time or converted to another
+// stream kind.
 //
-// Only one handshake at a time opens a spare connection to a member. All callers share it, and it
-// continues when they give up. Otherwise, nodes that lack CPU time would spend all of it on handshakes
-// that are never completed.
+// The pool runs only one handshake per member at a time. All callers share it, and it continues
+// even if they give up. Otherwise, a CPU-starved node would spend all its time on handshakes that
+// never finish.
 
 const (
-	// wantedSpares is enough for a new leader's heartbeats and appends, and for two RPCs or
-	// ReadIndex requests.
+	// targetSpares is the number of spare connections to keep per member. It covers a new leader's
+	// heartbeats and appends, plus two RPCs or ReadIndex requests.
 	wantedSpares = 4
 	refillPause  = 250 * time.Millisecond
 )
 
-// Outbound is a connection that this node has opened, after the handshake. The port knows of it
-// until it is closed.
+// Outbound is an authenticated connection opened by this node. The port tracks it until it is
+// closed.
 type Outbound struct {
 	net.Conn
-	Reply HelloReply // the last frame of the handshake
+	Reply HelloReply // the acceptor's handshake reply
 
-	raw      net.Conn // without TLS
+	raw      net.Conn // underlying connection, without TLS
 	port     *Port
 	member   string
 	remote   *remote
-	kind     byte       // Port.mu guards it
-	woken    chan error // receives why the goroutine of a spare connection has stopped reading
+	kind     byte       // guarded by Port.mu
+	woken    chan error // receives the result of the background read started by release
 	progress progress
 }
 
-// remote is what the connections to one member share. Port.mu guards it.
+// remote holds the state shared by all connections to one member. It is guarded by Port.mu.
 type remote struct {
 	silentTicks int           // see countSilence
 	isLearning  bool          // see learnIncarnations
-	opening     *opening      // nil if no handshake is worth waiting for
-	changed     chan struct{} // closed and replaced at each new spare connection, and each new process
+	opening     *opening      // nil unless there is a handshake worth waiting for
+	changed     chan struct{} // closed and replaced when a spare is added or the member restarts
 }
 
-// opening is a handshake that opens a spare connection.
+// A pendingDial is an in-flight attempt to open a spare connection.
 type opening struct {
 	addrs []string
-	done  chan struct{} // closed when err is set
+	done  chan struct{} // closed once err is set
 	err   error
 }
 
-// remoteOf returns the state of the connections to a member. The caller holds p.mu.
+// remoteFor returns the shared state for member, creating it if necessary. The caller must hold
+// p.mu.
 func (p *Port) remoteOf(member string) *remote {
 	r := p.remotes[member]
 	if r == nil {
@@ -68,7 +70,7 @@ func (p *Port) remoteOf(member string) *remote {
 	return r
 }
 
-// notify wakes the callers of awaitSpare. The caller holds Port.mu.
+// notify wakes any goroutines blocked in awaitSpare. The caller must hold Port.mu.
 func (r *remote) notify() {
 	close(r.changed)
 	r.changed = make(chan struct{})
@@ -82,7 +84,8 @@ func (c *Outbound) Close() error {
 	return c.raw.Close()
 }
 
-// release makes a connection for RPCs a spare one. A goroutine closes it if the peer does.
+// release returns an RPC connection to the pool and starts a background read to detect the peer
+// closing it.
 func (c *Outbound) release() {
 	p := c.port
 	p.mu.Lock()
@@ -92,6 +95,7 @@ func (c *Outbound) release() {
 		c.raw.Close()
 		return
 	}
+
 	p.dialled[c] = true
 	c.remote.notify()
 	p.wg.Go(func() {
@@ -103,7 +107,7 @@ func (c *Outbound) release() {
 	})
 }
 
-// spares returns the spare connections to a member. The caller holds p.mu.
+// spares returns the spare connections to member. The caller must hold p.mu.
 func (p *Port) spares(member string) (out []*Outbound) {
 	for c, isSpare := range p.dialled {
 		if isSpare && c.member == member {
@@ -113,7 +117,8 @@ func (p *Port) spares(member string) (out []*Outbound) {
 	return out
 }
 
-// takeSpare returns a spare connection to the present process of a member, or nil if there is none.
+// takeSpare removes a connection to member's current incarnation from the pool and returns it, or
+// returns nil if there is none.
 func (p *Port) takeSpare(member string) *Outbound {
 	for {
 		p.mu.Lock()
@@ -122,13 +127,14 @@ func (p *Port) takeSpare(member string) *Outbound {
 			p.mu.Unlock()
 			return nil
 		}
-		// Only a response on an old connection shows that the member is not silent: see countSilence.
+		// Prefer the oldest connection, since only responses on old connections count as a sign of
+		// life; see countSilence.
 		c := slices.MaxFunc(spares, func(a, b *Outbound) int { return a.progress.ageTicks - b.progress.ageTicks })
 		p.dialled[c] = false
 		p.mu.Unlock()
 
-		// A deadline in the past wakes the goroutine that release has started. Setting it fails
-		// only if c is closed, which also ends the read.
+		// Interrupt the background read by setting a deadline in the past. This only fails if c is
+		// closed, in which case the read returns anyway.
 		_ = c.SetReadDeadline(time.Unix(1, 0))
 		isOpen := errors.Is(<-c.woken, os.ErrDeadlineExceeded)
 		isSameProcess := c.Reply.Incarnation == p.LastLocation(member).Incarnation
@@ -139,13 +145,14 @@ func (p *Port) takeSpare(member string) *Outbound {
 	}
 }
 
-// awaitSpare returns a spare connection to a member. If there is none, it waits for the next one,
-// until ctx is done or a handshake fails.
+// awaitSpare takes a spare connection to member, waiting for one if necessary. It gives up if ctx
+// is done or a handshake fails.
 func (p *Port) awaitSpare(ctx context.Context, member string) (*Outbound, error) {
 	for {
 		p.mu.Lock()
 		changed := p.remoteOf(member).changed
 		p.mu.Unlock()
+
 		if c := p.takeSpare(member); c != nil {
 			return c, nil
 		}
@@ -155,7 +162,8 @@ func (p *Port) awaitSpare(ctx context.Context, member string) (*Outbound, error)
 	}
 }
 
-// await returns the result of the handshake, or nil as soon as changed is closed.
+// await waits for the dial to finish and returns its error. It returns nil early if changed is
+// closed.
 func (o *opening) await(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
@@ -167,23 +175,26 @@ func (o *opening) await(ctx context.Context, changed <-chan struct{}) error {
 	}
 }
 
-// openSpare returns the handshake that opens a spare connection to a member. It begins one if there
-// is none, or if the member has an address that the present one does not try.
+// openSpare starts opening a spare connection to member. If a dial is already in progress and
+// covers all of the member's addresses, it returns that dial instead.
 func (p *Port) openSpare(member string) *opening {
 	addrs := p.Node.AddressesOf(member)
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	r := p.remoteOf(member)
 	isNewAddress := func(addr string) bool { return !slices.Contains(r.opening.addrs, addr) }
 	if r.opening != nil && !slices.ContainsFunc(addrs, isNewAddress) {
 		return r.opening
 	}
+
 	o := &opening{addrs: addrs, done: make(chan struct{})}
 	if p.ctx.Err() != nil {
 		o.err = net.ErrClosed
 		close(o.done)
 		return o
 	}
+
 	r.opening = o
 	p.wg.Go(func() {
 		defer close(o.done)
@@ -192,6 +203,7 @@ func (p *Port) openSpare(member string) *opening {
 		if o.err == nil {
 			c.release()
 		}
+
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if r.opening == o {
@@ -201,14 +213,14 @@ func (p *Port) openSpare(member string) *opening {
 	return o
 }
 
-// noteLocation records where a member has responded. If it has a new process, this node stops
-// waiting for the old one: it closes the connections to it, and does not wait for a handshake that
-// began before.
+// recordLocation records where member was reached. If the member has restarted, we close our
+// connections to the old process and stop waiting for any handshake that started earlier.
 func (p *Port) noteLocation(member string, now Location) {
 	stored, _ := p.locations.Swap(member, now)
 	if before, isKnown := stored.(Location); !isKnown || before.Incarnation == now.Incarnation {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c := range p.dialled {
@@ -216,14 +228,15 @@ func (p *Port) noteLocation(member string, now Location) {
 			c.raw.Close()
 		}
 	}
+
 	r := p.remoteOf(member)
 	r.opening = nil
 	r.notify()
 }
 
-// testSpares sends an empty request over each spare connection to a member. Each is a spare one
-// again once the member has responded. If a firewall has forgotten the connections, each of them
-// would otherwise cost a caller a timeout.
+// probeSpares sends an empty request on every spare connection to member, returning each one to the
+// pool when it gets a response. Otherwise, if a firewall had dropped the connections, callers would
+// have to time out on each of them in turn.
 func (p *Port) testSpares(member string) {
 	var spares []*Outbound
 	for c := p.takeSpare(member); c != nil; c = p.takeSpare(member) {
@@ -234,12 +247,14 @@ func (p *Port) testSpares(member string) {
 	}
 }
 
-// KeepConnected keeps spare connections to all members open, until ctx is done. isUpToDate reports whether
-// this node has caught up with a leader, so that members returns the present members.
+// KeepConnected maintains spare connections to all members until ctx is done. upToDate must report
+// whether this node has caught up with a leader, in which case the list returned by members is
+// current.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpToDate func() bool) {
 	announce := sync.OnceFunc(func() {
 		p.Log.Info("all members have seen this incarnation", zap.Uint64("incarnation", p.self.Number))
 	})
+
 	hasForgotten := false
 	for {
 		mayForget := !hasForgotten && isUpToDate()
@@ -256,27 +271,30 @@ func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpT
 	}
 }
 
-// Refill opens the spare connections that are missing, and reports whether it succeeded. It waits
-// for at most timeout. The handshake also tells each member of this incarnation.
+// Refill tops up the spare connections to members and reports whether it succeeded within timeout.
+// The handshakes also announce our incarnation to each member.
 func (p *Port) Refill(ctx context.Context, members []string, timeout time.Duration) (isComplete bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	refill := func(member string) (none struct{}, err error) {
 		p.mu.Lock()
 		open := len(p.spares(member))
 		p.mu.Unlock()
+
 		missing := wantedSpares - open
 		if open == 0 {
-			missing = 1 // so a node that starts waits for only one handshake with each member
+			missing = 1 // so that startup only waits for one handshake per member
 		}
 		for ; missing > 0 && err == nil; missing-- {
 			err = p.openSpare(member).await(ctx, nil)
 		}
 		return none, err
 	}
+
 	isComplete = true
 	callAll(members, refill, func(_ string, _ struct{}, err error) {
-		if err != nil { // the member is down, or has refused this node, which greet has handled
+		if err != nil { // the member is down or rejected us; clientHandshake deals with rejections
 			isComplete = false
 		}
 	})

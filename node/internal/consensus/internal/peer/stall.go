@@ -7,51 +7,53 @@ import (
 	"time"
 )
 
-// Work that makes progress is not abandoned, because a second attempt would be no faster. So no
-// request to a member has a fixed deadline. A connection on which this node waits is closed only if
-// it has stalled:
+// Requests to members have no fixed deadline. As long as a request is making progress, there is no
+// point in abandoning it, since a retry would be no faster. A connection that we are waiting on is
+// only closed if it stalls, which means one of two things:
 //
-//   - The member has left this node waiting for Config.Timeout, and has been silent on all its
-//     connections for that time. Its process hangs, or the network is down.
-//   - Nothing has moved on it for StallTimeout, although the member responds elsewhere. Until then,
-//     the member's disk or processor may just be slow.
+//   - We have been waiting for Config.Timeout and have heard nothing from the member on any
+//     connection in that time. Either its process is hung or the network is down.
+//   - The connection has made no progress for StallTimeout, even though the member is responding on
+//     others. Until then, the member may just have a slow disk or CPU.
 //
-// Time is counted in ticks of this process, so a pause of this process stalls no connection.
+// Time is measured in ticks rather than by the clock, so pausing this process does not make
+// connections look stalled.
 
 const (
-	// stallTimeouts is the longer limit, as a multiple of Config.Timeout. A vote may wait for three
-	// fsyncs of two seconds, and a round trip.
+	// stallTimeoutFactor is the ratio of StallTimeout to Config.Timeout. It allows for a vote that
+	// needs three 2s fsyncs and a round trip.
 	stallTimeouts = 5
-	// ticksPerTimeout is how often the connections are checked in each Config.Timeout.
+	// ticksPerTimeout is the number of stall checks per Config.Timeout.
 	ticksPerTimeout = 8
-	// pieceBytes is the part of a long message that counts as progress when the kernel accepts it.
-	// A short message does not count, because the kernel accepts it even if the network is down.
+	// chunkBytes is the chunk size for writing large messages. Each chunk that the kernel accepts
+	// counts as progress. Small messages do not, since the kernel accepts them even when the
+	// network is down.
 	pieceBytes = 32 << 10
-	// maxBufferedPieces is how many pieces may still be on their way when a write has ended. The
-	// response may take a further second for each.
+	// maxBufferedChunks is the most chunks that we assume can still be in transit when a write
+	// returns. We wait an extra second for the response for each one.
 	maxBufferedPieces = 32
 )
 
-// StallTimeout returns how long a member that runs may take for one step: a part of a handshake, a
-// response, or a piece of a long message.
+// StallTimeout returns how long a live member is given to complete one step, such as part of a
+// handshake, a response or one chunk of a large message.
 func (p *Port) StallTimeout() time.Duration { return stallTimeouts * p.Timeout }
 
-// progress is what the check for stalls knows about a connection.
+// progress holds a connection's stall detection state.
 type progress struct {
-	waits     atomic.Int32 // see Outbound.BeginWait
-	hasMoved  atomic.Bool  // since the last tick
-	hasRead   atomic.Bool  // since the last tick
-	buffered  atomic.Int32 // pieces that were written since the last read
-	isStalled atomic.Bool  // a tick has found that the connection must be closed
+	waits     atomic.Int32 // number of active waits; see Outbound.BeginWait
+	hasMoved  atomic.Bool  // made progress since the last tick
+	hasRead   atomic.Bool  // received data since the last tick
+	buffered  atomic.Int32 // chunks written since the last read
+	isStalled atomic.Bool  // set by tick if the connection must be closed
 
-	idleTicks, ageTicks int // Port.mu guards them
+	idleTicks, ageTicks int // guarded by Port.mu
 }
 
-// BeginWait notes that the caller waits for the member, until it calls EndWait. The port closes the
-// connection if it stalls in that time. Several waits may overlap.
+// BeginWait marks the start of a wait for the member. Until the matching EndWait, the port will
+// close the connection if it stalls. Waits can overlap.
 func (c *Outbound) BeginWait() { c.progress.waits.Add(1) }
 
-// EndWait ends a wait.
+// EndWait ends a wait started by BeginWait.
 func (c *Outbound) EndWait() { c.progress.waits.Add(-1) }
 
 // Read implements net.Conn.
@@ -73,6 +75,7 @@ func (c *Outbound) Write(b []byte) (sent int, err error) {
 		n, err := c.Conn.Write(b)
 		return n, c.explain(err, wasStalled)
 	}
+
 	for piece := range slices.Chunk(b, pieceBytes) {
 		n, err := c.Conn.Write(piece)
 		sent += n
@@ -87,10 +90,12 @@ func (c *Outbound) Write(b []byte) (sent int, err error) {
 
 var errStalled = errors.New("connection stalled: the member is not responding")
 
-// explain returns errStalled if the connection has stalled during the read or write that failed with err.
+// translateError replaces err with errStalled if the connection stalled during the failed read or
+// write.
 //
-// The response may arrive between the tick and the closing, and raft then puts the connection into its
-// pool. Its next user has not waited for the member. It gets net.ErrClosed, and may try another connection.
+// A response can arrive after the stall is detected but before the connection is closed, in which
+// case raft returns the connection to its pool. The next user never waited for the member, so it
+// receives net.ErrClosed instead and can retry on another connection.
 func (c *Outbound) explain(err error, wasStalled bool) error {
 	if err != nil && !wasStalled && c.progress.isStalled.Load() {
 		return errStalled
@@ -98,34 +103,39 @@ func (c *Outbound) explain(err error, wasStalled bool) error {
 	return err
 }
 
-// closeStalled closes the connections that stall, until the port closes.
+// closeStalled periodically closes stalled connections until the port is closed.
 func (p *Port) closeStalled() {
 	ticker := time.NewTicker(p.Timeout / ticksPerTimeout)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ticker.C:
 		case <-p.ctx.Done():
 			return
 		}
+
 		doubted, stalled := p.tick()
-		for member := range doubted { // first, so that no user of a stalled connection takes a broken spare one
+		// Probe the spares first, so that callers whose connections we close below don't pick up a
+		// broken one.
+		for member := range doubted {
 			p.testSpares(member)
 		}
 		for _, c := range stalled {
-			c.raw.Close() // its user gets an error, and closes c
+			c.raw.Close() // the owner will see an error and call Close
 		}
 	}
 }
 
-// tick counts one tick for all connections. It returns the members whose spare connections may be
+// tick advances stall detection by one tick. It returns the members whose spare connections may be
 // broken, and the connections that have stalled.
 func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.countSilence()
+
 	doubted = make(map[string]bool)
-	silent := make(map[string]bool) // members that have left this node waiting for Config.Timeout
+	silent := make(map[string]bool) // members that have been unresponsive for Config.Timeout
 	for c := range p.dialled {
 		state := &c.progress
 		state.idleTicks++
@@ -139,9 +149,10 @@ func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 			silent[c.member] = true
 		}
 	}
+
 	for c := range p.dialled {
-		// The caller of an RPC stops waiting on its own, and may send another one. So that connection
-		// stays, and needs no new handshake if the network is back soon.
+		// RPC callers have their own timeouts and can retry, so leave their connections open. This
+		// saves a handshake if the network recovers quickly.
 		waitsForSilent := silent[c.member] && c.kind != streamRPC && c.progress.idleTicks > 0
 		if waitsForSilent || p.isOverdue(c) {
 			c.progress.isStalled.Store(true)
@@ -151,9 +162,9 @@ func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 	return doubted, stalled
 }
 
-// countSilence counts one tick of silence for each member that has not responded. A response counts
-// only on a connection that is older than the longest wait for that member. A firewall that has
-// forgotten the old connections lets new ones pass. The caller holds p.mu.
+// countSilence increments silentTicks for each member that has not responded. A response only
+// counts if its connection predates our longest wait for that member, because a firewall that has
+// dropped existing connections still allows new ones. The caller must hold p.mu.
 func (p *Port) countSilence() {
 	longestWait := make(map[*remote]int)
 	for c := range p.dialled {
@@ -161,9 +172,11 @@ func (p *Port) countSilence() {
 			longestWait[c.remote] = max(longestWait[c.remote], c.progress.idleTicks)
 		}
 	}
+
 	for _, r := range p.remotes {
 		r.silentTicks++
 	}
+
 	for c := range p.dialled {
 		c.progress.ageTicks++
 		if c.progress.hasRead.Swap(false) && c.progress.ageTicks > longestWait[c.remote] {
@@ -172,17 +185,17 @@ func (p *Port) countSilence() {
 	}
 }
 
-// isOverdue reports whether nothing has moved on a connection for the longer limit. The caller holds
-// p.mu.
+// isOverdue reports whether c has made no progress for StallTimeout, plus an allowance for buffered
+// chunks. The caller must hold p.mu.
 func (p *Port) isOverdue(c *Outbound) bool {
 	idle := time.Duration(c.progress.idleTicks) * p.Timeout / ticksPerTimeout
 	draining := time.Duration(min(c.progress.buffered.Load(), maxBufferedPieces)) * time.Second
 	return idle >= p.StallTimeout()+draining
 }
 
-// raftConn is a connection that raft has opened. raft reads only when it expects a response, so each
-// read and each write is a wait. raft's transport has no timeout of its own, which would give an
-// append of any size the same time.
+// raftConn is an outbound connection used by raft. Since raft only reads when it expects a
+// response, every read and write counts as a wait. We don't use the raft transport's own timeout,
+// because it does not scale with the size of an append.
 type raftConn struct{ *Outbound }
 
 // Read implements net.Conn.

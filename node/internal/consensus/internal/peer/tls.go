@@ -8,8 +8,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// encrypt performs the TLS handshake of an accepted connection. It returns the names of the nodes in
-// the caller's certificate, or nil if the connection is plain. No other program may use this port.
+// acceptTLS performs the TLS handshake on an inbound connection. It returns the node names from the
+// caller's certificate, or nil for a plaintext connection. Only node certificates are accepted on
+// this port.
 func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	if c.Conn, err = certs.Accept(c.raw, p.Certs.Server(), p.TLS); err != nil {
 		return nil, err
@@ -18,6 +19,7 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	if !ok {
 		return nil, nil
 	}
+
 	state := t.ConnectionState()
 	kind, caller := certs.Identify(&state)
 	if kind != certs.Node {
@@ -26,11 +28,12 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	return caller, nil
 }
 
-// errTLSOff closes a connection on which the caller starts a TLS handshake, although this node has no TLS.
+// errTLSOff is returned if a caller starts a TLS handshake but TLS is disabled on this node.
 var errTLSOff = errors.New("the caller uses TLS, but TLS is off on this node")
 
-// warnOfTLSMismatch logs err if this node has refused the TLS setup of the other side, which itself sees
-// little more than a closed connection. Other errors are ignored, because nodes restart and ports get probed.
+// logTLSMismatch logs a warning if err means that we rejected the peer's TLS configuration, since
+// the peer sees little more than a closed connection. Other errors are ignored, as restarts and
+// port scans are routine.
 func (p *Port) warnOfTLSMismatch(remote string, err error) {
 	isWrongMode := errors.Is(err, certs.ErrPlain) || errors.Is(err, errTLSOff)
 	switch {
