@@ -15,9 +15,11 @@ var ErrDamaged = errors.New("a data file is damaged")
 
 // DataLossAdvice tells the operator how to recover from an unusable data directory. It covers all
 // cluster sizes, because a node with a damaged directory may not know the membership.
-const AdviceAfterLoss = "If the other members have a leader, move the directory aside and start the node with an empty one; the leader will send it the data. " +
+const AdviceAfterLoss = "If the other members have a leader, move the directory aside and start the node with an empty one; " +
+	"the leader will send it the data. " +
 	"In a single-node cluster, or without a majority, an empty node cannot fetch the data, so " +
-	`run "dengine-node recover" on the member with the newest data. If that fails, run "dengine-node restore" with a backup and a different directory`
+	`run "dengine-node recover" on the member with the newest data. ` +
+	`If that fails, run "dengine-node restore" with a backup and a different directory`
 
 // Damaged wraps cause in an error that identifies the damaged file and suggests a fix. If cause
 // already wraps ErrDamaged, it is returned unchanged.

@@ -29,10 +29,11 @@ func ReadJSON(dir, path string, v any) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if err == nil {
-		err = decodeChecksummed(b, v)
-	}
 	if err != nil {
+		return Unreadable(dir, path, err)
+	}
+
+	if err := decodeChecksummed(b, v); err != nil {
 		return Unreadable(dir, path, err)
 	}
 	return nil
