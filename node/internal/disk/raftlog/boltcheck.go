@@ -79,11 +79,14 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 	// Out-of-range lengths and offsets show up as panics.
 	err = datadir.RecoverPanic(func() error {
 		found, err := p.check()
-		isUnfinished := isNew && len(found) == 0
-		if err == nil && !isUnfinished && !slices.Equal(found, buckets) {
-			err = fmt.Errorf("the file contains buckets %q, expected %q", found, buckets)
+		if err != nil {
+			return err
 		}
-		return err
+		isUnfinished := isNew && len(found) == 0
+		if !isUnfinished && !slices.Equal(found, buckets) {
+			return fmt.Errorf("the file contains buckets %q, expected %q", found, buckets)
+		}
+		return nil
 	})
 
 	err = errors.Join(err, unix.Munmap(p.file))
@@ -156,13 +159,16 @@ func (p *boltPages) bucket(e boltElement) error {
 // readMeta decodes and verifies the meta page at offset.
 func (p *boltPages) meta(offset uint64) (m boltMeta, err error) {
 	b := p.file[offset+boltHeaderBytes:]
-	_, err = binary.Decode(b, binary.LittleEndian, &m)
+	if _, err := binary.Decode(b, binary.LittleEndian, &m); err != nil {
+		return m, err
+	}
+
 	sum := fnv.New64a()
 	sum.Write(b[:boltMetaSummed])
-	if err == nil && (m.Magic != boltMagic || m.Version != boltVersion || m.Checksum != sum.Sum64()) {
-		err = fmt.Errorf("meta page at byte %d: %w", offset, errChecksum)
+	if m.Magic != boltMagic || m.Version != boltVersion || m.Checksum != sum.Sum64() {
+		return m, fmt.Errorf("meta page at byte %d: %w", offset, errChecksum)
 	}
-	return m, err
+	return m, nil
 }
 
 // A boltPage is a page together with its overflow pages.

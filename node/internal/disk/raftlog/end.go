@@ -69,12 +69,14 @@ func openInPlace(path string, joined bool, initial []byte, decode func([]byte) e
 		b = initial
 		err = disk.Replace(path, initial)
 	}
-	if err == nil {
-		err = decode(b)
+	if err != nil {
+		return nil, datadir.Unreadable(filepath.Dir(path), path, err)
 	}
-	if err == nil {
-		f, err = os.OpenFile(path, os.O_RDWR, 0)
+	if err := decode(b); err != nil {
+		return nil, datadir.Unreadable(filepath.Dir(path), path, err)
 	}
+
+	f, err = os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, datadir.Unreadable(filepath.Dir(path), path, err)
 	}

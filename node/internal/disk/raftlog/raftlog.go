@@ -79,8 +79,8 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	identity := dir.Identity()
 	kind, known := backends[identity.LogStore]
 	if !known {
-		return nil, fmt.Errorf("data directory %s uses log store %q, which this version does not support; use the version that wrote the directory",
-			dir.Path, identity.LogStore)
+		return nil, fmt.Errorf("data directory %s uses log store %q, which this version does not support; "+
+			"use the version that wrote the directory", dir.Path, identity.LogStore)
 	}
 
 	path := dir.File(kind.file)
