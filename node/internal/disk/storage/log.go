@@ -142,19 +142,10 @@ func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{l
 // StoreLogs implements raft.LogStore. It waits for the entries to reach the disk, unless
 // canWriteBehind allows the leader to replicate them first.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
-	err := s.checkGap(logs)
-	if err != nil {
+	if err := s.checkGap(logs); err != nil {
 		return err
 	}
-	if losesWrites() || mayWriteBehind(s.raft(), logs) {
-		err = s.behind.add(logs, s.append)
-	} else {
-		err = s.behind.flush() // queued entries must reach the disk first
-		if err == nil {
-			err = s.append(logs)
-		}
-	}
-	if err != nil {
+	if err := s.queueOrAppend(logs); err != nil {
 		return err
 	}
 
@@ -164,6 +155,19 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 		s.track(l)
 	}
 	return nil
+}
+
+// queueOrAppend writes logs in the background if that is allowed, and synchronously otherwise.
+func (s *Store) queueOrAppend(logs []*raft.Log) error {
+	if losesWrites() || mayWriteBehind(s.raft(), logs) {
+		return s.behind.add(logs, s.append)
+	}
+
+	// Entries that are already queued must reach the disk first.
+	if err := s.behind.flush(); err != nil {
+		return err
+	}
+	return s.append(logs)
 }
 
 // track updates the cache and the log size for a newly appended entry.
@@ -311,11 +315,11 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 
 	s.Disk.BeginTerm()
 	return s.write("write the term", func() error {
-		err := s.logDisk.SetUint64(key, val)
-		if err == nil {
-			s.writtenTerm.Store(val)
+		if err := s.logDisk.SetUint64(key, val); err != nil {
+			return err
 		}
-		return err
+		s.writtenTerm.Store(val)
+		return nil
 	})
 }
 

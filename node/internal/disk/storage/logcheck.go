@@ -42,14 +42,18 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 			s.giveUpEntry(index, err)
 			continue
 		}
-		if err == nil && index == endIndex && endTerm != 0 && l.Term != endTerm {
-			err = fmt.Errorf("it has term %d, but the last entry was written with term %d", l.Term, endTerm)
-		}
-		if err == nil && l.Type == raft.LogConfiguration {
-			err = CheckMembers(l.Data)
-		}
 		if err != nil {
 			return s.files.Damaged(index, err)
+		}
+
+		if index == endIndex && endTerm != 0 && l.Term != endTerm {
+			err := fmt.Errorf("it has term %d, but the last entry was written with term %d", l.Term, endTerm)
+			return s.files.Damaged(index, err)
+		}
+		if l.Type == raft.LogConfiguration {
+			if err := CheckMembers(l.Data); err != nil {
+				return s.files.Damaged(index, err)
+			}
 		}
 
 		visit(l)

@@ -51,8 +51,8 @@ func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 	if s.damage.snapshot.Swap(id) != id {
 		s.checkForSnapshot()
 	}
-	return fmt.Errorf("%w: %s: %w; writing a new snapshot from memory. Do not restart the node until it is complete, and check the disk",
-		datadir.ErrDamaged, file, cause)
+	return fmt.Errorf("%w: %s: %w; writing a new snapshot from memory. "+
+		"Do not restart the node until it is complete, and check the disk", datadir.ErrDamaged, file, cause)
 }
 
 // markEntryDamaged records damage to an entry that is already reflected in the state or the

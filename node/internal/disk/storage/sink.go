@@ -19,19 +19,24 @@ func (s *Snapshots) Create(
 	version raft.SnapshotVersion, index, term uint64,
 	members raft.Configuration, membersIndex uint64, trans raft.Transport,
 ) (raft.SnapshotSink, error) {
-	files, err := s.files.Create(version, index, term, members, membersIndex, trans)
-	if err == nil { // raft creates its files with mode 0666, without the bits of the umask
-		dir := filepath.Join(s.path, files.ID()+partialSuffix)
-		err = errors.Join(
-			os.Chmod(filepath.Join(dir, snapshotState), 0o600),
-			os.Chmod(filepath.Join(dir, snapshotMeta), 0o600),
-			durable.SyncDir(dir)) // raft syncs both files, but not their names
-		if err != nil {
-			_ = files.Cancel() // removePartial removes what is left
-		}
+	cleanUp := func(err error) error {
+		return errors.Join(s.explain(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
 	}
+	files, err := s.files.Create(version, index, term, members, membersIndex, trans)
 	if err != nil {
-		return nil, errors.Join(s.explain(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
+		return nil, cleanUp(err)
+	}
+
+	// raft creates the files with mode 0666 (before umask), and syncs their contents but not their
+	// directory entries.
+	dir := filepath.Join(s.path, files.ID()+partialSuffix)
+	err = errors.Join(
+		os.Chmod(filepath.Join(dir, snapshotState), 0o600),
+		os.Chmod(filepath.Join(dir, snapshotMeta), 0o600),
+		durable.SyncDir(dir))
+	if err != nil {
+		_ = files.Cancel() // cleanUp removes anything left behind
+		return nil, cleanUp(err)
 	}
 
 	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, term: term, began: time.Now()}
@@ -93,19 +98,23 @@ type snapshotSink struct {
 
 // WriteSnapshot writes state to sink and closes it, or cancels the sink if the write fails. If the
 // sink came from Snapshots.Create, writes are paced to avoid delaying the log; see disk.Paced.
-func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
+func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) error {
+	abort := func(err error) error {
+		return fmt.Errorf("write snapshot %s: %w", sink.ID(), errors.Join(err, sink.Cancel()))
+	}
+
 	var w io.Writer = sink
 	finish := sink.Close
 	if s, ok := sink.(*snapshotSink); ok {
-		err = s.snapshots.checkRoom(state)
+		if err := s.snapshots.checkRoom(state); err != nil {
+			return abort(err)
+		}
 		w = disk.Paced(s, s.flush, s.pause)
 		finish = s.closePaced
 	}
-	if err == nil {
-		_, err = state.WriteTo(w)
-	}
-	if err != nil {
-		return fmt.Errorf("write snapshot %s: %w", sink.ID(), errors.Join(err, sink.Cancel()))
+
+	if _, err := state.WriteTo(w); err != nil {
+		return abort(err)
 	}
 	if err := finish(); err != nil {
 		return fmt.Errorf("finish snapshot %s: %w", sink.ID(), err)
@@ -222,17 +231,19 @@ func (s *snapshotSink) Cancel() error {
 }
 
 // flush blocks until everything written so far has been sent to the disk.
-func (s *snapshotSink) flush() (err error) {
+func (s *snapshotSink) flush() error {
 	if s.state == nil {
-		s.state, err = os.Open(filepath.Join(s.snapshots.path, s.ID()+partialSuffix, snapshotState))
+		f, err := os.Open(filepath.Join(s.snapshots.path, s.ID()+partialSuffix, snapshotState))
+		if err != nil {
+			return s.snapshots.explain(err)
+		}
+		s.state = f
 	}
-	if err == nil {
-		err = disk.WriteOut(s.state)
+
+	if err := disk.WriteOut(s.state); err != nil {
+		return s.snapshots.explain(err)
 	}
-	if err != nil {
-		err = s.snapshots.explain(err)
-	}
-	return err
+	return nil
 }
 
 // pause sleeps for d unless the snapshot is urgent, meaning that the log is growing too fast or

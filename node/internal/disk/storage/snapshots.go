@@ -82,21 +82,10 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	s.newest.Store(new(snapshotInfo))
 	s.ctx, s.Abandon = context.WithCancel(context.Background())
 
-	err := s.removePartial("*")
-	if err != nil {
+	if err := s.removePartial("*"); err != nil {
 		return nil, err
 	}
-
-	// A node that was killed may have left the name of the newest snapshot unsynced. The log must not
-	// be compacted up to a snapshot that a power failure can take away.
-	err = durable.SyncDir(s.path)
-	if errors.Is(err, os.ErrNotExist) {
-		err = durable.MkdirAll(s.path, 0o700)
-	}
-	if err == nil {
-		s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, math.MaxInt, store.cfg.Logger) // see removeAllBut
-	}
-	if err != nil {
+	if err := s.openFileStore(); err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
 	}
 
@@ -106,6 +95,23 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 		s.newest.Store(&snapshotInfo{meta.ID, meta.Index, meta.Term, uint64(meta.Size)})
 	}
 	return s, err
+}
+
+// openFileStore syncs or creates the snapshot directory and sets s.files.
+func (s *Snapshots) openFileStore() error {
+	// If the node was killed, the latest snapshot's directory entry may not have been synced. We must
+	// not compact the log up to a snapshot that could still be lost in a power failure.
+	err := durable.SyncDir(s.path)
+	if errors.Is(err, os.ErrNotExist) {
+		err = durable.MkdirAll(s.path, 0o700)
+	}
+	if err != nil {
+		return err
+	}
+
+	// Tell raft to retain every snapshot, since we delete old ones ourselves; see removeAllExcept.
+	s.files, err = raft.NewFileSnapshotStoreWithLogger(s.store.cfg.Dir.Path, math.MaxInt, s.store.cfg.Logger)
+	return err
 }
 
 // parseSnapshotID splits a snapshot ID into its term, index and creation time. It returns nil if id
@@ -152,17 +158,19 @@ func (s *Snapshots) removeAllBut(newest string) error {
 // readMeta reads a snapshot's metadata and checks that it is consistent with id.
 func (s *Snapshots) readMeta(id string) (*raft.SnapshotMeta, error) {
 	path := filepath.Join(s.path, id, snapshotMeta)
-	var meta raft.SnapshotMeta
 	b, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(b, &meta)
-	}
-	matchesID := meta.ID == id && strings.HasPrefix(id, fmt.Sprintf("%d-%d-", meta.Term, meta.Index))
-	if err == nil && (!matchesID || meta.Version != raft.SnapshotVersionMax) {
-		err = fmt.Errorf("the metadata belongs to another snapshot: %s at entry %d of term %d, version %d",
-			meta.ID, meta.Index, meta.Term, meta.Version)
-	}
 	if err != nil {
+		return nil, s.store.unreadableSnapshot(id, path, err)
+	}
+	var meta raft.SnapshotMeta
+	if err := json.Unmarshal(b, &meta); err != nil {
+		return nil, s.store.unreadableSnapshot(id, path, err)
+	}
+
+	matchesID := meta.ID == id && strings.HasPrefix(id, fmt.Sprintf("%d-%d-", meta.Term, meta.Index))
+	if !matchesID || meta.Version != raft.SnapshotVersionMax {
+		err := fmt.Errorf("the metadata belongs to another snapshot: %s at entry %d of term %d, version %d",
+			meta.ID, meta.Index, meta.Term, meta.Version)
 		return nil, s.store.unreadableSnapshot(id, path, err)
 	}
 	return &meta, nil
@@ -187,15 +195,16 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		return nil, nil, errSnapshotTooOld
 	}
 
-	meta, state, err := s.files.Open(id)
-	if err == nil {
-		if err = s.readHeader(meta, state); err != nil {
-			err = errors.Join(err, state.Close())
-		}
-	}
-	if err != nil {
+	unreadable := func(err error) error {
 		err = fmt.Errorf("this file or the snapshot's %s: %w", snapshotMeta, err)
-		return nil, nil, s.store.unreadableSnapshot(id, filepath.Join(s.path, id, snapshotState), err)
+		return s.store.unreadableSnapshot(id, filepath.Join(s.path, id, snapshotState), err)
+	}
+	meta, state, err := s.files.Open(id)
+	if err != nil {
+		return nil, nil, unreadable(err)
+	}
+	if err := s.readHeader(meta, state); err != nil {
+		return nil, nil, unreadable(errors.Join(err, state.Close()))
 	}
 	return meta, state, nil
 }

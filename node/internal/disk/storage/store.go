@@ -189,11 +189,14 @@ func (s *Store) raft() *raft.Raft {
 // bootstrapping a cluster, before raft had ever run.
 func (s *Store) ResetLog() error {
 	last, err := s.LastIndex()
-	if err == nil && last > 0 {
-		err = s.DeleteRange(1, last)
-	}
 	if err != nil {
 		return err
+	}
+
+	if last > 0 {
+		if err := s.DeleteRange(1, last); err != nil {
+			return err
+		}
 	}
 	return s.SetTerm(0)
 }
