@@ -52,7 +52,9 @@ func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []stri
 
 // firstSuccess calls try for each address concurrently and returns the first successful result. Any
 // later results are passed to discard.
-func firstOf[T any](ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T)) (first T, err error) {
+func firstOf[T any](
+	ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T),
+) (first T, err error) {
 	if len(addrs) == 0 {
 		return first, errors.New("no known address for the member")
 	}
@@ -64,16 +66,16 @@ func firstOf[T any](ctx context.Context, addrs []string, try func(context.Contex
 	for _, addr := range addrs {
 		go func() {
 			got, err := try(ctx, addr)
-			if err == nil {
-				select {
-				case succeeded <- got:
-					return
-				case <-ctx.Done():
-					drop(got)
-					err = context.Cause(ctx)
-				}
+			if err != nil {
+				failed <- err
+				return
 			}
-			failed <- err
+			select {
+			case succeeded <- got:
+			case <-ctx.Done():
+				drop(got)
+				failed <- context.Cause(ctx)
+			}
 		}()
 	}
 
@@ -168,23 +170,27 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	hello.Nonce = newNonce()
 	hello.Request = p.Incarnations.request(to)
 	raw, err := json.Marshal(hello)
-	if err == nil {
-		_, err = c.Write([]byte{kind})
-	}
-	var challenged challenge
-	if err == nil {
-		err = exchange(ctx, c, p.StallTimeout(), json.RawMessage(raw), &challenged)
-	}
 	if err != nil {
 		return reply, err
 	}
-	creds, err := p.credentialsFor(challenged, addr, kind, hello, raw)
-	if err == nil {
-		err = exchange(ctx, c, p.StallTimeout(), creds, &reply)
-	}
-	switch {
-	case err != nil:
+
+	if _, err := c.Write([]byte{kind}); err != nil {
 		return reply, err
+	}
+	var challenged challenge
+	if err := exchange(ctx, c, p.StallTimeout(), json.RawMessage(raw), &challenged); err != nil {
+		return reply, err
+	}
+
+	creds, err := p.credentialsFor(challenged, addr, kind, hello, raw)
+	if err != nil {
+		return reply, err
+	}
+	if err := exchange(ctx, c, p.StallTimeout(), creds, &reply); err != nil {
+		return reply, err
+	}
+
+	switch {
 	case reply.Older:
 		err = fmt.Errorf("%w: %s", ErrOlderCopy, strings.TrimPrefix(reply.Error, ErrOlderCopy.Error()+": "))
 		p.OnOlderCopy(err)

@@ -61,7 +61,9 @@ func (r DiscoveryResponse) Knows(key, cluster string) bool {
 //
 // stepTimeout applies separately to the TCP handshake, the TLS handshake and the response. This
 // tolerates a slow network without making us wait any longer for a hung node.
-func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, step time.Duration) (resp DiscoveryResponse, err error) {
+func (p *Port) Discover(
+	ctx context.Context, addr string, req DiscoveryRequest, step time.Duration,
+) (resp DiscoveryResponse, err error) {
 	req.Member = p.self.Member
 	req.Nonce = newNonce()
 	conn, err := p.dial(ctx, "", addr, step)
@@ -71,25 +73,33 @@ func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, 
 
 	resp, err = DiscoverOver(ctx, conn, req, step)
 	resp.nonce = req.Nonce
-	if encrypted, ok := conn.(*tls.Conn); ok && err == nil {
+	if err != nil {
+		return resp, err
+	}
+
+	if encrypted, ok := conn.(*tls.Conn); ok {
 		state := encrypted.ConnectionState()
 		if _, certified := certs.Identify(&state); !certified.Include(resp.Name) {
-			err = fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s", addr, resp.Name, certified)
+			return resp, fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s",
+				addr, resp.Name, certified)
 		}
 	}
-	return resp, err
+	return resp, nil
 }
 
 // DiscoverEach calls Discover for all of addrs concurrently and passes each response to handle.
 // Calls to handle are serialised.
-func (p *Port) DiscoverEach(ctx context.Context, addrs []string, req DiscoveryRequest, step time.Duration, handle func(addr string, resp DiscoveryResponse)) {
+func (p *Port) DiscoverEach(
+	ctx context.Context, addrs []string, req DiscoveryRequest, step time.Duration,
+	handle func(addr string, resp DiscoveryResponse),
+) {
 	ask := func(addr string) (DiscoveryResponse, error) { return p.Discover(ctx, addr, req, step) }
 	callAll(addrs, ask, func(addr string, resp DiscoveryResponse, err error) {
-		if err == nil {
-			handle(addr, resp)
-		} else {
+		if err != nil {
 			p.Log.Debug("no response", zap.String("addr", addr), zap.Error(err))
+			return
 		}
+		handle(addr, resp)
 	})
 }
 
@@ -106,7 +116,9 @@ func (p *Port) serveDiscovery(c net.Conn) error {
 
 // DiscoverOver sends a discovery request on a newly opened connection and waits up to timeout for
 // the response. It closes conn before returning.
-func DiscoverOver(ctx context.Context, conn net.Conn, req DiscoveryRequest, limit time.Duration) (resp DiscoveryResponse, err error) {
+func DiscoverOver(
+	ctx context.Context, conn net.Conn, req DiscoveryRequest, limit time.Duration,
+) (resp DiscoveryResponse, err error) {
 	defer conn.Close()
 	if _, err := conn.Write([]byte{StreamDiscovery}); err != nil {
 		return resp, err

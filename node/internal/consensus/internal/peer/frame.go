@@ -21,14 +21,19 @@ func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, res
 	defer cancel()
 
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
-	err := WriteFrame(c, request)
-	if err == nil {
-		err = ReadFrame(c, response)
-	}
+	err := roundTrip(c, request, response)
 	if !stop() { // ctx is done
 		return context.Cause(ctx)
 	}
 	return err
+}
+
+// roundTrip writes request as a frame and decodes the next frame into response.
+func roundTrip(c io.ReadWriter, request, response any) error {
+	if err := WriteFrame(c, request); err != nil {
+		return err
+	}
+	return ReadFrame(c, response)
 }
 
 // WriteFrame writes v as JSON, prefixed with its length as a 4-byte big-endian integer.

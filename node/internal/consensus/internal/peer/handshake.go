@@ -70,10 +70,10 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	}
 
 	raw, err := readFrame(c)
-	if err == nil {
-		err = json.Unmarshal(raw, &from.hello)
-	}
 	if err != nil {
+		return 0, from, err
+	}
+	if err := json.Unmarshal(raw, &from.hello); err != nil {
 		return 0, from, err
 	}
 
@@ -99,14 +99,8 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		creds.Lineage = nil
 	}
 	key, refusal := p.authenticate(challenged, creds, kind, hello, raw)
-	if refusal == nil && kind == streamRPC && p.Node.Identity().Joined {
-		refusal = p.awaitRaft(kind) // without its log, this node would have to ask the others about the caller
-	}
 	if refusal == nil {
-		from.sender, refusal = p.identify(hello, key, creds)
-	}
-	if refusal == nil {
-		refusal = p.mayOpen(kind, from.sender)
+		from.sender, refusal = p.authorize(kind, hello, key, creds)
 	}
 
 	reply := HelloReply{
@@ -128,6 +122,23 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 
 	beginStep()
 	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
+}
+
+// authorize identifies a caller that knows the cluster key, and checks that it may open a stream of the
+// given kind.
+func (p *Port) authorize(kind byte, h Hello, key string, creds credentials) (Sender, error) {
+	if kind == streamRPC && p.Node.Identity().Joined {
+		// Wait for the log to load, or we would have to ask the other nodes about the caller.
+		if err := p.awaitRaft(kind); err != nil {
+			return 0, err
+		}
+	}
+
+	sender, err := p.identify(h, key, creds)
+	if err != nil {
+		return sender, err
+	}
+	return sender, p.mayOpen(kind, sender)
 }
 
 // membership extracts the fields of h that package membership checks.

@@ -390,7 +390,8 @@ func (s *Incarnations) isNews(member string, history incarnationHistory) bool {
 // isNewerLocked is like isNewer but requires the caller to hold s.mu.
 func (s *Incarnations) isNewsLocked(member string, history incarnationHistory) bool {
 	known := s.Stored.Members[member]
-	isContradicted := slices.ContainsFunc([]incarnation{known, s.Stored.Unlinked[member], s.Stored.Hints[member]}, history.contradicts)
+	recorded := []incarnation{known, s.Stored.Unlinked[member], s.Stored.Hints[member]}
+	isContradicted := slices.ContainsFunc(recorded, history.contradicts)
 	return history.current().Number > known.Number && !isContradicted
 }
 

@@ -188,12 +188,13 @@ func Listen(cfg Config) (*Port, error) {
 
 	cfg.Log = cfg.Log.Named("port")
 	self := cfg.Node.Self()
+	hello := Hello{From: self.Name, Member: self.ID, Incarnation: cfg.Incarnation, incarnationHistory: cfg.Incarnations.history()}
 	ctx, end := context.WithCancel(context.Background())
 	raftCtx, endRaft := context.WithCancel(ctx)
 	return &Port{
 		Config:     cfg,
 		ln:         connlimit.New(ln, memlimit.OtherConns(cfg.Memory), cfg.Log),
-		self:       Hello{From: self.Name, Member: self.ID, Incarnation: cfg.Incarnation, incarnationHistory: cfg.Incarnations.history()},
+		self:       hello,
 		streams:    make(chan net.Conn),
 		ctx:        ctx,
 		end:        end,
@@ -276,18 +277,24 @@ type caller struct {
 // handle performs the handshake and then serves the connection.
 func (p *Port) handle(c *inbound) {
 	defer p.ln.Release(&c.limit)
-	var kind byte
-	var from caller
-	err := p.register(c, streamGroup{})
-	if err == nil {
-		kind, from, err = p.handshake(c)
-	}
-	switch {
-	case err != nil:
+	reject := func(err error) {
 		p.Log.Debug("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(err))
 		p.warnOfTLSMismatch(c.RemoteAddr().String(), err)
-	case kind != StreamDiscovery && p.serve(c, kind, from):
-		return // raft closes the connection
+		c.Close()
+	}
+
+	if err := p.register(c, streamGroup{}); err != nil {
+		reject(err)
+		return
+	}
+	kind, from, err := p.handshake(c)
+	if err != nil {
+		reject(err)
+		return
+	}
+
+	if kind != StreamDiscovery && p.serve(c, kind, from) {
+		return // raft now owns the connection
 	}
 	c.Close()
 }

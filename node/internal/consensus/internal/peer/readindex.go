@@ -104,7 +104,10 @@ type readIndexLink struct {
 
 // NewReadIndexClient returns a client for the given stream kind, which must be StreamTerm or
 // StreamIndex. It waits up to dialTimeout for a connection and calls onResponse for each response.
-func NewReadIndexClient(port *Port, tasks *syncs.WaitGroup, timeout time.Duration, kind byte, onResponse func(peer string, resp ReadIndexResponse)) *ReadIndexClient {
+func NewReadIndexClient(
+	port *Port, tasks *syncs.WaitGroup, timeout time.Duration, kind byte,
+	onResponse func(peer string, resp ReadIndexResponse),
+) *ReadIndexClient {
 	return &ReadIndexClient{
 		port:       port,
 		tasks:      tasks,
@@ -166,7 +169,9 @@ func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexL
 }
 
 // exchange sends a request and waits for the response, connecting first if necessary.
-func (p *ReadIndexClient) exchange(ctx context.Context, peer string, link *readIndexLink, number uint64) (resp ReadIndexResponse, err error) {
+func (p *ReadIndexClient) exchange(
+	ctx context.Context, peer string, link *readIndexLink, number uint64,
+) (resp ReadIndexResponse, err error) {
 	if link.conn == nil {
 		dialing, cancel := context.WithTimeout(ctx, p.timeout)
 		conn, err := p.port.Connect(dialing, p.kind, peer)
@@ -182,18 +187,24 @@ func (p *ReadIndexClient) exchange(ctx context.Context, peer string, link *readI
 
 	link.conn.BeginWait()
 	defer link.conn.EndWait()
-	_, err = link.conn.Write(binary.BigEndian.AppendUint64(nil, number))
-	if err == nil {
-		var in [responseBytes]byte
-		_, err = io.ReadFull(link.conn, in[:])
-		resp = decodeResponse(in[:])
-	}
+	resp, err = link.roundTrip(number)
 	if err != nil {
 		link.stopAfterFunc()
 		link.conn.Close()
 		link.conn = nil
 	}
 	return resp, err
+}
+
+// roundTrip writes one request to the link's connection and reads the response.
+func (l *readIndexLink) roundTrip(number uint64) (ReadIndexResponse, error) {
+	if _, err := l.conn.Write(binary.BigEndian.AppendUint64(nil, number)); err != nil {
+		return ReadIndexResponse{}, err
+	}
+
+	var in [responseBytes]byte
+	_, err := io.ReadFull(l.conn, in[:])
+	return decodeResponse(in[:]), err
 }
 
 // DialError returns the error from the last attempt to connect to peer. It returns nil if that

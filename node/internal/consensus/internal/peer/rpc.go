@@ -52,7 +52,9 @@ func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (
 
 // CallWithHook is like Call but runs beforeSend after obtaining a connection, just before sending
 // the request.
-func (r RPC[Req, Resp]) CallAfter(ctx context.Context, p *Port, to string, req Req, beforeSend func()) (result Resp, err error) {
+func (r RPC[Req, Resp]) CallAfter(
+	ctx context.Context, p *Port, to string, req Req, beforeSend func(),
+) (result Resp, err error) {
 	c, err := p.awaitSpare(ctx, to)
 	if err != nil {
 		return result, err
@@ -95,10 +97,7 @@ func (c *Outbound) call(request any) (response frame, err error) {
 	defer stop()
 
 	c.BeginWait()
-	err = WriteFrame(c, request)
-	if err == nil {
-		err = ReadFrame(c, &response)
-	}
+	err = roundTrip(c, request, &response)
 	c.EndWait()
 	if err != nil {
 		c.Close()
@@ -112,7 +111,9 @@ func (c *Outbound) call(request any) (response frame, err error) {
 // CallAll sends req to the given members concurrently and passes each response or error to handle.
 // It returns once every request has completed or failed, or when ctx is done. Calls to handle are
 // serialised.
-func (r RPC[Req, Resp]) CallAll(ctx context.Context, p *Port, to []string, req Req, handle func(member string, resp Resp, err error)) {
+func (r RPC[Req, Resp]) CallAll(
+	ctx context.Context, p *Port, to []string, req Req, handle func(member string, resp Resp, err error),
+) {
 	callAll(to, func(m string) (Resp, error) { return r.Call(ctx, p, m, req) }, handle)
 }
 
