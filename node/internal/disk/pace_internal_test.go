@@ -44,17 +44,26 @@ func TestSnapshotIsPaced(t *testing.T) {
 
 				for from := 0; from < length; from += n {
 					b := data[from:min(from+n, length)]
-					if written, err := w.Write(b); written != len(b) || err != nil {
-						t.Fatalf("Write returned %d, %v, want %d, nil", written, err, len(b))
+					written, err := w.Write(b)
+					if err != nil {
+						t.Fatalf("Write: %v", err)
+					}
+					if written != len(b) {
+						t.Fatalf("Write wrote %d bytes, want %d", written, len(b))
 					}
 				}
 
 				if !bytes.Equal(s.Bytes(), data) {
-					t.Error("the sink received other bytes than were written")
+					t.Errorf("%d-byte writes: data received by the sink differs from the input", n)
 				}
-				if s.largest > pieceBytes || s.Len()-s.flushed > pieceBytes || len(s.pauses) != 10 {
-					t.Errorf("%d bytes in writes of %d: got pieces of up to %d bytes, %d bytes not flushed at the end, and %d pauses; want at most %d, at most %d, and 10",
-						length, n, s.largest, s.Len()-s.flushed, len(s.pauses), pieceBytes, pieceBytes)
+				if s.largest > pieceBytes {
+					t.Errorf("%d-byte writes: largest chunk = %d bytes, want at most %d", n, s.largest, pieceBytes)
+				}
+				if unflushed := s.Len() - s.flushed; unflushed > pieceBytes {
+					t.Errorf("%d-byte writes: %d bytes left unflushed, want at most %d", n, unflushed, pieceBytes)
+				}
+				if len(s.pauses) != 10 {
+					t.Errorf("%d-byte writes: paused %d times, want 10", n, len(s.pauses))
 				}
 				for _, d := range s.pauses {
 					if d != c.pause {

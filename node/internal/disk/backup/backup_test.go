@@ -10,6 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 func apply(m *kv.Machine, at time.Duration, commands ...kv.Command) []kv.Result {
@@ -66,13 +67,15 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 
 		// The index and term determine the new cluster's terms and the warning that a fenced node
 		// logs.
-		if restored.Index() != old.Index() || restored.Term() != old.Term() {
-			t.Errorf("%s: the state is at index %d of term %d, want index %d of term %d",
-				format, restored.Index(), restored.Term(), old.Index(), old.Term())
+		if got, want := restored.Index(), old.Index(); got != want {
+			t.Errorf("%s: restored index = %d, want %d", format, got, want)
+		}
+		if got, want := restored.Term(), old.Term(); got != want {
+			t.Errorf("%s: restored term = %d, want %d", format, got, want)
 		}
 		for _, key := range []string{"plain", "lock", "\xff", "empty"} {
-			if got, want := shown(restored, key), shown(old, key); !reflect.DeepEqual(got, want) {
-				t.Errorf("%s: key %q = %+v, want %+v", format, key, got, want)
+			if diff := cmp.Diff(shown(old, key), shown(restored, key)); diff != "" {
+				t.Errorf("%s: restored item %q mismatch (-want +got):\n%s", format, key, diff)
 			}
 		}
 		if left, _ := restored.NextExpiry(); time.Duration(left) != 1500*time.Microsecond {
@@ -109,8 +112,11 @@ func TestAdviceForAnEditedBackupKeepsItsLineage(t *testing.T) {
 
 	corrected := strings.Replace(edited, `"keys":2`, `"keys":1`, 1)
 	_, info, err := backup.ReadState(strings.NewReader(corrected))
-	if err != nil || len(info.Lineage) != 1 {
-		t.Errorf("lineage = %v, error = %v, want cluster c", info.Lineage, err)
+	if err != nil {
+		t.Fatalf("reading the corrected backup: %v", err)
+	}
+	if len(info.Lineage) != 1 {
+		t.Errorf("lineage = %v, want only cluster c", info.Lineage)
 	}
 }
 

@@ -49,8 +49,10 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 	}
 	for i := uint64(13); i <= 16; i++ {
 		var l raft.Log
-		if err := b.GetLog(i, &l); err != nil || !bytes.Equal(l.Data, bytes.Repeat([]byte{byte(i)}, entry)) {
-			t.Errorf("entry %d: got %d bytes and error %v, want the bytes that were written", i, len(l.Data), err)
+		if err := b.GetLog(i, &l); err != nil {
+			t.Errorf("GetLog(%d): %v", i, err)
+		} else if !bytes.Equal(l.Data, bytes.Repeat([]byte{byte(i)}, entry)) {
+			t.Errorf("compaction changed the data of entry %d (now %d bytes, was %d)", i, len(l.Data), entry)
 		}
 	}
 }
@@ -106,8 +108,11 @@ func TestTornFirstBoltFile(t *testing.T) {
 		clear(zeroed[lost*page:][:page])
 		for _, torn := range [][]byte{zeroed, whole[:lost*page]} {
 			must(t, os.WriteFile(path, torn, 0o600))
-			if _, err := openBolt(path, true, hclog.NewNullLogger()); err == nil || !bytes.Equal(readFile(t, path), torn) {
-				t.Fatalf("without page %d: a member has accepted or changed the file (%v)", lost, err)
+			if _, err := openBolt(path, true, hclog.NewNullLogger()); err == nil {
+				t.Fatalf("page %d missing: openBolt succeeded on a joined node, want an error", lost)
+			}
+			if !bytes.Equal(readFile(t, path), torn) {
+				t.Fatalf("page %d missing: openBolt modified the damaged file on a joined node", lost)
 			}
 
 			b, err := openBolt(path, false, hclog.NewNullLogger())

@@ -56,8 +56,11 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 			d.backend = watchedBackend{d.backend, func(lo, hi uint64) {
 				removals++
 				last, err := d.LastIndex()
-				if end := readEnd(); err != nil || (hi >= last && end.index >= lo) {
-					t.Errorf("the entries %d to %d, the last of the log, are removed while the file names %+v (%v)", lo, hi, end, err)
+				if err != nil {
+					t.Fatalf("LastIndex: %v", err)
+				}
+				if end := readEnd(); hi >= last && end.index >= lo {
+					t.Errorf("end marker = %+v while truncating entries %d to %d, want it rewound first", end, lo, hi)
 				}
 			}}
 
@@ -74,8 +77,11 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 				{func() error { return d.DeleteRange(101, 302) }, entryID{100, 0}},
 				{func() error { return d.StoreLogs(entries(900, 901)) }, entryID{901, 1}},
 			} {
-				if err := step.do(); err != nil || readEnd() != step.want {
-					t.Errorf("step %d: the file names %+v, want %+v (%v)", i, readEnd(), step.want, err)
+				if err := step.do(); err != nil {
+					t.Errorf("step %d: %v", i, err)
+				}
+				if got := readEnd(); got != step.want {
+					t.Errorf("step %d: end marker = %+v, want %+v", i, got, step.want)
 				}
 			}
 
@@ -100,8 +106,10 @@ func TestEndFileFormat(t *testing.T) {
 			t.Errorf("encode(%+v) = %q, want %q", e, got, want)
 		}
 
-		if got, err := parseLine(e.encode()); got != e || err != nil {
-			t.Errorf("%+v is read as %+v (%v), want the same value", e, got, err)
+		if got, err := parseLine(e.encode()); err != nil {
+			t.Errorf("decoding %+v: %v", e, err)
+		} else if got != e {
+			t.Errorf("decoded marker = %+v, want %+v", got, e)
 		}
 	}
 }

@@ -29,9 +29,13 @@ func TestLackOfInodesIsNamed(t *testing.T) {
 	_, errDir := datadir.Open(filepath.Join(path, "n2"), "n2", raftlog.WAL)
 	errFile := datadir.WriteJSON(dir.File("small.json"), 1)
 
-	for _, err := range []error{errLog, errDir, errFile} {
-		if text := fmt.Sprint(err); !strings.Contains(text, "no free inodes") || strings.Contains(text, "the disk is full") {
-			t.Errorf("error = %v, want one that names the inodes", err)
+	for op, err := range map[string]error{"raftlog.Open": errLog, "datadir.Open": errDir, "WriteJSON": errFile} {
+		text := fmt.Sprint(err)
+		if !strings.Contains(text, "no free inodes") {
+			t.Errorf("%s error = %v, want it to mention inodes", op, err)
+		}
+		if strings.Contains(text, "the disk is full") {
+			t.Errorf("%s error = %v, want no mention of a full disk", op, err)
 		}
 	}
 }

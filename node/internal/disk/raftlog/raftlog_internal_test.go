@@ -46,8 +46,10 @@ func TestLogAfterItsEndWasDropped(t *testing.T) {
 		d = open()
 		for _, want := range append(entries(1, 7, "old"), entries(8, 9, "new")...) {
 			var got raft.Log
-			if err := d.GetLog(want.Index, &got); err != nil || string(got.Data) != string(want.Data) {
-				t.Errorf("%s: entry %d is %q (%v), want %q", kind, want.Index, got.Data, err, want.Data)
+			if err := d.GetLog(want.Index, &got); err != nil {
+				t.Errorf("%s: GetLog(%d): %v", kind, want.Index, err)
+			} else if string(got.Data) != string(want.Data) {
+				t.Errorf("%s: entry %d = %q, want %q", kind, want.Index, got.Data, want.Data)
 			}
 		}
 		if last, err := d.LastIndex(); err != nil || last != 9 {
@@ -78,8 +80,9 @@ func TestLogWithoutIdentity(t *testing.T) {
 		}
 
 		files, err := os.ReadDir(path)
-		if err != nil || len(files) != 5 { // with LOCK and node.json
-			t.Fatalf("ReadDir of the data directory: got %v (%v), want 5 files", files, err)
+		must(t, err)
+		if len(files) != 5 { // including LOCK and node.json
+			t.Fatalf("data directory contains %v, want 5 files", files)
 		}
 
 		for _, f := range files {

@@ -84,10 +84,12 @@ func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
 		t.Errorf("segments awaiting removal after a restart = %v, want none", left)
 	}
 	var l raft.Log
-	if err := d.GetLog(last+1, &l); err != nil || string(l.Data) != "next" {
-		t.Errorf("entry %d is %q (%v), want \"next\"", last+1, l.Data, err)
+	if err := d.GetLog(last+1, &l); err != nil {
+		t.Errorf("GetLog(%d): %v", last+1, err)
+	} else if string(l.Data) != "next" {
+		t.Errorf("entry %d = %q, want %q", last+1, l.Data, "next")
 	}
-	if first, err := d.FirstIndex(); first != last || err != nil {
+	if first, err := d.FirstIndex(); err != nil || first != last {
 		t.Errorf("FirstIndex() = %d, %v; want %d, nil", first, err, last)
 	}
 }
@@ -123,7 +125,9 @@ func TestRemoverStops(t *testing.T) {
 	r.close()
 	r.remove(path)
 
-	if info, err := os.Stat(path); err != nil || info.Size() != size-disk.ShrinkBytes {
-		t.Errorf("the file is now %+v (%v), want it truncated once, to %d bytes", info, err, size-disk.ShrinkBytes)
+	info, err := os.Stat(path)
+	must(t, err)
+	if want := int64(size - disk.ShrinkBytes); info.Size() != want {
+		t.Errorf("file size = %d, want %d (one chunk removed)", info.Size(), want)
 	}
 }

@@ -77,11 +77,13 @@ func TestReadSegments(t *testing.T) {
 		case 1, 2, 3:
 			size = shortBytes - 100 + r.IntN(200)
 		}
-		if want[i] = bytes.Repeat([]byte{byte(i), byte(i >> 8)}, size/2); size >= shortBytes-100 {
+		want[i] = bytes.Repeat([]byte{byte(i), byte(i >> 8)}, size/2)
+		if size >= shortBytes-100 {
 			long++
 		}
 
-		if batch = append(batch, &raft.Log{Index: i, Term: 1, Data: want[i]}); len(batch) < 20 {
+		batch = append(batch, &raft.Log{Index: i, Term: 1, Data: want[i]})
+		if len(batch) < 20 {
 			continue
 		}
 		if err := w.StoreLogs(batch); err != nil {
@@ -96,8 +98,14 @@ func TestReadSegments(t *testing.T) {
 	w, reads := openCounting(t, dir)
 	check := func(i uint64) error {
 		var l raft.Log
-		if err := w.GetLog(i, &l); err != nil || l.Index != i || !bytes.Equal(l.Data, want[i]) {
-			return fmt.Errorf("entry %d: got entry %d with %d bytes (%v), want the %d bytes that were written", i, l.Index, len(l.Data), err, len(want[i]))
+		if err := w.GetLog(i, &l); err != nil {
+			return fmt.Errorf("GetLog(%d): %w", i, err)
+		}
+		if l.Index != i {
+			return fmt.Errorf("GetLog(%d) returned entry %d", i, l.Index)
+		}
+		if !bytes.Equal(l.Data, want[i]) {
+			return fmt.Errorf("GetLog(%d) returned the wrong data (got %d bytes, want %d)", i, len(l.Data), len(want[i]))
 		}
 		return nil
 	}
@@ -107,8 +115,11 @@ func TestReadSegments(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, segments := reads.Load(), len(files(t, dir, "*.wal")); got > long || segments < 4 {
-		t.Errorf("raft-wal read %d entries, want at most the %d long ones; the log has %d segments, want at least 4", got, long, segments)
+	if got := reads.Load(); got > long {
+		t.Errorf("%d reads fell back to raft-wal, want at most %d (one per large entry)", got, long)
+	}
+	if got := len(files(t, dir, "*.wal")); got < 4 {
+		t.Errorf("log has %d segments, want at least 4", got)
 	}
 	if err := w.GetLog(n+1, new(raft.Log)); err != raft.ErrLogNotFound {
 		t.Errorf("GetLog past the last entry = %v, want %v", err, raft.ErrLogNotFound)

@@ -43,16 +43,21 @@ func openSmallWAL(t *testing.T, dir string) (*wal.WAL, *failingMeta) {
 // checkLog checks that w contains the entries from first to last and no others.
 func checkLog(t *testing.T, w raft.LogStore, first, last uint64) {
 	t.Helper()
-	f, err1 := w.FirstIndex()
-	l, err2 := w.LastIndex()
-	if err1 != nil || err2 != nil || f != first || l != last {
-		t.Fatalf("the log has the entries %d to %d (errors %v, %v), want %d to %d", f, l, err1, err2, first, last)
+	gotFirst, err := w.FirstIndex()
+	must(t, err)
+	gotLast, err := w.LastIndex()
+	must(t, err)
+	if gotFirst != first || gotLast != last {
+		t.Fatalf("log contains entries %d to %d, want %d to %d", gotFirst, gotLast, first, last)
 	}
 
 	for i := first; i <= last; i++ {
 		var e raft.Log
-		if err := w.GetLog(i, &e); err != nil || string(e.Data) != fmt.Sprintf("entry %d", i) {
-			t.Fatalf("entry %d is %q (%v), want \"entry %d\"", i, e.Data, err, i)
+		if err := w.GetLog(i, &e); err != nil {
+			t.Fatalf("GetLog(%d): %v", i, err)
+		}
+		if want := fmt.Sprintf("entry %d", i); string(e.Data) != want {
+			t.Fatalf("entry %d = %q, want %q", i, e.Data, want)
 		}
 	}
 }

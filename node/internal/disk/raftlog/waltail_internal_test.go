@@ -88,7 +88,7 @@ func TestTornAppendLeavesNothing(t *testing.T) {
 
 				for last := tt.last; last < tt.last+3; last++ {
 					w, _ := openSmallWAL(t, dir)
-					if got, err := w.LastIndex(); got != last || err != nil {
+					if got, err := w.LastIndex(); err != nil || got != last {
 						t.Fatalf("seed %d: LastIndex() = %d, %v; want %d, nil", seed, got, err, last)
 					}
 					must(t, w.StoreLogs(entries(last+1, last+1)))
@@ -136,8 +136,12 @@ func TestOpeningErasesNothing(t *testing.T) {
 		before := readFile(t, segment)
 
 		must(t, openTestWAL(t, dir).Close())
-		if !bytes.Equal(readFile(t, segment), before) || len(files(t, dir, "*.wal")) != 1 {
-			t.Errorf("append of %d bytes: opening the log has changed its segments", size)
+
+		if !bytes.Equal(readFile(t, segment), before) {
+			t.Errorf("%d-byte torn append: opening the log modified the segment", size)
+		}
+		if got := len(files(t, dir, "*.wal")); got != 1 {
+			t.Errorf("%d-byte torn append: log has %d segments after opening, want 1", size, got)
 		}
 	}
 }
@@ -177,7 +181,7 @@ func TestDamageInTheMiddleHidesNoEntries(t *testing.T) {
 	segment := files(t, dir, "*.wal")[0]
 	must(t, os.WriteFile(segment, bytes.Replace(readFile(t, segment), []byte("entry 2"), []byte("entry X"), 1), 0o600))
 
-	if last, err := openTestWAL(t, dir).LastIndex(); last != 3 || err != nil {
+	if last, err := openTestWAL(t, dir).LastIndex(); err != nil || last != 3 {
 		t.Errorf("LastIndex() = %d, %v; want 3, nil", last, err)
 	}
 }

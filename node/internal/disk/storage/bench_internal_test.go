@@ -49,10 +49,8 @@ func BenchmarkCheckLog(b *testing.B) {
 
 			for b.Loop() {
 				s, err := openDir(dir)
-				if err == nil {
-					err = errors.Join(s.check(0, func(*raft.Log) {}), s.Close())
-				}
-				if err != nil {
+				must(b, err)
+				if err := errors.Join(s.check(0, func(*raft.Log) {}), s.Close()); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -28,7 +28,10 @@ func truncateTo(size int64) damage {
 }
 
 func flipBit(offset int64, bit int) damage {
-	return damage{fmt.Sprintf("bit %d of byte %d flipped", bit, offset), func(path string) error { return harness.FlipBit(path, offset, bit) }}
+	return damage{
+		name:  fmt.Sprintf("bit %d of byte %d flipped", bit, offset),
+		apply: func(path string) error { return harness.FlipBit(path, offset, bit) },
+	}
 }
 
 // corruptionsFor returns the corruptions to try on f: deletion, truncation and single-bit flips. If
@@ -86,13 +89,23 @@ func writeStore(t *testing.T, kind, path string) {
 	}
 
 	add(1, 150, 1)
-	err := errors.Join(s.DeleteRange(1, 40), s.DeleteRange(141, 150))
+	must(t, s.DeleteRange(1, 40))
+	must(t, s.DeleteRange(141, 150))
 	add(141, 160, 7)
+
 	votes := s.StableStore()
-	if err := errors.Join(err, s.SetTerm(7), votes.SetUint64([]byte("LastVoteTerm"), 7), votes.Set([]byte("LastVoteCand"), []byte("n2")),
-		s.Close(), s.cfg.Dir.Change(func(i *datadir.Identity) { i.Joined = true }), s.cfg.Dir.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.SetTerm(7))
+	must(t, votes.SetUint64([]byte("LastVoteTerm"), 7))
+	must(t, votes.Set([]byte("LastVoteCand"), []byte("n2")))
+	closeAsJoined(t, s)
+}
+
+// closeAsJoined closes s and marks its directory as belonging to a cluster member.
+func closeAsJoined(t *testing.T, s *Store) {
+	t.Helper()
+	must(t, s.Close())
+	must(t, s.cfg.Dir.Change(func(i *datadir.Identity) { i.Joined = true }))
+	must(t, s.cfg.Dir.Close())
 }
 
 // readStore opens and verifies the store as if its latest snapshot ended at snapshotIndex, and
@@ -151,8 +164,17 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 		files := harness.ReadDir(t, dir)
 
 		want, err := readStore(kind, dir, 50)
-		if err != nil || len(want.logs) != 110 || want.term != 7 || want.voted != "n2 in 7" {
-			t.Fatalf("before any damage, got %d entries, term %d and vote %s (%v), want 110, 7 and n2 in 7", len(want.logs), want.term, want.voted, err)
+		if err != nil {
+			t.Fatalf("%s: reading the intact store: %v", kind, err)
+		}
+		if len(want.logs) != 110 {
+			t.Fatalf("%s: intact store has %d entries, want 110", kind, len(want.logs))
+		}
+		if want.term != 7 {
+			t.Fatalf("%s: intact store has term %d, want 7", kind, want.term)
+		}
+		if want.voted != "n2 in 7" {
+			t.Fatalf("%s: intact store has vote %q, want %q", kind, want.voted, "n2 in 7")
 		}
 
 		for name, file := range files {
@@ -163,9 +185,9 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 				t.Parallel()
 				rnd := rand.New(rand.NewPCG(rand.Uint64(), 0))
 				refused := 0
-				damages := damages(file, rnd, 100)
+				corruptions := damages(file, rnd, 100)
 
-				for _, d := range damages {
+				for _, d := range corruptions {
 					dir := t.TempDir()
 					files.Write(t, dir)
 					path := filepath.Join(dir, name)
@@ -178,8 +200,11 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 						refused++
 						named := strings.Contains(err.Error(), path) ||
 							(strings.HasSuffix(path, ".wal") && strings.Contains(err.Error(), filepath.Dir(path)+": "))
-						if !errors.Is(err, datadir.ErrDamaged) || !named {
-							t.Errorf("%s: the error does not name the file, or does not wrap ErrDamaged: %v", d.name, err)
+						if !errors.Is(err, datadir.ErrDamaged) {
+							t.Errorf("%s: error = %v, want ErrDamaged", d.name, err)
+						}
+						if !named {
+							t.Errorf("%s: error = %v, want it to mention %s", d.name, err, path)
 						}
 					case !got.equal(want):
 						t.Errorf("%s: damage went undetected and changed the data (read %d entries, term %d, vote %q)",
@@ -190,7 +215,7 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				t.Logf("%d of %d damaged files were refused", refused, len(damages))
+				t.Logf("%d of %d damaged files were rejected", refused, len(corruptions))
 			})
 		}
 	}
@@ -204,14 +229,13 @@ func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 	for _, kind := range kinds {
 		dir := t.TempDir()
 		s := openIn(t, dir, kind)
-		var err error
-		for index := range uint64(160) { // a truncated segment keeps only complete batches
-			err = errors.Join(err, s.StoreLogs(entries(index+1, index+1)))
+		// Append one entry at a time, since only complete batches survive truncation.
+		for index := range uint64(160) {
+			must(t, s.StoreLogs(entries(index+1, index+1)))
 		}
-		markJoined := func(i *datadir.Identity) { i.Joined = true }
-		if err := errors.Join(err, s.DeleteRange(1, 100), s.SetTerm(1), s.Close(), s.cfg.Dir.Change(markJoined), s.cfg.Dir.Close()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.DeleteRange(1, 100))
+		must(t, s.SetTerm(1))
+		closeAsJoined(t, s)
 
 		files := harness.ReadDir(t, dir)
 		for name, file := range files {

@@ -21,6 +21,13 @@ import (
 
 var kinds = raftlog.Names()
 
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // openStore opens a Store in dir, applying opts to the default test configuration.
 func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
 	cfg := Config{
@@ -42,7 +49,8 @@ func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
 		t.Fatal(err)
 	}
 
-	s, err := openDir(dir, append([]func(*Config){func(c *Config) { c.OnFailure = func(err error) { t.Error(err) } }}, change...)...)
+	failTest := func(c *Config) { c.OnFailure = func(err error) { t.Error(err) } }
+	s, err := openDir(dir, append([]func(*Config){failTest}, change...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +71,7 @@ func TestLogCacheAgreesWithDisk(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kinds {
 		for _, cache := range []int{0, 2000, 1 << 20} {
-			t.Run(fmt.Sprint(kind, cache), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s with %d-byte cache", kind, cache), func(t *testing.T) {
 				t.Parallel()
 				s := openIn(t, t.TempDir(), kind, func(c *Config) { c.CacheBytes = cache })
 				checkAgainstDisk(t, s)
@@ -73,6 +81,7 @@ func TestLogCacheAgreesWithDisk(t *testing.T) {
 }
 
 func checkAgainstDisk(t *testing.T, s *Store) {
+	t.Helper()
 	steps := []struct {
 		do          func() error
 		first, last uint64
@@ -100,8 +109,11 @@ func checkAgainstDisk(t *testing.T, s *Store) {
 		for index := uint64(1); index <= 1801; index += 3 {
 			var got, disk raft.Log
 			err, diskErr := s.GetLog(index, &got), s.logDisk.GetLog(index, &disk)
-			if (err == nil) != (diskErr == nil) || string(got.Data) != string(disk.Data) {
-				t.Fatalf("step %d: GetLog returns %q (%v) for entry %d, and the disk has %q (%v)", i, got.Data, err, index, disk.Data, diskErr)
+			if (err == nil) != (diskErr == nil) {
+				t.Fatalf("step %d: GetLog(%d) error = %v, but reading from disk gives %v", i, index, err, diskErr)
+			}
+			if string(got.Data) != string(disk.Data) {
+				t.Fatalf("step %d: GetLog(%d) = %q, want %q as on disk", i, index, got.Data, disk.Data)
 			}
 		}
 
@@ -120,13 +132,19 @@ func TestFailedWriteEndsTheNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := s.StoreLogs(entries(1, 1)); err == nil || cause == nil || !strings.Contains(cause.Error(), "append to the log") {
-		t.Errorf("StoreLogs returned %v, and the node stops with %v, want two errors, the second with \"append to the log\"", err, cause)
+	if err := s.StoreLogs(entries(1, 1)); err == nil {
+		t.Error("StoreLogs succeeded on a closed log, want an error")
+	}
+	if want := "append to the log"; !strings.Contains(fmt.Sprint(cause), want) {
+		t.Errorf("OnFailure error = %v, want it to contain %q", cause, want)
 	}
 
 	cause = nil
-	if err := s.SetUint64([]byte("CurrentTerm"), 1); err == nil || cause == nil {
-		t.Errorf("SetUint64 returned %v, and the node stops with %v, want two errors", err, cause)
+	if err := s.SetUint64([]byte("CurrentTerm"), 1); err == nil {
+		t.Error("SetUint64 succeeded on a closed log, want an error")
+	}
+	if cause == nil {
+		t.Error("OnFailure was not called after a failed term write")
 	}
 }
 
@@ -145,8 +163,11 @@ func TestTermIsWrittenOnce(t *testing.T) {
 		term   uint64
 		writes int
 	}{{1, 1}, {1, 1}, {2, 2}, {2, 2}} {
-		if err := s.SetTerm(step.term); err != nil || writes != step.writes {
-			t.Errorf("SetTerm(%d) = %v after %d writes in total, want nil after %d", step.term, err, writes, step.writes)
+		if err := s.SetTerm(step.term); err != nil {
+			t.Errorf("SetTerm(%d): %v", step.term, err)
+		}
+		if writes != step.writes {
+			t.Errorf("total writes after SetTerm(%d) = %d, want %d", step.term, writes, step.writes)
 		}
 	}
 }
@@ -157,12 +178,15 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	t.Parallel()
 	var cause error
 	path := t.TempDir()
-	if s := openIn(t, path, raftlog.Bolt); errors.Join(s.StoreLogs(entries(1, 3)), s.Close(), s.cfg.Dir.Close()) != nil {
-		t.Fatal("the log cannot be written")
-	}
+	intact := openIn(t, path, raftlog.Bolt)
+	must(t, errors.Join(intact.StoreLogs(entries(1, 3)), intact.Close(), intact.cfg.Dir.Close()))
 
 	// Overwrite entry 2 with one that has no checksum.
-	raw, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(path, "raft.db"), MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
+	raw, err := raftboltdb.New(raftboltdb.Options{
+		Path:                    filepath.Join(path, "raft.db"),
+		MsgpackUseNewTimeFormat: true,
+		BoltOptions:             &bbolt.Options{NoFreelistSync: true},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,14 +205,23 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	}()
 	<-done
 
-	if returned || !errors.Is(cause, datadir.ErrDamaged) || !strings.Contains(fmt.Sprint(cause), filepath.Join(path, "raft.db")+": log entry 2") {
-		t.Errorf("GetLog returned: %v, want false; the node stops with %v, want an error that names entry 2", returned, cause)
+	if returned {
+		t.Error("GetLog returned for a damaged entry, want it to exit the goroutine")
+	}
+	if !errors.Is(cause, datadir.ErrDamaged) {
+		t.Errorf("OnFailure error = %v, want ErrDamaged", cause)
+	}
+	if want := filepath.Join(path, "raft.db") + ": log entry 2"; !strings.Contains(fmt.Sprint(cause), want) {
+		t.Errorf("OnFailure error = %v, want it to contain %q", cause, want)
 	}
 }
 
 // CheckMembers must never panic, and must only accept configurations that raft can start with.
 func FuzzMembers(f *testing.F) {
-	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1", Suffrage: raft.Nonvoter}}}))
+	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
+		{ID: "a", Address: "a:1"},
+		{ID: "b", Address: "b:1", Suffrage: raft.Nonvoter},
+	}}))
 	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1", Suffrage: 7}}}))
 	f.Add([]byte("\x81\xa7Servers\xdd\xff\xff\xff\xff"))
 	f.Add([]byte{0xc0})
@@ -201,7 +234,8 @@ func FuzzMembers(f *testing.F) {
 		cfg, store := raft.DefaultConfig(), raft.NewInmemStore()
 		cfg.LocalID = "a"
 		_, trans := raft.NewInmemTransport("")
-		if err := raft.BootstrapCluster(cfg, store, store, raft.NewInmemSnapshotStore(), trans, raft.DecodeConfiguration(data)); err != nil {
+		members := raft.DecodeConfiguration(data)
+		if err := raft.BootstrapCluster(cfg, store, store, raft.NewInmemSnapshotStore(), trans, members); err != nil {
 			t.Errorf("CheckMembers accepted %q, but raft rejected it: %v", data, err)
 		}
 	})
@@ -216,8 +250,12 @@ func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := s.check(0, func(*raft.Log) {}); !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), "the member list") {
-		t.Errorf("got error %v, want ErrDamaged because of the list of members", err)
+	err := s.check(0, func(*raft.Log) {})
+	if !errors.Is(err, datadir.ErrDamaged) {
+		t.Fatalf("verifyLog error = %v, want ErrDamaged", err)
+	}
+	if want := "the member list"; !strings.Contains(err.Error(), want) {
+		t.Errorf("verifyLog error = %v, want it to contain %q", err, want)
 	}
 }
 

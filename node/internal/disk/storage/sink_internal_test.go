@@ -13,6 +13,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
 )
 
@@ -29,8 +30,10 @@ func TestSnapshotIsWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer back.Close()
-	if got, err := io.ReadAll(back); err != nil || !bytes.Equal(got, state) {
-		t.Errorf("the state that was read differs from the one that was written (%v)", err)
+	got, err := io.ReadAll(back)
+	must(t, err)
+	if !bytes.Equal(got, state) {
+		t.Errorf("snapshot contents differ from what was written (read %d bytes, wrote %d)", len(got), len(state))
 	}
 }
 
@@ -44,8 +47,9 @@ func TestSnapshotIsPaced(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size))); errors.Is(err, os.ErrNotExist) != flushes {
-			t.Errorf("a snapshot of %d bytes: got error %v, want it flushed: %v", size, err, flushes)
+		err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size)))
+		if flushed := errors.Is(err, os.ErrNotExist); flushed != flushes {
+			t.Errorf("%d-byte snapshot: flushed = %v, want %v (error: %v)", size, flushed, flushes, err)
 		}
 	}
 }
@@ -71,9 +75,7 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 	if err := sink.Cancel(); err != nil {
 		t.Error(err)
 	}
-	if left, err := filepath.Glob(filepath.Join(store.path, "*")); len(left) != 0 || err != nil {
-		t.Errorf("after Cancel, the files %q are left (%v), want none", left, err)
-	}
+	wantNoFiles(t, store, "*")
 }
 
 // If the leader sends a newer snapshot while we are writing our own, closing the older one must
@@ -81,34 +83,34 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 // as its latest after the second Close.
 func TestSnapshotIsOvertaken(t *testing.T) {
 	t.Parallel()
-	for _, closedBefore := range []bool{false, true} {
-		store, sink := openSink(t)
-		if closedBefore {
-			if err := sink.Close(); err != nil {
+	for name, closedBefore := range map[string]bool{"still open": false, "already closed once": true} {
+		t.Run(name, func(t *testing.T) {
+			store, sink := openSink(t)
+			if closedBefore {
+				if err := sink.Close(); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			newer, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
+			if err != nil {
 				t.Fatal(err)
 			}
-		}
+			if err := newer.Close(); err != nil {
+				t.Fatal(err)
+			}
 
-		newer, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := newer.Close(); err != nil {
-			t.Fatal(err)
-		}
-
-		if err := sink.Close(); !errors.Is(err, errSnapshotOvertaken) {
-			t.Errorf("closed before: %v: Close of the older snapshot returned %v, want %v", closedBefore, err, errSnapshotOvertaken)
-		}
-		if err := newer.Close(); err != nil {
-			t.Errorf("closed before: %v: second Close of the newer snapshot: got %v, want nil", closedBefore, err)
-		}
-		if index := store.last().index; index != 8 {
-			t.Errorf("closed before: %v: the newest snapshot ends with entry %d, want 8", closedBefore, index)
-		}
-		if left, err := filepath.Glob(filepath.Join(store.path, "*"+partialSuffix)); len(left) != 0 || err != nil {
-			t.Errorf("closed before: %v: the incomplete snapshots %q are left (%v), want none", closedBefore, left, err)
-		}
+			if err := sink.Close(); !errors.Is(err, errSnapshotOvertaken) {
+				t.Errorf("closing the older snapshot: error = %v, want %v", err, errSnapshotOvertaken)
+			}
+			if err := newer.Close(); err != nil {
+				t.Errorf("closing the newer snapshot again: %v", err)
+			}
+			if index := store.last().index; index != 8 {
+				t.Errorf("latest snapshot index = %d, want 8", index)
+			}
+			wantNoFiles(t, store, "*"+partialSuffix)
+		})
 	}
 }
 
@@ -131,9 +133,7 @@ func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if left, err := store.ids(); err != nil || len(left) != 1 || left[0] != second.ID() {
-		t.Errorf("the snapshots %v are left (%v), want %s", left, err, second.ID())
-	}
+	wantOnlySnapshot(t, store, second.ID())
 }
 
 // If the node is killed just before a snapshot is replaced, a hard link to its state file is left
@@ -195,4 +195,24 @@ func openSink(t *testing.T) (*Snapshots, raft.SnapshotSink) {
 		t.Fatalf("raft's state file is not where flush expects it: %v", err)
 	}
 	return store, sink
+}
+
+// wantNoFiles checks that nothing in the snapshot directory matches pattern.
+func wantNoFiles(t *testing.T, s *Snapshots, pattern string) {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(s.path, pattern))
+	must(t, err)
+	if len(paths) != 0 {
+		t.Errorf("leftover snapshot files = %q, want none", paths)
+	}
+}
+
+// wantOnlySnapshot checks that id is the only complete snapshot on disk.
+func wantOnlySnapshot(t *testing.T, s *Snapshots, id string) {
+	t.Helper()
+	ids, err := s.ids()
+	must(t, err)
+	if diff := cmp.Diff([]string{id}, ids); diff != "" {
+		t.Errorf("snapshot IDs mismatch (-want +got):\n%s", diff)
+	}
 }

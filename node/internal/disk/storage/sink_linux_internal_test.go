@@ -23,46 +23,40 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 		t.Run(user, func(t *testing.T) {
 			t.Parallel()
 			store, first := openSink(t)
-			check := func(err error) {
-				t.Helper()
-				if err != nil {
-					t.Fatal(err)
-				}
-			}
-			check(WriteSnapshot(first, bytes.NewReader(state)))
+			must(t, WriteSnapshot(first, bytes.NewReader(state)))
 			path := filepath.Join(store.path, first.ID(), snapshotState)
 			requireLeases(t, path)
 			// O_PATH lets us check the size without counting as a reader.
 			watcher, err := os.OpenFile(path, unix.O_PATH, 0)
-			check(err)
+			must(t, err)
 			defer watcher.Close()
 
 			index := uint64(8)
 			switch user {
 			case "open reader":
 				_, reader, err := store.Open(first.ID())
-				check(err)
+				must(t, err)
 				defer reader.Close()
 			case "hard link":
-				check(os.Link(path, filepath.Join(t.TempDir(), "link")))
+				must(t, os.Link(path, filepath.Join(t.TempDir(), "link")))
 			case "failed snapshot":
 				index = 6 // fails because it is older than the first snapshot
 			}
 
 			second, err := store.Create(raft.SnapshotVersionMax, index, 1, raft.Configuration{}, 1, nil)
-			check(err)
-			if err := WriteSnapshot(second, bytes.NewReader(nil)); (err != nil) != (index == 6) {
-				t.Fatalf("the snapshot of entry %d: got error %v, want one only if it is older than the first", index, err)
+			must(t, err)
+			err = WriteSnapshot(second, bytes.NewReader(nil))
+			if wantErr := index == 6; (err != nil) != wantErr {
+				t.Fatalf("WriteSnapshot at index %d: error = %v, want error: %v", index, err, wantErr)
 			}
 
 			info, err := watcher.Stat()
-			check(err)
+			must(t, err)
 			if isWhole, want := info.Size() > int64(len(state)), user != "not in use"; isWhole != want {
-				t.Errorf("the previous snapshot of %d bytes now has %d, want it whole: %v", len(state), info.Size(), want)
+				t.Errorf("previous snapshot intact = %v, want %v (file is %d bytes, state was %d)",
+					isWhole, want, info.Size(), len(state))
 			}
-			if left, err := filepath.Glob(filepath.Join(store.path, "*"+partialSuffix)); len(left) != 0 || err != nil {
-				t.Errorf("the files %q are left (%v), want none", left, err)
-			}
+			wantNoFiles(t, store, "*"+partialSuffix)
 		})
 	}
 }

@@ -26,67 +26,56 @@ func TestHalfRemovedSnapshot(t *testing.T) {
 		"old snapshot is empty":           {"*", false, false},
 		"latest snapshot has no metadata": {snapshotMeta, true, true},
 	} {
-		dir := t.TempDir()
-		open := func() (*Snapshots, error) {
-			return openSnapshots(&Store{cfg: Config{Dir: &datadir.Dir{Path: dir}, Logger: hclog.NewNullLogger()}})
-		}
-		s, err := open()
-		if err != nil {
-			t.Fatal(err)
-		}
-		var ids []string
-		for index := range uint64(2) {
-			// 10 is newer than 9.
-			sink, err := s.Create(raft.SnapshotVersionMax, index+9, 1, raft.Configuration{}, 1, nil)
-			if err != nil {
-				t.Fatal(err)
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			open := func() (*Snapshots, error) {
+				return openSnapshots(&Store{cfg: Config{Dir: &datadir.Dir{Path: dir}, Logger: hclog.NewNullLogger()}})
 			}
-			ids = append(ids, sink.ID())
-			aside := filepath.Join(dir, "aside")
-			if index == 1 { // closing the newest snapshot removes the old one
-				err = os.Rename(filepath.Join(s.path, ids[0]), aside)
+			s, err := open()
+			must(t, err)
+			create := func(index uint64) raft.SnapshotSink {
+				sink, err := s.Create(raft.SnapshotVersionMax, index, 1, raft.Configuration{}, 1, nil)
+				must(t, err)
+				return sink
 			}
-			if err := errors.Join(err, sink.Close()); err != nil {
-				t.Fatal(err)
+
+			// Indexes 9 and 10 check that IDs are ordered numerically.
+			old := create(9)
+			must(t, old.Close())
+			latest := create(10)
+
+			// Hide the old snapshot so that closing the new one does not delete it.
+			oldPath, hiddenPath := filepath.Join(s.path, old.ID()), filepath.Join(dir, "hidden")
+			must(t, os.Rename(oldPath, hiddenPath))
+			must(t, latest.Close())
+			must(t, os.Rename(hiddenPath, oldPath))
+
+			target := old
+			if tt.newest {
+				target = latest
 			}
-			if index == 1 {
-				err = os.Rename(aside, filepath.Join(s.path, ids[0]))
+			if tt.lost != "" {
+				files, err := filepath.Glob(filepath.Join(s.path, target.ID(), tt.lost))
+				must(t, err)
+				for _, f := range files {
+					must(t, os.Remove(f))
+				}
 			}
-			if err != nil {
-				t.Fatal(err)
+
+			s, err = open()
+			if tt.damaged {
+				if !errors.Is(err, datadir.ErrDamaged) {
+					t.Errorf("openSnapshots error = %v, want ErrDamaged", err)
+				}
+				return
 			}
-		}
-		damaged := ids[0]
-		if tt.newest {
-			damaged = ids[1]
-		}
-		files, err := filepath.Glob(filepath.Join(s.path, damaged, tt.lost))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, f := range files {
-			if tt.lost == "" {
-				break
+			must(t, err)
+
+			if index := s.last().index; index != 10 {
+				t.Errorf("latest snapshot index = %d, want 10", index)
 			}
-			if err := os.Remove(f); err != nil {
-				t.Fatal(err)
-			}
-		}
-		s, err = open()
-		if errors.Is(err, datadir.ErrDamaged) != tt.damaged || (err != nil) != tt.damaged {
-			t.Errorf("%s: the start returned %v, want ErrDamaged: %v", name, err, tt.damaged)
-		}
-		if err != nil {
-			continue
-		}
-		if index := s.last().index; index != 10 {
-			t.Errorf("%s: the newest snapshot ends with entry %d, want 10", name, index)
-		}
-		if err := s.removeAllBut(s.last().id); err != nil {
-			t.Error(err)
-		}
-		if left, err := s.ids(); err != nil || len(left) != 1 || left[0] != ids[1] {
-			t.Errorf("%s: the snapshots %v are left (%v), want %s", name, left, err, ids[1])
-		}
+			must(t, s.removeAllBut(s.last().id))
+			wantOnlySnapshot(t, s, latest.ID())
+		})
 	}
 }

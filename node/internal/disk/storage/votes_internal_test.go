@@ -55,7 +55,7 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 		fails int // which step of the vote fails, counting from 1
 	}{{raftlog.Bolt, 1}, {raftlog.Bolt, 2}, {raftlog.WAL, 1}, {raftlog.WAL, 2}} {
 		kind := c.kind
-		t.Run(fmt.Sprint(kind, c.fails), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s fails at step %d", kind, c.fails), func(t *testing.T) {
 			t.Parallel()
 			path, failer := t.TempDir(), new(voteFailer)
 			open := func() *Store {
@@ -71,7 +71,9 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 			cfg.LocalID = "c"
 			cfg.Logger = hclog.NewNullLogger()
 			cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Hour, time.Hour
-			servers := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b"}, {ID: "c", Address: "c"}}}
+			servers := raft.Configuration{Servers: []raft.Server{
+				{ID: "a", Address: "a"}, {ID: "b", Address: "b"}, {ID: "c", Address: "c"},
+			}}
 			_, tr := raft.NewInmemTransport("c")
 			if err := raft.BootstrapCluster(cfg, s, s, snaps, tr, servers); err != nil {
 				t.Fatal(err)

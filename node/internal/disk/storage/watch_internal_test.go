@@ -2,10 +2,11 @@ package storage
 
 import (
 	"errors"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // DiskWatch should report a write as stuck once it exceeds the adaptive limit, and keep statistics
@@ -30,8 +31,14 @@ func TestDiskWatch(t *testing.T) {
 		}
 
 		write(1500*time.Millisecond, true)
-		if err := w.Check(); err != nil || w.Stalls() != 1 || !slices.Equal(ended, []string{"slow 1.5s"}) {
-			t.Errorf("after the stuck write, Check returned %v, Stalls %d, and unstuck got %q; want nil, 1 and \"slow 1.5s\"", err, w.Stalls(), ended)
+		if err := w.Check(); err != nil {
+			t.Errorf("Check after the stuck write finished = %v, want nil", err)
+		}
+		if got := w.Stalls(); got != 1 {
+			t.Errorf("Stalls = %d, want 1", got)
+		}
+		if diff := cmp.Diff([]string{"slow 1.5s"}, ended); diff != "" {
+			t.Errorf("onRecovered calls mismatch (-want +got):\n%s", diff)
 		}
 
 		// The limit is now twice the last write's duration, and each fast write halves it.

@@ -36,8 +36,12 @@ func TestWriteBehind(t *testing.T) {
 	add(6)
 	add(7)
 	for index, queued := range map[uint64]bool{4: false, 5: true, 6: true, 7: true, 8: false} {
-		if got := b.get(index); (got != nil) != queued || queued && got.Index != index {
-			t.Errorf("get(%d) returned %+v, want an entry: %v", index, got, queued)
+		got := b.get(index)
+		if (got != nil) != queued {
+			t.Errorf("get(%d) found an entry = %v, want %v", index, got != nil, queued)
+		}
+		if got != nil && got.Index != index {
+			t.Errorf("get(%d) returned entry %d", index, got.Index)
 		}
 	}
 	if first, last := b.bounds(); first != 5 || last != 7 {
@@ -64,15 +68,16 @@ func TestWriteBehind(t *testing.T) {
 	errBroken := errors.New("broken")
 	results <- errBroken
 	if err := <-seven; !errors.Is(err, errBroken) {
-		t.Errorf("await(7) after the failed write returned %v, want the failure", err)
+		t.Errorf("await(7) after the failed write returned %v, want %v", err, errBroken)
 	}
 	if err := b.add([]*raft.Log{{Index: 8, Term: 1}}, write); !errors.Is(err, errBroken) {
-		t.Errorf("add after the failed write returned %v, want the failure", err)
+		t.Errorf("add after the failed write returned %v, want %v", err, errBroken)
 	}
 	if err := b.flush(); !errors.Is(err, errBroken) {
-		t.Errorf("flush after the failed write returned %v, want the failure", err)
+		t.Errorf("flush after the failed write returned %v, want %v", err, errBroken)
 	}
-	if b.wg.Wait(); len(writes) != 0 {
+	b.wg.Wait()
+	if len(writes) != 0 {
 		t.Error("entries were written after the failed write")
 	}
 }

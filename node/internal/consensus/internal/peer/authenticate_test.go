@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net"
-	"strings"
 	"testing"
 	"time"
 
@@ -24,18 +23,67 @@ func TestHandshake(t *testing.T) {
 		refused          string // substring of the caller's error, or empty for success
 		successor        string // ID of the successor reported to the caller, if any
 	}{
-		"members of one cluster":            {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("c", "k"))},
-		"a caller with a wrong key":         {caller: lineage(cluster("c", "guess")), acceptor: lineage(cluster("c", "k")), refused: ErrNoKey.Error()},
-		"a caller without a key":            {caller: lineage(cluster("c", "")), acceptor: lineage(cluster("c", "k")), refused: ErrNoKey.Error()},
-		"a new node gets the key":           {caller: lineage(cluster("c", "k"), cluster("b", "l")), acceptor: nil},
-		"a member of another cluster":       {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("d", "m")), refused: "another cluster"},
-		"a member of the successor":         {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("d", "m"), cluster("c", "k")), refused: "has superseded this node", successor: "d"},
-		"the successor's successor":         {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("e", "n"), cluster("d", "m"), cluster("c", "k")), refused: "has superseded this node", successor: "e"},
-		"a later restore":                   {caller: lineage(cluster("d", "m"), cluster("c", "k")), acceptor: lineage(cluster("e", "n"), cluster("c", "k")), refused: "has superseded this node", successor: "e"},
-		"an earlier restore":                {caller: lineage(cluster("e", "n"), cluster("c", "k")), acceptor: lineage(cluster("d", "m"), cluster("c", "k")), refused: "another cluster"},
-		"a later restore with a wrong key":  {caller: lineage(cluster("d", "m"), cluster("c", "k")), acceptor: lineage(cluster("e", "n"), cluster("c", "guess")), refused: "another cluster"},
-		"a successor with a wrong key":      {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("d", "m"), cluster("c", "guess")), refused: "another cluster"},
-		"the successor calls an old member": {caller: lineage(cluster("d", "m"), cluster("c", "k")), acceptor: lineage(cluster("c", "k")), refused: "another cluster"},
+		"same cluster": {
+			caller:   lineage(cluster("c", "k")),
+			acceptor: lineage(cluster("c", "k")),
+		},
+		"caller has the wrong key": {
+			caller:   lineage(cluster("c", "guess")),
+			acceptor: lineage(cluster("c", "k")),
+			refused:  ErrNoKey.Error(),
+		},
+		"caller has no key": {
+			caller:   lineage(cluster("c", "")),
+			acceptor: lineage(cluster("c", "k")),
+			refused:  ErrNoKey.Error(),
+		},
+		"new node receives the key": {
+			caller:   lineage(cluster("c", "k"), cluster("b", "l")),
+			acceptor: nil,
+		},
+		"unrelated clusters": {
+			caller:   lineage(cluster("c", "k")),
+			acceptor: lineage(cluster("d", "m")),
+			refused:  "another cluster",
+		},
+		"acceptor is the successor": {
+			caller:    lineage(cluster("c", "k")),
+			acceptor:  lineage(cluster("d", "m"), cluster("c", "k")),
+			refused:   "has superseded this node",
+			successor: "d",
+		},
+		"acceptor is two generations ahead": {
+			caller:    lineage(cluster("c", "k")),
+			acceptor:  lineage(cluster("e", "n"), cluster("d", "m"), cluster("c", "k")),
+			refused:   "has superseded this node",
+			successor: "e",
+		},
+		"acceptor was restored later": {
+			caller:    lineage(cluster("d", "m"), cluster("c", "k")),
+			acceptor:  lineage(cluster("e", "n"), cluster("c", "k")),
+			refused:   "has superseded this node",
+			successor: "e",
+		},
+		"acceptor was restored earlier": {
+			caller:   lineage(cluster("e", "n"), cluster("c", "k")),
+			acceptor: lineage(cluster("d", "m"), cluster("c", "k")),
+			refused:  "another cluster",
+		},
+		"later restore has the wrong key": {
+			caller:   lineage(cluster("d", "m"), cluster("c", "k")),
+			acceptor: lineage(cluster("e", "n"), cluster("c", "guess")),
+			refused:  "another cluster",
+		},
+		"successor has the wrong key": {
+			caller:   lineage(cluster("c", "k")),
+			acceptor: lineage(cluster("d", "m"), cluster("c", "guess")),
+			refused:  "another cluster",
+		},
+		"successor calls an old member": {
+			caller:   lineage(cluster("d", "m"), cluster("c", "k")),
+			acceptor: lineage(cluster("c", "k")),
+			refused:  "another cluster",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -52,8 +100,10 @@ func TestHandshake(t *testing.T) {
 				conn.Close()
 			}
 
-			if (err == nil) != (c.refused == "") || err != nil && !strings.Contains(err.Error(), c.refused) {
-				t.Errorf("got error %v, want %q", err, c.refused)
+			if c.refused != "" {
+				wantErrorContaining(t, "handshake", err, c.refused)
+			} else if err != nil {
+				t.Errorf("handshake failed: %v", err)
 			}
 			if successor != c.successor {
 				t.Errorf("successor reported to the caller = %q, want %q", successor, c.successor)
@@ -81,8 +131,11 @@ func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 			conn.Close()
 		}
 
-		if !errors.Is(err, want) || (a.Node.Identity().KeyOf("c") == "") != (want != nil) {
-			t.Errorf("got error %v and key %q, want error %v", err, a.Node.Identity().KeyOf("c"), want)
+		if !errors.Is(err, want) {
+			t.Errorf("handshake error = %v, want %v", err, want)
+		}
+		if gotKey, wantKey := a.Node.Identity().KeyOf("c") != "", want == nil; gotKey != wantKey {
+			t.Errorf("acceptor received the key = %v, want %v", gotKey, wantKey)
 		}
 	}
 }
@@ -121,7 +174,7 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 		_, hasHint := a.Incarnations.Stored.Hints["b"]
 		a.Incarnations.mu.Unlock()
 		if hasHint != isNew {
-			t.Errorf("the node is new: %v; it has a hint about the caller: %v", isNew, hasHint)
+			t.Errorf("hint stored = %v, want %v (only a new node should accept hints)", hasHint, isNew)
 		}
 	}
 }

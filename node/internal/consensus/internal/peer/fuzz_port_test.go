@@ -3,7 +3,6 @@ package peer
 import (
 	"bytes"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"io"
 	"net"
@@ -40,7 +39,10 @@ func testHandlers() *Handlers {
 			nameRPC.Name:  nameRPC.HandledBy(func(from membership.Self, _ struct{}) (string, error) { return from.Name, nil }),
 			countRPC.Name: countRPC.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
 		},
-		ReadIndex:       map[byte]func(string) ReadIndexResponse{StreamTerm: func(string) ReadIndexResponse { return ReadIndexResponse{OK: true, Term: 3} }, StreamIndex: func(string) ReadIndexResponse { return ReadIndexResponse{} }},
+		ReadIndex: map[byte]func(string) ReadIndexResponse{
+			StreamTerm:  func(string) ReadIndexResponse { return ReadIndexResponse{OK: true, Term: 3} },
+			StreamIndex: func(string) ReadIndexResponse { return ReadIndexResponse{} },
+		},
 		Forward:         func(net.Conn, string) {},
 		OnRaftStreamEnd: func() {},
 	}
@@ -75,16 +77,25 @@ func FuzzRaftPort(f *testing.F) {
 		}
 
 		var c challenge
-		if err := ReadFrame(responses, &c); err != nil || c.NeedsKey {
-			t.Fatalf("response to %q: got challenge %+v and error %v, want a challenge that needs no key", in, c, err)
+		if err := ReadFrame(responses, &c); err != nil {
+			t.Fatalf("input %q: reading the challenge: %v", in, err)
+		}
+		if c.NeedsKey {
+			t.Fatalf("input %q: the node asked for the key, but it already has one", in)
 		}
 		if responses.Len() == 0 {
 			return
 		}
 
 		var v HelloReply
-		if err := ReadFrame(responses, &v); err != nil || v.Error == "" || responses.Len() > 0 {
-			t.Fatalf("response to %q is %+v, error %v, and %d more bytes", in, v, err, responses.Len())
+		if err := ReadFrame(responses, &v); err != nil {
+			t.Fatalf("input %q: reading the handshake reply: %v", in, err)
+		}
+		if v.Error == "" {
+			t.Errorf("input %q: handshake reply = %+v, want a rejection", in, v)
+		}
+		if responses.Len() > 0 {
+			t.Errorf("input %q: got %d bytes after the handshake reply, want none", in, responses.Len())
 		}
 	})
 }
@@ -198,9 +209,10 @@ func FuzzFrame(f *testing.F) {
 			}
 
 			var b bytes.Buffer
-			if err := errors.Join(WriteFrame(&b, first), ReadFrame(&b, second)); err != nil || !reflect.DeepEqual(first, second) {
-				a, _ := json.Marshal(first)
-				t.Errorf("%q is read as %s, which becomes %+v (error: %v) when written and read again, want the same value", in, a, second, err)
+			if err := errors.Join(WriteFrame(&b, first), ReadFrame(&b, second)); err != nil {
+				t.Errorf("input %q: round trip of %T failed: %v", in, kind, err)
+			} else if !reflect.DeepEqual(first, second) {
+				t.Errorf("input %q: %T after a round trip = %+v, want %+v", in, kind, second, first)
 			}
 		}
 	})
@@ -216,7 +228,8 @@ func FuzzBriefAnswers(f *testing.F) {
 		var got []ReadIndexResponse
 		conn := fuzzing.NewConn(in)
 		out := &Outbound{Conn: conn, raw: conn, port: new(Port)}
-		p, l := &ReadIndexClient{timeout: time.Minute}, &readIndexLink{conn: out, stopAfterFunc: func() bool { return true }}
+		p := &ReadIndexClient{timeout: time.Minute}
+		l := &readIndexLink{conn: out, stopAfterFunc: func() bool { return true }}
 		for l.conn != nil {
 			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {
 				got = append(got, b)
@@ -224,8 +237,11 @@ func FuzzBriefAnswers(f *testing.F) {
 		}
 
 		requests := conn.Answered(t)
-		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*requestBytes {
-			t.Errorf("%q: got %d responses and %d bytes of requests, want %d and %d", in, len(got), len(requests), len(in)/responseBytes, (1+len(got))*requestBytes)
+		if want := len(in) / responseBytes; len(got) != want {
+			t.Fatalf("input %q: client read %d responses, want %d", in, len(got), want)
+		}
+		if want := (1 + len(got)) * requestBytes; len(requests) != want {
+			t.Errorf("input %q: client sent %d bytes, want %d", in, len(requests), want)
 		}
 		for i, b := range got {
 			again := packed(b)

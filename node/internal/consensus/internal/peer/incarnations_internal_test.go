@@ -43,9 +43,13 @@ func TestOlderCopyIsNoticed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			err = kept.noteIncarnation("n2", "name", l, true)
-			if older := errors.Is(err, ErrOlderCopy); older != (tt.older && i == len(tt.earlier)) || (err != nil && !older) {
-				t.Errorf("%s: noteIncarnation with history %+v: got error %v, want ErrOlderCopy: %v, and no other error", name, l, err, tt.older && i == len(tt.earlier))
+
+			var wantErr error
+			if tt.older && i == len(tt.earlier) {
+				wantErr = ErrOlderCopy
+			}
+			if err := kept.noteIncarnation("n2", "name", l, true); !errors.Is(err, wantErr) {
+				t.Errorf("%s: record(%+v) = %v, want %v", name, l, err, wantErr)
 			}
 		}
 	}
@@ -60,6 +64,7 @@ type directory struct {
 }
 
 func newDirectory(t *testing.T) *directory {
+	t.Helper()
 	d := &directory{t: t, path: filepath.Join(t.TempDir(), IncarnationsFile)}
 	d.start(1)
 	return d
@@ -67,6 +72,7 @@ func newDirectory(t *testing.T) *directory {
 
 // start simulates starting the node the given number of times.
 func (d *directory) start(times int) {
+	d.t.Helper()
 	for range times {
 		var err error
 		d.Incarnations, err = OpenIncarnations(d.path, datadir.RandomID())
@@ -78,6 +84,7 @@ func (d *directory) start(times int) {
 
 // copy clones the directory and starts the clone the given number of times.
 func (d *directory) copy(starts int) *directory {
+	d.t.Helper()
 	copied := &directory{t: d.t, path: filepath.Join(d.t.TempDir(), IncarnationsFile)}
 	if err := os.Link(d.path, copied.path); err != nil { // a hard link is enough, since startup replaces the file
 		d.t.Fatal(err)
@@ -223,7 +230,6 @@ func TestDamagedIncarnations(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if _, err := OpenIncarnations(path, "run"); err == nil || !strings.Contains(err.Error(), path) {
-		t.Errorf("got error %v, want one that names the file", err)
-	}
+	_, err := OpenIncarnations(path, "run")
+	wantErrorContaining(t, "opening an empty incarnations file", err, path)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"path/filepath"
@@ -33,9 +32,17 @@ func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Por
 	node := &fakeNode{id: id, incarnation: incarnation, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}
 	node.raftStarted = make(chan struct{})
 	cfg := Config{
-		RaftStarted: node.raftStarted, Handlers: node.handlers.Load,
-		Listen: "127.0.0.1:0", Incarnation: incarnation, Node: node, Incarnations: known, Timeout: 2 * time.Second,
-		OnRaftDial: func(string, HelloReply) {}, OnOlderCopy: func(error) {}, OnFailure: func(error) {}, Log: zap.NewNop(),
+		Listen:       "127.0.0.1:0",
+		Incarnation:  incarnation,
+		Node:         node,
+		Incarnations: known,
+		Timeout:      2 * time.Second,
+		Log:          zap.NewNop(),
+		RaftStarted:  node.raftStarted,
+		Handlers:     node.handlers.Load,
+		OnRaftDial:   func(string, HelloReply) {},
+		OnOlderCopy:  func(error) {},
+		OnFailure:    func(error) {},
 	}
 	for _, f := range other {
 		f(&cfg)
@@ -48,6 +55,14 @@ func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Por
 	p.Serve()
 	t.Cleanup(func() { p.Close() })
 	return p
+}
+
+// wantErrorContaining checks that op failed with an error containing want.
+func wantErrorContaining(t *testing.T, op string, err error, want string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("%s: error = %v, want it to contain %q", op, err, want)
+	}
 }
 
 // fakeNode implements Node. It uses its member ID as its name.
@@ -94,7 +109,8 @@ func (f *fakeNode) Excludes(member string) bool {
 func (f *fakeNode) NameOf(member string) string { return member }
 
 func (f *fakeNode) Receive(q DiscoveryRequest) DiscoveryResponse {
-	return DiscoveryResponse{Member: f.id, Name: f.id, Incarnation: f.incarnation}.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
+	resp := DiscoveryResponse{Member: f.id, Name: f.id, Incarnation: f.incarnation}
+	return resp.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
 }
 
 func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
@@ -113,22 +129,22 @@ func TestLivenessStream(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 
-	if _, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), ", not member c") {
-		t.Errorf("connecting to another member: got %v, want an error that the peer is not member c", err)
-	}
+	_, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String())
+	wantErrorContaining(t, "connecting with the wrong member ID", err, ", not member c")
 
 	c, err := b.connectTo(ctx, StreamLiveness, "a", a.Addr().String())
-	if err != nil || c.Reply.Incarnation != "incarnation of a" {
-		t.Fatalf("connectTo = %+v, %v, want a connection to the incarnation of a", c, err)
+	if err != nil {
+		t.Fatalf("connectTo: %v", err)
 	}
 	defer c.Close()
+	if got, want := c.Reply.Incarnation, "incarnation of a"; got != want {
+		t.Errorf("acceptor's incarnation = %q, want %q", got, want)
+	}
 
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := io.Copy(io.Discard, c); n != 0 || err != nil && strings.Contains(err.Error(), "timeout") {
-		t.Errorf("got %d bytes and error %v, want the end of the connection", n, err)
-	}
+	checkEnded(t, c)
 }
 
 // A raft connection should be attributed to the member and incarnation that opened it, from the
@@ -153,21 +169,23 @@ func TestStreamsAreCounted(t *testing.T) {
 
 	peer := Process{"b", "2"}
 	anyIncarnation := Process{Member: peer.Member}
-	if !a.HasRaftStreamsOf(peer) || !a.HasRaftStreamsOf(anyIncarnation) {
-		t.Error("the open connection does not count")
+	check := func(when string, from Process, want bool) {
+		t.Helper()
+		if got := a.HasRaftStreamsOf(from); got != want {
+			t.Errorf("%s: HasRaftStreamsFrom(%+v) = %v, want %v", when, from, got, want)
+		}
 	}
-	if a.HasRaftStreamsOf(Process{"b", "1"}) {
-		t.Error("the connection counts for another incarnation")
-	}
+	check("while open", peer, true)
+	check("while open", anyIncarnation, true)
+	check("while open", Process{"b", "1"}, false)
 
 	for range 2 {
 		if err := accepted.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			t.Fatalf("Close: got %v, want nil or net.ErrClosed", err)
 		}
 	}
-	if a.HasRaftStreamsOf(peer) || a.HasRaftStreamsOf(anyIncarnation) {
-		t.Error("the connection still counts after its end")
-	}
+	check("after Close", peer, false)
+	check("after Close", anyIncarnation, false)
 }
 
 // A member that presents another member's certificate must be rejected in both directions, even if
@@ -200,17 +218,16 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 		if c != nil {
 			c.Close()
 		}
-		if (err == nil) != (claimed == "n2") {
-			t.Errorf("a member with the certificate of n2 claims to be %s: got %v, want success only as n2", claimed, err)
+		if wantErr := claimed != "n2"; (err != nil) != wantErr {
+			t.Errorf("connecting as %s with n2's certificate: error = %v, want error: %v", claimed, err, wantErr)
 		}
 	}
 
-	if _, err := n1.connectTo(t.Context(), StreamLiveness, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
-		t.Errorf("a connection to n3, which has the certificate of n2: got %v, want an error that names n3.node.dengine", err)
-	}
-	if _, err := n1.Discover(t.Context(), open("n3", "n2").Addr().String(), DiscoveryRequest{}, harness.Patience); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
-		t.Errorf("a discovery request at n3, which has the certificate of n2: got %v, want an error that names both nodes", err)
-	}
+	_, err := n1.connectTo(t.Context(), StreamLiveness, "n3", open("n3", "n2").Addr().String())
+	wantErrorContaining(t, "connecting to an impostor", err, "want n3.node.dengine")
+
+	_, err = n1.Discover(t.Context(), open("n3", "n2").Addr().String(), DiscoveryRequest{}, harness.Patience)
+	wantErrorContaining(t, "discovering an impostor", err, "claims to be n3, but its certificate is for node n2")
 
 	const warning = "the caller's certificate is for node n2, but the caller claims to be n3"
 	if warnings := fmt.Sprint(logs.All()); !strings.Contains(warnings, warning) {
@@ -232,8 +249,13 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	time.AfterFunc(20*time.Millisecond, cancel)
-	if _, err := p.connectTo(ctx, StreamLiveness, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
-		t.Errorf("connectTo a silent peer: got error %v and context error %v, want both to be set", err, ctx.Err())
+	_, err = p.connectTo(ctx, StreamLiveness, "b", silent.Addr().String())
+
+	if err == nil {
+		t.Error("connecting to an unresponsive peer succeeded, want an error")
+	}
+	if ctx.Err() == nil {
+		t.Errorf("connectTo returned %v before the context was cancelled", err)
 	}
 }
 

@@ -30,6 +30,7 @@ func TestEveryMessageIsDocumented(t *testing.T) {
 
 // openPortPair returns two ports that are ready for raft and know each other's addresses.
 func pair(t *testing.T) (a, b *Port) {
+	t.Helper()
 	a = openPort(t, "a", "1")
 	b = openPort(t, "b", "2")
 	at := map[string][]string{"a": {a.Addr().String()}, "b": {b.Addr().String()}}
@@ -48,8 +49,13 @@ func checkEnded(t *testing.T, c net.Conn) {
 	t.Helper()
 	defer c.Close()
 	_ = c.SetReadDeadline(time.Now().Add(harness.Patience)) // fails if c is already closed
-	if n, err := io.Copy(io.Discard, c); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("read %d bytes with error %v, want the end of the connection", n, err)
+
+	n, err := io.Copy(io.Discard, c)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("timed out waiting for the connection to close")
+	}
+	if n > 0 {
+		t.Errorf("read %d bytes while waiting for the connection to close, want 0", n)
 	}
 }
 
@@ -73,14 +79,14 @@ func TestRemovalEndsConnections(t *testing.T) {
 			t.Parallel()
 			a, b := pair(t)
 			c, err := b.Connect(t.Context(), StreamTerm, "a")
-			if err == nil {
-				_, err = c.Write(make([]byte, requestBytes))
-			}
-			if err == nil {
-				_, err = io.ReadFull(c, make([]byte, responseBytes))
-			}
 			if err != nil {
-				t.Fatal(err)
+				t.Fatalf("Connect: %v", err)
+			}
+			if _, err := c.Write(make([]byte, requestBytes)); err != nil {
+				t.Fatalf("sending a request: %v", err)
+			}
+			if _, err := io.ReadFull(c, make([]byte, responseBytes)); err != nil {
+				t.Fatalf("reading the response: %v", err)
 			}
 
 			remove(a, b, c)
@@ -119,8 +125,12 @@ func TestSpareConnectionsAreUsed(t *testing.T) {
 	// Close the listener so that any new dial fails.
 	a.ln.Close()
 	for range 2 * wantedSpares {
-		if name, err := nameRPC.Call(t.Context(), b, "a", struct{}{}); name != "b" || err != nil {
-			t.Fatalf("response = %q with error %v, want b", name, err)
+		name, err := nameRPC.Call(t.Context(), b, "a", struct{}{})
+		if err != nil {
+			t.Fatalf("RPC over a spare connection: %v", err)
+		}
+		if name != "b" {
+			t.Fatalf("RPC response = %q, want %q", name, "b")
 		}
 	}
 
