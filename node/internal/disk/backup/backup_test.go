@@ -13,8 +13,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// testTerm is greater than 1 so that the tests notice if a restore resets the term.
+const testTerm = 7
+
 func apply(m *kv.Machine, at time.Duration, commands ...kv.Command) []kv.Result {
-	return m.Apply(m.Index()+1, 1, &kv.Entry{Term: 1, Elapsed: uint64(at), Commands: commands}, nil)
+	return m.Apply(m.Index()+1, testTerm, &kv.Entry{Term: testTerm, Elapsed: uint64(at), Commands: commands}, nil)
 }
 
 func put(key string, ttl time.Duration) kv.Command {
