@@ -19,7 +19,7 @@ const MinFreeBytes = 256 << 10
 
 // Size returns the total size of the file system containing dir and the space available to
 // unprivileged processes, both in bytes. ok is false if the file system does not report a size.
-func Size(dir string) (size, free uint64, known bool) {
+func Size(dir string) (size, free uint64, ok bool) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil || st.Blocks == 0 {
 		return 0, 0, false
@@ -29,7 +29,7 @@ func Size(dir string) (size, free uint64, known bool) {
 
 // Free returns the free space reported by Size, or math.MaxUint64 if it is unknown.
 func Free(dir string) uint64 {
-	if _, free, known := Size(dir); known {
+	if _, free, ok := Size(dir); ok {
 		return free
 	}
 	return math.MaxUint64
@@ -41,7 +41,7 @@ const minFreeInodes = 8
 
 // outOfInodes reports whether the file system containing dir has run out of inodes. Not all file
 // systems have an inode limit.
-func lacksInodes(dir string) bool {
+func outOfInodes(dir string) bool {
 	var st unix.Statfs_t
 	return unix.Statfs(dir, &st) == nil && st.Files > 0 && st.Ffree < minFreeInodes
 }
@@ -73,16 +73,16 @@ func DataEnd(f *os.File) int64 {
 func MiB(n uint64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
 // SuggestFix returns advice for the operator after a write to file has failed with err.
-func Remedy(file string, err error) string {
+func SuggestFix(file string, err error) string {
 	dir := filepath.Dir(file)
-	_, free, known := Size(dir)
+	_, free, ok := Size(dir)
 
 	switch {
 	case errors.Is(err, syscall.EDQUOT):
 		return "the disk quota for " + dir + " is exhausted: raise the quota or free up space"
-	case errors.Is(err, syscall.ENOSPC) && lacksInodes(dir):
+	case errors.Is(err, syscall.ENOSPC) && outOfInodes(dir):
 		return fmt.Sprintf(`the file system of %s has no free inodes (see "df -i"): delete other files from it`, dir)
-	case known && free < MinFreeBytes, errors.Is(err, syscall.ENOSPC):
+	case ok && free < MinFreeBytes, errors.Is(err, syscall.ENOSPC):
 		return fmt.Sprintf("the disk is full (%s free for %s): free up space", MiB(free), dir)
 	case errors.Is(err, syscall.EROFS):
 		return "the file system is read-only: remount it read-write"
@@ -96,7 +96,7 @@ func Remedy(file string, err error) string {
 // suggested fix to any error.
 func Replace(path string, b []byte) error {
 	if err := durable.WriteFile(path, b, 0o600); err != nil {
-		return fmt.Errorf("write %s: %w: %s", path, err, Remedy(path, err))
+		return fmt.Errorf("write %s: %w: %s", path, err, SuggestFix(path, err))
 	}
 	return nil
 }

@@ -10,21 +10,21 @@ import (
 // of megabytes of I/O, and every log append would have to wait behind it. To avoid this, we write
 // snapshots in chunks, flushing each one and then pausing to let appends through.
 const (
-	pieceBytes  = 256 << 10
+	chunkBytes  = 256 << 10
 	pauseFactor = 3                     // length of a pause relative to the preceding write
 	maxPause    = 25 * time.Millisecond // pauses alone never throttle writes below 10 MB/s
 )
 
 // PauseAfter returns how long to pause for log appends after a large write of the given duration.
-func PauseAfter(took time.Duration) time.Duration { return min(pauseFactor*took, maxPause) }
+func PauseAfter(elapsed time.Duration) time.Duration { return min(pauseFactor*elapsed, maxPause) }
 
 // pacedWriter is the writer returned by Paced.
 type pacedWriter struct {
-	dst      io.Writer
-	flush    func() error
-	pause    func(time.Duration)
-	pieceLen int       // bytes written so far in the current chunk
-	began    time.Time // start time of the current chunk
+	dst        io.Writer
+	flush      func() error
+	pause      func(time.Duration)
+	chunkLen   int       // bytes written so far in the current chunk
+	chunkStart time.Time // start time of the current chunk
 }
 
 // Paced wraps w so that bulk writes do not delay the log. After every 256 KiB, the returned writer
@@ -39,24 +39,24 @@ func Paced(w io.Writer, flush func() error, pause func(time.Duration)) io.Writer
 // Write implements io.Writer.
 func (w *pacedWriter) Write(b []byte) (written int, err error) {
 	for written < len(b) {
-		if w.pieceLen == 0 {
-			w.began = time.Now()
+		if w.chunkLen == 0 {
+			w.chunkStart = time.Now()
 		}
 
-		end := min(len(b), written+pieceBytes-w.pieceLen)
+		end := min(len(b), written+chunkBytes-w.chunkLen)
 		n, err := w.dst.Write(b[written:end])
 		written += n
-		w.pieceLen += n
+		w.chunkLen += n
 		if err != nil {
 			return written, err
 		}
 
-		if w.pieceLen == pieceBytes {
-			w.pieceLen = 0
+		if w.chunkLen == chunkBytes {
+			w.chunkLen = 0
 			if err := w.flush(); err != nil {
 				return written, err
 			}
-			w.pause(PauseAfter(time.Since(w.began)))
+			w.pause(PauseAfter(time.Since(w.chunkStart)))
 		}
 	}
 	return written, nil
@@ -77,11 +77,11 @@ func Shrink(f *os.File, pause func(time.Duration) bool) bool {
 	}
 
 	for size := info.Size() - ShrinkBytes; size > 0; size -= ShrinkBytes {
-		began := time.Now()
+		start := time.Now()
 		if f.Truncate(size) != nil {
 			break
 		}
-		if !pause(PauseAfter(time.Since(began))) {
+		if !pause(PauseAfter(time.Since(start))) {
 			return false
 		}
 	}

@@ -10,15 +10,15 @@ import (
 // slowSink simulates a disk with a fixed flush latency.
 type slowSink struct {
 	bytes.Buffer
-	flushTakes time.Duration
-	flushed    int // total bytes written as of the last flush
-	largest    int // largest number of bytes written between flushes
-	pauses     []time.Duration
+	flushLatency time.Duration
+	flushed      int // total bytes written as of the last flush
+	maxChunk     int // largest number of bytes written between flushes
+	pauses       []time.Duration
 }
 
 func (s *slowSink) flush() error {
-	time.Sleep(s.flushTakes)
-	s.largest, s.flushed = max(s.largest, s.Len()-s.flushed), s.Len()
+	time.Sleep(s.flushLatency)
+	s.maxChunk, s.flushed = max(s.maxChunk, s.Len()-s.flushed), s.Len()
 	return nil
 }
 
@@ -26,20 +26,20 @@ func (s *slowSink) pause(d time.Duration) { s.pauses = append(s.pauses, d) }
 
 // Paced should flush and pause after every chunk, regardless of the write size. Each pause lasts
 // three times as long as the chunk took to write, capped at maxPause.
-func TestSnapshotIsPaced(t *testing.T) {
+func TestPacedFlushesAndPausesAfterEachChunk(t *testing.T) {
 	t.Parallel()
-	const length = 10*pieceBytes + 17
-	for _, c := range []struct {
-		flushTakes, pause time.Duration
-		writes            []int // bytes per Write call
+	const length = 10*chunkBytes + 17
+	for _, tt := range []struct {
+		flushLatency, pause time.Duration
+		writeSizes          []int // bytes per Write call
 	}{
-		{2 * time.Millisecond, 6 * time.Millisecond, []int{1000, pieceBytes, 3*pieceBytes + 1, length}},
+		{2 * time.Millisecond, 6 * time.Millisecond, []int{1000, chunkBytes, 3*chunkBytes + 1, length}},
 		{time.Second, maxPause, []int{length}},
 	} {
-		for _, n := range c.writes {
+		for _, n := range tt.writeSizes {
 			synctest.Test(t, func(t *testing.T) {
 				data := bytes.Repeat([]byte("0123456789"), length/10+1)[:length]
-				s := &slowSink{flushTakes: c.flushTakes}
+				s := &slowSink{flushLatency: tt.flushLatency}
 				w := Paced(s, s.flush, s.pause)
 
 				for from := 0; from < length; from += n {
@@ -56,18 +56,18 @@ func TestSnapshotIsPaced(t *testing.T) {
 				if !bytes.Equal(s.Bytes(), data) {
 					t.Errorf("%d-byte writes: data received by the sink differs from the input", n)
 				}
-				if s.largest > pieceBytes {
-					t.Errorf("%d-byte writes: largest chunk = %d bytes, want at most %d", n, s.largest, pieceBytes)
+				if s.maxChunk > chunkBytes {
+					t.Errorf("%d-byte writes: largest chunk = %d bytes, want at most %d", n, s.maxChunk, chunkBytes)
 				}
-				if unflushed := s.Len() - s.flushed; unflushed > pieceBytes {
-					t.Errorf("%d-byte writes: %d bytes left unflushed, want at most %d", n, unflushed, pieceBytes)
+				if unflushed := s.Len() - s.flushed; unflushed > chunkBytes {
+					t.Errorf("%d-byte writes: %d bytes left unflushed, want at most %d", n, unflushed, chunkBytes)
 				}
 				if len(s.pauses) != 10 {
 					t.Errorf("%d-byte writes: paused %d times, want 10", n, len(s.pauses))
 				}
 				for _, d := range s.pauses {
-					if d != c.pause {
-						t.Errorf("paused for %v after a %v flush, want %v", d, c.flushTakes, c.pause)
+					if d != tt.pause {
+						t.Errorf("paused for %v after a %v flush, want %v", d, tt.flushLatency, tt.pause)
 					}
 				}
 			})

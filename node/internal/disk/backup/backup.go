@@ -68,11 +68,11 @@ func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view
 
 	sum := sha256.New()
 	w = disk.Paced(w, ctx.Err, func(d time.Duration) { clock.Sleep(ctx, d) })
-	all := io.MultiWriter(w, sum)
-	if _, err := fmt.Fprintf(all, "%s%s\n", magic, info); err != nil {
+	hashed := io.MultiWriter(w, sum)
+	if _, err := fmt.Fprintf(hashed, "%s%s\n", magic, info); err != nil {
 		return err
 	}
-	if _, err := view.WriteTo(all); err != nil {
+	if _, err := view.WriteTo(hashed); err != nil {
 		return err
 	}
 
@@ -91,37 +91,37 @@ type Reader struct {
 // Open parses the backup header from r and returns a Reader for the state that follows.
 func Open(r io.Reader) (*Reader, error) {
 	b := &Reader{br: bufio.NewReaderSize(r, 256<<10), sum: sha256.New()}
-	head, err := b.br.ReadSlice('\n')
+	header, err := b.br.ReadSlice('\n')
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
 		return nil, err
 	}
 
-	if bytes.HasPrefix(head, []byte(gzipMagic)) {
+	if bytes.HasPrefix(header, []byte(gzipMagic)) {
 		return nil, fmt.Errorf("%w: it is compressed with gzip; decompress it first with gunzip", ErrBad)
 	}
-	if !bytes.HasPrefix(head, []byte(magicPrefix)) {
+	if !bytes.HasPrefix(header, []byte(magicPrefix)) {
 		return nil, fmt.Errorf("%w: it does not start with a dengine backup header; to import other data, "+
 			`convert it to one JSON object per line, such as {"key":"a","value":"1"}`, ErrBad)
 	}
 
-	info, found := bytes.CutPrefix(head, []byte(magic))
+	info, found := bytes.CutPrefix(header, []byte(magic))
 	if !found || err != nil || json.Unmarshal(info, &b.Info) != nil {
 		return nil, fmt.Errorf("%w: its first line is not a backup header that this version can read", ErrBad)
 	}
 
-	b.sum.Write(head)
+	b.sum.Write(header)
 	return b, nil
 }
 
 // Read implements io.Reader.
 func (b *Reader) Read(p []byte) (int, error) {
 	// The input ends with the checksum, so always leave enough bytes in the buffer for it.
-	last, err := b.br.Peek(sha256.Size + 1)
-	if len(last) <= sha256.Size {
+	tail, err := b.br.Peek(sha256.Size + 1)
+	if len(tail) <= sha256.Size {
 		switch {
 		case !errors.Is(err, io.EOF):
 			return 0, err
-		case !bytes.Equal(last, b.sum.Sum(nil)):
+		case !bytes.Equal(tail, b.sum.Sum(nil)):
 			return 0, fmt.Errorf("%w: checksum mismatch; the file is truncated or damaged", ErrBad)
 		}
 		return 0, io.EOF
@@ -136,8 +136,8 @@ func (b *Reader) Read(p []byte) (int, error) {
 // from decoding the state. Finish returns that error unless verification fails, since a bad
 // checksum would be the root cause.
 func (b *Reader) Finish(err error) error {
-	if _, damage := io.Copy(io.Discard, b); damage != nil {
-		return damage
+	if _, readErr := io.Copy(io.Discard, b); readErr != nil {
+		return readErr
 	}
 	return err
 }

@@ -25,7 +25,7 @@ func put(key string, ttl time.Duration) kv.Command {
 }
 
 // visibleItem returns the item stored under key, with its deadline converted to the remaining TTL.
-func shown(m *kv.Machine, key string) kv.Item {
+func visibleItem(m *kv.Machine, key string) kv.Item {
 	it, _ := m.Get([]byte(key))
 	if it.Deadline != 0 {
 		it.Deadline -= m.Now()
@@ -34,16 +34,16 @@ func shown(m *kv.Machine, key string) kv.Item {
 }
 
 // Both backup formats must preserve every field of an item that clients can read.
-func TestFormatsKeepWholeItems(t *testing.T) {
+func TestBothFormatsPreserveAllItemFields(t *testing.T) {
 	t.Parallel()
 
-	old := new(kv.Machine)
-	apply(old, time.Hour, put("plain", 0), put("lock", time.Minute), put("lock", time.Minute), put("\xff", kv.MaxTTL))
-	apply(old, time.Hour+time.Minute-1500*time.Microsecond, put("plain", 0))
-	apply(old, 0, kv.Command{Op: kv.OpPut, Key: []byte("empty")})
+	original := new(kv.Machine)
+	apply(original, time.Hour, put("plain", 0), put("lock", time.Minute), put("lock", time.Minute), put("\xff", kv.MaxTTL))
+	apply(original, time.Hour+time.Minute-1500*time.Microsecond, put("plain", 0))
+	apply(original, 0, kv.Command{Op: kv.OpPut, Key: []byte("empty")})
 
 	// Make sure that the fixture exercises every field.
-	lock := reflect.ValueOf(shown(old, "lock"))
+	lock := reflect.ValueOf(visibleItem(original, "lock"))
 	for i := range lock.NumField() {
 		if lock.Field(i).IsZero() {
 			t.Fatalf("fixture does not set kv.Item.%s", lock.Type().Field(i).Name)
@@ -51,7 +51,7 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 	}
 
 	var binary, text bytes.Buffer
-	if err := backup.Write(t.Context(), &binary, []datadir.Predecessor{{Cluster: "c"}}, old.View()); err != nil {
+	if err := backup.Write(t.Context(), &binary, []datadir.Predecessor{{Cluster: "c"}}, original.View()); err != nil {
 		t.Fatal(err)
 	}
 	r, err := backup.Open(bytes.NewReader(binary.Bytes()))
@@ -70,25 +70,25 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 
 		// The index and term determine the new cluster's terms and the warning that a fenced node
 		// logs.
-		if got, want := restored.Index(), old.Index(); got != want {
+		if got, want := restored.Index(), original.Index(); got != want {
 			t.Errorf("%s: restored index = %d, want %d", format, got, want)
 		}
-		if got, want := restored.Term(), old.Term(); got != want {
+		if got, want := restored.Term(), original.Term(); got != want {
 			t.Errorf("%s: restored term = %d, want %d", format, got, want)
 		}
 		for _, key := range []string{"plain", "lock", "\xff", "empty"} {
-			if diff := cmp.Diff(shown(old, key), shown(restored, key)); diff != "" {
+			if diff := cmp.Diff(visibleItem(original, key), visibleItem(restored, key)); diff != "" {
 				t.Errorf("%s: restored item %q mismatch (-want +got):\n%s", format, key, diff)
 			}
 		}
-		if left, _ := restored.NextExpiry(); time.Duration(left) != 1500*time.Microsecond {
-			t.Errorf("%s: the next key expires in %v, want 1.5ms", format, time.Duration(left))
+		if remaining, _ := restored.NextExpiry(); time.Duration(remaining) != 1500*time.Microsecond {
+			t.Errorf("%s: the next key expires in %v, want 1.5ms", format, time.Duration(remaining))
 		}
 	}
 }
 
 // Writes after a restore must not reuse an ETag from the backup, even if the clock is behind.
-func TestETagsContinueAfterThoseOfTheBackup(t *testing.T) {
+func TestETagsKeepIncreasingAfterRestore(t *testing.T) {
 	t.Parallel()
 	m, _, err := backup.ReadState(strings.NewReader(`{"key":"a","value":"1","etag":"\"4000000000000000000\""}`))
 	if err != nil {
@@ -103,7 +103,7 @@ func TestETagsContinueAfterThoseOfTheBackup(t *testing.T) {
 // The error for an edited backup should tell the user to correct the header, not delete it. Without
 // the header's lineage, the restored cluster would not fence the old nodes and balancers would not
 // switch to it.
-func TestAdviceForAnEditedBackupKeepsItsLineage(t *testing.T) {
+func TestSuggestedFixForEditedBackupPreservesLineage(t *testing.T) {
 	t.Parallel()
 	const edited = `{"dengine_backup":1,"keys":2,"lineage":[{"cluster":"c"}]}` + "\n" + `{"key":"a","value":"1"}`
 	const advice = `set "keys" to 1 in that line`
@@ -123,7 +123,7 @@ func TestAdviceForAnEditedBackupKeepsItsLineage(t *testing.T) {
 	}
 }
 
-func TestForeignFileIsNotReportedAsVersionMismatch(t *testing.T) {
+func TestUnrelatedFileIsNotReportedAsVersionMismatch(t *testing.T) {
 	t.Parallel()
 	for input, want := range map[string]string{
 		`[{"key":"a","flags":0,"value":"MQ=="}]`: "one JSON object per line", // a Consul export

@@ -50,8 +50,8 @@ func appendItem(b []byte, key string, it kv.Item, now uint64) []byte {
 	if it.Deadline != 0 {
 		// A key can linger briefly past its deadline. Make sure that it still expires after a
 		// restore.
-		left := time.Duration(it.Deadline - min(it.Deadline, now))
-		b = fmt.Appendf(b, `,"ttl":"%v"`, max(left, time.Millisecond))
+		remaining := time.Duration(it.Deadline - min(it.Deadline, now))
+		b = fmt.Appendf(b, `,"ttl":"%v"`, max(remaining, time.Millisecond))
 	}
 	return append(b, "}\n"...)
 }
@@ -118,11 +118,11 @@ func putJSON(m *kv.Machine, raw []byte) error {
 		case "ttl":
 			it.Deadline, err = readTTL(o) // the TTL is also the deadline, since the clock starts at zero
 		default:
-			plain := strings.TrimSuffix(name, "_base64")
-			if fields[plain] != nil {
-				return fmt.Errorf("expected either %s or %s_base64", plain, plain)
+			baseName := strings.TrimSuffix(name, "_base64")
+			if fields[baseName] != nil {
+				return fmt.Errorf("expected either %s or %s_base64", baseName, baseName)
 			}
-			fields[plain], err = o.Value(name)
+			fields[baseName], err = o.Value(name)
 		}
 		return err
 	})

@@ -40,9 +40,9 @@ func Damaged(dir, file string, cause error) error {
 // denied access, the error suggests a fix. Anything else is reported as damage; see Damaged.
 func Unreadable(dir, file string, err error) error {
 	var errno syscall.Errno
-	isRefused := errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO
-	if isRefused && !errors.Is(err, ErrDamaged) {
-		return fmt.Errorf("open %s: %w: %s", file, err, disk.Remedy(file, err))
+	denied := errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO
+	if denied && !errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("open %s: %w: %s", file, err, disk.SuggestFix(file, err))
 	}
 	return Damaged(dir, file, err)
 }

@@ -8,7 +8,7 @@ import (
 
 // A data directory contains all the keys, so only its owner should be able to read it. This also
 // applies to directories created by "dengine-node restore".
-func TestOthersDoNotReadTheDirectory(t *testing.T) {
+func TestDirectoryIsReadableOnlyByOwner(t *testing.T) {
 	t.Parallel()
 	d, err := Lock(filepath.Join(t.TempDir(), "n1"))
 	if err != nil {

@@ -16,7 +16,7 @@ const identityFormat = 5
 func checkFormat(dir string) error {
 	// After an interrupted restore, the only identity file may be in the successor subdirectory.
 	for _, file := range []string{identityFile, filepath.Join(successorDir, identityFile)} {
-		switch format := formatOf(dir, file); {
+		switch format := readFormat(dir, file); {
 		case format > identityFormat:
 			return fmt.Errorf("data directory %s is in format %d, but this version reads format %d; install the newer version",
 				dir, format, identityFormat)
@@ -31,12 +31,12 @@ func checkFormat(dir string) error {
 
 // readFormat returns the format version from an identity file, or zero if the file is missing or
 // damaged. Reporting the damage is left to Identify.
-func formatOf(dir, file string) int {
+func readFormat(dir, file string) int {
 	path := filepath.Join(dir, file)
 	var id Identity
 	if ReadJSON(dir, path, &id) != nil { // format 1 had no checksum
-		plain, _ := os.ReadFile(path)
-		_ = json.Unmarshal(plain, &id)
+		raw, _ := os.ReadFile(path)
+		_ = json.Unmarshal(raw, &id)
 	}
 	return id.Format
 }

@@ -25,14 +25,14 @@ import (
 const (
 	successorDir  = "successor"
 	partialSuffix = ".tmp"
-	keptPrefix    = "before-"
+	archivePrefix = "before-"
 )
 
 // BecomeNewCluster makes this node the sole member of a new cluster that supersedes predecessors,
 // and returns the new cluster ID. It calls fill to write the new member's log and state to next. If
 // fill fails, the old member is left untouched.
 func (d *Dir) BecomeNewCluster(
-	name, store string, after []Predecessor, fill func(next *Dir) error,
+	name, store string, predecessors []Predecessor, fill func(next *Dir) error,
 ) (cluster string, err error) {
 	path := d.File(successorDir + partialSuffix)
 	if err := os.RemoveAll(path); err != nil {
@@ -45,7 +45,7 @@ func (d *Dir) BecomeNewCluster(
 
 	err = fill(next)
 	if err == nil {
-		err = next.Change(SuccessorOf(after))
+		err = next.Change(SuccessorOf(predecessors))
 	}
 	if err := errors.Join(err, next.Close()); err != nil {
 		_ = os.RemoveAll(path) // reclaim the space in case the disk is full
@@ -71,18 +71,18 @@ func EndedAt(lineage []Predecessor, index, term uint64) []Predecessor {
 
 // SuccessorOf returns an identity update that bootstraps a new cluster as the successor of
 // predecessors.
-func SuccessorOf(after []Predecessor) func(*Identity) {
+func SuccessorOf(predecessors []Predecessor) func(*Identity) {
 	generation := uint64(time.Now().UnixMicro())
-	if len(after) > 0 {
+	if len(predecessors) > 0 {
 		// The generation must increase even if the clock is wrong.
-		generation = max(generation, after[0].Generation+1)
+		generation = max(generation, predecessors[0].Generation+1)
 	}
 
 	return func(i *Identity) {
 		i.Cluster = RandomID()
 		i.Key = NewKey()
 		i.Generation = generation
-		i.Predecessors = after
+		i.Predecessors = predecessors
 		i.Joined = true
 	}
 }
@@ -90,8 +90,8 @@ func SuccessorOf(after []Predecessor) func(*Identity) {
 // installSuccessor moves the successor's files into place and archives the old ones. If
 // interrupted, it can be called again to move the remaining files. The identity file is moved last.
 func (d *Dir) installSuccessor() error {
-	from := d.File(successorDir)
-	entries, err := os.ReadDir(from)
+	stagingDir := d.File(successorDir)
+	entries, err := os.ReadDir(stagingDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -105,37 +105,37 @@ func (d *Dir) installSuccessor() error {
 	}
 
 	var next Identity
-	err = ReadJSON(d.Path, filepath.Join(from, identityFile), &next)
+	err = ReadJSON(d.Path, filepath.Join(stagingDir, identityFile), &next)
 	if errors.Is(err, fs.ErrNotExist) {
 		// The identity file is moved last, so only the cleanup remains.
-		return os.RemoveAll(from)
+		return os.RemoveAll(stagingDir)
 	}
 	if err != nil {
 		return err
 	}
 
-	aside := d.File(keptPrefix + next.Cluster[:min(8, len(next.Cluster))])
+	archiveDir := d.File(archivePrefix + next.Cluster[:min(8, len(next.Cluster))])
 	for _, e := range entries {
 		if e.Name() != lockFile && e.Name() != identityFile {
-			if err := d.moveOne(e.Name(), aside); err != nil {
+			if err := d.installEntry(e.Name(), archiveDir); err != nil {
 				return err
 			}
 		}
 	}
-	if err := d.moveOne(identityFile, aside); err != nil {
+	if err := d.installEntry(identityFile, archiveDir); err != nil {
 		return err
 	}
-	return os.RemoveAll(from)
+	return os.RemoveAll(stagingDir)
 }
 
 // installEntry moves one of the successor's files or directories into place. Any existing entry
 // with that name is first moved to archiveDir.
-func (d *Dir) moveOne(name, aside string) error {
+func (d *Dir) installEntry(name, archiveDir string) error {
 	if _, err := os.Lstat(d.File(name)); err == nil {
-		if err := durable.MkdirAll(aside, 0o700); err != nil {
+		if err := durable.MkdirAll(archiveDir, 0o700); err != nil {
 			return err
 		}
-		if err := durable.Rename(d.File(name), filepath.Join(aside, name)); err != nil {
+		if err := durable.Rename(d.File(name), filepath.Join(archiveDir, name)); err != nil {
 			return fmt.Errorf("move the old %s aside: %w", name, err)
 		}
 	}

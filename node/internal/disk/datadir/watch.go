@@ -61,21 +61,21 @@ func (d *Dir) Watch() (*Watch, error) {
 // is done. It calls files before each check to find out which files should exist. The lock and
 // identity files are always checked as well.
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
-	for pause := watchInterval; clock.Sleep(ctx, pause); {
-		checked := make(chan error, 1)
-		go func() { checked <- w.check(files()) }() // may outlive ctx if the disk is stalled
+	for delay := watchInterval; clock.Sleep(ctx, delay); {
+		result := make(chan error, 1)
+		go func() { result <- w.check(files()) }() // may outlive ctx if the disk is stalled
 		var err error
 		select {
 		case <-ctx.Done():
 			return nil
-		case err = <-checked:
+		case err = <-result:
 		}
 
 		switch {
 		case err == nil:
-			pause = watchInterval
-		case pause == watchInterval:
-			pause = recheckDelay
+			delay = watchInterval
+		case delay == watchInterval:
+			delay = recheckDelay
 		default:
 			return fmt.Errorf("files are missing from data directory %s (%w); stopping to avoid losing acknowledged writes. "+
 				"Put back whatever was removed, moved or unmounted, then restart the node. "+
@@ -88,18 +88,18 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 // check returns an error if a file is missing or has been replaced. It ignores errors that do not
 // imply data loss, such as permission errors or running out of memory.
 func (w *Watch) check(files []File) error {
-	own := []File{{Name: lockFile, InPlace: true}, {Name: identityFile}}
+	required := []File{{Name: lockFile, InPlace: true}, {Name: identityFile}}
 	seen := map[string]os.FileInfo{}
-	for _, f := range append(own, files...) {
+	for _, f := range append(required, files...) {
 		path := filepath.Join(w.path, f.Name)
-		before, wasListed := w.seen[f.Name]
+		prev, listed := w.seen[f.Name]
 		info, err := os.Stat(path)
 		switch {
-		case isLoss(err) && (wasListed || !f.MayBeNew):
+		case isFileGone(err) && (listed || !f.MayBeNew):
 			return err
 		case err != nil:
-			info = before
-		case f.InPlace && before != nil && !os.SameFile(before, info):
+			info = prev
+		case f.InPlace && prev != nil && !os.SameFile(prev, info):
 			return fmt.Errorf("%s was replaced by another file", path)
 		}
 		seen[f.Name] = info
@@ -109,7 +109,7 @@ func (w *Watch) check(files []File) error {
 	return nil
 }
 
-func isLoss(err error) bool {
+func isFileGone(err error) bool {
 	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) ||
 		errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.EIO)
 }

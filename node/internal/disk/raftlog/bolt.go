@@ -93,8 +93,8 @@ func boltOptions() *bbolt.Options {
 // than the free disk space. bbolt reuses free pages but never shrinks the file, which could leave
 // no space for snapshots.
 func (p *boltPages) compactIfLarge(path string) error {
-	next := path + compactedSuffix
-	if err := os.RemoveAll(next); err != nil { // left over from an interrupted startup
+	tmpPath := path + compactedSuffix
+	if err := os.RemoveAll(tmpPath); err != nil { // left over from an interrupted startup
 		return err
 	}
 
@@ -110,10 +110,10 @@ func (p *boltPages) compactIfLarge(path string) error {
 		return nil
 	}
 
-	if err := copyBolt(next, path); err != nil {
-		return errors.Join(fmt.Errorf("compact the file: %w", err), os.Remove(next))
+	if err := copyBolt(tmpPath, path); err != nil {
+		return errors.Join(fmt.Errorf("compact the file: %w", err), os.Remove(tmpPath))
 	}
-	return durable.Rename(next, path)
+	return durable.Rename(tmpPath, path)
 }
 
 // punchHoles deallocates the unused pages to make space for the compacted copy. It does nothing if
@@ -143,16 +143,16 @@ func (p *boltPages) punchHoles(path string) error {
 }
 
 // copyBolt writes a compacted copy of the bbolt file at srcPath to a new file at dstPath.
-func copyBolt(to, from string) error {
+func copyBolt(dstPath, srcPath string) error {
 	options := boltOptions()
 	options.ReadOnly = true
-	src, err := bbolt.Open(from, 0, options)
+	src, err := bbolt.Open(srcPath, 0, options)
 	if err != nil {
 		return err
 	}
 	defer src.Close() // read-only
 
-	dst, err := bbolt.Open(to, 0o600, boltOptions())
+	dst, err := bbolt.Open(dstPath, 0o600, boltOptions())
 	if err != nil {
 		return err
 	}

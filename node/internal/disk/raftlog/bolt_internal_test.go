@@ -59,7 +59,7 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 
 // ReserveBytes must cover an append and the following compaction, no matter where the leaf
 // boundaries fall.
-func TestBoltReserveIsEnough(t *testing.T) {
+func TestBoltReserveCoversAppendAndCompaction(t *testing.T) {
 	const entry = 64 << 10
 	disks := harness.NewSmallDisks(t)
 	dir := t.TempDir()
@@ -94,19 +94,19 @@ func TestBoltReserveIsEnough(t *testing.T) {
 
 // A power failure during the first startup can leave raft.db partially written. A new node should
 // recreate the file, but a node that has already joined must treat it as damaged.
-func TestTornFirstBoltFile(t *testing.T) {
+func TestTornBoltFileIsRecreatedOnlyBeforeJoining(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "raft.db")
 	db, err := bbolt.Open(path, 0o600, boltOptions())
 	must(t, err)
 	must(t, db.Close())
-	whole := readFile(t, path)
+	intact := readFile(t, path)
 
 	page := os.Getpagesize()
 	for lost := range 4 {
-		zeroed := bytes.Clone(whole)
+		zeroed := bytes.Clone(intact)
 		clear(zeroed[lost*page:][:page])
-		for _, torn := range [][]byte{zeroed, whole[:lost*page]} {
+		for _, torn := range [][]byte{zeroed, intact[:lost*page]} {
 			must(t, os.WriteFile(path, torn, 0o600))
 			if _, err := openBolt(path, true, hclog.NewNullLogger()); err == nil {
 				t.Fatalf("page %d missing: openBolt succeeded on a joined node, want an error", lost)

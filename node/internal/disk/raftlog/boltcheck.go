@@ -19,15 +19,15 @@ import (
 // This is followed by the element headers and then the tightly packed keys and values. Pages 0 and
 // 1 are meta pages, and the one with the higher transaction ID is current.
 const (
-	boltHeaderBytes = 16 // size of a page, element or bucket header
-	boltMetaSummed  = 56 // number of meta page bytes covered by the checksum
-	boltMagic       = 0xED0CDAED
-	boltVersion     = 2
-	boltBranch      = 0x01 // page flags
-	boltLeaf        = 0x02
-	boltFreelist    = 0x10
-	boltBucket      = 0x01       // leaf element flag: the value is a bucket
-	boltNoFreelist  = ^uint64(0) // freelist page ID in a file without a freelist
+	boltHeaderBytes        = 16 // size of a page, element or bucket header
+	boltMetaChecksumOffset = 56 // number of meta page bytes covered by the checksum
+	boltMagic              = 0xED0CDAED
+	boltVersion            = 2
+	boltBranch             = 0x01 // page flags
+	boltLeaf               = 0x02
+	boltFreelist           = 0x10
+	boltBucket             = 0x01       // leaf element flag: the value is a bucket
+	boltNoFreelist         = ^uint64(0) // freelist page ID in a file without a freelist
 )
 
 // boltMeta is a decoded meta page. Root and Freelist are page IDs.
@@ -82,8 +82,8 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		if err != nil {
 			return err
 		}
-		isUnfinished := isNew && len(found) == 0
-		if !isUnfinished && !slices.Equal(found, buckets) {
+		unfinished := isNew && len(found) == 0
+		if !unfinished && !slices.Equal(found, buckets) {
 			return fmt.Errorf("the file contains buckets %q, expected %q", found, buckets)
 		}
 		return nil
@@ -96,12 +96,12 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 
 // check verifies every page in use and returns the bucket names.
 func (p *boltPages) check() (buckets []string, err error) {
-	first, err := p.meta(0)
+	first, err := p.readMeta(0)
 	if err != nil {
 		return nil, err
 	}
 	p.pageBytes = uint64(first.PageBytes)
-	meta, err := p.meta(p.pageBytes)
+	meta, err := p.readMeta(p.pageBytes)
 	if err != nil {
 		return nil, err
 	}
@@ -117,13 +117,13 @@ func (p *boltPages) check() (buckets []string, err error) {
 	// openBolt disables freelist syncing, so the only valid freelist is the empty one written when
 	// the file was created.
 	if meta.Freelist != boltNoFreelist {
-		list, err := p.page(meta.Freelist)
+		list, err := p.readPage(meta.Freelist)
 		if err != nil || list.flags != boltFreelist || list.count != 0 {
 			return nil, errors.Join(errors.New("unexpected freelist"), err)
 		}
 	}
 
-	root, err := p.page(meta.Root)
+	root, err := p.readPage(meta.Root)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func (p *boltPages) check() (buckets []string, err error) {
 		return nil, err
 	}
 	for _, e := range elements {
-		if err := p.bucket(e); err != nil {
+		if err := p.checkBucket(e); err != nil {
 			return nil, err
 		}
 		buckets = append(buckets, string(e.key))
@@ -141,30 +141,30 @@ func (p *boltPages) check() (buckets []string, err error) {
 }
 
 // checkBucket verifies an element of the root page, which must be a bucket.
-func (p *boltPages) bucket(e boltElement) error {
+func (p *boltPages) checkBucket(e boltElement) error {
 	if e.flags != boltBucket {
 		return errors.New("non-bucket key in the root bucket")
 	}
 	if id := binary.LittleEndian.Uint64(e.value); id != 0 {
-		return p.tree(id, nil, nil)
+		return p.checkTree(id, nil, nil)
 	}
 
 	inline := newBoltPage(e.value[boltHeaderBytes:]) // small buckets are stored inline in the value
 	if inline.flags != boltLeaf {
 		return errors.New("invalid inline bucket")
 	}
-	return p.subtree(inline, nil, nil)
+	return p.checkPage(inline, nil, nil)
 }
 
 // readMeta decodes and verifies the meta page at offset.
-func (p *boltPages) meta(offset uint64) (m boltMeta, err error) {
+func (p *boltPages) readMeta(offset uint64) (m boltMeta, err error) {
 	b := p.file[offset+boltHeaderBytes:]
 	if _, err := binary.Decode(b, binary.LittleEndian, &m); err != nil {
 		return m, err
 	}
 
 	sum := fnv.New64a()
-	sum.Write(b[:boltMetaSummed])
+	sum.Write(b[:boltMetaChecksumOffset])
 	if m.Magic != boltMagic || m.Version != boltVersion || m.Checksum != sum.Sum64() {
 		return m, fmt.Errorf("meta page at byte %d: %w", offset, errChecksum)
 	}
@@ -182,7 +182,7 @@ func newBoltPage(b []byte) boltPage {
 }
 
 // readPage returns the page with the given ID and marks it as used.
-func (p *boltPages) page(id uint64) (boltPage, error) {
+func (p *boltPages) readPage(id uint64) (boltPage, error) {
 	if id < 2 || id >= uint64(len(p.used)) {
 		return boltPage{}, fmt.Errorf("invalid reference to page %d of %d", id, len(p.used))
 	}
@@ -203,16 +203,16 @@ func (p *boltPages) page(id uint64) (boltPage, error) {
 
 // checkTree verifies the tree rooted at the given page. All keys must be in the range [low, high).
 // If high is nil, there is no upper bound.
-func (p *boltPages) tree(id uint64, low, high []byte) error {
-	page, err := p.page(id)
+func (p *boltPages) checkTree(id uint64, low, high []byte) error {
+	page, err := p.readPage(id)
 	if err != nil {
 		return err
 	}
-	return p.subtree(page, low, high)
+	return p.checkPage(page, low, high)
 }
 
 // checkPage verifies page and, recursively, its children.
-func (p *boltPages) subtree(page boltPage, low, high []byte) error {
+func (p *boltPages) checkPage(page boltPage, low, high []byte) error {
 	elements, err := p.elements(page)
 	if err != nil {
 		return err
@@ -230,7 +230,7 @@ func (p *boltPages) subtree(page boltPage, low, high []byte) error {
 		case e.flags != 0:
 			err = errors.New("unexpected nested bucket") // raft-boltdb never nests buckets
 		case page.flags == boltBranch:
-			err = p.tree(e.child, e.key, next)
+			err = p.checkTree(e.child, e.key, next)
 		}
 		if err != nil {
 			return err

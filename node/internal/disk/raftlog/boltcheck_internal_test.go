@@ -11,10 +11,10 @@ import (
 
 // sampleBoltFile returns the contents of a small bbolt file with branch pages, leaf pages, overflow
 // pages and an inline bucket.
-func boltBytes(t testing.TB) []byte {
+func sampleBoltFile(t testing.TB) []byte {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "raft.db")
-	d, err := openBolt(path, false, hclog.NewNullLogger())
+	store, err := openBolt(path, false, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,11 +22,11 @@ func boltBytes(t testing.TB) []byte {
 	logs := entries(1, 300)
 	logs[100].Data = make([]byte, 9000)
 	for _, l := range logs {
-		if err := d.StoreLogs([]*raft.Log{l}); err != nil {
+		if err := store.StoreLogs([]*raft.Log{l}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := d.Close(); err != nil {
+	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -40,7 +40,7 @@ func boltBytes(t testing.TB) []byte {
 // checkBolt must not panic or hang on a damaged file. Any file that it accepts must be safe for
 // bbolt to open, read and write, or bbolt could crash the process.
 func FuzzBoltFile(f *testing.F) {
-	intact := boltBytes(f)
+	intact := sampleBoltFile(f)
 	f.Add(uint32(0), byte(0), uint32(0), byte(0), uint32(len(intact)))
 	f.Add(uint32(16+48), byte(1), uint32(0), byte(0), uint32(len(intact)))
 	f.Add(uint32(4096*3+12), byte(0x80), uint32(4096*4+10), byte(3), uint32(len(intact)))
@@ -60,25 +60,25 @@ func FuzzBoltFile(f *testing.F) {
 			return
 		}
 
-		d, err := openBolt(path, false, hclog.NewNullLogger())
+		store, err := openBolt(path, false, hclog.NewNullLogger())
 		if err != nil {
 			t.Fatalf("checkBolt accepted the file, but bbolt cannot open it: %v", err)
 		}
-		first, err1 := d.FirstIndex()
-		last, err2 := d.LastIndex()
+		first, err1 := store.FirstIndex()
+		last, err2 := store.LastIndex()
 		if err1 != nil || err2 != nil || last-first > 1<<20 {
 			t.Logf("implausible log range %d to %d (errors %v, %v); reading only the first entry", first, last, err1, err2)
 			last = first
 		}
 		for i := first; i <= last; i++ {
 			var l raft.Log
-			_ = d.GetLog(i, &l) // corrupt values are caught by Log's checksums
+			_ = store.GetLog(i, &l) // corrupt values are caught by Log's checksums
 		}
 
-		if err := d.StoreLogs(entries(500, 501)); err != nil {
+		if err := store.StoreLogs(entries(500, 501)); err != nil {
 			t.Fatal(err)
 		}
-		if err := d.Close(); err != nil {
+		if err := store.Close(); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -14,7 +14,7 @@ import (
 
 // When the file system runs out of inodes, errors should say so rather than claim that the disk is
 // full.
-func TestLackOfInodesIsNamed(t *testing.T) {
+func TestErrorsReportInodeExhaustion(t *testing.T) {
 	disks := harness.NewSmallDisks(t)
 	path := t.TempDir()
 	disks.Mount(path, 64<<10)

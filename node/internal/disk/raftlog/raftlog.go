@@ -27,8 +27,8 @@ const (
 )
 
 var backends = map[string]struct {
-	file string // the log's file or directory within the data directory; never empty
-	main string // if file is a directory, a file that it must always contain
+	file         string // the log's file or directory within the data directory; never empty
+	requiredFile string // if file is a directory, a file that it must always contain
 	// open opens or creates the log at path. If joined is set, the node has been a cluster member,
 	// so a missing or empty log is treated as damaged.
 	open func(path string, joined bool, log hclog.Logger) (backend, error)
@@ -71,24 +71,24 @@ type Log struct {
 	*voteFile
 	dir  string // data directory
 	Path string // the log's file or directory
-	end  *endFile
+	end  *endMarker
 }
 
 // Open opens the log in dir. If a file is missing or damaged, the error wraps datadir.ErrDamaged.
 func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	identity := dir.Identity()
-	kind, known := backends[identity.LogStore]
-	if !known {
+	kind, ok := backends[identity.LogStore]
+	if !ok {
 		return nil, fmt.Errorf("data directory %s uses log store %q, which this version does not support; "+
 			"use the version that wrote the directory", dir.Path, identity.LogStore)
 	}
 
 	path := dir.File(kind.file)
-	main := filepath.Join(path, kind.main)
+	requiredFile := filepath.Join(path, kind.requiredFile)
 	var b backend
 	err := datadir.RecoverPanic(func() (err error) {
-		if _, missing := os.Stat(main); missing != nil && identity.Joined {
-			return datadir.Damaged(dir.Path, main, fmt.Errorf("this member's log is missing: %w", missing))
+		if _, statErr := os.Stat(requiredFile); statErr != nil && identity.Joined {
+			return datadir.Damaged(dir.Path, requiredFile, fmt.Errorf("this member's log is missing: %w", statErr))
 		}
 		b, err = kind.open(path, identity.Joined, log)
 		return err
@@ -97,11 +97,11 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 		return nil, datadir.Unreadable(dir.Path, path, err)
 	}
 
-	v, err := openVotes(dir.File(votesFile), identity.Joined)
+	v, err := openVoteFile(dir.File(voteFileName), identity.Joined)
 	if err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
-	end, err := openEnd(dir.File(endFileName), identity.Joined)
+	end, err := openEndMarker(dir.File(endFileName), identity.Joined)
 	if err != nil {
 		return nil, errors.Join(err, v.close(), b.Close())
 	}
@@ -111,8 +111,8 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 // Each entry's checksum is appended to its Extensions as checksumTag followed by a little-endian
 // CRC-32C. GetLog strips it again, so raft and other nodes never see it.
 const (
-	sumMark  = 1
-	sumBytes = 5
+	checksumTag   = 1
+	checksumBytes = 5
 )
 
 // castagnoli is the table for CRC-32C (RFC 3720), which is hardware-accelerated.
@@ -122,86 +122,86 @@ var errChecksum = errors.New("checksum mismatch")
 
 // entryChecksum computes the checksum of an entry. It covers every field except AppendedAt, which
 // raft does not depend on.
-func checksumOf(l *raft.Log, extensions []byte) uint32 {
-	var head [25]byte
-	binary.LittleEndian.PutUint64(head[:], l.Index)
-	binary.LittleEndian.PutUint64(head[8:], l.Term)
-	head[16] = byte(l.Type)
-	binary.LittleEndian.PutUint64(head[17:], uint64(len(l.Data)))
+func entryChecksum(entry *raft.Log, extensions []byte) uint32 {
+	var header [25]byte
+	binary.LittleEndian.PutUint64(header[:], entry.Index)
+	binary.LittleEndian.PutUint64(header[8:], entry.Term)
+	header[16] = byte(entry.Type)
+	binary.LittleEndian.PutUint64(header[17:], uint64(len(entry.Data)))
 
-	sum := crc32.Update(0, castagnoli, head[:])
-	sum = crc32.Update(sum, castagnoli, l.Data)
+	sum := crc32.Update(0, castagnoli, header[:])
+	sum = crc32.Update(sum, castagnoli, entry.Data)
 	return crc32.Update(sum, castagnoli, extensions)
 }
 
 // withChecksum returns a copy of the entry's Extensions with the checksum appended.
-func withChecksum(l *raft.Log) []byte {
-	b := make([]byte, 0, len(l.Extensions)+sumBytes)
-	b = append(b, l.Extensions...)
-	b = append(b, sumMark)
-	return binary.LittleEndian.AppendUint32(b, checksumOf(l, l.Extensions))
+func withChecksum(entry *raft.Log) []byte {
+	b := make([]byte, 0, len(entry.Extensions)+checksumBytes)
+	b = append(b, entry.Extensions...)
+	b = append(b, checksumTag)
+	return binary.LittleEndian.AppendUint32(b, entryChecksum(entry, entry.Extensions))
 }
 
 // verifyChecksum checks that entry is intact and has the expected index, and then strips its
 // checksum.
-func verifyChecksum(index uint64, l *raft.Log) error {
-	n := len(l.Extensions) - sumBytes
-	if n < 0 || l.Extensions[n] != sumMark {
+func verifyChecksum(index uint64, entry *raft.Log) error {
+	n := len(entry.Extensions) - checksumBytes
+	if n < 0 || entry.Extensions[n] != checksumTag {
 		return errors.New("checksum is missing")
 	}
 
-	extensions := l.Extensions[:n]
-	sum := binary.LittleEndian.Uint32(l.Extensions[n+1:])
-	if l.Index != index || sum != checksumOf(l, extensions) {
+	extensions := entry.Extensions[:n]
+	sum := binary.LittleEndian.Uint32(entry.Extensions[n+1:])
+	if entry.Index != index || sum != entryChecksum(entry, extensions) {
 		return errChecksum
 	}
 
-	l.Extensions = extensions
+	entry.Extensions = extensions
 	if n == 0 {
-		l.Extensions = nil
+		entry.Extensions = nil
 	}
 	return nil
 }
 
 // GetLog implements raft.LogStore. It returns an error if the entry is damaged.
-func (d *Log) GetLog(index uint64, l *raft.Log) error {
-	*l = raft.Log{}
+func (l *Log) GetLog(index uint64, entry *raft.Log) error {
+	*entry = raft.Log{}
 	// A damaged entry can make the decoder panic.
-	err := datadir.RecoverPanic(func() error { return d.backend.GetLog(index, l) })
+	err := datadir.RecoverPanic(func() error { return l.backend.GetLog(index, entry) })
 	if err != nil {
 		return err
 	}
-	return verifyChecksum(index, l)
+	return verifyChecksum(index, entry)
 }
 
 // StoreLog implements raft.LogStore.
-func (d *Log) StoreLog(l *raft.Log) error { return d.StoreLogs([]*raft.Log{l}) }
+func (l *Log) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
 // StoreLogs implements raft.LogStore. It copies the entries before adding checksums, because raft
 // sends the originals to other nodes concurrently.
-func (d *Log) StoreLogs(logs []*raft.Log) error {
+func (l *Log) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
 
 	copies := make([]raft.Log, len(logs)) // one allocation for all entries
 	out := make([]*raft.Log, len(logs))
-	for i, l := range logs {
-		copies[i] = *l
-		copies[i].Extensions = withChecksum(l)
+	for i, entry := range logs {
+		copies[i] = *entry
+		copies[i].Extensions = withChecksum(entry)
 		out[i] = &copies[i]
 	}
-	if err := d.backend.StoreLogs(out); err != nil {
+	if err := l.backend.StoreLogs(out); err != nil {
 		return err
 	}
 
 	last := logs[len(logs)-1]
-	return d.end.record(entryID{last.Index, last.Term})
+	return l.end.record(entryID{last.Index, last.Term})
 }
 
 // DeleteRange implements raft.LogStore.
-func (d *Log) DeleteRange(lo, hi uint64) error {
-	last, err := d.LastIndex()
+func (l *Log) DeleteRange(lo, hi uint64) error {
+	last, err := l.LastIndex()
 	if err != nil {
 		return err
 	}
@@ -209,51 +209,51 @@ func (d *Log) DeleteRange(lo, hi uint64) error {
 	// Rewind the end marker first. Otherwise, a crash during the deletion would look like data loss
 	// at the next startup.
 	if hi >= last && lo > 0 {
-		if err := d.end.lower(lo - 1); err != nil {
+		if err := l.end.rewind(lo - 1); err != nil {
 			return err
 		}
 	}
-	return d.backend.DeleteRange(lo, hi)
+	return l.backend.DeleteRange(lo, hi)
 }
 
 // Damaged returns the error for a damaged entry. The error wraps datadir.ErrDamaged and includes
 // the log's path.
-func (d *Log) Damaged(index uint64, cause error) error {
-	return datadir.Damaged(d.dir, d.Path, fmt.Errorf("log entry %d: %w", index, cause))
+func (l *Log) Damaged(index uint64, cause error) error {
+	return datadir.Damaged(l.dir, l.Path, fmt.Errorf("log entry %d: %w", index, cause))
 }
 
 // End returns the index and term of the last entry written, even if that entry has since been lost
 // from the log. The term is zero if unknown.
-func (d *Log) End() (index, term uint64) { return d.end.last.index, d.end.last.term }
+func (l *Log) End() (index, term uint64) { return l.end.last.index, l.end.last.term }
 
 // CatchUpEnd advances the end marker to the last log entry if a crash left it behind. This is
 // needed because raft acknowledges existing entries without storing them again. Call it after the
 // log has been verified.
-func (d *Log) CatchUpEnd() error {
-	index, err := d.LastIndex()
-	if err != nil || index <= d.end.last.index {
+func (l *Log) CatchUpEnd() error {
+	index, err := l.LastIndex()
+	if err != nil || index <= l.end.last.index {
 		return err
 	}
 
 	var last raft.Log
-	if err := d.GetLog(index, &last); err != nil {
-		return d.Damaged(index, err)
+	if err := l.GetLog(index, &last); err != nil {
+		return l.Damaged(index, err)
 	}
-	return d.end.record(entryID{index, last.Term})
+	return l.end.record(entryID{index, last.Term})
 }
 
 // Files returns the files that should currently exist in the data directory for the log, the votes
 // and the end marker.
-func (d *Log) Files() []datadir.File {
-	out := []datadir.File{{Name: votesFile, InPlace: true}, {Name: endFileName, InPlace: true}}
-	for _, f := range d.backend.Files() {
-		f.Name = filepath.Join(filepath.Base(d.Path), f.Name)
+func (l *Log) Files() []datadir.File {
+	out := []datadir.File{{Name: voteFileName, InPlace: true}, {Name: endFileName, InPlace: true}}
+	for _, f := range l.backend.Files() {
+		f.Name = filepath.Join(filepath.Base(l.Path), f.Name)
 		out = append(out, f)
 	}
 	return out
 }
 
 // Close closes all files.
-func (d *Log) Close() error {
-	return errors.Join(d.backend.Close(), d.voteFile.close(), d.end.close())
+func (l *Log) Close() error {
+	return errors.Join(l.backend.Close(), l.voteFile.close(), l.end.close())
 }

@@ -15,16 +15,16 @@ import (
 // All entries must be readable after raft overwrites a conflicting suffix and the node restarts. In
 // raft-wal v0.4.0, the entries before the conflict became unreadable and the node failed to start
 // (raft-wal issue 31).
-func TestLogAfterItsEndWasDropped(t *testing.T) {
+func TestLogSurvivesRestartAfterSuffixIsOverwritten(t *testing.T) {
 	t.Parallel()
 	for kind, b := range backends {
 		path := filepath.Join(t.TempDir(), b.file)
 		open := func() backend {
-			d, err := b.open(path, false, hclog.NewNullLogger())
+			store, err := b.open(path, false, hclog.NewNullLogger())
 			if err != nil {
 				t.Fatal(err)
 			}
-			return d
+			return store
 		}
 		entries := func(first, last uint64, data string) []*raft.Log {
 			var out []*raft.Log
@@ -34,36 +34,36 @@ func TestLogAfterItsEndWasDropped(t *testing.T) {
 			return out
 		}
 
-		d := open()
+		store := open()
 		for _, err := range []error{
-			d.StoreLogs(entries(1, 10, "old")), d.DeleteRange(8, 10), d.StoreLogs(entries(8, 9, "new")), d.Close(),
+			store.StoreLogs(entries(1, 10, "old")), store.DeleteRange(8, 10), store.StoreLogs(entries(8, 9, "new")), store.Close(),
 		} {
 			if err != nil {
 				t.Fatalf("%s: %v", kind, err)
 			}
 		}
 
-		d = open()
+		store = open()
 		for _, want := range append(entries(1, 7, "old"), entries(8, 9, "new")...) {
 			var got raft.Log
-			if err := d.GetLog(want.Index, &got); err != nil {
+			if err := store.GetLog(want.Index, &got); err != nil {
 				t.Errorf("%s: GetLog(%d): %v", kind, want.Index, err)
 			} else if string(got.Data) != string(want.Data) {
 				t.Errorf("%s: entry %d = %q, want %q", kind, want.Index, got.Data, want.Data)
 			}
 		}
-		if last, err := d.LastIndex(); err != nil || last != 9 {
+		if last, err := store.LastIndex(); err != nil || last != 9 {
 			t.Errorf("%s: LastIndex() = %d, %v; want 9, nil", kind, last, err)
 		}
 
-		if err := d.Close(); err != nil {
+		if err := store.Close(); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
 // A data directory must not be mistaken for a new one as long as any of the log's files remains.
-func TestLogWithoutIdentity(t *testing.T) {
+func TestLogWithoutIdentityFileIsReportedAsDamaged(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {
 		path := t.TempDir()
@@ -71,11 +71,11 @@ func TestLogWithoutIdentity(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d, err := Open(dir, hclog.NewNullLogger())
+		store, err := Open(dir, hclog.NewNullLogger())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(d.Close(), dir.Close()); err != nil {
+		if err := errors.Join(store.Close(), dir.Close()); err != nil {
 			t.Fatal(err)
 		}
 
@@ -90,11 +90,11 @@ func TestLogWithoutIdentity(t *testing.T) {
 				continue
 			}
 
-			rest := t.TempDir()
-			if err := os.Rename(filepath.Join(path, f.Name()), filepath.Join(rest, f.Name())); err != nil {
+			partialDir := t.TempDir()
+			if err := os.Rename(filepath.Join(path, f.Name()), filepath.Join(partialDir, f.Name())); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := datadir.Open(rest, "n1", kind); !errors.Is(err, datadir.ErrDamaged) {
+			if _, err := datadir.Open(partialDir, "n1", kind); !errors.Is(err, datadir.ErrDamaged) {
 				t.Errorf("opening a directory containing only %s: error = %v, want %v", f.Name(), err, datadir.ErrDamaged)
 			}
 		}

@@ -14,11 +14,11 @@ import (
 )
 
 // voteFileName is the vote file's name within the data directory.
-const votesFile = "votes"
+const voteFileName = "votes"
 
 // voteFileBytes is the size of the vote file. It is a single sector, which disks write atomically,
 // so a checksum mismatch always means corruption rather than a torn write.
-const votesBytes = 512
+const voteFileBytes = 512
 
 // Keys that raft uses in its stable store.
 const (
@@ -41,29 +41,29 @@ const (
 type voteFile struct {
 	file     *os.File
 	mu       sync.Mutex
-	saved    votes
+	saved    voteState
 	voteTerm uint64 // buffered until raft sets the candidate
 }
 
 // voteState is the data stored in a voteFile. Terms are encoded as 8-byte big-endian integers.
-type votes struct {
+type voteState struct {
 	Term []byte `json:"term"`
 	Vote []byte `json:"vote"` // term of the last vote, followed by the candidate
 }
 
 // encode returns the file contents for v: a checksum followed by JSON, padded with spaces to
 // voteFileBytes.
-func (v votes) encode() []byte {
+func (v voteState) encode() []byte {
 	data, _ := json.Marshal(v) // marshalling byte slices cannot fail
 	line := fmt.Sprintf("%08x %s", crc32.Checksum(data, castagnoli), data)
-	return fmt.Appendf(nil, "%-*s\n", votesBytes-1, line)
+	return fmt.Appendf(nil, "%-*s\n", voteFileBytes-1, line)
 }
 
 // decode parses the file contents into v.
-func (v *votes) decode(b []byte) error {
+func (v *voteState) decode(b []byte) error {
 	line := bytes.TrimRight(b, " \n")
 	sum, data, _ := bytes.Cut(line, []byte{' '})
-	if len(b) != votesBytes || string(sum) != fmt.Sprintf("%08x", crc32.Checksum(data, castagnoli)) {
+	if len(b) != voteFileBytes || string(sum) != fmt.Sprintf("%08x", crc32.Checksum(data, castagnoli)) {
 		return errChecksum
 	}
 
@@ -78,8 +78,8 @@ func (v *votes) decode(b []byte) error {
 
 // openVoteFile opens the vote file at path; see openInPlace. A new file starts at term 0 with no
 // vote.
-func openVotes(path string, joined bool) (f *voteFile, err error) {
-	initial := votes{Term: make([]byte, 8), Vote: make([]byte, 8)}
+func openVoteFile(path string, joined bool) (f *voteFile, err error) {
+	initial := voteState{Term: make([]byte, 8), Vote: make([]byte, 8)}
 	f = new(voteFile)
 	f.file, err = openInPlace(path, joined, initial.encode(), f.saved.decode)
 	return f, err
@@ -92,32 +92,32 @@ func (f *voteFile) SetUint64(key []byte, value uint64) error {
 
 	switch string(key) {
 	case keyTerm:
-		return f.write(votes{binary.BigEndian.AppendUint64(nil, value), f.saved.Vote})
+		return f.write(voteState{binary.BigEndian.AppendUint64(nil, value), f.saved.Vote})
 	case keyVoteTerm:
 		f.voteTerm = value // written by Set, along with the candidate
 		return nil
 	}
-	return errKey(key)
+	return unknownKeyError(key)
 }
 
 // Set implements raft.StableStore.
 func (f *voteFile) Set(key, candidate []byte) error {
 	if string(key) != keyVoteCandidate {
-		return errKey(key)
+		return unknownKeyError(key)
 	}
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	vote := binary.BigEndian.AppendUint64(nil, f.voteTerm)
 	vote = append(vote, candidate...)
-	return f.write(votes{f.saved.Term, vote})
+	return f.write(voteState{f.saved.Term, vote})
 }
 
 // write overwrites the file with next and syncs it.
-func (f *voteFile) write(next votes) error {
+func (f *voteFile) write(next voteState) error {
 	b := next.encode()
-	if len(b) > votesBytes {
-		return fmt.Errorf("the term and vote take %d bytes but the limit is %d", len(b), votesBytes)
+	if len(b) > voteFileBytes {
+		return fmt.Errorf("the term and vote take %d bytes but the limit is %d", len(b), voteFileBytes)
 	}
 
 	if _, err := f.file.WriteAt(b, 0); err != nil {
@@ -142,19 +142,21 @@ func (f *voteFile) GetUint64(key []byte) (uint64, error) {
 	case keyVoteTerm:
 		return binary.BigEndian.Uint64(f.saved.Vote), nil
 	}
-	return 0, errKey(key)
+	return 0, unknownKeyError(key)
 }
 
 // Get implements raft.StableStore.
 func (f *voteFile) Get(key []byte) ([]byte, error) {
 	if string(key) != keyVoteCandidate {
-		return nil, errKey(key)
+		return nil, unknownKeyError(key)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return bytes.Clone(f.saved.Vote[8:]), nil
 }
 
-func errKey(key []byte) error { return fmt.Errorf("key %q is neither the term nor the vote", key) }
+func unknownKeyError(key []byte) error {
+	return fmt.Errorf("key %q is neither the term nor the vote", key)
+}
 
 func (f *voteFile) close() error { return f.file.Close() }

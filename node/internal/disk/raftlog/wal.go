@@ -60,27 +60,27 @@ func openWAL(path string, _ bool, log hclog.Logger) (backend, error) {
 }
 
 // StoreLogs implements raft.LogStore.
-func (d walLog) StoreLogs(logs []*raft.Log) error {
-	err := d.WAL.StoreLogs(logs)
+func (l walLog) StoreLogs(logs []*raft.Log) error {
+	err := l.WAL.StoreLogs(logs)
 	if errors.Is(err, wal.ErrSealed) { // the last segment is full and the next could not be created
 		err = fmt.Errorf("the next log segment needs %s: %w: %w",
-			disk.MiB(uint64(d.filer.maxSegmentBytes)), err, syscall.ENOSPC)
+			disk.MiB(uint64(l.filer.maxSegmentBytes)), err, syscall.ENOSPC)
 	}
 	return err
 }
 
 // IsFreeingSpace implements backend.
-func (d walLog) IsFreeingSpace() bool { return d.filer.remover.pending.Load() > 0 }
+func (l walLog) IsFreeingSpace() bool { return l.filer.remover.pending.Load() > 0 }
 
 // ReserveBytes implements backend. We need space for two segments: one for when the current segment
 // fills up, and one because truncating conflicting entries creates a new segment before deleting
 // the old ones.
-func (d walLog) ReserveBytes(uint64) uint64 { return 2 * uint64(d.filer.maxSegmentBytes) }
+func (l walLog) ReserveBytes(uint64) uint64 { return 2 * uint64(l.filer.maxSegmentBytes) }
 
 // Files implements backend.
-func (d walLog) Files() []datadir.File {
+func (l walLog) Files() []datadir.File {
 	out := []datadir.File{{InPlace: true}, {Name: walMetaFile}}
-	for _, s := range d.filer.meta.segments() {
+	for _, s := range l.filer.meta.segments() {
 		out = append(out, datadir.File{Name: segment.FileName(s), InPlace: true, MayBeNew: true})
 	}
 	return out
@@ -88,9 +88,9 @@ func (d walLog) Files() []datadir.File {
 
 // Close implements io.Closer. Any segments still awaiting removal are cleaned up at the next
 // startup.
-func (d walLog) Close() error {
-	err := d.WAL.Close()
-	d.filer.remover.close()
+func (l walLog) Close() error {
+	err := l.WAL.Close()
+	l.filer.remover.close()
 	return err
 }
 
@@ -103,11 +103,11 @@ const (
 
 // maxSegmentBytes returns the segment size to use for a log in dir.
 func maxSegmentBytes(dir string) uint64 {
-	usual := uint64(wal.DefaultSegmentSize)
-	if size, _, known := disk.Size(dir); known {
-		return min(max(size/minSegmentsPerDisk, minSegmentBytes), usual)
+	defaultSize := uint64(wal.DefaultSegmentSize)
+	if size, _, ok := disk.Size(dir); ok {
+		return min(max(size/minSegmentsPerDisk, minSegmentBytes), defaultSize)
 	}
-	return usual
+	return defaultSize
 }
 
 // walMetaFile is the name of walMeta's file, which is stored alongside the segments.
@@ -198,7 +198,7 @@ const removedSuffix = ".removed"
 // because deleting a whole segment at once would delay the log's fsyncs.
 type walRemover struct {
 	ctx     context.Context // cancelled by close
-	stop    context.CancelFunc
+	cancel  context.CancelFunc
 	queue   chan string  // paths of the files to remove
 	pending atomic.Int64 // number of files queued or being removed
 	wg      sync.WaitGroup
@@ -207,15 +207,15 @@ type walRemover struct {
 // newWALRemover deletes any files in dir that a previous run had queued for removal, and starts a
 // walRemover.
 func newWALRemover(dir string) (*walRemover, error) {
-	left, _ := filepath.Glob(filepath.Join(dir, "*"+removedSuffix)) // the pattern is valid
-	for _, path := range left {
+	leftovers, _ := filepath.Glob(filepath.Join(dir, "*"+removedSuffix)) // the pattern is valid
+	for _, path := range leftovers {
 		if err := os.Remove(path); err != nil {
 			return nil, err
 		}
 	}
 
 	r := &walRemover{queue: make(chan string, 1024)}
-	r.ctx, r.stop = context.WithCancel(context.Background())
+	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.wg.Go(r.run)
 	return r, nil
 }
@@ -246,9 +246,9 @@ func (r *walRemover) run() {
 // since the next startup will retry and report them.
 func (r *walRemover) remove(path string) {
 	if f, err := os.OpenFile(path, os.O_WRONLY, 0); err == nil {
-		isRunning := disk.Shrink(f, func(d time.Duration) bool { return clock.Sleep(r.ctx, d) })
+		finished := disk.Shrink(f, func(d time.Duration) bool { return clock.Sleep(r.ctx, d) })
 		_ = f.Close()
-		if !isRunning {
+		if !finished {
 			return
 		}
 	}
@@ -257,6 +257,6 @@ func (r *walRemover) remove(path string) {
 
 // close stops the background goroutine and waits for it to exit.
 func (r *walRemover) close() {
-	r.stop()
+	r.cancel()
 	r.wg.Wait()
 }

@@ -17,17 +17,17 @@ import (
 // openTestWAL opens the log in dir and closes it when the test finishes.
 func openTestWAL(t *testing.T, dir string) walLog {
 	t.Helper()
-	d, err := openWAL(dir, false, hclog.NewNullLogger())
+	store, err := openWAL(dir, false, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = d.Close() })
-	return d.(walLog)
+	t.Cleanup(func() { _ = store.Close() })
+	return store.(walLog)
 }
 
 // dropSegments fills several segments and then deletes every entry except the last. It returns that
 // entry's index.
-func dropSegments(t *testing.T, d walLog) (last uint64) {
+func dropSegments(t *testing.T, store walLog) (last uint64) {
 	t.Helper()
 	entry := []byte(strings.Repeat("x", 1<<20))
 	for last < 150 {
@@ -36,18 +36,18 @@ func dropSegments(t *testing.T, d walLog) (last uint64) {
 			last++
 			batch = append(batch, &raft.Log{Index: last, Term: 1, Data: entry})
 		}
-		if err := d.StoreLogs(batch); err != nil {
+		if err := store.StoreLogs(batch); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	if err := d.DeleteRange(1, last-1); err != nil {
+	if err := store.DeleteRange(1, last-1); err != nil {
 		t.Fatal(err)
 	}
 	return last
 }
 
-func files(t *testing.T, dir, pattern string) []string {
+func globFiles(t *testing.T, dir, pattern string) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(dir, pattern))
 	if err != nil {
@@ -61,47 +61,47 @@ func files(t *testing.T, dir, pattern string) []string {
 func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
-	d := openTestWAL(t, dir)
-	d.filer.remover.close()
+	store := openTestWAL(t, dir)
+	store.filer.remover.close()
 
-	last := dropSegments(t, d)
-	if n := len(files(t, dir, "*"+removedSuffix)); n < 2 {
+	last := dropSegments(t, store)
+	if n := len(globFiles(t, dir, "*"+removedSuffix)); n < 2 {
 		t.Fatalf("%d segments are awaiting removal, want at least 2", n)
 	}
-	if n := len(files(t, dir, "*.wal")); n > 2 {
+	if n := len(globFiles(t, dir, "*.wal")); n > 2 {
 		t.Errorf("the log still has %d segments, want at most 2", n)
 	}
 
-	if err := d.StoreLog(&raft.Log{Index: last + 1, Term: 1, Data: []byte("next")}); err != nil {
+	if err := store.StoreLog(&raft.Log{Index: last + 1, Term: 1, Data: []byte("next")}); err != nil {
 		t.Error(err)
 	}
-	if err := d.Close(); err != nil {
+	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	d = openTestWAL(t, dir)
-	if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
-		t.Errorf("segments awaiting removal after a restart = %v, want none", left)
+	store = openTestWAL(t, dir)
+	if leftovers := globFiles(t, dir, "*"+removedSuffix); len(leftovers) > 0 {
+		t.Errorf("segments awaiting removal after a restart = %v, want none", leftovers)
 	}
 	var l raft.Log
-	if err := d.GetLog(last+1, &l); err != nil {
+	if err := store.GetLog(last+1, &l); err != nil {
 		t.Errorf("GetLog(%d): %v", last+1, err)
 	} else if string(l.Data) != "next" {
 		t.Errorf("entry %d = %q, want %q", last+1, l.Data, "next")
 	}
-	if first, err := d.FirstIndex(); err != nil || first != last {
+	if first, err := store.FirstIndex(); err != nil || first != last {
 		t.Errorf("FirstIndex() = %d, %v; want %d, nil", first, err, last)
 	}
 }
 
-func TestSegmentsAreRemoved(t *testing.T) {
+func TestCompactedSegmentsAreEventuallyRemoved(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
 	dropSegments(t, openTestWAL(t, dir))
 
 	harness.Eventually(t, "segment removal", func() error {
-		if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
-			return fmt.Errorf("segments %v still exist", left)
+		if leftovers := globFiles(t, dir, "*"+removedSuffix); len(leftovers) > 0 {
+			return fmt.Errorf("segments %v still exist", leftovers)
 		}
 		return nil
 	})
@@ -109,7 +109,7 @@ func TestSegmentsAreRemoved(t *testing.T) {
 
 // A walRemover shrinks files one chunk at a time. Once closed, it should stop after the current
 // chunk.
-func TestRemoverStops(t *testing.T) {
+func TestClosedRemoverStopsAfterCurrentChunk(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	r, err := newWALRemover(dir)

@@ -57,13 +57,13 @@ func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 		return f.scan(info)
 	}
 
-	plain, err := f.SegmentFiler.Open(info)
+	inner, err := f.SegmentFiler.Open(info)
 	if err != nil {
 		return nil, err
 	}
 	file, err := os.Open(f.path(info))
 	if err != nil {
-		return nil, errors.Join(err, plain.Close())
+		return nil, errors.Join(err, inner.Close())
 	}
 
 	// A sealed segment ends with an index block containing a 4-byte offset per entry.
@@ -75,7 +75,7 @@ func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 		_, err := file.ReadAt(b[:], int64(info.IndexStart+4*(index-info.BaseIndex)))
 		return binary.LittleEndian.Uint32(b[:]), err
 	}
-	return walReader{plain, file, offset}, nil
+	return walReader{inner, file, offset}, nil
 }
 
 // errSealRecorded is returned by RecoverTail when the log needs to be reopened.
@@ -106,17 +106,17 @@ func (f *walFiler) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, err
 
 // scan opens a segment that has no index block, reading the whole file to locate the entries.
 func (f *walFiler) scan(info types.SegmentInfo) (walTail, error) {
-	plain, err := f.SegmentFiler.RecoverTail(info)
+	inner, err := f.SegmentFiler.RecoverTail(info)
 	if err != nil {
 		return walTail{}, err
 	}
 	file, err := os.Open(f.path(info))
 	if err != nil {
-		return walTail{}, errors.Join(err, plain.Close())
+		return walTail{}, errors.Join(err, inner.Close())
 	}
 
-	reader := walReader{plain, file, plain.(*segment.Writer).OffsetForFrame}
-	return walTail{plain, reader}, nil
+	reader := walReader{inner, file, inner.(*segment.Writer).OffsetForFrame}
+	return walTail{inner, reader}, nil
 }
 
 // Delete implements types.SegmentFiler. raft-wal calls it with the append lock held, and deleting a
@@ -149,13 +149,13 @@ func (t walTail) Close() error { return t.reader.Close() }
 // the latest configuration and to apply it. Without walReader, a log of small entries takes longer
 // to read than to apply.
 type walReader struct {
-	plain  types.SegmentReader // raft-wal's own reader
+	inner  types.SegmentReader // raft-wal's own reader
 	file   *os.File
 	offset func(index uint64) (uint32, error) // returns the file offset of an entry's frame
 }
 
 // smallFrameBytes is the size of the largest frame that walReader fetches with a single read.
-const shortBytes = 1 << 10
+const smallFrameBytes = 1 << 10
 
 // GetLog implements types.SegmentReader. It falls back to raft-wal for large or damaged entries.
 func (r walReader) GetLog(index uint64) (*types.PooledBuffer, error) {
@@ -164,7 +164,7 @@ func (r walReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 		return nil, err
 	}
 
-	b := make([]byte, shortBytes)
+	b := make([]byte, smallFrameBytes)
 	n, _ := r.file.ReadAt(b, int64(offset))
 	if n >= frameHeaderBytes && b[0] == segment.FrameEntry {
 		if length := binary.LittleEndian.Uint32(b[4:]); length <= uint32(n-frameHeaderBytes) {
@@ -172,8 +172,8 @@ func (r walReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 		}
 	}
 
-	return r.plain.GetLog(index)
+	return r.inner.GetLog(index)
 }
 
 // Close implements io.Closer.
-func (r walReader) Close() error { return errors.Join(r.file.Close(), r.plain.Close()) }
+func (r walReader) Close() error { return errors.Join(r.file.Close(), r.inner.Close()) }

@@ -38,7 +38,7 @@ func (r countingReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 
 // openCountingWAL opens the log in dir. It also returns a counter of the reads that fall back from
 // walReader to raft-wal.
-func openCounting(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
+func openCountingWAL(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
 	t.Helper()
 	f, err := newWALFiler(dir, 1<<20)
 	if err != nil {
@@ -57,7 +57,7 @@ func openCounting(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
 
 // walReader must return the entries as written, whether they are read forwards, backwards, at
 // random or concurrently, and whether or not they fit in smallFrameBytes.
-func TestReadSegments(t *testing.T) {
+func TestWALReaderReturnsEntriesAsWritten(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -66,20 +66,20 @@ func TestReadSegments(t *testing.T) {
 
 	const n = 3000
 	r := rand.New(rand.NewPCG(1, 2))
-	w, _ := openCounting(t, dir)
-	want, long := make([][]byte, n+1), int64(0) // large counts the entries that may fall back to raft-wal
+	w, _ := openCountingWAL(t, dir)
+	want, large := make([][]byte, n+1), int64(0) // large counts the entries that may fall back to raft-wal
 	var batch []*raft.Log
 	for i := uint64(1); i <= n; i++ {
-		size := r.IntN(shortBytes - 100) // allow for encoding overhead
+		size := r.IntN(smallFrameBytes - 100) // allow for encoding overhead
 		switch r.IntN(100) {
 		case 0:
 			size = 256 << 10
 		case 1, 2, 3:
-			size = shortBytes - 100 + r.IntN(200)
+			size = smallFrameBytes - 100 + r.IntN(200)
 		}
 		want[i] = bytes.Repeat([]byte{byte(i), byte(i >> 8)}, size/2)
-		if size >= shortBytes-100 {
-			long++
+		if size >= smallFrameBytes-100 {
+			large++
 		}
 
 		batch = append(batch, &raft.Log{Index: i, Term: 1, Data: want[i]})
@@ -95,7 +95,7 @@ func TestReadSegments(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	w, reads := openCounting(t, dir)
+	w, reads := openCountingWAL(t, dir)
 	check := func(i uint64) error {
 		var l raft.Log
 		if err := w.GetLog(i, &l); err != nil {
@@ -115,10 +115,10 @@ func TestReadSegments(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := reads.Load(); got > long {
-		t.Errorf("%d reads fell back to raft-wal, want at most %d (one per large entry)", got, long)
+	if got := reads.Load(); got > large {
+		t.Errorf("%d reads fell back to raft-wal, want at most %d (one per large entry)", got, large)
 	}
-	if got := len(files(t, dir, "*.wal")); got < 4 {
+	if got := len(globFiles(t, dir, "*.wal")); got < 4 {
 		t.Errorf("log has %d segments, want at least 4", got)
 	}
 	if err := w.GetLog(n+1, new(raft.Log)); err != raft.ErrLogNotFound {

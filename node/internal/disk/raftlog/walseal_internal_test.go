@@ -16,11 +16,11 @@ type failingMeta struct {
 	fails bool
 }
 
-func (b *failingMeta) CommitState(s types.PersistentState) error {
-	if b.fails {
+func (m *failingMeta) CommitState(s types.PersistentState) error {
+	if m.fails {
 		return errors.New("no space left on device")
 	}
-	return b.walMeta.CommitState(s)
+	return m.walMeta.CommitState(s)
 }
 
 // openSmallWAL opens a raft-wal log with 4 KiB segments.
@@ -72,11 +72,11 @@ func TestLogSurvivesAConflictAndARestart(t *testing.T) {
 		w, _ := openSmallWAL(t, dir)
 		last := uint64(300)
 		for round := range uint64(3) {
-			begin := last + 1 - 300
+			start := last + 1 - 300
 			if round > 0 {
-				begin = last - removed + 1
+				start = last - removed + 1
 			}
-			for i := begin; i <= last; i += 3 {
+			for i := start; i <= last; i += 3 {
 				if err := w.StoreLogs(entries(i, min(i+2, last))); err != nil {
 					t.Fatal(err)
 				}
@@ -116,14 +116,14 @@ func TestLogSurvivesAnUnrecordedSeal(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	d := openTestWAL(t, dir)
-	checkLog(t, d, 1, last)
-	if err := d.StoreLogs(entries(last+1, last+2)); err != nil {
+	store := openTestWAL(t, dir)
+	checkLog(t, store, 1, last)
+	if err := store.StoreLogs(entries(last+1, last+2)); err != nil {
 		t.Errorf("appending after the restart: %v", err)
 	}
-	checkLog(t, d, 1, last+2)
+	checkLog(t, store, 1, last+2)
 
-	if err := d.Close(); err != nil {
+	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
 	checkLog(t, openTestWAL(t, dir), 1, last+2)

@@ -56,14 +56,14 @@ func (walFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 // modify anything.
 type tailFile struct {
 	*os.File
-	end      int64 // end offset of the last complete append when the file was opened
-	isErased atomic.Bool
+	end    int64 // end offset of the last complete append when the file was opened
+	erased atomic.Bool
 }
 
 // ReadAt implements io.ReaderAt.
 func (t *tailFile) ReadAt(b []byte, offset int64) (int, error) {
 	n, err := t.File.ReadAt(b, offset)
-	if visible := max(0, t.end-offset); visible < int64(n) && !t.isErased.Load() {
+	if visible := max(0, t.end-offset); visible < int64(n) && !t.erased.Load() {
 		clear(b[visible:n])
 	}
 	return n, err
@@ -71,11 +71,11 @@ func (t *tailFile) ReadAt(b []byte, offset int64) (int, error) {
 
 // WriteAt implements io.WriterAt. raft-wal never calls it concurrently.
 func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
-	if !t.isErased.Load() {
+	if !t.erased.Load() {
 		if err := t.erase(); err != nil {
 			return 0, fmt.Errorf("erase the remains of an interrupted append: %w", err)
 		}
-		t.isErased.Store(true)
+		t.erased.Store(true)
 	}
 	return t.File.WriteAt(b, offset)
 }
@@ -88,7 +88,7 @@ const scanBytes = 256 << 10
 func (t *tailFile) erase() error {
 	b := make([]byte, scanBytes)
 	zeros := make([]byte, scanBytes)
-	hasWritten := false
+	dirty := false
 	dataEnd := disk.DataEnd(t.File)
 
 	for offset := t.end; offset < dataEnd; offset += scanBytes {
@@ -106,10 +106,10 @@ func (t *tailFile) erase() error {
 		if _, err := t.File.WriteAt(zeros[:n], offset); err != nil {
 			return err
 		}
-		hasWritten = true
+		dirty = true
 	}
 
-	if !hasWritten {
+	if !dirty {
 		return nil
 	}
 	return t.Sync()
@@ -124,15 +124,15 @@ func durableEnd(f *os.File) (int64, error) {
 	if err := f.Sync(); err != nil {
 		return 0, err
 	}
-	begin, _, err := lastAppend(f, 0)
+	start, _, err := lastAppend(f, 0)
 	if err != nil {
 		return 0, err
 	}
 
-	if err := disk.DropCache(f, begin-begin%disk.CacheUnitBytes, 0); err != nil {
+	if err := disk.DropCache(f, start-start%disk.CacheUnitBytes, 0); err != nil {
 		return 0, err
 	}
-	_, end, err := lastAppend(f, begin)
+	_, end, err := lastAppend(f, start)
 	return end, err
 }
 
@@ -142,35 +142,35 @@ func durableEnd(f *os.File) (int64, error) {
 //
 // An invalid append followed by a valid one indicates corruption, which is left for Log.GetLog to
 // report.
-func lastAppend(f io.ReaderAt, from int64) (begin, end int64, err error) {
+func lastAppend(f io.ReaderAt, from int64) (start, end int64, err error) {
 	s := frameScanner{in: bufio.NewReaderSize(io.NewSectionReader(f, from, math.MaxInt64), scanBytes), offset: from}
 	if from == 0 {
 		s.skip(segmentHeaderBytes)
 	}
 
-	begin = from
+	start = from
 	end = from
 	current := from // start of the append being scanned
 	for {
-		kind, number := s.peek()
+		kind, lengthOrSum := s.peek()
 		switch kind {
 		case segment.FrameEntry, segment.FrameIndex:
-			padded := (int64(number) + 7) &^ 7
+			padded := (int64(lengthOrSum) + 7) &^ 7
 			s.skip(frameHeaderBytes + padded)
 		case segment.FrameCommit:
-			isValid := s.offset > current && number == s.sum
+			valid := s.offset > current && lengthOrSum == s.sum
 			s.skip(frameHeaderBytes)
-			if isValid {
-				begin = current
+			if valid {
+				start = current
 				end = s.offset
 			}
 			current = s.offset
 			s.sum = 0
 		default:
 			if errors.Is(s.err, io.EOF) {
-				return begin, end, nil
+				return start, end, nil
 			}
-			return begin, end, s.err
+			return start, end, s.err
 		}
 	}
 }
@@ -184,7 +184,7 @@ type frameScanner struct {
 }
 
 // peek returns the next frame's type and its length or checksum.
-func (s *frameScanner) peek() (kind uint8, number uint32) {
+func (s *frameScanner) peek() (kind uint8, lengthOrSum uint32) {
 	var header []byte
 	if s.err == nil {
 		header, s.err = s.in.Peek(frameHeaderBytes)

@@ -27,7 +27,7 @@ func readFile(t *testing.T, path string) []byte {
 
 // frameLikeEntry returns an entry whose data could be mistaken for frame headers. The data is a
 // random amount of padding followed by small 64-bit integers.
-func likeFrames(r *rand.Rand, index uint64, size int) []*raft.Log {
+func frameLikeEntry(r *rand.Rand, index uint64, size int) []*raft.Log {
 	data := make([]byte, r.IntN(8))
 	for len(data) < size {
 		data = binary.LittleEndian.AppendUint64(data, 1+r.Uint64N(3))
@@ -44,11 +44,11 @@ func tearAppend(t *testing.T, r *rand.Rand, dir string, last uint64, size int) (
 	if last > 0 {
 		must(t, w.StoreLogs(entries(1, last)))
 	}
-	segment = files(t, dir, "*.wal")[0]
+	segment = globFiles(t, dir, "*.wal")[0]
 	before := readFile(t, segment)
 
 	meta.fails = true // crash before rolling over to the next segment
-	must(t, w.StoreLogs(likeFrames(r, last+1, size)))
+	must(t, w.StoreLogs(frameLikeEntry(r, last+1, size)))
 	must(t, w.Close())
 	after := readFile(t, segment)
 	before = append(before, make([]byte, len(after)-len(before))...)
@@ -69,7 +69,7 @@ func tearAppend(t *testing.T, r *rand.Rand, dir string, last uint64, size int) (
 }
 
 // After a torn append, every later restart must find all the complete entries and nothing else.
-func TestTornAppendLeavesNothing(t *testing.T) {
+func TestTornAppendIsDiscarded(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		last uint64 // last index before the torn append
@@ -94,7 +94,7 @@ func TestTornAppendLeavesNothing(t *testing.T) {
 					must(t, w.StoreLogs(entries(last+1, last+1)))
 					checkLog(t, w, 1, last+1)
 					must(t, w.Close())
-					wantNoRemains(t, segment)
+					wantNoLeftovers(t, segment)
 				}
 			}
 		})
@@ -102,7 +102,7 @@ func TestTornAppendLeavesNothing(t *testing.T) {
 }
 
 // wantNoLeftovers checks that the segment contains only zeros after its last append.
-func wantNoRemains(t *testing.T, segment string) {
+func wantNoLeftovers(t *testing.T, segment string) {
 	t.Helper()
 	b := readFile(t, segment)
 	_, end, err := lastAppend(bytes.NewReader(b), 0)
@@ -114,7 +114,7 @@ func wantNoRemains(t *testing.T, segment string) {
 
 // Truncating conflicting entries also writes to the segment. It has to erase any leftovers too,
 // since the node could crash right afterwards.
-func TestRemovalErasesATornAppend(t *testing.T) {
+func TestDeleteRangeErasesTornAppend(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	segment := tearAppend(t, rand.New(rand.NewPCG(1, 0)), dir, 3, 2000)
@@ -123,12 +123,12 @@ func TestRemovalErasesATornAppend(t *testing.T) {
 	must(t, w.DeleteRange(3, 3))
 	must(t, w.Close())
 
-	wantNoRemains(t, segment)
+	wantNoLeftovers(t, segment)
 }
 
 // Opening the log must not erase an apparently torn append, since the caller may later find that it
 // is really corruption.
-func TestOpeningErasesNothing(t *testing.T) {
+func TestOpenDoesNotEraseTornAppend(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{2000, 5000} {
 		dir := t.TempDir()
@@ -140,21 +140,21 @@ func TestOpeningErasesNothing(t *testing.T) {
 		if !bytes.Equal(readFile(t, segment), before) {
 			t.Errorf("%d-byte torn append: opening the log modified the segment", size)
 		}
-		if got := len(files(t, dir, "*.wal")); got != 1 {
+		if got := len(globFiles(t, dir, "*.wal")); got != 1 {
 			t.Errorf("%d-byte torn append: log has %d segments after opening, want 1", size, got)
 		}
 	}
 }
 
 // Older builds appended to a segment without first erasing the leftovers of a torn append.
-func TestRemainsOfEarlierBuildsAreIgnored(t *testing.T) {
+func TestLeftoversFromOlderBuildsAreIgnored(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w, _ := openSmallWAL(t, dir)
 	must(t, w.StoreLogs(entries(1, 3)))
 	must(t, w.Close())
 
-	segment := files(t, dir, "*.wal")[0]
+	segment := globFiles(t, dir, "*.wal")[0]
 	b := readFile(t, segment)
 	_, end, err := lastAppend(bytes.NewReader(b), 0)
 	must(t, err)
@@ -163,13 +163,13 @@ func TestRemainsOfEarlierBuildsAreIgnored(t *testing.T) {
 	}
 	must(t, os.WriteFile(segment, b, 0o600))
 
-	d := openTestWAL(t, dir)
-	must(t, d.StoreLogs(entries(4, 4)))
-	checkLog(t, d, 1, 4)
+	store := openTestWAL(t, dir)
+	must(t, store.StoreLogs(entries(4, 4)))
+	checkLog(t, store, 1, 4)
 }
 
 // A damaged append must not be mistaken for the end of the log if it is followed by a complete one.
-func TestDamageInTheMiddleHidesNoEntries(t *testing.T) {
+func TestDamagedAppendDoesNotHideLaterEntries(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w, _ := openSmallWAL(t, dir)
@@ -178,7 +178,7 @@ func TestDamageInTheMiddleHidesNoEntries(t *testing.T) {
 	}
 	must(t, w.Close())
 
-	segment := files(t, dir, "*.wal")[0]
+	segment := globFiles(t, dir, "*.wal")[0]
 	must(t, os.WriteFile(segment, bytes.Replace(readFile(t, segment), []byte("entry 2"), []byte("entry X"), 1), 0o600))
 
 	if last, err := openTestWAL(t, dir).LastIndex(); err != nil || last != 3 {

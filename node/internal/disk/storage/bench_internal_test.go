@@ -11,7 +11,7 @@ import (
 
 // BenchmarkVote measures the cost of persisting a term or vote.
 func BenchmarkVote(b *testing.B) {
-	s := openIn(b, b.TempDir(), raftlog.Bolt)
+	s := openTestStore(b, b.TempDir(), raftlog.Bolt)
 	for i := range uint64(b.N) {
 		if err := s.SetTerm(i); err != nil {
 			b.Fatal(err)
@@ -22,14 +22,14 @@ func BenchmarkVote(b *testing.B) {
 // BenchmarkCheckLog measures log verification at startup. It uses 18,432 entries of 1 KiB to model
 // a node that is about to take a snapshot.
 func BenchmarkCheckLog(b *testing.B) {
-	for _, kind := range kinds {
+	for _, kind := range logStores {
 		b.Run(kind, func(b *testing.B) {
 			dir, err := datadir.Open(b.TempDir(), "n1", kind)
 			if err != nil {
 				b.Fatal(err)
 			}
 			defer dir.Close()
-			s, err := openDir(dir)
+			s, err := openStore(dir)
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -48,9 +48,9 @@ func BenchmarkCheckLog(b *testing.B) {
 			}
 
 			for b.Loop() {
-				s, err := openDir(dir)
+				s, err := openStore(dir)
 				must(b, err)
-				if err := errors.Join(s.check(0, func(*raft.Log) {}), s.Close()); err != nil {
+				if err := errors.Join(s.verifyLog(0, func(*raft.Log) {}), s.Close()); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -36,10 +36,10 @@ const (
 	minGrowth = 1 << 20
 	// removalPollInterval is how often FreeDiskSpace rechecks the free space while segments are
 	// being deleted.
-	removalPoll = 5 * time.Millisecond
+	removalPollInterval = 5 * time.Millisecond
 	// applyPollInterval is how often a newly started node checks whether it has applied enough
 	// entries to take an overdue snapshot.
-	applyPoll = 100 * time.Millisecond
+	applyPollInterval = 100 * time.Millisecond
 )
 
 // ErrNoSpace is returned when the log cannot accept more entries until a snapshot has been written.
@@ -50,7 +50,7 @@ func (s *Store) maxGrowth() uint64 {
 	if s.cfg.SnapshotBytes > 0 {
 		return s.cfg.SnapshotBytes
 	}
-	return max(minLogBytes, s.Snapshots.last().size)
+	return max(minLogBytes, s.Snapshots.latest().size)
 }
 
 // maxEntries returns the number of entries after which another snapshot is due. It is based on the
@@ -67,7 +67,7 @@ func (s *Store) maxEntries() uint64 {
 // state. It checks bytes as well as entries, because one entry can hold thousands of writes.
 func (s *Store) isSlowToReplay() bool {
 	last, _ := s.LastIndex() // zero if the store is closed
-	if last >= s.Snapshots.last().index+s.maxEntries() {
+	if last >= s.Snapshots.latest().index+s.maxEntries() {
 		return true
 	}
 	since, _ := s.sinceSnapshot()
@@ -78,15 +78,15 @@ func (s *Store) isSlowToReplay() bool {
 // number of bytes logged since the last one. In the worst case, the snapshot grows by that amount,
 // and the log grows by twice that amount while the snapshot is being written.
 func (s *Store) snapshotMayNotFit(since uint64) bool {
-	return s.Snapshots.last().size+3*since+s.reserve > disk.Free(s.cfg.Dir.Path)
+	return s.Snapshots.latest().size+3*since+s.reserve > disk.Free(s.cfg.Dir.Path)
 }
 
 // snapshotDue reports whether the log has grown enough to need another snapshot.
 // writtenAtLastAttempt is the log's cumulative byte count at the time of the last snapshot attempt.
-func (s *Store) snapshotDue(attemptedAt uint64) bool {
+func (s *Store) snapshotDue(writtenAtLastAttempt uint64) bool {
 	since, written := s.sinceSnapshot()
-	growth := max(minGrowth, s.Snapshots.last().size/8)
-	if since < growth || written < attemptedAt+growth {
+	growth := max(minGrowth, s.Snapshots.latest().size/8)
+	if since < growth || written < writtenAtLastAttempt+growth {
 		return false
 	}
 	return since >= s.maxGrowth() || s.snapshotMayNotFit(since)
@@ -102,16 +102,16 @@ func (s *Store) snapshotDue(attemptedAt uint64) bool {
 //
 // Nothing is retained if a snapshot has failed for lack of space, and a damaged entry is never
 // retained.
-func (s *Store) removable(last uint64) uint64 {
-	if s.Snapshots.lacksRoom() {
+func (s *Store) lastRemovable(last uint64) uint64 {
+	if s.Snapshots.outOfSpace() {
 		return last
 	}
 
 	free := disk.Free(s.cfg.Dir.Path)
-	usualBytes := min(s.maxGrowth(), free/4)
+	normalBytes := min(s.maxGrowth(), free/4)
 	maxBytes := min(4*s.maxGrowth(), free/2)
 
-	index := max(last-min(last, s.cfg.TrailingLogs), s.size.cutoff(usualBytes))
+	index := max(last-min(last, s.cfg.TrailingLogs), s.size.cutoff(normalBytes))
 	if slowest := s.minMatchIndex(); slowest < index {
 		index = max(slowest, s.size.cutoff(maxBytes))
 	}
@@ -137,14 +137,14 @@ func (s *Store) compact() error {
 	}
 
 	// Keep the last entry, or DeleteRange would treat this as truncating a conflicting suffix.
-	return s.DeleteRange(first, min(s.Snapshots.last().index, last-1))
+	return s.DeleteRange(first, min(s.Snapshots.latest().index, last-1))
 }
 
 // belowReserve reports whether there is too little free space for the next append plus the
 // remainder of any snapshot being written.
 func (s *Store) belowReserve() bool {
 	unwritten := uint64(max(0, s.Snapshots.unwritten.Load()))
-	return disk.Free(s.cfg.Dir.Path) < s.reserve+unwritten && !s.Snapshots.isAbandoned()
+	return disk.Free(s.cfg.Dir.Path) < s.reserve+unwritten && !s.Snapshots.abandoned()
 }
 
 // LowOnSpace reports whether the log must stop growing until a snapshot or segment deletion frees
@@ -158,7 +158,7 @@ func (s *Store) LacksRoom() bool {
 // true, and also when space is low after a restart and a snapshot is overdue. In the second case
 // followers still accept entries, since they may need them to learn the commit index.
 func (s *Store) MustHoldWrites() bool {
-	needsSnapshotFirst := s.isOverdue.Load() && s.snapshotDue(0) && s.belowReserve()
+	needsSnapshotFirst := s.snapshotOverdue.Load() && s.snapshotDue(0) && s.belowReserve()
 	return needsSnapshotFirst || s.LacksRoom()
 }
 
@@ -172,36 +172,36 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 		return time.After(s.cfg.SnapshotInterval + rand.N(s.cfg.SnapshotInterval))
 	}
 	timer := interval()
-	var attemptedAt uint64
+	var writtenAtLastAttempt uint64
 
 	for {
-		isDue := false
+		due := false
 		select {
-		case <-s.mayBeDue:
-			isDue = !s.Snapshots.lacksRoom() && (s.snapshotDue(attemptedAt) || s.needsRepair())
+		case <-s.snapshotCheck:
+			due = !s.Snapshots.outOfSpace() && (s.snapshotDue(writtenAtLastAttempt) || s.needsRepair())
 		case <-timer:
 			timer = interval()
-			isDue = s.isSlowToReplay() || s.snapshotDue(0) || s.needsRepair()
-			if !isDue {
-				runUntil(ctx, s.compact) // we may be retaining entries for a follower that is now unreachable
+			due = s.isSlowToReplay() || s.snapshotDue(0) || s.needsRepair()
+			if !due {
+				runOrAbandon(ctx, s.compact) // we may be retaining entries for a follower that is now unreachable
 			}
 		case <-ctx.Done():
 			return
 		}
-		if !isDue {
+		if !due {
 			continue
 		}
 
 		index := applied()
-		isSaved := index <= s.Snapshots.last().index && !s.isSnapshotDamaged()
-		if s.isReplaying(index, lastAtStart) || isSaved {
-			timer = time.After(applyPoll) // wait for the state machine to catch up
+		upToDate := index <= s.Snapshots.latest().index && !s.isSnapshotDamaged()
+		if s.isReplaying(index, lastAtStart) || upToDate {
+			timer = time.After(applyPollInterval) // wait for the state machine to catch up
 			continue
 		}
 
-		_, attemptedAt = s.sinceSnapshot()
+		_, writtenAtLastAttempt = s.sinceSnapshot()
 		s.Snapshot(ctx, func() error { return s.raft().Snapshot().Error() })
-		s.isOverdue.Store(false)
+		s.snapshotOverdue.Store(false)
 	}
 }
 
@@ -209,23 +209,23 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 // be applied. It allows for the leader having truncated that log since startup.
 func (s *Store) isReplaying(applied, lastAtStart uint64) bool {
 	last, _ := s.LastIndex() // zero if the store is closed
-	return s.isOverdue.Load() && applied < min(lastAtStart, last)
+	return s.snapshotOverdue.Load() && applied < min(lastAtStart, last)
 }
 
 // Snapshot runs take, which must take a snapshot, and waits until it returns or ctx is done.
 func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	s.snapshotting.Add(1)
 	defer s.snapshotting.Add(-1)
-	runUntil(ctx, take)
-	if ctx.Err() == nil && s.Snapshots.lacksRoom() {
-		runUntil(ctx, s.compact)
+	runOrAbandon(ctx, take)
+	if ctx.Err() == nil && s.Snapshots.outOfSpace() {
+		runOrAbandon(ctx, s.compact)
 	}
 }
 
 // runOrAbandon runs write and waits until it returns or ctx is done, so that a hung disk cannot
 // block shutdown. The error can be ignored, because raft logs failed snapshots and a failed log
 // write stops the node by itself.
-func runUntil(ctx context.Context, write func() error) {
+func runOrAbandon(ctx context.Context, write func() error) {
 	done := make(chan struct{})
 	go func() {
 		_ = write()

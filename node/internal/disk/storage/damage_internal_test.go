@@ -18,17 +18,17 @@ import (
 )
 
 // A corruption is one way of damaging a file.
-type damage struct {
+type corruption struct {
 	name  string
 	apply func(path string) error
 }
 
-func truncateTo(size int64) damage {
-	return damage{fmt.Sprintf("truncated to %d bytes", size), func(path string) error { return os.Truncate(path, size) }}
+func truncateTo(size int64) corruption {
+	return corruption{fmt.Sprintf("truncated to %d bytes", size), func(path string) error { return os.Truncate(path, size) }}
 }
 
-func flipBit(offset int64, bit int) damage {
-	return damage{
+func flipBit(offset int64, bit int) corruption {
+	return corruption{
 		name:  fmt.Sprintf("bit %d of byte %d flipped", bit, offset),
 		apply: func(path string) error { return harness.FlipBit(path, offset, bit) },
 	}
@@ -36,8 +36,8 @@ func flipBit(offset int64, bit int) damage {
 
 // corruptionsFor returns the corruptions to try on f: deletion, truncation and single-bit flips. If
 // the file is small, there is a bit flip for every byte.
-func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
-	out := []damage{{"removed", os.Remove}}
+func corruptionsFor(f harness.DirFile, rnd *rand.Rand, flips int) []corruption {
+	out := []corruption{{"removed", os.Remove}}
 	for _, size := range []int64{0, 1, f.Size / 2, int64(len(f.Data)) / 2, int64(len(f.Data)) - 1, f.Size - 4096, f.Size - 1} {
 		if size >= 0 && size < f.Size {
 			out = append(out, truncateTo(size))
@@ -61,16 +61,16 @@ func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
 }
 
 // persistedState holds everything that raft reads from a Store.
-type persisted struct {
-	logs  []raft.Log
-	term  uint64
-	voted string
+type persistedState struct {
+	logs     []raft.Log
+	term     uint64
+	lastVote string
 }
 
 // writeStore creates a store whose history includes a compaction, a conflict and a vote.
 func writeStore(t *testing.T, kind, path string) {
 	t.Helper()
-	s := openIn(t, path, kind)
+	s := openTestStore(t, path, kind)
 	rnd := rand.New(rand.NewPCG(1, 2))
 	add := func(from, to, term uint64) {
 		for from <= to {
@@ -110,18 +110,18 @@ func closeAsJoined(t *testing.T, s *Store) {
 
 // readStore opens and verifies the store as if its latest snapshot ended at snapshotIndex, and
 // returns what raft would read from it.
-func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
+func readStore(kind, path string, snapshotIndex uint64) (out persistedState, err error) {
 	dir, err := datadir.Open(path, "n1", kind)
 	if err != nil {
 		return out, err
 	}
 	defer dir.Close()
-	s, err := openDir(dir)
+	s, err := openStore(dir)
 	if err != nil {
 		return out, err
 	}
 	defer s.Close()
-	if err := s.check(snapshot, func(*raft.Log) {}); err != nil {
+	if err := s.verifyLog(snapshotIndex, func(*raft.Log) {}); err != nil {
 		return out, err
 	}
 
@@ -129,12 +129,12 @@ func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
 	term, err1 := votes.GetUint64([]byte("CurrentTerm"))
 	voteTerm, err2 := votes.GetUint64([]byte("LastVoteTerm"))
 	vote, err3 := votes.Get([]byte("LastVoteCand"))
-	out.term, out.voted = term, fmt.Sprint(string(vote), " in ", voteTerm)
+	out.term, out.lastVote = term, fmt.Sprint(string(vote), " in ", voteTerm)
 
 	first, err4 := s.FirstIndex()
 	last, err5 := s.LastIndex()
 	// raft reads the entries after the snapshot, and always reads the last entry.
-	for i := min(max(first, snapshot+1), last); i <= last && last > 0; i++ {
+	for i := min(max(first, snapshotIndex+1), last); i <= last && last > 0; i++ {
 		var l raft.Log
 		err = errors.Join(err, s.GetLog(i, &l))
 		l.AppendedAt = time.Time{} // not covered by the checksum
@@ -143,8 +143,8 @@ func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
 	return out, errors.Join(err, err1, err2, err3, err4, err5)
 }
 
-func (s persisted) equal(o persisted) bool {
-	return s.term == o.term && s.voted == o.voted && slices.EqualFunc(s.logs, o.logs, func(a, b raft.Log) bool {
+func (s persistedState) equal(o persistedState) bool {
+	return s.term == o.term && s.lastVote == o.lastVote && slices.EqualFunc(s.logs, o.logs, func(a, b raft.Log) bool {
 		return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type &&
 			bytes.Equal(a.Data, b.Data) && len(a.Extensions) == len(b.Extensions)
 	})
@@ -152,13 +152,13 @@ func (s persisted) equal(o persisted) bool {
 
 // Damage to the log or the vote file must either make startup fail with an error that identifies
 // the file, or be harmless, meaning that raft reads back exactly what was written.
-func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
+func TestLogDamageIsDetectedOrHarmless(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("too slow under the race detector, and only one goroutine reads the files")
 	}
 
-	for _, kind := range kinds {
+	for _, kind := range logStores {
 		dir := t.TempDir()
 		writeStore(t, kind, dir)
 		files := harness.ReadDir(t, dir)
@@ -173,8 +173,8 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 		if want.term != 7 {
 			t.Fatalf("%s: intact store has term %d, want 7", kind, want.term)
 		}
-		if want.voted != "n2 in 7" {
-			t.Fatalf("%s: intact store has vote %q, want %q", kind, want.voted, "n2 in 7")
+		if want.lastVote != "n2 in 7" {
+			t.Fatalf("%s: intact store has vote %q, want %q", kind, want.lastVote, "n2 in 7")
 		}
 
 		for name, file := range files {
@@ -184,38 +184,38 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 			t.Run(fmt.Sprint(kind, " ", name), func(t *testing.T) {
 				t.Parallel()
 				rnd := rand.New(rand.NewPCG(rand.Uint64(), 0))
-				refused := 0
-				corruptions := damages(file, rnd, 100)
+				rejected := 0
+				corruptions := corruptionsFor(file, rnd, 100)
 
-				for _, d := range corruptions {
+				for _, c := range corruptions {
 					dir := t.TempDir()
 					files.Write(t, dir)
 					path := filepath.Join(dir, name)
-					if err := d.apply(path); err != nil {
+					if err := c.apply(path); err != nil {
 						t.Fatal(err)
 					}
 
 					switch got, err := readStore(kind, dir, 50); {
 					case err != nil:
-						refused++
-						named := strings.Contains(err.Error(), path) ||
+						rejected++
+						mentionsFile := strings.Contains(err.Error(), path) ||
 							(strings.HasSuffix(path, ".wal") && strings.Contains(err.Error(), filepath.Dir(path)+": "))
 						if !errors.Is(err, datadir.ErrDamaged) {
-							t.Errorf("%s: error = %v, want ErrDamaged", d.name, err)
+							t.Errorf("%s: error = %v, want ErrDamaged", c.name, err)
 						}
-						if !named {
-							t.Errorf("%s: error = %v, want it to mention %s", d.name, err, path)
+						if !mentionsFile {
+							t.Errorf("%s: error = %v, want it to mention %s", c.name, err, path)
 						}
 					case !got.equal(want):
 						t.Errorf("%s: damage went undetected and changed the data (read %d entries, term %d, vote %q)",
-							d.name, len(got.logs), got.term, got.voted)
+							c.name, len(got.logs), got.term, got.lastVote)
 					}
 
 					if err := os.RemoveAll(dir); err != nil {
 						t.Fatal(err)
 					}
 				}
-				t.Logf("%d of %d damaged files were rejected", refused, len(corruptions))
+				t.Logf("%d of %d damaged files were rejected", rejected, len(corruptions))
 			})
 		}
 	}
@@ -224,11 +224,11 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 // It is fine for the log to lose entries that the snapshot covers. If that leaves it unreadable,
 // though, startup must fail with ErrDamaged rather than with a raft error that does not identify
 // the file.
-func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
+func TestTruncatedLogCoveredBySnapshotOpensOrReportsDamage(t *testing.T) {
 	t.Parallel()
-	for _, kind := range kinds {
+	for _, kind := range logStores {
 		dir := t.TempDir()
-		s := openIn(t, dir, kind)
+		s := openTestStore(t, dir, kind)
 		// Append one entry at a time, since only complete batches survive truncation.
 		for index := range uint64(160) {
 			must(t, s.StoreLogs(entries(index+1, index+1)))
@@ -245,13 +245,13 @@ func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 			for eighths := range int64(8) {
 				dir := t.TempDir()
 				files.Write(t, dir)
-				d := truncateTo(int64(len(file.Data)) * eighths / 8)
-				if err := d.apply(filepath.Join(dir, name)); err != nil {
+				c := truncateTo(int64(len(file.Data)) * eighths / 8)
+				if err := c.apply(filepath.Join(dir, name)); err != nil {
 					t.Fatal(err)
 				}
 
 				if _, err := readStore(kind, dir, 160); err != nil && !errors.Is(err, datadir.ErrDamaged) {
-					t.Errorf("%s %s: startup error = %v, want nil or ErrDamaged", name, d.name, err)
+					t.Errorf("%s %s: startup error = %v, want nil or ErrDamaged", name, c.name, err)
 				}
 			}
 		}
@@ -260,10 +260,10 @@ func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 
 // A power failure can leave log.end behind the log. The next startup must bring it up to date, so
 // that later damage to the last entries is reported instead of being erased as a torn append.
-func TestDamageIsRefusedAfterAPowerFailure(t *testing.T) {
+func TestDamageIsDetectedAfterPowerFailure(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
-	s := openIn(t, path, "wal")
+	s := openTestStore(t, path, "wal")
 
 	endFile := filepath.Join(path, "log.end")
 	stale, err := os.ReadFile(endFile)
@@ -273,7 +273,7 @@ func TestDamageIsRefusedAfterAPowerFailure(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s = openIn(t, path, "wal")
+	s = openTestStore(t, path, "wal")
 	if err := errors.Join(s.Load(nil, func(*raft.Log) {}), s.Close(), s.cfg.Dir.Close()); err != nil {
 		t.Fatal(err)
 	}

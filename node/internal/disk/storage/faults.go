@@ -17,28 +17,28 @@ import (
 // per line. The file is only read by binaries built with the "faults" tag. "slow" and "clock" take
 // a duration argument, separated by a space.
 const (
-	FaultFile   = "fault"  // file name within the data directory
-	faultHang   = "hang"   // writes block until the line is removed, then succeed
-	faultError  = "error"  // writes fail with EIO
-	faultNoRoom = "enospc" // writes fail with ENOSPC
-	faultSlow   = "slow"   // writes are delayed by the given duration
-	faultClock  = "clock"  // the wall clock jumps ahead by the given duration; see package clock
+	FaultFile    = "fault"  // file name within the data directory
+	faultHang    = "hang"   // writes block until the line is removed, then succeed
+	faultError   = "error"  // writes fail with EIO
+	faultNoSpace = "enospc" // writes fail with ENOSPC
+	faultSlow    = "slow"   // writes are delayed by the given duration
+	faultClock   = "clock"  // the wall clock jumps ahead by the given duration; see package clock
 )
 
 const (
-	faultPoll = 5 * time.Millisecond
-	maxHang   = 60 * time.Second      // don't hang forever if the test is killed
-	lateBy    = 60 * time.Millisecond // added to every write when losesWrites is true
+	faultPollInterval = 5 * time.Millisecond
+	maxHang           = 60 * time.Second      // don't hang forever if the test is killed
+	lateWriteDelay    = 60 * time.Millisecond // added to every write when losesWrites is true
 )
 
 // injectFault is called before every log write to apply the faults configured in dir. If it returns
 // an error, the write fails with that error.
 func injectFault(dir string) error {
 	path := filepath.Join(dir, FaultFile)
-	end := time.Now().Add(maxHang)
+	deadline := time.Now().Add(maxHang)
 	faults := readFaults(path)
-	for faults[faultHang] != "" && time.Now().Before(end) {
-		time.Sleep(faultPoll)
+	for faults[faultHang] != "" && time.Now().Before(deadline) {
+		time.Sleep(faultPollInterval)
 		faults = readFaults(path)
 	}
 
@@ -56,12 +56,12 @@ func injectFault(dir string) error {
 	switch {
 	case faults[faultError] != "":
 		return &os.PathError{Op: "write", Path: path, Err: syscall.EIO}
-	case faults[faultNoRoom] != "":
+	case faults[faultNoSpace] != "":
 		return &os.PathError{Op: "write", Path: path, Err: syscall.ENOSPC}
 	}
 
 	if losesWrites() {
-		slow += lateBy
+		slow += lateWriteDelay
 	}
 	time.Sleep(slow)
 	return nil

@@ -13,7 +13,7 @@ import (
 
 // deleteBatchSize is the number of entries deleted per bbolt transaction. Transactions block
 // appends, so they need to be short.
-const deleteChunk = 256
+const deleteBatchSize = 256
 
 // logDisk is the on-disk store for the log, term and vote. It is implemented by raftlog.Log, which
 // tests can wrap to inject faults.
@@ -29,8 +29,8 @@ type logDisk interface {
 type LogDisk = logDisk
 
 // write runs fn under DiskWatch.Do and stops the node if it fails.
-func (s *Store) write(what string, do func() error) error {
-	err := s.Disk.Do(what, func() error {
+func (s *Store) write(op string, fn func() error) error {
+	err := s.Disk.Do(op, func() error {
 		if err := injectFault(s.cfg.Dir.Path); err != nil {
 			return err
 		}
@@ -39,12 +39,12 @@ func (s *Store) write(what string, do func() error) error {
 				return err
 			}
 		}
-		return do()
+		return fn()
 	})
 	if err != nil {
 		s.cfg.OnFailure(fmt.Errorf("cannot write to log %s (%w); "+
 			"stopping because writes can no longer be stored; %s%s, then restart the node",
-			s.files.Path, err, disk.Remedy(s.files.Path, err), s.Snapshots.roomHint()))
+			s.files.Path, err, disk.SuggestFix(s.files.Path, err), s.Snapshots.spaceHint()))
 	}
 	return err
 }
@@ -62,7 +62,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	hit := s.cache.get(index)
 	s.mu.RUnlock()
 	if hit == nil {
-		hit = s.behind.get(index) // unwritten entries may not all fit in the cache
+		hit = s.queue.get(index) // unwritten entries may not all fit in the cache
 	}
 	if hit != nil {
 		*log = *hit
@@ -79,7 +79,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	}
 
 	if r := s.raft(); r != nil && index <= r.AppliedIndex() {
-		s.giveUpEntry(index, err)
+		s.markEntryDamaged(index, err)
 		return raft.ErrLogNotFound
 	}
 	s.cfg.OnFailure(s.files.Damaged(index, err))
@@ -100,7 +100,7 @@ const logReplaced raft.LogType = 255
 // leader's entries and correct its last index.
 func (s *Store) isReplacedBySnapshot(index uint64) bool {
 	r := s.raft()
-	return r != nil && index == s.Snapshots.last().index+1 && index <= r.LastIndex()
+	return r != nil && index == s.Snapshots.latest().index+1 && index <= r.LastIndex()
 }
 
 // LastEntry returns the index and term of the last entry in the log or snapshot. Unlike raft's last
@@ -159,12 +159,12 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 
 // queueOrAppend writes logs in the background if that is allowed, and synchronously otherwise.
 func (s *Store) queueOrAppend(logs []*raft.Log) error {
-	if losesWrites() || mayWriteBehind(s.raft(), logs) {
-		return s.behind.add(logs, s.append)
+	if losesWrites() || canWriteBehind(s.raft(), logs) {
+		return s.queue.add(logs, s.append)
 	}
 
 	// Entries that are already queued must reach the disk first.
-	if err := s.behind.flush(); err != nil {
+	if err := s.queue.flush(); err != nil {
 		return err
 	}
 	return s.append(logs)
@@ -173,8 +173,8 @@ func (s *Store) queueOrAppend(logs []*raft.Log) error {
 // track updates the cache and the log size for a newly appended entry.
 func (s *Store) track(l *raft.Log) {
 	s.cache.add(l)
-	isNewStep := s.size.add(l.Index, uint64(logBytes(l)))
-	if isNewStep {
+	grew := s.size.add(l.Index, uint64(entryBytes(l)))
+	if grew {
 		s.checkForSnapshot()
 	}
 }
@@ -182,7 +182,7 @@ func (s *Store) track(l *raft.Log) {
 // checkForSnapshot wakes up TakeSnapshots to check whether a snapshot is due.
 func (s *Store) checkForSnapshot() {
 	select {
-	case s.mayBeDue <- struct{}{}:
+	case s.snapshotCheck <- struct{}{}:
 	default:
 	}
 }
@@ -192,7 +192,7 @@ func (s *Store) checkForSnapshot() {
 func (s *Store) sinceSnapshot() (since, written uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.size.after(s.Snapshots.last().index), s.size.total
+	return s.size.after(s.Snapshots.latest().index), s.size.total
 }
 
 // append writes logs to disk and syncs them.
@@ -207,8 +207,8 @@ func (s *Store) IsMonotonic() bool { return true }
 
 // Close flushes any queued entries and closes the log.
 func (s *Store) Close() error {
-	err := s.behind.flush()
-	s.behind.wg.Wait()
+	err := s.queue.flush()
+	s.queue.wg.Wait()
 	if err != nil {
 		err = fmt.Errorf("write the last entries of the log: %w", err)
 	}
@@ -224,7 +224,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err := s.checkCommitted(lo, hi); err != nil {
 		return err
 	}
-	if err := s.behind.flush(); err != nil {
+	if err := s.queue.flush(); err != nil {
 		return err
 	}
 
@@ -239,9 +239,9 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	}
 
 	hi = s.prepareDelete(lo, hi, last)
-	chunk := uint64(deleteChunk)
+	batchSize := uint64(deleteBatchSize)
 	if s.logDisk.IsMonotonic() { // raft-wal can delete any range with a single fsync
-		chunk = hi - lo + 1
+		batchSize = hi - lo + 1
 	}
 
 	isCompaction := hi < last
@@ -249,10 +249,10 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 		from := lo
 		to := hi
 		if isCompaction {
-			to = min(lo+chunk-1, hi)
+			to = min(lo+batchSize-1, hi)
 			lo = to + 1
 		} else {
-			from = hi - min(hi-lo, chunk-1)
+			from = hi - min(hi-lo, batchSize-1)
 			hi = from - 1
 		}
 
@@ -273,7 +273,7 @@ func (s *Store) prepareDelete(lo, hi, last uint64) uint64 {
 	if hi >= last {
 		s.size.dropFrom(lo)
 	} else {
-		hi = min(hi, s.removable(last))
+		hi = min(hi, s.lastRemovable(last))
 		s.size.dropTo(hi)
 	}
 
@@ -329,18 +329,20 @@ func (s *Store) SetTerm(term uint64) error { return s.SetUint64([]byte(keyTerm),
 // StableStore returns the stable store to pass to raft. If a write fails, it exits the calling
 // goroutine instead of returning the error, because raft would panic and crash the process. The
 // failed write has already stopped the node by then.
-func (s *Store) StableStore() raft.StableStore { return votes{s} }
+func (s *Store) StableStore() raft.StableStore { return stableStore{s} }
 
-type votes struct{ *Store }
+type stableStore struct{ *Store }
 
 // Set implements raft.StableStore.
-func (v votes) Set(key, val []byte) error { return orExit(v.Store.Set(key, val)) }
+func (s stableStore) Set(key, val []byte) error { return goexitOnError(s.Store.Set(key, val)) }
 
 // SetUint64 implements raft.StableStore.
-func (v votes) SetUint64(key []byte, val uint64) error { return orExit(v.Store.SetUint64(key, val)) }
+func (s stableStore) SetUint64(key []byte, val uint64) error {
+	return goexitOnError(s.Store.SetUint64(key, val))
+}
 
 // goexitOnError exits the calling goroutine if err is non-nil. Otherwise it returns nil.
-func orExit(err error) error {
+func goexitOnError(err error) error {
 	if err != nil {
 		runtime.Goexit()
 	}

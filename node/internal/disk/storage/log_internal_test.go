@@ -19,7 +19,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-var kinds = raftlog.Names()
+var logStores = raftlog.Names()
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -29,12 +29,12 @@ func must(t testing.TB, err error) {
 }
 
 // openStore opens a Store in dir, applying opts to the default test configuration.
-func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
+func openStore(dir *datadir.Dir, opts ...func(*Config)) (*Store, error) {
 	cfg := Config{
 		Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(error) {}, CacheBytes: 1 << 20,
 		DiskTimeout: time.Minute, OnRecovered: func(time.Duration, string) {},
 	}
-	for _, c := range change {
+	for _, c := range opts {
 		c(&cfg)
 	}
 	return Open(cfg)
@@ -42,7 +42,7 @@ func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
 
 // openTestStore opens a Store at path and closes it when the test finishes. Any failure reported by
 // the Store fails the test, unless opts override Config.OnFailure.
-func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
+func openTestStore(t testing.TB, path, kind string, opts ...func(*Config)) *Store {
 	t.Helper()
 	dir, err := datadir.Open(path, "n1", kind)
 	if err != nil {
@@ -50,7 +50,7 @@ func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
 	}
 
 	failTest := func(c *Config) { c.OnFailure = func(err error) { t.Error(err) } }
-	s, err := openDir(dir, append([]func(*Config){failTest}, change...)...)
+	s, err := openStore(dir, append([]func(*Config){failTest}, opts...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,11 +69,11 @@ func entries(from, to uint64) []*raft.Log {
 // The cache must stay consistent with the disk across appends, compactions and truncations.
 func TestLogCacheAgreesWithDisk(t *testing.T) {
 	t.Parallel()
-	for _, kind := range kinds {
+	for _, kind := range logStores {
 		for _, cache := range []int{0, 2000, 1 << 20} {
 			t.Run(fmt.Sprintf("%s with %d-byte cache", kind, cache), func(t *testing.T) {
 				t.Parallel()
-				s := openIn(t, t.TempDir(), kind, func(c *Config) { c.CacheBytes = cache })
+				s := openTestStore(t, t.TempDir(), kind, func(c *Config) { c.CacheBytes = cache })
 				checkAgainstDisk(t, s)
 			})
 		}
@@ -117,17 +117,17 @@ func checkAgainstDisk(t *testing.T, s *Store) {
 			}
 		}
 
-		if s.cache.bytes > s.cache.max {
-			t.Errorf("step %d: cache size = %d bytes, want at most %d", i, s.cache.bytes, s.cache.max)
+		if s.cache.bytes > s.cache.maxBytes {
+			t.Errorf("step %d: cache size = %d bytes, want at most %d", i, s.cache.bytes, s.cache.maxBytes)
 		}
 	}
 }
 
 // Failing to write either a log entry or the term must stop the node.
-func TestFailedWriteEndsTheNode(t *testing.T) {
+func TestFailedWriteStopsNode(t *testing.T) {
 	t.Parallel()
 	var cause error
-	s := openIn(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
+	s := openTestStore(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
 	if err := s.logDisk.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -154,7 +154,7 @@ func TestFailedWriteEndsTheNode(t *testing.T) {
 func TestTermIsWrittenOnce(t *testing.T) {
 	t.Parallel()
 	writes := 0
-	s := openIn(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.BeforeWrite = func() error { writes++; return nil } })
+	s := openTestStore(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.BeforeWrite = func() error { writes++; return nil } })
 	if err := s.logDisk.SetUint64([]byte(keyTerm), 1); err != nil {
 		t.Fatal(err)
 	}
@@ -174,11 +174,11 @@ func TestTermIsWrittenOnce(t *testing.T) {
 
 // Reading a damaged entry should stop the node with an error that identifies the entry, rather than
 // make raft panic.
-func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
+func TestUnreadableEntryStopsNode(t *testing.T) {
 	t.Parallel()
 	var cause error
 	path := t.TempDir()
-	intact := openIn(t, path, raftlog.Bolt)
+	intact := openTestStore(t, path, raftlog.Bolt)
 	must(t, errors.Join(intact.StoreLogs(entries(1, 3)), intact.Close(), intact.cfg.Dir.Close()))
 
 	// Overwrite entry 2 with one that has no checksum.
@@ -194,7 +194,7 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s := openIn(t, path, raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
+	s := openTestStore(t, path, raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
 	returned := false
 	done := make(chan struct{})
 	go func() {
@@ -243,14 +243,14 @@ func FuzzMembers(f *testing.F) {
 
 // An earlier version may have stored a configuration that raft cannot decode. Startup should fail
 // with an error instead of letting raft panic.
-func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
+func TestStartupRejectsUndecodableMemberList(t *testing.T) {
 	t.Parallel()
-	s := openIn(t, t.TempDir(), raftlog.WAL)
+	s := openTestStore(t, t.TempDir(), raftlog.WAL)
 	if err := s.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: []byte("garbage")}); err != nil {
 		t.Fatal(err)
 	}
 
-	err := s.check(0, func(*raft.Log) {})
+	err := s.verifyLog(0, func(*raft.Log) {})
 	if !errors.Is(err, datadir.ErrDamaged) {
 		t.Fatalf("verifyLog error = %v, want ErrDamaged", err)
 	}
@@ -265,7 +265,7 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 	t.Parallel()
 	var applying atomic.Uint64
 	var changed syncs.Signal
-	s := openIn(t, t.TempDir(), raftlog.WAL, func(c *Config) {
+	s := openTestStore(t, t.TempDir(), raftlog.WAL, func(c *Config) {
 		c.ApplyingIndex = &applying
 		c.ApplyingChanged = &changed
 		c.BacklogBytes = 3 * logSizeStep
@@ -304,10 +304,10 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 
 // A delayed append can deliver old entries after raft has installed a snapshot and emptied the log.
 // Accepting them would leave a gap before the entries that follow the snapshot.
-func TestEmptiedLogRefusesCoveredEntries(t *testing.T) {
+func TestEmptyLogRejectsEntriesOlderThanSnapshot(t *testing.T) {
 	t.Parallel()
-	for _, kind := range kinds {
-		s := openIn(t, t.TempDir(), kind)
+	for _, kind := range logStores {
+		s := openTestStore(t, t.TempDir(), kind)
 		s.Snapshots.newest.Store(&snapshotInfo{index: 10, term: 1})
 
 		if err := s.StoreLogs(entries(1, 3)); err == nil {
@@ -320,11 +320,11 @@ func TestEmptiedLogRefusesCoveredEntries(t *testing.T) {
 }
 
 // If a local snapshot finishes after the log has been emptied, raft compacts starting at index 0.
-func TestEmptiedLogIsCompacted(t *testing.T) {
+func TestCompactingEmptyLogTerminates(t *testing.T) {
 	t.Parallel()
-	for _, kind := range kinds {
+	for _, kind := range logStores {
 		writes := 0
-		s := openIn(t, t.TempDir(), kind, func(c *Config) {
+		s := openTestStore(t, t.TempDir(), kind, func(c *Config) {
 			c.BeforeWrite = func() error {
 				writes++
 				if writes > 10 {
@@ -345,12 +345,12 @@ func TestEmptiedLogIsCompacted(t *testing.T) {
 func TestOverdueSnapshotDoesNotWaitForRemovedEntries(t *testing.T) {
 	t.Parallel()
 	const lastAtStart = 10
-	s := openIn(t, t.TempDir(), kinds[0])
+	s := openTestStore(t, t.TempDir(), logStores[0])
 	if err := s.StoreLogs(entries(1, lastAtStart)); err != nil {
 		t.Fatal(err)
 	}
 
-	s.isOverdue.Store(true)
+	s.snapshotOverdue.Store(true)
 	if !s.isReplaying(6, lastAtStart) {
 		t.Error("isReplaying = false with entries 7 to 10 unapplied, want true")
 	}

@@ -4,13 +4,13 @@ import "github.com/hashicorp/raft"
 
 // logCache keeps the most recent log entries in memory.
 type logCache struct {
-	max   int
-	bytes int
-	logs  []*raft.Log // consecutive entries, oldest first
+	maxBytes int
+	bytes    int
+	logs     []*raft.Log // consecutive entries, oldest first
 }
 
 // get returns the entry at index, or nil if it is not cached.
-func (c *logCache) get(index uint64) *raft.Log { return entryIn(c.logs, index) }
+func (c *logCache) get(index uint64) *raft.Log { return findEntry(c.logs, index) }
 
 // add appends an entry, evicting the oldest ones as needed to stay within the size limit.
 func (c *logCache) add(l *raft.Log) {
@@ -18,8 +18,8 @@ func (c *logCache) add(l *raft.Log) {
 		c.reset()
 	}
 	c.logs = append(c.logs, l)
-	c.bytes += logBytes(l)
-	for c.bytes > c.max && len(c.logs) > 0 {
+	c.bytes += entryBytes(l)
+	for c.bytes > c.maxBytes && len(c.logs) > 0 {
 		c.evictOldest()
 	}
 }
@@ -47,7 +47,7 @@ func (c *logCache) drop(lo, hi uint64) {
 }
 
 func (c *logCache) evictOldest() {
-	c.bytes -= logBytes(c.logs[0])
+	c.bytes -= entryBytes(c.logs[0])
 	c.logs[0] = nil // don't let the backing array keep the entry alive
 	c.logs = c.logs[1:]
 }
@@ -58,4 +58,4 @@ func (c *logCache) reset() {
 }
 
 // entryBytes estimates how much memory an entry uses.
-func logBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + 128 }
+func entryBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + 128 }

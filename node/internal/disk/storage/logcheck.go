@@ -11,15 +11,15 @@ import (
 // verifyLog checks the log before raft reads it. Every entry after snapshotIndex must be present
 // and intact, as must the last entry. Along the way, it calls visit for each entry and warms the
 // cache.
-func (s *Store) check(snapshot uint64, visit func(*raft.Log)) error {
-	err := datadir.RecoverPanic(func() error { return s.checkEntries(snapshot, visit) })
+func (s *Store) verifyLog(snapshotIndex uint64, visit func(*raft.Log)) error {
+	err := datadir.RecoverPanic(func() error { return s.verifyEntries(snapshotIndex, visit) })
 	if err != nil {
 		return datadir.Unreadable(s.cfg.Dir.Path, s.files.Path, err)
 	}
 	return nil
 }
 
-func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
+func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error {
 	dir := s.cfg.Dir.Path
 	endIndex, endTerm := s.files.End()
 	first, err := s.logDisk.FirstIndex()
@@ -30,7 +30,7 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	if err != nil {
 		return err
 	}
-	if last > snapshot && first > snapshot+1 {
+	if last > snapshotIndex && first > snapshotIndex+1 {
 		return datadir.Damaged(dir, s.Snapshots.path,
 			fmt.Errorf("the snapshot covering entries up to %d is missing, and the log starts after them", first-1))
 	}
@@ -38,8 +38,8 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	for index := first; index <= last && last > 0; index++ {
 		l := new(raft.Log)
 		err := s.logDisk.GetLog(index, l)
-		if err != nil && index <= snapshot && index < last {
-			s.giveUpEntry(index, err)
+		if err != nil && index <= snapshotIndex && index < last {
+			s.markEntryDamaged(index, err)
 			continue
 		}
 		if err != nil {
@@ -62,7 +62,7 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 
 	// If a segment was truncated, the last index can be lower than the first. raft reads the last
 	// entry even if the snapshot covers it.
-	if max(last, snapshot) < endIndex || last < first {
+	if max(last, snapshotIndex) < endIndex || last < first {
 		return datadir.Damaged(dir, s.files.Path,
 			fmt.Errorf("the log ends at entry %d, but entry %d was written", last, endIndex))
 	}
@@ -81,8 +81,8 @@ func (s *Store) RemoveReplacedLog() error {
 	}
 
 	var end raft.Log
-	hasOtherEnd := s.logDisk.GetLog(index, &end) == nil && end.Term != term
-	if last < index || hasOtherEnd {
+	conflicts := s.logDisk.GetLog(index, &end) == nil && end.Term != term
+	if last < index || conflicts {
 		return s.DeleteRange(first, last)
 	}
 	return nil
@@ -103,8 +103,8 @@ func CheckMembers(data []byte) error {
 	ids := map[raft.ServerID]bool{}
 	addresses := map[raft.ServerAddress]bool{}
 	for _, s := range c.Servers {
-		isIncomplete := s.ID == "" || s.Address == "" || s.Suffrage < raft.Voter || s.Suffrage > raft.Staging
-		if isIncomplete || ids[s.ID] || addresses[s.Address] {
+		incomplete := s.ID == "" || s.Address == "" || s.Suffrage < raft.Voter || s.Suffrage > raft.Staging
+		if incomplete || ids[s.ID] || addresses[s.Address] {
 			return fmt.Errorf("the member list contains an incomplete or duplicate member: %+v", s)
 		}
 		ids[s.ID] = true
@@ -143,7 +143,7 @@ func (s *Store) checkGap(logs []*raft.Log) error {
 	if err != nil {
 		return nil // the append will fail too, and stop the node
 	}
-	covered := s.Snapshots.last().index
+	covered := s.Snapshots.latest().index
 	if last == 0 && to < covered { // would leave a gap before the entries that follow the snapshot
 		return fmt.Errorf("the log would end at entry %d, but the newest snapshot ends at entry %d", to, covered)
 	}
@@ -162,7 +162,7 @@ func (s *Store) checkCommitted(lo, hi uint64) error {
 		return nil
 	}
 
-	covered := s.Snapshots.last().index
+	covered := s.Snapshots.latest().index
 	committed := min(hi, r.CommitIndex())
 	if committed > covered {
 		return fmt.Errorf("refusing to remove committed entries up to %d: the newest snapshot ends at entry %d",

@@ -34,7 +34,7 @@ func (s *logSize) add(index, bytes uint64) bool {
 }
 
 // findMark returns the position of the last mark at or before index, or 0 if there is none.
-func (s *logSize) markOf(index uint64) int {
+func (s *logSize) findMark(index uint64) int {
 	next := sort.Search(len(s.marks), func(i int) bool { return s.marks[i].index > index })
 	return max(next-1, 0)
 }
@@ -44,7 +44,7 @@ func (s *logSize) after(index uint64) uint64 {
 	if len(s.marks) == 0 {
 		return 0
 	}
-	return s.total - s.marks[s.markOf(index)].total
+	return s.total - s.marks[s.findMark(index)].total
 }
 
 // cutoff returns the lowest marked index that is followed by no more than the given number of
@@ -59,7 +59,7 @@ func (s *logSize) cutoff(bytes uint64) (index uint64) {
 
 // dropTo discards the entries up to and including index.
 func (s *logSize) dropTo(index uint64) {
-	s.marks = s.marks[s.markOf(index):]
+	s.marks = s.marks[s.findMark(index):]
 }
 
 // dropFrom discards the entry at index and everything after it.

@@ -4,7 +4,7 @@ import "testing"
 
 // Sizes should stay accurate to within a step as entries are appended and then removed from either
 // end.
-func TestLogSize(t *testing.T) {
+func TestLogSizeTracksAppendsAndDeletes(t *testing.T) {
 	t.Parallel()
 	var s logSize
 	sizes := make(map[uint64]uint64) // exact entry sizes, by index

@@ -24,14 +24,16 @@ type knownDamage struct {
 }
 
 // isSnapshotDamaged reports whether the latest snapshot was found to be unreadable.
-func (s *Store) isSnapshotDamaged() bool { return s.damage.snapshot.Load() == s.Snapshots.last().id }
+func (s *Store) isSnapshotDamaged() bool { return s.damage.snapshot.Load() == s.Snapshots.latest().id }
 
 // needsRepair reports whether there is known damage that requires a new snapshot.
-func (s *Store) needsRepair() bool { return s.isSnapshotDamaged() || s.awaitsSnapshotOfEntry() }
+func (s *Store) needsRepair() bool { return s.isSnapshotDamaged() || s.hasDamageAfterSnapshot() }
 
 // hasDamageAfterSnapshot reports whether there is a damaged entry that the latest snapshot does not
 // cover.
-func (s *Store) awaitsSnapshotOfEntry() bool { return s.damage.entry.Load() > s.Snapshots.last().index }
+func (s *Store) hasDamageAfterSnapshot() bool {
+	return s.damage.entry.Load() > s.Snapshots.latest().index
+}
 
 // errSnapshotTooOld prevents raft from replacing a damaged entry with a snapshot that does not
 // cover it. The follower would discard its log, which may extend beyond that snapshot.
@@ -44,7 +46,7 @@ func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 	if s.raft() == nil || !errors.Is(err, datadir.ErrDamaged) {
 		return err
 	}
-	if id != s.Snapshots.last().id { // just superseded by a newer snapshot
+	if id != s.Snapshots.latest().id { // just superseded by a newer snapshot
 		return fmt.Errorf("read %s: %w", file, cause)
 	}
 
@@ -57,7 +59,7 @@ func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 
 // markEntryDamaged records damage to an entry that is already reflected in the state or the
 // snapshot. The entry is compacted away once a snapshot covers it.
-func (s *Store) giveUpEntry(index uint64, cause error) {
+func (s *Store) markEntryDamaged(index uint64, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if index <= s.damage.entry.Load() {

@@ -20,7 +20,7 @@ func (s *Snapshots) Create(
 	members raft.Configuration, membersIndex uint64, trans raft.Transport,
 ) (raft.SnapshotSink, error) {
 	cleanUp := func(err error) error {
-		return errors.Join(s.explain(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
+		return errors.Join(s.withAdvice(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
 	}
 	files, err := s.files.Create(version, index, term, members, membersIndex, trans)
 	if err != nil {
@@ -39,7 +39,7 @@ func (s *Snapshots) Create(
 		return nil, cleanUp(err)
 	}
 
-	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, term: term, began: time.Now()}
+	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, term: term, start: time.Now()}
 	header := snapshotHeader(raft.SnapshotMeta{
 		Version:            version,
 		ID:                 sink.ID(),
@@ -55,8 +55,8 @@ func (s *Snapshots) Create(
 }
 
 // withAdvice adds advice for the operator to an error from writing a snapshot.
-func (s *Snapshots) explain(err error) error {
-	return fmt.Errorf("%w: %s; %s", err, disk.Remedy(filepath.Join(s.path, snapshotState), err), retryNote)
+func (s *Snapshots) withAdvice(err error) error {
+	return fmt.Errorf("%w: %s; %s", err, disk.SuggestFix(filepath.Join(s.path, snapshotState), err), retryNote)
 }
 
 const retryNote = "the node will retry, and the log will grow until a snapshot is written"
@@ -82,7 +82,7 @@ var errSnapshotStopped = errors.New("the node is stopping")
 // Otherwise, raft v1.7.3 would record the older snapshot as its latest. With an empty log, it would
 // take that snapshot to be the end of the log, and could vote for a candidate that is missing
 // entries we have acknowledged.
-var errSnapshotOvertaken = errors.New("snapshot no longer needed: the leader has sent a newer one")
+var errSnapshotSuperseded = errors.New("snapshot no longer needed: the leader has sent a newer one")
 
 // A snapshotSink writes a single snapshot.
 type snapshotSink struct {
@@ -90,9 +90,9 @@ type snapshotSink struct {
 	snapshots *Snapshots
 	index     uint64 // index of the last entry in the snapshot
 	term      uint64 // term of the last entry in the snapshot
-	began     time.Time
+	start     time.Time
 	size      uint64   // bytes written so far
-	isClosed  bool     // set once the snapshot is complete
+	closed    bool     // set once the snapshot is complete
 	state     *os.File // second handle to the state file, opened lazily by flush
 }
 
@@ -106,7 +106,7 @@ func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) error {
 	var w io.Writer = sink
 	finish := sink.Close
 	if s, ok := sink.(*snapshotSink); ok {
-		if err := s.snapshots.checkRoom(state); err != nil {
+		if err := s.snapshots.checkSpace(state); err != nil {
 			return abort(err)
 		}
 		w = disk.Paced(s, s.flush, s.pause)
@@ -124,7 +124,7 @@ func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) error {
 
 // checkSpace returns an error if a snapshot of state would not fit. Checking up front avoids
 // filling the disk with a partial snapshot.
-func (s *Snapshots) checkRoom(state io.WriterTo) error {
+func (s *Snapshots) checkSpace(state io.WriterTo) error {
 	s.neededBytes.Store(0)
 	since, _ := s.store.sinceSnapshot()
 	if !s.store.snapshotMayNotFit(since) {
@@ -146,7 +146,7 @@ func (s *Snapshots) checkRoom(state io.WriterTo) error {
 
 // Write implements raft.SnapshotSink.
 func (s *snapshotSink) Write(b []byte) (int, error) {
-	if s.snapshots.isAbandoned() {
+	if s.snapshots.abandoned() {
 		return 0, errSnapshotStopped
 	}
 
@@ -154,7 +154,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	s.size += uint64(n)
 	s.snapshots.unwritten.Add(-int64(n))
 	if err != nil {
-		err = s.snapshots.explain(err)
+		err = s.snapshots.withAdvice(err)
 	}
 	return n, err
 }
@@ -163,27 +163,27 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 // the snapshot as its latest.
 func (s *snapshotSink) Close() error {
 	s.snapshots.unwritten.Store(0)
-	s.snapshots.closing.Lock()
-	defer s.snapshots.closing.Unlock()
+	s.snapshots.closeMu.Lock()
+	defer s.snapshots.closeMu.Unlock()
 
-	if s.snapshots.last().index > s.index {
-		return errors.Join(errSnapshotOvertaken, s.Cancel())
+	if s.snapshots.latest().index > s.index {
+		return errors.Join(errSnapshotSuperseded, s.Cancel())
 	}
-	if s.isClosed {
+	if s.closed {
 		return nil
 	}
 
-	s.release()
+	s.closeStateFile()
 	if err := s.SnapshotSink.Close(); err != nil {
-		return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
+		return errors.Join(s.snapshots.withAdvice(err), s.snapshots.removePartial(s.ID()))
 	}
-	s.isClosed = true
+	s.closed = true
 	s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.term, s.size})
-	s.snapshots.took.Store(int64(time.Since(s.began)))
+	s.snapshots.lastDuration.Store(int64(time.Since(s.start)))
 
 	// On NFS, this can fail while a file is still open. The next snapshot or restart will finish
 	// the cleanup.
-	if err := s.snapshots.removeAllBut(s.ID()); err != nil {
+	if err := s.snapshots.removeAllExcept(s.ID()); err != nil {
 		s.snapshots.store.cfg.Logger.Warn("failed to remove an old snapshot", "error", err)
 	}
 	return nil
@@ -193,7 +193,7 @@ func (s *snapshotSink) Close() error {
 // deletes that snapshot, we first create a hard link to its state file. If the node is killed
 // partway through, the link is removed at the next startup.
 func (s *snapshotSink) closePaced() error {
-	previous := s.snapshots.last()
+	previous := s.snapshots.latest()
 	state := filepath.Join(s.snapshots.path, previous.id, snapshotState)
 	link := filepath.Join(s.snapshots.path, previousState)
 	if previous.size <= disk.ShrinkBytes || os.Link(state, link) != nil { // hard links may not be supported
@@ -215,7 +215,7 @@ func (s *snapshotSink) closePaced() error {
 	if disk.IsUnshared(f) {
 		disk.Shrink(f, func(d time.Duration) bool {
 			s.pause(d)
-			return !s.snapshots.isAbandoned()
+			return !s.snapshots.abandoned()
 		})
 	}
 	return nil
@@ -225,7 +225,7 @@ func (s *snapshotSink) closePaced() error {
 // its buffer first and leaves the files behind if the disk is full.
 func (s *snapshotSink) Cancel() error {
 	s.snapshots.unwritten.Store(0)
-	s.release()
+	s.closeStateFile()
 	_ = s.SnapshotSink.Cancel()
 	return s.snapshots.removePartial(s.ID())
 }
@@ -235,13 +235,13 @@ func (s *snapshotSink) flush() error {
 	if s.state == nil {
 		f, err := os.Open(filepath.Join(s.snapshots.path, s.ID()+partialSuffix, snapshotState))
 		if err != nil {
-			return s.snapshots.explain(err)
+			return s.snapshots.withAdvice(err)
 		}
 		s.state = f
 	}
 
 	if err := disk.WriteOut(s.state); err != nil {
-		return s.snapshots.explain(err)
+		return s.snapshots.withAdvice(err)
 	}
 	return nil
 }
@@ -257,7 +257,7 @@ func (s *snapshotSink) pause(d time.Duration) {
 }
 
 // closeStateFile closes the file opened by flush, if any.
-func (s *snapshotSink) release() {
+func (s *snapshotSink) closeStateFile() {
 	if s.state != nil {
 		_ = s.state.Close() // read-only
 		s.state = nil

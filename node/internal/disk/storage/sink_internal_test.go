@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestSnapshotIsWritten(t *testing.T) {
+func TestSnapshotRoundTrip(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
 	state := bytes.Repeat([]byte("0123456789abcdef"), 1<<16)
@@ -25,12 +25,12 @@ func TestSnapshotIsWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	_, back, err := store.Open(sink.ID())
+	_, reader, err := store.Open(sink.ID())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer back.Close()
-	got, err := io.ReadAll(back)
+	defer reader.Close()
+	got, err := io.ReadAll(reader)
 	must(t, err)
 	if !bytes.Equal(got, state) {
 		t.Errorf("snapshot contents differ from what was written (read %d bytes, wrote %d)", len(got), len(state))
@@ -39,24 +39,24 @@ func TestSnapshotIsWritten(t *testing.T) {
 
 // WriteSnapshot should flush a large state in chunks. To detect a flush, we delete the state file
 // so that flushing fails.
-func TestSnapshotIsPaced(t *testing.T) {
+func TestLargeSnapshotIsFlushedInChunks(t *testing.T) {
 	t.Parallel()
-	for size, flushes := range map[int]bool{1 << 10: false, 1 << 20: true} {
+	for size, wantFlush := range map[int]bool{1 << 10: false, 1 << 20: true} {
 		store, sink := openSink(t)
 		if err := os.Remove(filepath.Join(store.path, sink.ID()+partialSuffix, snapshotState)); err != nil {
 			t.Fatal(err)
 		}
 
 		err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size)))
-		if flushed := errors.Is(err, os.ErrNotExist); flushed != flushes {
-			t.Errorf("%d-byte snapshot: flushed = %v, want %v (error: %v)", size, flushed, flushes, err)
+		if flushed := errors.Is(err, os.ErrNotExist); flushed != wantFlush {
+			t.Errorf("%d-byte snapshot: flushed = %v, want %v (error: %v)", size, flushed, wantFlush, err)
 		}
 	}
 }
 
 // Abandon should abort an in-progress snapshot without waiting out its pauses, and Cancel should
 // then delete its files.
-func TestSnapshotIsAbandoned(t *testing.T) {
+func TestAbandonAbortsSnapshot(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
 	s := sink.(*snapshotSink)
@@ -81,7 +81,7 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 // If the leader sends a newer snapshot while we are writing our own, closing the older one must
 // fail. This applies even if it has been closed once already, because raft only records a snapshot
 // as its latest after the second Close.
-func TestSnapshotIsOvertaken(t *testing.T) {
+func TestClosingSupersededSnapshotFails(t *testing.T) {
 	t.Parallel()
 	for name, closedBefore := range map[string]bool{"still open": false, "already closed once": true} {
 		t.Run(name, func(t *testing.T) {
@@ -100,13 +100,13 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			if err := sink.Close(); !errors.Is(err, errSnapshotOvertaken) {
-				t.Errorf("closing the older snapshot: error = %v, want %v", err, errSnapshotOvertaken)
+			if err := sink.Close(); !errors.Is(err, errSnapshotSuperseded) {
+				t.Errorf("closing the older snapshot: error = %v, want %v", err, errSnapshotSuperseded)
 			}
 			if err := newer.Close(); err != nil {
 				t.Errorf("closing the newer snapshot again: %v", err)
 			}
-			if index := store.last().index; index != 8 {
+			if index := store.latest().index; index != 8 {
 				t.Errorf("latest snapshot index = %d, want 8", index)
 			}
 			wantNoFiles(t, store, "*"+partialSuffix)
@@ -138,7 +138,7 @@ func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 
 // If the node is killed just before a snapshot is replaced, a hard link to its state file is left
 // behind. The next startup should remove the link but keep the snapshot.
-func TestSecondNameOfASnapshotIsRemoved(t *testing.T) {
+func TestStartupRemovesLeftoverSnapshotLink(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
 	link := filepath.Join(store.path, previousState)
@@ -146,12 +146,12 @@ func TestSecondNameOfASnapshotIsRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	again, err := openSnapshots(store.store)
+	reopened, err := openSnapshots(store.store)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	if err := again.load(io.ReadCloser.Close); err != nil {
+	if err := reopened.load(io.ReadCloser.Close); err != nil {
 		t.Errorf("loading the snapshot: %v", err)
 	}
 	if _, err := os.Stat(link); !errors.Is(err, os.ErrNotExist) {
@@ -161,7 +161,7 @@ func TestSecondNameOfASnapshotIsRemoved(t *testing.T) {
 
 // If a local snapshot finishes just as a newer one arrives from the leader, the leader's must win.
 // Otherwise the node would find its snapshot files missing and stop.
-func TestSnapshotsAreClosedTogether(t *testing.T) {
+func TestNewerSnapshotWinsConcurrentClose(t *testing.T) {
 	t.Parallel()
 	for range 20 {
 		store, sink := openSink(t)
@@ -177,7 +177,7 @@ func TestSnapshotsAreClosedTogether(t *testing.T) {
 		}
 		closed.Wait()
 
-		if newest := store.last(); newest.id != newer.ID() {
+		if newest := store.latest(); newest.id != newer.ID() {
 			t.Fatalf("latest snapshot = %+v, want %s", newest, newer.ID())
 		}
 	}
@@ -186,7 +186,7 @@ func TestSnapshotsAreClosedTogether(t *testing.T) {
 // openSink starts a snapshot at index 7 in a new store.
 func openSink(t *testing.T) (*Snapshots, raft.SnapshotSink) {
 	t.Helper()
-	store := openIn(t, t.TempDir(), raftlog.Bolt).Snapshots
+	store := openTestStore(t, t.TempDir(), raftlog.Bolt).Snapshots
 	sink, err := store.Create(raft.SnapshotVersionMax, 7, 1, raft.Configuration{}, 1, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -16,11 +16,11 @@ import (
 
 // The previous snapshot should be shrunk incrementally, unless its file is still in use or the new
 // snapshot fails.
-func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
+func TestPreviousSnapshotIsFreedIncrementally(t *testing.T) {
 	t.Parallel()
 	state := bytes.Repeat([]byte("x"), 2*disk.ShrinkBytes)
-	for _, user := range []string{"not in use", "open reader", "hard link", "failed snapshot"} {
-		t.Run(user, func(t *testing.T) {
+	for _, scenario := range []string{"not in use", "open reader", "hard link", "failed snapshot"} {
+		t.Run(scenario, func(t *testing.T) {
 			t.Parallel()
 			store, first := openSink(t)
 			must(t, WriteSnapshot(first, bytes.NewReader(state)))
@@ -32,7 +32,7 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 			defer watcher.Close()
 
 			index := uint64(8)
-			switch user {
+			switch scenario {
 			case "open reader":
 				_, reader, err := store.Open(first.ID())
 				must(t, err)
@@ -52,9 +52,9 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 
 			info, err := watcher.Stat()
 			must(t, err)
-			if isWhole, want := info.Size() > int64(len(state)), user != "not in use"; isWhole != want {
+			if intact, want := info.Size() > int64(len(state)), scenario != "not in use"; intact != want {
 				t.Errorf("previous snapshot intact = %v, want %v (file is %d bytes, state was %d)",
-					isWhole, want, info.Size(), len(state))
+					intact, want, info.Size(), len(state))
 			}
 			wantNoFiles(t, store, "*"+partialSuffix)
 		})

@@ -47,10 +47,10 @@ type Snapshots struct {
 	files *raft.FileSnapshotStore
 	path  string
 
-	closing     sync.Mutex                   // serialises closing sinks, which updates newest
-	newest      atomic.Pointer[snapshotInfo] // points to a zero value if there is no snapshot
-	took        atomic.Int64                 // in nanoseconds; see LastDuration
-	neededBytes atomic.Uint64                // space needed by the last snapshot if it did not fit, otherwise zero
+	closeMu      sync.Mutex                   // serialises closing sinks, which updates newest
+	newest       atomic.Pointer[snapshotInfo] // points to a zero value if there is no snapshot
+	lastDuration atomic.Int64                 // in nanoseconds; see LastDuration
+	neededBytes  atomic.Uint64                // space needed by the last snapshot if it did not fit, otherwise zero
 
 	// unwritten is the number of bytes that the current snapshot has yet to write, which the log
 	// must leave free. It is only set when disk space may run out.
@@ -66,12 +66,12 @@ type snapshotInfo struct {
 }
 
 // latest returns the most recent snapshot, or the zero value if there is none.
-func (s *Snapshots) last() snapshotInfo { return *s.newest.Load() }
+func (s *Snapshots) latest() snapshotInfo { return *s.newest.Load() }
 
 // SnapshotEnd returns the index and term of the last entry in the latest snapshot, or zeros if
 // there is no snapshot.
 func (s *Store) SnapshotEnd() (index, term uint64) {
-	newest := s.Snapshots.last()
+	newest := s.Snapshots.latest()
 	return newest.index, newest.term
 }
 
@@ -86,7 +86,7 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 		return nil, err
 	}
 	if err := s.openFileStore(); err != nil {
-		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
+		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.SuggestFix(s.path, err))
 	}
 
 	newest, err := s.List()
@@ -116,7 +116,7 @@ func (s *Snapshots) openFileStore() error {
 
 // parseSnapshotID splits a snapshot ID into its term, index and creation time. It returns nil if id
 // is malformed.
-func idNumbers(id string) []uint64 {
+func parseSnapshotID(id string) []uint64 {
 	n := make([]uint64, 3)
 	_, err := fmt.Sscanf(id, "%d-%d-%d", &n[0], &n[1], &n[2])
 	if err != nil || fmt.Sprintf("%d-%d-%d", n[0], n[1], n[2]) != id {
@@ -133,19 +133,19 @@ func (s *Snapshots) ids() (ids []string, err error) {
 	}
 
 	for _, e := range entries {
-		if idNumbers(e.Name()) != nil {
+		if parseSnapshotID(e.Name()) != nil {
 			ids = append(ids, e.Name())
 		}
 	}
 
-	slices.SortFunc(ids, func(a, b string) int { return slices.Compare(idNumbers(b), idNumbers(a)) })
+	slices.SortFunc(ids, func(a, b string) int { return slices.Compare(parseSnapshotID(b), parseSnapshotID(a)) })
 	return ids, nil
 }
 
 // removeAllExcept deletes every complete snapshot other than the given one. It relies only on
 // directory names. raft's own cleanup uses the metadata, so it could keep a damaged snapshot and
 // delete the new one.
-func (s *Snapshots) removeAllBut(newest string) error {
+func (s *Snapshots) removeAllExcept(newest string) error {
 	ids, err := s.ids()
 	for _, id := range ids {
 		if id != newest {
@@ -191,7 +191,7 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 
 // Open implements raft.SnapshotStore. It reads the entire state up front to verify the checksum.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	if s.store.awaitsSnapshotOfEntry() {
+	if s.store.hasDamageAfterSnapshot() {
 		return nil, nil, errSnapshotTooOld
 	}
 
@@ -241,7 +241,7 @@ func snapshotHeader(meta raft.SnapshotMeta) []byte {
 
 // load passes the latest snapshot, if any, to restore.
 func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
-	id := s.last().id
+	id := s.latest().id
 	if id == "" {
 		return nil
 	}
@@ -261,17 +261,17 @@ func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
 
 // LastDuration returns how long the last successful snapshot took, or zero if there has not been
 // one since startup.
-func (s *Snapshots) LastDuration() time.Duration { return time.Duration(s.took.Load()) }
+func (s *Snapshots) LastDuration() time.Duration { return time.Duration(s.lastDuration.Load()) }
 
-func (s *Snapshots) isAbandoned() bool { return s.ctx.Err() != nil }
+func (s *Snapshots) abandoned() bool { return s.ctx.Err() != nil }
 
 // outOfSpace reports whether the last snapshot failed for lack of space and would still not fit.
-func (s *Snapshots) lacksRoom() bool { return disk.Free(s.path) < s.neededBytes.Load() }
+func (s *Snapshots) outOfSpace() bool { return disk.Free(s.path) < s.neededBytes.Load() }
 
 // spaceHint returns text to append to a log write error. If compaction is blocked by a snapshot
 // that does not fit, it says how much space is needed. Otherwise it is empty.
-func (s *Snapshots) roomHint() string {
-	if !s.lacksRoom() {
+func (s *Snapshots) spaceHint() string {
+	if !s.outOfSpace() {
 		return ""
 	}
 	return fmt.Sprintf(" (compacting the log requires a snapshot, which needs %s)", disk.MiB(s.neededBytes.Load()))

@@ -13,12 +13,12 @@ import (
 
 // A node that was killed while deleting an old snapshot should restart and finish the job. Files
 // missing from the latest snapshot must still be reported as damage.
-func TestHalfRemovedSnapshot(t *testing.T) {
+func TestStartupToleratesPartlyDeletedOldSnapshot(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		lost    string // glob pattern of the files to delete
-		newest  bool   // delete them from the latest snapshot instead of the old one
-		damaged bool   // startup should fail with ErrDamaged
+		missing     string // glob pattern of the files to delete
+		fromLatest  bool   // delete them from the latest snapshot instead of the old one
+		wantDamaged bool   // startup should fail with ErrDamaged
 	}{
 		"nothing is missing":              {"", false, false},
 		"old snapshot has no metadata":    {snapshotMeta, false, false},
@@ -51,11 +51,11 @@ func TestHalfRemovedSnapshot(t *testing.T) {
 			must(t, os.Rename(hiddenPath, oldPath))
 
 			target := old
-			if tt.newest {
+			if tt.fromLatest {
 				target = latest
 			}
-			if tt.lost != "" {
-				files, err := filepath.Glob(filepath.Join(s.path, target.ID(), tt.lost))
+			if tt.missing != "" {
+				files, err := filepath.Glob(filepath.Join(s.path, target.ID(), tt.missing))
 				must(t, err)
 				for _, f := range files {
 					must(t, os.Remove(f))
@@ -63,7 +63,7 @@ func TestHalfRemovedSnapshot(t *testing.T) {
 			}
 
 			s, err = open()
-			if tt.damaged {
+			if tt.wantDamaged {
 				if !errors.Is(err, datadir.ErrDamaged) {
 					t.Errorf("openSnapshots error = %v, want ErrDamaged", err)
 				}
@@ -71,10 +71,10 @@ func TestHalfRemovedSnapshot(t *testing.T) {
 			}
 			must(t, err)
 
-			if index := s.last().index; index != 10 {
+			if index := s.latest().index; index != 10 {
 				t.Errorf("latest snapshot index = %d, want 10", index)
 			}
-			must(t, s.removeAllBut(s.last().id))
+			must(t, s.removeAllExcept(s.latest().id))
 			wantOnlySnapshot(t, s, latest.ID())
 		})
 	}

@@ -86,7 +86,7 @@ type Store struct {
 	cfg     Config
 	files   *raftlog.Log
 	reserve uint64 // bytes of free space that the next append may need
-	behind  writeBehind
+	queue   writeBehind
 
 	// writtenTerm is the last term that this Store synced to disk, or zero if there is none.
 	writtenTerm atomic.Uint64
@@ -94,10 +94,10 @@ type Store struct {
 	snapshotting atomic.Int32
 	// snapshotOverdue is set if a snapshot was already due at startup and has not been attempted
 	// yet.
-	isOverdue atomic.Bool
+	snapshotOverdue atomic.Bool
 	// snapshotCheck wakes up TakeSnapshots when the log grows by logSizeStep or damage is found.
-	mayBeDue chan struct{}
-	damage   knownDamage
+	snapshotCheck chan struct{}
+	damage        knownDamage
 
 	mu    sync.RWMutex // guards the fields below
 	cache logCache
@@ -112,13 +112,13 @@ func Open(cfg Config) (*Store, error) {
 	}
 
 	s := &Store{
-		logDisk:  files,
-		Disk:     NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
-		cfg:      cfg,
-		files:    files,
-		reserve:  2*cfg.MaxEntryBytes + files.ReserveBytes(cfg.MaxEntryBytes),
-		mayBeDue: make(chan struct{}, 1),
-		cache:    logCache{max: cfg.CacheBytes},
+		logDisk:       files,
+		Disk:          NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
+		cfg:           cfg,
+		files:         files,
+		reserve:       2*cfg.MaxEntryBytes + files.ReserveBytes(cfg.MaxEntryBytes),
+		snapshotCheck: make(chan struct{}, 1),
+		cache:         logCache{maxBytes: cfg.CacheBytes},
 	}
 	if cfg.WrapLog != nil {
 		s.logDisk = cfg.WrapLog(files)
@@ -139,7 +139,7 @@ func Open(cfg Config) (*Store, error) {
 func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) error {
 	restored := make(chan error, 1)
 	go func() { restored <- s.Snapshots.load(restore) }()
-	err := s.check(s.Snapshots.last().index, visit)
+	err := s.verifyLog(s.Snapshots.latest().index, visit)
 	restoreErr := <-restored
 
 	if err := cmp.Or(err, restoreErr); err != nil {
@@ -151,7 +151,7 @@ func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) e
 // FreeDiskSpace deletes log entries and snapshots that are no longer needed. It returns an error if
 // there is still not enough space to start. Call it after Load and before starting raft.
 func (s *Store) FreeDiskSpace(ctx context.Context) error {
-	if err := s.Snapshots.removeAllBut(s.Snapshots.last().id); err != nil {
+	if err := s.Snapshots.removeAllExcept(s.Snapshots.latest().id); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
 	}
 	if err := s.RemoveReplacedLog(); err != nil {
@@ -161,17 +161,17 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 		return err
 	}
 
-	s.isOverdue.Store(s.snapshotDue(0)) // must be set before raft accepts any writes
+	s.snapshotOverdue.Store(s.snapshotDue(0)) // must be set before raft accepts any writes
 
 	for {
 		// Call IsFreeingSpace first, so that if deletion has finished, CheckFreeSpace sees all of
 		// the reclaimed space.
-		isFreeing := s.files.IsFreeingSpace()
+		freeing := s.files.IsFreeingSpace()
 		err := s.cfg.Dir.CheckFreeSpace(s.cfg.MaxEntryBytes)
-		if err == nil || !isFreeing {
+		if err == nil || !freeing {
 			return err
 		}
-		if !clock.Sleep(ctx, removalPoll) {
+		if !clock.Sleep(ctx, removalPollInterval) {
 			return err
 		}
 	}
@@ -222,7 +222,7 @@ func RemoveInterruptedRestore(d *datadir.Dir) error {
 // Files returns the files that should currently exist in the data directory.
 func (s *Store) Files() []datadir.File {
 	out := s.files.Files()
-	if id := s.Snapshots.last().id; id != "" {
+	if id := s.Snapshots.latest().id; id != "" {
 		out = append(out,
 			datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotState)},
 			datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotMeta)})

@@ -15,12 +15,12 @@ import (
 )
 
 // failingVoteDisk simulates a disk that fills up while a vote is being written.
-type voteFailer struct {
+type failingVoteDisk struct {
 	logDisk
 	failFrom int // first vote write to fail, counting from 1; zero disables failures
 }
 
-func (f *voteFailer) fail(key []byte) error {
+func (f *failingVoteDisk) fail(key []byte) error {
 	if f.failFrom == 0 || !bytes.Contains(key, []byte("Vote")) {
 		return nil
 	}
@@ -31,14 +31,14 @@ func (f *voteFailer) fail(key []byte) error {
 	return nil
 }
 
-func (f *voteFailer) Set(k, v []byte) error {
+func (f *failingVoteDisk) Set(k, v []byte) error {
 	if err := f.fail(k); err != nil {
 		return err
 	}
 	return f.logDisk.Set(k, v)
 }
 
-func (f *voteFailer) SetUint64(k []byte, v uint64) error {
+func (f *failingVoteDisk) SetUint64(k []byte, v uint64) error {
 	if err := f.fail(k); err != nil {
 		return err
 	}
@@ -48,20 +48,20 @@ func (f *voteFailer) SetUint64(k []byte, v uint64) error {
 // raft stores a vote in two steps. A failure between them must not make it look as if the node
 // voted for its previous candidate in the new term. After a restart, the node would grant that vote
 // again even if the candidate were missing acknowledged entries.
-func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
+func TestHalfWrittenVoteIsNotGrantedToPreviousCandidate(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		kind  string
-		fails int // which step of the vote fails, counting from 1
+		kind     string
+		failStep int // which step of the vote fails, counting from 1
 	}{{raftlog.Bolt, 1}, {raftlog.Bolt, 2}, {raftlog.WAL, 1}, {raftlog.WAL, 2}} {
 		kind := c.kind
-		t.Run(fmt.Sprintf("%s fails at step %d", kind, c.fails), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s fails at step %d", kind, c.failStep), func(t *testing.T) {
 			t.Parallel()
-			path, failer := t.TempDir(), new(voteFailer)
+			path, faulty := t.TempDir(), new(failingVoteDisk)
 			open := func() *Store {
-				s := openIn(t, path, kind, func(c *Config) { c.OnFailure = func(error) {} })
-				failer.logDisk = s.logDisk
-				s.logDisk = failer
+				s := openTestStore(t, path, kind, func(c *Config) { c.OnFailure = func(error) {} })
+				faulty.logDisk = s.logDisk
+				s.logDisk = faulty
 				return s
 			}
 
@@ -117,10 +117,10 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 				}
 			})
 
-			failer.failFrom = c.fails
+			faulty.failFrom = c.failStep
 			granted := false
 			run(s, func(tr *raft.InmemTransport) { granted = requestVote(tr, "a", 3, 2) })
-			failer.failFrom = 0
+			faulty.failFrom = 0
 
 			_ = errors.Join(s.Close(), s.cfg.Dir.Close())
 			run(open(), func(tr *raft.InmemTransport) {

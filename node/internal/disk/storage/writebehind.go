@@ -21,12 +21,12 @@ import (
 // restarted node never becomes leader again in the same term, so the lost entry's index and term
 // cannot be reused.
 type writeBehind struct {
-	mu        sync.Mutex
-	logs      []*raft.Log   // consecutive unwritten entries, oldest first
-	err       error         // sticky write error; once set, logs no longer changes
-	changed   chan struct{} // closed after the next write; nil if there are no waiters
-	isWriting bool          // whether the run goroutine is active
-	wg        sync.WaitGroup
+	mu      sync.Mutex
+	logs    []*raft.Log   // consecutive unwritten entries, oldest first
+	err     error         // sticky write error; once set, logs no longer changes
+	changed chan struct{} // closed after the next write; nil if there are no waiters
+	running bool          // whether the run goroutine is active
+	wg      sync.WaitGroup
 }
 
 // errNotDurable is returned by await if it is cancelled before the entries reach the disk.
@@ -42,8 +42,8 @@ func (b *writeBehind) add(logs []*raft.Log, write func([]*raft.Log) error) error
 	}
 
 	b.logs = append(b.logs, logs...)
-	if !b.isWriting {
-		b.isWriting = true
+	if !b.running {
+		b.running = true
 		b.wg.Go(func() { b.run(write) })
 	}
 	return nil
@@ -74,7 +74,7 @@ func (b *writeBehind) run(write func([]*raft.Log) error) {
 			b.changed = nil
 		}
 	}
-	b.isWriting = false
+	b.running = false
 }
 
 // await blocks until all queued entries up to index are on disk. It returns an error if the write
@@ -107,12 +107,12 @@ func (b *writeBehind) flush() error { return b.await(math.MaxUint64, nil) }
 func (b *writeBehind) get(index uint64) *raft.Log {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return entryIn(b.logs, index)
+	return findEntry(b.logs, index)
 }
 
 // findEntry returns the entry with the given index, or nil if it is not in logs. The entries must
 // be consecutive.
-func entryIn(logs []*raft.Log, index uint64) *raft.Log {
+func findEntry(logs []*raft.Log, index uint64) *raft.Log {
 	if len(logs) == 0 || index < logs[0].Index || index-logs[0].Index >= uint64(len(logs)) {
 		return nil
 	}
@@ -135,7 +135,7 @@ func (b *writeBehind) bounds() (first, last uint64) {
 //
 // It must only be called from raft's main loop, the only goroutine that can make this node the
 // leader.
-func mayWriteBehind(r *raft.Raft, logs []*raft.Log) bool {
+func canWriteBehind(r *raft.Raft, logs []*raft.Log) bool {
 	if r == nil || r.State() != raft.Leader {
 		return false
 	}
@@ -153,14 +153,14 @@ func mayWriteBehind(r *raft.Raft, logs []*raft.Log) bool {
 // returns an error if cancel is closed first.
 func (s *Store) AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error {
 	if n := len(req.Entries); n > 0 && resp.Success && !losesWrites() {
-		return s.behind.await(req.Entries[n-1].Index, cancel)
+		return s.queue.await(req.Entries[n-1].Index, cancel)
 	}
 	return nil
 }
 
 // FirstIndex implements raft.LogStore.
 func (s *Store) FirstIndex() (uint64, error) {
-	queued, _ := s.behind.bounds() // check the queue first, since entries can move to disk at any time
+	queued, _ := s.queue.bounds() // check the queue first, since entries can move to disk at any time
 	first, err := s.logDisk.FirstIndex()
 	if first == 0 && err == nil {
 		first = queued
@@ -170,7 +170,7 @@ func (s *Store) FirstIndex() (uint64, error) {
 
 // LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) {
-	_, queued := s.behind.bounds()
+	_, queued := s.queue.bounds()
 	last, err := s.logDisk.LastIndex()
 	return max(last, queued), err
 }

@@ -9,7 +9,7 @@ import (
 
 // Entries added during a write should be batched into the next one. Until they are on disk, get
 // returns them and await blocks. Nothing more is written after a failure.
-func TestWriteBehind(t *testing.T) {
+func TestWriteBehindBatchesEntriesAndStopsOnFailure(t *testing.T) {
 	t.Parallel()
 	var b writeBehind
 	results, writes := make(chan error), make(chan int, 8)
@@ -84,25 +84,25 @@ func TestWriteBehind(t *testing.T) {
 
 // AwaitDurable should delay a successful append response until the entries are on the local disk,
 // but let rejections and heartbeats through.
-func TestResponsesWaitForTheDisk(t *testing.T) {
+func TestAppendResponsesWaitForLocalWrite(t *testing.T) {
 	t.Parallel()
 	var s Store
-	disk, gone := make(chan error), make(chan struct{})
+	disk, cancel := make(chan error), make(chan struct{})
 	logs := []*raft.Log{{Index: 2, Term: 1}}
-	if err := s.behind.add(logs, func([]*raft.Log) error { return <-disk }); err != nil {
+	if err := s.queue.add(logs, func([]*raft.Log) error { return <-disk }); err != nil {
 		t.Fatal(err)
 	}
 
 	req := &raft.AppendEntriesRequest{Entries: logs}
-	if err := s.AwaitDurable(req, new(raft.AppendEntriesResponse), gone); err != nil {
+	if err := s.AwaitDurable(req, new(raft.AppendEntriesResponse), cancel); err != nil {
 		t.Errorf("AwaitDurable for a rejected append = %v, want nil", err)
 	}
-	if err := s.AwaitDurable(new(raft.AppendEntriesRequest), &raft.AppendEntriesResponse{Success: true}, gone); err != nil {
+	if err := s.AwaitDurable(new(raft.AppendEntriesRequest), &raft.AppendEntriesResponse{Success: true}, cancel); err != nil {
 		t.Errorf("AwaitDurable for a heartbeat = %v, want nil", err)
 	}
 
-	close(gone)
-	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, gone); !errors.Is(err, errNotDurable) {
+	close(cancel)
+	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, cancel); !errors.Is(err, errNotDurable) {
 		t.Errorf("AwaitDurable before the write finished = %v, want %v", err, errNotDurable)
 	}
 

@@ -62,7 +62,7 @@ type Succession struct {
 
 // proofKind returns a proof kind that binds the proof to the contents of s.
 func (s *Succession) proofKind() string {
-	return fmt.Sprint(bySuccessor, " ", s.Cluster, " ", s.Index, " ", s.Term, " ", s.Member)
+	return fmt.Sprint(successorProof, " ", s.Cluster, " ", s.Index, " ", s.Term, " ", s.Member)
 }
 
 // credentials are the caller's response to a challenge.
@@ -83,10 +83,10 @@ type credentials struct {
 // Proof kinds identify the prover's role, so that a proof made in one role cannot be reused in
 // another.
 const (
-	byAcceptor  = "acceptor"
-	byCaller    = "caller"
-	bySuccessor = "successor" // see Succession.proofKind
-	byDiscovery = "discovery" // see DiscoveryResponse.KnowsKey
+	acceptorProof  = "acceptor"
+	callerProof    = "caller"
+	successorProof = "successor" // see Succession.proofKind
+	discoveryProof = "discovery" // see DiscoveryResponse.KnowsKey
 )
 
 // ErrNoKey is returned when a node claims to be a member but cannot prove that it knows the cluster
@@ -105,7 +105,7 @@ func prove(key, kind string, parts ...string) string {
 
 // validProof reports whether proof matches the given key, kind and parts. It always returns false
 // for an empty key.
-func proves(proof, key, kind string, parts ...string) bool {
+func validProof(proof, key, kind string, parts ...string) bool {
 	return key != "" && hmac.Equal([]byte(proof), []byte(prove(key, kind, parts...)))
 }
 
@@ -115,56 +115,56 @@ func newNonce() string { return rand.Text() }
 // key is not enough for that, since removed members know it too. The member obtains the token's
 // hash by contacting our address. Each member is given a different token, so it cannot impersonate
 // us to the others.
-func (p *Port) processTokenFor(member string) string { return prove(p.secret, byCaller, member) }
+func (p *Port) processTokenFor(member string) string { return prove(p.secret, callerProof, member) }
 
 // hashToken returns the hash of a process token, which is safe to reveal to anyone.
-func hashToken(token string) string { return prove(token, byAcceptor) }
+func hashToken(token string) string { return prove(token, acceptorProof) }
 
 // challenge builds the response to a hello. If it also returns an error, the connection must be
 // closed after the response is sent. raw is the hello exactly as received.
 func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	c := challenge{Nonce: newNonce()}
-	own := p.Node.Identity()
-	key := own.KeyOf(h.Cluster)
+	identity := p.Node.Identity()
+	key := identity.KeyOf(h.Cluster)
 
-	_, refusal := membership.Receive(p.Node.Self(), h.membership())
-	c.Successor = p.successorOf(h, own)
-	if c.Successor != nil && refusal == nil {
-		refusal = fmt.Errorf("%w has superseded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
+	_, rejection := membership.Receive(p.Node.Self(), h.membership())
+	c.Successor = p.successorFor(h, identity)
+	if c.Successor != nil && rejection == nil {
+		rejection = fmt.Errorf("%w has superseded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
 	}
-	if refusal != nil {
-		c.Error = refusal.Error()
+	if rejection != nil {
+		c.Error = rejection.Error()
 	}
 
 	switch {
 	case c.Successor != nil:
-		c.Proof = prove(own.Origin().Key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
-	case refusal != nil:
+		c.Proof = prove(identity.Origin().Key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
+	case rejection != nil:
 	case key == "":
 		c.NeedsKey = true
 	default:
-		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
-		c.Request = p.Incarnations.request(h.Member)
+		c.Proof = prove(key, acceptorProof, string(kind), string(raw), c.Nonce)
+		c.Request = p.Incarnations.numbersToRequest(h.Member)
 	}
-	return c, refusal
+	return c, rejection
 }
 
 // successorFor returns the successor of the caller's cluster, or nil if we don't know of one. Our
 // own cluster is the successor if it has the same origin and a later generation. Members of a
 // superseded cluster also pass the news on to each other.
-func (p *Port) successorOf(h Hello, own datadir.Identity) *Succession {
-	if h.Cluster == own.Cluster && p.Successor != nil {
+func (p *Port) successorFor(h Hello, identity datadir.Identity) *Succession {
+	if h.Cluster == identity.Cluster && p.Successor != nil {
 		return p.Successor()
 	}
-	if h.Origin != own.Origin().Cluster || h.Generation >= own.Generation {
+	if h.Origin != identity.Origin().Cluster || h.Generation >= identity.Generation {
 		return nil
 	}
 
-	s := &Succession{Cluster: own.Cluster}
-	for _, before := range own.Predecessors {
-		if before.Cluster == h.Cluster {
-			s.Index = before.Index
-			s.Term = before.Term
+	s := &Succession{Cluster: identity.Cluster}
+	for _, predecessor := range identity.Predecessors {
+		if predecessor.Cluster == h.Cluster {
+			s.Index = predecessor.Index
+			s.Term = predecessor.Term
 		}
 	}
 	return s
@@ -173,13 +173,13 @@ func (p *Port) successorOf(h Hello, own datadir.Identity) *Succession {
 // credentialsFor builds the caller's response to a challenge. It returns an error if the handshake
 // cannot succeed.
 func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
-	own := p.Node.Identity()
-	key := own.KeyOf(h.Cluster)
+	identity := p.Node.Identity()
+	key := identity.KeyOf(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
-	creds := credentials{Proof: prove(key, byCaller, transcript...), ProcessToken: p.processTokenFor(h.To)}
+	creds := credentials{Proof: prove(key, callerProof, transcript...), ProcessToken: p.processTokenFor(h.To)}
 
 	switch {
-	case c.Successor != nil && proves(c.Proof, own.Origin().Key, c.Successor.proofKind(), transcript...):
+	case c.Successor != nil && validProof(c.Proof, identity.Origin().Key, c.Successor.proofKind(), transcript...):
 		p.OnSuccessor(*c.Successor, h.To, addr)
 		return creds, fmt.Errorf("%w has superseded this node's cluster %s: %s",
 			membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
@@ -189,12 +189,12 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 		return creds, fmt.Errorf("%w: member %s had the key before, but a different process is now answering at its address",
 			ErrNoKey, h.To)
 	case c.NeedsKey:
-		creds.Lineage = own.Lineage()
+		creds.Lineage = identity.Lineage()
 		creds.Others = p.incarnationsFor(h.To)
 		// Include our own history. The acceptor cannot verify the hello yet, so it will not store
 		// the history from there.
 		creds.Others[h.Member] = h.incarnationHistory
-	case !proves(c.Proof, key, byAcceptor, transcript...):
+	case !validProof(c.Proof, key, acceptorProof, transcript...):
 		return creds, ErrNoKey
 	}
 
@@ -209,7 +209,7 @@ func (p *Port) authenticate(c challenge, creds credentials, kind byte, h Hello, 
 	if c.NeedsKey && len(creds.Lineage) > 0 && creds.Lineage[0].Cluster == h.Cluster {
 		key = creds.Lineage[0].Key
 	}
-	if !proves(creds.Proof, key, byCaller, string(kind), string(raw), c.Nonce) {
+	if !validProof(creds.Proof, key, callerProof, string(kind), string(raw), c.Nonce) {
 		return "", fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
 	}
 	return key, nil

@@ -11,16 +11,16 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-func TestHandshake(t *testing.T) {
+func TestHandshakeChecksClusterAndKey(t *testing.T) {
 	t.Parallel()
 	// Generations increase with the cluster ID in alphabetical order.
 	cluster := func(id, key string) datadir.Predecessor {
 		return datadir.Predecessor{Cluster: id, Key: key, Generation: uint64(id[0] - 'a')}
 	}
 
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		caller, acceptor []datadir.Predecessor
-		refused          string // substring of the caller's error, or empty for success
+		wantErr          string // substring of the caller's error, or empty for success
 		successor        string // ID of the successor reported to the caller, if any
 	}{
 		"same cluster": {
@@ -30,12 +30,12 @@ func TestHandshake(t *testing.T) {
 		"caller has the wrong key": {
 			caller:   lineage(cluster("c", "guess")),
 			acceptor: lineage(cluster("c", "k")),
-			refused:  ErrNoKey.Error(),
+			wantErr:  ErrNoKey.Error(),
 		},
 		"caller has no key": {
 			caller:   lineage(cluster("c", "")),
 			acceptor: lineage(cluster("c", "k")),
-			refused:  ErrNoKey.Error(),
+			wantErr:  ErrNoKey.Error(),
 		},
 		"new node receives the key": {
 			caller:   lineage(cluster("c", "k"), cluster("b", "l")),
@@ -44,51 +44,51 @@ func TestHandshake(t *testing.T) {
 		"unrelated clusters": {
 			caller:   lineage(cluster("c", "k")),
 			acceptor: lineage(cluster("d", "m")),
-			refused:  "another cluster",
+			wantErr:  "another cluster",
 		},
 		"acceptor is the successor": {
 			caller:    lineage(cluster("c", "k")),
 			acceptor:  lineage(cluster("d", "m"), cluster("c", "k")),
-			refused:   "has superseded this node",
+			wantErr:   "has superseded this node",
 			successor: "d",
 		},
 		"acceptor is two generations ahead": {
 			caller:    lineage(cluster("c", "k")),
 			acceptor:  lineage(cluster("e", "n"), cluster("d", "m"), cluster("c", "k")),
-			refused:   "has superseded this node",
+			wantErr:   "has superseded this node",
 			successor: "e",
 		},
 		"acceptor was restored later": {
 			caller:    lineage(cluster("d", "m"), cluster("c", "k")),
 			acceptor:  lineage(cluster("e", "n"), cluster("c", "k")),
-			refused:   "has superseded this node",
+			wantErr:   "has superseded this node",
 			successor: "e",
 		},
 		"acceptor was restored earlier": {
 			caller:   lineage(cluster("e", "n"), cluster("c", "k")),
 			acceptor: lineage(cluster("d", "m"), cluster("c", "k")),
-			refused:  "another cluster",
+			wantErr:  "another cluster",
 		},
 		"later restore has the wrong key": {
 			caller:   lineage(cluster("d", "m"), cluster("c", "k")),
 			acceptor: lineage(cluster("e", "n"), cluster("c", "guess")),
-			refused:  "another cluster",
+			wantErr:  "another cluster",
 		},
 		"successor has the wrong key": {
 			caller:   lineage(cluster("c", "k")),
 			acceptor: lineage(cluster("d", "m"), cluster("c", "guess")),
-			refused:  "another cluster",
+			wantErr:  "another cluster",
 		},
 		"successor calls an old member": {
 			caller:   lineage(cluster("d", "m"), cluster("c", "k")),
 			acceptor: lineage(cluster("c", "k")),
-			refused:  "another cluster",
+			wantErr:  "another cluster",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
-			a.Node.(*fakeNode).lineage, b.Node.(*fakeNode).lineage = c.acceptor, c.caller
+			a.Node.(*fakeNode).lineage, b.Node.(*fakeNode).lineage = tt.acceptor, tt.caller
 			startRaft(a, testHandlers())
 			var successor string
 			b.OnSuccessor = func(s Succession, _, _ string) { successor = s.Cluster }
@@ -100,15 +100,15 @@ func TestHandshake(t *testing.T) {
 				conn.Close()
 			}
 
-			if c.refused != "" {
-				wantErrorContaining(t, "handshake", err, c.refused)
+			if tt.wantErr != "" {
+				wantErrorContaining(t, "handshake", err, tt.wantErr)
 			} else if err != nil {
 				t.Errorf("handshake failed: %v", err)
 			}
-			if successor != c.successor {
-				t.Errorf("successor reported to the caller = %q, want %q", successor, c.successor)
+			if successor != tt.successor {
+				t.Errorf("successor reported to the caller = %q, want %q", successor, tt.successor)
 			}
-			if c.acceptor == nil && a.Node.Identity().KeyOf("c") != "k" {
+			if tt.acceptor == nil && a.Node.Identity().KeyOf("c") != "k" {
 				t.Error("the new node did not receive the cluster key")
 			}
 		})
@@ -142,7 +142,7 @@ func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 
 // A caller that knows the key may be a former member, so a node should only accept incarnation
 // hints if it asked for the key. The hints include one for the caller itself.
-func TestOnlyNewNodesTakeHints(t *testing.T) {
+func TestOnlyNewNodesAcceptIncarnationHints(t *testing.T) {
 	t.Parallel()
 	for _, isNew := range []bool{true, false} {
 		a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
@@ -159,13 +159,13 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 		hello.Cluster, hello.To = "c", "a"
 		raw, _ := json.Marshal(hello)
 		_, err = conn.Write([]byte{StreamLiveness})
-		var challenged challenge
-		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, json.RawMessage(raw), &challenged)); err != nil {
+		var chal challenge
+		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, json.RawMessage(raw), &chal)); err != nil {
 			t.Fatal(err)
 		}
 
-		challenged.NeedsKey = true // send the key even if it was not requested
-		creds, err := b.credentialsFor(challenged, "", StreamLiveness, hello, raw)
+		chal.NeedsKey = true // send the key even if it was not requested
+		creds, err := b.credentialsFor(chal, "", StreamLiveness, hello, raw)
 		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, creds, new(HelloReply))); err != nil {
 			t.Fatal(err)
 		}
@@ -180,7 +180,7 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 }
 
 // A proof from one connection must not be valid on another.
-func TestProofsAreNotReplayed(t *testing.T) {
+func TestProofsCannotBeReplayed(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
 	h := Hello{Cluster: "c", Member: "b", To: "a"}
@@ -188,18 +188,18 @@ func TestProofsAreNotReplayed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	proof := credentials{Proof: prove("key", byCaller, string(StreamLiveness), "hello", first.Nonce)}
+	proof := credentials{Proof: prove("key", callerProof, string(StreamLiveness), "hello", first.Nonce)}
 	if _, err := p.authenticate(first, proof, StreamLiveness, h, []byte("hello")); err != nil {
 		t.Fatal(err)
 	}
 
 	second, _ := p.challenge(StreamLiveness, h, []byte("hello"))
-	errorOf := func(_ string, err error) error { return err }
+	errOnly := func(_ string, err error) error { return err }
 	for name, err := range map[string]error{
-		"different challenge":   errorOf(p.authenticate(second, proof, StreamLiveness, h, []byte("hello"))),
-		"different stream kind": errorOf(p.authenticate(first, proof, StreamRaft, h, []byte("hello"))),
-		"different hello":       errorOf(p.authenticate(first, proof, StreamLiveness, h, []byte("hullo"))),
-		"reflected proof":       errorOf(p.authenticate(first, credentials{Proof: first.Proof}, StreamLiveness, h, []byte("hello"))),
+		"different challenge":   errOnly(p.authenticate(second, proof, StreamLiveness, h, []byte("hello"))),
+		"different stream kind": errOnly(p.authenticate(first, proof, StreamRaft, h, []byte("hello"))),
+		"different hello":       errOnly(p.authenticate(first, proof, StreamLiveness, h, []byte("hullo"))),
+		"reflected proof":       errOnly(p.authenticate(first, credentials{Proof: first.Proof}, StreamLiveness, h, []byte("hello"))),
 	} {
 		if !errors.Is(err, ErrNoKey) {
 			t.Errorf("%s: authenticate error = %v, want ErrNoKey", name, err)

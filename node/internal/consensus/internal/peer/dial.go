@@ -20,8 +20,8 @@ import (
 // Connect takes a spare connection to the given member and turns it into a stream of the given
 // kind. If ctx is done while Connect is waiting for a handshake, the handshake continues and the
 // connection is saved for a later caller.
-func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, error) {
-	c, err := p.awaitSpare(ctx, to)
+func (p *Port) Connect(ctx context.Context, kind byte, member string) (*Outbound, error) {
+	c, err := p.awaitSpare(ctx, member)
 	if err != nil {
 		return nil, err
 	}
@@ -39,21 +39,21 @@ func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, er
 // ConnectAt dials all of addrs concurrently and returns the first connection that the member
 // accepts. Trying them in turn could take too long, since a stale address may silently drop
 // packets.
-func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (*Outbound, error) {
+func (p *Port) ConnectAt(ctx context.Context, kind byte, member string, addrs []string) (*Outbound, error) {
 	connect := func(ctx context.Context, addr string) (*Outbound, error) {
-		return p.connectTo(ctx, kind, to, addr)
+		return p.connectTo(ctx, kind, member, addr)
 	}
-	c, err := firstOf(ctx, addrs, connect, func(late *Outbound) { late.Close() })
+	c, err := firstSuccess(ctx, addrs, connect, func(late *Outbound) { late.Close() })
 	if err != nil {
-		return nil, fmt.Errorf("connect to member %s: %w", to, err)
+		return nil, fmt.Errorf("connect to member %s: %w", member, err)
 	}
 	return c, nil
 }
 
 // firstSuccess calls try for each address concurrently and returns the first successful result. Any
 // later results are passed to discard.
-func firstOf[T any](
-	ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T),
+func firstSuccess[T any](
+	ctx context.Context, addrs []string, try func(context.Context, string) (T, error), discard func(T),
 ) (first T, err error) {
 	if len(addrs) == 0 {
 		return first, errors.New("no known address for the member")
@@ -73,7 +73,7 @@ func firstOf[T any](
 			select {
 			case succeeded <- got:
 			case <-ctx.Done():
-				drop(got)
+				discard(got)
 				failed <- context.Cause(ctx)
 			}
 		}()
@@ -94,11 +94,11 @@ func firstOf[T any](
 // DescribeFailure summarises a connection failure for operators, listing the addresses tried and a
 // single cause. An error reported by a node is preferred over a network error.
 func DescribeFailure(addrs []string, err error) string {
-	var several interface{ Unwrap() []error }
-	if errors.As(err, &several) { // one error per address
-		causes := several.Unwrap()
-		given := slices.IndexFunc(causes, func(err error) bool { return !errors.As(err, new(net.Error)) })
-		err = causes[max(given, 0)]
+	var joined interface{ Unwrap() []error }
+	if errors.As(err, &joined) { // one error per address
+		causes := joined.Unwrap()
+		nodeErrIndex := slices.IndexFunc(causes, func(err error) bool { return !errors.As(err, new(net.Error)) })
+		err = causes[max(nodeErrIndex, 0)]
 	}
 
 	for errors.Unwrap(err) != nil {
@@ -112,15 +112,15 @@ func DescribeFailure(addrs []string, err error) string {
 //
 // The TCP and TLS handshakes can each take up to stepTimeout. The TCP handshake is also capped at
 // Config.Timeout, since even a slow host completes it immediately.
-func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) (net.Conn, error) {
-	connectTimeout := min(step, p.Timeout)
+func (p *Port) dial(ctx context.Context, name, addr string, stepTimeout time.Duration) (net.Conn, error) {
+	connectTimeout := min(stepTimeout, p.Timeout)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	timer := time.AfterFunc(connectTimeout+step, func() { cancel(context.DeadlineExceeded) })
+	timer := time.AfterFunc(connectTimeout+stepTimeout, func() { cancel(context.DeadlineExceeded) })
 	defer timer.Stop()
 
 	c, err := certs.Dial(ctx, p.Certs.Client(certs.Node, name), p.TLS, func(ctx context.Context) (net.Conn, error) {
-		defer timer.Reset(step)
+		defer timer.Reset(stepTimeout)
 		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
 		return p.Network.Dial(ctx, addr)
@@ -129,46 +129,46 @@ func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) 
 	if errors.Is(err, context.Canceled) {
 		return nil, fmt.Errorf("connect to %s: %w", addr, cmp.Or(context.Cause(ctx), err))
 	}
-	p.warnOfTLSMismatch(addr, err)
+	p.logTLSMismatch(addr, err)
 	return c, err
 }
 
 // connectTo dials addr and performs the handshake with the given member.
-func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outbound, error) {
-	conn, err := p.dial(ctx, p.Node.NameOf(to), addr, p.StallTimeout())
+func (p *Port) connectTo(ctx context.Context, kind byte, member, addr string) (*Outbound, error) {
+	conn, err := p.dial(ctx, p.Node.NameOf(member), addr, p.StallTimeout())
 	if err != nil {
 		return nil, err
 	}
 
-	reply, err := p.greet(ctx, conn, kind, to, addr)
+	reply, err := p.clientHandshake(ctx, conn, kind, member, addr)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("at %s: %w", addr, err)
 	}
 
-	c := &Outbound{Conn: conn, Reply: reply, raw: conn, port: p, member: to, kind: kind, woken: make(chan error, 1)}
-	if encrypted, ok := conn.(*tls.Conn); ok {
-		c.raw = encrypted.NetConn()
+	c := &Outbound{Conn: conn, Reply: reply, raw: conn, port: p, member: member, kind: kind, readDone: make(chan error, 1)}
+	if tlsConn, ok := conn.(*tls.Conn); ok {
+		c.raw = tlsConn.NetConn()
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c.remote = p.remoteOf(to)
-	p.dialled[c] = false
+	c.remote = p.remoteFor(member)
+	p.outbound[c] = false
 	return c, nil
 }
 
 // clientHandshake performs the caller's side of the handshake on a new connection to the given
 // member.
-func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string) (reply HelloReply, err error) {
-	own := p.Node.Identity()
+func (p *Port) clientHandshake(ctx context.Context, c net.Conn, kind byte, member, addr string) (reply HelloReply, err error) {
+	identity := p.Node.Identity()
 	hello := p.self
-	hello.Cluster = own.Cluster
-	hello.Origin = own.Origin().Cluster
-	hello.Generation = own.Generation
-	hello.To = to
+	hello.Cluster = identity.Cluster
+	hello.Origin = identity.Origin().Cluster
+	hello.Generation = identity.Generation
+	hello.To = member
 	hello.Nonce = newNonce()
-	hello.Request = p.Incarnations.request(to)
+	hello.Request = p.Incarnations.numbersToRequest(member)
 	raw, err := json.Marshal(hello)
 	if err != nil {
 		return reply, err
@@ -177,12 +177,12 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	if _, err := c.Write([]byte{kind}); err != nil {
 		return reply, err
 	}
-	var challenged challenge
-	if err := exchange(ctx, c, p.StallTimeout(), json.RawMessage(raw), &challenged); err != nil {
+	var chal challenge
+	if err := exchange(ctx, c, p.StallTimeout(), json.RawMessage(raw), &chal); err != nil {
 		return reply, err
 	}
 
-	creds, err := p.credentialsFor(challenged, addr, kind, hello, raw)
+	creds, err := p.credentialsFor(chal, addr, kind, hello, raw)
 	if err != nil {
 		return reply, err
 	}
@@ -191,7 +191,7 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	}
 
 	switch {
-	case reply.Older:
+	case reply.OlderCopy:
 		err = fmt.Errorf("%w: %s", ErrOlderCopy, strings.TrimPrefix(reply.Error, ErrOlderCopy.Error()+": "))
 		p.OnOlderCopy(err)
 		return reply, err
@@ -200,15 +200,15 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	}
 
 	// This fails if the acceptor is running from an older copy of its data directory.
-	if err := p.Incarnations.noteIncarnation(to, p.Node.NameOf(to), reply.incarnationHistory, true); err != nil {
+	if err := p.Incarnations.record(member, p.Node.NameOf(member), reply.incarnationHistory, true); err != nil {
 		// We don't tell the acceptor, so it will only find out if it knows of a member to connect
 		// to.
-		p.Log.Warn("rejected a member", zap.String("member", p.Node.NameOf(to)), zap.Error(err))
+		p.Log.Warn("rejected a member", zap.String("member", p.Node.NameOf(member)), zap.Error(err))
 		return reply, err
 	}
 
-	p.noteLocation(to, Location{addr, reply.Incarnation, reply.TokenHash})
-	p.learnIncarnations(to, reply.Others)
+	p.recordLocation(member, Location{addr, reply.Incarnation, reply.TokenHash})
+	p.learnIncarnations(member, reply.Others)
 	reply.Others = nil // now owned by learnIncarnations
 	return reply, nil
 }
@@ -219,7 +219,7 @@ func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(p.raftCtx, p.Timeout)
 	defer cancel()
 	select {
-	case <-p.isRaftOpen:
+	case <-p.raftOpen:
 	case <-ctx.Done():
 		return nil, errors.New("this node has not started Raft yet")
 	}
@@ -240,10 +240,10 @@ func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 // CloseRaft closes raft's outbound connections and prevents new ones. Without it, raft's shutdown
 // could block waiting for a follower with a stalled disk.
 func (p *Port) CloseRaft() {
-	p.endRaft()
+	p.cancelRaft()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for c := range p.dialled {
+	for c := range p.outbound {
 		if c.kind == StreamRaft {
 			c.raw.Close()
 		}

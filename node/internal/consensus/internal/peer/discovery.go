@@ -45,7 +45,7 @@ type DiscoveryResponse struct {
 // must come from the request.
 func (r DiscoveryResponse) SignedBy(key, cluster, nonce string) DiscoveryResponse {
 	if key != "" && nonce != "" {
-		r.Proof = prove(key, byDiscovery, nonce, cluster, r.Member, r.Incarnation, r.Address)
+		r.Proof = prove(key, discoveryProof, nonce, cluster, r.Member, r.Incarnation, r.Address)
 	}
 	return r
 }
@@ -53,7 +53,7 @@ func (r DiscoveryResponse) SignedBy(key, cluster, nonce string) DiscoveryRespons
 // KnowsKey reports whether a response returned by Port.Discover proves that its sender knows the
 // given cluster's key.
 func (r DiscoveryResponse) Knows(key, cluster string) bool {
-	return proves(r.Proof, key, byDiscovery, r.nonce, cluster, r.Member, r.Incarnation, r.Address)
+	return validProof(r.Proof, key, discoveryProof, r.nonce, cluster, r.Member, r.Incarnation, r.Address)
 }
 
 // Discover asks the node at addr to identify itself. With TLS, the name in the response must match
@@ -62,26 +62,26 @@ func (r DiscoveryResponse) Knows(key, cluster string) bool {
 // stepTimeout applies separately to the TCP handshake, the TLS handshake and the response. This
 // tolerates a slow network without making us wait any longer for a hung node.
 func (p *Port) Discover(
-	ctx context.Context, addr string, req DiscoveryRequest, step time.Duration,
+	ctx context.Context, addr string, req DiscoveryRequest, stepTimeout time.Duration,
 ) (resp DiscoveryResponse, err error) {
 	req.Member = p.self.Member
 	req.Nonce = newNonce()
-	conn, err := p.dial(ctx, "", addr, step)
+	conn, err := p.dial(ctx, "", addr, stepTimeout)
 	if err != nil {
 		return resp, err
 	}
 
-	resp, err = DiscoverOver(ctx, conn, req, step)
+	resp, err = DiscoverOver(ctx, conn, req, stepTimeout)
 	resp.nonce = req.Nonce
 	if err != nil {
 		return resp, err
 	}
 
-	if encrypted, ok := conn.(*tls.Conn); ok {
-		state := encrypted.ConnectionState()
-		if _, certified := certs.Identify(&state); !certified.Include(resp.Name) {
+	if tlsConn, ok := conn.(*tls.Conn); ok {
+		state := tlsConn.ConnectionState()
+		if _, certNames := certs.Identify(&state); !certNames.Include(resp.Name) {
 			return resp, fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s",
-				addr, resp.Name, certified)
+				addr, resp.Name, certNames)
 		}
 	}
 	return resp, nil
@@ -90,11 +90,11 @@ func (p *Port) Discover(
 // DiscoverEach calls Discover for all of addrs concurrently and passes each response to handle.
 // Calls to handle are serialised.
 func (p *Port) DiscoverEach(
-	ctx context.Context, addrs []string, req DiscoveryRequest, step time.Duration,
+	ctx context.Context, addrs []string, req DiscoveryRequest, stepTimeout time.Duration,
 	handle func(addr string, resp DiscoveryResponse),
 ) {
-	ask := func(addr string) (DiscoveryResponse, error) { return p.Discover(ctx, addr, req, step) }
-	callAll(addrs, ask, func(addr string, resp DiscoveryResponse, err error) {
+	discover := func(addr string) (DiscoveryResponse, error) { return p.Discover(ctx, addr, req, stepTimeout) }
+	callAll(addrs, discover, func(addr string, resp DiscoveryResponse, err error) {
 		if err != nil {
 			p.Log.Debug("no response", zap.String("addr", addr), zap.Error(err))
 			return
@@ -117,12 +117,12 @@ func (p *Port) serveDiscovery(c net.Conn) error {
 // DiscoverOver sends a discovery request on a newly opened connection and waits up to timeout for
 // the response. It closes conn before returning.
 func DiscoverOver(
-	ctx context.Context, conn net.Conn, req DiscoveryRequest, limit time.Duration,
+	ctx context.Context, conn net.Conn, req DiscoveryRequest, timeout time.Duration,
 ) (resp DiscoveryResponse, err error) {
 	defer conn.Close()
 	if _, err := conn.Write([]byte{StreamDiscovery}); err != nil {
 		return resp, err
 	}
-	err = exchange(ctx, conn, limit, req, &resp)
+	err = exchange(ctx, conn, timeout, req, &resp)
 	return resp, err
 }

@@ -16,8 +16,8 @@ const maxFrameBytes = 64 << 10
 
 // exchange is like roundTrip but gives up when ctx is done or the timeout expires. The connection
 // must not be reused after an error.
-func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, response any) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func exchange(ctx context.Context, c net.Conn, timeout time.Duration, request, response any) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
@@ -42,14 +42,14 @@ func WriteFrame(w io.Writer, v any) error {
 	if err != nil {
 		return err
 	}
-	head := binary.BigEndian.AppendUint32(nil, uint32(len(body)))
-	_, err = w.Write(append(head, body...))
+	header := binary.BigEndian.AppendUint32(nil, uint32(len(body)))
+	_, err = w.Write(append(header, body...))
 	return err
 }
 
 // ReadFrame reads a frame and decodes its JSON body into v.
 func ReadFrame(r io.Reader, v any) error {
-	body, err := readFrame(r)
+	body, err := readRawFrame(r)
 	if err != nil {
 		return err
 	}
@@ -58,13 +58,13 @@ func ReadFrame(r io.Reader, v any) error {
 
 // readRawFrame reads a frame and returns its body. It fails if the body is larger than
 // maxFrameBytes.
-func readFrame(r io.Reader) ([]byte, error) {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
+func readRawFrame(r io.Reader) ([]byte, error) {
+	var header [4]byte
+	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return nil, err
 	}
 
-	n := binary.BigEndian.Uint32(head[:])
+	n := binary.BigEndian.Uint32(header[:])
 	if n > maxFrameBytes {
 		return nil, fmt.Errorf("frame is %d bytes but the limit is %d", n, maxFrameBytes)
 	}

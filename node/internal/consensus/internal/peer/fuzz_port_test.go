@@ -16,7 +16,7 @@ import (
 )
 
 // encodeFrames encodes values as a sequence of frames.
-func frames(f *testing.F, values ...any) []byte {
+func encodeFrames(f *testing.F, values ...any) []byte {
 	f.Helper()
 	b := new(bytes.Buffer)
 	for _, v := range values {
@@ -54,10 +54,10 @@ func FuzzRaftPort(f *testing.F) {
 	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Incarnation: "r"}
 	kinds := []byte{StreamRaft, streamRPC, StreamLiveness, StreamTerm, StreamIndex, 'X'}
 	for _, kind := range kinds {
-		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
+		f.Add(append([]byte{kind}, encodeFrames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
 	}
-	f.Add(append([]byte{streamRPC}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
-	f.Add(append([]byte{streamRPC}, frames(f, Hello{Cluster: "other", To: "m1"})...))
+	f.Add(append([]byte{streamRPC}, encodeFrames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
+	f.Add(append([]byte{streamRPC}, encodeFrames(f, Hello{Cluster: "other", To: "m1"})...))
 	f.Add([]byte{streamRPC, 0xff, 0xff, 0xff, 0xff})
 
 	p := openPort(f, "n1", "i")
@@ -87,12 +87,12 @@ func FuzzRaftPort(f *testing.F) {
 			return
 		}
 
-		var v HelloReply
-		if err := ReadFrame(responses, &v); err != nil {
+		var reply HelloReply
+		if err := ReadFrame(responses, &reply); err != nil {
 			t.Fatalf("input %q: reading the handshake reply: %v", in, err)
 		}
-		if v.Error == "" {
-			t.Errorf("input %q: handshake reply = %+v, want a rejection", in, v)
+		if reply.Error == "" {
+			t.Errorf("input %q: handshake reply = %+v, want a rejection", in, reply)
 		}
 		if responses.Len() > 0 {
 			t.Errorf("input %q: got %d bytes after the handshake reply, want none", in, responses.Len())
@@ -101,17 +101,17 @@ func FuzzRaftPort(f *testing.F) {
 }
 
 // wireFormat returns the expected encoding of resp.
-func packed(a ReadIndexResponse) []byte {
-	b, _ := binary.Append(nil, binary.BigEndian, a) // cannot fail for a fixed-size type
+func wireFormat(resp ReadIndexResponse) []byte {
+	b, _ := binary.Append(nil, binary.BigEndian, resp) // cannot fail for a fixed-size type
 	return b
 }
 
 // No matter what it sends, a member must receive one response per complete request and nothing
 // else.
 func FuzzMember(f *testing.F) {
-	type asks = map[string]any
-	f.Add(byte(streamRPC), frames(f,
-		asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
+	type request = map[string]any
+	f.Add(byte(streamRPC), encodeFrames(f,
+		request{"progress": struct{}{}}, request{"change": []string{"a"}}, request{}, request{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamLiveness), []byte("more"))
 	f.Add(byte(streamRPC), []byte{StreamForward}) // a spare connection can switch to any stream kind
@@ -161,8 +161,8 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 			if _, err := io.ReadFull(requests, number); err != nil {
 				break
 			}
-			b := ReadIndexResponse{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
-			want = append(want, packed(b)...)
+			resp := ReadIndexResponse{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
+			want = append(want, wireFormat(resp)...)
 		}
 		if !bytes.Equal(out, want) {
 			t.Errorf("response to %q is %q, want %q", in, out, want)
@@ -177,8 +177,8 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 				return
 			}
 
-			var q, r frame
-			if err := errors.Join(ReadFrame(requests, &q), ReadFrame(responses, &r)); err != nil {
+			var req, resp envelope
+			if err := errors.Join(ReadFrame(requests, &req), ReadFrame(responses, &resp)); err != nil {
 				t.Errorf("response to %q: got %q (%v), want one valid frame for each valid request", in, out, err)
 				return
 			}
@@ -221,18 +221,18 @@ func FuzzFrame(f *testing.F) {
 // No matter what the peer sends, a ReadIndexClient must accept every complete response and send
 // exactly one request for each.
 func FuzzBriefAnswers(f *testing.F) {
-	f.Add(packed(ReadIndexResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
-	f.Add(append(packed(ReadIndexResponse{Number: 1}), packed(ReadIndexResponse{Number: 1 << 63})...))
+	f.Add(wireFormat(ReadIndexResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
+	f.Add(append(wireFormat(ReadIndexResponse{Number: 1}), wireFormat(ReadIndexResponse{Number: 1 << 63})...))
 
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var got []ReadIndexResponse
 		conn := fuzzing.NewConn(in)
 		out := &Outbound{Conn: conn, raw: conn, port: new(Port)}
-		p := &ReadIndexClient{timeout: time.Minute}
-		l := &readIndexLink{conn: out, stopAfterFunc: func() bool { return true }}
-		for l.conn != nil {
-			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {
-				got = append(got, b)
+		client := &ReadIndexClient{dialTimeout: time.Minute}
+		link := &readIndexLink{conn: out, stopAfterFunc: func() bool { return true }}
+		for link.conn != nil {
+			if resp, err := client.exchange(t.Context(), "peer", link, 1); err == nil {
+				got = append(got, resp)
 			}
 		}
 
@@ -243,11 +243,11 @@ func FuzzBriefAnswers(f *testing.F) {
 		if want := (1 + len(got)) * requestBytes; len(requests) != want {
 			t.Errorf("input %q: client sent %d bytes, want %d", in, len(requests), want)
 		}
-		for i, b := range got {
-			again := packed(b)
-			again[0] = in[i*responseBytes] // any non-zero byte means true
-			if !bytes.Equal(again, in[i*responseBytes:][:responseBytes]) {
-				t.Errorf("input %q: response %d decoded to %+v, which does not match the input", in, i, b)
+		for i, resp := range got {
+			encoded := wireFormat(resp)
+			encoded[0] = in[i*responseBytes] // any non-zero byte means true
+			if !bytes.Equal(encoded, in[i*responseBytes:][:responseBytes]) {
+				t.Errorf("input %q: response %d decoded to %+v, which does not match the input", in, i, resp)
 			}
 		}
 	})

@@ -25,7 +25,7 @@ const maxSlowHandshakes = 32
 
 // beginHandshake returns the per-step timeout for a handshake from the given address. The caller
 // must call done when the handshake finishes.
-func (p *Port) beginHandshake(from netip.Addr) (step time.Duration, end func()) {
+func (p *Port) beginHandshake(from netip.Addr) (stepTimeout time.Duration, done func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.slowHandshakes[from] >= maxSlowHandshakes {
@@ -45,14 +45,14 @@ func (p *Port) beginHandshake(from netip.Addr) (step time.Duration, end func()) 
 
 // serverHandshake authenticates an inbound connection and returns its stream kind. Discovery
 // requests are also answered here.
-func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
-	step, end := p.beginHandshake(connlimit.AddressOf(c.raw))
-	defer end()
+func (p *Port) serverHandshake(c *inbound) (kind byte, from caller, err error) {
+	stepTimeout, done := p.beginHandshake(connlimit.AddressOf(c.raw))
+	defer done()
 	// SetDeadline only fails on a closed connection, which the next step will report.
-	beginStep := func() { _ = c.SetDeadline(time.Now().Add(step)) }
+	resetDeadline := func() { _ = c.SetDeadline(time.Now().Add(stepTimeout)) }
 
-	beginStep()
-	certified, err := p.encrypt(c)
+	resetDeadline()
+	certNames, err := p.acceptTLS(c)
 	if err != nil {
 		return 0, from, err
 	}
@@ -69,7 +69,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		return StreamDiscovery, from, p.serveDiscovery(c)
 	}
 
-	raw, err := readFrame(c)
+	raw, err := readRawFrame(c)
 	if err != nil {
 		return 0, from, err
 	}
@@ -78,29 +78,29 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	}
 
 	hello := from.hello
-	challenged, refusal := p.challenge(kind, hello, raw)
-	if certified != nil && !certified.Include(hello.From) {
-		refusal = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, hello.From)
-		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refusal))
-		challenged = challenge{Error: refusal.Error()}
+	chal, rejection := p.challenge(kind, hello, raw)
+	if certNames != nil && !certNames.Include(hello.From) {
+		rejection = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certNames, hello.From)
+		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(rejection))
+		chal = challenge{Error: rejection.Error()}
 	}
-	beginStep()
-	if err := WriteFrame(c, challenged); err != nil || refusal != nil {
-		return 0, from, errors.Join(refusal, err)
+	resetDeadline()
+	if err := WriteFrame(c, chal); err != nil || rejection != nil {
+		return 0, from, errors.Join(rejection, err)
 	}
 
 	var creds credentials
 	if err := ReadFrame(c, &creds); err != nil {
 		return 0, from, err
 	}
-	if !challenged.NeedsKey {
+	if !chal.NeedsKey {
 		// Ignore an unsolicited lineage, or a removed member could feed us hints or a malformed
 		// lineage.
 		creds.Lineage = nil
 	}
-	key, refusal := p.authenticate(challenged, creds, kind, hello, raw)
-	if refusal == nil {
-		from.sender, refusal = p.authorize(kind, hello, key, creds)
+	key, rejection := p.authenticate(chal, creds, kind, hello, raw)
+	if rejection == nil {
+		from.sender, rejection = p.authorize(kind, hello, key, creds)
 	}
 
 	reply := HelloReply{
@@ -108,20 +108,20 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		Format:             kv.ReadableFormat,
 		Memory:             p.Memory,
 		incarnationHistory: p.self.incarnationHistory,
-		Older:              errors.Is(refusal, ErrOlderCopy),
+		OlderCopy:          errors.Is(rejection, ErrOlderCopy),
 		TokenHash:          hashToken(p.processTokenFor(hello.Member)),
 	}
-	if refusal != nil {
-		reply.Error = refusal.Error()
+	if rejection != nil {
+		reply.Error = rejection.Error()
 	} else {
 		reply.incarnationHistory = p.Incarnations.history(hello.Request...)
 	}
-	if refusal == nil && from.sender == Member {
+	if rejection == nil && from.sender == Member {
 		reply.Others = p.incarnationsFor(hello.Member)
 	}
 
-	beginStep()
-	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
+	resetDeadline()
+	return kind, from, errors.Join(rejection, WriteFrame(c, reply))
 }
 
 // authorize identifies a caller that knows the cluster key, and checks that it may open a stream of the
@@ -138,7 +138,7 @@ func (p *Port) authorize(kind byte, h Hello, key string, creds credentials) (Sen
 	if err != nil {
 		return sender, err
 	}
-	return sender, p.mayOpen(kind, sender)
+	return sender, p.checkStream(kind, sender)
 }
 
 // membership extracts the fields of h that package membership checks.
@@ -156,27 +156,27 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 		return Stranger, err
 	}
 	if creds.Lineage != nil {
-		p.Incarnations.noteHints(creds.Others)
+		p.Incarnations.recordHints(creds.Others)
 		// Save in the background so that a slow disk does not delay the handshake.
-		p.wg.Go(func() { p.warnIfUnsaved(p.Incarnations.save(noMember)) })
+		p.wg.Go(func() { p.logSaveError(p.Incarnations.save(noMember)) })
 	}
 
 	if h.Member == p.self.Member {
 		return Stranger, fmt.Errorf("%s and the caller are both member %s; one data directory is a copy of the other",
 			p.self.From, h.Member)
 	}
-	isProven, err := p.verifyCaller(h, hashToken(creds.ProcessToken))
+	verified, err := p.verifyCaller(h, hashToken(creds.ProcessToken))
 	if err != nil {
 		return Stranger, err
 	}
 
 	h.Requested = creds.Requested
-	return Member, p.Incarnations.noteIncarnation(h.Member, h.From, h.incarnationHistory, isProven)
+	return Member, p.Incarnations.record(h.Member, h.From, h.incarnationHistory, verified)
 }
 
 // checkStream checks that sender is allowed to open a stream of the given kind and that we are
 // ready to serve it.
-func (p *Port) mayOpen(kind byte, sender Sender) error {
+func (p *Port) checkStream(kind byte, sender Sender) error {
 	if err := sender.Check(string(kind)); err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (p *Port) awaitRaft(kind byte) error {
 	case StreamLiveness:
 		return nil
 	case StreamRaft:
-		ready = p.isRaftOpen
+		ready = p.raftOpen
 	}
 
 	select {
@@ -209,7 +209,7 @@ func (p *Port) awaitRaft(kind byte) error {
 // address. This stops a removed member, or a copy of the data directory running elsewhere, from
 // impersonating the member. tokenHash is the hash of the caller's process token. If we have no
 // address for the member, verified is false.
-func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error) {
+func (p *Port) verifyCaller(h Hello, tokenHash string) (verified bool, err error) {
 	if last := p.LastLocation(h.Member); last.Incarnation == h.Incarnation && last.TokenHash == tokenHash {
 		return true, nil
 	}
@@ -235,10 +235,10 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error
 		return addr, err
 	}
 
-	addr, err := firstOf(p.ctx, addrs, verifyAt, func(string) {})
+	addr, err := firstSuccess(p.ctx, addrs, verifyAt, func(string) {})
 	if err != nil {
 		return false, err
 	}
-	p.noteLocation(h.Member, Location{addr, h.Incarnation, tokenHash})
+	p.recordLocation(h.Member, Location{addr, h.Incarnation, tokenHash})
 	return true, nil
 }

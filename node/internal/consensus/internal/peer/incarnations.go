@@ -54,7 +54,7 @@ var ErrOlderCopy = errors.New("the data directory is an older copy")
 var errHistoryChanged = errors.New("this node learned of another start of the member during the handshake")
 
 // recentIncarnations is the number of incarnations that a node reports without being asked.
-const statedIncarnations = 16
+const recentIncarnations = 16
 
 // An incarnation is a single run of a node from its data directory.
 type incarnation struct {
@@ -88,26 +88,26 @@ func (h incarnationHistory) current() incarnation {
 
 // lookup returns the ID of the incarnation with the given number. ok is false if h does not mention
 // it.
-func (h incarnationHistory) idOf(number uint64) (id string, isStated bool) {
+func (h incarnationHistory) lookup(number uint64) (id string, ok bool) {
 	count := uint64(len(h.IDs))
 	if age := h.Number - number; number <= h.Number && age < count {
 		return h.IDs[count-1-age], true
 	}
-	id, isStated = h.Requested[number]
-	return id, isStated
+	id, ok = h.Requested[number]
+	return id, ok
 }
 
 // contradicts reports whether h proves that inc was never an incarnation of the same directory. It
 // returns false if inc is the zero value.
-func (h incarnationHistory) contradicts(s incarnation) bool {
-	id, _ := h.idOf(s.Number)
-	return s.Number > h.Number || (id != "" && id != s.ID)
+func (h incarnationHistory) contradicts(inc incarnation) bool {
+	id, _ := h.lookup(inc.Number)
+	return inc.Number > h.Number || (id != "" && id != inc.ID)
 }
 
 // omits reports whether inc is non-zero and is not mentioned in h.
-func (h incarnationHistory) omits(s incarnation) bool {
-	_, isStated := h.idOf(s.Number)
-	return s.Number > 0 && !isStated
+func (h incarnationHistory) omits(inc incarnation) bool {
+	_, ok := h.lookup(inc.Number)
+	return inc.Number > 0 && !ok
 }
 
 // Incarnations tracks and persists this node's own incarnations and the latest known incarnation of
@@ -115,7 +115,7 @@ func (h incarnationHistory) omits(s incarnation) bool {
 type Incarnations struct {
 	path string
 
-	writing syncs.Mutex // serialises writes to the file
+	writeMu syncs.Mutex // serialises writes to the file
 
 	mu               sync.Mutex
 	changes, written uint64            // number of changes made to Stored, and number saved to disk
@@ -164,11 +164,11 @@ func (s *Incarnations) history(requested ...uint64) incarnationHistory {
 	defer s.mu.Unlock()
 
 	all := incarnationHistory{Number: s.Stored.Own, IDs: s.Stored.IDs}
-	stated := incarnationHistory{Number: all.Number, IDs: lastIDs(all.IDs), Requested: map[uint64]string{}}
+	reported := incarnationHistory{Number: all.Number, IDs: recentIDs(all.IDs), Requested: map[uint64]string{}}
 	for _, number := range requested {
-		stated.Requested[number], _ = all.idOf(number)
+		reported.Requested[number], _ = all.lookup(number)
 	}
-	return stated
+	return reported
 }
 
 // Includes reports whether id is one of this node's recorded incarnations.
@@ -179,10 +179,10 @@ func (s *Incarnations) Includes(id string) bool {
 }
 
 // recentIDs returns the suffix of ids that a node reports without being asked.
-func lastIDs(ids []string) []string { return ids[max(0, len(ids)-statedIncarnations):] }
+func recentIDs(ids []string) []string { return ids[max(0, len(ids)-recentIncarnations):] }
 
 // numbersToRequest returns the incarnation numbers to ask member about during a handshake.
-func (s *Incarnations) request(member string) (numbers []uint64) {
+func (s *Incarnations) numbersToRequest(member string) (numbers []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, known := range []incarnation{s.Stored.Members[member], s.Stored.Unlinked[member], s.Stored.Hints[member]} {
@@ -195,11 +195,11 @@ func (s *Incarnations) request(member string) (numbers []uint64) {
 
 // prune discards this node's old incarnation IDs. It must only be called once all members have
 // accepted the current incarnation. A few extra IDs are harmless, so most calls skip the write.
-func (s *Incarnations) forgetEarlier() error {
+func (s *Incarnations) prune() error {
 	s.mu.Lock()
-	if len(s.Stored.IDs) > 2*statedIncarnations {
-		s.Stored.IDs = lastIDs(s.Stored.IDs)
-		s.noteChange(noMember)
+	if len(s.Stored.IDs) > 2*recentIncarnations {
+		s.Stored.IDs = recentIDs(s.Stored.IDs)
+		s.markDirty(noMember)
 	}
 	s.mu.Unlock()
 	return s.save(noMember)
@@ -209,7 +209,7 @@ func (s *Incarnations) forgetEarlier() error {
 const noMember = ""
 
 // markDirty ensures that the next save for member writes the file. The caller must hold s.mu.
-func (s *Incarnations) noteChange(member string) {
+func (s *Incarnations) markDirty(member string) {
 	s.changes++
 	s.lastChange[member] = s.changes
 }
@@ -238,8 +238,8 @@ func (s *Incarnations) KnowsName(name string) bool {
 //
 // If verified is false, the peer could be a copy of the member's directory running elsewhere. Its
 // incarnation is then checked but not stored, since storing it could make us reject the original.
-func (s *Incarnations) noteIncarnation(member, name string, history incarnationHistory, isProven bool) error {
-	if err := s.update(member, name, history, isProven); err != nil {
+func (s *Incarnations) record(member, name string, history incarnationHistory, verified bool) error {
+	if err := s.update(member, name, history, verified); err != nil {
 		return err
 	}
 	return s.save(member)
@@ -251,18 +251,18 @@ func (s *Incarnations) noteIncarnation(member, name string, history incarnationH
 // A joining node cannot verify the sender yet, so hints are never grounds for rejecting a member.
 // They only stop us from storing a conflicting incarnation, which would make us reject the
 // up-to-date directory later.
-func (s *Incarnations) noteHints(histories map[string]incarnationHistory) {
+func (s *Incarnations) recordHints(histories map[string]incarnationHistory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.Stored.Hints = make(map[string]incarnation, len(histories))
 	for member, history := range histories {
 		s.Stored.Hints[member] = history.current()
 	}
-	s.noteChange(noMember)
+	s.markDirty(noMember)
 }
 
 // update is like record but does not write to disk.
-func (s *Incarnations) update(member, name string, history incarnationHistory, isProven bool) error {
+func (s *Incarnations) update(member, name string, history incarnationHistory, verified bool) error {
 	if history.current().Number == 0 {
 		return nil
 	}
@@ -277,13 +277,13 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, i
 			"The copy is missing acknowledged writes and votes", ErrOlderCopy, member, history.Number)
 	case history.omits(known), history.omits(unlinked):
 		return errHistoryChanged
-	case !isProven, history.contradicts(s.Stored.Hints[member]):
+	case !verified, history.contradicts(s.Stored.Hints[member]):
 		return nil
 	}
 
 	if hasUnlinked {
 		delete(s.Stored.Unlinked, member)
-		s.noteChange(member)
+		s.markDirty(member)
 	}
 	delete(s.Stored.Hints, member)
 	s.setLatest(member, name, history)
@@ -292,10 +292,10 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, i
 
 // recordRelayed records a member's history as relayed by another member, provided that it is newer
 // than ours. Call save to persist it.
-func (s *Incarnations) notePassedOn(member, name string, history incarnationHistory) {
+func (s *Incarnations) recordRelayed(member, name string, history incarnationHistory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.isNewsLocked(member, history) {
+	if !s.isNewerLocked(member, history) {
 		return
 	}
 
@@ -319,7 +319,7 @@ func (s *Incarnations) setLatest(member, name string, history incarnationHistory
 
 	s.Stored.Members[member] = latest
 	s.Stored.Histories[member] = storedHistory{history.Number, history.IDs}
-	s.noteChange(member)
+	s.markDirty(member)
 }
 
 // save blocks until the latest incarnations of the given members are on disk. Concurrent callers
@@ -331,16 +331,16 @@ func (s *Incarnations) save(members ...string) error {
 	for _, member := range members {
 		needed = max(needed, s.lastChange[member])
 	}
-	isSaved := s.written >= needed
+	saved := s.written >= needed
 	s.mu.Unlock()
-	if isSaved {
+	if saved {
 		return nil
 	}
 
-	s.writing.Lock()
-	defer s.writing.Unlock()
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
 	s.mu.Lock()
-	isSaved = s.written >= needed
+	saved = s.written >= needed
 	changes := s.changes
 	stored := s.Stored
 	stored.Members = maps.Clone(stored.Members)
@@ -348,7 +348,7 @@ func (s *Incarnations) save(members ...string) error {
 	stored.Unlinked = maps.Clone(stored.Unlinked)
 	stored.Hints = maps.Clone(stored.Hints)
 	s.mu.Unlock()
-	if isSaved {
+	if saved {
 		return nil
 	}
 
@@ -381,56 +381,56 @@ func (p *Port) incarnationsFor(member string) map[string]incarnationHistory {
 
 // isNewer reports whether history is more recent than, and consistent with, what we know about
 // member.
-func (s *Incarnations) isNews(member string, history incarnationHistory) bool {
+func (s *Incarnations) isNewer(member string, history incarnationHistory) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.isNewsLocked(member, history)
+	return s.isNewerLocked(member, history)
 }
 
 // isNewerLocked is like isNewer but requires the caller to hold s.mu.
-func (s *Incarnations) isNewsLocked(member string, history incarnationHistory) bool {
+func (s *Incarnations) isNewerLocked(member string, history incarnationHistory) bool {
 	known := s.Stored.Members[member]
 	recorded := []incarnation{known, s.Stored.Unlinked[member], s.Stored.Hints[member]}
-	isContradicted := slices.ContainsFunc(recorded, history.contradicts)
-	return history.current().Number > known.Number && !isContradicted
+	contradicted := slices.ContainsFunc(recorded, history.contradicts)
+	return history.current().Number > known.Number && !contradicted
 }
 
 // learnIncarnations stores any histories relayed by sender that extend the ones we know. It runs in
 // the background, because it first has to ask the other nodes whether sender is still a member.
 func (p *Port) learnIncarnations(sender string, histories map[string]incarnationHistory) {
-	isOld := func(member string, history incarnationHistory) bool {
-		return member == p.self.Member || !p.Incarnations.isNews(member, history)
+	isStale := func(member string, history incarnationHistory) bool {
+		return member == p.self.Member || !p.Incarnations.isNewer(member, history)
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r := p.remoteOf(sender)
-	maps.DeleteFunc(histories, isOld)
-	if len(histories) == 0 || r.isLearning || p.ctx.Err() != nil {
+	r := p.remoteFor(sender)
+	maps.DeleteFunc(histories, isStale)
+	if len(histories) == 0 || r.learning || p.ctx.Err() != nil {
 		return
 	}
 
-	r.isLearning = true
+	r.learning = true
 	p.wg.Go(func() {
 		// Wait a little. Most updates soon arrive first-hand, for example after a full cluster
 		// restart, which saves asking the other nodes.
-		clock.Sleep(p.ctx, refillPause)
-		maps.DeleteFunc(histories, isOld)
+		clock.Sleep(p.ctx, refillInterval)
+		maps.DeleteFunc(histories, isStale)
 		if len(histories) > 0 && !p.Node.WasRemoved(sender) && p.ctx.Err() == nil {
 			for member, history := range histories {
-				p.Incarnations.notePassedOn(member, p.Node.NameOf(member), history)
+				p.Incarnations.recordRelayed(member, p.Node.NameOf(member), history)
 			}
-			p.warnIfUnsaved(p.Incarnations.save(slices.Collect(maps.Keys(histories))...))
+			p.logSaveError(p.Incarnations.save(slices.Collect(maps.Keys(histories))...))
 		}
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		r.isLearning = false
+		r.learning = false
 	})
 }
 
 // logSaveError logs err, if any, from a save that no handshake depends on.
-func (p *Port) warnIfUnsaved(err error) {
+func (p *Port) logSaveError(err error) {
 	if err != nil {
 		p.Log.Warn("failed to store member incarnations", zap.Error(err))
 	}

@@ -13,43 +13,43 @@ import (
 
 // newHistory returns a history ending at the given incarnation number. Each letter in ids is one
 // incarnation ID.
-func historyOf(number uint64, ids string) incarnationHistory {
+func newHistory(number uint64, ids string) incarnationHistory {
 	return incarnationHistory{Number: number, IDs: strings.Split(ids, "")}
 }
 
 // A peer must be rejected as an older copy if its history does not extend the one that it reported
 // earlier.
-func TestOlderCopyIsNoticed(t *testing.T) {
+func TestOlderCopyIsDetected(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		earlier []incarnationHistory
-		now     incarnationHistory
-		older   bool
+		earlier   []incarnationHistory
+		now       incarnationHistory
+		wantOlder bool
 	}{
-		"first incarnation":           {nil, historyOf(1, "a"), false},
-		"next incarnation":            {[]incarnationHistory{historyOf(1, "a")}, historyOf(2, "ab"), false},
-		"skipped incarnations":        {[]incarnationHistory{historyOf(1, "a")}, historyOf(4, "abcd"), false},
-		"same incarnation reconnects": {[]incarnationHistory{historyOf(2, "ab")}, historyOf(2, "ab"), false},
-		"copy with a lower number":    {[]incarnationHistory{historyOf(3, "abc")}, historyOf(2, "ax"), true},
-		"copy with the same number":   {[]incarnationHistory{historyOf(3, "abc")}, historyOf(3, "abx"), true},
-		"copy with a higher number":   {[]incarnationHistory{historyOf(3, "abc")}, historyOf(5, "abxyz"), true},
-		"earlier incarnation returns": {[]incarnationHistory{historyOf(2, "ab"), historyOf(3, "abc")}, historyOf(2, "ab"), true},
-		"no history reported":         {[]incarnationHistory{historyOf(3, "abc")}, incarnationHistory{}, false},
+		"first incarnation":           {nil, newHistory(1, "a"), false},
+		"next incarnation":            {[]incarnationHistory{newHistory(1, "a")}, newHistory(2, "ab"), false},
+		"skipped incarnations":        {[]incarnationHistory{newHistory(1, "a")}, newHistory(4, "abcd"), false},
+		"same incarnation reconnects": {[]incarnationHistory{newHistory(2, "ab")}, newHistory(2, "ab"), false},
+		"copy with a lower number":    {[]incarnationHistory{newHistory(3, "abc")}, newHistory(2, "ax"), true},
+		"copy with the same number":   {[]incarnationHistory{newHistory(3, "abc")}, newHistory(3, "abx"), true},
+		"copy with a higher number":   {[]incarnationHistory{newHistory(3, "abc")}, newHistory(5, "abxyz"), true},
+		"earlier incarnation returns": {[]incarnationHistory{newHistory(2, "ab"), newHistory(3, "abc")}, newHistory(2, "ab"), true},
+		"no history reported":         {[]incarnationHistory{newHistory(3, "abc")}, incarnationHistory{}, false},
 	} {
 		path := filepath.Join(t.TempDir(), IncarnationsFile)
-		for i, l := range append(tt.earlier, tt.now) {
+		for i, history := range append(tt.earlier, tt.now) {
 			// Reopen the file each time to check that incarnations survive a restart.
-			kept, err := OpenIncarnations(path, "run")
+			incarnations, err := OpenIncarnations(path, "run")
 			if err != nil {
 				t.Fatal(err)
 			}
 
 			var wantErr error
-			if tt.older && i == len(tt.earlier) {
+			if tt.wantOlder && i == len(tt.earlier) {
 				wantErr = ErrOlderCopy
 			}
-			if err := kept.noteIncarnation("n2", "name", l, true); !errors.Is(err, wantErr) {
-				t.Errorf("%s: record(%+v) = %v, want %v", name, l, err, wantErr)
+			if err := incarnations.record("n2", "name", history, true); !errors.Is(err, wantErr) {
+				t.Errorf("%s: record(%+v) = %v, want %v", name, history, err, wantErr)
 			}
 		}
 	}
@@ -57,21 +57,21 @@ func TestOlderCopyIsNoticed(t *testing.T) {
 
 // testDir stands in for a data directory. It holds an incarnations file and the Incarnations from
 // its most recent startup.
-type directory struct {
+type testDir struct {
 	*Incarnations
 	t    *testing.T
 	path string
 }
 
-func newDirectory(t *testing.T) *directory {
+func newTestDir(t *testing.T) *testDir {
 	t.Helper()
-	d := &directory{t: t, path: filepath.Join(t.TempDir(), IncarnationsFile)}
+	d := &testDir{t: t, path: filepath.Join(t.TempDir(), IncarnationsFile)}
 	d.start(1)
 	return d
 }
 
 // start simulates starting the node the given number of times.
-func (d *directory) start(times int) {
+func (d *testDir) start(times int) {
 	d.t.Helper()
 	for range times {
 		var err error
@@ -83,9 +83,9 @@ func (d *directory) start(times int) {
 }
 
 // copy clones the directory and starts the clone the given number of times.
-func (d *directory) copy(starts int) *directory {
+func (d *testDir) copy(starts int) *testDir {
 	d.t.Helper()
-	copied := &directory{t: d.t, path: filepath.Join(d.t.TempDir(), IncarnationsFile)}
+	copied := &testDir{t: d.t, path: filepath.Join(d.t.TempDir(), IncarnationsFile)}
 	if err := os.Link(d.path, copied.path); err != nil { // a hard link is enough, since startup replaces the file
 		d.t.Fatal(err)
 	}
@@ -94,28 +94,28 @@ func (d *directory) copy(starts int) *directory {
 }
 
 // handshake runs the part of a handshake in which d checks the incarnations of member "m".
-func (d *directory) meet(member *directory) error {
-	return d.noteIncarnation("m", "name", member.history(d.request("m")...), true)
+func (d *testDir) handshake(member *testDir) error {
+	return d.record("m", "name", member.history(d.numbersToRequest("m")...), true)
 }
 
 // checkHandshake checks that a handshake with member returns the wanted error.
-func (d *directory) want(want error, what string, member *directory) {
+func (d *testDir) want(want error, desc string, member *testDir) {
 	d.t.Helper()
-	if err := d.meet(member); !errors.Is(err, want) {
-		d.t.Errorf("%s: handshake error = %v, want %v", what, err, want)
+	if err := d.handshake(member); !errors.Is(err, want) {
+		d.t.Errorf("%s: handshake error = %v, want %v", desc, err, want)
 	}
 }
 
 // manyStarts exceeds both the number of incarnations that a node reports unasked and the threshold
 // for pruning.
-const manyStarts = 2*statedIncarnations + 1
+const manyStarts = 2*recentIncarnations + 1
 
 // No matter how often either is restarted, a peer must reject an older copy and accept the
 // up-to-date directory.
-func TestManyStartsHideNoCopy(t *testing.T) {
+func TestOlderCopyIsDetectedAfterManyRestarts(t *testing.T) {
 	t.Parallel()
-	peer := newDirectory(t)
-	newest := newDirectory(t)
+	peer := newTestDir(t)
+	newest := newTestDir(t)
 	older := newest.copy(0)
 	newest.start(1)
 	peer.want(nil, "first contact", newest)
@@ -126,7 +126,7 @@ func TestManyStartsHideNoCopy(t *testing.T) {
 	}
 
 	newest.start(manyStarts)
-	if err := peer.noteIncarnation("m", "name", newest.history(), true); !errors.Is(err, errHistoryChanged) {
+	if err := peer.record("m", "name", newest.history(), true); !errors.Is(err, errHistoryChanged) {
 		t.Errorf("a history without the known incarnation: error = %v, want %v", err, errHistoryChanged)
 	}
 	peer.want(nil, "the up-to-date directory after many starts", newest)
@@ -134,10 +134,10 @@ func TestManyStartsHideNoCopy(t *testing.T) {
 
 // A peer that has missed many restarts cannot tell whether a relayed history extends the one that
 // it knows, so it must check the member's directory against both.
-func TestPassedOnHistoryWithAGap(t *testing.T) {
+func TestOlderCopyIsDetectedDespiteGapInRelayedHistory(t *testing.T) {
 	t.Parallel()
-	peer := newDirectory(t)
-	newest := newDirectory(t)
+	peer := newTestDir(t)
+	newest := newTestDir(t)
 	before := newest.copy(manyStarts)
 	newest.start(1)
 	peer.want(nil, "first contact", newest)
@@ -147,8 +147,8 @@ func TestPassedOnHistoryWithAGap(t *testing.T) {
 	newest.start(1)
 
 	misled := peer.copy(1)
-	for d, passedOn := range map[*directory]*directory{peer: newest, misled: before} {
-		d.notePassedOn("m", "name", passedOn.history())
+	for d, relayed := range map[*testDir]*testDir{peer: newest, misled: before} {
+		d.recordRelayed("m", "name", relayed.history())
 		if err := d.save("m"); err != nil {
 			t.Fatal(err)
 		}
@@ -162,14 +162,14 @@ func TestPassedOnHistoryWithAGap(t *testing.T) {
 
 // A newly joined node must not store an incarnation that contradicts a hint, even after both nodes
 // have restarted.
-func TestHintOutlastsARestart(t *testing.T) {
+func TestIncarnationHintSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	joined := newDirectory(t)
-	newest := newDirectory(t)
+	joined := newTestDir(t)
+	newest := newTestDir(t)
 	older := newest.copy(manyStarts)
 	newest.start(1)
 
-	joined.noteHints(map[string]incarnationHistory{"m": newest.history()})
+	joined.recordHints(map[string]incarnationHistory{"m": newest.history()})
 	if err := joined.save(noMember); err != nil {
 		t.Fatal(err)
 	}
@@ -182,19 +182,19 @@ func TestHintOutlastsARestart(t *testing.T) {
 
 // Incarnation IDs are pruned once no member needs them. A peer with an outdated directory may still
 // ask for a pruned ID, and should accept the node anyway.
-func TestEarlierIncarnationsAreForgotten(t *testing.T) {
+func TestOldIncarnationsArePruned(t *testing.T) {
 	t.Parallel()
-	peer := newDirectory(t)
-	d := newDirectory(t)
+	peer := newTestDir(t)
+	d := newTestDir(t)
 	peer.want(nil, "first contact", d)
 
 	d.start(manyStarts)
-	if err := d.forgetEarlier(); err != nil {
+	if err := d.prune(); err != nil {
 		t.Fatal(err)
 	}
 	d.start(1)
 
-	if got, want := len(d.Stored.IDs), statedIncarnations+1; got != want {
+	if got, want := len(d.Stored.IDs), recentIncarnations+1; got != want {
 		t.Errorf("%d incarnation IDs remain after pruning, want %d", got, want)
 	}
 	peer.want(nil, "a directory that has forgotten the known incarnation", d)
@@ -202,7 +202,7 @@ func TestEarlierIncarnationsAreForgotten(t *testing.T) {
 
 // A peer must be rejected if its incarnation cannot be saved, and the save must be retried on its
 // next connection.
-func TestStartThatCannotBeKept(t *testing.T) {
+func TestPeerIsRejectedIfIncarnationCannotBeSaved(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "d")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -217,13 +217,13 @@ func TestStartThatCannotBeKept(t *testing.T) {
 	}
 
 	for range 2 {
-		if err := s.noteIncarnation("n2", "name", historyOf(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
+		if err := s.record("n2", "name", newHistory(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
 			t.Errorf("record with a missing data directory = %v, want an error other than ErrOlderCopy", err)
 		}
 	}
 }
 
-func TestDamagedIncarnations(t *testing.T) {
+func TestDamagedIncarnationsFileIsReported(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), IncarnationsFile)
 	if err := os.WriteFile(path, nil, 0o600); err != nil {

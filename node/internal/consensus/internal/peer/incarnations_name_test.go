@@ -7,14 +7,14 @@ import (
 
 // If a member is removed during a handshake, its incarnation is recorded with an empty name. That
 // must not erase the stored name.
-func TestNameOfARemovedMemberIsKept(t *testing.T) {
+func TestRemovedMemberNameIsRemembered(t *testing.T) {
 	s, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), "own")
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	for _, name := range []string{"n3", ""} {
-		if err := s.noteIncarnation("id", name, historyOf(1, "a"), true); err != nil {
+		if err := s.record("id", name, newHistory(1, "a"), true); err != nil {
 			t.Fatal(err)
 		}
 	}

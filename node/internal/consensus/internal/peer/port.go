@@ -36,7 +36,7 @@ const (
 )
 
 // readIndexIdleTimeout is how long an idle ReadIndex connection is kept open.
-const readIndexIdle = time.Minute
+const readIndexIdleTimeout = time.Minute
 
 // Hello is the first frame on a connection. It identifies the caller and the member that it wants
 // to reach, since an address is not enough to identify either.
@@ -69,7 +69,7 @@ type HelloReply struct {
 	// Others holds the other members' latest incarnations as known to the acceptor, keyed by member
 	// ID.
 	Others    map[string]incarnationHistory `json:"others,omitempty"`
-	Older     bool                          `json:"older,omitempty"`      // the caller's data directory is an older copy
+	OlderCopy bool                          `json:"older,omitempty"`      // the caller's data directory is an older copy
 	TokenHash string                        `json:"token_hash,omitempty"` // hash of the acceptor's process token for the caller
 }
 
@@ -85,20 +85,20 @@ type Port struct {
 	secret string              // per-process secret for deriving process tokens
 	tlsLog *zap.Logger         // rate-limited, since anyone can trigger TLS warnings
 
-	isRaftOpen chan struct{}   // closed by OpenRaft
-	streams    chan net.Conn   // inbound raft connections, for Accept
+	raftOpen   chan struct{}   // closed by OpenRaft
+	raftConns  chan net.Conn   // inbound raft connections, for Accept
 	ctx        context.Context // cancelled when the port closes
-	end        context.CancelFunc
+	cancel     context.CancelFunc
 	raftCtx    context.Context // cancelled by CloseRaft
-	endRaft    context.CancelFunc
+	cancelRaft context.CancelFunc
 	wg         sync.WaitGroup
 
 	locations sync.Map // maps member IDs to Locations
 
-	mu      sync.Mutex
-	open    map[*inbound]streamGroup // the value is zero unless the caller is a member
-	dialled map[*Outbound]bool       // the value is true for spare connections
-	remotes map[string]*remote       // keyed by member ID
+	mu       sync.Mutex
+	inbound  map[*inbound]streamGroup // the value is zero unless the caller is a member
+	outbound map[*Outbound]bool       // the value is true for spare connections
+	remotes  map[string]*remote       // keyed by member ID
 	// slowHandshakes counts, per remote address, the pending handshakes that were given the longer
 	// timeout.
 	slowHandshakes map[netip.Addr]int
@@ -189,20 +189,20 @@ func Listen(cfg Config) (*Port, error) {
 	cfg.Log = cfg.Log.Named("port")
 	self := cfg.Node.Self()
 	hello := Hello{From: self.Name, Member: self.ID, Incarnation: cfg.Incarnation, incarnationHistory: cfg.Incarnations.history()}
-	ctx, end := context.WithCancel(context.Background())
-	raftCtx, endRaft := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(context.Background())
+	raftCtx, cancelRaft := context.WithCancel(ctx)
 	return &Port{
 		Config:     cfg,
 		ln:         connlimit.New(ln, memlimit.OtherConns(cfg.Memory), cfg.Log),
 		self:       hello,
-		streams:    make(chan net.Conn),
+		raftConns:  make(chan net.Conn),
 		ctx:        ctx,
-		end:        end,
+		cancel:     cancel,
 		raftCtx:    raftCtx,
-		endRaft:    endRaft,
-		isRaftOpen: make(chan struct{}),
-		open:       make(map[*inbound]streamGroup),
-		dialled:    make(map[*Outbound]bool),
+		cancelRaft: cancelRaft,
+		raftOpen:   make(chan struct{}),
+		inbound:    make(map[*inbound]streamGroup),
+		outbound:   make(map[*Outbound]bool),
 		remotes:    make(map[string]*remote),
 		secret:     newNonce(),
 		tlsLog:     logs.OncePerMinute(cfg.Log),
@@ -235,7 +235,7 @@ func (p *Port) Serve() {
 }
 
 // OpenRaft allows raft to accept and dial connections. It must only be called once.
-func (p *Port) OpenRaft() { close(p.isRaftOpen) }
+func (p *Port) OpenRaft() { close(p.raftOpen) }
 
 // inbound is a connection accepted from a peer.
 type inbound struct {
@@ -258,8 +258,8 @@ func (c *inbound) Close() error {
 	err := c.Conn.Close()
 
 	c.port.mu.Lock()
-	group := c.port.open[c]
-	delete(c.port.open, c)
+	group := c.port.inbound[c]
+	delete(c.port.inbound, c)
 	c.port.mu.Unlock()
 
 	if h := c.port.Handlers(); h != nil && group.kind == StreamRaft {
@@ -279,7 +279,7 @@ func (p *Port) handle(c *inbound) {
 	defer p.ln.Release(&c.limit)
 	reject := func(err error) {
 		p.Log.Debug("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(err))
-		p.warnOfTLSMismatch(c.RemoteAddr().String(), err)
+		p.logTLSMismatch(c.RemoteAddr().String(), err)
 		c.Close()
 	}
 
@@ -287,7 +287,7 @@ func (p *Port) handle(c *inbound) {
 		reject(err)
 		return
 	}
-	kind, from, err := p.handshake(c)
+	kind, from, err := p.serverHandshake(c)
 	if err != nil {
 		reject(err)
 		return
@@ -318,7 +318,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 			return false
 		}
 		select {
-		case p.streams <- c:
+		case p.raftConns <- c:
 			return true
 		case <-p.ctx.Done():
 		}
@@ -330,7 +330,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 		p.Handlers().Forward(c, from.hello.Member)
 	case streamRPC:
 		next, err := p.serveRPCs(c, from)
-		if err == nil && next != kind && p.mayOpen(next, from.sender) == nil {
+		if err == nil && next != kind && p.checkStream(next, from.sender) == nil {
 			return p.serve(c, next, from) // the caller is repurposing a spare connection
 		}
 	}
@@ -348,7 +348,7 @@ func (p *Port) LastLocation(member string) Location {
 // Accept implements net.Listener. It returns the next inbound raft connection.
 func (p *Port) Accept() (net.Conn, error) {
 	select {
-	case c := <-p.streams:
+	case c := <-p.raftConns:
 		return c, nil
 	case <-p.ctx.Done():
 		return nil, net.ErrClosed
@@ -363,14 +363,14 @@ func (p *Port) Addr() net.Addr { return p.ln.Addr() }
 // handed to raft.
 func (p *Port) Close() error {
 	p.mu.Lock()
-	p.end()
-	for c, group := range p.open {
+	p.cancel()
+	for c, group := range p.inbound {
 		if group.kind != StreamRaft {
 			c.raw.Close()
 		}
 	}
-	for c, isSpare := range p.dialled {
-		if isSpare {
+	for c, spare := range p.outbound {
+		if spare {
 			c.raw.Close()
 		}
 	}
@@ -404,21 +404,21 @@ func (p *Port) register(c *inbound, group streamGroup) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	same := 0
-	for _, other := range p.open {
+	count := 0
+	for _, other := range p.inbound {
 		if other == group {
-			same++
+			count++
 		}
 	}
 
 	switch {
 	case p.ctx.Err() != nil:
 		return net.ErrClosed
-	case group.kind != 0 && same >= maxStreams:
+	case group.kind != 0 && count >= maxStreams:
 		return fmt.Errorf("member %s has reached the limit of %d open connections of kind %q",
 			group.process.Member, maxStreams, group.kind)
 	}
-	p.open[c] = group
+	p.inbound[c] = group
 	return nil
 }
 
@@ -429,10 +429,10 @@ func (p *Port) HasRaftStreamsOf(peer Process) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	for _, group := range p.open {
-		isSameMember := peer.Member == "" || peer.Member == group.process.Member
-		isSameIncarnation := peer.Incarnation == "" || peer.Incarnation == group.process.Incarnation
-		if group.kind == StreamRaft && isSameMember && isSameIncarnation {
+	for _, group := range p.inbound {
+		sameMember := peer.Member == "" || peer.Member == group.process.Member
+		sameIncarnation := peer.Incarnation == "" || peer.Incarnation == group.process.Incarnation
+		if group.kind == StreamRaft && sameMember && sameIncarnation {
 			return true
 		}
 	}

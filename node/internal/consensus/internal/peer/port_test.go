@@ -22,9 +22,9 @@ import (
 )
 
 // openPort starts a Port backed by a fakeNode, applying opts to the default test configuration.
-func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Port {
+func openPort(t testing.TB, id, incarnation string, opts ...func(*Config)) *Port {
 	t.Helper()
-	known, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), incarnation)
+	incarnations, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), incarnation)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Por
 		Listen:       "127.0.0.1:0",
 		Incarnation:  incarnation,
 		Node:         node,
-		Incarnations: known,
+		Incarnations: incarnations,
 		Timeout:      2 * time.Second,
 		Log:          zap.NewNop(),
 		RaftStarted:  node.raftStarted,
@@ -44,7 +44,7 @@ func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Por
 		OnOlderCopy:  func(error) {},
 		OnFailure:    func(error) {},
 	}
-	for _, f := range other {
+	for _, f := range opts {
 		f(&cfg)
 	}
 
@@ -70,7 +70,7 @@ type fakeNode struct {
 	id          string
 	incarnation string
 	lineage     []datadir.Predecessor // nil until the node joins a cluster
-	at          map[string][]string   // keyed by member ID
+	addrs       map[string][]string   // keyed by member ID
 	removed     sync.Map              // set of removed member IDs
 
 	handlers    atomic.Pointer[Handlers]
@@ -92,11 +92,11 @@ func (f *fakeNode) Identity() datadir.Identity {
 	if len(f.lineage) == 0 {
 		return datadir.Identity{}
 	}
-	own := f.lineage[0]
-	return datadir.Identity{Cluster: own.Cluster, Key: own.Key, Generation: own.Generation, Predecessors: f.lineage[1:]}
+	identity := f.lineage[0]
+	return datadir.Identity{Cluster: identity.Cluster, Key: identity.Key, Generation: identity.Generation, Predecessors: f.lineage[1:]}
 }
 
-func (f *fakeNode) AddressesOf(member string) []string { return f.at[member] }
+func (f *fakeNode) AddressesOf(member string) []string { return f.addrs[member] }
 
 func (f *fakeNode) IsMember(caller membership.Self, _ string) bool { return !f.Excludes(caller.ID) }
 
@@ -108,9 +108,9 @@ func (f *fakeNode) Excludes(member string) bool {
 
 func (f *fakeNode) NameOf(member string) string { return member }
 
-func (f *fakeNode) Receive(q DiscoveryRequest) DiscoveryResponse {
+func (f *fakeNode) Receive(req DiscoveryRequest) DiscoveryResponse {
 	resp := DiscoveryResponse{Member: f.id, Name: f.id, Incarnation: f.incarnation}
-	return resp.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
+	return resp.SignedBy(f.Identity().Key, f.Identity().Cluster, req.Nonce)
 }
 
 func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
@@ -123,7 +123,7 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 
 // A liveness connection should report the acceptor's incarnation, carry no data, and close when the
 // port does.
-func TestLivenessStream(t *testing.T) {
+func TestLivenessStreamClosesWithPort(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "incarnation of a"), openPort(t, "b", "incarnation of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -144,18 +144,18 @@ func TestLivenessStream(t *testing.T) {
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
-	checkEnded(t, c)
+	wantClosed(t, c)
 }
 
 // A raft connection should be attributed to the member and incarnation that opened it, from the
 // handshake until raft closes it.
-func TestStreamsAreCounted(t *testing.T) {
+func TestRaftStreamsAreTrackedUntilClosed(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 	startRaft(a, &Handlers{OnRaftStreamEnd: func() {}})
 	a.OpenRaft()
 	b.OpenRaft()
-	b.Node.(*fakeNode).at = map[string][]string{"a": {a.Addr().String()}}
+	b.Node.(*fakeNode).addrs = map[string][]string{"a": {a.Addr().String()}}
 
 	dialled, err := b.Dial("a", time.Minute)
 	if err != nil {
@@ -190,7 +190,7 @@ func TestStreamsAreCounted(t *testing.T) {
 
 // A member that presents another member's certificate must be rejected in both directions, even if
 // it knows the cluster key. The logged warning should name both members.
-func TestCertificateOfAnotherMember(t *testing.T) {
+func TestMemberWithWrongCertificateIsRejected(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	var hosts []certs.Host
@@ -236,7 +236,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 }
 
 // Cancelling the context should abort a connection attempt to an unresponsive peer.
-func TestConnectEndsWithItsContext(t *testing.T) {
+func TestCancellingContextAbortsConnect(t *testing.T) {
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -261,24 +261,24 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 
 // Only a few pending handshakes per address should be given the longer timeout, and one address
 // must not use up another's allowance.
-func TestSlowHandshakesAreLimitedForEachAddress(t *testing.T) {
+func TestSlowHandshakesAreLimitedPerAddress(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
 	stranger := netip.MustParseAddr("192.0.2.1")
-	var end func()
+	var done func()
 	for range maxSlowHandshakes {
-		_, end = p.beginHandshake(stranger)
+		_, done = p.beginHandshake(stranger)
 	}
 
-	if step, _ := p.beginHandshake(stranger); step != p.Timeout {
-		t.Errorf("handshake timeout once over the limit = %v, want %v", step, p.Timeout)
+	if stepTimeout, _ := p.beginHandshake(stranger); stepTimeout != p.Timeout {
+		t.Errorf("handshake timeout once over the limit = %v, want %v", stepTimeout, p.Timeout)
 	}
-	if step, _ := p.beginHandshake(netip.MustParseAddr("192.0.2.2")); step != p.StallTimeout() {
-		t.Errorf("handshake timeout for another address = %v, want %v", step, p.StallTimeout())
+	if stepTimeout, _ := p.beginHandshake(netip.MustParseAddr("192.0.2.2")); stepTimeout != p.StallTimeout() {
+		t.Errorf("handshake timeout for another address = %v, want %v", stepTimeout, p.StallTimeout())
 	}
 
-	end()
-	if step, _ := p.beginHandshake(stranger); step != p.StallTimeout() {
-		t.Errorf("handshake timeout after a slot was freed = %v, want %v", step, p.StallTimeout())
+	done()
+	if stepTimeout, _ := p.beginHandshake(stranger); stepTimeout != p.StallTimeout() {
+		t.Errorf("handshake timeout after a slot was freed = %v, want %v", stepTimeout, p.StallTimeout())
 	}
 }

@@ -41,15 +41,15 @@ func (r ReadIndexResponse) encode() []byte {
 }
 
 func decodeResponse(b []byte) ReadIndexResponse {
-	number := binary.BigEndian.Uint64
-	return ReadIndexResponse{OK: b[0] != 0, Number: number(b[1:]), Term: number(b[9:]), Index: number(b[17:])}
+	readUint64 := binary.BigEndian.Uint64
+	return ReadIndexResponse{OK: b[0] != 0, Number: readUint64(b[1:]), Term: readUint64(b[9:]), Index: readUint64(b[17:])}
 }
 
 // withRawSyscalls wraps a plain TCP connection to make its system calls cheaper. Regular system
 // calls wake the runtime's monitor thread, which was costing busy nodes a tenth of their CPU time.
 // The connection must only be used by one goroutine from then on.
-func withCheapCalls(c net.Conn) net.Conn {
-	if _, isPlain := c.(*net.TCPConn); isPlain {
+func withRawSyscalls(c net.Conn) net.Conn {
+	if _, ok := c.(*net.TCPConn); ok {
 		return sock.New(c)
 	}
 	return c
@@ -58,10 +58,10 @@ func withCheapCalls(c net.Conn) net.Conn {
 // serveReadIndex answers a member's ReadIndex requests until the connection closes or has been idle
 // for readIndexIdleTimeout.
 func (p *Port) serveReadIndex(c *inbound, member string, respond func(member string) ReadIndexResponse) {
-	c.Conn = withCheapCalls(c.Conn)
+	c.Conn = withRawSyscalls(c.Conn)
 	var in [requestBytes]byte
 	for {
-		if err := c.SetReadDeadline(time.Now().Add(readIndexIdle)); err != nil {
+		if err := c.SetReadDeadline(time.Now().Add(readIndexIdleTimeout)); err != nil {
 			return
 		}
 		if _, err := io.ReadFull(c, in[:]); err != nil {
@@ -80,11 +80,11 @@ func (p *Port) serveReadIndex(c *inbound, member string, respond func(member str
 // at most one request in flight. Requests made in the meantime are coalesced: only the newest is
 // sent, since its response is valid for all of them.
 type ReadIndexClient struct {
-	port       *Port
-	tasks      *syncs.WaitGroup
-	timeout    time.Duration
-	kind       byte // StreamTerm or StreamIndex
-	onResponse func(peer string, resp ReadIndexResponse)
+	port        *Port
+	tasks       *syncs.WaitGroup
+	dialTimeout time.Duration
+	kind        byte // StreamTerm or StreamIndex
+	onResponse  func(peer string, resp ReadIndexResponse)
 
 	mu     sync.Mutex
 	links  map[string]*readIndexLink // keyed by member ID
@@ -96,7 +96,7 @@ type readIndexLink struct {
 	next     chan uint64           // newest request number waiting to be sent
 	inFlight atomic.Uint64         // request number awaiting a response, or zero
 	dialErr  atomic.Pointer[error] // result of the last dial; nil before the first
-	end      context.CancelFunc    // stops the goroutine and closes the connection
+	cancel   context.CancelFunc    // stops the goroutine and closes the connection
 	conn     *Outbound             // nil while disconnected
 	// stopAfterFunc unregisters the context.AfterFunc callback that closes conn.
 	stopAfterFunc func() bool
@@ -105,35 +105,35 @@ type readIndexLink struct {
 // NewReadIndexClient returns a client for the given stream kind, which must be StreamTerm or
 // StreamIndex. It waits up to dialTimeout for a connection and calls onResponse for each response.
 func NewReadIndexClient(
-	port *Port, tasks *syncs.WaitGroup, timeout time.Duration, kind byte,
+	port *Port, tasks *syncs.WaitGroup, dialTimeout time.Duration, kind byte,
 	onResponse func(peer string, resp ReadIndexResponse),
 ) *ReadIndexClient {
 	return &ReadIndexClient{
-		port:       port,
-		tasks:      tasks,
-		timeout:    timeout,
-		kind:       kind,
-		onResponse: onResponse,
-		links:      make(map[string]*readIndexLink),
+		port:        port,
+		tasks:       tasks,
+		dialTimeout: dialTimeout,
+		kind:        kind,
+		onResponse:  onResponse,
+		links:       make(map[string]*readIndexLink),
 	}
 }
 
 // Send sends a request to peer without waiting for the response. Request numbers must be non-zero
 // and must never decrease for a given peer. If a request is lost, the caller can resend it with the
 // same number.
-func (p *ReadIndexClient) Send(peer string, number uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.closed {
+func (c *ReadIndexClient) Send(peer string, number uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
 		return
 	}
 
-	link := p.links[peer]
+	link := c.links[peer]
 	if link == nil {
-		ctx, end := context.WithCancel(context.Background())
-		link = &readIndexLink{next: make(chan uint64, 1), end: end}
-		p.links[peer] = link
-		p.tasks.Go(func() { p.run(ctx, peer, link) })
+		ctx, cancel := context.WithCancel(context.Background())
+		link = &readIndexLink{next: make(chan uint64, 1), cancel: cancel}
+		c.links[peer] = link
+		c.tasks.Go(func() { c.run(ctx, peer, link) })
 	}
 
 	if link.inFlight.Load() == number {
@@ -147,20 +147,20 @@ func (p *ReadIndexClient) Send(peer string, number uint64) {
 }
 
 // run sends requests to peer until ctx is done.
-func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexLink) {
+func (c *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexLink) {
 	for {
 		select {
 		case number := <-link.next:
 			link.inFlight.Store(number)
-			isReused := link.conn != nil
-			resp, err := p.exchange(ctx, peer, link, number)
-			if err != nil && isReused { // the peer may have restarted or closed the idle connection
-				resp, err = p.exchange(ctx, peer, link, number)
+			reused := link.conn != nil
+			resp, err := c.exchange(ctx, peer, link, number)
+			if err != nil && reused { // the peer may have restarted or closed the idle connection
+				resp, err = c.exchange(ctx, peer, link, number)
 			}
 			link.inFlight.Store(0)
 
 			if err == nil {
-				p.onResponse(peer, resp)
+				c.onResponse(peer, resp)
 			}
 		case <-ctx.Done():
 			return
@@ -169,18 +169,18 @@ func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexL
 }
 
 // exchange sends a request and waits for the response, connecting first if necessary.
-func (p *ReadIndexClient) exchange(
+func (c *ReadIndexClient) exchange(
 	ctx context.Context, peer string, link *readIndexLink, number uint64,
 ) (resp ReadIndexResponse, err error) {
 	if link.conn == nil {
-		dialing, cancel := context.WithTimeout(ctx, p.timeout)
-		conn, err := p.port.Connect(dialing, p.kind, peer)
+		dialCtx, cancel := context.WithTimeout(ctx, c.dialTimeout)
+		conn, err := c.port.Connect(dialCtx, c.kind, peer)
 		cancel()
 		link.dialErr.Store(&err)
 		if err != nil {
 			return resp, err
 		}
-		conn.Conn = withCheapCalls(conn.Conn)
+		conn.Conn = withRawSyscalls(conn.Conn)
 		link.conn = conn
 		link.stopAfterFunc = context.AfterFunc(ctx, func() { conn.Close() })
 	}
@@ -209,10 +209,10 @@ func (l *readIndexLink) roundTrip(number uint64) (ReadIndexResponse, error) {
 
 // DialError returns the error from the last attempt to connect to peer. It returns nil if that
 // attempt succeeded or none has finished yet.
-func (p *ReadIndexClient) DialError(peer string) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if link := p.links[peer]; link != nil {
+func (c *ReadIndexClient) DialError(peer string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if link := c.links[peer]; link != nil {
 		if err := link.dialErr.Load(); err != nil {
 			return *err
 		}
@@ -221,21 +221,21 @@ func (p *ReadIndexClient) DialError(peer string) error {
 }
 
 // CloseAllExcept closes the connections to all but the given peers.
-func (p *ReadIndexClient) Keep(peers ...string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for peer, link := range p.links {
+func (c *ReadIndexClient) Keep(peers ...string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for peer, link := range c.links {
 		if !slices.Contains(peers, peer) {
-			link.end()
-			delete(p.links, peer)
+			link.cancel()
+			delete(c.links, peer)
 		}
 	}
 }
 
 // Close closes all connections. Later requests are ignored.
-func (p *ReadIndexClient) Close() {
-	p.mu.Lock()
-	p.closed = true
-	p.mu.Unlock()
-	p.Keep()
+func (c *ReadIndexClient) Close() {
+	c.mu.Lock()
+	c.closed = true
+	c.mu.Unlock()
+	c.Keep()
 }

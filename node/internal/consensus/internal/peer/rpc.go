@@ -19,10 +19,10 @@ type RPC[Req, Resp any] struct {
 }
 
 // An envelope is the single-field JSON object that wraps a request or response.
-type frame map[string]json.RawMessage
+type envelope map[string]json.RawMessage
 
 // errorField is the response field that carries an error message.
-const fieldError = "error"
+const errorField = "error"
 
 // errUnknownMessage is returned for a message that this node does not recognise because it is
 // running an older version.
@@ -61,7 +61,7 @@ func (r RPC[Req, Resp]) CallAfter(
 	}
 
 	beforeSend()
-	var response frame
+	var response envelope
 	done := make(chan error, 1)
 	// This goroutine cannot leak, because the port closes stalled connections.
 	go func() {
@@ -79,9 +79,9 @@ func (r RPC[Req, Resp]) CallAfter(
 		return result, err
 	}
 
-	if failed := response[fieldError]; failed != nil {
+	if remoteErr := response[errorField]; remoteErr != nil {
 		var text string
-		if err := json.Unmarshal(failed, &text); err != nil {
+		if err := json.Unmarshal(remoteErr, &text); err != nil {
 			return result, err
 		}
 		return result, errors.New(text)
@@ -92,7 +92,7 @@ func (r RPC[Req, Resp]) CallAfter(
 
 // call sends a request and returns the response. It returns c to the pool on success and closes it
 // on failure.
-func (c *Outbound) call(request any) (response frame, err error) {
+func (c *Outbound) call(request any) (response envelope, err error) {
 	stop := context.AfterFunc(c.port.ctx, func() { c.Close() })
 	defer stop()
 
@@ -118,10 +118,10 @@ func (r RPC[Req, Resp]) CallAll(
 }
 
 // callAll runs call for each target concurrently and passes the results to handle, one at a time.
-func callAll[Resp any](to []string, call func(string) (Resp, error), handle func(string, Resp, error)) {
+func callAll[Resp any](targets []string, call func(string) (Resp, error), handle func(string, Resp, error)) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for _, target := range to {
+	for _, target := range targets {
 		wg.Go(func() {
 			resp, err := call(target)
 			mu.Lock()
@@ -140,7 +140,7 @@ func (p *Port) serveRPCs(c *inbound, from caller) (next byte, err error) {
 		if _, err := io.ReadFull(c, first); err != nil || first[0] != 0 {
 			return first[0], err
 		}
-		var request frame
+		var request envelope
 		if err := ReadFrame(io.MultiReader(bytes.NewReader(first), c), &request); err != nil {
 			return 0, err
 		}
@@ -153,17 +153,17 @@ func (p *Port) serveRPCs(c *inbound, from caller) (next byte, err error) {
 		}
 
 		if from.sender != Member { // force a new handshake, since the caller may become a member
-			return 0, errNoRight
+			return 0, errNotPermitted
 		}
 		if p.Node.Excludes(c.member) { // removed during the request
-			return 0, errNoRight
+			return 0, errNotPermitted
 		}
 	}
 }
 
 // respond dispatches a request to its handler and returns the response. The request must have
 // exactly one field.
-func (h *Handlers) respond(from caller, request frame) (response any) {
+func (h *Handlers) respond(from caller, request envelope) (response any) {
 	err := errUnknownMessage
 	for kind, data := range request {
 		if handle := h.RPCs[kind]; handle != nil && len(request) == 1 {
@@ -174,7 +174,7 @@ func (h *Handlers) respond(from caller, request frame) (response any) {
 	}
 
 	if err != nil {
-		return map[string]string{fieldError: err.Error()}
+		return map[string]string{errorField: err.Error()}
 	}
 	return response
 }

@@ -22,29 +22,29 @@ import (
 const (
 	// stallTimeoutFactor is the ratio of StallTimeout to Config.Timeout. It allows for a vote that
 	// needs three 2s fsyncs and a round trip.
-	stallTimeouts = 5
+	stallTimeoutFactor = 5
 	// ticksPerTimeout is the number of stall checks per Config.Timeout.
 	ticksPerTimeout = 8
 	// chunkBytes is the chunk size for writing large messages. Each chunk that the kernel accepts
 	// counts as progress. Small messages do not, since the kernel accepts them even when the
 	// network is down.
-	pieceBytes = 32 << 10
+	chunkBytes = 32 << 10
 	// maxBufferedChunks is the most chunks that we assume can still be in transit when a write
 	// returns. We wait an extra second for the response for each one.
-	maxBufferedPieces = 32
+	maxBufferedChunks = 32
 )
 
 // StallTimeout returns how long a live member is given to complete one step, such as part of a
 // handshake, a response or one chunk of a large message.
-func (p *Port) StallTimeout() time.Duration { return stallTimeouts * p.Timeout }
+func (p *Port) StallTimeout() time.Duration { return stallTimeoutFactor * p.Timeout }
 
 // progress holds a connection's stall detection state.
 type progress struct {
-	waits     atomic.Int32 // number of active waits; see Outbound.BeginWait
-	hasMoved  atomic.Bool  // made progress since the last tick
-	hasRead   atomic.Bool  // received data since the last tick
-	buffered  atomic.Int32 // chunks written since the last read
-	isStalled atomic.Bool  // set by tick if the connection must be closed
+	waits    atomic.Int32 // number of active waits; see Outbound.BeginWait
+	advanced atomic.Bool  // made progress since the last tick
+	received atomic.Bool  // received data since the last tick
+	buffered atomic.Int32 // chunks written since the last read
+	stalled  atomic.Bool  // set by tick if the connection must be closed
 
 	idleTicks, ageTicks int // guarded by Port.mu
 }
@@ -58,31 +58,31 @@ func (c *Outbound) EndWait() { c.progress.waits.Add(-1) }
 
 // Read implements net.Conn.
 func (c *Outbound) Read(b []byte) (int, error) {
-	wasStalled := c.progress.isStalled.Load()
+	alreadyStalled := c.progress.stalled.Load()
 	n, err := c.Conn.Read(b)
 	if n > 0 {
-		c.progress.hasMoved.Store(true)
+		c.progress.advanced.Store(true)
 		c.progress.buffered.Store(0)
-		c.progress.hasRead.Store(true)
+		c.progress.received.Store(true)
 	}
-	return n, c.explain(err, wasStalled)
+	return n, c.translateError(err, alreadyStalled)
 }
 
 // Write implements net.Conn.
 func (c *Outbound) Write(b []byte) (sent int, err error) {
-	wasStalled := c.progress.isStalled.Load()
-	if len(b) <= pieceBytes {
+	alreadyStalled := c.progress.stalled.Load()
+	if len(b) <= chunkBytes {
 		n, err := c.Conn.Write(b)
-		return n, c.explain(err, wasStalled)
+		return n, c.translateError(err, alreadyStalled)
 	}
 
-	for piece := range slices.Chunk(b, pieceBytes) {
-		n, err := c.Conn.Write(piece)
+	for chunk := range slices.Chunk(b, chunkBytes) {
+		n, err := c.Conn.Write(chunk)
 		sent += n
 		if err != nil {
-			return sent, c.explain(err, wasStalled)
+			return sent, c.translateError(err, alreadyStalled)
 		}
-		c.progress.hasMoved.Store(true)
+		c.progress.advanced.Store(true)
 		c.progress.buffered.Add(1)
 	}
 	return sent, nil
@@ -96,8 +96,8 @@ var errStalled = errors.New("connection stalled: the member is not responding")
 // A response can arrive after the stall is detected but before the connection is closed, in which
 // case raft returns the connection to its pool. The next user never waited for the member, so it
 // receives net.ErrClosed instead and can retry on another connection.
-func (c *Outbound) explain(err error, wasStalled bool) error {
-	if err != nil && !wasStalled && c.progress.isStalled.Load() {
+func (c *Outbound) translateError(err error, alreadyStalled bool) error {
+	if err != nil && !alreadyStalled && c.progress.stalled.Load() {
 		return errStalled
 	}
 	return err
@@ -115,11 +115,11 @@ func (p *Port) closeStalled() {
 			return
 		}
 
-		doubted, stalled := p.tick()
+		suspect, stalled := p.tick()
 		// Probe the spares first, so that callers whose connections we close below don't pick up a
 		// broken one.
-		for member := range doubted {
-			p.testSpares(member)
+		for member := range suspect {
+			p.probeSpares(member)
 		}
 		for _, c := range stalled {
 			c.raw.Close() // the owner will see an error and call Close
@@ -129,37 +129,37 @@ func (p *Port) closeStalled() {
 
 // tick advances stall detection by one tick. It returns the members whose spare connections may be
 // broken, and the connections that have stalled.
-func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
+func (p *Port) tick() (suspect map[string]bool, stalled []*Outbound) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.countSilence()
 
-	doubted = make(map[string]bool)
+	suspect = make(map[string]bool)
 	silent := make(map[string]bool) // members that have been unresponsive for Config.Timeout
-	for c := range p.dialled {
+	for c := range p.outbound {
 		state := &c.progress
 		state.idleTicks++
-		if state.hasMoved.Swap(false) || state.waits.Load() == 0 {
+		if state.advanced.Swap(false) || state.waits.Load() == 0 {
 			state.idleTicks = 0
 		}
 		if state.idleTicks == ticksPerTimeout {
-			doubted[c.member] = true
+			suspect[c.member] = true
 		}
 		if c.kind != streamRPC && min(state.idleTicks, c.remote.silentTicks) >= ticksPerTimeout {
 			silent[c.member] = true
 		}
 	}
 
-	for c := range p.dialled {
+	for c := range p.outbound {
 		// RPC callers have their own timeouts and can retry, so leave their connections open. This
 		// saves a handshake if the network recovers quickly.
-		waitsForSilent := silent[c.member] && c.kind != streamRPC && c.progress.idleTicks > 0
-		if waitsForSilent || p.isOverdue(c) {
-			c.progress.isStalled.Store(true)
+		unresponsive := silent[c.member] && c.kind != streamRPC && c.progress.idleTicks > 0
+		if unresponsive || p.isOverdue(c) {
+			c.progress.stalled.Store(true)
 			stalled = append(stalled, c)
 		}
 	}
-	return doubted, stalled
+	return suspect, stalled
 }
 
 // countSilence increments silentTicks for each member that has not responded. A response only
@@ -167,7 +167,7 @@ func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 // dropped existing connections still allows new ones. The caller must hold p.mu.
 func (p *Port) countSilence() {
 	longestWait := make(map[*remote]int)
-	for c := range p.dialled {
+	for c := range p.outbound {
 		if c.kind != streamRPC {
 			longestWait[c.remote] = max(longestWait[c.remote], c.progress.idleTicks)
 		}
@@ -177,9 +177,9 @@ func (p *Port) countSilence() {
 		r.silentTicks++
 	}
 
-	for c := range p.dialled {
+	for c := range p.outbound {
 		c.progress.ageTicks++
-		if c.progress.hasRead.Swap(false) && c.progress.ageTicks > longestWait[c.remote] {
+		if c.progress.received.Swap(false) && c.progress.ageTicks > longestWait[c.remote] {
 			c.remote.silentTicks = 0
 		}
 	}
@@ -189,7 +189,7 @@ func (p *Port) countSilence() {
 // chunks. The caller must hold p.mu.
 func (p *Port) isOverdue(c *Outbound) bool {
 	idle := time.Duration(c.progress.idleTicks) * p.Timeout / ticksPerTimeout
-	draining := time.Duration(min(c.progress.buffered.Load(), maxBufferedPieces)) * time.Second
+	draining := time.Duration(min(c.progress.buffered.Load(), maxBufferedChunks)) * time.Second
 	return idle >= p.StallTimeout()+draining
 }
 

@@ -11,16 +11,16 @@ import (
 // acceptTLS performs the TLS handshake on an inbound connection. It returns the node names from the
 // caller's certificate, or nil for a plaintext connection. Only node certificates are accepted on
 // this port.
-func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
+func (p *Port) acceptTLS(c *inbound) (caller certs.Names, err error) {
 	if c.Conn, err = certs.Accept(c.raw, p.Certs.Server(), p.TLS); err != nil {
 		return nil, err
 	}
-	t, ok := c.Conn.(*tls.Conn)
+	tlsConn, ok := c.Conn.(*tls.Conn)
 	if !ok {
 		return nil, nil
 	}
 
-	state := t.ConnectionState()
+	state := tlsConn.ConnectionState()
 	kind, caller := certs.Identify(&state)
 	if kind != certs.Node {
 		return nil, errors.New("the caller did not present a node certificate")
@@ -34,10 +34,10 @@ var errTLSOff = errors.New("the caller uses TLS, but TLS is off on this node")
 // logTLSMismatch logs a warning if err means that we rejected the peer's TLS configuration, since
 // the peer sees little more than a closed connection. Other errors are ignored, as restarts and
 // port scans are routine.
-func (p *Port) warnOfTLSMismatch(remote string, err error) {
-	isWrongMode := errors.Is(err, certs.ErrPlain) || errors.Is(err, errTLSOff)
+func (p *Port) logTLSMismatch(remote string, err error) {
+	wrongMode := errors.Is(err, certs.ErrPlain) || errors.Is(err, errTLSOff)
 	switch {
-	case isWrongMode:
+	case wrongMode:
 		p.tlsLog.Warn("TLS mismatch on the Raft port; give all nodes the same tls and certs settings",
 			zap.String("remote", remote), zap.Error(err))
 	case errors.As(err, new(*tls.CertificateVerificationError)):

@@ -32,7 +32,7 @@ const (
 
 // permissions maps each message on the Raft port to the senders that are allowed to send it.
 // Unlisted messages are rejected. Streams are keyed by their kind and RPCs by RPC.Name.
-var rights = map[string]Sender{
+var permissions = map[string]Sender{
 	string(StreamDiscovery): Stranger | Applicant | Removed | Member,
 	Join:                    Applicant | Member,
 	Grow:                    Applicant | Member,
@@ -50,16 +50,16 @@ var rights = map[string]Sender{
 }
 
 // errNotPermitted is returned when a sender is not allowed to send a message.
-var errNoRight = errors.New("the sender is not a member of the cluster")
+var errNotPermitted = errors.New("the sender is not a member of the cluster")
 
 // Check returns an error if s is not allowed to send message.
 func (s Sender) Check(message string) error {
-	allowed, isKnown := rights[message]
+	allowed, ok := permissions[message]
 	switch {
-	case !isKnown:
+	case !ok:
 		return errUnknownMessage
 	case allowed&s == 0:
-		return fmt.Errorf("message %q rejected: %w", message, errNoRight)
+		return fmt.Errorf("message %q rejected: %w", message, errNotPermitted)
 	}
 	return nil
 }
@@ -78,7 +78,7 @@ func (c *inbound) Read(b []byte) (int, error) {
 func (p *Port) Disconnect() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for c := range p.open {
+	for c := range p.inbound {
 		c.raw.Close()
 	}
 }
@@ -89,7 +89,7 @@ func (p *Port) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	for c, group := range p.open {
+	for c, group := range p.inbound {
 		if c.responding.Load() {
 			continue // serveRPCs checks the sender after responding
 		}
@@ -98,7 +98,7 @@ func (p *Port) Recheck() {
 		}
 	}
 
-	for c := range p.dialled {
+	for c := range p.outbound {
 		if p.Node.Excludes(c.member) {
 			c.raw.Close()
 		}

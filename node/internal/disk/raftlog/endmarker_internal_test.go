@@ -12,19 +12,19 @@ import (
 )
 
 // hookedBackend is a backend that calls beforeDelete at the start of DeleteRange.
-type watchedBackend struct {
+type hookedBackend struct {
 	backend
 	beforeDelete func(lo, hi uint64)
 }
 
-func (w watchedBackend) DeleteRange(lo, hi uint64) error {
-	w.beforeDelete(lo, hi)
-	return w.backend.DeleteRange(lo, hi)
+func (b hookedBackend) DeleteRange(lo, hi uint64) error {
+	b.beforeDelete(lo, hi)
+	return b.backend.DeleteRange(lo, hi)
 }
 
 // The end marker should point to the last entry after every append. It must never point past the
 // end of the log, even if the node is killed while deleting entries.
-func TestEndFileNamesTheLastEntry(t *testing.T) {
+func TestEndMarkerTracksLastEntry(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {
 		t.Run(kind, func(t *testing.T) {
@@ -34,18 +34,18 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer dir.Close()
-			d, err := Open(dir, hclog.NewNullLogger())
+			log, err := Open(dir, hclog.NewNullLogger())
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer d.Close()
+			defer log.Close()
 
 			readEnd := func() entryID {
 				b, err := os.ReadFile(dir.File(endFileName))
 				if err != nil {
 					t.Fatal(err)
 				}
-				e, err := parseLine(b)
+				e, err := decodeEndMarker(b)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -53,9 +53,9 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 			}
 
 			removals := 0
-			d.backend = watchedBackend{d.backend, func(lo, hi uint64) {
+			log.backend = hookedBackend{log.backend, func(lo, hi uint64) {
 				removals++
-				last, err := d.LastIndex()
+				last, err := log.LastIndex()
 				if err != nil {
 					t.Fatalf("LastIndex: %v", err)
 				}
@@ -68,14 +68,14 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 				do   func() error
 				want entryID
 			}{
-				{func() error { return d.StoreLogs(entries(1, 700)) }, entryID{700, 1}},
-				{func() error { return d.DeleteRange(1, 100) }, entryID{700, 1}},
+				{func() error { return log.StoreLogs(entries(1, 700)) }, entryID{700, 1}},
+				{func() error { return log.DeleteRange(1, 100) }, entryID{700, 1}},
 				// Package storage truncates the log in chunks, newest first.
-				{func() error { return d.DeleteRange(445, 700) }, entryID{444, 0}},
-				{func() error { return d.DeleteRange(301, 444) }, entryID{300, 0}},
-				{func() error { return d.StoreLogs(entries(301, 302)) }, entryID{302, 1}},
-				{func() error { return d.DeleteRange(101, 302) }, entryID{100, 0}},
-				{func() error { return d.StoreLogs(entries(900, 901)) }, entryID{901, 1}},
+				{func() error { return log.DeleteRange(445, 700) }, entryID{444, 0}},
+				{func() error { return log.DeleteRange(301, 444) }, entryID{300, 0}},
+				{func() error { return log.StoreLogs(entries(301, 302)) }, entryID{302, 1}},
+				{func() error { return log.DeleteRange(101, 302) }, entryID{100, 0}},
+				{func() error { return log.StoreLogs(entries(900, 901)) }, entryID{901, 1}},
 			} {
 				if err := step.do(); err != nil {
 					t.Errorf("step %d: %v", i, err)
@@ -94,7 +94,7 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 
 // The end marker's format must not change, or files written by earlier versions would become
 // unreadable.
-func TestEndFileFormat(t *testing.T) {
+func TestEndMarkerFormatIsStable(t *testing.T) {
 	t.Parallel()
 	for e, want := range map[entryID]string{
 		{}:                               "00000000000000000000 00000000000000000000 ",
@@ -106,7 +106,7 @@ func TestEndFileFormat(t *testing.T) {
 			t.Errorf("encode(%+v) = %q, want %q", e, got, want)
 		}
 
-		if got, err := parseLine(e.encode()); err != nil {
+		if got, err := decodeEndMarker(e.encode()); err != nil {
 			t.Errorf("decoding %+v: %v", e, err)
 		} else if got != e {
 			t.Errorf("decoded marker = %+v, want %+v", got, e)
@@ -114,7 +114,7 @@ func TestEndFileFormat(t *testing.T) {
 	}
 }
 
-func parseLine(b []byte) (e entryID, err error) {
+func decodeEndMarker(b []byte) (e entryID, err error) {
 	err = e.decode(b)
 	return e, err
 }

@@ -21,7 +21,7 @@ func TestEveryMessageIsDocumented(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for message := range rights {
+	for message := range permissions {
 		if !strings.Contains(string(text), "\n| `"+message+"` |") {
 			t.Errorf("the table in DESIGN.md has no row for %q", message)
 		}
@@ -29,13 +29,13 @@ func TestEveryMessageIsDocumented(t *testing.T) {
 }
 
 // openPortPair returns two ports that are ready for raft and know each other's addresses.
-func pair(t *testing.T) (a, b *Port) {
+func openPortPair(t *testing.T) (a, b *Port) {
 	t.Helper()
 	a = openPort(t, "a", "1")
 	b = openPort(t, "b", "2")
-	at := map[string][]string{"a": {a.Addr().String()}, "b": {b.Addr().String()}}
+	addrs := map[string][]string{"a": {a.Addr().String()}, "b": {b.Addr().String()}}
 	for _, p := range []*Port{a, b} {
-		p.Node.(*fakeNode).at = at
+		p.Node.(*fakeNode).addrs = addrs
 		startRaft(p, testHandlers())
 		p.OpenRaft()
 	}
@@ -45,7 +45,7 @@ func pair(t *testing.T) (a, b *Port) {
 func (f *fakeNode) remove(member string) { f.removed.Store(member, true) }
 
 // wantClosed checks that c is closed without the peer sending anything.
-func checkEnded(t *testing.T, c net.Conn) {
+func wantClosed(t *testing.T, c net.Conn) {
 	t.Helper()
 	defer c.Close()
 	_ = c.SetReadDeadline(time.Now().Add(harness.Patience)) // fails if c is already closed
@@ -59,7 +59,7 @@ func checkEnded(t *testing.T, c net.Conn) {
 	}
 }
 
-func TestRemovalEndsConnections(t *testing.T) {
+func TestRemovingMemberClosesItsConnections(t *testing.T) {
 	t.Parallel()
 	for name, remove := range map[string]func(a, b *Port, c net.Conn){
 		"closed by the acceptor": func(a, _ *Port, _ net.Conn) {
@@ -77,7 +77,7 @@ func TestRemovalEndsConnections(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a, b := pair(t)
+			a, b := openPortPair(t)
 			c, err := b.Connect(t.Context(), StreamTerm, "a")
 			if err != nil {
 				t.Fatalf("Connect: %v", err)
@@ -90,16 +90,16 @@ func TestRemovalEndsConnections(t *testing.T) {
 			}
 
 			remove(a, b, c)
-			checkEnded(t, c)
+			wantClosed(t, c)
 		})
 	}
 }
 
 // A removed node is allowed to open an RPC connection, but must not be able to switch it to another
 // stream kind.
-func TestSpareConnectionGivesNoRights(t *testing.T) {
+func TestRemovedNodeCannotSwitchStreamKind(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := openPortPair(t)
 	a.Node.(*fakeNode).remove("b")
 	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
 		t.Fatal("Refill failed to open a spare connection")
@@ -110,21 +110,21 @@ func TestSpareConnectionGivesNoRights(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _ = c.Write(make([]byte, requestBytes)) // fails if the connection is already closed
-	checkEnded(t, c)
+	wantClosed(t, c)
 }
 
 // RPCs and raft should use spare connections instead of dialling, and each RPC should return its
 // connection to the pool.
-func TestSpareConnectionsAreUsed(t *testing.T) {
+func TestSpareConnectionsAreReused(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := openPortPair(t)
 	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
 		t.Fatal("Refill failed to open a spare connection")
 	}
 
 	// Close the listener so that any new dial fails.
 	a.ln.Close()
-	for range 2 * wantedSpares {
+	for range 2 * targetSpares {
 		name, err := nameRPC.Call(t.Context(), b, "a", struct{}{})
 		if err != nil {
 			t.Fatalf("RPC over a spare connection: %v", err)

@@ -36,7 +36,7 @@ type DiskWatch struct {
 	timeout     time.Duration
 	onRecovered func(took time.Duration, write string)
 
-	writing syncs.Mutex               // serialises writes, so a hung write is always the current one
+	writeMu syncs.Mutex               // serialises writes, so a hung write is always the current one
 	current atomic.Pointer[diskWrite] // write in progress, or nil
 	limit   atomic.Int64              // nanoseconds before a write is considered stuck
 	stalls  atomic.Uint64
@@ -50,22 +50,22 @@ type DiskWatch struct {
 }
 
 type diskWrite struct {
-	what  string
-	began time.Time
+	op    string
+	start time.Time
 }
 
 // maxLimitFactor caps the adaptive time limit at this multiple of the disk timeout.
-const maxLimit = 10
+const maxLimitFactor = 10
 
 // NewDiskWatch returns a DiskWatch that calls onRecovered after each write that exceeded the time
 // limit.
-func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write string)) *DiskWatch {
-	took := prometheus.NewHistogram(prometheus.HistogramOpts{
+func NewDiskWatch(timeout time.Duration, onRecovered func(histogram time.Duration, write string)) *DiskWatch {
+	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_fsync_duration_seconds",
 		Help:    "Time taken to write log entries, the term and votes, including fsync.",
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // up to 6.5s
 	})
-	w := &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
+	w := &DiskWatch{timeout: timeout, onRecovered: onRecovered, WriteDuration: histogram}
 	w.limit.Store(int64(timeout))
 	return w
 }
@@ -102,7 +102,7 @@ func (w *DiskWatch) LongestStall() time.Duration {
 // at most maxLimitFactor disk timeouts.
 func (w *DiskWatch) recentStalls() []time.Duration {
 	isFast := func(took time.Duration) bool { return took < w.timeout }
-	return slices.DeleteFunc(w.recent.sorted(maxLimit*w.timeout), isFast)
+	return slices.DeleteFunc(w.recent.sorted(maxLimitFactor*w.timeout), isFast)
 }
 
 // Slowness returns how far slow writes have pushed the time limit above the disk timeout. It is
@@ -112,25 +112,25 @@ func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load
 // Do waits for earlier writes to finish, then calls write and returns its error. op describes the
 // write in messages, for example "append to the log". After a failure, Do returns the original
 // error without calling write.
-func (w *DiskWatch) Do(what string, write func() error) error {
-	w.writing.Lock()
-	began := clock.Now()
-	w.current.Store(&diskWrite{what, began})
+func (w *DiskWatch) Do(op string, write func() error) error {
+	w.writeMu.Lock()
+	start := clock.Now()
+	w.current.Store(&diskWrite{op, start})
 
 	err := w.Failure()
 	if err == nil {
 		if err = write(); err != nil {
-			err = fmt.Errorf("%s: %w", what, err)
+			err = fmt.Errorf("%s: %w", op, err)
 			w.Fail(err)
 		}
 	}
 
-	took := time.Since(began)
+	took := time.Since(start)
 	w.slowestInTerm.Store(max(w.slowestInTerm.Load(), int64(took)))
 	limit := time.Duration(w.limit.Load())
-	w.limit.Store(int64(min(max(2*took, limit/2, w.timeout), maxLimit*w.timeout)))
+	w.limit.Store(int64(min(max(2*took, limit/2, w.timeout), maxLimitFactor*w.timeout)))
 	w.current.Store(nil)
-	w.writing.Unlock()
+	w.writeMu.Unlock()
 
 	w.WriteDuration.Observe(took.Seconds())
 	w.recent.add(took)
@@ -138,7 +138,7 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 		w.stalls.Add(1)
 	}
 	if took >= limit {
-		w.onRecovered(took, what)
+		w.onRecovered(took, op)
 	}
 	return err
 }
@@ -162,8 +162,8 @@ func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
 	}
-	if d, what := w.stuck(); d > 0 {
-		return fmt.Errorf("%w: a write (%s) has been pending for %v", ErrDiskStuck, what, d.Round(time.Millisecond))
+	if d, op := w.stuck(); d > 0 {
+		return fmt.Errorf("%w: a write (%s) has been pending for %v", ErrDiskStuck, op, d.Round(time.Millisecond))
 	}
 	return nil
 }
@@ -178,7 +178,7 @@ func (w *DiskWatch) StuckFor() time.Duration {
 // WritingFor returns how long the current write has been running, or zero if there is none.
 func (w *DiskWatch) WritingFor() time.Duration {
 	if c := w.current.Load(); c != nil {
-		return time.Since(c.began)
+		return time.Since(c.start)
 	}
 	return 0
 }
@@ -194,8 +194,8 @@ func (w *DiskWatch) stuck() (time.Duration, string) {
 	if c == nil {
 		return 0, ""
 	}
-	if d := time.Since(c.began); d >= time.Duration(w.limit.Load()) {
-		return d, c.what
+	if d := time.Since(c.start); d >= time.Duration(w.limit.Load()) {
+		return d, c.op
 	}
 	return 0, ""
 }
@@ -226,35 +226,35 @@ const (
 // recentWrites is a ring buffer of the most recent writes.
 type recentWrites struct {
 	mu     sync.Mutex
-	writes [recentCount]endedWrite
+	writes [recentCount]finishedWrite
 	next   int
 }
 
-type endedWrite struct {
-	ended time.Time
-	took  time.Duration
+type finishedWrite struct {
+	finishedAt time.Time
+	duration   time.Duration
 }
 
 func (r *recentWrites) add(took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.writes[r.next] = endedWrite{time.Now(), took}
+	r.writes[r.next] = finishedWrite{time.Now(), took}
 	r.next = (r.next + 1) % recentCount
 }
 
 // sorted returns the durations of the writes that finished less than maxAge ago, in ascending
 // order.
-func (r *recentWrites) sorted(age time.Duration) []time.Duration {
+func (r *recentWrites) sorted(maxAge time.Duration) []time.Duration {
 	r.mu.Lock()
 	writes := r.writes
 	r.mu.Unlock()
 
-	var took []time.Duration
+	var durations []time.Duration
 	for _, w := range writes {
-		if time.Since(w.ended) < age { // also skips unused slots, which have a zero time
-			took = append(took, w.took)
+		if time.Since(w.finishedAt) < maxAge { // also skips unused slots, which have a zero time
+			durations = append(durations, w.duration)
 		}
 	}
-	slices.Sort(took)
-	return took
+	slices.Sort(durations)
+	return durations
 }

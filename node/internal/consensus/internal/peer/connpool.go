@@ -25,8 +25,8 @@ import (
 const (
 	// targetSpares is the number of spare connections to keep per member. It covers a new leader's
 	// heartbeats and appends, plus two RPCs or ReadIndex requests.
-	wantedSpares = 4
-	refillPause  = 250 * time.Millisecond
+	targetSpares   = 4
+	refillInterval = 250 * time.Millisecond
 )
 
 // Outbound is an authenticated connection opened by this node. The port tracks it until it is
@@ -40,20 +40,20 @@ type Outbound struct {
 	member   string
 	remote   *remote
 	kind     byte       // guarded by Port.mu
-	woken    chan error // receives the result of the background read started by release
+	readDone chan error // receives the result of the background read started by release
 	progress progress
 }
 
 // remote holds the state shared by all connections to one member. It is guarded by Port.mu.
 type remote struct {
 	silentTicks int           // see countSilence
-	isLearning  bool          // see learnIncarnations
-	opening     *opening      // nil unless there is a handshake worth waiting for
+	learning    bool          // see learnIncarnations
+	pending     *pendingDial  // nil unless there is a handshake worth waiting for
 	changed     chan struct{} // closed and replaced when a spare is added or the member restarts
 }
 
 // A pendingDial is an in-flight attempt to open a spare connection.
-type opening struct {
+type pendingDial struct {
 	addrs []string
 	done  chan struct{} // closed once err is set
 	err   error
@@ -61,7 +61,7 @@ type opening struct {
 
 // remoteFor returns the shared state for member, creating it if necessary. The caller must hold
 // p.mu.
-func (p *Port) remoteOf(member string) *remote {
+func (p *Port) remoteFor(member string) *remote {
 	r := p.remotes[member]
 	if r == nil {
 		r = &remote{changed: make(chan struct{})}
@@ -79,7 +79,7 @@ func (r *remote) notify() {
 // Close implements net.Conn.
 func (c *Outbound) Close() error {
 	c.port.mu.Lock()
-	delete(c.port.dialled, c)
+	delete(c.port.outbound, c)
 	c.port.mu.Unlock()
 	return c.raw.Close()
 }
@@ -90,27 +90,27 @@ func (c *Outbound) release() {
 	p := c.port
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ctx.Err() != nil || len(p.spares(c.member)) >= 2*wantedSpares {
-		delete(p.dialled, c)
+	if p.ctx.Err() != nil || len(p.spares(c.member)) >= 2*targetSpares {
+		delete(p.outbound, c)
 		c.raw.Close()
 		return
 	}
 
-	p.dialled[c] = true
+	p.outbound[c] = true
 	c.remote.notify()
 	p.wg.Go(func() {
 		_, err := c.Conn.Read(make([]byte, 1))
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			c.Close()
 		}
-		c.woken <- err
+		c.readDone <- err
 	})
 }
 
 // spares returns the spare connections to member. The caller must hold p.mu.
 func (p *Port) spares(member string) (out []*Outbound) {
-	for c, isSpare := range p.dialled {
-		if isSpare && c.member == member {
+	for c, spare := range p.outbound {
+		if spare && c.member == member {
 			out = append(out, c)
 		}
 	}
@@ -130,15 +130,15 @@ func (p *Port) takeSpare(member string) *Outbound {
 		// Prefer the oldest connection, since only responses on old connections count as a sign of
 		// life; see countSilence.
 		c := slices.MaxFunc(spares, func(a, b *Outbound) int { return a.progress.ageTicks - b.progress.ageTicks })
-		p.dialled[c] = false
+		p.outbound[c] = false
 		p.mu.Unlock()
 
 		// Interrupt the background read by setting a deadline in the past. This only fails if c is
 		// closed, in which case the read returns anyway.
 		_ = c.SetReadDeadline(time.Unix(1, 0))
-		isOpen := errors.Is(<-c.woken, os.ErrDeadlineExceeded)
-		isSameProcess := c.Reply.Incarnation == p.LastLocation(member).Incarnation
-		if isOpen && isSameProcess && c.SetReadDeadline(time.Time{}) == nil {
+		alive := errors.Is(<-c.readDone, os.ErrDeadlineExceeded)
+		sameProcess := c.Reply.Incarnation == p.LastLocation(member).Incarnation
+		if alive && sameProcess && c.SetReadDeadline(time.Time{}) == nil {
 			return c
 		}
 		c.Close()
@@ -150,7 +150,7 @@ func (p *Port) takeSpare(member string) *Outbound {
 func (p *Port) awaitSpare(ctx context.Context, member string) (*Outbound, error) {
 	for {
 		p.mu.Lock()
-		changed := p.remoteOf(member).changed
+		changed := p.remoteFor(member).changed
 		p.mu.Unlock()
 
 		if c := p.takeSpare(member); c != nil {
@@ -164,12 +164,12 @@ func (p *Port) awaitSpare(ctx context.Context, member string) (*Outbound, error)
 
 // await waits for the dial to finish and returns its error. It returns nil early if changed is
 // closed.
-func (o *opening) await(ctx context.Context, changed <-chan struct{}) error {
+func (d *pendingDial) await(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
 		return nil
-	case <-o.done:
-		return o.err
+	case <-d.done:
+		return d.err
 	case <-ctx.Done():
 		return &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
 	}
@@ -177,95 +177,95 @@ func (o *opening) await(ctx context.Context, changed <-chan struct{}) error {
 
 // openSpare starts opening a spare connection to member. If a dial is already in progress and
 // covers all of the member's addresses, it returns that dial instead.
-func (p *Port) openSpare(member string) *opening {
+func (p *Port) openSpare(member string) *pendingDial {
 	addrs := p.Node.AddressesOf(member)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	r := p.remoteOf(member)
-	isNewAddress := func(addr string) bool { return !slices.Contains(r.opening.addrs, addr) }
-	if r.opening != nil && !slices.ContainsFunc(addrs, isNewAddress) {
-		return r.opening
+	r := p.remoteFor(member)
+	isNewAddress := func(addr string) bool { return !slices.Contains(r.pending.addrs, addr) }
+	if r.pending != nil && !slices.ContainsFunc(addrs, isNewAddress) {
+		return r.pending
 	}
 
-	o := &opening{addrs: addrs, done: make(chan struct{})}
+	d := &pendingDial{addrs: addrs, done: make(chan struct{})}
 	if p.ctx.Err() != nil {
-		o.err = net.ErrClosed
-		close(o.done)
-		return o
+		d.err = net.ErrClosed
+		close(d.done)
+		return d
 	}
 
-	r.opening = o
+	r.pending = d
 	p.wg.Go(func() {
-		defer close(o.done)
+		defer close(d.done)
 		var c *Outbound
-		c, o.err = p.ConnectAt(p.ctx, streamRPC, member, addrs)
-		if o.err == nil {
+		c, d.err = p.ConnectAt(p.ctx, streamRPC, member, addrs)
+		if d.err == nil {
 			c.release()
 		}
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if r.opening == o {
-			r.opening = nil
+		if r.pending == d {
+			r.pending = nil
 		}
 	})
-	return o
+	return d
 }
 
 // recordLocation records where member was reached. If the member has restarted, we close our
 // connections to the old process and stop waiting for any handshake that started earlier.
-func (p *Port) noteLocation(member string, now Location) {
-	stored, _ := p.locations.Swap(member, now)
-	if before, isKnown := stored.(Location); !isKnown || before.Incarnation == now.Incarnation {
+func (p *Port) recordLocation(member string, loc Location) {
+	stored, _ := p.locations.Swap(member, loc)
+	if prev, ok := stored.(Location); !ok || prev.Incarnation == loc.Incarnation {
 		return
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for c := range p.dialled {
-		if c.member == member && c.Reply.Incarnation != now.Incarnation {
+	for c := range p.outbound {
+		if c.member == member && c.Reply.Incarnation != loc.Incarnation {
 			c.raw.Close()
 		}
 	}
 
-	r := p.remoteOf(member)
-	r.opening = nil
+	r := p.remoteFor(member)
+	r.pending = nil
 	r.notify()
 }
 
 // probeSpares sends an empty request on every spare connection to member, returning each one to the
 // pool when it gets a response. Otherwise, if a firewall had dropped the connections, callers would
 // have to time out on each of them in turn.
-func (p *Port) testSpares(member string) {
+func (p *Port) probeSpares(member string) {
 	var spares []*Outbound
 	for c := p.takeSpare(member); c != nil; c = p.takeSpare(member) {
 		spares = append(spares, c)
 	}
 	for _, c := range spares {
-		p.wg.Go(func() { _, _ = c.call(frame{}) })
+		p.wg.Go(func() { _, _ = c.call(envelope{}) })
 	}
 }
 
 // KeepConnected maintains spare connections to all members until ctx is done. upToDate must report
 // whether this node has caught up with a leader, in which case the list returned by members is
 // current.
-func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpToDate func() bool) {
+func (p *Port) KeepConnected(ctx context.Context, members func() []string, upToDate func() bool) {
 	announce := sync.OnceFunc(func() {
 		p.Log.Info("all members have seen this incarnation", zap.Uint64("incarnation", p.self.Number))
 	})
 
-	hasForgotten := false
+	pruned := false
 	for {
-		mayForget := !hasForgotten && isUpToDate()
+		canPrune := !pruned && upToDate()
 		if p.Refill(ctx, members(), p.Timeout) {
 			announce()
-			if mayForget {
-				hasForgotten = true
-				p.warnIfUnsaved(p.Incarnations.forgetEarlier())
+			if canPrune {
+				pruned = true
+				p.logSaveError(p.Incarnations.prune())
 			}
 		}
-		if !clock.Sleep(ctx, refillPause) {
+		if !clock.Sleep(ctx, refillInterval) {
 			return
 		}
 	}
@@ -273,7 +273,7 @@ func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpT
 
 // Refill tops up the spare connections to members and reports whether it succeeded within timeout.
 // The handshakes also announce our incarnation to each member.
-func (p *Port) Refill(ctx context.Context, members []string, timeout time.Duration) (isComplete bool) {
+func (p *Port) Refill(ctx context.Context, members []string, timeout time.Duration) (ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -282,7 +282,7 @@ func (p *Port) Refill(ctx context.Context, members []string, timeout time.Durati
 		open := len(p.spares(member))
 		p.mu.Unlock()
 
-		missing := wantedSpares - open
+		missing := targetSpares - open
 		if open == 0 {
 			missing = 1 // so that startup only waits for one handshake per member
 		}
@@ -292,11 +292,11 @@ func (p *Port) Refill(ctx context.Context, members []string, timeout time.Durati
 		return none, err
 	}
 
-	isComplete = true
+	ok = true
 	callAll(members, refill, func(_ string, _ struct{}, err error) {
 		if err != nil { // the member is down or rejected us; clientHandshake deals with rejections
-			isComplete = false
+			ok = false
 		}
 	})
-	return isComplete
+	return ok
 }

@@ -27,7 +27,7 @@ const endFileName = "log.end"
 //
 // An endMarker is not safe for concurrent use. It relies on storage.DiskWatch to serialise log
 // writes.
-type endFile struct {
+type endMarker struct {
 	file *os.File
 	last entryID
 }
@@ -54,8 +54,8 @@ func (e *entryID) decode(b []byte) error {
 }
 
 // openEndMarker opens the end marker at path; see openInPlace.
-func openEnd(path string, joined bool) (e *endFile, err error) {
-	e = new(endFile)
+func openEndMarker(path string, joined bool) (e *endMarker, err error) {
+	e = new(endMarker)
 	e.file, err = openInPlace(path, joined, e.last.encode(), e.last.decode)
 	return e, err
 }
@@ -84,7 +84,7 @@ func openInPlace(path string, joined bool, initial []byte, decode func([]byte) e
 }
 
 // record updates the marker to last. That entry must already be on disk.
-func (e *endFile) record(last entryID) error {
+func (e *endMarker) record(last entryID) error {
 	if _, err := e.file.WriteAt(last.encode(), 0); err != nil {
 		return fmt.Errorf("record the end of the log: %w", err)
 	}
@@ -95,7 +95,7 @@ func (e *endFile) record(last entryID) error {
 // rewind makes sure that the marker does not point past index. It must be called before any later
 // entries are removed. It writes and syncs the marker even if it already looks low enough, since a
 // previous run may have rewound it without syncing.
-func (e *endFile) lower(index uint64) error {
+func (e *endMarker) rewind(index uint64) error {
 	last := e.last
 	if index < last.index {
 		last = entryID{index: index}
@@ -107,4 +107,4 @@ func (e *endFile) lower(index uint64) error {
 }
 
 // close syncs and closes the file.
-func (e *endFile) close() error { return errors.Join(e.file.Sync(), e.file.Close()) }
+func (e *endMarker) close() error { return errors.Join(e.file.Sync(), e.file.Close()) }

@@ -11,19 +11,19 @@ import (
 
 // DiskWatch should report a write as stuck once it exceeds the adaptive limit, and keep statistics
 // on recent writes.
-func TestDiskWatch(t *testing.T) {
+func TestDiskWatchDetectsStuckWrites(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var ended []string // calls to onRecovered
-		w := NewDiskWatch(time.Second, func(took time.Duration, what string) { ended = append(ended, what+" "+took.String()) })
-		write := func(took time.Duration, isStuck bool) {
+		var recovered []string // calls to onRecovered
+		w := NewDiskWatch(time.Second, func(took time.Duration, op string) { recovered = append(recovered, op+" "+took.String()) })
+		write := func(took time.Duration, wantStuck bool) {
 			t.Helper()
 			_ = w.Do("slow", func() error {
 				time.Sleep(took)
-				if err := w.Check(); errors.Is(err, ErrDiskStuck) != isStuck {
-					t.Errorf("%v into a write: Check = %v, want ErrDiskStuck: %v", took, err, isStuck)
+				if err := w.Check(); errors.Is(err, ErrDiskStuck) != wantStuck {
+					t.Errorf("%v into a write: Check = %v, want ErrDiskStuck: %v", took, err, wantStuck)
 				}
-				if got := w.StuckFor(); isStuck && got != took {
+				if got := w.StuckFor(); wantStuck && got != took {
 					t.Errorf("StuckFor = %v, want %v", got, took)
 				}
 				return nil
@@ -37,7 +37,7 @@ func TestDiskWatch(t *testing.T) {
 		if got := w.Stalls(); got != 1 {
 			t.Errorf("Stalls = %d, want 1", got)
 		}
-		if diff := cmp.Diff([]string{"slow 1.5s"}, ended); diff != "" {
+		if diff := cmp.Diff([]string{"slow 1.5s"}, recovered); diff != "" {
 			t.Errorf("onRecovered calls mismatch (-want +got):\n%s", diff)
 		}
 
@@ -48,7 +48,7 @@ func TestDiskWatch(t *testing.T) {
 		}
 		write(time.Second, true)
 		write(time.Minute, true)
-		write(maxLimit*time.Second, true)
+		write(maxLimitFactor*time.Second, true)
 		_ = w.NoteFasterMajority()
 		write(time.Second-1, false)
 
