@@ -13,31 +13,35 @@ import (
 )
 
 const (
-	// slowVoterWait is how long a poll for support waits for all voters, although a majority would
-	// be enough. The slowest voter may have the longest log.
+	// slowVoterWait is how long a poll waits for every voter even though a majority would suffice,
+	// since the slowest voter may have the longest log.
 	slowVoterWait = 40 * time.Millisecond
-	// electionWait is the pause while this node or another one is expected to win an election.
+
+	// electionWait is the retry delay while we expect some node, possibly this one, to win an
+	// election.
 	electionWait = 50 * time.Millisecond
-	// raftBusyTimeout is how long raft may take to accept a message from this package.
+
+	// raftBusyTimeout is how long we wait for raft to accept a message.
 	raftBusyTimeout = 50 * time.Millisecond
 
-	// The pause between two attempts grows with the time without a leader, within these limits.
+	// Bounds on the delay between attempts, which grows the longer we go without a leader.
 	minRetryPause = 10 * time.Millisecond
 	maxRetryPause = 100 * time.Millisecond
 )
 
-// outcome is the result of one attempt to call an election.
+// An attemptResult is the result of one attempt to call an election.
 type outcome struct {
-	obstacle string        // why no election was called, if operators should know
-	pause    time.Duration // the shortest pause before the next attempt
+	obstacle string        // why no election was called; empty if not worth logging
+	pause    time.Duration // minimum delay before the next attempt
 }
 
-// replaceLeaders tries to call an election whenever this voter has a suspicion, until ctx is done.
+// replaceLeaders keeps trying to call an election whenever this voter suspects that there is no
+// live leader. It runs until ctx is done.
 func (e *Elections) replaceLeaders(ctx context.Context) {
-	hasWarned := false // there is one warning for each time without a leader
+	hasWarned := false // warn only once per leaderless period
 	for ctx.Err() == nil {
 		s, nextSuspicion := e.currentSuspicion()
-		var retry <-chan time.Time // stays nil while there is no suspicion
+		var retry <-chan time.Time // nil while there is no suspicion
 		if s == nil {
 			hasWarned = false
 		} else {
@@ -47,11 +51,12 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 				hasWarned = true
 				e.logFor(*s).Warn("cannot elect a leader yet", zap.String("reason", result.obstacle))
 			}
-			if !isDone { // the wait has been the pause
+			if !isDone { // we already waited, so retry immediately
 				continue
 			}
 			retry = time.After(max(result.pause, min(age/10, maxRetryPause)))
 		}
+
 		select {
 		case <-nextSuspicion:
 		case <-retry:
@@ -60,12 +65,14 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 	}
 }
 
-// awaitAttempt runs tryElection, but waits for it only for a short time. An attempt may wait seconds
-// for a silent voter, and must not hold up the next one, which may find a majority
-// without that voter. The slow attempt continues, because the network may just be slow.
+// awaitAttempt starts tryElection in the background and waits briefly for its result. An attempt
+// can block for seconds on an unresponsive voter, and that must not delay the next attempt, which
+// might reach a majority without it. The slow attempt is left running in case the network is merely
+// slow.
 func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outcome, isDone bool) {
 	done := make(chan outcome, 1)
 	e.cfg.Tasks.Go(func() { done <- e.tryElection(ctx, s) })
+
 	select {
 	case result = <-done:
 		return result, true
@@ -74,18 +81,20 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outco
 	}
 }
 
-// tryElection makes one attempt to call an election. It polls the other voters for their support and
-// their ranks, and calls the election if this node ranks first among a majority.
+// tryElection makes one attempt to call an election. It polls the other voters, and goes ahead if a
+// majority supports an election and this node has the highest rank among them.
 func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
-	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // this node could not lead
+	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // unfit to be the leader
 		e.hasMajority.Store(false)
 		return outcome{pause: maxRetryPause}
 	}
+
 	others, needed := e.replica.OtherVoters()
 	voters := len(others) + 1
 	own := e.rank()
 	supporters := e.poll(ctx, s.Since, others, needed, SupportRequest{Rank: own})
 	supporters = withoutLeader(supporters, needed)
+
 	rivals := supporters
 	if e.hasWaitedEnough(own, supporters, needed) {
 		supporters, rivals = passOver(own, supporters)
@@ -95,21 +104,24 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 		return result
 	}
 
-	if !e.campaigning.TryLock() { // attempts may overlap: see awaitAttempt
+	if !e.campaigning.TryLock() { // attempts can overlap; see awaitAttempt
 		return outcome{pause: electionWait}
 	}
 	defer e.campaigning.Unlock()
-	if e.mayStillWin() { // another election would discard the votes that are on their way
+
+	if e.mayStillWin() { // a new election would discard the votes in flight
 		return outcome{pause: electionWait}
 	}
-	// A leader only polls so that its remaining followers stop waiting for it. The responses show that
-	// a majority is within its reach, so electing it again would gain nothing.
+
+	// A leader polls only so that its remaining followers stop waiting for it. Having got this far,
+	// it can evidently reach a majority, so there is no point in re-electing it.
 	if e.raft.State() == raft.Leader {
 		return outcome{pause: electionWait}
 	}
 	if other := e.awaitedCandidate(); other != "" {
 		return outcome{obstacle: e.replica.NameOf(raft.ServerID(other)) + " may still win its election", pause: electionWait}
 	}
+
 	if !e.Campaign(s, absentVoters(others, supporters)...) {
 		return outcome{pause: minRetryPause}
 	}
@@ -117,8 +129,9 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	return outcome{pause: electionWait}
 }
 
-// withoutLeader leaves out a supporter that still leads, if the others are enough. A leader usually has the
-// longest log, but calls no election, so waiting for it would only prolong the stall.
+// withoutLeader filters out any supporter that is still the leader, provided that enough supporters
+// remain. A leader usually has the longest log but won't call an election, so deferring to it would
+// only prolong the outage.
 func withoutLeader(supporters []Rank, needed int) []Rank {
 	others := slices.DeleteFunc(slices.Clone(supporters), func(r Rank) bool { return r.IsLeader })
 	if len(others) < needed {
@@ -127,14 +140,15 @@ func withoutLeader(supporters []Rank, needed int) []Rank {
 	return others
 }
 
-// hasWaitedEnough reports whether, for two heartbeat timeouts, this node's polls have found a majority
-// but also a higher-ranked voter.
+// outrankedTooLong reports whether this node has had majority support for two heartbeat timeouts,
+// but has been deferring to a higher-ranked voter all that time.
 func (e *Elections) hasWaitedEnough(own Rank, supporters []Rank, needed int) bool {
 	isOutranked := len(supporters) >= needed && slices.ContainsFunc(supporters, func(r Rank) bool { return r.precedes(own) })
 	if !isOutranked {
 		e.outrankedSince.Store(nil)
 		return false
 	}
+
 	since := e.outrankedSince.Load()
 	if _, lastHeard, _ := e.leaderContact(); since == nil || lastHeard.After(*since) {
 		since = new(clock.Now())
@@ -143,8 +157,9 @@ func (e *Elections) hasWaitedEnough(own Rank, supporters []Rank, needed int) boo
 	return time.Since(*since) >= 2*e.timeouts.Heartbeat
 }
 
-// passOver returns as rivals only the supporters that have a majority themselves. The others call no election.
-// If they have a longer log, they would refuse their votes, so they no longer count as supporters either.
+// skipIsolatedVoters splits the poll results into supporters and rivals. A voter that has no
+// majority of its own won't call an election, so it is not a rival. If its log is longer than ours
+// it won't vote for us, so it is not a supporter either.
 func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
 	for _, r := range all {
 		if r.HasMajority {
@@ -157,18 +172,20 @@ func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
 	return supporters, rivals
 }
 
-// checkSupport returns an outcome with an obstacle unless this node and its supporters are a
-// majority, and this node precedes all rivals. A majority without a live leader shows that no
-// leader can commit anything, so an election interrupts nothing.
+// checkSupport decides whether this node may call an election. It returns the zero value if the
+// node and its supporters form a majority and it outranks all its rivals. When a majority has no
+// live leader, nothing can be committed anyway, so an election causes no disruption.
 func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
 	leaderless := supporters + 1
 	if majority := membership.Majority(voters); leaderless < majority {
 		const format = "only %d of %d voters report having no leader; an election needs %d"
 		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
 	}
+
 	for _, r := range rivals {
-		// That voter has a suspicion too, so it makes its own attempts. One that is stopping makes
-		// none, but precedes only with a longer log, with which it would also refuse its vote.
+		// The rival also suspects the leader, so it will try to call the election itself. It won't
+		// if it is shutting down, but then it can only outrank us by having a longer log, in which
+		// case it wouldn't vote for us anyway.
 		if r.precedes(own) {
 			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " takes precedence as a candidate", pause: electionWait}
 		}
@@ -176,28 +193,33 @@ func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf fu
 	return outcome{}
 }
 
-// Campaign makes raft call an election immediately. It returns false if the suspicion no longer holds, if
-// raft is busy for too long, or if it has only ended a lost election. The transport checks the
-// suspicion at the last moment, so that a follower does not depose a leader that it has heard from
-// during the poll. A candidate may depose such a leader, because EndCandidacy raises the term before
-// that check. That costs one more election, but no write.
+// Campaign tells raft to call an election immediately. absent lists the voters that did not support
+// the election. It returns false if the suspicion no longer holds, if raft stays busy for too long,
+// or if all it did was clean up after a lost election.
 //
-// absent has the voters that have not supported the election. Campaign is exported for tests.
+// The transport rechecks the suspicion at the last moment, so a follower won't depose a leader that
+// it heard from during the poll. A candidate still can, because EndCandidacy increments the term
+// before the recheck. That costs an extra election but never loses a write.
+//
+// Campaign is exported for tests.
 func (e *Elections) Campaign(s Suspicion, absent ...raft.ServerID) bool {
 	e.isCalling.Store(true)
 	defer e.isCalling.Store(false)
+
 	hasLost := e.electionTerm.Load() == e.raft.CurrentTerm()
-	// A raft that is a candidate would ignore the call, and wait for its election timeout.
+	// If raft is already a candidate, it would ignore us and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
-		// raft has forgotten the suspected leader, and counts the end of its candidacy as contact.
+		// Renew the suspicion, since raft has now forgotten the old leader and treats EndCandidacy
+		// as contact with a leader.
 		s = e.newSuspicion("", clock.Now(), s.cause)
-		if hasLost { // a rival may have won that election, which only the next poll shows
+		if hasLost { // poll again first, in case a rival won that election
 			e.suspect(s)
 			return false
 		}
 	}
+
 	term := e.raft.CurrentTerm() + 1
-	// raft is still a candidate if it was too busy for EndCandidacy.
+	// raft may still be a candidate if it was too busy to handle EndCandidacy.
 	isJustified := func() bool { return e.raft.State() != raft.Candidate && e.stillHolds(&s) }
 	if !e.cfg.Transport.CallElection(raftBusyTimeout, isJustified, absent...) {
 		return false
@@ -216,26 +238,28 @@ func absentVoters(voters []string, supporters []Rank) (absent []raft.ServerID) {
 	return absent
 }
 
-// mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state
-// alone does not show that: it stays a candidate until its election timeout.
+// mayStillWin reports whether this node is a candidate that can still win its election. Checking
+// raft's state is not enough, because raft remains a candidate until its election timeout even
+// after losing.
 func (e *Elections) mayStillWin() bool {
-	if e.isCalling.Load() { // EndCandidacy writes a term, and raft is a follower in the meantime
+	if e.isCalling.Load() { // raft is briefly a follower while EndCandidacy writes the term
 		return true
 	}
 	if e.raft.State() != raft.Candidate || e.replica.Leader() != "" {
 		return false
 	}
-	if e.cfg.IsWriting() { // the term, or this node's own vote
+	if e.cfg.IsWriting() { // persisting the term or our own vote
 		return true
 	}
 	return e.cfg.Transport.MayWin(len(e.replica.Voters()), e.timeouts.Election)
 }
 
-// recordElection counts and logs an election that this node has called.
+// recordElection logs an election called by this node and updates the metrics.
 func (e *Elections) recordElection(s Suspicion, agreed, voters int) {
 	if s.isCrash {
 		e.CrashElections.Add(1)
 	}
+
 	now := clock.Now()
 	log := e.logFor(s)
 	if !s.silentSince.IsZero() {

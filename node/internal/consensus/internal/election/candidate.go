@@ -8,24 +8,29 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// otherCandidates is what other voters have reported of their elections. The zero value has no report.
+// A candidateTracker tracks what other voters have reported about their own campaigns. The zero
+// value is ready to use.
 type otherCandidates struct {
 	mu sync.Mutex
-	// awaited is the id of a candidate that may still win, or "". A second election would discard the votes
-	// that are on their way, so this node neither calls one nor supports one in the meantime. That also holds
-	// back the voters that cannot reach the candidate themselves.
+
+	// awaited is the id of a candidate that can still win, if any. While it is set, we neither call
+	// nor support another election, since that would discard the votes in flight. Withholding our
+	// support also holds back voters that can't reach the candidate directly.
 	awaited    string
-	reportedAt time.Time // by awaited
-	// best ranks first among the candidates, even if it has lost. Two candidates that cannot reach each
-	// other would otherwise call their elections together, and split the votes, again and again.
+	reportedAt time.Time // time of the awaited candidate's last report
+
+	// best is the highest-ranked candidate, even if it has since lost. Without it, two candidates
+	// that can't reach each other would keep campaigning simultaneously and splitting the vote.
 	best Rank
 }
 
-// noteCandidate records whether a voter may still win, as its poll or its response has reported.
+// recordCandidate records whether a voter can still win, as reported in its poll request or
+// response.
 func (e *Elections) noteCandidate(voter Rank) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
-	if c.best.ID == voter.ID { // it ranks lower once it is stopping
+
+	if c.best.ID == voter.ID { // its rank drops when it starts shutting down
 		c.best = voter
 	}
 	if !voter.MayWin {
@@ -34,6 +39,7 @@ func (e *Elections) noteCandidate(voter Rank) {
 		}
 		return
 	}
+
 	if c.awaited == "" || c.awaited == voter.ID {
 		c.awaited = voter.ID
 		c.reportedAt = clock.Now()
@@ -43,8 +49,9 @@ func (e *Elections) noteCandidate(voter Rank) {
 	}
 }
 
-// AwaitCandidate records that a candidate has asked for this node's vote, which is its first report. Otherwise
-// those that have just voted for it could agree on another election before they hear of its victory.
+// AwaitCandidate treats a vote request as the candidate's first report that it can win. Without
+// this, the nodes that just voted for it could agree on another election before learning that it
+// won.
 func (e *Elections) AwaitCandidate(id raft.ServerID) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
@@ -52,7 +59,7 @@ func (e *Elections) AwaitCandidate(id raft.ServerID) {
 	c.reportedAt = clock.Now()
 }
 
-// forgetCandidate records that a voter's process has exited.
+// forgetCandidate stops tracking a voter whose process has exited.
 func (e *Elections) forgetCandidate(id string) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
@@ -64,15 +71,17 @@ func (e *Elections) forgetCandidate(id string) {
 	}
 }
 
-// awaitedCandidate returns the id of the candidate that this node waits for, or "".
+// awaitedCandidate returns the id of the candidate this node is waiting for, or "" if there is
+// none.
 func (e *Elections) awaitedCandidate() string {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
 	return c.awaited
 }
 
-// prefersOtherCandidate reports whether a candidate other than this voter may still win, or goes first
-// after a lost election.
+// prefersOtherCandidate reports whether we should withhold support from voter, either because
+// another candidate can still win or because a higher-ranked one lost and should be the first to
+// retry.
 func (e *Elections) prefersOtherCandidate(voter Rank) bool {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
@@ -82,8 +91,9 @@ func (e *Elections) prefersOtherCandidate(voter Rank) bool {
 	return c.best.ID != "" && c.best.ID != voter.ID && c.best.precedes(voter)
 }
 
-// lockCandidates returns the reports that still count, with their mutex locked. They count for an election
-// timeout after the last one of the awaited candidate, or until the next append of a leader.
+// lockCandidates locks and returns the tracker after discarding expired reports. They expire when a
+// leader's append arrives, or one election timeout after the awaited candidate last reported. The
+// caller must unlock the tracker.
 func (e *Elections) lockCandidates() *otherCandidates {
 	lastAppend := e.cfg.PeerProgress.LastAppend().At
 	c := &e.candidates

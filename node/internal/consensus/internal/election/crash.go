@@ -16,26 +16,28 @@ import (
 )
 
 const (
-	noLeaderPause = time.Second            // between two checks for a leader, unless Wake is called
-	redialPause   = 100 * time.Millisecond // between two attempts to connect to the leader
-	// livenessTimeout is enough for a dial that only finds out whether a member's process runs.
+	noLeaderPause = time.Second            // how often to check for a leader if Wake isn't called
+	redialPause   = 100 * time.Millisecond // delay between attempts to connect to the leader
+
+	// livenessTimeout is the timeout for a dial that merely checks whether a member's process is
+	// running.
 	livenessTimeout = 20 * time.Millisecond
 
-	// The pause between two dials of investigate doubles within these limits.
+	// Bounds on the exponential backoff between dials in checkForCrash.
 	minCheckPause = 2 * time.Millisecond
 	maxCheckPause = 20 * time.Millisecond
 )
 
-// livenessConn is a connection to another member that carries no data. When the member's process
-// exits, its kernel closes the connection immediately. Lost packets do not close it.
+// A livenessConn is an idle connection used to detect that another member has crashed. The member's
+// kernel closes it as soon as the process exits, whereas packet loss leaves it open.
 type livenessConn struct {
-	process peer.Process // its Incarnation is empty if the member was never reached
-	conn    net.Conn     // nil if the member was never reached
+	process peer.Process // Incarnation is empty if we never connected
+	conn    net.Conn     // nil if we never connected
 	addr    string       // remote address of conn
 }
 
-// watchLeader keeps a liveness connection to the leader that this node follows, and investigates
-// whenever the connection closes. It returns when ctx is done.
+// watchLeader maintains a liveness connection to the current leader, and checks for a crash
+// whenever the connection closes. It runs until ctx is done.
 func (e *Elections) watchLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		leader := e.followedLeader()
@@ -43,23 +45,25 @@ func (e *Elections) watchLeader(ctx context.Context) {
 			e.sleepUntilWake(ctx, noLeaderPause)
 			continue
 		}
+
 		live, err := e.dialLeader(ctx, leader)
 		switch {
-		case errors.Is(err, syscall.ECONNREFUSED): // the leader exited before this node had a liveness connection
+		case errors.Is(err, syscall.ECONNREFUSED): // the leader exited before we could connect
 			live = e.investigate(ctx, &livenessConn{process: peer.Process{Member: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
 			e.cfg.Log.Debug("cannot open a liveness connection to the leader", zap.String("leader", name), zap.Error(err))
 			e.sleepUntilWake(ctx, redialPause)
 		}
+
 		for live != nil && e.awaitBreak(ctx, live) {
 			live = e.investigate(ctx, live)
 		}
 	}
 }
 
-// dialLeader opens a liveness connection to the leader, however long the handshake takes. It gives
-// up when this node no longer follows that leader.
+// dialLeader opens a liveness connection to the leader. Instead of timing out on a slow handshake,
+// it gives up when this node stops following that leader.
 func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livenessConn, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var dialling sync.WaitGroup
@@ -67,6 +71,7 @@ func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livene
 		defer cancel()
 		live, err = e.dialLiveness(ctx, leader, "")
 	})
+
 	for ctx.Err() == nil && e.followedLeader() == leader {
 		e.sleepUntilWake(ctx, noLeaderPause)
 	}
@@ -75,13 +80,15 @@ func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livene
 	return live, err
 }
 
-// awaitBreak returns true when the liveness connection breaks, and false when this node no longer
-// follows that leader or ctx is done. It closes the connection.
+// awaitDisconnect blocks until the liveness connection breaks, and returns true. It returns false
+// if ctx is done or this node stops following the leader first. Either way, it closes the
+// connection.
 func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
 	broken := e.notifyOnBreak(live)
 	defer live.conn.Close()
 	e.HasLivenessConn.Store(true)
 	defer e.HasLivenessConn.Store(false)
+
 	for e.followedLeader() == live.process.Member {
 		select {
 		case <-broken:
@@ -94,17 +101,18 @@ func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
 	return false
 }
 
-// investigate finds out why a liveness connection has broken. That alone proves nothing, because a
-// firewall or a proxy may have reset it. Only two things prove a crash: the leader's port refuses
-// connections, or another process of the same member responds there.
+// checkForCrash determines why a liveness connection broke. A disconnect is not proof of a crash,
+// since a firewall or proxy may have reset the connection. We only conclude that the leader crashed
+// if its port refuses connections or is now served by a new process of the same member.
 //
-// If the same process responds, investigate returns a new liveness connection. Otherwise it returns
-// nil once the leader or the term has changed, or after a heartbeat timeout, and watchLeader starts
-// again. It keeps dialling even after a crash is proven, because a late append of the dead leader ends
-// a suspicion.
+// If the original process is still there, checkForCrash returns a new liveness connection.
+// Otherwise it returns nil once the leader or term changes or a heartbeat timeout elapses, and
+// watchLeader starts over. It keeps dialling even after confirming a crash, because a delayed
+// append from the dead leader would clear the suspicion.
 func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenessConn {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
+
 	leader := old.process
 	term := e.raft.CurrentTerm()
 	for pause := minCheckPause; ctx.Err() == nil; pause = min(2*pause, maxCheckPause) {
@@ -112,7 +120,8 @@ func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenes
 		if e.followedLeader() != leader.Member || e.raft.CurrentTerm() != term {
 			return nil
 		}
-		// Only the old address counts, since the member's name may also resolve to another host.
+
+		// Redial the same address, since the member's name might also resolve to a different host.
 		live, err := e.dialLiveness(ctx, leader.Member, old.addr)
 		if err == nil {
 			if live.process == leader || leader.Incarnation == "" {
@@ -123,6 +132,7 @@ func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenes
 		} else if errors.Is(err, syscall.ECONNREFUSED) {
 			s.cause = err
 		}
+
 		if s.cause != nil && e.suspect(s) {
 			e.Suspicions.Add(1)
 			e.logFor(s).Info("leader suspected to have crashed")
@@ -138,6 +148,7 @@ func (e *Elections) dialLiveness(ctx context.Context, id, addr string) (*livenes
 	if addr == "" {
 		addrs = e.cfg.Port.Node.AddressesOf(id)
 	}
+
 	conn, err := e.cfg.Port.ConnectAt(ctx, peer.StreamLiveness, id, addrs)
 	if err != nil {
 		return nil, err
@@ -150,6 +161,7 @@ func (e *Elections) dialLiveness(ctx context.Context, id, addr string) (*livenes
 func (e *Elections) checkReachable(id string, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	live, err := e.dialLiveness(ctx, id, "")
 	if err == nil {
 		live.conn.Close()
@@ -167,8 +179,8 @@ func (e *Elections) notifyOnBreak(live *livenessConn) chan struct{} {
 	return broken
 }
 
-// Wake makes watchLeader check the leader now instead of after its pause. It must be called when
-// raft's state or leader changes, and when a raft connection closes.
+// Wake prompts watchLeader to recheck the leader immediately. It must be called whenever raft's
+// state or leader changes, or a raft connection closes.
 func (e *Elections) Wake() {
 	select {
 	case e.wake <- struct{}{}:
@@ -176,7 +188,7 @@ func (e *Elections) Wake() {
 	}
 }
 
-// sleepUntilWake returns at the next call of Wake, or after d.
+// sleepUntilWake sleeps for d, returning early if Wake is called or ctx is done.
 func (e *Elections) sleepUntilWake(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():

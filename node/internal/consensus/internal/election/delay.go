@@ -7,25 +7,26 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// TimerDelay returns the longest delay of this process's timers in the last minute. The process was
-// stopped or not scheduled for that long. It shows operators whether an
-// election was the fault of the leader or of this machine.
+// TimerDelay returns the longest time by which this process's timers fired late in the past minute,
+// which is how long it was suspended or starved of CPU. It helps operators tell whether an election
+// was caused by the leader or by this machine.
 func (e *Elections) TimerDelay() time.Duration { return e.delays.longestRecent(clock.Now()) }
 
-// delayMeter measures how late the ticks of watchSilence arrive.
+// A delayMeter measures how late watchSilence's ticker fires.
 type delayMeter struct {
-	interval time.Duration // between two ticks that are on time
+	interval time.Duration // expected time between ticks
 
 	mu        sync.Mutex
 	lastTick  time.Time
-	longest   time.Duration // kept for a minute; shorter delays in that minute are lost
+	longest   time.Duration // retained for a minute; shorter delays in the meantime are discarded
 	longestAt time.Time
 }
 
-// tick records a tick, and returns how late it is.
+// tick records a tick and returns how late it was.
 func (m *delayMeter) tick(now time.Time) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	delay := m.overdue(now)
 	if delay >= m.longest || now.Sub(m.longestAt) > time.Minute {
 		m.longest = delay
@@ -35,7 +36,8 @@ func (m *delayMeter) tick(now time.Time) time.Duration {
 	return delay
 }
 
-// longestRecent returns the longest delay in the last minute, including that of the next tick.
+// longestRecent returns the longest delay in the past minute, taking into account a tick that is
+// currently overdue.
 func (m *delayMeter) longestRecent(now time.Time) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -45,7 +47,7 @@ func (m *delayMeter) longestRecent(now time.Time) time.Duration {
 	return max(m.longest, m.overdue(now))
 }
 
-// overdue returns how late the next tick is. The caller holds the lock.
+// overdue returns how late the next tick is. m.mu must be held.
 func (m *delayMeter) overdue(now time.Time) time.Duration {
 	if m.lastTick.IsZero() {
 		return 0

@@ -10,21 +10,23 @@ func TestDelayMeter(t *testing.T) {
 	start := time.Now()
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
 	l := delayMeter{interval: 50 * time.Millisecond}
+
 	for _, c := range []struct {
 		tick bool
 		ms   int
-		want int // milliseconds
+		want int
 	}{
 		{true, 0, 0}, {true, 50, 0}, {true, 130, 30}, {true, 180, 30},
 		{false, 600, 370}, // the next tick is already late
 		{true, 600, 370}, {true, 650, 370}, {true, 700, 370},
-		{true, 5700, 4950}, {true, 5750, 4950}, {true, 11000, 5200}, {true, 11050, 5200}, {true, 71050, 59950}, {false, 131050, 59950}, {false, 131051, 59951},
+		{true, 5700, 4950}, {true, 5750, 4950}, {true, 11000, 5200}, {true, 11050, 5200},
+		{true, 71050, 59950}, {false, 131050, 59950}, {false, 131051, 59951},
 	} {
 		if c.tick {
 			l.tick(at(c.ms))
 		}
 		if got := l.longestRecent(at(c.ms)); got != time.Duration(c.want)*time.Millisecond {
-			t.Errorf("at %d ms: %v, want %d ms", c.ms, got, c.want)
+			t.Errorf("at %dms: longest recent delay = %v, want %dms", c.ms, got, c.want)
 		}
 	}
 }

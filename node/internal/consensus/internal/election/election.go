@@ -5,7 +5,7 @@
 //
 //  1. Each voter independently notices that it has no live leader and records a Suspicion
 //     (suspicion.go). Either the leader's process has exited (crash.go), or the leader is silent or
-//     unknown (silence.go).
+//     unknown (failuredetector.go).
 //  2. A voter with a suspicion asks the others whether they share it (campaign.go; support.go
 //     responds). If a majority does, the voter with the longest log proceeds. This poll replaces
 //     raft's pre-vote.
@@ -34,53 +34,74 @@ import (
 	"go.uber.org/zap"
 )
 
-// Timeouts are the time limits for leaders and candidates.
+// Timeouts holds the timeouts for leaders and candidates.
 type Timeouts struct {
-	// Heartbeat is the longest leader timeout, after which followers want another leader. It is
-	// also how long a leader may go without a response from a majority.
+	// Heartbeat is the upper bound on the leader timeout, which is how long followers wait before
+	// replacing a silent leader. It also limits how long a leader can go without hearing from a
+	// majority.
 	Heartbeat time.Duration
-	// Election is how long a candidate waits for a majority before it tries again.
+	// Election is how long a candidate waits for a majority before retrying.
 	Election time.Duration
 }
 
-// RaftTimeout returns the timeout that raft gets in place of Heartbeat or Election. It is twice as
-// long, because raft measures by the clock. These timeouts call no election: they make a follower
-// forget its leader, and end a leadership without a majority, a lost candidacy and a failed transfer.
+// RaftTimeout converts Heartbeat or Election to the value that raft is configured with. We double
+// it because raft measures elapsed time rather than ticks.
+//
+// raft's own timeouts never trigger an election. They only make a follower forget its leader, make
+// a leader without a majority step down, and clean up after a lost election or failed transfer.
 func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
 	return 2 * timeout
 }
 
-// Transport is the part of transport.Transport that elections need.
+// Transport is the subset of transport.Transport used by this package.
 type Transport interface {
-	// CallElection sends a TimeoutNow to this node's own raft, if isJustified returns true at the
-	// last moment. raft then skips pre-vote, and the voters vote even if they know a leader.
+	// CallElection sends a TimeoutNow to the local raft, provided that justified returns true just
+	// beforehand. raft then skips the pre-vote, and the other nodes vote even if they have a
+	// leader.
 	CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool
-	// EndCandidacy makes this node a follower if it is a candidate, and reports whether it did. It
-	// sends this node's own raft an append that names no leader and raises the term by one. After
-	// CallElection, raft stays a candidate despite appends of its own term, even the winner's.
+
+	// EndCandidacy turns a candidate back into a follower and reports whether it did so. It works
+	// by sending the local raft an append with no leader and the next term. The term has to change
+	// because, after CallElection, raft remains a candidate even if it receives appends from the
+	// winner of the current term.
 	EndCandidacy(timeout time.Duration) bool
-	// MayWin reports whether enough votes are granted or outstanding to win the last election.
+
+	// MayWin reports whether the granted and outstanding votes are enough to win the latest
+	// election.
 	MayWin(voters int, timeout time.Duration) bool
-	// AskedInTerm returns the highest term in which a request for this node's vote has arrived.
+
+	// VoteRequestTerm returns the highest term for which this node has received a vote request.
 	AskedInTerm() uint64
-	// HasMissedRequest reports whether this node has asked for votes before a moment, and in a later
-	// term than a voter's AskedInTerm.
+
+	// MissedVoteRequest reports whether a voter with the given VoteRequestTerm has yet to receive a
+	// vote request that we sent before the given time.
 	HasMissedRequest(askedInTerm uint64, before time.Time) bool
-	// NoteAbility tells MayWin whether a voter whose vote is outstanding can vote at present.
+
+	// SetCanVote records whether a voter with an outstanding vote is currently able to cast it, for
+	// use by MayWin.
 	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
-	// NoteSupport records that this node supports an election, so that its vote cannot cut a later lease short.
+
+	// RecordSupport records that this node supports an election. If it later extends the old
+	// leader's lease, its vote is delayed until the lease expires.
 	NoteSupport(lastLogTerm uint64)
-	// IsDelayingVote reports whether this node's vote is waiting for such a lease to expire.
+
+	// IsDelayingVote reports whether this node is delaying a vote until the old leader's lease
+	// expires.
 	IsDelayingVote() bool
-	// NotePause records that this process has not run for some time, which raises its leader timeout.
+
+	// RecordPause records that this process was paused, which increases the leader timeout it
+	// announces.
 	NotePause(time.Duration)
-	// IsUnreachable reports whether the last replication to a member failed.
+
+	// IsUnreachable reports whether the last attempt to replicate to a member failed.
 	IsUnreachable(raft.ServerID) bool
-	// IsHandingOver reports whether this leader has sent a TimeoutNow that may still cause an election.
+
+	// IsTransferring reports whether this leader has sent a TimeoutNow that could still trigger an
+	// election.
 	IsHandingOver(term uint64) bool
 }
 
-// Config has the dependencies and settings of Elections.
+// Config configures Elections. Package consensus supplies the callbacks.
 type Config struct {
 	Replica      *replica.Replica
 	Timeouts     Timeouts
@@ -88,55 +109,69 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *syncs.WaitGroup
-	CheckFitness func() error // returns an error while the disk is stalled or has failed, or the node steps aside
-	IsWriting    func() bool  // reports whether the disk is busy with a write that is not stuck
-	Closing      func() bool  // reports whether the node is stopping
-	OnAsk        func()       // called when a leader sends a request for an election, which ends its lease
-	Log          *zap.Logger
 
-	// HasCaughtUp reports whether this node has applied all committed entries at some point since it started.
+	// CheckFitness returns an error while the node must stay out of Raft, for example because its
+	// disk is stalled or has failed, or it is stepping aside. It is the transport's Gate.Check.
+	CheckFitness func() error
+	// IsWriting reports whether a disk write is in progress and has not stalled. It is provided by
+	// storage.DiskWatch.
+	IsWriting func() bool
+	// Closing reports whether the node is shutting down.
+	Closing func() bool
+	// OnLeaderPoll is called when this node polls for an election while it is the leader, thereby
+	// giving up its lease.
+	OnAsk func()
+
+	Log *zap.Logger
+
+	// HasCaughtUp reports whether this node has, at some point since it started, applied all
+	// committed entries. It is provided by package readindex.
 	HasCaughtUp func() bool
-	// DiskStall returns the longest recent write to the disk that exceeded the disk timeout, or 0.
+	// DiskStall returns the duration of the slowest recent write that exceeded the disk timeout, or
+	// zero if there was none. It is provided by storage.DiskWatch.
 	DiskStall func() time.Duration
 }
 
-// Elections replaces leaders that crash, hang or stop. Two goroutines store suspicions
-// (watchLeader and watchSilence), and a third one acts on them (replaceLeaders). HandleSupport and
-// abortTransfer also store suspicions, on the goroutines of their callers.
+// Elections replaces leaders that crash, hang or shut down. The watchLeader and watchSilence
+// goroutines raise suspicions, and the replaceLeaders goroutine acts on them. HandleSupport and
+// abortTransfer can also raise suspicions, on the calling goroutine.
 type Elections struct {
-	// For metrics.
-	HasLivenessConn atomic.Bool   // this node has a liveness connection to its leader
-	Suspicions      atomic.Uint64 // how often this node suspected a crash
-	CrashElections  atomic.Uint64 // elections that this node called because of a crash
+	// Metrics.
+	HasLivenessConn atomic.Bool   // whether a liveness connection to the leader is open
+	Suspicions      atomic.Uint64 // number of suspected leader crashes
+	CrashElections  atomic.Uint64 // number of elections this node called after a crash
 
+	// Set by New and never modified.
 	cfg      Config
 	timeouts Timeouts
 	replica  *replica.Replica
 	raft     *raft.Raft
 	self     raft.ServerID
 
+	// Failure detection.
 	wake      chan struct{}             // see Wake
 	electedAt atomic.Pointer[time.Time] // see ElectedAt
-	askedAt   atomic.Pointer[time.Time] // see AskedAt
+	askedAt   atomic.Pointer[time.Time] // see PolledAt
 	delays    delayMeter
 	backlog   backlogMeter
 
-	timerRestarts int // each adds a nanosecond to raft's election timeout: see restartRaftTimer
+	timerRestarts int // number of times restartRaftTimer has restarted the timer
 
+	// Campaign state.
 	hasMajority    atomic.Bool               // see Rank.HasMajority
-	outrankedSince atomic.Pointer[time.Time] // see hasWaitedEnough; nil unless the last poll has found a better rank
-	isCalling      atomic.Bool               // Campaign runs
-	electionTerm   atomic.Uint64             // of the last election that Campaign has called
-	campaigning    sync.Mutex                // held while this node calls an election
+	outrankedSince atomic.Pointer[time.Time] // nil unless outranked in the last poll; see outrankedTooLong
+	isCalling      atomic.Bool               // true while Campaign is running
+	electionTerm   atomic.Uint64             // term of the last election called by Campaign
+	campaigning    sync.Mutex                // held while calling an election
 	candidates     otherCandidates
 	questions      questions
 
-	mu            sync.Mutex
-	suspicion     *Suspicion    // the last one, which may no longer hold: see currentSuspicion
-	nextSuspicion chan struct{} // closed and replaced at each new suspicion
+	mu            sync.Mutex    // guards the fields below
+	suspicion     *Suspicion    // may be out of date; use currentSuspicion
+	nextSuspicion chan struct{} // closed and replaced whenever a suspicion is raised
 }
 
-// New returns Elections that do nothing before Run.
+// New returns a new Elections. Call Run to start it.
 func New(cfg Config) *Elections {
 	e := &Elections{
 		cfg:           cfg,
@@ -153,14 +188,14 @@ func New(cfg Config) *Elections {
 	return e
 }
 
-// Run starts the goroutines, which exit when ctx is done.
+// Run starts the background goroutines, which exit when ctx is done.
 func (e *Elections) Run(ctx context.Context) {
 	e.cfg.Tasks.Go(func() { e.watchLeader(ctx) })
 	e.cfg.Tasks.Go(func() { e.replaceLeaders(ctx) })
 	e.cfg.Tasks.Go(func() { e.watchSilence(ctx) })
 }
 
-// Observe must be called at each change of raft's state or leader. It does not block.
+// Observe must be called whenever raft's state or leader changes. It does not block.
 func (e *Elections) Observe(o *raft.Observation) {
 	e.Wake()
 	if state, isStateChange := o.Data.(raft.RaftState); isStateChange && state == raft.Leader {

@@ -11,19 +11,22 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// poll sends a request to several voters concurrently, and returns the ranks of those that grant it. It
-// returns when all have responded, when the needed number has granted the request, or after the
-// port's timeout. It gives all voters slowVoterWait to respond, or a quarter more than the needed ones
-// took. since is the suspicion's Since.
+// poll sends req to the voters concurrently and returns the ranks of those that support an
+// election. since is the start time of the suspicion.
+//
+// It returns once every voter has responded, enough of them have agreed, or the port's timeout
+// expires. Even when enough have agreed, it waits for stragglers until slowVoterWait has passed or
+// the poll has taken 25% longer, whichever is later.
 func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	began := clock.Now()
 	e.askedAt.Store(&began)
-	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
+	responses := make(chan *Rank, len(voters)) // nil means the voter declined or the request failed
 	for _, id := range voters {
 		e.ask(ctx, question{id, since}, req, responses)
 	}
+
 	waitsForAll := needed > 0
-	var slowVoterTimeout <-chan time.Time // nil until the needed number has granted the request
+	var slowVoterTimeout <-chan time.Time // nil until enough voters have agreed
 	timeout := time.After(e.cfg.Port.Timeout)
 	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
 		select {
@@ -47,18 +50,21 @@ func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, 
 	return granted
 }
 
-// AskedAt returns when this node last asked the voters for an election, or the zero time. If a leader's
-// request has waited for a connection, the time of sending counts, because heartbeats may have overtaken it.
+// PolledAt returns when this node last polled the voters for an election, or the zero time if it
+// never has. If a leader's request had to wait for a connection, this is when it was actually sent,
+// since heartbeats may have overtaken it.
 func (e *Elections) AskedAt() time.Time { return *e.askedAt.Load() }
 
-// ask sends a voter's next response to a channel that has room for it. The polls that wait for a
-// voter share their requests, so a slow voter gets one in each heartbeat timeout. A request outlasts
-// its poll, and a late response counts for a later one of the same suspicion.
+// requestSupport arranges for a voter's next response to be sent on responses, which must have
+// buffer space for it. Concurrent polls share their requests, so a slow voter receives only one per
+// heartbeat timeout. A request can outlive its poll, in which case the response goes to a later
+// poll for the same suspicion.
 func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, responses chan<- *Rank) {
 	voter := q.voter
 	if !e.questions.join(q, responses, e.timeouts.Heartbeat) {
 		return
 	}
+
 	e.cfg.Tasks.Go(func() {
 		sentAt := clock.Now()
 		resp, err := SupportRPC.CallAfter(ctx, e.cfg.Port, voter, req, func() {
@@ -68,7 +74,10 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 			}
 		})
 		resp.Rank.ID = voter
-		if err != nil { // a disk that is only slow also fails the polls, for a part of its first write
+
+		if err != nil {
+			// Allow a grace period, because a voter whose disk is merely slow also fails polls for
+			// part of its first write.
 			e.cfg.Transport.NoteAbility(raft.ServerID(voter), false, e.cfg.Port.Timeout)
 		} else {
 			e.cfg.Transport.NoteAbility(raft.ServerID(voter), e.canVote(resp, sentAt), 0)
@@ -77,6 +86,7 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			e.forgetCandidate(voter)
 		}
+
 		if err != nil || !resp.Supports {
 			e.questions.answer(q, nil)
 			return
@@ -85,39 +95,42 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 	})
 }
 
-// canVote reports whether a voter that has responded to a poll may have this node's request for a vote.
-// If the poll has overtaken that request by a heartbeat timeout, a firewall has probably forgotten the
-// request's connection. But a voter that writes to its disk may not have read the request yet.
+// canVote uses a voter's poll response to judge whether our vote request can still succeed. If the
+// poll was sent a heartbeat timeout after the vote request and still arrived first, a firewall has
+// probably dropped the request's connection. The exception is a voter that is writing to disk,
+// which may simply not have read the request yet.
 func (e *Elections) canVote(resp supportResponse, sentAt time.Time) bool {
 	return resp.IsWriting || !e.cfg.Transport.HasMissedRequest(resp.AskedInTerm, sentAt.Add(-e.timeouts.Heartbeat))
 }
 
-// question identifies the requests that can share a response. Support for an earlier suspicion proves
-// nothing, because a leader may have been heard since.
+// A requestKey identifies requests that can share a response. Responses can't be reused across
+// suspicions, because the voter may have heard from a leader in between.
 type question struct {
 	voter string
-	since time.Time // of the suspicion
+	since time.Time // when the suspicion was raised
 }
 
-// questions has the polls that wait for a response. The zero value is ready for use.
+// A requestGroup lets concurrent polls share in-flight requests. The zero value is ready to use.
 type questions struct {
 	mu   sync.Mutex
 	open map[question]openQuestion
 }
 
 type openQuestion struct {
-	askedAt time.Time // of the last request
+	askedAt time.Time // when the most recent request was sent
 	polls   []chan<- *Rank
 }
 
-// join adds a poll to those that wait for a response. It reports whether the caller must send a
-// request, because there is none that is newer than maxAge.
+// join registers waiter to receive the next response for key. It reports whether the caller must
+// send a request, which is the case unless one younger than maxAge is already in flight.
 func (qs *questions) join(q question, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
+
 	if qs.open == nil {
 		qs.open = make(map[question]openQuestion)
 	}
+
 	open := qs.open[q]
 	open.polls = append(open.polls, poll)
 	mustAsk = time.Since(open.askedAt) >= maxAge
@@ -128,7 +141,7 @@ func (qs *questions) join(q question, poll chan<- *Rank, maxAge time.Duration) (
 	return mustAsk
 }
 
-// answer passes a response to all polls that wait for it.
+// deliver sends a response to every poll that is waiting for it.
 func (qs *questions) answer(q question, rank *Rank) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()

@@ -8,15 +8,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// restartRaftTimer keeps raft from giving up an election whose votes are on their way. raft restarts its
-// timer if its election timeout has changed, and looks at that only when its heartbeat timeout is lowered
-// (Raft.ReloadConfig in v1.7.3). Only the goroutine of watchSilence calls restartRaftTimer.
+// restartRaftTimer stops raft from abandoning an election while votes are still in flight. It must
+// only be called from the watchSilence goroutine.
 //
-// The timer cannot simply be very long: DESIGN.md says what else it ends.
+// raft restarts its timer when the election timeout changes, so we add a nanosecond each time. It
+// only notices the change when the heartbeat timeout is lowered (see Raft.ReloadConfig in v1.7.3),
+// so we raise that and lower it again. See DESIGN.md for why we can't just use a very long timeout.
 func (e *Elections) restartRaftTimer() {
 	if e.raft.State() != raft.Candidate || !e.mayStillWin() {
 		return
 	}
+
 	e.timerRestarts++
 	cfg := e.raft.ReloadableConfig()
 	cfg.ElectionTimeout = e.timeouts.RaftTimeout(e.timeouts.Election) + time.Duration(e.timerRestarts)

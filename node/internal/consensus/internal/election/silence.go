@@ -9,25 +9,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Silence is counted in ticks of this process, not by the clock. On a busy machine, the kernel may
-// not schedule any node for hundreds of milliseconds. By the clock, each node would then find that
-// all others were silent. A ticker drops the ticks of such a pause.
+// We measure silence in ticks rather than elapsed time. On a busy machine, all the nodes can be
+// starved of CPU for hundreds of milliseconds, and going by the clock, each would then conclude
+// that the others had gone silent. A ticker simply drops the ticks it misses.
 const (
-	// silenceTicks make up one heartbeat timeout.
+	// silenceTicks is the number of ticks per heartbeat timeout.
 	silenceTicks = 20
-	// noLeaderTicks is how long a node that knows no leader waits after its last contact. A vote
-	// that it grants counts as contact, so the candidate has this long to win.
+
+	// noLeaderTicks is how long after its last contact a node with no known leader waits before
+	// seeking an election. Granting a vote counts as contact, so the candidate has this long to
+	// win.
 	noLeaderTicks = 6
-	// startTicks is how long a node waits if it has not heard from a leader since it started. If there
-	// is a leader, its transport repeats a failed heartbeat every 50 ms.
+
+	// startTicks is used instead of noLeaderTicks if the node hasn't heard from a leader since it
+	// started. An existing leader will reach it quickly, since failed heartbeats are retried every
+	// 50 ms.
 	startTicks = 2
 )
 
-// watchSilence suspects the leader if it is silent, or if raft knows none, until ctx is done. It finds
-// the leaders that watchLeader cannot: one that hangs or is cut off keeps its connections open.
+// watchSilence raises a suspicion when the leader goes silent or raft has no known leader. It
+// catches the failures that watchLeader misses, since a hung or partitioned leader keeps its
+// connections open. It runs until ctx is done.
 func (e *Elections) watchSilence(ctx context.Context) {
 	ticker := time.NewTicker(e.delays.interval)
 	defer ticker.Stop()
+
 	var lastLeader raft.ServerID
 	var silentSince time.Time
 	silentTicks := 0
@@ -37,15 +43,19 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		// The time is read first, so that a heartbeat that leaderContact misses ends the suspicion.
+
+		// Read the clock first, so that a heartbeat arriving just after leaderContact still clears
+		// the suspicion.
 		now := clock.Now()
 		e.cfg.Transport.NotePause(e.delays.tick(now))
 		e.restartRaftTimer()
 		e.measureBacklog()
+
 		leader, lastHeard, isVoter := e.leaderContact()
 		hasNewLeader := leader != "" && leader != lastLeader
-		// A leader whose disk is stuck causes the silence itself. If it called an election as soon as
-		// the write ends, it would win with its longer log, and all would wait for its slow disk.
+		// A leader with a stalled disk has caused the silence itself. If it called an election as
+		// soon as the write completed, it would win with its longer log, and its slow disk would
+		// hold up the cluster again.
 		isOwnSilence := leader == e.self && e.cfg.CheckFitness() != nil
 		if !isVoter || hasNewLeader || isOwnSilence || !lastHeard.Equal(silentSince) {
 			lastLeader = leader
@@ -53,12 +63,13 @@ func (e *Elections) watchSilence(ctx context.Context) {
 			silentTicks = 0
 			continue
 		}
+
 		silentTicks++
 		e.judgeSilence(leader, silentTicks, silentSince, now)
 	}
 }
 
-// judgeSilence stores a suspicion if a silence has lasted for enough ticks.
+// checkSilence raises a suspicion if the silence has lasted long enough.
 func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, now time.Time) {
 	if leader == "" {
 		if ticks >= noLeaderTicks || (ticks >= startTicks && silentSince.IsZero()) {
@@ -66,9 +77,12 @@ func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, n
 		}
 		return
 	}
+
 	silence := time.Duration(ticks) * e.delays.interval
 	var cause error
-	if leader == e.self { // a leader that gave up sooner would help no client
+	if leader == e.self {
+		// A leader waits the full heartbeat timeout, since giving up sooner wouldn't help any
+		// clients.
 		if ticks < silenceTicks {
 			return
 		}
@@ -80,6 +94,7 @@ func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, n
 		}
 		cause = fmt.Errorf("no contact with a leader within the leader timeout (%v)", timeout.Round(time.Millisecond))
 	}
+
 	s := e.newSuspicion(string(leader), now, cause)
 	s.silentSince = silentSince
 	e.suspect(s)

@@ -16,31 +16,36 @@ import (
 )
 
 const (
-	// stopTimeout limits the transfer of a leader that stops. It is enough for one target that
-	// hangs, and for a second one.
+	// stopTimeout limits the leadership transfer at shutdown. It leaves time to try a second target
+	// if the first one hangs.
 	stopTimeout = 5 * time.Second
-	// stoppingRPCPause is the pause before each StoppingRPC. Most transfers take less time.
+
+	// stoppingPollInterval is the delay before each StoppingRPC. Most transfers finish before the
+	// first one is sent.
 	stoppingRPCPause = 50 * time.Millisecond
 )
 
-// TransferBeforeStop makes another voter the leader before this node stops. It does nothing if this
-// node does not lead. Apart from endWrites, the transfer takes at most stopTimeout, or five election
-// timeouts if that is more.
+// TransferBeforeStop hands leadership to another voter before this node shuts down. It is a no-op
+// if this node is not the leader. Excluding drainWrites, it takes at most stopTimeout or five
+// election timeouts, whichever is longer.
 //
-// endWrites must refuse new writes, and return once raft has committed or rejected all its entries,
-// because a transfer would leave their outcome unknown. Checking the connections of a target takes
-// about ten round trips, so endWrites is called only afterwards, or when no target was found.
+// drainWrites must reject new writes and block until raft has committed or rejected the pending
+// ones, since a transfer would leave their outcome unknown. Checking a target's connections takes
+// about ten round trips, so drainWrites is not called until that check is done or no target has
+// been found.
 func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	const failed = "failed to transfer leadership; the remaining voters must elect a leader"
 	if e.raft.State() != raft.Leader {
 		return
 	}
+
 	start := time.Now()
 	log := e.cfg.Log.With(zap.Uint64("term", e.raft.CurrentTerm()))
 	if err := e.cfg.CheckFitness(); err != nil {
 		log.Warn(failed, zap.Error(err))
 		return
 	}
+
 	commitTimeout := min(e.timeouts.Heartbeat, stopTimeout)
 	prepare := sync.OnceFunc(func() { endWrites(commitTimeout) })
 	defer prepare()
@@ -50,17 +55,19 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 
 	ctx, cancel := context.WithTimeout(context.Background(), commitTimeout+max(stopTimeout, 5*e.timeouts.Election))
 	defer cancel()
-	// A voter that is stopping can be chosen as the target, but its transport rejects the
-	// TimeoutNow. So the transfer is cancelled once all other voters are stopping or have exited.
+
+	// A voter that is shutting down can be picked as the target, but will reject the TimeoutNow.
+	// Cancel the transfer if all the other voters are shutting down or have exited.
 	e.cfg.Tasks.Go(func() {
 		for clock.Sleep(ctx, stoppingRPCPause) && e.isAnotherVoterRunning(ctx) {
 		}
 		cancel()
 	})
+
 	switch err := e.transferToAny(ctx, prepare); {
 	case err == nil:
-		// Until its first commit, the new leader may need this node's acknowledgement, because the
-		// disk of another voter may still be busy with the vote.
+		// Stay up until the new leader's first commit. It may need our acknowledgement if another
+		// voter is still writing its vote to disk.
 		term := e.raft.CurrentTerm()
 		state := e.replica.FSM
 		syncs.AwaitFor(ctx, commitTimeout, func() bool { return state.Term.Load() >= term }, &state.Advanced)
@@ -73,7 +80,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	}
 }
 
-// StoppingRPC asks whether another voter is stopping too.
+// StoppingRPC asks another voter whether it is also shutting down.
 var StoppingRPC = peer.RPC[struct{}, bool]{Name: "stops", ResponseField: "stops"}
 
 // HandleStopping responds to StoppingRPC.
@@ -81,11 +88,13 @@ func (e *Elections) HandleStopping(membership.Self, struct{}) (bool, error) {
 	return e.cfg.Closing(), nil
 }
 
-// isAnotherVoterRunning reports whether another voter runs and is not stopping. A voter that cannot
-// be dialled for a heartbeat timeout counts as stopped, because it could not get this node's vote.
+// isAnotherVoterRunning reports whether any other voter is up and not shutting down. A voter that
+// we can't connect to within a heartbeat timeout is considered down, since it couldn't get our
+// vote.
 func (e *Elections) isAnotherVoterRunning(ctx context.Context) (isRunning bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
+
 	others, _ := e.replica.OtherVoters()
 	StoppingRPC.CallAll(ctx, e.cfg.Port, others, struct{}{}, func(_ string, isStopping bool, err error) {
 		var opErr *net.OpError

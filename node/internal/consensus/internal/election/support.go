@@ -11,40 +11,41 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// suspicionWait is how long a voter that is asked for support waits for a suspicion of its own. The
-// voters do not notice a leader failure at the same moment: their last heartbeats may be half of
-// the leader timeout apart, and their ticks by 50 ms more.
+// suspicionWait is how long a polled voter waits to see whether it also suspects the leader. Voters
+// don't all notice a failure at once: their last heartbeats can be half a leader timeout apart, and
+// their ticks can add another 50 ms.
 const suspicionWait = 200 * time.Millisecond
 
-// SupportRPC is the request with which a voter prepares an election. Unlike a vote, it changes no
-// term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.
+// SupportRPC polls a voter before an election is called. Unlike a vote request, it doesn't change
+// the term or write to disk, so a node that wrongly suspects the leader does no harm.
 var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", ResponseField: "support"}
 
-// SupportRequest asks a voter whether it has no live leader either.
+// A SupportRequest asks a voter whether it has also lost its leader.
 type SupportRequest struct {
-	Rank Rank `json:"rank"` // of the sender
+	Rank Rank `json:"rank"` // the sender's rank
 }
 
 type supportResponse struct {
-	Rank     Rank `json:"rank"`     // of the responding voter
-	Supports bool `json:"supports"` // the voter has no live leader, and prefers no other candidate
+	Rank     Rank `json:"rank"`     // the responder's rank
+	Supports bool `json:"supports"` // true if it has no live leader and doesn't prefer another candidate
 
-	// These show a candidate whether its request for a vote is lost: see canVote.
+	// A candidate uses these fields to detect a lost vote request; see canVote.
 	AskedInTerm uint64 `json:"asked_in_term,omitempty"`
 	IsWriting   bool   `json:"is_writing,omitempty"`
 }
 
-// HandleSupport responds to SupportRPC. It returns an error if this node could not vote.
+// HandleSupport responds to SupportRPC. It returns an error if this node is unable to vote.
 //
-// Whether the sender and this node are voters does not matter, as for the vote itself. The sender's log may
-// have a promotion of either that this node's log lacks. In a new cluster, only the sender has a log.
+// As with the vote itself, we don't check that either node is a voter, because the sender's log may
+// contain a promotion that we haven't seen. In a new cluster, only the sender has a log at all.
 func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
-	if err := e.cfg.CheckFitness(); err != nil { // raft could not write its vote
+	if err := e.cfg.CheckFitness(); err != nil { // raft would be unable to persist its vote
 		return resp, err
 	}
-	// There is no reason to wait until watchSilence has counted its ticks if raft knows no leader,
-	// or if the sender is that leader, which has therefore lost its majority or restarted.
-	// followedLeader also returns "" at a leader and at a learner, but suspect stores nothing there.
+
+	// Don't wait for watchSilence if we have no known leader, or if the request comes from the
+	// leader itself, which means that it has lost its majority or restarted. followedLeader also
+	// returns "" on leaders and learners, but suspect is a no-op in those cases.
 	switch e.followedLeader() {
 	case "":
 		e.suspectNoLeader(clock.Now())
@@ -55,12 +56,14 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 			e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
 		}
 	}
+
 	_, _, isVoter := e.leaderContact()
 	isLeaderlessLearner := !isVoter && e.replica.Leader() == ""
 	resp.Supports = isLeaderlessLearner || e.awaitSuspicion()
-	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
+	resp.Rank = e.rank() // after the wait, so that it includes a crashed leader's final appends
 	resp.IsWriting = e.cfg.IsWriting()
 	resp.AskedInTerm = e.cfg.Transport.AskedInTerm()
+
 	req.Rank.ID = from.ID
 	e.noteCandidate(req.Rank)
 	if e.prefersOtherCandidate(req.Rank) {
@@ -72,7 +75,8 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	return resp, nil
 }
 
-// awaitSuspicion reports whether this node has a suspicion, or gets one within suspicionWait.
+// awaitSuspicion waits up to suspicionWait for this node to suspect the leader, and reports whether
+// it does.
 func (e *Elections) awaitSuspicion() bool {
 	timeout := time.After(suspicionWait)
 	for {
@@ -88,30 +92,34 @@ func (e *Elections) awaitSuspicion() bool {
 	}
 }
 
-// Rank orders the voters that could call an election, so that all of them choose the same one.
+// Rank orders the voters so that they all agree on which one should call an election.
 type Rank struct {
 	ID    string `json:"id"`
-	Term  uint64 `json:"term"`  // of the last log entry
-	Index uint64 `json:"index"` // of the last log entry
+	Term  uint64 `json:"term"`  // term of the last log entry
+	Index uint64 `json:"index"` // index of the last log entry
+
 	// Unready means that the voter is stopping, or would have to work through a backlog of entries
 	// before it could serve as the leader.
 	Unready bool `json:"unready,omitempty"`
-	// DiskStall is the result of Config.DiskStall, in ns.
+	// DiskStall is the voter's worst recent disk stall, encoded in nanoseconds. See
+	// Config.DiskStall.
 	DiskStall time.Duration `json:"disk_stall,omitempty"`
-	// MayWin means that the voter is a candidate whose votes are on their way. It does not affect
-	// the order.
+
+	// MayWin is true if the voter is a candidate with votes still in flight. It does not affect the
+	// ordering.
 	MayWin bool `json:"may_win,omitempty"`
-	// HasMajority means that the voter's last poll has found enough support for an election. It does
-	// not affect the order either.
+	// HasMajority is true if the voter's last poll found enough support for an election. It does
+	// not affect the ordering.
 	HasMajority bool `json:"has_majority,omitempty"`
-	// IsLeader means that the voter's raft has not stepped down yet: see withoutLeader.
+	// IsLeader is true if the voter is a leader that has not stepped down yet; see withoutLeader.
 	IsLeader bool `json:"is_leader,omitempty"`
 }
 
-// precedes reports whether r should call the election rather than other. The longest log comes
-// first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
-// logs, a voter that is still catching up or is stopping comes last, because it serves no clients.
-// Then the faster disk comes first, because a leader with a slow one would step aside again.
+// outranks reports whether r should call the election in preference to other. The longer log wins,
+// since that voter would never vote for the other (Raft paper, section 5.4.1). If the logs are
+// equal, we avoid a voter that is catching up or shutting down, because it can't serve clients.
+// After that we prefer the faster disk, because a leader with a slow disk would just step aside
+// again.
 func (r Rank) precedes(other Rank) bool {
 	if byLog := r.compareLogs(other); byLog != 0 {
 		return byLog > 0
@@ -125,19 +133,21 @@ func (r Rank) precedes(other Rank) bool {
 	return r.ID < other.ID
 }
 
-// compareLogs returns a positive number if r has the longer log, and a negative one if other has.
+// compareLogs returns a positive number if r's log is more up to date than other's, a negative
+// number if it is less so, and zero if they are equal.
 func (r Rank) compareLogs(other Rank) int {
 	return cmp.Or(cmp.Compare(r.Term, other.Term), cmp.Compare(r.Index, other.Index))
 }
 
-// rank returns this node's rank. raft reveals the term of its last entry only in its statistics,
-// which are text.
+// rank returns this node's rank. It has to parse raft's stats, because raft doesn't expose the term
+// of its last entry in any other way.
 func (e *Elections) rank() Rank {
 	stats := e.raft.Stats()
 	number := func(name string) uint64 {
-		n, _ := strconv.ParseUint(stats[name], 10, 64) // raft formats these itself
+		n, _ := strconv.ParseUint(stats[name], 10, 64) // always a valid number
 		return n
 	}
+
 	r := Rank{
 		ID:          string(e.self),
 		Term:        number("last_log_term"),
@@ -148,7 +158,8 @@ func (e *Elections) rank() Rank {
 		HasMajority: e.hasMajority.Load(),
 		IsLeader:    e.raft.State() == raft.Leader,
 	}
-	// Right after a snapshot was installed, the log ends before it.
+
+	// The log can be behind a snapshot that has just been installed.
 	if index := number("last_snapshot_index"); index > r.Index {
 		r.Term = number("last_snapshot_term")
 		r.Index = index

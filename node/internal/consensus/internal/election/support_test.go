@@ -41,18 +41,18 @@ func TestRankOrder(t *testing.T) {
 		{Rank{ID: "b", Index: 1, DiskStall: time.Second}, Rank{ID: "a"}, true},
 	} {
 		if got := c.a.precedes(c.b); got != c.want {
-			t.Errorf("%v precedes %v = %v, want %v", c.a, c.b, got, c.want)
+			t.Errorf("%+v outranks %+v = %v, want %v", c.a, c.b, got, c.want)
 		}
 	}
 }
 
 func idAsName(id raft.ServerID) string { return string(id) }
 
-// member implements peer.Node for a member of a cluster that does not change.
+// fakeNode implements peer.Node for a cluster with fixed membership.
 type member struct {
-	peer.Node // has the methods that these tests do not reach
+	peer.Node // nil; the remaining methods are never called
 	id        string
-	addrs     map[string][]string // by member id
+	addrs     map[string][]string // keyed by member id
 }
 
 func (m member) Self() membership.Self                               { return membership.Self{Cluster: "c", ID: m.id, Name: m.id} }
@@ -70,6 +70,7 @@ func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Hand
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	started := make(chan struct{})
 	close(started)
 	port, err := peer.Listen(peer.Config{
@@ -79,29 +80,30 @@ func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Hand
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	port.Serve()
 	t.Cleanup(func() { port.Close() })
 	return port
 }
 
-// reaction is what a voter does with a SupportRequest.
+// A behaviour is how a fake voter responds to a SupportRequest.
 type reaction int
 
 const (
 	supports reaction = iota
-	refuses           // because it has a leader
-	fails             // its handler returns an error
+	refuses           // still has a leader
+	fails             // returns an error
 	isSilent
 )
 
-// voter is another voter, with the last entry of its log.
+// A voter describes a fake peer. term and index identify its last log entry.
 type voter struct {
 	id          string
 	term, index uint64
 	reaction    reaction
 }
 
-// pollVoters runs a poll for support over real connections, and returns the supporters.
+// pollVoters polls fake voters over real connections and returns the supporters.
 func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	t.Helper()
 	addrs := make(map[string][]string)
@@ -112,7 +114,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 			resp := supportResponse{Rank: Rank{Term: v.term, Index: v.index}, Supports: v.reaction != refuses}
 			switch v.reaction {
 			case fails:
-				return resp, errors.New("the disk hangs")
+				return resp, errors.New("disk is stalled")
 			case isSilent:
 				<-t.Context().Done()
 			}
@@ -123,7 +125,8 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 		ids = append(ids, v.id)
 		count[v.reaction]++
 	}
-	// The poll waits for all supporters, so that the result does not depend on their speed.
+
+	// Make the poll wait for every supporter so that the result doesn't depend on timing.
 	needed := max(membership.Majority(len(others)+1)-1, count[supports])
 	timeout := harness.Patience
 	mustTimeOut := count[isSilent] > 0 && count[supports] < needed
@@ -131,35 +134,38 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 		timeout = 200 * time.Millisecond
 	}
 	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(syncs.WaitGroup), Transport: new(transport.Transport), PeerProgress: transport.NewPeerProgress()}}
+
 	start := time.Now()
 	supporters := e.poll(t.Context(), start, ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.Patience {
-		t.Error("the poll has waited for a voter that it does not need")
+		t.Error("poll blocked on a hung voter whose support was not needed")
 	}
 	return supporters
 }
 
-// Only the voters that respond with their support count, for the majority and for the rank.
+// Voters that don't support the election are ignored, both when counting the majority and when
+// comparing ranks.
 func TestCheckSupport(t *testing.T) {
 	t.Parallel()
 	self := Rank{ID: "b", Term: 3, Index: 10}
 	c10, d9 := voter{"c", 3, 10, supports}, voter{"d", 3, 9, supports}
 	silent, failing := voter{"x", 3, 9, isSilent}, voter{"y", 3, 9, fails}
 	const goesOn, tooFew, outranked = 0, minRetryPause, electionWait
+
 	for _, c := range []struct {
 		name   string
 		others []voter
 		pause  time.Duration
 	}{
-		{"no voter responds with support", []voter{silent, failing}, tooFew},
-		{"the other has a leader", []voter{{"c", 3, 10, refuses}, failing}, tooFew},
+		{"no supporters", []voter{silent, failing}, tooFew},
+		{"peer has a leader", []voter{{"c", 3, 10, refuses}, failing}, tooFew},
 		{"logs are equal", []voter{c10, silent}, goesOn},
-		{"the other has the smaller id", []voter{{"a", 3, 10, supports}, silent}, outranked},
-		{"the other has the longer log", []voter{{"c", 3, 11, supports}, silent}, outranked},
-		{"the other has the later term", []voter{{"c", 4, 1, supports}, silent}, outranked},
-		{"the other has the shorter log", []voter{{"a", 3, 9, supports}, silent}, goesOn},
-		{"one supporter of four others", []voter{c10, {"d", 3, 9, refuses}, silent, failing}, tooFew},
-		{"two supporters of four others", []voter{c10, d9, silent, failing}, goesOn},
+		{"peer has a smaller id", []voter{{"a", 3, 10, supports}, silent}, outranked},
+		{"peer has a longer log", []voter{{"c", 3, 11, supports}, silent}, outranked},
+		{"peer has a later term", []voter{{"c", 4, 1, supports}, silent}, outranked},
+		{"peer has a shorter log", []voter{{"a", 3, 9, supports}, silent}, goesOn},
+		{"one supporter out of four peers", []voter{c10, {"d", 3, 9, refuses}, silent, failing}, tooFew},
+		{"two supporters out of four peers", []voter{c10, d9, silent, failing}, goesOn},
 		{"a voter with a longer log has a leader", []voter{c10, d9, {"e", 3, 12, refuses}, silent}, goesOn},
 		{"a voter with a longer log has no leader", []voter{c10, d9, {"e", 3, 12, supports}, silent}, outranked},
 		{"the only other voter is silent", []voter{silent}, tooFew},
@@ -168,6 +174,7 @@ func TestCheckSupport(t *testing.T) {
 			t.Parallel()
 			supporters := pollVoters(t, self, c.others)
 			got := checkSupport(self, len(supporters), supporters, len(c.others)+1, idAsName)
+
 			if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
 				t.Errorf("got %+v, want a pause of %v, and an obstacle only with a pause", got, c.pause)
 			}
@@ -175,8 +182,8 @@ func TestCheckSupport(t *testing.T) {
 	}
 }
 
-// If no voter has a leader, and all can reach each other, exactly one of them may call an election.
-// No other voter has a longer log.
+// When all voters have lost the leader and can reach each other, exactly one may call an election,
+// and its log must be at least as long as any other.
 func TestExactlyOneMayCampaign(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(2000) {
@@ -186,6 +193,7 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		for i := range ranks {
 			ranks[i] = Rank{ID: fmt.Sprint("n", i), Term: 1 + rnd.Uint64N(2), Index: 1 + rnd.Uint64N(3), Unready: rnd.IntN(2) == 0}
 		}
+
 		var called []Rank
 		for i, self := range ranks {
 			supporters := slices.Delete(slices.Clone(ranks), i, i+1)
@@ -193,6 +201,7 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 				called = append(called, self)
 			}
 		}
+
 		if len(called) != 1 {
 			t.Fatalf("seed %d: of %v, these voters may call an election, want one: %v", seed, ranks, called)
 		}
@@ -204,7 +213,8 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 	}
 }
 
-// A voter waits for one candidate, while that one reports that it may still win.
+// A voter keeps waiting for the same candidate as long as that candidate reports that it can still
+// win.
 func TestAwaitedCandidate(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -227,14 +237,15 @@ func TestAwaitedCandidate(t *testing.T) {
 			time.Sleep(step.after)
 			e.noteCandidate(Rank{ID: step.voter, MayWin: step.mayWin})
 			if got := e.awaitedCandidate(); got != step.want {
-				t.Errorf("step %d: the awaited candidate = %q, want %q", i, got, step.want)
+				t.Errorf("step %d: awaited candidate = %q, want %q", i, got, step.want)
 			}
 		}
 	})
 }
 
-// Two candidates that cannot reach each other have split the votes. Only the better one gets support for the
-// next election, whichever has reported or lost first. A voter with a longer log need not wait for it.
+// After two candidates that can't reach each other split the vote, only the higher-ranked one is
+// supported in the next election, regardless of which reported or lost first. A voter with a longer
+// log than both doesn't have to wait.
 func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
 	t.Parallel()
 	better, worse, longest := Rank{ID: "a"}, Rank{ID: "b"}, Rank{ID: "c", Index: 1}
@@ -253,18 +264,22 @@ func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
 					t.Errorf("%s first, %s: support for %s = %t, want %t", order[0].ID, when, voter.ID, got, want)
 				}
 			}
+
 			split()
-			check("after the split", better, true)
-			check("after the split", worse, false)
-			check("after the split", longest, true)
+			check("after a split vote", better, true)
+			check("after a split vote", worse, false)
+			check("after a split vote", longest, true)
+
 			time.Sleep(time.Second)
-			check("without another election", worse, true)
+			check("after the election timeout", worse, true)
+
 			split()
 			e.forgetCandidate(better.ID)
-			check("after a crash", worse, true)
+			check("after the better candidate crashed", worse, true)
+
 			split()
 			e.noteCandidate(Rank{ID: better.ID, Unready: true})
-			check("while the better one stops", worse, true)
+			check("while the better candidate is stopping", worse, true)
 		})
 	}
 }

@@ -11,23 +11,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// Suspicion is this voter's belief that it has no live leader. Each use checks it against the
-// present state (stillHolds), so any sign of a leader ends it, and no code has to withdraw it.
+// A Suspicion records this voter's belief that it has no live leader. It never has to be withdrawn
+// explicitly, because it is revalidated on every use (see stillHolds) and any sign of a leader
+// invalidates it.
 //
-// An election ends a suspicion against a known leader, because raft then forgets that leader. A
-// suspicion without a leader outlasts the first election that this node calls. If this node loses
-// that one and calls another, the suspicion ends, because raft counts EndCandidacy as contact with
-// a leader. Campaign then stores the next suspicion.
+// An election invalidates a suspicion about a specific leader, since raft forgets that leader. A
+// suspicion with no leader survives the first election that this node calls. It is invalidated if
+// the node loses and tries again, because raft treats EndCandidacy as contact with a leader, so
+// Campaign raises a new one.
 type Suspicion struct {
-	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Incarnation
-	// is set only after a crash.
+	// Leader is the suspected leader. Member is empty if there is no known leader, and Incarnation
+	// is only set for a crash.
 	Leader peer.Process
-	Term   uint64    // of that leader
-	Since  time.Time // contact with a leader after this moment ends the suspicion
+	Term   uint64    // the suspected leader's term
+	Since  time.Time // any later contact with a leader invalidates the suspicion
 
 	isCrash     bool      // the leader's process has exited
-	cause       error     // for the log
-	silentSince time.Time // for the log; zero unless the cause is silence
+	cause       error     // for logging
+	silentSince time.Time // for logging; only set if the leader went silent
 }
 
 var (
@@ -36,13 +37,13 @@ var (
 	errLeaderAsks  = errors.New("the leader lost leadership and requested an election")
 )
 
-// newSuspicion returns a suspicion against a leader of the current term. leader is empty if raft
-// knows none.
+// newSuspicion returns a suspicion about the given leader in the current term. leader is empty if
+// there is no known leader.
 func (e *Elections) newSuspicion(leader string, since time.Time, cause error) Suspicion {
 	return Suspicion{Leader: peer.Process{Member: leader}, Term: e.raft.CurrentTerm(), Since: since, cause: cause}
 }
 
-// suspectNoLeader stores a suspicion if raft knows no leader.
+// suspectNoLeader raises a suspicion if raft has no known leader.
 func (e *Elections) suspectNoLeader(since time.Time) {
 	cause := errNoLeader
 	if e.raft.LastContact().IsZero() {
@@ -51,11 +52,12 @@ func (e *Elections) suspectNoLeader(since time.Time) {
 	e.suspect(e.newSuspicion("", since, cause))
 }
 
-// suspect stores a suspicion, unless it does not hold or an earlier one still does. It reports
-// whether it stored the suspicion.
+// suspect makes s the current suspicion and reports whether it did so. It does nothing if s is
+// already invalid or the previous suspicion still holds.
 func (e *Elections) suspect(s Suspicion) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if !e.stillHolds(&s) || e.stillHolds(e.suspicion) {
 		return false
 	}
@@ -65,20 +67,21 @@ func (e *Elections) suspect(s Suspicion) bool {
 	return true
 }
 
-// currentSuspicion returns the stored suspicion, or nil if it no longer holds. The channel is
-// closed when the next one is stored.
+// currentSuspicion returns the current suspicion, or nil if it no longer holds. The returned
+// channel is closed when the next suspicion is raised.
 func (e *Elections) currentSuspicion() (*Suspicion, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if !e.stillHolds(e.suspicion) {
-		// Drop the suspicion, because a crash suspicion can hold again once the leader's appends
-		// are read. suspect would then store no new one, and would never close the channel.
+		// Discard it, because a crash suspicion can become valid again once the leader's appends
+		// have been read. That would stop suspect from raising a new one, and the channel would
+		// never be closed.
 		e.suspicion = nil
 	}
 	return e.suspicion, e.nextSuspicion
 }
 
-// stillHolds reports whether a suspicion, which may be nil, justifies an election now.
+// stillHolds reports whether s still justifies an election. It returns false if s is nil.
 func (e *Elections) stillHolds(s *Suspicion) bool {
 	if s == nil {
 		return false
@@ -87,48 +90,51 @@ func (e *Elections) stillHolds(s *Suspicion) bool {
 	if !isVoter || string(leader) != s.Leader.Member || lastHeard.After(s.Since) {
 		return false
 	}
-	// The same node may have been elected again. Without a leader, the term does not matter: it
-	// rises with each election that fails.
+
+	// The same node may have been re-elected. If there is no leader we ignore the term, since every
+	// failed election increments it.
 	if leader != "" && e.raft.CurrentTerm() != s.Term {
 		return false
 	}
-	// A vote request has made raft forget a leader whose lease still relies on this node.
+
+	// A vote request made raft forget the old leader, but we still have to honour its lease.
 	if leader == "" && e.cfg.Transport.IsDelayingVote() {
 		return false
 	}
-	// The last appends of a crashed leader may still be in a socket. They would change this
-	// node's rank, so the suspicion counts only once raft has read those connections to their end.
+
+	// A crashed leader's final appends may still be in a socket buffer. They would change our rank,
+	// so wait until raft has drained those connections.
 	hasUnreadAppends := s.isCrash && e.cfg.Port.HasRaftStreamsOf(s.Leader)
 	return !hasUnreadAppends
 }
 
-// leaderContact returns the leader that raft knows, or "", and when this node last heard from a
-// leader. If this node leads, a response from a majority counts as such contact. So a leader that
-// is cut off suspects itself, and supports the election of another one.
+// leaderContact returns the current leader, if known, and when this node last heard from a leader.
+// On the leader itself, a response from a majority counts as contact. As a result, a partitioned
+// leader suspects itself and supports electing a replacement.
 func (e *Elections) leaderContact() (leader raft.ServerID, lastHeard time.Time, isVoter bool) {
 	if e.raft.State() == raft.Leader {
 		return e.self, e.lastQuorumContact(), slices.Contains(e.replica.Voters(), e.self)
 	}
 	leader, isVoter = e.replica.FollowedLeader()
-	// raft records an append only after the write to the disk, but the transport records it before.
-	// raft's LastContact also advances when this node grants a vote or stops leading.
+	// Check the transport too, since it records an append on arrival whereas raft waits until it is
+	// on disk. Note that LastContact also advances when we grant a vote or step down.
 	lastHeard = clock.Later(e.raft.LastContact(), e.cfg.PeerProgress.LastAppend().At)
 	return leader, lastHeard, isVoter
 }
 
-// lastQuorumContact returns when this leader sent the last message to which a majority responded.
+// lastQuorumContact returns the send time of the latest message acknowledged by a majority.
 func (e *Elections) lastQuorumContact() time.Time {
 	return e.cfg.PeerProgress.QuorumSent(e.replica.Voters(), e.self, e.raft.CurrentTerm(), clock.Now())
 }
 
-// followedLeader returns the id of the leader that this node follows. It returns "" if the node
-// knows none, leads itself, or is not a voter.
+// followedLeader returns the id of the leader this node is following. It returns "" if there is no
+// known leader, or if this node is the leader or a non-voter.
 func (e *Elections) followedLeader() string {
 	leader, _ := e.replica.FollowedLeader()
 	return string(leader)
 }
 
-// logFor returns a logger that names the leader, the term and the cause of a suspicion.
+// logFor returns a logger annotated with the suspicion's leader, term and cause.
 func (e *Elections) logFor(s Suspicion) *zap.Logger {
 	leader := e.replica.NameOf(raft.ServerID(s.Leader.Member))
 	return e.cfg.Log.With(zap.String("leader", leader), zap.Uint64("term", s.Term), zap.NamedError("cause", s.cause))

@@ -15,25 +15,28 @@ import (
 	"go.uber.org/zap"
 )
 
-// raft rejects writes from the start of a transfer until the target leads, or until its election
-// timeout has passed. Everything in this file keeps that time short: the target is checked before
-// the transfer and watched during it, and a transfer whose target fails is aborted early.
+// Once a leadership transfer starts, raft rejects writes until the target takes over or the
+// election timeout expires. To keep that window short, we check the target beforehand, monitor it
+// during the transfer, and abort early if it fails.
 
 const (
-	// transferPause is the pause between two searches for a target, and two requests to raft.
+	// transferRetryDelay is the delay between attempts to find a target or to start a transfer.
 	transferPause = 5 * time.Millisecond
-	// abortTimeouts is how many election timeouts abortTransfer waits for a leader. A busy
-	// machine needs more than one.
+
+	// abortWaitFactor is the number of election timeouts that abortTransfer waits for a leader. One
+	// is not enough on a busy machine.
 	abortTimeouts = 4
 )
 
-// ErrCannotLead means that a voter cannot become the leader now.
+// ErrCannotLead is returned when a voter is currently unable to take over as leader.
 var ErrCannotLead = errors.New("cannot take over as leader")
 
-// Transfer makes a voter the leader, and returns when another node leads. If to is empty, it tries
-// the voters one after the other. Its error wraps ErrCannotLead or membership.ErrNoMajority.
-// The caller checks that this node leads. Calls may overlap: raft runs one transfer at a time.
-// If ctx is done, the transfer is not aborted, and raft may reject writes until its own timeout.
+// Transfer hands leadership to the given voter and blocks until another node is the leader. If to
+// is empty, it tries each voter in turn. Errors wrap ErrCannotLead or membership.ErrNoMajority.
+//
+// The caller must check that this node is the leader. Concurrent calls are safe, since raft runs
+// one transfer at a time. Cancelling ctx does not abort the transfer, so raft may keep rejecting
+// writes until it times out.
 func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	if to != "" {
 		return e.transferTo(ctx, to, func() {})
@@ -41,17 +44,18 @@ func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	return e.transferToAny(ctx, func() {})
 }
 
-// transferToAny calls transferTo for one voter after the other, until another node leads. It may call
-// prepare more than once.
+// transferToAny tries each voter in turn until another node becomes the leader. It may call prepare
+// more than once.
 func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 	err := fmt.Errorf("cannot transfer leadership: %w", membership.ErrNoMajority)
 	tried := make(map[raft.ServerID]bool)
 	for {
 		target := e.chooseTarget(ctx, tried)
-		if target == "" { // under load, the last acknowledgements of slow voters can be old
+		if target == "" { // under load, slow voters may not have acknowledged anything recently
 			prepare()
 			target = e.chooseTarget(ctx, tried)
 		}
+
 		// Any other leader will do, even one whose transfer seemed to have failed.
 		if _, hasOtherLeader := e.replica.OtherLeader(); hasOtherLeader {
 			return nil
@@ -59,6 +63,7 @@ func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 		if target == "" {
 			return err
 		}
+
 		tried[target] = true
 		if err = e.transferTo(ctx, target, prepare); err != nil {
 			e.cfg.Log.Warn("transfer target did not take over as leader", zap.Error(err))
@@ -66,13 +71,14 @@ func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 	}
 }
 
-// chooseTarget returns the voter with the longest log, of those that were not tried and have
-// acknowledged an append recently. It returns "" if there is none, or if too few voters respond to
+// chooseTarget returns the untried voter with the longest log, considering only those that recently
+// acknowledged an append. It returns "" if there is none, or if too few voters are responding to
 // elect it.
 func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bool) raft.ServerID {
 	isUntried := func(id raft.ServerID) bool {
 		return id != e.self && !tried[id] && !e.cfg.Transport.IsUnreachable(id)
 	}
+
 	for {
 		voters := e.replica.Voters()
 		since := clock.Now().Add(-e.timeouts.Heartbeat)
@@ -82,7 +88,9 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 		if i := slices.IndexFunc(responsive, isUntried); i >= 0 && hasMajority {
 			return responsive[i]
 		}
-		// A new leader waits, because the first acknowledgements take a few milliseconds.
+
+		// If we were only just elected, wait for the first acknowledgements, which take a few
+		// milliseconds.
 		isNewLeader := time.Since(e.ElectedAt()) <= e.timeouts.Heartbeat && e.raft.State() == raft.Leader
 		if !isNewLeader || !slices.ContainsFunc(voters, isUntried) || !clock.Sleep(ctx, transferPause) {
 			return ""
@@ -90,8 +98,8 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 	}
 }
 
-// transferTo transfers leadership to one voter. It calls prepare between the checks of that voter's
-// connections and of its log. Its error wraps ErrCannotLead.
+// transferTo transfers leadership to target. It calls prepare after checking the target's
+// connections and before checking its log. Errors wrap ErrCannotLead.
 func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepare func()) error {
 	live, err := e.checkTarget(ctx, target)
 	if err == nil {
@@ -108,26 +116,31 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepar
 	return nil
 }
 
-// runTransfer asks raft for the transfer, and waits until the target leads. targetEnded is closed
-// when the liveness connection to the target breaks. After that, or after an error from raft,
-// runTransfer still waits briefly, because the target may already have called its election: both
-// events reset the deadline. A nil result from raft only means that this node no longer leads, so
-// the wait continues.
+// runTransfer starts the transfer in raft and waits for the target to become the leader.
+// targetExited is closed when the liveness connection to the target breaks.
+//
+// If that happens or raft returns an error, we reset the deadline and wait a little longer, because
+// the target may already have called its election. We also keep waiting if raft reports success,
+// which only means that this node has stepped down.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // requestTransfer must not start a transfer that nobody watches
+	defer cancel() // stop requestTransfer from starting a transfer after we return
+
 	start := time.Now()
 	raftResult := make(chan error, 1)
-	// The goroutine has no owner, because raft may never respond if it shuts down.
+	// Nothing waits for this goroutine, because raft may never respond if it shuts down.
 	go func() { raftResult <- e.requestTransfer(ctx, target) }()
+
 	changed := make(chan struct{}, 1)
 	unsubscribe := e.replica.Changed.Subscribe(changed)
 	defer unsubscribe()
-	limit := e.timeouts.Heartbeat * 5 / 4 // Transport.TimeoutNow alone may take a heartbeat timeout
+
+	limit := e.timeouts.Heartbeat * 5 / 4 // Transport.TimeoutNow alone can take a full heartbeat timeout
 	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
 	failure := errors.New("it did not win an election in time")
-	needsAbort := true // until raft gives the transfer up on its own, and accepts writes again
+	needsAbort := true // cleared if raft abandons the transfer itself and resumes accepting writes
+
 	for {
 		leader, hasOtherLeader := e.replica.OtherLeader()
 		if leader == target {
@@ -136,34 +149,38 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 		if hasOtherLeader {
 			return fmt.Errorf("%s was elected", e.replica.NameOf(leader))
 		}
+
 		select {
 		case <-changed:
 		case err := <-raftResult:
 			if err != nil {
 				failure = err
 				needsAbort = false
-				deadline.Reset(time.Since(start) / 4) // the slower the network, the longer
+				deadline.Reset(time.Since(start) / 4) // wait longer on slower networks
 			}
 		case <-targetEnded:
 			failure = errors.New("its process exited")
 			targetEnded = nil
-			e.forgetCandidate(string(target)) // a node that is stopping sends no poll that would show this
-			deadline.Reset(transferPause)     // raft may notice the exit on its own
+			e.forgetCandidate(string(target)) // if we are shutting down, we won't find out by polling
+			deadline.Reset(transferPause)     // give raft a chance to notice the exit
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
 			isHandingOver := e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm())
-			// If slow writes hold the TimeoutNow back, an election would take longer than raft's timeout.
+			// If slow writes are delaying the TimeoutNow, waiting for raft's timeout is quicker
+			// than holding an election.
 			awaitsWrites := needsAbort && targetEnded != nil && !isHandingOver && e.raft.State() == raft.Leader
 			if awaitsWrites && time.Since(start) < 2*limit {
 				deadline.Reset(limit)
 				continue
 			}
-			// A TimeoutNow that has failed may still arrive, and only a later term makes it invalid.
+
+			// A TimeoutNow that failed may still be delivered. The only way to invalidate it is to
+			// start a new term.
 			if needsAbort || isHandingOver {
 				e.abortTransfer(ctx, failure)
 			}
-			if leader, _ := e.replica.OtherLeader(); leader == target { // slow disks have only delayed the news
+			if leader, _ := e.replica.OtherLeader(); leader == target { // it won, but slow disks delayed the result
 				return nil
 			}
 			return failure
@@ -171,10 +188,12 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 	}
 }
 
-// requestTransfer makes raft transfer leadership. It returns nil when this node no longer leads.
+// requestTransfer tells raft to transfer leadership. It returns nil once this node has stepped
+// down.
 //
-// While another transfer runs, it checks the target's log before each further request. If replication to the
-// target is held up, raft would queue this transfer behind the other one, and might never finish it.
+// If another transfer is in progress, it retries, rechecking the target's log each time. Otherwise,
+// if replication to the target were stalled, raft would queue this transfer behind the other and
+// might never complete it.
 func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) error {
 	for {
 		err := e.raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
@@ -182,7 +201,8 @@ func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) e
 		if !isBusy || !clock.Sleep(ctx, transferPause) {
 			return err
 		}
-		if e.raft.State() != raft.Leader { // the other transfer has gone ahead
+
+		if e.raft.State() != raft.Leader { // the other transfer went ahead
 			return raft.ErrNotLeader
 		}
 		if err := e.awaitLog(ctx, target); err != nil {
@@ -191,11 +211,12 @@ func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) e
 	}
 }
 
-// abortTransfer cancels a transfer whose target has failed, and waits for a leader. raft cannot cancel
-// a transfer, so if this node still leads, it calls an election, which it can win itself. Otherwise
-// the voters agree on an election, which may need this node's vote even if it is stopping.
+// abortTransfer cancels a transfer whose target has failed, then waits for a leader to emerge. raft
+// has no way to cancel a transfer, so if we are still the leader we call an election, which we may
+// well win. We do so without polling, and even during shutdown.
 //
-// A leader calls this election without a poll, even if it is stopping.
+// If we have already stepped down, the voters agree on an election as usual. They may need our vote
+// even if we are shutting down.
 func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	isLeader := func() bool { return e.raft.State() == raft.Leader }
 	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {
@@ -205,8 +226,8 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	syncs.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
-// checkTarget returns a liveness connection to a voter, or an error if the voter does not respond,
-// is still catching up or cannot connect to a majority.
+// checkTarget verifies that target is fit to take over and returns a liveness connection to it. It
+// fails if the target is unresponsive, is still catching up or can't connect to a majority.
 func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*livenessConn, error) {
 	lastHeard := clock.Later(e.cfg.PeerProgress.LastAck(target, e.raft.CurrentTerm()), e.ElectedAt())
 	silence := clock.Now().Sub(lastHeard)
@@ -214,6 +235,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 	if silence > timeout {
 		timeout = livenessTimeout
 	}
+
 	dialling, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	live, err := e.dialLiveness(dialling, string(target), "")
@@ -223,6 +245,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 	if err != nil {
 		return nil, err
 	}
+
 	asking, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
 	if _, err := ConnectedRPC.Call(asking, e.cfg.Port, string(target), struct{}{}); err != nil {
@@ -235,11 +258,13 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 	return live, nil
 }
 
-// awaitLog returns an error unless a voter acknowledges the present log within a heartbeat timeout.
-// raft would reject writes while it sends missing entries.
+// awaitLog waits up to a heartbeat timeout for target to acknowledge everything currently in the
+// log. If we started the transfer sooner, raft would reject writes while it sent the missing
+// entries.
 func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
+
 	term := e.raft.CurrentTerm()
 	lastIndex := e.raft.LastIndex()
 	var index uint64
@@ -248,6 +273,7 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 		index, sent = e.cfg.PeerProgress.Matched(target, term)
 		return index >= lastIndex && clock.Now().Sub(sent) < e.timeouts.Heartbeat
 	}
+
 	switch {
 	case syncs.Await(ctx, isReady, &e.cfg.PeerProgress.Acknowledged):
 		return nil
@@ -257,21 +283,23 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 	return fmt.Errorf("it has not acknowledged an append for %v", clock.Now().Sub(sent).Round(time.Millisecond))
 }
 
-// ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would
-// win no election. The response is an error if it cannot, or if it is still catching up.
+// ConnectedRPC checks that a voter can connect to a majority, as it must to win an election. It
+// fails if the voter can't, or is still catching up.
 var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
 
-// HandleConnected responds to ConnectedRPC. It opens new connections, because a leader needs more
-// than the spare ones that are open already.
+// HandleConnected responds to ConnectedRPC. It dials new connections rather than relying on pooled
+// ones, because a leader needs more connections than the pool holds.
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
 	if err := e.checkCaughtUp(); err != nil {
 		return none, err
 	}
+
 	others, needed := e.replica.OtherVoters()
 	results := make(chan error, len(others))
 	for _, id := range others {
 		go func() { results <- e.checkReachable(id, e.timeouts.Heartbeat/2) }()
 	}
+
 	for range others {
 		if err := <-results; err == nil {
 			needed--

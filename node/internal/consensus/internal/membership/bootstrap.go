@@ -7,42 +7,45 @@ import (
 	"strings"
 )
 
-// Directory describes a node's data directory to other nodes, before the node takes part in a
-// cluster.
+// Directory is what a node reports about its data directory while peers are deciding whether to
+// bootstrap or join a cluster.
 type Directory struct {
 	Self
-	Empty          bool     // the log has no entries, so the node has acknowledged nothing
-	InitialMembers []string // the initial members that the node's settings list
+	Empty          bool     // the log is empty, so the node has never acknowledged anything
+	InitialMembers []string // names of the initial members in the node's settings
 }
 
-// lists reports whether the node's settings list exactly these sorted names.
+// hasInitialMembers reports whether the node is configured with exactly the given initial members.
+// names must be sorted.
 func (d Directory) lists(names []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(d.InitialMembers)), names)
 }
 
-// Step is what a node with an empty data directory does next.
+// A Step is the next action for a node with an empty data directory.
 type Step int
 
-// The steps.
+// Possible results of FirstStep.
 const (
-	Wait      Step = iota // ask the other nodes again
-	Bootstrap             // bootstrap a cluster of all listed nodes: write its first configuration, and send it to them
-	Join                  // ask the existing cluster to admit this node
+	Wait      Step = iota // query the other nodes again later
+	Bootstrap             // create a cluster of all the listed nodes and send them its initial configuration
+	Join                  // ask to join the existing cluster
 )
 
-// FirstStep returns what a node with an empty data directory does next, and for Wait the reason,
-// for operators. others has the other nodes that responded in this round, by name. Unless mayBootstrap
-// is true, the node only joins an existing cluster.
+// FirstStep decides what a node with an empty data directory should do next. For Wait, it also
+// returns a human-readable reason. others holds the nodes that responded in this round, keyed by
+// name. If mayBootstrap is false, the node can only join an existing cluster.
 //
-// The first of the listed names bootstraps the cluster, once every listed node has responded that its
-// log is empty. A majority is not enough: "n1 lost its disk, n2 is down, n3 is new" looks like a
-// first start at which n2 is late.
+// The node whose name sorts first bootstraps the cluster, once every listed node has reported an
+// empty log. A majority is not enough, because "n1 lost its disk, n2 is down and n3 is new" looks
+// just like a first start with n2 running late.
 //
-// A node whose name only continues the pattern need not respond, and never bootstraps a cluster. Its
-// data counts if it lists the same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be two
-// clusters.
+// A node that merely extends the name pattern, such as n4 for n{1..3}, doesn't have to respond and
+// never bootstraps. Its data is only taken into account if it has the same initial members, since
+// n{1..3} and n{4..6} could be separate clusters.
 func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (Step, string) {
 	names := slices.Sorted(slices.Values(self.InitialMembers))
+
+	// If any node already has data, join its cluster.
 	var withData Directory
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		other := others[name]
@@ -62,12 +65,15 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 	if !mayBootstrap {
 		return Wait, "waiting for a node that has data: initial-cluster-state is existing, so this node cannot bootstrap a cluster. To bootstrap from a backup, run restore on " + names[0]
 	}
+
+	// To bootstrap, all the initial members must be up and agree on the member list.
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		_, hasResponded := others[name]
 		return hasResponded || name == self.Name
 	})
 	if len(missing) > 0 {
-		return Wait, "a new cluster will start once all of " + strings.Join(names, ", ") + " are running; waiting for " + strings.Join(missing, " and ")
+		return Wait, "a new cluster will start once all of " + strings.Join(names, ", ") +
+			" are running; waiting for " + strings.Join(missing, " and ")
 	}
 	for _, name := range names {
 		if other, isOther := others[name]; isOther && !other.lists(names) {
@@ -75,6 +81,7 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.InitialMembers)), ", "))
 		}
 	}
+
 	if names[0] != self.Name {
 		return Wait, "waiting for " + names[0] + " to bootstrap the cluster"
 	}

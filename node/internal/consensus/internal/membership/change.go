@@ -7,55 +7,59 @@ import (
 	"strings"
 )
 
-// State is what the leader knows about the members when it decides on the next change. Maps have
-// member ids as keys.
+// State is the leader's view of the cluster, from which it decides on the next membership change.
+// All maps are keyed by member id. Package roster supplies the callbacks.
 type State struct {
 	Self   string // the leader's member id
 	Latest Configuration
-	// IsSettled reports whether the latest configuration and an entry of the leader's own term are
-	// committed.
+
+	// Settled is true once both the latest configuration and an entry from the leader's own term
+	// have been committed.
 	IsSettled bool
-	// Applicants are nodes with an empty data directory that ask to join, the newest one for each
-	// name.
+
+	// Applicants lists the nodes with empty data directories that have asked to join. Only the most
+	// recent applicant for each name is included.
 	Applicants []Server
-	// Follows has the members that follow this leader now, and the leader itself.
+
+	// Following is the set of members currently following this leader, including the leader itself.
 	Follows map[string]bool
-	// Gone has the members that lost their data directory: another member answers at their address.
+	// Gone is the set of members that have lost their data directory, meaning that a different
+	// member now responds at their address.
 	Gone map[string]bool
-	// Moved has the members that now answer with attributes that differ from the configuration, with
-	// the new attributes.
+	// Moved holds the new attributes of members that no longer match the configuration.
 	Moved map[string]Server
-	// CaughtUp has the members that have caught up with the leader's log.
+	// CaughtUp is the set of members that have caught up with the leader's log.
 	CaughtUp map[string]bool
-	// StaysLearner has the learners that must not be promoted.
+	// PermanentLearners is the set of learners that must not be promoted.
 	StaysLearner map[string]bool
-	// NameAllowed reports whether a node may join with a name that no member has. The settings or
-	// "add" allow a name, and "remove" forbids it.
+
+	// NameAllowed reports whether a node may join under a name that is not in use. Names are
+	// allowed by the settings or the "add" command, and disallowed by "remove".
 	NameAllowed func(name string) bool
-	// IsExpected reports whether an applicant has an address that the cluster knows for its name.
-	// This keeps strangers from taking the place of a member that is down.
+	// HasExpectedAddr reports whether an applicant's address is one that the cluster associates
+	// with its name. This prevents an unknown node from taking the place of a member that is down.
 	IsExpected func(a Server) bool
 }
 
-// Action is the kind of a Change.
+// An Action is a type of membership change.
 type Action string
 
-// The kinds of changes.
+// Possible values of Change.Action.
 const (
 	None      Action = ""
 	Add       Action = "add learner"
-	Promote   Action = "promote" // the learner becomes a voter
+	Promote   Action = "promote" // make a learner a voter
 	Remove    Action = "remove"
 	Readdress Action = "change addresses of"
 )
 
-// Change is a change of one member. The zero value changes nothing.
+// A Change is a membership change that affects a single server. The zero value is a no-op.
 type Change struct {
 	Action Action
 	Server Server
 }
 
-// String returns the action, and the member's name and id, for logs.
+// String describes the change for logging.
 func (c Change) String() string {
 	if c.Action == None {
 		return "no change"
@@ -63,21 +67,23 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s %s (%s)", c.Action, c.Server.Name, c.Server.ID)
 }
 
-// Next returns the next change that the members need, or the zero Change.
+// Next returns the next membership change to make, or the zero Change if none is needed.
 //
-// Two successive configurations differ by one member, so that their majorities overlap (Ongaro's
-// thesis, 4.1). There is no change before the previous one and an entry of the leader's own term
-// are committed (raft-dev, "bug in single-server membership changes", 2015).
+// Successive configurations differ by only one member, so their majorities always overlap (Ongaro's
+// thesis, section 4.1). No change is made until both the previous change and an entry from the
+// leader's own term have been committed (raft-dev, "bug in single-server membership changes",
+// 2015).
 //
-// A node that replaces a lost data directory first catches up as a learner, while the lost member
-// still counts as a voter. Then the old member is removed, and the new one is promoted.
+// To replace a lost data directory, the new node first catches up as a learner while the lost
+// member is still a voter. The old member is then removed and the new one promoted.
 //
-// With two voters, both are needed for a majority. A cluster with one voter therefore waits until
-// all of its learners have caught up, and promotes them right after each other.
+// A two-voter cluster can't tolerate any failures, so a single voter waits for all of its learners
+// to catch up and then promotes them in quick succession.
 func Next(s State) Change {
 	if !s.IsSettled {
 		return Change{}
 	}
+
 	for _, m := range s.Latest {
 		if to, moved := s.Moved[m.ID]; moved {
 			to.ID = m.ID
@@ -85,17 +91,20 @@ func Next(s State) Change {
 			return Change{Readdress, to}
 		}
 	}
+
 	for _, m := range s.Latest {
 		if s.isReplaced(m) && s.checkMajorityWithout(m) == nil {
 			return Change{Remove, m}
 		}
 	}
+
 	for _, m := range s.Latest {
 		if !m.Voter && s.CaughtUp[m.ID] && !s.StaysLearner[m.ID] && s.mayPromote(m) {
 			m.Voter = true
 			return Change{Promote, m}
 		}
 	}
+
 	for _, a := range s.Applicants {
 		_, isMember := s.Latest.Find(a.ID)
 		if s.Admit(a) == nil && !isMember {
@@ -106,8 +115,8 @@ func Next(s State) Change {
 	return Change{}
 }
 
-// isReplaced reports whether a member's data directory is gone, and another member with the same
-// name can take its place.
+// isReplaced reports whether m has lost its data directory and another member with the same name is
+// ready to take its place.
 func (s State) isReplaced(m Server) bool {
 	canTakeOver := func(other Server) bool {
 		isReady := !m.Voter || s.CaughtUp[other.ID]
@@ -126,14 +135,15 @@ func (s State) mayPromote(m Server) bool {
 	if s.Latest.Voters() > 1 {
 		return true
 	}
+
 	isCatchingUp := func(other Server) bool {
 		return !other.Voter && !s.StaysLearner[other.ID] && s.Follows[other.ID] && !s.CaughtUp[other.ID]
 	}
 	return s.Follows[m.ID] && !slices.ContainsFunc(s.Latest, isCatchingUp)
 }
 
-// checkMajorityWithout returns an error unless a majority of the other voters follows the leader.
-// Without that majority, neither the removal of m nor any later write could be committed.
+// checkMajorityWithout returns an error unless a majority of the voters other than m are following
+// the leader. Without such a majority, neither m's removal nor any later write could be committed.
 func (s State) checkMajorityWithout(m Server) error {
 	var silent []string
 	voters := 0
@@ -146,6 +156,7 @@ func (s State) checkMajorityWithout(m Server) error {
 			silent = append(silent, other.Name)
 		}
 	}
+
 	if voters-len(silent) < Majority(voters) {
 		return fmt.Errorf("removing %s would leave %d voters, and these are not following the leader: %s",
 			m.Name, voters, strings.Join(silent, ", "))
@@ -153,20 +164,22 @@ func (s State) checkMajorityWithout(m Server) error {
 	return nil
 }
 
-// Admit returns an error that explains why an applicant may not join, or nil. These rules control
-// access. They are not needed for safety: a new member id can join whenever a majority commits the
-// change.
+// Admit returns nil if the applicant may join, or an error explaining why not. These checks are for
+// access control rather than safety: it is always safe to add a new member id as long as a majority
+// commits the change.
 func (s State) Admit(a Server) error {
 	named := s.Latest.Named(a.Name)
 	if len(named) == 0 && !s.NameAllowed(a.Name) {
 		return fmt.Errorf("%s is not a member, is not in the leader's settings and has not been added; run \"add\" first", a.Name)
 	}
+
 	for _, m := range named {
 		if m.ID != a.ID && !s.Gone[m.ID] {
 			return fmt.Errorf("%s is already a member at %s, with a different data directory; if that directory is permanently lost, remove %s and add it again, otherwise choose another name",
 				m.Name, m.Raft, m.Name)
 		}
 	}
+
 	if !s.IsExpected(a) {
 		return fmt.Errorf("%s asked to join from %s, but the leader's settings list a different address for it; correct the address, or remove %s and add it again",
 			a.Name, a.Raft, a.Name)
@@ -174,7 +187,7 @@ func (s State) Admit(a Server) error {
 	return nil
 }
 
-// Reasons why a member cannot be removed.
+// Errors returned by Removal.
 var (
 	ErrNotMember  = errors.New("not a member")
 	ErrLeads      = errors.New("the member is the leader")
@@ -183,7 +196,8 @@ var (
 	ErrNotSettled = errors.New("another membership change is in progress")
 )
 
-// Removal returns the change that removes the member with a name. Its errors wrap one of those above.
+// Removal returns the change that removes the named member. Any error wraps one of the sentinel
+// errors above.
 func (s State) Removal(name string) (Change, error) {
 	named := s.Latest.Named(name)
 	switch {
@@ -192,6 +206,7 @@ func (s State) Removal(name string) (Change, error) {
 	case !s.IsSettled:
 		return Change{}, ErrNotSettled
 	}
+
 	m := named[0]
 	if m.Voter && s.Latest.Voters() == 1 {
 		return Change{}, fmt.Errorf("%s: %w", name, ErrLastVoter)
@@ -199,7 +214,9 @@ func (s State) Removal(name string) (Change, error) {
 	if err := s.checkMajorityWithout(m); err != nil && m.Voter {
 		return Change{}, fmt.Errorf("%w: %w", ErrNoMajority, err)
 	}
-	if m.ID == s.Self { // checked last, since the leader transfers its leadership if this is the only obstacle
+
+	// Check this last, because the leader responds to ErrIsLeader by transferring leadership.
+	if m.ID == s.Self {
 		return Change{}, fmt.Errorf("%s: %w; transfer leadership first", name, ErrLeads)
 	}
 	return Change{Remove, m}, nil

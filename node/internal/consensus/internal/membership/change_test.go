@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 )
 
-// members returns servers with these names. The ids are the names in capitals, and a question mark
-// marks a learner.
+// members returns a configuration with the given names. Each id is the name in upper case, and a
+// trailing "?" marks a learner.
 func members(names ...string) membership.Configuration {
 	var out membership.Configuration
 	for _, n := range names {
@@ -27,13 +27,14 @@ func set(ids ...string) map[string]bool {
 	return out
 }
 
-// replacement is a server with a new data directory for b.
+// replacement is node b after its data directory has been wiped.
 var replacement = membership.Server{ID: "NEW", Attributes: membership.Attributes{Name: "b", Raft: "b:1"}}
 
 func TestNext(t *testing.T) {
 	t.Parallel()
 	anyName := func(string) bool { return true }
 	moved := membership.Server{ID: "B", Attributes: membership.Attributes{Name: "b", Raft: "elsewhere:1"}}
+
 	for _, c := range []struct {
 		name  string
 		state membership.State
@@ -105,6 +106,7 @@ func TestFirstStep(t *testing.T) {
 	directory := func(name, cluster string, names ...string) membership.Directory {
 		return membership.Directory{Self: membership.Self{ID: name, Name: name, Cluster: cluster}, Empty: cluster == "", InitialMembers: names}
 	}
+
 	for _, c := range []struct {
 		name    string
 		self    string
@@ -133,8 +135,9 @@ func TestFirstStep(t *testing.T) {
 			t.Errorf("%s: got step %d and reason %q, want %d and %q", c.name, step, reason, c.want, c.reason)
 		}
 	}
+
 	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, true); step != membership.Bootstrap {
-		t.Errorf("cluster of one node: got step %d and reason %q, want Bootstrap", step, reason)
+		t.Errorf("single-node cluster: step = %d (reason: %q), want Bootstrap", step, reason)
 	}
 }
 
@@ -142,6 +145,7 @@ func TestReceive(t *testing.T) {
 	t.Parallel()
 	self := membership.Self{Cluster: "c", ID: "m1", Name: "a"}
 	from := membership.Self{Cluster: "c", ID: "m2", Name: "b"}
+
 	for _, c := range []struct {
 		name  string
 		self  membership.Self
@@ -150,9 +154,9 @@ func TestReceive(t *testing.T) {
 		want  error
 	}{
 		{"from another member", self, membership.Hello{From: from, To: "m1"}, "", nil},
-		{"for the member that had this address before", self, membership.Hello{From: from, To: "m0"}, "", membership.ErrOtherMember},
+		{"to the previous member at this address", self, membership.Hello{From: from, To: "m0"}, "", membership.ErrOtherMember},
 		{"from another cluster", self, membership.Hello{From: membership.Self{Cluster: "d", ID: "m2"}, To: "m1"}, "", membership.ErrOtherCluster},
-		{"from another cluster, for its own member", self, membership.Hello{From: membership.Self{Cluster: "d", ID: "m2"}, To: "m0"}, "", membership.ErrOtherCluster},
+		{"from another cluster to another member", self, membership.Hello{From: membership.Self{Cluster: "d", ID: "m2"}, To: "m0"}, "", membership.ErrOtherCluster},
 		{"to an empty directory", membership.Self{ID: "m1"}, membership.Hello{From: from, To: "m1"}, "c", nil},
 		{"from an empty directory", self, membership.Hello{From: membership.Self{ID: "m2"}, To: "m1"}, "", membership.ErrOtherCluster},
 	} {
@@ -176,6 +180,7 @@ func TestAddress(t *testing.T) {
 			t.Errorf("ParseServer(%q) = %+v, %v, want %+v", s.Address(), again, err, s)
 		}
 	}
+
 	for _, bad := range []string{"", "host:1", "m2 a a:1 - -", "m1 a a:1", "m1 a a:1 b c d"} {
 		if attrs, err := membership.ParseAddress("m1", bad); err == nil {
 			t.Errorf("ParseAddress(%q) = %+v, want an error", bad, attrs)

@@ -5,33 +5,33 @@ import (
 	"fmt"
 )
 
-// Reasons why a node refuses a connection of another node.
+// Errors returned by CheckHello when it rejects a connection.
 var (
 	ErrOtherCluster = errors.New("another cluster")
 	ErrOtherMember  = errors.New("another member")
 )
 
-// Self identifies a data directory. Cluster is empty while the log is empty, because such a
-// directory has acknowledged nothing and may join any cluster.
+// Self identifies a data directory. Cluster is empty as long as the log is, since a directory that
+// has never acknowledged anything is free to join any cluster.
 type Self struct {
 	Cluster string
 	ID      string
 	Name    string
 }
 
-// Hello is what the calling member states at the start of a connection for Raft, elections or
-// reads. It names the member that the caller wants to reach: Raft dials an address, and counts the
-// response for the member that its configuration has there, so no other member may answer.
+// A Hello is sent by the dialling member at the start of a Raft, election or read connection. It
+// identifies the intended recipient, because Raft attributes a response to whichever member its
+// configuration lists at that address. No other member may be allowed to answer.
 type Hello struct {
 	From Self
-	To   string // member id
+	To   string // member id of the intended recipient
 }
 
-// Receive returns an error unless the directory self may take part in the connection.
+// CheckHello returns an error if the node identified by self must reject the connection.
 //
-// If self belongs to no cluster, adopt is the caller's cluster, to which the directory belongs from
-// now on. The node must store adopt before it answers. This is safe, because only a cluster that
-// has the directory as a member knows its id.
+// If self doesn't belong to a cluster yet, it adopts the caller's cluster, whose id is returned as
+// adopt and must be persisted before responding. This is safe because a cluster only knows a
+// directory's id if that directory is one of its members.
 func Receive(self Self, h Hello) (adopt string, err error) {
 	switch {
 	case h.From.Cluster != self.Cluster && h.From.Cluster != "" && self.Cluster != "":

@@ -9,23 +9,24 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 )
 
-// This file has a model of hashicorp/raft whose members are data directories on machines.
-// Directories are lost, set aside, put back and copied. Machines stop, start and lose connections.
-// Members join, and are replaced, removed and added again. The package under test decides which
-// machines take part in what. A request and its response are one step of the model.
+// This file models a hashicorp/raft cluster whose members are data directories on machines.
+// Directories can be lost, set aside, restored and copied. Machines can stop, start and be
+// partitioned. Members can join and be replaced, removed and re-added. All membership decisions are
+// made by the package under test. A request and its response are modelled as one atomic step.
 
-// rules are the decisions under test. If a test disables some of them, the model must find the
-// fault that they prevent.
+// rules holds the membership rules under test. Tests disable individual rules to check that the
+// model detects the resulting violations.
 type rules struct {
-	receive         func(membership.Self, membership.Hello) (string, error)
-	firstStep       func(membership.Directory, map[string]membership.Directory) (membership.Step, string)
-	next            func(membership.State) membership.Change
-	withhold        func(string, uint64, uint64, []membership.Configuration) int
-	byName          bool // members are identified by their names, as in clusters that are older than member ids
-	ownMembers      bool // voters judge candidates by their own member list, as hashicorp/raft does
-	overlapping     bool // a change starts before the previous one is committed
-	olderCopies     bool // older copies of a directory take part
-	copiesElsewhere bool // copies of a directory take part at addresses that are not the member's
+	receive   func(membership.Self, membership.Hello) (string, error)
+	firstStep func(membership.Directory, map[string]membership.Directory) (membership.Step, string)
+	next      func(membership.State) membership.Change
+	withhold  func(string, uint64, uint64, []membership.Configuration) int
+
+	byName          bool // identify members by name, as was done before member ids existed
+	ownMembers      bool // check candidates against the voter's own configuration, like hashicorp/raft
+	overlapping     bool // start a change before the previous one is committed
+	olderCopies     bool // accept outdated copies of a directory
+	copiesElsewhere bool // accept copies of a directory running at a different address
 }
 
 func allRules() rules {
@@ -39,7 +40,7 @@ func allRules() rules {
 }
 
 type entry struct {
-	term, write int // write is 0 for entries that no client wrote
+	term, write int // write is 0 unless the entry is a client write
 	members     membership.Configuration
 }
 
@@ -49,7 +50,7 @@ type directory struct {
 	term              int
 	vote              string
 	log               []entry
-	runs              []int // one number for each start
+	runs              []int // a unique id for each time the directory was started
 }
 
 type role int
@@ -60,7 +61,7 @@ const (
 	leader
 )
 
-// machine is an address, at which the machine's current directory answers.
+// A machine is a host with a fixed address. Its data directory can change over time.
 type machine struct {
 	name      string
 	directory *directory
@@ -71,28 +72,32 @@ type machine struct {
 	commit    int
 	first     int // index of the leader's first entry in its term
 	setAside  []*directory
-	foreign   bool // no member has this address; copies of directories are opened here
+	foreign   bool // not at any member's address; used to run copies of directories
 }
 
+// A world holds the state of one simulation run.
 type world struct {
 	rules
-	rand       *rand.Rand
-	names      []string
-	machines   []*machine
-	at         map[string]*machine
-	cut        map[[2]*machine]bool
-	latest     map[string][]int // by member id: the runs of the directory that was started last at the member's address
-	closed     map[string]bool
-	committed  map[string][]entry // by cluster
-	acked      map[string]int
-	leaders    map[string]*directory
-	dead       *machine // a leader that died right after it changed the members, which ends the run
+	rand     *rand.Rand
+	names    []string
+	machines []*machine
+	at       map[string]*machine
+	cut      map[[2]*machine]bool
+
+	latest    map[string][]int // member id -> start history of the last directory started at its address
+	closed    map[string]bool
+	committed map[string][]entry // keyed by cluster
+	acked     map[string]int
+	leaders   map[string]*directory
+
+	dead       *machine // set if a leader died right after a membership change, which ends the run
 	healed     bool
-	leadersDie bool // a leader may die right after it changed the members
+	leadersDie bool // whether leaders can die right after a membership change
 	next       int
-	tracing    bool // record the trace
-	trace      []string
-	wrong      string
+
+	tracing bool
+	trace   []string
+	wrong   string
 }
 
 func (w *world) tracef(format string, a ...any) {
@@ -109,19 +114,31 @@ func (w *world) fail(format string, a ...any) {
 	if !w.tracing {
 		return
 	}
+
 	for _, m := range w.machines {
 		f := m.directory
 		members, _ := f.latest()
-		w.tracef("%s has %s of %q, %d entries, %d committed, term %d, vote %q, up %t, role %d: %s", m.name, f.id, f.cluster, len(f.log), m.commit, f.term, f.vote, m.up, m.role, show(members))
+		w.tracef("%s has directory %s in cluster %q, %d entries, %d committed, term %d, vote %q, up %t, role %d: %s",
+			m.name, f.id, f.cluster, len(f.log), m.commit, f.term, f.vote, m.up, m.role, show(members))
 	}
 	w.tracef("!! %s", w.wrong)
 }
 
 func newWorld(rules rules, seed uint64, tracing bool) *world {
 	w := &world{
-		rules: rules, tracing: tracing, leadersDie: seed%2 == 0, rand: rand.New(rand.NewPCG(seed, 1)), at: map[string]*machine{}, cut: map[[2]*machine]bool{}, latest: map[string][]int{},
-		closed: map[string]bool{}, committed: map[string][]entry{}, acked: map[string]int{}, leaders: map[string]*directory{},
+		rules:      rules,
+		tracing:    tracing,
+		leadersDie: seed%2 == 0,
+		rand:       rand.New(rand.NewPCG(seed, 1)),
+		at:         map[string]*machine{},
+		cut:        map[[2]*machine]bool{},
+		latest:     map[string][]int{},
+		closed:     map[string]bool{},
+		committed:  map[string][]entry{},
+		acked:      map[string]int{},
+		leaders:    map[string]*directory{},
 	}
+
 	for i := range 3 + 2*w.rand.IntN(2) {
 		w.names = append(w.names, fmt.Sprint("n", i+1))
 	}
@@ -134,7 +151,8 @@ func newWorld(rules rules, seed uint64, tracing bool) *world {
 			w.start(m)
 		}
 	}
-	if w.rand.IntN(3) == 0 { // the first machine has data already, as the only member
+
+	if w.rand.IntN(3) == 0 { // sometimes start from an existing single-node cluster
 		w.bootstrap(w.machines[0], membership.Configuration{w.server(w.machines[0])})
 	}
 	return w
@@ -189,8 +207,9 @@ func (w *world) start(m *machine) {
 	}
 }
 
-// isOlderCopy reports whether a directory was started again after this copy of it was made. In the
-// model, all machines know of every start at once; DESIGN.md has the cases in which they do not.
+// isOlderCopy reports whether d is a copy whose original has since been restarted. The model
+// assumes that every machine learns of a start immediately; see DESIGN.md for the cases where that
+// isn't true.
 func (w *world) isOlderCopy(f *directory) bool {
 	known := w.latest[f.id]
 	return len(known) > 0 && (len(f.runs) < len(known) || f.runs[len(known)-1] != known[len(known)-1])
@@ -200,8 +219,8 @@ func (w *world) linked(a, b *machine) bool {
 	return a.up && b.up && a != b && !w.cut[[2]*machine{a, b}] && !w.cut[[2]*machine{b, a}]
 }
 
-// reach connects machine a to the address of a member. It returns the machine there, or nil if it
-// refuses.
+// connect dials a member's address from machine a. It returns the machine at that address, or nil
+// if the connection fails or is rejected.
 func (w *world) reach(a *machine, to membership.Server) *machine {
 	b := w.at[to.Raft]
 	if !w.linked(a, b) {
@@ -211,8 +230,9 @@ func (w *world) reach(a *machine, to membership.Server) *machine {
 		return nil
 	}
 	if a.foreign && !w.copiesElsewhere {
-		return nil // the original, or no process, answers at the member's address
+		return nil // the copy is not the process at the member's address
 	}
+
 	f := b.directory
 	adopt, err := w.receive(f.self(),
 		membership.Hello{From: membership.Self{Cluster: a.directory.cluster, ID: a.directory.id, Name: a.directory.name}, To: to.ID})
@@ -246,6 +266,7 @@ func (w *world) requestVote(m *machine, to membership.Server) {
 	if v == nil {
 		return
 	}
+
 	mine, theirs := m.directory, v.directory
 	members, _ := theirs.latest()
 	me, there := members.Find(mine.id)
@@ -260,6 +281,7 @@ func (w *world) requestVote(m *machine, to membership.Server) {
 	if w.ownMembers && len(members) > 0 && !me.Voter {
 		return
 	}
+
 	theirTerm, theirIndex := theirs.last()
 	term, index := mine.last()
 	if theirs.vote == "" && (theirTerm < term || theirTerm == term && theirIndex <= index) {
@@ -282,9 +304,11 @@ func (w *world) countVotes(m *machine) {
 	if m.role != candidate || votes < membership.Majority(members.Voters()) {
 		return
 	}
+
 	f := m.directory
 	m.role, m.match = leader, map[string]int{}
 	w.tracef("%s (%s) leads %s in term %d with %d entries: %s", m.name, f.id, f.cluster, f.term, len(f.log), show(members))
+
 	key := fmt.Sprint(f.cluster, " ", f.term)
 	if other := w.leaders[key]; other != nil && other != f {
 		w.fail("two leaders in one term: %s and %s", other.id, f.id)
@@ -292,16 +316,17 @@ func (w *world) countVotes(m *machine) {
 	w.leaders[key] = f
 	for i, e := range w.committed[f.cluster] {
 		if i >= len(f.log) || f.log[i].term != e.term || f.log[i].write != e.write {
-			w.fail("a leader lacks committed entries: %s (%s) has another entry %d", m.name, f.id, i+1)
+			w.fail("leader is missing committed entries: %s (%s) differs at index %d", m.name, f.id, i+1)
 			break
 		}
 	}
+
 	f.add(entry{term: f.term})
 	m.first = len(f.log)
 	w.advance(m)
 }
 
-// advance commits the entries that a majority has.
+// advanceCommit commits the entries that are stored on a majority.
 func (w *world) advance(m *machine) {
 	f := m.directory
 	members, _ := f.latest()
@@ -330,10 +355,11 @@ func (w *world) commit(m *machine) {
 				w.acked[f.cluster]++
 			}
 		} else if truth[i].term != e.term || truth[i].write != e.write {
-			w.fail("two entries are committed at one index: %s (%s) at %d", m.name, f.id, i+1)
+			w.fail("different entries committed at the same index: %s (%s) at %d", m.name, f.id, i+1)
 		}
 	}
 	w.committed[f.cluster] = truth
+
 	if members, _ := f.latest(); len(members) > 0 {
 		if _, there := members.Find(f.id); !there {
 			m.role = follower
@@ -347,6 +373,7 @@ func (w *world) replicate(m *machine, to membership.Server) {
 	if v == nil {
 		return
 	}
+
 	mine, theirs := m.directory, v.directory
 	if theirs.term > mine.term {
 		w.newerTerm(m, theirs.term)
@@ -354,6 +381,7 @@ func (w *world) replicate(m *machine, to membership.Server) {
 	}
 	w.newerTerm(v, mine.term)
 	v.role = follower
+
 	same := 0
 	for same < len(theirs.log) && same < len(mine.log) && theirs.log[same].term == mine.log[same].term {
 		same++
@@ -362,14 +390,16 @@ func (w *world) replicate(m *machine, to membership.Server) {
 	for _, e := range mine.log[same:] {
 		holds = append(holds, e.members)
 	}
+
 	may := w.withhold(to.ID, uint64(m.commit), uint64(same+1), holds)
 	if may > 0 {
 		may = 1 + w.rand.IntN(may)
 		if same < v.commit {
-			w.fail("a member loses committed entries: %s (%s) from %d on", v.name, theirs.id, same+1)
+			w.fail("member lost committed entries: %s (%s) starting at index %d", v.name, theirs.id, same+1)
 		}
 		theirs.log = append(theirs.log[:same:same], mine.log[same:same+may]...)
 	}
+
 	m.match[to.ID] = max(m.match[to.ID], min(same+may, len(mine.log)))
 	v.commit = max(v.commit, min(m.commit, same+may))
 	w.advance(m)
@@ -378,21 +408,23 @@ func (w *world) replicate(m *machine, to membership.Server) {
 func (w *world) bootstrap(m *machine, members membership.Configuration) {
 	for cluster, acked := range w.acked {
 		if acked > 0 {
-			w.fail("a second cluster is bootstrapped beside one with acknowledged writes: %s beside %s", m.name, cluster)
+			w.fail("second cluster bootstrapped: by %s, although %s already has acknowledged writes", m.name, cluster)
 		}
 	}
+
 	f := m.directory
 	f.cluster, f.term, f.vote = fmt.Sprint("c", w.nextNumber()), max(1, f.term), ""
 	f.add(entry{term: 1, members: members})
 	w.tracef("%s (%s) bootstraps %s: %s", m.name, f.id, f.cluster, show(members))
 }
 
-// firstStart lets a machine with an empty log bootstrap a cluster, if the rules allow it.
+// tryBootstrap bootstraps a cluster on m if its log is empty and the rules allow it.
 func (w *world) firstStart(m *machine) {
 	f := m.directory
 	if !m.up || m.foreign || len(f.log) > 0 {
 		return
 	}
+
 	answers := map[string]membership.Directory{}
 	servers := membership.Configuration{w.server(m)}
 	for _, name := range w.names {
@@ -401,6 +433,7 @@ func (w *world) firstStart(m *machine) {
 			servers = append(servers, w.server(o))
 		}
 	}
+
 	if step, _ := w.firstStep(w.describe(m), answers); step == membership.Bootstrap {
 		w.bootstrap(m, servers)
 	}
@@ -411,17 +444,19 @@ func (w *world) describe(m *machine) membership.Directory {
 	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, InitialMembers: w.names}
 }
 
-// changeMembers lets a leader make the next change. If remove is a name, an operator asks to remove
-// that member.
+// changeMembers makes the next membership change if m is a leader. A non-empty remove simulates an
+// operator's request to remove that member.
 func (w *world) changeMembers(m *machine, remove string) {
 	if !m.up || m.role != leader {
 		return
 	}
+
 	latest, index := m.directory.latest()
 	s := membership.State{
 		Self: m.directory.id, Latest: latest, IsSettled: w.overlapping || index <= m.commit && m.commit >= m.first,
 		Follows: map[string]bool{m.directory.id: true}, Gone: map[string]bool{}, CaughtUp: map[string]bool{},
-		NameAllowed: func(name string) bool { return !w.closed[name] }, IsExpected: func(membership.Server) bool { return true },
+		NameAllowed: func(name string) bool { return !w.closed[name] },
+		IsExpected:  func(membership.Server) bool { return true },
 	}
 	for _, o := range latest {
 		at := w.at[o.Raft]
@@ -432,7 +467,7 @@ func (w *world) changeMembers(m *machine, remove string) {
 		case w.linked(m, at) && at.directory.id != o.ID:
 			s.Gone[o.ID] = true
 		case !w.linked(m, at):
-			s.Gone[o.ID] = w.rand.IntN(20) == 0 // the member has not answered for longer than the settings allow
+			s.Gone[o.ID] = w.rand.IntN(20) == 0 // occasionally treat an unreachable member as having timed out
 		}
 	}
 	for _, o := range w.machines {
@@ -440,6 +475,7 @@ func (w *world) changeMembers(m *machine, remove string) {
 			s.Applicants = append(s.Applicants, w.server(o))
 		}
 	}
+
 	c := w.rules.next(s)
 	if remove != "" {
 		if asked, err := s.Removal(remove); err == nil {
@@ -447,6 +483,7 @@ func (w *world) changeMembers(m *machine, remove string) {
 			w.closed[remove] = true
 		}
 	}
+
 	members := append(membership.Configuration{}, latest...)
 	switch c.Action {
 	case membership.None:
@@ -460,13 +497,15 @@ func (w *world) changeMembers(m *machine, remove string) {
 	case membership.Remove:
 		members = without(members, c.Server.ID)
 	}
+
 	w.tracef("%s (%s) changes the members: %s", m.name, m.directory.id, show(members))
 	m.directory.add(entry{term: m.directory.term, members: members})
 	w.advance(m)
 	if c.Action == membership.Remove && w.rand.IntN(2) == 0 {
-		w.replicate(m, c.Server) // hashicorp/raft tries this once
+		w.replicate(m, c.Server) // hashicorp/raft makes one last attempt
 	}
-	if w.leadersDie && !w.healed && w.rand.IntN(4) == 0 { // the most dangerous moment is right after a change
+
+	if w.leadersDie && !w.healed && w.rand.IntN(4) == 0 { // the worst time to crash is right after a change
 		w.tracef("%s dies", m.name)
 		m.up, m.role, w.dead = false, follower, m
 		return
@@ -497,8 +536,9 @@ func show(c membership.Configuration) string {
 	return strings.Join(out, " ")
 }
 
-// canLose reports whether a directory may be lost for good. Raft only promises safety while a
-// majority of the voters of each configuration that may be in effect keep their directories.
+// canLose reports whether the cluster can tolerate permanently losing a directory. Raft only
+// guarantees safety as long as a majority of voters keep their data in every configuration that
+// might be in effect.
 func (w *world) canLose(lost *directory) bool {
 	var all []*directory
 	there := map[string]bool{}
@@ -511,9 +551,9 @@ func (w *world) canLose(lost *directory) bool {
 	return w.hasMajorities(all, there)
 }
 
-// hasMajorities reports whether the members in there are a majority of the voters of every
-// configuration that may be in effect. These are the last committed one, and later ones in logs
-// whose directory is a member of that configuration.
+// hasMajorities reports whether the members in present form a majority in every configuration that
+// might be in effect. That means the last committed configuration, plus any later one that appears
+// in the log of one of its own members.
 func (w *world) hasMajorities(logs []*directory, there map[string]bool) bool {
 	majority := func(c membership.Configuration) bool {
 		have := 0
@@ -524,7 +564,8 @@ func (w *world) hasMajorities(logs []*directory, there map[string]bool) bool {
 		}
 		return have >= membership.Majority(c.Voters())
 	}
-	last := map[string]int{} // by cluster: position of the last committed configuration
+
+	last := map[string]int{} // cluster -> position of the last committed configuration
 	for cluster, truth := range w.committed {
 		for i, e := range truth {
 			if e.members != nil {
@@ -535,6 +576,7 @@ func (w *world) hasMajorities(logs []*directory, there map[string]bool) bool {
 			return false
 		}
 	}
+
 	for _, f := range logs {
 		for i := last[f.cluster]; i < len(f.log); i++ {
 			if _, member := f.log[i].members.Find(f.id); member && !majority(f.log[i].members) {
@@ -574,7 +616,7 @@ func (w *world) step() {
 	case x < 845:
 		w.changeMembers(m, w.names[w.rand.IntN(len(w.names))])
 	case x < 850:
-		clear(w.closed) // an operator adds the removed names again
+		clear(w.closed) // an operator re-adds the removed names
 	case x < 880:
 		w.firstStart(m)
 	case x < 900:
@@ -597,11 +639,11 @@ func (w *world) step() {
 	}
 }
 
-// fault loses, replaces or copies a machine's directory.
+// injectFault loses, replaces or copies a machine's directory.
 func (w *world) fault(m *machine, x int) {
 	f := m.directory
 	switch {
-	case m.foreign: // a copy of a directory is opened at an address that no member has
+	case m.foreign: // start a copy of a directory at a non-member address
 		o := w.machines[w.rand.IntN(len(w.names))]
 		if members, _ := o.directory.latest(); members.Voters() > 1 { // a copy of the only voter cannot be detected
 			c := *o.directory
@@ -610,17 +652,17 @@ func (w *world) fault(m *machine, x int) {
 			w.start(m)
 		}
 	case !w.canLose(f):
-	case x < 970: // the directory is lost or set aside, and an empty one takes its place
+	case x < 970: // replace the directory with an empty one, sometimes keeping the original
 		if len(f.log) > 0 && len(m.setAside) < 2 && w.rand.IntN(2) == 0 {
 			m.setAside = append(m.setAside, f)
 		}
 		w.tracef("%s loses directory %s", m.name, f.id)
 		m.directory = w.empty(m)
 		w.start(m)
-	case x < 985 && len(m.setAside) > 0: // a directory that was set aside or copied is put back
+	case x < 985 && len(m.setAside) > 0: // restore a directory that was set aside or copied
 		i := w.rand.IntN(len(m.setAside))
 		if len(w.committed[m.setAside[i].cluster]) == 0 {
-			return // its cluster never started, so no data is lost, and an operator must empty its directories
+			return // its cluster never started, so there is no data to lose; an operator would have to wipe it
 		}
 		m.directory, m.setAside[i] = m.setAside[i], f
 		w.tracef("directory %s is put back at %s in place of %s", m.directory.id, m.name, f.id)
@@ -632,13 +674,14 @@ func (w *world) fault(m *machine, x int) {
 	}
 }
 
-var errNoLeader = errors.New("no write is committed, although a majority of the directories is in place and there are no more faults")
+var errNoLeader = errors.New("cluster failed to commit a write after healing, even though a majority is intact")
 
-// heal ends all faults. It leaves some machines down without which the others have a majority, and
-// returns an error unless the others can commit a write.
+// heal clears all faults and returns an error if the cluster then fails to commit a write. It may
+// leave some machines down, as long as the rest form a majority.
 func (w *world) heal() error {
 	clear(w.cut)
 	w.healed = true
+
 	there := map[string]bool{}
 	var logs []*directory
 	for _, m := range w.machines {
@@ -652,21 +695,23 @@ func (w *world) heal() error {
 		if !w.isOlderCopy(m.directory) {
 			there[m.directory.id] = true
 		} else if len(w.committed) == 0 {
-			return nil // perhaps only this older copy has the first configuration, and an operator must empty it
+			return nil // this copy may hold the only initial configuration, so an operator would have to wipe it
 		}
 		logs = append(logs, m.directory)
 	}
+
 	if len(w.committed) > 0 {
 		for i, m := range w.machines[:len(w.names)] {
 			delete(there, m.directory.id)
 			if w.hasMajorities(append(logs[:i:i], logs[i+1:]...), there) && (m == w.dead || w.rand.IntN(2) == 0) {
-				w.tracef("%s stays away", m.name)
+				w.tracef("%s stays down", m.name)
 				m.up = false
 			} else if !w.isOlderCopy(m.directory) {
 				there[m.directory.id] = true
 			}
 		}
 	}
+
 	acked := func() (n int) {
 		for _, a := range w.acked {
 			n += a
@@ -674,6 +719,7 @@ func (w *world) heal() error {
 		return n
 	}
 	before := acked()
+
 	for range 300 {
 		m := w.machines[w.rand.IntN(len(w.names))]
 		w.firstStart(m)
@@ -681,6 +727,7 @@ func (w *world) heal() error {
 		if m.role != leader {
 			w.campaign(m)
 		}
+
 		for range 3 {
 			for _, to := range members {
 				switch {
@@ -692,6 +739,7 @@ func (w *world) heal() error {
 				}
 			}
 		}
+
 		if m.role == leader {
 			w.changeMembers(m, "")
 			m.directory.add(entry{term: m.directory.term, write: w.nextNumber()})

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Attributes are what operators, settings and balancers know about a member. Addresses are
-// host:port, as other hosts reach them; HTTP and Health may be empty.
+// Attributes holds the name and addresses by which operators, settings and balancers refer to a
+// member. Addresses are in host:port form, as seen from other hosts. HTTP and Health are optional.
 type Attributes struct {
 	Name   string
 	Raft   string
@@ -15,19 +15,19 @@ type Attributes struct {
 	Health string
 }
 
-// Server is a member as it is in the replicated configuration.
+// A Server is a member's entry in the replicated configuration.
 type Server struct {
-	ID string // the member id: 32 hexadecimal digits
+	ID string // member id (32 hex digits)
 	Attributes
 	Voter bool
 }
 
-// Address returns the string that Raft's configuration has as the server's address. Raft never
-// parses this string, so it holds all attributes: addresses change together with the configuration,
-// and are known before any state is applied.
+// Address encodes the server for the address field of Raft's configuration. Raft treats that field
+// as opaque, so we pack all the attributes into it. That way they change atomically with the
+// configuration, and are available before any entries have been applied.
 //
-// The string includes the id, because Raft requires unique addresses and a replacement has the
-// addresses of its predecessor.
+// The id is included because Raft requires addresses to be unique, and a replacement has the same
+// addresses as the member it replaces.
 func (s Server) Address() string {
 	fields := []string{s.ID, s.Name, s.Raft, s.HTTP, s.Health}
 	for i, f := range fields {
@@ -36,7 +36,7 @@ func (s Server) Address() string {
 	return strings.Join(fields, " ")
 }
 
-// ParseAddress parses a string that Address returned.
+// ParseAddress parses a string produced by Server.Address.
 func ParseAddress(id, address string) (Attributes, error) {
 	fields := strings.Fields(address)
 	if len(fields) != 5 || fields[0] != id {
@@ -50,14 +50,14 @@ func ParseAddress(id, address string) (Attributes, error) {
 	return Attributes{Name: fields[1], Raft: fields[2], HTTP: fields[3], Health: fields[4]}, nil
 }
 
-// MaxMembers is the maximum number of members with which a cluster can be bootstrapped. Raft gains
-// nothing from more voters.
+// MaxMembers is the maximum number of initial members in a cluster. Raft gains nothing from having
+// more voters.
 const MaxMembers = 9
 
-// Configuration has the members of a cluster at one log index.
+// A Configuration lists the members of a cluster as of some log index.
 type Configuration []Server
 
-// Find returns the member with an id.
+// Find returns the member with the given id.
 func (c Configuration) Find(id string) (Server, bool) {
 	for _, s := range c {
 		if s.ID == id {
@@ -67,7 +67,7 @@ func (c Configuration) Find(id string) (Server, bool) {
 	return Server{}, false
 }
 
-// Named returns the members with a name: one, or two during a replacement.
+// Named returns the members with the given name. There can be two while a member is being replaced.
 func (c Configuration) Named(name string) (named []Server) {
 	for _, s := range c {
 		if s.Name == name {
@@ -87,10 +87,11 @@ func (c Configuration) Voters() (n int) {
 	return n
 }
 
-// Majority returns how many of n voters are a majority.
+// Majority returns the quorum size for n voters.
 func Majority(n int) int { return n/2 + 1 }
 
-// ParseServer parses the address of an applicant, and takes its id from there.
+// ParseServer is like ParseAddress but takes the id from the address itself. It is used for join
+// requests.
 func ParseServer(address string) (Server, error) {
 	id, _, _ := strings.Cut(address, " ")
 	attrs, err := ParseAddress(id, address)

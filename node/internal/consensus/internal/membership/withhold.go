@@ -1,12 +1,14 @@
 package membership
 
-// Withhold returns how many of these log entries a leader may send to a member now. entries has the
-// configuration that each entry holds, or nil, and first is the index of the first entry.
+// Withhold returns how many of the given log entries the leader may send to member to right now.
+// entries holds the configuration in each entry, or nil if there is none, and first is the index of
+// entries[0].
 //
-// A member does not receive the entry that removes it before that entry is committed.
-// hashicorp/raft would send it earlier. A member that has the entry neither campaigns nor gets
-// votes, but the cluster may still need its vote. If the leader died, two of three running nodes
-// would elect no leader. Configurations from before the member joined are committed, and are sent.
+// Unlike hashicorp/raft, we don't send a member its own removal until that entry is committed. Once
+// it has the entry it can neither campaign nor win votes, yet the cluster may still need its vote.
+// If the leader died at that point, a cluster with two of three nodes running couldn't elect a new
+// one. Configurations from before the member joined are already committed, so they are not
+// withheld.
 func Withhold(to string, committed, first uint64, entries []Configuration) int {
 	for i, c := range entries {
 		_, isListed := c.Find(to)

@@ -18,21 +18,22 @@ import (
 	"go.uber.org/zap"
 )
 
-// Errors of changes, in addition to those of package membership.
+// Errors returned by membership changes. Package membership defines several more.
 var (
 	ErrIsMember     = errors.New("the node is already a member")
 	ErrNotRestored  = errors.New("cannot restore the backup")
 	ErrTooManyNames = errors.New("too many member names (limit 10,000); reuse the name of a former member")
 )
 
-// Change is a change that an operator has requested. Any node accepts it and passes it to the leader.
+// A Change is an operator's request to change the membership or the leader. It can be submitted to
+// any node, which forwards it to the leader.
 type Change struct {
 	Add        string `json:"add,omitempty"`
 	Remove     string `json:"remove,omitempty"`
-	TransferTo string `json:"to,omitempty"` // without Add and Remove: the next leader; "" lets the leader choose
+	TransferTo string `json:"to,omitempty"` // used if Add and Remove are empty; "" lets the leader pick its successor
 }
 
-// changeResponse is the leader's response to a Change. Code is empty if the change was made.
+// changeResponse is the leader's response to a Change. Code is empty on success.
 type changeResponse struct {
 	Code    string `json:"code,omitempty"`
 	Message string `json:"message,omitempty"`
@@ -40,7 +41,8 @@ type changeResponse struct {
 
 var changeRPC = peer.RPC[Change, changeResponse]{Name: "change", ResponseField: "changed"}
 
-// changeCodes has the machine-readable code of each error. Nodes and clients use the same codes.
+// changeCodes maps errors to machine-readable codes. The same codes are used between nodes and in
+// responses to clients.
 var changeCodes = []struct {
 	err  error
 	code string
@@ -62,7 +64,7 @@ var changeCodes = []struct {
 	{outcome.ErrOutOfService, "out_of_service"},
 }
 
-// ChangeCode returns the code of an error, or "internal" if it has none.
+// ChangeCode returns the machine-readable code for err, or "internal" if there is none.
 func ChangeCode(err error) string {
 	for _, c := range changeCodes {
 		if errors.Is(err, c.err) {
@@ -72,8 +74,8 @@ func ChangeCode(err error) string {
 	return "internal"
 }
 
-// RequestChange lets the leader make a change, and returns once the change is committed. If the
-// leader changes, it asks the next one. The error is one of changeCodes.
+// RequestChange submits a change to the leader and blocks until it is committed, retrying if the
+// leader changes. See changeCodes for the possible errors.
 func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 	for {
 		err := r.askLeader(ctx, req)
@@ -86,35 +88,37 @@ func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 	}
 }
 
-// askLeader lets the current leader, which may be this node, make a change. If the error is exactly
-// outcome.ErrNotLeader, the caller can try again.
+// sendToLeader submits a change to the current leader, which may be this node. The caller can retry
+// if the error is exactly outcome.ErrNotLeader.
 func (r *Roster) askLeader(ctx context.Context, req Change) error {
 	leader, isOther := r.Replica.OtherLeader()
 	if !isOther {
 		return r.changeAsLeader(ctx, req)
 	}
+
 	resp, err := changeRPC.Call(ctx, r.Port, string(leader), req)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return outcome.Unknown(err)
-	case err != nil: // changes are idempotent, so the caller can try again
+	case err != nil: // changes are idempotent, so it is safe to retry
 		return outcome.ErrNotLeader
 	case resp.Code == "":
 		return nil
 	}
+
 	for _, c := range changeCodes {
 		if c.code == resp.Code {
 			err = c.err
 		}
 	}
-	if err == outcome.ErrNotLeader || err == outcome.ErrClosed { // the leader is stopping, not this node
+	if err == outcome.ErrNotLeader || err == outcome.ErrClosed { // ErrClosed refers to the leader here, not to this node
 		return outcome.ErrNotLeader
 	}
 	return leaderError{err, resp.Message}
 }
 
-// leaderError is an error of the leader, with the leader's text. It unwraps to the error that
-// belongs to the code.
+// A leaderError is an error returned by the leader. It preserves the leader's message and unwraps
+// to the sentinel error for its code.
 type leaderError struct {
 	cause error
 	text  string
@@ -123,7 +127,7 @@ type leaderError struct {
 func (e leaderError) Error() string { return e.text }
 func (e leaderError) Unwrap() error { return e.cause }
 
-// handleChange makes a change for another node.
+// handleChange handles a change forwarded by another node.
 func (r *Roster) handleChange(_ membership.Self, req Change) (changeResponse, error) {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.WriteTimeout)
 	defer cancel()
@@ -133,7 +137,8 @@ func (r *Roster) handleChange(_ membership.Self, req Change) (changeResponse, er
 	return changeResponse{}, nil
 }
 
-// changeAsLeader makes a change, or returns outcome.ErrNotLeader if this node does not lead.
+// changeAsLeader carries out a change. It returns outcome.ErrNotLeader if this node is not the
+// leader.
 func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	if err := r.Role.OutOfService(); err != nil {
 		return err
@@ -141,6 +146,7 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	if _, leads := r.Replica.Leading(); !leads {
 		return outcome.ErrNotLeader
 	}
+
 	switch {
 	case req.Add != "":
 		if len(r.Replica.Members().Named(req.Add)) > 0 {
@@ -161,22 +167,23 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	return r.transfer(req.TransferTo)
 }
 
-// settleTime is how long a new leader waits for its followers before it rejects a removal because
-// there is no majority.
+// settleTime is how long a new leader waits to hear from its followers before rejecting a removal
+// for lack of a majority.
 const settleTime = time.Second
 
-// remove removes all members with a name, and records that nodes may no longer have it. If some of
-// the other members run an older version, only the member is removed: a dead member must not have
-// to wait for an upgrade.
+// remove removes every member with the given name and bars new nodes from joining under it. The
+// name is not barred if any remaining member is running an older version, because removing a dead
+// member must not have to wait for an upgrade.
 func (r *Roster) remove(ctx context.Context, name string) error {
 	isRecorded := false
-	for { // while a member is replaced, two members have the name
+	for { // two members can share a name during a replacement
 		change, err := r.change(ctx, func(s membership.State) (membership.Change, error) {
 			change, err := s.Removal(name)
-			// A name that was added, and that no member has yet, can also be removed.
+			// It is also valid to remove a name that has been added but not yet used.
 			if err != nil && !(errors.Is(err, membership.ErrNotMember) && s.NameAllowed(name)) {
 				return change, err
 			}
+
 			err = r.allowName(ctx, name, false)
 			isRecorded = err == nil
 			if errors.Is(err, ErrOldVersions) && change.Action == membership.Remove {
@@ -184,6 +191,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			}
 			return change, err
 		})
+
 		mayFindMajority := errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.ElectedAt()) < settleTime
 		if mayFindMajority && clock.Sleep(ctx, LeaderRetryPause) {
 			continue
@@ -191,6 +199,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
+
 		r.Log.Info("member removed", zap.Stringer("change", change))
 		if len(r.Replica.Members().Named(name)) == 0 {
 			break
@@ -199,7 +208,8 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 	if isRecorded {
 		return nil
 	}
-	// The removed member may have been the last one of an older version.
+
+	// Try again, since the removed member may have been the last one running an older version.
 	err := r.allowName(ctx, name, false)
 	if errors.Is(err, ErrOldVersions) {
 		r.Log.Warn("the removed member can rejoin under the same name if its data directory is emptied",
@@ -209,11 +219,12 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 	return err
 }
 
-// transfer transfers leadership to a member, or to the best voter if to is empty. It continues if
-// the client disconnects.
+// transfer hands leadership to the named member, or to the best voter if to is empty. It is not
+// cancelled if the client disconnects.
 func (r *Roster) transfer(to string) error {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.WriteTimeout)
 	defer cancel()
+
 	var target raft.ServerID
 	if to != "" {
 		named := r.Replica.Members().Named(to)
@@ -229,6 +240,7 @@ func (r *Roster) transfer(to string) error {
 			return nil
 		}
 	}
+
 	err := r.Elections.Transfer(ctx, target)
 	if errors.Is(err, raft.ErrNotLeader) {
 		return outcome.ErrNotLeader
@@ -236,23 +248,25 @@ func (r *Roster) transfer(to string) error {
 	return err
 }
 
-// A member that is removed while it runs may never get the log entry about that: the leader
-// withholds the entry until it is committed, and then sends the member nothing more. The removed
-// node can do no harm, because the members do not vote for it. But operators must learn of the
-// removal, so a node without a leader asks the others. Its own log proves nothing: in a new member's
-// log, the first entries do not have it either.
+// A running member may never receive the entry that removes it, because the leader withholds the
+// entry until it is committed and then stops replicating to the member. The removed node is
+// harmless, since nobody will vote for it, but operators need to know what happened. A node without
+// a leader therefore asks its peers whether it was removed. It can't tell from its own log, because
+// a new member is also absent from the early entries.
 
-// askWhetherRemoved asks all members that this node knows whether it is still a member. Only the
-// response of a leader counts.
+// checkRemoved asks all known members whether this node is still in the cluster, and takes it out
+// of service if not. Only a leader's response is trusted.
 func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()
+
 	dir := r.Joiner.Dir.Path
 	statusRPC.CallAll(ctx, r.Port, r.Replica.Others(), struct{}{}, func(_ string, status Status, err error) {
 		isCurrentLeader := err == nil && status.IsLeader && status.Term >= r.Replica.Raft.CurrentTerm()
 		if !isCurrentLeader || slices.Contains(status.Members, string(r.Replica.Self)) {
 			return
 		}
+
 		reason := fmt.Sprintf("it was removed from the cluster (reported by leader %s in term %d); stop it. "+
 			"To rejoin, add %s, empty its data directory %s and restart it",
 			status.Name, status.Term, r.Joiner.Own.Name, dir)
@@ -264,8 +278,8 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	})
 }
 
-// IsCaughtUp reports, on a leader, whether a member has responded recently and lacks at most
-// maxLag entries of the log.
+// IsCaughtUp reports whether a member has responded recently and is at most maxLag entries behind.
+// It is only meaningful on the leader.
 func (r *Roster) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
 	if id == r.Replica.Self {
 		return true

@@ -13,25 +13,25 @@ import (
 	"go.uber.org/zap"
 )
 
-// ErrOldVersions means that a command was rejected because not every member can read it.
+// ErrOldVersions is returned when a command is rejected because some members cannot read it.
 var ErrOldVersions = errors.New("not every member can read this command")
 
-// CheckFormat returns an error if the state does not have a format yet. The error wraps
-// ErrOldVersions, and names the members that keep the leader from raising the format.
+// CheckFormat returns an error if the state has not yet been upgraded to the given format. The
+// error wraps ErrOldVersions and lists the members that are blocking the upgrade.
 func (r *Roster) CheckFormat(format uint64) error {
 	if r.Replica.FSM.Format.Load() >= format {
 		return nil
 	}
 	behind, _ := r.membersWithout(format)
-	if len(behind) == 0 { // until raiseFormat has run
+	if len(behind) == 0 { // upgradeFormat just hasn't run yet
 		return ErrOldVersions
 	}
 	return fmt.Errorf("%w: %s; upgrade, start or remove those members first", ErrOldVersions, strings.Join(behind, ", "))
 }
 
-// membersWithout returns the members that are not known to read a format, each with the reason.
-// allRespond reports whether every member has responded to this leader recently. The version of the
-// others is unknown.
+// membersBlockingFormat returns a description of each member that is not known to support format.
+// That includes members that haven't responded to this leader recently, since their version is
+// unknown. allResponsive is false if there are any of those.
 func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool) {
 	term := r.Replica.Raft.CurrentTerm()
 	allRespond = true
@@ -46,23 +46,27 @@ func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool
 			behind = append(behind, m.Name+" is running an older version")
 		}
 	}
+
 	slices.Sort(behind)
 	return behind, allRespond
 }
 
-// raiseFormat raises the format of the state to the newest one that every member can read, learners
-// included. Members cannot change in the meantime, because a new member could run an older version.
+// upgradeFormat upgrades the state to the newest format that all members, including learners, can
+// read. It blocks membership changes while it runs, because a new member might be running an older
+// version.
 func (r *Roster) raiseFormat(ctx context.Context) {
 	current := r.Replica.FSM.Format.Load()
 	if _, leads := r.Replica.Leading(); !leads || current >= kv.ReadableFormat {
 		return
 	}
+
 	select {
 	case r.changing <- struct{}{}:
 		defer func() { <-r.changing }()
 	case <-ctx.Done():
 		return
 	}
+
 	next := uint64(kv.ReadableFormat)
 	for {
 		if behind, _ := r.membersWithout(next); len(behind) == 0 {
@@ -73,8 +77,9 @@ func (r *Roster) raiseFormat(ctx context.Context) {
 			return
 		}
 	}
-	// There is no deadline. Once the command may be in the log, no node with an older version may
-	// join before the outcome is known.
+
+	// Don't use a deadline. Once the command might be in the log, we can't let an older version
+	// join until we know the outcome.
 	if _, err := r.Proposer.Propose(r.Joiner.Ctx, &kv.Command{Op: kv.OpFormat, Format: next}); err != nil {
 		r.Log.Info("failed to upgrade the state format", zap.Uint64("format", next), zap.Error(err))
 		return

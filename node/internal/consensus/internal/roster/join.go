@@ -15,39 +15,39 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node with an empty data directory bootstraps a cluster together with all nodes in its settings, or
-// joins the existing one: see membership.FirstStep. In both cases, it is a new member. The votes
-// and acknowledgements of an earlier data directory with the same name belong to another member.
+// A node with an empty data directory either bootstraps a cluster with the other nodes in its
+// settings or joins an existing one; see membership.FirstStep. Either way it is a new member, and
+// does not inherit the votes or acknowledgements of an earlier data directory with the same name.
 
-// Joiner manages the identity of this node's data directory: its member id and its cluster. It
-// brings an empty directory into a cluster.
+// A Joiner manages the member id and cluster id of this node's data directory, and bootstraps or
+// joins a cluster if the directory is empty.
 type Joiner struct {
 	JoinerConfig
 	Port *peer.Port
 
-	mu              sync.Mutex    // held while the directory changes its cluster
-	hasBootstrapped bool          // this process has bootstrapped the cluster
-	admitted        chan struct{} // has an element once a member has connected to this node by its member id
+	mu              sync.Mutex    // held while changing which cluster the directory belongs to
+	hasBootstrapped bool          // whether this process bootstrapped the cluster
+	admitted        chan struct{} // signalled when a member connects to us using our member id
 }
 
-// JoinerConfig has the dependencies and settings of a Joiner.
+// JoinerConfig configures a Joiner. Package consensus supplies the callbacks.
 type JoinerConfig struct {
 	Dir           *datadir.Dir
-	Own           membership.Server       // this node as an entry of a configuration
-	ListedNodes   []membership.Attributes // the nodes in the settings, including this one
-	InitialCount  int                     // the first ListedNodes bootstrap a cluster; the rest join later
-	MayBootstrap  bool                    // an empty directory may bootstrap a cluster; otherwise it only joins one
-	Incarnation   string                  // random id of this start of the process
+	Own           membership.Server       // this node's entry in the configuration
+	ListedNodes   []membership.Attributes // all nodes in the settings, including this one
+	InitialCount  int                     // ListedNodes[:InitialCount] bootstrap the cluster; the rest join later
+	MayBootstrap  bool                    // if false, an empty directory can only join an existing cluster
+	Incarnation   string                  // random id that changes on every restart
 	Ctx           context.Context         // cancelled when the node stops
-	Timeout       time.Duration           // for each step of a discovery request
-	SetWaitReason func(string)            // called with a text for operators: what this node is waiting for
-	Roster        func() *Roster          // returns nil until raft runs
+	Timeout       time.Duration           // applies to each step of a discovery request
+	SetWaitReason func(string)            // tells operators what this node is waiting for
+	Roster        func() *Roster          // returns nil until raft has started
 	Log           *zap.Logger
 }
 
-// NewJoiner returns the Joiner of a data directory. It also opens the Raft port, whose Node it is: the
-// port asks the Joiner about callers, and the Joiner asks other nodes through the port. The caller must
-// close Joiner.Port.
+// NewJoiner returns a Joiner for a data directory. It also opens the Raft port, because the two
+// depend on each other: the port uses the Joiner to check callers, and the Joiner uses the port to
+// contact other nodes. The caller must close Joiner.Port.
 func NewJoiner(cfg JoinerConfig, port peer.Config) (j *Joiner, err error) {
 	j = &Joiner{JoinerConfig: cfg, admitted: make(chan struct{}, 1)}
 	port.Node = j
@@ -58,18 +58,18 @@ func NewJoiner(cfg JoinerConfig, port peer.Config) (j *Joiner, err error) {
 	return j, nil
 }
 
-// indexOf returns the position of a name in the settings, or -1.
+// indexOf returns the index of the named node in ListedNodes, or -1 if it is not listed.
 func (j *Joiner) indexOf(name string) int {
 	return slices.IndexFunc(j.ListedNodes, func(a membership.Attributes) bool { return a.Name == name })
 }
 
-// isFutureMember reports whether the settings list a name, but not among the initial members.
+// isFutureMember reports whether name is listed in the settings but is not an initial member.
 func (j *Joiner) isFutureMember(name string) bool { return j.indexOf(name) >= j.InitialCount }
 
 // Identity implements peer.Node.
 func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 
-// Receive returns the response to a discovery request. It implements peer.Node.
+// Receive responds to a discovery request. It implements peer.Node.
 func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 	self := j.Self()
 	own := j.Identity()
@@ -82,12 +82,14 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		Names:       j.initialNames(),
 		Format:      kv.ReadableFormat,
 	}
+
 	if r := j.Roster(); r != nil {
-		resp.Applied = r.Replica.FSM.Index.Load() // before the members, which are then at least as new
+		resp.Applied = r.Replica.FSM.Index.Load() // read first, so that Members is at least as recent
 		resp.Members = make(map[string]string)
 		for _, m := range r.Replica.Members() {
 			resp.Members[m.ID] = m.Name
 		}
+
 		if _, leads := r.Replica.Leading(); leads && req.Join != "" {
 			resp.Leads = true
 			resp.Refused = r.noteApplicant(req.Join)
@@ -97,10 +99,11 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 			resp.LeaderAddr = leader.Raft
 		}
 	}
+
 	return resp.SignedBy(own.Key, own.Cluster, req.Nonce)
 }
 
-// initialNames returns the names of the nodes that bootstrap a cluster.
+// initialNames returns the names of the cluster's initial members.
 func (j *Joiner) initialNames() (names []string) {
 	for _, m := range j.ListedNodes[:j.InitialCount] {
 		names = append(names, m.Name)
@@ -108,8 +111,8 @@ func (j *Joiner) initialNames() (names []string) {
 	return names
 }
 
-// Self returns the identity of this node's data directory. The cluster is empty if the log is.
-// Before raft runs, the log of a directory that has joined a cluster counts as not empty.
+// Self returns the identity of this node's data directory. Cluster is only set if the log is
+// non-empty. Until raft has started, we assume that it is if the directory has joined a cluster.
 func (j *Joiner) Self() membership.Self {
 	self := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
 	isEmpty := !j.Identity().Joined
@@ -122,7 +125,7 @@ func (j *Joiner) Self() membership.Self {
 	return self
 }
 
-// members returns the members in this node's log, or nil if raft does not run yet.
+// members returns the members according to the local log, or nil if raft hasn't started yet.
 func (j *Joiner) members() membership.Configuration {
 	if r := j.Roster(); r != nil {
 		return r.Replica.Members()
@@ -130,8 +133,8 @@ func (j *Joiner) members() membership.Configuration {
 	return nil
 }
 
-// AddressesOf returns all addresses at which a member may respond. It returns none if the node is
-// not a member by this node's log.
+// AddressesOf returns every address at which a member might be reachable, or nil if the local log
+// doesn't list it as a member.
 func (j *Joiner) AddressesOf(id string) []string {
 	if m, isMember := j.members().Find(id); isMember {
 		return j.addresses(m)
@@ -139,9 +142,9 @@ func (j *Joiner) AddressesOf(id string) []string {
 	return nil
 }
 
-// addresses returns all addresses at which a member may respond: its last known one, that of its
-// name in this node's settings, and that in the configuration. Wrong addresses are harmless,
-// because the handshake names the intended member.
+// addresses returns the addresses to try for m: where it was last seen, its address in our
+// settings, and its address in the configuration. A wrong address is harmless, because the
+// handshake identifies the intended member.
 func (j *Joiner) addresses(m membership.Server) (addrs []string) {
 	var inSettings string
 	if i := j.indexOf(m.Name); i >= 0 {
@@ -155,14 +158,14 @@ func (j *Joiner) addresses(m membership.Server) (addrs []string) {
 	return addrs
 }
 
-// NameOf returns the name of a member, or "" if the node is not a member by this node's log.
+// NameOf returns a member's name, or "" if the local log doesn't list it as a member.
 func (j *Joiner) NameOf(id string) string {
 	m, _ := j.members().Find(id)
 	return m.Name
 }
 
-// BootstrapOrJoin returns once this node belongs to a cluster and may run raft. If this node has just
-// bootstrapped the cluster with others, initialMembers has its members. Otherwise it is nil.
+// BootstrapOrJoin blocks until this node belongs to a cluster and can start raft. It returns the
+// initial members if this node bootstrapped the cluster, and nil otherwise.
 func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err error) {
 	pause := 20 * time.Millisecond
 	var logged string
@@ -174,14 +177,17 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 		case membership.Join:
 			why = "its data directory is empty, and it is waiting for a leader to admit it"
 			if leader := j.askToJoin(); leader.Refused != "" {
-				why = fmt.Sprintf("its data directory is empty, and leader %s has refused to admit it: %s", leader.Name, leader.Refused)
+				why = fmt.Sprintf("its data directory is empty, and leader %s has refused to admit it: %s",
+					leader.Name, leader.Refused)
 			}
 		}
+
 		j.SetWaitReason(why)
 		if why != logged {
 			j.Log.Info("waiting for peers", zap.String("phase", why))
 			logged = why
 		}
+
 		select {
 		case <-j.Ctx.Done():
 			return nil, context.Cause(j.Ctx)
@@ -193,8 +199,8 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 	}
 }
 
-// firstStep asks the nodes in the settings, and returns what membership.FirstStep decides, and
-// their responses.
+// firstStep queries the nodes in the settings, and returns the result of membership.FirstStep along
+// with their responses.
 func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, why string, met map[string]peer.DiscoveryResponse) {
 	met = j.discover("")
 	others := make(map[string]membership.Directory)
@@ -205,20 +211,22 @@ func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, why string,
 			InitialMembers: resp.Names,
 		}
 	}
+
 	own := membership.Directory{Self: j.Self(), Empty: true, InitialMembers: j.initialNames()}
 	step, why = membership.FirstStep(own, others, mayBootstrap)
 	return step, why, met
 }
 
-// discover sends a discovery request to all other nodes in the settings, and returns the responses by
-// name. join is the value of peer.DiscoveryRequest.Join.
+// discover sends a discovery request to every other node in the settings and returns the responses
+// keyed by name. See peer.DiscoveryRequest for the meaning of join.
 func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
-	names := make(map[string]string) // by address
+	names := make(map[string]string) // address -> name
 	for _, m := range j.ListedNodes {
 		if m.Name != j.Own.Name {
 			names[m.Raft] = m.Name
 		}
 	}
+
 	responses := make(map[string]peer.DiscoveryResponse)
 	addrs := slices.Collect(maps.Keys(names))
 	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{Join: join}, j.Timeout, func(addr string, resp peer.DiscoveryResponse) {
@@ -232,8 +240,8 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 	return responses
 }
 
-// bootstrap creates a cluster of this node and the other initial members, which it has met, unless
-// another cluster has admitted it in the meantime.
+// bootstrap creates a cluster consisting of this node and the other initial members in peers. It
+// does nothing if another cluster has admitted this node in the meantime.
 func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
 	for _, m := range j.ListedNodes[:j.InitialCount] {
@@ -247,6 +255,7 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 		}
 		members = append(members, membership.Server{ID: resp.Member, Attributes: attrs, Voter: true})
 	}
+
 	cluster := datadir.RandomID()
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -255,6 +264,7 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 		return nil, nil
 	default:
 	}
+
 	j.hasBootstrapped = true
 	err := j.Dir.Change(func(id *datadir.Identity) {
 		id.Cluster = cluster
@@ -267,9 +277,9 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 	return members, nil
 }
 
-// askToJoin asks all other nodes to admit this one, or to note its new addresses. It returns the
-// response of a leader that refuses, or the zero value. Once a leader has admitted this node, it
-// connects to it: see Admit.
+// requestJoin asks the other nodes to admit this node or update its addresses. If a leader rejects
+// the request, its response is returned; otherwise the result is the zero value. A leader that
+// accepts the request will connect to us; see Admit.
 func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
 	hasAskedLeader := false
 	note := func(_ string, resp peer.DiscoveryResponse) {
@@ -278,6 +288,7 @@ func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
 			refusal = resp
 		}
 	}
+
 	var leaders []string
 	for name, resp := range j.discover(j.Own.Address()) {
 		note(name, resp)
@@ -285,29 +296,32 @@ func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
 			leaders = append(leaders, resp.LeaderAddr)
 		}
 	}
-	if !hasAskedLeader { // the settings may be older than the member that leads
+
+	if !hasAskedLeader { // the leader may have joined after our settings were written
 		j.Port.DiscoverEach(j.Ctx, leaders, peer.DiscoveryRequest{Join: j.Own.Address()}, j.Timeout, note)
 	}
 	return refusal
 }
 
-// Admit implements peer.Node. If a member connects to an empty directory by its member id, that
-// member's cluster has admitted the directory. The member also sends the cluster's key. The
-// directory then belongs to that cluster. Admit rejects the change while members of another cluster
-// are connected to raft, because their entries would get into the log.
+// Admit implements peer.Node. When a member connects to an empty directory using the directory's
+// member id, its cluster must have admitted us, so we join that cluster and store the key it sent.
+// We refuse to do so while members of a different cluster are connected to raft, because their
+// entries would end up in our log.
 func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
 	if lineage != nil && !j.isVouchedFor(lineage[0]) {
 		return fmt.Errorf("%w: %s offered a key for cluster %s to %s, but none of the nodes in %s's settings has that key",
 			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Own.Name, j.Own.Name)
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	adopt, err := membership.Receive(j.Self(), h)
 	own := j.Identity().Cluster
 	switch {
 	case err != nil || adopt == "":
 		return err
-	case adopt == own: // an earlier connection has brought the key
+	case adopt == own: // we already received the key on an earlier connection
 	case j.hasBootstrapped:
 		return fmt.Errorf("%w: %s has just bootstrapped cluster %s, but %s belongs to cluster %s",
 			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
@@ -328,6 +342,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 		}
 		j.Log.Info("joined a cluster", zap.String("cluster", adopt))
 	}
+
 	select {
 	case j.admitted <- struct{}{}:
 	default:
@@ -335,8 +350,8 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 	return nil
 }
 
-// isVouchedFor reports whether a node in the settings has the key of a cluster. Otherwise, any
-// program could give this node a key.
+// peerKnowsKey reports whether any node in the settings knows the given cluster's key. Without this
+// check, anyone could hand us a key.
 func (j *Joiner) isVouchedFor(c datadir.Predecessor) bool {
 	for _, resp := range j.discover("") {
 		if resp.Knows(c.Key, c.Cluster) {

@@ -15,15 +15,15 @@ import (
 // Status is a member's response to statusRPC.
 type Status struct {
 	Name           string `json:"name"`
-	IsLeader       bool   `json:"leads"`   // the member is the primary
-	Follows        string `json:"follows"` // member id of the leader whose appends it receives; "" if there is none
+	IsLeader       bool   `json:"leads"`   // whether the member is the primary
+	Follows        string `json:"follows"` // the leader it is receiving appends from, if any
 	Term           uint64 `json:"term"`
 	Applied        uint64 `json:"applied"`
-	StaysLearner   bool   `json:"learner"`                    // the member stays a learner
+	StaysLearner   bool   `json:"learner"`                    // must not be promoted
 	CatchUpPercent *int   `json:"catch_up_percent,omitempty"` // see healthcheck.Report
-	// Members has the ids of the members, according to its log.
+	// Members lists the member ids according to the responder's log.
 	Members     []string `json:"members"`
-	IsNameTaken bool     `json:"taken"` // another member has the name of the node that asks
+	IsNameTaken bool     `json:"taken"` // the caller's name now belongs to a different member
 }
 
 var statusRPC = peer.RPC[struct{}, Status]{Name: "progress", ResponseField: "progress"}
@@ -42,6 +42,7 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 	if report.Following {
 		status.Follows = string(r.Replica.Leader())
 	}
+
 	for _, m := range r.Replica.Members() {
 		status.Members = append(status.Members, m.ID)
 		if m.Name == from.Name && m.ID != from.ID {
@@ -51,12 +52,15 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 	return status, nil
 }
 
-// statusOf asks a member for its status. ok is false if the member does not respond.
+// fetchStatus requests a member's status. ok is false if the member doesn't respond.
 func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
+
 	s, err := statusRPC.Call(ctx, r.Port, m.ID, struct{}{})
-	if err != nil { // the member may start again with other settings, but with the same data
+	if err != nil {
+		// Keep only the catch-up progress. The member may restart with different settings, but it
+		// will have the same data.
 		r.statuses.Store(m.ID, Status{CatchUpPercent: r.LastStatus(m.ID).CatchUpPercent})
 		return s, false
 	}
@@ -64,15 +68,15 @@ func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, o
 	return s, true
 }
 
-// LastStatus returns the last status that a member has reported to this node, or the zero value.
-// After a request without a response, only CatchUpPercent is left.
+// LastStatus returns the status most recently reported by a member, or the zero value if there is
+// none. If the last request failed, only CatchUpPercent is set.
 func (r *Roster) LastStatus(id string) Status {
 	stored, _ := r.statuses.Load(id)
 	status, _ := stored.(Status)
 	return status
 }
 
-// surveyMembers asks all members for their progress, and returns what this leader then knows.
+// surveyMembers queries every member's progress and returns the leader's view of the cluster.
 func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 	self := string(r.Replica.Self)
 	members := r.Replica.Members()
@@ -80,7 +84,8 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 	s := membership.State{
 		Self:   self,
 		Latest: members,
-		// raft itself holds a change back while an earlier one is not committed.
+		// We only need to check the term, since raft itself delays a change until the previous one
+		// is committed.
 		IsSettled:    r.Replica.FSM.Term.Load() == term,
 		Applicants:   r.currentApplicants(),
 		Follows:      map[string]bool{self: true},
@@ -91,7 +96,8 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 		NameAllowed:  r.nameAllowed,
 		IsExpected:   r.isExpected,
 	}
-	var mu sync.Mutex // guards the maps of s
+
+	var mu sync.Mutex // guards the maps in s
 	var wg sync.WaitGroup
 	for _, applicant := range s.Applicants {
 		if m, isMember := members.Find(applicant.ID); isMember {
@@ -104,6 +110,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 			})
 		}
 	}
+
 	for _, m := range members {
 		if m.ID == self {
 			continue
@@ -114,8 +121,9 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 				wg.Go(func() { gone <- r.isGone(ctx, m) })
 			})
 			if r.silentFor(m, term) > r.Timeouts.Heartbeat {
-				checkGone() // both requests may take their whole time limit, so they run at the same time
+				checkGone() // start early, since both requests are liable to time out
 			}
+
 			status, responds := r.statusOf(ctx, m)
 			follows := responds && status.Follows == self && status.Term == term
 			isGone := false
@@ -124,6 +132,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 				isGone = <-gone
 			}
 			isCaughtUp := follows && (m.Voter || r.catchesUp(ctx, m, term))
+
 			mu.Lock()
 			defer mu.Unlock()
 			s.Follows[m.ID] = follows
@@ -132,18 +141,20 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 			s.StaysLearner[m.ID] = follows && status.StaysLearner
 		})
 	}
+
 	wg.Wait()
 	return s
 }
 
-// catchesUp reports whether a learner applies, within an election timeout, all entries that the
-// leader's log has at the time of the call. Such a learner can become a voter: if its vote is
-// needed, the cluster has no majority for no longer than during an election (Ongaro's thesis,
-// 4.2.1). Otherwise, there will be another round.
+// awaitCatchUp reports whether a learner manages to apply everything currently in the leader's log
+// within an election timeout. If so, it is safe to promote: should the majority depend on it, the
+// cluster won't stall for any longer than it does during an election (Ongaro's thesis, section
+// 4.2.1). If not, we try again in the next round.
 func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64) bool {
 	target := r.Replica.Raft.LastIndex()
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
+
 	for {
 		status, responds := r.statusOf(ctx, m)
 		switch {
@@ -157,15 +168,16 @@ func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64
 	}
 }
 
-// moveAfter is how long a member must have been silent before this leader accepts another address
-// for it. Otherwise, a copy of its data directory could take its place while the member restarts.
+// moveGracePeriod is how long a member must be unresponsive before the leader accepts a new address
+// for it. This stops a copy of its data directory from taking its place during a restart.
 const moveAfter = 3 * time.Second
 
-// nodeAt asks the nodes at several addresses for their identity. It returns the member if it
-// responds, else another node that does, else the zero value.
+// nodeAt finds out which node is running at the given addresses. It prefers a response from member,
+// falls back to any other node's, and returns the zero value if nobody responds.
 func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.DiscoveryResponse) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	r.Port.DiscoverEach(ctx, addresses, peer.DiscoveryRequest{}, r.Timeouts.Heartbeat, func(_ string, resp peer.DiscoveryResponse) {
 		if found.Member != member {
 			found = resp
@@ -177,9 +189,10 @@ func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string)
 	return found
 }
 
-// hasMoved reports whether a member has the new attributes that an applicant claims, which has
-// proven that it knows the key. If the member responds where this leader has reached it before, its
-// own statement decides. Otherwise, it must have been silent for moveAfter.
+// hasMoved reports whether to accept an applicant's claim that member m has new attributes. The
+// applicant has already proved that it knows the cluster key. If m still responds at its old
+// address, we go by what it says there. Otherwise it must have been unresponsive for
+// moveGracePeriod.
 func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Server) bool {
 	switch {
 	case m.Attributes == to.Attributes:
@@ -187,6 +200,7 @@ func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Ser
 	case m.ID == string(r.Replica.Self):
 		return to.Attributes == r.Joiner.Own.Attributes
 	}
+
 	lastAddr := cmp.Or(r.Port.LastLocation(m.ID).Addr, m.Raft)
 	if found := r.nodeAt(ctx, m.ID, m.Raft, lastAddr); found.Member == m.ID {
 		return found.Address == to.Address()
@@ -194,15 +208,15 @@ func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Ser
 	return r.silentFor(m, term) >= moveAfter
 }
 
-// silentFor returns the time since a member last responded to this leader, or since this node
-// became the leader.
+// silentFor returns the time since m last responded or this node became the leader, whichever is
+// more recent.
 func (r *Roster) silentFor(m membership.Server, term uint64) time.Duration {
 	lastAck := r.PeerProgress.LastAck(raft.ServerID(m.ID), term)
 	return time.Since(clock.Later(lastAck, r.Elections.ElectedAt()))
 }
 
-// isGone reports whether a node with another data directory responds at the addresses of a member,
-// and the member does not.
+// isGone reports whether a node with a different data directory is responding at m's addresses
+// instead of m.
 func (r *Roster) isGone(ctx context.Context, m membership.Server) bool {
 	found := r.nodeAt(ctx, m.ID, r.Joiner.addresses(m)...).Member
 	return found != "" && found != m.ID

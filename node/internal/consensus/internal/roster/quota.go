@@ -8,16 +8,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// adjustQuota makes the quota in the state follow this leader's setting and the voters' memory.
+// adjustQuota updates the replicated quota to reflect the leader's settings and the voters' memory
+// limits.
 func (r *Roster) adjustQuota(ctx context.Context) {
 	if _, leads := r.Replica.Leading(); !leads {
 		return
 	}
+
 	_, current := r.Replica.FSM.DataAndQuota()
 	memory := r.MemoryBytes
 	for _, id := range r.Replica.Voters() {
 		if id != r.Replica.Self {
-			// A voter that this node has never reached may be the one with the least memory.
+			// Fall back to the previous minimum for a voter we haven't reached, since it may be the
+			// one with the least memory.
 			memory = min(memory, cmp.Or(r.PeerProgress.Memory(id), current.Memory, memory))
 		}
 	}
@@ -25,9 +28,10 @@ func (r *Roster) adjustQuota(ctx context.Context) {
 	if next == current {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.WriteTimeout)
 	defer cancel()
-	// After an error, the next check of the members tries again.
+	// If this fails, the next membership check will retry.
 	if _, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpQuota, Quota: next}); err == nil {
 		r.Log.Info("set the data quota", zap.Uint64("max_data_bytes", next.MaxDataBytes), zap.Uint64("smallest_memory_limit", memory))
 	}

@@ -18,21 +18,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// ErrHasData means that a restore would replace a cluster.
+// ErrHasData is returned when a restore would overwrite an existing cluster.
 var ErrHasData = errors.New("this node or another already belongs to a cluster, and restore never overwrites data; see Restoring in docs/operating/recovery.md")
 
 // restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
 // addresses for 30 s.
 const restoreTimeout = 45 * time.Second
 
-// Restore bootstraps a cluster from the file admin.BackupFile in the data directory. This node is its
-// only member, and the others join as usual. The same rule applies as for any new cluster: this node is
-// the first initial member, and all initial members respond that they are empty. So Restore cannot
-// replace data. If asCopy is set, the new cluster is unrelated to the one that was backed up.
+// Restore bootstraps a cluster from admin.BackupFile in the data directory. This node starts as the
+// only member, and the others join as usual. If asCopy is set, the new cluster is unrelated to the
+// one that was backed up.
+//
+// Restore can never overwrite data, because the usual bootstrap rule applies: this node must be the
+// first initial member, and all initial members must report that they are empty.
 func (j *Joiner) Restore(asCopy bool) error {
 	if first := slices.Min(j.initialNames()); first != j.Own.Name {
 		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
+
 	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
 	defer cancel()
 	for {
@@ -48,14 +51,16 @@ func (j *Joiner) Restore(asCopy bool) error {
 	}
 }
 
-// bootstrapFromBackup writes the backup's state, and then the identity that makes it count. After a
-// crash in between, the directory is still empty: see storage.RemoveInterruptedRestore.
+// bootstrapFromBackup writes the state from the backup, then commits the restore by writing the
+// directory's identity. If we crash in between, the directory still counts as empty; see
+// storage.RemoveInterruptedRestore.
 func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.Identity().Cluster != "" {
 		return ErrHasData
 	}
+
 	file, err := os.Open(j.Dir.File(admin.BackupFile))
 	if err != nil {
 		return err
@@ -65,6 +70,7 @@ func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 	if err != nil {
 		return err
 	}
+
 	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
 		return err
 	}
@@ -78,7 +84,8 @@ func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 	if err := j.Dir.Change(datadir.SuccessorOf(after)); err != nil {
 		return err
 	}
+
 	j.Log.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))
-	j.admitted <- struct{}{} // has room, because no cluster has admitted this node
+	j.admitted <- struct{}{} // can't block, since no cluster has admitted this node
 	return nil
 }

@@ -28,26 +28,27 @@ import (
 )
 
 const (
-	memberCheckInterval = 250 * time.Millisecond // between two checks of the members
-	LeaderRetryPause    = 50 * time.Millisecond  // between two attempts to find the leader
-	progressInterval    = 10 * time.Millisecond  // between two requests for a learner's progress
+	memberCheckInterval = 250 * time.Millisecond // how often to check for needed membership changes
+	LeaderRetryPause    = 50 * time.Millisecond  // delay between attempts to find the leader
+	progressInterval    = 10 * time.Millisecond  // how often to poll a learner's progress
 )
 
-// Roster changes the members while this node leads. On other nodes, it notices that this node was
-// removed.
+// A Roster makes membership changes while this node is the leader. At other times, it watches for
+// this node's own removal.
 type Roster struct {
 	Config
-	changing   chan struct{} // has an element while this leader changes the members or the format
-	wakeup     chan struct{} // has an element if Run must check the members now
-	applicants sync.Map      // the last applicant with each name
-	statuses   sync.Map      // the last status of each member, by id
-	// checking has the applicants that noteApplicant checks, by name, or by id if they are members.
-	// Only one check runs per applicant at a time, because any program can apply, and its connection
-	// occupies a slot for the duration of the check.
+	changing   chan struct{} // semaphore held while changing the membership or state format
+	wakeup     chan struct{} // wakes Run for an immediate check
+	applicants sync.Map      // name -> most recent applicant
+	statuses   sync.Map      // member id -> most recent Status
+
+	// checking is the set of applicants that recordApplicant is currently verifying, keyed by id
+	// for members and by name otherwise. We allow only one check per applicant at a time, because
+	// anyone can apply and each check ties up a connection slot.
 	checking sync.Map
 }
 
-// Config has the dependencies and settings of a Roster.
+// Config configures a Roster.
 type Config struct {
 	Replica      *replica.Replica
 	Timeouts     election.Timeouts
@@ -56,20 +57,22 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Elections    *election.Elections
 	Proposer     *batch.Proposer
-	StaysLearner bool   // this node stays a learner
+
+	StaysLearner bool   // never promote this node to a voter
 	MemoryBytes  uint64 // this node's memory limit in bytes
-	MaxDataBytes uint64 // the quota while this node leads; 0: it follows from the voters' memory
+	MaxDataBytes uint64 // quota to set as leader; if zero, it is derived from the voters' memory
 	WriteTimeout time.Duration
-	Role         *role.Reporter
-	Log          *zap.Logger
+
+	Role *role.Reporter
+	Log  *zap.Logger
 }
 
-// New returns a Roster for a running raft. It changes members only while Run runs.
+// New returns a Roster for a running raft. Call Run to start it.
 func New(cfg Config) *Roster {
 	return &Roster{Config: cfg, changing: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
 }
 
-// Handlers returns the handlers for the RPCs of other members.
+// Handlers returns the RPC handlers that this package serves to other members.
 func (r *Roster) Handlers() map[string]peer.Handler {
 	return map[string]peer.Handler{
 		statusRPC.Name: statusRPC.HandledBy(r.handleStatus),
@@ -77,11 +80,12 @@ func (r *Roster) Handlers() map[string]peer.Handler {
 	}
 }
 
-// Run checks the members regularly, and makes the changes that they need, until ctx is done.
+// Run periodically checks the members and makes any necessary changes. It returns when ctx is done.
 func (r *Roster) Run(ctx context.Context) {
 	tick := time.NewTicker(memberCheckInterval)
 	defer tick.Stop()
-	lastAsked := time.Now() // when this node last asked whether it was removed
+
+	lastAsked := time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -89,8 +93,9 @@ func (r *Roster) Run(ctx context.Context) {
 		case <-tick.C:
 		case <-r.wakeup:
 		}
-		// A leader stops sending appends to a member when it removes it. raft notices that only
-		// after its own timeouts.
+
+		// If appends have stopped arriving, we may have been removed. raft wouldn't notice until
+		// its own timeouts expired.
 		lastAppend := r.PeerProgress.LastAppend().At
 		maxSilence := max(time.Second, r.Timeouts.Heartbeat)
 		switch {
@@ -100,6 +105,7 @@ func (r *Roster) Run(ctx context.Context) {
 			r.askWhetherRemoved(ctx)
 			lastAsked = time.Now()
 		}
+
 		r.adjustQuota(ctx)
 		r.raiseFormat(ctx)
 		for r.makeNextChange(ctx) {
@@ -108,9 +114,9 @@ func (r *Roster) Run(ctx context.Context) {
 	}
 }
 
-// announceAddresses sends the leader this member's addresses if the configuration has others. A
-// node with an empty log asks to join again, because the leader that admitted it may have died with
-// the only log entry about that.
+// announceAddresses sends this member's addresses to the leader if they differ from those in the
+// configuration. If our log is empty, it also repeats the join request, since the leader that
+// admitted us may have died before replicating that entry.
 func (r *Roster) announceAddresses() {
 	own := r.Joiner.Own
 	listed, isMember := r.Replica.Members().Find(own.ID)
@@ -119,6 +125,7 @@ func (r *Roster) announceAddresses() {
 	if isUpToDate || isUnlisted {
 		return
 	}
+
 	if _, leads := r.Replica.Leading(); leads {
 		r.applicants.Store(own.Name, applicant{own, kv.ReadableFormat, clock.Now()})
 		return
@@ -129,24 +136,26 @@ func (r *Roster) announceAddresses() {
 	}
 }
 
-// noteApplicant records, on the leader, that a node with an empty directory wants to join, or that
-// a member has new addresses. It returns the reason if the applicant may not join.
+// recordApplicant handles a request to the leader from an empty node that wants to join, or from a
+// member whose addresses have changed. If the request is rejected, it returns the reason.
 func (r *Roster) noteApplicant(address string) (refusal string) {
 	s, err := membership.ParseServer(address)
 	if err != nil {
 		return err.Error()
 	}
+
 	members := r.Replica.Members()
 	checkKey := s.ID
 	if _, isMember := members.Find(s.ID); !isMember {
 		checkKey = s.Name
-		if !r.isExpected(s) { // only a member may move, and identify then checks its key
+		if !r.isExpected(s) { // only members can change address, and identify verifies their key
 			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, IsExpected: r.isExpected}
 			return rules.Admit(s).Error()
 		}
 	}
+
 	if _, isBeingChecked := r.checking.LoadOrStore(checkKey, true); isBeingChecked {
-		return "" // the applicant asks again
+		return "" // the applicant will retry
 	}
 	defer r.checking.Delete(checkKey)
 
@@ -165,7 +174,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 
 	r.applicants.Store(s.Name, applicant{s, readable, clock.Now()})
 	if sender == peer.Applicant {
-		// The applicant waits for Timeout, and a host that is down never responds.
+		// Respond before the applicant times out, even if a member's host is down.
 		ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
 		defer cancel()
 		if err := r.surveyMembers(ctx).Admit(s); err != nil {
@@ -176,7 +185,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	return refusal
 }
 
-// CheckNow makes Run check the members now, instead of at its next tick.
+// CheckNow triggers a membership check without waiting for the next tick.
 func (r *Roster) CheckNow() {
 	select {
 	case r.wakeup <- struct{}{}:
@@ -184,18 +193,20 @@ func (r *Roster) CheckNow() {
 	}
 }
 
-// makeNextChange makes the next change that the members need (membership.Next), and reports whether
-// it made one.
+// makeNextChange makes the change recommended by membership.Next, if any, and reports whether it
+// made one.
 func (r *Roster) makeNextChange(ctx context.Context) bool {
 	term, leads := r.Replica.Leading()
 	if !leads || r.isSteady(term) {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.WriteTimeout)
 	defer cancel()
 	change, err := r.change(ctx, func(s membership.State) (membership.Change, error) {
 		return membership.Next(s), nil
 	})
+
 	log := r.Log.With(zap.Stringer("change", change), zap.Uint64("term", term))
 	switch {
 	case change.Action == membership.None:
@@ -208,12 +219,14 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 	return true
 }
 
-// isSteady reports whether it is certain that no change is needed: there are no applicants, all members
-// respond, and all are voters or permanent learners. It sends no requests.
+// isSteady reports whether we can tell, without sending any requests, that no change is needed.
+// That is the case when there are no applicants and every member is a responsive voter or permanent
+// learner.
 func (r *Roster) isSteady(term uint64) bool {
 	if len(r.currentApplicants()) > 0 {
 		return false
 	}
+
 	for _, m := range r.Replica.Members() {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
@@ -226,19 +239,21 @@ func (r *Roster) isSteady(term uint64) bool {
 	return true
 }
 
-// change makes the change that decide returns, if any, and returns it once it is committed. Only
-// one change at a time is in progress, so decide always gets the present members.
+// change carries out the change chosen by decide, if any, and returns it once it is committed.
+// Calls are serialised, so decide always sees the current membership.
 func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
 	term, leads := r.Replica.Leading()
 	if !leads {
 		return membership.Change{}, outcome.ErrNotLeader
 	}
+
 	select {
 	case r.changing <- struct{}{}:
 		defer func() { <-r.changing }()
 	case <-ctx.Done():
 		return membership.Change{}, membership.ErrNotSettled
 	}
+
 	change, err := decide(r.surveyMembers(ctx))
 	if err != nil || change.Action == membership.None {
 		return change, err
@@ -246,6 +261,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	if err := r.commit(ctx, change); err != nil {
 		return change, err
 	}
+
 	if change.Action == membership.Remove {
 		r.PeerProgress.Forget(raft.ServerID(change.Server.ID))
 	}
@@ -255,14 +271,14 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	return change, nil
 }
 
-// commit passes a change to raft and waits until it is committed. raft accepts a change only after
-// the previous one is committed.
+// commit submits a change to raft and waits for it to be committed. raft won't accept it until the
+// previous change has been committed.
 func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 	id := raft.ServerID(change.Server.ID)
 	address := raft.ServerAddress(change.Server.Address())
 	enqueueTimeout := r.Port.Timeout / 2
 	done := make(chan error, 1)
-	go func() { // exits when this node loses its leadership, at the latest
+	go func() { // exits when we lose leadership, if not before
 		switch {
 		case change.Action == membership.Remove:
 			done <- r.Replica.Raft.RemoveServer(id, 0, enqueueTimeout).Error()
@@ -272,6 +288,7 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 			done <- r.Replica.Raft.AddNonvoter(id, address, 0, enqueueTimeout).Error()
 		}
 	}()
+
 	select {
 	case err := <-done:
 		switch {
@@ -290,8 +307,8 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 	}
 }
 
-// nameAllowed reports whether a node may join under a name that no member has: one that was added,
-// or one that this node's settings name and that was not removed.
+// nameAllowed reports whether a node may join under an unused name. The name must either have been
+// added explicitly, or be in our settings and not have been removed.
 func (r *Roster) nameAllowed(name string) bool {
 	if isAllowed, isDecided := r.Replica.FSM.NameAllowed(name); isDecided {
 		return isAllowed
@@ -299,13 +316,14 @@ func (r *Roster) nameAllowed(name string) bool {
 	return r.Joiner.indexOf(name) >= 0
 }
 
-// NamesThatMayJoin returns the names that nameAllowed allows and that no member has, sorted.
+// JoinableNames returns a sorted list of the unused names under which a node may join.
 func (r *Roster) NamesThatMayJoin() []string {
 	names := r.Replica.FSM.AddedNames()
 	members := r.Replica.Members()
 	for _, s := range r.Joiner.ListedNodes {
 		names = append(names, s.Name)
 	}
+
 	names = slices.DeleteFunc(names, func(name string) bool {
 		return len(members.Named(name)) > 0 || !r.nameAllowed(name)
 	})
@@ -313,22 +331,23 @@ func (r *Roster) NamesThatMayJoin() []string {
 	return slices.Compact(names)
 }
 
-// isExpected reports whether this node's settings or the configuration have the applicant's name
-// with its address. A node whose name was added, and that no member has, may join from any address,
-// unless the name continues the pattern.
+// hasExpectedAddr reports whether the applicant's address matches the one listed for its name in
+// our settings or the configuration. An unused name that was added explicitly may join from any
+// address, unless it extends the cluster's name pattern (such as n4 for n{1..3}).
 func (r *Roster) isExpected(applicant membership.Server) bool {
 	named := r.Replica.Members().Named(applicant.Name)
 	if wasAdded, _ := r.Replica.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
 		return true
 	}
+
 	i := r.Joiner.indexOf(applicant.Name)
 	isAsInSettings := i >= 0 && r.Joiner.ListedNodes[i].Raft == applicant.Raft
 	return isAsInSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == applicant.Raft })
 }
 
-// allowName records in the log whether nodes may join with a name. The error wraps ErrOldVersions
-// if some member cannot read such an entry. allowName waits for up to a heartbeat timeout for
-// members that have not responded to this leader yet, and for a newer format.
+// setNameAllowed records in the log whether nodes may join under name. If some member can't read
+// that type of entry, it returns an error wrapping ErrOldVersions. Before giving up, it allows up
+// to a heartbeat timeout for members to respond and the format to be upgraded.
 func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error {
 	began := clock.Now()
 	for {
@@ -339,7 +358,8 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 		case !errors.Is(err, ErrOldVersions):
 			return err
 		}
-		r.CheckNow() // the format can perhaps be raised now
+
+		r.CheckNow() // it may now be possible to upgrade the format
 		behind, allRespond := r.membersWithout(kv.OpMemberName.Introduced())
 		needsUpgrade := len(behind) > 0 && allRespond
 		if needsUpgrade || time.Since(began) > r.Timeouts.Heartbeat || !clock.Sleep(ctx, LeaderRetryPause) {
@@ -348,18 +368,19 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 	}
 }
 
-// applicant is a node that has asked this leader to admit it, or to update its addresses.
+// An applicant is a node that has asked the leader to admit it or update its addresses.
 type applicant struct {
 	server membership.Server
-	format uint64    // the newest format that its version can read
-	asked  time.Time // of its last request
+	format uint64    // newest state format it can read
+	asked  time.Time // time of its most recent request
 }
 
-// applicationExpiry is how long a request to join remains valid. Applicants repeat their requests.
+// joinRequestTTL is how long a join request remains valid. Applicants resend their requests
+// periodically.
 const applicationExpiry = 3 * time.Second
 
-// currentApplicants returns the applicants that can read the format of the state, and whose
-// requests have not expired.
+// currentApplicants returns the applicants whose requests haven't expired and that can read the
+// current state format.
 func (r *Roster) currentApplicants() (out []membership.Server) {
 	for _, v := range r.applicants.Range {
 		a := v.(applicant)

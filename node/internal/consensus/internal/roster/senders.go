@@ -11,11 +11,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file finds out which peer.Sender a node is. Package peer defines what each may send, and its
-// DESIGN.md explains why.
+// This file classifies other nodes by peer.Sender type. Package peer defines what each type is
+// allowed to send, and its DESIGN.md explains why.
 
-// Excludes implements peer.Node. This node's log is proof only while the node leads, or follows a
-// member that it knows. Otherwise, the members may have changed while this node was away.
+// Excludes implements peer.Node. We only trust our own log while we are the leader or are following
+// a known member. Otherwise, the membership may have changed while we were out of contact.
 func (j *Joiner) Excludes(id string) bool {
 	r := j.Roster()
 	if r == nil || r.Replica.HasMember(raft.ServerID(id)) {
@@ -34,9 +34,9 @@ func (j *Joiner) IsMember(caller membership.Self, key string) bool {
 	return !j.Excludes(caller.ID) && j.othersAccept(caller, key)
 }
 
-// othersAccept decides about a caller that this node's log lacks, by the logs of all other nodes that
-// this node knows. If too few of them respond, it accepts the caller unless its name was removed: the
-// caller may be the only node with which this node can form a majority.
+// othersAccept decides whether to accept a caller that isn't in our log by consulting all the other
+// nodes we know of. If too few respond, we accept the caller unless its name was removed, since it
+// may be the only node we can form a majority with.
 func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	members := j.members()
 	r := j.Roster()
@@ -50,6 +50,7 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 			addrs = append(addrs, n.Raft)
 		}
 	}
+
 	ctx, cancel := context.WithCancel(j.Ctx)
 	defer cancel()
 	isListed := false
@@ -66,17 +67,20 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 			votersAgainst[resp.Member] = true
 		}
 	})
+
 	isOutvoted := len(votersAgainst) >= membership.Majority(members.Voters())
 	return isListed || (!isOutvoted && !r.isRemoved(caller.Name))
 }
 
-// WasRemoved implements peer.Node. It believes a member that has applied more entries than this
-// node's log has. A node that was away needs that, because a removed node still has the cluster's key.
+// WasRemoved implements peer.Node. It trusts any member whose applied index is beyond the end of
+// our log. A node that has been offline needs this check, because a removed node still knows the
+// cluster key.
 func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
 	r := j.Roster()
 	if r == nil {
 		return false
 	}
+
 	members := r.Replica.Members()
 	var addrs []string
 	for _, m := range members {
@@ -84,6 +88,7 @@ func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
 			addrs = append(addrs, j.addresses(m)...)
 		}
 	}
+
 	own := j.Identity()
 	lastIndex := r.Replica.Raft.LastIndex()
 	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
@@ -95,9 +100,9 @@ func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
 	return wasRemoved || j.NameOf(member) == "" // this node may have caught up in the meantime
 }
 
-// isRemoved reports whether no member has a name, although one had it. After a start, the state may
-// not have the removal before there is a leader, so the names of earlier peers count too. r is nil
-// before raft runs.
+// isRemoved reports whether name belonged to a member in the past but no longer does. After a
+// restart, the removal may not be applied until there is a leader, so we also check the names of
+// past peers. r is nil if raft hasn't started yet.
 func (r *Roster) isRemoved(name string) bool {
 	if r == nil || len(r.Replica.Members()) == 0 || len(r.Replica.Members().Named(name)) > 0 {
 		return false
@@ -108,13 +113,14 @@ func (r *Roster) isRemoved(name string) bool {
 	return r.Port.Incarnations.KnowsName(name)
 }
 
-// identify returns which kind of sender has asked to join, or to have its addresses changed. Any
-// program can ask, so the request only names an address: the node that responds there must state
-// the same about itself. For a node that is neither a member nor may join, why has the reason.
+// identify classifies the sender of a request to join or change addresses. Anyone can send such a
+// request, so we call back the address it gives and check that the node there reports the same
+// identity. If the sender is neither a member nor eligible to join, reason explains why.
 func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, why string) {
 	found := r.nodeAt(ctx, s.ID, s.Raft)
 	own := r.Joiner.Identity()
 	m, isListed := r.Replica.Members().Find(s.ID)
+
 	switch {
 	case found.Address != s.Address() || found.Name != s.Name:
 		return peer.Stranger, 0, fmt.Sprintf("%s is not responding at its own raft address %s", s.Name, s.Raft)

@@ -12,7 +12,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// slowLog is a log whose entries are durable once written is closed, or at once if written is nil.
+// slowLog is a fake Log whose entries become durable when written is closed, or immediately if it
+// is nil.
 type slowLog struct{ written chan struct{} }
 
 func (slowLog) SnapshotEnd() (index, term uint64) { return 0, 0 }
@@ -26,8 +27,8 @@ func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesRes
 	return nil
 }
 
-// raft gets the answer to an append only once this node's own disk has the entries, also without a
-// pipeline.
+// Even without pipelining, raft must not see the response to an append until the entries are on the
+// leader's own disk.
 func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
@@ -35,22 +36,25 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	release := sync.OnceFunc(func() { close(log.written) })
 	defer release()
 	trans := New(f.from, Config{Raft: noRaft, Self: "b", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+
 	answered := make(chan error, 1)
 	go func() {
 		req := &raft.AppendEntriesRequest{RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")}}
 		answered <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
 	}()
-	harness.Eventually(t, "the follower to have the entry, and the answer to arrive", func() error {
+	harness.Eventually(t, "the follower to store and acknowledge the entry", func() error {
 		if last, acked := f.raft.LastIndex(), matched(trans.cfg.PeerProgress, "a", 2); last != 2 || acked != 2 {
-			return fmt.Errorf("the follower has %d entries, and has acknowledged %d", last, acked)
+			return fmt.Errorf("last index = %d, acknowledged index = %d; want both to be 2", last, acked)
 		}
 		return nil
 	})
+
 	select {
 	case err := <-answered:
-		t.Fatalf("raft got the answer (%v) before this node's disk had the entry", err)
+		t.Fatalf("AppendEntries returned %v before the entry was on the leader's disk", err)
 	case <-time.After(300 * time.Millisecond):
 	}
+
 	release()
 	if err := <-answered; err != nil {
 		t.Error(err)

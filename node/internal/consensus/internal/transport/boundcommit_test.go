@@ -19,8 +19,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// follower has the raft, the transport and the state machine of a node, and a transport with which
-// the test acts as its leader.
+// A follower is a node under test, together with a second transport that the test uses to act as
+// its leader.
 type follower struct {
 	t     *testing.T
 	f     *fsm.FSM
@@ -29,17 +29,17 @@ type follower struct {
 	trans *Transport
 	addr  raft.ServerAddress
 	from  *raft.NetworkTransport
-	disk  *sync.Mutex // writes wait while it is locked
+	disk  *sync.Mutex // lock to block disk writes
 }
 
-// startFollower starts node a of a cluster with a and b. Its log has the initial configuration and
-// then these entries.
+// startFollower starts node "a" in a two-node cluster with "b". Its log contains the initial
+// configuration followed by logs.
 func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 	t.Helper()
 	return startFollowerWithStore(t, raftlog.Bolt, logs...)
 }
 
-// startFollowerWithStore is startFollower with a choice of the log store.
+// startFollowerWithStore is like startFollower but uses the given kind of log store.
 func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follower {
 	t.Helper()
 	var running atomic.Pointer[raft.Raft]
@@ -47,9 +47,10 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 	store := openStore(t, kind, disk, running.Load)
 	inner, sender := tcp(t), tcp(t)
 	trans := New(inner, Config{Raft: running.Load, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
+
 	cfg := raft.DefaultConfig()
 	cfg.LocalID, cfg.Logger = "a", hclog.NewNullLogger()
-	cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Minute, time.Minute // it must not call an election
+	cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Minute, time.Minute // long enough to prevent elections
 	members := raft.Configuration{Servers: []raft.Server{
 		{ID: "a", Address: inner.LocalAddr()}, {ID: "b", Address: sender.LocalAddr()},
 	}}
@@ -59,6 +60,7 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 	if err := store.StoreLogs(logs); err != nil {
 		t.Fatal(err)
 	}
+
 	f := fsm.New(func(err error) { t.Error(err) })
 	r, err := raft.NewRaft(cfg, f, store, store, store.Snapshots, trans)
 	if err != nil {
@@ -73,7 +75,7 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 	return &follower{t, f, store, r, trans, inner.LocalAddr(), sender, disk}
 }
 
-// tcp returns raft's transport on a free port.
+// newTCPTransport returns a plain raft transport listening on a free port.
 func tcp(t *testing.T) *raft.NetworkTransport {
 	t.Helper()
 	trans, err := raft.NewTCPTransportWithConfig("127.0.0.1:0", nil, &raft.NetworkTransportConfig{MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()})
@@ -84,15 +86,21 @@ func tcp(t *testing.T) *raft.NetworkTransport {
 	return trans
 }
 
-// openStore opens a store in a new directory.
+// openStore opens a store in a temporary directory.
 func openStore(t *testing.T, kind string, disk *sync.Mutex, running func() *raft.Raft) *storage.Store {
 	t.Helper()
 	dir, err := datadir.Open(t.TempDir(), "n1", kind)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := storage.Open(storage.Config{
-		Raft: running, Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Error(err) }, DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
+		Raft:        running,
+		Dir:         dir,
+		Logger:      hclog.NewNullLogger(),
+		OnFailure:   func(err error) { t.Error(err) },
+		DiskTimeout: time.Hour,
+		OnRecovered: func(time.Duration, string) {},
 		BeforeWrite: func() error {
 			disk.Lock()
 			defer disk.Unlock()
@@ -106,7 +114,7 @@ func openStore(t *testing.T, kind string, disk *sync.Mutex, running func() *raft
 	return s
 }
 
-// entry returns a log entry that puts a key.
+// entry returns a log entry that writes the given key.
 func entry(index, term uint64, key string) *raft.Log {
 	data := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte(key)})
 	return &raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: data}
@@ -116,8 +124,8 @@ func (f *follower) header() raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("b"), Addr: f.from.EncodePeer("b", f.from.LocalAddr())}
 }
 
-// send sends an append to the follower as the leader of term 2, with the entries after the previous
-// one.
+// send sends the follower an append from the leader of term 2, and fails the test if it is
+// rejected.
 func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.Log) {
 	f.t.Helper()
 	req := &raft.AppendEntriesRequest{
@@ -129,38 +137,40 @@ func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.
 	}
 }
 
-// executes waits until the state machine has executed an entry.
+// awaitApplied waits until the state machine has applied the entry at index.
 func (f *follower) executes(index uint64) {
 	f.t.Helper()
-	harness.Eventually(f.t, fmt.Sprintf("entry %d to be executed", index), func() error {
+	harness.Eventually(f.t, fmt.Sprintf("entry %d to be applied", index), func() error {
 		if now := f.f.Index.Load(); now < index {
-			return fmt.Errorf("applied %d", now)
+			return fmt.Errorf("applied index is %d", now)
 		}
 		return nil
 	})
 }
 
-// has checks which keys exist.
+// wantKeys checks that each key is present or absent as specified.
 func (f *follower) has(want map[string]bool) {
 	f.t.Helper()
 	for key, want := range want {
 		if _, found, _, _ := f.f.Get([]byte(key)); found != want {
-			f.t.Errorf("key %q exists: %v, want %v", key, found, want)
+			f.t.Errorf("key %q exists = %v, want %v", key, found, want)
 		}
 	}
 }
 
-// A node returns with an entry at the end of its log that no other node has. The leader's first
-// append ends before that entry, and has a higher commit index. The node must not execute its own
-// entry, but the leader's entry with the same index.
+// A node rejoins with a trailing entry that no other node has. The leader's first append stops
+// short of that entry but carries a higher commit index. The node must apply the leader's entry at
+// that index, not its own.
 func TestAppendCommitsOnlyWhatItVerifies(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t, entry(2, 1, "agreed"), entry(3, 1, "only here"))
+
 	f.send(2, 1, 10)
 	f.send(2, 1, 10, entry(3, 2, "the leader's"))
 	f.executes(3)
+
 	f.has(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
 	if seen := f.trans.cfg.PeerProgress.LastAppend(); seen.Commit != 10 {
-		t.Errorf("the commit index for reports is %d, want 10", seen.Commit)
+		t.Errorf("LastAppend().Commit = %d, want 10", seen.Commit)
 	}
 }

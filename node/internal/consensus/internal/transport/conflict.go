@@ -10,41 +10,43 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// If a majority starts from older copies of its directories, and no member notices, the cluster begins
-// a second history. A node that has the first one must not follow it: the node would keep its own
-// state, and apply the entries of the other history to it.
+// If a majority of the nodes start from old copies of their data directories and no member notices,
+// the cluster's history diverges. A node with the original history must not follow the new one, or
+// it would apply the new entries on top of unrelated state.
 //
-// This file finds proof of a second history in a leader's message. Each proof is a violation of a
-// property in figure 3 of the Raft paper, so no correct cluster produces one:
+// This file detects divergence by checking a leader's messages against two properties from figure 3
+// of the Raft paper. A correct cluster never violates either of them:
 //
-//   - Leader Completeness: a leader of this node's term, or of a later one, has all entries that are
-//     committed here.
-//   - Log Matching: entries with the same index and term are equal. Both histories may have had an
-//     election for the same term, so the terms alone do not show every conflict.
+//   - Leader Completeness: a leader in our term or later has every entry that we have committed.
+//   - Log Matching: entries with the same index and term are identical. Comparing terms is not
+//     enough, since both histories may have elected a leader in the same term.
 //
-// Log entries that the snapshot covers do not count as committed. While raft installs a snapshot, the
-// log still has entries that never were.
+// We don't assume that log entries covered by the snapshot are committed, because the log can still
+// contain uncommitted ones while raft is installing a snapshot.
 //
-// A conflict does not show which side is wrong. A leader whose VM was reverted to a memory snapshot
-// reuses indexes, so it conflicts with every healthy follower. A node therefore stops only if the leader
-// has committed the conflicting entry, which puts a majority on the leader's side. Otherwise the node
-// rejects that leader for the rest of its term, and the healthy nodes elect another one.
+// A conflict doesn't tell us which side is wrong. A leader whose VM was reverted to a memory
+// snapshot reuses indexes, and so conflicts with every healthy follower. We therefore only stop if
+// the leader has committed the conflicting entry, which means that a majority agrees with it.
+// Otherwise we reject the leader for the rest of its term and let the healthy nodes elect a new
+// one.
 
-// ErrConflict means that this node and a leader have logs of different histories.
+// ErrConflict indicates that this node's history has diverged from the leader's.
 var ErrConflict = errors.New("the log conflicts with the leader's")
 
-// errStaleLeader replaces ErrConflict while the leader has not committed the conflicting entry.
+// errStaleLeader is returned instead of ErrConflict if the leader has not committed the conflicting
+// entry.
 var errStaleLeader = errors.New("ignoring this leader until a majority accepts its history")
 
-// isIgnored reports whether a peer has responded with errStaleLeader.
+// isStaleLeaderError reports whether err is an errStaleLeader returned by a peer.
 func isIgnored(err error) bool {
 	return err != nil && strings.HasPrefix(err.Error(), refusalPrefix+errStaleLeader.Error())
 }
 
-// entryID identifies a log entry within one history.
+// An entryID uniquely identifies a log entry, provided that the history has not diverged.
 type entryID struct{ index, term uint64 }
 
-// canShareLog reports whether one log can have both entries. The terms in a log never decrease.
+// canShareLog reports whether e and other could appear in the same log, given that terms never
+// decrease.
 func (e entryID) canShareLog(other entryID) bool {
 	switch {
 	case e.index < other.index:
@@ -55,12 +57,13 @@ func (e entryID) canShareLog(other entryID) bool {
 	return e.term == other.term
 }
 
-// findConflict returns an error that wraps ErrConflict if the leader of a term cannot have both the
-// entry theirs and the entries that are committed here.
+// findConflict returns an error wrapping ErrConflict if the leader's entry is incompatible with the
+// entries committed on this node.
 func (p localState) findConflict(leaderTerm uint64, theirs entryID) error {
-	if leaderTerm < p.term || theirs.index == 0 { // a deposed leader may lack committed entries
+	if leaderTerm < p.term || theirs.index == 0 { // a deposed leader may be missing committed entries
 		return nil
 	}
+
 	ours := p.snapshot
 	if theirs.index > p.snapshot.index && theirs.index <= p.commit {
 		var here raft.Log
@@ -68,6 +71,7 @@ func (p localState) findConflict(leaderTerm uint64, theirs entryID) error {
 			ours = entryID{here.Index, here.Term}
 		}
 	}
+
 	if ours.canShareLog(theirs) {
 		return nil
 	}
@@ -75,12 +79,13 @@ func (p localState) findConflict(leaderTerm uint64, theirs entryID) error {
 		ErrConflict, ours.index, ours.term, leaderTerm, theirs.index, theirs.term)
 }
 
-// checkHistory returns an error that wraps ErrConflict or errStaleLeader if an append belongs to
-// another history.
+// checkHistory returns an error wrapping ErrConflict or errStaleLeader if req comes from a diverged
+// history.
 func (p localState) checkHistory(req *raft.AppendEntriesRequest) error {
-	if req.Term < p.term { // raft rejects the append, and its response deposes the sender
+	if req.Term < p.term { // raft will reject it, causing the sender to step down
 		return nil
 	}
+
 	index, err := p.findAppendConflict(req)
 	switch {
 	case err != nil && index > req.LeaderCommitIndex:
@@ -91,8 +96,8 @@ func (p localState) checkHistory(req *raft.AppendEntriesRequest) error {
 	return err
 }
 
-// findAppendConflict returns the index of the first entry that an append has from another history, and an
-// error that wraps ErrConflict. The error is nil if there is no such entry.
+// findAppendConflict returns the index of the first entry in req that conflicts with our history,
+// along with an error wrapping ErrConflict. The error is nil if there is no conflict.
 func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, error) {
 	previous := entryID{req.PrevLogEntry, req.PrevLogTerm}
 	if err := p.findConflict(req.Term, previous); err != nil {
@@ -104,6 +109,7 @@ func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, 
 			return previous.index, differentEntries(previous)
 		}
 	}
+
 	for _, e := range req.Entries {
 		id := entryID{e.Index, e.Term}
 		if err := p.findConflict(req.Term, id); err != nil {
@@ -124,12 +130,11 @@ func differentEntries(id entryID) error {
 	return fmt.Errorf("%w: both have entry %d in term %d, but its contents differ", ErrConflict, id.index, id.term)
 }
 
-// entryReader reads log entries.
 type entryReader interface {
 	GetLog(index uint64, l *raft.Log) error
 }
 
-// findEntry returns the entry with an index and a term, or nil if the log does not have it.
+// findEntry returns the entry with the given index and term, or nil if it is not in the log.
 func findEntry(log entryReader, id entryID) *raft.Log {
 	e := new(raft.Log)
 	if id.index == 0 || log.GetLog(id.index, e) != nil || e.Term != id.term {
@@ -143,8 +148,8 @@ func digest(e *raft.Log) []byte {
 	return fmt.Appendf(nil, "%d %08x", e.Type, crc32.ChecksumIEEE(e.Data))
 }
 
-// describePrevious adds the digest of the entry that precedes an append. Appends in a pipeline need no
-// digest, because raft opens a pipeline only after the follower has accepted another append.
+// attachPrevDigest adds the digest of the preceding entry to req. Pipelined appends don't need one,
+// because raft only opens a pipeline after the follower has accepted a regular append.
 func (t *Transport) describePrevious(req *raft.AppendEntriesRequest) {
 	if previous := findEntry(t.cfg.Log, entryID{req.PrevLogEntry, req.PrevLogTerm}); previous != nil {
 		extras{previous: digest(previous)}.addTo(req)

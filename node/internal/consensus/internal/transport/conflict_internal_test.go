@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A node that has just started finds proof of a second history in a leader's message, and takes
-// nothing else for one. Its log is that of here. Its snapshot ends with entry 6 of term 5, unless the
-// case names another one.
+// A freshly started node must detect a diverged history from a leader's message, with no false
+// positives. See newTestState for the contents of its log. In most cases its snapshot ends at index
+// 6, term 5.
 func TestConflictsAreFound(t *testing.T) {
 	t.Parallel()
 	appends := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
@@ -23,28 +23,29 @@ func TestConflictsAreFound(t *testing.T) {
 		return &raft.InstallSnapshotRequest{RPCHeader: head("b"), SnapshotVersion: 1, Term: term, LastLogIndex: end.index, LastLogTerm: end.term, Configuration: members}
 	}
 	usual := entryID{6, 5}
-	installed := entryID{20, 5} // the log has entries that were never committed
+	installed := entryID{20, 5} // the log still contains entries that were never committed
+
 	for what, tt := range map[string]struct {
 		snapshot   entryID
 		message    any
 		isConflict bool
 	}{
-		"a later term at the snapshot's end":      {usual, appends(6, entry(6, 6, "k")), true},
-		"an earlier term at the snapshot's end":   {usual, appends(6, entry(6, 2, "k")), true},
-		"a later term within the snapshot":        {usual, appends(6, entry(2, 2, "k"), entry(3, 6, "k")), true},
-		"an earlier term after the snapshot":      {usual, appends(6, entry(30, 2, "k")), true},
-		"a short snapshot of a later term":        {usual, snapshot(6, entryID{3, 6}), true},
-		"a long snapshot of an earlier term":      {usual, snapshot(6, entryID{30, 2}), true},
-		"another previous entry of the same term": {usual, appends(5, entry(8, 5, "other")), true},
-		"another entry of the same term":          {usual, appends(5, entry(7, 5, "k"), entry(8, 5, "other")), true},
+		"a later term at the snapshot's end":     {usual, appends(6, entry(6, 6, "k")), true},
+		"an earlier term at the snapshot's end":  {usual, appends(6, entry(6, 2, "k")), true},
+		"a later term within the snapshot":       {usual, appends(6, entry(2, 2, "k"), entry(3, 6, "k")), true},
+		"an earlier term after the snapshot":     {usual, appends(6, entry(30, 2, "k")), true},
+		"a shorter snapshot from a later term":   {usual, snapshot(6, entryID{3, 6}), true},
+		"a longer snapshot from an earlier term": {usual, snapshot(6, entryID{30, 2}), true},
+		"previous entry has different contents":  {usual, appends(5, entry(8, 5, "other")), true},
+		"entry has different contents":           {usual, appends(5, entry(7, 5, "k"), entry(8, 5, "other")), true},
 
-		"the same entries":                    {usual, appends(5, entry(4, 2, "k"), entry(5, 5, "k"), entry(6, 5, "k")), false},
-		"a later term after the snapshot":     {usual, appends(6, entry(6, 5, "k"), entry(7, 6, "other")), false},
-		"a deposed leader":                    {usual, appends(4, entry(5, 3, "other"), entry(6, 4, "other")), false},
-		"a deposed leader of another history": {usual, appends(4, entry(3, 2, "other"), entry(4, 2, "other")), false},
-		"a later snapshot":                    {usual, snapshot(6, entryID{30, 6}), false},
-		"entries in place of outdated ones":   {installed, appends(5, entry(3, 3, "other"), entry(4, 4, "other")), false},
-		"the end of a snapshot without a log": {installed, appends(6, entry(20, 5, "other"), entry(21, 6, "k")), false},
+		"the same entries":                   {usual, appends(5, entry(4, 2, "k"), entry(5, 5, "k"), entry(6, 5, "k")), false},
+		"a later term after the snapshot":    {usual, appends(6, entry(6, 5, "k"), entry(7, 6, "other")), false},
+		"a deposed leader":                   {usual, appends(4, entry(5, 3, "other"), entry(6, 4, "other")), false},
+		"a deposed leader that has diverged": {usual, appends(4, entry(3, 2, "other"), entry(4, 2, "other")), false},
+		"a later snapshot":                   {usual, snapshot(6, entryID{30, 6}), false},
+		"entries that replace stale ones":    {installed, appends(5, entry(3, 3, "other"), entry(4, 4, "other")), false},
+		"previous entry only in snapshot":    {installed, appends(6, entry(20, 5, "other"), entry(21, 6, "k")), false},
 	} {
 		p := here(t)
 		p.snapshot = tt.snapshot

@@ -11,24 +11,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raft v1.7.3 calls an election after any TimeoutNow, whatever its state, and the voters then vote
-// even if they hear a leader. So a TimeoutNow is valid only in the term in which it was sent.
+// raft v1.7.3 calls an election on any TimeoutNow, regardless of its state, and the other nodes
+// then vote even if they have a live leader. We therefore only accept a TimeoutNow in the term in
+// which it was sent.
 
 const (
-	// attemptTimeout is how long raft may take to accept a message while stateMu is held.
+	// attemptTimeout limits how long we hold stateMu while waiting for raft to accept a message.
 	attemptTimeout = time.Millisecond
-	// takeOverTimeout is how long a busy raft may take to accept leadership. The old leader rejects
-	// writes in the meantime.
+
+	// acceptTransferTimeout is how long we wait for a busy raft to accept a leadership transfer.
+	// The old leader is rejecting writes during this time.
 	takeOverTimeout = 200 * time.Millisecond
 )
 
-// CallElection makes raft call an election immediately, without pre-vote, if isJustified returns true.
-// raft's state and leader do not change between the call of isJustified and the election.
-// CallElection returns false if isJustified does, or if raft is busy for longer than timeout. A
-// raft that is a candidate already ignores the call: see EndCandidacy.
+// CallElection makes raft start an election immediately, skipping the pre-vote, provided that
+// justified returns true. raft's state and leader cannot change between that check and the
+// election. It returns false if the check fails or raft stays busy for longer than timeout. raft
+// ignores the request if it is already a candidate; see EndCandidacy.
 //
-// The absent voters are asked too, but MayWin counts on one only after NoteAbility has confirmed that
-// it can vote.
+// Vote requests are also sent to the absent voters, but MayWin doesn't count on their votes until
+// SetCanVote confirms that they can vote.
 func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool {
 	return t.sendToRaft(timeout, func() any {
 		if !isJustified() {
@@ -39,9 +41,9 @@ func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool,
 	})
 }
 
-// EndCandidacy makes raft a follower if it is a candidate, and reports whether it did. After a vote
-// that no candidate has won, raft v1.7.3 waits for its election timeout. An append of the next
-// term, which names no leader, ends that.
+// EndCandidacy turns a candidate back into a follower and reports whether it did so. After an
+// election with no winner, raft v1.7.3 waits out its election timeout. We cut that short by sending
+// it an append with the next term and no leader.
 func (t *Transport) EndCandidacy(timeout time.Duration) bool {
 	return t.sendToRaft(timeout, func() any {
 		r := t.cfg.Raft()
@@ -52,22 +54,23 @@ func (t *Transport) EndCandidacy(timeout time.Duration) bool {
 	})
 }
 
-// Observe must be called at each change of raft's state or leader, from the filter of an observer.
-// raft calls that filter on the goroutine that has made the change. So raft waits here until sendToRaft
-// has given up any message that it chose before the change.
+// StateChangeBarrier must be called from a raft observer's filter whenever raft's state or leader
+// changes. The filter runs on the goroutine that made the change, so this blocks raft until
+// sendToRaft has withdrawn any message based on the old state.
 func (t *Transport) Observe() {
 	t.stateMu.Lock()
 	defer t.stateMu.Unlock()
 }
 
-// localHeader is the header of the messages that this node sends to its own raft.
+// localHeader is the header for messages that we inject into the local raft.
 var localHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
-// sendToRaft sends raft the message that choose returns, and returns true when raft has responded.
-// It returns false if choose returns nil, or if raft accepts no message within timeout.
+// sendToRaft sends the result of buildMessage to the local raft and returns true once raft has
+// responded. It returns false if buildMessage returns nil or raft doesn't accept the message within
+// timeout.
 //
-// It holds stateMu only for short attempts, and calls choose anew for each one, because raft
-// may be waiting for stateMu itself, after a change that makes the message wrong.
+// raft may itself be blocked on stateMu after a state change that invalidates the message. We
+// therefore hold the lock only for brief attempts, and rebuild the message each time.
 func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 	response := make(chan raft.RPCResponse, 1)
 	deadline := time.Now().Add(timeout)
@@ -78,6 +81,7 @@ func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 			t.stateMu.Unlock()
 			return false
 		}
+
 		select {
 		case t.RPCs <- raft.RPC{Command: message, RespChan: response}:
 			t.stateMu.Unlock()
@@ -90,13 +94,14 @@ func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 		case <-time.After(attemptTimeout):
 			t.stateMu.Unlock()
 		}
+
 		if time.Now().After(deadline) {
 			return false
 		}
 	}
 }
 
-// takeOver makes raft call an election, because the leader transfers its leadership to this node.
+// acceptTransfer handles a leadership transfer to this node by calling an election.
 func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 	if t.cfg.IsDraining() {
 		return errors.New("it is also stopping")
@@ -108,24 +113,27 @@ func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 	return nil
 }
 
-// TimeoutNow implements raft.Transport. After an error, the peer may still become the leader.
+// TimeoutNow implements raft.Transport. The peer may become the leader even if an error is
+// returned.
 //
-// raft rejects writes until this method returns, even in a later term. So it stops waiting for the
-// response when this node no longer leads.
+// raft rejects writes until this method returns, even in a later term, so we stop waiting for the
+// response as soon as this node steps down.
 func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
+
 	term := t.cfg.Raft().CurrentTerm()
 	args.Addr = termOfTransfer(term)
 	t.handover.Store(&handover{term, time.Now()})
 	result := make(chan error, 1)
-	go func() { // exits with the connection, which the port closes if it stalls
+	go func() { // can't leak, since the port closes stalled connections
 		result <- retryStaleConn(func() error {
 			return t.NetworkTransport.TimeoutNow(id, addr, args, new(raft.TimeoutNowResponse))
 		})
 		t.Changed.Notify()
 	}()
+
 	isOver := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
 	isInTime := syncs.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, isOver, &t.Changed)
 	if len(result) > 0 {
@@ -137,20 +145,21 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 	return nil
 }
 
-// handover is a TimeoutNow that this leader has sent.
+// A sentTransfer records a TimeoutNow sent by this leader.
 type handover struct {
 	term uint64
 	sent time.Time
 }
 
-// IsHandingOver reports whether this leader has asked a peer to call an election. The voters then
-// elect that peer although they hear this leader, which may learn of it only later. If the term does
-// not change, the handover expires after twice Config.HeartbeatTimeout, when raft gives it up too.
+// IsTransferring reports whether this leader has told a peer to call an election in the given term.
+// If so, the voters will elect the peer even though they can still hear from us, and we may not
+// find out right away. If the term doesn't change, the transfer expires after twice
+// Config.HeartbeatTimeout, which is when raft abandons it.
 func (t *Transport) IsHandingOver(term uint64) bool {
 	h := t.handover.Load()
 	return h != nil && h.term == term && time.Since(h.sent) < 2*t.cfg.HeartbeatTimeout
 }
 
-// termOfTransfer returns the term as a TimeoutNow carries it: in the field for the sender's
-// address, since the message has no term.
+// encodeTransferTerm encodes term for a TimeoutNow. The message has no term field, so we send it in
+// place of the sender's address.
 func termOfTransfer(term uint64) []byte { return strconv.AppendUint(nil, term, 10) }

@@ -7,24 +7,25 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// extras is what a leader adds to an append. raft's messages have no field for that, and raft frames them
-// itself. So extras use the deprecated field Leader, which raft v1.7.3 reads only if the header has no address.
+// appendMeta is the metadata that a leader piggybacks on an append. raft does its own framing and
+// has no field for this, so we reuse the deprecated Leader field. raft v1.7.3 only reads that field
+// if the header has no address.
 type extras struct {
-	timeout  time.Duration // see leadertimeout.go; 0 if there is none
-	previous []byte        // the digest of the entry before the append: see conflict.go; may be empty
+	timeout  time.Duration // leader timeout, or zero if not set; see leadertimeout.go
+	previous []byte        // optional digest of the preceding entry; see conflict.go
 }
 
-// extrasHeadBytes is the length of the part before the digest: a zero byte, with which no address begins, and
-// the timeout in nanoseconds.
+// metaHeaderSize is the number of bytes before the digest: a zero byte to distinguish the metadata
+// from an address, followed by the timeout in nanoseconds.
 const extrasHeadBytes = 1 + 8
 
-// extrasField returns the field of an append that carries the extras.
+// metaField returns a pointer to the field of req that carries the metadata.
 func extrasField(req *raft.AppendEntriesRequest) *[]byte {
 	//lint:ignore SA1019 the field is free because it is deprecated
 	return &req.Leader
 }
 
-// extrasOf returns the extras of an append. They are zero if it has none.
+// parseAppendMeta returns req's metadata, or the zero value if it has none.
 func extrasOf(req *raft.AppendEntriesRequest) extras {
 	field := *extrasField(req)
 	if len(field) < extrasHeadBytes || field[0] != 0 {
@@ -33,7 +34,7 @@ func extrasOf(req *raft.AppendEntriesRequest) extras {
 	return extras{time.Duration(binary.BigEndian.Uint64(field[1:])), field[extrasHeadBytes:]}
 }
 
-// addTo replaces the extras of an append.
+// attachTo stores m in req, replacing any existing metadata.
 func (x extras) addTo(req *raft.AppendEntriesRequest) {
 	field := make([]byte, 1, extrasHeadBytes+len(x.previous))
 	field = binary.BigEndian.AppendUint64(field, uint64(x.timeout))

@@ -12,17 +12,18 @@ import (
 )
 
 const (
-	earlyBy    = 30 * time.Millisecond // from the answer of an append until it is sent
+	earlyBy    = 30 * time.Millisecond // delay between acknowledging an append and sending it
 	earlyQueue = 4096
 )
 
-// earlyPipeline returns a pipeline that answers each append before it sends it, if
-// DENGINE_FAULT_EARLY_ACK is 1. The leader then acknowledges writes that only its own log has.
-// Tests must notice that such writes are lost with the leader.
+// injectEarlyAcks wraps p so that appends are acknowledged before they are sent, if
+// DENGINE_FAULT_EARLY_ACK is 1. The leader then acknowledges writes that exist only in its own log.
+// This verifies that the tests detect the data loss when the leader fails.
 func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
 	if os.Getenv("DENGINE_FAULT_EARLY_ACK") != "1" {
 		return p
 	}
+
 	ctx, end := context.WithCancel(context.Background())
 	e := &early{AppendPipeline: p, appends: make(chan *earlyAppend, earlyQueue), answers: make(chan raft.AppendFuture, earlyQueue), ctx: ctx, end: end}
 	e.wg.Go(e.send)
@@ -30,8 +31,8 @@ func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
 	return e
 }
 
-// early is a pipeline that answers appends before it sends them. If a real answer is a failure, the
-// pipeline closes. raft then continues without a pipeline, and gets the real answers.
+// An earlyAckPipeline acknowledges appends before sending them. It closes if an append turns out to
+// have failed, at which point raft stops pipelining and sees the real responses.
 type early struct {
 	raft.AppendPipeline
 	appends chan *earlyAppend
@@ -41,7 +42,7 @@ type early struct {
 	wg      sync.WaitGroup
 }
 
-// earlyAppend is the future of an append that was answered early.
+// An earlyAckFuture is a raft.AppendFuture that has already succeeded.
 type earlyAppend struct {
 	args  *raft.AppendEntriesRequest
 	resp  *raft.AppendEntriesResponse
@@ -58,6 +59,7 @@ func (e *early) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.Append
 	*resp = raft.AppendEntriesResponse{
 		RPCHeader: args.RPCHeader, Term: args.Term, LastLog: args.PrevLogEntry + uint64(len(args.Entries)), Success: true,
 	}
+
 	a := &earlyAppend{args, resp, time.Now()}
 	select {
 	case e.appends <- a:
@@ -71,7 +73,7 @@ func (e *early) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.Append
 // Consumer implements raft.AppendPipeline.
 func (e *early) Consumer() <-chan raft.AppendFuture { return e.answers }
 
-// send sends each append earlyBy after its answer.
+// send forwards each append to the real pipeline after earlyAckDelay.
 func (e *early) send() {
 	defer e.end()
 	for {
@@ -87,7 +89,7 @@ func (e *early) send() {
 	}
 }
 
-// receive reads the real answers.
+// receive consumes the real responses until one fails.
 func (e *early) receive() {
 	defer e.end()
 	for {

@@ -2,8 +2,8 @@ package transport
 
 import "github.com/hashicorp/raft"
 
-// entriesFor returns the entries to send to a peer: those of raft's request, and as many of the
-// following ones as fit, but none that the peer must not get yet.
+// entriesFor returns the entries to send to peer. It extends raft's batch with later entries from
+// the log, then cuts off any that must be withheld from peer for now.
 func (t *Transport) entriesFor(peer raft.ServerID, args *raft.AppendEntriesRequest) ([]*raft.Log, error) {
 	r := t.cfg.Raft()
 	if r == nil {
@@ -13,26 +13,31 @@ func (t *Transport) entriesFor(peer raft.ServerID, args *raft.AppendEntriesReque
 	return withhold(peer, entries, r.CommitIndex())
 }
 
-// maxEntries limits the number of entries in one request, in addition to Config.MaxBytes.
+// maxEntries limits the number of entries per request. Config.MaxBytes limits their size.
 const maxEntries = 1024
 
-// appendFollowing adds the next entries of the leader's log, up to last, as long as they fit in the
-// request. raft reads only eight entries at a time, because it does not know their size, and then
-// waits for the response or for its commit timeout. A follower that is far behind would take a very
-// long time to catch up. raft continues after the last entry that the request has after the call: see
-// boundBytes. An entry with a later term than the request belongs to another leader.
+// extendBatch appends subsequent log entries, up to index last, until the batch reaches maxBytes or
+// maxEntries. The final entry may take it over maxBytes. It stops at an entry from a later term,
+// which must have come from another leader.
+//
+// raft does not take entry sizes into account, so we configure it to read only a few at a time
+// (eight by default). After each batch it waits for the response or its commit timeout, so a
+// follower that is far behind would otherwise take a very long time to catch up. See limitSize for
+// why it is safe to change the batch.
 func appendFollowing(entries []*raft.Log, term, last uint64, maxBytes int, get func(uint64, *raft.Log) error) []*raft.Log {
 	if len(entries) == 0 {
 		return entries
 	}
+
 	size := 0
 	for _, e := range entries {
 		size += entrySize(e)
 	}
+
 	next := entries[len(entries)-1].Index + 1
 	for ; next <= last && size < maxBytes && len(entries) < maxEntries; next++ {
 		e := new(raft.Log)
-		// After an error, raft will read the entry again, and handle it.
+		// Errors can be ignored here: raft will reread the entry and handle them itself.
 		if get(next, e) != nil || e.Term > term {
 			break
 		}
@@ -42,10 +47,12 @@ func appendFollowing(entries []*raft.Log, term, last uint64, maxBytes int, get f
 	return entries
 }
 
-// boundBytes returns the first entries that together have at most maxBytes, and at least one.
-// Without a pipeline, raft continues after the last entry that the request has after the call
-// (updateLastAppended), so it sends the rest in the next request. For pipelines, see
-// pipeline.AppendEntries.
+// limitSize returns the longest prefix of entries that fits in maxBytes, but always at least one
+// entry.
+//
+// When it is not pipelining, raft works out where to resume by inspecting the request after the
+// transport returns (see updateLastAppended in raft), so anything we cut is sent in the next
+// request. For the pipelined case, see pipeline.AppendEntries.
 func boundBytes(entries []*raft.Log, maxBytes int) []*raft.Log {
 	size := 0
 	for i, e := range entries {
@@ -59,7 +66,8 @@ func boundBytes(entries []*raft.Log, maxBytes int) []*raft.Log {
 
 func entrySize(e *raft.Log) int { return len(e.Data) + len(e.Extensions) }
 
-// lastIndexOf returns the index of the last entry that an append verifies.
+// lastIndexOf returns the index up to which a follower's log matches the leader's if it accepts
+// req.
 func lastIndexOf(req *raft.AppendEntriesRequest) uint64 {
 	return req.PrevLogEntry + uint64(len(req.Entries))
 }

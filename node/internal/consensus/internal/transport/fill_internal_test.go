@@ -18,20 +18,21 @@ func TestAppendFollowing(t *testing.T) {
 		*e = *log(i)
 		return nil
 	}
+
 	for _, c := range []struct {
 		name       string
-		from, have uint64 // first entry and number of entries that raft has read
+		from, have uint64 // first index and length of raft's original batch
 		term, last uint64
 		bytes      int
 		want       int
 	}{
-		{"all entries of the log", 1, 8, 9, 40, 1 << 20, 40},
-		{"nothing follows", 1, 8, 9, 8, 1 << 20, 8},
-		{"until the request is full", 1, 8, 9, 2000, 5000, 50},
-		{"the request is full already", 1, 8, 9, 2000, 100, 8},
-		{"at most maxEntries", 1, 8, 9, 2000, 1 << 20, maxEntries},
-		{"no entries of a later leader", 1490, 2, 1, 2000, 1 << 20, 10},
-		{"until an entry cannot be read", 2890, 1, 9, 4000, 1 << 20, 11},
+		{"extends to the end of the log", 1, 8, 9, 40, 1 << 20, 40},
+		{"no more entries", 1, 8, 9, 8, 1 << 20, 8},
+		{"stops at maxBytes", 1, 8, 9, 2000, 5000, 50},
+		{"batch already full", 1, 8, 9, 2000, 100, 8},
+		{"stops at maxEntries", 1, 8, 9, 2000, 1 << 20, maxEntries},
+		{"stops at a later term", 1490, 2, 1, 2000, 1 << 20, 10},
+		{"stops at a read error", 2890, 1, 9, 4000, 1 << 20, 11},
 		{"a heartbeat stays empty", 1, 0, 9, 2000, 1 << 20, 0},
 	} {
 		var entries []*raft.Log
@@ -63,8 +64,9 @@ func TestBoundBytes(t *testing.T) {
 		for _, n := range c.sizes {
 			in = append(in, entry(n))
 		}
+
 		if got := len(boundBytes(in, 100)); got != c.want {
-			t.Errorf("%v: %d entries, want %d", c.sizes, got, c.want)
+			t.Errorf("limitSize(sizes %v, 100) returned %d entries, want %d", c.sizes, got, c.want)
 		}
 	}
 }

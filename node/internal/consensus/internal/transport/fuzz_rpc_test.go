@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// given is a stream layer for raft whose connections come from the test.
+// fakeStreamLayer is a raft.StreamLayer that accepts connections supplied by the test.
 type given struct {
 	conns  chan net.Conn
 	closed chan struct{}
@@ -36,8 +36,8 @@ func (g *given) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 func (g *given) Close() error   { close(g.closed); return nil }
 func (g *given) Addr() net.Addr { return new(net.TCPAddr) }
 
-// hugeTime reports whether the input may have a MessagePack extension of type time (-1) with 16 MiB
-// or more.
+// hasHugeTimestamp reports whether the input might contain a MessagePack timestamp (extension type
+// -1) with a length of 16 MiB or more.
 func hugeTime(in []byte) bool {
 	for i := range max(0, len(in)-5) {
 		if in[i] == 0xc9 && in[i+1] != 0 && in[i+5] == 0xff {
@@ -47,7 +47,7 @@ func hugeTime(in []byte) bool {
 	return false
 }
 
-// hasGap reports whether an entry of an append is nil, or does not follow the entry before it.
+// hasGap reports whether req contains a nil or non-consecutive entry.
 func hasGap(a *raft.AppendEntriesRequest) bool {
 	for i, e := range a.Entries {
 		if e == nil || e.Index != a.PrevLogEntry+1+uint64(i) {
@@ -57,25 +57,28 @@ func hasGap(a *raft.AppendEntriesRequest) bool {
 	return false
 }
 
-// For any input on a raft connection, the transport closes the connection or passes raft an RPC
-// that raft can process.
+// Whatever arrives on a raft connection, the transport must either close the connection or deliver
+// an RPC that raft can safely handle.
 func FuzzRaftRPC(f *testing.F) {
-	// Each input starts with the type of an RPC, followed by a MessagePack map. The entries are
-	// nil, [nil], [{Index: 1}], and more than the input has.
+	// Each input is an RPC type byte followed by a MessagePack map. In the first four, Entries is
+	// nil, [nil], [{Index: 1}] and an array longer than the input.
 	f.Add([]byte("\x00\x82\xa4Term\x01\xa7Entries\xc0"))
 	f.Add([]byte("\x00\x82\xa4Term\x01\xa7Entries\x91\xc0"))
 	f.Add([]byte("\x00\x83\xa4Term\x02\xa7Entries\x91\x81\xa5Index\x01\xacPrevLogEntry\xcf\xff\xff\xff\xff\xff\xff\xff\xff"))
 	f.Add([]byte("\x00\x81\xa7Entries\xdd\xff\xff\xff\xff"))
 	f.Add([]byte("\x01\x81\xa4Term\x01\x04\x80\x03\x80"))
-	// An append that is passed to raft, and the same append with a gap before its entry.
+	// A valid append, followed by the same append with a gap before its entry.
 	from := "\x00\x86\xafProtocolVersion\x03\xa2ID\xa1b\xa4Addr\xa1b\xa4Term\x01"
 	f.Add([]byte(from + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x05\xa4Term\x01\xa4Type\x01"))
 	f.Add([]byte(from + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x09\xa4Term\x01\xa4Type\x01"))
 	f.Add([]byte("\x02\x81\xa4Size\x03abc\x02\x81\xa4Size\xff"))
+
 	stream := &given{conns: make(chan net.Conn), closed: make(chan struct{})}
 	inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: stream, MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()})
 	tr := New(inner, Config{Raft: noRaft, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
 	f.Cleanup(func() { tr.Close() })
+
+	// Stand in for raft, and report any malformed append that gets through.
 	bad := make(chan *raft.AppendEntriesRequest, 1)
 	tr.wg.Go(func() {
 		for {
@@ -96,16 +99,19 @@ func FuzzRaftRPC(f *testing.F) {
 			}
 		}
 	})
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if hugeTime(in) {
-			t.Skip("go-msgpack v2.1.5 allocates up to 4 GiB for such a time before it reads it, but only authenticated peers can send one")
+			t.Skip("go-msgpack v2.1.5 preallocates up to 4 GiB for this timestamp; only authenticated peers can send one")
 		}
+
 		conn := fuzzing.NewConn(bytes.Clone(in))
 		stream.conns <- conn
 		conn.Answered(t)
+
 		select {
 		case a := <-bad:
-			t.Fatalf("%q: raft gets %+v, which would make it panic", in, a)
+			t.Fatalf("input %q delivered a malformed append that would crash raft: %+v", in, a)
 		default:
 		}
 	})

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// accepts reports whether an RPC may be passed to raft. Otherwise, accepts responds to it with an
-// error.
+// admit validates an incoming RPC and reports whether it may be passed to raft. If not, it responds
+// with an error.
 func (t *Transport) accepts(rpc raft.RPC) bool {
 	p := t.localState()
 	err := p.check(rpc.Command)
@@ -19,6 +19,7 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 		t.noteLeader(rpc.Command, p.term)
 		return true
 	}
+
 	from := "" // the message may have no header
 	if m, ok := rpc.Command.(raft.WithRPCHeader); ok {
 		from = t.cfg.MemberName(raft.ServerID(m.GetRPCHeader().ID))
@@ -29,22 +30,25 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 	if req, isAppend := rpc.Command.(*raft.AppendEntriesRequest); isAppend && errors.Is(err, errStaleLeader) {
 		t.staleLeader.Store(leadership{raft.ServerID(req.ID), req.Term})
 	}
+
 	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", p.term), zap.Error(err))
 	t.cfg.PeerProgress.noteRejected(err)
 	refuse(rpc, err)
 	return false
 }
 
-// localState returns the present state of this node, for checks.
+// localState captures the state that incoming messages are validated against.
 func (t *Transport) localState() localState {
 	p := localState{self: t.cfg.Self, log: t.cfg.Log, entry: &t.entry}
 	p.staleLeader, _ = t.staleLeader.Load().(leadership)
 	if r := t.cfg.Raft(); r != nil {
-		// The term comes after what is committed, so that no leader of that term can lack any of it.
+		// Read the commit index before the term, so that any leader of that term is guaranteed to
+		// have those entries.
 		p.commit = r.CommitIndex()
 		p.snapshot.index, p.snapshot.term = t.cfg.Log.SnapshotEnd()
-		p.commit = max(p.commit, p.snapshot.index) // raft's commit index is 0 after a start
-		// The term comes before the leader, because raft clears its leader before it changes the term.
+		p.commit = max(p.commit, p.snapshot.index) // raft's commit index is 0 after a restart
+
+		// Read the term before the leader, because raft clears the leader before changing the term.
 		p.term = r.CurrentTerm()
 		p.leader = t.leaderOf(r, p.term)
 		p.last = r.LastIndex()
@@ -52,14 +56,14 @@ func (t *Transport) localState() localState {
 	return p
 }
 
-// leadership is a leader with its term.
+// A leadership identifies a leader and its term.
 type leadership struct {
 	leader raft.ServerID
 	term   uint64
 }
 
-// noteLeader records the sender and the leader timeout of a message that only leaders send, unless its term
-// has ended.
+// recordLeader records the sender and leader timeout of an append or snapshot. It ignores other
+// messages and those from earlier terms.
 func (t *Transport) noteLeader(message any, currentTerm uint64) {
 	var sender leadership
 	timeout := t.cfg.HeartbeatTimeout
@@ -72,15 +76,17 @@ func (t *Transport) noteLeader(message any, currentTerm uint64) {
 	default:
 		return
 	}
+
 	if sender.term >= currentTerm {
 		t.lastLeader.Store(sender)
 		t.cfg.PeerProgress.noteAnnounced(timeout)
 	}
 }
 
-// leaderOf returns the leader that raft names, or "" unless that node is known to lead in this term.
-// raft v1.7.3 handles heartbeats while its main loop writes the next term to the disk. After such a
-// heartbeat, it names the old leader in the new term, until it gets a message of the new one.
+// confirmedLeader returns raft's current leader, or "" if we can't confirm that it is the leader of
+// the given term. raft v1.7.3 keeps handling heartbeats while its main loop is persisting a new
+// term. This can leave it reporting the old leader with the new term until it hears from the new
+// leader.
 func (t *Transport) leaderOf(r *raft.Raft, term uint64) raft.ServerID {
 	_, leader := r.LeaderWithID()
 	if leader != t.cfg.Self && t.lastLeader.Load() != (leadership{leader, term}) {
@@ -89,8 +95,8 @@ func (t *Transport) leaderOf(r *raft.Raft, term uint64) raft.ServerID {
 	return leader
 }
 
-// checkResponse returns err, or an error if the term in a peer's response cannot be right. raft
-// would adopt that term.
+// checkResponse returns err if it is non-nil. Otherwise it returns an error if the term in a peer's
+// response is implausible, since raft would adopt it unchecked.
 func (t *Transport) checkResponse(from raft.ServerID, sentTerm, responseTerm uint64, err error) error {
 	if err != nil {
 		return err
@@ -103,9 +109,9 @@ func (t *Transport) checkResponse(from raft.ServerID, sentTerm, responseTerm uin
 	return err
 }
 
-// respondAfterBody responds to an RPC that is not passed to raft. If a snapshot follows the
-// request, respondAfterBody first reads it to its end in the background. Otherwise, raft would read
-// the rest of the snapshot as messages.
+// respondAfterBody responds to an RPC that won't be passed to raft. If the request is followed by a
+// snapshot, it first drains the snapshot in the background so that raft doesn't parse it as further
+// messages.
 func respondAfterBody(rpc raft.RPC, response any, err error) {
 	if rpc.Reader == nil {
 		rpc.Respond(response, err)

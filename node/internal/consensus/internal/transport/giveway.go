@@ -11,31 +11,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raft keeps a leader for as long as its heartbeats get through, even if it commits nothing. So a leader
-// steps aside if it holds up the commits itself, and a majority without it is ready to continue. It then
-// sends nothing until the next term, and the others replace it as they would a silent leader.
+// raft keeps a leader in place as long as its heartbeats get through, even if it cannot commit
+// anything. To avoid that, a leader "steps aside" when it is the bottleneck and a majority could
+// make progress without it. It stops sending until the next term, and the other nodes replace it as
+// they would any unresponsive leader.
 //
-// A commit needs the leader's disk (awaitDurable) and its links (checkLinks). The time since the last
-// commit alone decides nothing, because one append may need a minute on a slow link.
+// The leader can hold up commits through its disk (see awaitDurable) or its network links (see
+// checkLinks). We can't simply go by the time since the last commit, because a single append can
+// take a minute on a slow link.
 
-// givingWay is a leader's decision to step aside.
+// stepAsideState records a leader's decision to step aside.
 type givingWay struct {
 	term  uint64
 	since time.Time
 	cause error
 }
 
-// giveWay makes this node step aside in a term, unless it does so already.
+// stepAside makes this node step aside for the given term. It is a no-op if the node is already
+// stepping aside.
 func (t *Transport) giveWay(term uint64, cause error) {
 	if t.CheckGivingWay() == nil {
 		t.givingWay.Store(&givingWay{term, clock.Now(), cause})
 	}
 }
 
-// CheckGivingWay returns the cause while this node steps aside: it must keep quiet, and stay out of
-// elections, which it would win with its longer log. That ends with the next term. Once the node has
-// stepped down, it also ends after Config.GiveWayFor, because the others may have failed, and then
-// they need this node.
+// CheckSteppingAside returns the reason this node is stepping aside, or nil if it is not. While
+// stepping aside, the node must stay silent and keep out of elections, which its longer log would
+// let it win.
+//
+// The node resumes when the term changes. It also resumes after Config.StepAsideTimeout, provided
+// that it is no longer the leader, because other nodes may have failed and the cluster may need it.
 func (t *Transport) CheckGivingWay() error {
 	g := t.givingWay.Load()
 	if g == nil {
@@ -48,7 +53,7 @@ func (t *Transport) CheckGivingWay() error {
 	return g.cause
 }
 
-// countVoters returns for how many voters matches returns true, and how many voters are a majority.
+// countVoters returns the number of voters that satisfy match, along with the quorum size.
 func (t *Transport) countVoters(matches func(raft.ServerID) bool) (count, majority int) {
 	voters := 0
 	for _, s := range t.cfg.Raft().GetConfiguration().Configuration().Servers {
@@ -63,28 +68,36 @@ func (t *Transport) countVoters(matches func(raft.ServerID) bool) (count, majori
 	return count, membership.Majority(voters)
 }
 
-// awaitDurable blocks until this leader's disk has the entries that a peer has acknowledged. That
-// wait shows by how much the peer's disk is faster. If a majority is faster by the disk timeout,
-// another leader would help, and awaitDurable calls Config.OnSlowerThanMajority.
+// awaitDurable blocks until the entries that peer has acknowledged are also on the leader's disk.
+// The length of the wait shows how far our disk lags behind the peer's. If it lags behind a
+// majority by DiskTimeout, a different leader would do better, and Config.OnSlowerThanMajority is
+// called.
 //
-// The entries may first wait here behind an earlier write. If both disks are equally slow, that takes
-// at most as long as the peer has needed since the request was sent, so that time does not count.
+// Our write may be queued behind an earlier one. If the two disks are equally slow, that delay is
+// at most the time the peer took to respond, so we allow that much on top of DiskTimeout.
 func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time, cancel <-chan struct{}) error {
 	if len(req.Entries) == 0 || t.cfg.DiskTimeout == 0 {
 		return t.cfg.Log.AwaitDurable(req, resp, cancel)
 	}
+
 	began := clock.Now()
-	// raft may reuse req before the timer runs.
+	// Copy the term, since raft may reuse req before the timer fires.
 	term := req.Term
-	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, term, began) }) // the write may never complete
+	// Use a timer because the write may never complete.
+	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, term, began) })
+
 	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
-	if !overdue.Stop() && err == nil { // the end of the slow write has raised the limit again
+	if !overdue.Stop() && err == nil {
+		// Completing a slow write raises storage.DiskWatch's adaptive limit, undoing any reset that
+		// the timer triggered, so report the peer again.
 		t.noteFaster(peer, term, began)
 	}
 	return err
 }
 
-// noteFaster notes that this leader's disk is late with entries that a peer has had since began.
+// recordFasterPeer records that the leader's disk is overdue with entries that peer had already
+// stored at start. Once that is true of a majority, Config.OnSlowerThanMajority decides whether to
+// step aside.
 func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time) {
 	t.fasterAt.Store(peer, clock.Now())
 	faster, majority := t.countVoters(func(id raft.ServerID) bool {
@@ -94,16 +107,18 @@ func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time)
 	if faster < majority {
 		return
 	}
+
 	if cause := t.cfg.OnSlowerThanMajority(); cause != nil {
 		t.giveWay(term, cause)
 	}
 }
 
-// ErrEntriesLost is the cause for which a leader steps aside if only its heartbeats reach the others.
+// ErrEntriesLost is the reason for stepping aside when the leader's heartbeats reach its followers
+// but its entries do not.
 var ErrEntriesLost = errors.New("its heartbeats are getting through but its entries are not: check the MTU and the firewall between the hosts")
 
-// checkLinks steps aside if a majority of the other voters responds to this leader, but too few of them
-// get its entries for a commit.
+// checkLinks steps aside if the voters that are responding to this leader could form a quorum
+// without it, but too few of them are receiving its entries for it to commit.
 func (t *Transport) checkLinks(term uint64) {
 	var blocked []string
 	responding, majority := t.countVoters(func(id raft.ServerID) bool {
@@ -113,6 +128,7 @@ func (t *Transport) checkLinks(term uint64) {
 		}
 		return responds
 	})
+
 	canCommit := responding-len(blocked)+1 >= majority
 	if responding >= majority && !canCommit {
 		slices.Sort(blocked)

@@ -2,20 +2,21 @@ package transport
 
 import "github.com/hashicorp/raft"
 
-// commitHint is a commit index that this follower has requested from the leader (package
-// readindex). raft itself learns the commit index only from the leader's next append, which may
-// come late if there are no more writes.
+// A commitHint is a commit index that this follower fetched from the leader (see package
+// readindex). Without hints, raft only learns the commit index from the next append, which can take
+// a while if there are no more writes.
 type commitHint struct {
 	leader      raft.ServerID
 	term, index uint64
 }
 
-// HintCommitIndex tells raft that the leader of a term has committed an index. Of two hints that
-// wait, the higher index counts.
+// HintCommitIndex tells raft that the given leader has committed index. If another hint is already
+// queued, the one with the higher index is kept.
 func (t *Transport) HintCommitIndex(leader raft.ServerID, term, index uint64) {
 	if index <= t.cfg.Raft().AppliedIndex() {
 		return
 	}
+
 	h := commitHint{leader, term, index}
 	for {
 		select {
@@ -29,19 +30,22 @@ func (t *Transport) HintCommitIndex(leader raft.ServerID, term, index uint64) {
 	}
 }
 
-// appended is the last entry that raft has accepted from the transport, and the term of the leader
-// that sent it.
+// An acceptedAppend records the leader's term and the last index of an append that was handed to
+// raft.
 type appended struct{ term, index uint64 }
 
-// asAppend returns an append without entries that has the same effect as the hint. The leader could
-// have sent this append: it reports only indexes of entries of its own term, so the entry at the
-// index has the hint's term. raft checks that this node's entry has the same term before it
-// commits. asAppend returns false if raft does not need the hint, or follows another leader.
+// hintToAppend converts a hint into an equivalent empty append. It returns false if raft doesn't
+// need the hint or is following a different leader.
+//
+// This is safe because the leader could have sent the same append. It only reports indexes from its
+// own term, so the entry at h.index has term h.term, and raft verifies that our entry matches
+// before committing it.
 func (t *Transport) asAppend(h commitHint) (raft.RPC, bool) {
 	r := t.cfg.Raft()
 	if r == nil || r.State() != raft.Follower || r.CurrentTerm() != h.term || r.CommitIndex() >= h.index {
 		return raft.RPC{}, false
 	}
+
 	addr, id := r.LeaderWithID()
 	lastIndex := r.LastIndex()
 	if t.lastAppended.term == h.term {
@@ -50,6 +54,7 @@ func (t *Transport) asAppend(h commitHint) (raft.RPC, bool) {
 	if id != h.leader || lastIndex < h.index {
 		return raft.RPC{}, false
 	}
+
 	return raft.RPC{
 		Command: &raft.AppendEntriesRequest{
 			RPCHeader:         raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: []byte(addr)},
@@ -58,6 +63,6 @@ func (t *Transport) asAppend(h commitHint) (raft.RPC, bool) {
 			PrevLogTerm:       h.term,
 			LeaderCommitIndex: h.index,
 		},
-		RespChan: make(chan raft.RPCResponse, 1), // the response is not needed
+		RespChan: make(chan raft.RPCResponse, 1), // the response is discarded
 	}, true
 }

@@ -24,11 +24,12 @@ func (t *Transport) dispatch() {
 	}
 }
 
-// handle responds to an RPC itself, or passes it to raft.
+// handle either passes an RPC to raft or responds to it directly.
 func (t *Transport) handle(rpc raft.RPC) {
 	if !t.accepts(rpc) {
 		return
 	}
+
 	switch req := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
 		t.handleAppend(rpc, req)
@@ -43,13 +44,14 @@ func (t *Transport) handle(rpc raft.RPC) {
 	}
 }
 
-// handleAppend passes an append to raft. It counts as received only when raft accepts it, which a
-// raft that waits for its disk does not.
+// handleAppend passes an append to raft. The append is not recorded as received until raft accepts
+// it, which won't happen while raft is blocked on the disk.
 func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
-	if len(req.Entries) > 0 && t.cfg.Log.LacksRoom() { // the leader will send the entries again
+	if len(req.Entries) > 0 && t.cfg.Log.LacksRoom() { // the leader will resend the entries
 		refuse(rpc, storage.ErrNoRoom)
 		return
 	}
+
 	if req.Term == t.hint.term {
 		req.LeaderCommitIndex = max(req.LeaderCommitIndex, t.hint.index)
 	}
@@ -59,31 +61,33 @@ func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 	if !t.deliver(rpc) {
 		return
 	}
+
 	t.cfg.PeerProgress.noteReceived(req.Term, commit, clock.Now())
 	t.lastAppended = appended{req.Term, last}
 	if len(req.Entries) > 0 {
 		select {
-		case <-t.ReceivedIndex: // an older index that was not read
+		case <-t.ReceivedIndex: // discard the unread previous value
 		default:
 		}
-		t.ReceivedIndex <- t.lastAppended.index // does not block, since there is no other sender
+		t.ReceivedIndex <- t.lastAppended.index // can't block, since we are the only sender
 	}
 }
 
-// boundCommit limits the commit index of an append to the last entry that the append verifies, and
-// returns the original commit index. If the leader's commit index is higher, raft v1.7.3 commits
-// all entries of its own log instead (Raft, figure 2: AppendEntries, step 5). A node that returns
-// with an entry that no other node has would then execute that entry.
+// clampCommit caps req's commit index at the last entry that req verifies, and returns the original
+// value (Raft paper, figure 2, AppendEntries step 5). raft v1.7.3 caps it at the end of its own log
+// instead, so a node that rejoined with an entry that no other node has would apply that entry.
 func boundCommit(a *raft.AppendEntriesRequest) (commit uint64) {
 	commit = a.LeaderCommitIndex
 	a.LeaderCommitIndex = min(commit, lastIndexOf(a))
 	return commit
 }
 
-// SetHeartbeatHandler implements raft.Transport. handle bypasses raft's main loop, which may be
-// waiting for the disk. A heartbeat that changes raft's term must use the main loop nevertheless.
-// If the disk is stalled during two elections, raft could otherwise write the later term first. It would
-// then return to the earlier one, in which it may have voted for another candidate.
+// SetHeartbeatHandler implements raft.Transport. handle is a fast path that bypasses raft's main
+// loop, which may be blocked on the disk.
+//
+// A heartbeat that changes the term must still go through the main loop. Otherwise, if the disk
+// stalled across two elections, raft could persist the terms out of order and revert to the earlier
+// one, in which it may have voted for a different candidate.
 func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		if !t.accepts(rpc) {
@@ -97,15 +101,16 @@ func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	})
 }
 
-// handleHeartbeat passes a heartbeat to handle, and adds to the response whether raft's main loop is
-// waiting for the state machine. During a long replay it answers no appends, and the leader would
-// otherwise conclude that the network drops them (losses.go).
+// handleHeartbeat passes a heartbeat to handle, and flags the response if raft's main loop is
+// waiting for the state machine. raft doesn't respond to appends during a long replay, and without
+// the flag the leader would assume that the network was dropping them (see lostappends.go).
 func (t *Transport) handleHeartbeat(rpc raft.RPC, handle func(raft.RPC)) {
 	response := make(chan raft.RPCResponse, 1)
 	handle(raft.RPC{Command: rpc.Command, RespChan: response})
 	if len(response) == 0 { // raft has shut down
 		return
 	}
+
 	result := <-response
 	if resp, ok := result.Response.(*raft.AppendEntriesResponse); ok {
 		r := t.cfg.Raft()
@@ -114,15 +119,15 @@ func (t *Transport) handleHeartbeat(rpc raft.RPC, handle func(raft.RPC)) {
 	rpc.RespChan <- result
 }
 
-// isReplaying reports whether handleHeartbeat has marked a response. The mark is a field that raft
-// ignores in the response to a heartbeat.
+// isReplaying reports whether the peer's handleHeartbeat flagged the response. We reuse
+// NoRetryBackoff as the flag because raft ignores it in heartbeat responses.
 func isReplaying(heartbeat *raft.AppendEntriesResponse) bool { return heartbeat.NoRetryBackoff }
 
-// diskCheckInterval is the time between two checks of the disk while an RPC waits for raft.
+// diskCheckInterval is how often we check for a disk stall while an RPC is waiting for raft.
 const diskCheckInterval = 20 * time.Millisecond
 
-// deliver waits until raft accepts an RPC, and reports whether it did. If raft did not, deliver
-// responds with the error of send.
+// deliver blocks until raft accepts rpc, and reports whether it did. On failure, it responds to the
+// RPC with the error.
 func (t *Transport) deliver(rpc raft.RPC) bool {
 	if err := t.send(rpc); err != nil {
 		refuse(rpc, err)
@@ -131,9 +136,9 @@ func (t *Transport) deliver(rpc raft.RPC) bool {
 	return true
 }
 
-// send blocks until raft accepts an RPC. It returns an error once the transport is closed, and while
-// the disk is stalled: otherwise, the requests of callers that have timed out would accumulate here, each
-// with a connection. Once the disk has failed, raft gets no RPC.
+// send blocks until raft accepts rpc. It fails if the transport is closed or the disk is stalled,
+// since requests whose callers have timed out would otherwise pile up here, each holding a
+// connection. After a disk failure, nothing is delivered to raft.
 func (t *Transport) send(rpc raft.RPC) error {
 	for err := t.cfg.Gate.Failure(); ; err = t.cfg.Gate.Check() {
 		if err != nil {
@@ -149,7 +154,7 @@ func (t *Transport) send(rpc raft.RPC) error {
 	}
 }
 
-// changesNothing reports whether raft can accept a heartbeat of this term without writing to the
+// canUseFastPath reports whether raft can handle a heartbeat for the given term without writing to
 // disk.
 func (t *Transport) changesNothing(term uint64) bool {
 	r := t.cfg.Raft()

@@ -4,23 +4,26 @@ import "github.com/hashicorp/raft"
 
 // raft v1.7.3 mishandles messages that overlap with what a follower already has:
 //
-//   - It rejects an append whose previous entry is covered by the snapshot, because it only looks for
-//     the entry in the log. The leader then sends its snapshot again.
-//   - It installs every snapshot. It goes back to an older state, and removes entries after the
-//     snapshot that it may have acknowledged.
-//   - After it has installed a snapshot, it still takes the last entry of the old log for its last
-//     entry, and compares the next append with it (https://github.com/hashicorp/raft/issues/697).
+//   - It rejects an append whose previous entry has been compacted into the snapshot, because it
+//     only looks for that entry in the log. The leader then resends its snapshot.
+//   - It installs snapshots unconditionally. That can roll back the state and discard later entries
+//     that the follower may already have acknowledged.
+//   - After installing a snapshot, it still treats the end of the old log as its last entry and
+//     checks the next append against it (https://github.com/hashicorp/raft/issues/697).
 //
-// So raft gets only what is new: this file responds to snapshots whose entries the follower has, and
-// removes applied entries from an append. storage.Store.GetLog has the rest of the last workaround.
+// We work around this by passing raft only what is new: we answer redundant snapshots ourselves and
+// strip applied entries from appends. The rest of the workaround for the third bug is in
+// storage.Store.GetLog.
 
-// handleSnapshot passes a snapshot to raft, unless this node has the snapshot's last entry. Then
-// it has all earlier ones too, and keeps its log (Raft, figure 13, step 6).
+// handleSnapshot passes a snapshot to raft unless this node already has the snapshot's last entry.
+// In that case it must have all the earlier entries too, so it keeps its log (Raft paper, figure
+// 13, step 6).
 func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
-	if err := t.awaitIdleRaft(); err != nil { // the previous message may bring that entry
+	if err := t.awaitIdleRaft(); err != nil { // that entry may be in a message raft is still handling
 		refuse(rpc, err)
 		return
 	}
+
 	r := t.cfg.Raft()
 	end := entryID{req.LastLogIndex, req.LastLogTerm}
 	isKnown := end.index <= r.AppliedIndex() || findEntry(t.cfg.Log, end) != nil
@@ -28,22 +31,27 @@ func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotReques
 		t.install(rpc, req)
 		return
 	}
-	// A leader of a later term tries again, after its heartbeat has raised this node's term.
+
+	// If the leader's term is newer, it will retry once its heartbeat has advanced ours.
 	term := r.CurrentTerm()
 	respondAfterBody(rpc, &raft.InstallSnapshotResponse{RPCHeader: localHeader, Term: term, Success: term == req.Term}, nil)
 }
 
-// awaitIdleRaft blocks until raft has handled all earlier messages. It returns the errors of send.
-// raft takes one message at a time, so it is enough that raft takes an append of term 0, which it ignores.
+// awaitRaftIdle blocks until raft has handled all earlier messages, and returns any error from
+// send. As a barrier it sends an append with term 0, which raft ignores. raft handles one message
+// at a time, so by the time it receives this one it has finished the others.
 func (t *Transport) awaitIdleRaft() error {
 	ignored := &raft.AppendEntriesRequest{RPCHeader: localHeader}
 	return t.send(raft.RPC{Command: ignored, RespChan: make(chan raft.RPCResponse, 1)})
 }
 
-// dropKnownEntries removes the applied entries from an append whose previous entry is applied, but not
-// in the log. The append then names no previous entry, so raft does not look for one. Each later leader has
-// all entries that are committed here (Raft, figure 3: Leader Completeness), and raft rejects the
-// append of an earlier one.
+// stripAppliedEntries rewrites an append whose previous entry has been applied but is no longer in
+// the log. It removes the entries that have already been applied and clears the previous entry so
+// that raft does not look for it.
+//
+// Skipping that consistency check is safe because every later leader has all the entries committed
+// here (Leader Completeness, figure 3 of the Raft paper), and raft rejects appends from earlier
+// leaders.
 func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {
 	r := t.cfg.Raft()
 	if r == nil {
@@ -56,6 +64,7 @@ func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {
 	if findEntry(t.cfg.Log, entryID{a.PrevLogEntry, a.PrevLogTerm}) != nil {
 		return
 	}
+
 	known := min(applied, lastIndexOf(a)) - a.PrevLogEntry
 	a.Entries = a.Entries[known:]
 	a.PrevLogEntry = 0

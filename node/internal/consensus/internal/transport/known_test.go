@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// install sends a snapshot up to an index to the follower, as its leader. The state has the keys.
+// install sends the follower a snapshot that ends at index and contains the given keys.
 func (f *follower) install(index uint64, keys ...string) {
 	f.t.Helper()
 	m := fsm.New(func(err error) { f.t.Error(err) })
@@ -25,6 +25,7 @@ func (f *follower) install(index uint64, keys ...string) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	store := raft.NewInmemSnapshotStore()
 	members := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: f.addr}, {ID: "b", Address: "b"}}}
 	sink, err := store.Create(raft.SnapshotVersionMax, index, 2, members, 1, f.trans)
@@ -34,6 +35,7 @@ func (f *follower) install(index uint64, keys ...string) {
 	if err := state.Persist(sink); err != nil {
 		f.t.Fatal(err)
 	}
+
 	_, whole, err := store.Open(sink.ID())
 	if err != nil {
 		f.t.Fatal(err)
@@ -42,6 +44,7 @@ func (f *follower) install(index uint64, keys ...string) {
 	if _, err := b.ReadFrom(whole); err != nil {
 		f.t.Fatal(err)
 	}
+
 	req := &raft.InstallSnapshotRequest{
 		RPCHeader: f.header(), SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: index, LastLogTerm: 2,
 		Configuration: raft.EncodeConfiguration(members), ConfigurationIndex: 1, Size: int64(b.Len()),
@@ -52,8 +55,8 @@ func (f *follower) install(index uint64, keys ...string) {
 	}
 }
 
-// If a leader hangs while it sends a snapshot, its follower gives up the snapshot. raft reads a
-// snapshot on its main loop, and could not vote in the meantime.
+// A follower must abandon a snapshot if the leader hangs partway through sending it. raft reads
+// snapshots on its main loop, so it can't vote until it does.
 func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
@@ -67,6 +70,8 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 			Configuration: members, ConfigurationIndex: 1, Size: 1 << 40,
 		}, new(raft.InstallSnapshotResponse), state)
 	}()
+
+	// Send only the first half of the snapshot.
 	long := entry(10, 2, "long")
 	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)})
 	m := fsm.New(func(err error) { t.Error(err) })
@@ -78,42 +83,48 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 	if _, err := rest.Write(whole.Bytes()[:1<<20]); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, "the follower to have the term of the snapshot", func() error {
+	harness.Eventually(t, "the follower to adopt the snapshot's term", func() error {
 		if term := f.raft.CurrentTerm(); term != 2 {
-			return fmt.Errorf("%d", term)
+			return fmt.Errorf("term = %d, want 2", term)
 		}
 		return nil
 	})
+
+	// This append can only succeed once the follower has given up on the snapshot.
 	f.send(1, 1, 2, entry(2, 2, "next"))
 	f.executes(2)
+
 	rest.CloseWithError(io.ErrClosedPipe)
 	if err := <-sent; err == nil {
 		t.Error("the incomplete snapshot was accepted")
 	}
 }
 
-// The answers to a snapshot and to the append after it are lost, so the leader sends both again.
-// The follower accepts both, and does not return to the older state.
+// The leader resends a snapshot and the following append because the responses were lost. The
+// follower must accept both without rolling back its state.
 func TestWhatFollowsASnapshotComesAgain(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.install(10, "nine", "ten")
 	f.send(10, 2, 11, entry(11, 2, "eleven"), entry(12, 2, "twelve"))
 	f.executes(11)
-	f.send(10, 2, 10) // everything is committed already
+
+	f.send(10, 2, 10) // nothing new to commit
 	f.send(10, 2, 12, entry(11, 2, "eleven"), entry(12, 2, "twelve"), entry(13, 2, "thirteen"))
 	f.executes(12)
+
 	f.install(10, "nine", "ten")
 	f.send(10, 2, 13, entry(11, 2, "eleven"), entry(12, 2, "twelve"), entry(13, 2, "thirteen"))
 	f.executes(13)
+
 	f.has(map[string]bool{"nine": true, "ten": true, "eleven": true, "twelve": true, "thirteen": true})
 	if at := f.raft.AppliedIndex(); at != 13 {
-		t.Errorf("raft has applied entries up to %d, want 13", at)
+		t.Errorf("applied index = %d, want 13", at)
 	}
 }
 
-// The follower has installed a snapshot, and then received entries that were never committed. The next
-// leader has other entries after that snapshot, and the follower takes them.
+// A follower installs a snapshot and then receives entries that are never committed. It must let
+// the next leader overwrite them.
 func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
 	t.Parallel()
 	for name, entries := range map[string][]*raft.Log{
@@ -125,6 +136,7 @@ func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
 			f := startFollower(t)
 			f.install(10, "nine", "ten")
 			f.send(10, 2, 10, entry(11, 2, "replaced"), entry(12, 2, "dropped"))
+
 			req := &raft.AppendEntriesRequest{
 				RPCHeader: f.header(), Term: 3, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: 2, Entries: entries, LeaderCommitIndex: 12,
 			}
@@ -133,16 +145,17 @@ func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
 				t.Fatalf("got response %+v and error %v, want success", resp, err)
 			}
 			f.executes(11)
+
 			f.has(map[string]bool{"nine": true, "ten": true, "kept": true, "replaced": false, "dropped": false})
 			if last := f.raft.LastIndex(); last != 11 {
-				t.Errorf("the log ends with entry %d, want 11", last)
+				t.Errorf("last log index = %d, want 11", last)
 			}
 		})
 	}
 }
 
-// A follower has entries that were never committed, up to the end of the leader's snapshot or beyond.
-// After it has installed the snapshot, it takes the leader's next entries.
+// A follower's uncommitted entries may extend to or past the end of the leader's snapshot. It must
+// still accept new entries after installing the snapshot.
 func TestSnapshotReplacesALongerLog(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{raftlog.Bolt, raftlog.WAL} {
@@ -154,30 +167,33 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 					uncommitted = append(uncommitted, entry(index, 1, "uncommitted"))
 				}
 				f := startFollowerWithStore(t, kind, uncommitted...)
+
 				f.install(8, "eight")
 				f.install(10, "nine", "ten")
 				if index, term := f.store.LastEntry(); index != 10 || term != 2 {
-					t.Errorf("the last entry is %d of term %d, want 10 of term 2", index, term)
+					t.Errorf("LastEntry() = index %d, term %d; want index 10, term 2", index, term)
 				}
+
 				f.send(10, 2, 10)
 				f.send(10, 2, 11, entry(11, 2, "eleven"))
 				f.send(11, 2, 12, entry(12, 2, "twelve"))
 				f.executes(12)
 				f.has(map[string]bool{"ten": true, "eleven": true, "twelve": true, "uncommitted": false})
 				if got := f.raft.LastIndex(); got != 12 {
-					t.Errorf("the log ends with entry %d, want 12", got)
+					t.Errorf("last log index = %d, want 12", got)
 				}
 			})
 		}
 	}
 }
 
-// A follower has acknowledged entries, and does not know yet that they are committed. It keeps them if
-// a snapshot of the first ones arrives, even while it is still writing them.
+// A follower has acknowledged entries but doesn't yet know that they are committed. A snapshot that
+// covers only some of them must not discard the rest, even if they are still being written.
 func TestSnapshotKeepsAMatchingLog(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1)
+
 	f.disk.Lock()
 	acknowledged := make(chan struct{})
 	go func() {
@@ -185,36 +201,40 @@ func TestSnapshotKeepsAMatchingLog(t *testing.T) {
 		f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"))
 	}()
 	<-f.trans.ReceivedIndex
-	time.AfterFunc(5*diskCheckInterval, f.disk.Unlock) // a disk that is slower than the snapshot
+	time.AfterFunc(5*diskCheckInterval, f.disk.Unlock) // let the snapshot arrive before the write completes
 	f.install(3, "two", "three")
 	<-acknowledged
+
 	if index, _ := f.store.LastEntry(); index != 4 {
-		t.Fatalf("the log ends with entry %d, want 4", index)
+		t.Fatalf("last log index = %d, want 4", index)
 	}
 	f.send(4, 2, 4)
 	f.executes(4)
 	f.has(map[string]bool{"two": true, "three": true, "four": true})
 }
 
-// When raft's own timer expires, a node is a candidate in the same term. It keeps its log too.
+// When raft's own timer fires, the node becomes a candidate without changing its term. A redundant
+// snapshot must not discard its log in that state either.
 func TestSnapshotKeepsTheLogOfACandidate(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"), entry(5, 2, "five"))
+
 	timeouts := f.raft.ReloadableConfig()
 	timeouts.HeartbeatTimeout = 500 * time.Millisecond
 	if err := f.raft.ReloadConfig(timeouts); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, "a candidate", func() error {
+	harness.Eventually(t, "the node to become a candidate", func() error {
 		if state := f.raft.State(); state != raft.Candidate {
-			return fmt.Errorf("a %v", state)
+			return fmt.Errorf("state is %v", state)
 		}
 		return nil
 	})
+
 	f.install(3, "two", "three")
 	if index, _ := f.store.LastEntry(); index != 5 {
-		t.Fatalf("the log ends with entry %d, want 5", index)
+		t.Fatalf("last log index = %d, want 5", index)
 	}
 	f.send(5, 2, 5)
 	f.executes(5)

@@ -8,37 +8,45 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Each append and each heartbeat announces a leader timeout: for that long after its arrival, the
-// follower supports no election. The leader is primary for the same time after sending it, once a
-// majority has responded. Both sides use one number, so the leader may change it with every message.
-// The DESIGN.md of package election has the reasons.
+// Every append and heartbeat announces a leader timeout. The follower promises not to support an
+// election for that long after receiving the message. Once a majority has responded, the leader
+// remains primary for the same duration, measured from when it sent the message. Since both sides
+// use the same value, the leader is free to change it with every message. See DESIGN.md in package
+// election for the rationale.
 
 const (
 	// minLeaderTimeout is the leader timeout on a quiet network.
 	minLeaderTimeout = 250 * time.Millisecond
-	// maxAdaptiveTimeout is the longest heartbeat timeout that a leader shortens. An operator who sets
-	// a longer one expects long pauses, and wants no election at the first one.
+
+	// maxAdaptiveTimeout is the heartbeat timeout above which the leader timeout no longer adapts.
+	// An operator who configures a longer one is expecting long pauses, and wouldn't want the first
+	// of them to trigger an election.
 	maxAdaptiveTimeout = time.Second
+
 	// delayFactor is the ratio of the leader timeout to the longest recent delay.
 	delayFactor = 3
-	// heartbeatsPerTimeout leaves half of the timeout for delays. With 3, an idle leader needed 60% more
-	// CPU time than with raft's heartbeats alone.
+
+	// heartbeatsPerTimeout leaves half of the timeout as slack for delays. With a value of 3, an
+	// idle leader used 60% more CPU than with raft's heartbeats alone.
 	heartbeatsPerTimeout = 2
-	// delayMemory is the shortest time for which a delay is remembered. The longest is twice that.
+
+	// delayWindow is the window size for recentMax. A delay is remembered for between one and two
+	// windows.
 	delayMemory = time.Minute
-	// largeAppendBytes is the size from which an append can delay a heartbeat by half of minLeaderTimeout
-	// on a link of 1 Mbit/s.
+
+	// largeAppendBytes is the size at which an append can delay a heartbeat by half of
+	// minLeaderTimeout on a 1 Mbit/s link.
 	largeAppendBytes = 16_000
 )
 
-// recentMax is the largest of the values that were added recently. The zero value is ready for use.
+// recentMax tracks the maximum of recently added values. The zero value is ready to use.
 type recentMax[T time.Duration | int] struct {
-	period            int64 // counts delayMemory
+	period            int64 // index of the current window
 	current, previous T
 }
 
-// add adds a value, and returns the largest one of this period and of the previous one. age is the time
-// since the first period began.
+// add records value and returns the maximum over the current and previous windows. age is the time
+// since the first window started.
 func (m *recentMax[T]) add(value T, age time.Duration) T {
 	switch period := int64(age / delayMemory); {
 	case period == m.period+1:
@@ -50,30 +58,32 @@ func (m *recentMax[T]) add(value T, age time.Duration) T {
 	return max(m.current, m.previous)
 }
 
-// delays has the recent delays from which a leader derives its timeouts. A delay of limit or more does
-// not count, because no timeout would have covered it. This keeps an outage from slowing down later
-// failovers.
+// A delayTracker records the recent delays that a leader bases its timeouts on. Delays of limit or
+// more are ignored, since no timeout would have covered them. This stops an outage from slowing
+// down later failovers.
 type delays struct {
 	limit time.Duration // the heartbeat timeout
-	began time.Time     // of the first period of each recentMax
+	began time.Time     // start of the first recentMax window
 
 	mu    sync.Mutex
-	own   recentMax[time.Duration] // pauses of this process
+	own   recentMax[time.Duration] // how long this process was paused
 	links map[raft.ServerID]*link
 }
 
-// link is what this node has measured as the leader of a peer.
+// linkStats holds a leader's measurements of its link to one peer.
 type link struct {
-	roundTrips recentMax[time.Duration] // of heartbeats
-	sizes      recentMax[int]           // of appends, in bytes
+	roundTrips recentMax[time.Duration] // heartbeat round-trip times
+	sizes      recentMax[int]           // append sizes in bytes
 	term       uint64
-	// upSince is when the peer first responded in this term, or after a failure. Messages that were sent
-	// earlier have also waited for a connection, or for the peer to start or to write the term.
+
+	// upSince is when the peer first responded in this term or since the last failure. Messages
+	// sent before then aren't valid samples, because they also had to wait for a connection, or for
+	// the peer to start up or persist the term.
 	upSince    time.Time
-	isMeasured bool // a round trip has counted since then
+	isMeasured bool // true once a round trip has been sampled after upSince
 }
 
-// linkTo returns the link to a peer in a term. The caller holds the lock.
+// linkTo returns the stats for peer in the given term. d.mu must be held.
 func (d *delays) linkTo(peer raft.ServerID, term uint64) *link {
 	if d.links == nil {
 		d.links = make(map[raft.ServerID]*link)
@@ -83,17 +93,19 @@ func (d *delays) linkTo(peer raft.ServerID, term uint64) *link {
 		l = new(link)
 		d.links[peer] = l
 	}
+
 	if term > l.term {
 		*l = link{roundTrips: l.roundTrips, sizes: l.sizes, term: term}
 	}
 	return l
 }
 
-// noteResult records the result of an append or a heartbeat. Only the round trips of heartbeats count,
-// because appends also wait for the peer's disk.
+// recordResult records the result of an append or heartbeat. Only heartbeats are used as round-trip
+// samples, because appends also wait for the peer's disk.
 func (d *delays) noteResult(peer raft.ServerID, req *raft.AppendEntriesRequest, sent time.Time, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	l := d.linkTo(peer, req.Term)
 	took := time.Since(sent)
 	switch {
@@ -108,7 +120,7 @@ func (d *delays) noteResult(peer raft.ServerID, req *raft.AppendEntriesRequest, 
 	}
 }
 
-// longest returns the longest recent delay of this process or of the link to a peer.
+// longest returns the longest recent process pause or round trip to peer.
 func (d *delays) longest(peer raft.ServerID, term uint64) (delay time.Duration, isMeasured bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -117,10 +129,12 @@ func (d *delays) longest(peer raft.ServerID, term uint64) (delay time.Duration, 
 	return max(d.own.add(0, age), l.roundTrips.add(0, age)), l.isMeasured
 }
 
-// isUnusual records the size of an append, and reports whether it is more than twice that of all recent ones.
+// isUnusuallyLarge records the size of an append and reports whether it is more than twice as large
+// as any recent one.
 func (d *delays) isUnusual(peer raft.ServerID, term uint64, bytes int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	sizes := &d.linkTo(peer, term).sizes
 	age := time.Since(d.began)
 	usual := sizes.add(0, age)
@@ -128,8 +142,9 @@ func (d *delays) isUnusual(peer raft.ServerID, term uint64, bytes int) bool {
 	return bytes > 2*usual
 }
 
-// warnOfLargeAppend announces the heartbeat timeout before an unusually large append. On a slow link, heartbeats
-// wait behind such an append, and the peer must not give up before their round trips have raised its timeout.
+// prepareForLargeAppend raises the peer's leader timeout to the maximum if req is unusually large.
+// On a slow link, heartbeats queue up behind a large append, and the peer could otherwise give up
+// on us before the timeout has had a chance to adapt.
 func (t *Transport) warnOfLargeAppend(peer raft.ServerID, req *raft.AppendEntriesRequest) {
 	bytes := 0
 	for _, e := range req.Entries {
@@ -141,13 +156,15 @@ func (t *Transport) warnOfLargeAppend(peer raft.ServerID, req *raft.AppendEntrie
 	if timeout, isMeasured := t.timeoutFor(peer, req.Term); !isMeasured || timeout == t.cfg.HeartbeatTimeout {
 		return
 	}
+
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
 	extras{timeout: t.cfg.HeartbeatTimeout}.addTo(heartbeat)
-	// A member's id is its address. After an error, the append goes ahead without the warning.
+	// Members are addressed by id. This is best effort: the append is sent even if the heartbeat
+	// fails.
 	_ = t.exchangeAnnounced(peer, raft.ServerAddress(peer), heartbeat, new(raft.AppendEntriesResponse))
 }
 
-// NotePause records that this process has not run for some time.
+// RecordPause records that this process was paused for the given duration.
 func (t *Transport) NotePause(pause time.Duration) {
 	d := &t.delays
 	d.mu.Lock()
@@ -157,8 +174,8 @@ func (t *Transport) NotePause(pause time.Duration) {
 	}
 }
 
-// timeoutFor returns the leader timeout that the recent delays call for. A write to the disk counts while
-// it lasts, because this node stops sending if that write reaches the disk timeout.
+// timeoutFor computes the leader timeout for peer from recent delays. A disk write in progress
+// counts as a delay, because we stop sending if it reaches the disk timeout.
 func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Duration, isMeasured bool) {
 	delay, isMeasured := t.delays.longest(peer, term)
 	if t.cfg.HeartbeatTimeout > maxAdaptiveTimeout {
@@ -168,9 +185,9 @@ func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Du
 	return min(max(delayFactor*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), isMeasured
 }
 
-// LeaderTimeout returns the present leader timeout. On a leader, that is the longest one of the voters that
-// respond. On other nodes, it is the last one that a leader has announced. It is the heartbeat timeout if
-// there is none.
+// LeaderTimeout returns the current leader timeout. On the leader, this is the maximum over all
+// responsive voters. On other nodes, it is the value most recently announced by a leader. It
+// defaults to the heartbeat timeout.
 func (t *Transport) LeaderTimeout() (longest time.Duration) {
 	if r := t.cfg.Raft(); r.State() != raft.Leader {
 		longest, _ = t.cfg.PeerProgress.Announced()
@@ -181,14 +198,15 @@ func (t *Transport) LeaderTimeout() (longest time.Duration) {
 			}
 		}
 	}
+
 	if longest == 0 {
 		return t.cfg.HeartbeatTimeout
 	}
 	return longest
 }
 
-// announce writes the leader timeout into a request. It is the heartbeat timeout until this leader has
-// measured a round trip to the peer.
+// announceTimeout adds the leader timeout to req. It uses the heartbeat timeout until a round trip
+// to the peer has been measured.
 func (t *Transport) announce(peer raft.ServerID, req *raft.AppendEntriesRequest) {
 	timeout, isMeasured := t.timeoutFor(peer, req.Term)
 	if !isMeasured {
@@ -197,7 +215,7 @@ func (t *Transport) announce(peer raft.ServerID, req *raft.AppendEntriesRequest)
 	extras{timeout, extrasOf(req).previous}.addTo(req)
 }
 
-// announcedIn returns the leader timeout of a request, but at most the heartbeat timeout.
+// announcedTimeout returns the leader timeout announced in req, capped at the heartbeat timeout.
 func (t *Transport) announcedIn(req *raft.AppendEntriesRequest) time.Duration {
 	if timeout := extrasOf(req).timeout; timeout > 0 {
 		return min(timeout, t.cfg.HeartbeatTimeout)
@@ -205,12 +223,14 @@ func (t *Transport) announcedIn(req *raft.AppendEntriesRequest) time.Duration {
 	return t.cfg.HeartbeatTimeout
 }
 
-// startHeartbeats starts sendHeartbeats for a peer, unless it runs in the term of the request.
+// startHeartbeats starts a sendHeartbeats goroutine for peer, unless one is already running for
+// req's term.
 func (t *Transport) startHeartbeats(peer raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest) {
 	key := leadership{peer, req.Term}
 	if _, isRunning := t.heartbeating.LoadOrStore(key, true); isRunning {
 		return
 	}
+
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
 	t.wg.Go(func() {
 		defer t.heartbeating.Delete(key)
@@ -218,12 +238,13 @@ func (t *Transport) startHeartbeats(peer raft.ServerID, addr raft.ServerAddress,
 	})
 }
 
-// sendHeartbeats sends a heartbeat whenever one is due, until this node no longer leads the peer.
+// sendHeartbeats sends heartbeats as they fall due, for as long as this node is the peer's leader.
 func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, heartbeat *raft.AppendEntriesRequest) {
 	for t.isLeaderOf(peer, heartbeat.Term) {
 		pause := t.untilHeartbeat(peer, heartbeat.Term)
 		if pause <= 0 {
-			// The result is recorded, and raft's own messages handle its consequences.
+			// Ignore the error. roundTrip records the result, and raft will react when it sends its
+			// own messages.
 			_ = retryStaleConn(func() error { return t.exchange(peer, addr, heartbeat, new(raft.AppendEntriesResponse)) })
 			pause = max(t.untilHeartbeat(peer, heartbeat.Term), heartbeatRetryPause)
 		}
@@ -233,9 +254,10 @@ func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, 
 	}
 }
 
-// untilHeartbeat returns the time until the next heartbeat is due, or until it must be asked again. A heartbeat
-// is due after half of the timeout that the peer has acknowledged, which may be shorter than the next one.
-// raft's own heartbeats are enough if that is the whole heartbeat timeout, or if the peer is away.
+// untilHeartbeat returns how long to sleep before sending the next heartbeat or checking again. A
+// heartbeat is due halfway through the timeout that the peer last acknowledged, which may be
+// shorter than the one we would announce now. If that is the full heartbeat timeout, or the peer is
+// down, raft's own heartbeats are sufficient.
 func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duration {
 	const askAgain = minLeaderTimeout / heartbeatsPerTimeout
 	last := t.cfg.PeerProgress.ackOf(peer, term)
@@ -244,8 +266,9 @@ func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duratio
 		return askAgain
 	}
 	if next, isMeasured := t.timeoutFor(peer, term); !isMeasured && next < t.cfg.HeartbeatTimeout {
-		return 0 // the timeout can shrink as soon as a round trip has counted
+		return 0 // take a round-trip sample now so that the timeout can shrink
 	}
+
 	acknowledged := last.waitsUntil.Sub(last.sent)
 	if acknowledged >= t.cfg.HeartbeatTimeout {
 		return askAgain

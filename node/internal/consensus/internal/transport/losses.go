@@ -10,56 +10,60 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// losses finds the peers that this leader's entries do not reach, although its heartbeats do. An
-// append or a snapshot is lost if its connection breaks, or if the port closes it because nothing
-// moves any more (peer/stall.go). One that is only slow is not lost. The zero value is ready for use.
+// A lossTracker detects peers that receive this leader's heartbeats but not its entries. An append
+// or snapshot counts as lost if its connection breaks or the port closes it as stalled (see
+// peer/stall.go), but not if it is merely slow. The zero value is ready to use.
 type losses struct {
 	mu     sync.Mutex
 	byPeer map[raft.ServerID]loss
 }
 
-// loss is a series of lost appends and snapshots, during which no heartbeat has failed or found the
-// peer replaying its log.
+// A lossStreak is a run of consecutive lost appends and snapshots. It is reset if a heartbeat fails
+// or shows that the peer is replaying its log.
 type loss struct {
 	term      uint64
 	firstSent time.Time
-	blockedAt time.Time // of the first loss after the series had lasted for the limit; may be zero
+	blockedAt time.Time // time of the first loss after the streak reached the limit, or zero
 }
 
-// note records the result of an append or a snapshot. The peer is blocked once all of them have been
-// lost for limit. A refusal ends the series, because the peer would refuse another leader too.
+// record notes the result of an append or snapshot. A peer is considered blocked once every request
+// has been lost for the duration of limit. An explicit rejection resets the streak, since the peer
+// would reject any other leader too.
 func (l *losses) note(peer raft.ServerID, term uint64, sent time.Time, err error, limit time.Duration) {
 	if err == nil || isRefusal(err) {
 		l.forget(peer)
 		return
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	series := l.byPeer[peer]
 	if series.term != term {
 		series = loss{term: term, firstSent: sent}
 	}
-	if sent.Before(series.firstSent) { // the requests of a pipeline fail in any order
+	if sent.Before(series.firstSent) { // pipelined requests can fail out of order
 		series.firstSent = sent
 	}
 	if series.blockedAt.IsZero() && time.Since(series.firstSent) >= limit {
 		series.blockedAt = clock.Now()
 	}
+
 	if l.byPeer == nil {
 		l.byPeer = make(map[raft.ServerID]loss)
 	}
 	l.byPeer[peer] = series
 }
 
-// forget ends the series of a peer.
+// reset clears the peer's loss streak.
 func (l *losses) forget(peer raft.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.byPeer, peer)
 }
 
-// isBlocked reports whether a peer has been blocked for longer than grace. That time is for one more
-// attempt, which a peer refuses if it has left the last one unanswered because its disk is stalled.
+// isBlocked reports whether peer has been blocked for longer than grace. The grace period allows
+// for one more attempt: if the real problem is a stalled disk, the peer will reject that attempt
+// explicitly.
 func (l *losses) isBlocked(peer raft.ServerID, term uint64, grace time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,13 +71,14 @@ func (l *losses) isBlocked(peer raft.ServerID, term uint64, grace time.Duration)
 	return series.term == term && !series.blockedAt.IsZero() && time.Since(series.blockedAt) > grace
 }
 
-// refusalPrefix marks the errors with which a node responds. raft transmits only their text.
+// rejectionPrefix distinguishes errors returned by a peer from network errors. We need a prefix
+// because raft transmits errors as plain strings.
 const refusalPrefix = "the member refuses the message: "
 
-// refuse responds to an RPC with an error.
+// reject responds to rpc with an error.
 func refuse(rpc raft.RPC, cause error) {
 	respondAfterBody(rpc, nil, fmt.Errorf(refusalPrefix+"%w", cause))
 }
 
-// isRefusal reports whether the peer has sent the error, and so has received the request.
+// isRejection reports whether err was returned by the peer, which proves that the request arrived.
 func isRefusal(err error) bool { return strings.HasPrefix(err.Error(), refusalPrefix) }

@@ -4,5 +4,5 @@ package transport
 
 import "github.com/hashicorp/raft"
 
-// earlyPipeline only changes the pipeline in builds with the tag faults.
+// injectEarlyAcks is a no-op unless built with the faults tag.
 func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline { return p }

@@ -15,10 +15,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// PeerProgress records what each peer has acknowledged to this node as leader, and the last append
-// that this node received from a leader. All times are monotonic.
+// PeerProgress tracks replication in both directions: what each peer has acknowledged while this
+// node is the leader, and the last append received while it is a follower. All times are monotonic.
 type PeerProgress struct {
-	Acknowledged syncs.Signal // notified at each acknowledgement of a peer
+	Acknowledged syncs.Signal // notified whenever a peer acknowledges a message
 
 	mu         sync.Mutex
 	acked      map[raft.ServerID]ack
@@ -28,26 +28,29 @@ type PeerProgress struct {
 	waitsUntil time.Time
 }
 
-// ack is what a peer has acknowledged in a term. The times are those at which the messages were
-// sent: a response may have waited in a socket, and says nothing about the time since then.
+// An ack records what a peer has acknowledged in one term. It uses send times rather than receive
+// times, because a response may have been sitting in a socket buffer and says nothing about what
+// has happened since.
 type ack struct {
 	term uint64
-	sent time.Time // the last message to which the peer responded
-	// waitsUntil is the time before which the peer certainly supports no election: see leadertimeout.go.
+	sent time.Time // send time of the latest message the peer responded to
+	// leaseEnd is the earliest time at which the peer could support an election; see
+	// leadertimeout.go.
 	waitsUntil time.Time
-	// appended is the last append that the peer accepted. Heartbeats do not count, because a peer
-	// also accepts them while its disk is stalled.
+	// appended is the send time of the latest append the peer accepted. Heartbeats are excluded,
+	// because a peer accepts them even while its disk is stalled.
 	appended time.Time
-	index    uint64 // the last entry up to which the peer's log is equal to this leader's
+	index    uint64 // highest index at which the peer's log is known to match ours
 }
 
-// LastAppend is the last append that raft has accepted from the transport. It does not count
-// heartbeats, which bypass raft's main loop and also get a response while the disk is stalled.
+// LastAppend describes the most recent append delivered to raft. Heartbeats are excluded, because
+// they bypass raft's main loop and succeed even while the disk is stalled.
 type LastAppend struct {
 	Term   uint64
 	At     time.Time
 	Commit uint64
-	// Unreadable is the error if this version could not read an entry or a snapshot that came later.
+	// Unreadable is non-nil if an entry or snapshot has since arrived that this version cannot
+	// read.
 	Unreadable error
 }
 
@@ -56,10 +59,11 @@ func NewPeerProgress() *PeerProgress {
 	return &PeerProgress{acked: make(map[raft.ServerID]ack), handshakes: make(map[raft.ServerID]handshake)}
 }
 
-// note records what a peer has acknowledged. Responses may arrive out of order.
+// record merges a into the peer's progress. Responses may arrive out of order.
 func (p *PeerProgress) note(peer raft.ServerID, a ack) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	old := p.acked[peer]
 	if a.term < old.term {
 		return
@@ -70,16 +74,18 @@ func (p *PeerProgress) note(peer raft.ServerID, a ack) {
 		a.appended = clock.Later(a.appended, old.appended)
 		a.index = max(a.index, old.index)
 	}
+
 	p.acked[peer] = a
 	p.Acknowledged.Notify()
 }
 
-// MinMatchIndex returns the last log index of the peer that is furthest behind, of the peers that
-// have acknowledged a message of this term that was sent at since or later. It returns the largest
-// number if there is no such peer.
+// MinMatchIndex returns the lowest match index among recently active peers, or math.MaxUint64 if
+// there are none. A peer is active if it has acknowledged a message sent in the given term, no
+// earlier than since.
 func (p *PeerProgress) MinMatchIndex(term uint64, since time.Time) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	index := uint64(math.MaxUint64)
 	for _, a := range p.acked {
 		if a.term == term && !a.sent.Before(since) {
@@ -89,32 +95,36 @@ func (p *PeerProgress) MinMatchIndex(term uint64, since time.Time) uint64 {
 	return index
 }
 
-// noteResponse records the response to an AppendEntries request that has announced timeout.
+// recordResponse records the response to an AppendEntries request. timeout is the leader timeout
+// that the request announced.
 func (p *PeerProgress) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time, timeout time.Duration) {
 	if resp.Term != req.Term {
-		p.note(peer, ack{term: resp.Term}) // a later term voids the peer's earlier responses
+		p.note(peer, ack{term: resp.Term}) // a newer term invalidates the peer's earlier responses
 		return
 	}
+
 	a := ack{term: req.Term, sent: sent, waitsUntil: sent.Add(timeout)}
-	if resp.Success && req.PrevLogEntry > 0 { // a heartbeat names no entry
+	if resp.Success && req.PrevLogEntry > 0 { // PrevLogEntry is zero for heartbeats
 		a.appended = sent
 		a.index = lastIndexOf(req)
 	}
 	p.note(peer, a)
 }
 
-// TransferTargets returns the voters, except self, that have acknowledged an append of this term
-// that was sent at since or later. So they run, and their disks respond. The voter with the longest
-// log comes first.
+// TransferTargets returns the other voters that could take over as leader, longest log first. To
+// qualify, a voter must have acknowledged an append sent in the given term, no earlier than since.
+// That shows that it is up and its disk is working.
 func (p *PeerProgress) TransferTargets(voters []raft.ServerID, self raft.ServerID, term uint64, since time.Time) []raft.ServerID {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	var out []raft.ServerID
 	for _, v := range voters {
 		if a := p.acked[v]; v != self && a.term == term && a.index > 0 && !a.appended.Before(since) {
 			out = append(out, v)
 		}
 	}
+
 	slices.SortStableFunc(out, func(a, b raft.ServerID) int {
 		x := p.acked[a]
 		y := p.acked[b]
@@ -123,17 +133,17 @@ func (p *PeerProgress) TransferTargets(voters []raft.ServerID, self raft.ServerI
 	return out
 }
 
-// noteReceived records an append that raft has accepted from the transport.
+// recordReceived records that an append was delivered to raft.
 func (p *PeerProgress) noteReceived(term, commit uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if term >= p.lastAppend.Term { // an append of an older leader may arrive late
+	if term >= p.lastAppend.Term { // ignore delayed appends from earlier leaders
 		p.lastAppend = LastAppend{Term: term, At: at, Commit: max(commit, p.lastAppend.Commit)}
 	}
 }
 
-// noteAnnounced records the leader timeout of a message that has just arrived. Heartbeats overtake appends,
-// so an earlier message may expire later.
+// recordAnnounced records the leader timeout from a newly received message. We keep the latest
+// deadline seen, because heartbeats can overtake appends.
 func (p *PeerProgress) noteAnnounced(timeout time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -141,15 +151,16 @@ func (p *PeerProgress) noteAnnounced(timeout time.Duration) {
 	p.waitsUntil = clock.Later(p.waitsUntil, clock.Now().Add(timeout))
 }
 
-// Announced returns the last leader timeout that this node has received, and when all of them expire.
-// Both are zero if there was none.
+// Announced returns the most recently received leader timeout, and the time by which all announced
+// timeouts will have expired. Both are zero if none has been received.
 func (p *PeerProgress) Announced() (last time.Duration, waitsUntil time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.announced, p.waitsUntil
 }
 
-// noteRejected records why entries or a snapshot were rejected, if a newer version has written them.
+// recordRejected remembers err if it indicates that an entry or snapshot was written by a newer
+// version.
 func (p *PeerProgress) noteRejected(why error) {
 	if !errors.Is(why, kv.ErrNewerVersion) {
 		return
@@ -159,14 +170,14 @@ func (p *PeerProgress) noteRejected(why error) {
 	p.lastAppend.Unreadable = why
 }
 
-// LastAppend returns the last append that raft took, from the leader of the highest term so far.
+// LastAppend returns the most recent append delivered to raft in the highest term seen so far.
 func (p *PeerProgress) LastAppend() LastAppend {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.lastAppend
 }
 
-// ackOf returns what a peer has acknowledged in a term.
+// ackFor returns what peer has acknowledged in the given term.
 func (p *PeerProgress) ackOf(peer raft.ServerID, term uint64) ack {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -176,33 +187,33 @@ func (p *PeerProgress) ackOf(peer raft.ServerID, term uint64) ack {
 	return ack{}
 }
 
-// LastAck returns when the last message was sent to which the peer responded in this term, or the
-// zero time if there was none.
+// LastAck returns the send time of the latest message that peer responded to in the given term, or
+// the zero time if there is none.
 func (p *PeerProgress) LastAck(peer raft.ServerID, term uint64) time.Time {
 	return p.ackOf(peer, term).sent
 }
 
-// Matched returns the last entry up to which a member's log is equal to this leader's, and when the
-// last append was sent that the member accepted.
+// Matched returns the peer's match index and the send time of the latest append it accepted.
 func (p *PeerProgress) Matched(peer raft.ServerID, term uint64) (index uint64, sent time.Time) {
 	a := p.ackOf(peer, term)
 	return a.index, a.appended
 }
 
-// QuorumSent returns the latest time for which the following is true: a majority of the voters has
-// responded to a message of this term that was sent at that time or later. If self is a voter, it
-// counts as if it had responded now.
+// QuorumSent returns the latest time t such that a majority of voters have responded to a message
+// sent at or after t in the given term. If self is a voter, it is treated as having responded at
+// now.
 func (p *PeerProgress) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
 	return p.quorumTime(voters, self, term, now, func(a ack) time.Time { return a.sent })
 }
 
-// LeaseEnd returns the time before which a majority of the voters certainly supports no election. If self is
-// a voter, it counts as if it waited for longer than any other.
+// LeaseEnd returns the time until which a majority of voters have promised not to support an
+// election. If self is a voter, its own promise never expires.
 func (p *PeerProgress) LeaseEnd(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
 	return p.quorumTime(voters, self, term, now.Add(math.MaxInt64/2), func(a ack) time.Time { return a.waitsUntil })
 }
 
-// quorumTime returns the latest time that a majority of the voters has reached. own is the time of self.
+// quorumTime returns the latest timestamp reached by a majority of voters, using own as the
+// timestamp for self.
 func (p *PeerProgress) quorumTime(voters []raft.ServerID, self raft.ServerID, term uint64, own time.Time, timeOf func(ack) time.Time) time.Time {
 	times := make([]time.Time, 0, membership.MaxMembers)
 	for _, v := range voters {
@@ -215,25 +226,26 @@ func (p *PeerProgress) quorumTime(voters []raft.ServerID, self raft.ServerID, te
 	if len(times) == 0 {
 		return time.Time{}
 	}
+
 	slices.SortFunc(times, func(a, b time.Time) int { return b.Compare(a) })
 	return times[len(times)/2]
 }
 
-// handshake has what a peer has stated in its peer.HelloReply.
+// A handshake holds the capabilities that a peer advertised when we connected to it.
 type handshake struct {
-	format uint64 // the newest format of the state that the peer can read
+	format uint64 // newest state format the peer can read
 	memory uint64 // the peer's memory limit in bytes
 }
 
-// NoteHandshake records the format and the memory limit of a peer. The caller
-// calls it for each new connection, before it sends anything over it.
+// RecordHandshake records a peer's state format and memory limit. It must be called for every new
+// connection before anything is sent on it.
 func (p *PeerProgress) NoteHandshake(peer raft.ServerID, format, memory uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.handshakes[peer] = handshake{format, memory}
 }
 
-// Forget deletes the records about a peer.
+// Forget discards everything known about peer.
 func (p *PeerProgress) Forget(peer raft.ServerID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -241,8 +253,7 @@ func (p *PeerProgress) Forget(peer raft.ServerID) {
 	delete(p.handshakes, peer)
 }
 
-// ReadableFormat returns the newest format of the state that a peer can read, or 0 if that is
-// unknown.
+// ReadableFormat returns the newest state format that peer can read, or 0 if unknown.
 func (p *PeerProgress) ReadableFormat(peer raft.ServerID) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -15,7 +15,8 @@ func TestQuorumSent(t *testing.T) {
 	c.note("b", ack{term: 3, sent: at(10)})
 	c.note("b", ack{term: 3, sent: at(5)}) // out of order
 	c.note("c", ack{term: 3, sent: at(20)})
-	c.note("d", ack{term: 2, sent: at(30)}) // of an earlier term
+	c.note("d", ack{term: 2, sent: at(30)}) // from an earlier term
+
 	for _, s := range []struct {
 		voters []raft.ServerID
 		want   time.Time
@@ -29,7 +30,7 @@ func TestQuorumSent(t *testing.T) {
 		{nil, time.Time{}},
 	} {
 		if got := c.QuorumSent(s.voters, "a", 3, at(50)); !got.Equal(s.want) {
-			t.Errorf("%v: %v, want %v", s.voters, got, s.want)
+			t.Errorf("QuorumSent(%v) = %v, want %v", s.voters, got, s.want)
 		}
 	}
 }

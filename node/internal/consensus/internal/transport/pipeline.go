@@ -17,15 +17,16 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddr
 	if err != nil {
 		return nil, err
 	}
+
 	p := &pipeline{inner: earlyPipeline(inner), t: t, id: id, done: make(chan raft.AppendFuture)}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.wg.Go(p.watch)
 	return p, nil
 }
 
-// pipeline records the responses that pass through it, and closes after the first failure. raft
-// stops reading responses at a failure, but may continue to send. The second request after that
-// would block, and the follower would get heartbeats but no entries until the leader changes
+// A pipeline wraps a raft.AppendPipeline to record responses and to close it on the first failure.
+// After a failure, raft stops reading responses but may keep sending. Its second request would then
+// block, leaving the follower with heartbeats but no entries until the leader changes
 // (hashicorp/raft issue 612).
 type pipeline struct {
 	inner  raft.AppendPipeline
@@ -37,7 +38,7 @@ type pipeline struct {
 	wg     sync.WaitGroup
 }
 
-// watch passes the responses on to raft, up to the first failure.
+// watch forwards responses to raft, stopping at the first failure.
 func (p *pipeline) watch() {
 	defer p.inner.Close()
 	for {
@@ -49,6 +50,7 @@ func (p *pipeline) watch() {
 			} else if p.record(f) != nil {
 				return
 			}
+
 			select {
 			case p.done <- f:
 			case <-p.ctx.Done():
@@ -63,7 +65,7 @@ func (p *pipeline) watch() {
 	}
 }
 
-// record records the response to an append, and waits until this node's own disk has the entries.
+// record processes the response to an append, then waits until the entries are on the local disk.
 func (p *pipeline) record(f raft.AppendFuture) error {
 	if err := p.t.checkResponse(p.id, f.Request().Term, f.Response().Term, nil); err != nil {
 		return err
@@ -73,10 +75,10 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 	return p.t.awaitDurable(p.id, f.Request(), f.Response(), f.Start(), p.ctx.Done())
 }
 
-// AppendEntries implements raft.AppendPipeline. It sends entries that do not fit in one request in
-// further requests immediately. raft would send them with its next request, which comes late if there
-// are no more writes. AppendEntries returns the future of the last request, and raft gets all
-// futures from Consumer.
+// AppendEntries implements raft.AppendPipeline. If the entries don't fit in one request, it splits
+// them and sends all the requests immediately. Leaving the remainder for raft's next request would
+// delay it if there are no more writes. The last request's future is returned, but raft receives
+// all of them through Consumer.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if err := p.t.cfg.Gate.Check(); err != nil {
 		return nil, err
@@ -88,15 +90,18 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	if err := p.t.checkLeadership(args.Term); err != nil {
 		return nil, err
 	}
+
 	args.Entries = entries
 	p.t.warnOfLargeAppend(p.id, args)
 	p.t.announce(p.id, args)
-	rest := *args // raft must find all entries in args afterwards
+
+	rest := *args // work on a copy, since raft expects args to still hold all the entries
 	for {
 		fitting := boundBytes(rest.Entries, p.t.cfg.MaxBytes)
 		if len(fitting) == len(rest.Entries) {
 			return p.send(&rest, resp)
 		}
+
 		part := rest
 		part.Entries = fitting
 		if f, err := p.send(&part, new(raft.AppendEntriesResponse)); err != nil {
@@ -109,7 +114,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	}
 }
 
-// send sends one request.
+// send sends a single request, recording it as lost if that fails.
 func (p *pipeline) send(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	sent := clock.Now()
 	f, err := p.inner.AppendEntries(req, resp)

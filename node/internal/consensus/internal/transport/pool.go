@@ -7,12 +7,13 @@ import (
 	"os"
 )
 
-// MaxPool is the number of idle connections to each peer that raft's transport keeps.
+// MaxPool is the maximum number of idle connections per peer in raft's connection pool.
 const MaxPool = 3
 
-// retryStaleConn calls ask again if the connection has closed. raft does not watch the connections in its
-// pool, so each of them may have closed long ago. A lost vote costs the RPC timeout if the old leader is
-// silent. A repeated request is harmless, because a peer votes for the same candidate again.
+// retryStaleConn calls send, retrying if the connection turns out to be closed. raft doesn't
+// monitor its pooled connections, so all of them may be long dead. A lost vote would cost a full
+// RPC timeout if the old leader is unresponsive. Retrying is safe because a peer just votes for the
+// same candidate again.
 func retryStaleConn(ask func() error) error {
 	err := ask()
 	for range MaxPool {
@@ -24,11 +25,11 @@ func retryStaleConn(ask func() error) error {
 	return err
 }
 
-// isEndOfConnection reports whether err comes from an open connection, whatever closed it: the peer,
-// its host, a firewall, TCP's keepalive or the port. It returns false for the peer's own errors, for a
-// connection that cannot be opened, and after a timeout, because another attempt would fail in the same way.
+// isBrokenConn reports whether err means that an established connection was closed, whether by the
+// peer, its host, a firewall, TCP keepalive or our own port. It returns false for errors sent by
+// the peer, dial failures and timeouts, since a retry would fail the same way.
 func isEndOfConnection(err error) bool {
-	var decoding interface{ Cause() error } // the errors of raft's decoder have no Unwrap
+	var decoding interface{ Cause() error } // raft's decoder errors don't implement Unwrap
 	if errors.As(err, &decoding) {
 		err = decoding.Cause()
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A host that has restarted resets a pooled connection only when the request arrives. The error then comes
-// from raft's decoder, and the request must still be repeated.
+// A rebooted host doesn't reset a pooled connection until a request arrives on it. The error then
+// surfaces through raft's decoder, but the request must still be retried.
 func TestVoteOverAConnectionThatIsReset(t *testing.T) {
 	t.Parallel()
 	host, err := net.Listen("tcp", "127.0.0.1:0")
@@ -21,6 +21,7 @@ func TestVoteOverAConnectionThatIsReset(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer host.Close()
+
 	requests := make(chan struct{}, 2*MaxPool)
 	go func() {
 		for {
@@ -34,8 +35,10 @@ func TestVoteOverAConnectionThatIsReset(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	addr := raft.ServerAddress(host.Addr().String())
 	err = startFollower(t).trans.RequestVote("b", addr, &raft.RequestVoteRequest{Term: 2}, new(raft.RequestVoteResponse))
+
 	if want := MaxPool + 1; err == nil || len(requests) != want {
 		t.Errorf("got error %v after %d requests, want an error after %d: the last one has a new connection", err, len(requests), want)
 	}
@@ -46,15 +49,15 @@ func TestWhichErrorsEndAConnection(t *testing.T) {
 	for err, want := range map[error]bool{
 		io.EOF: true,
 		&net.OpError{Op: "write", Err: net.ErrClosed}:                           true,
-		&net.OpError{Op: "write", Err: syscall.ETIMEDOUT}:                       true, // of TCP's keepalive
+		&net.OpError{Op: "write", Err: syscall.ETIMEDOUT}:                       true, // TCP keepalive expired
 		&net.OpError{Op: "read", Err: syscall.EHOSTUNREACH}:                     true,
-		&net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}:                   false, // in a handshake
+		&net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}:                   false, // handshake timed out
 		fmt.Errorf("n2: %w", &net.OpError{Op: "dial", Err: syscall.ECONNRESET}): false,
 		errors.New("its Raft loop is busy"):                                     false,
 		nil:                                                                     false,
 	} {
 		if got := isEndOfConnection(err); got != want {
-			t.Errorf("isEndOfConnection(%v) = %t, want %t", err, got, want)
+			t.Errorf("isBrokenConn(%v) = %t, want %t", err, got, want)
 		}
 	}
 }

@@ -12,46 +12,49 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 )
 
-// raft v1.7.3 does not validate messages:
+// raft v1.7.3 does not validate incoming messages:
 //
-//   - It appends entries after a gap, which empties the log.
-//   - A configuration that it cannot decode causes a panic, and does so again on every restart.
-//   - It deletes committed entries if a leader sends others.
-//   - It adopts any term, even the largest number, after which no node can be elected.
+//   - It appends entries after a gap, which wipes the log.
+//   - It panics on a configuration that it can't decode, and again on every restart.
+//   - It deletes committed entries if a leader sends different ones.
+//   - It adopts any term, even the maximum value, after which no leader can ever be elected.
 //
-// So this file first checks each message by the rules that every correct leader and candidate
-// follows. Package peer has checked that the sender is a member.
+// We therefore check each message against the rules that all correct leaders and candidates follow.
+// Package peer has already verified that the sender is a member.
 
 const (
-	// maxTermLeap is the largest difference between the term of a message and this node's term. It
-	// is enough for ten elections a second for 13 years, yet small enough that a few wrong messages
-	// cannot use up the terms.
+	// maxTermJump is how far a message's term may be ahead of ours. It allows for ten elections a
+	// second for 13 years, but is small enough that a few bad messages can't exhaust the range of
+	// terms.
 	maxTermLeap = 1 << 32
-	// maxLogIndex is larger than any real index, yet small enough that later additions cannot overflow.
+
+	// maxLogIndex is larger than any real index, but small enough that adding to it can't overflow.
 	maxLogIndex = 1 << 62
-	// maxPeerAddr is the size limit of the address that raft stores with a vote: a host name of 253
-	// bytes, and a port.
+
+	// maxPeerAddrLen limits the address that raft stores with a vote to a 253-byte host name plus a
+	// port.
 	maxPeerAddr = 253 + len(":65535")
-	// maxStoredEntry is the size limit of an entry. raft-wal also writes longer entries, but cannot
-	// read them. The difference of 1 KiB is for the metadata that raft-wal stores with an entry.
+
+	// maxEntrySize is the maximum size of an entry. raft-wal will write larger entries but can't
+	// read them back. We reserve 1 KiB for its per-entry metadata.
 	maxStoredEntry = segment.MaxEntrySize - 1<<10
 )
 
-// localState is the state of this node when a message arrives.
+// localState is the state of this node at the time a message arrives.
 type localState struct {
 	self     raft.ServerID
 	term     uint64
-	leader   raft.ServerID // of the term; "" if it is unknown
-	commit   uint64        // the last entry that is known to be committed
-	snapshot entryID       // the last entry that the newest snapshot covers; zero if there is none
-	last     uint64        // the last entry of the log or of the snapshot
+	leader   raft.ServerID // empty if the current term's leader is unknown
+	commit   uint64        // highest index known to be committed
+	snapshot entryID       // last entry in the latest snapshot, if any
+	last     uint64        // last index in the log or snapshot
 	log      entryReader
-	entry    *kv.Entry // buffer for decoding
+	entry    *kv.Entry // reusable buffer for decoding entries
 
-	staleLeader leadership // the last one that was rejected with errStaleLeader
+	staleLeader leadership // the last leader rejected with errStaleLeader
 }
 
-// check returns an error if no correct peer would send the message in this position.
+// check returns an error if a correct peer would never send message to a node in this state.
 func (p localState) check(message any) error {
 	m, ok := message.(raft.WithRPCHeader)
 	if !ok {
@@ -60,6 +63,7 @@ func (p localState) check(message any) error {
 	if err := p.checkSender(m.GetRPCHeader()); err != nil {
 		return err
 	}
+
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
 		if err := errors.Join(p.checkLeader(req.ID, req.Term), p.checkAppend(req)); err != nil {
@@ -105,8 +109,8 @@ func checkTerm(current, term uint64) error {
 	return nil
 }
 
-// checkLeader checks the sender of a leader's message. A term has at most one leader (Raft, figure
-// 3: Election Safety).
+// checkLeader validates a sender that claims to be the leader. There is at most one leader per term
+// (Election Safety, figure 3 of the Raft paper).
 func (p localState) checkLeader(id []byte, term uint64) error {
 	if term == p.term && p.leader != "" && p.leader != raft.ServerID(id) {
 		return fmt.Errorf("%s is the leader of term %d, not %s", p.leader, term, id)
@@ -125,6 +129,7 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 	if req.PrevLogEntry > maxLogIndex || req.PrevLogTerm > req.Term {
 		return fmt.Errorf("a leader in term %d cannot have entry %d from term %d", req.Term, req.PrevLogEntry, req.PrevLogTerm)
 	}
+
 	last := req.PrevLogEntry
 	term := req.PrevLogTerm
 	for _, e := range req.Entries {
@@ -145,17 +150,18 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 	return nil
 }
 
-// checkEntry returns an error if this node could not store the entry, read it again or apply it.
+// checkEntry returns an error if this node would be unable to store, read back or apply e.
 func (p localState) checkEntry(e *raft.Log) error {
 	if size := entrySize(e); size > maxStoredEntry {
 		return fmt.Errorf("entry is %d bytes but the limit is %d", size, maxStoredEntry)
 	}
+
 	switch e.Type {
 	case raft.LogNoop, raft.LogBarrier:
 		return nil
 	case raft.LogCommand:
 		err := kv.DecodeEntry(e.Data, p.entry)
-		clear(p.entry.Commands) // they refer to the memory of the message
+		clear(p.entry.Commands) // don't retain references to the message's memory
 		return err
 	case raft.LogConfiguration:
 		return storage.CheckMembers(e.Data)
@@ -176,8 +182,8 @@ func checkSnapshot(req *raft.InstallSnapshotRequest) error {
 	return storage.CheckMembers(req.Configuration)
 }
 
-// checkSnapshotAge returns an error if raft would go back to an old state. Once this node follows the
-// sender, handleSnapshot responds to such a snapshot.
+// checkSnapshotAge returns an error if installing the snapshot would roll back our state. Old
+// snapshots from the current leader are let through, because handleSnapshot deals with them.
 func (p localState) checkSnapshotAge(req *raft.InstallSnapshotRequest) error {
 	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
 	if req.LastLogIndex <= p.commit && !isFromLeader {

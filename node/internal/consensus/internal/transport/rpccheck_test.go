@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// here returns the position of node a, which follows b in term 5. Its log has entries 1 to 4 of
-// term 2 and 5 to 8 of term 5. Entries up to 6 are committed.
+// newTestState returns the state of node "a", which is following "b" in term 5. Its log holds
+// entries 1-4 from term 2 and 5-8 from term 5, and its commit index is 6.
 func here(t testing.TB) localState {
 	log := raft.NewInmemStore()
 	for i := uint64(1); i <= 8; i++ {
@@ -32,7 +32,8 @@ func head(id string) raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: []byte(id + ":1")}
 }
 
-// Messages that correct leaders and candidates send are accepted. Others are rejected with a reason.
+// Messages from correct leaders and candidates are accepted, and all others are rejected with an
+// explanation.
 func TestMessagesAreChecked(t *testing.T) {
 	t.Parallel()
 	members := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1"}}})
@@ -42,6 +43,7 @@ func TestMessagesAreChecked(t *testing.T) {
 	transfer := func(id string, term uint64) any {
 		return &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: termOfTransfer(term)}}
 	}
+
 	for _, m := range []struct {
 		what, rejected string // rejected: part of the error; "" if the message is accepted
 		message        any
@@ -92,50 +94,54 @@ func TestMessagesAreChecked(t *testing.T) {
 	}
 }
 
-// Rejected messages are logged with their sender, but not each one.
+// Rejected messages are logged along with their sender, but must not flood the log.
 func TestRejectionIsLoggedOnce(t *testing.T) {
 	t.Parallel()
 	core, lines := observer.New(zap.WarnLevel)
 	log, _ := logs.Summarise(zap.New(core))
 	tr := &Transport{cfg: Config{Raft: noRaft, Self: "a", MemberName: idOnly, Logger: log}}
+
 	for range 50 {
 		answer := make(chan raft.RPCResponse, 1)
 		if tr.accepts(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: head("c"), Term: math.MaxUint64}, RespChan: answer}) {
 			t.Fatal("the message was accepted")
 		}
 		if r := <-answer; r.Error == nil {
-			t.Error("the sender got no error")
+			t.Error("append was rejected without returning an error to the sender")
 		}
 	}
+
 	if lines.Len() == 0 || lines.Len() > 5 {
-		t.Fatalf("%d log lines, want a few", lines.Len())
+		t.Fatalf("logged %d lines for 50 rejections, want 1 to 5", lines.Len())
 	}
 	if f := lines.All()[0].ContextMap(); f["from"] != "c" || f["term"] != uint64(0) || f["error"] == nil {
 		t.Errorf("first log line: got fields %v, want from c, term 0 and an error", f)
 	}
 }
 
-// The log itself is the second line of defence. It accepts no entry after a gap, and deletes no
-// committed entry that is in no snapshot.
+// As a second line of defence, the log store itself refuses to leave a gap or to delete committed
+// entries that are not covered by a snapshot.
 func TestLogRefusesGapsAndKeepsWhatIsCommitted(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t, entry(2, 1, "a"), entry(3, 1, "b"))
 	f.send(3, 1, 2)
 	f.executes(2)
 	store := f.store
+
 	if err := store.StoreLogs([]*raft.Log{entry(5, 2, "c")}); err == nil {
-		t.Error("entry 5 was appended to a log that ends with 3")
+		t.Error("StoreLogs accepted entry 5 after entry 3, want an error")
 	}
 	if err := store.DeleteRange(2, 3); err == nil {
-		t.Error("entry 2 was deleted, although it is committed and in no snapshot")
+		t.Error("DeleteRange deleted committed entry 2, which is not covered by a snapshot")
 	}
 	if last, err := store.LastIndex(); last != 3 || err != nil {
 		t.Errorf("LastIndex: got %d (%v), want 3", last, err)
 	}
+
 	if err := store.DeleteRange(3, 3); err != nil {
-		t.Errorf("entry 3 is not committed, but it cannot be deleted: %v", err)
+		t.Errorf("failed to delete uncommitted entry 3: %v", err)
 	}
 }
 
-// noRaft is Config.Raft for a transport that no raft uses.
+// noRaft is a Config.Raft for tests that don't run raft.
 func noRaft() *raft.Raft { return nil }

@@ -11,23 +11,25 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotReadTimeout is the time limit for the next part of a snapshot. raft reads a snapshot on
-// its main loop, without a deadline. If the leader hung in the meantime, the follower could not
-// vote.
+// snapshotReadTimeout is how long we wait for the next chunk of a snapshot. raft reads snapshots on
+// its main loop with no deadline, so a leader that hung mid-transfer would otherwise leave the
+// follower unable to vote.
 const snapshotReadTimeout = 5 * time.Second
 
 var errSilentSender = errors.New("the sender stopped in the middle of the snapshot")
 
-// install passes a leader's snapshot to raft, and checks the state on the way. If the state is
-// invalid, raft gets an error before the end. Otherwise raft would store the snapshot before the
-// state machine reads it, and the node could not start again.
+// install streams a leader's snapshot to raft, validating it along the way. If it is invalid, raft
+// sees a read error instead of EOF. This matters because raft stores a snapshot before the state
+// machine reads it, so a bad one would prevent the node from restarting.
 func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 	incoming := &IncomingSnapshot{Index: req.LastLogIndex, Size: req.Size}
 	t.IncomingSnapshot.Store(incoming)
 	checked, toRaft := io.Pipe()
 	raftResponse := make(chan raft.RPCResponse, 1)
-	// This goroutine exits with the connection at the latest. It holds raft's response back until
-	// the whole snapshot is read, because the connection's next message follows the snapshot.
+
+	// Hold back raft's response until the whole snapshot has been read, since the next message
+	// follows it on the same connection. The goroutine exits when the connection closes, if not
+	// before.
 	go func() {
 		timer := time.AfterFunc(t.readTimeout, func() { toRaft.CloseWithError(errSilentSender) })
 		state := snapshotReader{rpc.Reader, incoming, timer, t.readTimeout}
@@ -35,6 +37,7 @@ func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 		timer.Stop()
 		t.cfg.PeerProgress.noteRejected(err)
 		toRaft.CloseWithError(err)
+
 		_, _ = io.Copy(io.Discard, rpc.Reader)
 		select {
 		case r := <-raftResponse:
@@ -43,13 +46,14 @@ func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 		case <-t.ctx.Done():
 		}
 	}()
+
 	if !t.deliver(raft.RPC{Command: req, Reader: checked, RespChan: raftResponse}) {
 		checked.Close()
 	}
 }
 
-// snapshotReader counts the bytes of a snapshot. Its timer runs only during a read, so the caller
-// may take any time between two reads.
+// A snapshotReader tracks the progress of a snapshot and times out stalled reads. The timer only
+// runs during Read, so a slow consumer doesn't trigger it.
 type snapshotReader struct {
 	source   io.Reader
 	progress *IncomingSnapshot
@@ -65,8 +69,7 @@ func (r snapshotReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// checkState reads the state of a snapshot. It returns an error if the state is invalid, or newer
-// than the request says.
+// checkState reads a snapshot and returns an error if it is invalid or newer than req claims.
 func checkState(state io.Reader, req *raft.InstallSnapshotRequest) error {
 	index, term, err := kv.CheckSnapshot(state)
 	if err == nil && (index > req.LastLogIndex || term > req.LastLogTerm) {
@@ -78,9 +81,9 @@ func checkState(state io.Reader, req *raft.InstallSnapshotRequest) error {
 	return nil
 }
 
-// IncomingSnapshot is a snapshot that a leader is sending to this node.
+// IncomingSnapshot describes a snapshot that is being received from the leader.
 type IncomingSnapshot struct {
-	Index    uint64 // of its last entry
+	Index    uint64 // index of the snapshot's last entry
 	Size     int64
 	Received atomic.Int64 // bytes received so far
 }

@@ -7,37 +7,40 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A voter may support an election and then acknowledge a message from the old leader before the vote request
-// arrives. That leader's lease relies on the acknowledgement, so the vote is delayed until the lease has expired.
+// A voter can support an election and then acknowledge a message from the old leader before the
+// vote request arrives. That acknowledgement extends the old leader's lease, so the vote has to be
+// delayed until the lease expires.
 
-// support records the last time that this node supported an election.
+// A supportRecord describes the last time this node supported an election.
 type support struct {
-	term       uint64 // the latest term that this node or the candidate was known to have reached
+	term       uint64 // highest term known to have been reached by us or the candidate
 	at         time.Time
 	waitsUntil time.Time // see PeerProgress.Announced
 }
 
-// NoteSupport records that this node now supports a candidate whose last entry is from lastLogTerm.
+// RecordSupport records that this node is supporting a candidate whose last entry is from
+// lastLogTerm.
 func (t *Transport) NoteSupport(lastLogTerm uint64) {
 	term := max(t.cfg.Raft().CurrentTerm(), lastLogTerm)
 	_, waitsUntil := t.cfg.PeerProgress.Announced()
 	t.support.Store(&support{term, clock.Now(), waitsUntil})
 }
 
-// delayVote returns a vote request whose response waits for the leader timeouts that were announced after
-// this node's support. Support does not count if it is old, or if the candidate has entries from a later
-// leader, because the vote may then be for a transfer.
+// delayVote wraps a vote request so that the response is held until any lease granted since we
+// supported the election has expired. It returns rpc unchanged if that support is stale or the
+// candidate has entries from a later leader, since the vote may then be for a leadership transfer.
 func (t *Transport) delayVote(rpc raft.RPC, req *raft.RequestVoteRequest) raft.RPC {
 	s := t.support.Load()
 	if s == nil || req.LastLogTerm > s.term || time.Since(s.at) > 2*t.cfg.HeartbeatTimeout {
 		return rpc
 	}
+
 	t.pendingVotes.Add(1)
 	responses := make(chan raft.RPCResponse, 1)
 	t.wg.Go(func() {
 		defer t.pendingVotes.Add(-1)
 		select {
-		case resp := <-responses: // raft has the next term now, so the old leader announces nothing more
+		case resp := <-responses: // raft is now in the new term, so the old lease can't be extended
 			clock.Sleep(t.ctx, t.delayAfter(s))
 			rpc.Respond(resp.Response, resp.Error)
 		case <-t.ctx.Done():
@@ -51,7 +54,7 @@ func (t *Transport) IsDelayingVote() bool {
 	return t.pendingVotes.Load() > 0 && t.delayAfter(t.support.Load()) > 0
 }
 
-// delayAfter returns the time left of the leader timeouts that were announced after s.
+// remainingVoteDelay returns the time remaining on any lease granted after s was recorded.
 func (t *Transport) delayAfter(s *support) time.Duration {
 	if _, waitsUntil := t.cfg.PeerProgress.Announced(); waitsUntil.After(s.waitsUntil) {
 		return time.Until(waitsUntil)

@@ -19,8 +19,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Transport is raft's network transport with additional checks and limits. DESIGN.md lists them
-// with their reasons.
+// Transport wraps raft's network transport with additional checks and limits. See DESIGN.md for the
+// full list and the rationale.
 type Transport struct {
 	*raft.NetworkTransport // embedded, because raft calls those of its methods that need no check
 
@@ -64,36 +64,49 @@ type Transport struct {
 	wg     sync.WaitGroup
 }
 
-// Config has the dependencies and settings of a Transport.
+// Config configures a Transport. Package consensus supplies the callbacks.
 type Config struct {
 	Self         raft.ServerID
-	MemberName   func(raft.ServerID) string // for logs
-	Raft         func() *raft.Raft          // returns nil until raft runs, which is before peers can connect
+	MemberName   func(raft.ServerID) string // used in log messages
+	Raft         func() *raft.Raft          // returns nil until raft has started; peers can't connect before then
 	PeerProgress *PeerProgress
-	Log          Log
+	Log          Log // the Raft log
 	Gate         Gate
-	// MaxBytes limits the entries in one AppendEntries request. A larger entry is sent alone.
+
+	// MaxBytes limits the total size of the entries in an AppendEntries request. An entry that
+	// exceeds it is sent on its own.
 	MaxBytes int
-	// HeartbeatTimeout is how long a peer may take to respond to a heartbeat, or to accept leadership. It
-	// is also the longest leader timeout.
+
+	// HeartbeatTimeout is how long a peer has to respond to a heartbeat or accept a leadership
+	// transfer. It is also the upper bound on the leader timeout.
 	HeartbeatTimeout time.Duration
-	IsDraining       func() bool // reports whether the node is stopping
-	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
-	// DiskTimeout. If that is 0, the disks are not compared. It returns an error if the leader
-	// must step aside.
+
+	// IsDraining reports whether the node is shutting down.
+	IsDraining func() bool
+
+	// OnSlowerThanMajority is called when this leader's disk lags behind a majority by DiskTimeout.
+	// It returns an error if the leader must step aside, and is provided by storage.DiskWatch. If
+	// DiskTimeout is zero, it is never called.
 	OnSlowerThanMajority func() error
 	DiskTimeout          time.Duration
-	// GiveWayFor is how long the others have to replace a leader that steps aside. A leader also tries
-	// for that long to get its entries to a peer that responds.
+
+	// StepAsideTimeout is how long the other nodes have to replace a leader that steps aside. It is
+	// also how long a leader keeps trying to get entries through to a peer that only responds to
+	// heartbeats.
 	GiveWayFor time.Duration
-	// OnCandidate is called when the first candidate of a later term asks for this node's vote. It may be nil.
+
+	// OnCandidate, if non-nil, is called on the first vote request for each newer term. It is
+	// provided by package election.
 	OnCandidate func(raft.ServerID)
-	// OnConflict is called with an error that wraps ErrConflict. The node must then stop.
+
+	// OnConflict is called with an error wrapping ErrConflict if the history has diverged. It must
+	// stop the node.
 	OnConflict func(error)
-	Logger     *zap.Logger
+
+	Logger *zap.Logger
 }
 
-// Log is the part of storage.Store that a transport needs.
+// Log is the subset of storage.Store used by the transport.
 type Log interface {
 	GetLog(index uint64, l *raft.Log) error
 	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, gone <-chan struct{}) error
@@ -101,23 +114,25 @@ type Log interface {
 	SnapshotEnd() (index, term uint64)
 }
 
-// Gate decides whether this node may take part in Raft. It may not while its disk is stalled or has
-// failed, or once its cluster has a successor.
+// A Gate decides whether this node may participate in Raft. A node is excluded while its disk is
+// stalled or has failed, while it is stepping aside, and once its cluster has been superseded.
 type Gate interface {
-	Check() error   // returns an error while the node must not take part
-	Failure() error // returns an error once the node will never take part again
-	// WritingFor returns how long the current write to the disk has taken so far, or 0.
+	// Check returns an error if the node must not participate right now.
+	Check() error
+	// Failure returns an error if the node is permanently unable to participate.
+	Failure() error
+	// WritingFor returns how long the current disk write has been running, or 0 if there is none.
 	WritingFor() time.Duration
 }
 
-// raft finds these interfaces by type assertion. Without raft.WithPreVote, it would silently turn
-// pre-vote off, and call elections itself.
+// raft detects these optional interfaces by type assertion. If we didn't implement
+// raft.WithPreVote, it would silently disable pre-vote and start calling elections on its own.
 var (
 	_ raft.WithPreVote = (*Transport)(nil)
 	_ raft.WithClose   = (*Transport)(nil)
 )
 
-// New wraps a transport of raft. Close closes both.
+// New returns a Transport that wraps inner. Closing it also closes inner.
 func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 	cfg.Logger = cfg.Logger.Named("port")
 	t := &Transport{
@@ -129,19 +144,21 @@ func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 		delays:           delays{limit: cfg.HeartbeatTimeout, began: clock.Now()},
 		hints:            make(chan commitHint, 1),
 	}
+
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.wg.Go(t.dispatch)
 	return t
 }
 
-// Abandon interrupts all waits for raft. A raft whose disk is stalled responds to nothing, and never calls Close.
+// Abandon unblocks everything that is waiting for raft. It is needed when the disk is stalled,
+// because raft then stops responding and never calls Close.
 func (t *Transport) Abandon() { t.cancel() }
 
 // Close implements raft.WithClose; raft calls it when it shuts down.
 func (t *Transport) Close() error {
 	t.Abandon()
 	err := t.NetworkTransport.Close()
-	t.CloseStreams() // raft does not close the connections in its pool
+	t.CloseStreams() // raft leaves its pooled connections open
 	t.wg.Wait()
 	return err
 }
@@ -151,16 +168,18 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
-	// Otherwise, raft's shutdown would wait for hung peers.
+	// Fail fast so that raft's shutdown doesn't block on hung peers.
 	if r := t.cfg.Raft(); r != nil && r.State() == raft.Shutdown {
 		return raft.ErrRaftShutdown
 	}
+
 	entries, err := t.entriesFor(id, args)
 	if err != nil {
 		return err
 	}
 	args.Entries = boundBytes(entries, t.cfg.MaxBytes)
 	t.startHeartbeats(id, addr, args)
+
 	if !isHeartbeat(args) {
 		t.describePrevious(args)
 		t.awaitPeer(id, args.Term)
@@ -172,8 +191,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 		}
 		return t.exchange(id, addr, args, resp)
 	}
-	// A heartbeat is repeated here, because raft's own pauses grow up to half its heartbeat
-	// timeout. A peer that is back would know no leader for that time.
+
+	// Retry heartbeats ourselves. raft backs off for up to half its heartbeat timeout, which would
+	// leave a recovered peer without a leader for that long.
 	for {
 		err := t.exchange(id, addr, args, resp)
 		if err == nil || !clock.Sleep(t.ctx, heartbeatRetryPause) {
@@ -185,37 +205,44 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	}
 }
 
-// isHeartbeat reports whether a request names no entry.
+// isHeartbeat reports whether req is a heartbeat, meaning that it doesn't refer to any log entries.
 func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 	return req.PrevLogEntry == 0 && len(req.Entries) == 0 && req.LeaderCommitIndex == 0
 }
 
-// exchange sends an append or a heartbeat once, with the present leader timeout, and records the result.
+// roundTrip makes a single attempt to send an append or heartbeat with the current leader timeout,
+// and records the result.
 func (t *Transport) exchange(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	t.warnOfLargeAppend(id, args)
 	t.announce(id, args)
 	return t.exchangeAnnounced(id, addr, args, resp)
 }
 
-// exchangeAnnounced is exchange for a request that has its leader timeout already.
+// doRoundTrip is like roundTrip but expects args to already carry a leader timeout.
 func (t *Transport) exchangeAnnounced(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	sent := clock.Now()
 	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.delays.noteResult(id, args, sent, err)
-	if isIgnored(err) { // the peer accepts no heartbeat, but needs appends to learn the commit index
+
+	if isIgnored(err) {
+		// Don't mark the peer as unreachable. It rejects our heartbeats, but still needs appends to
+		// learn the commit index.
 		t.noteReplication(id, args.Term, sent, nil)
 		return err
 	}
-	// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
+
+	// raft ignores a newer term in a heartbeat response, so in that case we must unblock awaitPeer
+	// and let an append through.
 	if !isHeartbeat(args) || (err == nil && resp.Term > args.Term) {
 		t.noteReplication(id, args.Term, sent, err)
-	} else if err != nil || isReplaying(resp) { // either explains the unanswered appends
+	} else if err != nil || isReplaying(resp) { // either would explain why appends go unanswered
 		t.losses.forget(id)
 	}
 	if err != nil {
 		return err
 	}
+
 	t.cfg.PeerProgress.noteResponse(id, args, resp, sent, t.announcedIn(args))
 	if t.IsUnreachable(id) {
 		t.Changed.Notify()
@@ -226,19 +253,18 @@ func (t *Transport) exchangeAnnounced(id raft.ServerID, addr raft.ServerAddress,
 	return t.awaitDurable(id, args, resp, sent, t.ctx.Done())
 }
 
-// heartbeatRetryPause is the pause between a failed heartbeat and the next one.
+// heartbeatRetryDelay is how long to wait before retrying a failed heartbeat.
 const heartbeatRetryPause = 50 * time.Millisecond
 
-// failure is the last failure of the replication to a peer.
+// A replicationFailure records when replication to a peer last failed.
 type failure struct {
 	term uint64
 	at   time.Time
 }
 
-// awaitPeer returns immediately unless the last replication to the peer in this term failed. Then it
-// returns when the peer responds to a heartbeat, or when this node no longer leads in the term.
-// raft itself would pause for up to ten seconds after repeated failures, even if the peer is back
-// long before.
+// awaitPeer blocks if the last attempt to replicate to the peer in this term failed. It returns
+// once the peer responds to a heartbeat or this node steps down. If we let the attempts keep
+// failing, raft would back off for up to ten seconds, even if the peer recovered much sooner.
 func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	v, _ := t.failures.Load(id)
 	last, failed := v.(failure)
@@ -249,9 +275,10 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	syncs.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
 }
 
-// checkLeadership returns raft.ErrLeadershipLost unless this node leads in the term. It is the last step
-// before an append or a snapshot is sent. raft's replication runs on for a moment after the node has
-// stepped down, and then reads a log and members that the next leader has changed.
+// checkLeadership returns raft.ErrLeadershipLost unless this node is the leader of the given term.
+// It must be the last check before sending an append or snapshot, because raft keeps replicating
+// briefly after stepping down, and may read a log or configuration that the next leader has
+// modified.
 func (t *Transport) checkLeadership(term uint64) error {
 	r := t.cfg.Raft()
 	if r != nil && (r.State() != raft.Leader || r.CurrentTerm() != term) {
@@ -260,7 +287,7 @@ func (t *Transport) checkLeadership(term uint64) error {
 	return nil
 }
 
-// isLeaderOf reports whether this node leads in the term, and the peer is a member.
+// isLeaderOf reports whether this node is the leader of the given term and the peer is a member.
 func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
 	r := t.cfg.Raft()
 	if r == nil || t.checkLeadership(term) != nil {
@@ -270,13 +297,13 @@ func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
 	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
 }
 
-// IsUnreachable reports whether the last replication to a peer failed.
+// IsUnreachable reports whether the last attempt to replicate to the peer failed.
 func (t *Transport) IsUnreachable(id raft.ServerID) bool {
 	_, failed := t.failures.Load(id)
 	return failed
 }
 
-// noteReplication records whether an append or a snapshot has reached a peer.
+// recordReplication records whether an append or snapshot reached the peer.
 func (t *Transport) noteReplication(id raft.ServerID, term uint64, sent time.Time, err error) {
 	t.losses.note(id, term, sent, err, t.cfg.GiveWayFor)
 	if err != nil {
@@ -295,10 +322,12 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, a
 	if err := t.checkLeadership(args.Term); err != nil {
 		return err
 	}
+
 	sent := clock.Now()
 	err := t.NetworkTransport.InstallSnapshot(id, addr, args, resp, data)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.noteReplication(id, args.Term, sent, err)
+
 	if err == nil && resp.Term == args.Term {
 		a := ack{term: args.Term, sent: sent, waitsUntil: sent.Add(t.cfg.HeartbeatTimeout)}
 		if resp.Success {

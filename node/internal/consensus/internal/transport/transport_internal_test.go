@@ -14,15 +14,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A node whose disk hangs sends no message of a leader or a candidate. The test has no inner
-// transport, so a message would cause a panic.
+// A node with a stalled disk must not send anything as a leader or candidate. The inner transport
+// is nil, so any attempt to send would panic.
 func TestStuckDiskSilencesTransport(t *testing.T) {
 	t.Parallel()
 	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
 	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
-	for disk.StuckFor() == 0 { // until the clock has advanced
+	for disk.StuckFor() == 0 { // spin until the clock advances
 	}
 	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Gate: disk, MaxBytes: 1}}
+
 	for what, send := range map[string]func() error{
 		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
 		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
@@ -44,7 +45,8 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 	}
 }
 
-// brokenPipe acts like raft's pipeline whose answers are not read: further requests block.
+// blockedPipeline mimics a raft pipeline whose responses are no longer being read, so requests
+// block until it is closed.
 type brokenPipe struct {
 	answers chan raft.AppendFuture
 	closed  chan struct{}
@@ -64,7 +66,7 @@ func (b *brokenPipe) Close() error {
 	return nil
 }
 
-// refused is the negative answer of a follower whose log does not match.
+// rejectedFuture is the result of an append that the follower rejected because of a log mismatch.
 type refused struct{ raft.AppendFuture }
 
 func (refused) Error() error                          { return nil }
@@ -72,8 +74,8 @@ func (refused) Start() time.Time                      { return time.Time{} }
 func (refused) Request() *raft.AppendEntriesRequest   { return &raft.AppendEntriesRequest{Term: 1} }
 func (refused) Response() *raft.AppendEntriesResponse { return &raft.AppendEntriesResponse{Term: 1} }
 
-// raft stops reading answers after the first failure, but may send another request (hashicorp/raft
-// issue 612). That request must return an error.
+// raft stops reading responses after the first failure but may send another request (hashicorp/raft
+// issue 612). That request must fail rather than block.
 func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	t.Parallel()
 	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
@@ -84,10 +86,12 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	p.ctx, p.cancel = context.WithCancel(t.Context())
 	p.wg.Go(p.watch)
 	defer p.Close()
+
 	inner.answers <- refused{}
 	if f := <-p.Consumer(); f.Response().Success {
-		t.Fatal("got a positive answer, want the negative one")
+		t.Fatal("pipeline reported success for a rejected append")
 	}
+
 	sent := make(chan error, 1)
 	go func() {
 		_, err := p.AppendEntries(new(raft.AppendEntriesRequest), new(raft.AppendEntriesResponse))
@@ -96,14 +100,14 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	select {
 	case err := <-sent:
 		if !errors.Is(err, raft.ErrPipelineShutdown) {
-			t.Errorf("got error %v, want ErrPipelineShutdown", err)
+			t.Errorf("AppendEntries after a failure returned %v, want ErrPipelineShutdown", err)
 		}
 	case <-time.After(time.Minute):
-		t.Error("the request waits for answers that raft does not read")
+		t.Error("AppendEntries blocked after a failure, want ErrPipelineShutdown")
 	}
 }
 
-// recorder is a pipeline that records its requests.
+// recordingPipeline records the requests sent through it.
 type recorder struct {
 	raft.AppendPipeline
 	requests []*raft.AppendEntriesRequest
@@ -114,7 +118,8 @@ func (p *recorder) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEnt
 	return nil, nil
 }
 
-// raft assumes that a pipeline has sent the whole request, and sends no more before the next write.
+// raft assumes that a pipeline sends the entire batch, and won't send anything more until the next
+// write.
 func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
 	t.Parallel()
 	inner := new(recorder)
@@ -123,6 +128,7 @@ func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {
 		req.Entries = append(req.Entries, &raft.Log{Index: uint64(11 + i), Term: 3, Data: make([]byte, size)})
 	}
+
 	if _, err := p.AppendEntries(req, new(raft.AppendEntriesResponse)); err != nil || len(req.Entries) != 6 {
 		t.Fatalf("after AppendEntries: got %d entries in the request and error %v, want 6 and no error", len(req.Entries), err)
 	}
@@ -145,8 +151,10 @@ func TestTransferTargets(t *testing.T) {
 			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms), time.Second)
 	}
 	beats := func(c *PeerProgress, id raft.ServerID, ms int) {
-		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms), time.Second)
+		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term},
+			&raft.AppendEntriesResponse{Term: term, Success: true}, at(ms), time.Second)
 	}
+
 	c := NewPeerProgress()
 	appended(c, "short", term, 10, 500)
 	appended(c, "long", term, 12, 400)
@@ -167,8 +175,8 @@ func TestTransferTargets(t *testing.T) {
 	}
 }
 
-// While the disk hangs, RPCs get an error instead of waiting for raft. Their senders time out and
-// try again over new connections, so waiting RPCs would accumulate.
+// While the disk is stalled, RPCs must fail instead of waiting for raft. Otherwise they would pile
+// up as their senders time out and retry on new connections.
 func TestStuckDiskRejectsRPCs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -181,22 +189,25 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 			}
 			return false, (<-answer).Error
 		}
+
 		release := harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })
 		began := time.Now()
 		if taken, err := offer(); taken || !errors.Is(err, storage.ErrDiskStuck) || time.Since(began) < time.Second {
 			t.Errorf("RPC while the disk hangs: got accepted %v and error %v after %v, want ErrDiskStuck after at least 1s", taken, err, time.Since(began))
 		}
+
 		release()
 		go func() { <-tr.RPCs }()
 		if taken, err := offer(); !taken || err != nil {
 			t.Errorf("RPC after the disk has recovered: got accepted %v and error %v, want it accepted", taken, err)
 		}
+
 		disk.Fail(errors.New("broken"))
 		reader := make(chan struct{})
 		go func() {
 			select {
 			case <-tr.RPCs:
-				t.Error("raft got an RPC after a write had failed")
+				t.Error("RPC was delivered to raft after a disk failure")
 			case <-reader:
 			}
 		}()
@@ -208,5 +219,5 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 	})
 }
 
-// idOnly returns the id as the name of a member.
+// idAsName is a Config.MemberName that returns the id unchanged.
 func idOnly(id raft.ServerID) string { return string(id) }

@@ -10,12 +10,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RequestVote implements raft.Transport. It fails while the disk is stalled, because this node could not
-// lead.
+// RequestVote implements raft.Transport. It fails while the disk is stalled, since this node would
+// be unable to act as leader.
 func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
+
 	t.tally.noteRequest(id, args.Term)
 	err := retryStaleConn(func() error { return t.NetworkTransport.RequestVote(id, addr, args, resp) })
 	err = t.checkResponse(id, args.Term, resp.Term, err)
@@ -23,20 +24,20 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args 
 	return err
 }
 
-// tally counts the votes of this node's last election. raft asks the peers one after the other, and
-// may write its own vote to the disk in between.
+// A voteTally counts the votes in this node's most recent election. Note that raft sends its vote
+// requests one by one, and may stop to persist its own vote in between.
 type tally struct {
 	mu          sync.Mutex
 	term        uint64
-	pending     map[raft.ServerID]bool      // the voters whose requests have no result; false while one cannot vote
-	unableSince map[raft.ServerID]time.Time // see NoteAbility
+	pending     map[raft.ServerID]bool      // outstanding requests; the value is whether the voter can vote
+	unableSince map[raft.ServerID]time.Time // see SetCanVote
 	absent      []raft.ServerID             // see CallElection
-	lost        int
-	askedAt     time.Time // of the last request
-	changedAt   time.Time // of the call, or of the last request or result
+	lost        int                         // number of requests that failed or were denied
+	askedAt     time.Time                   // when the last vote request was sent
+	changedAt   time.Time                   // time of the last reset, request or result
 }
 
-// noteCall begins the next election, in which raft has asked no peer yet.
+// reset prepares the tally for a new election, before raft has sent any vote requests.
 func (c *tally) noteCall(absent []raft.ServerID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -50,6 +51,7 @@ func (c *tally) noteCall(absent []raft.ServerID) {
 func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if term > c.term || c.pending == nil {
 		c.term = term
 		c.pending = make(map[raft.ServerID]bool)
@@ -66,6 +68,7 @@ func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
 func (c *tally) noteResult(voter raft.ServerID, term uint64, isGranted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if term != c.term {
 		return
 	}
@@ -76,7 +79,8 @@ func (c *tally) noteResult(voter raft.ServerID, term uint64, isGranted bool) {
 	}
 }
 
-// noteAsked records a request for this node's vote, and reports the first one of a later term.
+// recordVoteRequest records an incoming vote request, and calls OnCandidate if it is the first for
+// a newer term.
 func (t *Transport) noteAsked(req *raft.RequestVoteRequest) {
 	if req.Term <= t.askedInTerm.Load() {
 		return
@@ -87,11 +91,11 @@ func (t *Transport) noteAsked(req *raft.RequestVoteRequest) {
 	}
 }
 
-// AskedInTerm returns the highest term in which a request for this node's vote has arrived.
+// VoteRequestTerm returns the highest term for which this node has received a vote request.
 func (t *Transport) AskedInTerm() uint64 { return t.askedInTerm.Load() }
 
-// HasMissedRequest reports whether this node has asked for votes before a moment, and in a later term
-// than a voter's AskedInTerm.
+// MissedVoteRequest reports whether a voter with the given VoteRequestTerm has yet to receive a
+// vote request that we sent before the given time.
 func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool {
 	c := &t.tally
 	c.mu.Lock()
@@ -99,17 +103,19 @@ func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool 
 	return askedInTerm < c.term && c.askedAt.Before(before)
 }
 
-// NoteAbility notes whether a voter can vote at present. MayWin does not count on one that cannot,
-// because its disk is stalled or the request has not arrived, although that request stays open.
-// This takes effect once the voter has been unable to vote for the grace period.
+// SetCanVote records whether voter is currently able to vote. It can't if its disk is stalled or
+// our request never arrived. Once that has been the case for the grace period, MayWin stops
+// counting on its vote, although the request remains outstanding.
 func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration) {
 	c := &t.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	wasAble, isPending := c.pending[voter]
 	if !isPending {
 		return
 	}
+
 	if canVote {
 		delete(c.unableSince, voter)
 	} else if c.unableSince[voter].IsZero() {
@@ -118,25 +124,29 @@ func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Du
 	c.pending[voter] = canVote || (wasAble && clock.Now().Sub(c.unableSince[voter]) < grace)
 }
 
-// MayWin reports whether a majority of the voters may still vote for this node in its last
-// election. A vote is on its way until its request fails, however slow the voter's disk is. Once all
-// requests have a result, raft has timeout to count them. It has the same time to send the first request.
+// MayWin reports whether this node can still win a majority in its most recent election. A vote is
+// considered in flight until its request fails, however slow the voter's disk is. timeout limits
+// how long raft may take to send the first request, and to count the votes once all the results are
+// in.
 func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
 	c := &t.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	possible := voters - c.lost
 	for _, canVote := range c.pending {
 		if !canVote {
 			possible--
 		}
 	}
+
 	isOpen := len(c.pending) > 0 || clock.Now().Sub(c.changedAt) < timeout
 	return isOpen && possible >= membership.Majority(voters)
 }
 
-// RequestPreVote implements raft.WithPreVote. It sends nothing, and reports a refusal. So raft's own
-// timeouts never raise a term, and only package election calls elections.
+// RequestPreVote implements raft.WithPreVote. It reports the pre-vote as denied without sending
+// anything. This ensures that raft's own timeouts never increment the term, and only package
+// election calls elections.
 func (t *Transport) RequestPreVote(raft.ServerID, raft.ServerAddress, *raft.RequestPreVoteRequest, *raft.RequestPreVoteResponse) error {
 	return nil
 }
