@@ -163,10 +163,11 @@ func (e *Elections) checkReachable(id string, timeout time.Duration) error {
 	defer cancel()
 
 	live, err := e.dialLiveness(ctx, id, "")
-	if err == nil {
-		live.conn.Close()
+	if err != nil {
+		return err
 	}
-	return err
+	live.conn.Close()
+	return nil
 }
 
 // notifyOnBreak returns a channel that is closed when either side closes a liveness connection.

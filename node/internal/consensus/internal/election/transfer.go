@@ -101,17 +101,23 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 // transferTo transfers leadership to target. It calls prepare after checking the target's
 // connections and before checking its log. Errors wrap ErrCannotLead.
 func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepare func()) error {
-	live, err := e.checkTarget(ctx, target)
-	if err == nil {
-		defer live.conn.Close()
-		prepare()
-		err = e.awaitLog(ctx, target)
-	}
-	if err == nil {
-		err = e.runTransfer(ctx, target, e.notifyOnBreak(live))
-	}
-	if err != nil {
+	cannotLead := func(err error) error {
 		return fmt.Errorf("%s %w: %w", e.replica.NameOf(target), ErrCannotLead, err)
+	}
+
+	live, err := e.checkTarget(ctx, target)
+	if err != nil {
+		return cannotLead(err)
+	}
+	defer live.conn.Close()
+
+	prepare()
+	if err := e.awaitLog(ctx, target); err != nil {
+		return cannotLead(err)
+	}
+
+	if err := e.runTransfer(ctx, target, e.notifyOnBreak(live)); err != nil {
+		return cannotLead(err)
 	}
 	return nil
 }
