@@ -120,7 +120,8 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 			}
 			return resp, nil
 		}
-		port := openPort(t, member{id: v.id}, harness.Patience, &peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}})
+		handlers := &peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}}
+		port := openPort(t, member{id: v.id}, harness.Patience, handlers)
 		addrs[v.id] = []string{port.Addr().String()}
 		ids = append(ids, v.id)
 		count[v.reaction]++
@@ -133,7 +134,12 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	if mustTimeOut {
 		timeout = 200 * time.Millisecond
 	}
-	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(syncs.WaitGroup), Transport: new(transport.Transport), PeerProgress: transport.NewPeerProgress()}}
+	e := &Elections{cfg: Config{
+		Port:         openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil),
+		Tasks:        new(syncs.WaitGroup),
+		Transport:    new(transport.Transport),
+		PeerProgress: transport.NewPeerProgress(),
+	}}
 
 	start := time.Now()
 	supporters := e.poll(t.Context(), start, ids, needed, SupportRequest{Rank: self})
@@ -175,8 +181,11 @@ func TestCheckSupport(t *testing.T) {
 			supporters := pollVoters(t, self, c.others)
 			got := checkSupport(self, len(supporters), supporters, len(c.others)+1, idAsName)
 
-			if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
-				t.Errorf("got %+v, want a pause of %v, and an obstacle only with a pause", got, c.pause)
+			if got.pause != c.pause {
+				t.Errorf("retry delay = %v, want %v (reason: %q)", got.pause, c.pause, got.obstacle)
+			}
+			if allowed, want := got.obstacle == "", c.pause == goesOn; allowed != want {
+				t.Errorf("election allowed = %t, want %t (reason: %q)", allowed, want, got.obstacle)
 			}
 		})
 	}
@@ -191,7 +200,9 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		voters := 3 + 2*rnd.IntN(4)
 		ranks := make([]Rank, voters-1)
 		for i := range ranks {
-			ranks[i] = Rank{ID: fmt.Sprint("n", i), Term: 1 + rnd.Uint64N(2), Index: 1 + rnd.Uint64N(3), Unready: rnd.IntN(2) == 0}
+			ranks[i] = Rank{
+				ID: fmt.Sprint("n", i), Term: 1 + rnd.Uint64N(2), Index: 1 + rnd.Uint64N(3), Unready: rnd.IntN(2) == 0,
+			}
 		}
 
 		var called []Rank
@@ -203,11 +214,11 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		}
 
 		if len(called) != 1 {
-			t.Fatalf("seed %d: of %v, these voters may call an election, want one: %v", seed, ranks, called)
+			t.Fatalf("seed %d: voters allowed to campaign = %+v, want exactly one of %+v", seed, called, ranks)
 		}
 		for _, r := range ranks {
 			if r.Term > called[0].Term || (r.Term == called[0].Term && r.Index > called[0].Index) {
-				t.Fatalf("seed %d: of %v, %v may call an election, but another voter has a longer log", seed, ranks, called[0])
+				t.Fatalf("seed %d: %+v was allowed to campaign even though %+v has a longer log", seed, called[0], r)
 			}
 		}
 	}
@@ -260,8 +271,9 @@ func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
 				}
 			}
 			check := func(when string, voter Rank, want bool) {
+				t.Helper()
 				if got := !e.prefersOtherCandidate(voter); got != want {
-					t.Errorf("%s first, %s: support for %s = %t, want %t", order[0].ID, when, voter.ID, got, want)
+					t.Errorf("%s: support for %s = %t, want %t (%s reported first)", when, voter.ID, got, want, order[0].ID)
 				}
 			}
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/google/go-cmp/cmp"
 )
 
 // members returns a configuration with the given names. Each id is the name in upper case, and a
@@ -14,7 +15,8 @@ func members(names ...string) membership.Configuration {
 	var out membership.Configuration
 	for _, n := range names {
 		name, learner := strings.CutSuffix(n, "?")
-		out = append(out, membership.Server{ID: strings.ToUpper(name), Attributes: membership.Attributes{Name: name, Raft: name + ":1"}, Voter: !learner})
+		attrs := membership.Attributes{Name: name, Raft: name + ":1"}
+		out = append(out, membership.Server{ID: strings.ToUpper(name), Attributes: attrs, Voter: !learner})
 	}
 	return out
 }
@@ -41,30 +43,64 @@ func TestNext(t *testing.T) {
 		want  string
 	}{
 		{"nothing to do", membership.State{Latest: members("a", "b", "c")}, "no change"},
-		{"an applicant", membership.State{Latest: members("a"), Applicants: members("b?")}, "add learner b (B)"},
-		{"an applicant whose name is not allowed", membership.State{Latest: members("a"), Applicants: members("b?"), NameAllowed: func(string) bool { return false }}, "no change"},
-		{"an applicant from an unexpected address", membership.State{Latest: members("a"), Applicants: []membership.Server{{ID: "B", Attributes: membership.Attributes{Name: "b", Raft: "unexpected:1"}}}}, "no change"},
-		{"an applicant during another change", membership.State{Latest: members("a"), Applicants: members("b?"), Self: "unsettled"}, "no change"},
-		{"a replacement for a member that still runs", membership.State{Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement}}, "no change"},
-		{"a replacement for a lost member", membership.State{Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement}, Gone: set("B")}, "add learner b (NEW)"},
-		{"the replacement has not caught up", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Follows: set("A", "C", "NEW")}, "no change"},
-		{"the replacement has caught up", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), CaughtUp: set("NEW"), Follows: set("A", "C", "NEW")}, "remove b (B)"},
-		{"the replacement has caught up, but another voter is down", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), CaughtUp: set("NEW"), Follows: set("A", "NEW")}, "no change"},
-		{"the lost member was removed", membership.State{Latest: append(members("a", "c"), replacement), CaughtUp: set("NEW"), Follows: set("A", "C", "NEW")}, "promote b (NEW)"},
-		{"a learner that must not be promoted", membership.State{Latest: members("a", "c", "b?"), CaughtUp: set("B"), StaysLearner: set("B"), Follows: set("A", "B", "C")}, "no change"},
-		{"one of two learners has caught up with a single voter", membership.State{Latest: members("a", "b?", "c?"), CaughtUp: set("B"), Follows: set("A", "B", "C")}, "no change"},
-		{"two learners have caught up with a single voter", membership.State{Latest: members("a", "b?", "c?"), CaughtUp: set("B", "C"), Follows: set("A", "B", "C")}, "promote b (B)"},
-		{"the only learner has caught up with a single voter", membership.State{Latest: members("a", "b?"), CaughtUp: set("B"), Follows: set("A", "B")}, "promote b (B)"},
-		{"a member with new addresses", membership.State{Latest: members("a", "b", "c"), Moved: map[string]membership.Server{"B": moved}}, "change addresses of b (B)"},
+		{"applicant", membership.State{Latest: members("a"), Applicants: members("b?")}, "add learner b (B)"},
+		{"applicant with a disallowed name", membership.State{
+			Latest: members("a"), Applicants: members("b?"), NameAllowed: func(string) bool { return false },
+		}, "no change"},
+		{"applicant from an unexpected address", membership.State{
+			Latest:     members("a"),
+			Applicants: []membership.Server{{ID: "B", Attributes: membership.Attributes{Name: "b", Raft: "unexpected:1"}}},
+		}, "no change"},
+		{"applicant during another change", membership.State{
+			Latest: members("a"), Applicants: members("b?"), Self: "unsettled",
+		}, "no change"},
+		{"replacement for a running member", membership.State{
+			Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement},
+		}, "no change"},
+		{"replacement for a lost member", membership.State{
+			Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement}, Gone: set("B"),
+		}, "add learner b (NEW)"},
+		{"replacement has not caught up", membership.State{
+			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Follows: set("A", "C", "NEW"),
+		}, "no change"},
+		{"replacement has caught up", membership.State{
+			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"),
+			CaughtUp: set("NEW"), Follows: set("A", "C", "NEW"),
+		}, "remove b (B)"},
+		{"replacement has caught up but another voter is down", membership.State{
+			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"),
+			CaughtUp: set("NEW"), Follows: set("A", "NEW"),
+		}, "no change"},
+		{"lost member has been removed", membership.State{
+			Latest: append(members("a", "c"), replacement), CaughtUp: set("NEW"), Follows: set("A", "C", "NEW"),
+		}, "promote b (NEW)"},
+		{"permanent learner", membership.State{
+			Latest: members("a", "c", "b?"), CaughtUp: set("B"), StaysLearner: set("B"), Follows: set("A", "B", "C"),
+		}, "no change"},
+		{"single voter with one of two learners caught up", membership.State{
+			Latest: members("a", "b?", "c?"), CaughtUp: set("B"), Follows: set("A", "B", "C"),
+		}, "no change"},
+		{"single voter with both learners caught up", membership.State{
+			Latest: members("a", "b?", "c?"), CaughtUp: set("B", "C"), Follows: set("A", "B", "C"),
+		}, "promote b (B)"},
+		{"single voter with its only learner caught up", membership.State{
+			Latest: members("a", "b?"), CaughtUp: set("B"), Follows: set("A", "B"),
+		}, "promote b (B)"},
+		{"member with new addresses", membership.State{
+			Latest: members("a", "b", "c"), Moved: map[string]membership.Server{"B": moved},
+		}, "change addresses of b (B)"},
 	} {
-		c.state.IsSettled = c.state.Self != "unsettled"
-		if c.state.NameAllowed == nil {
-			c.state.NameAllowed = anyName
-		}
-		c.state.IsExpected = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
-		if got := membership.Next(c.state); got.String() != c.want {
-			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			c.state.IsSettled = c.state.Self != "unsettled"
+			if c.state.NameAllowed == nil {
+				c.state.NameAllowed = anyName
+			}
+			c.state.IsExpected = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
+
+			if got := membership.Next(c.state); got.String() != c.want {
+				t.Errorf("Next() = %q, want %q", got, c.want)
+			}
+		})
 	}
 }
 
@@ -87,16 +123,25 @@ func TestRemoval(t *testing.T) {
 		{"the last voter", "a", members("a", "b?"), set("A", "B"), membership.ErrLastVoter},
 		{"an unknown name", "x", members("a", "b", "c"), set("A", "B", "C"), membership.ErrNotMember},
 	} {
-		s := membership.State{Self: "A", IsSettled: true, Latest: c.latest, Follows: c.follows}
-		got, err := s.Removal(c.remove)
-		if !errors.Is(err, c.want) || err == nil && got.Server.Name != c.remove {
-			t.Errorf("%s: got change %q and error %v, want error %v", c.name, got, err, c.want)
-		}
-		if s.IsSettled = false; err == nil {
-			if _, err := s.Removal(c.remove); !errors.Is(err, membership.ErrNotSettled) {
-				t.Errorf("%s, during another change: got %v, want ErrNotSettled", c.name, err)
+		t.Run(c.name, func(t *testing.T) {
+			s := membership.State{Self: "A", IsSettled: true, Latest: c.latest, Follows: c.follows}
+
+			got, err := s.Removal(c.remove)
+			if !errors.Is(err, c.want) {
+				t.Fatalf("Removal(%q) error = %v, want %v", c.remove, err, c.want)
 			}
-		}
+			if err != nil {
+				return
+			}
+			if got.Server.Name != c.remove {
+				t.Errorf("Removal(%q) = %q, which removes the wrong member", c.remove, got)
+			}
+
+			s.IsSettled = false
+			if _, err := s.Removal(c.remove); !errors.Is(err, membership.ErrNotSettled) {
+				t.Errorf("Removal(%q) during another change: error = %v, want ErrNotSettled", c.remove, err)
+			}
+		})
 	}
 }
 
@@ -104,8 +149,11 @@ func TestFirstStep(t *testing.T) {
 	t.Parallel()
 	names := []string{"a", "b", "c"}
 	directory := func(name, cluster string, names ...string) membership.Directory {
-		return membership.Directory{Self: membership.Self{ID: name, Name: name, Cluster: cluster}, Empty: cluster == "", InitialMembers: names}
+		self := membership.Self{ID: name, Name: name, Cluster: cluster}
+		return membership.Directory{Self: self, Empty: cluster == "", InitialMembers: names}
 	}
+	empty := func(name string) membership.Directory { return directory(name, "", names...) }
+	type dirs = []membership.Directory
 
 	for _, c := range []struct {
 		name    string
@@ -114,26 +162,42 @@ func TestFirstStep(t *testing.T) {
 		want    membership.Step
 		reason  string
 	}{
-		{"no other node answers", "a", nil, membership.Wait, "waiting for b and c"},
-		{"one node is missing", "a", []membership.Directory{directory("b", "", names...)}, membership.Wait, "waiting for c"},
-		{"all nodes answer", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...)}, membership.Bootstrap, ""},
-		{"all nodes answer, and another one bootstraps the cluster", "b", []membership.Directory{directory("a", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
-		{"one node has data", "a", []membership.Directory{directory("b", "old", "b")}, membership.Join, ""},
-		{"two nodes have data of different clusters", "a", []membership.Directory{directory("b", "old", "b"), directory("c", "other", "c")}, membership.Wait, "b belongs to cluster old but c belongs to cluster other"},
-		{"a further node is no initial member", "a", []membership.Directory{directory("b", "", names...), directory("d", "", names...)}, membership.Wait, "waiting for c"},
-		{"a further node bootstraps nothing", "d", []membership.Directory{directory("a", "", names...), directory("b", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
-		{"only a further node has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "old", names...)}, membership.Join, ""},
-		{"a neighbour has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "other", "d", "e")}, membership.Bootstrap, ""},
-		{"the lists differ", "a", []membership.Directory{directory("b", "", "b", "a", "d"), directory("c", "", names...)}, membership.Wait, "use the same list on every node"},
+		{"no other node responds", "a", nil, membership.Wait, "waiting for b and c"},
+		{"one node is missing", "a", dirs{empty("b")}, membership.Wait, "waiting for c"},
+		{"all nodes respond", "a", dirs{empty("b"), empty("c")}, membership.Bootstrap, ""},
+		{"only the first node bootstraps", "b", dirs{empty("a"), empty("c")}, membership.Wait, "waiting for a"},
+		{"one node has data", "a", dirs{directory("b", "old", "b")}, membership.Join, ""},
+		{
+			"two nodes belong to different clusters", "a", dirs{directory("b", "old", "b"), directory("c", "other", "c")},
+			membership.Wait, "b belongs to cluster old but c belongs to cluster other",
+		},
+		{"extra node cannot replace an initial member", "a", dirs{empty("b"), empty("d")}, membership.Wait, "waiting for c"},
+		{"extra node never bootstraps", "d", dirs{empty("a"), empty("b"), empty("c")}, membership.Wait, "waiting for a"},
+		{"only an extra node has data", "a", dirs{empty("b"), empty("c"), directory("d", "old", names...)}, membership.Join, ""},
+		{
+			"unrelated cluster is ignored", "a", dirs{empty("b"), empty("c"), directory("d", "other", "d", "e")},
+			membership.Bootstrap, "",
+		},
+		{
+			"initial members differ", "a", dirs{directory("b", "", "b", "a", "d"), empty("c")},
+			membership.Wait, "use the same list on every node",
+		},
 	} {
-		answers := map[string]membership.Directory{}
-		for _, a := range c.answers {
-			answers[a.Self.Name] = a
-		}
-		step, reason := membership.FirstStep(directory(c.self, "", names...), answers, true)
-		if step != c.want || !strings.Contains(reason, c.reason) {
-			t.Errorf("%s: got step %d and reason %q, want %d and %q", c.name, step, reason, c.want, c.reason)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			answers := map[string]membership.Directory{}
+			for _, a := range c.answers {
+				answers[a.Self.Name] = a
+			}
+
+			step, reason := membership.FirstStep(empty(c.self), answers, true)
+
+			if step != c.want {
+				t.Errorf("step = %d, want %d", step, c.want)
+			}
+			if !strings.Contains(reason, c.reason) {
+				t.Errorf("reason = %q, want it to contain %q", reason, c.reason)
+			}
+		})
 	}
 
 	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, true); step != membership.Bootstrap {
@@ -145,6 +209,7 @@ func TestReceive(t *testing.T) {
 	t.Parallel()
 	self := membership.Self{Cluster: "c", ID: "m1", Name: "a"}
 	from := membership.Self{Cluster: "c", ID: "m2", Name: "b"}
+	outsider := membership.Self{Cluster: "d", ID: "m2"}
 
 	for _, c := range []struct {
 		name  string
@@ -155,15 +220,20 @@ func TestReceive(t *testing.T) {
 	}{
 		{"from another member", self, membership.Hello{From: from, To: "m1"}, "", nil},
 		{"to the previous member at this address", self, membership.Hello{From: from, To: "m0"}, "", membership.ErrOtherMember},
-		{"from another cluster", self, membership.Hello{From: membership.Self{Cluster: "d", ID: "m2"}, To: "m1"}, "", membership.ErrOtherCluster},
-		{"from another cluster to another member", self, membership.Hello{From: membership.Self{Cluster: "d", ID: "m2"}, To: "m0"}, "", membership.ErrOtherCluster},
+		{"from another cluster", self, membership.Hello{From: outsider, To: "m1"}, "", membership.ErrOtherCluster},
+		{"from another cluster to another member", self, membership.Hello{From: outsider, To: "m0"}, "", membership.ErrOtherCluster},
 		{"to an empty directory", membership.Self{ID: "m1"}, membership.Hello{From: from, To: "m1"}, "c", nil},
 		{"from an empty directory", self, membership.Hello{From: membership.Self{ID: "m2"}, To: "m1"}, "", membership.ErrOtherCluster},
 	} {
-		adopt, err := membership.Receive(c.self, c.hello)
-		if adopt != c.adopt || !errors.Is(err, c.want) {
-			t.Errorf("%s: got cluster %q and error %v, want %q and %v", c.name, adopt, err, c.adopt, c.want)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			adopt, err := membership.Receive(c.self, c.hello)
+			if !errors.Is(err, c.want) {
+				t.Errorf("CheckHello() error = %v, want %v", err, c.want)
+			}
+			if adopt != c.adopt {
+				t.Errorf("adopted cluster = %q, want %q", adopt, c.adopt)
+			}
+		})
 	}
 }
 
@@ -173,11 +243,16 @@ func TestAddress(t *testing.T) {
 		{ID: "m1", Attributes: membership.Attributes{Name: "a", Raft: "a:1", HTTP: "a:2", Health: "a:3"}},
 		{ID: "m1", Attributes: membership.Attributes{Name: "a", Raft: "[::1]:1"}},
 	} {
-		if attrs, err := membership.ParseAddress(s.ID, s.Address()); err != nil || attrs != s.Attributes {
-			t.Errorf("ParseAddress(%q) = %+v, %v, want %+v", s.Address(), attrs, err, s.Attributes)
+		if got, err := membership.ParseAddress(s.ID, s.Address()); err != nil {
+			t.Errorf("ParseAddress(%q): %v", s.Address(), err)
+		} else if diff := cmp.Diff(s.Attributes, got); diff != "" {
+			t.Errorf("ParseAddress(%q) mismatch (-want +got):\n%s", s.Address(), diff)
 		}
-		if again, err := membership.ParseServer(s.Address()); err != nil || again != s {
-			t.Errorf("ParseServer(%q) = %+v, %v, want %+v", s.Address(), again, err, s)
+
+		if got, err := membership.ParseServer(s.Address()); err != nil {
+			t.Errorf("ParseServer(%q): %v", s.Address(), err)
+		} else if diff := cmp.Diff(s, got); diff != "" {
+			t.Errorf("ParseServer(%q) mismatch (-want +got):\n%s", s.Address(), diff)
 		}
 	}
 

@@ -35,11 +35,16 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	log := slowLog{make(chan struct{})}
 	release := sync.OnceFunc(func() { close(log.written) })
 	defer release()
-	trans := New(f.from, Config{Raft: noRaft, Self: "b", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	trans := New(f.from, Config{
+		Raft: noRaft, Self: "b", MemberName: idOnly, PeerProgress: NewPeerProgress(),
+		Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop(),
+	})
 
 	answered := make(chan error, 1)
 	go func() {
-		req := &raft.AppendEntriesRequest{RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")}}
+		req := &raft.AppendEntriesRequest{
+			RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")},
+		}
 		answered <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
 	}()
 	harness.Eventually(t, "the follower to store and acknowledge the entry", func() error {
@@ -57,10 +62,10 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 
 	release()
 	if err := <-answered; err != nil {
-		t.Error(err)
+		t.Errorf("AppendEntries: %v", err)
 	}
 	if err := trans.Close(); err != nil {
-		t.Error(err)
+		t.Errorf("Close: %v", err)
 	}
 }
 

@@ -46,7 +46,10 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 	disk := new(sync.Mutex)
 	store := openStore(t, kind, disk, running.Load)
 	inner, sender := tcp(t), tcp(t)
-	trans := New(inner, Config{Raft: running.Load, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	trans := New(inner, Config{
+		Raft: running.Load, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(),
+		Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop(),
+	})
 
 	cfg := raft.DefaultConfig()
 	cfg.LocalID, cfg.Logger = "a", hclog.NewNullLogger()
@@ -78,7 +81,8 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 // newTCPTransport returns a plain raft transport listening on a free port.
 func tcp(t *testing.T) *raft.NetworkTransport {
 	t.Helper()
-	trans, err := raft.NewTCPTransportWithConfig("127.0.0.1:0", nil, &raft.NetworkTransportConfig{MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()})
+	cfg := &raft.NetworkTransportConfig{MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()}
+	trans, err := raft.NewTCPTransportWithConfig("127.0.0.1:0", nil, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,19 +125,29 @@ func entry(index, term uint64, key string) *raft.Log {
 }
 
 func (f *follower) header() raft.RPCHeader {
-	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("b"), Addr: f.from.EncodePeer("b", f.from.LocalAddr())}
+	addr := f.from.EncodePeer("b", f.from.LocalAddr())
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("b"), Addr: addr}
 }
 
 // send sends the follower an append from the leader of term 2, and fails the test if it is
 // rejected.
 func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.Log) {
 	f.t.Helper()
-	req := &raft.AppendEntriesRequest{
-		RPCHeader: f.header(), Term: 2, PrevLogEntry: previous, PrevLogTerm: previousTerm, Entries: entries, LeaderCommitIndex: commit,
-	}
+	f.mustAppend(&raft.AppendEntriesRequest{
+		RPCHeader: f.header(), Term: 2, PrevLogEntry: previous, PrevLogTerm: previousTerm,
+		Entries: entries, LeaderCommitIndex: commit,
+	})
+}
+
+// mustAppend sends req to the follower and fails the test if it is rejected.
+func (f *follower) mustAppend(req *raft.AppendEntriesRequest) {
+	f.t.Helper()
 	var resp raft.AppendEntriesResponse
-	if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil || !resp.Success {
-		f.t.Fatalf("got response %+v and error %v, want success", resp, err)
+	if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil {
+		f.t.Fatalf("AppendEntries: %v", err)
+	}
+	if !resp.Success {
+		f.t.Fatalf("follower rejected the append after entry %d: %+v", req.PrevLogEntry, resp)
 	}
 }
 

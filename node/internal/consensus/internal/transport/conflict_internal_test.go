@@ -13,14 +13,19 @@ import (
 func TestConflictsAreFound(t *testing.T) {
 	t.Parallel()
 	appends := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
-		req := &raft.AppendEntriesRequest{RPCHeader: head("b"), Term: term, PrevLogEntry: previous.Index, PrevLogTerm: previous.Term, Entries: entries}
+		req := &raft.AppendEntriesRequest{
+			RPCHeader: head("b"), Term: term, PrevLogEntry: previous.Index, PrevLogTerm: previous.Term, Entries: entries,
+		}
 		req.LeaderCommitIndex = lastIndexOf(req)
 		extras{previous: digest(previous)}.addTo(req)
 		return req
 	}
 	snapshot := func(term uint64, end entryID) any {
 		members := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "b", Address: "b:1"}}})
-		return &raft.InstallSnapshotRequest{RPCHeader: head("b"), SnapshotVersion: 1, Term: term, LastLogIndex: end.index, LastLogTerm: end.term, Configuration: members}
+		return &raft.InstallSnapshotRequest{
+			RPCHeader: head("b"), SnapshotVersion: 1, Term: term,
+			LastLogIndex: end.index, LastLogTerm: end.term, Configuration: members,
+		}
 	}
 	usual := entryID{6, 5}
 	installed := entryID{20, 5} // the log still contains entries that were never committed
@@ -47,12 +52,18 @@ func TestConflictsAreFound(t *testing.T) {
 		"entries that replace stale ones":    {installed, appends(5, entry(3, 3, "other"), entry(4, 4, "other")), false},
 		"previous entry only in snapshot":    {installed, appends(6, entry(20, 5, "other"), entry(21, 6, "k")), false},
 	} {
-		p := here(t)
-		p.snapshot = tt.snapshot
-		p.commit = tt.snapshot.index
-		err := p.check(tt.message)
-		if errors.Is(err, ErrConflict) != tt.isConflict || (err != nil) != tt.isConflict {
-			t.Errorf("%s: error = %v, want ErrConflict: %v, and no other error", what, err, tt.isConflict)
-		}
+		t.Run(what, func(t *testing.T) {
+			p := here(t)
+			p.snapshot = tt.snapshot
+			p.commit = tt.snapshot.index
+			var want error
+			if tt.isConflict {
+				want = ErrConflict
+			}
+
+			if err := p.check(tt.message); !errors.Is(err, want) {
+				t.Errorf("check() = %v, want %v", err, want)
+			}
+		})
 	}
 }

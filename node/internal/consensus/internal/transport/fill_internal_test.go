@@ -35,19 +35,23 @@ func TestAppendFollowing(t *testing.T) {
 		{"stops at a read error", 2890, 1, 9, 4000, 1 << 20, 11},
 		{"a heartbeat stays empty", 1, 0, 9, 2000, 1 << 20, 0},
 	} {
-		var entries []*raft.Log
-		for i := range c.have {
-			entries = append(entries, log(c.from+i))
-		}
-		got := appendFollowing(entries, c.term, c.last, c.bytes, get)
-		if len(got) != c.want {
-			t.Errorf("%s: %d entries, want %d", c.name, len(got), c.want)
-		}
-		for i, e := range got {
-			if e.Index != c.from+uint64(i) {
-				t.Errorf("%s: got entry %d, want %d", c.name, e.Index, c.from+uint64(i))
+		t.Run(c.name, func(t *testing.T) {
+			var entries []*raft.Log
+			for i := range c.have {
+				entries = append(entries, log(c.from+i))
 			}
-		}
+
+			got := appendFollowing(entries, c.term, c.last, c.bytes, get)
+
+			if len(got) != c.want {
+				t.Errorf("batch has %d entries, want %d", len(got), c.want)
+			}
+			for i, e := range got {
+				if want := c.from + uint64(i); e.Index != want {
+					t.Errorf("batch[%d].Index = %d, want %d", i, e.Index, want)
+				}
+			}
+		})
 	}
 }
 

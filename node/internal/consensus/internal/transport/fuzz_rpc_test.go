@@ -74,8 +74,13 @@ func FuzzRaftRPC(f *testing.F) {
 	f.Add([]byte("\x02\x81\xa4Size\x03abc\x02\x81\xa4Size\xff"))
 
 	stream := &given{conns: make(chan net.Conn), closed: make(chan struct{})}
-	inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: stream, MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()})
-	tr := New(inner, Config{Raft: noRaft, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: stream, MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger(),
+	})
+	tr := New(inner, Config{
+		Raft: noRaft, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(),
+		Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Logger: zap.NewNop(),
+	})
 	f.Cleanup(func() { tr.Close() })
 
 	// Stand in for raft, and report any malformed append that gets through.

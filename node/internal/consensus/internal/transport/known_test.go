@@ -50,8 +50,11 @@ func (f *follower) install(index uint64, keys ...string) {
 		Configuration: raft.EncodeConfiguration(members), ConfigurationIndex: 1, Size: int64(b.Len()),
 	}
 	var resp raft.InstallSnapshotResponse
-	if err := f.from.InstallSnapshot("a", f.addr, req, &resp, &b); err != nil || !resp.Success {
-		f.t.Fatalf("got response %+v and error %v, want success", resp, err)
+	if err := f.from.InstallSnapshot("a", f.addr, req, &resp, &b); err != nil {
+		f.t.Fatalf("InstallSnapshot: %v", err)
+	}
+	if !resp.Success {
+		f.t.Fatalf("follower rejected the snapshot at index %d: %+v", index, resp)
 	}
 }
 
@@ -64,7 +67,8 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 	state, rest := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
-		members := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: f.addr}, {ID: "b", Address: "b"}}})
+		servers := []raft.Server{{ID: "a", Address: f.addr}, {ID: "b", Address: "b"}}
+		members := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
 		sent <- f.from.InstallSnapshot("a", f.addr, &raft.InstallSnapshotRequest{
 			RPCHeader: f.header(), SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: 10, LastLogTerm: 2,
 			Configuration: members, ConfigurationIndex: 1, Size: 1 << 40,
@@ -73,7 +77,8 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 
 	// Send only the first half of the snapshot.
 	long := entry(10, 2, "long")
-	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)})
+	put := &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)}
+	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 0, 1), put)
 	m := fsm.New(func(err error) { t.Error(err) })
 	m.Apply(long)
 	var whole bytes.Buffer
@@ -137,13 +142,10 @@ func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
 			f.install(10, "nine", "ten")
 			f.send(10, 2, 10, entry(11, 2, "replaced"), entry(12, 2, "dropped"))
 
-			req := &raft.AppendEntriesRequest{
-				RPCHeader: f.header(), Term: 3, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: 2, Entries: entries, LeaderCommitIndex: 12,
-			}
-			var resp raft.AppendEntriesResponse
-			if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil || !resp.Success {
-				t.Fatalf("got response %+v and error %v, want success", resp, err)
-			}
+			f.mustAppend(&raft.AppendEntriesRequest{
+				RPCHeader: f.header(), Term: 3, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: 2,
+				Entries: entries, LeaderCommitIndex: 12,
+			})
 			f.executes(11)
 
 			f.has(map[string]bool{"nine": true, "ten": true, "kept": true, "replaced": false, "dropped": false})

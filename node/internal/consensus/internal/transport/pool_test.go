@@ -39,8 +39,11 @@ func TestVoteOverAConnectionThatIsReset(t *testing.T) {
 	addr := raft.ServerAddress(host.Addr().String())
 	err = startFollower(t).trans.RequestVote("b", addr, &raft.RequestVoteRequest{Term: 2}, new(raft.RequestVoteResponse))
 
-	if want := MaxPool + 1; err == nil || len(requests) != want {
-		t.Errorf("got error %v after %d requests, want an error after %d: the last one has a new connection", err, len(requests), want)
+	if err == nil {
+		t.Error("RequestVote succeeded even though every connection was reset")
+	}
+	if got, want := len(requests), MaxPool+1; got != want {
+		t.Errorf("sent %d requests, want %d (one per pooled connection, plus one on a new connection)", got, want)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 // newTestState returns the state of node "a", which is following "b" in term 5. Its log holds
 // entries 1-4 from term 2 and 5-8 from term 5, and its commit index is 6.
 func here(t testing.TB) localState {
+	t.Helper()
 	log := raft.NewInmemStore()
 	for i := uint64(1); i <= 8; i++ {
 		term := uint64(2)
@@ -36,61 +37,98 @@ func head(id string) raft.RPCHeader {
 // explanation.
 func TestMessagesAreChecked(t *testing.T) {
 	t.Parallel()
-	members := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1"}}})
+	servers := []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1"}}
+	members := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
 	type appends = raft.AppendEntriesRequest
 	type snapshot = raft.InstallSnapshotRequest
 	b, c := head("b"), head("c")
 	transfer := func(id string, term uint64) any {
-		return &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: termOfTransfer(term)}}
+		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: termOfTransfer(term)}
+		return &raft.TimeoutNowRequest{RPCHeader: header}
+	}
+	appendAtEnd := func(entries ...*raft.Log) any {
+		return &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: entries}
 	}
 
 	for _, m := range []struct {
-		what, rejected string // rejected: part of the error; "" if the message is accepted
-		message        any
+		what     string
+		rejected string // substring of the expected error; empty if the message is valid
+		message  any
 	}{
-		{"a heartbeat", "", &appends{RPCHeader: b, Term: 5}},
-		{"the first entries of a log", "", &appends{RPCHeader: b, Term: 5, Entries: []*raft.Log{entry(1, 2, "k"), entry(2, 2, "k")}}},
-		{"known entries and new ones", "", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 4, PrevLogTerm: 2, LeaderCommitIndex: 100,
-			Entries: []*raft.Log{entry(5, 5, "k"), entry(6, 5, "k"), entry(7, 5, "k"), entry(8, 5, "k"), entry(9, 5, "k")}}},
-		{"other entries from a later leader in place of uncommitted ones", "", &appends{RPCHeader: c, Term: 9, PrevLogEntry: 6, PrevLogTerm: 5,
-			Entries: []*raft.Log{entry(7, 8, "k"), {Index: 8, Term: 9, Type: raft.LogNoop}, {Index: 9, Term: 9, Type: raft.LogConfiguration, Data: members}}}},
-		{"a deposed leader's heartbeat", "", &appends{RPCHeader: c, Term: 4}},
-		{"a candidate", "", &raft.RequestVoteRequest{RPCHeader: c, Term: 6, LastLogIndex: 8, LastLogTerm: 5}},
-		{"a transfer", "", transfer("b", 5)},
-		{"a snapshot", "", &snapshot{RPCHeader: b, SnapshotVersion: 1, Term: 5, LastLogIndex: 20, LastLogTerm: 5, Configuration: members, ConfigurationIndex: 1}},
-		{"an old snapshot from the current leader", "", &snapshot{RPCHeader: b, SnapshotVersion: 1, Term: 5, LastLogIndex: 2, LastLogTerm: 2, Configuration: members}},
+		{"heartbeat", "", &appends{RPCHeader: b, Term: 5}},
+		{"start of the log", "", &appends{RPCHeader: b, Term: 5, Entries: []*raft.Log{entry(1, 2, "k"), entry(2, 2, "k")}}},
+		{"existing and new entries", "", &appends{
+			RPCHeader: b, Term: 5, PrevLogEntry: 4, PrevLogTerm: 2, LeaderCommitIndex: 100,
+			Entries: []*raft.Log{entry(5, 5, "k"), entry(6, 5, "k"), entry(7, 5, "k"), entry(8, 5, "k"), entry(9, 5, "k")},
+		}},
+		{"new leader overwrites uncommitted entries", "", &appends{
+			RPCHeader: c, Term: 9, PrevLogEntry: 6, PrevLogTerm: 5,
+			Entries: []*raft.Log{
+				entry(7, 8, "k"),
+				{Index: 8, Term: 9, Type: raft.LogNoop},
+				{Index: 9, Term: 9, Type: raft.LogConfiguration, Data: members},
+			},
+		}},
+		{"heartbeat from a deposed leader", "", &appends{RPCHeader: c, Term: 4}},
+		{"vote request", "", &raft.RequestVoteRequest{RPCHeader: c, Term: 6, LastLogIndex: 8, LastLogTerm: 5}},
+		{"transfer", "", transfer("b", 5)},
+		{"snapshot", "", &snapshot{
+			RPCHeader: b, SnapshotVersion: 1, Term: 5, LastLogIndex: 20, LastLogTerm: 5,
+			Configuration: members, ConfigurationIndex: 1,
+		}},
+		{"old snapshot from the current leader", "", &snapshot{
+			RPCHeader: b, SnapshotVersion: 1, Term: 5, LastLogIndex: 2, LastLogTerm: 2, Configuration: members,
+		}},
 
-		{"no RPC", "unknown type string", "hello"},
-		{"another version", "raft protocol version 1", &appends{RPCHeader: raft.RPCHeader{ProtocolVersion: 1, ID: b.ID, Addr: b.Addr}, Term: 5}},
-		{"without a sender", "no valid sender", &appends{RPCHeader: head(""), Term: 5}},
-		{"from this node", "claims to be from this node", &appends{RPCHeader: head("a"), Term: 6}},
-		{"a second leader", "b is the leader of term 5", &appends{RPCHeader: c, Term: 5}},
-		{"the last term", "implausibly far ahead", &appends{RPCHeader: c, Term: math.MaxUint64}},
-		{"a candidate for the last term", "implausibly far ahead", &raft.RequestVoteRequest{RPCHeader: c, Term: math.MaxUint64}},
-		{"a candidate whose log has an entry of its new term", "a candidate in term 6 cannot", &raft.RequestVoteRequest{RPCHeader: c, Term: 6, LastLogTerm: 6}},
-		{"a transfer from a node that does not lead", "leadership transfer from", transfer("c", 5)},
-		{"a transfer from an earlier term of the leader", "leadership transfer from", transfer("b", 4)},
-		{"an entry is nil", "an entry is missing", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{nil}}},
-		{"a gap", "entry 10 follows entry 8", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{entry(10, 5, "k")}}},
-		{"an entry twice", "entry 9 follows entry 9", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{entry(9, 5, "k"), entry(9, 5, "k")}}},
-		{"an index that overflows", "a leader in term 5 cannot", &appends{RPCHeader: b, Term: 5, PrevLogEntry: math.MaxUint64, PrevLogTerm: 5, Entries: []*raft.Log{entry(0, 5, "k")}}},
-		{"decreasing terms", "entry 9 has term 4", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{entry(9, 4, "k")}}},
-		{"an entry of a later term", "entry 9 has term 6", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{entry(9, 6, "k")}}},
-		{"another entry in place of a committed one", "entry 6 is committed here with term 5",
-			&appends{RPCHeader: c, Term: 9, PrevLogEntry: 5, PrevLogTerm: 5, Entries: []*raft.Log{entry(6, 8, "k")}}},
-		{"an entry over the limit", "limit is", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{{Index: 9, Term: 5, Data: make([]byte, 64<<20)}}}},
-		{"an obsolete type of entry", "unknown entry type", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{{Index: 9, Term: 5, Type: raft.LogAddPeerDeprecated}}}},
-		{"a command of a later version", "entry format 200", &appends{RPCHeader: b, Term: 5, PrevLogEntry: 8, PrevLogTerm: 5, Entries: []*raft.Log{{Index: 9, Term: 5, Data: []byte{200}}}}},
-		{"a snapshot of a later term than its leader's", "a leader in term 5 cannot", &snapshot{RPCHeader: b, SnapshotVersion: 1, Term: 5, LastLogIndex: 20, LastLogTerm: 6, Configuration: members}},
-		{"an old snapshot from a new leader", "committed entries up to 6", &snapshot{RPCHeader: c, SnapshotVersion: 1, Term: 6, LastLogIndex: 2, LastLogTerm: 2, Configuration: members}},
-		{"a snapshot in an old format", "version 0", &snapshot{RPCHeader: b, Term: 5, LastLogIndex: 20, LastLogTerm: 5, Peers: members}},
+		{"not an RPC", "unknown type string", "hello"},
+		{"wrong protocol version", "raft protocol version 1", &appends{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: 1, ID: b.ID, Addr: b.Addr}, Term: 5,
+		}},
+		{"missing sender", "no valid sender", &appends{RPCHeader: head(""), Term: 5}},
+		{"sender is this node", "claims to be from this node", &appends{RPCHeader: head("a"), Term: 6}},
+		{"second leader in the same term", "b is the leader of term 5", &appends{RPCHeader: c, Term: 5}},
+		{"append with maximum term", "implausibly far ahead", &appends{RPCHeader: c, Term: math.MaxUint64}},
+		{"candidate with maximum term", "implausibly far ahead", &raft.RequestVoteRequest{RPCHeader: c, Term: math.MaxUint64}},
+		{"candidate with an entry from its new term", "a candidate in term 6 cannot", &raft.RequestVoteRequest{
+			RPCHeader: c, Term: 6, LastLogTerm: 6,
+		}},
+		{"transfer from a non-leader", "leadership transfer from", transfer("c", 5)},
+		{"transfer from an earlier term", "leadership transfer from", transfer("b", 4)},
+		{"nil entry", "an entry is missing", appendAtEnd((*raft.Log)(nil))},
+		{"gap in the log", "entry 10 follows entry 8", appendAtEnd(entry(10, 5, "k"))},
+		{"duplicate entry", "entry 9 follows entry 9", appendAtEnd(entry(9, 5, "k"), entry(9, 5, "k"))},
+		{"index overflow", "a leader in term 5 cannot", &appends{
+			RPCHeader: b, Term: 5, PrevLogEntry: math.MaxUint64, PrevLogTerm: 5, Entries: []*raft.Log{entry(0, 5, "k")},
+		}},
+		{"decreasing terms", "entry 9 has term 4", appendAtEnd(entry(9, 4, "k"))},
+		{"entry from a future term", "entry 9 has term 6", appendAtEnd(entry(9, 6, "k"))},
+		{"new leader overwrites a committed entry", "entry 6 is committed here with term 5", &appends{
+			RPCHeader: c, Term: 9, PrevLogEntry: 5, PrevLogTerm: 5, Entries: []*raft.Log{entry(6, 8, "k")},
+		}},
+		{"oversized entry", "limit is", appendAtEnd(&raft.Log{Index: 9, Term: 5, Data: make([]byte, 64<<20)})},
+		{"obsolete entry type", "unknown entry type", appendAtEnd(&raft.Log{Index: 9, Term: 5, Type: raft.LogAddPeerDeprecated})},
+		{"command from a newer version", "entry format 200", appendAtEnd(&raft.Log{Index: 9, Term: 5, Data: []byte{200}})},
+		{"snapshot from a future term", "a leader in term 5 cannot", &snapshot{
+			RPCHeader: b, SnapshotVersion: 1, Term: 5, LastLogIndex: 20, LastLogTerm: 6, Configuration: members,
+		}},
+		{"old snapshot from a new leader", "committed entries up to 6", &snapshot{
+			RPCHeader: c, SnapshotVersion: 1, Term: 6, LastLogIndex: 2, LastLogTerm: 2, Configuration: members,
+		}},
+		{"old snapshot format", "version 0", &snapshot{RPCHeader: b, Term: 5, LastLogIndex: 20, LastLogTerm: 5, Peers: members}},
 	} {
-		switch err := here(t).check(m.message); {
-		case m.rejected == "" && err != nil:
-			t.Errorf("%s: got %v, want the message to be accepted", m.what, err)
-		case m.rejected != "" && (err == nil || !strings.Contains(err.Error(), m.rejected)):
-			t.Errorf("%s: got error %v, want %q", m.what, err, m.rejected)
-		}
+		t.Run(m.what, func(t *testing.T) {
+			err := here(t).check(m.message)
+
+			if m.rejected == "" {
+				if err != nil {
+					t.Errorf("valid message was rejected: %v", err)
+				}
+				return
+			}
+			if err == nil || !strings.Contains(err.Error(), m.rejected) {
+				t.Errorf("check() = %v, want an error containing %q", err, m.rejected)
+			}
+		})
 	}
 }
 
@@ -103,8 +141,9 @@ func TestRejectionIsLoggedOnce(t *testing.T) {
 
 	for range 50 {
 		answer := make(chan raft.RPCResponse, 1)
-		if tr.accepts(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: head("c"), Term: math.MaxUint64}, RespChan: answer}) {
-			t.Fatal("the message was accepted")
+		req := &raft.AppendEntriesRequest{RPCHeader: head("c"), Term: math.MaxUint64}
+		if tr.accepts(raft.RPC{Command: req, RespChan: answer}) {
+			t.Fatal("append with an implausible term was accepted")
 		}
 		if r := <-answer; r.Error == nil {
 			t.Error("append was rejected without returning an error to the sender")
@@ -114,8 +153,15 @@ func TestRejectionIsLoggedOnce(t *testing.T) {
 	if lines.Len() == 0 || lines.Len() > 5 {
 		t.Fatalf("logged %d lines for 50 rejections, want 1 to 5", lines.Len())
 	}
-	if f := lines.All()[0].ContextMap(); f["from"] != "c" || f["term"] != uint64(0) || f["error"] == nil {
-		t.Errorf("first log line: got fields %v, want from c, term 0 and an error", f)
+	fields := lines.All()[0].ContextMap()
+	if got := fields["from"]; got != "c" {
+		t.Errorf("logged sender = %v, want c", got)
+	}
+	if got := fields["term"]; got != uint64(0) {
+		t.Errorf("logged term = %v, want 0", got)
+	}
+	if fields["error"] == nil {
+		t.Errorf("log line has no error field: %v", fields)
 	}
 }
 
@@ -134,8 +180,12 @@ func TestLogRefusesGapsAndKeepsWhatIsCommitted(t *testing.T) {
 	if err := store.DeleteRange(2, 3); err == nil {
 		t.Error("DeleteRange deleted committed entry 2, which is not covered by a snapshot")
 	}
-	if last, err := store.LastIndex(); last != 3 || err != nil {
-		t.Errorf("LastIndex: got %d (%v), want 3", last, err)
+	last, err := store.LastIndex()
+	if err != nil {
+		t.Fatalf("LastIndex: %v", err)
+	}
+	if last != 3 {
+		t.Errorf("LastIndex() = %d, want 3", last)
 	}
 
 	if err := store.DeleteRange(3, 3); err != nil {

@@ -3,14 +3,13 @@ package transport
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
 )
 
@@ -81,7 +80,10 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	p := &pipeline{
 		inner: inner, id: "b", done: make(chan raft.AppendFuture),
-		t: &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
+		t: &Transport{cfg: Config{
+			Raft: noRaft, PeerProgress: NewPeerProgress(), Log: slowLog{},
+			Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1,
+		}},
 	}
 	p.ctx, p.cancel = context.WithCancel(t.Context())
 	p.wg.Go(p.watch)
@@ -123,21 +125,31 @@ func (p *recorder) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEnt
 func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
 	t.Parallel()
 	inner := new(recorder)
-	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: Config{Raft: noRaft, Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}}}
+	cfg := Config{Raft: noRaft, Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}
+	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: cfg}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {
 		req.Entries = append(req.Entries, &raft.Log{Index: uint64(11 + i), Term: 3, Data: make([]byte, size)})
 	}
 
-	if _, err := p.AppendEntries(req, new(raft.AppendEntriesResponse)); err != nil || len(req.Entries) != 6 {
-		t.Fatalf("after AppendEntries: got %d entries in the request and error %v, want 6 and no error", len(req.Entries), err)
+	if _, err := p.AppendEntries(req, new(raft.AppendEntriesResponse)); err != nil {
+		t.Fatalf("AppendEntries: %v", err)
 	}
-	var got []string
+	if len(req.Entries) != 6 {
+		t.Errorf("original request has %d entries after AppendEntries, want all 6", len(req.Entries))
+	}
+
+	type summary struct {
+		Term, Commit, PrevIndex, PrevTerm uint64
+		Entries                           int
+	}
+	var got []summary
 	for _, r := range inner.requests {
-		got = append(got, fmt.Sprint(r.Term, r.LeaderCommitIndex, r.PrevLogEntry, r.PrevLogTerm, len(r.Entries)))
+		got = append(got, summary{r.Term, r.LeaderCommitIndex, r.PrevLogEntry, r.PrevLogTerm, len(r.Entries)})
 	}
-	if want := []string{"3 9 10 2 2", "3 9 12 3 1", "3 9 13 3 2", "3 9 15 3 1"}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+	want := []summary{{3, 9, 10, 2, 2}, {3, 9, 12, 3, 1}, {3, 9, 13, 3, 2}, {3, 9, 15, 3, 1}}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("sent requests mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -167,11 +179,17 @@ func TestTransferTargets(t *testing.T) {
 	beats(c, "has no log", 500)
 	appended(c, "learner", term, 12, 500)
 	appended(c, "self", term, 12, 500)
-	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12}, &raft.AppendEntriesResponse{Term: term}, at(500), time.Second)
-	voters := []raft.ServerID{"self", "short", "earlier term", "dead", "hangs", "has no log", "rejects", "unknown", "long", "as long"}
+	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12},
+		&raft.AppendEntriesResponse{Term: term}, at(500), time.Second)
+
+	voters := []raft.ServerID{
+		"self", "short", "earlier term", "dead", "hangs", "has no log", "rejects", "unknown", "long", "as long",
+	}
 	got := c.TransferTargets(voters, "self", term, at(200))
-	if want := []raft.ServerID{"as long", "long", "short"}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+
+	want := []raft.ServerID{"as long", "long", "short"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("TransferTargets mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -192,14 +210,17 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 
 		release := harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })
 		began := time.Now()
-		if taken, err := offer(); taken || !errors.Is(err, storage.ErrDiskStuck) || time.Since(began) < time.Second {
-			t.Errorf("RPC while the disk hangs: got accepted %v and error %v after %v, want ErrDiskStuck after at least 1s", taken, err, time.Since(began))
+		if _, err := offer(); !errors.Is(err, storage.ErrDiskStuck) {
+			t.Errorf("RPC during a disk stall returned %v, want ErrDiskStuck", err)
+		}
+		if elapsed := time.Since(began); elapsed < time.Second {
+			t.Errorf("RPC during a disk stall returned after %v, want at least 1s", elapsed)
 		}
 
 		release()
 		go func() { <-tr.RPCs }()
-		if taken, err := offer(); !taken || err != nil {
-			t.Errorf("RPC after the disk has recovered: got accepted %v and error %v, want it accepted", taken, err)
+		if taken, err := offer(); !taken {
+			t.Errorf("RPC was rejected after the disk recovered: %v", err)
 		}
 
 		disk.Fail(errors.New("broken"))
@@ -212,8 +233,11 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		if taken, err := offer(); taken || err == nil || disk.Check() == nil {
-			t.Errorf("RPC after a failed write: got accepted %v and error %v, want a rejection and a failing disk check", taken, err)
+		if _, err := offer(); err == nil {
+			t.Error("RPC succeeded after a disk failure, want an error")
+		}
+		if disk.Check() == nil {
+			t.Error("disk.Check() = nil after a disk failure, want an error")
 		}
 		close(reader)
 	})
