@@ -53,7 +53,9 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 		switch {
 		case other.Empty || isUnrelated || name == self.Name:
 		case withData.Cluster != "" && withData.Cluster != other.Cluster:
-			return Wait, fmt.Sprintf("%s belongs to cluster %s but %s belongs to cluster %s; after a restore or recovery, stop the node that still has the old data; otherwise, list members of one cluster only",
+			return Wait, fmt.Sprintf("%s belongs to cluster %s but %s belongs to cluster %s; "+
+				"after a restore or recovery, stop the node that still has the old data; "+
+				"otherwise, list members of one cluster only",
 				withData.Name, withData.Cluster, other.Name, other.Cluster)
 		default:
 			withData = other
@@ -63,7 +65,8 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 		return Join, ""
 	}
 	if !mayBootstrap {
-		return Wait, "waiting for a node that has data: initial-cluster-state is existing, so this node cannot bootstrap a cluster. To bootstrap from a backup, run restore on " + names[0]
+		return Wait, "waiting for a node that has data: initial-cluster-state is existing, " +
+			"so this node cannot bootstrap a cluster. To bootstrap from a backup, run restore on " + names[0]
 	}
 
 	// To bootstrap, all the initial members must be up and agree on the member list.

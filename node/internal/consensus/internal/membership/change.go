@@ -175,13 +175,15 @@ func (s State) Admit(a Server) error {
 
 	for _, m := range named {
 		if m.ID != a.ID && !s.Gone[m.ID] {
-			return fmt.Errorf("%s is already a member at %s, with a different data directory; if that directory is permanently lost, remove %s and add it again, otherwise choose another name",
+			return fmt.Errorf("%s is already a member at %s, with a different data directory; "+
+				"if that directory is permanently lost, remove %s and add it again, otherwise choose another name",
 				m.Name, m.Raft, m.Name)
 		}
 	}
 
 	if !s.IsExpected(a) {
-		return fmt.Errorf("%s asked to join from %s, but the leader's settings list a different address for it; correct the address, or remove %s and add it again",
+		return fmt.Errorf("%s asked to join from %s, but the leader's settings list a different address for it; "+
+			"correct the address, or remove %s and add it again",
 			a.Name, a.Raft, a.Name)
 	}
 	return nil

@@ -271,7 +271,8 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 			"To rejoin, add %s, empty its data directory %s and restart it",
 			status.Name, status.Term, r.Joiner.Own.Name, dir)
 		if status.IsNameTaken {
-			reason = fmt.Sprintf("%s has been replaced by another data directory (reported by leader %s in term %d); delete this directory, or empty it to join as a new member",
+			reason = fmt.Sprintf("%s has been replaced by another data directory (reported by leader %s in term %d); "+
+				"delete this directory, or empty it to join as a new member",
 				dir, status.Name, status.Term)
 		}
 		r.Role.SetOutOfService(role.Removed, reason)

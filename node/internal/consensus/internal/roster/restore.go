@@ -19,7 +19,9 @@ import (
 )
 
 // ErrHasData is returned when a restore would overwrite an existing cluster.
-var ErrHasData = errors.New("this node or another already belongs to a cluster, and restore never overwrites data; see Restoring in docs/operating/recovery.md")
+var ErrHasData = errors.New(
+	"this node or another already belongs to a cluster, and restore never overwrites data; " +
+		"see Restoring in docs/operating/recovery.md")
 
 // restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
 // addresses for 30 s.

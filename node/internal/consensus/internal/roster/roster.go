@@ -168,7 +168,8 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 		return why
 	}
 	if format := r.Replica.FSM.Format.Load(); readable < format {
-		return fmt.Sprintf("%s is running an older version that reads formats up to %d, but the cluster's data is in format %d; install the same version as the other members",
+		return fmt.Sprintf("%s is running an older version that reads formats up to %d, "+
+			"but the cluster's data is in format %d; install the same version as the other members",
 			s.Name, readable, format)
 	}
 
@@ -336,7 +337,8 @@ func (r *Roster) NamesThatMayJoin() []string {
 // address, unless it extends the cluster's name pattern (such as n4 for n{1..3}).
 func (r *Roster) isExpected(applicant membership.Server) bool {
 	named := r.Replica.Members().Named(applicant.Name)
-	if wasAdded, _ := r.Replica.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
+	wasAdded, _ := r.Replica.FSM.NameAllowed(applicant.Name)
+	if wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
 		return true
 	}
 

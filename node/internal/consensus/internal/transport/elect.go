@@ -118,7 +118,9 @@ func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 //
 // raft rejects writes until this method returns, even in a later term, so we stop waiting for the
 // response as soon as this node steps down.
-func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+func (t *Transport) TimeoutNow(
+	id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse,
+) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}

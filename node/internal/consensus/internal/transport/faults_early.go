@@ -25,7 +25,13 @@ func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
 	}
 
 	ctx, end := context.WithCancel(context.Background())
-	e := &early{AppendPipeline: p, appends: make(chan *earlyAppend, earlyQueue), answers: make(chan raft.AppendFuture, earlyQueue), ctx: ctx, end: end}
+	e := &early{
+		AppendPipeline: p,
+		appends:        make(chan *earlyAppend, earlyQueue),
+		answers:        make(chan raft.AppendFuture, earlyQueue),
+		ctx:            ctx,
+		end:            end,
+	}
 	e.wg.Go(e.send)
 	e.wg.Go(e.receive)
 	return e
@@ -55,7 +61,9 @@ func (a *earlyAppend) Request() *raft.AppendEntriesRequest   { return a.args }
 func (a *earlyAppend) Response() *raft.AppendEntriesResponse { return a.resp }
 
 // AppendEntries implements raft.AppendPipeline.
-func (e *early) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (e *early) AppendEntries(
+	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	*resp = raft.AppendEntriesResponse{
 		RPCHeader: args.RPCHeader, Term: args.Term, LastLog: args.PrevLogEntry + uint64(len(args.Entries)), Success: true,
 	}

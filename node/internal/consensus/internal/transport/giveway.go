@@ -75,7 +75,10 @@ func (t *Transport) countVoters(matches func(raft.ServerID) bool) (count, majori
 //
 // Our write may be queued behind an earlier one. If the two disks are equally slow, that delay is
 // at most the time the peer took to respond, so we allow that much on top of DiskTimeout.
-func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time, cancel <-chan struct{}) error {
+func (t *Transport) awaitDurable(
+	peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+	sent time.Time, cancel <-chan struct{},
+) error {
 	if len(req.Entries) == 0 || t.cfg.DiskTimeout == 0 {
 		return t.cfg.Log.AwaitDurable(req, resp, cancel)
 	}

@@ -97,7 +97,10 @@ func (p *PeerProgress) MinMatchIndex(term uint64, since time.Time) uint64 {
 
 // recordResponse records the response to an AppendEntries request. timeout is the leader timeout
 // that the request announced.
-func (p *PeerProgress) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time, timeout time.Duration) {
+func (p *PeerProgress) noteResponse(
+	peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+	sent time.Time, timeout time.Duration,
+) {
 	if resp.Term != req.Term {
 		p.note(peer, ack{term: resp.Term}) // a newer term invalidates the peer's earlier responses
 		return
@@ -214,7 +217,9 @@ func (p *PeerProgress) LeaseEnd(voters []raft.ServerID, self raft.ServerID, term
 
 // quorumTime returns the latest timestamp reached by a majority of voters, using own as the
 // timestamp for self.
-func (p *PeerProgress) quorumTime(voters []raft.ServerID, self raft.ServerID, term uint64, own time.Time, timeOf func(ack) time.Time) time.Time {
+func (p *PeerProgress) quorumTime(
+	voters []raft.ServerID, self raft.ServerID, term uint64, own time.Time, timeOf func(ack) time.Time,
+) time.Time {
 	times := make([]time.Time, 0, membership.MaxMembers)
 	for _, v := range voters {
 		if v == self {

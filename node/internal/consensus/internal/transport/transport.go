@@ -22,44 +22,60 @@ import (
 // Transport wraps raft's network transport with additional checks and limits. See DESIGN.md for the
 // full list and the rationale.
 type Transport struct {
-	*raft.NetworkTransport // embedded, because raft calls those of its methods that need no check
+	*raft.NetworkTransport // provides the methods that need no extra checks
 
-	RPCs             chan raft.RPC                    // the incoming messages that raft gets
-	IncomingSnapshot atomic.Pointer[IncomingSnapshot] // the snapshot that a leader is sending, or nil
-	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader
-	// whether it is committed.
+	// RPCs delivers validated incoming messages to raft.
+	RPCs chan raft.RPC
+
+	// IncomingSnapshot is the snapshot currently being received, or nil.
+	IncomingSnapshot atomic.Pointer[IncomingSnapshot]
+
+	// ReceivedIndex carries the index of the most recently received entry. readindex.Reader uses it
+	// to ask the leader whether that entry is committed.
 	ReceivedIndex chan uint64
-	// Changed must be notified at each observation of raft. The transport also notifies it when an
-	// unreachable peer responds again.
+
+	// Changed wakes goroutines that are waiting on raft's state or on a peer. Package consensus must
+	// notify it on every raft observation. The transport also notifies it when an unreachable peer
+	// recovers.
 	Changed syncs.Signal
 
-	cfg          Config
-	readTimeout  time.Duration   // snapshotReadTimeout, except in tests
-	hints        chan commitHint // has the newest hint that dispatch has not read yet
-	tally        tally
-	askedInTerm  atomic.Uint64            // see AskedInTerm; only dispatch changes it
-	support      atomic.Pointer[support]  // nil if there was none
-	pendingVotes atomic.Int32             // the requests that delayVote has not answered yet
-	handover     atomic.Pointer[handover] // the last one, unless it has failed
-	lastLeader   atomic.Value             // the leadership that noteLeader has recorded last
-	staleLeader  atomic.Value             // see localState.staleLeader
-	failures     sync.Map                 // by peer id: the last failure of replication, until one succeeds
-	fasterAt     sync.Map                 // by peer id: when this leader last found the peer's disk to be faster
-	delays       delays
-	heartbeating sync.Map // by peer and term: sendHeartbeats runs
-	losses       losses
-	givingWay    atomic.Pointer[givingWay] // the last time, or nil
+	// Set by New and never modified.
+	cfg         Config
+	readTimeout time.Duration // snapshotReadTimeout, unless overridden by a test
 
-	// Only the goroutine of dispatch uses these fields.
-	entry        kv.Entry   // buffer for checks
-	hint         commitHint // the newest one
-	lastAppended appended
+	// Follower state. Both atomic values hold a leadership.
+	lastLeader  atomic.Value    // sender of the last valid append or snapshot
+	staleLeader atomic.Value    // last leader rejected with errStaleLeader; see conflict.go
+	hints       chan commitHint // latest commit hint not yet picked up by dispatch
 
-	// stateMu is held from a check of raft's state until raft has accepted a message that depends
-	// on that state: see Observe.
+	// Follower state that is owned by the dispatch goroutine and needs no locking.
+	entry        kv.Entry   // reusable buffer for validating entries
+	hint         commitHint // latest commit hint picked up from hints
+	lastAppended appended   // last append handed to raft, which may still be writing it
+
+	// Election state; see votes.go and votedelay.go.
+	tally        tally                   // votes in our own most recent election
+	askedInTerm  atomic.Uint64           // see VoteRequestTerm; written only by dispatch
+	support      atomic.Pointer[support] // nil if we have never supported an election
+	pendingVotes atomic.Int32            // number of vote requests held by delayVote
+
+	// Leader state for replication and heartbeats; see leadertimeout.go.
+	failures     sync.Map // peer id -> latest replicationFailure; deleted on success
+	delays       delays   // recent delays, which determine the leader timeout
+	heartbeating sync.Map // set of (peer, term) pairs with a running sendHeartbeats
+
+	// Leader state for giving up leadership; see stepaside.go and timeoutnow.go.
+	fasterAt  sync.Map                  // peer id -> when its disk was last found to be faster than ours
+	losses    losses                    // peers that receive our heartbeats but not our entries
+	givingWay atomic.Pointer[givingWay] // latest decision to step aside, or nil
+	handover  atomic.Pointer[handover]  // latest TimeoutNow sent, or nil
+
+	// stateMu makes it atomic to check raft's state and then hand raft a message that depends on
+	// that state. See StateChangeBarrier.
 	stateMu syncs.Mutex
 
-	ctx    context.Context // cancelled by Close
+	// Close cancels ctx and waits for the goroutines in wg.
+	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
@@ -164,7 +180,9 @@ func (t *Transport) Close() error {
 }
 
 // AppendEntries implements raft.Transport.
-func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(
+	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
@@ -212,14 +230,18 @@ func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 
 // roundTrip makes a single attempt to send an append or heartbeat with the current leader timeout,
 // and records the result.
-func (t *Transport) exchange(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) exchange(
+	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	t.warnOfLargeAppend(id, args)
 	t.announce(id, args)
 	return t.exchangeAnnounced(id, addr, args, resp)
 }
 
 // doRoundTrip is like roundTrip but expects args to already carry a leader timeout.
-func (t *Transport) exchangeAnnounced(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) exchangeAnnounced(
+	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	sent := clock.Now()
 	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
@@ -314,7 +336,10 @@ func (t *Transport) noteReplication(id raft.ServerID, term uint64, sent time.Tim
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *Transport) InstallSnapshot(
+	id raft.ServerID, addr raft.ServerAddress,
+	args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}

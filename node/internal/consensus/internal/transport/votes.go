@@ -12,7 +12,9 @@ import (
 
 // RequestVote implements raft.Transport. It fails while the disk is stalled, since this node would
 // be unable to act as leader.
-func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *Transport) RequestVote(
+	id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
@@ -147,6 +149,8 @@ func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
 // RequestPreVote implements raft.WithPreVote. It reports the pre-vote as denied without sending
 // anything. This ensures that raft's own timeouts never increment the term, and only package
 // election calls elections.
-func (t *Transport) RequestPreVote(raft.ServerID, raft.ServerAddress, *raft.RequestPreVoteRequest, *raft.RequestPreVoteResponse) error {
+func (t *Transport) RequestPreVote(
+	raft.ServerID, raft.ServerAddress, *raft.RequestPreVoteRequest, *raft.RequestPreVoteResponse,
+) error {
 	return nil
 }
