@@ -25,36 +25,36 @@ const (
 	raftBusyTimeout = 50 * time.Millisecond
 
 	// Bounds on the delay between attempts, which grows the longer we go without a leader.
-	minRetryPause = 10 * time.Millisecond
-	maxRetryPause = 100 * time.Millisecond
+	minRetryDelay = 10 * time.Millisecond
+	maxRetryDelay = 100 * time.Millisecond
 )
 
 // An attemptResult is the result of one attempt to call an election.
-type outcome struct {
-	obstacle string        // why no election was called; empty if not worth logging
-	pause    time.Duration // minimum delay before the next attempt
+type attemptResult struct {
+	reason     string        // why no election was called; empty if not worth logging
+	retryAfter time.Duration // minimum delay before the next attempt
 }
 
 // replaceLeaders keeps trying to call an election whenever this voter suspects that there is no
 // live leader. It runs until ctx is done.
 func (e *Elections) replaceLeaders(ctx context.Context) {
-	hasWarned := false // warn only once per leaderless period
+	warned := false // warn only once per leaderless period
 	for ctx.Err() == nil {
 		s, nextSuspicion := e.currentSuspicion()
 		var retry <-chan time.Time // nil while there is no suspicion
 		if s == nil {
-			hasWarned = false
+			warned = false
 		} else {
-			result, isDone := e.awaitAttempt(ctx, *s)
+			result, finished := e.awaitAttempt(ctx, *s)
 			age := clock.Now().Sub(s.Since)
-			if age > e.timeouts.Heartbeat && result.obstacle != "" && !hasWarned {
-				hasWarned = true
-				e.logFor(*s).Warn("cannot elect a leader yet", zap.String("reason", result.obstacle))
+			if age > e.timeouts.Heartbeat && result.reason != "" && !warned {
+				warned = true
+				e.logFor(*s).Warn("cannot elect a leader yet", zap.String("reason", result.reason))
 			}
-			if !isDone { // we already waited, so retry immediately
+			if !finished { // we already waited, so retry immediately
 				continue
 			}
-			retry = time.After(max(result.pause, min(age/10, maxRetryPause)))
+			retry = time.After(max(result.retryAfter, min(age/10, maxRetryDelay)))
 		}
 
 		select {
@@ -69,24 +69,24 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 // can block for seconds on an unresponsive voter, and that must not delay the next attempt, which
 // might reach a majority without it. The slow attempt is left running in case the network is merely
 // slow.
-func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outcome, isDone bool) {
-	done := make(chan outcome, 1)
+func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result attemptResult, finished bool) {
+	done := make(chan attemptResult, 1)
 	e.cfg.Tasks.Go(func() { done <- e.tryElection(ctx, s) })
 
 	select {
 	case result = <-done:
 		return result, true
-	case <-time.After(max(maxRetryPause, e.timeouts.Election/10)):
-		return outcome{obstacle: "too few voters are responding"}, false
+	case <-time.After(max(maxRetryDelay, e.timeouts.Election/10)):
+		return attemptResult{reason: "too few voters are responding"}, false
 	}
 }
 
 // tryElection makes one attempt to call an election. It polls the other voters, and goes ahead if a
 // majority supports an election and this node has the highest rank among them.
-func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
+func (e *Elections) tryElection(ctx context.Context, s Suspicion) attemptResult {
 	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // unfit to be the leader
 		e.hasMajority.Store(false)
-		return outcome{pause: maxRetryPause}
+		return attemptResult{retryAfter: maxRetryDelay}
 	}
 
 	others, needed := e.replica.OtherVoters()
@@ -96,37 +96,37 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	supporters = withoutLeader(supporters, needed)
 
 	rivals := supporters
-	if e.hasWaitedEnough(own, supporters, needed) {
-		supporters, rivals = passOver(own, supporters)
+	if e.outrankedTooLong(own, supporters, needed) {
+		supporters, rivals = skipIsolatedVoters(own, supporters)
 	}
 	e.hasMajority.Store(len(supporters) >= needed)
-	if result := checkSupport(own, len(supporters), rivals, voters, e.replica.NameOf); result.obstacle != "" {
+	if result := checkSupport(own, len(supporters), rivals, voters, e.replica.NameOf); result.reason != "" {
 		return result
 	}
 
-	if !e.campaigning.TryLock() { // attempts can overlap; see awaitAttempt
-		return outcome{pause: electionWait}
+	if !e.campaignMu.TryLock() { // attempts can overlap; see awaitAttempt
+		return attemptResult{retryAfter: electionWait}
 	}
-	defer e.campaigning.Unlock()
+	defer e.campaignMu.Unlock()
 
 	if e.mayStillWin() { // a new election would discard the votes in flight
-		return outcome{pause: electionWait}
+		return attemptResult{retryAfter: electionWait}
 	}
 
 	// A leader polls only so that its remaining followers stop waiting for it. Having got this far,
 	// it can evidently reach a majority, so there is no point in re-electing it.
 	if e.raft.State() == raft.Leader {
-		return outcome{pause: electionWait}
+		return attemptResult{retryAfter: electionWait}
 	}
 	if other := e.awaitedCandidate(); other != "" {
-		return outcome{obstacle: e.replica.NameOf(raft.ServerID(other)) + " may still win its election", pause: electionWait}
+		return attemptResult{reason: e.replica.NameOf(raft.ServerID(other)) + " may still win its election", retryAfter: electionWait}
 	}
 
 	if !e.Campaign(s, absentVoters(others, supporters)...) {
-		return outcome{pause: minRetryPause}
+		return attemptResult{retryAfter: minRetryDelay}
 	}
 	e.recordElection(s, len(supporters)+1, voters)
-	return outcome{pause: electionWait}
+	return attemptResult{retryAfter: electionWait}
 }
 
 // withoutLeader filters out any supporter that is still the leader, provided that enough supporters
@@ -142,9 +142,9 @@ func withoutLeader(supporters []Rank, needed int) []Rank {
 
 // outrankedTooLong reports whether this node has had majority support for two heartbeat timeouts,
 // but has been deferring to a higher-ranked voter all that time.
-func (e *Elections) hasWaitedEnough(own Rank, supporters []Rank, needed int) bool {
-	isOutranked := len(supporters) >= needed && slices.ContainsFunc(supporters, func(r Rank) bool { return r.precedes(own) })
-	if !isOutranked {
+func (e *Elections) outrankedTooLong(own Rank, supporters []Rank, needed int) bool {
+	outranked := len(supporters) >= needed && slices.ContainsFunc(supporters, func(r Rank) bool { return r.outranks(own) })
+	if !outranked {
 		e.outrankedSince.Store(nil)
 		return false
 	}
@@ -160,7 +160,7 @@ func (e *Elections) hasWaitedEnough(own Rank, supporters []Rank, needed int) boo
 // skipIsolatedVoters splits the poll results into supporters and rivals. A voter that has no
 // majority of its own won't call an election, so it is not a rival. If its log is longer than ours
 // it won't vote for us, so it is not a supporter either.
-func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
+func skipIsolatedVoters(own Rank, all []Rank) (supporters, rivals []Rank) {
 	for _, r := range all {
 		if r.HasMajority {
 			rivals = append(rivals, r)
@@ -175,22 +175,22 @@ func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
 // checkSupport decides whether this node may call an election. It returns the zero value if the
 // node and its supporters form a majority and it outranks all its rivals. When a majority has no
 // live leader, nothing can be committed anyway, so an election causes no disruption.
-func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
+func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf func(raft.ServerID) string) attemptResult {
 	leaderless := supporters + 1
 	if majority := membership.Majority(voters); leaderless < majority {
 		const format = "only %d of %d voters report having no leader; an election needs %d"
-		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
+		return attemptResult{reason: fmt.Sprintf(format, leaderless, voters, majority), retryAfter: minRetryDelay}
 	}
 
 	for _, r := range rivals {
 		// The rival also suspects the leader, so it will try to call the election itself. It won't
 		// if it is shutting down, but then it can only outrank us by having a longer log, in which
 		// case it wouldn't vote for us anyway.
-		if r.precedes(own) {
-			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " takes precedence as a candidate", pause: electionWait}
+		if r.outranks(own) {
+			return attemptResult{reason: nameOf(raft.ServerID(r.ID)) + " takes precedence as a candidate", retryAfter: electionWait}
 		}
 	}
-	return outcome{}
+	return attemptResult{}
 }
 
 // Campaign tells raft to call an election immediately. absent lists the voters that did not support
@@ -203,16 +203,16 @@ func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf fu
 //
 // Campaign is exported for tests.
 func (e *Elections) Campaign(s Suspicion, absent ...raft.ServerID) bool {
-	e.isCalling.Store(true)
-	defer e.isCalling.Store(false)
+	e.callingElection.Store(true)
+	defer e.callingElection.Store(false)
 
-	hasLost := e.electionTerm.Load() == e.raft.CurrentTerm()
+	lost := e.electionTerm.Load() == e.raft.CurrentTerm()
 	// If raft is already a candidate, it would ignore us and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
 		// Renew the suspicion, since raft has now forgotten the old leader and treats EndCandidacy
 		// as contact with a leader.
 		s = e.newSuspicion("", clock.Now(), s.cause)
-		if hasLost { // poll again first, in case a rival won that election
+		if lost { // poll again first, in case a rival won that election
 			e.suspect(s)
 			return false
 		}
@@ -220,8 +220,8 @@ func (e *Elections) Campaign(s Suspicion, absent ...raft.ServerID) bool {
 
 	term := e.raft.CurrentTerm() + 1
 	// raft may still be a candidate if it was too busy to handle EndCandidacy.
-	isJustified := func() bool { return e.raft.State() != raft.Candidate && e.stillHolds(&s) }
-	if !e.cfg.Transport.CallElection(raftBusyTimeout, isJustified, absent...) {
+	justified := func() bool { return e.raft.State() != raft.Candidate && e.stillHolds(&s) }
+	if !e.cfg.Transport.CallElection(raftBusyTimeout, justified, absent...) {
 		return false
 	}
 	e.electionTerm.Store(term)
@@ -242,7 +242,7 @@ func absentVoters(voters []string, supporters []Rank) (absent []raft.ServerID) {
 // raft's state is not enough, because raft remains a candidate until its election timeout even
 // after losing.
 func (e *Elections) mayStillWin() bool {
-	if e.isCalling.Load() { // raft is briefly a follower while EndCandidacy writes the term
+	if e.callingElection.Load() { // raft is briefly a follower while EndCandidacy writes the term
 		return true
 	}
 	if e.raft.State() != raft.Candidate || e.replica.Leader() != "" {

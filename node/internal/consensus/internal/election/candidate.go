@@ -10,7 +10,7 @@ import (
 
 // A candidateTracker tracks what other voters have reported about their own campaigns. The zero
 // value is ready to use.
-type otherCandidates struct {
+type candidateTracker struct {
 	mu sync.Mutex
 
 	// awaited is the id of a candidate that can still win, if any. While it is set, we neither call
@@ -26,7 +26,7 @@ type otherCandidates struct {
 
 // recordCandidate records whether a voter can still win, as reported in its poll request or
 // response.
-func (e *Elections) noteCandidate(voter Rank) {
+func (e *Elections) recordCandidate(voter Rank) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
 
@@ -44,7 +44,7 @@ func (e *Elections) noteCandidate(voter Rank) {
 		c.awaited = voter.ID
 		c.reportedAt = clock.Now()
 	}
-	if c.best.ID == "" || voter.precedes(c.best) {
+	if c.best.ID == "" || voter.outranks(c.best) {
 		c.best = voter
 	}
 }
@@ -88,13 +88,13 @@ func (e *Elections) prefersOtherCandidate(voter Rank) bool {
 	if c.awaited != "" {
 		return c.awaited != voter.ID
 	}
-	return c.best.ID != "" && c.best.ID != voter.ID && c.best.precedes(voter)
+	return c.best.ID != "" && c.best.ID != voter.ID && c.best.outranks(voter)
 }
 
 // lockCandidates locks and returns the tracker after discarding expired reports. They expire when a
 // leader's append arrives, or one election timeout after the awaited candidate last reported. The
 // caller must unlock the tracker.
-func (e *Elections) lockCandidates() *otherCandidates {
+func (e *Elections) lockCandidates() *candidateTracker {
 	lastAppend := e.cfg.PeerProgress.LastAppend().At
 	c := &e.candidates
 	c.mu.Lock()

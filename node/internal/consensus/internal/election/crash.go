@@ -16,16 +16,16 @@ import (
 )
 
 const (
-	noLeaderPause = time.Second            // how often to check for a leader if Wake isn't called
-	redialPause   = 100 * time.Millisecond // delay between attempts to connect to the leader
+	leaderCheckInterval = time.Second            // how often to check for a leader if Wake isn't called
+	redialDelay         = 100 * time.Millisecond // delay between attempts to connect to the leader
 
 	// livenessTimeout is the timeout for a dial that merely checks whether a member's process is
 	// running.
 	livenessTimeout = 20 * time.Millisecond
 
 	// Bounds on the exponential backoff between dials in checkForCrash.
-	minCheckPause = 2 * time.Millisecond
-	maxCheckPause = 20 * time.Millisecond
+	minProbeBackoff = 2 * time.Millisecond
+	maxProbeBackoff = 20 * time.Millisecond
 )
 
 // A livenessConn is an idle connection used to detect that another member has crashed. The member's
@@ -42,22 +42,22 @@ func (e *Elections) watchLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		leader := e.followedLeader()
 		if leader == "" {
-			e.sleepUntilWake(ctx, noLeaderPause)
+			e.sleepUntilWake(ctx, leaderCheckInterval)
 			continue
 		}
 
 		live, err := e.dialLeader(ctx, leader)
 		switch {
 		case errors.Is(err, syscall.ECONNREFUSED): // the leader exited before we could connect
-			live = e.investigate(ctx, &livenessConn{process: peer.Process{Member: leader}})
+			live = e.checkForCrash(ctx, &livenessConn{process: peer.Process{Member: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
 			e.cfg.Log.Debug("cannot open a liveness connection to the leader", zap.String("leader", name), zap.Error(err))
-			e.sleepUntilWake(ctx, redialPause)
+			e.sleepUntilWake(ctx, redialDelay)
 		}
 
-		for live != nil && e.awaitBreak(ctx, live) {
-			live = e.investigate(ctx, live)
+		for live != nil && e.awaitDisconnect(ctx, live) {
+			live = e.checkForCrash(ctx, live)
 		}
 	}
 }
@@ -66,32 +66,32 @@ func (e *Elections) watchLeader(ctx context.Context) {
 // it gives up when this node stops following that leader.
 func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livenessConn, err error) {
 	ctx, cancel := context.WithCancel(ctx)
-	var dialling sync.WaitGroup
-	dialling.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		defer cancel()
 		live, err = e.dialLiveness(ctx, leader, "")
 	})
 
 	for ctx.Err() == nil && e.followedLeader() == leader {
-		e.sleepUntilWake(ctx, noLeaderPause)
+		e.sleepUntilWake(ctx, leaderCheckInterval)
 	}
 	cancel()
-	dialling.Wait()
+	wg.Wait()
 	return live, err
 }
 
 // awaitDisconnect blocks until the liveness connection breaks, and returns true. It returns false
 // if ctx is done or this node stops following the leader first. Either way, it closes the
 // connection.
-func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
-	broken := e.notifyOnBreak(live)
+func (e *Elections) awaitDisconnect(ctx context.Context, live *livenessConn) bool {
+	closed := e.notifyOnClose(live)
 	defer live.conn.Close()
 	e.HasLivenessConn.Store(true)
 	defer e.HasLivenessConn.Store(false)
 
 	for e.followedLeader() == live.process.Member {
 		select {
-		case <-broken:
+		case <-closed:
 			return true
 		case <-e.wake:
 		case <-ctx.Done():
@@ -109,13 +109,13 @@ func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
 // Otherwise it returns nil once the leader or term changes or a heartbeat timeout elapses, and
 // watchLeader starts over. It keeps dialling even after confirming a crash, because a delayed
 // append from the dead leader would clear the suspicion.
-func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenessConn {
+func (e *Elections) checkForCrash(ctx context.Context, old *livenessConn) *livenessConn {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
 
 	leader := old.process
 	term := e.raft.CurrentTerm()
-	for pause := minCheckPause; ctx.Err() == nil; pause = min(2*pause, maxCheckPause) {
+	for backoff := minProbeBackoff; ctx.Err() == nil; backoff = min(2*backoff, maxProbeBackoff) {
 		s := Suspicion{Leader: leader, Term: term, Since: clock.Now(), isCrash: true}
 		if e.followedLeader() != leader.Member || e.raft.CurrentTerm() != term {
 			return nil
@@ -137,7 +137,7 @@ func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenes
 			e.Suspicions.Add(1)
 			e.logFor(s).Info("leader suspected to have crashed")
 		}
-		e.sleepUntilWake(ctx, pause)
+		e.sleepUntilWake(ctx, backoff)
 	}
 	return nil
 }
@@ -170,14 +170,14 @@ func (e *Elections) checkReachable(id string, timeout time.Duration) error {
 	return nil
 }
 
-// notifyOnBreak returns a channel that is closed when either side closes a liveness connection.
-func (e *Elections) notifyOnBreak(live *livenessConn) chan struct{} {
-	broken := make(chan struct{})
+// notifyOnClose returns a channel that is closed when either side closes a liveness connection.
+func (e *Elections) notifyOnClose(live *livenessConn) chan struct{} {
+	closed := make(chan struct{})
 	e.cfg.Tasks.Go(func() {
 		_, _ = io.Copy(io.Discard, live.conn)
-		close(broken)
+		close(closed)
 	})
-	return broken
+	return closed
 }
 
 // Wake prompts watchLeader to recheck the leader immediately. It must be called whenever raft's

@@ -58,7 +58,7 @@ type Transport interface {
 	// CallElection sends a TimeoutNow to the local raft, provided that justified returns true just
 	// beforehand. raft then skips the pre-vote, and the other nodes vote even if they have a
 	// leader.
-	CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool
+	CallElection(timeout time.Duration, justified func() bool, absent ...raft.ServerID) bool
 
 	// EndCandidacy turns a candidate back into a follower and reports whether it did so. It works
 	// by sending the local raft an append with no leader and the next term. The term has to change
@@ -71,19 +71,19 @@ type Transport interface {
 	MayWin(voters int, timeout time.Duration) bool
 
 	// VoteRequestTerm returns the highest term for which this node has received a vote request.
-	AskedInTerm() uint64
+	VoteRequestTerm() uint64
 
 	// MissedVoteRequest reports whether a voter with the given VoteRequestTerm has yet to receive a
 	// vote request that we sent before the given time.
-	HasMissedRequest(askedInTerm uint64, before time.Time) bool
+	MissedVoteRequest(voteRequestTerm uint64, before time.Time) bool
 
 	// SetCanVote records whether a voter with an outstanding vote is currently able to cast it, for
 	// use by MayWin.
-	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
+	SetCanVote(voter raft.ServerID, canVote bool, grace time.Duration)
 
 	// RecordSupport records that this node supports an election. If it later extends the old
 	// leader's lease, its vote is delayed until the lease expires.
-	NoteSupport(lastLogTerm uint64)
+	RecordSupport(lastLogTerm uint64)
 
 	// IsDelayingVote reports whether this node is delaying a vote until the old leader's lease
 	// expires.
@@ -91,7 +91,7 @@ type Transport interface {
 
 	// RecordPause records that this process was paused, which increases the leader timeout it
 	// announces.
-	NotePause(time.Duration)
+	RecordPause(time.Duration)
 
 	// IsUnreachable reports whether the last attempt to replicate to a member failed.
 	IsUnreachable(raft.ServerID) bool
@@ -151,20 +151,20 @@ type Elections struct {
 	// Failure detection.
 	wake      chan struct{}             // see Wake
 	electedAt atomic.Pointer[time.Time] // see ElectedAt
-	askedAt   atomic.Pointer[time.Time] // see PolledAt
+	polledAt  atomic.Pointer[time.Time] // see PolledAt
 	delays    delayMeter
 	backlog   backlogMeter
 
 	timerRestarts int // number of times restartRaftTimer has restarted the timer
 
 	// Campaign state.
-	hasMajority    atomic.Bool               // see Rank.HasMajority
-	outrankedSince atomic.Pointer[time.Time] // nil unless outranked in the last poll; see outrankedTooLong
-	isCalling      atomic.Bool               // true while Campaign is running
-	electionTerm   atomic.Uint64             // term of the last election called by Campaign
-	campaigning    sync.Mutex                // held while calling an election
-	candidates     otherCandidates
-	questions      questions
+	hasMajority     atomic.Bool               // see Rank.HasMajority
+	outrankedSince  atomic.Pointer[time.Time] // nil unless outranked in the last poll; see outrankedTooLong
+	callingElection atomic.Bool               // true while Campaign is running
+	electionTerm    atomic.Uint64             // term of the last election called by Campaign
+	campaignMu      sync.Mutex                // held while calling an election
+	candidates      candidateTracker
+	requests        requestGroup
 
 	mu            sync.Mutex    // guards the fields below
 	suspicion     *Suspicion    // may be out of date; use currentSuspicion
@@ -184,7 +184,7 @@ func New(cfg Config) *Elections {
 		nextSuspicion: make(chan struct{}),
 	}
 	e.electedAt.Store(new(time.Time))
-	e.askedAt.Store(new(time.Time))
+	e.polledAt.Store(new(time.Time))
 	return e
 }
 
@@ -198,7 +198,7 @@ func (e *Elections) Run(ctx context.Context) {
 // Observe must be called whenever raft's state or leader changes. It does not block.
 func (e *Elections) Observe(o *raft.Observation) {
 	e.Wake()
-	if state, isStateChange := o.Data.(raft.RaftState); isStateChange && state == raft.Leader {
+	if state, ok := o.Data.(raft.RaftState); ok && state == raft.Leader {
 		e.electedAt.Store(new(clock.Now()))
 	}
 }

@@ -18,17 +18,17 @@ import (
 // expires. Even when enough have agreed, it waits for stragglers until slowVoterWait has passed or
 // the poll has taken 25% longer, whichever is later.
 func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, needed int, req SupportRequest) (granted []Rank) {
-	began := clock.Now()
-	e.askedAt.Store(&began)
+	start := clock.Now()
+	e.polledAt.Store(&start)
 	responses := make(chan *Rank, len(voters)) // nil means the voter declined or the request failed
 	for _, id := range voters {
-		e.ask(ctx, question{id, since}, req, responses)
+		e.requestSupport(ctx, requestKey{id, since}, req, responses)
 	}
 
-	waitsForAll := needed > 0
+	waitForAll := needed > 0
 	var slowVoterTimeout <-chan time.Time // nil until enough voters have agreed
 	timeout := time.After(e.cfg.Port.Timeout)
-	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
+	for pending := len(voters); pending > 0 && (waitForAll || len(granted) < needed); {
 		select {
 		case rank := <-responses:
 			pending--
@@ -36,11 +36,11 @@ func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, 
 				granted = append(granted, *rank)
 			}
 			if slowVoterTimeout == nil && len(granted) >= needed {
-				took := time.Since(began)
+				took := time.Since(start)
 				slowVoterTimeout = time.After(max(slowVoterWait-took, took/4))
 			}
 		case <-slowVoterTimeout:
-			waitsForAll = false
+			waitForAll = false
 		case <-timeout:
 			return granted
 		case <-ctx.Done():
@@ -53,15 +53,15 @@ func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, 
 // PolledAt returns when this node last polled the voters for an election, or the zero time if it
 // never has. If a leader's request had to wait for a connection, this is when it was actually sent,
 // since heartbeats may have overtaken it.
-func (e *Elections) AskedAt() time.Time { return *e.askedAt.Load() }
+func (e *Elections) AskedAt() time.Time { return *e.polledAt.Load() }
 
 // requestSupport arranges for a voter's next response to be sent on responses, which must have
 // buffer space for it. Concurrent polls share their requests, so a slow voter receives only one per
 // heartbeat timeout. A request can outlive its poll, in which case the response goes to a later
 // poll for the same suspicion.
-func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, responses chan<- *Rank) {
-	voter := q.voter
-	if !e.questions.join(q, responses, e.timeouts.Heartbeat) {
+func (e *Elections) requestSupport(ctx context.Context, key requestKey, req SupportRequest, responses chan<- *Rank) {
+	voter := key.voter
+	if !e.requests.join(key, responses, e.timeouts.Heartbeat) {
 		return
 	}
 
@@ -69,7 +69,7 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 		sentAt := clock.Now()
 		resp, err := SupportRPC.CallAfter(ctx, e.cfg.Port, voter, req, func() {
 			if req.Rank.IsLeader {
-				e.askedAt.Store(new(clock.Now()))
+				e.polledAt.Store(new(clock.Now()))
 				e.cfg.OnAsk()
 			}
 		})
@@ -78,20 +78,20 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 		if err != nil {
 			// Allow a grace period, because a voter whose disk is merely slow also fails polls for
 			// part of its first write.
-			e.cfg.Transport.NoteAbility(raft.ServerID(voter), false, e.cfg.Port.Timeout)
+			e.cfg.Transport.SetCanVote(raft.ServerID(voter), false, e.cfg.Port.Timeout)
 		} else {
-			e.cfg.Transport.NoteAbility(raft.ServerID(voter), e.canVote(resp, sentAt), 0)
-			e.noteCandidate(resp.Rank)
+			e.cfg.Transport.SetCanVote(raft.ServerID(voter), e.canVote(resp, sentAt), 0)
+			e.recordCandidate(resp.Rank)
 		}
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			e.forgetCandidate(voter)
 		}
 
 		if err != nil || !resp.Supports {
-			e.questions.answer(q, nil)
+			e.requests.deliver(key, nil)
 			return
 		}
-		e.questions.answer(q, &resp.Rank)
+		e.requests.deliver(key, &resp.Rank)
 	})
 }
 
@@ -100,53 +100,53 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 // probably dropped the request's connection. The exception is a voter that is writing to disk,
 // which may simply not have read the request yet.
 func (e *Elections) canVote(resp supportResponse, sentAt time.Time) bool {
-	return resp.IsWriting || !e.cfg.Transport.HasMissedRequest(resp.AskedInTerm, sentAt.Add(-e.timeouts.Heartbeat))
+	return resp.Writing || !e.cfg.Transport.MissedVoteRequest(resp.VoteRequestTerm, sentAt.Add(-e.timeouts.Heartbeat))
 }
 
 // A requestKey identifies requests that can share a response. Responses can't be reused across
 // suspicions, because the voter may have heard from a leader in between.
-type question struct {
+type requestKey struct {
 	voter string
 	since time.Time // when the suspicion was raised
 }
 
 // A requestGroup lets concurrent polls share in-flight requests. The zero value is ready to use.
-type questions struct {
-	mu   sync.Mutex
-	open map[question]openQuestion
+type requestGroup struct {
+	mu      sync.Mutex
+	pending map[requestKey]pendingRequest
 }
 
-type openQuestion struct {
-	askedAt time.Time // when the most recent request was sent
-	polls   []chan<- *Rank
+type pendingRequest struct {
+	sentAt  time.Time // when the most recent request was sent
+	waiters []chan<- *Rank
 }
 
 // join registers waiter to receive the next response for key. It reports whether the caller must
 // send a request, which is the case unless one younger than maxAge is already in flight.
-func (qs *questions) join(q question, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
-	qs.mu.Lock()
-	defer qs.mu.Unlock()
+func (g *requestGroup) join(key requestKey, waiter chan<- *Rank, maxAge time.Duration) (mustSend bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
 
-	if qs.open == nil {
-		qs.open = make(map[question]openQuestion)
+	if g.pending == nil {
+		g.pending = make(map[requestKey]pendingRequest)
 	}
 
-	open := qs.open[q]
-	open.polls = append(open.polls, poll)
-	mustAsk = time.Since(open.askedAt) >= maxAge
-	if mustAsk {
-		open.askedAt = time.Now()
+	req := g.pending[key]
+	req.waiters = append(req.waiters, waiter)
+	mustSend = time.Since(req.sentAt) >= maxAge
+	if mustSend {
+		req.sentAt = time.Now()
 	}
-	qs.open[q] = open
-	return mustAsk
+	g.pending[key] = req
+	return mustSend
 }
 
 // deliver sends a response to every poll that is waiting for it.
-func (qs *questions) answer(q question, rank *Rank) {
-	qs.mu.Lock()
-	defer qs.mu.Unlock()
-	for _, poll := range qs.open[q].polls {
-		poll <- rank
+func (g *requestGroup) deliver(key requestKey, rank *Rank) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, waiter := range g.pending[key].waiters {
+		waiter <- rank
 	}
-	delete(qs.open, q)
+	delete(g.pending, key)
 }

@@ -22,7 +22,7 @@ const (
 
 	// stoppingPollInterval is the delay before each StoppingRPC. Most transfers finish before the
 	// first one is sent.
-	stoppingRPCPause = 50 * time.Millisecond
+	stoppingPollInterval = 50 * time.Millisecond
 )
 
 // TransferBeforeStop hands leadership to another voter before this node shuts down. It is a no-op
@@ -33,7 +33,7 @@ const (
 // ones, since a transfer would leave their outcome unknown. Checking a target's connections takes
 // about ten round trips, so drainWrites is not called until that check is done or no target has
 // been found.
-func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
+func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) {
 	const failed = "failed to transfer leadership; the remaining voters must elect a leader"
 	if e.raft.State() != raft.Leader {
 		return
@@ -47,7 +47,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	}
 
 	commitTimeout := min(e.timeouts.Heartbeat, stopTimeout)
-	prepare := sync.OnceFunc(func() { endWrites(commitTimeout) })
+	prepare := sync.OnceFunc(func() { drainWrites(commitTimeout) })
 	defer prepare()
 	if len(e.replica.Voters()) == 1 {
 		return
@@ -59,7 +59,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	// A voter that is shutting down can be picked as the target, but will reject the TimeoutNow.
 	// Cancel the transfer if all the other voters are shutting down or have exited.
 	e.cfg.Tasks.Go(func() {
-		for clock.Sleep(ctx, stoppingRPCPause) && e.isAnotherVoterRunning(ctx) {
+		for clock.Sleep(ctx, stoppingPollInterval) && e.isAnotherVoterRunning(ctx) {
 		}
 		cancel()
 	})
@@ -91,17 +91,17 @@ func (e *Elections) HandleStopping(membership.Self, struct{}) (bool, error) {
 // isAnotherVoterRunning reports whether any other voter is up and not shutting down. A voter that
 // we can't connect to within a heartbeat timeout is considered down, since it couldn't get our
 // vote.
-func (e *Elections) isAnotherVoterRunning(ctx context.Context) (isRunning bool) {
+func (e *Elections) isAnotherVoterRunning(ctx context.Context) (running bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
 
 	others, _ := e.replica.OtherVoters()
-	StoppingRPC.CallAll(ctx, e.cfg.Port, others, struct{}{}, func(_ string, isStopping bool, err error) {
+	StoppingRPC.CallAll(ctx, e.cfg.Port, others, struct{}{}, func(_ string, stopping bool, err error) {
 		var opErr *net.OpError
-		isGone := errors.As(err, &opErr) && opErr.Op == "dial"
-		if !isStopping && !isGone {
-			isRunning = true
+		gone := errors.As(err, &opErr) && opErr.Op == "dial"
+		if !stopping && !gone {
+			running = true
 		}
 	})
-	return isRunning
+	return running
 }

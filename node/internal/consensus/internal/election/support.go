@@ -30,8 +30,8 @@ type supportResponse struct {
 	Supports bool `json:"supports"` // true if it has no live leader and doesn't prefer another candidate
 
 	// A candidate uses these fields to detect a lost vote request; see canVote.
-	AskedInTerm uint64 `json:"asked_in_term,omitempty"`
-	IsWriting   bool   `json:"is_writing,omitempty"`
+	VoteRequestTerm uint64 `json:"asked_in_term,omitempty"`
+	Writing         bool   `json:"is_writing,omitempty"`
 }
 
 // HandleSupport responds to SupportRPC. It returns an error if this node is unable to vote.
@@ -53,7 +53,7 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 		// A leader's last entry is from its own term, so an earlier term means that the request
 		// predates its election.
 		if req.Rank.Term >= e.raft.CurrentTerm() {
-			e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
+			e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderRequestedElection))
 		}
 	}
 
@@ -61,16 +61,16 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	isLeaderlessLearner := !isVoter && e.replica.Leader() == ""
 	resp.Supports = isLeaderlessLearner || e.awaitSuspicion()
 	resp.Rank = e.rank() // after the wait, so that it includes a crashed leader's final appends
-	resp.IsWriting = e.cfg.IsWriting()
-	resp.AskedInTerm = e.cfg.Transport.AskedInTerm()
+	resp.Writing = e.cfg.IsWriting()
+	resp.VoteRequestTerm = e.cfg.Transport.VoteRequestTerm()
 
 	req.Rank.ID = from.ID
-	e.noteCandidate(req.Rank)
+	e.recordCandidate(req.Rank)
 	if e.prefersOtherCandidate(req.Rank) {
 		resp.Supports = false
 	}
 	if resp.Supports {
-		e.cfg.Transport.NoteSupport(req.Rank.Term)
+		e.cfg.Transport.RecordSupport(req.Rank.Term)
 	}
 	return resp, nil
 }
@@ -120,7 +120,7 @@ type Rank struct {
 // equal, we avoid a voter that is catching up or shutting down, because it can't serve clients.
 // After that we prefer the faster disk, because a leader with a slow disk would just step aside
 // again.
-func (r Rank) precedes(other Rank) bool {
+func (r Rank) outranks(other Rank) bool {
 	if byLog := r.compareLogs(other); byLog != 0 {
 		return byLog > 0
 	}
@@ -143,15 +143,15 @@ func (r Rank) compareLogs(other Rank) int {
 // of its last entry in any other way.
 func (e *Elections) rank() Rank {
 	stats := e.raft.Stats()
-	number := func(name string) uint64 {
+	stat := func(name string) uint64 {
 		n, _ := strconv.ParseUint(stats[name], 10, 64) // always a valid number
 		return n
 	}
 
 	r := Rank{
 		ID:          string(e.self),
-		Term:        number("last_log_term"),
-		Index:       number("last_log_index"),
+		Term:        stat("last_log_term"),
+		Index:       stat("last_log_index"),
 		Unready:     e.checkCaughtUp() != nil || e.cfg.Closing(),
 		DiskStall:   e.cfg.DiskStall(),
 		MayWin:      e.mayStillWin(),
@@ -160,8 +160,8 @@ func (e *Elections) rank() Rank {
 	}
 
 	// The log can be behind a snapshot that has just been installed.
-	if index := number("last_snapshot_index"); index > r.Index {
-		r.Term = number("last_snapshot_term")
+	if index := stat("last_snapshot_index"); index > r.Index {
+		r.Term = stat("last_snapshot_term")
 		r.Index = index
 	}
 	return r

@@ -22,7 +22,7 @@ import (
 
 func TestRankOrder(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		a, b Rank
 		want bool
 	}{
@@ -40,8 +40,8 @@ func TestRankOrder(t *testing.T) {
 		{Rank{ID: "b", DiskStall: time.Second}, Rank{ID: "a", Unready: true}, true},
 		{Rank{ID: "b", Index: 1, DiskStall: time.Second}, Rank{ID: "a"}, true},
 	} {
-		if got := c.a.precedes(c.b); got != c.want {
-			t.Errorf("%+v outranks %+v = %v, want %v", c.a, c.b, got, c.want)
+		if got := tc.a.outranks(tc.b); got != tc.want {
+			t.Errorf("%+v outranks %+v = %v, want %v", tc.a, tc.b, got, tc.want)
 		}
 	}
 }
@@ -49,24 +49,26 @@ func TestRankOrder(t *testing.T) {
 func idAsName(id raft.ServerID) string { return string(id) }
 
 // fakeNode implements peer.Node for a cluster with fixed membership.
-type member struct {
+type fakeNode struct {
 	peer.Node // nil; the remaining methods are never called
 	id        string
 	addrs     map[string][]string // keyed by member id
 }
 
-func (m member) Self() membership.Self                               { return membership.Self{Cluster: "c", ID: m.id, Name: m.id} }
-func (m member) Identity() datadir.Identity                          { return datadir.Identity{Cluster: "c", Key: "key"} }
-func (m member) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
-func (m member) IsMember(membership.Self, string) bool               { return true }
-func (m member) WasRemoved(string) bool                              { return false }
-func (m member) Excludes(string) bool                                { return false }
-func (m member) AddressesOf(id string) []string                      { return m.addrs[id] }
-func (m member) NameOf(id string) string                             { return id }
+func (node fakeNode) Self() membership.Self {
+	return membership.Self{Cluster: "c", ID: node.id, Name: node.id}
+}
+func (node fakeNode) Identity() datadir.Identity                          { return datadir.Identity{Cluster: "c", Key: "key"} }
+func (node fakeNode) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
+func (node fakeNode) IsMember(membership.Self, string) bool               { return true }
+func (node fakeNode) WasRemoved(string) bool                              { return false }
+func (node fakeNode) Excludes(string) bool                                { return false }
+func (node fakeNode) AddressesOf(id string) []string                      { return node.addrs[id] }
+func (node fakeNode) NameOf(id string) string                             { return id }
 
-func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Handlers) *peer.Port {
+func openPort(t *testing.T, node fakeNode, timeout time.Duration, handlers *peer.Handlers) *peer.Port {
 	t.Helper()
-	incarnations, err := peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), m.id)
+	incarnations, err := peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), node.id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +77,7 @@ func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Hand
 	close(started)
 	port, err := peer.Listen(peer.Config{
 		RaftStarted: started, Handlers: func() *peer.Handlers { return handlers },
-		Listen: "127.0.0.1:0", Incarnation: m.id, Node: m, Incarnations: incarnations, Timeout: timeout, Log: zap.NewNop(),
+		Listen: "127.0.0.1:0", Incarnation: node.id, Node: node, Incarnations: incarnations, Timeout: timeout, Log: zap.NewNop(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -87,20 +89,20 @@ func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Hand
 }
 
 // A behaviour is how a fake voter responds to a SupportRequest.
-type reaction int
+type behaviour int
 
 const (
-	supports reaction = iota
-	refuses           // still has a leader
-	fails             // returns an error
-	isSilent
+	supports behaviour = iota
+	refuses            // still has a leader
+	fails              // returns an error
+	hangs
 )
 
 // A voter describes a fake peer. term and index identify its last log entry.
 type voter struct {
 	id          string
 	term, index uint64
-	reaction    reaction
+	behaviour   behaviour
 }
 
 // pollVoters polls fake voters over real connections and returns the supporters.
@@ -108,34 +110,34 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	t.Helper()
 	addrs := make(map[string][]string)
 	var ids []string
-	count := make(map[reaction]int)
+	count := make(map[behaviour]int)
 	for _, v := range others {
 		respond := func(membership.Self, SupportRequest) (supportResponse, error) {
-			resp := supportResponse{Rank: Rank{Term: v.term, Index: v.index}, Supports: v.reaction != refuses}
-			switch v.reaction {
+			resp := supportResponse{Rank: Rank{Term: v.term, Index: v.index}, Supports: v.behaviour != refuses}
+			switch v.behaviour {
 			case fails:
 				return resp, errors.New("disk is stalled")
-			case isSilent:
+			case hangs:
 				<-t.Context().Done()
 			}
 			return resp, nil
 		}
 		handlers := &peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}}
-		port := openPort(t, member{id: v.id}, harness.Patience, handlers)
+		port := openPort(t, fakeNode{id: v.id}, harness.Patience, handlers)
 		addrs[v.id] = []string{port.Addr().String()}
 		ids = append(ids, v.id)
-		count[v.reaction]++
+		count[v.behaviour]++
 	}
 
 	// Make the poll wait for every supporter so that the result doesn't depend on timing.
 	needed := max(membership.Majority(len(others)+1)-1, count[supports])
 	timeout := harness.Patience
-	mustTimeOut := count[isSilent] > 0 && count[supports] < needed
+	mustTimeOut := count[hangs] > 0 && count[supports] < needed
 	if mustTimeOut {
 		timeout = 200 * time.Millisecond
 	}
 	e := &Elections{cfg: Config{
-		Port:         openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil),
+		Port:         openPort(t, fakeNode{id: self.ID, addrs: addrs}, timeout, nil),
 		Tasks:        new(syncs.WaitGroup),
 		Transport:    new(transport.Transport),
 		PeerProgress: transport.NewPeerProgress(),
@@ -155,37 +157,37 @@ func TestCheckSupport(t *testing.T) {
 	t.Parallel()
 	self := Rank{ID: "b", Term: 3, Index: 10}
 	c10, d9 := voter{"c", 3, 10, supports}, voter{"d", 3, 9, supports}
-	silent, failing := voter{"x", 3, 9, isSilent}, voter{"y", 3, 9, fails}
-	const goesOn, tooFew, outranked = 0, minRetryPause, electionWait
+	silent, failing := voter{"x", 3, 9, hangs}, voter{"y", 3, 9, fails}
+	const proceed, tooFew, outranked = 0, minRetryDelay, electionWait
 
-	for _, c := range []struct {
-		name   string
-		others []voter
-		pause  time.Duration
+	for _, tc := range []struct {
+		name       string
+		others     []voter
+		retryAfter time.Duration
 	}{
 		{"no supporters", []voter{silent, failing}, tooFew},
 		{"peer has a leader", []voter{{"c", 3, 10, refuses}, failing}, tooFew},
-		{"logs are equal", []voter{c10, silent}, goesOn},
+		{"logs are equal", []voter{c10, silent}, proceed},
 		{"peer has a smaller id", []voter{{"a", 3, 10, supports}, silent}, outranked},
 		{"peer has a longer log", []voter{{"c", 3, 11, supports}, silent}, outranked},
 		{"peer has a later term", []voter{{"c", 4, 1, supports}, silent}, outranked},
-		{"peer has a shorter log", []voter{{"a", 3, 9, supports}, silent}, goesOn},
+		{"peer has a shorter log", []voter{{"a", 3, 9, supports}, silent}, proceed},
 		{"one supporter out of four peers", []voter{c10, {"d", 3, 9, refuses}, silent, failing}, tooFew},
-		{"two supporters out of four peers", []voter{c10, d9, silent, failing}, goesOn},
-		{"a voter with a longer log has a leader", []voter{c10, d9, {"e", 3, 12, refuses}, silent}, goesOn},
+		{"two supporters out of four peers", []voter{c10, d9, silent, failing}, proceed},
+		{"a voter with a longer log has a leader", []voter{c10, d9, {"e", 3, 12, refuses}, silent}, proceed},
 		{"a voter with a longer log has no leader", []voter{c10, d9, {"e", 3, 12, supports}, silent}, outranked},
 		{"the only other voter is silent", []voter{silent}, tooFew},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			supporters := pollVoters(t, self, c.others)
-			got := checkSupport(self, len(supporters), supporters, len(c.others)+1, idAsName)
+			supporters := pollVoters(t, self, tc.others)
+			got := checkSupport(self, len(supporters), supporters, len(tc.others)+1, idAsName)
 
-			if got.pause != c.pause {
-				t.Errorf("retry delay = %v, want %v (reason: %q)", got.pause, c.pause, got.obstacle)
+			if got.retryAfter != tc.retryAfter {
+				t.Errorf("retry delay = %v, want %v (reason: %q)", got.retryAfter, tc.retryAfter, got.reason)
 			}
-			if allowed, want := got.obstacle == "", c.pause == goesOn; allowed != want {
-				t.Errorf("election allowed = %t, want %t (reason: %q)", allowed, want, got.obstacle)
+			if allowed, want := got.reason == "", tc.retryAfter == proceed; allowed != want {
+				t.Errorf("election allowed = %t, want %t (reason: %q)", allowed, want, got.reason)
 			}
 		})
 	}
@@ -193,7 +195,7 @@ func TestCheckSupport(t *testing.T) {
 
 // When all voters have lost the leader and can reach each other, exactly one may call an election,
 // and its log must be at least as long as any other.
-func TestExactlyOneMayCampaign(t *testing.T) {
+func TestExactlyOneVoterMayCampaign(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(2000) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
@@ -208,7 +210,7 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		var called []Rank
 		for i, self := range ranks {
 			supporters := slices.Delete(slices.Clone(ranks), i, i+1)
-			if checkSupport(self, len(supporters), supporters, voters, idAsName) == (outcome{}) {
+			if checkSupport(self, len(supporters), supporters, voters, idAsName) == (attemptResult{}) {
 				called = append(called, self)
 			}
 		}
@@ -226,7 +228,7 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 
 // A voter keeps waiting for the same candidate as long as that candidate reports that it can still
 // win.
-func TestAwaitedCandidate(t *testing.T) {
+func TestVoterAwaitsOneCandidateAtATime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		e := &Elections{cfg: Config{PeerProgress: transport.NewPeerProgress()}, timeouts: Timeouts{Election: time.Second}}
@@ -246,7 +248,7 @@ func TestAwaitedCandidate(t *testing.T) {
 			{0, "b", false, ""},
 		} {
 			time.Sleep(step.after)
-			e.noteCandidate(Rank{ID: step.voter, MayWin: step.mayWin})
+			e.recordCandidate(Rank{ID: step.voter, MayWin: step.mayWin})
 			if got := e.awaitedCandidate(); got != step.want {
 				t.Errorf("step %d: awaited candidate = %q, want %q", i, got, step.want)
 			}
@@ -257,7 +259,7 @@ func TestAwaitedCandidate(t *testing.T) {
 // After two candidates that can't reach each other split the vote, only the higher-ranked one is
 // supported in the next election, regardless of which reported or lost first. A voter with a longer
 // log than both doesn't have to wait.
-func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
+func TestHigherRankedCandidateIsPreferredAfterSplitVote(t *testing.T) {
 	t.Parallel()
 	better, worse, longest := Rank{ID: "a"}, Rank{ID: "b"}, Rank{ID: "c", Index: 1}
 	for _, order := range [][]Rank{{better, worse}, {worse, better}} {
@@ -266,7 +268,7 @@ func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
 			split := func() {
 				for _, mayWin := range []bool{true, false} {
 					for _, candidate := range order {
-						e.noteCandidate(Rank{ID: candidate.ID, MayWin: mayWin})
+						e.recordCandidate(Rank{ID: candidate.ID, MayWin: mayWin})
 					}
 				}
 			}
@@ -290,7 +292,7 @@ func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
 			check("after the better candidate crashed", worse, true)
 
 			split()
-			e.noteCandidate(Rank{ID: better.ID, Unready: true})
+			e.recordCandidate(Rank{ID: better.ID, Unready: true})
 			check("while the better candidate is stopping", worse, true)
 		})
 	}

@@ -32,9 +32,9 @@ type Suspicion struct {
 }
 
 var (
-	errNoLeaderYet = errors.New("no contact with a leader since this node started")
-	errNoLeader    = errors.New("this node has no known leader")
-	errLeaderAsks  = errors.New("the leader lost leadership and requested an election")
+	errNoLeaderYet             = errors.New("no contact with a leader since this node started")
+	errNoLeader                = errors.New("this node has no known leader")
+	errLeaderRequestedElection = errors.New("the leader lost leadership and requested an election")
 )
 
 // newSuspicion returns a suspicion about the given leader in the current term. leader is empty if

@@ -21,11 +21,11 @@ import (
 
 const (
 	// transferRetryDelay is the delay between attempts to find a target or to start a transfer.
-	transferPause = 5 * time.Millisecond
+	transferRetryDelay = 5 * time.Millisecond
 
 	// abortWaitFactor is the number of election timeouts that abortTransfer waits for a leader. One
 	// is not enough on a busy machine.
-	abortTimeouts = 4
+	abortWaitFactor = 4
 )
 
 // ErrCannotLead is returned when a voter is currently unable to take over as leader.
@@ -75,7 +75,7 @@ func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 // acknowledged an append. It returns "" if there is none, or if too few voters are responding to
 // elect it.
 func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bool) raft.ServerID {
-	isUntried := func(id raft.ServerID) bool {
+	untried := func(id raft.ServerID) bool {
 		return id != e.self && !tried[id] && !e.cfg.Transport.IsUnreachable(id)
 	}
 
@@ -85,14 +85,14 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 		responsive := e.cfg.PeerProgress.TransferTargets(voters, e.self, e.raft.CurrentTerm(), since)
 		responsive = slices.DeleteFunc(responsive, e.cfg.Transport.IsUnreachable)
 		hasMajority := len(responsive)+1 >= membership.Majority(len(voters))
-		if i := slices.IndexFunc(responsive, isUntried); i >= 0 && hasMajority {
+		if i := slices.IndexFunc(responsive, untried); i >= 0 && hasMajority {
 			return responsive[i]
 		}
 
 		// If we were only just elected, wait for the first acknowledgements, which take a few
 		// milliseconds.
 		isNewLeader := time.Since(e.ElectedAt()) <= e.timeouts.Heartbeat && e.raft.State() == raft.Leader
-		if !isNewLeader || !slices.ContainsFunc(voters, isUntried) || !clock.Sleep(ctx, transferPause) {
+		if !isNewLeader || !slices.ContainsFunc(voters, untried) || !clock.Sleep(ctx, transferRetryDelay) {
 			return ""
 		}
 	}
@@ -116,7 +116,7 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepar
 		return cannotLead(err)
 	}
 
-	if err := e.runTransfer(ctx, target, e.notifyOnBreak(live)); err != nil {
+	if err := e.runTransfer(ctx, target, e.notifyOnClose(live)); err != nil {
 		return cannotLead(err)
 	}
 	return nil
@@ -128,7 +128,7 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepar
 // If that happens or raft returns an error, we reset the deadline and wait a little longer, because
 // the target may already have called its election. We also keep waiting if raft reports success,
 // which only means that this node has stepped down.
-func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
+func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetExited chan struct{}) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // stop requestTransfer from starting a transfer after we return
 
@@ -141,8 +141,8 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 	unsubscribe := e.replica.Changed.Subscribe(changed)
 	defer unsubscribe()
 
-	limit := e.timeouts.Heartbeat * 5 / 4 // Transport.TimeoutNow alone can take a full heartbeat timeout
-	deadline := time.NewTimer(limit)
+	timeout := e.timeouts.Heartbeat * 5 / 4 // Transport.TimeoutNow alone can take a full heartbeat timeout
+	deadline := time.NewTimer(timeout)
 	defer deadline.Stop()
 	failure := errors.New("it did not win an election in time")
 	needsAbort := true // cleared if raft abandons the transfer itself and resumes accepting writes
@@ -164,26 +164,26 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 				needsAbort = false
 				deadline.Reset(time.Since(start) / 4) // wait longer on slower networks
 			}
-		case <-targetEnded:
+		case <-targetExited:
 			failure = errors.New("its process exited")
-			targetEnded = nil
-			e.forgetCandidate(string(target)) // if we are shutting down, we won't find out by polling
-			deadline.Reset(transferPause)     // give raft a chance to notice the exit
+			targetExited = nil
+			e.forgetCandidate(string(target))  // if we are shutting down, we won't find out by polling
+			deadline.Reset(transferRetryDelay) // give raft a chance to notice the exit
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
-			isHandingOver := e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm())
+			transferring := e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm())
 			// If slow writes are delaying the TimeoutNow, waiting for raft's timeout is quicker
 			// than holding an election.
-			awaitsWrites := needsAbort && targetEnded != nil && !isHandingOver && e.raft.State() == raft.Leader
-			if awaitsWrites && time.Since(start) < 2*limit {
-				deadline.Reset(limit)
+			blockedOnWrites := needsAbort && targetExited != nil && !transferring && e.raft.State() == raft.Leader
+			if blockedOnWrites && time.Since(start) < 2*timeout {
+				deadline.Reset(timeout)
 				continue
 			}
 
 			// A TimeoutNow that failed may still be delivered. The only way to invalidate it is to
 			// start a new term.
-			if needsAbort || isHandingOver {
+			if needsAbort || transferring {
 				e.abortTransfer(ctx, failure)
 			}
 			if leader, _ := e.replica.OtherLeader(); leader == target { // it won, but slow disks delayed the result
@@ -203,8 +203,8 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) error {
 	for {
 		err := e.raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
-		isBusy := errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
-		if !isBusy || !clock.Sleep(ctx, transferPause) {
+		busy := errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
+		if !busy || !clock.Sleep(ctx, transferRetryDelay) {
 			return err
 		}
 
@@ -229,7 +229,7 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 		e.suspect(e.newSuspicion("", clock.Now(), cause))
 	}
 	hasLeader := func() bool { return e.replica.Leader() != "" }
-	syncs.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
+	syncs.AwaitFor(ctx, abortWaitFactor*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
 // checkTarget verifies that target is fit to take over and returns a liveness connection to it. It
@@ -242,9 +242,9 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 		timeout = livenessTimeout
 	}
 
-	dialling, cancel := context.WithTimeout(ctx, timeout)
+	dialCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	live, err := e.dialLiveness(dialling, string(target), "")
+	live, err := e.dialLiveness(dialCtx, string(target), "")
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, fmt.Errorf("it has not responded for %v", max(timeout, silence).Round(time.Millisecond))
 	}
@@ -252,11 +252,11 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 		return nil, err
 	}
 
-	asking, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
+	rpcCtx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
-	if _, err := ConnectedRPC.Call(asking, e.cfg.Port, string(target), struct{}{}); err != nil {
+	if _, err := ConnectedRPC.Call(rpcCtx, e.cfg.Port, string(target), struct{}{}); err != nil {
 		live.conn.Close()
-		if asking.Err() != nil {
+		if rpcCtx.Err() != nil {
 			return nil, fmt.Errorf("it has not responded for %v", e.timeouts.Heartbeat)
 		}
 		return nil, err
@@ -275,13 +275,13 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 	lastIndex := e.raft.LastIndex()
 	var index uint64
 	var sent time.Time
-	isReady := func() bool {
+	ready := func() bool {
 		index, sent = e.cfg.PeerProgress.Matched(target, term)
 		return index >= lastIndex && clock.Now().Sub(sent) < e.timeouts.Heartbeat
 	}
 
 	switch {
-	case syncs.Await(ctx, isReady, &e.cfg.PeerProgress.Acknowledged):
+	case syncs.Await(ctx, ready, &e.cfg.PeerProgress.Acknowledged):
 		return nil
 	case index < lastIndex:
 		return fmt.Errorf("its log is missing %d of %d entries", lastIndex-index, lastIndex)

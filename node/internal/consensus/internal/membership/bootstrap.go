@@ -17,7 +17,7 @@ type Directory struct {
 
 // hasInitialMembers reports whether the node is configured with exactly the given initial members.
 // names must be sorted.
-func (d Directory) lists(names []string) bool {
+func (d Directory) hasInitialMembers(names []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(d.InitialMembers)), names)
 }
 
@@ -49,9 +49,9 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 	var withData Directory
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		other := others[name]
-		isUnrelated := !slices.Contains(names, name) && !other.lists(names)
+		unrelated := !slices.Contains(names, name) && !other.hasInitialMembers(names)
 		switch {
-		case other.Empty || isUnrelated || name == self.Name:
+		case other.Empty || unrelated || name == self.Name:
 		case withData.Cluster != "" && withData.Cluster != other.Cluster:
 			return Wait, fmt.Sprintf("%s belongs to cluster %s but %s belongs to cluster %s; "+
 				"after a restore or recovery, stop the node that still has the old data; "+
@@ -71,15 +71,15 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 
 	// To bootstrap, all the initial members must be up and agree on the member list.
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		_, hasResponded := others[name]
-		return hasResponded || name == self.Name
+		_, responded := others[name]
+		return responded || name == self.Name
 	})
 	if len(missing) > 0 {
 		return Wait, "a new cluster will start once all of " + strings.Join(names, ", ") +
 			" are running; waiting for " + strings.Join(missing, " and ")
 	}
 	for _, name := range names {
-		if other, isOther := others[name]; isOther && !other.lists(names) {
+		if other, ok := others[name]; ok && !other.hasInitialMembers(names) {
 			return Wait, fmt.Sprintf("%s has initial cluster %s but %s has %s; use the same list on every node",
 				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.InitialMembers)), ", "))
 		}

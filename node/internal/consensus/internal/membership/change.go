@@ -15,14 +15,14 @@ type State struct {
 
 	// Settled is true once both the latest configuration and an entry from the leader's own term
 	// have been committed.
-	IsSettled bool
+	Settled bool
 
 	// Applicants lists the nodes with empty data directories that have asked to join. Only the most
 	// recent applicant for each name is included.
 	Applicants []Server
 
 	// Following is the set of members currently following this leader, including the leader itself.
-	Follows map[string]bool
+	Following map[string]bool
 	// Gone is the set of members that have lost their data directory, meaning that a different
 	// member now responds at their address.
 	Gone map[string]bool
@@ -31,14 +31,14 @@ type State struct {
 	// CaughtUp is the set of members that have caught up with the leader's log.
 	CaughtUp map[string]bool
 	// PermanentLearners is the set of learners that must not be promoted.
-	StaysLearner map[string]bool
+	PermanentLearners map[string]bool
 
 	// NameAllowed reports whether a node may join under a name that is not in use. Names are
 	// allowed by the settings or the "add" command, and disallowed by "remove".
 	NameAllowed func(name string) bool
 	// HasExpectedAddr reports whether an applicant's address is one that the cluster associates
 	// with its name. This prevents an unknown node from taking the place of a member that is down.
-	IsExpected func(a Server) bool
+	HasExpectedAddr func(a Server) bool
 }
 
 // An Action is a type of membership change.
@@ -80,7 +80,7 @@ func (c Change) String() string {
 // A two-voter cluster can't tolerate any failures, so a single voter waits for all of its learners
 // to catch up and then promotes them in quick succession.
 func Next(s State) Change {
-	if !s.IsSettled {
+	if !s.Settled {
 		return Change{}
 	}
 
@@ -99,7 +99,7 @@ func Next(s State) Change {
 	}
 
 	for _, m := range s.Latest {
-		if !m.Voter && s.CaughtUp[m.ID] && !s.StaysLearner[m.ID] && s.mayPromote(m) {
+		if !m.Voter && s.CaughtUp[m.ID] && !s.PermanentLearners[m.ID] && s.mayPromote(m) {
 			m.Voter = true
 			return Change{Promote, m}
 		}
@@ -119,8 +119,8 @@ func Next(s State) Change {
 // ready to take its place.
 func (s State) isReplaced(m Server) bool {
 	canTakeOver := func(other Server) bool {
-		isReady := !m.Voter || s.CaughtUp[other.ID]
-		return other.ID != m.ID && !s.Gone[other.ID] && isReady
+		ready := !m.Voter || s.CaughtUp[other.ID]
+		return other.ID != m.ID && !s.Gone[other.ID] && ready
 	}
 	return s.Gone[m.ID] && m.ID != s.Self && slices.ContainsFunc(s.Latest.Named(m.Name), canTakeOver)
 }
@@ -136,30 +136,30 @@ func (s State) mayPromote(m Server) bool {
 		return true
 	}
 
-	isCatchingUp := func(other Server) bool {
-		return !other.Voter && !s.StaysLearner[other.ID] && s.Follows[other.ID] && !s.CaughtUp[other.ID]
+	catchingUp := func(other Server) bool {
+		return !other.Voter && !s.PermanentLearners[other.ID] && s.Following[other.ID] && !s.CaughtUp[other.ID]
 	}
-	return s.Follows[m.ID] && !slices.ContainsFunc(s.Latest, isCatchingUp)
+	return s.Following[m.ID] && !slices.ContainsFunc(s.Latest, catchingUp)
 }
 
 // checkMajorityWithout returns an error unless a majority of the voters other than m are following
 // the leader. Without such a majority, neither m's removal nor any later write could be committed.
 func (s State) checkMajorityWithout(m Server) error {
-	var silent []string
+	var notFollowing []string
 	voters := 0
 	for _, other := range s.Latest {
 		if !other.Voter || other.ID == m.ID {
 			continue
 		}
 		voters++
-		if !s.Follows[other.ID] {
-			silent = append(silent, other.Name)
+		if !s.Following[other.ID] {
+			notFollowing = append(notFollowing, other.Name)
 		}
 	}
 
-	if voters-len(silent) < Majority(voters) {
+	if voters-len(notFollowing) < Majority(voters) {
 		return fmt.Errorf("removing %s would leave %d voters, and these are not following the leader: %s",
-			m.Name, voters, strings.Join(silent, ", "))
+			m.Name, voters, strings.Join(notFollowing, ", "))
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (s State) Admit(a Server) error {
 		}
 	}
 
-	if !s.IsExpected(a) {
+	if !s.HasExpectedAddr(a) {
 		return fmt.Errorf("%s asked to join from %s, but the leader's settings list a different address for it; "+
 			"correct the address, or remove %s and add it again",
 			a.Name, a.Raft, a.Name)
@@ -192,7 +192,7 @@ func (s State) Admit(a Server) error {
 // Errors returned by Removal.
 var (
 	ErrNotMember  = errors.New("not a member")
-	ErrLeads      = errors.New("the member is the leader")
+	ErrIsLeader   = errors.New("the member is the leader")
 	ErrLastVoter  = errors.New("the member is the last voter")
 	ErrNoMajority = errors.New("a majority of the remaining voters must be running")
 	ErrNotSettled = errors.New("another membership change is in progress")
@@ -205,7 +205,7 @@ func (s State) Removal(name string) (Change, error) {
 	switch {
 	case len(named) == 0:
 		return Change{}, fmt.Errorf("%s: %w", name, ErrNotMember)
-	case !s.IsSettled:
+	case !s.Settled:
 		return Change{}, ErrNotSettled
 	}
 
@@ -219,7 +219,7 @@ func (s State) Removal(name string) (Change, error) {
 
 	// Check this last, because the leader responds to ErrIsLeader by transferring leadership.
 	if m.ID == s.Self {
-		return Change{}, fmt.Errorf("%s: %w; transfer leadership first", name, ErrLeads)
+		return Change{}, fmt.Errorf("%s: %w; transfer leadership first", name, ErrIsLeader)
 	}
 	return Change{Remove, m}, nil
 }

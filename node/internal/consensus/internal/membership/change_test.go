@@ -37,7 +37,7 @@ func TestNext(t *testing.T) {
 	anyName := func(string) bool { return true }
 	moved := membership.Server{ID: "B", Attributes: membership.Attributes{Name: "b", Raft: "elsewhere:1"}}
 
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name  string
 		state membership.State
 		want  string
@@ -61,44 +61,44 @@ func TestNext(t *testing.T) {
 			Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement}, Gone: set("B"),
 		}, "add learner b (NEW)"},
 		{"replacement has not caught up", membership.State{
-			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Follows: set("A", "C", "NEW"),
+			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Following: set("A", "C", "NEW"),
 		}, "no change"},
 		{"replacement has caught up", membership.State{
 			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"),
-			CaughtUp: set("NEW"), Follows: set("A", "C", "NEW"),
+			CaughtUp: set("NEW"), Following: set("A", "C", "NEW"),
 		}, "remove b (B)"},
 		{"replacement has caught up but another voter is down", membership.State{
 			Latest: append(members("a", "b", "c"), replacement), Gone: set("B"),
-			CaughtUp: set("NEW"), Follows: set("A", "NEW"),
+			CaughtUp: set("NEW"), Following: set("A", "NEW"),
 		}, "no change"},
 		{"lost member has been removed", membership.State{
-			Latest: append(members("a", "c"), replacement), CaughtUp: set("NEW"), Follows: set("A", "C", "NEW"),
+			Latest: append(members("a", "c"), replacement), CaughtUp: set("NEW"), Following: set("A", "C", "NEW"),
 		}, "promote b (NEW)"},
 		{"permanent learner", membership.State{
-			Latest: members("a", "c", "b?"), CaughtUp: set("B"), StaysLearner: set("B"), Follows: set("A", "B", "C"),
+			Latest: members("a", "c", "b?"), CaughtUp: set("B"), PermanentLearners: set("B"), Following: set("A", "B", "C"),
 		}, "no change"},
 		{"single voter with one of two learners caught up", membership.State{
-			Latest: members("a", "b?", "c?"), CaughtUp: set("B"), Follows: set("A", "B", "C"),
+			Latest: members("a", "b?", "c?"), CaughtUp: set("B"), Following: set("A", "B", "C"),
 		}, "no change"},
 		{"single voter with both learners caught up", membership.State{
-			Latest: members("a", "b?", "c?"), CaughtUp: set("B", "C"), Follows: set("A", "B", "C"),
+			Latest: members("a", "b?", "c?"), CaughtUp: set("B", "C"), Following: set("A", "B", "C"),
 		}, "promote b (B)"},
 		{"single voter with its only learner caught up", membership.State{
-			Latest: members("a", "b?"), CaughtUp: set("B"), Follows: set("A", "B"),
+			Latest: members("a", "b?"), CaughtUp: set("B"), Following: set("A", "B"),
 		}, "promote b (B)"},
 		{"member with new addresses", membership.State{
 			Latest: members("a", "b", "c"), Moved: map[string]membership.Server{"B": moved},
 		}, "change addresses of b (B)"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			c.state.IsSettled = c.state.Self != "unsettled"
-			if c.state.NameAllowed == nil {
-				c.state.NameAllowed = anyName
+		t.Run(tc.name, func(t *testing.T) {
+			tc.state.Settled = tc.state.Self != "unsettled"
+			if tc.state.NameAllowed == nil {
+				tc.state.NameAllowed = anyName
 			}
-			c.state.IsExpected = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
+			tc.state.HasExpectedAddr = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
 
-			if got := membership.Next(c.state); got.String() != c.want {
-				t.Errorf("Next() = %q, want %q", got, c.want)
+			if got := membership.Next(tc.state); got.String() != tc.want {
+				t.Errorf("Next() = %q, want %q", got, tc.want)
 			}
 		})
 	}
@@ -106,12 +106,12 @@ func TestNext(t *testing.T) {
 
 func TestRemoval(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		name    string
-		remove  string
-		latest  membership.Configuration
-		follows map[string]bool
-		want    error
+	for _, tc := range []struct {
+		name      string
+		remove    string
+		latest    membership.Configuration
+		following map[string]bool
+		want      error
 	}{
 		{"a follower", "b", members("a", "b", "c"), set("A", "B", "C"), nil},
 		{"a follower that is down", "b", members("a", "b", "c"), set("A", "C"), nil},
@@ -119,27 +119,27 @@ func TestRemoval(t *testing.T) {
 		{"one of five members while another one is down", "b", members("a", "b", "c", "d", "e"), set("A", "B", "C", "D"), nil},
 		{"one of two voters", "b", members("a", "b"), set("A"), nil},
 		{"a learner while a voter is down", "d", members("a", "b", "c", "d?"), set("A", "B"), nil},
-		{"the leader", "a", members("a", "b", "c"), set("A", "B", "C"), membership.ErrLeads},
+		{"the leader", "a", members("a", "b", "c"), set("A", "B", "C"), membership.ErrIsLeader},
 		{"the last voter", "a", members("a", "b?"), set("A", "B"), membership.ErrLastVoter},
 		{"an unknown name", "x", members("a", "b", "c"), set("A", "B", "C"), membership.ErrNotMember},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			s := membership.State{Self: "A", IsSettled: true, Latest: c.latest, Follows: c.follows}
+		t.Run(tc.name, func(t *testing.T) {
+			s := membership.State{Self: "A", Settled: true, Latest: tc.latest, Following: tc.following}
 
-			got, err := s.Removal(c.remove)
-			if !errors.Is(err, c.want) {
-				t.Fatalf("Removal(%q) error = %v, want %v", c.remove, err, c.want)
+			got, err := s.Removal(tc.remove)
+			if !errors.Is(err, tc.want) {
+				t.Fatalf("Removal(%q) error = %v, want %v", tc.remove, err, tc.want)
 			}
 			if err != nil {
 				return
 			}
-			if got.Server.Name != c.remove {
-				t.Errorf("Removal(%q) = %q, which removes the wrong member", c.remove, got)
+			if got.Server.Name != tc.remove {
+				t.Errorf("Removal(%q) = %q, which removes the wrong member", tc.remove, got)
 			}
 
-			s.IsSettled = false
-			if _, err := s.Removal(c.remove); !errors.Is(err, membership.ErrNotSettled) {
-				t.Errorf("Removal(%q) during another change: error = %v, want ErrNotSettled", c.remove, err)
+			s.Settled = false
+			if _, err := s.Removal(tc.remove); !errors.Is(err, membership.ErrNotSettled) {
+				t.Errorf("Removal(%q) during another change: error = %v, want ErrNotSettled", tc.remove, err)
 			}
 		})
 	}
@@ -155,12 +155,12 @@ func TestFirstStep(t *testing.T) {
 	empty := func(name string) membership.Directory { return directory(name, "", names...) }
 	type dirs = []membership.Directory
 
-	for _, c := range []struct {
-		name    string
-		self    string
-		answers []membership.Directory
-		want    membership.Step
-		reason  string
+	for _, tc := range []struct {
+		name      string
+		self      string
+		responses []membership.Directory
+		want      membership.Step
+		reason    string
 	}{
 		{"no other node responds", "a", nil, membership.Wait, "waiting for b and c"},
 		{"one node is missing", "a", dirs{empty("b")}, membership.Wait, "waiting for c"},
@@ -183,19 +183,19 @@ func TestFirstStep(t *testing.T) {
 			membership.Wait, "use the same list on every node",
 		},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			answers := map[string]membership.Directory{}
-			for _, a := range c.answers {
-				answers[a.Self.Name] = a
+		t.Run(tc.name, func(t *testing.T) {
+			responses := map[string]membership.Directory{}
+			for _, a := range tc.responses {
+				responses[a.Self.Name] = a
 			}
 
-			step, reason := membership.FirstStep(empty(c.self), answers, true)
+			step, reason := membership.FirstStep(empty(tc.self), responses, true)
 
-			if step != c.want {
-				t.Errorf("step = %d, want %d", step, c.want)
+			if step != tc.want {
+				t.Errorf("step = %d, want %d", step, tc.want)
 			}
-			if !strings.Contains(reason, c.reason) {
-				t.Errorf("reason = %q, want it to contain %q", reason, c.reason)
+			if !strings.Contains(reason, tc.reason) {
+				t.Errorf("reason = %q, want it to contain %q", reason, tc.reason)
 			}
 		})
 	}
@@ -205,13 +205,13 @@ func TestFirstStep(t *testing.T) {
 	}
 }
 
-func TestReceive(t *testing.T) {
+func TestCheckHello(t *testing.T) {
 	t.Parallel()
 	self := membership.Self{Cluster: "c", ID: "m1", Name: "a"}
 	from := membership.Self{Cluster: "c", ID: "m2", Name: "b"}
 	outsider := membership.Self{Cluster: "d", ID: "m2"}
 
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name  string
 		self  membership.Self
 		hello membership.Hello
@@ -225,19 +225,19 @@ func TestReceive(t *testing.T) {
 		{"to an empty directory", membership.Self{ID: "m1"}, membership.Hello{From: from, To: "m1"}, "c", nil},
 		{"from an empty directory", self, membership.Hello{From: membership.Self{ID: "m2"}, To: "m1"}, "", membership.ErrOtherCluster},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			adopt, err := membership.Receive(c.self, c.hello)
-			if !errors.Is(err, c.want) {
-				t.Errorf("CheckHello() error = %v, want %v", err, c.want)
+		t.Run(tc.name, func(t *testing.T) {
+			adopt, err := membership.Receive(tc.self, tc.hello)
+			if !errors.Is(err, tc.want) {
+				t.Errorf("CheckHello() error = %v, want %v", err, tc.want)
 			}
-			if adopt != c.adopt {
-				t.Errorf("adopted cluster = %q, want %q", adopt, c.adopt)
+			if adopt != tc.adopt {
+				t.Errorf("adopted cluster = %q, want %q", adopt, tc.adopt)
 			}
 		})
 	}
 }
 
-func TestAddress(t *testing.T) {
+func TestAddressRoundTrip(t *testing.T) {
 	t.Parallel()
 	for _, s := range []membership.Server{
 		{ID: "m1", Attributes: membership.Attributes{Name: "a", Raft: "a:1", HTTP: "a:2", Health: "a:3"}},

@@ -12,31 +12,31 @@ import (
 
 // explore runs the model with many seeds. For each kind of violation, it returns the number of
 // occurrences and the shortest trace.
-func attack(rules rules, runs, steps int) (wrong map[string]int, traces map[string]string) {
-	wrong, traces = map[string]int{}, map[string]string{}
+func explore(rules rules, runs, steps int) (counts map[string]int, traces map[string]string) {
+	counts, traces = map[string]int{}, map[string]string{}
 	for seed := range uint64(runs) {
-		if play(rules, seed, steps, false).wrong == "" {
+		if simulate(rules, seed, steps, false).violation == "" {
 			continue
 		}
 
-		w := play(rules, seed, steps, true) // replay with tracing enabled
-		kind, _, _ := strings.Cut(w.wrong, ":")
-		wrong[kind]++
+		w := simulate(rules, seed, steps, true) // replay with tracing enabled
+		kind, _, _ := strings.Cut(w.violation, ":")
+		counts[kind]++
 		if trace := strings.Join(w.trace, "\n  "); traces[kind] == "" || len(trace) < len(traces[kind]) {
 			traces[kind] = trace
 		}
 	}
-	return wrong, traces
+	return counts, traces
 }
 
 // simulate runs the model for a number of random steps, then heals all faults and checks that the
 // cluster recovers.
-func play(rules rules, seed uint64, steps int, tracing bool) *world {
+func simulate(rules rules, seed uint64, steps int, tracing bool) *world {
 	w := newWorld(rules, seed, tracing)
-	for i := 0; i < steps && w.wrong == "" && w.dead == nil; i++ {
+	for i := 0; i < steps && w.violation == "" && w.deadLeader == nil; i++ {
 		w.step()
 	}
-	if w.wrong == "" {
+	if w.violation == "" {
 		if err := w.heal(); err != nil {
 			w.fail("%v", err)
 		}
@@ -48,31 +48,31 @@ var runs = flag.Int("runs", 10_000, "number of random event sequences to simulat
 
 // No sequence of faults and membership changes may lose a write. "make fuzz" runs ten times as many
 // sequences.
-func TestNoOrderOfEventsLosesAnything(t *testing.T) {
+func TestRandomEventsNeverLoseWrites(t *testing.T) {
 	t.Parallel()
-	wrong, traces := attack(allRules(), *runs, 600)
-	for _, kind := range slices.Sorted(maps.Keys(wrong)) {
-		t.Errorf("%d of %d runs failed: %s; shortest trace:\n  %s", wrong[kind], *runs, kind, traces[kind])
+	counts, traces := explore(allRules(), *runs, 600)
+	for _, kind := range slices.Sorted(maps.Keys(counts)) {
+		t.Errorf("%d of %d runs failed: %s; shortest trace:\n  %s", counts[kind], *runs, kind, traces[kind])
 	}
 }
 
 // Disabling any one group of rules must cause the model to find a violation.
 func TestEveryRuleIsNeeded(t *testing.T) {
 	t.Parallel()
-	for name, without := range map[string]func(*rules){
+	for name, disable := range map[string]func(*rules){
 		"members are identified by name": func(r *rules) {
 			r.byName, r.olderCopies = true, true // a wiped directory is mistaken for the original
 		},
 		"a member can answer for another": func(r *rules) {
-			r.receive = func(self membership.Self, h membership.Hello) (string, error) {
+			r.checkHello = func(self membership.Self, h membership.Hello) (string, error) {
 				h.To = self.ID
 				return membership.Receive(self, h)
 			}
 		},
 		"a majority can bootstrap a cluster": func(r *rules) {
-			r.firstStep = func(self membership.Directory, answers map[string]membership.Directory) (membership.Step, string) {
+			r.firstStep = func(self membership.Directory, responses map[string]membership.Directory) (membership.Step, string) {
 				names := []string{self.Self.Name}
-				for name, a := range answers {
+				for name, a := range responses {
 					if !a.Empty {
 						return membership.Join, ""
 					}
@@ -84,24 +84,24 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 				return membership.Bootstrap, ""
 			}
 		},
-		"a change starts before the previous one is committed": func(r *rules) { r.overlapping = true },
+		"a change starts before the previous one is committed": func(r *rules) { r.overlappingChanges = true },
 		"a member receives the entry that removes it": func(r *rules) {
 			r.withhold = func(_ string, _, _ uint64, entries []membership.Configuration) int {
 				return len(entries)
 			}
 		},
-		"voters judge candidates by their own member list": func(r *rules) { r.ownMembers = true },
+		"voters judge candidates by their own member list": func(r *rules) { r.voteByOwnConfig = true },
 		"older copies are accepted":                        func(r *rules) { r.olderCopies = true },
 		"copies at other addresses are accepted":           func(r *rules) { r.copiesElsewhere = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			rules := allRules()
-			without(&rules)
+			disable(&rules)
 
 			for seed := range uint64(10_000) {
-				if w := play(rules, seed, 600, false); w.wrong != "" {
-					t.Logf("run %d: %s", seed, w.wrong)
+				if w := simulate(rules, seed, 600, false); w.violation != "" {
+					t.Logf("run %d: %s", seed, w.violation)
 					return
 				}
 			}

@@ -17,23 +17,23 @@ import (
 // rules holds the membership rules under test. Tests disable individual rules to check that the
 // model detects the resulting violations.
 type rules struct {
-	receive   func(membership.Self, membership.Hello) (string, error)
-	firstStep func(membership.Directory, map[string]membership.Directory) (membership.Step, string)
-	next      func(membership.State) membership.Change
-	withhold  func(string, uint64, uint64, []membership.Configuration) int
+	checkHello func(membership.Self, membership.Hello) (string, error)
+	firstStep  func(membership.Directory, map[string]membership.Directory) (membership.Step, string)
+	next       func(membership.State) membership.Change
+	withhold   func(string, uint64, uint64, []membership.Configuration) int
 
-	byName          bool // identify members by name, as was done before member ids existed
-	ownMembers      bool // check candidates against the voter's own configuration, like hashicorp/raft
-	overlapping     bool // start a change before the previous one is committed
-	olderCopies     bool // accept outdated copies of a directory
-	copiesElsewhere bool // accept copies of a directory running at a different address
+	byName             bool // identify members by name, as was done before member ids existed
+	voteByOwnConfig    bool // check candidates against the voter's own configuration, like hashicorp/raft
+	overlappingChanges bool // start a change before the previous one is committed
+	olderCopies        bool // accept outdated copies of a directory
+	copiesElsewhere    bool // accept copies of a directory running at a different address
 }
 
 func allRules() rules {
 	return rules{
-		receive: membership.Receive,
-		firstStep: func(self membership.Directory, answers map[string]membership.Directory) (membership.Step, string) {
-			return membership.FirstStep(self, answers, true)
+		checkHello: membership.Receive,
+		firstStep: func(self membership.Directory, responses map[string]membership.Directory) (membership.Step, string) {
+			return membership.FirstStep(self, responses, true)
 		},
 		next: membership.Next, withhold: membership.Withhold,
 	}
@@ -50,7 +50,7 @@ type directory struct {
 	term              int
 	vote              string
 	log               []entry
-	runs              []int // a unique id for each time the directory was started
+	starts            []int // a unique id for each time the directory was started
 }
 
 type role int
@@ -70,9 +70,9 @@ type machine struct {
 	votes     map[string]bool
 	match     map[string]int
 	commit    int
-	first     int // index of the leader's first entry in its term
+	termStart int // index of the leader's first entry in its term
 	setAside  []*directory
-	foreign   bool // not at any member's address; used to run copies of directories
+	outsider  bool // not at any member's address; used to run copies of directories
 }
 
 // A world holds the state of one simulation run.
@@ -81,23 +81,23 @@ type world struct {
 	rand     *rand.Rand
 	names    []string
 	machines []*machine
-	at       map[string]*machine
+	byAddr   map[string]*machine
 	cut      map[[2]*machine]bool
 
-	latest    map[string][]int // member id -> start history of the last directory started at its address
-	closed    map[string]bool
-	committed map[string][]entry // keyed by cluster
-	acked     map[string]int
-	leaders   map[string]*directory
+	latestStarts map[string][]int // member id -> start history of the last directory started at its address
+	removedNames map[string]bool
+	committed    map[string][]entry // keyed by cluster
+	acked        map[string]int
+	leaders      map[string]*directory
 
-	dead       *machine // set if a leader died right after a membership change, which ends the run
+	deadLeader *machine // set if a leader died right after a membership change, which ends the run
 	healed     bool
 	leadersDie bool // whether leaders can die right after a membership change
-	next       int
+	counter    int
 
-	tracing bool
-	trace   []string
-	wrong   string
+	tracing   bool
+	trace     []string
+	violation string
 }
 
 func (w *world) tracef(format string, a ...any) {
@@ -107,47 +107,47 @@ func (w *world) tracef(format string, a ...any) {
 }
 
 func (w *world) fail(format string, a ...any) {
-	if w.wrong != "" {
+	if w.violation != "" {
 		return
 	}
-	w.wrong = fmt.Sprintf(format, a...)
+	w.violation = fmt.Sprintf(format, a...)
 	if !w.tracing {
 		return
 	}
 
 	for _, m := range w.machines {
-		f := m.directory
-		members, _ := f.latest()
+		d := m.directory
+		members, _ := d.latestConfig()
 		w.tracef("%s has directory %s in cluster %q, %d entries, %d committed, term %d, vote %q, up %t, role %d: %s",
-			m.name, f.id, f.cluster, len(f.log), m.commit, f.term, f.vote, m.up, m.role, show(members))
+			m.name, d.id, d.cluster, len(d.log), m.commit, d.term, d.vote, m.up, m.role, formatConfig(members))
 	}
-	w.tracef("!! %s", w.wrong)
+	w.tracef("!! %s", w.violation)
 }
 
 func newWorld(rules rules, seed uint64, tracing bool) *world {
 	w := &world{
-		rules:      rules,
-		tracing:    tracing,
-		leadersDie: seed%2 == 0,
-		rand:       rand.New(rand.NewPCG(seed, 1)),
-		at:         map[string]*machine{},
-		cut:        map[[2]*machine]bool{},
-		latest:     map[string][]int{},
-		closed:     map[string]bool{},
-		committed:  map[string][]entry{},
-		acked:      map[string]int{},
-		leaders:    map[string]*directory{},
+		rules:        rules,
+		tracing:      tracing,
+		leadersDie:   seed%2 == 0,
+		rand:         rand.New(rand.NewPCG(seed, 1)),
+		byAddr:       map[string]*machine{},
+		cut:          map[[2]*machine]bool{},
+		latestStarts: map[string][]int{},
+		removedNames: map[string]bool{},
+		committed:    map[string][]entry{},
+		acked:        map[string]int{},
+		leaders:      map[string]*directory{},
 	}
 
 	for i := range 3 + 2*w.rand.IntN(2) {
 		w.names = append(w.names, fmt.Sprint("n", i+1))
 	}
 	for _, name := range append(w.names[:len(w.names):len(w.names)], "x") {
-		m := &machine{name: name, foreign: name == "x"}
+		m := &machine{name: name, outsider: name == "x"}
 		w.machines = append(w.machines, m)
-		w.at[name] = m
-		m.directory = w.empty(m)
-		if !m.foreign && w.rand.IntN(2) == 0 {
+		w.byAddr[name] = m
+		m.directory = w.newDirectory(m)
+		if !m.outsider && w.rand.IntN(2) == 0 {
 			w.start(m)
 		}
 	}
@@ -158,61 +158,61 @@ func newWorld(rules rules, seed uint64, tracing bool) *world {
 	return w
 }
 
-func (w *world) nextNumber() int { w.next++; return w.next }
+func (w *world) nextNumber() int { w.counter++; return w.counter }
 
-func (w *world) empty(m *machine) *directory {
-	f := &directory{id: fmt.Sprint("m", w.nextNumber()), name: m.name}
+func (w *world) newDirectory(m *machine) *directory {
+	d := &directory{id: fmt.Sprint("m", w.nextNumber()), name: m.name}
 	if w.byName {
-		f.id = m.name
+		d.id = m.name
 	}
-	return f
+	return d
 }
 
 func (w *world) server(m *machine) membership.Server {
 	return membership.Server{ID: m.directory.id, Attributes: membership.Attributes{Name: m.name, Raft: m.name}, Voter: true}
 }
 
-func (f *directory) latest() (c membership.Configuration, index int) {
-	for i := len(f.log) - 1; i >= 0; i-- {
-		if f.log[i].members != nil {
-			return f.log[i].members, i + 1
+func (d *directory) latestConfig() (c membership.Configuration, index int) {
+	for i := len(d.log) - 1; i >= 0; i-- {
+		if d.log[i].members != nil {
+			return d.log[i].members, i + 1
 		}
 	}
 	return nil, 0
 }
 
-func (f *directory) last() (term, index int) {
-	if len(f.log) == 0 {
+func (d *directory) lastEntry() (term, index int) {
+	if len(d.log) == 0 {
 		return 0, 0
 	}
-	return f.log[len(f.log)-1].term, len(f.log)
+	return d.log[len(d.log)-1].term, len(d.log)
 }
 
-func (f *directory) self() membership.Self {
-	if len(f.log) == 0 {
-		return membership.Self{ID: f.id, Name: f.name}
+func (d *directory) self() membership.Self {
+	if len(d.log) == 0 {
+		return membership.Self{ID: d.id, Name: d.name}
 	}
-	return membership.Self{Cluster: f.cluster, ID: f.id, Name: f.name}
+	return membership.Self{Cluster: d.cluster, ID: d.id, Name: d.name}
 }
 
-func (f *directory) add(e entry) { f.log = append(f.log[:len(f.log):len(f.log)], e) }
+func (d *directory) add(e entry) { d.log = append(d.log[:len(d.log):len(d.log)], e) }
 
 func (w *world) start(m *machine) {
-	f := m.directory
-	f.runs = append(f.runs[:len(f.runs):len(f.runs)], w.nextNumber())
+	d := m.directory
+	d.starts = append(d.starts[:len(d.starts):len(d.starts)], w.nextNumber())
 	m.up, m.role, m.commit = true, follower, 0
-	w.tracef("%s starts with directory %s, %d entries", m.name, f.id, len(f.log))
-	if !m.foreign && !w.isOlderCopy(f) {
-		w.latest[f.id] = f.runs
+	w.tracef("%s starts with directory %s, %d entries", m.name, d.id, len(d.log))
+	if !m.outsider && !w.isOlderCopy(d) {
+		w.latestStarts[d.id] = d.starts
 	}
 }
 
 // isOlderCopy reports whether d is a copy whose original has since been restarted. The model
 // assumes that every machine learns of a start immediately; see DESIGN.md for the cases where that
 // isn't true.
-func (w *world) isOlderCopy(f *directory) bool {
-	known := w.latest[f.id]
-	return len(known) > 0 && (len(f.runs) < len(known) || f.runs[len(known)-1] != known[len(known)-1])
+func (w *world) isOlderCopy(d *directory) bool {
+	known := w.latestStarts[d.id]
+	return len(known) > 0 && (len(d.starts) < len(known) || d.starts[len(known)-1] != known[len(known)-1])
 }
 
 func (w *world) linked(a, b *machine) bool {
@@ -221,39 +221,39 @@ func (w *world) linked(a, b *machine) bool {
 
 // connect dials a member's address from machine a. It returns the machine at that address, or nil
 // if the connection fails or is rejected.
-func (w *world) reach(a *machine, to membership.Server) *machine {
-	b := w.at[to.Raft]
+func (w *world) connect(a *machine, to membership.Server) *machine {
+	b := w.byAddr[to.Raft]
 	if !w.linked(a, b) {
 		return nil
 	}
 	if !w.olderCopies && (w.isOlderCopy(a.directory) || w.isOlderCopy(b.directory)) {
 		return nil
 	}
-	if a.foreign && !w.copiesElsewhere {
+	if a.outsider && !w.copiesElsewhere {
 		return nil // the copy is not the process at the member's address
 	}
 
-	f := b.directory
-	adopt, err := w.receive(f.self(),
+	d := b.directory
+	adopt, err := w.checkHello(d.self(),
 		membership.Hello{From: membership.Self{Cluster: a.directory.cluster, ID: a.directory.id, Name: a.directory.name}, To: to.ID})
 	if err != nil {
 		return nil
 	}
 	if adopt != "" {
-		f.cluster = adopt
+		d.cluster = adopt
 	}
 	return b
 }
 
-func (w *world) newerTerm(m *machine, term int) {
+func (w *world) observeTerm(m *machine, term int) {
 	if term > m.directory.term {
 		m.directory.term, m.directory.vote, m.role = term, "", follower
 	}
 }
 
 func (w *world) campaign(m *machine) {
-	members, _ := m.directory.latest()
-	if me, there := members.Find(m.directory.id); !m.up || m.role == leader || !there || !me.Voter {
+	members, _ := m.directory.latestConfig()
+	if me, present := members.Find(m.directory.id); !m.up || m.role == leader || !present || !me.Voter {
 		return
 	}
 	m.directory.term++
@@ -262,28 +262,28 @@ func (w *world) campaign(m *machine) {
 }
 
 func (w *world) requestVote(m *machine, to membership.Server) {
-	v := w.reach(m, to)
+	v := w.connect(m, to)
 	if v == nil {
 		return
 	}
 
 	mine, theirs := m.directory, v.directory
-	members, _ := theirs.latest()
-	me, there := members.Find(mine.id)
-	if w.ownMembers && len(members) > 0 && !there {
+	members, _ := theirs.latestConfig()
+	me, present := members.Find(mine.id)
+	if w.voteByOwnConfig && len(members) > 0 && !present {
 		return
 	}
 	if mine.term < theirs.term {
-		w.newerTerm(m, theirs.term)
+		w.observeTerm(m, theirs.term)
 		return
 	}
-	w.newerTerm(v, mine.term)
-	if w.ownMembers && len(members) > 0 && !me.Voter {
+	w.observeTerm(v, mine.term)
+	if w.voteByOwnConfig && len(members) > 0 && !me.Voter {
 		return
 	}
 
-	theirTerm, theirIndex := theirs.last()
-	term, index := mine.last()
+	theirTerm, theirIndex := theirs.lastEntry()
+	term, index := mine.lastEntry()
 	if theirs.vote == "" && (theirTerm < term || theirTerm == term && theirIndex <= index) {
 		theirs.vote = mine.id
 	}
@@ -294,7 +294,7 @@ func (w *world) requestVote(m *machine, to membership.Server) {
 }
 
 func (w *world) countVotes(m *machine) {
-	members, _ := m.directory.latest()
+	members, _ := m.directory.latestConfig()
 	votes := 0
 	for _, s := range members {
 		if s.Voter && m.votes[s.ID] {
@@ -305,39 +305,39 @@ func (w *world) countVotes(m *machine) {
 		return
 	}
 
-	f := m.directory
+	d := m.directory
 	m.role, m.match = leader, map[string]int{}
-	w.tracef("%s (%s) leads %s in term %d with %d entries: %s", m.name, f.id, f.cluster, f.term, len(f.log), show(members))
+	w.tracef("%s (%s) leads %s in term %d with %d entries: %s", m.name, d.id, d.cluster, d.term, len(d.log), formatConfig(members))
 
-	key := fmt.Sprint(f.cluster, " ", f.term)
-	if other := w.leaders[key]; other != nil && other != f {
-		w.fail("two leaders in one term: %s and %s", other.id, f.id)
+	key := fmt.Sprint(d.cluster, " ", d.term)
+	if other := w.leaders[key]; other != nil && other != d {
+		w.fail("two leaders in one term: %s and %s", other.id, d.id)
 	}
-	w.leaders[key] = f
-	for i, e := range w.committed[f.cluster] {
-		if i >= len(f.log) || f.log[i].term != e.term || f.log[i].write != e.write {
-			w.fail("leader is missing committed entries: %s (%s) differs at index %d", m.name, f.id, i+1)
+	w.leaders[key] = d
+	for i, e := range w.committed[d.cluster] {
+		if i >= len(d.log) || d.log[i].term != e.term || d.log[i].write != e.write {
+			w.fail("leader is missing committed entries: %s (%s) differs at index %d", m.name, d.id, i+1)
 			break
 		}
 	}
 
-	f.add(entry{term: f.term})
-	m.first = len(f.log)
-	w.advance(m)
+	d.add(entry{term: d.term})
+	m.termStart = len(d.log)
+	w.advanceCommit(m)
 }
 
 // advanceCommit commits the entries that are stored on a majority.
-func (w *world) advance(m *machine) {
-	f := m.directory
-	members, _ := f.latest()
-	for i := len(f.log); i > m.commit && i >= m.first; i-- {
-		have := 0
+func (w *world) advanceCommit(m *machine) {
+	d := m.directory
+	members, _ := d.latestConfig()
+	for i := len(d.log); i > m.commit && i >= m.termStart; i-- {
+		count := 0
 		for _, s := range members {
-			if s.Voter && (s.ID == f.id || m.match[s.ID] >= i) {
-				have++
+			if s.Voter && (s.ID == d.id || m.match[s.ID] >= i) {
+				count++
 			}
 		}
-		if have >= membership.Majority(members.Voters()) {
+		if count >= membership.Majority(members.Voters()) {
 			m.commit = i
 			w.commit(m)
 			return
@@ -346,22 +346,22 @@ func (w *world) advance(m *machine) {
 }
 
 func (w *world) commit(m *machine) {
-	f := m.directory
-	truth := w.committed[f.cluster]
-	for i, e := range f.log[:m.commit] {
-		if i >= len(truth) {
-			truth = append(truth, e)
+	d := m.directory
+	history := w.committed[d.cluster]
+	for i, e := range d.log[:m.commit] {
+		if i >= len(history) {
+			history = append(history, e)
 			if e.write > 0 {
-				w.acked[f.cluster]++
+				w.acked[d.cluster]++
 			}
-		} else if truth[i].term != e.term || truth[i].write != e.write {
-			w.fail("different entries committed at the same index: %s (%s) at %d", m.name, f.id, i+1)
+		} else if history[i].term != e.term || history[i].write != e.write {
+			w.fail("different entries committed at the same index: %s (%s) at %d", m.name, d.id, i+1)
 		}
 	}
-	w.committed[f.cluster] = truth
+	w.committed[d.cluster] = history
 
-	if members, _ := f.latest(); len(members) > 0 {
-		if _, there := members.Find(f.id); !there {
+	if members, _ := d.latestConfig(); len(members) > 0 {
+		if _, present := members.Find(d.id); !present {
 			m.role = follower
 		}
 	}
@@ -369,40 +369,40 @@ func (w *world) commit(m *machine) {
 
 // replicate sends some of the leader's entries to a member.
 func (w *world) replicate(m *machine, to membership.Server) {
-	v := w.reach(m, to)
+	v := w.connect(m, to)
 	if v == nil {
 		return
 	}
 
 	mine, theirs := m.directory, v.directory
 	if theirs.term > mine.term {
-		w.newerTerm(m, theirs.term)
+		w.observeTerm(m, theirs.term)
 		return
 	}
-	w.newerTerm(v, mine.term)
+	w.observeTerm(v, mine.term)
 	v.role = follower
 
-	same := 0
-	for same < len(theirs.log) && same < len(mine.log) && theirs.log[same].term == mine.log[same].term {
-		same++
+	common := 0
+	for common < len(theirs.log) && common < len(mine.log) && theirs.log[common].term == mine.log[common].term {
+		common++
 	}
-	var holds []membership.Configuration
-	for _, e := range mine.log[same:] {
-		holds = append(holds, e.members)
+	var configs []membership.Configuration
+	for _, e := range mine.log[common:] {
+		configs = append(configs, e.members)
 	}
 
-	may := w.withhold(to.ID, uint64(m.commit), uint64(same+1), holds)
-	if may > 0 {
-		may = 1 + w.rand.IntN(may)
-		if same < v.commit {
-			w.fail("member lost committed entries: %s (%s) starting at index %d", v.name, theirs.id, same+1)
+	n := w.withhold(to.ID, uint64(m.commit), uint64(common+1), configs)
+	if n > 0 {
+		n = 1 + w.rand.IntN(n)
+		if common < v.commit {
+			w.fail("member lost committed entries: %s (%s) starting at index %d", v.name, theirs.id, common+1)
 		}
-		theirs.log = append(theirs.log[:same:same], mine.log[same:same+may]...)
+		theirs.log = append(theirs.log[:common:common], mine.log[common:common+n]...)
 	}
 
-	m.match[to.ID] = max(m.match[to.ID], min(same+may, len(mine.log)))
-	v.commit = max(v.commit, min(m.commit, same+may))
-	w.advance(m)
+	m.match[to.ID] = max(m.match[to.ID], min(common+n, len(mine.log)))
+	v.commit = max(v.commit, min(m.commit, common+n))
+	w.advanceCommit(m)
 }
 
 func (w *world) bootstrap(m *machine, members membership.Configuration) {
@@ -412,36 +412,36 @@ func (w *world) bootstrap(m *machine, members membership.Configuration) {
 		}
 	}
 
-	f := m.directory
-	f.cluster, f.term, f.vote = fmt.Sprint("c", w.nextNumber()), max(1, f.term), ""
-	f.add(entry{term: 1, members: members})
-	w.tracef("%s (%s) bootstraps %s: %s", m.name, f.id, f.cluster, show(members))
+	d := m.directory
+	d.cluster, d.term, d.vote = fmt.Sprint("c", w.nextNumber()), max(1, d.term), ""
+	d.add(entry{term: 1, members: members})
+	w.tracef("%s (%s) bootstraps %s: %s", m.name, d.id, d.cluster, formatConfig(members))
 }
 
 // tryBootstrap bootstraps a cluster on m if its log is empty and the rules allow it.
-func (w *world) firstStart(m *machine) {
-	f := m.directory
-	if !m.up || m.foreign || len(f.log) > 0 {
+func (w *world) tryBootstrap(m *machine) {
+	d := m.directory
+	if !m.up || m.outsider || len(d.log) > 0 {
 		return
 	}
 
-	answers := map[string]membership.Directory{}
+	responses := map[string]membership.Directory{}
 	servers := membership.Configuration{w.server(m)}
 	for _, name := range w.names {
-		if o := w.at[name]; w.linked(m, o) {
-			answers[name] = w.describe(o)
+		if o := w.byAddr[name]; w.linked(m, o) {
+			responses[name] = w.describe(o)
 			servers = append(servers, w.server(o))
 		}
 	}
 
-	if step, _ := w.firstStep(w.describe(m), answers); step == membership.Bootstrap {
+	if step, _ := w.firstStep(w.describe(m), responses); step == membership.Bootstrap {
 		w.bootstrap(m, servers)
 	}
 }
 
 func (w *world) describe(m *machine) membership.Directory {
-	f := m.directory
-	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, InitialMembers: w.names}
+	d := m.directory
+	return membership.Directory{Self: d.self(), Empty: len(d.log) == 0, InitialMembers: w.names}
 }
 
 // changeMembers makes the next membership change if m is a leader. A non-empty remove simulates an
@@ -451,36 +451,36 @@ func (w *world) changeMembers(m *machine, remove string) {
 		return
 	}
 
-	latest, index := m.directory.latest()
+	latest, index := m.directory.latestConfig()
 	s := membership.State{
-		Self: m.directory.id, Latest: latest, IsSettled: w.overlapping || index <= m.commit && m.commit >= m.first,
-		Follows: map[string]bool{m.directory.id: true}, Gone: map[string]bool{}, CaughtUp: map[string]bool{},
-		NameAllowed: func(name string) bool { return !w.closed[name] },
-		IsExpected:  func(membership.Server) bool { return true },
+		Self: m.directory.id, Latest: latest, Settled: w.overlappingChanges || index <= m.commit && m.commit >= m.termStart,
+		Following: map[string]bool{m.directory.id: true}, Gone: map[string]bool{}, CaughtUp: map[string]bool{},
+		NameAllowed:     func(name string) bool { return !w.removedNames[name] },
+		HasExpectedAddr: func(membership.Server) bool { return true },
 	}
 	for _, o := range latest {
-		at := w.at[o.Raft]
-		switch reached := o.ID == m.directory.id || w.reach(m, o) != nil; {
+		host := w.byAddr[o.Raft]
+		switch reached := o.ID == m.directory.id || w.connect(m, o) != nil; {
 		case reached:
-			s.Follows[o.ID] = true
+			s.Following[o.ID] = true
 			s.CaughtUp[o.ID] = m.match[o.ID] >= len(m.directory.log)-1
-		case w.linked(m, at) && at.directory.id != o.ID:
+		case w.linked(m, host) && host.directory.id != o.ID:
 			s.Gone[o.ID] = true
-		case !w.linked(m, at):
+		case !w.linked(m, host):
 			s.Gone[o.ID] = w.rand.IntN(20) == 0 // occasionally treat an unreachable member as having timed out
 		}
 	}
 	for _, o := range w.machines {
-		if w.linked(m, o) && !o.foreign && len(o.directory.log) == 0 {
+		if w.linked(m, o) && !o.outsider && len(o.directory.log) == 0 {
 			s.Applicants = append(s.Applicants, w.server(o))
 		}
 	}
 
 	c := w.rules.next(s)
 	if remove != "" {
-		if asked, err := s.Removal(remove); err == nil {
-			c = asked
-			w.closed[remove] = true
+		if removal, err := s.Removal(remove); err == nil {
+			c = removal
+			w.removedNames[remove] = true
 		}
 	}
 
@@ -498,19 +498,19 @@ func (w *world) changeMembers(m *machine, remove string) {
 		members = without(members, c.Server.ID)
 	}
 
-	w.tracef("%s (%s) changes the members: %s", m.name, m.directory.id, show(members))
+	w.tracef("%s (%s) changes the members: %s", m.name, m.directory.id, formatConfig(members))
 	m.directory.add(entry{term: m.directory.term, members: members})
-	w.advance(m)
+	w.advanceCommit(m)
 	if c.Action == membership.Remove && w.rand.IntN(2) == 0 {
 		w.replicate(m, c.Server) // hashicorp/raft makes one last attempt
 	}
 
 	if w.leadersDie && !w.healed && w.rand.IntN(4) == 0 { // the worst time to crash is right after a change
 		w.tracef("%s dies", m.name)
-		m.up, m.role, w.dead = false, follower, m
+		m.up, m.role, w.deadLeader = false, follower, m
 		return
 	}
-	if w.overlapping {
+	if w.overlappingChanges {
 		w.changeMembers(m, w.names[w.rand.IntN(len(w.names))])
 	}
 }
@@ -524,7 +524,7 @@ func without(c membership.Configuration, id string) (out membership.Configuratio
 	return out
 }
 
-func show(c membership.Configuration) string {
+func formatConfig(c membership.Configuration) string {
 	var out []string
 	for _, s := range c {
 		suffrage := ""
@@ -541,45 +541,45 @@ func show(c membership.Configuration) string {
 // might be in effect.
 func (w *world) canLose(lost *directory) bool {
 	var all []*directory
-	there := map[string]bool{}
+	present := map[string]bool{}
 	for _, m := range w.machines {
 		all = append(append(all, m.directory), m.setAside...)
-		if !m.foreign && m.directory != lost && !w.isOlderCopy(m.directory) {
-			there[m.directory.id] = true
+		if !m.outsider && m.directory != lost && !w.isOlderCopy(m.directory) {
+			present[m.directory.id] = true
 		}
 	}
-	return w.hasMajorities(all, there)
+	return w.hasMajorities(all, present)
 }
 
 // hasMajorities reports whether the members in present form a majority in every configuration that
 // might be in effect. That means the last committed configuration, plus any later one that appears
 // in the log of one of its own members.
-func (w *world) hasMajorities(logs []*directory, there map[string]bool) bool {
+func (w *world) hasMajorities(logs []*directory, present map[string]bool) bool {
 	majority := func(c membership.Configuration) bool {
-		have := 0
+		count := 0
 		for _, s := range c {
-			if s.Voter && there[s.ID] {
-				have++
+			if s.Voter && present[s.ID] {
+				count++
 			}
 		}
-		return have >= membership.Majority(c.Voters())
+		return count >= membership.Majority(c.Voters())
 	}
 
 	last := map[string]int{} // cluster -> position of the last committed configuration
-	for cluster, truth := range w.committed {
-		for i, e := range truth {
+	for cluster, history := range w.committed {
+		for i, e := range history {
 			if e.members != nil {
 				last[cluster] = i
 			}
 		}
-		if !majority(truth[last[cluster]].members) {
+		if !majority(history[last[cluster]].members) {
 			return false
 		}
 	}
 
-	for _, f := range logs {
-		for i := last[f.cluster]; i < len(f.log); i++ {
-			if _, member := f.log[i].members.Find(f.id); member && !majority(f.log[i].members) {
+	for _, d := range logs {
+		for i := last[d.cluster]; i < len(d.log); i++ {
+			if _, member := d.log[i].members.Find(d.id); member && !majority(d.log[i].members) {
 				return false
 			}
 		}
@@ -589,9 +589,9 @@ func (w *world) hasMajorities(logs []*directory, there map[string]bool) bool {
 
 func (w *world) step() {
 	m := w.machines[w.rand.IntN(len(w.machines))]
-	members, _ := m.directory.latest()
-	switch x := w.rand.IntN(1000); {
-	case x < 600:
+	members, _ := m.directory.latestConfig()
+	switch roll := w.rand.IntN(1000); {
+	case roll < 600:
 		if !m.up || len(members) == 0 {
 			return
 		}
@@ -604,73 +604,73 @@ func (w *world) step() {
 		} else if m.role == candidate && to.Voter {
 			w.requestVote(m, to)
 		}
-	case x < 680:
+	case roll < 680:
 		if m.up && m.role == leader {
 			m.directory.add(entry{term: m.directory.term, write: w.nextNumber()})
-			w.advance(m)
+			w.advanceCommit(m)
 		}
-	case x < 740:
+	case roll < 740:
 		w.campaign(m)
-	case x < 840:
+	case roll < 840:
 		w.changeMembers(m, "")
-	case x < 845:
+	case roll < 845:
 		w.changeMembers(m, w.names[w.rand.IntN(len(w.names))])
-	case x < 850:
-		clear(w.closed) // an operator re-adds the removed names
-	case x < 880:
-		w.firstStart(m)
-	case x < 900:
+	case roll < 850:
+		clear(w.removedNames) // an operator re-adds the removed names
+	case roll < 880:
+		w.tryBootstrap(m)
+	case roll < 900:
 		if m.up {
 			w.tracef("%s stops", m.name)
 		}
 		m.up, m.role = false, follower
-	case x < 940:
-		if !m.up && !m.foreign {
+	case roll < 940:
+		if !m.up && !m.outsider {
 			w.start(m)
 		}
-	case x < 955:
+	case roll < 955:
 		if o := w.machines[w.rand.IntN(len(w.machines))]; w.rand.IntN(3) == 0 {
 			w.cut[[2]*machine{m, o}] = true
 		} else {
 			clear(w.cut)
 		}
 	default:
-		w.fault(m, x)
+		w.injectFault(m, roll)
 	}
 }
 
 // injectFault loses, replaces or copies a machine's directory.
-func (w *world) fault(m *machine, x int) {
-	f := m.directory
+func (w *world) injectFault(m *machine, roll int) {
+	d := m.directory
 	switch {
-	case m.foreign: // start a copy of a directory at a non-member address
+	case m.outsider: // start a copy of a directory at a non-member address
 		o := w.machines[w.rand.IntN(len(w.names))]
-		if members, _ := o.directory.latest(); members.Voters() > 1 { // a copy of the only voter cannot be detected
+		if members, _ := o.directory.latestConfig(); members.Voters() > 1 { // a copy of the only voter cannot be detected
 			c := *o.directory
 			m.directory = &c
 			w.tracef("a copy of %s is opened elsewhere", c.id)
 			w.start(m)
 		}
-	case !w.canLose(f):
-	case x < 970: // replace the directory with an empty one, sometimes keeping the original
-		if len(f.log) > 0 && len(m.setAside) < 2 && w.rand.IntN(2) == 0 {
-			m.setAside = append(m.setAside, f)
+	case !w.canLose(d):
+	case roll < 970: // replace the directory with an empty one, sometimes keeping the original
+		if len(d.log) > 0 && len(m.setAside) < 2 && w.rand.IntN(2) == 0 {
+			m.setAside = append(m.setAside, d)
 		}
-		w.tracef("%s loses directory %s", m.name, f.id)
-		m.directory = w.empty(m)
+		w.tracef("%s loses directory %s", m.name, d.id)
+		m.directory = w.newDirectory(m)
 		w.start(m)
-	case x < 985 && len(m.setAside) > 0: // restore a directory that was set aside or copied
+	case roll < 985 && len(m.setAside) > 0: // restore a directory that was set aside or copied
 		i := w.rand.IntN(len(m.setAside))
 		if len(w.committed[m.setAside[i].cluster]) == 0 {
 			return // its cluster never started, so there is no data to lose; an operator would have to wipe it
 		}
-		m.directory, m.setAside[i] = m.setAside[i], f
-		w.tracef("directory %s is put back at %s in place of %s", m.directory.id, m.name, f.id)
+		m.directory, m.setAside[i] = m.setAside[i], d
+		w.tracef("directory %s is put back at %s in place of %s", m.directory.id, m.name, d.id)
 		w.start(m)
-	case !m.up && len(f.log) > 0 && len(m.setAside) < 2:
-		c := *f
+	case !m.up && len(d.log) > 0 && len(m.setAside) < 2:
+		c := *d
 		m.setAside = append(m.setAside, &c)
-		w.tracef("directory %s of %s is copied", f.id, m.name)
+		w.tracef("directory %s of %s is copied", d.id, m.name)
 	}
 }
 
@@ -682,10 +682,10 @@ func (w *world) heal() error {
 	clear(w.cut)
 	w.healed = true
 
-	there := map[string]bool{}
+	present := map[string]bool{}
 	var logs []*directory
 	for _, m := range w.machines {
-		if m.foreign {
+		if m.outsider {
 			m.up = false
 			continue
 		}
@@ -693,7 +693,7 @@ func (w *world) heal() error {
 			w.start(m)
 		}
 		if !w.isOlderCopy(m.directory) {
-			there[m.directory.id] = true
+			present[m.directory.id] = true
 		} else if len(w.committed) == 0 {
 			return nil // this copy may hold the only initial configuration, so an operator would have to wipe it
 		}
@@ -702,12 +702,12 @@ func (w *world) heal() error {
 
 	if len(w.committed) > 0 {
 		for i, m := range w.machines[:len(w.names)] {
-			delete(there, m.directory.id)
-			if w.hasMajorities(append(logs[:i:i], logs[i+1:]...), there) && (m == w.dead || w.rand.IntN(2) == 0) {
+			delete(present, m.directory.id)
+			if w.hasMajorities(append(logs[:i:i], logs[i+1:]...), present) && (m == w.deadLeader || w.rand.IntN(2) == 0) {
 				w.tracef("%s stays down", m.name)
 				m.up = false
 			} else if !w.isOlderCopy(m.directory) {
-				there[m.directory.id] = true
+				present[m.directory.id] = true
 			}
 		}
 	}
@@ -722,8 +722,8 @@ func (w *world) heal() error {
 
 	for range 300 {
 		m := w.machines[w.rand.IntN(len(w.names))]
-		w.firstStart(m)
-		members, _ := m.directory.latest()
+		w.tryBootstrap(m)
+		members, _ := m.directory.latestConfig()
 		if m.role != leader {
 			w.campaign(m)
 		}
@@ -743,9 +743,9 @@ func (w *world) heal() error {
 		if m.role == leader {
 			w.changeMembers(m, "")
 			m.directory.add(entry{term: m.directory.term, write: w.nextNumber()})
-			w.advance(m)
+			w.advanceCommit(m)
 		}
-		if acked() > before || w.wrong != "" {
+		if acked() > before || w.violation != "" {
 			return nil
 		}
 	}

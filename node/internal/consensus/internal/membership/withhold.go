@@ -11,8 +11,8 @@ package membership
 // withheld.
 func Withhold(to string, committed, first uint64, entries []Configuration) int {
 	for i, c := range entries {
-		_, isListed := c.Find(to)
-		removesMember := c != nil && !isListed
+		_, listed := c.Find(to)
+		removesMember := c != nil && !listed
 		if removesMember && first+uint64(i) > committed {
 			return i
 		}

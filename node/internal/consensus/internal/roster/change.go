@@ -78,11 +78,11 @@ func ChangeCode(err error) string {
 // leader changes. See changeCodes for the possible errors.
 func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 	for {
-		err := r.askLeader(ctx, req)
+		err := r.sendToLeader(ctx, req)
 		if !errors.Is(err, outcome.ErrNotLeader) || errors.Is(err, outcome.ErrUnknown) {
 			return err
 		}
-		if !clock.Sleep(ctx, LeaderRetryPause) {
+		if !clock.Sleep(ctx, leaderRetryDelay) {
 			return outcome.ErrNotLeader
 		}
 	}
@@ -90,9 +90,9 @@ func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 
 // sendToLeader submits a change to the current leader, which may be this node. The caller can retry
 // if the error is exactly outcome.ErrNotLeader.
-func (r *Roster) askLeader(ctx context.Context, req Change) error {
-	leader, isOther := r.Replica.OtherLeader()
-	if !isOther {
+func (r *Roster) sendToLeader(ctx context.Context, req Change) error {
+	leader, ok := r.Replica.OtherLeader()
+	if !ok {
 		return r.changeAsLeader(ctx, req)
 	}
 
@@ -143,7 +143,7 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	if err := r.Role.OutOfService(); err != nil {
 		return err
 	}
-	if _, leads := r.Replica.Leading(); !leads {
+	if _, isLeader := r.Replica.Leading(); !isLeader {
 		return outcome.ErrNotLeader
 	}
 
@@ -152,9 +152,9 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 		if len(r.Replica.Members().Named(req.Add)) > 0 {
 			return fmt.Errorf("%s: %w", req.Add, ErrIsMember)
 		}
-		return r.allowName(ctx, req.Add, true)
+		return r.setNameAllowed(ctx, req.Add, true)
 	case req.Remove == r.Joiner.Own.Name:
-		if _, err := r.surveyMembers(ctx).Removal(req.Remove); !errors.Is(err, membership.ErrLeads) {
+		if _, err := r.surveyMembers(ctx).Removal(req.Remove); !errors.Is(err, membership.ErrIsLeader) {
 			return err
 		}
 		if err := r.transfer(""); err != nil {
@@ -175,7 +175,7 @@ const settleTime = time.Second
 // name is not barred if any remaining member is running an older version, because removing a dead
 // member must not have to wait for an upgrade.
 func (r *Roster) remove(ctx context.Context, name string) error {
-	isRecorded := false
+	recorded := false
 	for { // two members can share a name during a replacement
 		change, err := r.change(ctx, func(s membership.State) (membership.Change, error) {
 			change, err := s.Removal(name)
@@ -184,8 +184,8 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 				return change, err
 			}
 
-			err = r.allowName(ctx, name, false)
-			isRecorded = err == nil
+			err = r.setNameAllowed(ctx, name, false)
+			recorded = err == nil
 			if errors.Is(err, ErrOldVersions) && change.Action == membership.Remove {
 				err = nil
 			}
@@ -193,7 +193,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 		})
 
 		mayFindMajority := errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.ElectedAt()) < settleTime
-		if mayFindMajority && clock.Sleep(ctx, LeaderRetryPause) {
+		if mayFindMajority && clock.Sleep(ctx, leaderRetryDelay) {
 			continue
 		}
 		if err != nil {
@@ -205,12 +205,12 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			break
 		}
 	}
-	if isRecorded {
+	if recorded {
 		return nil
 	}
 
 	// Try again, since the removed member may have been the last one running an older version.
-	err := r.allowName(ctx, name, false)
+	err := r.setNameAllowed(ctx, name, false)
 	if errors.Is(err, ErrOldVersions) {
 		r.Log.Warn("the removed member can rejoin under the same name if its data directory is emptied",
 			zap.String("name", name), zap.Error(err))
@@ -256,7 +256,7 @@ func (r *Roster) transfer(to string) error {
 
 // checkRemoved asks all known members whether this node is still in the cluster, and takes it out
 // of service if not. Only a leader's response is trusted.
-func (r *Roster) askWhetherRemoved(ctx context.Context) {
+func (r *Roster) checkRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()
 
@@ -270,7 +270,7 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 		reason := fmt.Sprintf("it was removed from the cluster (reported by leader %s in term %d); stop it. "+
 			"To rejoin, add %s, empty its data directory %s and restart it",
 			status.Name, status.Term, r.Joiner.Own.Name, dir)
-		if status.IsNameTaken {
+		if status.NameTaken {
 			reason = fmt.Sprintf("%s has been replaced by another data directory (reported by leader %s in term %d); "+
 				"delete this directory, or empty it to join as a new member",
 				dir, status.Name, status.Term)

@@ -22,7 +22,7 @@ func (r *Roster) CheckFormat(format uint64) error {
 	if r.Replica.FSM.Format.Load() >= format {
 		return nil
 	}
-	behind, _ := r.membersWithout(format)
+	behind, _ := r.membersBlockingFormat(format)
 	if len(behind) == 0 { // upgradeFormat just hasn't run yet
 		return ErrOldVersions
 	}
@@ -32,15 +32,15 @@ func (r *Roster) CheckFormat(format uint64) error {
 // membersBlockingFormat returns a description of each member that is not known to support format.
 // That includes members that haven't responded to this leader recently, since their version is
 // unknown. allResponsive is false if there are any of those.
-func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool) {
+func (r *Roster) membersBlockingFormat(format uint64) (behind []string, allResponsive bool) {
 	term := r.Replica.Raft.CurrentTerm()
-	allRespond = true
+	allResponsive = true
 	for _, m := range r.Replica.Members() {
 		id := raft.ServerID(m.ID)
 		switch {
 		case id == r.Replica.Self && kv.ReadableFormat >= format:
 		case id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat:
-			allRespond = false
+			allResponsive = false
 			behind = append(behind, m.Name+" is not responding")
 		case id == r.Replica.Self || r.PeerProgress.ReadableFormat(id) < format:
 			behind = append(behind, m.Name+" is running an older version")
@@ -48,28 +48,28 @@ func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool
 	}
 
 	slices.Sort(behind)
-	return behind, allRespond
+	return behind, allResponsive
 }
 
 // upgradeFormat upgrades the state to the newest format that all members, including learners, can
 // read. It blocks membership changes while it runs, because a new member might be running an older
 // version.
-func (r *Roster) raiseFormat(ctx context.Context) {
+func (r *Roster) upgradeFormat(ctx context.Context) {
 	current := r.Replica.FSM.Format.Load()
-	if _, leads := r.Replica.Leading(); !leads || current >= kv.ReadableFormat {
+	if _, isLeader := r.Replica.Leading(); !isLeader || current >= kv.ReadableFormat {
 		return
 	}
 
 	select {
-	case r.changing <- struct{}{}:
-		defer func() { <-r.changing }()
+	case r.changeLock <- struct{}{}:
+		defer func() { <-r.changeLock }()
 	case <-ctx.Done():
 		return
 	}
 
 	next := uint64(kv.ReadableFormat)
 	for {
-		if behind, _ := r.membersWithout(next); len(behind) == 0 {
+		if behind, _ := r.membersBlockingFormat(next); len(behind) == 0 {
 			break
 		}
 		next--

@@ -25,9 +25,9 @@ type Joiner struct {
 	JoinerConfig
 	Port *peer.Port
 
-	mu              sync.Mutex    // held while changing which cluster the directory belongs to
-	hasBootstrapped bool          // whether this process bootstrapped the cluster
-	admitted        chan struct{} // signalled when a member connects to us using our member id
+	mu           sync.Mutex    // held while changing which cluster the directory belongs to
+	bootstrapped bool          // whether this process bootstrapped the cluster
+	admitted     chan struct{} // signalled when a member connects to us using our member id
 }
 
 // JoinerConfig configures a Joiner. Package consensus supplies the callbacks.
@@ -90,11 +90,11 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 			resp.Members[m.ID] = m.Name
 		}
 
-		if _, leads := r.Replica.Leading(); leads && req.Join != "" {
+		if _, isLeader := r.Replica.Leading(); isLeader && req.Join != "" {
 			resp.Leads = true
-			resp.Refused = r.noteApplicant(req.Join)
+			resp.Refused = r.recordApplicant(req.Join)
 		}
-		if id, isOther := r.Replica.OtherLeader(); isOther && req.Join != "" {
+		if id, ok := r.Replica.OtherLeader(); ok && req.Join != "" {
 			leader, _ := r.Replica.Members().Find(string(id))
 			resp.LeaderAddr = leader.Raft
 		}
@@ -115,11 +115,11 @@ func (j *Joiner) initialNames() (names []string) {
 // non-empty. Until raft has started, we assume that it is if the directory has joined a cluster.
 func (j *Joiner) Self() membership.Self {
 	self := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
-	isEmpty := !j.Identity().Joined
+	empty := !j.Identity().Joined
 	if r := j.Roster(); r != nil {
-		isEmpty = r.Replica.Raft.LastIndex() == 0
+		empty = r.Replica.Raft.LastIndex() == 0
 	}
-	if !isEmpty {
+	if !empty {
 		self.Cluster = j.Identity().Cluster
 	}
 	return self
@@ -146,11 +146,11 @@ func (j *Joiner) AddressesOf(id string) []string {
 // settings, and its address in the configuration. A wrong address is harmless, because the
 // handshake identifies the intended member.
 func (j *Joiner) addresses(m membership.Server) (addrs []string) {
-	var inSettings string
+	var configured string
 	if i := j.indexOf(m.Name); i >= 0 {
-		inSettings = j.ListedNodes[i].Raft
+		configured = j.ListedNodes[i].Raft
 	}
-	for _, addr := range []string{j.Port.LastLocation(m.ID).Addr, inSettings, m.Raft} {
+	for _, addr := range []string{j.Port.LastLocation(m.ID).Addr, configured, m.Raft} {
 		if addr != "" && !slices.Contains(addrs, addr) {
 			addrs = append(addrs, addr)
 		}
@@ -167,25 +167,25 @@ func (j *Joiner) NameOf(id string) string {
 // BootstrapOrJoin blocks until this node belongs to a cluster and can start raft. It returns the
 // initial members if this node bootstrapped the cluster, and nil otherwise.
 func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err error) {
-	pause := 20 * time.Millisecond
+	backoff := 20 * time.Millisecond
 	var logged string
 	for {
-		step, why, met := j.firstStep(j.MayBootstrap)
+		step, reason, peers := j.firstStep(j.MayBootstrap)
 		switch step {
 		case membership.Bootstrap:
-			return j.bootstrap(met)
+			return j.bootstrap(peers)
 		case membership.Join:
-			why = "its data directory is empty, and it is waiting for a leader to admit it"
-			if leader := j.askToJoin(); leader.Refused != "" {
-				why = fmt.Sprintf("its data directory is empty, and leader %s has refused to admit it: %s",
+			reason = "its data directory is empty, and it is waiting for a leader to admit it"
+			if leader := j.requestJoin(); leader.Refused != "" {
+				reason = fmt.Sprintf("its data directory is empty, and leader %s has refused to admit it: %s",
 					leader.Name, leader.Refused)
 			}
 		}
 
-		j.SetWaitReason(why)
-		if why != logged {
-			j.Log.Info("waiting for peers", zap.String("phase", why))
-			logged = why
+		j.SetWaitReason(reason)
+		if reason != logged {
+			j.Log.Info("waiting for peers", zap.String("phase", reason))
+			logged = reason
 		}
 
 		select {
@@ -193,18 +193,18 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 			return nil, context.Cause(j.Ctx)
 		case <-j.admitted:
 			return nil, nil
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		}
-		pause = min(2*pause, time.Second)
+		backoff = min(2*backoff, time.Second)
 	}
 }
 
 // firstStep queries the nodes in the settings, and returns the result of membership.FirstStep along
 // with their responses.
-func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, why string, met map[string]peer.DiscoveryResponse) {
-	met = j.discover("")
+func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, reason string, peers map[string]peer.DiscoveryResponse) {
+	peers = j.discover("")
 	others := make(map[string]membership.Directory)
-	for name, resp := range met {
+	for name, resp := range peers {
 		others[name] = membership.Directory{
 			Self:           membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: name},
 			Empty:          resp.Cluster == "",
@@ -213,8 +213,8 @@ func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, why string,
 	}
 
 	own := membership.Directory{Self: j.Self(), Empty: true, InitialMembers: j.initialNames()}
-	step, why = membership.FirstStep(own, others, mayBootstrap)
-	return step, why, met
+	step, reason = membership.FirstStep(own, others, mayBootstrap)
+	return step, reason, peers
 }
 
 // discover sends a discovery request to every other node in the settings and returns the responses
@@ -242,11 +242,11 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 
 // bootstrap creates a cluster consisting of this node and the other initial members in peers. It
 // does nothing if another cluster has admitted this node in the meantime.
-func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
+func (j *Joiner) bootstrap(peers map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
 	for _, m := range j.ListedNodes[:j.InitialCount] {
-		resp, isOther := met[m.Name]
-		if !isOther {
+		resp, ok := peers[m.Name]
+		if !ok {
 			continue
 		}
 		attrs, err := membership.ParseAddress(resp.Member, resp.Address)
@@ -265,7 +265,7 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 	default:
 	}
 
-	j.hasBootstrapped = true
+	j.bootstrapped = true
 	err := j.Dir.Change(func(id *datadir.Identity) {
 		id.Cluster = cluster
 		id.Key = datadir.NewKey()
@@ -280,27 +280,27 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 // requestJoin asks the other nodes to admit this node or update its addresses. If a leader rejects
 // the request, its response is returned; otherwise the result is the zero value. A leader that
 // accepts the request will connect to us; see Admit.
-func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
-	hasAskedLeader := false
-	note := func(_ string, resp peer.DiscoveryResponse) {
-		hasAskedLeader = hasAskedLeader || resp.Leads
+func (j *Joiner) requestJoin() (rejection peer.DiscoveryResponse) {
+	reachedLeader := false
+	handle := func(_ string, resp peer.DiscoveryResponse) {
+		reachedLeader = reachedLeader || resp.Leads
 		if resp.Leads && resp.Refused != "" {
-			refusal = resp
+			rejection = resp
 		}
 	}
 
 	var leaders []string
 	for name, resp := range j.discover(j.Own.Address()) {
-		note(name, resp)
+		handle(name, resp)
 		if resp.LeaderAddr != "" && !slices.Contains(leaders, resp.LeaderAddr) {
 			leaders = append(leaders, resp.LeaderAddr)
 		}
 	}
 
-	if !hasAskedLeader { // the leader may have joined after our settings were written
-		j.Port.DiscoverEach(j.Ctx, leaders, peer.DiscoveryRequest{Join: j.Own.Address()}, j.Timeout, note)
+	if !reachedLeader { // the leader may have joined after our settings were written
+		j.Port.DiscoverEach(j.Ctx, leaders, peer.DiscoveryRequest{Join: j.Own.Address()}, j.Timeout, handle)
 	}
-	return refusal
+	return rejection
 }
 
 // Admit implements peer.Node. When a member connects to an empty directory using the directory's
@@ -308,7 +308,7 @@ func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
 // We refuse to do so while members of a different cluster are connected to raft, because their
 // entries would end up in our log.
 func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
-	if lineage != nil && !j.isVouchedFor(lineage[0]) {
+	if lineage != nil && !j.peerKnowsKey(lineage[0]) {
 		return fmt.Errorf("%w: %s offered a key for cluster %s to %s, but none of the nodes in %s's settings has that key",
 			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Own.Name, j.Own.Name)
 	}
@@ -322,7 +322,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 	case err != nil || adopt == "":
 		return err
 	case adopt == own: // we already received the key on an earlier connection
-	case j.hasBootstrapped:
+	case j.bootstrapped:
 		return fmt.Errorf("%w: %s has just bootstrapped cluster %s, but %s belongs to cluster %s",
 			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
 	case j.Port.HasRaftStreamsOf(peer.Process{}):
@@ -352,7 +352,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 
 // peerKnowsKey reports whether any node in the settings knows the given cluster's key. Without this
 // check, anyone could hand us a key.
-func (j *Joiner) isVouchedFor(c datadir.Predecessor) bool {
+func (j *Joiner) peerKnowsKey(c datadir.Predecessor) bool {
 	for _, resp := range j.discover("") {
 		if resp.Knows(c.Key, c.Cluster) {
 			return true

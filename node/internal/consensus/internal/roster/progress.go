@@ -16,14 +16,14 @@ import (
 type Status struct {
 	Name           string `json:"name"`
 	IsLeader       bool   `json:"leads"`   // whether the member is the primary
-	Follows        string `json:"follows"` // the leader it is receiving appends from, if any
+	LeaderID       string `json:"follows"` // the leader it is receiving appends from, if any
 	Term           uint64 `json:"term"`
 	Applied        uint64 `json:"applied"`
 	StaysLearner   bool   `json:"learner"`                    // must not be promoted
 	CatchUpPercent *int   `json:"catch_up_percent,omitempty"` // see healthcheck.Report
 	// Members lists the member ids according to the responder's log.
-	Members     []string `json:"members"`
-	IsNameTaken bool     `json:"taken"` // the caller's name now belongs to a different member
+	Members   []string `json:"members"`
+	NameTaken bool     `json:"taken"` // the caller's name now belongs to a different member
 }
 
 var statusRPC = peer.RPC[struct{}, Status]{Name: "progress", ResponseField: "progress"}
@@ -40,20 +40,20 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 		CatchUpPercent: report.CatchUpPercent,
 	}
 	if report.Following {
-		status.Follows = string(r.Replica.Leader())
+		status.LeaderID = string(r.Replica.Leader())
 	}
 
 	for _, m := range r.Replica.Members() {
 		status.Members = append(status.Members, m.ID)
 		if m.Name == from.Name && m.ID != from.ID {
-			status.IsNameTaken = true
+			status.NameTaken = true
 		}
 	}
 	return status, nil
 }
 
 // fetchStatus requests a member's status. ok is false if the member doesn't respond.
-func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, ok bool) {
+func (r *Roster) fetchStatus(ctx context.Context, m membership.Server) (s Status, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
 
@@ -86,15 +86,15 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 		Latest: members,
 		// We only need to check the term, since raft itself delays a change until the previous one
 		// is committed.
-		IsSettled:    r.Replica.FSM.Term.Load() == term,
-		Applicants:   r.currentApplicants(),
-		Follows:      map[string]bool{self: true},
-		Gone:         map[string]bool{},
-		Moved:        map[string]membership.Server{},
-		CaughtUp:     map[string]bool{},
-		StaysLearner: map[string]bool{},
-		NameAllowed:  r.nameAllowed,
-		IsExpected:   r.isExpected,
+		Settled:           r.Replica.FSM.Term.Load() == term,
+		Applicants:        r.currentApplicants(),
+		Following:         map[string]bool{self: true},
+		Gone:              map[string]bool{},
+		Moved:             map[string]membership.Server{},
+		CaughtUp:          map[string]bool{},
+		PermanentLearners: map[string]bool{},
+		NameAllowed:       r.nameAllowed,
+		HasExpectedAddr:   r.hasExpectedAddr,
 	}
 
 	var mu sync.Mutex // guards the maps in s
@@ -116,29 +116,29 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 			continue
 		}
 		wg.Go(func() {
-			gone := make(chan bool, 1)
+			goneCh := make(chan bool, 1)
 			checkGone := sync.OnceFunc(func() {
-				wg.Go(func() { gone <- r.isGone(ctx, m) })
+				wg.Go(func() { goneCh <- r.isGone(ctx, m) })
 			})
 			if r.silentFor(m, term) > r.Timeouts.Heartbeat {
 				checkGone() // start early, since both requests are liable to time out
 			}
 
-			status, responds := r.statusOf(ctx, m)
-			follows := responds && status.Follows == self && status.Term == term
-			isGone := false
-			if !responds {
+			status, responded := r.fetchStatus(ctx, m)
+			following := responded && status.LeaderID == self && status.Term == term
+			gone := false
+			if !responded {
 				checkGone()
-				isGone = <-gone
+				gone = <-goneCh
 			}
-			isCaughtUp := follows && (m.Voter || r.catchesUp(ctx, m, term))
+			caughtUp := following && (m.Voter || r.awaitCatchUp(ctx, m, term))
 
 			mu.Lock()
 			defer mu.Unlock()
-			s.Follows[m.ID] = follows
-			s.Gone[m.ID] = isGone
-			s.CaughtUp[m.ID] = isCaughtUp
-			s.StaysLearner[m.ID] = follows && status.StaysLearner
+			s.Following[m.ID] = following
+			s.Gone[m.ID] = gone
+			s.CaughtUp[m.ID] = caughtUp
+			s.PermanentLearners[m.ID] = following && status.StaysLearner
 		})
 	}
 
@@ -150,15 +150,15 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 // within an election timeout. If so, it is safe to promote: should the majority depend on it, the
 // cluster won't stall for any longer than it does during an election (Ongaro's thesis, section
 // 4.2.1). If not, we try again in the next round.
-func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64) bool {
+func (r *Roster) awaitCatchUp(ctx context.Context, m membership.Server, term uint64) bool {
 	target := r.Replica.Raft.LastIndex()
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
 
 	for {
-		status, responds := r.statusOf(ctx, m)
+		status, responded := r.fetchStatus(ctx, m)
 		switch {
-		case !responds, status.Follows != string(r.Replica.Self), status.Term != term:
+		case !responded, status.LeaderID != string(r.Replica.Self), status.Term != term:
 			return false
 		case status.Applied >= target:
 			return true
@@ -170,7 +170,7 @@ func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64
 
 // moveGracePeriod is how long a member must be unresponsive before the leader accepts a new address
 // for it. This stops a copy of its data directory from taking its place during a restart.
-const moveAfter = 3 * time.Second
+const moveGracePeriod = 3 * time.Second
 
 // nodeAt finds out which node is running at the given addresses. It prefers a response from member,
 // falls back to any other node's, and returns the zero value if nobody responds.
@@ -205,7 +205,7 @@ func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Ser
 	if found := r.nodeAt(ctx, m.ID, m.Raft, lastAddr); found.Member == m.ID {
 		return found.Address == to.Address()
 	}
-	return r.silentFor(m, term) >= moveAfter
+	return r.silentFor(m, term) >= moveGracePeriod
 }
 
 // silentFor returns the time since m last responded or this node became the leader, whichever is

@@ -11,7 +11,7 @@ import (
 // adjustQuota updates the replicated quota to reflect the leader's settings and the voters' memory
 // limits.
 func (r *Roster) adjustQuota(ctx context.Context) {
-	if _, leads := r.Replica.Leading(); !leads {
+	if _, isLeader := r.Replica.Leading(); !isLeader {
 		return
 	}
 

@@ -41,14 +41,14 @@ func (j *Joiner) Restore(asCopy bool) error {
 	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
 	defer cancel()
 	for {
-		step, why, _ := j.firstStep(true)
+		step, reason, _ := j.firstStep(true)
 		switch {
 		case step == membership.Bootstrap:
 			return j.bootstrapFromBackup(asCopy)
 		case step == membership.Join:
 			return ErrHasData
 		case !clock.Sleep(ctx, time.Second):
-			return errors.New(why)
+			return errors.New(reason)
 		}
 	}
 }
@@ -79,11 +79,11 @@ func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 	if asCopy {
 		info.Lineage = nil
 	}
-	after := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
+	lineage := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
 	if err := offline.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
 		return fmt.Errorf("write the state: %w", err)
 	}
-	if err := j.Dir.Change(datadir.SuccessorOf(after)); err != nil {
+	if err := j.Dir.Change(datadir.SuccessorOf(lineage)); err != nil {
 		return err
 	}
 

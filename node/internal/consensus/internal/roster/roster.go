@@ -29,7 +29,7 @@ import (
 
 const (
 	memberCheckInterval = 250 * time.Millisecond // how often to check for needed membership changes
-	LeaderRetryPause    = 50 * time.Millisecond  // delay between attempts to find the leader
+	leaderRetryDelay    = 50 * time.Millisecond  // delay between attempts to find the leader
 	progressInterval    = 10 * time.Millisecond  // how often to poll a learner's progress
 )
 
@@ -37,7 +37,7 @@ const (
 // this node's own removal.
 type Roster struct {
 	Config
-	changing   chan struct{} // semaphore held while changing the membership or state format
+	changeLock chan struct{} // semaphore held while changing the membership or state format
 	wakeup     chan struct{} // wakes Run for an immediate check
 	applicants sync.Map      // name -> most recent applicant
 	statuses   sync.Map      // member id -> most recent Status
@@ -69,7 +69,7 @@ type Config struct {
 
 // New returns a Roster for a running raft. Call Run to start it.
 func New(cfg Config) *Roster {
-	return &Roster{Config: cfg, changing: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
+	return &Roster{Config: cfg, changeLock: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
 }
 
 // Handlers returns the RPC handlers that this package serves to other members.
@@ -85,7 +85,7 @@ func (r *Roster) Run(ctx context.Context) {
 	tick := time.NewTicker(memberCheckInterval)
 	defer tick.Stop()
 
-	lastAsked := time.Now()
+	lastRemovalCheck := time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -101,13 +101,13 @@ func (r *Roster) Run(ctx context.Context) {
 		switch {
 		case r.Replica.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
 			r.Role.SetOutOfService(role.Removed, "")
-		case time.Since(lastAsked) >= maxSilence:
-			r.askWhetherRemoved(ctx)
-			lastAsked = time.Now()
+		case time.Since(lastRemovalCheck) >= maxSilence:
+			r.checkRemoved(ctx)
+			lastRemovalCheck = time.Now()
 		}
 
 		r.adjustQuota(ctx)
-		r.raiseFormat(ctx)
+		r.upgradeFormat(ctx)
 		for r.makeNextChange(ctx) {
 		}
 		r.announceAddresses()
@@ -120,17 +120,17 @@ func (r *Roster) Run(ctx context.Context) {
 func (r *Roster) announceAddresses() {
 	own := r.Joiner.Own
 	listed, isMember := r.Replica.Members().Find(own.ID)
-	isUpToDate := isMember && listed.Attributes == own.Attributes
-	isUnlisted := !isMember && r.Replica.Raft.LastIndex() > 0 // removed, or still receiving the log
-	if isUpToDate || isUnlisted {
+	upToDate := isMember && listed.Attributes == own.Attributes
+	unlisted := !isMember && r.Replica.Raft.LastIndex() > 0 // removed, or still receiving the log
+	if upToDate || unlisted {
 		return
 	}
 
-	if _, leads := r.Replica.Leading(); leads {
+	if _, isLeader := r.Replica.Leading(); isLeader {
 		r.applicants.Store(own.Name, applicant{own, kv.ReadableFormat, clock.Now()})
 		return
 	}
-	if leader := r.Joiner.askToJoin(); leader.Refused != "" {
+	if leader := r.Joiner.requestJoin(); leader.Refused != "" {
 		r.Log.Info("the leader refused to admit this node",
 			zap.String("leader", leader.Name), zap.String("reason", leader.Refused))
 	}
@@ -138,7 +138,7 @@ func (r *Roster) announceAddresses() {
 
 // recordApplicant handles a request to the leader from an empty node that wants to join, or from a
 // member whose addresses have changed. If the request is rejected, it returns the reason.
-func (r *Roster) noteApplicant(address string) (refusal string) {
+func (r *Roster) recordApplicant(address string) (rejection string) {
 	s, err := membership.ParseServer(address)
 	if err != nil {
 		return err.Error()
@@ -148,24 +148,24 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	checkKey := s.ID
 	if _, isMember := members.Find(s.ID); !isMember {
 		checkKey = s.Name
-		if !r.isExpected(s) { // only members can change address, and identify verifies their key
-			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, IsExpected: r.isExpected}
+		if !r.hasExpectedAddr(s) { // only members can change address, and identify verifies their key
+			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, HasExpectedAddr: r.hasExpectedAddr}
 			return rules.Admit(s).Error()
 		}
 	}
 
-	if _, isBeingChecked := r.checking.LoadOrStore(checkKey, true); isBeingChecked {
+	if _, inFlight := r.checking.LoadOrStore(checkKey, true); inFlight {
 		return "" // the applicant will retry
 	}
 	defer r.checking.Delete(checkKey)
 
-	sender, readable, why := r.identify(r.Joiner.Ctx, s)
+	sender, readable, reason := r.identify(r.Joiner.Ctx, s)
 	message := peer.Join
 	if r.Joiner.isFutureMember(s.Name) {
 		message = peer.Grow
 	}
 	if sender.Check(message) != nil {
-		return why
+		return reason
 	}
 	if format := r.Replica.FSM.Format.Load(); readable < format {
 		return fmt.Sprintf("%s is running an older version that reads formats up to %d, "+
@@ -179,11 +179,11 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 		ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
 		defer cancel()
 		if err := r.surveyMembers(ctx).Admit(s); err != nil {
-			refusal = err.Error()
+			rejection = err.Error()
 		}
 	}
 	r.CheckNow()
-	return refusal
+	return rejection
 }
 
 // CheckNow triggers a membership check without waiting for the next tick.
@@ -197,8 +197,8 @@ func (r *Roster) CheckNow() {
 // makeNextChange makes the change recommended by membership.Next, if any, and reports whether it
 // made one.
 func (r *Roster) makeNextChange(ctx context.Context) bool {
-	term, leads := r.Replica.Leading()
-	if !leads || r.isSteady(term) {
+	term, isLeader := r.Replica.Leading()
+	if !isLeader || r.isSteady(term) {
 		return false
 	}
 
@@ -232,8 +232,8 @@ func (r *Roster) isSteady(term uint64) bool {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
 		mayBePromoted := !m.Voter && (!last.StaysLearner || last.Term != term)
-		isSilent := id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat
-		if mayBePromoted || isSilent {
+		unresponsive := id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat
+		if mayBePromoted || unresponsive {
 			return false
 		}
 	}
@@ -243,14 +243,14 @@ func (r *Roster) isSteady(term uint64) bool {
 // change carries out the change chosen by decide, if any, and returns it once it is committed.
 // Calls are serialised, so decide always sees the current membership.
 func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
-	term, leads := r.Replica.Leading()
-	if !leads {
+	term, isLeader := r.Replica.Leading()
+	if !isLeader {
 		return membership.Change{}, outcome.ErrNotLeader
 	}
 
 	select {
-	case r.changing <- struct{}{}:
-		defer func() { <-r.changing }()
+	case r.changeLock <- struct{}{}:
+		defer func() { <-r.changeLock }()
 	case <-ctx.Done():
 		return membership.Change{}, membership.ErrNotSettled
 	}
@@ -266,7 +266,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	if change.Action == membership.Remove {
 		r.PeerProgress.Forget(raft.ServerID(change.Server.ID))
 	}
-	if termNow, leads := r.Replica.Leading(); !leads || termNow != term {
+	if termNow, isLeader := r.Replica.Leading(); !isLeader || termNow != term {
 		return change, outcome.Unknown(errors.New("this node lost leadership during the change"))
 	}
 	return change, nil
@@ -311,8 +311,8 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 // nameAllowed reports whether a node may join under an unused name. The name must either have been
 // added explicitly, or be in our settings and not have been removed.
 func (r *Roster) nameAllowed(name string) bool {
-	if isAllowed, isDecided := r.Replica.FSM.NameAllowed(name); isDecided {
-		return isAllowed
+	if allowed, recorded := r.Replica.FSM.NameAllowed(name); recorded {
+		return allowed
 	}
 	return r.Joiner.indexOf(name) >= 0
 }
@@ -335,23 +335,23 @@ func (r *Roster) NamesThatMayJoin() []string {
 // hasExpectedAddr reports whether the applicant's address matches the one listed for its name in
 // our settings or the configuration. An unused name that was added explicitly may join from any
 // address, unless it extends the cluster's name pattern (such as n4 for n{1..3}).
-func (r *Roster) isExpected(applicant membership.Server) bool {
+func (r *Roster) hasExpectedAddr(applicant membership.Server) bool {
 	named := r.Replica.Members().Named(applicant.Name)
-	wasAdded, _ := r.Replica.FSM.NameAllowed(applicant.Name)
-	if wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
+	added, _ := r.Replica.FSM.NameAllowed(applicant.Name)
+	if added && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
 		return true
 	}
 
 	i := r.Joiner.indexOf(applicant.Name)
-	isAsInSettings := i >= 0 && r.Joiner.ListedNodes[i].Raft == applicant.Raft
-	return isAsInSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == applicant.Raft })
+	matchesSettings := i >= 0 && r.Joiner.ListedNodes[i].Raft == applicant.Raft
+	return matchesSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == applicant.Raft })
 }
 
 // setNameAllowed records in the log whether nodes may join under name. If some member can't read
 // that type of entry, it returns an error wrapping ErrOldVersions. Before giving up, it allows up
 // to a heartbeat timeout for members to respond and the format to be upgraded.
-func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error {
-	began := clock.Now()
+func (r *Roster) setNameAllowed(ctx context.Context, name string, allowed bool) error {
+	start := clock.Now()
 	for {
 		res, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpMemberName, Key: []byte(name), Allowed: allowed})
 		switch {
@@ -362,9 +362,9 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 		}
 
 		r.CheckNow() // it may now be possible to upgrade the format
-		behind, allRespond := r.membersWithout(kv.OpMemberName.Introduced())
-		needsUpgrade := len(behind) > 0 && allRespond
-		if needsUpgrade || time.Since(began) > r.Timeouts.Heartbeat || !clock.Sleep(ctx, LeaderRetryPause) {
+		behind, allResponsive := r.membersBlockingFormat(kv.OpMemberName.Introduced())
+		needsUpgrade := len(behind) > 0 && allResponsive
+		if needsUpgrade || time.Since(start) > r.Timeouts.Heartbeat || !clock.Sleep(ctx, leaderRetryDelay) {
 			return err
 		}
 	}
@@ -372,21 +372,21 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 
 // An applicant is a node that has asked the leader to admit it or update its addresses.
 type applicant struct {
-	server membership.Server
-	format uint64    // newest state format it can read
-	asked  time.Time // time of its most recent request
+	server      membership.Server
+	format      uint64    // newest state format it can read
+	requestedAt time.Time // time of its most recent request
 }
 
 // joinRequestTTL is how long a join request remains valid. Applicants resend their requests
 // periodically.
-const applicationExpiry = 3 * time.Second
+const joinRequestTTL = 3 * time.Second
 
 // currentApplicants returns the applicants whose requests haven't expired and that can read the
 // current state format.
 func (r *Roster) currentApplicants() (out []membership.Server) {
 	for _, v := range r.applicants.Range {
 		a := v.(applicant)
-		if time.Since(a.asked) <= applicationExpiry && a.format >= r.Replica.FSM.Format.Load() {
+		if time.Since(a.requestedAt) <= joinRequestTTL && a.format >= r.Replica.FSM.Format.Load() {
 			out = append(out, a.server)
 		}
 	}

@@ -22,8 +22,8 @@ func (j *Joiner) Excludes(id string) bool {
 		return false
 	}
 	leader := r.Replica.Leader()
-	isInContact := leader == r.Replica.Self || time.Since(r.Replica.Raft.LastContact()) < r.Timeouts.Heartbeat
-	return isInContact && r.Replica.HasMember(leader)
+	inContact := leader == r.Replica.Self || time.Since(r.Replica.Raft.LastContact()) < r.Timeouts.Heartbeat
+	return inContact && r.Replica.HasMember(leader)
 }
 
 // IsMember implements peer.Node.
@@ -53,7 +53,7 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 
 	ctx, cancel := context.WithCancel(j.Ctx)
 	defer cancel()
-	isListed := false
+	listed := false
 	votersAgainst := make(map[string]bool)
 	// addrs includes this node, so its own log counts too.
 	j.Port.DiscoverEach(ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
@@ -61,21 +61,21 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 		switch {
 		case len(resp.Members) == 0 || resp.Name == caller.Name || !resp.Knows(key, caller.Cluster):
 		case resp.Members[caller.ID] == caller.Name:
-			isListed = true
+			listed = true
 			cancel()
 		case witness.Voter || len(members) == 0:
 			votersAgainst[resp.Member] = true
 		}
 	})
 
-	isOutvoted := len(votersAgainst) >= membership.Majority(members.Voters())
-	return isListed || (!isOutvoted && !r.isRemoved(caller.Name))
+	outvoted := len(votersAgainst) >= membership.Majority(members.Voters())
+	return listed || (!outvoted && !r.isRemoved(caller.Name))
 }
 
 // WasRemoved implements peer.Node. It trusts any member whose applied index is beyond the end of
 // our log. A node that has been offline needs this check, because a removed node still knows the
 // cluster key.
-func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
+func (j *Joiner) WasRemoved(member string) (removed bool) {
 	r := j.Roster()
 	if r == nil {
 		return false
@@ -92,12 +92,12 @@ func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
 	own := j.Identity()
 	lastIndex := r.Replica.Raft.LastIndex()
 	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
-		isNewer := resp.Applied > lastIndex && resp.Cluster == own.Cluster && resp.Knows(own.Key, own.Cluster)
-		if isNewer && resp.Members[member] == "" {
-			wasRemoved = true
+		newer := resp.Applied > lastIndex && resp.Cluster == own.Cluster && resp.Knows(own.Key, own.Cluster)
+		if newer && resp.Members[member] == "" {
+			removed = true
 		}
 	})
-	return wasRemoved || j.NameOf(member) == "" // this node may have caught up in the meantime
+	return removed || j.NameOf(member) == "" // this node may have caught up in the meantime
 }
 
 // isRemoved reports whether name belonged to a member in the past but no longer does. After a
@@ -107,8 +107,8 @@ func (r *Roster) isRemoved(name string) bool {
 	if r == nil || len(r.Replica.Members()) == 0 || len(r.Replica.Members().Named(name)) > 0 {
 		return false
 	}
-	if isAllowed, decided := r.Replica.FSM.NameAllowed(name); decided {
-		return !isAllowed
+	if allowed, recorded := r.Replica.FSM.NameAllowed(name); recorded {
+		return !allowed
 	}
 	return r.Port.Incarnations.KnowsName(name)
 }
@@ -116,19 +116,19 @@ func (r *Roster) isRemoved(name string) bool {
 // identify classifies the sender of a request to join or change addresses. Anyone can send such a
 // request, so we call back the address it gives and check that the node there reports the same
 // identity. If the sender is neither a member nor eligible to join, reason explains why.
-func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, why string) {
+func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, reason string) {
 	found := r.nodeAt(ctx, s.ID, s.Raft)
 	own := r.Joiner.Identity()
-	m, isListed := r.Replica.Members().Find(s.ID)
+	m, listed := r.Replica.Members().Find(s.ID)
 
 	switch {
 	case found.Address != s.Address() || found.Name != s.Name:
 		return peer.Stranger, 0, fmt.Sprintf("%s is not responding at its own raft address %s", s.Name, s.Raft)
 	case found.Cluster != "" && found.Cluster != own.Cluster:
 		return peer.Stranger, 0, fmt.Sprintf("%s belongs to cluster %s; empty its data directory", s.Name, found.Cluster)
-	case isListed && m.Name == s.Name && found.Knows(own.Key, own.Cluster):
+	case listed && m.Name == s.Name && found.Knows(own.Key, own.Cluster):
 		return peer.Member, found.Format, ""
-	case isListed:
+	case listed:
 		return peer.Stranger, 0, fmt.Sprintf("%s has been admitted but has not received the cluster key yet", s.Name)
 	case found.Cluster != "":
 		return peer.Removed, 0, fmt.Sprintf("the data directory of %s is no longer a member; empty it", s.Name)

@@ -38,8 +38,8 @@ var ErrConflict = errors.New("the log conflicts with the leader's")
 var errStaleLeader = errors.New("ignoring this leader until a majority accepts its history")
 
 // isStaleLeaderError reports whether err is an errStaleLeader returned by a peer.
-func isIgnored(err error) bool {
-	return err != nil && strings.HasPrefix(err.Error(), refusalPrefix+errStaleLeader.Error())
+func isStaleLeaderError(err error) bool {
+	return err != nil && strings.HasPrefix(err.Error(), rejectionPrefix+errStaleLeader.Error())
 }
 
 // An entryID uniquely identifies a log entry, provided that the history has not diverged.
@@ -59,16 +59,16 @@ func (e entryID) canShareLog(other entryID) bool {
 
 // findConflict returns an error wrapping ErrConflict if the leader's entry is incompatible with the
 // entries committed on this node.
-func (p localState) findConflict(leaderTerm uint64, theirs entryID) error {
-	if leaderTerm < p.term || theirs.index == 0 { // a deposed leader may be missing committed entries
+func (s localState) findConflict(leaderTerm uint64, theirs entryID) error {
+	if leaderTerm < s.term || theirs.index == 0 { // a deposed leader may be missing committed entries
 		return nil
 	}
 
-	ours := p.snapshot
-	if theirs.index > p.snapshot.index && theirs.index <= p.commit {
-		var here raft.Log
-		if p.log.GetLog(theirs.index, &here) == nil {
-			ours = entryID{here.Index, here.Term}
+	ours := s.snapshot
+	if theirs.index > s.snapshot.index && theirs.index <= s.commit {
+		var local raft.Log
+		if s.log.GetLog(theirs.index, &local) == nil {
+			ours = entryID{local.Index, local.Term}
 		}
 	}
 
@@ -81,16 +81,16 @@ func (p localState) findConflict(leaderTerm uint64, theirs entryID) error {
 
 // checkHistory returns an error wrapping ErrConflict or errStaleLeader if req comes from a diverged
 // history.
-func (p localState) checkHistory(req *raft.AppendEntriesRequest) error {
-	if req.Term < p.term { // raft will reject it, causing the sender to step down
+func (s localState) checkHistory(req *raft.AppendEntriesRequest) error {
+	if req.Term < s.term { // raft will reject it, causing the sender to step down
 		return nil
 	}
 
-	index, err := p.findAppendConflict(req)
+	index, err := s.findAppendConflict(req)
 	switch {
 	case err != nil && index > req.LeaderCommitIndex:
 		return fmt.Errorf("%w: %s", errStaleLeader, err.Error()) // must not wrap ErrConflict
-	case err == nil && p.staleLeader == (leadership{raft.ServerID(req.ID), req.Term}):
+	case err == nil && s.staleLeader == (leadership{raft.ServerID(req.ID), req.Term}):
 		return errStaleLeader
 	}
 	return err
@@ -98,35 +98,35 @@ func (p localState) checkHistory(req *raft.AppendEntriesRequest) error {
 
 // findAppendConflict returns the index of the first entry in req that conflicts with our history,
 // along with an error wrapping ErrConflict. The error is nil if there is no conflict.
-func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, error) {
+func (s localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, error) {
 	previous := entryID{req.PrevLogEntry, req.PrevLogTerm}
-	if err := p.findConflict(req.Term, previous); err != nil {
+	if err := s.findConflict(req.Term, previous); err != nil {
 		return previous.index, err
 	}
-	if theirs := extrasOf(req).previous; len(theirs) > 0 {
-		here := findEntry(p.log, previous)
-		if here != nil && !bytes.Equal(digest(here), theirs) {
-			return previous.index, differentEntries(previous)
+	if theirs := parseAppendMeta(req).prevDigest; len(theirs) > 0 {
+		local := findEntry(s.log, previous)
+		if local != nil && !bytes.Equal(digest(local), theirs) {
+			return previous.index, contentMismatchError(previous)
 		}
 	}
 
 	for _, e := range req.Entries {
 		id := entryID{e.Index, e.Term}
-		if err := p.findConflict(req.Term, id); err != nil {
+		if err := s.findConflict(req.Term, id); err != nil {
 			return e.Index, err
 		}
-		if e.Index > p.last {
+		if e.Index > s.last {
 			break
 		}
-		here := findEntry(p.log, id)
-		if here != nil && (here.Type != e.Type || !bytes.Equal(here.Data, e.Data)) {
-			return e.Index, differentEntries(id)
+		local := findEntry(s.log, id)
+		if local != nil && (local.Type != e.Type || !bytes.Equal(local.Data, e.Data)) {
+			return e.Index, contentMismatchError(id)
 		}
 	}
 	return 0, nil
 }
 
-func differentEntries(id entryID) error {
+func contentMismatchError(id entryID) error {
 	return fmt.Errorf("%w: both have entry %d in term %d, but its contents differ", ErrConflict, id.index, id.term)
 }
 
@@ -150,8 +150,8 @@ func digest(e *raft.Log) []byte {
 
 // attachPrevDigest adds the digest of the preceding entry to req. Pipelined appends don't need one,
 // because raft only opens a pipeline after the follower has accepted a regular append.
-func (t *Transport) describePrevious(req *raft.AppendEntriesRequest) {
+func (t *Transport) attachPrevDigest(req *raft.AppendEntriesRequest) {
 	if previous := findEntry(t.cfg.Log, entryID{req.PrevLogEntry, req.PrevLogTerm}); previous != nil {
-		extras{previous: digest(previous)}.addTo(req)
+		appendMeta{prevDigest: digest(previous)}.attachTo(req)
 	}
 }

@@ -10,58 +10,58 @@ import (
 // A freshly started node must detect a diverged history from a leader's message, with no false
 // positives. See newTestState for the contents of its log. In most cases its snapshot ends at index
 // 6, term 5.
-func TestConflictsAreFound(t *testing.T) {
+func TestDivergedHistoryIsDetected(t *testing.T) {
 	t.Parallel()
-	appends := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
+	appendReq := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
 		req := &raft.AppendEntriesRequest{
-			RPCHeader: head("b"), Term: term, PrevLogEntry: previous.Index, PrevLogTerm: previous.Term, Entries: entries,
+			RPCHeader: headerFrom("b"), Term: term, PrevLogEntry: previous.Index, PrevLogTerm: previous.Term, Entries: entries,
 		}
 		req.LeaderCommitIndex = lastIndexOf(req)
-		extras{previous: digest(previous)}.addTo(req)
+		appendMeta{prevDigest: digest(previous)}.attachTo(req)
 		return req
 	}
 	snapshot := func(term uint64, end entryID) any {
 		members := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "b", Address: "b:1"}}})
 		return &raft.InstallSnapshotRequest{
-			RPCHeader: head("b"), SnapshotVersion: 1, Term: term,
+			RPCHeader: headerFrom("b"), SnapshotVersion: 1, Term: term,
 			LastLogIndex: end.index, LastLogTerm: end.term, Configuration: members,
 		}
 	}
 	usual := entryID{6, 5}
 	installed := entryID{20, 5} // the log still contains entries that were never committed
 
-	for what, tt := range map[string]struct {
-		snapshot   entryID
-		message    any
-		isConflict bool
+	for name, tt := range map[string]struct {
+		snapshot     entryID
+		message      any
+		wantConflict bool
 	}{
-		"a later term at the snapshot's end":     {usual, appends(6, entry(6, 6, "k")), true},
-		"an earlier term at the snapshot's end":  {usual, appends(6, entry(6, 2, "k")), true},
-		"a later term within the snapshot":       {usual, appends(6, entry(2, 2, "k"), entry(3, 6, "k")), true},
-		"an earlier term after the snapshot":     {usual, appends(6, entry(30, 2, "k")), true},
+		"a later term at the snapshot's end":     {usual, appendReq(6, entry(6, 6, "k")), true},
+		"an earlier term at the snapshot's end":  {usual, appendReq(6, entry(6, 2, "k")), true},
+		"a later term within the snapshot":       {usual, appendReq(6, entry(2, 2, "k"), entry(3, 6, "k")), true},
+		"an earlier term after the snapshot":     {usual, appendReq(6, entry(30, 2, "k")), true},
 		"a shorter snapshot from a later term":   {usual, snapshot(6, entryID{3, 6}), true},
 		"a longer snapshot from an earlier term": {usual, snapshot(6, entryID{30, 2}), true},
-		"previous entry has different contents":  {usual, appends(5, entry(8, 5, "other")), true},
-		"entry has different contents":           {usual, appends(5, entry(7, 5, "k"), entry(8, 5, "other")), true},
+		"previous entry has different contents":  {usual, appendReq(5, entry(8, 5, "other")), true},
+		"entry has different contents":           {usual, appendReq(5, entry(7, 5, "k"), entry(8, 5, "other")), true},
 
-		"the same entries":                   {usual, appends(5, entry(4, 2, "k"), entry(5, 5, "k"), entry(6, 5, "k")), false},
-		"a later term after the snapshot":    {usual, appends(6, entry(6, 5, "k"), entry(7, 6, "other")), false},
-		"a deposed leader":                   {usual, appends(4, entry(5, 3, "other"), entry(6, 4, "other")), false},
-		"a deposed leader that has diverged": {usual, appends(4, entry(3, 2, "other"), entry(4, 2, "other")), false},
+		"the same entries":                   {usual, appendReq(5, entry(4, 2, "k"), entry(5, 5, "k"), entry(6, 5, "k")), false},
+		"a later term after the snapshot":    {usual, appendReq(6, entry(6, 5, "k"), entry(7, 6, "other")), false},
+		"a deposed leader":                   {usual, appendReq(4, entry(5, 3, "other"), entry(6, 4, "other")), false},
+		"a deposed leader that has diverged": {usual, appendReq(4, entry(3, 2, "other"), entry(4, 2, "other")), false},
 		"a later snapshot":                   {usual, snapshot(6, entryID{30, 6}), false},
-		"entries that replace stale ones":    {installed, appends(5, entry(3, 3, "other"), entry(4, 4, "other")), false},
-		"previous entry only in snapshot":    {installed, appends(6, entry(20, 5, "other"), entry(21, 6, "k")), false},
+		"entries that replace stale ones":    {installed, appendReq(5, entry(3, 3, "other"), entry(4, 4, "other")), false},
+		"previous entry only in snapshot":    {installed, appendReq(6, entry(20, 5, "other"), entry(21, 6, "k")), false},
 	} {
-		t.Run(what, func(t *testing.T) {
-			p := here(t)
-			p.snapshot = tt.snapshot
-			p.commit = tt.snapshot.index
+		t.Run(name, func(t *testing.T) {
+			state := newTestState(t)
+			state.snapshot = tt.snapshot
+			state.commit = tt.snapshot.index
 			var want error
-			if tt.isConflict {
+			if tt.wantConflict {
 				want = ErrConflict
 			}
 
-			if err := p.check(tt.message); !errors.Is(err, want) {
+			if err := state.check(tt.message); !errors.Is(err, want) {
 				t.Errorf("check() = %v, want %v", err, want)
 			}
 		})

@@ -33,9 +33,9 @@ func TestDeposedLeaderSendsNothing(t *testing.T) {
 	results["InstallSnapshot"] = trans.InstallSnapshot(
 		"learner", peer.addr, snapshot, new(raft.InstallSnapshotResponse), strings.NewReader(""))
 
-	for what, err := range results {
+	for name, err := range results {
 		if !errors.Is(err, raft.ErrLeadershipLost) {
-			t.Errorf("%s on a deposed leader returned %v, want %v", what, err, raft.ErrLeadershipLost)
+			t.Errorf("%s on a deposed leader returned %v, want %v", name, err, raft.ErrLeadershipLost)
 		}
 	}
 }

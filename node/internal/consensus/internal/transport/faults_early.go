@@ -12,25 +12,25 @@ import (
 )
 
 const (
-	earlyBy    = 30 * time.Millisecond // delay between acknowledging an append and sending it
-	earlyQueue = 4096
+	earlyAckDelay     = 30 * time.Millisecond // delay between acknowledging an append and sending it
+	earlyAckQueueSize = 4096
 )
 
 // injectEarlyAcks wraps p so that appends are acknowledged before they are sent, if
 // DENGINE_FAULT_EARLY_ACK is 1. The leader then acknowledges writes that exist only in its own log.
 // This verifies that the tests detect the data loss when the leader fails.
-func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
+func injectEarlyAcks(p raft.AppendPipeline) raft.AppendPipeline {
 	if os.Getenv("DENGINE_FAULT_EARLY_ACK") != "1" {
 		return p
 	}
 
-	ctx, end := context.WithCancel(context.Background())
-	e := &early{
+	ctx, cancel := context.WithCancel(context.Background())
+	e := &earlyAckPipeline{
 		AppendPipeline: p,
-		appends:        make(chan *earlyAppend, earlyQueue),
-		answers:        make(chan raft.AppendFuture, earlyQueue),
+		appends:        make(chan *earlyAckFuture, earlyAckQueueSize),
+		responses:      make(chan raft.AppendFuture, earlyAckQueueSize),
 		ctx:            ctx,
-		end:            end,
+		cancel:         cancel,
 	}
 	e.wg.Go(e.send)
 	e.wg.Go(e.receive)
@@ -39,39 +39,39 @@ func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
 
 // An earlyAckPipeline acknowledges appends before sending them. It closes if an append turns out to
 // have failed, at which point raft stops pipelining and sees the real responses.
-type early struct {
+type earlyAckPipeline struct {
 	raft.AppendPipeline
-	appends chan *earlyAppend
-	answers chan raft.AppendFuture
-	ctx     context.Context // cancelled when the pipeline closes
-	end     context.CancelFunc
-	wg      sync.WaitGroup
+	appends   chan *earlyAckFuture
+	responses chan raft.AppendFuture
+	ctx       context.Context // cancelled when the pipeline closes
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
 }
 
 // An earlyAckFuture is a raft.AppendFuture that has already succeeded.
-type earlyAppend struct {
+type earlyAckFuture struct {
 	args  *raft.AppendEntriesRequest
 	resp  *raft.AppendEntriesResponse
 	start time.Time
 }
 
-func (a *earlyAppend) Error() error                          { return nil }
-func (a *earlyAppend) Start() time.Time                      { return a.start }
-func (a *earlyAppend) Request() *raft.AppendEntriesRequest   { return a.args }
-func (a *earlyAppend) Response() *raft.AppendEntriesResponse { return a.resp }
+func (a *earlyAckFuture) Error() error                          { return nil }
+func (a *earlyAckFuture) Start() time.Time                      { return a.start }
+func (a *earlyAckFuture) Request() *raft.AppendEntriesRequest   { return a.args }
+func (a *earlyAckFuture) Response() *raft.AppendEntriesResponse { return a.resp }
 
 // AppendEntries implements raft.AppendPipeline.
-func (e *early) AppendEntries(
+func (e *earlyAckPipeline) AppendEntries(
 	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) (raft.AppendFuture, error) {
 	*resp = raft.AppendEntriesResponse{
 		RPCHeader: args.RPCHeader, Term: args.Term, LastLog: args.PrevLogEntry + uint64(len(args.Entries)), Success: true,
 	}
 
-	a := &earlyAppend{args, resp, time.Now()}
+	a := &earlyAckFuture{args, resp, time.Now()}
 	select {
 	case e.appends <- a:
-		e.answers <- a
+		e.responses <- a
 		return a, nil
 	case <-e.ctx.Done():
 		return nil, raft.ErrPipelineShutdown
@@ -79,15 +79,15 @@ func (e *early) AppendEntries(
 }
 
 // Consumer implements raft.AppendPipeline.
-func (e *early) Consumer() <-chan raft.AppendFuture { return e.answers }
+func (e *earlyAckPipeline) Consumer() <-chan raft.AppendFuture { return e.responses }
 
 // send forwards each append to the real pipeline after earlyAckDelay.
-func (e *early) send() {
-	defer e.end()
+func (e *earlyAckPipeline) send() {
+	defer e.cancel()
 	for {
 		select {
 		case a := <-e.appends:
-			time.Sleep(time.Until(a.start.Add(earlyBy)))
+			time.Sleep(time.Until(a.start.Add(earlyAckDelay)))
 			if _, err := e.AppendPipeline.AppendEntries(a.args, new(raft.AppendEntriesResponse)); err != nil {
 				return
 			}
@@ -98,8 +98,8 @@ func (e *early) send() {
 }
 
 // receive consumes the real responses until one fails.
-func (e *early) receive() {
-	defer e.end()
+func (e *earlyAckPipeline) receive() {
+	defer e.cancel()
 	for {
 		select {
 		case f := <-e.AppendPipeline.Consumer():
@@ -113,8 +113,8 @@ func (e *early) receive() {
 }
 
 // Close implements raft.AppendPipeline.
-func (e *early) Close() error {
-	e.end()
+func (e *earlyAckPipeline) Close() error {
+	e.cancel()
 	err := e.AppendPipeline.Close()
 	e.wg.Wait()
 	return err

@@ -16,29 +16,29 @@ import (
 )
 
 // fakeStreamLayer is a raft.StreamLayer that accepts connections supplied by the test.
-type given struct {
+type fakeStreamLayer struct {
 	conns  chan net.Conn
 	closed chan struct{}
 }
 
-func (g *given) Accept() (net.Conn, error) {
+func (l *fakeStreamLayer) Accept() (net.Conn, error) {
 	select {
-	case c := <-g.conns:
+	case c := <-l.conns:
 		return c, nil
-	case <-g.closed:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-func (g *given) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
+func (l *fakeStreamLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 	return nil, errors.New("this stream layer cannot dial")
 }
-func (g *given) Close() error   { close(g.closed); return nil }
-func (g *given) Addr() net.Addr { return new(net.TCPAddr) }
+func (l *fakeStreamLayer) Close() error   { close(l.closed); return nil }
+func (l *fakeStreamLayer) Addr() net.Addr { return new(net.TCPAddr) }
 
 // hasHugeTimestamp reports whether the input might contain a MessagePack timestamp (extension type
 // -1) with a length of 16 MiB or more.
-func hugeTime(in []byte) bool {
+func hasHugeTimestamp(in []byte) bool {
 	for i := range max(0, len(in)-5) {
 		if in[i] == 0xc9 && in[i+1] != 0 && in[i+5] == 0xff {
 			return true
@@ -48,9 +48,9 @@ func hugeTime(in []byte) bool {
 }
 
 // hasGap reports whether req contains a nil or non-consecutive entry.
-func hasGap(a *raft.AppendEntriesRequest) bool {
-	for i, e := range a.Entries {
-		if e == nil || e.Index != a.PrevLogEntry+1+uint64(i) {
+func hasGap(req *raft.AppendEntriesRequest) bool {
+	for i, e := range req.Entries {
+		if e == nil || e.Index != req.PrevLogEntry+1+uint64(i) {
 			return true
 		}
 	}
@@ -68,17 +68,17 @@ func FuzzRaftRPC(f *testing.F) {
 	f.Add([]byte("\x00\x81\xa7Entries\xdd\xff\xff\xff\xff"))
 	f.Add([]byte("\x01\x81\xa4Term\x01\x04\x80\x03\x80"))
 	// A valid append, followed by the same append with a gap before its entry.
-	from := "\x00\x86\xafProtocolVersion\x03\xa2ID\xa1b\xa4Addr\xa1b\xa4Term\x01"
-	f.Add([]byte(from + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x05\xa4Term\x01\xa4Type\x01"))
-	f.Add([]byte(from + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x09\xa4Term\x01\xa4Type\x01"))
+	prefix := "\x00\x86\xafProtocolVersion\x03\xa2ID\xa1b\xa4Addr\xa1b\xa4Term\x01"
+	f.Add([]byte(prefix + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x05\xa4Term\x01\xa4Type\x01"))
+	f.Add([]byte(prefix + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x09\xa4Term\x01\xa4Type\x01"))
 	f.Add([]byte("\x02\x81\xa4Size\x03abc\x02\x81\xa4Size\xff"))
 
-	stream := &given{conns: make(chan net.Conn), closed: make(chan struct{})}
+	stream := &fakeStreamLayer{conns: make(chan net.Conn), closed: make(chan struct{})}
 	inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger(),
 	})
 	tr := New(inner, Config{
-		Raft: noRaft, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(),
+		Raft: noRaft, Self: "a", MemberName: idAsName, PeerProgress: NewPeerProgress(),
 		Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Logger: zap.NewNop(),
 	})
 	f.Cleanup(func() { tr.Close() })
@@ -89,9 +89,9 @@ func FuzzRaftRPC(f *testing.F) {
 		for {
 			select {
 			case rpc := <-tr.Consumer():
-				if a, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && hasGap(a) {
+				if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && hasGap(req) {
 					select {
-					case bad <- a:
+					case bad <- req:
 					default:
 					}
 				}
@@ -106,7 +106,7 @@ func FuzzRaftRPC(f *testing.F) {
 	})
 
 	f.Fuzz(func(t *testing.T, in []byte) {
-		if hugeTime(in) {
+		if hasHugeTimestamp(in) {
 			t.Skip("go-msgpack v2.1.5 preallocates up to 4 GiB for this timestamp; only authenticated peers can send one")
 		}
 
@@ -115,8 +115,8 @@ func FuzzRaftRPC(f *testing.F) {
 		conn.Answered(t)
 
 		select {
-		case a := <-bad:
-			t.Fatalf("input %q delivered a malformed append that would crash raft: %+v", in, a)
+		case req := <-bad:
+			t.Fatalf("input %q delivered a malformed append that would crash raft: %+v", in, req)
 		default:
 		}
 	})

@@ -15,7 +15,7 @@ func (t *Transport) dispatch() {
 		case rpc := <-t.NetworkTransport.Consumer():
 			t.handle(rpc)
 		case t.hint = <-t.hints:
-			if rpc, ok := t.asAppend(t.hint); ok {
+			if rpc, ok := t.hintToAppend(t.hint); ok {
 				t.deliver(rpc)
 			}
 		case <-t.ctx.Done():
@@ -26,7 +26,7 @@ func (t *Transport) dispatch() {
 
 // handle either passes an RPC to raft or responds to it directly.
 func (t *Transport) handle(rpc raft.RPC) {
-	if !t.accepts(rpc) {
+	if !t.admit(rpc) {
 		return
 	}
 
@@ -36,10 +36,10 @@ func (t *Transport) handle(rpc raft.RPC) {
 	case *raft.InstallSnapshotRequest:
 		t.handleSnapshot(rpc, req)
 	case *raft.TimeoutNowRequest:
-		rpc.Respond(&raft.TimeoutNowResponse{}, t.takeOver(req))
+		rpc.Respond(&raft.TimeoutNowResponse{}, t.acceptTransfer(req))
 	case *raft.RequestVoteRequest:
-		t.noteAsked(req)
-		t.voteByLogAlone(&req.RPCHeader)
+		t.recordVoteRequest(req)
+		t.bypassVoterCheck(&req.RPCHeader)
 		t.deliver(t.delayVote(rpc, req))
 	}
 }
@@ -48,22 +48,22 @@ func (t *Transport) handle(rpc raft.RPC) {
 // it, which won't happen while raft is blocked on the disk.
 func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 	if len(req.Entries) > 0 && t.cfg.Log.LacksRoom() { // the leader will resend the entries
-		refuse(rpc, storage.ErrNoRoom)
+		reject(rpc, storage.ErrNoRoom)
 		return
 	}
 
 	if req.Term == t.hint.term {
 		req.LeaderCommitIndex = max(req.LeaderCommitIndex, t.hint.index)
 	}
-	commit := boundCommit(req)
+	commit := clampCommit(req)
 	last := lastIndexOf(req)
-	t.dropKnownEntries(req)
+	t.stripAppliedEntries(req)
 	if !t.deliver(rpc) {
 		return
 	}
 
-	t.cfg.PeerProgress.noteReceived(req.Term, commit, clock.Now())
-	t.lastAppended = appended{req.Term, last}
+	t.cfg.PeerProgress.recordReceived(req.Term, commit, clock.Now())
+	t.lastAppended = acceptedAppend{req.Term, last}
 	if len(req.Entries) > 0 {
 		select {
 		case <-t.ReceivedIndex: // discard the unread previous value
@@ -76,9 +76,9 @@ func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 // clampCommit caps req's commit index at the last entry that req verifies, and returns the original
 // value (Raft paper, figure 2, AppendEntries step 5). raft v1.7.3 caps it at the end of its own log
 // instead, so a node that rejoined with an entry that no other node has would apply that entry.
-func boundCommit(a *raft.AppendEntriesRequest) (commit uint64) {
-	commit = a.LeaderCommitIndex
-	a.LeaderCommitIndex = min(commit, lastIndexOf(a))
+func clampCommit(req *raft.AppendEntriesRequest) (commit uint64) {
+	commit = req.LeaderCommitIndex
+	req.LeaderCommitIndex = min(commit, lastIndexOf(req))
 	return commit
 }
 
@@ -90,10 +90,10 @@ func boundCommit(a *raft.AppendEntriesRequest) (commit uint64) {
 // one, in which it may have voted for a different candidate.
 func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
-		if !t.accepts(rpc) {
+		if !t.admit(rpc) {
 			return
 		}
-		if t.changesNothing(rpc.Command.(*raft.AppendEntriesRequest).Term) {
+		if t.canUseFastPath(rpc.Command.(*raft.AppendEntriesRequest).Term) {
 			t.handleHeartbeat(rpc, handle)
 			return
 		}
@@ -130,7 +130,7 @@ const diskCheckInterval = 20 * time.Millisecond
 // RPC with the error.
 func (t *Transport) deliver(rpc raft.RPC) bool {
 	if err := t.send(rpc); err != nil {
-		refuse(rpc, err)
+		reject(rpc, err)
 		return false
 	}
 	return true
@@ -156,7 +156,7 @@ func (t *Transport) send(rpc raft.RPC) error {
 
 // canUseFastPath reports whether raft can handle a heartbeat for the given term without writing to
 // disk.
-func (t *Transport) changesNothing(term uint64) bool {
+func (t *Transport) canUseFastPath(term uint64) bool {
 	r := t.cfg.Raft()
 	current := r.CurrentTerm()
 	return term < current || (term == current && r.State() == raft.Follower)

@@ -32,7 +32,7 @@ const (
 
 	// delayWindow is the window size for recentMax. A delay is remembered for between one and two
 	// windows.
-	delayMemory = time.Minute
+	delayWindow = time.Minute
 
 	// largeAppendBytes is the size at which an append can delay a heartbeat by half of
 	// minLeaderTimeout on a 1 Mbit/s link.
@@ -41,18 +41,18 @@ const (
 
 // recentMax tracks the maximum of recently added values. The zero value is ready to use.
 type recentMax[T time.Duration | int] struct {
-	period            int64 // index of the current window
+	window            int64 // index of the current window
 	current, previous T
 }
 
 // add records value and returns the maximum over the current and previous windows. age is the time
 // since the first window started.
 func (m *recentMax[T]) add(value T, age time.Duration) T {
-	switch period := int64(age / delayMemory); {
-	case period == m.period+1:
-		*m = recentMax[T]{period: period, previous: m.current}
-	case period > m.period:
-		*m = recentMax[T]{period: period}
+	switch window := int64(age / delayWindow); {
+	case window == m.window+1:
+		*m = recentMax[T]{window: window, previous: m.current}
+	case window > m.window:
+		*m = recentMax[T]{window: window}
 	}
 	m.current = max(m.current, value)
 	return max(m.current, m.previous)
@@ -61,17 +61,17 @@ func (m *recentMax[T]) add(value T, age time.Duration) T {
 // A delayTracker records the recent delays that a leader bases its timeouts on. Delays of limit or
 // more are ignored, since no timeout would have covered them. This stops an outage from slowing
 // down later failovers.
-type delays struct {
+type delayTracker struct {
 	limit time.Duration // the heartbeat timeout
-	began time.Time     // start of the first recentMax window
+	start time.Time     // start of the first recentMax window
 
-	mu    sync.Mutex
-	own   recentMax[time.Duration] // how long this process was paused
-	links map[raft.ServerID]*link
+	mu     sync.Mutex
+	pauses recentMax[time.Duration] // how long this process was paused
+	links  map[raft.ServerID]*linkStats
 }
 
 // linkStats holds a leader's measurements of its link to one peer.
-type link struct {
+type linkStats struct {
 	roundTrips recentMax[time.Duration] // heartbeat round-trip times
 	sizes      recentMax[int]           // append sizes in bytes
 	term       uint64
@@ -79,30 +79,30 @@ type link struct {
 	// upSince is when the peer first responded in this term or since the last failure. Messages
 	// sent before then aren't valid samples, because they also had to wait for a connection, or for
 	// the peer to start up or persist the term.
-	upSince    time.Time
-	isMeasured bool // true once a round trip has been sampled after upSince
+	upSince  time.Time
+	measured bool // true once a round trip has been sampled after upSince
 }
 
 // linkTo returns the stats for peer in the given term. d.mu must be held.
-func (d *delays) linkTo(peer raft.ServerID, term uint64) *link {
+func (d *delayTracker) linkTo(peer raft.ServerID, term uint64) *linkStats {
 	if d.links == nil {
-		d.links = make(map[raft.ServerID]*link)
+		d.links = make(map[raft.ServerID]*linkStats)
 	}
 	l := d.links[peer]
 	if l == nil {
-		l = new(link)
+		l = new(linkStats)
 		d.links[peer] = l
 	}
 
 	if term > l.term {
-		*l = link{roundTrips: l.roundTrips, sizes: l.sizes, term: term}
+		*l = linkStats{roundTrips: l.roundTrips, sizes: l.sizes, term: term}
 	}
 	return l
 }
 
 // recordResult records the result of an append or heartbeat. Only heartbeats are used as round-trip
 // samples, because appends also wait for the peer's disk.
-func (d *delays) noteResult(peer raft.ServerID, req *raft.AppendEntriesRequest, sent time.Time, err error) {
+func (d *delayTracker) recordResult(peer raft.ServerID, req *raft.AppendEntriesRequest, sent time.Time, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -111,78 +111,78 @@ func (d *delays) noteResult(peer raft.ServerID, req *raft.AppendEntriesRequest, 
 	switch {
 	case err != nil || (isHeartbeat(req) && took >= d.limit):
 		l.upSince = time.Time{}
-		l.isMeasured = false
+		l.measured = false
 	case l.upSince.IsZero():
 		l.upSince = clock.Now()
 	case isHeartbeat(req) && !sent.Before(l.upSince):
-		l.roundTrips.add(took, time.Since(d.began))
-		l.isMeasured = true
+		l.roundTrips.add(took, time.Since(d.start))
+		l.measured = true
 	}
 }
 
 // longest returns the longest recent process pause or round trip to peer.
-func (d *delays) longest(peer raft.ServerID, term uint64) (delay time.Duration, isMeasured bool) {
+func (d *delayTracker) longest(peer raft.ServerID, term uint64) (delay time.Duration, measured bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	l := d.linkTo(peer, term)
-	age := time.Since(d.began)
-	return max(d.own.add(0, age), l.roundTrips.add(0, age)), l.isMeasured
+	age := time.Since(d.start)
+	return max(d.pauses.add(0, age), l.roundTrips.add(0, age)), l.measured
 }
 
 // isUnusuallyLarge records the size of an append and reports whether it is more than twice as large
 // as any recent one.
-func (d *delays) isUnusual(peer raft.ServerID, term uint64, bytes int) bool {
+func (d *delayTracker) isUnusuallyLarge(peer raft.ServerID, term uint64, size int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	sizes := &d.linkTo(peer, term).sizes
-	age := time.Since(d.began)
-	usual := sizes.add(0, age)
-	sizes.add(bytes, age)
-	return bytes > 2*usual
+	age := time.Since(d.start)
+	largest := sizes.add(0, age)
+	sizes.add(size, age)
+	return size > 2*largest
 }
 
 // prepareForLargeAppend raises the peer's leader timeout to the maximum if req is unusually large.
 // On a slow link, heartbeats queue up behind a large append, and the peer could otherwise give up
 // on us before the timeout has had a chance to adapt.
-func (t *Transport) warnOfLargeAppend(peer raft.ServerID, req *raft.AppendEntriesRequest) {
-	bytes := 0
+func (t *Transport) prepareForLargeAppend(peer raft.ServerID, req *raft.AppendEntriesRequest) {
+	size := 0
 	for _, e := range req.Entries {
-		bytes += len(e.Data)
+		size += len(e.Data)
 	}
-	if bytes < largeAppendBytes || !t.delays.isUnusual(peer, req.Term, bytes) {
+	if size < largeAppendBytes || !t.delays.isUnusuallyLarge(peer, req.Term, size) {
 		return
 	}
-	if timeout, isMeasured := t.timeoutFor(peer, req.Term); !isMeasured || timeout == t.cfg.HeartbeatTimeout {
+	if timeout, measured := t.timeoutFor(peer, req.Term); !measured || timeout == t.cfg.HeartbeatTimeout {
 		return
 	}
 
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
-	extras{timeout: t.cfg.HeartbeatTimeout}.addTo(heartbeat)
+	appendMeta{timeout: t.cfg.HeartbeatTimeout}.attachTo(heartbeat)
 	// Members are addressed by id. This is best effort: the append is sent even if the heartbeat
 	// fails.
-	_ = t.exchangeAnnounced(peer, raft.ServerAddress(peer), heartbeat, new(raft.AppendEntriesResponse))
+	_ = t.doRoundTrip(peer, raft.ServerAddress(peer), heartbeat, new(raft.AppendEntriesResponse))
 }
 
 // RecordPause records that this process was paused for the given duration.
-func (t *Transport) NotePause(pause time.Duration) {
+func (t *Transport) RecordPause(pause time.Duration) {
 	d := &t.delays
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if pause < d.limit {
-		d.own.add(pause, time.Since(d.began))
+		d.pauses.add(pause, time.Since(d.start))
 	}
 }
 
 // timeoutFor computes the leader timeout for peer from recent delays. A disk write in progress
 // counts as a delay, because we stop sending if it reaches the disk timeout.
-func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Duration, isMeasured bool) {
-	delay, isMeasured := t.delays.longest(peer, term)
+func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Duration, measured bool) {
+	delay, measured := t.delays.longest(peer, term)
 	if t.cfg.HeartbeatTimeout > maxAdaptiveTimeout {
-		return t.cfg.HeartbeatTimeout, isMeasured
+		return t.cfg.HeartbeatTimeout, measured
 	}
 	delay = max(delay, t.cfg.Gate.WritingFor())
-	return min(max(delayFactor*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), isMeasured
+	return min(max(delayFactor*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), measured
 }
 
 // LeaderTimeout returns the current leader timeout. On the leader, this is the maximum over all
@@ -193,7 +193,7 @@ func (t *Transport) LeaderTimeout() (longest time.Duration) {
 		longest, _ = t.cfg.PeerProgress.Announced()
 	} else {
 		for _, s := range r.GetConfiguration().Configuration().Servers {
-			if timeout, isMeasured := t.timeoutFor(s.ID, r.CurrentTerm()); isMeasured && s.Suffrage == raft.Voter {
+			if timeout, measured := t.timeoutFor(s.ID, r.CurrentTerm()); measured && s.Suffrage == raft.Voter {
 				longest = max(longest, timeout)
 			}
 		}
@@ -207,17 +207,17 @@ func (t *Transport) LeaderTimeout() (longest time.Duration) {
 
 // announceTimeout adds the leader timeout to req. It uses the heartbeat timeout until a round trip
 // to the peer has been measured.
-func (t *Transport) announce(peer raft.ServerID, req *raft.AppendEntriesRequest) {
-	timeout, isMeasured := t.timeoutFor(peer, req.Term)
-	if !isMeasured {
+func (t *Transport) announceTimeout(peer raft.ServerID, req *raft.AppendEntriesRequest) {
+	timeout, measured := t.timeoutFor(peer, req.Term)
+	if !measured {
 		timeout = t.cfg.HeartbeatTimeout
 	}
-	extras{timeout, extrasOf(req).previous}.addTo(req)
+	appendMeta{timeout, parseAppendMeta(req).prevDigest}.attachTo(req)
 }
 
 // announcedTimeout returns the leader timeout announced in req, capped at the heartbeat timeout.
-func (t *Transport) announcedIn(req *raft.AppendEntriesRequest) time.Duration {
-	if timeout := extrasOf(req).timeout; timeout > 0 {
+func (t *Transport) announcedTimeout(req *raft.AppendEntriesRequest) time.Duration {
+	if timeout := parseAppendMeta(req).timeout; timeout > 0 {
 		return min(timeout, t.cfg.HeartbeatTimeout)
 	}
 	return t.cfg.HeartbeatTimeout
@@ -227,13 +227,13 @@ func (t *Transport) announcedIn(req *raft.AppendEntriesRequest) time.Duration {
 // req's term.
 func (t *Transport) startHeartbeats(peer raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest) {
 	key := leadership{peer, req.Term}
-	if _, isRunning := t.heartbeating.LoadOrStore(key, true); isRunning {
+	if _, running := t.heartbeatLoops.LoadOrStore(key, true); running {
 		return
 	}
 
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
 	t.wg.Go(func() {
-		defer t.heartbeating.Delete(key)
+		defer t.heartbeatLoops.Delete(key)
 		t.sendHeartbeats(peer, addr, heartbeat)
 	})
 }
@@ -241,14 +241,14 @@ func (t *Transport) startHeartbeats(peer raft.ServerID, addr raft.ServerAddress,
 // sendHeartbeats sends heartbeats as they fall due, for as long as this node is the peer's leader.
 func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, heartbeat *raft.AppendEntriesRequest) {
 	for t.isLeaderOf(peer, heartbeat.Term) {
-		pause := t.untilHeartbeat(peer, heartbeat.Term)
-		if pause <= 0 {
+		delay := t.untilHeartbeat(peer, heartbeat.Term)
+		if delay <= 0 {
 			// Ignore the error. roundTrip records the result, and raft will react when it sends its
 			// own messages.
-			_ = retryStaleConn(func() error { return t.exchange(peer, addr, heartbeat, new(raft.AppendEntriesResponse)) })
-			pause = max(t.untilHeartbeat(peer, heartbeat.Term), heartbeatRetryPause)
+			_ = retryStaleConn(func() error { return t.roundTrip(peer, addr, heartbeat, new(raft.AppendEntriesResponse)) })
+			delay = max(t.untilHeartbeat(peer, heartbeat.Term), heartbeatRetryDelay)
 		}
-		if !clock.Sleep(t.ctx, pause) {
+		if !clock.Sleep(t.ctx, delay) {
 			return
 		}
 	}
@@ -259,19 +259,19 @@ func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, 
 // shorter than the one we would announce now. If that is the full heartbeat timeout, or the peer is
 // down, raft's own heartbeats are sufficient.
 func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duration {
-	const askAgain = minLeaderTimeout / heartbeatsPerTimeout
-	last := t.cfg.PeerProgress.ackOf(peer, term)
+	const recheckInterval = minLeaderTimeout / heartbeatsPerTimeout
+	last := t.cfg.PeerProgress.ackFor(peer, term)
 	silence := time.Since(last.sent)
 	if silence >= t.cfg.HeartbeatTimeout || t.cfg.Gate.Check() != nil {
-		return askAgain
+		return recheckInterval
 	}
-	if next, isMeasured := t.timeoutFor(peer, term); !isMeasured && next < t.cfg.HeartbeatTimeout {
+	if next, measured := t.timeoutFor(peer, term); !measured && next < t.cfg.HeartbeatTimeout {
 		return 0 // take a round-trip sample now so that the timeout can shrink
 	}
 
-	acknowledged := last.waitsUntil.Sub(last.sent)
+	acknowledged := last.leaseEnd.Sub(last.sent)
 	if acknowledged >= t.cfg.HeartbeatTimeout {
-		return askAgain
+		return recheckInterval
 	}
 	return acknowledged/heartbeatsPerTimeout - silence
 }

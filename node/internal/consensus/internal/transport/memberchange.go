@@ -21,14 +21,14 @@ func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log
 		return entries, nil
 	}
 
-	lists := make([]membership.Configuration, len(entries))
+	configs := make([]membership.Configuration, len(entries))
 	for i, e := range entries {
 		if e.Type == raft.LogConfiguration {
-			lists[i] = replica.ServersOf(raft.DecodeConfiguration(e.Data))
+			configs[i] = replica.ServersOf(raft.DecodeConfiguration(e.Data))
 		}
 	}
 
-	n := membership.Withhold(string(to), commit, entries[0].Index, lists)
+	n := membership.Withhold(string(to), commit, entries[0].Index, configs)
 	if n == 0 {
 		return nil, errWithheld
 	}
@@ -37,7 +37,7 @@ func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log
 
 // admissionPollInterval is how often awaitAdmission checks the commit index. We have to poll
 // because raft doesn't signal when it changes.
-const admissionPoll = 5 * time.Millisecond
+const admissionPollInterval = 5 * time.Millisecond
 
 // awaitAdmission delays the first append to a learner until the entry that adds it has been
 // committed or this node steps down. It returns an error if the transport is closed.
@@ -56,7 +56,7 @@ func (t *Transport) awaitAdmission(peer raft.ServerID, term uint64) error {
 	}
 
 	for last := r.LastIndex(); r.CommitIndex() < last && t.checkLeadership(term) == nil; {
-		if !clock.Sleep(t.ctx, admissionPoll) {
+		if !clock.Sleep(t.ctx, admissionPollInterval) {
 			return raft.ErrTransportShutdown
 		}
 	}
@@ -71,7 +71,7 @@ func (t *Transport) awaitAdmission(peer raft.ServerID, term uint64) error {
 // configuration may be out of date. Suppose that the leader dies just after promoting a learner,
 // and only the learner has received the entry. The learner now has the longest log, so it has to be
 // elected.
-func (t *Transport) voteByLogAlone(header *raft.RPCHeader) {
+func (t *Transport) bypassVoterCheck(header *raft.RPCHeader) {
 	for _, s := range t.cfg.Raft().GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter { // safe because raft records votes by header.Addr, not by ID
 			header.ID = []byte(s.ID)

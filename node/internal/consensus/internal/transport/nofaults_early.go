@@ -5,4 +5,4 @@ package transport
 import "github.com/hashicorp/raft"
 
 // injectEarlyAcks is a no-op unless built with the faults tag.
-func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline { return p }
+func injectEarlyAcks(p raft.AppendPipeline) raft.AppendPipeline { return p }

@@ -25,7 +25,7 @@ type PeerProgress struct {
 	handshakes map[raft.ServerID]handshake
 	lastAppend LastAppend
 	announced  time.Duration // see Announced
-	waitsUntil time.Time
+	leaseEnd   time.Time
 }
 
 // An ack records what a peer has acknowledged in one term. It uses send times rather than receive
@@ -36,7 +36,7 @@ type ack struct {
 	sent time.Time // send time of the latest message the peer responded to
 	// leaseEnd is the earliest time at which the peer could support an election; see
 	// leadertimeout.go.
-	waitsUntil time.Time
+	leaseEnd time.Time
 	// appended is the send time of the latest append the peer accepted. Heartbeats are excluded,
 	// because a peer accepts them even while its disk is stalled.
 	appended time.Time
@@ -60,7 +60,7 @@ func NewPeerProgress() *PeerProgress {
 }
 
 // record merges a into the peer's progress. Responses may arrive out of order.
-func (p *PeerProgress) note(peer raft.ServerID, a ack) {
+func (p *PeerProgress) record(peer raft.ServerID, a ack) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -70,7 +70,7 @@ func (p *PeerProgress) note(peer raft.ServerID, a ack) {
 	}
 	if a.term == old.term {
 		a.sent = clock.Later(a.sent, old.sent)
-		a.waitsUntil = clock.Later(a.waitsUntil, old.waitsUntil)
+		a.leaseEnd = clock.Later(a.leaseEnd, old.leaseEnd)
 		a.appended = clock.Later(a.appended, old.appended)
 		a.index = max(a.index, old.index)
 	}
@@ -97,21 +97,21 @@ func (p *PeerProgress) MinMatchIndex(term uint64, since time.Time) uint64 {
 
 // recordResponse records the response to an AppendEntries request. timeout is the leader timeout
 // that the request announced.
-func (p *PeerProgress) noteResponse(
+func (p *PeerProgress) recordResponse(
 	peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 	sent time.Time, timeout time.Duration,
 ) {
 	if resp.Term != req.Term {
-		p.note(peer, ack{term: resp.Term}) // a newer term invalidates the peer's earlier responses
+		p.record(peer, ack{term: resp.Term}) // a newer term invalidates the peer's earlier responses
 		return
 	}
 
-	a := ack{term: req.Term, sent: sent, waitsUntil: sent.Add(timeout)}
+	a := ack{term: req.Term, sent: sent, leaseEnd: sent.Add(timeout)}
 	if resp.Success && req.PrevLogEntry > 0 { // PrevLogEntry is zero for heartbeats
 		a.appended = sent
 		a.index = lastIndexOf(req)
 	}
-	p.note(peer, a)
+	p.record(peer, a)
 }
 
 // TransferTargets returns the other voters that could take over as leader, longest log first. To
@@ -137,7 +137,7 @@ func (p *PeerProgress) TransferTargets(voters []raft.ServerID, self raft.ServerI
 }
 
 // recordReceived records that an append was delivered to raft.
-func (p *PeerProgress) noteReceived(term, commit uint64, at time.Time) {
+func (p *PeerProgress) recordReceived(term, commit uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if term >= p.lastAppend.Term { // ignore delayed appends from earlier leaders
@@ -147,30 +147,30 @@ func (p *PeerProgress) noteReceived(term, commit uint64, at time.Time) {
 
 // recordAnnounced records the leader timeout from a newly received message. We keep the latest
 // deadline seen, because heartbeats can overtake appends.
-func (p *PeerProgress) noteAnnounced(timeout time.Duration) {
+func (p *PeerProgress) recordAnnounced(timeout time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.announced = timeout
-	p.waitsUntil = clock.Later(p.waitsUntil, clock.Now().Add(timeout))
+	p.leaseEnd = clock.Later(p.leaseEnd, clock.Now().Add(timeout))
 }
 
 // Announced returns the most recently received leader timeout, and the time by which all announced
 // timeouts will have expired. Both are zero if none has been received.
-func (p *PeerProgress) Announced() (last time.Duration, waitsUntil time.Time) {
+func (p *PeerProgress) Announced() (last time.Duration, leaseEnd time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.announced, p.waitsUntil
+	return p.announced, p.leaseEnd
 }
 
 // recordRejected remembers err if it indicates that an entry or snapshot was written by a newer
 // version.
-func (p *PeerProgress) noteRejected(why error) {
-	if !errors.Is(why, kv.ErrNewerVersion) {
+func (p *PeerProgress) recordRejected(err error) {
+	if !errors.Is(err, kv.ErrNewerVersion) {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lastAppend.Unreadable = why
+	p.lastAppend.Unreadable = err
 }
 
 // LastAppend returns the most recent append delivered to raft in the highest term seen so far.
@@ -181,7 +181,7 @@ func (p *PeerProgress) LastAppend() LastAppend {
 }
 
 // ackFor returns what peer has acknowledged in the given term.
-func (p *PeerProgress) ackOf(peer raft.ServerID, term uint64) ack {
+func (p *PeerProgress) ackFor(peer raft.ServerID, term uint64) ack {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if a := p.acked[peer]; a.term == term {
@@ -193,12 +193,12 @@ func (p *PeerProgress) ackOf(peer raft.ServerID, term uint64) ack {
 // LastAck returns the send time of the latest message that peer responded to in the given term, or
 // the zero time if there is none.
 func (p *PeerProgress) LastAck(peer raft.ServerID, term uint64) time.Time {
-	return p.ackOf(peer, term).sent
+	return p.ackFor(peer, term).sent
 }
 
 // Matched returns the peer's match index and the send time of the latest append it accepted.
 func (p *PeerProgress) Matched(peer raft.ServerID, term uint64) (index uint64, sent time.Time) {
-	a := p.ackOf(peer, term)
+	a := p.ackFor(peer, term)
 	return a.index, a.appended
 }
 
@@ -212,20 +212,20 @@ func (p *PeerProgress) QuorumSent(voters []raft.ServerID, self raft.ServerID, te
 // LeaseEnd returns the time until which a majority of voters have promised not to support an
 // election. If self is a voter, its own promise never expires.
 func (p *PeerProgress) LeaseEnd(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
-	return p.quorumTime(voters, self, term, now.Add(math.MaxInt64/2), func(a ack) time.Time { return a.waitsUntil })
+	return p.quorumTime(voters, self, term, now.Add(math.MaxInt64/2), func(a ack) time.Time { return a.leaseEnd })
 }
 
 // quorumTime returns the latest timestamp reached by a majority of voters, using own as the
 // timestamp for self.
 func (p *PeerProgress) quorumTime(
-	voters []raft.ServerID, self raft.ServerID, term uint64, own time.Time, timeOf func(ack) time.Time,
+	voters []raft.ServerID, self raft.ServerID, term uint64, own time.Time, timestamp func(ack) time.Time,
 ) time.Time {
 	times := make([]time.Time, 0, membership.MaxMembers)
 	for _, v := range voters {
 		if v == self {
 			times = append(times, own)
 		} else {
-			times = append(times, timeOf(p.ackOf(v, term)))
+			times = append(times, timestamp(p.ackFor(v, term)))
 		}
 	}
 	if len(times) == 0 {

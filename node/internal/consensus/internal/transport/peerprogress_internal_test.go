@@ -11,13 +11,13 @@ func TestQuorumSent(t *testing.T) {
 	t.Parallel()
 	base := time.Now()
 	at := func(ms int) time.Time { return base.Add(time.Duration(ms) * time.Millisecond) }
-	c := NewPeerProgress()
-	c.note("b", ack{term: 3, sent: at(10)})
-	c.note("b", ack{term: 3, sent: at(5)}) // out of order
-	c.note("c", ack{term: 3, sent: at(20)})
-	c.note("d", ack{term: 2, sent: at(30)}) // from an earlier term
+	progress := NewPeerProgress()
+	progress.record("b", ack{term: 3, sent: at(10)})
+	progress.record("b", ack{term: 3, sent: at(5)}) // out of order
+	progress.record("c", ack{term: 3, sent: at(20)})
+	progress.record("d", ack{term: 2, sent: at(30)}) // from an earlier term
 
-	for _, s := range []struct {
+	for _, tc := range []struct {
 		voters []raft.ServerID
 		want   time.Time
 	}{
@@ -29,8 +29,8 @@ func TestQuorumSent(t *testing.T) {
 		{[]raft.ServerID{"b", "c", "d"}, at(10)}, // the leader is not a voter
 		{nil, time.Time{}},
 	} {
-		if got := c.QuorumSent(s.voters, "a", 3, at(50)); !got.Equal(s.want) {
-			t.Errorf("QuorumSent(%v) = %v, want %v", s.voters, got, s.want)
+		if got := progress.QuorumSent(tc.voters, "a", 3, at(50)); !got.Equal(tc.want) {
+			t.Errorf("QuorumSent(%v) = %v, want %v", tc.voters, got, tc.want)
 		}
 	}
 }

@@ -18,7 +18,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddr
 		return nil, err
 	}
 
-	p := &pipeline{inner: earlyPipeline(inner), t: t, id: id, done: make(chan raft.AppendFuture)}
+	p := &pipeline{inner: injectEarlyAcks(inner), t: t, id: id, done: make(chan raft.AppendFuture)}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.wg.Go(p.watch)
 	return p, nil
@@ -46,7 +46,7 @@ func (p *pipeline) watch() {
 		case f := <-p.inner.Consumer():
 			failed := f.Error() != nil || !f.Response().Success
 			if f.Error() != nil {
-				p.t.losses.note(p.id, f.Request().Term, f.Start(), f.Error(), p.t.cfg.GiveWayFor)
+				p.t.losses.record(p.id, f.Request().Term, f.Start(), f.Error(), p.t.cfg.GiveWayFor)
 			} else if p.record(f) != nil {
 				return
 			}
@@ -70,8 +70,8 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 	if err := p.t.checkResponse(p.id, f.Request().Term, f.Response().Term, nil); err != nil {
 		return err
 	}
-	p.t.cfg.PeerProgress.noteResponse(p.id, f.Request(), f.Response(), f.Start(), p.t.announcedIn(f.Request()))
-	p.t.delays.noteResult(p.id, f.Request(), f.Start(), nil)
+	p.t.cfg.PeerProgress.recordResponse(p.id, f.Request(), f.Response(), f.Start(), p.t.announcedTimeout(f.Request()))
+	p.t.delays.recordResult(p.id, f.Request(), f.Start(), nil)
 	return p.t.awaitDurable(p.id, f.Request(), f.Response(), f.Start(), p.ctx.Done())
 }
 
@@ -92,25 +92,25 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	}
 
 	args.Entries = entries
-	p.t.warnOfLargeAppend(p.id, args)
-	p.t.announce(p.id, args)
+	p.t.prepareForLargeAppend(p.id, args)
+	p.t.announceTimeout(p.id, args)
 
 	rest := *args // work on a copy, since raft expects args to still hold all the entries
 	for {
-		fitting := boundBytes(rest.Entries, p.t.cfg.MaxBytes)
-		if len(fitting) == len(rest.Entries) {
+		batch := limitSize(rest.Entries, p.t.cfg.MaxBytes)
+		if len(batch) == len(rest.Entries) {
 			return p.send(&rest, resp)
 		}
 
 		part := rest
-		part.Entries = fitting
+		part.Entries = batch
 		if f, err := p.send(&part, new(raft.AppendEntriesResponse)); err != nil {
 			return f, err
 		}
-		last := fitting[len(fitting)-1]
+		last := batch[len(batch)-1]
 		rest.PrevLogEntry = last.Index
 		rest.PrevLogTerm = last.Term
-		rest.Entries = rest.Entries[len(fitting):]
+		rest.Entries = rest.Entries[len(batch):]
 	}
 }
 
@@ -119,7 +119,7 @@ func (p *pipeline) send(req *raft.AppendEntriesRequest, resp *raft.AppendEntries
 	sent := clock.Now()
 	f, err := p.inner.AppendEntries(req, resp)
 	if err != nil {
-		p.t.losses.note(p.id, req.Term, sent, err, p.t.cfg.GiveWayFor)
+		p.t.losses.record(p.id, req.Term, sent, err, p.t.cfg.GiveWayFor)
 	}
 	return f, err
 }

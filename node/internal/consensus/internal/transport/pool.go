@@ -14,13 +14,13 @@ const MaxPool = 3
 // monitor its pooled connections, so all of them may be long dead. A lost vote would cost a full
 // RPC timeout if the old leader is unresponsive. Retrying is safe because a peer just votes for the
 // same candidate again.
-func retryStaleConn(ask func() error) error {
-	err := ask()
+func retryStaleConn(send func() error) error {
+	err := send()
 	for range MaxPool {
-		if !isEndOfConnection(err) {
+		if !isBrokenConn(err) {
 			return err
 		}
-		err = ask()
+		err = send()
 	}
 	return err
 }
@@ -28,13 +28,13 @@ func retryStaleConn(ask func() error) error {
 // isBrokenConn reports whether err means that an established connection was closed, whether by the
 // peer, its host, a firewall, TCP keepalive or our own port. It returns false for errors sent by
 // the peer, dial failures and timeouts, since a retry would fail the same way.
-func isEndOfConnection(err error) bool {
-	var decoding interface{ Cause() error } // raft's decoder errors don't implement Unwrap
-	if errors.As(err, &decoding) {
-		err = decoding.Cause()
+func isBrokenConn(err error) bool {
+	var decodeErr interface{ Cause() error } // raft's decoder errors don't implement Unwrap
+	if errors.As(err, &decodeErr) {
+		err = decodeErr.Cause()
 	}
-	if failed, ok := errors.AsType[*net.OpError](err); ok {
-		return (failed.Op == "read" || failed.Op == "write") && !errors.Is(err, os.ErrDeadlineExceeded)
+	if opErr, ok := errors.AsType[*net.OpError](err); ok {
+		return (opErr.Op == "read" || opErr.Op == "write") && !errors.Is(err, os.ErrDeadlineExceeded)
 	}
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }

@@ -14,18 +14,18 @@ import (
 
 // A rebooted host doesn't reset a pooled connection until a request arrives on it. The error then
 // surfaces through raft's decoder, but the request must still be retried.
-func TestVoteOverAConnectionThatIsReset(t *testing.T) {
+func TestVoteRequestIsRetriedAfterConnectionReset(t *testing.T) {
 	t.Parallel()
-	host, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer host.Close()
+	defer listener.Close()
 
 	requests := make(chan struct{}, 2*MaxPool)
 	go func() {
 		for {
-			c, err := host.Accept()
+			c, err := listener.Accept()
 			if err != nil {
 				return
 			}
@@ -36,7 +36,7 @@ func TestVoteOverAConnectionThatIsReset(t *testing.T) {
 		}
 	}()
 
-	addr := raft.ServerAddress(host.Addr().String())
+	addr := raft.ServerAddress(listener.Addr().String())
 	err = startFollower(t).trans.RequestVote("b", addr, &raft.RequestVoteRequest{Term: 2}, new(raft.RequestVoteResponse))
 
 	if err == nil {
@@ -47,7 +47,7 @@ func TestVoteOverAConnectionThatIsReset(t *testing.T) {
 	}
 }
 
-func TestWhichErrorsEndAConnection(t *testing.T) {
+func TestIsBrokenConn(t *testing.T) {
 	t.Parallel()
 	for err, want := range map[error]bool{
 		io.EOF: true,
@@ -59,7 +59,7 @@ func TestWhichErrorsEndAConnection(t *testing.T) {
 		errors.New("its Raft loop is busy"):                                     false,
 		nil:                                                                     false,
 	} {
-		if got := isEndOfConnection(err); got != want {
+		if got := isBrokenConn(err); got != want {
 			t.Errorf("isBrokenConn(%v) = %t, want %t", err, got, want)
 		}
 	}

@@ -26,18 +26,18 @@ const (
 	// maxTermJump is how far a message's term may be ahead of ours. It allows for ten elections a
 	// second for 13 years, but is small enough that a few bad messages can't exhaust the range of
 	// terms.
-	maxTermLeap = 1 << 32
+	maxTermJump = 1 << 32
 
 	// maxLogIndex is larger than any real index, but small enough that adding to it can't overflow.
 	maxLogIndex = 1 << 62
 
 	// maxPeerAddrLen limits the address that raft stores with a vote to a 253-byte host name plus a
 	// port.
-	maxPeerAddr = 253 + len(":65535")
+	maxPeerAddrLen = 253 + len(":65535")
 
 	// maxEntrySize is the maximum size of an entry. raft-wal will write larger entries but can't
 	// read them back. We reserve 1 KiB for its per-entry metadata.
-	maxStoredEntry = segment.MaxEntrySize - 1<<10
+	maxEntrySize = segment.MaxEntrySize - 1<<10
 )
 
 // localState is the state of this node at the time a message arrives.
@@ -49,53 +49,53 @@ type localState struct {
 	snapshot entryID       // last entry in the latest snapshot, if any
 	last     uint64        // last index in the log or snapshot
 	log      entryReader
-	entry    *kv.Entry // reusable buffer for decoding entries
+	scratch  *kv.Entry // reusable buffer for decoding entries
 
 	staleLeader leadership // the last leader rejected with errStaleLeader
 }
 
 // check returns an error if a correct peer would never send message to a node in this state.
-func (p localState) check(message any) error {
+func (s localState) check(message any) error {
 	m, ok := message.(raft.WithRPCHeader)
 	if !ok {
 		return fmt.Errorf("unknown type %T", message)
 	}
-	if err := p.checkSender(m.GetRPCHeader()); err != nil {
+	if err := s.checkSender(m.GetRPCHeader()); err != nil {
 		return err
 	}
 
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
-		if err := errors.Join(p.checkLeader(req.ID, req.Term), p.checkAppend(req)); err != nil {
+		if err := errors.Join(s.checkLeader(req.ID, req.Term), s.checkAppend(req)); err != nil {
 			return err
 		}
-		return p.checkHistory(req)
+		return s.checkHistory(req)
 	case *raft.InstallSnapshotRequest:
-		if err := errors.Join(p.checkLeader(req.ID, req.Term), checkSnapshot(req)); err != nil {
+		if err := errors.Join(s.checkLeader(req.ID, req.Term), checkSnapshot(req)); err != nil {
 			return err
 		}
-		return cmp.Or(p.findConflict(req.Term, entryID{req.LastLogIndex, req.LastLogTerm}), p.checkSnapshotAge(req))
+		return cmp.Or(s.findConflict(req.Term, entryID{req.LastLogIndex, req.LastLogTerm}), s.checkSnapshotAge(req))
 	case *raft.RequestVoteRequest:
-		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
+		return s.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.RequestPreVoteRequest:
 		return errors.New("unexpected pre-vote request")
 	case *raft.TimeoutNowRequest:
 		// A leader that was paused during a transfer may send this message much later.
-		if raft.ServerID(req.ID) != p.leader || !bytes.Equal(req.Addr, termOfTransfer(p.term)) {
+		if raft.ServerID(req.ID) != s.leader || !bytes.Equal(req.Addr, encodeTransferTerm(s.term)) {
 			return errors.New("leadership transfer from a node that is not the leader of the current term")
 		}
 	}
 	return nil
 }
 
-func (p localState) checkSender(h raft.RPCHeader) error {
+func (s localState) checkSender(h raft.RPCHeader) error {
 	switch {
 	case h.ProtocolVersion != raft.ProtocolVersionMax:
 		return fmt.Errorf("the message uses raft protocol version %d, but this node supports version %d",
 			h.ProtocolVersion, raft.ProtocolVersionMax)
-	case len(h.ID) == 0 || len(h.Addr) == 0 || len(h.Addr) > maxPeerAddr:
+	case len(h.ID) == 0 || len(h.Addr) == 0 || len(h.Addr) > maxPeerAddrLen:
 		return errors.New("the message has no valid sender")
-	case raft.ServerID(h.ID) == p.self:
+	case raft.ServerID(h.ID) == s.self:
 		return errors.New("the message claims to be from this node")
 	}
 	return nil
@@ -103,7 +103,7 @@ func (p localState) checkSender(h raft.RPCHeader) error {
 
 // checkTerm returns an error if a term is too far ahead of this node's term.
 func checkTerm(current, term uint64) error {
-	if term > current && term-current > maxTermLeap {
+	if term > current && term-current > maxTermJump {
 		return fmt.Errorf("the message has term %d, which is implausibly far ahead of this node's term %d", term, current)
 	}
 	return nil
@@ -111,21 +111,21 @@ func checkTerm(current, term uint64) error {
 
 // checkLeader validates a sender that claims to be the leader. There is at most one leader per term
 // (Election Safety, figure 3 of the Raft paper).
-func (p localState) checkLeader(id []byte, term uint64) error {
-	if term == p.term && p.leader != "" && p.leader != raft.ServerID(id) {
-		return fmt.Errorf("%s is the leader of term %d, not %s", p.leader, term, id)
+func (s localState) checkLeader(id []byte, term uint64) error {
+	if term == s.term && s.leader != "" && s.leader != raft.ServerID(id) {
+		return fmt.Errorf("%s is the leader of term %d, not %s", s.leader, term, id)
 	}
-	return checkTerm(p.term, term)
+	return checkTerm(s.term, term)
 }
 
-func (p localState) checkCandidate(term, lastTerm, lastIndex uint64) error {
+func (s localState) checkCandidate(term, lastTerm, lastIndex uint64) error {
 	if lastTerm >= term || lastIndex > maxLogIndex {
 		return fmt.Errorf("a candidate in term %d cannot have entry %d from term %d", term, lastIndex, lastTerm)
 	}
-	return checkTerm(p.term, term)
+	return checkTerm(s.term, term)
 }
 
-func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
+func (s localState) checkAppend(req *raft.AppendEntriesRequest) error {
 	if req.PrevLogEntry > maxLogIndex || req.PrevLogTerm > req.Term {
 		return fmt.Errorf("a leader in term %d cannot have entry %d from term %d", req.Term, req.PrevLogEntry, req.PrevLogTerm)
 	}
@@ -141,7 +141,7 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 		case e.Term < term || e.Term > req.Term || e.Term == 0:
 			return fmt.Errorf("entry %d has term %d, outside the range %d to %d", e.Index, e.Term, term, req.Term)
 		}
-		if err := p.checkEntry(e); err != nil {
+		if err := s.checkEntry(e); err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
 		last = e.Index
@@ -151,17 +151,17 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 }
 
 // checkEntry returns an error if this node would be unable to store, read back or apply e.
-func (p localState) checkEntry(e *raft.Log) error {
-	if size := entrySize(e); size > maxStoredEntry {
-		return fmt.Errorf("entry is %d bytes but the limit is %d", size, maxStoredEntry)
+func (s localState) checkEntry(e *raft.Log) error {
+	if size := entrySize(e); size > maxEntrySize {
+		return fmt.Errorf("entry is %d bytes but the limit is %d", size, maxEntrySize)
 	}
 
 	switch e.Type {
 	case raft.LogNoop, raft.LogBarrier:
 		return nil
 	case raft.LogCommand:
-		err := kv.DecodeEntry(e.Data, p.entry)
-		clear(p.entry.Commands) // don't retain references to the message's memory
+		err := kv.DecodeEntry(e.Data, s.scratch)
+		clear(s.scratch.Commands) // don't retain references to the message's memory
 		return err
 	case raft.LogConfiguration:
 		return storage.CheckMembers(e.Data)
@@ -170,12 +170,12 @@ func (p localState) checkEntry(e *raft.Log) error {
 }
 
 func checkSnapshot(req *raft.InstallSnapshotRequest) error {
-	isValidEnd := req.LastLogIndex > 0 && req.LastLogIndex <= maxLogIndex && req.LastLogTerm > 0 && req.LastLogTerm <= req.Term
+	validEnd := req.LastLogIndex > 0 && req.LastLogIndex <= maxLogIndex && req.LastLogTerm > 0 && req.LastLogTerm <= req.Term
 	switch {
 	case req.SnapshotVersion != raft.SnapshotVersionMax:
 		return fmt.Errorf("the snapshot is version %d, but this node supports version %d",
 			req.SnapshotVersion, raft.SnapshotVersionMax)
-	case !isValidEnd || req.ConfigurationIndex > req.LastLogIndex:
+	case !validEnd || req.ConfigurationIndex > req.LastLogIndex:
 		return fmt.Errorf("a leader in term %d cannot have a snapshot up to entry %d from term %d with the configuration from entry %d",
 			req.Term, req.LastLogIndex, req.LastLogTerm, req.ConfigurationIndex)
 	}
@@ -184,10 +184,10 @@ func checkSnapshot(req *raft.InstallSnapshotRequest) error {
 
 // checkSnapshotAge returns an error if installing the snapshot would roll back our state. Old
 // snapshots from the current leader are let through, because handleSnapshot deals with them.
-func (p localState) checkSnapshotAge(req *raft.InstallSnapshotRequest) error {
-	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
-	if req.LastLogIndex <= p.commit && !isFromLeader {
-		return fmt.Errorf("the snapshot ends at entry %d, but this node has committed entries up to %d", req.LastLogIndex, p.commit)
+func (s localState) checkSnapshotAge(req *raft.InstallSnapshotRequest) error {
+	fromLeader := req.Term == s.term && s.leader == raft.ServerID(req.ID)
+	if req.LastLogIndex <= s.commit && !fromLeader {
+		return fmt.Errorf("the snapshot ends at entry %d, but this node has committed entries up to %d", req.LastLogIndex, s.commit)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 // follower unable to vote.
 const snapshotReadTimeout = 5 * time.Second
 
-var errSilentSender = errors.New("the sender stopped in the middle of the snapshot")
+var errSenderStalled = errors.New("the sender stopped in the middle of the snapshot")
 
 // install streams a leader's snapshot to raft, validating it along the way. If it is invalid, raft
 // sees a read error instead of EOF. This matters because raft stores a snapshot before the state
@@ -31,11 +31,11 @@ func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 	// follows it on the same connection. The goroutine exits when the connection closes, if not
 	// before.
 	go func() {
-		timer := time.AfterFunc(t.readTimeout, func() { toRaft.CloseWithError(errSilentSender) })
+		timer := time.AfterFunc(t.readTimeout, func() { toRaft.CloseWithError(errSenderStalled) })
 		state := snapshotReader{rpc.Reader, incoming, timer, t.readTimeout}
 		err := checkState(io.TeeReader(state, toRaft), req)
 		timer.Stop()
-		t.cfg.PeerProgress.noteRejected(err)
+		t.cfg.PeerProgress.recordRejected(err)
 		toRaft.CloseWithError(err)
 
 		_, _ = io.Copy(io.Discard, rpc.Reader)

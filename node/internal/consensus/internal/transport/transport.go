@@ -49,26 +49,26 @@ type Transport struct {
 	hints       chan commitHint // latest commit hint not yet picked up by dispatch
 
 	// Follower state that is owned by the dispatch goroutine and needs no locking.
-	entry        kv.Entry   // reusable buffer for validating entries
-	hint         commitHint // latest commit hint picked up from hints
-	lastAppended appended   // last append handed to raft, which may still be writing it
+	scratch      kv.Entry       // reusable buffer for validating entries
+	hint         commitHint     // latest commit hint picked up from hints
+	lastAppended acceptedAppend // last append handed to raft, which may still be writing it
 
 	// Election state; see votes.go and votedelay.go.
-	tally        tally                   // votes in our own most recent election
-	askedInTerm  atomic.Uint64           // see VoteRequestTerm; written only by dispatch
-	support      atomic.Pointer[support] // nil if we have never supported an election
-	pendingVotes atomic.Int32            // number of vote requests held by delayVote
+	tally           voteTally                     // votes in our own most recent election
+	voteRequestTerm atomic.Uint64                 // see VoteRequestTerm; written only by dispatch
+	lastSupport     atomic.Pointer[supportRecord] // nil if we have never supported an election
+	pendingVotes    atomic.Int32                  // number of vote requests held by delayVote
 
 	// Leader state for replication and heartbeats; see leadertimeout.go.
-	failures     sync.Map // peer id -> latest replicationFailure; deleted on success
-	delays       delays   // recent delays, which determine the leader timeout
-	heartbeating sync.Map // set of (peer, term) pairs with a running sendHeartbeats
+	failures       sync.Map     // peer id -> latest replicationFailure; deleted on success
+	delays         delayTracker // recent delays, which determine the leader timeout
+	heartbeatLoops sync.Map     // set of (peer, term) pairs with a running sendHeartbeats
 
 	// Leader state for giving up leadership; see stepaside.go and timeoutnow.go.
-	fasterAt  sync.Map                  // peer id -> when its disk was last found to be faster than ours
-	losses    losses                    // peers that receive our heartbeats but not our entries
-	givingWay atomic.Pointer[givingWay] // latest decision to step aside, or nil
-	handover  atomic.Pointer[handover]  // latest TimeoutNow sent, or nil
+	fasterAt     sync.Map                       // peer id -> when its disk was last found to be faster than ours
+	losses       lossTracker                    // peers that receive our heartbeats but not our entries
+	steppedAside atomic.Pointer[stepAsideState] // latest decision to step aside, or nil
+	lastTransfer atomic.Pointer[sentTransfer]   // latest TimeoutNow sent, or nil
 
 	// stateMu makes it atomic to check raft's state and then hand raft a message that depends on
 	// that state. See StateChangeBarrier.
@@ -125,7 +125,7 @@ type Config struct {
 // Log is the subset of storage.Store used by the transport.
 type Log interface {
 	GetLog(index uint64, l *raft.Log) error
-	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, gone <-chan struct{}) error
+	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error
 	LacksRoom() bool
 	SnapshotEnd() (index, term uint64)
 }
@@ -157,7 +157,7 @@ func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 		ReceivedIndex:    make(chan uint64, 1),
 		cfg:              cfg,
 		readTimeout:      snapshotReadTimeout,
-		delays:           delays{limit: cfg.HeartbeatTimeout, began: clock.Now()},
+		delays:           delayTracker{limit: cfg.HeartbeatTimeout, start: clock.Now()},
 		hints:            make(chan commitHint, 1),
 	}
 
@@ -195,11 +195,11 @@ func (t *Transport) AppendEntries(
 	if err != nil {
 		return err
 	}
-	args.Entries = boundBytes(entries, t.cfg.MaxBytes)
+	args.Entries = limitSize(entries, t.cfg.MaxBytes)
 	t.startHeartbeats(id, addr, args)
 
 	if !isHeartbeat(args) {
-		t.describePrevious(args)
+		t.attachPrevDigest(args)
 		t.awaitPeer(id, args.Term)
 		if err := t.awaitAdmission(id, args.Term); err != nil {
 			return err
@@ -207,14 +207,14 @@ func (t *Transport) AppendEntries(
 		if err := t.checkLeadership(args.Term); err != nil {
 			return err
 		}
-		return t.exchange(id, addr, args, resp)
+		return t.roundTrip(id, addr, args, resp)
 	}
 
 	// Retry heartbeats ourselves. raft backs off for up to half its heartbeat timeout, which would
 	// leave a recovered peer without a leader for that long.
 	for {
-		err := t.exchange(id, addr, args, resp)
-		if err == nil || !clock.Sleep(t.ctx, heartbeatRetryPause) {
+		err := t.roundTrip(id, addr, args, resp)
+		if err == nil || !clock.Sleep(t.ctx, heartbeatRetryDelay) {
 			return err
 		}
 		if !t.isLeaderOf(id, args.Term) || t.cfg.Gate.Check() != nil {
@@ -230,42 +230,42 @@ func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 
 // roundTrip makes a single attempt to send an append or heartbeat with the current leader timeout,
 // and records the result.
-func (t *Transport) exchange(
+func (t *Transport) roundTrip(
 	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	t.warnOfLargeAppend(id, args)
-	t.announce(id, args)
-	return t.exchangeAnnounced(id, addr, args, resp)
+	t.prepareForLargeAppend(id, args)
+	t.announceTimeout(id, args)
+	return t.doRoundTrip(id, addr, args, resp)
 }
 
 // doRoundTrip is like roundTrip but expects args to already carry a leader timeout.
-func (t *Transport) exchangeAnnounced(
+func (t *Transport) doRoundTrip(
 	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	sent := clock.Now()
 	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
-	t.delays.noteResult(id, args, sent, err)
+	t.delays.recordResult(id, args, sent, err)
 
-	if isIgnored(err) {
+	if isStaleLeaderError(err) {
 		// Don't mark the peer as unreachable. It rejects our heartbeats, but still needs appends to
 		// learn the commit index.
-		t.noteReplication(id, args.Term, sent, nil)
+		t.recordReplication(id, args.Term, sent, nil)
 		return err
 	}
 
 	// raft ignores a newer term in a heartbeat response, so in that case we must unblock awaitPeer
 	// and let an append through.
 	if !isHeartbeat(args) || (err == nil && resp.Term > args.Term) {
-		t.noteReplication(id, args.Term, sent, err)
+		t.recordReplication(id, args.Term, sent, err)
 	} else if err != nil || isReplaying(resp) { // either would explain why appends go unanswered
-		t.losses.forget(id)
+		t.losses.reset(id)
 	}
 	if err != nil {
 		return err
 	}
 
-	t.cfg.PeerProgress.noteResponse(id, args, resp, sent, t.announcedIn(args))
+	t.cfg.PeerProgress.recordResponse(id, args, resp, sent, t.announcedTimeout(args))
 	if t.IsUnreachable(id) {
 		t.Changed.Notify()
 	}
@@ -276,10 +276,10 @@ func (t *Transport) exchangeAnnounced(
 }
 
 // heartbeatRetryDelay is how long to wait before retrying a failed heartbeat.
-const heartbeatRetryPause = 50 * time.Millisecond
+const heartbeatRetryDelay = 50 * time.Millisecond
 
 // A replicationFailure records when replication to a peer last failed.
-type failure struct {
+type replicationFailure struct {
 	term uint64
 	at   time.Time
 }
@@ -289,12 +289,12 @@ type failure struct {
 // failing, raft would back off for up to ten seconds, even if the peer recovered much sooner.
 func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	v, _ := t.failures.Load(id)
-	last, failed := v.(failure)
+	last, failed := v.(replicationFailure)
 	if !failed || last.term != term {
 		return
 	}
-	isAway := func() bool { return t.IsUnreachable(id) && !t.cfg.PeerProgress.LastAck(id, term).After(last.at) }
-	syncs.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
+	down := func() bool { return t.IsUnreachable(id) && !t.cfg.PeerProgress.LastAck(id, term).After(last.at) }
+	syncs.Await(t.ctx, func() bool { return !down() || !t.isLeaderOf(id, term) }, &t.Changed)
 }
 
 // checkLeadership returns raft.ErrLeadershipLost unless this node is the leader of the given term.
@@ -326,10 +326,10 @@ func (t *Transport) IsUnreachable(id raft.ServerID) bool {
 }
 
 // recordReplication records whether an append or snapshot reached the peer.
-func (t *Transport) noteReplication(id raft.ServerID, term uint64, sent time.Time, err error) {
-	t.losses.note(id, term, sent, err, t.cfg.GiveWayFor)
+func (t *Transport) recordReplication(id raft.ServerID, term uint64, sent time.Time, err error) {
+	t.losses.record(id, term, sent, err, t.cfg.GiveWayFor)
 	if err != nil {
-		t.failures.Store(id, failure{term, clock.Now()})
+		t.failures.Store(id, replicationFailure{term, clock.Now()})
 	} else if _, hadFailed := t.failures.LoadAndDelete(id); hadFailed {
 		t.Changed.Notify()
 	}
@@ -351,14 +351,14 @@ func (t *Transport) InstallSnapshot(
 	sent := clock.Now()
 	err := t.NetworkTransport.InstallSnapshot(id, addr, args, resp, data)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
-	t.noteReplication(id, args.Term, sent, err)
+	t.recordReplication(id, args.Term, sent, err)
 
 	if err == nil && resp.Term == args.Term {
-		a := ack{term: args.Term, sent: sent, waitsUntil: sent.Add(t.cfg.HeartbeatTimeout)}
+		a := ack{term: args.Term, sent: sent, leaseEnd: sent.Add(t.cfg.HeartbeatTimeout)}
 		if resp.Success {
 			a.index = args.LastLogIndex
 		}
-		t.cfg.PeerProgress.note(id, a)
+		t.cfg.PeerProgress.record(id, a)
 	}
 	return err
 }

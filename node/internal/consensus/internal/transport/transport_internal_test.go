@@ -15,7 +15,7 @@ import (
 
 // A node with a stalled disk must not send anything as a leader or candidate. The inner transport
 // is nil, so any attempt to send would panic.
-func TestStuckDiskSilencesTransport(t *testing.T) {
+func TestNothingIsSentWhileDiskIsStalled(t *testing.T) {
 	t.Parallel()
 	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
 	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
@@ -23,7 +23,7 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 	}
 	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Gate: disk, MaxBytes: 1}}
 
-	for what, send := range map[string]func() error{
+	for name, send := range map[string]func() error{
 		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
 		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
 		"snapshot":  func() error { return tr.InstallSnapshot("b", "", new(raft.InstallSnapshotRequest), nil, nil) },
@@ -39,24 +39,24 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 		},
 	} {
 		if err := send(); !errors.Is(err, storage.ErrDiskStuck) {
-			t.Errorf("%s with a stuck disk: got %v, want ErrDiskStuck", what, err)
+			t.Errorf("%s with a stuck disk: got %v, want ErrDiskStuck", name, err)
 		}
 	}
 }
 
 // blockedPipeline mimics a raft pipeline whose responses are no longer being read, so requests
 // block until it is closed.
-type brokenPipe struct {
-	answers chan raft.AppendFuture
-	closed  chan struct{}
+type blockedPipeline struct {
+	responses chan raft.AppendFuture
+	closed    chan struct{}
 }
 
-func (b *brokenPipe) AppendEntries(*raft.AppendEntriesRequest, *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (b *blockedPipeline) AppendEntries(*raft.AppendEntriesRequest, *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	<-b.closed
 	return nil, raft.ErrPipelineShutdown
 }
-func (b *brokenPipe) Consumer() <-chan raft.AppendFuture { return b.answers }
-func (b *brokenPipe) Close() error {
+func (b *blockedPipeline) Consumer() <-chan raft.AppendFuture { return b.responses }
+func (b *blockedPipeline) Close() error {
 	select {
 	case <-b.closed:
 	default:
@@ -66,18 +66,22 @@ func (b *brokenPipe) Close() error {
 }
 
 // rejectedFuture is the result of an append that the follower rejected because of a log mismatch.
-type refused struct{ raft.AppendFuture }
+type rejectedFuture struct{ raft.AppendFuture }
 
-func (refused) Error() error                          { return nil }
-func (refused) Start() time.Time                      { return time.Time{} }
-func (refused) Request() *raft.AppendEntriesRequest   { return &raft.AppendEntriesRequest{Term: 1} }
-func (refused) Response() *raft.AppendEntriesResponse { return &raft.AppendEntriesResponse{Term: 1} }
+func (rejectedFuture) Error() error     { return nil }
+func (rejectedFuture) Start() time.Time { return time.Time{} }
+func (rejectedFuture) Request() *raft.AppendEntriesRequest {
+	return &raft.AppendEntriesRequest{Term: 1}
+}
+func (rejectedFuture) Response() *raft.AppendEntriesResponse {
+	return &raft.AppendEntriesResponse{Term: 1}
+}
 
 // raft stops reading responses after the first failure but may send another request (hashicorp/raft
 // issue 612). That request must fail rather than block.
-func TestPipelineEndsWithFirstFailure(t *testing.T) {
+func TestPipelineClosesOnFirstFailure(t *testing.T) {
 	t.Parallel()
-	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
+	inner := &blockedPipeline{responses: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	p := &pipeline{
 		inner: inner, id: "b", done: make(chan raft.AppendFuture),
 		t: &Transport{cfg: Config{
@@ -89,7 +93,7 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	p.wg.Go(p.watch)
 	defer p.Close()
 
-	inner.answers <- refused{}
+	inner.responses <- rejectedFuture{}
 	if f := <-p.Consumer(); f.Response().Success {
 		t.Fatal("pipeline reported success for a rejected append")
 	}
@@ -110,21 +114,21 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 }
 
 // recordingPipeline records the requests sent through it.
-type recorder struct {
+type recordingPipeline struct {
 	raft.AppendPipeline
 	requests []*raft.AppendEntriesRequest
 }
 
-func (p *recorder) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (p *recordingPipeline) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	p.requests = append(p.requests, r)
 	return nil, nil
 }
 
 // raft assumes that a pipeline sends the entire batch, and won't send anything more until the next
 // write.
-func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
+func TestPipelineSplitsOversizedBatch(t *testing.T) {
 	t.Parallel()
-	inner := new(recorder)
+	inner := new(recordingPipeline)
 	cfg := Config{Raft: noRaft, Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}
 	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: cfg}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
@@ -158,34 +162,34 @@ func TestTransferTargets(t *testing.T) {
 	const term = 7
 	start := time.Now()
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	appended := func(c *PeerProgress, id raft.ServerID, of, index uint64, ms int) {
-		c.noteResponse(id, &raft.AppendEntriesRequest{Term: of, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
-			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms), time.Second)
+	ackAppend := func(p *PeerProgress, id raft.ServerID, inTerm, index uint64, ms int) {
+		p.recordResponse(id, &raft.AppendEntriesRequest{Term: inTerm, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
+			&raft.AppendEntriesResponse{Term: inTerm, Success: true}, at(ms), time.Second)
 	}
-	beats := func(c *PeerProgress, id raft.ServerID, ms int) {
-		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term},
+	ackHeartbeat := func(p *PeerProgress, id raft.ServerID, ms int) {
+		p.recordResponse(id, &raft.AppendEntriesRequest{Term: term},
 			&raft.AppendEntriesResponse{Term: term, Success: true}, at(ms), time.Second)
 	}
 
-	c := NewPeerProgress()
-	appended(c, "short", term, 10, 500)
-	appended(c, "long", term, 12, 400)
-	appended(c, "as long", term, 12, 450)
-	appended(c, "as long", term, 11, 420) // out of order
-	appended(c, "earlier term", term-1, 99, 500)
-	appended(c, "dead", term, 12, 100)
-	appended(c, "hangs", term, 12, 100)
-	beats(c, "hangs", 500)
-	beats(c, "has no log", 500)
-	appended(c, "learner", term, 12, 500)
-	appended(c, "self", term, 12, 500)
-	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12},
+	p := NewPeerProgress()
+	ackAppend(p, "short", term, 10, 500)
+	ackAppend(p, "long", term, 12, 400)
+	ackAppend(p, "as long", term, 12, 450)
+	ackAppend(p, "as long", term, 11, 420) // out of order
+	ackAppend(p, "earlier term", term-1, 99, 500)
+	ackAppend(p, "dead", term, 12, 100)
+	ackAppend(p, "hangs", term, 12, 100)
+	ackHeartbeat(p, "hangs", 500)
+	ackHeartbeat(p, "has no log", 500)
+	ackAppend(p, "learner", term, 12, 500)
+	ackAppend(p, "self", term, 12, 500)
+	p.recordResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12},
 		&raft.AppendEntriesResponse{Term: term}, at(500), time.Second)
 
 	voters := []raft.ServerID{
 		"self", "short", "earlier term", "dead", "hangs", "has no log", "rejects", "unknown", "long", "as long",
 	}
-	got := c.TransferTargets(voters, "self", term, at(200))
+	got := p.TransferTargets(voters, "self", term, at(200))
 
 	want := []raft.ServerID{"as long", "long", "short"}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -195,41 +199,41 @@ func TestTransferTargets(t *testing.T) {
 
 // While the disk is stalled, RPCs must fail instead of waiting for raft. Otherwise they would pile
 // up as their senders time out and retry on new connections.
-func TestStuckDiskRejectsRPCs(t *testing.T) {
+func TestRPCsAreRejectedWhileDiskIsStalled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disk := storage.NewDiskWatch(time.Second, func(time.Duration, string) {})
 		tr := &Transport{cfg: Config{Raft: noRaft, Gate: disk}, RPCs: make(chan raft.RPC), ctx: t.Context()}
-		offer := func() (taken bool, err error) {
-			answer := make(chan raft.RPCResponse, 1)
-			if tr.deliver(raft.RPC{Command: new(raft.AppendEntriesRequest), RespChan: answer}) {
+		offer := func() (accepted bool, err error) {
+			responses := make(chan raft.RPCResponse, 1)
+			if tr.deliver(raft.RPC{Command: new(raft.AppendEntriesRequest), RespChan: responses}) {
 				return true, nil
 			}
-			return false, (<-answer).Error
+			return false, (<-responses).Error
 		}
 
 		release := harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })
-		began := time.Now()
+		start := time.Now()
 		if _, err := offer(); !errors.Is(err, storage.ErrDiskStuck) {
 			t.Errorf("RPC during a disk stall returned %v, want ErrDiskStuck", err)
 		}
-		if elapsed := time.Since(began); elapsed < time.Second {
+		if elapsed := time.Since(start); elapsed < time.Second {
 			t.Errorf("RPC during a disk stall returned after %v, want at least 1s", elapsed)
 		}
 
 		release()
 		go func() { <-tr.RPCs }()
-		if taken, err := offer(); !taken {
+		if accepted, err := offer(); !accepted {
 			t.Errorf("RPC was rejected after the disk recovered: %v", err)
 		}
 
 		disk.Fail(errors.New("broken"))
-		reader := make(chan struct{})
+		stop := make(chan struct{})
 		go func() {
 			select {
 			case <-tr.RPCs:
 				t.Error("RPC was delivered to raft after a disk failure")
-			case <-reader:
+			case <-stop:
 			}
 		}()
 		synctest.Wait()
@@ -239,9 +243,9 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 		if disk.Check() == nil {
 			t.Error("disk.Check() = nil after a disk failure, want an error")
 		}
-		close(reader)
+		close(stop)
 	})
 }
 
 // idAsName is a Config.MemberName that returns the id unchanged.
-func idOnly(id raft.ServerID) string { return string(id) }
+func idAsName(id raft.ServerID) string { return string(id) }

@@ -19,111 +19,111 @@ func (t *Transport) RequestVote(
 		return err
 	}
 
-	t.tally.noteRequest(id, args.Term)
+	t.tally.recordRequest(id, args.Term)
 	err := retryStaleConn(func() error { return t.NetworkTransport.RequestVote(id, addr, args, resp) })
 	err = t.checkResponse(id, args.Term, resp.Term, err)
-	t.tally.noteResult(id, args.Term, err == nil && resp.Granted)
+	t.tally.recordResult(id, args.Term, err == nil && resp.Granted)
 	return err
 }
 
 // A voteTally counts the votes in this node's most recent election. Note that raft sends its vote
 // requests one by one, and may stop to persist its own vote in between.
-type tally struct {
+type voteTally struct {
 	mu          sync.Mutex
 	term        uint64
 	pending     map[raft.ServerID]bool      // outstanding requests; the value is whether the voter can vote
 	unableSince map[raft.ServerID]time.Time // see SetCanVote
 	absent      []raft.ServerID             // see CallElection
 	lost        int                         // number of requests that failed or were denied
-	askedAt     time.Time                   // when the last vote request was sent
+	requestedAt time.Time                   // when the last vote request was sent
 	changedAt   time.Time                   // time of the last reset, request or result
 }
 
 // reset prepares the tally for a new election, before raft has sent any vote requests.
-func (c *tally) noteCall(absent []raft.ServerID) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.term = 0
-	c.absent = absent
-	c.pending = nil
-	c.lost = 0
-	c.changedAt = clock.Now()
+func (vt *voteTally) reset(absent []raft.ServerID) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	vt.term = 0
+	vt.absent = absent
+	vt.pending = nil
+	vt.lost = 0
+	vt.changedAt = clock.Now()
 }
 
-func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (vt *voteTally) recordRequest(voter raft.ServerID, term uint64) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
 
-	if term > c.term || c.pending == nil {
-		c.term = term
-		c.pending = make(map[raft.ServerID]bool)
-		c.unableSince = make(map[raft.ServerID]time.Time)
-		c.lost = 0
+	if term > vt.term || vt.pending == nil {
+		vt.term = term
+		vt.pending = make(map[raft.ServerID]bool)
+		vt.unableSince = make(map[raft.ServerID]time.Time)
+		vt.lost = 0
 	}
-	if term == c.term {
-		c.pending[voter] = !slices.Contains(c.absent, voter)
-		c.askedAt = clock.Now()
-		c.changedAt = c.askedAt
+	if term == vt.term {
+		vt.pending[voter] = !slices.Contains(vt.absent, voter)
+		vt.requestedAt = clock.Now()
+		vt.changedAt = vt.requestedAt
 	}
 }
 
-func (c *tally) noteResult(voter raft.ServerID, term uint64, isGranted bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (vt *voteTally) recordResult(voter raft.ServerID, term uint64, granted bool) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
 
-	if term != c.term {
+	if term != vt.term {
 		return
 	}
-	delete(c.pending, voter)
-	c.changedAt = clock.Now()
-	if !isGranted {
-		c.lost++
+	delete(vt.pending, voter)
+	vt.changedAt = clock.Now()
+	if !granted {
+		vt.lost++
 	}
 }
 
 // recordVoteRequest records an incoming vote request, and calls OnCandidate if it is the first for
 // a newer term.
-func (t *Transport) noteAsked(req *raft.RequestVoteRequest) {
-	if req.Term <= t.askedInTerm.Load() {
+func (t *Transport) recordVoteRequest(req *raft.RequestVoteRequest) {
+	if req.Term <= t.voteRequestTerm.Load() {
 		return
 	}
-	t.askedInTerm.Store(req.Term)
+	t.voteRequestTerm.Store(req.Term)
 	if t.cfg.OnCandidate != nil && req.Term > t.cfg.Raft().CurrentTerm() {
 		t.cfg.OnCandidate(raft.ServerID(req.ID))
 	}
 }
 
 // VoteRequestTerm returns the highest term for which this node has received a vote request.
-func (t *Transport) AskedInTerm() uint64 { return t.askedInTerm.Load() }
+func (t *Transport) VoteRequestTerm() uint64 { return t.voteRequestTerm.Load() }
 
 // MissedVoteRequest reports whether a voter with the given VoteRequestTerm has yet to receive a
 // vote request that we sent before the given time.
-func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool {
-	c := &t.tally
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return askedInTerm < c.term && c.askedAt.Before(before)
+func (t *Transport) MissedVoteRequest(voteRequestTerm uint64, before time.Time) bool {
+	vt := &t.tally
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	return voteRequestTerm < vt.term && vt.requestedAt.Before(before)
 }
 
 // SetCanVote records whether voter is currently able to vote. It can't if its disk is stalled or
 // our request never arrived. Once that has been the case for the grace period, MayWin stops
 // counting on its vote, although the request remains outstanding.
-func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration) {
-	c := &t.tally
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (t *Transport) SetCanVote(voter raft.ServerID, canVote bool, grace time.Duration) {
+	vt := &t.tally
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
 
-	wasAble, isPending := c.pending[voter]
-	if !isPending {
+	couldVote, pending := vt.pending[voter]
+	if !pending {
 		return
 	}
 
 	if canVote {
-		delete(c.unableSince, voter)
-	} else if c.unableSince[voter].IsZero() {
-		c.unableSince[voter] = clock.Now()
+		delete(vt.unableSince, voter)
+	} else if vt.unableSince[voter].IsZero() {
+		vt.unableSince[voter] = clock.Now()
 	}
-	c.pending[voter] = canVote || (wasAble && clock.Now().Sub(c.unableSince[voter]) < grace)
+	vt.pending[voter] = canVote || (couldVote && clock.Now().Sub(vt.unableSince[voter]) < grace)
 }
 
 // MayWin reports whether this node can still win a majority in its most recent election. A vote is
@@ -131,19 +131,19 @@ func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Du
 // how long raft may take to send the first request, and to count the votes once all the results are
 // in.
 func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
-	c := &t.tally
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	vt := &t.tally
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
 
-	possible := voters - c.lost
-	for _, canVote := range c.pending {
+	possible := voters - vt.lost
+	for _, canVote := range vt.pending {
 		if !canVote {
 			possible--
 		}
 	}
 
-	isOpen := len(c.pending) > 0 || clock.Now().Sub(c.changedAt) < timeout
-	return isOpen && possible >= membership.Majority(voters)
+	undecided := len(vt.pending) > 0 || clock.Now().Sub(vt.changedAt) < timeout
+	return undecided && possible >= membership.Majority(voters)
 }
 
 // RequestPreVote implements raft.WithPreVote. It reports the pre-vote as denied without sending

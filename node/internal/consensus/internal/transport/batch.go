@@ -9,7 +9,7 @@ func (t *Transport) entriesFor(peer raft.ServerID, args *raft.AppendEntriesReque
 	if r == nil {
 		return args.Entries, nil
 	}
-	entries := appendFollowing(args.Entries, args.Term, r.LastIndex(), t.cfg.MaxBytes, t.cfg.Log.GetLog)
+	entries := extendBatch(args.Entries, args.Term, r.LastIndex(), t.cfg.MaxBytes, t.cfg.Log.GetLog)
 	return withhold(peer, entries, r.CommitIndex())
 }
 
@@ -24,7 +24,7 @@ const maxEntries = 1024
 // (eight by default). After each batch it waits for the response or its commit timeout, so a
 // follower that is far behind would otherwise take a very long time to catch up. See limitSize for
 // why it is safe to change the batch.
-func appendFollowing(entries []*raft.Log, term, last uint64, maxBytes int, get func(uint64, *raft.Log) error) []*raft.Log {
+func extendBatch(entries []*raft.Log, term, last uint64, maxBytes int, get func(uint64, *raft.Log) error) []*raft.Log {
 	if len(entries) == 0 {
 		return entries
 	}
@@ -53,7 +53,7 @@ func appendFollowing(entries []*raft.Log, term, last uint64, maxBytes int, get f
 // When it is not pipelining, raft works out where to resume by inspecting the request after the
 // transport returns (see updateLastAppended in raft), so anything we cut is sent in the next
 // request. For the pipelined case, see pipeline.AppendEntries.
-func boundBytes(entries []*raft.Log, maxBytes int) []*raft.Log {
+func limitSize(entries []*raft.Log, maxBytes int) []*raft.Log {
 	size := 0
 	for i, e := range entries {
 		size += entrySize(e)

@@ -47,17 +47,17 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		// Read the clock first, so that a heartbeat arriving just after leaderContact still clears
 		// the suspicion.
 		now := clock.Now()
-		e.cfg.Transport.NotePause(e.delays.tick(now))
+		e.cfg.Transport.RecordPause(e.delays.tick(now))
 		e.restartRaftTimer()
 		e.measureBacklog()
 
 		leader, lastHeard, isVoter := e.leaderContact()
-		hasNewLeader := leader != "" && leader != lastLeader
+		leaderChanged := leader != "" && leader != lastLeader
 		// A leader with a stalled disk has caused the silence itself. If it called an election as
 		// soon as the write completed, it would win with its longer log, and its slow disk would
 		// hold up the cluster again.
-		isOwnSilence := leader == e.self && e.cfg.CheckFitness() != nil
-		if !isVoter || hasNewLeader || isOwnSilence || !lastHeard.Equal(silentSince) {
+		selfInflicted := leader == e.self && e.cfg.CheckFitness() != nil
+		if !isVoter || leaderChanged || selfInflicted || !lastHeard.Equal(silentSince) {
 			lastLeader = leader
 			silentSince = lastHeard
 			silentTicks = 0
@@ -65,12 +65,12 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		}
 
 		silentTicks++
-		e.judgeSilence(leader, silentTicks, silentSince, now)
+		e.checkSilence(leader, silentTicks, silentSince, now)
 	}
 }
 
 // checkSilence raises a suspicion if the silence has lasted long enough.
-func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, now time.Time) {
+func (e *Elections) checkSilence(leader raft.ServerID, ticks int, silentSince, now time.Time) {
 	if leader == "" {
 		if ticks >= noLeaderTicks || (ticks >= startTicks && silentSince.IsZero()) {
 			e.suspectNoLeader(now)
@@ -88,8 +88,8 @@ func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, n
 		}
 		cause = fmt.Errorf("no response from a majority within the heartbeat timeout (%v)", e.timeouts.Heartbeat)
 	} else {
-		timeout, waitsUntil := e.cfg.PeerProgress.Announced()
-		if silence < timeout || now.Before(waitsUntil) {
+		timeout, leaseEnd := e.cfg.PeerProgress.Announced()
+		if silence < timeout || now.Before(leaseEnd) {
 			return
 		}
 		cause = fmt.Errorf("no contact with a leader within the leader timeout (%v)", timeout.Round(time.Millisecond))

@@ -32,7 +32,7 @@ func (t *Transport) HintCommitIndex(leader raft.ServerID, term, index uint64) {
 
 // An acceptedAppend records the leader's term and the last index of an append that was handed to
 // raft.
-type appended struct{ term, index uint64 }
+type acceptedAppend struct{ term, index uint64 }
 
 // hintToAppend converts a hint into an equivalent empty append. It returns false if raft doesn't
 // need the hint or is following a different leader.
@@ -40,7 +40,7 @@ type appended struct{ term, index uint64 }
 // This is safe because the leader could have sent the same append. It only reports indexes from its
 // own term, so the entry at h.index has term h.term, and raft verifies that our entry matches
 // before committing it.
-func (t *Transport) asAppend(h commitHint) (raft.RPC, bool) {
+func (t *Transport) hintToAppend(h commitHint) (raft.RPC, bool) {
 	r := t.cfg.Raft()
 	if r == nil || r.State() != raft.Follower || r.CurrentTerm() != h.term || r.CommitIndex() >= h.index {
 		return raft.RPC{}, false

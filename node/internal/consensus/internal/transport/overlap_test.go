@@ -36,12 +36,12 @@ func (f *follower) install(index uint64, keys ...string) {
 		f.t.Fatal(err)
 	}
 
-	_, whole, err := store.Open(sink.ID())
+	_, snapshot, err := store.Open(sink.ID())
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	var b bytes.Buffer
-	if _, err := b.ReadFrom(whole); err != nil {
+	if _, err := b.ReadFrom(snapshot); err != nil {
 		f.t.Fatal(err)
 	}
 
@@ -50,7 +50,7 @@ func (f *follower) install(index uint64, keys ...string) {
 		Configuration: raft.EncodeConfiguration(members), ConfigurationIndex: 1, Size: int64(b.Len()),
 	}
 	var resp raft.InstallSnapshotResponse
-	if err := f.from.InstallSnapshot("a", f.addr, req, &resp, &b); err != nil {
+	if err := f.leader.InstallSnapshot("a", f.addr, req, &resp, &b); err != nil {
 		f.t.Fatalf("InstallSnapshot: %v", err)
 	}
 	if !resp.Success {
@@ -60,32 +60,32 @@ func (f *follower) install(index uint64, keys ...string) {
 
 // A follower must abandon a snapshot if the leader hangs partway through sending it. raft reads
 // snapshots on its main loop, so it can't vote until it does.
-func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
+func TestFollowerAbortsStalledSnapshot(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.trans.readTimeout = 100 * time.Millisecond
-	state, rest := io.Pipe()
+	state, stateWriter := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
 		servers := []raft.Server{{ID: "a", Address: f.addr}, {ID: "b", Address: "b"}}
 		members := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
-		sent <- f.from.InstallSnapshot("a", f.addr, &raft.InstallSnapshotRequest{
+		sent <- f.leader.InstallSnapshot("a", f.addr, &raft.InstallSnapshotRequest{
 			RPCHeader: f.header(), SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: 10, LastLogTerm: 2,
 			Configuration: members, ConfigurationIndex: 1, Size: 1 << 40,
 		}, new(raft.InstallSnapshotResponse), state)
 	}()
 
 	// Send only the first half of the snapshot.
-	long := entry(10, 2, "long")
+	large := entry(10, 2, "long")
 	put := &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)}
-	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 0, 1), put)
+	large.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 0, 1), put)
 	m := fsm.New(func(err error) { t.Error(err) })
-	m.Apply(long)
-	var whole bytes.Buffer
-	if _, err := m.View().WriteTo(&whole); err != nil {
+	m.Apply(large)
+	var snapshot bytes.Buffer
+	if _, err := m.View().WriteTo(&snapshot); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := rest.Write(whole.Bytes()[:1<<20]); err != nil {
+	if _, err := stateWriter.Write(snapshot.Bytes()[:1<<20]); err != nil {
 		t.Fatal(err)
 	}
 	harness.Eventually(t, "the follower to adopt the snapshot's term", func() error {
@@ -97,9 +97,9 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 
 	// This append can only succeed once the follower has given up on the snapshot.
 	f.send(1, 1, 2, entry(2, 2, "next"))
-	f.executes(2)
+	f.awaitApplied(2)
 
-	rest.CloseWithError(io.ErrClosedPipe)
+	stateWriter.CloseWithError(io.ErrClosedPipe)
 	if err := <-sent; err == nil {
 		t.Error("the incomplete snapshot was accepted")
 	}
@@ -107,30 +107,30 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 
 // The leader resends a snapshot and the following append because the responses were lost. The
 // follower must accept both without rolling back its state.
-func TestWhatFollowsASnapshotComesAgain(t *testing.T) {
+func TestResentSnapshotDoesNotRollBackState(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.install(10, "nine", "ten")
 	f.send(10, 2, 11, entry(11, 2, "eleven"), entry(12, 2, "twelve"))
-	f.executes(11)
+	f.awaitApplied(11)
 
 	f.send(10, 2, 10) // nothing new to commit
 	f.send(10, 2, 12, entry(11, 2, "eleven"), entry(12, 2, "twelve"), entry(13, 2, "thirteen"))
-	f.executes(12)
+	f.awaitApplied(12)
 
 	f.install(10, "nine", "ten")
 	f.send(10, 2, 13, entry(11, 2, "eleven"), entry(12, 2, "twelve"), entry(13, 2, "thirteen"))
-	f.executes(13)
+	f.awaitApplied(13)
 
-	f.has(map[string]bool{"nine": true, "ten": true, "eleven": true, "twelve": true, "thirteen": true})
-	if at := f.raft.AppliedIndex(); at != 13 {
-		t.Errorf("applied index = %d, want 13", at)
+	f.wantKeys(map[string]bool{"nine": true, "ten": true, "eleven": true, "twelve": true, "thirteen": true})
+	if applied := f.raft.AppliedIndex(); applied != 13 {
+		t.Errorf("applied index = %d, want 13", applied)
 	}
 }
 
 // A follower installs a snapshot and then receives entries that are never committed. It must let
 // the next leader overwrite them.
-func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
+func TestUncommittedEntriesAfterSnapshotAreReplaced(t *testing.T) {
 	t.Parallel()
 	for name, entries := range map[string][]*raft.Log{
 		"from the end of the snapshot": {entry(11, 3, "kept")},
@@ -146,9 +146,9 @@ func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
 				RPCHeader: f.header(), Term: 3, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: 2,
 				Entries: entries, LeaderCommitIndex: 12,
 			})
-			f.executes(11)
+			f.awaitApplied(11)
 
-			f.has(map[string]bool{"nine": true, "ten": true, "kept": true, "replaced": false, "dropped": false})
+			f.wantKeys(map[string]bool{"nine": true, "ten": true, "kept": true, "replaced": false, "dropped": false})
 			if last := f.raft.LastIndex(); last != 11 {
 				t.Errorf("last log index = %d, want 11", last)
 			}
@@ -179,8 +179,8 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 				f.send(10, 2, 10)
 				f.send(10, 2, 11, entry(11, 2, "eleven"))
 				f.send(11, 2, 12, entry(12, 2, "twelve"))
-				f.executes(12)
-				f.has(map[string]bool{"ten": true, "eleven": true, "twelve": true, "uncommitted": false})
+				f.awaitApplied(12)
+				f.wantKeys(map[string]bool{"ten": true, "eleven": true, "twelve": true, "uncommitted": false})
 				if got := f.raft.LastIndex(); got != 12 {
 					t.Errorf("last log index = %d, want 12", got)
 				}
@@ -191,7 +191,7 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 
 // A follower has acknowledged entries but doesn't yet know that they are committed. A snapshot that
 // covers only some of them must not discard the rest, even if they are still being written.
-func TestSnapshotKeepsAMatchingLog(t *testing.T) {
+func TestSnapshotPreservesMatchingLog(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1)
@@ -211,13 +211,13 @@ func TestSnapshotKeepsAMatchingLog(t *testing.T) {
 		t.Fatalf("last log index = %d, want 4", index)
 	}
 	f.send(4, 2, 4)
-	f.executes(4)
-	f.has(map[string]bool{"two": true, "three": true, "four": true})
+	f.awaitApplied(4)
+	f.wantKeys(map[string]bool{"two": true, "three": true, "four": true})
 }
 
 // When raft's own timer fires, the node becomes a candidate without changing its term. A redundant
 // snapshot must not discard its log in that state either.
-func TestSnapshotKeepsTheLogOfACandidate(t *testing.T) {
+func TestSnapshotPreservesCandidatesLog(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"), entry(5, 2, "five"))
@@ -239,5 +239,5 @@ func TestSnapshotKeepsTheLogOfACandidate(t *testing.T) {
 		t.Fatalf("last log index = %d, want 5", index)
 	}
 	f.send(5, 2, 5)
-	f.executes(5)
+	f.awaitApplied(5)
 }

@@ -19,15 +19,15 @@ import "github.com/hashicorp/raft"
 // In that case it must have all the earlier entries too, so it keeps its log (Raft paper, figure
 // 13, step 6).
 func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
-	if err := t.awaitIdleRaft(); err != nil { // that entry may be in a message raft is still handling
-		refuse(rpc, err)
+	if err := t.awaitRaftIdle(); err != nil { // that entry may be in a message raft is still handling
+		reject(rpc, err)
 		return
 	}
 
 	r := t.cfg.Raft()
-	end := entryID{req.LastLogIndex, req.LastLogTerm}
-	isKnown := end.index <= r.AppliedIndex() || findEntry(t.cfg.Log, end) != nil
-	if !isKnown {
+	last := entryID{req.LastLogIndex, req.LastLogTerm}
+	redundant := last.index <= r.AppliedIndex() || findEntry(t.cfg.Log, last) != nil
+	if !redundant {
 		t.install(rpc, req)
 		return
 	}
@@ -40,9 +40,9 @@ func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotReques
 // awaitRaftIdle blocks until raft has handled all earlier messages, and returns any error from
 // send. As a barrier it sends an append with term 0, which raft ignores. raft handles one message
 // at a time, so by the time it receives this one it has finished the others.
-func (t *Transport) awaitIdleRaft() error {
-	ignored := &raft.AppendEntriesRequest{RPCHeader: localHeader}
-	return t.send(raft.RPC{Command: ignored, RespChan: make(chan raft.RPCResponse, 1)})
+func (t *Transport) awaitRaftIdle() error {
+	barrier := &raft.AppendEntriesRequest{RPCHeader: localHeader}
+	return t.send(raft.RPC{Command: barrier, RespChan: make(chan raft.RPCResponse, 1)})
 }
 
 // stripAppliedEntries rewrites an append whose previous entry has been applied but is no longer in
@@ -52,21 +52,21 @@ func (t *Transport) awaitIdleRaft() error {
 // Skipping that consistency check is safe because every later leader has all the entries committed
 // here (Leader Completeness, figure 3 of the Raft paper), and raft rejects appends from earlier
 // leaders.
-func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {
+func (t *Transport) stripAppliedEntries(req *raft.AppendEntriesRequest) {
 	r := t.cfg.Raft()
 	if r == nil {
 		return
 	}
 	applied := r.AppliedIndex()
-	if a.PrevLogEntry == 0 || a.PrevLogEntry > applied {
+	if req.PrevLogEntry == 0 || req.PrevLogEntry > applied {
 		return
 	}
-	if findEntry(t.cfg.Log, entryID{a.PrevLogEntry, a.PrevLogTerm}) != nil {
+	if findEntry(t.cfg.Log, entryID{req.PrevLogEntry, req.PrevLogTerm}) != nil {
 		return
 	}
 
-	known := min(applied, lastIndexOf(a)) - a.PrevLogEntry
-	a.Entries = a.Entries[known:]
-	a.PrevLogEntry = 0
-	a.PrevLogTerm = 0
+	skip := min(applied, lastIndexOf(req)) - req.PrevLogEntry
+	req.Entries = req.Entries[skip:]
+	req.PrevLogEntry = 0
+	req.PrevLogTerm = 0
 }

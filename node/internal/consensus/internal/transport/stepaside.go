@@ -21,7 +21,7 @@ import (
 // take a minute on a slow link.
 
 // stepAsideState records a leader's decision to step aside.
-type givingWay struct {
+type stepAsideState struct {
 	term  uint64
 	since time.Time
 	cause error
@@ -29,9 +29,9 @@ type givingWay struct {
 
 // stepAside makes this node step aside for the given term. It is a no-op if the node is already
 // stepping aside.
-func (t *Transport) giveWay(term uint64, cause error) {
+func (t *Transport) stepAside(term uint64, cause error) {
 	if t.CheckGivingWay() == nil {
-		t.givingWay.Store(&givingWay{term, clock.Now(), cause})
+		t.steppedAside.Store(&stepAsideState{term, clock.Now(), cause})
 	}
 }
 
@@ -42,26 +42,26 @@ func (t *Transport) giveWay(term uint64, cause error) {
 // The node resumes when the term changes. It also resumes after Config.StepAsideTimeout, provided
 // that it is no longer the leader, because other nodes may have failed and the cluster may need it.
 func (t *Transport) CheckGivingWay() error {
-	g := t.givingWay.Load()
-	if g == nil {
+	s := t.steppedAside.Load()
+	if s == nil {
 		return nil
 	}
 	r := t.cfg.Raft()
-	if r.CurrentTerm() != g.term || (r.State() != raft.Leader && time.Since(g.since) >= t.cfg.GiveWayFor) {
+	if r.CurrentTerm() != s.term || (r.State() != raft.Leader && time.Since(s.since) >= t.cfg.GiveWayFor) {
 		return nil
 	}
-	return g.cause
+	return s.cause
 }
 
 // countVoters returns the number of voters that satisfy match, along with the quorum size.
-func (t *Transport) countVoters(matches func(raft.ServerID) bool) (count, majority int) {
+func (t *Transport) countVoters(match func(raft.ServerID) bool) (count, majority int) {
 	voters := 0
 	for _, s := range t.cfg.Raft().GetConfiguration().Configuration().Servers {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
-		if matches(s.ID) {
+		if match(s.ID) {
 			count++
 		}
 	}
@@ -83,17 +83,17 @@ func (t *Transport) awaitDurable(
 		return t.cfg.Log.AwaitDurable(req, resp, cancel)
 	}
 
-	began := clock.Now()
+	start := clock.Now()
 	// Copy the term, since raft may reuse req before the timer fires.
 	term := req.Term
 	// Use a timer because the write may never complete.
-	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, term, began) })
+	overdue := time.AfterFunc(start.Sub(sent)+t.cfg.DiskTimeout, func() { t.recordFasterPeer(peer, term, start) })
 
 	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
 	if !overdue.Stop() && err == nil {
 		// Completing a slow write raises storage.DiskWatch's adaptive limit, undoing any reset that
 		// the timer triggered, so report the peer again.
-		t.noteFaster(peer, term, began)
+		t.recordFasterPeer(peer, term, start)
 	}
 	return err
 }
@@ -101,18 +101,18 @@ func (t *Transport) awaitDurable(
 // recordFasterPeer records that the leader's disk is overdue with entries that peer had already
 // stored at start. Once that is true of a majority, Config.OnSlowerThanMajority decides whether to
 // step aside.
-func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time) {
+func (t *Transport) recordFasterPeer(peer raft.ServerID, term uint64, start time.Time) {
 	t.fasterAt.Store(peer, clock.Now())
 	faster, majority := t.countVoters(func(id raft.ServerID) bool {
-		at, wasFaster := t.fasterAt.Load(id)
-		return wasFaster && at.(time.Time).After(began)
+		at, ok := t.fasterAt.Load(id)
+		return ok && at.(time.Time).After(start)
 	})
 	if faster < majority {
 		return
 	}
 
 	if cause := t.cfg.OnSlowerThanMajority(); cause != nil {
-		t.giveWay(term, cause)
+		t.stepAside(term, cause)
 	}
 }
 
@@ -125,16 +125,16 @@ var ErrEntriesLost = errors.New("its heartbeats are getting through but its entr
 func (t *Transport) checkLinks(term uint64) {
 	var blocked []string
 	responding, majority := t.countVoters(func(id raft.ServerID) bool {
-		responds := time.Since(t.cfg.PeerProgress.LastAck(id, term)) < t.cfg.HeartbeatTimeout
-		if responds && t.losses.isBlocked(id, term, t.cfg.HeartbeatTimeout) {
+		responsive := time.Since(t.cfg.PeerProgress.LastAck(id, term)) < t.cfg.HeartbeatTimeout
+		if responsive && t.losses.isBlocked(id, term, t.cfg.HeartbeatTimeout) {
 			blocked = append(blocked, t.cfg.MemberName(id))
 		}
-		return responds
+		return responsive
 	})
 
 	canCommit := responding-len(blocked)+1 >= majority
 	if responding >= majority && !canCommit {
 		slices.Sort(blocked)
-		t.giveWay(term, fmt.Errorf("the leader of term %d cannot replicate to %v: %w", term, blocked, ErrEntriesLost))
+		t.stepAside(term, fmt.Errorf("the leader of term %d cannot replicate to %v: %w", term, blocked, ErrEntriesLost))
 	}
 }

@@ -21,7 +21,7 @@ const (
 
 	// acceptTransferTimeout is how long we wait for a busy raft to accept a leadership transfer.
 	// The old leader is rejecting writes during this time.
-	takeOverTimeout = 200 * time.Millisecond
+	acceptTransferTimeout = 200 * time.Millisecond
 )
 
 // CallElection makes raft start an election immediately, skipping the pre-vote, provided that
@@ -31,12 +31,12 @@ const (
 //
 // Vote requests are also sent to the absent voters, but MayWin doesn't count on their votes until
 // SetCanVote confirms that they can vote.
-func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool {
+func (t *Transport) CallElection(timeout time.Duration, justified func() bool, absent ...raft.ServerID) bool {
 	return t.sendToRaft(timeout, func() any {
-		if !isJustified() {
+		if !justified() {
 			return nil
 		}
-		t.tally.noteCall(absent)
+		t.tally.reset(absent)
 		return &raft.TimeoutNowRequest{RPCHeader: localHeader}
 	})
 }
@@ -71,12 +71,12 @@ var localHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 //
 // raft may itself be blocked on stateMu after a state change that invalidates the message. We
 // therefore hold the lock only for brief attempts, and rebuild the message each time.
-func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
+func (t *Transport) sendToRaft(timeout time.Duration, buildMessage func() any) bool {
 	response := make(chan raft.RPCResponse, 1)
 	deadline := time.Now().Add(timeout)
 	for {
 		t.stateMu.Lock()
-		message := choose()
+		message := buildMessage()
 		if message == nil {
 			t.stateMu.Unlock()
 			return false
@@ -102,12 +102,12 @@ func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 }
 
 // acceptTransfer handles a leadership transfer to this node by calling an election.
-func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
+func (t *Transport) acceptTransfer(req *raft.TimeoutNowRequest) error {
 	if t.cfg.IsDraining() {
 		return errors.New("it is also stopping")
 	}
-	isValid := func() bool { return t.localState().check(req) == nil }
-	if !t.CallElection(takeOverTimeout, isValid) {
+	valid := func() bool { return t.localState().check(req) == nil }
+	if !t.CallElection(acceptTransferTimeout, valid) {
 		return errors.New("its Raft loop is busy")
 	}
 	return nil
@@ -126,8 +126,8 @@ func (t *Transport) TimeoutNow(
 	}
 
 	term := t.cfg.Raft().CurrentTerm()
-	args.Addr = termOfTransfer(term)
-	t.handover.Store(&handover{term, time.Now()})
+	args.Addr = encodeTransferTerm(term)
+	t.lastTransfer.Store(&sentTransfer{term, time.Now()})
 	result := make(chan error, 1)
 	go func() { // can't leak, since the port closes stalled connections
 		result <- retryStaleConn(func() error {
@@ -136,19 +136,19 @@ func (t *Transport) TimeoutNow(
 		t.Changed.Notify()
 	}()
 
-	isOver := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
-	isInTime := syncs.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, isOver, &t.Changed)
+	done := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
+	inTime := syncs.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, done, &t.Changed)
 	if len(result) > 0 {
 		return <-result
 	}
-	if !isInTime {
+	if !inTime {
 		return fmt.Errorf("it did not respond within %v", t.cfg.HeartbeatTimeout)
 	}
 	return nil
 }
 
 // A sentTransfer records a TimeoutNow sent by this leader.
-type handover struct {
+type sentTransfer struct {
 	term uint64
 	sent time.Time
 }
@@ -158,10 +158,10 @@ type handover struct {
 // find out right away. If the term doesn't change, the transfer expires after twice
 // Config.HeartbeatTimeout, which is when raft abandons it.
 func (t *Transport) IsHandingOver(term uint64) bool {
-	h := t.handover.Load()
-	return h != nil && h.term == term && time.Since(h.sent) < 2*t.cfg.HeartbeatTimeout
+	last := t.lastTransfer.Load()
+	return last != nil && last.term == term && time.Since(last.sent) < 2*t.cfg.HeartbeatTimeout
 }
 
 // encodeTransferTerm encodes term for a TimeoutNow. The message has no term field, so we send it in
 // place of the sender's address.
-func termOfTransfer(term uint64) []byte { return strconv.AppendUint(nil, term, 10) }
+func encodeTransferTerm(term uint64) []byte { return strconv.AppendUint(nil, term, 10) }

@@ -13,14 +13,14 @@ import (
 // A lossTracker detects peers that receive this leader's heartbeats but not its entries. An append
 // or snapshot counts as lost if its connection breaks or the port closes it as stalled (see
 // peer/stall.go), but not if it is merely slow. The zero value is ready to use.
-type losses struct {
+type lossTracker struct {
 	mu     sync.Mutex
-	byPeer map[raft.ServerID]loss
+	byPeer map[raft.ServerID]lossStreak
 }
 
 // A lossStreak is a run of consecutive lost appends and snapshots. It is reset if a heartbeat fails
 // or shows that the peer is replaying its log.
-type loss struct {
+type lossStreak struct {
 	term      uint64
 	firstSent time.Time
 	blockedAt time.Time // time of the first loss after the streak reached the limit, or zero
@@ -29,33 +29,33 @@ type loss struct {
 // record notes the result of an append or snapshot. A peer is considered blocked once every request
 // has been lost for the duration of limit. An explicit rejection resets the streak, since the peer
 // would reject any other leader too.
-func (l *losses) note(peer raft.ServerID, term uint64, sent time.Time, err error, limit time.Duration) {
-	if err == nil || isRefusal(err) {
-		l.forget(peer)
+func (l *lossTracker) record(peer raft.ServerID, term uint64, sent time.Time, err error, limit time.Duration) {
+	if err == nil || isRejection(err) {
+		l.reset(peer)
 		return
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	series := l.byPeer[peer]
-	if series.term != term {
-		series = loss{term: term, firstSent: sent}
+	streak := l.byPeer[peer]
+	if streak.term != term {
+		streak = lossStreak{term: term, firstSent: sent}
 	}
-	if sent.Before(series.firstSent) { // pipelined requests can fail out of order
-		series.firstSent = sent
+	if sent.Before(streak.firstSent) { // pipelined requests can fail out of order
+		streak.firstSent = sent
 	}
-	if series.blockedAt.IsZero() && time.Since(series.firstSent) >= limit {
-		series.blockedAt = clock.Now()
+	if streak.blockedAt.IsZero() && time.Since(streak.firstSent) >= limit {
+		streak.blockedAt = clock.Now()
 	}
 
 	if l.byPeer == nil {
-		l.byPeer = make(map[raft.ServerID]loss)
+		l.byPeer = make(map[raft.ServerID]lossStreak)
 	}
-	l.byPeer[peer] = series
+	l.byPeer[peer] = streak
 }
 
 // reset clears the peer's loss streak.
-func (l *losses) forget(peer raft.ServerID) {
+func (l *lossTracker) reset(peer raft.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.byPeer, peer)
@@ -64,21 +64,21 @@ func (l *losses) forget(peer raft.ServerID) {
 // isBlocked reports whether peer has been blocked for longer than grace. The grace period allows
 // for one more attempt: if the real problem is a stalled disk, the peer will reject that attempt
 // explicitly.
-func (l *losses) isBlocked(peer raft.ServerID, term uint64, grace time.Duration) bool {
+func (l *lossTracker) isBlocked(peer raft.ServerID, term uint64, grace time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	series := l.byPeer[peer]
-	return series.term == term && !series.blockedAt.IsZero() && time.Since(series.blockedAt) > grace
+	streak := l.byPeer[peer]
+	return streak.term == term && !streak.blockedAt.IsZero() && time.Since(streak.blockedAt) > grace
 }
 
 // rejectionPrefix distinguishes errors returned by a peer from network errors. We need a prefix
 // because raft transmits errors as plain strings.
-const refusalPrefix = "the member refuses the message: "
+const rejectionPrefix = "the member refuses the message: "
 
 // reject responds to rpc with an error.
-func refuse(rpc raft.RPC, cause error) {
-	respondAfterBody(rpc, nil, fmt.Errorf(refusalPrefix+"%w", cause))
+func reject(rpc raft.RPC, cause error) {
+	respondAfterBody(rpc, nil, fmt.Errorf(rejectionPrefix+"%w", cause))
 }
 
 // isRejection reports whether err was returned by the peer, which proves that the request arrived.
-func isRefusal(err error) bool { return strings.HasPrefix(err.Error(), refusalPrefix) }
+func isRejection(err error) bool { return strings.HasPrefix(err.Error(), rejectionPrefix) }

@@ -22,14 +22,14 @@ import (
 // A follower is a node under test, together with a second transport that the test uses to act as
 // its leader.
 type follower struct {
-	t     *testing.T
-	f     *fsm.FSM
-	store *storage.Store
-	raft  *raft.Raft
-	trans *Transport
-	addr  raft.ServerAddress
-	from  *raft.NetworkTransport
-	disk  *sync.Mutex // lock to block disk writes
+	t      *testing.T
+	fsm    *fsm.FSM
+	store  *storage.Store
+	raft   *raft.Raft
+	trans  *Transport
+	addr   raft.ServerAddress
+	leader *raft.NetworkTransport
+	disk   *sync.Mutex // lock to block disk writes
 }
 
 // startFollower starts node "a" in a two-node cluster with "b". Its log contains the initial
@@ -45,9 +45,9 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 	var running atomic.Pointer[raft.Raft]
 	disk := new(sync.Mutex)
 	store := openStore(t, kind, disk, running.Load)
-	inner, sender := tcp(t), tcp(t)
+	inner, sender := newTCPTransport(t), newTCPTransport(t)
 	trans := New(inner, Config{
-		Raft: running.Load, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(),
+		Raft: running.Load, Self: "a", MemberName: idAsName, PeerProgress: NewPeerProgress(),
 		Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop(),
 	})
 
@@ -79,7 +79,7 @@ func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follo
 }
 
 // newTCPTransport returns a plain raft transport listening on a free port.
-func tcp(t *testing.T) *raft.NetworkTransport {
+func newTCPTransport(t *testing.T) *raft.NetworkTransport {
 	t.Helper()
 	cfg := &raft.NetworkTransportConfig{MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()}
 	trans, err := raft.NewTCPTransportWithConfig("127.0.0.1:0", nil, cfg)
@@ -125,7 +125,7 @@ func entry(index, term uint64, key string) *raft.Log {
 }
 
 func (f *follower) header() raft.RPCHeader {
-	addr := f.from.EncodePeer("b", f.from.LocalAddr())
+	addr := f.leader.EncodePeer("b", f.leader.LocalAddr())
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("b"), Addr: addr}
 }
 
@@ -143,7 +143,7 @@ func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.
 func (f *follower) mustAppend(req *raft.AppendEntriesRequest) {
 	f.t.Helper()
 	var resp raft.AppendEntriesResponse
-	if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil {
+	if err := f.leader.AppendEntries("a", f.addr, req, &resp); err != nil {
 		f.t.Fatalf("AppendEntries: %v", err)
 	}
 	if !resp.Success {
@@ -152,21 +152,21 @@ func (f *follower) mustAppend(req *raft.AppendEntriesRequest) {
 }
 
 // awaitApplied waits until the state machine has applied the entry at index.
-func (f *follower) executes(index uint64) {
+func (f *follower) awaitApplied(index uint64) {
 	f.t.Helper()
 	harness.Eventually(f.t, fmt.Sprintf("entry %d to be applied", index), func() error {
-		if now := f.f.Index.Load(); now < index {
-			return fmt.Errorf("applied index is %d", now)
+		if applied := f.fsm.Index.Load(); applied < index {
+			return fmt.Errorf("applied index is %d", applied)
 		}
 		return nil
 	})
 }
 
 // wantKeys checks that each key is present or absent as specified.
-func (f *follower) has(want map[string]bool) {
+func (f *follower) wantKeys(want map[string]bool) {
 	f.t.Helper()
 	for key, want := range want {
-		if _, found, _, _ := f.f.Get([]byte(key)); found != want {
+		if _, found, _, _ := f.fsm.Get([]byte(key)); found != want {
 			f.t.Errorf("key %q exists = %v, want %v", key, found, want)
 		}
 	}
@@ -175,15 +175,15 @@ func (f *follower) has(want map[string]bool) {
 // A node rejoins with a trailing entry that no other node has. The leader's first append stops
 // short of that entry but carries a higher commit index. The node must apply the leader's entry at
 // that index, not its own.
-func TestAppendCommitsOnlyWhatItVerifies(t *testing.T) {
+func TestAppendCommitsOnlyVerifiedEntries(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t, entry(2, 1, "agreed"), entry(3, 1, "only here"))
 
 	f.send(2, 1, 10)
 	f.send(2, 1, 10, entry(3, 2, "the leader's"))
-	f.executes(3)
+	f.awaitApplied(3)
 
-	f.has(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
+	f.wantKeys(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
 	if seen := f.trans.cfg.PeerProgress.LastAppend(); seen.Commit != 10 {
 		t.Errorf("LastAppend().Commit = %d, want 10", seen.Commit)
 	}

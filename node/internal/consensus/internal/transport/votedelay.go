@@ -12,25 +12,25 @@ import (
 // delayed until the lease expires.
 
 // A supportRecord describes the last time this node supported an election.
-type support struct {
-	term       uint64 // highest term known to have been reached by us or the candidate
-	at         time.Time
-	waitsUntil time.Time // see PeerProgress.Announced
+type supportRecord struct {
+	term     uint64 // highest term known to have been reached by us or the candidate
+	at       time.Time
+	leaseEnd time.Time // see PeerProgress.Announced
 }
 
 // RecordSupport records that this node is supporting a candidate whose last entry is from
 // lastLogTerm.
-func (t *Transport) NoteSupport(lastLogTerm uint64) {
+func (t *Transport) RecordSupport(lastLogTerm uint64) {
 	term := max(t.cfg.Raft().CurrentTerm(), lastLogTerm)
-	_, waitsUntil := t.cfg.PeerProgress.Announced()
-	t.support.Store(&support{term, clock.Now(), waitsUntil})
+	_, leaseEnd := t.cfg.PeerProgress.Announced()
+	t.lastSupport.Store(&supportRecord{term, clock.Now(), leaseEnd})
 }
 
 // delayVote wraps a vote request so that the response is held until any lease granted since we
 // supported the election has expired. It returns rpc unchanged if that support is stale or the
 // candidate has entries from a later leader, since the vote may then be for a leadership transfer.
 func (t *Transport) delayVote(rpc raft.RPC, req *raft.RequestVoteRequest) raft.RPC {
-	s := t.support.Load()
+	s := t.lastSupport.Load()
 	if s == nil || req.LastLogTerm > s.term || time.Since(s.at) > 2*t.cfg.HeartbeatTimeout {
 		return rpc
 	}
@@ -41,7 +41,7 @@ func (t *Transport) delayVote(rpc raft.RPC, req *raft.RequestVoteRequest) raft.R
 		defer t.pendingVotes.Add(-1)
 		select {
 		case resp := <-responses: // raft is now in the new term, so the old lease can't be extended
-			clock.Sleep(t.ctx, t.delayAfter(s))
+			clock.Sleep(t.ctx, t.remainingVoteDelay(s))
 			rpc.Respond(resp.Response, resp.Error)
 		case <-t.ctx.Done():
 		}
@@ -51,13 +51,13 @@ func (t *Transport) delayVote(rpc raft.RPC, req *raft.RequestVoteRequest) raft.R
 
 // IsDelayingVote reports whether a vote is waiting for the old leader's lease to expire.
 func (t *Transport) IsDelayingVote() bool {
-	return t.pendingVotes.Load() > 0 && t.delayAfter(t.support.Load()) > 0
+	return t.pendingVotes.Load() > 0 && t.remainingVoteDelay(t.lastSupport.Load()) > 0
 }
 
 // remainingVoteDelay returns the time remaining on any lease granted after s was recorded.
-func (t *Transport) delayAfter(s *support) time.Duration {
-	if _, waitsUntil := t.cfg.PeerProgress.Announced(); waitsUntil.After(s.waitsUntil) {
-		return time.Until(waitsUntil)
+func (t *Transport) remainingVoteDelay(s *supportRecord) time.Duration {
+	if _, leaseEnd := t.cfg.PeerProgress.Announced(); leaseEnd.After(s.leaseEnd) {
+		return time.Until(leaseEnd)
 	}
 	return 0
 }

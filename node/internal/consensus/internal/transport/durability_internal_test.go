@@ -29,39 +29,39 @@ func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesRes
 
 // Even without pipelining, raft must not see the response to an append until the entries are on the
 // leader's own disk.
-func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
+func TestAppendWaitsForLeadersDisk(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	log := slowLog{make(chan struct{})}
 	release := sync.OnceFunc(func() { close(log.written) })
 	defer release()
-	trans := New(f.from, Config{
-		Raft: noRaft, Self: "b", MemberName: idOnly, PeerProgress: NewPeerProgress(),
+	trans := New(f.leader, Config{
+		Raft: noRaft, Self: "b", MemberName: idAsName, PeerProgress: NewPeerProgress(),
 		Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop(),
 	})
 
-	answered := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
 		req := &raft.AppendEntriesRequest{
 			RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")},
 		}
-		answered <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
+		done <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
 	}()
 	harness.Eventually(t, "the follower to store and acknowledge the entry", func() error {
-		if last, acked := f.raft.LastIndex(), matched(trans.cfg.PeerProgress, "a", 2); last != 2 || acked != 2 {
+		if last, acked := f.raft.LastIndex(), matchIndex(trans.cfg.PeerProgress, "a", 2); last != 2 || acked != 2 {
 			return fmt.Errorf("last index = %d, acknowledged index = %d; want both to be 2", last, acked)
 		}
 		return nil
 	})
 
 	select {
-	case err := <-answered:
+	case err := <-done:
 		t.Fatalf("AppendEntries returned %v before the entry was on the leader's disk", err)
 	case <-time.After(300 * time.Millisecond):
 	}
 
 	release()
-	if err := <-answered; err != nil {
+	if err := <-done; err != nil {
 		t.Errorf("AppendEntries: %v", err)
 	}
 	if err := trans.Close(); err != nil {
@@ -69,7 +69,7 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	}
 }
 
-func matched(c *PeerProgress, peer raft.ServerID, term uint64) uint64 {
-	index, _ := c.Matched(peer, term)
+func matchIndex(progress *PeerProgress, peer raft.ServerID, term uint64) uint64 {
+	index, _ := progress.Matched(peer, term)
 	return index
 }

@@ -12,11 +12,11 @@ import (
 
 // admit validates an incoming RPC and reports whether it may be passed to raft. If not, it responds
 // with an error.
-func (t *Transport) accepts(rpc raft.RPC) bool {
-	p := t.localState()
-	err := p.check(rpc.Command)
+func (t *Transport) admit(rpc raft.RPC) bool {
+	state := t.localState()
+	err := state.check(rpc.Command)
 	if err == nil {
-		t.noteLeader(rpc.Command, p.term)
+		t.recordLeader(rpc.Command, state.term)
 		return true
 	}
 
@@ -25,35 +25,35 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 		from = t.cfg.MemberName(raft.ServerID(m.GetRPCHeader().ID))
 	}
 	if errors.Is(err, ErrConflict) {
-		t.cfg.OnConflict(fmt.Errorf("%w (the leader is %s, and this node is in term %d)", err, from, p.term))
+		t.cfg.OnConflict(fmt.Errorf("%w (the leader is %s, and this node is in term %d)", err, from, state.term))
 	}
-	if req, isAppend := rpc.Command.(*raft.AppendEntriesRequest); isAppend && errors.Is(err, errStaleLeader) {
+	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && errors.Is(err, errStaleLeader) {
 		t.staleLeader.Store(leadership{raft.ServerID(req.ID), req.Term})
 	}
 
-	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", p.term), zap.Error(err))
-	t.cfg.PeerProgress.noteRejected(err)
-	refuse(rpc, err)
+	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", state.term), zap.Error(err))
+	t.cfg.PeerProgress.recordRejected(err)
+	reject(rpc, err)
 	return false
 }
 
 // localState captures the state that incoming messages are validated against.
 func (t *Transport) localState() localState {
-	p := localState{self: t.cfg.Self, log: t.cfg.Log, entry: &t.entry}
-	p.staleLeader, _ = t.staleLeader.Load().(leadership)
+	state := localState{self: t.cfg.Self, log: t.cfg.Log, scratch: &t.scratch}
+	state.staleLeader, _ = t.staleLeader.Load().(leadership)
 	if r := t.cfg.Raft(); r != nil {
 		// Read the commit index before the term, so that any leader of that term is guaranteed to
 		// have those entries.
-		p.commit = r.CommitIndex()
-		p.snapshot.index, p.snapshot.term = t.cfg.Log.SnapshotEnd()
-		p.commit = max(p.commit, p.snapshot.index) // raft's commit index is 0 after a restart
+		state.commit = r.CommitIndex()
+		state.snapshot.index, state.snapshot.term = t.cfg.Log.SnapshotEnd()
+		state.commit = max(state.commit, state.snapshot.index) // raft's commit index is 0 after a restart
 
 		// Read the term before the leader, because raft clears the leader before changing the term.
-		p.term = r.CurrentTerm()
-		p.leader = t.leaderOf(r, p.term)
-		p.last = r.LastIndex()
+		state.term = r.CurrentTerm()
+		state.leader = t.confirmedLeader(r, state.term)
+		state.last = r.LastIndex()
 	}
-	return p
+	return state
 }
 
 // A leadership identifies a leader and its term.
@@ -64,13 +64,13 @@ type leadership struct {
 
 // recordLeader records the sender and leader timeout of an append or snapshot. It ignores other
 // messages and those from earlier terms.
-func (t *Transport) noteLeader(message any, currentTerm uint64) {
+func (t *Transport) recordLeader(message any, currentTerm uint64) {
 	var sender leadership
 	timeout := t.cfg.HeartbeatTimeout
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
 		sender = leadership{raft.ServerID(req.ID), req.Term}
-		timeout = t.announcedIn(req)
+		timeout = t.announcedTimeout(req)
 	case *raft.InstallSnapshotRequest:
 		sender = leadership{raft.ServerID(req.ID), req.Term}
 	default:
@@ -79,7 +79,7 @@ func (t *Transport) noteLeader(message any, currentTerm uint64) {
 
 	if sender.term >= currentTerm {
 		t.lastLeader.Store(sender)
-		t.cfg.PeerProgress.noteAnnounced(timeout)
+		t.cfg.PeerProgress.recordAnnounced(timeout)
 	}
 }
 
@@ -87,7 +87,7 @@ func (t *Transport) noteLeader(message any, currentTerm uint64) {
 // the given term. raft v1.7.3 keeps handling heartbeats while its main loop is persisting a new
 // term. This can leave it reporting the old leader with the new term until it hears from the new
 // leader.
-func (t *Transport) leaderOf(r *raft.Raft, term uint64) raft.ServerID {
+func (t *Transport) confirmedLeader(r *raft.Raft, term uint64) raft.ServerID {
 	_, leader := r.LeaderWithID()
 	if leader != t.cfg.Self && t.lastLeader.Load() != (leadership{leader, term}) {
 		return ""
