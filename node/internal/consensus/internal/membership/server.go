@@ -95,8 +95,11 @@ func Majority(n int) int { return n/2 + 1 }
 func ParseServer(address string) (Server, error) {
 	id, _, _ := strings.Cut(address, " ")
 	attrs, err := ParseAddress(id, address)
-	if err == nil && (attrs.Name == "" || attrs.Raft == "") {
-		err = fmt.Errorf("%q is missing a name or a Raft address", address)
+	if err != nil {
+		return Server{}, err
 	}
-	return Server{ID: id, Attributes: attrs}, err
+	if attrs.Name == "" || attrs.Raft == "" {
+		return Server{}, fmt.Errorf("%q is missing a name or a Raft address", address)
+	}
+	return Server{ID: id, Attributes: attrs}, nil
 }
