@@ -109,6 +109,7 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *syncs.WaitGroup
+	Log          *zap.Logger
 
 	// CheckFitness returns an error while the node must stay out of Raft, for example because its
 	// disk is stalled or has failed, or it is stepping aside. It is the transport's Gate.Check.
@@ -121,9 +122,6 @@ type Config struct {
 	// OnLeaderPoll is called when this node polls for an election while it is the leader, thereby
 	// giving up its lease.
 	OnAsk func()
-
-	Log *zap.Logger
-
 	// HasCaughtUp reports whether this node has, at some point since it started, applied all
 	// committed entries. It is provided by package readindex.
 	HasCaughtUp func() bool

@@ -118,7 +118,8 @@ func (t *Transport) recordFasterPeer(peer raft.ServerID, term uint64, start time
 
 // ErrEntriesLost is the reason for stepping aside when the leader's heartbeats reach its followers
 // but its entries do not.
-var ErrEntriesLost = errors.New("its heartbeats are getting through but its entries are not: check the MTU and the firewall between the hosts")
+var ErrEntriesLost = errors.New(
+	"its heartbeats are getting through but its entries are not: check the MTU and the firewall between the hosts")
 
 // checkLinks steps aside if the voters that are responding to this leader could form a quorum
 // without it, but too few of them are receiving its entries for it to commit.
