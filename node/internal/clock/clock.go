@@ -1,6 +1,6 @@
-// Package clock provides the time on which a node bases its decisions. Decisions may depend only on the
-// monotonic reading of a time, never on the wall clock, which administrators and NTP can change. To
-// test this, builds with the faults tag can make the wall clock jump.
+// Package clock is the node's source of time. Decisions must depend only on monotonic clock
+// readings, because an administrator or NTP can change the wall clock. Builds with the faults tag
+// can make the wall clock jump in order to test this.
 package clock
 
 import (
@@ -16,7 +16,7 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	return ctx.Err() == nil // if both have happened, select has chosen at random
+	return ctx.Err() == nil // select picks at random if both channels are ready
 }
 
 // Later returns the later of two times.

@@ -8,22 +8,21 @@ import (
 	"unsafe"
 )
 
-// aheadSeconds is how far the wall clock of this process is ahead of the true time. All nodes in a
-// process share it, as they would share the clock of a host.
+// offsetSeconds is how far the simulated wall clock is ahead of the real one. It applies to every
+// node in the process, just as a host's clock would.
 var aheadSeconds atomic.Int64
 
-// Now returns the current time with the wall clock that Jump has set. Its monotonic reading, which
-// comparisons and differences use, is that of time.Now. Code that drops the monotonic reading sees
-// the jump.
+// Now returns the current time, with the wall clock shifted by Jump. The monotonic reading used for
+// comparisons and subtraction is unaffected, so only code that strips it will observe the jump.
 //
-// Package time cannot create such a time. Now therefore changes the first word of a time.Time, which
-// holds the nanoseconds in its lower 30 bits and the seconds above them.
+// Package time offers no way to construct such a value, so we patch the first word of the time.Time
+// directly. It stores the nanoseconds in the low 30 bits and the seconds above them.
 func Now() time.Time {
 	now := time.Now()
 	*(*uint64)(unsafe.Pointer(&now)) += uint64(aheadSeconds.Load()) << 30
 	return now
 }
 
-// Jump sets the wall clock of this process ahead of the true time, in whole seconds. A negative
-// duration sets the wall clock back.
+// Jump sets the wall clock's offset from the real time, truncated to whole seconds. A negative
+// offset sets the clock back.
 func Jump(ahead time.Duration) { aheadSeconds.Store(int64(ahead / time.Second)) }

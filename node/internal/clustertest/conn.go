@@ -11,7 +11,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Dial opens a connection with a deadline, which is closed at the end of the test.
+// Dial connects to addr and sets a deadline on the connection. The connection is closed when the
+// test ends.
 func Dial(t *testing.T, addr string) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
@@ -25,18 +26,18 @@ func Dial(t *testing.T, addr string) net.Conn {
 	return c
 }
 
-// Leave closes the sending half of a connection, and checks that its write is dropped. then is called
-// in between.
+// AbandonWrite half-closes c, calls afterClose, and checks that the node drops the pending write.
 func Leave(t *testing.T, c net.Conn, then func()) {
 	t.Helper()
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	then()
+
 	got, _ := io.ReadAll(c)
 	for _, want := range []string{`"client_left"`, protocol.HeaderOutcome + ": not-applied"} {
 		if !strings.Contains(string(got), want) {
-			t.Errorf("got %q, want %s", got, want)
+			t.Errorf("response = %q, want it to contain %s", got, want)
 		}
 	}
 }

@@ -14,12 +14,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// Alone starts the only node of a cluster. The functions change its settings.
+// StartSingle starts a single-node cluster, applying opts to its configuration.
 func Alone(tb testing.TB, other ...func(*engine.Config)) *server.Server {
 	return AloneWithLog(tb, nil, other...)
 }
 
-// AloneWithLog does the same as Alone, with a log.
+// StartSingleWithLogger is like StartSingle but uses the given logger.
 func AloneWithLog(tb testing.TB, log *zap.Logger, other ...func(*engine.Config)) *server.Server {
 	tb.Helper()
 	cfg := SingleNodeConfig(tb)
@@ -28,6 +28,7 @@ func AloneWithLog(tb testing.TB, log *zap.Logger, other ...func(*engine.Config))
 	for _, set := range other {
 		set(&cfg)
 	}
+
 	s, err := server.Open(cfg, ports, log)
 	if err != nil {
 		tb.Fatal(err)
@@ -37,9 +38,10 @@ func AloneWithLog(tb testing.TB, log *zap.Logger, other ...func(*engine.Config))
 			tb.Error(err)
 		}
 	})
+
 	harness.Eventually(tb, "a leader", func() error {
 		if r := s.Node.Group.Report(); !r.Primary {
-			return fmt.Errorf("%+v", r)
+			return fmt.Errorf("node is not primary yet: %+v", r)
 		}
 		return nil
 	})
@@ -53,19 +55,20 @@ type Client struct {
 	HTTP *http.Client
 }
 
-// Serving starts the only node of a cluster, and returns a client. The functions change its settings.
+// StartSingleWithClient is like StartSingle but returns a client for the node.
 func Serving(t *testing.T, other ...func(*engine.Config)) *Client {
 	t.Helper()
 	patient := func(cfg *engine.Config) { cfg.ReadTimeout = 10 * time.Second }
 	return ClientOf(t, Alone(t, append([]func(*engine.Config){patient}, other...)...))
 }
 
-// ClientOf returns a client of a node.
+// NewClient returns a client for s.
 func ClientOf(t *testing.T, s *server.Server) *Client {
 	return &Client{s, t, &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}}
 }
 
-// Do sends a request to a path of the API, or to a complete URL. Headers have the form "Name: value".
+// Do sends a request to path, which is either an API path or an absolute URL. Each header has the
+// form "Name: value".
 func (c *Client) Do(method, path, body string, headers ...string) harness.Answer {
 	c.T.Helper()
 	if !strings.HasPrefix(path, "http://") {
@@ -75,19 +78,20 @@ func (c *Client) Do(method, path, body string, headers ...string) harness.Answer
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	if a.Header.Get("Content-Type") == "application/json" && a.Body != "" && strings.Contains(path, c.Addr()) {
 		var hasNewline bool
 		if a.Body, hasNewline = strings.CutSuffix(a.Body, "\n"); !hasNewline {
-			c.T.Errorf("%s %s: the JSON %.100q does not end with a newline", method, path, a.Body)
+			c.T.Errorf("%s %s: JSON body %.100q does not end with a newline", method, path, a.Body)
 		}
 	}
 	return a
 }
 
-// Health returns the URL of a path of the health port.
+// Health returns the URL for path on the health port.
 func (c *Client) Health(path string) string { return "http://" + c.HealthAddr() + path }
 
-// Write stores a value without HTTP.
+// Write stores a value directly, bypassing HTTP.
 func (c *Client) Write(key, value string) {
 	c.T.Helper()
 	if _, err := c.Node.Do(context.Background(), engine.Write{Key: []byte(key), Value: []byte(value)}); err != nil {

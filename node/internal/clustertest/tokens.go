@@ -9,8 +9,8 @@ import (
 	"github.com/dengine/dengine/internal/security/access"
 )
 
-// TokensFile writes a file with the tokens that are named in lines such as "shop read:shop/", and
-// returns their secrets.
+// TokensFile creates a tokens file from lines such as "shop read:shop/". It returns the file's path
+// and the generated secret for each line.
 func TokensFile(t *testing.T, lines ...string) (file string, secrets []string) {
 	t.Helper()
 	file, secrets = filepath.Join(t.TempDir(), "tokens"), make([]string, len(lines))
@@ -26,6 +26,7 @@ func TokensFile(t *testing.T, lines ...string) (file string, secrets []string) {
 		}
 		text, secrets[i] = text+line+"\n", secret
 	}
+
 	if err := durable.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A write that waits for a leader is dropped when its client leaves.
+// A write that is waiting for a leader must be dropped when the client disconnects.
 func TestAbandonedWriteWithoutALeader(t *testing.T) {
 	t.Parallel()
 	raft := harness.FreePorts(t, 2)
@@ -36,13 +36,15 @@ func TestAbandonedWriteWithoutALeader(t *testing.T) {
 		t.Cleanup(func() { s.Close() })
 		nodes = append(nodes, s)
 	}
+
 	for _, s := range nodes {
 		if err := s.Node.WaitReady(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	nodes[1].Close()
-	harness.Until(t, "no leader", func() bool { return nodes[0].Node.Group.Report().Leader.ID == "" })
+	harness.Until(t, "the cluster to lose its leader", func() bool { return nodes[0].Node.Group.Report().Leader.ID == "" })
+
 	c := clustertest.Dial(t, nodes[0].Addr())
 	_, _ = io.WriteString(c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	clustertest.Leave(t, c, func() {})
@@ -58,8 +60,8 @@ func TestAbandonedWriteWithoutALeader(t *testing.T) {
 	wantNotApplied(t, resp, http.StatusServiceUnavailable)
 }
 
-// The writes of a mux are dropped if the balancer has closed it while they waited. Here, the mux waits
-// behind a read.
+// Queued writes on a mux must be dropped if the balancer closes it first. We delay the mux by
+// pipelining its upgrade request behind a long poll.
 func TestAbandonedMux(t *testing.T) {
 	t.Parallel()
 	node := clustertest.Serving(t)
@@ -68,16 +70,18 @@ func TestAbandonedMux(t *testing.T) {
 	requests := "GET /kv/watched?wait=1s HTTP/1.1\r\nHost: x\r\nIf-None-Match: " + etag + "\r\n\r\n" +
 		"GET " + protocol.PathMux + " HTTP/1.1\r\nHost: x\r\nUpgrade: " + protocol.Mux + "\r\n\r\n"
 	write := "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx"
+
 	c := clustertest.Dial(t, node.Addr())
 	_, _ = c.Write(protocol.AppendFrame([]byte(requests), 0, []byte(write)))
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	if got, _ := io.ReadAll(c); !strings.Contains(string(got), "HTTP/1.1 101") {
-		t.Fatalf("got %q, want the beginning of a mux", got)
+		t.Fatalf("responses = %q, want a 101 for the mux upgrade", got)
 	}
-	harness.Until(t, "the end of the mux", func() bool { return node.API.Server().Stats().Open == 0 })
+
+	harness.Until(t, "the mux to close", func() bool { return node.API.Server().Stats().Open == 0 })
 	if status := node.Do("GET", "/kv/a", "").Status; status != http.StatusNotFound {
-		t.Errorf("status of the key = %d, want 404", status)
+		t.Errorf("GET after the abandoned write: status = %d, want 404", status)
 	}
 }

@@ -10,16 +10,20 @@ import (
 
 const argSince = "since"
 
-// serveChanges reads a page of the keys that have changed after the position in the since parameter.
+// serveChanges returns a page of the keys that changed after the position given in the since
+// parameter.
 func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) Response {
 	prefix := string(scan.Prefix)
 	parse := func() (kv.Position, error) {
 		return kv.ParsePosition(string(r.query.value(argSince)), a.node.Group.Cluster(), prefix)
 	}
-	// Only a node that serves reads may refuse a position. A node that starts may not know its cluster yet.
+
+	// Ignore parse errors until the node is ready to serve the read. While it is starting, it may
+	// not know its cluster ID yet and could reject a valid position.
 	if since, err := parse(); err == nil {
 		opts.MinIndex = max(opts.MinIndex, since.Index())
 	}
+
 	return a.serveRange(x, r, opts, func(state engine.Reader) (Response, kv.Check, bool) {
 		since, err := parse()
 		if err != nil {
@@ -29,6 +33,7 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		if err != nil {
 			return a.Fail(err, false), kv.Check{}, false
 		}
+
 		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More)
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
 		isUnchanged := len(changes.Items) == 0 && !since.IsPartial()

@@ -13,7 +13,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// changesOf returns a response to a list with since as "a=1 -b more", and its position.
+// parseChanges decodes a response to GET /kv?since=. It returns a summary such as "a=1 -b more" and
+// the next position.
 func changesOf(t *testing.T, a harness.Answer) (text, since string) {
 	t.Helper()
 	var page struct {
@@ -27,6 +28,7 @@ func changesOf(t *testing.T, a harness.Answer) (text, since string) {
 	if err := json.Unmarshal([]byte(a.Body), &page); err != nil || a.Status != 200 || page.Since == "" {
 		t.Fatalf("got %+v, %v, want 200 with a position", a, err)
 	}
+
 	var words []string
 	for _, it := range page.Items {
 		word := "-" + it.Key
@@ -54,6 +56,7 @@ func TestListOfChanges(t *testing.T) {
 			t.Fatalf("changes = %q after %v, want %q at once", got, took, want)
 		}
 	}
+
 	expect("&wait=25s", "")
 	since = ""
 	for _, key := range []string{"p/a", "p/b", "p/c", "q"} {
@@ -61,7 +64,8 @@ func TestListOfChanges(t *testing.T) {
 	}
 	expect("&wait=25s", "p/a=1 p/b=1 more")
 	c.Do("DELETE", "/kv/p/c", "")
-	expect("&wait=25s", "") // the client must learn that its copy is complete
+	expect("&wait=25s", "") // returns immediately to tell the client that it has caught up
+
 	c.Do("POST", "/kv/txn", `{"then":[{"delete":"p/a"},{"put":"p/c","value":"2"},{"put":"p/d","value":"2"}]}`)
 	expect("", "-p/a p/c=2 more")
 	c.Write("p/b", "3")
@@ -73,7 +77,7 @@ func TestListOfChanges(t *testing.T) {
 	c.Write("q", "4")
 	c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/b","ttl":"1s"}]}`)
 	if got, _ := changesOf(t, <-waiting); got != "-p/b" {
-		t.Errorf("a wait during a touch and an expiry: changes = %q, want -p/b", got)
+		t.Errorf("changes after p/b was touched and expired = %q, want -p/b", got)
 	}
 }
 
@@ -84,6 +88,7 @@ func TestRefusedPositions(t *testing.T) {
 	var later kv.Machine
 	later.Advance(1<<40, 1)
 	future, _ := later.Items().Changes("p/", kv.Position{}, nil)
+
 	for query, want := range map[string]string{
 		"prefix=p/&since=nonsense":                                     "410 too_old",
 		"prefix=p/&wait=25s&since=" + since[1:]:                        "410 too_old",
@@ -96,9 +101,9 @@ func TestRefusedPositions(t *testing.T) {
 	} {
 		a := c.Do("GET", "/kv?"+query, "")
 		var problem struct{ Error string }
-		_ = json.Unmarshal([]byte(a.Body), &problem) // the comparison notices an error
+		_ = json.Unmarshal([]byte(a.Body), &problem) // a decoding error fails the check below
 		if got := fmt.Sprint(a.Status, " ", problem.Error); got != want {
-			t.Errorf("%s: got %s, want %s", query, got, want)
+			t.Errorf("GET /kv?%s = %s, want %s", query, got, want)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// dedupID returns the deduplication id of a write.
+// dedupID parses a write's deduplication ID from its headers.
 func (r *request) dedupID() (id engine.DedupID, err error) {
 	session := r.fields[fieldSession]
 	sequence := r.fields[fieldSequence]
@@ -30,6 +30,7 @@ func (r *request) dedupID() (id engine.DedupID, err error) {
 			return id, err
 		}
 	}
+
 	if key := r.fields[fieldIdempotencyKey]; key != nil {
 		id.Scope = r.idempotencyScope()
 		id.Key, err = parseIdempotencyKey(key)
@@ -42,8 +43,8 @@ func (r *request) idempotencyScope() []byte {
 	if r.token.Name == access.Anonymous {
 		return r.fields[fieldAuthorization]
 	}
-	// A token's secret can change between retries, so the scope uses its name. Headers cannot
-	// contain a line break, so no other client can have this scope.
+	// Use the token's name, since its secret may be rotated between retries. The newline cannot
+	// appear in a header, which stops anonymous clients from forging this scope.
 	return []byte("\n" + r.token.Name)
 }
 
@@ -52,7 +53,7 @@ func parseSession(value []byte) (id engine.SessionID, err error) {
 	if len(value) != digits {
 		return id, badInput(protocol.HeaderSession, "want the session's ID (%d hex digits)", digits)
 	}
-	if _, err := hex.Decode(id[:], value); err != nil { // the text of err would show the session
+	if _, err := hex.Decode(id[:], value); err != nil { // don't wrap err, which could leak part of the ID
 		return id, badInput(protocol.HeaderSession, "not hexadecimal")
 	}
 	return id, nil
@@ -66,15 +67,18 @@ func parseNumber(name string, value []byte, lowest uint64) (uint64, error) {
 	return n, nil
 }
 
-// parseDelivered reads protocol.HeaderDelivered, which is nil if the request does not have it.
+// parseDelivered parses the value of protocol.HeaderDelivered. A nil list means that the header is
+// absent.
 func parseDelivered(list []byte) (numbers []uint64, err error) {
 	if list == nil {
 		return nil, nil
 	}
+
 	for text := range bytes.SplitSeq(list, []byte(",")) {
 		if len(numbers) == protocol.MaxDelivered {
 			return nil, badInput(protocol.HeaderDelivered, "want at most %d numbers in one request", protocol.MaxDelivered)
 		}
+
 		number, err := parseNumber(protocol.HeaderDelivered, bytes.TrimSpace(text), 1)
 		if err != nil {
 			return nil, err
@@ -84,13 +88,15 @@ func parseDelivered(list []byte) (numbers []uint64, err error) {
 	return numbers, nil
 }
 
-// parseIdempotencyKey reads a key. Most clients send bare keys, and the IETF draft has quoted ones
-// (draft-ietf-httpapi-idempotency-key-header). Both forms name the same key.
+// parseIdempotencyKey validates an idempotency key and strips any surrounding quotes. Most clients
+// send bare keys, but draft-ietf-httpapi-idempotency-key-header quotes them, so we treat the two
+// forms as equivalent.
 func parseIdempotencyKey(value []byte) ([]byte, error) {
 	key := value
 	if last := len(value) - 1; last > 0 && value[0] == '"' && value[last] == '"' {
 		key = value[1:last]
 	}
+
 	hasUnprintable := bytes.ContainsFunc(key, func(c rune) bool { return c < ' ' || c > '~' })
 	if len(key) == 0 || len(key) > engine.MaxIdempotencyKeyBytes || hasUnprintable {
 		return nil, badInput(protocol.HeaderIdempotencyKey,
@@ -102,8 +108,8 @@ func parseIdempotencyKey(value []byte) ([]byte, error) {
 var errSessionShare = fmt.Errorf("%w: this client has opened most of the sessions: %w",
 	engine.ErrDeduplicationFull, consensus.ErrNotApplied)
 
-// serveOpen opens a session, and returns its id in the body. Clients then send the id in a header,
-// so that no access log has it.
+// serveOpenSession opens a session and returns its ID in the response body. Clients send the ID
+// back in a header, which keeps it out of access logs.
 func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
 	if string(r.fields[fieldSession]) != protocol.NewSession {
 		return a.Refuse(badInput(protocol.HeaderSession,
@@ -112,11 +118,13 @@ func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
 	if !a.owners.allows(x.Client(), a.node.Config().MaxSessions) {
 		return a.Fail(errSessionShare, true)
 	}
+
 	s, err := a.node.OpenSession(context.Background())
 	if err != nil {
 		return a.Fail(err, true)
 	}
 	a.owners.record(s.ID, x.Client(), s.Timeout)
+
 	session := protocol.Session{
 		ID:        hex.EncodeToString(s.ID[:]),
 		Slots:     kv.Slots,
@@ -125,7 +133,8 @@ func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
 	return a.succeed(mustJSON(json.Marshal(session)))
 }
 
-// serveRenew keeps a session from expiring, and frees the responses that its client has received.
+// serveRenewSession extends a session's lifetime and frees the stored responses that the client has
+// acknowledged.
 func (a *API) serveRenew(x *httpserver.Exchange, r *request) Response {
 	id, err := parseSession(r.fields[fieldSession])
 	if err != nil {
@@ -135,20 +144,23 @@ func (a *API) serveRenew(x *httpserver.Exchange, r *request) Response {
 	if err != nil {
 		return a.Refuse(err)
 	}
+
 	if err := a.node.RenewSession(context.Background(), id, delivered...); err != nil {
 		return a.Fail(err, true)
 	}
-	// Only known sessions are recorded, or a client could fill the memory with invented ids.
+
+	// Record the session only after a successful renewal, or a client could exhaust our memory with
+	// bogus IDs.
 	a.owners.record(id, x.Client(), a.node.Config().SessionTimeout)
 	return a.succeed(emptyObject)
 }
 
-// serveClose closes a session.
 func (a *API) serveClose(_ *httpserver.Exchange, r *request) Response {
 	id, err := parseSession(r.fields[fieldSession])
 	if err != nil {
 		return a.Refuse(err)
 	}
+
 	a.owners.forget(id)
 	if err := a.node.CloseSession(context.Background(), id); err != nil {
 		return a.Fail(err, true)

@@ -20,6 +20,7 @@ func TestBadDedupIDs(t *testing.T) {
 	c := clustertest.Serving(t)
 	session := openSession(c)
 	const number, some = "Dengine-Sequence: 1", "Dengine-Session: 00112233445566778899aabbccddeeff"
+
 	for _, s := range []struct {
 		method, path string
 		headers      []string
@@ -55,16 +56,18 @@ func TestBadDedupIDs(t *testing.T) {
 			t.Errorf("%s %s with %q: %+v, want 400 that names %s", s.method, s.path, s.headers, a, s.names)
 		}
 	}
+
 	if v, err := c.Node.Get(t.Context(), []byte("a"), engine.ReadOptions{}); err != nil || v.Found {
 		t.Errorf("Get after the rejected writes: got %+v, %v, want no such key", v, err)
 	}
 }
 
-// Two clones of a process send equal writes with the same number. The second one must not get the
-// response of the first, or its write would be lost.
+// Two clones of a process can send identical writes with the same number in a series. Replaying the
+// first clone's response to the second would silently lose the second write.
 func TestClonesShareNoResponse(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
+
 	for _, step := range []struct {
 		key    string
 		status int
@@ -76,8 +79,8 @@ func TestClonesShareNoResponse(t *testing.T) {
 	}
 }
 
-// If the deduplication table is full, new ids are rejected, and known ones still get their
-// responses.
+// When the deduplication table is full, new IDs are rejected but retries of existing ones are still
+// replayed.
 func TestFullTablesOverHTTP(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
@@ -86,32 +89,35 @@ func TestFullTablesOverHTTP(t *testing.T) {
 	if a := put("Idempotency-Key: first"); a.Status != 200 {
 		t.Fatalf("%+v, want status 200", a)
 	}
+
 	const other = "Authorization: Basic other" // the first client has used up its share
 	for what, a := range map[string]harness.Answer{
 		"session": c.Do("POST", protocol.PathSession, "", "Dengine-Session: new"),
 		"key":     put(other, "Idempotency-Key: second"),
 		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
-		"repeat":  put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
+		"retry":   put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 	} {
 		if a.Status != 503 || a.Code() != "deduplication_full" || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Retry-After") == "" {
 			t.Errorf("%s: got %+v, want 503 deduplication_full, not-applied, with Retry-After", what, a)
 		}
-		if echoes := a.Header.Get("Dengine-Sequence"); (echoes == "1") != (what == "both" || what == "repeat") {
+		if echoes := a.Header.Get("Dengine-Sequence"); (echoes == "1") != (what == "both" || what == "retry") {
 			t.Errorf("%s: got Dengine-Sequence %q, want 1 only for the writes that sent it", what, echoes)
 		}
 	}
+
 	if a := put(session, "Dengine-Sequence: 2"); a.Status != 200 {
 		t.Errorf("a session's write: %+v, want status 200", a)
 	}
 	if a := put("Idempotency-Key: first"); a.Status != 200 || a.Header.Get("Idempotency-Replayed") != "true" {
 		t.Errorf("retry of the key that is kept: got %+v, want 200, replayed", a)
 	}
+
 	metrics := c.Do("GET", c.Health("/metrics"), "").Body
 	for _, line := range []string{
 		"dengine_node_sessions 1", "dengine_node_session_responses 2", "dengine_node_idempotency_keys 1", "dengine_node_idempotency_bytes 277",
 	} {
 		if !strings.Contains(metrics, line+"\n") {
-			t.Errorf("metrics lack %q", line)
+			t.Errorf("/metrics does not contain %q", line)
 		}
 	}
 	if s := c.Node.Status(); s.Dedup != (engine.DedupStatus{Sessions: 1, Responses: 2, Keys: 1, KeyBytes: 277}) {
@@ -119,7 +125,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 	}
 }
 
-// A client that has opened most of the sessions gets no more, and another one gets its session.
+// Once a client holds most of the sessions, the rest are reserved for other clients.
 func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
@@ -127,49 +133,54 @@ func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	open := func(c *clustertest.Client) int {
 		return c.Do("POST", protocol.PathSession, "", "Dengine-Session: new").Status
 	}
+
 	for i := range 6 {
 		if status := open(c); status != 200 {
-			t.Errorf("session %d: status %d, want status 200", i+1, status)
+			t.Errorf("session %d: status = %d, want 200", i+1, status)
 		}
 	}
 	if status := open(c); status != 503 {
-		t.Errorf("a seventh session of the same client: status %d, want status 503", status)
+		t.Errorf("seventh session from the same client: status = %d, want 503", status)
 	}
+
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	other := &clustertest.Client{Server: c.Server, T: t, HTTP: &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}}
 	if status := open(other); status != 200 {
-		t.Errorf("the first session of another client: status %d, want status 200", status)
+		t.Errorf("first session from another client: status = %d, want 200", status)
 	}
 }
 
-// With the id of a session, any client could use its numbers. So only the response that opens the
-// session shows the id.
+// Anyone who knows a session's ID can use its sequence numbers, so the ID must only ever appear in
+// the response that opens the session.
 func TestSessionIDsAreSecret(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.DebugLevel)
 	c := clustertest.ClientOf(t, clustertest.AloneWithLog(t, zap.New(core)))
 	session := openSession(c)
 	id := strings.TrimPrefix(session, "Dengine-Session: ")
+
 	seen := map[string]string{
-		"write":   fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
-		"repeat":  fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
-		"error":   fmt.Sprint(c.Do("PUT", "/kv/a", "v", session)),
-		"half":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session+"0", "Dengine-Sequence: 1")),
-		"typo":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session[:len(session)-1]+"g", "Dengine-Sequence: 1")),
-		"close":   fmt.Sprint(c.Do("DELETE", protocol.PathSession, "", session)),
-		"unknown": fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 2")),
-		"status":  c.Do("GET", c.Health("/status"), "").Body,
-		"metrics": c.Do("GET", c.Health("/metrics"), "").Body,
-		"log":     fmt.Sprint(logs.All()),
+		"write":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
+		"retry":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
+		"error":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session)),
+		"too long": fmt.Sprint(c.Do("PUT", "/kv/a", "v", session+"0", "Dengine-Sequence: 1")),
+		"typo":     fmt.Sprint(c.Do("PUT", "/kv/a", "v", session[:len(session)-1]+"g", "Dengine-Sequence: 1")),
+		"close":    fmt.Sprint(c.Do("DELETE", protocol.PathSession, "", session)),
+		"unknown":  fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 2")),
+		"status":   c.Do("GET", c.Health("/status"), "").Body,
+		"metrics":  c.Do("GET", c.Health("/metrics"), "").Body,
+		"log":      fmt.Sprint(logs.All()),
 	}
+
 	if len(logs.All()) == 0 {
-		t.Error("nothing was logged")
+		t.Error("nothing was logged, so the log cannot be checked for leaks")
 	}
 	for what, text := range seen {
 		if strings.Contains(strings.ToLower(text), id[:31]) {
-			t.Errorf("%s shows the session id, want it hidden", what)
+			t.Errorf("%s: output leaks the session ID", what)
 		}
 	}
+
 	if s := fmt.Sprintf("%v %+v %#v %s", engine.SessionID{0xab}, engine.Session{ID: engine.SessionID{0xab}}, engine.SessionID{0xab}, engine.SessionID{0xab}); strings.Contains(s, "171") || strings.Contains(s, "ab") {
 		t.Errorf("printing a session id: got %s, want the id hidden", s)
 	}

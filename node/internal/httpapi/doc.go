@@ -1,5 +1,5 @@
-// Package httpapi serves the key-value API of a node over HTTP, and the paths that balancers use. It
-// passes all other requests to a Program. Package server opens the ports.
+// Package httpapi implements a node's HTTP key-value API and the endpoints used by balancers. All
+// other requests are passed to an App. The listeners are opened by package server.
 //
-// The package only translates between HTTP and package engine. DESIGN.md explains its decisions.
+// It is a thin translation layer between HTTP and package engine. See DESIGN.md for the rationale.
 package httpapi

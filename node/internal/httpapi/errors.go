@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// nodeError is the response to an error of the node.
+// An errorMapping describes how a node error is reported over HTTP.
 type nodeError struct {
 	err     error
 	status  int
@@ -24,8 +24,8 @@ type nodeError struct {
 
 const unavailable = http.StatusServiceUnavailable
 
-// nodeErrors has the responses to the errors of the node. If an error wraps several, the first
-// counts.
+// errorMappings maps node errors to HTTP responses. Order matters: if an error matches several
+// entries, the first one wins.
 var nodeErrors = []nodeError{
 	{engine.ErrSessionUnknown, http.StatusConflict, protocol.CodeSessionUnknown,
 		"unknown session; open a new one, but note that " +
@@ -85,15 +85,14 @@ var nodeErrors = []nodeError{
 		"the request was not executed in time and will not be executed later; try again"},
 }
 
-// errNoMemory means that the response would exceed the memory for long responses.
+// errNoMemory is returned when the memory budget for large responses is exhausted.
 var errNoMemory = errors.New("not enough memory for a large response")
 
-// Refuse returns the response to a request that is the client's mistake. The request has changed
-// nothing.
+// Reject returns the response for a client error. It is for requests that had no effect.
 func (a *API) Refuse(err error) Response {
 	var problem *protocol.Problem
 	switch {
-	case err == errOtherCluster: // an index of this node's log would mislead the client
+	case err == errOtherCluster: // omit our log index, which is meaningless in the client's cluster
 		return Response{Status: errOtherCluster.Status, Problem: errOtherCluster}
 	case errors.As(err, &problem):
 	case errors.Is(err, engine.ErrTooLarge):
@@ -104,13 +103,14 @@ func (a *API) Refuse(err error) Response {
 	return Response{Status: problem.Status, Index: a.node.AppliedIndex(), Problem: problem}
 }
 
-// Fail returns the response to a request that the node could not serve. isWrite reports whether it
-// was a write.
+// Fail returns the response for a request that the node could not serve. If isWrite is true, the
+// response also indicates whether the write may have been applied.
 func (a *API) Fail(err error, isWrite bool) Response {
 	_, isProblem := errors.AsType[*protocol.Problem](err)
 	if isProblem || errors.Is(err, engine.ErrBadInput) || errors.Is(err, engine.ErrTooLarge) {
 		return a.Refuse(err)
 	}
+
 	known := classify(err)
 	var body struct {
 		protocol.Problem
@@ -118,22 +118,25 @@ func (a *API) Fail(err error, isWrite bool) Response {
 	}
 	if known.err == consensus.ErrNotLeader {
 		body.Leader = a.node.Group.Report().Leader
-		if body.Leader.ID == "" || body.Leader.ID == a.id { // the leader has just changed
+		if body.Leader.ID == "" || body.Leader.ID == a.id { // we raced with a leader change
 			return a.Fail(fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrNoLeader), isWrite)
 		}
 	}
 	body.Code = known.code
 	body.Message = a.node.Explain(known.message, err)
+
 	resp := Response{
 		Status:    known.status,
 		Index:     a.node.AppliedIndex(),
 		mediaType: jsonType,
 		Body:      mustJSON(json.Marshal(body)),
 	}
-	// A write may be in the log, and be committed later, unless the engine has ruled that out.
+
+	// Unless the engine says otherwise, the write may already be in the log and could still commit.
 	if isWrite && !errors.Is(err, consensus.ErrNotApplied) {
 		resp.Outcome = protocol.OutcomeUnknown
 	}
+
 	needsOtherNode := errors.Is(err, consensus.ErrOutOfService) ||
 		errors.Is(err, consensus.ErrNotLeader) ||
 		errors.Is(err, consensus.ErrClosed)
@@ -141,7 +144,8 @@ func (a *API) Fail(err error, isWrite bool) Response {
 	return resp
 }
 
-// classify returns the element of nodeErrors for an error.
+// classifyError returns the first entry in errorMappings that matches err, or a generic internal
+// error.
 func classify(err error) nodeError {
 	for _, known := range nodeErrors {
 		if errors.Is(err, known.err) {

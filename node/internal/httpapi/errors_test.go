@@ -12,10 +12,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A read that fails because of the network has a code for each cause, and its message has the details.
+// Each network-related read failure has a distinct error code, and the message includes the
+// underlying error.
 func TestCodesOfFailedReads(t *testing.T) {
 	t.Parallel()
 	a := clustertest.Alone(t).API
+
 	for code, cause := range map[string]error{
 		"leader_unreachable": consensus.ErrLeaderUnreachable,
 		"no_leader":          consensus.ErrNoLeader,

@@ -17,13 +17,13 @@ const (
 
 var AppendValueJSON = appendValueJSON
 
-// Server returns the server of the API's port.
+// Server returns the API's HTTP server.
 func (a *API) Server() *httpserver.Server { return a.server }
 
-// Waits returns the number of reads that wait for a change.
+// LongPolls returns the number of suspended long polls.
 func (a *API) Waits() int64 { return a.waits.Used() }
 
-// ResponseCounts returns the number of responses by class and by status / 100.
+// ResponseCounts returns the response counters, indexed by class and the first digit of the status.
 func (a *API) ResponseCounts() (out [classWrite + 1][6]uint64) {
 	for of := range a.responseCounts {
 		for i := range a.responseCounts[of].requests {
@@ -33,7 +33,8 @@ func (a *API) ResponseCounts() (out [classWrite + 1][6]uint64) {
 	return out
 }
 
-// Cursor returns the cursor for a scan without a prefix that continues at next, in the state of index.
+// Cursor returns a cursor that resumes an unprefixed scan at key next and requires the given log
+// index.
 func Cursor(index uint64, next string) string {
 	c := cursor{index: index, next: []byte(next)}
 	return string(c.append(nil))

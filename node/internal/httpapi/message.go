@@ -11,30 +11,30 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Message is the response of a program's handler as the cluster keeps it: the three digits of the
-// status, the header lines, an empty line, and the body. Only a response to HEAD can have a
-// Content-Length instead.
+// A StoredResponse is an application handler's response, encoded for storage in the cluster. It
+// consists of a three-digit status code, the header lines, a blank line and the body. Only a HEAD
+// response may have a Content-Length header, which takes the place of the body.
 type Message string
 
-// Status returns the status of the message.
+// Status returns the HTTP status code.
 func (m Message) Status() int {
 	status, _ := strconv.Atoi(string(m[:min(3, len(m))]))
 	return cmp.Or(status, http.StatusInternalServerError)
 }
 
-// Response returns the response with the message. index is that of the state that it is from.
+// Response wraps s in a Response. index is the log index of the state that the handler saw.
 func (m Message) Response(index uint64) Response {
 	return Response{Status: m.Status(), Message: m, Index: index}
 }
 
-// fill makes the message the response. It leaves out dengine's headers, on which balancers
-// rely.
+// fill copies s into out. Any Dengine- headers set by the handler are dropped, because balancers
+// rely on them.
 func (m Message) fill(out *fasthttp.Response) {
 	out.SetStatusCode(m.Status())
 	out.SetBodyString(m.Split(func(name, value string) {
 		earlier := out.Header.ContentEncoding()
 		if len(earlier) > 0 && strings.EqualFold(name, fasthttp.HeaderContentEncoding) {
-			value = string(earlier) + ", " + value // fasthttp keeps only one line
+			value = string(earlier) + ", " + value // fasthttp would overwrite the previous value
 		}
 		if !http1.HasPrefixFold([]byte(name), protocol.HeaderPrefix) {
 			out.Header.Add(name, value)
@@ -42,7 +42,7 @@ func (m Message) fill(out *fasthttp.Response) {
 	}))
 }
 
-// Split calls visit for each header line of the message, and returns the body.
+// Split calls visit for each header line and returns the body.
 func (m Message) Split(visit func(name, value string)) (body string) {
 	rest := string(m[min(3, len(m)):])
 	for {

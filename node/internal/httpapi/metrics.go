@@ -6,18 +6,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// class is the purpose of a request.
+// class categorises requests for metrics and authorization.
 type class uint8
 
 const (
-	classOther class = iota // sessions of balancers, and unknown paths
+	classOther class = iota // balancer sessions and unknown paths
 	classRead
 	classWrite
 )
 
 // responseCounts counts the API's requests and operations by class. It is a prometheus.Collector.
 type responseCounts [classWrite + 1]struct {
-	requests   [6]atomic.Uint64 // by status / 100
+	requests   [6]atomic.Uint64 // indexed by statusDigit
 	operations atomic.Uint64
 }
 
@@ -26,16 +26,16 @@ func (r *responseCounts) count(c class, status, operations int) {
 	r[c].operations.Add(uint64(operations))
 }
 
-// statusClasses has the values of the label "code", by the result of classOf.
+// statusClasses lists the values of the "code" label, indexed by statusDigit.
 var statusClasses = [...]string{1: "1xx", "2xx", "3xx", "4xx", "5xx"}
 
-// classOf returns the first digit of a status, but at most 5.
+// statusDigit returns the first digit of an HTTP status code, capped at 5.
 func classOf(status int) int { return min(status/100, 5) }
 
-// StatusClass returns the value of the label "code" for a status, such as "2xx".
+// StatusClass returns the "code" label for an HTTP status, such as "2xx".
 func StatusClass(status int) string { return statusClasses[classOf(status)] }
 
-// Collector returns the counts of the responses, including those of the program.
+// Collector returns a collector for the request counters, which also cover application routes.
 func (a *API) Collector() prometheus.Collector { return &a.responseCounts }
 
 var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",

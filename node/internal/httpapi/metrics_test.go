@@ -10,10 +10,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Each response is counted once, whether it is sent over a mux or over a connection of its own.
+// Each response must be counted exactly once, under the right class and status.
 func TestResponsesAreCounted(t *testing.T) {
 	t.Parallel()
 	s := clustertest.Alone(t)
+
 	for _, c := range []struct {
 		request, body string
 		header        string
@@ -38,13 +39,15 @@ func TestResponsesAreCounted(t *testing.T) {
 		if c.header != "" {
 			headers = []string{c.header}
 		}
+
 		a, err := harness.Ask(http.DefaultClient, method, "http://"+s.Addr()+path, c.body, headers...)
 		if err != nil || a.Status != c.status {
 			t.Errorf("%s: %+v, %v, want status %d", c.request, a, err, c.status)
 		}
+
 		before[c.of][c.status/100]++
 		if now := s.API.ResponseCounts(); now != before {
-			t.Errorf("%s %s: counted %v, want %v", c.request, c.header, now, before)
+			t.Errorf("%s %s: response counts = %v, want %v", c.request, c.header, now, before)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// serveMux makes the connection of a balancer a mux, which carries reads of keys and writes.
+// serveMux upgrades a balancer's connection to a mux, which carries writes and single-key reads.
 func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 	h := &x.Response.Header
 	h.Set("Upgrade", protocol.Mux)
@@ -22,42 +22,45 @@ func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 		return a.Refuse(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
 			"this is the multiplexing endpoint for balancers; it requires GET with Upgrade: "+protocol.Mux))
 	}
+
 	h.SetStatusCode(http.StatusSwitchingProtocols)
 	h.Set("Connection", "Upgrade")
 	h.Set(protocol.HeaderNode, a.id)
 	x.Tunnel(func(c *httpserver.Tunnel) {
 		m := mux.NewServer(c, a.limits.WriteTimeout, func(requests *mux.Batch) bool {
-			return c.CheckClient() == nil && a.serveBatch(requests) // the balancer may have given up
+			return c.CheckClient() == nil && a.serveBatch(requests) // skip the batch if the balancer has disconnected
 		})
 		stop := context.AfterFunc(a.serving, m.Close)
 		defer stop()
 		m.Run()
 	}, nil)
-	return Response{Status: http.StatusSwitchingProtocols} // the head above is sent instead
+	return Response{Status: http.StatusSwitchingProtocols} // not sent; the tunnel uses the headers set above
 }
 
-// batch serves requests that arrived together on a mux. Its reads share the leader's confirmation
-// (see API.awaitState), and its writes go into the log together.
+// A muxBatch serves requests that arrived together on a mux. The reads share one confirmation from
+// the leader (see API.awaitState), and the writes are appended to the log together.
 type batch struct {
 	api      *API
 	requests *mux.Batch
 	frames   *httpserver.Frames
 	writes   *engine.Batch
-	waiting  []batchedWrite // for each of writes
-	message  []byte         // memory for a response
+	waiting  []batchedWrite // one per entry in writes
+	message  []byte         // scratch space for encoding responses
 }
 
-// batchedWrite is what the response to a write needs of its request.
+// A batchedWrite holds the parts of a request that are needed to respond once the write has been
+// executed.
 type batchedWrite struct {
 	stream   uint32
 	sequence uint64
 	txn      *kv.Txn
 }
 
-// anyWrite is the request for the responses to batched writes. respond needs only its class.
+// placeholderWrite stands in for the original request when responding to a batched write, since
+// respond only needs the class.
 var anyWrite = &request{route: &route{class: classWrite}}
 
-// serveBatch responds to all requests of a batch, and reports whether it could.
+// serveBatch responds to every request in a batch and reports whether it succeeded.
 func (a *API) serveBatch(requests *mux.Batch) bool {
 	return a.server.ServeFrames(func(frames *httpserver.Frames) {
 		b, isReused := a.batches.Get().(*batch)
@@ -66,6 +69,7 @@ func (a *API) serveBatch(requests *mux.Batch) bool {
 		}
 		b.requests = requests
 		b.frames = frames
+
 		for stream, message := range requests.Requests() {
 			if frames.Read(message) {
 				b.serve(stream)
@@ -73,24 +77,27 @@ func (a *API) serveBatch(requests *mux.Batch) bool {
 				b.send(stream)
 			}
 		}
+
 		b.executeWrites()
 		a.batches.Put(b)
 	})
 }
 
-// serve responds to the request that b.frames has read, or adds it to the writes.
+// serve handles the request most recently read by b.frames. It either responds immediately or
+// queues the request for executeWrites.
 func (b *batch) serve(stream uint32) {
 	a := b.api
 	x := b.frames.Exchange()
 	r := &stateOf(x).request
 	err := a.parseAndAuthorize(r, &x.Head)
+
 	var resp Response
 	switch {
 	case err != nil:
 		resp = a.Refuse(err)
 	case r.route.class == classWrite && len(x.Body) > maxMuxedTxn && string(r.key) == "txn":
 		resp = sendAlone
-	case !r.route.isKeyed && string(r.key) == "batch": // its results may not fit in a frame
+	case !r.route.isKeyed && string(r.key) == "batch": // the results might not fit in a frame
 		resp = sendAlone
 	case r.route.class == classWrite:
 		w, err := r.parseWrite(x.Body)
@@ -100,7 +107,7 @@ func (b *batch) serve(stream uint32) {
 		}
 		err = b.add(stream, w)
 		if err == nil {
-			return // executeWrites responds
+			return // executeWrites will send the response
 		}
 		if errors.Is(err, consensus.ErrHeld) {
 			resp = sendAlone
@@ -109,20 +116,22 @@ func (b *batch) serve(stream uint32) {
 		resp = a.Fail(err, true)
 	case r.route.isKeyed && !r.isHead() && r.fields[fieldMinIndex] == nil:
 		resp = a.serveGet(x, r)
-	default: // the request could delay the others
+	default: // anything else could hold up the rest of the batch
 		resp = sendAlone
 	}
+
 	a.respond(x, r, &resp)
 	b.send(stream)
 }
 
-// maxMuxedTxn is the longest transaction whose response certainly fits in a frame.
+// maxMuxTxnBytes is the size of the largest transaction whose response is guaranteed to fit in a
+// frame.
 const maxMuxedTxn = protocol.MaxMessage / 16
 
-// sendAlone is the response to a request in a frame that needs a connection of its own.
+// sendAlone tells the balancer to resend a multiplexed request on a dedicated connection.
 var sendAlone = Response{Status: protocol.StatusSendAlone}
 
-// add adds a write to those that are executed together.
+// add queues a write, first flushing the batch if it is full.
 func (b *batch) add(stream uint32, w engine.Write) error {
 	err := b.writes.Add(w)
 	if errors.Is(err, consensus.ErrBatchFull) {
@@ -135,7 +144,7 @@ func (b *batch) add(stream uint32, w engine.Write) error {
 	return err
 }
 
-// executeWrites executes the writes that were added, and responds to them.
+// executeWrites executes the queued writes and sends their responses.
 func (b *batch) executeWrites() {
 	outcomes := b.writes.Do(context.Background())
 	for i, outcome := range outcomes {
@@ -147,10 +156,10 @@ func (b *batch) executeWrites() {
 	b.waiting = b.waiting[:0]
 }
 
-// send passes the current response to the mux.
+// send writes the current response to the given mux stream.
 func (b *batch) send(stream uint32) {
 	b.message = b.frames.TakeResponse(b.message)
-	if len(b.message) > protocol.MaxMessage { // an error that quotes a long request
+	if len(b.message) > protocol.MaxMessage { // can happen if an error message quotes a large request
 		b.frames.Exchange().Response.SetStatusCode(protocol.StatusSendAlone)
 		b.message = b.frames.TakeResponse(b.message)
 	}

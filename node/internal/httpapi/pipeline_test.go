@@ -15,10 +15,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because other tests allocate
+// This test cannot run in parallel, because it would count other tests' allocations.
+func TestEventualReadAllocatesNothing(t *testing.T) {
 	if harness.Race {
 		t.Skip("the race detector allocates")
 	}
+
 	s := clustertest.Alone(t)
 	store(t, s)
 	c, err := net.Dial("tcp", s.Addr())
@@ -26,6 +28,7 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	response := make([]byte, 4096)
 	for _, accept := range []string{"*/*", httpapi.BinaryType} {
 		request := []byte("GET /kv/quoted?consistency=eventual HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\nAccept: " + accept + "\r\n\r\n")
@@ -48,12 +51,13 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 	}
 }
 
-// Pipelined requests of all kinds get their responses in order. Reads that arrive together share a
-// round.
+// Responses to pipelined requests must come back in order, and reads that arrive together should
+// share one read index round.
 func TestPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	s := clustertest.Alone(t)
 	store(t, s)
+
 	const many = 200
 	var in strings.Builder
 	var want []string
@@ -67,15 +71,17 @@ func TestPipelinedRequests(t *testing.T) {
 	for i := range many {
 		add(fmt.Sprintf("GET /kv/k%d", i), "", fmt.Sprintf(`{"value":"v%d"}`, i))
 	}
+
 	for _, request := range []string{"DELETE /kv/k0", "PUT /kv/k1?ttl=1", "PUT /kv/k1", "GET /kv/k0", "HEAD /kv/k1", "GET /kv/longer", "GET /kv/k1?consistency=eventual", "POST /kv", "PUT /kv/k2"} {
 		add(request, "", map[string]string{
 			"DELETE /kv/k0": "{}", "PUT /kv/k1": "{}", "PUT /kv/k2": "{}", "HEAD /kv/k1": "", "GET /kv/longer": `{"value":"` + strings.Repeat("x", httpapi.LongBody+1) + `"}`, "GET /kv/k1?consistency=eventual": `{"value":""}`,
 		}[request])
 	}
+
 	rounds := metric(t, s, "read_rounds_total")
 	in.WriteString("GET /kv/k3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	want = append(want, `{"value":"v3"}`)
-	c := clustertest.Dial(t, s.Addr()) // stays open, because the writes wait behind each other
+	c := clustertest.Dial(t, s.Addr()) // don't half-close, or the queued writes would be dropped
 	if _, err := io.WriteString(c, in.String()); err != nil {
 		t.Fatal(err)
 	}
@@ -83,21 +89,24 @@ func TestPipelinedRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	answers := fuzzing.Answers(t, []byte(in.String()), out)
 	if len(answers) != len(want) {
-		t.Fatalf("%d requests got %d responses, want one each", len(want), len(answers))
+		t.Fatalf("sent %d requests but got %d responses", len(want), len(answers))
 	}
 	for i, a := range answers {
 		if want[i] == "" && a.To.Method != "HEAD" != (a.Status >= 400) || a.Status == 200 && strings.TrimSpace(string(a.Body)) != want[i] {
 			t.Errorf("response %d, to %s %s: got status %d and body %.100q, want %.100q", i, a.To.Method, a.To.Target, a.Status, a.Body, want[i])
 		}
 	}
+
 	if rounds = metric(t, s, "read_rounds_total") - rounds; rounds > many/10 {
 		t.Errorf("%d reads took %d rounds, want at most %d", many, rounds, many/10)
 	}
 }
 
-// A client that does not read its long responses does not make the node run out of memory.
+// A client must not be able to exhaust the node's memory by requesting large responses and never
+// reading them.
 func TestLongResponsesAreLimited(t *testing.T) {
 	t.Parallel()
 	s := clustertest.Alone(t)
@@ -105,6 +114,7 @@ func TestLongResponsesAreLimited(t *testing.T) {
 	limits := s.API.Limits()
 	limits.MemoryBytes = 2 * httpapi.LongBody
 	s.API.Server().SetLimits(limits)
+
 	for request, status := range map[string]int{
 		"GET /kv/longest": 503, "GET /kv/longer": 200, "HEAD /kv/longest": 200, "GET /kv?prefix=l": 503, "GET /kv?prefix=a": 200,
 	} {
@@ -113,9 +123,10 @@ func TestLongResponsesAreLimited(t *testing.T) {
 			t.Errorf("%s: got %.300q, want status %d", request, out, status)
 		}
 	}
-	harness.Eventually(t, "no reserved memory", func() error {
+
+	harness.Eventually(t, "all reserved memory to be released", func() error {
 		if n := s.API.Server().Stats().Memory; n != 0 {
-			return fmt.Errorf("%d bytes", n)
+			return fmt.Errorf("%d bytes are still reserved", n)
 		}
 		return nil
 	})

@@ -18,9 +18,9 @@ var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",
 var errOtherCluster = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOutOfService,
 	"this node is not a member of the cluster specified in "+protocol.HeaderCluster+"; use another node")
 
-// checkCluster returns errOtherCluster if a request is meant for a cluster that this node does not
-// belong to, or not yet. It is called before the path and the token are checked, because another
-// cluster may have other routes and tokens.
+// checkCluster returns errWrongCluster if the request is addressed to a cluster that this node has
+// not joined. It takes precedence over path and token errors, because the other cluster may have
+// different routes and tokens.
 func (a *API) checkCluster(h *http1.Head) error {
 	if id := h.Get(protocol.HeaderCluster); id != nil && string(id) != a.node.Group.Cluster() {
 		return errOtherCluster
@@ -28,9 +28,9 @@ func (a *API) checkCluster(h *http1.Head) error {
 	return nil
 }
 
-// parseAndAuthorize reads what a request asks for, and finds its token. It checks the permission for a
-// key in the path. All other permissions are checked when the body is decoded, since it may have the
-// keys.
+// parseAndAuthorize parses a request and looks up its token. If the path contains a key, it also
+// checks that the client may access it. All other permissions are checked when the body is decoded,
+// since the keys may be in there.
 func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 	errParse := r.parse(h)
 	if err := cmp.Or(a.checkCluster(h), errParse); err != nil {
@@ -39,6 +39,7 @@ func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 	if a.isKVClosed && r.route.class != classOther {
 		return errKVClosed
 	}
+
 	r.token, err = a.security.Tokens.Find(r.fields[fieldAuthorization])
 	switch {
 	case err != nil || !r.route.isKeyed:
@@ -49,9 +50,10 @@ func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 	return r.token.Check(access.Read, r.key)
 }
 
-// requireBalancer returns an error unless the client may send writes for other clients: it has the
-// certificate of a balancer or the session permission. Without TLS and tokens, every client may. If
-// balancers need no certificate, the proof that a client has the tokens file is enough.
+// requireBalancer returns an error unless the client may write on behalf of other clients, which
+// takes a balancer certificate or the session permission. If certificates are not required, proof
+// that the client has the tokens file is also accepted. With neither TLS nor tokens, any client is
+// allowed.
 func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 	if c := x.Conn(); c != nil {
 		if kind, _ := certs.Identify(c.TLS()); kind == certs.Balancer {
@@ -61,6 +63,7 @@ func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 	if a.security.TLS != certs.On && a.security.Tokens.IsProof(r.fields[fieldAuthorization]) {
 		return nil
 	}
+
 	if a.security.Tokens == nil && a.security.TLS == certs.On {
 		return protocol.NewProblem(http.StatusForbidden, "forbidden",
 			"only balancers may do this; connect with a balancer certificate")
@@ -68,8 +71,7 @@ func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 	return r.token.Check(access.Session, nil)
 }
 
-// onlyBalancers returns a function that serves a route for the clients that requireBalancer
-// accepts, and refuses all others.
+// onlyBalancers wraps serve so that it rejects clients that fail requireBalancer.
 func onlyBalancers(serve serveFunc) serveFunc {
 	return func(a *API, x *httpserver.Exchange, r *request) Response {
 		if err := a.requireBalancer(x, r); err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// withTokens returns a node's client and the secrets of its tokens, which are named in lines such
-// as "shop read:shop/".
+// startWithTokens starts a node with the given tokens, such as "shop read:shop/". It returns a
+// client and each token's secret.
 func withTokens(t *testing.T, lines ...string) (*clustertest.Client, []string) {
 	t.Helper()
 	file, secrets := clustertest.TokensFile(t, lines...)
@@ -23,6 +23,7 @@ func TestRights(t *testing.T) {
 	c, secrets := withTokens(t, "shop read:shop/ write:shop/", "reader read:", "old write: 2020-01-01", "- - read:public/ write:public/")
 	shop, reader, old := "Authorization: Bearer "+secrets[0], "Authorization: bearer "+secrets[1], "Authorization: Bearer "+secrets[2]
 	const none, basic, unknown = "Accept: */*", "Authorization: Basic eDp5", "Authorization: Bearer dng_unknown"
+
 	for _, r := range []struct {
 		method, path, body, token string
 		status                    int
@@ -42,7 +43,7 @@ func TestRights(t *testing.T) {
 		{"GET", "/kv/shop/a", "", reader, 200},
 		{"PUT", "/kv/public/a", "1", none, 200},
 		{"PUT", "/kv/public/a", "1", basic, 200},
-		{"PUT", "/kv/public/a", "1", shop, 403}, // a token does not include the rights of requests without one
+		{"PUT", "/kv/public/a", "1", shop, 403}, // tokens do not inherit anonymous permissions
 		{"POST", "/kv", `{"key":"shop/b","value":"2"}`, shop, 200},
 		{"POST", "/kv", `{"key":"sho","value":"2"}`, shop, 403},
 		{"POST", "/kv/get", `{"keys":["shop/a","shop/b"]}`, shop, 200},
@@ -60,9 +61,10 @@ func TestRights(t *testing.T) {
 	} {
 		headers := []string{r.token}
 		if r.path == "/dengine/session" {
-			headers = append(headers, protocol.HeaderSession+": "+strings.Repeat("0", 32)) // made up
+			headers = append(headers, protocol.HeaderSession+": "+strings.Repeat("0", 32)) // a nonexistent session
 		}
 		a := c.Do(r.method, r.path, r.body, headers...)
+
 		if a.Status != r.status {
 			t.Errorf("%s %s %s: %d %s, want %d", r.method, r.path, r.token[:min(len(r.token), 25)], a.Status, a.Body, r.status)
 		}
@@ -75,7 +77,8 @@ func TestRights(t *testing.T) {
 	}
 }
 
-// A client without a token cannot use the idempotency keys of a token by sending its name.
+// An anonymous client must not be able to reach a token's idempotency keys by sending the token's
+// name as its Authorization header.
 func TestScopesDoNotCollide(t *testing.T) {
 	t.Parallel()
 	c, secrets := withTokens(t, "shop write:shop/", "- - write:public/")
@@ -86,7 +89,7 @@ func TestScopesDoNotCollide(t *testing.T) {
 	}
 }
 
-// A write that is repeated with the new token of a client is not executed again.
+// A write must not be executed twice if the client's token is rotated between retries.
 func TestTokenRotation(t *testing.T) {
 	t.Parallel()
 	c, secrets := withTokens(t, "shop write:", "shop write:", "other write:")

@@ -15,7 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kvjson"
 )
 
-// decodeTxn reads the body of POST /kv/txn, and checks the client's permissions.
+// decodeTxn parses the body of POST /kv/txn and checks the client's permissions.
 func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 	if err := r.requireJSON("POST /kv/txn takes application/json"); err != nil {
 		return nil, err
@@ -23,6 +23,7 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 	if r.fields[fieldIfMatch] != nil || r.fields[fieldIfNoneMatch] != nil {
 		return nil, badInput("If-Match, If-None-Match", `not supported in a transaction; put conditions in "if"`)
 	}
+
 	t := new(kv.Txn)
 	err := kvjson.EachField(body, []string{"if", "then"}, func(o *kvjson.Object, name string) error {
 		return r.decodeTxnField(o, name, t)
@@ -68,6 +69,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 			}
 			return err
 		}
+
 		text, err := o.Value(name)
 		if err != nil {
 			return err
@@ -77,6 +79,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 			c.Range.Key = string(text)
 			return input.CheckKey(text)
 		}
+
 		conditions++
 		c.Summary.Count = 1
 		c.Summary.Rev, err = strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
@@ -91,17 +94,18 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 	if keys != 1 || conditions != 1 {
 		return errCheckForm
 	}
+
 	t.Checks = append(t.Checks, c)
 	return r.token.Check(access.Read, []byte(c.Range.Key))
 }
 
-// changeForm is a kind of element in "then".
+// A changeSchema describes one kind of element in a transaction's "then" list.
 type changeForm struct {
 	kind               kv.ChangeKind
-	required, optional string // the other fields; "" for none
+	required, optional string // names of the fields other than the key, if any
 }
 
-// changeForms has the kinds by the name of the field that has the key.
+// changeSchemas is indexed by the name of the JSON field that holds the key.
 var changeForms = map[string]changeForm{
 	"put":           {kv.ChangePut, "value", argTTL},
 	"touch":         {kv.ChangeTouch, argTTL, ""},
@@ -129,11 +133,13 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 			c.Key, err = o.Value(name)
 			return err
 		}
+
 		otherFields[baseName]++
 		if baseName == "by" {
 			c.Delta, err = o.Int(name)
 			return err
 		}
+
 		text, err := o.Value(name)
 		if err != nil {
 			return err
@@ -152,12 +158,14 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	if len(forms) != 1 || !forms[0].matches(otherFields) {
 		return errChangeForm
 	}
+
 	c.Kind = forms[0].kind
 	t.Changes = append(t.Changes, c)
-	if c.Kind == kv.ChangeTouch { // the key must exist
+	if c.Kind == kv.ChangeTouch { // touching a missing key fails the transaction
 		t.Checks = append(t.Checks, kv.Check{Range: kv.Range{Key: string(c.Key)}, Summary: kv.Summary{Count: 1}})
 	}
-	if c.Kind == kv.ChangeAdd { // the response shows the value
+
+	if c.Kind == kv.ChangeAdd { // requires read access because the response reveals the value
 		if err := r.token.Check(access.Read, c.Key); err != nil {
 			return err
 		}
@@ -165,7 +173,8 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	return r.token.Check(access.Write, c.Key)
 }
 
-// matches reports whether an element has the right other fields, each once.
+// matches reports whether an element's non-key fields satisfy the schema. others counts how often
+// each field occurs, and duplicates are not allowed.
 func (f changeForm) matches(others map[string]int) bool {
 	for name, count := range others {
 		if count > 1 || (name != f.required && name != f.optional) {
@@ -175,16 +184,17 @@ func (f changeForm) matches(others map[string]int) bool {
 	return f.required == "" || others[f.required] == 1
 }
 
-// checkOverlaps returns an error if a key is written twice, which is usually a mistake. A prefix
-// may be deleted before its keys are written, but not afterwards.
+// checkOverlaps returns an error if a key is written twice, which is usually a mistake. It is fine
+// to delete a prefix and then write keys under it, but not the other way around.
 func checkOverlaps(changes []kv.Change) error {
 	isWritten := make(map[string]bool)
-	var prefixes []string // that are deleted later
+	var prefixes []string // prefixes deleted by later changes
 	for _, c := range slices.Backward(changes) {
 		if c.Kind == kv.ChangeDeletePrefix {
 			prefixes = append(prefixes, string(c.Key))
 			continue
 		}
+
 		key := string(c.Key)
 		isDeleted := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 		if isWritten[key] || isDeleted {
@@ -195,22 +205,24 @@ func checkOverlaps(changes []kv.Change) error {
 	return nil
 }
 
-// txnResult is the result of one write of a transaction.
+// txnResult is the result of a single write within a transaction.
 type txnResult struct {
 	ETag    string `json:"etag,omitempty"`
 	Value   string `json:"value,omitempty"`
 	Deleted *int64 `json:"deleted,omitempty"`
 }
 
-// txnResponse returns the status and the body for a transaction that the state machine has decided.
+// txnResponse returns the HTTP status and body for a transaction that the state machine has
+// processed.
 func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 	numbers := kv.Numbers(result.Response)
 	if result.Failed {
 		return http.StatusPreconditionFailed, failedChecks(t, numbers)
 	}
+
 	results := make([]txnResult, len(t.Changes))
 	for i, c := range t.Changes {
-		// The changes of a transaction have consecutive revisions.
+		// A transaction's changes are assigned consecutive revisions.
 		tag := result.ETag + engine.ETag(i)
 		switch c.Kind {
 		case kv.ChangePut:
@@ -223,13 +235,15 @@ func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 			numbers = numbers[1:]
 		}
 	}
+
 	body := struct {
 		Results []txnResult `json:"results"`
 	}{results}
 	return http.StatusOK, mustJSON(json.Marshal(body))
 }
 
-// failedChecks returns the body of a 412. numbers has the position and the revision of each check.
+// failedChecksBody returns the body of a 412 response. numbers holds an (index, revision) pair for
+// each failed check.
 func failedChecks(t *kv.Txn, numbers []int64) []byte {
 	b := []byte(`{"error":"precondition_failed",` +
 		`"message":"nothing was written because these checks failed","failed":[`)

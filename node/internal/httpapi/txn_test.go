@@ -18,12 +18,14 @@ func TestTxn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// #n stands for the revision of the nth write.
-	revisions := strings.NewReplacer("#1", fmt.Sprint(first), "#3", fmt.Sprint(first+2), "#5", fmt.Sprint(first+4), "#7", fmt.Sprint(first+6))
+
+	// In the table below, #n is replaced with the revision of the nth write.
+	revisions := strings.NewReplacer(
+		"#1", fmt.Sprint(first), "#3", fmt.Sprint(first+2), "#5", fmt.Sprint(first+4), "#7", fmt.Sprint(first+6))
 	for _, s := range []struct {
 		body   string
 		status int
-		want   string // part of the response
+		want   string // substring of the response body
 	}{
 		{`{"if":[{"key":"a","etag":"\"#1\""},{"key":"b","exists":false},{"key":"a","exists":true}],
 		  "then":[{"put":"a","value":"x"},{"delete":"b"},{"add":"hits","by":-7},{"delete_prefix":"jobs/"},{"put_base64":"/w==","value_base64":"/w=="}]}`,
@@ -52,6 +54,7 @@ func TestTxn(t *testing.T) {
 			t.Errorf("%.200s: got %d %s, want %d with %s", s.body, a.Status, a.Body, s.status, s.want)
 		}
 	}
+
 	if got := page(c, "").keys(); got != "a hits \xff" {
 		t.Errorf("keys = %q, want only those of the first transaction", got)
 	}
@@ -61,6 +64,7 @@ func TestTxnWithDedupID(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
 	const add = `{"then":[{"add":"n","by":1}]}`
+
 	for _, id := range [][]string{{"Idempotency-Key: k"}, {openSession(c), "Dengine-Sequence: 1"}} {
 		first := c.Do("POST", "/kv/txn", add, id...)
 		again := c.Do("POST", "/kv/txn", add, id...)
@@ -73,7 +77,6 @@ func TestTxnWithDedupID(t *testing.T) {
 	}
 }
 
-// A document is stored as it is.
 func TestRawJSON(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)

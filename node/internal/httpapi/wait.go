@@ -16,34 +16,35 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// rightsCheckInterval is how often a long poll checks that its token still has the permission.
+// permissionCheckInterval is how often a long poll rechecks its token's permissions.
 const rightsCheckInterval = 2 * time.Second
 
 var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
 	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
-// readFunc reads the present state of this node. If the client would learn nothing from the response,
-// isUnchanged is true, and seen is what must change before a long poll is answered.
+// A readFunc builds a response from the node's current state. If the client is already up to date,
+// unchanged is true and seen describes the range that a long poll should watch.
 type readFunc func(engine.Reader) (resp Response, seen kv.Check, isUnchanged bool)
 
-// waitingRead is what a read with the wait parameter keeps while its request is suspended.
+// A longPoll holds the state of a long poll while its request is suspended.
 type waitingRead struct {
 	options         engine.ReadOptions
 	authorization   []byte
 	began, deadline time.Time
 
 	state       engine.Reader
-	roleChanged <-chan struct{} // closed if the node's role or leader has changed since state was confirmed
+	roleChanged <-chan struct{} // closed if the role or leader changes after state is confirmed
 	isLast      bool            // state was confirmed after the deadline
-	err         error           // why the read has failed
+	err         error           // set if the poll failed
 }
 
-// suspended is the response to a request that is suspended. No client gets it.
+// suspended is a placeholder returned for suspended requests. It is never sent to a client.
 var suspended = sendAlone
 
-// serveWait answers a read with the wait parameter, as soon as its result is new to the client.
-// Until then, it suspends the request, and is called again whenever the result may have changed.
+// serveLongPoll handles a read with the wait parameter. It responds as soon as there is something
+// new to report. Until then it suspends the request, and is called again each time the result may
+// have changed.
 func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) Response {
 	wait, err := r.waitTime(opts)
 	switch {
@@ -54,6 +55,7 @@ func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 	case x.Head.HasBody():
 		return a.Refuse(protocol.BadRequest("a read with the wait parameter must not have a body"))
 	}
+
 	w := &stateOf(x).wait
 	if !x.IsResumed() {
 		opts.Level = engine.Linearizable
@@ -66,6 +68,7 @@ func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 		}
 		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, w) })
 	}
+
 	if w.err != nil {
 		return a.Fail(w.err, false)
 	}
@@ -73,6 +76,7 @@ func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 	if !isUnchanged || w.isLast {
 		return resp
 	}
+
 	return a.suspend(x, func(ctx context.Context) {
 		w.err = a.awaitChange(ctx, w, seen)
 		if errors.Is(w.err, consensus.ErrInterrupted) {
@@ -81,13 +85,15 @@ func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 	})
 }
 
-// suspend suspends a request until wait returns, unless too many requests of its client wait.
+// suspend parks the request until wait returns. It rejects the request if the client has too many
+// long polls open.
 func (a *API) suspend(x *httpserver.Exchange, wait func(context.Context)) Response {
 	client := x.Client()
-	limit := a.limits.Conns - a.limits.Conns/8 // leaves connections for other requests
+	limit := a.limits.Conns - a.limits.Conns/8 // reserve some connections for other requests
 	if !a.waits.TryAcquire(client, 1, int64(limit)) {
 		return a.Refuse(errTooManyWaits)
 	}
+
 	x.Suspend(func(ctx context.Context) {
 		defer a.waits.Release(client, 1)
 		wait(ctx)
@@ -95,18 +101,18 @@ func (a *API) suspend(x *httpserver.Exchange, wait func(context.Context)) Respon
 	return suspended
 }
 
-// awaitReadIndex waits until the leader has confirmed the node's state. A read does this at its
-// beginning, at its end, and whenever the node's role or leader changes. So a node that is cut off
-// fails, instead of staying silent.
+// awaitReadIndex waits for the leader to confirm that this node's state is current. A long poll
+// does this when it starts, when it times out and whenever the node's role or leader changes, so
+// that a partitioned node returns an error instead of reporting no changes.
 func (a *API) awaitReadIndex(ctx context.Context, w *waitingRead) {
 	w.isLast = !time.Now().Before(w.deadline)
-	// The channel comes first, so that a change of leaders during the confirmation is not missed.
+	// Subscribe first, or we could miss a leader change that happens during the confirmation.
 	w.roleChanged = a.node.Group.Changed(a.node.Group.Report().Epoch)
 	w.state, w.err = a.node.Reader(ctx, w.options)
 }
 
-// awaitChange returns nil when the range has changed, or the token has lost its permission. It returns
-// consensus.ErrInterrupted if the state must be confirmed.
+// awaitChange blocks until the watched range changes or the token loses access to it, and returns
+// nil in both cases. It returns consensus.ErrInterrupted if the state needs to be confirmed again.
 func (a *API) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
 	for {
 		remaining := time.Until(w.deadline)
@@ -116,20 +122,23 @@ func (a *API) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) er
 		if a.security.Tokens != nil {
 			remaining = min(remaining, rightsCheckInterval)
 		}
+
 		waitCtx, cancel := context.WithTimeout(ctx, remaining)
 		err := a.node.AwaitChange(waitCtx, []kv.Check{seen}, w.roleChanged)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) {
 			return err
 		}
+
 		token, err := a.security.Tokens.Find(w.authorization)
 		if err != nil || token.Check(access.Read, []byte(seen.Range.Key)) != nil {
-			return nil // the request is refused when it is read again
+			return nil // the request will fail authorization when it resumes
 		}
 	}
 }
 
-// waitTime returns how long a read may still wait.
+// remainingWait returns the requested wait time, minus the time that the request has already spent
+// waiting.
 func (r *request) waitTime(opts engine.ReadOptions) (time.Duration, error) {
 	text := r.query.value(protocol.ArgWait)
 	wait, ok := protocol.ParseWait(string(text))
@@ -142,12 +151,13 @@ func (r *request) waitTime(opts engine.ReadOptions) (time.Duration, error) {
 	case r.fields[fieldWaited] == nil:
 		return wait, nil
 	}
+
 	waited, err := parseNumber(protocol.HeaderWaited, r.fields[fieldWaited], 0)
-	waited = min(waited, uint64(wait.Milliseconds()+1)) // avoids an overflow
+	waited = min(waited, uint64(wait.Milliseconds()+1)) // avoid overflow below
 	return wait - time.Duration(waited)*time.Millisecond, err
 }
 
-// sharedLists lets the reads that wait for the same list share one response.
+// sharedLists lets long polls with identical list queries share a single response.
 type sharedLists struct {
 	mu      sync.Mutex
 	byQuery map[listQuery]*sharedList
@@ -159,23 +169,26 @@ type listQuery struct {
 }
 
 type sharedList struct {
-	readers int // sharedLists.mu protects it
+	readers int // guarded by sharedLists.mu
 
 	mu       sync.Mutex
 	Response Response
 	builtAt  time.Time
 }
 
-// join returns the list for a query. The caller must call leave when its read completes.
+// acquire returns the shared list for r, creating it if necessary. The caller must call release
+// when the read completes.
 func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 	q := listQuery{string(r.Prefix), string(r.Start), r.Limit}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.byQuery[q] == nil {
 		s.byQuery[q] = new(sharedList)
 	}
 	l = s.byQuery[q]
 	l.readers++
+
 	return l, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -186,8 +199,9 @@ func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 	}
 }
 
-// get returns a response with an ETag, or a newer one. It calls build unless another read has made
-// one after the time since: an older one could have outdated TTLs.
+// get returns a response that is at least as recent as tag. The cached response is reused only if
+// it was built after since, because an older one could contain stale TTLs. Otherwise get calls
+// build.
 func (l *sharedList) get(tag string, since time.Time, build func() Response) Response {
 	l.mu.Lock()
 	defer l.mu.Unlock()

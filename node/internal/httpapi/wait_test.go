@@ -12,7 +12,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// begin sends a GET in the background, and returns when it waits at the node.
+// startLongPoll sends a GET request in the background and returns once the node has suspended it.
 func begin(c *clustertest.Client, path string, headers ...string) <-chan harness.Answer {
 	c.T.Helper()
 	before := c.API.Waits()
@@ -24,29 +24,31 @@ func begin(c *clustertest.Client, path string, headers ...string) <-chan harness
 		}
 		answer <- a
 	}()
+
 	awaitWaits(c, before+1)
 	return answer
 }
 
 func awaitWaits(c *clustertest.Client, want int64) {
 	c.T.Helper()
-	harness.Eventually(c.T, "the waiting reads", func() error {
+	harness.Eventually(c.T, "the expected number of long polls", func() error {
 		if got := c.API.Waits(); got != want {
-			return fmt.Errorf("%d wait, want %d", got, want)
+			return fmt.Errorf("open long polls = %d, want %d", got, want)
 		}
 		return nil
 	})
 }
 
-// known returns the header with the present ETag of a path.
+// ifNoneMatch returns an If-None-Match header line with the current ETag for path.
 func known(c *clustertest.Client, path string) string {
 	return "If-None-Match: " + c.Do("GET", path, "").Header.Get("Etag")
 }
 
-// A read waits through all writes that do not concern it, and ends with the first that does.
+// A long poll must keep waiting through unrelated writes and return on the first relevant one.
 func TestWaitingReads(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
+
 	for name, s := range map[string]struct {
 		path         string
 		method, key  string
@@ -55,7 +57,7 @@ func TestWaitingReads(t *testing.T) {
 		awaitsNewKey bool
 	}{
 		"new value":       {"/kv/p/a?wait=25s", "PUT", "p/a", 200, `"new"`, false},
-		"key is gone":     {"/kv/p/a?wait=1h", "DELETE", "p/a", 404, "key_not_found", false},
+		"key is deleted":  {"/kv/p/a?wait=1h", "DELETE", "p/a", 404, "key_not_found", false},
 		"key is created":  {"/kv/p/c?wait=25s&raw", "PUT", "p/c", 200, "new", true},
 		"list grows":      {"/kv?prefix=p/&wait=25s", "PUT", "p/d", 200, `"p/d"`, false},
 		"beyond the page": {"/kv?prefix=p/&limit=1&wait=25s", "DELETE", "p/b", 200, `"p/a"`, false},
@@ -68,10 +70,12 @@ func TestWaitingReads(t *testing.T) {
 		}
 		first := begin(c, s.path, headers...)
 		second := begin(c, s.path, headers...)
+
 		c.Write("p", "other")
 		c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/a","ttl":"1h"}]}`)
-		c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails
+		c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails because p is not a number
 		c.Do(s.method, "/kv/"+s.key, "new")
+
 		for _, a := range []harness.Answer{<-first, <-second} {
 			if a.Status != s.status || !strings.Contains(a.Body, s.want) {
 				t.Errorf("%s: got %+v, want %d with %s", name, a, s.status, s.want)
@@ -84,6 +88,7 @@ func TestEndOfAWait(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
 	c.Write("a", "v")
+
 	for _, s := range []struct {
 		path, header string
 		status       int
@@ -104,11 +109,14 @@ func TestEndOfAWait(t *testing.T) {
 	if a := c.Do("GET", "/kv/a?wait=1s", "body"); a.Status != 400 {
 		t.Errorf("status of a wait with a body = %d, want 400", a.Status)
 	}
+
+	// Disconnecting cancels the long poll.
 	gone := clustertest.Dial(t, c.Addr())
 	fmt.Fprint(gone, "GET /kv/none?wait=25s HTTP/1.1\r\nHost: x\r\n\r\n")
 	awaitWaits(c, 1)
 	gone.Close()
 	awaitWaits(c, 0)
+
 	stopped := begin(c, "/kv/none?wait=25s")
 	c.Node.Group.Drain()
 	if a := <-stopped; a.Status != 503 {
@@ -116,7 +124,8 @@ func TestEndOfAWait(t *testing.T) {
 	}
 }
 
-// A client learns nothing about keys outside its token's prefix, and its wait ends with its right.
+// A long poll must not reveal anything about keys outside the token's prefix, and must return when
+// the token is revoked.
 func TestWaitsWithTokens(t *testing.T) {
 	t.Parallel()
 	file, secrets := clustertest.TokensFile(t, "shop read:shop/", "all write:")
@@ -126,6 +135,7 @@ func TestWaitsWithTokens(t *testing.T) {
 	c.Do("PUT", "/kv/shop/a", "v", all)
 	tag := c.Do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag")
 	waiting := begin(c, "/kv?prefix=shop/&wait=25s", shop, "If-None-Match: "+tag)
+
 	c.Do("PUT", "/kv/shop", "v", all)
 	c.Do("PUT", "/kv/shop0", "v", all)
 	c.Do("DELETE", "/kv/shop0", "", all)
@@ -135,6 +145,7 @@ func TestWaitsWithTokens(t *testing.T) {
 	if a := c.Do("GET", "/kv?prefix=sho&wait=25s", "", shop); a.Status != 403 {
 		t.Errorf("status of a wait beyond the prefix = %d, want 403", a.Status)
 	}
+
 	if err := os.WriteFile(file, []byte("- - read:public/\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -148,10 +159,11 @@ func TestWaitsWithTokens(t *testing.T) {
 	}
 }
 
-// An idle cluster removes a key after its TTL.
+// Keys must expire even if the cluster is otherwise idle.
 func TestTTL(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
+
 	for _, target := range []string{"PUT /kv/a?ttl=999ms", "PUT /kv/a?ttl=8761h", "PUT /kv/a?ttl=10", "DELETE /kv/a?ttl=1s", "PUT /kv/a?wait=1s"} {
 		method, path, _ := strings.Cut(target, " ")
 		if a := c.Do(method, path, "v"); a.Status != 400 {
@@ -161,11 +173,13 @@ func TestTTL(t *testing.T) {
 	if a := c.Do("POST", "/kv/txn", `{"then":[{"touch":"a","ttl":"1s"}]}`); a.Status != 412 {
 		t.Errorf("a touch of a missing key got %+v, want 412", a)
 	}
+
 	c.Do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
 	ttl, _ := time.ParseDuration(c.Do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
 	if list := c.Do("GET", "/kv", ""); ttl < time.Hour-harness.Patience || ttl > time.Hour || !strings.Contains(list.Body, `"ttl":"3`) {
 		t.Errorf("the TTL is %v, and the list %s, want about an hour", ttl, list.Body)
 	}
+
 	sent := time.Now()
 	put := c.Do("PUT", "/kv/a?ttl=1s", "v")
 	a := c.Do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))

@@ -20,7 +20,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kvjson"
 )
 
-// Limits of POST /kv/batch.
+// Size limits for POST /kv/batch.
 const (
 	maxBatchWrites = 1000
 	maxBatchBytes  = 1 << 20

@@ -2,8 +2,8 @@ package memlimit
 
 import "github.com/dengine/dengine/internal/network/connlimit"
 
-// connBytes is the memory of a connection that is idle or waits, with its socket in the kernel. TLS
-// doubles it. Long requests and responses have a share of their own.
+// connBytes is the memory used by an idle or waiting connection, including its kernel socket. TLS
+// connections use twice as much. Large requests and responses are budgeted separately.
 const connBytes = 32 << 10
 
 // ClientConns returns how many client connections fit in an eighth of a node's memory limit.
@@ -15,16 +15,18 @@ func ClientConns(memory uint64, hasTLS bool) int {
 	return int(max(minConns, conns))
 }
 
-// minConns is what every port needs to work, for example for the handshakes of all members at the same time.
+// minConns is the lowest connection limit at which any port still works. For example, all members
+// must be able to handshake at the same time.
 const minConns = 64
 
-// OtherConns returns how many connections the health port may have, and the Raft port before their
-// handshake: as many as fit in a 64th of a node's memory limit, and as the limit on open files allows.
+// OtherConns returns the connection limit for the health port, and for Raft connections that have
+// not completed their handshake. It allows 1/64 of the node's memory limit, subject to the open
+// file limit.
 func OtherConns(memory uint64) int {
 	return min(int(max(minConns, memory/64/connBytes)), connlimit.ForOthers(connlimit.Files()))
 }
 
-// AdminConns is like OtherConns, for the admin port, and for each socket in the data directory.
+// AdminConns is like OtherConns, but for the admin port and each Unix socket in the data directory.
 func AdminConns(memory uint64) int {
 	return min(OtherConns(memory), connlimit.ForAdmins(connlimit.Files()))
 }

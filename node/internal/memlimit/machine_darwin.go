@@ -2,8 +2,8 @@ package memlimit
 
 import "golang.org/x/sys/unix"
 
-// machineMemory returns the size of the machine's memory in bytes.
+// machineMemory returns the total physical memory in bytes.
 func machineMemory() uint64 {
-	size, _ := unix.SysctlUint64("hw.memsize") // every version of macOS has it
+	size, _ := unix.SysctlUint64("hw.memsize") // available on all macOS versions
 	return size
 }

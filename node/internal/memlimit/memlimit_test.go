@@ -16,7 +16,8 @@ func TestOfCgroup(t *testing.T) {
 		{"no cgroups", "", nil, math.MaxInt64},
 		{"no limit", "0::/\n", map[string]string{"memory.max": "max\n"}, math.MaxInt64},
 		{"container", "0::/\n", map[string]string{"memory.max": "100\n"}, 100},
-		{"slice of systemd", "0::/a/b\n", map[string]string{"a/memory.max": "100\n", "a/b/memory.max": "200\n", "c/memory.max": "1\n"}, 100},
+		{"systemd slice", "0::/a/b\n",
+			map[string]string{"a/memory.max": "100\n", "a/b/memory.max": "200\n", "c/memory.max": "1\n"}, 100},
 		{"MemoryHigh", "0::/a\n", map[string]string{"a/memory.max": "max\n", "a/memory.high": "100\n"}, 100},
 		{"version 1", "5:cpu:/c\n4:memory:/a\n0::/\n", map[string]string{"memory/a/memory.limit_in_bytes": "100\n"}, 100},
 		{"version 1, container", "4:memory:/docker/1\n", map[string]string{"memory/memory.limit_in_bytes": "100\n"}, 100},
@@ -25,21 +26,24 @@ func TestOfCgroup(t *testing.T) {
 		for name, text := range c.files {
 			root["sys/fs/cgroup/"+name] = &fstest.MapFile{Data: []byte(text)}
 		}
+
 		if got := cgroupLimit(root); got != c.want {
 			t.Errorf("%s: limit = %d, want %d", c.name, got, c.want)
 		}
 	}
 }
 
-// Apply sets Go's limit only if nothing else has, and a second node in the process gets the same
-// result.
+// Apply must not override an existing runtime memory limit, and must return the same result for a
+// second node in the same process.
 func TestApply(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(math.MaxInt64))
 	t.Setenv("GOMEMLIMIT", "")
+
 	available := Apply()
 	if got := debug.SetMemoryLimit(-1); available == 0 || got != int64(available) || Apply() != available {
-		t.Fatalf("Go's limit = %d, second result = %d, want %d", got, Apply(), available)
+		t.Fatalf("runtime memory limit = %d, second result = %d, want %d", got, Apply(), available)
 	}
+
 	for _, c := range []struct {
 		env       string
 		set, want uint64
@@ -54,7 +58,7 @@ func TestApply(t *testing.T) {
 			t.Errorf("with a limit of %d: Apply = %d, want %d", c.set, got, c.want)
 		}
 		if got := debug.SetMemoryLimit(-1); got != int64(c.set) {
-			t.Errorf("Go's limit = %d, want it unchanged at %d", got, c.set)
+			t.Errorf("runtime memory limit = %d, want it unchanged at %d", got, c.set)
 		}
 	}
 }

@@ -4,8 +4,8 @@ package procgroup
 
 import "syscall"
 
-// prepareLeader returns the attributes of the command.
+// prepareLeader returns the process attributes for the command.
 func prepareLeader() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-// keepParentDeathSignal does nothing, because only Linux has that signal.
+// keepParentDeathSignal is a no-op because the parent death signal is only used on Linux.
 func keepParentDeathSignal() {}

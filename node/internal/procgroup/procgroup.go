@@ -1,7 +1,9 @@
-// Package procgroup runs a command as the leader of a process group that does not outlive this process.
-// It is for "dengine-node lock", which must know when all of its command's processes have exited.
+// Package procgroup runs a command in a new process group that cannot outlive the current process.
+// It is used by "dengine-node lock", which needs to know when the command and all of its
+// descendants have exited.
 //
-// A process that calls Start must not wait for other children, because a Group reaps them all.
+// A Group reaps every child process, so a program that calls Start must not wait for any other
+// children.
 package procgroup
 
 import (
@@ -20,16 +22,16 @@ import (
 )
 
 const (
-	// pollInterval is how often a group without its leader is checked for other processes. They need
-	// not be children of this process, so no signal reports their exit.
+	// pollInterval is how often to check for remaining processes after the group leader exits. We
+	// have to poll because they may not be our children, in which case there is no SIGCHLD.
 	pollInterval = 10 * time.Millisecond
-	// zombieTime is how long after SIGKILL a group counts as alive. What remains then runs no more
-	// code: a zombie stays in its group for as long as its parent does not reap it.
+	// zombieTimeout is how long to wait for the group to disappear after SIGKILL. Anything left by
+	// then is a zombie, which cannot run but stays in the group until its parent reaps it.
 	zombieTime = time.Second
 )
 
-// Group is a command with those descendants that have stayed in its process group. One goroutine owns
-// the guard and reaps the children, and has done so when Ended is closed.
+// A Group is a running command and any descendants that remain in its process group. A single
+// goroutine manages the guard process and reaps children, and closes done when it has finished.
 type Group struct {
 	id          int
 	status      int
@@ -38,26 +40,30 @@ type Group struct {
 	ended       chan struct{}
 }
 
-// Start starts cmd, whose streams must be files or nil. It also starts this program again with the
-// argument guardArg, and that process must call Guard with its further arguments.
+// Start starts cmd, whose standard streams must be files or nil. It also re-executes the current
+// binary with guardArg as the first argument. That process must pass its remaining arguments to
+// Guard.
 func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 	g := &Group{leaderEnded: make(chan struct{}), ended: make(chan struct{})}
 	started := make(chan error)
 	go func() {
 		defer close(g.ended)
-		// Linux sends the signal for a parent's death when the thread that started the child exits.
+		// Pin the thread, because Linux delivers Pdeathsig when the thread that started the child
+		// exits.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
+
 		guard, orders, err := startGuard(guardArg)
 		if err != nil {
 			started <- fmt.Errorf("start the guard: %w", err)
 			return
 		}
 		defer func() {
-			_ = guard.Process.Kill() // before its input ends
+			_ = guard.Process.Kill() // kill the guard first, so that it never sees EOF
 			_ = guard.Wait()
 			orders.Close()
 		}()
+
 		children := make(chan os.Signal, 1)
 		signal.Notify(children, syscall.SIGCHLD)
 		defer signal.Stop(children)
@@ -66,9 +72,11 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 			started <- err
 			return
 		}
+
 		started <- nil
 		g.await(children)
 	}()
+
 	if err := <-started; err != nil {
 		<-g.ended
 		return nil, err
@@ -76,7 +84,8 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 	return g, nil
 }
 
-// startGuard starts the guard in a group of its own, which no signal for another group reaches.
+// startGuard starts the guard in its own process group, where it is safe from signals sent to other
+// groups.
 func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -85,6 +94,7 @@ func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
 	guard = exec.Command(self, arg)
 	guard.Stderr = os.Stderr
 	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+
 	input, orders, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
@@ -97,15 +107,16 @@ func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
 	return guard, orders, nil
 }
 
-// startLeader starts the command, and returns its process id once it runs. The command begins as this
-// program, which tells the guard of the group: see becomeCommand. If this process did that, it could
-// be killed before, and the command's children would outlive it.
+// startLeader starts the command and returns its PID once it is running. The child first runs our
+// own binary, which reports the group ID to the guard; see execCommand. If the parent reported it
+// instead, it could be killed before doing so and leave the command's children running.
 func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, err error) {
 	result, resultWriter, err := os.Pipe()
 	if err != nil {
 		return 0, err
 	}
 	defer result.Close()
+
 	cmd.Args = slices.Insert(cmd.Args, 0, cmd.Path)
 	cmd.Path = guardArgs[0]
 	cmd.SysProcAttr = prepareLeader()
@@ -114,6 +125,7 @@ func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, e
 	if err != nil {
 		return 0, err
 	}
+
 	if failure, _ := io.ReadAll(result); len(failure) > 0 {
 		_ = cmd.Wait()
 		return 0, errors.New(string(failure))
@@ -121,9 +133,9 @@ func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, e
 	return cmd.Process.Pid, nil
 }
 
-// startWithPipes starts cmd with guardArgs and the pipes' descriptors in front of its arguments.
-// Cmd.ExtraFiles would overwrite descriptors 3 and 4, which the command may have to inherit, for example
-// from make's job server.
+// startWithPipes starts cmd, prepending guardArgs and the pipes' file descriptor numbers to its
+// arguments. We can't use Cmd.ExtraFiles because it would clobber descriptors 3 and 4, which the
+// command may need to inherit, for example from make's jobserver.
 func startWithPipes(cmd *exec.Cmd, guardArgs []string, pipes ...*os.File) error {
 	var fds []string
 	for _, pipe := range pipes {
@@ -134,26 +146,27 @@ func startWithPipes(cmd *exec.Cmd, guardArgs []string, pipes ...*os.File) error 
 		defer syscall.Close(fd)
 		fds = append(fds, strconv.Itoa(fd))
 	}
+
 	cmd.Args = slices.Concat(guardArgs, []string{"--"}, fds, cmd.Args)
 	return cmd.Start()
 }
 
-// becomeCommand writes the id of this process's group to ordersFD, which is the guard's input, and
-// replaces this program with the one at path. It returns only if that fails, after writing the reason
-// to resultFD.
+// execCommand sends our process group ID to the guard on guardFD and then execs the program at
+// path. It only returns if the exec fails, in which case it writes the error to resultFD.
 func becomeCommand(ordersFD, resultFD int, path string, args []string) {
 	runtime.LockOSThread()
 	keepParentDeathSignal()
 	syscall.CloseOnExec(ordersFD)
 	syscall.CloseOnExec(resultFD)
-	_, _ = syscall.Write(ordersFD, fmt.Append(nil, os.Getpid())) // if the guard was killed, the parent still kills the group
+
+	// Ignore errors. If the guard is dead, the parent will still kill the group.
+	_, _ = syscall.Write(ordersFD, fmt.Append(nil, os.Getpid()))
 	err := syscall.Exec(path, args, os.Environ())
 	_, _ = syscall.Write(resultFD, fmt.Appendf(nil, "%s: %v", path, err))
 }
 
-// Guard reads the id of a group from its standard input, and kills the group when that input ends.
-// The input ends when the process that has called Start dies. If there are arguments, this process
-// becomes the command instead.
+// Guard reads a process group ID from stdin and kills that group on EOF, which means that the
+// process that called Start has died. If args describes a command, Guard execs it instead.
 func Guard(stdin io.Reader, args []string) error {
 	if len(args) > 3 {
 		ordersFD, ordersErr := strconv.Atoi(args[0])
@@ -164,25 +177,28 @@ func Guard(stdin io.Reader, args []string) error {
 		becomeCommand(ordersFD, resultFD, args[2], args[3:])
 		return nil
 	}
+
 	signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
 	text, err := io.ReadAll(stdin)
 	if err != nil || len(text) == 0 {
 		return err
 	}
+
 	id, err := strconv.Atoi(string(text))
-	if err != nil || id <= 1 { // -1 would stand for all processes
+	if err != nil || id <= 1 { // kill(-1) would signal every process
 		return fmt.Errorf("%.20q is not a process group; only the lock command should start the guard", text)
 	}
-	_ = syscall.Kill(-id, syscall.SIGKILL) // the group may have exited
+	_ = syscall.Kill(-id, syscall.SIGKILL) // the group may already be gone
 	return nil
 }
 
-// await returns when no process of the group runs.
+// wait blocks until every process in the group has exited.
 func (g *Group) await(children <-chan os.Signal) {
 	for !g.collect() {
 		<-children
 	}
 	close(g.leaderEnded)
+
 	for {
 		g.collect()
 		err := syscall.Kill(-g.id, 0)
@@ -195,7 +211,7 @@ func (g *Group) await(children <-chan os.Signal) {
 	}
 }
 
-// collect reaps all children that have exited, and reports whether the leader was among them.
+// reap reaps all exited children and reports whether the group leader was one of them.
 func (g *Group) collect() (hasLeader bool) {
 	for {
 		var status syscall.WaitStatus
@@ -206,6 +222,7 @@ func (g *Group) collect() (hasLeader bool) {
 		if pid != g.id {
 			continue
 		}
+
 		hasLeader = true
 		g.status = status.ExitStatus()
 		if status.Signaled() {
@@ -214,17 +231,18 @@ func (g *Group) collect() (hasLeader bool) {
 	}
 }
 
-// LeaderEnded returns a channel that is closed when the command itself has exited.
+// LeaderDone returns a channel that is closed when the command itself has exited.
 func (g *Group) LeaderEnded() <-chan struct{} { return g.leaderEnded }
 
-// Ended returns a channel that is closed when all processes of the group have exited.
+// Done returns a channel that is closed when every process in the group has exited.
 func (g *Group) Ended() <-chan struct{} { return g.ended }
 
-// Status returns the exit status of a command that has exited. As in a shell, it is 128 plus the number
-// of the signal that has killed the command.
+// Status returns the command's exit status once it has exited. If it was killed by a signal, the
+// status is 128 plus the signal number, as in a shell.
 func (g *Group) Status() int { return g.status }
 
-// Terminate sends SIGTERM to the group, and continues its stopped processes, so that they handle it.
+// Terminate sends SIGTERM to the group, followed by SIGCONT so that stopped processes can handle
+// it.
 func (g *Group) Terminate() {
 	_ = syscall.Kill(-g.id, syscall.SIGTERM)
 	_ = syscall.Kill(-g.id, syscall.SIGCONT)

@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// The handler of a route does not run for a client that has left while its request waited.
+// The handler must not run if the client disconnects while the request is blocked in middleware.
 func TestAbandonedWriteToARoute(t *testing.T) {
 	t.Parallel()
 	arrived, released := make(chan struct{}), make(chan struct{})
@@ -24,6 +24,7 @@ func TestAbandonedWriteToARoute(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 	}
+
 	cfg := engine.DefaultConfig()
 	cfg.ID = "n1"
 	cfg.DataDir = t.TempDir()
@@ -40,6 +41,7 @@ func TestAbandonedWriteToARoute(t *testing.T) {
 	if err := s.Node.WaitReady(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	c := clustertest.Dial(t, s.Addr())
 	_, _ = io.WriteString(c, "POST /order HTTP/1.1\r\nHost: x\r\n\r\n")
 	<-arrived

@@ -1,6 +1,6 @@
-// Package routes serves the HTTP routes of a program that embeds a node: ordinary ones, and those
-// whose handler runs in a transaction. Package httpapi checks their requests, and adds dengine's
-// headers to their responses.
+// Package routes serves the HTTP routes of an application that embeds a node. A route is either
+// ordinary or transactional, meaning that its handler runs in a transaction. Package httpapi
+// validates the requests and adds the Dengine- headers to the responses.
 //
-// DESIGN.md explains the package's decisions.
+// See DESIGN.md for the rationale.
 package routes

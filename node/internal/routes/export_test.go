@@ -6,5 +6,5 @@ import (
 
 const MaxStuck = maxStuck
 
-// SetTxTimeout replaces the time that a request to a transactional route may take.
+// SetTxTimeout overrides the request timeout for transactional routes.
 func (t *Table) SetTxTimeout(d time.Duration) { t.txTimeout = d }

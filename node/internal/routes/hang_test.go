@@ -19,12 +19,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// hanging is a node whose route adds 1 to the key n. The header X-Hang names the place at which a
-// request hangs until release.
+// A hangingNode serves routes that increment the key "n". A request blocks at the stage given in
+// its X-Hang header until release is called.
 type hanging struct {
 	*clustertest.Client
 	release  func()
-	returned atomic.Int64 // calls of the middleware
+	returned atomic.Int64 // number of middleware calls that have returned
 }
 
 func startHanging(t *testing.T) *hanging {
@@ -32,6 +32,7 @@ func startHanging(t *testing.T) *hanging {
 	released := make(chan struct{})
 	h := &hanging{release: sync.OnceFunc(func() { close(released) })}
 	t.Cleanup(h.release)
+
 	hangAt := func(place string, r *http.Request) {
 		if r.Header.Get("X-Hang") == place {
 			<-released
@@ -52,6 +53,7 @@ func startHanging(t *testing.T) *hanging {
 			hangAt("after", r)
 		})
 	}
+
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
 	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
@@ -61,6 +63,7 @@ func startHanging(t *testing.T) *hanging {
 		s.Routes.HandleTx("POST /bare", handler, nil)
 		s.Routes.HandleTx("POST /wrapped", handler, []func(http.Handler) http.Handler{middleware})
 	}
+
 	s, err := server.Open(cfg, ports, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -69,12 +72,14 @@ func startHanging(t *testing.T) *hanging {
 	if err := s.Node.WaitReady(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	h.Client = clustertest.ClientOf(t, s)
 	return h
 }
 
-// expect repeats a request until it gets a response, because a busy machine can exceed the short
-// timeout anywhere. want has the status, the outcome, and the code of an error or the body.
+// expect sends a POST request until the response matches want, which is either "status body" or
+// "status outcome code". It has to retry because a busy machine can hit the short timeout at any
+// stage.
 func (h *hanging) expect(want, path string, headers ...string) {
 	h.T.Helper()
 	harness.Eventually(h.T, fmt.Sprint(want, " for ", path, headers), func() error {
@@ -90,10 +95,12 @@ func (h *hanging) expect(want, path string, headers ...string) {
 	})
 }
 
-// Wherever the program hangs, the client gets a response that is true.
+// No matter where the application hangs, the client must get a response that correctly reports the
+// outcome.
 func TestProgramThatHangs(t *testing.T) {
 	t.Parallel()
 	h := startHanging(t)
+
 	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before")
 	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: handler")
 	h.expect("504 unknown outcome_unknown", "/wrapped", "X-Hang: after", "Idempotency-Key: a")
@@ -101,18 +108,21 @@ func TestProgramThatHangs(t *testing.T) {
 	h.expect("200 2", "/bare", "X-Hang: OnCommit", "Idempotency-Key: b")
 }
 
-// A route is refused while too much of its middleware hangs. Middleware that goes on after its request
-// has ended writes nothing.
+// A route rejects new requests while too many are stuck in its middleware. Middleware that resumes
+// after its request has timed out must not write anything.
 func TestHungMiddlewareIsLimited(t *testing.T) {
 	t.Parallel()
 	h := startHanging(t)
+
 	var clients sync.WaitGroup
 	for range routes.MaxStuck {
 		clients.Go(func() { h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before") })
 	}
 	clients.Wait()
+
 	h.expect("500 not-applied handler_failed", "/wrapped", "X-Hang: before")
 	h.expect("200 1", "/bare", "Idempotency-Key: a")
+
 	h.release()
 	harness.Until(t, "the middleware to return", func() bool { return h.returned.Load() == routes.MaxStuck })
 	h.expect("200 2", "/wrapped", "Idempotency-Key: b")

@@ -15,18 +15,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// These are the keys of values in the context of a request.
+// Request context keys.
 type (
 	userKey  struct{}
 	chainKey struct{}
 )
 
-// WithUser returns a context with the name of the user that the program's middleware has recognised.
+// WithUser returns a copy of ctx that carries the name of the user authenticated by the
+// application's middleware.
 func WithUser(ctx context.Context, name string) context.Context {
 	return context.WithValue(ctx, userKey{}, name)
 }
 
-// User returns the name that was passed to WithUser, or "".
+// User returns the name set by WithUser, or "" if there is none.
 func User(ctx context.Context) string {
 	name, _ := ctx.Value(userKey{}).(string)
 	return name
@@ -42,34 +43,37 @@ var (
 		consensus.ErrUnknown)
 )
 
-// chain tracks one call's path through the middleware of its route. Middleware may call its next
-// handler in any goroutine and at any time, also after the node has responded.
+// A chain tracks a call as it passes through the route's middleware. Middleware can invoke the next
+// handler from any goroutine and at any time, even after the node has responded.
 type chain struct {
 	call *call
-	ctx  context.Context // the middleware's context; cancelled with the call's, or when the middleware returns
+	ctx  context.Context // passed to the middleware; cancelled when it returns or the call is cancelled
 
 	nextCalls atomic.Int64
-	// isTaken is set by serveNext to begin the transaction, or by serveMiddleware to rule it out.
+	// claimed settles the race between serveNext, which sets it to start the transaction, and
+	// serveMiddleware, which sets it to prevent the transaction from starting.
 	isTaken     atomic.Bool
-	ended       chan struct{} // closed when the transaction has ended, and result is set
+	ended       chan struct{} // closed once the transaction has finished and result is set
 	result      httpapi.Response
 	hasPassedOn atomic.Bool // serveNext has written the result to the middleware
 }
 
-// serveMiddleware passes the request through the middleware, and returns the response for the client.
-// When it returns, the transaction has ended, or can no longer begin.
+// serveMiddleware runs the request through the middleware and returns the response for the client.
+// By the time it returns, the transaction has either finished or can no longer start.
 func (c *call) serveMiddleware() httpapi.Response {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	ch := &chain{call: c, ctx: ctx, ended: make(chan struct{})}
 	w := newRecorder(c.req, maxResponseBytes)
 	err := c.run(c.route.middleware, w, copyRequest(context.WithValue(ctx, chainKey{}, ch), c.req, c.body))
+
 	hasWaited := err == nil && ch.hasPassedOn.Load()
 	hasBegun := ch.isTaken.Swap(true)
 	if hasBegun {
 		cancel()
 		<-ch.ended
 	}
+
 	var message []byte
 	if err == nil {
 		message, err = w.limitedMessage()
@@ -81,44 +85,47 @@ func (c *call) serveMiddleware() httpapi.Response {
 
 	a := c.api
 	result := ch.result
-	// Otherwise, it is certain that this request has written nothing, and the middleware answers it.
+	// Without a result, we know that nothing was written, so the middleware's own response can be
+	// used.
 	hasResult := hasBegun && result.Problem != errMiddlewareDeadline
 	switch {
 	case err == errPanic || ch.nextCalls.Load() > 1:
 		resp := a.Refuse(errMiddlewareFailed)
 		if hasBegun {
 			resp.Outcome = protocol.OutcomeUnknown
-			resp.Sequence = c.id.Sequence // without it, a balancer would repeat the failure until its timeout
+			resp.Sequence = c.id.Sequence // otherwise the balancer would keep retrying until it times out
 		}
 		return resp
 	case hasResult && result.Message == "":
-		return result // balancers must be able to read the node's refusal
+		return result // send node errors unmodified so that balancers can parse them
 	case hasResult && !hasWaited && !c.isRead:
-		return a.Fail(errResponseDropped, true) // a balancer's retry gets the stored response
+		return a.Fail(errResponseDropped, true) // the balancer will retry and receive the stored response
 	case !hasResult && c.program.node.Group.IsStopping():
-		return a.Fail(errShuttingDown, true) // the middleware may have failed only because of the stop
+		return a.Fail(errShuttingDown, true) // the shutdown may be the only reason the middleware failed
 	case err != nil:
 		return a.Fail(err, !c.isRead)
 	case !hasResult:
 		result = httpapi.Response{Index: c.program.node.AppliedIndex()}
 	}
+
 	result.Status = w.status
 	result.Message = httpapi.Message(message)
-	// A balancer rejects a success without its number. An error gets the number only from the state
-	// machine: an earlier attempt may have been executed, and the balancer must tell its client so.
+	// Balancers reject a successful response unless it echoes the sequence number. Errors echo it
+	// only if they came from the state machine, because otherwise an earlier attempt may have been
+	// executed and the balancer has to report that to the client.
 	if result.Status < http.StatusBadRequest {
 		result.Sequence = c.id.Sequence
 	}
 	return result
 }
 
-// logMisuse logs what the middleware has done wrong.
+// logMisuse logs a bug in the application's middleware.
 func (c *call) logMisuse(cause string) {
 	c.program.node.Log().Error("route middleware failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
 }
 
-// serveNext is the handler inside of all middleware. It runs the transaction, and writes its result.
-// It always writes a status, because middleware would take silence for a success.
+// serveNext is the innermost handler in the middleware chain. It runs the transaction and writes
+// the result to w. It always sets a status, since middleware would treat a missing one as success.
 func serveNext(w http.ResponseWriter, req *http.Request) {
 	ch, ok := req.Context().Value(chainKey{}).(*chain)
 	if !ok {
@@ -129,6 +136,7 @@ func serveNext(w http.ResponseWriter, req *http.Request) {
 		writeResponse(w, ch.call.api.Refuse(errMiddlewareFailed))
 		return
 	}
+
 	body, err := readReplacedBody(req)
 	if err == nil && ch.isTaken.Swap(true) {
 		err = errMiddlewareDeadline
@@ -137,19 +145,21 @@ func serveNext(w http.ResponseWriter, req *http.Request) {
 		writeResponse(w, ch.call.api.Refuse(err))
 		return
 	}
+
 	ch.transact(req, body)
 	writeResponse(w, ch.result)
 	ch.hasPassedOn.Store(true)
 }
 
-// transact runs the transaction, and sets ch.result.
+// transact runs the transaction and stores its response in ch.result.
 func (ch *chain) transact(req *http.Request, body []byte) {
 	defer close(ch.ended)
 	c := ch.call
 	ctx, cancel := context.WithCancel(req.Context())
 	defer cancel()
-	stop := context.AfterFunc(ch.ctx, cancel) // the middleware may have used context.WithoutCancel
+	stop := context.AfterFunc(ch.ctx, cancel) // in case the middleware used context.WithoutCancel
 	defer stop()
+
 	ch.result = c.transact(ctx, req, body)
 	isNotApplied := ch.result.Message == "" && ch.result.Outcome != protocol.OutcomeUnknown
 	if isNotApplied && ctx.Err() != nil && c.ctx.Err() == nil {
@@ -157,12 +167,13 @@ func (ch *chain) transact(req *http.Request, body []byte) {
 	}
 }
 
-// readReplacedBody returns the body of a request, which middleware may have limited or decoded. A
-// handler never gets a part of a body, because it may commit that part.
+// readMiddlewareBody reads the entire request body, which middleware may have wrapped to limit or
+// decode it. Reading it up front ensures that a handler never sees, and commits, a truncated body.
 func readReplacedBody(req *http.Request) ([]byte, error) {
 	if req.Body == nil {
 		return nil, nil
 	}
+
 	body, err := io.ReadAll(http.MaxBytesReader(nil, req.Body, protocol.MaxRouteRequest))
 	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, httpserver.BodyTooLarge(int(tooLarge.Limit))
@@ -173,8 +184,8 @@ func readReplacedBody(req *http.Request) ([]byte, error) {
 	return body, nil
 }
 
-// writeResponse writes the result of a transaction to middleware. The handler's headers replace
-// those that the middleware has set, except for the two to which each layer adds.
+// writeResponse writes a transaction's result to the middleware's ResponseWriter. The handler's
+// headers override the middleware's, except for Set-Cookie and Vary, which are merged.
 func writeResponse(w http.ResponseWriter, resp httpapi.Response) {
 	header := w.Header()
 	body := string(resp.Body)
@@ -194,8 +205,9 @@ func writeResponse(w http.ResponseWriter, resp httpapi.Response) {
 	default:
 		header.Set("Content-Type", "application/json")
 	}
+
 	w.WriteHeader(resp.Status)
 	if body != "" {
-		_, _ = io.WriteString(w, body) // the recorder notes a response that is too long
+		_, _ = io.WriteString(w, body) // the recorder keeps track of oversized responses
 	}
 }

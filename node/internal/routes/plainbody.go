@@ -12,15 +12,15 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// requestBody is the body of a request to an ordinary route. The handler can read it in any
-// goroutine until the response has ended.
+// requestBody is the http.Request.Body for an ordinary route. It may be read from any goroutine
+// until the response is complete.
 type requestBody struct {
-	exchange *httpserver.Exchange // belongs to another request once end has been called
-	limit    int                  // in bytes
+	exchange *httpserver.Exchange // reused for another request after detach
+	limit    int                  // maximum body size in bytes
 	reads    deadline
 	isClosed atomic.Bool
 
-	mu   sync.Mutex // locked during a Read
+	mu   sync.Mutex // held for the duration of Read
 	from io.Reader
 }
 
@@ -34,6 +34,7 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	if b.isClosed.Load() {
 		return 0, http.ErrBodyReadAfterClose
 	}
+
 	n, err := b.reads.during(func() (int, error) { return b.from.Read(p) })
 	if errors.Is(err, fasthttp.ErrBodyTooLarge) {
 		err = &http.MaxBytesError{Limit: int64(b.limit)}
@@ -46,7 +47,7 @@ func (b *requestBody) Close() error {
 	return nil
 }
 
-// end returns the body to the server. It interrupts a Read that waits for the client.
+// detach hands the body back to the server, interrupting any Read that is blocked on the client.
 func (b *requestBody) end() {
 	b.isClosed.Store(true)
 	if !b.mu.TryLock() {
@@ -56,31 +57,36 @@ func (b *requestBody) end() {
 	b.mu.Unlock()
 }
 
-// deadline interrupts the reads or the writes of a handler. As with a socket, a deadline that passes
-// between two operations has no effect if it is moved before the next one.
+// A deadline interrupts a handler's reads or writes. As with a socket, a deadline that expires
+// between operations is harmless as long as it is extended before the next one.
 type deadline struct {
-	interrupt func() // makes the current operation fail, and all later ones; it must not block
+	// interrupt fails the current operation and all future ones. It must not block. It is set by
+	// newRequestBody for reads and by startStream for writes.
+	interrupt func()
 
 	mu       sync.Mutex
-	at       time.Time // zero: there is no deadline
+	at       time.Time // zero means no deadline
 	isActive bool      // an operation is in progress
 	timer    *time.Timer
 }
 
-// set changes the deadline, also for an operation in progress. Any goroutine may call it.
+// set changes the deadline, including for an operation already in progress. It is safe for
+// concurrent use.
 func (d *deadline) set(t time.Time) { d.update(func() { d.at = t }) }
 
-// during runs an operation. interrupt is not called at any other time.
+// do runs operation subject to the deadline. interrupt is only ever called while do is running.
 func (d *deadline) during(operation func() (int, error)) (int, error) {
 	d.update(func() { d.isActive = true })
 	defer d.update(func() { d.isActive = false })
 	return operation()
 }
 
-// update calls change with the lock held. Then it interrupts the operation, or sets the timer.
+// update calls change with d.mu held, then rearms the timer or, if the deadline has passed,
+// interrupts the current operation.
 func (d *deadline) update(change func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	change()
 	if d.timer != nil {
 		d.timer.Stop()
@@ -88,6 +94,7 @@ func (d *deadline) update(change func()) {
 	if !d.isActive || d.at.IsZero() {
 		return
 	}
+
 	if left := time.Until(d.at); left > 0 {
 		d.timer = time.AfterFunc(left, func() { d.update(func() {}) })
 	} else {

@@ -18,35 +18,35 @@ import (
 	"github.com/dengine/dengine/node/internal/httpapi"
 )
 
-// streamer is the http.ResponseWriter of an ordinary route. fasthttp sends a response after its
-// handler has returned, so the program's handler has its own goroutine. It collects a short
-// response, and passes any other one through a pipe. docs/guides/go-service.md lists how it differs from
-// package net/http.
+// streamer is the http.ResponseWriter for ordinary routes. Because fasthttp only sends a response
+// after its handler returns, the application's handler runs in a separate goroutine. Small
+// responses are buffered and all others are streamed through a pipe. See docs/guides/go-service.md
+// for the differences from net/http.
 type streamer struct {
 	recorder  *recorder
-	ctx       context.Context // of the request
+	ctx       context.Context // the request's context
 	body      *requestBody
-	started   chan responseStart // receives interim responses, and then how the response begins
-	abandoned <-chan struct{}    // closed when nothing receives from started any more
+	started   chan responseStart // carries any 1xx responses, then the start of the final response
+	abandoned <-chan struct{}    // closed when the connection's goroutine stops receiving from started
 
 	pipe       *io.PipeWriter // nil until the response is streamed
 	writes     deadline
-	switchHead []byte // of status 101, which Hijack sends
+	switchHead []byte // pending 101 response, sent by Hijack
 	isHijacked bool
 }
 
-// responseStart is how a response begins.
+// A responseStart tells the connection's goroutine how to begin a response.
 type responseStart struct {
-	interim   []byte          // a head with a status 1xx; if it is set, nothing else is
-	message   httpapi.Message // the head, and the whole body unless rest is set
-	rest      *io.PipeReader  // the rest of the body
-	length    int             // of a body with a rest; negative if it is not known
+	interim   []byte          // an encoded 1xx response; if set, the other fields are unused
+	message   httpapi.Message // status, headers and body; the body is partial if rest is set
+	rest      *io.PipeReader  // remainder of a streamed body
+	length    int             // total size of a streamed body; negative if unknown
 	isLast    bool            // the handler asked to close the connection
-	hijack    chan<- net.Conn // receives the connection
-	hasFailed bool            // the handler has panicked
+	hijack    chan<- net.Conn // if set, the connection is hijacked and sent on this channel
+	hasFailed bool            // the handler panicked or was abandoned
 }
 
-// servePlain answers a request to an ordinary route.
+// servePlain handles a request for an ordinary route.
 func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 	x := r.Exchange
 	ctx, cancel := x.Conn().WhileOpen(p.node.Context())
@@ -56,6 +56,7 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 	if x.Head.HasBody() {
 		req.Body = body
 	}
+
 	w := &streamer{
 		recorder:  newRecorder(req, math.MaxInt),
 		ctx:       ctx,
@@ -64,6 +65,7 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 		abandoned: p.serving.Done(),
 	}
 	go p.callHandler(&p.table.mux, w, req, w.finish)
+
 	start := w.awaitStart(x)
 	if start.rest == nil {
 		body.end()
@@ -75,6 +77,7 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 		})
 		return
 	}
+
 	resp := start.message.Response(p.node.AppliedIndex())
 	if start.hasFailed {
 		resp = r.API.Refuse(errPanic)
@@ -88,6 +91,8 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 		cancel()
 		return
 	}
+
+	// Stream the body, starting with the part that is already buffered.
 	stop := context.AfterFunc(ctx, func() { start.rest.Close() })
 	first := x.Response.SwapBody(nil)
 	write := func(out io.Writer) error {
@@ -102,7 +107,8 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 	})
 }
 
-// awaitStart sends interim responses until the final one begins, and returns that.
+// awaitStart waits for the handler to start its final response, forwarding any 1xx responses in the
+// meantime.
 func (w *streamer) awaitStart(x *httpserver.Exchange) responseStart {
 	for {
 		select {
@@ -111,15 +117,16 @@ func (w *streamer) awaitStart(x *httpserver.Exchange) responseStart {
 				return start
 			}
 			if !x.Head.IsHTTP10 {
-				_, _ = x.Conn().Write(start.interim) // if this fails, so does the final response
+				_, _ = x.Conn().Write(start.interim) // any error will resurface when we write the final response
 			}
-		case <-w.abandoned: // the node has waited long enough for its last responses
+		case <-w.abandoned: // the shutdown grace period has expired
 			return responseStart{hasFailed: true}
 		}
 	}
 }
 
-// begin passes start to the goroutine of the connection, and reports whether that still waits.
+// sendStart hands start to the connection's goroutine. It returns false if the handler has been
+// abandoned.
 func (w *streamer) begin(start responseStart) bool {
 	select {
 	case w.started <- start:
@@ -134,7 +141,7 @@ func (w *streamer) Header() http.Header { return w.recorder.header }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *streamer) WriteHeader(status int) {
-	isInterim := status > http.StatusContinue && status < http.StatusOK // the server has sent 100
+	isInterim := status > http.StatusContinue && status < http.StatusOK // the server already sent 100 Continue
 	switch {
 	case w.isHijacked || w.switchHead != nil:
 	case !isInterim || w.recorder.status != 0:
@@ -146,11 +153,11 @@ func (w *streamer) WriteHeader(status int) {
 	}
 }
 
-// interimHead returns the head of a response with a status 1xx.
+// encodeInterim returns the wire form of a 1xx response.
 func interimHead(status int, header http.Header) []byte {
 	head := bytes.NewBuffer(fmt.Appendf(nil, "HTTP/1.1 %d %s\r\n", status, http.StatusText(status)))
 	framing := map[string]bool{"Content-Length": true, "Transfer-Encoding": true}
-	_ = header.WriteSubset(head, framing) // a Buffer accepts everything
+	_ = header.WriteSubset(head, framing) // writing to a bytes.Buffer cannot fail
 	head.WriteString("\r\n")
 	return head.Bytes()
 }
@@ -169,25 +176,29 @@ func (w *streamer) Write(p []byte) (int, error) {
 	if w.pipe != nil {
 		return w.send(p)
 	}
+
 	kept := min(len(p), httpapi.LongBody-len(w.recorder.body))
 	w.recorder.body = append(w.recorder.body, p[:kept]...)
 	switch {
 	case len(w.recorder.body) < httpapi.LongBody:
 		return kept, nil
-	case w.recorder.isHead: // the rest is only counted; the error ends an endless body
+	case w.recorder.isHead:
+		// Count the rest of the body but discard it. Returning the context's error stops a handler
+		// that would otherwise write forever.
 		return len(p), w.ctx.Err()
 	}
+
 	w.startStream()
 	n, err := w.send(p[kept:])
 	return kept + n, err
 }
 
-// send passes a part of the body to the connection, after the earlier parts have been sent.
+// send writes a chunk of a streamed body, blocking until the previous chunks have been sent.
 func (w *streamer) send(p []byte) (int, error) {
 	return w.writes.during(func() (int, error) { return w.pipe.Write(p) })
 }
 
-// startStream begins the response with what the handler has written so far.
+// startStream switches to streaming and sends whatever the handler has written so far.
 func (w *streamer) startStream() {
 	start := w.recordedStart()
 	start.rest, w.pipe = io.Pipe()
@@ -205,7 +216,7 @@ func (w *streamer) recordedStart() responseStart {
 // Flush implements http.Flusher. After the first call, each Write is sent immediately.
 func (w *streamer) Flush() { _ = w.FlushError() }
 
-// FlushError is like Flush, for http.ResponseController.
+// FlushError is like Flush but returns an error. It is used by http.ResponseController.
 func (w *streamer) FlushError() error {
 	switch {
 	case w.isHijacked:
@@ -215,6 +226,7 @@ func (w *streamer) FlushError() error {
 	case w.pipe == nil:
 		w.startStream()
 	}
+
 	if w.recorder.isHead || !http1.AllowsBody(w.recorder.status) {
 		return nil
 	}
@@ -222,19 +234,22 @@ func (w *streamer) FlushError() error {
 	return err
 }
 
-// SetReadDeadline limits the reads of the request's body, for http.ResponseController.
+// SetReadDeadline sets the deadline for reading the request body. It is used by
+// http.ResponseController.
 func (w *streamer) SetReadDeadline(t time.Time) error {
 	w.body.reads.set(t)
 	return nil
 }
 
-// SetWriteDeadline limits the writes of a streamed response, for http.ResponseController.
+// SetWriteDeadline sets the deadline for writing a streamed response. It is used by
+// http.ResponseController.
 func (w *streamer) SetWriteDeadline(t time.Time) error {
 	w.writes.set(t)
 	return nil
 }
 
-// EnableFullDuplex is for http.ResponseController. A handler can always read while it writes.
+// EnableFullDuplex is used by http.ResponseController. It is a no-op because handlers can always
+// read and write concurrently.
 func (*streamer) EnableFullDuplex() error { return nil }
 
 // CloseNotify implements http.CloseNotifier, which some routers require.
@@ -250,6 +265,7 @@ func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, http.ErrHijacked
 	}
 	w.isHijacked = true
+
 	result := make(chan net.Conn, 1)
 	if !w.begin(responseStart{hijack: result}) {
 		return nil, nil, net.ErrClosed
@@ -258,27 +274,28 @@ func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	if !ok {
 		return nil, nil, net.ErrClosed
 	}
+
 	if w.switchHead != nil {
-		_, _ = c.Write(w.switchHead) // if this fails, so does the handler's next call
+		_, _ = c.Write(w.switchHead) // the handler will see any error when it next uses c
 	}
 	return c, bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c)), nil
 }
 
-// finish ends the response after the handler has returned or panicked.
+// finish completes the response after the handler returns or panics.
 func (w *streamer) finish(hasReturned bool) {
 	switch {
 	case w.isHijacked:
 	case w.pipe != nil && hasReturned:
 		w.pipe.Close()
 	case w.pipe != nil:
-		w.pipe.CloseWithError(io.ErrUnexpectedEOF) // the client must see that a part is missing
+		w.pipe.CloseWithError(io.ErrUnexpectedEOF) // make sure that the client notices the truncation
 	case !hasReturned:
 		w.begin(responseStart{hasFailed: true})
 	case w.switchHead != nil:
 		if c, _, err := w.Hijack(); err == nil {
 			c.Close()
 		}
-	case w.recorder.isShort(): // Exchange.Send breaks the connection
+	case w.recorder.isShort(): // stream it, so that Exchange.Send aborts the connection
 		w.startStream()
 		w.pipe.Close()
 	default:

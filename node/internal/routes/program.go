@@ -14,36 +14,37 @@ import (
 	"go.uber.org/zap"
 )
 
-// program serves the routes of a Table at a node. It implements httpapi.Program.
+// app implements httpapi.App by serving a Table's routes on a node.
 type program struct {
 	table   *Table
 	node    *engine.Node
 	tasks   *tasks.Group
-	serving context.Context // when it ends, the handlers that still run are abandoned
+	serving context.Context // handlers that are still running are abandoned when this is done
 }
 
-// errHasSequence tells a balancer to send a write again without a number.
+// errHasSequence tells the balancer to resend a write without a sequence number.
 var errHasSequence = protocol.NewProblem(protocol.StatusSendAlone, "not_once",
 	"this route cannot deduplicate retries; send the request without "+protocol.HeaderSequence)
 
-// Serve implements httpapi.Program.
+// Serve implements httpapi.App.
 func (p *program) Serve(r httpapi.ProgramRequest) {
 	req := newRequest(r.Exchange, r.URL)
 	handler, pattern := p.table.mux.Handler(req)
 	req.Pattern = pattern
+
 	route, isTx := handler.(*txRoute)
 	switch {
 	case isTx:
 		r.Respond(p.serveTx(r, req, route))
 	case r.HasSequence():
-		_ = r.Exchange.BufferAll() // an unread body would cost the balancer its connection
+		_ = r.Exchange.BufferAll() // drain the body so that the balancer can reuse the connection
 		r.Respond(r.API.Refuse(errHasSequence))
 	default:
 		p.servePlain(r, req)
 	}
 }
 
-// newRequest returns the request of an Exchange, without its body.
+// newRequest converts x to an http.Request. It does not set the body.
 func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 	h := &x.Head
 	req := &http.Request{
@@ -59,6 +60,7 @@ func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 		RemoteAddr: x.Conn().RemoteAddr().String(),
 		TLS:        x.Conn().TLS(),
 	}
+
 	if h.IsHTTP10 {
 		req.Proto = "HTTP/1.0"
 		req.ProtoMinor = 0
@@ -69,9 +71,10 @@ func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 	if h.Length == http1.Chunked {
 		req.TransferEncoding = []string{"chunked"}
 	}
+
 	for _, f := range h.Fields {
 		isHidden := f.Is("Host") || f.Is("Transfer-Encoding") || f.Is(protocol.HeaderCluster) ||
-			f.Is(protocol.HeaderSession) // a session is a secret
+			f.Is(protocol.HeaderSession) // session IDs are secret
 		if !isHidden {
 			req.Header.Add(string(f.Name), string(f.Value))
 		}
@@ -79,8 +82,8 @@ func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 	return req
 }
 
-// callHandler passes a request to a handler of the program, and then calls finish. The argument of
-// finish is false if the handler has panicked, or has called runtime.Goexit.
+// callHandler runs an application handler and then calls finish, passing false if the handler
+// panicked or called runtime.Goexit.
 func (p *program) callHandler(h http.Handler, w http.ResponseWriter, req *http.Request, finish func(hasReturned bool)) {
 	hasReturned := false
 	defer func() {
@@ -91,6 +94,7 @@ func (p *program) callHandler(h http.Handler, w http.ResponseWriter, req *http.R
 		}
 		finish(hasReturned)
 	}()
+
 	h.ServeHTTP(w, req)
 	hasReturned = true
 }

@@ -12,21 +12,21 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// recorder is an http.ResponseWriter that collects a response.
+// recorder is an http.ResponseWriter that buffers the response in memory.
 type recorder struct {
 	header  http.Header
-	isHead  bool // the request has the method HEAD
-	status  int  // 0 until the head is complete
+	isHead  bool // responding to a HEAD request
+	status  int  // zero until the headers are written
 	body    []byte
-	written int // bytes that the handler has tried to write
+	written int // body bytes that the handler tried to write
 
-	// What the header was when the head was complete.
-	head    []byte // the lines
-	length  int    // Content-Length; negative if there is none
-	hasType bool   // the type of the body must not be guessed
-	isLast  bool   // Connection has the option close
+	// Captured from header by WriteHeader.
+	head    []byte // in wire format
+	length  int    // negative if not set
+	hasType bool   // don't detect the Content-Type from the body
+	isLast  bool   // the handler set "Connection: close"
 
-	limit     int // of the body
+	limit     int // maximum body size in bytes
 	isTooLong bool
 }
 
@@ -36,7 +36,7 @@ func newRecorder(req *http.Request, limit int) *recorder {
 	return &recorder{header: make(http.Header), isHead: req.Method == http.MethodHead, length: -1, limit: limit}
 }
 
-// serverHeaders has the headers that a handler cannot set.
+// serverHeaders are managed by the server and cannot be set by handlers.
 var serverHeaders = map[string]bool{
 	"Content-Length": true, "Connection": true, "Transfer-Encoding": true, "Trailer": true, "Date": true,
 }
@@ -44,7 +44,7 @@ var serverHeaders = map[string]bool{
 // Header implements http.ResponseWriter.
 func (w *recorder) Header() http.Header { return w.header }
 
-// WriteHeader implements http.ResponseWriter. It ignores interim responses.
+// WriteHeader implements http.ResponseWriter. It ignores 1xx responses.
 func (w *recorder) WriteHeader(status int) {
 	if status < 100 || status > 999 {
 		panic("invalid status " + strconv.Itoa(status))
@@ -52,6 +52,7 @@ func (w *recorder) WriteHeader(status int) {
 	if w.status != 0 || status < http.StatusOK {
 		return
 	}
+
 	w.status = status
 	if length, err := strconv.ParseUint(w.header.Get("Content-Length"), 10, 62); err == nil {
 		w.length = int(length)
@@ -59,15 +60,18 @@ func (w *recorder) WriteHeader(status int) {
 	_, hasType := w.header["Content-Type"]
 	w.hasType = w.hasType || hasType || w.header.Get("Content-Encoding") != ""
 	w.isLast = strings.EqualFold(w.header.Get("Connection"), "close")
-	if status == http.StatusNotModified { // a cache would take it for the type of what it has stored
+	if status == http.StatusNotModified {
+		// A cache would apply this Content-Type to its stored response.
 		w.header.Del("Content-Type")
 	}
+
 	var head bytes.Buffer
-	_ = w.header.WriteSubset(&head, serverHeaders) // a Buffer accepts everything
+	_ = w.header.WriteSubset(&head, serverHeaders) // writing to a bytes.Buffer cannot fail
 	w.head = head.Bytes()
 }
 
-// count finalises the headers, and returns an error if they do not allow n more body bytes.
+// checkWrite finalises the headers and accounts for n more body bytes. It returns an error if the
+// status or Content-Length does not allow them.
 func (w *recorder) count(n int) error {
 	w.WriteHeader(http.StatusOK)
 	w.written += n
@@ -94,13 +98,14 @@ func (w *recorder) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// isShort completes the head, and reports whether the body has fewer bytes than the head announces.
+// truncated finalises the headers and reports whether the body is shorter than the declared
+// Content-Length.
 func (w *recorder) isShort() bool {
 	w.WriteHeader(http.StatusOK)
 	return !w.isHead && http1.AllowsBody(w.status) && len(w.body) < w.length
 }
 
-// message returns the response in the form of an httpapi.Message.
+// encode returns the response in httpapi.StoredResponse format.
 func (w *recorder) message() []byte {
 	w.WriteHeader(http.StatusOK)
 	b := make([]byte, 0, len(w.head)+len(w.body)+64)
@@ -109,6 +114,7 @@ func (w *recorder) message() []byte {
 	if !w.hasType && len(w.body) > 0 {
 		b = append(b, "Content-Type: "+http.DetectContentType(w.body)+"\r\n"...)
 	}
+
 	if w.isHead && w.length >= 0 && http1.AllowsBody(w.status) {
 		return fmt.Appendf(b, "Content-Length: %d\r\n\r\n", w.length)
 	}
@@ -116,8 +122,8 @@ func (w *recorder) message() []byte {
 	return append(b, w.body...)
 }
 
-// limitedMessage returns the message, or an error if the head and the body exceed the limit, or if
-// the body is incomplete.
+// encodeChecked is like encode, but fails if the body is truncated or the headers and body together
+// exceed the limit.
 func (w *recorder) limitedMessage() ([]byte, error) {
 	message := w.message()
 	if w.isTooLong || len(w.head)+len(w.body) > w.limit {

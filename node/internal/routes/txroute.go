@@ -21,16 +21,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// Limits of a route that runs in a transaction.
+// Limits for transactional routes.
 const (
 	maxStoredResponse = 64 << 10
-	// maxResponseBytes limits the responses that the cluster does not keep: to reads, and of middleware.
+	// maxResponseBytes limits the size of read and middleware responses, which are not stored in
+	// the cluster.
 	maxResponseBytes = 64 << 20
 	txTimeout        = 25 * time.Second
-	// slowTransaction is the duration from which a request is logged.
+	// Requests that take longer than slowTxThreshold are logged.
 	slowTransaction = time.Second
-	// maxStuck is how many goroutines of a route may be abandoned. Each may keep an old state in
-	// memory.
+	// maxStuck limits the number of abandoned goroutines per route, since each one can pin an old
+	// version of the state in memory.
 	maxStuck = 64
 )
 
@@ -38,16 +39,17 @@ const (
 type txRoute struct {
 	pattern    string
 	handler    func(*txn.Tx, http.ResponseWriter, *http.Request)
-	middleware http.Handler // all of it, around serveNext; nil if the route has none
-	stuck      atomic.Int64 // goroutines that were abandoned, and still run
+	middleware http.Handler // the full chain, ending in serveNext; nil if there is no middleware
+	stuck      atomic.Int64 // abandoned goroutines that are still running
 	conflicts  prometheus.Counter
 }
 
-// ServeHTTP does nothing. It lets http.ServeMux find the route, and set the path values of a request.
+// ServeHTTP is a no-op. It exists so that http.ServeMux can match the route and populate the
+// request's path values.
 func (*txRoute) ServeHTTP(http.ResponseWriter, *http.Request) {}
 
-// serverError is the message of a response with a status of 500 or above. The cluster does not keep it,
-// so that a retry can succeed.
+// A serverError is an encoded response with a status of 500 or above. Such responses are not stored
+// in the cluster, so that a retry has a chance to succeed.
 type serverError string
 
 func (serverError) Error() string { return "the handler failed" }
@@ -59,31 +61,31 @@ var errStuck = protocol.NewProblem(http.StatusInternalServerError, "handler_fail
 	"too many earlier requests are stuck in this route's handler; "+
 		"fix the application and restart the node")
 
-// errShuttingDown makes a balancer send the request to another node.
+// errShuttingDown causes the balancer to retry the request on another node.
 var errShuttingDown = fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrClosed)
 
-// call is one request to a txRoute.
+// A call holds the state of one request to a txRoute.
 type call struct {
 	program *program
 	api     *httpapi.API
 	route   *txRoute
-	conn    *httpserver.Conn // only for CheckClient, because the call may outlive its request
-	ctx     context.Context  // ends after txTimeout, or when the node no longer serves
-	req     *http.Request    // as the client has sent it; the program gets only copies
+	conn    *httpserver.Conn // only CheckClient is safe to use, since the call may outlive the request
+	ctx     context.Context  // cancelled after txTimeout or when the node stops serving
+	req     *http.Request    // the original request; the application only sees copies
 	body    []byte
-	token   string // the name of the client's dengine token
+	token   string
 
 	isRead  bool
-	options engine.ReadOptions // of a read
-	id      engine.DedupID     // of a write
+	options engine.ReadOptions // for reads
+	id      engine.DedupID     // for writes
 
-	// The transaction sets these fields, for the log.
+	// Recorded during the transaction for the slow transaction log.
 	runs      int
-	inHandler time.Duration // of all runs
+	inHandler time.Duration // total across all runs
 	conflict  string        // see engine.Conflicts.Prefix
 }
 
-// serveTx answers a request to a txRoute.
+// serveTx handles a request for a transactional route.
 func (p *program) serveTx(r httpapi.ProgramRequest, req *http.Request, route *txRoute) httpapi.Response {
 	c := &call{program: p, api: r.API, route: route, conn: r.Exchange.Conn(), req: req, token: r.TokenName(), isRead: r.IsRead()}
 	if err := c.readRequest(r); err != nil {
@@ -91,24 +93,27 @@ func (p *program) serveTx(r httpapi.ProgramRequest, req *http.Request, route *tx
 		c.record(resp.Status, 0)
 		return resp
 	}
+
 	began := time.Now()
 	ctx, cancel := context.WithDeadline(p.serving, began.Add(p.table.txTimeout))
 	defer cancel()
 	c.ctx = ctx
-	p.table.mux.ServeHTTP(nil, req) // see txRoute.ServeHTTP
+	p.table.mux.ServeHTTP(nil, req) // only populates the path values; see txRoute.ServeHTTP
+
 	var resp httpapi.Response
 	if route.middleware == nil {
 		resp = c.transact(ctx, req, c.body)
 	} else {
 		resp = c.serveMiddleware()
 	}
+
 	resp.IsProgramFailure = resp.Problem == errSlowHandler
 	c.record(resp.Status, time.Since(began))
 	return resp
 }
 
-// readRequest reads the body, and the options or the deduplication id. An error is the client's
-// mistake.
+// readRequest buffers the body and parses either the read options or the deduplication ID. Any
+// error it returns is a client error.
 func (c *call) readRequest(r httpapi.ProgramRequest) error {
 	x := r.Exchange
 	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
@@ -117,10 +122,11 @@ func (c *call) readRequest(r httpapi.ProgramRequest) error {
 		return httpserver.ReadProblem(err, &limits)
 	}
 	if !isWhole {
-		_, _ = io.Copy(io.Discard, x.Stream()) // otherwise, a balancer could not tell the outcome
+		_, _ = io.Copy(io.Discard, x.Stream()) // drain the body, or the balancer could not determine the outcome
 		return httpserver.BodyTooLarge(protocol.MaxRouteRequest)
 	}
-	c.body = bytes.Clone(x.Body) // a handler may outlive its request
+	c.body = bytes.Clone(x.Body) // copy it, since the handler may outlive the request
+
 	if c.isRead {
 		c.options, err = r.ReadOptions()
 	} else {
@@ -129,7 +135,7 @@ func (c *call) readRequest(r httpapi.ProgramRequest) error {
 	return err
 }
 
-// record adds the request to the metrics of its route, and logs it if it was slow.
+// record updates the route's metrics and logs the request if it was slow.
 func (c *call) record(status int, took time.Duration) {
 	c.program.table.durations.WithLabelValues(c.route.pattern, httpapi.StatusClass(status)).Observe(took.Seconds())
 	if took > slowTransaction {
@@ -139,8 +145,9 @@ func (c *call) record(status int, took time.Duration) {
 	}
 }
 
-// transact runs the handler in a transaction, or finds the response that the cluster has kept. The
-// handler gets copies of req with ctx and body. transact returns soon after ctx is done.
+// transact runs the handler in a transaction, or returns the stored response if the request is a
+// duplicate. Each run receives a fresh copy of req with the given context and body. transact
+// returns promptly once ctx is done.
 func (c *call) transact(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	if c.isRead {
 		return c.view(ctx, req, body)
@@ -148,7 +155,7 @@ func (c *call) transact(ctx context.Context, req *http.Request, body []byte) htt
 	return c.update(ctx, req, body)
 }
 
-// view answers a read.
+// view runs the handler in a read-only transaction.
 func (c *call) view(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	var message []byte
 	tx, err := c.program.node.View(ctx, c.options, func(tx *txn.Tx) (err error) {
@@ -161,14 +168,15 @@ func (c *call) view(ctx context.Context, req *http.Request, body []byte) httpapi
 	return httpapi.Message(message).Response(tx.Index())
 }
 
-// update answers a write.
+// update runs the handler in a read-write transaction.
 func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	id, fingerprint := c.identify(User(ctx))
-	var onCommit []func() // of the last run
+	var onCommit []func() // registered by the most recent run
 	hasTimedOut := false
 	updateCtx := consensus.WithRetryCheck(ctx, c.conn.CheckClient)
 	result, err := c.program.node.Update(updateCtx, id, fingerprint, func(tx *txn.Tx) error {
-		if err := c.conn.CheckClient(); err != nil { // the request may have waited for a leader or a lock
+		// The client may have disconnected while we were waiting for a leader or a lock.
+		if err := c.conn.CheckClient(); err != nil {
 			return err
 		}
 		message, err := c.runHandler(tx, copyRequest(ctx, req, body), maxStoredResponse)
@@ -176,6 +184,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 			hasTimedOut = err == errSlowHandler
 			return err
 		}
+
 		switch status := httpapi.Message(message[:3]).Status(); {
 		case status >= http.StatusInternalServerError:
 			return serverError(message)
@@ -186,14 +195,16 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 		onCommit = tx.OnCommitFunctions()
 		return nil
 	})
+
 	c.route.conflicts.Add(float64(result.Conflicts.Count))
 	c.conflict = result.Conflicts.Prefix()
-	if hasTimedOut { // Update may report only that ctx is done
+	if hasTimedOut { // err may be just a generic context error
 		return c.api.Refuse(errSlowHandler)
 	}
 	if failure, ok := errors.AsType[serverError](err); ok {
 		return httpapi.Message(failure).Response(c.program.node.AppliedIndex())
 	}
+
 	resp := c.api.UpdateResponse(id.Sequence, &result, err)
 	if err != nil {
 		return resp
@@ -204,25 +215,28 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 	return resp
 }
 
-// identify returns the deduplication id of a write, and all that two copies of its request have in
-// common. A client whose request differs never gets the stored response. user is the name that
-// middleware has given to the client, or "".
+// dedupIdentity returns a write's deduplication ID and a fingerprint of everything that stays the
+// same across retries. A stored response is only replayed if the fingerprint matches. user is the
+// name that middleware passed to WithUser, if any.
 func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 	id = c.id
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return id, nil
 	}
+
 	req := c.req
 	cookies := req.Header.Values("Cookie")
 	if user != "" {
-		// The name replaces the user's credentials, which can change between two copies. The name
-		// of a token has no line break, so no other client has this scope: see dedupID in package httpapi.
+		// Identify the user by name, since credentials can change between retries. Token names
+		// cannot contain newlines, so this scope cannot collide with another client's; see
+		// idempotencyScope in package httpapi.
 		id.Scope = []byte("\n" + c.token + "\n" + user)
 		cookies = nil
 	}
+
 	fingerprint = fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
 	words := strings.Fields(c.route.pattern)
-	// The host counts only if the pattern has one, because copies may go to different nodes.
+	// Retries may be sent to a different node, so ignore the host unless the pattern specifies one.
 	hasHost := !strings.HasPrefix(words[len(words)-1], "/")
 	if hasHost {
 		fingerprint = fmt.Appendf(fingerprint, "%s\n", req.Host)
@@ -231,15 +245,15 @@ func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 	return id, appendComparableBody(fingerprint, req.Header.Get("Content-Type"), c.body)
 }
 
-// copyRequest returns a request that the program may change.
+// copyRequest returns a copy of req that the application is free to modify.
 func copyRequest(ctx context.Context, req *http.Request, body []byte) *http.Request {
 	clone := req.Clone(ctx)
 	clone.Body = io.NopCloser(bytes.NewReader(body))
 	return clone
 }
 
-// runHandler runs the handler once, and returns its response, which may have limit bytes. After an
-// error, the handler may still use tx.
+// runHandler runs the handler once and returns its encoded response, which is capped at limit
+// bytes. If it returns an error, the handler may still be using tx.
 func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, error) {
 	c.runs++
 	began := time.Now()
@@ -249,19 +263,21 @@ func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, err
 	if err != nil {
 		return nil, err
 	}
+
 	if c.route.middleware != nil {
-		w.hasType = true // the middleware may set the type, so it must not be guessed
+		w.hasType = true // the middleware may set the Content-Type itself
 	}
 	return w.limitedMessage()
 }
 
-// run calls the handler or the middleware in its own goroutine. If the context of the request
-// ends first, run abandons the goroutine with w.
+// run calls h, which is the handler or middleware, in a new goroutine. If the request's context is
+// done first, the goroutine is abandoned and may still be using w.
 func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	if c.route.stuck.Load() >= maxStuck {
 		return errStuck
 	}
-	ctx := req.Context() // the handler may change req
+
+	ctx := req.Context() // read this now, since the handler may modify req
 	ended := make(chan bool, 1)
 	go c.program.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
 	select {
@@ -272,6 +288,7 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 		return nil
 	case <-ctx.Done():
 	}
+
 	c.route.abandon(ended)
 	if c.program.serving.Err() != nil {
 		return errShuttingDown
@@ -279,13 +296,15 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	return errSlowHandler
 }
 
-// runOnCommit calls the OnCommit functions. If they hang, the client still gets its response.
+// runOnCommit runs the OnCommit callbacks. It stops waiting when the call times out, so that a hung
+// callback cannot block the response forever.
 func (c *call) runOnCommit(functions []func()) {
 	ended := make(chan bool, 1)
 	go func() {
 		c.program.tasks.RunOnCommit(functions)
 		ended <- true
 	}()
+
 	select {
 	case <-ended:
 	case <-c.ctx.Done():
@@ -293,7 +312,7 @@ func (c *call) runOnCommit(functions []func()) {
 	}
 }
 
-// abandon counts a goroutine as stuck until it sends to ended.
+// abandon counts a goroutine as stuck until it sends on done.
 func (t *txRoute) abandon(ended <-chan bool) {
 	t.stuck.Add(1)
 	go func() {

@@ -26,16 +26,16 @@ import (
 	"go.uber.org/zap"
 )
 
-// adminServer serves the requests of package admin, on the socket in the data directory and on
-// engine.Config.AdminListen.
+// adminServer serves the admin API (see package admin) on a Unix socket in the data directory and
+// on engine.Config.AdminListen.
 type adminServer struct {
 	node    *engine.Node
 	servers []*httpserver.Server
 
-	backupBytes atomic.Int64 // the memory that running backups may come to need
+	backupBytes atomic.Int64 // memory reserved for running backups
 }
 
-// openAdmin opens the admin ports and starts to serve them.
+// openAdmin opens the admin listeners and starts serving on them.
 func (s *Server) openAdmin(log *zap.Logger) error {
 	n := s.Node
 	cfg := n.Config()
@@ -47,15 +47,17 @@ func (s *Server) openAdmin(log *zap.Logger) error {
 	if err != nil {
 		return errors.Join(err, socket.Close())
 	}
+
 	config := httpserver.OperatorConfig{Conns: memlimit.AdminConns(cfg.MemoryBytes)}
 	servers := []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}
 	security := n.Security()
 	if port != nil {
-		config.Hosts = security.API.Hosts // no website can reach the socket
+		config.Hosts = security.API.Hosts // not needed for the socket, which browsers cannot reach
 		config.TLS = security.Certs.Server()
 		config.Mode = security.TLS
 		servers = append(servers, httpserver.NewForOperators(port, config, log))
 	}
+
 	s.admin = &adminServer{node: n, servers: servers}
 	routes := fasthttpadaptor.NewFastHTTPHandler(s.admin.routes())
 	handler := httpserver.OperatorHandler(onlyAdmins(security.Tokens, routes))
@@ -65,13 +67,14 @@ func (s *Server) openAdmin(log *zap.Logger) error {
 	return nil
 }
 
-// routes returns the handler for all requests of package admin.
+// routes returns the handler for the admin API.
 //
-// The handlers must not pass the context of a request on. It is a fasthttp.RequestCtx, which the
-// server reuses after the response, when a dial that the handler has begun may still read it.
+// Handlers must not propagate the request's context. It is a fasthttp.RequestCtx that is recycled
+// after the response, at which point a dial started by the handler could still be using it.
 func (a *adminServer) routes() http.Handler {
 	n := a.node
 	mux := http.NewServeMux()
+
 	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, n.Group.Members())
 	})
@@ -84,40 +87,46 @@ func (a *adminServer) routes() http.Handler {
 	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
 		return n.Group.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
+
 	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(_ context.Context, r *http.Request) error {
-		// Any value counts, so that copy=1 cannot create a successor by accident.
+		// Ignore the parameter's value, so that copy=1 does not create a successor by accident.
 		return n.Group.Restore(r.URL.Query().Has("copy"))
 	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
 	mux.HandleFunc("GET "+admin.PathProfile+"{name}", a.serveProfile)
+
 	mux.HandleFunc("GET "+healthcheck.PathStatus, func(w http.ResponseWriter, r *http.Request) {
-		writeJSON(w, http.StatusOK, status(n, r.URL.Query())) // for doctor, if the node has no health port
+		writeJSON(w, http.StatusOK, status(n, r.URL.Query())) // used by the doctor command if there is no health port
 	})
 	return mux
 }
 
-// close closes the admin ports. It waits at most limit for open requests.
+// close shuts down the admin listeners, waiting up to timeout for in-flight requests.
 func (a *adminServer) close(limit time.Duration) {
 	if a == nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	for _, server := range a.servers {
-		_ = server.Shutdown(ctx) // the clients that remain lose their connections
+		_ = server.Shutdown(ctx) // Close disconnects any remaining clients
 		_ = server.Close()
 	}
-	_ = os.Remove(filepath.Join(a.node.Config().DataDir, admin.Socket)) // if this fails, the next start removes the socket
+
+	// If this fails, the socket is removed at the next startup.
+	_ = os.Remove(filepath.Join(a.node.Config().DataDir, admin.Socket))
 }
 
-// serveChange returns a handler that changes the members, and responds with the new members.
+// membershipHandler returns a handler that calls change and responds with the updated member list.
 func (a *adminServer) serveChange(do func(context.Context, *http.Request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Origin") != "" { // any website could make an operator's browser send this request
+		if r.Header.Get("Origin") != "" { // guard against cross-site requests from an operator's browser
 			writeError(w, http.StatusForbidden, "forbidden",
 				"browsers cannot change the membership; send the request without an Origin header")
 			return
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), a.node.Config().WriteTimeout)
 		defer cancel()
 		if err := do(ctx, r); err != nil {
@@ -126,6 +135,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 			writeError(w, refused.status, code, a.node.Explain(refused.message, err))
 			return
 		}
+
 		ctx, cancel = context.WithTimeout(ctx, a.node.Config().HeartbeatTimeout)
 		defer cancel()
 		a.awaitLeader(ctx)
@@ -133,8 +143,8 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 	}
 }
 
-// awaitLeader blocks until the node knows a leader, or ctx is done. It knows none for a moment after a
-// transfer of leadership, or the removal of the leader.
+// awaitLeader blocks until a leader is known or ctx is done. There is briefly no known leader after
+// a leadership transfer or after the leader is removed.
 func (a *adminServer) awaitLeader(ctx context.Context) {
 	for r := a.node.Group.Report(); r.Leader.ID == ""; r = a.node.Group.Report() {
 		select {
@@ -145,8 +155,8 @@ func (a *adminServer) awaitLeader(ctx context.Context) {
 	}
 }
 
-// serveBackup streams a backup while writes continue. If the backup fails, serveBackup closes the
-// connection, so that the client notices that the backup is incomplete.
+// serveBackup streams a backup without blocking writes. If the backup fails partway, it aborts the
+// connection so that the client does not mistake it for a complete one.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	release, hasRoom := a.reserveForBackup()
 	if !hasRoom {
@@ -155,13 +165,15 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer release()
+
 	b, err := a.takeBackup(r.URL.Query().Get("stale") == "true")
 	if err != nil {
 		writeError(w, http.StatusServiceUnavailable, "not_ready", err.Error())
 		return
 	}
+
 	w.Header().Set("Content-Type", "application/octet-stream")
-	// After a flush, each Write sends its data instead of keeping them in memory.
+	// Flush so that subsequent writes are streamed rather than buffered in memory.
 	_ = http.NewResponseController(w).Flush()
 	if err := backup.Write(a.node.Context(), w, b.Lineage, b.State); err != nil {
 		a.node.Log().Info("backup failed", zap.Uint64("index", b.State.Index()), zap.Error(err))
@@ -170,7 +182,8 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	a.node.Log().Info("backup completed", zap.Uint64("index", b.State.Index()), zap.Int("keys", b.State.Len()))
 }
 
-// takeBackup returns a state with every acknowledged write or, if isStale, whatever this node has.
+// takeBackup returns a backup that includes every acknowledged write. If stale is true, it uses the
+// node's local state instead, however old.
 func (a *adminServer) takeBackup(isStale bool) (b consensus.Backup, err error) {
 	var hint string
 	if isStale {
@@ -185,12 +198,13 @@ func (a *adminServer) takeBackup(isStale bool) (b consensus.Backup, err error) {
 	return b, nil
 }
 
-// backupBufferBytes is the memory that a backup needs for itself.
+// backupBufferBytes is the fixed memory overhead of a backup.
 const backupBufferBytes = 1 << 20
 
-// reserveForBackup reserves memory for a backup until release is called. While a backup runs, the
-// values that clients overwrite stay in memory, so each backup can cost a copy of the state. The memory
-// budget has room for one copy of a full quota. A single backup always gets its memory.
+// reserveForBackup reserves memory for a backup until release is called. A running backup pins
+// values that are overwritten, so in the worst case it costs a full copy of the state. The budget
+// allows for one copy of a store that has reached its quota. The reservation always succeeds if no
+// other backup is running.
 func (a *adminServer) reserveForBackup() (release func(), hasRoom bool) {
 	bytes := int64(a.node.Group.State().Bytes()) + backupBufferBytes
 	limit := int64(a.node.Config().MemoryBytes / kv.DataDivisor)
@@ -205,7 +219,7 @@ func (a *adminServer) reserveForBackup() (release func(), hasRoom bool) {
 	}
 }
 
-// writeJSON writes v as JSON. It ignores errors, because they only mean that the client has
+// writeJSON sends v as a JSON response. Errors are ignored, since they only occur if the client has
 // disconnected.
 func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
@@ -213,12 +227,12 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 	_ = json.NewEncoder(w).Encode(v)
 }
 
-// writeError rejects a request.
+// writeError sends a JSON error response.
 func writeError(w http.ResponseWriter, status int, code, message string) {
 	writeJSON(w, status, protocol.NewProblem(status, code, message))
 }
 
-// changeErrors has the response for each error code of a change (consensus.ChangeCode).
+// changeErrors maps the codes returned by consensus.ChangeCode to HTTP responses.
 var changeErrors = map[string]struct {
 	status  int
 	message string
@@ -241,8 +255,8 @@ var changeErrors = map[string]struct {
 	"internal":         {http.StatusInternalServerError, "failed to change the membership"},
 }
 
-// onlyAdmins returns a handler that rejects clients without the admin permission. Clients of the socket
-// in the data directory need no token, because only the owner of the directory can connect to it.
+// onlyAdmins wraps next so that it requires the admin permission. Requests on the Unix socket are
+// exempt, because only the data directory's owner can connect to it.
 func onlyAdmins(tokens *access.Tokens, next fasthttp.RequestHandler) fasthttp.RequestHandler {
 	return func(ctx *fasthttp.RequestCtx) {
 		if _, isSocket := ctx.LocalAddr().(*net.UnixAddr); !isSocket {

@@ -22,13 +22,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// The port of admin-listen needs the right admin for every request, because a backup has all data.
-// Clients without it cannot hold more connections than the port's limit.
+// A backup contains all of the data, so every request to the admin port must be authorized.
+// Unauthorized clients must also be unable to exceed the port's connection limit.
 func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 	t.Parallel()
 	file, secrets := clustertest.TokensFile(t, "ops admin", "shop read: write:")
 	addr := harness.FreePorts(t, 1)[0]
 	clustertest.Serving(t, func(c *engine.Config) { c.Tokens, c.AdminListen = file, addr })
+
 	for secret, want := range map[string]int{"": 401, secrets[1]: 403, secrets[0]: 0} {
 		c := admin.At(addr, nil)
 		c.Token = secret
@@ -41,26 +42,29 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 			t.Errorf("status %d, %v; want status %d", status, err, want)
 		}
 	}
+
 	var first net.Conn
 	for i := range connlimit.ForAdmins(connlimit.Files()) + 1 {
 		c := clustertest.Dial(t, addr)
 		if i > 0 {
 			continue
 		}
+
 		first = c
-		_, _ = io.WriteString(c, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // ReadResponse returns the error
+		_, _ = io.WriteString(c, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // any error will surface in ReadResponse
 		a, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil || a.StatusCode != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") != "Bearer" {
 			t.Fatalf("GET /backup without a token: got %+v, %v, want 401 with WWW-Authenticate: Bearer", a, err)
 		}
 		a.Body.Close()
 	}
+
 	if _, err := io.Copy(io.Discard, first); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("an idle connection stayed open although there were too many")
+		t.Error("the oldest idle connection was not closed when the limit was exceeded")
 	}
 }
 
-// The port of admin-listen accepts plain connections only if the setting tls allows them.
+// The admin port accepts plaintext connections only if the tls setting allows them.
 func TestAdminPortWithTLS(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -72,19 +76,22 @@ func TestAdminPortWithTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for mode, code := range map[certs.Mode]string{certs.Both: "", certs.On: "https_only"} {
 		addr := harness.FreePorts(t, 1)[0]
 		c := clustertest.Serving(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
 		if err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
-			t.Errorf("tls = %s, Members with TLS: got %v, want no error", mode, err)
+			t.Errorf("tls=%s: Members over TLS: %v", mode, err)
 		}
 		if a := c.Do("GET", "http://"+addr+"/members", ""); a.Code() != code {
 			t.Errorf("tls = %s, without TLS: %+v, want the code %q", mode, a, code)
 		}
+
 		c.Do("GET", "/kv/a", "")
 		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since startup: 1."); warns != (mode == certs.Both) {
 			t.Errorf("tls = %s: got warnings %q, want the plain request counted in one: %v", mode, c.Node.Status().Warnings, !warns)
 		}
+
 		err := admin.At(addr, nil).Members(t.Context(), nil)
 		if want := addr + " requires TLS; add --certs"; mode == certs.On && !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("Members without TLS = %v, want %q", err, want)

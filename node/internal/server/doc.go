@@ -1,3 +1,3 @@
-// Package server starts and closes a whole node with its HTTP ports. It serves the health port and the
-// admin ports itself. Packages httpapi and routes answer the requests to the API.
+// Package server manages the lifecycle of a node and its HTTP listeners. It implements the health
+// and admin endpoints, and delegates API requests to packages httpapi and routes.
 package server

@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// healthHandler returns the handler of the health port. Balancers find the leader with it, and
-// operators read state and metrics.
+// healthHandler returns the handler for the health port, which balancers use to find the leader and
+// operators use to read status and metrics.
 func healthHandler(n *engine.Node, log *zap.Logger, metrics prometheus.Collector) *healthcheck.Handler {
 	return &healthcheck.Handler{
 		MaxWaiting: max(1, memlimit.OtherConns(n.Config().MemoryBytes)/2),
@@ -29,9 +29,12 @@ func healthHandler(n *engine.Node, log *zap.Logger, metrics prometheus.Collector
 	}
 }
 
-// status returns the response to /status. With ?hash=true, it includes a hash, for which it reads
-// the whole state; index=N selects the state. With ?connect=true, it includes the nodes to which
-// this one cannot connect, which takes up to a connect timeout.
+// status builds the /status response. Two expensive parts are only included on request:
+//
+//   - hash=true adds a hash of the state, which requires reading all of it. index=N selects the log
+//     index to hash at.
+//   - connect=true lists the nodes that this one cannot reach, which can take as long as the
+//     connect timeout.
 func status(n *engine.Node, query url.Values) engine.Status {
 	s := n.Status()
 	if isRequested, _ := strconv.ParseBool(query.Get("hash")); isRequested {
@@ -47,7 +50,7 @@ func status(n *engine.Node, query url.Values) engine.Status {
 	return s
 }
 
-// jsonHandler returns the handler of a path that responds with JSON.
+// jsonHandler returns a handler that responds with the result of content, encoded as JSON.
 func jsonHandler(content func(query url.Values) any) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

@@ -8,13 +8,15 @@ import (
 	"github.com/dengine/dengine/node/internal/clustertest"
 )
 
-// However often clients ask for the hash of a changing state, most of them get an earlier one.
+// When the hash of a changing state is requested repeatedly, a recent result should be reused
+// instead of hashing every time.
 func TestHashesHavePauses(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
 	for i := range 8 {
 		c.Do("PUT", fmt.Sprint("/kv/large", i), strings.Repeat("x", 1<<19))
 	}
+
 	const requests = 20
 	hashes := make(map[string]bool)
 	for i := range requests {
@@ -22,7 +24,8 @@ func TestHashesHavePauses(t *testing.T) {
 		hash, _ := c.Node.StateHash()
 		hashes[hash] = true
 	}
+
 	if len(hashes) == requests {
-		t.Errorf("each of %d requests caused a new hash, want some to reuse one", requests)
+		t.Errorf("got a different hash for all %d requests, want some to be cached", requests)
 	}
 }

@@ -17,15 +17,16 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// With default settings, each port of a node with little memory closes idle connections long before
-// the limit on open files.
+// By default, a node with little memory should start closing idle connections on every port well
+// before it reaches the open file limit.
 func TestConnectionsFitInTheMemory(t *testing.T) {
 	t.Parallel()
 	adminAddr := harness.FreePorts(t, 1)[0]
 	c := clustertest.Serving(t, func(cfg *engine.Config) {
-		cfg.MemoryBytes = 16 << 20 // for 64 connections to each port
+		cfg.MemoryBytes = 16 << 20 // allows 64 connections per port
 		cfg.AdminListen = adminAddr
 	})
+
 	for port, addr := range map[string]string{"API": c.Addr(), "health": c.HealthAddr(), "admin": adminAddr} {
 		first := clustertest.Dial(t, addr)
 		for range 64 {
@@ -37,39 +38,43 @@ func TestConnectionsFitInTheMemory(t *testing.T) {
 	}
 }
 
-// Each backup can cost a copy of the state, so backups run at the same time only if their copies fit.
+// Each backup can pin a copy of the state, so concurrent backups are allowed only if all of the
+// copies would fit in memory.
 func TestBackupsFitInTheMemory(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MemoryBytes = 64 << 20 }) // 16 MiB for backups
 	for i := range 6 {
 		c.Write(fmt.Sprint(i), strings.Repeat("x", 1<<20))
 	}
-	// begin starts a backup, which stalls because nothing reads its data.
+
+	// Backups started here stall because we never read the response body.
 	begin := func() (conn net.Conn, status int) {
 		conn, err := admin.Dial(t.Context(), c.Node.Config().DataDir, admin.Socket)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = conn.Close() })
-		_, _ = io.WriteString(conn, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // ReadResponse returns the error
+		_, _ = io.WriteString(conn, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // any error will surface in ReadResponse
 		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return conn, resp.StatusCode
 	}
+
 	var running []net.Conn
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusServiceUnavailable} {
 		conn, status := begin()
 		if status != want {
-			t.Fatalf("status of backup %d = %d, want %d", i+1, status, want)
+			t.Fatalf("backup %d: status = %d, want %d", i+1, status, want)
 		}
 		running = append(running, conn)
 	}
+
 	_ = running[0].Close()
-	harness.Eventually(t, "room for a backup after a client has left", func() error {
+	harness.Eventually(t, "a new backup to be accepted after a client disconnects", func() error {
 		if _, status := begin(); status != http.StatusOK {
-			return fmt.Errorf("status = %d", status)
+			return fmt.Errorf("status = %d, want 200", status)
 		}
 		return nil
 	})

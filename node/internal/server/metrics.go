@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// registerMetrics adds the metrics of the node and its API to those of the program.
+// registerMetrics registers the node and API metrics alongside the application's.
 func (s *Server) registerMetrics() error {
 	security := s.Node.Security()
 	collectors := append(s.Routes.Collectors(), s.Node, security, s.API.Collector(), s.Tasks.Failures)
@@ -16,6 +16,7 @@ func (s *Server) registerMetrics() error {
 			Help: "Client connections without TLS.",
 		}, func() float64 { return float64(s.apiPort.Stats().Plain) }))
 	}
+
 	for _, c := range collectors {
 		if err := s.Metrics.Register(c); err != nil {
 			return fmt.Errorf("an application metric has the same name as a node metric: %w", err)
@@ -24,8 +25,8 @@ func (s *Server) registerMetrics() error {
 	return nil
 }
 
-// uncheckedCollector is a collector without descriptions, so that a program can register metrics at
-// any time.
+// uncheckedCollector hides a collector's descriptors, which allows the application to register more
+// metrics at any time.
 type uncheckedCollector struct{ prometheus.Collector }
 
 // Describe implements prometheus.Collector.

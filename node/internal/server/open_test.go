@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// If a port is taken, Open returns an error, and releases the data directory and the other ports.
+// If a port is already in use, Open must fail and release the data directory and any other ports.
 func TestOpenWithAPortInUse(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -26,6 +26,7 @@ func TestOpenWithAPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
+
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
 	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
@@ -33,18 +34,19 @@ func TestOpenWithAPortInUse(t *testing.T) {
 	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port") {
 		t.Fatalf("Open with a port in use: got %v, want an error about the HTTP port", err)
 	}
+
 	ports.Listen = "127.0.0.1:0"
 	s, err := server.Open(cfg, ports, nil)
 	if err != nil {
-		t.Fatalf("Open with a free port after the failure: got %v, want no error", err)
+		t.Fatalf("retrying Open with a free port: %v", err)
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// With the setting allowed-hosts, both ports reject other names in the Host header, which are those of web
-// sites after DNS rebinding.
+// To protect against DNS rebinding, the API and health ports reject hosts that are not listed in
+// allowed-hosts.
 func TestForeignHost(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
@@ -56,24 +58,26 @@ func TestForeignHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	c := clustertest.ClientOf(t, s)
 	for _, path := range []string{"/kv/a?consistency=eventual", c.Health("/livez")} {
 		for host, rejected := range map[string]bool{"localhost": false, "n1.test": false, "evil.example": true} {
 			if a := c.Do("GET", path, "", "Host: "+host); (a.Status == 403) != rejected {
-				t.Errorf("GET %s with Host %s: got %d %s, want 403: %v", path, host, a.Status, a.Body, rejected)
+				t.Errorf("GET %s with Host %s = %d %s, want forbidden = %v", path, host, a.Status, a.Body, rejected)
 			}
 		}
 	}
 }
 
-// A node with a port that other hosts can use without TLS starts, and warns. The warning names both
-// remedies. The health port is open to all hosts in any case. All ports reject the same Host
-// headers.
+// A node that exposes a port to other hosts without TLS still starts, but logs a warning that
+// mentions both fixes. The health port is exempt. The test also checks that the admin port applies
+// the same Host filter as the others.
 func TestOpenPorts(t *testing.T) {
 	t.Parallel()
 	const local, open = "127.0.0.1:0", ":0"
 	admins := harness.FreePorts(t, 1)[0]
 	_, port, _ := net.SplitHostPort(admins) // FreePorts returns valid addresses
+
 	for _, c := range []struct {
 		raft, admin, api, health string
 		insecure, warns          bool
@@ -92,11 +96,13 @@ func TestOpenPorts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for where, text := range map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)} {
 			if warns := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning"); warns != c.warns {
 				t.Errorf("%+v: the %s has %s, want a warning about open ports: %v", c, where, text, c.warns)
 			}
 		}
+
 		if c.admin != "" {
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+admins+admin.PathBackup, nil)
 			if err != nil {
@@ -111,6 +117,7 @@ func TestOpenPorts(t *testing.T) {
 				t.Errorf("the admin port responds to a foreign Host with %s, want 403", resp.Status)
 			}
 		}
+
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}

@@ -11,17 +11,17 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// cpuProfileDuration is how long the CPU profile takes samples.
+// cpuProfileDuration is how long a CPU profile runs.
 const cpuProfileDuration = 10 * time.Second
 
-// serveProfile responds with a profile for "go tool pprof". It does not use net/http/pprof, whose
-// import would publish all profiles in each program that serves http.DefaultServeMux.
+// serveProfile serves a profile for "go tool pprof". We avoid net/http/pprof because merely
+// importing it would expose the profiles in any application that serves http.DefaultServeMux.
 func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("name")
 	var profile bytes.Buffer
 	switch known := pprof.Lookup(name); {
 	case known != nil:
-		_ = known.WriteTo(&profile, 0) // a Buffer accepts everything
+		_ = known.WriteTo(&profile, 0) // writing to a bytes.Buffer cannot fail
 	case name != "cpu":
 		names := []string{"cpu"}
 		for _, p := range pprof.Profiles() {
@@ -39,6 +39,7 @@ func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
 		clock.Sleep(a.node.Context(), cpuProfileDuration)
 		pprof.StopCPUProfile()
 	}
+
 	w.Header().Set("Content-Type", "application/octet-stream")
 	_, _ = w.Write(profile.Bytes()) // fails only if the client has disconnected
 }

@@ -28,23 +28,31 @@ import (
 	"go.uber.org/zap"
 )
 
-// Config has the settings of the ports. Start from DefaultConfig.
+// Config configures a node's HTTP listeners. Use DefaultConfig as a starting point.
 type Config struct {
-	Listen       string // host:port of the API; port 0 picks a free port, and an empty address opens none
-	HealthListen string // host:port of the health port, likewise
-	// Connections is the maximum number of connections to the API; 0 derives it from the node's memory
-	// limit. It is lower if the process may open too few files.
+	// Listen and HealthListen are the host:port addresses of the API and health ports. Port 0 picks
+	// a free port, and an empty address disables the listener.
+	Listen       string
+	HealthListen string
+
+	// Connections is the maximum number of API connections. If zero, it is derived from the node's
+	// memory limit. It is reduced if necessary to stay within the open file limit.
 	Connections int
-	// AllowedHosts are the names that the ports accept in the Host header, in addition to localhost and
-	// addresses; empty for all.
+
+	// AllowedHosts lists the names accepted in the Host header, in addition to localhost and IP
+	// addresses. If empty, any host is accepted.
 	AllowedHosts []string
-	KVAPI        bool // serve /kv in a program with a Setup, even without tokens
-	// Setup, if it is not nil, adds a program's routes before the ports open. The data then belongs
-	// to the program, whether it has routes or not, so /kv is closed unless tokens or KVAPI open it.
+
+	// KVAPI enables /kv even if Setup is set and no tokens are configured.
+	KVAPI bool
+
+	// Setup, if non-nil, is called before the ports open so that an embedding application can
+	// register its routes. The application then owns the data, even if it adds no routes, so /kv is
+	// disabled unless tokens are configured or KVAPI is set.
 	Setup func(*Server)
 }
 
-// DefaultConfig returns the standard ports on the loopback address.
+// DefaultConfig returns a Config that listens on the standard ports on the loopback interface.
 func DefaultConfig() Config {
 	return Config{
 		Listen:       "127.0.0.1:8081",
@@ -52,7 +60,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate returns an error that names the first setting that cannot be used, and its value.
+// Validate returns an error describing the first invalid setting and its value.
 func (c Config) Validate() error {
 	if c.Connections < 0 {
 		return fmt.Errorf("max connections is %d: must be at least 1, or 0 to derive it from the memory limit", c.Connections)
@@ -60,37 +68,39 @@ func (c Config) Validate() error {
 	return cmp.Or(input.CheckListen("HTTP", c.Listen), input.CheckListen("health", c.HealthListen))
 }
 
-// Server is a node with its HTTP ports. Open returns one.
+// A Server is a node together with its HTTP listeners. Use Open to create one.
 type Server struct {
-	Node   *engine.Node  // Server.Close closes it
+	Node   *engine.Node  // closed by Server.Close
 	API    *httpapi.API  // nil until Config.Setup has returned
-	Routes *routes.Table // of the program
-	Tasks  *tasks.Group  // of the program
-	// Metrics has the metrics of the node and of the program, but not those of the process.
+	Routes *routes.Table // the application's routes
+	Tasks  *tasks.Group  // the application's background tasks
+
+	// Metrics holds the node and application metrics. It does not include process metrics.
 	Metrics *prometheus.Registry
 
-	apiPort *httpserver.Server // nil if the API has no port
+	apiPort *httpserver.Server // nil if the API port is disabled
 	socket  *httpserver.Server // see openSocket; nil if Open failed early
-	health  *httpserver.Server // nil if there is no health port
+	health  *httpserver.Server // nil if the health port is disabled
 	admin   *adminServer       // nil if Open failed early
 
-	// Once serving is done, application handlers are abandoned, and each mux closes as soon as its
-	// requests have been answered.
+	// Once serveCtx is done, application handlers are abandoned and each mux closes as soon as its
+	// pending requests have been answered.
 	serving    context.Context
 	endServing context.CancelFunc
 
-	group     sync.WaitGroup // of the servers
-	closeOnce func() error   // calls close, and returns its result from then on
+	group     sync.WaitGroup // tracks the goroutines started by serve
+	closeOnce func() error   // calls close once and caches the result
 
-	flushLog func() // logs the last counts of repeated messages
+	flushLog func() // flushes pending summaries of repeated log messages
 }
 
-// Open starts a node, and serves it over HTTP. The ports answer while the node still loads its log:
-// the health port reports that the node is starting. log may be nil.
+// Open starts a node and serves it over HTTP. The ports accept requests while the node is still
+// loading its log, during which the health port reports that it is starting. log may be nil.
 func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("settings: %w", err)
 	}
+
 	log, flushLog := logs.Summarise(cmp.Or(log, zap.NewNop()))
 	table := routes.NewTable()
 	nodeConfig.HasRoutes = table.HasRoutes
@@ -98,6 +108,7 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Server{
 		Node:     n,
 		Routes:   table,
@@ -107,6 +118,7 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 	}
 	s.closeOnce = sync.OnceValue(s.close)
 	s.serving, s.endServing = context.WithCancel(context.Background())
+
 	apiConfig := httpapi.Config{Security: n.Security()}
 	if cfg.Setup != nil {
 		apiConfig.IsKVClosed = !cfg.KVAPI && n.Security().Tokens == nil
@@ -114,6 +126,7 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 	}
 	apiConfig.Program = s.Routes.Seal(s.serving, n, s.Tasks)
 	s.API = httpapi.New(s.serving, n, apiConfig)
+
 	err = s.open(cfg, n.Log())
 	if err == nil {
 		err = n.Start()
@@ -125,6 +138,7 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 	return s, nil
 }
 
+// open opens all of the listeners and starts serving on them.
 func (s *Server) open(cfg Config, log *zap.Logger) error {
 	security := s.Node.Security()
 	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.AllowedHosts}
@@ -132,14 +146,15 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	self, _ := nodeConfig.Member(nodeConfig.ID)
 	input.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
 	input.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
+
 	healthLn, err := listen(cfg.HealthListen, "health")
 	if err != nil {
 		return err
 	}
 	tlsConfig := security.Certs.Server()
 	if healthLn != nil {
-		// The port also accepts plain connections, because Kubernetes and cloud balancers have no
-		// certificates.
+		// Always allow plaintext here, because Kubernetes probes and cloud load balancers don't
+		// have certificates.
 		s.health = httpserver.NewForOperators(healthLn, httpserver.OperatorConfig{
 			Conns: memlimit.OtherConns(nodeConfig.MemoryBytes),
 			Hosts: cfg.AllowedHosts,
@@ -147,6 +162,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 			Mode:  certs.Both,
 		}, log.Named("health"))
 	}
+
 	apiLn, err := listen(cfg.Listen, "HTTP")
 	if err != nil {
 		return err
@@ -160,6 +176,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 			conns = defaultConns(nodeConfig.MemoryBytes, tlsConfig != nil, log)
 		}
 		limits.Conns = connlimit.Fit(conns, room, "max-connections", log)
+
 		s.apiPort = s.API.NewServer(apiLn, httpserver.Config{
 			Limits:    limits,
 			IdleGrace: idleGrace,
@@ -169,6 +186,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 		security.API.Plain = func() uint64 { return s.apiPort.Stats().Plain }
 		s.serve("HTTP", s.apiPort, s.API)
 	}
+
 	if err := s.openSocket(log.Named("socket")); err != nil {
 		return err
 	}
@@ -182,8 +200,8 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	return s.openAdmin(log.Named("admin"))
 }
 
-// defaultConns returns the default of Config.Connections for a memory limit, and logs it if the memory
-// is too small for the usual number.
+// defaultConns derives the default for Config.Connections from the memory limit. It logs a message
+// if the result is lower than usual.
 func defaultConns(memory uint64, hasTLS bool, log *zap.Logger) int {
 	usual := httpserver.DefaultLimits().Conns
 	conns := min(usual, memlimit.ClientConns(memory, hasTLS))
@@ -193,11 +211,11 @@ func defaultConns(memory uint64, hasTLS bool, log *zap.Logger) int {
 	return conns
 }
 
-// idleGrace is how long an idle connection stays open when the node closes, so that a request which
-// is on its way gets a response.
+// idleGrace is how long idle connections are kept open during shutdown, so that requests already in
+// transit still get a response.
 const idleGrace = 100 * time.Millisecond
 
-// listen opens a port. It returns nil for an empty address.
+// listen opens a TCP listener, or returns nil if addr is empty. name is used in error messages.
 func listen(addr, port string) (net.Listener, error) {
 	if addr == "" {
 		return nil, nil
@@ -209,7 +227,8 @@ func listen(addr, port string) (net.Listener, error) {
 	return ln, nil
 }
 
-// serve serves a port in a goroutine. If that fails, the node stops, so that others take over.
+// serve runs server in a new goroutine. If it fails, the node is stopped so that the other nodes
+// can take over.
 func (s *Server) serve(port string, server *httpserver.Server, h httpserver.Handler) {
 	s.group.Go(func() {
 		if err := server.Serve(h); err != nil {
@@ -218,7 +237,7 @@ func (s *Server) serve(port string, server *httpserver.Server, h httpserver.Hand
 	})
 }
 
-// Addr returns the address of the API, or "" if it has no port.
+// Addr returns the address of the API port, or "" if it is disabled.
 func (s *Server) Addr() string {
 	if s.apiPort == nil {
 		return ""
@@ -226,7 +245,7 @@ func (s *Server) Addr() string {
 	return s.apiPort.Addr().String()
 }
 
-// HealthAddr returns the address of the health port, or "" if there is none.
+// HealthAddr returns the address of the health port, or "" if it is disabled.
 func (s *Server) HealthAddr() string {
 	if s.health == nil {
 		return ""
@@ -234,22 +253,26 @@ func (s *Server) HealthAddr() string {
 	return s.health.Addr().String()
 }
 
-// These are the times for which Close waits for clients. If the node has failed, the time is short,
-// because other nodes cannot replace it until it has stopped.
+// How long Close waits for clients. A failed node uses the shorter timeout, because the other nodes
+// cannot take over until it has stopped.
 const (
 	closeTimeout = 5 * time.Second
 	failTimeout  = 200 * time.Millisecond
 )
 
-// Close closes the ports and the node. It can be called more than once. First, the program's tasks
-// finish while the node still serves them. Then the node is drained (see consensus.Group.Drain), the
-// API and the admin ports send their last responses and close, the node closes, and the tasks of the
-// last requests finish: requests can start tasks until the API port has closed. The health port is
-// last, so that it reports the state until the end.
+// Close shuts down the node and its listeners. It is safe to call more than once. Shutdown proceeds
+// in this order:
+//
+//  1. The application's tasks finish while the node is still available to them.
+//  2. The node is drained; see consensus.Group.Drain.
+//  3. The API and admin ports finish their in-flight requests and close.
+//  4. The node closes.
+//  5. Any remaining tasks finish, since requests can start new ones until the API port has closed.
+//  6. The health port closes. It goes last so that it can report the node's state throughout.
 func (s *Server) Close() error { return s.closeOnce() }
 
-// Crash stops the node as if its process had died: requests in progress get no response, tasks cannot
-// finish their writes, and the leadership is not transferred. The error is that of Close.
+// Crash stops the node as if its process had died. In-flight requests go unanswered, tasks cannot
+// finish their writes, and leadership is not transferred. It returns the error from Close.
 func (s *Server) Crash() error {
 	if s.apiPort != nil {
 		s.apiPort.Abort()
@@ -262,13 +285,14 @@ func (s *Server) close() error {
 	defer s.flushLog()
 	s.Tasks.Stop()
 	s.Node.Group.Drain()
+
 	timeout := closeTimeout
 	if s.Node.Err() != nil {
 		timeout = failTimeout
 	}
 	var errs []error
-	// await runs a step that waits for clients. A timeout is not an error: slow clients lose their
-	// connections in the next step.
+	// await runs a shutdown step that waits for clients. Timeouts are not reported as errors, since
+	// slow clients are simply disconnected in a later step.
 	await := func(step func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
@@ -276,16 +300,19 @@ func (s *Server) close() error {
 			errs = append(errs, err)
 		}
 	}
+
 	if s.apiPort != nil {
 		await(s.apiPort.Shutdown)
 	}
 	if s.socket != nil {
 		await(s.socket.Shutdown)
-		// The node still locks the directory. If this fails, the next start removes the file.
+		// Remove the socket while the node still holds the directory lock. If this fails, it is
+		// removed at the next startup.
 		_ = os.Remove(filepath.Join(s.Node.Config().DataDir, admin.KVSocket))
 	}
 	s.endServing()
 	s.admin.close(timeout)
+
 	errs = append(errs, s.Node.Close())
 	if s.socket != nil {
 		errs = append(errs, s.socket.Close())
@@ -294,6 +321,7 @@ func (s *Server) close() error {
 		await(s.apiPort.AwaitTunnels)
 		errs = append(errs, s.apiPort.Close())
 	}
+
 	if s.Node.Err() == nil {
 		s.Tasks.Finish()
 	}

@@ -9,15 +9,16 @@ import (
 	"go.uber.org/zap"
 )
 
-// openSocket serves /kv at a socket in the data directory. Only the owner of the directory can
-// connect, and can read all data there anyway. So the socket needs no token, and is never closed to
-// /kv. It has none of the program's routes.
+// openSocket serves /kv on a Unix socket in the data directory. Only the directory's owner can
+// connect, and they can already read all of the data, so no token is required and /kv is always
+// enabled. Application routes are not served.
 func (s *Server) openSocket(log *zap.Logger) error {
 	cfg := s.Node.Config()
 	ln, err := admin.Listen(cfg.DataDir, admin.KVSocket)
 	if err != nil {
 		return err
 	}
+
 	api := httpapi.New(s.serving, s.Node, httpapi.Config{Security: new(access.Security)})
 	limits := httpapi.DefaultLimits(cfg)
 	limits.Conns = memlimit.AdminConns(cfg.MemoryBytes)

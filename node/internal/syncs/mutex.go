@@ -2,19 +2,19 @@ package syncs
 
 import "sync"
 
-// Mutex is a mutex whose holder may wait for a timer, a channel or the network. The virtual time of
-// testing/synctest stands still while a goroutine waits for a sync.Mutex, so such a holder would
-// wait forever in the simulator. The zero value is unlocked.
+// A Mutex is a lock that can be held while waiting on a timer, a channel or the network. A
+// sync.Mutex would deadlock the simulator in that case, because testing/synctest does not advance
+// its fake clock while a goroutine is blocked on one. The zero value is unlocked.
 type Mutex struct {
 	once  sync.Once
 	token chan struct{}
 }
 
-// Lock blocks until the mutex is free, and locks it.
+// Lock locks m, blocking until it is available.
 func (m *Mutex) Lock() {
 	m.once.Do(func() { m.token = make(chan struct{}, 1) })
 	m.token <- struct{}{}
 }
 
-// Unlock unlocks the mutex.
+// Unlock unlocks m.
 func (m *Mutex) Unlock() { <-m.token }

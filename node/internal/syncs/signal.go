@@ -1,5 +1,5 @@
-// Package syncs has what the goroutines of a node need beyond package sync: waiting for a condition,
-// a mutex that works in virtual time, and a wait group that can be closed.
+// Package syncs supplements package sync with a way to wait for a condition, a mutex that works in
+// virtual time, and a wait group that can be closed.
 package syncs
 
 import (
@@ -10,38 +10,42 @@ import (
 	"time"
 )
 
-// Signal announces that something has changed, so that goroutines can wait for a condition without
-// polling it. The zero value is ready for use.
+// A Signal broadcasts change notifications so that goroutines can wait for a condition without
+// polling. The zero value is ready to use.
 type Signal struct {
-	count   atomic.Int32 // of waiters: without any, Notify needs no lock
+	count   atomic.Int32 // number of waiters; lets Notify skip the lock if there are none
 	mu      sync.Mutex
-	waiters list.List // of chan struct{}; a map would stay slow to iterate after a burst
+	waiters list.List // holds chan struct{}; a map would remain slow to iterate after a burst
 }
 
-// Notify makes all calls of Await check their conditions. Call it after the change. It does not block.
+// Notify wakes all waiters so that they recheck their conditions. Call it after making a change. It
+// does not block.
 func (s *Signal) Notify() {
 	if !s.HasWaiters() {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for e := s.waiters.Front(); e != nil; e = e.Next() {
 		select {
 		case e.Value.(chan struct{}) <- struct{}{}:
-		default: // a check is due already
+		default: // a wakeup is already pending
 		}
 	}
 }
 
-// HasWaiters reports whether any goroutine waits for the signal.
+// HasWaiters reports whether any goroutines are waiting on s.
 func (s *Signal) HasWaiters() bool { return s.count.Load() > 0 }
 
-// Subscribe makes each Notify send to woken, which must have a buffer, until the result is called.
+// Subscribe arranges for Notify to send on wake until unsubscribe is called. The channel must be
+// buffered.
 func (s *Signal) Subscribe(woken chan struct{}) (unsubscribe func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.waiters.PushBack(woken)
 	s.count.Add(1)
+
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -50,14 +54,16 @@ func (s *Signal) Subscribe(woken chan struct{}) (unsubscribe func()) {
 	}
 }
 
-// Await blocks until isDone returns true or ctx is done, and reports whether isDone did. It calls isDone
-// immediately, and after each Notify of a signal. So the signals must cover all that isDone depends on.
+// Await blocks until cond returns true or ctx is done, and reports whether cond was satisfied. cond
+// is evaluated immediately and again whenever a signal fires, so the signals must cover everything
+// it depends on.
 func Await(ctx context.Context, isDone func() bool, signals ...*Signal) bool {
 	woken := make(chan struct{}, 1)
 	for _, s := range signals {
-		unsubscribe := s.Subscribe(woken) // before the first check, so that no change is missed
+		unsubscribe := s.Subscribe(woken) // subscribe before checking, to avoid a lost wakeup
 		defer unsubscribe()
 	}
+
 	for !isDone() {
 		select {
 		case <-woken:

@@ -19,21 +19,24 @@ func TestAwait(t *testing.T) {
 				s.Notify()
 			}
 		}()
+
 		began := time.Now()
 		isDone := AwaitFor(t.Context(), time.Minute, func() bool { return changes.Load() == 2 }, &first, &second)
 		if took := time.Since(began); !isDone || took != 2*time.Second {
 			t.Errorf("AwaitFor = %v after %v, want true after 2s", isDone, took)
 		}
+
 		if AwaitFor(t.Context(), time.Minute, func() bool { return false }, &first) {
-			t.Error("AwaitFor = true for a condition that never holds")
+			t.Error("wait succeeded even though the condition was never true")
 		}
 		if left := first.count.Load() + second.count.Load(); left != 0 {
-			t.Errorf("%d waiters are left, want none", left)
+			t.Errorf("remaining waiters = %d, want 0", left)
 		}
 	})
 }
 
-// A change between the check of the condition and the wait must end the wait.
+// A notification that arrives between checking the condition and blocking must still wake the
+// waiter.
 func TestAwaitMissesNoChange(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -46,8 +49,9 @@ func TestAwaitMissesNoChange(t *testing.T) {
 			}
 			return checks > 1
 		}
+
 		if !AwaitFor(t.Context(), time.Second, isDone, &s) {
-			t.Error("the change was missed")
+			t.Error("wait timed out: the notification sent during the first check was lost")
 		}
 	})
 }

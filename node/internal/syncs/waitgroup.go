@@ -2,16 +2,17 @@ package syncs
 
 import "sync"
 
-// WaitGroup is a sync.WaitGroup that starts no more goroutines once Wait has been called. Without that
-// rule, a read or a connection that arrives during Close could start a goroutine after Close
-// returned.
+// WaitGroup is like sync.WaitGroup, but refuses to start new goroutines once Wait has been called.
+// This prevents a read or connection that arrives during shutdown from starting a goroutine that
+// outlives Close.
 type WaitGroup struct {
 	mu     sync.Mutex
 	closed bool
 	wg     sync.WaitGroup
 }
 
-// Go runs f on a new goroutine and reports whether it did so: after a call of Wait, f is not run.
+// Go runs f in a new goroutine and returns true. If Wait has already been called, it returns false
+// without running f.
 func (g *WaitGroup) Go(f func()) (started bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -21,7 +22,7 @@ func (g *WaitGroup) Go(f func()) (started bool) {
 	return !g.closed
 }
 
-// Wait prevents new goroutines, and blocks until those that Go has started have returned.
+// Wait closes the group to new goroutines and waits for the running ones to return.
 func (g *WaitGroup) Wait() {
 	g.mu.Lock()
 	g.closed = true

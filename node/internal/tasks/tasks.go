@@ -1,8 +1,8 @@
-// Package tasks runs the background functions of a program that embeds a node. It keeps their errors
-// and panics from crashing the process, and lets them finish before the node stops.
+// Package tasks runs background tasks for an application that embeds a node. It prevents their
+// errors and panics from crashing the process, and gives them time to finish before the node stops.
 //
-// A panic must not crash the process, because its cause is often in the data. Each new leader would
-// then hit the same record, until no majority is left to delete it.
+// Panics are recovered because they are often triggered by bad data. Otherwise each new leader
+// would crash on the same record, until there was no majority left to delete it.
 package tasks
 
 import (
@@ -19,34 +19,34 @@ import (
 )
 
 const (
-	// StopTimeout is how long Stop waits for the tasks.
+	// StopTimeout is the maximum time that Stop waits for tasks to return.
 	StopTimeout = 10 * time.Second
-	// FinishTimeout is how long Finish waits if Stop has used up its time.
+	// FinishTimeout is how long Finish waits if StopTimeout has already elapsed.
 	FinishTimeout = 2 * time.Second
-	// restartPause is the time between the failure of a task and its next call.
+	// restartDelay is how long to wait before restarting a failed task.
 	restartPause = time.Second
 )
 
-// Group has the tasks of one node. Its methods, except Stop and Finish, may be called from any goroutine.
+// A Group manages one node's tasks. All methods except Stop and Finish are safe for concurrent use.
 type Group struct {
-	// Failures counts the errors and panics.
+	// Failures counts task errors and panics.
 	Failures prometheus.Counter
 
 	node   context.Context // cancelled when the node stops serving
-	ctx    context.Context // the tasks' context; also cancelled by Stop
+	ctx    context.Context // passed to tasks; derived from nodeCtx and cancelled by Stop
 	cancel context.CancelFunc
 	log    *zap.Logger
 
-	deadline time.Time // when Stop gives up; zero before the stop
+	deadline time.Time // when Stop gives up; zero until Stop is called
 
 	mu      sync.Mutex
 	running map[task]struct{}
 }
 
-// task is closed when its goroutine exits.
+// A task is a channel that is closed when the task's goroutine exits.
 type task chan struct{}
 
-// NewGroup returns a group for a node that serves until the context is done.
+// NewGroup returns an empty Group. nodeCtx must be cancelled when the node stops serving.
 func NewGroup(node context.Context, log *zap.Logger) *Group {
 	g := &Group{node: node, log: log, running: make(map[task]struct{})}
 	g.ctx, g.cancel = context.WithCancel(node)
@@ -57,14 +57,14 @@ func NewGroup(node context.Context, log *zap.Logger) *Group {
 	return g
 }
 
-// Go calls f in a goroutine, with a context that is cancelled when Stop is called. If Stop was already
-// called, f still runs, with the cancelled context. f must call application functions through
-// Supervise.
+// Go runs f in a new goroutine, with a context that is cancelled by Stop. f runs even if Stop has
+// already been called. It must use Supervise to call any application code.
 func (g *Group) Go(f func(context.Context)) {
 	ended := make(task)
 	g.mu.Lock()
 	g.running[ended] = struct{}{}
 	g.mu.Unlock()
+
 	go func() {
 		defer close(ended)
 		defer g.forget(ended)
@@ -72,8 +72,8 @@ func (g *Group) Go(f func(context.Context)) {
 	}()
 }
 
-// Supervise calls f, even if ctx is done, and then again until f returns nil or ctx is done. It logs
-// and counts each failure.
+// Supervise calls f repeatedly until it returns nil or ctx is done, logging and counting each
+// failure. f is always called at least once.
 func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 	for {
 		var err error
@@ -85,20 +85,21 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 		case ctx.Err() == nil:
 			g.log.Error("application task failed", zap.Error(err))
 			g.Failures.Inc()
-		case !errors.Is(err, context.Canceled): // the end of ctx is the likely cause, so this is not a failure
+		case !errors.Is(err, context.Canceled): // probably caused by the cancellation, so don't count it
 			g.log.Info("application task stopped with an error", zap.Error(err))
 		}
+
 		if !clock.Sleep(ctx, restartPause) {
 			return
 		}
 	}
 }
 
-// Protect calls f, and reports whether it has returned. If f panics or calls runtime.Goexit, Protect
-// logs the message with the stack, and counts a failure.
+// Protect calls f and reports whether it returned normally. If f panics or calls runtime.Goexit,
+// Protect logs message with a stack trace and increments Failures.
 func (g *Group) Protect(message string, f func()) (hasReturned bool) {
 	ended := make(chan struct{})
-	go func() { // nothing can stop a Goexit
+	go func() { // use a separate goroutine because Goexit cannot be recovered
 		defer close(ended)
 		defer func() {
 			recovered := recover()
@@ -110,38 +111,41 @@ func (g *Group) Protect(message string, f func()) (hasReturned bool) {
 		f()
 		hasReturned = true
 	}()
+
 	<-ended
 	return hasReturned
 }
 
-// RunOnCommit calls the OnCommit functions of a transaction in order. A panic aborts only its own
-// function.
+// RunOnCommit runs a transaction's OnCommit callbacks in order. If one panics, the rest still run.
 func (g *Group) RunOnCommit(functions []func()) {
 	for _, f := range functions {
 		g.Protect("OnCommit function panicked", f)
 	}
 }
 
-// Stop cancels the tasks' context, and waits for them, and then for the tasks that have started
-// in the meantime. It leaves later ones to Finish, because a busy node may never be without a task. Stop
-// waits up to StopTimeout in all. It does not wait for the tasks of a node that has failed, because the
-// others cannot replace the node until it has stopped.
+// Stop cancels the tasks' context and waits for the running tasks, and then for any that were
+// started in the meantime. Later tasks are left to Finish, since a busy node might never run out of
+// them.
+//
+// Stop waits for at most StopTimeout in total. It does not wait if the node has failed, because the
+// other nodes cannot take over until this one has stopped.
 func (g *Group) Stop() {
 	g.cancel()
 	g.deadline = time.Now().Add(StopTimeout)
 	ctx, cancel := context.WithDeadline(g.node, g.deadline)
 	defer cancel()
+
 	first := g.snapshot()
 	if !await(ctx, first) && g.node.Err() == nil {
 		g.warnOfRunningTask()
 	}
-	g.forget(first...) // Finish must not wait again for a task that hangs
+	g.forget(first...) // so that Finish doesn't wait for a hung task a second time
 	await(ctx, g.snapshot())
 }
 
-// Finish waits for the tasks that have started since Stop began, such as those of the last requests.
-// It waits for what Stop has left of StopTimeout, but at least for FinishTimeout. The goroutine that
-// has called Stop calls it once no request runs any more.
+// Finish waits for tasks that were started after Stop was called, such as by the last few requests.
+// It gives them the remainder of StopTimeout, or FinishTimeout if that is longer. It must be called
+// from the same goroutine as Stop, after all requests have completed.
 func (g *Group) Finish() {
 	ctx, cancel := context.WithTimeout(context.Background(), max(time.Until(g.deadline), FinishTimeout))
 	defer cancel()
@@ -158,14 +162,14 @@ func (g *Group) warnOfRunningTask() {
 		zap.Duration("waited", time.Since(g.deadline)+StopTimeout))
 }
 
-// snapshot returns the tasks that run now.
+// snapshot returns the currently running tasks.
 func (g *Group) snapshot() []task {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.Collect(maps.Keys(g.running))
 }
 
-// forget removes tasks from those that run.
+// untrack removes tasks from the running set.
 func (g *Group) forget(tasks ...task) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -174,7 +178,7 @@ func (g *Group) forget(tasks ...task) {
 	}
 }
 
-// await reports whether the tasks finished before ctx was done.
+// await waits for tasks to finish. It returns false if ctx is done first.
 func await(ctx context.Context, tasks []task) bool {
 	for _, ended := range tasks {
 		select {

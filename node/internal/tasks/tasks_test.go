@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// failures returns the value of the group's counter.
+// failureCount returns the current value of g.Failures.
 func failures(t *testing.T, g *tasks.Group) float64 {
 	t.Helper()
 	registry := prometheus.NewRegistry()
@@ -32,6 +32,7 @@ func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.ErrorLevel)
 		g := tasks.NewGroup(t.Context(), zap.New(core))
+
 		began := time.Now()
 		var calls []time.Duration
 		g.Supervise(t.Context(), func(context.Context) error {
@@ -46,6 +47,7 @@ func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
 			}
 			return nil
 		})
+
 		if want := []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second}; !slices.Equal(calls, want) {
 			t.Errorf("calls after %v, want %v", calls, want)
 		}
@@ -59,10 +61,10 @@ func TestStop(t *testing.T) {
 	for name, c := range map[string]struct {
 		needs, failsAfter, want time.Duration
 	}{
-		"waits for a task":           {needs: 3 * time.Second, failsAfter: time.Hour, want: 3 * time.Second},
-		"gives up after 10 s":        {needs: time.Minute, failsAfter: time.Hour, want: 10 * time.Second},
-		"ends when the node fails":   {needs: time.Minute, failsAfter: time.Second, want: time.Second},
-		"does not wait after a fail": {needs: time.Minute},
+		"waits for a task":            {needs: 3 * time.Second, failsAfter: time.Hour, want: 3 * time.Second},
+		"gives up after 10 s":         {needs: time.Minute, failsAfter: time.Hour, want: 10 * time.Second},
+		"returns when the node fails": {needs: time.Minute, failsAfter: time.Second, want: time.Second},
+		"node has already failed":     {needs: time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			node, fail := context.WithCancel(t.Context())
@@ -78,23 +80,26 @@ func TestStop(t *testing.T) {
 				})
 			})
 			synctest.Wait()
+
 			time.AfterFunc(c.failsAfter, fail)
 			began := time.Now()
 			g.Stop()
 			if got := time.Since(began); got != c.want {
 				t.Errorf("%s: Stop took %v, want %v", name, got, c.want)
 			}
+
 			<-ended
 			if got := failures(t, g); got != 0 {
-				t.Errorf("%s: %v failures, want none for an error at the stop", name, got)
+				t.Errorf("%s: failure count = %v, want 0 for an error returned during shutdown", name, got)
 			}
 		})
 	}
 }
 
-// Requests start tasks during the whole stop. All are called and waited for, and none delays the drain.
+// Requests can keep starting tasks throughout shutdown. All of them must run to completion, without
+// delaying the drain.
 func TestTasksThatStartDuringTheStop(t *testing.T) {
-	for name, firstNeeds := range map[string]time.Duration{"short task": time.Second, "task that hangs": time.Hour} {
+	for name, firstNeeds := range map[string]time.Duration{"short task": time.Second, "hung task": time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			g := tasks.NewGroup(t.Context(), zap.NewNop())
 			var started, ended atomic.Int64
@@ -108,6 +113,7 @@ func TestTasksThatStartDuringTheStop(t *testing.T) {
 					})
 				})
 			}
+
 			g.Go(func(context.Context) { time.Sleep(firstNeeds) })
 			serving, endServing := context.WithCancel(t.Context())
 			go func() {
@@ -115,11 +121,13 @@ func TestTasksThatStartDuringTheStop(t *testing.T) {
 					start(time.Second)
 				}
 			}()
+
 			began := time.Now()
 			g.Stop()
 			if got, want := time.Since(began), min(firstNeeds+time.Second, tasks.StopTimeout); got > want {
 				t.Errorf("%s: Stop took %v, want at most %v", name, got, want)
 			}
+
 			endServing()
 			synctest.Wait()
 			began = time.Now()
@@ -127,6 +135,7 @@ func TestTasksThatStartDuringTheStop(t *testing.T) {
 			if took := time.Since(began); ended.Load() != started.Load() || took > time.Second {
 				t.Errorf("%s: %d of %d tasks had ended after %v, want all within 1s", name, ended.Load(), started.Load(), took)
 			}
+
 			time.Sleep(firstNeeds)
 		})
 	}
