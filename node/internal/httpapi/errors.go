@@ -31,7 +31,8 @@ var nodeErrors = []nodeError{
 		"unknown session; open a new one, but note that " +
 			"unanswered writes in the old session may have been applied"},
 	{engine.ErrResponseDropped, http.StatusConflict, "response_dropped",
-		"the response to this sequence number was discarded because its slot now holds a higher one; read the key before writing again"},
+		"the response to this sequence number was discarded because its slot now holds a higher one; " +
+			"read the key before writing again"},
 	{engine.ErrNotANumber, http.StatusConflict, "not_a_number",
 		"nothing was written"},
 	{engine.ErrContended, unavailable, "contended",

@@ -138,10 +138,12 @@ func (b *batch) add(stream uint32, w engine.Write) error {
 		b.executeWrites()
 		err = b.writes.Add(w)
 	}
-	if err == nil {
-		b.waiting = append(b.waiting, batchedWrite{stream, w.DedupID.Sequence, w.Txn})
+	if err != nil {
+		return err
 	}
-	return err
+
+	b.waiting = append(b.waiting, batchedWrite{stream, w.DedupID.Sequence, w.Txn})
+	return nil
 }
 
 // executeWrites executes the queued writes and sends their responses.
