@@ -138,11 +138,12 @@ func serveNext(w http.ResponseWriter, req *http.Request) {
 	}
 
 	body, err := readReplacedBody(req)
-	if err == nil && ch.isTaken.Swap(true) {
-		err = errMiddlewareDeadline
-	}
 	if err != nil {
 		writeResponse(w, ch.call.api.Refuse(err))
+		return
+	}
+	if ch.isTaken.Swap(true) {
+		writeResponse(w, ch.call.api.Refuse(errMiddlewareDeadline))
 		return
 	}
 

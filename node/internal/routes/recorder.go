@@ -57,8 +57,8 @@ func (w *recorder) WriteHeader(status int) {
 	if length, err := strconv.ParseUint(w.header.Get("Content-Length"), 10, 62); err == nil {
 		w.length = int(length)
 	}
-	_, hasType := w.header["Content-Type"]
-	w.hasType = w.hasType || hasType || w.header.Get("Content-Encoding") != ""
+	_, typeSet := w.header["Content-Type"]
+	w.hasType = w.hasType || typeSet || w.header.Get("Content-Encoding") != ""
 	w.isLast = strings.EqualFold(w.header.Get("Connection"), "close")
 	if status == http.StatusNotModified {
 		// A cache would apply this Content-Type to its stored response.

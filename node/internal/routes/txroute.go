@@ -87,7 +87,15 @@ type call struct {
 
 // serveTx handles a request for a transactional route.
 func (p *program) serveTx(r httpapi.ProgramRequest, req *http.Request, route *txRoute) httpapi.Response {
-	c := &call{program: p, api: r.API, route: route, conn: r.Exchange.Conn(), req: req, token: r.TokenName(), isRead: r.IsRead()}
+	c := &call{
+		program: p,
+		api:     r.API,
+		route:   route,
+		conn:    r.Exchange.Conn(),
+		req:     req,
+		token:   r.TokenName(),
+		isRead:  r.IsRead(),
+	}
 	if err := c.readRequest(r); err != nil {
 		resp := c.api.Refuse(err)
 		c.record(resp.Status, 0)

@@ -127,15 +127,20 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 	apiConfig.Program = s.Routes.Seal(s.serving, n, s.Tasks)
 	s.API = httpapi.New(s.serving, n, apiConfig)
 
-	err = s.open(cfg, n.Log())
-	if err == nil {
-		err = n.Start()
+	if err := s.open(cfg, n.Log()); err != nil {
+		return nil, s.abortOpen(err)
 	}
-	if err != nil {
-		n.Group.Drain() // the program's tasks have nothing to finish, so Close must not wait for them
-		return nil, errors.Join(err, s.Close())
+	if err := n.Start(); err != nil {
+		return nil, s.abortOpen(err)
 	}
 	return s, nil
+}
+
+// abortOpen cleans up after Open has failed. It returns err joined with any error from Close.
+func (s *Server) abortOpen(err error) error {
+	// Drain first so that Close does not wait for the application's tasks, which have no work to finish.
+	s.Node.Group.Drain()
+	return errors.Join(err, s.Close())
 }
 
 // open opens all of the listeners and starts serving on them.
