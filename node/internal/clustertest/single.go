@@ -16,6 +16,7 @@ import (
 
 // StartSingle starts a single-node cluster, applying opts to its configuration.
 func Alone(tb testing.TB, other ...func(*engine.Config)) *server.Server {
+	tb.Helper()
 	return AloneWithLog(tb, nil, other...)
 }
 

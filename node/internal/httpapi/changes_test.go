@@ -25,8 +25,9 @@ func changesOf(t *testing.T, a harness.Answer) (text, since string) {
 		Since string
 		More  bool
 	}
-	if err := json.Unmarshal([]byte(a.Body), &page); err != nil || a.Status != 200 || page.Since == "" {
-		t.Fatalf("got %+v, %v, want 200 with a position", a, err)
+	decodeOK(t, a, &page)
+	if page.Since == "" {
+		t.Fatalf("body = %s, want a non-empty since field", a.Body)
 	}
 
 	var words []string
@@ -52,8 +53,11 @@ func TestListOfChanges(t *testing.T) {
 		began := time.Now()
 		var got string
 		got, since = changesOf(t, c.Do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
-		if took := time.Since(began); got != want || took > 20*time.Second {
-			t.Fatalf("changes = %q after %v, want %q at once", got, took, want)
+		if got != want {
+			t.Fatalf("changes = %q, want %q", got, want)
+		}
+		if took := time.Since(began); took > 20*time.Second {
+			t.Fatalf("listing changes took %v, want an immediate response", took)
 		}
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
@@ -52,13 +53,19 @@ func TestBadDedupIDs(t *testing.T) {
 		{"DELETE", protocol.PathSession, []string{session, session}, "Dengine-Session"},
 	} {
 		a := c.Do(s.method, s.path, `{"key":"a","value":"v"}`, s.headers...)
-		if a.Status != 400 || a.Code() != "bad_request" || !strings.Contains(a.Body, s.names) || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Dengine-Sequence") != "" {
-			t.Errorf("%s %s with %q: %+v, want 400 that names %s", s.method, s.path, s.headers, a, s.names)
-		}
+		desc := fmt.Sprintf("%s %s with %q", s.method, s.path, s.headers)
+		wantError(t, desc, a, 400, "bad_request")
+		wantBodyContains(t, desc, a, s.names)
+		wantHeader(t, desc, a, "Dengine-Outcome", "not-applied")
+		wantHeader(t, desc, a, "Dengine-Sequence", "")
 	}
 
-	if v, err := c.Node.Get(t.Context(), []byte("a"), engine.ReadOptions{}); err != nil || v.Found {
-		t.Errorf("Get after the rejected writes: got %+v, %v, want no such key", v, err)
+	v, err := c.Node.Get(t.Context(), []byte("a"), engine.ReadOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if v.Found {
+		t.Errorf("a rejected write was applied: value = %q, want no such key", v.Value)
 	}
 }
 
@@ -87,7 +94,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 	session := openSession(c)
 	put := func(headers ...string) harness.Answer { return c.Do("PUT", "/kv/a", "v", headers...) }
 	if a := put("Idempotency-Key: first"); a.Status != 200 {
-		t.Fatalf("%+v, want status 200", a)
+		t.Fatalf("first PUT: status = %d, want 200", a.Status)
 	}
 
 	const other = "Authorization: Basic other" // the first client has used up its share
@@ -97,20 +104,20 @@ func TestFullTablesOverHTTP(t *testing.T) {
 		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 		"retry":   put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 	} {
-		if a.Status != 503 || a.Code() != "deduplication_full" || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Retry-After") == "" {
-			t.Errorf("%s: got %+v, want 503 deduplication_full, not-applied, with Retry-After", what, a)
+		wantError(t, what, a, 503, "deduplication_full")
+		wantHeader(t, what, a, "Dengine-Outcome", "not-applied")
+		wantHeaderPresent(t, what, a, "Retry-After")
+		wantSequence := ""
+		if what == "both" || what == "retry" {
+			wantSequence = "1"
 		}
-		if echoes := a.Header.Get("Dengine-Sequence"); (echoes == "1") != (what == "both" || what == "retry") {
-			t.Errorf("%s: got Dengine-Sequence %q, want 1 only for the writes that sent it", what, echoes)
-		}
+		wantHeader(t, what, a, "Dengine-Sequence", wantSequence)
 	}
 
-	if a := put(session, "Dengine-Sequence: 2"); a.Status != 200 {
-		t.Errorf("a session's write: %+v, want status 200", a)
-	}
-	if a := put("Idempotency-Key: first"); a.Status != 200 || a.Header.Get("Idempotency-Replayed") != "true" {
-		t.Errorf("retry of the key that is kept: got %+v, want 200, replayed", a)
-	}
+	wantStatus(t, "write in an existing session", put(session, "Dengine-Sequence: 2"), 200)
+	retry := put("Idempotency-Key: first")
+	wantStatus(t, "retry of the first PUT", retry, 200)
+	wantHeader(t, "retry of the first PUT", retry, "Idempotency-Replayed", "true")
 
 	metrics := c.Do("GET", c.Health("/metrics"), "").Body
 	for _, line := range []string{
@@ -120,8 +127,9 @@ func TestFullTablesOverHTTP(t *testing.T) {
 			t.Errorf("/metrics does not contain %q", line)
 		}
 	}
-	if s := c.Node.Status(); s.Dedup != (engine.DedupStatus{Sessions: 1, Responses: 2, Keys: 1, KeyBytes: 277}) {
-		t.Errorf("status: got %+v, want 1 session, 2 responses, and 1 key of 277 bytes", s.Dedup)
+	want := engine.DedupStatus{Sessions: 1, Responses: 2, Keys: 1, KeyBytes: 277}
+	if diff := cmp.Diff(want, c.Node.Status().Dedup); diff != "" {
+		t.Errorf("deduplication status (-want +got):\n%s", diff)
 	}
 }
 
@@ -144,7 +152,8 @@ func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	}
 
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	other := &clustertest.Client{Server: c.Server, T: t, HTTP: &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}}
+	other := clustertest.ClientOf(t, c.Server)
+	other.HTTP.Transport = &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}
 	if status := open(other); status != 200 {
 		t.Errorf("first session from another client: status = %d, want 200", status)
 	}
@@ -181,7 +190,9 @@ func TestSessionIDsAreSecret(t *testing.T) {
 		}
 	}
 
-	if s := fmt.Sprintf("%v %+v %#v %s", engine.SessionID{0xab}, engine.Session{ID: engine.SessionID{0xab}}, engine.SessionID{0xab}, engine.SessionID{0xab}); strings.Contains(s, "171") || strings.Contains(s, "ab") {
-		t.Errorf("printing a session id: got %s, want the id hidden", s)
+	secret := engine.SessionID{0xab}
+	formatted := fmt.Sprintf("%v %+v %#v %s", secret, engine.Session{ID: secret}, secret, secret)
+	if strings.Contains(formatted, "171") || strings.Contains(formatted, "ab") {
+		t.Errorf("formatted session ID = %s, want it redacted", formatted)
 	}
 }

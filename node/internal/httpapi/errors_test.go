@@ -3,7 +3,6 @@ package httpapi_test
 import (
 	"fmt"
 	"net/http"
-	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
@@ -25,8 +24,7 @@ func TestCodesOfFailedReads(t *testing.T) {
 	} {
 		resp := a.Fail(fmt.Errorf("%w: the details", cause), false)
 		got := harness.Answer{Status: resp.Status, Body: string(resp.Body)}
-		if got.Status != http.StatusServiceUnavailable || got.Code() != code || !strings.Contains(got.Body, "the details") {
-			t.Errorf("the response to %q = %+v, want 503 %s with the details", cause, got, code)
-		}
+		wantError(t, cause.Error(), got, http.StatusServiceUnavailable, code)
+		wantBodyContains(t, cause.Error(), got, "the details")
 	}
 }

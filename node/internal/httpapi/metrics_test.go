@@ -41,9 +41,11 @@ func TestResponsesAreCounted(t *testing.T) {
 		}
 
 		a, err := harness.Ask(http.DefaultClient, method, "http://"+s.Addr()+path, c.body, headers...)
-		if err != nil || a.Status != c.status {
-			t.Errorf("%s: %+v, %v, want status %d", c.request, a, err, c.status)
+		if err != nil {
+			t.Errorf("%s: %v", c.request, err)
+			continue
 		}
+		wantStatus(t, c.request, a, c.status)
 
 		before[c.of][c.status/100]++
 		if now := s.API.ResponseCounts(); now != before {

@@ -34,8 +34,11 @@ func TestEventualReadAllocatesNothing(t *testing.T) {
 		request := []byte("GET /kv/quoted?consistency=eventual HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\nAccept: " + accept + "\r\n\r\n")
 		read := func() {
 			_, _ = c.Write(request)
-			if _, err := c.Read(response); err != nil || !bytes.HasPrefix(response, []byte("HTTP/1.1 200")) {
-				t.Fatalf("eventual GET: got %.40q, %v, want 200", response, err)
+			if _, err := c.Read(response); err != nil {
+				t.Fatal(err)
+			}
+			if !bytes.HasPrefix(response, []byte("HTTP/1.1 200")) {
+				t.Fatalf("response = %.40q, want status 200", response)
 			}
 		}
 
@@ -72,11 +75,16 @@ func TestPipelinedRequests(t *testing.T) {
 		add(fmt.Sprintf("GET /kv/k%d", i), "", fmt.Sprintf(`{"value":"v%d"}`, i))
 	}
 
-	for _, request := range []string{"DELETE /kv/k0", "PUT /kv/k1?ttl=1", "PUT /kv/k1", "GET /kv/k0", "HEAD /kv/k1", "GET /kv/longer", "GET /kv/k1?consistency=eventual", "POST /kv", "PUT /kv/k2"} {
-		add(request, "", map[string]string{
-			"DELETE /kv/k0": "{}", "PUT /kv/k1": "{}", "PUT /kv/k2": "{}", "HEAD /kv/k1": "", "GET /kv/longer": `{"value":"` + strings.Repeat("x", httpapi.LongBody+1) + `"}`, "GET /kv/k1?consistency=eventual": `{"value":""}`,
-		}[request])
-	}
+	// An empty response means that the request should fail, except for HEAD.
+	add("DELETE /kv/k0", "", "{}")
+	add("PUT /kv/k1?ttl=1", "", "")
+	add("PUT /kv/k1", "", "{}")
+	add("GET /kv/k0", "", "")
+	add("HEAD /kv/k1", "", "")
+	add("GET /kv/longer", "", `{"value":"`+strings.Repeat("x", httpapi.LongBody+1)+`"}`)
+	add("GET /kv/k1?consistency=eventual", "", `{"value":""}`)
+	add("POST /kv", "", "")
+	add("PUT /kv/k2", "", "{}")
 
 	rounds := metric(t, s, "read_rounds_total")
 	in.WriteString("GET /kv/k3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -95,8 +103,18 @@ func TestPipelinedRequests(t *testing.T) {
 		t.Fatalf("sent %d requests but got %d responses", len(want), len(answers))
 	}
 	for i, a := range answers {
-		if want[i] == "" && a.To.Method != "HEAD" != (a.Status >= 400) || a.Status == 200 && strings.TrimSpace(string(a.Body)) != want[i] {
-			t.Errorf("response %d, to %s %s: got status %d and body %.100q, want %.100q", i, a.To.Method, a.To.Target, a.Status, a.Body, want[i])
+		desc := fmt.Sprintf("request %d (%s %s)", i, a.To.Method, a.To.Target)
+		if want[i] == "" && a.To.Method != "HEAD" {
+			if a.Status < 400 {
+				t.Errorf("%s: status = %d, want an error", desc, a.Status)
+			}
+			continue
+		}
+		if a.Status != 200 {
+			t.Errorf("%s: status = %d, want 200", desc, a.Status)
+		}
+		if got := strings.TrimSpace(string(a.Body)); got != want[i] {
+			t.Errorf("%s: body = %.100q, want %.100q", desc, got, want[i])
 		}
 	}
 
@@ -119,8 +137,16 @@ func TestLongResponsesAreLimited(t *testing.T) {
 		"GET /kv/longest": 503, "GET /kv/longer": 200, "HEAD /kv/longest": 200, "GET /kv?prefix=l": 503, "GET /kv?prefix=a": 200,
 	} {
 		out := string(send(t, s, []byte(request+" HTTP/1.1\r\nHost: x\r\n\r\n")))
-		if !strings.HasPrefix(out, fmt.Sprintf("HTTP/1.1 %d ", status)) || status == 503 && !(strings.Contains(out, `"overloaded"`) && strings.Contains(out, "Retry-After: 1")) {
-			t.Errorf("%s: got %.300q, want status %d", request, out, status)
+		if !strings.HasPrefix(out, fmt.Sprintf("HTTP/1.1 %d ", status)) {
+			t.Errorf("%s: response = %.300q, want status %d", request, out, status)
+		}
+		if status != 503 {
+			continue
+		}
+		for _, want := range []string{`"overloaded"`, "Retry-After: 1"} {
+			if !strings.Contains(out, want) {
+				t.Errorf("%s: response = %.300q, want it to contain %s", request, out, want)
+			}
 		}
 	}
 

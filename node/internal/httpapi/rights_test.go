@@ -20,8 +20,11 @@ func withTokens(t *testing.T, lines ...string) (*clustertest.Client, []string) {
 
 func TestRights(t *testing.T) {
 	t.Parallel()
-	c, secrets := withTokens(t, "shop read:shop/ write:shop/", "reader read:", "old write: 2020-01-01", "- - read:public/ write:public/")
-	shop, reader, old := "Authorization: Bearer "+secrets[0], "Authorization: bearer "+secrets[1], "Authorization: Bearer "+secrets[2]
+	c, secrets := withTokens(t,
+		"shop read:shop/ write:shop/", "reader read:", "old write: 2020-01-01", "- - read:public/ write:public/")
+	shop := "Authorization: Bearer " + secrets[0]
+	reader := "Authorization: bearer " + secrets[1]
+	old := "Authorization: Bearer " + secrets[2]
 	const none, basic, unknown = "Accept: */*", "Authorization: Basic eDp5", "Authorization: Bearer dng_unknown"
 
 	for _, r := range []struct {
@@ -65,15 +68,17 @@ func TestRights(t *testing.T) {
 		}
 		a := c.Do(r.method, r.path, r.body, headers...)
 
-		if a.Status != r.status {
-			t.Errorf("%s %s %s: %d %s, want %d", r.method, r.path, r.token[:min(len(r.token), 25)], a.Status, a.Body, r.status)
+		desc := fmt.Sprintf("%s %s with %.25q", r.method, r.path, r.token)
+		wantStatus(t, desc, a, r.status)
+		isWrite := r.method != "GET" && r.method != "HEAD" && r.path != "/kv/get"
+		if isWrite && r.status >= 400 {
+			wantHeader(t, desc, a, protocol.HeaderOutcome, "not-applied")
 		}
-		if isWrite := r.method != "GET" && r.method != "HEAD" && r.path != "/kv/get"; isWrite && r.status >= 400 && a.Header.Get(protocol.HeaderOutcome) != "not-applied" {
-			t.Errorf("%s %s: got outcome %q, want not-applied", r.method, r.path, a.Header.Get(protocol.HeaderOutcome))
+		wantChallenge := ""
+		if r.status == 401 {
+			wantChallenge = "Bearer"
 		}
-		if challenge := a.Header.Get("WWW-Authenticate"); (challenge == "Bearer") != (r.status == 401) {
-			t.Errorf("%s %s: got WWW-Authenticate %q, want Bearer exactly if the status is 401", r.method, r.path, challenge)
-		}
+		wantHeader(t, desc, a, "WWW-Authenticate", wantChallenge)
 	}
 }
 
@@ -83,9 +88,8 @@ func TestScopesDoNotCollide(t *testing.T) {
 	t.Parallel()
 	c, secrets := withTokens(t, "shop write:shop/", "- - write:public/")
 	for path, authorization := range map[string]string{"/kv/public/a": "shop", "/kv/shop/a": "Bearer " + secrets[0]} {
-		if a := c.Do("PUT", path, "1", "Authorization: "+authorization, protocol.HeaderIdempotencyKey+": order-1"); a.Status != 200 {
-			t.Errorf("PUT %s: %d %s, want 200", path, a.Status, a.Body)
-		}
+		a := c.Do("PUT", path, "1", "Authorization: "+authorization, protocol.HeaderIdempotencyKey+": order-1")
+		wantStatus(t, "PUT "+path, a, 200)
 	}
 }
 
@@ -95,8 +99,8 @@ func TestTokenRotation(t *testing.T) {
 	c, secrets := withTokens(t, "shop write:", "shop write:", "other write:")
 	for i, replayed := range []string{"", "true", ""} {
 		a := c.Do("PUT", "/kv/a", "1", "Authorization: Bearer "+secrets[i], protocol.HeaderIdempotencyKey+": order-1")
-		if a.Status != 200 || a.Header.Get(protocol.HeaderReplayed) != replayed {
-			t.Errorf("PUT, copy %d: got %s, want 200 with the replay header %q", i+1, fmt.Sprint(a), replayed)
-		}
+		desc := fmt.Sprintf("PUT with token %d", i+1)
+		wantStatus(t, desc, a, 200)
+		wantHeader(t, desc, a, protocol.HeaderReplayed, replayed)
 	}
 }

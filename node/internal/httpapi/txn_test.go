@@ -50,13 +50,13 @@ func TestTxn(t *testing.T) {
 		{fmt.Sprintf(`{"then":[{"put":"a","value":"%s"},{"put":"b","value":"%[1]s"}]}`, strings.Repeat("v", 600_000)), 413, "max-value-bytes"},
 	} {
 		a := c.Do("POST", "/kv/txn", revisions.Replace(s.body), "Content-Type: application/json")
-		if a.Status != s.status || !strings.Contains(a.Body, revisions.Replace(s.want)) {
-			t.Errorf("%.200s: got %d %s, want %d with %s", s.body, a.Status, a.Body, s.status, s.want)
-		}
+		desc := fmt.Sprintf("transaction %.200s", s.body)
+		wantStatus(t, desc, a, s.status)
+		wantBodyContains(t, desc, a, revisions.Replace(s.want))
 	}
 
-	if got := page(c, "").keys(); got != "a hits \xff" {
-		t.Errorf("keys = %q, want only those of the first transaction", got)
+	if got, want := page(c, "").keys(), "a hits \xff"; got != want {
+		t.Errorf("keys = %q, want %q (only the first transaction should write)", got, want)
 	}
 }
 
@@ -67,13 +67,14 @@ func TestTxnWithDedupID(t *testing.T) {
 
 	for _, id := range [][]string{{"Idempotency-Key: k"}, {openSession(c), "Dengine-Sequence: 1"}} {
 		first := c.Do("POST", "/kv/txn", add, id...)
-		again := c.Do("POST", "/kv/txn", add, id...)
-		if first.Status != 200 || again.Body != first.Body || again.Header.Get("Idempotency-Replayed") != "true" {
-			t.Errorf("%s: got %+v, and then %+v, want the same response", id, first, again)
-		}
-		if a := c.Do("POST", "/kv/txn", `{"then":[{"add":"n","by":2}]}`, id...); a.Status != 422 {
-			t.Errorf("%s: another transaction got %+v, want 422", id, a)
-		}
+		wantStatus(t, "first attempt with "+id[0], first, 200)
+
+		retry := c.Do("POST", "/kv/txn", add, id...)
+		wantBody(t, "retry with "+id[0], retry, first.Body)
+		wantHeader(t, "retry with "+id[0], retry, "Idempotency-Replayed", "true")
+
+		other := c.Do("POST", "/kv/txn", `{"then":[{"add":"n","by":2}]}`, id...)
+		wantStatus(t, "different transaction with "+id[0], other, 422)
 	}
 }
 
@@ -82,9 +83,7 @@ func TestRawJSON(t *testing.T) {
 	c := clustertest.Serving(t)
 	const document = `{"value": 1, "other": []}`
 	c.Do("PUT", "/kv/a", document, "Content-Type: application/json")
-	if a := c.Do("GET", "/kv/a?raw", ""); a.Body != document {
-		t.Errorf("got %+v, want %s", a, document)
-	}
+	wantBody(t, "raw GET", c.Do("GET", "/kv/a?raw", ""), document)
 }
 
 func TestErrorsSuggestAFix(t *testing.T) {

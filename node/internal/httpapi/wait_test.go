@@ -77,9 +77,8 @@ func TestWaitingReads(t *testing.T) {
 		c.Do(s.method, "/kv/"+s.key, "new")
 
 		for _, a := range []harness.Answer{<-first, <-second} {
-			if a.Status != s.status || !strings.Contains(a.Body, s.want) {
-				t.Errorf("%s: got %+v, want %d with %s", name, a, s.status, s.want)
-			}
+			wantStatus(t, name, a, s.status)
+			wantBodyContains(t, name, a, s.want)
 		}
 	}
 }
@@ -102,13 +101,9 @@ func TestEndOfAWait(t *testing.T) {
 		{"/kv/a?wait=5", "X: y", 400},
 		{"/kv?wait=1s&consistency=eventual", "X: y", 400},
 	} {
-		if a := c.Do("GET", s.path, "", s.header); a.Status != s.status {
-			t.Errorf("%s with %s: got %+v, want %d", s.path, s.header, a, s.status)
-		}
+		wantStatus(t, "GET "+s.path+" with "+s.header, c.Do("GET", s.path, "", s.header), s.status)
 	}
-	if a := c.Do("GET", "/kv/a?wait=1s", "body"); a.Status != 400 {
-		t.Errorf("status of a wait with a body = %d, want 400", a.Status)
-	}
+	wantStatus(t, "long poll with a body", c.Do("GET", "/kv/a?wait=1s", "body"), 400)
 
 	// Disconnecting cancels the long poll.
 	gone := clustertest.Dial(t, c.Addr())
@@ -119,9 +114,7 @@ func TestEndOfAWait(t *testing.T) {
 
 	stopped := begin(c, "/kv/none?wait=25s")
 	c.Node.Group.Drain()
-	if a := <-stopped; a.Status != 503 {
-		t.Errorf("at a node that stops: got %+v, want 503", a)
-	}
+	wantStatus(t, "long poll on a draining node", <-stopped, 503)
 }
 
 // A long poll must not reveal anything about keys outside the token's prefix, and must return when
@@ -142,9 +135,7 @@ func TestWaitsWithTokens(t *testing.T) {
 	if got := c.Do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag"); got != tag {
 		t.Errorf("ETag after changes outside the prefix = %s, want %s", got, tag)
 	}
-	if a := c.Do("GET", "/kv?prefix=sho&wait=25s", "", shop); a.Status != 403 {
-		t.Errorf("status of a wait beyond the prefix = %d, want 403", a.Status)
-	}
+	wantStatus(t, "long poll outside the token's prefix", c.Do("GET", "/kv?prefix=sho&wait=25s", "", shop), 403)
 
 	if err := os.WriteFile(file, []byte("- - read:public/\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -153,9 +144,9 @@ func TestWaitsWithTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	revoked := time.Now()
-	a := <-waiting
-	if waited := time.Since(revoked); a.Status != 401 || waited > 20*time.Second {
-		t.Errorf("status = %d after %v, want 401 before the end of the wait", a.Status, waited)
+	wantStatus(t, "long poll with a revoked token", <-waiting, 401)
+	if elapsed := time.Since(revoked); elapsed > 20*time.Second {
+		t.Errorf("long poll returned %v after its token was revoked, want at most 20s", elapsed)
 	}
 }
 
@@ -166,24 +157,22 @@ func TestTTL(t *testing.T) {
 
 	for _, target := range []string{"PUT /kv/a?ttl=999ms", "PUT /kv/a?ttl=8761h", "PUT /kv/a?ttl=10", "DELETE /kv/a?ttl=1s", "PUT /kv/a?wait=1s"} {
 		method, path, _ := strings.Cut(target, " ")
-		if a := c.Do(method, path, "v"); a.Status != 400 {
-			t.Errorf("%s: got %+v, want 400", target, a)
-		}
+		wantStatus(t, target, c.Do(method, path, "v"), 400)
 	}
-	if a := c.Do("POST", "/kv/txn", `{"then":[{"touch":"a","ttl":"1s"}]}`); a.Status != 412 {
-		t.Errorf("a touch of a missing key got %+v, want 412", a)
-	}
+	wantStatus(t, "touching a missing key", c.Do("POST", "/kv/txn", `{"then":[{"touch":"a","ttl":"1s"}]}`), 412)
 
 	c.Do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
 	ttl, _ := time.ParseDuration(c.Do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
-	if list := c.Do("GET", "/kv", ""); ttl < time.Hour-harness.Patience || ttl > time.Hour || !strings.Contains(list.Body, `"ttl":"3`) {
-		t.Errorf("the TTL is %v, and the list %s, want about an hour", ttl, list.Body)
+	if ttl < time.Hour-harness.Patience || ttl > time.Hour {
+		t.Errorf("Dengine-TTL = %v, want about 1h", ttl)
 	}
+	wantBodyContains(t, "GET /kv", c.Do("GET", "/kv", ""), `"ttl":"3`)
 
 	sent := time.Now()
 	put := c.Do("PUT", "/kv/a?ttl=1s", "v")
 	a := c.Do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))
-	if took := time.Since(sent); a.Status != 404 || took < time.Second {
-		t.Errorf("got %+v after %v, want 404, and not before the TTL", a, took)
+	wantStatus(t, "long poll on an expiring key", a, 404)
+	if took := time.Since(sent); took < time.Second {
+		t.Errorf("key expired after %v, want at least 1s", took)
 	}
 }

@@ -2,7 +2,6 @@ package httpapi_test
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,9 +28,6 @@ func batchOf(writes ...string) string {
 // batchResults summarises each result of a batch, as in "412 precondition_failed replayed".
 func batchResults(t *testing.T, resp harness.Answer) (summaries []string) {
 	t.Helper()
-	if resp.Status != 200 {
-		t.Fatalf("status = %d (%s), want 200", resp.Status, resp.Body)
-	}
 	var body struct {
 		Results []struct {
 			Status   int
@@ -40,9 +36,7 @@ func batchResults(t *testing.T, resp harness.Answer) (summaries []string) {
 			Body     protocol.Problem
 		}
 	}
-	if err := json.Unmarshal([]byte(resp.Body), &body); err != nil {
-		t.Fatalf("decode %s: %v", resp.Body, err)
-	}
+	decodeOK(t, resp, &body)
 
 	for _, r := range body.Results {
 		summary := strings.TrimSpace(fmt.Sprintf("%d %s %s", r.Status, r.Body.Code, r.Outcome))
@@ -61,19 +55,10 @@ func wantResults(t *testing.T, resp harness.Answer, want ...string) {
 	}
 }
 
-func wantHeader(t *testing.T, resp harness.Answer, name, want string) {
-	t.Helper()
-	if got := resp.Header.Get(name); got != want {
-		t.Errorf("%s = %q, want %q", name, got, want)
-	}
-}
-
 func wantNotApplied(t *testing.T, resp harness.Answer, status int) {
 	t.Helper()
-	if resp.Status != status {
-		t.Errorf("status = %d (%.200s), want %d", resp.Status, resp.Body, status)
-	}
-	wantHeader(t, resp, protocol.HeaderOutcome, "not-applied")
+	wantStatus(t, "batch", resp, status)
+	wantHeader(t, "batch", resp, protocol.HeaderOutcome, "not-applied")
 }
 
 func TestBatchedWritesFailIndependently(t *testing.T) {
@@ -112,7 +97,7 @@ func TestBatchedWritesFailIndependently(t *testing.T) {
 		c := clustertest.ClientOf(t, server)
 		resp := c.Do("POST", "/kv/batch", batchOf(writes...), auth)
 		wantResults(t, resp, want...)
-		wantHeader(t, resp, protocol.HeaderOutcome, "not-applied")
+		wantHeader(t, "batch", resp, protocol.HeaderOutcome, "not-applied")
 		if got := c.Do("GET", "/kv/ok/n?raw", "", auth).Body; got != fmt.Sprint(i+1) {
 			t.Errorf("counter = %s, want %d", got, i+1)
 		}
@@ -129,7 +114,7 @@ func TestBatchedWritesCanBeRetriedAlone(t *testing.T) {
 		{"idempotency_key":"2","then":[{"add":"n","by":1}]}]}`
 	first := c.Do("POST", "/kv/batch", batch, auth)
 	wantResults(t, first, "200", "200", "200")
-	wantHeader(t, first, protocol.HeaderOutcome, "")
+	wantHeader(t, "batch", first, protocol.HeaderOutcome, "")
 
 	put := c.Do("PUT", "/kv/batch?ttl=1h", "x", auth, "Idempotency-Key: 0")
 	del := c.Do("DELETE", "/kv/b", "", auth, "Idempotency-Key: 1")
@@ -237,7 +222,7 @@ func TestOnlyLeaderAcceptsBatchFromBalancer(t *testing.T) {
 
 	resp := leader.Do("POST", "/kv/batch", batch, headers...)
 	wantResults(t, resp, "200", "200")
-	wantHeader(t, resp, protocol.HeaderSequence, "7")
+	wantHeader(t, "batch", resp, protocol.HeaderSequence, "7")
 }
 
 func TestBatchIsDeclinedOnMux(t *testing.T) {
@@ -253,8 +238,10 @@ func TestOperationsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
 	c.Do("PUT", "/kv/a", "x")
-	wantHeader(t, c.Do("POST", "/kv/batch", batchOf(`"delete":"a"`, `"delete":"b"`)), protocol.HeaderOperations, "2")
-	wantHeader(t, c.Do("POST", "/kv/get", `{"keys":["a","b","c","d"]}`), protocol.HeaderOperations, "4")
+	resp := c.Do("POST", "/kv/batch", batchOf(`"delete":"a"`, `"delete":"b"`))
+	wantHeader(t, "POST /kv/batch", resp, protocol.HeaderOperations, "2")
+	resp = c.Do("POST", "/kv/get", `{"keys":["a","b","c","d"]}`)
+	wantHeader(t, "POST /kv/get", resp, protocol.HeaderOperations, "4")
 
 	metrics := c.Do("GET", c.Health("/metrics"), "").Body
 	for _, want := range []string{

@@ -40,8 +40,14 @@ func TestApply(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", "")
 
 	available := Apply()
-	if got := debug.SetMemoryLimit(-1); available == 0 || got != int64(available) || Apply() != available {
-		t.Fatalf("runtime memory limit = %d, second result = %d, want %d", got, Apply(), available)
+	if available == 0 {
+		t.Fatal("Apply() = 0, want a positive limit")
+	}
+	if got := debug.SetMemoryLimit(-1); got != int64(available) {
+		t.Fatalf("runtime memory limit = %d, want %d", got, available)
+	}
+	if got := Apply(); got != available {
+		t.Fatalf("second Apply() = %d, want %d", got, available)
 	}
 
 	for _, c := range []struct {

@@ -89,7 +89,7 @@ func (h *hanging) expect(want, path string, headers ...string) {
 			got = fmt.Sprint(a.Status, " ", outcome, " ", a.Code())
 		}
 		if got != want {
-			return fmt.Errorf("got %q", got)
+			return fmt.Errorf("response = %q, want %q", got, want)
 		}
 		return nil
 	})

@@ -38,8 +38,11 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 		if rejected := (*admin.Error)(nil); errors.As(err, &rejected) {
 			status = rejected.Status
 		}
-		if status != want || (err == nil) != (want == 0) {
-			t.Errorf("status %d, %v; want status %d", status, err, want)
+		if status != want {
+			t.Errorf("Members: error status = %d (%v), want %d", status, err, want)
+		}
+		if want == 0 && err != nil {
+			t.Errorf("Members with an admin token: %v", err)
 		}
 	}
 
@@ -53,8 +56,14 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 		first = c
 		_, _ = io.WriteString(c, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // any error will surface in ReadResponse
 		a, err := http.ReadResponse(bufio.NewReader(c), nil)
-		if err != nil || a.StatusCode != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") != "Bearer" {
-			t.Fatalf("GET /backup without a token: got %+v, %v, want 401 with WWW-Authenticate: Bearer", a, err)
+		if err != nil {
+			t.Fatalf("GET /backup without a token: %v", err)
+		}
+		if a.StatusCode != http.StatusUnauthorized {
+			t.Fatalf("GET /backup without a token: status = %d, want 401", a.StatusCode)
+		}
+		if got := a.Header.Get("WWW-Authenticate"); got != "Bearer" {
+			t.Errorf("WWW-Authenticate = %q, want Bearer", got)
 		}
 		a.Body.Close()
 	}
@@ -84,12 +93,13 @@ func TestAdminPortWithTLS(t *testing.T) {
 			t.Errorf("tls=%s: Members over TLS: %v", mode, err)
 		}
 		if a := c.Do("GET", "http://"+addr+"/members", ""); a.Code() != code {
-			t.Errorf("tls = %s, without TLS: %+v, want the code %q", mode, a, code)
+			t.Errorf("tls=%s: error code for a plaintext request = %q, want %q", mode, a.Code(), code)
 		}
 
 		c.Do("GET", "/kv/a", "")
-		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since startup: 1."); warns != (mode == certs.Both) {
-			t.Errorf("tls = %s: got warnings %q, want the plain request counted in one: %v", mode, c.Node.Status().Warnings, !warns)
+		warnings := fmt.Sprint(c.Node.Status().Warnings)
+		if got, want := strings.Contains(warnings, "since startup: 1."), mode == certs.Both; got != want {
+			t.Errorf("tls=%s: warned about one plaintext connection = %v, want %v; warnings: %s", mode, got, want, warnings)
 		}
 
 		err := admin.At(addr, nil).Members(t.Context(), nil)

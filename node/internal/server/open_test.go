@@ -92,14 +92,17 @@ func TestOpenPorts(t *testing.T) {
 		cfg := engine.DefaultConfig()
 		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
 		cfg.RaftListen, cfg.AdminListen, cfg.NoInsecureWarning = c.raft, c.admin, c.insecure
-		s, err := server.Open(cfg, server.Config{Listen: c.api, HealthListen: c.health, Connections: 1, AllowedHosts: []string{"n1.example"}}, zap.New(core))
+		ports := server.Config{Listen: c.api, HealthListen: c.health, Connections: 1, AllowedHosts: []string{"n1.example"}}
+		s, err := server.Open(cfg, ports, zap.New(core))
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		for where, text := range map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)} {
-			if warns := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning"); warns != c.warns {
-				t.Errorf("%+v: the %s has %s, want a warning about open ports: %v", c, where, text, c.warns)
+		outputs := map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)}
+		for source, text := range outputs {
+			warned := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning")
+			if warned != c.warns {
+				t.Errorf("%+v: %s warns about exposed ports = %v, want %v:\n%s", c, source, warned, c.warns, text)
 			}
 		}
 
@@ -113,8 +116,9 @@ func TestOpenPorts(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if resp.Body.Close(); resp.StatusCode != http.StatusForbidden {
-				t.Errorf("the admin port responds to a foreign Host with %s, want 403", resp.Status)
+			resp.Body.Close()
+			if resp.StatusCode != http.StatusForbidden {
+				t.Errorf("admin request with a disallowed Host: status = %s, want 403", resp.Status)
 			}
 		}
 

@@ -21,9 +21,11 @@ func TestAwait(t *testing.T) {
 		}()
 
 		began := time.Now()
-		isDone := AwaitFor(t.Context(), time.Minute, func() bool { return changes.Load() == 2 }, &first, &second)
-		if took := time.Since(began); !isDone || took != 2*time.Second {
-			t.Errorf("AwaitFor = %v after %v, want true after 2s", isDone, took)
+		if !AwaitFor(t.Context(), time.Minute, func() bool { return changes.Load() == 2 }, &first, &second) {
+			t.Error("wait timed out even though the condition became true")
+		}
+		if elapsed := time.Since(began); elapsed != 2*time.Second {
+			t.Errorf("wait took %v, want 2s", elapsed)
 		}
 
 		if AwaitFor(t.Context(), time.Minute, func() bool { return false }, &first) {

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"runtime"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/tasks"
+	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -48,11 +48,15 @@ func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
 			return nil
 		})
 
-		if want := []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second}; !slices.Equal(calls, want) {
-			t.Errorf("calls after %v, want %v", calls, want)
+		want := []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second}
+		if diff := cmp.Diff(want, calls); diff != "" {
+			t.Errorf("task start times (-want +got):\n%s", diff)
 		}
-		if got := failures(t, g); got != 3 || logs.Len() != 3 {
-			t.Errorf("%v failures and %d log entries, want 3 of each", got, logs.Len())
+		if got := failures(t, g); got != 3 {
+			t.Errorf("failure count = %v, want 3", got)
+		}
+		if got := logs.Len(); got != 3 {
+			t.Errorf("logged %d errors, want 3", got)
 		}
 	})
 }
@@ -132,8 +136,11 @@ func TestTasksThatStartDuringTheStop(t *testing.T) {
 			synctest.Wait()
 			began = time.Now()
 			g.Finish()
-			if took := time.Since(began); ended.Load() != started.Load() || took > time.Second {
-				t.Errorf("%s: %d of %d tasks had ended after %v, want all within 1s", name, ended.Load(), started.Load(), took)
+			if got, want := ended.Load(), started.Load(); got != want {
+				t.Errorf("%s: %d tasks completed before Finish returned, want all %d", name, got, want)
+			}
+			if elapsed := time.Since(began); elapsed > time.Second {
+				t.Errorf("%s: Finish took %v, want at most 1s", name, elapsed)
 			}
 
 			time.Sleep(firstNeeds)
