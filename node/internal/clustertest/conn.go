@@ -27,12 +27,12 @@ func Dial(t *testing.T, addr string) net.Conn {
 }
 
 // AbandonWrite half-closes c, calls afterClose, and checks that the node drops the pending write.
-func Leave(t *testing.T, c net.Conn, then func()) {
+func AbandonWrite(t *testing.T, c net.Conn, afterClose func()) {
 	t.Helper()
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	then()
+	afterClose()
 
 	got, _ := io.ReadAll(c)
 	for _, want := range []string{`"client_left"`, protocol.HeaderOutcome + ": not-applied"} {

@@ -15,19 +15,19 @@ import (
 )
 
 // StartSingle starts a single-node cluster, applying opts to its configuration.
-func Alone(tb testing.TB, other ...func(*engine.Config)) *server.Server {
+func StartSingle(tb testing.TB, opts ...func(*engine.Config)) *server.Server {
 	tb.Helper()
-	return AloneWithLog(tb, nil, other...)
+	return StartSingleWithLogger(tb, nil, opts...)
 }
 
 // StartSingleWithLogger is like StartSingle but uses the given logger.
-func AloneWithLog(tb testing.TB, log *zap.Logger, other ...func(*engine.Config)) *server.Server {
+func StartSingleWithLogger(tb testing.TB, log *zap.Logger, opts ...func(*engine.Config)) *server.Server {
 	tb.Helper()
 	cfg := SingleNodeConfig(tb)
 	ports := server.Config{Listen: "127.0.0.1:0", HealthListen: "127.0.0.1:0"}
 	cfg.ReadTimeout = harness.Patience
-	for _, set := range other {
-		set(&cfg)
+	for _, opt := range opts {
+		opt(&cfg)
 	}
 
 	s, err := server.Open(cfg, ports, log)
@@ -57,14 +57,14 @@ type Client struct {
 }
 
 // StartSingleWithClient is like StartSingle but returns a client for the node.
-func Serving(t *testing.T, other ...func(*engine.Config)) *Client {
+func StartSingleWithClient(t *testing.T, opts ...func(*engine.Config)) *Client {
 	t.Helper()
-	patient := func(cfg *engine.Config) { cfg.ReadTimeout = 10 * time.Second }
-	return ClientOf(t, Alone(t, append([]func(*engine.Config){patient}, other...)...))
+	setReadTimeout := func(cfg *engine.Config) { cfg.ReadTimeout = 10 * time.Second }
+	return NewClient(t, StartSingle(t, append([]func(*engine.Config){setReadTimeout}, opts...)...))
 }
 
 // NewClient returns a client for s.
-func ClientOf(t *testing.T, s *server.Server) *Client {
+func NewClient(t *testing.T, s *server.Server) *Client {
 	return &Client{s, t, &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}}
 }
 
@@ -75,18 +75,18 @@ func (c *Client) Do(method, path, body string, headers ...string) harness.Answer
 	if !strings.HasPrefix(path, "http://") {
 		path = "http://" + c.Addr() + path
 	}
-	a, err := harness.Ask(c.HTTP, method, path, body, headers...)
+	resp, err := harness.Ask(c.HTTP, method, path, body, headers...)
 	if err != nil {
 		c.T.Fatal(err)
 	}
 
-	if a.Header.Get("Content-Type") == "application/json" && a.Body != "" && strings.Contains(path, c.Addr()) {
+	if resp.Header.Get("Content-Type") == "application/json" && resp.Body != "" && strings.Contains(path, c.Addr()) {
 		var hasNewline bool
-		if a.Body, hasNewline = strings.CutSuffix(a.Body, "\n"); !hasNewline {
-			c.T.Errorf("%s %s: JSON body %.100q does not end with a newline", method, path, a.Body)
+		if resp.Body, hasNewline = strings.CutSuffix(resp.Body, "\n"); !hasNewline {
+			c.T.Errorf("%s %s: JSON body %.100q does not end with a newline", method, path, resp.Body)
 		}
 	}
-	return a
+	return resp
 }
 
 // Health returns the URL for path on the health port.

@@ -17,7 +17,7 @@ import (
 )
 
 // A write that is waiting for a leader must be dropped when the client disconnects.
-func TestAbandonedWriteWithoutALeader(t *testing.T) {
+func TestWriteWaitingForLeaderIsDroppedOnDisconnect(t *testing.T) {
 	t.Parallel()
 	raft := harness.FreePorts(t, 2)
 	members := []consensus.Member{{ID: "n1", Raft: raft[0]}, {ID: "n2", Raft: raft[1]}}
@@ -47,24 +47,24 @@ func TestAbandonedWriteWithoutALeader(t *testing.T) {
 
 	c := clustertest.Dial(t, nodes[0].Addr())
 	_, _ = io.WriteString(c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	clustertest.Leave(t, c, func() {})
+	clustertest.AbandonWrite(t, c, func() {})
 
 	// The same goes for a batch.
-	batch := batchOf(`"put":"a","value":"x"`, `"delete":"b"`)
+	batch := batchBody(`"put":"a","value":"x"`, `"delete":"b"`)
 	c = clustertest.Dial(t, nodes[0].Addr())
 	fmt.Fprintf(c, "POST /kv/batch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
-	clustertest.Leave(t, c, func() {})
+	clustertest.AbandonWrite(t, c, func() {})
 
 	// With failfast, the node gives up even though the client is still connected.
-	resp := clustertest.ClientOf(t, nodes[0]).Do("POST", "/kv/batch?failfast", batch)
+	resp := clustertest.NewClient(t, nodes[0]).Do("POST", "/kv/batch?failfast", batch)
 	wantNotApplied(t, resp, http.StatusServiceUnavailable)
 }
 
 // Queued writes on a mux must be dropped if the balancer closes it first. We delay the mux by
 // pipelining its upgrade request behind a long poll.
-func TestAbandonedMux(t *testing.T) {
+func TestWritesOnClosedMuxAreDropped(t *testing.T) {
 	t.Parallel()
-	node := clustertest.Serving(t)
+	node := clustertest.StartSingleWithClient(t)
 	node.Write("watched", "x")
 	etag := node.Do("GET", "/kv/watched", "").Header.Get("ETag")
 	requests := "GET /kv/watched?wait=1s HTTP/1.1\r\nHost: x\r\nIf-None-Match: " + etag + "\r\n\r\n" +

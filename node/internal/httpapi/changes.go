@@ -36,7 +36,7 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 
 		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More)
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
-		isUnchanged := len(changes.Items) == 0 && !since.IsPartial()
-		return a.pageResponse(x, &changes.Page, true, fields), seen, isUnchanged
+		unchanged := len(changes.Items) == 0 && !since.IsPartial()
+		return a.pageResponse(x, &changes.Page, true, fields), seen, unchanged
 	})
 }

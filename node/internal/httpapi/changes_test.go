@@ -15,7 +15,7 @@ import (
 
 // parseChanges decodes a response to GET /kv?since=. It returns a summary such as "a=1 -b more" and
 // the next position.
-func changesOf(t *testing.T, a harness.Answer) (text, since string) {
+func parseChanges(t *testing.T, resp harness.Answer) (text, since string) {
 	t.Helper()
 	var page struct {
 		Items []struct {
@@ -25,9 +25,9 @@ func changesOf(t *testing.T, a harness.Answer) (text, since string) {
 		Since string
 		More  bool
 	}
-	decodeOK(t, a, &page)
+	decodeOK(t, resp, &page)
 	if page.Since == "" {
-		t.Fatalf("body = %s, want a non-empty since field", a.Body)
+		t.Fatalf("body = %s, want a non-empty since field", resp.Body)
 	}
 
 	var words []string
@@ -44,20 +44,20 @@ func changesOf(t *testing.T, a harness.Answer) (text, since string) {
 	return strings.Join(words, " "), page.Since
 }
 
-func TestListOfChanges(t *testing.T) {
+func TestListSinceReturnsOnlyChanges(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	since := ""
 	expect := func(query, want string) {
 		t.Helper()
-		began := time.Now()
+		start := time.Now()
 		var got string
-		got, since = changesOf(t, c.Do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
+		got, since = parseChanges(t, c.Do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
 		if got != want {
 			t.Fatalf("changes = %q, want %q", got, want)
 		}
-		if took := time.Since(began); took > 20*time.Second {
-			t.Fatalf("listing changes took %v, want an immediate response", took)
+		if elapsed := time.Since(start); elapsed > 20*time.Second {
+			t.Fatalf("listing changes took %v, want an immediate response", elapsed)
 		}
 	}
 
@@ -77,18 +77,18 @@ func TestListOfChanges(t *testing.T) {
 	expect("&wait=25s", "p/b=3")
 	expect("&wait=10ms", "")
 
-	waiting := begin(c, "/kv?prefix=p/&wait=25s&since="+since)
+	waiting := startLongPoll(c, "/kv?prefix=p/&wait=25s&since="+since)
 	c.Write("q", "4")
 	c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/b","ttl":"1s"}]}`)
-	if got, _ := changesOf(t, <-waiting); got != "-p/b" {
+	if got, _ := parseChanges(t, <-waiting); got != "-p/b" {
 		t.Errorf("changes after p/b was touched and expired = %q, want -p/b", got)
 	}
 }
 
-func TestRefusedPositions(t *testing.T) {
+func TestListSinceRejectsInvalidPositions(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
-	_, since := changesOf(t, c.Do("GET", "/kv?prefix=p/&since=", ""))
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
+	_, since := parseChanges(t, c.Do("GET", "/kv?prefix=p/&since=", ""))
 	var later kv.Machine
 	later.Advance(1<<40, 1)
 	future, _ := later.Items().Changes("p/", kv.Position{}, nil)
@@ -103,10 +103,10 @@ func TestRefusedPositions(t *testing.T) {
 		"prefix=p/&since=&cursor=":                                     "400 bad_request",
 		"prefix=p/&since=&limit=1001":                                  "400 bad_request",
 	} {
-		a := c.Do("GET", "/kv?"+query, "")
+		resp := c.Do("GET", "/kv?"+query, "")
 		var problem struct{ Error string }
-		_ = json.Unmarshal([]byte(a.Body), &problem) // a decoding error fails the check below
-		if got := fmt.Sprint(a.Status, " ", problem.Error); got != want {
+		_ = json.Unmarshal([]byte(resp.Body), &problem) // a decoding error fails the check below
+		if got := fmt.Sprint(resp.Status, " ", problem.Error); got != want {
 			t.Errorf("GET /kv?%s = %s, want %s", query, got, want)
 		}
 	}

@@ -59,10 +59,10 @@ func parseSession(value []byte) (id engine.SessionID, err error) {
 	return id, nil
 }
 
-func parseNumber(name string, value []byte, lowest uint64) (uint64, error) {
+func parseNumber(name string, value []byte, minValue uint64) (uint64, error) {
 	n, err := strconv.ParseUint(string(value), 10, 64)
-	if err != nil || n < lowest {
-		return 0, badInput(name, "%q: want an integer of at least %d", value, lowest)
+	if err != nil || n < minValue {
+		return 0, badInput(name, "%q: want an integer of at least %d", value, minValue)
 	}
 	return n, nil
 }
@@ -110,12 +110,12 @@ var errSessionShare = fmt.Errorf("%w: this client has opened most of the session
 
 // serveOpenSession opens a session and returns its ID in the response body. Clients send the ID
 // back in a header, which keeps it out of access logs.
-func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
+func (a *API) serveOpenSession(x *httpserver.Exchange, r *request) Response {
 	if string(r.fields[fieldSession]) != protocol.NewSession {
-		return a.Refuse(badInput(protocol.HeaderSession,
+		return a.Reject(badInput(protocol.HeaderSession,
 			"want %s; the node generates the session ID", protocol.NewSession))
 	}
-	if !a.owners.allows(x.Client(), a.node.Config().MaxSessions) {
+	if !a.owners.canOpen(x.Client(), a.node.Config().MaxSessions) {
 		return a.Fail(errSessionShare, true)
 	}
 
@@ -130,19 +130,19 @@ func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
 		Slots:     kv.Slots,
 		TimeoutMS: s.Timeout.Milliseconds(),
 	}
-	return a.succeed(mustJSON(json.Marshal(session)))
+	return a.okResponse(mustJSON(json.Marshal(session)))
 }
 
 // serveRenewSession extends a session's lifetime and frees the stored responses that the client has
 // acknowledged.
-func (a *API) serveRenew(x *httpserver.Exchange, r *request) Response {
+func (a *API) serveRenewSession(x *httpserver.Exchange, r *request) Response {
 	id, err := parseSession(r.fields[fieldSession])
 	if err != nil {
-		return a.Refuse(err)
+		return a.Reject(err)
 	}
 	delivered, err := parseDelivered(r.fields[fieldDelivered])
 	if err != nil {
-		return a.Refuse(err)
+		return a.Reject(err)
 	}
 
 	if err := a.node.RenewSession(context.Background(), id, delivered...); err != nil {
@@ -152,18 +152,18 @@ func (a *API) serveRenew(x *httpserver.Exchange, r *request) Response {
 	// Record the session only after a successful renewal, or a client could exhaust our memory with
 	// bogus IDs.
 	a.owners.record(id, x.Client(), a.node.Config().SessionTimeout)
-	return a.succeed(emptyObject)
+	return a.okResponse(emptyObject)
 }
 
-func (a *API) serveClose(_ *httpserver.Exchange, r *request) Response {
+func (a *API) serveCloseSession(_ *httpserver.Exchange, r *request) Response {
 	id, err := parseSession(r.fields[fieldSession])
 	if err != nil {
-		return a.Refuse(err)
+		return a.Reject(err)
 	}
 
-	a.owners.forget(id)
+	a.owners.remove(id)
 	if err := a.node.CloseSession(context.Background(), id); err != nil {
 		return a.Fail(err, true)
 	}
-	return a.succeed(emptyObject)
+	return a.okResponse(emptyObject)
 }

@@ -16,28 +16,28 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestBadDedupIDs(t *testing.T) {
+func TestInvalidDedupHeadersAreRejected(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	session := openSession(c)
-	const number, some = "Dengine-Sequence: 1", "Dengine-Session: 00112233445566778899aabbccddeeff"
+	const sequence, fakeSession = "Dengine-Sequence: 1", "Dengine-Session: 00112233445566778899aabbccddeeff"
 
-	for _, s := range []struct {
+	for _, tt := range []struct {
 		method, path string
 		headers      []string
-		names        string
+		wantMessage  string
 	}{
 		{"PUT", "/kv/a", []string{session}, "Dengine-Sequence"},
-		{"PUT", "/kv/a", []string{number}, "Dengine-Session"},
+		{"PUT", "/kv/a", []string{sequence}, "Dengine-Session"},
 		{"PUT", "/kv/a", []string{session, "Dengine-Sequence: 0"}, "Dengine-Sequence"},
 		{"PUT", "/kv/a", []string{session, "Dengine-Sequence: "}, "Dengine-Sequence"},
 		{"PUT", "/kv/a", []string{session, "Dengine-Sequence: -1"}, "Dengine-Sequence"},
 		{"PUT", "/kv/a", []string{session, "Dengine-Sequence: 18446744073709551616"}, "Dengine-Sequence"},
-		{"PUT", "/kv/a", []string{"Dengine-Session: new", number}, "Dengine-Session"},
-		{"PUT", "/kv/a", []string{some + "00", number}, "Dengine-Session"},
-		{"PUT", "/kv/a", []string{strings.Replace(some, "ee", "eg", 1), number}, "Dengine-Session"},
-		{"PUT", "/kv/a", []string{session, session, number}, "Dengine-Session"},
-		{"PUT", "/kv/a", []string{session, number, number}, "Dengine-Sequence"},
+		{"PUT", "/kv/a", []string{"Dengine-Session: new", sequence}, "Dengine-Session"},
+		{"PUT", "/kv/a", []string{fakeSession + "00", sequence}, "Dengine-Session"},
+		{"PUT", "/kv/a", []string{strings.Replace(fakeSession, "ee", "eg", 1), sequence}, "Dengine-Session"},
+		{"PUT", "/kv/a", []string{session, session, sequence}, "Dengine-Session"},
+		{"PUT", "/kv/a", []string{session, sequence, sequence}, "Dengine-Sequence"},
 		{"POST", "/kv", []string{"Idempotency-Key: a", "Idempotency-Key: a"}, "Idempotency-Key"},
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: "}, "Idempotency-Key"},
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: " + strings.Repeat("k", 256)}, "Idempotency-Key"},
@@ -52,12 +52,12 @@ func TestBadDedupIDs(t *testing.T) {
 		{"DELETE", protocol.PathSession, nil, "Dengine-Session"},
 		{"DELETE", protocol.PathSession, []string{session, session}, "Dengine-Session"},
 	} {
-		a := c.Do(s.method, s.path, `{"key":"a","value":"v"}`, s.headers...)
-		desc := fmt.Sprintf("%s %s with %q", s.method, s.path, s.headers)
-		wantError(t, desc, a, 400, "bad_request")
-		wantBodyContains(t, desc, a, s.names)
-		wantHeader(t, desc, a, "Dengine-Outcome", "not-applied")
-		wantHeader(t, desc, a, "Dengine-Sequence", "")
+		resp := c.Do(tt.method, tt.path, `{"key":"a","value":"v"}`, tt.headers...)
+		desc := fmt.Sprintf("%s %s with %q", tt.method, tt.path, tt.headers)
+		wantError(t, desc, resp, 400, "bad_request")
+		wantBodyContains(t, desc, resp, tt.wantMessage)
+		wantHeader(t, desc, resp, "Dengine-Outcome", "not-applied")
+		wantHeader(t, desc, resp, "Dengine-Sequence", "")
 	}
 
 	v, err := c.Node.Get(t.Context(), []byte("a"), engine.ReadOptions{})
@@ -71,47 +71,47 @@ func TestBadDedupIDs(t *testing.T) {
 
 // Two clones of a process can send identical writes with the same number in a series. Replaying the
 // first clone's response to the second would silently lose the second write.
-func TestClonesShareNoResponse(t *testing.T) {
+func TestClonedClientsDoNotShareResponses(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 
 	for _, step := range []struct {
 		key    string
 		status int
 	}{{"a:1:x", 200}, {"a:1:x", 200}, {"a:1:y", 422}, {"a:2:y", 200}, {"a:1:x", 422}} {
-		a := c.Do("PUT", "/kv/a", "v", "Idempotency-Key: dengine-series:"+step.key)
-		if a.Status != step.status {
-			t.Errorf("key %s: status = %d, want %d", step.key, a.Status, step.status)
+		resp := c.Do("PUT", "/kv/a", "v", "Idempotency-Key: dengine-series:"+step.key)
+		if resp.Status != step.status {
+			t.Errorf("key %s: status = %d, want %d", step.key, resp.Status, step.status)
 		}
 	}
 }
 
 // When the deduplication table is full, new IDs are rejected but retries of existing ones are still
 // replayed.
-func TestFullTablesOverHTTP(t *testing.T) {
+func TestFullDedupTableRejectsOnlyNewIDs(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
 	session := openSession(c)
 	put := func(headers ...string) harness.Answer { return c.Do("PUT", "/kv/a", "v", headers...) }
-	if a := put("Idempotency-Key: first"); a.Status != 200 {
-		t.Fatalf("first PUT: status = %d, want 200", a.Status)
+	if resp := put("Idempotency-Key: first"); resp.Status != 200 {
+		t.Fatalf("first PUT: status = %d, want 200", resp.Status)
 	}
 
 	const other = "Authorization: Basic other" // the first client has used up its share
-	for what, a := range map[string]harness.Answer{
+	for name, resp := range map[string]harness.Answer{
 		"session": c.Do("POST", protocol.PathSession, "", "Dengine-Session: new"),
 		"key":     put(other, "Idempotency-Key: second"),
 		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 		"retry":   put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 	} {
-		wantError(t, what, a, 503, "deduplication_full")
-		wantHeader(t, what, a, "Dengine-Outcome", "not-applied")
-		wantHeaderPresent(t, what, a, "Retry-After")
+		wantError(t, name, resp, 503, "deduplication_full")
+		wantHeader(t, name, resp, "Dengine-Outcome", "not-applied")
+		wantHeaderPresent(t, name, resp, "Retry-After")
 		wantSequence := ""
-		if what == "both" || what == "retry" {
+		if name == "both" || name == "retry" {
 			wantSequence = "1"
 		}
-		wantHeader(t, what, a, "Dengine-Sequence", wantSequence)
+		wantHeader(t, name, resp, "Dengine-Sequence", wantSequence)
 	}
 
 	wantStatus(t, "write in an existing session", put(session, "Dengine-Sequence: 2"), 200)
@@ -137,7 +137,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
-	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxSessions = 8 })
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MaxSessions = 8 })
 	open := func(c *clustertest.Client) int {
 		return c.Do("POST", protocol.PathSession, "", "Dengine-Session: new").Status
 	}
@@ -152,7 +152,7 @@ func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	}
 
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	other := clustertest.ClientOf(t, c.Server)
+	other := clustertest.NewClient(t, c.Server)
 	other.HTTP.Transport = &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}
 	if status := open(other); status != 200 {
 		t.Errorf("first session from another client: status = %d, want 200", status)
@@ -164,7 +164,7 @@ func TestOneClientCannotTakeAllSessions(t *testing.T) {
 func TestSessionIDsAreSecret(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.DebugLevel)
-	c := clustertest.ClientOf(t, clustertest.AloneWithLog(t, zap.New(core)))
+	c := clustertest.NewClient(t, clustertest.StartSingleWithLogger(t, zap.New(core)))
 	session := openSession(c)
 	id := strings.TrimPrefix(session, "Dengine-Session: ")
 
@@ -184,9 +184,9 @@ func TestSessionIDsAreSecret(t *testing.T) {
 	if len(logs.All()) == 0 {
 		t.Error("nothing was logged, so the log cannot be checked for leaks")
 	}
-	for what, text := range seen {
+	for name, text := range seen {
 		if strings.Contains(strings.ToLower(text), id[:31]) {
-			t.Errorf("%s: output leaks the session ID", what)
+			t.Errorf("%s: output leaks the session ID", name)
 		}
 	}
 

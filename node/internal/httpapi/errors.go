@@ -15,7 +15,7 @@ import (
 )
 
 // An errorMapping describes how a node error is reported over HTTP.
-type nodeError struct {
+type errorMapping struct {
 	err     error
 	status  int
 	code    string
@@ -26,7 +26,7 @@ const unavailable = http.StatusServiceUnavailable
 
 // errorMappings maps node errors to HTTP responses. Order matters: if an error matches several
 // entries, the first one wins.
-var nodeErrors = []nodeError{
+var errorMappings = []errorMapping{
 	{engine.ErrSessionUnknown, http.StatusConflict, protocol.CodeSessionUnknown,
 		"unknown session; open a new one, but note that " +
 			"unanswered writes in the old session may have been applied"},
@@ -90,11 +90,11 @@ var nodeErrors = []nodeError{
 var errNoMemory = errors.New("not enough memory for a large response")
 
 // Reject returns the response for a client error. It is for requests that had no effect.
-func (a *API) Refuse(err error) Response {
+func (a *API) Reject(err error) Response {
 	var problem *protocol.Problem
 	switch {
-	case err == errOtherCluster: // omit our log index, which is meaningless in the client's cluster
-		return Response{Status: errOtherCluster.Status, Problem: errOtherCluster}
+	case err == errWrongCluster: // omit our log index, which is meaningless in the client's cluster
+		return Response{Status: errWrongCluster.Status, Problem: errWrongCluster}
 	case errors.As(err, &problem):
 	case errors.Is(err, engine.ErrTooLarge):
 		problem = protocol.NewProblem(http.StatusRequestEntityTooLarge, "too_large", err.Error())
@@ -109,25 +109,25 @@ func (a *API) Refuse(err error) Response {
 func (a *API) Fail(err error, isWrite bool) Response {
 	_, isProblem := errors.AsType[*protocol.Problem](err)
 	if isProblem || errors.Is(err, engine.ErrBadInput) || errors.Is(err, engine.ErrTooLarge) {
-		return a.Refuse(err)
+		return a.Reject(err)
 	}
 
-	known := classify(err)
+	mapping := classifyError(err)
 	var body struct {
 		protocol.Problem
 		Leader healthcheck.Leader `json:"leader,omitzero"`
 	}
-	if known.err == consensus.ErrNotLeader {
+	if mapping.err == consensus.ErrNotLeader {
 		body.Leader = a.node.Group.Report().Leader
 		if body.Leader.ID == "" || body.Leader.ID == a.id { // we raced with a leader change
 			return a.Fail(fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrNoLeader), isWrite)
 		}
 	}
-	body.Code = known.code
-	body.Message = a.node.Explain(known.message, err)
+	body.Code = mapping.code
+	body.Message = a.node.Explain(mapping.message, err)
 
 	resp := Response{
-		Status:    known.status,
+		Status:    mapping.status,
 		Index:     a.node.AppliedIndex(),
 		mediaType: jsonType,
 		Body:      mustJSON(json.Marshal(body)),
@@ -147,11 +147,11 @@ func (a *API) Fail(err error, isWrite bool) Response {
 
 // classifyError returns the first entry in errorMappings that matches err, or a generic internal
 // error.
-func classify(err error) nodeError {
-	for _, known := range nodeErrors {
-		if errors.Is(err, known.err) {
-			return known
+func classifyError(err error) errorMapping {
+	for _, mapping := range errorMappings {
+		if errors.Is(err, mapping.err) {
+			return mapping
 		}
 	}
-	return nodeError{nil, http.StatusInternalServerError, "internal", "the node encountered an internal error"}
+	return errorMapping{nil, http.StatusInternalServerError, "internal", "the node encountered an internal error"}
 }

@@ -13,9 +13,9 @@ import (
 
 // Each network-related read failure has a distinct error code, and the message includes the
 // underlying error.
-func TestCodesOfFailedReads(t *testing.T) {
+func TestFailedReadReportsCause(t *testing.T) {
 	t.Parallel()
-	a := clustertest.Alone(t).API
+	a := clustertest.StartSingle(t).API
 
 	for code, cause := range map[string]error{
 		"leader_unreachable": consensus.ErrLeaderUnreachable,

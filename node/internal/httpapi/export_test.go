@@ -21,13 +21,13 @@ var AppendValueJSON = appendValueJSON
 func (a *API) Server() *httpserver.Server { return a.server }
 
 // LongPolls returns the number of suspended long polls.
-func (a *API) Waits() int64 { return a.waits.Used() }
+func (a *API) LongPolls() int64 { return a.longPolls.Used() }
 
 // ResponseCounts returns the response counters, indexed by class and the first digit of the status.
 func (a *API) ResponseCounts() (out [classWrite + 1][6]uint64) {
-	for of := range a.responseCounts {
-		for i := range a.responseCounts[of].requests {
-			out[of][i] = a.responseCounts[of].requests[i].Load()
+	for c := range a.responseCounts {
+		for i := range a.responseCounts[c].requests {
+			out[c][i] = a.responseCounts[c].requests[i].Load()
 		}
 	}
 	return out

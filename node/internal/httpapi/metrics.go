@@ -22,7 +22,7 @@ type responseCounts [classWrite + 1]struct {
 }
 
 func (r *responseCounts) count(c class, status, operations int) {
-	r[c].requests[classOf(status)].Add(1)
+	r[c].requests[statusDigit(status)].Add(1)
 	r[c].operations.Add(uint64(operations))
 }
 
@@ -30,10 +30,10 @@ func (r *responseCounts) count(c class, status, operations int) {
 var statusClasses = [...]string{1: "1xx", "2xx", "3xx", "4xx", "5xx"}
 
 // statusDigit returns the first digit of an HTTP status code, capped at 5.
-func classOf(status int) int { return min(status/100, 5) }
+func statusDigit(status int) int { return min(status/100, 5) }
 
 // StatusClass returns the "code" label for an HTTP status, such as "2xx".
-func StatusClass(status int) string { return statusClasses[classOf(status)] }
+func StatusClass(status int) string { return statusClasses[statusDigit(status)] }
 
 // Collector returns a collector for the request counters, which also cover application routes.
 func (a *API) Collector() prometheus.Collector { return &a.responseCounts }
@@ -46,19 +46,19 @@ var operationsDesc = prometheus.NewDesc("dengine_node_operations_total",
 	[]string{"class"}, nil)
 
 // Describe implements prometheus.Collector.
-func (r *responseCounts) Describe(out chan<- *prometheus.Desc) {
-	out <- requestsDesc
-	out <- operationsDesc
+func (r *responseCounts) Describe(ch chan<- *prometheus.Desc) {
+	ch <- requestsDesc
+	ch <- operationsDesc
 }
 
 // Collect implements prometheus.Collector.
-func (r *responseCounts) Collect(out chan<- prometheus.Metric) {
+func (r *responseCounts) Collect(ch chan<- prometheus.Metric) {
 	for c, name := range []string{"other", "read", "write"} {
 		for digit := 1; digit < len(r[c].requests); digit++ {
 			count := float64(r[c].requests[digit].Load())
-			out <- prometheus.MustNewConstMetric(requestsDesc, prometheus.CounterValue, count, name, statusClasses[digit])
+			ch <- prometheus.MustNewConstMetric(requestsDesc, prometheus.CounterValue, count, name, statusClasses[digit])
 		}
 		operations := float64(r[c].operations.Load())
-		out <- prometheus.MustNewConstMetric(operationsDesc, prometheus.CounterValue, operations, name)
+		ch <- prometheus.MustNewConstMetric(operationsDesc, prometheus.CounterValue, operations, name)
 	}
 }

@@ -13,12 +13,12 @@ import (
 // Each response must be counted exactly once, under the right class and status.
 func TestResponsesAreCounted(t *testing.T) {
 	t.Parallel()
-	s := clustertest.Alone(t)
+	s := clustertest.StartSingle(t)
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		request, body string
 		header        string
-		of            httpapi.Class
+		class         httpapi.Class
 		status        int
 	}{
 		{"PUT /kv/a", "v", "", httpapi.ClassWrite, 200},
@@ -33,23 +33,23 @@ func TestResponsesAreCounted(t *testing.T) {
 		{"POST /dengine/session", "", "Dengine-Session: new", httpapi.ClassOther, 200},
 		{"GET /nothing", "", "", httpapi.ClassOther, 404},
 	} {
-		before := s.API.ResponseCounts()
-		method, path, _ := strings.Cut(c.request, " ")
+		want := s.API.ResponseCounts()
+		method, path, _ := strings.Cut(tt.request, " ")
 		var headers []string
-		if c.header != "" {
-			headers = []string{c.header}
+		if tt.header != "" {
+			headers = []string{tt.header}
 		}
 
-		a, err := harness.Ask(http.DefaultClient, method, "http://"+s.Addr()+path, c.body, headers...)
+		resp, err := harness.Ask(http.DefaultClient, method, "http://"+s.Addr()+path, tt.body, headers...)
 		if err != nil {
-			t.Errorf("%s: %v", c.request, err)
+			t.Errorf("%s: %v", tt.request, err)
 			continue
 		}
-		wantStatus(t, c.request, a, c.status)
+		wantStatus(t, tt.request, resp, tt.status)
 
-		before[c.of][c.status/100]++
-		if now := s.API.ResponseCounts(); now != before {
-			t.Errorf("%s %s: response counts = %v, want %v", c.request, c.header, now, before)
+		want[tt.class][tt.status/100]++
+		if got := s.API.ResponseCounts(); got != want {
+			t.Errorf("%s %s: response counts = %v, want %v", tt.request, tt.header, got, want)
 		}
 	}
 }

@@ -21,8 +21,8 @@ func TestEventualReadAllocatesNothing(t *testing.T) {
 		t.Skip("the race detector allocates")
 	}
 
-	s := clustertest.Alone(t)
-	store(t, s)
+	s := clustertest.StartSingle(t)
+	seedKeys(t, s)
 	c, err := net.Dial("tcp", s.Addr())
 	if err != nil {
 		t.Fatal(err)
@@ -56,22 +56,22 @@ func TestEventualReadAllocatesNothing(t *testing.T) {
 
 // Responses to pipelined requests must come back in order, and reads that arrive together should
 // share one read index round.
-func TestPipelinedRequests(t *testing.T) {
+func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 	t.Parallel()
-	s := clustertest.Alone(t)
-	store(t, s)
+	s := clustertest.StartSingle(t)
+	seedKeys(t, s)
 
-	const many = 200
+	const numKeys = 200
 	var in strings.Builder
 	var want []string
 	add := func(request, body, response string) {
 		fmt.Fprintf(&in, "%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", request, len(body), body)
 		want = append(want, response)
 	}
-	for i := range many {
+	for i := range numKeys {
 		add(fmt.Sprintf("PUT /kv/k%d", i), fmt.Sprintf("v%d", i), "{}")
 	}
-	for i := range many {
+	for i := range numKeys {
 		add(fmt.Sprintf("GET /kv/k%d", i), "", fmt.Sprintf(`{"value":"v%d"}`, i))
 	}
 
@@ -81,12 +81,12 @@ func TestPipelinedRequests(t *testing.T) {
 	add("PUT /kv/k1", "", "{}")
 	add("GET /kv/k0", "", "")
 	add("HEAD /kv/k1", "", "")
-	add("GET /kv/longer", "", `{"value":"`+strings.Repeat("x", httpapi.LongBody+1)+`"}`)
+	add("GET /kv/longer", "", `{"value":"`+strings.Repeat("x", httpapi.LargeBodyBytes+1)+`"}`)
 	add("GET /kv/k1?consistency=eventual", "", `{"value":""}`)
 	add("POST /kv", "", "")
 	add("PUT /kv/k2", "", "{}")
 
-	rounds := metric(t, s, "read_rounds_total")
+	rounds := counterValue(t, s, "read_rounds_total")
 	in.WriteString("GET /kv/k3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	want = append(want, `{"value":"v3"}`)
 	c := clustertest.Dial(t, s.Addr()) // don't half-close, or the queued writes would be dropped
@@ -98,39 +98,39 @@ func TestPipelinedRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	answers := fuzzing.Answers(t, []byte(in.String()), out)
-	if len(answers) != len(want) {
-		t.Fatalf("sent %d requests but got %d responses", len(want), len(answers))
+	responses := fuzzing.Answers(t, []byte(in.String()), out)
+	if len(responses) != len(want) {
+		t.Fatalf("sent %d requests but got %d responses", len(want), len(responses))
 	}
-	for i, a := range answers {
-		desc := fmt.Sprintf("request %d (%s %s)", i, a.To.Method, a.To.Target)
-		if want[i] == "" && a.To.Method != "HEAD" {
-			if a.Status < 400 {
-				t.Errorf("%s: status = %d, want an error", desc, a.Status)
+	for i, resp := range responses {
+		desc := fmt.Sprintf("request %d (%s %s)", i, resp.To.Method, resp.To.Target)
+		if want[i] == "" && resp.To.Method != "HEAD" {
+			if resp.Status < 400 {
+				t.Errorf("%s: status = %d, want an error", desc, resp.Status)
 			}
 			continue
 		}
-		if a.Status != 200 {
-			t.Errorf("%s: status = %d, want 200", desc, a.Status)
+		if resp.Status != 200 {
+			t.Errorf("%s: status = %d, want 200", desc, resp.Status)
 		}
-		if got := strings.TrimSpace(string(a.Body)); got != want[i] {
+		if got := strings.TrimSpace(string(resp.Body)); got != want[i] {
 			t.Errorf("%s: body = %.100q, want %.100q", desc, got, want[i])
 		}
 	}
 
-	if rounds = metric(t, s, "read_rounds_total") - rounds; rounds > many/10 {
-		t.Errorf("%d reads took %d rounds, want at most %d", many, rounds, many/10)
+	if rounds = counterValue(t, s, "read_rounds_total") - rounds; rounds > numKeys/10 {
+		t.Errorf("%d reads took %d rounds, want at most %d", numKeys, rounds, numKeys/10)
 	}
 }
 
 // A client must not be able to exhaust the node's memory by requesting large responses and never
 // reading them.
-func TestLongResponsesAreLimited(t *testing.T) {
+func TestLargeResponsesRespectMemoryLimit(t *testing.T) {
 	t.Parallel()
-	s := clustertest.Alone(t)
-	store(t, s)
+	s := clustertest.StartSingle(t)
+	seedKeys(t, s)
 	limits := s.API.Limits()
-	limits.MemoryBytes = 2 * httpapi.LongBody
+	limits.MemoryBytes = 2 * httpapi.LargeBodyBytes
 	s.API.Server().SetLimits(limits)
 
 	for request, status := range map[string]int{

@@ -55,7 +55,7 @@ func validateTxn(t *kv.Txn) error {
 	return checkOverlaps(t.Changes)
 }
 
-var errCheckForm = badInput("if", `each element needs one "key", and either "etag" or "exists"`)
+var errMalformedCheck = badInput("if", `each element needs one "key", and either "etag" or "exists"`)
 
 func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 	var c kv.Check
@@ -92,7 +92,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		return err
 	}
 	if keys != 1 || conditions != 1 {
-		return errCheckForm
+		return errMalformedCheck
 	}
 
 	t.Checks = append(t.Checks, c)
@@ -100,13 +100,13 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 }
 
 // A changeSchema describes one kind of element in a transaction's "then" list.
-type changeForm struct {
+type changeSchema struct {
 	kind               kv.ChangeKind
 	required, optional string // names of the fields other than the key, if any
 }
 
 // changeSchemas is indexed by the name of the JSON field that holds the key.
-var changeForms = map[string]changeForm{
+var changeSchemas = map[string]changeSchema{
 	"put":           {kv.ChangePut, "value", argTTL},
 	"touch":         {kv.ChangeTouch, argTTL, ""},
 	"delete":        {kv.ChangeDelete, "", ""},
@@ -119,17 +119,17 @@ var changeFields = []string{
 	"put_base64", "delete_base64", "add_base64", "delete_prefix_base64", "touch_base64", "value_base64",
 }
 
-var errChangeForm = badInput("then",
+var errMalformedChange = badInput("then",
 	`each element must be one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`)
 
 func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	var c kv.Change
-	var forms []changeForm
+	var schemas []changeSchema
 	otherFields := make(map[string]int)
 	err := o.Fields("then", changeFields, func(o *kvjson.Object, name string) (err error) {
 		baseName := strings.TrimSuffix(name, "_base64")
-		if form, isKey := changeForms[baseName]; isKey {
-			forms = append(forms, form)
+		if schema, ok := changeSchemas[baseName]; ok {
+			schemas = append(schemas, schema)
 			c.Key, err = o.Value(name)
 			return err
 		}
@@ -155,11 +155,11 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	if err != nil {
 		return err
 	}
-	if len(forms) != 1 || !forms[0].matches(otherFields) {
-		return errChangeForm
+	if len(schemas) != 1 || !schemas[0].matches(otherFields) {
+		return errMalformedChange
 	}
 
-	c.Kind = forms[0].kind
+	c.Kind = schemas[0].kind
 	t.Changes = append(t.Changes, c)
 	if c.Kind == kv.ChangeTouch { // touching a missing key fails the transaction
 		t.Checks = append(t.Checks, kv.Check{Range: kv.Range{Key: string(c.Key)}, Summary: kv.Summary{Count: 1}})
@@ -175,19 +175,19 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 
 // matches reports whether an element's non-key fields satisfy the schema. others counts how often
 // each field occurs, and duplicates are not allowed.
-func (f changeForm) matches(others map[string]int) bool {
+func (s changeSchema) matches(others map[string]int) bool {
 	for name, count := range others {
-		if count > 1 || (name != f.required && name != f.optional) {
+		if count > 1 || (name != s.required && name != s.optional) {
 			return false
 		}
 	}
-	return f.required == "" || others[f.required] == 1
+	return s.required == "" || others[s.required] == 1
 }
 
 // checkOverlaps returns an error if a key is written twice, which is usually a mistake. It is fine
 // to delete a prefix and then write keys under it, but not the other way around.
 func checkOverlaps(changes []kv.Change) error {
-	isWritten := make(map[string]bool)
+	written := make(map[string]bool)
 	var prefixes []string // prefixes deleted by later changes
 	for _, c := range slices.Backward(changes) {
 		if c.Kind == kv.ChangeDeletePrefix {
@@ -196,11 +196,11 @@ func checkOverlaps(changes []kv.Change) error {
 		}
 
 		key := string(c.Key)
-		isDeleted := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
-		if isWritten[key] || isDeleted {
+		deletedLater := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+		if written[key] || deletedLater {
 			return badInput("then", "the key %.100q is written twice", c.Key)
 		}
-		isWritten[key] = true
+		written[key] = true
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ type txnResult struct {
 func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 	numbers := kv.Numbers(result.Response)
 	if result.Failed {
-		return http.StatusPreconditionFailed, failedChecks(t, numbers)
+		return http.StatusPreconditionFailed, failedChecksBody(t, numbers)
 	}
 
 	results := make([]txnResult, len(t.Changes))
@@ -244,7 +244,7 @@ func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 
 // failedChecksBody returns the body of a 412 response. numbers holds an (index, revision) pair for
 // each failed check.
-func failedChecks(t *kv.Txn, numbers []int64) []byte {
+func failedChecksBody(t *kv.Txn, numbers []int64) []byte {
 	b := []byte(`{"error":"precondition_failed",` +
 		`"message":"nothing was written because these checks failed","failed":[`)
 	for i := 0; i+1 < len(numbers); i += 2 {

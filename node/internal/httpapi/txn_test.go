@@ -11,7 +11,7 @@ import (
 
 func TestTxn(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	c.Write("a", "text")
 	c.Write("jobs/1", "")
 	first, err := strconv.ParseUint(strings.Trim(c.Do("GET", "/kv/a", "").Header.Get("ETag"), `"`), 10, 64)
@@ -22,7 +22,7 @@ func TestTxn(t *testing.T) {
 	// In the table below, #n is replaced with the revision of the nth write.
 	revisions := strings.NewReplacer(
 		"#1", fmt.Sprint(first), "#3", fmt.Sprint(first+2), "#5", fmt.Sprint(first+4), "#7", fmt.Sprint(first+6))
-	for _, s := range []struct {
+	for _, tt := range []struct {
 		body   string
 		status int
 		want   string // substring of the response body
@@ -49,20 +49,20 @@ func TestTxn(t *testing.T) {
 		{`{}`, 400, "empty"},
 		{fmt.Sprintf(`{"then":[{"put":"a","value":"%s"},{"put":"b","value":"%[1]s"}]}`, strings.Repeat("v", 600_000)), 413, "max-value-bytes"},
 	} {
-		a := c.Do("POST", "/kv/txn", revisions.Replace(s.body), "Content-Type: application/json")
-		desc := fmt.Sprintf("transaction %.200s", s.body)
-		wantStatus(t, desc, a, s.status)
-		wantBodyContains(t, desc, a, revisions.Replace(s.want))
+		resp := c.Do("POST", "/kv/txn", revisions.Replace(tt.body), "Content-Type: application/json")
+		desc := fmt.Sprintf("transaction %.200s", tt.body)
+		wantStatus(t, desc, resp, tt.status)
+		wantBodyContains(t, desc, resp, revisions.Replace(tt.want))
 	}
 
-	if got, want := page(c, "").keys(), "a hits \xff"; got != want {
+	if got, want := getPage(c, "").keys(), "a hits \xff"; got != want {
 		t.Errorf("keys = %q, want %q (only the first transaction should write)", got, want)
 	}
 }
 
-func TestTxnWithDedupID(t *testing.T) {
+func TestRetriedTxnIsDeduplicated(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	const add = `{"then":[{"add":"n","by":1}]}`
 
 	for _, id := range [][]string{{"Idempotency-Key: k"}, {openSession(c), "Dengine-Sequence: 1"}} {
@@ -78,9 +78,9 @@ func TestTxnWithDedupID(t *testing.T) {
 	}
 }
 
-func TestRawJSON(t *testing.T) {
+func TestJSONValueIsStoredVerbatim(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	const document = `{"value": 1, "other": []}`
 	c.Do("PUT", "/kv/a", document, "Content-Type: application/json")
 	wantBody(t, "raw GET", c.Do("GET", "/kv/a?raw", ""), document)
@@ -88,7 +88,7 @@ func TestRawJSON(t *testing.T) {
 
 func TestErrorsSuggestAFix(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	c.Write("echoed", "5\n")
 
 	// Store one more key than delete_prefix can remove.

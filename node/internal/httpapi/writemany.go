@@ -43,17 +43,17 @@ type batchItem struct {
 // idempotency key, so a client or proxy can safely resend the batch or any part of it.
 func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
 	if len(r.query.value(protocol.ArgFailFast)) > 0 {
-		return a.Refuse(badInput(protocol.ArgFailFast, "it does not take a value"))
+		return a.Reject(badInput(protocol.ArgFailFast, "it does not take a value"))
 	}
 	id, err := r.dedupID()
 	if err != nil {
-		return a.Refuse(err)
+		return a.Reject(err)
 	}
 	items, err := r.decodeBatch(x.Body)
 	if err != nil {
-		return a.Refuse(err)
+		return a.Reject(err)
 	}
-	if size := len(items) * errorResultBytes; size > LongBody && !x.Reserve(size) {
+	if size := len(items) * errorResultBytes; size > LargeBodyBytes && !x.Reserve(size) {
 		return a.Fail(consensus.NotApplied(errNoMemory), true)
 	}
 
@@ -170,13 +170,13 @@ func (a *API) batchResponse(items []*batchItem, sequence uint64) Response {
 		return a.Fail(err, true)
 	}
 
-	resp := a.succeed(make([]byte, 0, (len(items)+1)*putResultBytes))
+	resp := a.okResponse(make([]byte, 0, (len(items)+1)*putResultBytes))
 	resp.Sequence = sequence
 	resp.Body = append(resp.Body, "{\"results\":[\n"...)
 	for i, item := range items {
 		var result Response
 		if item.invalid != nil {
-			result = a.Refuse(item.invalid)
+			result = a.Reject(item.invalid)
 		} else {
 			result = a.writeResponse(0, item.write.Txn, &item.Result, item.Err)
 		}
@@ -202,7 +202,7 @@ func appendResult(b []byte, resp *Response) []byte {
 		var text [24]byte
 		b = appendNextField(b, "etag", resp.etag.AppendTo(text[:0]))
 	}
-	if resp.isReplayed {
+	if resp.replayed {
 		b = append(b, `,"replayed":true`...)
 	}
 
@@ -265,7 +265,7 @@ var batchWriteFields = []string{
 	"put_base64", "value_base64", "delete_base64",
 }
 
-var errBatchWriteForm = badInput("writes",
+var errMalformedBatchWrite = badInput("writes",
 	`each element must be one of {"put","value"}, {"delete"} and {"if","then"}`)
 
 // decodeBatchWrite parses an element of "writes" into the same Write as the equivalent PUT, DELETE
@@ -309,7 +309,7 @@ func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
 	hasPutFields := values > 0 || w.TTL != 0
 	if w.Txn != nil {
 		if keys > 0 || hasPutFields {
-			return errBatchWriteForm
+			return errMalformedBatchWrite
 		}
 		return validateTxn(w.Txn)
 	}
@@ -317,7 +317,7 @@ func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
 	isPut := keys == 1 && !w.Delete && values == 1
 	isDelete := keys == 1 && w.Delete && !hasPutFields
 	if !isPut && !isDelete {
-		return errBatchWriteForm
+		return errMalformedBatchWrite
 	}
 	if err := input.CheckKey(w.Key); err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// batchOf returns a batch of writes with the given JSON fields and random idempotency keys.
-func batchOf(writes ...string) string {
+// batchBody returns a batch of writes with the given JSON fields and random idempotency keys.
+func batchBody(writes ...string) string {
 	var elements []string
 	for _, fields := range writes {
 		elements = append(elements, fmt.Sprintf(`{"idempotency_key":%q,%s}`, rand.Text(), fields))
@@ -94,8 +94,8 @@ func TestBatchedWritesFailIndependently(t *testing.T) {
 
 	// Followers must give the same results as the leader.
 	for i, server := range cluster.Servers {
-		c := clustertest.ClientOf(t, server)
-		resp := c.Do("POST", "/kv/batch", batchOf(writes...), auth)
+		c := clustertest.NewClient(t, server)
+		resp := c.Do("POST", "/kv/batch", batchBody(writes...), auth)
 		wantResults(t, resp, want...)
 		wantHeader(t, "batch", resp, protocol.HeaderOutcome, "not-applied")
 		if got := c.Do("GET", "/kv/ok/n?raw", "", auth).Body; got != fmt.Sprint(i+1) {
@@ -106,7 +106,7 @@ func TestBatchedWritesFailIndependently(t *testing.T) {
 
 func TestBatchedWritesCanBeRetriedAlone(t *testing.T) {
 	t.Parallel()
-	c, secrets := withTokens(t, "app read: write:", "other read: write:")
+	c, secrets := startWithTokens(t, "app read: write:", "other read: write:")
 	auth := "Authorization: Bearer " + secrets[0]
 	const batch = `{"writes":[
 		{"idempotency_key":"0","put":"batch","value":"x","ttl":"1h"},
@@ -138,58 +138,58 @@ func TestBatchedWritesCanBeRetriedAlone(t *testing.T) {
 
 func TestMalformedBatchAppliesNothing(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	const put = `"put":"a","value":"x"`
 	const asJSON = "Content-Type: application/json"
 	for name, tt := range map[string]struct {
 		body, header string
 		status       int
 	}{
-		"empty":           {batchOf(), asJSON, 400},
-		"truncated":       {strings.TrimSuffix(batchOf(put), "}"), asJSON, 400},
-		"syntax error":    {batchOf(put, `"put":`), asJSON, 400},
-		"trailing data":   {batchOf(put) + "x", asJSON, 400},
-		"condition":       {batchOf(put), "If-Match: *", 400},
-		"media type":      {batchOf(put), "Content-Type: text/plain", 415},
-		"too many writes": {batchOf(slices.Repeat([]string{put}, 1001)...), asJSON, 413},
-		"too many bytes":  {batchOf(put) + strings.Repeat(" ", 1<<20), asJSON, 413},
+		"empty":           {batchBody(), asJSON, 400},
+		"truncated":       {strings.TrimSuffix(batchBody(put), "}"), asJSON, 400},
+		"syntax error":    {batchBody(put, `"put":`), asJSON, 400},
+		"trailing data":   {batchBody(put) + "x", asJSON, 400},
+		"condition":       {batchBody(put), "If-Match: *", 400},
+		"media type":      {batchBody(put), "Content-Type: text/plain", 415},
+		"too many writes": {batchBody(slices.Repeat([]string{put}, 1001)...), asJSON, 413},
+		"too many bytes":  {batchBody(put) + strings.Repeat(" ", 1<<20), asJSON, 413},
 	} {
 		t.Run(name, func(t *testing.T) {
 			wantNotApplied(t, c.Do("POST", "/kv/batch", tt.body, tt.header), tt.status)
 		})
 	}
-	if got := page(c, "").keys(); got != "" {
+	if got := getPage(c, "").keys(); got != "" {
 		t.Errorf("keys = %q, want none", got)
 	}
 }
 
 func TestBatchSpansLogEntries(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	pair := []string{`"put":"a","value":"` + strings.Repeat("x", 1500) + `"`, `"if":[{"key":"b","exists":true}]`}
-	resp := c.Do("POST", "/kv/batch", batchOf(slices.Repeat(pair, 500)...))
+	resp := c.Do("POST", "/kv/batch", batchBody(slices.Repeat(pair, 500)...))
 	wantResults(t, resp, slices.Repeat([]string{"200", "412 precondition_failed"}, 500)...)
 }
 
 func TestBatchChecksQuotaPerWrite(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1, func(cfg *engine.Config) { cfg.MaxDataBytes = 1000 })
-	c := clustertest.ClientOf(t, cluster.Servers[0])
+	c := clustertest.NewClient(t, cluster.Servers[0])
 	large := `"value":"` + strings.Repeat("x", 2000) + `"`
-	resp := c.Do("POST", "/kv/batch", batchOf(`"put":"a",`+large, `"put":"lock","ttl":"1m",`+large, `"delete":"b"`))
+	resp := c.Do("POST", "/kv/batch", batchBody(`"put":"a",`+large, `"put":"lock","ttl":"1m",`+large, `"delete":"b"`))
 	wantResults(t, resp, "507 quota_exceeded", "200", "200")
 }
 
 func TestBatchWithFullDeduplicationTable(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxIdempotencyKeys = 1 })
-	resp := c.Do("POST", "/kv/batch", batchOf(`"delete":"a"`, `"delete":"b"`))
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MaxIdempotencyKeys = 1 })
+	resp := c.Do("POST", "/kv/batch", batchBody(`"delete":"a"`, `"delete":"b"`))
 	wantResults(t, resp, "200", "503 deduplication_full")
 }
 
 func TestHeldKeyDoesNotDelayBatch(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	want := []string{"503 key_held", "200"}
 
 	// Each batch makes the transaction conflict, until it acquires a hold on the key.
@@ -198,7 +198,7 @@ func TestHeldKeyDoesNotDelayBatch(t *testing.T) {
 		for range tx.Scan("held", "") {
 		}
 		tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("total")})
-		got = batchResults(t, c.Do("POST", "/kv/batch", batchOf(`"put":"held","value":""`, `"put":"free","value":""`)))
+		got = batchResults(t, c.Do("POST", "/kv/batch", batchBody(`"put":"held","value":""`, `"put":"free","value":""`)))
 		return nil
 	})
 	if err != nil {
@@ -213,10 +213,10 @@ func TestOnlyLeaderAcceptsBatchFromBalancer(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 3, clustertest.Timeouts2s)
 	i := cluster.Leader()
-	leader := clustertest.ClientOf(t, cluster.Servers[i])
-	follower := clustertest.ClientOf(t, cluster.Servers[cluster.Others(i)[0]])
+	leader := clustertest.NewClient(t, cluster.Servers[i])
+	follower := clustertest.NewClient(t, cluster.Servers[cluster.Others(i)[0]])
 	headers := []string{openSession(leader), "Dengine-Sequence: 7"}
-	batch := batchOf(`"delete":"a"`, `"delete":"b"`)
+	batch := batchBody(`"delete":"a"`, `"delete":"b"`)
 
 	wantNotApplied(t, follower.Do("POST", "/kv/batch", batch, headers...), 503)
 
@@ -227,18 +227,18 @@ func TestOnlyLeaderAcceptsBatchFromBalancer(t *testing.T) {
 
 func TestBatchIsDeclinedOnMux(t *testing.T) {
 	t.Parallel()
-	batch := batchOf(`"delete":"a"`)
+	batch := batchBody(`"delete":"a"`)
 	request := fmt.Appendf(nil, "POST /kv/batch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
-	if got := sendFrame(t, clustertest.Alone(t), request); got != nil {
+	if got := sendFrame(t, clustertest.StartSingle(t), request); got != nil {
 		t.Errorf("response = %q, want status %d", got, protocol.StatusSendAlone)
 	}
 }
 
 func TestOperationsAreCounted(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	c.Do("PUT", "/kv/a", "x")
-	resp := c.Do("POST", "/kv/batch", batchOf(`"delete":"a"`, `"delete":"b"`))
+	resp := c.Do("POST", "/kv/batch", batchBody(`"delete":"a"`, `"delete":"b"`))
 	wantHeader(t, "POST /kv/batch", resp, protocol.HeaderOperations, "2")
 	resp = c.Do("POST", "/kv/get", `{"keys":["a","b","c","d"]}`)
 	wantHeader(t, "POST /kv/get", resp, protocol.HeaderOperations, "4")

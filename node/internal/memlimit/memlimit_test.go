@@ -7,8 +7,8 @@ import (
 	"testing/fstest"
 )
 
-func TestOfCgroup(t *testing.T) {
-	for _, c := range []struct {
+func TestCgroupLimit(t *testing.T) {
+	for _, tt := range []struct {
 		name, groups string
 		files        map[string]string
 		want         uint64
@@ -22,20 +22,20 @@ func TestOfCgroup(t *testing.T) {
 		{"version 1", "5:cpu:/c\n4:memory:/a\n0::/\n", map[string]string{"memory/a/memory.limit_in_bytes": "100\n"}, 100},
 		{"version 1, container", "4:memory:/docker/1\n", map[string]string{"memory/memory.limit_in_bytes": "100\n"}, 100},
 	} {
-		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte(c.groups)}}
-		for name, text := range c.files {
+		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte(tt.groups)}}
+		for name, text := range tt.files {
 			root["sys/fs/cgroup/"+name] = &fstest.MapFile{Data: []byte(text)}
 		}
 
-		if got := cgroupLimit(root); got != c.want {
-			t.Errorf("%s: limit = %d, want %d", c.name, got, c.want)
+		if got := cgroupLimit(root); got != tt.want {
+			t.Errorf("%s: limit = %d, want %d", tt.name, got, tt.want)
 		}
 	}
 }
 
 // Apply must not override an existing runtime memory limit, and must return the same result for a
 // second node in the same process.
-func TestApply(t *testing.T) {
+func TestApplyKeepsExistingLimit(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(math.MaxInt64))
 	t.Setenv("GOMEMLIMIT", "")
 
@@ -50,7 +50,7 @@ func TestApply(t *testing.T) {
 		t.Fatalf("second Apply() = %d, want %d", got, available)
 	}
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		env       string
 		set, want uint64
 	}{
@@ -58,13 +58,13 @@ func TestApply(t *testing.T) {
 		{"", available * 2, available},
 		{"off", math.MaxInt64, available},
 	} {
-		t.Setenv("GOMEMLIMIT", c.env)
-		debug.SetMemoryLimit(int64(c.set))
-		if got := Apply(); got != c.want {
-			t.Errorf("with a limit of %d: Apply = %d, want %d", c.set, got, c.want)
+		t.Setenv("GOMEMLIMIT", tt.env)
+		debug.SetMemoryLimit(int64(tt.set))
+		if got := Apply(); got != tt.want {
+			t.Errorf("with a limit of %d: Apply = %d, want %d", tt.set, got, tt.want)
 		}
-		if got := debug.SetMemoryLimit(-1); got != int64(c.set) {
-			t.Errorf("runtime memory limit = %d, want it unchanged at %d", got, c.set)
+		if got := debug.SetMemoryLimit(-1); got != int64(tt.set) {
+			t.Errorf("runtime memory limit = %d, want it unchanged at %d", got, tt.set)
 		}
 	}
 }

@@ -27,33 +27,33 @@ const (
 	pollInterval = 10 * time.Millisecond
 	// zombieTimeout is how long to wait for the group to disappear after SIGKILL. Anything left by
 	// then is a zombie, which cannot run but stays in the group until its parent reaps it.
-	zombieTime = time.Second
+	zombieTimeout = time.Second
 )
 
 // A Group is a running command and any descendants that remain in its process group. A single
 // goroutine manages the guard process and reaps children, and closes done when it has finished.
 type Group struct {
-	id          int
-	status      int
-	killed      atomic.Pointer[time.Time] // when SIGKILL was first sent
-	leaderEnded chan struct{}
-	ended       chan struct{}
+	pgid       int
+	status     int
+	killedAt   atomic.Pointer[time.Time] // when SIGKILL was first sent
+	leaderDone chan struct{}
+	done       chan struct{}
 }
 
 // Start starts cmd, whose standard streams must be files or nil. It also re-executes the current
 // binary with guardArg as the first argument. That process must pass its remaining arguments to
 // Guard.
 func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
-	g := &Group{leaderEnded: make(chan struct{}), ended: make(chan struct{})}
+	g := &Group{leaderDone: make(chan struct{}), done: make(chan struct{})}
 	started := make(chan error)
 	go func() {
-		defer close(g.ended)
+		defer close(g.done)
 		// Pin the thread, because Linux delivers Pdeathsig when the thread that started the child
 		// exits.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 
-		guard, orders, err := startGuard(guardArg)
+		guard, guardPipe, err := startGuard(guardArg)
 		if err != nil {
 			started <- fmt.Errorf("start the guard: %w", err)
 			return
@@ -61,24 +61,24 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 		defer func() {
 			_ = guard.Process.Kill() // kill the guard first, so that it never sees EOF
 			_ = guard.Wait()
-			orders.Close()
+			guardPipe.Close()
 		}()
 
-		children := make(chan os.Signal, 1)
-		signal.Notify(children, syscall.SIGCHLD)
-		defer signal.Stop(children)
-		g.id, err = startLeader(cmd, guard.Args, orders)
+		sigchld := make(chan os.Signal, 1)
+		signal.Notify(sigchld, syscall.SIGCHLD)
+		defer signal.Stop(sigchld)
+		g.pgid, err = startLeader(cmd, guard.Args, guardPipe)
 		if err != nil {
 			started <- err
 			return
 		}
 
 		started <- nil
-		g.await(children)
+		g.wait(sigchld)
 	}()
 
 	if err := <-started; err != nil {
-		<-g.ended
+		<-g.done
 		return nil, err
 	}
 	return g, nil
@@ -86,7 +86,7 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 
 // startGuard starts the guard in its own process group, where it is safe from signals sent to other
 // groups.
-func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
+func startGuard(arg string) (guard *exec.Cmd, guardPipe *os.File, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -95,22 +95,22 @@ func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
 	guard.Stderr = os.Stderr
 	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 
-	input, orders, err := os.Pipe()
+	input, guardPipe, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
 	defer input.Close()
 	guard.Stdin = input
 	if err := guard.Start(); err != nil {
-		return nil, nil, errors.Join(err, orders.Close())
+		return nil, nil, errors.Join(err, guardPipe.Close())
 	}
-	return guard, orders, nil
+	return guard, guardPipe, nil
 }
 
 // startLeader starts the command and returns its PID once it is running. The child first runs our
 // own binary, which reports the group ID to the guard; see execCommand. If the parent reported it
 // instead, it could be killed before doing so and leave the command's children running.
-func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, err error) {
+func startLeader(cmd *exec.Cmd, guardArgs []string, guardPipe *os.File) (pid int, err error) {
 	result, resultWriter, err := os.Pipe()
 	if err != nil {
 		return 0, err
@@ -120,7 +120,7 @@ func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, e
 	cmd.Args = slices.Insert(cmd.Args, 0, cmd.Path)
 	cmd.Path = guardArgs[0]
 	cmd.SysProcAttr = prepareLeader()
-	err = startWithPipes(cmd, guardArgs, orders, resultWriter)
+	err = startWithPipes(cmd, guardArgs, guardPipe, resultWriter)
 	resultWriter.Close()
 	if err != nil {
 		return 0, err
@@ -153,14 +153,14 @@ func startWithPipes(cmd *exec.Cmd, guardArgs []string, pipes ...*os.File) error 
 
 // execCommand sends our process group ID to the guard on guardFD and then execs the program at
 // path. It only returns if the exec fails, in which case it writes the error to resultFD.
-func becomeCommand(ordersFD, resultFD int, path string, args []string) {
+func execCommand(guardFD, resultFD int, path string, args []string) {
 	runtime.LockOSThread()
 	keepParentDeathSignal()
-	syscall.CloseOnExec(ordersFD)
+	syscall.CloseOnExec(guardFD)
 	syscall.CloseOnExec(resultFD)
 
 	// Ignore errors. If the guard is dead, the parent will still kill the group.
-	_, _ = syscall.Write(ordersFD, fmt.Append(nil, os.Getpid()))
+	_, _ = syscall.Write(guardFD, fmt.Append(nil, os.Getpid()))
 	err := syscall.Exec(path, args, os.Environ())
 	_, _ = syscall.Write(resultFD, fmt.Appendf(nil, "%s: %v", path, err))
 }
@@ -169,12 +169,12 @@ func becomeCommand(ordersFD, resultFD int, path string, args []string) {
 // process that called Start has died. If args describes a command, Guard execs it instead.
 func Guard(stdin io.Reader, args []string) error {
 	if len(args) > 3 {
-		ordersFD, ordersErr := strconv.Atoi(args[0])
+		guardFD, guardErr := strconv.Atoi(args[0])
 		resultFD, resultErr := strconv.Atoi(args[1])
-		if err := errors.Join(ordersErr, resultErr); err != nil {
+		if err := errors.Join(guardErr, resultErr); err != nil {
 			return err
 		}
-		becomeCommand(ordersFD, resultFD, args[2], args[3:])
+		execCommand(guardFD, resultFD, args[2], args[3:])
 		return nil
 	}
 
@@ -184,27 +184,27 @@ func Guard(stdin io.Reader, args []string) error {
 		return err
 	}
 
-	id, err := strconv.Atoi(string(text))
-	if err != nil || id <= 1 { // kill(-1) would signal every process
+	pgid, err := strconv.Atoi(string(text))
+	if err != nil || pgid <= 1 { // kill(-1) would signal every process
 		return fmt.Errorf("%.20q is not a process group; only the lock command should start the guard", text)
 	}
-	_ = syscall.Kill(-id, syscall.SIGKILL) // the group may already be gone
+	_ = syscall.Kill(-pgid, syscall.SIGKILL) // the group may already be gone
 	return nil
 }
 
 // wait blocks until every process in the group has exited.
-func (g *Group) await(children <-chan os.Signal) {
-	for !g.collect() {
-		<-children
+func (g *Group) wait(sigchld <-chan os.Signal) {
+	for !g.reap() {
+		<-sigchld
 	}
-	close(g.leaderEnded)
+	close(g.leaderDone)
 
 	for {
-		g.collect()
-		err := syscall.Kill(-g.id, 0)
-		killed := g.killed.Load()
-		hasOnlyZombies := err == nil && killed != nil && time.Since(*killed) > zombieTime
-		if errors.Is(err, syscall.ESRCH) || hasOnlyZombies {
+		g.reap()
+		err := syscall.Kill(-g.pgid, 0)
+		killedAt := g.killedAt.Load()
+		onlyZombiesLeft := err == nil && killedAt != nil && time.Since(*killedAt) > zombieTimeout
+		if errors.Is(err, syscall.ESRCH) || onlyZombiesLeft {
 			return
 		}
 		time.Sleep(pollInterval)
@@ -212,18 +212,18 @@ func (g *Group) await(children <-chan os.Signal) {
 }
 
 // reap reaps all exited children and reports whether the group leader was one of them.
-func (g *Group) collect() (hasLeader bool) {
+func (g *Group) reap() (leaderExited bool) {
 	for {
 		var status syscall.WaitStatus
 		pid, _ := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
 		if pid <= 0 {
-			return hasLeader
+			return leaderExited
 		}
-		if pid != g.id {
+		if pid != g.pgid {
 			continue
 		}
 
-		hasLeader = true
+		leaderExited = true
 		g.status = status.ExitStatus()
 		if status.Signaled() {
 			g.status = 128 + int(status.Signal())
@@ -232,10 +232,10 @@ func (g *Group) collect() (hasLeader bool) {
 }
 
 // LeaderDone returns a channel that is closed when the command itself has exited.
-func (g *Group) LeaderEnded() <-chan struct{} { return g.leaderEnded }
+func (g *Group) LeaderEnded() <-chan struct{} { return g.leaderDone }
 
 // Done returns a channel that is closed when every process in the group has exited.
-func (g *Group) Ended() <-chan struct{} { return g.ended }
+func (g *Group) Ended() <-chan struct{} { return g.done }
 
 // Status returns the command's exit status once it has exited. If it was killed by a signal, the
 // status is 128 plus the signal number, as in a shell.
@@ -244,12 +244,12 @@ func (g *Group) Status() int { return g.status }
 // Terminate sends SIGTERM to the group, followed by SIGCONT so that stopped processes can handle
 // it.
 func (g *Group) Terminate() {
-	_ = syscall.Kill(-g.id, syscall.SIGTERM)
-	_ = syscall.Kill(-g.id, syscall.SIGCONT)
+	_ = syscall.Kill(-g.pgid, syscall.SIGTERM)
+	_ = syscall.Kill(-g.pgid, syscall.SIGCONT)
 }
 
 // Kill sends SIGKILL to the group.
 func (g *Group) Kill() {
-	_ = syscall.Kill(-g.id, syscall.SIGKILL)
-	g.killed.CompareAndSwap(nil, new(time.Now()))
+	_ = syscall.Kill(-g.pgid, syscall.SIGKILL)
+	g.killedAt.CompareAndSwap(nil, new(time.Now()))
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // The handler must not run if the client disconnects while the request is blocked in middleware.
-func TestAbandonedWriteToARoute(t *testing.T) {
+func TestHandlerIsSkippedIfClientDisconnects(t *testing.T) {
 	t.Parallel()
 	arrived, released := make(chan struct{}), make(chan struct{})
 	wait := func(next http.Handler) http.Handler {
@@ -45,5 +45,5 @@ func TestAbandonedWriteToARoute(t *testing.T) {
 	c := clustertest.Dial(t, s.Addr())
 	_, _ = io.WriteString(c, "POST /order HTTP/1.1\r\nHost: x\r\n\r\n")
 	<-arrived
-	clustertest.Leave(t, c, func() { time.AfterFunc(150*time.Millisecond, func() { close(released) }) })
+	clustertest.AbandonWrite(t, c, func() { time.AfterFunc(150*time.Millisecond, func() { close(released) }) })
 }

@@ -21,20 +21,20 @@ import (
 
 // A hangingNode serves routes that increment the key "n". A request blocks at the stage given in
 // its X-Hang header until release is called.
-type hanging struct {
+type hangingNode struct {
 	*clustertest.Client
 	release  func()
 	returned atomic.Int64 // number of middleware calls that have returned
 }
 
-func startHanging(t *testing.T) *hanging {
+func startHangingNode(t *testing.T) *hangingNode {
 	t.Helper()
 	released := make(chan struct{})
-	h := &hanging{release: sync.OnceFunc(func() { close(released) })}
+	h := &hangingNode{release: sync.OnceFunc(func() { close(released) })}
 	t.Cleanup(h.release)
 
-	hangAt := func(place string, r *http.Request) {
-		if r.Header.Get("X-Hang") == place {
+	hangAt := func(stage string, r *http.Request) {
+		if r.Header.Get("X-Hang") == stage {
 			<-released
 		}
 	}
@@ -73,20 +73,20 @@ func startHanging(t *testing.T) *hanging {
 		t.Fatal(err)
 	}
 
-	h.Client = clustertest.ClientOf(t, s)
+	h.Client = clustertest.NewClient(t, s)
 	return h
 }
 
 // expect sends a POST request until the response matches want, which is either "status body" or
 // "status outcome code". It has to retry because a busy machine can hit the short timeout at any
 // stage.
-func (h *hanging) expect(want, path string, headers ...string) {
+func (h *hangingNode) expect(want, path string, headers ...string) {
 	h.T.Helper()
 	harness.Eventually(h.T, fmt.Sprint(want, " for ", path, headers), func() error {
-		a := h.Do("POST", path, "", headers...)
-		got := fmt.Sprint(a.Status, " ", a.Body)
-		if outcome := a.Header.Get("Dengine-Outcome"); outcome != "" {
-			got = fmt.Sprint(a.Status, " ", outcome, " ", a.Code())
+		resp := h.Do("POST", path, "", headers...)
+		got := fmt.Sprint(resp.Status, " ", resp.Body)
+		if outcome := resp.Header.Get("Dengine-Outcome"); outcome != "" {
+			got = fmt.Sprint(resp.Status, " ", outcome, " ", resp.Code())
 		}
 		if got != want {
 			return fmt.Errorf("response = %q, want %q", got, want)
@@ -97,9 +97,9 @@ func (h *hanging) expect(want, path string, headers ...string) {
 
 // No matter where the application hangs, the client must get a response that correctly reports the
 // outcome.
-func TestProgramThatHangs(t *testing.T) {
+func TestHungRouteReportsCorrectOutcome(t *testing.T) {
 	t.Parallel()
-	h := startHanging(t)
+	h := startHangingNode(t)
 
 	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before")
 	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: handler")
@@ -112,7 +112,7 @@ func TestProgramThatHangs(t *testing.T) {
 // after its request has timed out must not write anything.
 func TestHungMiddlewareIsLimited(t *testing.T) {
 	t.Parallel()
-	h := startHanging(t)
+	h := startHangingNode(t)
 
 	var clients sync.WaitGroup
 	for range routes.MaxStuck {

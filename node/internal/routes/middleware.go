@@ -37,7 +37,7 @@ var (
 	errMiddlewareFailed = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
 		"this route's middleware panicked, called the next handler twice or wrote too much; "+
 			"see the node's log for details")
-	errMiddlewareDeadline = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
+	errMiddlewareAborted = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
 		"this route's middleware aborted the request; nothing was written")
 	errResponseDropped = fmt.Errorf("%w: this route's middleware did not pass on the handler's response",
 		consensus.ErrUnknown)
@@ -52,10 +52,10 @@ type chain struct {
 	nextCalls atomic.Int64
 	// claimed settles the race between serveNext, which sets it to start the transaction, and
 	// serveMiddleware, which sets it to prevent the transaction from starting.
-	isTaken     atomic.Bool
-	ended       chan struct{} // closed once the transaction has finished and result is set
-	result      httpapi.Response
-	hasPassedOn atomic.Bool // serveNext has written the result to the middleware
+	claimed   atomic.Bool
+	done      chan struct{} // closed once the transaction has finished and result is set
+	result    httpapi.Response
+	delivered atomic.Bool // serveNext has written the result to the middleware
 }
 
 // serveMiddleware runs the request through the middleware and returns the response for the client.
@@ -63,53 +63,53 @@ type chain struct {
 func (c *call) serveMiddleware() httpapi.Response {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
-	ch := &chain{call: c, ctx: ctx, ended: make(chan struct{})}
+	ch := &chain{call: c, ctx: ctx, done: make(chan struct{})}
 	w := newRecorder(c.req, maxResponseBytes)
 	err := c.run(c.route.middleware, w, copyRequest(context.WithValue(ctx, chainKey{}, ch), c.req, c.body))
 
-	hasWaited := err == nil && ch.hasPassedOn.Load()
-	hasBegun := ch.isTaken.Swap(true)
-	if hasBegun {
+	delivered := err == nil && ch.delivered.Load()
+	started := ch.claimed.Swap(true)
+	if started {
 		cancel()
-		<-ch.ended
+		<-ch.done
 	}
 
-	var message []byte
+	var encoded []byte
 	if err == nil {
-		message, err = w.limitedMessage()
+		encoded, err = w.encodeChecked()
 		if err != nil {
 			c.logMisuse("its response exceeded 64 MiB or did not match its Content-Length")
 			err = errPanic
 		}
 	}
 
-	a := c.api
+	api := c.api
 	result := ch.result
 	// Without a result, we know that nothing was written, so the middleware's own response can be
 	// used.
-	hasResult := hasBegun && result.Problem != errMiddlewareDeadline
+	hasResult := started && result.Problem != errMiddlewareAborted
 	switch {
 	case err == errPanic || ch.nextCalls.Load() > 1:
-		resp := a.Refuse(errMiddlewareFailed)
-		if hasBegun {
+		resp := api.Reject(errMiddlewareFailed)
+		if started {
 			resp.Outcome = protocol.OutcomeUnknown
 			resp.Sequence = c.id.Sequence // otherwise the balancer would keep retrying until it times out
 		}
 		return resp
-	case hasResult && result.Message == "":
+	case hasResult && result.Stored == "":
 		return result // send node errors unmodified so that balancers can parse them
-	case hasResult && !hasWaited && !c.isRead:
-		return a.Fail(errResponseDropped, true) // the balancer will retry and receive the stored response
-	case !hasResult && c.program.node.Group.IsStopping():
-		return a.Fail(errShuttingDown, true) // the shutdown may be the only reason the middleware failed
+	case hasResult && !delivered && !c.isRead:
+		return api.Fail(errResponseDropped, true) // the balancer will retry and receive the stored response
+	case !hasResult && c.app.node.Group.IsStopping():
+		return api.Fail(errShuttingDown, true) // the shutdown may be the only reason the middleware failed
 	case err != nil:
-		return a.Fail(err, !c.isRead)
+		return api.Fail(err, !c.isRead)
 	case !hasResult:
-		result = httpapi.Response{Index: c.program.node.AppliedIndex()}
+		result = httpapi.Response{Index: c.app.node.AppliedIndex()}
 	}
 
 	result.Status = w.status
-	result.Message = httpapi.Message(message)
+	result.Stored = httpapi.StoredResponse(encoded)
 	// Balancers reject a successful response unless it echoes the sequence number. Errors echo it
 	// only if they came from the state machine, because otherwise an earlier attempt may have been
 	// executed and the balancer has to report that to the client.
@@ -121,7 +121,7 @@ func (c *call) serveMiddleware() httpapi.Response {
 
 // logMisuse logs a bug in the application's middleware.
 func (c *call) logMisuse(cause string) {
-	c.program.node.Log().Error("route middleware failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
+	c.app.node.Log().Error("route middleware failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
 }
 
 // serveNext is the innermost handler in the middleware chain. It runs the transaction and writes
@@ -133,28 +133,28 @@ func serveNext(w http.ResponseWriter, req *http.Request) {
 	}
 	if ch.nextCalls.Add(1) > 1 {
 		ch.call.logMisuse("it called the next handler twice")
-		writeResponse(w, ch.call.api.Refuse(errMiddlewareFailed))
+		writeResponse(w, ch.call.api.Reject(errMiddlewareFailed))
 		return
 	}
 
-	body, err := readReplacedBody(req)
+	body, err := readMiddlewareBody(req)
 	if err != nil {
-		writeResponse(w, ch.call.api.Refuse(err))
+		writeResponse(w, ch.call.api.Reject(err))
 		return
 	}
-	if ch.isTaken.Swap(true) {
-		writeResponse(w, ch.call.api.Refuse(errMiddlewareDeadline))
+	if ch.claimed.Swap(true) {
+		writeResponse(w, ch.call.api.Reject(errMiddlewareAborted))
 		return
 	}
 
 	ch.transact(req, body)
 	writeResponse(w, ch.result)
-	ch.hasPassedOn.Store(true)
+	ch.delivered.Store(true)
 }
 
 // transact runs the transaction and stores its response in ch.result.
 func (ch *chain) transact(req *http.Request, body []byte) {
-	defer close(ch.ended)
+	defer close(ch.done)
 	c := ch.call
 	ctx, cancel := context.WithCancel(req.Context())
 	defer cancel()
@@ -162,15 +162,15 @@ func (ch *chain) transact(req *http.Request, body []byte) {
 	defer stop()
 
 	ch.result = c.transact(ctx, req, body)
-	isNotApplied := ch.result.Message == "" && ch.result.Outcome != protocol.OutcomeUnknown
-	if isNotApplied && ctx.Err() != nil && c.ctx.Err() == nil {
-		ch.result = c.api.Refuse(errMiddlewareDeadline)
+	notApplied := ch.result.Stored == "" && ch.result.Outcome != protocol.OutcomeUnknown
+	if notApplied && ctx.Err() != nil && c.ctx.Err() == nil {
+		ch.result = c.api.Reject(errMiddlewareAborted)
 	}
 }
 
 // readMiddlewareBody reads the entire request body, which middleware may have wrapped to limit or
 // decode it. Reading it up front ensures that a handler never sees, and commits, a truncated body.
-func readReplacedBody(req *http.Request) ([]byte, error) {
+func readMiddlewareBody(req *http.Request) ([]byte, error) {
 	if req.Body == nil {
 		return nil, nil
 	}
@@ -191,10 +191,10 @@ func writeResponse(w http.ResponseWriter, resp httpapi.Response) {
 	header := w.Header()
 	body := string(resp.Body)
 	switch {
-	case resp.Message != "":
-		own := make(http.Header)
-		body = resp.Message.Split(func(name, value string) { own[name] = append(own[name], value) })
-		for name, values := range own {
+	case resp.Stored != "":
+		handlerHeader := make(http.Header)
+		body = resp.Stored.Split(func(name, value string) { handlerHeader[name] = append(handlerHeader[name], value) })
+		for name, values := range handlerHeader {
 			if name == "Set-Cookie" || name == "Vary" {
 				values = append(header[name], values...)
 			}

@@ -15,27 +15,27 @@ import (
 // requestBody is the http.Request.Body for an ordinary route. It may be read from any goroutine
 // until the response is complete.
 type requestBody struct {
-	exchange *httpserver.Exchange // reused for another request after detach
-	limit    int                  // maximum body size in bytes
-	reads    deadline
-	isClosed atomic.Bool
+	exchange     *httpserver.Exchange // reused for another request after detach
+	limit        int                  // maximum body size in bytes
+	readDeadline deadline
+	closed       atomic.Bool
 
-	mu   sync.Mutex // held for the duration of Read
-	from io.Reader
+	mu  sync.Mutex // held for the duration of Read
+	src io.Reader
 }
 
 func newRequestBody(x *httpserver.Exchange, limit int) *requestBody {
-	return &requestBody{exchange: x, limit: limit, from: x.Stream(), reads: deadline{interrupt: x.AbortBody}}
+	return &requestBody{exchange: x, limit: limit, src: x.Stream(), readDeadline: deadline{interrupt: x.AbortBody}}
 }
 
 func (b *requestBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.isClosed.Load() {
+	if b.closed.Load() {
 		return 0, http.ErrBodyReadAfterClose
 	}
 
-	n, err := b.reads.during(func() (int, error) { return b.from.Read(p) })
+	n, err := b.readDeadline.do(func() (int, error) { return b.src.Read(p) })
 	if errors.Is(err, fasthttp.ErrBodyTooLarge) {
 		err = &http.MaxBytesError{Limit: int64(b.limit)}
 	}
@@ -43,13 +43,13 @@ func (b *requestBody) Read(p []byte) (int, error) {
 }
 
 func (b *requestBody) Close() error {
-	b.isClosed.Store(true)
+	b.closed.Store(true)
 	return nil
 }
 
 // detach hands the body back to the server, interrupting any Read that is blocked on the client.
-func (b *requestBody) end() {
-	b.isClosed.Store(true)
+func (b *requestBody) detach() {
+	b.closed.Store(true)
 	if !b.mu.TryLock() {
 		b.exchange.AbortBody()
 		b.mu.Lock()
@@ -64,10 +64,10 @@ type deadline struct {
 	// newRequestBody for reads and by startStream for writes.
 	interrupt func()
 
-	mu       sync.Mutex
-	at       time.Time // zero means no deadline
-	isActive bool      // an operation is in progress
-	timer    *time.Timer
+	mu     sync.Mutex
+	at     time.Time // zero means no deadline
+	active bool      // an operation is in progress
+	timer  *time.Timer
 }
 
 // set changes the deadline, including for an operation already in progress. It is safe for
@@ -75,9 +75,9 @@ type deadline struct {
 func (d *deadline) set(t time.Time) { d.update(func() { d.at = t }) }
 
 // do runs operation subject to the deadline. interrupt is only ever called while do is running.
-func (d *deadline) during(operation func() (int, error)) (int, error) {
-	d.update(func() { d.isActive = true })
-	defer d.update(func() { d.isActive = false })
+func (d *deadline) do(operation func() (int, error)) (int, error) {
+	d.update(func() { d.active = true })
+	defer d.update(func() { d.active = false })
 	return operation()
 }
 
@@ -91,12 +91,12 @@ func (d *deadline) update(change func()) {
 	if d.timer != nil {
 		d.timer.Stop()
 	}
-	if !d.isActive || d.at.IsZero() {
+	if !d.active || d.at.IsZero() {
 		return
 	}
 
-	if left := time.Until(d.at); left > 0 {
-		d.timer = time.AfterFunc(left, func() { d.update(func() {}) })
+	if remaining := time.Until(d.at); remaining > 0 {
+		d.timer = time.AfterFunc(remaining, func() { d.update(func() {}) })
 	} else {
 		d.interrupt()
 	}

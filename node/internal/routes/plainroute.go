@@ -29,27 +29,27 @@ type streamer struct {
 	started   chan responseStart // carries any 1xx responses, then the start of the final response
 	abandoned <-chan struct{}    // closed when the connection's goroutine stops receiving from started
 
-	pipe       *io.PipeWriter // nil until the response is streamed
-	writes     deadline
-	switchHead []byte // pending 101 response, sent by Hijack
-	isHijacked bool
+	pipe            *io.PipeWriter // nil until the response is streamed
+	writeDeadline   deadline
+	upgradeResponse []byte // pending 101 response, sent by Hijack
+	hijacked        bool
 }
 
 // A responseStart tells the connection's goroutine how to begin a response.
 type responseStart struct {
-	interim   []byte          // an encoded 1xx response; if set, the other fields are unused
-	message   httpapi.Message // status, headers and body; the body is partial if rest is set
-	rest      *io.PipeReader  // remainder of a streamed body
-	length    int             // total size of a streamed body; negative if unknown
-	isLast    bool            // the handler asked to close the connection
-	hijack    chan<- net.Conn // if set, the connection is hijacked and sent on this channel
-	hasFailed bool            // the handler panicked or was abandoned
+	interim       []byte                 // an encoded 1xx response; if set, the other fields are unused
+	response      httpapi.StoredResponse // status, headers and body; the body is partial if rest is set
+	rest          *io.PipeReader         // remainder of a streamed body
+	contentLength int                    // total size of a streamed body; negative if unknown
+	closeConn     bool                   // the handler asked to close the connection
+	hijack        chan<- net.Conn        // if set, the connection is hijacked and sent on this channel
+	failed        bool                   // the handler panicked or was abandoned
 }
 
 // servePlain handles a request for an ordinary route.
-func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
+func (a *app) servePlain(r httpapi.AppRequest, req *http.Request) {
 	x := r.Exchange
-	ctx, cancel := x.Conn().WhileOpen(p.node.Context())
+	ctx, cancel := x.Conn().WhileOpen(a.node.Context())
 	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
 	body := newRequestBody(x, r.API.Limits().BodyBytes)
 	req.Body = http.NoBody
@@ -62,29 +62,29 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 		ctx:       ctx,
 		body:      body,
 		started:   make(chan responseStart),
-		abandoned: p.serving.Done(),
+		abandoned: a.serveCtx.Done(),
 	}
-	go p.callHandler(&p.table.mux, w, req, w.finish)
+	go a.callHandler(&a.table.mux, w, req, w.finish)
 
 	start := w.awaitStart(x)
 	if start.rest == nil {
-		body.end()
+		body.detach()
 	}
 	if start.hijack != nil {
-		x.Hijack(p.serving, start.hijack, func() {
+		x.Hijack(a.serveCtx, start.hijack, func() {
 			close(start.hijack)
 			cancel()
 		})
 		return
 	}
 
-	resp := start.message.Response(p.node.AppliedIndex())
-	if start.hasFailed {
-		resp = r.API.Refuse(errPanic)
+	resp := start.response.Response(a.node.AppliedIndex())
+	if start.failed {
+		resp = r.API.Reject(errPanic)
 		resp.Outcome = protocol.OutcomeUnknown
 	}
 	r.Respond(resp)
-	if start.isLast {
+	if start.closeConn {
 		x.Response.SetConnectionClose()
 	}
 	if start.rest == nil {
@@ -99,11 +99,11 @@ func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
 		_, err := io.Copy(out, io.MultiReader(bytes.NewReader(first), start.rest))
 		return err
 	}
-	x.Send(start.length, write, func() {
+	x.Send(start.contentLength, write, func() {
 		stop()
 		start.rest.Close()
 		cancel()
-		body.end()
+		body.detach()
 	})
 }
 
@@ -120,14 +120,14 @@ func (w *streamer) awaitStart(x *httpserver.Exchange) responseStart {
 				_, _ = x.Conn().Write(start.interim) // any error will resurface when we write the final response
 			}
 		case <-w.abandoned: // the shutdown grace period has expired
-			return responseStart{hasFailed: true}
+			return responseStart{failed: true}
 		}
 	}
 }
 
 // sendStart hands start to the connection's goroutine. It returns false if the handler has been
 // abandoned.
-func (w *streamer) begin(start responseStart) bool {
+func (w *streamer) sendStart(start responseStart) bool {
 	select {
 	case w.started <- start:
 		return true
@@ -143,45 +143,45 @@ func (w *streamer) Header() http.Header { return w.recorder.header }
 func (w *streamer) WriteHeader(status int) {
 	isInterim := status > http.StatusContinue && status < http.StatusOK // the server already sent 100 Continue
 	switch {
-	case w.isHijacked || w.switchHead != nil:
+	case w.hijacked || w.upgradeResponse != nil:
 	case !isInterim || w.recorder.status != 0:
 		w.recorder.WriteHeader(status)
 	case status == http.StatusSwitchingProtocols:
-		w.switchHead = interimHead(status, w.Header())
+		w.upgradeResponse = encodeInterim(status, w.Header())
 	default:
-		w.begin(responseStart{interim: interimHead(status, w.Header())})
+		w.sendStart(responseStart{interim: encodeInterim(status, w.Header())})
 	}
 }
 
 // encodeInterim returns the wire form of a 1xx response.
-func interimHead(status int, header http.Header) []byte {
-	head := bytes.NewBuffer(fmt.Appendf(nil, "HTTP/1.1 %d %s\r\n", status, http.StatusText(status)))
+func encodeInterim(status int, header http.Header) []byte {
+	buf := bytes.NewBuffer(fmt.Appendf(nil, "HTTP/1.1 %d %s\r\n", status, http.StatusText(status)))
 	framing := map[string]bool{"Content-Length": true, "Transfer-Encoding": true}
-	_ = header.WriteSubset(head, framing) // writing to a bytes.Buffer cannot fail
-	head.WriteString("\r\n")
-	return head.Bytes()
+	_ = header.WriteSubset(buf, framing) // writing to a bytes.Buffer cannot fail
+	buf.WriteString("\r\n")
+	return buf.Bytes()
 }
 
 // Write implements http.ResponseWriter.
 func (w *streamer) Write(p []byte) (int, error) {
 	switch {
-	case w.isHijacked:
+	case w.hijacked:
 		return 0, http.ErrHijacked
-	case w.switchHead != nil:
+	case w.upgradeResponse != nil:
 		return 0, http.ErrBodyNotAllowed
 	}
-	if err := w.recorder.count(len(p)); err != nil || len(p) == 0 {
+	if err := w.recorder.checkWrite(len(p)); err != nil || len(p) == 0 {
 		return 0, err
 	}
 	if w.pipe != nil {
 		return w.send(p)
 	}
 
-	kept := min(len(p), httpapi.LongBody-len(w.recorder.body))
-	w.recorder.body = append(w.recorder.body, p[:kept]...)
+	buffered := min(len(p), httpapi.LargeBodyBytes-len(w.recorder.body))
+	w.recorder.body = append(w.recorder.body, p[:buffered]...)
 	switch {
-	case len(w.recorder.body) < httpapi.LongBody:
-		return kept, nil
+	case len(w.recorder.body) < httpapi.LargeBodyBytes:
+		return buffered, nil
 	case w.recorder.isHead:
 		// Count the rest of the body but discard it. Returning the context's error stops a handler
 		// that would otherwise write forever.
@@ -189,28 +189,28 @@ func (w *streamer) Write(p []byte) (int, error) {
 	}
 
 	w.startStream()
-	n, err := w.send(p[kept:])
-	return kept + n, err
+	n, err := w.send(p[buffered:])
+	return buffered + n, err
 }
 
 // send writes a chunk of a streamed body, blocking until the previous chunks have been sent.
 func (w *streamer) send(p []byte) (int, error) {
-	return w.writes.during(func() (int, error) { return w.pipe.Write(p) })
+	return w.writeDeadline.do(func() (int, error) { return w.pipe.Write(p) })
 }
 
 // startStream switches to streaming and sends whatever the handler has written so far.
 func (w *streamer) startStream() {
 	start := w.recordedStart()
 	start.rest, w.pipe = io.Pipe()
-	w.writes.interrupt = func() { start.rest.CloseWithError(os.ErrDeadlineExceeded) }
-	if !w.begin(start) {
+	w.writeDeadline.interrupt = func() { start.rest.CloseWithError(os.ErrDeadlineExceeded) }
+	if !w.sendStart(start) {
 		start.rest.Close()
 	}
 }
 
 func (w *streamer) recordedStart() responseStart {
-	message := w.recorder.message()
-	return responseStart{message: httpapi.Message(message), length: w.recorder.length, isLast: w.recorder.isLast}
+	encoded := w.recorder.encode()
+	return responseStart{response: httpapi.StoredResponse(encoded), contentLength: w.recorder.contentLength, closeConn: w.recorder.closeConn}
 }
 
 // Flush implements http.Flusher. After the first call, each Write is sent immediately.
@@ -219,9 +219,9 @@ func (w *streamer) Flush() { _ = w.FlushError() }
 // FlushError is like Flush but returns an error. It is used by http.ResponseController.
 func (w *streamer) FlushError() error {
 	switch {
-	case w.isHijacked:
+	case w.hijacked:
 		return http.ErrHijacked
-	case w.switchHead != nil:
+	case w.upgradeResponse != nil:
 		return nil
 	case w.pipe == nil:
 		w.startStream()
@@ -237,14 +237,14 @@ func (w *streamer) FlushError() error {
 // SetReadDeadline sets the deadline for reading the request body. It is used by
 // http.ResponseController.
 func (w *streamer) SetReadDeadline(t time.Time) error {
-	w.body.reads.set(t)
+	w.body.readDeadline.set(t)
 	return nil
 }
 
 // SetWriteDeadline sets the deadline for writing a streamed response. It is used by
 // http.ResponseController.
 func (w *streamer) SetWriteDeadline(t time.Time) error {
-	w.writes.set(t)
+	w.writeDeadline.set(t)
 	return nil
 }
 
@@ -261,13 +261,13 @@ func (w *streamer) CloseNotify() <-chan bool {
 
 // Hijack implements http.Hijacker.
 func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	if w.pipe != nil || w.isHijacked {
+	if w.pipe != nil || w.hijacked {
 		return nil, nil, http.ErrHijacked
 	}
-	w.isHijacked = true
+	w.hijacked = true
 
 	result := make(chan net.Conn, 1)
-	if !w.begin(responseStart{hijack: result}) {
+	if !w.sendStart(responseStart{hijack: result}) {
 		return nil, nil, net.ErrClosed
 	}
 	c, ok := <-result
@@ -275,33 +275,33 @@ func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, net.ErrClosed
 	}
 
-	if w.switchHead != nil {
-		_, _ = c.Write(w.switchHead) // the handler will see any error when it next uses c
+	if w.upgradeResponse != nil {
+		_, _ = c.Write(w.upgradeResponse) // the handler will see any error when it next uses c
 	}
 	return c, bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c)), nil
 }
 
 // finish completes the response after the handler returns or panics.
-func (w *streamer) finish(hasReturned bool) {
+func (w *streamer) finish(returned bool) {
 	switch {
-	case w.isHijacked:
-	case w.pipe != nil && hasReturned:
+	case w.hijacked:
+	case w.pipe != nil && returned:
 		w.pipe.Close()
 	case w.pipe != nil:
 		w.pipe.CloseWithError(io.ErrUnexpectedEOF) // make sure that the client notices the truncation
-	case !hasReturned:
-		w.begin(responseStart{hasFailed: true})
-	case w.switchHead != nil:
+	case !returned:
+		w.sendStart(responseStart{failed: true})
+	case w.upgradeResponse != nil:
 		if c, _, err := w.Hijack(); err == nil {
 			c.Close()
 		}
-	case w.recorder.isShort(): // stream it, so that Exchange.Send aborts the connection
+	case w.recorder.truncated(): // stream it, so that Exchange.Send aborts the connection
 		w.startStream()
 		w.pipe.Close()
 	default:
-		if w.recorder.isHead && w.recorder.length < 0 && w.recorder.written > 0 {
-			w.recorder.length = w.recorder.written
+		if w.recorder.isHead && w.recorder.contentLength < 0 && w.recorder.written > 0 {
+			w.recorder.contentLength = w.recorder.written
 		}
-		w.begin(w.recordedStart())
+		w.sendStart(w.recordedStart())
 	}
 }

@@ -21,19 +21,19 @@ type recorder struct {
 	written int // body bytes that the handler tried to write
 
 	// Captured from header by WriteHeader.
-	head    []byte // in wire format
-	length  int    // negative if not set
-	hasType bool   // don't detect the Content-Type from the body
-	isLast  bool   // the handler set "Connection: close"
+	headerLines   []byte // in wire format
+	contentLength int    // negative if not set
+	noSniff       bool   // don't detect the Content-Type from the body
+	closeConn     bool   // the handler set "Connection: close"
 
-	limit     int // maximum body size in bytes
-	isTooLong bool
+	limit    int // maximum body size in bytes
+	tooLarge bool
 }
 
-var errLongResponse = errors.New("the response is too long")
+var errResponseTooLarge = errors.New("the response is too long")
 
 func newRecorder(req *http.Request, limit int) *recorder {
-	return &recorder{header: make(http.Header), isHead: req.Method == http.MethodHead, length: -1, limit: limit}
+	return &recorder{header: make(http.Header), isHead: req.Method == http.MethodHead, contentLength: -1, limit: limit}
 }
 
 // serverHeaders are managed by the server and cannot be set by handlers.
@@ -54,32 +54,32 @@ func (w *recorder) WriteHeader(status int) {
 	}
 
 	w.status = status
-	if length, err := strconv.ParseUint(w.header.Get("Content-Length"), 10, 62); err == nil {
-		w.length = int(length)
+	if contentLength, err := strconv.ParseUint(w.header.Get("Content-Length"), 10, 62); err == nil {
+		w.contentLength = int(contentLength)
 	}
 	_, typeSet := w.header["Content-Type"]
-	w.hasType = w.hasType || typeSet || w.header.Get("Content-Encoding") != ""
-	w.isLast = strings.EqualFold(w.header.Get("Connection"), "close")
+	w.noSniff = w.noSniff || typeSet || w.header.Get("Content-Encoding") != ""
+	w.closeConn = strings.EqualFold(w.header.Get("Connection"), "close")
 	if status == http.StatusNotModified {
 		// A cache would apply this Content-Type to its stored response.
 		w.header.Del("Content-Type")
 	}
 
-	var head bytes.Buffer
-	_ = w.header.WriteSubset(&head, serverHeaders) // writing to a bytes.Buffer cannot fail
-	w.head = head.Bytes()
+	var buf bytes.Buffer
+	_ = w.header.WriteSubset(&buf, serverHeaders) // writing to a bytes.Buffer cannot fail
+	w.headerLines = buf.Bytes()
 }
 
 // checkWrite finalises the headers and accounts for n more body bytes. It returns an error if the
 // status or Content-Length does not allow them.
-func (w *recorder) count(n int) error {
+func (w *recorder) checkWrite(n int) error {
 	w.WriteHeader(http.StatusOK)
 	w.written += n
 	switch {
 	case n == 0:
 	case !http1.AllowsBody(w.status):
 		return http.ErrBodyNotAllowed
-	case w.length >= 0 && w.written > w.length:
+	case w.contentLength >= 0 && w.written > w.contentLength:
 		return http.ErrContentLength
 	}
 	return nil
@@ -87,12 +87,12 @@ func (w *recorder) count(n int) error {
 
 // Write implements http.ResponseWriter.
 func (w *recorder) Write(p []byte) (int, error) {
-	if err := w.count(len(p)); err != nil {
+	if err := w.checkWrite(len(p)); err != nil {
 		return 0, err
 	}
 	if len(w.body)+len(p) > w.limit {
-		w.isTooLong = true
-		return 0, errLongResponse
+		w.tooLarge = true
+		return 0, errResponseTooLarge
 	}
 	w.body = append(w.body, p...)
 	return len(p), nil
@@ -100,23 +100,23 @@ func (w *recorder) Write(p []byte) (int, error) {
 
 // truncated finalises the headers and reports whether the body is shorter than the declared
 // Content-Length.
-func (w *recorder) isShort() bool {
+func (w *recorder) truncated() bool {
 	w.WriteHeader(http.StatusOK)
-	return !w.isHead && http1.AllowsBody(w.status) && len(w.body) < w.length
+	return !w.isHead && http1.AllowsBody(w.status) && len(w.body) < w.contentLength
 }
 
 // encode returns the response in httpapi.StoredResponse format.
-func (w *recorder) message() []byte {
+func (w *recorder) encode() []byte {
 	w.WriteHeader(http.StatusOK)
-	b := make([]byte, 0, len(w.head)+len(w.body)+64)
+	b := make([]byte, 0, len(w.headerLines)+len(w.body)+64)
 	b = strconv.AppendInt(b, int64(w.status), 10)
-	b = append(b, w.head...)
-	if !w.hasType && len(w.body) > 0 {
+	b = append(b, w.headerLines...)
+	if !w.noSniff && len(w.body) > 0 {
 		b = append(b, "Content-Type: "+http.DetectContentType(w.body)+"\r\n"...)
 	}
 
-	if w.isHead && w.length >= 0 && http1.AllowsBody(w.status) {
-		return fmt.Appendf(b, "Content-Length: %d\r\n\r\n", w.length)
+	if w.isHead && w.contentLength >= 0 && http1.AllowsBody(w.status) {
+		return fmt.Appendf(b, "Content-Length: %d\r\n\r\n", w.contentLength)
 	}
 	b = append(b, "\r\n"...)
 	return append(b, w.body...)
@@ -124,17 +124,17 @@ func (w *recorder) message() []byte {
 
 // encodeChecked is like encode, but fails if the body is truncated or the headers and body together
 // exceed the limit.
-func (w *recorder) limitedMessage() ([]byte, error) {
-	message := w.message()
-	if w.isTooLong || len(w.head)+len(w.body) > w.limit {
+func (w *recorder) encodeChecked() ([]byte, error) {
+	encoded := w.encode()
+	if w.tooLarge || len(w.headerLines)+len(w.body) > w.limit {
 		return nil, protocol.NewProblem(http.StatusInternalServerError, "response_too_large",
 			fmt.Sprintf("the handler's response exceeded %d bytes, so nothing was written; "+
 				"send a smaller response or use Handle for this route", w.limit))
 	}
-	if w.isShort() {
+	if w.truncated() {
 		return nil, protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
 			fmt.Sprintf("the handler set Content-Length to %d but sent %d bytes, so nothing was written",
-				w.length, w.written))
+				w.contentLength, w.written))
 	}
-	return message, nil
+	return encoded, nil
 }

@@ -29,7 +29,7 @@ const (
 	maxResponseBytes = 64 << 20
 	txTimeout        = 25 * time.Second
 	// Requests that take longer than slowTxThreshold are logged.
-	slowTransaction = time.Second
+	slowTxThreshold = time.Second
 	// maxStuck limits the number of abandoned goroutines per route, since each one can pin an old
 	// version of the state in memory.
 	maxStuck = 64
@@ -54,7 +54,7 @@ type serverError string
 
 func (serverError) Error() string { return "the handler failed" }
 
-var errSlowHandler = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
+var errHandlerTimeout = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
 	"the handler did not return within "+txTimeout.String()+", so nothing was written")
 
 var errStuck = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
@@ -66,47 +66,47 @@ var errShuttingDown = fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.Er
 
 // A call holds the state of one request to a txRoute.
 type call struct {
-	program *program
-	api     *httpapi.API
-	route   *txRoute
-	conn    *httpserver.Conn // only CheckClient is safe to use, since the call may outlive the request
-	ctx     context.Context  // cancelled after txTimeout or when the node stops serving
-	req     *http.Request    // the original request; the application only sees copies
-	body    []byte
-	token   string
+	app       *app
+	api       *httpapi.API
+	route     *txRoute
+	conn      *httpserver.Conn // only CheckClient is safe to use, since the call may outlive the request
+	ctx       context.Context  // cancelled after txTimeout or when the node stops serving
+	req       *http.Request    // the original request; the application only sees copies
+	body      []byte
+	tokenName string
 
 	isRead  bool
 	options engine.ReadOptions // for reads
 	id      engine.DedupID     // for writes
 
 	// Recorded during the transaction for the slow transaction log.
-	runs      int
-	inHandler time.Duration // total across all runs
-	conflict  string        // see engine.Conflicts.Prefix
+	runs           int
+	handlerTime    time.Duration // total across all runs
+	conflictPrefix string        // see engine.Conflicts.Prefix
 }
 
 // serveTx handles a request for a transactional route.
-func (p *program) serveTx(r httpapi.ProgramRequest, req *http.Request, route *txRoute) httpapi.Response {
+func (a *app) serveTx(r httpapi.AppRequest, req *http.Request, route *txRoute) httpapi.Response {
 	c := &call{
-		program: p,
-		api:     r.API,
-		route:   route,
-		conn:    r.Exchange.Conn(),
-		req:     req,
-		token:   r.TokenName(),
-		isRead:  r.IsRead(),
+		app:       a,
+		api:       r.API,
+		route:     route,
+		conn:      r.Exchange.Conn(),
+		req:       req,
+		tokenName: r.TokenName(),
+		isRead:    r.IsRead(),
 	}
 	if err := c.readRequest(r); err != nil {
-		resp := c.api.Refuse(err)
+		resp := c.api.Reject(err)
 		c.record(resp.Status, 0)
 		return resp
 	}
 
-	began := time.Now()
-	ctx, cancel := context.WithDeadline(p.serving, began.Add(p.table.txTimeout))
+	start := time.Now()
+	ctx, cancel := context.WithDeadline(a.serveCtx, start.Add(a.table.txTimeout))
 	defer cancel()
 	c.ctx = ctx
-	p.table.mux.ServeHTTP(nil, req) // only populates the path values; see txRoute.ServeHTTP
+	a.table.mux.ServeHTTP(nil, req) // only populates the path values; see txRoute.ServeHTTP
 
 	var resp httpapi.Response
 	if route.middleware == nil {
@@ -115,21 +115,21 @@ func (p *program) serveTx(r httpapi.ProgramRequest, req *http.Request, route *tx
 		resp = c.serveMiddleware()
 	}
 
-	resp.IsProgramFailure = resp.Problem == errSlowHandler
-	c.record(resp.Status, time.Since(began))
+	resp.IsAppFailure = resp.Problem == errHandlerTimeout
+	c.record(resp.Status, time.Since(start))
 	return resp
 }
 
 // readRequest buffers the body and parses either the read options or the deduplication ID. Any
 // error it returns is a client error.
-func (c *call) readRequest(r httpapi.ProgramRequest) error {
+func (c *call) readRequest(r httpapi.AppRequest) error {
 	x := r.Exchange
-	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
+	complete, err := x.Buffer(protocol.MaxRouteRequest)
 	if err != nil {
 		limits := c.api.Limits()
 		return httpserver.ReadProblem(err, &limits)
 	}
-	if !isWhole {
+	if !complete {
 		_, _ = io.Copy(io.Discard, x.Stream()) // drain the body, or the balancer could not determine the outcome
 		return httpserver.BodyTooLarge(protocol.MaxRouteRequest)
 	}
@@ -144,12 +144,12 @@ func (c *call) readRequest(r httpapi.ProgramRequest) error {
 }
 
 // record updates the route's metrics and logs the request if it was slow.
-func (c *call) record(status int, took time.Duration) {
-	c.program.table.durations.WithLabelValues(c.route.pattern, httpapi.StatusClass(status)).Observe(took.Seconds())
-	if took > slowTransaction {
-		c.program.node.Log().Warn("slow transaction", zap.String("route", c.route.pattern), zap.Int("status", status),
-			zap.Duration("took", took), zap.Duration("in_handler", c.inHandler),
-			zap.Int("runs", c.runs), zap.String("conflict", c.conflict))
+func (c *call) record(status int, elapsed time.Duration) {
+	c.app.table.durations.WithLabelValues(c.route.pattern, httpapi.StatusClass(status)).Observe(elapsed.Seconds())
+	if elapsed > slowTxThreshold {
+		c.app.node.Log().Warn("slow transaction", zap.String("route", c.route.pattern), zap.Int("status", status),
+			zap.Duration("took", elapsed), zap.Duration("in_handler", c.handlerTime),
+			zap.Int("runs", c.runs), zap.String("conflict", c.conflictPrefix))
 	}
 }
 
@@ -165,52 +165,52 @@ func (c *call) transact(ctx context.Context, req *http.Request, body []byte) htt
 
 // view runs the handler in a read-only transaction.
 func (c *call) view(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
-	var message []byte
-	tx, err := c.program.node.View(ctx, c.options, func(tx *txn.Tx) (err error) {
-		message, err = c.runHandler(tx, copyRequest(ctx, req, body), maxResponseBytes)
+	var encoded []byte
+	tx, err := c.app.node.View(ctx, c.options, func(tx *txn.Tx) (err error) {
+		encoded, err = c.runHandler(tx, copyRequest(ctx, req, body), maxResponseBytes)
 		return err
 	})
 	if err != nil {
 		return c.api.Fail(err, false)
 	}
-	return httpapi.Message(message).Response(tx.Index())
+	return httpapi.StoredResponse(encoded).Response(tx.Index())
 }
 
 // update runs the handler in a read-write transaction.
 func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
-	id, fingerprint := c.identify(User(ctx))
+	id, fingerprint := c.dedupIdentity(User(ctx))
 	var onCommit []func() // registered by the most recent run
-	hasTimedOut := false
+	timedOut := false
 	updateCtx := consensus.WithRetryCheck(ctx, c.conn.CheckClient)
-	result, err := c.program.node.Update(updateCtx, id, fingerprint, func(tx *txn.Tx) error {
+	result, err := c.app.node.Update(updateCtx, id, fingerprint, func(tx *txn.Tx) error {
 		// The client may have disconnected while we were waiting for a leader or a lock.
 		if err := c.conn.CheckClient(); err != nil {
 			return err
 		}
-		message, err := c.runHandler(tx, copyRequest(ctx, req, body), maxStoredResponse)
+		encoded, err := c.runHandler(tx, copyRequest(ctx, req, body), maxStoredResponse)
 		if err != nil {
-			hasTimedOut = err == errSlowHandler
+			timedOut = err == errHandlerTimeout
 			return err
 		}
 
-		switch status := httpapi.Message(message[:3]).Status(); {
+		switch status := httpapi.StoredResponse(encoded[:3]).Status(); {
 		case status >= http.StatusInternalServerError:
-			return serverError(message)
+			return serverError(encoded)
 		case status >= http.StatusBadRequest:
 			tx.Discard()
 		}
-		tx.Response = message
+		tx.Response = encoded
 		onCommit = tx.OnCommitFunctions()
 		return nil
 	})
 
 	c.route.conflicts.Add(float64(result.Conflicts.Count))
-	c.conflict = result.Conflicts.Prefix()
-	if hasTimedOut { // err may be just a generic context error
-		return c.api.Refuse(errSlowHandler)
+	c.conflictPrefix = result.Conflicts.Prefix()
+	if timedOut { // err may be just a generic context error
+		return c.api.Reject(errHandlerTimeout)
 	}
 	if failure, ok := errors.AsType[serverError](err); ok {
-		return httpapi.Message(failure).Response(c.program.node.AppliedIndex())
+		return httpapi.StoredResponse(failure).Response(c.app.node.AppliedIndex())
 	}
 
 	resp := c.api.UpdateResponse(id.Sequence, &result, err)
@@ -226,7 +226,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 // dedupIdentity returns a write's deduplication ID and a fingerprint of everything that stays the
 // same across retries. A stored response is only replayed if the fingerprint matches. user is the
 // name that middleware passed to WithUser, if any.
-func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
+func (c *call) dedupIdentity(user string) (id engine.DedupID, fingerprint []byte) {
 	id = c.id
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return id, nil
@@ -238,7 +238,7 @@ func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 		// Identify the user by name, since credentials can change between retries. Token names
 		// cannot contain newlines, so this scope cannot collide with another client's; see
 		// idempotencyScope in package httpapi.
-		id.Scope = []byte("\n" + c.token + "\n" + user)
+		id.Scope = []byte("\n" + c.tokenName + "\n" + user)
 		cookies = nil
 	}
 
@@ -250,7 +250,7 @@ func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 		fingerprint = fmt.Appendf(fingerprint, "%s\n", req.Host)
 	}
 	fingerprint = fmt.Appendf(fingerprint, "%q\n", cookies)
-	return id, appendComparableBody(fingerprint, req.Header.Get("Content-Type"), c.body)
+	return id, appendCanonicalBody(fingerprint, req.Header.Get("Content-Type"), c.body)
 }
 
 // copyRequest returns a copy of req that the application is free to modify.
@@ -264,18 +264,18 @@ func copyRequest(ctx context.Context, req *http.Request, body []byte) *http.Requ
 // bytes. If it returns an error, the handler may still be using tx.
 func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, error) {
 	c.runs++
-	began := time.Now()
+	start := time.Now()
 	w := newRecorder(req, limit)
 	err := c.run(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.route.handler(tx, w, r) }), w, req)
-	c.inHandler += time.Since(began)
+	c.handlerTime += time.Since(start)
 	if err != nil {
 		return nil, err
 	}
 
 	if c.route.middleware != nil {
-		w.hasType = true // the middleware may set the Content-Type itself
+		w.noSniff = true // the middleware may set the Content-Type itself
 	}
-	return w.limitedMessage()
+	return w.encodeChecked()
 }
 
 // run calls h, which is the handler or middleware, in a new goroutine. If the request's context is
@@ -286,45 +286,45 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	}
 
 	ctx := req.Context() // read this now, since the handler may modify req
-	ended := make(chan bool, 1)
-	go c.program.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
+	done := make(chan bool, 1)
+	go c.app.callHandler(h, w, req, func(returned bool) { done <- returned })
 	select {
-	case hasReturned := <-ended:
-		if !hasReturned {
+	case returned := <-done:
+		if !returned {
 			return errPanic
 		}
 		return nil
 	case <-ctx.Done():
 	}
 
-	c.route.abandon(ended)
-	if c.program.serving.Err() != nil {
+	c.route.abandon(done)
+	if c.app.serveCtx.Err() != nil {
 		return errShuttingDown
 	}
-	return errSlowHandler
+	return errHandlerTimeout
 }
 
 // runOnCommit runs the OnCommit callbacks. It stops waiting when the call times out, so that a hung
 // callback cannot block the response forever.
-func (c *call) runOnCommit(functions []func()) {
-	ended := make(chan bool, 1)
+func (c *call) runOnCommit(callbacks []func()) {
+	done := make(chan bool, 1)
 	go func() {
-		c.program.tasks.RunOnCommit(functions)
-		ended <- true
+		c.app.tasks.RunOnCommit(callbacks)
+		done <- true
 	}()
 
 	select {
-	case <-ended:
+	case <-done:
 	case <-c.ctx.Done():
-		c.route.abandon(ended)
+		c.route.abandon(done)
 	}
 }
 
 // abandon counts a goroutine as stuck until it sends on done.
-func (t *txRoute) abandon(ended <-chan bool) {
+func (t *txRoute) abandon(done <-chan bool) {
 	t.stuck.Add(1)
 	go func() {
-		<-ended
+		<-done
 		t.stuck.Add(-1)
 	}()
 }

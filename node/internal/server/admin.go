@@ -78,17 +78,17 @@ func (a *adminServer) routes() http.Handler {
 	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, n.Group.Members())
 	})
-	mux.HandleFunc("POST "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error {
+	mux.HandleFunc("POST "+admin.PathMembers+"/{name}", a.membershipHandler(func(ctx context.Context, r *http.Request) error {
 		return n.Group.AddMember(ctx, r.PathValue("name"))
 	}))
-	mux.HandleFunc("DELETE "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error {
+	mux.HandleFunc("DELETE "+admin.PathMembers+"/{name}", a.membershipHandler(func(ctx context.Context, r *http.Request) error {
 		return n.Group.RemoveMember(ctx, r.PathValue("name"))
 	}))
-	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
+	mux.HandleFunc("POST "+admin.PathTransfer, a.membershipHandler(func(ctx context.Context, r *http.Request) error {
 		return n.Group.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
 
-	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(_ context.Context, r *http.Request) error {
+	mux.HandleFunc("POST "+admin.PathRestore, a.membershipHandler(func(_ context.Context, r *http.Request) error {
 		// Ignore the parameter's value, so that copy=1 does not create a successor by accident.
 		return n.Group.Restore(r.URL.Query().Has("copy"))
 	}))
@@ -102,12 +102,12 @@ func (a *adminServer) routes() http.Handler {
 }
 
 // close shuts down the admin listeners, waiting up to timeout for in-flight requests.
-func (a *adminServer) close(limit time.Duration) {
+func (a *adminServer) close(timeout time.Duration) {
 	if a == nil {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	for _, server := range a.servers {
 		_ = server.Shutdown(ctx) // Close disconnects any remaining clients
@@ -119,7 +119,7 @@ func (a *adminServer) close(limit time.Duration) {
 }
 
 // membershipHandler returns a handler that calls change and responds with the updated member list.
-func (a *adminServer) serveChange(do func(context.Context, *http.Request) error) http.HandlerFunc {
+func (a *adminServer) membershipHandler(change func(context.Context, *http.Request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Origin") != "" { // guard against cross-site requests from an operator's browser
 			writeError(w, http.StatusForbidden, "forbidden",
@@ -129,10 +129,10 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 
 		ctx, cancel := context.WithTimeout(context.Background(), a.node.Config().WriteTimeout)
 		defer cancel()
-		if err := do(ctx, r); err != nil {
+		if err := change(ctx, r); err != nil {
 			code := consensus.ChangeCode(err)
-			refused := changeErrors[code]
-			writeError(w, refused.status, code, a.node.Explain(refused.message, err))
+			mapping := changeErrors[code]
+			writeError(w, mapping.status, code, a.node.Explain(mapping.message, err))
 			return
 		}
 
@@ -158,8 +158,8 @@ func (a *adminServer) awaitLeader(ctx context.Context) {
 // serveBackup streams a backup without blocking writes. If the backup fails partway, it aborts the
 // connection so that the client does not mistake it for a complete one.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
-	release, hasRoom := a.reserveForBackup()
-	if !hasRoom {
+	release, ok := a.reserveForBackup()
+	if !ok {
 		writeError(w, http.StatusServiceUnavailable, protocol.CodeOverloaded,
 			"not enough memory for another concurrent backup; try again later or use another node")
 		return
@@ -184,9 +184,9 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 
 // takeBackup returns a backup that includes every acknowledged write. If stale is true, it uses the
 // node's local state instead, however old.
-func (a *adminServer) takeBackup(isStale bool) (b consensus.Backup, err error) {
+func (a *adminServer) takeBackup(stale bool) (b consensus.Backup, err error) {
 	var hint string
-	if isStale {
+	if stale {
 		b, err = a.node.Group.StaleBackup()
 	} else {
 		b, err = a.node.Group.Backup(context.Background())
@@ -205,16 +205,16 @@ const backupBufferBytes = 1 << 20
 // values that are overwritten, so in the worst case it costs a full copy of the state. The budget
 // allows for one copy of a store that has reached its quota. The reservation always succeeds if no
 // other backup is running.
-func (a *adminServer) reserveForBackup() (release func(), hasRoom bool) {
-	bytes := int64(a.node.Group.State().Bytes()) + backupBufferBytes
+func (a *adminServer) reserveForBackup() (release func(), ok bool) {
+	size := int64(a.node.Group.State().Bytes()) + backupBufferBytes
 	limit := int64(a.node.Config().MemoryBytes / kv.DataDivisor)
 	for {
 		reserved := a.backupBytes.Load()
-		if reserved > 0 && reserved+bytes > limit {
+		if reserved > 0 && reserved+size > limit {
 			return nil, false
 		}
-		if a.backupBytes.CompareAndSwap(reserved, reserved+bytes) {
-			return func() { a.backupBytes.Add(-bytes) }, true
+		if a.backupBytes.CompareAndSwap(reserved, reserved+size) {
+			return func() { a.backupBytes.Add(-size) }, true
 		}
 	}
 }

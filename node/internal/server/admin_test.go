@@ -24,11 +24,11 @@ import (
 
 // A backup contains all of the data, so every request to the admin port must be authorized.
 // Unauthorized clients must also be unable to exceed the port's connection limit.
-func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
+func TestAdminPortRequiresAdminPermission(t *testing.T) {
 	t.Parallel()
 	file, secrets := clustertest.TokensFile(t, "ops admin", "shop read: write:")
 	addr := harness.FreePorts(t, 1)[0]
-	clustertest.Serving(t, func(c *engine.Config) { c.Tokens, c.AdminListen = file, addr })
+	clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Tokens, c.AdminListen = file, addr })
 
 	for secret, want := range map[string]int{"": 401, secrets[1]: 403, secrets[0]: 0} {
 		c := admin.At(addr, nil)
@@ -55,17 +55,17 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 
 		first = c
 		_, _ = io.WriteString(c, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // any error will surface in ReadResponse
-		a, err := http.ReadResponse(bufio.NewReader(c), nil)
+		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil {
 			t.Fatalf("GET /backup without a token: %v", err)
 		}
-		if a.StatusCode != http.StatusUnauthorized {
-			t.Fatalf("GET /backup without a token: status = %d, want 401", a.StatusCode)
+		if resp.StatusCode != http.StatusUnauthorized {
+			t.Fatalf("GET /backup without a token: status = %d, want 401", resp.StatusCode)
 		}
-		if got := a.Header.Get("WWW-Authenticate"); got != "Bearer" {
+		if got := resp.Header.Get("WWW-Authenticate"); got != "Bearer" {
 			t.Errorf("WWW-Authenticate = %q, want Bearer", got)
 		}
-		a.Body.Close()
+		resp.Body.Close()
 	}
 
 	if _, err := io.Copy(io.Discard, first); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -74,7 +74,7 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 }
 
 // The admin port accepts plaintext connections only if the tls setting allows them.
-func TestAdminPortWithTLS(t *testing.T) {
+func TestAdminPortRespectsTLSMode(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
@@ -88,12 +88,12 @@ func TestAdminPortWithTLS(t *testing.T) {
 
 	for mode, code := range map[certs.Mode]string{certs.Both: "", certs.On: "https_only"} {
 		addr := harness.FreePorts(t, 1)[0]
-		c := clustertest.Serving(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
+		c := clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
 		if err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
 			t.Errorf("tls=%s: Members over TLS: %v", mode, err)
 		}
-		if a := c.Do("GET", "http://"+addr+"/members", ""); a.Code() != code {
-			t.Errorf("tls=%s: error code for a plaintext request = %q, want %q", mode, a.Code(), code)
+		if resp := c.Do("GET", "http://"+addr+"/members", ""); resp.Code() != code {
+			t.Errorf("tls=%s: error code for a plaintext request = %q, want %q", mode, resp.Code(), code)
 		}
 
 		c.Do("GET", "/kv/a", "")

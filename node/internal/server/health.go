@@ -37,14 +37,14 @@ func healthHandler(n *engine.Node, log *zap.Logger, metrics prometheus.Collector
 //     connect timeout.
 func status(n *engine.Node, query url.Values) engine.Status {
 	s := n.Status()
-	if isRequested, _ := strconv.ParseBool(query.Get("hash")); isRequested {
+	if requested, _ := strconv.ParseBool(query.Get("hash")); requested {
 		if index, err := strconv.ParseUint(query.Get("index"), 10, 64); err == nil {
 			s.StateHash, s.Applied = n.StateHashAt(index)
 		} else {
 			s.StateHash, s.Applied = n.StateHash()
 		}
 	}
-	if isRequested, _ := strconv.ParseBool(query.Get("connect")); isRequested {
+	if requested, _ := strconv.ParseBool(query.Get("connect")); requested {
 		s.Unreachable = n.Group.Unreachable()
 	}
 	return s

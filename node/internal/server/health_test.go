@@ -10,9 +10,9 @@ import (
 
 // When the hash of a changing state is requested repeatedly, a recent result should be reused
 // instead of hashing every time.
-func TestHashesHavePauses(t *testing.T) {
+func TestStateHashIsRateLimited(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	for i := range 8 {
 		c.Do("PUT", fmt.Sprint("/kv/large", i), strings.Repeat("x", 1<<19))
 	}

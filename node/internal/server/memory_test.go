@@ -19,10 +19,10 @@ import (
 
 // By default, a node with little memory should start closing idle connections on every port well
 // before it reaches the open file limit.
-func TestConnectionsFitInTheMemory(t *testing.T) {
+func TestConnectionsAreLimitedByMemory(t *testing.T) {
 	t.Parallel()
 	adminAddr := harness.FreePorts(t, 1)[0]
-	c := clustertest.Serving(t, func(cfg *engine.Config) {
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) {
 		cfg.MemoryBytes = 16 << 20 // allows 64 connections per port
 		cfg.AdminListen = adminAddr
 	})
@@ -40,15 +40,15 @@ func TestConnectionsFitInTheMemory(t *testing.T) {
 
 // Each backup can pin a copy of the state, so concurrent backups are allowed only if all of the
 // copies would fit in memory.
-func TestBackupsFitInTheMemory(t *testing.T) {
+func TestConcurrentBackupsAreLimitedByMemory(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MemoryBytes = 64 << 20 }) // 16 MiB for backups
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MemoryBytes = 64 << 20 }) // 16 MiB for backups
 	for i := range 6 {
 		c.Write(fmt.Sprint(i), strings.Repeat("x", 1<<20))
 	}
 
 	// Backups started here stall because we never read the response body.
-	begin := func() (conn net.Conn, status int) {
+	startBackup := func() (conn net.Conn, status int) {
 		conn, err := admin.Dial(t.Context(), c.Node.Config().DataDir, admin.Socket)
 		if err != nil {
 			t.Fatal(err)
@@ -64,7 +64,7 @@ func TestBackupsFitInTheMemory(t *testing.T) {
 
 	var running []net.Conn
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusServiceUnavailable} {
-		conn, status := begin()
+		conn, status := startBackup()
 		if status != want {
 			t.Fatalf("backup %d: status = %d, want %d", i+1, status, want)
 		}
@@ -73,7 +73,7 @@ func TestBackupsFitInTheMemory(t *testing.T) {
 
 	_ = running[0].Close()
 	harness.Eventually(t, "a new backup to be accepted after a client disconnects", func() error {
-		if _, status := begin(); status != http.StatusOK {
+		if _, status := startBackup(); status != http.StatusOK {
 			return fmt.Errorf("status = %d, want 200", status)
 		}
 		return nil

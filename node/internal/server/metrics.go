@@ -10,11 +10,11 @@ import (
 func (s *Server) registerMetrics() error {
 	security := s.Node.Security()
 	collectors := append(s.Routes.Collectors(), s.Node, security, s.API.Collector(), s.Tasks.Failures)
-	if s.apiPort != nil && security.Certs != nil {
+	if s.apiServer != nil && security.Certs != nil {
 		collectors = append(collectors, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "dengine_plain_connections_total",
 			Help: "Client connections without TLS.",
-		}, func() float64 { return float64(s.apiPort.Stats().Plain) }))
+		}, func() float64 { return float64(s.apiServer.Stats().Plain) }))
 	}
 
 	for _, c := range collectors {

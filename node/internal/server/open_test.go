@@ -19,7 +19,7 @@ import (
 )
 
 // If a port is already in use, Open must fail and release the data directory and any other ports.
-func TestOpenWithAPortInUse(t *testing.T) {
+func TestOpenCleansUpIfPortIsInUse(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -47,7 +47,7 @@ func TestOpenWithAPortInUse(t *testing.T) {
 
 // To protect against DNS rebinding, the API and health ports reject hosts that are not listed in
 // allowed-hosts.
-func TestForeignHost(t *testing.T) {
+func TestDisallowedHostIsRejected(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
@@ -59,11 +59,11 @@ func TestForeignHost(t *testing.T) {
 	}
 	defer s.Close()
 
-	c := clustertest.ClientOf(t, s)
+	c := clustertest.NewClient(t, s)
 	for _, path := range []string{"/kv/a?consistency=eventual", c.Health("/livez")} {
 		for host, rejected := range map[string]bool{"localhost": false, "n1.test": false, "evil.example": true} {
-			if a := c.Do("GET", path, "", "Host: "+host); (a.Status == 403) != rejected {
-				t.Errorf("GET %s with Host %s = %d %s, want forbidden = %v", path, host, a.Status, a.Body, rejected)
+			if resp := c.Do("GET", path, "", "Host: "+host); (resp.Status == 403) != rejected {
+				t.Errorf("GET %s with Host %s = %d %s, want forbidden = %v", path, host, resp.Status, resp.Body, rejected)
 			}
 		}
 	}
@@ -72,27 +72,27 @@ func TestForeignHost(t *testing.T) {
 // A node that exposes a port to other hosts without TLS still starts, but logs a warning that
 // mentions both fixes. The health port is exempt. The test also checks that the admin port applies
 // the same Host filter as the others.
-func TestOpenPorts(t *testing.T) {
+func TestWarnsAboutExposedPortsWithoutTLS(t *testing.T) {
 	t.Parallel()
-	const local, open = "127.0.0.1:0", ":0"
-	admins := harness.FreePorts(t, 1)[0]
-	_, port, _ := net.SplitHostPort(admins) // FreePorts returns valid addresses
+	const local, public = "127.0.0.1:0", ":0"
+	adminAddr := harness.FreePorts(t, 1)[0]
+	_, port, _ := net.SplitHostPort(adminAddr) // FreePorts returns valid addresses
 
-	for _, c := range []struct {
-		raft, admin, api, health string
-		insecure, warns          bool
+	for _, tt := range []struct {
+		raft, admin, api, health     string
+		suppressWarning, wantWarning bool
 	}{
-		{raft: open, api: local, health: local, warns: true},
-		{raft: local, admin: ":" + port, api: local, health: local, warns: true},
-		{raft: local, api: open, health: local, warns: true},
-		{raft: local, admin: admins, api: local, health: open},
-		{raft: open, admin: ":" + port, api: open, health: open, insecure: true},
+		{raft: public, api: local, health: local, wantWarning: true},
+		{raft: local, admin: ":" + port, api: local, health: local, wantWarning: true},
+		{raft: local, api: public, health: local, wantWarning: true},
+		{raft: local, admin: adminAddr, api: local, health: public},
+		{raft: public, admin: ":" + port, api: public, health: public, suppressWarning: true},
 	} {
 		core, logs := observer.New(zap.WarnLevel)
 		cfg := engine.DefaultConfig()
 		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
-		cfg.RaftListen, cfg.AdminListen, cfg.NoInsecureWarning = c.raft, c.admin, c.insecure
-		ports := server.Config{Listen: c.api, HealthListen: c.health, Connections: 1, AllowedHosts: []string{"n1.example"}}
+		cfg.RaftListen, cfg.AdminListen, cfg.NoInsecureWarning = tt.raft, tt.admin, tt.suppressWarning
+		ports := server.Config{Listen: tt.api, HealthListen: tt.health, Connections: 1, AllowedHosts: []string{"n1.example"}}
 		s, err := server.Open(cfg, ports, zap.New(core))
 		if err != nil {
 			t.Fatal(err)
@@ -101,13 +101,13 @@ func TestOpenPorts(t *testing.T) {
 		outputs := map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)}
 		for source, text := range outputs {
 			warned := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning")
-			if warned != c.warns {
-				t.Errorf("%+v: %s warns about exposed ports = %v, want %v:\n%s", c, source, warned, c.warns, text)
+			if warned != tt.wantWarning {
+				t.Errorf("%+v: %s warns about exposed ports = %v, want %v:\n%s", tt, source, warned, tt.wantWarning, text)
 			}
 		}
 
-		if c.admin != "" {
-			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+admins+admin.PathBackup, nil)
+		if tt.admin != "" {
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+adminAddr+admin.PathBackup, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -19,9 +19,9 @@ const cpuProfileDuration = 10 * time.Second
 func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("name")
 	var profile bytes.Buffer
-	switch known := pprof.Lookup(name); {
-	case known != nil:
-		_ = known.WriteTo(&profile, 0) // writing to a bytes.Buffer cannot fail
+	switch builtin := pprof.Lookup(name); {
+	case builtin != nil:
+		_ = builtin.WriteTo(&profile, 0) // writing to a bytes.Buffer cannot fail
 	case name != "cpu":
 		names := []string{"cpu"}
 		for _, p := range pprof.Profiles() {

@@ -78,17 +78,17 @@ type Server struct {
 	// Metrics holds the node and application metrics. It does not include process metrics.
 	Metrics *prometheus.Registry
 
-	apiPort *httpserver.Server // nil if the API port is disabled
-	socket  *httpserver.Server // see openSocket; nil if Open failed early
-	health  *httpserver.Server // nil if the health port is disabled
-	admin   *adminServer       // nil if Open failed early
+	apiServer *httpserver.Server // nil if the API port is disabled
+	socket    *httpserver.Server // see openSocket; nil if Open failed early
+	health    *httpserver.Server // nil if the health port is disabled
+	admin     *adminServer       // nil if Open failed early
 
 	// Once serveCtx is done, application handlers are abandoned and each mux closes as soon as its
 	// pending requests have been answered.
-	serving    context.Context
-	endServing context.CancelFunc
+	serveCtx    context.Context
+	stopServing context.CancelFunc
 
-	group     sync.WaitGroup // tracks the goroutines started by serve
+	wg        sync.WaitGroup // tracks the goroutines started by serve
 	closeOnce func() error   // calls close once and caches the result
 
 	flushLog func() // flushes pending summaries of repeated log messages
@@ -117,15 +117,15 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 		flushLog: flushLog,
 	}
 	s.closeOnce = sync.OnceValue(s.close)
-	s.serving, s.endServing = context.WithCancel(context.Background())
+	s.serveCtx, s.stopServing = context.WithCancel(context.Background())
 
 	apiConfig := httpapi.Config{Security: n.Security()}
 	if cfg.Setup != nil {
-		apiConfig.IsKVClosed = !cfg.KVAPI && n.Security().Tokens == nil
+		apiConfig.KVDisabled = !cfg.KVAPI && n.Security().Tokens == nil
 		cfg.Setup(s)
 	}
-	apiConfig.Program = s.Routes.Seal(s.serving, n, s.Tasks)
-	s.API = httpapi.New(s.serving, n, apiConfig)
+	apiConfig.App = s.Routes.Seal(s.serveCtx, n, s.Tasks)
+	s.API = httpapi.New(s.serveCtx, n, apiConfig)
 
 	if err := s.open(cfg, n.Log()); err != nil {
 		return nil, s.abortOpen(err)
@@ -175,21 +175,21 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	if apiLn != nil {
 		limits := httpapi.DefaultLimits(nodeConfig)
 		limits.Hosts = cfg.AllowedHosts
-		room := connlimit.ForClients(connlimit.Files())
+		fdLimit := connlimit.ForClients(connlimit.Files())
 		conns := cfg.Connections
 		if conns == 0 {
 			conns = defaultConns(nodeConfig.MemoryBytes, tlsConfig != nil, log)
 		}
-		limits.Conns = connlimit.Fit(conns, room, "max-connections", log)
+		limits.Conns = connlimit.Fit(conns, fdLimit, "max-connections", log)
 
-		s.apiPort = s.API.NewServer(apiLn, httpserver.Config{
+		s.apiServer = s.API.NewServer(apiLn, httpserver.Config{
 			Limits:    limits,
 			IdleGrace: idleGrace,
 			TLS:       tlsConfig,
 			TLSOnly:   security.TLS == certs.On,
 		}, log.Named("api"))
-		security.API.Plain = func() uint64 { return s.apiPort.Stats().Plain }
-		s.serve("HTTP", s.apiPort, s.API)
+		security.API.Plain = func() uint64 { return s.apiServer.Stats().Plain }
+		s.serve("HTTP", s.apiServer, s.API)
 	}
 
 	if err := s.openSocket(log.Named("socket")); err != nil {
@@ -208,9 +208,9 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 // defaultConns derives the default for Config.Connections from the memory limit. It logs a message
 // if the result is lower than usual.
 func defaultConns(memory uint64, hasTLS bool, log *zap.Logger) int {
-	usual := httpserver.DefaultLimits().Conns
-	conns := min(usual, memlimit.ClientConns(memory, hasTLS))
-	if conns < usual {
+	defaultLimit := httpserver.DefaultLimits().Conns
+	conns := min(defaultLimit, memlimit.ClientConns(memory, hasTLS))
+	if conns < defaultLimit {
 		log.Info("max-connections is derived from the memory limit", zap.Int("connections", conns), zap.Uint64("memory", memory))
 	}
 	return conns
@@ -221,33 +221,33 @@ func defaultConns(memory uint64, hasTLS bool, log *zap.Logger) int {
 const idleGrace = 100 * time.Millisecond
 
 // listen opens a TCP listener, or returns nil if addr is empty. name is used in error messages.
-func listen(addr, port string) (net.Listener, error) {
+func listen(addr, name string) (net.Listener, error) {
 	if addr == "" {
 		return nil, nil
 	}
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("open the %s port: %w", port, err)
+		return nil, fmt.Errorf("open the %s port: %w", name, err)
 	}
 	return ln, nil
 }
 
 // serve runs server in a new goroutine. If it fails, the node is stopped so that the other nodes
 // can take over.
-func (s *Server) serve(port string, server *httpserver.Server, h httpserver.Handler) {
-	s.group.Go(func() {
+func (s *Server) serve(name string, server *httpserver.Server, h httpserver.Handler) {
+	s.wg.Go(func() {
 		if err := server.Serve(h); err != nil {
-			s.Node.Group.Fail(fmt.Errorf("the %s port failed: %w", port, err))
+			s.Node.Group.Fail(fmt.Errorf("the %s port failed: %w", name, err))
 		}
 	})
 }
 
 // Addr returns the address of the API port, or "" if it is disabled.
 func (s *Server) Addr() string {
-	if s.apiPort == nil {
+	if s.apiServer == nil {
 		return ""
 	}
-	return s.apiPort.Addr().String()
+	return s.apiServer.Addr().String()
 }
 
 // HealthAddr returns the address of the health port, or "" if it is disabled.
@@ -261,8 +261,8 @@ func (s *Server) HealthAddr() string {
 // How long Close waits for clients. A failed node uses the shorter timeout, because the other nodes
 // cannot take over until it has stopped.
 const (
-	closeTimeout = 5 * time.Second
-	failTimeout  = 200 * time.Millisecond
+	closeTimeout       = 5 * time.Second
+	failedCloseTimeout = 200 * time.Millisecond
 )
 
 // Close shuts down the node and its listeners. It is safe to call more than once. Shutdown proceeds
@@ -279,8 +279,8 @@ func (s *Server) Close() error { return s.closeOnce() }
 // Crash stops the node as if its process had died. In-flight requests go unanswered, tasks cannot
 // finish their writes, and leadership is not transferred. It returns the error from Close.
 func (s *Server) Crash() error {
-	if s.apiPort != nil {
-		s.apiPort.Abort()
+	if s.apiServer != nil {
+		s.apiServer.Abort()
 	}
 	s.Node.Group.Fail(consensus.ErrCrashed)
 	return s.Close()
@@ -293,7 +293,7 @@ func (s *Server) close() error {
 
 	timeout := closeTimeout
 	if s.Node.Err() != nil {
-		timeout = failTimeout
+		timeout = failedCloseTimeout
 	}
 	var errs []error
 	// await runs a shutdown step that waits for clients. Timeouts are not reported as errors, since
@@ -306,8 +306,8 @@ func (s *Server) close() error {
 		}
 	}
 
-	if s.apiPort != nil {
-		await(s.apiPort.Shutdown)
+	if s.apiServer != nil {
+		await(s.apiServer.Shutdown)
 	}
 	if s.socket != nil {
 		await(s.socket.Shutdown)
@@ -315,16 +315,16 @@ func (s *Server) close() error {
 		// removed at the next startup.
 		_ = os.Remove(filepath.Join(s.Node.Config().DataDir, admin.KVSocket))
 	}
-	s.endServing()
+	s.stopServing()
 	s.admin.close(timeout)
 
 	errs = append(errs, s.Node.Close())
 	if s.socket != nil {
 		errs = append(errs, s.socket.Close())
 	}
-	if s.apiPort != nil {
-		await(s.apiPort.AwaitTunnels)
-		errs = append(errs, s.apiPort.Close())
+	if s.apiServer != nil {
+		await(s.apiServer.AwaitTunnels)
+		errs = append(errs, s.apiServer.Close())
 	}
 
 	if s.Node.Err() == nil {
@@ -334,6 +334,6 @@ func (s *Server) close() error {
 		await(s.health.Shutdown)
 		errs = append(errs, s.health.Close())
 	}
-	s.group.Wait()
+	s.wg.Wait()
 	return errors.Join(errs...)
 }

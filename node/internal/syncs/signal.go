@@ -40,10 +40,10 @@ func (s *Signal) HasWaiters() bool { return s.count.Load() > 0 }
 
 // Subscribe arranges for Notify to send on wake until unsubscribe is called. The channel must be
 // buffered.
-func (s *Signal) Subscribe(woken chan struct{}) (unsubscribe func()) {
+func (s *Signal) Subscribe(wake chan struct{}) (unsubscribe func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.waiters.PushBack(woken)
+	e := s.waiters.PushBack(wake)
 	s.count.Add(1)
 
 	return func() {
@@ -57,16 +57,16 @@ func (s *Signal) Subscribe(woken chan struct{}) (unsubscribe func()) {
 // Await blocks until cond returns true or ctx is done, and reports whether cond was satisfied. cond
 // is evaluated immediately and again whenever a signal fires, so the signals must cover everything
 // it depends on.
-func Await(ctx context.Context, isDone func() bool, signals ...*Signal) bool {
-	woken := make(chan struct{}, 1)
+func Await(ctx context.Context, cond func() bool, signals ...*Signal) bool {
+	wake := make(chan struct{}, 1)
 	for _, s := range signals {
-		unsubscribe := s.Subscribe(woken) // subscribe before checking, to avoid a lost wakeup
+		unsubscribe := s.Subscribe(wake) // subscribe before checking, to avoid a lost wakeup
 		defer unsubscribe()
 	}
 
-	for !isDone() {
+	for !cond() {
 		select {
-		case <-woken:
+		case <-wake:
 		case <-ctx.Done():
 			return false
 		}
@@ -75,8 +75,8 @@ func Await(ctx context.Context, isDone func() bool, signals ...*Signal) bool {
 }
 
 // AwaitFor is like Await but with a timeout.
-func AwaitFor(ctx context.Context, limit time.Duration, isDone func() bool, signals ...*Signal) bool {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func AwaitFor(ctx context.Context, timeout time.Duration, cond func() bool, signals ...*Signal) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return Await(ctx, isDone, signals...)
+	return Await(ctx, cond, signals...)
 }

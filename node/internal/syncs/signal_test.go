@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAwait(t *testing.T) {
+func TestAwaitWakesOnAnySignal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var first, second Signal
@@ -20,31 +20,31 @@ func TestAwait(t *testing.T) {
 			}
 		}()
 
-		began := time.Now()
+		start := time.Now()
 		if !AwaitFor(t.Context(), time.Minute, func() bool { return changes.Load() == 2 }, &first, &second) {
 			t.Error("wait timed out even though the condition became true")
 		}
-		if elapsed := time.Since(began); elapsed != 2*time.Second {
+		if elapsed := time.Since(start); elapsed != 2*time.Second {
 			t.Errorf("wait took %v, want 2s", elapsed)
 		}
 
 		if AwaitFor(t.Context(), time.Minute, func() bool { return false }, &first) {
 			t.Error("wait succeeded even though the condition was never true")
 		}
-		if left := first.count.Load() + second.count.Load(); left != 0 {
-			t.Errorf("remaining waiters = %d, want 0", left)
+		if n := first.count.Load() + second.count.Load(); n != 0 {
+			t.Errorf("remaining waiters = %d, want 0", n)
 		}
 	})
 }
 
 // A notification that arrives between checking the condition and blocking must still wake the
 // waiter.
-func TestAwaitMissesNoChange(t *testing.T) {
+func TestAwaitDoesNotLoseWakeups(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var s Signal
 		checks := 0
-		isDone := func() bool {
+		cond := func() bool {
 			checks++
 			if checks == 1 {
 				s.Notify()
@@ -52,7 +52,7 @@ func TestAwaitMissesNoChange(t *testing.T) {
 			return checks > 1
 		}
 
-		if !AwaitFor(t.Context(), time.Second, isDone, &s) {
+		if !AwaitFor(t.Context(), time.Second, cond, &s) {
 			t.Error("wait timed out: the notification sent during the first check was lost")
 		}
 	})

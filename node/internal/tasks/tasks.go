@@ -24,7 +24,7 @@ const (
 	// FinishTimeout is how long Finish waits if StopTimeout has already elapsed.
 	FinishTimeout = 2 * time.Second
 	// restartDelay is how long to wait before restarting a failed task.
-	restartPause = time.Second
+	restartDelay = time.Second
 )
 
 // A Group manages one node's tasks. All methods except Stop and Finish are safe for concurrent use.
@@ -32,10 +32,10 @@ type Group struct {
 	// Failures counts task errors and panics.
 	Failures prometheus.Counter
 
-	node   context.Context // cancelled when the node stops serving
-	ctx    context.Context // passed to tasks; derived from nodeCtx and cancelled by Stop
-	cancel context.CancelFunc
-	log    *zap.Logger
+	nodeCtx context.Context // cancelled when the node stops serving
+	ctx     context.Context // passed to tasks; derived from nodeCtx and cancelled by Stop
+	cancel  context.CancelFunc
+	log     *zap.Logger
 
 	deadline time.Time // when Stop gives up; zero until Stop is called
 
@@ -47,9 +47,9 @@ type Group struct {
 type task chan struct{}
 
 // NewGroup returns an empty Group. nodeCtx must be cancelled when the node stops serving.
-func NewGroup(node context.Context, log *zap.Logger) *Group {
-	g := &Group{node: node, log: log, running: make(map[task]struct{})}
-	g.ctx, g.cancel = context.WithCancel(node)
+func NewGroup(nodeCtx context.Context, log *zap.Logger) *Group {
+	g := &Group{nodeCtx: nodeCtx, log: log, running: make(map[task]struct{})}
+	g.ctx, g.cancel = context.WithCancel(nodeCtx)
 	g.Failures = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "dengine_node_program_failures_total",
 		Help: "Errors and panics in application tasks, plus panics in OnCommit functions.",
@@ -60,14 +60,14 @@ func NewGroup(node context.Context, log *zap.Logger) *Group {
 // Go runs f in a new goroutine, with a context that is cancelled by Stop. f runs even if Stop has
 // already been called. It must use Supervise to call any application code.
 func (g *Group) Go(f func(context.Context)) {
-	ended := make(task)
+	done := make(task)
 	g.mu.Lock()
-	g.running[ended] = struct{}{}
+	g.running[done] = struct{}{}
 	g.mu.Unlock()
 
 	go func() {
-		defer close(ended)
-		defer g.forget(ended)
+		defer close(done)
+		defer g.untrack(done)
 		f(g.ctx)
 	}()
 }
@@ -77,9 +77,9 @@ func (g *Group) Go(f func(context.Context)) {
 func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 	for {
 		var err error
-		hasReturned := g.Protect("application task panicked", func() { err = f(ctx) })
+		returned := g.Protect("application task panicked", func() { err = f(ctx) })
 		switch {
-		case !hasReturned:
+		case !returned:
 		case err == nil:
 			return
 		case ctx.Err() == nil:
@@ -89,7 +89,7 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 			g.log.Info("application task stopped with an error", zap.Error(err))
 		}
 
-		if !clock.Sleep(ctx, restartPause) {
+		if !clock.Sleep(ctx, restartDelay) {
 			return
 		}
 	}
@@ -97,28 +97,28 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 
 // Protect calls f and reports whether it returned normally. If f panics or calls runtime.Goexit,
 // Protect logs message with a stack trace and increments Failures.
-func (g *Group) Protect(message string, f func()) (hasReturned bool) {
-	ended := make(chan struct{})
+func (g *Group) Protect(message string, f func()) (returned bool) {
+	done := make(chan struct{})
 	go func() { // use a separate goroutine because Goexit cannot be recovered
-		defer close(ended)
+		defer close(done)
 		defer func() {
 			recovered := recover()
-			if !hasReturned {
+			if !returned {
 				g.log.Error(message, zap.Any("panic", recovered), zap.Stack("stack"))
 				g.Failures.Inc()
 			}
 		}()
 		f()
-		hasReturned = true
+		returned = true
 	}()
 
-	<-ended
-	return hasReturned
+	<-done
+	return returned
 }
 
 // RunOnCommit runs a transaction's OnCommit callbacks in order. If one panics, the rest still run.
-func (g *Group) RunOnCommit(functions []func()) {
-	for _, f := range functions {
+func (g *Group) RunOnCommit(callbacks []func()) {
+	for _, f := range callbacks {
 		g.Protect("OnCommit function panicked", f)
 	}
 }
@@ -132,14 +132,14 @@ func (g *Group) RunOnCommit(functions []func()) {
 func (g *Group) Stop() {
 	g.cancel()
 	g.deadline = time.Now().Add(StopTimeout)
-	ctx, cancel := context.WithDeadline(g.node, g.deadline)
+	ctx, cancel := context.WithDeadline(g.nodeCtx, g.deadline)
 	defer cancel()
 
 	first := g.snapshot()
-	if !await(ctx, first) && g.node.Err() == nil {
-		g.warnOfRunningTask()
+	if !await(ctx, first) && g.nodeCtx.Err() == nil {
+		g.warnStillRunning()
 	}
-	g.forget(first...) // so that Finish doesn't wait for a hung task a second time
+	g.untrack(first...) // so that Finish doesn't wait for a hung task a second time
 	await(ctx, g.snapshot())
 }
 
@@ -151,13 +151,13 @@ func (g *Group) Finish() {
 	defer cancel()
 	for running := g.snapshot(); len(running) > 0; running = g.snapshot() {
 		if ctx.Err() != nil || !await(ctx, running) {
-			g.warnOfRunningTask()
+			g.warnStillRunning()
 			return
 		}
 	}
 }
 
-func (g *Group) warnOfRunningTask() {
+func (g *Group) warnStillRunning() {
 	g.log.Warn("stopping while an application task is still running; tasks must return when their context is cancelled",
 		zap.Duration("waited", time.Since(g.deadline)+StopTimeout))
 }
@@ -170,7 +170,7 @@ func (g *Group) snapshot() []task {
 }
 
 // untrack removes tasks from the running set.
-func (g *Group) forget(tasks ...task) {
+func (g *Group) untrack(tasks ...task) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, t := range tasks {
@@ -180,9 +180,9 @@ func (g *Group) forget(tasks ...task) {
 
 // await waits for tasks to finish. It returns false if ctx is done first.
 func await(ctx context.Context, tasks []task) bool {
-	for _, ended := range tasks {
+	for _, done := range tasks {
 		select {
-		case <-ended:
+		case <-done:
 		case <-ctx.Done():
 			return false
 		}

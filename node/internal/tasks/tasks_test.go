@@ -17,7 +17,7 @@ import (
 )
 
 // failureCount returns the current value of g.Failures.
-func failures(t *testing.T, g *tasks.Group) float64 {
+func failureCount(t *testing.T, g *tasks.Group) float64 {
 	t.Helper()
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(g.Failures)
@@ -28,15 +28,15 @@ func failures(t *testing.T, g *tasks.Group) float64 {
 	return families[0].GetMetric()[0].GetCounter().GetValue()
 }
 
-func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
+func TestFailedTaskRestartsAfterOneSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.ErrorLevel)
 		g := tasks.NewGroup(t.Context(), zap.New(core))
 
-		began := time.Now()
+		start := time.Now()
 		var calls []time.Duration
 		g.Supervise(t.Context(), func(context.Context) error {
-			calls = append(calls, time.Since(began))
+			calls = append(calls, time.Since(start))
 			switch len(calls) {
 			case 1:
 				return errors.New("bad record")
@@ -52,7 +52,7 @@ func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
 		if diff := cmp.Diff(want, calls); diff != "" {
 			t.Errorf("task start times (-want +got):\n%s", diff)
 		}
-		if got := failures(t, g); got != 3 {
+		if got := failureCount(t, g); got != 3 {
 			t.Errorf("failure count = %v, want 3", got)
 		}
 		if got := logs.Len(); got != 3 {
@@ -61,39 +61,39 @@ func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
 	})
 }
 
-func TestStop(t *testing.T) {
-	for name, c := range map[string]struct {
-		needs, failsAfter, want time.Duration
+func TestStopWaitsForTasksUpToTimeout(t *testing.T) {
+	for name, tt := range map[string]struct {
+		duration, failAfter, want time.Duration
 	}{
-		"waits for a task":            {needs: 3 * time.Second, failsAfter: time.Hour, want: 3 * time.Second},
-		"gives up after 10 s":         {needs: time.Minute, failsAfter: time.Hour, want: 10 * time.Second},
-		"returns when the node fails": {needs: time.Minute, failsAfter: time.Second, want: time.Second},
-		"node has already failed":     {needs: time.Minute},
+		"waits for a task":            {duration: 3 * time.Second, failAfter: time.Hour, want: 3 * time.Second},
+		"gives up after 10 s":         {duration: time.Minute, failAfter: time.Hour, want: 10 * time.Second},
+		"returns when the node fails": {duration: time.Minute, failAfter: time.Second, want: time.Second},
+		"node has already failed":     {duration: time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			node, fail := context.WithCancel(t.Context())
+			nodeCtx, fail := context.WithCancel(t.Context())
 			defer fail()
-			g := tasks.NewGroup(node, zap.NewNop())
-			ended := make(chan struct{})
+			g := tasks.NewGroup(nodeCtx, zap.NewNop())
+			done := make(chan struct{})
 			g.Go(func(ctx context.Context) {
-				defer close(ended)
+				defer close(done)
 				g.Supervise(ctx, func(ctx context.Context) error {
 					<-ctx.Done()
-					time.Sleep(c.needs)
+					time.Sleep(tt.duration)
 					return errors.New("the server is closed")
 				})
 			})
 			synctest.Wait()
 
-			time.AfterFunc(c.failsAfter, fail)
-			began := time.Now()
+			time.AfterFunc(tt.failAfter, fail)
+			start := time.Now()
 			g.Stop()
-			if got := time.Since(began); got != c.want {
-				t.Errorf("%s: Stop took %v, want %v", name, got, c.want)
+			if got := time.Since(start); got != tt.want {
+				t.Errorf("%s: Stop took %v, want %v", name, got, tt.want)
 			}
 
-			<-ended
-			if got := failures(t, g); got != 0 {
+			<-done
+			if got := failureCount(t, g); got != 0 {
 				t.Errorf("%s: failure count = %v, want 0 for an error returned during shutdown", name, got)
 			}
 		})
@@ -102,48 +102,48 @@ func TestStop(t *testing.T) {
 
 // Requests can keep starting tasks throughout shutdown. All of them must run to completion, without
 // delaying the drain.
-func TestTasksThatStartDuringTheStop(t *testing.T) {
-	for name, firstNeeds := range map[string]time.Duration{"short task": time.Second, "hung task": time.Hour} {
+func TestTasksStartedDuringShutdownComplete(t *testing.T) {
+	for name, firstDuration := range map[string]time.Duration{"short task": time.Second, "hung task": time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			g := tasks.NewGroup(t.Context(), zap.NewNop())
-			var started, ended atomic.Int64
-			start := func(needs time.Duration) {
+			var started, done atomic.Int64
+			startTask := func(duration time.Duration) {
 				started.Add(1)
 				g.Go(func(ctx context.Context) {
 					g.Supervise(ctx, func(context.Context) error {
-						time.Sleep(needs)
-						ended.Add(1)
+						time.Sleep(duration)
+						done.Add(1)
 						return nil
 					})
 				})
 			}
 
-			g.Go(func(context.Context) { time.Sleep(firstNeeds) })
-			serving, endServing := context.WithCancel(t.Context())
+			g.Go(func(context.Context) { time.Sleep(firstDuration) })
+			serving, stopServing := context.WithCancel(t.Context())
 			go func() {
 				for ; serving.Err() == nil; time.Sleep(70 * time.Millisecond) {
-					start(time.Second)
+					startTask(time.Second)
 				}
 			}()
 
-			began := time.Now()
+			start := time.Now()
 			g.Stop()
-			if got, want := time.Since(began), min(firstNeeds+time.Second, tasks.StopTimeout); got > want {
+			if got, want := time.Since(start), min(firstDuration+time.Second, tasks.StopTimeout); got > want {
 				t.Errorf("%s: Stop took %v, want at most %v", name, got, want)
 			}
 
-			endServing()
+			stopServing()
 			synctest.Wait()
-			began = time.Now()
+			start = time.Now()
 			g.Finish()
-			if got, want := ended.Load(), started.Load(); got != want {
+			if got, want := done.Load(), started.Load(); got != want {
 				t.Errorf("%s: %d tasks completed before Finish returned, want all %d", name, got, want)
 			}
-			if elapsed := time.Since(began); elapsed > time.Second {
+			if elapsed := time.Since(start); elapsed > time.Second {
 				t.Errorf("%s: Finish took %v, want at most 1s", name, elapsed)
 			}
 
-			time.Sleep(firstNeeds)
+			time.Sleep(firstDuration)
 		})
 	}
 }

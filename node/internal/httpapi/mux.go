@@ -19,7 +19,7 @@ func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 	h := &x.Response.Header
 	h.Set("Upgrade", protocol.Mux)
 	if x.Conn() == nil || !http1.EqualFold(x.Head.Upgrade, protocol.Mux) {
-		return a.Refuse(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
+		return a.Reject(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
 			"this is the multiplexing endpoint for balancers; it requires GET with Upgrade: "+protocol.Mux))
 	}
 
@@ -30,7 +30,7 @@ func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 		m := mux.NewServer(c, a.limits.WriteTimeout, func(requests *mux.Batch) bool {
 			return c.CheckClient() == nil && a.serveBatch(requests) // skip the batch if the balancer has disconnected
 		})
-		stop := context.AfterFunc(a.serving, m.Close)
+		stop := context.AfterFunc(a.serveCtx, m.Close)
 		defer stop()
 		m.Run()
 	}, nil)
@@ -39,13 +39,13 @@ func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 
 // A muxBatch serves requests that arrived together on a mux. The reads share one confirmation from
 // the leader (see API.awaitState), and the writes are appended to the log together.
-type batch struct {
+type muxBatch struct {
 	api      *API
 	requests *mux.Batch
 	frames   *httpserver.Frames
 	writes   *engine.Batch
-	waiting  []batchedWrite // one per entry in writes
-	message  []byte         // scratch space for encoding responses
+	pending  []batchedWrite // one per entry in writes
+	buf      []byte         // scratch space for encoding responses
 }
 
 // A batchedWrite holds the parts of a request that are needed to respond once the write has been
@@ -58,14 +58,14 @@ type batchedWrite struct {
 
 // placeholderWrite stands in for the original request when responding to a batched write, since
 // respond only needs the class.
-var anyWrite = &request{route: &route{class: classWrite}}
+var placeholderWrite = &request{route: &route{class: classWrite}}
 
 // serveBatch responds to every request in a batch and reports whether it succeeded.
 func (a *API) serveBatch(requests *mux.Batch) bool {
 	return a.server.ServeFrames(func(frames *httpserver.Frames) {
-		b, isReused := a.batches.Get().(*batch)
-		if !isReused {
-			b = &batch{api: a, writes: a.node.NewBatch()}
+		b, ok := a.batchPool.Get().(*muxBatch)
+		if !ok {
+			b = &muxBatch{api: a, writes: a.node.NewBatch()}
 		}
 		b.requests = requests
 		b.frames = frames
@@ -79,30 +79,30 @@ func (a *API) serveBatch(requests *mux.Batch) bool {
 		}
 
 		b.executeWrites()
-		a.batches.Put(b)
+		a.batchPool.Put(b)
 	})
 }
 
 // serve handles the request most recently read by b.frames. It either responds immediately or
 // queues the request for executeWrites.
-func (b *batch) serve(stream uint32) {
+func (b *muxBatch) serve(stream uint32) {
 	a := b.api
 	x := b.frames.Exchange()
-	r := &stateOf(x).request
+	r := &getConnState(x).request
 	err := a.parseAndAuthorize(r, &x.Head)
 
 	var resp Response
 	switch {
 	case err != nil:
-		resp = a.Refuse(err)
-	case r.route.class == classWrite && len(x.Body) > maxMuxedTxn && string(r.key) == "txn":
+		resp = a.Reject(err)
+	case r.route.class == classWrite && len(x.Body) > maxMuxTxnBytes && string(r.key) == "txn":
 		resp = sendAlone
-	case !r.route.isKeyed && string(r.key) == "batch": // the results might not fit in a frame
+	case !r.route.keyInPath && string(r.key) == "batch": // the results might not fit in a frame
 		resp = sendAlone
 	case r.route.class == classWrite:
 		w, err := r.parseWrite(x.Body)
 		if err != nil {
-			resp = a.Refuse(err)
+			resp = a.Reject(err)
 			break
 		}
 		err = b.add(stream, w)
@@ -114,7 +114,7 @@ func (b *batch) serve(stream uint32) {
 			break
 		}
 		resp = a.Fail(err, true)
-	case r.route.isKeyed && !r.isHead() && r.fields[fieldMinIndex] == nil:
+	case r.route.keyInPath && !r.isHead() && r.fields[fieldMinIndex] == nil:
 		resp = a.serveGet(x, r)
 	default: // anything else could hold up the rest of the batch
 		resp = sendAlone
@@ -126,13 +126,13 @@ func (b *batch) serve(stream uint32) {
 
 // maxMuxTxnBytes is the size of the largest transaction whose response is guaranteed to fit in a
 // frame.
-const maxMuxedTxn = protocol.MaxMessage / 16
+const maxMuxTxnBytes = protocol.MaxMessage / 16
 
 // sendAlone tells the balancer to resend a multiplexed request on a dedicated connection.
 var sendAlone = Response{Status: protocol.StatusSendAlone}
 
 // add queues a write, first flushing the batch if it is full.
-func (b *batch) add(stream uint32, w engine.Write) error {
+func (b *muxBatch) add(stream uint32, w engine.Write) error {
 	err := b.writes.Add(w)
 	if errors.Is(err, consensus.ErrBatchFull) {
 		b.executeWrites()
@@ -142,28 +142,28 @@ func (b *batch) add(stream uint32, w engine.Write) error {
 		return err
 	}
 
-	b.waiting = append(b.waiting, batchedWrite{stream, w.DedupID.Sequence, w.Txn})
+	b.pending = append(b.pending, batchedWrite{stream, w.DedupID.Sequence, w.Txn})
 	return nil
 }
 
 // executeWrites executes the queued writes and sends their responses.
-func (b *batch) executeWrites() {
+func (b *muxBatch) executeWrites() {
 	outcomes := b.writes.Do(context.Background())
 	for i, outcome := range outcomes {
-		write := b.waiting[i]
+		write := b.pending[i]
 		resp := b.api.writeResponse(write.sequence, write.txn, &outcome.Result, outcome.Err)
-		b.api.respond(b.frames.Exchange(), anyWrite, &resp)
+		b.api.respond(b.frames.Exchange(), placeholderWrite, &resp)
 		b.send(write.stream)
 	}
-	b.waiting = b.waiting[:0]
+	b.pending = b.pending[:0]
 }
 
 // send writes the current response to the given mux stream.
-func (b *batch) send(stream uint32) {
-	b.message = b.frames.TakeResponse(b.message)
-	if len(b.message) > protocol.MaxMessage { // can happen if an error message quotes a large request
+func (b *muxBatch) send(stream uint32) {
+	b.buf = b.frames.TakeResponse(b.buf)
+	if len(b.buf) > protocol.MaxMessage { // can happen if an error message quotes a large request
 		b.frames.Exchange().Response.SetStatusCode(protocol.StatusSendAlone)
-		b.message = b.frames.TakeResponse(b.message)
+		b.buf = b.frames.TakeResponse(b.buf)
 	}
-	b.requests.Respond(stream, b.message)
+	b.requests.Respond(stream, b.buf)
 }

@@ -17,25 +17,25 @@ import (
 )
 
 // permissionCheckInterval is how often a long poll rechecks its token's permissions.
-const rightsCheckInterval = 2 * time.Second
+const permissionCheckInterval = 2 * time.Second
 
-var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
+var errTooManyLongPolls = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
 	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
 // A readFunc builds a response from the node's current state. If the client is already up to date,
 // unchanged is true and seen describes the range that a long poll should watch.
-type readFunc func(engine.Reader) (resp Response, seen kv.Check, isUnchanged bool)
+type readFunc func(engine.Reader) (resp Response, seen kv.Check, unchanged bool)
 
 // A longPoll holds the state of a long poll while its request is suspended.
-type waitingRead struct {
+type longPoll struct {
 	options         engine.ReadOptions
 	authorization   []byte
-	began, deadline time.Time
+	start, deadline time.Time
 
 	state       engine.Reader
 	roleChanged <-chan struct{} // closed if the role or leader changes after state is confirmed
-	isLast      bool            // state was confirmed after the deadline
+	expired     bool            // state was confirmed after the deadline
 	err         error           // set if the poll failed
 }
 
@@ -45,42 +45,42 @@ var suspended = sendAlone
 // serveLongPoll handles a read with the wait parameter. It responds as soon as there is something
 // new to report. Until then it suspends the request, and is called again each time the result may
 // have changed.
-func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) Response {
-	wait, err := r.waitTime(opts)
+func (a *API) serveLongPoll(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) Response {
+	wait, err := r.remainingWait(opts)
 	switch {
 	case err != nil:
-		return a.Refuse(err)
+		return a.Reject(err)
 	case x.IsInFrame():
 		return sendAlone
 	case x.Head.HasBody():
-		return a.Refuse(protocol.BadRequest("a read with the wait parameter must not have a body"))
+		return a.Reject(protocol.BadRequest("a read with the wait parameter must not have a body"))
 	}
 
-	w := &stateOf(x).wait
+	poll := &getConnState(x).poll
 	if !x.IsResumed() {
 		opts.Level = engine.Linearizable
 		now := time.Now()
-		*w = waitingRead{
+		*poll = longPoll{
 			options:       opts,
 			authorization: bytes.Clone(r.fields[fieldAuthorization]),
-			began:         now,
+			start:         now,
 			deadline:      now.Add(wait),
 		}
-		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, w) })
+		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, poll) })
 	}
 
-	if w.err != nil {
-		return a.Fail(w.err, false)
+	if poll.err != nil {
+		return a.Fail(poll.err, false)
 	}
-	resp, seen, isUnchanged := read(w.state)
-	if !isUnchanged || w.isLast {
+	resp, seen, unchanged := read(poll.state)
+	if !unchanged || poll.expired {
 		return resp
 	}
 
 	return a.suspend(x, func(ctx context.Context) {
-		w.err = a.awaitChange(ctx, w, seen)
-		if errors.Is(w.err, consensus.ErrInterrupted) {
-			a.awaitReadIndex(ctx, w)
+		poll.err = a.awaitChange(ctx, poll, seen)
+		if errors.Is(poll.err, consensus.ErrInterrupted) {
+			a.awaitReadIndex(ctx, poll)
 		}
 	})
 }
@@ -90,12 +90,12 @@ func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 func (a *API) suspend(x *httpserver.Exchange, wait func(context.Context)) Response {
 	client := x.Client()
 	limit := a.limits.Conns - a.limits.Conns/8 // reserve some connections for other requests
-	if !a.waits.TryAcquire(client, 1, int64(limit)) {
-		return a.Refuse(errTooManyWaits)
+	if !a.longPolls.TryAcquire(client, 1, int64(limit)) {
+		return a.Reject(errTooManyLongPolls)
 	}
 
 	x.Suspend(func(ctx context.Context) {
-		defer a.waits.Release(client, 1)
+		defer a.longPolls.Release(client, 1)
 		wait(ctx)
 	})
 	return suspended
@@ -104,33 +104,33 @@ func (a *API) suspend(x *httpserver.Exchange, wait func(context.Context)) Respon
 // awaitReadIndex waits for the leader to confirm that this node's state is current. A long poll
 // does this when it starts, when it times out and whenever the node's role or leader changes, so
 // that a partitioned node returns an error instead of reporting no changes.
-func (a *API) awaitReadIndex(ctx context.Context, w *waitingRead) {
-	w.isLast = !time.Now().Before(w.deadline)
+func (a *API) awaitReadIndex(ctx context.Context, poll *longPoll) {
+	poll.expired = !time.Now().Before(poll.deadline)
 	// Subscribe first, or we could miss a leader change that happens during the confirmation.
-	w.roleChanged = a.node.Group.Changed(a.node.Group.Report().Epoch)
-	w.state, w.err = a.node.Reader(ctx, w.options)
+	poll.roleChanged = a.node.Group.Changed(a.node.Group.Report().Epoch)
+	poll.state, poll.err = a.node.Reader(ctx, poll.options)
 }
 
 // awaitChange blocks until the watched range changes or the token loses access to it, and returns
 // nil in both cases. It returns consensus.ErrInterrupted if the state needs to be confirmed again.
-func (a *API) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
+func (a *API) awaitChange(ctx context.Context, poll *longPoll, seen kv.Check) error {
 	for {
-		remaining := time.Until(w.deadline)
+		remaining := time.Until(poll.deadline)
 		if remaining <= 0 {
 			return consensus.ErrInterrupted
 		}
 		if a.security.Tokens != nil {
-			remaining = min(remaining, rightsCheckInterval)
+			remaining = min(remaining, permissionCheckInterval)
 		}
 
 		waitCtx, cancel := context.WithTimeout(ctx, remaining)
-		err := a.node.AwaitChange(waitCtx, []kv.Check{seen}, w.roleChanged)
+		err := a.node.AwaitChange(waitCtx, []kv.Check{seen}, poll.roleChanged)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) {
 			return err
 		}
 
-		token, err := a.security.Tokens.Find(w.authorization)
+		token, err := a.security.Tokens.Find(poll.authorization)
 		if err != nil || token.Check(access.Read, []byte(seen.Range.Key)) != nil {
 			return nil // the request will fail authorization when it resumes
 		}
@@ -139,7 +139,7 @@ func (a *API) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) er
 
 // remainingWait returns the requested wait time, minus the time that the request has already spent
 // waiting.
-func (r *request) waitTime(opts engine.ReadOptions) (time.Duration, error) {
+func (r *request) remainingWait(opts engine.ReadOptions) (time.Duration, error) {
 	text := r.query.value(protocol.ArgWait)
 	wait, ok := protocol.ParseWait(string(text))
 	switch {
@@ -171,14 +171,14 @@ type listQuery struct {
 type sharedList struct {
 	readers int // guarded by sharedLists.mu
 
-	mu       sync.Mutex
-	Response Response
-	builtAt  time.Time
+	mu      sync.Mutex
+	resp    Response
+	builtAt time.Time
 }
 
 // acquire returns the shared list for r, creating it if necessary. The caller must call release
 // when the read completes.
-func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
+func (s *sharedLists) acquire(r engine.Range) (l *sharedList, release func()) {
 	q := listQuery{string(r.Prefix), string(r.Start), r.Limit}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -205,9 +205,9 @@ func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 func (l *sharedList) get(tag string, since time.Time, build func() Response) Response {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.Response.listETag != tag || !l.builtAt.After(since) {
+	if l.resp.listETag != tag || !l.builtAt.After(since) {
 		l.builtAt = time.Now()
-		l.Response = build()
+		l.resp = build()
 	}
-	return l.Response
+	return l.resp
 }

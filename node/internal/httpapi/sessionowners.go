@@ -14,8 +14,8 @@ import (
 // of the cluster's sessions. A new leader rebuilds this information as clients renew their
 // sessions.
 type sessionOwners struct {
-	mu   sync.Mutex
-	open map[engine.SessionID]owner
+	mu       sync.Mutex
+	sessions map[engine.SessionID]owner
 }
 
 type owner struct {
@@ -24,14 +24,14 @@ type owner struct {
 }
 
 // canOpen reports whether client may open another session, given the cluster-wide session limit.
-func (s *sessionOwners) allows(client netip.Addr, limit int) bool {
+func (s *sessionOwners) canOpen(client netip.Addr, limit int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	var shares connlimit.Shares
-	for id, owner := range s.open {
+	for id, owner := range s.sessions {
 		if time.Now().After(owner.expires) {
-			delete(s.open, id)
+			delete(s.sessions, id)
 		} else {
 			shares.TryAcquire(owner.client, 1, math.MaxInt64)
 		}
@@ -44,12 +44,12 @@ func (s *sessionOwners) allows(client netip.Addr, limit int) bool {
 func (s *sessionOwners) record(id engine.SessionID, client netip.Addr, timeout time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open[id] = owner{client, time.Now().Add(timeout)}
+	s.sessions[id] = owner{client, time.Now().Add(timeout)}
 }
 
 // remove stops tracking a session that is being closed.
-func (s *sessionOwners) forget(id engine.SessionID) {
+func (s *sessionOwners) remove(id engine.SessionID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.open, id)
+	delete(s.sessions, id)
 }

@@ -12,22 +12,22 @@ import (
 
 // startWithTokens starts a node with the given tokens, such as "shop read:shop/". It returns a
 // client and each token's secret.
-func withTokens(t *testing.T, lines ...string) (*clustertest.Client, []string) {
+func startWithTokens(t *testing.T, lines ...string) (*clustertest.Client, []string) {
 	t.Helper()
 	file, secrets := clustertest.TokensFile(t, lines...)
-	return clustertest.Serving(t, func(c *engine.Config) { c.Tokens = file }), secrets
+	return clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Tokens = file }), secrets
 }
 
-func TestRights(t *testing.T) {
+func TestTokenPermissionsAreEnforced(t *testing.T) {
 	t.Parallel()
-	c, secrets := withTokens(t,
+	c, secrets := startWithTokens(t,
 		"shop read:shop/ write:shop/", "reader read:", "old write: 2020-01-01", "- - read:public/ write:public/")
 	shop := "Authorization: Bearer " + secrets[0]
 	reader := "Authorization: bearer " + secrets[1]
 	old := "Authorization: Bearer " + secrets[2]
 	const none, basic, unknown = "Accept: */*", "Authorization: Basic eDp5", "Authorization: Bearer dng_unknown"
 
-	for _, r := range []struct {
+	for _, tt := range []struct {
 		method, path, body, token string
 		status                    int
 	}{
@@ -62,45 +62,45 @@ func TestRights(t *testing.T) {
 		{"GET", "/dengine/mux", "", none, 401},
 		{"PATCH", "/kv/a", "", none, 405},
 	} {
-		headers := []string{r.token}
-		if r.path == "/dengine/session" {
+		headers := []string{tt.token}
+		if tt.path == "/dengine/session" {
 			headers = append(headers, protocol.HeaderSession+": "+strings.Repeat("0", 32)) // a nonexistent session
 		}
-		a := c.Do(r.method, r.path, r.body, headers...)
+		resp := c.Do(tt.method, tt.path, tt.body, headers...)
 
-		desc := fmt.Sprintf("%s %s with %.25q", r.method, r.path, r.token)
-		wantStatus(t, desc, a, r.status)
-		isWrite := r.method != "GET" && r.method != "HEAD" && r.path != "/kv/get"
-		if isWrite && r.status >= 400 {
-			wantHeader(t, desc, a, protocol.HeaderOutcome, "not-applied")
+		desc := fmt.Sprintf("%s %s with %.25q", tt.method, tt.path, tt.token)
+		wantStatus(t, desc, resp, tt.status)
+		isWrite := tt.method != "GET" && tt.method != "HEAD" && tt.path != "/kv/get"
+		if isWrite && tt.status >= 400 {
+			wantHeader(t, desc, resp, protocol.HeaderOutcome, "not-applied")
 		}
 		wantChallenge := ""
-		if r.status == 401 {
+		if tt.status == 401 {
 			wantChallenge = "Bearer"
 		}
-		wantHeader(t, desc, a, "WWW-Authenticate", wantChallenge)
+		wantHeader(t, desc, resp, "WWW-Authenticate", wantChallenge)
 	}
 }
 
 // An anonymous client must not be able to reach a token's idempotency keys by sending the token's
 // name as its Authorization header.
-func TestScopesDoNotCollide(t *testing.T) {
+func TestIdempotencyScopesDoNotCollide(t *testing.T) {
 	t.Parallel()
-	c, secrets := withTokens(t, "shop write:shop/", "- - write:public/")
+	c, secrets := startWithTokens(t, "shop write:shop/", "- - write:public/")
 	for path, authorization := range map[string]string{"/kv/public/a": "shop", "/kv/shop/a": "Bearer " + secrets[0]} {
-		a := c.Do("PUT", path, "1", "Authorization: "+authorization, protocol.HeaderIdempotencyKey+": order-1")
-		wantStatus(t, "PUT "+path, a, 200)
+		resp := c.Do("PUT", path, "1", "Authorization: "+authorization, protocol.HeaderIdempotencyKey+": order-1")
+		wantStatus(t, "PUT "+path, resp, 200)
 	}
 }
 
 // A write must not be executed twice if the client's token is rotated between retries.
-func TestTokenRotation(t *testing.T) {
+func TestDeduplicationSurvivesTokenRotation(t *testing.T) {
 	t.Parallel()
-	c, secrets := withTokens(t, "shop write:", "shop write:", "other write:")
+	c, secrets := startWithTokens(t, "shop write:", "shop write:", "other write:")
 	for i, replayed := range []string{"", "true", ""} {
-		a := c.Do("PUT", "/kv/a", "1", "Authorization: Bearer "+secrets[i], protocol.HeaderIdempotencyKey+": order-1")
+		resp := c.Do("PUT", "/kv/a", "1", "Authorization: Bearer "+secrets[i], protocol.HeaderIdempotencyKey+": order-1")
 		desc := fmt.Sprintf("PUT with token %d", i+1)
-		wantStatus(t, desc, a, 200)
-		wantHeader(t, desc, a, protocol.HeaderReplayed, replayed)
+		wantStatus(t, desc, resp, 200)
+		wantHeader(t, desc, resp, protocol.HeaderReplayed, replayed)
 	}
 }

@@ -70,9 +70,9 @@ func decodeOK(t *testing.T, resp harness.Answer, v any) {
 // openSession opens a session and returns the corresponding Dengine-Session header line.
 func openSession(c *clustertest.Client) string {
 	c.T.Helper()
-	a := c.Do("POST", protocol.PathSession, "", "Dengine-Session: new")
+	resp := c.Do("POST", protocol.PathSession, "", "Dengine-Session: new")
 	var s struct{ Session string }
-	decodeOK(c.T, a, &s)
+	decodeOK(c.T, resp, &s)
 	if len(s.Session) != 32 {
 		c.T.Fatalf("session ID = %q, want 32 characters", s.Session)
 	}
@@ -97,7 +97,7 @@ func (p jsonPage) keys() string {
 	return strings.Join(keys, " ")
 }
 
-func page(c *clustertest.Client, query string) (p jsonPage) {
+func getPage(c *clustertest.Client, query string) (p jsonPage) {
 	c.T.Helper()
 	decodeOK(c.T, c.Do("GET", "/kv?"+query, ""), &p)
 	return p

@@ -11,11 +11,11 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",
+var errKVDisabled = protocol.NewProblem(http.StatusForbidden, "kv_closed",
 	"/kv is closed, because the data belongs to this application; to open it, start the nodes with --tokens or --kv-api; "+
 		"on a node's host, kv --at DIR works without either")
 
-var errOtherCluster = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOutOfService,
+var errWrongCluster = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOutOfService,
 	"this node is not a member of the cluster specified in "+protocol.HeaderCluster+"; use another node")
 
 // checkCluster returns errWrongCluster if the request is addressed to a cluster that this node has
@@ -23,7 +23,7 @@ var errOtherCluster = protocol.NewProblem(http.StatusServiceUnavailable, protoco
 // different routes and tokens.
 func (a *API) checkCluster(h *http1.Head) error {
 	if id := h.Get(protocol.HeaderCluster); id != nil && string(id) != a.node.Group.Cluster() {
-		return errOtherCluster
+		return errWrongCluster
 	}
 	return nil
 }
@@ -32,17 +32,17 @@ func (a *API) checkCluster(h *http1.Head) error {
 // checks that the client may access it. All other permissions are checked when the body is decoded,
 // since the keys may be in there.
 func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
-	errParse := r.parse(h)
-	if err := cmp.Or(a.checkCluster(h), errParse); err != nil {
+	parseErr := r.parse(h)
+	if err := cmp.Or(a.checkCluster(h), parseErr); err != nil {
 		return err
 	}
-	if a.isKVClosed && r.route.class != classOther {
-		return errKVClosed
+	if a.kvDisabled && r.route.class != classOther {
+		return errKVDisabled
 	}
 
 	r.token, err = a.security.Tokens.Find(r.fields[fieldAuthorization])
 	switch {
-	case err != nil || !r.route.isKeyed:
+	case err != nil || !r.route.keyInPath:
 		return err
 	case r.route.class == classWrite:
 		return r.token.Check(access.Write, r.key)
@@ -75,7 +75,7 @@ func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 func onlyBalancers(serve serveFunc) serveFunc {
 	return func(a *API, x *httpserver.Exchange, r *request) Response {
 		if err := a.requireBalancer(x, r); err != nil {
-			return a.Refuse(err)
+			return a.Reject(err)
 		}
 		return serve(a, x, r)
 	}

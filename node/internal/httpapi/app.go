@@ -16,15 +16,15 @@ import (
 
 // An App serves the routes of an application that embeds the node. It receives every request for an
 // unreserved path, after the API has checked the cluster ID, headers and permissions.
-type Program interface {
+type App interface {
 	// Serve handles a request whose body has not been read yet. It must call r.Respond exactly
 	// once, unless it hijacks the connection.
-	Serve(r ProgramRequest)
+	Serve(r AppRequest)
 }
 
 // An AppRequest is a request to an App, along with its parsed headers. It is valid only until
 // App.Serve returns.
-type ProgramRequest struct {
+type AppRequest struct {
 	API      *API
 	Exchange *httpserver.Exchange
 	URL      *url.URL
@@ -33,22 +33,22 @@ type ProgramRequest struct {
 }
 
 // IsRead reports whether the method is GET, HEAD or OPTIONS.
-func (r ProgramRequest) IsRead() bool { return r.request.route == &programRead }
+func (r AppRequest) IsRead() bool { return r.request.route == &appRead }
 
 // HasSequence reports whether the request carries a sequence number from a balancer.
-func (r ProgramRequest) HasSequence() bool { return r.request.fields[fieldSequence] != nil }
+func (r AppRequest) HasSequence() bool { return r.request.fields[fieldSequence] != nil }
 
 // TokenName returns the name of the client's dengine token.
-func (r ProgramRequest) TokenName() string { return r.request.token.Name }
+func (r AppRequest) TokenName() string { return r.request.token.Name }
 
 // ReadOptions returns a read's consistency requirements. It fails only if the request is invalid.
-func (r ProgramRequest) ReadOptions() (engine.ReadOptions, error) { return r.request.readOptions() }
+func (r AppRequest) ReadOptions() (engine.ReadOptions, error) { return r.request.readOptions() }
 
 // DedupID returns a write's deduplication ID. It fails only if the request is invalid.
-func (r ProgramRequest) DedupID() (engine.DedupID, error) { return r.request.dedupID() }
+func (r AppRequest) DedupID() (engine.DedupID, error) { return r.request.dedupID() }
 
 // Respond sets the response, adds the Dengine- headers and updates the request metrics.
-func (r ProgramRequest) Respond(resp Response) { r.API.respond(r.Exchange, r.request, &resp) }
+func (r AppRequest) Respond(resp Response) { r.API.respond(r.Exchange, r.request, &resp) }
 
 // IsReserved reports whether a request target is reserved for the built-in API.
 func IsReserved(target []byte) bool {
@@ -60,33 +60,33 @@ func IsReserved(target []byte) bool {
 }
 
 // isAppRequest reports whether the request should be handled by the application.
-func (a *API) isForProgram(h *http1.Head) bool { return a.program != nil && !IsReserved(h.Target) }
+func (a *API) isAppRequest(h *http1.Head) bool { return a.app != nil && !IsReserved(h.Target) }
 
 // Placeholder routes for application requests. They determine which Dengine- headers are accepted,
 // such as the deduplication headers on writes.
 var (
-	programRead  = route{class: classRead, fields: readFields}
-	programWrite = route{class: classWrite, fields: writeFields}
+	appRead  = route{class: classRead, fields: readFields}
+	appWrite = route{class: classWrite, fields: writeFields}
 )
 
 // serveApp validates a request and passes it to the application.
-func (a *API) serveProgram(x *httpserver.Exchange) {
-	r := &stateOf(x).request
-	u, err := a.parseForProgram(r, &x.Head)
+func (a *API) serveApp(x *httpserver.Exchange) {
+	r := &getConnState(x).request
+	u, err := a.parseAppRequest(r, &x.Head)
 	if err != nil {
-		resp := a.Refuse(err)
+		resp := a.Reject(err)
 		a.respond(x, r, &resp)
 		return
 	}
-	a.program.Serve(ProgramRequest{API: a, Exchange: x, URL: u, request: r})
+	a.app.Serve(AppRequest{API: a, Exchange: x, URL: u, request: r})
 }
 
 // parseAppRequest parses the headers into r, authorizes the client and returns the request URL.
-func (a *API) parseForProgram(r *request, h *http1.Head) (*url.URL, error) {
-	*r = request{method: h.Method, route: &programWrite}
+func (a *API) parseAppRequest(r *request, h *http1.Head) (*url.URL, error) {
+	*r = request{method: h.Method, route: &appWrite}
 	switch string(h.Method) {
 	case http.MethodGet, http.MethodHead, http.MethodOptions:
-		r.route = &programRead
+		r.route = &appRead
 	}
 
 	if err := a.checkCluster(h); err != nil {
@@ -124,8 +124,8 @@ func (a *API) UpdateResponse(sequence uint64, result *engine.Result, err error) 
 		return resp
 	}
 
-	resp.Message = Message(result.Response)
-	resp.Status = resp.Message.Status()
+	resp.Stored = StoredResponse(result.Response)
+	resp.Status = resp.Stored.Status()
 	resp.etag = 0
 	return resp
 }

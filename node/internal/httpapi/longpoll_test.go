@@ -13,26 +13,26 @@ import (
 )
 
 // startLongPoll sends a GET request in the background and returns once the node has suspended it.
-func begin(c *clustertest.Client, path string, headers ...string) <-chan harness.Answer {
+func startLongPoll(c *clustertest.Client, path string, headers ...string) <-chan harness.Answer {
 	c.T.Helper()
-	before := c.API.Waits()
-	answer := make(chan harness.Answer, 1)
+	before := c.API.LongPolls()
+	done := make(chan harness.Answer, 1)
 	go func() {
-		a, err := harness.Ask(c.HTTP, "GET", "http://"+c.Addr()+path, "", headers...)
+		resp, err := harness.Ask(c.HTTP, "GET", "http://"+c.Addr()+path, "", headers...)
 		if err != nil {
-			a.Body = err.Error()
+			resp.Body = err.Error()
 		}
-		answer <- a
+		done <- resp
 	}()
 
-	awaitWaits(c, before+1)
-	return answer
+	waitForLongPolls(c, before+1)
+	return done
 }
 
-func awaitWaits(c *clustertest.Client, want int64) {
+func waitForLongPolls(c *clustertest.Client, want int64) {
 	c.T.Helper()
 	harness.Eventually(c.T, "the expected number of long polls", func() error {
-		if got := c.API.Waits(); got != want {
+		if got := c.API.LongPolls(); got != want {
 			return fmt.Errorf("open long polls = %d, want %d", got, want)
 		}
 		return nil
@@ -40,21 +40,21 @@ func awaitWaits(c *clustertest.Client, want int64) {
 }
 
 // ifNoneMatch returns an If-None-Match header line with the current ETag for path.
-func known(c *clustertest.Client, path string) string {
+func ifNoneMatch(c *clustertest.Client, path string) string {
 	return "If-None-Match: " + c.Do("GET", path, "").Header.Get("Etag")
 }
 
 // A long poll must keep waiting through unrelated writes and return on the first relevant one.
-func TestWaitingReads(t *testing.T) {
+func TestLongPollIgnoresUnrelatedWrites(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 
-	for name, s := range map[string]struct {
-		path         string
-		method, key  string
-		status       int
-		want         string
-		awaitsNewKey bool
+	for name, tt := range map[string]struct {
+		path          string
+		method, key   string
+		status        int
+		want          string
+		waitForCreate bool
 	}{
 		"new value":       {"/kv/p/a?wait=25s", "PUT", "p/a", 200, `"new"`, false},
 		"key is deleted":  {"/kv/p/a?wait=1h", "DELETE", "p/a", 404, "key_not_found", false},
@@ -65,69 +65,69 @@ func TestWaitingReads(t *testing.T) {
 		c.Write("p/b", "old")
 		c.Write("p/a", "old")
 		var headers []string
-		if !s.awaitsNewKey {
-			headers = []string{known(c, s.path[:strings.Index(s.path, "wait=")])}
+		if !tt.waitForCreate {
+			headers = []string{ifNoneMatch(c, tt.path[:strings.Index(tt.path, "wait=")])}
 		}
-		first := begin(c, s.path, headers...)
-		second := begin(c, s.path, headers...)
+		first := startLongPoll(c, tt.path, headers...)
+		second := startLongPoll(c, tt.path, headers...)
 
 		c.Write("p", "other")
 		c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/a","ttl":"1h"}]}`)
 		c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails because p is not a number
-		c.Do(s.method, "/kv/"+s.key, "new")
+		c.Do(tt.method, "/kv/"+tt.key, "new")
 
-		for _, a := range []harness.Answer{<-first, <-second} {
-			wantStatus(t, name, a, s.status)
-			wantBodyContains(t, name, a, s.want)
+		for _, resp := range []harness.Answer{<-first, <-second} {
+			wantStatus(t, name, resp, tt.status)
+			wantBodyContains(t, name, resp, tt.want)
 		}
 	}
 }
 
-func TestEndOfAWait(t *testing.T) {
+func TestLongPollStopsOnTimeoutDisconnectOrDrain(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 	c.Write("a", "v")
 
-	for _, s := range []struct {
+	for _, tt := range []struct {
 		path, header string
 		status       int
 	}{
-		{"/kv/a?wait=10ms", known(c, "/kv/a"), 304},
-		{"/kv?wait=10ms", known(c, "/kv"), 304},
-		{"/kv?limit=1", known(c, "/kv"), 304},
+		{"/kv/a?wait=10ms", ifNoneMatch(c, "/kv/a"), 304},
+		{"/kv?wait=10ms", ifNoneMatch(c, "/kv"), 304},
+		{"/kv?limit=1", ifNoneMatch(c, "/kv"), 304},
 		{"/kv?wait=25s", "X: y", 200},
 		{"/kv/none?wait=25s", "Dengine-Waited: 24990", 404},
 		{"/kv/a?wait=0s", "X: y", 400},
 		{"/kv/a?wait=5", "X: y", 400},
 		{"/kv?wait=1s&consistency=eventual", "X: y", 400},
 	} {
-		wantStatus(t, "GET "+s.path+" with "+s.header, c.Do("GET", s.path, "", s.header), s.status)
+		wantStatus(t, "GET "+tt.path+" with "+tt.header, c.Do("GET", tt.path, "", tt.header), tt.status)
 	}
 	wantStatus(t, "long poll with a body", c.Do("GET", "/kv/a?wait=1s", "body"), 400)
 
 	// Disconnecting cancels the long poll.
-	gone := clustertest.Dial(t, c.Addr())
-	fmt.Fprint(gone, "GET /kv/none?wait=25s HTTP/1.1\r\nHost: x\r\n\r\n")
-	awaitWaits(c, 1)
-	gone.Close()
-	awaitWaits(c, 0)
+	conn := clustertest.Dial(t, c.Addr())
+	fmt.Fprint(conn, "GET /kv/none?wait=25s HTTP/1.1\r\nHost: x\r\n\r\n")
+	waitForLongPolls(c, 1)
+	conn.Close()
+	waitForLongPolls(c, 0)
 
-	stopped := begin(c, "/kv/none?wait=25s")
+	stopped := startLongPoll(c, "/kv/none?wait=25s")
 	c.Node.Group.Drain()
 	wantStatus(t, "long poll on a draining node", <-stopped, 503)
 }
 
 // A long poll must not reveal anything about keys outside the token's prefix, and must return when
 // the token is revoked.
-func TestWaitsWithTokens(t *testing.T) {
+func TestLongPollRespectsTokenPermissions(t *testing.T) {
 	t.Parallel()
 	file, secrets := clustertest.TokensFile(t, "shop read:shop/", "all write:")
-	c := clustertest.Serving(t, func(c *engine.Config) { c.Tokens = file })
+	c := clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Tokens = file })
 	shop := "Authorization: Bearer " + secrets[0]
 	all := "Authorization: Bearer " + secrets[1]
 	c.Do("PUT", "/kv/shop/a", "v", all)
 	tag := c.Do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag")
-	waiting := begin(c, "/kv?prefix=shop/&wait=25s", shop, "If-None-Match: "+tag)
+	waiting := startLongPoll(c, "/kv?prefix=shop/&wait=25s", shop, "If-None-Match: "+tag)
 
 	c.Do("PUT", "/kv/shop", "v", all)
 	c.Do("PUT", "/kv/shop0", "v", all)
@@ -151,9 +151,9 @@ func TestWaitsWithTokens(t *testing.T) {
 }
 
 // Keys must expire even if the cluster is otherwise idle.
-func TestTTL(t *testing.T) {
+func TestKeyExpiresAfterTTL(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Serving(t)
+	c := clustertest.StartSingleWithClient(t)
 
 	for _, target := range []string{"PUT /kv/a?ttl=999ms", "PUT /kv/a?ttl=8761h", "PUT /kv/a?ttl=10", "DELETE /kv/a?ttl=1s", "PUT /kv/a?wait=1s"} {
 		method, path, _ := strings.Cut(target, " ")
@@ -170,9 +170,9 @@ func TestTTL(t *testing.T) {
 
 	sent := time.Now()
 	put := c.Do("PUT", "/kv/a?ttl=1s", "v")
-	a := c.Do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))
-	wantStatus(t, "long poll on an expiring key", a, 404)
-	if took := time.Since(sent); took < time.Second {
-		t.Errorf("key expired after %v, want at least 1s", took)
+	resp := c.Do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))
+	wantStatus(t, "long poll on an expiring key", resp, 404)
+	if elapsed := time.Since(sent); elapsed < time.Second {
+		t.Errorf("key expired after %v, want at least 1s", elapsed)
 	}
 }

@@ -15,11 +15,11 @@ import (
 )
 
 // app implements httpapi.App by serving a Table's routes on a node.
-type program struct {
-	table   *Table
-	node    *engine.Node
-	tasks   *tasks.Group
-	serving context.Context // handlers that are still running are abandoned when this is done
+type app struct {
+	table    *Table
+	node     *engine.Node
+	tasks    *tasks.Group
+	serveCtx context.Context // handlers that are still running are abandoned when this is done
 }
 
 // errHasSequence tells the balancer to resend a write without a sequence number.
@@ -27,20 +27,20 @@ var errHasSequence = protocol.NewProblem(protocol.StatusSendAlone, "not_once",
 	"this route cannot deduplicate retries; send the request without "+protocol.HeaderSequence)
 
 // Serve implements httpapi.App.
-func (p *program) Serve(r httpapi.ProgramRequest) {
+func (a *app) Serve(r httpapi.AppRequest) {
 	req := newRequest(r.Exchange, r.URL)
-	handler, pattern := p.table.mux.Handler(req)
+	handler, pattern := a.table.mux.Handler(req)
 	req.Pattern = pattern
 
 	route, isTx := handler.(*txRoute)
 	switch {
 	case isTx:
-		r.Respond(p.serveTx(r, req, route))
+		r.Respond(a.serveTx(r, req, route))
 	case r.HasSequence():
 		_ = r.Exchange.BufferAll() // drain the body so that the balancer can reuse the connection
-		r.Respond(r.API.Refuse(errHasSequence))
+		r.Respond(r.API.Reject(errHasSequence))
 	default:
-		p.servePlain(r, req)
+		a.servePlain(r, req)
 	}
 }
 
@@ -73,9 +73,9 @@ func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 	}
 
 	for _, f := range h.Fields {
-		isHidden := f.Is("Host") || f.Is("Transfer-Encoding") || f.Is(protocol.HeaderCluster) ||
+		hidden := f.Is("Host") || f.Is("Transfer-Encoding") || f.Is(protocol.HeaderCluster) ||
 			f.Is(protocol.HeaderSession) // session IDs are secret
-		if !isHidden {
+		if !hidden {
 			req.Header.Add(string(f.Name), string(f.Value))
 		}
 	}
@@ -84,19 +84,19 @@ func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 
 // callHandler runs an application handler and then calls finish, passing false if the handler
 // panicked or called runtime.Goexit.
-func (p *program) callHandler(h http.Handler, w http.ResponseWriter, req *http.Request, finish func(hasReturned bool)) {
-	hasReturned := false
+func (a *app) callHandler(h http.Handler, w http.ResponseWriter, req *http.Request, finish func(returned bool)) {
+	returned := false
 	defer func() {
 		recovered := recover()
-		if !hasReturned && recovered != http.ErrAbortHandler {
-			p.node.Log().Error("application handler panicked", zap.String("method", req.Method),
+		if !returned && recovered != http.ErrAbortHandler {
+			a.node.Log().Error("application handler panicked", zap.String("method", req.Method),
 				zap.String("pattern", req.Pattern), zap.Any("panic", recovered), zap.Stack("stack"))
 		}
-		finish(hasReturned)
+		finish(returned)
 	}()
 
 	h.ServeHTTP(w, req)
-	hasReturned = true
+	returned = true
 }
 
 var errPanic = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",

@@ -14,27 +14,27 @@ import (
 // A StoredResponse is an application handler's response, encoded for storage in the cluster. It
 // consists of a three-digit status code, the header lines, a blank line and the body. Only a HEAD
 // response may have a Content-Length header, which takes the place of the body.
-type Message string
+type StoredResponse string
 
 // Status returns the HTTP status code.
-func (m Message) Status() int {
-	status, _ := strconv.Atoi(string(m[:min(3, len(m))]))
+func (s StoredResponse) Status() int {
+	status, _ := strconv.Atoi(string(s[:min(3, len(s))]))
 	return cmp.Or(status, http.StatusInternalServerError)
 }
 
 // Response wraps s in a Response. index is the log index of the state that the handler saw.
-func (m Message) Response(index uint64) Response {
-	return Response{Status: m.Status(), Message: m, Index: index}
+func (s StoredResponse) Response(index uint64) Response {
+	return Response{Status: s.Status(), Stored: s, Index: index}
 }
 
 // fill copies s into out. Any Dengine- headers set by the handler are dropped, because balancers
 // rely on them.
-func (m Message) fill(out *fasthttp.Response) {
-	out.SetStatusCode(m.Status())
-	out.SetBodyString(m.Split(func(name, value string) {
-		earlier := out.Header.ContentEncoding()
-		if len(earlier) > 0 && strings.EqualFold(name, fasthttp.HeaderContentEncoding) {
-			value = string(earlier) + ", " + value // fasthttp would overwrite the previous value
+func (s StoredResponse) fill(out *fasthttp.Response) {
+	out.SetStatusCode(s.Status())
+	out.SetBodyString(s.Split(func(name, value string) {
+		previous := out.Header.ContentEncoding()
+		if len(previous) > 0 && strings.EqualFold(name, fasthttp.HeaderContentEncoding) {
+			value = string(previous) + ", " + value // fasthttp would overwrite the previous value
 		}
 		if !http1.HasPrefixFold([]byte(name), protocol.HeaderPrefix) {
 			out.Header.Add(name, value)
@@ -43,13 +43,13 @@ func (m Message) fill(out *fasthttp.Response) {
 }
 
 // Split calls visit for each header line and returns the body.
-func (m Message) Split(visit func(name, value string)) (body string) {
-	rest := string(m[min(3, len(m)):])
+func (s StoredResponse) Split(visit func(name, value string)) (body string) {
+	rest := string(s[min(3, len(s)):])
 	for {
 		var line string
 		line, rest, _ = strings.Cut(rest, "\r\n")
-		name, value, isField := strings.Cut(line, ": ")
-		if !isField {
+		name, value, ok := strings.Cut(line, ": ")
+		if !ok {
 			return rest
 		}
 		visit(name, value)
