@@ -121,7 +121,10 @@ func TestFullDedupTableRejectsOnlyNewIDs(t *testing.T) {
 
 	metrics := c.Do("GET", c.Health("/metrics"), "").Body
 	for _, line := range []string{
-		"dengine_node_sessions 1", "dengine_node_session_responses 2", "dengine_node_idempotency_keys 1", "dengine_node_idempotency_bytes 277",
+		"dengine_node_sessions 1",
+		"dengine_node_session_responses 2",
+		"dengine_node_idempotency_keys 1",
+		"dengine_node_idempotency_bytes 277",
 	} {
 		if !strings.Contains(metrics, line+"\n") {
 			t.Errorf("/metrics does not contain %q", line)

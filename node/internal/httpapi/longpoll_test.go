@@ -155,7 +155,13 @@ func TestKeyExpiresAfterTTL(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 
-	for _, target := range []string{"PUT /kv/a?ttl=999ms", "PUT /kv/a?ttl=8761h", "PUT /kv/a?ttl=10", "DELETE /kv/a?ttl=1s", "PUT /kv/a?wait=1s"} {
+	for _, target := range []string{
+		"PUT /kv/a?ttl=999ms",
+		"PUT /kv/a?ttl=8761h",
+		"PUT /kv/a?ttl=10",
+		"DELETE /kv/a?ttl=1s",
+		"PUT /kv/a?wait=1s",
+	} {
 		method, path, _ := strings.Cut(target, " ")
 		wantStatus(t, target, c.Do(method, path, "v"), 400)
 	}

@@ -47,7 +47,8 @@ func TestTxn(t *testing.T) {
 		{`{"if":[{"key":"a","etag":"x"}],"then":[{"delete":"a"}]}`, 400, "not the ETag"},
 		{`{"else":[]}`, 400, "unknown field"},
 		{`{}`, 400, "empty"},
-		{fmt.Sprintf(`{"then":[{"put":"a","value":"%s"},{"put":"b","value":"%[1]s"}]}`, strings.Repeat("v", 600_000)), 413, "max-value-bytes"},
+		{fmt.Sprintf(`{"then":[{"put":"a","value":"%s"},{"put":"b","value":"%[1]s"}]}`, strings.Repeat("v", 600_000)),
+			413, "max-value-bytes"},
 	} {
 		resp := c.Do("POST", "/kv/txn", revisions.Replace(tt.body), "Content-Type: application/json")
 		desc := fmt.Sprintf("transaction %.200s", tt.body)

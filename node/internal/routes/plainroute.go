@@ -210,7 +210,11 @@ func (w *streamer) startStream() {
 
 func (w *streamer) recordedStart() responseStart {
 	encoded := w.recorder.encode()
-	return responseStart{response: httpapi.StoredResponse(encoded), contentLength: w.recorder.contentLength, closeConn: w.recorder.closeConn}
+	return responseStart{
+		response:      httpapi.StoredResponse(encoded),
+		contentLength: w.recorder.contentLength,
+		closeConn:     w.recorder.closeConn,
+	}
 }
 
 // Flush implements http.Flusher. After the first call, each Write is sent immediately.
