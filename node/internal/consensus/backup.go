@@ -13,19 +13,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Backup is a state, with the clusters that it descends from. Package backup writes both to a file.
+// A Backup holds a view of the state and the clusters it descends from. Package backup writes both
+// to a file.
 type Backup struct {
 	State   *kv.View
 	Lineage []datadir.Predecessor
 }
 
-// Backup returns a state with every write that was acknowledged before the call. Errors are those of
-// Check(InService) and AwaitReadIndex. A fenced node will never have a leader to confirm its state, so
-// it returns its StaleBackup.
+// Backup returns a state that includes every write acknowledged before the call. It can fail with
+// the same errors as Check(InService) and AwaitReadIndex. A fenced node will never have a leader to
+// confirm its state, so it falls back to StaleBackup.
 func (g *Group) Backup(ctx context.Context) (Backup, error) {
 	if g.fence.Load() != nil {
 		return g.StaleBackup()
 	}
+
 	if err := g.Check(InService); err != nil {
 		return Backup{}, err
 	}
@@ -35,10 +37,10 @@ func (g *Group) Backup(ctx context.Context) (Backup, error) {
 	return Backup{g.fsm.View(), g.dir.Identity().Lineage()}, nil
 }
 
-// StaleBackup returns this node's data without asking the other members, so it needs no quorum.
-// Without a leader to say which entries are committed, it applies the whole log to a copy of the
-// state, as a recovery does. The result may lack acknowledged writes, and may contain writes whose
-// outcome was unknown.
+// StaleBackup returns this node's data without contacting the other members, so it works without a
+// quorum. Since there is no leader to say which entries are committed, it applies the whole log to
+// a copy of the state, just as recovery does. The result may be missing acknowledged writes, and
+// may include writes whose outcome was unknown.
 func (g *Group) StaleBackup() (Backup, error) {
 	p := g.running.Load()
 	if p == nil {
@@ -48,28 +50,31 @@ func (g *Group) StaleBackup() (Backup, error) {
 	return Backup{state, g.dir.Identity().Lineage()}, err
 }
 
-// ViewAt returns this node's state at a present or future log index, or nil: see fsm.FSM.ViewAt.
+// ViewAt returns this node's state at the current or a future log index. See fsm.FSM.ViewAt for
+// when it returns nil.
 func (g *Group) ViewAt(ctx context.Context, index uint64) *kv.View { return g.fsm.ViewAt(ctx, index) }
 
-// applyWholeLog returns a copy of the state to which all entries of the log are applied.
+// applyWholeLog returns a copy of the state with every log entry applied.
 func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
 	var failure error
 	copied := fsm.New(func(err error) { failure = err })
+
 	view := g.fsm.View()
 	encoded, encoder := io.Pipe()
-	go func() { // exits when Restore closes the pipe, at the latest
+	go func() { // unblocked when Restore closes the pipe
 		_, err := view.WriteTo(encoder)
 		encoder.CloseWithError(err)
 	}()
 	if err := copied.Restore(encoded); err != nil {
 		return nil, err
 	}
+
 	last, _ := p.store.LastEntry()
 	for index := view.Index() + 1; index <= last && failure == nil; index++ {
 		var entry raft.Log
 		err := p.store.GetLog(index, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) && index <= p.raft.AppliedIndex() && g.fsm.Index.Load() == view.Index() {
-			continue // the entry was no command, and a snapshot covers it
+			continue // a non-command entry that has been compacted into a snapshot
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read log entry %d: %w", index, err)
@@ -78,12 +83,13 @@ func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
 			copied.Apply(&entry)
 		}
 	}
+
 	return copied.View(), failure
 }
 
-// Restore makes an empty node the only member of a new cluster, with the backup that a client has put
-// into its data directory (admin.BackupFile). The other nodes then join. An error has the ChangeCode
-// not_restored. If asCopy is set, the new cluster is unrelated to the one that was backed up.
+// Restore turns an empty node into the sole member of a new cluster, using the backup that a client
+// has placed in its data directory (admin.BackupFile). The other nodes then join it. If asCopy is
+// set, the new cluster is unrelated to the original. All errors have the ChangeCode not_restored.
 func (g *Group) Restore(asCopy bool) error {
 	if err := g.joiner.Restore(asCopy); err != nil {
 		return fmt.Errorf("%w: %w", roster.ErrNotRestored, err)

@@ -20,7 +20,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// backup returns a backup that node i has taken.
+// backup takes a backup on node i.
 func (c *cluster) backup(i int) []byte {
 	c.T.Helper()
 	var out bytes.Buffer
@@ -34,7 +34,7 @@ func (c *cluster) backup(i int) []byte {
 	return out.Bytes()
 }
 
-// asJSON converts a backup to its JSON form.
+// toJSON converts a backup to JSON.
 func asJSON(t *testing.T, backup []byte) string {
 	t.Helper()
 	var out bytes.Buffer
@@ -44,14 +44,14 @@ func asJSON(t *testing.T, backup []byte) string {
 	return out.String()
 }
 
-// keysOf returns the lines of a JSON form without the first one, which describes the backup.
+// withoutHeader strips the header line from a JSON backup, leaving only the keys.
 func keysOf(form string) string {
 	_, keys, _ := strings.Cut(form, "\n")
 	return keys
 }
 
-// restored returns a new cluster of n nodes. The first node's data directory is restored from the
-// backup. No node runs yet.
+// restoreCluster returns a new, unstarted cluster of n nodes, with the first node's data directory
+// restored from backup.
 func restored(t *testing.T, n int, backup []byte, tune ...func(*engine.Config)) *cluster {
 	t.Helper()
 	c := newCluster(t, n, append(tune, clustertest.Timeouts10s)...)
@@ -71,13 +71,14 @@ func (c *cluster) startAll() {
 	}
 }
 
-// A backup of any node, taken during writes, has all writes that were acknowledged before, and
-// shows one moment: each writer writes a number first under one key and then under another. A
-// restored node can grow into a cluster.
+// A backup taken on any node during writes must include every previously acknowledged write and
+// reflect a single point in time. To check this, each writer stores a counter under one key and
+// then under a second.
 func TestBackupUnderWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
+
 	const writers = 4
 	var acked [writers]int
 	var mu sync.Mutex
@@ -85,6 +86,7 @@ func TestBackupUnderWrites(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	for w := range writers {
 		wg.Go(func() {
 			for n := 1; ctx.Err() == nil; n++ {
@@ -100,17 +102,19 @@ func TestBackupUnderWrites(t *testing.T) {
 			}
 		})
 	}
+
 	for round := range 9 {
-		harness.Eventually(t, "writes", func() error {
+		harness.Eventually(t, "every writer to make progress", func() error {
 			mu.Lock()
 			defer mu.Unlock()
 			for _, n := range acked {
 				if n < 10*(round+1) {
-					return fmt.Errorf("%v", acked)
+					return fmt.Errorf("acknowledged writes per writer: %v", acked)
 				}
 			}
 			return nil
 		})
+
 		mu.Lock()
 		least := acked
 		mu.Unlock()
@@ -122,6 +126,8 @@ func TestBackupUnderWrites(t *testing.T) {
 			}
 		}
 	}
+
+	// A node restored from the backup can grow into a full cluster.
 	backup := c.backup(l)
 	r := restored(t, 3, backup)
 	r.startAll()
@@ -142,8 +148,8 @@ func numberIn(t *testing.T, form, key string, writer int) int {
 	return n
 }
 
-// Without a quorum, a node is backed up only on request. The backup covers its whole log, although
-// after a restart the node does not know which entries are committed.
+// Without a quorum, a backup only succeeds if the caller accepts stale data. It must cover the
+// whole log, even though a restarted node doesn't know which entries are committed.
 func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
@@ -151,10 +157,12 @@ func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 	c.Stop(0)
 	c.Stop(1)
 	c.Start(0)
+
 	node := admin.At(c.Configs[0].DataDir, nil)
 	if _, err := node.Backup(t.Context(), false); err == nil || !strings.Contains(err.Error(), "--stale") {
 		t.Errorf("ordinary backup: error = %v, want one that suggests --stale", err)
 	}
+
 	var text bytes.Buffer
 	harness.Eventually(t, "a stale backup", func() error {
 		from, err := node.Backup(t.Context(), true)
@@ -170,7 +178,7 @@ func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 	}
 }
 
-// An ETag from a cluster that was deleted does not match in the empty one that replaces it.
+// An ETag from a deleted cluster must not match anything in the empty cluster that replaces it.
 func TestEmptyClusterReusesNoETag(t *testing.T) {
 	t.Parallel()
 	var etags [2]string
@@ -178,19 +186,21 @@ func TestEmptyClusterReusesNoETag(t *testing.T) {
 		c := startCluster(t, 1, clustertest.Timeouts10s)
 		etags[i] = c.Do("PUT", c.API(0, "/kv/lock"), "holder").Header.Get("ETag")
 	}
+
 	if etags[0] == etags[1] {
-		t.Errorf("the first write of both clusters has ETag %s, want different ones", etags[0])
+		t.Errorf("both clusters gave their first write ETag %s, want different ETags", etags[0])
 	}
 }
 
-// After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its
-// old response. No ETag, index or term is used a second time, even if a backup is restored twice.
-// The ETags of new writes keep growing, so fencing tokens stay valid.
+// After a restore, values keep their ETags and retried writes receive their original responses.
+// ETags, indexes and terms are never reused, even if the same backup is restored twice. ETags keep
+// increasing, so fencing tokens remain valid.
 func TestRestoreRepeatsNoNumber(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	keyed := c.Do("PUT", c.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
 	backup := c.backup(0)
+
 	seen := map[string]string{}
 	var highest uint64
 	note := func(what string, a clustertest.Response) {
@@ -200,6 +210,7 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 			t.Errorf("%s has the ETag %d (%v), want more than %d", what, revision, err, highest)
 		}
 		highest = revision
+
 		for _, name := range []string{"ETag", "Dengine-Index"} {
 			value := a.Header.Get(name)
 			if before := seen[name+value]; before != "" || value == "" {
@@ -208,30 +219,35 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 			seen[name+value] = what
 		}
 	}
-	for n := range 20 { // the old cluster continues
+
+	// The original cluster keeps accepting writes after the backup.
+	for n := range 20 {
 		note(fmt.Sprint("old write ", n), c.Do("PUT", c.API(0, "/kv/a"), "old"))
 	}
 	term := c.Role(0, "").Term
+
 	for n := range 2 {
 		r := restored(t, 1, backup)
 		r.startAll()
+
 		if a := r.Do("GET", r.API(0, "/kv/keyed"), ""); a.Header.Get("ETag") != keyed.Header.Get("ETag") || a.Body != `{"value":"once"}` {
 			t.Errorf("got %+v, want the value of %+v", a, keyed)
 		}
 		if a := r.Do("PUT", r.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\""); a.Header.Get("Idempotency-Replayed") != "true" || a.Header.Get("ETag") != keyed.Header.Get("ETag") {
 			t.Errorf("a retry got %+v, want the response %+v", a, keyed)
 		}
+
 		for k := range 20 {
 			note(fmt.Sprint("write ", k, " of cluster ", n), r.Do("PUT", r.API(0, "/kv/a"), "new"))
 		}
 		if now := r.Role(0, "").Term; now <= term {
-			t.Errorf("after the restore: got term %d, want more than %d", now, term)
+			t.Errorf("term after restore = %d, want more than %d", now, term)
 		}
 		r.Stop(0)
 	}
 }
 
-// A truncated or changed backup is rejected with ErrBadBackup, and leaves no data.
+// A truncated or corrupt backup is rejected with ErrBadBackup and leaves no data behind.
 func TestDamagedBackup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
@@ -240,46 +256,51 @@ func TestDamagedBackup(t *testing.T) {
 	}
 	whole := c.backup(0)
 	form := []byte(asJSON(t, whole))
+
 	cfg := newCluster(t, 1).Configs[0]
 	reject := func(what string, backup []byte) {
 		t.Helper()
 		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrBadBackup) {
-			t.Errorf("Restore, %s: got %v, want ErrBadBackup", what, err)
+			t.Errorf("%s: Restore error = %v, want ErrBadBackup", what, err)
 		}
 	}
+
 	for n := 0; n < len(whole); n += 7 {
-		reject(fmt.Sprintf("cut off after %d of %d bytes", n, len(whole)), whole[:n])
+		reject(fmt.Sprintf("truncated to %d of %d bytes", n, len(whole)), whole[:n])
 		changed := bytes.Clone(whole)
 		changed[n] ^= 4
-		reject(fmt.Sprintf("byte %d changed", n), changed)
+		reject(fmt.Sprintf("byte %d corrupted", n), changed)
 		if _, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(whole[:n]), false); !errors.Is(err, recovery.ErrBadBackup) {
 			t.Errorf("CopyBackup of the first %d bytes: got %v, want ErrBadBackup", n, err)
 		}
 	}
-	reject("longer", append(bytes.Clone(whole), 0))
+	reject("trailing byte", append(bytes.Clone(whole), 0))
+
 	lines := bytes.SplitAfter(form, []byte("\n"))
 	reject("JSON without its last line", bytes.Join(lines[:len(lines)-2], nil))
-	reject("JSON that ends within a line", form[:len(form)-5])
-	reject("JSON with a key twice", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
+	reject("JSON truncated mid-line", form[:len(form)-5])
+	reject("JSON with a duplicate key", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
 	for _, field := range []string{`"etag":"x"`, `"etag":"0"`, `"etag":"18446744073709551615"`, `"writes":0`, `"ttl":"-1s"`, `"ttl":"8761h"`, `"ttl":5`} {
 		reject("JSON with "+field, []byte(`{"key":"a","value":"1",`+field+`}`))
 	}
-	reject("other JSON", []byte(`{"name":"a"}`))
+	reject("unrelated JSON", []byte(`{"name":"a"}`))
+
 	if _, err := recovery.Restore(cfg, bytes.NewReader(form), clustertest.Quiet(t)); err != nil {
-		t.Errorf("Restore of a valid backup after the rejected ones: got %v, want no error", err)
+		t.Errorf("restore a valid backup after the rejected ones: %v", err)
 	}
+
 	if _, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t)); err == nil || !strings.Contains(err.Error(), "already in use by a node") {
 		t.Errorf("Restore into a directory with data: got %v, want an error that a node uses it", err)
 	}
 }
 
-// If a node stops during a backup, the client's reader gets an error.
 func TestInterruptedBackup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	for k := range 32 { // more than the socket buffers hold
+	for k := range 32 { // enough to overflow the socket buffers
 		c.Put(0, fmt.Sprint("k", k), strings.Repeat("v", 1<<20))
 	}
+
 	from, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context(), false)
 	if err != nil {
 		t.Fatal(err)
@@ -288,13 +309,15 @@ func TestInterruptedBackup(t *testing.T) {
 	if _, err := from.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
+
 	c.Stop(0)
 	if n, err := io.Copy(io.Discard, from); err == nil {
-		t.Errorf("the backup ended after %d bytes without an error", n)
+		t.Errorf("reading an interrupted backup reached a clean EOF after %d bytes, want an error", n)
 	}
 }
 
-// The JSON form is for people and other programs. It preserves all bytes of keys and values.
+// JSON backups are meant to be read and written by people and other tools, but must still preserve
+// arbitrary bytes in keys and values.
 func TestJSONBackup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
@@ -303,12 +326,14 @@ func TestJSONBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	form := asJSON(t, c.backup(0))
 	r := restored(t, 1, []byte(form))
 	r.startAll()
 	if got := asJSON(t, r.backup(0)); keysOf(got) != keysOf(form) || strings.Count(form, "\n") != 5 {
 		t.Errorf("the backup %s became %s after a restore, want 5 lines with the same keys", form, got)
 	}
+
 	r = restored(t, 1, []byte(`{"value":"by hand","key":"a"}`))
 	r.startAll()
 	if a := r.Do("GET", r.API(0, "/kv/a"), ""); a.Body != `{"value":"by hand"}` {

@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// cluster lets the tests of this package add methods to a cluster.
+// cluster extends clustertest.Cluster with helpers for this package's tests.
 type cluster struct{ *clustertest.Cluster }
 
 func newCluster(t *testing.T, n int, tune ...func(*engine.Config)) *cluster {
@@ -29,8 +29,9 @@ func startCluster(t *testing.T, n int, tune ...func(*engine.Config)) *cluster {
 // makeLeader makes a node the leader without waiting for timeouts.
 func (c *cluster) makeLeader(leader int) {
 	c.T.Helper()
-	// With a shorter log, the node would depose the leader, and lose the election to a third node.
-	harness.Eventually(c.T, c.Configs[leader].ID+" to have the log of the leader", func() error {
+	// Let the node catch up first. With a shorter log, it would depose the leader only to lose the
+	// election to a third node.
+	harness.Eventually(c.T, c.Configs[leader].ID+" to catch up with the leader", func() error {
 		for _, i := range c.Others(leader) {
 			if n := c.Nodes[i]; n.Group.Report().Primary && n.Group.LastIndex() > c.Nodes[leader].Group.LastIndex() {
 				return fmt.Errorf("%s has a longer log", c.Configs[i].ID)
@@ -38,24 +39,27 @@ func (c *cluster) makeLeader(leader int) {
 		}
 		return nil
 	})
+
 	c.elect(leader)
 	c.Leader()
 }
 
-// elect makes a node the leader, even if the other nodes do not learn of it.
+// elect makes a node the leader without waiting for the other nodes to find out.
 func (c *cluster) elect(leader int) {
 	c.T.Helper()
 	var asked time.Time
-	harness.Eventually(c.T, c.Configs[leader].ID+" to lead", func() error {
+	harness.Eventually(c.T, c.Configs[leader].ID+" to become leader", func() error {
 		r := c.Nodes[leader].Group.Report()
 		if r.Primary {
 			return nil
 		}
-		if r.Role != healthcheck.RoleStarting && r.Role != healthcheck.RoleLeader && time.Since(asked) > 3*time.Second { // an earlier retry could interrupt the election on a busy machine
+
+		// Retry slowly, or we could interrupt our own election on a busy machine.
+		if r.Role != healthcheck.RoleStarting && r.Role != healthcheck.RoleLeader && time.Since(asked) > 3*time.Second {
 			asked = time.Now()
 			c.Nodes[leader].Group.TimeoutNow()
 		}
-		return fmt.Errorf("%+v", r)
+		return fmt.Errorf("not primary yet: %+v", r)
 	})
 }
 
@@ -68,7 +72,7 @@ func (c *cluster) wipe(i int) {
 	}
 }
 
-// remove removes member i through the node at.
+// remove removes member i, sending the request to node via.
 func (c *cluster) remove(i, at int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), harness.Patience)
@@ -78,15 +82,16 @@ func (c *cluster) remove(i, at int) {
 	}
 }
 
-// waitForMember waits until all running nodes list node i as a voter or as a learner, and the node
-// is ready.
+// waitForMember waits until node i is ready and every running node lists it with the given voter
+// status.
 func (c *cluster) waitForMember(i int, voter bool) {
 	c.T.Helper()
-	harness.Eventually(c.T, fmt.Sprintf("%s to be a voter (%t)", c.Configs[i].ID, voter), func() error {
+	harness.Eventually(c.T, fmt.Sprintf("%s to be a member with voter=%t", c.Configs[i].ID, voter), func() error {
 		for j, n := range c.Nodes {
 			if n == nil {
 				continue
 			}
+
 			found := false
 			for _, m := range c.Role(j, "").Members {
 				found = found || m.ID == c.Configs[i].ID && m.Voter == voter

@@ -13,122 +13,127 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Config has the settings of a Group. Start from DefaultConfig, and set ID, DataDir and
-// InitialCluster.
+// Config configures a Group. Start from DefaultConfig and set ID, DataDir and InitialCluster.
 type Config struct {
-	// ID is the name of this node. InitialCluster or FutureMembers must contain it, and it never
-	// changes.
+	// ID is this node's name. It must appear in InitialCluster or FutureMembers and cannot be
+	// changed.
 	ID string
-	// DataDir is the directory for the log, the snapshots and the node's identity. Only one process
+	// DataDir is the directory that stores the log, snapshots and node identity. Only one process
 	// can use it at a time.
 	DataDir string
-	// LogStore is the format of the log on disk. It cannot change once the data directory exists.
-	// If empty, it defaults to the directory's existing format, or to DefaultLogStore for a new directory.
+	// LogStore is the on-disk log format. It cannot be changed once the data directory exists. If
+	// empty, it defaults to the directory's existing format, or to DefaultLogStore for a new
+	// directory.
 	LogStore LogStore
 
-	// InitialCluster lists the nodes that bootstrap a cluster together, this node included. The list is
+	// InitialCluster lists the nodes that bootstrap the cluster, including this one, and must be
 	// the same on all of them. A node that joins an existing cluster (see Group.AddMember) lists
-	// itself and at least one member. Once the node is a member, the log decides which nodes are
-	// members and at which addresses. The node also tries the addresses that are listed here, so
-	// that it finds a member that has moved.
+	// itself and at least one member.
+	//
+	// Once the node has joined, the members and their addresses come from the log. The addresses
+	// listed here are still tried as well, in case a member has moved.
 	InitialCluster []Member
-	// FutureMembers lists nodes that may join from these addresses without AddMember, and never bootstrap
-	// a cluster. If the setting cluster is the pattern n{1..3}, these are n4, n5 and so on.
+	// FutureMembers lists nodes that may join from the given addresses without a call to AddMember.
+	// They never bootstrap a cluster. For the cluster pattern n{1..3}, they are n4, n5 and so on.
 	FutureMembers []Member
-	// InitialClusterState is what a node with an empty data directory may do: StateNew or
-	// StateExisting. It defaults to StateNew.
+	// InitialClusterState controls whether a node with an empty data directory may bootstrap a
+	// cluster. It is StateNew (the default) or StateExisting.
 	InitialClusterState string
-	// Learner keeps a new node a learner, which holds all the data but never votes. Otherwise, the leader
-	// makes the node a voter as soon as the node has caught up. It does not demote an existing voter.
+	// Learner makes a new node remain a learner, replicating all the data but never voting. By
+	// default, the leader promotes a node as soon as it has caught up. Setting Learner does not
+	// demote an existing voter.
 	Learner bool
 
-	// RaftListen is the host:port on which this node listens for the other nodes. Port 0 picks a
-	// free port. It defaults to the node's Raft address in InitialCluster. Set RaftListen if this host does
-	// not have that address, for example to ":9081", which listens on all addresses.
+	// RaftListen is the host:port on which to listen for other nodes. Port 0 picks a free port. It
+	// defaults to the node's Raft address in InitialCluster. If that address is not local to this
+	// host, use something like ":9081" to listen on all interfaces.
 	RaftListen string
 
-	// HeartbeatTimeout is the longest a leader may be silent before the followers elect another, and
-	// the longest a leader stays primary without hearing from a majority. Unless it is set above a
-	// second, the leader shortens it to 250 ms while there are no delays.
+	// HeartbeatTimeout is the maximum time that followers wait to hear from the leader before
+	// electing a new one. It also limits how long a leader remains primary without hearing from a
+	// majority. Unless it is set above one second, the leader lowers it to 250 ms as long as it
+	// sees no delays.
 	HeartbeatTimeout time.Duration
-	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops
-	// sending heartbeats, so that another node can lead. The limit grows while all disks are slow.
+	// DiskTimeout is how long a log write may take before the node stops sending heartbeats so that
+	// another node can take over. The timeout is extended while all the disks are slow.
 	DiskTimeout time.Duration
 
-	// MaxValueBytes is the maximum length of a value.
+	// MaxValueBytes is the maximum size of a value.
 	MaxValueBytes int
-	// MaxDataBytes is the quota for all keys and values; each key counts as an extra 128 bytes. The
-	// leader's setting applies to the whole cluster. If zero, the quota is a quarter of the smallest
-	// memory limit among the voters. Set it if the program needs a lot of memory itself.
+	// MaxDataBytes is the quota on the total size of all keys and values, including 128 bytes of
+	// overhead per key. The leader's setting applies to the whole cluster. If zero, the quota is a
+	// quarter of the smallest memory limit among the voters. Set it if the application itself needs
+	// a lot of memory.
 	MaxDataBytes int64
 	// IdempotencyWindow is how long the cluster remembers an idempotency key. The
 	// leader's setting applies to the whole cluster.
 	IdempotencyWindow time.Duration
 
-	// HasRoutes reports whether the program serves HTTP routes of its own, for
-	// healthcheck.Report.Routes. If nil, it has none.
+	// HasRoutes reports whether the application serves its own HTTP routes; see
+	// healthcheck.Report.Routes. If nil, there are no routes.
 	HasRoutes func() bool
 
-	// Only tests and measuring tools change the remaining settings. dengine-node has flags for some
-	// of them if it is built with the tag faults.
+	// The remaining settings are only for tests and benchmarks. dengine-node has flags for some of
+	// them when built with the "faults" tag.
 
-	ElectionTimeout time.Duration // after which a candidate without a majority tries again; 0: HeartbeatTimeout
-	CommitTimeout   time.Duration // after which a follower asks the leader whether new entries are committed
-	RPCTimeout      time.Duration // after which a silent node counts as unreachable; 0: peer.Timeout
-	WriteTimeout    time.Duration // after which an undecided write returns ErrUnknown; a slow disk extends it
-	ReadTimeout     time.Duration // for each wait of a read: MinIndex, read index, apply
+	ElectionTimeout time.Duration // how long a candidate waits before retrying; defaults to HeartbeatTimeout
+	CommitTimeout   time.Duration // how long a follower waits before asking whether new entries are committed
+	RPCTimeout      time.Duration // how long before an unresponsive node is unreachable; defaults to peer.Timeout
+	WriteTimeout    time.Duration // how long before a write fails with ErrOutcomeUnknown; extended for slow disks
+	ReadTimeout     time.Duration // applies separately to each phase of a read: MinIndex, read index and apply
 
-	SnapshotThreshold uint64        // number of log entries after which a snapshot is due; 0: see storage.Config
-	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this
-	SnapshotBytes     int           // size of the log after which a snapshot is due; 0: see storage.Config
+	SnapshotThreshold uint64        // number of log entries that triggers a snapshot; if zero, see storage.Config
+	SnapshotInterval  time.Duration // how often to check whether a snapshot is due, with up to 100% jitter
+	SnapshotBytes     int           // log size that triggers a snapshot; if zero, see storage.Config
 	TrailingLogs      uint64        // maximum number of log entries to keep after a snapshot
-	MaxEntryBytes     int           // maximum size of a log entry with several writes; a larger write has its own entry
+	MaxEntryBytes     int           // maximum size of a batched log entry; a larger write gets its own entry
 
-	MemoryBytes uint64 // the node's memory limit; 0: engine.New sets that of the process
+	MemoryBytes uint64 // the node's memory limit; if zero, engine.New uses the process's limit
 
-	SessionTimeout     time.Duration // how long the cluster keeps a session that is not used
-	MaxSessions        int           // maximum number of sessions; each may keep 1,024 responses
-	MaxIdempotencyKeys int           // maximum number of idempotency keys
+	SessionTimeout     time.Duration // how long the cluster keeps an idle session
+	MaxSessions        int           // maximum number of sessions, each storing up to 1,024 responses
+	MaxIdempotencyKeys int
 
 	// The simulator uses these fields to replace a node's environment.
 
-	Network         Network      // between the nodes; nil: TCP
+	Network         Network      // connects the nodes; defaults to TCP
 	BeforeDiskWrite func() error // see storage.Config.BeforeWrite
-	Probe           Probe        // nil: there is none
+	Probe           Probe        // optional
 }
 
-// Member is a node as Config.InitialCluster lists it.
+// A Member describes a node in Config.InitialCluster.
 type Member struct {
 	ID     string
-	Raft   string // host:port of its Raft port, as the other nodes reach it
-	HTTP   string // host:port of its HTTP API, as clients reach it
-	Health string // host:port of its health port, as load balancers reach it
+	Raft   string // host:port advertised to the other nodes
+	HTTP   string // host:port of the HTTP API, advertised to clients
+	Health string // host:port for health checks, advertised to load balancers
 }
 
 // MaxMembers is the maximum length of Config.InitialCluster.
 const MaxMembers = membership.MaxMembers
 
-// Network opens all sockets between nodes: Listen(addr) and Dial(ctx, addr), with addresses of the form
-// host:port. If no process listens, the error of Dial wraps syscall.ECONNREFUSED.
+// Network provides Listen and Dial for all connections between nodes. Addresses have the form
+// host:port. If nothing is listening, Dial returns an error that wraps syscall.ECONNREFUSED.
 type Network = peer.Network
 
 // Values of Config.InitialClusterState, as in etcd.
 const (
-	StateNew      = "new"      // bootstrap a cluster with the nodes of InitialCluster, if none of them has data
-	StateExisting = "existing" // only join a cluster: use this once the cluster has data
+	StateNew      = "new"      // bootstrap a cluster from InitialCluster if all of its nodes are empty
+	StateExisting = "existing" // join but never bootstrap; use this once the cluster has data
 )
 
-// LogStore is a format of the log on disk: one of LogStores.
+// LogStore identifies an on-disk log format. LogStores lists the valid values.
 type LogStore string
 
-// DefaultLogStore is the format of the log in a new data directory. raft-wal writes a seventh of
-// the bytes that raft-boltdb writes, and is faster with any number of clients.
+// DefaultLogStore is the log format for new data directories. raft-wal writes a seventh as many
+// bytes as raft-boltdb and is faster regardless of the number of clients.
 const DefaultLogStore LogStore = datadir.DefaultLogStore
 
-// LogStores returns the names of all formats.
+// LogStores returns the names of the supported log formats.
 func LogStores() []string { return raftlog.Names() }
 
-// DefaultConfig returns settings that lack only ID, DataDir and InitialCluster.
+// DefaultConfig returns the default configuration. The caller must set ID, DataDir and
+// InitialCluster.
 func DefaultConfig() Config {
 	return Config{
 		HeartbeatTimeout:  time.Second,
@@ -148,7 +153,8 @@ func DefaultConfig() Config {
 	}
 }
 
-// WithDefaults returns c with the settings that default to other settings.
+// WithDefaults returns a copy of c, filling in any unset fields whose defaults depend on other
+// fields.
 func (c Config) WithDefaults() Config {
 	own, _ := c.Member(c.ID)
 	c.RaftListen = cmp.Or(c.RaftListen, own.Raft)
@@ -157,7 +163,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Member returns the node of InitialCluster or FutureMembers with this ID, and whether there is one.
+// Member looks up id in InitialCluster and FutureMembers, and reports whether it was found.
 func (c Config) Member(id string) (Member, bool) {
 	for _, m := range slices.Concat(c.InitialCluster, c.FutureMembers) {
 		if m.ID == id {
@@ -167,12 +173,12 @@ func (c Config) Member(id string) (Member, bool) {
 	return Member{ID: id}, false
 }
 
-// attributes returns m in the form that the replicated list of members has.
+// attributes converts m to the form used in the replicated member list.
 func (m Member) attributes() membership.Attributes {
 	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 }
 
-// attributes returns nodes in the form that the replicated list of members has.
+// attributes converts nodes to the form used in the replicated member list.
 func attributes(nodes []Member) (out []membership.Attributes) {
 	for _, m := range nodes {
 		out = append(out, m.attributes())
@@ -180,18 +186,17 @@ func attributes(nodes []Member) (out []membership.Attributes) {
 	return out
 }
 
-// electionTimeouts returns the timeouts of elections.
 func (c Config) electionTimeouts() election.Timeouts {
 	return election.Timeouts{Heartbeat: c.HeartbeatTimeout, Election: c.ElectionTimeout}
 }
 
-// logCacheBytes returns the size of the recent log entries that are kept in memory for followers.
+// logCacheBytes returns how much memory to use for caching recent log entries for followers.
 func (c Config) logCacheBytes() int { return int(min(32<<20, c.MemoryBytes/32)) }
 
-// entryDiskBytes returns the disk space that the largest log entry needs, with a reserve.
+// entryDiskBytes returns the disk space needed for the largest log entry, plus some headroom.
 func (c Config) entryDiskBytes() uint64 { return uint64(max(c.MaxEntryBytes, c.MaxValueBytes)) + 1<<20 }
 
-// dedupLimits returns the limits that this node sets for the cluster when it leads.
+// dedupLimits returns the deduplication limits that the cluster uses while this node is the leader.
 func (c Config) dedupLimits() kv.Limits {
 	limits := kv.DefaultLimits()
 	limits.MaxSessions = uint64(c.MaxSessions)

@@ -36,24 +36,29 @@ func TestDataDirIsGuarded(t *testing.T) {
 			}
 		}
 	}
-	reject("in use", c.Configs[0], "is in use by process "+fmt.Sprint(os.Getpid()))
+
+	reject("directory in use", c.Configs[0], "is in use by process "+fmt.Sprint(os.Getpid()))
+
 	c.Stop(0)
 	other := c.Configs[0]
 	other.DataDir = c.Configs[1].DataDir
 	c.Stop(1)
-	reject("another node's", other, "belongs to node n2, not n1")
+	reject("another node's directory", other, "belongs to node n2, not n1")
+
 	other = c.Configs[0]
 	other.LogStore = otherStore(consensus.DefaultLogStore)
-	reject("with another log store", other, fmt.Sprintf("stores its log in %s, not %s", consensus.DefaultLogStore, other.LogStore))
+	reject("wrong log store", other, fmt.Sprintf("stores its log in %s, not %s", consensus.DefaultLogStore, other.LogStore))
+
 	log := map[consensus.LogStore]string{raftlog.Bolt: "raft.db", raftlog.WAL: "wal"}[consensus.DefaultLogStore]
 	if err := os.RemoveAll(filepath.Join(c.Configs[0].DataDir, log)); err != nil {
 		t.Fatal(err)
 	}
-	reject("without its log", c.Configs[0], log)
+	reject("missing log", c.Configs[0], log)
+
 	if err := os.Remove(filepath.Join(c.Configs[1].DataDir, "node.json")); err != nil {
 		t.Fatal(err)
 	}
-	reject("without its identity", c.Configs[1], "has a log but no", "node.json")
+	reject("missing identity", c.Configs[1], "has a log but no", "node.json")
 }
 
 func otherStore(s consensus.LogStore) consensus.LogStore {
@@ -63,25 +68,27 @@ func otherStore(s consensus.LogStore) consensus.LogStore {
 	return raftlog.Bolt
 }
 
-// If the settings name no log store, an existing data directory keeps its log store, and a new one
-// gets the default.
+// If no log store is configured, an existing data directory keeps its current store and a new one
+// uses the default.
 func TestDirectoryKeepsItsLogStore(t *testing.T) {
 	t.Parallel()
 	kept := otherStore(consensus.DefaultLogStore)
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = kept })
+
 	c.Stop(0)
 	c.Configs[0].LogStore = ""
 	c.Start(0)
 	if got := c.Nodes[0].Status().Log.Store; got != string(kept) {
-		t.Errorf("the log store is %s, want %s as before", got, kept)
+		t.Errorf("log store after restart = %s, want %s", got, kept)
 	}
+
 	if got := startCluster(t, 1).Nodes[0].Status().Log.Store; got != string(consensus.DefaultLogStore) {
-		t.Errorf("a new directory has %s, want %s", got, consensus.DefaultLogStore)
+		t.Errorf("log store in a new directory = %s, want %s", got, consensus.DefaultLogStore)
 	}
 }
 
-// If files of a running node are deleted or replaced, its writes succeed but are lost. The node
-// must stop, and name the missing file.
+// If a running node's files are deleted or replaced, its writes would appear to succeed but be
+// lost. The node must stop and report which file is missing.
 func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -89,9 +96,9 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 		store         consensus.LogStore
 		take          func(dir string) error
 	}{
-		{"removed", "LOCK", raftlog.WAL, func(dir string) error { return os.RemoveAll(dir) }},
-		{"moved away", "LOCK", raftlog.Bolt, func(dir string) error { return os.Rename(dir, dir+".away") }},
-		{"another directory in its place", "LOCK was replaced by another file", raftlog.WAL, func(dir string) error {
+		{"directory deleted", "LOCK", raftlog.WAL, func(dir string) error { return os.RemoveAll(dir) }},
+		{"directory renamed", "LOCK", raftlog.Bolt, func(dir string) error { return os.Rename(dir, dir+".away") }},
+		{"directory replaced", "LOCK was replaced by another file", raftlog.WAL, func(dir string) error {
 			if err := os.Rename(dir, dir+".away"); err != nil {
 				return err
 			}
@@ -103,40 +110,45 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 			}
 			return os.CopyFS(dir, os.DirFS(dir+".away"))
 		}},
-		{"without the votes", "votes", raftlog.WAL, func(dir string) error { return os.Remove(filepath.Join(dir, "votes")) }},
-		{"without the log", "raft.db", raftlog.Bolt, func(dir string) error { return os.Remove(filepath.Join(dir, "raft.db")) }},
-		{"without a segment of the log", ".wal", raftlog.WAL, func(dir string) error {
+		{"votes deleted", "votes", raftlog.WAL, func(dir string) error { return os.Remove(filepath.Join(dir, "votes")) }},
+		{"log deleted", "raft.db", raftlog.Bolt, func(dir string) error { return os.Remove(filepath.Join(dir, "raft.db")) }},
+		{"log segment deleted", ".wal", raftlog.WAL, func(dir string) error {
 			segments, err := filepath.Glob(filepath.Join(dir, "wal", "*.wal"))
 			if err != nil || len(segments) != 1 {
 				return fmt.Errorf("%v, %w", segments, err)
 			}
 			return os.Remove(segments[0])
 		}},
-		{"without its snapshots", "state.bin", raftlog.WAL, func(dir string) error { return os.RemoveAll(filepath.Join(dir, "snapshots")) }},
+		{"snapshots deleted", "state.bin", raftlog.WAL, func(dir string) error {
+			return os.RemoveAll(filepath.Join(dir, "snapshots"))
+		}},
 	} {
 		t.Run(s.what, func(t *testing.T) {
 			t.Parallel()
 			c := startCluster(t, 1, func(cfg *engine.Config) {
 				cfg.LogStore = s.store
-				cfg.SnapshotThreshold, cfg.SnapshotInterval = 20, 10*time.Millisecond // exactly one snapshot, because a second one would restore the directory
+				// Take exactly one snapshot, since a second would recreate the directory.
+				cfg.SnapshotThreshold, cfg.SnapshotInterval = 20, 10*time.Millisecond
 			})
 			for i := range 30 {
 				c.Put(0, fmt.Sprint("k", i), "v")
 			}
 			harness.Eventually(t, "a complete snapshot", func() error {
-				if s := c.Nodes[0].Status().Snapshot; s.Took == "" { // Index is set as soon as the files exist
-					return fmt.Errorf("%+v", s)
+				if s := c.Nodes[0].Status().Snapshot; s.Took == "" { // can't use Index, which is set as soon as the files exist
+					return fmt.Errorf("snapshot status: %+v", s)
 				}
 				return nil
 			})
+
 			n, dir := c.Nodes[0], c.Configs[0].DataDir
 			if err := s.take(dir); err != nil {
 				t.Fatal(err)
 			}
+
 			select {
 			case <-n.Done():
 			case <-time.After(harness.Patience):
-				t.Fatal("the node continues to run")
+				t.Fatal("node is still running after losing its files, want it to stop")
 			}
 			if err := n.Err(); err == nil || !strings.Contains(err.Error(), s.missing) || !strings.Contains(err.Error(), dir) {
 				t.Errorf("the node stopped with %v, want an error that names %s", err, s.missing)
@@ -145,8 +157,8 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 	}
 }
 
-// Only the owner can read the files of a data directory, including those that raft and the log
-// stores create.
+// Every file in the data directory must be readable only by its owner, including the ones created
+// by raft and the log stores.
 func TestFileModes(t *testing.T) {
 	t.Parallel()
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
@@ -162,11 +174,12 @@ func TestFileModes(t *testing.T) {
 			}
 			harness.Eventually(t, "a snapshot", func() error {
 				if s := c.Nodes[0].Status().Snapshot; s.Index == 0 {
-					return fmt.Errorf("%+v", s)
+					return fmt.Errorf("snapshot status: %+v", s)
 				}
 				return nil
 			})
 			c.Stop(0)
+
 			files := 0
 			err := filepath.WalkDir(c.Configs[0].DataDir, func(path string, d fs.DirEntry, err error) error {
 				if err != nil || d.IsDir() {
@@ -186,8 +199,8 @@ func TestFileModes(t *testing.T) {
 	}
 }
 
-// stoppedNode returns a cluster whose only node was stopped after many writes, with a snapshot and
-// later log entries on its disk, and its keys.
+// stoppedNode returns a stopped single-node cluster and a listing of its keys. The data directory
+// contains a snapshot followed by more log entries.
 func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys string) {
 	c = startCluster(t, 1, func(cfg *engine.Config) {
 		cfg.LogStore = store
@@ -199,36 +212,39 @@ func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys strin
 			t.Fatalf("PUT: got %+v, want 200", w)
 		}
 	}
+
 	for i := range 200 {
 		put(i)
 	}
-	harness.Eventually(t, "a snapshot, and a log that begins late", func() error {
+	harness.Eventually(t, "a snapshot and log compaction", func() error {
 		s := c.Nodes[0].Status()
 		if s.Snapshot.Index < 40 || s.Log.First < 40 {
 			put(200)
-			return fmt.Errorf("%+v, %+v", s.Snapshot, s.Log)
+			return fmt.Errorf("snapshot: %+v, log: %+v", s.Snapshot, s.Log)
 		}
 		return nil
 	})
+
 	put(201)
 	keys = c.Do("GET", c.API(0, "/kv?limit=1000"), "").Body
 	c.Stop(0)
 	return c, keys
 }
 
-// If a file was truncated or has a flipped bit, the node either has the same keys after its start,
-// or does not start and names the file and the way out. This test damages the snapshot and the
-// identity; storage/damage_internal_test.go damages the log.
+// If a file is truncated or has a flipped bit, the node must either start with all its keys intact,
+// or fail with an error that identifies the file and explains how to recover. This test targets the
+// snapshot and identity files. Log corruption is covered in package storage.
 func TestNodeWithDamagedFile(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
-		t.Skip("this test starts a node a hundred times, one after the other: the race detector would see the same start again")
+		t.Skip("starts a node about a hundred times in a row, which gives the race detector nothing new to check")
 	}
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
 		t.Run(string(store), func(t *testing.T) {
 			t.Parallel()
 			c, want := stoppedNode(t, store)
 			original := harness.ReadDir(t, c.Configs[0].DataDir)
+
 			rejected, tries := 0, 0
 			try := func(name, what string, damage func(path string) error) {
 				t.Helper()
@@ -240,12 +256,13 @@ func TestNodeWithDamagedFile(t *testing.T) {
 				if err := damage(path); err != nil {
 					t.Fatal(err)
 				}
+
 				c.Configs[0] = cfg
 				s, err := clustertest.Serve(cfg, clustertest.Quiet(t))
 				if err != nil {
 					rejected++
 					names := filepath.Base(path)
-					if filepath.Ext(path) == ".wal" { // raft-wal does not always name the file
+					if filepath.Ext(path) == ".wal" { // raft-wal errors don't always include the file name
 						names = "wal"
 					}
 					for _, want := range []string{names, cfg.DataDir, datadir.AdviceAfterLoss} {
@@ -256,32 +273,38 @@ func TestNodeWithDamagedFile(t *testing.T) {
 					}
 					return
 				}
+
 				c.Nodes[0], c.Servers[0] = s.Node, s
 				c.Leader()
 				if got := c.Do("GET", c.API(0, "/kv?limit=1000"), "").Body; got != want {
-					t.Errorf("%s, %s: the node has the keys %s, want %s", name, what, got, want)
+					t.Errorf("start with corrupt %s (%s): keys = %s, want %s", name, what, got, want)
 				}
 				c.Stop(0)
 			}
+
 			for name, file := range original {
-				if name == "LOCK" { // this file only names the process that uses the directory
+				if name == "LOCK" { // only contains the owner's process id
 					continue
 				}
 				size, used := file.Size, int64(len(file.Data))
 				for _, cut := range []int64{0, used / 2, used - 1, size - 4096} {
 					if cut >= 0 && cut < size {
-						try(name, fmt.Sprint("cut to ", cut), func(path string) error { return os.Truncate(path, cut) })
+						try(name, fmt.Sprint("truncated to ", cut), func(path string) error { return os.Truncate(path, cut) })
 					}
 				}
+
 				flips := 6
 				if used < 1<<10 {
 					flips = 16
 				}
 				for range flips {
 					at, bit := rand.Int64N(max(used, 1)), rand.IntN(8)
-					try(name, fmt.Sprintf("bit %d of byte %d", bit, at), func(path string) error { return harness.FlipBit(path, at, bit) })
+					try(name, fmt.Sprintf("flipped bit %d of byte %d", bit, at), func(path string) error {
+						return harness.FlipBit(path, at, bit)
+					})
 				}
 			}
+
 			t.Logf("%d of %d starts failed", rejected, tries)
 		})
 	}

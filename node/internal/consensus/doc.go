@@ -13,7 +13,7 @@
 // a write that has a sequence number. Writes that arrive together can share a Batch, which is faster
 // and performs that check itself.
 //
-// Every error states the outcome by wrapping ErrNotApplied or ErrUnknown. A nil error means that the
+// Every error states the outcome by wrapping ErrNotApplied or ErrOutcomeUnknown. A nil error means that the
 // command was applied, and kv.Result.Status says whether the state machine executed it, rejected it,
 // or no longer has the result of an earlier copy.
 //

@@ -12,8 +12,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A leader that fails does not transfer leadership. It closes its sockets, and the kernel then refuses
-// connections to its port. To the other nodes this is a crash, even if the program continues to run.
+// A failed leader closes its sockets without transferring leadership, so connections to its port
+// are refused. The other nodes must treat this as a crash even if the application keeps running.
 func TestFailedLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
@@ -27,33 +27,36 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 				found += strings.Count(c.Do("GET", c.Health(f, "/metrics"), "").Body, "\n"+line+"\n")
 			}
 			if found != nodes {
-				return fmt.Errorf("%d nodes report it, want %d", found, nodes)
+				return fmt.Errorf("metric reported by %d nodes, want %d", found, nodes)
 			}
 			return nil
 		})
 	}
 	awaitMetric("dengine_node_liveness_connected 1", 2)
 	term := c.Nodes[l].Group.Report().Term
+
 	failed := c.Nodes[l]
 	c.Nodes[l] = nil
 	failed.Group.Fail(errors.New("the disk is on fire"))
 	if err := failed.Close(); err != nil {
-		t.Log(err) // a node that has failed does not wait long for raft
+		t.Log(err) // a failed node may time out waiting for raft
 	}
+
 	if next := c.Nodes[c.Leader()].Group.Report().Term; next != term+1 {
-		t.Errorf("the next leader has term %d, want %d", next, term+1)
+		t.Errorf("new leader's term = %d, want %d", next, term+1)
 	}
 	awaitMetric("dengine_node_crash_elections_total 1", 1)
-	runtime.KeepAlive(failed) // otherwise, the garbage collector could close sockets that the node has left open
+	runtime.KeepAlive(failed) // don't let finalizers close any sockets that the node leaked
 }
 
-// A request for support may arrive after its sender has won the election. It does not mean that the
-// new leader has lost its leadership.
+// A support request may arrive after its sender has already won the election. It must not be taken
+// as a sign that the new leader has stepped down.
 func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
 	follower := c.Nodes[c.Others(l)[0]].Group
+
 	if supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()-1); supports || err != nil {
 		t.Errorf("a request from before the election: got support %v and error %v, want neither", supports, err)
 	}
@@ -62,24 +65,25 @@ func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
 	}
 }
 
-// raft accepts every TimeoutNow without checks. So a node sends itself one only if its leader and
-// term are still those for which the voters have agreed to an election.
+// raft accepts any TimeoutNow unconditionally, so a node must only send itself one if its leader
+// and term haven't changed since the voters agreed to an election.
 func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	f := c.Others(l)[0]
 	leader, term := c.Configs[l].ID, c.Nodes[l].Group.Report().Term
+
 	for _, s := range []struct {
 		name   string
 		i      int
 		leader string
 		term   uint64
 	}{
-		{"the leader, as a follower", l, c.Configs[f].ID, term},
-		{"another leader", f, c.Configs[f].ID, term},
-		{"an earlier term", f, leader, term - 1},
-		{"a later term", f, leader, term + 1},
+		{"called on the leader", l, c.Configs[f].ID, term},
+		{"wrong leader", f, c.Configs[f].ID, term},
+		{"earlier term", f, leader, term - 1},
+		{"later term", f, leader, term + 1},
 	} {
 		if c.Nodes[s.i].Group.CallElection(s.leader, s.term) {
 			t.Errorf("%s: CallElection returned true, want false", s.name)
@@ -88,47 +92,50 @@ func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 	if r := c.Nodes[l].Group.Report(); !r.Primary || r.Term != term {
 		t.Fatalf("report of the leader: got %+v, want still primary in term %d", r, term)
 	}
-	harness.Eventually(t, "an election between two appends", func() error {
+
+	harness.Eventually(t, "the follower to call an election between appends", func() error {
 		if !c.Nodes[f].Group.CallElection(leader, term) {
-			return fmt.Errorf("refused")
+			return fmt.Errorf("CallElection returned false")
 		}
 		return nil
 	})
-	harness.Eventually(t, "the follower to win it", func() error {
+	harness.Eventually(t, "the follower to win the election", func() error {
 		if r := c.Nodes[f].Group.Report(); !r.Primary || r.Term != term+1 {
-			return fmt.Errorf("%+v", r)
+			return fmt.Errorf("report: %+v", r)
 		}
 		return nil
 	})
 }
 
-// raft's state cannot change between our last check of it and the moment when raft accepts a
-// TimeoutNow, because raft waits for its observer.
+// raft blocks on its observer, so its state cannot change between our final check and the moment it
+// accepts a TimeoutNow.
 func TestStateStaysDuringTheTurn(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	f := c.Others(l)[0]
 	term := c.Nodes[l].Group.Report().Term
+
 	release := c.Nodes[f].Group.HoldTurn()
 	if !c.Nodes[f].Group.TimeoutNow() {
-		t.Error("raft does not accept the TimeoutNow")
+		t.Error("timed out delivering TimeoutNow to raft")
 	}
-	clustertest.Never(t, 200*time.Millisecond, "the state changed", func() bool {
+	clustertest.Never(t, 200*time.Millisecond, "raft's role or term changed while its observer was blocked", func() bool {
 		r := c.Nodes[f].Group.Report()
 		return r.Role != "follower" || r.Term != term
 	})
+
 	release()
 	harness.Eventually(t, "an election", func() error {
 		if r := c.Nodes[f].Group.Report(); r.Term == term { // any node may win
-			return fmt.Errorf("%+v", r)
+			return fmt.Errorf("report: %+v", r)
 		}
 		return nil
 	})
 }
 
-// If a leader receives a TimeoutNow nevertheless, this causes an election, but no acknowledged
-// write is lost.
+// If a TimeoutNow does reach a leader, it triggers an election but must not lose any acknowledged
+// writes.
 func TestTimeoutNowAtALeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
@@ -136,16 +143,18 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	if w := c.Do("PUT", c.API(l, "/kv/a"), "v"); w.Status != 200 {
 		t.Fatalf("PUT at the leader: got %+v, want 200", w)
 	}
+
 	term := c.Nodes[l].Group.Report().Term
 	if !c.Nodes[l].Group.TimeoutNow() {
-		t.Fatal("raft does not accept the TimeoutNow")
+		t.Fatal("timed out delivering TimeoutNow to raft")
 	}
-	harness.Eventually(t, "a leader of a later term", func() error {
+	harness.Eventually(t, "a leader in a newer term", func() error {
 		if r := c.Nodes[c.Leader()].Group.Report(); r.Term <= term {
-			return fmt.Errorf("%+v", r)
+			return fmt.Errorf("report: %+v", r)
 		}
 		return nil
 	})
+
 	now := c.Leader()
 	if w := c.Do("PUT", c.API(now, "/kv/b"), "v"); w.Status != 200 {
 		t.Errorf("PUT after TimeoutNow: got %+v, want 200", w)
@@ -156,18 +165,19 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	c.SameState()
 }
 
-// A leader that was paused during a transfer of leadership may send its TimeoutNow when another
-// node leads. The receiver must reject it.
+// A leader that is paused during a transfer may send its TimeoutNow after another node has taken
+// over. The receiver must reject it.
 func TestTimeoutNowOfAnotherThanTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	term := c.Nodes[l].Group.Report().Term
 	heir, former := c.Others(l)[0], c.Others(l)[1]
+
 	if err := c.Nodes[former].Group.SendTimeoutNow(c.Configs[heir].ID); err == nil {
-		t.Error("the TimeoutNow was accepted")
+		t.Error("TimeoutNow from a non-leader was accepted, want an error")
 	}
-	clustertest.Never(t, 500*time.Millisecond, "another leader", func() bool {
+	clustertest.Never(t, 500*time.Millisecond, "TimeoutNow from a non-leader triggered an election", func() bool {
 		return c.Nodes[heir].Group.Report().Term != term || c.Nodes[heir].Group.Report().Role != "follower"
 	})
 }

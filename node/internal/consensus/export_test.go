@@ -23,23 +23,23 @@ import (
 	"go.uber.org/zap"
 )
 
-// HoldSnapshot simulates a snapshot that takes until release is called.
+// HoldSnapshot simulates a snapshot that stays in progress until release is called.
 func (g *Group) HoldSnapshot() (release func()) {
 	return harness.Hold(func(take func() error) { g.parts().store.Snapshot(g.ctx, take) })
 }
 
-// Demote makes a voter a learner.
+// Demote turns a voter into a learner.
 func (g *Group) Demote(id string) error {
 	return g.parts().raft.DemoteVoter(g.idOf(id), 0, 0).Error()
 }
 
-// CallElection makes the node call an election because its leader has crashed, if the node follows
-// this leader in this term. It reports whether the node has done so.
+// CallElection starts an election as if the leader had crashed, provided that the node is following
+// that leader in that term. It reports whether an election was started.
 func (g *Group) CallElection(leader string, term uint64) bool {
 	return g.parts().elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(g.idOf(leader)), Incarnation: "ended"}, Term: term, Since: time.Now()})
 }
 
-// TimeoutNow passes a TimeoutNow message to raft without the checks of package transport.
+// TimeoutNow delivers a TimeoutNow message directly to raft, bypassing the transport's checks.
 func (g *Group) TimeoutNow() bool {
 	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: g.header()}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
@@ -50,14 +50,14 @@ func (g *Group) TimeoutNow() bool {
 	}
 }
 
-// Follow makes the node's raft name another node as the leader of a term.
+// Follow makes the node's raft believe that another node is the leader for term.
 func (g *Group) Follow(leader *Group, term uint64) {
 	answer := make(chan raft.RPCResponse, 1)
 	g.parts().transport.RPCs <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}, RespChan: answer}
 	<-answer
 }
 
-// HoldTurn prevents changes of raft's state until release is called.
+// FreezeRaftState blocks raft's state transitions until release is called.
 func (g *Group) HoldTurn() (release func()) {
 	return harness.Hold(func(wait func() error) {
 		g.parts().transport.CallElection(0, func() bool {
@@ -75,34 +75,38 @@ func (g *Group) HoldApply() (release func()) {
 	return sync.OnceFunc(func() { close(released) })
 }
 
-// HasWaitingReads reports whether a read waits until the node has applied an index.
+// HasWaitingReads reports whether any reads are waiting for an index to be applied.
 func (g *Group) HasWaitingReads() bool { return g.fsm.Advanced.HasWaiters() }
 
-// ReadRounds returns how many rounds for reads the node has run as the leader.
+// ReadRounds returns the number of quorum rounds that the node has run as leader.
 func (g *Group) ReadRounds() uint64 { return g.parts().reads.QuorumRoundCount.Load() }
 
-// TrustVerifyLeader replaces the rounds by raft's VerifyLeader. called is closed when raft has
-// accepted the first call.
+// UseVerifyLeader replaces our quorum rounds with raft's VerifyLeader. The returned channel is
+// closed once raft has picked up the first call.
 func (g *Group) TrustVerifyLeader() (called chan struct{}) {
 	called = make(chan struct{})
 	once := sync.OnceFunc(func() { close(called) })
 	g.parts().reads.QuorumRounds.Use(func(r *readindex.Round) {
 		r.Term, r.Index = g.parts().raft.CurrentTerm(), g.parts().raft.CommitIndex()
 		future := g.parts().raft.VerifyLeader()
-		for range 30 { // raft's main loop selects the next event at random
-			_ = g.parts().raft.BootstrapCluster(raft.Configuration{}).Error() // fails, because the node has a log
+
+		// raft's main loop picks among ready events at random, so cycle it enough times to reach
+		// ours.
+		for range 30 {
+			_ = g.parts().raft.BootstrapCluster(raft.Configuration{}).Error() // always fails, since the node already has a log
 		}
+
 		once()
 		r.Err = future.Error()
 	})
 	return called
 }
 
-// Succeeded takes the node out of service, as if another cluster had succeeded its own. An empty
-// reason ends this.
+// SetSuperseded takes the node out of service as if its cluster had been superseded. An empty
+// reason puts it back in service.
 func (g *Group) Succeeded(reason string) { g.role.SetOutOfService(role.Superseded, reason) }
 
-// TrustAppliedIndex makes this leader return its applied index to readers, instead of its commit
+// UseAppliedIndex makes this leader use its applied index as the read index, instead of its commit
 // index.
 func (g *Group) TrustAppliedIndex() {
 	g.parts().reads.QuorumRounds.Use(func(r *readindex.Round) {
@@ -111,7 +115,7 @@ func (g *Group) TrustAppliedIndex() {
 	})
 }
 
-// header returns the header of raft's messages.
+// header returns the header for this node's Raft messages.
 func (g *Group) header() raft.RPCHeader {
 	return raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.parts().replica.Self),
@@ -119,19 +123,19 @@ func (g *Group) header() raft.RPCHeader {
 	}
 }
 
-// SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership. Unlike a
-// node, it waits for the response although it does not lead.
+// SendTimeoutNow sends a TimeoutNow to another node, as in a leadership transfer. Unlike the real
+// transport, it waits for the response even if this node is not the leader.
 func (g *Group) SendTimeoutNow(to string) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: g.header()}
 	req.Addr = fmt.Append(nil, g.Term()) // see transport.termOfTransfer
 	return g.parts().transport.NetworkTransport.TimeoutNow(g.idOf(to), "", req, new(raft.TimeoutNowResponse))
 }
 
-// RPCHeader returns the header of this node's Raft messages.
+// RPCHeader returns the header for this node's Raft messages.
 func (g *Group) RPCHeader() raft.RPCHeader { return g.header() }
 
-// Send sends another node a Raft message, and returns its error. If the message is a snapshot,
-// state follows it.
+// Send sends a Raft message to another node. For an InstallSnapshotRequest, state is the snapshot's
+// contents.
 func (g *Group) Send(to string, message any, state []byte) error {
 	id, trans := g.idOf(to), g.parts().transport.NetworkTransport
 	switch q := message.(type) {
@@ -147,7 +151,7 @@ func (g *Group) Send(to string, message any, state []byte) error {
 	return fmt.Errorf("unknown message %T", message)
 }
 
-// idOf returns the id of the member with this name, or the name if there is no such member.
+// memberID returns the id of the named member, or name itself if there is no such member.
 func (g *Group) idOf(name string) raft.ServerID {
 	for _, m := range g.parts().replica.Members() {
 		if m.Name == name {
@@ -165,48 +169,48 @@ func (g *Group) LastIndex() uint64 {
 	return g.parts().raft.LastIndex()
 }
 
-// RaftRuns reports whether raft was started and not shut down.
-//
-// raft's state does not show that: an election that overlaps the shutdown overwrites the state.
+// RaftRunning reports whether raft has been started and not yet shut down. We can't use raft's
+// State for this, because an election that races with the shutdown overwrites it.
 func (g *Group) RaftRuns() bool {
 	return g.running.Load() != nil && !errors.Is(g.parts().raft.Snapshot().Error(), raft.ErrRaftShutdown)
 }
 
-// HasMet reports whether the node has stored a start of the member with this name.
+// KnowsMember reports whether the node has recorded an incarnation of the named member.
 func (g *Group) HasMet(name string) bool { return g.port.Incarnations.KnowsName(name) }
 
-// parts returns the parts of a Group whose Raft runs.
+// components returns the Group's components. Raft must be running.
 func (g *Group) parts() *parts { return g.running.Load() }
 
-// AskForSupport asks the node to support an election of a member whose log ends in lastTerm.
+// RequestSupport asks the node to support a candidate whose last log entry is from lastTerm.
 func (g *Group) AskForSupport(from string, lastTerm uint64) (supports bool, err error) {
 	req := election.SupportRequest{Rank: election.Rank{Term: lastTerm}}
 	resp, err := g.parts().elections.HandleSupport(membership.Self{ID: string(g.idOf(from)), Name: from}, req)
 	return resp.Supports, err
 }
 
-// Caller is a program that speaks the protocol of the Raft port, and claims what its fields say.
+// A FakePeer speaks the Raft port's protocol, claiming the identity given by its fields.
 type Caller struct {
 	Cluster, Key, ID, Name, Incarnation string
-	Address                             string // for raft's configuration; Listen sets it
-	Certs                               string // directory; "" without TLS
+	Address                             string // as it appears in raft's configuration; set by Listen
+	Certs                               string // certificate directory; empty to disable TLS
 
 	port   *peer.Port
 	target string
 }
 
-// AsCaller returns what this node claims, without Certs. The result sends from the node's own port, until its
-// Listen is called.
+// AsFakePeer returns a FakePeer with this node's identity, except for Certs. It sends from the
+// node's own port until Listen is called.
 func (g *Group) AsCaller() Caller {
 	own := g.dir.Identity()
 	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: g.cfg.ID, Incarnation: g.joiner.Incarnation, Address: g.joiner.Own.Address(), port: g.port}
 }
 
-// Listen returns the caller with a port of its own, which sends to the node to.
+// Listen returns a copy of f that listens on addr and sends to the given node.
 func (c Caller) Listen(t *testing.T, addr string, to *Group) Caller {
 	t.Helper()
 	c.target = to.Status().RaftAddr
 	c.Address = membership.Server{ID: c.ID, Attributes: membership.Attributes{Name: c.Name, Raft: addr}}.Address()
+
 	cfg := peer.Config{Listen: addr, Incarnation: c.Incarnation, Node: callerNode{c, to.cfg.ID}, Timeout: time.Minute, OnOlderCopy: func(error) {}, Log: zap.NewNop()}
 	cfg.Handlers = func() *peer.Handlers { return nil }
 	var err error
@@ -226,7 +230,8 @@ func (c Caller) Listen(t *testing.T, addr string, to *Group) Caller {
 	return c
 }
 
-// Send sends a message of the table in peer/DESIGN.md, and returns an error if the node refuses it.
+// Send sends one of the messages listed in peer/DESIGN.md. It returns an error if the node rejects
+// it.
 func (c Caller) Send(t *testing.T, to *Group, message string) error {
 	id := to.dir.Identity().Member
 	switch {
@@ -246,15 +251,16 @@ func (c Caller) Send(t *testing.T, to *Group, message string) error {
 		}
 		return conn.Close()
 	}
+
 	rpc := peer.RPC[any, json.RawMessage]{Name: message, ResponseField: message}
 	_, err := rpc.Call(t.Context(), c.port, id, map[string]string{"add": "n99"})
-	if errors.As(err, new(*json.SyntaxError)) { // the response is in a field with another name
+	if errors.As(err, new(*json.SyntaxError)) { // accepted, but the response uses a different field name
 		return nil
 	}
 	return err
 }
 
-// callerNode implements peer.Node for a Caller.
+// fakeNode implements peer.Node for a FakePeer.
 type callerNode struct {
 	claims     Caller
 	targetName string
@@ -281,14 +287,15 @@ func (n callerNode) Receive(q peer.DiscoveryRequest) peer.DiscoveryResponse {
 	return i.SignedBy(c.Key, c.Cluster, q.Nonce)
 }
 
-// DialLiveness opens a liveness connection to a node, and returns a function that blocks until the connection
-// ends.
+// DialLiveness opens a liveness connection to a node. The returned function blocks until the
+// connection is closed.
 func (c Caller) DialLiveness(t *testing.T, to *Group) (awaitEnd func() error) {
 	t.Helper()
 	conn, err := c.port.Connect(t.Context(), peer.StreamLiveness, to.dir.Identity().Member)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return func() error {
 		defer conn.Close()
 		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))

@@ -13,17 +13,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// The old members that return after a recovery or a restore would elect a leader, and two clusters
-// would take writes. So a member that learns of a successor is fenced: it stays out of elections and
-// writes, even after a restart, and tells each member that connects to it.
+// If the old members came back after a recovery or restore, they would elect a leader and two
+// clusters would be accepting writes. To prevent this split brain, a member is fenced as soon as it
+// learns that its cluster has a successor. It stops taking part in elections and writes, even after
+// a restart, and informs every member that connects to it.
 //
-// Because a fence is persistent and spreads to other members, a false one would be dangerous. A node
-// therefore accepts it only from the address of a current member, to which it has connected itself. A
-// removed node still has the cluster's key, but cannot stop the cluster. Neither can a trial restore at
-// an address that no member has. A member that was away may not know that, so a fence names the
-// address's member, and each node checks it again.
+// A false fence would be dangerous, because it is persistent and spreads to other members. A node
+// therefore only trusts a report that it received by dialling a current member's address. This way,
+// a removed node cannot stop the cluster even though it still has the key, and neither can a trial
+// restore at a non-member's address. A member that was offline may have an outdated member list, so
+// the fence records whose address it was and every node repeats the check.
 
-// fenceFile is the file in the data directory that has the fence. Operators delete it to lift one.
+// fenceFile stores the fence in the data directory. An operator can delete it to lift the fence.
 const fenceFile = "succeeded.json"
 
 var (
@@ -31,26 +32,31 @@ var (
 	errMayBeSuperseded = errors.New("this node is checking a report that its cluster has been superseded")
 )
 
-// fence says that a cluster has a successor.
+// A fence records that a cluster has been superseded.
 type fence struct {
 	Cluster   string          `json:"cluster"`
 	Successor peer.Succession `json:"successor"`
-	Witness   string          `json:"witness"` // the address at which this node has learned it
+	Witness   string          `json:"witness"` // address of the node that told us
 }
 
-// noteSuccessor fences this node, unless one of two members has been removed: the one at whose address
-// this node has learned of the successor, or the one at whose address the successor was met.
+// handleSuccessor fences this node after learning of a successor at member's address. It ignores
+// the report if member has been removed, or if the successor was originally found at a removed
+// member's address (s.Member).
 func (g *Group) noteSuccessor(s peer.Succession, member, addr string) {
 	s.Member = cmp.Or(s.Member, member)
-	// A member that was misled repeats its report at each handshake, which must not hold up this node.
+
+	// A misinformed member repeats its report in every handshake. Return early so that it doesn't
+	// keep blocking this node.
 	if g.fence.Load() != nil || g.joiner.NameOf(s.Member) == "" {
 		return
 	}
+
 	g.fenceChecks.Add(1)
 	defer g.fenceChecks.Add(-1)
 	if slices.ContainsFunc(slices.Compact([]string{member, s.Member}), g.joiner.WasRemoved) || g.ctx.Err() != nil {
 		return
 	}
+
 	f := &fence{Cluster: g.Cluster(), Successor: s, Witness: addr}
 	if !g.fence.CompareAndSwap(nil, f) {
 		return
@@ -58,12 +64,13 @@ func (g *Group) noteSuccessor(s peer.Succession, member, addr string) {
 	if err := datadir.WriteJSON(g.dir.File(fenceFile), f); err != nil {
 		g.log.Error("failed to record that the cluster has been superseded; this node will forget it on restart", zap.Error(err))
 	}
-	g.reportFence(g.running.Load()) // Raft runs, because the node knows a member
+
+	g.reportFence(g.running.Load()) // Raft must be running, since we recognised the member
 	g.port.Disconnect()
 }
 
-// loadFence reads the fence of an earlier run. It does not count if the directory has been recovered
-// since, and so belongs to another cluster.
+// loadFence loads the fence saved by an earlier run. It ignores the fence if the directory has
+// since been recovered and now belongs to a different cluster.
 func (g *Group) loadFence() error {
 	f := new(fence)
 	err := datadir.ReadJSON(g.dir.Path, g.dir.File(fenceFile), f)
@@ -76,16 +83,17 @@ func (g *Group) loadFence() error {
 	return err
 }
 
-// reportFence takes a fenced node out of service, and tells the operator what to do.
+// reportFence takes the node out of service if it is fenced, and tells the operator what to do.
 func (g *Group) reportFence(p *parts) {
 	f := g.fence.Load()
 	if f == nil {
 		return
 	}
+
 	reason := fmt.Sprintf("%v: the node at %s reports that cluster %s was recovered or restored to replace cluster %s. ",
 		errSuperseded, f.Witness, f.Successor.Cluster, f.Cluster)
 	index, term := p.store.LastEntry()
-	if index > f.Successor.Index || term > f.Successor.Term { // the successor lacks, or may lack, these entries
+	if index > f.Successor.Index || term > f.Successor.Term { // we have entries that the successor may be missing
 		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
 			"save them first by running the backup command on this node. "
 	}
@@ -93,10 +101,11 @@ func (g *Group) reportFence(p *parts) {
 		"To keep the old cluster instead, stop all nodes of both clusters, empty the new cluster's data directories (losing its writes), "+
 		"delete %s from each old data directory, start the nodes and restart the balancers",
 		g.dir.Path, fenceFile)
+
 	g.role.SetOutOfService(role.Superseded, reason)
 }
 
-// successor returns the cluster that has succeeded this node's cluster, or nil.
+// successor returns the cluster that superseded this one, or nil if there is none.
 func (g *Group) successor() *peer.Succession {
 	if f := g.fence.Load(); f != nil {
 		return &f.Successor
@@ -104,7 +113,7 @@ func (g *Group) successor() *peer.Succession {
 	return nil
 }
 
-// successorCluster returns the id of the successor, or "" if there is none.
+// successorCluster returns the successor's cluster id, or "" if there is none.
 func (g *Group) successorCluster() string {
 	if s := g.successor(); s != nil {
 		return s.Cluster

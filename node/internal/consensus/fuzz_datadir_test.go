@@ -14,25 +14,29 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
 )
 
-// A directory with any content in node.json and starts.json is either rejected with an error that
-// names the directory, or has the same content after each start.
+// Whatever node.json and starts.json contain, opening the directory must either fail with an error
+// that includes its path, or yield the same contents every time.
 func FuzzDataDirectory(f *testing.F) {
-	f.Add([]byte(`{"format":2,"cluster":"dengine","id":"n1","incarnation":"ab","log_store":"bolt","joined":true}`), []byte(`{"own":1,"runs":["a"]}`))
+	f.Add([]byte(`{"format":2,"cluster":"dengine","id":"n1","incarnation":"ab","log_store":"bolt","joined":true}`),
+		[]byte(`{"own":1,"runs":["a"]}`))
 	f.Add([]byte(`{"format":3,"cluster":"c","member":"m","id":"n1","log_store":"bolt","patience":1000000000}`), []byte(`null`))
 	f.Add([]byte(`{"format":3}`), []byte(`{`))
 	f.Add([]byte(`[]`), []byte(`{"members":1}`))
+
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, identity, incarnations []byte) {
 		if err := errors.Join(write(filepath.Join(dir, "node.json"), identity), write(filepath.Join(dir, peer.IncarnationsFile), incarnations)); err != nil {
 			t.Fatal(err)
 		}
+
 		first, err := reopen(dir)
 		if err != nil {
 			if !strings.Contains(err.Error(), dir) {
-				t.Errorf("%q, %q: the error does not name the directory: %v", identity, incarnations, err)
+				t.Errorf("files %q and %q: error = %v, want it to mention the directory", identity, incarnations, err)
 			}
 			return
 		}
+
 		second, err := reopen(dir)
 		if err != nil || !bytes.Equal(first, second) {
 			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v), want the same", identity, incarnations, first, second, err)
@@ -40,7 +44,7 @@ func FuzzDataDirectory(f *testing.F) {
 	})
 }
 
-// write writes a file with a correct checksum. If data is no JSON, it writes only data.
+// writeWithChecksum writes data to path with a valid checksum. Invalid JSON is written as is.
 func write(path string, data []byte) error {
 	if json.Valid(data) {
 		return datadir.WriteJSON(path, json.RawMessage(data))
@@ -48,8 +52,8 @@ func write(path string, data []byte) error {
 	return os.WriteFile(path, data, 0o600)
 }
 
-// reopen opens a directory in the same way as a node, and returns what must stay the same from one
-// start to the next.
+// reopen opens a directory the way a node does and returns the contents that must be stable across
+// restarts.
 func reopen(path string) ([]byte, error) {
 	d, err := datadir.Open(path, "n1", raftlog.Bolt)
 	if err != nil {
@@ -59,6 +63,7 @@ func reopen(path string) ([]byte, error) {
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
+
 	text, err := json.Marshal([]any{d.Identity(), s.Stored.Members})
 	return text, errors.Join(err, d.Close())
 }

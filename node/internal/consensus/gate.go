@@ -10,17 +10,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// raftGate keeps a node out of Raft while its disk is stalled or has failed, while it steps aside, and once
-// its cluster has a successor. It implements transport.Gate.
+// raftGate implements transport.Gate. It stops a node from participating in Raft if its disk has
+// stalled or failed, it is stepping aside, or its cluster has been superseded.
 //
-// raft sends heartbeats without touching the disk. Without the gate, a leader whose disk is stalled
-// would stay the leader, and commit nothing.
+// raft sends heartbeats without touching the disk, so without the gate, a leader with a stalled
+// disk would remain leader while being unable to commit.
 type raftGate struct {
 	group *Group
 	parts *parts
 }
 
-// Check returns why the node must not lead, vote or acknowledge entries now, or nil.
+// Check returns an error if the node must not currently act as leader, vote or acknowledge entries.
 func (gate raftGate) Check() error {
 	if gate.group.fenceChecks.Load() > 0 {
 		return errMayBeSuperseded
@@ -28,7 +28,7 @@ func (gate raftGate) Check() error {
 	return cmp.Or(gate.checkSuccessor(), gate.parts.checkFitness())
 }
 
-// Failure returns why the node will never take part again, or nil.
+// Failure returns an error if the node is permanently unable to participate in Raft.
 func (gate raftGate) Failure() error {
 	return cmp.Or(gate.checkSuccessor(), gate.parts.store.Disk.Failure())
 }
@@ -36,7 +36,8 @@ func (gate raftGate) Failure() error {
 // WritingFor implements transport.Gate.
 func (gate raftGate) WritingFor() time.Duration { return gate.parts.store.Disk.WritingFor() }
 
-// checkFitness returns an error while the disk is stalled or has failed, or while this node steps aside.
+// checkFitness returns an error if the disk has stalled or failed, or if this node is stepping
+// aside.
 func (p *parts) checkFitness() error {
 	return cmp.Or(p.store.Disk.Check(), p.transport.CheckGivingWay())
 }
@@ -48,14 +49,15 @@ func (gate raftGate) checkSuccessor() error {
 	return errSuperseded
 }
 
-// rejectIfBlocked reports whether raftGate keeps this node out of Raft. If so, it rejects the
-// writes that wait for a place in the log, so that the forwarder or the client can try the next
-// leader. wasBlocked is the previous result: the cause is logged only once.
+// rejectIfBlocked reports whether raftGate is blocking this node. If so, it rejects all queued
+// writes so that the forwarder or client can retry them on the next leader. The caller passes the
+// previous result as wasBlocked so that the cause is only logged once.
 func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
 	cause := raftGate{g, p}.Check()
 	if cause == nil {
 		return false
 	}
+
 	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
 		g.log.Error("disk is stalled; suspending heartbeats so that another node can become leader",
 			zap.String("log", p.store.Path()), zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
@@ -64,6 +66,7 @@ func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
 		g.log.Error("leader cannot commit; suspending heartbeats so that another node can become leader",
 			zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
 	}
+
 	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), outcome.NoLeader(cause)))
 	return true
 }

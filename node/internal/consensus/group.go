@@ -23,47 +23,58 @@ import (
 	"go.uber.org/zap"
 )
 
-// Group is this node's part in a Raft group: its data directory, its Raft port, the log and the
-// replicated state. New and Start start it, and Close stops it. All methods can be called from any
-// goroutine, at any time between New and Close. The comment of the package shows how they combine.
+// A Group represents this node's participation in a Raft cluster. It owns the data directory, the
+// Raft port, the log and the replicated state.
+//
+// Create a Group with New, then call Start, and Close it when done. Its methods are safe for
+// concurrent use at any time between New and Close. See the package documentation for how they fit
+// together.
 type Group struct {
 	cfg      Config
 	security *access.Security // certificates and tokens
 	log      *zap.Logger
 
-	// These parts work without Raft, so a node reports its status while it looks for its cluster or
-	// loads its log.
-	dir          *datadir.Dir            // the data directory, with the identity of this node
-	fsm          *fsm.FSM                // the state machine
-	port         *peer.Port              // the Raft port, and the connections to other nodes
-	peerProgress *transport.PeerProgress // when this node last heard from each of the others
-	joiner       *roster.Joiner          // bootstraps a cluster, or joins one
-	role         *role.Reporter          // reports whether this node leads, and whether it is ready
+	// These components do not depend on Raft, so the node can report its status while it is still
+	// looking for its cluster or loading its log.
+	dir          *datadir.Dir            // data directory, including the node's identity
+	fsm          *fsm.FSM                // replicated state machine
+	port         *peer.Port              // Raft port and connections to other nodes
+	peerProgress *transport.PeerProgress // tracks when we last heard from each peer
+	joiner       *roster.Joiner          // bootstraps or joins a cluster
+	role         *role.Reporter          // reports the node's role and readiness
 
-	running     atomic.Pointer[parts] // nil until Raft runs; it never changes afterwards
-	raftStarted chan struct{}         // closed once running is set
+	// running holds Raft and the components that depend on it. It is nil until Raft starts and
+	// never changes after that.
+	running     atomic.Pointer[parts]
+	raftStarted chan struct{} // closed once running is set
 
-	fence         atomic.Pointer[fence] // nil unless this node's cluster has a successor
-	fenceChecks   atomic.Int32          // reports of a successor that noteSuccessor is checking
-	monitorWakeup chan struct{}         // see wakeMonitor
-	unreachable   unreachableCache      // the cache of Unreachable
+	fence       atomic.Pointer[fence] // set if the cluster has been superseded
+	fenceChecks atomic.Int32          // number of reports being verified by handleSuccessor
 
-	// ctx is cancelled when the node fails or is drained. Its cause is the failure, or ErrClosed.
-	ctx        context.Context
-	cancel     context.CancelCauseFunc
-	tasks      syncs.WaitGroup // the goroutines of all parts; Close waits for them
-	isDraining atomic.Bool     // Drain has begun, so the node takes no leadership
-	isReadOnly atomic.Bool     // Drain has gone on, and the node refuses writes
-	starting   sync.Mutex      // held by Start, so that Close also closes what Start is opening
-	refuseOnce sync.Once       // see refuse
+	monitorWakeup chan struct{}    // see wakeMonitor
+	unreachable   unreachableCache // most recent result of Unreachable
+
+	// ctx is cancelled when the node fails or has been drained. Its cause is the failure or
+	// ErrClosed, respectively.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+
+	tasks      syncs.WaitGroup // goroutines of all components; Close waits for them
+	isDraining atomic.Bool     // set at the start of Drain, so that the node won't become leader
+	isReadOnly atomic.Bool     // set later in Drain, to reject writes
+
+	starting   sync.Mutex // held by Start so that Close doesn't miss anything being opened
+	refuseOnce sync.Once  // see rejectDataDir
 	drainOnce  sync.Once
 	closeOnce  sync.Once
-	closeErr   error // what Close returned
+	closeErr   error // result of the first Close
 }
 
-// New opens the data directory and the Raft port. cfg must be valid, and have MemoryBytes. Until Start
-// has loaded the log, which can take a minute, the Group reports its status, and refuses reads and
-// writes with ErrStarting. The owner must call Close.
+// New opens the data directory and the Raft port. cfg must be valid and have MemoryBytes set. The
+// caller must call Close.
+//
+// Until Start has loaded the log, which can take a minute, the Group reports its status but rejects
+// reads and writes with ErrStarting.
 func New(cfg Config, security *access.Security, log *zap.Logger) (*Group, error) {
 	g := &Group{
 		cfg:           cfg.WithDefaults(),
@@ -75,6 +86,7 @@ func New(cfg Config, security *access.Security, log *zap.Logger) (*Group, error)
 	}
 	g.ctx, g.cancel = context.WithCancelCause(context.Background())
 	g.fsm = fsm.New(g.Fail)
+
 	for _, step := range []func() error{g.openDir, g.loadFence, g.openPort} {
 		if err := step(); err != nil {
 			return nil, errors.Join(err, g.Close())
@@ -83,33 +95,37 @@ func New(cfg Config, security *access.Security, log *zap.Logger) (*Group, error)
 	return g, nil
 }
 
-// openDir opens the data directory, and checks that the disk has room for a log entry. A node that
-// has a log needs less for now: loadLog compacts the log, and then checks again.
+// openDir opens the data directory and checks that there is enough disk space for a log entry. A
+// node with an existing log needs less at this point, because loadLog will compact the log and
+// check again.
 func (g *Group) openDir() (err error) {
 	g.dir, err = datadir.Open(g.cfg.DataDir, g.cfg.ID, string(g.cfg.LogStore))
 	if err != nil {
 		return err
 	}
+
 	own := g.dir.Identity()
 	g.cfg.LogStore = LogStore(own.LogStore)
-	if own.Joined { // the node has run Raft with this directory before
+	if own.Joined { // Raft has run in this directory before
 		return g.dir.CheckFreeSpace(disk.MinFreeBytes)
 	}
 	return g.dir.CheckFreeSpace(g.cfg.entryDiskBytes())
 }
 
-// openPort opens the Raft port, and makes the parts that work without Raft. The port accepts
-// connections from Start on.
+// openPort opens the Raft port and creates the components that do not depend on Raft. The port does
+// not accept connections until Start is called.
 func (g *Group) openPort() error {
-	incarnation := datadir.RandomID()[:12] // identifies this start of the process
+	incarnation := datadir.RandomID()[:12] // identifies this run of the process
 	incarnations, err := peer.OpenIncarnations(g.dir.File(peer.IncarnationsFile), incarnation)
 	if err != nil {
 		return err
 	}
+
 	self, _ := g.cfg.Member(g.cfg.ID)
 	input.WarnIfUnreachable(g.log, "raft-listen", g.cfg.RaftListen, self.Raft)
+
 	initialMembers := attributes(g.cfg.InitialCluster)
-	reported := initialMembers // until Raft runs, reports list these nodes as the members
+	reported := initialMembers // reported as the members until Raft starts
 	if slices.Contains(g.cfg.FutureMembers, self) {
 		reported = append(attributes(g.cfg.InitialCluster), self.attributes())
 	}
@@ -128,6 +144,7 @@ func (g *Group) openPort() error {
 		Parts:            onceRunning(g, func(p *parts) *role.Parts { return &p.forRole }),
 		Log:              g.log,
 	})
+
 	joiner := roster.JoinerConfig{
 		Dir:           g.dir,
 		Own:           membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
@@ -164,33 +181,37 @@ func (g *Group) openPort() error {
 	if err != nil {
 		return err
 	}
+
 	g.port = g.joiner.Port
 	return nil
 }
 
-// Start accepts connections from other nodes. If the node was a member before, Start loads the log
-// and starts Raft. Otherwise, the node bootstraps a cluster or joins one in the background. If the node
-// fails later, its Context is cancelled. Call Start only once. The owner must call
-// Close even if Start returns an error.
+// Start begins accepting connections from other nodes. If the node is already a member, Start loads
+// the log and starts Raft. Otherwise, the node bootstraps or joins a cluster in the background. Any
+// later failure cancels the Group's Context. Start must be called only once, and Close must be
+// called even if it fails.
 //
-// Of the nodes in InitialCluster, only the one whose name sorts first bootstraps a cluster, once all
-// have responded that they are empty. Each of the others waits for a member to connect to it, and
-// then starts Raft with an empty log.
+// A cluster is bootstrapped only by the node in InitialCluster whose name sorts first, and only
+// after all of them have confirmed that they are empty. The others wait for a member to connect to
+// them and then start Raft with an empty log.
 func (g *Group) Start() error {
 	g.starting.Lock()
 	defer g.starting.Unlock()
+
 	if g.isDraining.Load() {
 		return ErrClosed
 	}
 	if err := g.checkRefusal(); err != nil {
 		return err
 	}
+
 	g.port.Serve()
 	watch, err := g.dir.Watch()
 	if err != nil {
 		return err
 	}
 	g.tasks.Go(func() { g.watchDir(watch) })
+
 	if g.dir.Identity().Joined {
 		if err := g.startRaft(nil); err != nil {
 			return err
@@ -204,8 +225,8 @@ func (g *Group) Start() error {
 	return nil
 }
 
-// joinAndMonitor brings a new node into a cluster and starts Raft. Then it starts the goroutines of
-// all parts, and monitors the node until it stops.
+// joinAndMonitor bootstraps or joins a cluster and starts Raft, unless it is already running. It
+// then starts the components' goroutines and monitors the node until it stops.
 func (g *Group) joinAndMonitor() error {
 	if g.running.Load() == nil {
 		initialMembers, err := g.joiner.BootstrapOrJoin()
@@ -216,24 +237,27 @@ func (g *Group) joinAndMonitor() error {
 			return err
 		}
 	}
+
 	p := g.running.Load()
 	if slices.Equal(p.replica.Voters(), []raft.ServerID{p.replica.Self}) {
-		// The only voter does not need to wait for a heartbeat timeout: no other node can lead.
+		// We are the only voter, so there is no need to wait for a heartbeat timeout.
 		p.transport.CallElection(g.cfg.HeartbeatTimeout, func() bool {
 			return p.raft.State() == raft.Follower && p.replica.Leader() == ""
 		})
 	}
+
 	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, p.replica.Others, func() bool { return g.role.Report().Ready }) })
-	p.elections.Run(g.ctx) // starts its goroutines, and does not block
+	p.elections.Run(g.ctx) // does not block
 	p.reads.Start()
 	g.tasks.Go(func() { p.roster.Run(g.ctx) })
 	g.tasks.Go(func() { p.store.TakeSnapshots(g.ctx, g.fsm.Index.Load) })
+
 	g.monitor(p)
 	return nil
 }
 
-// watchDir stops the node if files of the data directory were deleted or replaced. Otherwise, the
-// node would continue to write to files that no longer exist.
+// watchDir stops the node if any files in the data directory are deleted or replaced. Otherwise, it
+// would keep writing to files that no longer exist.
 func (g *Group) watchDir(w *datadir.Watch) {
 	err := w.Run(g.ctx, func() []datadir.File {
 		files := []datadir.File{{Name: peer.IncarnationsFile, MayBeNew: true}}
@@ -245,17 +269,18 @@ func (g *Group) watchDir(w *datadir.Watch) {
 	if err == nil {
 		return
 	}
+
 	if p := g.running.Load(); p != nil {
 		p.store.Disk.Fail(err)
 	}
 	g.Fail(err)
 }
 
-// Fail stops the node because of err, for example because the program has lost the port on which it
-// serves the node. Context is cancelled, and its cause is the first error passed to Fail.
+// Fail stops the node with a fatal error, such as the application losing the port on which it
+// serves the node. It cancels Context, using the first error passed to Fail as the cause.
 //
-// Fail does not stop Raft: the owner must call Close as soon as Context is done. Until then, a
-// failed leader refuses all writes, but keeps its leadership unless its disk has failed.
+// Fail does not stop Raft, so the owner must call Close as soon as Context is done. Until then, a
+// failed leader rejects all writes but remains the leader, unless it was the disk that failed.
 func (g *Group) Fail(err error) {
 	if err == nil {
 		err = errors.New("the application stopped the node without giving a reason")
@@ -266,74 +291,83 @@ func (g *Group) Fail(err error) {
 	g.cancel(err)
 }
 
-// Context returns a context that is cancelled when the node fails or has been drained. Its cause is the
-// failure, or ErrClosed.
+// Context returns a context that is cancelled when the node fails or has been drained. Its cause is
+// the failure or ErrClosed, respectively.
 func (g *Group) Context() context.Context { return g.ctx }
 
-// IsStopping reports whether the node refuses writes, because it drains, has failed or is closed.
+// IsStopping reports whether the node is rejecting writes because it is draining, has failed or is
+// closed.
 func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() != nil }
 
-// ErrCrashed is the cause with which a test calls Fail. The process then lives on and may open the
-// data directory again, so Close gives Raft as much time to release it as in an orderly stop.
+// ErrCrashed is passed to Fail by tests to simulate a crash. Because the process keeps running and
+// may reopen the data directory, Close gives Raft as long to release it as in a graceful shutdown.
 var ErrCrashed = errors.New("node crashed by a test")
 
-// Timeouts for stopping Raft. A node that has failed exits sooner, so that the others can
-// elect a leader.
+// Timeouts for stopping Raft. A failed node exits sooner so that the others can elect a new leader.
 const (
 	closeTimeout = 5 * time.Second
 	failTimeout  = 200 * time.Millisecond
 )
 
-// Drain is the first half of Close. A program that serves the node to clients calls Drain, then
-// closes its server, and then calls Close. A leader first finds a successor. Then Drain refuses new
-// writes, tells load balancers, transfers leadership, and aborts all requests that are still waiting.
-// Afterwards, AwaitReadIndex fails with ErrClosed. The node continues to apply entries until Close.
+// Drain performs the first half of a graceful shutdown. An application that serves clients should
+// call Drain, close its server, and then call Close.
+//
+// If the node is the leader, Drain starts by finding a successor. It then rejects new writes,
+// notifies load balancers, transfers leadership and aborts any requests that are still waiting.
+// After Drain, AwaitReadIndex fails with ErrClosed, but the node keeps applying entries until
+// Close.
 func (g *Group) Drain() {
 	g.drainOnce.Do(func() {
 		g.isDraining.Store(true)
 		p := g.running.Load()
-		// A transfer saves the cluster an election. A node that has failed does not wait for one.
+
+		// Transfer leadership to spare the cluster a failover, but don't wait for that if the node
+		// has failed.
 		if p != nil && g.ctx.Err() == nil {
 			p.elections.TransferBeforeStop(func(limit time.Duration) {
 				g.refuseWrites(p)
 				p.proposer.WaitInFlight(limit)
 			})
 		}
+
 		g.refuseWrites(p)
 		if p != nil {
 			p.forwarder.Drain(g.cfg.HeartbeatTimeout)
-			p.proposer.Abandon() // the outcome of the remaining writes is unknown
+			p.proposer.Abandon() // any remaining writes fail with ErrOutcomeUnknown
 		}
 		g.cancel(ErrClosed)
 	})
 }
 
-// refuseWrites makes the node refuse all later writes, and tells load balancers. p is nil if Raft does
-// not run.
+// rejectWrites makes the node reject all future writes and notifies load balancers. c is nil if
+// Raft has not started.
 func (g *Group) refuseWrites(p *parts) {
 	g.isReadOnly.Store(true)
 	if g.role != nil { // nil if the data directory could not be opened
-		g.Report() // publishes the new role to the balancers that wait for a change
+		g.Report() // publishes the new role to long-polling balancers
 	}
 	if p != nil {
 		p.proposer.Stop()
 	}
 }
 
-// Close stops the node. It calls Drain, and then closes Raft with its port, the log and the data
-// directory, in this order, so that each part can use the next one until it has closed. Drain and Raft have
-// timeouts of a few seconds. The waits for Start and for the goroutines of the Group have none.
-// Subsequent calls return the result of the first.
+// Close stops the node. It calls Drain and then closes Raft and its port, the log, and finally the
+// data directory, since each of these depends on the next.
+//
+// Draining and stopping Raft time out after a few seconds, but Close waits indefinitely for Start
+// and for the Group's goroutines. Subsequent calls return the same result as the first.
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {
 		g.Drain()
 		g.starting.Lock()
 		defer g.starting.Unlock()
+
 		limit := closeTimeout
 		cause := context.Cause(g.ctx)
 		if !errors.Is(cause, ErrClosed) && !errors.Is(cause, ErrCrashed) {
 			limit = failTimeout
 		}
+
 		var errs []error
 		before := g.running.Load()
 		if before != nil {
@@ -341,11 +375,15 @@ func (g *Group) Close() error {
 		} else if g.port != nil {
 			errs = append(errs, g.port.Close())
 		}
+
 		g.tasks.Wait()
-		if after := g.running.Load(); after != before { // startRaft ran at the same time as Close
+		if after := g.running.Load(); after != before { // startRaft raced with Close
 			errs = append(errs, g.stopRaft(after, limit))
 		}
-		g.refuseOnce.Do(func() {}) // waits until a refusal is on disk, and lets no later one write
+
+		// Wait for any concurrent rejectDataDir to finish writing, and turn later calls into
+		// no-ops.
+		g.refuseOnce.Do(func() {})
 		if g.dir != nil {
 			errs = append(errs, g.dir.Close())
 		}

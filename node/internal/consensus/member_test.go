@@ -10,12 +10,13 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A learner that has the log but applies too little of it stays a learner.
+// A learner must not be promoted until it has applied the log, not just received it.
 func TestPromotionWaitsForCatchingUp(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
 	slow := c.Others(l)[0]
+
 	release := c.Nodes[slow].Group.HoldApply()
 	defer release()
 	if err := c.Nodes[l].Group.Demote(c.Configs[slow].ID); err != nil {
@@ -24,6 +25,7 @@ func TestPromotionWaitsForCatchingUp(t *testing.T) {
 	for k := range 10 {
 		c.Put(l, fmt.Sprint("k", k), "v")
 	}
+
 	voter := func(i int) bool {
 		for _, m := range c.Role(l, "").Members {
 			if m.ID == c.Configs[i].ID {
@@ -33,10 +35,11 @@ func TestPromotionWaitsForCatchingUp(t *testing.T) {
 		return false
 	}
 	clustertest.Never(t, time.Second, "a learner that has not caught up was promoted", func() bool { return voter(slow) })
+
 	release()
 	harness.Eventually(t, "the learner to be promoted", func() error {
 		if !voter(slow) {
-			return errors.New("not yet")
+			return errors.New("still a learner")
 		}
 		return nil
 	})

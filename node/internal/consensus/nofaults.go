@@ -2,6 +2,6 @@
 
 package consensus
 
-// Only builds with the tag faults have this fault for tests: see faults.go.
+// Fault injection is disabled without the "faults" build tag; see faults.go.
 
 func faultBlindResend() bool { return false }

@@ -14,25 +14,34 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// parts is a running Raft, with the parts that use it. startRaft makes them all, and then publishes
-// them in Group.running.
+// components holds a running raft instance and everything that depends on it. startRaft creates all
+// of the components before publishing them atomically in Group.running. See DESIGN.md for how they
+// fit together.
 type parts struct {
+	// Raft itself.
 	raft      *raft.Raft
-	replica   *replica.Replica     // raft and fsm as the other parts use them
-	store     *storage.Store       // the log and the snapshots
-	transport *transport.Transport // carries Raft's messages
-	proposer  *batch.Proposer      // appends writes to the log of this leader
-	forwarder *forward.Forwarder   // brings writes to the leader, which may be this node
-	reads     *readindex.Reader    // finds the log index that a read must wait for
-	elections *election.Elections  // replaces a crashed leader, and transfers leadership
-	roster    *roster.Roster       // changes the members
+	replica   *replica.Replica     // the other components' view of raft and the state machine
+	store     *storage.Store       // stores the log and snapshots
+	transport *transport.Transport // sends and receives Raft messages
 
-	forPort peer.Handlers // respond to the requests of other members
+	// Writes and reads.
+	proposer  *batch.Proposer    // batches writes into log entries on the leader
+	forwarder *forward.Forwarder // routes writes to the leader, which may be this node
+	reads     *readindex.Reader  // determines the log index that a read must wait for
+
+	// Leadership and membership.
+	elections *election.Elections // handles failovers and leadership transfers
+	roster    *roster.Roster      // adds, promotes and removes members
+
+	// Callbacks for Group.port and Group.role, which are created before Raft starts.
+	// Set by wireCallbacks.
+	forPort peer.Handlers
 	forRole role.Parts
 }
 
-// onceRunning returns a function that returns one of the parts, or nil until Raft runs. The parts that
-// are created before Raft get such functions, so they all begin to use Raft at the same moment.
+// lateBound returns a getter for one of g's components. The getter returns nil until Raft is
+// running. Anything that is created before Raft starts uses such getters, so it all gains access to
+// Raft at the same moment.
 func onceRunning[T any](g *Group, get func(*parts) *T) func() *T {
 	return func() *T {
 		if p := g.running.Load(); p != nil {
@@ -42,7 +51,7 @@ func onceRunning[T any](g *Group, get func(*parts) *T) func() *T {
 	}
 }
 
-// runningRaft returns raft, or nil until it runs.
+// runningRaft returns the raft instance, or nil if it has not started yet.
 func (g *Group) runningRaft() *raft.Raft {
 	if p := g.running.Load(); p != nil {
 		return p.raft
@@ -50,7 +59,8 @@ func (g *Group) runningRaft() *raft.Raft {
 	return nil
 }
 
-// memberName returns the name of the member with this id, or the id if Raft does not run yet.
+// memberName returns the name of the given member, falling back to its id if Raft has not started
+// yet.
 func (g *Group) memberName(id raft.ServerID) string {
 	p := g.running.Load()
 	if p == nil {
@@ -59,13 +69,17 @@ func (g *Group) memberName(id raft.ServerID) string {
 	return p.replica.NameOf(id)
 }
 
-// createParts creates the parts that use a running Raft. joinAndMonitor starts their goroutines.
+// createComponents fills in the components that depend on a running raft. Their background loops
+// are started later, by joinAndMonitor.
 func (g *Group) createParts(p *parts) {
 	timeouts := g.cfg.electionTimeouts()
+
+	// Writes reach the leader through the forwarder and enter its log through the proposer.
 	p.proposer = batch.New(p.raft, batch.Config{
 		MustHoldWrites: p.store.MustHoldWrites,
 		CheckFormat: func(format uint64) error {
-			return p.roster.CheckFormat(format) // no method value: the roster does not exist yet
+			// We can't use a method value here because c.roster is still nil.
+			return p.roster.CheckFormat(format)
 		},
 		MaxBytes: g.cfg.MaxEntryBytes,
 		Log:      g.log.Named("proposer"),
@@ -80,6 +94,7 @@ func (g *Group) createParts(p *parts) {
 		FaultBlindResend: faultBlindResend(),
 		CheckWritable:    func() error { return g.Check(Writable) },
 	})
+
 	p.reads = readindex.New(readindex.Config{
 		Replica:        p.replica,
 		Transport:      p.transport,
@@ -92,6 +107,7 @@ func (g *Group) createParts(p *parts) {
 		PeerProgress:   g.peerProgress,
 		OnCaughtUp:     g.wakeMonitor,
 	})
+
 	p.elections = election.New(election.Config{
 		Replica:      p.replica,
 		Timeouts:     timeouts,
@@ -107,6 +123,8 @@ func (g *Group) createParts(p *parts) {
 		DiskStall:    p.store.Disk.LongestStall,
 		HasCaughtUp:  p.reads.Freshness.HasCaughtUp,
 	})
+
+	// This comes last because membership changes need both the proposer and elections.
 	p.roster = roster.New(roster.Config{
 		Replica:      p.replica,
 		Timeouts:     timeouts,
@@ -124,8 +142,10 @@ func (g *Group) createParts(p *parts) {
 	})
 }
 
-// connect lists what the port and the role reporter need from the parts.
+// wireCallbacks sets up the callbacks that the Raft port and the role reporter use to reach the
+// components.
 func (p *parts) connect() {
+	// The port dispatches requests from other members to these handlers.
 	handlers := p.roster.Handlers()
 	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(p.elections.HandleSupport)
 	handlers[election.StoppingRPC.Name] = election.StoppingRPC.HandledBy(p.elections.HandleStopping)
@@ -139,6 +159,8 @@ func (p *parts) connect() {
 		Forward:         p.forwarder.Serve,
 		OnRaftStreamEnd: p.elections.Wake,
 	}
+
+	// The role reporter uses these to work out whether the node is ready.
 	p.forRole = role.Parts{
 		Replica:           p.replica,
 		HasCaughtUp:       p.reads.Freshness.HasCaughtUp,

@@ -21,17 +21,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// badMessage is a Raft message that no correct node sends. state follows the message if it is a
-// snapshot.
+// A badMessage is a Raft message that a correct node would never send. For snapshots, state holds
+// the contents.
 type badMessage struct {
 	what    string
 	message any
 	state   []byte
 }
 
-// badMessages returns messages for a node whose log ends with an entry of this term. The header
-// from makes them look as if they came from a leader or a candidate of the next term. Only the last
-// message comes from the current leader, and so reaches raft.
+// badMessages returns invalid messages for a node whose last entry has the given term and index.
+// They use the from header to pose as a leader or candidate in the next term. Only the last message
+// comes from the current leader and therefore reaches raft.
 func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) []badMessage {
 	next := term + 1
 	entry := func(index uint64, kind raft.LogType, data string) *raft.Log {
@@ -53,6 +53,7 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 			Configuration: []byte(members), ConfigurationIndex: 1, Size: int64(len(state)),
 		}
 	}
+
 	var empty bytes.Buffer
 	if _, err := new(kv.Machine).View().WriteTo(&empty); err != nil {
 		t.Fatal(err)
@@ -61,23 +62,26 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 	late := snapshot(last+1000, one, garbage)
 	late.RPCHeader, late.Term = leader, term
 	outdated := snapshot(1, one, empty.Bytes())
-	outdated.LastLogTerm = 1 // with another term, the message would prove a conflict, and stop the node
+	outdated.LastLogTerm = 1 // any other term would look like a log conflict and stop the node
 	candidate := from
 	candidate.Addr = bytes.Repeat([]byte("a"), 600)
+
 	return []badMessage{
 		{"an entry far beyond the end of the log", appends(0, 0, entry(last+1000, raft.LogNoop, "")), nil},
 		{"a gap between entries", appends(last, 0, entry(last+1, raft.LogNoop, ""), entry(last+3, raft.LogNoop, "")), nil},
 		{"the highest possible index", appends(0, math.MaxUint64, entry(math.MaxUint64, raft.LogNoop, "")), nil},
 		{"members that cannot be decoded", appends(last, 0, entry(last+1, raft.LogConfiguration, "garbage")), nil},
 		{"no members", appends(last, 0, entry(last+1, raft.LogConfiguration, members())), nil},
-		{"a member twice", appends(last, 0, entry(last+1, raft.LogConfiguration,
+		{"a duplicate member", appends(last, 0, entry(last+1, raft.LogConfiguration,
 			members(raft.Server{ID: "n1", Address: "x:1"}, raft.Server{ID: "n1", Address: "x:2"}))), nil},
-		{"an unknown type of entry", appends(last, last+1, entry(last+1, 99, "")), nil},
+		{"an unknown entry type", appends(last, last+1, entry(last+1, 99, "")), nil},
 		{"a command that cannot be decoded", appends(last, last+1, entry(last+1, raft.LogCommand, "garbage")), nil},
-		{"a heartbeat of the highest possible term", &raft.AppendEntriesRequest{RPCHeader: from, Term: math.MaxUint64}, nil},
-		{"an append of the highest possible term", &raft.AppendEntriesRequest{RPCHeader: from, Term: math.MaxUint64, LeaderCommitIndex: 1}, nil},
-		{"a vote for the highest possible term", &raft.RequestVoteRequest{RPCHeader: from, Term: math.MaxUint64, LeadershipTransfer: true}, nil},
-		{"a pre-vote for the highest possible term", &raft.RequestPreVoteRequest{RPCHeader: from, Term: math.MaxUint64}, nil},
+		{"a heartbeat with the maximum term", &raft.AppendEntriesRequest{RPCHeader: from, Term: math.MaxUint64}, nil},
+		{"an append with the maximum term",
+			&raft.AppendEntriesRequest{RPCHeader: from, Term: math.MaxUint64, LeaderCommitIndex: 1}, nil},
+		{"a vote request with the maximum term",
+			&raft.RequestVoteRequest{RPCHeader: from, Term: math.MaxUint64, LeadershipTransfer: true}, nil},
+		{"a pre-vote request with the maximum term", &raft.RequestPreVoteRequest{RPCHeader: from, Term: math.MaxUint64}, nil},
 		{"a vote for an address that is too long to be stored", &raft.RequestVoteRequest{
 			RPCHeader: candidate, Term: next, LastLogTerm: term, LastLogIndex: last + 1000, LeadershipTransfer: true}, nil},
 		{"a snapshot without members", snapshot(last+1000, members(), empty.Bytes()), empty.Bytes()},
@@ -87,8 +91,8 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 	}
 }
 
-// A follower rejects invalid messages from a peer. It keeps its log and its data, the cluster keeps
-// its leader, and the follower can restart.
+// A follower must reject invalid messages without touching its log or data. The cluster keeps its
+// leader, and the follower is still able to restart.
 func TestBadMessagesChangeNothing(t *testing.T) {
 	t.Parallel()
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
@@ -101,6 +105,7 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 				c.Put(l, fmt.Sprint("k", i), "v")
 			}
 			c.SameState()
+
 			term, last, want := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex(), c.Hash(f)
 			for _, m := range badMessages(t, c.Nodes[from].Group.RPCHeader(), c.Nodes[l].Group.RPCHeader(), term, last) {
 				if err := c.Nodes[from].Group.Send(c.Configs[f].ID, m.message, m.state); err == nil || strings.Contains(err.Error(), "connect to") {
@@ -110,6 +115,7 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 					t.Fatalf("%s: the log ends with %d and the state is %s, want %d and %s (%v)", m.what, now, got, last, want, c.Nodes[f].Err())
 				}
 			}
+
 			c.Stop(f)
 			c.Start(f)
 			c.Leader()
@@ -122,8 +128,8 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 	}
 }
 
-// withCertificates returns the directory with the certificates of n1 to n10, and a function that
-// sets a node's.
+// issueCertificates creates certificates for n1 to n10. It returns their directory and a function
+// that configures a node to use them.
 func withCertificates(t *testing.T) (dir string, tune func(*engine.Config)) {
 	t.Helper()
 	dir = t.TempDir()
@@ -137,24 +143,26 @@ func withCertificates(t *testing.T) (dir string, tune func(*engine.Config)) {
 	return dir, func(cfg *engine.Config) { cfg.Certs = filepath.Join(dir, cfg.ID) }
 }
 
-// listen gives a caller a port of its own, which sends to node i.
+// listen gives a fake peer its own port, pointed at node i.
 func (c *cluster) listen(caller consensus.Caller, i int) consensus.Caller {
 	return caller.Listen(c.T, harness.FreePorts(c.T, 1)[0], c.Nodes[i].Group)
 }
 
-// Each sender gets what the table in the DESIGN.md of package peer says.
+// The Raft port must accept or reject each message according to the table in peer/DESIGN.md.
 func TestRightsAtTheRaftPort(t *testing.T) {
 	t.Parallel()
 	design, err := os.ReadFile("internal/peer/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir, tune := withCertificates(t)
 	at := harness.FreePorts(t, 4)
 	further := []consensus.Member{{ID: "n7", Raft: at[0]}, {ID: "n8", Raft: at[1]}, {ID: "n9", Raft: at[2]}, {ID: "n10", Raft: at[3]}}
 	c := startCluster(t, 3, clustertest.Timeouts10s, tune, func(cfg *engine.Config) { cfg.FutureMembers = further })
 	l := c.Leader()
 	leader, member, removed := c.Nodes[l], c.Others(l)[0], c.Others(l)[1]
+
 	left := c.Nodes[removed].Group.AsCaller()
 	left.Certs = c.Configs[removed].Certs
 	c.Stop(removed)
@@ -164,24 +172,35 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	outsider := func(name, cluster, key string) consensus.Caller {
 		return c.listen(consensus.Caller{Cluster: cluster, Key: key, ID: "id-" + name, Name: name, Incarnation: "i", Certs: filepath.Join(dir, name)}, l)
 	}
-	senders := []consensus.Caller{ // in the order of the columns
-		outsider("n4", left.Cluster, "guessed"), outsider("n5", "other", "other"), outsider("n6", "", ""), c.listen(left, l), c.Nodes[member].Group.AsCaller(),
+	senders := []consensus.Caller{ // one per table column
+		outsider("n4", left.Cluster, "guessed"),
+		outsider("n5", "other", "other"),
+		outsider("n6", "", ""),
+		c.listen(left, l),
+		c.Nodes[member].Group.AsCaller(),
 	}
+
 	if err := leader.Group.RemoveMember(t.Context(), "n10"); err != nil {
 		t.Fatal(err)
 	}
 	atItsName := func(m consensus.Member, cluster string) consensus.Caller {
 		return consensus.Caller{Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Incarnation: "i", Certs: filepath.Join(dir, m.ID)}.Listen(t, m.Raft, leader.Group)
 	}
-	growers := []consensus.Caller{ // the stranger has the certificate of a name that was even added, but another address
-		outsider("n7", "", ""), atItsName(further[1], "other"), atItsName(further[2], ""), atItsName(further[3], ""), c.Nodes[member].Group.AsCaller(),
+	growers := []consensus.Caller{
+		outsider("n7", "", ""), // has a valid certificate for an added name, but is at the wrong address
+		atItsName(further[1], "other"),
+		atItsName(further[2], ""),
+		atItsName(further[3], ""),
+		c.Nodes[member].Group.AsCaller(),
 	}
+
 	rows := strings.Split(string(design), "\n| `")[1:]
 	if len(rows) == 0 {
-		t.Fatal("DESIGN.md has no table")
+		t.Fatal("found no permissions table in peer/DESIGN.md")
 	}
 	for _, row := range rows {
 		message, _, _ := strings.Cut(row, "`")
@@ -192,29 +211,33 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 			}
 			want := strings.TrimSpace(cells[i]) == "yes"
 			if err := sender.Send(t, leader.Group, message); (err == nil) != want {
-				t.Errorf("%q from the sender of column %d: error = %v, want accepted = %t", message, i+1, err, want)
+				t.Errorf("message %q from the sender in column %d: error = %v, want accepted = %t", message, i+1, err, want)
 			}
 		}
 	}
 }
 
-// The key that a removed node keeps gives it no rights under another identity, even without TLS.
+// A removed node still has the cluster key, but must not be able to use it under another identity,
+// even without TLS.
 func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	member, removed := c.Others(l)[0], c.Others(l)[1]
 	left := c.Nodes[removed].Group.AsCaller()
-	harness.Eventually(t, "the followers to have met", func() error { // only then does member know the name
+
+	// The remaining follower only learns the name once the two have connected.
+	harness.Eventually(t, "the followers to connect to each other", func() error {
 		if !c.Nodes[member].Group.HasMet(left.Name) {
-			return errors.New("not yet")
+			return errors.New("no handshake recorded")
 		}
 		return nil
 	})
+
 	awaitEnd := left.DialLiveness(t, c.Nodes[member].Group)
 	c.remove(removed, l)
 	if err := awaitEnd(); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("a connection of the removed node to a follower stays open")
+		t.Error("follower kept the removed node's connection open, want it closed")
 	}
 	c.Stop(removed)
 
@@ -224,44 +247,48 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	misnamed.ID = c.Nodes[member].Group.AsCaller().ID
 	for name, caller := range map[string]consensus.Caller{"a new id and name": renamed, "a member's id": misnamed, "all that a member shows": c.Nodes[member].Group.AsCaller()} {
 		if err := c.listen(caller, l).Send(t, c.Nodes[l].Group, "change"); err == nil {
-			t.Errorf("a change with %s was accepted, want an error", name)
+			t.Errorf("membership change from an impostor using %s was accepted, want an error", name)
 		}
 	}
 	if err := c.listen(renamed, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
-		t.Error("a follower accepted raft's messages from a new id and name")
+		t.Error("follower accepted a Raft stream from an unknown id and name, want an error")
 	}
 
-	// A node that has just started knows no leader, and has not applied the removal.
+	// A freshly restarted node has no leader and has not applied the removal yet.
 	c.Stop(l)
 	c.Stop(member)
 	c.Start(member)
 	left.ID = "new"
 	if err := c.listen(left, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
-		t.Error("a node without a leader accepted raft's messages from the removed name")
+		t.Error("leaderless node accepted a Raft stream from the removed name, want an error")
 	}
 }
 
-// Neither a stranger nor a process with the key changes the addresses of a running member.
+// No other process can change a running member's addresses, even if it has the cluster key.
 func TestAddressesComeFromTheMember(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	before := c.Nodes[l].Group.LastIndex()
+
 	for _, victim := range []int{l, c.Others(l)[0]} {
 		stranger := c.Nodes[victim].Group.AsCaller()
 		stranger.Address = strings.Replace(stranger.Address, c.Member(victim).HTTP, "127.0.0.1:1", 1)
 		if err := stranger.Send(t, c.Nodes[l].Group, "join"); err == nil {
-			t.Error("addresses that the member does not state were accepted")
+			t.Error("join request with addresses that the member does not advertise was accepted, want an error")
 		}
-		if err := c.listen(stranger, l).Send(t, c.Nodes[l].Group, "join"); err != nil { // the leader decides later
+		if err := c.listen(stranger, l).Send(t, c.Nodes[l].Group, "join"); err != nil { // the leader verifies this asynchronously
 			t.Fatal(err)
 		}
 	}
-	clustertest.Never(t, time.Second, "the members have changed", func() bool { return c.Nodes[l].Group.LastIndex() > before })
+
+	clustertest.Never(t, time.Second, "a forged join request changed the membership", func() bool {
+		return c.Nodes[l].Group.LastIndex() > before
+	})
 }
 
-// A node that was away elects a member that has joined meanwhile, although no node that it knows
-// can confirm the member.
+// A node must vote for a member that joined while it was offline, even if none of the nodes it
+// knows can vouch for that member.
 func TestMemberThatJoinedMeanwhileIsAccepted(t *testing.T) {
 	t.Parallel()
 	const first, removed, away, joined = 0, 1, 2, 3
@@ -271,6 +298,7 @@ func TestMemberThatJoinedMeanwhileIsAccepted(t *testing.T) {
 		c.Start(i)
 	}
 	c.waitForMember(away, true)
+
 	c.Stop(away)
 	if err := c.Nodes[first].Group.AddMember(t.Context(), "n4"); err != nil {
 		t.Fatal(err)
@@ -280,6 +308,7 @@ func TestMemberThatJoinedMeanwhileIsAccepted(t *testing.T) {
 	c.remove(removed, first)
 	c.Stop(removed)
 	c.Put(c.Leader(), "a", "v")
+
 	c.Stop(first)
 	c.Start(away)
 	c.waitForMember(joined, true)

@@ -8,17 +8,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Probe lets the simulator see what a node stores, sends and applies, so that it can check Raft's
-// invariants. A Group calls each method once, WrapLog first, and uses the results in place of the
-// arguments.
+// A Probe lets the simulator check Raft's invariants by observing what a node stores, sends and
+// applies. The Group calls each method once, starting with WrapLog, and uses the returned wrappers
+// in place of the originals.
 type Probe interface {
-	// WrapLog is called when the log has been opened, and is not verified yet.
+	// WrapLog is called after the log is opened but before it is verified.
 	WrapLog(*datadir.Dir, storage.LogDisk) storage.LogDisk
-	// WrapRaft is called when the log and the snapshot have been loaded, right before raft starts.
+	// WrapRaft is called after the log and snapshot are loaded, just before raft starts.
 	WrapRaft(*fsm.FSM, *transport.Transport) (raft.FSM, raft.Transport)
 }
 
-// probedLog returns the log that the store must use.
+// probedLog wraps log with the Probe, if there is one.
 func (g *Group) probedLog(log storage.LogDisk) storage.LogDisk {
 	if g.cfg.Probe == nil {
 		return log
@@ -26,7 +26,7 @@ func (g *Group) probedLog(log storage.LogDisk) storage.LogDisk {
 	return g.cfg.Probe.WrapLog(g.dir, log)
 }
 
-// probedRaft returns the state machine and the transport that raft must use.
+// probedRaft returns raft's state machine and transport, wrapped with the Probe if there is one.
 func (g *Group) probedRaft(p *parts) (raft.FSM, raft.Transport) {
 	if g.cfg.Probe == nil {
 		return g.fsm, p.transport

@@ -17,18 +17,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxAppendBytes limits the entries in one message to a follower. A larger entry is sent alone.
+// maxAppendBytes limits the total size of the entries in a single append. A larger entry is sent on
+// its own.
 const maxAppendBytes = 4 << 20
 
-// startRaft opens the log and the snapshots, and starts Raft. On the one node that bootstraps a cluster,
-// initialMembers has the first configuration. It is nil on all others: they have a log, or will receive one
-// from the leader.
+// startRaft opens the log and snapshots and starts Raft. initialMembers is the initial
+// configuration if this node is bootstrapping the cluster. It is nil on all other nodes, which
+// either have a log already or will receive one from the leader.
 func (g *Group) startRaft(initialMembers membership.Configuration) error {
 	p := new(parts)
 	cfg, err := g.raftConfig()
 	if err != nil {
 		return err
 	}
+
 	if err := storage.RemoveInterruptedRestore(g.dir); err != nil {
 		return err
 	}
@@ -57,58 +59,69 @@ func (g *Group) startRaft(initialMembers membership.Configuration) error {
 	if err != nil {
 		return err
 	}
+
 	if err := g.startRaftOnStore(p, cfg, initialMembers); err != nil {
 		return errors.Join(err, p.store.Close())
 	}
 	g.openToPeers(p)
-	return context.Cause(g.ctx) // nil unless the node has stopped in the meantime
+	return context.Cause(g.ctx) // in case the node stopped in the meantime
 }
 
-// raftConfig returns the settings of hashicorp/raft.
+// raftConfig returns the configuration for hashicorp/raft.
 func (g *Group) raftConfig() (*raft.Config, error) {
 	cfg := raft.DefaultConfig()
 	cfg.LocalID = raft.ServerID(g.dir.Identity().Member)
+
 	timeouts := g.cfg.electionTimeouts()
 	cfg.HeartbeatTimeout = timeouts.RaftTimeout(timeouts.Heartbeat)
 	cfg.ElectionTimeout = timeouts.RaftTimeout(timeouts.Election)
-	// This is the longest lease timeout that raft allows. It is twice
-	// Config.HeartbeatTimeout, so a leader that is cut off may step down after another is elected.
+
+	// Use the longest lease that raft allows. This is twice Config.HeartbeatTimeout, so a
+	// partitioned leader may not step down until after a new one is elected.
 	cfg.LeaderLeaseTimeout = cfg.HeartbeatTimeout
-	// This is how often raft sends empty appends. The health check /replica needs them, because
-	// heartbeats do not show whether a follower is stuck on its disk. Followers that need the
-	// commit index sooner ask for it after Config.CommitTimeout (readindex.Reader).
+
+	// CommitTimeout controls how often raft sends empty appends. The /replica health check relies
+	// on them, because heartbeats don't reveal whether a follower's disk is stalled. A follower
+	// that needs the commit index sooner requests it after Config.CommitTimeout; see
+	// readindex.Reader.
 	cfg.CommitTimeout = max(g.cfg.CommitTimeout, g.cfg.HeartbeatTimeout/10)
-	// raft takes no snapshots on its own: storage.Store.TakeSnapshots decides when one is due.
+
+	// Disable automatic snapshots. They are scheduled by storage.Store.TakeSnapshots instead.
 	cfg.SnapshotInterval = 24 * time.Hour
 	cfg.SnapshotThreshold = math.MaxUint64
-	// storage.Store.DeleteRange keeps more entries than this. With 0, raft would ask it to delete
-	// all entries, which it treats as a reset of the log instead of a compaction.
+
+	// storage.Store.DeleteRange retains more entries than this. The value just has to be non-zero,
+	// or raft would delete every entry, which the store treats as a reset rather than a compaction.
 	cfg.TrailingLogs = 1
+
 	cfg.BatchApplyCh = true
-	// raft reads this many entries for one message. Package transport removes those beyond
-	// maxAppendBytes, so reading more would be a waste. A few entries are enough, because each can
-	// have many writes.
+
+	// Avoid reading entries that the transport would only drop for exceeding maxAppendBytes. A few
+	// per message are enough, since each entry can hold many writes.
 	cfg.MaxAppendEntries = min(64, max(1, 2*maxAppendBytes/max(g.cfg.MaxEntryBytes, g.cfg.MaxValueBytes)))
+
 	cfg.NoSnapshotRestoreOnStart = true // storage.Store.Load restores the snapshot
 	cfg.Logger = hclogzap.New(g.log)
+
 	if err := raft.ValidateConfig(cfg); err != nil {
 		return nil, fmt.Errorf("settings: %w", err)
 	}
 	return cfg, nil
 }
 
-// startRaftOnStore loads the log, starts Raft, and creates the parts that use it. After an error, the
-// caller must close the store.
+// startRaftOnStore loads the log, starts Raft and creates the components that depend on it. If it
+// fails, the caller must close the store.
 func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers membership.Configuration) error {
 	if err := g.loadLog(p); err != nil {
 		return err
 	}
+
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider:   idAsAddress{},
 		Logger:                  cfg.Logger,
 		Stream:                  g.port,
 		MaxPool:                 transport.MaxPool,
-		Timeout:                 0, // the port closes connections that stall
+		Timeout:                 0, // the port closes stalled connections
 		MsgpackUseNewTimeFormat: true,
 	})
 	p.transport = transport.New(network, transport.Config{
@@ -123,11 +136,13 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		IsDraining:           g.isDraining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
 		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
-		GiveWayFor:           6 * g.cfg.HeartbeatTimeout,                                // the lease takes two of them
-		OnCandidate:          func(id raft.ServerID) { p.elections.AwaitCandidate(id) }, // set before peers can connect
-		OnConflict:           g.refuse,
-		Logger:               g.log,
+		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // includes two for raft's lease
+		// c.elections is still nil, but it is set before peers can connect.
+		OnCandidate: func(id raft.ServerID) { p.elections.AwaitCandidate(id) },
+		OnConflict:  g.refuse,
+		Logger:      g.log,
 	})
+
 	if err := g.bootstrap(p, cfg, initialMembers); err != nil {
 		return errors.Join(err, p.transport.Close())
 	}
@@ -135,11 +150,13 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		err = fmt.Errorf("start raft from %s: %w; do not delete the directory. %s", g.dir.Path, err, datadir.AdviceAfterLoss)
 		return errors.Join(err, p.transport.Close())
 	}
+
 	p.replica = &replica.Replica{Raft: p.raft, FSM: g.fsm, Self: cfg.LocalID}
 	g.createParts(p)
 	p.connect()
-	// raft calls this function on its own goroutine at every change of its state or leader, so the
-	// function must return quickly. No observation is sent.
+
+	// raft calls the filter synchronously on every state or leader change, so it must return
+	// quickly. We only use it as a callback and never accept an observation.
 	p.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
 		case raft.LeaderObservation, raft.RaftState:
@@ -154,9 +171,9 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 	return nil
 }
 
-// loadLog restores the newest snapshot, and checks that this version can read the log. It applies
-// no entries: the log does not record which of them are committed, so Raft applies them once a
-// leader has told it.
+// loadLog restores the latest snapshot and checks that this version can decode the log. It does not
+// apply any entries, because the log does not record which ones are committed. Raft applies them
+// once it learns that from a leader.
 func (g *Group) loadLog(p *parts) error {
 	var unreadable error
 	err := p.store.Load(g.fsm.Restore, func(entry *raft.Log) {
@@ -164,24 +181,27 @@ func (g *Group) loadLog(p *parts) error {
 			unreadable = g.fsm.CheckReadable(entry)
 		}
 	})
+
 	if err != nil {
 		return err
 	}
 	if unreadable != nil {
 		return fmt.Errorf("data directory %s: %w", g.dir.Path, unreadable)
 	}
+
 	return p.store.FreeDiskSpace(g.ctx)
 }
 
-// bootstrap marks the data directory as one that takes part in Raft (Joined). If this node bootstraps a
-// cluster, bootstrap first writes the configuration into the log. Until the directory is marked, its
-// log can only be left from an interrupted bootstrap, and is discarded.
+// bootstrap marks the data directory as Joined. If this node is bootstrapping the cluster, it first
+// writes the initial configuration to the log. Any log in an unmarked directory must be left over
+// from an interrupted bootstrap, and is discarded.
 func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.Configuration) error {
 	if !g.dir.Identity().Joined {
 		if err := p.store.ResetLog(); err != nil {
 			return err
 		}
 	}
+
 	if initialMembers != nil {
 		var first raft.Configuration
 		for _, m := range initialMembers {
@@ -191,13 +211,14 @@ func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.
 			return fmt.Errorf("write the initial members: %w", err)
 		}
 	}
+
 	return g.dir.Change(func(i *datadir.Identity) { i.Joined = true })
 }
 
 // newRaft calls raft.NewRaft on a separate goroutine, because storage.Store.StableStore calls
 // runtime.Goexit if it cannot write the term.
 func (g *Group) newRaft(p *parts, cfg *raft.Config) error {
-	err := errors.New("failed to write the term") // remains if the goroutine exits early
+	err := errors.New("failed to write the term") // returned if the goroutine exits early
 	var started sync.WaitGroup
 	machine, network := g.probedRaft(p)
 	started.Go(func() {
@@ -207,16 +228,16 @@ func (g *Group) newRaft(p *parts, cfg *raft.Config) error {
 	return err
 }
 
-// openToPeers publishes the running Raft to the other goroutines of this node (Group.running). Then it lets
-// the other members connect to Raft.
+// openToPeers publishes c in Group.running and then lets the other members connect to Raft.
 func (g *Group) openToPeers(p *parts) {
-	g.reportFence(p) // of an earlier run
+	g.reportFence(p) // in case an earlier run was fenced
 	g.running.Store(p)
 	close(g.raftStarted)
-	// Connect to all members. If the data directory is an older copy, a member that knows a newer
-	// one refuses this node now, before Raft can send or receive anything. A member that does not
-	// answer must not delay an election for long: it refuses an older copy later too, at each
-	// connection.
+
+	// Connect to all the members first. If our data directory is an older copy, any member that has
+	// seen a newer one will reject us before Raft can send or receive anything. Keep the timeout
+	// short so that an unresponsive member doesn't hold up an election. That member will still run
+	// the check on every later connection.
 	g.port.Refill(g.ctx, p.replica.Others(), g.cfg.HeartbeatTimeout/4)
 	if g.ctx.Err() == nil && g.successorCluster() == "" {
 		g.port.OpenRaft()
@@ -224,8 +245,8 @@ func (g *Group) openToPeers(p *parts) {
 	}
 }
 
-// idAsAddress is a raft.ServerAddressProvider that returns a member's id instead of its address.
-// raft's connections then belong to a member, and peer.Port finds the address.
+// idAsAddress is a raft.ServerAddressProvider that uses a member's id as its address. This ties
+// raft's connections to members and leaves it to peer.Port to resolve the real address.
 type idAsAddress struct{}
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -233,11 +254,12 @@ func (idAsAddress) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(id), nil
 }
 
-// stopRaft stops Raft and the parts that use it. If Raft is stuck on its disk, stopRaft
-// returns an error after limit. Close calls it once.
+// stopRaft stops Raft and the components that depend on it. If a stalled disk is blocking Raft, it
+// returns an error after timeout. It is called once, by Close.
 func (g *Group) stopRaft(p *parts, limit time.Duration) (err error) {
 	p.proposer.Stop()
 	p.reads.Close()
+
 	stopped := make(chan error, 1)
 	// If the disk is stalled, this goroutine runs until the process exits.
 	go func() { stopped <- g.closeRaftAndStore(p) }()
@@ -246,21 +268,23 @@ func (g *Group) stopRaft(p *parts, limit time.Duration) (err error) {
 	case <-time.After(limit):
 		err = errors.New("timed out waiting for raft to stop because the disk is stalled")
 	}
+
 	p.transport.Abandon()
 	p.proposer.Abandon()
 	p.proposer.Wait()
 	return err
 }
 
-// closeRaftAndStore shuts Raft down, which closes the Raft port, and then closes the log and the
-// snapshots.
+// closeRaftAndStore shuts down Raft and its port, then closes the log and snapshots.
 func (g *Group) closeRaftAndStore(p *parts) error {
-	p.store.Snapshots.Abandon() // raft would wait until the snapshot is complete
+	p.store.Snapshots.Abandon() // otherwise raft would wait for the snapshot to finish
 	shutdown := p.raft.Shutdown()
 	g.port.CloseRaft()
 	err := shutdown.Error()
-	p.proposer.Abandon() // raft responds to no more proposals
+
+	p.proposer.Abandon() // raft will never complete the remaining proposals
 	p.proposer.Wait()    // the proposer's goroutines must exit before the store is closed
+
 	if closeErr := p.store.Close(); closeErr != nil {
 		err = errors.Join(err, fmt.Errorf("close the log: %w", closeErr))
 	}

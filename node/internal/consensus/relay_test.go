@@ -13,24 +13,26 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// relays has a relay for the connections that each node opens to the Raft port of each other node.
+// relays intercepts the Raft connections between nodes, with one relay for each ordered pair.
 type relays struct {
 	*relay.Network
 	addrs []string
 }
 
-// responses returns the link for the responses on the connections that one node opens to another.
+// responseLink returns the link that carries responses on connections dialled from one node to
+// another.
 func responses(from, to int) relay.Link {
 	return relay.Link{From: fmt.Sprint(to), To: fmt.Sprint(from, " calling ", to)}
 }
 
-// drop blocks the connections that one node opens to another, in both directions, until Heal is called.
+// drop blocks traffic in both directions on connections dialled from one node to another, until
+// Heal is called.
 func (r relays) drop(from, to int) {
 	link := responses(from, to)
 	r.Sever(relay.Both(link.From, link.To)...)
 }
 
-// startWithRelays is startCluster with relays between the nodes.
+// startWithRelays is like startCluster but puts relays between the nodes.
 func startWithRelays(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, relays) {
 	t.Helper()
 	c := newCluster(t, n, tune...)
@@ -40,7 +42,7 @@ func startWithRelays(t *testing.T, n int, tune ...func(*engine.Config)) (*cluste
 	return c, r
 }
 
-// interpose puts relays between the nodes from their next start on.
+// addRelays puts relays between the nodes. It takes effect the next time they start.
 func (c *cluster) interpose() relays {
 	c.T.Helper()
 	r := relays{Network: relay.New(func(string) bool { return false })}
@@ -59,12 +61,13 @@ func (c *cluster) interpose() relays {
 		}
 		c.Configs[i].Network = network
 	}
+
 	c.T.Cleanup(r.Close)
-	c.T.Cleanup(c.StopAll) // stop the nodes before the relays, or the nodes report crashes
+	c.T.Cleanup(c.StopAll) // stop the nodes before the relays, or they will report crashes
 	return r
 }
 
-// startBehind starts all nodes, and waits until their relays have noticed it.
+// startBehindRelays starts all the nodes and waits until their relays accept connections.
 func (c *cluster) startBehind(r relays) {
 	c.T.Helper()
 	for i := range c.Nodes {
@@ -75,10 +78,10 @@ func (c *cluster) startBehind(r relays) {
 	}
 }
 
-// relayedNetwork sends the connections of one node through relays.
+// relayedNetwork routes a node's outgoing connections through relays.
 type relayedNetwork struct {
 	peer.TCP
-	relays map[string]string // addresses, by the address of their target
+	relays map[string]string // maps target addresses to relay addresses
 }
 
 func (n relayedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {

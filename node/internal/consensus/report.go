@@ -9,17 +9,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Report returns the current role of the node. It implements healthcheck.Source.
+// Report returns the node's current role. It implements healthcheck.Source.
 func (g *Group) Report() healthcheck.Report { return g.role.Report() }
 
-// Changed returns a channel that is closed once Report has a new epoch: a new role, term, leader,
-// readiness or list of members. It implements healthcheck.Source.
+// Changed returns a channel that is closed when the report's epoch changes, meaning that the role,
+// term, leader, readiness or member list has changed. It implements healthcheck.Source.
 func (g *Group) Changed(epoch string) <-chan struct{} { return g.role.Changed(epoch) }
 
-// Cluster returns the id of the node's cluster, or "" before it has one.
+// Cluster returns the cluster id, or "" if the node does not belong to a cluster yet.
 func (g *Group) Cluster() string { return g.dir.Identity().Cluster }
 
-// Term returns this node's current term, or 0 before Raft runs.
+// Term returns this node's current term, or 0 if Raft has not started.
 func (g *Group) Term() uint64 {
 	if p := g.running.Load(); p != nil {
 		return p.raft.CurrentTerm()
@@ -27,31 +27,35 @@ func (g *Group) Term() uint64 {
 	return 0
 }
 
-// Condition is what a request needs of this node: see Group.Check.
+// A Condition is a requirement that the node must meet to serve a request; see Group.Check.
 type Condition int
 
 const (
-	// InService holds if Raft runs, and the node has been neither removed nor succeeded by another
-	// cluster. The error is ErrStarting or ErrOutOfService.
+	// InService requires that Raft is running, the node has not been removed and its cluster has
+	// not been superseded. Otherwise, Check returns ErrStarting or ErrOutOfService.
 	InService Condition = iota
-	// CaughtUp is InService, and the node has caught up with a leader once since its start. Until
-	// then, State may lack writes that were acknowledged long ago, because the log on disk does not
-	// tell which entries are committed. The error is ErrStarting or ErrLeaderUnreachable.
+
+	// CaughtUp is like InService but also requires that the node has caught up with a leader since
+	// it started. Until then, Check returns ErrStarting or ErrLeaderUnreachable. The log on disk
+	// does not record which entries are committed, so State may be missing even very old writes.
 	CaughtUp
-	// Writable is InService, and the node is not stopping. The error is ErrClosed.
+
+	// Writable is like InService but also fails with ErrClosed if the node is stopping.
 	Writable
-	// Leading is Writable, and the node leads with a disk that works. The error is ErrNotLeader or
-	// ErrNoLeader. The node may lose its leadership right after the check. That is safe, because a
-	// deposed leader cannot commit.
+
+	// Leading is like Writable but also requires that the node is the leader and has a working
+	// disk. Otherwise, Check returns ErrNotLeader or ErrNoLeader. The node may lose leadership
+	// right after the check, but that is safe because a deposed leader cannot commit.
 	Leading
 )
 
-// Check returns nil if a condition holds, and otherwise the error for a request that needs it. It
-// does not wait, and allocates nothing if the condition holds.
+// Check returns nil if cond holds, or else the error with which to reject the request. It never
+// blocks, and does not allocate on success.
 func (g *Group) Check(c Condition) error {
 	if err := g.role.OutOfService(); err != nil {
 		return err
 	}
+
 	isWrite := c == Writable || c == Leading
 	p := g.running.Load()
 	switch {
@@ -67,7 +71,7 @@ func (g *Group) Check(c Condition) error {
 	return nil
 }
 
-// checkLeader returns an error unless this node leads, and is fit for it.
+// checkLeader returns an error unless this node is a healthy leader.
 func (p *parts) checkLeader() error {
 	if p.raft.State() != raft.Leader {
 		if _, isKnown := p.replica.OtherLeader(); isKnown {
@@ -81,5 +85,5 @@ func (p *parts) checkLeader() error {
 	return nil
 }
 
-// startingError returns ErrStarting with the reason why this node does not serve requests yet.
+// startingError wraps ErrStarting with the reason that the node is not serving requests yet.
 func (g *Group) startingError() error { return fmt.Errorf("%w: %s", ErrStarting, g.Report().Reason) }

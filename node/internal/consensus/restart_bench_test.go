@@ -21,8 +21,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkRestart measures the time from the start of a node with a million keys until it is
-// ready. The keys are in the log or in a snapshot:
+// BenchmarkRestart measures how long a node with a million keys takes to become ready, with the
+// keys either in the log or in a snapshot. Run it with:
 //
 //	go test -run xxx -bench Restart$ -benchtime 3x ./node/internal/consensus
 func BenchmarkRestart(b *testing.B) {
@@ -32,6 +32,7 @@ func BenchmarkRestart(b *testing.B) {
 			cfg := clustertest.SingleNodeConfig(b)
 			cfg.SnapshotThreshold, cfg.SnapshotInterval = threshold, time.Second
 			n := clustertest.OpenReady(b, cfg)
+
 			var all sync.WaitGroup
 			value := []byte(strings.Repeat("v", 256))
 			for w := range writers {
@@ -45,13 +46,15 @@ func BenchmarkRestart(b *testing.B) {
 				})
 			}
 			all.Wait()
+
 			harness.Eventually(b, "the last snapshot", func() error {
 				if applied, at := n.Group.Report().Applied, n.Status().Snapshot.Index; applied-at > threshold {
-					return fmt.Errorf("the state has index %d, and the snapshot %d", applied, at)
+					return fmt.Errorf("applied index = %d, snapshot index = %d", applied, at)
 				}
 				return nil
 			})
 			closeNode(b, n)
+
 			for b.Loop() {
 				n = clustertest.OpenReady(b, cfg)
 				b.StopTimer()
@@ -65,9 +68,9 @@ func BenchmarkRestart(b *testing.B) {
 	}
 }
 
-// BenchmarkRestartWithLongestLog measures the start of a node with 1 GiB of data in its snapshot, and
-// with as many entries after it as the default settings allow. The entries have one short write each, or
-// so many that the log is also close to its limit in bytes. It needs 4 GiB of memory and of disk:
+// BenchmarkRestartWithLongestLog measures startup time with a 1 GiB snapshot followed by as many
+// log entries as the default settings allow. Each entry holds either one small write, or enough to
+// bring the log close to its size limit too. It needs 4 GiB each of memory and disk. Run it with:
 //
 //	go test -run xxx -bench LongestLog -benchtime 1x -timeout 30m ./node/internal/consensus
 func BenchmarkRestartWithLongestLog(b *testing.B) {
@@ -79,6 +82,7 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 			cfg.DiskTimeout = time.Minute
 			storeSnapshot(b, cfg, dataMiB)
 			last := appendEntries(b, cfg, entries, writes)
+
 			before := processorTime(b)
 			var logBytes uint64
 			for b.Loop() {
@@ -95,13 +99,14 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 				logBytes = n.Status().Log.Bytes
 				closeNode(b, n)
 			}
+
 			b.ReportMetric((processorTime(b)-before).Seconds()/float64(b.N), "cpu-s/op")
 			b.ReportMetric(float64(logBytes>>20), "log-MiB")
 		})
 	}
 }
 
-// storeSnapshot leaves a snapshot with values of 1 MiB in a new data directory.
+// storeSnapshot creates a data directory whose snapshot holds the given number of 1 MiB values.
 func storeSnapshot(b *testing.B, cfg engine.Config, values int) {
 	cfg.SnapshotThreshold = uint64(values)
 	cfg.SnapshotBytes = math.MaxInt
@@ -109,29 +114,33 @@ func storeSnapshot(b *testing.B, cfg engine.Config, values int) {
 	cfg.TrailingLogs = 1
 	n := clustertest.OpenReady(b, cfg)
 	defer closeNode(b, n)
+
 	value := make([]byte, 1<<20)
 	for i := range values {
 		if _, err := clustertest.Put(b.Context(), n, fmt.Append(nil, "large", i), value, engine.Condition{}); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	if !harness.Within(10*time.Minute, func() bool { return n.Status().Snapshot.Index > 0 }) {
-		b.Fatal("the node has taken no snapshot")
+		b.Fatal("timed out waiting for a snapshot")
 	}
 }
 
-// appendEntries appends entries with short writes to the log of a stopped node, and returns the last
-// index. A running node would take many minutes for that.
+// appendEntries appends entries of small writes directly to a stopped node's log and returns the
+// last index. Going through a running node would take many minutes.
 func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int) (last uint64) {
 	check := func(err error) {
 		if err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	dir, err := datadir.Open(cfg.DataDir, cfg.ID, "")
 	check(err)
 	log, err := raftlog.Open(dir, hclog.NewNullLogger())
 	check(err)
+
 	last, term := log.End()
 	for batch := range slices.Chunk(make([]*raft.Log, entries), 4096) {
 		for i := range batch {
@@ -146,11 +155,12 @@ func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int)
 		check(log.StoreLogs(batch))
 		clear(batch)
 	}
+
 	check(errors.Join(log.Close(), dir.Close()))
 	return last
 }
 
-// processorTime returns the processor time that this process has used.
+// cpuTime returns the CPU time used by this process so far.
 func processorTime(b *testing.B) time.Duration {
 	var usage syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {

@@ -21,13 +21,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// threeInitialMembers makes all nodes after the third continue the pattern.
+// threeInitialMembers moves all but the first three nodes to FutureMembers.
 func threeInitialMembers(cfg *engine.Config) {
 	cfg.FutureMembers = cfg.InitialCluster[3:]
 	cfg.InitialCluster = cfg.InitialCluster[:3]
 }
 
-// restoreAt asks a running node to restore a backup.
+// restoreOn asks running node i to restore a backup.
 func (c *cluster) restoreAt(i int, saved []byte) error {
 	dir := c.Configs[i].DataDir
 	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
@@ -36,7 +36,7 @@ func (c *cluster) restoreAt(i int, saved []byte) error {
 	return admin.At(dir, nil).Ask(c.T.Context(), http.MethodPost, admin.PathRestore, nil)
 }
 
-// A running node restores a backup only if no node has data.
+// A running node only restores a backup if all the nodes are empty.
 func TestRestoreAtAWaitingNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms)
@@ -45,9 +45,10 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 	wantRefusal := func(backup []byte, want string) {
 		t.Helper()
 		if err := c.restoreAt(0, backup); err == nil || !strings.Contains(err.Error(), want) {
-			t.Fatalf("error = %v, want %q", err, want)
+			t.Fatalf("restore error = %v, want one containing %q", err, want)
 		}
 	}
+
 	c.wipe(0)
 	for i := range c.Configs {
 		c.Configs[i].InitialClusterState = consensus.StateExisting
@@ -60,30 +61,35 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 	c.Start(0)
 	c.Start(1)
 	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 can bootstrap") {
-		t.Fatalf("error at n2 = %v, want one that names n1", err)
+		t.Fatalf("restore on n2: error = %v, want it to say that only n1 can bootstrap", err)
 	}
 	wantRefusal(saved[:len(saved)-1], "not a complete backup")
+
 	if err := c.restoreAt(0, saved); err != nil {
 		t.Fatal(err)
 	}
 	c.waitForMember(1, true)
 	if got := c.Get(1, "a", engine.ReadOptions{Level: engine.Linearizable}); got != (clustertest.Result{Value: "saved"}) {
-		t.Errorf("value = %+v, want the saved one", got)
+		t.Errorf(`read after restore = %+v, want "saved"`, got)
 	}
 	if after := c.Nodes[1].Group.Report().After; len(after) != 1 {
-		t.Errorf("predecessors = %q, want the old cluster, so that balancers follow", after)
+		t.Errorf("predecessors = %q, want exactly one (the old cluster)", after)
 	}
 }
 
-// The only member refuses a restore too, and the state of an interrupted restore does not count.
+// A single-node cluster also rejects a restore if it has data. State left behind by an interrupted
+// restore is discarded.
 func TestRestoreAtASingleNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "saved")
 	saved := c.backup(0)
+
 	if err := c.restoreAt(0, saved); err == nil || !strings.Contains(err.Error(), "never overwrites data") {
-		t.Fatalf("error = %v, want a refusal", err)
+		t.Fatalf("restore on a non-empty node: error = %v, want it to refuse to overwrite data", err)
 	}
+
+	// Simulate a restore that is interrupted after writing the state.
 	c.wipe(0)
 	dir, err := datadir.Open(c.Configs[0].DataDir, "n1", "")
 	if err != nil {
@@ -97,13 +103,15 @@ func TestRestoreAtASingleNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Start(0)
 	if keys := c.Nodes[c.Leader()].Status().Keys; keys != 0 {
-		t.Errorf("keys = %d, want 0", keys)
+		t.Errorf("node has %d keys after an interrupted restore, want 0", keys)
 	}
 }
 
-// A restore finds the running members also with TLS, and if the node is no initial member.
+// Restore must detect running members even when TLS is enabled and the restored node is not an
+// initial member.
 func TestRestoreBesideMembersWithTLS(t *testing.T) {
 	t.Parallel()
 	_, tune := withCertificates(t)
@@ -113,6 +121,7 @@ func TestRestoreBesideMembersWithTLS(t *testing.T) {
 	cfg := c.Configs[3]
 	cfg.DataDir = t.TempDir()
 	c.Stop(3)
+
 	if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrMemberAnswers) {
 		t.Errorf("Restore = %v, want ErrMemberAnswers", err)
 	}

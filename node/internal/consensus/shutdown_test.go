@@ -15,11 +15,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Close of the only node of a cluster waits for the results of the writes in progress.
+// Closing a single-node cluster waits for in-flight writes to complete.
 func TestCloseOfOneNodeAnswersWhatIsInFlight(t *testing.T) {
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	n := c.Nodes[0]
 	c.Nodes[0] = nil
+
 	var wg sync.WaitGroup
 	var written, unknown atomic.Int64
 	for i := range 32 {
@@ -36,82 +37,91 @@ func TestCloseOfOneNodeAnswersWhatIsInFlight(t *testing.T) {
 			}
 		})
 	}
-	harness.Eventually(t, "writes", func() error {
+	harness.Eventually(t, "500 writes", func() error {
 		if n := written.Load(); n < 500 {
-			return fmt.Errorf("%d so far", n)
+			return fmt.Errorf("only %d completed", n)
 		}
 		return nil
 	})
+
 	if err := n.Close(); err != nil {
 		t.Error(err)
 	}
 	wg.Wait()
+
 	if n := unknown.Load(); n > 0 {
-		t.Errorf("the outcome of %d writes is unknown, although the node was healthy when it was stopped", n)
+		t.Errorf("%d writes had an unknown outcome after a graceful shutdown, want 0", n)
 	}
 }
 
-// Close may come at any moment of Start, and leaves nothing running in the data directory.
+// Close can be called at any point during Start, and must not leave anything running in the data
+// directory.
 func TestCloseDuringStart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "v")
 	c.Stop(0)
+
 	for i := range 10 {
 		n, err := engine.New(c.Configs[0], clustertest.Quiet(t))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		started := make(chan error, 1)
 		go func() { started <- n.Start() }()
 		<-time.After(time.Duration(i) * 300 * time.Microsecond)
 		if err := n.Close(); err != nil {
-			t.Errorf("Close: got %v, want no error", err)
+			t.Errorf("Close during Start: %v", err)
 		}
-		<-started // with or without an error
+		<-started // Start is allowed to fail
+
 		if n.Group.RaftRuns() {
-			t.Fatal("raft runs after Close, want it shut down")
+			t.Fatal("raft is still running after Close")
 		}
 	}
+
 	c.Start(0)
 	if got := c.Get(c.Leader(), "a", clustertest.Linearizable); got.Value != "v" {
-		t.Errorf("read after the last start: got %+v, want the value v", got)
+		t.Errorf(`read after the final restart = %+v, want "v"`, got)
 	}
 }
 
-// Close ends reads that wait for an index.
 func TestCloseEndsReadsThatWait(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.ReadTimeout = time.Minute })
 	n := c.Nodes[0]
+
 	done := make(chan error, 1)
 	go func() {
 		_, err := n.Get(context.Background(), []byte("a"), engine.ReadOptions{Level: engine.Eventual, MinIndex: 1 << 40})
 		done <- err
 	}()
-	harness.Eventually(t, "the read to wait", func() error {
+	harness.Eventually(t, "the read to block", func() error {
 		if !n.Group.HasWaitingReads() {
-			return errors.New("not yet")
+			return errors.New("no reads are waiting")
 		}
 		return nil
 	})
+
 	c.Stop(0)
 	select {
 	case err := <-done:
 		if !errors.Is(err, consensus.ErrClosed) {
-			t.Errorf("a waiting read at Close: got %v, want ErrClosed", err)
+			t.Errorf("read interrupted by Close: error = %v, want ErrClosed", err)
 		}
 	case <-time.After(harness.Patience):
-		t.Error("the read still waits")
+		t.Error("read is still blocked after Close")
 	}
 }
 
-// A closed node rejects all reads with ErrClosed, so that a balancer tries another node.
+// A closed node rejects all reads with ErrClosed so that the balancer fails over to another node.
 func TestReadsOfAClosedNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.Nodes[0]
 	c.Stop(0)
+
 	for _, o := range []engine.ReadOptions{
 		{Level: engine.Linearizable}, {Level: engine.Lease},
 		{Level: engine.Eventual, MaxStaleness: 1}, {Level: engine.Eventual, MinIndex: 1 << 40},

@@ -14,10 +14,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// put writes at the only node of a cluster, and retries until the node has room for the write.
+// writeWithRetry writes to a single-node cluster. Like a balancer, it retries while the node is out
+// of space or has no leader.
 func put(t *testing.T, n *engine.Node, w engine.Write) error {
 	t.Helper()
-	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) { // a balancer retries in the same way
+	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		_, err := n.Do(t.Context(), w)
 		if !errors.Is(err, consensus.ErrNoRoom) && !errors.Is(err, consensus.ErrNoLeader) || time.Since(began) > harness.Patience {
 			return err
@@ -34,19 +35,20 @@ func bothStores(t *testing.T, test func(t *testing.T, store consensus.LogStore))
 	}
 }
 
-// The size of the log is limited, even if it has few entries, or leaves little state.
+// The log's size is bounded even if it has few entries or the resulting state is small.
 func TestLogIsBoundedInBytes(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
-		t.Skip("the race detector watches each of the written bytes, which takes ten times as long")
+		t.Skip("writes a lot of data, which is ten times slower with the race detector")
 	}
+
 	const bound = 2 << 20
 	for name, write := range map[string]func(i int) engine.Write{
 		"one key": func(int) engine.Write { return engine.Write{Key: []byte("k"), Value: make([]byte, 256<<10)} },
-		"keys that are deleted": func(i int) engine.Write {
+		"deleted keys": func(i int) engine.Write {
 			return engine.Write{Key: fmt.Append(nil, i/2), Value: make([]byte, 512<<10), Delete: i%2 > 0}
 		},
-		"responses that are kept": func(i int) engine.Write {
+		"stored responses": func(i int) engine.Write {
 			return engine.Write{Key: make([]byte, engine.MaxKeyBytes), Value: make([]byte, 256<<10), DedupID: engine.DedupID{Key: fmt.Append(nil, i)}}
 		},
 	} {
@@ -56,17 +58,20 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 					cfg.LogStore, cfg.SnapshotBytes = store, bound
 				})
 				n := c.Nodes[0]
+
 				for i := range 80 {
 					if err := put(t, n, write(i)); err != nil {
 						t.Fatal(err)
 					}
 				}
-				harness.Eventually(t, "the log to be short", func() error {
+
+				harness.Eventually(t, "the log to be compacted", func() error {
 					if s := n.Status(); s.Log.Bytes > 2*bound || s.Log.First < 20 || s.Snapshot.Index < s.Log.First-1 {
 						return fmt.Errorf("%+v, %+v", s.Log, s.Snapshot)
 					}
 					return nil
 				})
+
 				c.Stop(0)
 				c.Start(0)
 				if s := c.Nodes[0].Status(); s.Log.Bytes > 2*bound {
@@ -77,8 +82,8 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 	}
 }
 
-// onSmallDisk starts a node on a small disk of its own. write overwrites some keys in turn, with 1
-// MiB for each write.
+// startOnSmallDisk starts a node on a dedicated disk of the given size. The returned function
+// writes 1 MiB values, cycling through the given number of keys.
 func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (c *cluster, disks *harness.SmallDisks, write func(times, keys int)) {
 	t.Helper()
 	disks = harness.NewSmallDisks(t)
@@ -86,6 +91,7 @@ func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (c *cluster, d
 	disks.Mount(c.Configs[0].DataDir, mib<<10)
 	c.Start(0)
 	c.Leader()
+
 	return c, disks, func(times, keys int) {
 		t.Helper()
 		for i := range times {
@@ -96,12 +102,13 @@ func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (c *cluster, d
 	}
 }
 
-// With the default settings, a disk of a few times the size of the state never fills up.
+// With the default settings, a disk that is a few times larger than the state never fills up.
 func TestSmallDiskIsEnough(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
-		t.Skip("the race detector watches each of the written bytes, which takes ten times as long")
+		t.Skip("writes a lot of data, which is ten times slower with the race detector")
 	}
+
 	bothStores(t, func(t *testing.T, store consensus.LogStore) {
 		_, _, write := onSmallDisk(t, store, 64)
 		write(100, 1)
@@ -109,34 +116,37 @@ func TestSmallDiskIsEnough(t *testing.T) {
 	})
 }
 
-// If an earlier run has filled the disk with its log, the node makes room at its next starts.
+// If the log from an earlier run has filled the disk, the node reclaims the space when it restarts.
 func TestNodeMakesRoomOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
-		t.Skip("the race detector watches each of the written bytes, which takes ten times as long")
+		t.Skip("writes a lot of data, which is ten times slower with the race detector")
 	}
+
 	bothStores(t, func(t *testing.T, store consensus.LogStore) {
 		c, disks, write := onSmallDisk(t, store, 256)
 		write(40, 1)
 		if s := c.Nodes[0].Status(); s.Log.First != 1 || s.Snapshot.Index > 0 {
 			t.Fatalf("before the disk is full: got log %+v and snapshot %+v, want a log from index 1 and no snapshot", s.Log, s.Snapshot)
 		}
+
 		c.Stop(0)
 		disks.Leave(c.Configs[0].DataDir, 6<<10)
-		for range 2 { // bbolt's file shrinks only at a start
+		for range 2 { // the bbolt file only shrinks at startup
 			c.Start(0)
 			c.Leader()
 			write(20, 1)
 			c.Stop(0)
 		}
+
 		c.Start(0)
 		c.Leader()
 		write(60, 8)
 	})
 }
 
-// While a snapshot needs the last free space, the log does not grow. A leader rejects writes, and a
-// follower accepts no entries. The other nodes continue.
+// The log must not grow while a snapshot needs the remaining disk space. A leader rejects writes
+// and a follower stops accepting entries, while the other nodes carry on.
 func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
@@ -152,14 +162,16 @@ func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 		_, err := clustertest.Put(t.Context(), c.Nodes[l], []byte("k"), make([]byte, 1000), engine.Condition{})
 		return err
 	}
+
 	for _, leader := range []int{1, small} {
 		c.makeLeader(leader)
-		harness.Eventually(t, "the first entries of the new leader on all nodes", func() error {
+		harness.Eventually(t, "the new leader's first entries to replicate", func() error {
 			if has, all := c.Nodes[small].Group.LastIndex(), c.Nodes[leader].Group.LastIndex(); has != all {
-				return fmt.Errorf("%d of %d", has, all)
+				return fmt.Errorf("last index = %d, want %d", has, all)
 			}
 			return nil
 		})
+
 		release := c.Nodes[small].Group.HoldSnapshot()
 		before := c.Nodes[small].Group.LastIndex()
 		err := write(leader)
@@ -167,11 +179,12 @@ func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 			t.Errorf("write while n%d leads and n%d is short of room: got %v, want ErrNoRoom and ErrNotApplied if they are the same node, else nil", leader+1, small+1, err)
 		}
 		if after := c.Nodes[small].Group.LastIndex(); after != before {
-			t.Errorf("n%d leads: the log of n%d has grown from %d to %d, want no growth", leader+1, small+1, before, after)
+			t.Errorf("leader n%d: n%d's log grew from %d to %d during the snapshot, want no growth", leader+1, small+1, before, after)
 		}
+
 		release()
 		if err := write(leader); err != nil {
-			t.Errorf("write while n%d leads and no snapshot is in progress: got %v, want no error", leader+1, err)
+			t.Errorf("leader n%d: write after the snapshot finished: %v", leader+1, err)
 		}
 		c.SameState()
 	}
@@ -180,7 +193,7 @@ func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 // waitForQuota waits until node i has a quota of want bytes.
 func (c *cluster) waitForQuota(i int, want uint64) {
 	c.T.Helper()
-	harness.Eventually(c.T, "the quota", func() error {
+	harness.Eventually(c.T, "the quota to take effect", func() error {
 		if got := c.Nodes[i].Status().Data.Quota; got != want {
 			return fmt.Errorf("quota = %d, want %d", got, want)
 		}
@@ -188,14 +201,16 @@ func (c *cluster) waitForQuota(i int, want uint64) {
 	})
 }
 
-// A backup that exceeds the quota is restored. The cluster then refuses new data with a response
-// that ends a balancer's doubt, and accepts it again after a deletion.
+// A backup can be restored even if it exceeds the quota. The cluster then rejects new data until
+// something is deleted. The rejection must be definite, so that the balancer doesn't consider the
+// write in doubt.
 func TestDataBeyondTheQuota(t *testing.T) {
 	t.Parallel()
 	backup := fmt.Appendf(nil, `{"key":"large","value":%q}`, strings.Repeat("v", 2000))
 	c := restored(t, 1, backup, func(cfg *engine.Config) { cfg.MaxDataBytes = 1000 })
 	c.startAll()
 	c.waitForQuota(0, 1000)
+
 	r := c.Do("PUT", c.API(0, "/kv/new"), "v", c.OpenSession(0), "Dengine-Sequence: 1")
 	if r.Status != 507 || !strings.Contains(r.Body, `"quota_exceeded"`) || !strings.Contains(r.Body, "max-data-bytes is 1000") {
 		t.Errorf("PUT = %d %s, want 507 quota_exceeded with the limit", r.Status, r.Body)
@@ -203,6 +218,7 @@ func TestDataBeyondTheQuota(t *testing.T) {
 	if outcome, sequence := r.Header.Get("Dengine-Outcome"), r.Header.Get("Dengine-Sequence"); outcome != "not-applied" || sequence != "1" {
 		t.Errorf("outcome = %q, sequence = %q, want not-applied and 1", outcome, sequence)
 	}
+
 	for _, method := range []string{"GET", "DELETE", "PUT"} {
 		if r := c.Do(method, c.API(0, "/kv/large"), ""); r.Status != 200 {
 			t.Errorf("%s = %d %s, want 200", method, r.Status, r.Body)

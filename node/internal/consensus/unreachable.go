@@ -10,18 +10,19 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 )
 
-// unreachableCache is what the last call of Group.Unreachable that tried to connect has found.
+// unreachableCache caches the result of Group.Unreachable.
 type unreachableCache struct {
 	mu     sync.Mutex
 	tried  time.Time
 	failed map[string]string
 }
 
-// Unreachable tries to connect to the Raft ports of all other members, and returns those where that
-// fails, by name, each with its address and the cause. A node that is not a member yet tries the
-// nodes that its settings name. Unreachable takes at most 2 seconds, or twice
-// Config.HeartbeatTimeout if that is longer. Since any client of the health port can cause a call,
-// Unreachable tries once a second at most.
+// Unreachable dials every other member's Raft port and returns the failures, mapping each member's
+// name to its address and error. A node that has not joined yet dials the nodes in its settings
+// instead.
+//
+// The call takes at most 2 seconds or twice Config.HeartbeatTimeout, whichever is longer. The
+// result is cached for a second, since anyone with access to the health port can trigger a call.
 func (g *Group) Unreachable() map[string]string {
 	g.unreachable.mu.Lock()
 	defer g.unreachable.mu.Unlock()
@@ -32,10 +33,11 @@ func (g *Group) Unreachable() map[string]string {
 	return maps.Clone(g.unreachable.failed)
 }
 
-// connectToAll tries to connect to all other members, and returns what Unreachable does.
+// connectToAll is like Unreachable but bypasses the cache.
 func (g *Group) connectToAll() map[string]string {
 	ctx, cancel := context.WithTimeout(g.ctx, g.cfg.RPCTimeout)
 	defer cancel()
+
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	out := make(map[string]string)
@@ -53,16 +55,18 @@ func (g *Group) connectToAll() map[string]string {
 			out[m.ID] = peer.DescribeFailure(addrs, err)
 		})
 	}
+
 	all.Wait()
 	return out
 }
 
-// tryToConnect connects to the Raft port of another node, and returns the addresses that it tried.
+// tryToConnect dials another node's Raft port and returns the addresses it tried.
 func (g *Group) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs []string, err error) {
 	if m.Member == "" { // the cluster has not been bootstrapped yet
 		_, err = g.port.Discover(ctx, m.Raft, peer.DiscoveryRequest{}, g.cfg.RPCTimeout)
 		return []string{m.Raft}, err
 	}
+
 	addrs = g.port.Node.AddressesOf(m.Member)
 	conn, err := g.port.ConnectAt(ctx, peer.StreamLiveness, m.Member, addrs)
 	if err == nil {

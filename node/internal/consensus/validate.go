@@ -12,16 +12,18 @@ import (
 	"github.com/dengine/dengine/node/internal/input"
 )
 
-// Validate returns an error that names the first setting that cannot be used, its value and the
-// limit.
+// Validate returns an error describing the first invalid setting, including its value and the
+// allowed range.
 func (c Config) Validate() error {
 	if c.WriteTimeout == 0 {
 		return errors.New("the config is missing its defaults; start from DefaultConfig")
 	}
+
 	c = c.WithDefaults()
 	if err := c.validateNames(); err != nil {
 		return err
 	}
+
 	const day = 24 * time.Hour
 	for _, f := range []struct {
 		name               string
@@ -35,12 +37,14 @@ func (c Config) Validate() error {
 			return fmt.Errorf("%s is %v; must be between %v and %v", f.name, f.value, f.least, f.most)
 		}
 	}
+
 	if c.MaxValueBytes < 1 || c.MaxValueBytes > maxValueBytes {
 		return fmt.Errorf("max value bytes is %d; must be between 1 and %d", c.MaxValueBytes, maxValueBytes)
 	}
 	if c.MaxDataBytes < 0 {
 		return fmt.Errorf("max data bytes is %d; must be positive, or 0 for the default", c.MaxDataBytes)
 	}
+
 	if err := c.validateMembers(); err != nil {
 		return err
 	}
@@ -54,11 +58,13 @@ func (c Config) validateNames() error {
 	if err := input.CheckName(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)
 	}
+
 	if c.DataDir == "" {
 		return errors.New("data dir is missing")
 	}
 	if stores := LogStores(); c.LogStore != "" && !slices.Contains(stores, string(c.LogStore)) {
-		return fmt.Errorf("invalid log store %q; use %s, or leave it unset to keep the data dir's current store", c.LogStore, strings.Join(stores, " or "))
+		return fmt.Errorf("invalid log store %q; use %s, or leave it unset to keep the data dir's current store",
+			c.LogStore, strings.Join(stores, " or "))
 	}
 	if s := c.InitialClusterState; s != "" && s != StateNew && s != StateExisting {
 		return fmt.Errorf("invalid initial cluster state %q; use %s or %s", s, StateNew, StateExisting)
@@ -66,15 +72,16 @@ func (c Config) validateNames() error {
 	return nil
 }
 
-// maxValueBytes is the highest limit for values. Entries of this size still reach other nodes in
-// time, and are well below the maximum of raft-wal, 64 MiB.
+// maxValueBytes is the upper bound on Config.MaxValueBytes. Entries of this size still replicate in
+// time and are well below raft-wal's 64 MiB limit.
 const maxValueBytes = 32 << 20
 
 func (c Config) validateMembers() error {
 	if n := len(c.InitialCluster); n == 0 || n > membership.MaxMembers {
 		return fmt.Errorf("initial cluster has %d members; must have between 1 and %d", n, membership.MaxMembers)
 	}
-	seen := make(map[string]string) // addresses and ids, each with the member that has it
+
+	seen := make(map[string]string) // maps each address and id to the member that uses it
 	for _, m := range c.InitialCluster {
 		if err := input.CheckName(m.ID); err != nil {
 			return fmt.Errorf("initial cluster: %w", err)
@@ -83,19 +90,23 @@ func (c Config) validateMembers() error {
 			return fmt.Errorf("initial cluster: duplicate id %s; each node needs a unique name (for a host name, the first label is used)", m.ID)
 		}
 		seen["id "+m.ID] = m.ID
+
 		for _, f := range []struct{ what, addr string }{{"raft", m.Raft}, {"http", m.HTTP}, {"health", m.Health}} {
 			if f.addr == "" && f.what != "raft" {
 				continue
 			}
 			if _, port, err := net.SplitHostPort(f.addr); err != nil || port == "" || port == "0" {
-				return fmt.Errorf("initial cluster: member %s: invalid %s address %q; use a host:port that other hosts can reach", m.ID, f.what, f.addr)
+				return fmt.Errorf("initial cluster: member %s: invalid %s address %q; use a host:port that other hosts can reach",
+					m.ID, f.what, f.addr)
 			}
 			if other, twice := seen[f.addr]; twice {
-				return fmt.Errorf("initial cluster: %s address %q of member %s is also used by member %s", f.what, f.addr, m.ID, other)
+				return fmt.Errorf("initial cluster: %s address %q of member %s is also used by member %s",
+					f.what, f.addr, m.ID, other)
 			}
 			seen[f.addr] = m.ID
 		}
 	}
+
 	if _, listed := c.Member(c.ID); !listed {
 		return fmt.Errorf("initial cluster does not include this node (%s)", c.ID)
 	}

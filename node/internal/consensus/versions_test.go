@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// earlierFile returns a file that revision 11d1590e wrote. Never regenerate these files.
+// legacyFile returns a file written by revision 11d1590e. Never regenerate these files.
 func earlierFile(t *testing.T, name string) []byte {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join("testdata", "11d1590e", name))
@@ -28,12 +28,13 @@ func earlierFile(t *testing.T, name string) []byte {
 	return b
 }
 
-// A development build's JSON backup restores with the same keys, values, ETags and TTLs.
+// Restoring a JSON backup from a development build preserves its keys, values, ETags and TTLs.
 func TestBackupOfAnEarlierBuild(t *testing.T) {
 	t.Parallel()
 	c := restored(t, 1, earlierFile(t, "backup.json"))
 	c.startAll()
 	l := c.Leader()
+
 	for _, want := range []struct {
 		key, body, etag string
 		ttl             time.Duration
@@ -51,7 +52,8 @@ func TestBackupOfAnEarlierBuild(t *testing.T) {
 	}
 }
 
-// Each way to open a data directory of an earlier build names the way out, and changes no byte.
+// Any attempt to open a data directory from an older build must fail with migration instructions
+// and leave the directory untouched.
 func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 	t.Parallel()
 	identity := string(earlierFile(t, "node.json"))
@@ -71,9 +73,11 @@ func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		_, openErr := clustertest.Open(cfg, nil)
 		_, recoverErr := recovery.OpenSurvivor(cfg, nil)
 		_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup.json")), nil)
+
 		for _, err := range []error{openErr, recoverErr, restoreErr} {
 			if text := fmt.Sprint(err); !strings.Contains(text, "dengine-node backup --format json") || !strings.Contains(text, "dengine-node restore") {
 				t.Errorf("%s: error = %v, want one that names backup and restore", name, err)
@@ -85,7 +89,7 @@ func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 	}
 }
 
-// filesIn returns the contents of all files below dir, by their relative paths.
+// readFiles returns the contents of all files under dir, keyed by relative path.
 func filesIn(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := make(map[string]string)
@@ -103,8 +107,8 @@ func filesIn(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// A follower that receives an entry of a newer version does not store it. The follower continues to
-// run, and reports the cause.
+// A follower must not store an entry written by a newer version. It keeps running and reports the
+// problem.
 func TestEntryOfNewerVersion(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
@@ -112,6 +116,7 @@ func TestEntryOfNewerVersion(t *testing.T) {
 	f := c.Others(l)[0]
 	c.Put(l, "a", "1")
 	c.SameState()
+
 	term, last := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex()
 	entry := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 0, 1), &kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest + 1})
 	harness.Eventually(t, "the follower to report that its version is too old", func() error {
@@ -127,6 +132,7 @@ func TestEntryOfNewerVersion(t *testing.T) {
 		}
 		return nil
 	})
+
 	c.Leader()
 	c.Put(l, "a", "2")
 	c.SameState()

@@ -12,48 +12,55 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Commit executes a put, a delete or a transaction once and returns its result after a majority
-// has it on disk and this node has applied it. A condition or a check that does not hold is not an error:
-// see kv.Result.Status. An error wraps ErrNotApplied or ErrUnknown, and the cause. lock belongs to an
-// optimistic transaction, and is nil for other commands. If it is held, Commit releases it.
+// Commit executes a put, delete or transaction once. It returns the result after a majority has
+// persisted the command and this node has applied it. A failed condition or check is reported in
+// kv.Result.Status rather than as an error. Every error wraps ErrNotApplied or ErrOutcomeUnknown
+// along with the cause.
 //
-// A follower forwards the command to the leader, and learns the outcome from its own log. If the
-// leader changes, Commit sends the command again once the log shows that the earlier attempt is lost.
-// Without a leader, Commit waits for Config.WriteTimeout. It then returns ErrUnknown if an attempt is
-// undecided, and otherwise ErrNotApplied with ErrNoLeader. It does not retry after ErrOverloaded,
-// ErrKeyShare or ErrNoRoom. If this node installs a snapshot during the wait, a command without a
-// deduplication id (kv.Command.ID) fails with ErrUnknown.
+// lock is nil unless cmd is an optimistic transaction. Commit releases it if it is held.
+//
+// A follower forwards the command to the leader and learns the outcome from its own log. If the
+// leader changes, Commit resends the command once the log shows that the previous attempt was lost.
+// It does not retry after ErrOverloaded, ErrKeyShareExceeded or ErrNoSpace.
+//
+// If there is no leader, Commit waits for up to Config.WriteTimeout. It then returns
+// ErrOutcomeUnknown if an attempt is still in doubt, or else ErrNotApplied and ErrNoLeader. If this
+// node installs a snapshot while Commit is waiting, a command without a deduplication id
+// (kv.Command.ID) fails with ErrOutcomeUnknown.
 func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.Result, error) {
 	var token forward.LockToken
 	if lock != nil {
 		token = lock.token
-		lock.token = 0 // the proposal releases it
+		lock.token = 0 // ownership passes to the proposal
 	}
+
 	if err := g.Check(Writable); err != nil {
 		return kv.Result{}, NotApplied(err)
 	}
 	p := g.running.Load()
-	// On a follower with a slow disk, the write and its commit each wait behind other appends.
+
+	// On a follower with a slow disk, we queue behind other appends twice: once for the write and
+	// once for its commit.
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout+2*p.store.Disk.Slowness())
 	defer cancel()
 	return p.forwarder.Commit(ctx, cmd, token)
 }
 
-// WithRetryCheck returns a context with which Commit calls check after each wait for a leader. If check
-// returns an error, Commit makes no further attempt. Unlike context cancellation, this never interrupts
-// an attempt, and adds no cost to a write that does not wait.
+// WithRetryCheck returns a context that makes Commit call check each time it has waited for a
+// leader. If check returns an error, Commit stops retrying. Unlike cancelling the context, this
+// never interrupts an attempt and costs nothing for writes that don't have to wait.
 func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return forward.WithRetryCheck(ctx, check)
 }
 
-// CommitAsLeader executes a command other than a write, if this node is the leader.
+// CommitAsLeader executes a non-write command. It fails if this node is not the leader.
 func (g *Group) CommitAsLeader(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout)
 	defer cancel()
 	return g.proposeOne(ctx, cmd)
 }
 
-// proposeOne appends a command to the log of this leader.
+// proposeOne appends a single command to the log. It fails if this node is not the leader.
 func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
 	if err := cmp.Or(g.Check(Leading), g.checkKeyShare(cmd)); err != nil {
 		return kv.Result{}, NotApplied(err)
@@ -61,8 +68,8 @@ func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, err
 	return g.running.Load().proposer.Propose(ctx, cmd)
 }
 
-// checkKeyShare returns an error if this node leads, and the client has used up its share of the room
-// for idempotency keys.
+// checkKeyShare returns an error if this node is the leader and the client has used up its share of
+// the idempotency key table.
 func (g *Group) checkKeyShare(cmd *kv.Command) error {
 	p := g.running.Load()
 	if len(cmd.ID.Key) > 0 && p != nil && p.raft.State() == raft.Leader && g.fsm.ExceedsShare(&cmd.ID) {
@@ -71,18 +78,21 @@ func (g *Group) checkKeyShare(cmd *kv.Command) error {
 	return nil
 }
 
-// ErrBatchFull means that a batch has no room for another command. Commit the batch, and add the
-// command to the next one.
+// ErrBatchFull means that a command does not fit in the batch. Commit the batch and add the command
+// to the next one.
 var ErrBatchFull = errors.New("the batch is full")
 
-// ErrHeld means that a write must wait for a KeyLock, and would delay the rest of its batch. Pass the
-// write to Group.Commit.
+// ErrHeld means that a write has to wait for a KeyLock and would delay the rest of the batch. Use
+// Group.Commit for that write instead.
 var ErrHeld = errors.New("a transaction has a hold on the keys being written")
 
-// Batch has commands of any kind that enter the leader's log together. They are executed in the order
-// in which they were added, each with its own result: a batch is not a transaction. Unlike Group.Commit, a
-// batch makes one attempt at this node, and is never forwarded. It is for callers that find the leader
-// and retry by themselves. Only one goroutine at a time can use it.
+// A Batch is a list of commands of any kind that are appended to the leader's log together. It is
+// not a transaction: the commands are executed in the order they were added, and each has its own
+// result.
+//
+// Unlike Group.Commit, a Batch makes a single attempt on this node and is never forwarded, so the
+// caller is responsible for finding the leader and retrying. A Batch is not safe for concurrent
+// use.
 type Batch struct {
 	group    *Group
 	commands batch.Commands
@@ -91,8 +101,8 @@ type Batch struct {
 // NewBatch returns an empty batch.
 func (g *Group) NewBatch() Batch { return Batch{group: g} }
 
-// Add adds a copy of a command. The error is ErrBatchFull, ErrHeld, or ErrNotApplied with ErrKeyShare.
-// After an error, the batch is unchanged.
+// Add copies cmd into the batch. On failure, it leaves the batch unchanged and returns
+// ErrBatchFull, ErrHeld, or an error wrapping ErrNotApplied and ErrKeyShareExceeded.
 func (b *Batch) Add(cmd *kv.Command) error {
 	if err := b.group.checkKeyShare(cmd); err != nil {
 		return NotApplied(err)
@@ -106,13 +116,13 @@ func (b *Batch) Add(cmd *kv.Command) error {
 	return nil
 }
 
-// Len returns the number of commands.
+// Len returns the number of commands in the batch.
 func (b *Batch) Len() int { return b.commands.Len() }
 
-// Commit returns a result for each command, after a majority has them on disk and this node has applied
-// them. It waits for at most Config.WriteTimeout. An error is that of all commands, and wraps
-// ErrNotApplied, for example with that of Check(Leading), or ErrUnknown. Afterwards, the batch is empty
-// and can be used again.
+// Commit waits up to Config.WriteTimeout for a majority to persist the commands and for this node
+// to apply them, and returns one result per command. An error applies to the whole batch and wraps
+// either ErrOutcomeUnknown or ErrNotApplied, for example if Check(Leading) fails. Commit leaves the
+// batch empty and ready for reuse.
 func (b *Batch) Commit(ctx context.Context) ([]kv.Result, error) {
 	defer b.commands.Reset()
 	if err := b.group.Check(Leading); err != nil {
@@ -123,38 +133,39 @@ func (b *Batch) Commit(ctx context.Context) ([]kv.Result, error) {
 	return b.group.running.Load().proposer.ProposeAll(ctx, &b.commands)
 }
 
-// KeyLock lets an optimistic transaction succeed on keys that many others write. After a conflict
-// (kv.StatusConflict), the transaction calls NoteConflict and Acquire, runs again, and passes the lock
-// to Group.Commit or calls Release. While it has the lock, transactions without one conflict at these
-// keys, and queue behind it. After repeated conflicts, plain writes into what it has read wait too.
+// A KeyLock helps an optimistic transaction make progress on heavily contended keys. After a
+// conflict (kv.StatusConflict), the transaction calls RecordConflict and Acquire, runs again, and
+// then either passes the lock to Group.Commit or calls Release. While the lock is held,
+// transactions that use those keys without a lock conflict and queue up behind it. After repeated
+// conflicts, plain writes to the ranges that the transaction read have to wait as well.
 //
-// The locks are in the leader's memory, and last for at most 250 ms. They only prevent conflicts: a
-// transaction is correct without one. Only one goroutine at a time can use a KeyLock.
+// Locks live in the leader's memory and expire after 250 ms. They only serve to avoid conflicts and
+// are not needed for correctness. A KeyLock is not safe for concurrent use.
 type KeyLock struct {
 	group     *Group
 	contender forward.Contender
 	keys      []string
-	token     forward.LockToken // 0 while the lock is not held
+	token     forward.LockToken // zero if the lock is not held
 }
 
-// NewKeyLock returns a lock that is not held, for all runs of one transaction.
+// NewKeyLock returns an unlocked KeyLock, to be shared by all runs of one transaction.
 func (g *Group) NewKeyLock() KeyLock { return KeyLock{group: g} }
 
-// NoteConflict chooses the keys for the next Acquire, and returns the one that has caused the
-// conflict. res is the result of txn, and took how long its run and its commit have taken.
+// RecordConflict chooses the keys for the next Acquire and returns the one that caused the
+// conflict. res is the result of txn, and elapsed is how long it took to run and commit.
 func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, took time.Duration) (key string) {
 	l.keys = forward.LockKeys(txn, res.FailedCheck())
 	l.contender.NoteConflict(txn, took)
 	return l.keys[0]
 }
 
-// Acquire waits in the leader's queues until the transaction has the lock. It returns without the lock
-// if the leader changes, if ctx is done, or after timeout.
+// Acquire queues on the leader until the lock is granted. It returns without the lock if the leader
+// changes, ctx is done or the timeout expires.
 func (l *KeyLock) Acquire(ctx context.Context, timeout time.Duration) {
 	l.token = l.group.running.Load().forwarder.AcquireLock(ctx, l.keys, &l.contender, timeout)
 }
 
-// Release gives up the lock, if it is held. It does not wait for the leader.
+// Release releases the lock if it is held. It does not wait for the leader to respond.
 func (l *KeyLock) Release() {
 	if l.token != 0 {
 		l.group.running.Load().forwarder.ReleaseLock(l.token)

@@ -33,7 +33,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// ErrBadBackup means that the input is not a backup, or that a part is missing or damaged.
+// ErrBadBackup means that the input is not a backup, or is incomplete or corrupt.
 var ErrBadBackup = backup.ErrBad
 
 var errNilReader = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
@@ -41,16 +41,17 @@ var errNilReader = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
 // BackupInfo describes a backup.
 type BackupInfo = backup.Info
 
-// CopyBackup copies a backup to dst and returns its description. With asJSON, it writes JSON
-// instead: one line that describes the backup, and one for each key. The error wraps ErrBadBackup
-// if the backup is damaged or incomplete.
+// CopyBackup copies a backup to dst and returns its metadata. If asJSON is set, it converts the
+// backup to JSON, with a header line followed by one line per key. The error wraps ErrBadBackup if
+// the backup is corrupt or incomplete.
 //
-// If dst is a file, CopyBackup limits its rate to that of the disk, so that a log on the same disk
-// is not delayed.
+// If dst is a file, writes are throttled to the speed of the disk to avoid delaying a Raft log on
+// the same disk.
 func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	if src == nil {
 		return BackupInfo{}, errNilReader
 	}
+
 	if f, ok := dst.(*os.File); ok {
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
 			dst = disk.Paced(f, func() error { return disk.WriteOut(f) }, time.Sleep)
@@ -59,6 +60,7 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	if !asJSON {
 		src = io.TeeReader(src, dst)
 	}
+
 	b, err := backup.Open(src)
 	if err != nil {
 		return BackupInfo{}, err
@@ -75,19 +77,19 @@ type Restored struct {
 	// Supersedes reports whether the cluster is a successor of the one that was backed up. It is
 	// false for a copy, and for a JSON backup without a header.
 	Supersedes bool
-	// Replaced names the other initial members, which must not start with their old data. It is empty
-	// for a copy, or if their cluster is still running.
+	// Replaced lists the other initial members, which must not be started with their old data. It
+	// is empty for a copy, or if their cluster is still running.
 	Replaced []string
 }
 
-// Restore bootstraps a new cluster of one member from a backup, in a directory that has no data. It
-// uses the node's name and addresses in cfg, and the settings of the directory. Other nodes join with
+// Restore bootstraps a new single-member cluster from a backup, in an empty data directory. It
+// takes the node's name, addresses and directory settings from cfg. Other nodes can then join with
 // empty directories.
 //
-// The new cluster succeeds the one that the backup was taken from, and any earlier restore or
-// recovery of it. Once the new member answers at an old member's address, the old members stop
-// accepting writes. Restore therefore returns ErrMemberAnswers while a running node has this member
-// in its settings or its log. To try a backup next to the running cluster, use RestoreCopy.
+// The new cluster supersedes the one that was backed up, as well as any earlier restore or recovery
+// of it. Once the new member responds at an old member's address, the old members stop accepting
+// writes. Restore therefore returns ErrMemberRunning if a running node lists this member in its
+// settings or log. To test a backup alongside the running cluster, use RestoreCopy.
 func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, error) {
 	return restore(cfg, from, false, log)
 }
@@ -104,16 +106,19 @@ func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (R
 	}
 	attrs := attributesOf(cfg)
 	if attrs.Raft == "" {
-		return Restored{}, fmt.Errorf("initial cluster does not include this node (%s), so the other nodes would be unable to find it", cfg.ID)
+		return Restored{}, fmt.Errorf(
+			"initial cluster does not include this node (%s), so the other nodes would be unable to find it", cfg.ID)
 	}
 	if from == nil {
 		return Restored{}, errNilReader
 	}
+
 	d, err := datadir.Lock(cfg.DataDir)
 	if err != nil {
 		return Restored{}, err
 	}
 	defer d.Close()
+
 	if d.HasNode() {
 		return Restored{}, fmt.Errorf("data directory %s is already in use by a node; empty it or use another directory", d.Path)
 	}
@@ -121,9 +126,12 @@ func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (R
 	if err != nil {
 		return Restored{}, err
 	}
-	if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
-		return Restored{}, fmt.Errorf("data directory %s is not empty: it contains %s, which was not created by a node; use another directory", d.Path, other)
+	if other != "" { // for example, dengine-up's directory has a subdirectory per node
+		return Restored{}, fmt.Errorf(
+			"data directory %s is not empty: it contains %s, which was not created by a node; use another directory",
+			d.Path, other)
 	}
+
 	memlimit.Apply()
 	m, info, err := backup.ReadState(from)
 	if err != nil {
@@ -141,12 +149,14 @@ func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (R
 	return Restored{Cluster: cluster, Supersedes: len(info.Lineage) > 0, Replaced: replaced}, err
 }
 
-// replacedNodes returns Restored.Replaced, or an error if the restore would replace a running cluster.
+// replacedNodes computes Restored.Replaced. It returns an error if the restore would replace a
+// running cluster.
 func replacedNodes(cfg engine.Config) (names []string, err error) {
 	running, err := runningNodes(context.Background(), cfg, cfg.FutureMembers)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, n := range running {
 		if slices.Contains(slices.AppendSeq(n.Names, maps.Values(n.Members)), cfg.ID) {
 			return nil, fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; "+
@@ -156,6 +166,7 @@ func replacedNodes(cfg engine.Config) (names []string, err error) {
 	if len(running) > 0 {
 		return nil, nil
 	}
+
 	for _, m := range cfg.InitialCluster {
 		if m.ID != cfg.ID {
 			names = append(names, m.ID)
@@ -164,9 +175,10 @@ func replacedNodes(cfg engine.Config) (names []string, err error) {
 	return names, nil
 }
 
-// beginNewCluster turns a directory into the only member of a new cluster. The cluster has the
-// state of m, and succeeds the clusters in after. beginNewCluster returns the cluster's id.
-func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
+// createCluster turns d into the sole member of a new cluster with state m, superseding the given
+// predecessors. It returns the new cluster's id.
+func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string,
+	after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
 	after = datadir.EndedAt(after, m.Index(), m.Term())
 	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
 		if _, err := peer.OpenIncarnations(next.File(peer.IncarnationsFile), datadir.RandomID()); err != nil {
@@ -176,8 +188,8 @@ func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 	})
 }
 
-// attributesOf returns a node's attributes according to its settings. If the initial cluster does
-// not list the node, the Raft address is the one that it listens on.
+// configuredAttributes returns the node's attributes according to c. If the node is not listed in
+// the initial cluster, its listen address is used as the Raft address.
 func attributesOf(c engine.Config) membership.Attributes {
 	m, listed := c.Member(c.ID)
 	if !listed {
@@ -191,12 +203,12 @@ func attributesOf(c engine.Config) membership.Attributes {
 type Survivor struct {
 	Name    string
 	Cluster string
-	// Index and Term are those of the last entry in the log. Later entries are lost, even if they
+	// Index and Term identify the last entry in the log. Any later entries are lost, even if they
 	// were acknowledged.
 	Index, Term uint64
 	Time        time.Time // when the leader logged the last entry; zero if unknown
 	Keys        int
-	GivenUp     []consensus.Member // the other members, which recovery gives up
+	GivenUp     []consensus.Member // the other members, which will not be part of the new cluster
 
 	cfg     engine.Config
 	log     *zap.Logger
@@ -206,12 +218,11 @@ type Survivor struct {
 	closed  bool
 }
 
-// OpenSurvivor locks and reads the data directory of a stopped member. From cfg, it uses the
-// directory, the node's name, the log store, the addresses of the initial cluster and the RPC
-// timeout.
+// OpenSurvivor locks and reads a stopped member's data directory. It takes the directory, node
+// name, log store, initial cluster addresses and RPC timeout from cfg.
 //
-// It applies every entry of the log. The last entries may never have been committed, but only the
-// lost majority knew which ones were. Dropping them could lose an acknowledged write.
+// Every log entry is applied. The last few may never have been committed, but there is no way to
+// tell without the lost majority, and dropping them could lose an acknowledged write.
 func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
 	if _, err := os.Stat(cfg.DataDir); err != nil { // datadir.Lock would create the directory
 		return nil, fmt.Errorf("open the data directory: %w", err)
@@ -220,6 +231,7 @@ func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s = &Survivor{cfg: cfg, log: cmp.Or(log, zap.NewNop()), dir: d}
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -235,10 +247,12 @@ func (s *Survivor) open() error {
 	if err := d.Identify(s.cfg.ID, string(s.cfg.LogStore)); err != nil {
 		return err
 	}
+
 	own := d.Identity()
 	if !own.Joined {
 		return fmt.Errorf("data directory %s belongs to a node that never joined a cluster, so there is nothing to recover", d.Path)
 	}
+
 	s.Name = own.Name
 	s.Cluster = own.Cluster
 	if err := s.read(); err != nil {
@@ -252,15 +266,17 @@ func (s *Survivor) open() error {
 	return nil
 }
 
-// read applies the newest snapshot and all log entries after it.
+// loadState restores the latest snapshot and applies all the log entries after it.
 func (s *Survivor) read() error {
 	memlimit.Apply()
+
 	var failed error
 	store, err := offline.OpenStore(s.dir, s.log, func(err error) { failed = err })
 	if err != nil {
 		return err
 	}
 	defer store.Close()
+
 	state := fsm.New(func(err error) { failed = err })
 	list, err := store.Snapshots.List()
 	if err != nil {
@@ -277,6 +293,7 @@ func (s *Survivor) read() error {
 	if err := store.RemoveReplacedLog(); err != nil {
 		return err
 	}
+
 	last, err := store.LastIndex()
 	for index := s.Index + 1; err == nil && failed == nil && index <= last; index++ {
 		var entry raft.Log
@@ -294,15 +311,16 @@ func (s *Survivor) read() error {
 		s.Term = entry.Term
 		s.Time = entry.AppendedAt
 	}
+
 	s.machine = state.Machine()
 	s.machine.Advance(s.Index, s.Term)
 	s.Keys = s.machine.Len()
 	return errors.Join(err, failed)
 }
 
-// Reachable returns an error that names the nodes with data that answer at the addresses of the old
-// cluster's members. They are members themselves, or another survivor was recovered before. It
-// tries the addresses in the log and in the settings. The error wraps ErrMemberAnswers.
+// CheckMembersDown returns an error wrapping ErrMemberRunning if any node with data responds at an
+// old member's address. Such a node is either that member or the result of an earlier recovery. The
+// addresses come from both the log and the settings, and the error lists every node found.
 func (s *Survivor) Reachable(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
@@ -314,7 +332,7 @@ func (s *Survivor) Reachable(ctx context.Context) error {
 	return err
 }
 
-// runningNode is a node with data that answered at addr.
+// A runningNode is a non-empty node that responded at addr.
 type runningNode struct {
 	peer.DiscoveryResponse
 	addr string
@@ -324,13 +342,15 @@ func (n runningNode) asError() error {
 	return fmt.Errorf("%w: %s is responding at %s with data from cluster %s", ErrMemberAnswers, n.Name, n.addr, n.Cluster)
 }
 
-// runningNodes asks the nodes of the initial cluster, and the others, which member they are. It
-// returns those that have data.
+// runningNodes queries the nodes in the initial cluster and in others, and returns the ones that
+// have data.
 func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Member) ([]runningNode, error) {
-	// A member on a busy host may answer late. Missing it would lose its cluster's data.
+	// Be generous, since a member on a busy host may be slow to respond and overlooking it would
+	// lose its cluster's data.
 	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+
 	var store *certs.Store
 	if cfg.Certs != "" {
 		var err error
@@ -339,11 +359,13 @@ func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Mem
 			return nil, err
 		}
 	}
+
 	addrs := make(map[string]bool)
 	for _, m := range slices.Concat(cfg.InitialCluster, others) {
 		addrs[m.Raft] = true
 	}
-	delete(addrs, "") // the address of some members is unknown
+	delete(addrs, "") // some members have no known address
+
 	var mu sync.Mutex
 	var found []runningNode
 	var wg sync.WaitGroup
@@ -355,6 +377,7 @@ func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Mem
 			if err != nil {
 				return
 			}
+
 			i, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{}, limit)
 			if err == nil && i.Cluster != "" {
 				mu.Lock()
@@ -363,24 +386,26 @@ func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Mem
 			}
 		})
 	}
+
 	wg.Wait()
 	return found, nil
 }
 
-// ErrMemberAnswers means that a node with data is running at the address of an old member, so a new
-// cluster must not replace the old one.
+// ErrMemberRunning means that a node with data is running at an old member's address, so the old
+// cluster must not be replaced.
 var ErrMemberAnswers = errors.New("a member of the old cluster or its successor is still running")
 
-// Recover bootstraps a new cluster with the survivor's data, whose only member is this data directory.
-// It returns the cluster's id. Old members that return later cannot join the new cluster with their
-// old data. If one of them is still running, Recover returns an error that wraps ErrMemberAnswers.
+// Recover bootstraps a new cluster from the survivor's data, with this data directory as its sole
+// member, and returns the cluster id. Old members that come back later cannot join with their old
+// data. If one is still running, the error wraps ErrMemberRunning.
 func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
-	if s.closed { // another process may use the directory now
+	if s.closed { // another process may be using the directory by now
 		return "", fmt.Errorf("data directory %s has been closed; open it again", s.dir.Path)
 	}
 	if err := s.Reachable(ctx); err != nil {
 		return "", err
 	}
+
 	attrs := attributesOf(s.cfg)
 	own := s.dir.Identity()
 	if member, isListed := s.members.Find(own.Member); isListed {

@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node was killed after it had installed a snapshot, and before it had emptied its log. The entries
-// after the snapshot's index are of a history that was never committed, so recover must not replay them.
+// Simulate a node that was killed after installing a snapshot but before clearing its log. The
+// entries past the snapshot's index were never committed, so recovery must not replay them.
 func TestReplacedLogIsNotRecovered(t *testing.T) {
 	t.Parallel()
 	const staleTerm, lastStaleIndex = 1, 5
@@ -23,6 +23,7 @@ func TestReplacedLogIsNotRecovered(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	dir, err := datadir.Lock(t.TempDir())
 	check(err)
 	defer dir.Close()
@@ -33,6 +34,7 @@ func TestReplacedLogIsNotRecovered(t *testing.T) {
 	for index := uint64(1); index <= lastStaleIndex; index++ {
 		check(store.StoreLog(&raft.Log{Index: index, Term: staleTerm, Type: raft.LogNoop}))
 	}
+
 	state := new(kv.Machine)
 	state.Advance(snapshotIndex, snapshotTerm)
 	members := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}
@@ -44,6 +46,7 @@ func TestReplacedLogIsNotRecovered(t *testing.T) {
 
 	s := &Survivor{dir: dir, log: zap.NewNop()}
 	check(s.read())
+
 	if s.Index != snapshotIndex || s.Term != snapshotTerm {
 		t.Errorf("the last entry has index %d and term %d, want the snapshot's %d and %d", s.Index, s.Term, snapshotIndex, snapshotTerm)
 	}

@@ -6,20 +6,22 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Commands is a list of encoded commands that enter the log together. The zero value is empty.
+// Commands is a list of encoded commands to be appended to the log together. The zero value is an
+// empty list.
 type Commands struct {
 	encoded []byte
 	count   int
-	weight  int    // the length of encoded, or more if the commands take long to apply
-	format  uint64 // that introduced the newest of their operations
+	weight  int    // len(encoded), plus a penalty for commands that are slow to apply
+	format  uint64 // oldest format that supports all the operations
 }
 
-// Add encodes and adds a command. It reports whether there was room: at most MaxEntryCommands
-// commands and maxBytes bytes are allowed. The first command may be longer.
+// Add encodes cmd and appends it to the list. It returns false if that would exceed
+// MaxEntryCommands or maxBytes. The first command is accepted regardless of its size.
 func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 	if c.count >= MaxEntryCommands {
 		return false
 	}
+
 	size := len(c.encoded)
 	c.encoded = kv.AppendCommand(c.encoded, cmd)
 	weight := c.weight + len(c.encoded) - size + extraWeight(cmd)
@@ -27,14 +29,16 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 		c.encoded = c.encoded[:size]
 		return false
 	}
+
 	c.count++
 	c.weight = weight
 	c.format = max(c.format, cmd.Op.Introduced())
 	return true
 }
 
-// prefixWeight weights a prefix delete by the keys it may touch. This way a log entry holds few such
-// commands, and reads do not wait long while it is applied.
+// prefixWeight is the extra weight of a prefix delete, based on how many keys it may touch. It
+// limits the number of prefix deletes per log entry so that applying one doesn't block reads for
+// long.
 const prefixWeight = 16 * kv.MaxTxnKeys
 
 func extraWeight(cmd *kv.Command) int {
@@ -48,5 +52,5 @@ func extraWeight(cmd *kv.Command) int {
 // Len returns the number of commands.
 func (c *Commands) Len() int { return c.count }
 
-// Reset removes all commands, and keeps their memory for new ones.
+// Reset empties the list but retains its buffer for reuse.
 func (c *Commands) Reset() { *c = Commands{encoded: c.encoded[:0]} }

@@ -8,7 +8,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A command that some member cannot read never enters the log, alone or among others.
+// A command that some member cannot decode must never reach the log, whether it is proposed alone
+// or in a batch.
 func TestUnreadableCommandsAreRejected(t *testing.T) {
 	t.Parallel()
 	unreadable := errors.New("n2 is running an older version")
@@ -20,17 +21,19 @@ func TestUnreadableCommandsAreRejected(t *testing.T) {
 		return nil
 	}}}
 	p.pool.New = func() any { return &proposal{done: make(chan decision, 1)} }
+
 	_, alone := p.Propose(t.Context(), &name)
 	var all Commands
 	all.Add(&kv.Command{Op: kv.OpPut, Key: []byte("k")}, 1<<10)
 	all.Add(&name, 1<<10)
 	_, among := p.ProposeAll(t.Context(), &all)
+
 	for _, err := range []error{alone, among} {
 		if !errors.Is(err, unreadable) || !errors.Is(err, outcome.ErrNotApplied) {
 			t.Errorf("got error %v, want ErrNotApplied because of the format", err)
 		}
 	}
 	if len(p.queue) > 0 {
-		t.Error("a command is on its way into the log")
+		t.Error("an unreadable command was queued, want an empty queue")
 	}
 }

@@ -5,25 +5,26 @@ import (
 	"time"
 )
 
-// An entry never exceeds the limits on commands and bytes. A proposal that alone exceeds them gets
-// its own entry.
+// Batching never exceeds the command or size limit. A proposal that is too large by itself gets its
+// own entry.
 func TestGatherKeepsTheBounds(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		counts, sizes []int
-		entries       []int // proposals in each
+		entries       []int // number of proposals in each entry
 	}{
 		"all fit":           {[]int{1, 3, 1}, []int{10, 30, 10}, []int{3}},
-		"commands":          {[]int{MaxEntryCommands - 5, 5, 6, MaxEntryCommands - 5, 1}, []int{1, 1, 1, 1, 1}, []int{2, 1, 2}},
-		"bytes":             {[]int{1, 1, 1}, []int{60, 40, 1}, []int{2, 1}},
-		"one is too large":  {[]int{1, 4, 1}, []int{1, 1000, 1}, []int{1, 1, 1}},
-		"full by commands":  {[]int{MaxEntryCommands, 1}, []int{1, 1}, []int{1, 1}},
-		"first is too much": {[]int{4, 1}, []int{1000, 1}, []int{1, 1}},
+		"command limit":     {[]int{MaxEntryCommands - 5, 5, 6, MaxEntryCommands - 5, 1}, []int{1, 1, 1, 1, 1}, []int{2, 1, 2}},
+		"size limit":        {[]int{1, 1, 1}, []int{60, 40, 1}, []int{2, 1}},
+		"middle too large":  {[]int{1, 4, 1}, []int{1, 1000, 1}, []int{1, 1, 1}},
+		"first fills entry": {[]int{MaxEntryCommands, 1}, []int{1, 1}, []int{1, 1}},
+		"first too large":   {[]int{4, 1}, []int{1000, 1}, []int{1, 1}},
 	} {
 		p := &Proposer{cfg: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), running: t.Context()}
 		for i, n := range c.counts {
 			p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n, weight: c.sizes[i]}}
 		}
+
 		var held *proposal
 		for i, want := range c.entries {
 			var batch []*proposal
@@ -36,17 +37,19 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 				t.Errorf("%s: entry %d has %d proposals, want %d", name, i, len(batch), want)
 			}
 		}
+
 		if held != nil || len(p.queue) > 0 {
 			t.Errorf("%s: proposals are left after the last entry, want none", name)
 		}
 	}
 }
 
-// The time of a term begins with its first entry.
+// The clock restarts at the first entry of each term.
 func TestTermClock(t *testing.T) {
 	t.Parallel()
 	var c termClock
 	base := time.Now()
+
 	for i, s := range []struct {
 		term  uint64
 		after time.Duration

@@ -1,4 +1,4 @@
-// Package batch proposes commands to raft. Commands that arrive at the same time share a log entry.
+// Package batch proposes commands to raft, combining concurrent commands into a single log entry.
 package batch
 
 import (
@@ -19,84 +19,92 @@ import (
 )
 
 const (
-	// entriesInFlight is how many log entries may be in flight at a time. Further proposals wait, and
-	// share the next entry. With few clients, no proposal ever waits.
+	// maxEntriesInFlight limits the number of log entries in flight. Additional proposals are
+	// queued and batched into the next entry. With only a few clients, proposals never have to
+	// wait.
 	entriesInFlight = 4
-	// slowCommit is the commit latency at which the Proposer drops to one entry in flight, unless
-	// entries are full. A follower syncs each append separately. So on its slow disk, a write would
-	// wait for all entries before its own.
+	// slowCommit is the commit latency at which the Proposer falls back to one entry in flight,
+	// unless the entries are full. Followers sync each append separately, so on a slow disk a write
+	// would have to wait for every entry ahead of it.
 	slowCommit = time.Second
-	// MaxEntryCommands is the greatest number of commands in an entry. Reads wait while an entry is
-	// applied.
+	// MaxEntryCommands limits the number of commands per entry, because reads are blocked while an
+	// entry is being applied.
 	MaxEntryCommands = 1024
-	// maxWaiting is how many proposals may wait for an entry.
+	// maxQueued is the capacity of the proposal queue.
 	maxWaiting = 16384
-	// maxWaitingBytes is the total size of the proposals that wait or are in flight.
+	// maxPendingBytes limits the total size of queued and in-flight proposals.
 	maxWaitingBytes = 64 << 20
-	// maxPooledBytes is the size of the largest buffer that is reused.
+	// maxPooledBytes is the size of the largest buffer that we reuse.
 	maxPooledBytes = 64 << 10
 )
 
-// proposal has commands that were proposed together. They are already encoded, so the caller may
-// reuse its buffers at any time.
+// A proposal holds commands that were proposed together. They are already encoded, so the caller is
+// free to reuse its buffers.
 type proposal struct {
 	Commands
 	claimed atomic.Bool   // see claim
-	done    chan decision // buffered; gets one decision, unless the caller has claimed the proposal
+	done    chan decision // buffered; receives one decision unless the caller claims the proposal
 }
 
-// claim reports whether the proposal was not claimed before. If the Proposer claims it first, it
-// gets a decision. If the caller does, because it no longer waits, the commands never enter the
-// log.
+// claim tries to take ownership of the proposal and reports whether it succeeded. If the Proposer
+// wins, it will deliver a decision. If the caller wins because it has given up waiting, the
+// commands never reach the log.
 func (pr *proposal) claim() bool { return pr.claimed.CompareAndSwap(false, true) }
 
-// reject tells the caller that a claimed proposal will not enter the log.
+// reject tells the caller that a claimed proposal will not be appended to the log.
 func (pr *proposal) reject(why error) { pr.done <- decision{err: outcome.NotApplied(why)} }
 
-// decision is the outcome of a proposal.
+// A decision is the outcome of a proposal.
 type decision struct {
-	results []kv.Result // one for each command; nil after an error
+	results []kv.Result // one per command; nil on error
 	err     error
 }
 
-// Proposer puts commands into the log.
+// A Proposer batches commands and appends them to the log.
 //
-// Goroutines: run fills the entries, and another one for each entry in flight waits for raft.
+// One goroutine (run) builds the entries, and each in-flight entry has another that waits for raft.
 type Proposer struct {
-	cfg     Config
-	raft    *raft.Raft
+	cfg  Config
+	raft *raft.Raft
+
 	queue   chan *proposal
-	pending atomic.Int64  // bytes of the proposals that have no decision yet
-	slots   chan struct{} // has one element for each entry in flight
-	isSlow  atomic.Bool   // the last entry has taken slowCommit or longer
-	decided syncs.Signal  // notified when an entry has left its slot
-	wg      sync.WaitGroup
-	pool    sync.Pool // of proposals
-	clock   termClock
+	pending atomic.Int64  // total size of undecided proposals
+	slots   chan struct{} // semaphore for in-flight entries
+	isSlow  atomic.Bool   // the last entry took at least slowCommit
+	decided syncs.Signal  // notified when a slot is released
+
+	wg    sync.WaitGroup
+	pool  sync.Pool // holds *proposal values
+	clock termClock
 
 	running  context.Context // cancelled by Stop
 	awaiting context.Context // cancelled by Abandon
 
-	// Stop rejects the proposals that are in no entry yet, and all later ones.
+	// Stop rejects all queued and future proposals.
 	Stop context.CancelFunc
-	// Abandon gives all entries in flight an unknown outcome. Call it when raft has shut down or
-	// hangs: raft drops the entries in its channels when it shuts down, and never responds to them.
+	// Abandon fails all in-flight entries with an unknown outcome. Call it when raft has hung or
+	// shut down, because on shutdown raft drops the entries in its channels without completing
+	// their futures.
 	Abandon context.CancelFunc
 
-	CommitDuration prometheus.Histogram // from the proposal of an entry until it is committed
+	CommitDuration prometheus.Histogram // time from proposing an entry to committing it
 }
 
-// Config has what a Proposer needs from its node.
+// Config holds a Proposer's settings and dependencies.
 type Config struct {
-	MustHoldWrites func() bool // reports whether the log must not grow for the moment
-	// CheckFormat returns an error if the state does not have a format yet. Some members could then
-	// not read an operation that the format introduced.
+	// MustHoldWrites reports whether appends must be paused for now. It is supplied by the store.
+	MustHoldWrites func() bool
+	// CheckFormat returns an error if the state has not been upgraded to format yet, in which case
+	// some members may be unable to decode the operations it introduced. It is supplied by
+	// roster.Roster.
 	CheckFormat func(format uint64) error
-	MaxBytes    int // of the commands in one entry; a longer command is alone in its entry
-	Log         *zap.Logger
+
+	MaxBytes int // limit on the commands in one entry; a larger command gets its own entry
+	Log      *zap.Logger
 }
 
-// New returns a Proposer for a running raft. To stop it, call Stop, Abandon and Wait, in this order.
+// New returns a Proposer for a running raft. To shut it down, call Stop, Abandon and Wait, in that
+// order.
 func New(r *raft.Raft, cfg Config) *Proposer {
 	p := &Proposer{
 		cfg:   cfg,
@@ -107,17 +115,18 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 		CommitDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "dengine_node_commit_duration_seconds",
 			Help:    "Time from proposing a log entry on this leader until it is on disk on a majority.",
-			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
+			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // up to 6.5 s
 		}),
 	}
+
 	p.running, p.Stop = context.WithCancel(context.Background())
 	p.awaiting, p.Abandon = context.WithCancel(context.Background())
 	p.wg.Go(p.run)
 	return p
 }
 
-// Propose puts a command in the log, and returns its result once this node has applied it. Every
-// error wraps outcome.ErrNotApplied or outcome.ErrUnknown.
+// Propose appends a command to the log and returns its result once this node has applied it. Every
+// error wraps outcome.ErrNotApplied or outcome.ErrOutcomeUnknown.
 func (p *Proposer) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 	var one Commands
 	one.Add(c, 0)
@@ -128,21 +137,26 @@ func (p *Proposer) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 	return results[0], nil
 }
 
-// ProposeAll is Propose for several commands, which enter the log together. It returns a result for
-// each, and leaves c empty. All proposals pass through here. ProposeAll rejects those that some
-// member cannot read, since their entry would block the log.
+// ProposeAll is like Propose but appends several commands together. It returns one result per
+// command and leaves c empty.
+//
+// Every proposal goes through ProposeAll. It rejects commands that some member cannot decode, since
+// they would block replication.
 func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, error) {
 	pr := p.pool.Get().(*proposal)
 	if cap(pr.encoded) > maxPooledBytes {
 		pr.encoded = nil
 	}
 	pr.claimed.Store(false)
-	// The swap avoids a copy: the proposal takes the commands, and the caller gets the pooled buffer.
+
+	// Swap buffers with the caller to avoid a copy.
 	pr.Commands, *c = *c, pr.Commands
 	c.Reset()
+
 	if err := p.cfg.CheckFormat(pr.format); err != nil {
 		return nil, outcome.NotApplied(err)
 	}
+
 	size := int64(len(pr.encoded))
 	defer p.pending.Add(-size)
 	if p.pending.Add(size) > maxWaitingBytes {
@@ -151,26 +165,32 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 	if p.running.Err() != nil {
 		return nil, outcome.NotApplied(outcome.ErrClosed)
 	}
+
 	select {
 	case p.queue <- pr:
 	default:
 		p.pool.Put(pr)
 		return nil, outcome.NotApplied(outcome.ErrOverloaded)
 	}
-	// From here on, the claim decides whether giving up is safe.
+
+	// Now that pr is queued, we can only back out safely by claiming it first.
 	select {
 	case d := <-pr.done:
 		p.pool.Put(pr)
 		return d.results, d.err
 	case <-ctx.Done():
 	case <-p.running.Done():
-		// run may have returned while pr was in the queue. If run has claimed pr, pr still gets a
-		// decision.
+		// run may have exited with pr still in the queue. If it did claim pr, we will still receive
+		// a decision.
 	}
+
 	if pr.claim() {
-		pr.encoded = nil // pr may stay in the queue for a long time, and its bytes are no longer counted
+		// Free the buffer, since pr may sit in the queue for a long time and no longer counts
+		// towards the limit.
+		pr.encoded = nil
 		return nil, outcome.NotApplied(cmp.Or(context.Cause(ctx), outcome.ErrClosed))
 	}
+
 	select {
 	case d := <-pr.done:
 		return d.results, d.err
@@ -182,21 +202,22 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 // Wait blocks until all goroutines have exited. Call Abandon first.
 func (p *Proposer) Wait() { p.wg.Wait() }
 
-// WaitInFlight blocks until all entries in flight have an outcome, or limit has passed. Call Stop
+// WaitInFlight blocks until all in-flight entries have completed or the timeout expires. Call Stop
 // first.
 func (p *Proposer) WaitInFlight(limit time.Duration) {
 	settled := make(chan struct{})
-	go func() { // exits after Abandon at the latest
+	go func() { // unblocked by Abandon
 		p.wg.Wait()
 		close(settled)
 	}()
+
 	select {
 	case <-settled:
 	case <-time.After(limit):
 	}
 }
 
-// RejectWaiting rejects the proposals that are in no entry yet, with a reason.
+// RejectQueued rejects all queued proposals with the given cause.
 func (p *Proposer) RejectWaiting(why error) {
 	for {
 		select {
@@ -210,7 +231,7 @@ func (p *Proposer) RejectWaiting(why error) {
 	}
 }
 
-// run fills entries until Stop is called.
+// run batches proposals into log entries until Stop is called.
 func (p *Proposer) run() {
 	var held *proposal // did not fit in the previous entry
 	for {
@@ -225,6 +246,7 @@ func (p *Proposer) run() {
 		if p.isSlow.Load() && held == nil {
 			syncs.Await(p.running, func() bool { return len(p.slots) == 1 }, &p.decided)
 		}
+
 		batch := make([]*proposal, 0, 16)
 		if held != nil {
 			batch = append(batch, held)
@@ -233,6 +255,7 @@ func (p *Proposer) run() {
 		if len(batch) == 0 {
 			return
 		}
+
 		if err := p.awaitRoom(); err != nil {
 			<-p.slots
 			for _, pr := range batch {
@@ -245,12 +268,12 @@ func (p *Proposer) run() {
 }
 
 const (
-	roomTimeout = time.Second          // how long an entry waits for room in the log
-	roomPoll    = 5 * time.Millisecond // how often awaitRoom checks
+	roomTimeout = time.Second // how long an entry may wait for disk space
+	roomPoll    = 5 * time.Millisecond
 )
 
-// awaitRoom blocks until the log may grow. After roomTimeout it returns an error, and rejects all
-// waiting proposals.
+// awaitSpace blocks until the log is allowed to grow. After spaceTimeout, it rejects all queued
+// proposals and returns an error.
 func (p *Proposer) awaitRoom() error {
 	for began := time.Now(); p.cfg.MustHoldWrites(); {
 		if time.Since(began) > roomTimeout {
@@ -264,9 +287,9 @@ func (p *Proposer) awaitRoom() error {
 	return nil
 }
 
-// gather fills a batch with the waiting proposals, up to the limits of an entry. If the batch is
-// empty, gather first waits for a proposal. The second result is a proposal that was taken but did
-// not fit, or nil.
+// gather adds queued proposals to batch until the entry is full or the queue is empty. If batch is
+// empty, it blocks until there is at least one. It also returns any proposal that was dequeued but
+// did not fit.
 func (p *Proposer) gather(batch []*proposal) ([]*proposal, *proposal) {
 	for len(batch) == 0 {
 		select {
@@ -278,6 +301,7 @@ func (p *Proposer) gather(batch []*proposal) ([]*proposal, *proposal) {
 			return nil, nil
 		}
 	}
+
 	weight := batch[0].weight
 	count := batch[0].count
 	for count < MaxEntryCommands {

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// submit passes one entry to raft, and starts a goroutine that waits for its outcome.
+// submit hands batch to raft as a single entry and waits for the outcome in the background.
 func (p *Proposer) submit(batch []*proposal) {
 	size := kv.MaxHeaderBytes
 	count := 0
@@ -21,10 +21,12 @@ func (p *Proposer) submit(batch []*proposal) {
 		size += len(pr.encoded)
 		count += pr.count
 	}
+
 	entry := p.appendHeader(make([]byte, 0, size), count)
 	for _, pr := range batch {
 		entry = append(entry, pr.encoded...)
 	}
+
 	began := time.Now()
 	future := p.raft.Apply(entry, 0)
 	p.wg.Go(func() {
@@ -36,8 +38,8 @@ func (p *Proposer) submit(batch []*proposal) {
 	})
 }
 
-// await returns the error of a future, or raft.ErrRaftShutdown after Abandon. In that case it
-// leaves a goroutine behind that waits for raft.
+// await waits for future and returns its error. After Abandon, it returns raft.ErrRaftShutdown
+// instead, leaking the goroutine that is waiting for raft.
 func (p *Proposer) await(future raft.ApplyFuture) error {
 	result := make(chan error, 1)
 	go func() { result <- future.Error() }()
@@ -49,7 +51,7 @@ func (p *Proposer) await(future raft.ApplyFuture) error {
 	}
 }
 
-// decide gives each proposal of an entry its outcome.
+// decide delivers an entry's outcome to each of its proposals.
 func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time.Time, err error) {
 	var res fsm.Applied
 	if err == nil {
@@ -64,30 +66,31 @@ func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time
 		}
 		return
 	}
+
 	p.CommitDuration.Observe(res.Began.Sub(began).Seconds())
 	results := res.Results
 	for _, pr := range batch {
-		n := pr.count // the caller may reuse pr as soon as it has the decision
+		n := pr.count // the caller may reuse pr as soon as we send the decision
 		pr.done <- decision{results: results[:n:n]}
 		results = results[n:]
 	}
 }
 
-// appendHeader appends the beginning of an entry with n commands.
+// appendHeader appends the header for an entry with n commands.
 func (p *Proposer) appendHeader(b []byte, n int) []byte {
 	term := p.raft.CurrentTerm()
 	now := clock.Now()
 	return kv.AppendEntry(b, term, uint64(p.clock.elapsed(term, now)), uint64(now.UnixMicro()), n)
 }
 
-// ProposeTermStart puts the first command of a leader's term into the log. It sets the limits that
-// hold from then on. ProposeTermStart returns once the command is applied or has failed.
+// ProposeTermStart proposes the first command of a leader's term, which puts limits into effect. It
+// blocks until the command is applied or fails.
 func (p *Proposer) ProposeTermStart(limits kv.Limits, timeout time.Duration) error {
 	entry := kv.AppendCommand(p.appendHeader(nil, 1), &kv.Command{Op: kv.OpTermStart, Limits: limits})
 	return p.await(p.raft.Apply(entry, timeout))
 }
 
-// termClock measures the time since the first entry of the current term, on the monotonic clock.
+// termClock measures the monotonic time since the first entry of the current term.
 type termClock struct {
 	mu    sync.Mutex
 	term  uint64
@@ -97,6 +100,7 @@ type termClock struct {
 func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if term > t.term {
 		t.term = term
 		t.start = now
@@ -107,8 +111,8 @@ func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
 	return max(now.Sub(t.start), 0)
 }
 
-// applyError returns the outcome of a write for an error of raft. If raft rejected the entry before
-// it could reach any log, the write was not applied. After any other error, the outcome is unknown.
+// applyError converts a raft error to a write outcome. If raft rejected the entry before it could
+// reach any log, the write was not applied. Otherwise, the outcome is unknown.
 func applyError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):

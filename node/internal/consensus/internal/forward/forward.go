@@ -21,40 +21,42 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The pause between two attempts begins with minPause, and doubles up to maxPause. A change of the
-// leader ends it.
+// Bounds for the exponential backoff between attempts. A leader change cuts the wait short.
 const (
 	minPause = time.Millisecond
 	maxPause = 16 * time.Millisecond
 )
 
-// Config has what a Forwarder needs from its node.
+// Config holds a Forwarder's dependencies. The callbacks are supplied by consensus.Group.
 type Config struct {
 	Replica   *replica.Replica
 	Port      *peer.Port
 	Transport *transport.Transport
 	Tasks     *syncs.WaitGroup
 	Ctx       context.Context // cancelled when the node stops
-	// Propose puts a command into the log if this node leads. Unless ctx is done, its outcome is
-	// unknown only if the node has stopped leading.
+
+	// Propose appends a command to the log if this node is the leader. The outcome can only be
+	// unknown if ctx is done or the node has lost leadership.
 	Propose func(ctx context.Context, c *kv.Command) (kv.Result, error)
-	// CheckWritable returns an error if this node takes no more writes.
+	// CheckWritable returns an error if this node is no longer accepting writes.
 	CheckWritable func() error
-	// FaultBlindResend breaks the Forwarder on purpose: it repeats an attempt that may be executed.
+
+	// FaultBlindResend injects a bug for testing: attempts are retried even if they may have been
+	// executed.
 	FaultBlindResend bool
 }
 
-// Forwarder sends this node's writes to the leader. While the node leads, it receives those of the
-// others.
+// A Forwarder sends this node's writes to the leader. On the leader, it also receives writes from
+// the other nodes.
 type Forwarder struct {
 	cfg      Config
 	locks    lockQueues
-	inFlight atomic.Int64 // calls of Commit
-	emptied  syncs.Signal // notified when inFlight becomes 0
+	inFlight atomic.Int64 // number of active Commit calls
+	emptied  syncs.Signal // notified when inFlight drops to zero
 
 	mu          sync.Mutex
-	link        *link                  // to the leader of the newest term; nil before the first one
-	linkServers map[string]*linkServer // the newest connection of each follower, by member id
+	link        *link                  // connection to the latest term's leader; nil until first needed
+	linkServers map[string]*linkServer // each follower's latest connection, keyed by member id
 }
 
 // New returns a Forwarder. Its goroutines exit when cfg.Ctx is done.
@@ -66,9 +68,9 @@ func New(cfg Config) *Forwarder {
 	}
 }
 
-// Commit executes a write once and returns its result after this node has applied it. It waits
-// for a leader until ctx is done. token is the result of AcquireLock, or 0. An error wraps
-// outcome.ErrNotApplied or outcome.ErrUnknown.
+// Commit executes a write once and returns the result after this node has applied it. If there is
+// no leader, it waits until ctx is done. token comes from AcquireLock and is zero if no lock is
+// held. Every error wraps outcome.ErrNotApplied or outcome.ErrOutcomeUnknown.
 func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	f.inFlight.Add(1)
 	defer func() {
@@ -76,20 +78,25 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 			f.emptied.Notify()
 		}
 	}()
+
 	hasDedupID := c.ID.Sequence != 0 || len(c.ID.Key) > 0
 	isInDoubt := false
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
 		leader := f.cfg.Replica.Leader()
 		res, err := f.attempt(ctx, c, token)
 		switch {
-		case errors.Is(err, fsm.ErrSkipped) && hasDedupID: // the state machine recognises a copy
+		case errors.Is(err, fsm.ErrSkipped) && hasDedupID:
+			// Retrying is safe because the state machine detects duplicates. Use a non-zero token
+			// to bypass the lock queues, since a lock conflict would tell us nothing about the
+			// earlier attempt.
 			isInDoubt = true
-			token = max(token, 1) // a refusal because of locks would say nothing about that copy
+			token = max(token, 1)
 		case errors.Is(err, fsm.ErrSkipped):
 			return res, outcome.Unknown(err)
 		case !errors.Is(err, fsm.ErrLost):
 			return res, keepDoubt(err, isInDoubt)
 		}
+
 		hasNewLeader := func() bool { return f.cfg.Replica.Leader() != leader }
 		syncs.AwaitFor(ctx, pause, hasNewLeader, &f.cfg.Replica.Changed)
 		if ctx.Err() != nil {
@@ -104,16 +111,17 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 	}
 }
 
-// retryCheckKey is the key of the context value of WithRetryCheck.
+// retryCheckKey is the context key used by WithRetryCheck.
 type retryCheckKey struct{}
 
-// WithRetryCheck returns a context with which Commit calls check after each wait for a leader, and
-// gives up with its error.
+// WithRetryCheck returns a context that makes Commit call check each time it has waited for a
+// leader. If check returns an error, Commit gives up and returns it.
 func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return context.WithValue(ctx, retryCheckKey{}, check)
 }
 
-// keepDoubt turns a refusal into an unknown outcome if an earlier attempt may have been executed.
+// unknownIfInDoubt turns an error into an unknown outcome if an earlier attempt may have been
+// executed.
 func keepDoubt(err error, isInDoubt bool) error {
 	if err != nil && isInDoubt {
 		return outcome.Unknown(fsm.ErrSkipped)
@@ -121,19 +129,22 @@ func keepDoubt(err error, isInDoubt bool) error {
 	return err
 }
 
-// attempt sends a write to the present leader, and waits until its outcome is certain.
+// attempt sends a write to the current leader and waits for the outcome.
 func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	if err := f.cfg.CheckWritable(); err != nil {
 		return kv.Result{}, outcome.NotApplied(err)
 	}
+
 	r := f.cfg.Replica
 	c.Attempt = kv.Attempt{Tag: max(1, rand.Uint64()), Term: r.Raft.CurrentTerm()}
 	leader := r.Leader()
 	if leader == "" {
 		return kv.Result{}, fsm.ErrLost
 	}
+
 	logged := r.FSM.Expect(c.Attempt)
 	defer r.FSM.Forget(c.Attempt)
+
 	refused := make(chan fsm.Outcome, 1)
 	if leader == r.Self {
 		f.propose(ctx, c, token).deliver(refused)
@@ -144,6 +155,7 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 		p := &Proposal{Command: kv.AppendCommand(nil, c), Token: token}
 		f.cfg.Tasks.Go(func() { f.send(sending, leader, term, p).deliver(refused) })
 	}
+
 	var o fsm.Outcome
 	select {
 	case o = <-logged:
@@ -153,7 +165,9 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	case <-f.cfg.Ctx.Done():
 		o.Err = outcome.Unknown(outcome.ErrClosed)
 	}
-	switch { // if several cases were ready, the log has the last word
+
+	// select picks at random if several cases are ready, but the log is authoritative.
+	switch {
 	case len(logged) > 0:
 		o = <-logged
 	case len(refused) > 0 && errors.Is(o.Err, outcome.ErrUnknown):
@@ -162,26 +176,30 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	return o.Result, o.Err
 }
 
-// send sends a proposal to another node. If the connection breaks, it finds out whether the log can
-// still receive the proposal.
+// send forwards a proposal to a remote leader. If the connection breaks, it reconnects to find out
+// whether the proposal can still reach the log.
 func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64, p *Proposal) (r Reply) {
 	l, err := f.connect(ctx, leader, term)
 	if err != nil {
 		return Reply{IsLost: true}
 	}
+
 	r, err = l.propose(ctx, p)
 	if err == nil {
-		f.cfg.Transport.HintCommitIndex(leader, term, r.Index) // raft would learn it only with the next append
+		f.cfg.Transport.HintCommitIndex(leader, term, r.Index) // don't make raft wait for the next append
 		return r
 	}
 	if f.cfg.FaultBlindResend {
 		return Reply{IsLost: true}
 	}
-	for clock.Sleep(ctx, maxPause) { // the attempt cancels ctx if a new leader decides it first
+
+	// Keep reconnecting. If a new leader settles the attempt first, our caller cancels ctx.
+	for clock.Sleep(ctx, maxPause) {
 		next, err := f.connect(ctx, leader, term)
 		if err == nil {
 			f.cfg.Transport.HintCommitIndex(leader, term, next.settled)
-			// If the log has the proposal up to this index, attempt prefers that outcome.
+			// If the proposal was logged at or before this index, attempt will use that result and
+			// ignore our reply.
 			err = f.cfg.Replica.FSM.Await(ctx, next.settled)
 			return Reply{IsLost: err == nil}
 		}
@@ -189,7 +207,7 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	return Reply{}
 }
 
-// Drain blocks until no call of Commit is in progress, or limit has passed.
+// Drain blocks until all Commit calls have returned or the timeout expires.
 func (f *Forwarder) Drain(limit time.Duration) {
 	syncs.AwaitFor(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 }, &f.emptied)
 }

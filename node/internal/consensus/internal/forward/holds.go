@@ -12,32 +12,32 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Contender is one transaction across its conflicts. It decides which of the transaction's lock
-// requests also ask for a hold. The zero value is a transaction without conflicts.
+// A Contender tracks one transaction's conflicts and decides when its lock requests should also ask
+// for a hold. The zero value represents a transaction that has not conflicted yet.
 type Contender struct {
 	conflicts int
-	reads     []kv.Range // of the last run, if the next lock asks for a hold
-	skip      int        // how many more locks go without a hold
-	gap       int        // the last value that skip was set to
+	reads     []kv.Range // ranges read by the last run; nil unless the next lock needs a hold
+	skip      int        // number of locks to take before requesting another hold
+	gap       int        // most recent initial value of skip
 }
 
-// NoteConflict records a run that has ended with a conflict, and how long the run took with its commit.
+// RecordConflict records that txn conflicted. elapsed is how long it took to run and commit.
 func (c *Contender) NoteConflict(txn *kv.Txn, took time.Duration) {
 	c.conflicts++
 	c.reads = nil
 	switch {
-	case c.conflicts == 1: // a lock alone usually helps
+	case c.conflicts == 1: // a plain lock is usually enough
 	case c.skip > 0:
 		c.skip--
-	case took <= maxLockDuration: // a longer run would outlast its hold
+	case took <= maxLockDuration: // otherwise the hold would expire before the run finished
 		for _, check := range txn.Checks {
 			c.reads = append(c.reads, check.Range)
 		}
 	}
 }
 
-// noteHold records that a lock came with a hold. If holds do not help, they are requested less and less
-// often.
+// recordHold records that a lock was granted with a hold. We back off exponentially in case holds
+// aren't helping.
 func (c *Contender) noteHold() {
 	c.gap = max(1, 2*c.gap)
 	c.skip = c.gap
@@ -53,7 +53,7 @@ func spanOf(r kv.Range) span {
 
 func (s span) endsAfter(key string) bool { return s.to == "" || s.to > key }
 
-// spans is a set of keys: spans in their order, of which no two overlap.
+// A spanSet is a set of keys, represented as sorted, non-overlapping spans.
 type spans []span
 
 func spansOf(ranges []kv.Range) (merged spans) {
@@ -62,10 +62,11 @@ func spansOf(ranges []kv.Range) (merged spans) {
 		all[i] = spanOf(r)
 	}
 	slices.SortFunc(all, func(a, b span) int { return strings.Compare(a.from, b.from) })
+
 	for _, s := range all {
 		last := len(merged) - 1
 		switch {
-		case !s.endsAfter(s.from): // it has no keys
+		case !s.endsAfter(s.from): // empty span
 		case last < 0 || !merged[last].endsAfter(s.from):
 			merged = append(merged, s)
 		case merged[last].to != "" && s.endsAfter(merged[last].to):
@@ -75,14 +76,14 @@ func spansOf(ranges []kv.Range) (merged spans) {
 	return merged
 }
 
-// overlaps reports whether the set has a key of a span.
+// overlaps reports whether the set contains any key in s.
 func (set spans) overlaps(s span) bool {
 	i := sort.Search(len(set), func(i int) bool { return set[i].endsAfter(s.from) })
 	return i < len(set) && s.endsAfter(set[i].from)
 }
 
-// isWrittenBy reports whether a command changes a key of the set. A touch changes none, and neither does
-// a command that is not a write, such as a tick.
+// modifiedBy reports whether c modifies any key in the set. Touches don't count, and neither do
+// non-write commands such as ticks.
 func (set spans) isWrittenBy(c *kv.Command) bool {
 	if c.Txn == nil {
 		return c.Op.IsWrite() && set.overlaps(spanOf(kv.Range{Key: string(c.Key)}))
@@ -93,7 +94,7 @@ func (set spans) isWrittenBy(c *kv.Command) bool {
 	})
 }
 
-// hold makes writes into some keys wait until a lock has ended.
+// A hold blocks writes to a set of keys until its lock is released.
 type hold struct {
 	token LockToken
 	keys  spans
@@ -110,14 +111,15 @@ func (h *hold) hasEnded() bool {
 	}
 }
 
-// maxHolds limits the holds that each write is compared with.
+// maxHolds limits the number of holds, since every write has to be checked against all of them.
 const maxHolds = 64
 
-// holds has the leader's holds. A hold that has ended stays in the list for the same length of time as
-// it lasted. Its keys cannot be held again during that time, so writes run at least half of the time.
+// holdList tracks the leader's holds. A released hold stays in the list for a cooldown period equal
+// to its duration. Its keys cannot be held again until then, so writes can proceed at least half of
+// the time.
 type holds struct {
-	mu   sync.Mutex              // orders the changes of list
-	list atomic.Pointer[[]*hold] // replaced on each change, so that writes need no lock
+	mu   sync.Mutex              // serialises updates to list
+	list atomic.Pointer[[]*hold] // copy-on-write, to keep the write path lock-free
 }
 
 func (hs *holds) all() []*hold {
@@ -127,25 +129,29 @@ func (hs *holds) all() []*hold {
 	return nil
 }
 
-// begin starts a hold, or returns nil if there are no keys, or if another hold has one of them.
+// acquire starts a hold on keys. It returns nil if keys is empty, overlaps another hold, or the
+// list is full.
 func (hs *holds) begin(token LockToken, keys spans) *hold {
 	if len(keys) == 0 {
 		return nil
 	}
+
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
+
 	list := hs.all()
 	overlaps := func(other *hold) bool { return slices.ContainsFunc(keys, other.keys.overlaps) }
 	if len(list) == maxHolds || slices.ContainsFunc(list, overlaps) {
 		return nil
 	}
+
 	h := &hold{token: token, keys: keys, began: time.Now(), ended: make(chan struct{})}
 	list = append(slices.Clone(list), h)
 	hs.list.Store(&list)
 	return h
 }
 
-// end lets the writes that wait for a hold continue.
+// release unblocks the writes waiting for h and starts its cooldown.
 func (hs *holds) end(h *hold) {
 	close(h.ended)
 	time.AfterFunc(time.Since(h.began), func() {
@@ -156,8 +162,8 @@ func (hs *holds) end(h *hold) {
 	})
 }
 
-// delaying returns the holds for which a write must wait. A transaction with a hold of its own waits
-// for none, or two of them could wait for each other.
+// blocking returns the holds that c must wait for. A transaction that has its own hold never waits,
+// or two of them could deadlock.
 func (hs *holds) delaying(c *kv.Command, token LockToken) (found []*hold) {
 	for _, h := range hs.all() {
 		switch {
@@ -171,8 +177,8 @@ func (hs *holds) delaying(c *kv.Command, token LockToken) (found []*hold) {
 	return found
 }
 
-// await blocks until the present holds on a write's keys are released, or ctx is done. It ignores holds that
-// begin later, so it takes at most maxLockDuration.
+// await blocks until the existing holds on c's keys are released or ctx is done. It ignores holds
+// that start later, so it waits for at most maxLockDuration.
 func (hs *holds) await(ctx context.Context, c *kv.Command, token LockToken) {
 	for _, h := range hs.delaying(c, token) {
 		select {
@@ -182,5 +188,5 @@ func (hs *holds) await(ctx context.Context, c *kv.Command, token LockToken) {
 	}
 }
 
-// IsHeld reports whether Commit would make a write wait at this leader, for a transaction's hold.
+// IsHeld reports whether a transaction's hold on this leader would block c.
 func (f *Forwarder) IsHeld(c *kv.Command) bool { return len(f.locks.holds.delaying(c, 0)) > 0 }

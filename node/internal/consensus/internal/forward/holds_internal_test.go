@@ -18,7 +18,7 @@ func change(kind kv.ChangeKind, key string) *kv.Command {
 	return &kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Changes: []kv.Change{{Kind: kind, Key: []byte(key)}}}}
 }
 
-// idleLeader returns a Forwarder whose log takes each command at once.
+// newIdleLeader returns a Forwarder whose proposals commit instantly.
 func idleLeader() *Forwarder {
 	return New(Config{Propose: func(context.Context, *kv.Command) (kv.Result, error) { return kv.Result{}, nil }})
 }
@@ -27,7 +27,7 @@ func (f *Forwarder) holdPrefix(prefix string) LockResponse {
 	return f.grantLock(context.Background(), &LockRequest{Keys: []string{prefix}, Hold: []kv.Range{{Key: prefix, IsPrefix: true}}})
 }
 
-// delayOf returns how long a write takes.
+// timeWrite proposes c and returns how long it took.
 func (f *Forwarder) delayOf(c *kv.Command, token LockToken) time.Duration {
 	began := time.Now()
 	f.propose(context.Background(), c, token)
@@ -51,6 +51,7 @@ func TestWhichWritesAreHeld(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := idleLeader()
 			f.holdPrefix("p/")
+
 			isHeld := f.IsHeld(c.write)
 			if got := f.delayOf(c.write, 0); got != c.want || isHeld != (c.want > 0) {
 				t.Errorf("%s: waited %v, IsHeld = %t, want %v", name, got, isHeld, c.want)
@@ -68,16 +69,18 @@ func TestHoldEndsWithItsCommit(t *testing.T) {
 		held := make(chan time.Duration)
 		go func() { held <- f.delayOf(put("p/a"), 0) }()
 		time.Sleep(20 * time.Millisecond)
+
 		if got := f.delayOf(put("q/a"), resp.Token); got != 0 {
-			t.Errorf("a transaction with a hold has waited %v for another hold", got)
+			t.Errorf("transaction with its own hold waited %v for another hold, want no wait", got)
 		}
 		if got := <-held; got != 20*time.Millisecond {
-			t.Errorf("the held write has waited %v, want 20ms", got)
+			t.Errorf("held write waited %v, want 20ms", got)
 		}
 	})
 }
 
-// Transactions that never commit ask for overlapping holds all the time, in several queues.
+// Writes must make progress even if transactions in several queues keep requesting overlapping
+// holds and never commit.
 func TestWritesRunHalfOfTheTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -90,6 +93,7 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 				}
 			}()
 		}
+
 		var total time.Duration
 		for time.Now().Before(end) {
 			waited := f.delayOf(put("p/a"), 0)
@@ -99,14 +103,15 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 			total += waited
 			time.Sleep(time.Millisecond)
 		}
+
 		if total < time.Second || total > 5*time.Second {
-			t.Errorf("writes have waited for %v of 10s, want 1s to 5s", total)
+			t.Errorf("writes were blocked for %v out of 10s, want between 1s and 5s", total)
 		}
-		time.Sleep(time.Second) // the last locks end
+		time.Sleep(time.Second) // let the remaining locks expire
 	})
 }
 
-// The transaction must read the writes that were proposed before its hold.
+// A transaction must see all the writes that were proposed before its hold started.
 func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -115,6 +120,7 @@ func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
 			time.Sleep(commit)
 			return kv.Result{}, nil
 		}})
+
 		began := time.Now()
 		if resp := f.holdPrefix("p/"); !resp.HasHold || time.Since(began) != commit {
 			t.Errorf("lock = %+v after %v, want a hold after %v", resp, time.Since(began), commit)
@@ -128,7 +134,7 @@ func TestWhichLocksAskForAHold(t *testing.T) {
 	for _, c := range []struct {
 		took      time.Duration
 		isGranted bool
-		want      string // for each lock: H if it asks
+		want      string // one character per lock; H means that it requests a hold
 	}{
 		{20 * time.Millisecond, true, ".H.H..H....H"},
 		{20 * time.Millisecond, false, ".HHHH"},
@@ -146,8 +152,9 @@ func TestWhichLocksAskForAHold(t *testing.T) {
 				contender.noteHold()
 			}
 		}
+
 		if string(got) != c.want {
-			t.Errorf("runs of %v, granted %t: locks = %s, want %s", c.took, c.isGranted, got, c.want)
+			t.Errorf("run time %v, granted=%t: hold requests = %s, want %s", c.took, c.isGranted, got, c.want)
 		}
 	}
 }
@@ -161,12 +168,14 @@ func TestSpansHaveTheKeysOfTheirRanges(t *testing.T) {
 		}
 		return k
 	}
+
 	for range 3000 {
 		ranges := make([]kv.Range, random.IntN(6))
 		for i := range ranges {
 			ranges[i] = kv.Range{Key: key(), IsPrefix: random.IntN(3) > 0, Start: key(), Last: key()}
 		}
 		set := spansOf(ranges)
+
 		for range 20 {
 			k := key()
 			want := slices.ContainsFunc(ranges, func(r kv.Range) bool {

@@ -16,30 +16,32 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Proposal is a write that a follower sends to the leader.
+// A Proposal is a write that a follower forwards to the leader.
 type Proposal struct {
 	Command []byte // see kv.DecodeWrite
 	Token   LockToken
 }
 
-// Reply is what the leader knows about a proposal. The zero value means that the log will tell.
+// A Reply is the leader's response to a Proposal. The zero value means that the sender must learn
+// the outcome from its log.
 type Reply struct {
-	Index uint64 // at which the write was committed, in the term of its attempt
+	Index uint64 // log index at which the write was committed, in the attempt's term
 
-	// In the following cases, the write will never be in the log.
-	IsLost  bool   // the receiver does not lead in that term
-	IsTaken bool   // another transaction has the lock for the range of a check
-	Check   int    // the position of that check
-	Refusal string // the message of any other error
-	Cause   int    // the position of that error in causes, or -1
+	// The remaining fields describe a write that will never appear in the log.
+	IsLost  bool   // the receiver is not the leader for that term
+	IsTaken bool   // another transaction has locked a range that this one checks
+	Check   int    // index of that check
+	Refusal string // message for any other error
+	Cause   int    // index of that error in rejectionCauses, or -1
 }
 
-// causes are the reasons for a refusal that callers tell apart. New ones belong at the end.
+// rejectionCauses lists the errors that callers need to distinguish. They are sent by index, so add
+// new ones at the end.
 var causes = []error{
 	outcome.ErrOverloaded, outcome.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded,
 }
 
-// refusal is the error of a leader that has not executed a write.
+// A rejectionError reports that the leader did not execute a write.
 type refusal struct {
 	message string
 	cause   int
@@ -51,7 +53,7 @@ func (r refusal) Is(target error) bool {
 	return target == outcome.ErrNotApplied || (r.cause >= 0 && r.cause == slices.Index(causes, target))
 }
 
-// deliver sends the outcome of a write that will never be in the log.
+// deliver sends the outcome on rejected if r says that the write will never appear in the log.
 func (r Reply) deliver(refused chan<- fsm.Outcome) {
 	switch {
 	case r.IsLost:
@@ -63,7 +65,7 @@ func (r Reply) deliver(refused chan<- fsm.Outcome) {
 	}
 }
 
-// propose puts a write of this node or of a follower into the log.
+// propose appends a local or forwarded write to the log.
 func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken) Reply {
 	f.locks.holds.await(ctx, c, token)
 	if token != 0 {
@@ -71,6 +73,7 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken)
 	} else if i := f.locks.firstTaken(c.Txn); i >= 0 {
 		return Reply{IsTaken: true, Check: i}
 	}
+
 	res, err := f.cfg.Propose(ctx, c)
 	switch {
 	case err == nil && res.Status != kv.StatusLate:
@@ -81,18 +84,19 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken)
 		errors.Is(err, outcome.ErrClosed), errors.Is(err, outcome.ErrOutOfService):
 		return Reply{IsLost: true}
 	}
+
 	cause := slices.IndexFunc(causes, func(c error) bool { return errors.Is(err, c) })
 	return Reply{Refusal: err.Error(), Cause: cause}
 }
 
-// linkServer is the leader's end of a link. Package rpc calls its exported methods.
+// A linkServer is the leader's end of a link. Its exported methods are called by net/rpc.
 type linkServer struct {
 	f     *Forwarder
 	conn  *endingConn
 	ended chan struct{} // closed when all calls have returned
 }
 
-// endingConn cancels ctx as soon as the connection cannot be read.
+// A cancelConn is a net.Conn that cancels ctx as soon as a read fails.
 type endingConn struct {
 	net.Conn
 	ctx context.Context
@@ -107,13 +111,14 @@ func (c *endingConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Serve serves a member's link until it closes. First, it closes the member's previous link, and waits
-// until each proposal on that one is committed or has failed.
+// Serve serves a member's link until it is closed. It first closes the member's previous link and
+// waits for all of that link's proposals to commit or fail.
 func (f *Forwarder) Serve(conn net.Conn, member string) {
 	s := &linkServer{f: f, conn: &endingConn{Conn: conn}, ended: make(chan struct{})}
 	s.conn.ctx, s.conn.end = context.WithCancel(f.cfg.Ctx)
 	defer s.conn.end()
 	defer close(s.ended)
+
 	f.mu.Lock()
 	previous := f.linkServers[member]
 	f.linkServers[member] = s
@@ -122,21 +127,26 @@ func (f *Forwarder) Serve(conn net.Conn, member string) {
 		previous.conn.Close()
 		<-previous.ended
 	}
+
 	server := rpc.NewServer()
 	if err := server.RegisterName("Leader", s); err != nil {
-		panic(err) // served has suitable methods
+		panic(err) // can't happen, since linkServer has valid RPC methods
 	}
-	server.ServeConn(s.conn) // returns after all calls
+	server.ServeConn(s.conn) // waits for in-flight calls before returning
 }
 
-// Settle returns the commit index, if this node has led continuously since term began. All
-// proposals on earlier links then have a certain outcome, at or before that index.
+// Settle returns the commit index, provided that this node has been the leader since the start of
+// term. Any proposal sent on an earlier link has either failed or been committed at or before that
+// index.
 func (s *linkServer) Settle(term uint64, index *uint64) error {
 	r := s.f.cfg.Replica
 	isElected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
-	// A new leader is about to commit its first entry. An error would cost the follower a handshake.
+
+	// If we were just elected, wait for our first entry to commit. Returning an error would cost
+	// the follower another handshake.
 	isDecided := func() bool { return !isElected() || r.FSM.Term.Load() >= term }
 	syncs.Await(s.conn.ctx, isDecided, &r.Changed, &r.FSM.Advanced)
+
 	*index = r.Raft.CommitIndex()
 	led, isLeading := r.Leading()
 	if !isLeading || led != term || s.f.cfg.CheckWritable() != nil {
@@ -145,7 +155,7 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 	return nil
 }
 
-// Propose returns when a write is committed or has failed, even if the link has closed.
+// Propose blocks until the write commits or fails, even if the link is closed in the meantime.
 func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 	c, err := kv.DecodeWrite(p.Command)
 	if err != nil {
@@ -156,14 +166,14 @@ func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 	return nil
 }
 
-// LockRequest asks for the lock on some keys.
+// A LockRequest asks the leader to lock a set of keys.
 type LockRequest struct {
 	Keys    []string
-	Hold    []kv.Range // writes into these ranges should wait while the lock lasts
+	Hold    []kv.Range // ranges in which to block writes while the lock is held
 	Timeout time.Duration
 }
 
-// AcquireLock returns when the lock is granted, or the wait times out.
+// AcquireLock blocks until the lock is granted or the request times out.
 func (s *linkServer) AcquireLock(q *LockRequest, resp *LockResponse) error {
 	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
 	defer cancel()
@@ -171,7 +181,7 @@ func (s *linkServer) AcquireLock(q *LockRequest, resp *LockResponse) error {
 	return nil
 }
 
-// ReleaseLock releases a lock without a proposal.
+// ReleaseLock releases a lock without proposing anything.
 func (s *linkServer) ReleaseLock(token LockToken, _ *bool) error {
 	s.f.locks.release(token)
 	return nil

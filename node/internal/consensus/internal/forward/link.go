@@ -12,21 +12,22 @@ import (
 
 var errOldTerm = errors.New("a newer term has started")
 
-// link is a follower's connection to the leader of one term. It carries many calls concurrently.
+// A link is a follower's connection to the leader for one term. Concurrent calls are multiplexed
+// over it.
 type link struct {
 	term  uint64
-	ctx   context.Context // cancelled when the link must not be used any more
+	ctx   context.Context // cancelled when the link is no longer usable
 	close context.CancelCauseFunc
 
-	sending syncs.Mutex // held while a call is written, which takes long on a slow link
+	sending syncs.Mutex // held while writing a request, which can take a while on a slow link
 
-	opened  chan struct{} // closed when the following fields are set
+	opened  chan struct{} // closed once the fields below are set
 	conn    *peer.Outbound
 	client  *rpc.Client
-	settled uint64 // no proposal on an earlier link of this term can have a higher log index
+	settled uint64 // upper bound on the log index of proposals sent on this term's earlier links
 }
 
-// connect returns the link to the leader of a term, and opens one if necessary.
+// connect returns the link to the given term's leader, opening one if necessary.
 func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint64) (*link, error) {
 	f.mu.Lock()
 	l := f.link
@@ -36,6 +37,7 @@ func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint
 		l = f.replaceLink(leader, term)
 	}
 	f.mu.Unlock()
+
 	if l.term != term {
 		return nil, errOldTerm
 	}
@@ -49,11 +51,12 @@ func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint
 	}
 }
 
-// replaceLink closes the link, and begins to open another one. The caller holds the lock.
+// replaceLink closes the current link and opens a new one in the background. f.mu must be held.
 func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
 	if f.link != nil {
 		f.link.close(errOldTerm)
 	}
+
 	l := &link{term: term, opened: make(chan struct{})}
 	l.ctx, l.close = context.WithCancelCause(f.cfg.Ctx)
 	f.cfg.Tasks.Go(func() {
@@ -65,7 +68,7 @@ func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
 	return l
 }
 
-// open connects to the leader. A link that stalls is closed by the port, so no call has a time limit.
+// open connects to the leader. Calls don't need timeouts because the port closes stalled links.
 func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
 	l.conn, err = port.Connect(l.ctx, peer.StreamForward, string(leader))
 	if err != nil {
@@ -73,28 +76,32 @@ func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
 	}
 	context.AfterFunc(l.ctx, func() { l.conn.Close() })
 	l.client = rpc.NewClient(l.conn)
+
 	l.conn.BeginWait()
 	defer l.conn.EndWait()
 	if err := l.client.Call("Leader.Settle", l.term, &l.settled); err != nil {
 		return err
 	}
+
 	close(l.opened)
 	return nil
 }
 
-// propose sends a proposal. After an error, which closes the link, the leader may have received it.
+// propose sends p to the leader. An RPC error closes the link, but the leader may still have
+// received p.
 func (l *link) propose(ctx context.Context, p *Proposal) (Reply, error) {
 	l.conn.BeginWait()
 	defer l.conn.EndWait()
 	return call[Reply](ctx, l, "Leader.Propose", p)
 }
 
-// call calls a method of the leader, and returns when it has a result or ctx is done.
+// call makes an RPC to the leader and waits until it completes or ctx is done.
 func call[R any](ctx context.Context, l *link, method string, args any) (none R, err error) {
 	result := new(R)
 	l.sending.Lock()
 	sent := l.client.Go(method, args, result, make(chan *rpc.Call, 1))
 	l.sending.Unlock()
+
 	select {
 	case c := <-sent.Done:
 		if c.Error != nil {

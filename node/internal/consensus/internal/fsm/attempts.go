@@ -8,31 +8,33 @@ import (
 )
 
 var (
-	// ErrLost means that an attempt was not executed, and never will be.
+	// ErrLost means that an attempt was not executed and never will be.
 	ErrLost = errors.New("the attempt was lost")
 	// ErrSkipped means that this node cannot tell whether an attempt was executed.
 	ErrSkipped = errors.New("this node loaded a snapshot in place of the log entries that would show the outcome")
 )
 
-// Outcome is what became of an attempt.
+// An Outcome is the final result of an attempt.
 type Outcome struct {
 	Result kv.Result
 	Err    error // ErrLost or ErrSkipped
 }
 
-// attempts has the attempts of this node whose outcome is not known yet: see kv.Attempt.
+// attemptTracker tracks this node's attempts until their outcome is known; see kv.Attempt.
 type attempts struct {
 	mu      sync.Mutex
-	term    uint64 // of the last applied entry
+	term    uint64 // term of the last applied entry
 	pending map[kv.Attempt]chan Outcome
 }
 
-// Expect returns a channel that receives the outcome of an attempt, before the index of the
-// deciding entry is published. It must be called before the attempt is sent. Forget must follow.
+// Expect returns a channel that will receive the attempt's outcome. The outcome is sent before the
+// deciding entry's index is published. Call Expect before sending the attempt, and call Forget when
+// done.
 func (f *FSM) Expect(a kv.Attempt) <-chan Outcome {
 	t := &f.attempts
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	outcome := make(chan Outcome, 1)
 	t.pending[a] = outcome
 	if a.Term < t.term {
@@ -48,7 +50,7 @@ func (f *FSM) Forget(a kv.Attempt) {
 	delete(f.attempts.pending, a)
 }
 
-// decide delivers an outcome, if this node waits for it. The caller holds the lock.
+// decide delivers an attempt's outcome if anyone is waiting for it. t.mu must be held.
 func (t *attempts) decide(a kv.Attempt, o Outcome) {
 	if outcome := t.pending[a]; outcome != nil {
 		outcome <- o
@@ -56,11 +58,12 @@ func (t *attempts) decide(a kv.Attempt, o Outcome) {
 	}
 }
 
-// applied delivers the outcomes that follow from an entry. Terms in a log never fall, so the first
-// entry of a term settles all attempts from earlier terms.
+// entryApplied resolves the attempts that an entry decides. Terms never decrease within a log, so
+// the first entry of a term settles all attempts from earlier terms.
 func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Result) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if term > t.term {
 		t.term = term
 		for a := range t.pending {
@@ -69,16 +72,17 @@ func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Resu
 			}
 		}
 	}
+
 	for i := 0; i < len(commands) && len(t.pending) > 0; i++ {
 		o := Outcome{Result: results[i]}
-		if o.Result.Status == kv.StatusLate { // logged in a term other than its own
+		if o.Result.Status == kv.StatusLate { // logged in the wrong term
 			o = Outcome{Err: ErrLost}
 		}
 		t.decide(commands[i].Attempt, o)
 	}
 }
 
-// skip fails all attempts, because a snapshot has replaced the state.
+// skipAll fails all pending attempts after a snapshot has replaced the state.
 func (t *attempts) skip(term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

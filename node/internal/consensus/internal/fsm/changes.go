@@ -9,41 +9,43 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// subject is a key or a prefix that calls of AwaitChange wait for.
+// A watchKey is a key or prefix that AwaitChange is watching.
 type subject struct {
 	key      string
 	isPrefix bool
 }
 
-// waiters has the calls of AwaitChange by their subjects, so that a write wakes only those that it
-// concerns. A change removes its subjects, and the calls add themselves again if they continue.
+// waiters indexes AwaitChange calls by what they are watching, so that a write only wakes the ones
+// it affects. Registrations are one-shot, so a woken call must register again to keep waiting.
 type waiters struct {
-	count atomic.Int64 // calls in progress: without any, a write needs no lock
+	count atomic.Int64 // number of active calls; writes skip the lock if it is zero
 
 	mu        sync.Mutex
 	bySubject map[subject]map[chan struct{}]bool
-	lengths   map[int]int // by length: how many prefixes in bySubject have it
+	lengths   map[int]int // number of watched prefixes of each length
 }
 
-// ErrInterrupted means that the caller of AwaitChange interrupted the wait.
+// ErrInterrupted is returned by AwaitChange when the caller interrupts the wait.
 var ErrInterrupted = errors.New("the wait was interrupted")
 
-// HasWaiters reports whether a call of AwaitChange is in progress.
+// HasWaiters reports whether anyone is blocked in AwaitChange.
 func (s *State) HasWaiters() bool { return s.waiters.count.Load() > 0 }
 
-// AwaitChange blocks until the summary of one of the ranges differs from its check. If ctx is done
-// first, AwaitChange returns its cause. interrupt may be nil.
+// AwaitChange blocks until any of the checks no longer matches its range's summary. If ctx is done
+// first, it returns the context's cause. interrupt may be nil.
 func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	w := &s.waiters
 	woken := make(chan struct{}, 1)
 	w.count.Add(1)
 	defer w.count.Add(-1)
 	defer w.remove(checks, woken)
+
 	for {
-		w.add(checks, woken) // before the comparison, so that no change is missed
+		w.add(checks, woken) // register before checking so that we can't miss a change
 		if s.hasChanged(checks) {
 			return nil
 		}
+
 		select {
 		case <-woken:
 		case <-interrupt:
@@ -100,27 +102,29 @@ func (w *waiters) countLength(s subject, change int) {
 	}
 }
 
-// wake wakes the calls that wait for a subject, and removes it. The caller holds the lock.
+// wake notifies and unregisters everyone watching k. w.mu must be held.
 func (w *waiters) wake(s subject) {
 	all, found := w.bySubject[s]
 	if !found {
 		return
 	}
+
 	delete(w.bySubject, s)
 	w.countLength(s, -1)
 	for woken := range all {
 		select {
 		case woken <- struct{}{}:
-		default: // another subject has woken it
+		default: // already woken for another key
 		}
 	}
 }
 
-// changed wakes the calls that wait for a key, or for one of its prefixes.
+// keyChanged wakes everyone watching key or any prefix of it.
 func (w *waiters) changed(key string) {
 	if w.count.Load() == 0 {
 		return
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.wake(subject{key: key})
@@ -131,7 +135,7 @@ func (w *waiters) changed(key string) {
 	}
 }
 
-// wakeAll wakes all calls, because a snapshot has replaced the state.
+// wakeAll wakes all waiters after a snapshot has replaced the state.
 func (w *waiters) wakeAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

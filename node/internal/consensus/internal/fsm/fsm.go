@@ -16,41 +16,42 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// FSM is raft's view of the state machine. raft passes lists of members to it too
-// (raft.BatchingFSM), so its index covers all committed entries except no-ops and barriers. raft's
-// own AppliedIndex may be ahead.
+// FSM is the state machine that raft drives. As a raft.BatchingFSM, it also receives configuration
+// changes, so its index covers all committed entries except no-ops and barriers. raft's own
+// AppliedIndex may be ahead of it.
 type FSM struct {
 	State
 	fatal func(error)
 
-	broken error // an entry could not be read, so no later entry may be applied; guarded by mu
+	broken error // once set, no more entries may be applied; guarded by mu
 
-	// ApplyingIndex is the index of the entry that is being applied, or 0 between two batches.
+	// ApplyingIndex is the index of the entry being applied, or 0 between batches.
 	ApplyingIndex   atomic.Uint64
-	ApplyingChanged syncs.Signal // notified at each change of ApplyingIndex
-	// Advanced is notified when entries have been applied, or a snapshot was installed.
+	ApplyingChanged syncs.Signal // notified whenever ApplyingIndex changes
+	// Advanced is notified after entries are applied or a snapshot is installed.
 	Advanced syncs.Signal
 
-	BeforeApply atomic.Pointer[func()] // tests use it to delay the next entries
+	BeforeApply atomic.Pointer[func()] // test hook for delaying ApplyBatch
 
 	attempts     attempts
-	awaitedViews map[uint64]*awaitedView // by log index; guarded by mu
+	awaitedViews map[uint64]*awaitedView // keyed by log index; guarded by mu
 
-	entry kv.Entry // reused for each entry; raft calls ApplyBatch from one goroutine
+	entry kv.Entry // scratch space; safe because raft calls ApplyBatch from a single goroutine
 
-	ApplyDuration prometheus.Histogram // of each entry with commands
+	ApplyDuration prometheus.Histogram // time taken to apply each command entry
 }
 
 var _ raft.BatchingFSM = (*FSM)(nil)
 
-// New returns an FSM with an empty state. It calls fatal if a log entry cannot be read: the node
-// must then stop.
+// New returns an empty FSM. If a log entry cannot be decoded, the FSM calls fatal, which must stop
+// the node.
 func New(fatal func(error)) *FSM {
 	f := &FSM{fatal: fatal, ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_apply_duration_seconds",
 		Help:    "Time taken to apply log entries. Each entry holds up to 1,024 writes.",
-		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // to 5 s
+		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // up to 5 s
 	})}
+
 	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
 	f.awaitedViews = make(map[uint64]*awaitedView)
 	f.waiters.bySubject = make(map[subject]map[chan struct{}]bool)
@@ -59,37 +60,40 @@ func New(fatal func(error)) *FSM {
 	return f
 }
 
-// Applied is what raft's future returns for a log entry.
+// ApplyResult is the response that a raft.ApplyFuture returns for a log entry.
 type Applied struct {
-	Results []kv.Result // one for each command
-	Err     error       // the entry could not be read
-	Began   time.Time   // when the entry, which was committed then, began to be applied
+	Results []kv.Result // one per command
+	Err     error       // set if the entry could not be decoded
+	Began   time.Time   // when we started applying the committed entry
 }
 
-// ApplyBatch implements raft.BatchingFSM. If an entry cannot be read, the node stops, and no later
-// entry is applied: the state would differ from that of the other nodes.
+// ApplyBatch implements raft.BatchingFSM. If an entry cannot be decoded, it stops the node and
+// skips all later entries, since applying them would make the state diverge from the other nodes.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if before := f.BeforeApply.Load(); before != nil {
 		(*before)()
 	}
+
 	out := make([]any, len(logs))
 	for i, l := range logs {
 		f.ApplyingIndex.Store(l.Index)
 		f.ApplyingChanged.Notify()
 		out[i] = f.applyLog(l)
 	}
+
 	f.ApplyingIndex.Store(0)
 	f.ApplyingChanged.Notify()
 	f.publish()
 	return out
 }
 
-// applyLog applies one entry. It holds the lock for that entry alone, so reads do not wait for the
-// whole batch.
+// applyLog applies a single entry. We lock per entry so that reads don't have to wait for the whole
+// batch.
 func (f *FSM) applyLog(l *raft.Log) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	defer f.takeAwaitedView()
+
 	switch {
 	case f.broken != nil:
 		return Applied{Err: f.broken}
@@ -98,28 +102,31 @@ func (f *FSM) applyLog(l *raft.Log) any {
 		f.attempts.applied(l.Term, nil, nil)
 		return nil
 	}
+
 	f.appliedAt = time.Now()
 	f.broken = f.decode(l)
 	if f.broken != nil {
 		f.fatal(f.broken)
 		return Applied{Err: f.broken}
 	}
+
 	results := make([]kv.Result, 0, len(f.entry.Commands))
 	results = f.machine.Apply(l.Index, l.Term, &f.entry, results)
 	f.attempts.applied(l.Term, f.entry.Commands, results)
-	clear(f.entry.Commands) // they refer to the log's data
+	clear(f.entry.Commands) // don't retain references to l.Data
+
 	f.ApplyDuration.Observe(time.Since(f.appliedAt).Seconds())
 	return Applied{Results: results, Began: f.appliedAt}
 }
 
-// CheckReadable returns an error if this version cannot read a log entry. It may be called only
-// before raft runs.
+// CheckReadable returns an error if this version cannot decode the log entry. It must not be called
+// once raft is running.
 func (f *FSM) CheckReadable(l *raft.Log) error {
 	if l.Type != raft.LogCommand {
 		return nil
 	}
 	err := f.decode(l)
-	clear(f.entry.Commands) // they refer to the log's data
+	clear(f.entry.Commands) // don't retain references to l.Data
 	return err
 }
 
@@ -141,16 +148,16 @@ func (f *FSM) publish() {
 	f.Advanced.Notify()
 }
 
-// Snapshot implements raft.FSM. It takes constant time. raft writes the view to disk while entries
-// are applied.
+// Snapshot implements raft.FSM. It runs in constant time, and entries continue to be applied while
+// raft writes the snapshot to disk.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
-	if f.broken != nil { // needs no lock, because raft calls Snapshot and ApplyBatch on one goroutine
+	if f.broken != nil { // no lock needed, as raft calls Snapshot and ApplyBatch on the same goroutine
 		return nil, f.broken
 	}
 	return snapshot{f.View()}, nil
 }
 
-// Restore implements raft.FSM. The index and the term are in the snapshot.
+// Restore implements raft.FSM. The index and term are read from the snapshot.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 	m, err := kv.ReadSnapshot(r)
@@ -161,21 +168,23 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	return nil
 }
 
-// Machine returns the state itself. It may be called only if nothing else uses the FSM any more.
+// Machine returns the underlying state machine. It must not be called while anything else is using
+// the FSM.
 func (f *FSM) Machine() *kv.Machine { return f.machine }
 
-// ReplaceState replaces the state.
+// ReplaceState replaces the underlying state machine with m.
 func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.mu.Lock()
 	m.OnChange(f.waiters.changed)
 	f.machine = m
 	f.mu.Unlock()
+
 	f.attempts.skip(m.Term())
 	f.publish()
 	f.waiters.wakeAll()
 }
 
-// Await blocks until an index is applied. If ctx is done first, Await returns its cause.
+// Await blocks until index has been applied. If ctx is done first, it returns the context's cause.
 func (f *FSM) Await(ctx context.Context, index uint64) error {
 	isApplied := func() bool { return f.Index.Load() >= index }
 	if !isApplied() && !syncs.Await(ctx, isApplied, &f.Advanced) {

@@ -18,10 +18,12 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 		c := kv.Command{Op: kv.OpPut, Key: []byte(key), Value: []byte("v")}
 		return kv.AppendCommand(kv.AppendEntry(nil, 1, 0, 0, 1), &c)
 	}
+
 	out := f.ApplyBatch([]*raft.Log{
 		{Index: 1, Term: 1, Data: put("a")}, {Index: 2, Term: 1, Data: []byte{99}}, {Index: 3, Term: 1, Data: put("b")},
 	})
 	out = append(out, f.Apply(&raft.Log{Index: 4, Term: 1, Data: put("c")}))
+
 	if cause == nil || out[0].(Applied).Err != nil {
 		t.Errorf("the node ends with %v, and the first entry has %+v; want an unreadable entry after a good one", cause, out[0])
 	}
@@ -35,12 +37,13 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 	}
 }
 
-// Await returns once its index is applied, also if that happens while Await begins to wait.
+// Await must not miss an index that is applied just as it starts waiting.
 func TestAwait(t *testing.T) {
 	t.Parallel()
 	f := New(func(err error) { t.Error(err) })
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	const last = 20000
 	returned := make(chan error)
 	go func() {
@@ -54,8 +57,9 @@ func TestAwait(t *testing.T) {
 			t.Fatalf("Await(%d) returned %v, want nil", index, err)
 		}
 	}
+
 	cancel()
 	if err := f.Await(ctx, last+1); !errors.Is(err, context.Canceled) {
-		t.Errorf("Await returned %v after the end of its context, want %v", err, context.Canceled)
+		t.Errorf("Await with a cancelled context = %v, want %v", err, context.Canceled)
 	}
 }

@@ -8,42 +8,43 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// State is the part of an FSM that readers use. Its methods can be called from any goroutine.
+// State is the read-only side of an FSM. It is safe for concurrent use.
 type State struct {
-	mu        sync.RWMutex // held for writing only while one entry is applied
+	mu        sync.RWMutex // write-locked for only one entry at a time
 	machine   *kv.Machine
-	appliedAt time.Time // when the last entry with commands was applied
+	appliedAt time.Time // when the last command entry was applied
 	waiters   waiters
 
-	// Index, Term and Format are those of the machine, for callers that must not wait for the lock.
-	// Only the FSM changes them.
+	// Index, Term and Format mirror the machine's values for callers that can't afford to take the
+	// lock. Only the FSM may modify them.
 	Index, Term, Format atomic.Uint64
 }
 
-// StoredResult calls kv.Machine.StoredResult.
+// StoredResult returns the result that a retry would receive, if any; see kv.Machine.StoredResult.
 func (s *State) StoredResult(id *kv.DedupID, checksum uint32) (kv.Result, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.StoredResult(id, checksum)
 }
 
-// Summarize returns the summary of a range, and the log index of the state.
+// Summarize returns the summary of r and the current log index.
 func (s *State) Summarize(r kv.Range) (kv.Summary, uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.Summarize(r), s.machine.Index()
 }
 
-// SinceLastEntry estimates by how many nanoseconds the next entry will move the cluster clock. Only
-// what clients are told about a TTL depends on it. Without a leader, the clock stands still.
+// SinceLastEntry estimates how far the next entry will advance the cluster clock, in nanoseconds.
+// It only affects the TTLs reported to clients. The clock does not advance while there is no
+// leader.
 func (s *State) SinceLastEntry() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return uint64(min(time.Since(s.appliedAt), time.Second))
 }
 
-// NextExpiry returns the time from the last entry until the next key expires, and the time since
-// this node applied that entry. hasTTL is false if no key expires.
+// NextExpiry returns how long after the last entry the next key expires, and how long ago this node
+// applied that entry. hasTTL is false if no key has a TTL.
 func (s *State) NextExpiry() (untilNext, sinceEntry time.Duration, hasTTL bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -51,7 +52,7 @@ func (s *State) NextExpiry() (untilNext, sinceEntry time.Duration, hasTTL bool) 
 	return time.Duration(next), time.Since(s.appliedAt), hasTTL
 }
 
-// Get returns the item of a key, and the log index and the cluster time of the state.
+// Get looks up key. It also returns the current log index and cluster time.
 func (s *State) Get(key []byte) (it kv.Item, found bool, index, now uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -59,7 +60,7 @@ func (s *State) Get(key []byte) (it kv.Item, found bool, index, now uint64) {
 	return it, found, s.machine.Index(), s.machine.Now()
 }
 
-// Items returns all keys and their items. Reading them, however long it takes, does not delay writes.
+// Items returns an immutable view of all the items. Reading from it never blocks writes.
 func (s *State) Items() kv.Items {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -73,14 +74,14 @@ func (s *State) Len() int {
 	return s.machine.Len()
 }
 
-// NameAllowed calls kv.Machine.NameAllowed.
+// NameAllowed reports whether a node may join under name; see kv.Machine.NameAllowed.
 func (s *State) NameAllowed(name string) (allowed, decided bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.NameAllowed(name)
 }
 
-// AddedNames calls kv.Machine.AddedNames.
+// AddedNames returns the member names that an operator has added and not since removed.
 func (s *State) AddedNames() []string {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -94,44 +95,45 @@ func (s *State) Limits() kv.Limits {
 	return s.machine.Limits()
 }
 
-// ExceedsShare calls kv.Machine.ExceedsShare.
+// ExceedsShare reports whether the client has used up its share of idempotency keys; see
+// kv.Machine.ExceedsShare.
 func (s *State) ExceedsShare(id *kv.DedupID) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.ExceedsShare(id)
 }
 
-// Usage returns how much the state stores of sessions and idempotency keys.
+// Usage returns usage statistics for sessions and idempotency keys.
 func (s *State) Usage() kv.Usage {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.Usage()
 }
 
-// Fill returns how full the tables of sessions and idempotency keys are.
+// Fill returns how full the session and idempotency key tables are.
 func (s *State) Fill() kv.Fill {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.Fill()
 }
 
-// Bytes calls kv.Machine.Bytes.
+// Bytes returns the approximate memory usage of the whole state.
 func (s *State) Bytes() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.Bytes()
 }
 
-// DataAndQuota returns the size of the data, and the quota that limits it.
+// DataAndQuota returns the current data size and quota.
 func (s *State) DataAndQuota() (bytes uint64, quota kv.Quota) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.DataBytes(), s.machine.Quota()
 }
 
-// View returns the whole current state, in constant time.
+// View returns a snapshot of the entire state in constant time.
 func (s *State) View() *kv.View {
-	s.mu.Lock() // View changes the machine
+	s.mu.Lock() // not RLock, because taking a view modifies the machine
 	defer s.mu.Unlock()
 	return s.machine.View()
 }

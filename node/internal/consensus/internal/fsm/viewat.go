@@ -6,15 +6,15 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// awaitedView is what the calls of ViewAt for one index share.
+// A pendingView is shared by all the ViewAt calls waiting for the same index.
 type awaitedView struct {
 	callers int
-	view    *kv.View // nil until the entry at the index has been applied
+	view    *kv.View // nil until that index has been applied
 }
 
-// ViewAt blocks until the state has reached a log index, and returns the state at exactly this index.
-// It returns nil if ctx is done first, or the state has passed the index already. It also returns nil
-// if the state skips the index, because the entry is a no-op or a snapshot replaces it.
+// ViewAt waits for index to be applied and returns the state at exactly that point. It returns nil
+// if ctx is done first or the state is already past index. It also returns nil if index is skipped
+// because the entry is a no-op or is covered by a snapshot.
 func (f *FSM) ViewAt(ctx context.Context, index uint64) *kv.View {
 	f.mu.Lock()
 	awaited := f.awaitedViews[index]
@@ -26,7 +26,7 @@ func (f *FSM) ViewAt(ctx context.Context, index uint64) *kv.View {
 	f.takeAwaitedView()
 	f.mu.Unlock()
 
-	_ = f.Await(ctx, index) // the view shows whether the index was reached
+	_ = f.Await(ctx, index) // the view stays nil if we don't reach the index
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -37,8 +37,8 @@ func (f *FSM) ViewAt(ctx context.Context, index uint64) *kv.View {
 	return awaited.view
 }
 
-// takeAwaitedView takes a view of the present state, if a call of ViewAt waits for it. The caller
-// holds the lock.
+// capturePendingView saves a view of the current state if ViewAt is waiting for it. f.mu must be
+// held.
 func (f *FSM) takeAwaitedView() {
 	if awaited := f.awaitedViews[f.machine.Index()]; awaited != nil {
 		awaited.view = f.machine.View()

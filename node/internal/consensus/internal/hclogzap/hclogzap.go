@@ -16,24 +16,24 @@ import (
 // sink implements hclog.SinkAdapter.
 type sink struct {
 	log      *zap.Logger
-	failures *zap.Logger // for requests to other members that failed
+	failures *zap.Logger // rate-limited logger for failed requests to other members
 }
 
-// New returns a logger for raft that writes to log. Of the requests to other members that
-// failed, one a minute is logged, because the node itself summarises an outage.
+// New returns a logger for raft that writes to log. Failed requests to other members are logged at
+// most once a minute, because the node logs its own summary of an outage.
 func New(log *zap.Logger) hclog.Logger {
 	log = log.Named("raft")
-	// The level does not apply to sinks.
+	// Turn off hclog's own output. Sinks receive every message regardless of the level.
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
 	l.RegisterSink(&sink{log: log, failures: logs.OncePerMinute(log)})
 	return l
 }
 
-// Accept writes a message of raft. Messages that raft repeats while members cannot be reached get
-// level debug, because the node itself logs that state. Failed requests share one text, so that
-// they are sampled together.
+// Accept logs a message from raft. Messages that raft repeats while members are unreachable are
+// demoted to debug level, because the node already logs that condition. All failed requests use the
+// same message so that they are sampled together.
 func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
-	zapLevel := max(zapcore.Level(level-hclog.Info), zap.DebugLevel) // zap has no level trace
+	zapLevel := max(zapcore.Level(level-hclog.Info), zap.DebugLevel) // zap has no trace level
 	switch msg {
 	case "failed to heartbeat to", "failed to contact",
 		"heartbeat timeout reached, starting election", "entering candidate state",
@@ -42,7 +42,7 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 	case "appendEntries rejected, sending older logs": // routine whenever a follower catches up
 		zapLevel = zap.InfoLevel
 	case "failed to get previous log":
-		if strings.Contains(fmt.Sprint(args...), raft.ErrLogNotFound.Error()) { // likewise
+		if strings.Contains(fmt.Sprint(args...), raft.ErrLogNotFound.Error()) { // also routine during catch-up
 			zapLevel = zap.InfoLevel
 		}
 	case "failed to decode incoming command":
@@ -54,6 +54,7 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 		s.failures.Warn("request to another member failed", append(fields(args), zap.String("request", msg))...)
 		return
 	}
+
 	s.log.Named(name).Log(zapLevel, msg, fields(args)...)
 }
 
@@ -63,9 +64,10 @@ func fields(args []any) []zap.Field {
 	for i := 0; i+1 < len(args); i += 2 {
 		key := fmt.Sprint(args[i])
 		value := args[i+1]
-		if key == "node" { // dengine uses this key for the node that writes the message
+		if key == "node" { // we already use this key for the local node
 			key = "raft_node"
 		}
+
 		if f, ok := value.(hclog.Format); ok {
 			value = fmt.Sprintf(fmt.Sprint(f[0]), f[1:]...)
 		}

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// OpenStore opens the store in a directory on which raft is not running.
+// OpenStore opens the store in d. raft must not be running in that directory.
 func OpenStore(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
 	return storage.Open(storage.Config{
 		Dir: d, Logger: hclogzap.New(log), OnFailure: failed,
@@ -23,11 +23,12 @@ func OpenStore(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.St
 	})
 }
 
-// WriteFirstState turns m, the state of another cluster, into the first state of a new one, and
-// writes it into a directory without data. That directory is the only member, with the given
-// attributes.
+// WriteInitialState converts m from another cluster's state into the initial state of a new
+// cluster, and writes it to the empty directory d. The directory becomes the sole member, with the
+// given attributes.
 func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, log *zap.Logger) (err error) {
 	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
+
 	s, err := OpenStore(d, log, func(error) {})
 	if err != nil {
 		return err
@@ -36,14 +37,17 @@ func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 	if err := s.SetTerm(m.Term()); err != nil {
 		return err
 	}
+
 	self := membership.Server{ID: d.Identity().Member, Attributes: attrs}
 	members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())}}}
-	_, trans := raft.NewInmemTransport("") // only encodes the members in a field that is no longer read
+	_, trans := raft.NewInmemTransport("") // only used to encode the members into a deprecated field
 	sink, err := s.Snapshots.Create(raft.SnapshotVersionMax, m.Index(), m.Term(), members, m.Index(), trans)
 	if err != nil {
 		return err
 	}
-	if _, err := m.View().WriteTo(sink); err != nil { // without a rate limit, since no log is written in the meantime
+
+	// There is no need to throttle this, since nothing is writing to the log.
+	if _, err := m.View().WriteTo(sink); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()

@@ -7,13 +7,13 @@ import (
 	"fmt"
 )
 
-// The error of a failed write wraps exactly one of these two.
+// Every write error wraps exactly one of these.
 var (
 	ErrNotApplied = errors.New("the write was not applied")
 	ErrUnknown    = errors.New("the outcome of the write is unknown")
 )
 
-// These errors say why a request was refused.
+// Reasons for rejecting a request.
 var (
 	ErrNotLeader  = errors.New("this node is not the leader")
 	ErrNoLeader   = errors.New("no leader is known")
@@ -22,19 +22,20 @@ var (
 	ErrClosed     = errors.New("the node is shutting down")
 	ErrStarting   = errors.New("the node is starting")
 	ErrBehind     = errors.New("timed out waiting for the node to apply the requested index")
-	// ErrLeaderUnreachable means that the leader's appends reach the node, but the node cannot
-	// connect to the leader.
+	// ErrLeaderUnreachable means that the node is receiving the leader's appends but cannot connect
+	// to it.
 	ErrLeaderUnreachable = errors.New("the node cannot connect to the leader")
-	// ErrOutOfService means that the node must not serve: see role.Reporter.SetOutOfService.
+	// ErrOutOfService means that the node must not serve requests; see
+	// role.Reporter.SetOutOfService.
 	ErrOutOfService = errors.New("the node is out of service")
 )
 
-// NotApplied wraps ErrNotApplied and why.
+// NotApplied returns an error that wraps both ErrNotApplied and cause.
 func NotApplied(why error) error { return fmt.Errorf("%w: %w", ErrNotApplied, why) }
 
-// Unknown wraps ErrUnknown and why.
+// Unknown returns an error that wraps both ErrOutcomeUnknown and cause.
 func Unknown(why error) error { return fmt.Errorf("%w: %w", ErrUnknown, why) }
 
-// NoLeader wraps ErrNoLeader and why. A node also returns it while its raft still leads, but
-// cannot write or reaches no majority.
+// NoLeader returns an error that wraps both ErrNoLeader and cause. It is also used when the local
+// raft is still the leader but cannot write or reach a majority.
 func NoLeader(why error) error { return fmt.Errorf("%w: %w", ErrNoLeader, why) }

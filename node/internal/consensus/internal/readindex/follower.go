@@ -11,26 +11,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// follower gets the read index for reads on this node from the leader. If this node leads, it needs
-// no network for that.
+// follower obtains the read index from the leader on behalf of local reads. It bypasses the network
+// if this node is the leader.
 type follower struct {
 	reader *Reader
 	client *peer.ReadIndexClient
 
 	mu       sync.Mutex
-	number   uint64                      // of the present request, or of the last one
-	response chan peer.ReadIndexResponse // to that request
+	number   uint64                      // id of the current or most recent request
+	response chan peer.ReadIndexResponse // receives the response to that request
 }
 
-// The pause after a failed attempt begins with minRetryPause and doubles up to maxRetryPause.
+// Bounds for the exponential backoff after a failed attempt.
 const (
 	minRetryPause = time.Millisecond
 	maxRetryPause = 20 * time.Millisecond
 )
 
-// run runs one round: it gets the read index from the leader, on this node or another one. If the
-// leader changes in the meantime, run asks the next one, for as long as a read may take. It fails immediately
-// if this node cannot connect to the leader.
+// run performs one round by fetching the read index from the leader, which may be this node. It
+// retries across leader changes until the read times out, but fails immediately if the leader is
+// unreachable.
 func (f *follower) run(round *Round) {
 	for pause := minRetryPause; ; pause = min(2*pause, maxRetryPause) {
 		round.Err = f.attempt(round)
@@ -44,7 +44,7 @@ func (f *follower) run(round *Round) {
 	}
 }
 
-// attempt gets the read index from the present leader, and stores it in the round.
+// attempt fetches the read index from the current leader and stores it in round.
 func (f *follower) attempt(round *Round) error {
 	r := f.reader
 	if r.Replica.Raft.State() == raft.Leader {
@@ -53,6 +53,7 @@ func (f *follower) attempt(round *Round) error {
 		round.Term = confirmed.Term
 		return confirmed.Err
 	}
+
 	leader, ok := r.Replica.OtherLeader()
 	if !ok {
 		return errNotConfirmed
@@ -61,22 +62,25 @@ func (f *follower) attempt(round *Round) error {
 	if err != nil {
 		return err
 	}
-	// With a later term, this node may have voted for another leader: see HandleIndexRequest.
+
+	// If our term is newer, we may have voted for another leader; see HandleIndexRequest.
 	if !resp.OK || r.Replica.Raft.CurrentTerm() > resp.Term {
 		return errNotConfirmed
 	}
-	// The entry that this node has at the index may belong to another history. Only an append of the
-	// leader shows that: see transport.ErrConflict.
+	// Our entry at that index may come from a divergent history. We can't tell until we receive an
+	// append from this leader; see transport.ErrConflict.
 	if resp.Index <= r.Replica.Raft.LastIndex() && r.PeerProgress.LastAppend().Term < resp.Term {
 		return errNotConfirmed
 	}
+
 	round.Index = resp.Index
 	round.Term = resp.Term
 	r.Transport.HintCommitIndex(leader, resp.Term, resp.Index)
 	return nil
 }
 
-// ask repeats a request until the leader responds, loses its leadership or cannot be reached.
+// requestIndex resends its request until the leader responds, loses leadership or becomes
+// unreachable.
 func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ReadIndexResponse, err error) {
 	r := f.reader
 	response := make(chan peer.ReadIndexResponse, 1)
@@ -85,11 +89,13 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ReadIndexR
 	number := f.number
 	f.response = response
 	f.mu.Unlock()
+
 	f.client.Keep(string(leader))
 	for {
 		if err := r.LeaderUnreachable(); err != nil {
 			return none, err
 		}
+
 		f.client.Send(string(leader), number)
 		select {
 		case resp := <-response:
@@ -98,13 +104,15 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ReadIndexR
 			return none, errNotConfirmed
 		case <-time.After(resendInterval):
 		}
+
 		if r.Replica.Leader() != leader || round.isOverdue() {
 			return none, errNotConfirmed
 		}
 	}
 }
 
-// handleResponse passes the leader's response to ask, unless it belongs to an earlier request.
+// handleResponse delivers the leader's response to requestIndex. Responses to earlier requests are
+// dropped.
 func (f *follower) handleResponse(_ string, resp peer.ReadIndexResponse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

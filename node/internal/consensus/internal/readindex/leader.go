@@ -10,37 +10,41 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 )
 
-// resendInterval is the time after which a round repeats its unanswered requests, and checks whether
-// it can still succeed.
+// resendInterval is how often a round resends unanswered requests and checks whether it can still
+// succeed.
 const resendInterval = 20 * time.Millisecond
 
-// leader runs the leader's rounds. A round reads the commit index, and then asks each voter for its
-// current term. If a majority, this node included, is still in this leader's term, no later leader
-// had committed anything before the round began: that leader would have needed the vote of a node
-// in this majority, and that node would be in its term. So the index covers all writes that were
-// acknowledged before the round. DESIGN.md explains why raft's VerifyLeader and its applied index
-// are not sufficient.
+// leader runs the rounds that confirm this node's leadership. Each round notes the commit index and
+// then asks every voter for its current term.
+//
+// If a majority (counting this node) is still in our term, no newer leader can have committed
+// anything before the round started. It would have needed a vote from a node in that majority, and
+// that node would have moved to the newer term. The index therefore covers every write acknowledged
+// before the round. DESIGN.md explains why raft's VerifyLeader and applied index are not
+// sufficient.
 type leader struct {
 	reader *Reader
 	client *peer.ReadIndexClient
 
 	mu        sync.Mutex
-	number    uint64        // of the present round, or of the last one
-	pending   commitClaim   // its voters and needed shrink with each confirmation
+	number    uint64        // id of the current or most recent round
+	pending   commitClaim   // updated as confirmations arrive
 	confirmed chan struct{} // closed once a majority has confirmed the term
 }
 
-// Run runs one round.
+// Run performs one round and stores the result in round.
 func (l *leader) Run(round *Round) {
 	r := l.reader
-	claim, ok := r.claimCommit() // before the requests are sent
+	claim, ok := r.claimCommit() // must happen before we send any requests
 	if !ok {
 		round.Err = errNotConfirmed
 		return
 	}
+
 	r.QuorumRoundCount.Add(1)
 	round.Term = claim.term
 	round.Index = claim.index
+
 	number, confirmed := l.begin(claim)
 	l.client.Keep(claim.voters...)
 	for {
@@ -55,6 +59,7 @@ func (l *leader) Run(round *Round) {
 			return
 		case <-time.After(resendInterval):
 		}
+
 		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.isOverdue() {
 			round.Err = errNotConfirmed
 			return
@@ -62,7 +67,7 @@ func (l *leader) Run(round *Round) {
 	}
 }
 
-// begin starts counting the confirmations of a claim. It returns the number for the requests.
+// startRound starts counting confirmations for claim. It returns the id to use in requests.
 func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -76,15 +81,17 @@ func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{
 	return l.number, l.confirmed
 }
 
-// handleResponse counts a voter's confirmation, once. It ignores responses to the requests of earlier
-// rounds, which were sent before the reads arrived.
+// handleResponse counts a voter's confirmation, ignoring duplicates. It also ignores responses from
+// earlier rounds, since those requests were sent before the current reads arrived.
 func (l *leader) handleResponse(voter string, resp peer.ReadIndexResponse) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	i := slices.Index(l.pending.voters, voter)
 	if !resp.OK || resp.Number != l.number || resp.Term != l.pending.term || i < 0 {
 		return
 	}
+
 	l.pending.voters = slices.Delete(l.pending.voters, i, i+1)
 	l.pending.needed--
 	if l.pending.needed == 0 {
@@ -92,15 +99,15 @@ func (l *leader) handleResponse(voter string, resp peer.ReadIndexResponse) {
 	}
 }
 
-// commitClaim is a leader's commit index, and what is necessary to confirm it.
+// A commitClaim holds a leader's commit index and the quorum needed to confirm it.
 type commitClaim struct {
 	term, index uint64
-	voters      []string // the other voters
-	needed      int      // how many of them must confirm that there is no later leader
+	voters      []string // excluding this node
+	needed      int      // how many of them must confirm that there is no newer leader
 }
 
-// claimCommit returns the commit index of this leader, or false if this node does not lead. It
-// checks that the node leads before and after it reads the rest, so that all values belong to one
+// claimCommit returns this node's commit index, or false if it is not the leader. It checks
+// leadership both before and after reading the values to make sure that they are all from the same
 // term.
 func (r *Reader) claimCommit() (c commitClaim, ok bool) {
 	c.term, ok = r.Replica.Leading()
@@ -110,9 +117,10 @@ func (r *Reader) claimCommit() (c commitClaim, ok bool) {
 	return c, ok && isStillLeading && term == c.term
 }
 
-// AwaitOwnCommits is AwaitReadIndex without the round, for a node that believes that it leads. It
-// waits until the node has applied its commit index, and returns its term, or 0 if it does not lead
-// or the wait fails. The state is linearizable only if a later AwaitReadIndex succeeds in that term.
+// AwaitOwnCommits is like AwaitReadIndex but skips the round. It waits until this node has applied
+// its own commit index and returns its term. It returns 0 if the node does not believe it is the
+// leader or the wait fails. The state is only linearizable if a later AwaitReadIndex succeeds in
+// the same term.
 func (r *Reader) AwaitOwnCommits(ctx context.Context) (term uint64) {
 	claim, ok := r.claimCommit()
 	if !ok || r.AwaitIndex(ctx, claim.index) != nil {
@@ -121,24 +129,23 @@ func (r *Reader) AwaitOwnCommits(ctx context.Context) (term uint64) {
 	return claim.term
 }
 
-// confirmLeadership returns the next round of this leader, once it has a result.
+// confirmLeadership joins the next quorum round and waits for it to finish.
 func (r *Reader) confirmLeadership() *Round {
 	round := r.QuorumRounds.Join()
 	<-round.done // also closed when the node stops
 	return round
 }
 
-// HandleTermRequest returns this node's response to a request for its term. raft shows a new term only
-// once it is on the disk, and votes after that. So a node that has voted for another leader never
-// reports the earlier term again.
+// HandleTermRequest responds with this node's current term. raft persists a new term, then exposes
+// it, and only then votes, so a node that has voted for another leader can never report the old
+// term.
 func (r *Reader) HandleTermRequest(string) peer.ReadIndexResponse {
 	return peer.ReadIndexResponse{OK: true, Term: r.Replica.Raft.CurrentTerm()}
 }
 
-// HandleIndexRequest returns the leader's response to a follower's request for the read index. If the
-// follower is a majority together with the leader, its check of its own term in follower.attempt
-// completes the proof that leader.Run needs. So the leader responds immediately. Otherwise it responds
-// after a round.
+// HandleIndexRequest responds to a follower's request for the read index. If the leader and that
+// follower form a majority, it responds immediately, because the term check in follower.attempt
+// provides the confirmation that leader.Run would. Otherwise, it runs a round first.
 func (r *Reader) HandleIndexRequest(member string) peer.ReadIndexResponse {
 	if c, ok := r.claimCommit(); ok && c.needed <= 1 && slices.Contains(c.voters, member) {
 		return peer.ReadIndexResponse{OK: true, Term: c.term, Index: c.index}

@@ -10,29 +10,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxUnansweredChecks is how many checks in a row the leader must leave unanswered before it counts
-// as unreachable. They take as long as Config.RequestTimeout. Each check costs an idle leader more than
-// its size suggests, since it wakes the process.
+// maxUnansweredChecks is the number of consecutive unanswered checks after which the leader is
+// considered unreachable. They are spread over Config.RequestTimeout. Checks are small but not
+// free, since each one wakes up an otherwise idle leader.
 const maxUnansweredChecks = 3
 
-// reachability checks whether this node can connect to its leader, without which it serves no
-// linearizable reads. Appends do not show that: they come over connections that the leader opens.
+// reachability monitors whether this node can connect to the leader, as it must in order to serve
+// linearizable reads. Receiving appends doesn't prove that, because they arrive on connections
+// opened by the leader.
 type reachability struct {
 	reader       *Reader
 	client       *peer.ReadIndexClient
-	hasResponded atomic.Bool                   // since the last check
-	failed       atomic.Pointer[raft.ServerID] // the leader that cannot be reached, or nil
+	hasResponded atomic.Bool                   // set if the leader has responded since the last check
+	failed       atomic.Pointer[raft.ServerID] // the unreachable leader, if any
 }
 
 func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.hasResponded.Store(true) }
 
-// run checks the leader until the node stops. An unanswered check counts only if an append has
-// arrived since the previous check. So a leader that hangs, or that a busy machine does not
-// schedule, is left to the elections.
+// run probes the leader until the node stops. An unanswered check only counts if an append has
+// arrived since the previous one. A leader that has hung or is starved of CPU is handled by an
+// election instead.
 func (c *reachability) run() {
 	r := c.reader
 	tick := time.NewTicker(r.RequestTimeout / maxUnansweredChecks)
 	defer tick.Stop()
+
 	var leader raft.ServerID
 	var previousAppend time.Time
 	unanswered := 0
@@ -42,6 +44,7 @@ func (c *reachability) run() {
 		case <-r.Ctx.Done():
 			return
 		}
+
 		current, isFollowing := r.Replica.OtherLeader()
 		lastAppend := r.PeerProgress.LastAppend().At
 		hasResponded := c.hasResponded.Swap(false)
@@ -53,6 +56,7 @@ func (c *reachability) run() {
 			unanswered++
 		}
 		previousAppend = lastAppend
+
 		if unanswered >= maxUnansweredChecks {
 			c.failed.Store(new(leader))
 		}
@@ -63,19 +67,20 @@ func (c *reachability) run() {
 	}
 }
 
-// unreachable is the error of a node that cannot connect to its leader.
+// An unreachableError reports that this node cannot connect to the leader.
 type unreachable string
 
 func (u unreachable) Error() string { return string(u) }
 func (unreachable) Unwrap() error   { return outcome.ErrLeaderUnreachable }
 
-// LeaderUnreachable returns an error that wraps ErrLeaderUnreachable while this node cannot connect
-// to its leader, although the leader's appends reach this node. Otherwise it returns nil.
+// LeaderUnreachable returns an error wrapping ErrLeaderUnreachable if this node is receiving the
+// leader's appends but cannot connect to it. Otherwise, it returns nil.
 func (r *Reader) LeaderUnreachable() error {
 	leader := r.Replica.Leader()
 	if failed := r.reachability.failed.Load(); failed == nil || *failed != leader {
 		return nil
 	}
+
 	cause := r.reachability.client.DialError(string(leader))
 	if cause == nil {
 		cause = fmt.Errorf("no response for %v", r.RequestTimeout)

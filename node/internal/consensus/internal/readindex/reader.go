@@ -22,51 +22,60 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Reader waits until this node's state is new enough for a read.
+// A Reader waits until this node's state is recent enough for a read.
 //
-// Its goroutines are catchUp, learnCommits and reachability.run. While there are reads, there is
-// also one for each of the two rounds, and one for each connection to a peer.
+// It runs catchUp, pollCommitIndex and reachability.run in the background. While reads are in
+// flight, there is also a goroutine for each of the two kinds of round and for each peer
+// connection.
 type Reader struct {
 	Config
-	QuorumRounds    *rounds // rounds in which this node, as the leader, asks the voters
-	ReadIndexRounds *rounds // rounds in which this node asks the leader, which may be this node
-	Leader          leader
-	follower        follower
-	reachability    reachability
-	Freshness       freshness
 
-	QuorumRoundCount atomic.Uint64 // for metrics: rounds that asked the voters
+	QuorumRounds    *rounds // the leader confirms its term with the voters
+	ReadIndexRounds *rounds // any node fetches the read index from the leader
+
+	Leader       leader
+	follower     follower
+	reachability reachability
+	Freshness    freshness
+
+	QuorumRoundCount atomic.Uint64 // number of quorum rounds run, for metrics
 }
 
-// Config has the dependencies and settings of a Reader.
+// Config holds a Reader's settings and dependencies.
 type Config struct {
-	Replica        *replica.Replica
-	Transport      *transport.Transport
-	PeerProgress   *transport.PeerProgress
-	Port           *peer.Port
-	Tasks          *syncs.WaitGroup
-	Ctx            context.Context // cancelled when the node stops
-	Timeout        time.Duration   // how long a read may wait for a state that is new enough
-	RequestTimeout time.Duration   // after this time without a response, the leader counts as unreachable
-	CommitTimeout  time.Duration   // see learnCommits
-	OnCaughtUp     func()          // called when this node has first caught up
+	Replica      *replica.Replica
+	Transport    *transport.Transport
+	PeerProgress *transport.PeerProgress
+	Port         *peer.Port
+	Tasks        *syncs.WaitGroup
+	Ctx          context.Context // cancelled when the node stops
+
+	Timeout        time.Duration // how long a read may wait for the state to catch up
+	RequestTimeout time.Duration // how long before an unresponsive leader is considered unreachable
+	CommitTimeout  time.Duration // see pollCommitIndex
+	OnCaughtUp     func()        // notifies consensus.Group the first time this node catches up
 }
 
-// New returns a Reader; Start starts its goroutines.
+// New returns a Reader. Call Start to launch its goroutines.
 func New(cfg Config) *Reader {
 	r := &Reader{Config: cfg}
+
 	r.Leader.reader = r
 	r.Leader.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamTerm, r.Leader.handleResponse)
+
 	r.follower.reader = r
 	r.follower.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamIndex, r.follower.handleResponse)
+
 	r.reachability.reader = r
-	r.reachability.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamTerm, r.reachability.handleResponse)
+	r.reachability.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout,
+		peer.StreamTerm, r.reachability.handleResponse)
+
 	r.QuorumRounds = &rounds{reader: r, run: r.Leader.Run}
 	r.ReadIndexRounds = &rounds{reader: r, run: r.follower.run}
 	return r
 }
 
-// Start starts the goroutines that keep the state up to date, until Ctx is done.
+// Start launches the goroutines that keep the state up to date. They run until Ctx is done.
 func (r *Reader) Start() {
 	r.Tasks.Go(r.catchUp)
 	r.Tasks.Go(r.learnCommits)
@@ -80,15 +89,18 @@ func (r *Reader) Close() {
 	r.reachability.client.Close()
 }
 
-// AwaitIndex waits until this node has applied an index. It returns ErrBehind after Config.Timeout.
+// AwaitIndex waits until this node has applied index. It returns ErrBehind if Config.Timeout
+// expires first.
 func (r *Reader) AwaitIndex(ctx context.Context, index uint64) error {
 	if r.Replica.FSM.Index.Load() >= index {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	stop := context.AfterFunc(r.Ctx, cancel) // the node waits for its reads when it closes
+	stop := context.AfterFunc(r.Ctx, cancel) // shutdown waits for reads, so abort them
 	defer stop()
+
 	if err := r.Replica.FSM.Await(ctx, index); err != nil {
 		if r.Ctx.Err() != nil {
 			return outcome.ErrClosed
@@ -98,23 +110,23 @@ func (r *Reader) AwaitIndex(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// AwaitReadIndex waits until this node has applied all writes that were acknowledged before the
-// call. It returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrClosed or the cause of ctx.
+// AwaitReadIndex waits until this node has applied every write acknowledged before the call. It can
+// fail with ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrClosed or the context's cause.
 func (r *Reader) AwaitReadIndex(ctx context.Context) error {
 	return r.ReadIndexRounds.Join().await(ctx)
 }
 
-// catchUp runs rounds until one succeeds. A node that has just started may have an old state, and
-// the leader's appends do not show that.
+// catchUp runs rounds until one succeeds. A node that has just started may have stale state, and
+// cannot tell from the leader's appends alone.
 func (r *Reader) catchUp() {
-	for r.AwaitReadIndex(r.Ctx) != nil { // reads and the health port report the error
+	for r.AwaitReadIndex(r.Ctx) != nil { // errors are surfaced by reads and health checks
 		if !clock.Sleep(r.Ctx, maxRetryPause) {
 			return
 		}
 	}
 }
 
-// NoteFresh records that this node's state has all writes that were acknowledged before a moment.
+// MarkFresh records that this node's state includes every write acknowledged before asOf.
 func (r *Reader) NoteFresh(since time.Time) {
 	isFirst := r.Freshness.advance(since)
 	if isFirst {
@@ -122,15 +134,15 @@ func (r *Reader) NoteFresh(since time.Time) {
 	}
 }
 
-// learnCommits asks the leader for its commit index if new entries are not committed within
-// CommitTimeout. While there are more writes, each append has the commit index of the writes
-// before, so there is no need to ask. raft's own solution is to send empty appends all the time,
-// which were most of the work of an idle cluster.
+// pollCommitIndex asks the leader for its commit index whenever new entries are still uncommitted
+// after CommitTimeout. This doesn't happen under a steady stream of writes, because each append
+// carries the commit index for the previous ones. raft's own solution is to send empty appends
+// constantly, but those accounted for most of an idle cluster's work.
 //
-// If reads wait for a change, the first entry after a pause is not worth that delay: the follower
-// asks immediately, and again until CommitTimeout has passed.
+// If any reads are waiting for a change, the first entry after an idle period skips the delay. In
+// that case, we poll immediately and keep polling until CommitTimeout has elapsed.
 func (r *Reader) learnCommits() {
-	var previous time.Time // when the last entries were committed
+	var previous time.Time
 	for {
 		var last uint64
 		select {
@@ -138,28 +150,30 @@ func (r *Reader) learnCommits() {
 		case <-r.Ctx.Done():
 			return
 		}
+
 		var eagerUntil time.Time
 		if r.Replica.FSM.HasWaiters() && time.Since(previous) > r.CommitTimeout {
 			eagerUntil = time.Now().Add(r.CommitTimeout)
 		}
+
 		for time.Now().Before(eagerUntil) || clock.Sleep(r.Ctx, r.CommitTimeout) {
 			if r.Replica.Raft.CommitIndex() >= last || r.Replica.Raft.State() != raft.Follower {
 				break
 			}
 			if err := r.AwaitReadIndex(r.Ctx); err != nil { // follower.attempt passes the index to raft
-				eagerUntil = time.Time{} // the next attempt may fail immediately too
+				eagerUntil = time.Time{} // stop polling eagerly so that we don't spin on errors
 			}
 		}
 		previous = time.Now()
 	}
 }
 
-// freshness has the latest moment for which this node's state certainly has all writes that were
-// acknowledged before. Appends do not prove that, because they may have waited in a socket, and
-// their sender may no longer lead.
-type freshness struct{ since atomic.Pointer[time.Time] } // nil if there is no such moment yet
+// freshness tracks the latest time at which this node's state is known to have included every
+// acknowledged write. Appends can't prove this, because they may have been sitting in a socket and
+// their sender may no longer be the leader.
+type freshness struct{ since atomic.Pointer[time.Time] } // nil until the node first catches up
 
-// advance moves the moment forward, and reports whether there was none before.
+// advance moves the time forward and reports whether it was previously unset.
 func (f *freshness) advance(to time.Time) (isFirst bool) {
 	for {
 		old := f.since.Load()
@@ -172,15 +186,15 @@ func (f *freshness) advance(to time.Time) (isFirst bool) {
 	}
 }
 
-// HasCaughtUp reports whether the state was complete at some moment since the node started.
+// HasCaughtUp reports whether the state has been up to date at any point since the node started.
 func (f *freshness) HasCaughtUp() bool { return f.since.Load() != nil }
 
-// HasWritesBefore reports whether the state has all writes that were acknowledged before t.
+// HasWritesBefore reports whether the state includes every write acknowledged before t.
 func (f *freshness) HasWritesBefore(t time.Time) bool {
 	since := f.since.Load()
 	return since != nil && !since.Before(t)
 }
 
-// errNotConfirmed means that no leader has confirmed that it leads: no leader is known, the leader
-// has not applied an entry of its own term yet, or too few voters responded in time.
+// errNotConfirmed means that leadership could not be confirmed. Either there is no known leader,
+// the leader has not yet applied an entry from its own term, or too few voters responded in time.
 var errNotConfirmed = outcome.NoLeader(errors.New("timed out waiting for a leader to confirm its leadership"))

@@ -10,20 +10,21 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 )
 
-// Round is one attempt to learn a read index: a log index that covers all writes acknowledged
-// before the round began. It serves every read that joined before that.
+// A Round is one attempt to obtain a read index, meaning a log index that covers every write
+// acknowledged before the round started. It is shared by all the reads that joined before then.
 type Round struct {
 	reader  *Reader
 	created time.Time     // when the first read joined
-	began   time.Time     // after the last read joined, and before the first request was sent
-	done    chan struct{} // closed when Index, Term and Err are set
-	Index   uint64
-	Term    uint64 // of the leader that named the index
-	Err     error
+	began   time.Time     // after the last read joined but before the first request was sent
+	done    chan struct{} // closed once Index, Term and Err are set
+
+	Index uint64
+	Term  uint64 // term of the leader that provided Index
+	Err   error
 }
 
-// await returns once this node has applied the read index of the round. It returns an error if the
-// round has failed.
+// await blocks until this node has applied the round's read index. It returns an error if the round
+// fails.
 func (r *Round) await(ctx context.Context) error {
 	select {
 	case <-r.done:
@@ -33,6 +34,7 @@ func (r *Round) await(ctx context.Context) error {
 	if r.Err != nil {
 		return r.Err
 	}
+
 	if err := r.reader.AwaitIndex(ctx, r.Index); err != nil {
 		return err
 	}
@@ -40,40 +42,42 @@ func (r *Round) await(ctx context.Context) error {
 	return nil
 }
 
-// isOverdue reports whether the first read of the round has waited for Config.Timeout.
+// expired reports whether the round's first read has waited longer than Config.Timeout.
 func (r *Round) isOverdue() bool { return time.Since(r.created) > r.reader.Timeout }
 
-// rounds runs one Round at a time. Reads that arrive during a round join the next one, because the
-// index of the present round may lack a write that was acknowledged since it began.
+// A roundRunner runs one Round at a time. Reads that arrive during a round must join the next one,
+// because the current round's index may not cover writes acknowledged since it started.
 type rounds struct {
 	reader *Reader
 
 	mu        sync.Mutex
 	run       func(*Round) // sets Index, Term and Err
-	next      *Round       // the round that new reads join; nil if no read waits
-	isRunning bool         // loop is running
+	next      *Round       // the round that new reads join; nil if none are waiting
+	isRunning bool         // whether loop is running
 }
 
-// Use sets the function that runs each round. Tests replace it.
+// SetRunFunc lets tests replace the function that runs each round.
 func (r *rounds) Use(run func(*Round)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.run = run
 }
 
-// Join returns the next round, which has not begun yet. It starts the round if no other one is
-// running.
+// Join returns the next round, which is guaranteed not to have started before the call. If no other
+// round is running, Join starts it.
 func (r *rounds) Join() *Round {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.next == nil {
 		r.next = &Round{reader: r.reader, created: clock.Now(), done: make(chan struct{})}
 	}
 	joined := r.next
+
 	if !r.isRunning {
 		r.isRunning = r.reader.Tasks.Go(r.loop)
 	}
-	if !r.isRunning { // the node has closed
+	if !r.isRunning { // the node is closed
 		r.next = nil
 		joined.Err = outcome.ErrClosed
 		close(joined.done)
@@ -81,10 +85,11 @@ func (r *rounds) Join() *Round {
 	return joined
 }
 
-// loop runs rounds as long as reads wait for one.
+// loop runs rounds until no more reads are waiting.
 func (r *rounds) loop() {
 	for {
-		runtime.Gosched() // reads that are ready to run can join the same round
+		runtime.Gosched() // give runnable reads a chance to join this round
+
 		r.mu.Lock()
 		round := r.next
 		run := r.run
@@ -94,6 +99,7 @@ func (r *rounds) loop() {
 		if round == nil {
 			return
 		}
+
 		round.began = clock.Now()
 		run(round)
 		close(round.done)

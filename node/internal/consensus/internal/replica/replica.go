@@ -12,42 +12,43 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Replica is this node's raft and its state machine. Its methods read only from memory.
+// Replica combines this node's raft instance and state machine. Its methods never perform I/O.
 type Replica struct {
 	Raft *raft.Raft
 	FSM  *fsm.FSM
 	Self raft.ServerID // this node's member id
 
-	// Changed is notified at each change of raft's state or leader, and on a leader of the members.
+	// Changed is notified whenever raft's state or leader changes. On the leader, it is also
+	// notified of membership changes.
 	Changed syncs.Signal
 }
 
-// Leading returns the term that this node leads, once it has applied a command of it: only then
-// does its commit index cover every write that an earlier leader has acknowledged (Ongaro's thesis,
-// 6.4).
+// LeaderTerm returns the current term and reports whether this node is the leader and has applied a
+// command from that term. Only then does its commit index cover every write acknowledged by earlier
+// leaders (Ongaro's thesis, 6.4).
 func (r *Replica) Leading() (term uint64, ok bool) {
-	// raft leaves the state Leader before it takes a later term. So if the term is the same before
-	// and after the state is read, this node leads in that term.
+	// raft steps down before moving to a newer term, so if the term is the same before and after we
+	// read the state, we are the leader for that term.
 	term = r.Raft.CurrentTerm()
 	ok = r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term
 	return term, ok && r.FSM.Term.Load() == term
 }
 
-// Leader returns the leader that this node knows, or "".
+// Leader returns the current leader's id, or "" if it is unknown.
 func (r *Replica) Leader() raft.ServerID {
 	_, id := r.Raft.LeaderWithID()
 	return id
 }
 
-// OtherLeader returns the leader, and whether there is one that is not this node.
+// OtherLeader returns the leader's id. ok is false if the leader is unknown or is this node.
 func (r *Replica) OtherLeader() (id raft.ServerID, ok bool) {
 	id = r.Leader()
 	return id, id != "" && id != r.Self
 }
 
-// FollowedLeader returns the leader that this node follows, or "" if it knows none, as a candidate
-// does. ok is false if the node leads itself or has no vote, and so does not decide about
-// elections.
+// FollowedLeader returns the leader that this node is following, or "" if there is none, for
+// example because it is a candidate. ok is false if the node has no say in elections because it is
+// the leader or a non-voter.
 func (r *Replica) FollowedLeader() (leader raft.ServerID, ok bool) {
 	state := r.Raft.State()
 	if state == raft.Leader || state == raft.Shutdown || !slices.Contains(r.Voters(), r.Self) {
@@ -56,12 +57,13 @@ func (r *Replica) FollowedLeader() (leader raft.ServerID, ok bool) {
 	return r.Leader(), true
 }
 
-// Members returns the members as this node's log has them, committed or not.
+// Members returns the latest configuration in this node's log, whether or not it is committed.
 func (r *Replica) Members() membership.Configuration {
 	return ServersOf(r.Raft.GetConfiguration().Configuration())
 }
 
-// HasMember reports whether this node's log has a member with this id. It is cheaper than Members.
+// HasMember reports whether id is a member according to this node's log. It is cheaper than
+// Members.
 func (r *Replica) HasMember(id raft.ServerID) bool {
 	return slices.ContainsFunc(r.Raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
 }
@@ -77,8 +79,8 @@ func (r *Replica) Voters() []raft.ServerID {
 	return voters
 }
 
-// OtherVoters returns the ids of the voters without this node, and how many of them form a majority
-// together with this node.
+// OtherVoters returns the ids of the other voters, and how many of them this node needs for a
+// majority.
 func (r *Replica) OtherVoters() (ids []string, needed int) {
 	voters := r.Voters()
 	needed = membership.Majority(len(voters))
@@ -102,18 +104,18 @@ func (r *Replica) Others() (out []string) {
 	return out
 }
 
-// NameOf returns the name of a member, or its id if this node's log does not have it.
+// NameOf returns a member's name, falling back to its id if it is not in this node's log.
 func (r *Replica) NameOf(id raft.ServerID) string {
 	m, _ := r.Members().Find(string(id))
 	return cmp.Or(m.Name, string(id))
 }
 
-// ServersOf converts raft's list of members.
+// ParseConfiguration converts a raft configuration to a membership.Configuration.
 func ServersOf(members raft.Configuration) membership.Configuration {
 	out := make(membership.Configuration, 0, len(members.Servers))
 	for _, s := range members.Servers {
 		attrs, err := membership.ParseAddress(string(s.ID), string(s.Address))
-		if err != nil { // no entry with such attributes is stored
+		if err != nil { // can't happen, since entries with invalid attributes are never stored
 			attrs = membership.Attributes{Name: string(s.ID)}
 		}
 		out = append(out, membership.Server{ID: string(s.ID), Attributes: attrs, Voter: s.Suffrage == raft.Voter})

@@ -21,68 +21,78 @@ import (
 	"go.uber.org/zap"
 )
 
-// Reporter produces this node's reports. It implements healthcheck.Source.
+// A Reporter produces this node's health reports. It implements healthcheck.Source.
 type Reporter struct {
 	Config
 	waitReason atomic.Pointer[string] // see SetWaitReason
-	// outOfService has the reason for operators by Cause, or nil if the cause does not apply.
+	// outOfService holds the operator-facing reason for each Cause, or nil if that cause does not
+	// apply.
 	outOfService [len(refusals)]atomic.Pointer[string]
 
-	mu         sync.Mutex // held by Report, so that reports have the order in which they are made
-	observed   time.Time  // when the last report was made
-	resumed    time.Time  // when this process last continued after a pause
+	mu         sync.Mutex // held throughout Report so that reports are published in order
+	observed   time.Time  // time of the last report
+	resumed    time.Time  // when the process last resumed from a pause
 	report     healthcheck.Report
-	epochCount uint64        // number of epochs
-	changed    chan struct{} // closed when the next epoch begins
+	epochCount uint64
+	changed    chan struct{} // closed when the epoch changes
 }
 
-// Config has the dependencies and settings that a Reporter needs before raft runs.
+// Config holds the settings and dependencies that a Reporter needs before raft starts. The
+// callbacks are supplied by consensus.Group.
 type Config struct {
 	Name             string
-	Incarnation      string // random id of this start of the process, for epochs
+	Incarnation      string // random id for this run of the process, used in epochs
 	Dir              *datadir.Dir
-	ListedNodes      []membership.Attributes // the nodes that the settings name
+	ListedNodes      []membership.Attributes // nodes listed in the settings
 	PeerProgress     *transport.PeerProgress
 	HeartbeatTimeout time.Duration
-	TLS              bool        // the node accepts encrypted connections
-	NeedsToken       func() bool // see access.Tokens.AreRequired
-	HasRoutes        func() bool // for healthcheck.Report.Routes; may be nil
-	IsReadOnly       func() bool // reports whether the node refuses writes, because it is stopping
-	// Successor returns the cluster that has proven that it succeeds this node's cluster, or "".
+	TLS              bool // whether the node accepts encrypted connections
+
+	NeedsToken func() bool // see access.Tokens.AreRequired
+	HasRoutes  func() bool // for healthcheck.Report.Routes; may be nil
+	IsReadOnly func() bool // reports whether the node is rejecting writes because it is stopping
+	// Successor returns the id of the cluster that is proven to have superseded ours, or "" if
+	// there is none.
 	Successor func() string
-	Parts     func() *Parts // returns nil until raft runs
-	Log       *zap.Logger
+	Parts     func() *Parts // returns nil until raft starts
+
+	Log *zap.Logger
 }
 
-// Parts has what a Reporter needs once raft runs.
+// Components holds the dependencies that a Reporter needs once raft is running. They are supplied
+// by package consensus.
 type Parts struct {
 	Replica *replica.Replica
 	// HasCaughtUp reports whether the node has caught up with the leader since it started.
 	HasCaughtUp func() bool
-	// LeaderUnreachable is readindex.Reader.LeaderUnreachable.
+	// LeaderUnreachable returns an error if the node cannot connect to the leader; see
+	// readindex.Reader.LeaderUnreachable.
 	LeaderUnreachable func() error
-	// CheckFitness returns an error while the disk is stalled or has failed, or the node steps aside.
+	// CheckFitness returns an error if the disk has stalled or failed, or if the node is stepping
+	// aside.
 	CheckFitness func() error
-	// SlowestWrite returns the longest write of the log, the term or the vote in the current term.
+	// SlowestWrite returns the duration of the slowest log, term or vote write in the current term.
 	SlowestWrite func() time.Duration
-	// IsHandingOver is transport.Transport.IsHandingOver.
+	// Transferring reports whether this leader is transferring leadership; see
+	// transport.Transport.IsHandingOver.
 	IsHandingOver func(term uint64) bool
-	// AskedForElection is election.Elections.AskedAt.
+	// ElectionRequestedAt returns when this node last requested an election; see
+	// election.Elections.AskedAt.
 	AskedForElection func() time.Time
-	// IncomingSnapshot returns the snapshot that the leader is sending, or nil.
+	// IncomingSnapshot returns the snapshot being received from the leader, if any.
 	IncomingSnapshot func() *transport.IncomingSnapshot
-	// OnRoleChange is called after a change of the role, the term or the leader.
+	// OnRoleChange is called after the role, term or leader changes.
 	OnRoleChange func()
 }
 
-// New returns a Reporter for a node that is starting.
+// New returns a Reporter in the starting state.
 func New(cfg Config) *Reporter {
 	f := &Reporter{Config: cfg, changed: make(chan struct{})}
 	f.SetWaitReason("it is starting")
 	return f
 }
 
-// SetWaitReason sets the text that tells operators what this starting node is waiting for.
+// SetWaitReason sets the message that tells operators what the node is waiting for during startup.
 func (f *Reporter) SetWaitReason(s string) {
 	f.waitReason.Store(&s)
 	f.Report()
@@ -100,11 +110,12 @@ func (f *Reporter) Changed(epoch string) <-chan struct{} {
 	return f.changed
 }
 
-// Report implements healthcheck.Source. A new epoch begins when more than the log indexes has
-// changed.
+// Report implements healthcheck.Source. It starts a new epoch on any significant change, but not
+// when only the log indexes advance.
 func (f *Reporter) Report() healthcheck.Report {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	r := f.observe(clock.Now())
 	if !sameEpoch(f.report, r) {
 		f.epochCount++
@@ -114,6 +125,7 @@ func (f *Reporter) Report() healthcheck.Report {
 			f.noteRoleChange(r)
 		}
 	}
+
 	r.Epoch = f.Incarnation + "-" + strconv.FormatUint(f.epochCount, 10)
 	f.report = r
 	return r
@@ -139,14 +151,15 @@ func sameEpoch(a, b healthcheck.Report) bool {
 		a.Cluster == b.Cluster && a.SucceededBy == b.SucceededBy && slices.Equal(a.Members, b.Members)
 }
 
-// observe makes a report of the present state.
+// buildReport describes the node's current state.
 func (f *Reporter) observe(now time.Time) healthcheck.Report {
-	// After a long time without a report, this process was probably paused. The appends in its
-	// sockets may then be old.
+	// A long gap between reports probably means that the process was paused, so any appends waiting
+	// in its sockets may be stale.
 	if !f.observed.IsZero() && now.Sub(f.observed) >= f.HeartbeatTimeout {
 		f.resumed = now
 	}
 	f.observed = now
+
 	own := f.Dir.Identity()
 	out := healthcheck.Report{
 		ID:          f.Name,
@@ -159,6 +172,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 		Tokens:      f.NeedsToken(),
 		Routes:      f.HasRoutes != nil && f.HasRoutes(),
 	}
+
 	stopReason, _ := f.outOfServiceNow()
 	if p := f.Parts(); p != nil {
 		if f.IsReadOnly() {
@@ -170,6 +184,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 		out.Reason = *f.waitReason.Load()
 		out.Members = f.InitialCluster()
 	}
+
 	if stopReason != "" {
 		out.Role = healthcheck.RoleStopped
 		out.Reason = stopReason
@@ -177,15 +192,16 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 	return out
 }
 
-// describeRaft adds the state of a running raft to a report. It leaves out the role of a node that
-// has stopped serving.
+// describeRaft adds raft's state to out. It does not set the role if the node has stopped serving.
 func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped bool, now time.Time) {
 	r := p.Replica
 	out.Deduplicates = true
-	// The state must be read before the term. If the leader steps down in between, the report then
-	// has the new term, in which this node has applied nothing, so it is not primary.
+
+	// Read the state before the term. That way, if we step down in between, we see the new term. We
+	// haven't applied anything in that term, so we won't claim to be primary.
 	state := r.Raft.State()
 	out.Term = r.Raft.CurrentTerm()
+
 	members := r.Members()
 	voters := r.Voters()
 	out.Members = visibleMembers(members)
@@ -196,6 +212,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		leader, _ := members.Find(string(id))
 		out.Leader = healthcheck.Leader{ID: leader.Name, HTTP: leader.HTTP}
 	}
+
 	if len(f.ListedNodes) == 1 && len(members) > 1 {
 		out.Notice = "its settings list only itself: add the other members to initial-cluster. " +
 			"Otherwise, this node will bootstrap a new cluster if its data directory is lost"
@@ -203,6 +220,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 	if isStopped {
 		return
 	}
+
 	switch state {
 	case raft.Leader:
 		out.Role = healthcheck.RoleLeader
@@ -218,6 +236,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Reason = "raft has stopped"
 		return
 	}
+
 	switch err := p.CheckFitness(); {
 	case err != nil:
 		out.Reason = err.Error()
@@ -233,7 +252,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 	}
 }
 
-// InitialCluster returns the nodes that the settings name.
+// InitialCluster returns the nodes listed in the settings.
 func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 	for _, m := range f.ListedNodes {
 		out = append(out, healthcheck.Member{ID: m.Name, HTTP: m.HTTP, Health: m.Health, Raft: m.Raft, Voter: true})
@@ -241,21 +260,25 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 	return out
 }
 
-// whyNotPrimary returns why a leader is not primary, or "" if it is. A primary has applied an entry
-// of its own term, and so all entries before it (Raft, section 8). And a majority has acknowledged
-// a message whose leader timeout has not passed since it was sent. These voters elect no other leader in that
-// time, unless they restart, or this one asks for it: then earlier responses no longer count. The time of
-// sending counts: after a pause of the process, old answers may still be in its sockets.
+// whyNotPrimary returns the reason that this leader is not primary, or "" if it is.
+//
+// A primary must have applied an entry from its own term, and therefore all earlier entries (Raft
+// paper, section 8). It must also hold a lease, meaning that a majority has acknowledged a message
+// sent less than that message's leader timeout ago. Those voters won't elect another leader in that
+// time unless they restart or we request an election, in which case earlier responses no longer
+// count. The lease is measured from when the message was sent, because stale responses may be
+// waiting in our sockets after a pause.
 func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
 	if p.Replica.FSM.Term.Load() != term {
 		return "it is still applying entries from earlier terms"
 	}
-	if !p.HasCaughtUp() { // lasts only a moment after the first entry of the term was applied
+	if !p.HasCaughtUp() { // only briefly true, just after the term's first entry is applied
 		return "it has not caught up since it started"
 	}
 	if p.IsHandingOver(term) {
 		return "it is transferring leadership"
 	}
+
 	sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now)
 	if !now.Before(f.PeerProgress.LeaseEnd(voters, p.Replica.Self, term, now)) {
 		return "it has not heard from a majority within the leader timeout"
@@ -266,7 +289,7 @@ func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, 
 	return ""
 }
 
-// describeFollower sets whether a follower can serve, and the reason if it cannot.
+// describeFollower records in out whether the follower is ready to serve, and if not, why.
 func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
 	unreachable := p.LeaderUnreachable()
 	switch {
@@ -276,7 +299,7 @@ func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppen
 		out.Reason = fmt.Sprintf("it cannot decode data from leader %s: %v", out.Leader.ID, lastAppend.Unreadable)
 	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= f.HeartbeatTimeout:
 		out.Reason = fmt.Sprintf("it is not receiving appends from leader %s in term %d", out.Leader.ID, out.Term)
-	case unreachable != nil: // appends may still arrive, over connections that the leader has opened
+	case unreachable != nil: // appends may still be arriving on connections opened by the leader
 		out.Reason = unreachable.Error()
 	case !p.HasCaughtUp():
 		out.Reason = "it has not caught up with the leader since it started"
@@ -292,9 +315,9 @@ func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppen
 	}
 }
 
-// catchUpPercent returns the percentage of the committed entries that a node has in its state,
-// including the received part of an incoming snapshot. The maximum is 99, because a node with the
-// whole state is not catching up.
+// catchUpPercent returns the percentage of committed entries that the node has applied, giving
+// partial credit for an incoming snapshot. It is capped at 99, since a node that has everything is
+// no longer catching up.
 func catchUpPercent(applied, commit uint64, snapshot *transport.IncomingSnapshot) int {
 	have := float64(applied)
 	all := float64(max(applied, commit, 1))
@@ -305,13 +328,14 @@ func catchUpPercent(applied, commit uint64, snapshot *transport.IncomingSnapshot
 	return min(99, int(100*have/all))
 }
 
-// describeCatchUp sets how much of the state a learner has, or a node that receives a snapshot.
+// describeCatchUp records in out the progress of a learner or a node that is receiving a snapshot.
 func (f *Reporter) describeCatchUp(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
 	snapshot := p.IncomingSnapshot()
 	isLearning := out.Role == healthcheck.RoleLearner && now.Sub(lastAppend.At) < f.HeartbeatTimeout
 	if out.Ready || out.Leader.ID == "" || (snapshot == nil && !isLearning) {
 		return
 	}
+
 	percent := catchUpPercent(out.Applied, out.Commit, snapshot)
 	out.CatchUpPercent = &percent
 	if p.LeaderUnreachable() == nil {
@@ -319,8 +343,8 @@ func (f *Reporter) describeCatchUp(p *Parts, out *healthcheck.Report, lastAppend
 	}
 }
 
-// visibleMembers returns the members for reports. While a member is replaced, two members have the
-// same name, and only the new one is visible.
+// visibleMembers returns the members to include in reports. While a member is being replaced, two
+// members share a name and only the new one is shown.
 func visibleMembers(members membership.Configuration) []healthcheck.Member {
 	var out []healthcheck.Member
 	for _, m := range members {
@@ -331,6 +355,7 @@ func visibleMembers(members membership.Configuration) []healthcheck.Member {
 			ID: m.Name, Member: m.ID, HTTP: m.HTTP, Health: m.Health, Raft: m.Raft, Voter: m.Voter,
 		})
 	}
+
 	slices.SortFunc(out, func(a, b healthcheck.Member) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }

@@ -13,6 +13,7 @@ func TestPercentFilled(t *testing.T) {
 		a.Received.Store(got)
 		return a
 	}
+
 	for _, c := range []struct {
 		name            string
 		applied, commit uint64
@@ -23,14 +24,14 @@ func TestPercentFilled(t *testing.T) {
 		{"entries only", 40, 100, nil, 40},
 		{"almost all entries", 9999, 10000, nil, 99},
 		{"all entries", 100, 100, nil, 99},
-		{"a part of a snapshot of all entries", 0, 0, snapshot(100, 400), 40},
-		{"a part of a snapshot of half the entries", 0, 200, snapshot(100, 400), 20},
-		{"a whole snapshot that is not restored yet", 0, 200, snapshot(100, 1000), 50},
+		{"partial snapshot covering all entries", 0, 0, snapshot(100, 400), 40},
+		{"partial snapshot covering half the entries", 0, 200, snapshot(100, 400), 20},
+		{"snapshot received but not yet restored", 0, 200, snapshot(100, 1000), 50},
 		{"more bytes than the snapshot's size", 0, 200, snapshot(100, 5000), 50},
 		{"a restored snapshot", 100, 200, snapshot(100, 1000), 50},
 	} {
 		if got := catchUpPercent(c.applied, c.commit, c.incoming); got != c.want {
-			t.Errorf("%s: got %d %%, want %d %%", c.name, got, c.want)
+			t.Errorf("%s: catchUpPercent = %d, want %d", c.name, got, c.want)
 		}
 	}
 }

@@ -7,24 +7,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// Cause is why a node must not serve requests, whatever its role in Raft is.
+// A Cause is a reason for taking a node out of service, regardless of its Raft role.
 type Cause int
 
-// The causes. A node may have several at the same time.
+// More than one cause can apply at a time.
 const (
 	Removed    Cause = iota // the node is no longer a member of its cluster
-	Superseded              // another cluster has succeeded the node's own
+	Superseded              // the node's cluster has been replaced by a successor
 )
 
-// refusals are the errors that clients get, by Cause.
+// causeErrors maps each Cause to the error returned to clients.
 var refusals = [...]error{
 	Removed:    fmt.Errorf("%w: it was removed from the cluster", outcome.ErrOutOfService),
 	Superseded: fmt.Errorf("%w: its cluster has been superseded", outcome.ErrOutOfService),
 }
 
-// SetOutOfService takes the node out of service: from now on every read and every write is refused,
-// and the node reports that it is stopped. reason tells operators what happened and what to do; an
-// empty reason withdraws the cause.
+// SetOutOfService takes the node out of service, so that it rejects all reads and writes and
+// reports itself as stopped. reason tells the operator what happened and what to do. An empty
+// reason clears the cause.
 func (f *Reporter) SetOutOfService(c Cause, reason string) {
 	if reason == "" {
 		if old := f.outOfService[c].Swap(nil); old == nil {
@@ -37,18 +37,18 @@ func (f *Reporter) SetOutOfService(c Cause, reason string) {
 		}
 		f.Log.Error("this node is out of service", zap.String("reason", reason))
 	}
+
 	f.Report()
 }
 
-// OutOfService returns the error for a request while the node must not serve, and nil while it may.
-// All requests are checked here.
+// OutOfService returns an error if the node is out of service. It is called for every request.
 func (f *Reporter) OutOfService() error {
 	_, err := f.outOfServiceNow()
 	return err
 }
 
-// outOfServiceNow returns the reason that SetOutOfService got, and the error for requests. Both are
-// empty while the node may serve.
+// outOfServiceReason returns the reason passed to SetOutOfService and the error to give clients. It
+// returns zero values if the node is in service.
 func (f *Reporter) outOfServiceNow() (reason string, refusal error) {
 	for c := range f.outOfService {
 		if reason := f.outOfService[c].Load(); reason != nil {
