@@ -77,10 +77,14 @@ func (g *Group) loadFence() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err == nil && f.Cluster == g.Cluster() {
+	if err != nil {
+		return err
+	}
+
+	if f.Cluster == g.Cluster() {
 		g.fence.Store(f)
 	}
-	return err
+	return nil
 }
 
 // reportFence takes the node out of service if it is fenced, and tells the operator what to do.
@@ -98,7 +102,8 @@ func (g *Group) reportFence(p *parts) {
 			"save them first by running the backup command on this node. "
 	}
 	reason += fmt.Sprintf("To join the new cluster, stop this node, empty its data directory %s and restart it. "+
-		"To keep the old cluster instead, stop all nodes of both clusters, empty the new cluster's data directories (losing its writes), "+
+		"To keep the old cluster instead, stop all nodes of both clusters, "+
+		"empty the new cluster's data directories (losing its writes), "+
 		"delete %s from each old data directory, start the nodes and restart the balancers",
 		g.dir.Path, fenceFile)
 

@@ -35,12 +35,17 @@ type refusal struct {
 // but Close waits for the record to be written.
 func (g *Group) refuse(cause error) {
 	g.refuseOnce.Do(func() {
-		r := refusal{Member: g.dir.Identity().Member, Incarnation: g.port.Incarnation, IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy)}
+		r := refusal{
+			Member:      g.dir.Identity().Member,
+			Incarnation: g.port.Incarnation,
+			IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy),
+		}
 		r.Proof = strings.TrimPrefix(cause.Error(), r.kind().Error()+": ")
 
 		g.Fail(r.explain(g.dir.Path))
 		if err := datadir.WriteJSON(g.dir.File(refusalFile), r); err != nil {
-			g.log.Error("failed to record that the data directory was rejected; do not restart this node, because it will forget the rejection", zap.Error(err))
+			g.log.Error("failed to record that the data directory was rejected; "+
+				"do not restart this node, because it will forget the rejection", zap.Error(err))
 		}
 	})
 }
@@ -53,9 +58,15 @@ func (g *Group) checkRefusal() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil || r.Member != g.dir.Identity().Member {
+	if err != nil {
 		return err
 	}
+
+	// The directory has since been recovered and now belongs to a different member.
+	if r.Member != g.dir.Identity().Member {
+		return nil
+	}
+	// The older copy has since been overwritten by another, leaving only rejectionFile behind.
 	if r.IsOlderCopy && !g.port.Incarnations.Includes(r.Incarnation) {
 		return nil
 	}
@@ -72,8 +83,10 @@ func (r refusal) kind() error {
 
 // explain returns an error that tells the operator what happened and how to fix it.
 func (r refusal) explain(dir string) error {
-	advice := "Some nodes were probably started from copies of their directories, and each side may have acknowledged writes that the other is missing. " +
-		"If the other members have a leader and you want to keep their data, move this directory aside and start the node with an empty one. " +
+	advice := "Some nodes were probably started from copies of their directories, " +
+		"and each side may have acknowledged writes that the other is missing. " +
+		"If the other members have a leader and you want to keep their data, " +
+		"move this directory aside and start the node with an empty one. " +
 		`Otherwise, stop all nodes and run "dengine-node recover" on the one whose data you want to keep`
 	if r.IsOlderCopy {
 		advice = "Move this directory aside, put the newest copy in its place and restart the node. " +

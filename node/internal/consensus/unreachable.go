@@ -69,8 +69,8 @@ func (g *Group) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs [
 
 	addrs = g.port.Node.AddressesOf(m.Member)
 	conn, err := g.port.ConnectAt(ctx, peer.StreamLiveness, m.Member, addrs)
-	if err == nil {
-		err = conn.Close()
+	if err != nil {
+		return addrs, err
 	}
-	return addrs, err
+	return addrs, conn.Close()
 }

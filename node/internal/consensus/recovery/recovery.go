@@ -295,11 +295,13 @@ func (s *Survivor) read() error {
 	}
 
 	last, err := store.LastIndex()
-	for index := s.Index + 1; err == nil && failed == nil && index <= last; index++ {
+	if err != nil {
+		return errors.Join(err, failed)
+	}
+	for index := s.Index + 1; failed == nil && index <= last; index++ {
 		var entry raft.Log
-		err = store.GetLog(index, &entry)
-		if err != nil {
-			break
+		if err := store.GetLog(index, &entry); err != nil {
+			return errors.Join(err, failed)
 		}
 		switch entry.Type {
 		case raft.LogConfiguration:
@@ -315,7 +317,7 @@ func (s *Survivor) read() error {
 	s.machine = state.Machine()
 	s.machine.Advance(s.Index, s.Term)
 	s.Keys = s.machine.Len()
-	return errors.Join(err, failed)
+	return failed
 }
 
 // CheckMembersDown returns an error wrapping ErrMemberRunning if any node with data responds at an
