@@ -46,7 +46,9 @@ func (g *Group) Collect(out metric.Sink) {
 	out.Gauge("timers_late_seconds",
 		"Longest timer delay in the last minute. Long delays mean that the process was paused or starved of CPU.",
 		p.elections.TimerDelay().Seconds())
-	out.Gauge("leader_timeout_seconds", "How long followers wait before replacing a silent leader. The leader announces this value and raises it for one to two minutes after a delay.",
+	out.Gauge("leader_timeout_seconds",
+		"How long followers wait before replacing a silent leader. "+
+			"The leader announces this value and raises it for one to two minutes after a delay.",
 		p.transport.LeaderTimeout().Seconds())
 	out.Gauge("liveness_connected", "1 if this node has a crash-detection connection to its leader.",
 		metric.OneIf(p.elections.HasLivenessConn.Load()))

@@ -53,7 +53,8 @@ func (c Config) Validate() error {
 
 func (c Config) validateNames() error {
 	if c.ID == "" {
-		return errors.New("id is missing; set either cluster, or id and initial-cluster; for a single node, use --cluster localhost --data-dir data")
+		return errors.New("id is missing; set either cluster, or id and initial-cluster; " +
+			"for a single node, use --cluster localhost --data-dir data")
 	}
 	if err := input.CheckName(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)
@@ -87,7 +88,8 @@ func (c Config) validateMembers() error {
 			return fmt.Errorf("initial cluster: %w", err)
 		}
 		if _, twice := seen["id "+m.ID]; twice {
-			return fmt.Errorf("initial cluster: duplicate id %s; each node needs a unique name (for a host name, the first label is used)", m.ID)
+			return fmt.Errorf("initial cluster: duplicate id %s; "+
+				"each node needs a unique name (for a host name, the first label is used)", m.ID)
 		}
 		seen["id "+m.ID] = m.ID
 

@@ -39,7 +39,9 @@ func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 	}
 
 	self := membership.Server{ID: d.Identity().Member, Attributes: attrs}
-	members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())}}}
+	members := raft.Configuration{Servers: []raft.Server{
+		{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())},
+	}}
 	_, trans := raft.NewInmemTransport("") // only used to encode the members into a deprecated field
 	sink, err := s.Snapshots.Create(raft.SnapshotVersionMax, m.Index(), m.Term(), members, m.Index(), trans)
 	if err != nil {
