@@ -18,6 +18,7 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // backup takes a backup on node i.
@@ -91,7 +92,9 @@ func TestBackupUnderWrites(t *testing.T) {
 		wg.Go(func() {
 			for n := 1; ctx.Err() == nil; n++ {
 				for _, key := range []string{"first", "second"} {
-					if _, err := clustertest.Put(context.Background(), c.Nodes[l], fmt.Appendf(nil, "%s %d", key, w), []byte(strconv.Itoa(n)), engine.Condition{}); err != nil {
+					_, err := clustertest.Put(context.Background(), c.Nodes[l],
+						fmt.Appendf(nil, "%s %d", key, w), []byte(strconv.Itoa(n)), engine.Condition{})
+					if err != nil {
 						t.Error(err)
 						return
 					}
@@ -121,8 +124,11 @@ func TestBackupUnderWrites(t *testing.T) {
 		form := asJSON(t, c.backup(round%3))
 		for w := range writers {
 			first, second := numberIn(t, form, "first", w), numberIn(t, form, "second", w)
-			if second < least[w] || first != second && first != second+1 {
-				t.Errorf("the cluster had acknowledged number %[2]d of writer %[1]d, and the backup has %[3]d and %[4]d", w, least[w], first, second)
+			if second < least[w] {
+				t.Errorf("writer %d: counter in backup = %d, want at least %d, which was acknowledged", w, second, least[w])
+			}
+			if first != second && first != second+1 {
+				t.Errorf("writer %d: backup is inconsistent: first counter = %d, want %d or %d", w, first, second, second+1)
 			}
 		}
 	}
@@ -132,8 +138,8 @@ func TestBackupUnderWrites(t *testing.T) {
 	r := restored(t, 3, backup)
 	r.startAll()
 	r.SameState()
-	if want, got := keysOf(asJSON(t, backup)), keysOf(asJSON(t, r.backup(1))); got != want {
-		t.Errorf("restored %s, want %s", got, want)
+	if diff := cmp.Diff(keysOf(asJSON(t, backup)), keysOf(asJSON(t, r.backup(1)))); diff != "" {
+		t.Errorf("restored keys differ from the backup (-want +got):\n%s", diff)
 	}
 }
 
@@ -143,7 +149,7 @@ func numberIn(t *testing.T, form, key string, writer int) int {
 	text, _, _ := strings.Cut(rest, `"`)
 	n, err := strconv.Atoi(text)
 	if err != nil {
-		t.Fatalf("%s of writer %d: got %v, want a number in %s", key, writer, err, form)
+		t.Fatalf("parse writer %d's %s counter: %v; backup:\n%s", writer, key, err, form)
 	}
 	return n
 }
@@ -206,15 +212,19 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 	note := func(what string, a clustertest.Response) {
 		t.Helper()
 		revision, err := strconv.ParseUint(strings.Trim(a.Header.Get("ETag"), `"`), 10, 64)
-		if err != nil || revision <= highest {
-			t.Errorf("%s has the ETag %d (%v), want more than %d", what, revision, err, highest)
+		if err != nil {
+			t.Errorf("%s: parse ETag: %v", what, err)
+		} else if revision <= highest {
+			t.Errorf("%s: ETag = %d, want more than %d", what, revision, highest)
 		}
 		highest = revision
 
 		for _, name := range []string{"ETag", "Dengine-Index"} {
 			value := a.Header.Get(name)
-			if before := seen[name+value]; before != "" || value == "" {
-				t.Errorf("%s %q belongs to both %s and %s, want a unique value that is not empty", name, value, before, what)
+			if value == "" {
+				t.Errorf("%s: %s header is missing", what, name)
+			} else if before := seen[name+value]; before != "" {
+				t.Errorf("%s: %s %s was already used by %s", what, name, value, before)
 			}
 			seen[name+value] = what
 		}
@@ -230,12 +240,13 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 		r := restored(t, 1, backup)
 		r.startAll()
 
-		if a := r.Do("GET", r.API(0, "/kv/keyed"), ""); a.Header.Get("ETag") != keyed.Header.Get("ETag") || a.Body != `{"value":"once"}` {
-			t.Errorf("got %+v, want the value of %+v", a, keyed)
-		}
-		if a := r.Do("PUT", r.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\""); a.Header.Get("Idempotency-Replayed") != "true" || a.Header.Get("ETag") != keyed.Header.Get("ETag") {
-			t.Errorf("a retry got %+v, want the response %+v", a, keyed)
-		}
+		read := r.Do("GET", r.API(0, "/kv/keyed"), "")
+		wantBody(t, "GET after restore", read, `{"value":"once"}`)
+		wantHeader(t, "GET after restore", read, "ETag", keyed.Header.Get("ETag"))
+
+		retry := r.Do("PUT", r.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
+		wantHeader(t, "PUT retried after restore", retry, "Idempotency-Replayed", "true")
+		wantHeader(t, "PUT retried after restore", retry, "ETag", keyed.Header.Get("ETag"))
 
 		for k := range 20 {
 			note(fmt.Sprint("write ", k, " of cluster ", n), r.Do("PUT", r.API(0, "/kv/a"), "new"))
@@ -270,7 +281,8 @@ func TestDamagedBackup(t *testing.T) {
 		changed := bytes.Clone(whole)
 		changed[n] ^= 4
 		reject(fmt.Sprintf("byte %d corrupted", n), changed)
-		if _, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(whole[:n]), false); !errors.Is(err, recovery.ErrBadBackup) {
+		_, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(whole[:n]), false)
+		if !errors.Is(err, recovery.ErrBadBackup) {
 			t.Errorf("CopyBackup of the first %d bytes: got %v, want ErrBadBackup", n, err)
 		}
 	}
@@ -280,7 +292,9 @@ func TestDamagedBackup(t *testing.T) {
 	reject("JSON without its last line", bytes.Join(lines[:len(lines)-2], nil))
 	reject("JSON truncated mid-line", form[:len(form)-5])
 	reject("JSON with a duplicate key", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
-	for _, field := range []string{`"etag":"x"`, `"etag":"0"`, `"etag":"18446744073709551615"`, `"writes":0`, `"ttl":"-1s"`, `"ttl":"8761h"`, `"ttl":5`} {
+	for _, field := range []string{
+		`"etag":"x"`, `"etag":"0"`, `"etag":"18446744073709551615"`, `"writes":0`, `"ttl":"-1s"`, `"ttl":"8761h"`, `"ttl":5`,
+	} {
 		reject("JSON with "+field, []byte(`{"key":"a","value":"1",`+field+`}`))
 	}
 	reject("unrelated JSON", []byte(`{"name":"a"}`))
@@ -289,9 +303,8 @@ func TestDamagedBackup(t *testing.T) {
 		t.Errorf("restore a valid backup after the rejected ones: %v", err)
 	}
 
-	if _, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t)); err == nil || !strings.Contains(err.Error(), "already in use by a node") {
-		t.Errorf("Restore into a directory with data: got %v, want an error that a node uses it", err)
-	}
+	_, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t))
+	wantErrorContains(t, "Restore into a non-empty directory", err, "already in use by a node")
 }
 
 func TestInterruptedBackup(t *testing.T) {
@@ -330,13 +343,14 @@ func TestJSONBackup(t *testing.T) {
 	form := asJSON(t, c.backup(0))
 	r := restored(t, 1, []byte(form))
 	r.startAll()
-	if got := asJSON(t, r.backup(0)); keysOf(got) != keysOf(form) || strings.Count(form, "\n") != 5 {
-		t.Errorf("the backup %s became %s after a restore, want 5 lines with the same keys", form, got)
+	if got := strings.Count(form, "\n"); got != 5 {
+		t.Errorf("backup has %d lines, want 5 (a header and 4 keys):\n%s", got, form)
+	}
+	if diff := cmp.Diff(keysOf(form), keysOf(asJSON(t, r.backup(0)))); diff != "" {
+		t.Errorf("restored keys differ from the backup (-want +got):\n%s", diff)
 	}
 
 	r = restored(t, 1, []byte(`{"value":"by hand","key":"a"}`))
 	r.startAll()
-	if a := r.Do("GET", r.API(0, "/kv/a"), ""); a.Body != `{"value":"by hand"}` {
-		t.Errorf("GET of a key from a handwritten backup: got %+v, want the value \"by hand\"", a)
-	}
+	wantBody(t, "GET after restoring a handwritten backup", r.Do("GET", r.API(0, "/kv/a"), ""), `{"value":"by hand"}`)
 }

@@ -2,8 +2,10 @@ package consensus_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -96,12 +98,75 @@ func (c *cluster) waitForMember(i int, voter bool) {
 			for _, m := range c.Role(j, "").Members {
 				found = found || m.ID == c.Configs[i].ID && m.Voter == voter
 			}
-			if r := c.Role(i, ""); !found || !r.Ready {
-				return fmt.Errorf("%s lists other members, or %s is not ready: %+v", c.Configs[j].ID, c.Configs[i].ID, r)
+			if !found {
+				return fmt.Errorf("not in %s's member list with that status", c.Configs[j].ID)
+			}
+			if r := c.Role(i, ""); !r.Ready {
+				return fmt.Errorf("not ready: %+v", r)
 			}
 		}
 		return nil
 	})
+}
+
+func wantStatus(t *testing.T, desc string, resp clustertest.Response, want int) {
+	t.Helper()
+	if resp.Status != want {
+		t.Errorf("%s: status = %d, want %d; body: %s", desc, resp.Status, want, resp.Body)
+	}
+}
+
+func wantHeader(t *testing.T, desc string, resp clustertest.Response, name, want string) {
+	t.Helper()
+	if got := resp.Header.Get(name); got != want {
+		t.Errorf("%s: %s header = %q, want %q", desc, name, got, want)
+	}
+}
+
+func wantBody(t *testing.T, desc string, resp clustertest.Response, want string) {
+	t.Helper()
+	if resp.Body != want {
+		t.Errorf("%s: body = %s, want %s", desc, resp.Body, want)
+	}
+}
+
+func wantBodyContains(t *testing.T, desc string, resp clustertest.Response, want string) {
+	t.Helper()
+	if !strings.Contains(resp.Body, want) {
+		t.Errorf("%s: body = %s, want it to contain %q", desc, resp.Body, want)
+	}
+}
+
+// wantErrorContains checks that err is non-nil and contains every one of the substrings.
+func wantErrorContains(t *testing.T, desc string, err error, substrings ...string) {
+	t.Helper()
+	for _, want := range substrings {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: error = %v, want one containing %q", desc, err, want)
+		}
+	}
+}
+
+// wantErrorIs checks that err wraps every one of the targets.
+func wantErrorIs(t *testing.T, desc string, err error, targets ...error) {
+	t.Helper()
+	for _, want := range targets {
+		if !errors.Is(err, want) {
+			t.Errorf("%s: error = %v, want one wrapping %q", desc, err, want)
+		}
+	}
+}
+
+// wantStillPrimary checks that node i is the primary and is still in the given term.
+func (c *cluster) wantStillPrimary(i int, term uint64) {
+	c.T.Helper()
+	report := c.Nodes[i].Group.Report()
+	if !report.Primary {
+		c.T.Fatalf("%s is no longer the primary: %+v", c.Configs[i].ID, report)
+	}
+	if report.Term != term {
+		c.T.Fatalf("leader's term = %d, want it unchanged at %d", report.Term, term)
+	}
 }
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestLimitsOfSettings(t *testing.T) {
@@ -17,14 +18,17 @@ func TestLimitsOfSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if good.dedupLimits() != kv.DefaultLimits() {
-		t.Errorf("the default limits of a node are %+v, want those of the state machine, %+v", good.dedupLimits(), kv.DefaultLimits())
+	if diff := cmp.Diff(kv.DefaultLimits(), good.dedupLimits()); diff != "" {
+		t.Errorf("default limits differ from the state machine's (-want +got):\n%s", diff)
+	}
+	if got := good.WithDefaults().RPCTimeout; got != 2*time.Second {
+		t.Errorf("default RPCTimeout = %v, want 2s", got)
 	}
 
 	distant := good
 	distant.HeartbeatTimeout = 3 * time.Second
-	if near, far := good.WithDefaults().RPCTimeout, distant.WithDefaults().RPCTimeout; near != 2*time.Second || far != 6*time.Second {
-		t.Errorf("requests between nodes end after %v, and after %v with a heartbeat timeout of 3s", near, far)
+	if got := distant.WithDefaults().RPCTimeout; got != 6*time.Second {
+		t.Errorf("RPCTimeout with a 3s heartbeat timeout = %v, want 6s", got)
 	}
 
 	for want, change := range map[string]func(*Config){

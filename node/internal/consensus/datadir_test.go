@@ -1,13 +1,11 @@
 package consensus_test
 
 import (
-	"errors"
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -30,11 +28,7 @@ func TestDataDirIsGuarded(t *testing.T) {
 			t.Errorf("%s: Open succeeded, want an error", what)
 			return
 		}
-		for _, s := range want {
-			if !strings.Contains(err.Error(), s) {
-				t.Errorf("%s: the error %q does not contain %q", what, err, s)
-			}
-		}
+		wantErrorContains(t, what, err, want...)
 	}
 
 	reject("directory in use", c.Configs[0], "is in use by process "+fmt.Sprint(os.Getpid()))
@@ -114,8 +108,11 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 		{"log deleted", "raft.db", raftlog.Bolt, func(dir string) error { return os.Remove(filepath.Join(dir, "raft.db")) }},
 		{"log segment deleted", ".wal", raftlog.WAL, func(dir string) error {
 			segments, err := filepath.Glob(filepath.Join(dir, "wal", "*.wal"))
-			if err != nil || len(segments) != 1 {
-				return fmt.Errorf("%v, %w", segments, err)
+			if err != nil {
+				return err
+			}
+			if len(segments) != 1 {
+				return fmt.Errorf("log segments = %v, want exactly one", segments)
 			}
 			return os.Remove(segments[0])
 		}},
@@ -150,9 +147,7 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 			case <-time.After(harness.Patience):
 				t.Fatal("node is still running after losing its files, want it to stop")
 			}
-			if err := n.Err(); err == nil || !strings.Contains(err.Error(), s.missing) || !strings.Contains(err.Error(), dir) {
-				t.Errorf("the node stopped with %v, want an error that names %s", err, s.missing)
-			}
+			wantErrorContains(t, "stopped node", n.Err(), s.missing, dir)
 		})
 	}
 }
@@ -187,13 +182,19 @@ func TestFileModes(t *testing.T) {
 				}
 				files++
 				info, err := d.Info()
-				if err == nil && info.Mode().Perm() != 0o600 {
+				if err != nil {
+					return err
+				}
+				if info.Mode().Perm() != 0o600 {
 					t.Errorf("%s has mode %v, want 0600", path, info.Mode())
 				}
-				return err
+				return nil
 			})
-			if err != nil || files < 5 {
-				t.Errorf("found %d files (%v), want at least 5", files, err)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if files < 5 {
+				t.Errorf("data directory has %d files, want at least 5", files)
 			}
 		})
 	}
@@ -202,6 +203,7 @@ func TestFileModes(t *testing.T) {
 // stoppedNode returns a stopped single-node cluster and a listing of its keys. The data directory
 // contains a snapshot followed by more log entries.
 func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys string) {
+	t.Helper()
 	c = startCluster(t, 1, func(cfg *engine.Config) {
 		cfg.LogStore = store
 		cfg.HeartbeatTimeout = 20 * time.Millisecond
@@ -209,7 +211,7 @@ func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys strin
 	})
 	put := func(i int) {
 		if w := c.Do("PUT", c.API(0, fmt.Sprint("/kv/", i)), fmt.Sprint("value ", i)); w.Status != 200 {
-			t.Fatalf("PUT: got %+v, want 200", w)
+			t.Fatalf("PUT: status = %d, want 200; body: %s", w.Status, w.Body)
 		}
 	}
 
@@ -265,12 +267,9 @@ func TestNodeWithDamagedFile(t *testing.T) {
 					if filepath.Ext(path) == ".wal" { // raft-wal errors don't always include the file name
 						names = "wal"
 					}
-					for _, want := range []string{names, cfg.DataDir, datadir.AdviceAfterLoss} {
-						if !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), want) {
-							t.Errorf("%s, %s: the start failed with %v, want ErrDamaged with %q", name, what, err, want)
-							break
-						}
-					}
+					desc := fmt.Sprintf("start with corrupt %s (%s)", name, what)
+					wantErrorIs(t, desc, err, datadir.ErrDamaged)
+					wantErrorContains(t, desc, err, names, cfg.DataDir, datadir.AdviceAfterLoss)
 					return
 				}
 

@@ -57,11 +57,20 @@ func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
 	l := c.Leader()
 	follower := c.Nodes[c.Others(l)[0]].Group
 
-	if supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()-1); supports || err != nil {
-		t.Errorf("a request from before the election: got support %v and error %v, want neither", supports, err)
+	supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()-1)
+	if err != nil {
+		t.Fatalf("request sent before the election: %v", err)
 	}
-	if supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()); !supports || err != nil {
-		t.Errorf("a request from after the election: got support %v and error %v, want support", supports, err)
+	if supports {
+		t.Error("request sent before the election: supports = true, want false")
+	}
+
+	supports, err = follower.AskForSupport(c.Configs[l].ID, follower.Term())
+	if err != nil {
+		t.Fatalf("request sent after the election: %v", err)
+	}
+	if !supports {
+		t.Error("request sent after the election: supports = false, want true")
 	}
 }
 
@@ -89,9 +98,7 @@ func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 			t.Errorf("%s: CallElection returned true, want false", s.name)
 		}
 	}
-	if r := c.Nodes[l].Group.Report(); !r.Primary || r.Term != term {
-		t.Fatalf("report of the leader: got %+v, want still primary in term %d", r, term)
-	}
+	c.wantStillPrimary(l, term)
 
 	harness.Eventually(t, "the follower to call an election between appends", func() error {
 		if !c.Nodes[f].Group.CallElection(leader, term) {
@@ -141,7 +148,7 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	if w := c.Do("PUT", c.API(l, "/kv/a"), "v"); w.Status != 200 {
-		t.Fatalf("PUT at the leader: got %+v, want 200", w)
+		t.Fatalf("PUT on the leader: status = %d, want 200; body: %s", w.Status, w.Body)
 	}
 
 	term := c.Nodes[l].Group.Report().Term
@@ -156,12 +163,8 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	})
 
 	now := c.Leader()
-	if w := c.Do("PUT", c.API(now, "/kv/b"), "v"); w.Status != 200 {
-		t.Errorf("PUT after TimeoutNow: got %+v, want 200", w)
-	}
-	if r := c.Do("GET", c.API(now, "/kv/a"), ""); r.Body != `{"value":"v"}` {
-		t.Errorf("GET after TimeoutNow: got %+v, want the value v", r)
-	}
+	wantStatus(t, "PUT after TimeoutNow", c.Do("PUT", c.API(now, "/kv/b"), "v"), 200)
+	wantBody(t, "GET after TimeoutNow", c.Do("GET", c.API(now, "/kv/a"), ""), `{"value":"v"}`)
 	c.SameState()
 }
 

@@ -36,7 +36,8 @@ func (g *Group) Demote(id string) error {
 // CallElection starts an election as if the leader had crashed, provided that the node is following
 // that leader in that term. It reports whether an election was started.
 func (g *Group) CallElection(leader string, term uint64) bool {
-	return g.parts().elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(g.idOf(leader)), Incarnation: "ended"}, Term: term, Since: time.Now()})
+	crashed := peer.Process{Member: string(g.idOf(leader)), Incarnation: "ended"}
+	return g.parts().elections.Campaign(election.Suspicion{Leader: crashed, Term: term, Since: time.Now()})
 }
 
 // TimeoutNow delivers a TimeoutNow message directly to raft, bypassing the transport's checks.
@@ -53,7 +54,8 @@ func (g *Group) TimeoutNow() bool {
 // Follow makes the node's raft believe that another node is the leader for term.
 func (g *Group) Follow(leader *Group, term uint64) {
 	answer := make(chan raft.RPCResponse, 1)
-	g.parts().transport.RPCs <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}, RespChan: answer}
+	req := &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}
+	g.parts().transport.RPCs <- raft.RPC{Command: req, RespChan: answer}
 	<-answer
 }
 
@@ -202,7 +204,15 @@ type Caller struct {
 // node's own port until Listen is called.
 func (g *Group) AsCaller() Caller {
 	own := g.dir.Identity()
-	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: g.cfg.ID, Incarnation: g.joiner.Incarnation, Address: g.joiner.Own.Address(), port: g.port}
+	return Caller{
+		Cluster:     own.Cluster,
+		Key:         own.Key,
+		ID:          own.Member,
+		Name:        g.cfg.ID,
+		Incarnation: g.joiner.Incarnation,
+		Address:     g.joiner.Own.Address(),
+		port:        g.port,
+	}
 }
 
 // Listen returns a copy of f that listens on addr and sends to the given node.
@@ -211,17 +221,29 @@ func (c Caller) Listen(t *testing.T, addr string, to *Group) Caller {
 	c.target = to.Status().RaftAddr
 	c.Address = membership.Server{ID: c.ID, Attributes: membership.Attributes{Name: c.Name, Raft: addr}}.Address()
 
-	cfg := peer.Config{Listen: addr, Incarnation: c.Incarnation, Node: callerNode{c, to.cfg.ID}, Timeout: time.Minute, OnOlderCopy: func(error) {}, Log: zap.NewNop()}
-	cfg.Handlers = func() *peer.Handlers { return nil }
-	var err error
-	cfg.Incarnations, err = peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), c.Incarnation)
-	if err == nil && c.Certs != "" {
+	incarnations, err := peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), c.Incarnation)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := peer.Config{
+		Listen:       addr,
+		Incarnation:  c.Incarnation,
+		Incarnations: incarnations,
+		Node:         callerNode{c, to.cfg.ID},
+		Timeout:      time.Minute,
+		Handlers:     func() *peer.Handlers { return nil },
+		OnOlderCopy:  func(error) {},
+		Log:          zap.NewNop(),
+	}
+	if c.Certs != "" {
 		cfg.TLS = certs.On
 		cfg.Certs, err = certs.Open(c.Certs, certs.Node, time.Now, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
-	if err == nil {
-		c.port, err = peer.Listen(cfg)
-	}
+
+	c.port, err = peer.Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -283,7 +305,14 @@ func (n callerNode) NameOf(string) string                                { retur
 
 func (n callerNode) Receive(q peer.DiscoveryRequest) peer.DiscoveryResponse {
 	c := n.claims
-	i := peer.DiscoveryResponse{Cluster: c.Cluster, Member: c.ID, Name: c.Name, Incarnation: c.Incarnation, Address: c.Address, Format: kv.ReadableFormat}
+	i := peer.DiscoveryResponse{
+		Cluster:     c.Cluster,
+		Member:      c.ID,
+		Name:        c.Name,
+		Incarnation: c.Incarnation,
+		Address:     c.Address,
+		Format:      kv.ReadableFormat,
+	}
 	return i.SignedBy(c.Key, c.Cluster, q.Nonce)
 }
 

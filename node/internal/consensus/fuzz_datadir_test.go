@@ -25,7 +25,10 @@ func FuzzDataDirectory(f *testing.F) {
 
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, identity, incarnations []byte) {
-		if err := errors.Join(write(filepath.Join(dir, "node.json"), identity), write(filepath.Join(dir, peer.IncarnationsFile), incarnations)); err != nil {
+		if err := write(filepath.Join(dir, "node.json"), identity); err != nil {
+			t.Fatal(err)
+		}
+		if err := write(filepath.Join(dir, peer.IncarnationsFile), incarnations); err != nil {
 			t.Fatal(err)
 		}
 
@@ -38,8 +41,11 @@ func FuzzDataDirectory(f *testing.F) {
 		}
 
 		second, err := reopen(dir)
-		if err != nil || !bytes.Equal(first, second) {
-			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v), want the same", identity, incarnations, first, second, err)
+		if err != nil {
+			t.Fatalf("files %q and %q: first open succeeded but second failed: %v", identity, incarnations, err)
+		}
+		if !bytes.Equal(first, second) {
+			t.Errorf("files %q and %q: contents after reopening = %s, want %s", identity, incarnations, second, first)
 		}
 	})
 }

@@ -33,6 +33,7 @@ type badMessage struct {
 // They use the from header to pose as a leader or candidate in the next term. Only the last message
 // comes from the current leader and therefore reaches raft.
 func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) []badMessage {
+	t.Helper()
 	next := term + 1
 	entry := func(index uint64, kind raft.LogType, data string) *raft.Log {
 		return &raft.Log{Index: index, Term: next, Type: kind, Data: []byte(data)}
@@ -108,11 +109,18 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 
 			term, last, want := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex(), c.Hash(f)
 			for _, m := range badMessages(t, c.Nodes[from].Group.RPCHeader(), c.Nodes[l].Group.RPCHeader(), term, last) {
-				if err := c.Nodes[from].Group.Send(c.Configs[f].ID, m.message, m.state); err == nil || strings.Contains(err.Error(), "connect to") {
-					t.Errorf("%s: got %v, want the receiver to reject the message", m.what, err)
+				err := c.Nodes[from].Group.Send(c.Configs[f].ID, m.message, m.state)
+				if err == nil || strings.Contains(err.Error(), "connect to") {
+					t.Errorf("%s: error = %v, want the follower to reject the message", m.what, err)
 				}
-				if now, got := c.Nodes[f].Group.LastIndex(), c.Hash(f); now != last || got != want || c.Nodes[f].Err() != nil {
-					t.Fatalf("%s: the log ends with %d and the state is %s, want %d and %s (%v)", m.what, now, got, last, want, c.Nodes[f].Err())
+				if err := c.Nodes[f].Err(); err != nil {
+					t.Fatalf("%s: follower stopped: %v", m.what, err)
+				}
+				if got := c.Nodes[f].Group.LastIndex(); got != last {
+					t.Fatalf("%s: follower's last index = %d, want %d", m.what, got, last)
+				}
+				if got := c.Hash(f); got != want {
+					t.Fatalf("%s: follower's state hash = %s, want %s", m.what, got, want)
 				}
 			}
 
@@ -121,9 +129,7 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 			c.Leader()
 			c.Put(l, "after", "v")
 			c.SameState()
-			if now := c.Nodes[l].Group.Report(); !now.Primary || now.Term != term {
-				t.Errorf("%+v, want the leader of term %d", now, term)
-			}
+			c.wantStillPrimary(l, term)
 		})
 	}
 }
@@ -158,7 +164,9 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 
 	dir, tune := withCertificates(t)
 	at := harness.FreePorts(t, 4)
-	further := []consensus.Member{{ID: "n7", Raft: at[0]}, {ID: "n8", Raft: at[1]}, {ID: "n9", Raft: at[2]}, {ID: "n10", Raft: at[3]}}
+	further := []consensus.Member{
+		{ID: "n7", Raft: at[0]}, {ID: "n8", Raft: at[1]}, {ID: "n9", Raft: at[2]}, {ID: "n10", Raft: at[3]},
+	}
 	c := startCluster(t, 3, clustertest.Timeouts10s, tune, func(cfg *engine.Config) { cfg.FutureMembers = further })
 	l := c.Leader()
 	leader, member, removed := c.Nodes[l], c.Others(l)[0], c.Others(l)[1]
@@ -174,7 +182,9 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 	}
 
 	outsider := func(name, cluster, key string) consensus.Caller {
-		return c.listen(consensus.Caller{Cluster: cluster, Key: key, ID: "id-" + name, Name: name, Incarnation: "i", Certs: filepath.Join(dir, name)}, l)
+		return c.listen(consensus.Caller{
+			Cluster: cluster, Key: key, ID: "id-" + name, Name: name, Incarnation: "i", Certs: filepath.Join(dir, name),
+		}, l)
 	}
 	senders := []consensus.Caller{ // one per table column
 		outsider("n4", left.Cluster, "guessed"),
@@ -188,7 +198,9 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	atItsName := func(m consensus.Member, cluster string) consensus.Caller {
-		return consensus.Caller{Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Incarnation: "i", Certs: filepath.Join(dir, m.ID)}.Listen(t, m.Raft, leader.Group)
+		return consensus.Caller{
+			Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Incarnation: "i", Certs: filepath.Join(dir, m.ID),
+		}.Listen(t, m.Raft, leader.Group)
 	}
 	growers := []consensus.Caller{
 		outsider("n7", "", ""), // has a valid certificate for an added name, but is at the wrong address
@@ -245,7 +257,11 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	renamed.ID = "new"
 	renamed.Name = "n7"
 	misnamed.ID = c.Nodes[member].Group.AsCaller().ID
-	for name, caller := range map[string]consensus.Caller{"a new id and name": renamed, "a member's id": misnamed, "all that a member shows": c.Nodes[member].Group.AsCaller()} {
+	for name, caller := range map[string]consensus.Caller{
+		"a new id and name":        renamed,
+		"a member's id":            misnamed,
+		"a member's full identity": c.Nodes[member].Group.AsCaller(),
+	} {
 		if err := c.listen(caller, l).Send(t, c.Nodes[l].Group, "change"); err == nil {
 			t.Errorf("membership change from an impostor using %s was accepted, want an error", name)
 		}

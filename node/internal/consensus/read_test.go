@@ -38,6 +38,7 @@ func TestLateAnswerConfirmsNothing(t *testing.T) {
 }
 
 func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
+	t.Helper()
 	c := startCluster(t, 3)
 	for i := range c.Nodes {
 		c.Stop(i)

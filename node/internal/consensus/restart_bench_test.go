@@ -38,7 +38,8 @@ func BenchmarkRestart(b *testing.B) {
 			for w := range writers {
 				all.Go(func() {
 					for i := w; i < keys; i += writers {
-						if _, err := clustertest.Put(b.Context(), n, fmt.Appendf(nil, "key%08d", i*7919%keys), value, engine.Condition{}); err != nil {
+						key := fmt.Appendf(nil, "key%08d", i*7919%keys)
+						if _, err := clustertest.Put(b.Context(), n, key, value, engine.Condition{}); err != nil {
 							b.Error(err)
 							return
 						}
@@ -87,10 +88,10 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 			var logBytes uint64
 			for b.Loop() {
 				n, err := clustertest.Open(cfg, nil)
-				if err == nil {
-					err = n.WaitReady(b.Context())
-				}
 				if err != nil {
+					b.Fatal(err)
+				}
+				if err := n.WaitReady(b.Context()); err != nil {
 					b.Fatal(err)
 				}
 				if got := n.AppliedIndex(); got < last {
@@ -108,6 +109,7 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 
 // storeSnapshot creates a data directory whose snapshot holds the given number of 1 MiB values.
 func storeSnapshot(b *testing.B, cfg engine.Config, values int) {
+	b.Helper()
 	cfg.SnapshotThreshold = uint64(values)
 	cfg.SnapshotBytes = math.MaxInt
 	cfg.SnapshotInterval = time.Second
@@ -130,7 +132,9 @@ func storeSnapshot(b *testing.B, cfg engine.Config, values int) {
 // appendEntries appends entries of small writes directly to a stopped node's log and returns the
 // last index. Going through a running node would take many minutes.
 func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int) (last uint64) {
+	b.Helper()
 	check := func(err error) {
+		b.Helper()
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -162,6 +166,7 @@ func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int)
 
 // cpuTime returns the CPU time used by this process so far.
 func processorTime(b *testing.B) time.Duration {
+	b.Helper()
 	var usage syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
 		b.Fatal(err)

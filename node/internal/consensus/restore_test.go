@@ -2,7 +2,6 @@ package consensus_test
 
 import (
 	"bytes"
-	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -29,6 +28,7 @@ func threeInitialMembers(cfg *engine.Config) {
 
 // restoreOn asks running node i to restore a backup.
 func (c *cluster) restoreAt(i int, saved []byte) error {
+	c.T.Helper()
 	dir := c.Configs[i].DataDir
 	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
 		c.T.Fatal(err)
@@ -91,14 +91,15 @@ func TestRestoreAtASingleNode(t *testing.T) {
 
 	// Simulate a restore that is interrupted after writing the state.
 	c.wipe(0)
+	state, _, err := backup.ReadState(bytes.NewReader(saved))
+	if err != nil {
+		t.Fatal(err)
+	}
 	dir, err := datadir.Open(c.Configs[0].DataDir, "n1", "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	state, _, err := backup.ReadState(bytes.NewReader(saved))
-	if err == nil {
-		err = offline.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
-	}
+	err = offline.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
 	dir.Close()
 	if err != nil {
 		t.Fatal(err)
@@ -122,7 +123,6 @@ func TestRestoreBesideMembersWithTLS(t *testing.T) {
 	cfg.DataDir = t.TempDir()
 	c.Stop(3)
 
-	if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrMemberAnswers) {
-		t.Errorf("Restore = %v, want ErrMemberAnswers", err)
-	}
+	_, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t))
+	wantErrorIs(t, "Restore while members are running", err, recovery.ErrMemberAnswers)
 }

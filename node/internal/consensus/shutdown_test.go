@@ -126,8 +126,12 @@ func TestReadsOfAClosedNode(t *testing.T) {
 		{Level: engine.Linearizable}, {Level: engine.Lease},
 		{Level: engine.Eventual, MaxStaleness: 1}, {Level: engine.Eventual, MinIndex: 1 << 40},
 	} {
-		if _, err := n.Get(context.Background(), []byte("a"), o); !errors.Is(err, consensus.ErrClosed) || errors.Is(err, engine.ErrTooStale) {
-			t.Errorf("Get with %+v at a closed node: got %v, want ErrClosed and not ErrTooStale", o, err)
+		_, err := n.Get(context.Background(), []byte("a"), o)
+		if !errors.Is(err, consensus.ErrClosed) {
+			t.Errorf("Get(%+v) on a closed node: error = %v, want ErrClosed", o, err)
+		}
+		if errors.Is(err, engine.ErrTooStale) {
+			t.Errorf("Get(%+v) on a closed node: error = %v, want it not to wrap ErrTooStale", o, err)
 		}
 	}
 }

@@ -20,7 +20,8 @@ func put(t *testing.T, n *engine.Node, w engine.Write) error {
 	t.Helper()
 	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		_, err := n.Do(t.Context(), w)
-		if !errors.Is(err, consensus.ErrNoRoom) && !errors.Is(err, consensus.ErrNoLeader) || time.Since(began) > harness.Patience {
+		retryable := errors.Is(err, consensus.ErrNoRoom) || errors.Is(err, consensus.ErrNoLeader)
+		if !retryable || time.Since(began) > harness.Patience {
 			return err
 		}
 	}
@@ -49,7 +50,11 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 			return engine.Write{Key: fmt.Append(nil, i/2), Value: make([]byte, 512<<10), Delete: i%2 > 0}
 		},
 		"stored responses": func(i int) engine.Write {
-			return engine.Write{Key: make([]byte, engine.MaxKeyBytes), Value: make([]byte, 256<<10), DedupID: engine.DedupID{Key: fmt.Append(nil, i)}}
+			return engine.Write{
+				Key:     make([]byte, engine.MaxKeyBytes),
+				Value:   make([]byte, 256<<10),
+				DedupID: engine.DedupID{Key: fmt.Append(nil, i)},
+			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -66,8 +71,13 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 				}
 
 				harness.Eventually(t, "the log to be compacted", func() error {
-					if s := n.Status(); s.Log.Bytes > 2*bound || s.Log.First < 20 || s.Snapshot.Index < s.Log.First-1 {
-						return fmt.Errorf("%+v, %+v", s.Log, s.Snapshot)
+					switch s := n.Status(); {
+					case s.Log.Bytes > 2*bound:
+						return fmt.Errorf("log size = %d bytes, want at most %d", s.Log.Bytes, 2*bound)
+					case s.Log.First < 20:
+						return fmt.Errorf("first log index = %d, want at least 20", s.Log.First)
+					case s.Snapshot.Index < s.Log.First-1:
+						return fmt.Errorf("snapshot index = %d, want at least %d", s.Snapshot.Index, s.Log.First-1)
 					}
 					return nil
 				})
@@ -75,7 +85,7 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 				c.Stop(0)
 				c.Start(0)
 				if s := c.Nodes[0].Status(); s.Log.Bytes > 2*bound {
-					t.Errorf("log status after a restart: got %+v, want at most %d bytes", s.Log, 2*bound)
+					t.Errorf("log size after restart = %d bytes, want at most %d", s.Log.Bytes, 2*bound)
 				}
 			})
 		})
@@ -84,7 +94,9 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 
 // startOnSmallDisk starts a node on a dedicated disk of the given size. The returned function
 // writes 1 MiB values, cycling through the given number of keys.
-func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (c *cluster, disks *harness.SmallDisks, write func(times, keys int)) {
+func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (
+	c *cluster, disks *harness.SmallDisks, write func(times, keys int),
+) {
 	t.Helper()
 	disks = harness.NewSmallDisks(t)
 	c = newCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = store })
@@ -96,7 +108,7 @@ func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (c *cluster, d
 		t.Helper()
 		for i := range times {
 			if err := put(t, c.Nodes[0], engine.Write{Key: fmt.Append(nil, i%keys), Value: make([]byte, 1<<20)}); err != nil {
-				t.Fatalf("%d keys, write %d: got %v, want no error", keys, i, err)
+				t.Fatalf("write %d (cycling through %d keys): %v", i, keys, err)
 			}
 		}
 	}
@@ -126,8 +138,12 @@ func TestNodeMakesRoomOnAFullDisk(t *testing.T) {
 	bothStores(t, func(t *testing.T, store consensus.LogStore) {
 		c, disks, write := onSmallDisk(t, store, 256)
 		write(40, 1)
-		if s := c.Nodes[0].Status(); s.Log.First != 1 || s.Snapshot.Index > 0 {
-			t.Fatalf("before the disk is full: got log %+v and snapshot %+v, want a log from index 1 and no snapshot", s.Log, s.Snapshot)
+		status := c.Nodes[0].Status()
+		if status.Log.First != 1 {
+			t.Fatalf("before filling the disk: first log index = %d, want 1", status.Log.First)
+		}
+		if status.Snapshot.Index > 0 {
+			t.Fatalf("before filling the disk: found a snapshot at index %d, want none", status.Snapshot.Index)
 		}
 
 		c.Stop(0)
@@ -175,8 +191,10 @@ func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 		release := c.Nodes[small].Group.HoldSnapshot()
 		before := c.Nodes[small].Group.LastIndex()
 		err := write(leader)
-		if leader == small && (!errors.Is(err, consensus.ErrNoRoom) || !errors.Is(err, consensus.ErrNotApplied)) || leader != small && err != nil {
-			t.Errorf("write while n%d leads and n%d is short of room: got %v, want ErrNoRoom and ErrNotApplied if they are the same node, else nil", leader+1, small+1, err)
+		if leader == small {
+			wantErrorIs(t, "write while the leader is low on space", err, consensus.ErrNoRoom, consensus.ErrNotApplied)
+		} else if err != nil {
+			t.Errorf("write while a follower is low on space: %v", err)
 		}
 		if after := c.Nodes[small].Group.LastIndex(); after != before {
 			t.Errorf("leader n%d: n%d's log grew from %d to %d during the snapshot, want no growth", leader+1, small+1, before, after)
@@ -212,16 +230,14 @@ func TestDataBeyondTheQuota(t *testing.T) {
 	c.waitForQuota(0, 1000)
 
 	r := c.Do("PUT", c.API(0, "/kv/new"), "v", c.OpenSession(0), "Dengine-Sequence: 1")
-	if r.Status != 507 || !strings.Contains(r.Body, `"quota_exceeded"`) || !strings.Contains(r.Body, "max-data-bytes is 1000") {
-		t.Errorf("PUT = %d %s, want 507 quota_exceeded with the limit", r.Status, r.Body)
-	}
-	if outcome, sequence := r.Header.Get("Dengine-Outcome"), r.Header.Get("Dengine-Sequence"); outcome != "not-applied" || sequence != "1" {
-		t.Errorf("outcome = %q, sequence = %q, want not-applied and 1", outcome, sequence)
-	}
+	const desc = "PUT over quota"
+	wantStatus(t, desc, r, 507)
+	wantBodyContains(t, desc, r, `"quota_exceeded"`)
+	wantBodyContains(t, desc, r, "max-data-bytes is 1000")
+	wantHeader(t, desc, r, "Dengine-Outcome", "not-applied")
+	wantHeader(t, desc, r, "Dengine-Sequence", "1")
 
 	for _, method := range []string{"GET", "DELETE", "PUT"} {
-		if r := c.Do(method, c.API(0, "/kv/large"), ""); r.Status != 200 {
-			t.Errorf("%s = %d %s, want 200", method, r.Status, r.Body)
-		}
+		wantStatus(t, method+" /kv/large", c.Do(method, c.API(0, "/kv/large"), ""), 200)
 	}
 }

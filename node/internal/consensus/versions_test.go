@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
 )
 
@@ -44,10 +44,13 @@ func TestBackupOfAnEarlierBuild(t *testing.T) {
 		{"binary", `{"value_base64":"/wA="}`, `"4"`, 0},
 	} {
 		r := c.Do("GET", c.API(l, "/kv/"+want.key), "")
-		body, etag := strings.TrimSpace(r.Body), r.Header.Get("ETag")
-		ttl, _ := time.ParseDuration(r.Header.Get("Dengine-TTL")) // 0 without the header
-		if body != want.body || etag != want.etag || ttl.Round(5*time.Minute) != want.ttl {
-			t.Errorf("GET %s = %s, ETag %s, TTL %v; want %+v", want.key, body, etag, ttl, want)
+		if got := strings.TrimSpace(r.Body); got != want.body {
+			t.Errorf("GET %s: body = %s, want %s", want.key, got, want.body)
+		}
+		wantHeader(t, "GET "+want.key, r, "ETag", want.etag)
+		ttl, _ := time.ParseDuration(r.Header.Get("Dengine-TTL")) // zero if the header is missing
+		if ttl.Round(5*time.Minute) != want.ttl {
+			t.Errorf("GET %s: TTL = %v, want about %v", want.key, ttl, want.ttl)
 		}
 	}
 }
@@ -63,29 +66,29 @@ func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 		"interrupted restore": {"successor/node.json": identity, "LOCK": "4711\n"},
 		"without checksums":   {"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"},
 	} {
-		cfg := newCluster(t, 1).Configs[0]
-		for file, content := range files {
-			path := filepath.Join(cfg.DataDir, file)
-			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-				t.Fatal(err)
+		t.Run(name, func(t *testing.T) {
+			cfg := newCluster(t, 1).Configs[0]
+			for file, content := range files {
+				path := filepath.Join(cfg.DataDir, file)
+				if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+					t.Fatal(err)
+				}
+				if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+					t.Fatal(err)
+				}
 			}
-			if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
 
-		_, openErr := clustertest.Open(cfg, nil)
-		_, recoverErr := recovery.OpenSurvivor(cfg, nil)
-		_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup.json")), nil)
+			_, openErr := clustertest.Open(cfg, nil)
+			_, recoverErr := recovery.OpenSurvivor(cfg, nil)
+			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup.json")), nil)
 
-		for _, err := range []error{openErr, recoverErr, restoreErr} {
-			if text := fmt.Sprint(err); !strings.Contains(text, "dengine-node backup --format json") || !strings.Contains(text, "dengine-node restore") {
-				t.Errorf("%s: error = %v, want one that names backup and restore", name, err)
+			for op, err := range map[string]error{"Open": openErr, "OpenSurvivor": recoverErr, "Restore": restoreErr} {
+				wantErrorContains(t, op, err, "dengine-node backup --format json", "dengine-node restore")
 			}
-		}
-		if got := filesIn(t, cfg.DataDir); !maps.Equal(got, files) {
-			t.Errorf("%s: files = %q, want %q", name, got, files)
-		}
+			if diff := cmp.Diff(files, filesIn(t, cfg.DataDir)); diff != "" {
+				t.Errorf("data directory was modified (-want +got):\n%s", diff)
+			}
+		})
 	}
 }
 
@@ -124,11 +127,16 @@ func TestEntryOfNewerVersion(t *testing.T) {
 			RPCHeader: c.Nodes[l].Group.RPCHeader(), Term: term, PrevLogEntry: last, PrevLogTerm: term,
 			Entries: []*raft.Log{{Index: last + 1, Term: term, Data: entry}},
 		}, nil)
-		if err == nil || c.Nodes[f].Group.LastIndex() != last {
-			t.Fatalf("sending an entry of a newer version: got last index %d and error %v, want %d and an error", c.Nodes[f].Group.LastIndex(), err, last)
+		if err == nil {
+			t.Fatal("follower accepted an entry from a newer version, want an error")
 		}
-		if r := c.Nodes[f].Group.Report(); r.Ready || !strings.Contains(r.Reason, "a newer version of dengine wrote this") { // until the leader's next append
-			return fmt.Errorf("%+v, %w", r, err)
+		if got := c.Nodes[f].Group.LastIndex(); got != last {
+			t.Fatalf("follower's last index = %d, want it unchanged at %d", got, last)
+		}
+
+		// The leader's next append clears the reason, so this may take several tries.
+		if r := c.Nodes[f].Group.Report(); r.Ready || !strings.Contains(r.Reason, "a newer version of dengine wrote this") {
+			return fmt.Errorf("ready = %t, reason = %q, append error: %w", r.Ready, r.Reason, err)
 		}
 		return nil
 	})

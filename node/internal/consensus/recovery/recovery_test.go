@@ -47,7 +47,10 @@ func TestReplacedLogIsNotRecovered(t *testing.T) {
 	s := &Survivor{dir: dir, log: zap.NewNop()}
 	check(s.read())
 
-	if s.Index != snapshotIndex || s.Term != snapshotTerm {
-		t.Errorf("the last entry has index %d and term %d, want the snapshot's %d and %d", s.Index, s.Term, snapshotIndex, snapshotTerm)
+	if s.Index != snapshotIndex {
+		t.Errorf("recovered index = %d, want the snapshot's index %d", s.Index, snapshotIndex)
+	}
+	if s.Term != snapshotTerm {
+		t.Errorf("recovered term = %d, want the snapshot's term %d", s.Term, snapshotTerm)
 	}
 }

@@ -12,7 +12,11 @@ import (
 // A cancelled proposal no longer counts towards the memory limit, so its buffer must be freed.
 func TestCancelledProposalKeepsNoBytes(t *testing.T) {
 	t.Parallel()
-	p := &Proposer{cfg: Config{CheckFormat: func(uint64) error { return nil }}, queue: make(chan *proposal, 1), running: t.Context()}
+	p := &Proposer{
+		cfg:     Config{CheckFormat: func(uint64) error { return nil }},
+		queue:   make(chan *proposal, 1),
+		running: t.Context(),
+	}
 	p.pool.New = func() any { return &proposal{done: make(chan decision, 1)} }
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -22,7 +26,10 @@ func TestCancelledProposalKeepsNoBytes(t *testing.T) {
 	if !errors.Is(err, outcome.ErrNotApplied) {
 		t.Errorf("Propose with a cancelled context: error = %v, want ErrNotApplied", err)
 	}
-	if pr := <-p.queue; pr.encoded != nil || p.pending.Load() != 0 {
-		t.Errorf("%d bytes are in memory, and %d are counted", len(pr.encoded), p.pending.Load())
+	if pr := <-p.queue; pr.encoded != nil {
+		t.Errorf("cancelled proposal still holds a %d-byte buffer, want nil", len(pr.encoded))
+	}
+	if got := p.pending.Load(); got != 0 {
+		t.Errorf("pending bytes = %d, want 0", got)
 	}
 }

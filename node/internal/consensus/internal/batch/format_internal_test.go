@@ -28,9 +28,12 @@ func TestUnreadableCommandsAreRejected(t *testing.T) {
 	all.Add(&name, 1<<10)
 	_, among := p.ProposeAll(t.Context(), &all)
 
-	for _, err := range []error{alone, among} {
-		if !errors.Is(err, unreadable) || !errors.Is(err, outcome.ErrNotApplied) {
-			t.Errorf("got error %v, want ErrNotApplied because of the format", err)
+	for method, err := range map[string]error{"Propose": alone, "ProposeAll": among} {
+		if !errors.Is(err, unreadable) {
+			t.Errorf("%s error = %v, want the error from CheckFormat", method, err)
+		}
+		if !errors.Is(err, outcome.ErrNotApplied) {
+			t.Errorf("%s error = %v, want ErrNotApplied", method, err)
 		}
 	}
 	if len(p.queue) > 0 {

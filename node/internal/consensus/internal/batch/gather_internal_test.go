@@ -20,27 +20,29 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 		"first fills entry": {[]int{MaxEntryCommands, 1}, []int{1, 1}, []int{1, 1}},
 		"first too large":   {[]int{4, 1}, []int{1000, 1}, []int{1, 1}},
 	} {
-		p := &Proposer{cfg: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), running: t.Context()}
-		for i, n := range c.counts {
-			p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n, weight: c.sizes[i]}}
-		}
-
-		var held *proposal
-		for i, want := range c.entries {
-			var batch []*proposal
-			if held != nil {
-				batch = append(batch, held)
-			} else if len(p.queue) == 0 {
-				t.Fatalf("%s: there is no entry %d", name, i)
+		t.Run(name, func(t *testing.T) {
+			p := &Proposer{cfg: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), running: t.Context()}
+			for i, n := range c.counts {
+				p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n, weight: c.sizes[i]}}
 			}
-			if batch, held = p.gather(batch); len(batch) != want {
-				t.Errorf("%s: entry %d has %d proposals, want %d", name, i, len(batch), want)
-			}
-		}
 
-		if held != nil || len(p.queue) > 0 {
-			t.Errorf("%s: proposals are left after the last entry, want none", name)
-		}
+			var held *proposal
+			for i, want := range c.entries {
+				var batch []*proposal
+				if held != nil {
+					batch = append(batch, held)
+				} else if len(p.queue) == 0 {
+					t.Fatalf("ran out of proposals after %d entries, want %d entries", i, len(c.entries))
+				}
+				if batch, held = p.gather(batch); len(batch) != want {
+					t.Errorf("entry %d has %d proposals, want %d", i, len(batch), want)
+				}
+			}
+
+			if held != nil || len(p.queue) > 0 {
+				t.Error("proposals remain after the last entry, want none")
+			}
+		})
 	}
 }
 
@@ -56,7 +58,7 @@ func TestTermClock(t *testing.T) {
 		want  time.Duration
 	}{{3, 0, 0}, {3, 5, 5}, {3, 4, 4}, {4, 9, 0}, {4, 10, 1}, {4, 8, 0}, {3, 11, 0}, {4, 12, 3}} {
 		if got := c.elapsed(s.term, base.Add(s.after)); got != s.want {
-			t.Errorf("step %d: %d, want %d", i, got, s.want)
+			t.Errorf("step %d: elapsed time in term %d = %v, want %v", i, s.term, got, s.want)
 		}
 	}
 }

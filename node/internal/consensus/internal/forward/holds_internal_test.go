@@ -24,7 +24,8 @@ func idleLeader() *Forwarder {
 }
 
 func (f *Forwarder) holdPrefix(prefix string) LockResponse {
-	return f.grantLock(context.Background(), &LockRequest{Keys: []string{prefix}, Hold: []kv.Range{{Key: prefix, IsPrefix: true}}})
+	req := &LockRequest{Keys: []string{prefix}, Hold: []kv.Range{{Key: prefix, IsPrefix: true}}}
+	return f.grantLock(context.Background(), req)
 }
 
 // timeWrite proposes c and returns how long it took.
@@ -52,9 +53,11 @@ func TestWhichWritesAreHeld(t *testing.T) {
 			f := idleLeader()
 			f.holdPrefix("p/")
 
-			isHeld := f.IsHeld(c.write)
-			if got := f.delayOf(c.write, 0); got != c.want || isHeld != (c.want > 0) {
-				t.Errorf("%s: waited %v, IsHeld = %t, want %v", name, got, isHeld, c.want)
+			if got, want := f.IsHeld(c.write), c.want > 0; got != want {
+				t.Errorf("%s: IsHeld = %t, want %t", name, got, want)
+			}
+			if got := f.delayOf(c.write, 0); got != c.want {
+				t.Errorf("%s: write was delayed by %v, want %v", name, got, c.want)
 			}
 		})
 	}
@@ -98,7 +101,7 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 		for time.Now().Before(end) {
 			waited := f.delayOf(put("p/a"), 0)
 			if waited > maxLockDuration {
-				t.Errorf("a write has waited %v", waited)
+				t.Errorf("write waited %v, want at most %v", waited, maxLockDuration)
 			}
 			total += waited
 			time.Sleep(time.Millisecond)
@@ -122,8 +125,11 @@ func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
 		}})
 
 		began := time.Now()
-		if resp := f.holdPrefix("p/"); !resp.HasHold || time.Since(began) != commit {
-			t.Errorf("lock = %+v after %v, want a hold after %v", resp, time.Since(began), commit)
+		if resp := f.holdPrefix("p/"); !resp.HasHold {
+			t.Error("lock was granted without a hold, want one")
+		}
+		if got := time.Since(began); got != commit {
+			t.Errorf("lock was granted after %v, want %v (one commit)", got, commit)
 		}
 	})
 }
@@ -183,7 +189,7 @@ func TestSpansHaveTheKeysOfTheirRanges(t *testing.T) {
 				return (r.IsPrefix && isInPrefix) || (!r.IsPrefix && k == r.Key)
 			})
 			if got := set.isWrittenBy(put(k)); got != want {
-				t.Fatalf("%#v has %q: got %t, want %t", ranges, k, got, want)
+				t.Fatalf("modifiedBy(put(%q)) = %t, want %t; ranges: %#v", k, got, want, ranges)
 			}
 		}
 	}

@@ -24,16 +24,26 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 	})
 	out = append(out, f.Apply(&raft.Log{Index: 4, Term: 1, Data: put("c")}))
 
-	if cause == nil || out[0].(Applied).Err != nil {
-		t.Errorf("the node ends with %v, and the first entry has %+v; want an unreadable entry after a good one", cause, out[0])
+	if cause == nil {
+		t.Error("fatal was not called for the unreadable entry")
 	}
-	for _, o := range out[1:] {
+	if err := out[0].(Applied).Err; err != nil {
+		t.Errorf("valid entry before the unreadable one failed: %v", err)
+	}
+	for i, o := range out[1:] {
 		if o.(Applied).Err == nil {
-			t.Errorf("applied after the hole: %+v, want an error", o)
+			t.Errorf("entry %d was applied, want an error because entry 2 is unreadable", i+2)
 		}
 	}
-	if _, err := f.Snapshot(); err == nil || f.Len() != 1 || f.Index.Load() != 1 {
-		t.Errorf("Snapshot after the hole: got error %v and %d keys at index %d, want an error and 1 key at index 1", err, f.Len(), f.Index.Load())
+
+	if _, err := f.Snapshot(); err == nil {
+		t.Error("Snapshot succeeded after an unreadable entry, want an error")
+	}
+	if got := f.Len(); got != 1 {
+		t.Errorf("state has %d keys, want 1", got)
+	}
+	if got := f.Index.Load(); got != 1 {
+		t.Errorf("applied index = %d, want 1", got)
 	}
 }
 
