@@ -42,11 +42,11 @@ func (g *Group) Backup(ctx context.Context) (Backup, error) {
 // a copy of the state, just as recovery does. The result may be missing acknowledged writes, and
 // may include writes whose outcome was unknown.
 func (g *Group) StaleBackup() (Backup, error) {
-	p := g.running.Load()
-	if p == nil {
+	c := g.running.Load()
+	if c == nil {
 		return Backup{}, g.startingError()
 	}
-	state, err := g.applyWholeLog(p)
+	state, err := g.applyWholeLog(c)
 	return Backup{state, g.dir.Identity().Lineage()}, err
 }
 
@@ -55,36 +55,36 @@ func (g *Group) StaleBackup() (Backup, error) {
 func (g *Group) ViewAt(ctx context.Context, index uint64) *kv.View { return g.fsm.ViewAt(ctx, index) }
 
 // applyWholeLog returns a copy of the state with every log entry applied.
-func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
-	var failure error
-	copied := fsm.New(func(err error) { failure = err })
+func (g *Group) applyWholeLog(c *components) (*kv.View, error) {
+	var applyErr error
+	clone := fsm.New(func(err error) { applyErr = err })
 
 	view := g.fsm.View()
-	encoded, encoder := io.Pipe()
+	pr, pw := io.Pipe()
 	go func() { // unblocked when Restore closes the pipe
-		_, err := view.WriteTo(encoder)
-		encoder.CloseWithError(err)
+		_, err := view.WriteTo(pw)
+		pw.CloseWithError(err)
 	}()
-	if err := copied.Restore(encoded); err != nil {
+	if err := clone.Restore(pr); err != nil {
 		return nil, err
 	}
 
-	last, _ := p.store.LastEntry()
-	for index := view.Index() + 1; index <= last && failure == nil; index++ {
+	last, _ := c.store.LastEntry()
+	for index := view.Index() + 1; index <= last && applyErr == nil; index++ {
 		var entry raft.Log
-		err := p.store.GetLog(index, &entry)
-		if errors.Is(err, raft.ErrLogNotFound) && index <= p.raft.AppliedIndex() && g.fsm.Index.Load() == view.Index() {
+		err := c.store.GetLog(index, &entry)
+		if errors.Is(err, raft.ErrLogNotFound) && index <= c.raft.AppliedIndex() && g.fsm.Index.Load() == view.Index() {
 			continue // a non-command entry that has been compacted into a snapshot
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read log entry %d: %w", index, err)
 		}
 		if entry.Type == raft.LogCommand {
-			copied.Apply(&entry)
+			clone.Apply(&entry)
 		}
 	}
 
-	return copied.View(), failure
+	return clone.View(), applyErr
 }
 
 // Restore turns an empty node into the sole member of a new cluster, using the backup that a client

@@ -36,7 +36,7 @@ func (c *cluster) backup(i int) []byte {
 }
 
 // toJSON converts a backup to JSON.
-func asJSON(t *testing.T, backup []byte) string {
+func toJSON(t *testing.T, backup []byte) string {
 	t.Helper()
 	var out bytes.Buffer
 	if _, err := recovery.CopyBackup(&out, bytes.NewReader(backup), true); err != nil {
@@ -46,16 +46,16 @@ func asJSON(t *testing.T, backup []byte) string {
 }
 
 // withoutHeader strips the header line from a JSON backup, leaving only the keys.
-func keysOf(form string) string {
-	_, keys, _ := strings.Cut(form, "\n")
+func withoutHeader(jsonBackup string) string {
+	_, keys, _ := strings.Cut(jsonBackup, "\n")
 	return keys
 }
 
 // restoreCluster returns a new, unstarted cluster of n nodes, with the first node's data directory
 // restored from backup.
-func restored(t *testing.T, n int, backup []byte, tune ...func(*engine.Config)) *cluster {
+func restoreCluster(t *testing.T, n int, backup []byte, configure ...func(*engine.Config)) *cluster {
 	t.Helper()
-	c := newCluster(t, n, append(tune, clustertest.Timeouts10s)...)
+	c := newCluster(t, n, append(configure, clustertest.Timeouts10s)...)
 	if _, err := recovery.Restore(c.Configs[0], bytes.NewReader(backup), clustertest.Quiet(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func (c *cluster) startAll() {
 // A backup taken on any node during writes must include every previously acknowledged write and
 // reflect a single point in time. To check this, each writer stores a counter under one key and
 // then under a second.
-func TestBackupUnderWrites(t *testing.T) {
+func TestBackupIsConsistentDuringWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
@@ -119,13 +119,13 @@ func TestBackupUnderWrites(t *testing.T) {
 		})
 
 		mu.Lock()
-		least := acked
+		minAcked := acked
 		mu.Unlock()
-		form := asJSON(t, c.backup(round%3))
+		jsonBackup := toJSON(t, c.backup(round%3))
 		for w := range writers {
-			first, second := numberIn(t, form, "first", w), numberIn(t, form, "second", w)
-			if second < least[w] {
-				t.Errorf("writer %d: counter in backup = %d, want at least %d, which was acknowledged", w, second, least[w])
+			first, second := parseCounter(t, jsonBackup, "first", w), parseCounter(t, jsonBackup, "second", w)
+			if second < minAcked[w] {
+				t.Errorf("writer %d: counter in backup = %d, want at least %d, which was acknowledged", w, second, minAcked[w])
 			}
 			if first != second && first != second+1 {
 				t.Errorf("writer %d: backup is inconsistent: first counter = %d, want %d or %d", w, first, second, second+1)
@@ -135,28 +135,28 @@ func TestBackupUnderWrites(t *testing.T) {
 
 	// A node restored from the backup can grow into a full cluster.
 	backup := c.backup(l)
-	r := restored(t, 3, backup)
+	r := restoreCluster(t, 3, backup)
 	r.startAll()
 	r.SameState()
-	if diff := cmp.Diff(keysOf(asJSON(t, backup)), keysOf(asJSON(t, r.backup(1)))); diff != "" {
+	if diff := cmp.Diff(withoutHeader(toJSON(t, backup)), withoutHeader(toJSON(t, r.backup(1)))); diff != "" {
 		t.Errorf("restored keys differ from the backup (-want +got):\n%s", diff)
 	}
 }
 
-func numberIn(t *testing.T, form, key string, writer int) int {
+func parseCounter(t *testing.T, jsonBackup, key string, writer int) int {
 	t.Helper()
-	_, rest, _ := strings.Cut(form, fmt.Sprintf(`{"key":"%s %d","value":"`, key, writer))
+	_, rest, _ := strings.Cut(jsonBackup, fmt.Sprintf(`{"key":"%s %d","value":"`, key, writer))
 	text, _, _ := strings.Cut(rest, `"`)
 	n, err := strconv.Atoi(text)
 	if err != nil {
-		t.Fatalf("parse writer %d's %s counter: %v; backup:\n%s", writer, key, err, form)
+		t.Fatalf("parse writer %d's %s counter: %v; backup:\n%s", writer, key, err, jsonBackup)
 	}
 	return n
 }
 
 // Without a quorum, a backup only succeeds if the caller accepts stale data. It must cover the
 // whole log, even though a restarted node doesn't know which entries are committed.
-func TestStaleBackupNeedsNoQuorum(t *testing.T) {
+func TestStaleBackupWorksWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
 	c.Put(c.Leader(), "a", "survives")
@@ -171,12 +171,12 @@ func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 
 	var text bytes.Buffer
 	harness.Eventually(t, "a stale backup", func() error {
-		from, err := node.Backup(t.Context(), true)
+		stream, err := node.Backup(t.Context(), true)
 		if err != nil {
 			return err
 		}
-		defer from.Close()
-		_, err = recovery.CopyBackup(&text, from, true)
+		defer stream.Close()
+		_, err = recovery.CopyBackup(&text, stream, true)
 		return err
 	})
 	if !strings.Contains(text.String(), `{"key":"a","value":"survives"`) {
@@ -185,7 +185,7 @@ func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 }
 
 // An ETag from a deleted cluster must not match anything in the empty cluster that replaces it.
-func TestEmptyClusterReusesNoETag(t *testing.T) {
+func TestNewClusterDoesNotReuseETags(t *testing.T) {
 	t.Parallel()
 	var etags [2]string
 	for i := range etags {
@@ -201,17 +201,17 @@ func TestEmptyClusterReusesNoETag(t *testing.T) {
 // After a restore, values keep their ETags and retried writes receive their original responses.
 // ETags, indexes and terms are never reused, even if the same backup is restored twice. ETags keep
 // increasing, so fencing tokens remain valid.
-func TestRestoreRepeatsNoNumber(t *testing.T) {
+func TestRestoreDoesNotReuseETagsIndexesOrTerms(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
-	keyed := c.Do("PUT", c.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
+	original := c.Do("PUT", c.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
 	backup := c.backup(0)
 
 	seen := map[string]string{}
 	var highest uint64
-	note := func(what string, a clustertest.Response) {
+	checkUnique := func(what string, resp clustertest.Response) {
 		t.Helper()
-		revision, err := strconv.ParseUint(strings.Trim(a.Header.Get("ETag"), `"`), 10, 64)
+		revision, err := strconv.ParseUint(strings.Trim(resp.Header.Get("ETag"), `"`), 10, 64)
 		if err != nil {
 			t.Errorf("%s: parse ETag: %v", what, err)
 		} else if revision <= highest {
@@ -220,7 +220,7 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 		highest = revision
 
 		for _, name := range []string{"ETag", "Dengine-Index"} {
-			value := a.Header.Get(name)
+			value := resp.Header.Get(name)
 			if value == "" {
 				t.Errorf("%s: %s header is missing", what, name)
 			} else if before := seen[name+value]; before != "" {
@@ -232,106 +232,106 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 
 	// The original cluster keeps accepting writes after the backup.
 	for n := range 20 {
-		note(fmt.Sprint("old write ", n), c.Do("PUT", c.API(0, "/kv/a"), "old"))
+		checkUnique(fmt.Sprint("old write ", n), c.Do("PUT", c.API(0, "/kv/a"), "old"))
 	}
 	term := c.Role(0, "").Term
 
 	for n := range 2 {
-		r := restored(t, 1, backup)
+		r := restoreCluster(t, 1, backup)
 		r.startAll()
 
 		read := r.Do("GET", r.API(0, "/kv/keyed"), "")
 		wantBody(t, "GET after restore", read, `{"value":"once"}`)
-		wantHeader(t, "GET after restore", read, "ETag", keyed.Header.Get("ETag"))
+		wantHeader(t, "GET after restore", read, "ETag", original.Header.Get("ETag"))
 
 		retry := r.Do("PUT", r.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
 		wantHeader(t, "PUT retried after restore", retry, "Idempotency-Replayed", "true")
-		wantHeader(t, "PUT retried after restore", retry, "ETag", keyed.Header.Get("ETag"))
+		wantHeader(t, "PUT retried after restore", retry, "ETag", original.Header.Get("ETag"))
 
 		for k := range 20 {
-			note(fmt.Sprint("write ", k, " of cluster ", n), r.Do("PUT", r.API(0, "/kv/a"), "new"))
+			checkUnique(fmt.Sprint("write ", k, " of cluster ", n), r.Do("PUT", r.API(0, "/kv/a"), "new"))
 		}
-		if now := r.Role(0, "").Term; now <= term {
-			t.Errorf("term after restore = %d, want more than %d", now, term)
+		if got := r.Role(0, "").Term; got <= term {
+			t.Errorf("term after restore = %d, want more than %d", got, term)
 		}
 		r.Stop(0)
 	}
 }
 
 // A truncated or corrupt backup is rejected with ErrBadBackup and leaves no data behind.
-func TestDamagedBackup(t *testing.T) {
+func TestCorruptBackupIsRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	for k := range 20 {
 		c.Put(0, fmt.Sprint("k", k), "v\xff")
 	}
-	whole := c.backup(0)
-	form := []byte(asJSON(t, whole))
+	valid := c.backup(0)
+	jsonBackup := []byte(toJSON(t, valid))
 
 	cfg := newCluster(t, 1).Configs[0]
-	reject := func(what string, backup []byte) {
+	wantRejected := func(what string, backup []byte) {
 		t.Helper()
 		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrBadBackup) {
 			t.Errorf("%s: Restore error = %v, want ErrBadBackup", what, err)
 		}
 	}
 
-	for n := 0; n < len(whole); n += 7 {
-		reject(fmt.Sprintf("truncated to %d of %d bytes", n, len(whole)), whole[:n])
-		changed := bytes.Clone(whole)
-		changed[n] ^= 4
-		reject(fmt.Sprintf("byte %d corrupted", n), changed)
-		_, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(whole[:n]), false)
+	for n := 0; n < len(valid); n += 7 {
+		wantRejected(fmt.Sprintf("truncated to %d of %d bytes", n, len(valid)), valid[:n])
+		corrupt := bytes.Clone(valid)
+		corrupt[n] ^= 4
+		wantRejected(fmt.Sprintf("byte %d corrupted", n), corrupt)
+		_, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(valid[:n]), false)
 		if !errors.Is(err, recovery.ErrBadBackup) {
 			t.Errorf("CopyBackup of the first %d bytes: got %v, want ErrBadBackup", n, err)
 		}
 	}
-	reject("trailing byte", append(bytes.Clone(whole), 0))
+	wantRejected("trailing byte", append(bytes.Clone(valid), 0))
 
-	lines := bytes.SplitAfter(form, []byte("\n"))
-	reject("JSON without its last line", bytes.Join(lines[:len(lines)-2], nil))
-	reject("JSON truncated mid-line", form[:len(form)-5])
-	reject("JSON with a duplicate key", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
+	lines := bytes.SplitAfter(jsonBackup, []byte("\n"))
+	wantRejected("JSON without its last line", bytes.Join(lines[:len(lines)-2], nil))
+	wantRejected("JSON truncated mid-line", jsonBackup[:len(jsonBackup)-5])
+	wantRejected("JSON with a duplicate key", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
 	for _, field := range []string{
 		`"etag":"x"`, `"etag":"0"`, `"etag":"18446744073709551615"`, `"writes":0`, `"ttl":"-1s"`, `"ttl":"8761h"`, `"ttl":5`,
 	} {
-		reject("JSON with "+field, []byte(`{"key":"a","value":"1",`+field+`}`))
+		wantRejected("JSON with "+field, []byte(`{"key":"a","value":"1",`+field+`}`))
 	}
-	reject("unrelated JSON", []byte(`{"name":"a"}`))
+	wantRejected("unrelated JSON", []byte(`{"name":"a"}`))
 
-	if _, err := recovery.Restore(cfg, bytes.NewReader(form), clustertest.Quiet(t)); err != nil {
+	if _, err := recovery.Restore(cfg, bytes.NewReader(jsonBackup), clustertest.Quiet(t)); err != nil {
 		t.Errorf("restore a valid backup after the rejected ones: %v", err)
 	}
 
-	_, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t))
+	_, err := recovery.Restore(cfg, bytes.NewReader(valid), clustertest.Quiet(t))
 	wantErrorContains(t, "Restore into a non-empty directory", err, "already in use by a node")
 }
 
-func TestInterruptedBackup(t *testing.T) {
+func TestBackupFailsIfNodeStops(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	for k := range 32 { // enough to overflow the socket buffers
 		c.Put(0, fmt.Sprint("k", k), strings.Repeat("v", 1<<20))
 	}
 
-	from, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context(), false)
+	stream, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context(), false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer from.Close()
-	if _, err := from.Read(make([]byte, 1)); err != nil {
+	defer stream.Close()
+	if _, err := stream.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
 
 	c.Stop(0)
-	if n, err := io.Copy(io.Discard, from); err == nil {
+	if n, err := io.Copy(io.Discard, stream); err == nil {
 		t.Errorf("reading an interrupted backup reached a clean EOF after %d bytes, want an error", n)
 	}
 }
 
 // JSON backups are meant to be read and written by people and other tools, but must still preserve
 // arbitrary bytes in keys and values.
-func TestJSONBackup(t *testing.T) {
+func TestJSONBackupRoundTrips(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	for key, value := range map[string]string{"a/b": "line\n\"quoted\"", "\xff\x00": "\x00\xfe", "ü": "", "\uFFFD": "\uFFFD"} {
@@ -340,17 +340,17 @@ func TestJSONBackup(t *testing.T) {
 		}
 	}
 
-	form := asJSON(t, c.backup(0))
-	r := restored(t, 1, []byte(form))
+	jsonBackup := toJSON(t, c.backup(0))
+	r := restoreCluster(t, 1, []byte(jsonBackup))
 	r.startAll()
-	if got := strings.Count(form, "\n"); got != 5 {
-		t.Errorf("backup has %d lines, want 5 (a header and 4 keys):\n%s", got, form)
+	if got := strings.Count(jsonBackup, "\n"); got != 5 {
+		t.Errorf("backup has %d lines, want 5 (a header and 4 keys):\n%s", got, jsonBackup)
 	}
-	if diff := cmp.Diff(keysOf(form), keysOf(asJSON(t, r.backup(0)))); diff != "" {
+	if diff := cmp.Diff(withoutHeader(jsonBackup), withoutHeader(toJSON(t, r.backup(0)))); diff != "" {
 		t.Errorf("restored keys differ from the backup (-want +got):\n%s", diff)
 	}
 
-	r = restored(t, 1, []byte(`{"value":"by hand","key":"a"}`))
+	r = restoreCluster(t, 1, []byte(`{"value":"by hand","key":"a"}`))
 	r.startAll()
 	wantBody(t, "GET after restoring a handwritten backup", r.Do("GET", r.API(0, "/kv/a"), ""), `{"value":"by hand"}`)
 }

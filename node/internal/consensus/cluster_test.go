@@ -18,14 +18,14 @@ import (
 // cluster extends clustertest.Cluster with helpers for this package's tests.
 type cluster struct{ *clustertest.Cluster }
 
-func newCluster(t *testing.T, n int, tune ...func(*engine.Config)) *cluster {
+func newCluster(t *testing.T, n int, configure ...func(*engine.Config)) *cluster {
 	t.Helper()
-	return &cluster{clustertest.New(t, n, tune...)}
+	return &cluster{clustertest.New(t, n, configure...)}
 }
 
-func startCluster(t *testing.T, n int, tune ...func(*engine.Config)) *cluster {
+func startCluster(t *testing.T, n int, configure ...func(*engine.Config)) *cluster {
 	t.Helper()
-	return &cluster{clustertest.Start(t, n, tune...)}
+	return &cluster{clustertest.Start(t, n, configure...)}
 }
 
 // makeLeader makes a node the leader without waiting for timeouts.
@@ -49,7 +49,7 @@ func (c *cluster) makeLeader(leader int) {
 // elect makes a node the leader without waiting for the other nodes to find out.
 func (c *cluster) elect(leader int) {
 	c.T.Helper()
-	var asked time.Time
+	var lastAttempt time.Time
 	harness.Eventually(c.T, c.Configs[leader].ID+" to become leader", func() error {
 		r := c.Nodes[leader].Group.Report()
 		if r.Primary {
@@ -57,8 +57,8 @@ func (c *cluster) elect(leader int) {
 		}
 
 		// Retry slowly, or we could interrupt our own election on a busy machine.
-		if r.Role != healthcheck.RoleStarting && r.Role != healthcheck.RoleLeader && time.Since(asked) > 3*time.Second {
-			asked = time.Now()
+		if r.Role != healthcheck.RoleStarting && r.Role != healthcheck.RoleLeader && time.Since(lastAttempt) > 3*time.Second {
+			lastAttempt = time.Now()
 			c.Nodes[leader].Group.TimeoutNow()
 		}
 		return fmt.Errorf("not primary yet: %+v", r)
@@ -75,11 +75,11 @@ func (c *cluster) wipe(i int) {
 }
 
 // remove removes member i, sending the request to node via.
-func (c *cluster) remove(i, at int) {
+func (c *cluster) remove(i, via int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), harness.Patience)
 	defer cancel()
-	if err := c.Nodes[at].Group.RemoveMember(ctx, c.Configs[i].ID); err != nil {
+	if err := c.Nodes[via].Group.RemoveMember(ctx, c.Configs[i].ID); err != nil {
 		c.T.Fatal(err)
 	}
 }

@@ -156,8 +156,8 @@ func DefaultConfig() Config {
 // WithDefaults returns a copy of c, filling in any unset fields whose defaults depend on other
 // fields.
 func (c Config) WithDefaults() Config {
-	own, _ := c.Member(c.ID)
-	c.RaftListen = cmp.Or(c.RaftListen, own.Raft)
+	self, _ := c.Member(c.ID)
+	c.RaftListen = cmp.Or(c.RaftListen, self.Raft)
 	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, c.HeartbeatTimeout)
 	c.RPCTimeout = cmp.Or(c.RPCTimeout, peer.Timeout(c.HeartbeatTimeout))
 	return c

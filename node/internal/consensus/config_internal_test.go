@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestLimitsOfSettings(t *testing.T) {
+func TestConfigDefaultsAndValidation(t *testing.T) {
 	t.Parallel()
 	good := DefaultConfig()
 	good.ID, good.DataDir = "n1", "d"
@@ -31,7 +31,7 @@ func TestLimitsOfSettings(t *testing.T) {
 		t.Errorf("RPCTimeout with a 3s heartbeat timeout = %v, want 6s", got)
 	}
 
-	for want, change := range map[string]func(*Config){
+	for want, modify := range map[string]func(*Config){
 		"heartbeat timeout is 1ns":   func(c *Config) { c.HeartbeatTimeout = 1 },
 		"disk timeout is 0s":         func(c *Config) { c.DiskTimeout = 0 },
 		"idempotency window is -1ns": func(c *Config) { c.IdempotencyWindow = -1 },
@@ -39,7 +39,7 @@ func TestLimitsOfSettings(t *testing.T) {
 		"start from DefaultConfig":   func(c *Config) { *c = Config{ID: c.ID, DataDir: c.DataDir, InitialCluster: c.InitialCluster} },
 	} {
 		bad := good
-		change(&bad)
+		modify(&bad)
 		if err := bad.Validate(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Validate() = %v, want an error containing %q", err, want)
 		}

@@ -17,10 +17,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestDataDirIsGuarded(t *testing.T) {
+func TestOpenRejectsUnusableDataDir(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	reject := func(what string, cfg engine.Config, want ...string) {
+	wantRejected := func(what string, cfg engine.Config, want ...string) {
 		t.Helper()
 		n, err := clustertest.Open(cfg, clustertest.Quiet(t))
 		if err == nil {
@@ -31,28 +31,28 @@ func TestDataDirIsGuarded(t *testing.T) {
 		wantErrorContains(t, what, err, want...)
 	}
 
-	reject("directory in use", c.Configs[0], "is in use by process "+fmt.Sprint(os.Getpid()))
+	wantRejected("directory in use", c.Configs[0], "is in use by process "+fmt.Sprint(os.Getpid()))
 
 	c.Stop(0)
 	other := c.Configs[0]
 	other.DataDir = c.Configs[1].DataDir
 	c.Stop(1)
-	reject("another node's directory", other, "belongs to node n2, not n1")
+	wantRejected("another node's directory", other, "belongs to node n2, not n1")
 
 	other = c.Configs[0]
 	other.LogStore = otherStore(consensus.DefaultLogStore)
-	reject("wrong log store", other, fmt.Sprintf("stores its log in %s, not %s", consensus.DefaultLogStore, other.LogStore))
+	wantRejected("wrong log store", other, fmt.Sprintf("stores its log in %s, not %s", consensus.DefaultLogStore, other.LogStore))
 
 	log := map[consensus.LogStore]string{raftlog.Bolt: "raft.db", raftlog.WAL: "wal"}[consensus.DefaultLogStore]
 	if err := os.RemoveAll(filepath.Join(c.Configs[0].DataDir, log)); err != nil {
 		t.Fatal(err)
 	}
-	reject("missing log", c.Configs[0], log)
+	wantRejected("missing log", c.Configs[0], log)
 
 	if err := os.Remove(filepath.Join(c.Configs[1].DataDir, "node.json")); err != nil {
 		t.Fatal(err)
 	}
-	reject("missing identity", c.Configs[1], "has a log but no", "node.json")
+	wantRejected("missing identity", c.Configs[1], "has a log but no", "node.json")
 }
 
 func otherStore(s consensus.LogStore) consensus.LogStore {
@@ -66,14 +66,14 @@ func otherStore(s consensus.LogStore) consensus.LogStore {
 // uses the default.
 func TestDirectoryKeepsItsLogStore(t *testing.T) {
 	t.Parallel()
-	kept := otherStore(consensus.DefaultLogStore)
-	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = kept })
+	original := otherStore(consensus.DefaultLogStore)
+	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = original })
 
 	c.Stop(0)
 	c.Configs[0].LogStore = ""
 	c.Start(0)
-	if got := c.Nodes[0].Status().Log.Store; got != string(kept) {
-		t.Errorf("log store after restart = %s, want %s", got, kept)
+	if got := c.Nodes[0].Status().Log.Store; got != string(original) {
+		t.Errorf("log store after restart = %s, want %s", got, original)
 	}
 
 	if got := startCluster(t, 1).Nodes[0].Status().Log.Store; got != string(consensus.DefaultLogStore) {
@@ -83,12 +83,12 @@ func TestDirectoryKeepsItsLogStore(t *testing.T) {
 
 // If a running node's files are deleted or replaced, its writes would appear to succeed but be
 // lost. The node must stop and report which file is missing.
-func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
+func TestNodeStopsWhenFilesDisappear(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
-		what, missing string
+		name, missing string
 		store         consensus.LogStore
-		take          func(dir string) error
+		remove        func(dir string) error
 	}{
 		{"directory deleted", "LOCK", raftlog.WAL, func(dir string) error { return os.RemoveAll(dir) }},
 		{"directory renamed", "LOCK", raftlog.Bolt, func(dir string) error { return os.Rename(dir, dir+".away") }},
@@ -120,7 +120,7 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 			return os.RemoveAll(filepath.Join(dir, "snapshots"))
 		}},
 	} {
-		t.Run(s.what, func(t *testing.T) {
+		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			c := startCluster(t, 1, func(cfg *engine.Config) {
 				cfg.LogStore = s.store
@@ -138,7 +138,7 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 			})
 
 			n, dir := c.Nodes[0], c.Configs[0].DataDir
-			if err := s.take(dir); err != nil {
+			if err := s.remove(dir); err != nil {
 				t.Fatal(err)
 			}
 
@@ -154,7 +154,7 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 
 // Every file in the data directory must be readable only by its owner, including the ones created
 // by raft and the log stores.
-func TestFileModes(t *testing.T) {
+func TestDataFilesAreOwnerOnly(t *testing.T) {
 	t.Parallel()
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
 		t.Run(string(store), func(t *testing.T) {
@@ -210,8 +210,8 @@ func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys strin
 		cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 40, 10, 10*time.Millisecond
 	})
 	put := func(i int) {
-		if w := c.Do("PUT", c.API(0, fmt.Sprint("/kv/", i)), fmt.Sprint("value ", i)); w.Status != 200 {
-			t.Fatalf("PUT: status = %d, want 200; body: %s", w.Status, w.Body)
+		if resp := c.Do("PUT", c.API(0, fmt.Sprint("/kv/", i)), fmt.Sprint("value ", i)); resp.Status != 200 {
+			t.Fatalf("PUT: status = %d, want 200; body: %s", resp.Status, resp.Body)
 		}
 	}
 
@@ -236,7 +236,7 @@ func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys strin
 // If a file is truncated or has a flipped bit, the node must either start with all its keys intact,
 // or fail with an error that identifies the file and explains how to recover. This test targets the
 // snapshot and identity files. Log corruption is covered in package storage.
-func TestNodeWithDamagedFile(t *testing.T) {
+func TestCorruptFileIsDetectedOrHarmless(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("starts a node about a hundred times in a row, which gives the race detector nothing new to check")
@@ -248,14 +248,14 @@ func TestNodeWithDamagedFile(t *testing.T) {
 			original := harness.ReadDir(t, c.Configs[0].DataDir)
 
 			rejected, tries := 0, 0
-			try := func(name, what string, damage func(path string) error) {
+			try := func(name, corruption string, corrupt func(path string) error) {
 				t.Helper()
 				tries++
 				cfg := c.Configs[0]
 				cfg.DataDir = filepath.Join(t.TempDir(), "n1")
 				original.Write(t, cfg.DataDir)
 				path := filepath.Join(cfg.DataDir, name)
-				if err := damage(path); err != nil {
+				if err := corrupt(path); err != nil {
 					t.Fatal(err)
 				}
 
@@ -263,20 +263,20 @@ func TestNodeWithDamagedFile(t *testing.T) {
 				s, err := clustertest.Serve(cfg, clustertest.Quiet(t))
 				if err != nil {
 					rejected++
-					names := filepath.Base(path)
+					wantName := filepath.Base(path)
 					if filepath.Ext(path) == ".wal" { // raft-wal errors don't always include the file name
-						names = "wal"
+						wantName = "wal"
 					}
-					desc := fmt.Sprintf("start with corrupt %s (%s)", name, what)
+					desc := fmt.Sprintf("start with corrupt %s (%s)", name, corruption)
 					wantErrorIs(t, desc, err, datadir.ErrDamaged)
-					wantErrorContains(t, desc, err, names, cfg.DataDir, datadir.AdviceAfterLoss)
+					wantErrorContains(t, desc, err, wantName, cfg.DataDir, datadir.AdviceAfterLoss)
 					return
 				}
 
 				c.Nodes[0], c.Servers[0] = s.Node, s
 				c.Leader()
 				if got := c.Do("GET", c.API(0, "/kv?limit=1000"), "").Body; got != want {
-					t.Errorf("start with corrupt %s (%s): keys = %s, want %s", name, what, got, want)
+					t.Errorf("start with corrupt %s (%s): keys = %s, want %s", name, corruption, got, want)
 				}
 				c.Stop(0)
 			}
@@ -297,9 +297,9 @@ func TestNodeWithDamagedFile(t *testing.T) {
 					flips = 16
 				}
 				for range flips {
-					at, bit := rand.Int64N(max(used, 1)), rand.IntN(8)
-					try(name, fmt.Sprintf("flipped bit %d of byte %d", bit, at), func(path string) error {
-						return harness.FlipBit(path, at, bit)
+					offset, bit := rand.Int64N(max(used, 1)), rand.IntN(8)
+					try(name, fmt.Sprintf("flipped bit %d of byte %d", bit, offset), func(path string) error {
+						return harness.FlipBit(path, offset, bit)
 					})
 				}
 			}

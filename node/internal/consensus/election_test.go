@@ -51,13 +51,13 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 
 // A support request may arrive after its sender has already won the election. It must not be taken
 // as a sign that the new leader has stepped down.
-func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
+func TestStaleSupportRequestDoesNotTriggerElection(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
 	follower := c.Nodes[c.Others(l)[0]].Group
 
-	supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()-1)
+	supports, err := follower.RequestSupport(c.Configs[l].ID, follower.Term()-1)
 	if err != nil {
 		t.Fatalf("request sent before the election: %v", err)
 	}
@@ -65,7 +65,7 @@ func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
 		t.Error("request sent before the election: supports = true, want false")
 	}
 
-	supports, err = follower.AskForSupport(c.Configs[l].ID, follower.Term())
+	supports, err = follower.RequestSupport(c.Configs[l].ID, follower.Term())
 	if err != nil {
 		t.Fatalf("request sent after the election: %v", err)
 	}
@@ -76,16 +76,16 @@ func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
 
 // raft accepts any TimeoutNow unconditionally, so a node must only send itself one if its leader
 // and term haven't changed since the voters agreed to an election.
-func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
+func TestCallElectionRequiresMatchingLeaderAndTerm(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	f := c.Others(l)[0]
 	leader, term := c.Configs[l].ID, c.Nodes[l].Group.Report().Term
 
-	for _, s := range []struct {
+	for _, tc := range []struct {
 		name   string
-		i      int
+		node   int
 		leader string
 		term   uint64
 	}{
@@ -94,8 +94,8 @@ func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 		{"earlier term", f, leader, term - 1},
 		{"later term", f, leader, term + 1},
 	} {
-		if c.Nodes[s.i].Group.CallElection(s.leader, s.term) {
-			t.Errorf("%s: CallElection returned true, want false", s.name)
+		if c.Nodes[tc.node].Group.CallElection(tc.leader, tc.term) {
+			t.Errorf("%s: CallElection returned true, want false", tc.name)
 		}
 	}
 	c.wantStillPrimary(l, term)
@@ -116,14 +116,14 @@ func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 
 // raft blocks on its observer, so its state cannot change between our final check and the moment it
 // accepts a TimeoutNow.
-func TestStateStaysDuringTheTurn(t *testing.T) {
+func TestRaftStateIsFrozenDuringCallElection(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	f := c.Others(l)[0]
 	term := c.Nodes[l].Group.Report().Term
 
-	release := c.Nodes[f].Group.HoldTurn()
+	release := c.Nodes[f].Group.FreezeRaftState()
 	if !c.Nodes[f].Group.TimeoutNow() {
 		t.Error("timed out delivering TimeoutNow to raft")
 	}
@@ -143,12 +143,12 @@ func TestStateStaysDuringTheTurn(t *testing.T) {
 
 // If a TimeoutNow does reach a leader, it triggers an election but must not lose any acknowledged
 // writes.
-func TestTimeoutNowAtALeader(t *testing.T) {
+func TestTimeoutNowOnLeaderPreservesWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
-	if w := c.Do("PUT", c.API(l, "/kv/a"), "v"); w.Status != 200 {
-		t.Fatalf("PUT on the leader: status = %d, want 200; body: %s", w.Status, w.Body)
+	if resp := c.Do("PUT", c.API(l, "/kv/a"), "v"); resp.Status != 200 {
+		t.Fatalf("PUT on the leader: status = %d, want 200; body: %s", resp.Status, resp.Body)
 	}
 
 	term := c.Nodes[l].Group.Report().Term
@@ -162,25 +162,25 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 		return nil
 	})
 
-	now := c.Leader()
-	wantStatus(t, "PUT after TimeoutNow", c.Do("PUT", c.API(now, "/kv/b"), "v"), 200)
-	wantBody(t, "GET after TimeoutNow", c.Do("GET", c.API(now, "/kv/a"), ""), `{"value":"v"}`)
+	newLeader := c.Leader()
+	wantStatus(t, "PUT after TimeoutNow", c.Do("PUT", c.API(newLeader, "/kv/b"), "v"), 200)
+	wantBody(t, "GET after TimeoutNow", c.Do("GET", c.API(newLeader, "/kv/a"), ""), `{"value":"v"}`)
 	c.SameState()
 }
 
 // A leader that is paused during a transfer may send its TimeoutNow after another node has taken
 // over. The receiver must reject it.
-func TestTimeoutNowOfAnotherThanTheLeader(t *testing.T) {
+func TestTimeoutNowFromNonLeaderIsRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	term := c.Nodes[l].Group.Report().Term
-	heir, former := c.Others(l)[0], c.Others(l)[1]
+	target, former := c.Others(l)[0], c.Others(l)[1]
 
-	if err := c.Nodes[former].Group.SendTimeoutNow(c.Configs[heir].ID); err == nil {
+	if err := c.Nodes[former].Group.SendTimeoutNow(c.Configs[target].ID); err == nil {
 		t.Error("TimeoutNow from a non-leader was accepted, want an error")
 	}
 	clustertest.Never(t, 500*time.Millisecond, "TimeoutNow from a non-leader triggered an election", func() bool {
-		return c.Nodes[heir].Group.Report().Term != term || c.Nodes[heir].Group.Report().Role != "follower"
+		return c.Nodes[target].Group.Report().Term != term || c.Nodes[target].Group.Report().Role != "follower"
 	})
 }

@@ -19,10 +19,10 @@ var (
 )
 
 // NotApplied returns an error that wraps both ErrNotApplied and cause.
-func NotApplied(why error) error { return outcome.NotApplied(why) }
+func NotApplied(cause error) error { return outcome.NotApplied(cause) }
 
 // Unknown returns an error that wraps both ErrOutcomeUnknown and cause.
-func Unknown(why error) error { return outcome.Unknown(why) }
+func Unknown(cause error) error { return outcome.Unknown(cause) }
 
 // Reasons for rejecting a request.
 var (

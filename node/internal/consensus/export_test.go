@@ -25,26 +25,26 @@ import (
 
 // HoldSnapshot simulates a snapshot that stays in progress until release is called.
 func (g *Group) HoldSnapshot() (release func()) {
-	return harness.Hold(func(take func() error) { g.parts().store.Snapshot(g.ctx, take) })
+	return harness.Hold(func(take func() error) { g.components().store.Snapshot(g.ctx, take) })
 }
 
 // Demote turns a voter into a learner.
 func (g *Group) Demote(id string) error {
-	return g.parts().raft.DemoteVoter(g.idOf(id), 0, 0).Error()
+	return g.components().raft.DemoteVoter(g.memberID(id), 0, 0).Error()
 }
 
 // CallElection starts an election as if the leader had crashed, provided that the node is following
 // that leader in that term. It reports whether an election was started.
 func (g *Group) CallElection(leader string, term uint64) bool {
-	crashed := peer.Process{Member: string(g.idOf(leader)), Incarnation: "ended"}
-	return g.parts().elections.Campaign(election.Suspicion{Leader: crashed, Term: term, Since: time.Now()})
+	crashed := peer.Process{Member: string(g.memberID(leader)), Incarnation: "ended"}
+	return g.components().elections.Campaign(election.Suspicion{Leader: crashed, Term: term, Since: time.Now()})
 }
 
 // TimeoutNow delivers a TimeoutNow message directly to raft, bypassing the transport's checks.
 func (g *Group) TimeoutNow() bool {
 	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: g.header()}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
-	case g.parts().transport.RPCs <- rpc:
+	case g.components().transport.RPCs <- rpc:
 		return true
 	case <-time.After(time.Second):
 		return false
@@ -53,16 +53,16 @@ func (g *Group) TimeoutNow() bool {
 
 // Follow makes the node's raft believe that another node is the leader for term.
 func (g *Group) Follow(leader *Group, term uint64) {
-	answer := make(chan raft.RPCResponse, 1)
+	respCh := make(chan raft.RPCResponse, 1)
 	req := &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}
-	g.parts().transport.RPCs <- raft.RPC{Command: req, RespChan: answer}
-	<-answer
+	g.components().transport.RPCs <- raft.RPC{Command: req, RespChan: respCh}
+	<-respCh
 }
 
 // FreezeRaftState blocks raft's state transitions until release is called.
-func (g *Group) HoldTurn() (release func()) {
+func (g *Group) FreezeRaftState() (release func()) {
 	return harness.Hold(func(wait func() error) {
-		g.parts().transport.CallElection(0, func() bool {
+		g.components().transport.CallElection(0, func() bool {
 			_ = wait()
 			return false
 		})
@@ -81,21 +81,21 @@ func (g *Group) HoldApply() (release func()) {
 func (g *Group) HasWaitingReads() bool { return g.fsm.Advanced.HasWaiters() }
 
 // ReadRounds returns the number of quorum rounds that the node has run as leader.
-func (g *Group) ReadRounds() uint64 { return g.parts().reads.QuorumRoundCount.Load() }
+func (g *Group) ReadRounds() uint64 { return g.components().reads.QuorumRoundCount.Load() }
 
 // UseVerifyLeader replaces our quorum rounds with raft's VerifyLeader. The returned channel is
 // closed once raft has picked up the first call.
-func (g *Group) TrustVerifyLeader() (called chan struct{}) {
+func (g *Group) UseVerifyLeader() (called chan struct{}) {
 	called = make(chan struct{})
 	once := sync.OnceFunc(func() { close(called) })
-	g.parts().reads.QuorumRounds.Use(func(r *readindex.Round) {
-		r.Term, r.Index = g.parts().raft.CurrentTerm(), g.parts().raft.CommitIndex()
-		future := g.parts().raft.VerifyLeader()
+	g.components().reads.QuorumRounds.SetRunFunc(func(r *readindex.Round) {
+		r.Term, r.Index = g.components().raft.CurrentTerm(), g.components().raft.CommitIndex()
+		future := g.components().raft.VerifyLeader()
 
 		// raft's main loop picks among ready events at random, so cycle it enough times to reach
 		// ours.
 		for range 30 {
-			_ = g.parts().raft.BootstrapCluster(raft.Configuration{}).Error() // always fails, since the node already has a log
+			_ = g.components().raft.BootstrapCluster(raft.Configuration{}).Error() // always fails, since the node already has a log
 		}
 
 		once()
@@ -106,13 +106,13 @@ func (g *Group) TrustVerifyLeader() (called chan struct{}) {
 
 // SetSuperseded takes the node out of service as if its cluster had been superseded. An empty
 // reason puts it back in service.
-func (g *Group) Succeeded(reason string) { g.role.SetOutOfService(role.Superseded, reason) }
+func (g *Group) SetSuperseded(reason string) { g.role.SetOutOfService(role.Superseded, reason) }
 
 // UseAppliedIndex makes this leader use its applied index as the read index, instead of its commit
 // index.
-func (g *Group) TrustAppliedIndex() {
-	g.parts().reads.QuorumRounds.Use(func(r *readindex.Round) {
-		g.parts().reads.Leader.Run(r)
+func (g *Group) UseAppliedIndex() {
+	g.components().reads.QuorumRounds.SetRunFunc(func(r *readindex.Round) {
+		g.components().reads.Leader.Run(r)
 		r.Index = min(r.Index, g.fsm.Index.Load())
 	})
 }
@@ -120,8 +120,8 @@ func (g *Group) TrustAppliedIndex() {
 // header returns the header for this node's Raft messages.
 func (g *Group) header() raft.RPCHeader {
 	return raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.parts().replica.Self),
-		Addr: g.parts().transport.EncodePeer(g.parts().replica.Self, ""),
+		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.components().replica.Self),
+		Addr: g.components().transport.EncodePeer(g.components().replica.Self, ""),
 	}
 }
 
@@ -130,7 +130,7 @@ func (g *Group) header() raft.RPCHeader {
 func (g *Group) SendTimeoutNow(to string) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: g.header()}
 	req.Addr = fmt.Append(nil, g.Term()) // see transport.termOfTransfer
-	return g.parts().transport.NetworkTransport.TimeoutNow(g.idOf(to), "", req, new(raft.TimeoutNowResponse))
+	return g.components().transport.NetworkTransport.TimeoutNow(g.memberID(to), "", req, new(raft.TimeoutNowResponse))
 }
 
 // RPCHeader returns the header for this node's Raft messages.
@@ -139,23 +139,23 @@ func (g *Group) RPCHeader() raft.RPCHeader { return g.header() }
 // Send sends a Raft message to another node. For an InstallSnapshotRequest, state is the snapshot's
 // contents.
 func (g *Group) Send(to string, message any, state []byte) error {
-	id, trans := g.idOf(to), g.parts().transport.NetworkTransport
-	switch q := message.(type) {
+	id, trans := g.memberID(to), g.components().transport.NetworkTransport
+	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
-		return trans.AppendEntries(id, "", q, new(raft.AppendEntriesResponse))
+		return trans.AppendEntries(id, "", req, new(raft.AppendEntriesResponse))
 	case *raft.RequestVoteRequest:
-		return trans.RequestVote(id, "", q, new(raft.RequestVoteResponse))
+		return trans.RequestVote(id, "", req, new(raft.RequestVoteResponse))
 	case *raft.RequestPreVoteRequest:
-		return trans.RequestPreVote(id, "", q, new(raft.RequestPreVoteResponse))
+		return trans.RequestPreVote(id, "", req, new(raft.RequestPreVoteResponse))
 	case *raft.InstallSnapshotRequest:
-		return trans.InstallSnapshot(id, "", q, new(raft.InstallSnapshotResponse), bytes.NewReader(state))
+		return trans.InstallSnapshot(id, "", req, new(raft.InstallSnapshotResponse), bytes.NewReader(state))
 	}
 	return fmt.Errorf("unknown message %T", message)
 }
 
 // memberID returns the id of the named member, or name itself if there is no such member.
-func (g *Group) idOf(name string) raft.ServerID {
-	for _, m := range g.parts().replica.Members() {
+func (g *Group) memberID(name string) raft.ServerID {
+	for _, m := range g.components().replica.Members() {
 		if m.Name == name {
 			return raft.ServerID(m.ID)
 		}
@@ -168,30 +168,30 @@ func (g *Group) LastIndex() uint64 {
 	if g.running.Load() == nil {
 		return 0
 	}
-	return g.parts().raft.LastIndex()
+	return g.components().raft.LastIndex()
 }
 
 // RaftRunning reports whether raft has been started and not yet shut down. We can't use raft's
 // State for this, because an election that races with the shutdown overwrites it.
-func (g *Group) RaftRuns() bool {
-	return g.running.Load() != nil && !errors.Is(g.parts().raft.Snapshot().Error(), raft.ErrRaftShutdown)
+func (g *Group) RaftRunning() bool {
+	return g.running.Load() != nil && !errors.Is(g.components().raft.Snapshot().Error(), raft.ErrRaftShutdown)
 }
 
 // KnowsMember reports whether the node has recorded an incarnation of the named member.
-func (g *Group) HasMet(name string) bool { return g.port.Incarnations.KnowsName(name) }
+func (g *Group) KnowsMember(name string) bool { return g.port.Incarnations.KnowsName(name) }
 
 // components returns the Group's components. Raft must be running.
-func (g *Group) parts() *parts { return g.running.Load() }
+func (g *Group) components() *components { return g.running.Load() }
 
 // RequestSupport asks the node to support a candidate whose last log entry is from lastTerm.
-func (g *Group) AskForSupport(from string, lastTerm uint64) (supports bool, err error) {
+func (g *Group) RequestSupport(from string, lastTerm uint64) (supports bool, err error) {
 	req := election.SupportRequest{Rank: election.Rank{Term: lastTerm}}
-	resp, err := g.parts().elections.HandleSupport(membership.Self{ID: string(g.idOf(from)), Name: from}, req)
+	resp, err := g.components().elections.HandleSupport(membership.Self{ID: string(g.memberID(from)), Name: from}, req)
 	return resp.Supports, err
 }
 
 // A FakePeer speaks the Raft port's protocol, claiming the identity given by its fields.
-type Caller struct {
+type FakePeer struct {
 	Cluster, Key, ID, Name, Incarnation string
 	Address                             string // as it appears in raft's configuration; set by Listen
 	Certs                               string // certificate directory; empty to disable TLS
@@ -202,12 +202,12 @@ type Caller struct {
 
 // AsFakePeer returns a FakePeer with this node's identity, except for Certs. It sends from the
 // node's own port until Listen is called.
-func (g *Group) AsCaller() Caller {
-	own := g.dir.Identity()
-	return Caller{
-		Cluster:     own.Cluster,
-		Key:         own.Key,
-		ID:          own.Member,
+func (g *Group) AsFakePeer() FakePeer {
+	identity := g.dir.Identity()
+	return FakePeer{
+		Cluster:     identity.Cluster,
+		Key:         identity.Key,
+		ID:          identity.Member,
 		Name:        g.cfg.ID,
 		Incarnation: g.joiner.Incarnation,
 		Address:     g.joiner.Own.Address(),
@@ -216,58 +216,58 @@ func (g *Group) AsCaller() Caller {
 }
 
 // Listen returns a copy of f that listens on addr and sends to the given node.
-func (c Caller) Listen(t *testing.T, addr string, to *Group) Caller {
+func (f FakePeer) Listen(t *testing.T, addr string, to *Group) FakePeer {
 	t.Helper()
-	c.target = to.Status().RaftAddr
-	c.Address = membership.Server{ID: c.ID, Attributes: membership.Attributes{Name: c.Name, Raft: addr}}.Address()
+	f.target = to.Status().RaftAddr
+	f.Address = membership.Server{ID: f.ID, Attributes: membership.Attributes{Name: f.Name, Raft: addr}}.Address()
 
-	incarnations, err := peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), c.Incarnation)
+	incarnations, err := peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), f.Incarnation)
 	if err != nil {
 		t.Fatal(err)
 	}
 	cfg := peer.Config{
 		Listen:       addr,
-		Incarnation:  c.Incarnation,
+		Incarnation:  f.Incarnation,
 		Incarnations: incarnations,
-		Node:         callerNode{c, to.cfg.ID},
+		Node:         fakeNode{f, to.cfg.ID},
 		Timeout:      time.Minute,
 		Handlers:     func() *peer.Handlers { return nil },
 		OnOlderCopy:  func(error) {},
 		Log:          zap.NewNop(),
 	}
-	if c.Certs != "" {
+	if f.Certs != "" {
 		cfg.TLS = certs.On
-		cfg.Certs, err = certs.Open(c.Certs, certs.Node, time.Now, zap.NewNop())
+		cfg.Certs, err = certs.Open(f.Certs, certs.Node, time.Now, zap.NewNop())
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	c.port, err = peer.Listen(cfg)
+	f.port, err = peer.Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.port.Serve()
-	t.Cleanup(func() { c.port.Close() })
-	return c
+	f.port.Serve()
+	t.Cleanup(func() { f.port.Close() })
+	return f
 }
 
 // Send sends one of the messages listed in peer/DESIGN.md. It returns an error if the node rejects
 // it.
-func (c Caller) Send(t *testing.T, to *Group, message string) error {
+func (f FakePeer) Send(t *testing.T, to *Group, message string) error {
 	id := to.dir.Identity().Member
 	switch {
 	case message == "Q":
-		_, err := c.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{}, harness.Patience)
+		_, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{}, harness.Patience)
 		return err
 	case message == peer.Join || message == peer.Grow:
-		i, err := c.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{Join: c.Address}, harness.Patience)
-		if i.Refused != "" {
-			return errors.New(i.Refused)
+		resp, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{Join: f.Address}, harness.Patience)
+		if resp.Refused != "" {
+			return errors.New(resp.Refused)
 		}
 		return err
 	case len(message) == 1:
-		conn, err := c.port.ConnectAt(t.Context(), message[0], id, []string{to.Status().RaftAddr})
+		conn, err := f.port.ConnectAt(t.Context(), message[0], id, []string{to.Status().RaftAddr})
 		if err != nil {
 			return err
 		}
@@ -275,7 +275,7 @@ func (c Caller) Send(t *testing.T, to *Group, message string) error {
 	}
 
 	rpc := peer.RPC[any, json.RawMessage]{Name: message, ResponseField: message}
-	_, err := rpc.Call(t.Context(), c.port, id, map[string]string{"add": "n99"})
+	_, err := rpc.Call(t.Context(), f.port, id, map[string]string{"add": "n99"})
 	if errors.As(err, new(*json.SyntaxError)) { // accepted, but the response uses a different field name
 		return nil
 	}
@@ -283,44 +283,44 @@ func (c Caller) Send(t *testing.T, to *Group, message string) error {
 }
 
 // fakeNode implements peer.Node for a FakePeer.
-type callerNode struct {
-	claims     Caller
+type fakeNode struct {
+	claims     FakePeer
 	targetName string
 }
 
-func (n callerNode) Self() membership.Self {
+func (n fakeNode) Self() membership.Self {
 	return membership.Self{Cluster: n.claims.Cluster, ID: n.claims.ID, Name: n.claims.Name}
 }
 
-func (n callerNode) Identity() datadir.Identity {
+func (n fakeNode) Identity() datadir.Identity {
 	return datadir.Identity{Cluster: n.claims.Cluster, Key: n.claims.Key}
 }
 
-func (n callerNode) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
-func (n callerNode) IsMember(membership.Self, string) bool               { return false }
-func (n callerNode) WasRemoved(string) bool                              { return false }
-func (n callerNode) Excludes(string) bool                                { return false }
-func (n callerNode) AddressesOf(string) []string                         { return []string{n.claims.target} }
-func (n callerNode) NameOf(string) string                                { return n.targetName }
+func (n fakeNode) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
+func (n fakeNode) IsMember(membership.Self, string) bool               { return false }
+func (n fakeNode) WasRemoved(string) bool                              { return false }
+func (n fakeNode) Excludes(string) bool                                { return false }
+func (n fakeNode) AddressesOf(string) []string                         { return []string{n.claims.target} }
+func (n fakeNode) NameOf(string) string                                { return n.targetName }
 
-func (n callerNode) Receive(q peer.DiscoveryRequest) peer.DiscoveryResponse {
-	c := n.claims
-	i := peer.DiscoveryResponse{
-		Cluster:     c.Cluster,
-		Member:      c.ID,
-		Name:        c.Name,
-		Incarnation: c.Incarnation,
-		Address:     c.Address,
+func (n fakeNode) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
+	f := n.claims
+	resp := peer.DiscoveryResponse{
+		Cluster:     f.Cluster,
+		Member:      f.ID,
+		Name:        f.Name,
+		Incarnation: f.Incarnation,
+		Address:     f.Address,
 		Format:      kv.ReadableFormat,
 	}
-	return i.SignedBy(c.Key, c.Cluster, q.Nonce)
+	return resp.SignedBy(f.Key, f.Cluster, req.Nonce)
 }
 
 // DialLiveness opens a liveness connection to a node. The returned function blocks until the
 // connection is closed.
-func (c Caller) DialLiveness(t *testing.T, to *Group) (awaitEnd func() error) {
+func (f FakePeer) DialLiveness(t *testing.T, to *Group) (awaitClose func() error) {
 	t.Helper()
-	conn, err := c.port.Connect(t.Context(), peer.StreamLiveness, to.dir.Identity().Member)
+	conn, err := f.port.Connect(t.Context(), peer.StreamLiveness, to.dir.Identity().Member)
 	if err != nil {
 		t.Fatal(err)
 	}

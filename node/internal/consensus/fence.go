@@ -42,7 +42,7 @@ type fence struct {
 // handleSuccessor fences this node after learning of a successor at member's address. It ignores
 // the report if member has been removed, or if the successor was originally found at a removed
 // member's address (s.Member).
-func (g *Group) noteSuccessor(s peer.Succession, member, addr string) {
+func (g *Group) handleSuccessor(s peer.Succession, member, addr string) {
 	s.Member = cmp.Or(s.Member, member)
 
 	// A misinformed member repeats its report in every handshake. Return early so that it doesn't
@@ -88,7 +88,7 @@ func (g *Group) loadFence() error {
 }
 
 // reportFence takes the node out of service if it is fenced, and tells the operator what to do.
-func (g *Group) reportFence(p *parts) {
+func (g *Group) reportFence(c *components) {
 	f := g.fence.Load()
 	if f == nil {
 		return
@@ -96,7 +96,7 @@ func (g *Group) reportFence(p *parts) {
 
 	reason := fmt.Sprintf("%v: the node at %s reports that cluster %s was recovered or restored to replace cluster %s. ",
 		errSuperseded, f.Witness, f.Successor.Cluster, f.Cluster)
-	index, term := p.store.LastEntry()
+	index, term := c.store.LastEntry()
 	if index > f.Successor.Index || term > f.Successor.Term { // we have entries that the successor may be missing
 		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
 			"save them first by running the backup command on this node. "

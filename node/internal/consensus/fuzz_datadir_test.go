@@ -25,10 +25,10 @@ func FuzzDataDirectory(f *testing.F) {
 
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, identity, incarnations []byte) {
-		if err := write(filepath.Join(dir, "node.json"), identity); err != nil {
+		if err := writeWithChecksum(filepath.Join(dir, "node.json"), identity); err != nil {
 			t.Fatal(err)
 		}
-		if err := write(filepath.Join(dir, peer.IncarnationsFile), incarnations); err != nil {
+		if err := writeWithChecksum(filepath.Join(dir, peer.IncarnationsFile), incarnations); err != nil {
 			t.Fatal(err)
 		}
 
@@ -51,7 +51,7 @@ func FuzzDataDirectory(f *testing.F) {
 }
 
 // writeWithChecksum writes data to path with a valid checksum. Invalid JSON is written as is.
-func write(path string, data []byte) error {
+func writeWithChecksum(path string, data []byte) error {
 	if json.Valid(data) {
 		return datadir.WriteJSON(path, json.RawMessage(data))
 	}

@@ -16,8 +16,8 @@ import (
 // raft sends heartbeats without touching the disk, so without the gate, a leader with a stalled
 // disk would remain leader while being unable to commit.
 type raftGate struct {
-	group *Group
-	parts *parts
+	group      *Group
+	components *components
 }
 
 // Check returns an error if the node must not currently act as leader, vote or acknowledge entries.
@@ -25,21 +25,21 @@ func (gate raftGate) Check() error {
 	if gate.group.fenceChecks.Load() > 0 {
 		return errMayBeSuperseded
 	}
-	return cmp.Or(gate.checkSuccessor(), gate.parts.checkFitness())
+	return cmp.Or(gate.checkSuccessor(), gate.components.checkFitness())
 }
 
 // Failure returns an error if the node is permanently unable to participate in Raft.
 func (gate raftGate) Failure() error {
-	return cmp.Or(gate.checkSuccessor(), gate.parts.store.Disk.Failure())
+	return cmp.Or(gate.checkSuccessor(), gate.components.store.Disk.Failure())
 }
 
 // WritingFor implements transport.Gate.
-func (gate raftGate) WritingFor() time.Duration { return gate.parts.store.Disk.WritingFor() }
+func (gate raftGate) WritingFor() time.Duration { return gate.components.store.Disk.WritingFor() }
 
 // checkFitness returns an error if the disk has stalled or failed, or if this node is stepping
 // aside.
-func (p *parts) checkFitness() error {
-	return cmp.Or(p.store.Disk.Check(), p.transport.CheckGivingWay())
+func (c *components) checkFitness() error {
+	return cmp.Or(c.store.Disk.Check(), c.transport.CheckGivingWay())
 }
 
 func (gate raftGate) checkSuccessor() error {
@@ -52,27 +52,27 @@ func (gate raftGate) checkSuccessor() error {
 // rejectIfBlocked reports whether raftGate is blocking this node. If so, it rejects all queued
 // writes so that the forwarder or client can retry them on the next leader. The caller passes the
 // previous result as wasBlocked so that the cause is only logged once.
-func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
-	cause := raftGate{g, p}.Check()
+func (g *Group) rejectIfBlocked(c *components, wasBlocked bool) bool {
+	cause := raftGate{g, c}.Check()
 	if cause == nil {
 		return false
 	}
 
 	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
 		g.log.Error("disk is stalled; suspending heartbeats so that another node can become leader",
-			zap.String("log", p.store.Path()), zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
+			zap.String("log", c.store.Path()), zap.Uint64("term", c.raft.CurrentTerm()), zap.Error(cause))
 	}
 	if errors.Is(cause, transport.ErrEntriesLost) && !wasBlocked {
 		g.log.Error("leader cannot commit; suspending heartbeats so that another node can become leader",
-			zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
+			zap.Uint64("term", c.raft.CurrentTerm()), zap.Error(cause))
 	}
 
-	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), outcome.NoLeader(cause)))
+	c.proposer.RejectQueued(cmp.Or(g.role.OutOfService(), outcome.NoLeader(cause)))
 	return true
 }
 
 // diskRecovered logs the completion of a disk write that took longer than Config.DiskTimeout.
-func (g *Group) diskRecovered(took time.Duration, write string) {
-	g.log.Warn("disk is responding again", zap.String("write", write), zap.Duration("took", took))
+func (g *Group) diskRecovered(elapsed time.Duration, write string) {
+	g.log.Warn("disk is responding again", zap.String("write", write), zap.Duration("took", elapsed))
 	g.wakeMonitor()
 }

@@ -45,7 +45,7 @@ type Group struct {
 
 	// running holds Raft and the components that depend on it. It is nil until Raft starts and
 	// never changes after that.
-	running     atomic.Pointer[parts]
+	running     atomic.Pointer[components]
 	raftStarted chan struct{} // closed once running is set
 
 	fence       atomic.Pointer[fence] // set if the cluster has been superseded
@@ -59,12 +59,12 @@ type Group struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
-	tasks      syncs.WaitGroup // goroutines of all components; Close waits for them
-	isDraining atomic.Bool     // set at the start of Drain, so that the node won't become leader
-	isReadOnly atomic.Bool     // set later in Drain, to reject writes
+	tasks    syncs.WaitGroup // goroutines of all components; Close waits for them
+	draining atomic.Bool     // set at the start of Drain, so that the node won't become leader
+	readOnly atomic.Bool     // set later in Drain, to reject writes
 
-	starting   sync.Mutex // held by Start so that Close doesn't miss anything being opened
-	refuseOnce sync.Once  // see rejectDataDir
+	startMu    sync.Mutex // held by Start so that Close doesn't miss anything being opened
+	rejectOnce sync.Once  // see rejectDataDir
 	drainOnce  sync.Once
 	closeOnce  sync.Once
 	closeErr   error // result of the first Close
@@ -104,9 +104,9 @@ func (g *Group) openDir() (err error) {
 		return err
 	}
 
-	own := g.dir.Identity()
-	g.cfg.LogStore = LogStore(own.LogStore)
-	if own.Joined { // Raft has run in this directory before
+	identity := g.dir.Identity()
+	g.cfg.LogStore = LogStore(identity.LogStore)
+	if identity.Joined { // Raft has run in this directory before
 		return g.dir.CheckFreeSpace(disk.MinFreeBytes)
 	}
 	return g.dir.CheckFreeSpace(g.cfg.entryDiskBytes())
@@ -139,13 +139,13 @@ func (g *Group) openPort() error {
 		TLS:              g.security.Certs != nil,
 		NeedsToken:       g.security.Tokens.AreRequired,
 		HasRoutes:        g.cfg.HasRoutes,
-		IsReadOnly:       g.isReadOnly.Load,
+		ReadOnly:         g.readOnly.Load,
 		Successor:        g.successorCluster,
-		Parts:            onceRunning(g, func(p *parts) *role.Parts { return &p.forRole }),
+		Components:       lateBound(g, func(c *components) *role.Components { return &c.roleComponents }),
 		Log:              g.log,
 	})
 
-	joiner := roster.JoinerConfig{
+	joinerCfg := roster.JoinerConfig{
 		Dir:           g.dir,
 		Own:           membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
 		Incarnation:   incarnation,
@@ -156,23 +156,23 @@ func (g *Group) openPort() error {
 		SetWaitReason: g.role.SetWaitReason,
 		Log:           g.log,
 		MayBootstrap:  g.cfg.InitialClusterState != StateExisting,
-		Roster:        onceRunning(g, func(p *parts) *roster.Roster { return p.roster }),
+		Roster:        lateBound(g, func(c *components) *roster.Roster { return c.roster }),
 	}
-	g.joiner, err = roster.NewJoiner(joiner, peer.Config{
+	g.joiner, err = roster.NewJoiner(joinerCfg, peer.Config{
 		Network:      g.cfg.Network,
 		Certs:        g.security.Certs,
 		TLS:          g.security.TLS,
 		Listen:       g.cfg.RaftListen,
 		Incarnation:  incarnation,
 		RaftStarted:  g.raftStarted,
-		Handlers:     onceRunning(g, func(p *parts) *peer.Handlers { return &p.forPort }),
+		Handlers:     lateBound(g, func(c *components) *peer.Handlers { return &c.portHandlers }),
 		Incarnations: incarnations,
 		Memory:       g.cfg.MemoryBytes,
 		OnRaftDial: func(member string, reply peer.HelloReply) {
 			g.peerProgress.NoteHandshake(raft.ServerID(member), reply.Format, reply.Memory)
 		},
-		OnOlderCopy: g.refuse,
-		OnSuccessor: g.noteSuccessor,
+		OnOlderCopy: g.rejectDataDir,
+		OnSuccessor: g.handleSuccessor,
 		Successor:   g.successor,
 		OnFailure:   g.Fail,
 		Timeout:     g.cfg.RPCTimeout,
@@ -195,13 +195,13 @@ func (g *Group) openPort() error {
 // after all of them have confirmed that they are empty. The others wait for a member to connect to
 // them and then start Raft with an empty log.
 func (g *Group) Start() error {
-	g.starting.Lock()
-	defer g.starting.Unlock()
+	g.startMu.Lock()
+	defer g.startMu.Unlock()
 
-	if g.isDraining.Load() {
+	if g.draining.Load() {
 		return ErrClosed
 	}
-	if err := g.checkRefusal(); err != nil {
+	if err := g.checkRejection(); err != nil {
 		return err
 	}
 
@@ -238,21 +238,21 @@ func (g *Group) joinAndMonitor() error {
 		}
 	}
 
-	p := g.running.Load()
-	if slices.Equal(p.replica.Voters(), []raft.ServerID{p.replica.Self}) {
+	c := g.running.Load()
+	if slices.Equal(c.replica.Voters(), []raft.ServerID{c.replica.Self}) {
 		// We are the only voter, so there is no need to wait for a heartbeat timeout.
-		p.transport.CallElection(g.cfg.HeartbeatTimeout, func() bool {
-			return p.raft.State() == raft.Follower && p.replica.Leader() == ""
+		c.transport.CallElection(g.cfg.HeartbeatTimeout, func() bool {
+			return c.raft.State() == raft.Follower && c.replica.Leader() == ""
 		})
 	}
 
-	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, p.replica.Others, func() bool { return g.role.Report().Ready }) })
-	p.elections.Run(g.ctx) // does not block
-	p.reads.Start()
-	g.tasks.Go(func() { p.roster.Run(g.ctx) })
-	g.tasks.Go(func() { p.store.TakeSnapshots(g.ctx, g.fsm.Index.Load) })
+	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, c.replica.Others, func() bool { return g.role.Report().Ready }) })
+	c.elections.Run(g.ctx) // does not block
+	c.reads.Start()
+	g.tasks.Go(func() { c.roster.Run(g.ctx) })
+	g.tasks.Go(func() { c.store.TakeSnapshots(g.ctx, g.fsm.Index.Load) })
 
-	g.monitor(p)
+	g.monitor(c)
 	return nil
 }
 
@@ -261,8 +261,8 @@ func (g *Group) joinAndMonitor() error {
 func (g *Group) watchDir(w *datadir.Watch) {
 	err := w.Run(g.ctx, func() []datadir.File {
 		files := []datadir.File{{Name: peer.IncarnationsFile, MayBeNew: true}}
-		if p := g.running.Load(); p != nil {
-			files = append(files, p.store.Files()...)
+		if c := g.running.Load(); c != nil {
+			files = append(files, c.store.Files()...)
 		}
 		return files
 	})
@@ -270,8 +270,8 @@ func (g *Group) watchDir(w *datadir.Watch) {
 		return
 	}
 
-	if p := g.running.Load(); p != nil {
-		p.store.Disk.Fail(err)
+	if c := g.running.Load(); c != nil {
+		c.store.Disk.Fail(err)
 	}
 	g.Fail(err)
 }
@@ -297,7 +297,7 @@ func (g *Group) Context() context.Context { return g.ctx }
 
 // IsStopping reports whether the node is rejecting writes because it is draining, has failed or is
 // closed.
-func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() != nil }
+func (g *Group) IsStopping() bool { return g.readOnly.Load() || g.ctx.Err() != nil }
 
 // ErrCrashed is passed to Fail by tests to simulate a crash. Because the process keeps running and
 // may reopen the data directory, Close gives Raft as long to release it as in a graceful shutdown.
@@ -318,22 +318,22 @@ const (
 // Close.
 func (g *Group) Drain() {
 	g.drainOnce.Do(func() {
-		g.isDraining.Store(true)
-		p := g.running.Load()
+		g.draining.Store(true)
+		c := g.running.Load()
 
 		// Transfer leadership to spare the cluster a failover, but don't wait for that if the node
 		// has failed.
-		if p != nil && g.ctx.Err() == nil {
-			p.elections.TransferBeforeStop(func(limit time.Duration) {
-				g.refuseWrites(p)
-				p.proposer.WaitInFlight(limit)
+		if c != nil && g.ctx.Err() == nil {
+			c.elections.TransferBeforeStop(func(timeout time.Duration) {
+				g.rejectWrites(c)
+				c.proposer.WaitInFlight(timeout)
 			})
 		}
 
-		g.refuseWrites(p)
-		if p != nil {
-			p.forwarder.Drain(g.cfg.HeartbeatTimeout)
-			p.proposer.Abandon() // any remaining writes fail with ErrOutcomeUnknown
+		g.rejectWrites(c)
+		if c != nil {
+			c.forwarder.Drain(g.cfg.HeartbeatTimeout)
+			c.proposer.Abandon() // any remaining writes fail with ErrOutcomeUnknown
 		}
 		g.cancel(ErrClosed)
 	})
@@ -341,13 +341,13 @@ func (g *Group) Drain() {
 
 // rejectWrites makes the node reject all future writes and notifies load balancers. c is nil if
 // Raft has not started.
-func (g *Group) refuseWrites(p *parts) {
-	g.isReadOnly.Store(true)
+func (g *Group) rejectWrites(c *components) {
+	g.readOnly.Store(true)
 	if g.role != nil { // nil if the data directory could not be opened
 		g.Report() // publishes the new role to long-polling balancers
 	}
-	if p != nil {
-		p.proposer.Stop()
+	if c != nil {
+		c.proposer.Stop()
 	}
 }
 
@@ -359,31 +359,31 @@ func (g *Group) refuseWrites(p *parts) {
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {
 		g.Drain()
-		g.starting.Lock()
-		defer g.starting.Unlock()
+		g.startMu.Lock()
+		defer g.startMu.Unlock()
 
-		limit := closeTimeout
+		timeout := closeTimeout
 		cause := context.Cause(g.ctx)
 		if !errors.Is(cause, ErrClosed) && !errors.Is(cause, ErrCrashed) {
-			limit = failTimeout
+			timeout = failTimeout
 		}
 
 		var errs []error
 		before := g.running.Load()
 		if before != nil {
-			errs = append(errs, g.stopRaft(before, limit))
+			errs = append(errs, g.stopRaft(before, timeout))
 		} else if g.port != nil {
 			errs = append(errs, g.port.Close())
 		}
 
 		g.tasks.Wait()
 		if after := g.running.Load(); after != before { // startRaft raced with Close
-			errs = append(errs, g.stopRaft(after, limit))
+			errs = append(errs, g.stopRaft(after, timeout))
 		}
 
 		// Wait for any concurrent rejectDataDir to finish writing, and turn later calls into
 		// no-ops.
-		g.refuseOnce.Do(func() {})
+		g.rejectOnce.Do(func() {})
 		if g.dir != nil {
 			errs = append(errs, g.dir.Close())
 		}

@@ -14,7 +14,7 @@ import (
 // leader knows which members have caught up.
 func (g *Group) Members() healthcheck.Membership {
 	r := g.Report()
-	p := g.running.Load() // non-nil if r says that we are the leader
+	c := g.running.Load() // non-nil if r says that we are the leader
 	out := healthcheck.Membership{Node: g.cfg.ID, Cluster: r.Cluster, Term: r.Term, Reason: r.Reason}
 
 	for _, m := range r.Members {
@@ -25,17 +25,17 @@ func (g *Group) Members() healthcheck.Membership {
 		state := healthcheck.MemberState{Member: m}
 		if r.Role == healthcheck.RoleLeader {
 			id := raft.ServerID(m.Member)
-			caughtUp := p.roster.IsCaughtUp(id, r.Term, healthcheck.DefaultMaxLag)
+			caughtUp := c.roster.IsCaughtUp(id, r.Term, healthcheck.DefaultMaxLag)
 			state.CaughtUp = &caughtUp
 			if !m.Voter {
-				state.CatchUpPercent = p.roster.LastStatus(m.Member).CatchUpPercent
+				state.CatchUpPercent = c.roster.LastStatus(m.Member).CatchUpPercent
 			}
 		}
 		out.Members = append(out.Members, state)
 	}
 
-	if p != nil {
-		out.MayJoin = p.roster.NamesThatMayJoin()
+	if c != nil {
+		out.MayJoin = c.roster.NamesThatMayJoin()
 	}
 	return out
 }
@@ -85,11 +85,11 @@ func (g *Group) changeMembers(ctx context.Context, change roster.Change) error {
 		return err
 	}
 
-	p := g.running.Load()
+	c := g.running.Load()
 	switch {
-	case g.isDraining.Load():
+	case g.draining.Load():
 		return ErrClosed
-	case p == nil:
+	case c == nil:
 		return g.startingError()
 	}
 
@@ -98,7 +98,7 @@ func (g *Group) changeMembers(ctx context.Context, change roster.Change) error {
 	stop := context.AfterFunc(g.ctx, cancel) // a stopping node will never find a leader
 	defer stop()
 
-	err := p.roster.RequestChange(ctx, change)
+	err := c.roster.RequestChange(ctx, change)
 	if g.ctx.Err() != nil && errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnknown) {
 		return ErrClosed
 	}

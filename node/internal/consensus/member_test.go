@@ -11,7 +11,7 @@ import (
 )
 
 // A learner must not be promoted until it has applied the log, not just received it.
-func TestPromotionWaitsForCatchingUp(t *testing.T) {
+func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()

@@ -11,8 +11,8 @@ import (
 // Collect sends Raft's peer, election and latency metrics to out. It does nothing if Raft has not
 // started.
 func (g *Group) Collect(out metric.Sink) {
-	p := g.running.Load()
-	if p == nil {
+	c := g.running.Load()
+	if c == nil {
 		return
 	}
 
@@ -25,39 +25,39 @@ func (g *Group) Collect(out metric.Sink) {
 		id := raft.ServerID(m.Member)
 		lastAck := g.peerProgress.LastAck(id, r.Term)
 		if lastAck.IsZero() {
-			lastAck = p.elections.ElectedAt()
+			lastAck = c.elections.ElectedAt()
 		}
 		out.Gauge("peer_last_contact_seconds",
 			"Age of the last message this member acknowledged, or time since the election. Leader only.",
 			time.Since(lastAck).Seconds(), "peer", m.ID)
 		if index, _ := g.peerProgress.Matched(id, r.Term); index > 0 {
 			out.Gauge("peer_lag_entries", "Log entries this member has not acknowledged. Leader only.",
-				max(0, float64(p.raft.LastIndex())-float64(index)), "peer", m.ID)
+				max(0, float64(c.raft.LastIndex())-float64(index)), "peer", m.ID)
 		}
 	}
 
-	p.store.Disk.WriteDuration.Collect(out.To)
-	p.proposer.CommitDuration.Collect(out.To)
+	c.store.Disk.WriteDuration.Collect(out.To)
+	c.proposer.CommitDuration.Collect(out.To)
 	g.fsm.ApplyDuration.Collect(out.To)
 	out.Gauge("snapshot_seconds",
 		"Time taken to write the latest snapshot or receive it from the leader; 0 if it predates this process.",
-		p.store.Snapshots.LastDuration().Seconds())
+		c.store.Snapshots.LastDuration().Seconds())
 
 	out.Gauge("timers_late_seconds",
 		"Longest timer delay in the last minute. Long delays mean that the process was paused or starved of CPU.",
-		p.elections.TimerDelay().Seconds())
+		c.elections.TimerDelay().Seconds())
 	out.Gauge("leader_timeout_seconds",
 		"How long followers wait before replacing a silent leader. "+
 			"The leader announces this value and raises it for one to two minutes after a delay.",
-		p.transport.LeaderTimeout().Seconds())
+		c.transport.LeaderTimeout().Seconds())
 	out.Gauge("liveness_connected", "1 if this node has a crash-detection connection to its leader.",
-		metric.OneIf(p.elections.HasLivenessConn.Load()))
+		metric.OneIf(c.elections.HasLivenessConn.Load()))
 
 	out.Counter("read_rounds_total",
 		"Rounds in which this leader confirmed its leadership with the voters. Reads that arrive together share a round.",
-		float64(p.reads.QuorumRoundCount.Load()))
+		float64(c.reads.QuorumRoundCount.Load()))
 	out.Counter("suspicions_total", "Number of times this node suspected a leader crash.",
-		float64(p.elections.Suspicions.Load()))
+		float64(c.elections.Suspicions.Load()))
 	out.Counter("crash_elections_total", "Elections this node called because its leader crashed.",
-		float64(p.elections.CrashElections.Load()))
+		float64(c.elections.CrashElections.Load()))
 }

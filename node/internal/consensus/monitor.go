@@ -15,34 +15,34 @@ const monitorInterval = 100 * time.Millisecond
 
 // monitor keeps the reported role up to date until the node stops. It also calls startTerm whenever
 // this node becomes leader, disconnects removed members and logs outages.
-func (g *Group) monitor(p *parts) {
-	tick := time.NewTicker(min(monitorInterval, g.cfg.HeartbeatTimeout/10))
-	defer tick.Stop()
-	leaseEnd := time.NewTimer(0)
-	defer leaseEnd.Stop()
+func (g *Group) monitor(c *components) {
+	ticker := time.NewTicker(min(monitorInterval, g.cfg.HeartbeatTimeout/10))
+	defer ticker.Stop()
+	leaseTimer := time.NewTimer(0)
+	defer leaseTimer.Stop()
 
 	var (
-		isProposing   atomic.Bool   // startTerm is running; the next iteration retries if it fails
+		proposing     atomic.Bool   // startTerm is running; the next iteration retries if it fails
 		startedTerm   atomic.Uint64 // latest term whose first command has been applied
-		isBlocked     bool
-		members       silentMembers
+		blocked       bool
+		liveness      memberLiveness
 		currentOutage outage
 	)
 	for {
-		term := p.raft.CurrentTerm()
-		isLeader := p.raft.State() == raft.Leader
-		if isLeader && startedTerm.Load() != term && !isProposing.Load() {
-			isProposing.Store(true)
+		term := c.raft.CurrentTerm()
+		isLeader := c.raft.State() == raft.Leader
+		if isLeader && startedTerm.Load() != term && !proposing.Load() {
+			proposing.Store(true)
 			g.tasks.Go(func() {
-				isStarted := g.startTerm(p)
-				if isStarted {
+				started := g.startTerm(c)
+				if started {
 					startedTerm.Store(term)
 				}
-				isProposing.Store(false)
+				proposing.Store(false)
 
 				// raft rejects the command immediately during a leadership transfer. To avoid
 				// spinning, leave retries in the same term to the next tick.
-				if isStarted || p.raft.CurrentTerm() != term {
+				if started || c.raft.CurrentTerm() != term {
 					g.wakeMonitor()
 				}
 			})
@@ -53,21 +53,21 @@ func (g *Group) monitor(p *parts) {
 		// As a side effect, Report publishes any change to long-polling health checks.
 		report := g.role.Report()
 		g.logOutage(&currentOutage, report)
-		isBlocked = g.rejectIfBlocked(p, isBlocked)
-		g.logSilentMembers(p, &members, term, isLeader)
+		blocked = g.rejectIfBlocked(c, blocked)
+		g.logUnresponsiveMembers(c, &liveness, term, isLeader)
 
-		leaseEnd.Stop()
+		leaseTimer.Stop()
 		if report.Primary {
 			// Wake up when the lease expires, because the application's leader tasks must return
 			// before another node can be elected.
-			leaseEnd.Reset(time.Until(g.peerProgress.LeaseEnd(p.replica.Voters(), p.replica.Self, term, clock.Now())))
+			leaseTimer.Reset(time.Until(g.peerProgress.LeaseEnd(c.replica.Voters(), c.replica.Self, term, clock.Now())))
 		}
 
 		select {
 		case <-g.ctx.Done():
 			return
-		case <-tick.C:
-		case <-leaseEnd.C:
+		case <-ticker.C:
+		case <-leaseTimer.C:
 		case <-g.monitorWakeup:
 		}
 	}
@@ -89,15 +89,15 @@ func (g *Group) wakeMonitor() {
 // has every write acknowledged by earlier leaders. The node does not serve linearizable reads or
 // report itself as primary until it has applied a command from its term. That command may also be a
 // write, since writes do not wait for startTerm.
-func (g *Group) startTerm(p *parts) bool {
-	began := clock.Now()
-	if err := p.proposer.ProposeTermStart(g.cfg.dedupLimits(), g.cfg.WriteTimeout); err != nil {
+func (g *Group) startTerm(c *components) bool {
+	start := clock.Now()
+	if err := c.proposer.ProposeTermStart(g.cfg.dedupLimits(), g.cfg.WriteTimeout); err != nil {
 		g.log.Debug("failed to commit the first command of the new term", zap.Error(err))
 		return false
 	}
 
 	// A majority stored the command, so there was no newer leader when we proposed it.
-	p.reads.NoteFresh(began)
-	p.roster.CheckNow()
+	c.reads.MarkFresh(start)
+	c.roster.CheckNow()
 	return true
 }

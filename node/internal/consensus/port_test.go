@@ -24,7 +24,7 @@ import (
 // A badMessage is a Raft message that a correct node would never send. For snapshots, state holds
 // the contents.
 type badMessage struct {
-	what    string
+	name    string
 	message any
 	state   []byte
 }
@@ -38,12 +38,12 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 	entry := func(index uint64, kind raft.LogType, data string) *raft.Log {
 		return &raft.Log{Index: index, Term: next, Type: kind, Data: []byte(data)}
 	}
-	appends := func(prev, commit uint64, entries ...*raft.Log) *raft.AppendEntriesRequest {
-		q := &raft.AppendEntriesRequest{RPCHeader: from, Term: next, PrevLogEntry: prev, Entries: entries, LeaderCommitIndex: commit}
+	appendRequest := func(prev, commit uint64, entries ...*raft.Log) *raft.AppendEntriesRequest {
+		req := &raft.AppendEntriesRequest{RPCHeader: from, Term: next, PrevLogEntry: prev, Entries: entries, LeaderCommitIndex: commit}
 		if prev > 0 {
-			q.PrevLogTerm = term
+			req.PrevLogTerm = term
 		}
-		return q
+		return req
 	}
 	members := func(servers ...raft.Server) string {
 		return string(raft.EncodeConfiguration(raft.Configuration{Servers: servers}))
@@ -59,24 +59,24 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 	if _, err := new(kv.Machine).View().WriteTo(&empty); err != nil {
 		t.Fatal(err)
 	}
-	one, garbage := members(raft.Server{ID: "n1", Address: "x:1"}), []byte("not a snapshot")
-	late := snapshot(last+1000, one, garbage)
-	late.RPCHeader, late.Term = leader, term
-	outdated := snapshot(1, one, empty.Bytes())
+	oneMember, garbage := members(raft.Server{ID: "n1", Address: "x:1"}), []byte("not a snapshot")
+	corrupt := snapshot(last+1000, oneMember, garbage)
+	corrupt.RPCHeader, corrupt.Term = leader, term
+	outdated := snapshot(1, oneMember, empty.Bytes())
 	outdated.LastLogTerm = 1 // any other term would look like a log conflict and stop the node
 	candidate := from
 	candidate.Addr = bytes.Repeat([]byte("a"), 600)
 
 	return []badMessage{
-		{"an entry far beyond the end of the log", appends(0, 0, entry(last+1000, raft.LogNoop, "")), nil},
-		{"a gap between entries", appends(last, 0, entry(last+1, raft.LogNoop, ""), entry(last+3, raft.LogNoop, "")), nil},
-		{"the highest possible index", appends(0, math.MaxUint64, entry(math.MaxUint64, raft.LogNoop, "")), nil},
-		{"members that cannot be decoded", appends(last, 0, entry(last+1, raft.LogConfiguration, "garbage")), nil},
-		{"no members", appends(last, 0, entry(last+1, raft.LogConfiguration, members())), nil},
-		{"a duplicate member", appends(last, 0, entry(last+1, raft.LogConfiguration,
+		{"an entry far beyond the end of the log", appendRequest(0, 0, entry(last+1000, raft.LogNoop, "")), nil},
+		{"a gap between entries", appendRequest(last, 0, entry(last+1, raft.LogNoop, ""), entry(last+3, raft.LogNoop, "")), nil},
+		{"the highest possible index", appendRequest(0, math.MaxUint64, entry(math.MaxUint64, raft.LogNoop, "")), nil},
+		{"members that cannot be decoded", appendRequest(last, 0, entry(last+1, raft.LogConfiguration, "garbage")), nil},
+		{"no members", appendRequest(last, 0, entry(last+1, raft.LogConfiguration, members())), nil},
+		{"a duplicate member", appendRequest(last, 0, entry(last+1, raft.LogConfiguration,
 			members(raft.Server{ID: "n1", Address: "x:1"}, raft.Server{ID: "n1", Address: "x:2"}))), nil},
-		{"an unknown entry type", appends(last, last+1, entry(last+1, 99, "")), nil},
-		{"a command that cannot be decoded", appends(last, last+1, entry(last+1, raft.LogCommand, "garbage")), nil},
+		{"an unknown entry type", appendRequest(last, last+1, entry(last+1, 99, "")), nil},
+		{"a command that cannot be decoded", appendRequest(last, last+1, entry(last+1, raft.LogCommand, "garbage")), nil},
 		{"a heartbeat with the maximum term", &raft.AppendEntriesRequest{RPCHeader: from, Term: math.MaxUint64}, nil},
 		{"an append with the maximum term",
 			&raft.AppendEntriesRequest{RPCHeader: from, Term: math.MaxUint64, LeaderCommitIndex: 1}, nil},
@@ -88,13 +88,13 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 		{"a snapshot without members", snapshot(last+1000, members(), empty.Bytes()), empty.Bytes()},
 		{"a snapshot whose members cannot be decoded", snapshot(last+1000, "garbage", empty.Bytes()), empty.Bytes()},
 		{"an outdated snapshot", outdated, empty.Bytes()},
-		{"a snapshot with an invalid state", late, garbage},
+		{"a snapshot with an invalid state", corrupt, garbage},
 	}
 }
 
 // A follower must reject invalid messages without touching its log or data. The cluster keeps its
 // leader, and the follower is still able to restart.
-func TestBadMessagesChangeNothing(t *testing.T) {
+func TestFollowerRejectsInvalidMessages(t *testing.T) {
 	t.Parallel()
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
 		t.Run(string(store), func(t *testing.T) {
@@ -111,16 +111,16 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 			for _, m := range badMessages(t, c.Nodes[from].Group.RPCHeader(), c.Nodes[l].Group.RPCHeader(), term, last) {
 				err := c.Nodes[from].Group.Send(c.Configs[f].ID, m.message, m.state)
 				if err == nil || strings.Contains(err.Error(), "connect to") {
-					t.Errorf("%s: error = %v, want the follower to reject the message", m.what, err)
+					t.Errorf("%s: error = %v, want the follower to reject the message", m.name, err)
 				}
 				if err := c.Nodes[f].Err(); err != nil {
-					t.Fatalf("%s: follower stopped: %v", m.what, err)
+					t.Fatalf("%s: follower stopped: %v", m.name, err)
 				}
 				if got := c.Nodes[f].Group.LastIndex(); got != last {
-					t.Fatalf("%s: follower's last index = %d, want %d", m.what, got, last)
+					t.Fatalf("%s: follower's last index = %d, want %d", m.name, got, last)
 				}
 				if got := c.Hash(f); got != want {
-					t.Fatalf("%s: follower's state hash = %s, want %s", m.what, got, want)
+					t.Fatalf("%s: follower's state hash = %s, want %s", m.name, got, want)
 				}
 			}
 
@@ -136,7 +136,7 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 
 // issueCertificates creates certificates for n1 to n10. It returns their directory and a function
 // that configures a node to use them.
-func withCertificates(t *testing.T) (dir string, tune func(*engine.Config)) {
+func issueCertificates(t *testing.T) (dir string, configure func(*engine.Config)) {
 	t.Helper()
 	dir = t.TempDir()
 	var hosts []certs.Host
@@ -150,29 +150,29 @@ func withCertificates(t *testing.T) (dir string, tune func(*engine.Config)) {
 }
 
 // listen gives a fake peer its own port, pointed at node i.
-func (c *cluster) listen(caller consensus.Caller, i int) consensus.Caller {
-	return caller.Listen(c.T, harness.FreePorts(c.T, 1)[0], c.Nodes[i].Group)
+func (c *cluster) listen(fake consensus.FakePeer, i int) consensus.FakePeer {
+	return fake.Listen(c.T, harness.FreePorts(c.T, 1)[0], c.Nodes[i].Group)
 }
 
 // The Raft port must accept or reject each message according to the table in peer/DESIGN.md.
-func TestRightsAtTheRaftPort(t *testing.T) {
+func TestRaftPortEnforcesDocumentedPermissions(t *testing.T) {
 	t.Parallel()
 	design, err := os.ReadFile("internal/peer/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	dir, tune := withCertificates(t)
-	at := harness.FreePorts(t, 4)
-	further := []consensus.Member{
-		{ID: "n7", Raft: at[0]}, {ID: "n8", Raft: at[1]}, {ID: "n9", Raft: at[2]}, {ID: "n10", Raft: at[3]},
+	dir, configure := issueCertificates(t)
+	addrs := harness.FreePorts(t, 4)
+	future := []consensus.Member{
+		{ID: "n7", Raft: addrs[0]}, {ID: "n8", Raft: addrs[1]}, {ID: "n9", Raft: addrs[2]}, {ID: "n10", Raft: addrs[3]},
 	}
-	c := startCluster(t, 3, clustertest.Timeouts10s, tune, func(cfg *engine.Config) { cfg.FutureMembers = further })
+	c := startCluster(t, 3, clustertest.Timeouts10s, configure, func(cfg *engine.Config) { cfg.FutureMembers = future })
 	l := c.Leader()
 	leader, member, removed := c.Nodes[l], c.Others(l)[0], c.Others(l)[1]
 
-	left := c.Nodes[removed].Group.AsCaller()
-	left.Certs = c.Configs[removed].Certs
+	removedPeer := c.Nodes[removed].Group.AsFakePeer()
+	removedPeer.Certs = c.Configs[removed].Certs
 	c.Stop(removed)
 	c.remove(removed, l)
 	for _, name := range []string{"n5", "n6", "n7"} {
@@ -181,33 +181,33 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		}
 	}
 
-	outsider := func(name, cluster, key string) consensus.Caller {
-		return c.listen(consensus.Caller{
+	outsider := func(name, cluster, key string) consensus.FakePeer {
+		return c.listen(consensus.FakePeer{
 			Cluster: cluster, Key: key, ID: "id-" + name, Name: name, Incarnation: "i", Certs: filepath.Join(dir, name),
 		}, l)
 	}
-	senders := []consensus.Caller{ // one per table column
-		outsider("n4", left.Cluster, "guessed"),
+	senders := []consensus.FakePeer{ // one per table column
+		outsider("n4", removedPeer.Cluster, "guessed"),
 		outsider("n5", "other", "other"),
 		outsider("n6", "", ""),
-		c.listen(left, l),
-		c.Nodes[member].Group.AsCaller(),
+		c.listen(removedPeer, l),
+		c.Nodes[member].Group.AsFakePeer(),
 	}
 
 	if err := leader.Group.RemoveMember(t.Context(), "n10"); err != nil {
 		t.Fatal(err)
 	}
-	atItsName := func(m consensus.Member, cluster string) consensus.Caller {
-		return consensus.Caller{
+	atListedAddr := func(m consensus.Member, cluster string) consensus.FakePeer {
+		return consensus.FakePeer{
 			Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Incarnation: "i", Certs: filepath.Join(dir, m.ID),
 		}.Listen(t, m.Raft, leader.Group)
 	}
-	growers := []consensus.Caller{
+	growSenders := []consensus.FakePeer{
 		outsider("n7", "", ""), // has a valid certificate for an added name, but is at the wrong address
-		atItsName(further[1], "other"),
-		atItsName(further[2], ""),
-		atItsName(further[3], ""),
-		c.Nodes[member].Group.AsCaller(),
+		atListedAddr(future[1], "other"),
+		atListedAddr(future[2], ""),
+		atListedAddr(future[3], ""),
+		c.Nodes[member].Group.AsFakePeer(),
 	}
 
 	rows := strings.Split(string(design), "\n| `")[1:]
@@ -219,7 +219,7 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		cells := strings.Split(row, "|")[2:]
 		for i, sender := range senders {
 			if message == "grow" {
-				sender = growers[i]
+				sender = growSenders[i]
 			}
 			want := strings.TrimSpace(cells[i]) == "yes"
 			if err := sender.Send(t, leader.Group, message); (err == nil) != want {
@@ -231,38 +231,38 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 
 // A removed node still has the cluster key, but must not be able to use it under another identity,
 // even without TLS.
-func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
+func TestRemovedNodeCannotImpersonateOthers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	member, removed := c.Others(l)[0], c.Others(l)[1]
-	left := c.Nodes[removed].Group.AsCaller()
+	removedPeer := c.Nodes[removed].Group.AsFakePeer()
 
 	// The remaining follower only learns the name once the two have connected.
 	harness.Eventually(t, "the followers to connect to each other", func() error {
-		if !c.Nodes[member].Group.HasMet(left.Name) {
+		if !c.Nodes[member].Group.KnowsMember(removedPeer.Name) {
 			return errors.New("no handshake recorded")
 		}
 		return nil
 	})
 
-	awaitEnd := left.DialLiveness(t, c.Nodes[member].Group)
+	awaitClose := removedPeer.DialLiveness(t, c.Nodes[member].Group)
 	c.remove(removed, l)
-	if err := awaitEnd(); errors.Is(err, os.ErrDeadlineExceeded) {
+	if err := awaitClose(); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("follower kept the removed node's connection open, want it closed")
 	}
 	c.Stop(removed)
 
-	renamed, misnamed := left, left
+	renamed, misnamed := removedPeer, removedPeer
 	renamed.ID = "new"
 	renamed.Name = "n7"
-	misnamed.ID = c.Nodes[member].Group.AsCaller().ID
-	for name, caller := range map[string]consensus.Caller{
+	misnamed.ID = c.Nodes[member].Group.AsFakePeer().ID
+	for name, fake := range map[string]consensus.FakePeer{
 		"a new id and name":        renamed,
 		"a member's id":            misnamed,
-		"a member's full identity": c.Nodes[member].Group.AsCaller(),
+		"a member's full identity": c.Nodes[member].Group.AsFakePeer(),
 	} {
-		if err := c.listen(caller, l).Send(t, c.Nodes[l].Group, "change"); err == nil {
+		if err := c.listen(fake, l).Send(t, c.Nodes[l].Group, "change"); err == nil {
 			t.Errorf("membership change from an impostor using %s was accepted, want an error", name)
 		}
 	}
@@ -274,26 +274,26 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	c.Stop(l)
 	c.Stop(member)
 	c.Start(member)
-	left.ID = "new"
-	if err := c.listen(left, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
+	removedPeer.ID = "new"
+	if err := c.listen(removedPeer, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
 		t.Error("leaderless node accepted a Raft stream from the removed name, want an error")
 	}
 }
 
 // No other process can change a running member's addresses, even if it has the cluster key.
-func TestAddressesComeFromTheMember(t *testing.T) {
+func TestMemberAddressesCannotBeForged(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	before := c.Nodes[l].Group.LastIndex()
 
 	for _, victim := range []int{l, c.Others(l)[0]} {
-		stranger := c.Nodes[victim].Group.AsCaller()
-		stranger.Address = strings.Replace(stranger.Address, c.Member(victim).HTTP, "127.0.0.1:1", 1)
-		if err := stranger.Send(t, c.Nodes[l].Group, "join"); err == nil {
+		impostor := c.Nodes[victim].Group.AsFakePeer()
+		impostor.Address = strings.Replace(impostor.Address, c.Member(victim).HTTP, "127.0.0.1:1", 1)
+		if err := impostor.Send(t, c.Nodes[l].Group, "join"); err == nil {
 			t.Error("join request with addresses that the member does not advertise was accepted, want an error")
 		}
-		if err := c.listen(stranger, l).Send(t, c.Nodes[l].Group, "join"); err != nil { // the leader verifies this asynchronously
+		if err := c.listen(impostor, l).Send(t, c.Nodes[l].Group, "join"); err != nil { // the leader verifies this asynchronously
 			t.Fatal(err)
 		}
 	}
@@ -305,17 +305,17 @@ func TestAddressesComeFromTheMember(t *testing.T) {
 
 // A node must vote for a member that joined while it was offline, even if none of the nodes it
 // knows can vouch for that member.
-func TestMemberThatJoinedMeanwhileIsAccepted(t *testing.T) {
+func TestNodeAcceptsMemberAddedWhileOffline(t *testing.T) {
 	t.Parallel()
-	const first, removed, away, joined = 0, 1, 2, 3
+	const first, removed, offline, joined = 0, 1, 2, 3
 	c := newCluster(t, 4)
 	for i := range joined {
 		c.Configs[i].InitialCluster = c.Configs[i].InitialCluster[:joined]
 		c.Start(i)
 	}
-	c.waitForMember(away, true)
+	c.waitForMember(offline, true)
 
-	c.Stop(away)
+	c.Stop(offline)
 	if err := c.Nodes[first].Group.AddMember(t.Context(), "n4"); err != nil {
 		t.Fatal(err)
 	}
@@ -326,7 +326,7 @@ func TestMemberThatJoinedMeanwhileIsAccepted(t *testing.T) {
 	c.Put(c.Leader(), "a", "v")
 
 	c.Stop(first)
-	c.Start(away)
+	c.Start(offline)
 	c.waitForMember(joined, true)
 	c.Put(c.Leader(), "a", "w")
 }

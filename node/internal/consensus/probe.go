@@ -27,9 +27,9 @@ func (g *Group) probedLog(log storage.LogDisk) storage.LogDisk {
 }
 
 // probedRaft returns raft's state machine and transport, wrapped with the Probe if there is one.
-func (g *Group) probedRaft(p *parts) (raft.FSM, raft.Transport) {
+func (g *Group) probedRaft(c *components) (raft.FSM, raft.Transport) {
 	if g.cfg.Probe == nil {
-		return g.fsm, p.transport
+		return g.fsm, c.transport
 	}
-	return g.cfg.Probe.WrapRaft(g.fsm, p.transport)
+	return g.cfg.Probe.WrapRaft(g.fsm, c.transport)
 }

@@ -25,7 +25,7 @@ const maxAppendBytes = 4 << 20
 // configuration if this node is bootstrapping the cluster. It is nil on all other nodes, which
 // either have a log already or will receive one from the leader.
 func (g *Group) startRaft(initialMembers membership.Configuration) error {
-	p := new(parts)
+	c := new(components)
 	cfg, err := g.raftConfig()
 	if err != nil {
 		return err
@@ -34,7 +34,7 @@ func (g *Group) startRaft(initialMembers membership.Configuration) error {
 	if err := storage.RemoveInterruptedRestore(g.dir); err != nil {
 		return err
 	}
-	p.store, err = storage.Open(storage.Config{
+	c.store, err = storage.Open(storage.Config{
 		Dir:               g.dir,
 		Logger:            cfg.Logger,
 		OnFailure:         g.Fail,
@@ -60,10 +60,10 @@ func (g *Group) startRaft(initialMembers membership.Configuration) error {
 		return err
 	}
 
-	if err := g.startRaftOnStore(p, cfg, initialMembers); err != nil {
-		return errors.Join(err, p.store.Close())
+	if err := g.startRaftOnStore(c, cfg, initialMembers); err != nil {
+		return errors.Join(err, c.store.Close())
 	}
-	g.openToPeers(p)
+	g.openToPeers(c)
 	return context.Cause(g.ctx) // in case the node stopped in the meantime
 }
 
@@ -111,8 +111,8 @@ func (g *Group) raftConfig() (*raft.Config, error) {
 
 // startRaftOnStore loads the log, starts Raft and creates the components that depend on it. If it
 // fails, the caller must close the store.
-func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers membership.Configuration) error {
-	if err := g.loadLog(p); err != nil {
+func (g *Group) startRaftOnStore(c *components, cfg *raft.Config, initialMembers membership.Configuration) error {
+	if err := g.loadLog(c); err != nil {
 		return err
 	}
 
@@ -124,47 +124,47 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		Timeout:                 0, // the port closes stalled connections
 		MsgpackUseNewTimeFormat: true,
 	})
-	p.transport = transport.New(network, transport.Config{
+	c.transport = transport.New(network, transport.Config{
 		Self:                 cfg.LocalID,
 		Raft:                 g.runningRaft,
 		MemberName:           g.memberName,
 		PeerProgress:         g.peerProgress,
-		Log:                  p.store,
-		Gate:                 raftGate{g, p},
+		Log:                  c.store,
+		Gate:                 raftGate{g, c},
 		MaxBytes:             maxAppendBytes,
 		HeartbeatTimeout:     g.cfg.HeartbeatTimeout,
-		IsDraining:           g.isDraining.Load,
+		IsDraining:           g.draining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
-		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
+		OnSlowerThanMajority: c.store.Disk.NoteFasterMajority,
 		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // includes two for raft's lease
 		// c.elections is still nil, but it is set before peers can connect.
-		OnCandidate: func(id raft.ServerID) { p.elections.AwaitCandidate(id) },
-		OnConflict:  g.refuse,
+		OnCandidate: func(id raft.ServerID) { c.elections.AwaitCandidate(id) },
+		OnConflict:  g.rejectDataDir,
 		Logger:      g.log,
 	})
 
-	if err := g.bootstrap(p, cfg, initialMembers); err != nil {
-		return errors.Join(err, p.transport.Close())
+	if err := g.bootstrap(c, cfg, initialMembers); err != nil {
+		return errors.Join(err, c.transport.Close())
 	}
-	if err := g.newRaft(p, cfg); err != nil {
+	if err := g.newRaft(c, cfg); err != nil {
 		err = fmt.Errorf("start raft from %s: %w; do not delete the directory. %s", g.dir.Path, err, datadir.AdviceAfterLoss)
-		return errors.Join(err, p.transport.Close())
+		return errors.Join(err, c.transport.Close())
 	}
 
-	p.replica = &replica.Replica{Raft: p.raft, FSM: g.fsm, Self: cfg.LocalID}
-	g.createParts(p)
-	p.connect()
+	c.replica = &replica.Replica{Raft: c.raft, FSM: g.fsm, Self: cfg.LocalID}
+	g.createComponents(c)
+	c.wireCallbacks()
 
 	// raft calls the filter synchronously on every state or leader change, so it must return
 	// quickly. We only use it as a callback and never accept an observation.
-	p.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
+	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
 		case raft.LeaderObservation, raft.RaftState:
-			p.transport.Observe()
-			p.elections.Observe(o)
+			c.transport.Observe()
+			c.elections.Observe(o)
 		}
-		p.replica.Changed.Notify()
-		p.transport.Changed.Notify()
+		c.replica.Changed.Notify()
+		c.transport.Changed.Notify()
 		g.wakeMonitor()
 		return false
 	}))
@@ -174,40 +174,40 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 // loadLog restores the latest snapshot and checks that this version can decode the log. It does not
 // apply any entries, because the log does not record which ones are committed. Raft applies them
 // once it learns that from a leader.
-func (g *Group) loadLog(p *parts) error {
-	var unreadable error
-	err := p.store.Load(g.fsm.Restore, func(entry *raft.Log) {
-		if unreadable == nil {
-			unreadable = g.fsm.CheckReadable(entry)
+func (g *Group) loadLog(c *components) error {
+	var decodeErr error
+	err := c.store.Load(g.fsm.Restore, func(entry *raft.Log) {
+		if decodeErr == nil {
+			decodeErr = g.fsm.CheckReadable(entry)
 		}
 	})
 
 	if err != nil {
 		return err
 	}
-	if unreadable != nil {
-		return fmt.Errorf("data directory %s: %w", g.dir.Path, unreadable)
+	if decodeErr != nil {
+		return fmt.Errorf("data directory %s: %w", g.dir.Path, decodeErr)
 	}
 
-	return p.store.FreeDiskSpace(g.ctx)
+	return c.store.FreeDiskSpace(g.ctx)
 }
 
 // bootstrap marks the data directory as Joined. If this node is bootstrapping the cluster, it first
 // writes the initial configuration to the log. Any log in an unmarked directory must be left over
 // from an interrupted bootstrap, and is discarded.
-func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.Configuration) error {
+func (g *Group) bootstrap(c *components, cfg *raft.Config, initialMembers membership.Configuration) error {
 	if !g.dir.Identity().Joined {
-		if err := p.store.ResetLog(); err != nil {
+		if err := c.store.ResetLog(); err != nil {
 			return err
 		}
 	}
 
 	if initialMembers != nil {
-		var first raft.Configuration
+		var initial raft.Configuration
 		for _, m := range initialMembers {
-			first.Servers = append(first.Servers, raft.Server{ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address())})
+			initial.Servers = append(initial.Servers, raft.Server{ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address())})
 		}
-		if err := raft.BootstrapCluster(cfg, p.store, p.store, p.store.Snapshots, p.transport, first); err != nil {
+		if err := raft.BootstrapCluster(cfg, c.store, c.store, c.store.Snapshots, c.transport, initial); err != nil {
 			return fmt.Errorf("write the initial members: %w", err)
 		}
 	}
@@ -217,28 +217,28 @@ func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.
 
 // newRaft calls raft.NewRaft on a separate goroutine, because storage.Store.StableStore calls
 // runtime.Goexit if it cannot write the term.
-func (g *Group) newRaft(p *parts, cfg *raft.Config) error {
+func (g *Group) newRaft(c *components, cfg *raft.Config) error {
 	err := errors.New("failed to write the term") // returned if the goroutine exits early
-	var started sync.WaitGroup
-	machine, network := g.probedRaft(p)
-	started.Go(func() {
-		p.raft, err = raft.NewRaft(cfg, machine, p.store, p.store.StableStore(), p.store.Snapshots, network)
+	var wg sync.WaitGroup
+	machine, network := g.probedRaft(c)
+	wg.Go(func() {
+		c.raft, err = raft.NewRaft(cfg, machine, c.store, c.store.StableStore(), c.store.Snapshots, network)
 	})
-	started.Wait()
+	wg.Wait()
 	return err
 }
 
 // openToPeers publishes c in Group.running and then lets the other members connect to Raft.
-func (g *Group) openToPeers(p *parts) {
-	g.reportFence(p) // in case an earlier run was fenced
-	g.running.Store(p)
+func (g *Group) openToPeers(c *components) {
+	g.reportFence(c) // in case an earlier run was fenced
+	g.running.Store(c)
 	close(g.raftStarted)
 
 	// Connect to all the members first. If our data directory is an older copy, any member that has
 	// seen a newer one will reject us before Raft can send or receive anything. Keep the timeout
 	// short so that an unresponsive member doesn't hold up an election. That member will still run
 	// the check on every later connection.
-	g.port.Refill(g.ctx, p.replica.Others(), g.cfg.HeartbeatTimeout/4)
+	g.port.Refill(g.ctx, c.replica.Others(), g.cfg.HeartbeatTimeout/4)
 	if g.ctx.Err() == nil && g.successorCluster() == "" {
 		g.port.OpenRaft()
 		g.wakeMonitor()
@@ -256,36 +256,36 @@ func (idAsAddress) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 
 // stopRaft stops Raft and the components that depend on it. If a stalled disk is blocking Raft, it
 // returns an error after timeout. It is called once, by Close.
-func (g *Group) stopRaft(p *parts, limit time.Duration) (err error) {
-	p.proposer.Stop()
-	p.reads.Close()
+func (g *Group) stopRaft(c *components, timeout time.Duration) (err error) {
+	c.proposer.Stop()
+	c.reads.Close()
 
 	stopped := make(chan error, 1)
 	// If the disk is stalled, this goroutine runs until the process exits.
-	go func() { stopped <- g.closeRaftAndStore(p) }()
+	go func() { stopped <- g.closeRaftAndStore(c) }()
 	select {
 	case err = <-stopped:
-	case <-time.After(limit):
+	case <-time.After(timeout):
 		err = errors.New("timed out waiting for raft to stop because the disk is stalled")
 	}
 
-	p.transport.Abandon()
-	p.proposer.Abandon()
-	p.proposer.Wait()
+	c.transport.Abandon()
+	c.proposer.Abandon()
+	c.proposer.Wait()
 	return err
 }
 
 // closeRaftAndStore shuts down Raft and its port, then closes the log and snapshots.
-func (g *Group) closeRaftAndStore(p *parts) error {
-	p.store.Snapshots.Abandon() // otherwise raft would wait for the snapshot to finish
-	shutdown := p.raft.Shutdown()
+func (g *Group) closeRaftAndStore(c *components) error {
+	c.store.Snapshots.Abandon() // otherwise raft would wait for the snapshot to finish
+	shutdown := c.raft.Shutdown()
 	g.port.CloseRaft()
 	err := shutdown.Error()
 
-	p.proposer.Abandon() // raft will never complete the remaining proposals
-	p.proposer.Wait()    // the proposer's goroutines must exit before the store is closed
+	c.proposer.Abandon() // raft will never complete the remaining proposals
+	c.proposer.Wait()    // the proposer's goroutines must exit before the store is closed
 
-	if closeErr := p.store.Close(); closeErr != nil {
+	if closeErr := c.store.Close(); closeErr != nil {
 		err = errors.Join(err, fmt.Errorf("close the log: %w", closeErr))
 	}
 	return err

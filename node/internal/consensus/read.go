@@ -30,11 +30,11 @@ func (g *Group) State() *State { return &g.fsm.State }
 // error wraps ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrStarting, ErrClosed, ErrOutOfService
 // or the context's cause.
 func (g *Group) AwaitReadIndex(ctx context.Context) error {
-	p := g.running.Load()
-	if p == nil {
+	c := g.running.Load()
+	if c == nil {
 		return g.startingError()
 	}
-	if err := p.reads.AwaitReadIndex(ctx); err != nil {
+	if err := c.reads.AwaitReadIndex(ctx); err != nil {
 		return cmp.Or(g.role.OutOfService(), err) // the node may have gone out of service while we waited
 	}
 	return nil
@@ -48,24 +48,24 @@ func (g *Group) AwaitApplied(ctx context.Context, index uint64) error {
 		return nil
 	}
 
-	p := g.running.Load()
-	if p == nil {
+	c := g.running.Load()
+	if c == nil {
 		return g.startingError()
 	}
 
-	if p.raft.State() != raft.Leader {
+	if c.raft.State() != raft.Leader {
 		// Request the leader's commit index instead of waiting for the next append to deliver it.
-		p.reads.ReadIndexRounds.Join() // does not block
+		c.reads.ReadIndexRounds.Join() // does not block
 	}
-	return p.reads.AwaitIndex(ctx, index)
+	return c.reads.AwaitIndex(ctx, index)
 }
 
 // HasWritesBefore reports whether State is known to include every write acknowledged before t. It
 // does not contact other nodes, relying instead on a read index that was requested at or after t.
 // If t is zero, it reports whether the node has caught up at least once since it started.
 func (g *Group) HasWritesBefore(t time.Time) bool {
-	p := g.running.Load()
-	return p != nil && p.reads.Freshness.HasWritesBefore(t)
+	c := g.running.Load()
+	return c != nil && c.reads.Freshness.HasWritesBefore(t)
 }
 
 // AwaitOwnCommits is like AwaitReadIndex but saves the leader a round trip by not confirming its

@@ -14,13 +14,13 @@ import (
 // Delay the last responses to the old leader until another node has taken over. The old leader must
 // not mistake them for confirmation that it is still the leader. As a control, check that raft's
 // VerifyLeader does make this mistake.
-func TestLateAnswerConfirmsNothing(t *testing.T) {
+func TestDelayedResponsesDoNotConfirmLeadership(t *testing.T) {
 	t.Parallel()
-	for _, trusting := range []bool{false, true} {
-		t.Run(fmt.Sprint("VerifyLeader=", trusting), func(t *testing.T) {
+	for _, injectBug := range []bool{false, true} {
+		t.Run(fmt.Sprint("VerifyLeader=", injectBug), func(t *testing.T) {
 			t.Parallel()
-			if !trusting {
-				if got := lateAnswer(t, false); got.Value != "new" {
+			if !injectBug {
+				if got := readOnDeposedLeader(t, false); got.Value != "new" {
 					t.Errorf(`read on the deposed leader = %q (error: %v), want "new"`, got.Value, got.Err)
 				}
 				return
@@ -28,7 +28,7 @@ func TestLateAnswerConfirmsNothing(t *testing.T) {
 
 			const tries = 5 // another response may reach the old leader first
 			for range tries {
-				if got := lateAnswer(t, true); got.Value == "old" {
+				if got := readOnDeposedLeader(t, true); got.Value == "old" {
 					return
 				}
 			}
@@ -37,7 +37,7 @@ func TestLateAnswerConfirmsNothing(t *testing.T) {
 	}
 }
 
-func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
+func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 	t.Helper()
 	c := startCluster(t, 3)
 	for i := range c.Nodes {
@@ -47,8 +47,8 @@ func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
 		clustertest.Timeouts(cfg, 10*time.Second)
 		cfg.RPCTimeout = 20 * time.Second
 	}
-	relays := c.interpose()
-	c.startBehind(relays)
+	relays := c.addRelays()
+	c.startBehindRelays(relays)
 
 	const a, b, other = 0, 1, 2
 	c.makeLeader(a)
@@ -57,13 +57,13 @@ func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
 		t.Fatalf(`initial read = %+v, want "old"`, got)
 	}
 
-	release := relays.Sever(responses(a, b))
+	release := relays.Sever(responseLink(a, b))
 	defer relays.Heal()
 
 	// Wait until responses to both an append and a heartbeat are being held. A later response would
 	// reveal the new leader and could arrive first.
 	harness.Eventually(t, "delayed responses on both connections", func() error {
-		if n := relays.Held(responses(a, b)); n < 2 {
+		if n := relays.Held(responseLink(a, b)); n < 2 {
 			return fmt.Errorf("only %d held", n)
 		}
 		return nil
@@ -75,8 +75,8 @@ func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
 	c.elect(b)
 	c.Put(b, "k", "new")
 
-	if trusting {
-		called := c.Nodes[a].Group.TrustVerifyLeader()
+	if injectBug {
+		called := c.Nodes[a].Group.UseVerifyLeader()
 		read := c.GetAsync(a, "k", clustertest.Linearizable)
 		<-called
 		release()
@@ -97,10 +97,10 @@ func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
 
 // A follower may apply and serve an entry that the leader has committed but not yet applied, so the
 // leader's applied index is too low to use as a read index.
-func TestLeaderThatAppliesLate(t *testing.T) {
+func TestReadsStayLinearizableWhenLeaderAppliesLate(t *testing.T) {
 	t.Parallel()
-	for _, trusting := range []bool{false, true} {
-		t.Run(fmt.Sprint("applied=", trusting), func(t *testing.T) {
+	for _, injectBug := range []bool{false, true} {
+		t.Run(fmt.Sprint("applied=", injectBug), func(t *testing.T) {
 			t.Parallel()
 			c := startCluster(t, 3, clustertest.Timeouts10s)
 			l := c.Leader()
@@ -113,8 +113,8 @@ func TestLeaderThatAppliesLate(t *testing.T) {
 				}
 			}
 
-			if trusting { // read on the leader, since follower reads skip the round
-				c.Nodes[l].Group.TrustAppliedIndex()
+			if injectBug { // read on the leader, since follower reads skip the round
+				c.Nodes[l].Group.UseAppliedIndex()
 				reader = l
 			}
 
@@ -138,7 +138,7 @@ func TestLeaderThatAppliesLate(t *testing.T) {
 			})
 
 			read := c.GetAsync(reader, "k", clustertest.Linearizable)
-			if trusting {
+			if injectBug {
 				if got := <-read; got.Value != "old" {
 					t.Errorf("read using the applied index = %+v, want a stale value; this test cannot detect the bug", got)
 				}
@@ -167,7 +167,7 @@ func TestLeaderThatAppliesLate(t *testing.T) {
 // raft handles heartbeats outside its main loop, so a follower may still report the old leader
 // after voting for a new one. The old leader responds to read index requests immediately, so only
 // the follower's own term check prevents a stale read.
-func TestFollowerChecksItsTerm(t *testing.T) {
+func TestFollowerRejectsReadIndexFromOldTerm(t *testing.T) {
 	t.Parallel()
 	c, relays := startWithRelays(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) { cfg.ReadTimeout = 500 * time.Millisecond })
 	old := c.Leader()

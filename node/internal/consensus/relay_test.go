@@ -21,29 +21,29 @@ type relays struct {
 
 // responseLink returns the link that carries responses on connections dialled from one node to
 // another.
-func responses(from, to int) relay.Link {
+func responseLink(from, to int) relay.Link {
 	return relay.Link{From: fmt.Sprint(to), To: fmt.Sprint(from, " calling ", to)}
 }
 
 // drop blocks traffic in both directions on connections dialled from one node to another, until
 // Heal is called.
 func (r relays) drop(from, to int) {
-	link := responses(from, to)
+	link := responseLink(from, to)
 	r.Sever(relay.Both(link.From, link.To)...)
 }
 
 // startWithRelays is like startCluster but puts relays between the nodes.
-func startWithRelays(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, relays) {
+func startWithRelays(t *testing.T, n int, configure ...func(*engine.Config)) (*cluster, relays) {
 	t.Helper()
-	c := newCluster(t, n, tune...)
-	r := c.interpose()
-	c.startBehind(r)
+	c := newCluster(t, n, configure...)
+	r := c.addRelays()
+	c.startBehindRelays(r)
 	c.Settle()
 	return c, r
 }
 
 // addRelays puts relays between the nodes. It takes effect the next time they start.
-func (c *cluster) interpose() relays {
+func (c *cluster) addRelays() relays {
 	c.T.Helper()
 	r := relays{Network: relay.New(func(string) bool { return false })}
 	for i := range c.Nodes {
@@ -54,7 +54,7 @@ func (c *cluster) interpose() relays {
 			}
 			addr := harness.FreePorts(c.T, 1)[0]
 			target := c.Configs[j].RaftListen
-			link := responses(i, j)
+			link := responseLink(i, j)
 			r.Add(link.From, link.To, addr, target)
 			r.addrs = append(r.addrs, addr)
 			network.relays[target] = addr
@@ -68,7 +68,7 @@ func (c *cluster) interpose() relays {
 }
 
 // startBehindRelays starts all the nodes and waits until their relays accept connections.
-func (c *cluster) startBehind(r relays) {
+func (c *cluster) startBehindRelays(r relays) {
 	c.T.Helper()
 	for i := range c.Nodes {
 		c.Start(i)

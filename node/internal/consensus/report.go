@@ -21,8 +21,8 @@ func (g *Group) Cluster() string { return g.dir.Identity().Cluster }
 
 // Term returns this node's current term, or 0 if Raft has not started.
 func (g *Group) Term() uint64 {
-	if p := g.running.Load(); p != nil {
-		return p.raft.CurrentTerm()
+	if c := g.running.Load(); c != nil {
+		return c.raft.CurrentTerm()
 	}
 	return 0
 }
@@ -51,35 +51,35 @@ const (
 
 // Check returns nil if cond holds, or else the error with which to reject the request. It never
 // blocks, and does not allocate on success.
-func (g *Group) Check(c Condition) error {
+func (g *Group) Check(cond Condition) error {
 	if err := g.role.OutOfService(); err != nil {
 		return err
 	}
 
-	isWrite := c == Writable || c == Leading
-	p := g.running.Load()
+	isWrite := cond == Writable || cond == Leading
+	c := g.running.Load()
 	switch {
 	case isWrite && g.IsStopping():
 		return ErrClosed
-	case p == nil:
+	case c == nil:
 		return g.startingError()
-	case c == CaughtUp && !p.reads.Freshness.HasCaughtUp():
-		return cmp.Or(p.reads.LeaderUnreachable(), g.startingError())
-	case c == Leading:
-		return p.checkLeader()
+	case cond == CaughtUp && !c.reads.Freshness.HasCaughtUp():
+		return cmp.Or(c.reads.LeaderUnreachable(), g.startingError())
+	case cond == Leading:
+		return c.checkLeader()
 	}
 	return nil
 }
 
 // checkLeader returns an error unless this node is a healthy leader.
-func (p *parts) checkLeader() error {
-	if p.raft.State() != raft.Leader {
-		if _, isKnown := p.replica.OtherLeader(); isKnown {
+func (c *components) checkLeader() error {
+	if c.raft.State() != raft.Leader {
+		if _, ok := c.replica.OtherLeader(); ok {
 			return ErrNotLeader
 		}
 		return ErrNoLeader
 	}
-	if err := p.checkFitness(); err != nil {
+	if err := c.checkFitness(); err != nil {
 		return outcome.NoLeader(err)
 	}
 	return nil

@@ -33,10 +33,10 @@ func BenchmarkRestart(b *testing.B) {
 			cfg.SnapshotThreshold, cfg.SnapshotInterval = threshold, time.Second
 			n := clustertest.OpenReady(b, cfg)
 
-			var all sync.WaitGroup
+			var wg sync.WaitGroup
 			value := []byte(strings.Repeat("v", 256))
 			for w := range writers {
-				all.Go(func() {
+				wg.Go(func() {
 					for i := w; i < keys; i += writers {
 						key := fmt.Appendf(nil, "key%08d", i*7919%keys)
 						if _, err := clustertest.Put(b.Context(), n, key, value, engine.Condition{}); err != nil {
@@ -46,11 +46,11 @@ func BenchmarkRestart(b *testing.B) {
 					}
 				})
 			}
-			all.Wait()
+			wg.Wait()
 
 			harness.Eventually(b, "the last snapshot", func() error {
-				if applied, at := n.Group.Report().Applied, n.Status().Snapshot.Index; applied-at > threshold {
-					return fmt.Errorf("applied index = %d, snapshot index = %d", applied, at)
+				if applied, snapshot := n.Group.Report().Applied, n.Status().Snapshot.Index; applied-snapshot > threshold {
+					return fmt.Errorf("applied index = %d, snapshot index = %d", applied, snapshot)
 				}
 				return nil
 			})
@@ -84,7 +84,7 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 			storeSnapshot(b, cfg, dataMiB)
 			last := appendEntries(b, cfg, entries, writes)
 
-			before := processorTime(b)
+			before := cpuTime(b)
 			var logBytes uint64
 			for b.Loop() {
 				n, err := clustertest.Open(cfg, nil)
@@ -101,7 +101,7 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 				closeNode(b, n)
 			}
 
-			b.ReportMetric((processorTime(b)-before).Seconds()/float64(b.N), "cpu-s/op")
+			b.ReportMetric((cpuTime(b)-before).Seconds()/float64(b.N), "cpu-s/op")
 			b.ReportMetric(float64(logBytes>>20), "log-MiB")
 		})
 	}
@@ -165,7 +165,7 @@ func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int)
 }
 
 // cpuTime returns the CPU time used by this process so far.
-func processorTime(b *testing.B) time.Duration {
+func cpuTime(b *testing.B) time.Duration {
 	b.Helper()
 	var usage syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {

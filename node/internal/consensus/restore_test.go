@@ -27,7 +27,7 @@ func threeInitialMembers(cfg *engine.Config) {
 }
 
 // restoreOn asks running node i to restore a backup.
-func (c *cluster) restoreAt(i int, saved []byte) error {
+func (c *cluster) restoreOn(i int, saved []byte) error {
 	c.T.Helper()
 	dir := c.Configs[i].DataDir
 	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
@@ -37,14 +37,14 @@ func (c *cluster) restoreAt(i int, saved []byte) error {
 }
 
 // A running node only restores a backup if all the nodes are empty.
-func TestRestoreAtAWaitingNode(t *testing.T) {
+func TestOnlineRestoreRequiresEmptyCluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms)
 	c.Put(c.Leader(), "a", "saved")
 	saved := c.backup(0)
-	wantRefusal := func(backup []byte, want string) {
+	wantRejected := func(backup []byte, want string) {
 		t.Helper()
-		if err := c.restoreAt(0, backup); err == nil || !strings.Contains(err.Error(), want) {
+		if err := c.restoreOn(0, backup); err == nil || !strings.Contains(err.Error(), want) {
 			t.Fatalf("restore error = %v, want one containing %q", err, want)
 		}
 	}
@@ -54,18 +54,18 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 		c.Configs[i].InitialClusterState = consensus.StateExisting
 	}
 	c.Start(0)
-	wantRefusal(saved, "never overwrites data")
+	wantRejected(saved, "never overwrites data")
 
 	c.wipe(0)
 	c.wipe(1)
 	c.Start(0)
 	c.Start(1)
-	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 can bootstrap") {
+	if err := c.restoreOn(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 can bootstrap") {
 		t.Fatalf("restore on n2: error = %v, want it to say that only n1 can bootstrap", err)
 	}
-	wantRefusal(saved[:len(saved)-1], "not a complete backup")
+	wantRejected(saved[:len(saved)-1], "not a complete backup")
 
-	if err := c.restoreAt(0, saved); err != nil {
+	if err := c.restoreOn(0, saved); err != nil {
 		t.Fatal(err)
 	}
 	c.waitForMember(1, true)
@@ -79,13 +79,13 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 
 // A single-node cluster also rejects a restore if it has data. State left behind by an interrupted
 // restore is discarded.
-func TestRestoreAtASingleNode(t *testing.T) {
+func TestSingleNodeRejectsOverwriteAndDiscardsPartialRestore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "saved")
 	saved := c.backup(0)
 
-	if err := c.restoreAt(0, saved); err == nil || !strings.Contains(err.Error(), "never overwrites data") {
+	if err := c.restoreOn(0, saved); err == nil || !strings.Contains(err.Error(), "never overwrites data") {
 		t.Fatalf("restore on a non-empty node: error = %v, want it to refuse to overwrite data", err)
 	}
 
@@ -113,10 +113,10 @@ func TestRestoreAtASingleNode(t *testing.T) {
 
 // Restore must detect running members even when TLS is enabled and the restored node is not an
 // initial member.
-func TestRestoreBesideMembersWithTLS(t *testing.T) {
+func TestRestoreDetectsRunningMembersOverTLS(t *testing.T) {
 	t.Parallel()
-	_, tune := withCertificates(t)
-	c := startCluster(t, 4, threeInitialMembers, clustertest.Timeouts10s, tune)
+	_, configure := issueCertificates(t)
+	c := startCluster(t, 4, threeInitialMembers, clustertest.Timeouts10s, configure)
 	c.waitForMember(3, true)
 	backup := c.backup(c.Leader())
 	cfg := c.Configs[3]

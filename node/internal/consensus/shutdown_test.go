@@ -16,7 +16,7 @@ import (
 )
 
 // Closing a single-node cluster waits for in-flight writes to complete.
-func TestCloseOfOneNodeAnswersWhatIsInFlight(t *testing.T) {
+func TestSingleNodeCloseWaitsForInFlightWrites(t *testing.T) {
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	n := c.Nodes[0]
 	c.Nodes[0] = nil
@@ -56,7 +56,7 @@ func TestCloseOfOneNodeAnswersWhatIsInFlight(t *testing.T) {
 
 // Close can be called at any point during Start, and must not leave anything running in the data
 // directory.
-func TestCloseDuringStart(t *testing.T) {
+func TestCloseDuringStartStopsRaft(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "v")
@@ -76,7 +76,7 @@ func TestCloseDuringStart(t *testing.T) {
 		}
 		<-started // Start is allowed to fail
 
-		if n.Group.RaftRuns() {
+		if n.Group.RaftRunning() {
 			t.Fatal("raft is still running after Close")
 		}
 	}
@@ -87,7 +87,7 @@ func TestCloseDuringStart(t *testing.T) {
 	}
 }
 
-func TestCloseEndsReadsThatWait(t *testing.T) {
+func TestCloseAbortsBlockedReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.ReadTimeout = time.Minute })
 	n := c.Nodes[0]
@@ -116,7 +116,7 @@ func TestCloseEndsReadsThatWait(t *testing.T) {
 }
 
 // A closed node rejects all reads with ErrClosed so that the balancer fails over to another node.
-func TestReadsOfAClosedNode(t *testing.T) {
+func TestClosedNodeRejectsReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.Nodes[0]

@@ -16,18 +16,18 @@ import (
 
 // writeWithRetry writes to a single-node cluster. Like a balancer, it retries while the node is out
 // of space or has no leader.
-func put(t *testing.T, n *engine.Node, w engine.Write) error {
+func writeWithRetry(t *testing.T, n *engine.Node, w engine.Write) error {
 	t.Helper()
-	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+	for start := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		_, err := n.Do(t.Context(), w)
 		retryable := errors.Is(err, consensus.ErrNoRoom) || errors.Is(err, consensus.ErrNoLeader)
-		if !retryable || time.Since(began) > harness.Patience {
+		if !retryable || time.Since(start) > harness.Patience {
 			return err
 		}
 	}
 }
 
-func bothStores(t *testing.T, test func(t *testing.T, store consensus.LogStore)) {
+func forEachStore(t *testing.T, test func(t *testing.T, store consensus.LogStore)) {
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
 		t.Run(string(store), func(t *testing.T) {
 			t.Parallel()
@@ -37,7 +37,7 @@ func bothStores(t *testing.T, test func(t *testing.T, store consensus.LogStore))
 }
 
 // The log's size is bounded even if it has few entries or the resulting state is small.
-func TestLogIsBoundedInBytes(t *testing.T) {
+func TestLogSizeIsBounded(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("writes a lot of data, which is ten times slower with the race detector")
@@ -58,14 +58,14 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bothStores(t, func(t *testing.T, store consensus.LogStore) {
+			forEachStore(t, func(t *testing.T, store consensus.LogStore) {
 				c := startCluster(t, 1, func(cfg *engine.Config) {
 					cfg.LogStore, cfg.SnapshotBytes = store, bound
 				})
 				n := c.Nodes[0]
 
 				for i := range 80 {
-					if err := put(t, n, write(i)); err != nil {
+					if err := writeWithRetry(t, n, write(i)); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -94,7 +94,7 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 
 // startOnSmallDisk starts a node on a dedicated disk of the given size. The returned function
 // writes 1 MiB values, cycling through the given number of keys.
-func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (
+func startOnSmallDisk(t *testing.T, store consensus.LogStore, mib int) (
 	c *cluster, disks *harness.SmallDisks, write func(times, keys int),
 ) {
 	t.Helper()
@@ -107,7 +107,7 @@ func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (
 	return c, disks, func(times, keys int) {
 		t.Helper()
 		for i := range times {
-			if err := put(t, c.Nodes[0], engine.Write{Key: fmt.Append(nil, i%keys), Value: make([]byte, 1<<20)}); err != nil {
+			if err := writeWithRetry(t, c.Nodes[0], engine.Write{Key: fmt.Append(nil, i%keys), Value: make([]byte, 1<<20)}); err != nil {
 				t.Fatalf("write %d (cycling through %d keys): %v", i, keys, err)
 			}
 		}
@@ -115,28 +115,28 @@ func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (
 }
 
 // With the default settings, a disk that is a few times larger than the state never fills up.
-func TestSmallDiskIsEnough(t *testing.T) {
+func TestSmallDiskDoesNotFillUp(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("writes a lot of data, which is ten times slower with the race detector")
 	}
 
-	bothStores(t, func(t *testing.T, store consensus.LogStore) {
-		_, _, write := onSmallDisk(t, store, 64)
+	forEachStore(t, func(t *testing.T, store consensus.LogStore) {
+		_, _, write := startOnSmallDisk(t, store, 64)
 		write(100, 1)
 		write(100, 12)
 	})
 }
 
 // If the log from an earlier run has filled the disk, the node reclaims the space when it restarts.
-func TestNodeMakesRoomOnAFullDisk(t *testing.T) {
+func TestNodeReclaimsSpaceOnFullDisk(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("writes a lot of data, which is ten times slower with the race detector")
 	}
 
-	bothStores(t, func(t *testing.T, store consensus.LogStore) {
-		c, disks, write := onSmallDisk(t, store, 256)
+	forEachStore(t, func(t *testing.T, store consensus.LogStore) {
+		c, disks, write := startOnSmallDisk(t, store, 256)
 		write(40, 1)
 		status := c.Nodes[0].Status()
 		if status.Log.First != 1 {
@@ -163,7 +163,7 @@ func TestNodeMakesRoomOnAFullDisk(t *testing.T) {
 
 // The log must not grow while a snapshot needs the remaining disk space. A leader rejects writes
 // and a follower stops accepting entries, while the other nodes carry on.
-func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
+func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	c := newCluster(t, 3)
@@ -182,8 +182,8 @@ func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 	for _, leader := range []int{1, small} {
 		c.makeLeader(leader)
 		harness.Eventually(t, "the new leader's first entries to replicate", func() error {
-			if has, all := c.Nodes[small].Group.LastIndex(), c.Nodes[leader].Group.LastIndex(); has != all {
-				return fmt.Errorf("last index = %d, want %d", has, all)
+			if got, want := c.Nodes[small].Group.LastIndex(), c.Nodes[leader].Group.LastIndex(); got != want {
+				return fmt.Errorf("last index = %d, want %d", got, want)
 			}
 			return nil
 		})
@@ -222,10 +222,10 @@ func (c *cluster) waitForQuota(i int, want uint64) {
 // A backup can be restored even if it exceeds the quota. The cluster then rejects new data until
 // something is deleted. The rejection must be definite, so that the balancer doesn't consider the
 // write in doubt.
-func TestDataBeyondTheQuota(t *testing.T) {
+func TestClusterRestoredOverQuotaRejectsNewData(t *testing.T) {
 	t.Parallel()
 	backup := fmt.Appendf(nil, `{"key":"large","value":%q}`, strings.Repeat("v", 2000))
-	c := restored(t, 1, backup, func(cfg *engine.Config) { cfg.MaxDataBytes = 1000 })
+	c := restoreCluster(t, 1, backup, func(cfg *engine.Config) { cfg.MaxDataBytes = 1000 })
 	c.startAll()
 	c.waitForQuota(0, 1000)
 

@@ -66,23 +66,23 @@ type SnapshotStatus struct {
 // stalled.
 func (g *Group) Status() Status {
 	s := Status{RaftAddr: g.port.Addr().String(), InitialCluster: g.role.InitialCluster()}
-	p := g.running.Load()
-	if p == nil {
+	c := g.running.Load()
+	if c == nil {
 		return s
 	}
 
 	s.IsRunning = true
-	s.Voters = len(p.replica.Voters())
-	s.Log = LogStatus{Store: string(g.cfg.LogStore), Bytes: p.store.Bytes()}
-	s.TimersLate = formatDuration(p.elections.TimerDelay())
-	s.LeaderTimeout = formatDuration(p.transport.LeaderTimeout())
+	s.Voters = len(c.replica.Voters())
+	s.Log = LogStatus{Store: string(g.cfg.LogStore), Bytes: c.store.Bytes()}
+	s.TimersLate = formatDuration(c.elections.TimerDelay())
+	s.LeaderTimeout = formatDuration(c.transport.LeaderTimeout())
 
-	median, worst := p.store.Disk.Recent()
+	median, worst := c.store.Disk.Recent()
 	s.Disk = DiskStatus{
-		Stalls:     p.store.Disk.Stalls(),
+		Stalls:     c.store.Disk.Stalls(),
 		Write:      formatDuration(median),
 		WriteWorst: formatDuration(worst),
-		StuckFor:   formatDuration(p.store.Disk.StuckFor()),
+		StuckFor:   formatDuration(c.store.Disk.StuckFor()),
 	}
 	s.Disk.Stuck = s.Disk.StuckFor != ""
 	if s.Disk.Stuck {
@@ -90,18 +90,18 @@ func (g *Group) Status() Status {
 	}
 
 	s.Disk.Size, s.Disk.Free, _ = disk.Size(g.cfg.DataDir)
-	s.Log.First, _ = p.store.FirstIndex() // zero if the store is closed
-	s.Log.Last, _ = p.store.LastIndex()
-	if list, err := p.store.Snapshots.List(); err == nil && len(list) > 0 {
+	s.Log.First, _ = c.store.FirstIndex() // zero if the store is closed
+	s.Log.Last, _ = c.store.LastIndex()
+	if list, err := c.store.Snapshots.List(); err == nil && len(list) > 0 {
 		s.Snapshot = SnapshotStatus{
 			Index: list[0].Index,
 			Term:  list[0].Term,
 			Bytes: list[0].Size,
-			Took:  formatDuration(p.store.Snapshots.LastDuration()),
+			Took:  formatDuration(c.store.Snapshots.LastDuration()),
 		}
 	}
 
-	term, _ := strconv.ParseUint(p.raft.Stats()["last_log_term"], 10, 64) // raft always formats this as a number
+	term, _ := strconv.ParseUint(c.raft.Stats()["last_log_term"], 10, 64) // raft always formats this as a number
 	s.Log.LastTerm = max(term, s.Snapshot.Term)
 	return s
 }

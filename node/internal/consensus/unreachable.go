@@ -12,9 +12,9 @@ import (
 
 // unreachableCache caches the result of Group.Unreachable.
 type unreachableCache struct {
-	mu     sync.Mutex
-	tried  time.Time
-	failed map[string]string
+	mu        sync.Mutex
+	checkedAt time.Time
+	failures  map[string]string
 }
 
 // Unreachable dials every other member's Raft port and returns the failures, mapping each member's
@@ -26,11 +26,11 @@ type unreachableCache struct {
 func (g *Group) Unreachable() map[string]string {
 	g.unreachable.mu.Lock()
 	defer g.unreachable.mu.Unlock()
-	if time.Since(g.unreachable.tried) > time.Second {
-		g.unreachable.failed = g.connectToAll()
-		g.unreachable.tried = time.Now()
+	if time.Since(g.unreachable.checkedAt) > time.Second {
+		g.unreachable.failures = g.connectToAll()
+		g.unreachable.checkedAt = time.Now()
 	}
-	return maps.Clone(g.unreachable.failed)
+	return maps.Clone(g.unreachable.failures)
 }
 
 // connectToAll is like Unreachable but bypasses the cache.
@@ -39,13 +39,13 @@ func (g *Group) connectToAll() map[string]string {
 	defer cancel()
 
 	var mu sync.Mutex
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	out := make(map[string]string)
 	for _, m := range g.role.Report().Members {
 		if m.ID == g.cfg.ID {
 			continue
 		}
-		all.Go(func() {
+		wg.Go(func() {
 			addrs, err := g.tryToConnect(ctx, m)
 			if err == nil {
 				return
@@ -56,7 +56,7 @@ func (g *Group) connectToAll() map[string]string {
 		})
 	}
 
-	all.Wait()
+	wg.Wait()
 	return out
 }
 

@@ -26,15 +26,15 @@ func (c Config) Validate() error {
 
 	const day = 24 * time.Hour
 	for _, f := range []struct {
-		name               string
-		value, least, most time.Duration
+		name          string
+		value, lo, hi time.Duration
 	}{
 		{"heartbeat timeout", c.HeartbeatTimeout, 5 * time.Millisecond, day},
 		{"disk timeout", c.DiskTimeout, 10 * time.Millisecond, day},
 		{"idempotency window", c.IdempotencyWindow, 100 * time.Millisecond, 30 * day},
 	} {
-		if f.value < f.least || f.value > f.most {
-			return fmt.Errorf("%s is %v; must be between %v and %v", f.name, f.value, f.least, f.most)
+		if f.value < f.lo || f.value > f.hi {
+			return fmt.Errorf("%s is %v; must be between %v and %v", f.name, f.value, f.lo, f.hi)
 		}
 	}
 
@@ -87,23 +87,23 @@ func (c Config) validateMembers() error {
 		if err := input.CheckName(m.ID); err != nil {
 			return fmt.Errorf("initial cluster: %w", err)
 		}
-		if _, twice := seen["id "+m.ID]; twice {
+		if _, ok := seen["id "+m.ID]; ok {
 			return fmt.Errorf("initial cluster: duplicate id %s; "+
 				"each node needs a unique name (for a host name, the first label is used)", m.ID)
 		}
 		seen["id "+m.ID] = m.ID
 
-		for _, f := range []struct{ what, addr string }{{"raft", m.Raft}, {"http", m.HTTP}, {"health", m.Health}} {
-			if f.addr == "" && f.what != "raft" {
+		for _, f := range []struct{ kind, addr string }{{"raft", m.Raft}, {"http", m.HTTP}, {"health", m.Health}} {
+			if f.addr == "" && f.kind != "raft" {
 				continue
 			}
 			if _, port, err := net.SplitHostPort(f.addr); err != nil || port == "" || port == "0" {
 				return fmt.Errorf("initial cluster: member %s: invalid %s address %q; use a host:port that other hosts can reach",
-					m.ID, f.what, f.addr)
+					m.ID, f.kind, f.addr)
 			}
-			if other, twice := seen[f.addr]; twice {
+			if other, ok := seen[f.addr]; ok {
 				return fmt.Errorf("initial cluster: %s address %q of member %s is also used by member %s",
-					f.what, f.addr, m.ID, other)
+					f.kind, f.addr, m.ID, other)
 			}
 			seen[f.addr] = m.ID
 		}

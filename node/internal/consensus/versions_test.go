@@ -19,7 +19,7 @@ import (
 )
 
 // legacyFile returns a file written by revision 11d1590e. Never regenerate these files.
-func earlierFile(t *testing.T, name string) []byte {
+func legacyFile(t *testing.T, name string) []byte {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join("testdata", "11d1590e", name))
 	if err != nil {
@@ -29,9 +29,9 @@ func earlierFile(t *testing.T, name string) []byte {
 }
 
 // Restoring a JSON backup from a development build preserves its keys, values, ETags and TTLs.
-func TestBackupOfAnEarlierBuild(t *testing.T) {
+func TestBackupFromOlderBuildCanBeRestored(t *testing.T) {
 	t.Parallel()
-	c := restored(t, 1, earlierFile(t, "backup.json"))
+	c := restoreCluster(t, 1, legacyFile(t, "backup.json"))
 	c.startAll()
 	l := c.Leader()
 
@@ -57,9 +57,9 @@ func TestBackupOfAnEarlierBuild(t *testing.T) {
 
 // Any attempt to open a data directory from an older build must fail with migration instructions
 // and leave the directory untouched.
-func TestDirectoryOfAnEarlierBuild(t *testing.T) {
+func TestDataDirFromOlderBuildIsRejected(t *testing.T) {
 	t.Parallel()
-	identity := string(earlierFile(t, "node.json"))
+	identity := string(legacyFile(t, "node.json"))
 	for name, files := range map[string]map[string]string{
 		"stopped":             {"node.json": identity, "LOCK": "4711\n", "votes": "votes", "snapshots/1-2-3.tmp/state.bin": "state"},
 		"copied without LOCK": {"node.json": identity},
@@ -80,12 +80,12 @@ func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 
 			_, openErr := clustertest.Open(cfg, nil)
 			_, recoverErr := recovery.OpenSurvivor(cfg, nil)
-			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup.json")), nil)
+			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(legacyFile(t, "backup.json")), nil)
 
 			for op, err := range map[string]error{"Open": openErr, "OpenSurvivor": recoverErr, "Restore": restoreErr} {
 				wantErrorContains(t, op, err, "dengine-node backup --format json", "dengine-node restore")
 			}
-			if diff := cmp.Diff(files, filesIn(t, cfg.DataDir)); diff != "" {
+			if diff := cmp.Diff(files, readFiles(t, cfg.DataDir)); diff != "" {
 				t.Errorf("data directory was modified (-want +got):\n%s", diff)
 			}
 		})
@@ -93,7 +93,7 @@ func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 }
 
 // readFiles returns the contents of all files under dir, keyed by relative path.
-func filesIn(t *testing.T, dir string) map[string]string {
+func readFiles(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := make(map[string]string)
 	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, e fs.DirEntry, err error) error {
@@ -112,7 +112,7 @@ func filesIn(t *testing.T, dir string) map[string]string {
 
 // A follower must not store an entry written by a newer version. It keeps running and reports the
 // problem.
-func TestEntryOfNewerVersion(t *testing.T) {
+func TestFollowerRejectsEntryFromNewerVersion(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()

@@ -37,13 +37,13 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 	if err := g.Check(Writable); err != nil {
 		return kv.Result{}, NotApplied(err)
 	}
-	p := g.running.Load()
+	c := g.running.Load()
 
 	// On a follower with a slow disk, we queue behind other appends twice: once for the write and
 	// once for its commit.
-	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout+2*p.store.Disk.Slowness())
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout+2*c.store.Disk.Slowness())
 	defer cancel()
-	return p.forwarder.Commit(ctx, cmd, token)
+	return c.forwarder.Commit(ctx, cmd, token)
 }
 
 // WithRetryCheck returns a context that makes Commit call check each time it has waited for a
@@ -71,8 +71,8 @@ func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, err
 // checkKeyShare returns an error if this node is the leader and the client has used up its share of
 // the idempotency key table.
 func (g *Group) checkKeyShare(cmd *kv.Command) error {
-	p := g.running.Load()
-	if len(cmd.ID.Key) > 0 && p != nil && p.raft.State() == raft.Leader && g.fsm.ExceedsShare(&cmd.ID) {
+	c := g.running.Load()
+	if len(cmd.ID.Key) > 0 && c != nil && c.raft.State() == raft.Leader && g.fsm.ExceedsShare(&cmd.ID) {
 		return ErrKeyShare
 	}
 	return nil
@@ -107,7 +107,7 @@ func (b *Batch) Add(cmd *kv.Command) error {
 	if err := b.group.checkKeyShare(cmd); err != nil {
 		return NotApplied(err)
 	}
-	if p := b.group.running.Load(); p != nil && p.forwarder.IsHeld(cmd) {
+	if c := b.group.running.Load(); c != nil && c.forwarder.IsHeld(cmd) {
 		return ErrHeld
 	}
 	if !b.commands.Add(cmd, b.group.cfg.MaxEntryBytes) {
@@ -153,9 +153,9 @@ func (g *Group) NewKeyLock() KeyLock { return KeyLock{group: g} }
 
 // RecordConflict chooses the keys for the next Acquire and returns the one that caused the
 // conflict. res is the result of txn, and elapsed is how long it took to run and commit.
-func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, took time.Duration) (key string) {
+func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, elapsed time.Duration) (key string) {
 	l.keys = forward.LockKeys(txn, res.FailedCheck())
-	l.contender.NoteConflict(txn, took)
+	l.contender.RecordConflict(txn, elapsed)
 	return l.keys[0]
 }
 

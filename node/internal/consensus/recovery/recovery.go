@@ -90,26 +90,26 @@ type Restored struct {
 // of it. Once the new member responds at an old member's address, the old members stop accepting
 // writes. Restore therefore returns ErrMemberRunning if a running node lists this member in its
 // settings or log. To test a backup alongside the running cluster, use RestoreCopy.
-func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, error) {
-	return restore(cfg, from, false, log)
+func Restore(cfg engine.Config, src io.Reader, log *zap.Logger) (Restored, error) {
+	return restore(cfg, src, false, log)
 }
 
 // RestoreCopy is like Restore but creates an unrelated cluster. The copy has none of the original's
 // secret keys, so it can neither fence the original's nodes nor take over its balancers.
-func RestoreCopy(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, error) {
-	return restore(cfg, from, true, log)
+func RestoreCopy(cfg engine.Config, src io.Reader, log *zap.Logger) (Restored, error) {
+	return restore(cfg, src, true, log)
 }
 
-func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (Restored, error) {
+func restore(cfg engine.Config, src io.Reader, asCopy bool, log *zap.Logger) (Restored, error) {
 	if err := input.CheckName(cfg.ID); err != nil {
 		return Restored{}, err
 	}
-	attrs := attributesOf(cfg)
+	attrs := configuredAttributes(cfg)
 	if attrs.Raft == "" {
 		return Restored{}, fmt.Errorf(
 			"initial cluster does not include this node (%s), so the other nodes would be unable to find it", cfg.ID)
 	}
-	if from == nil {
+	if src == nil {
 		return Restored{}, errNilReader
 	}
 
@@ -122,18 +122,18 @@ func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (R
 	if d.HasNode() {
 		return Restored{}, fmt.Errorf("data directory %s is already in use by a node; empty it or use another directory", d.Path)
 	}
-	other, err := d.ForeignEntry()
+	foreign, err := d.ForeignEntry()
 	if err != nil {
 		return Restored{}, err
 	}
-	if other != "" { // for example, dengine-up's directory has a subdirectory per node
+	if foreign != "" { // for example, dengine-up's directory has a subdirectory per node
 		return Restored{}, fmt.Errorf(
 			"data directory %s is not empty: it contains %s, which was not created by a node; use another directory",
-			d.Path, other)
+			d.Path, foreign)
 	}
 
 	memlimit.Apply()
-	m, info, err := backup.ReadState(from)
+	m, info, err := backup.ReadState(src)
 	if err != nil {
 		return Restored{}, err
 	}
@@ -145,7 +145,7 @@ func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (R
 		return Restored{}, err
 	}
 
-	cluster, err := beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
+	cluster, err := createCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
 	return Restored{Cluster: cluster, Supersedes: len(info.Lineage) > 0, Replaced: replaced}, err
 }
 
@@ -177,10 +177,10 @@ func replacedNodes(cfg engine.Config) (names []string, err error) {
 
 // createCluster turns d into the sole member of a new cluster with state m, superseding the given
 // predecessors. It returns the new cluster's id.
-func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string,
-	after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
-	after = datadir.EndedAt(after, m.Index(), m.Term())
-	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
+func createCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string,
+	predecessors []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
+	predecessors = datadir.EndedAt(predecessors, m.Index(), m.Term())
+	return d.BecomeNewCluster(attrs.Name, store, predecessors, func(next *datadir.Dir) error {
 		if _, err := peer.OpenIncarnations(next.File(peer.IncarnationsFile), datadir.RandomID()); err != nil {
 			return err
 		}
@@ -190,7 +190,7 @@ func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 
 // configuredAttributes returns the node's attributes according to c. If the node is not listed in
 // the initial cluster, its listen address is used as the Raft address.
-func attributesOf(c engine.Config) membership.Attributes {
+func configuredAttributes(c engine.Config) membership.Attributes {
 	m, listed := c.Member(c.ID)
 	if !listed {
 		m.Raft = c.RaftListen
@@ -248,18 +248,18 @@ func (s *Survivor) open() error {
 		return err
 	}
 
-	own := d.Identity()
-	if !own.Joined {
+	identity := d.Identity()
+	if !identity.Joined {
 		return fmt.Errorf("data directory %s belongs to a node that never joined a cluster, so there is nothing to recover", d.Path)
 	}
 
-	s.Name = own.Name
-	s.Cluster = own.Cluster
-	if err := s.read(); err != nil {
+	s.Name = identity.Name
+	s.Cluster = identity.Cluster
+	if err := s.loadState(); err != nil {
 		return err
 	}
 	for _, m := range s.members {
-		if m.ID != own.Member {
+		if m.ID != identity.Member {
 			s.GivenUp = append(s.GivenUp, consensus.Member{ID: m.Name, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health})
 		}
 	}
@@ -267,25 +267,25 @@ func (s *Survivor) open() error {
 }
 
 // loadState restores the latest snapshot and applies all the log entries after it.
-func (s *Survivor) read() error {
+func (s *Survivor) loadState() error {
 	memlimit.Apply()
 
-	var failed error
-	store, err := offline.OpenStore(s.dir, s.log, func(err error) { failed = err })
+	var fatalErr error
+	store, err := offline.OpenStore(s.dir, s.log, func(err error) { fatalErr = err })
 	if err != nil {
 		return err
 	}
 	defer store.Close()
 
-	state := fsm.New(func(err error) { failed = err })
-	list, err := store.Snapshots.List()
+	state := fsm.New(func(err error) { fatalErr = err })
+	snapshots, err := store.Snapshots.List()
 	if err != nil {
 		return err
 	}
-	if len(list) > 0 {
-		s.Index = list[0].Index
-		s.Term = list[0].Term
-		s.members = replica.ServersOf(list[0].Configuration)
+	if len(snapshots) > 0 {
+		s.Index = snapshots[0].Index
+		s.Term = snapshots[0].Term
+		s.members = replica.ServersOf(snapshots[0].Configuration)
 	}
 	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
 		return err
@@ -296,12 +296,12 @@ func (s *Survivor) read() error {
 
 	last, err := store.LastIndex()
 	if err != nil {
-		return errors.Join(err, failed)
+		return errors.Join(err, fatalErr)
 	}
-	for index := s.Index + 1; failed == nil && index <= last; index++ {
+	for index := s.Index + 1; fatalErr == nil && index <= last; index++ {
 		var entry raft.Log
 		if err := store.GetLog(index, &entry); err != nil {
-			return errors.Join(err, failed)
+			return errors.Join(err, fatalErr)
 		}
 		switch entry.Type {
 		case raft.LogConfiguration:
@@ -317,7 +317,7 @@ func (s *Survivor) read() error {
 	s.machine = state.Machine()
 	s.machine.Advance(s.Index, s.Term)
 	s.Keys = s.machine.Len()
-	return failed
+	return fatalErr
 }
 
 // CheckMembersDown returns an error wrapping ErrMemberRunning if any node with data responds at an
@@ -349,8 +349,8 @@ func (n runningNode) asError() error {
 func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Member) ([]runningNode, error) {
 	// Be generous, since a member on a busy host may be slow to respond and overlooking it would
 	// lose its cluster's data.
-	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	timeout := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	var store *certs.Store
@@ -380,11 +380,11 @@ func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Mem
 				return
 			}
 
-			i, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{}, limit)
-			if err == nil && i.Cluster != "" {
+			resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{}, timeout)
+			if err == nil && resp.Cluster != "" {
 				mu.Lock()
 				defer mu.Unlock()
-				found = append(found, runningNode{i, addr})
+				found = append(found, runningNode{resp, addr})
 			}
 		})
 	}
@@ -408,13 +408,13 @@ func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
 		return "", err
 	}
 
-	attrs := attributesOf(s.cfg)
-	own := s.dir.Identity()
-	if member, isListed := s.members.Find(own.Member); isListed {
+	attrs := configuredAttributes(s.cfg)
+	identity := s.dir.Identity()
+	if member, ok := s.members.Find(identity.Member); ok {
 		attrs = member.Attributes
 	}
 	attrs.Name = s.Name
-	return beginNewCluster(s.dir, s.machine, attrs, own.LogStore, own.Lineage(), s.log)
+	return createCluster(s.dir, s.machine, attrs, identity.LogStore, identity.Lineage(), s.log)
 }
 
 // Close unlocks the directory.

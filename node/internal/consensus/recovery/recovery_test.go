@@ -13,7 +13,7 @@ import (
 
 // Simulate a node that was killed after installing a snapshot but before clearing its log. The
 // entries past the snapshot's index were never committed, so recovery must not replay them.
-func TestReplacedLogIsNotRecovered(t *testing.T) {
+func TestRecoveryIgnoresLogReplacedBySnapshot(t *testing.T) {
 	t.Parallel()
 	const staleTerm, lastStaleIndex = 1, 5
 	const snapshotTerm, snapshotIndex = 2, 3
@@ -45,7 +45,7 @@ func TestReplacedLogIsNotRecovered(t *testing.T) {
 	check(errors.Join(err, sink.Close(), store.Close()))
 
 	s := &Survivor{dir: dir, log: zap.NewNop()}
-	check(s.read())
+	check(s.loadState())
 
 	if s.Index != snapshotIndex {
 		t.Errorf("recovered index = %d, want the snapshot's index %d", s.Index, snapshotIndex)

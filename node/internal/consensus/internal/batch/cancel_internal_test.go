@@ -10,12 +10,12 @@ import (
 )
 
 // A cancelled proposal no longer counts towards the memory limit, so its buffer must be freed.
-func TestCancelledProposalKeepsNoBytes(t *testing.T) {
+func TestCancelledProposalFreesItsBuffer(t *testing.T) {
 	t.Parallel()
 	p := &Proposer{
 		cfg:     Config{CheckFormat: func(uint64) error { return nil }},
 		queue:   make(chan *proposal, 1),
-		running: t.Context(),
+		stopCtx: t.Context(),
 	}
 	p.pool.New = func() any { return &proposal{done: make(chan decision, 1)} }
 	ctx, cancel := context.WithCancel(t.Context())
@@ -29,7 +29,7 @@ func TestCancelledProposalKeepsNoBytes(t *testing.T) {
 	if pr := <-p.queue; pr.encoded != nil {
 		t.Errorf("cancelled proposal still holds a %d-byte buffer, want nil", len(pr.encoded))
 	}
-	if got := p.pending.Load(); got != 0 {
+	if got := p.pendingBytes.Load(); got != 0 {
 		t.Errorf("pending bytes = %d, want 0", got)
 	}
 }

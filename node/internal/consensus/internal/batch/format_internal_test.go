@@ -12,24 +12,24 @@ import (
 // or in a batch.
 func TestUnreadableCommandsAreRejected(t *testing.T) {
 	t.Parallel()
-	unreadable := errors.New("n2 is running an older version")
+	errUnreadable := errors.New("n2 is running an older version")
 	name := kv.Command{Op: kv.OpMemberName, Key: []byte("n4")}
 	p := &Proposer{queue: make(chan *proposal, 1), cfg: Config{CheckFormat: func(format uint64) error {
 		if format >= name.Op.Introduced() {
-			return unreadable
+			return errUnreadable
 		}
 		return nil
 	}}}
 	p.pool.New = func() any { return &proposal{done: make(chan decision, 1)} }
 
-	_, alone := p.Propose(t.Context(), &name)
+	_, singleErr := p.Propose(t.Context(), &name)
 	var all Commands
 	all.Add(&kv.Command{Op: kv.OpPut, Key: []byte("k")}, 1<<10)
 	all.Add(&name, 1<<10)
-	_, among := p.ProposeAll(t.Context(), &all)
+	_, batchErr := p.ProposeAll(t.Context(), &all)
 
-	for method, err := range map[string]error{"Propose": alone, "ProposeAll": among} {
-		if !errors.Is(err, unreadable) {
+	for method, err := range map[string]error{"Propose": singleErr, "ProposeAll": batchErr} {
+		if !errors.Is(err, errUnreadable) {
 			t.Errorf("%s error = %v, want the error from CheckFormat", method, err)
 		}
 		if !errors.Is(err, outcome.ErrNotApplied) {

@@ -7,11 +7,11 @@ import (
 
 // Batching never exceeds the command or size limit. A proposal that is too large by itself gets its
 // own entry.
-func TestGatherKeepsTheBounds(t *testing.T) {
+func TestGatherRespectsEntryLimits(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		counts, sizes []int
-		entries       []int // number of proposals in each entry
+		wantEntries   []int // number of proposals in each entry
 	}{
 		"all fit":           {[]int{1, 3, 1}, []int{10, 30, 10}, []int{3}},
 		"command limit":     {[]int{MaxEntryCommands - 5, 5, 6, MaxEntryCommands - 5, 1}, []int{1, 1, 1, 1, 1}, []int{2, 1, 2}},
@@ -21,25 +21,25 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 		"first too large":   {[]int{4, 1}, []int{1000, 1}, []int{1, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := &Proposer{cfg: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), running: t.Context()}
-			for i, n := range c.counts {
-				p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n, weight: c.sizes[i]}}
+			p := &Proposer{cfg: Config{MaxBytes: 100}, queue: make(chan *proposal, len(tc.counts)), stopCtx: t.Context()}
+			for i, n := range tc.counts {
+				p.queue <- &proposal{Commands: Commands{encoded: make([]byte, tc.sizes[i]), count: n, weight: tc.sizes[i]}}
 			}
 
-			var held *proposal
-			for i, want := range c.entries {
+			var overflow *proposal
+			for i, want := range tc.wantEntries {
 				var batch []*proposal
-				if held != nil {
-					batch = append(batch, held)
+				if overflow != nil {
+					batch = append(batch, overflow)
 				} else if len(p.queue) == 0 {
-					t.Fatalf("ran out of proposals after %d entries, want %d entries", i, len(c.entries))
+					t.Fatalf("ran out of proposals after %d entries, want %d entries", i, len(tc.wantEntries))
 				}
-				if batch, held = p.gather(batch); len(batch) != want {
+				if batch, overflow = p.gather(batch); len(batch) != want {
 					t.Errorf("entry %d has %d proposals, want %d", i, len(batch), want)
 				}
 			}
 
-			if held != nil || len(p.queue) > 0 {
+			if overflow != nil || len(p.queue) > 0 {
 				t.Error("proposals remain after the last entry, want none")
 			}
 		})
@@ -47,7 +47,7 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 }
 
 // The clock restarts at the first entry of each term.
-func TestTermClock(t *testing.T) {
+func TestTermClockRestartsEachTerm(t *testing.T) {
 	t.Parallel()
 	var c termClock
 	base := time.Now()

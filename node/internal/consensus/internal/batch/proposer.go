@@ -22,7 +22,7 @@ const (
 	// maxEntriesInFlight limits the number of log entries in flight. Additional proposals are
 	// queued and batched into the next entry. With only a few clients, proposals never have to
 	// wait.
-	entriesInFlight = 4
+	maxEntriesInFlight = 4
 	// slowCommit is the commit latency at which the Proposer falls back to one entry in flight,
 	// unless the entries are full. Followers sync each append separately, so on a slow disk a write
 	// would have to wait for every entry ahead of it.
@@ -31,9 +31,9 @@ const (
 	// entry is being applied.
 	MaxEntryCommands = 1024
 	// maxQueued is the capacity of the proposal queue.
-	maxWaiting = 16384
+	maxQueued = 16384
 	// maxPendingBytes limits the total size of queued and in-flight proposals.
-	maxWaitingBytes = 64 << 20
+	maxPendingBytes = 64 << 20
 	// maxPooledBytes is the size of the largest buffer that we reuse.
 	maxPooledBytes = 64 << 10
 )
@@ -52,7 +52,7 @@ type proposal struct {
 func (pr *proposal) claim() bool { return pr.claimed.CompareAndSwap(false, true) }
 
 // reject tells the caller that a claimed proposal will not be appended to the log.
-func (pr *proposal) reject(why error) { pr.done <- decision{err: outcome.NotApplied(why)} }
+func (pr *proposal) reject(cause error) { pr.done <- decision{err: outcome.NotApplied(cause)} }
 
 // A decision is the outcome of a proposal.
 type decision struct {
@@ -67,18 +67,18 @@ type Proposer struct {
 	cfg  Config
 	raft *raft.Raft
 
-	queue   chan *proposal
-	pending atomic.Int64  // total size of undecided proposals
-	slots   chan struct{} // semaphore for in-flight entries
-	isSlow  atomic.Bool   // the last entry took at least slowCommit
-	decided syncs.Signal  // notified when a slot is released
+	queue        chan *proposal
+	pendingBytes atomic.Int64  // total size of undecided proposals
+	slots        chan struct{} // semaphore for in-flight entries
+	slow         atomic.Bool   // the last entry took at least slowCommit
+	slotFreed    syncs.Signal  // notified when a slot is released
 
 	wg    sync.WaitGroup
 	pool  sync.Pool // holds *proposal values
 	clock termClock
 
-	running  context.Context // cancelled by Stop
-	awaiting context.Context // cancelled by Abandon
+	stopCtx    context.Context // cancelled by Stop
+	abandonCtx context.Context // cancelled by Abandon
 
 	// Stop rejects all queued and future proposals.
 	Stop context.CancelFunc
@@ -109,8 +109,8 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 	p := &Proposer{
 		cfg:   cfg,
 		raft:  r,
-		queue: make(chan *proposal, maxWaiting),
-		slots: make(chan struct{}, entriesInFlight),
+		queue: make(chan *proposal, maxQueued),
+		slots: make(chan struct{}, maxEntriesInFlight),
 		pool:  sync.Pool{New: func() any { return &proposal{done: make(chan decision, 1)} }},
 		CommitDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "dengine_node_commit_duration_seconds",
@@ -119,8 +119,8 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 		}),
 	}
 
-	p.running, p.Stop = context.WithCancel(context.Background())
-	p.awaiting, p.Abandon = context.WithCancel(context.Background())
+	p.stopCtx, p.Stop = context.WithCancel(context.Background())
+	p.abandonCtx, p.Abandon = context.WithCancel(context.Background())
 	p.wg.Go(p.run)
 	return p
 }
@@ -158,11 +158,11 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 	}
 
 	size := int64(len(pr.encoded))
-	defer p.pending.Add(-size)
-	if p.pending.Add(size) > maxWaitingBytes {
+	defer p.pendingBytes.Add(-size)
+	if p.pendingBytes.Add(size) > maxPendingBytes {
 		return nil, outcome.NotApplied(outcome.ErrOverloaded)
 	}
-	if p.running.Err() != nil {
+	if p.stopCtx.Err() != nil {
 		return nil, outcome.NotApplied(outcome.ErrClosed)
 	}
 
@@ -179,7 +179,7 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 		p.pool.Put(pr)
 		return d.results, d.err
 	case <-ctx.Done():
-	case <-p.running.Done():
+	case <-p.stopCtx.Done():
 		// run may have exited with pr still in the queue. If it did claim pr, we will still receive
 		// a decision.
 	}
@@ -204,26 +204,26 @@ func (p *Proposer) Wait() { p.wg.Wait() }
 
 // WaitInFlight blocks until all in-flight entries have completed or the timeout expires. Call Stop
 // first.
-func (p *Proposer) WaitInFlight(limit time.Duration) {
-	settled := make(chan struct{})
+func (p *Proposer) WaitInFlight(timeout time.Duration) {
+	done := make(chan struct{})
 	go func() { // unblocked by Abandon
 		p.wg.Wait()
-		close(settled)
+		close(done)
 	}()
 
 	select {
-	case <-settled:
-	case <-time.After(limit):
+	case <-done:
+	case <-time.After(timeout):
 	}
 }
 
 // RejectQueued rejects all queued proposals with the given cause.
-func (p *Proposer) RejectWaiting(why error) {
+func (p *Proposer) RejectQueued(cause error) {
 	for {
 		select {
 		case pr := <-p.queue:
 			if pr.claim() {
-				pr.reject(why)
+				pr.reject(cause)
 			}
 		default:
 			return
@@ -233,30 +233,30 @@ func (p *Proposer) RejectWaiting(why error) {
 
 // run batches proposals into log entries until Stop is called.
 func (p *Proposer) run() {
-	var held *proposal // did not fit in the previous entry
+	var overflow *proposal // did not fit in the previous entry
 	for {
 		select {
 		case p.slots <- struct{}{}:
-		case <-p.running.Done():
-			if held != nil {
-				held.reject(outcome.ErrClosed)
+		case <-p.stopCtx.Done():
+			if overflow != nil {
+				overflow.reject(outcome.ErrClosed)
 			}
 			return
 		}
-		if p.isSlow.Load() && held == nil {
-			syncs.Await(p.running, func() bool { return len(p.slots) == 1 }, &p.decided)
+		if p.slow.Load() && overflow == nil {
+			syncs.Await(p.stopCtx, func() bool { return len(p.slots) == 1 }, &p.slotFreed)
 		}
 
 		batch := make([]*proposal, 0, 16)
-		if held != nil {
-			batch = append(batch, held)
+		if overflow != nil {
+			batch = append(batch, overflow)
 		}
-		batch, held = p.gather(batch)
+		batch, overflow = p.gather(batch)
 		if len(batch) == 0 {
 			return
 		}
 
-		if err := p.awaitRoom(); err != nil {
+		if err := p.awaitSpace(); err != nil {
 			<-p.slots
 			for _, pr := range batch {
 				pr.reject(err)
@@ -268,19 +268,19 @@ func (p *Proposer) run() {
 }
 
 const (
-	roomTimeout = time.Second // how long an entry may wait for disk space
-	roomPoll    = 5 * time.Millisecond
+	spaceTimeout      = time.Second // how long an entry may wait for disk space
+	spacePollInterval = 5 * time.Millisecond
 )
 
 // awaitSpace blocks until the log is allowed to grow. After spaceTimeout, it rejects all queued
 // proposals and returns an error.
-func (p *Proposer) awaitRoom() error {
-	for began := time.Now(); p.cfg.MustHoldWrites(); {
-		if time.Since(began) > roomTimeout {
-			p.RejectWaiting(storage.ErrNoRoom)
+func (p *Proposer) awaitSpace() error {
+	for start := time.Now(); p.cfg.MustHoldWrites(); {
+		if time.Since(start) > spaceTimeout {
+			p.RejectQueued(storage.ErrNoRoom)
 			return storage.ErrNoRoom
 		}
-		if !clock.Sleep(p.running, roomPoll) {
+		if !clock.Sleep(p.stopCtx, spacePollInterval) {
 			return outcome.ErrClosed
 		}
 	}
@@ -297,7 +297,7 @@ func (p *Proposer) gather(batch []*proposal) ([]*proposal, *proposal) {
 			if pr.claim() {
 				batch = append(batch, pr)
 			}
-		case <-p.running.Done():
+		case <-p.stopCtx.Done():
 			return nil, nil
 		}
 	}

@@ -27,14 +27,14 @@ func (p *Proposer) submit(batch []*proposal) {
 		entry = append(entry, pr.encoded...)
 	}
 
-	began := time.Now()
+	start := time.Now()
 	future := p.raft.Apply(entry, 0)
 	p.wg.Go(func() {
 		err := p.await(future)
-		p.isSlow.Store(time.Since(began) >= slowCommit)
+		p.slow.Store(time.Since(start) >= slowCommit)
 		<-p.slots
-		p.decided.Notify()
-		p.decide(batch, future, began, err)
+		p.slotFreed.Notify()
+		p.decide(batch, future, start, err)
 	})
 }
 
@@ -46,16 +46,16 @@ func (p *Proposer) await(future raft.ApplyFuture) error {
 	select {
 	case err := <-result:
 		return err
-	case <-p.awaiting.Done():
+	case <-p.abandonCtx.Done():
 		return raft.ErrRaftShutdown
 	}
 }
 
 // decide delivers an entry's outcome to each of its proposals.
-func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time.Time, err error) {
-	var res fsm.Applied
+func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, start time.Time, err error) {
+	var res fsm.ApplyResult
 	if err == nil {
-		res = future.Response().(fsm.Applied)
+		res = future.Response().(fsm.ApplyResult)
 		err = res.Err
 	}
 	if err != nil {
@@ -67,7 +67,7 @@ func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time
 		return
 	}
 
-	p.CommitDuration.Observe(res.Began.Sub(began).Seconds())
+	p.CommitDuration.Observe(res.Start.Sub(start).Seconds())
 	results := res.Results
 	for _, pr := range batch {
 		n := pr.count // the caller may reuse pr as soon as we send the decision

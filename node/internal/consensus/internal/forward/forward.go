@@ -23,8 +23,8 @@ import (
 
 // Bounds for the exponential backoff between attempts. A leader change cuts the wait short.
 const (
-	minPause = time.Millisecond
-	maxPause = 16 * time.Millisecond
+	minBackoff = time.Millisecond
+	maxBackoff = 16 * time.Millisecond
 )
 
 // Config holds a Forwarder's dependencies. The callbacks are supplied by consensus.Group.
@@ -52,7 +52,7 @@ type Forwarder struct {
 	cfg      Config
 	locks    lockQueues
 	inFlight atomic.Int64 // number of active Commit calls
-	emptied  syncs.Signal // notified when inFlight drops to zero
+	idle     syncs.Signal // notified when inFlight drops to zero
 
 	mu          sync.Mutex
 	link        *link                  // connection to the latest term's leader; nil until first needed
@@ -63,7 +63,7 @@ type Forwarder struct {
 func New(cfg Config) *Forwarder {
 	return &Forwarder{
 		cfg:         cfg,
-		locks:       lockQueues{queues: make(map[string][]*keyLock), held: make(map[LockToken]*keyLock)},
+		locks:       lockQueues{queues: make(map[string][]*keyLock), byToken: make(map[LockToken]*keyLock)},
 		linkServers: make(map[string]*linkServer),
 	}
 }
@@ -75,13 +75,13 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 	f.inFlight.Add(1)
 	defer func() {
 		if f.inFlight.Add(-1) == 0 {
-			f.emptied.Notify()
+			f.idle.Notify()
 		}
 	}()
 
 	hasDedupID := c.ID.Sequence != 0 || len(c.ID.Key) > 0
-	isInDoubt := false
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	inDoubt := false
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		leader := f.cfg.Replica.Leader()
 		res, err := f.attempt(ctx, c, token)
 		switch {
@@ -89,23 +89,23 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 			// Retrying is safe because the state machine detects duplicates. Use a non-zero token
 			// to bypass the lock queues, since a lock conflict would tell us nothing about the
 			// earlier attempt.
-			isInDoubt = true
+			inDoubt = true
 			token = max(token, 1)
 		case errors.Is(err, fsm.ErrSkipped):
 			return res, outcome.Unknown(err)
 		case !errors.Is(err, fsm.ErrLost):
-			return res, keepDoubt(err, isInDoubt)
+			return res, unknownIfInDoubt(err, inDoubt)
 		}
 
 		hasNewLeader := func() bool { return f.cfg.Replica.Leader() != leader }
-		syncs.AwaitFor(ctx, pause, hasNewLeader, &f.cfg.Replica.Changed)
+		syncs.AwaitFor(ctx, backoff, hasNewLeader, &f.cfg.Replica.Changed)
 		if ctx.Err() != nil {
 			err = outcome.NoLeader(context.Cause(ctx))
-			return res, keepDoubt(outcome.NotApplied(err), isInDoubt)
+			return res, unknownIfInDoubt(outcome.NotApplied(err), inDoubt)
 		}
 		if check, ok := ctx.Value(retryCheckKey{}).(func() error); ok {
 			if err := check(); err != nil {
-				return res, keepDoubt(outcome.NotApplied(err), isInDoubt)
+				return res, unknownIfInDoubt(outcome.NotApplied(err), inDoubt)
 			}
 		}
 	}
@@ -122,8 +122,8 @@ func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 
 // unknownIfInDoubt turns an error into an unknown outcome if an earlier attempt may have been
 // executed.
-func keepDoubt(err error, isInDoubt bool) error {
-	if err != nil && isInDoubt {
+func unknownIfInDoubt(err error, inDoubt bool) error {
+	if err != nil && inDoubt {
 		return outcome.Unknown(fsm.ErrSkipped)
 	}
 	return err
@@ -145,21 +145,21 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	logged := r.FSM.Expect(c.Attempt)
 	defer r.FSM.Forget(c.Attempt)
 
-	refused := make(chan fsm.Outcome, 1)
+	rejected := make(chan fsm.Outcome, 1)
 	if leader == r.Self {
-		f.propose(ctx, c, token).deliver(refused)
+		f.propose(ctx, c, token).deliver(rejected)
 	} else {
-		sending, cancel := context.WithCancel(ctx)
+		sendCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		term := c.Attempt.Term
 		p := &Proposal{Command: kv.AppendCommand(nil, c), Token: token}
-		f.cfg.Tasks.Go(func() { f.send(sending, leader, term, p).deliver(refused) })
+		f.cfg.Tasks.Go(func() { f.send(sendCtx, leader, term, p).deliver(rejected) })
 	}
 
 	var o fsm.Outcome
 	select {
 	case o = <-logged:
-	case o = <-refused:
+	case o = <-rejected:
 	case <-ctx.Done():
 		o.Err = outcome.Unknown(context.Cause(ctx))
 	case <-f.cfg.Ctx.Done():
@@ -170,8 +170,8 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	switch {
 	case len(logged) > 0:
 		o = <-logged
-	case len(refused) > 0 && errors.Is(o.Err, outcome.ErrUnknown):
-		o = <-refused
+	case len(rejected) > 0 && errors.Is(o.Err, outcome.ErrUnknown):
+		o = <-rejected
 	}
 	return o.Result, o.Err
 }
@@ -194,7 +194,7 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	}
 
 	// Keep reconnecting. If a new leader settles the attempt first, our caller cancels ctx.
-	for clock.Sleep(ctx, maxPause) {
+	for clock.Sleep(ctx, maxBackoff) {
 		next, err := f.connect(ctx, leader, term)
 		if err == nil {
 			f.cfg.Transport.HintCommitIndex(leader, term, next.settled)
@@ -208,6 +208,6 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 }
 
 // Drain blocks until all Commit calls have returned or the timeout expires.
-func (f *Forwarder) Drain(limit time.Duration) {
-	syncs.AwaitFor(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 }, &f.emptied)
+func (f *Forwarder) Drain(timeout time.Duration) {
+	syncs.AwaitFor(f.cfg.Ctx, timeout, func() bool { return f.inFlight.Load() == 0 }, &f.idle)
 }

@@ -18,18 +18,18 @@ type Contender struct {
 	conflicts int
 	reads     []kv.Range // ranges read by the last run; nil unless the next lock needs a hold
 	skip      int        // number of locks to take before requesting another hold
-	gap       int        // most recent initial value of skip
+	backoff   int        // most recent initial value of skip
 }
 
 // RecordConflict records that txn conflicted. elapsed is how long it took to run and commit.
-func (c *Contender) NoteConflict(txn *kv.Txn, took time.Duration) {
+func (c *Contender) RecordConflict(txn *kv.Txn, elapsed time.Duration) {
 	c.conflicts++
 	c.reads = nil
 	switch {
 	case c.conflicts == 1: // a plain lock is usually enough
 	case c.skip > 0:
 		c.skip--
-	case took <= maxLockDuration: // otherwise the hold would expire before the run finished
+	case elapsed <= maxLockDuration: // otherwise the hold would expire before the run finished
 		for _, check := range txn.Checks {
 			c.reads = append(c.reads, check.Range)
 		}
@@ -38,15 +38,15 @@ func (c *Contender) NoteConflict(txn *kv.Txn, took time.Duration) {
 
 // recordHold records that a lock was granted with a hold. We back off exponentially in case holds
 // aren't helping.
-func (c *Contender) noteHold() {
-	c.gap = max(1, 2*c.gap)
-	c.skip = c.gap
+func (c *Contender) recordHold() {
+	c.backoff = max(1, 2*c.backoff)
+	c.skip = c.backoff
 }
 
 // span is the half-open key range [from, to). If to is empty, there is no upper bound.
 type span struct{ from, to string }
 
-func spanOf(r kv.Range) span {
+func newSpan(r kv.Range) span {
 	from, to := r.Bounds()
 	return span{from, to}
 }
@@ -54,12 +54,12 @@ func spanOf(r kv.Range) span {
 func (s span) endsAfter(key string) bool { return s.to == "" || s.to > key }
 
 // A spanSet is a set of keys, represented as sorted, non-overlapping spans.
-type spans []span
+type spanSet []span
 
-func spansOf(ranges []kv.Range) (merged spans) {
+func newSpanSet(ranges []kv.Range) (merged spanSet) {
 	all := make([]span, len(ranges))
 	for i, r := range ranges {
-		all[i] = spanOf(r)
+		all[i] = newSpan(r)
 	}
 	slices.SortFunc(all, func(a, b span) int { return strings.Compare(a.from, b.from) })
 
@@ -77,34 +77,34 @@ func spansOf(ranges []kv.Range) (merged spans) {
 }
 
 // overlaps reports whether the set contains any key in s.
-func (set spans) overlaps(s span) bool {
+func (set spanSet) overlaps(s span) bool {
 	i := sort.Search(len(set), func(i int) bool { return set[i].endsAfter(s.from) })
 	return i < len(set) && s.endsAfter(set[i].from)
 }
 
 // modifiedBy reports whether c modifies any key in the set. Touches don't count, and neither do
 // non-write commands such as ticks.
-func (set spans) isWrittenBy(c *kv.Command) bool {
+func (set spanSet) modifiedBy(c *kv.Command) bool {
 	if c.Txn == nil {
-		return c.Op.IsWrite() && set.overlaps(spanOf(kv.Range{Key: string(c.Key)}))
+		return c.Op.IsWrite() && set.overlaps(newSpan(kv.Range{Key: string(c.Key)}))
 	}
 	return slices.ContainsFunc(c.Txn.Changes, func(change kv.Change) bool {
 		keys := kv.Range{Key: string(change.Key), IsPrefix: change.Kind == kv.ChangeDeletePrefix}
-		return change.Kind != kv.ChangeTouch && set.overlaps(spanOf(keys))
+		return change.Kind != kv.ChangeTouch && set.overlaps(newSpan(keys))
 	})
 }
 
 // A hold blocks writes to a set of keys until its lock is released.
 type hold struct {
 	token LockToken
-	keys  spans
-	began time.Time
-	ended chan struct{}
+	keys  spanSet
+	start time.Time
+	done  chan struct{}
 }
 
-func (h *hold) hasEnded() bool {
+func (h *hold) released() bool {
 	select {
-	case <-h.ended:
+	case <-h.done:
 		return true
 	default:
 		return false
@@ -117,13 +117,13 @@ const maxHolds = 64
 // holdList tracks the leader's holds. A released hold stays in the list for a cooldown period equal
 // to its duration. Its keys cannot be held again until then, so writes can proceed at least half of
 // the time.
-type holds struct {
+type holdList struct {
 	mu   sync.Mutex              // serialises updates to list
 	list atomic.Pointer[[]*hold] // copy-on-write, to keep the write path lock-free
 }
 
-func (hs *holds) all() []*hold {
-	if list := hs.list.Load(); list != nil {
+func (hl *holdList) all() []*hold {
+	if list := hl.list.Load(); list != nil {
 		return *list
 	}
 	return nil
@@ -131,46 +131,46 @@ func (hs *holds) all() []*hold {
 
 // acquire starts a hold on keys. It returns nil if keys is empty, overlaps another hold, or the
 // list is full.
-func (hs *holds) begin(token LockToken, keys spans) *hold {
+func (hl *holdList) acquire(token LockToken, keys spanSet) *hold {
 	if len(keys) == 0 {
 		return nil
 	}
 
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
+	hl.mu.Lock()
+	defer hl.mu.Unlock()
 
-	list := hs.all()
+	list := hl.all()
 	overlaps := func(other *hold) bool { return slices.ContainsFunc(keys, other.keys.overlaps) }
 	if len(list) == maxHolds || slices.ContainsFunc(list, overlaps) {
 		return nil
 	}
 
-	h := &hold{token: token, keys: keys, began: time.Now(), ended: make(chan struct{})}
+	h := &hold{token: token, keys: keys, start: time.Now(), done: make(chan struct{})}
 	list = append(slices.Clone(list), h)
-	hs.list.Store(&list)
+	hl.list.Store(&list)
 	return h
 }
 
 // release unblocks the writes waiting for h and starts its cooldown.
-func (hs *holds) end(h *hold) {
-	close(h.ended)
-	time.AfterFunc(time.Since(h.began), func() {
-		hs.mu.Lock()
-		defer hs.mu.Unlock()
-		list := slices.DeleteFunc(slices.Clone(hs.all()), func(other *hold) bool { return other == h })
-		hs.list.Store(&list)
+func (hl *holdList) release(h *hold) {
+	close(h.done)
+	time.AfterFunc(time.Since(h.start), func() {
+		hl.mu.Lock()
+		defer hl.mu.Unlock()
+		list := slices.DeleteFunc(slices.Clone(hl.all()), func(other *hold) bool { return other == h })
+		hl.list.Store(&list)
 	})
 }
 
 // blocking returns the holds that c must wait for. A transaction that has its own hold never waits,
 // or two of them could deadlock.
-func (hs *holds) delaying(c *kv.Command, token LockToken) (found []*hold) {
-	for _, h := range hs.all() {
+func (hl *holdList) blocking(c *kv.Command, token LockToken) (found []*hold) {
+	for _, h := range hl.all() {
 		switch {
-		case h.hasEnded():
+		case h.released():
 		case h.token == token:
 			return nil
-		case h.keys.isWrittenBy(c):
+		case h.keys.modifiedBy(c):
 			found = append(found, h)
 		}
 	}
@@ -179,14 +179,14 @@ func (hs *holds) delaying(c *kv.Command, token LockToken) (found []*hold) {
 
 // await blocks until the existing holds on c's keys are released or ctx is done. It ignores holds
 // that start later, so it waits for at most maxLockDuration.
-func (hs *holds) await(ctx context.Context, c *kv.Command, token LockToken) {
-	for _, h := range hs.delaying(c, token) {
+func (hl *holdList) await(ctx context.Context, c *kv.Command, token LockToken) {
+	for _, h := range hl.blocking(c, token) {
 		select {
-		case <-h.ended:
+		case <-h.done:
 		case <-ctx.Done():
 		}
 	}
 }
 
 // IsHeld reports whether a transaction's hold on this leader would block c.
-func (f *Forwarder) IsHeld(c *kv.Command) bool { return len(f.locks.holds.delaying(c, 0)) > 0 }
+func (f *Forwarder) IsHeld(c *kv.Command) bool { return len(f.locks.holds.blocking(c, 0)) > 0 }

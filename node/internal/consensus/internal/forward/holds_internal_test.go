@@ -19,7 +19,7 @@ func change(kind kv.ChangeKind, key string) *kv.Command {
 }
 
 // newIdleLeader returns a Forwarder whose proposals commit instantly.
-func idleLeader() *Forwarder {
+func newIdleLeader() *Forwarder {
 	return New(Config{Propose: func(context.Context, *kv.Command) (kv.Result, error) { return kv.Result{}, nil }})
 }
 
@@ -29,15 +29,15 @@ func (f *Forwarder) holdPrefix(prefix string) LockResponse {
 }
 
 // timeWrite proposes c and returns how long it took.
-func (f *Forwarder) delayOf(c *kv.Command, token LockToken) time.Duration {
-	began := time.Now()
+func (f *Forwarder) timeWrite(c *kv.Command, token LockToken) time.Duration {
+	start := time.Now()
 	f.propose(context.Background(), c, token)
-	return time.Since(began)
+	return time.Since(start)
 }
 
-func TestWhichWritesAreHeld(t *testing.T) {
+func TestHoldBlocksOnlyOverlappingWrites(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		write *kv.Command
 		want  time.Duration
 	}{
@@ -50,30 +50,30 @@ func TestWhichWritesAreHeld(t *testing.T) {
 		"touch":          {change(kv.ChangeTouch, "p/a"), 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			f := idleLeader()
+			f := newIdleLeader()
 			f.holdPrefix("p/")
 
-			if got, want := f.IsHeld(c.write), c.want > 0; got != want {
+			if got, want := f.IsHeld(tc.write), tc.want > 0; got != want {
 				t.Errorf("%s: IsHeld = %t, want %t", name, got, want)
 			}
-			if got := f.delayOf(c.write, 0); got != c.want {
-				t.Errorf("%s: write was delayed by %v, want %v", name, got, c.want)
+			if got := f.timeWrite(tc.write, 0); got != tc.want {
+				t.Errorf("%s: write was delayed by %v, want %v", name, got, tc.want)
 			}
 		})
 	}
 }
 
-func TestHoldEndsWithItsCommit(t *testing.T) {
+func TestCommitReleasesHold(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := idleLeader()
+		f := newIdleLeader()
 		f.holdPrefix("q/")
 		resp := f.holdPrefix("p/")
 		held := make(chan time.Duration)
-		go func() { held <- f.delayOf(put("p/a"), 0) }()
+		go func() { held <- f.timeWrite(put("p/a"), 0) }()
 		time.Sleep(20 * time.Millisecond)
 
-		if got := f.delayOf(put("q/a"), resp.Token); got != 0 {
+		if got := f.timeWrite(put("q/a"), resp.Token); got != 0 {
 			t.Errorf("transaction with its own hold waited %v for another hold, want no wait", got)
 		}
 		if got := <-held; got != 20*time.Millisecond {
@@ -84,10 +84,10 @@ func TestHoldEndsWithItsCommit(t *testing.T) {
 
 // Writes must make progress even if transactions in several queues keep requesting overlapping
 // holds and never commit.
-func TestWritesRunHalfOfTheTime(t *testing.T) {
+func TestHoldsBlockWritesAtMostHalfTheTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := idleLeader()
+		f := newIdleLeader()
 		end := time.Now().Add(10 * time.Second)
 		for _, prefix := range []string{"", "p", "p/", "p/"} {
 			go func() {
@@ -99,7 +99,7 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 
 		var total time.Duration
 		for time.Now().Before(end) {
-			waited := f.delayOf(put("p/a"), 0)
+			waited := f.timeWrite(put("p/a"), 0)
 			if waited > maxLockDuration {
 				t.Errorf("write waited %v, want at most %v", waited, maxLockDuration)
 			}
@@ -115,7 +115,7 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 }
 
 // A transaction must see all the writes that were proposed before its hold started.
-func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
+func TestHoldWaitsForInFlightWrites(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const commit = 30 * time.Millisecond
@@ -124,48 +124,48 @@ func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
 			return kv.Result{}, nil
 		}})
 
-		began := time.Now()
+		start := time.Now()
 		if resp := f.holdPrefix("p/"); !resp.HasHold {
 			t.Error("lock was granted without a hold, want one")
 		}
-		if got := time.Since(began); got != commit {
+		if got := time.Since(start); got != commit {
 			t.Errorf("lock was granted after %v, want %v (one commit)", got, commit)
 		}
 	})
 }
 
-func TestWhichLocksAskForAHold(t *testing.T) {
+func TestHoldRequestsBackOffExponentially(t *testing.T) {
 	t.Parallel()
 	txn := &kv.Txn{Checks: []kv.Check{{Range: kv.Range{Key: "a"}}}}
-	for _, c := range []struct {
-		took      time.Duration
-		isGranted bool
-		want      string // one character per lock; H means that it requests a hold
+	for _, tc := range []struct {
+		elapsed time.Duration
+		granted bool
+		want    string // one character per lock; H means that it requests a hold
 	}{
 		{20 * time.Millisecond, true, ".H.H..H....H"},
 		{20 * time.Millisecond, false, ".HHHH"},
 		{maxLockDuration + 1, true, "....."},
 	} {
 		var contender Contender
-		got := []byte(strings.Repeat(".", len(c.want)))
+		got := []byte(strings.Repeat(".", len(tc.want)))
 		for i := range got {
-			contender.NoteConflict(txn, c.took)
+			contender.RecordConflict(txn, tc.elapsed)
 			if len(contender.reads) == 0 {
 				continue
 			}
 			got[i] = 'H'
-			if c.isGranted {
-				contender.noteHold()
+			if tc.granted {
+				contender.recordHold()
 			}
 		}
 
-		if string(got) != c.want {
-			t.Errorf("run time %v, granted=%t: hold requests = %s, want %s", c.took, c.isGranted, got, c.want)
+		if string(got) != tc.want {
+			t.Errorf("run time %v, granted=%t: hold requests = %s, want %s", tc.elapsed, tc.granted, got, tc.want)
 		}
 	}
 }
 
-func TestSpansHaveTheKeysOfTheirRanges(t *testing.T) {
+func TestSpanSetMatchesItsRanges(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	key := func() (k string) {
@@ -180,15 +180,15 @@ func TestSpansHaveTheKeysOfTheirRanges(t *testing.T) {
 		for i := range ranges {
 			ranges[i] = kv.Range{Key: key(), IsPrefix: random.IntN(3) > 0, Start: key(), Last: key()}
 		}
-		set := spansOf(ranges)
+		set := newSpanSet(ranges)
 
 		for range 20 {
 			k := key()
 			want := slices.ContainsFunc(ranges, func(r kv.Range) bool {
-				isInPrefix := strings.HasPrefix(k, r.Key) && k >= r.Start && (r.Last == "" || k <= r.Last)
-				return (r.IsPrefix && isInPrefix) || (!r.IsPrefix && k == r.Key)
+				inPrefix := strings.HasPrefix(k, r.Key) && k >= r.Start && (r.Last == "" || k <= r.Last)
+				return (r.IsPrefix && inPrefix) || (!r.IsPrefix && k == r.Key)
 			})
-			if got := set.isWrittenBy(put(k)); got != want {
+			if got := set.modifiedBy(put(k)); got != want {
 				t.Fatalf("modifiedBy(put(%q)) = %t, want %t; ranges: %#v", k, got, want, ranges)
 			}
 		}

@@ -37,31 +37,31 @@ type Reply struct {
 
 // rejectionCauses lists the errors that callers need to distinguish. They are sent by index, so add
 // new ones at the end.
-var causes = []error{
+var rejectionCauses = []error{
 	outcome.ErrOverloaded, outcome.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded,
 }
 
 // A rejectionError reports that the leader did not execute a write.
-type refusal struct {
+type rejectionError struct {
 	message string
 	cause   int
 }
 
-func (r refusal) Error() string { return r.message }
+func (r rejectionError) Error() string { return r.message }
 
-func (r refusal) Is(target error) bool {
-	return target == outcome.ErrNotApplied || (r.cause >= 0 && r.cause == slices.Index(causes, target))
+func (r rejectionError) Is(target error) bool {
+	return target == outcome.ErrNotApplied || (r.cause >= 0 && r.cause == slices.Index(rejectionCauses, target))
 }
 
 // deliver sends the outcome on rejected if r says that the write will never appear in the log.
-func (r Reply) deliver(refused chan<- fsm.Outcome) {
+func (r Reply) deliver(rejected chan<- fsm.Outcome) {
 	switch {
 	case r.IsLost:
-		refused <- fsm.Outcome{Err: fsm.ErrLost}
+		rejected <- fsm.Outcome{Err: fsm.ErrLost}
 	case r.IsTaken:
-		refused <- fsm.Outcome{Result: kv.Conflict(r.Check)}
+		rejected <- fsm.Outcome{Result: kv.Conflict(r.Check)}
 	case r.Refusal != "":
-		refused <- fsm.Outcome{Err: refusal{r.Refusal, r.Cause}}
+		rejected <- fsm.Outcome{Err: rejectionError{r.Refusal, r.Cause}}
 	}
 }
 
@@ -70,7 +70,7 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken)
 	f.locks.holds.await(ctx, c, token)
 	if token != 0 {
 		defer f.locks.release(token)
-	} else if i := f.locks.firstTaken(c.Txn); i >= 0 {
+	} else if i := f.locks.firstLockedCheck(c.Txn); i >= 0 {
 		return Reply{IsTaken: true, Check: i}
 	}
 
@@ -85,28 +85,28 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken)
 		return Reply{IsLost: true}
 	}
 
-	cause := slices.IndexFunc(causes, func(c error) bool { return errors.Is(err, c) })
+	cause := slices.IndexFunc(rejectionCauses, func(c error) bool { return errors.Is(err, c) })
 	return Reply{Refusal: err.Error(), Cause: cause}
 }
 
 // A linkServer is the leader's end of a link. Its exported methods are called by net/rpc.
 type linkServer struct {
-	f     *Forwarder
-	conn  *endingConn
-	ended chan struct{} // closed when all calls have returned
+	f    *Forwarder
+	conn *cancelConn
+	done chan struct{} // closed when all calls have returned
 }
 
 // A cancelConn is a net.Conn that cancels ctx as soon as a read fails.
-type endingConn struct {
+type cancelConn struct {
 	net.Conn
-	ctx context.Context
-	end context.CancelFunc
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
-func (c *endingConn) Read(p []byte) (int, error) {
+func (c *cancelConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if err != nil {
-		c.end()
+		c.cancel()
 	}
 	return n, err
 }
@@ -114,10 +114,10 @@ func (c *endingConn) Read(p []byte) (int, error) {
 // Serve serves a member's link until it is closed. It first closes the member's previous link and
 // waits for all of that link's proposals to commit or fail.
 func (f *Forwarder) Serve(conn net.Conn, member string) {
-	s := &linkServer{f: f, conn: &endingConn{Conn: conn}, ended: make(chan struct{})}
-	s.conn.ctx, s.conn.end = context.WithCancel(f.cfg.Ctx)
-	defer s.conn.end()
-	defer close(s.ended)
+	s := &linkServer{f: f, conn: &cancelConn{Conn: conn}, done: make(chan struct{})}
+	s.conn.ctx, s.conn.cancel = context.WithCancel(f.cfg.Ctx)
+	defer s.conn.cancel()
+	defer close(s.done)
 
 	f.mu.Lock()
 	previous := f.linkServers[member]
@@ -125,7 +125,7 @@ func (f *Forwarder) Serve(conn net.Conn, member string) {
 	f.mu.Unlock()
 	if previous != nil {
 		previous.conn.Close()
-		<-previous.ended
+		<-previous.done
 	}
 
 	server := rpc.NewServer()
@@ -140,16 +140,16 @@ func (f *Forwarder) Serve(conn net.Conn, member string) {
 // index.
 func (s *linkServer) Settle(term uint64, index *uint64) error {
 	r := s.f.cfg.Replica
-	isElected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
+	elected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
 
 	// If we were just elected, wait for our first entry to commit. Returning an error would cost
 	// the follower another handshake.
-	isDecided := func() bool { return !isElected() || r.FSM.Term.Load() >= term }
-	syncs.Await(s.conn.ctx, isDecided, &r.Changed, &r.FSM.Advanced)
+	decided := func() bool { return !elected() || r.FSM.Term.Load() >= term }
+	syncs.Await(s.conn.ctx, decided, &r.Changed, &r.FSM.Advanced)
 
 	*index = r.Raft.CommitIndex()
-	led, isLeading := r.Leading()
-	if !isLeading || led != term || s.f.cfg.CheckWritable() != nil {
+	leaderTerm, ok := r.Leading()
+	if !ok || leaderTerm != term || s.f.cfg.CheckWritable() != nil {
 		return outcome.ErrNotLeader
 	}
 	return nil
@@ -174,10 +174,10 @@ type LockRequest struct {
 }
 
 // AcquireLock blocks until the lock is granted or the request times out.
-func (s *linkServer) AcquireLock(q *LockRequest, resp *LockResponse) error {
-	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
+func (s *linkServer) AcquireLock(req *LockRequest, resp *LockResponse) error {
+	ctx, cancel := context.WithTimeout(s.conn.ctx, req.Timeout)
 	defer cancel()
-	*resp = s.f.grantLock(ctx, q)
+	*resp = s.f.grantLock(ctx, req)
 	return nil
 }
 

@@ -19,7 +19,7 @@ type link struct {
 	ctx   context.Context // cancelled when the link is no longer usable
 	close context.CancelCauseFunc
 
-	sending syncs.Mutex // held while writing a request, which can take a while on a slow link
+	sendMu syncs.Mutex // held while writing a request, which can take a while on a slow link
 
 	opened  chan struct{} // closed once the fields below are set
 	conn    *peer.Outbound
@@ -31,9 +31,9 @@ type link struct {
 func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint64) (*link, error) {
 	f.mu.Lock()
 	l := f.link
-	isOutdated := l == nil || l.term < term
-	isBroken := l != nil && l.term == term && l.ctx.Err() != nil
-	if isOutdated || isBroken {
+	outdated := l == nil || l.term < term
+	broken := l != nil && l.term == term && l.ctx.Err() != nil
+	if outdated || broken {
 		l = f.replaceLink(leader, term)
 	}
 	f.mu.Unlock()
@@ -96,11 +96,11 @@ func (l *link) propose(ctx context.Context, p *Proposal) (Reply, error) {
 }
 
 // call makes an RPC to the leader and waits until it completes or ctx is done.
-func call[R any](ctx context.Context, l *link, method string, args any) (none R, err error) {
+func call[R any](ctx context.Context, l *link, method string, args any) (zero R, err error) {
 	result := new(R)
-	l.sending.Lock()
+	l.sendMu.Lock()
 	sent := l.client.Go(method, args, result, make(chan *rpc.Call, 1))
-	l.sending.Unlock()
+	l.sendMu.Unlock()
 
 	select {
 	case c := <-sent.Done:
@@ -109,6 +109,6 @@ func call[R any](ctx context.Context, l *link, method string, args any) (none R,
 		}
 		return *result, c.Error
 	case <-ctx.Done():
-		return none, context.Cause(ctx)
+		return zero, context.Cause(ctx)
 	}
 }

@@ -32,19 +32,19 @@ type LockResponse struct {
 func (f *Forwarder) AcquireLock(ctx context.Context, keys []string, c *Contender, timeout time.Duration) LockToken {
 	resp := f.requestLock(ctx, &LockRequest{Keys: keys, Hold: c.reads, Timeout: timeout})
 	if resp.HasHold {
-		c.noteHold()
+		c.recordHold()
 	}
 	return resp.Token
 }
 
 // requestLock sends req to the leader and waits for the lock.
-func (f *Forwarder) requestLock(ctx context.Context, q *LockRequest) LockResponse {
-	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
+func (f *Forwarder) requestLock(ctx context.Context, req *LockRequest) LockResponse {
+	ctx, cancel := context.WithTimeout(ctx, req.Timeout)
 	defer cancel()
 
 	r := f.cfg.Replica
 	term := r.Raft.CurrentTerm()
-	leader, isOther := r.OtherLeader()
+	leader, remote := r.OtherLeader()
 
 	// Give up if the node stops or the term changes.
 	stop := context.AfterFunc(f.cfg.Ctx, cancel)
@@ -54,20 +54,20 @@ func (f *Forwarder) requestLock(ctx context.Context, q *LockRequest) LockRespons
 		cancel()
 	})
 
-	if !isOther {
-		return f.grantLock(ctx, q)
+	if !remote {
+		return f.grantLock(ctx, req)
 	}
 	l, err := f.connect(ctx, leader, term)
 	if err != nil {
 		return LockResponse{}
 	}
-	resp, _ := call[LockResponse](ctx, l, "Leader.AcquireLock", q) // best effort; correctness doesn't depend on locks
+	resp, _ := call[LockResponse](ctx, l, "Leader.AcquireLock", req) // best effort; correctness doesn't depend on locks
 	return resp
 }
 
 // grantLock runs on the leader and blocks until the lock is granted.
-func (f *Forwarder) grantLock(ctx context.Context, q *LockRequest) LockResponse {
-	resp := f.locks.await(ctx, q.Keys, q.Hold)
+func (f *Forwarder) grantLock(ctx context.Context, req *LockRequest) LockResponse {
+	resp := f.locks.await(ctx, req.Keys, req.Hold)
 	if resp.HasHold {
 		// The transaction needs to see any writes that were already in flight when the hold
 		// started, so commit a tick as a barrier. If that fails, the transaction will just conflict
@@ -82,7 +82,7 @@ func (f *Forwarder) ReleaseLock(token LockToken) {
 	f.locks.release(token)
 
 	term := f.cfg.Replica.Raft.CurrentTerm()
-	if leader, isOther := f.cfg.Replica.OtherLeader(); isOther {
+	if leader, remote := f.cfg.Replica.OtherLeader(); remote {
 		f.cfg.Tasks.Go(func() {
 			if l, err := f.connect(f.cfg.Ctx, leader, term); err == nil {
 				// If this fails, the lock will expire after maxLockDuration.
@@ -95,17 +95,17 @@ func (f *Forwarder) ReleaseLock(token LockToken) {
 // lockQueues holds the leader's per-key queues of transactions. A lock joins all of its queues
 // atomically, so the queues are consistently ordered and cannot deadlock.
 type lockQueues struct {
-	mu     sync.Mutex
-	queues map[string][]*keyLock
-	held   map[LockToken]*keyLock // every queued lock, whether or not it has been granted
-	holds  holds
+	mu      sync.Mutex
+	queues  map[string][]*keyLock
+	byToken map[LockToken]*keyLock // every queued lock, whether or not it has been granted
+	holds   holdList
 }
 
 // A keyLock is a transaction's place in the queues for its keys.
 type keyLock struct {
 	keys    []string
-	reads   spans // keys for which a hold was requested
-	hold    *hold // nil unless the lock was granted with a hold
+	reads   spanSet // keys for which a hold was requested
+	hold    *hold   // nil unless the lock was granted with a hold
 	token   LockToken
 	granted chan struct{}
 	expiry  *time.Timer // nil until the lock is granted
@@ -114,32 +114,32 @@ type keyLock struct {
 // await joins the queue for each key and blocks until the lock is granted. If possible, it also
 // places a hold on reads. It returns the zero LockResponse if ctx is done first.
 func (q *lockQueues) await(ctx context.Context, keys []string, reads []kv.Range) LockResponse {
-	own := &keyLock{keys: keys, reads: spansOf(reads), token: LockToken(max(1, rand.Uint64())), granted: make(chan struct{})}
+	lock := &keyLock{keys: keys, reads: newSpanSet(reads), token: LockToken(max(1, rand.Uint64())), granted: make(chan struct{})}
 
 	q.mu.Lock()
-	q.held[own.token] = own
+	q.byToken[lock.token] = lock
 	for _, key := range keys {
-		q.queues[key] = append(q.queues[key], own)
+		q.queues[key] = append(q.queues[key], lock)
 	}
-	q.tryGrant(own)
+	q.tryGrant(lock)
 	q.mu.Unlock()
 
 	select {
-	case <-own.granted:
-		return LockResponse{Token: own.token, HasHold: own.hold != nil}
+	case <-lock.granted:
+		return LockResponse{Token: lock.token, HasHold: lock.hold != nil}
 	case <-ctx.Done():
-		q.release(own.token)
+		q.release(lock.token)
 		return LockResponse{}
 	}
 }
 
 // tryGrant grants the lock if it is at the front of all its queues. q.mu must be held.
-func (q *lockQueues) tryGrant(own *keyLock) {
-	isBehind := func(key string) bool { return q.queues[key][0] != own }
-	if own.expiry == nil && !slices.ContainsFunc(own.keys, isBehind) {
-		own.expiry = time.AfterFunc(maxLockDuration, func() { q.release(own.token) })
-		own.hold = q.holds.begin(own.token, own.reads)
-		close(own.granted)
+func (q *lockQueues) tryGrant(lock *keyLock) {
+	blocked := func(key string) bool { return q.queues[key][0] != lock }
+	if lock.expiry == nil && !slices.ContainsFunc(lock.keys, blocked) {
+		lock.expiry = time.AfterFunc(maxLockDuration, func() { q.release(lock.token) })
+		lock.hold = q.holds.acquire(lock.token, lock.reads)
+		close(lock.granted)
 	}
 }
 
@@ -148,24 +148,24 @@ func (q *lockQueues) release(token LockToken) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	own := q.held[token]
-	if own == nil {
+	lock := q.byToken[token]
+	if lock == nil {
 		return
 	}
 
-	if own.expiry != nil {
-		own.expiry.Stop()
+	if lock.expiry != nil {
+		lock.expiry.Stop()
 	}
-	if own.hold != nil {
-		q.holds.end(own.hold)
-	}
-
-	delete(q.held, token)
-	for _, key := range own.keys {
-		q.queues[key] = slices.DeleteFunc(q.queues[key], func(other *keyLock) bool { return other == own })
+	if lock.hold != nil {
+		q.holds.release(lock.hold)
 	}
 
-	for _, key := range own.keys {
+	delete(q.byToken, token)
+	for _, key := range lock.keys {
+		q.queues[key] = slices.DeleteFunc(q.queues[key], func(other *keyLock) bool { return other == lock })
+	}
+
+	for _, key := range lock.keys {
 		if len(q.queues[key]) == 0 {
 			delete(q.queues, key)
 		} else {
@@ -176,7 +176,7 @@ func (q *lockQueues) release(token LockToken) {
 
 // firstLockedCheck returns the index of the first check in txn whose key has a queue, or -1 if
 // there is none. Transactions that are read-only or would not be retried are exempt from waiting.
-func (q *lockQueues) firstTaken(txn *kv.Txn) int {
+func (q *lockQueues) firstLockedCheck(txn *kv.Txn) int {
 	if txn == nil || !txn.IsOptimistic || len(txn.Changes) == 0 {
 		return -1
 	}
@@ -196,8 +196,8 @@ func LockKeys(txn *kv.Txn, failed int) []string {
 	keys := []string{txn.Checks[failed].Range.Key}
 	for _, change := range txn.Changes[:min(len(txn.Changes), maxLockKeys)] {
 		key := string(change.Key)
-		isRead := slices.ContainsFunc(txn.Checks, func(c kv.Check) bool { return c.Range.Key == key })
-		if isRead && !slices.Contains(keys, key) {
+		wasRead := slices.ContainsFunc(txn.Checks, func(c kv.Check) bool { return c.Range.Key == key })
+		if wasRead && !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
 	}

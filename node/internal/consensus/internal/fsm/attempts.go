@@ -21,7 +21,7 @@ type Outcome struct {
 }
 
 // attemptTracker tracks this node's attempts until their outcome is known; see kv.Attempt.
-type attempts struct {
+type attemptTracker struct {
 	mu      sync.Mutex
 	term    uint64 // term of the last applied entry
 	pending map[kv.Attempt]chan Outcome
@@ -51,7 +51,7 @@ func (f *FSM) Forget(a kv.Attempt) {
 }
 
 // decide delivers an attempt's outcome if anyone is waiting for it. t.mu must be held.
-func (t *attempts) decide(a kv.Attempt, o Outcome) {
+func (t *attemptTracker) decide(a kv.Attempt, o Outcome) {
 	if outcome := t.pending[a]; outcome != nil {
 		outcome <- o
 		delete(t.pending, a)
@@ -60,7 +60,7 @@ func (t *attempts) decide(a kv.Attempt, o Outcome) {
 
 // entryApplied resolves the attempts that an entry decides. Terms never decrease within a log, so
 // the first entry of a term settles all attempts from earlier terms.
-func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Result) {
+func (t *attemptTracker) entryApplied(term uint64, commands []kv.Command, results []kv.Result) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -83,7 +83,7 @@ func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Resu
 }
 
 // skipAll fails all pending attempts after a snapshot has replaced the state.
-func (t *attempts) skip(term uint64) {
+func (t *attemptTracker) skipAll(term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.term = term

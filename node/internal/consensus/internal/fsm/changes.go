@@ -10,7 +10,7 @@ import (
 )
 
 // A watchKey is a key or prefix that AwaitChange is watching.
-type subject struct {
+type watchKey struct {
 	key      string
 	isPrefix bool
 }
@@ -20,9 +20,9 @@ type subject struct {
 type waiters struct {
 	count atomic.Int64 // number of active calls; writes skip the lock if it is zero
 
-	mu        sync.Mutex
-	bySubject map[subject]map[chan struct{}]bool
-	lengths   map[int]int // number of watched prefixes of each length
+	mu            sync.Mutex
+	byKey         map[watchKey]map[chan struct{}]bool
+	prefixLengths map[int]int // number of watched prefixes of each length
 }
 
 // ErrInterrupted is returned by AwaitChange when the caller interrupts the wait.
@@ -35,19 +35,19 @@ func (s *State) HasWaiters() bool { return s.waiters.count.Load() > 0 }
 // first, it returns the context's cause. interrupt may be nil.
 func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	w := &s.waiters
-	woken := make(chan struct{}, 1)
+	wakeup := make(chan struct{}, 1)
 	w.count.Add(1)
 	defer w.count.Add(-1)
-	defer w.remove(checks, woken)
+	defer w.remove(checks, wakeup)
 
 	for {
-		w.add(checks, woken) // register before checking so that we can't miss a change
+		w.add(checks, wakeup) // register before checking so that we can't miss a change
 		if s.hasChanged(checks) {
 			return nil
 		}
 
 		select {
-		case <-woken:
+		case <-wakeup:
 		case <-interrupt:
 			return ErrInterrupted
 		case <-ctx.Done():
@@ -67,70 +67,70 @@ func (s *State) hasChanged(checks []kv.Check) bool {
 	return false
 }
 
-func (w *waiters) add(checks []kv.Check, woken chan struct{}) {
+func (w *waiters) add(checks []kv.Check, wakeup chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range checks {
-		s := subject{c.Range.Key, c.Range.IsPrefix}
-		if w.bySubject[s] == nil {
-			w.bySubject[s] = make(map[chan struct{}]bool)
-			w.countLength(s, 1)
+		k := watchKey{c.Range.Key, c.Range.IsPrefix}
+		if w.byKey[k] == nil {
+			w.byKey[k] = make(map[chan struct{}]bool)
+			w.countPrefix(k, 1)
 		}
-		w.bySubject[s][woken] = true
+		w.byKey[k][wakeup] = true
 	}
 }
 
-func (w *waiters) remove(checks []kv.Check, woken chan struct{}) {
+func (w *waiters) remove(checks []kv.Check, wakeup chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range checks {
-		s := subject{c.Range.Key, c.Range.IsPrefix}
-		delete(w.bySubject[s], woken)
-		if len(w.bySubject[s]) == 0 {
-			w.wake(s)
+		k := watchKey{c.Range.Key, c.Range.IsPrefix}
+		delete(w.byKey[k], wakeup)
+		if len(w.byKey[k]) == 0 {
+			w.wake(k)
 		}
 	}
 }
 
-func (w *waiters) countLength(s subject, change int) {
-	if !s.isPrefix {
+func (w *waiters) countPrefix(k watchKey, delta int) {
+	if !k.isPrefix {
 		return
 	}
-	w.lengths[len(s.key)] += change
-	if w.lengths[len(s.key)] == 0 {
-		delete(w.lengths, len(s.key))
+	w.prefixLengths[len(k.key)] += delta
+	if w.prefixLengths[len(k.key)] == 0 {
+		delete(w.prefixLengths, len(k.key))
 	}
 }
 
 // wake notifies and unregisters everyone watching k. w.mu must be held.
-func (w *waiters) wake(s subject) {
-	all, found := w.bySubject[s]
-	if !found {
+func (w *waiters) wake(k watchKey) {
+	channels, ok := w.byKey[k]
+	if !ok {
 		return
 	}
 
-	delete(w.bySubject, s)
-	w.countLength(s, -1)
-	for woken := range all {
+	delete(w.byKey, k)
+	w.countPrefix(k, -1)
+	for wakeup := range channels {
 		select {
-		case woken <- struct{}{}:
+		case wakeup <- struct{}{}:
 		default: // already woken for another key
 		}
 	}
 }
 
 // keyChanged wakes everyone watching key or any prefix of it.
-func (w *waiters) changed(key string) {
+func (w *waiters) keyChanged(key string) {
 	if w.count.Load() == 0 {
 		return
 	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wake(subject{key: key})
-	for length := range w.lengths {
+	w.wake(watchKey{key: key})
+	for length := range w.prefixLengths {
 		if length <= len(key) {
-			w.wake(subject{key[:length], true})
+			w.wake(watchKey{key[:length], true})
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (w *waiters) changed(key string) {
 func (w *waiters) wakeAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for s := range w.bySubject {
-		w.wake(s)
+	for k := range w.byKey {
+		w.wake(k)
 	}
 }

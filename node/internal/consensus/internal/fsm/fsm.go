@@ -23,7 +23,7 @@ type FSM struct {
 	State
 	fatal func(error)
 
-	broken error // once set, no more entries may be applied; guarded by mu
+	decodeErr error // once set, no more entries may be applied; guarded by mu
 
 	// ApplyingIndex is the index of the entry being applied, or 0 between batches.
 	ApplyingIndex   atomic.Uint64
@@ -33,8 +33,8 @@ type FSM struct {
 
 	BeforeApply atomic.Pointer[func()] // test hook for delaying ApplyBatch
 
-	attempts     attempts
-	awaitedViews map[uint64]*awaitedView // keyed by log index; guarded by mu
+	attempts     attemptTracker
+	pendingViews map[uint64]*pendingView // keyed by log index; guarded by mu
 
 	entry kv.Entry // scratch space; safe because raft calls ApplyBatch from a single goroutine
 
@@ -53,18 +53,18 @@ func New(fatal func(error)) *FSM {
 	})}
 
 	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
-	f.awaitedViews = make(map[uint64]*awaitedView)
-	f.waiters.bySubject = make(map[subject]map[chan struct{}]bool)
-	f.waiters.lengths = make(map[int]int)
+	f.pendingViews = make(map[uint64]*pendingView)
+	f.waiters.byKey = make(map[watchKey]map[chan struct{}]bool)
+	f.waiters.prefixLengths = make(map[int]int)
 	f.ReplaceState(new(kv.Machine))
 	return f
 }
 
 // ApplyResult is the response that a raft.ApplyFuture returns for a log entry.
-type Applied struct {
+type ApplyResult struct {
 	Results []kv.Result // one per command
 	Err     error       // set if the entry could not be decoded
-	Began   time.Time   // when we started applying the committed entry
+	Start   time.Time   // when we started applying the committed entry
 }
 
 // ApplyBatch implements raft.BatchingFSM. If an entry cannot be decoded, it stops the node and
@@ -92,31 +92,31 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 func (f *FSM) applyLog(l *raft.Log) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	defer f.takeAwaitedView()
+	defer f.capturePendingView()
 
 	switch {
-	case f.broken != nil:
-		return Applied{Err: f.broken}
+	case f.decodeErr != nil:
+		return ApplyResult{Err: f.decodeErr}
 	case l.Type != raft.LogCommand:
 		f.machine.Advance(l.Index, l.Term)
-		f.attempts.applied(l.Term, nil, nil)
+		f.attempts.entryApplied(l.Term, nil, nil)
 		return nil
 	}
 
 	f.appliedAt = time.Now()
-	f.broken = f.decode(l)
-	if f.broken != nil {
-		f.fatal(f.broken)
-		return Applied{Err: f.broken}
+	f.decodeErr = f.decode(l)
+	if f.decodeErr != nil {
+		f.fatal(f.decodeErr)
+		return ApplyResult{Err: f.decodeErr}
 	}
 
 	results := make([]kv.Result, 0, len(f.entry.Commands))
 	results = f.machine.Apply(l.Index, l.Term, &f.entry, results)
-	f.attempts.applied(l.Term, f.entry.Commands, results)
+	f.attempts.entryApplied(l.Term, f.entry.Commands, results)
 	clear(f.entry.Commands) // don't retain references to l.Data
 
 	f.ApplyDuration.Observe(time.Since(f.appliedAt).Seconds())
-	return Applied{Results: results, Began: f.appliedAt}
+	return ApplyResult{Results: results, Start: f.appliedAt}
 }
 
 // CheckReadable returns an error if this version cannot decode the log entry. It must not be called
@@ -151,8 +151,8 @@ func (f *FSM) publish() {
 // Snapshot implements raft.FSM. It runs in constant time, and entries continue to be applied while
 // raft writes the snapshot to disk.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
-	if f.broken != nil { // no lock needed, as raft calls Snapshot and ApplyBatch on the same goroutine
-		return nil, f.broken
+	if f.decodeErr != nil { // no lock needed, as raft calls Snapshot and ApplyBatch on the same goroutine
+		return nil, f.decodeErr
 	}
 	return snapshot{f.View()}, nil
 }
@@ -175,19 +175,19 @@ func (f *FSM) Machine() *kv.Machine { return f.machine }
 // ReplaceState replaces the underlying state machine with m.
 func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.mu.Lock()
-	m.OnChange(f.waiters.changed)
+	m.OnChange(f.waiters.keyChanged)
 	f.machine = m
 	f.mu.Unlock()
 
-	f.attempts.skip(m.Term())
+	f.attempts.skipAll(m.Term())
 	f.publish()
 	f.waiters.wakeAll()
 }
 
 // Await blocks until index has been applied. If ctx is done first, it returns the context's cause.
 func (f *FSM) Await(ctx context.Context, index uint64) error {
-	isApplied := func() bool { return f.Index.Load() >= index }
-	if !isApplied() && !syncs.Await(ctx, isApplied, &f.Advanced) {
+	applied := func() bool { return f.Index.Load() >= index }
+	if !applied() && !syncs.Await(ctx, applied, &f.Advanced) {
 		return context.Cause(ctx)
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestUnreadableEntryStopsTheState(t *testing.T) {
+func TestUnreadableEntryHaltsStateMachine(t *testing.T) {
 	t.Parallel()
 	var cause error
 	f := New(func(err error) { cause = err })
@@ -27,11 +27,11 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 	if cause == nil {
 		t.Error("fatal was not called for the unreadable entry")
 	}
-	if err := out[0].(Applied).Err; err != nil {
+	if err := out[0].(ApplyResult).Err; err != nil {
 		t.Errorf("valid entry before the unreadable one failed: %v", err)
 	}
 	for i, o := range out[1:] {
-		if o.(Applied).Err == nil {
+		if o.(ApplyResult).Err == nil {
 			t.Errorf("entry %d was applied, want an error because entry 2 is unreadable", i+2)
 		}
 	}
@@ -48,7 +48,7 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 }
 
 // Await must not miss an index that is applied just as it starts waiting.
-func TestAwait(t *testing.T) {
+func TestAwaitDoesNotMissWakeups(t *testing.T) {
 	t.Parallel()
 	f := New(func(err error) { t.Error(err) })
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -7,7 +7,7 @@ import (
 )
 
 // A pendingView is shared by all the ViewAt calls waiting for the same index.
-type awaitedView struct {
+type pendingView struct {
 	callers int
 	view    *kv.View // nil until that index has been applied
 }
@@ -17,30 +17,30 @@ type awaitedView struct {
 // because the entry is a no-op or is covered by a snapshot.
 func (f *FSM) ViewAt(ctx context.Context, index uint64) *kv.View {
 	f.mu.Lock()
-	awaited := f.awaitedViews[index]
-	if awaited == nil {
-		awaited = new(awaitedView)
-		f.awaitedViews[index] = awaited
+	pending := f.pendingViews[index]
+	if pending == nil {
+		pending = new(pendingView)
+		f.pendingViews[index] = pending
 	}
-	awaited.callers++
-	f.takeAwaitedView()
+	pending.callers++
+	f.capturePendingView()
 	f.mu.Unlock()
 
 	_ = f.Await(ctx, index) // the view stays nil if we don't reach the index
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	awaited.callers--
-	if awaited.callers == 0 {
-		delete(f.awaitedViews, index)
+	pending.callers--
+	if pending.callers == 0 {
+		delete(f.pendingViews, index)
 	}
-	return awaited.view
+	return pending.view
 }
 
 // capturePendingView saves a view of the current state if ViewAt is waiting for it. f.mu must be
 // held.
-func (f *FSM) takeAwaitedView() {
-	if awaited := f.awaitedViews[f.machine.Index()]; awaited != nil {
-		awaited.view = f.machine.View()
+func (f *FSM) capturePendingView() {
+	if pending := f.pendingViews[f.machine.Index()]; pending != nil {
+		pending.view = f.machine.View()
 	}
 }

@@ -16,9 +16,9 @@ import (
 )
 
 // OpenStore opens the store in d. raft must not be running in that directory.
-func OpenStore(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
+func OpenStore(d *datadir.Dir, log *zap.Logger, onFailure func(error)) (*storage.Store, error) {
 	return storage.Open(storage.Config{
-		Dir: d, Logger: hclogzap.New(log), OnFailure: failed,
+		Dir: d, Logger: hclogzap.New(log), OnFailure: onFailure,
 		DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
 	})
 }

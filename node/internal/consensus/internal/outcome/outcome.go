@@ -31,11 +31,11 @@ var (
 )
 
 // NotApplied returns an error that wraps both ErrNotApplied and cause.
-func NotApplied(why error) error { return fmt.Errorf("%w: %w", ErrNotApplied, why) }
+func NotApplied(cause error) error { return fmt.Errorf("%w: %w", ErrNotApplied, cause) }
 
 // Unknown returns an error that wraps both ErrOutcomeUnknown and cause.
-func Unknown(why error) error { return fmt.Errorf("%w: %w", ErrUnknown, why) }
+func Unknown(cause error) error { return fmt.Errorf("%w: %w", ErrUnknown, cause) }
 
 // NoLeader returns an error that wraps both ErrNoLeader and cause. It is also used when the local
 // raft is still the leader but cannot write or reach a majority.
-func NoLeader(why error) error { return fmt.Errorf("%w: %w", ErrNoLeader, why) }
+func NoLeader(cause error) error { return fmt.Errorf("%w: %w", ErrNoLeader, cause) }

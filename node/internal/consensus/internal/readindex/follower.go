@@ -17,27 +17,27 @@ type follower struct {
 	reader *Reader
 	client *peer.ReadIndexClient
 
-	mu       sync.Mutex
-	number   uint64                      // id of the current or most recent request
-	response chan peer.ReadIndexResponse // receives the response to that request
+	mu        sync.Mutex
+	requestID uint64                      // id of the current or most recent request
+	response  chan peer.ReadIndexResponse // receives the response to that request
 }
 
 // Bounds for the exponential backoff after a failed attempt.
 const (
-	minRetryPause = time.Millisecond
-	maxRetryPause = 20 * time.Millisecond
+	minBackoff = time.Millisecond
+	maxBackoff = 20 * time.Millisecond
 )
 
 // run performs one round by fetching the read index from the leader, which may be this node. It
 // retries across leader changes until the read times out, but fails immediately if the leader is
 // unreachable.
 func (f *follower) run(round *Round) {
-	for pause := minRetryPause; ; pause = min(2*pause, maxRetryPause) {
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		round.Err = f.attempt(round)
-		if round.Err == nil || errors.Is(round.Err, outcome.ErrLeaderUnreachable) || round.isOverdue() {
+		if round.Err == nil || errors.Is(round.Err, outcome.ErrLeaderUnreachable) || round.expired() {
 			return
 		}
-		if !clock.Sleep(f.reader.Ctx, pause) {
+		if !clock.Sleep(f.reader.Ctx, backoff) {
 			round.Err = outcome.ErrClosed
 			return
 		}
@@ -58,7 +58,7 @@ func (f *follower) attempt(round *Round) error {
 	if !ok {
 		return errNotConfirmed
 	}
-	resp, err := f.ask(leader, round)
+	resp, err := f.requestIndex(leader, round)
 	if err != nil {
 		return err
 	}
@@ -81,32 +81,32 @@ func (f *follower) attempt(round *Round) error {
 
 // requestIndex resends its request until the leader responds, loses leadership or becomes
 // unreachable.
-func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ReadIndexResponse, err error) {
+func (f *follower) requestIndex(leader raft.ServerID, round *Round) (zero peer.ReadIndexResponse, err error) {
 	r := f.reader
 	response := make(chan peer.ReadIndexResponse, 1)
 	f.mu.Lock()
-	f.number++
-	number := f.number
+	f.requestID++
+	requestID := f.requestID
 	f.response = response
 	f.mu.Unlock()
 
 	f.client.Keep(string(leader))
 	for {
 		if err := r.LeaderUnreachable(); err != nil {
-			return none, err
+			return zero, err
 		}
 
-		f.client.Send(string(leader), number)
+		f.client.Send(string(leader), requestID)
 		select {
 		case resp := <-response:
 			return resp, nil
 		case <-r.Ctx.Done():
-			return none, errNotConfirmed
+			return zero, errNotConfirmed
 		case <-time.After(resendInterval):
 		}
 
-		if r.Replica.Leader() != leader || round.isOverdue() {
-			return none, errNotConfirmed
+		if r.Replica.Leader() != leader || round.expired() {
+			return zero, errNotConfirmed
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ReadIndexR
 func (f *follower) handleResponse(_ string, resp peer.ReadIndexResponse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if resp.Number == f.number && len(f.response) == 0 {
+	if resp.Number == f.requestID && len(f.response) == 0 {
 		f.response <- resp
 	}
 }

@@ -27,7 +27,7 @@ type leader struct {
 	client *peer.ReadIndexClient
 
 	mu        sync.Mutex
-	number    uint64        // id of the current or most recent round
+	requestID uint64        // id of the current or most recent round
 	pending   commitClaim   // updated as confirmations arrive
 	confirmed chan struct{} // closed once a majority has confirmed the term
 }
@@ -45,11 +45,11 @@ func (l *leader) Run(round *Round) {
 	round.Term = claim.term
 	round.Index = claim.index
 
-	number, confirmed := l.begin(claim)
+	requestID, confirmed := l.startRound(claim)
 	l.client.Keep(claim.voters...)
 	for {
 		for _, voter := range claim.voters {
-			l.client.Send(voter, number)
+			l.client.Send(voter, requestID)
 		}
 		select {
 		case <-confirmed:
@@ -60,7 +60,7 @@ func (l *leader) Run(round *Round) {
 		case <-time.After(resendInterval):
 		}
 
-		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.isOverdue() {
+		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.expired() {
 			round.Err = errNotConfirmed
 			return
 		}
@@ -68,17 +68,17 @@ func (l *leader) Run(round *Round) {
 }
 
 // startRound starts counting confirmations for claim. It returns the id to use in requests.
-func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{}) {
+func (l *leader) startRound(claim commitClaim) (requestID uint64, confirmed chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.number++
+	l.requestID++
 	l.pending = claim
 	l.pending.voters = slices.Clone(claim.voters)
 	l.confirmed = make(chan struct{})
 	if claim.needed == 0 {
 		close(l.confirmed)
 	}
-	return l.number, l.confirmed
+	return l.requestID, l.confirmed
 }
 
 // handleResponse counts a voter's confirmation, ignoring duplicates. It also ignores responses from
@@ -88,7 +88,7 @@ func (l *leader) handleResponse(voter string, resp peer.ReadIndexResponse) {
 	defer l.mu.Unlock()
 
 	i := slices.Index(l.pending.voters, voter)
-	if !resp.OK || resp.Number != l.number || resp.Term != l.pending.term || i < 0 {
+	if !resp.OK || resp.Number != l.requestID || resp.Term != l.pending.term || i < 0 {
 		return
 	}
 
@@ -113,8 +113,8 @@ func (r *Reader) claimCommit() (c commitClaim, ok bool) {
 	c.term, ok = r.Replica.Leading()
 	c.index = r.Replica.Raft.CommitIndex()
 	c.voters, c.needed = r.Replica.OtherVoters()
-	term, isStillLeading := r.Replica.Leading()
-	return c, ok && isStillLeading && term == c.term
+	term, stillLeader := r.Replica.Leading()
+	return c, ok && stillLeader && term == c.term
 }
 
 // AwaitOwnCommits is like AwaitReadIndex but skips the round. It waits until this node has applied

@@ -30,8 +30,8 @@ import (
 type Reader struct {
 	Config
 
-	QuorumRounds    *rounds // the leader confirms its term with the voters
-	ReadIndexRounds *rounds // any node fetches the read index from the leader
+	QuorumRounds    *roundRunner // the leader confirms its term with the voters
+	ReadIndexRounds *roundRunner // any node fetches the read index from the leader
 
 	Leader       leader
 	follower     follower
@@ -70,15 +70,15 @@ func New(cfg Config) *Reader {
 	r.reachability.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout,
 		peer.StreamTerm, r.reachability.handleResponse)
 
-	r.QuorumRounds = &rounds{reader: r, run: r.Leader.Run}
-	r.ReadIndexRounds = &rounds{reader: r, run: r.follower.run}
+	r.QuorumRounds = &roundRunner{reader: r, run: r.Leader.Run}
+	r.ReadIndexRounds = &roundRunner{reader: r, run: r.follower.run}
 	return r
 }
 
 // Start launches the goroutines that keep the state up to date. They run until Ctx is done.
 func (r *Reader) Start() {
 	r.Tasks.Go(r.catchUp)
-	r.Tasks.Go(r.learnCommits)
+	r.Tasks.Go(r.pollCommitIndex)
 	r.Tasks.Go(r.reachability.run)
 }
 
@@ -120,16 +120,16 @@ func (r *Reader) AwaitReadIndex(ctx context.Context) error {
 // cannot tell from the leader's appends alone.
 func (r *Reader) catchUp() {
 	for r.AwaitReadIndex(r.Ctx) != nil { // errors are surfaced by reads and health checks
-		if !clock.Sleep(r.Ctx, maxRetryPause) {
+		if !clock.Sleep(r.Ctx, maxBackoff) {
 			return
 		}
 	}
 }
 
 // MarkFresh records that this node's state includes every write acknowledged before asOf.
-func (r *Reader) NoteFresh(since time.Time) {
-	isFirst := r.Freshness.advance(since)
-	if isFirst {
+func (r *Reader) MarkFresh(asOf time.Time) {
+	first := r.Freshness.advance(asOf)
+	if first {
 		r.OnCaughtUp()
 	}
 }
@@ -141,8 +141,8 @@ func (r *Reader) NoteFresh(since time.Time) {
 //
 // If any reads are waiting for a change, the first entry after an idle period skips the delay. In
 // that case, we poll immediately and keep polling until CommitTimeout has elapsed.
-func (r *Reader) learnCommits() {
-	var previous time.Time
+func (r *Reader) pollCommitIndex() {
+	var lastCommitAt time.Time
 	for {
 		var last uint64
 		select {
@@ -152,7 +152,7 @@ func (r *Reader) learnCommits() {
 		}
 
 		var eagerUntil time.Time
-		if r.Replica.FSM.HasWaiters() && time.Since(previous) > r.CommitTimeout {
+		if r.Replica.FSM.HasWaiters() && time.Since(lastCommitAt) > r.CommitTimeout {
 			eagerUntil = time.Now().Add(r.CommitTimeout)
 		}
 
@@ -164,35 +164,35 @@ func (r *Reader) learnCommits() {
 				eagerUntil = time.Time{} // stop polling eagerly so that we don't spin on errors
 			}
 		}
-		previous = time.Now()
+		lastCommitAt = time.Now()
 	}
 }
 
 // freshness tracks the latest time at which this node's state is known to have included every
 // acknowledged write. Appends can't prove this, because they may have been sitting in a socket and
 // their sender may no longer be the leader.
-type freshness struct{ since atomic.Pointer[time.Time] } // nil until the node first catches up
+type freshness struct{ asOf atomic.Pointer[time.Time] } // nil until the node first catches up
 
 // advance moves the time forward and reports whether it was previously unset.
-func (f *freshness) advance(to time.Time) (isFirst bool) {
+func (f *freshness) advance(to time.Time) (first bool) {
 	for {
-		old := f.since.Load()
+		old := f.asOf.Load()
 		if old != nil && !to.After(*old) {
 			return false
 		}
-		if f.since.CompareAndSwap(old, &to) {
+		if f.asOf.CompareAndSwap(old, &to) {
 			return old == nil
 		}
 	}
 }
 
 // HasCaughtUp reports whether the state has been up to date at any point since the node started.
-func (f *freshness) HasCaughtUp() bool { return f.since.Load() != nil }
+func (f *freshness) HasCaughtUp() bool { return f.asOf.Load() != nil }
 
 // HasWritesBefore reports whether the state includes every write acknowledged before t.
 func (f *freshness) HasWritesBefore(t time.Time) bool {
-	since := f.since.Load()
-	return since != nil && !since.Before(t)
+	asOf := f.asOf.Load()
+	return asOf != nil && !asOf.Before(t)
 }
 
 // errNotConfirmed means that leadership could not be confirmed. Either there is no known leader,

@@ -15,7 +15,7 @@ import (
 type Round struct {
 	reader  *Reader
 	created time.Time     // when the first read joined
-	began   time.Time     // after the last read joined but before the first request was sent
+	started time.Time     // after the last read joined but before the first request was sent
 	done    chan struct{} // closed once Index, Term and Err are set
 
 	Index uint64
@@ -38,26 +38,26 @@ func (r *Round) await(ctx context.Context) error {
 	if err := r.reader.AwaitIndex(ctx, r.Index); err != nil {
 		return err
 	}
-	r.reader.NoteFresh(r.began)
+	r.reader.MarkFresh(r.started)
 	return nil
 }
 
 // expired reports whether the round's first read has waited longer than Config.Timeout.
-func (r *Round) isOverdue() bool { return time.Since(r.created) > r.reader.Timeout }
+func (r *Round) expired() bool { return time.Since(r.created) > r.reader.Timeout }
 
 // A roundRunner runs one Round at a time. Reads that arrive during a round must join the next one,
 // because the current round's index may not cover writes acknowledged since it started.
-type rounds struct {
+type roundRunner struct {
 	reader *Reader
 
-	mu        sync.Mutex
-	run       func(*Round) // sets Index, Term and Err
-	next      *Round       // the round that new reads join; nil if none are waiting
-	isRunning bool         // whether loop is running
+	mu      sync.Mutex
+	run     func(*Round) // sets Index, Term and Err
+	next    *Round       // the round that new reads join; nil if none are waiting
+	running bool         // whether loop is running
 }
 
 // SetRunFunc lets tests replace the function that runs each round.
-func (r *rounds) Use(run func(*Round)) {
+func (r *roundRunner) SetRunFunc(run func(*Round)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.run = run
@@ -65,7 +65,7 @@ func (r *rounds) Use(run func(*Round)) {
 
 // Join returns the next round, which is guaranteed not to have started before the call. If no other
 // round is running, Join starts it.
-func (r *rounds) Join() *Round {
+func (r *roundRunner) Join() *Round {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -74,10 +74,10 @@ func (r *rounds) Join() *Round {
 	}
 	joined := r.next
 
-	if !r.isRunning {
-		r.isRunning = r.reader.Tasks.Go(r.loop)
+	if !r.running {
+		r.running = r.reader.Tasks.Go(r.loop)
 	}
-	if !r.isRunning { // the node is closed
+	if !r.running { // the node is closed
 		r.next = nil
 		joined.Err = outcome.ErrClosed
 		close(joined.done)
@@ -86,7 +86,7 @@ func (r *rounds) Join() *Round {
 }
 
 // loop runs rounds until no more reads are waiting.
-func (r *rounds) loop() {
+func (r *roundRunner) loop() {
 	for {
 		runtime.Gosched() // give runnable reads a chance to join this round
 
@@ -94,13 +94,13 @@ func (r *rounds) loop() {
 		round := r.next
 		run := r.run
 		r.next = nil
-		r.isRunning = round != nil
+		r.running = round != nil
 		r.mu.Unlock()
 		if round == nil {
 			return
 		}
 
-		round.began = clock.Now()
+		round.started = clock.Now()
 		run(round)
 		close(round.done)
 	}

@@ -27,11 +27,11 @@ type Reporter struct {
 	waitReason atomic.Pointer[string] // see SetWaitReason
 	// outOfService holds the operator-facing reason for each Cause, or nil if that cause does not
 	// apply.
-	outOfService [len(refusals)]atomic.Pointer[string]
+	outOfService [len(causeErrors)]atomic.Pointer[string]
 
 	mu         sync.Mutex // held throughout Report so that reports are published in order
-	observed   time.Time  // time of the last report
-	resumed    time.Time  // when the process last resumed from a pause
+	reportedAt time.Time  // time of the last report
+	resumedAt  time.Time  // when the process last resumed from a pause
 	report     healthcheck.Report
 	epochCount uint64
 	changed    chan struct{} // closed when the epoch changes
@@ -50,18 +50,18 @@ type Config struct {
 
 	NeedsToken func() bool // see access.Tokens.AreRequired
 	HasRoutes  func() bool // for healthcheck.Report.Routes; may be nil
-	IsReadOnly func() bool // reports whether the node is rejecting writes because it is stopping
+	ReadOnly   func() bool // reports whether the node is rejecting writes because it is stopping
 	// Successor returns the id of the cluster that is proven to have superseded ours, or "" if
 	// there is none.
-	Successor func() string
-	Parts     func() *Parts // returns nil until raft starts
+	Successor  func() string
+	Components func() *Components // returns nil until raft starts
 
 	Log *zap.Logger
 }
 
 // Components holds the dependencies that a Reporter needs once raft is running. They are supplied
 // by package consensus.
-type Parts struct {
+type Components struct {
 	Replica *replica.Replica
 	// HasCaughtUp reports whether the node has caught up with the leader since it started.
 	HasCaughtUp func() bool
@@ -75,10 +75,10 @@ type Parts struct {
 	SlowestWrite func() time.Duration
 	// Transferring reports whether this leader is transferring leadership; see
 	// transport.Transport.IsHandingOver.
-	IsHandingOver func(term uint64) bool
+	Transferring func(term uint64) bool
 	// ElectionRequestedAt returns when this node last requested an election; see
 	// election.Elections.AskedAt.
-	AskedForElection func() time.Time
+	ElectionRequestedAt func() time.Time
 	// IncomingSnapshot returns the snapshot being received from the leader, if any.
 	IncomingSnapshot func() *transport.IncomingSnapshot
 	// OnRoleChange is called after the role, term or leader changes.
@@ -87,59 +87,59 @@ type Parts struct {
 
 // New returns a Reporter in the starting state.
 func New(cfg Config) *Reporter {
-	f := &Reporter{Config: cfg, changed: make(chan struct{})}
-	f.SetWaitReason("it is starting")
-	return f
+	r := &Reporter{Config: cfg, changed: make(chan struct{})}
+	r.SetWaitReason("it is starting")
+	return r
 }
 
 // SetWaitReason sets the message that tells operators what the node is waiting for during startup.
-func (f *Reporter) SetWaitReason(s string) {
-	f.waitReason.Store(&s)
-	f.Report()
+func (r *Reporter) SetWaitReason(s string) {
+	r.waitReason.Store(&s)
+	r.Report()
 }
 
 // Changed implements healthcheck.Source.
-func (f *Reporter) Changed(epoch string) <-chan struct{} {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.report.Epoch != epoch {
-		over := make(chan struct{})
-		close(over)
-		return over
+func (r *Reporter) Changed(epoch string) <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.report.Epoch != epoch {
+		closed := make(chan struct{})
+		close(closed)
+		return closed
 	}
-	return f.changed
+	return r.changed
 }
 
 // Report implements healthcheck.Source. It starts a new epoch on any significant change, but not
 // when only the log indexes advance.
-func (f *Reporter) Report() healthcheck.Report {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+func (r *Reporter) Report() healthcheck.Report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	r := f.observe(clock.Now())
-	if !sameEpoch(f.report, r) {
-		f.epochCount++
-		close(f.changed)
-		f.changed = make(chan struct{})
-		if !sameRole(f.report, r) {
-			f.noteRoleChange(r)
+	report := r.buildReport(clock.Now())
+	if !sameEpoch(r.report, report) {
+		r.epochCount++
+		close(r.changed)
+		r.changed = make(chan struct{})
+		if !sameRole(r.report, report) {
+			r.roleChanged(report)
 		}
 	}
 
-	r.Epoch = f.Incarnation + "-" + strconv.FormatUint(f.epochCount, 10)
-	f.report = r
-	return r
+	report.Epoch = r.Incarnation + "-" + strconv.FormatUint(r.epochCount, 10)
+	r.report = report
+	return report
 }
 
-func (f *Reporter) noteRoleChange(r healthcheck.Report) {
-	log := f.Log
-	if p := f.Parts(); p != nil {
-		p.OnRoleChange()
-		log = log.With(zap.Duration("slowest_write", p.SlowestWrite()))
+func (r *Reporter) roleChanged(report healthcheck.Report) {
+	log := r.Log
+	if c := r.Components(); c != nil {
+		c.OnRoleChange()
+		log = log.With(zap.Duration("slowest_write", c.SlowestWrite()))
 	}
 	log.Info("role changed",
-		zap.String("role", string(r.Role)), zap.Uint64("term", r.Term),
-		zap.String("leader", r.Leader.ID), zap.Bool("primary", r.Primary))
+		zap.String("role", string(report.Role)), zap.Uint64("term", report.Term),
+		zap.String("leader", report.Leader.ID), zap.Bool("primary", report.Primary))
 }
 
 func sameRole(a, b healthcheck.Report) bool {
@@ -152,37 +152,37 @@ func sameEpoch(a, b healthcheck.Report) bool {
 }
 
 // buildReport describes the node's current state.
-func (f *Reporter) observe(now time.Time) healthcheck.Report {
+func (r *Reporter) buildReport(now time.Time) healthcheck.Report {
 	// A long gap between reports probably means that the process was paused, so any appends waiting
 	// in its sockets may be stale.
-	if !f.observed.IsZero() && now.Sub(f.observed) >= f.HeartbeatTimeout {
-		f.resumed = now
+	if !r.reportedAt.IsZero() && now.Sub(r.reportedAt) >= r.HeartbeatTimeout {
+		r.resumedAt = now
 	}
-	f.observed = now
+	r.reportedAt = now
 
-	own := f.Dir.Identity()
+	identity := r.Dir.Identity()
 	out := healthcheck.Report{
-		ID:          f.Name,
-		Member:      own.Member,
-		Cluster:     own.Cluster,
-		After:       own.PredecessorIDs(),
-		Generation:  own.Generation,
-		SucceededBy: f.Successor(),
-		TLS:         f.TLS,
-		Tokens:      f.NeedsToken(),
-		Routes:      f.HasRoutes != nil && f.HasRoutes(),
+		ID:          r.Name,
+		Member:      identity.Member,
+		Cluster:     identity.Cluster,
+		After:       identity.PredecessorIDs(),
+		Generation:  identity.Generation,
+		SucceededBy: r.Successor(),
+		TLS:         r.TLS,
+		Tokens:      r.NeedsToken(),
+		Routes:      r.HasRoutes != nil && r.HasRoutes(),
 	}
 
-	stopReason, _ := f.outOfServiceNow()
-	if p := f.Parts(); p != nil {
-		if f.IsReadOnly() {
+	stopReason, _ := r.outOfServiceReason()
+	if c := r.Components(); c != nil {
+		if r.ReadOnly() {
 			stopReason = "it is shutting down"
 		}
-		f.describeRaft(p, &out, stopReason != "", now)
+		r.describeRaft(c, &out, stopReason != "", now)
 	} else {
 		out.Role = healthcheck.RoleStarting
-		out.Reason = *f.waitReason.Load()
-		out.Members = f.InitialCluster()
+		out.Reason = *r.waitReason.Load()
+		out.Members = r.InitialCluster()
 	}
 
 	if stopReason != "" {
@@ -193,31 +193,31 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 }
 
 // describeRaft adds raft's state to out. It does not set the role if the node has stopped serving.
-func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped bool, now time.Time) {
-	r := p.Replica
+func (r *Reporter) describeRaft(c *Components, out *healthcheck.Report, stopped bool, now time.Time) {
+	local := c.Replica
 	out.Deduplicates = true
 
 	// Read the state before the term. That way, if we step down in between, we see the new term. We
 	// haven't applied anything in that term, so we won't claim to be primary.
-	state := r.Raft.State()
-	out.Term = r.Raft.CurrentTerm()
+	state := local.Raft.State()
+	out.Term = local.Raft.CurrentTerm()
 
-	members := r.Members()
-	voters := r.Voters()
+	members := local.Members()
+	voters := local.Voters()
 	out.Members = visibleMembers(members)
-	out.Applied = r.FSM.Index.Load()
-	lastAppend := f.PeerProgress.LastAppend()
-	out.Commit = max(r.Raft.CommitIndex(), lastAppend.Commit)
-	if id := r.Leader(); id != "" {
+	out.Applied = local.FSM.Index.Load()
+	lastAppend := r.PeerProgress.LastAppend()
+	out.Commit = max(local.Raft.CommitIndex(), lastAppend.Commit)
+	if id := local.Leader(); id != "" {
 		leader, _ := members.Find(string(id))
 		out.Leader = healthcheck.Leader{ID: leader.Name, HTTP: leader.HTTP}
 	}
 
-	if len(f.ListedNodes) == 1 && len(members) > 1 {
+	if len(r.ListedNodes) == 1 && len(members) > 1 {
 		out.Notice = "its settings list only itself: add the other members to initial-cluster. " +
 			"Otherwise, this node will bootstrap a new cluster if its data directory is lost"
 	}
-	if isStopped {
+	if stopped {
 		return
 	}
 
@@ -228,7 +228,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Role = healthcheck.RoleCandidate
 	case raft.Follower:
 		out.Role = healthcheck.RoleFollower
-		if !slices.Contains(voters, r.Self) {
+		if !slices.Contains(voters, local.Self) {
 			out.Role = healthcheck.RoleLearner
 		}
 	default:
@@ -237,24 +237,24 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		return
 	}
 
-	switch err := p.CheckFitness(); {
+	switch err := c.CheckFitness(); {
 	case err != nil:
 		out.Reason = err.Error()
 	case state == raft.Leader:
-		out.Reason = f.whyNotPrimary(p, voters, out.Term, now)
+		out.Reason = r.whyNotPrimary(c, voters, out.Term, now)
 		out.Primary = out.Reason == ""
 		out.Ready = out.Primary
 	case state == raft.Candidate:
 		out.Reason = "it is requesting votes"
 	default:
-		f.describeFollower(p, out, lastAppend, now)
-		f.describeCatchUp(p, out, lastAppend, now)
+		r.describeFollower(c, out, lastAppend, now)
+		r.describeCatchUp(c, out, lastAppend, now)
 	}
 }
 
 // InitialCluster returns the nodes listed in the settings.
-func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
-	for _, m := range f.ListedNodes {
+func (r *Reporter) InitialCluster() (out []healthcheck.Member) {
+	for _, m := range r.ListedNodes {
 		out = append(out, healthcheck.Member{ID: m.Name, HTTP: m.HTTP, Health: m.Health, Raft: m.Raft, Voter: true})
 	}
 	return out
@@ -268,42 +268,42 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 // time unless they restart or we request an election, in which case earlier responses no longer
 // count. The lease is measured from when the message was sent, because stale responses may be
 // waiting in our sockets after a pause.
-func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
-	if p.Replica.FSM.Term.Load() != term {
+func (r *Reporter) whyNotPrimary(c *Components, voters []raft.ServerID, term uint64, now time.Time) string {
+	if c.Replica.FSM.Term.Load() != term {
 		return "it is still applying entries from earlier terms"
 	}
-	if !p.HasCaughtUp() { // only briefly true, just after the term's first entry is applied
+	if !c.HasCaughtUp() { // only briefly true, just after the term's first entry is applied
 		return "it has not caught up since it started"
 	}
-	if p.IsHandingOver(term) {
+	if c.Transferring(term) {
 		return "it is transferring leadership"
 	}
 
-	sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now)
-	if !now.Before(f.PeerProgress.LeaseEnd(voters, p.Replica.Self, term, now)) {
+	sent := r.PeerProgress.QuorumSent(voters, c.Replica.Self, term, now)
+	if !now.Before(r.PeerProgress.LeaseEnd(voters, c.Replica.Self, term, now)) {
 		return "it has not heard from a majority within the leader timeout"
 	}
-	if sent.Before(p.AskedForElection()) {
+	if sent.Before(c.ElectionRequestedAt()) {
 		return "it has not heard from a majority since it requested an election"
 	}
 	return ""
 }
 
 // describeFollower records in out whether the follower is ready to serve, and if not, why.
-func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
-	unreachable := p.LeaderUnreachable()
+func (r *Reporter) describeFollower(c *Components, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
+	unreachable := c.LeaderUnreachable()
 	switch {
 	case out.Leader.ID == "":
 		out.Reason = "it has no known leader"
 	case lastAppend.Unreadable != nil:
 		out.Reason = fmt.Sprintf("it cannot decode data from leader %s: %v", out.Leader.ID, lastAppend.Unreadable)
-	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= f.HeartbeatTimeout:
+	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= r.HeartbeatTimeout:
 		out.Reason = fmt.Sprintf("it is not receiving appends from leader %s in term %d", out.Leader.ID, out.Term)
 	case unreachable != nil: // appends may still be arriving on connections opened by the leader
 		out.Reason = unreachable.Error()
-	case !p.HasCaughtUp():
+	case !c.HasCaughtUp():
 		out.Reason = "it has not caught up with the leader since it started"
-	case now.Sub(f.resumed) < f.HeartbeatTimeout/3:
+	case now.Sub(r.resumedAt) < r.HeartbeatTimeout/3:
 		out.Reason = "it has just resumed after a pause"
 	default:
 		out.Following = true
@@ -319,26 +319,26 @@ func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppen
 // partial credit for an incoming snapshot. It is capped at 99, since a node that has everything is
 // no longer catching up.
 func catchUpPercent(applied, commit uint64, snapshot *transport.IncomingSnapshot) int {
-	have := float64(applied)
-	all := float64(max(applied, commit, 1))
+	done := float64(applied)
+	total := float64(max(applied, commit, 1))
 	if snapshot != nil && snapshot.Index > applied && snapshot.Size > 0 {
-		have = max(have, float64(snapshot.Index)*min(1, float64(snapshot.Received.Load())/float64(snapshot.Size)))
-		all = max(all, float64(snapshot.Index))
+		done = max(done, float64(snapshot.Index)*min(1, float64(snapshot.Received.Load())/float64(snapshot.Size)))
+		total = max(total, float64(snapshot.Index))
 	}
-	return min(99, int(100*have/all))
+	return min(99, int(100*done/total))
 }
 
 // describeCatchUp records in out the progress of a learner or a node that is receiving a snapshot.
-func (f *Reporter) describeCatchUp(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
-	snapshot := p.IncomingSnapshot()
-	isLearning := out.Role == healthcheck.RoleLearner && now.Sub(lastAppend.At) < f.HeartbeatTimeout
-	if out.Ready || out.Leader.ID == "" || (snapshot == nil && !isLearning) {
+func (r *Reporter) describeCatchUp(c *Components, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
+	snapshot := c.IncomingSnapshot()
+	activeLearner := out.Role == healthcheck.RoleLearner && now.Sub(lastAppend.At) < r.HeartbeatTimeout
+	if out.Ready || out.Leader.ID == "" || (snapshot == nil && !activeLearner) {
 		return
 	}
 
 	percent := catchUpPercent(out.Applied, out.Commit, snapshot)
 	out.CatchUpPercent = &percent
-	if p.LeaderUnreachable() == nil {
+	if c.LeaderUnreachable() == nil {
 		out.Reason = fmt.Sprintf("catching up, %d%%", percent)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 )
 
-func TestPercentFilled(t *testing.T) {
+func TestCatchUpPercent(t *testing.T) {
 	t.Parallel()
 	snapshot := func(index uint64, got int64) *transport.IncomingSnapshot {
 		a := &transport.IncomingSnapshot{Index: index, Size: 1000}
@@ -14,7 +14,7 @@ func TestPercentFilled(t *testing.T) {
 		return a
 	}
 
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name            string
 		applied, commit uint64
 		incoming        *transport.IncomingSnapshot
@@ -30,8 +30,8 @@ func TestPercentFilled(t *testing.T) {
 		{"more bytes than the snapshot's size", 0, 200, snapshot(100, 5000), 50},
 		{"a restored snapshot", 100, 200, snapshot(100, 1000), 50},
 	} {
-		if got := catchUpPercent(c.applied, c.commit, c.incoming); got != c.want {
-			t.Errorf("%s: catchUpPercent = %d, want %d", c.name, got, c.want)
+		if got := catchUpPercent(tc.applied, tc.commit, tc.incoming); got != tc.want {
+			t.Errorf("%s: catchUpPercent = %d, want %d", tc.name, got, tc.want)
 		}
 	}
 }

@@ -17,7 +17,7 @@ const (
 )
 
 // causeErrors maps each Cause to the error returned to clients.
-var refusals = [...]error{
+var causeErrors = [...]error{
 	Removed:    fmt.Errorf("%w: it was removed from the cluster", outcome.ErrOutOfService),
 	Superseded: fmt.Errorf("%w: its cluster has been superseded", outcome.ErrOutOfService),
 }
@@ -25,34 +25,34 @@ var refusals = [...]error{
 // SetOutOfService takes the node out of service, so that it rejects all reads and writes and
 // reports itself as stopped. reason tells the operator what happened and what to do. An empty
 // reason clears the cause.
-func (f *Reporter) SetOutOfService(c Cause, reason string) {
+func (r *Reporter) SetOutOfService(c Cause, reason string) {
 	if reason == "" {
-		if old := f.outOfService[c].Swap(nil); old == nil {
+		if old := r.outOfService[c].Swap(nil); old == nil {
 			return
 		}
-		f.Log.Info("this node is back in service")
+		r.Log.Info("this node is back in service")
 	} else {
-		if old := f.outOfService[c].Swap(&reason); old != nil {
+		if old := r.outOfService[c].Swap(&reason); old != nil {
 			return
 		}
-		f.Log.Error("this node is out of service", zap.String("reason", reason))
+		r.Log.Error("this node is out of service", zap.String("reason", reason))
 	}
 
-	f.Report()
+	r.Report()
 }
 
 // OutOfService returns an error if the node is out of service. It is called for every request.
-func (f *Reporter) OutOfService() error {
-	_, err := f.outOfServiceNow()
+func (r *Reporter) OutOfService() error {
+	_, err := r.outOfServiceReason()
 	return err
 }
 
 // outOfServiceReason returns the reason passed to SetOutOfService and the error to give clients. It
 // returns zero values if the node is in service.
-func (f *Reporter) outOfServiceNow() (reason string, refusal error) {
-	for c := range f.outOfService {
-		if reason := f.outOfService[c].Load(); reason != nil {
-			return *reason, refusals[c]
+func (r *Reporter) outOfServiceReason() (reason string, err error) {
+	for c := range r.outOfService {
+		if reason := r.outOfService[c].Load(); reason != nil {
+			return *reason, causeErrors[c]
 		}
 	}
 	return "", nil

@@ -17,7 +17,7 @@ import (
 // components holds a running raft instance and everything that depends on it. startRaft creates all
 // of the components before publishing them atomically in Group.running. See DESIGN.md for how they
 // fit together.
-type parts struct {
+type components struct {
 	// Raft itself.
 	raft      *raft.Raft
 	replica   *replica.Replica     // the other components' view of raft and the state machine
@@ -35,17 +35,17 @@ type parts struct {
 
 	// Callbacks for Group.port and Group.role, which are created before Raft starts.
 	// Set by wireCallbacks.
-	forPort peer.Handlers
-	forRole role.Parts
+	portHandlers   peer.Handlers
+	roleComponents role.Components
 }
 
 // lateBound returns a getter for one of g's components. The getter returns nil until Raft is
-// running. Anything that is created before Raft starts uses such getters, so it all gains access to
-// Raft at the same moment.
-func onceRunning[T any](g *Group, get func(*parts) *T) func() *T {
+// running. Components created before Raft starts use these getters, so they all gain access to it
+// at the same moment.
+func lateBound[T any](g *Group, get func(*components) *T) func() *T {
 	return func() *T {
-		if p := g.running.Load(); p != nil {
-			return get(p)
+		if c := g.running.Load(); c != nil {
+			return get(c)
 		}
 		return nil
 	}
@@ -53,8 +53,8 @@ func onceRunning[T any](g *Group, get func(*parts) *T) func() *T {
 
 // runningRaft returns the raft instance, or nil if it has not started yet.
 func (g *Group) runningRaft() *raft.Raft {
-	if p := g.running.Load(); p != nil {
-		return p.raft
+	if c := g.running.Load(); c != nil {
+		return c.raft
 	}
 	return nil
 }
@@ -62,32 +62,32 @@ func (g *Group) runningRaft() *raft.Raft {
 // memberName returns the name of the given member, falling back to its id if Raft has not started
 // yet.
 func (g *Group) memberName(id raft.ServerID) string {
-	p := g.running.Load()
-	if p == nil {
+	c := g.running.Load()
+	if c == nil {
 		return string(id)
 	}
-	return p.replica.NameOf(id)
+	return c.replica.NameOf(id)
 }
 
-// createComponents fills in the components that depend on a running raft. Their background loops
-// are started later, by joinAndMonitor.
-func (g *Group) createParts(p *parts) {
+// createComponents fills in the components that depend on a running raft. The proposer starts
+// immediately, but the other background loops are started later by joinAndMonitor.
+func (g *Group) createComponents(c *components) {
 	timeouts := g.cfg.electionTimeouts()
 
 	// Writes reach the leader through the forwarder and enter its log through the proposer.
-	p.proposer = batch.New(p.raft, batch.Config{
-		MustHoldWrites: p.store.MustHoldWrites,
+	c.proposer = batch.New(c.raft, batch.Config{
+		MustHoldWrites: c.store.MustHoldWrites,
 		CheckFormat: func(format uint64) error {
 			// We can't use a method value here because c.roster is still nil.
-			return p.roster.CheckFormat(format)
+			return c.roster.CheckFormat(format)
 		},
 		MaxBytes: g.cfg.MaxEntryBytes,
 		Log:      g.log.Named("proposer"),
 	})
-	p.forwarder = forward.New(forward.Config{
-		Replica:          p.replica,
+	c.forwarder = forward.New(forward.Config{
+		Replica:          c.replica,
 		Port:             g.port,
-		Transport:        p.transport,
+		Transport:        c.transport,
 		Tasks:            &g.tasks,
 		Ctx:              g.ctx,
 		Propose:          g.proposeOne,
@@ -95,9 +95,9 @@ func (g *Group) createParts(p *parts) {
 		CheckWritable:    func() error { return g.Check(Writable) },
 	})
 
-	p.reads = readindex.New(readindex.Config{
-		Replica:        p.replica,
-		Transport:      p.transport,
+	c.reads = readindex.New(readindex.Config{
+		Replica:        c.replica,
+		Transport:      c.transport,
 		Port:           g.port,
 		Tasks:          &g.tasks,
 		Ctx:            g.ctx,
@@ -108,31 +108,31 @@ func (g *Group) createParts(p *parts) {
 		OnCaughtUp:     g.wakeMonitor,
 	})
 
-	p.elections = election.New(election.Config{
-		Replica:      p.replica,
+	c.elections = election.New(election.Config{
+		Replica:      c.replica,
 		Timeouts:     timeouts,
-		Transport:    p.transport,
+		Transport:    c.transport,
 		Port:         g.port,
 		Tasks:        &g.tasks,
-		Closing:      g.isDraining.Load,
+		Closing:      g.draining.Load,
 		OnAsk:        g.wakeMonitor,
 		Log:          g.log,
 		PeerProgress: g.peerProgress,
-		CheckFitness: raftGate{g, p}.Check,
-		IsWriting:    p.store.Disk.IsWriting,
-		DiskStall:    p.store.Disk.LongestStall,
-		HasCaughtUp:  p.reads.Freshness.HasCaughtUp,
+		CheckFitness: raftGate{g, c}.Check,
+		IsWriting:    c.store.Disk.IsWriting,
+		DiskStall:    c.store.Disk.LongestStall,
+		HasCaughtUp:  c.reads.Freshness.HasCaughtUp,
 	})
 
 	// This comes last because membership changes need both the proposer and elections.
-	p.roster = roster.New(roster.Config{
-		Replica:      p.replica,
+	c.roster = roster.New(roster.Config{
+		Replica:      c.replica,
 		Timeouts:     timeouts,
 		Joiner:       g.joiner,
 		Port:         g.port,
 		PeerProgress: g.peerProgress,
-		Elections:    p.elections,
-		Proposer:     p.proposer,
+		Elections:    c.elections,
+		Proposer:     c.proposer,
 		StaysLearner: g.cfg.Learner,
 		WriteTimeout: g.cfg.WriteTimeout,
 		Role:         g.role,
@@ -144,32 +144,32 @@ func (g *Group) createParts(p *parts) {
 
 // wireCallbacks sets up the callbacks that the Raft port and the role reporter use to reach the
 // components.
-func (p *parts) connect() {
+func (c *components) wireCallbacks() {
 	// The port dispatches requests from other members to these handlers.
-	handlers := p.roster.Handlers()
-	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(p.elections.HandleSupport)
-	handlers[election.StoppingRPC.Name] = election.StoppingRPC.HandledBy(p.elections.HandleStopping)
-	handlers[election.ConnectedRPC.Name] = election.ConnectedRPC.HandledBy(p.elections.HandleConnected)
-	p.forPort = peer.Handlers{
+	handlers := c.roster.Handlers()
+	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(c.elections.HandleSupport)
+	handlers[election.StoppingRPC.Name] = election.StoppingRPC.HandledBy(c.elections.HandleStopping)
+	handlers[election.ConnectedRPC.Name] = election.ConnectedRPC.HandledBy(c.elections.HandleConnected)
+	c.portHandlers = peer.Handlers{
 		RPCs: handlers,
 		ReadIndex: map[byte]func(string) peer.ReadIndexResponse{
-			peer.StreamTerm:  p.reads.HandleTermRequest,
-			peer.StreamIndex: p.reads.HandleIndexRequest,
+			peer.StreamTerm:  c.reads.HandleTermRequest,
+			peer.StreamIndex: c.reads.HandleIndexRequest,
 		},
-		Forward:         p.forwarder.Serve,
-		OnRaftStreamEnd: p.elections.Wake,
+		Forward:         c.forwarder.Serve,
+		OnRaftStreamEnd: c.elections.Wake,
 	}
 
 	// The role reporter uses these to work out whether the node is ready.
-	p.forRole = role.Parts{
-		Replica:           p.replica,
-		HasCaughtUp:       p.reads.Freshness.HasCaughtUp,
-		LeaderUnreachable: p.reads.LeaderUnreachable,
-		CheckFitness:      p.checkFitness,
-		SlowestWrite:      p.store.Disk.SlowestInTerm,
-		IsHandingOver:     p.transport.IsHandingOver,
-		AskedForElection:  p.elections.AskedAt,
-		IncomingSnapshot:  p.transport.IncomingSnapshot.Load,
-		OnRoleChange:      p.elections.Wake,
+	c.roleComponents = role.Components{
+		Replica:             c.replica,
+		HasCaughtUp:         c.reads.Freshness.HasCaughtUp,
+		LeaderUnreachable:   c.reads.LeaderUnreachable,
+		CheckFitness:        c.checkFitness,
+		SlowestWrite:        c.store.Disk.SlowestInTerm,
+		Transferring:        c.transport.IsHandingOver,
+		ElectionRequestedAt: c.elections.AskedAt,
+		IncomingSnapshot:    c.transport.IncomingSnapshot.Load,
+		OnRoleChange:        c.elections.Wake,
 	}
 }

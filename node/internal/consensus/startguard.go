@@ -20,30 +20,30 @@ import (
 
 // rejectionFile stores the rejection in the data directory. An operator can delete it to let the
 // node start again.
-const refusalFile = "refused.json"
+const rejectionFile = "refused.json"
 
 // A rejection records why a member must not participate in its cluster.
-type refusal struct {
+type rejection struct {
 	Member      string `json:"member"`
 	Incarnation string `json:"run"`        // identifies the run that was rejected
-	IsOlderCopy bool   `json:"older_copy"` // if false, the log conflicts with a leader's
+	OlderCopy   bool   `json:"older_copy"` // if false, the log conflicts with a leader's
 	Proof       string `json:"proof"`      // shown to the operator
 }
 
 // rejectDataDir stops the node and records the cause for future starts. cause must wrap
 // peer.ErrOlderCopy or transport.ErrConflict. The node is stopped first in case the disk is slow,
 // but Close waits for the record to be written.
-func (g *Group) refuse(cause error) {
-	g.refuseOnce.Do(func() {
-		r := refusal{
+func (g *Group) rejectDataDir(cause error) {
+	g.rejectOnce.Do(func() {
+		r := rejection{
 			Member:      g.dir.Identity().Member,
 			Incarnation: g.port.Incarnation,
-			IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy),
+			OlderCopy:   errors.Is(cause, peer.ErrOlderCopy),
 		}
-		r.Proof = strings.TrimPrefix(cause.Error(), r.kind().Error()+": ")
+		r.Proof = strings.TrimPrefix(cause.Error(), r.sentinel().Error()+": ")
 
 		g.Fail(r.explain(g.dir.Path))
-		if err := datadir.WriteJSON(g.dir.File(refusalFile), r); err != nil {
+		if err := datadir.WriteJSON(g.dir.File(rejectionFile), r); err != nil {
 			g.log.Error("failed to record that the data directory was rejected; "+
 				"do not restart this node, because it will forget the rejection", zap.Error(err))
 		}
@@ -52,9 +52,9 @@ func (g *Group) refuse(cause error) {
 
 // checkRejection returns an error if rejectDataDir stopped an earlier run and the rejection still
 // applies.
-func (g *Group) checkRefusal() error {
-	var r refusal
-	err := datadir.ReadJSON(g.dir.Path, g.dir.File(refusalFile), &r)
+func (g *Group) checkRejection() error {
+	var r rejection
+	err := datadir.ReadJSON(g.dir.Path, g.dir.File(rejectionFile), &r)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -67,32 +67,32 @@ func (g *Group) checkRefusal() error {
 		return nil
 	}
 	// The older copy has since been overwritten by another, leaving only rejectionFile behind.
-	if r.IsOlderCopy && !g.port.Incarnations.Includes(r.Incarnation) {
+	if r.OlderCopy && !g.port.Incarnations.Includes(r.Incarnation) {
 		return nil
 	}
 	return r.explain(g.dir.Path)
 }
 
 // sentinel returns the sentinel error for this kind of rejection.
-func (r refusal) kind() error {
-	if r.IsOlderCopy {
+func (r rejection) sentinel() error {
+	if r.OlderCopy {
 		return peer.ErrOlderCopy
 	}
 	return transport.ErrConflict
 }
 
 // explain returns an error that tells the operator what happened and how to fix it.
-func (r refusal) explain(dir string) error {
+func (r rejection) explain(dir string) error {
 	advice := "Some nodes were probably started from copies of their directories, " +
 		"and each side may have acknowledged writes that the other is missing. " +
 		"If the other members have a leader and you want to keep their data, " +
 		"move this directory aside and start the node with an empty one. " +
 		`Otherwise, stop all nodes and run "dengine-node recover" on the one whose data you want to keep`
-	if r.IsOlderCopy {
+	if r.OlderCopy {
 		advice = "Move this directory aside, put the newest copy in its place and restart the node. " +
 			"If there is no newer copy, or it is also rejected, keep the directory. " + datadir.AdviceAfterLoss
 	}
 
 	return fmt.Errorf("data directory %s: %w: %s. This is recorded in %s and applies to every later start. %s",
-		dir, r.kind(), r.Proof, refusalFile, advice)
+		dir, r.sentinel(), r.Proof, rejectionFile, advice)
 }

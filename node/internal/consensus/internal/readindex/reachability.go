@@ -19,36 +19,36 @@ const maxUnansweredChecks = 3
 // linearizable reads. Receiving appends doesn't prove that, because they arrive on connections
 // opened by the leader.
 type reachability struct {
-	reader       *Reader
-	client       *peer.ReadIndexClient
-	hasResponded atomic.Bool                   // set if the leader has responded since the last check
-	failed       atomic.Pointer[raft.ServerID] // the unreachable leader, if any
+	reader    *Reader
+	client    *peer.ReadIndexClient
+	responded atomic.Bool                   // set if the leader has responded since the last check
+	failed    atomic.Pointer[raft.ServerID] // the unreachable leader, if any
 }
 
-func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.hasResponded.Store(true) }
+func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.responded.Store(true) }
 
 // run probes the leader until the node stops. An unanswered check only counts if an append has
 // arrived since the previous one. A leader that has hung or is starved of CPU is handled by an
 // election instead.
 func (c *reachability) run() {
 	r := c.reader
-	tick := time.NewTicker(r.RequestTimeout / maxUnansweredChecks)
-	defer tick.Stop()
+	ticker := time.NewTicker(r.RequestTimeout / maxUnansweredChecks)
+	defer ticker.Stop()
 
 	var leader raft.ServerID
 	var previousAppend time.Time
 	unanswered := 0
-	for number := uint64(1); ; number++ {
+	for requestID := uint64(1); ; requestID++ {
 		select {
-		case <-tick.C:
+		case <-ticker.C:
 		case <-r.Ctx.Done():
 			return
 		}
 
-		current, isFollowing := r.Replica.OtherLeader()
+		current, following := r.Replica.OtherLeader()
 		lastAppend := r.PeerProgress.LastAppend().At
-		hasResponded := c.hasResponded.Swap(false)
-		if hasResponded || !isFollowing || current != leader {
+		responded := c.responded.Swap(false)
+		if responded || !following || current != leader {
 			leader = current
 			unanswered = 0
 			c.failed.Store(nil)
@@ -60,18 +60,18 @@ func (c *reachability) run() {
 		if unanswered >= maxUnansweredChecks {
 			c.failed.Store(new(leader))
 		}
-		if isFollowing {
+		if following {
 			c.client.Keep(string(leader))
-			c.client.Send(string(leader), number)
+			c.client.Send(string(leader), requestID)
 		}
 	}
 }
 
 // An unreachableError reports that this node cannot connect to the leader.
-type unreachable string
+type unreachableError string
 
-func (u unreachable) Error() string { return string(u) }
-func (unreachable) Unwrap() error   { return outcome.ErrLeaderUnreachable }
+func (u unreachableError) Error() string { return string(u) }
+func (unreachableError) Unwrap() error   { return outcome.ErrLeaderUnreachable }
 
 // LeaderUnreachable returns an error wrapping ErrLeaderUnreachable if this node is receiving the
 // leader's appends but cannot connect to it. Otherwise, it returns nil.
@@ -86,6 +86,6 @@ func (r *Reader) LeaderUnreachable() error {
 		cause = fmt.Errorf("no response for %v", r.RequestTimeout)
 	}
 	failure := peer.DescribeFailure(r.Port.Node.AddressesOf(string(leader)), cause)
-	return unreachable(fmt.Sprintf("node %s cannot connect to leader %s at %s",
+	return unreachableError(fmt.Sprintf("node %s cannot connect to leader %s at %s",
 		r.Replica.NameOf(r.Replica.Self), r.Replica.NameOf(leader), failure))
 }
