@@ -12,11 +12,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The admin port responds to a refused change with its code, its cause and the node's name.
+// When the admin port rejects a change, the error includes a code, the cause and the node's name.
 func TestAdminPortExplainsRefusals(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	ask := admin.At(c.Configs[0].DataDir, nil)
+
 	for _, q := range []struct {
 		change         func(context.Context, string, any) error
 		id, code, text string
@@ -28,6 +29,7 @@ func TestAdminPortExplainsRefusals(t *testing.T) {
 		{ask.Add, "n1", "is_member", "n1: "},
 	} {
 		err := q.change(t.Context(), q.id, nil)
+
 		var refused *admin.Error
 		if !errors.As(err, &refused) || refused.Code != q.code || !strings.Contains(refused.Message, q.text) || !strings.Contains(refused.Message, "node n1") {
 			t.Errorf("error = %v, want %s with %q and the node's name", err, q.code, q.text)
@@ -35,24 +37,26 @@ func TestAdminPortExplainsRefusals(t *testing.T) {
 	}
 }
 
-// The health port is open to load balancers, so it accepts no changes.
+// The health port is exposed to load balancers, so it must be read-only.
 func TestHealthPortChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	for _, method := range []string{"POST", "DELETE", "PUT"} {
 		for _, path := range []string{"/members", "/members/n1"} {
 			if a := c.Do(method, c.Health(0, path), `{"id":"n1"}`); a.Status != 405 && a.Status != 404 {
-				t.Errorf("%s %s at the health port: got %+v, want 404 or 405", method, path, a)
+				t.Errorf("%s %s on the health port: got %+v, want 404 or 405", method, path, a)
 			}
 		}
 	}
 }
 
-// A website can make an operator's browser send requests to every port that the browser reaches.
+// A malicious website can make an operator's browser send requests to any port that the browser can
+// reach.
 func TestNoWebsiteChangesMembers(t *testing.T) {
 	t.Parallel()
 	port := harness.FreePorts(t, 1)[0]
 	startCluster(t, 1, func(cfg *engine.Config) { cfg.AdminListen = port })
+
 	for _, c := range []struct {
 		origin string
 		want   int
@@ -64,13 +68,14 @@ func TestNoWebsiteChangesMembers(t *testing.T) {
 		if c.origin != "" {
 			req.Header.Set("Origin", c.origin)
 		}
+
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
 		resp.Body.Close()
 		if resp.StatusCode != c.want {
-			t.Errorf("from %q: %s, want %d", c.origin, resp.Status, c.want)
+			t.Errorf("POST with Origin %q: status = %s, want %d", c.origin, resp.Status, c.want)
 		}
 	}
 }

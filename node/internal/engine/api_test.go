@@ -12,11 +12,13 @@ func TestWriteReadDelete(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
+
 	const json = "Content-Type: application/json"
 	w := c.Do("POST", c.API(l, "/kv"), `{"key":"username","value":"alice"}`, json)
 	if w.Status != 200 || w.Body != "{}" || w.Header.Get("Dengine-Index") == "" || w.Header.Get("ETag") == "" {
 		t.Fatalf("POST /kv: got %+v, want 200 with body {}, an index and an ETag", w)
 	}
+
 	for i := range c.Nodes {
 		r := c.Do("GET", c.API(i, "/kv/username"), "", "Dengine-Min-Index: "+w.Header.Get("Dengine-Index"))
 		if r.Status != 200 || r.Body != `{"value":"alice"}` || r.Header.Get("ETag") != w.Header.Get("ETag") {
@@ -25,11 +27,13 @@ func TestWriteReadDelete(t *testing.T) {
 		if r.Header.Get("Dengine-Node") != c.Configs[i].ID {
 			t.Errorf("GET: got Dengine-Node %q, want %q", r.Header.Get("Dengine-Node"), c.Configs[i].ID)
 		}
+
 		h := c.Do("HEAD", c.API(i, "/kv/username"), "")
 		if h.Status != 200 || h.Body != "" || h.Header.Get("Content-Length") != "18" {
 			t.Errorf("HEAD at %s: got %+v, want 200 with no body and Content-Length 18", c.Configs[i].ID, h)
 		}
 	}
+
 	d := c.Do("DELETE", c.API(l, "/kv/username"), "")
 	if d.Status != 200 || d.Body != "{}" {
 		t.Fatalf("DELETE: got %+v, want 200 with body {}", d)
@@ -43,6 +47,8 @@ func TestWriteReadDelete(t *testing.T) {
 	if d := c.Do("DELETE", c.API(l, "/kv/username"), ""); d.Status != 200 {
 		t.Errorf("DELETE of a key that does not exist: got %+v, want 200", d)
 	}
+
+	// A follower forwards ordinary writes, but rejects writes in a session.
 	f := c.Others(l)[0]
 	if r := c.Do("PUT", c.API(f, "/kv/a"), "x"); r.Status != 200 {
 		t.Errorf("PUT at a follower: got %+v, want 200", r)

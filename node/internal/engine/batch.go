@@ -6,17 +6,18 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus"
 )
 
-// Batch is a set of writes that share log entries, which is much faster than one entry per write. A
-// batch is not a transaction: each write has its own condition, deduplication id and outcome. The
-// writes are executed in the order they were added, and only by the leader. Create a Batch with
-// NewBatch. It is not safe for concurrent use.
+// A Batch packs multiple writes into shared log entries, which is much faster than using one entry
+// per write. It is not a transaction: each write has its own condition, deduplication ID and
+// outcome. Writes are executed in the order they were added, and only the leader accepts them.
+//
+// Create a Batch with NewBatch. It is not safe for concurrent use.
 type Batch struct {
 	node     *Node
 	commands consensus.Batch
 	outcomes []Outcome
 }
 
-// Outcome is the result of one write, as Node.Do returns it.
+// An Outcome holds what Node.Do would have returned for one write in a batch.
 type Outcome struct {
 	Result Result
 	Err    error
@@ -25,8 +26,8 @@ type Outcome struct {
 // NewBatch returns an empty batch.
 func (n *Node) NewBatch() *Batch { return &Batch{node: n, commands: n.Group.NewBatch()} }
 
-// Add adds a copy of a write. The error is that of consensus.Batch.Add, or the one that Node.Do would
-// return for an invalid write. After an error, the batch is unchanged.
+// Add copies w into the batch. It returns the same validation errors as Node.Do, or an error from
+// consensus.Batch.Add. On error, the batch is left unchanged.
 func (b *Batch) Add(w Write) error {
 	cmd, err := b.node.commandOf(&w)
 	if err != nil {
@@ -35,14 +36,14 @@ func (b *Batch) Add(w Write) error {
 	return b.commands.Add(&cmd)
 }
 
-// Do executes the writes, and returns the outcome of each, in the order in which they were added.
-// The outcomes are valid until the next call of Do. Afterwards, the batch is empty and can be used
-// again.
+// Do executes the writes and returns their outcomes in the order they were added. The returned
+// slice is only valid until the next call to Do. The batch is left empty and can be reused.
 func (b *Batch) Do(ctx context.Context) []Outcome {
 	count := b.commands.Len()
 	if count == 0 {
 		return nil
 	}
+
 	results, err := b.commands.Commit(ctx)
 	b.outcomes = b.outcomes[:0]
 	for i := range count {

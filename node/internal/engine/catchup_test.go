@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A node that was restarted without a majority does not know which entries of its log are
-// committed. No route may report that an acknowledged key does not exist.
+// A node that restarts without a majority cannot tell which of its log entries are committed. It
+// must reject reads on every endpoint, rather than report an acknowledged key as missing.
 func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts300ms)
@@ -20,18 +20,21 @@ func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 		c.Stop(i)
 	}
 	c.Start(0)
+
 	rejected := func(what string, a clustertest.Response) {
 		t.Helper()
-		// After raft's timeout, the node is a candidate.
+		// The reason changes once raft times out and the node becomes a candidate.
 		hasReason := strings.Contains(a.Body, "it has no known leader") || strings.Contains(a.Body, "it is requesting votes")
 		if a.Status != 503 || a.Code() != "starting" || !hasReason {
 			t.Errorf("%s: got %+v, want 503 starting with the reason", what, a)
 		}
 	}
 	for _, read := range readers {
-		rejected("many keys", read(c, 0, "consistency=eventual"))
+		rejected("multi-key read", read(c, 0, "consistency=eventual"))
 	}
-	kept := &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience} // later requests on a connection take the fast path
+
+	// Reuse one connection so that the later requests take the fast path.
+	kept := &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience}
 	defer kept.CloseIdleConnections()
 	for range 3 {
 		resp, err := kept.Get(c.API(0, "/kv/s/a?consistency=eventual"))
@@ -43,6 +46,6 @@ func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		rejected("one key", clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)})
+		rejected("single-key read", clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)})
 	}
 }

@@ -16,51 +16,54 @@ import (
 // SessionID identifies a session. Keep it secret: any client that knows it can use the session.
 type SessionID [16]byte
 
-// String returns a fixed text, so that no log contains an id by accident.
+// String returns a placeholder so that session IDs cannot leak into logs.
 func (SessionID) String() string { return "(session)" }
 
-// GoString returns the same text as String.
+// GoString returns the same placeholder as String.
 func (id SessionID) GoString() string { return id.String() }
 
-// Session is a session that OpenSession has opened.
+// Session describes a session created by OpenSession.
 type Session struct {
 	ID      SessionID
-	Timeout time.Duration // the session expires if it is not used for this long
+	Timeout time.Duration // the session expires after being idle for this long
 }
 
-// DedupID lets the cluster recognise the retries of a write. It executes the write once, and each
-// retry gets the same Result. A deduplication id is a sequence number in a session, an idempotency
-// key, or both. Either of them is enough to recognise a retry. A write without a deduplication id is
-// executed each time it is sent.
+// A DedupID lets the cluster recognise retries, so that a write is executed once and every retry
+// returns the same Result. It consists of a sequence number within a session, an idempotency key,
+// or both, in which case a match on either is enough. A write without a DedupID is executed every
+// time it is sent.
 type DedupID struct {
 	Session  SessionID
-	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
-	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for
-	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded and
-	// ErrDeduplicationFull are not. If empty, the write has no such key. Keys that begin with
-	// kv.SeriesPrefix share one record, which also stores ErrQuotaExceeded.
+	Sequence uint64 // starts at 1 (see kv.Slots); zero if the write is not part of a session
+
+	// Key is an optional idempotency key of up to 255 bytes, which the cluster remembers for
+	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded
+	// and ErrDeduplicationFull are not. The keys in a series (see kv.SeriesPrefix) share one
+	// record, which does store ErrQuotaExceeded.
 	Key []byte
-	// Scope separates the keys of different clients, for example by their credentials. The cluster
-	// stores only a hash of it. All keys with an empty Scope share one name space.
+
+	// Scope gives each client its own namespace for keys, and could be the client's credentials,
+	// for example. Only a hash of it is stored. All keys with an empty Scope share one namespace.
 	Scope []byte
 }
 
-// OpenSession opens a session. An error wraps ErrNotApplied or ErrUnknown. In the second case, the
-// cluster may have opened a session, which expires unused. Only the leader opens, renews and closes
-// sessions.
+// OpenSession opens a session. Errors wrap ErrNotApplied or ErrOutcomeUnknown. In the latter case a
+// session may have been opened, but it will simply expire. Sessions can only be opened, renewed and
+// closed on the leader.
 func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 	var id SessionID
 	rand.Read(id[:]) // never returns an error
 	if err := n.changeSession(ctx, id, kv.Command{Op: kv.OpOpenSession}); err != nil {
 		return Session{}, err
 	}
+
 	timeout := n.state.Limits().SessionTimeout // the leader's setting applies, not this node's
 	return Session{ID: id, Timeout: time.Duration(timeout)}, nil
 }
 
-// RenewSession marks a session as used, so that it does not expire. If the session has expired, the
-// error wraps ErrSessionUnknown. delivered has at most kv.Slots sequence numbers that are not sent
-// again, so that the cluster can free their responses.
+// RenewSession keeps a session alive. If it has already expired, the error wraps ErrSessionUnknown.
+// delivered lists up to kv.Slots sequence numbers that will not be retried, so that the cluster can
+// free their responses.
 func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint64) error {
 	if len(delivered) > kv.Slots {
 		return consensus.NotApplied(fmt.Errorf("delivered: %w: %d numbers (limit %d)", ErrTooLarge, len(delivered), kv.Slots))
@@ -68,13 +71,13 @@ func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint
 	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession, Delivered: delivered})
 }
 
-// CloseSession closes a session. The cluster rejects all later writes in this session. Closing an
+// CloseSession closes a session, after which any writes that use it are rejected. Closing an
 // unknown or expired session is not an error.
 func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
 	return n.changeSession(ctx, id, kv.Command{Op: kv.OpCloseSession})
 }
 
-// changeSession executes a command that opens, renews or closes a session.
+// commitSessionCommand commits a command that opens, renews or closes a session.
 func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) error {
 	cmd.ID.Session = kv.SessionID(id)
 	res, err := n.Group.CommitAsLeader(ctx, &cmd)
@@ -82,14 +85,15 @@ func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) 
 	case err != nil:
 		return err
 	case res.Status == kv.StatusSessionUnknown:
-		// resultOf would report an unknown outcome, which is right only for writes.
+		// convertResult would report an unknown outcome, which only makes sense for writes.
 		return consensus.NotApplied(ErrSessionUnknown)
 	}
+
 	_, err = n.resultOf(&res)
 	return err
 }
 
-// validate returns an error that names the first field with an invalid value.
+// validate returns an error describing the first invalid field.
 func (id *DedupID) validate() error {
 	_, numberInSeries := kv.ParseSeries(id.Key)
 	switch {
@@ -106,32 +110,36 @@ func (id *DedupID) validate() error {
 	return nil
 }
 
-// addTo sets the deduplication id of a command, and a hash by which the cluster notices that the
-// deduplication id is reused for another write. An optimistic transaction may differ between
-// retries. So Update passes the client's request for the hash, and a transaction that is still
-// empty. A put or a delete with only a sequence number needs no hash here, because the state machine
-// computes its checksum.
+// addTo sets c's deduplication ID, along with a hash that lets the cluster detect if the ID is
+// reused for a different write.
+//
+// An optimistic transaction can differ between retries, so Update calls addTo while the transaction
+// is still empty and passes the client's request to be hashed. A put or delete that only has a
+// sequence number is not hashed here, because the state machine computes its checksum.
 func (id *DedupID) addTo(c *kv.Command, request []byte) {
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return
 	}
+
 	var sum kv.Fingerprint
 	if c.Op == kv.OpTxn {
-		c.Txn.Checksum = 0 // an earlier call for the same write has set it
+		c.Txn.Checksum = 0 // may have been set by an earlier call for the same write
 		all := sha256.Sum256(kv.AppendCommand(request, c))
 		sum = kv.Fingerprint(all[:])
 		c.Txn.Checksum = max(1, binary.BigEndian.Uint32(sum[:])) // a session stores only these 4 bytes
 	} else if len(id.Key) > 0 {
 		sum = fingerprint(c)
 	}
+
 	c.ID = kv.DedupID{Session: kv.SessionID(id.Session), Sequence: id.Sequence, Key: id.Key}
 	if len(id.Key) == 0 {
 		return
 	}
+
 	c.ID.Fingerprint = sum
 	if bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)) {
-		// A series' record omits the text after the number, which distinguishes otherwise identical
-		// writes.
+		// Hash the whole key too. The record for a series omits the text after the number, but that
+		// text is what distinguishes otherwise identical writes.
 		withKey := sha256.Sum256(append(sum[:], id.Key...))
 		c.ID.Fingerprint = kv.Fingerprint(withKey[:])
 	}
@@ -141,10 +149,10 @@ func (id *DedupID) addTo(c *kv.Command, request []byte) {
 	}
 }
 
-// fingerprint returns a hash of a write, by which the cluster notices that an idempotency key is
-// used for another write. All versions must compute the same hash, so it does not depend on the
-// format of the log. It covers the operation, the condition with its revisions, the key, the value
-// and any TTL. Numbers take 8 bytes, and the length precedes the key and the value.
+// fingerprint hashes a write so that the cluster can detect if its idempotency key is reused for a
+// different one. The hash must be the same in every version, so it is independent of the log
+// format. It covers the operation, the condition and its revisions, the key, the value and any TTL.
+// Numbers are encoded as 8 bytes, and the key and value are length-prefixed.
 func fingerprint(c *kv.Command) kv.Fingerprint {
 	h := sha256.New()
 	head := make([]byte, 0, 64)
@@ -154,6 +162,7 @@ func fingerprint(c *kv.Command) kv.Fingerprint {
 	for _, r := range c.Cond.Revs {
 		head = binary.BigEndian.AppendUint64(head, r)
 	}
+
 	h.Write(binary.BigEndian.AppendUint64(head, uint64(len(c.Key))))
 	h.Write(c.Key)
 	h.Write(binary.BigEndian.AppendUint64(head[:0], uint64(len(c.Value))))

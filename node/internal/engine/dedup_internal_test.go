@@ -7,8 +7,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// The fingerprint depends on every part of a request, and on where one part ends and the next
-// begins. The last value is golden, because all versions must compute the same fingerprint.
+// The fingerprint must depend on every field of a write and on the boundaries between fields. We
+// also check a golden value, because all versions must compute the same fingerprint.
 func TestFingerprint(t *testing.T) {
 	t.Parallel()
 	seen := make(map[kv.Fingerprint]string)
@@ -25,10 +25,11 @@ func TestFingerprint(t *testing.T) {
 	} {
 		f := fingerprint(&c)
 		if other, twice := seen[f]; twice {
-			t.Errorf("%s and %s have the same fingerprint", name, other)
+			t.Errorf("commands %q and %q have the same fingerprint", name, other)
 		}
 		seen[f] = name
 	}
+
 	golden := kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{1}}}
 	if got := fmt.Sprintf("%x", fingerprint(&golden)); got != "f421d639fdfa497370b308c791fd52e2" {
 		t.Errorf("fingerprint: got %s, want f421d639fdfa497370b308c791fd52e2", got)

@@ -1,18 +1,19 @@
-// Package engine is a node without its HTTP ports: reads, writes and transactions on top of a
-// consensus.Group. Package node is the API for programs, and httpapi that for clients.
+// Package engine implements the core of a node: reads, writes and transactions on top of a
+// consensus.Group. It does not serve HTTP. Package node exposes it to Go applications, and package
+// httpapi exposes it to clients.
 //
-// A node acknowledges a write after a majority has it on disk and this node has applied it. Each
-// error of a write states whether the write may have been applied: see consensus.ErrNotApplied and
-// consensus.ErrUnknown.
+// A write is acknowledged once a majority has stored it on disk and this node has applied it. If a
+// write fails, the error says whether it might still have been applied; see consensus.ErrNotApplied
+// and consensus.ErrOutcomeUnknown.
 //
-// These files are the ones to read first:
+// Start with these files:
 //
-//   - write.go validates a write, and passes it to the Group. The state machine recognises retries
-//     (dedup.go, package kv).
-//   - read.go waits until the local state is new enough for the read's Level, and then reads that
-//     state.
-//   - transaction.go builds optimistic transactions from a read and a conditional write.
+//   - write.go validates a write and passes it to the Group. Retries are deduplicated by the state
+//     machine (see dedup.go and package kv).
+//   - read.go waits until the local state is recent enough for the requested Level, and then reads
+//     from it.
+//   - transaction.go implements optimistic transactions as a read followed by a conditional write.
 //
-// A node has two goroutines besides those of its Group. One reloads certificates and tokens, and the
-// other makes keys expire on an idle leader.
+// A node runs two goroutines in addition to the Group's. One reloads certificates and tokens, and
+// the other ensures that keys expire while the leader is idle.
 package engine

@@ -11,16 +11,16 @@ import (
 const (
 	// minTickInterval is how often expireKeys checks whether a tick is due.
 	minTickInterval = 100 * time.Millisecond
-	// maxTickInterval is the time without an entry after which a tick is due while a key has a TTL.
-	// The tick follows within minTickInterval. A new leader continues the cluster clock from the
-	// last entry, and misses the time since then. So a key may expire up to a second later than the
-	// failover alone would make it.
+	// maxTickInterval is how long the log can be idle before a tick is due, if any key has a TTL.
+	// The tick is then proposed within minTickInterval. A new leader resumes the cluster clock from
+	// the last entry, so a failover can delay expiry by up to a second on top of its own duration.
 	maxTickInterval = 900 * time.Millisecond
 )
 
-// expireKeys proposes ticks on an idle leader. Only log entries move the cluster clock, and so remove
-// expired keys. Until then, reads still find these keys. expireKeys proposes nothing while no key has a
-// TTL and no table is nearly full. It also logs such tables, and returns when the node stops.
+// expireKeys proposes ticks while the leader is idle. Only log entries advance the cluster clock,
+// so without ticks, keys would stay readable after their TTL. It only does so if some key has a TTL
+// or a deduplication table is nearly full. It also logs nearly full tables, and runs until the node
+// stops.
 func (n *Node) expireKeys() {
 	reported := make(map[Table]bool)
 	for clock.Sleep(n.Context(), minTickInterval) {
@@ -33,18 +33,22 @@ func (n *Node) expireKeys() {
 	}
 }
 
-// needsTick reports whether this node leads, and the log needs an entry for keys or records to
-// expire in time. isTableFull means that a table was nearly full, and has not had room since.
+// needsTick reports whether this node is the leader and must log an entry for keys or records to
+// expire on time. tableFull is true if a table has been reported as nearly full and has not yet
+// recovered.
 func (n *Node) needsTick(isTableFull bool) bool {
 	untilNext, sinceEntry, hasTTL := n.state.NextExpiry()
-	// An entry is due when the next key expires. The lower bound lets keys that expire in quick
+
+	// A tick is due when the next key expires. The lower bound lets keys that expire in quick
 	// succession share an entry.
 	interval := max(min(untilNext, maxTickInterval), minTickInterval/2)
-	// An entry removes a limited number of keys. untilNext is 0 if the last entry has left expired
-	// keys.
+
+	// Each entry only removes a limited number of keys. If the last one left some behind, untilNext
+	// is zero.
 	isDue := untilNext == 0 || sinceEntry >= interval
-	// The leader refuses idempotency keys before they enter the log. Without ticks, their table would
-	// then stay full permanently.
+
+	// The leader rejects excess idempotency keys before they reach the log, so without ticks the
+	// table would stay full forever.
 	needsRoom := sinceEntry >= maxTickInterval && isTableFull
 	hasExpiry := hasTTL && isDue
 	return (hasExpiry || needsRoom) && n.Group.Check(consensus.Leading) == nil

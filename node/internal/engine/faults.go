@@ -10,11 +10,12 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// init makes the node behave like one of two versions with different formats, if
-// DENGINE_FAULT_VERSION is "older" or "newer". With DENGINE_FAULT_SKIP_RANGES=1, the node does not
-// check the ranges that transactions have scanned. With DENGINE_FAULT_OWN_CLOCK=1, keys expire early
-// if the node's wall clock is ahead. With DENGINE_FAULT_SILENT_EXPIRY=1, lists of changes lack the
-// keys that have expired.
+// init injects the faults selected by these environment variables:
+//
+//   - DENGINE_FAULT_VERSION=older or newer simulates one of two releases with different formats.
+//   - DENGINE_FAULT_SKIP_RANGES=1 skips the checks on ranges that a transaction has scanned.
+//   - DENGINE_FAULT_OWN_CLOCK=1 expires keys early if the node's wall clock is ahead.
+//   - DENGINE_FAULT_SILENT_EXPIRY=1 omits expired keys when listing changes.
 func init() {
 	if os.Getenv("DENGINE_FAULT_OWN_CLOCK") == "1" {
 		kv.ClockAhead = func() uint64 { return uint64(max(0, clock.Now().Unix()-time.Now().Unix())) * 1e9 }
@@ -26,14 +27,14 @@ func init() {
 	}
 }
 
-// faultDropDedupID removes the deduplication ids of writes if DENGINE_FAULT_NO_DEDUPLICATION is 1.
-// Tests must then notice writes that were executed twice.
+// faultDropDedupID clears c's deduplication ID if DENGINE_FAULT_NO_DEDUPLICATION=1. It is used to
+// verify that the tests catch writes that are executed twice.
 func faultDropDedupID(c *kv.Command) {
 	if os.Getenv("DENGINE_FAULT_NO_DEDUPLICATION") == "1" {
 		c.ID = kv.DedupID{}
 	}
 }
 
-// faultStaleReads reports whether all reads see the current state of the node, regardless of their
-// level (DENGINE_FAULT_STALE_READS=1). Tests must then notice stale reads.
+// faultStaleReads reports whether DENGINE_FAULT_STALE_READS=1, which serves every read from the
+// local state regardless of its level. It is used to verify that the tests catch stale reads.
 func faultStaleReads() bool { return os.Getenv("DENGINE_FAULT_STALE_READS") == "1" }

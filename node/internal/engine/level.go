@@ -7,35 +7,35 @@ import (
 	"time"
 )
 
-// Level is the consistency of a read. The constants are in order from the strongest to the weakest.
-// Unless Config.WeakerReads is set, no read can ask for a weaker level than Config.ReadLevel.
+// Level is the consistency level of a read. The constants are ordered from strongest to weakest. A
+// read can only request a weaker level than Config.ReadLevel if Config.WeakerReads is set.
 type Level uint8
 
 const (
-	// LevelDefault is Config.ReadLevel.
+	// LevelDefault selects Config.ReadLevel.
 	LevelDefault Level = iota
-	// Linearizable reads see every write that any node acknowledged before the read began (Herlihy
-	// and Wing, 1990). They do not depend on clocks.
+	// Linearizable reads see every write that any node acknowledged before the read started
+	// (Herlihy and Wing, 1990). They do not depend on clocks.
 	Linearizable
-	// Lease reads are served as Linearizable ones. Nodes have no leases, because a lease would delay
-	// the replacement of a crashed leader.
+	// Lease is treated as Linearizable. We don't use leader leases, because they would delay
+	// failover after a crash.
 	Lease
-	// Eventual reads see a committed state of this node. ReadOptions.MaxStaleness limits the age of
-	// this state.
+	// Eventual reads see this node's committed state, which may be stale. Use
+	// ReadOptions.MaxStaleness to limit its age.
 	Eventual
 )
 
 var levelNames = [...]string{"default", "linearizable", "lease", "eventual"}
 
-// LevelNames returns the names of the levels, for clients and settings.
+// LevelNames returns the level names that are accepted in requests and settings.
 func LevelNames() []string { return levelNames[Linearizable:] }
 
-// ParseLevel returns the level with this name.
+// ParseLevel returns the level with the given name.
 func ParseLevel(name string) (Level, error) {
 	if i := slices.Index(levelNames[:], name); i >= int(Linearizable) {
 		return Level(i), nil
 	}
-	// The clone lets callers keep name on the stack.
+	// Clone name so that it does not escape to the heap.
 	return 0, fmt.Errorf("consistency %q: want %s", strings.Clone(name), strings.Join(LevelNames(), " or "))
 }
 
@@ -47,15 +47,15 @@ func (l Level) String() string {
 	return levelNames[l]
 }
 
-// ReadOptions states which state a read must see. The zero value asks for Config.ReadLevel.
+// ReadOptions specifies how up to date a read must be. The zero value uses Config.ReadLevel.
 type ReadOptions struct {
 	Level Level
-	// MinIndex makes the read wait until this node has applied this log index. After the read timeout,
-	// 2 seconds by default, the read fails with ErrBehind. With the Index of a Result, a client reads
-	// its own write on any node.
+	// MinIndex makes the read wait until this node has applied the given log index, or fail with
+	// ErrBehind after the read timeout (2 seconds by default). A client can set it to Result.Index
+	// to read its own writes on any node.
 	MinIndex uint64
-	// MaxStaleness limits the age of the state that an Eventual read sees: the state includes every
-	// write that was acknowledged longer ago. If this node cannot confirm that, the read waits for
-	// a read index. If that wait fails, the error is ErrTooStale. 0: no limit.
+	// MaxStaleness guarantees that an Eventual read sees every write acknowledged more than this
+	// long ago. If the node cannot confirm that locally, the read waits for a read index, and fails
+	// with ErrTooStale if it cannot get one. Zero means no limit.
 	MaxStaleness time.Duration
 }

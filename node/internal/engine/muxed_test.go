@@ -17,7 +17,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// dialMux opens a connection that many writes share.
+// dialMux opens a multiplexed connection to node i.
 func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 	c.T.Helper()
 	conn, err := net.Dial("tcp", c.Member(i).HTTP)
@@ -28,9 +28,11 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 	if err := conn.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		c.T.Fatal(err)
 	}
+
 	if _, err := io.WriteString(conn, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"); err != nil {
 		c.T.Fatal(err)
 	}
+
 	r := protocol.NewFrameReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-mux" {
@@ -39,19 +41,20 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 	return conn, r
 }
 
-// framed returns a request as a frame with its number on the connection.
+// frame wraps request in a mux frame with the given ID.
 func framed(number uint32, request string) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(request)))
 	return append(binary.BigEndian.AppendUint32(b, number), request...)
 }
 
-// readMuxed reads the next response, and returns it with the number of its request.
+// readMuxResponse reads the next response and returns it along with its request's ID.
 func (c *cluster) readMuxed(r *bufio.Reader) (uint32, clustertest.Response) {
 	c.T.Helper()
 	number, block, err := protocol.ReadFrame(r)
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(string(block))), nil)
 	if err != nil {
 		c.T.Fatal(err)
@@ -63,17 +66,19 @@ func (c *cluster) readMuxed(r *bufio.Reader) (uint32, clustertest.Response) {
 	return number, clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
 }
 
-// Many writes of a session share one connection. Each response has the number of its request, and a
-// retry over another connection gets the stored response.
+// Many writes in a session can share one connection. Each response carries its request's ID, and a
+// retry on a different connection receives the stored response.
 func TestMuxedWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
 	session := c.OpenSession(l)
 	conn, r := c.dialMux(l)
+
 	const writes = 100
 	put := func(n int) string {
-		return fmt.Sprintf("PUT /kv/b%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx", n, session, n+1)
+		return fmt.Sprintf("PUT /kv/b%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx",
+			n, session, n+1)
 	}
 	var all []byte
 	for n := range writes {
@@ -82,6 +87,7 @@ func TestMuxedWrites(t *testing.T) {
 	if _, err := conn.Write(all); err != nil {
 		t.Fatal(err)
 	}
+
 	seen := make(map[uint32]clustertest.Response)
 	for range writes {
 		at, a := c.readMuxed(r)
@@ -93,16 +99,19 @@ func TestMuxedWrites(t *testing.T) {
 	if len(seen) != writes {
 		t.Errorf("got responses for %d writes, want %d", len(seen), writes)
 	}
+
 	again := c.Do("PUT", c.API(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
 	if again.Status != 200 || again.Header.Get("Idempotency-Replayed") != "true" || again.Header.Get("Dengine-Index") != seen[7].Header.Get("Dengine-Index") {
 		t.Errorf("the retry got %+v, want a replay of %+v", again, seen[7])
 	}
+
 	if _, err := conn.Write(framed(0, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
 	if _, a := c.readMuxed(r); a.Status != protocol.StatusSendAlone {
-		t.Errorf("an upgrade within a shared connection: got %+v, want status %d", a, protocol.StatusSendAlone)
+		t.Errorf("upgrade request inside a mux: got %+v, want status %d", a, protocol.StatusSendAlone)
 	}
+
 	f := c.Others(l)[0]
 	conn, r = c.dialMux(f)
 	if _, err := conn.Write(framed(0, put(0))); err != nil {
@@ -116,8 +125,7 @@ func TestMuxedWrites(t *testing.T) {
 	}
 }
 
-// Close sends the responses of writes in progress, and does not wait for clients that keep an idle
-// connection open.
+// Close responds to in-flight writes, but does not wait for clients to close idle connections.
 func TestCloseEndsMuxedConnections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
@@ -125,44 +133,50 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 	session := c.OpenSession(l)
 	conn, r := c.dialMux(l)
 	idle, _ := c.dialMux(l)
+
 	const writes = 64
 	for n := range writes {
 		if _, err := conn.Write(framed(uint32(n), fmt.Sprintf("PUT /kv/c%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx", n, session, n+1))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if at, a := c.readMuxed(r); a.Status != 200 { // so the node has received all writes, or they are on their way
+	// Wait for one response, so that we know the rest have arrived or are in flight.
+	if at, a := c.readMuxed(r); a.Status != 200 {
 		t.Fatalf("response to write %d: got %+v, want 200", at, a)
 	}
+
 	began := time.Now()
 	c.Stop(l)
 	if took := time.Since(began); took > harness.Patience/2 {
 		t.Errorf("Close took %v, want at most %v", took, harness.Patience/2)
 	}
+
 	for {
 		_, block, err := protocol.ReadFrame(r)
 		if err != nil {
 			break
 		}
 		if !strings.HasPrefix(string(block), "HTTP/1.1 200 ") && !strings.Contains(string(block), "Dengine-Outcome: ") {
-			t.Errorf("got %q, want status 200 or the header Dengine-Outcome", block)
+			t.Errorf("response during shutdown = %q, want status 200 or a Dengine-Outcome header", block)
 		}
 	}
 	if _, err := idle.Read(make([]byte, 1)); err == nil {
-		t.Error("the idle connection received data")
+		t.Error("idle connection received data, want it to be closed")
 	}
 }
 
-// Each write that came over a muxed connection gets its own response, also if many share a log entry.
+// Every write on a mux receives its own response, even when several share a log entry.
 func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) { // the writes need several entries
+	c := startCluster(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) {
+		// Force the writes to span several entries.
 		cfg.MaxValueBytes = 1000
 		cfg.MaxEntryBytes = 20_000
 	})
 	l := c.Leader()
 	session := c.OpenSession(l)
 	conn, r := c.dialMux(l)
+
 	const writes = 50
 	var all []byte
 	for n := 1; n <= writes; n++ {
@@ -176,11 +190,13 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	if _, err := conn.Write(all); err != nil {
 		t.Fatal(err)
 	}
+
 	for range writes {
 		n, a := c.readMuxed(r)
 		if a.Status != 200 || a.Body != "{}\n" {
 			t.Errorf("response to write %d: got %+v, want 200 with body {}", n, a)
 		}
+
 		got := c.Do("GET", c.API(l, fmt.Sprintf("/kv/f%d", n)), "")
 		if got.Header.Get("ETag") != a.Header.Get("ETag") || got.Header.Get("Dengine-Writes") != a.Header.Get("Dengine-Writes") || got.Body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
 			t.Errorf("write %d got the response %+v, and GET %+v, want the written value with the same ETag and write count", n, a, got)
@@ -188,8 +204,8 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	}
 }
 
-// A mux carries reads of short values. All other reads get the status that makes the balancer send
-// them alone, and none of them breaks the mux.
+// A mux only serves reads of small values. For any other read, the node tells the balancer to use a
+// dedicated connection, and the mux stays usable.
 func TestMuxedReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
@@ -197,6 +213,7 @@ func TestMuxedReads(t *testing.T) {
 	c.Do("PUT", c.API(l, "/kv/short"), "x")
 	c.Do("PUT", c.API(l, "/kv/long"), strings.Repeat("x", 100_000))
 	c.Do("PUT", c.API(l, "/kv/escaped"), strings.Repeat("\x01", 16_000))
+
 	conn, r := c.dialMux(c.Others(l)[0])
 	for request, want := range map[string]int{
 		"GET /kv/short HTTP/1.1":                                     200,

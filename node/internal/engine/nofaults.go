@@ -4,7 +4,7 @@ package engine
 
 import "github.com/dengine/dengine/node/internal/kv"
 
-// These test faults exist only in builds with the faults tag; see faults.go.
+// Fault injection is compiled out unless the faults build tag is set; see faults.go.
 
 func faultDropDedupID(*kv.Command) {}
 

@@ -11,30 +11,33 @@ import (
 	"github.com/dengine/dengine/node/internal/input"
 )
 
-// WaitReady waits until the node serves requests, as the leader or as a follower that has caught up. If
-// ctx is done or the node stops first, the error says why the node is not ready.
+// WaitReady waits until the node can serve requests, either as the leader or as a follower that has
+// caught up. If ctx is done or the node stops first, the error explains why it is not ready.
 func (n *Node) WaitReady(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
+
 	for {
 		r := n.Group.Report()
 		if r.Ready {
 			return nil
 		}
+
 		select {
 		case <-n.Group.Changed(r.Epoch):
 		case <-n.Done():
 			return cmp.Or(n.Err(), consensus.ErrClosed)
 		case <-ctx.Done():
-			// The reason in r may be outdated, because it can change within an epoch.
+			// Fetch the reason again, because it can change within an epoch.
 			return fmt.Errorf("node %s is not ready: %s: %w", r.ID, n.Group.Report().Reason, context.Cause(ctx))
 		}
 	}
 }
 
-// AwaitStart blocks until the node has caught up once since its start. Unlike WaitReady, it returns
-// immediately from then on, even without a leader. An error wraps ErrNotApplied.
+// AwaitStart blocks until the node has caught up for the first time since startup. Unlike
+// WaitReady, it always returns immediately after that, even if there is no leader. Errors wrap
+// ErrNotApplied.
 func (n *Node) AwaitStart(ctx context.Context) error {
 	if n.Group.HasWritesBefore(time.Time{}) {
 		return nil
@@ -45,16 +48,17 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 	return nil
 }
 
-// WhileLeading calls f each time this node becomes the primary, with a context that is cancelled when
-// it loses that role. It returns when running is done, which must happen no later than when the node
-// stops.
+// WhileLeading calls f each time this node becomes the primary, with a context that is cancelled
+// when it loses that role. It returns when parent is done. The caller must ensure that parent is
+// cancelled by the time the node stops.
 func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
 	for running.Err() == nil {
 		r := n.Group.Report()
-		if !r.Primary { // a primary is a leader that has begun its term and reaches a majority
+		if !r.Primary { // a leader is only primary once it has started its term and can reach a majority
 			n.awaitReport(running, r.Epoch)
 			continue
 		}
+
 		ctx, cancel := context.WithCancel(running)
 		var watching sync.WaitGroup
 		watching.Go(func() {
@@ -63,12 +67,15 @@ func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
 			}
 			cancel()
 		})
+
 		f(ctx)
-		watching.Wait() // f runs once each time this node becomes primary, maybe twice in a term
+		// Don't call f again until we have lost the role and regained it, possibly in the same
+		// term.
+		watching.Wait()
 	}
 }
 
-// awaitReport blocks until the node's report has a different epoch, or ctx is done.
+// awaitReport blocks until the epoch in the node's report changes or ctx is done.
 func (n *Node) awaitReport(ctx context.Context, epoch string) {
 	select {
 	case <-n.Group.Changed(epoch):

@@ -11,54 +11,55 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// MaxReadKeys is the maximum number of keys that one Scan or GetMany returns.
+// MaxReadKeys is the maximum number of keys returned by a call to Scan or GetMany.
 const MaxReadKeys = 1000
 
 const (
 	defaultPageKeys = 100
-	maxPageBytes    = 4 << 20 // keys and values in one page
+	maxPageBytes    = 4 << 20 // limit on the total size of a page's keys and values
 )
 
 // Range selects keys in byte order.
 type Range struct {
-	Prefix []byte // the keys begin with Prefix; empty: all keys
-	// Start is the first key, whether it exists or not. It must begin with Prefix. If empty, the range
-	// starts at the first key with Prefix.
+	Prefix []byte // if empty, all keys match
+	// Start is an optional inclusive lower bound. It must begin with Prefix, but need not be an
+	// existing key.
 	Start []byte
 	Limit int // maximum number of keys, up to MaxReadKeys; defaults to 100
 }
 
-// Page is the result of Scan or GetMany. All values come from one state.
+// A Page is the result of Scan or GetMany. All of its values are read from the same state.
 type Page struct {
 	Items   []Item
 	Summary kv.Summary // covers a Scan's whole range, not just this page
-	Next    []byte     // Start of the next page of a Scan; nil if this is the last page
-	// Index is the log index of the state. Use it as MinIndex for the next page, so that no page
-	// shows an older state than the one before.
+	Next    []byte     // Range.Start for the next page; nil on the last page
+	// Index is the log index of the state that was read. Pass it as MinIndex when requesting the
+	// next page, so that pages never go back in time.
 	Index uint64
 }
 
-// Item is a key with its value. The caller must not change the bytes of the value.
+// An Item is a key and its value. The caller must not modify the value.
 type Item struct {
 	Key    string
 	Value  []byte
 	ETag   ETag
 	Writes uint64        // writes to the key since it was created
-	TTL    time.Duration // as in Value
-	Found  bool          // false only after GetMany and Changes: the key does not exist
+	TTL    time.Duration // time remaining; zero if the key does not expire
+	Found  bool          // whether the key exists; always true for Scan
 }
 
 func itemOf(key string, it kv.Item, found bool, now uint64) Item {
 	return Item{Key: key, Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, TTL: ttlOf(it, now), Found: found}
 }
 
-// Scan returns the first keys of a valid range with their values, in byte order. A page has at most
-// r.Limit keys and 4 MiB, but at least one key unless the range is empty. The values are not copied,
-// because the state machine never changes their bytes.
+// Scan returns the first page of items in r, in byte order. r must be valid. A page is limited to
+// r.Limit keys and 4 MiB, but always includes at least one key unless the range is empty. Values
+// are not copied, because the state machine never modifies them.
 func (reader Reader) Scan(r Range) Page {
 	items := reader.state.Items()
 	now := items.Now() + reader.state.SinceLastEntry()
 	limit := cmp.Or(r.Limit, defaultPageKeys)
+
 	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.withoutLimit()), Index: items.Index()}
 	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
 		page.Items = append(page.Items, itemOf(key, it, true, now))
@@ -69,7 +70,8 @@ func (reader Reader) Scan(r Range) Page {
 	return page
 }
 
-// Summarize returns a check that holds until a key in the range changes, and the state's log index.
+// Summarize returns a check that will pass until a key in r changes, along with the current log
+// index.
 func (reader Reader) Summarize(r Range) (kv.Check, uint64) {
 	c := kv.Check{Range: r.withoutLimit()}
 	var index uint64
@@ -77,12 +79,12 @@ func (reader Reader) Summarize(r Range) (kv.Check, uint64) {
 	return c, index
 }
 
-// withoutLimit returns the range without its limit.
+// kvRange converts r to a kv.Range, ignoring its limit.
 func (r *Range) withoutLimit() kv.Range {
 	return kv.Range{Key: string(r.Prefix), IsPrefix: true, Start: string(r.Start)}
 }
 
-// Validate returns an error that names the first invalid field.
+// Validate returns an error describing the first invalid field.
 func (r *Range) Validate() error {
 	switch {
 	case len(r.Prefix) > MaxKeyBytes:
@@ -97,8 +99,8 @@ func (r *Range) Validate() error {
 	return nil
 }
 
-// GetMany reads up to MaxReadKeys keys. The page has an item for each element of keys, in the same
-// order. Errors are those of Get.
+// GetMany reads up to MaxReadKeys keys and returns one item for each, in the same order. It returns
+// the same errors as Get.
 func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page, error) {
 	if err := checkKeys(keys); err != nil {
 		return Page{}, err
@@ -106,6 +108,7 @@ func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page,
 	if err := n.awaitState(ctx, o); err != nil {
 		return Page{}, err
 	}
+
 	items := n.state.Items()
 	now := items.Now() + n.state.SinceLastEntry()
 	page := Page{Items: make([]Item, len(keys)), Index: items.Index()}
@@ -123,6 +126,7 @@ func checkKeys(keys [][]byte) error {
 	case len(keys) > MaxReadKeys:
 		return fmt.Errorf("keys: %w: %d keys, at most %d", ErrTooLarge, len(keys), MaxReadKeys)
 	}
+
 	for i, key := range keys {
 		if err := input.CheckKey(key); err != nil {
 			return fmt.Errorf("key number %d: %w", i+1, err)

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// readers has the two requests that read several keys, here those that begin with s/.
+// multiKeyReads holds the two ways to read multiple keys over HTTP. Both read the keys under s/.
 var readers = []func(c *cluster, i int, query string, headers ...string) clustertest.Response{
 	func(c *cluster, i int, query string, headers ...string) clustertest.Response {
 		return c.Do("GET", c.API(i, "/kv?prefix=s/&"+query), "", headers...)
@@ -28,7 +28,10 @@ func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
 		want := `"value":"` + strconv.Itoa(i) + `"`
 		c.putAnywhere("s/a", strconv.Itoa(i))
 		c.putAnywhere("s/b", strconv.Itoa(i))
-		read := readers[i%2] // only one of them, because the first one would give the second one more time
+
+		// Use one kind of read per round, or the first would give the node time to catch up for the
+		// second.
+		read := readers[i%2]
 		for j := range c.Nodes {
 			if a := read(c, j, ""); a.Status != 200 || strings.Count(a.Body, want) != 2 {
 				t.Fatalf("at %s: %+v, want %s twice", c.Configs[j].ID, a, want)
@@ -37,12 +40,13 @@ func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
 	}
 }
 
-// The consistency levels and the errors are the same as for reads of one key.
+// Multi-key reads have the same consistency levels and errors as single-key reads.
 func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
 	l := c.putAnywhere("s/a", "1")
 	index := c.Do("GET", c.API(l, "/kv/s/a"), "").Header.Get("Dengine-Index")
+
 	for i := range c.Nodes {
 		for _, read := range readers {
 			a := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
@@ -51,6 +55,7 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 			}
 		}
 	}
+
 	for _, i := range c.Others(l) {
 		c.Stop(i)
 	}
@@ -71,6 +76,7 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 		if s.header != "" {
 			headers[0] = s.header
 		}
+
 		for _, read := range readers {
 			a := read(c, l, s.query, headers...)
 			if a.Status != s.status || a.Code() != s.code || (a.Header.Get("Retry-After") != "") != (s.status == 503) {
@@ -95,6 +101,7 @@ func TestWeakerReadsCanBeForbidden(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.ReadLevel, cfg.WeakerReads = engine.Lease, false })
 	c.Put(0, "a", "v")
+
 	for _, s := range []struct {
 		query, header string
 		status        int

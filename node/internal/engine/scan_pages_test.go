@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A page never shows an older state than the page before it, even if they come from different nodes.
+// A page must never be older than the previous one, even if they come from different nodes.
 func TestPagesNeverGoBack(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -14,6 +14,7 @@ func TestPagesNeverGoBack(t *testing.T) {
 		value := strconv.Itoa(i)
 		c.putAnywhere("s/a", value)
 		l := c.putAnywhere("s/b", value)
+
 		first := c.page(l, "prefix=s/&limit=1&consistency=eventual")
 		for _, f := range c.Others(l) {
 			p := c.page(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)

@@ -13,11 +13,12 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// filled returns the only node of a cluster, and a reader of its state. It has the keys k000000,
-// k000001, …, which all have the same value.
+// startWithKeys starts a single-node cluster and sets the keys k000000, k000001, … to value. It
+// returns the node and a Reader for it.
 func filled(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader) {
 	n := clustertest.OpenReady(tb, clustertest.SingleNodeConfig(tb))
 	tb.Cleanup(func() { n.Close() })
+
 	b := n.NewBatch()
 	flush := func() {
 		for _, o := range b.Do(tb.Context()) {
@@ -27,12 +28,13 @@ func filled(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader)
 		}
 	}
 	for i := range keys {
-		w := engine.Write{Key: fmt.Appendf(nil, "k%06d", i*7919%keys), Value: value} // spreads the items in memory
+		w := engine.Write{Key: fmt.Appendf(nil, "k%06d", i*7919%keys), Value: value} // scatter the items in memory
 		for errors.Is(b.Add(w), consensus.ErrBatchFull) {
 			flush()
 		}
 	}
 	flush()
+
 	state, err := n.Reader(tb.Context(), clustertest.Linearizable)
 	if err != nil {
 		tb.Fatal(err)
@@ -42,8 +44,8 @@ func filled(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader)
 
 var eventual = engine.ReadOptions{Level: engine.Eventual}
 
-// One writer writes a, then z, then a, and so on. In each state, a is equal to z, or one ahead. A
-// read must pass many other keys between these two.
+// The writer increments keys "a" and "z" in turn, so "a" is always equal to "z" or one ahead.
+// Readers must see that even though they visit many other keys in between.
 func TestOneState(t *testing.T) {
 	t.Parallel()
 	n, state := filled(t, 500, []byte("v"))
@@ -54,9 +56,10 @@ func TestOneState(t *testing.T) {
 	keys = append(keys, []byte("z"))
 	check := func(what string, a, b []byte) {
 		if x, y := number(a), number(b); x < y || y < x-1 {
-			t.Errorf("%s: got %d and %d, which no state had; want the second to be equal or one less", what, x, y)
+			t.Errorf("%s was not atomic: got a=%d and z=%d, want z to be a or a-1", what, x, y)
 		}
 	}
+
 	var readers sync.WaitGroup
 	var done atomic.Bool
 	readers.Go(func() {
@@ -66,16 +69,17 @@ func TestOneState(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			check("getMany", p.Items[0].Value, p.Items[len(keys)-1].Value)
+			check("GetMany", p.Items[0].Value, p.Items[len(keys)-1].Value)
 		}
 	})
 	readers.Go(func() {
 		for !done.Load() && !t.Failed() {
 			if p := state.Scan(engine.Range{Limit: engine.MaxReadKeys}); len(p.Items) == len(keys) {
-				check("scan", p.Items[0].Value, p.Items[len(p.Items)-1].Value)
+				check("Scan", p.Items[0].Value, p.Items[len(p.Items)-1].Value)
 			}
 		}
 	})
+
 	for i := range 1_000 {
 		w := engine.Write{Key: []byte([]string{"a", "z"}[i%2]), Value: fmt.Append(nil, i/2+1)}
 		if _, err := n.Do(t.Context(), w); err != nil {
@@ -87,20 +91,22 @@ func TestOneState(t *testing.T) {
 	readers.Wait()
 }
 
-// The keys and values of a page have at most 4 MiB.
+// A page holds at most 4 MiB of keys and values.
 func TestPageIsBoundedInBytes(t *testing.T) {
 	t.Parallel()
 	_, state := filled(t, 20, make([]byte, 1<<20-len("k000000")))
+
 	p := state.Scan(engine.Range{Limit: engine.MaxReadKeys})
 	if len(p.Items) != 4 || string(p.Next) != "k000004" {
 		t.Errorf("Scan: got %d items and next key %q, want 4 and k000004", len(p.Items), p.Next)
 	}
 }
 
-// BenchmarkScan measures how long it takes to find the 1000 items of a page.
+// BenchmarkScan measures how long it takes to look up a page of 1000 items.
 func BenchmarkScan(b *testing.B) {
 	value := bytes.Repeat([]byte("v"), 256)
 	n, state := filled(b, 100_000, value)
+
 	b.Run("find", func(b *testing.B) {
 		b.ReportAllocs()
 		var p engine.Page
@@ -111,6 +117,7 @@ func BenchmarkScan(b *testing.B) {
 			b.Fatalf("Scan: got %d items, want %d", len(p.Items), engine.MaxReadKeys)
 		}
 	})
+
 	b.Run("getmany", func(b *testing.B) {
 		keys := make([][]byte, engine.MaxReadKeys)
 		for i := range keys {

@@ -8,16 +8,18 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-// Security returns the certificates of the node, and the tokens of its clients.
+// Security returns the node's certificates and client tokens.
 func (n *Node) Security() *access.Security { return n.security }
 
-// CheckSecurity reads the certificates and the tokens. It returns an error if a node could not use
-// them, and otherwise the warnings of the node's Status. httpListen is the address of the HTTP API.
+// CheckSecurity loads the certificates and tokens, and returns an error if they are unusable.
+// Otherwise, it returns the warnings that would appear in the node's Status. httpListen is the
+// address of the HTTP API.
 func (c Config) CheckSecurity(httpListen string) (warnings []string, err error) {
 	return access.Check(c.securitySettings(httpListen))
 }
 
-// securitySettings returns the settings for package access. A running node learns httpListen later.
+// securitySettings returns the settings for package access. httpListen is empty for a running node,
+// where the address is supplied later.
 func (c Config) securitySettings(httpListen string) access.Settings {
 	return access.Settings{
 		Certs:             c.Certs,
@@ -27,7 +29,7 @@ func (c Config) securitySettings(httpListen string) access.Settings {
 		Kind:              certs.Node,
 		Name:              c.ID,
 		Others:            plaintextWarnings,
-		// The health port does not count: it changes nothing and shows no keys.
+		// The health port is omitted because it is read-only and does not expose any keys.
 		Ports: func(s *access.Security) []access.Port {
 			return []access.Port{
 				{Setting: "http-listen", Addr: cmp.Or(s.API.Listen, httpListen), IsGuarded: s.Tokens.AreRequired()},
@@ -38,12 +40,13 @@ func (c Config) securitySettings(httpListen string) access.Settings {
 	}
 }
 
-// plaintextWarnings returns a warning if the node accepts plain connections although it has
-// certificates.
+// plaintextWarnings returns a warning if the node has certificates but still accepts plaintext
+// connections.
 func plaintextWarnings(s *access.Security) []string {
 	if s.TLS != certs.Both {
 		return nil
 	}
+
 	plain := uint64(0)
 	if s.API.Plain != nil {
 		plain = s.API.Plain()

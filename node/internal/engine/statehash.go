@@ -9,44 +9,46 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A hash reads all data, and any client of the health port can ask for it. So each hash is followed by
-// a pause, in which the node returns its previous result.
+// Hashing reads the entire state, and anyone with access to the health port can request it. To
+// limit the load, each hash is followed by a cooldown during which the cached result is returned.
 const (
-	// hashPauseFactor is the pause for a hash, as a multiple of the time that the hash took.
+	// hashCooldownFactor is the length of the cooldown as a multiple of the time spent hashing.
 	hashPauseFactor = 20
-	// minHashCredit is how much of the pauses StateHashAt may always postpone.
+	// minHashCredit is the amount of cooldown that StateHashAt is always allowed to defer.
 	minHashCredit = time.Minute
-	// maxHashWait is how long StateHashAt waits for its index.
+	// maxHashWait is how long StateHashAt waits for the node to reach the requested index.
 	maxHashWait = 2 * time.Second
 )
 
-// hashCache is the last hash of the state.
+// hashCache holds the most recently computed state hash.
 type hashCache struct {
-	mu       sync.Mutex // held while a hash is computed
+	mu       sync.Mutex // held while hashing
 	hash     string
 	index    uint64
-	pause    time.Duration // for this hash
-	pauseEnd time.Time     // when the pauses for all hashes so far are over
+	pause    time.Duration // incurred by this hash
+	pauseEnd time.Time     // when the accumulated cooldown from all hashes ends
 }
 
-// compute replaces the cached hash with that of a view. The caller holds the lock.
+// compute hashes v and caches the result. c.mu must be held.
 func (c *hashCache) compute(v *kv.View) {
 	began := time.Now()
 	sum := v.Hash()
 	c.hash = hex.EncodeToString(sum[:])
 	c.index = v.Index()
+
 	c.pause = hashPauseFactor * time.Since(began)
 	postponed := max(0, time.Until(c.pauseEnd))
 	c.pauseEnd = time.Now().Add(postponed + c.pause)
 }
 
-// StateHash returns a hash of the whole state, and the log index of this state. Nodes with the same
-// index have the same hash. Hashes use at most a twentieth of one CPU, so the result may be that
-// of an earlier call.
+// StateHash returns a hash of the entire state and the log index at which it was taken. Nodes at
+// the same index have the same hash. Hashing is limited to 5% of one CPU, so the result may be
+// cached from an earlier call.
 func (n *Node) StateHash() (hash string, index uint64) {
 	if n.Group.Term() == 0 {
 		return "", 0
 	}
+
 	last := &n.lastHash
 	last.mu.Lock()
 	defer last.mu.Unlock()
@@ -56,13 +58,13 @@ func (n *Node) StateHash() (hash string, index uint64) {
 	return last.hash, last.index
 }
 
-// StateHashAt is like StateHash but hashes the state at a present or future log index, so that nodes
-// can be compared while clients write. If the node has passed the index, or does not reach it within
-// two seconds, StateHashAt returns no hash, and the index that the node has applied.
+// StateHashAt is like StateHash but hashes the state at the current or a future log index, so that
+// nodes can be compared while clients are writing. If the node is already past the index or does
+// not reach it within two seconds, it returns an empty hash and the node's applied index.
 //
-// A comparison may need several attempts, and callers of StateHash must not prevent it. So StateHashAt
-// may postpone the pauses of some hashes. Beyond that, and while another hash is being computed, it
-// returns the result of another call.
+// A comparison can take several attempts and must not be starved by calls to StateHash, so
+// StateHashAt may defer a limited amount of cooldown. Once that credit is used up, or if another
+// hash is already being computed, it returns another call's result.
 func (n *Node) StateHashAt(wanted uint64) (hash string, index uint64) {
 	ctx, cancel := context.WithTimeout(n.Context(), maxHashWait)
 	defer cancel()
@@ -70,13 +72,16 @@ func (n *Node) StateHashAt(wanted uint64) (hash string, index uint64) {
 	if view == nil {
 		return "", n.AppliedIndex()
 	}
+
 	last := &n.lastHash
 	if last.mu.TryLock() {
 		if time.Until(last.pauseEnd) <= max(minHashCredit, 3*last.pause) {
 			last.compute(view)
 		}
 	} else {
-		last.mu.Lock() // without the view, which would keep overwritten values in memory in the meantime
+		// Wait for the other call's result. Holding on to our view would pin overwritten values in
+		// memory in the meantime.
+		last.mu.Lock()
 	}
 	defer last.mu.Unlock()
 	return last.hash, last.index

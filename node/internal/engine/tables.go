@@ -11,17 +11,17 @@ import (
 // client's idempotency keys start to be rejected. deploy/alerts.yml uses the same number.
 const NearlyFull = 0.6
 
-// Table names a table in which the cluster remembers writes, so that it can recognise their retries.
+// Table identifies one of the deduplication tables.
 type Table string
 
-// The tables, as the status, the metrics and the log name them.
+// These names appear in the status, metrics and logs.
 const (
 	TableKeys      Table = "idempotency_keys"
 	TableSessions  Table = "sessions"
 	TableResponses Table = "session_responses"
 )
 
-// Advice returns what happens when a table fills up, and what an operator can do about it.
+// Advice explains what happens when the table fills up and what an operator can do about it.
 func (t Table) Advice() (consequence, remedy string) {
 	switch t {
 	case TableKeys:
@@ -35,7 +35,7 @@ func (t Table) Advice() (consequence, remedy string) {
 		"Return smaller responses from your routes, or give the nodes more memory."
 }
 
-// tableFill returns the share of each table's room that is taken.
+// fillRatios returns the fraction of each table that is in use.
 func (n *Node) tableFill() map[Table]float64 {
 	fill := n.state.Fill()
 	return map[Table]float64{TableKeys: fill.Keys, TableSessions: fill.Sessions, TableResponses: fill.Responses}
@@ -47,12 +47,13 @@ func (n *Node) hasNearlyFullTable() bool {
 	return max(fill.Keys, fill.Sessions, fill.Responses) >= NearlyFull
 }
 
-// logTables logs each table that has become nearly full, or has room again. reported has the tables
-// that were last logged as nearly full.
+// logTableUsage logs when a table becomes nearly full and when it recovers. reported tracks the
+// tables that were last logged as nearly full.
 func (n *Node) logTables(reported map[Table]bool) {
 	if len(reported) == 0 && !n.hasNearlyFullTable() {
 		return
 	}
+
 	fill := n.tableFill()
 	for _, table := range slices.Sorted(maps.Keys(fill)) {
 		fields := []zap.Field{zap.String("table", string(table)), zap.Int("percent", int(100*fill[table]))}
@@ -62,7 +63,8 @@ func (n *Node) logTables(reported map[Table]bool) {
 			consequence, remedy := table.Advice()
 			fields = append(fields, zap.String("consequence", consequence), zap.String("remedy", remedy))
 			n.log.Warn("deduplication table is nearly full", fields...)
-		case fill[table] < NearlyFull-0.1 && reported[table]: // hysteresis keeps a table near the threshold from flooding the log
+		case fill[table] < NearlyFull-0.1 && reported[table]:
+			// The hysteresis keeps a table near the threshold from flooding the log.
 			delete(reported, table)
 			n.log.Info("deduplication table has free space again", fields...)
 		}

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// The log names a table that fills up. Its keys expire, although no client writes any more.
+// A table that is filling up is logged, and its keys expire even if clients stop writing.
 func TestNearlyFullTable(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, clustertest.Timeouts10s, func(cfg *engine.Config) {
@@ -26,11 +26,12 @@ func TestNearlyFullTable(t *testing.T) {
 	isLogged := func(message string) bool {
 		return logs.FilterMessage(message).FilterField(zap.String("table", "idempotency_keys")).Len() > 0
 	}
+
 	key := 0
-	harness.Until(t, "a refusal of a client without Authorization", func() bool {
+	harness.Until(t, "an anonymous client to be rejected and a warning to be logged", func() bool {
 		key++
 		a := c.Do("PUT", c.API(0, "/kv/a"), "v", fmt.Sprint("Idempotency-Key: ", key))
 		return a.Code() == "idempotency_share_exceeded" && isLogged("deduplication table is nearly full")
 	})
-	harness.Until(t, "room in the table", func() bool { return isLogged("deduplication table has free space again") })
+	harness.Until(t, "the table to have free space again", func() bool { return isLogged("deduplication table has free space again") })
 }

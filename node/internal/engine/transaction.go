@@ -15,32 +15,34 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// retryPause is the time between two attempts of awaitLinearizable.
+// retryDelay is how long awaitLinearizable sleeps between attempts.
 const retryPause = 10 * time.Millisecond
 
-// Update runs f and commits its writes, in a linearizable step. If id is set, request identifies
-// what the client asks for, and a retry of the request gets the stored result without a call of f.
-// An error is that of f, or wraps ErrNotApplied or ErrUnknown.
+// Update runs f and commits its writes as a single linearizable operation. If id is set, request
+// must identify the client's request, and retries return the stored result without calling f. Any
+// error either comes from f or wraps ErrNotApplied or ErrOutcomeUnknown.
 //
-// The transaction is optimistic: f runs on this node without locks, and the log entry has its
-// writes and a check for each of its reads. If another write has changed what f has read, the state
-// machine reports a conflict, and Update runs f again.
+// The transaction is optimistic. f runs locally without locks, and its writes are logged together
+// with a check for each read. If another write has changed anything that f read, the state machine
+// reports a conflict and f is run again.
 func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
 	if err := cmp.Or(input.CheckContext(ctx), id.validate()); err != nil {
 		return Result{}, consensus.NotApplied(err)
 	}
-	if id.Sequence != 0 { // not forwarded: see Do
+	if id.Sequence != 0 { // writes with a sequence number are not forwarded; see Do
 		if err := n.Group.Check(consensus.Leading); err != nil {
 			return Result{}, consensus.NotApplied(err)
 		}
 	}
+
 	u := update{node: n, f: f, lock: n.Group.NewKeyLock()}
 	u.command = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}
 	id.addTo(&u.command, request)
 	faultDropDedupID(&u.command)
+
 	var conflicts Conflicts
 	defer func() { result.Conflicts = conflicts }()
-	var deadline time.Time // for conflicts; it starts with the first one
+	var deadline time.Time // when to stop retrying; set on the first conflict
 	for {
 		attemptBegan := time.Now()
 		res, err := u.attempt(ctx)
@@ -58,7 +60,9 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 		case res.Status != kv.StatusConflict:
 			return n.resultOf(&res)
 		}
-		// Transactions that conflict over a key queue at the leader, so that they do not conflict again.
+
+		// Queue for the contended key at the leader, so that the same transactions don't conflict
+		// again.
 		conflicts.Count++
 		conflicts.lastKey = u.lock.NoteConflict(u.command.Txn, &res, time.Since(attemptBegan))
 		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
@@ -70,56 +74,60 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 	}
 }
 
-// Conflicts describes the runs of an Update that were dropped because of other writes. Errors do not
-// name the key, because a program may show them to its visitors.
+// Conflicts describes the attempts that an Update discarded because of concurrent writes. The key
+// is left out of errors, because an application might show them to its users.
 type Conflicts struct {
 	Count   int
 	lastKey string
 }
 
-// Prefix returns the key of the last conflict up to its last slash, for logging. The rest may be a
-// secret, so the result is "" for a key without a slash.
+// Prefix returns the most recent conflicting key up to its last slash, for logging. The rest of the
+// key could be a secret, so it returns "" if there is no slash.
 func (c Conflicts) Prefix() string {
 	prefix := c.lastKey[:strings.LastIndexByte(c.lastKey, '/')+1]
 	return prefix[:min(len(prefix), 100)]
 }
 
-// update has the state of one call of Update across its attempts.
+// An update holds the state of a call to Update across attempts.
 type update struct {
 	node    *Node
 	f       func(*txn.Tx) error
 	command kv.Command
 	lock    consensus.KeyLock // held only after a conflict
 
-	// unconfirmedTerm is the term in which this node must still lead, for the state of the attempt to
-	// be linearizable. It is 0 if no proof is necessary.
+	// unconfirmedTerm is the term in which this node must still be the leader for the attempt's
+	// reads to be linearizable. It is zero if no confirmation is needed.
 	unconfirmedTerm uint64
 }
 
-// errDeposed means that an attempt may have read an old state, and must be repeated.
+// errDeposed means that an attempt may have read stale data and must be retried.
 var errDeposed = errors.New("the leader changed during the transaction")
 
-// attempt runs the function once, and commits its writes.
+// attempt runs the transaction's function once and commits its writes.
 //
-// The leader runs the function without asking a majority whether it still leads, because the commit
-// checks all reads anyway. That saves a round trip. Every other result needs confirmState.
+// To save a round trip, the leader does not confirm its leadership first, since the commit
+// validates every read anyway. Any path that returns a result without committing must call
+// confirmState.
 func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	n := u.node
 	defer u.lock.Release()
+
 	u.unconfirmedTerm = n.Group.AwaitOwnCommits(ctx)
 	if u.unconfirmedTerm == 0 {
 		if err := n.awaitLinearizable(ctx); err != nil {
 			return kv.Result{}, consensus.NotApplied(err)
 		}
 	}
-	// Take the state before looking for a stored result. In the other order, a retry of the request
+
+	// Capture the state before looking for a stored result. Otherwise, a retry of the same request
 	// could commit in between, and f would see its effects.
 	state := n.state.Items()
 	if u.hasDedupID() {
 		if res, found := n.state.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
-			return res, u.confirmState(ctx) // the key may have expired, and have another result now
+			return res, u.confirmState(ctx) // the key could have expired and been reused since
 		}
 	}
+
 	needsCommit, err := u.run(ctx, state)
 	if needsCommit {
 		return n.Group.Commit(ctx, &u.command, &u.lock)
@@ -130,13 +138,14 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	return kv.Result{Index: state.Index(), Response: string(u.command.Txn.Response)}, err
 }
 
-// confirmState returns an error unless the state that the attempt has read was linearizable. It asks a
-// majority at most once for each attempt, so the caller must propagate any error.
+// confirmState verifies that the attempt's reads were linearizable. Only the first call in an
+// attempt contacts a majority, so the caller must propagate any error.
 func (u *update) confirmState(ctx context.Context) error {
 	term := u.unconfirmedTerm
 	if term == 0 {
 		return nil
 	}
+
 	u.unconfirmedTerm = 0
 	if err := u.node.awaitLinearizable(ctx); err != nil {
 		return consensus.NotApplied(err)
@@ -149,7 +158,8 @@ func (u *update) confirmState(ctx context.Context) error {
 
 func (u *update) hasDedupID() bool { return u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0 }
 
-// run calls the function on a state, fills the command, and reports whether it must enter the log.
+// run calls the transaction's function on state, fills in u.command and reports whether it needs to
+// be committed.
 func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err error) {
 	n := u.node
 	hasReturned := false
@@ -158,9 +168,10 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 			return
 		}
 		if err = u.confirmState(ctx); err != nil {
-			_ = recover() // an old state may have caused the panic
+			_ = recover() // the panic may have been caused by stale data
 		}
 	}()
+
 	if n.cfg.RepeatUpdates {
 		_ = u.f(txn.New(state, n.Group.Cluster(), n.cfg.MaxValueBytes))
 	}
@@ -168,9 +179,10 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	err = u.f(tx)
 	hasReturned = true
 	if err != nil && !errors.Is(err, ErrNotYet) {
-		// tx must not be read: a handler that has timed out may still be using it.
+		// Don't touch tx, since a handler that timed out may still be using it.
 		return false, err
 	}
+
 	t := u.command.Txn
 	t.Checks = tx.Checks()
 	t.Changes = tx.Changes()
@@ -178,23 +190,27 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
 		return false, consensus.NotApplied(invalid)
 	}
-	// With a deduplication id, even a transaction without writes enters the log. Otherwise, a retry could
-	// answer "no funds" while the original request is still on its way, and commits later.
+
+	// A transaction with a deduplication ID is logged even if it has no writes. Otherwise, a retry
+	// could respond with "insufficient funds" while the original request is still in flight and
+	// goes on to commit.
 	isRead := len(t.Changes) == 0 && !u.hasDedupID()
 	if err != nil || isRead {
 		return false, err
 	}
+
 	if err := txn.Check(t, n.cfg.MaxValueBytes); err != nil {
 		return false, consensus.NotApplied(err)
 	}
-	if tx.WasBehind() { // no check of the commit covers that
+	if tx.WasBehind() { // the commit's checks would not catch this
 		err = u.confirmState(ctx)
 	}
 	return err == nil, err
 }
 
-// awaitLinearizable waits until this node has applied all writes that were acknowledged before the
-// call. Without a leader, it tries again for Config.WriteTimeout, which is longer than a read waits.
+// awaitLinearizable waits until this node has applied every write acknowledged before the call. If
+// there is no leader, it keeps retrying for Config.WriteTimeout, which is longer than an ordinary
+// read would wait.
 func (n *Node) awaitLinearizable(ctx context.Context) error {
 	began := time.Now()
 	for {
@@ -202,6 +218,7 @@ func (n *Node) awaitLinearizable(ctx context.Context) error {
 		if err != nil && n.Context().Err() != nil {
 			return consensus.ErrClosed
 		}
+
 		canRetry := isTransient(err) && time.Since(began) <= n.cfg.WriteTimeout
 		if !canRetry || !clock.Sleep(ctx, retryPause) {
 			return err
@@ -209,14 +226,14 @@ func (n *Node) awaitLinearizable(ctx context.Context) error {
 	}
 }
 
-// isTransient reports whether an error of a read may go away with the next leader.
+// isTransient reports whether a failed read might succeed once there is a new leader.
 func isTransient(err error) bool {
 	return errors.Is(err, consensus.ErrNoLeader) || errors.Is(err, consensus.ErrLeaderUnreachable) ||
 		errors.Is(err, consensus.ErrBehind) || errors.Is(err, consensus.ErrStarting)
 }
 
-// View runs f on a state that is new enough for o, and returns what f has read. An error is that of
-// f, or wraps ErrNotApplied.
+// View runs f on a state that is recent enough for opts and returns the Tx, which records what f
+// read. Any error either comes from f or wraps ErrNotApplied.
 func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (*txn.Tx, error) {
 	if err := n.awaitState(ctx, o); err != nil {
 		return nil, consensus.NotApplied(err)
@@ -230,8 +247,8 @@ type readError struct{ error }
 
 func (e readError) Unwrap() []error { return []error{consensus.ErrNotApplied, e.error} }
 
-// ViewLocal runs f on the present state of this node, once the node has caught up, and as long as it
-// is in service. Unlike View, it ignores Config.WeakerReads, and also works after Close.
+// ViewLocal runs f on this node's current state. The node must have caught up and still be in
+// service. Unlike View, it ignores Config.WeakerReads and keeps working after Close.
 func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 	if err := n.Group.Check(consensus.CaughtUp); err != nil {
 		return readError{err}
@@ -240,22 +257,22 @@ func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 	return err
 }
 
-// view runs f in a read-only transaction on the present state.
+// view runs f in a read-only transaction on the current state.
 func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 	tx := txn.NewReadOnly(n.state.Items(), n.Group.Cluster())
 	err := f(tx)
-	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still use tx
+	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still be using tx
 	if hasEnded && tx.Err() != nil {
 		err = readError{tx.Err()}
 	}
 	return tx, err
 }
 
-// Watch runs f on a linearizable state, and again whenever what f has read changes. It returns when f
-// returns an error other than ErrNotYet.
+// Watch runs f on a linearizable state, and reruns it whenever anything it read changes. It stops
+// when f returns an error other than ErrNotYet.
 //
-// With isOnce, Watch also returns when f returns nil, or when there is no leader for
-// Config.WriteTimeout. Without isOnce, it waits for a leader indefinitely.
+// If once is true, Watch also stops when f returns nil or there has been no leader for
+// Config.WriteTimeout. Otherwise, it waits for a leader indefinitely.
 func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
 	for {
 		err := n.awaitLinearizable(ctx)
@@ -265,11 +282,13 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 		if err != nil {
 			return readError{cmp.Or(context.Cause(ctx), err)}
 		}
+
 		tx, err := n.view(f)
 		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
 		if !shouldWait {
 			return err
 		}
+
 		if err := n.awaitNextRun(ctx, tx.Checks(), err); err != nil {
 			return readError{err}
 		}
@@ -286,13 +305,14 @@ func (e NotBefore) Error() string {
 // Unwrap returns ErrNotYet.
 func (NotBefore) Unwrap() error { return ErrNotYet }
 
-// awaitNextRun is like awaitChangeInService, for a function that has returned result. If that is a
-// NotBefore, the wait also ends at its time.
+// awaitNextRun is like awaitChangeInService, but if the function's result was a NotBefore, it waits
+// no later than the specified time.
 func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error) error {
 	alarm, hasAlarm := errors.AsType[NotBefore](result)
 	if !hasAlarm {
 		return n.awaitChangeInService(ctx, checks)
 	}
+
 	untilAlarm, cancel := context.WithDeadlineCause(ctx, alarm.Time, ErrNotYet)
 	defer cancel()
 	err := n.awaitChangeInService(untilAlarm, checks)
@@ -316,8 +336,9 @@ func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) erro
 	}
 }
 
-// AwaitChange blocks until one of the checks no longer holds on this node. The error is the cause
-// of ctx, ErrClosed, or ErrInterrupted if interrupt is closed.
+// AwaitChange blocks until one of the checks fails on this node. It returns early with
+// context.Cause(ctx) if ctx is done, ErrClosed if the node stops, or ErrInterrupted if interrupt is
+// closed.
 func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

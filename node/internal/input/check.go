@@ -1,4 +1,4 @@
-// Package input validates what reaches a node from outside: keys, names and addresses.
+// Package input validates external input to a node, such as keys, names and addresses.
 package input
 
 import (
@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Errors of this package wrap one of these.
+// Validation errors wrap one of these sentinels.
 var (
 	ErrBadInput = errors.New("bad input")
 	ErrTooLarge = errors.New("too large")
@@ -32,7 +32,8 @@ func CheckKey(key []byte) error {
 	return nil
 }
 
-// CheckContext returns an error if ctx is nil. Without this check, the first use of ctx would panic.
+// CheckContext returns an error if ctx is nil, which would otherwise cause a panic when it is first
+// used.
 func CheckContext(ctx context.Context) error {
 	if ctx == nil {
 		return fmt.Errorf("context: %w: the context is nil", ErrBadInput)
@@ -40,10 +41,10 @@ func CheckContext(ctx context.Context) error {
 	return nil
 }
 
-// namePattern matches the names of nodes. Names are used in HTTP headers and paths.
+// namePattern matches valid node names, which must be safe to use in HTTP headers and paths.
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
-// CheckName returns an error if no node can have this name.
+// CheckName returns an error if name is not a valid node name.
 func CheckName(id string) error {
 	if !namePattern.MatchString(id) {
 		return fmt.Errorf("name %q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", id, ErrBadInput)
@@ -51,8 +52,8 @@ func CheckName(id string) error {
 	return nil
 }
 
-// CheckListen returns an error unless addr is a host:port to listen on, or empty for no port. The
-// host may be empty. what names the port in the error.
+// CheckListen returns an error unless addr is a host:port or is empty, meaning disabled. The host
+// may be omitted. label identifies the port in the error.
 func CheckListen(what, addr string) error {
 	_, port, _ := net.SplitHostPort(addr) // the port is empty if addr is invalid
 	if addr != "" && port == "" {
@@ -61,9 +62,8 @@ func CheckListen(what, addr string) error {
 	return nil
 }
 
-// WarnIfUnreachable logs a warning if only this host can reach a port of a node, although the port
-// is advertised to other hosts. listen is the address on which the node listens, and advertised the
-// one under which other hosts know it. setting is the name for listen.
+// WarnIfUnreachable logs a warning if a node listens on a loopback address but advertises a
+// non-loopback one to other hosts. setting is the name of the setting that listen came from.
 func WarnIfUnreachable(log *zap.Logger, setting, listen, advertised string) {
 	if advertised != "" && access.IsLoopback(listen) && !access.IsLoopback(advertised) {
 		log.Warn("other hosts cannot reach this node; listen on an address they can reach, or on all interfaces (:PORT)",

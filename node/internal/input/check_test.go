@@ -8,15 +8,19 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// A node warns about ports that other hosts cannot reach.
 func TestReachable(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		listen, advertised string
 		unreachable        bool
 	}{
-		{"127.0.0.1:9081", "10.0.0.1:9081", true}, {"localhost:9081", "n1:9081", true}, {"[::1]:9081", "10.0.0.1:9081", true},
-		{"127.0.0.1:9081", "127.0.0.1:9999", false}, {":9081", "10.0.0.1:9081", false}, {"10.0.0.1:9081", "n1:9081", false}, {"127.0.0.1:9081", "", false},
+		{"127.0.0.1:9081", "10.0.0.1:9081", true},
+		{"localhost:9081", "n1:9081", true},
+		{"[::1]:9081", "10.0.0.1:9081", true},
+		{"127.0.0.1:9081", "127.0.0.1:9999", false},
+		{":9081", "10.0.0.1:9081", false},
+		{"10.0.0.1:9081", "n1:9081", false},
+		{"127.0.0.1:9081", "", false},
 	} {
 		core, logs := observer.New(zap.WarnLevel)
 		if input.WarnIfUnreachable(zap.New(core), "raft-listen", c.listen, c.advertised); logs.Len() > 0 != c.unreachable {

@@ -5,13 +5,14 @@ import (
 	"strings"
 )
 
-// Changes calls visit for each key with a prefix that was written or removed after a position, in
-// byte order. A removed key has the zero Item. Changes returns the position of the items, or
-// ErrTooOld or ErrAhead. The caller must not change the values.
+// Changes calls visit, in byte order, for each key under prefix that has been written or removed
+// since the given position. A removed key is reported with the zero Item. It returns the new
+// position, or fails with ErrTooOld or ErrAhead. The caller must not modify the values.
 func (t Items) Changes(prefix string, since Position, visit func(key string, it Item)) (Position, error) {
 	if err := t.checkPosition(since); err != nil {
 		return Position{}, err
 	}
+
 	for key, it := range t.changedBehindPages(prefix, since) {
 		visit(key, it)
 	}
@@ -21,14 +22,15 @@ func (t Items) Changes(prefix string, since Position, visit func(key string, it 
 	return t.position(), nil
 }
 
-// ChangesPage is like Changes but has the limits of Scan. If more is false, a client that has applied
-// this page and the earlier ones has a copy of these items.
+// ChangesPage is like Changes but stops at the same limits as Scan. Once more is false, a client
+// that has applied every page holds an exact copy of the keys under prefix.
 func (t Items) ChangesPage(
 	prefix string, since Position, limit, maxBytes int, visit func(key string, it Item),
 ) (next Position, more bool, err error) {
 	if err := t.checkPosition(since); err != nil {
 		return Position{}, false, err
 	}
+
 	key, isFull := visitPage(t.changedAfter(since.base, prefix, since.next), limit, maxBytes, visit)
 	if isFull {
 		next = Position{base: since.base, round: since.round, next: key, newest: t.index}
@@ -37,16 +39,18 @@ func (t Items) ChangesPage(
 		}
 		return next, true, nil
 	}
+
 	for range t.changedBehindPages(prefix, since) {
-		return Position{base: since.round, newest: t.index}, true, nil // another round is necessary
+		// Keys on earlier pages have changed in the meantime, so start another round.
+		return Position{base: since.round, newest: t.index}, true, nil
 	}
 	return t.position(), false, nil
 }
 
-// position returns the position of a complete copy of the items.
+// position returns the position of a client that is fully up to date.
 func (t Items) position() Position { return Position{base: stamp{t.rev, t.index}, newest: t.index} }
 
-// checkPosition returns an error unless the items can tell all changes after a position.
+// checkPosition returns an error if the changes since p cannot be listed in full.
 func (t Items) checkPosition(p Position) error {
 	if p.newest > t.index {
 		return ErrAhead
@@ -59,7 +63,8 @@ func (t Items) checkPosition(p Position) error {
 	return nil
 }
 
-// changedBehindPages returns the changes to keys that earlier pages in this round already covered.
+// changedOnEarlierPages yields the keys that the current round has already passed and that have
+// changed since it started.
 func (t Items) changedBehindPages(prefix string, p Position) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
 		if p.next == "" {
@@ -73,14 +78,15 @@ func (t Items) changedBehindPages(prefix string, p Position) iter.Seq2[string, I
 	}
 }
 
-// changedAfter returns the keys with a prefix, from start on, that were written or removed after a
-// state. It merges the newer records of the tree with the removals, in byte order.
+// changedAfter yields the keys under prefix, beginning at start, that were written or removed after
+// state s. It merges the tree's newer records with the tombstones, in byte order.
 func (t Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
 		var removed []string
 		if s != (stamp{}) {
 			removed = t.removals.after(s.index, prefix, start)
 		}
+
 		for r := range t.newerRecords(s.rev, prefix, start) {
 			for ; len(removed) > 0 && removed[0] <= r.key(); removed = removed[1:] {
 				existsAgain := removed[0] == r.key()
@@ -92,6 +98,7 @@ func (t Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string, Ite
 				return
 			}
 		}
+
 		for _, key := range removed {
 			if !yield(key, Item{}) {
 				return
@@ -100,7 +107,8 @@ func (t Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string, Ite
 	}
 }
 
-// newerRecords returns the records with a prefix, from start on, whose revision is above rev.
+// newerRecords yields the records under prefix, beginning at start, whose revision is greater than
+// rev.
 func (v version) newerRecords(rev uint64, prefix, start string) iter.Seq[record] {
 	return func(yield func(record) bool) {
 		if v.root == nil {
@@ -112,8 +120,9 @@ func (v version) newerRecords(rev uint64, prefix, start string) iter.Seq[record]
 	}
 }
 
-// ascendNewer is like ascend, for the records whose revision is above rev. It skips each page whose summary
-// shows no such record, so its cost depends on the number of changes and not on the number of keys.
+// ascendNewer is like ascend but only visits records whose revision is greater than rev. It uses
+// the summaries to skip unchanged pages, so its cost depends on the number of changes rather than
+// the number of keys.
 func (p *page) ascendNewer(from string, rev uint64, visit func(record) bool) (more bool) {
 	if p.summary.Rev <= rev {
 		return true
@@ -121,11 +130,12 @@ func (p *page) ascendNewer(from string, rev uint64, visit func(record) bool) (mo
 	if p.isLeaf() {
 		return p.ascend(from, func(r record) bool { return r.item().Rev <= rev || visit(r) })
 	}
+
 	for _, child := range p.children[p.childIndex(from):] {
 		if !child.ascendNewer(from, rev, visit) {
 			return false
 		}
-		from = "" // as in ascend
+		from = "" // see ascend
 	}
 	return true
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// replica is a client's copy of a prefix: the revision of each key.
+// A mirror is a client's copy of the keys under a prefix. It only tracks their revisions.
 type replica struct {
 	prefix, since string
 	revs          map[string]uint64
@@ -22,16 +22,17 @@ type replica struct {
 
 func newReplica(prefix string) *replica { return &replica{prefix: prefix, revs: map[string]uint64{}} }
 
-// read applies one page, or all changes if limit is 0, and returns the keys.
+// read applies one page of changes, or all of them if limit is 0, and returns the changed keys.
 func (r *replica) read(t testing.TB, items kv.Items, limit int) (keys []string, more bool, err error) {
 	t.Helper()
 	position, err := kv.ParsePosition(r.since, "cluster", r.prefix)
 	if err != nil {
-		t.Fatalf("position %q: %v", r.since, err)
+		t.Fatalf("ParsePosition(%q): %v", r.since, err)
 	}
+
 	visit := func(key string, it kv.Item) {
 		if len(keys) > 0 && key <= keys[len(keys)-1] {
-			t.Fatalf("key %q follows %q", key, keys[len(keys)-1])
+			t.Fatalf("got key %q after %q, want ascending order", key, keys[len(keys)-1])
 		}
 		keys = append(keys, key)
 		r.revs[key] = it.Rev
@@ -39,6 +40,7 @@ func (r *replica) read(t testing.TB, items kv.Items, limit int) (keys []string, 
 			delete(r.revs, key)
 		}
 	}
+
 	if limit == 0 {
 		position, err = items.Changes(r.prefix, position, visit)
 	} else {
@@ -62,7 +64,8 @@ func changeAll(changes ...kv.Change) kv.Command {
 	return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Changes: changes, Checksum: 1}}
 }
 
-// randomChange returns a write of any kind, or a transaction that fails after a deletion.
+// randomChange returns a random write, which may be a transaction that deletes keys and then rolls
+// back.
 func randomChange(random *rand.Rand) kv.Command {
 	key := fmt.Sprintf("%c/%03d", 'a'+random.IntN(3), random.IntN(300))
 	switch random.IntN(20) {
@@ -81,17 +84,20 @@ func randomChange(random *rand.Rand) kv.Command {
 	return put(key, "v")
 }
 
-// Clients read pages of any size from nodes that lag by any amount, while keys change in all ways.
+// Clients read pages of random sizes from nodes with random lag, while the keys are modified in
+// every possible way.
 func TestCopyEqualsAStateAfterItsLastPage(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	m := new(kv.Machine)
 	replicas := []*replica{newReplica(""), newReplica("a/"), newReplica("b/"), newReplica("b/1"), newReplica("c/")}
+
 	var states []kv.Items
 	complete := 0
 	for step := range uint64(6000) {
 		m.Apply(step+1, 1, &kv.Entry{Term: 1, Elapsed: step, Commands: []kv.Command{randomChange(random)}}, nil)
 		states = append(states, m.Items())
+
 		r := replicas[random.IntN(len(replicas))]
 		if random.IntN(100) == 0 {
 			*r = *newReplica(r.prefix)
@@ -101,13 +107,15 @@ func TestCopyEqualsAStateAfterItsLastPage(t *testing.T) {
 		if errors.Is(err, kv.ErrAhead) || more {
 			continue
 		}
+
 		complete++
 		if want := revisions(items, r.prefix); err != nil || !maps.Equal(r.revs, want) {
 			t.Fatalf("step %d, prefix %q: copy = %v, %v, want %v", step, r.prefix, r.revs, err, want)
 		}
 	}
+
 	if complete < 1000 {
-		t.Errorf("%d copies were complete, want at least 1000", complete)
+		t.Errorf("clients reached the last page %d times, want at least 1000", complete)
 	}
 }
 
@@ -121,9 +129,11 @@ func TestOnlyChangesAreReturned(t *testing.T) {
 			t.Fatalf("page %d of an unchanged prefix: more = %t", i+1, more)
 		}
 	}
+
 	apply(m, put("o", "v"), put("q", "v"), del("q"), del("p/missing"), del("p/a"), put("p/a", "v"), del("p/b"),
 		changeAll(kv.Change{Kind: kv.ChangeTouch, Key: []byte("p/c"), TTL: 1e9}),
 		changeAll(kv.Change{Kind: kv.ChangeDelete, Key: []byte("p/d")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("o")}))
+
 	if keys, _, err := r.read(t, m.Items(), 10); err != nil || strings.Join(keys, " ") != "p/a p/b" {
 		t.Errorf("changes = %q, %v, want p/a and p/b", keys, err)
 	}
@@ -138,25 +148,28 @@ func TestPositionBeforeASnapshotIsTooOld(t *testing.T) {
 	_, _, _ = partial.read(t, m.Items(), 1)
 	apply(m, del("a"))
 	_, _, _ = current.read(t, m.Items(), 0)
+
 	loaded, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for r, want := range map[*replica]error{complete: kv.ErrTooOld, partial: kv.ErrTooOld, current: nil} {
 		if _, _, err := r.read(t, loaded.Items(), 10); !errors.Is(err, want) {
-			t.Errorf("copy %v: error = %v, want %v", r.revs, err, want)
+			t.Errorf("reading changes for a client with keys %v: error = %v, want %v", r.revs, err, want)
 		}
 	}
 }
 
-// Many short keys make the array of the list long, and long keys must not stay in its unused part.
-// (The test is not parallel, because it measures the heap.)
+// Many short keys grow the tombstone list's backing array. Long keys that are trimmed later must
+// not stay pinned in its unused part. This test measures the heap, so it cannot run in parallel.
 func TestRemovedKeysHaveALimit(t *testing.T) {
 	before := live()
 	m := new(kv.Machine)
 	for range 210_000 {
 		apply(m, put("12345678", ""), del("12345678"))
 	}
+
 	long := strings.Repeat("k", 4096-32)
 	r := newReplica("k")
 	for range 4 {
@@ -166,15 +179,17 @@ func TestRemovedKeysHaveALimit(t *testing.T) {
 		}
 		old := *r
 		if _, _, err := r.read(t, m.Items(), 0); err != nil {
-			t.Fatalf("after 8 MiB of removed keys: %v", err)
+			t.Fatalf("reading changes after removing 8 MiB of keys: %v", err)
 		}
+
 		apply(m, put("k", ""), del("k"))
 		if _, _, err := old.read(t, m.Items(), 0); !errors.Is(err, kv.ErrTooOld) {
-			t.Fatalf("after one more removed key: error = %v, want ErrTooOld", err)
+			t.Fatalf("reading changes after exceeding the tombstone limit: error = %v, want ErrTooOld", err)
 		}
 	}
+
 	if used := live() - before; used > 12<<20 {
-		t.Errorf("removed keys take %.0f bytes, want at most 12 MiB", used)
+		t.Errorf("tombstones use %.0f bytes, want at most 12 MiB", used)
 	}
 	runtime.KeepAlive(m)
 }
@@ -187,12 +202,14 @@ func FuzzPosition(f *testing.F) {
 	f.Add(r.since)
 	f.Add(r.since[:len(r.since)-2])
 	f.Add("AAAA")
+
 	f.Fuzz(func(t *testing.T, text string) {
 		position, err := kv.ParsePosition(text, "cluster", "p/")
 		if err != nil || text == "" {
 			return
 		}
 		_, _ = m.Items().Changes("p/", position, func(string, kv.Item) {})
+
 		_, otherCluster := kv.ParsePosition(text, "other", "p/")
 		_, otherPrefix := kv.ParsePosition(text, "cluster", "p")
 		if otherCluster == nil || otherPrefix == nil {

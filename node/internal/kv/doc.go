@@ -1,11 +1,11 @@
-// Package kv is the replicated state machine. It holds the keys and their values, and what it takes
-// to execute each write only once: sessions and idempotency keys with the stored results. It also
-// defines the encodings of log entries and snapshots. See DESIGN.md.
+// Package kv implements the replicated state machine. It stores the keys and values, along with the
+// sessions, idempotency keys and results needed to deduplicate writes. It also defines how log
+// entries and snapshots are encoded. See DESIGN.md.
 //
-// The package is pure: it has no clock, does no I/O, and knows no type of raft. The same entries in
-// the same order give the same state on every node, byte for byte; View.Hash shows it. The time that
-// has passed is in the entries, where the leader puts it.
+// The package is deterministic: it never reads a clock, does no I/O and does not depend on raft.
+// The leader records the passage of time in the entries instead. Applying the same entries in the
+// same order produces byte-for-byte identical state on every node, which View.Hash can verify.
 //
-// A Machine is not safe for concurrent use. A View is independent of the Machine that it was taken
-// from, and may be read while the Machine applies more entries.
+// A Machine is not safe for concurrent use. A View is independent of its Machine, and can be read
+// while further entries are applied.
 package kv

@@ -1,10 +1,10 @@
 package kv
 
-// expirePerEntry is how many expired keys, results and idempotency keys each entry removes. The limit
-// keeps the time for one entry short when many records expire at the same time.
+// maxExpiredPerEntry limits how many expired keys, results and idempotency keys each entry removes,
+// so that applying an entry stays fast when many of them expire together.
 const expirePerEntry = 1024
 
-// expireItems removes at most budget keys whose deadline has come.
+// expireItems removes up to budget expired keys.
 func (m *Machine) expireItems(budget int) {
 	for range budget {
 		key, deadline := m.keys.firstDue()
@@ -15,7 +15,7 @@ func (m *Machine) expireItems(budget int) {
 	}
 }
 
-// NextExpiry returns the nanoseconds from the last entry until the next key expires. It returns
+// NextExpiry returns how many nanoseconds after the last entry the next key will expire. It returns
 // false if no key has a TTL.
 func (m *Machine) NextExpiry() (uint64, bool) {
 	_, deadline := m.keys.firstDue()

@@ -2,12 +2,12 @@
 
 package kv
 
-// ReadableFormat is the newest format that this program reads and writes.
+// ReadableFormat is the newest format that this binary can read and write.
 var ReadableFormat uint64 = FormatNewest
 
-// SimulateUpgrade pretends that the next version has a new format, which introduces OpMemberName.
-// The program then behaves as that version if isUpgraded is true, and else as the version before.
-// It must be called before a node starts.
+// SimulateUpgrade pretends that OpMemberName was introduced by a new format in the next release.
+// The binary acts as that release if upgraded is true, and as the previous one otherwise. It must
+// be called before any node starts.
 func SimulateUpgrade(isUpgraded bool) {
 	introduced[OpMemberName] = FormatNewest + 1
 	if isUpgraded {
@@ -15,17 +15,18 @@ func SimulateUpgrade(isUpgraded bool) {
 	}
 }
 
-// SkipsRanges breaks transactions on purpose: the checks of prefixes always hold.
+// SkipRangeChecks injects a bug that makes every prefix check in a transaction pass.
 var SkipsRanges bool
 
 func skipsCheck(c *Check) bool { return SkipsRanges && c.Range.IsPrefix }
 
-// ExpiresSilently breaks Items.Changes on purpose: it reports no key that has expired.
+// ExpireSilently injects a bug that makes Items.Changes omit expired keys.
 var ExpiresSilently bool
 
 func hidesRemoval(old Item) bool { return ExpiresSilently && old.Deadline != 0 }
 
-// ClockAhead breaks expiry on purpose, unless it is nil: keys expire this many nanoseconds early.
+// ClockAhead, if non-nil, injects a bug that makes keys expire early by the returned number of
+// nanoseconds.
 var ClockAhead func() uint64
 
 func expiresEarly() uint64 {

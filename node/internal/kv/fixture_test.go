@@ -9,9 +9,13 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// sampleState returns a state with everything that a snapshot can contain: sessions with no, few
-// and many results, with gaps, in the first and the last slot and at the greatest sequence number;
-// a closed and an expired session; results with every status that is stored; idempotency keys.
+// sampleState returns a state that exercises every part of the snapshot format:
+//
+//   - sessions with zero, few and many results
+//   - gaps between slots, the first and last slots, and the maximum sequence number
+//   - a closed session and an expired one
+//   - results with every status that can be stored
+//   - idempotency keys
 func sampleState(t *testing.T, format uint64) *kv.Machine {
 	s := &story{t: t, m: new(kv.Machine), term: 3}
 	s.mark(func(l *kv.Limits) { l.MaxSessions = 9 })
@@ -20,19 +24,23 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 			s.want(in(put("a", "value"), id, n), kv.StatusOK, false)
 		}
 	}
+
 	s.open(7)
 	write(7, 1, 20, 1)
 	s.pass(timeout / 2)
+
 	for _, id := range []byte{5, 1, 4, 2, 6, 3} {
 		s.open(id)
 	}
 	write(2, 1, 1, 1)
 	write(3, 1, 900, 7)
 	write(3, 902, 949, 1)
-	s.m.View() // what shares with it is copied from here on
+
+	s.m.View() // force later writes to copy shared data
 	s.do(kv.Command{Op: kv.OpFormat, Format: format})
 	s.do(kv.Command{Op: kv.OpMemberName, Key: []byte("n4"), Allowed: true})
 	s.do(kv.Command{Op: kv.OpMemberName, Key: []byte("n2")})
+
 	write(3, 950, 1000, 2)
 	write(3, 1001, 1100, 3)
 	write(4, kv.Slots, kv.Slots, 1)
@@ -42,6 +50,7 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	write(5, last-3, last, 1)
 	write(6, 1, 100, 1)
 	s.session(kv.OpCloseSession, 6)
+
 	s.do(in(put("a", "x", kv.Condition{Kind: kv.CondAbsent}), 2, 2))
 	s.do(in(del("none"), 2, 3))
 	for i, key := range []string{"k1", "k2", "k3", "k4", "no room", "k2"} {
@@ -50,6 +59,7 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	s.do(in(optimistic("kept", kv.Change{Key: []byte("t"), Value: []byte("v"), TTL: 1e9}), 2, 20))
 	s.mark(func(l *kv.Limits) { l.MaxKeys++ })
 	s.want(inSeries(put("s", "1"), "a", 300), kv.StatusOK, false)
+
 	s.term, s.elapsed = 4, 0
 	s.pass(timeout / 2)
 	s.do(del("k1"))
@@ -58,9 +68,9 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	return s.m
 }
 
-// A snapshot of an older format has the same bytes as when the format was current, and can be read.
-// During an upgrade, nodes of two versions compare their states, and send each other snapshots. If
-// the encoding must change, add a format, and a file for it in testdata.
+// Every released snapshot format must stay readable and be written byte for byte as it always was,
+// because nodes running different versions compare states and exchange snapshots during an upgrade.
+// To change the encoding, add a new format and a file for it in testdata.
 func TestSnapshotOfEarlierVersions(t *testing.T) {
 	t.Parallel()
 	for format := uint64(7); format <= kv.FormatNewest; format++ {
@@ -73,16 +83,18 @@ func sameSnapshot(t *testing.T, format uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := sampleState(t, format)
 	if got := snapshot(t, m); !bytes.Equal(got, want) {
-		t.Errorf("the snapshot (%d bytes) differs from the file (%d bytes)", len(got), len(want))
+		t.Errorf("the snapshot (%d bytes) differs from the golden file (%d bytes)", len(got), len(want))
 	}
+
 	back, err := kv.ReadSnapshot(bytes.NewReader(want))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got := snapshot(t, back); !bytes.Equal(got, want) {
-		t.Errorf("the restored snapshot (%d bytes) differs from the file (%d bytes)", len(got), len(want))
+		t.Errorf("the restored snapshot (%d bytes) differs from the golden file (%d bytes)", len(got), len(want))
 	}
 	if back.Usage() != m.Usage() {
 		t.Errorf("restored: %+v, want %+v", back.Usage(), m.Usage())

@@ -7,12 +7,11 @@ import (
 	"testing"
 )
 
-// Each operation states the format that introduced it.
 func TestOperationsStateTheirFormat(t *testing.T) {
 	t.Parallel()
 	for op := range opEnd {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {
-			t.Errorf("operation %d states format %d, want %d to %d", op, f, formatFirst, FormatNewest)
+			t.Errorf("Op(%d).Introduced() = %d, want %d to %d", op, f, formatFirst, FormatNewest)
 		}
 	}
 }
@@ -27,16 +26,17 @@ func TestDevelopmentFormatsAreRejected(t *testing.T) {
 	}
 }
 
-// Data of a newer version is recognised. The error does not say that the data is damaged.
+// Data written by a newer version must be reported as such, rather than as corrupt.
 func TestNewerVersionsAreRecognised(t *testing.T) {
 	t.Parallel()
 	raise := AppendCommand(AppendEntry(nil, 1, 0, 0, 1), &Command{Op: OpFormat, Format: FormatNewest + 1})
 	unknown := append(AppendEntry(nil, 1, 0, 0, 1), byte(opEnd), 1, 2, 3)
 	for _, data := range [][]byte{raise, unknown} {
 		if err := DecodeEntry(data, new(Entry)); !errors.Is(err, ErrNewerVersion) {
-			t.Errorf("%x: error = %v, want ErrNewerVersion", data, err)
+			t.Errorf("DecodeEntry(%x): error = %v, want ErrNewerVersion", data, err)
 		}
 	}
+
 	var b bytes.Buffer
 	if _, err := new(Machine).View().WriteTo(&b); err != nil {
 		t.Fatal(err)

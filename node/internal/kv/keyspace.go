@@ -6,37 +6,37 @@ import (
 	"strconv"
 )
 
-// ChangeKind is the kind of a write in a transaction.
+// ChangeKind identifies the type of a Change.
 type ChangeKind uint8
 
-// The kinds of changes.
+// These are the changes that a transaction can make.
 const (
-	ChangePut          ChangeKind = iota // stores Value; the key expires after TTL, unless that is 0
-	ChangeDelete                         // removes the key, if it exists
-	ChangeAdd                            // adds Delta to a decimal value; a missing key counts as 0, and only it gets the TTL
-	ChangeDeletePrefix                   // removes all keys that begin with Key
-	ChangeTouch                          // gives the key a new TTL, if it exists, and keeps its revision
+	ChangePut          ChangeKind = iota // stores Value, with an optional TTL
+	ChangeDelete                         // removes the key if it exists
+	ChangeAdd                            // adds Delta to a decimal value (0 if missing); TTL only applies to a new key
+	ChangeDeletePrefix                   // removes all keys that start with Key
+	ChangeTouch                          // resets an existing key's TTL without changing its revision
 	changeEnd
 )
 
-// Change is a write in a transaction.
+// A Change is a single write within a transaction.
 type Change struct {
 	Kind  ChangeKind
 	Key   []byte
 	Value []byte
 	Delta int64
-	TTL   uint64 // nanoseconds of the cluster clock
+	TTL   uint64 // in nanoseconds of cluster time; zero means no expiry
 }
 
-// keyspace has the keys with their values, and the order in which they expire.
+// A keyspace holds the keys and values, plus an index of when they expire.
 type keyspace struct {
 	items    tree
-	due      tree             // has a record without a value for each key with a deadline: see dueKey
-	removals removals         // not part of the state
-	onChange func(key string) // may be nil: see Machine.OnChange
+	due      tree             // one empty record per key with a deadline; see deadlineKey
+	removals removals         // not part of the replicated state
+	onChange func(key string) // optional; set by Machine.OnChange
 }
 
-// dueKey returns a key that sorts by the deadline first.
+// deadlineKey returns an index key that sorts by deadline and then by key.
 func dueKey(deadline uint64, key string) []byte {
 	b := binary.BigEndian.AppendUint64(nil, deadline)
 	return append(b, key...)
@@ -44,9 +44,11 @@ func dueKey(deadline uint64, key string) []byte {
 
 const deadlineBytes = 8
 
-// store adds or replaces a record. oldDeadline is that of the record that it replaces, or 0.
+// store adds or replaces a record. oldDeadline is the deadline of the record being replaced, or
+// zero if there is none.
 func (s *keyspace) store(r record, oldDeadline uint64) {
 	s.items.set(r)
+
 	deadline := r.item().Deadline
 	if deadline == oldDeadline {
 		return
@@ -59,12 +61,13 @@ func (s *keyspace) store(r record, oldDeadline uint64) {
 	}
 }
 
-// remove removes a key, if it exists.
+// remove deletes key if it exists.
 func (s *keyspace) remove(key []byte) {
 	old, found := s.items.Get(key)
 	if !found {
 		return
 	}
+
 	s.items.delete(key)
 	if !hidesRemoval(old) {
 		s.removals.add(key)
@@ -81,18 +84,20 @@ func (s *keyspace) notify(key []byte) {
 	}
 }
 
-// change executes a change with a revision at a time of the cluster clock. number is the new value
-// for ChangeAdd, and how many keys were removed for ChangeDeletePrefix. If ok is false, ChangeAdd
-// has met a value that is not a number, or an overflow.
+// change applies c at the given revision and cluster time. It returns the new value for ChangeAdd,
+// or the number of keys removed for ChangeDeletePrefix. ok is false if a ChangeAdd overflows or the
+// existing value is not a number.
 func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 	if c.Kind == ChangeDeletePrefix {
 		return s.removePrefix(stringOf(c.Key)), true
 	}
+
 	old, found := s.items.Get(c.Key)
 	next := Item{Value: c.Value, Rev: rev, Writes: old.Writes + 1}
 	if c.TTL != 0 {
 		next.Deadline = now + c.TTL
 	}
+
 	switch c.Kind {
 	case ChangeDelete:
 		s.remove(c.Key)
@@ -114,12 +119,14 @@ func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 			next.Deadline = old.Deadline
 		}
 	}
+
 	s.store(newRecord(c.Key, next), old.Deadline)
 	s.notify(c.Key)
 	return number, true
 }
 
-// sum adds delta to a decimal value, and reports whether that is possible in 64 bits.
+// addDecimal adds delta to a decimal value. It returns false if the value is not a number or the
+// sum overflows an int64.
 func sum(value []byte, found bool, delta int64) (int64, bool) {
 	if !found {
 		return delta, true
@@ -130,9 +137,9 @@ func sum(value []byte, found bool, delta int64) (int64, bool) {
 	return n + delta, err == nil && !overflows && !underflows
 }
 
-// removePrefix removes the keys that begin with prefix, and returns how many there were.
+// removePrefix deletes all keys under prefix and returns the number deleted.
 func (s *keyspace) removePrefix(prefix string) (removed int64) {
-	before := Items{version: s.items.view()} // the loop must not read the tree that it changes
+	before := Items{version: s.items.view()} // iterate over a view, since the loop modifies the tree
 	for key := range before.All(prefix, "") {
 		s.remove([]byte(key))
 		removed++
@@ -140,7 +147,8 @@ func (s *keyspace) removePrefix(prefix string) (removed int64) {
 	return removed
 }
 
-// firstDue returns the key that expires first, and its deadline, which is 0 if no key has one.
+// nextToExpire returns the key with the earliest deadline. The deadline is zero if no key has a
+// TTL.
 func (s *keyspace) firstDue() (key string, deadline uint64) {
 	s.due.ascend("", func(r record) bool {
 		key = r.key()[deadlineBytes:]

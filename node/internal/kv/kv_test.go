@@ -24,12 +24,11 @@ func del(key string, cond ...kv.Condition) kv.Command {
 	return c
 }
 
-// apply applies one more entry of the first term.
+// apply applies cmds as the next entry in term 1.
 func apply(m *kv.Machine, cmds ...kv.Command) []kv.Result {
 	return m.Apply(m.Index()+1, 1, &kv.Entry{Term: 1, Commands: cmds}, nil)
 }
 
-// encode returns the encoding of an entry.
 func encode(e *kv.Entry) []byte {
 	b := kv.AppendEntry(nil, e.Term, e.Elapsed, e.WallTime, len(e.Commands))
 	for i := range e.Commands {
@@ -52,11 +51,12 @@ func TestConditions(t *testing.T) {
 	exists, absent := kv.Condition{Kind: kv.CondExists}, kv.Condition{Kind: kv.CondAbsent}
 	match := func(revs ...uint64) kv.Condition { return kv.Condition{Kind: kv.CondMatch, Revs: revs} }
 	noMatch := func(revs ...uint64) kv.Condition { return kv.Condition{Kind: kv.CondNoMatch, Revs: revs} }
+
 	m := new(kv.Machine)
 	for i, step := range []struct {
 		cmd  kv.Command
 		want kv.Result
-		then string // value afterwards; "-" for none
+		then string // value after the command, or "-" if the key is missing
 	}{
 		{put("a", "1", exists), kv.Result{Status: kv.StatusPrecondition}, "-"},
 		{put("a", "1", absent), kv.Result{Rev: 2, Writes: 1}, "1"},
@@ -75,11 +75,12 @@ func TestConditions(t *testing.T) {
 		got := apply(m, step.cmd)[0]
 		step.want.Index = uint64(i + 1)
 		if got != step.want {
-			t.Errorf("step %d: got %+v, want %+v", i, got, step.want)
+			t.Errorf("step %d: result = %+v, want %+v", i, got, step.want)
 		}
+
 		it, ok := m.Get([]byte("a"))
 		if then := string(it.Value); (ok && then != step.then) || (!ok && step.then != "-") {
-			t.Errorf("step %d: value %q (%v), want %q", i, then, ok, step.then)
+			t.Errorf("step %d: value = %q (found: %v), want %q", i, then, ok, step.then)
 		}
 	}
 }
@@ -91,7 +92,7 @@ func TestApplyKeepsCopies(t *testing.T) {
 	apply(m, c)
 	c.Key[0], c.Value[0] = 'X', 'X'
 	if it, ok := m.Get([]byte("key")); !ok || string(it.Value) != "value" {
-		t.Errorf("the machine refers to the caller's buffer: %q %v", it.Value, ok)
+		t.Errorf("Get after modifying the caller's buffers = %q, %v; want \"value\", true", it.Value, ok)
 	}
 }
 
@@ -103,14 +104,16 @@ func TestViewDoesNotMove(t *testing.T) {
 	}
 	v := m.View()
 	before := v.Hash()
+
 	for i := range 1000 {
 		apply(m, put(fmt.Sprint(i), "new"), del(fmt.Sprint(i+1)))
 	}
+
 	if v.Hash() != before {
-		t.Error("a view changed while the machine went on")
+		t.Error("view's hash changed after later writes to the machine")
 	}
 	if m.View().Hash() == before {
-		t.Error("different states have the same hash")
+		t.Error("machine's hash did not change after writes")
 	}
 }
 
@@ -119,30 +122,34 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	refused := func(what string, data []byte) {
 		t.Helper()
 		if err := kv.DecodeEntry(data, new(kv.Entry)); !errors.Is(err, kv.ErrFormat) {
-			t.Errorf("%s: error = %v, want ErrFormat", what, err)
+			t.Errorf("decoding %s: error = %v, want ErrFormat", what, err)
 		}
 	}
+
 	c := put("key", "value", kv.Condition{Kind: kv.CondMatch, Revs: []uint64{300}})
 	c.ID = kv.DedupID{Sequence: 300, Key: []byte("k")}
 	for what, cmds := range map[string][]kv.Command{
-		"write": {c}, "mark": {{Op: kv.OpTermStart, Limits: kv.DefaultLimits()}}, "session": {{Op: kv.OpRenewSession}},
+		"write":       {c},
+		"term start":  {{Op: kv.OpTermStart, Limits: kv.DefaultLimits()}},
+		"session":     {{Op: kv.OpRenewSession}},
 		"transaction": {optimistic("response", kv.Change{Key: []byte("k"), TTL: 300})},
 	} {
 		good := encode(&kv.Entry{Term: 300, Elapsed: 1 << 40, Commands: cmds})
 		for cut := range good {
-			refused(fmt.Sprintf("%s, its first %d bytes", what, cut), good[:cut])
+			refused(fmt.Sprintf("%s truncated to %d bytes", what, cut), good[:cut])
 		}
-		refused(what+" and a byte", append(bytes.Clone(good), 0))
+		refused(what+" with a trailing byte", append(bytes.Clone(good), 0))
 	}
+
 	refused("an overlong number", []byte{5, 0x81, 0x00, 0, 0, 0})
-	refused("an entry of a development build", []byte{4, 1, 0, 0})
+	refused("an entry from a development build", []byte{4, 1, 0, 0})
 	refused("an unknown condition", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
-	refused("an unknown deduplication id", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
+	refused("an unknown kind of deduplication ID", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
 	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIDKeyBytes+1)
-	refused("a long idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
+	refused("an oversized idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
 }
 
-// full returns a machine with something in every table.
+// populatedMachine returns a machine with something in every table.
 func full() *kv.Machine {
 	m := new(kv.Machine)
 	m.Advance(6, 2)
@@ -151,7 +158,9 @@ func full() *kv.Machine {
 	b.ID = kv.DedupID{Session: kv.SessionID{2}, Sequence: 1, Key: []byte("y"), Scope: kv.Scope{3}}
 	m.Apply(7, 2, &kv.Entry{Term: 2, Elapsed: 9, Commands: []kv.Command{
 		{Op: kv.OpTermStart, Limits: kv.DefaultLimits()},
-		{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{1}}}, {Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{2}}}, a, b,
+		{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{1}}},
+		{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{2}}},
+		a, b,
 	}}, nil)
 	return m
 }
@@ -159,6 +168,7 @@ func full() *kv.Machine {
 func TestSnapshotRefusesDamage(t *testing.T) {
 	t.Parallel()
 	good := snapshot(t, full())
+
 	for cut := range good {
 		if _, err := kv.ReadSnapshot(bytes.NewReader(good[:cut])); !errors.Is(err, kv.ErrFormat) {
 			t.Errorf("ReadSnapshot of the first %d bytes: got %v, want ErrFormat", cut, err)
@@ -167,15 +177,17 @@ func TestSnapshotRefusesDamage(t *testing.T) {
 	if _, err := kv.ReadSnapshot(bytes.NewReader(append(bytes.Clone(good), 0))); !errors.Is(err, kv.ErrFormat) {
 		t.Errorf("ReadSnapshot with a trailing byte: got %v, want ErrFormat", err)
 	}
-	// A changed byte is rejected, or gives another state.
+
+	// Changing any byte must either cause an error or produce a different state.
 	for i := range good {
 		bad := bytes.Clone(good)
 		bad[i]++
 		m, err := kv.ReadSnapshot(bytes.NewReader(bad))
 		if err == nil && bytes.Equal(snapshot(t, m), good) {
-			t.Errorf("changing byte %d of %d makes no difference, want an error or another state", i, len(good))
+			t.Errorf("changing byte %d of %d had no effect, want an error or a different state", i, len(good))
 		}
 	}
+
 	back, err := kv.ReadSnapshot(bytes.NewReader(good))
 	if err != nil || back.Index() != 7 || back.Term() != 2 || back.Len() != 2 || back.Usage() != full().Usage() {
 		t.Errorf("ReadSnapshot = %+v, %v; want the state at index 7 of term 2, with 2 keys", back, err)
@@ -186,15 +198,17 @@ func FuzzDecodeEntry(f *testing.F) {
 	for _, e := range history(1, 20) {
 		f.Add(e.data)
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var e kv.Entry
 		if err := kv.DecodeEntry(data, &e); err != nil {
 			return
 		}
 		if b := encode(&e); !bytes.Equal(b, data) {
-			t.Errorf("%x decodes and encodes to %x, want the same bytes", data, b)
+			t.Errorf("entry %x was re-encoded as %x, want the same bytes", data, b)
 		}
-		// A node that restored a snapshot gets the same state from the next entry as the others.
+
+		// The entry must have the same effect on a machine that was restored from a snapshot.
 		m := full()
 		restored, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
 		if err != nil {
@@ -214,6 +228,7 @@ func FuzzDecodeEntry(f *testing.F) {
 func FuzzReadSnapshot(f *testing.F) {
 	f.Add(snapshot(f, new(kv.Machine)))
 	f.Add(snapshot(f, full()))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := kv.ReadSnapshot(bytes.NewReader(data))
 		if err != nil {

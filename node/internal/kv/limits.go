@@ -1,18 +1,18 @@
 package kv
 
-// Limits bound what the state stores to recognise retries. Each leader sets its own limits with the
-// first command of its term (OpTermStart). The limits are part of the state, so nodes with different
-// settings come to the same results.
+// Limits caps the deduplication tables. Each leader installs its own limits with OpTermStart, the
+// first command of its term. They are part of the replicated state, so nodes produce the same
+// results even if they are configured differently.
 type Limits struct {
 	MaxSessions    uint64
-	SessionTimeout uint64 // ns of the cluster clock after the last use of a session
-	MaxKeys        uint64 // number of idempotency keys
-	MaxKeyBytes    uint64 // memory limit for idempotency keys, as Usage.KeyBytes counts it
-	KeyWindow      uint64 // ns of the cluster clock for which an idempotency key is kept
+	SessionTimeout uint64 // idle timeout, in nanoseconds of cluster time
+	MaxKeys        uint64 // maximum number of idempotency keys
+	MaxKeyBytes    uint64 // maximum value of Usage.KeyBytes
+	KeyWindow      uint64 // how long an idempotency key is kept, in nanoseconds of cluster time
 }
 
-// DefaultLimits returns the limits before the first OpTermStart. They are also the defaults of a
-// node's settings.
+// DefaultLimits returns the limits in effect before the first OpTermStart. They also serve as the
+// defaults for a node's settings.
 func DefaultLimits() Limits {
 	const second = 1e9
 	return Limits{
@@ -24,7 +24,7 @@ func DefaultLimits() Limits {
 	}
 }
 
-// fields returns the limits in the order of their encoding.
+// fields returns pointers to the limits, in encoding order.
 func (l *Limits) fields() [5]*uint64 {
 	return [5]*uint64{&l.MaxSessions, &l.SessionTimeout, &l.MaxKeys, &l.MaxKeyBytes, &l.KeyWindow}
 }
@@ -48,9 +48,9 @@ func (m *Machine) Limits() Limits {
 	return l
 }
 
-// startTerm replaces the limits with those of a new leader. If the new session timeout is longer,
-// startTerm first removes the sessions that have expired by the old one: clients may already have
-// been told that these sessions are gone.
+// startTerm installs a new leader's limits. Before raising the session timeout, it removes the
+// sessions that have expired under the old one, because their clients may already have been told
+// that they are gone.
 func (m *Machine) startTerm(l Limits) {
 	if l.SessionTimeout > m.Limits().SessionTimeout {
 		m.expireSessions(m.sessions.Len() * (Slots + 1))
@@ -58,24 +58,23 @@ func (m *Machine) startTerm(l Limits) {
 	m.limits = l
 }
 
-// Fill is the share of each table's room that is taken, from 0 to 1. It includes expired records that
-// have not been removed yet. A table that is full refuses new records.
+// FillRatios reports how full each table is, from 0 to 1, including expired records that have not
+// been removed yet. A full table rejects new records.
 type Fill struct {
 	Sessions  float64
-	Responses float64 // long responses that are kept under sequence numbers
-	Keys      float64 // idempotency keys, by their number or their memory, whichever is nearer to its limit
+	Responses float64 // large responses stored in sessions
+	Keys      float64 // idempotency keys, by count or by size, whichever is closer to its limit
 }
 
-// resultBytes is the memory of a session's slot, without the response.
+// resultBytes is the memory used by a session slot, excluding its response.
 const resultBytes = 64
 
-// Bytes returns the approximate memory of the whole state: the data, and the tables that recognise
-// retries.
+// Bytes estimates the memory used by the whole state, including the deduplication tables.
 func (m *Machine) Bytes() uint64 {
 	return m.DataBytes() + m.idempotency.bytes + uint64(m.results*resultBytes+m.responseBytes)
 }
 
-// Fill returns how full the tables are.
+// FillRatios reports how full the deduplication tables are.
 func (m *Machine) Fill() Fill {
 	l := m.Limits()
 	share := func(used, limit uint64) float64 { return min(1, float64(used)/float64(max(1, limit))) }

@@ -5,25 +5,25 @@ import (
 	"slices"
 )
 
-// memberNames has the names that an operator has added (true) or removed (false). For these names,
-// the nodes' settings no longer decide which nodes may join. The map is never changed in place,
-// since views share it.
+// memberNames records the names that an operator has added (true) or removed (false). An entry
+// overrides the nodes' settings when deciding who may join. The map is shared with views, so it is
+// never modified in place.
 type memberNames map[string]bool
 
-// MaxMemberNameBytes is the greatest length of a member's name.
+// MaxMemberNameBytes is the maximum length of a member's name.
 const MaxMemberNameBytes = 64
 
-// maxMemberNames is the greatest number of names. No operator should ever need as many.
+// maxMemberNames limits the size of memberNames. It is far more than any cluster should need.
 const maxMemberNames = 10_000
 
-// NameAllowed reports whether a node may join under a name. decided is false if no operator has added
-// or removed the name.
+// NameAllowed reports whether a node may join under the given name. decided is false if the name
+// has never been added or removed by an operator.
 func (m *Machine) NameAllowed(name string) (allowed, decided bool) {
 	allowed, decided = m.names[name]
 	return allowed, decided
 }
 
-// AddedNames returns the names that an operator has added, and not removed since.
+// AddedNames returns the names that an operator has added and not since removed.
 func (m *Machine) AddedNames() (out []string) {
 	for name, allowed := range m.names {
 		if allowed {
@@ -38,6 +38,7 @@ func (m *Machine) allowName(name string, allowed bool) Status {
 	if _, known := m.names[name]; !known && len(m.names) >= maxMemberNames {
 		return StatusFull
 	}
+
 	next := memberNames{}
 	maps.Copy(next, m.names)
 	next[name] = allowed

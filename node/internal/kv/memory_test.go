@@ -10,22 +10,24 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A key takes little memory beside its own bytes and those of its value, whether it was written, in
-// any order, or restored. (No other test runs at the same time.)
+// The overhead per key must be small, whether the keys were written in random order or restored
+// from a snapshot. This test measures the heap, so it cannot run in parallel.
 func TestMemoryPerKey(t *testing.T) {
 	const keys, most = 100_000, 64
 	own := float64(len(scaleKey(nil, 0)) + scaleValue)
 	check := func(how string, keep any, before float64) {
 		t.Helper()
 		if beyond := (live()-before)/keys - own; beyond > most {
-			t.Errorf("%s: %.0f bytes for each key beside key and value, want at most %d", how, beyond, most)
+			t.Errorf("%s: overhead = %.0f bytes per key, want at most %d", how, beyond, most)
 		}
 		runtime.KeepAlive(keep)
 	}
+
 	before := live()
 	m := new(kv.Machine)
 	load(m, keys, func(i int) int { return i * 7919 % keys })
-	check("in any order", m, before)
+	check("in random order", m, before)
+
 	data := snapshot(t, m)
 	before = live()
 	back, err := kv.ReadSnapshot(bytes.NewReader(data))
@@ -33,11 +35,11 @@ func TestMemoryPerKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	check("restored", back, before)
-	runtime.KeepAlive(m) // else it would count as room that was won
+	runtime.KeepAlive(m) // freeing m would make the restored machine look smaller
 }
 
-// The old value of a key is freed when the key is overwritten or deleted, even if its page was
-// split. (No other test runs at the same time.)
+// Overwriting or deleting a key frees its old value, even if its page has been split. This test
+// measures the heap, so it cannot run in parallel.
 func TestOldValuesAreFreed(t *testing.T) {
 	const keys, most = 100_000, 64
 	for _, c := range []struct {
@@ -46,7 +48,7 @@ func TestOldValuesAreFreed(t *testing.T) {
 		number   func(i int) int
 	}{
 		{"written in order", false, func(i int) int { return i }},
-		{"written in any order", false, func(i int) int { return i * 7919 % keys }},
+		{"written in random order", false, func(i int) int { return i * 7919 % keys }},
 		{"restored", true, func(i int) int { return i }},
 	} {
 		before := live()
@@ -57,13 +59,15 @@ func TestOldValuesAreFreed(t *testing.T) {
 		check := func(what string, left int) {
 			t.Helper()
 			if beyond := (live()-before)/keys - float64(left); beyond > most {
-				t.Errorf("%s, then %s: %.0f bytes for each key beside key and value, want at most %d", c.name, what, beyond, most)
+				t.Errorf("%s, then %s: overhead = %.0f bytes per key, want at most %d", c.name, what, beyond, most)
 			}
 		}
+
 		load(m, keys, c.number)
 		check("overwritten", len(scaleKey(nil, 0))+scaleValue)
+
 		for i := range keys {
-			if i%64 != 0 { // a key in every page stays
+			if i%64 != 0 { // keep one key in every page
 				apply(m, kv.Command{Op: kv.OpDelete, Key: scaleKey(nil, i)})
 			}
 		}
@@ -72,29 +76,33 @@ func TestOldValuesAreFreed(t *testing.T) {
 	}
 }
 
-// Reading a key allocates no memory, however long the key is.
+// Get must not allocate, regardless of the key's length.
 func TestGetAllocatesNothing(t *testing.T) {
 	m, long := new(kv.Machine), strings.Repeat("long", 500)
 	apply(m, put("key", "value"), put(long, "value"))
+
 	for _, key := range [][]byte{[]byte("key"), []byte(long), []byte(long + "er")} {
 		items := m.Items()
 		if n := testing.AllocsPerRun(100, func() {
 			m.Get(key)
 			items.Get(key)
 		}); n != 0 {
-			t.Errorf("Get of a key of %d bytes: got %v allocations, want 0", len(key), n)
+			t.Errorf("Get with a %d-byte key: got %v allocations, want 0", len(key), n)
 		}
 	}
 }
 
-// A view takes constant time and copies nothing. The writes after it copy a few pages each at most.
+// Taking a view is O(1), and each write afterwards copies only a few pages.
 func TestViewCopiesNothing(t *testing.T) {
 	m := new(kv.Machine)
-	const keys, few, pages = 100_000, 16, 12 // a view and its trees; a page and its two arrays for each level
+	// A view allocates itself and its trees. A write copies a page and its two arrays at each
+	// level.
+	const keys, few, pages = 100_000, 16, 12
 	load(m, keys, func(i int) int { return i })
 	if n := testing.AllocsPerRun(10, func() { m.View() }); n > few {
-		t.Errorf("a view of %d keys: got %v allocations, want at most %d", keys, n, few)
+		t.Errorf("taking a view of %d keys: got %v allocations, want at most %d", keys, n, few)
 	}
+
 	i := 0
 	one := func() float64 {
 		return testing.AllocsPerRun(10, func() {
@@ -103,6 +111,7 @@ func TestViewCopiesNothing(t *testing.T) {
 		})
 	}
 	alone := one()
+
 	var views []*kv.View
 	beside := testing.AllocsPerRun(10, func() {
 		views = append(views, m.View())
@@ -110,15 +119,15 @@ func TestViewCopiesNothing(t *testing.T) {
 		i++
 	})
 	if beside > alone+few+pages {
-		t.Errorf("a write takes %v allocations, and %v after a view, want at most %d more", alone, beside, few+pages)
+		t.Errorf("write made %v allocations normally and %v after a view, want at most %d more", alone, beside, few+pages)
 	}
 	if one() > alone+pages {
 		t.Error("a write after the last view copies more than its pages")
 	}
 }
 
-// A snapshot restores every key and value, whatever their sizes, and also where a buffer ends
-// within a record.
+// Keys and values of any size survive a snapshot, including records that straddle a buffer
+// boundary.
 func TestRestoreKeepsEveryKey(t *testing.T) {
 	t.Parallel()
 	for _, keys := range []int{0, 1, 63, 64, 65, 4096, 4097, 20_000} {
@@ -128,7 +137,7 @@ func TestRestoreKeepsEveryKey(t *testing.T) {
 			key, value := fmt.Sprint(i), strings.Repeat(fmt.Sprint(i), i%50)
 			switch i {
 			case 40:
-				value = strings.Repeat("v", 256<<10) // as long as a buffer
+				value = strings.Repeat("v", 256<<10) // the size of the read buffer
 			case 41:
 				value = strings.Repeat("w", 3<<20)
 			case 42:
@@ -137,6 +146,7 @@ func TestRestoreKeepsEveryKey(t *testing.T) {
 			want[key] = value
 			apply(m, put(key, value))
 		}
+
 		back := restored(t, m)
 		if back.Len() != len(want) {
 			t.Errorf("%d keys were restored, want %d", back.Len(), len(want))

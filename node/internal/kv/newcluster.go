@@ -5,17 +5,17 @@ const (
 	termStep    = 1 << 20 // how far the term jumps
 )
 
-// BeginNewCluster turns the state of another cluster into the first state of a new cluster.
+// BeginNewCluster turns a state taken from another cluster into the initial state of a new one.
 //
 // Clients may still hold revisions and log indexes from an earlier cluster, which can be well past
-// this state. To avoid reusing any, the counters continue from the current time in microseconds since
-// 1970, because no cluster counts faster than that. Apply does the same for the revisions of a
-// cluster that starts empty.
+// this state. To avoid reusing any, the counters continue from the current time in Unix
+// microseconds, because no cluster counts faster than that. Apply does the same for the revisions
+// of a cluster that starts empty.
 //
-// Everything else continues as if the old cluster had been stopped when the state was taken. Values
-// keep their revisions, and the cluster clock continues from its value. Sessions and idempotency keys
-// keep their results, so a retry is executed only if the state does not contain the write. Only the
-// decisions about member names and the quota are dropped, since they belong to the old members.
+// Everything else carries on as if the old cluster had stopped when the state was taken. Values
+// keep their revisions, and the cluster clock resumes where it left off. Sessions and idempotency
+// keys keep their results, so a retry is executed only if the write is missing from the state. Only
+// the member names and the quota are discarded, since they applied to the old members.
 func (m *Machine) BeginNewCluster(microseconds uint64) {
 	m.index = continueCounter(m.index, microseconds)
 	m.rev = continueCounter(m.rev, microseconds)
@@ -33,13 +33,14 @@ func continueCounter(counter, microseconds uint64) uint64 {
 	return counter + counterStep
 }
 
-// Import adds a key of another cluster to the first state of a new cluster. If the item has no
-// revision, it gets a new one. Writes must be at least 1. Import reports whether the key was new,
-// and changes nothing otherwise.
+// Import adds a key from another cluster to a new cluster's initial state, assigning a revision if
+// the item has none. it.Writes must be at least 1. If the key already exists, Import does nothing
+// and returns false.
 func (m *Machine) Import(key []byte, it Item) bool {
 	if _, found := m.Get(key); found {
 		return false
 	}
+
 	if it.Rev == 0 {
 		it.Rev = m.rev + 1
 	}

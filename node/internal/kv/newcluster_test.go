@@ -22,19 +22,23 @@ func TestNewClustersContinueRevisions(t *testing.T) {
 		last = rev
 		now += 1e6
 	}
+
 	original := new(kv.Machine)
 	write("original", original)
 	saved := restored(t, original)
 	write("after the backup", original)
+
 	for _, what := range []string{"first restore", "second restore"} {
 		m := restored(t, saved)
 		m.BeginNewCluster(now)
 		write(what, m)
 	}
+
 	empty := new(kv.Machine)
 	write("empty cluster", empty)
 	saved = restored(t, empty)
 	write("after the backup", empty)
+
 	now = 1
 	saved.BeginNewCluster(now)
 	write("restore with a wrong clock", saved)

@@ -2,7 +2,7 @@
 
 package kv
 
-// ReadableFormat is the newest format that this program reads and writes.
+// ReadableFormat is the newest format that this binary can read and write.
 const ReadableFormat = FormatNewest
 
 func skipsCheck(*Check) bool { return false }

@@ -7,42 +7,41 @@ import (
 	"errors"
 )
 
-// Errors of a Position.
+// These errors are returned when a Position cannot be used.
 var (
-	// ErrTooOld means that this node cannot tell what has changed since a position.
+	// ErrTooOld means that this node cannot determine what has changed since the position.
 	ErrTooOld = errors.New("this node cannot list the changes since this position; " +
 		"discard your copy of the keys and start again with an empty position")
-	// ErrAhead means that a position comes from a newer state than the one that is read.
+	// ErrAhead means that the position is newer than the state being read.
 	ErrAhead = errors.New("the position is newer than this node's state")
 )
 
-// stamp names a state of a cluster. Written keys are found by the revision. Removed keys are found by
-// the log index, because an expiry does not consume a revision. The zero value is the state without
-// keys.
+// A stamp identifies a point in the cluster's history. The revision is used to find writes, and the
+// log index to find removals, because expiring a key does not consume a revision. The zero value
+// represents the empty state.
 type stamp struct{ rev, index uint64 }
 
-// Position describes a client's copy of the keys with one prefix. The zero value is an empty copy.
-// See "Changes" in DESIGN.md.
+// A Position records how up to date a client's copy of a prefix is. The zero value represents an
+// empty copy. See "Changes" in DESIGN.md.
 type Position struct {
-	base   stamp  // the keys from next on are at least as new as this state
-	round  stamp  // the keys before next are at least as new as this state
-	next   string // the first key of the next page; empty between two rounds of pages
-	newest uint64 // no key is newer than the state with this log index
+	base   stamp  // keys at or after next are at least this recent
+	round  stamp  // keys before next are at least this recent
+	next   string // first key of the next page; empty between rounds
+	newest uint64 // log index of the newest state that any page was read from
 }
 
-// Index returns the log index that a node must have applied to continue from the position.
+// Index returns the log index that a node must have applied before it can resume from p.
 func (p Position) Index() uint64 { return p.newest }
 
-// IsPartial reports whether the client has not yet received a complete round of pages.
+// IsPartial reports whether the client has yet to finish its first or current round of pages.
 func (p Position) IsPartial() bool { return p.base == stamp{} || p.next != "" }
 
 var positionText = base64.RawURLEncoding.Strict()
 
 const positionChecksumBytes = 6
 
-// positionChecksum returns a checksum that ties an encoded position to its cluster and its prefix. It
-// detects mistakes, and is not a secret: a forged position shows only keys that its client may list
-// anyway.
+// positionChecksum ties an encoded position to its cluster and prefix. It is only meant to catch
+// mistakes, since a forged position cannot reveal any keys that the client could not list anyway.
 func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 	b := appendBytes(nil, cluster)
 	b = appendBytes(b, prefix)
@@ -50,7 +49,7 @@ func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 	return sum[:positionChecksumBytes]
 }
 
-// Text returns the position as clients keep it. The text needs no escaping in a URL or in JSON.
+// Text encodes p as a token for clients. The result can be used in URLs and JSON without escaping.
 func (p Position) Text(cluster, prefix string) string {
 	b := appendNumbers(nil, p.base.rev, p.base.index, p.round.rev, p.round.index, p.newest)
 	if p.next != "" {
@@ -59,16 +58,18 @@ func (p Position) Text(cluster, prefix string) string {
 	return positionText.EncodeToString(append(positionChecksum(b, cluster, prefix), b...))
 }
 
-// ParsePosition is the reverse of Position.Text. An empty text is the zero Position. The error is
-// ErrTooOld if the text is malformed, or belongs to another cluster or prefix.
+// ParsePosition is the inverse of Position.Text. The empty string yields the zero Position. It
+// returns ErrTooOld if text is malformed or was issued for a different cluster or prefix.
 func ParsePosition(text, cluster, prefix string) (Position, error) {
 	if text == "" {
 		return Position{}, nil
 	}
+
 	b, err := positionText.DecodeString(text)
 	if err != nil || len(b) < positionChecksumBytes {
 		return Position{}, ErrTooOld
 	}
+
 	r := reader{b: b[positionChecksumBytes:]}
 	p := Position{
 		base:   stamp{r.uvarint(), r.uvarint()},
@@ -78,6 +79,7 @@ func ParsePosition(text, cluster, prefix string) (Position, error) {
 	if r.isInvalid || !bytes.Equal(b[:positionChecksumBytes], positionChecksum(b[positionChecksumBytes:], cluster, prefix)) {
 		return Position{}, ErrTooOld
 	}
+
 	if len(r.b) > 0 {
 		p.next = prefix + string(r.b)
 	}

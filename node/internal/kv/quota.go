@@ -1,40 +1,43 @@
 package kv
 
-// Quota bounds the memory that the state takes. It is part of the state, so every node refuses the
-// same writes. The zero value bounds nothing. See "The quota" in DESIGN.md.
+// Quota limits the memory used by the state. It is replicated so that every node rejects the same
+// writes. The zero value means no limit. See "The quota" in DESIGN.md.
 type Quota struct {
-	MaxDataBytes uint64 // limit for Machine.DataBytes
+	MaxDataBytes uint64 // maximum value of Machine.DataBytes
 	Memory       uint64 // the smallest memory limit among the voters, in bytes
 }
 
-// A node divides its memory limit by these numbers to get the limits of its parts.
+// A node's memory limit is divided by these constants to budget for each part of the state.
 const (
-	// DataDivisor gives the default quota. The data can be in memory twice while a snapshot is
-	// written or installed, and Go rounds the size of an allocation up by as much as a quarter.
+	// DataDivisor determines the default quota. It leaves headroom because there can be two copies
+	// of the data in memory while a snapshot is written or installed, and Go rounds allocations up
+	// by as much as 25%.
 	DataDivisor = 4
-	// idempotencyDivisor gives the room for idempotency keys, if Limits.MaxKeyBytes is more.
+	// idempotencyDivisor determines the cap on Limits.MaxKeyBytes.
 	idempotencyDivisor = 16
 )
 
-// keyOverhead is the memory that a key takes in addition to its own bytes and its value, if its page is
-// nearly empty. Without it, many short keys could take any amount of memory.
+// keyOverhead is the extra memory used per key when pages are nearly empty. If we did not count it,
+// many short keys could use far more memory than the quota.
 const keyOverhead = 128
 
-// dataBytes returns how much a key and its value count for the quota.
+// dataBytes returns how much a key and its value count against the quota.
 func dataBytes(keyLen, valueLen int) int64 { return int64(keyLen + valueLen + keyOverhead) }
 
 func (r record) dataBytes() int64 { return dataBytes(len(r.key()), len(r.item().Value)) }
 
-// DataBytes returns the size of all keys and values, as the quota counts it.
+// DataBytes returns the total size of all keys and values, as counted against the quota.
 func (m *Machine) DataBytes() uint64 { return uint64(m.keys.size()) }
 
-// size counts a key with a TTL twice, because both trees have it.
+// size returns the total data size. A key with a TTL is counted twice because it appears in both
+// trees.
 func (s *keyspace) size() int64 { return s.items.bytes + s.due.bytes }
 
 // Quota returns the current quota.
 func (m *Machine) Quota() Quota { return m.quota }
 
-// growth returns by how much a put or a delete changes the size of the data. old is the key's item.
+// growth returns the change in data size that a put or delete would cause. old is the key's current
+// item.
 func (c *Command) growth(old Item, found bool) (bytes int64) {
 	if c.Op == OpPut {
 		bytes += dataBytes(len(c.Key), len(c.Value))
@@ -42,6 +45,8 @@ func (c *Command) growth(old Item, found bool) (bytes int64) {
 	if found {
 		bytes -= dataBytes(len(c.Key), len(old.Value))
 	}
+
+	// Account for the entries in the deadline index.
 	if c.TTL != 0 {
 		bytes += dataBytes(deadlineBytes+len(c.Key), 0)
 	}
@@ -51,14 +56,14 @@ func (c *Command) growth(old Item, found bool) (bytes int64) {
 	return bytes
 }
 
-// Keys with a TTL of at most maxReserveTTL may exceed the quota by reserveBytes. So a worker can still
-// take the lock that it needs to delete a job. Changing these numbers requires a new format.
+// Keys with a TTL of up to maxReserveTTL may exceed the quota by reserveBytes, so that a worker can
+// still take the lock it needs to delete a job. Changing these values requires a new format.
 const (
 	reserveBytes  = 64 << 10
 	maxReserveTTL = 5 * 60 * 1e9
 )
 
-// shortLivedPart returns how much of a write's growth may go into the reserve.
+// shortLivedPart returns how much of a write's growth is eligible for the reserve.
 func shortLivedPart(growth int64, ttl uint64) int64 {
 	if ttl == 0 || ttl > maxReserveTTL {
 		return 0
@@ -66,20 +71,21 @@ func shortLivedPart(growth int64, ttl uint64) int64 {
 	return max(0, growth)
 }
 
-// fitsQuota reports whether a command may change the size of the data from before to after.
-// shortLived is the part of the growth that may go into the reserve. A command that adds nothing
-// always fits, even if the data exceeds the quota.
+// fitsQuota reports whether a command may change the data size from before to after. shortLived is
+// how much of the growth is eligible for the reserve. A command that does not grow the data is
+// always allowed, even if the quota is already exceeded.
 func (m *Machine) fitsQuota(before, after, shortLived int64) bool {
 	limit := m.quota.MaxDataBytes
 	fits := func(size int64) bool { return size <= before || limit == 0 || uint64(size) <= limit }
 	if fits(after) {
 		return true
 	}
+
 	fitsReserve := uint64(after)-limit <= m.excess+reserveBytes
 	return fitsReserve && fits(after-shortLived)
 }
 
-// bytesOverQuota returns by how much the data exceeds the quota, or 0.
+// bytesOverQuota returns the amount by which the data exceeds the quota, if any.
 func (m *Machine) bytesOverQuota() uint64 {
 	limit := m.quota.MaxDataBytes
 	if limit == 0 {

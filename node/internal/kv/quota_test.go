@@ -11,14 +11,15 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// overhead is what each key counts beside its own bytes, according to the manual.
+// overhead is the documented number of extra bytes that each key counts against the quota.
 const overhead = 128
 
 func quota(maxDataBytes uint64) kv.Command {
 	return kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: maxDataBytes}}
 }
 
-// Only growth beyond the quota is refused, also after a snapshot, and if the data exceeds the quota.
+// Only writes that grow the data beyond the quota are rejected. This is still true after a
+// snapshot, and when the quota is already exceeded.
 func TestQuotaRefusesOnlyGrowth(t *testing.T) {
 	s := newStory(t)
 	s.do(quota(2*overhead + 6))
@@ -38,7 +39,7 @@ func TestQuotaRefusesOnlyGrowth(t *testing.T) {
 	s.want(del("none"), kv.StatusOK, false)
 }
 
-// A retry never contradicts the response to an earlier copy of the write.
+// A retry must never contradict the response to the original write.
 func TestQuotaAndRetries(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
@@ -56,11 +57,11 @@ func TestQuotaAndRetries(t *testing.T) {
 	s.want(keyed, kv.StatusOverQuota, false)
 	s.m = restored(t, s.m)
 	s.do(quota(1 << 20))
-	s.want(withSequence, kv.StatusOverQuota, true) // a late copy of a write that was reported as not applied
-	s.want(keyed, kv.StatusOK, false)              // the client tries again
+	s.want(withSequence, kv.StatusOverQuota, true) // a late duplicate of a write that was reported as not applied
+	s.want(keyed, kv.StatusOK, false)              // a deliberate retry by the client
 }
 
-// reserve is what keys with a short TTL may take beyond the quota, according to the manual.
+// reserve is the documented amount by which keys with a short TTL may exceed the quota.
 const reserve = 64 << 10
 
 func withTTL(c kv.Command, ttl time.Duration) kv.Command {
@@ -89,7 +90,8 @@ func TestReserveForKeysWithAShortTTL(t *testing.T) {
 	s.want(lock, kv.StatusOverQuota, false)
 }
 
-// A queue can also drain after the quota was lowered, but the room that it frees is not used again.
+// Workers can still drain a queue after the quota is lowered, but the space that they free cannot
+// be reused.
 func TestReserveAboveALoweredQuota(t *testing.T) {
 	s := newStory(t)
 	job := strings.Repeat("v", 2*reserve)
@@ -97,6 +99,7 @@ func TestReserveAboveALoweredQuota(t *testing.T) {
 	s.do(put("job/2", job))
 	s.do(quota(1000))
 	s.m = restored(t, s.m)
+
 	lock := withTTL(put("lock", "v"), time.Second)
 	s.want(lock, kv.StatusOK, false)
 	s.do(del("job/1"))
@@ -105,7 +108,7 @@ func TestReserveAboveALoweredQuota(t *testing.T) {
 	s.want(lock, kv.StatusOK, false)
 }
 
-// Idempotency keys have room of their own, which follows from the voters' memory.
+// Idempotency keys have their own budget, derived from the voters' memory limits.
 func TestIdempotencyKeysFitTheMemory(t *testing.T) {
 	s := newStory(t)
 	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{Memory: 16 * 300}})
@@ -113,7 +116,7 @@ func TestIdempotencyKeysFitTheMemory(t *testing.T) {
 	s.want(under(put("a", "v"), "second"), kv.StatusFull, false)
 }
 
-// The size of the data follows every change while pages are split and merged, and is restored.
+// DataBytes stays accurate across page splits, merges and snapshots.
 func TestDataBytes(t *testing.T) {
 	t.Parallel()
 	m, rnd := new(kv.Machine), rand.New(rand.NewPCG(1, 2))
@@ -128,6 +131,7 @@ func TestDataBytes(t *testing.T) {
 		apply(m, put(key, value))
 		sizes[key] = len(key) + len(value) + overhead
 	}
+
 	want := uint64(0)
 	for _, size := range sizes {
 		want += uint64(size)
@@ -137,15 +141,15 @@ func TestDataBytes(t *testing.T) {
 	}
 }
 
-// Data of any shape takes at most 1.3 times the memory that the quota counts. (No other test runs
-// at the same time.)
+// Whatever the shape of the data, it must use at most 1.3 times as much memory as is counted
+// against the quota. This test measures the heap, so it cannot run in parallel.
 func TestQuotaCountsTheMemory(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		keys        int
 		key         func(i int) string
 		value       int
-		deletesSome bool // leaves the pages as empty as they can be
+		deletesSome bool // delete keys to make the pages as sparse as possible
 	}{
 		{"tiny keys", 50_000, func(i int) string { return fmt.Sprintf("%05d", i) }, 0, true},
 		{"small values", 20_000, func(i int) string { return fmt.Sprint("user/", i*7919%20_000) }, 100, false},
@@ -161,9 +165,10 @@ func TestQuotaCountsTheMemory(t *testing.T) {
 		for i := range c.keys {
 			if c.deletesSome && i%4 != 0 {
 				apply(m, del(c.key(i)))
-				before += float64(len(c.key(i)) + 32) // removed keys have a limit of their own
+				before += float64(len(c.key(i)) + 32) // tombstones have a separate limit
 			}
 		}
+
 		ratio := (live() - before) / float64(m.DataBytes())
 		t.Logf("%s: memory = %.2f times DataBytes", c.name, ratio)
 		if ratio > 1.3 {

@@ -1,18 +1,20 @@
 package kv
 
-// Range is one key, or the keys with a prefix.
+// A Range selects either a single key or the keys under a prefix.
 type Range struct {
-	Key      string // the key, or the prefix
+	Key      string // the key or prefix
 	IsPrefix bool
-	Start    string // if IsPrefix: keys that are less are left out
-	Last     string // if IsPrefix: keys that are greater are left out, unless Last is empty
+	Start    string // inclusive lower bound; only used with IsPrefix
+	Last     string // optional inclusive upper bound; only used with IsPrefix
 }
 
-// Bounds returns the least key of a range, and the least key after it, which is "" if there is none.
+// Bounds returns r as the half-open interval [from, to). An empty to means that there is no upper
+// bound.
 func (r Range) Bounds() (from, to string) {
 	if !r.IsPrefix {
 		return r.Key, r.Key + "\x00"
 	}
+
 	to = prefixEnd(r.Key)
 	endsEarlier := r.Last != "" && (to == "" || r.Last < to)
 	if endsEarlier {
@@ -21,8 +23,9 @@ func (r Range) Bounds() (from, to string) {
 	return max(r.Key, r.Start), to
 }
 
-// Summary changes if and only if a key in a range does. Revisions only grow, so a put into the range
-// raises Rev, and deletions alone lower Count. It is the same on all nodes.
+// A Summary describes a range, and changes if and only if a key in the range does. Revisions only
+// increase, so any put raises Rev, and if there are only deletions, Count drops. Summaries are the
+// same on every node.
 type Summary struct {
 	Count uint64 // number of keys
 	Rev   uint64 // the newest revision among them
@@ -33,12 +36,13 @@ func (s *Summary) add(other Summary) {
 	s.Rev = max(s.Rev, other.Rev)
 }
 
-// Summarize returns the summary of a range. Its cost does not depend on the number of keys.
+// Summarize returns the summary of the keys in r. Its cost does not depend on the number of keys.
 func (v version) Summarize(r Range) Summary {
 	if !r.IsPrefix {
 		it, found := v.Get([]byte(r.Key))
 		return Summary{Count: uint64(boolByte(found)), Rev: it.Rev}
 	}
+
 	from, to := r.Bounds()
 	isEmpty := to != "" && to <= from
 	if v.root == nil || isEmpty {
@@ -47,7 +51,8 @@ func (v version) Summarize(r Range) Summary {
 	return v.root.summarize(from, to)
 }
 
-// prefixEnd returns the least key after all keys with a prefix, or "" if there is none.
+// prefixEnd returns the smallest key that sorts after every key under prefix, or "" if there is
+// none.
 func prefixEnd(prefix string) string {
 	for i := len(prefix) - 1; i >= 0; i-- {
 		if prefix[i] != 0xff {
@@ -57,8 +62,8 @@ func prefixEnd(prefix string) string {
 	return ""
 }
 
-// summarize returns the summary of the keys in or below p that are not less than from, and less
-// than to. An empty string stands for no bound.
+// summarize returns the summary of the keys in p's subtree that lie in [from, to). Either bound may
+// be empty, meaning unbounded.
 func (p *page) summarize(from, to string) (s Summary) {
 	switch {
 	case from == "" && to == "":
@@ -71,6 +76,7 @@ func (p *page) summarize(from, to string) (s Summary) {
 		}
 		return summaryOf(p.records[first:end], nil)
 	}
+
 	first := p.childIndex(from)
 	last := len(p.children) - 1
 	if to != "" {
@@ -79,13 +85,15 @@ func (p *page) summarize(from, to string) (s Summary) {
 	if first == last {
 		return p.children[first].summarize(from, to)
 	}
+
 	s = summaryOf(nil, p.children[first+1:last])
 	s.add(p.children[first].summarize(from, ""))
 	s.add(p.children[last].summarize("", to))
 	return s
 }
 
-// summaryOf returns the summary of children, or that of records if there are none.
+// computeSummary combines the summaries of children. If there are no children, it summarises
+// records instead.
 func summaryOf(records []record, children []*page) (s Summary) {
 	for _, child := range children {
 		s.add(child.summary)
@@ -93,6 +101,7 @@ func summaryOf(records []record, children []*page) (s Summary) {
 	if len(children) > 0 {
 		return s
 	}
+
 	for _, r := range records {
 		s.add(Summary{Count: 1, Rev: r.item().Rev})
 	}

@@ -5,22 +5,25 @@ import (
 	"unsafe"
 )
 
-// record is a key with its item, in one piece of memory: the length of the key, the key, the length
-// of the value, the value, the revision, 0 and the deadline if there is one, and the number of
-// writes, which is never 0. This is also the encoding in snapshots, so writing and reading a
-// snapshot copies whole records. One piece takes less memory, and less time of the garbage
-// collector, than a key and a value apart. A record is a string because it must never change.
+// A record packs a key and its item into a single allocation, which saves memory and garbage
+// collection time. It is a string so that it cannot be modified. The layout is:
+//
+//	key length, key, value length, value, revision, [0, deadline], write count
+//
+// The write count is never zero, so a zero in its place signals a deadline. Snapshots use the same
+// encoding, which lets them copy records verbatim.
 type record string
 
-// newRecord returns the record of a key. It copies the key and the value.
+// newRecord encodes key and it as a record. The key and value are copied.
 func newRecord(key []byte, it Item) record {
-	// The exact length matters, because the record keeps all of its array in memory.
+	// Allocate the exact size, because the record pins its whole backing array.
 	length := numberLen(uint64(len(key))) + len(key) +
 		numberLen(uint64(len(it.Value))) + len(it.Value) +
 		numberLen(it.Rev) + numberLen(it.Writes)
 	if it.Deadline != 0 {
 		length += 1 + numberLen(it.Deadline)
 	}
+
 	b := appendBytes(make([]byte, 0, length), key)
 	b = appendBytes(b, it.Value)
 	b = appendNumbers(b, it.Rev)
@@ -28,24 +31,24 @@ func newRecord(key []byte, it Item) record {
 		b = appendNumbers(b, 0, it.Deadline)
 	}
 	b = appendNumbers(b, it.Writes)
-	return record(stringOf(b)) // nothing changes b afterwards
+	return record(stringOf(b)) // safe because b is never modified again
 }
 
-// keyRecord returns a record of which only the key matters.
+// keyRecord returns a record with a key but no value.
 func keyRecord(key []byte) record { return newRecord(key, Item{Writes: 1}) }
 
-// numberLen returns the length of an encoded number.
+// uvarintLen returns the encoded length of n.
 func numberLen(n uint64) int { return max(1, (bits.Len64(n)+6)/7) }
 
 func (r record) key() string {
-	if n := r[0]; n < 0x80 { // the usual case: the length has one byte
+	if n := r[0]; n < 0x80 { // fast path for a single-byte length
 		return string(r[1 : 1+n])
 	}
 	n, rest := r.number()
 	return string(rest[:n])
 }
 
-// item returns the item of the record. The value is memory of the record itself.
+// item decodes the record's item. The returned value aliases the record.
 func (r record) item() Item {
 	keyLen, rest := r.number()
 	valueLen, rest := rest[keyLen:].number()
@@ -58,8 +61,8 @@ func (r record) item() Item {
 	return it
 }
 
-// number decodes the number at the beginning of r, and returns what follows it. Unlike reader, it
-// checks nothing, because the record is valid.
+// uvarint decodes the number at the start of r and returns the remaining bytes. Unlike reader, it
+// assumes that its input is valid.
 func (r record) number() (n uint64, rest record) {
 	for i := 0; ; i++ {
 		n |= uint64(r[i]&0x7f) << (7 * i)
@@ -69,12 +72,13 @@ func (r record) number() (n uint64, rest record) {
 	}
 }
 
-// record decodes a record. The result refers to the memory of r.
+// record consumes and returns an encoded record. The result aliases the reader's buffer.
 func (r *reader) record() []byte {
 	all := r.b
 	r.bytes()   // key
 	r.bytes()   // value
 	r.uvarint() // revision
+
 	hasDeadline := r.uvarint() == 0
 	if hasDeadline {
 		deadline := r.uvarint()

@@ -6,21 +6,22 @@ import (
 	"strings"
 )
 
-// A node remembers maxRemovalBytes of removed keys. Each counts removalOverhead in addition to its own bytes.
+// A node keeps up to maxTombstoneBytes of tombstones. Each one counts as the length of its key plus
+// tombstoneOverhead.
 const (
 	maxRemovalBytes = 8 << 20
 	removalOverhead = 32
 )
 
-// removals has the keys that the latest entries have removed, the oldest first. It is not part of
-// the replicated state, and begins empty after a snapshot is loaded. A copy of the struct is a view,
-// because no element of list is ever overwritten.
+// tombstones lists recently removed keys, oldest first. It is not part of the replicated state, and
+// starts out empty after a snapshot is loaded. Elements are never overwritten, so copying the
+// struct gives a stable view.
 type removals struct {
 	list    []removal
-	bytes   int    // of list
-	dropped int    // bytes of the elements before list, which its array still keeps in memory
-	floor   uint64 // list has all removals of the entries after this index
-	index   uint64 // of the entry that is being applied
+	bytes   int    // total size of list
+	dropped int    // bytes trimmed from list but still pinned by its backing array
+	floor   uint64 // list is complete for all entries after this log index
+	index   uint64 // log index of the entry being applied
 }
 
 type removal struct {
@@ -28,10 +29,11 @@ type removal struct {
 	key   string
 }
 
-// add records that the current entry has removed a key, and forgets the oldest removals if necessary.
+// add records that the current entry removed key, discarding the oldest tombstones if necessary.
 func (r *removals) add(key []byte) {
 	r.list = append(r.list, removal{r.index, string(key)})
 	r.bytes += len(key) + removalOverhead
+
 	for r.bytes > maxRemovalBytes {
 		oldest := r.list[0]
 		r.list = r.list[1:]
@@ -39,14 +41,15 @@ func (r *removals) add(key []byte) {
 		r.bytes -= len(oldest.key) + removalOverhead
 		r.dropped += len(oldest.key) + removalOverhead
 	}
+
 	if r.dropped > maxRemovalBytes/4 {
 		r.list = slices.Clone(r.list)
 		r.dropped = 0
 	}
 }
 
-// after returns the keys with a prefix, from start on, that entries after an index have removed. The
-// keys are in byte order, and may exist again.
+// after returns the sorted keys under prefix, beginning at start, that were removed after the given
+// log index. Some of them may have been recreated since.
 func (r *removals) after(index uint64, prefix, start string) (keys []string) {
 	first := sort.Search(len(r.list), func(i int) bool { return r.list[i].index > index })
 	for _, removed := range r.list[first:] {
@@ -54,6 +57,7 @@ func (r *removals) after(index uint64, prefix, start string) (keys []string) {
 			keys = append(keys, removed.key)
 		}
 	}
+
 	slices.Sort(keys)
 	return slices.Compact(keys)
 }

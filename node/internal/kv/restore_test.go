@@ -10,34 +10,40 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A snapshot is rejected if its stored results are not in order, or share a slot.
+// A snapshot is rejected if its stored results are out of order or share a slot.
 func TestRestoreRefusesForgedAnswers(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
-	const first, each = 5, 16 + 8 + 6 + 5 + 1 // a result: session, number, six small numbers, checksum, time
+	// An encoded result consists of a session ID, sequence number, six small numbers, checksum and
+	// time.
+	const first, each = 5, 16 + 8 + 6 + 5 + 1
 	for _, id := range []byte{1, 2} {
 		s := kv.DedupID{Session: kv.SessionID{id}}
 		apply(m, kv.Command{Op: kv.OpOpenSession, ID: s}, kv.Command{Op: kv.OpRenewSession, ID: s})
 		apply(m, in(put("k", "v"), id, first+1), in(put("k", "v"), id, first+2))
 	}
+
 	data := snapshot(t, m)
-	end := len(data) - 4 // the number of member names, the quota and the excess follow
+	end := len(data) - 4 // exclude the member name count, quota and excess
 	head, tail := data[:end-4*each], data[end-4*each:end]
+
 	for _, c := range []struct {
 		what   string
 		forge  func(a [][]byte)
-		number uint64 // of the last answer
+		number uint64 // sequence number to give the last result
 		ok     bool
 	}{
-		{what: "as it is", number: first + 2, ok: true},
-		{what: "the last slot", number: ^uint64(0), ok: true},
-		{what: "the same slot", number: first + 1 + kv.Slots},
-		{what: "no number"},
-		{what: "twice", number: first + 1},
+		{what: "unmodified", number: first + 2, ok: true},
+		{what: "last slot", number: ^uint64(0), ok: true},
+		{what: "duplicate slot", number: first + 1 + kv.Slots},
+		{what: "zero sequence number"},
+		{what: "duplicate sequence number", number: first + 1},
 		{what: "out of order", number: first + 2, forge: func(a [][]byte) { a[2], a[3] = a[3], a[2] }},
-		{what: "sessions out of order", number: first + 2, forge: func(a [][]byte) { a[0], a[1], a[2], a[3] = a[2], a[3], a[0], a[1] }},
-		{what: "sessions mixed", number: first + 2, forge: func(a [][]byte) { a[1], a[2] = a[2], a[1] }},
-		{what: "of no session", number: first + 2, forge: func(a [][]byte) { a[3][1] = 1 }},
+		{what: "sessions out of order", number: first + 2, forge: func(a [][]byte) {
+			a[0], a[1], a[2], a[3] = a[2], a[3], a[0], a[1]
+		}},
+		{what: "interleaved sessions", number: first + 2, forge: func(a [][]byte) { a[1], a[2] = a[2], a[1] }},
+		{what: "unknown session", number: first + 2, forge: func(a [][]byte) { a[3][1] = 1 }},
 	} {
 		answers := slices.Collect(slices.Chunk(bytes.Clone(tail), each))
 		binary.BigEndian.PutUint64(answers[3][16:], c.number)
@@ -45,6 +51,7 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 			c.forge(answers)
 		}
 		forged := slices.Concat(head, bytes.Join(answers, nil), data[end:])
+
 		back, err := kv.ReadSnapshot(bytes.NewReader(forged))
 		if (err == nil) != c.ok || err != nil && !errors.Is(err, kv.ErrFormat) {
 			t.Errorf("%s: error = %v; want success: %t, else ErrFormat", c.what, err, c.ok)

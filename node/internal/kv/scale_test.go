@@ -13,8 +13,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// BenchmarkScale measures what many keys cost: memory, a view, writing and restoring a snapshot,
-// and how long one write waits while a snapshot is written. To measure one size:
+// BenchmarkScale measures how the number of keys affects memory use, the cost of views and
+// snapshots, and write latency during a snapshot. To run a single size:
 //
 //	go test -run xxx -bench 'Scale/.*/1000000$' -benchtime 1x ./node/internal/kv
 func BenchmarkScale(b *testing.B) {
@@ -23,7 +23,7 @@ func BenchmarkScale(b *testing.B) {
 		number func(i, keys int) int
 	}{
 		{"ascending", func(i, _ int) int { return i }},
-		// A prime, so that each comes once.
+		// Multiplying by a prime visits every key exactly once.
 		{"random", func(i, keys int) int { return int(uint64(i) * 2654435761 % uint64(keys)) }},
 	} {
 		for _, keys := range []int{1e3, 1e4, 1e5, 1e6, 1e7} {
@@ -40,7 +40,7 @@ const scaleValue = 256
 
 func scaleKey(b []byte, n int) []byte { return fmt.Appendf(b, "key%09d", n) }
 
-// load writes keys, 64 in each entry.
+// loadKeys writes the given number of keys, 64 per entry.
 func load(m *kv.Machine, keys int, number func(int) int) {
 	e := kv.Entry{Term: 1, Commands: make([]kv.Command, 64)}
 	value := bytes.Repeat([]byte("v"), scaleValue)
@@ -54,17 +54,17 @@ func load(m *kv.Machine, keys int, number func(int) int) {
 	}
 }
 
-// live returns the size of the heap after a garbage collection.
+// liveHeapBytes returns the size of the heap after garbage collection.
 func live() float64 {
 	runtime.GC()
-	runtime.GC() // what the first one finalizes
+	runtime.GC() // collect objects finalized by the first cycle
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return float64(m.HeapAlloc)
 }
 
-// cpu returns the CPU time of this process in milliseconds. Other programs on the machine affect it
-// less than they affect the elapsed time.
+// cpuMillis returns the CPU time used by this process, in milliseconds. It is less sensitive than
+// wall time to other load on the machine.
 func cpu() float64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -80,12 +80,13 @@ func scale(b *testing.B, keys int, number func(int) int) {
 	load(m, keys, number)
 	spent = cpu() - spent
 	if m.Len() != keys {
-		b.Fatalf("after the load: got %d keys, want %d", m.Len(), keys)
+		b.Fatalf("after loading: got %d keys, want %d", m.Len(), keys)
 	}
+
 	own := float64(len(scaleKey(nil, 0)) + scaleValue)
 	b.ReportMetric((live()-before)/float64(keys)-own, "B/key-beyond")
 	b.ReportMetric(1e6*spent/float64(keys), "CPU-ns/put")
-	load(m, keys, number) // before any view: what views hold on to is another matter
+	load(m, keys, number) // overwrite before taking a view, which would pin the old values
 	b.ReportMetric((live()-before)/float64(keys)-own, "B/key-beyond-overwritten")
 	b.ReportMetric(0, "ns/op")
 
@@ -117,18 +118,19 @@ func scale(b *testing.B, keys int, number func(int) int) {
 	runtime.KeepAlive(back)
 }
 
-// longest returns the longest time that an entry with one write took while v was written, or within
-// 200 ms if v is nil.
+// maxApplyMillis returns the worst latency of a single write while v is being written as a
+// snapshot. If v is nil, it measures for 200 ms instead.
 func longest(m *kv.Machine, keys int, v *kv.View) float64 {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		if v != nil {
-			_, _ = v.WriteTo(io.Discard) // it never fails
+			_, _ = v.WriteTo(io.Discard) // cannot fail
 		} else {
 			time.Sleep(200 * time.Millisecond)
 		}
 	}()
+
 	var most time.Duration
 	e := kv.Entry{Term: 1, Commands: make([]kv.Command, 1)}
 	e.Commands[0] = kv.Command{Op: kv.OpPut, Value: bytes.Repeat([]byte("w"), scaleValue)}
@@ -139,6 +141,7 @@ func longest(m *kv.Machine, keys int, v *kv.View) float64 {
 			return float64(most.Microseconds()) / 1000
 		default:
 		}
+
 		e.Commands[0].Key = scaleKey(e.Commands[0].Key[:0], rand.IntN(keys))
 		began := time.Now()
 		dst = m.Apply(m.Index()+1, 1, &e, dst[:0])

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// scanned returns what a scan visited, as "key=value", and which key it left over.
+// scan calls Items.Scan and returns the visited items as "key=value" strings.
 func scanned(m *kv.Machine, prefix, start string, limit, maxBytes int) (got []string, next string, more bool) {
 	next, more = m.Items().Scan(prefix, start, limit, maxBytes, func(key string, it kv.Item) {
 		got = append(got, key+"="+string(it.Value))
@@ -23,40 +23,42 @@ func TestScan(t *testing.T) {
 	m := new(kv.Machine)
 	apply(m, put("b", "2"), put("a", "1"), put("gone", "x"), put("a/", "3"), put("a/\xff", "4"), put("a/\xff\xff", "5"),
 		put("a0", "6"), put("\xff", "7"), put("\xff\xff", "8"), put("\x00", "9"), del("gone"))
+
 	const plenty = 1 << 20
 	for _, c := range []struct {
 		name, prefix, start string
 		limit, maxBytes     int
-		want, next          string // keys with spaces between; "" where none is left over
+		want, next          string // want is space-separated; next is empty on the last page
 	}{
-		{"all, in byte order", "", "", 100, plenty, "\x00=9 a=1 a/=3 a/\xff=4 a/\xff\xff=5 a0=6 b=2 \xff=7 \xff\xff=8", ""},
-		{"a prefix and where it ends", "a/", "", 100, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
-		{"a prefix of 0xff", "\xff", "", 100, plenty, "\xff=7 \xff\xff=8", ""},
-		{"a prefix that no key has", "a/x", "", 100, plenty, "", ""},
-		{"a prefix behind all", "\xff\xff\xff", "", 100, plenty, "", ""},
-		{"from a start that is there", "a/", "a/\xff", 100, plenty, "a/\xff=4 a/\xff\xff=5", ""},
-		{"from a start that is not there", "", "a/\x01", 3, plenty, "a/\xff=4 a/\xff\xff=5 a0=6", "b"},
-		{"from a start before the prefix", "a/", "a", 100, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
-		{"from a start behind the prefix", "a/", "b", 100, plenty, "", ""},
-		{"a limit", "a", "", 2, plenty, "a=1 a/=3", "a/\xff"},
-		{"a limit that is met exactly", "a/", "", 3, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
-		{"bytes that are met exactly", "a", "", 100, 2 + 3, "a=1 a/=3", "a/\xff"},
-		{"a byte less", "a", "", 100, 2 + 2, "a=1", "a/"},
-		{"bytes for none: still one", "a", "", 100, 1, "a=1", "a/"},
-		{"a limit of none: still one", "a", "", 0, plenty, "a=1", "a/"},
+		{"all keys in byte order", "", "", 100, plenty, "\x00=9 a=1 a/=3 a/\xff=4 a/\xff\xff=5 a0=6 b=2 \xff=7 \xff\xff=8", ""},
+		{"stops at end of prefix", "a/", "", 100, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
+		{"0xff prefix", "\xff", "", 100, plenty, "\xff=7 \xff\xff=8", ""},
+		{"prefix matches nothing", "a/x", "", 100, plenty, "", ""},
+		{"prefix after last key", "\xff\xff\xff", "", 100, plenty, "", ""},
+		{"start key exists", "a/", "a/\xff", 100, plenty, "a/\xff=4 a/\xff\xff=5", ""},
+		{"start key is missing", "", "a/\x01", 3, plenty, "a/\xff=4 a/\xff\xff=5 a0=6", "b"},
+		{"start before prefix", "a/", "a", 100, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
+		{"start after prefix", "a/", "b", 100, plenty, "", ""},
+		{"stops at key limit", "a", "", 2, plenty, "a=1 a/=3", "a/\xff"},
+		{"exactly at key limit", "a/", "", 3, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
+		{"exactly at byte limit", "a", "", 100, 2 + 3, "a=1 a/=3", "a/\xff"},
+		{"one byte over limit", "a", "", 100, 2 + 2, "a=1", "a/"},
+		{"oversized first key is returned", "a", "", 100, 1, "a=1", "a/"},
+		{"zero limit returns one key", "a", "", 0, plenty, "a=1", "a/"},
 	} {
 		got, next, more := scanned(m, c.prefix, c.start, c.limit, c.maxBytes)
 		if strings.Join(got, " ") != c.want || next != c.next || more != (c.next != "") {
 			t.Errorf("%s: got %q, next %q (%v), want %q, next %q", c.name, got, next, more, c.want, c.next)
 		}
 	}
+
 	if got, _, more := scanned(new(kv.Machine), "", "", 100, plenty); len(got) != 0 || more {
-		t.Errorf("scan of an empty state: got %q, more: %v, want no keys and no more", got, more)
+		t.Errorf("scanning an empty state returned %q with more = %v, want no keys and false", got, more)
 	}
 }
 
-// Scans that continue where the previous one has stopped give every key once, whatever their limits
-// are.
+// Resuming each scan where the previous one stopped returns every key exactly once, whatever the
+// limits.
 func TestScanPages(t *testing.T) {
 	t.Parallel()
 	rnd := rand.New(rand.NewPCG(1, 2))
@@ -68,10 +70,12 @@ func TestScanPages(t *testing.T) {
 			apply(m, put(key, "v"))
 			want = append(want, key)
 		}
+
 		slices.Sort(want)
 		want = slices.Compact(want)
 		prefix := []string{"", "1", "f", "12"}[rnd.IntN(4)]
 		want = slices.DeleteFunc(want, func(k string) bool { return !strings.HasPrefix(k, prefix) })
+
 		var got []string
 		for start, more := "", true; more; {
 			var page []string
@@ -80,13 +84,14 @@ func TestScanPages(t *testing.T) {
 				got = append(got, strings.TrimSuffix(item, "=v"))
 			}
 		}
+
 		if !slices.Equal(got, want) {
 			t.Fatalf("round %d, prefix %q: pages give\n%q, want\n%q", round, prefix, got, want)
 		}
 	}
 }
 
-// Backward agrees with a sorted list, in a tree of three levels whose pages have common prefixes.
+// Compare Backward with a sorted slice, using a three-level tree whose pages have common prefixes.
 func TestBackward(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -96,10 +101,12 @@ func TestBackward(t *testing.T) {
 		}
 		return key
 	}
+
 	m := new(kv.Machine)
 	for range m.Items().Backward("", "") {
-		t.Error("an empty state has a key")
+		t.Error("Backward returned a key from an empty state")
 	}
+
 	var all []string
 	for range 12_000 {
 		key := randomKey(9) + "\x00"
@@ -109,12 +116,14 @@ func TestBackward(t *testing.T) {
 	slices.Sort(all)
 	all = slices.Compact(all)
 	slices.Reverse(all)
+
 	for i := range 400 {
 		prefix := randomKey(3)
 		before := []string{"", randomKey(5), prefix + randomKey(5), all[random.IntN(len(all))]}[i%4]
 		want := slices.DeleteFunc(slices.Clone(all), func(key string) bool {
 			return !strings.HasPrefix(key, prefix) || (before != "" && key >= before)
 		})
+
 		var got []string
 		for key := range m.Items().Backward(prefix, before) {
 			got = append(got, key)

@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Each sequence number is executed once, and gets its stored result until its slot has a higher
-// number. Views, restores and other sessions do not change that.
+// Each sequence number is executed once, and its result is replayed until a higher number takes
+// over the slot. Views, restores and other sessions must not affect this.
 func TestNumbersAgainstAModel(t *testing.T) {
 	t.Parallel()
 	type place struct{ session, slot uint64 }
@@ -22,11 +22,13 @@ func TestNumbersAgainstAModel(t *testing.T) {
 	for i := range byte(3) {
 		apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{i}}})
 	}
+
 	for step := range uint64(4_000) {
 		at := place{rnd.Uint64N(3), []uint64{0, 1, 2, 500, kv.Slots - 1}[rnd.IntN(5)]}
 		number := at.slot + kv.Slots*(1+step/100+rnd.Uint64N(3))
 		rev := apply(m, put("k", "v"))[0].Rev
 		got := apply(m, in(put("k", "v"), byte(at.session), number))[0]
+
 		want := kv.Result{Index: m.Index(), Status: kv.StatusResponseDropped}
 		if number == newest[at] {
 			want = results[at]
@@ -37,8 +39,9 @@ func TestNumbersAgainstAModel(t *testing.T) {
 			results[at] = got
 		}
 		if got != want {
-			t.Fatalf("step %d: number %d after %d: %+v, want %+v", step, number, newest[at], got, want)
+			t.Fatalf("step %d: sequence number %d (highest in slot: %d): result = %+v, want %+v", step, number, newest[at], got, want)
 		}
+
 		switch rnd.IntN(60) {
 		case 0:
 			m.View()
@@ -46,12 +49,13 @@ func TestNumbersAgainstAModel(t *testing.T) {
 			m = restored(t, m)
 		}
 	}
+
 	if got := m.Usage().Responses; got != len(results) {
-		t.Errorf("it counts %d results, want %d", got, len(results))
+		t.Errorf("stored responses = %d, want %d", got, len(results))
 	}
 }
 
-// Views do not change while the machine uses, renews, closes and reopens sessions.
+// A view must not change when sessions are later used, renewed, closed or reopened.
 func TestViewsOfSessionsDoNotMove(t *testing.T) {
 	t.Parallel()
 	var readers sync.WaitGroup
@@ -61,6 +65,7 @@ func TestViewsOfSessionsDoNotMove(t *testing.T) {
 	command := func(op kv.Op, id int) {
 		apply(m, kv.Command{Op: op, ID: kv.DedupID{Session: kv.SessionID{byte(id)}}})
 	}
+
 	for round := range uint64(40) {
 		for i := range sessions {
 			command(kv.OpOpenSession, i)
@@ -68,25 +73,29 @@ func TestViewsOfSessionsDoNotMove(t *testing.T) {
 				apply(m, in(put("k", "v"), byte(i), 10*round+n+1))
 			}
 		}
+
 		v, before := m.View(), m.View().Hash()
 		readers.Go(func() {
 			for range 5 {
 				if v.Hash() != before {
-					t.Errorf("round %d: a view changed while the machine went on", round)
+					t.Errorf("round %d: view's hash changed after later commands", round)
 				}
 			}
 		})
+
 		command(kv.OpRenewSession, 0)
 		command(kv.OpCloseSession, 1+int(round%4))
 	}
 }
 
-// filled returns a machine with sessions whose slots are all used.
+// machineWithFullSessions returns a machine with the given number of sessions, each using all of
+// its slots.
 func filled(sessions int) *kv.Machine {
 	m := new(kv.Machine)
 	limits := kv.DefaultLimits()
 	limits.MaxSessions = uint64(sessions)
 	apply(m, kv.Command{Op: kv.OpTermStart, Limits: limits})
+
 	for i := range sessions {
 		c := put("k", "v")
 		c.ID.Session = kv.SessionID{byte(i >> 8), byte(i)}
@@ -99,15 +108,17 @@ func filled(sessions int) *kv.Machine {
 	return m
 }
 
-// An expired session that has not been removed yet can be opened again. It is then empty.
+// An expired session can be reopened before it has been removed, and starts out empty.
 func TestOpenBeforeTheSweep(t *testing.T) {
 	s := newStory(t)
 	s.fill()
 	s.pass(timeout)
+
 	const last = maxSessions - 1
 	if got := s.open(last); got != kv.StatusOK {
-		t.Errorf("opening an expired session before the sweep: got status %d, want StatusOK", got)
+		t.Errorf("reopening an expired session: got status %d, want StatusOK", got)
 	}
+
 	if u := s.m.Usage(); u.Sessions != last || u.Responses != (last-1)*kv.Slots {
 		t.Errorf("%+v, want one removed, one expired and one new session", u)
 	}
@@ -115,7 +126,6 @@ func TestOpenBeforeTheSweep(t *testing.T) {
 	s.holds("a", "new")
 }
 
-// A write with a sequence number allocates no more memory than one without.
 func TestNumberAllocatesNothing(t *testing.T) {
 	m := new(kv.Machine)
 	apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{1}}})
@@ -124,26 +134,30 @@ func TestNumberAllocatesNothing(t *testing.T) {
 	c := &e.Commands[0]
 	one := func() { dst = m.Apply(m.Index()+1, 1, &e, dst[:0]) }
 	plain := testing.AllocsPerRun(1000, one)
+
 	next := func() {
 		c.ID = kv.DedupID{Session: kv.SessionID{1}, Sequence: c.ID.Sequence + 1}
 		one()
 	}
 	for range kv.Slots {
-		next() // the session gets the memory that it needs
+		next() // warm up by allocating all of the slots
 	}
+
 	if n := testing.AllocsPerRun(1000, next); n > plain || dst[0].Status != kv.StatusOK {
 		t.Errorf("write with a sequence number: got %v allocations and %+v, want at most %v and StatusOK", n, dst[0], plain)
 	}
 }
 
-// A view copies no results. The first use of a session after it copies only the results of that
-// session. (No other test runs at the same time.)
+// Taking a view does not copy any results. Each session's results are copied the next time it is
+// used. This test measures allocations, so it cannot run in parallel.
 func TestViewCopiesNoAnswers(t *testing.T) {
 	const sessions, one = 200, kv.Slots * 64
 	m := filled(sessions)
+
 	taken := allocated(func() { m.View() })
 	used := allocated(func() { apply(m, in(put("k", "v"), 0, 1)) })
 	again := allocated(func() { apply(m, in(put("k", "v"), 0, 2)) })
+
 	if taken > 4<<10 || used > one+16<<10 || again > 4<<10 {
 		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d, want at most %d, %d and %d", taken, used, again, 4<<10, one+16<<10, 4<<10)
 	}
@@ -152,7 +166,7 @@ func TestViewCopiesNoAnswers(t *testing.T) {
 	}
 }
 
-// allocated returns how many bytes f allocates.
+// allocatedBytes returns the number of bytes that f allocates.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -161,7 +175,8 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// A delivered response frees its room, and its write is still not executed again.
+// Reporting a response as delivered frees its space, but does not allow the write to be executed
+// again.
 func TestDeliveredResponsesAreFreed(t *testing.T) {
 	s := newStory(t, func(l *kv.Limits) { l.MaxKeyBytes = 2000 })
 	s.open(1)
@@ -169,13 +184,15 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	deliver := func(numbers ...uint64) {
 		s.do(kv.Command{Op: kv.OpRenewSession, ID: kv.DedupID{Session: kv.SessionID{1}}, Delivered: numbers})
 	}
+
 	s.want(long(1), kv.StatusOK, false)
 	s.want(long(2+kv.Slots), kv.StatusOK, false)
-	deliver(2, 900) // a late report must not free the response to the slot's next write
+	deliver(2, 900) // a stale report must not free a newer response in the same slot
 	s.want(long(3), kv.StatusFull, false)
 	if fill := s.m.Fill(); fill.Responses != 1 {
-		t.Errorf("fill = %+v, want full responses", fill)
+		t.Errorf("fill ratios = %+v, want Responses to be 1", fill)
 	}
+
 	deliver(1)
 	s.want(long(4), kv.StatusOK, false)
 	s.want(long(1), kv.StatusResponseDropped, false)

@@ -10,23 +10,24 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// logged is an entry as raft passes it to a node.
+// A logEntry is an encoded entry as delivered by raft.
 type logged struct {
 	term uint64
 	data []byte
 }
 
-// writer makes random commands. It uses few keys, sessions and idempotency keys, so that conditions
-// fail and retries occur.
+// A generator produces random commands. It draws from a small set of keys, sessions and idempotency
+// keys, so that failed conditions and retries are common.
 type writer struct {
 	rnd  *rand.Rand
-	next [6]uint64 // number of each session
+	next [6]uint64 // sequence counter for each session
 	sent []kv.Command
 }
 
 func (w *writer) command() kv.Command {
 	session := w.rnd.IntN(len(w.next))
 	id := kv.DedupID{Session: kv.SessionID{byte(session)}}
+
 	switch w.rnd.IntN(40) {
 	case 0:
 		return kv.Command{Op: kv.OpTermStart, Limits: kv.Limits{
@@ -45,11 +46,11 @@ func (w *writer) command() kv.Command {
 	case 6, 7, 8, 9, 10, 11, 12, 13:
 		if len(w.sent) > 0 {
 			if w.rnd.IntN(4) == 0 {
-				c := w.sent[max(0, len(w.sent)-1-w.rnd.IntN(8))] // another one with the same deduplication id
+				c := w.sent[max(0, len(w.sent)-1-w.rnd.IntN(8))] // reuse a deduplication ID for a different write
 				c.Op, c.Value = kv.OpPut, []byte("another")
 				return c
 			}
-			return w.sent[w.rnd.IntN(len(w.sent))] // again, perhaps much later
+			return w.sent[w.rnd.IntN(len(w.sent))] // retry an earlier write, possibly a very old one
 		}
 	case 14:
 		if w.rnd.IntN(3) == 0 {
@@ -60,11 +61,12 @@ func (w *writer) command() kv.Command {
 		}
 		return kv.Command{Op: kv.OpMemberName, Key: fmt.Append(nil, "n", w.rnd.IntN(5)), Allowed: w.rnd.IntN(2) > 0}
 	}
+
 	c := w.write()
 	if w.rnd.IntN(2) == 0 {
 		w.next[session] += 1 + w.rnd.Uint64N(3)
 		id.Sequence = w.next[session]
-		id.Sequence = id.Sequence%3 + id.Sequence/3*kv.Slots + 1 // few slots, so that they are used again
+		id.Sequence = id.Sequence%3 + id.Sequence/3*kv.Slots + 1 // stick to a few slots so that they get reused
 		c.ID = id
 	}
 	if w.rnd.IntN(2) == 0 {
@@ -75,6 +77,7 @@ func (w *writer) command() kv.Command {
 		c.ID.Scope[0] = byte(w.rnd.IntN(2))
 		c.ID.Fingerprint[0] = byte(w.rnd.IntN(10) / 9)
 	}
+
 	w.sent = append(w.sent, c)
 	return c
 }
@@ -84,6 +87,7 @@ func (w *writer) write() kv.Command {
 	if cond.Kind == kv.CondMatch || cond.Kind == kv.CondNoMatch {
 		cond.Revs = []uint64{w.rnd.Uint64N(900), w.rnd.Uint64N(900)}
 	}
+
 	key := fmt.Sprint("k", w.rnd.IntN(20))
 	switch w.rnd.IntN(8) {
 	case 0, 1:
@@ -91,6 +95,7 @@ func (w *writer) write() kv.Command {
 	case 2, 3:
 		return w.txn(key)
 	}
+
 	c := put(key, fmt.Sprint(w.rnd.Uint64()), cond)
 	c.TTL = w.rnd.Uint64N(2) * w.rnd.Uint64N(50)
 	if w.rnd.IntN(4) == 0 {
@@ -104,6 +109,7 @@ func (w *writer) txn(key string) kv.Command {
 	if w.rnd.IntN(2) == 0 {
 		t.Checks = []kv.Check{{Range: kv.Range{Key: key, IsPrefix: w.rnd.IntN(2) == 0}, Summary: kv.Summary{Count: w.rnd.Uint64N(2)}}}
 	}
+
 	for range w.rnd.IntN(4) {
 		t.Changes = append(t.Changes, kv.Change{
 			Kind: kv.ChangeKind(w.rnd.IntN(5)), Key: fmt.Append(nil, "k", w.rnd.IntN(20)),
@@ -113,7 +119,8 @@ func (w *writer) txn(key string) kv.Command {
 	return kv.Command{Op: kv.OpTxn, Txn: t}
 }
 
-// history returns a log with several leaders, late entries of former leaders, and time that passes.
+// randomLog generates a log that includes leader changes, late entries from former leaders and an
+// advancing clock.
 func history(seed uint64, entries int) []logged {
 	w := writer{rnd: rand.New(rand.NewPCG(seed, 1))}
 	var out []logged
@@ -122,6 +129,7 @@ func history(seed uint64, entries int) []logged {
 		if elapsed += w.rnd.Uint64N(4); w.rnd.IntN(25) == 0 {
 			term, elapsed = term+1+w.rnd.Uint64N(2), 0
 		}
+
 		e := kv.Entry{Term: term, Elapsed: elapsed, Commands: make([]kv.Command, 1+w.rnd.IntN(5))}
 		if w.rnd.IntN(10) == 0 {
 			e.Term, e.Elapsed = term-1, w.rnd.Uint64N(1000)
@@ -134,7 +142,7 @@ func history(seed uint64, entries int) []logged {
 	return out
 }
 
-// follow applies logged entries, and returns their results.
+// applyLog decodes and applies entries, and returns their results.
 func follow(t *testing.T, m *kv.Machine, entries []logged) (out []kv.Result) {
 	t.Helper()
 	for _, l := range entries {
@@ -147,6 +155,7 @@ func follow(t *testing.T, m *kv.Machine, entries []logged) (out []kv.Result) {
 	return out
 }
 
+// roundTrip returns a copy of m made by writing a snapshot and reading it back.
 func restored(t *testing.T, m *kv.Machine) *kv.Machine {
 	t.Helper()
 	back, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
@@ -156,12 +165,13 @@ func restored(t *testing.T, m *kv.Machine) *kv.Machine {
 	return back
 }
 
-// The same log gives the same state and the same results, also if a snapshot replaces its beginning.
+// A log always produces the same state and results, even if the machine is restored from a snapshot
+// partway through.
 func TestSameLogSameState(t *testing.T) {
 	t.Parallel()
 	const length = 300
 	const repeats = kv.StatusLate + 1
-	var seen [repeats + 1]int // by status
+	var seen [repeats + 1]int // indexed by status, with an extra element for replays
 	for seed := range uint64(40) {
 		entries := history(seed, length)
 		straight := new(kv.Machine)
@@ -171,6 +181,7 @@ func TestSameLogSameState(t *testing.T) {
 				seen[repeats]++
 			}
 		}
+
 		for _, cut := range []int{0, 1, 77, 150, length} {
 			first := new(kv.Machine)
 			got := follow(t, first, entries[:cut])
@@ -181,15 +192,16 @@ func TestSameLogSameState(t *testing.T) {
 			}
 		}
 	}
+
 	for status, n := range seen {
 		if n < 20 && kv.Status(status) != kv.StatusTooManyKeys {
-			t.Errorf("status %d comes only %d times: the histories try too little; all: %v", status, n, seen)
+			t.Errorf("random logs produced status %d only %d times, want at least 20 (all counts: %v)", status, n, seen)
 		}
 	}
 }
 
-// Three machines are equal after each entry, although one is restored again and again, and views of
-// another one are taken.
+// Run three machines in lockstep. One is left alone, one has a view taken before every entry, and
+// one is restored from a snapshot before every entry.
 func TestMachinesStayEqual(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(10) {
@@ -200,6 +212,7 @@ func TestMachinesStayEqual(t *testing.T) {
 			before := old.Hash()
 			want := follow(t, plain, one)
 			fresh = restored(t, fresh)
+
 			if !slices.Equal(follow(t, viewed, one), want) || !slices.Equal(follow(t, fresh, one), want) {
 				t.Fatalf("seed %d, entry %d: the machines' results differ, want %+v from all", seed, i, want)
 			}
@@ -207,11 +220,12 @@ func TestMachinesStayEqual(t *testing.T) {
 			if viewed.View().Hash() != hash || fresh.View().Hash() != hash {
 				t.Fatalf("seed %d, entry %d: the machines' hashes differ, want the same state in all", seed, i)
 			}
+
 			if old.Hash() != before {
-				t.Fatalf("seed %d, entry %d: a view taken before it has changed", seed, i)
+				t.Fatalf("seed %d, entry %d: applying the entry modified an earlier view", seed, i)
 			}
 			if plain.Usage() != fresh.Usage() {
-				t.Fatalf("seed %d, entry %d: usage of the restored machine: got %+v, want %+v", seed, i, fresh.Usage(), plain.Usage())
+				t.Fatalf("seed %d, entry %d: restored machine's usage = %+v, want %+v", seed, i, fresh.Usage(), plain.Usage())
 			}
 		}
 	}

@@ -6,34 +6,35 @@ import (
 	"unsafe"
 )
 
-// tree is a B+ tree that has records in the byte order of their keys. It is copied on write: taking a
-// view takes constant time, and afterwards the tree copies each page, a few KiB, before it changes the
-// page for the first time. So a view can be read for a long time without delaying writes.
+// A tree is a copy-on-write B+ tree of records, sorted by key in byte order. Taking a view is O(1),
+// after which each page (a few KiB) is copied the first time it is modified. A view can therefore
+// be held for a long time without delaying writes.
 //
-// Several goroutines may take views concurrently, but not while the tree is changed.
+// Multiple goroutines may take views concurrently, but not while the tree is being modified.
 type tree struct {
 	version
-	views atomic.Uint64 // number of views that were taken
+	views atomic.Uint64 // incremented each time a view is taken
 }
 
-// version is the content of a tree at one moment.
+// A version holds the contents of a tree at a point in time.
 type version struct {
-	root  *page // nil if there was never a key
+	root  *page // nil until the first key is inserted
 	count int   // number of keys
-	bytes int64 // sum of dataBytes of all records
+	bytes int64 // total dataBytes of all records
 }
 
-// view returns the current content of the tree.
+// view returns an immutable view of the tree's current contents.
 func (t *tree) view() version {
 	t.views.Add(1)
 	return t.version
 }
 
-// Get returns the item of a key. The caller must not change the value.
+// Get looks up key. The caller must not modify the returned value.
 func (v version) Get(key []byte) (Item, bool) {
 	if v.root == nil {
 		return Item{}, false
 	}
+
 	p := v.root
 	for !p.isLeaf() {
 		p = p.children[p.childIndex(stringOf(key))]
@@ -44,11 +45,10 @@ func (v version) Get(key []byte) (Item, bool) {
 	return Item{}, false
 }
 
-// stringOf returns a key as a string that uses the same memory.
+// unsafeString converts key to a string without copying it.
 func stringOf(key []byte) string { return unsafe.String(unsafe.SliceData(key), len(key)) }
 
-// ascend calls visit for the records whose key is not less than from, in order, until visit returns
-// false.
+// ascend calls visit for each record with a key >= from, in order, until visit returns false.
 func (v version) ascend(from string, visit func(record) bool) {
 	if v.root != nil {
 		v.root.ascend(from, visit)
@@ -65,22 +65,25 @@ func (p *page) ascend(from string, visit func(record) bool) (more bool) {
 		}
 		return true
 	}
+
 	for _, child := range p.children[p.childIndex(from):] {
 		if !child.ascend(from, visit) {
 			return false
 		}
-		from = "" // later children have only greater keys, and from may lack their prefix
+		// The remaining children only hold larger keys, and the bound might not share their prefix.
+		from = ""
 	}
 	return true
 }
 
-// descend calls visit for the records below p whose keys are less than end, the greatest first, until
+// descend calls visit for each record in p's subtree with a key < end, in descending order, until
 // visit returns false. If end is empty, there is no upper bound.
 func (p *page) descend(end string, visit func(record) bool) (more bool) {
 	count := len(p.records)
 	if end != "" {
 		count, _ = p.find(end)
 	}
+
 	if p.isLeaf() {
 		for _, r := range slices.Backward(p.records[:count]) {
 			if !visit(r) {
@@ -89,20 +92,24 @@ func (p *page) descend(end string, visit func(record) bool) (more bool) {
 		}
 		return true
 	}
+
 	for _, child := range slices.Backward(p.children[:count+1]) {
 		if !child.descend(end, visit) {
 			return false
 		}
-		end = "" // earlier children have only smaller keys, and end may lack their prefix
+		// The remaining children only hold smaller keys, and the bound might not share their
+		// prefix.
+		end = ""
 	}
 	return true
 }
 
-// set adds a record, or replaces the one with the same key, whose revision must not be higher.
+// set inserts r, replacing any record with the same key. The key's revision must not decrease.
 func (t *tree) set(r record) {
 	if t.root == nil {
 		t.root = t.newPage(nil, nil)
 	}
+
 	t.root = t.writable(t.root)
 	t.setBelow(t.root, r)
 	if len(t.root.records) > pageLen {
@@ -111,8 +118,8 @@ func (t *tree) set(r record) {
 	}
 }
 
-// setBelow sets a record in p or below it. p must be writable, and may have one record too many
-// afterwards.
+// setInSubtree inserts r into the subtree rooted at p, which must be writable. It may leave p with
+// one record too many.
 func (t *tree) setBelow(p *page, r record) {
 	before := t.count
 	if p.isLeaf() {
@@ -125,6 +132,7 @@ func (t *tree) setBelow(p *page, r record) {
 			t.split(p, i)
 		}
 	}
+
 	p.summary.add(Summary{Count: uint64(t.count - before), Rev: r.item().Rev})
 }
 
@@ -140,24 +148,26 @@ func (t *tree) setInLeaf(p *page, r record) {
 	t.count++
 }
 
-// split replaces child i of p, which has too many records, by two pages with half of them each. The
-// last leaf keeps as many records as fit, so keys that arrive in order fill each page.
+// split splits p's overfull child i in half. If the child is p's last leaf, the left page is filled
+// completely instead, so that sequential inserts produce full pages.
 func (t *tree) split(p *page, i int) {
 	old := p.children[i]
 	half := len(old.records) / 2
 	if old.isLeaf() && i == len(p.children)-1 {
 		half = pageLen
 	}
+
 	separator := old.records[half]
 	rest := old.records[half:]
 	var left, right []*page
 	if old.isLeaf() {
-		separator = keyRecord([]byte(separator.key())) // a copy does not keep the value in memory
+		separator = keyRecord([]byte(separator.key())) // copy the key to avoid pinning the value
 	} else {
 		rest = rest[1:] // the separator moves up into p
 		left = old.children[:half+1]
 		right = old.children[half+1:]
 	}
+
 	p.insert(i, separator)
 	p.children = slices.Insert(p.children, i+1, t.newPage(rest, right))
 	p.children[i] = t.newPage(old.records[:half], left)
@@ -165,12 +175,13 @@ func (t *tree) split(p *page, i int) {
 	p.updatePrefix(i + 1)
 }
 
-// delete removes the record of a key, if there is one.
+// delete removes key if it exists.
 func (t *tree) delete(key []byte) {
 	old, found := t.Get(key)
 	if !found {
 		return
 	}
+
 	t.root = t.writable(t.root)
 	t.deleteBelow(t.root, stringOf(key), old.Rev)
 	t.count--
@@ -179,7 +190,7 @@ func (t *tree) delete(key []byte) {
 	}
 }
 
-// deleteBelow removes the record of an existing key from p or a page below it. p must be writable.
+// deleteFromSubtree removes an existing key from the subtree rooted at p, which must be writable.
 func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 	if p.isLeaf() {
 		i, _ := p.find(key)
@@ -193,6 +204,7 @@ func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 			t.merge(p, min(i, len(p.children)-2))
 		}
 	}
+
 	p.summary.Count--
 	wasNewest := rev != 0 && rev == p.summary.Rev
 	if wasNewest {
@@ -200,7 +212,8 @@ func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 	}
 }
 
-// merge merges the children i and i+1 of p. If there are too many records for one page, it makes two.
+// merge combines children i and i+1 of p. If the result is too large for one page, it is split
+// again.
 func (t *tree) merge(p *page, i int) {
 	left := p.children[i]
 	right := p.children[i+1]
@@ -210,6 +223,7 @@ func (t *tree) merge(p *page, i int) {
 	}
 	records = append(records, right.records...)
 	children := slices.Concat(left.children, right.children)
+
 	p.remove(i)
 	p.children = slices.Delete(p.children, i, i+1)
 	if len(records) > pageLen {

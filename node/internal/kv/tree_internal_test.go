@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// check checks every page of a tree: its length, the order of its keys, and that they are between the
-// separators above.
+// checkInvariants verifies that every page in p's subtree has a valid size, and that its keys are
+// sorted and lie between the parent's separators.
 func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int) {
 	t.Helper()
 	last := from
@@ -20,6 +20,7 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		}
 		last = k
 	}
+
 	if len(p.records) > pageLen || cap(p.records) > pageLen+1 {
 		t.Fatalf("a page has %d records and capacity for %d, want at most %d and %d", len(p.records), cap(p.records), pageLen, pageLen+1)
 	}
@@ -27,7 +28,8 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		slices.ContainsFunc(p.children[len(p.children):cap(p.children)], func(child *page) bool { return child != nil }) {
 		t.Fatal("a page still refers to removed records or children")
 	}
-	alike := 0 // what all keys between these two begin with
+
+	alike := 0 // length of the prefix shared by all keys in [from, to)
 	for to != "" && alike < min(len(from), len(to)) && from[alike] == to[alike] {
 		alike++
 	}
@@ -36,18 +38,21 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 	}
 	for i, r := range p.records {
 		if want := head(r.key(), p.prefixLen); p.heads[i] != want {
-			t.Fatalf("%q has the head %x after %d bytes, want %x", r.key(), p.heads[i], p.prefixLen, want)
+			t.Fatalf("head of %q = %x (prefixLen %d), want %x", r.key(), p.heads[i], p.prefixLen, want)
 		}
 	}
+
 	if p.isLeaf() {
 		if len(p.records) == 0 && !root {
-			t.Fatal("a leaf is empty")
+			t.Fatal("non-root leaf is empty")
 		}
 		return 1, len(p.records)
 	}
+
 	if len(p.children) != len(p.records)+1 || (!root && len(p.records) < minLen) || len(p.records) == 0 {
 		t.Fatalf("a page has %d children and %d separators, want one more child, and at least %d separators (1 in the root)", len(p.children), len(p.records), minLen)
 	}
+
 	for i, child := range p.children {
 		low, high := from, to
 		if i > 0 {
@@ -65,19 +70,20 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 	return depth + 1, count
 }
 
-// holds checks that a version has exactly the wanted keys and values.
+// checkContents verifies that v contains exactly the keys and values in want.
 func (v version) holds(t *testing.T, want map[string]string) {
 	t.Helper()
 	if v.root != nil {
 		if _, n := v.root.check(t, true, "", ""); n != v.count {
-			t.Fatalf("the tree counts %d keys, want %d as in its pages", v.count, n)
+			t.Fatalf("tree's count = %d, but its pages hold %d keys", v.count, n)
 		}
 	}
+
 	keys := slices.Sorted(maps.Keys(want))
 	var got []string
 	v.ascend("", func(r record) bool {
 		if value := string(r.item().Value); value != want[r.key()] {
-			t.Fatalf("%q is %q, want %q", r.key(), value, want[r.key()])
+			t.Fatalf("ascend: value of %q = %q, want %q", r.key(), value, want[r.key()])
 		}
 		got = append(got, r.key())
 		return true
@@ -85,14 +91,17 @@ func (v version) holds(t *testing.T, want map[string]string) {
 	if v.count != len(want) || !slices.Equal(got, keys) {
 		t.Fatalf("it has %d keys, and visits %d; want %d", v.count, len(got), len(want))
 	}
+
 	for i := 0; i < len(keys); i += 1 + len(keys)/20 {
 		if it, ok := v.Get([]byte(keys[i])); !ok || string(it.Value) != want[keys[i]] {
-			t.Fatalf("%q is %q (%v), want %q", keys[i], it.Value, ok, want[keys[i]])
+			t.Fatalf("Get(%q) = %q, %v; want %q, true", keys[i], it.Value, ok, want[keys[i]])
 		}
+
 		behind := keys[i] + "\x00"
 		if _, ok := v.Get([]byte(behind)); ok != (i+1 < len(keys) && keys[i+1] == behind) {
 			t.Fatalf("lookup of the key right behind %q: got found %v, want %v", keys[i], ok, !ok)
 		}
+
 		rest := 0
 		v.ascend(keys[i]+"\x00", func(r record) bool { rest++; return true })
 		if rest != len(keys)-i-1 {
@@ -101,7 +110,7 @@ func (v version) holds(t *testing.T, want map[string]string) {
 	}
 }
 
-// The tree behaves like a sorted map, and its views do not change.
+// The tree must behave like a sorted map, and its views must never change.
 func TestTree(t *testing.T) {
 	t.Parallel()
 	type seen struct {
@@ -111,19 +120,21 @@ func TestTree(t *testing.T) {
 	number := func(next func(r *rand.Rand, i int) int) func(*rand.Rand, int) string {
 		return func(r *rand.Rand, i int) string { return fmt.Sprintf("%07d", next(r, i)) }
 	}
+
 	for name, next := range map[string]func(r *rand.Rand, i int) string{
-		"random":     number(func(r *rand.Rand, _ int) int { return r.IntN(6000) }),
-		"ascending":  number(func(_ *rand.Rand, i int) int { return i }),
-		"descending": number(func(_ *rand.Rand, i int) int { return 1e6 - i }),
-		"in turns":   number(func(_ *rand.Rand, i int) int { return i%5*1e5 + i }),
-		"alike":      func(r *rand.Rand, _ int) string { return alike(r) },
+		"random":       number(func(r *rand.Rand, _ int) int { return r.IntN(6000) }),
+		"ascending":    number(func(_ *rand.Rand, i int) int { return i }),
+		"descending":   number(func(_ *rand.Rand, i int) int { return 1e6 - i }),
+		"interleaved":  number(func(_ *rand.Rand, i int) int { return i%5*1e5 + i }),
+		"similar keys": func(r *rand.Rand, _ int) string { return alike(r) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := rand.New(rand.NewPCG(1, 2))
 			tr, want, views := new(tree), map[string]string{}, []seen(nil)
+
 			for i := range 40_000 {
-				growing := i/10_000%2 == 0 // and then shrinking
+				growing := i/10_000%2 == 0 // alternate between growing and shrinking
 				if key := next(r, i); growing || r.IntN(4) == 0 {
 					value := fmt.Sprint(i)
 					tr.set(newRecord([]byte(key), Item{Value: []byte(value), Rev: uint64(i + 1), Writes: 1}))
@@ -140,9 +151,11 @@ func TestTree(t *testing.T) {
 					views = append(views, seen{tr.view(), maps.Clone(want)})
 				}
 			}
+
 			for _, v := range views {
 				v.holds(t, v.want)
 			}
+
 			for key := range want {
 				tr.delete([]byte(key))
 			}
@@ -153,8 +166,8 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// alike returns one of many keys that differ in few bytes near their end, or that are prefixes of
-// others.
+// similarKey returns a random key from a set whose members differ in only a few bytes or are
+// prefixes of one another.
 func alike(r *rand.Rand) string {
 	b := make([]byte, 1+r.IntN(30))
 	for i := range b {
@@ -165,7 +178,7 @@ func alike(r *rand.Rand) string {
 	return string(b)
 }
 
-// pickFrom returns a random key of a version.
+// pickKey returns a random key from v.
 func pickFrom(r *rand.Rand, v version) string {
 	p := v.root
 	for !p.isLeaf() {
@@ -174,19 +187,18 @@ func pickFrom(r *rand.Rand, v version) string {
 	return p.records[r.IntN(len(p.records))].key()
 }
 
-// Keys that are added in ascending order fill their pages, and in descending order at least half of
-// them.
+// Ascending inserts should leave pages full, and descending inserts at least half full.
 func TestPagesAreFull(t *testing.T) {
 	t.Parallel()
 	const n = 100 * pageLen
 	for _, c := range []struct {
 		name   string
 		number func(i int) int
-		atMost int // leaves
+		atMost int
 	}{
 		{"ascending", func(i int) int { return i }, n / pageLen},
 		{"descending", func(i int) int { return 2*n - i }, n/(pageLen/2) + 1},
-		{"descending behind a full page", func(i int) int {
+		{"descending after a full page", func(i int) int {
 			if i < pageLen {
 				return i
 			}
@@ -213,7 +225,7 @@ func (p *page) leaves() (n int) {
 	return n
 }
 
-// The separators of a tree do not keep deleted values in memory.
+// Separators must be copies of keys, or they would keep deleted values in memory.
 func TestSeparatorsAreCopies(t *testing.T) {
 	t.Parallel()
 	tr := new(tree)
@@ -221,14 +233,15 @@ func TestSeparatorsAreCopies(t *testing.T) {
 	for i := range 10_000 {
 		tr.set(newRecord(fmt.Appendf(nil, "%05d", i*7919%10_000), Item{Value: value, Rev: 1, Writes: 1}))
 	}
+
 	for _, r := range tr.root.records {
 		if len(r) > 10 {
-			t.Fatalf("a separator has %d bytes, want at most 10", len(r))
+			t.Fatalf("separator is %d bytes long, want at most 10", len(r))
 		}
 	}
 }
 
-// checkSummaries compares the summaries of random ranges with the keys in them.
+// checkSummaries compares Summarize with a brute-force scan on random ranges.
 func (v version) checkSummaries(t *testing.T, randomKey func() string) {
 	t.Helper()
 	for i := range 12 {
@@ -240,6 +253,7 @@ func (v version) checkSummaries(t *testing.T, randomKey func() string) {
 		if i%4 > 1 {
 			r.Last = randomKey()
 		}
+
 		var want Summary
 		for key, it := range (Items{version: v}).All(r.Key, r.Start) {
 			if r.Last == "" || key <= r.Last {

@@ -1,6 +1,6 @@
-// Package kvjson reads and writes the JSON objects for keys and values, in the API and in backups. JSON
-// strings must be UTF-8, so other bytes are encoded as base64, in a field whose name ends in _base64.
-// Errors wrap input.ErrBadInput.
+// Package kvjson reads and writes the JSON representation of keys and values used in the API and in
+// backups. JSON strings must be valid UTF-8, so binary data is base64-encoded in a field whose name
+// ends in _base64. Errors wrap input.ErrBadInput.
 package kvjson
 
 import (
@@ -16,23 +16,24 @@ import (
 	"github.com/dengine/dengine/node/internal/input"
 )
 
-// Object reads the fields of a JSON object one by one. It is stricter than encoding/json: the names
-// must match exactly, and none may occur twice. Otherwise two programs could read the same request
-// differently. It is also faster, since it uses encoding/json only for strings with escape
-// sequences, and for errors.
+// An Object decodes a JSON object one field at a time. It is stricter than encoding/json in that
+// field names must match exactly and duplicates are rejected, so two parsers cannot interpret the
+// same request differently. It is also faster, since it only falls back to encoding/json for
+// escaped strings and error messages.
 type Object struct {
 	data   []byte
-	rest   []byte // the end of data, which has not been read yet
+	rest   []byte // unread portion of data
 	known  []string
 	trying bool // a call to Try is in progress
 }
 
-// EachField parses data, a JSON object, and calls read with the name of each field. read must
-// consume the value with Value or Values. A field whose name is not in known is an error.
+// EachField parses the JSON object in data and calls read with the name of each field. read must
+// consume the field's value with Value or Values. Fields that are not listed in known are rejected.
 func EachField(data []byte, known []string, read func(o *Object, name string) error) error {
 	if !utf8.Valid(data) {
 		return fmt.Errorf("body: %w: not UTF-8; send binary data in a field whose name ends in _base64", input.ErrBadInput)
 	}
+
 	o := &Object{data: data, rest: data}
 	err := o.Fields("body", known, read)
 	if err == nil && len(o.skipSpace()) > 0 {
@@ -41,12 +42,12 @@ func EachField(data []byte, known []string, read func(o *Object, name string) er
 	return err
 }
 
-// Fields consumes a value that must be an object, as EachField does. what names it in errors.
+// Fields is like EachField but consumes a nested object. label identifies the object in errors.
 func (o *Object) Fields(what string, known []string, read func(o *Object, name string) error) error {
 	o.known = known
-	seen := 0 // a bit for each known field
+	seen := 0 // bitmask of indexes into known
 	return o.each('{', '}', what, wantObject, func() error {
-		o.known = known // read may have consumed another object
+		o.known = known // may have been overwritten by a nested object
 		name, err := o.text(what)
 		if err != nil {
 			return err
@@ -54,6 +55,7 @@ func (o *Object) Fields(what string, known []string, read func(o *Object, name s
 		if !o.take(':') {
 			return o.unexpected(what, wantObject)
 		}
+
 		i := slices.Index(known, string(name))
 		switch {
 		case i < 0:
@@ -66,7 +68,7 @@ func (o *Object) Fields(what string, known []string, read func(o *Object, name s
 	})
 }
 
-// Elements consumes a value that must be an array, and calls read to consume each element.
+// Elements consumes an array, calling read to consume each element.
 func (o *Object) Elements(name string, read func() error) error {
 	return o.each('[', ']', name, "a list", read)
 }
@@ -90,7 +92,7 @@ func (o *Object) Try(name string, read func() error) (readErr, err error) {
 	return readErr, nil
 }
 
-// Bool consumes a value that must be true or false.
+// Bool consumes a boolean.
 func (o *Object) Bool(name string) (bool, error) {
 	word := o.word()
 	if word != "true" && word != "false" {
@@ -99,7 +101,7 @@ func (o *Object) Bool(name string) (bool, error) {
 	return word == "true", nil
 }
 
-// Int consumes a value that must be a whole number.
+// Int consumes an integer.
 func (o *Object) Int(name string) (int64, error) {
 	word := o.word()
 	n, err := strconv.ParseInt(word, 10, 64)
@@ -109,7 +111,7 @@ func (o *Object) Int(name string) (int64, error) {
 	return n, nil
 }
 
-// word consumes a value that is not a string, array or object.
+// literal consumes a value other than a string, array or object.
 func (o *Object) word() string {
 	rest := o.skipSpace()
 	end := max(0, bytes.IndexAny(rest, ",}] \t\r\n"))
@@ -117,13 +119,14 @@ func (o *Object) word() string {
 	return string(rest[:end])
 }
 
-// Value consumes and returns the value of a field, which must be a string. It decodes the string if
-// the name ends in _base64. The result may refer to the data of the object.
+// Value consumes a string and returns its contents, decoding them if name ends in _base64. The
+// result may alias the input.
 func (o *Object) Value(name string) ([]byte, error) {
 	text, err := o.text(name)
 	if err != nil || !strings.HasSuffix(name, "_base64") {
 		return text, err
 	}
+
 	value, err := base64.StdEncoding.Strict().DecodeString(string(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w: not base64: %w", name, input.ErrBadInput, err)
@@ -131,17 +134,19 @@ func (o *Object) Value(name string) ([]byte, error) {
 	return value, nil
 }
 
-// text consumes a value that must be a string.
+// text consumes a string.
 func (o *Object) text(name string) ([]byte, error) {
 	rest := o.skipSpace()
 	if !o.take('"') {
 		return nil, o.unexpected(name, "a string")
 	}
+
 	end := 1 + unescapedLen(o.rest, 0)
-	if end < len(rest) && rest[end] == '"' { // the string has no escape sequence
+	if end < len(rest) && rest[end] == '"' { // fast path: no escape sequences
 		o.rest = rest[end+1:]
 		return rest[1:end:end], nil
 	}
+
 	var text string
 	dec := json.NewDecoder(bytes.NewReader(rest))
 	if dec.Decode(&text) != nil {
@@ -149,8 +154,9 @@ func (o *Object) text(name string) ([]byte, error) {
 	}
 	encoded := rest[:dec.InputOffset()]
 	o.rest = rest[len(encoded):]
-	// The decoder returns U+FFFD for half of a surrogate pair, but the string may also contain that
-	// character.
+
+	// The decoder replaces an unpaired surrogate with U+FFFD, so treat that character as an error
+	// unless it was in the input.
 	if strings.ContainsRune(text, utf8.RuneError) &&
 		!bytes.ContainsRune(encoded, utf8.RuneError) &&
 		!bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
@@ -159,8 +165,7 @@ func (o *Object) text(name string) ([]byte, error) {
 	return []byte(text), nil
 }
 
-// Values consumes the value of a field, which must be an array of strings, and calls add with each,
-// as Value returns it.
+// Values consumes an array of strings, decoding each one like Value and passing it to add.
 func (o *Object) Values(name string, add func([]byte) error) error {
 	return o.each('[', ']', name, "a list of strings", func() error {
 		v, err := o.Value(name)
@@ -171,8 +176,8 @@ func (o *Object) Values(name string, add func([]byte) error) error {
 	})
 }
 
-// each calls read for each element between the characters first and last. want describes the whole
-// value.
+// each calls read for each comma-separated element between the opening and closing delimiters. want
+// describes the expected value in errors.
 func (o *Object) each(first, last byte, name, want string, read func() error) error {
 	if !o.take(first) {
 		return o.unexpected(name, want)
@@ -180,6 +185,7 @@ func (o *Object) each(first, last byte, name, want string, read func() error) er
 	if o.take(last) {
 		return nil
 	}
+
 	for more := true; more; more = o.take(',') {
 		if err := read(); err != nil {
 			return err
@@ -191,15 +197,15 @@ func (o *Object) each(first, last byte, name, want string, read func() error) er
 	return nil
 }
 
-// skipSpace skips white space, and returns the rest of the data.
+// skipSpace skips whitespace and returns the remaining input.
 func (o *Object) skipSpace() []byte {
-	if len(o.rest) > 0 && o.rest[0] <= ' ' { // compact JSON skips the call
+	if len(o.rest) > 0 && o.rest[0] <= ' ' { // avoid the call for compact JSON
 		o.rest = bytes.TrimLeft(o.rest, " \t\r\n")
 	}
 	return o.rest
 }
 
-// take skips white space and the character c. It reports whether c was the next character.
+// accept skips whitespace and then consumes c if it is the next byte. It reports whether it did.
 func (o *Object) take(c byte) bool {
 	rest := o.skipSpace()
 	if len(rest) == 0 || rest[0] != c {
@@ -209,14 +215,16 @@ func (o *Object) take(c byte) bool {
 	return true
 }
 
-// wantObject describes the whole body. unexpected adds the names of the fields.
+// wantObject is the start of an error's description of an object. unexpected appends the field
+// names.
 const wantObject = "a JSON object with "
 
-// unexpected returns the error for data that is not JSON, or for a value that is not what it must be.
+// unexpected returns the error for invalid JSON or a value of the wrong type.
 func (o *Object) unexpected(name, want string) error {
 	if want == wantObject {
 		want += strings.Join(o.known, ", ")
 	}
+
 	// Try checks the syntax itself. Rescanning the body for each bad value would take quadratic time.
 	if !o.trying {
 		if err := json.Unmarshal(o.data, new(json.RawMessage)); err != nil {

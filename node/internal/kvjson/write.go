@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 )
 
-// escapes has the escape sequences of the characters that JSON strings cannot contain.
+// escapes maps each byte that must be escaped in a JSON string to its escape sequence.
 var escapes = func() (all [256]string) {
 	for c := range ' ' {
 		all[c] = fmt.Sprintf(`\u%04x`, c)
@@ -24,26 +24,29 @@ var escapes = func() (all [256]string) {
 func AppendField(b []byte, name string, value []byte) []byte {
 	b = append(b, '"')
 	b = append(b, name...)
+
 	n := unescapedLen(value, notASCII)
 	if n < len(value) && !utf8.Valid(value[n:]) {
 		b = append(b, `_base64":"`...)
 		b = base64.StdEncoding.AppendEncode(b, value)
 		return append(b, '"')
 	}
+
 	b = append(b, `":"`...)
 	b = append(b, value[:n]...)
-	if n == len(value) { // as in most values
+	if n == len(value) { // common case: plain ASCII
 		return append(b, '"')
 	}
 	return appendEnd(b, value[n:])
 }
 
-// FieldLen returns how many bytes AppendField appends.
+// FieldLen returns the number of bytes that AppendField would append.
 func FieldLen(name string, value []byte) int {
 	n := len(`"":""`) + len(name)
 	if !utf8.Valid(value) {
 		return n + len("_base64") + base64.StdEncoding.EncodedLen(len(value))
 	}
+
 	n += len(value)
 	for i := unescapedLen(value, 0); i < len(value); i = unescapedLen(value, 0) {
 		n += len(escapes[value[i]]) - 1
@@ -52,7 +55,7 @@ func FieldLen(name string, value []byte) int {
 	return n
 }
 
-// appendEnd appends the end of a JSON string, with the quote.
+// appendStringTail appends s with JSON escaping, followed by the closing quote.
 func appendEnd(b, s []byte) []byte {
 	for {
 		n := unescapedLen(s, 0)
@@ -66,13 +69,13 @@ func appendEnd(b, s []byte) []byte {
 }
 
 const (
-	eachByte = 0x0101010101010101 // times c: a word in which each byte is c
-	notASCII = eachByte << 7      // the highest bit of each byte
+	eachByte = 0x0101010101010101 // multiply by c to repeat c in every byte
+	notASCII = eachByte << 7      // the high bit of every byte
 )
 
-// unescapedLen returns how many bytes at the beginning of s need no escape sequence in a JSON string.
-// With notASCII, it stops at non-ASCII characters too; otherwise, stop is 0. It checks 32 bytes at a
-// time, and then eight.
+// unescapedLen returns the length of the longest prefix of s that needs no escaping in a JSON
+// string. stop is either 0, or highBits to stop at non-ASCII bytes as well. For speed, it scans 32
+// and then 8 bytes at a time.
 func unescapedLen(s []byte, stop uint64) int {
 	rest := s
 	for len(rest) >= 32 {
@@ -82,9 +85,11 @@ func unescapedLen(s []byte, stop uint64) int {
 		}
 		rest = rest[32:]
 	}
+
 	for len(rest) >= 8 && special(rest, stop)&notASCII == 0 {
 		rest = rest[8:]
 	}
+
 	n := len(s) - len(rest)
 	for n < len(s) && escapes[s[n]] == "" && uint64(s[n])&stop == 0 {
 		n++
@@ -92,10 +97,11 @@ func unescapedLen(s []byte, stop uint64) int {
 	return n
 }
 
-// special looks for characters that need an escape sequence in the first eight bytes of s. The
-// result has a bit of notASCII exactly if there is one, or a byte with a bit of stop.
+// escapeMask tests the first eight bytes of s in parallel. The result has one of highBits set if
+// and only if some byte needs escaping or has a bit in common with stop.
 //
-// (x - eachByte*n) &^ x has such a bit exactly if a byte of x is less than n.
+// It relies on the fact that (x - eachByte*n) &^ x has one of highBits set if and only if some byte
+// of x is less than n.
 func special(s []byte, stop uint64) uint64 {
 	word := binary.LittleEndian.Uint64(s)
 	low := word ^ eachByte*2          // only quotes and control characters become less than 0x21

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Exactly the characters that JSON requires are escaped, at any position.
+// Characters are escaped only when JSON requires it, wherever they appear in the string.
 func TestJSONStringsEscapeWhatTheyMust(t *testing.T) {
 	t.Parallel()
 	for _, around := range []string{"~", "é", " ", "\x7f"} {

@@ -1,5 +1,5 @@
-// Package txn turns what a function reads and writes into a transaction for the state machine, and
-// enforces the limits of transactions.
+// Package txn records a function's reads and writes as a transaction for the state machine, and
+// enforces the limits on transaction size.
 package txn
 
 import (
@@ -14,54 +14,57 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// maxTxnKeyBytes limits the keys and ranges of one transaction.
+// maxTxnKeyBytes limits the total size of the keys and range bounds in a transaction.
 const maxTxnKeyBytes = 1 << 20
 
-// ErrReadOnly is the error of a write in a Tx that only reads.
+// ErrReadOnly is returned for an attempt to write in a read-only Tx.
 var ErrReadOnly = errors.New("cannot write in a View, a Watch or a GET handler")
 
-// Tx is one run of a transaction's function. It reads one state, and collects the ranges that were
-// read and the writes. Package node documents the methods. Only one goroutine may use a Tx.
+// A Tx represents a single run of a transaction's function. It reads from a fixed state, recording
+// the ranges it reads and buffering its writes. See package node for full documentation of the
+// methods. A Tx is not safe for concurrent use.
 type Tx struct {
-	// Response is stored under the deduplication id of an Update.
+	// Response is stored under the Update's deduplication ID.
 	Response []byte
 
 	state   kv.Items
-	cluster string // the id of the state's cluster
-	reads   []kv.Range
-	isRead  map[string]bool // the single keys in reads
+	cluster string // cluster ID
+
+	reads  []kv.Range
+	isRead map[string]bool // the individual keys in reads, to avoid duplicates
+
 	changes []kv.Change
-	draft   *kv.Draft // state with the first changes; nil until a read follows a write
-	drafted int       // number of changes that the draft has
+	draft   *kv.Draft // state plus buffered changes; created by the first read after a write
+	drafted int       // number of changes applied to draft so far
 
 	onCommit []func()
 
 	isReadOnly bool
 	wasBehind  bool
 	size       size
-	err        error // the first invalid call: nothing is written then
+	err        error // from the first invalid call; prevents the commit
 }
 
-// New returns a Tx whose values may have maxValueBytes in total.
+// New returns a Tx that can write up to maxValueBytes of values in total.
 func New(state kv.Items, cluster string, maxValueBytes int) *Tx {
 	return &Tx{state: state, cluster: cluster, size: size{maxValueBytes: maxValueBytes}}
 }
 
-// NewReadOnly returns a Tx for which each write is an error.
+// NewReadOnly returns a Tx that rejects all writes.
 func NewReadOnly(state kv.Items, cluster string) *Tx {
 	return &Tx{state: state, cluster: cluster, isReadOnly: true}
 }
 
-// Err returns the error of the first invalid write.
+// Err returns the error from the first invalid write, if any.
 func (tx *Tx) Err() error { return tx.err }
 
-// Changes returns the writes.
+// Changes returns the buffered writes.
 func (tx *Tx) Changes() []kv.Change { return tx.changes }
 
-// Index returns the log index of the state that is read.
+// Index returns the log index of the state that tx reads from.
 func (tx *Tx) Index() uint64 { return tx.state.Index() }
 
-// Get returns the value of a key.
+// Get returns the value of key and whether it exists.
 func (tx *Tx) Get(key string) (string, bool) {
 	if !tx.isRead[key] {
 		if tx.isRead == nil {
@@ -70,29 +73,32 @@ func (tx *Tx) Get(key string) (string, bool) {
 		tx.isRead[key] = true
 		tx.reads = append(tx.reads, kv.Range{Key: key})
 	}
+
 	it, found := tx.current().Get([]byte(key))
 	return valueString(it), found
 }
 
-// valueString returns a value without a copy. The state machine never changes its bytes.
+// valueString returns the item's value without copying it. This is safe because the state machine
+// never modifies values.
 func valueString(it kv.Item) string { return unsafe.String(unsafe.SliceData(it.Value), len(it.Value)) }
 
-// Scan returns the keys with a prefix from start on, as they are when the loop begins.
+// Scan iterates over the keys under prefix, beginning at start. It does not see writes made during
+// the iteration.
 func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		i := len(tx.reads)
 		tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true, Start: start})
 		for key, it := range tx.current().All(prefix, start) {
 			if !yield(key, valueString(it)) {
-				tx.reads[i].Last = key // later keys were not read, so their changes do not conflict
+				tx.reads[i].Last = key // later keys were not read, so changes to them are not conflicts
 				return
 			}
 		}
 	}
 }
 
-// ScanBackward returns the keys with a prefix that are less than before, the greatest first. A range
-// includes its last key, so the key before counts as read too.
+// ScanBackward iterates over the keys under prefix in descending order, with before as an exclusive
+// upper bound. The bound itself still counts as read, because a kv.Range is inclusive.
 func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		i := len(tx.reads)
@@ -106,14 +112,15 @@ func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
 	}
 }
 
-// ChangesSince calls visit for the keys with a prefix that were written or removed after a position,
-// and returns the next position. It ignores the writes of the transaction.
+// ChangesSince calls visit for each key under prefix that has been written or removed since the
+// given position, and returns the new position. It does not see the transaction's own writes.
 func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, isDeleted bool)) (string, error) {
 	tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true})
 	position, err := kv.ParsePosition(since, tx.cluster, prefix)
 	if err != nil {
 		return "", err
 	}
+
 	next, err := tx.state.Changes(prefix, position, func(key string, it kv.Item) {
 		visit(key, valueString(it), it.Rev == 0)
 	})
@@ -124,14 +131,16 @@ func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, i
 	return next.Text(tx.cluster, prefix), nil
 }
 
-// WasBehind reports whether ChangesSince has failed because its position was newer than the state.
+// WasBehind reports whether a call to ChangesSince failed because its position was newer than the
+// state.
 func (tx *Tx) WasBehind() bool { return tx.wasBehind }
 
-// current returns the state with the writes of the transaction.
+// current returns the state with the transaction's writes applied.
 func (tx *Tx) current() kv.Items {
 	if len(tx.changes) == 0 {
 		return tx.state
 	}
+
 	if tx.draft == nil {
 		tx.draft = tx.state.Draft()
 	}
@@ -141,7 +150,7 @@ func (tx *Tx) current() kv.Items {
 	return tx.draft.Items()
 }
 
-// Change adds a write.
+// Change buffers a write. If the write is invalid, the error is reported by Err.
 func (tx *Tx) Change(c kv.Change) {
 	if tx.isReadOnly {
 		tx.err = ErrReadOnly
@@ -154,15 +163,15 @@ func (tx *Tx) Change(c kv.Change) {
 	}
 }
 
-// ChangeWithTTL adds a write that gives its key a TTL.
+// ChangeWithTTL is like Change but also sets the key's TTL.
 func (tx *Tx) ChangeWithTTL(c kv.Change, ttl time.Duration) {
 	tx.err = cmp.Or(tx.err, CheckTTL(ttl))
 	c.TTL = uint64(ttl)
 	tx.Change(c)
 }
 
-// OnCommit adds a function that the caller of Update runs after the commit. In a Tx that only reads,
-// that is an invalid write.
+// OnCommit registers a function for Update's caller to run after the commit. Like a write, it is an
+// error in a read-only Tx.
 func (tx *Tx) OnCommit(f func()) {
 	if tx.isReadOnly {
 		tx.err = ErrReadOnly
@@ -170,10 +179,10 @@ func (tx *Tx) OnCommit(f func()) {
 	tx.onCommit = append(tx.onCommit, f)
 }
 
-// OnCommitFunctions returns the functions of OnCommit, in their order.
+// CommitHooks returns the functions registered with OnCommit, in order.
 func (tx *Tx) OnCommitFunctions() []func() { return tx.onCommit }
 
-// CheckTTL returns an error unless a key can have this TTL.
+// CheckTTL returns an error if ttl is out of range.
 func CheckTTL(ttl time.Duration) error {
 	if ttl < time.Second || ttl > kv.MaxTTL {
 		return fmt.Errorf("ttl: %w: %v: want a duration from 1s to 8760h", input.ErrBadInput, ttl)
@@ -181,7 +190,7 @@ func CheckTTL(ttl time.Duration) error {
 	return nil
 }
 
-// Discard drops the writes and the functions of OnCommit. The reads still count.
+// Discard drops the buffered writes and commit hooks, but keeps the record of what was read.
 func (tx *Tx) Discard() {
 	tx.onCommit = nil
 	tx.changes = nil
@@ -189,7 +198,7 @@ func (tx *Tx) Discard() {
 	tx.drafted = 0
 }
 
-// Checks returns the ranges that were read, with their summaries.
+// Checks returns a check for each range that was read.
 func (tx *Tx) Checks() []kv.Check {
 	checks := make([]kv.Check, len(tx.reads))
 	for i, r := range tx.reads {
@@ -198,7 +207,7 @@ func (tx *Tx) Checks() []kv.Check {
 	return checks
 }
 
-// size counts the parts of a transaction, and enforces their limits.
+// A sizeLimiter tracks the size of a transaction and enforces the limits on it.
 type size struct {
 	maxValueBytes        int
 	changes              int
@@ -209,19 +218,20 @@ func (s *size) addChange(c *kv.Change) error {
 	s.changes++
 	s.keyBytes += len(c.Key)
 	s.valueBytes += len(c.Value)
+
 	switch {
 	case s.changes > kv.MaxTxnKeys:
 		return ErrTooManyKeys
 	case s.valueBytes > s.maxValueBytes:
 		return fmt.Errorf("transaction: %w: its values exceed %d bytes; split the transaction or raise max-value-bytes",
 			input.ErrTooLarge, s.maxValueBytes)
-	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // all keys
+	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // an empty prefix is allowed, and deletes every key
 		return nil
 	}
 	return cmp.Or(input.CheckKey(c.Key), s.checkKeyBytes())
 }
 
-// ErrTooManyKeys is the error for a transaction that exceeds kv.MaxTxnKeys.
+// ErrTooManyKeys is returned when a transaction writes more than kv.MaxTxnKeys keys.
 var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, counting those under deleted prefixes; "+
 	"use smaller transactions, and for a large prefix, list its keys and delete them in pages",
 	input.ErrTooLarge, kv.MaxTxnKeys)
@@ -234,12 +244,13 @@ func (s *size) checkKeyBytes() error {
 	return nil
 }
 
-// Check returns an error if a transaction exceeds a limit.
+// Check returns an error if t exceeds any of the limits.
 func Check(t *kv.Txn, maxValueBytes int) error {
 	if len(t.Checks) > kv.MaxTxnKeys {
 		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges; read fewer per transaction",
 			input.ErrTooLarge, kv.MaxTxnKeys)
 	}
+
 	s := size{maxValueBytes: maxValueBytes}
 	for _, c := range t.Checks {
 		s.keyBytes += len(c.Range.Key) + len(c.Range.Start) + len(c.Range.Last)
