@@ -35,11 +35,13 @@ func EachField(data []byte, known []string, read func(o *Object, name string) er
 	}
 
 	o := &Object{data: data, rest: data}
-	err := o.Fields("body", known, read)
-	if err == nil && len(o.skipSpace()) > 0 {
+	if err := o.Fields("body", known, read); err != nil {
+		return err
+	}
+	if len(o.skipSpace()) > 0 {
 		return o.unexpected("body", wantObject)
 	}
-	return err
+	return nil
 }
 
 // Fields is like EachField but consumes a nested object. label identifies the object in errors.

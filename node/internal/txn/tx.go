@@ -155,12 +155,15 @@ func (tx *Tx) Change(c kv.Change) {
 	if tx.isReadOnly {
 		tx.err = ErrReadOnly
 	}
-	if tx.err == nil {
-		tx.err = tx.size.addChange(&c)
+	if tx.err != nil {
+		return
 	}
-	if tx.err == nil {
-		tx.changes = append(tx.changes, c)
+
+	if err := tx.size.addChange(&c); err != nil {
+		tx.err = err
+		return
 	}
+	tx.changes = append(tx.changes, c)
 }
 
 // ChangeWithTTL is like Change but also sets the key's TTL.
