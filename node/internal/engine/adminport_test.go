@@ -31,8 +31,17 @@ func TestAdminPortExplainsRefusals(t *testing.T) {
 		err := q.change(t.Context(), q.id, nil)
 
 		var refused *admin.Error
-		if !errors.As(err, &refused) || refused.Code != q.code || !strings.Contains(refused.Message, q.text) || !strings.Contains(refused.Message, "node n1") {
-			t.Errorf("error = %v, want %s with %q and the node's name", err, q.code, q.text)
+		if !errors.As(err, &refused) {
+			t.Errorf("changing member %q: error = %v, want an admin.Error with code %s", q.id, err, q.code)
+			continue
+		}
+		if refused.Code != q.code {
+			t.Errorf("changing member %q: code = %s, want %s", q.id, refused.Code, q.code)
+		}
+		for _, want := range []string{q.text, "node n1"} {
+			if !strings.Contains(refused.Message, want) {
+				t.Errorf("changing member %q: message = %q, want it to contain %q", q.id, refused.Message, want)
+			}
 		}
 	}
 }

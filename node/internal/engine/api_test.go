@@ -15,47 +15,45 @@ func TestWriteReadDelete(t *testing.T) {
 
 	const json = "Content-Type: application/json"
 	w := c.Do("POST", c.API(l, "/kv"), `{"key":"username","value":"alice"}`, json)
-	if w.Status != 200 || w.Body != "{}" || w.Header.Get("Dengine-Index") == "" || w.Header.Get("ETag") == "" {
-		t.Fatalf("POST /kv: got %+v, want 200 with body {}, an index and an ETag", w)
+	mustSucceed(t, "POST /kv", w)
+	wantBody(t, "POST /kv", w, "{}")
+	for _, name := range []string{"Dengine-Index", "ETag"} {
+		if w.Header.Get(name) == "" {
+			t.Fatalf("POST /kv: response has no %s header", name)
+		}
 	}
 
 	for i := range c.Nodes {
 		r := c.Do("GET", c.API(i, "/kv/username"), "", "Dengine-Min-Index: "+w.Header.Get("Dengine-Index"))
-		if r.Status != 200 || r.Body != `{"value":"alice"}` || r.Header.Get("ETag") != w.Header.Get("ETag") {
-			t.Errorf("GET at %s: got %+v, want 200 with the value alice and the write's ETag", c.Configs[i].ID, r)
-		}
-		if r.Header.Get("Dengine-Node") != c.Configs[i].ID {
-			t.Errorf("GET: got Dengine-Node %q, want %q", r.Header.Get("Dengine-Node"), c.Configs[i].ID)
-		}
+		id := c.Configs[i].ID
+		wantStatus(t, "GET on "+id, r, 200, "")
+		wantBody(t, "GET on "+id, r, `{"value":"alice"}`)
+		wantHeader(t, "GET on "+id, r, "ETag", w.Header.Get("ETag"))
+		wantHeader(t, "GET on "+id, r, "Dengine-Node", id)
 
 		h := c.Do("HEAD", c.API(i, "/kv/username"), "")
-		if h.Status != 200 || h.Body != "" || h.Header.Get("Content-Length") != "18" {
-			t.Errorf("HEAD at %s: got %+v, want 200 with no body and Content-Length 18", c.Configs[i].ID, h)
-		}
+		wantStatus(t, "HEAD on "+id, h, 200, "")
+		wantBody(t, "HEAD on "+id, h, "")
+		wantHeader(t, "HEAD on "+id, h, "Content-Length", "18")
 	}
 
 	d := c.Do("DELETE", c.API(l, "/kv/username"), "")
-	if d.Status != 200 || d.Body != "{}" {
-		t.Fatalf("DELETE: got %+v, want 200 with body {}", d)
-	}
+	mustSucceed(t, "DELETE", d)
+	wantBody(t, "DELETE", d, "{}")
 	for i := range c.Nodes {
 		r := c.Do("GET", c.API(i, "/kv/username"), "", "Dengine-Min-Index: "+d.Header.Get("Dengine-Index"))
-		if r.Status != 404 || r.Code() != "key_not_found" {
-			t.Errorf("GET after DELETE at %s: got %+v, want 404 key_not_found", c.Configs[i].ID, r)
-		}
+		wantStatus(t, "GET after DELETE on "+c.Configs[i].ID, r, 404, "key_not_found")
 	}
-	if d := c.Do("DELETE", c.API(l, "/kv/username"), ""); d.Status != 200 {
-		t.Errorf("DELETE of a key that does not exist: got %+v, want 200", d)
-	}
+	wantStatus(t, "DELETE of a missing key", c.Do("DELETE", c.API(l, "/kv/username"), ""), 200, "")
 
 	// A follower forwards ordinary writes, but rejects writes in a session.
 	f := c.Others(l)[0]
-	if r := c.Do("PUT", c.API(f, "/kv/a"), "x"); r.Status != 200 {
-		t.Errorf("PUT at a follower: got %+v, want 200", r)
-	}
+	wantStatus(t, "PUT on a follower", c.Do("PUT", c.API(f, "/kv/a"), "x"), 200, "")
 	r := c.Do("PUT", c.API(f, "/kv/a"), "x", c.OpenSession(l), "Dengine-Sequence: 1")
-	if r.Status != 503 || r.Code() != "not_leader" || r.Header.Get("Dengine-Outcome") != "not-applied" ||
-		!strings.Contains(r.Body, fmt.Sprintf(`"leader":{"id":%q,"http":%q}`, c.Configs[l].ID, c.Member(l).HTTP)) {
-		t.Errorf("PUT with a session at a follower: got %+v, want 503 not_leader, not-applied, with the leader's address", r)
+	wantStatus(t, "session write on a follower", r, 503, "not_leader")
+	wantHeader(t, "session write on a follower", r, "Dengine-Outcome", "not-applied")
+	hint := fmt.Sprintf(`"leader":{"id":%q,"http":%q}`, c.Configs[l].ID, c.Member(l).HTTP)
+	if !strings.Contains(r.Body, hint) {
+		t.Errorf("session write on a follower: body = %s, want it to contain %s", r.Body, hint)
 	}
 }

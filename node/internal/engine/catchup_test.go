@@ -25,9 +25,10 @@ func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 		t.Helper()
 		// The reason changes once raft times out and the node becomes a candidate.
 		hasReason := strings.Contains(a.Body, "it has no known leader") || strings.Contains(a.Body, "it is requesting votes")
-		if a.Status != 503 || a.Code() != "starting" || !hasReason {
-			t.Errorf("%s: got %+v, want 503 starting with the reason", what, a)
+		if !hasReason {
+			t.Errorf("%s: body = %s, want it to explain that there is no leader", what, a.Body)
 		}
+		wantStatus(t, what, a, 503, "starting")
 	}
 	for _, read := range readers {
 		rejected("multi-key read", read(c, 0, "consistency=eventual"))

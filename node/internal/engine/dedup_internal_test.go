@@ -11,6 +11,10 @@ import (
 // also check a golden value, because all versions must compute the same fingerprint.
 func TestFingerprint(t *testing.T) {
 	t.Parallel()
+	conditionalPut := func(kind kv.CondKind, revs ...uint64) kv.Command {
+		return kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kind, Revs: revs}}
+	}
+
 	seen := make(map[kv.Fingerprint]string)
 	for name, c := range map[string]kv.Command{
 		"put":      {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c")},
@@ -18,10 +22,10 @@ func TestFingerprint(t *testing.T) {
 		"value":    {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("d")},
 		"delete":   {Op: kv.OpDelete, Key: []byte("ab")},
 		"empty":    {Op: kv.OpPut, Key: []byte("ab")},
-		"absent":   {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondAbsent}},
-		"match":    {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{1}}},
-		"match 2":  {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{2}}},
-		"no match": {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondNoMatch, Revs: []uint64{1}}},
+		"absent":   conditionalPut(kv.CondAbsent),
+		"match":    conditionalPut(kv.CondMatch, 1),
+		"match 2":  conditionalPut(kv.CondMatch, 2),
+		"no match": conditionalPut(kv.CondNoMatch, 1),
 	} {
 		f := fingerprint(&c)
 		if other, twice := seen[f]; twice {
@@ -30,7 +34,7 @@ func TestFingerprint(t *testing.T) {
 		seen[f] = name
 	}
 
-	golden := kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{1}}}
+	golden := conditionalPut(kv.CondMatch, 1)
 	if got := fmt.Sprintf("%x", fingerprint(&golden)); got != "f421d639fdfa497370b308c791fd52e2" {
 		t.Errorf("fingerprint: got %s, want f421d639fdfa497370b308c791fd52e2", got)
 	}

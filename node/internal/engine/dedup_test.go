@@ -36,23 +36,23 @@ func TestRepeatOverHTTP(t *testing.T) {
 	} {
 		url := c.API(0, "/kv/"+w.key)
 		first := c.Do("PUT", url, "old", w.headers...)
-		if first.Status != w.status || first.Header.Get("Idempotency-Replayed") != "" || first.Header.Get("Dengine-Sequence") != w.sequence {
-			t.Fatalf("first PUT of %s: got %+v, want %d with the number %q, not replayed", w.key, first, w.status, w.sequence)
+		desc := "first PUT /kv/" + w.key
+		if first.Status != w.status {
+			t.Fatalf("%s: status = %d, want %d; body: %s", desc, first.Status, w.status, first.Body)
 		}
+		wantHeader(t, desc, first, "Idempotency-Replayed", "")
+		wantHeader(t, desc, first, "Dengine-Sequence", w.sequence)
 
 		c.Put(0, w.key, "new")
 		retry := c.Do("PUT", url, "old", w.headers...)
-		if retry.Status != first.Status || retry.Body != first.Body || retry.Header.Get("Idempotency-Replayed") != "true" {
-			t.Errorf("%s: the retry got %+v, want a replay of %+v", w.key, retry, first)
-		}
+		desc = "retried PUT /kv/" + w.key
+		wantStatus(t, desc, retry, first.Status, first.Code())
+		wantBody(t, desc, retry, first.Body)
+		wantHeader(t, desc, retry, "Idempotency-Replayed", "true")
 		for _, h := range []string{"Etag", "Dengine-Writes", "Dengine-Index", "Dengine-Sequence", "Dengine-Outcome"} {
-			if got, want := retry.Header.Get(h), first.Header.Get(h); got != want {
-				t.Errorf("%s: the retry got %s %q, want %q like the first copy", w.key, h, got, want)
-			}
+			wantHeader(t, desc, retry, h, first.Header.Get(h))
 		}
-		if r := c.Do("GET", url, ""); r.Body != `{"value":"new"}` {
-			t.Errorf("GET of %s after the retry: got %+v, want the newer write's value \"new\"", w.key, r)
-		}
+		wantBody(t, "GET after "+desc, c.Do("GET", url, ""), `{"value":"new"}`)
 	}
 }
 
@@ -66,7 +66,8 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	write := func(number uint64, value string) (engine.Result, error) {
-		return n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte(value), DedupID: engine.DedupID{Session: s.ID, Sequence: number}})
+		id := engine.DedupID{Session: s.ID, Sequence: number}
+		return n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte(value), DedupID: id})
 	}
 
 	first, err := write(1, "old")
@@ -80,19 +81,29 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 		}
 	}
 
-	late, err := write(1, "old")
-	if !errors.Is(err, engine.ErrResponseDropped) || !errors.Is(err, consensus.ErrUnknown) || errors.Is(err, consensus.ErrNotApplied) {
-		t.Errorf("a copy of an earlier write in the slot: got %+v, %v, want ErrResponseDropped and ErrUnknown, not ErrNotApplied", late, err)
+	_, err = write(1, "old")
+	wantErrorIs(t, "retry of the first write", err, engine.ErrResponseDropped, consensus.ErrUnknown)
+	if errors.Is(err, consensus.ErrNotApplied) {
+		t.Errorf("retry of the first write: error %q must not wrap ErrNotApplied", err)
 	}
 
 	kept, err := write(1+many*kv.Slots, fmt.Sprint("new ", many-1))
-	if err != nil || !kept.Replayed {
-		t.Errorf("a copy of the last write: got %+v, %v, want a replay", kept, err)
+	if err != nil {
+		t.Fatalf("retry of the last write: %v", err)
+	}
+	if !kept.Replayed {
+		t.Error("retry of the last write: Replayed = false, want true")
 	}
 
 	v, err := n.Get(t.Context(), []byte("a"), engine.ReadOptions{})
-	if err != nil || string(v.Value) != fmt.Sprint("new ", many-1) || v.Writes != first.Writes+many {
-		t.Errorf("Get: got %q after %d writes (%v), want \"new %d\" after %d", v.Value, v.Writes, err, many-1, first.Writes+many)
+	if err != nil {
+		t.Fatalf("Get: %v", err)
+	}
+	if want := fmt.Sprint("new ", many-1); string(v.Value) != want {
+		t.Errorf("value = %q, want %q", v.Value, want)
+	}
+	if want := first.Writes + many; v.Writes != want {
+		t.Errorf("write count = %d, want %d", v.Writes, want)
 	}
 }
 
@@ -109,8 +120,14 @@ func TestIdleSessionEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	used, err := n.OpenSession(t.Context())
-	if err != nil || idle.ID == used.ID || idle.Timeout != life {
-		t.Fatalf("OpenSession twice: got %+v and %+v (%v), want different ids and timeout %v", idle, used, err, life)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if idle.ID == used.ID {
+		t.Fatal("OpenSession returned the same ID twice")
+	}
+	if idle.Timeout != life {
+		t.Fatalf("session timeout = %v, want %v", idle.Timeout, life)
 	}
 
 	harness.Eventually(t, "the idle session to expire", func() error {
@@ -118,20 +135,23 @@ func TestIdleSessionEnds(t *testing.T) {
 			t.Fatalf("renewing the active session: %v", err)
 		}
 		if s := n.Status(); s.Dedup.Sessions != 1 {
-			return fmt.Errorf("%+v", s.Dedup)
+			return fmt.Errorf("%d sessions are open, want 1", s.Dedup.Sessions)
 		}
 		return nil
 	})
 
-	_, err = n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte("late"), DedupID: engine.DedupID{Session: idle.ID, Sequence: 1}})
-	if !errors.Is(err, engine.ErrSessionUnknown) || !errors.Is(err, consensus.ErrUnknown) {
-		t.Errorf("a write in the expired session: got %v, want ErrSessionUnknown and ErrUnknown", err)
+	id := engine.DedupID{Session: idle.ID, Sequence: 1}
+	_, err = n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte("late"), DedupID: id})
+	wantErrorIs(t, "writing in the expired session", err, engine.ErrSessionUnknown, consensus.ErrUnknown)
+	err = n.RenewSession(t.Context(), idle.ID)
+	wantErrorIs(t, "renewing the expired session", err, engine.ErrSessionUnknown, consensus.ErrNotApplied)
+
+	v, err := n.Get(t.Context(), []byte("a"), engine.ReadOptions{})
+	if err != nil {
+		t.Fatalf("Get: %v", err)
 	}
-	if err := n.RenewSession(t.Context(), idle.ID); !errors.Is(err, engine.ErrSessionUnknown) || !errors.Is(err, consensus.ErrNotApplied) {
-		t.Errorf("a renewal of the expired session: got %v, want ErrSessionUnknown and ErrNotApplied", err)
-	}
-	if v, err := n.Get(t.Context(), []byte("a"), engine.ReadOptions{}); err != nil || v.Found {
-		t.Errorf("the write in the expired session was executed: %+v, %v", v, err)
+	if v.Found {
+		t.Errorf("write in the expired session was executed: value = %q", v.Value)
 	}
 }
 
@@ -144,15 +164,19 @@ func TestSessionOverHTTP(t *testing.T) {
 	}
 
 	opened := c.Do("POST", c.API(l, sessionPath), "", "Dengine-Session: new")
-	if opened.Status != 200 || !strings.HasSuffix(opened.Body, `","slots":1024,"timeout_ms":60000}`) || opened.Header.Get("Dengine-Index") == "" {
-		t.Fatalf("opening a session: got %+v, want 200 with 1024 slots, a timeout of 60000 ms and an index", opened)
+	mustSucceed(t, "opening a session", opened)
+	if want := `","slots":1024,"timeout_ms":60000}`; !strings.HasSuffix(opened.Body, want) {
+		t.Errorf("opening a session: body = %s, want suffix %s", opened.Body, want)
+	}
+	if opened.Header.Get("Dengine-Index") == "" {
+		t.Error("opening a session: response has no Dengine-Index header")
 	}
 
 	session := c.OpenSession(l)
 	gone := c.OpenSession(l)
-	if a := c.Do("DELETE", c.API(l, sessionPath), "", gone); a.Status != 200 || a.Body != "{}" {
-		t.Fatalf("closing a session: got %+v, want 200 with body {}", a)
-	}
+	a := c.Do("DELETE", c.API(l, sessionPath), "", gone)
+	mustSucceed(t, "closing a session", a)
+	wantBody(t, "closing a session", a, "{}")
 
 	// These steps depend on each other, so they are not subtests.
 	f := c.Others(l)[0]
@@ -193,9 +217,9 @@ func TestSessionOverHTTP(t *testing.T) {
 		{"unsupported method", "GET", sessionPath, l, []string{session}, 405, "method_not_allowed", "", ""},
 	} {
 		a := c.Do(s.method, c.API(s.node, s.path), "v", s.headers...)
-		if a.Status != s.status || a.Code() != s.code || a.Header.Get("Dengine-Outcome") != s.outcome || a.Header.Get("Dengine-Sequence") != s.echoes {
-			t.Errorf("%s: %+v, want %d %q, outcome %q, number %q", s.name, a, s.status, s.code, s.outcome, s.echoes)
-		}
+		wantStatus(t, s.name, a, s.status, s.code)
+		wantHeader(t, s.name, a, "Dengine-Outcome", s.outcome)
+		wantHeader(t, s.name, a, "Dengine-Sequence", s.echoes)
 	}
 }
 
@@ -215,17 +239,18 @@ func TestShareOfIdempotencyKeys(t *testing.T) {
 		refused = put("greedy", stored)
 	}
 	stored--
-	if stored < limit*3/4 || refused.Status != 503 || !strings.Contains(refused.Body, `"idempotency_share_exceeded"`) || refused.Header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("PUT after %d keys: got %+v, want 503 idempotency_share_exceeded, not-applied, after at least %d keys", stored, refused, limit*3/4)
+	if stored < limit*3/4 {
+		t.Errorf("client was rejected after %d keys, want at least %d", stored, limit*3/4)
 	}
-	if a := put("greedy", 0); a.Status != 200 || a.Header.Get("Idempotency-Replayed") != "true" {
-		t.Errorf("a retry: got %+v, want 200, replayed", a)
-	}
+	wantStatus(t, "PUT over the client's share", refused, 503, "idempotency_share_exceeded")
+	wantHeader(t, "PUT over the client's share", refused, "Dengine-Outcome", "not-applied")
+
+	retry := put("greedy", 0)
+	wantStatus(t, "retry", retry, 200, "")
+	wantHeader(t, "retry", retry, "Idempotency-Replayed", "true")
 
 	for i := range limit - stored {
-		if a := put("modest", i); a.Status != 200 {
-			t.Errorf("another client, key %d: got %+v, want 200", i, a)
-		}
+		wantStatus(t, fmt.Sprintf("PUT %d from another client", i), put("modest", i), 200, "")
 	}
 }
 
@@ -237,8 +262,12 @@ func TestTxnIsAddedTwice(t *testing.T) {
 	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, DedupID: engine.DedupID{Key: []byte("k")}}
 
 	for i := range 2 {
-		if res, err := n.Do(t.Context(), w); err != nil || res.Replayed != (i == 1) {
-			t.Errorf("Do, copy %d: got %+v, %v, want success, with only copy 1 replayed", i, res, err)
+		res, err := n.Do(t.Context(), w)
+		if err != nil {
+			t.Fatalf("attempt %d: %v", i+1, err)
+		}
+		if want := i == 1; res.Replayed != want {
+			t.Errorf("attempt %d: Replayed = %t, want %t", i+1, res.Replayed, want)
 		}
 	}
 }

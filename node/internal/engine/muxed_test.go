@@ -29,17 +29,25 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 		c.T.Fatal(err)
 	}
 
-	if _, err := io.WriteString(conn, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"); err != nil {
+	if _, err := io.WriteString(conn, upgradeRequest); err != nil {
 		c.T.Fatal(err)
 	}
 
 	r := protocol.NewFrameReader(conn)
 	resp, err := http.ReadResponse(r, nil)
-	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-mux" {
-		c.T.Fatalf("upgrade: got %+v, %v, want 101 with Upgrade: dengine-mux", resp, err)
+	if err != nil {
+		c.T.Fatalf("reading the upgrade response: %v", err)
+	}
+	if resp.StatusCode != http.StatusSwitchingProtocols {
+		c.T.Fatalf("upgrade status = %d, want 101", resp.StatusCode)
+	}
+	if got := resp.Header.Get("Upgrade"); got != "dengine-mux" {
+		c.T.Fatalf("Upgrade header = %q, want dengine-mux", got)
 	}
 	return conn, r
 }
+
+const upgradeRequest = "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"
 
 // frame wraps request in a mux frame with the given ID.
 func framed(number uint32, request string) []byte {
@@ -91,9 +99,10 @@ func TestMuxedWrites(t *testing.T) {
 	seen := make(map[uint32]clustertest.Response)
 	for range writes {
 		at, a := c.readMuxed(r)
-		if a.Status != 200 || a.Header.Get("Dengine-Sequence") != fmt.Sprint(at+1) || a.Header.Get("Dengine-Node") != c.Configs[l].ID {
-			t.Errorf("response to write %d: got %+v, want 200 from the leader with sequence number %d", at, a, at+1)
-		}
+		desc := fmt.Sprint("write ", at)
+		wantStatus(t, desc, a, 200, "")
+		wantHeader(t, desc, a, "Dengine-Sequence", fmt.Sprint(at+1))
+		wantHeader(t, desc, a, "Dengine-Node", c.Configs[l].ID)
 		seen[at] = a
 	}
 	if len(seen) != writes {
@@ -101,11 +110,11 @@ func TestMuxedWrites(t *testing.T) {
 	}
 
 	again := c.Do("PUT", c.API(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
-	if again.Status != 200 || again.Header.Get("Idempotency-Replayed") != "true" || again.Header.Get("Dengine-Index") != seen[7].Header.Get("Dengine-Index") {
-		t.Errorf("the retry got %+v, want a replay of %+v", again, seen[7])
-	}
+	wantStatus(t, "retry", again, 200, "")
+	wantHeader(t, "retry", again, "Idempotency-Replayed", "true")
+	wantHeader(t, "retry", again, "Dengine-Index", seen[7].Header.Get("Dengine-Index"))
 
-	if _, err := conn.Write(framed(0, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
+	if _, err := conn.Write(framed(0, upgradeRequest)); err != nil {
 		t.Fatal(err)
 	}
 	if _, a := c.readMuxed(r); a.Status != protocol.StatusSendAlone {
@@ -117,12 +126,12 @@ func TestMuxedWrites(t *testing.T) {
 	if _, err := conn.Write(framed(0, put(0))); err != nil {
 		t.Fatal(err)
 	}
-	if _, a := c.readMuxed(r); a.Status != 503 || a.Code() != "not_leader" || a.Header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("a write at a follower: got %+v, want 503 not_leader, not-applied", a)
-	}
-	if a := c.Do("GET", c.API(l, "/dengine/mux"), ""); a.Status != 426 || a.Code() != "upgrade_required" {
-		t.Errorf("GET /dengine/mux without Upgrade: got %+v, want 426 upgrade_required", a)
-	}
+	_, a := c.readMuxed(r)
+	wantStatus(t, "write on a follower", a, 503, "not_leader")
+	wantHeader(t, "write on a follower", a, "Dengine-Outcome", "not-applied")
+
+	a = c.Do("GET", c.API(l, "/dengine/mux"), "")
+	wantStatus(t, "GET /dengine/mux without Upgrade", a, 426, "upgrade_required")
 }
 
 // Close responds to in-flight writes, but does not wait for clients to close idle connections.
@@ -136,7 +145,9 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 
 	const writes = 64
 	for n := range writes {
-		if _, err := conn.Write(framed(uint32(n), fmt.Sprintf("PUT /kv/c%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx", n, session, n+1))); err != nil {
+		req := fmt.Sprintf("PUT /kv/c%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx",
+			n, session, n+1)
+		if _, err := conn.Write(framed(uint32(n), req)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -185,7 +196,9 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 			lines = fmt.Sprintf("Idempotency-Key: k%d\r\n", n)
 		}
 		value := fmt.Sprintf("%01000d", n)
-		all = append(all, framed(uint32(n), fmt.Sprintf("PUT /kv/f%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\n%sContent-Length: %d\r\n\r\n%s", n, session, n, lines, len(value), value))...)
+		req := fmt.Sprintf("PUT /kv/f%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\n%sContent-Length: %d\r\n\r\n%s",
+			n, session, n, lines, len(value), value)
+		all = append(all, framed(uint32(n), req)...)
 	}
 	if _, err := conn.Write(all); err != nil {
 		t.Fatal(err)
@@ -193,14 +206,14 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 
 	for range writes {
 		n, a := c.readMuxed(r)
-		if a.Status != 200 || a.Body != "{}\n" {
-			t.Errorf("response to write %d: got %+v, want 200 with body {}", n, a)
-		}
+		desc := fmt.Sprint("write ", n)
+		wantStatus(t, desc, a, 200, "")
+		wantBody(t, desc, a, "{}\n")
 
 		got := c.Do("GET", c.API(l, fmt.Sprintf("/kv/f%d", n)), "")
-		if got.Header.Get("ETag") != a.Header.Get("ETag") || got.Header.Get("Dengine-Writes") != a.Header.Get("Dengine-Writes") || got.Body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
-			t.Errorf("write %d got the response %+v, and GET %+v, want the written value with the same ETag and write count", n, a, got)
-		}
+		wantBody(t, "GET after "+desc, got, fmt.Sprintf(`{"value":"%01000d"}`, n))
+		wantHeader(t, desc, a, "ETag", got.Header.Get("ETag"))
+		wantHeader(t, desc, a, "Dengine-Writes", got.Header.Get("Dengine-Writes"))
 	}
 }
 

@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 	"testing"
@@ -33,8 +34,10 @@ func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
 		// second.
 		read := readers[i%2]
 		for j := range c.Nodes {
-			if a := read(c, j, ""); a.Status != 200 || strings.Count(a.Body, want) != 2 {
-				t.Fatalf("at %s: %+v, want %s twice", c.Configs[j].ID, a, want)
+			a := read(c, j, "")
+			mustSucceed(t, "read on "+c.Configs[j].ID, a)
+			if strings.Count(a.Body, want) != 2 {
+				t.Fatalf("read on %s: body = %s, want %s for both keys", c.Configs[j].ID, a.Body, want)
 			}
 		}
 	}
@@ -50,8 +53,10 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 	for i := range c.Nodes {
 		for _, read := range readers {
 			a := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
-			if a.Status != 200 || !strings.Contains(a.Body, `"value":"1"`) {
-				t.Errorf("read of the last write at %s: got %+v, want 200 with the value 1", c.Configs[i].ID, a)
+			desc := "read with Dengine-Min-Index on " + c.Configs[i].ID
+			wantStatus(t, desc, a, 200, "")
+			if want := `"value":"1"`; !strings.Contains(a.Body, want) {
+				t.Errorf("%s: body = %s, want it to contain %s", desc, a.Body, want)
 			}
 		}
 	}
@@ -79,8 +84,10 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 
 		for _, read := range readers {
 			a := read(c, l, s.query, headers...)
-			if a.Status != s.status || a.Code() != s.code || (a.Header.Get("Retry-After") != "") != (s.status == 503) {
-				t.Errorf("%s %s without a majority: %+v, want %d %s", s.query, s.header, a, s.status, s.code)
+			desc := fmt.Sprintf("read without a majority (query %q, header %q)", s.query, s.header)
+			wantStatus(t, desc, a, s.status, s.code)
+			if got, want := a.Header.Get("Retry-After") != "", s.status == 503; got != want {
+				t.Errorf("%s: Retry-After present = %t, want %t", desc, got, want)
 			}
 		}
 	}
@@ -91,9 +98,7 @@ func TestWeakerReadsOfManyKeysAreForbidden(t *testing.T) {
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.WeakerReads = false })
 	for _, read := range readers {
 		a := read(c, 0, "consistency=eventual")
-		if a.Status != 403 || a.Code() != "consistency_forbidden" {
-			t.Errorf("eventual read: got %+v, want 403 consistency_forbidden", a)
-		}
+		wantStatus(t, "eventual read", a, 403, "consistency_forbidden")
 	}
 }
 
@@ -124,7 +129,7 @@ func TestWeakerReadsCanBeForbidden(t *testing.T) {
 			headers = append(headers, s.header)
 		}
 		if a := c.Do("GET", c.API(0, "/kv/a"+s.query), "", headers...); a.Status != s.status {
-			t.Errorf("%s %s: %+v, want %d", s.query, s.header, a, s.status)
+			t.Errorf("GET with query %q and header %q: status = %d, want %d", s.query, s.header, a.Status, s.status)
 		}
 	}
 }

@@ -18,8 +18,15 @@ func TestPagesNeverGoBack(t *testing.T) {
 		first := c.page(l, "prefix=s/&limit=1&consistency=eventual")
 		for _, f := range c.Others(l) {
 			p := c.page(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)
-			if len(p.Items) != 1 || p.Items[0].Value != value || p.Cursor != "" {
-				t.Fatalf("the second page at %s is %+v, want b=%s as at the time of the first page", c.Configs[f].ID, p, value)
+			id := c.Configs[f].ID
+			if len(p.Items) != 1 {
+				t.Fatalf("second page on %s has %d items, want 1", id, len(p.Items))
+			}
+			if got := p.Items[0].Value; got != value {
+				t.Fatalf("second page on %s is stale: s/b = %s, want %s", id, got, value)
+			}
+			if p.Cursor != "" {
+				t.Fatalf("second page on %s has cursor %q, want none", id, p.Cursor)
 			}
 		}
 	}
@@ -34,9 +41,13 @@ type jsonPage struct {
 func (c *cluster) page(i int, query string) jsonPage {
 	c.T.Helper()
 	a := c.Do("GET", c.API(i, "/kv?"+query), "")
+	if a.Status != 200 {
+		c.T.Fatalf("GET /kv?%s: status = %d, want 200; body: %s", query, a.Status, a.Body)
+	}
+
 	var p jsonPage
-	if err := json.Unmarshal([]byte(a.Body), &p); err != nil || a.Status != 200 {
-		c.T.Fatalf("GET /kv?%s: got %+v, %v, want 200 with a page in JSON", query, a, err)
+	if err := json.Unmarshal([]byte(a.Body), &p); err != nil {
+		c.T.Fatalf("GET /kv?%s: decoding %q: %v", query, a.Body, err)
 	}
 	return p
 }

@@ -16,6 +16,7 @@ import (
 // startWithKeys starts a single-node cluster and sets the keys k000000, k000001, … to value. It
 // returns the node and a Reader for it.
 func filled(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader) {
+	tb.Helper()
 	n := clustertest.OpenReady(tb, clustertest.SingleNodeConfig(tb))
 	tb.Cleanup(func() { n.Close() })
 
@@ -97,8 +98,11 @@ func TestPageIsBoundedInBytes(t *testing.T) {
 	_, state := filled(t, 20, make([]byte, 1<<20-len("k000000")))
 
 	p := state.Scan(engine.Range{Limit: engine.MaxReadKeys})
-	if len(p.Items) != 4 || string(p.Next) != "k000004" {
-		t.Errorf("Scan: got %d items and next key %q, want 4 and k000004", len(p.Items), p.Next)
+	if len(p.Items) != 4 {
+		t.Errorf("Scan returned %d items, want 4", len(p.Items))
+	}
+	if string(p.Next) != "k000004" {
+		t.Errorf("next key = %q, want k000004", p.Next)
 	}
 }
 
@@ -111,7 +115,8 @@ func BenchmarkScan(b *testing.B) {
 		b.ReportAllocs()
 		var p engine.Page
 		for i := 0; b.Loop(); i++ {
-			p = state.Scan(engine.Range{Prefix: []byte("k"), Start: fmt.Appendf(nil, "k%06d", i*1009%99_000), Limit: engine.MaxReadKeys})
+			start := fmt.Appendf(nil, "k%06d", i*1009%99_000)
+			p = state.Scan(engine.Range{Prefix: []byte("k"), Start: start, Limit: engine.MaxReadKeys})
 		}
 		if len(p.Items) != engine.MaxReadKeys {
 			b.Fatalf("Scan: got %d items, want %d", len(p.Items), engine.MaxReadKeys)

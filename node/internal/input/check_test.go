@@ -23,8 +23,9 @@ func TestReachable(t *testing.T) {
 		{"127.0.0.1:9081", "", false},
 	} {
 		core, logs := observer.New(zap.WarnLevel)
-		if input.WarnIfUnreachable(zap.New(core), "raft-listen", c.listen, c.advertised); logs.Len() > 0 != c.unreachable {
-			t.Errorf("listen on %s, advertise %s: got warnings %v, want some: %v", c.listen, c.advertised, logs.All(), c.unreachable)
+		input.WarnIfUnreachable(zap.New(core), "raft-listen", c.listen, c.advertised)
+		if warned := logs.Len() > 0; warned != c.unreachable {
+			t.Errorf("listening on %q and advertising %q: warned = %t, want %t", c.listen, c.advertised, warned, c.unreachable)
 		}
 	}
 }

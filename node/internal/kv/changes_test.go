@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 // A mirror is a client's copy of the keys under a prefix. It only tracks their revisions.
@@ -109,8 +110,11 @@ func TestCopyEqualsAStateAfterItsLastPage(t *testing.T) {
 		}
 
 		complete++
-		if want := revisions(items, r.prefix); err != nil || !maps.Equal(r.revs, want) {
-			t.Fatalf("step %d, prefix %q: copy = %v, %v, want %v", step, r.prefix, r.revs, err, want)
+		if err != nil {
+			t.Fatalf("step %d: reading changes under %q: %v", step, r.prefix, err)
+		}
+		if want := revisions(items, r.prefix); !maps.Equal(r.revs, want) {
+			t.Fatalf("step %d: client's copy of %q differs (-want +got):\n%s", step, r.prefix, cmp.Diff(want, r.revs))
 		}
 	}
 
@@ -126,7 +130,7 @@ func TestOnlyChangesAreReturned(t *testing.T) {
 	r := newReplica("p/")
 	for i, wantMore := range []bool{true, false} {
 		if _, more, _ := r.read(t, m.Items(), 2); more != wantMore {
-			t.Fatalf("page %d of an unchanged prefix: more = %t", i+1, more)
+			t.Fatalf("page %d of an unchanged prefix: more = %t, want %t", i+1, more, wantMore)
 		}
 	}
 
@@ -134,8 +138,12 @@ func TestOnlyChangesAreReturned(t *testing.T) {
 		changeAll(kv.Change{Kind: kv.ChangeTouch, Key: []byte("p/c"), TTL: 1e9}),
 		changeAll(kv.Change{Kind: kv.ChangeDelete, Key: []byte("p/d")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("o")}))
 
-	if keys, _, err := r.read(t, m.Items(), 10); err != nil || strings.Join(keys, " ") != "p/a p/b" {
-		t.Errorf("changes = %q, %v, want p/a and p/b", keys, err)
+	keys, _, err := r.read(t, m.Items(), 10)
+	if err != nil {
+		t.Fatalf("reading changes: %v", err)
+	}
+	if diff := cmp.Diff([]string{"p/a", "p/b"}, keys); diff != "" {
+		t.Errorf("changed keys (-want +got):\n%s", diff)
 	}
 }
 
@@ -210,10 +218,11 @@ func FuzzPosition(f *testing.F) {
 		}
 		_, _ = m.Items().Changes("p/", position, func(string, kv.Item) {})
 
-		_, otherCluster := kv.ParsePosition(text, "other", "p/")
-		_, otherPrefix := kv.ParsePosition(text, "cluster", "p")
-		if otherCluster == nil || otherPrefix == nil {
-			t.Errorf("position %q: errors for another cluster and prefix = %v, %v", text, otherCluster, otherPrefix)
+		if _, err := kv.ParsePosition(text, "other", "p/"); err == nil {
+			t.Errorf("ParsePosition(%q) succeeded for a different cluster, want an error", text)
+		}
+		if _, err := kv.ParsePosition(text, "cluster", "p"); err == nil {
+			t.Errorf("ParsePosition(%q) succeeded for a different prefix, want an error", text)
 		}
 	})
 }

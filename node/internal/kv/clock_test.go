@@ -87,8 +87,11 @@ func TestTimeNeverGoesBack(t *testing.T) {
 
 	s.elapsed = timeout
 	s.do(put("a", "v"))
-	if !s.expired(1) || s.expired(2) {
-		t.Errorf("session 1 expired: %v, session 2 expired: %v, want true and false", s.expired(1), s.expired(2))
+	if !s.expired(1) {
+		t.Error("session 1 did not expire after its timeout")
+	}
+	if s.expired(2) {
+		t.Error("session 2 expired early; the clock went backwards before it was opened")
 	}
 
 	for _, absurd := range []uint64{^uint64(0), 1 << 62} {

@@ -25,10 +25,17 @@ const (
 )
 
 func small() kv.Limits {
-	return kv.Limits{MaxSessions: maxSessions, SessionTimeout: timeout, MaxKeys: maxKeys, MaxKeyBytes: 1 << 20, KeyWindow: window}
+	return kv.Limits{
+		MaxSessions:    maxSessions,
+		SessionTimeout: timeout,
+		MaxKeys:        maxKeys,
+		MaxKeyBytes:    1 << 20,
+		KeyWindow:      window,
+	}
 }
 
 func newStory(t *testing.T, limits ...func(*kv.Limits)) *story {
+	t.Helper()
 	t.Parallel()
 	s := &story{t: t, m: new(kv.Machine), term: 1}
 	s.mark(limits...)
@@ -37,6 +44,7 @@ func newStory(t *testing.T, limits ...func(*kv.Limits)) *story {
 
 // setLimits applies an OpTermStart with smallLimits, as modified by opts.
 func (s *story) mark(change ...func(*kv.Limits)) {
+	s.t.Helper()
 	l := small()
 	for _, f := range change {
 		f(&l)
@@ -65,11 +73,42 @@ func (s *story) session(op kv.Op, id byte) kv.Status {
 func (s *story) want(c kv.Command, status kv.Status, replayed bool) kv.Result {
 	s.t.Helper()
 	r := s.do(c)
-	if r.Status != status || r.Replayed != replayed {
-		s.t.Errorf("%s=%s by session %v number %d, key %q: %+v, want status %d, replayed %v",
-			c.Key, c.Value, c.ID.Session[0], c.ID.Sequence, c.ID.Key, r, status, replayed)
+	name := fmt.Sprintf("write %s=%.20s (session %d, sequence %d, idempotency key %q)",
+		c.Key, c.Value, c.ID.Session[0], c.ID.Sequence, c.ID.Key)
+	if r.Status != status {
+		s.t.Errorf("%s: status = %s, want %s", name, statusNames[r.Status], statusNames[status])
+	}
+	if r.Replayed != replayed {
+		s.t.Errorf("%s: Replayed = %t, want %t", name, r.Replayed, replayed)
 	}
 	return r
+}
+
+var statusNames = map[kv.Status]string{
+	kv.StatusOK:              "StatusOK",
+	kv.StatusPrecondition:    "StatusPrecondition",
+	kv.StatusFull:            "StatusFull",
+	kv.StatusKeyReused:       "StatusKeyReused",
+	kv.StatusOverQuota:       "StatusOverQuota",
+	kv.StatusNotANumber:      "StatusNotANumber",
+	kv.StatusTooManyKeys:     "StatusTooManyKeys",
+	kv.StatusResponseDropped: "StatusResponseDropped",
+	kv.StatusSessionUnknown:  "StatusSessionUnknown",
+	kv.StatusSequenceReused:  "StatusSequenceReused",
+	kv.StatusConflict:        "StatusConflict",
+	kv.StatusLate:            "StatusLate",
+}
+
+// wantSessions checks how many sessions and responses are stored, including expired ones.
+func (s *story) wantSessions(sessions, responses int) {
+	s.t.Helper()
+	usage := s.m.Usage()
+	if usage.Sessions != sessions {
+		s.t.Errorf("stored sessions = %d, want %d", usage.Sessions, sessions)
+	}
+	if usage.Responses != responses {
+		s.t.Errorf("stored responses = %d, want %d", usage.Responses, responses)
+	}
 }
 
 func (s *story) holds(key, value string) {
@@ -144,8 +183,12 @@ func TestNumberOfAnotherWrite(t *testing.T) {
 			number := uint64(10 + i)
 			s.do(in(first, 1, number))
 			for j, w := range writes {
-				if r := s.do(in(w, 1, number)); r.Replayed != (i == j) || (r.Status == kv.StatusSequenceReused) != (i != j) {
-					t.Errorf("write %d with the sequence number of write %d: got %+v, want a replay of the same write, else StatusSequenceReused", j, i, r)
+				r := s.do(in(w, 1, number))
+				if want := i == j; r.Replayed != want {
+					t.Errorf("write %d reusing write %d's sequence number: Replayed = %t, want %t", j, i, r.Replayed, want)
+				}
+				if got, want := r.Status == kv.StatusSequenceReused, i != j; got != want {
+					t.Errorf("write %d reusing write %d's sequence number: rejected = %t, want %t", j, i, got, want)
 				}
 			}
 		}
@@ -221,9 +264,7 @@ func TestExpiredSessionExecutesNothing(t *testing.T) {
 	s.want(in(put("a", "late"), 1, 1), kv.StatusSessionUnknown, false)
 	s.holds("a", "v")
 
-	if u := s.m.Usage(); u.Sessions != 0 || u.Responses != 0 {
-		t.Errorf("usage after the session expired: got %+v, want no sessions and no responses", u)
-	}
+	s.wantSessions(0, 0)
 }
 
 // fillSessions opens the maximum number of sessions and uses every slot, so that removing them
@@ -262,9 +303,7 @@ func TestSweepOfSessionsIsBounded(t *testing.T) {
 		other := story{t: t, m: restored(t, s.m), term: s.term, elapsed: s.elapsed}
 		s.want(late, kv.StatusSessionUnknown, false)
 		other.want(late, kv.StatusSessionUnknown, false)
-		if u := s.m.Usage(); u.Sessions != left || u.Responses != left*kv.Slots {
-			t.Errorf("%+v are left, want %d sessions", u, left)
-		}
+		s.wantSessions(left, left*kv.Slots)
 		if s.m.View().Hash() != other.m.View().Hash() {
 			t.Errorf("original and restored machines differ after removing expired sessions")
 		}
@@ -510,7 +549,8 @@ func TestRefusalIsTheNumbersAnswer(t *testing.T) {
 	s := newStory(t, func(l *kv.Limits) { l.SessionTimeout, l.MaxKeys = 1e9, 1 })
 	s.open(1)
 	s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
-	full, reused := under(in(put("a", "x"), 1, 1), "other"), under(in(put("a", "y"), 1, 2), "id")
+	full := under(in(put("a", "x"), 1, 1), "other")
+	reused := under(in(put("a", "y"), 1, 2), "id")
 	s.want(full, kv.StatusFull, false)
 	s.want(reused, kv.StatusKeyReused, false)
 

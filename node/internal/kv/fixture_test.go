@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 // sampleState returns a state that exercises every part of the snapshot format:
@@ -17,6 +18,7 @@ import (
 //   - results with every status that can be stored
 //   - idempotency keys
 func sampleState(t *testing.T, format uint64) *kv.Machine {
+	t.Helper()
 	s := &story{t: t, m: new(kv.Machine), term: 3}
 	s.mark(func(l *kv.Limits) { l.MaxSessions = 9 })
 	write := func(id byte, from, to, step uint64) {
@@ -79,6 +81,7 @@ func TestSnapshotOfEarlierVersions(t *testing.T) {
 }
 
 func sameSnapshot(t *testing.T, format uint64) {
+	t.Helper()
 	want, err := os.ReadFile(fmt.Sprintf("testdata/format%d.snapshot", format))
 	if err != nil {
 		t.Fatal(err)
@@ -96,7 +99,7 @@ func sameSnapshot(t *testing.T, format uint64) {
 	if got := snapshot(t, back); !bytes.Equal(got, want) {
 		t.Errorf("the restored snapshot (%d bytes) differs from the golden file (%d bytes)", len(got), len(want))
 	}
-	if back.Usage() != m.Usage() {
-		t.Errorf("restored: %+v, want %+v", back.Usage(), m.Usage())
+	if diff := cmp.Diff(m.Usage(), back.Usage()); diff != "" {
+		t.Errorf("usage after restoring (-want +got):\n%s", diff)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 func put(key, value string, cond ...kv.Condition) kv.Command {
@@ -189,8 +190,20 @@ func TestSnapshotRefusesDamage(t *testing.T) {
 	}
 
 	back, err := kv.ReadSnapshot(bytes.NewReader(good))
-	if err != nil || back.Index() != 7 || back.Term() != 2 || back.Len() != 2 || back.Usage() != full().Usage() {
-		t.Errorf("ReadSnapshot = %+v, %v; want the state at index 7 of term 2, with 2 keys", back, err)
+	if err != nil {
+		t.Fatalf("reading the intact snapshot: %v", err)
+	}
+	if got := back.Index(); got != 7 {
+		t.Errorf("restored index = %d, want 7", got)
+	}
+	if got := back.Term(); got != 2 {
+		t.Errorf("restored term = %d, want 2", got)
+	}
+	if got := back.Len(); got != 2 {
+		t.Errorf("restored %d keys, want 2", got)
+	}
+	if diff := cmp.Diff(full().Usage(), back.Usage()); diff != "" {
+		t.Errorf("restored usage (-want +got):\n%s", diff)
 	}
 }
 
@@ -210,17 +223,17 @@ func FuzzDecodeEntry(f *testing.F) {
 
 		// The entry must have the same effect on a machine that was restored from a snapshot.
 		m := full()
-		restored, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
-		if err != nil {
-			t.Fatal(err)
+		clone := restored(t, m)
+		want := m.Apply(8, e.Term, &e, nil)
+		if got := clone.Apply(8, e.Term, &e, nil); !reflect.DeepEqual(got, want) {
+			t.Errorf("entry %x: results on the restored machine = %+v, want %+v", data, got, want)
 		}
-		here, there := m.Apply(8, e.Term, &e, nil), restored.Apply(8, e.Term, &e, nil)
-		if !reflect.DeepEqual(here, there) || m.View().Hash() != restored.View().Hash() {
-			t.Errorf("%x gives %+v, and %+v after a restore, want the same results and state", data, here, there)
+		if m.View().Hash() != clone.View().Hash() {
+			t.Errorf("original and restored machines differ after applying entry %x", data)
 		}
-		again, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
-		if err != nil || again.View().Hash() != m.View().Hash() {
-			t.Errorf("restoring the state after %x: got error %v, want no error and the same hash", data, err)
+
+		if restored(t, m).View().Hash() != m.View().Hash() {
+			t.Errorf("state after entry %x did not survive a snapshot round trip", data)
 		}
 	})
 }
@@ -234,9 +247,8 @@ func FuzzReadSnapshot(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
-		if err != nil || again.View().Hash() != m.View().Hash() {
-			t.Errorf("writing the snapshot and reading it again: got error %v, want no error and the same hash", err)
+		if got, want := restored(t, m).View().Hash(), m.View().Hash(); got != want {
+			t.Errorf("hash after a snapshot round trip = %x, want %x", got, want)
 		}
 	})
 }

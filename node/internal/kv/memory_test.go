@@ -53,7 +53,8 @@ func TestOldValuesAreFreed(t *testing.T) {
 	} {
 		before := live()
 		m := new(kv.Machine)
-		if load(m, keys, c.number); c.restored {
+		load(m, keys, c.number)
+		if c.restored {
 			m = restored(t, m)
 		}
 		check := func(what string, left int) {
@@ -121,8 +122,8 @@ func TestViewCopiesNothing(t *testing.T) {
 	if beside > alone+few+pages {
 		t.Errorf("write made %v allocations normally and %v after a view, want at most %d more", alone, beside, few+pages)
 	}
-	if one() > alone+pages {
-		t.Error("a write after the last view copies more than its pages")
+	if got := one(); got > alone+pages {
+		t.Errorf("write after the last view made %v allocations, want at most %v", got, alone+pages)
 	}
 }
 
@@ -153,8 +154,20 @@ func TestRestoreKeepsEveryKey(t *testing.T) {
 		}
 		for key, value := range want {
 			it, ok := back.Get([]byte(key))
-			if before, _ := m.Get([]byte(key)); !ok || string(it.Value) != value || it.Rev != before.Rev || it.Writes != before.Writes {
-				t.Errorf("%d keys: restored %.20q is %.20q (found: %v), want %.20q with the same revision and write count", keys, key, it.Value, ok, value)
+			if !ok {
+				t.Errorf("%d keys: %.20q is missing after the restore", keys, key)
+				continue
+			}
+			if string(it.Value) != value {
+				t.Errorf("%d keys: restored value of %.20q = %.20q, want %.20q", keys, key, it.Value, value)
+			}
+
+			before, _ := m.Get([]byte(key))
+			if it.Rev != before.Rev {
+				t.Errorf("%d keys: restored revision of %.20q = %d, want %d", keys, key, it.Rev, before.Rev)
+			}
+			if it.Writes != before.Writes {
+				t.Errorf("%d keys: restored write count of %.20q = %d, want %d", keys, key, it.Writes, before.Writes)
 			}
 		}
 	}

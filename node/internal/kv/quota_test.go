@@ -136,8 +136,11 @@ func TestDataBytes(t *testing.T) {
 	for _, size := range sizes {
 		want += uint64(size)
 	}
-	if got, back := m.DataBytes(), restored(t, m).DataBytes(); got != want || back != want {
-		t.Errorf("DataBytes = %d, and %d after a snapshot, want %d", got, back, want)
+	if got := m.DataBytes(); got != want {
+		t.Errorf("DataBytes = %d, want %d", got, want)
+	}
+	if got := restored(t, m).DataBytes(); got != want {
+		t.Errorf("DataBytes after restoring a snapshot = %d, want %d", got, want)
 	}
 }
 

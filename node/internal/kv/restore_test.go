@@ -45,19 +45,27 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 		{what: "interleaved sessions", number: first + 2, forge: func(a [][]byte) { a[1], a[2] = a[2], a[1] }},
 		{what: "unknown session", number: first + 2, forge: func(a [][]byte) { a[3][1] = 1 }},
 	} {
-		answers := slices.Collect(slices.Chunk(bytes.Clone(tail), each))
-		binary.BigEndian.PutUint64(answers[3][16:], c.number)
-		if c.forge != nil {
-			c.forge(answers)
-		}
-		forged := slices.Concat(head, bytes.Join(answers, nil), data[end:])
+		t.Run(c.what, func(t *testing.T) {
+			answers := slices.Collect(slices.Chunk(bytes.Clone(tail), each))
+			binary.BigEndian.PutUint64(answers[3][16:], c.number)
+			if c.forge != nil {
+				c.forge(answers)
+			}
+			forged := slices.Concat(head, bytes.Join(answers, nil), data[end:])
 
-		back, err := kv.ReadSnapshot(bytes.NewReader(forged))
-		if (err == nil) != c.ok || err != nil && !errors.Is(err, kv.ErrFormat) {
-			t.Errorf("%s: error = %v; want success: %t, else ErrFormat", c.what, err, c.ok)
-		}
-		if err == nil && !bytes.Equal(snapshot(t, back), forged) {
-			t.Errorf("%s: the restored state has another snapshot", c.what)
-		}
+			back, err := kv.ReadSnapshot(bytes.NewReader(forged))
+			if !c.ok {
+				if !errors.Is(err, kv.ErrFormat) {
+					t.Errorf("ReadSnapshot error = %v, want ErrFormat", err)
+				}
+				return
+			}
+			if err != nil {
+				t.Fatalf("ReadSnapshot: %v", err)
+			}
+			if got := snapshot(t, back); !bytes.Equal(got, forged) {
+				t.Errorf("snapshot after a round trip = %x, want %x", got, forged)
+			}
+		})
 	}
 }

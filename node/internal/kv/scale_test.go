@@ -74,6 +74,7 @@ func cpu() float64 {
 }
 
 func scale(b *testing.B, keys int, number func(int) int) {
+	b.Helper()
 	before := live()
 	m := new(kv.Machine)
 	spent := cpu()
@@ -109,8 +110,11 @@ func scale(b *testing.B, keys int, number func(int) int) {
 	m, v = nil, nil
 	before, spent = live(), cpu()
 	back, err := kv.ReadSnapshot(&snapshot)
-	if err != nil || back.Len() != keys {
-		b.Fatalf("ReadSnapshot: got %d keys (%v), want %d", back.Len(), err, keys)
+	if err != nil {
+		b.Fatalf("ReadSnapshot: %v", err)
+	}
+	if back.Len() != keys {
+		b.Fatalf("restored %d keys, want %d", back.Len(), keys)
 	}
 	b.ReportMetric(cpu()-spent, "CPU-ms/restore")
 	b.ReportMetric((live()-before)/float64(keys)-own, "B/key-beyond-restored")

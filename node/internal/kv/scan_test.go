@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 // scan calls Items.Scan and returns the visited items as "key=value" strings.
@@ -46,10 +47,18 @@ func TestScan(t *testing.T) {
 		{"oversized first key is returned", "a", "", 100, 1, "a=1", "a/"},
 		{"zero limit returns one key", "a", "", 0, plenty, "a=1", "a/"},
 	} {
-		got, next, more := scanned(m, c.prefix, c.start, c.limit, c.maxBytes)
-		if strings.Join(got, " ") != c.want || next != c.next || more != (c.next != "") {
-			t.Errorf("%s: got %q, next %q (%v), want %q, next %q", c.name, got, next, more, c.want, c.next)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			items, next, more := scanned(m, c.prefix, c.start, c.limit, c.maxBytes)
+			if got := strings.Join(items, " "); got != c.want {
+				t.Errorf("items = %q, want %q", got, c.want)
+			}
+			if next != c.next {
+				t.Errorf("next = %q, want %q", next, c.next)
+			}
+			if want := c.next != ""; more != want {
+				t.Errorf("more = %t, want %t", more, want)
+			}
+		})
 	}
 
 	if got, _, more := scanned(new(kv.Machine), "", "", 100, plenty); len(got) != 0 || more {
@@ -86,7 +95,7 @@ func TestScanPages(t *testing.T) {
 		}
 
 		if !slices.Equal(got, want) {
-			t.Fatalf("round %d, prefix %q: pages give\n%q, want\n%q", round, prefix, got, want)
+			t.Fatalf("round %d: keys under %q (-want +got):\n%s", round, prefix, cmp.Diff(want, got))
 		}
 	}
 }
@@ -129,7 +138,7 @@ func TestBackward(t *testing.T) {
 			got = append(got, key)
 		}
 		if !slices.Equal(got, want) {
-			t.Fatalf("prefix %q before %q: got %d keys, want %d, the greatest first", prefix, before, len(got), len(want))
+			t.Fatalf("Backward(%q, %q) (-want +got):\n%s", prefix, before, cmp.Diff(want, got))
 		}
 	}
 }

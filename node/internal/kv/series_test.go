@@ -68,8 +68,11 @@ func TestSeriesGoesOnInAFullTable(t *testing.T) {
 
 	next := inSeries(optimistic("short"), "a", 2)
 	first := inSeries(put("k", "1"), "b", 1)
-	if s.m.ExceedsShare(&next.ID) || !s.m.ExceedsShare(&first.ID) {
-		t.Error("want only the new series to exceed the client's share")
+	if s.m.ExceedsShare(&next.ID) {
+		t.Error("ExceedsShare = true for an existing series, want false")
+	}
+	if !s.m.ExceedsShare(&first.ID) {
+		t.Error("ExceedsShare = false for a new series, want true")
 	}
 
 	s.want(first, kv.StatusFull, false)

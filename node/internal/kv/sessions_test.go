@@ -119,9 +119,8 @@ func TestOpenBeforeTheSweep(t *testing.T) {
 		t.Errorf("reopening an expired session: got status %d, want StatusOK", got)
 	}
 
-	if u := s.m.Usage(); u.Sessions != last || u.Responses != (last-1)*kv.Slots {
-		t.Errorf("%+v, want one removed, one expired and one new session", u)
-	}
+	// One session has been removed, one is expired but still stored, and one is new.
+	s.wantSessions(last, (last-1)*kv.Slots)
 	s.want(in(put("a", "new"), last, 1), kv.StatusOK, false)
 	s.holds("a", "new")
 }
@@ -143,8 +142,11 @@ func TestNumberAllocatesNothing(t *testing.T) {
 		next() // warm up by allocating all of the slots
 	}
 
-	if n := testing.AllocsPerRun(1000, next); n > plain || dst[0].Status != kv.StatusOK {
-		t.Errorf("write with a sequence number: got %v allocations and %+v, want at most %v and StatusOK", n, dst[0], plain)
+	if n := testing.AllocsPerRun(1000, next); n > plain {
+		t.Errorf("write with a sequence number made %v allocations, want at most %v", n, plain)
+	}
+	if got := dst[0].Status; got != kv.StatusOK {
+		t.Errorf("write with a sequence number: status = %s, want StatusOK", statusNames[got])
 	}
 }
 
@@ -158,8 +160,14 @@ func TestViewCopiesNoAnswers(t *testing.T) {
 	used := allocated(func() { apply(m, in(put("k", "v"), 0, 1)) })
 	again := allocated(func() { apply(m, in(put("k", "v"), 0, 2)) })
 
-	if taken > 4<<10 || used > one+16<<10 || again > 4<<10 {
-		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d, want at most %d, %d and %d", taken, used, again, 4<<10, one+16<<10, 4<<10)
+	if taken > 4<<10 {
+		t.Errorf("taking a view allocated %d bytes, want at most %d", taken, 4<<10)
+	}
+	if used > one+16<<10 {
+		t.Errorf("first write after a view allocated %d bytes, want at most %d", used, one+16<<10)
+	}
+	if again > 4<<10 {
+		t.Errorf("second write after a view allocated %d bytes, want at most %d", again, 4<<10)
 	}
 	if u := m.Usage(); u.Responses != sessions*kv.Slots {
 		t.Errorf("%d results are stored, want %d", u.Responses, sessions*kv.Slots)

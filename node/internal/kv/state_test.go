@@ -107,7 +107,10 @@ func (w *writer) write() kv.Command {
 func (w *writer) txn(key string) kv.Command {
 	t := &kv.Txn{IsOptimistic: w.rnd.IntN(2) == 0, Checksum: 1, Response: make([]byte, w.rnd.IntN(600))}
 	if w.rnd.IntN(2) == 0 {
-		t.Checks = []kv.Check{{Range: kv.Range{Key: key, IsPrefix: w.rnd.IntN(2) == 0}, Summary: kv.Summary{Count: w.rnd.Uint64N(2)}}}
+		t.Checks = []kv.Check{{
+			Range:   kv.Range{Key: key, IsPrefix: w.rnd.IntN(2) == 0},
+			Summary: kv.Summary{Count: w.rnd.Uint64N(2)},
+		}}
 	}
 
 	for range w.rnd.IntN(4) {
@@ -126,7 +129,8 @@ func history(seed uint64, entries int) []logged {
 	var out []logged
 	term, elapsed := uint64(1), uint64(0)
 	for range entries {
-		if elapsed += w.rnd.Uint64N(4); w.rnd.IntN(25) == 0 {
+		elapsed += w.rnd.Uint64N(4)
+		if w.rnd.IntN(25) == 0 {
 			term, elapsed = term+1+w.rnd.Uint64N(2), 0
 		}
 
@@ -148,7 +152,7 @@ func follow(t *testing.T, m *kv.Machine, entries []logged) (out []kv.Result) {
 	for _, l := range entries {
 		var e kv.Entry
 		if err := kv.DecodeEntry(l.data, &e); err != nil {
-			t.Fatal(err)
+			t.Fatalf("DecodeEntry: %v", err)
 		}
 		out = m.Apply(m.Index()+1, l.term, &e, out)
 	}
@@ -160,7 +164,7 @@ func restored(t *testing.T, m *kv.Machine) *kv.Machine {
 	t.Helper()
 	back, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("ReadSnapshot: %v", err)
 	}
 	return back
 }
@@ -177,7 +181,8 @@ func TestSameLogSameState(t *testing.T) {
 		straight := new(kv.Machine)
 		results := follow(t, straight, entries)
 		for _, r := range results {
-			if seen[r.Status]++; r.Replayed {
+			seen[r.Status]++
+			if r.Replayed {
 				seen[repeats]++
 			}
 		}
@@ -187,8 +192,11 @@ func TestSameLogSameState(t *testing.T) {
 			got := follow(t, first, entries[:cut])
 			second := restored(t, first)
 			got = append(got, follow(t, second, entries[cut:])...)
-			if second.View().Hash() != straight.View().Hash() || !slices.Equal(got, results) {
-				t.Errorf("seed %d: snapshot after %d entries gives another state or other results", seed, cut)
+			if second.View().Hash() != straight.View().Hash() {
+				t.Errorf("seed %d: restoring a snapshot after %d entries changed the final state", seed, cut)
+			}
+			if !slices.Equal(got, results) {
+				t.Errorf("seed %d: restoring a snapshot after %d entries changed the results", seed, cut)
 			}
 		}
 	}
@@ -213,12 +221,13 @@ func TestMachinesStayEqual(t *testing.T) {
 			want := follow(t, plain, one)
 			fresh = restored(t, fresh)
 
-			if !slices.Equal(follow(t, viewed, one), want) || !slices.Equal(follow(t, fresh, one), want) {
-				t.Fatalf("seed %d, entry %d: the machines' results differ, want %+v from all", seed, i, want)
-			}
-			hash := plain.View().Hash()
-			if viewed.View().Hash() != hash || fresh.View().Hash() != hash {
-				t.Fatalf("seed %d, entry %d: the machines' hashes differ, want the same state in all", seed, i)
+			for name, m := range map[string]*kv.Machine{"viewed": viewed, "restored": fresh} {
+				if got := follow(t, m, one); !slices.Equal(got, want) {
+					t.Fatalf("seed %d, entry %d: %s machine's results = %+v, want %+v", seed, i, name, got, want)
+				}
+				if got, want := m.View().Hash(), plain.View().Hash(); got != want {
+					t.Fatalf("seed %d, entry %d: %s machine's hash = %x, want %x", seed, i, name, got, want)
+				}
 			}
 
 			if old.Hash() != before {

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // checkInvariants verifies that every page in p's subtree has a valid size, and that its keys are
@@ -15,18 +17,26 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 	last := from
 	for i, r := range p.records {
 		k := r.key()
-		if k < last || (i > 0 && k == last) || (to != "" && k >= to) {
-			t.Fatalf("key %q follows %q in a page from %q to %q, want ascending keys within those bounds", k, last, from, to)
+		if k < last || (i > 0 && k == last) {
+			t.Fatalf("page [%q, %q) has key %q after %q, want ascending order", from, to, k, last)
+		}
+		if to != "" && k >= to {
+			t.Fatalf("page [%q, %q) has out-of-range key %q", from, to, k)
 		}
 		last = k
 	}
 
-	if len(p.records) > pageLen || cap(p.records) > pageLen+1 {
-		t.Fatalf("a page has %d records and capacity for %d, want at most %d and %d", len(p.records), cap(p.records), pageLen, pageLen+1)
+	if len(p.records) > pageLen {
+		t.Fatalf("page has %d records, want at most %d", len(p.records), pageLen)
 	}
-	if slices.ContainsFunc(p.records[len(p.records):cap(p.records)], func(r record) bool { return r != "" }) ||
-		slices.ContainsFunc(p.children[len(p.children):cap(p.children)], func(child *page) bool { return child != nil }) {
-		t.Fatal("a page still refers to removed records or children")
+	if cap(p.records) > pageLen+1 {
+		t.Fatalf("page has capacity for %d records, want at most %d", cap(p.records), pageLen+1)
+	}
+	if slices.ContainsFunc(p.records[len(p.records):cap(p.records)], func(r record) bool { return r != "" }) {
+		t.Fatal("page still references a removed record")
+	}
+	if slices.ContainsFunc(p.children[len(p.children):cap(p.children)], func(child *page) bool { return child != nil }) {
+		t.Fatal("page still references a removed child")
 	}
 
 	alike := 0 // length of the prefix shared by all keys in [from, to)
@@ -34,7 +44,7 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		alike++
 	}
 	if p.prefixLen > alike {
-		t.Fatalf("a page from %q to %q has a prefix of %d bytes", from, to, p.prefixLen)
+		t.Fatalf("page [%q, %q): prefixLen = %d, want at most %d", from, to, p.prefixLen, alike)
 	}
 	for i, r := range p.records {
 		if want := head(r.key(), p.prefixLen); p.heads[i] != want {
@@ -49,8 +59,14 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		return 1, len(p.records)
 	}
 
-	if len(p.children) != len(p.records)+1 || (!root && len(p.records) < minLen) || len(p.records) == 0 {
-		t.Fatalf("a page has %d children and %d separators, want one more child, and at least %d separators (1 in the root)", len(p.children), len(p.records), minLen)
+	if len(p.children) != len(p.records)+1 {
+		t.Fatalf("page with %d separators has %d children, want %d", len(p.records), len(p.children), len(p.records)+1)
+	}
+	if len(p.records) == 0 {
+		t.Fatal("inner page has no separators")
+	}
+	if !root && len(p.records) < minLen {
+		t.Fatalf("inner page has %d separators, want at least %d", len(p.records), minLen)
 	}
 
 	for i, child := range p.children {
@@ -63,7 +79,7 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		}
 		d, n := child.check(t, false, low, high)
 		if i > 0 && d != depth {
-			t.Fatal("the leaves have different depths")
+			t.Fatalf("child %d has depth %d, want %d like its siblings", i, d, depth)
 		}
 		depth, count = d, count+n
 	}
@@ -88,8 +104,11 @@ func (v version) holds(t *testing.T, want map[string]string) {
 		got = append(got, r.key())
 		return true
 	})
-	if v.count != len(want) || !slices.Equal(got, keys) {
-		t.Fatalf("it has %d keys, and visits %d; want %d", v.count, len(got), len(want))
+	if v.count != len(want) {
+		t.Fatalf("tree's count = %d, want %d", v.count, len(want))
+	}
+	if !slices.Equal(got, keys) {
+		t.Fatalf("keys visited by ascend (-want +got):\n%s", cmp.Diff(keys, got))
 	}
 
 	for i := 0; i < len(keys); i += 1 + len(keys)/20 {
@@ -99,7 +118,7 @@ func (v version) holds(t *testing.T, want map[string]string) {
 
 		behind := keys[i] + "\x00"
 		if _, ok := v.Get([]byte(behind)); ok != (i+1 < len(keys) && keys[i+1] == behind) {
-			t.Fatalf("lookup of the key right behind %q: got found %v, want %v", keys[i], ok, !ok)
+			t.Fatalf("Get(%q): found = %v, want %v", behind, ok, !ok)
 		}
 
 		rest := 0
@@ -159,8 +178,14 @@ func TestTree(t *testing.T) {
 			for key := range want {
 				tr.delete([]byte(key))
 			}
-			if !tr.root.isLeaf() || len(tr.root.records) != 0 || tr.count != 0 {
-				t.Errorf("after deleting all keys: got count %d, want 0 and an empty leaf as the root", tr.count)
+			if !tr.root.isLeaf() {
+				t.Error("root is not a leaf after deleting all keys")
+			}
+			if n := len(tr.root.records); n != 0 {
+				t.Errorf("root has %d records after deleting all keys, want 0", n)
+			}
+			if tr.count != 0 {
+				t.Errorf("count = %d after deleting all keys, want 0", tr.count)
 			}
 		})
 	}
@@ -171,7 +196,8 @@ func TestTree(t *testing.T) {
 func alike(r *rand.Rand) string {
 	b := make([]byte, 1+r.IntN(30))
 	for i := range b {
-		if b[i] = 'k'; i == len(b)-1 || i%9 == 0 {
+		b[i] = 'k'
+		if i == len(b)-1 || i%9 == 0 {
 			b[i] = "\x00k\xff"[r.IntN(3)]
 		}
 	}
@@ -205,13 +231,16 @@ func TestPagesAreFull(t *testing.T) {
 			return 2*n - i
 		}, n/(pageLen/2) + 2},
 	} {
-		tr := new(tree)
-		for i := range n {
-			tr.set(newRecord(fmt.Appendf(nil, "%07d", c.number(i)), Item{Rev: 1, Writes: 1}))
-		}
-		if leaves := tr.root.leaves(); leaves > c.atMost {
-			t.Errorf("%s: %d keys in %d leaves, want at most %d", c.name, n, leaves, c.atMost)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			tr := new(tree)
+			for i := range n {
+				tr.set(newRecord(fmt.Appendf(nil, "%07d", c.number(i)), Item{Rev: 1, Writes: 1}))
+			}
+
+			if leaves := tr.root.leaves(); leaves > c.atMost {
+				t.Errorf("%d keys use %d leaves, want at most %d", n, leaves, c.atMost)
+			}
+		})
 	}
 }
 

@@ -2,15 +2,16 @@ package kv_test
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/google/go-cmp/cmp"
 )
 
 func optimistic(response string, changes ...kv.Change) kv.Command {
-	return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true, Checksum: 1, Response: []byte(response), Changes: changes}}
+	txn := &kv.Txn{IsOptimistic: true, Checksum: 1, Response: []byte(response), Changes: changes}
+	return kv.Command{Op: kv.OpTxn, Txn: txn}
 }
 
 func change(kind kv.ChangeKind, key, value string, delta int64) kv.Change {
@@ -42,8 +43,11 @@ func TestTxnIsAtomic(t *testing.T) {
 		{change(kv.ChangePut, "second", "v", 0), kv.StatusOverQuota},
 	} {
 		s.want(optimistic("", first, c.last), c.want, false)
-		if _, hasTTL := s.m.NextExpiry(); s.m.Summarize(all) != before || hasTTL {
-			t.Errorf("transaction with status %d changed the keys or their TTLs, want no change", c.want)
+		if got := s.m.Summarize(all); got != before {
+			t.Errorf("transaction that failed with %s modified keys: summary = %+v, want %+v", statusNames[c.want], got, before)
+		}
+		if _, hasTTL := s.m.NextExpiry(); hasTTL {
+			t.Errorf("transaction that failed with %s left a deadline behind", statusNames[c.want])
 		}
 	}
 
@@ -79,7 +83,7 @@ func TestRangeChecks(t *testing.T) {
 			s.do(other)
 		}
 		if got := s.do(txn).Status; got != c.want {
-			t.Errorf("%s: status = %d, want %d", name, got, c.want)
+			t.Errorf("%s: status = %s, want %s", name, statusNames[got], statusNames[c.want])
 		}
 	}
 }
@@ -99,10 +103,19 @@ func TestCopiesOfATxn(t *testing.T) {
 	s.want(copyOf("first"), kv.StatusOK, false)
 
 	s.m = restored(t, s.m)
-	for _, c := range []kv.Command{copyOf("second"), stale, in(optimistic("third"), 1, 1), under(optimistic("fourth"), "id")} {
+	for _, c := range []kv.Command{
+		copyOf("second"),
+		stale,
+		in(optimistic("third"), 1, 1),
+		under(optimistic("fourth"), "id"),
+	} {
 		stored, _ := s.m.StoredResult(&c.ID, 1)
-		if r := s.want(c, kv.StatusOK, true); r.Response != "first" || r != stored {
-			t.Errorf("a copy gets %+v, and Stored returns %+v, want the first response", r, stored)
+		r := s.want(c, kv.StatusOK, true)
+		if r.Response != "first" {
+			t.Errorf("retry's response = %q, want %q", r.Response, "first")
+		}
+		if stored != r {
+			t.Errorf("StoredResult = %+v, want the retry's result %+v", stored, r)
 		}
 	}
 	s.holds("n", "1")
@@ -115,13 +128,15 @@ func TestNumbersOfATxn(t *testing.T) {
 	c.Txn.IsOptimistic = false
 
 	c.Txn.Checks = []kv.Check{{Range: kv.Range{Key: "none"}}, {Range: kv.Range{Key: "p/a"}}}
-	if got, want := kv.Numbers(s.want(c, kv.StatusPrecondition, false).Response), []int64{1, int64(rev)}; !slices.Equal(got, want) {
-		t.Errorf("failed checks = %v, want %v", got, want)
+	res := s.want(c, kv.StatusPrecondition, false)
+	if diff := cmp.Diff([]int64{1, int64(rev)}, kv.Numbers(res.Response)); diff != "" {
+		t.Errorf("response to a failed check (-want +got):\n%s", diff)
 	}
 
 	c.Txn.Checks = nil
-	if got, want := kv.Numbers(s.want(c, kv.StatusOK, false).Response), []int64{-7, 1}; !slices.Equal(got, want) {
-		t.Errorf("results = %v, want %v", got, want)
+	res = s.want(c, kv.StatusOK, false)
+	if diff := cmp.Diff([]int64{-7, 1}, kv.Numbers(res.Response)); diff != "" {
+		t.Errorf("response to a successful transaction (-want +got):\n%s", diff)
 	}
 }
 
@@ -181,7 +196,11 @@ func TestExpiry(t *testing.T) {
 	for _, step := range []struct {
 		pass uint64
 		want string
-	}{{4, "added deleted expires permanent touched"}, {1, "deleted permanent touched"}, {5, "deleted permanent"}} {
+	}{
+		{4, "added deleted expires permanent touched"},
+		{1, "deleted permanent touched"},
+		{5, "deleted permanent"},
+	} {
 		s.pass(step.pass)
 		s.do(kv.Command{Op: kv.OpTick})
 

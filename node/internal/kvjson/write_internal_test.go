@@ -25,10 +25,15 @@ func checkJSONString(t *testing.T, s []byte) {
 	t.Helper()
 	var back string
 	got := appendEnd([]byte(`"`), s)
-	if err := json.Unmarshal(got, &back); err != nil || back != string(s) {
-		t.Fatalf("AppendString(%q): got %s, which decodes to %q, %v, want the input", s, got, back, err)
+	if err := json.Unmarshal(got, &back); err != nil {
+		t.Fatalf("%q was encoded as invalid JSON %s: %v", s, got, err)
 	}
-	if must := bytes.IndexFunc(s, func(r rune) bool { return r < ' ' || r == '"' || r == '\\' }) >= 0; !must && len(got) != len(s)+2 {
-		t.Fatalf("AppendString(%q): got %s, want the input in quotes without escapes", s, got)
+	if back != string(s) {
+		t.Fatalf("%q was encoded as %s, which decodes to %q", s, got, back)
+	}
+
+	needsEscaping := bytes.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == '"' || r == '\\' })
+	if !needsEscaping && len(got) != len(s)+2 {
+		t.Fatalf("%q was encoded as %s, want no escape sequences", s, got)
 	}
 }
