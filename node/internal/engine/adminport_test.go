@@ -13,47 +13,47 @@ import (
 )
 
 // When the admin port rejects a change, the error includes a code, the cause and the node's name.
-func TestAdminPortExplainsRefusals(t *testing.T) {
+func TestAdminPortExplainsRejections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	ask := admin.At(c.Configs[0].DataDir, nil)
+	client := admin.At(c.Configs[0].DataDir, nil)
 
-	for _, q := range []struct {
+	for _, tc := range []struct {
 		change         func(context.Context, string, any) error
 		id, code, text string
 	}{
-		{ask.Remove, "n9", "not_a_member", "n9"},
-		{ask.Transfer, "n9", "not_a_member", "n9"},
-		{ask.Remove, "n 9", "bad_request", "letters"},
-		{ask.Remove, "n1", "last_voter", "n1: "},
-		{ask.Add, "n1", "is_member", "n1: "},
+		{client.Remove, "n9", "not_a_member", "n9"},
+		{client.Transfer, "n9", "not_a_member", "n9"},
+		{client.Remove, "n 9", "bad_request", "letters"},
+		{client.Remove, "n1", "last_voter", "n1: "},
+		{client.Add, "n1", "is_member", "n1: "},
 	} {
-		err := q.change(t.Context(), q.id, nil)
+		err := tc.change(t.Context(), tc.id, nil)
 
-		var refused *admin.Error
-		if !errors.As(err, &refused) {
-			t.Errorf("changing member %q: error = %v, want an admin.Error with code %s", q.id, err, q.code)
+		var rejection *admin.Error
+		if !errors.As(err, &rejection) {
+			t.Errorf("changing member %q: error = %v, want an admin.Error with code %s", tc.id, err, tc.code)
 			continue
 		}
-		if refused.Code != q.code {
-			t.Errorf("changing member %q: code = %s, want %s", q.id, refused.Code, q.code)
+		if rejection.Code != tc.code {
+			t.Errorf("changing member %q: code = %s, want %s", tc.id, rejection.Code, tc.code)
 		}
-		for _, want := range []string{q.text, "node n1"} {
-			if !strings.Contains(refused.Message, want) {
-				t.Errorf("changing member %q: message = %q, want it to contain %q", q.id, refused.Message, want)
+		for _, want := range []string{tc.text, "node n1"} {
+			if !strings.Contains(rejection.Message, want) {
+				t.Errorf("changing member %q: message = %q, want it to contain %q", tc.id, rejection.Message, want)
 			}
 		}
 	}
 }
 
 // The health port is exposed to load balancers, so it must be read-only.
-func TestHealthPortChangesNothing(t *testing.T) {
+func TestHealthPortIsReadOnly(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	for _, method := range []string{"POST", "DELETE", "PUT"} {
 		for _, path := range []string{"/members", "/members/n1"} {
-			if a := c.Do(method, c.Health(0, path), `{"id":"n1"}`); a.Status != 405 && a.Status != 404 {
-				t.Errorf("%s %s on the health port: got %+v, want 404 or 405", method, path, a)
+			if resp := c.Do(method, c.Health(0, path), `{"id":"n1"}`); resp.Status != 405 && resp.Status != 404 {
+				t.Errorf("%s %s on the health port: got %+v, want 404 or 405", method, path, resp)
 			}
 		}
 	}
@@ -61,7 +61,7 @@ func TestHealthPortChangesNothing(t *testing.T) {
 
 // A malicious website can make an operator's browser send requests to any port that the browser can
 // reach.
-func TestNoWebsiteChangesMembers(t *testing.T) {
+func TestAdminPortRejectsCrossOriginRequests(t *testing.T) {
 	t.Parallel()
 	port := harness.FreePorts(t, 1)[0]
 	startCluster(t, 1, func(cfg *engine.Config) { cfg.AdminListen = port })

@@ -29,7 +29,7 @@ func (n *Node) NewBatch() *Batch { return &Batch{node: n, commands: n.Group.NewB
 // Add copies w into the batch. It returns the same validation errors as Node.Do, or an error from
 // consensus.Batch.Add. On error, the batch is left unchanged.
 func (b *Batch) Add(w Write) error {
-	cmd, err := b.node.commandOf(&w)
+	cmd, err := b.node.newCommand(&w)
 	if err != nil {
 		return consensus.NotApplied(err)
 	}
@@ -49,7 +49,7 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 	for i := range count {
 		o := Outcome{Err: err}
 		if err == nil {
-			o.Result, o.Err = b.node.resultOf(&results[i])
+			o.Result, o.Err = b.node.convertResult(&results[i])
 		}
 		b.outcomes = append(b.outcomes, o)
 	}

@@ -12,7 +12,7 @@ import (
 
 // A node that restarts without a majority cannot tell which of its log entries are committed. It
 // must reject reads on every endpoint, rather than report an acknowledged key as missing.
-func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
+func TestHTTPReadsFailUntilNodeCatchesUp(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts300ms)
 	c.putAnywhere("s/a", "v")
@@ -21,24 +21,24 @@ func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 	}
 	c.Start(0)
 
-	rejected := func(what string, a clustertest.Response) {
+	wantRejected := func(desc string, resp clustertest.Response) {
 		t.Helper()
 		// The reason changes once raft times out and the node becomes a candidate.
-		hasReason := strings.Contains(a.Body, "it has no known leader") || strings.Contains(a.Body, "it is requesting votes")
+		hasReason := strings.Contains(resp.Body, "it has no known leader") || strings.Contains(resp.Body, "it is requesting votes")
 		if !hasReason {
-			t.Errorf("%s: body = %s, want it to explain that there is no leader", what, a.Body)
+			t.Errorf("%s: body = %s, want it to explain that there is no leader", desc, resp.Body)
 		}
-		wantStatus(t, what, a, 503, "starting")
+		wantStatus(t, desc, resp, 503, "starting")
 	}
-	for _, read := range readers {
-		rejected("multi-key read", read(c, 0, "consistency=eventual"))
+	for _, read := range multiKeyReads {
+		wantRejected("multi-key read", read(c, 0, "consistency=eventual"))
 	}
 
 	// Reuse one connection so that the later requests take the fast path.
-	kept := &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience}
-	defer kept.CloseIdleConnections()
+	client := &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience}
+	defer client.CloseIdleConnections()
 	for range 3 {
-		resp, err := kept.Get(c.API(0, "/kv/s/a?consistency=eventual"))
+		resp, err := client.Get(c.API(0, "/kv/s/a?consistency=eventual"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,6 +47,6 @@ func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		rejected("single-key read", clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)})
+		wantRejected("single-key read", clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)})
 	}
 }

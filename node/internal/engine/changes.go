@@ -22,11 +22,11 @@ type Changes struct {
 func (reader Reader) Changes(r Range, since kv.Position) (Changes, error) {
 	items := reader.state.Items()
 	now := items.Now() + reader.state.SinceLastEntry()
-	page := Page{Summary: items.Summarize(r.withoutLimit()), Index: items.Index()}
+	page := Page{Summary: items.Summarize(r.kvRange()), Index: items.Index()}
 
 	limit := cmp.Or(r.Limit, MaxReadKeys)
 	next, more, err := items.ChangesPage(string(r.Prefix), since, limit, maxPageBytes, func(key string, it kv.Item) {
-		page.Items = append(page.Items, itemOf(key, it, it.Rev != 0, now))
+		page.Items = append(page.Items, newItem(key, it, it.Rev != 0, now))
 	})
 	if errors.Is(err, kv.ErrAhead) {
 		err = fmt.Errorf("%w: %w", consensus.ErrBehind, err)

@@ -53,7 +53,7 @@ type DedupID struct {
 func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 	var id SessionID
 	rand.Read(id[:]) // never returns an error
-	if err := n.changeSession(ctx, id, kv.Command{Op: kv.OpOpenSession}); err != nil {
+	if err := n.commitSessionCommand(ctx, id, kv.Command{Op: kv.OpOpenSession}); err != nil {
 		return Session{}, err
 	}
 
@@ -68,17 +68,17 @@ func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint
 	if len(delivered) > kv.Slots {
 		return consensus.NotApplied(fmt.Errorf("delivered: %w: %d numbers (limit %d)", ErrTooLarge, len(delivered), kv.Slots))
 	}
-	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession, Delivered: delivered})
+	return n.commitSessionCommand(ctx, id, kv.Command{Op: kv.OpRenewSession, Delivered: delivered})
 }
 
 // CloseSession closes a session, after which any writes that use it are rejected. Closing an
 // unknown or expired session is not an error.
 func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
-	return n.changeSession(ctx, id, kv.Command{Op: kv.OpCloseSession})
+	return n.commitSessionCommand(ctx, id, kv.Command{Op: kv.OpCloseSession})
 }
 
 // commitSessionCommand commits a command that opens, renews or closes a session.
-func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) error {
+func (n *Node) commitSessionCommand(ctx context.Context, id SessionID, cmd kv.Command) error {
 	cmd.ID.Session = kv.SessionID(id)
 	res, err := n.Group.CommitAsLeader(ctx, &cmd)
 	switch {
@@ -89,7 +89,7 @@ func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) 
 		return consensus.NotApplied(ErrSessionUnknown)
 	}
 
-	_, err = n.resultOf(&res)
+	_, err = n.convertResult(&res)
 	return err
 }
 
@@ -124,8 +124,8 @@ func (id *DedupID) addTo(c *kv.Command, request []byte) {
 	var sum kv.Fingerprint
 	if c.Op == kv.OpTxn {
 		c.Txn.Checksum = 0 // may have been set by an earlier call for the same write
-		all := sha256.Sum256(kv.AppendCommand(request, c))
-		sum = kv.Fingerprint(all[:])
+		digest := sha256.Sum256(kv.AppendCommand(request, c))
+		sum = kv.Fingerprint(digest[:])
 		c.Txn.Checksum = max(1, binary.BigEndian.Uint32(sum[:])) // a session stores only these 4 bytes
 	} else if len(id.Key) > 0 {
 		sum = fingerprint(c)
@@ -155,20 +155,20 @@ func (id *DedupID) addTo(c *kv.Command, request []byte) {
 // Numbers are encoded as 8 bytes, and the key and value are length-prefixed.
 func fingerprint(c *kv.Command) kv.Fingerprint {
 	h := sha256.New()
-	head := make([]byte, 0, 64)
+	buf := make([]byte, 0, 64)
 	for _, n := range []uint64{uint64(c.Op), uint64(c.Cond.Kind), uint64(len(c.Cond.Revs))} {
-		head = binary.BigEndian.AppendUint64(head, n)
+		buf = binary.BigEndian.AppendUint64(buf, n)
 	}
 	for _, r := range c.Cond.Revs {
-		head = binary.BigEndian.AppendUint64(head, r)
+		buf = binary.BigEndian.AppendUint64(buf, r)
 	}
 
-	h.Write(binary.BigEndian.AppendUint64(head, uint64(len(c.Key))))
+	h.Write(binary.BigEndian.AppendUint64(buf, uint64(len(c.Key))))
 	h.Write(c.Key)
-	h.Write(binary.BigEndian.AppendUint64(head[:0], uint64(len(c.Value))))
+	h.Write(binary.BigEndian.AppendUint64(buf[:0], uint64(len(c.Value))))
 	h.Write(c.Value)
 	if c.TTL != 0 {
-		h.Write(binary.BigEndian.AppendUint64(head[:0], c.TTL))
+		h.Write(binary.BigEndian.AppendUint64(buf[:0], c.TTL))
 	}
 	return kv.Fingerprint(h.Sum(nil))
 }

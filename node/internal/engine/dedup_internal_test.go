@@ -9,7 +9,7 @@ import (
 
 // The fingerprint must depend on every field of a write and on the boundaries between fields. We
 // also check a golden value, because all versions must compute the same fingerprint.
-func TestFingerprint(t *testing.T) {
+func TestFingerprintIsDistinctAndStable(t *testing.T) {
 	t.Parallel()
 	conditionalPut := func(kind kv.CondKind, revs ...uint64) kv.Command {
 		return kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kind, Revs: revs}}
@@ -28,7 +28,7 @@ func TestFingerprint(t *testing.T) {
 		"no match": conditionalPut(kv.CondNoMatch, 1),
 	} {
 		f := fingerprint(&c)
-		if other, twice := seen[f]; twice {
+		if other, ok := seen[f]; ok {
 			t.Errorf("commands %q and %q have the same fingerprint", name, other)
 		}
 		seen[f] = name

@@ -17,7 +17,7 @@ import (
 const sessionPath = "/dengine/session"
 
 // A retry receives the stored response, including its headers, and does not undo a newer write.
-func TestRepeatOverHTTP(t *testing.T) {
+func TestHTTPRetryReturnsStoredResponse(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	session := c.OpenSession(0)
@@ -56,17 +56,17 @@ func TestRepeatOverHTTP(t *testing.T) {
 	}
 }
 
-func TestLateCopyUndoesNothing(t *testing.T) {
+func TestLateDuplicateDoesNotUndoNewerWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
-	l := c.Leader()
-	n := c.Nodes[l]
+	leader := c.Leader()
+	n := c.Nodes[leader]
 	s, err := n.OpenSession(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	write := func(number uint64, value string) (engine.Result, error) {
-		id := engine.DedupID{Session: s.ID, Sequence: number}
+	write := func(seq uint64, value string) (engine.Result, error) {
+		id := engine.DedupID{Session: s.ID, Sequence: seq}
 		return n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte(value), DedupID: id})
 	}
 
@@ -74,8 +74,8 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const many = 50
-	for i := range uint64(many) {
+	const overwrites = 50
+	for i := range uint64(overwrites) {
 		if _, err := write(1+(i+1)*kv.Slots, fmt.Sprint("new ", i)); err != nil { // reuse the same slot
 			t.Fatal(err)
 		}
@@ -87,11 +87,11 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 		t.Errorf("retry of the first write: error %q must not wrap ErrNotApplied", err)
 	}
 
-	kept, err := write(1+many*kv.Slots, fmt.Sprint("new ", many-1))
+	retry, err := write(1+overwrites*kv.Slots, fmt.Sprint("new ", overwrites-1))
 	if err != nil {
 		t.Fatalf("retry of the last write: %v", err)
 	}
-	if !kept.Replayed {
+	if !retry.Replayed {
 		t.Error("retry of the last write: Replayed = false, want true")
 	}
 
@@ -99,39 +99,39 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatalf("Get: %v", err)
 	}
-	if want := fmt.Sprint("new ", many-1); string(v.Value) != want {
+	if want := fmt.Sprint("new ", overwrites-1); string(v.Value) != want {
 		t.Errorf("value = %q, want %q", v.Value, want)
 	}
-	if want := first.Writes + many; v.Writes != want {
+	if want := first.Writes + overwrites; v.Writes != want {
 		t.Errorf("write count = %d, want %d", v.Writes, want)
 	}
 }
 
 // The cluster clock tracks the leader's clock, so an idle session expires while a renewed one stays
 // open.
-func TestIdleSessionEnds(t *testing.T) {
+func TestIdleSessionExpires(t *testing.T) {
 	t.Parallel()
-	const life = 5 * time.Second // long enough to renew in time on a slow machine
-	c := startCluster(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) { cfg.SessionTimeout = life })
+	const timeout = 5 * time.Second // long enough to renew in time on a slow machine
+	c := startCluster(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) { cfg.SessionTimeout = timeout })
 	n := c.Nodes[c.Leader()]
 
 	idle, err := n.OpenSession(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	used, err := n.OpenSession(t.Context())
+	active, err := n.OpenSession(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if idle.ID == used.ID {
+	if idle.ID == active.ID {
 		t.Fatal("OpenSession returned the same ID twice")
 	}
-	if idle.Timeout != life {
-		t.Fatalf("session timeout = %v, want %v", idle.Timeout, life)
+	if idle.Timeout != timeout {
+		t.Fatalf("session timeout = %v, want %v", idle.Timeout, timeout)
 	}
 
 	harness.Eventually(t, "the idle session to expire", func() error {
-		if err := n.RenewSession(t.Context(), used.ID); err != nil {
+		if err := n.RenewSession(t.Context(), active.ID); err != nil {
 			t.Fatalf("renewing the active session: %v", err)
 		}
 		if s := n.Status(); s.Dedup.Sessions != 1 {
@@ -155,15 +155,15 @@ func TestIdleSessionEnds(t *testing.T) {
 	}
 }
 
-func TestSessionOverHTTP(t *testing.T) {
+func TestSessionLifecycleOverHTTP(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
-	l := c.Leader()
-	if !c.Role(l, "").Deduplicates {
+	leader := c.Leader()
+	if !c.Role(leader, "").Deduplicates {
 		t.Error("/primary does not report that the node deduplicates writes")
 	}
 
-	opened := c.Do("POST", c.API(l, sessionPath), "", "Dengine-Session: new")
+	opened := c.Do("POST", c.API(leader, sessionPath), "", "Dengine-Session: new")
 	mustSucceed(t, "opening a session", opened)
 	if want := `","slots":1024,"timeout_ms":60000}`; !strings.HasSuffix(opened.Body, want) {
 		t.Errorf("opening a session: body = %s, want suffix %s", opened.Body, want)
@@ -172,60 +172,60 @@ func TestSessionOverHTTP(t *testing.T) {
 		t.Error("opening a session: response has no Dengine-Index header")
 	}
 
-	session := c.OpenSession(l)
-	gone := c.OpenSession(l)
-	a := c.Do("DELETE", c.API(l, sessionPath), "", gone)
-	mustSucceed(t, "closing a session", a)
-	wantBody(t, "closing a session", a, "{}")
+	session := c.OpenSession(leader)
+	closed := c.OpenSession(leader)
+	resp := c.Do("DELETE", c.API(leader, sessionPath), "", closed)
+	mustSucceed(t, "closing a session", resp)
+	wantBody(t, "closing a session", resp, "{}")
 
 	// These steps depend on each other, so they are not subtests.
-	f := c.Others(l)[0]
+	follower := c.Others(leader)[0]
 	for _, s := range []struct {
 		name, method, path string
 		node               int
 		headers            []string
 		status             int
 		code, outcome      string
-		echoes             string
+		sequence           string
 	}{
-		{"renew", "PUT", sessionPath, l, []string{session}, 200, "", "", ""},
-		{"high sequence number", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 1029"}, 200, "", "", "1029"},
-		{"lower number in the same slot", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 5"},
+		{"renew", "PUT", sessionPath, leader, []string{session}, 200, "", "", ""},
+		{"high sequence number", "PUT", "/kv/a", leader, []string{session, "Dengine-Sequence: 1029"}, 200, "", "", "1029"},
+		{"lower number in the same slot", "PUT", "/kv/a", leader, []string{session, "Dengine-Sequence: 5"},
 			409, "response_dropped", "unknown", ""},
-		{"next slot", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 6"}, 200, "", "", "6"},
-		{"delete", "DELETE", "/kv/a", l, []string{session, "Dengine-Sequence: 7"}, 200, "", "", "7"},
-		{"failed condition", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 8", "If-Match: *"},
+		{"next slot", "PUT", "/kv/a", leader, []string{session, "Dengine-Sequence: 6"}, 200, "", "", "6"},
+		{"delete", "DELETE", "/kv/a", leader, []string{session, "Dengine-Sequence: 7"}, 200, "", "", "7"},
+		{"failed condition", "PUT", "/kv/a", leader, []string{session, "Dengine-Sequence: 8", "If-Match: *"},
 			412, "precondition_failed", "not-applied", "8"},
 
-		{"write in a closed session", "PUT", "/kv/a", l, []string{gone, "Dengine-Sequence: 1"},
+		{"write in a closed session", "PUT", "/kv/a", leader, []string{closed, "Dengine-Sequence: 1"},
 			409, "session_unknown", "unknown", ""},
-		{"renew a closed session", "PUT", sessionPath, l, []string{gone}, 409, "session_unknown", "not-applied", ""},
-		{"close a session twice", "DELETE", sessionPath, l, []string{gone}, 200, "", "", ""},
+		{"renew a closed session", "PUT", sessionPath, leader, []string{closed}, 409, "session_unknown", "not-applied", ""},
+		{"close a session twice", "DELETE", sessionPath, leader, []string{closed}, 200, "", "", ""},
 
-		{"new idempotency key", "PUT", "/kv/b", l, []string{"Idempotency-Key: k"}, 200, "", "", ""},
-		{"reused key", "PUT", "/kv/c", l, []string{"Idempotency-Key: k"}, 422, "idempotency_key_reused", "unknown", ""},
-		{"reused key in a session", "PUT", "/kv/c", l, []string{"Idempotency-Key: k", session, "Dengine-Sequence: 9"},
+		{"new idempotency key", "PUT", "/kv/b", leader, []string{"Idempotency-Key: k"}, 200, "", "", ""},
+		{"reused key", "PUT", "/kv/c", leader, []string{"Idempotency-Key: k"}, 422, "idempotency_key_reused", "unknown", ""},
+		{"reused key in a session", "PUT", "/kv/c", leader, []string{"Idempotency-Key: k", session, "Dengine-Sequence: 9"},
 			422, "idempotency_key_reused", "unknown", "9"},
-		{"same key from another client", "PUT", "/kv/c", l, []string{"Idempotency-Key: k", "Authorization: Basic x"},
+		{"same key from another client", "PUT", "/kv/c", leader, []string{"Idempotency-Key: k", "Authorization: Basic x"},
 			200, "", "", ""},
 
-		{"open on a follower", "POST", sessionPath, f, []string{"Dengine-Session: new"},
+		{"open on a follower", "POST", sessionPath, follower, []string{"Dengine-Session: new"},
 			503, "not_leader", "not-applied", ""},
-		{"renew on a follower", "PUT", sessionPath, f, []string{session}, 503, "not_leader", "not-applied", ""},
-		{"write on a follower", "PUT", "/kv/a", f, []string{session, "Dengine-Sequence: 10"},
+		{"renew on a follower", "PUT", sessionPath, follower, []string{session}, 503, "not_leader", "not-applied", ""},
+		{"write on a follower", "PUT", "/kv/a", follower, []string{session, "Dengine-Sequence: 10"},
 			503, "not_leader", "not-applied", ""},
-		{"unsupported method", "GET", sessionPath, l, []string{session}, 405, "method_not_allowed", "", ""},
+		{"unsupported method", "GET", sessionPath, leader, []string{session}, 405, "method_not_allowed", "", ""},
 	} {
-		a := c.Do(s.method, c.API(s.node, s.path), "v", s.headers...)
-		wantStatus(t, s.name, a, s.status, s.code)
-		wantHeader(t, s.name, a, "Dengine-Outcome", s.outcome)
-		wantHeader(t, s.name, a, "Dengine-Sequence", s.echoes)
+		resp := c.Do(s.method, c.API(s.node, s.path), "v", s.headers...)
+		wantStatus(t, s.name, resp, s.status, s.code)
+		wantHeader(t, s.name, resp, "Dengine-Outcome", s.outcome)
+		wantHeader(t, s.name, resp, "Dengine-Sequence", s.sequence)
 	}
 }
 
 // Once the table is 75% full, the client with the most idempotency keys cannot add any more. It can
 // still retry, and other clients are unaffected.
-func TestShareOfIdempotencyKeys(t *testing.T) {
+func TestOneClientCannotFillIdempotencyTable(t *testing.T) {
 	t.Parallel()
 	const limit = 40
 	c := startCluster(t, 1, clustertest.Timeouts10s, func(cfg *engine.Config) { cfg.MaxIdempotencyKeys = limit })
@@ -234,16 +234,16 @@ func TestShareOfIdempotencyKeys(t *testing.T) {
 	}
 
 	stored := 0
-	refused := clustertest.Response{Status: 200}
-	for ; refused.Status == 200; stored++ {
-		refused = put("greedy", stored)
+	rejection := clustertest.Response{Status: 200}
+	for ; rejection.Status == 200; stored++ {
+		rejection = put("greedy", stored)
 	}
 	stored--
 	if stored < limit*3/4 {
 		t.Errorf("client was rejected after %d keys, want at least %d", stored, limit*3/4)
 	}
-	wantStatus(t, "PUT over the client's share", refused, 503, "idempotency_share_exceeded")
-	wantHeader(t, "PUT over the client's share", refused, "Dengine-Outcome", "not-applied")
+	wantStatus(t, "PUT over the client's share", rejection, 503, "idempotency_share_exceeded")
+	wantHeader(t, "PUT over the client's share", rejection, "Dengine-Outcome", "not-applied")
 
 	retry := put("greedy", 0)
 	wantStatus(t, "retry", retry, 200, "")
@@ -256,7 +256,7 @@ func TestShareOfIdempotencyKeys(t *testing.T) {
 
 // The same Txn value is submitted twice when a batch turns out to be full. It must still be
 // recognised as the same write.
-func TestTxnIsAddedTwice(t *testing.T) {
+func TestResubmittedTxnIsDeduplicated(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).Nodes[0]
 	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, DedupID: engine.DedupID{Key: []byte("k")}}

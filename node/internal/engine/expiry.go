@@ -24,7 +24,7 @@ const (
 func (n *Node) expireKeys() {
 	reported := make(map[Table]bool)
 	for clock.Sleep(n.Context(), minTickInterval) {
-		n.logTables(reported)
+		n.logTableUsage(reported)
 		for n.needsTick(len(reported) > 0) {
 			if _, err := n.Group.CommitAsLeader(n.Context(), &kv.Command{Op: kv.OpTick}); err != nil {
 				break
@@ -36,7 +36,7 @@ func (n *Node) expireKeys() {
 // needsTick reports whether this node is the leader and must log an entry for keys or records to
 // expire on time. tableFull is true if a table has been reported as nearly full and has not yet
 // recovered.
-func (n *Node) needsTick(isTableFull bool) bool {
+func (n *Node) needsTick(tableFull bool) bool {
 	untilNext, sinceEntry, hasTTL := n.state.NextExpiry()
 
 	// A tick is due when the next key expires. The lower bound lets keys that expire in quick
@@ -45,11 +45,11 @@ func (n *Node) needsTick(isTableFull bool) bool {
 
 	// Each entry only removes a limited number of keys. If the last one left some behind, untilNext
 	// is zero.
-	isDue := untilNext == 0 || sinceEntry >= interval
+	due := untilNext == 0 || sinceEntry >= interval
 
 	// The leader rejects excess idempotency keys before they reach the log, so without ticks the
 	// table would stay full forever.
-	needsRoom := sinceEntry >= maxTickInterval && isTableFull
-	hasExpiry := hasTTL && isDue
-	return (hasExpiry || needsRoom) && n.Group.Check(consensus.Leading) == nil
+	needsSpace := sinceEntry >= maxTickInterval && tableFull
+	expiryDue := hasTTL && due
+	return (expiryDue || needsSpace) && n.Group.Check(consensus.Leading) == nil
 }

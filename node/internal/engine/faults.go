@@ -20,8 +20,8 @@ func init() {
 	if os.Getenv("DENGINE_FAULT_OWN_CLOCK") == "1" {
 		kv.ClockAhead = func() uint64 { return uint64(max(0, clock.Now().Unix()-time.Now().Unix())) * 1e9 }
 	}
-	kv.SkipsRanges = os.Getenv("DENGINE_FAULT_SKIP_RANGES") == "1"
-	kv.ExpiresSilently = os.Getenv("DENGINE_FAULT_SILENT_EXPIRY") == "1"
+	kv.SkipRangeChecks = os.Getenv("DENGINE_FAULT_SKIP_RANGES") == "1"
+	kv.ExpireSilently = os.Getenv("DENGINE_FAULT_SILENT_EXPIRY") == "1"
 	if version := os.Getenv("DENGINE_FAULT_VERSION"); version != "" {
 		kv.SimulateUpgrade(version == "newer")
 	}

@@ -51,19 +51,19 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 // WhileLeading calls f each time this node becomes the primary, with a context that is cancelled
 // when it loses that role. It returns when parent is done. The caller must ensure that parent is
 // cancelled by the time the node stops.
-func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
-	for running.Err() == nil {
+func (n *Node) WhileLeading(parent context.Context, f func(context.Context)) {
+	for parent.Err() == nil {
 		r := n.Group.Report()
 		if !r.Primary { // a leader is only primary once it has started its term and can reach a majority
-			n.awaitReport(running, r.Epoch)
+			n.awaitReport(parent, r.Epoch)
 			continue
 		}
 
-		ctx, cancel := context.WithCancel(running)
-		var watching sync.WaitGroup
-		watching.Go(func() {
-			for now := r; now.Primary && now.Term == r.Term && ctx.Err() == nil; now = n.Group.Report() {
-				n.awaitReport(ctx, now.Epoch)
+		ctx, cancel := context.WithCancel(parent)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			for cur := r; cur.Primary && cur.Term == r.Term && ctx.Err() == nil; cur = n.Group.Report() {
+				n.awaitReport(ctx, cur.Epoch)
 			}
 			cancel()
 		})
@@ -71,7 +71,7 @@ func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
 		f(ctx)
 		// Don't call f again until we have lost the role and regained it, possibly in the same
 		// term.
-		watching.Wait()
+		wg.Wait()
 	}
 }
 

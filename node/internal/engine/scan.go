@@ -48,8 +48,8 @@ type Item struct {
 	Found  bool          // whether the key exists; always true for Scan
 }
 
-func itemOf(key string, it kv.Item, found bool, now uint64) Item {
-	return Item{Key: key, Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, TTL: ttlOf(it, now), Found: found}
+func newItem(key string, it kv.Item, found bool, now uint64) Item {
+	return Item{Key: key, Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, TTL: remainingTTL(it, now), Found: found}
 }
 
 // Scan returns the first page of items in r, in byte order. r must be valid. A page is limited to
@@ -60,9 +60,9 @@ func (reader Reader) Scan(r Range) Page {
 	now := items.Now() + reader.state.SinceLastEntry()
 	limit := cmp.Or(r.Limit, defaultPageKeys)
 
-	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.withoutLimit()), Index: items.Index()}
+	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.kvRange()), Index: items.Index()}
 	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
-		page.Items = append(page.Items, itemOf(key, it, true, now))
+		page.Items = append(page.Items, newItem(key, it, true, now))
 	})
 	if more {
 		page.Next = []byte(next)
@@ -73,14 +73,14 @@ func (reader Reader) Scan(r Range) Page {
 // Summarize returns a check that will pass until a key in r changes, along with the current log
 // index.
 func (reader Reader) Summarize(r Range) (kv.Check, uint64) {
-	c := kv.Check{Range: r.withoutLimit()}
+	c := kv.Check{Range: r.kvRange()}
 	var index uint64
 	c.Summary, index = reader.state.Summarize(c.Range)
 	return c, index
 }
 
 // kvRange converts r to a kv.Range, ignoring its limit.
-func (r *Range) withoutLimit() kv.Range {
+func (r *Range) kvRange() kv.Range {
 	return kv.Range{Key: string(r.Prefix), IsPrefix: true, Start: string(r.Start)}
 }
 
@@ -101,11 +101,11 @@ func (r *Range) Validate() error {
 
 // GetMany reads up to MaxReadKeys keys and returns one item for each, in the same order. It returns
 // the same errors as Get.
-func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page, error) {
+func (n *Node) GetMany(ctx context.Context, keys [][]byte, opts ReadOptions) (Page, error) {
 	if err := checkKeys(keys); err != nil {
 		return Page{}, err
 	}
-	if err := n.awaitState(ctx, o); err != nil {
+	if err := n.awaitState(ctx, opts); err != nil {
 		return Page{}, err
 	}
 
@@ -114,7 +114,7 @@ func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page,
 	page := Page{Items: make([]Item, len(keys)), Index: items.Index()}
 	for i, key := range keys {
 		it, ok := items.Get(key)
-		page.Items[i] = itemOf(string(key), it, ok, now)
+		page.Items[i] = newItem(string(key), it, ok, now)
 	}
 	return page, nil
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // A page must never be older than the previous one, even if they come from different nodes.
-func TestPagesNeverGoBack(t *testing.T) {
+func TestPaginationIsMonotonicAcrossNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for i := range 30 {
@@ -15,9 +15,9 @@ func TestPagesNeverGoBack(t *testing.T) {
 		c.putAnywhere("s/a", value)
 		l := c.putAnywhere("s/b", value)
 
-		first := c.page(l, "prefix=s/&limit=1&consistency=eventual")
+		first := c.getPage(l, "prefix=s/&limit=1&consistency=eventual")
 		for _, f := range c.Others(l) {
-			p := c.page(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)
+			p := c.getPage(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)
 			id := c.Configs[f].ID
 			if len(p.Items) != 1 {
 				t.Fatalf("second page on %s has %d items, want 1", id, len(p.Items))
@@ -38,16 +38,16 @@ type jsonPage struct {
 	Cursor string
 }
 
-func (c *cluster) page(i int, query string) jsonPage {
+func (c *cluster) getPage(i int, query string) jsonPage {
 	c.T.Helper()
-	a := c.Do("GET", c.API(i, "/kv?"+query), "")
-	if a.Status != 200 {
-		c.T.Fatalf("GET /kv?%s: status = %d, want 200; body: %s", query, a.Status, a.Body)
+	resp := c.Do("GET", c.API(i, "/kv?"+query), "")
+	if resp.Status != 200 {
+		c.T.Fatalf("GET /kv?%s: status = %d, want 200; body: %s", query, resp.Status, resp.Body)
 	}
 
 	var p jsonPage
-	if err := json.Unmarshal([]byte(a.Body), &p); err != nil {
-		c.T.Fatalf("GET /kv?%s: decoding %q: %v", query, a.Body, err)
+	if err := json.Unmarshal([]byte(resp.Body), &p); err != nil {
+		c.T.Fatalf("GET /kv?%s: decoding %q: %v", query, resp.Body, err)
 	}
 	return p
 }

@@ -15,7 +15,7 @@ import (
 
 // startWithKeys starts a single-node cluster and sets the keys k000000, k000001, … to value. It
 // returns the node and a Reader for it.
-func filled(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader) {
+func startWithKeys(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader) {
 	tb.Helper()
 	n := clustertest.OpenReady(tb, clustertest.SingleNodeConfig(tb))
 	tb.Cleanup(func() { n.Close() })
@@ -47,17 +47,17 @@ var eventual = engine.ReadOptions{Level: engine.Eventual}
 
 // The writer increments keys "a" and "z" in turn, so "a" is always equal to "z" or one ahead.
 // Readers must see that even though they visit many other keys in between.
-func TestOneState(t *testing.T) {
+func TestLargeReadsAreAtomic(t *testing.T) {
 	t.Parallel()
-	n, state := filled(t, 500, []byte("v"))
+	n, state := startWithKeys(t, 500, []byte("v"))
 	keys := [][]byte{[]byte("a")}
 	for i := range 500 {
 		keys = append(keys, fmt.Appendf(nil, "k%06d", i))
 	}
 	keys = append(keys, []byte("z"))
-	check := func(what string, a, b []byte) {
-		if x, y := number(a), number(b); x < y || y < x-1 {
-			t.Errorf("%s was not atomic: got a=%d and z=%d, want z to be a or a-1", what, x, y)
+	check := func(desc string, a, b []byte) {
+		if x, y := atoi(a), atoi(b); x < y || y < x-1 {
+			t.Errorf("%s was not atomic: got a=%d and z=%d, want z to be a or a-1", desc, x, y)
 		}
 	}
 
@@ -93,9 +93,9 @@ func TestOneState(t *testing.T) {
 }
 
 // A page holds at most 4 MiB of keys and values.
-func TestPageIsBoundedInBytes(t *testing.T) {
+func TestScanLimitsPageSize(t *testing.T) {
 	t.Parallel()
-	_, state := filled(t, 20, make([]byte, 1<<20-len("k000000")))
+	_, state := startWithKeys(t, 20, make([]byte, 1<<20-len("k000000")))
 
 	p := state.Scan(engine.Range{Limit: engine.MaxReadKeys})
 	if len(p.Items) != 4 {
@@ -109,7 +109,7 @@ func TestPageIsBoundedInBytes(t *testing.T) {
 // BenchmarkScan measures how long it takes to look up a page of 1000 items.
 func BenchmarkScan(b *testing.B) {
 	value := bytes.Repeat([]byte("v"), 256)
-	n, state := filled(b, 100_000, value)
+	n, state := startWithKeys(b, 100_000, value)
 
 	b.Run("find", func(b *testing.B) {
 		b.ReportAllocs()

@@ -13,7 +13,7 @@ import (
 // limit the load, each hash is followed by a cooldown during which the cached result is returned.
 const (
 	// hashCooldownFactor is the length of the cooldown as a multiple of the time spent hashing.
-	hashPauseFactor = 20
+	hashCooldownFactor = 20
 	// minHashCredit is the amount of cooldown that StateHashAt is always allowed to defer.
 	minHashCredit = time.Minute
 	// maxHashWait is how long StateHashAt waits for the node to reach the requested index.
@@ -22,23 +22,23 @@ const (
 
 // hashCache holds the most recently computed state hash.
 type hashCache struct {
-	mu       sync.Mutex // held while hashing
-	hash     string
-	index    uint64
-	pause    time.Duration // incurred by this hash
-	pauseEnd time.Time     // when the accumulated cooldown from all hashes ends
+	mu          sync.Mutex // held while hashing
+	hash        string
+	index       uint64
+	cooldown    time.Duration // incurred by this hash
+	cooldownEnd time.Time     // when the accumulated cooldown from all hashes ends
 }
 
 // compute hashes v and caches the result. c.mu must be held.
 func (c *hashCache) compute(v *kv.View) {
-	began := time.Now()
+	start := time.Now()
 	sum := v.Hash()
 	c.hash = hex.EncodeToString(sum[:])
 	c.index = v.Index()
 
-	c.pause = hashPauseFactor * time.Since(began)
-	postponed := max(0, time.Until(c.pauseEnd))
-	c.pauseEnd = time.Now().Add(postponed + c.pause)
+	c.cooldown = hashCooldownFactor * time.Since(start)
+	deferred := max(0, time.Until(c.cooldownEnd))
+	c.cooldownEnd = time.Now().Add(deferred + c.cooldown)
 }
 
 // StateHash returns a hash of the entire state and the log index at which it was taken. Nodes at
@@ -52,7 +52,7 @@ func (n *Node) StateHash() (hash string, index uint64) {
 	last := &n.lastHash
 	last.mu.Lock()
 	defer last.mu.Unlock()
-	if time.Now().After(last.pauseEnd) {
+	if time.Now().After(last.cooldownEnd) {
 		last.compute(n.state.View())
 	}
 	return last.hash, last.index
@@ -65,17 +65,17 @@ func (n *Node) StateHash() (hash string, index uint64) {
 // A comparison can take several attempts and must not be starved by calls to StateHash, so
 // StateHashAt may defer a limited amount of cooldown. Once that credit is used up, or if another
 // hash is already being computed, it returns another call's result.
-func (n *Node) StateHashAt(wanted uint64) (hash string, index uint64) {
+func (n *Node) StateHashAt(target uint64) (hash string, index uint64) {
 	ctx, cancel := context.WithTimeout(n.Context(), maxHashWait)
 	defer cancel()
-	view := n.Group.ViewAt(ctx, wanted)
+	view := n.Group.ViewAt(ctx, target)
 	if view == nil {
 		return "", n.AppliedIndex()
 	}
 
 	last := &n.lastHash
 	if last.mu.TryLock() {
-		if time.Until(last.pauseEnd) <= max(minHashCredit, 3*last.pause) {
+		if time.Until(last.cooldownEnd) <= max(minHashCredit, 3*last.cooldown) {
 			last.compute(view)
 		}
 	} else {

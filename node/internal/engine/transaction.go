@@ -16,7 +16,7 @@ import (
 )
 
 // retryDelay is how long awaitLinearizable sleeps between attempts.
-const retryPause = 10 * time.Millisecond
+const retryDelay = 10 * time.Millisecond
 
 // Update runs f and commits its writes as a single linearizable operation. If id is set, request
 // must identify the client's request, and retries return the stored result without calling f. Any
@@ -44,7 +44,7 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 	defer func() { result.Conflicts = conflicts }()
 	var deadline time.Time // when to stop retrying; set on the first conflict
 	for {
-		attemptBegan := time.Now()
+		start := time.Now()
 		res, err := u.attempt(ctx)
 		switch {
 		case err == errDeposed:
@@ -58,19 +58,19 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 		case err != nil:
 			return Result{}, err
 		case res.Status != kv.StatusConflict:
-			return n.resultOf(&res)
+			return n.convertResult(&res)
 		}
 
 		// Queue for the contended key at the leader, so that the same transactions don't conflict
 		// again.
 		conflicts.Count++
-		conflicts.lastKey = u.lock.NoteConflict(u.command.Txn, &res, time.Since(attemptBegan))
+		conflicts.lastKey = u.lock.NoteConflict(u.command.Txn, &res, time.Since(start))
 		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
-		left := time.Until(deadline)
-		if left <= 0 {
+		remaining := time.Until(deadline)
+		if remaining <= 0 {
 			return Result{}, consensus.NotApplied(fmt.Errorf("%w for %v", ErrContended, n.cfg.WriteTimeout))
 		}
-		u.lock.Acquire(ctx, left)
+		u.lock.Acquire(ctx, remaining)
 	}
 }
 
@@ -162,9 +162,9 @@ func (u *update) hasDedupID() bool { return u.command.ID.Sequence != 0 || len(u.
 // be committed.
 func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err error) {
 	n := u.node
-	hasReturned := false
+	returned := false
 	defer func() {
-		if hasReturned {
+		if returned {
 			return
 		}
 		if err = u.confirmState(ctx); err != nil {
@@ -177,7 +177,7 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	}
 	tx := txn.New(state, n.Group.Cluster(), n.cfg.MaxValueBytes)
 	err = u.f(tx)
-	hasReturned = true
+	returned = true
 	if err != nil && !errors.Is(err, ErrNotYet) {
 		// Don't touch tx, since a handler that timed out may still be using it.
 		return false, err
@@ -212,15 +212,15 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 // there is no leader, it keeps retrying for Config.WriteTimeout, which is longer than an ordinary
 // read would wait.
 func (n *Node) awaitLinearizable(ctx context.Context) error {
-	began := time.Now()
+	start := time.Now()
 	for {
 		err := n.awaitState(ctx, ReadOptions{Level: Linearizable})
 		if err != nil && n.Context().Err() != nil {
 			return consensus.ErrClosed
 		}
 
-		canRetry := isTransient(err) && time.Since(began) <= n.cfg.WriteTimeout
-		if !canRetry || !clock.Sleep(ctx, retryPause) {
+		canRetry := isTransient(err) && time.Since(start) <= n.cfg.WriteTimeout
+		if !canRetry || !clock.Sleep(ctx, retryDelay) {
 			return err
 		}
 	}
@@ -234,8 +234,8 @@ func isTransient(err error) bool {
 
 // View runs f on a state that is recent enough for opts and returns the Tx, which records what f
 // read. Any error either comes from f or wraps ErrNotApplied.
-func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (*txn.Tx, error) {
-	if err := n.awaitState(ctx, o); err != nil {
+func (n *Node) View(ctx context.Context, opts ReadOptions, f func(*txn.Tx) error) (*txn.Tx, error) {
+	if err := n.awaitState(ctx, opts); err != nil {
 		return nil, consensus.NotApplied(err)
 	}
 	return n.view(f)
@@ -261,8 +261,8 @@ func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 	tx := txn.NewReadOnly(n.state.Items(), n.Group.Cluster())
 	err := f(tx)
-	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still be using tx
-	if hasEnded && tx.Err() != nil {
+	finished := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still be using tx
+	if finished && tx.Err() != nil {
 		err = readError{tx.Err()}
 	}
 	return tx, err
@@ -273,10 +273,10 @@ func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 //
 // If once is true, Watch also stops when f returns nil or there has been no leader for
 // Config.WriteTimeout. Otherwise, it waits for a leader indefinitely.
-func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
+func (n *Node) Watch(ctx context.Context, once bool, f func(*txn.Tx) error) error {
 	for {
 		err := n.awaitLinearizable(ctx)
-		if !isOnce && isTransient(err) && ctx.Err() == nil {
+		if !once && isTransient(err) && ctx.Err() == nil {
 			continue
 		}
 		if err != nil {
@@ -284,7 +284,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 		}
 
 		tx, err := n.view(f)
-		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
+		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !once)
 		if !shouldWait {
 			return err
 		}
@@ -308,14 +308,14 @@ func (NotBefore) Unwrap() error { return ErrNotYet }
 // awaitNextRun is like awaitChangeInService, but if the function's result was a NotBefore, it waits
 // no later than the specified time.
 func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error) error {
-	alarm, hasAlarm := errors.AsType[NotBefore](result)
-	if !hasAlarm {
+	notBefore, ok := errors.AsType[NotBefore](result)
+	if !ok {
 		return n.awaitChangeInService(ctx, checks)
 	}
 
-	untilAlarm, cancel := context.WithDeadlineCause(ctx, alarm.Time, ErrNotYet)
+	waitCtx, cancel := context.WithDeadlineCause(ctx, notBefore.Time, ErrNotYet)
 	defer cancel()
-	err := n.awaitChangeInService(untilAlarm, checks)
+	err := n.awaitChangeInService(waitCtx, checks)
 	if errors.Is(err, ErrNotYet) {
 		return context.Cause(ctx)
 	}

@@ -45,19 +45,19 @@ func CheckContext(ctx context.Context) error {
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // CheckName returns an error if name is not a valid node name.
-func CheckName(id string) error {
-	if !namePattern.MatchString(id) {
-		return fmt.Errorf("name %q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", id, ErrBadInput)
+func CheckName(name string) error {
+	if !namePattern.MatchString(name) {
+		return fmt.Errorf("name %q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", name, ErrBadInput)
 	}
 	return nil
 }
 
 // CheckListen returns an error unless addr is a host:port or is empty, meaning disabled. The host
 // may be omitted. label identifies the port in the error.
-func CheckListen(what, addr string) error {
+func CheckListen(label, addr string) error {
 	_, port, _ := net.SplitHostPort(addr) // the port is empty if addr is invalid
 	if addr != "" && port == "" {
-		return fmt.Errorf("%s listen address %q: want host:port", what, addr)
+		return fmt.Errorf("%s listen address %q: want host:port", label, addr)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestReachable(t *testing.T) {
+func TestWarnsAboutUnreachableListenAddress(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		listen, advertised string

@@ -15,7 +15,7 @@ func BenchmarkApply(b *testing.B) {
 		cmds[i] = put(fmt.Sprint("key", i), "a value of some length, as they are")
 	}
 
-	run := func(name string, identify func(c *kv.Command, i int)) {
+	run := func(name string, setID func(c *kv.Command, i int)) {
 		b.Run(name, func(b *testing.B) {
 			m := new(kv.Machine)
 			apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{session}}})
@@ -25,7 +25,7 @@ func BenchmarkApply(b *testing.B) {
 			for i := 0; b.Loop(); i++ {
 				e.Elapsed++
 				e.Commands[0] = cmds[i%keys]
-				identify(&e.Commands[0], i)
+				setID(&e.Commands[0], i)
 				dst = m.Apply(uint64(i+2), 1, &e, dst[:0])
 				if dst[0].Status != kv.StatusOK {
 					b.Fatalf("result = %+v, want StatusOK", dst[0])

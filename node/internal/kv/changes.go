@@ -8,55 +8,57 @@ import (
 // Changes calls visit, in byte order, for each key under prefix that has been written or removed
 // since the given position. A removed key is reported with the zero Item. It returns the new
 // position, or fails with ErrTooOld or ErrAhead. The caller must not modify the values.
-func (t Items) Changes(prefix string, since Position, visit func(key string, it Item)) (Position, error) {
-	if err := t.checkPosition(since); err != nil {
+func (items Items) Changes(prefix string, since Position, visit func(key string, it Item)) (Position, error) {
+	if err := items.checkPosition(since); err != nil {
 		return Position{}, err
 	}
 
-	for key, it := range t.changedBehindPages(prefix, since) {
+	for key, it := range items.changedOnEarlierPages(prefix, since) {
 		visit(key, it)
 	}
-	for key, it := range t.changedAfter(since.base, prefix, since.next) {
+	for key, it := range items.changedAfter(since.base, prefix, since.next) {
 		visit(key, it)
 	}
-	return t.position(), nil
+	return items.position(), nil
 }
 
 // ChangesPage is like Changes but stops at the same limits as Scan. Once more is false, a client
 // that has applied every page holds an exact copy of the keys under prefix.
-func (t Items) ChangesPage(
+func (items Items) ChangesPage(
 	prefix string, since Position, limit, maxBytes int, visit func(key string, it Item),
 ) (next Position, more bool, err error) {
-	if err := t.checkPosition(since); err != nil {
+	if err := items.checkPosition(since); err != nil {
 		return Position{}, false, err
 	}
 
-	key, isFull := visitPage(t.changedAfter(since.base, prefix, since.next), limit, maxBytes, visit)
-	if isFull {
-		next = Position{base: since.base, round: since.round, next: key, newest: t.index}
+	key, pageFull := visitPage(items.changedAfter(since.base, prefix, since.next), limit, maxBytes, visit)
+	if pageFull {
+		next = Position{base: since.base, round: since.round, next: key, newest: items.index}
 		if since.next == "" {
-			next.round = t.position().base
+			next.round = items.position().base
 		}
 		return next, true, nil
 	}
 
-	for range t.changedBehindPages(prefix, since) {
+	for range items.changedOnEarlierPages(prefix, since) {
 		// Keys on earlier pages have changed in the meantime, so start another round.
-		return Position{base: since.round, newest: t.index}, true, nil
+		return Position{base: since.round, newest: items.index}, true, nil
 	}
-	return t.position(), false, nil
+	return items.position(), false, nil
 }
 
 // position returns the position of a client that is fully up to date.
-func (t Items) position() Position { return Position{base: stamp{t.rev, t.index}, newest: t.index} }
+func (items Items) position() Position {
+	return Position{base: stamp{items.rev, items.index}, newest: items.index}
+}
 
 // checkPosition returns an error if the changes since p cannot be listed in full.
-func (t Items) checkPosition(p Position) error {
-	if p.newest > t.index {
+func (items Items) checkPosition(p Position) error {
+	if p.newest > items.index {
 		return ErrAhead
 	}
 	for _, s := range [...]stamp{p.base, p.round} {
-		if s != (stamp{}) && s.index < t.removals.floor {
+		if s != (stamp{}) && s.index < items.tombstones.floor {
 			return ErrTooOld
 		}
 	}
@@ -65,12 +67,12 @@ func (t Items) checkPosition(p Position) error {
 
 // changedOnEarlierPages yields the keys that the current round has already passed and that have
 // changed since it started.
-func (t Items) changedBehindPages(prefix string, p Position) iter.Seq2[string, Item] {
+func (items Items) changedOnEarlierPages(prefix string, p Position) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
 		if p.next == "" {
 			return
 		}
-		for key, it := range t.changedAfter(p.round, prefix, "") {
+		for key, it := range items.changedAfter(p.round, prefix, "") {
 			if key >= p.next || !yield(key, it) {
 				return
 			}
@@ -80,17 +82,17 @@ func (t Items) changedBehindPages(prefix string, p Position) iter.Seq2[string, I
 
 // changedAfter yields the keys under prefix, beginning at start, that were written or removed after
 // state s. It merges the tree's newer records with the tombstones, in byte order.
-func (t Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string, Item] {
+func (items Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
 		var removed []string
 		if s != (stamp{}) {
-			removed = t.removals.after(s.index, prefix, start)
+			removed = items.tombstones.after(s.index, prefix, start)
 		}
 
-		for r := range t.newerRecords(s.rev, prefix, start) {
+		for r := range items.newerRecords(s.rev, prefix, start) {
 			for ; len(removed) > 0 && removed[0] <= r.key(); removed = removed[1:] {
-				existsAgain := removed[0] == r.key()
-				if !existsAgain && !yield(removed[0], Item{}) {
+				recreated := removed[0] == r.key()
+				if !recreated && !yield(removed[0], Item{}) {
 					return
 				}
 			}

@@ -16,19 +16,19 @@ import (
 )
 
 // A mirror is a client's copy of the keys under a prefix. It only tracks their revisions.
-type replica struct {
+type mirror struct {
 	prefix, since string
 	revs          map[string]uint64
 }
 
-func newReplica(prefix string) *replica { return &replica{prefix: prefix, revs: map[string]uint64{}} }
+func newMirror(prefix string) *mirror { return &mirror{prefix: prefix, revs: map[string]uint64{}} }
 
 // read applies one page of changes, or all of them if limit is 0, and returns the changed keys.
-func (r *replica) read(t testing.TB, items kv.Items, limit int) (keys []string, more bool, err error) {
+func (client *mirror) read(t testing.TB, items kv.Items, limit int) (keys []string, more bool, err error) {
 	t.Helper()
-	position, err := kv.ParsePosition(r.since, "cluster", r.prefix)
+	position, err := kv.ParsePosition(client.since, "cluster", client.prefix)
 	if err != nil {
-		t.Fatalf("ParsePosition(%q): %v", r.since, err)
+		t.Fatalf("ParsePosition(%q): %v", client.since, err)
 	}
 
 	visit := func(key string, it kv.Item) {
@@ -36,19 +36,19 @@ func (r *replica) read(t testing.TB, items kv.Items, limit int) (keys []string, 
 			t.Fatalf("got key %q after %q, want ascending order", key, keys[len(keys)-1])
 		}
 		keys = append(keys, key)
-		r.revs[key] = it.Rev
+		client.revs[key] = it.Rev
 		if it.Rev == 0 {
-			delete(r.revs, key)
+			delete(client.revs, key)
 		}
 	}
 
 	if limit == 0 {
-		position, err = items.Changes(r.prefix, position, visit)
+		position, err = items.Changes(client.prefix, position, visit)
 	} else {
-		position, more, err = items.ChangesPage(r.prefix, position, limit, math.MaxInt, visit)
+		position, more, err = items.ChangesPage(client.prefix, position, limit, math.MaxInt, visit)
 	}
 	if err == nil {
-		r.since = position.Text("cluster", r.prefix)
+		client.since = position.Text("cluster", client.prefix)
 	}
 	return keys, more, err
 }
@@ -61,7 +61,7 @@ func revisions(items kv.Items, prefix string) map[string]uint64 {
 	return revs
 }
 
-func changeAll(changes ...kv.Change) kv.Command {
+func txnCommand(changes ...kv.Change) kv.Command {
 	return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Changes: changes, Checksum: 1}}
 }
 
@@ -73,25 +73,25 @@ func randomChange(random *rand.Rand) kv.Command {
 	case 0, 1, 2:
 		return del(key)
 	case 3:
-		return changeAll(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(key[:4])})
+		return txnCommand(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(key[:4])})
 	case 4:
-		return changeAll(kv.Change{Kind: kv.ChangeTouch, Key: []byte(key), TTL: 30})
+		return txnCommand(kv.Change{Kind: kv.ChangeTouch, Key: []byte(key), TTL: 30})
 	case 5:
-		return changeAll(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(key[:2])},
+		return txnCommand(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(key[:2])},
 			kv.Change{Key: []byte("text")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("text")})
 	case 6, 7:
-		return changeAll(kv.Change{Key: []byte(key), TTL: 20})
+		return txnCommand(kv.Change{Key: []byte(key), TTL: 20})
 	}
 	return put(key, "v")
 }
 
 // Clients read pages of random sizes from nodes with random lag, while the keys are modified in
 // every possible way.
-func TestCopyEqualsAStateAfterItsLastPage(t *testing.T) {
+func TestClientCopyIsConsistentAfterLastPage(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	m := new(kv.Machine)
-	replicas := []*replica{newReplica(""), newReplica("a/"), newReplica("b/"), newReplica("b/1"), newReplica("c/")}
+	mirrors := []*mirror{newMirror(""), newMirror("a/"), newMirror("b/"), newMirror("b/1"), newMirror("c/")}
 
 	var states []kv.Items
 	complete := 0
@@ -99,22 +99,22 @@ func TestCopyEqualsAStateAfterItsLastPage(t *testing.T) {
 		m.Apply(step+1, 1, &kv.Entry{Term: 1, Elapsed: step, Commands: []kv.Command{randomChange(random)}}, nil)
 		states = append(states, m.Items())
 
-		r := replicas[random.IntN(len(replicas))]
+		client := mirrors[random.IntN(len(mirrors))]
 		if random.IntN(100) == 0 {
-			*r = *newReplica(r.prefix)
+			*client = *newMirror(client.prefix)
 		}
 		items := states[max(0, len(states)-1-random.IntN(12))]
-		_, more, err := r.read(t, items, []int{0, 1, 1, 2, 5, 5, 40}[random.IntN(7)])
+		_, more, err := client.read(t, items, []int{0, 1, 1, 2, 5, 5, 40}[random.IntN(7)])
 		if errors.Is(err, kv.ErrAhead) || more {
 			continue
 		}
 
 		complete++
 		if err != nil {
-			t.Fatalf("step %d: reading changes under %q: %v", step, r.prefix, err)
+			t.Fatalf("step %d: reading changes under %q: %v", step, client.prefix, err)
 		}
-		if want := revisions(items, r.prefix); !maps.Equal(r.revs, want) {
-			t.Fatalf("step %d: client's copy of %q differs (-want +got):\n%s", step, r.prefix, cmp.Diff(want, r.revs))
+		if want := revisions(items, client.prefix); !maps.Equal(client.revs, want) {
+			t.Fatalf("step %d: client's copy of %q differs (-want +got):\n%s", step, client.prefix, cmp.Diff(want, client.revs))
 		}
 	}
 
@@ -127,18 +127,18 @@ func TestOnlyChangesAreReturned(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	apply(m, put("p/a", "v"), put("p/b", "v"), put("p/c", "v"), put("p/d", "v"))
-	r := newReplica("p/")
+	client := newMirror("p/")
 	for i, wantMore := range []bool{true, false} {
-		if _, more, _ := r.read(t, m.Items(), 2); more != wantMore {
+		if _, more, _ := client.read(t, m.Items(), 2); more != wantMore {
 			t.Fatalf("page %d of an unchanged prefix: more = %t, want %t", i+1, more, wantMore)
 		}
 	}
 
 	apply(m, put("o", "v"), put("q", "v"), del("q"), del("p/missing"), del("p/a"), put("p/a", "v"), del("p/b"),
-		changeAll(kv.Change{Kind: kv.ChangeTouch, Key: []byte("p/c"), TTL: 1e9}),
-		changeAll(kv.Change{Kind: kv.ChangeDelete, Key: []byte("p/d")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("o")}))
+		txnCommand(kv.Change{Kind: kv.ChangeTouch, Key: []byte("p/c"), TTL: 1e9}),
+		txnCommand(kv.Change{Kind: kv.ChangeDelete, Key: []byte("p/d")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("o")}))
 
-	keys, _, err := r.read(t, m.Items(), 10)
+	keys, _, err := client.read(t, m.Items(), 10)
 	if err != nil {
 		t.Fatalf("reading changes: %v", err)
 	}
@@ -151,7 +151,7 @@ func TestPositionBeforeASnapshotIsTooOld(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	apply(m, put("a", ""), put("b", ""))
-	complete, partial, current := newReplica(""), newReplica(""), newReplica("")
+	complete, partial, current := newMirror(""), newMirror(""), newMirror("")
 	_, _, _ = complete.read(t, m.Items(), 0)
 	_, _, _ = partial.read(t, m.Items(), 1)
 	apply(m, del("a"))
@@ -162,31 +162,31 @@ func TestPositionBeforeASnapshotIsTooOld(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for r, want := range map[*replica]error{complete: kv.ErrTooOld, partial: kv.ErrTooOld, current: nil} {
-		if _, _, err := r.read(t, loaded.Items(), 10); !errors.Is(err, want) {
-			t.Errorf("reading changes for a client with keys %v: error = %v, want %v", r.revs, err, want)
+	for client, want := range map[*mirror]error{complete: kv.ErrTooOld, partial: kv.ErrTooOld, current: nil} {
+		if _, _, err := client.read(t, loaded.Items(), 10); !errors.Is(err, want) {
+			t.Errorf("reading changes for a client with keys %v: error = %v, want %v", client.revs, err, want)
 		}
 	}
 }
 
 // Many short keys grow the tombstone list's backing array. Long keys that are trimmed later must
 // not stay pinned in its unused part. This test measures the heap, so it cannot run in parallel.
-func TestRemovedKeysHaveALimit(t *testing.T) {
-	before := live()
+func TestTombstoneMemoryIsBounded(t *testing.T) {
+	before := liveHeapBytes()
 	m := new(kv.Machine)
 	for range 210_000 {
 		apply(m, put("12345678", ""), del("12345678"))
 	}
 
 	long := strings.Repeat("k", 4096-32)
-	r := newReplica("k")
+	client := newMirror("k")
 	for range 4 {
-		_, _, _ = r.read(t, m.Items(), 0)
+		_, _, _ = client.read(t, m.Items(), 0)
 		for range 2048 { // exactly 8 MiB
 			apply(m, put(long, ""), del(long))
 		}
-		old := *r
-		if _, _, err := r.read(t, m.Items(), 0); err != nil {
+		old := *client
+		if _, _, err := client.read(t, m.Items(), 0); err != nil {
 			t.Fatalf("reading changes after removing 8 MiB of keys: %v", err)
 		}
 
@@ -196,7 +196,7 @@ func TestRemovedKeysHaveALimit(t *testing.T) {
 		}
 	}
 
-	if used := live() - before; used > 12<<20 {
+	if used := liveHeapBytes() - before; used > 12<<20 {
 		t.Errorf("tombstones use %.0f bytes, want at most 12 MiB", used)
 	}
 	runtime.KeepAlive(m)
@@ -205,10 +205,10 @@ func TestRemovedKeysHaveALimit(t *testing.T) {
 func FuzzPosition(f *testing.F) {
 	m := new(kv.Machine)
 	apply(m, put("p/a", ""), put("p/b", ""))
-	r := newReplica("p/")
-	_, _, _ = r.read(f, m.Items(), 1)
-	f.Add(r.since)
-	f.Add(r.since[:len(r.since)-2])
+	client := newMirror("p/")
+	_, _, _ = client.read(f, m.Items(), 1)
+	f.Add(client.since)
+	f.Add(client.since[:len(client.since)-2])
 	f.Add("AAAA")
 
 	f.Fuzz(func(t *testing.T, text string) {

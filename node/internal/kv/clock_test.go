@@ -8,96 +8,96 @@ import (
 
 // expired reports whether a session has expired by trying to renew it. It works on a copy of the
 // state to avoid keeping the session alive.
-func (s *story) expired(id byte) bool {
-	s.t.Helper()
-	probe := story{t: s.t, m: restored(s.t, s.m), term: s.term}
+func (f *fixture) expired(id byte) bool {
+	f.t.Helper()
+	probe := fixture{t: f.t, m: roundTrip(f.t, f.m), term: f.term}
 	return probe.session(kv.OpRenewSession, id) == kv.StatusSessionUnknown
 }
 
 // The clock only advances when an entry is applied, and uses the time recorded by the leader.
-func TestTimePassesInApply(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
+func TestOnlyEntriesAdvanceClock(t *testing.T) {
+	f := newFixture(t)
+	f.open(1)
 
-	s.pass(timeout)
+	f.advance(sessionTimeout)
 	for range 1000 {
-		s.m.Advance(s.m.Index()+1, s.term) // raft's internal entries
+		f.m.Advance(f.m.Index()+1, f.term) // raft's internal entries
 	}
-	if s.expired(1) {
+	if f.expired(1) {
 		t.Error("session expired even though no entry advanced the clock")
 	}
 
-	s.do(put("a", "v"))
-	if !s.expired(1) {
+	f.apply(put("a", "v"))
+	if !f.expired(1) {
 		t.Error("session did not expire after an entry advanced the clock to its timeout")
 	}
 }
 
 // A new leader continues from the current cluster time, regardless of its own clock.
-func TestNewLeaderGoesOnWithTheClock(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
+func TestClockContinuesAcrossTerms(t *testing.T) {
+	f := newFixture(t)
+	f.open(1)
 
 	for range 3 { // each term lasts a third of the timeout
-		s.term, s.elapsed = s.term+1, 0
-		s.do(put("a", "v"))
-		if s.expired(1) {
+		f.term, f.elapsed = f.term+1, 0
+		f.apply(put("a", "v"))
+		if f.expired(1) {
 			t.Fatal("session expired early after a leader change")
 		}
-		s.pass(timeout / 3)
-		s.do(put("a", "v"))
+		f.advance(sessionTimeout / 3)
+		f.apply(put("a", "v"))
 	}
 
-	if !s.expired(1) {
+	if !f.expired(1) {
 		t.Error("session did not expire after three terms that add up to its timeout")
 	}
 }
 
 // An entry that was created in one term but logged in another must not advance the clock.
-func TestEntryOfAnotherTermMovesNoTime(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
+func TestEntryFromOtherTermDoesNotAdvanceClock(t *testing.T) {
+	f := newFixture(t)
+	f.open(1)
 
-	for _, made := range []uint64{s.term - 1, s.term + 1} {
-		data := encode(&kv.Entry{Term: made, Elapsed: 10 * timeout, Commands: []kv.Command{put("a", "v")}})
-		follow(t, s.m, []logged{{s.term, data}})
+	for _, createdIn := range []uint64{f.term - 1, f.term + 1} {
+		data := encode(&kv.Entry{Term: createdIn, Elapsed: 10 * sessionTimeout, Commands: []kv.Command{put("a", "v")}})
+		applyLog(t, f.m, []logEntry{{f.term, data}})
 	}
-	if s.expired(1) {
+	if f.expired(1) {
 		t.Error("an entry from a different term advanced the clock and expired the session")
 	}
-	s.holds("a", "v") // the write is still executed
+	f.wantValue("a", "v") // the write is still executed
 
-	s.pass(timeout)
-	s.do(put("a", "v"))
-	if !s.expired(1) {
+	f.advance(sessionTimeout)
+	f.apply(put("a", "v"))
+	if !f.expired(1) {
 		t.Error("session did not expire; the clock stopped after an entry from a different term")
 	}
 }
 
 // Entries can be logged out of order, but the clock must never go backwards or overflow.
-func TestTimeNeverGoesBack(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
-	s.pass(timeout - 1)
-	s.do(put("a", "v"))
+func TestClockNeverGoesBackwards(t *testing.T) {
+	f := newFixture(t)
+	f.open(1)
+	f.advance(sessionTimeout - 1)
+	f.apply(put("a", "v"))
 
-	s.elapsed = 0
-	s.do(put("a", "v"))
-	s.open(2)
+	f.elapsed = 0
+	f.apply(put("a", "v"))
+	f.open(2)
 
-	s.elapsed = timeout
-	s.do(put("a", "v"))
-	if !s.expired(1) {
+	f.elapsed = sessionTimeout
+	f.apply(put("a", "v"))
+	if !f.expired(1) {
 		t.Error("session 1 did not expire after its timeout")
 	}
-	if s.expired(2) {
+	if f.expired(2) {
 		t.Error("session 2 expired early; the clock went backwards before it was opened")
 	}
 
 	for _, absurd := range []uint64{^uint64(0), 1 << 62} {
-		s.elapsed = absurd
-		s.do(put("a", "v"))
-		if s.expired(2) {
+		f.elapsed = absurd
+		f.apply(put("a", "v"))
+		if f.expired(2) {
 			t.Errorf("an elapsed time of %d expired session 2, want that time ignored", absurd)
 		}
 	}

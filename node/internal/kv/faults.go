@@ -8,28 +8,28 @@ var ReadableFormat uint64 = FormatNewest
 // SimulateUpgrade pretends that OpMemberName was introduced by a new format in the next release.
 // The binary acts as that release if upgraded is true, and as the previous one otherwise. It must
 // be called before any node starts.
-func SimulateUpgrade(isUpgraded bool) {
+func SimulateUpgrade(upgraded bool) {
 	introduced[OpMemberName] = FormatNewest + 1
-	if isUpgraded {
+	if upgraded {
 		ReadableFormat = FormatNewest + 1
 	}
 }
 
 // SkipRangeChecks injects a bug that makes every prefix check in a transaction pass.
-var SkipsRanges bool
+var SkipRangeChecks bool
 
-func skipsCheck(c *Check) bool { return SkipsRanges && c.Range.IsPrefix }
+func faultSkipCheck(c *Check) bool { return SkipRangeChecks && c.Range.IsPrefix }
 
 // ExpireSilently injects a bug that makes Items.Changes omit expired keys.
-var ExpiresSilently bool
+var ExpireSilently bool
 
-func hidesRemoval(old Item) bool { return ExpiresSilently && old.Deadline != 0 }
+func faultHideRemoval(old Item) bool { return ExpireSilently && old.Deadline != 0 }
 
 // ClockAhead, if non-nil, injects a bug that makes keys expire early by the returned number of
 // nanoseconds.
 var ClockAhead func() uint64
 
-func expiresEarly() uint64 {
+func faultClockSkew() uint64 {
 	if ClockAhead == nil {
 		return 0
 	}

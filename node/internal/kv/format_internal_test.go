@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestOperationsStateTheirFormat(t *testing.T) {
+func TestEveryOperationDeclaresItsFormat(t *testing.T) {
 	t.Parallel()
 	for op := range opEnd {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {

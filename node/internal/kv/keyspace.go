@@ -30,14 +30,14 @@ type Change struct {
 
 // A keyspace holds the keys and values, plus an index of when they expire.
 type keyspace struct {
-	items    tree
-	due      tree             // one empty record per key with a deadline; see deadlineKey
-	removals removals         // not part of the replicated state
-	onChange func(key string) // optional; set by Machine.OnChange
+	items      tree
+	deadlines  tree             // one empty record per key with a deadline; see deadlineKey
+	tombstones tombstones       // not part of the replicated state
+	onChange   func(key string) // optional; set by Machine.OnChange
 }
 
 // deadlineKey returns an index key that sorts by deadline and then by key.
-func dueKey(deadline uint64, key string) []byte {
+func deadlineKey(deadline uint64, key string) []byte {
 	b := binary.BigEndian.AppendUint64(nil, deadline)
 	return append(b, key...)
 }
@@ -54,10 +54,10 @@ func (s *keyspace) store(r record, oldDeadline uint64) {
 		return
 	}
 	if oldDeadline != 0 {
-		s.due.delete(dueKey(oldDeadline, r.key()))
+		s.deadlines.delete(deadlineKey(oldDeadline, r.key()))
 	}
 	if deadline != 0 {
-		s.due.set(keyRecord(dueKey(deadline, r.key())))
+		s.deadlines.set(keyRecord(deadlineKey(deadline, r.key())))
 	}
 }
 
@@ -69,18 +69,18 @@ func (s *keyspace) remove(key []byte) {
 	}
 
 	s.items.delete(key)
-	if !hidesRemoval(old) {
-		s.removals.add(key)
+	if !faultHideRemoval(old) {
+		s.tombstones.add(key)
 	}
 	if old.Deadline != 0 {
-		s.due.delete(dueKey(old.Deadline, stringOf(key)))
+		s.deadlines.delete(deadlineKey(old.Deadline, unsafeString(key)))
 	}
 	s.notify(key)
 }
 
 func (s *keyspace) notify(key []byte) {
 	if s.onChange != nil {
-		s.onChange(stringOf(key))
+		s.onChange(unsafeString(key))
 	}
 }
 
@@ -89,7 +89,7 @@ func (s *keyspace) notify(key []byte) {
 // existing value is not a number.
 func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 	if c.Kind == ChangeDeletePrefix {
-		return s.removePrefix(stringOf(c.Key)), true
+		return s.removePrefix(unsafeString(c.Key)), true
 	}
 
 	old, found := s.items.Get(c.Key)
@@ -110,7 +110,7 @@ func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 		}
 		return 0, true
 	case ChangeAdd:
-		number, ok = sum(old.Value, found, c.Delta)
+		number, ok = addDecimal(old.Value, found, c.Delta)
 		if !ok {
 			return 0, false
 		}
@@ -127,11 +127,11 @@ func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 
 // addDecimal adds delta to a decimal value. It returns false if the value is not a number or the
 // sum overflows an int64.
-func sum(value []byte, found bool, delta int64) (int64, bool) {
+func addDecimal(value []byte, found bool, delta int64) (int64, bool) {
 	if !found {
 		return delta, true
 	}
-	n, err := strconv.ParseInt(stringOf(value), 10, 64)
+	n, err := strconv.ParseInt(unsafeString(value), 10, 64)
 	overflows := delta > 0 && n > math.MaxInt64-delta
 	underflows := delta < 0 && n < math.MinInt64-delta
 	return n + delta, err == nil && !overflows && !underflows
@@ -149,8 +149,8 @@ func (s *keyspace) removePrefix(prefix string) (removed int64) {
 
 // nextToExpire returns the key with the earliest deadline. The deadline is zero if no key has a
 // TTL.
-func (s *keyspace) firstDue() (key string, deadline uint64) {
-	s.due.ascend("", func(r record) bool {
+func (s *keyspace) nextToExpire() (key string, deadline uint64) {
+	s.deadlines.ascend("", func(r record) bool {
 		key = r.key()[deadlineBytes:]
 		deadline = binary.BigEndian.Uint64([]byte(r.key()[:deadlineBytes]))
 		return false

@@ -47,7 +47,7 @@ func snapshot(t testing.TB, m *kv.Machine) []byte {
 	return buf.Bytes()
 }
 
-func TestConditions(t *testing.T) {
+func TestConditionalWrites(t *testing.T) {
 	t.Parallel()
 	exists, absent := kv.Condition{Kind: kv.CondExists}, kv.Condition{Kind: kv.CondAbsent}
 	match := func(revs ...uint64) kv.Condition { return kv.Condition{Kind: kv.CondMatch, Revs: revs} }
@@ -55,9 +55,9 @@ func TestConditions(t *testing.T) {
 
 	m := new(kv.Machine)
 	for i, step := range []struct {
-		cmd  kv.Command
-		want kv.Result
-		then string // value after the command, or "-" if the key is missing
+		cmd   kv.Command
+		want  kv.Result
+		value string // value after the command, or "-" if the key is missing
 	}{
 		{put("a", "1", exists), kv.Result{Status: kv.StatusPrecondition}, "-"},
 		{put("a", "1", absent), kv.Result{Rev: 2, Writes: 1}, "1"},
@@ -80,13 +80,13 @@ func TestConditions(t *testing.T) {
 		}
 
 		it, ok := m.Get([]byte("a"))
-		if then := string(it.Value); (ok && then != step.then) || (!ok && step.then != "-") {
-			t.Errorf("step %d: value = %q (found: %v), want %q", i, then, ok, step.then)
+		if value := string(it.Value); (ok && value != step.value) || (!ok && step.value != "-") {
+			t.Errorf("step %d: value = %q (found: %v), want %q", i, value, ok, step.value)
 		}
 	}
 }
 
-func TestApplyKeepsCopies(t *testing.T) {
+func TestApplyCopiesKeyAndValue(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	c := put("key", "value")
@@ -97,7 +97,7 @@ func TestApplyKeepsCopies(t *testing.T) {
 	}
 }
 
-func TestViewDoesNotMove(t *testing.T) {
+func TestViewIsUnaffectedByWrites(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	for i := range 1000 {
@@ -118,18 +118,18 @@ func TestViewDoesNotMove(t *testing.T) {
 	}
 }
 
-func TestDecodeRefusesDamage(t *testing.T) {
+func TestDecodeEntryRejectsCorruption(t *testing.T) {
 	t.Parallel()
-	refused := func(what string, data []byte) {
+	wantRejected := func(desc string, data []byte) {
 		t.Helper()
 		if err := kv.DecodeEntry(data, new(kv.Entry)); !errors.Is(err, kv.ErrFormat) {
-			t.Errorf("decoding %s: error = %v, want ErrFormat", what, err)
+			t.Errorf("decoding %s: error = %v, want ErrFormat", desc, err)
 		}
 	}
 
 	c := put("key", "value", kv.Condition{Kind: kv.CondMatch, Revs: []uint64{300}})
 	c.ID = kv.DedupID{Sequence: 300, Key: []byte("k")}
-	for what, cmds := range map[string][]kv.Command{
+	for desc, cmds := range map[string][]kv.Command{
 		"write":       {c},
 		"term start":  {{Op: kv.OpTermStart, Limits: kv.DefaultLimits()}},
 		"session":     {{Op: kv.OpRenewSession}},
@@ -137,21 +137,21 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	} {
 		good := encode(&kv.Entry{Term: 300, Elapsed: 1 << 40, Commands: cmds})
 		for cut := range good {
-			refused(fmt.Sprintf("%s truncated to %d bytes", what, cut), good[:cut])
+			wantRejected(fmt.Sprintf("%s truncated to %d bytes", desc, cut), good[:cut])
 		}
-		refused(what+" with a trailing byte", append(bytes.Clone(good), 0))
+		wantRejected(desc+" with a trailing byte", append(bytes.Clone(good), 0))
 	}
 
-	refused("an overlong number", []byte{5, 0x81, 0x00, 0, 0, 0})
-	refused("an entry from a development build", []byte{4, 1, 0, 0})
-	refused("an unknown condition", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
-	refused("an unknown kind of deduplication ID", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
+	wantRejected("an overlong number", []byte{5, 0x81, 0x00, 0, 0, 0})
+	wantRejected("an entry from a development build", []byte{4, 1, 0, 0})
+	wantRejected("an unknown condition", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
+	wantRejected("an unknown kind of deduplication ID", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
 	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIDKeyBytes+1)
-	refused("an oversized idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
+	wantRejected("an oversized idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
 }
 
 // populatedMachine returns a machine with something in every table.
-func full() *kv.Machine {
+func populatedMachine() *kv.Machine {
 	m := new(kv.Machine)
 	m.Advance(6, 2)
 	a, b := put("a", "1"), put("b", "2")
@@ -166,9 +166,9 @@ func full() *kv.Machine {
 	return m
 }
 
-func TestSnapshotRefusesDamage(t *testing.T) {
+func TestReadSnapshotRejectsCorruption(t *testing.T) {
 	t.Parallel()
-	good := snapshot(t, full())
+	good := snapshot(t, populatedMachine())
 
 	for cut := range good {
 		if _, err := kv.ReadSnapshot(bytes.NewReader(good[:cut])); !errors.Is(err, kv.ErrFormat) {
@@ -189,26 +189,26 @@ func TestSnapshotRefusesDamage(t *testing.T) {
 		}
 	}
 
-	back, err := kv.ReadSnapshot(bytes.NewReader(good))
+	restored, err := kv.ReadSnapshot(bytes.NewReader(good))
 	if err != nil {
 		t.Fatalf("reading the intact snapshot: %v", err)
 	}
-	if got := back.Index(); got != 7 {
+	if got := restored.Index(); got != 7 {
 		t.Errorf("restored index = %d, want 7", got)
 	}
-	if got := back.Term(); got != 2 {
+	if got := restored.Term(); got != 2 {
 		t.Errorf("restored term = %d, want 2", got)
 	}
-	if got := back.Len(); got != 2 {
+	if got := restored.Len(); got != 2 {
 		t.Errorf("restored %d keys, want 2", got)
 	}
-	if diff := cmp.Diff(full().Usage(), back.Usage()); diff != "" {
+	if diff := cmp.Diff(populatedMachine().Usage(), restored.Usage()); diff != "" {
 		t.Errorf("restored usage (-want +got):\n%s", diff)
 	}
 }
 
 func FuzzDecodeEntry(f *testing.F) {
-	for _, e := range history(1, 20) {
+	for _, e := range randomLog(1, 20) {
 		f.Add(e.data)
 	}
 
@@ -222,8 +222,8 @@ func FuzzDecodeEntry(f *testing.F) {
 		}
 
 		// The entry must have the same effect on a machine that was restored from a snapshot.
-		m := full()
-		clone := restored(t, m)
+		m := populatedMachine()
+		clone := roundTrip(t, m)
 		want := m.Apply(8, e.Term, &e, nil)
 		if got := clone.Apply(8, e.Term, &e, nil); !reflect.DeepEqual(got, want) {
 			t.Errorf("entry %x: results on the restored machine = %+v, want %+v", data, got, want)
@@ -232,7 +232,7 @@ func FuzzDecodeEntry(f *testing.F) {
 			t.Errorf("original and restored machines differ after applying entry %x", data)
 		}
 
-		if restored(t, m).View().Hash() != m.View().Hash() {
+		if roundTrip(t, m).View().Hash() != m.View().Hash() {
 			t.Errorf("state after entry %x did not survive a snapshot round trip", data)
 		}
 	})
@@ -240,14 +240,14 @@ func FuzzDecodeEntry(f *testing.F) {
 
 func FuzzReadSnapshot(f *testing.F) {
 	f.Add(snapshot(f, new(kv.Machine)))
-	f.Add(snapshot(f, full()))
+	f.Add(snapshot(f, populatedMachine()))
 
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := kv.ReadSnapshot(bytes.NewReader(data))
 		if err != nil {
 			return
 		}
-		if got, want := restored(t, m).View().Hash(), m.View().Hash(); got != want {
+		if got, want := roundTrip(t, m).View().Hash(), m.View().Hash(); got != want {
 			t.Errorf("hash after a snapshot round trip = %x, want %x", got, want)
 		}
 	})

@@ -31,7 +31,7 @@ func (l *Limits) fields() [5]*uint64 {
 
 func (l *Limits) appendTo(b []byte) []byte {
 	for _, field := range l.fields() {
-		b = appendNumbers(b, *field)
+		b = appendUvarints(b, *field)
 	}
 	return b
 }
@@ -77,11 +77,11 @@ func (m *Machine) Bytes() uint64 {
 // FillRatios reports how full the deduplication tables are.
 func (m *Machine) Fill() Fill {
 	l := m.Limits()
-	share := func(used, limit uint64) float64 { return min(1, float64(used)/float64(max(1, limit))) }
+	ratio := func(used, limit uint64) float64 { return min(1, float64(used)/float64(max(1, limit))) }
 	t := &m.idempotency
 	return Fill{
-		Sessions:  share(uint64(m.sessions.Len()), l.MaxSessions),
-		Responses: share(uint64(m.responseBytes), l.MaxKeyBytes),
-		Keys:      max(share(uint64(t.records.Len()), l.MaxKeys), share(t.bytes, l.MaxKeyBytes)),
+		Sessions:  ratio(uint64(m.sessions.Len()), l.MaxSessions),
+		Responses: ratio(uint64(m.responseBytes), l.MaxKeyBytes),
+		Keys:      max(ratio(uint64(t.records.Len()), l.MaxKeys), ratio(t.bytes, l.MaxKeyBytes)),
 	}
 }

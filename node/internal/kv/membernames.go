@@ -47,7 +47,7 @@ func (m *Machine) allowName(name string, allowed bool) Status {
 }
 
 func (s memberNames) appendTo(b []byte) []byte {
-	b = appendNumbers(b, uint64(len(s)))
+	b = appendUvarints(b, uint64(len(s)))
 	for _, name := range slices.Sorted(maps.Keys(s)) {
 		b = appendBytes(b, name)
 		b = append(b, boolByte(s[name]))

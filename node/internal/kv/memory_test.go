@@ -12,73 +12,73 @@ import (
 
 // The overhead per key must be small, whether the keys were written in random order or restored
 // from a snapshot. This test measures the heap, so it cannot run in parallel.
-func TestMemoryPerKey(t *testing.T) {
-	const keys, most = 100_000, 64
-	own := float64(len(scaleKey(nil, 0)) + scaleValue)
-	check := func(how string, keep any, before float64) {
+func TestMemoryOverheadPerKeyIsSmall(t *testing.T) {
+	const keys, maxOverhead = 100_000, 64
+	payload := float64(len(scaleKey(nil, 0)) + scaleValueBytes)
+	check := func(desc string, keep any, before float64) {
 		t.Helper()
-		if beyond := (live()-before)/keys - own; beyond > most {
-			t.Errorf("%s: overhead = %.0f bytes per key, want at most %d", how, beyond, most)
+		if perKey := (liveHeapBytes()-before)/keys - payload; perKey > maxOverhead {
+			t.Errorf("%s: overhead = %.0f bytes per key, want at most %d", desc, perKey, maxOverhead)
 		}
 		runtime.KeepAlive(keep)
 	}
 
-	before := live()
+	before := liveHeapBytes()
 	m := new(kv.Machine)
-	load(m, keys, func(i int) int { return i * 7919 % keys })
+	loadKeys(m, keys, func(i int) int { return i * 7919 % keys })
 	check("in random order", m, before)
 
 	data := snapshot(t, m)
-	before = live()
-	back, err := kv.ReadSnapshot(bytes.NewReader(data))
+	before = liveHeapBytes()
+	restored, err := kv.ReadSnapshot(bytes.NewReader(data))
 	if err != nil {
 		t.Fatal(err)
 	}
-	check("restored", back, before)
+	check("restored", restored, before)
 	runtime.KeepAlive(m) // freeing m would make the restored machine look smaller
 }
 
 // Overwriting or deleting a key frees its old value, even if its page has been split. This test
 // measures the heap, so it cannot run in parallel.
 func TestOldValuesAreFreed(t *testing.T) {
-	const keys, most = 100_000, 64
+	const keys, maxOverhead = 100_000, 64
 	for _, c := range []struct {
 		name     string
 		restored bool
-		number   func(i int) int
+		order    func(i int) int
 	}{
 		{"written in order", false, func(i int) int { return i }},
 		{"written in random order", false, func(i int) int { return i * 7919 % keys }},
 		{"restored", true, func(i int) int { return i }},
 	} {
-		before := live()
+		before := liveHeapBytes()
 		m := new(kv.Machine)
-		load(m, keys, c.number)
+		loadKeys(m, keys, c.order)
 		if c.restored {
-			m = restored(t, m)
+			m = roundTrip(t, m)
 		}
-		check := func(what string, left int) {
+		check := func(desc string, left int) {
 			t.Helper()
-			if beyond := (live()-before)/keys - float64(left); beyond > most {
-				t.Errorf("%s, then %s: overhead = %.0f bytes per key, want at most %d", c.name, what, beyond, most)
+			if perKey := (liveHeapBytes()-before)/keys - float64(left); perKey > maxOverhead {
+				t.Errorf("%s, then %s: overhead = %.0f bytes per key, want at most %d", c.name, desc, perKey, maxOverhead)
 			}
 		}
 
-		load(m, keys, c.number)
-		check("overwritten", len(scaleKey(nil, 0))+scaleValue)
+		loadKeys(m, keys, c.order)
+		check("overwritten", len(scaleKey(nil, 0))+scaleValueBytes)
 
 		for i := range keys {
 			if i%64 != 0 { // keep one key in every page
 				apply(m, kv.Command{Op: kv.OpDelete, Key: scaleKey(nil, i)})
 			}
 		}
-		check("deleted", (len(scaleKey(nil, 0))+scaleValue)/64)
+		check("deleted", (len(scaleKey(nil, 0))+scaleValueBytes)/64)
 		runtime.KeepAlive(m)
 	}
 }
 
 // Get must not allocate, regardless of the key's length.
-func TestGetAllocatesNothing(t *testing.T) {
+func TestGetDoesNotAllocate(t *testing.T) {
 	m, long := new(kv.Machine), strings.Repeat("long", 500)
 	apply(m, put("key", "value"), put(long, "value"))
 
@@ -94,36 +94,36 @@ func TestGetAllocatesNothing(t *testing.T) {
 }
 
 // Taking a view is O(1), and each write afterwards copies only a few pages.
-func TestViewCopiesNothing(t *testing.T) {
+func TestViewDoesNotCopyKeys(t *testing.T) {
 	m := new(kv.Machine)
 	// A view allocates itself and its trees. A write copies a page and its two arrays at each
 	// level.
-	const keys, few, pages = 100_000, 16, 12
-	load(m, keys, func(i int) int { return i })
-	if n := testing.AllocsPerRun(10, func() { m.View() }); n > few {
-		t.Errorf("taking a view of %d keys: got %v allocations, want at most %d", keys, n, few)
+	const keys, viewAllocs, pageAllocs = 100_000, 16, 12
+	loadKeys(m, keys, func(i int) int { return i })
+	if n := testing.AllocsPerRun(10, func() { m.View() }); n > viewAllocs {
+		t.Errorf("taking a view of %d keys: got %v allocations, want at most %d", keys, n, viewAllocs)
 	}
 
 	i := 0
-	one := func() float64 {
+	allocsPerWrite := func() float64 {
 		return testing.AllocsPerRun(10, func() {
 			apply(m, put(string(scaleKey(nil, i*7919%keys)), "v"))
 			i++
 		})
 	}
-	alone := one()
+	baseline := allocsPerWrite()
 
 	var views []*kv.View
-	beside := testing.AllocsPerRun(10, func() {
+	withView := testing.AllocsPerRun(10, func() {
 		views = append(views, m.View())
 		apply(m, put(string(scaleKey(nil, i*7919%keys)), "v"))
 		i++
 	})
-	if beside > alone+few+pages {
-		t.Errorf("write made %v allocations normally and %v after a view, want at most %d more", alone, beside, few+pages)
+	if withView > baseline+viewAllocs+pageAllocs {
+		t.Errorf("write made %v allocations normally and %v after a view, want at most %d more", baseline, withView, viewAllocs+pageAllocs)
 	}
-	if got := one(); got > alone+pages {
-		t.Errorf("write after the last view made %v allocations, want at most %v", got, alone+pages)
+	if got := allocsPerWrite(); got > baseline+pageAllocs {
+		t.Errorf("write after the last view made %v allocations, want at most %v", got, baseline+pageAllocs)
 	}
 }
 
@@ -148,12 +148,12 @@ func TestRestoreKeepsEveryKey(t *testing.T) {
 			apply(m, put(key, value))
 		}
 
-		back := restored(t, m)
-		if back.Len() != len(want) {
-			t.Errorf("%d keys were restored, want %d", back.Len(), len(want))
+		restored := roundTrip(t, m)
+		if restored.Len() != len(want) {
+			t.Errorf("%d keys were restored, want %d", restored.Len(), len(want))
 		}
 		for key, value := range want {
-			it, ok := back.Get([]byte(key))
+			it, ok := restored.Get([]byte(key))
 			if !ok {
 				t.Errorf("%d keys: %.20q is missing after the restore", keys, key)
 				continue

@@ -25,18 +25,18 @@ func TestNewClustersContinueRevisions(t *testing.T) {
 
 	original := new(kv.Machine)
 	write("original", original)
-	saved := restored(t, original)
+	saved := roundTrip(t, original)
 	write("after the backup", original)
 
 	for _, what := range []string{"first restore", "second restore"} {
-		m := restored(t, saved)
+		m := roundTrip(t, saved)
 		m.BeginNewCluster(now)
 		write(what, m)
 	}
 
 	empty := new(kv.Machine)
 	write("empty cluster", empty)
-	saved = restored(t, empty)
+	saved = roundTrip(t, empty)
 	write("after the backup", empty)
 
 	now = 1

@@ -20,7 +20,7 @@ import (
 type page struct {
 	// generation is the tree's generation when the page was created. Any view taken since then may
 	// share the page.
-	views uint64
+	generation uint64
 
 	// In a leaf, records holds the data. In an inner page, it holds key-only separators: keys under
 	// children[i] sort before records[i], and keys under children[i+1] sort at or after it.
@@ -31,37 +31,37 @@ type page struct {
 	// prefixLen is the length of the prefix shared by every key that is stored or looked up in this
 	// page.
 	prefixLen int
-	heads     [pageLen + 1]uint64 // parallel to records
+	heads     [maxPageRecords + 1]uint64 // parallel to records
 }
 
 // A page holds up to maxPageRecords records and uses about 1.5 KiB. If it drops below
 // minPageRecords, it is merged with a neighbour.
 const (
-	pageLen = 63 // briefly exceeded by one just before a split
-	minLen  = pageLen / 4
+	maxPageRecords = 63 // briefly exceeded by one just before a split
+	minPageRecords = maxPageRecords / 4
 )
 
 // newPage returns a page containing copies of records and children. The caller must call
 // updatePrefix.
 func (t *tree) newPage(records []record, children []*page) *page {
-	return t.copyPage(&page{records: records, children: children, summary: summaryOf(records, children)})
+	return t.copyPage(&page{records: records, children: children, summary: computeSummary(records, children)})
 }
 
 // copyPage returns a copy of p that can be modified until the next view is taken.
 func (t *tree) copyPage(p *page) *page {
 	c := *p
-	c.views = t.views.Load()
-	c.records = append(make([]record, 0, pageLen+1), p.records...)
+	c.generation = t.generation.Load()
+	c.records = append(make([]record, 0, maxPageRecords+1), p.records...)
 	c.children = nil
 	if len(p.children) > 0 {
-		c.children = append(make([]*page, 0, pageLen+2), p.children...)
+		c.children = append(make([]*page, 0, maxPageRecords+2), p.children...)
 	}
 	return &c
 }
 
 // writable returns p if it can be modified in place, or a copy otherwise.
 func (t *tree) writable(p *page) *page {
-	if p.views == t.views.Load() {
+	if p.generation == t.generation.Load() {
 		return p
 	}
 	return t.copyPage(p)

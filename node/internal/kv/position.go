@@ -36,7 +36,7 @@ func (p Position) Index() uint64 { return p.newest }
 // IsPartial reports whether the client has yet to finish its first or current round of pages.
 func (p Position) IsPartial() bool { return p.base == stamp{} || p.next != "" }
 
-var positionText = base64.RawURLEncoding.Strict()
+var positionEncoding = base64.RawURLEncoding.Strict()
 
 const positionChecksumBytes = 6
 
@@ -51,11 +51,11 @@ func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 
 // Text encodes p as a token for clients. The result can be used in URLs and JSON without escaping.
 func (p Position) Text(cluster, prefix string) string {
-	b := appendNumbers(nil, p.base.rev, p.base.index, p.round.rev, p.round.index, p.newest)
+	b := appendUvarints(nil, p.base.rev, p.base.index, p.round.rev, p.round.index, p.newest)
 	if p.next != "" {
 		b = append(b, p.next[len(prefix):]...)
 	}
-	return positionText.EncodeToString(append(positionChecksum(b, cluster, prefix), b...))
+	return positionEncoding.EncodeToString(append(positionChecksum(b, cluster, prefix), b...))
 }
 
 // ParsePosition is the inverse of Position.Text. The empty string yields the zero Position. It
@@ -65,7 +65,7 @@ func ParsePosition(text, cluster, prefix string) (Position, error) {
 		return Position{}, nil
 	}
 
-	b, err := positionText.DecodeString(text)
+	b, err := positionEncoding.DecodeString(text)
 	if err != nil || len(b) < positionChecksumBytes {
 		return Position{}, ErrTooOld
 	}
@@ -76,7 +76,7 @@ func ParsePosition(text, cluster, prefix string) (Position, error) {
 		round:  stamp{r.uvarint(), r.uvarint()},
 		newest: r.uvarint(),
 	}
-	if r.isInvalid || !bytes.Equal(b[:positionChecksumBytes], positionChecksum(b[positionChecksumBytes:], cluster, prefix)) {
+	if r.invalid || !bytes.Equal(b[:positionChecksumBytes], positionChecksum(b[positionChecksumBytes:], cluster, prefix)) {
 		return Position{}, ErrTooOld
 	}
 

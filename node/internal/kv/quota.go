@@ -31,7 +31,7 @@ func (m *Machine) DataBytes() uint64 { return uint64(m.keys.size()) }
 
 // size returns the total data size. A key with a TTL is counted twice because it appears in both
 // trees.
-func (s *keyspace) size() int64 { return s.items.bytes + s.due.bytes }
+func (s *keyspace) size() int64 { return s.items.bytes + s.deadlines.bytes }
 
 // Quota returns the current quota.
 func (m *Machine) Quota() Quota { return m.quota }

@@ -44,8 +44,8 @@ func (v version) Summarize(r Range) Summary {
 	}
 
 	from, to := r.Bounds()
-	isEmpty := to != "" && to <= from
-	if v.root == nil || isEmpty {
+	empty := to != "" && to <= from
+	if v.root == nil || empty {
 		return Summary{}
 	}
 	return v.root.summarize(from, to)
@@ -74,7 +74,7 @@ func (p *page) summarize(from, to string) (s Summary) {
 		if to != "" {
 			end, _ = p.find(to)
 		}
-		return summaryOf(p.records[first:end], nil)
+		return computeSummary(p.records[first:end], nil)
 	}
 
 	first := p.childIndex(from)
@@ -86,7 +86,7 @@ func (p *page) summarize(from, to string) (s Summary) {
 		return p.children[first].summarize(from, to)
 	}
 
-	s = summaryOf(nil, p.children[first+1:last])
+	s = computeSummary(nil, p.children[first+1:last])
 	s.add(p.children[first].summarize(from, ""))
 	s.add(p.children[last].summarize("", to))
 	return s
@@ -94,7 +94,7 @@ func (p *page) summarize(from, to string) (s Summary) {
 
 // computeSummary combines the summaries of children. If there are no children, it summarises
 // records instead.
-func summaryOf(records []record, children []*page) (s Summary) {
+func computeSummary(records []record, children []*page) (s Summary) {
 	for _, child := range children {
 		s.add(child.summary)
 	}

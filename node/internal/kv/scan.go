@@ -9,28 +9,28 @@ import (
 // changes to the Machine.
 type Items struct {
 	version
-	index    uint64
-	now      uint64
-	rev      uint64 // the last revision assigned
-	removals removals
+	index      uint64
+	now        uint64
+	rev        uint64 // the last revision assigned
+	tombstones tombstones
 }
 
 // Items returns a view of the current keys in constant time. It may be called from multiple
 // goroutines, but not while an entry is being applied.
 func (m *Machine) Items() Items {
-	return Items{m.keys.items.view(), m.index, m.clock.now, m.rev, m.keys.removals}
+	return Items{m.keys.items.view(), m.index, m.clock.now, m.rev, m.keys.tombstones}
 }
 
 // Index returns the log index at which the view was taken.
-func (t Items) Index() uint64 { return t.index }
+func (items Items) Index() uint64 { return items.index }
 
 // Now returns the cluster time at which the view was taken, in nanoseconds.
-func (t Items) Now() uint64 { return t.now }
+func (items Items) Now() uint64 { return items.now }
 
 // All iterates over the keys under prefix in byte order, beginning at start.
-func (t Items) All(prefix, start string) iter.Seq2[string, Item] {
+func (items Items) All(prefix, start string) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
-		t.ascend(max(prefix, start), func(r record) bool {
+		items.ascend(max(prefix, start), func(r record) bool {
 			return strings.HasPrefix(r.key(), prefix) && yield(r.key(), r.item())
 		})
 	}
@@ -38,7 +38,7 @@ func (t Items) All(prefix, start string) iter.Seq2[string, Item] {
 
 // Backward iterates over the keys under prefix in descending order. If before is not empty, it is
 // an exclusive upper bound.
-func (t Items) Backward(prefix, before string) iter.Seq2[string, Item] {
+func (items Items) Backward(prefix, before string) iter.Seq2[string, Item] {
 	end := prefixEnd(prefix)
 	endsEarlier := before != "" && (end == "" || before < end)
 	if endsEarlier {
@@ -46,8 +46,8 @@ func (t Items) Backward(prefix, before string) iter.Seq2[string, Item] {
 	}
 
 	return func(yield func(string, Item) bool) {
-		if t.root != nil {
-			t.root.descend(end, func(r record) bool {
+		if items.root != nil {
+			items.root.descend(end, func(r record) bool {
 				return strings.HasPrefix(r.key(), prefix) && yield(r.key(), r.item())
 			})
 		}
@@ -58,8 +58,8 @@ func (t Items) Backward(prefix, before string) iter.Seq2[string, Item] {
 // limit keys and maxBytes of keys and values, except that the first key is always visited. If it
 // stops early, more is true and next is the first remaining key. The caller must not modify the
 // values.
-func (t Items) Scan(prefix, start string, limit, maxBytes int, visit func(key string, it Item)) (next string, more bool) {
-	return visitPage(t.All(prefix, start), limit, maxBytes, visit)
+func (items Items) Scan(prefix, start string, limit, maxBytes int, visit func(key string, it Item)) (next string, more bool) {
+	return visitPage(items.All(prefix, start), limit, maxBytes, visit)
 }
 
 // visitPage calls visit for the first page of all, applying the limits described for Scan.
@@ -67,8 +67,8 @@ func visitPage(all iter.Seq2[string, Item], limit, maxBytes int, visit func(stri
 	visited := 0
 	for key, it := range all {
 		maxBytes -= len(key) + len(it.Value)
-		isFull := visited >= limit || maxBytes < 0
-		if isFull && visited > 0 {
+		pageFull := visited >= limit || maxBytes < 0
+		if pageFull && visited > 0 {
 			return strings.Clone(key), true // clone to avoid pinning the whole record
 		}
 		visited++

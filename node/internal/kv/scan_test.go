@@ -12,7 +12,7 @@ import (
 )
 
 // scan calls Items.Scan and returns the visited items as "key=value" strings.
-func scanned(m *kv.Machine, prefix, start string, limit, maxBytes int) (got []string, next string, more bool) {
+func scan(m *kv.Machine, prefix, start string, limit, maxBytes int) (got []string, next string, more bool) {
 	next, more = m.Items().Scan(prefix, start, limit, maxBytes, func(key string, it kv.Item) {
 		got = append(got, key+"="+string(it.Value))
 	})
@@ -25,30 +25,30 @@ func TestScan(t *testing.T) {
 	apply(m, put("b", "2"), put("a", "1"), put("gone", "x"), put("a/", "3"), put("a/\xff", "4"), put("a/\xff\xff", "5"),
 		put("a0", "6"), put("\xff", "7"), put("\xff\xff", "8"), put("\x00", "9"), del("gone"))
 
-	const plenty = 1 << 20
+	const noLimit = 1 << 20
 	for _, c := range []struct {
 		name, prefix, start string
 		limit, maxBytes     int
 		want, next          string // want is space-separated; next is empty on the last page
 	}{
-		{"all keys in byte order", "", "", 100, plenty, "\x00=9 a=1 a/=3 a/\xff=4 a/\xff\xff=5 a0=6 b=2 \xff=7 \xff\xff=8", ""},
-		{"stops at end of prefix", "a/", "", 100, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
-		{"0xff prefix", "\xff", "", 100, plenty, "\xff=7 \xff\xff=8", ""},
-		{"prefix matches nothing", "a/x", "", 100, plenty, "", ""},
-		{"prefix after last key", "\xff\xff\xff", "", 100, plenty, "", ""},
-		{"start key exists", "a/", "a/\xff", 100, plenty, "a/\xff=4 a/\xff\xff=5", ""},
-		{"start key is missing", "", "a/\x01", 3, plenty, "a/\xff=4 a/\xff\xff=5 a0=6", "b"},
-		{"start before prefix", "a/", "a", 100, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
-		{"start after prefix", "a/", "b", 100, plenty, "", ""},
-		{"stops at key limit", "a", "", 2, plenty, "a=1 a/=3", "a/\xff"},
-		{"exactly at key limit", "a/", "", 3, plenty, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
+		{"all keys in byte order", "", "", 100, noLimit, "\x00=9 a=1 a/=3 a/\xff=4 a/\xff\xff=5 a0=6 b=2 \xff=7 \xff\xff=8", ""},
+		{"stops at end of prefix", "a/", "", 100, noLimit, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
+		{"0xff prefix", "\xff", "", 100, noLimit, "\xff=7 \xff\xff=8", ""},
+		{"prefix matches nothing", "a/x", "", 100, noLimit, "", ""},
+		{"prefix after last key", "\xff\xff\xff", "", 100, noLimit, "", ""},
+		{"start key exists", "a/", "a/\xff", 100, noLimit, "a/\xff=4 a/\xff\xff=5", ""},
+		{"start key is missing", "", "a/\x01", 3, noLimit, "a/\xff=4 a/\xff\xff=5 a0=6", "b"},
+		{"start before prefix", "a/", "a", 100, noLimit, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
+		{"start after prefix", "a/", "b", 100, noLimit, "", ""},
+		{"stops at key limit", "a", "", 2, noLimit, "a=1 a/=3", "a/\xff"},
+		{"exactly at key limit", "a/", "", 3, noLimit, "a/=3 a/\xff=4 a/\xff\xff=5", ""},
 		{"exactly at byte limit", "a", "", 100, 2 + 3, "a=1 a/=3", "a/\xff"},
 		{"one byte over limit", "a", "", 100, 2 + 2, "a=1", "a/"},
 		{"oversized first key is returned", "a", "", 100, 1, "a=1", "a/"},
-		{"zero limit returns one key", "a", "", 0, plenty, "a=1", "a/"},
+		{"zero limit returns one key", "a", "", 0, noLimit, "a=1", "a/"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			items, next, more := scanned(m, c.prefix, c.start, c.limit, c.maxBytes)
+			items, next, more := scan(m, c.prefix, c.start, c.limit, c.maxBytes)
 			if got := strings.Join(items, " "); got != c.want {
 				t.Errorf("items = %q, want %q", got, c.want)
 			}
@@ -61,14 +61,14 @@ func TestScan(t *testing.T) {
 		})
 	}
 
-	if got, _, more := scanned(new(kv.Machine), "", "", 100, plenty); len(got) != 0 || more {
+	if got, _, more := scan(new(kv.Machine), "", "", 100, noLimit); len(got) != 0 || more {
 		t.Errorf("scanning an empty state returned %q with more = %v, want no keys and false", got, more)
 	}
 }
 
 // Resuming each scan where the previous one stopped returns every key exactly once, whatever the
 // limits.
-func TestScanPages(t *testing.T) {
+func TestPaginatedScanReturnsEveryKeyOnce(t *testing.T) {
 	t.Parallel()
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for round := range 200 {
@@ -88,7 +88,7 @@ func TestScanPages(t *testing.T) {
 		var got []string
 		for start, more := "", true; more; {
 			var page []string
-			page, start, more = scanned(m, prefix, start, rnd.IntN(20), 1+rnd.IntN(50))
+			page, start, more = scan(m, prefix, start, rnd.IntN(20), 1+rnd.IntN(50))
 			for _, item := range page {
 				got = append(got, strings.TrimSuffix(item, "=v"))
 			}
@@ -101,7 +101,7 @@ func TestScanPages(t *testing.T) {
 }
 
 // Compare Backward with a sorted slice, using a three-level tree whose pages have common prefixes.
-func TestBackward(t *testing.T) {
+func TestBackwardReturnsKeysInDescendingOrder(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	randomKey := func(maxLen int) (key string) {

@@ -13,8 +13,8 @@ const SeriesPrefix = "dengine-series:"
 // ParseSeries splits key into the prefix shared by its series and its number within the series. If
 // key is not part of a series, it returns the whole key and 0.
 func ParseSeries(key []byte) (series []byte, number uint64) {
-	rest, hasPrefix := bytes.CutPrefix(key, []byte(SeriesPrefix))
-	if !hasPrefix {
+	rest, ok := bytes.CutPrefix(key, []byte(SeriesPrefix))
+	if !ok {
 		return key, 0
 	}
 
@@ -28,26 +28,26 @@ func ParseSeries(key []byte) (series []byte, number uint64) {
 }
 
 // A keyLookup is the result of looking up a write in the idempotency table.
-type place struct {
+type keyLookup struct {
 	key    []byte            // the idempotency key, or the prefix shared by its series
 	number uint64            // the write's number in its series; zero if not in a series
 	last   idempotencyRecord // the existing record, if found
-	isUsed bool
+	found  bool
 }
 
 // lookupKey looks up id's idempotency key.
-func (m *Machine) placeOf(id *DedupID) place {
-	var p place
-	p.key, p.number = ParseSeries(id.Key)
-	p.last, p.isUsed = m.liveRecord(&id.Scope, p.key)
-	return p
+func (m *Machine) lookupKey(id *DedupID) keyLookup {
+	var l keyLookup
+	l.key, l.number = ParseSeries(id.Key)
+	l.last, l.found = m.liveRecord(&id.Scope, l.key)
+	return l
 }
 
 // alreadyUsed reports whether a result is stored for this key or for a later one in its series. If
 // so, the write must not be executed.
-func (p *place) isTaken() bool { return p.isUsed && p.last.number >= p.number }
+func (l *keyLookup) alreadyUsed() bool { return l.found && l.last.number >= l.number }
 
 // isRetry reports whether the existing record belongs to an earlier copy of the same write.
-func (p *place) hasResultOf(id *DedupID) bool {
-	return p.isUsed && p.last.number == p.number && p.last.fingerprint == id.Fingerprint
+func (l *keyLookup) isRetry(id *DedupID) bool {
+	return l.found && l.last.number == l.number && l.last.fingerprint == id.Fingerprint
 }

@@ -13,7 +13,7 @@ import (
 // Multiple goroutines may take views concurrently, but not while the tree is being modified.
 type tree struct {
 	version
-	views atomic.Uint64 // incremented each time a view is taken
+	generation atomic.Uint64 // incremented each time a view is taken
 }
 
 // A version holds the contents of a tree at a point in time.
@@ -25,7 +25,7 @@ type version struct {
 
 // view returns an immutable view of the tree's current contents.
 func (t *tree) view() version {
-	t.views.Add(1)
+	t.generation.Add(1)
 	return t.version
 }
 
@@ -37,16 +37,16 @@ func (v version) Get(key []byte) (Item, bool) {
 
 	p := v.root
 	for !p.isLeaf() {
-		p = p.children[p.childIndex(stringOf(key))]
+		p = p.children[p.childIndex(unsafeString(key))]
 	}
-	if i, found := p.find(stringOf(key)); found {
+	if i, found := p.find(unsafeString(key)); found {
 		return p.records[i].item(), true
 	}
 	return Item{}, false
 }
 
 // unsafeString converts key to a string without copying it.
-func stringOf(key []byte) string { return unsafe.String(unsafe.SliceData(key), len(key)) }
+func unsafeString(key []byte) string { return unsafe.String(unsafe.SliceData(key), len(key)) }
 
 // ascend calls visit for each record with a key >= from, in order, until visit returns false.
 func (v version) ascend(from string, visit func(record) bool) {
@@ -111,8 +111,8 @@ func (t *tree) set(r record) {
 	}
 
 	t.root = t.writable(t.root)
-	t.setBelow(t.root, r)
-	if len(t.root.records) > pageLen {
+	t.setInSubtree(t.root, r)
+	if len(t.root.records) > maxPageRecords {
 		t.root = t.newPage(nil, []*page{t.root})
 		t.split(t.root, 0)
 	}
@@ -120,15 +120,15 @@ func (t *tree) set(r record) {
 
 // setInSubtree inserts r into the subtree rooted at p, which must be writable. It may leave p with
 // one record too many.
-func (t *tree) setBelow(p *page, r record) {
+func (t *tree) setInSubtree(p *page, r record) {
 	before := t.count
 	if p.isLeaf() {
 		t.setInLeaf(p, r)
 	} else {
 		i := p.childIndex(r.key())
 		p.children[i] = t.writable(p.children[i])
-		t.setBelow(p.children[i], r)
-		if len(p.children[i].records) > pageLen {
+		t.setInSubtree(p.children[i], r)
+		if len(p.children[i].records) > maxPageRecords {
 			t.split(p, i)
 		}
 	}
@@ -154,7 +154,7 @@ func (t *tree) split(p *page, i int) {
 	old := p.children[i]
 	half := len(old.records) / 2
 	if old.isLeaf() && i == len(p.children)-1 {
-		half = pageLen
+		half = maxPageRecords
 	}
 
 	separator := old.records[half]
@@ -183,7 +183,7 @@ func (t *tree) delete(key []byte) {
 	}
 
 	t.root = t.writable(t.root)
-	t.deleteBelow(t.root, stringOf(key), old.Rev)
+	t.deleteFromSubtree(t.root, unsafeString(key), old.Rev)
 	t.count--
 	if len(t.root.children) == 1 {
 		t.root = t.root.children[0]
@@ -191,7 +191,7 @@ func (t *tree) delete(key []byte) {
 }
 
 // deleteFromSubtree removes an existing key from the subtree rooted at p, which must be writable.
-func (t *tree) deleteBelow(p *page, key string, rev uint64) {
+func (t *tree) deleteFromSubtree(p *page, key string, rev uint64) {
 	if p.isLeaf() {
 		i, _ := p.find(key)
 		t.bytes -= p.records[i].dataBytes()
@@ -199,8 +199,8 @@ func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 	} else {
 		i := p.childIndex(key)
 		p.children[i] = t.writable(p.children[i])
-		t.deleteBelow(p.children[i], key, rev)
-		if len(p.children[i].records) < minLen {
+		t.deleteFromSubtree(p.children[i], key, rev)
+		if len(p.children[i].records) < minPageRecords {
 			t.merge(p, min(i, len(p.children)-2))
 		}
 	}
@@ -208,7 +208,7 @@ func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 	p.summary.Count--
 	wasNewest := rev != 0 && rev == p.summary.Rev
 	if wasNewest {
-		p.summary = summaryOf(p.records, p.children)
+		p.summary = computeSummary(p.records, p.children)
 	}
 }
 
@@ -226,7 +226,7 @@ func (t *tree) merge(p *page, i int) {
 
 	p.remove(i)
 	p.children = slices.Delete(p.children, i, i+1)
-	if len(records) > pageLen {
+	if len(records) > maxPageRecords {
 		p.children[i] = &page{records: records, children: children}
 		t.split(p, i)
 		return

@@ -12,7 +12,7 @@ import (
 
 // checkInvariants verifies that every page in p's subtree has a valid size, and that its keys are
 // sorted and lie between the parent's separators.
-func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int) {
+func (p *page) checkInvariants(t *testing.T, isRoot bool, from, to string) (depth, count int) {
 	t.Helper()
 	last := from
 	for i, r := range p.records {
@@ -26,11 +26,11 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		last = k
 	}
 
-	if len(p.records) > pageLen {
-		t.Fatalf("page has %d records, want at most %d", len(p.records), pageLen)
+	if len(p.records) > maxPageRecords {
+		t.Fatalf("page has %d records, want at most %d", len(p.records), maxPageRecords)
 	}
-	if cap(p.records) > pageLen+1 {
-		t.Fatalf("page has capacity for %d records, want at most %d", cap(p.records), pageLen+1)
+	if cap(p.records) > maxPageRecords+1 {
+		t.Fatalf("page has capacity for %d records, want at most %d", cap(p.records), maxPageRecords+1)
 	}
 	if slices.ContainsFunc(p.records[len(p.records):cap(p.records)], func(r record) bool { return r != "" }) {
 		t.Fatal("page still references a removed record")
@@ -39,12 +39,12 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		t.Fatal("page still references a removed child")
 	}
 
-	alike := 0 // length of the prefix shared by all keys in [from, to)
-	for to != "" && alike < min(len(from), len(to)) && from[alike] == to[alike] {
-		alike++
+	commonLen := 0 // length of the prefix shared by all keys in [from, to)
+	for to != "" && commonLen < min(len(from), len(to)) && from[commonLen] == to[commonLen] {
+		commonLen++
 	}
-	if p.prefixLen > alike {
-		t.Fatalf("page [%q, %q): prefixLen = %d, want at most %d", from, to, p.prefixLen, alike)
+	if p.prefixLen > commonLen {
+		t.Fatalf("page [%q, %q): prefixLen = %d, want at most %d", from, to, p.prefixLen, commonLen)
 	}
 	for i, r := range p.records {
 		if want := head(r.key(), p.prefixLen); p.heads[i] != want {
@@ -53,7 +53,7 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 	}
 
 	if p.isLeaf() {
-		if len(p.records) == 0 && !root {
+		if len(p.records) == 0 && !isRoot {
 			t.Fatal("non-root leaf is empty")
 		}
 		return 1, len(p.records)
@@ -65,8 +65,8 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 	if len(p.records) == 0 {
 		t.Fatal("inner page has no separators")
 	}
-	if !root && len(p.records) < minLen {
-		t.Fatalf("inner page has %d separators, want at least %d", len(p.records), minLen)
+	if !isRoot && len(p.records) < minPageRecords {
+		t.Fatalf("inner page has %d separators, want at least %d", len(p.records), minPageRecords)
 	}
 
 	for i, child := range p.children {
@@ -77,7 +77,7 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		if i < len(p.records) {
 			high = p.records[i].key()
 		}
-		d, n := child.check(t, false, low, high)
+		d, n := child.checkInvariants(t, false, low, high)
 		if i > 0 && d != depth {
 			t.Fatalf("child %d has depth %d, want %d like its siblings", i, d, depth)
 		}
@@ -87,10 +87,10 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 }
 
 // checkContents verifies that v contains exactly the keys and values in want.
-func (v version) holds(t *testing.T, want map[string]string) {
+func (v version) checkContents(t *testing.T, want map[string]string) {
 	t.Helper()
 	if v.root != nil {
-		if _, n := v.root.check(t, true, "", ""); n != v.count {
+		if _, n := v.root.checkInvariants(t, true, "", ""); n != v.count {
 			t.Fatalf("tree's count = %d, but its pages hold %d keys", v.count, n)
 		}
 	}
@@ -116,9 +116,9 @@ func (v version) holds(t *testing.T, want map[string]string) {
 			t.Fatalf("Get(%q) = %q, %v; want %q, true", keys[i], it.Value, ok, want[keys[i]])
 		}
 
-		behind := keys[i] + "\x00"
-		if _, ok := v.Get([]byte(behind)); ok != (i+1 < len(keys) && keys[i+1] == behind) {
-			t.Fatalf("Get(%q): found = %v, want %v", behind, ok, !ok)
+		successor := keys[i] + "\x00"
+		if _, ok := v.Get([]byte(successor)); ok != (i+1 < len(keys) && keys[i+1] == successor) {
+			t.Fatalf("Get(%q): found = %v, want %v", successor, ok, !ok)
 		}
 
 		rest := 0
@@ -130,9 +130,9 @@ func (v version) holds(t *testing.T, want map[string]string) {
 }
 
 // The tree must behave like a sorted map, and its views must never change.
-func TestTree(t *testing.T) {
+func TestTreeBehavesLikeSortedMap(t *testing.T) {
 	t.Parallel()
-	type seen struct {
+	type savedView struct {
 		version
 		want map[string]string
 	}
@@ -145,12 +145,12 @@ func TestTree(t *testing.T) {
 		"ascending":    number(func(_ *rand.Rand, i int) int { return i }),
 		"descending":   number(func(_ *rand.Rand, i int) int { return 1e6 - i }),
 		"interleaved":  number(func(_ *rand.Rand, i int) int { return i%5*1e5 + i }),
-		"similar keys": func(r *rand.Rand, _ int) string { return alike(r) },
+		"similar keys": func(r *rand.Rand, _ int) string { return similarKey(r) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := rand.New(rand.NewPCG(1, 2))
-			tr, want, views := new(tree), map[string]string{}, []seen(nil)
+			tr, want, views := new(tree), map[string]string{}, []savedView(nil)
 
 			for i := range 40_000 {
 				growing := i/10_000%2 == 0 // alternate between growing and shrinking
@@ -160,19 +160,19 @@ func TestTree(t *testing.T) {
 					want[key] = value
 				}
 				if n := len(want); !growing && n > 0 {
-					key := pickFrom(r, tr.version)
+					key := pickKey(r, tr.version)
 					tr.delete([]byte(key))
 					delete(want, key)
 				}
 				if i%1999 == 0 {
-					tr.holds(t, want)
+					tr.checkContents(t, want)
 					tr.checkSummaries(t, func() string { return next(r, r.IntN(i+1)) })
-					views = append(views, seen{tr.view(), maps.Clone(want)})
+					views = append(views, savedView{tr.view(), maps.Clone(want)})
 				}
 			}
 
 			for _, v := range views {
-				v.holds(t, v.want)
+				v.checkContents(t, v.want)
 			}
 
 			for key := range want {
@@ -193,7 +193,7 @@ func TestTree(t *testing.T) {
 
 // similarKey returns a random key from a set whose members differ in only a few bytes or are
 // prefixes of one another.
-func alike(r *rand.Rand) string {
+func similarKey(r *rand.Rand) string {
 	b := make([]byte, 1+r.IntN(30))
 	for i := range b {
 		b[i] = 'k'
@@ -205,7 +205,7 @@ func alike(r *rand.Rand) string {
 }
 
 // pickKey returns a random key from v.
-func pickFrom(r *rand.Rand, v version) string {
+func pickKey(r *rand.Rand, v version) string {
 	p := v.root
 	for !p.isLeaf() {
 		p = p.children[r.IntN(len(p.children))]
@@ -214,22 +214,22 @@ func pickFrom(r *rand.Rand, v version) string {
 }
 
 // Ascending inserts should leave pages full, and descending inserts at least half full.
-func TestPagesAreFull(t *testing.T) {
+func TestSequentialInsertsFillPages(t *testing.T) {
 	t.Parallel()
-	const n = 100 * pageLen
+	const n = 100 * maxPageRecords
 	for _, c := range []struct {
-		name   string
-		number func(i int) int
-		atMost int
+		name      string
+		number    func(i int) int
+		maxLeaves int
 	}{
-		{"ascending", func(i int) int { return i }, n / pageLen},
-		{"descending", func(i int) int { return 2*n - i }, n/(pageLen/2) + 1},
+		{"ascending", func(i int) int { return i }, n / maxPageRecords},
+		{"descending", func(i int) int { return 2*n - i }, n/(maxPageRecords/2) + 1},
 		{"descending after a full page", func(i int) int {
-			if i < pageLen {
+			if i < maxPageRecords {
 				return i
 			}
 			return 2*n - i
-		}, n/(pageLen/2) + 2},
+		}, n/(maxPageRecords/2) + 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			tr := new(tree)
@@ -237,8 +237,8 @@ func TestPagesAreFull(t *testing.T) {
 				tr.set(newRecord(fmt.Appendf(nil, "%07d", c.number(i)), Item{Rev: 1, Writes: 1}))
 			}
 
-			if leaves := tr.root.leaves(); leaves > c.atMost {
-				t.Errorf("%d keys use %d leaves, want at most %d", n, leaves, c.atMost)
+			if leaves := tr.root.leaves(); leaves > c.maxLeaves {
+				t.Errorf("%d keys use %d leaves, want at most %d", n, leaves, c.maxLeaves)
 			}
 		})
 	}
@@ -255,7 +255,7 @@ func (p *page) leaves() (n int) {
 }
 
 // Separators must be copies of keys, or they would keep deleted values in memory.
-func TestSeparatorsAreCopies(t *testing.T) {
+func TestSeparatorsDoNotRetainValues(t *testing.T) {
 	t.Parallel()
 	tr := new(tree)
 	value := make([]byte, 1000)

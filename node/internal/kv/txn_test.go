@@ -20,18 +20,18 @@ func change(kind kv.ChangeKind, key, value string, delta int64) kv.Change {
 
 // However a transaction fails, it must leave the keys unchanged.
 func TestTxnIsAtomic(t *testing.T) {
-	s := newStory(t)
-	s.do(put("text", "x"))
-	s.do(put("big", "9223372036854775807"))
+	f := newFixture(t)
+	f.apply(put("text", "x"))
+	f.apply(put("big", "9223372036854775807"))
 	many := make([]kv.Change, kv.MaxTxnKeys)
 	for i := range many {
 		many[i] = change(kv.ChangePut, fmt.Sprint("many/", i), "", 0)
 	}
-	s.want(optimistic("", many...), kv.StatusOK, false)
-	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: s.m.DataBytes() + 300}})
+	f.wantResult(optimistic("", many...), kv.StatusOK, false)
+	f.apply(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: f.m.DataBytes() + 300}})
 
 	all := kv.Range{IsPrefix: true}
-	before := s.m.Summarize(all)
+	before := f.m.Summarize(all)
 	first := kv.Change{Key: []byte("first"), Value: []byte("v"), TTL: kv.MaxTTL} // TTL is too long to use the reserve
 	for _, c := range []struct {
 		last kv.Change
@@ -42,23 +42,23 @@ func TestTxnIsAtomic(t *testing.T) {
 		{change(kv.ChangeDeletePrefix, "many/", "", 0), kv.StatusTooManyKeys},
 		{change(kv.ChangePut, "second", "v", 0), kv.StatusOverQuota},
 	} {
-		s.want(optimistic("", first, c.last), c.want, false)
-		if got := s.m.Summarize(all); got != before {
+		f.wantResult(optimistic("", first, c.last), c.want, false)
+		if got := f.m.Summarize(all); got != before {
 			t.Errorf("transaction that failed with %s modified keys: summary = %+v, want %+v", statusNames[c.want], got, before)
 		}
-		if _, hasTTL := s.m.NextExpiry(); hasTTL {
+		if _, hasTTL := f.m.NextExpiry(); hasTTL {
 			t.Errorf("transaction that failed with %s left a deadline behind", statusNames[c.want])
 		}
 	}
 
 	// Only net growth counts against the quota.
-	s.want(optimistic("", first, change(kv.ChangePut, "second", "v", 0), change(kv.ChangeDelete, "big", "", 0)),
+	f.wantResult(optimistic("", first, change(kv.ChangePut, "second", "v", 0), change(kv.ChangeDelete, "big", "", 0)),
 		kv.StatusOK, false)
 }
 
 // Any change inside a checked range causes a conflict, while changes outside it do not.
-func TestRangeChecks(t *testing.T) {
-	s := newStory(t)
+func TestRangeCheckDetectsConflicts(t *testing.T) {
+	f := newFixture(t)
 	r := kv.Range{Key: "p/", IsPrefix: true, Start: "p/b", Last: "p/f"}
 	for name, c := range map[string]struct {
 		others []kv.Command
@@ -72,17 +72,17 @@ func TestRangeChecks(t *testing.T) {
 		"one deleted, one added": {[]kv.Command{del("p/b"), put("p/c", "")}, kv.StatusConflict},
 		"added then deleted":     {[]kv.Command{put("p/e", ""), del("p/e")}, kv.StatusOK},
 	} {
-		s.do(optimistic("",
+		f.apply(optimistic("",
 			change(kv.ChangeDeletePrefix, "p/", "", 0),
 			change(kv.ChangePut, "p/b", "", 0),
 			change(kv.ChangePut, "p/f", "", 0)))
 		txn := optimistic("")
-		txn.Txn.Checks = []kv.Check{{Range: r, Summary: s.m.Summarize(r)}}
+		txn.Txn.Checks = []kv.Check{{Range: r, Summary: f.m.Summarize(r)}}
 
 		for _, other := range c.others {
-			s.do(other)
+			f.apply(other)
 		}
-		if got := s.do(txn).Status; got != c.want {
+		if got := f.apply(txn).Status; got != c.want {
 			t.Errorf("%s: status = %s, want %s", name, statusNames[got], statusNames[c.want])
 		}
 	}
@@ -90,27 +90,27 @@ func TestRangeChecks(t *testing.T) {
 
 // Conflicts are not stored, so the first attempt that commits determines the writes and the
 // response.
-func TestCopiesOfATxn(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
-	copyOf := func(response string) kv.Command {
-		return under(in(optimistic(response, change(kv.ChangeAdd, "n", "", 1)), 1, 1), "id")
+func TestRetriedTxnCommitsOnce(t *testing.T) {
+	f := newFixture(t)
+	f.open(1)
+	attempt := func(response string) kv.Command {
+		return withIdempotencyKey(inSession(optimistic(response, change(kv.ChangeAdd, "n", "", 1)), 1, 1), "id")
 	}
 
-	stale := copyOf("stale")
+	stale := attempt("stale")
 	stale.Txn.Checks = []kv.Check{{Range: kv.Range{Key: "n"}, Summary: kv.Summary{Count: 1}}}
-	s.want(stale, kv.StatusConflict, false)
-	s.want(copyOf("first"), kv.StatusOK, false)
+	f.wantResult(stale, kv.StatusConflict, false)
+	f.wantResult(attempt("first"), kv.StatusOK, false)
 
-	s.m = restored(t, s.m)
+	f.m = roundTrip(t, f.m)
 	for _, c := range []kv.Command{
-		copyOf("second"),
+		attempt("second"),
 		stale,
-		in(optimistic("third"), 1, 1),
-		under(optimistic("fourth"), "id"),
+		inSession(optimistic("third"), 1, 1),
+		withIdempotencyKey(optimistic("fourth"), "id"),
 	} {
-		stored, _ := s.m.StoredResult(&c.ID, 1)
-		r := s.want(c, kv.StatusOK, true)
+		stored, _ := f.m.StoredResult(&c.ID, 1)
+		r := f.wantResult(c, kv.StatusOK, true)
 		if r.Response != "first" {
 			t.Errorf("retry's response = %q, want %q", r.Response, "first")
 		}
@@ -118,23 +118,23 @@ func TestCopiesOfATxn(t *testing.T) {
 			t.Errorf("StoredResult = %+v, want the retry's result %+v", stored, r)
 		}
 	}
-	s.holds("n", "1")
+	f.wantValue("n", "1")
 }
 
-func TestNumbersOfATxn(t *testing.T) {
-	s := newStory(t)
-	rev := s.do(put("p/a", "")).Rev
+func TestTxnResponseReportsChecksAndResults(t *testing.T) {
+	f := newFixture(t)
+	rev := f.apply(put("p/a", "")).Rev
 	c := optimistic("", change(kv.ChangeAdd, "n", "", -7), change(kv.ChangeDeletePrefix, "p/", "", 0))
 	c.Txn.IsOptimistic = false
 
 	c.Txn.Checks = []kv.Check{{Range: kv.Range{Key: "none"}}, {Range: kv.Range{Key: "p/a"}}}
-	res := s.want(c, kv.StatusPrecondition, false)
+	res := f.wantResult(c, kv.StatusPrecondition, false)
 	if diff := cmp.Diff([]int64{1, int64(rev)}, kv.Numbers(res.Response)); diff != "" {
 		t.Errorf("response to a failed check (-want +got):\n%s", diff)
 	}
 
 	c.Txn.Checks = nil
-	res = s.want(c, kv.StatusOK, false)
+	res = f.wantResult(c, kv.StatusOK, false)
 	if diff := cmp.Diff([]int64{-7, 1}, kv.Numbers(res.Response)); diff != "" {
 		t.Errorf("response to a successful transaction (-want +got):\n%s", diff)
 	}
@@ -142,95 +142,95 @@ func TestNumbersOfATxn(t *testing.T) {
 
 // Sessions and idempotency keys have separate budgets for responses, and old responses are
 // eventually freed.
-func TestRoomForResponses(t *testing.T) {
-	s := newStory(t, func(l *kv.Limits) { l.MaxKeyBytes = 2500 })
-	s.open(1)
-	long := func() kv.Command { return optimistic(strings.Repeat("x", 2000), change(kv.ChangeAdd, "n", "", 1)) }
+func TestResponseSpaceIsLimitedAndReclaimed(t *testing.T) {
+	f := newFixture(t, func(l *kv.Limits) { l.MaxKeyBytes = 2500 })
+	f.open(1)
+	large := func() kv.Command { return optimistic(strings.Repeat("x", 2000), change(kv.ChangeAdd, "n", "", 1)) }
 
-	s.want(under(long(), "a"), kv.StatusOK, false)
-	s.want(under(long(), "b"), kv.StatusFull, false)
+	f.wantResult(withIdempotencyKey(large(), "a"), kv.StatusOK, false)
+	f.wantResult(withIdempotencyKey(large(), "b"), kv.StatusFull, false)
 
-	s.want(in(long(), 1, 1), kv.StatusOK, false)
-	s.want(in(long(), 1, 2), kv.StatusFull, false)
-	s.want(in(optimistic("short"), 1, 3), kv.StatusOK, false)
-	s.want(in(long(), 1, 1+kv.Slots), kv.StatusOK, false)
+	f.wantResult(inSession(large(), 1, 1), kv.StatusOK, false)
+	f.wantResult(inSession(large(), 1, 2), kv.StatusFull, false)
+	f.wantResult(inSession(optimistic("short"), 1, 3), kv.StatusOK, false)
+	f.wantResult(inSession(large(), 1, 1+kv.Slots), kv.StatusOK, false)
 
 	for range 2 {
-		s.pass(timeout - 1)
-		s.session(kv.OpRenewSession, 1)
+		f.advance(sessionTimeout - 1)
+		f.session(kv.OpRenewSession, 1)
 	}
-	s.want(in(long(), 1, 1+kv.Slots), kv.StatusResponseDropped, false)
-	s.want(in(long(), 1, 4), kv.StatusOK, false)
-	s.holds("n", "4")
+	f.wantResult(inSession(large(), 1, 1+kv.Slots), kv.StatusResponseDropped, false)
+	f.wantResult(inSession(large(), 1, 4), kv.StatusOK, false)
+	f.wantValue("n", "4")
 }
 
-func TestAttemptCountsInItsTermOnly(t *testing.T) {
-	s := newStory(t)
+func TestAttemptFromEarlierTermIsRejected(t *testing.T) {
+	f := newFixture(t)
 	c := put("a", "v")
-	c.Attempt = kv.Attempt{Tag: 7, Term: s.term}
-	s.want(c, kv.StatusOK, false)
-	s.term++
-	s.want(c, kv.StatusLate, false)
+	c.Attempt = kv.Attempt{Tag: 7, Term: f.term}
+	f.wantResult(c, kv.StatusOK, false)
+	f.term++
+	f.wantResult(c, kv.StatusLate, false)
 }
 
 // A key is removed by the first entry at or after its deadline, even across a snapshot.
-func TestExpiry(t *testing.T) {
-	s := newStory(t)
+func TestKeysExpireAtDeadline(t *testing.T) {
+	f := newFixture(t)
 	for _, key := range []string{"expires", "permanent", "touched", "added", "deleted"} {
 		c := put(key, "1")
 		c.TTL = 10
-		s.do(c)
+		f.apply(c)
 	}
-	touched, _ := s.m.Get([]byte("touched"))
+	touched, _ := f.m.Get([]byte("touched"))
 
-	s.pass(5)
-	s.do(put("permanent", "1"))
-	s.do(optimistic("", kv.Change{Kind: kv.ChangeTouch, Key: []byte("touched"), TTL: 10}, change(kv.ChangeAdd, "added", "", 1)))
-	s.do(del("deleted"))
-	s.do(put("deleted", "1"))
-	if it, _ := s.m.Get([]byte("touched")); it.Rev != touched.Rev {
+	f.advance(5)
+	f.apply(put("permanent", "1"))
+	f.apply(optimistic("", kv.Change{Kind: kv.ChangeTouch, Key: []byte("touched"), TTL: 10}, change(kv.ChangeAdd, "added", "", 1)))
+	f.apply(del("deleted"))
+	f.apply(put("deleted", "1"))
+	if it, _ := f.m.Get([]byte("touched")); it.Rev != touched.Rev {
 		t.Errorf("revision after ChangeTouch = %d, want %d", it.Rev, touched.Rev)
 	}
 
-	s.m = restored(t, s.m)
+	f.m = roundTrip(t, f.m)
 	for _, step := range []struct {
-		pass uint64
-		want string
+		advance uint64
+		want    string
 	}{
 		{4, "added deleted expires permanent touched"},
 		{1, "deleted permanent touched"},
 		{5, "deleted permanent"},
 	} {
-		s.pass(step.pass)
-		s.do(kv.Command{Op: kv.OpTick})
+		f.advance(step.advance)
+		f.apply(kv.Command{Op: kv.OpTick})
 
 		var keys []string
-		for key := range s.m.Items().All("", "") {
+		for key := range f.m.Items().All("", "") {
 			keys = append(keys, key)
 		}
 		if got := strings.Join(keys, " "); got != step.want {
-			t.Errorf("at time %d: keys = %s, want %s", s.elapsed, got, step.want)
+			t.Errorf("at time %d: keys = %s, want %s", f.elapsed, got, step.want)
 		}
 	}
 
-	if _, hasTTL := s.m.NextExpiry(); hasTTL {
+	if _, hasTTL := f.m.NextExpiry(); hasTTL {
 		t.Error("NextExpiry still reports a deadline after all TTLs have expired")
 	}
 }
 
 // A key's deadline counts against the quota, but renewing it is never rejected.
-func TestQuotaWithTTL(t *testing.T) {
-	s := newStory(t)
+func TestTTLCountsAgainstQuota(t *testing.T) {
+	f := newFixture(t)
 	c := put("a", "")
 	c.TTL = kv.MaxTTL // too long to use the reserve
 
-	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 200}})
-	s.want(c, kv.StatusOverQuota, false)
+	f.apply(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 200}})
+	f.wantResult(c, kv.StatusOverQuota, false)
 
-	s.do(kv.Command{Op: kv.OpQuota})
-	s.want(c, kv.StatusOK, false)
+	f.apply(kv.Command{Op: kv.OpQuota})
+	f.wantResult(c, kv.StatusOK, false)
 
-	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1}})
-	s.want(c, kv.StatusOK, false)
-	s.want(optimistic("", kv.Change{Kind: kv.ChangeTouch, Key: c.Key, TTL: 20}), kv.StatusOK, false)
+	f.apply(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1}})
+	f.wantResult(c, kv.StatusOK, false)
+	f.wantResult(optimistic("", kv.Change{Kind: kv.ChangeTouch, Key: c.Key, TTL: 20}), kv.StatusOK, false)
 }

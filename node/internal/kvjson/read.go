@@ -45,23 +45,23 @@ func EachField(data []byte, known []string, read func(o *Object, name string) er
 }
 
 // Fields is like EachField but consumes a nested object. label identifies the object in errors.
-func (o *Object) Fields(what string, known []string, read func(o *Object, name string) error) error {
+func (o *Object) Fields(label string, known []string, read func(o *Object, name string) error) error {
 	o.known = known
 	seen := 0 // bitmask of indexes into known
-	return o.each('{', '}', what, wantObject, func() error {
+	return o.each('{', '}', label, wantObject, func() error {
 		o.known = known // may have been overwritten by a nested object
-		name, err := o.text(what)
+		name, err := o.text(label)
 		if err != nil {
 			return err
 		}
-		if !o.take(':') {
-			return o.unexpected(what, wantObject)
+		if !o.accept(':') {
+			return o.unexpected(label, wantObject)
 		}
 
 		i := slices.Index(known, string(name))
 		switch {
 		case i < 0:
-			return fmt.Errorf("%s: %w: unknown field %q: want %s", what, input.ErrBadInput, name, strings.Join(known, ", "))
+			return fmt.Errorf("%s: %w: unknown field %q: want %s", label, input.ErrBadInput, name, strings.Join(known, ", "))
 		case seen&(1<<i) != 0:
 			return fmt.Errorf("%s: %w: given twice", name, input.ErrBadInput)
 		}
@@ -96,25 +96,25 @@ func (o *Object) Try(name string, read func() error) (readErr, err error) {
 
 // Bool consumes a boolean.
 func (o *Object) Bool(name string) (bool, error) {
-	word := o.word()
-	if word != "true" && word != "false" {
+	lit := o.literal()
+	if lit != "true" && lit != "false" {
 		return false, o.unexpected(name, "true or false")
 	}
-	return word == "true", nil
+	return lit == "true", nil
 }
 
 // Int consumes an integer.
 func (o *Object) Int(name string) (int64, error) {
-	word := o.word()
-	n, err := strconv.ParseInt(word, 10, 64)
-	if err != nil || !json.Valid([]byte(word)) {
+	lit := o.literal()
+	n, err := strconv.ParseInt(lit, 10, 64)
+	if err != nil || !json.Valid([]byte(lit)) {
 		return 0, o.unexpected(name, "a 64-bit integer")
 	}
 	return n, nil
 }
 
 // literal consumes a value other than a string, array or object.
-func (o *Object) word() string {
+func (o *Object) literal() string {
 	rest := o.skipSpace()
 	end := max(0, bytes.IndexAny(rest, ",}] \t\r\n"))
 	o.rest = rest[end:]
@@ -139,7 +139,7 @@ func (o *Object) Value(name string) ([]byte, error) {
 // text consumes a string.
 func (o *Object) text(name string) ([]byte, error) {
 	rest := o.skipSpace()
-	if !o.take('"') {
+	if !o.accept('"') {
 		return nil, o.unexpected(name, "a string")
 	}
 
@@ -180,20 +180,20 @@ func (o *Object) Values(name string, add func([]byte) error) error {
 
 // each calls read for each comma-separated element between the opening and closing delimiters. want
 // describes the expected value in errors.
-func (o *Object) each(first, last byte, name, want string, read func() error) error {
-	if !o.take(first) {
+func (o *Object) each(opening, closing byte, name, want string, read func() error) error {
+	if !o.accept(opening) {
 		return o.unexpected(name, want)
 	}
-	if o.take(last) {
+	if o.accept(closing) {
 		return nil
 	}
 
-	for more := true; more; more = o.take(',') {
+	for more := true; more; more = o.accept(',') {
 		if err := read(); err != nil {
 			return err
 		}
 	}
-	if !o.take(last) {
+	if !o.accept(closing) {
 		return o.unexpected(name, want)
 	}
 	return nil
@@ -208,7 +208,7 @@ func (o *Object) skipSpace() []byte {
 }
 
 // accept skips whitespace and then consumes c if it is the next byte. It reports whether it did.
-func (o *Object) take(c byte) bool {
+func (o *Object) accept(c byte) bool {
 	rest := o.skipSpace()
 	if len(rest) == 0 || rest[0] != c {
 		return false

@@ -25,7 +25,7 @@ func AppendField(b []byte, name string, value []byte) []byte {
 	b = append(b, '"')
 	b = append(b, name...)
 
-	n := unescapedLen(value, notASCII)
+	n := unescapedLen(value, highBits)
 	if n < len(value) && !utf8.Valid(value[n:]) {
 		b = append(b, `_base64":"`...)
 		b = base64.StdEncoding.AppendEncode(b, value)
@@ -37,7 +37,7 @@ func AppendField(b []byte, name string, value []byte) []byte {
 	if n == len(value) { // common case: plain ASCII
 		return append(b, '"')
 	}
-	return appendEnd(b, value[n:])
+	return appendStringTail(b, value[n:])
 }
 
 // FieldLen returns the number of bytes that AppendField would append.
@@ -56,7 +56,7 @@ func FieldLen(name string, value []byte) int {
 }
 
 // appendStringTail appends s with JSON escaping, followed by the closing quote.
-func appendEnd(b, s []byte) []byte {
+func appendStringTail(b, s []byte) []byte {
 	for {
 		n := unescapedLen(s, 0)
 		b = append(b, s[:n]...)
@@ -70,7 +70,7 @@ func appendEnd(b, s []byte) []byte {
 
 const (
 	eachByte = 0x0101010101010101 // multiply by c to repeat c in every byte
-	notASCII = eachByte << 7      // the high bit of every byte
+	highBits = eachByte << 7      // the high bit of every byte
 )
 
 // unescapedLen returns the length of the longest prefix of s that needs no escaping in a JSON
@@ -79,14 +79,14 @@ const (
 func unescapedLen(s []byte, stop uint64) int {
 	rest := s
 	for len(rest) >= 32 {
-		found := special(rest, stop) | special(rest[8:], stop) | special(rest[16:], stop) | special(rest[24:], stop)
-		if found&notASCII != 0 {
+		found := escapeMask(rest, stop) | escapeMask(rest[8:], stop) | escapeMask(rest[16:], stop) | escapeMask(rest[24:], stop)
+		if found&highBits != 0 {
 			break
 		}
 		rest = rest[32:]
 	}
 
-	for len(rest) >= 8 && special(rest, stop)&notASCII == 0 {
+	for len(rest) >= 8 && escapeMask(rest, stop)&highBits == 0 {
 		rest = rest[8:]
 	}
 
@@ -102,7 +102,7 @@ func unescapedLen(s []byte, stop uint64) int {
 //
 // It relies on the fact that (x - eachByte*n) &^ x has one of highBits set if and only if some byte
 // of x is less than n.
-func special(s []byte, stop uint64) uint64 {
+func escapeMask(s []byte, stop uint64) uint64 {
 	word := binary.LittleEndian.Uint64(s)
 	low := word ^ eachByte*2          // only quotes and control characters become less than 0x21
 	backslash := word ^ eachByte*'\\' // only backslashes become 0

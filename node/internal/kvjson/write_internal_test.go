@@ -7,13 +7,13 @@ import (
 )
 
 // Characters are escaped only when JSON requires it, wherever they appear in the string.
-func TestJSONStringsEscapeWhatTheyMust(t *testing.T) {
+func TestStringsAreEscapedOnlyWhenRequired(t *testing.T) {
 	t.Parallel()
-	for _, around := range []string{"~", "é", " ", "\x7f"} {
-		for before := range 20 {
+	for _, padding := range []string{"~", "é", " ", "\x7f"} {
+		for offset := range 20 {
 			for c := range 0x80 {
-				s := append(bytes.Repeat([]byte(around), before), byte(c))
-				checkJSONString(t, append(s, around+around+around+around+around...))
+				s := append(bytes.Repeat([]byte(padding), offset), byte(c))
+				checkJSONString(t, append(s, padding+padding+padding+padding+padding...))
 				checkJSONString(t, append(s, byte(c)))
 				checkJSONString(t, s)
 			}
@@ -23,13 +23,13 @@ func TestJSONStringsEscapeWhatTheyMust(t *testing.T) {
 
 func checkJSONString(t *testing.T, s []byte) {
 	t.Helper()
-	var back string
-	got := appendEnd([]byte(`"`), s)
-	if err := json.Unmarshal(got, &back); err != nil {
+	var decoded string
+	got := appendStringTail([]byte(`"`), s)
+	if err := json.Unmarshal(got, &decoded); err != nil {
 		t.Fatalf("%q was encoded as invalid JSON %s: %v", s, got, err)
 	}
-	if back != string(s) {
-		t.Fatalf("%q was encoded as %s, which decodes to %q", s, got, back)
+	if decoded != string(s) {
+		t.Fatalf("%q was encoded as %s, which decodes to %q", s, got, decoded)
 	}
 
 	needsEscaping := bytes.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == '"' || r == '\\' })

@@ -30,29 +30,29 @@ type Tx struct {
 	state   kv.Items
 	cluster string // cluster ID
 
-	reads  []kv.Range
-	isRead map[string]bool // the individual keys in reads, to avoid duplicates
+	reads    []kv.Range
+	readKeys map[string]bool // the individual keys in reads, to avoid duplicates
 
-	changes []kv.Change
-	draft   *kv.Draft // state plus buffered changes; created by the first read after a write
-	drafted int       // number of changes applied to draft so far
+	changes  []kv.Change
+	draft    *kv.Draft // state plus buffered changes; created by the first read after a write
+	draftLen int       // number of changes applied to draft so far
 
 	onCommit []func()
 
-	isReadOnly bool
-	wasBehind  bool
-	size       size
-	err        error // from the first invalid call; prevents the commit
+	readOnly bool
+	behind   bool
+	size     sizeLimiter
+	err      error // from the first invalid call; prevents the commit
 }
 
 // New returns a Tx that can write up to maxValueBytes of values in total.
 func New(state kv.Items, cluster string, maxValueBytes int) *Tx {
-	return &Tx{state: state, cluster: cluster, size: size{maxValueBytes: maxValueBytes}}
+	return &Tx{state: state, cluster: cluster, size: sizeLimiter{maxValueBytes: maxValueBytes}}
 }
 
 // NewReadOnly returns a Tx that rejects all writes.
 func NewReadOnly(state kv.Items, cluster string) *Tx {
-	return &Tx{state: state, cluster: cluster, isReadOnly: true}
+	return &Tx{state: state, cluster: cluster, readOnly: true}
 }
 
 // Err returns the error from the first invalid write, if any.
@@ -66,11 +66,11 @@ func (tx *Tx) Index() uint64 { return tx.state.Index() }
 
 // Get returns the value of key and whether it exists.
 func (tx *Tx) Get(key string) (string, bool) {
-	if !tx.isRead[key] {
-		if tx.isRead == nil {
-			tx.isRead = make(map[string]bool)
+	if !tx.readKeys[key] {
+		if tx.readKeys == nil {
+			tx.readKeys = make(map[string]bool)
 		}
-		tx.isRead[key] = true
+		tx.readKeys[key] = true
 		tx.reads = append(tx.reads, kv.Range{Key: key})
 	}
 
@@ -114,7 +114,7 @@ func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
 
 // ChangesSince calls visit for each key under prefix that has been written or removed since the
 // given position, and returns the new position. It does not see the transaction's own writes.
-func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, isDeleted bool)) (string, error) {
+func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, deleted bool)) (string, error) {
 	tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true})
 	position, err := kv.ParsePosition(since, tx.cluster, prefix)
 	if err != nil {
@@ -125,7 +125,7 @@ func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, i
 		visit(key, valueString(it), it.Rev == 0)
 	})
 	if err != nil {
-		tx.wasBehind = tx.wasBehind || errors.Is(err, kv.ErrAhead)
+		tx.behind = tx.behind || errors.Is(err, kv.ErrAhead)
 		return "", err
 	}
 	return next.Text(tx.cluster, prefix), nil
@@ -133,7 +133,7 @@ func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, i
 
 // WasBehind reports whether a call to ChangesSince failed because its position was newer than the
 // state.
-func (tx *Tx) WasBehind() bool { return tx.wasBehind }
+func (tx *Tx) WasBehind() bool { return tx.behind }
 
 // current returns the state with the transaction's writes applied.
 func (tx *Tx) current() kv.Items {
@@ -144,15 +144,15 @@ func (tx *Tx) current() kv.Items {
 	if tx.draft == nil {
 		tx.draft = tx.state.Draft()
 	}
-	for ; tx.drafted < len(tx.changes); tx.drafted++ {
-		tx.draft.Change(&tx.changes[tx.drafted])
+	for ; tx.draftLen < len(tx.changes); tx.draftLen++ {
+		tx.draft.Change(&tx.changes[tx.draftLen])
 	}
 	return tx.draft.Items()
 }
 
 // Change buffers a write. If the write is invalid, the error is reported by Err.
 func (tx *Tx) Change(c kv.Change) {
-	if tx.isReadOnly {
+	if tx.readOnly {
 		tx.err = ErrReadOnly
 	}
 	if tx.err != nil {
@@ -176,7 +176,7 @@ func (tx *Tx) ChangeWithTTL(c kv.Change, ttl time.Duration) {
 // OnCommit registers a function for Update's caller to run after the commit. Like a write, it is an
 // error in a read-only Tx.
 func (tx *Tx) OnCommit(f func()) {
-	if tx.isReadOnly {
+	if tx.readOnly {
 		tx.err = ErrReadOnly
 	}
 	tx.onCommit = append(tx.onCommit, f)
@@ -198,7 +198,7 @@ func (tx *Tx) Discard() {
 	tx.onCommit = nil
 	tx.changes = nil
 	tx.draft = nil
-	tx.drafted = 0
+	tx.draftLen = 0
 }
 
 // Checks returns a check for each range that was read.
@@ -211,13 +211,13 @@ func (tx *Tx) Checks() []kv.Check {
 }
 
 // A sizeLimiter tracks the size of a transaction and enforces the limits on it.
-type size struct {
+type sizeLimiter struct {
 	maxValueBytes        int
 	changes              int
 	keyBytes, valueBytes int
 }
 
-func (s *size) addChange(c *kv.Change) error {
+func (s *sizeLimiter) addChange(c *kv.Change) error {
 	s.changes++
 	s.keyBytes += len(c.Key)
 	s.valueBytes += len(c.Value)
@@ -239,7 +239,7 @@ var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, c
 	"use smaller transactions, and for a large prefix, list its keys and delete them in pages",
 	input.ErrTooLarge, kv.MaxTxnKeys)
 
-func (s *size) checkKeyBytes() error {
+func (s *sizeLimiter) checkKeyBytes() error {
 	if s.keyBytes > maxTxnKeyBytes {
 		return fmt.Errorf("transaction: %w: its keys exceed %d bytes; use fewer keys per transaction",
 			input.ErrTooLarge, maxTxnKeyBytes)
@@ -254,7 +254,7 @@ func Check(t *kv.Txn, maxValueBytes int) error {
 			input.ErrTooLarge, kv.MaxTxnKeys)
 	}
 
-	s := size{maxValueBytes: maxValueBytes}
+	s := sizeLimiter{maxValueBytes: maxValueBytes}
 	for _, c := range t.Checks {
 		s.keyBytes += len(c.Range.Key) + len(c.Range.Start) + len(c.Range.Last)
 	}

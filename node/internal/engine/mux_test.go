@@ -50,20 +50,20 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 const upgradeRequest = "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"
 
 // frame wraps request in a mux frame with the given ID.
-func framed(number uint32, request string) []byte {
+func frame(id uint32, request string) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(request)))
-	return append(binary.BigEndian.AppendUint32(b, number), request...)
+	return append(binary.BigEndian.AppendUint32(b, id), request...)
 }
 
 // readMuxResponse reads the next response and returns it along with its request's ID.
-func (c *cluster) readMuxed(r *bufio.Reader) (uint32, clustertest.Response) {
+func (c *cluster) readMuxResponse(r *bufio.Reader) (uint32, clustertest.Response) {
 	c.T.Helper()
-	number, block, err := protocol.ReadFrame(r)
+	id, payload, err := protocol.ReadFrame(r)
 	if err != nil {
 		c.T.Fatal(err)
 	}
 
-	resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(string(block))), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(string(payload))), nil)
 	if err != nil {
 		c.T.Fatal(err)
 	}
@@ -71,104 +71,104 @@ func (c *cluster) readMuxed(r *bufio.Reader) (uint32, clustertest.Response) {
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	return number, clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
+	return id, clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
 }
 
 // Many writes in a session can share one connection. Each response carries its request's ID, and a
 // retry on a different connection receives the stored response.
-func TestMuxedWrites(t *testing.T) {
+func TestMuxServesSessionWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
-	l := c.Leader()
-	session := c.OpenSession(l)
-	conn, r := c.dialMux(l)
+	leader := c.Leader()
+	session := c.OpenSession(leader)
+	conn, r := c.dialMux(leader)
 
 	const writes = 100
 	put := func(n int) string {
 		return fmt.Sprintf("PUT /kv/b%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx",
 			n, session, n+1)
 	}
-	var all []byte
+	var frames []byte
 	for n := range writes {
-		all = append(all, framed(uint32(n), put(n))...)
+		frames = append(frames, frame(uint32(n), put(n))...)
 	}
-	if _, err := conn.Write(all); err != nil {
+	if _, err := conn.Write(frames); err != nil {
 		t.Fatal(err)
 	}
 
 	seen := make(map[uint32]clustertest.Response)
 	for range writes {
-		at, a := c.readMuxed(r)
-		desc := fmt.Sprint("write ", at)
-		wantStatus(t, desc, a, 200, "")
-		wantHeader(t, desc, a, "Dengine-Sequence", fmt.Sprint(at+1))
-		wantHeader(t, desc, a, "Dengine-Node", c.Configs[l].ID)
-		seen[at] = a
+		id, resp := c.readMuxResponse(r)
+		desc := fmt.Sprint("write ", id)
+		wantStatus(t, desc, resp, 200, "")
+		wantHeader(t, desc, resp, "Dengine-Sequence", fmt.Sprint(id+1))
+		wantHeader(t, desc, resp, "Dengine-Node", c.Configs[leader].ID)
+		seen[id] = resp
 	}
 	if len(seen) != writes {
 		t.Errorf("got responses for %d writes, want %d", len(seen), writes)
 	}
 
-	again := c.Do("PUT", c.API(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
-	wantStatus(t, "retry", again, 200, "")
-	wantHeader(t, "retry", again, "Idempotency-Replayed", "true")
-	wantHeader(t, "retry", again, "Dengine-Index", seen[7].Header.Get("Dengine-Index"))
+	retry := c.Do("PUT", c.API(leader, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
+	wantStatus(t, "retry", retry, 200, "")
+	wantHeader(t, "retry", retry, "Idempotency-Replayed", "true")
+	wantHeader(t, "retry", retry, "Dengine-Index", seen[7].Header.Get("Dengine-Index"))
 
-	if _, err := conn.Write(framed(0, upgradeRequest)); err != nil {
+	if _, err := conn.Write(frame(0, upgradeRequest)); err != nil {
 		t.Fatal(err)
 	}
-	if _, a := c.readMuxed(r); a.Status != protocol.StatusSendAlone {
-		t.Errorf("upgrade request inside a mux: got %+v, want status %d", a, protocol.StatusSendAlone)
+	if _, resp := c.readMuxResponse(r); resp.Status != protocol.StatusSendAlone {
+		t.Errorf("upgrade request inside a mux: got %+v, want status %d", resp, protocol.StatusSendAlone)
 	}
 
-	f := c.Others(l)[0]
-	conn, r = c.dialMux(f)
-	if _, err := conn.Write(framed(0, put(0))); err != nil {
+	follower := c.Others(leader)[0]
+	conn, r = c.dialMux(follower)
+	if _, err := conn.Write(frame(0, put(0))); err != nil {
 		t.Fatal(err)
 	}
-	_, a := c.readMuxed(r)
-	wantStatus(t, "write on a follower", a, 503, "not_leader")
-	wantHeader(t, "write on a follower", a, "Dengine-Outcome", "not-applied")
+	_, resp := c.readMuxResponse(r)
+	wantStatus(t, "write on a follower", resp, 503, "not_leader")
+	wantHeader(t, "write on a follower", resp, "Dengine-Outcome", "not-applied")
 
-	a = c.Do("GET", c.API(l, "/dengine/mux"), "")
-	wantStatus(t, "GET /dengine/mux without Upgrade", a, 426, "upgrade_required")
+	resp = c.Do("GET", c.API(leader, "/dengine/mux"), "")
+	wantStatus(t, "GET /dengine/mux without Upgrade", resp, 426, "upgrade_required")
 }
 
 // Close responds to in-flight writes, but does not wait for clients to close idle connections.
-func TestCloseEndsMuxedConnections(t *testing.T) {
+func TestCloseDrainsMuxConnections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
-	l := c.Leader()
-	session := c.OpenSession(l)
-	conn, r := c.dialMux(l)
-	idle, _ := c.dialMux(l)
+	leader := c.Leader()
+	session := c.OpenSession(leader)
+	conn, r := c.dialMux(leader)
+	idle, _ := c.dialMux(leader)
 
 	const writes = 64
 	for n := range writes {
 		req := fmt.Sprintf("PUT /kv/c%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx",
 			n, session, n+1)
-		if _, err := conn.Write(framed(uint32(n), req)); err != nil {
+		if _, err := conn.Write(frame(uint32(n), req)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	// Wait for one response, so that we know the rest have arrived or are in flight.
-	if at, a := c.readMuxed(r); a.Status != 200 {
-		t.Fatalf("response to write %d: got %+v, want 200", at, a)
+	if id, resp := c.readMuxResponse(r); resp.Status != 200 {
+		t.Fatalf("response to write %d: got %+v, want 200", id, resp)
 	}
 
-	began := time.Now()
-	c.Stop(l)
-	if took := time.Since(began); took > harness.Patience/2 {
-		t.Errorf("Close took %v, want at most %v", took, harness.Patience/2)
+	start := time.Now()
+	c.Stop(leader)
+	if elapsed := time.Since(start); elapsed > harness.Patience/2 {
+		t.Errorf("Close took %v, want at most %v", elapsed, harness.Patience/2)
 	}
 
 	for {
-		_, block, err := protocol.ReadFrame(r)
+		_, payload, err := protocol.ReadFrame(r)
 		if err != nil {
 			break
 		}
-		if !strings.HasPrefix(string(block), "HTTP/1.1 200 ") && !strings.Contains(string(block), "Dengine-Outcome: ") {
-			t.Errorf("response during shutdown = %q, want status 200 or a Dengine-Outcome header", block)
+		if !strings.HasPrefix(string(payload), "HTTP/1.1 200 ") && !strings.Contains(string(payload), "Dengine-Outcome: ") {
+			t.Errorf("response during shutdown = %q, want status 200 or a Dengine-Outcome header", payload)
 		}
 	}
 	if _, err := idle.Read(make([]byte, 1)); err == nil {
@@ -184,50 +184,50 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 		cfg.MaxValueBytes = 1000
 		cfg.MaxEntryBytes = 20_000
 	})
-	l := c.Leader()
-	session := c.OpenSession(l)
-	conn, r := c.dialMux(l)
+	leader := c.Leader()
+	session := c.OpenSession(leader)
+	conn, r := c.dialMux(leader)
 
 	const writes = 50
-	var all []byte
+	var frames []byte
 	for n := 1; n <= writes; n++ {
-		lines := ""
+		extraHeaders := ""
 		if n%10 == 0 {
-			lines = fmt.Sprintf("Idempotency-Key: k%d\r\n", n)
+			extraHeaders = fmt.Sprintf("Idempotency-Key: k%d\r\n", n)
 		}
 		value := fmt.Sprintf("%01000d", n)
 		req := fmt.Sprintf("PUT /kv/f%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\n%sContent-Length: %d\r\n\r\n%s",
-			n, session, n, lines, len(value), value)
-		all = append(all, framed(uint32(n), req)...)
+			n, session, n, extraHeaders, len(value), value)
+		frames = append(frames, frame(uint32(n), req)...)
 	}
-	if _, err := conn.Write(all); err != nil {
+	if _, err := conn.Write(frames); err != nil {
 		t.Fatal(err)
 	}
 
 	for range writes {
-		n, a := c.readMuxed(r)
+		n, resp := c.readMuxResponse(r)
 		desc := fmt.Sprint("write ", n)
-		wantStatus(t, desc, a, 200, "")
-		wantBody(t, desc, a, "{}\n")
+		wantStatus(t, desc, resp, 200, "")
+		wantBody(t, desc, resp, "{}\n")
 
-		got := c.Do("GET", c.API(l, fmt.Sprintf("/kv/f%d", n)), "")
+		got := c.Do("GET", c.API(leader, fmt.Sprintf("/kv/f%d", n)), "")
 		wantBody(t, "GET after "+desc, got, fmt.Sprintf(`{"value":"%01000d"}`, n))
-		wantHeader(t, desc, a, "ETag", got.Header.Get("ETag"))
-		wantHeader(t, desc, a, "Dengine-Writes", got.Header.Get("Dengine-Writes"))
+		wantHeader(t, desc, resp, "ETag", got.Header.Get("ETag"))
+		wantHeader(t, desc, resp, "Dengine-Writes", got.Header.Get("Dengine-Writes"))
 	}
 }
 
 // A mux only serves reads of small values. For any other read, the node tells the balancer to use a
 // dedicated connection, and the mux stays usable.
-func TestMuxedReads(t *testing.T) {
+func TestMuxOnlyServesSmallReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
-	l := c.Leader()
-	c.Do("PUT", c.API(l, "/kv/short"), "x")
-	c.Do("PUT", c.API(l, "/kv/long"), strings.Repeat("x", 100_000))
-	c.Do("PUT", c.API(l, "/kv/escaped"), strings.Repeat("\x01", 16_000))
+	leader := c.Leader()
+	c.Do("PUT", c.API(leader, "/kv/short"), "x")
+	c.Do("PUT", c.API(leader, "/kv/long"), strings.Repeat("x", 100_000))
+	c.Do("PUT", c.API(leader, "/kv/escaped"), strings.Repeat("\x01", 16_000))
 
-	conn, r := c.dialMux(c.Others(l)[0])
+	conn, r := c.dialMux(c.Others(leader)[0])
 	for request, want := range map[string]int{
 		"GET /kv/short HTTP/1.1":                                     200,
 		"GET /kv/none HTTP/1.1":                                      404,
@@ -239,11 +239,11 @@ func TestMuxedReads(t *testing.T) {
 		"GET /kv/short HTTP/1.1\r\nDengine-Min-Index: 1000000":       protocol.StatusSendAlone,
 		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": protocol.StatusSendAlone,
 	} {
-		if _, err := conn.Write(framed(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
+		if _, err := conn.Write(frame(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
 			t.Fatal(err)
 		}
-		if _, a := c.readMuxed(r); a.Status != want {
-			t.Errorf("%.40q: status = %d, want %d", request, a.Status, want)
+		if _, resp := c.readMuxResponse(r); resp.Status != want {
+			t.Errorf("%.40q: status = %d, want %d", request, resp.Status, want)
 		}
 	}
 }

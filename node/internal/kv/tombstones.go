@@ -9,50 +9,50 @@ import (
 // A node keeps up to maxTombstoneBytes of tombstones. Each one counts as the length of its key plus
 // tombstoneOverhead.
 const (
-	maxRemovalBytes = 8 << 20
-	removalOverhead = 32
+	maxTombstoneBytes = 8 << 20
+	tombstoneOverhead = 32
 )
 
 // tombstones lists recently removed keys, oldest first. It is not part of the replicated state, and
 // starts out empty after a snapshot is loaded. Elements are never overwritten, so copying the
 // struct gives a stable view.
-type removals struct {
-	list    []removal
+type tombstones struct {
+	list    []tombstone
 	bytes   int    // total size of list
 	dropped int    // bytes trimmed from list but still pinned by its backing array
 	floor   uint64 // list is complete for all entries after this log index
 	index   uint64 // log index of the entry being applied
 }
 
-type removal struct {
+type tombstone struct {
 	index uint64
 	key   string
 }
 
 // add records that the current entry removed key, discarding the oldest tombstones if necessary.
-func (r *removals) add(key []byte) {
-	r.list = append(r.list, removal{r.index, string(key)})
-	r.bytes += len(key) + removalOverhead
+func (t *tombstones) add(key []byte) {
+	t.list = append(t.list, tombstone{t.index, string(key)})
+	t.bytes += len(key) + tombstoneOverhead
 
-	for r.bytes > maxRemovalBytes {
-		oldest := r.list[0]
-		r.list = r.list[1:]
-		r.floor = oldest.index
-		r.bytes -= len(oldest.key) + removalOverhead
-		r.dropped += len(oldest.key) + removalOverhead
+	for t.bytes > maxTombstoneBytes {
+		oldest := t.list[0]
+		t.list = t.list[1:]
+		t.floor = oldest.index
+		t.bytes -= len(oldest.key) + tombstoneOverhead
+		t.dropped += len(oldest.key) + tombstoneOverhead
 	}
 
-	if r.dropped > maxRemovalBytes/4 {
-		r.list = slices.Clone(r.list)
-		r.dropped = 0
+	if t.dropped > maxTombstoneBytes/4 {
+		t.list = slices.Clone(t.list)
+		t.dropped = 0
 	}
 }
 
 // after returns the sorted keys under prefix, beginning at start, that were removed after the given
 // log index. Some of them may have been recreated since.
-func (r *removals) after(index uint64, prefix, start string) (keys []string) {
-	first := sort.Search(len(r.list), func(i int) bool { return r.list[i].index > index })
-	for _, removed := range r.list[first:] {
+func (t *tombstones) after(index uint64, prefix, start string) (keys []string) {
+	first := sort.Search(len(t.list), func(i int) bool { return t.list[i].index > index })
+	for _, removed := range t.list[first:] {
 		if strings.HasPrefix(removed.key, prefix) && removed.key >= start {
 			keys = append(keys, removed.key)
 		}

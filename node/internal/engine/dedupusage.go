@@ -22,7 +22,7 @@ const (
 )
 
 // Advice explains what happens when the table fills up and what an operator can do about it.
-func (t Table) Advice() (consequence, remedy string) {
+func (t Table) Advice() (consequence, fix string) {
 	switch t {
 	case TableKeys:
 		return "From 75% full, the client with the most keys gets 503 idempotency_share_exceeded for each write with a new Idempotency-Key.",
@@ -36,7 +36,7 @@ func (t Table) Advice() (consequence, remedy string) {
 }
 
 // fillRatios returns the fraction of each table that is in use.
-func (n *Node) tableFill() map[Table]float64 {
+func (n *Node) fillRatios() map[Table]float64 {
 	fill := n.state.Fill()
 	return map[Table]float64{TableKeys: fill.Keys, TableSessions: fill.Sessions, TableResponses: fill.Responses}
 }
@@ -49,19 +49,19 @@ func (n *Node) hasNearlyFullTable() bool {
 
 // logTableUsage logs when a table becomes nearly full and when it recovers. reported tracks the
 // tables that were last logged as nearly full.
-func (n *Node) logTables(reported map[Table]bool) {
+func (n *Node) logTableUsage(reported map[Table]bool) {
 	if len(reported) == 0 && !n.hasNearlyFullTable() {
 		return
 	}
 
-	fill := n.tableFill()
+	fill := n.fillRatios()
 	for _, table := range slices.Sorted(maps.Keys(fill)) {
 		fields := []zap.Field{zap.String("table", string(table)), zap.Int("percent", int(100*fill[table]))}
 		switch {
 		case fill[table] >= NearlyFull && !reported[table]:
 			reported[table] = true
-			consequence, remedy := table.Advice()
-			fields = append(fields, zap.String("consequence", consequence), zap.String("remedy", remedy))
+			consequence, fix := table.Advice()
+			fields = append(fields, zap.String("consequence", consequence), zap.String("remedy", fix))
 			n.log.Warn("deduplication table is nearly full", fields...)
 		case fill[table] < NearlyFull-0.1 && reported[table]:
 			// The hysteresis keeps a table near the threshold from flooding the log.

@@ -12,7 +12,7 @@ import (
 )
 
 // multiKeyReads holds the two ways to read multiple keys over HTTP. Both read the keys under s/.
-var readers = []func(c *cluster, i int, query string, headers ...string) clustertest.Response{
+var multiKeyReads = []func(c *cluster, i int, query string, headers ...string) clustertest.Response{
 	func(c *cluster, i int, query string, headers ...string) clustertest.Response {
 		return c.Do("GET", c.API(i, "/kv?prefix=s/&"+query), "", headers...)
 	},
@@ -22,7 +22,7 @@ var readers = []func(c *cluster, i int, query string, headers ...string) cluster
 }
 
 // By default, every node sees all acknowledged writes.
-func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
+func TestMultiKeyReadsAreLinearizable(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for i := range 40 {
@@ -32,39 +32,39 @@ func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
 
 		// Use one kind of read per round, or the first would give the node time to catch up for the
 		// second.
-		read := readers[i%2]
+		read := multiKeyReads[i%2]
 		for j := range c.Nodes {
-			a := read(c, j, "")
-			mustSucceed(t, "read on "+c.Configs[j].ID, a)
-			if strings.Count(a.Body, want) != 2 {
-				t.Fatalf("read on %s: body = %s, want %s for both keys", c.Configs[j].ID, a.Body, want)
+			resp := read(c, j, "")
+			mustSucceed(t, "read on "+c.Configs[j].ID, resp)
+			if strings.Count(resp.Body, want) != 2 {
+				t.Fatalf("read on %s: body = %s, want %s for both keys", c.Configs[j].ID, resp.Body, want)
 			}
 		}
 	}
 }
 
 // Multi-key reads have the same consistency levels and errors as single-key reads.
-func TestLevelsOfReadsOfManyKeys(t *testing.T) {
+func TestMultiKeyReadsRespectConsistencyLevel(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
-	l := c.putAnywhere("s/a", "1")
-	index := c.Do("GET", c.API(l, "/kv/s/a"), "").Header.Get("Dengine-Index")
+	leader := c.putAnywhere("s/a", "1")
+	index := c.Do("GET", c.API(leader, "/kv/s/a"), "").Header.Get("Dengine-Index")
 
 	for i := range c.Nodes {
-		for _, read := range readers {
-			a := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
+		for _, read := range multiKeyReads {
+			resp := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
 			desc := "read with Dengine-Min-Index on " + c.Configs[i].ID
-			wantStatus(t, desc, a, 200, "")
-			if want := `"value":"1"`; !strings.Contains(a.Body, want) {
-				t.Errorf("%s: body = %s, want it to contain %s", desc, a.Body, want)
+			wantStatus(t, desc, resp, 200, "")
+			if want := `"value":"1"`; !strings.Contains(resp.Body, want) {
+				t.Errorf("%s: body = %s, want it to contain %s", desc, resp.Body, want)
 			}
 		}
 	}
 
-	for _, i := range c.Others(l) {
+	for _, i := range c.Others(leader) {
 		c.Stop(i)
 	}
-	for _, s := range []struct {
+	for _, tc := range []struct {
 		query, header string
 		status        int
 		code          string
@@ -78,27 +78,27 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 		{"consistency=eventual", "Dengine-Max-Staleness: 1ms", 503, "too_stale"},
 	} {
 		headers := []string{"X-Other: none"}
-		if s.header != "" {
-			headers[0] = s.header
+		if tc.header != "" {
+			headers[0] = tc.header
 		}
 
-		for _, read := range readers {
-			a := read(c, l, s.query, headers...)
-			desc := fmt.Sprintf("read without a majority (query %q, header %q)", s.query, s.header)
-			wantStatus(t, desc, a, s.status, s.code)
-			if got, want := a.Header.Get("Retry-After") != "", s.status == 503; got != want {
+		for _, read := range multiKeyReads {
+			resp := read(c, leader, tc.query, headers...)
+			desc := fmt.Sprintf("read without a majority (query %q, header %q)", tc.query, tc.header)
+			wantStatus(t, desc, resp, tc.status, tc.code)
+			if got, want := resp.Header.Get("Retry-After") != "", tc.status == 503; got != want {
 				t.Errorf("%s: Retry-After present = %t, want %t", desc, got, want)
 			}
 		}
 	}
 }
 
-func TestWeakerReadsOfManyKeysAreForbidden(t *testing.T) {
+func TestWeakerMultiKeyReadsCanBeForbidden(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.WeakerReads = false })
-	for _, read := range readers {
-		a := read(c, 0, "consistency=eventual")
-		wantStatus(t, "eventual read", a, 403, "consistency_forbidden")
+	for _, read := range multiKeyReads {
+		resp := read(c, 0, "consistency=eventual")
+		wantStatus(t, "eventual read", resp, 403, "consistency_forbidden")
 	}
 }
 
@@ -107,7 +107,7 @@ func TestWeakerReadsCanBeForbidden(t *testing.T) {
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.ReadLevel, cfg.WeakerReads = engine.Lease, false })
 	c.Put(0, "a", "v")
 
-	for _, s := range []struct {
+	for _, tc := range []struct {
 		query, header string
 		status        int
 	}{
@@ -125,11 +125,11 @@ func TestWeakerReadsCanBeForbidden(t *testing.T) {
 		{"?max_staleness=1s", "", 200},
 	} {
 		headers := []string{}
-		if s.header != "" {
-			headers = append(headers, s.header)
+		if tc.header != "" {
+			headers = append(headers, tc.header)
 		}
-		if a := c.Do("GET", c.API(0, "/kv/a"+s.query), "", headers...); a.Status != s.status {
-			t.Errorf("GET with query %q and header %q: status = %d, want %d", s.query, s.header, a.Status, s.status)
+		if resp := c.Do("GET", c.API(0, "/kv/a"+tc.query), "", headers...); resp.Status != tc.status {
+			t.Errorf("GET with query %q and header %q: status = %d, want %d", tc.query, tc.header, resp.Status, tc.status)
 		}
 	}
 }

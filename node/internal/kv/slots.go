@@ -7,14 +7,14 @@ const Slots = 1024
 
 // A slot records the most recent write to use it.
 type slot struct {
-	number    uint64 // zero if the slot has never been used
+	seq       uint64 // zero if the slot has never been used
 	writtenAt uint64 // cluster time of the write
 	result    Result
 }
 
 // slot returns the slot that seq maps to.
-func (s *session) slot(number uint64) slot {
-	if i := number % Slots; i < uint64(len(s.slots)) {
+func (s *session) slot(seq uint64) slot {
+	if i := seq % Slots; i < uint64(len(s.slots)) {
 		return s.slots[i]
 	}
 	return slot{}
@@ -22,7 +22,7 @@ func (s *session) slot(number uint64) slot {
 
 // setSlot stores next in its slot. The session must be writable; see touch.
 func (m *Machine) setSlot(s *session, next slot) {
-	i := int(next.number % Slots)
+	i := int(next.seq % Slots)
 	if missing := i + 1 - len(s.slots); missing > 0 {
 		s.slots = append(s.slots, make([]slot, missing)...)
 	}
@@ -34,7 +34,7 @@ func (m *Machine) setSlot(s *session, next slot) {
 
 // countSlot adds s to the machine's totals, or subtracts it if sign is -1.
 func (m *Machine) countSlot(s *slot, sign int) {
-	if s.number != 0 {
+	if s.seq != 0 {
 		m.results += sign
 		m.responseBytes += sign * len(s.result.Response)
 	}
@@ -42,19 +42,19 @@ func (m *Machine) countSlot(s *slot, sign int) {
 
 // maxSmallResponse is the size of the largest response that a session can store regardless of the
 // memory limit.
-const shortResponse = 256
+const maxSmallResponse = 256
 
 // hasSpaceFor reports whether response can be stored under id. Sessions and idempotency keys have
 // separate budgets of the same size, so that neither can crowd out the other.
-func (m *Machine) hasRoomFor(id *DedupID, response string) bool {
-	isCounted := id.Sequence != 0 && len(response) > shortResponse
-	if isCounted && uint64(m.responseBytes+len(response)) > m.Limits().MaxKeyBytes {
+func (m *Machine) hasSpaceFor(id *DedupID, response string) bool {
+	counted := id.Sequence != 0 && len(response) > maxSmallResponse
+	if counted && uint64(m.responseBytes+len(response)) > m.Limits().MaxKeyBytes {
 		return false
 	}
 
 	if len(id.Key) == 0 {
 		return true
 	}
-	p := m.placeOf(id)
-	return m.makeRoom(&p, len(response))
+	lookup := m.lookupKey(id)
+	return m.makeSpace(&lookup, len(response))
 }
