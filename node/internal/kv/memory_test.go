@@ -35,7 +35,10 @@ func TestMemoryOverheadPerKeyIsSmall(t *testing.T) {
 		t.Fatal(err)
 	}
 	check("restored", restored, before)
-	runtime.KeepAlive(m) // freeing m would make the restored machine look smaller
+
+	// Freeing either of these would make the restored machine look smaller.
+	runtime.KeepAlive(m)
+	runtime.KeepAlive(data)
 }
 
 // Overwriting or deleting a key frees its old value, even if its page has been split. This test
