@@ -11,10 +11,11 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// maxOptions limits the options in Connection headers, because each is compared with each header.
+// maxConnectionOptions limits the number of Connection options, because every header has to be
+// compared against each of them.
 const maxOptions = 32
 
-// names is a set of header names, by their length.
+// A headerSet is a set of header names, indexed by length.
 type names [32][]string
 
 func namesOf(all ...string) *names {
@@ -25,7 +26,7 @@ func namesOf(all ...string) *names {
 	return set
 }
 
-// has reports whether the set has a name, in upper or lower case.
+// contains reports whether name is in the set, ignoring case.
 func (set *names) has(name []byte) bool {
 	if len(name) >= len(set) {
 		return false
@@ -38,34 +39,35 @@ func (set *names) has(name []byte) bool {
 	return false
 }
 
-// hopByHop lists the headers that apply to one connection only, even if Connection does not name
-// them (RFC 9110, sections 7.6.1 and 11.7). That includes the headers for authentication to a
-// proxy: clients do not know the balancer as a proxy.
+// hopByHop lists the headers that apply only to a single connection, whether or not they appear in
+// Connection (RFC 9110, sections 7.6.1 and 11.7). The proxy authentication headers are included
+// because clients do not see the balancer as a proxy.
 var hopByHop = []string{
 	"Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Proxy-Connection", "TE", "Trailer",
 	"Transfer-Encoding", "Upgrade",
 }
 
-// The headers that are not copied: the balancer sets them itself, if they are necessary. Only the
-// balancer may send the deduplication ids of writes. The server has handled Expect already. nginx does
-// not compress the response to a request with a Via header.
+// These headers are never copied; the balancer sets its own where needed. Deduplication IDs must
+// come only from the balancer, and Expect has already been handled by the server. Via is dropped
+// because it stops nginx from compressing the response.
 var (
 	replacedInRequests = namesOf(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
 		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWaited)...)
 	replacedInResponses = namesOf(append(hopByHop, "Date", "Content-Encoding", IDHeader)...)
 )
 
-// endToEnd lists headers without which a request would mean something else, for example a write
-// without its condition. A Connection header must not name them (RFC 9110, section 7.6.1).
+// endToEnd lists the headers that must not appear in Connection (RFC 9110, section 7.6.1).
+// Stripping one would change the meaning of the request, for example by making a conditional write
+// unconditional.
 var endToEnd = namesOf("If-Match", "If-None-Match", "Content-Type", "Content-Range", "Authorization",
 	protocol.HeaderIdempotencyKey, protocol.HeaderMinIndex)
 
-// connectionSchemes are the beginnings of the authentication schemes that log in a connection, and
-// not a request (RFC 4559, section 6). "Nego" stands for Negotiate and Nego2.
+// connectionAuthSchemes lists prefixes of the schemes that authenticate a whole connection rather
+// than a single request (RFC 4559, section 6). "Nego" matches both Negotiate and Nego2.
 var connectionSchemes = []string{"NTLM", "Nego", "Kerberos"}
 
-// namesConnectionScheme reports whether a value of Authorization or WWW-Authenticate names one of
-// connectionSchemes.
+// usesConnectionAuth reports whether an Authorization or WWW-Authenticate value mentions one of
+// connectionAuthSchemes.
 func namesConnectionScheme(value []byte) bool {
 	for element := range http1.Elements(value) {
 		for _, scheme := range connectionSchemes {
@@ -77,17 +79,17 @@ func namesConnectionScheme(value []byte) bool {
 	return false
 }
 
-// options are the elements of a message's Connection headers.
+// connectionOptions holds the tokens from a message's Connection headers.
 type options [][]byte
 
-// add adds the options of a Connection header.
+// add appends the tokens in a Connection header value.
 func (o *options) add(value []byte) {
 	for option := range http1.Elements(value) {
 		*o = append(*o, option)
 	}
 }
 
-// has reports whether a header is one of the options.
+// contains reports whether name is one of the options, ignoring case.
 func (o options) has(name []byte) bool {
 	return slices.ContainsFunc(o, func(option []byte) bool { return bytes.EqualFold(option, name) })
 }

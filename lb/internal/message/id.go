@@ -6,13 +6,13 @@ import (
 	"math/rand/v2"
 )
 
-// IDHeader has the id of a request, for client, balancer and backend. It is the client's id if the
-// client has sent one.
+// IDHeader carries the ID that identifies a request to the client, balancer and backend. If the
+// client supplies an ID, it is preserved.
 const IDHeader = "X-Request-Id"
 
 const longestID = 128
 
-// isID reports whether a client's id for a request is safe in logs and headers.
+// validID reports whether a client-supplied request ID is safe to use in logs and headers.
 func isID(v []byte) bool {
 	for _, c := range v {
 		switch {
@@ -25,7 +25,7 @@ func isID(v []byte) bool {
 	return len(v) > 0 && len(v) <= longestID
 }
 
-// appendNewID appends a random id of 16 hex digits.
+// appendNewID appends a random ID of 16 hex digits to dst.
 func appendNewID(dst []byte) []byte {
 	var number [8]byte
 	binary.BigEndian.PutUint64(number[:], rand.Uint64())

@@ -11,12 +11,13 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Request turns the head of a client's request into the one that a backend gets. It keeps its
-// buffers between requests.
+// A Request rewrites a client's request headers for a backend. Its buffers are reused across
+// requests.
 type Request struct {
-	Upgrade []byte // the protocol to which the connection may switch; nil if there is none
+	Upgrade []byte // protocol that the client asked to switch to, or nil
 	ID      []byte // see IDHeader
-	// MayLogIn is true if the backend may take the request's user for that of the connection.
+	// ConnectionAuth is set if the request's credentials may authenticate the whole backend
+	// connection.
 	MayLogIn bool
 
 	head    *http1.Head
@@ -25,8 +26,8 @@ type Request struct {
 	scratch []byte
 }
 
-// Read makes head the request. It returns an error if the request must be rejected. ID is set even
-// then.
+// Read initialises r from head and returns a problem if the request should be rejected. It sets
+// r.ID in either case.
 func (r *Request) Read(head *http1.Head) *protocol.Problem {
 	r.head = head
 	if id := head.Get(IDHeader); isID(id) {
@@ -34,6 +35,7 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 	} else {
 		r.ID = appendNewID(r.ID[:0])
 	}
+
 	r.options = r.options[:0]
 	r.MayLogIn = false
 	for _, field := range head.Fields {
@@ -44,6 +46,7 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 			r.MayLogIn = true
 		}
 	}
+
 	if len(r.options) > maxOptions {
 		return protocol.BadRequest(fmt.Sprintf("the Connection header may list at most %d options", maxOptions))
 	}
@@ -53,6 +56,7 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 				", which is meant for the server that answers the request")
 		}
 	}
+
 	r.Upgrade = nil
 	asksToSwitch := len(head.Upgrade) > 0 && r.options.has([]byte("upgrade"))
 	if asksToSwitch && !head.IsHTTP10 && !bypasses(head.Upgrade) {
@@ -61,26 +65,25 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 	return nil
 }
 
-// bypasses reports whether requests in a protocol would bypass the balancer's rules: HTTP/2 without
-// TLS (h2c), HTTP inside TLS (RFC 2817), which Apache HttpClient offers with every GET, and the
-// protocol in which the balancer itself sends requests to nodes.
+// bypassesBalancer reports whether switching to the given protocol would let requests bypass the
+// balancer's rules. That is true of cleartext HTTP/2 (h2c), the balancer's own mux protocol, and
+// upgrades to TLS (RFC 2817), which Apache HttpClient offers with every GET.
 func bypasses(upgrade []byte) bool {
 	lower := bytes.ToLower(upgrade)
 	return bytes.Contains(lower, []byte("h2c")) || bytes.HasPrefix(lower, []byte("tls/")) ||
 		bytes.Contains(lower, []byte(protocol.Mux))
 }
 
-// Client is the connection that a request came over.
+// Client describes the connection on which a request arrived.
 type Client interface {
 	IP() []byte // the client's address without the port
 	LocalAddr() net.Addr
 	Scheme() string // http or https
 }
 
-// Build returns the request for a backend, without its body and the header that frames it. The
-// result is valid until the next call. All headers that concern the client's connection are
-// replaced, and the others keep their order and case. If isTrusted is true, the client is a proxy
-// whose information about its own client is passed on.
+// Build returns the request to send to a backend, without a body or framing header. The result is
+// valid until the next call. Hop-by-hop headers are replaced, and the rest keep their order and
+// case. If trusted is true, the client is itself a proxy, and its forwarding headers are passed on.
 func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	head := r.head
 	r.out.Reset()
@@ -88,25 +91,27 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	out.DisableNormalizing()
 	out.DisableSpecialHeader()
 	out.SetNoDefaultContentType(true)
+
 	out.SetMethodBytes(head.Method)
 	out.SetRequestURIBytes(head.Target)
 	if head.Host != nil {
 		out.AddBytesV(fasthttp.HeaderHost, head.Host)
-	} else { // HTTP/1.0 allows a request without it, and HTTP/1.1 does not
+	} else { // Host is optional in HTTP/1.0 but required in HTTP/1.1
 		out.Add(fasthttp.HeaderHost, from.LocalAddr().String())
 	}
+
 	hasProto := false
 	hasHost := false
-	chain := r.scratch[:0] // the addresses for X-Forwarded-For
+	chain := r.scratch[:0] // X-Forwarded-For addresses
 	for i := range head.Fields {
 		field := &head.Fields[i]
 		switch {
 		case replacedInRequests.has(field.Name) || r.options.has(field.Name):
-			// The header concerns only the client's connection, or the balancer sets it.
+			// Skip hop-by-hop headers and the ones that we set ourselves.
 		case !claimsForwarding(field.Name):
 			out.AddBytesKV(field.Name, field.Value)
 		case !isTrusted:
-			// Any client could forge a header about forwarding.
+			// Drop forwarding headers from untrusted clients, since they could be forged.
 		case !field.Is(fasthttp.HeaderXForwardedFor):
 			out.AddBytesKV(field.Name, field.Value)
 			hasProto = hasProto || field.Is(fasthttp.HeaderXForwardedProto)
@@ -116,6 +121,7 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 			chain = append(chain, ", "...)
 		}
 	}
+
 	r.scratch = append(chain, from.IP()...)
 	out.AddBytesV(fasthttp.HeaderXForwardedFor, r.scratch)
 	if !hasProto {
@@ -124,6 +130,7 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	if !hasHost && head.Host != nil {
 		out.AddBytesV(fasthttp.HeaderXForwardedHost, head.Host)
 	}
+
 	out.AddBytesV(IDHeader, r.ID)
 	if r.Upgrade != nil {
 		out.Add(fasthttp.HeaderConnection, "Upgrade")
@@ -132,19 +139,20 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	return &r.out
 }
 
-// AddNumber adds a header with a decimal value to the result of Build.
+// AddUint adds a header with a decimal value to the request returned by Build.
 func (r *Request) AddNumber(name string, n uint64) {
 	r.scratch = strconv.AppendUint(r.scratch[:0], n, 10)
 	r.out.Header.AddBytesV(name, r.scratch)
 }
 
-// forwardingHeaders are headers that describe the client of a proxy, in addition to those that begin with
-// X-Forwarded-. CGI applications would use Proxy as a proxy for their own requests (httpoxy).
+// forwardingHeaders lists the headers other than X-Forwarded-* that a proxy uses to describe its
+// client. Proxy is included because CGI applications would route their own requests through it
+// (httpoxy).
 var forwardingHeaders = namesOf("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP",
 	"X-Original-URL", "X-Real-IP", "X-Rewrite-URL")
 
-// claimsForwarding reports whether a header describes the client of a proxy, or imitates a header
-// that proxies control: WSGI and CGI applications do not distinguish underscores from hyphens.
+// isForwardingHeader reports whether name is a forwarding header, or uses underscores to imitate a
+// header that proxies control. WSGI and CGI applications cannot tell underscores from hyphens.
 func claimsForwarding(name []byte) bool {
 	if bytes.IndexByte(name, '_') >= 0 {
 		name = bytes.ReplaceAll(name, []byte("_"), []byte("-"))

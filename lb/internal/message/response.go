@@ -13,54 +13,58 @@ import (
 )
 
 const (
-	// ShortRequest is the longest request body that is sent together with the head.
+	// MaxSmallRequest is the size of the largest request body that is sent in the same write as the
+	// headers.
 	ShortRequest = 16 << 10
-	// ShortResponse is the longest response body that is read completely before it is sent, so that
-	// the connection to the backend is free sooner.
+
+	// MaxSmallResponse is the size of the largest response body that is buffered before being
+	// forwarded. Buffering frees the backend connection sooner.
 	ShortResponse = 64 << 10
 )
 
 var (
-	// ErrBadResponse means that a backend's response is not valid HTTP/1.1, or that two readers
-	// could understand it differently.
+	// ErrBadResponse means that a backend's response is not valid HTTP/1.1, or that two parsers
+	// could interpret it differently.
 	ErrBadResponse = errors.New("response is not valid HTTP/1.1")
-	// ErrLongHead means that the head of a response is longer than Limits.HeaderBytes.
+
+	// ErrHeadersTooLarge means that the response headers exceed Limits.HeaderBytes.
 	ErrLongHead = errors.New("the response headers exceed --max-header")
 )
 
-// badResponse returns ErrBadResponse with the part of the response that is wrong.
+// badResponse wraps ErrBadResponse with a description of what is invalid.
 func badResponse(detail string) error { return fmt.Errorf("%w: %s", ErrBadResponse, detail) }
 
-// Response is the head of a backend's response. It keeps its buffers between responses.
+// A Response holds the status and headers of a backend's response. Its buffers are reused across
+// responses.
 type Response struct {
 	Status     int
-	Length     int    // of the body: a number of bytes, http1.Chunked or http1.Unframed
-	KeepsAlive bool   // the connection can be used again after the body
-	Upgrade    []byte // the new protocol of the connection, if Status is 101
+	Length     int    // body length in bytes, http1.Chunked or http1.Unframed
+	KeepsAlive bool   // the connection can be reused once the body has been read
+	Upgrade    []byte // the protocol being switched to, if Status is 101
 
-	// What a dengine node reports.
+	// These fields come from headers that dengine nodes set.
 	IsFromNode bool
 	Outcome    protocol.Outcome
-	Sequence   uint64 // of the write that the state machine has decided; 0: none
+	Sequence   uint64 // the write's sequence number if the state machine produced the result, or zero
 	Operations int    // number of reads or writes in a batch; 0 for other requests
 
 	parsed  fasthttp.ResponseHeader
 	chunks  http1.ChunkReader
 	options options
-	codings []byte // all values of Content-Encoding
+	codings []byte // all Content-Encoding values, comma-separated
 
-	message bytes.Reader  // for ReadMessage
-	reader  *bufio.Reader // of message
+	message bytes.Reader  // reused by ReadFrame
+	reader  *bufio.Reader // wraps frame
 }
 
-// Expectation is what a request allows its response to be.
+// Expectation describes the properties of a request that affect how its response is read.
 type Expectation struct {
-	IsHead    bool // the response has no body, whatever its headers say
-	MaySwitch bool // the response may have status 101
+	IsHead    bool // the response has no body, regardless of its headers
+	MaySwitch bool // a 101 response is allowed
 }
 
-// Read reads the head of the final response. onInterim is called while r is an interim response
-// (status 1xx) that the client should get. It may be nil.
+// Read reads the headers of the final response. If onInterim is not nil, it is called for each 1xx
+// response that should be forwarded to the client, with r holding that response.
 func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()) error {
 	for {
 		head, err := peekHead(in)
@@ -70,29 +74,32 @@ func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()
 		if err := r.parse(in, head, expected.IsHead); err != nil {
 			return err
 		}
+
 		isSwitch := r.Status == fasthttp.StatusSwitchingProtocols
 		switch {
 		case isSwitch && !expected.MaySwitch:
 			return badResponse("unsolicited protocol switch")
 		case isSwitch || r.Status >= fasthttp.StatusOK:
 			return nil
-		case onInterim != nil && r.Status != fasthttp.StatusContinue: // the server sends that one itself
+		case onInterim != nil && r.Status != fasthttp.StatusContinue: // our server sends its own 100 Continue
 			onInterim()
 		}
 	}
 }
 
-// ReadMessage reads the response in a frame, and returns its body.
+// ReadFrame parses the response in a mux frame and returns its body.
 func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
-	const longestHead = 1 << 10 // of a node's response
+	const longestHead = 1 << 10 // enough for any node's response
 	if r.reader == nil {
 		r.reader = bufio.NewReaderSize(nil, longestHead)
 	}
+
 	r.message.Reset(message)
 	r.reader.Reset(&r.message)
 	if err := r.Read(r.reader, Expectation{}, nil); err != nil {
 		return nil, err
 	}
+
 	unread := r.message.Len() + r.reader.Buffered()
 	body = message[len(message)-unread:]
 	if r.Length != len(body) {
@@ -101,8 +108,8 @@ func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
 	return body, nil
 }
 
-// peekHead waits for a complete head, and returns it. fasthttp would turn a reset into io.EOF, and
-// lose other errors of the connection.
+// peekHeaders waits for the complete header section and returns it without consuming it. If we left
+// the waiting to fasthttp, it would report a reset as io.EOF and swallow other connection errors.
 func peekHead(in *bufio.Reader) ([]byte, error) {
 	for size := 1; ; size = in.Buffered() + 1 {
 		_, err := in.Peek(size)
@@ -112,6 +119,7 @@ func peekHead(in *bufio.Reader) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		data, _ := in.Peek(in.Buffered()) // cannot fail
 		if end := bytes.Index(data, []byte("\r\n\r\n")); end >= 0 {
 			return data[:end+len("\r\n")], nil
@@ -119,22 +127,25 @@ func peekHead(in *bufio.Reader) ([]byte, error) {
 	}
 }
 
-// parse lets fasthttp parse the head at the beginning of in.
+// parse validates the peeked headers and then consumes them using fasthttp.
 func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 	if err := r.checkLines(head); err != nil {
 		return err
 	}
+
 	header := &r.parsed
 	header.DisableNormalizing()
 	header.SetNoDefaultContentType(true)
-	if err := header.Read(in); err != nil { // err quotes the head, which the client must not see
+	if err := header.Read(in); err != nil { // don't wrap err, which would leak the headers to the client
 		return badResponse("status line or header lines")
 	}
+
 	r.Status = header.StatusCode()
 	isKnownVersion := header.IsHTTP11() || string(header.Protocol()) == "HTTP/1.0"
 	if !isKnownVersion || r.Status < 100 || r.Status > 599 {
 		return badResponse("status line")
 	}
+
 	r.Length = header.ContentLength()
 	if isHead || !http1.AllowsBody(r.Status) {
 		r.Length = 0
@@ -143,9 +154,9 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 	return r.readFields()
 }
 
-// checkLines looks at what fasthttp hides: it accepts a bare LF, folded lines, spaces in names and
-// two framings, keeps only the last Content-Encoding, and reports the status 000 as 200. head is
-// without its empty line.
+// checkLines inspects the raw headers to make up for fasthttp's leniency. fasthttp accepts bare
+// LFs, folded lines, spaces in names and conflicting framing headers. It also keeps only the last
+// Content-Encoding and reports status 000 as 200. head must not include the final blank line.
 func (r *Response) checkLines(head []byte) error {
 	status, fields, _ := bytes.Cut(head, []byte("\r\n"))
 	_, code, _ := bytes.Cut(status, []byte(" "))
@@ -153,6 +164,7 @@ func (r *Response) checkLines(head []byte) error {
 	if len(code) == 0 || code[0] == '0' || bytes.ContainsFunc(status, http1.IsControl) {
 		return badResponse("status line")
 	}
+
 	r.codings = r.codings[:0]
 	hasLength := false
 	isChunked := false
@@ -173,6 +185,7 @@ func (r *Response) checkLines(head []byte) error {
 			r.codings = append(r.codings, bytes.TrimSpace(value)...)
 		}
 	}
+
 	isHTTP10 := bytes.HasPrefix(status, []byte("HTTP/1.0"))
 	if isChunked && (hasLength || isHTTP10) {
 		return badResponse("Transfer-Encoding with Content-Length, or in HTTP/1.0")
@@ -180,7 +193,7 @@ func (r *Response) checkLines(head []byte) error {
 	return nil
 }
 
-// readFields reads the headers that the balancer acts on.
+// readFields extracts the headers that the balancer acts on.
 func (r *Response) readFields() error {
 	r.options = r.options[:0]
 	r.Upgrade = nil
@@ -188,6 +201,7 @@ func (r *Response) readFields() error {
 	r.Outcome = ""
 	r.Sequence = 0
 	r.Operations = 0
+
 	for name, value := range r.parsed.All() {
 		switch {
 		case http1.EqualFold(name, fasthttp.HeaderConnection):
@@ -196,7 +210,7 @@ func (r *Response) readFields() error {
 			r.Upgrade = value
 		case http1.EqualFold(name, fasthttp.HeaderWWWAuthenticate) && namesConnectionScheme(value),
 			http1.EqualFold(name, "Persistent-Auth") && http1.EqualFold(value, "true"):
-			r.KeepsAlive = false // the connection belongs to one user, or is about to
+			r.KeepsAlive = false // the connection is, or is about to be, tied to one user
 		case http1.EqualFold(name, protocol.HeaderNode):
 			r.IsFromNode = true
 		case http1.EqualFold(name, protocol.HeaderOutcome):
@@ -211,14 +225,15 @@ func (r *Response) readFields() error {
 			}
 		}
 	}
+
 	if len(r.options) > maxOptions {
 		return badResponse("too many Connection options")
 	}
 	return nil
 }
 
-// CheckSequence returns an error if this is not the response to the write with a sequence number.
-// Nodes report the number of each write that they have executed.
+// CheckSequence verifies that r is the response to the write with the given sequence number. Nodes
+// echo the number for every write that they execute.
 func (r *Response) CheckSequence(number uint64) error {
 	needsNumber := r.IsFromNode && r.Status < fasthttp.StatusMultipleChoices
 	if r.Sequence == number || (r.Sequence == 0 && !needsNumber) {
@@ -227,8 +242,8 @@ func (r *Response) CheckSequence(number uint64) error {
 	return badResponse("it belongs to another request")
 }
 
-// Body returns the body of the response, of which the caller has read the first skipped bytes from
-// in. If the length of the body is known, the caller must check that all of it has arrived.
+// Body returns a reader for the rest of the response body, given how many bytes the caller has
+// already consumed. If the length is known, the caller must check for truncation.
 func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
 	switch r.Length {
 	case http1.Unframed:
@@ -240,20 +255,22 @@ func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
 	return io.LimitReader(in, int64(r.Length-skipped))
 }
 
-// Changes says how the head that the client gets differs from the backend's.
+// Overrides specifies how to modify the backend's response headers for the client.
 type Changes struct {
-	HasSequence bool   // Dengine-Sequence is removed, because the number is the balancer's own
-	IsInDoubt   bool   // the outcome is unknown, whatever the backend reports for this attempt
-	ID          []byte // the id of the request
+	HasSequence bool   // strip Dengine-Sequence, because the balancer assigned the number
+	IsInDoubt   bool   // report an unknown outcome, whatever the backend said about this attempt
+	ID          []byte // request ID
 }
 
-// Fill makes out the head for the client. fasthttp adds the headers of the client's connection.
+// CopyTo copies the status and headers to out, the response to the client. fasthttp adds the
+// hop-by-hop headers.
 func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
 	in := &r.parsed
 	out.SetStatusCode(r.Status)
 	if reason := in.StatusMessage(); string(reason) != fasthttp.StatusMessage(r.Status) {
 		out.SetStatusMessage(reason)
 	}
+
 	for name, value := range in.All() {
 		switch {
 		case replacedInResponses.has(name), r.options.has(name):
@@ -263,6 +280,7 @@ func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
 			out.AddBytesKV(name, value)
 		}
 	}
+
 	out.SetContentEncodingBytes(r.codings)
 	if c.IsInDoubt {
 		out.Add(protocol.HeaderOutcome, string(protocol.OutcomeUnknown))

@@ -12,12 +12,13 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// The client gets these heads for those of a backend. fasthttp itself accepts all that are rejected
-// here, and keeps only the last Content-Encoding.
+// Each case maps a backend's response headers to what the client should receive. On its own,
+// fasthttp would accept all the rejected responses and keep only the last Content-Encoding.
 func TestResponseHeads(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
 	const rejected = ""
+
 	for in, want := range map[string]string{
 		ok + "x-b: 1\r\nX-A: 2\r\nx-b: 3\r\nContent-Length: 0\r\n":                     ok + "Content-Length: 0\r\nx-b: 1\r\nX-A: 2\r\nx-b: 3\r\n",
 		ok + "Content-Encoding: gzip\r\ncontent-encoding: br\r\nContent-Length: 0\r\n": ok + "Content-Encoding: gzip, br\r\nContent-Length: 0\r\n",
@@ -57,6 +58,7 @@ func TestResponseHeads(t *testing.T) {
 func FuzzResponseHead(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close, X\r\nX: y\r\n\r\n"))
 	f.Add([]byte("HTTP/1.0 304 \r\nTransfer-Encoding: chunked\r\n\r\n"))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var r Response
 		if err := r.Read(bufio.NewReader(bytes.NewReader(b)), Expectation{}, nil); err != nil {

@@ -16,24 +16,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// Control has the control socket of the launcher that runs the nodes, and the token that a browser
-// needs to use it. With the zero value, the page has no buttons.
+// Control specifies the launcher's control socket and the token that a browser must present to use
+// it. The zero value disables the page's buttons.
 type Control struct {
 	Socket, Token string
-	Faults        bool // the launcher can interrupt a node's network
+	Faults        bool // the launcher can partition a node from the network
 }
 
 func (c Control) isSet() bool { return c.Socket != "" && c.Token != "" }
 
 const (
-	// commandTimeout is long, because a node that starts has to catch up.
+	// commandTimeout is generous because a node has to catch up after it starts.
 	commandTimeout = time.Minute
-	// maxResponse is the maximum size of the launcher's response, in bytes.
+	// maxResponseBytes limits the size of the launcher's response.
 	maxResponse = 64 << 10
 )
 
-// commands returns the launcher's commands for a button. To bring a node back, the page tries
-// several, because it does not know what was done to the node.
+// commands returns the launcher commands for a button. Bringing a node back can take several tries,
+// because the page does not know how it was taken down.
 func (c Control) commands(button string) []string {
 	switch {
 	case button == "back" && c.Faults:
@@ -46,26 +46,29 @@ func (c Control) commands(button string) []string {
 	return nil
 }
 
-// needless lists the launcher's error codes for a command that the node does not need.
+// noOpCodes lists the error codes that the launcher returns when a command is unnecessary.
 var needless = []string{"running", "not_paused"}
 
-// serveControl sends the command of a button to the launcher. Any website can make a browser send
-// requests to this port, so the request must come from this page, in a browser that has the token.
+// serveControl handles a button press by forwarding it to the launcher. Any website can make a
+// browser send requests to this port, so we require both a same-origin request and the token.
 func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	name, button, _ := strings.Cut(target, "/")
 	commands := p.control.commands(button)
+
 	h := &ctx.Request.Header
 	host := string(ctx.Host())
 	site := string(h.Peek("Sec-Fetch-Site"))
 	token := strings.TrimPrefix(string(h.Peek("Authorization")), "Bearer ")
-	_, origin, _ := strings.Cut(string(h.Peek("Origin")), "://") // http or https
+	_, origin, _ := strings.Cut(string(h.Peek("Origin")), "://") // strip the scheme
+
 	switch {
 	case !ctx.IsPost():
 		protocol.MethodNotAllowed("POST").Write(ctx)
 	case !p.control.isSet():
 		forbid(ctx, "the buttons are only available when dengine-up runs the nodes")
 	case !isLocal(host), origin != host, site != "" && site != "same-origin":
-		forbid(ctx, "only the balancer's own page may do this, and only when opened via localhost or 127.0.0.1; otherwise use dengine-up")
+		forbid(ctx,
+			"only the balancer's own page may do this, and only when opened via localhost or 127.0.0.1; otherwise use dengine-up")
 	case subtle.ConstantTimeCompare([]byte(token), []byte(p.control.Token)) != 1:
 		forbid(ctx, "missing or invalid token; open the page using the most recent URL printed by dengine-up")
 	case commands == nil || !p.knows(name):
@@ -76,15 +79,15 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	}
 }
 
-// knows reports whether a backend has this name.
+// hasNode reports whether there is a backend with the given name.
 func (p *Page) knows(name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(p.now.Nodes, func(n node) bool { return n.Name == name })
 }
 
-// run sends commands to the launcher, until the node needs one of them. It forwards the launcher's
-// last response.
+// runCommands sends commands to the launcher in order, stopping at the first that is not a no-op.
+// It relays the launcher's last response to the browser.
 func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 	for _, command := range commands {
 		status, body, err := p.control.send(p.proxy.DialCtx, name, command)
@@ -95,6 +98,7 @@ func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 				"dengine-up is not responding: "+err.Error()).Write(ctx)
 			return
 		}
+
 		ctx.SetStatusCode(status)
 		ctx.SetContentType("application/json")
 		ctx.SetBody(body)
@@ -106,15 +110,16 @@ func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 	}
 }
 
-// send sends a command to the launcher's control socket, and returns the status and the body of the
-// response.
+// send sends a command to the launcher's control socket and returns the response status and body.
 func (c Control) send(ctx context.Context, name, command string) (int, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
+
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
 	}
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
+
 	target := "http://launcher/processes/" + url.PathEscape(name) + "/" + command
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, nil)
 	if err != nil {
@@ -125,6 +130,7 @@ func (c Control) send(ctx context.Context, name, command string) (int, []byte, e
 		return 0, nil, err
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	return resp.StatusCode, body, err
 }

@@ -13,32 +13,33 @@ const (
 	maxSamples = 300 // five minutes
 	maxEvents  = 50
 	maxSlow    = 20
-	maxText    = 200 // bytes
+	maxText    = 200
 )
 
-// state is what the page shows of one moment. Times are Unix times in milliseconds, and durations
-// are milliseconds.
+// state is a snapshot of what the page displays. Times are in Unix milliseconds and durations are
+// in milliseconds.
 type state struct {
 	At       int64   `json:"at"`
-	Kind     string  `json:"kind"`   // of the service, as in /status
-	Leader   string  `json:"leader"` // the node that takes writes; empty: there is none
+	Kind     string  `json:"kind"`   // kind of service, as in /status
+	Leader   string  `json:"leader"` // the node that accepts writes, if any
 	Term     uint64  `json:"term"`
-	Since    int64   `json:"since"` // when the last leader began to take writes; 0: there was none
-	Gap      float64 `json:"gap"`   // how long no node took writes before that
+	Since    int64   `json:"since"` // when the most recent leader started accepting writes, or zero
+	Gap      float64 `json:"gap"`   // length of the leaderless period before Since
 	Draining bool    `json:"draining"`
-	Waiting  int64   `json:"waiting"` // requests, or TCP connections, that wait for a backend
+	Waiting  int64   `json:"waiting"` // requests or TCP connections waiting for a backend
 	Voters   int     `json:"voters"`  // zero if no node has reported the membership
 	Nodes    []node  `json:"nodes"`
-	Events   []event `json:"events,omitempty"` // since the last state
-	Sample   *sample `json:"sample,omitempty"` // nil if this is between two samples
-	// Slow has the slowest requests of the sample. Unlike all other durations, theirs are
+	Events   []event `json:"events,omitempty"` // events since the previous state
+	Sample   *sample `json:"sample,omitempty"` // nil for updates between samples
+
+	// Slow lists the slowest requests in the sample. As an exception, their durations are in
 	// nanoseconds.
 	Slow []traffic.Record `json:"slow,omitempty"`
 }
 
-// node is one backend.
+// node describes one backend.
 type node struct {
-	backend *routing.Backend // identifies the node: its name changes with its first report
+	backend *routing.Backend // stable identity, since Name can change with the first report
 
 	Name     string `json:"name"`
 	Role     string `json:"role"`
@@ -46,15 +47,17 @@ type node struct {
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 	Applied  uint64 `json:"applied"`
-	Requests uint64 `json:"requests"` // since the start of the balancer
-	Streams  int64  `json:"streams"`  // open TCP connections of clients
+	Requests uint64 `json:"requests"` // total since the balancer started
+	Streams  int64  `json:"streams"`  // open client connections in TCP mode
 }
 
-// sample has the operations of about a second, or the new TCP connections: those to replicas are
-// Reads, those to the primary are Writes, and those that got no backend are Errors. Durations are
-// milliseconds.
+// A sample summarises about one second of traffic. Durations are in milliseconds.
+//
+// In TCP mode it counts new connections instead of operations. Reads is then the number of
+// connections to replicas, Writes the number to the primary, and Errors the number that never
+// reached a backend.
 type sample struct {
-	At           int64   `json:"at"` // the end
+	At           int64   `json:"at"` // end of the sampling interval
 	Span         int64   `json:"span"`
 	Reads        uint64  `json:"reads"`
 	Writes       uint64  `json:"writes"`
@@ -62,45 +65,48 @@ type sample struct {
 	SlowestRead  float64 `json:"slowest_read"`
 	SlowestWrite float64 `json:"slowest_write"`
 	Held         uint64  `json:"held"`    // requests or TCP connections that waited for a backend
-	Replays      uint64  `json:"replays"` // further attempts of writes in doubt
+	Replays      uint64  `json:"replays"` // retries of writes in doubt
 }
 
-// event is a change of the cluster.
+// An event records a change in the cluster.
 type event struct {
 	At   int64  `json:"at"`
 	Kind string `json:"kind"`           // leader, down, up, joined or left
-	Node string `json:"node,omitempty"` // the node that has changed; for kind leader, the new leader
-	// For kind leader: the previous leader, the new term, and how long no node took writes.
+	Node string `json:"node,omitempty"` // the affected node, or the new leader
+
+	// For leader events, these fields give the previous leader, the new term and the time spent
+	// without a leader.
 	From   string  `json:"from,omitempty"`
 	Term   uint64  `json:"term,omitempty"`
 	Gap    float64 `json:"gap,omitempty"`
 	Reason string  `json:"reason,omitempty"`
 }
 
-// counters has the balancer's counters at one moment.
+// counters is a snapshot of the balancer's counters.
 type counters struct {
 	at            time.Time
-	operations    [2]uint64        // by class
-	slowest       [2]time.Duration // since the last counters
+	operations    [2]uint64        // indexed by policy.Class
+	slowest       [2]time.Duration // maximum since the previous snapshot
 	slow          [2]*traffic.Record
 	errors        uint64
 	held, replays uint64
 }
 
-// record is the history of the last minutes.
+// history stores the last few minutes of samples, events and slow requests.
 type record struct {
-	before     counters        // at the last sample
-	lastLeader string          // the last leader
-	up         map[string]bool // for nodes that have been up: false if the node is down
+	before     counters // as of the last sample
+	lastLeader string
+	up         map[string]bool // whether each node is up; absent if it never has been
 	samples    []sample
 	events     []event
 	slow       []traffic.Record
 }
 
-// sample returns and keeps what was counted since the last sample.
+// addSample records and returns a sample covering the time since the previous one.
 func (r *record) sample(now counters) *sample {
 	before := r.before
 	r.before = now
+
 	s := sample{
 		At:           now.at.UnixMilli(),
 		Span:         now.at.Sub(before.at).Milliseconds(),
@@ -116,7 +122,7 @@ func (r *record) sample(now counters) *sample {
 	return &s
 }
 
-// slowest returns and keeps the slowest requests of a sample.
+// addSlowest records and returns a sample's slowest requests.
 func (r *record) slowest(now counters) (out []traffic.Record) {
 	for _, s := range now.slow {
 		if s != nil {
@@ -129,8 +135,8 @@ func (r *record) slowest(now counters) (out []traffic.Record) {
 	return out
 }
 
-// shorten returns the beginning of a client's text, which can be very long. The access log has the
-// whole text.
+// truncate shortens a client-supplied string, which could be very long. The access log contains the
+// full text.
 func shorten(text string) string {
 	if len(text) <= maxText {
 		return text
@@ -138,9 +144,9 @@ func shorten(text string) string {
 	return text[:maxText] + "…"
 }
 
-// compare returns and keeps the events between two states.
+// addEvents records and returns the events that occurred between two states.
 func (r *record) compare(before, now state) (out []event) {
-	missing := make(map[string]bool) // nodes of before that have not been found in now
+	missing := make(map[string]bool) // nodes in prev that have not yet been found in cur
 	for _, n := range before.Nodes {
 		name := n.Name
 		if i := slices.IndexFunc(now.Nodes, func(o node) bool { return o.backend != nil && o.backend == n.backend }); i >= 0 {
@@ -148,6 +154,7 @@ func (r *record) compare(before, now state) (out []event) {
 		}
 		missing[name] = true
 	}
+
 	for _, n := range now.Nodes {
 		isKnown := missing[n.Name]
 		delete(missing, n.Name)
@@ -165,12 +172,14 @@ func (r *record) compare(before, now state) (out []event) {
 			}
 		}
 	}
+
 	for _, n := range before.Nodes {
 		if missing[n.Name] {
 			out = append(out, event{Kind: "left", Node: n.Name})
 			delete(r.up, n.Name)
 		}
 	}
+
 	if now.Since != before.Since {
 		e := event{Kind: "leader", Node: now.Leader, From: r.lastLeader, Term: now.Term}
 		if r.lastLeader != "" {
@@ -181,6 +190,7 @@ func (r *record) compare(before, now state) (out []event) {
 	if now.Leader != "" {
 		r.lastLeader = now.Leader
 	}
+
 	for i := range out {
 		out[i].At = now.At
 		r.events = keep(r.events, out[i], maxEvents)
@@ -188,7 +198,7 @@ func (r *record) compare(before, now state) (out []event) {
 	return out
 }
 
-// keep appends item. If the list then has more than limit elements, keep removes the oldest one.
+// appendBounded appends item to list, dropping the oldest element if the length would exceed limit.
 func keep[T any](list []T, item T, limit int) []T {
 	if len(list) == limit {
 		list = slices.Delete(list, 0, 1)
@@ -196,7 +206,7 @@ func keep[T any](list []T, item T, limit int) []T {
 	return append(list, item)
 }
 
-// milliseconds returns d in milliseconds, with two decimals.
+// milliseconds converts d to milliseconds, rounded to two decimal places.
 func milliseconds(d time.Duration) float64 {
 	return float64(d.Round(10*time.Microsecond)) / float64(time.Millisecond)
 }

@@ -18,6 +18,7 @@ func TestEventsBetweenStates(t *testing.T) {
 		}
 		return out
 	}
+
 	r := record{up: make(map[string]bool)}
 	before := state{}
 	for i, c := range []struct {
@@ -40,8 +41,9 @@ func TestEventsBetweenStates(t *testing.T) {
 		}
 		before = c.now
 	}
+
 	if len(r.events) != 7 {
-		t.Errorf("%d events are kept, want 7", len(r.events))
+		t.Errorf("history contains %d events, want 7", len(r.events))
 	}
 }
 
@@ -51,26 +53,29 @@ func TestSample(t *testing.T) {
 	r := record{before: counters{at: began, held: 1}}
 	now := counters{at: began.Add(time.Second), held: 3, errors: 1}
 	now.operations[policy.Write], now.slowest[policy.Write] = 4, 5*time.Millisecond
+
 	want := sample{At: now.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
 	if got := r.sample(now); *got != want {
 		t.Errorf("%+v, want %+v", *got, want)
 	}
+
 	for range 2 * maxSamples {
 		r.sample(now)
 	}
 	if len(r.samples) != maxSamples {
-		t.Errorf("%d samples are kept, want %d", len(r.samples), maxSamples)
+		t.Errorf("history contains %d samples, want %d", len(r.samples), maxSamples)
 	}
 }
 
-// A viewer that does not read its messages is dropped, and does not delay the others.
+// A viewer that stops reading must be disconnected without holding up the others.
 func TestSlowViewerIsDropped(t *testing.T) {
 	t.Parallel()
 	p := &Page{viewers: make(map[*viewer]struct{})}
 	slow, quick := &viewer{page: p, frames: make(chan []byte, maxFrames)}, &viewer{page: p, frames: make(chan []byte, maxFrames)}
 	if !p.join(slow) || !p.join(quick) {
-		t.Fatal("the viewers were rejected")
+		t.Fatal("addViewer rejected one of the first two viewers")
 	}
+
 	for i := range maxFrames + 1 {
 		p.mu.Lock()
 		for w := range p.viewers {
@@ -78,9 +83,10 @@ func TestSlowViewerIsDropped(t *testing.T) {
 		}
 		p.mu.Unlock()
 		if _, ok := <-quick.frames; !ok {
-			t.Fatalf("the quick viewer was dropped after %d messages", i)
+			t.Fatalf("the fast viewer was dropped after %d messages", i)
 		}
 	}
+
 	if _, here := p.viewers[slow]; here || len(p.viewers) != 1 {
 		t.Error("the slow viewer was not dropped")
 	}

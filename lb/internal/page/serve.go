@@ -16,24 +16,26 @@ import (
 //go:embed static
 var static embed.FS
 
-// contentPolicy makes a browser use only scripts, styles and data from this port, and show the page
-// in no frame.
+// contentSecurityPolicy restricts the page to scripts, styles and data from its own origin, and
+// prevents it from being framed.
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// Serve serves the page, its files, its event stream and its buttons. It returns false if the path
-// is none of these.
+// Serve handles requests for the page, its assets, its event stream and its buttons. It reports
+// whether it recognised the path.
 func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 	target := string(ctx.Path())
 	if command, ok := strings.CutPrefix(target, "/nodes/"); ok {
 		p.serveControl(ctx, command)
 		return true
 	}
+
 	file := cmp.Or(target[1:], "index.html")
 	body, err := static.ReadFile("static/" + file)
 	if err != nil && target != "/events" {
 		return false
 	}
+
 	if !ctx.IsGet() && !ctx.IsHead() {
 		protocol.MethodNotAllowed("GET, HEAD").Write(ctx)
 		return true
@@ -42,6 +44,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		forbid(ctx, "this port is only available locally; open it via localhost or 127.0.0.1")
 		return true
 	}
+
 	h := &ctx.Response.Header
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -49,6 +52,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		p.serveEvents(ctx)
 		return true
 	}
+
 	h.Set("Content-Security-Policy", contentPolicy)
 	h.Set("Referrer-Policy", "no-referrer")
 	ctx.SetContentType(mime.TypeByExtension(path.Ext(file)))
@@ -56,9 +60,8 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 	return true
 }
 
-// isLocal reports whether a Host header is localhost or a loopback address. An attacker can let any
-// other name point to this machine, so that a browser gives the attacker's page access to this one
-// (DNS rebinding).
+// isLocalHost reports whether a Host header is localhost or a loopback address. An attacker could
+// point any other name at this machine to give their own page access to ours (DNS rebinding).
 func isLocal(host string) bool {
 	name, _, err := net.SplitHostPort(host)
 	if err != nil {

@@ -10,18 +10,18 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// history is the first message of an event stream.
+// historyMessage is the first message on an event stream.
 type history struct {
 	Version string           `json:"version"`
-	Control bool             `json:"control"` // there is a launcher for the buttons
-	Faults  bool             `json:"faults"`  // the launcher can interrupt a node's network
-	TCP     bool             `json:"tcp"`     // clients open TCP connections, which the page shows instead of requests
+	Control bool             `json:"control"` // a launcher is available, so the buttons are enabled
+	Faults  bool             `json:"faults"`  // the launcher can partition a node from the network
+	TCP     bool             `json:"tcp"`     // show TCP connections instead of requests
 	Samples []sample         `json:"samples"`
 	Events  []event          `json:"events"`
 	Slow    []traffic.Record `json:"slow"`
 }
 
-// viewer is an event stream.
+// A viewer is a browser that is subscribed to the event stream.
 type viewer struct {
 	page   *Page
 	from   netip.Addr
@@ -34,17 +34,19 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 	if ctx.IsHead() {
 		return
 	}
+
 	v := &viewer{page: p, from: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxFrames)}
 	if !p.join(v) {
 		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "too_many_viewers",
 			"this page is open in too many browsers; close one of them").Write(ctx)
 		return
 	}
+
 	ctx.Response.ImmediateHeaderFlush = true
 	ctx.SetBodyStreamWriter(func(w *bufio.Writer) {
 		defer v.leave()
 		for f := range v.frames {
-			_, _ = w.Write(f) // Flush returns the error
+			_, _ = w.Write(f) // Flush will report any error
 			if w.Flush() != nil {
 				return
 			}
@@ -52,19 +54,21 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 	})
 }
 
-// join sends the history and all further messages to a viewer. It returns false if there are too
-// many viewers, or too many from the same address.
+// addViewer sends the history to v and subscribes it to updates. It returns false if there are too
+// many viewers, either in total or from v's address.
 func (p *Page) join(v *viewer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.hasEnded || !p.places.TryAcquire(v.from, 1, maxViewers) {
 		return false
 	}
-	// The history has the events, the sample and the slow requests of the present state.
+
+	// Omit the parts of the current state that are already in the history.
 	now := p.now
 	now.Events = nil
 	now.Sample = nil
 	now.Slow = nil
+
 	past := history{
 		p.version, p.control.isSet(), p.control.Faults, p.Stream != nil,
 		p.record.samples, p.record.events, p.record.slow,
@@ -74,7 +78,7 @@ func (p *Page) join(v *viewer) bool {
 	return true
 }
 
-// end ends all event streams.
+// closeViewers closes all event streams and rejects new ones.
 func (p *Page) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -84,8 +88,8 @@ func (p *Page) end() {
 	}
 }
 
-// send adds a message to the stream. If too many messages are waiting, it ends the stream, and the
-// browser connects again. The page's lock is held.
+// send queues a message for the viewer. If the queue is full, it closes the stream and lets the
+// browser reconnect. Page.mu must be held.
 func (v *viewer) send(frame []byte) {
 	select {
 	case v.frames <- frame:
@@ -94,14 +98,14 @@ func (v *viewer) send(frame []byte) {
 	}
 }
 
-// drop ends the stream. The page's lock is held.
+// closeLocked closes the stream. Page.mu must be held.
 func (v *viewer) drop() {
 	delete(v.page.viewers, v)
 	v.page.places.Release(v.from, 1)
 	close(v.frames)
 }
 
-// leave ends the stream, unless it has ended already.
+// close closes the stream if it is still open.
 func (v *viewer) leave() {
 	v.page.mu.Lock()
 	defer v.page.mu.Unlock()

@@ -7,12 +7,12 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Class says whether a request may change something.
+// Class distinguishes reads from writes.
 type Class uint8
 
 const (
-	Read  Class = iota // changes nothing: any backend may execute it, and more than once
-	Write              // may change something: must not be executed twice
+	Read  Class = iota // has no side effects, so it can be retried on any backend
+	Write              // may have side effects, so it must not be executed twice
 )
 
 func (c Class) String() string {
@@ -22,44 +22,49 @@ func (c Class) String() string {
 	return "write"
 }
 
-// ending says how an attempt ended.
+// attemptKind describes how an attempt ended.
 type ending uint8
 
 const (
-	Responded   ending = iota // the head of a response arrived
-	Unreachable               // there was no connection, or none for this client
+	Responded   ending = iota // the response headers were received
+	Unreachable               // no connection was available, at least for this client
 	Broken                    // the connection broke, or the response was not valid HTTP
 	TimedOut                  // no response arrived in time
-	TooLong                   // the head of the response was too long
-	ClientLeft                // the client has left, or did not send all of the request body
+	TooLong                   // the response headers exceeded the size limit
+	ClientLeft                // the client disconnected or did not send the whole request body
 )
 
-// Attempt is the result of sending a request to a backend once.
+// Attempt is the result of a single try at sending a request to a backend.
 type Attempt struct {
 	End     ending
-	Sent    bool // a part of the request may have been sent
-	Reused  bool // the connection had served other requests before
-	Status  int  // of the response, if there is one
+	Sent    bool // some of the request may have been sent
+	Reused  bool // the connection had been used for earlier requests
+	Status  int  // HTTP status, if there was a response
 	Outcome protocol.Outcome
-	// Unready means that a dengine node rejected the request with 503 for the moment: it knows no
-	// leader, is starting or is shutting down.
+
+	// Unready is set if a dengine node returned a temporary 503 because it has no leader, is
+	// starting up or is shutting down.
 	Unready bool
-	// IsDecided means that the response is what the state machine decided for the write's sequence
-	// number, in this attempt or an earlier one.
+
+	// Decided is set if the response is the state machine's result for the write's sequence number,
+	// whether it was executed by this attempt or an earlier one.
 	IsDecided bool
-	// SessionExpired means that the cluster does not know the session. This attempt was not
+
+	// SessionExpired is set if the cluster did not recognise the session. This attempt was not
 	// executed, but earlier ones may have been.
 	SessionExpired bool
-	// FailedOver means that the balancer ended the attempt of a read early, because the backend
-	// would not have responded.
+
+	// FailedOver is set if the balancer aborted the attempt early because it did not expect the
+	// backend to respond.
 	FailedOver bool
 }
 
-// Succeeded reports whether the response is not an error. The client then gets it in every Situation.
+// Succeeded reports whether the attempt received a non-error response. Such responses are always
+// forwarded to the client.
 func (a Attempt) Succeeded() bool { return a.End == Responded && a.Status < fasthttp.StatusBadRequest }
 
-// Uncertain reports whether this attempt of a write may have been executed, although the client
-// would get an error.
+// Uncertain reports whether a write attempt failed in such a way that it may still have been
+// executed.
 func (a Attempt) Uncertain() bool {
 	if a.End == Responded {
 		return a.Outcome == protocol.OutcomeUnknown && a.Status >= fasthttp.StatusInternalServerError
@@ -67,8 +72,8 @@ func (a Attempt) Uncertain() bool {
 	return a.Sent
 }
 
-// isRefusal reports whether the backend rejected the write for a reason that may pass, and did not
-// execute it.
+// temporarilyRejected reports whether the backend rejected the write for a transient reason,
+// without executing it.
 func (a Attempt) isRefusal() bool {
 	return a.End == Responded && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
 }
@@ -77,29 +82,31 @@ func (a Attempt) isRefusal() bool {
 type Situation struct {
 	Class          Class
 	Attempt        Attempt
-	Repeatable     bool // the balancer still has the whole request
-	HasAlternative bool // another backend is available now; never for a write that only the leader may receive
+	Repeatable     bool // the whole request is still available to resend
+	HasAlternative bool // another backend is available now; always false for leader-only writes
 	HasTime        bool // there is time for another attempt
-	HasWaited      bool // the request has waited for a backend before
+	HasWaited      bool // the request has already been held at least once
 	HasNumber      bool // the write has a sequence number
 	InDoubtBefore  bool // an earlier attempt may have been executed
-	IsAppRequest   bool // the request is for another service or a route, and not for the nodes' API
-	// MayCrashNodes means that two nodes have lost a request to a route of their program. Its handler
-	// may have crashed them, and must not crash a third one.
+	IsAppRequest   bool // for another service or a route, rather than the node API
+
+	// MayCrashNodes is set once a route request has been lost on two nodes. Its handler may have
+	// crashed them, so it must not be sent to a third.
 	MayCrashNodes bool
-	// HasUsedRetry means that a backend has received the request in an earlier attempt. It is never
-	// set for a request to a route, whose retries MayCrashNodes limits instead.
+
+	// SentBefore is set if an earlier attempt reached a backend. It is never set for route
+	// requests, whose retries are limited by MayCrashNodes instead.
 	HasUsedRetry bool
 }
 
-// InDoubt reports whether an attempt of the write may have been executed, and its outcome is
-// unknown. Only a response under the sequence number ends the doubt, because a refusal only
-// concerns one attempt.
+// InDoubt reports whether the write may have been executed by any attempt so far without our
+// learning the outcome. Only a result for its sequence number settles the question, since a
+// rejection applies to just one attempt.
 func (s Situation) InDoubt() bool {
 	return s.Class == Write && !s.Attempt.IsDecided && (s.InDoubtBefore || s.Attempt.Uncertain())
 }
 
-// replayOrFail returns Replay if that is possible.
+// replayOrFail returns Replay if the write can be replayed, and Fail otherwise.
 func (s Situation) replayOrFail() Verdict {
 	if s.HasNumber && s.Repeatable && s.HasTime {
 		return Replay
@@ -107,21 +114,23 @@ func (s Situation) replayOrFail() Verdict {
 	return Fail
 }
 
-// Verdict says what follows an attempt.
+// A Verdict is the action to take after an attempt.
 type Verdict uint8
 
 const (
-	Forward    Verdict = iota // the client gets the response
-	RetrySame                 // send the request to the same backend immediately, over a new connection if one has failed
-	RetryOther                // send the request to another backend immediately
+	Forward    Verdict = iota // forward the response to the client
+	RetrySame                 // retry immediately on the same backend, using a new connection
+	RetryOther                // retry immediately on another backend
 	Hold                      // wait for a backend that can serve the request
-	Replay                    // wait for a backend that executes each sequence number once
-	Fail                      // the client gets an error from the balancer
+	Replay                    // wait for a backend that deduplicates by sequence number
+	Fail                      // respond with an error from the balancer
 )
 
-// Decide returns what follows an attempt. Sending a read again is always safe. A write may be
-// sent again only if no attempt was executed: no byte was sent, or the backend says so. Otherwise
-// it may only be sent again under its sequence number, to a backend that executes each number once.
+// Decide returns the action to take after an attempt.
+//
+// Reads are always safe to retry. A write can be retried only if no attempt was executed, which we
+// know if nothing was sent or the backend says so. Failing that, it can only be replayed with the
+// same sequence number on a backend that deduplicates.
 func Decide(s Situation) Verdict {
 	a := s.Attempt
 	switch {
@@ -131,38 +140,39 @@ func Decide(s Situation) Verdict {
 		return Fail
 	case s.InDoubt():
 		return s.replayOrFail()
-	// From here on, the request is a read, or a write that was not sent.
+
+	// In the remaining cases, the request is either a read or a write that was never sent.
 	case a.Sent && !s.Repeatable, a.Sent && s.IsAppRequest && s.HasUsedRetry:
-		return Fail // the body is gone, or a request of unknown cost has had its one retry
+		return Fail // the body has been consumed, or an app request has used its only retry
 	case !s.HasTime, a.End == TooLong, a.End == TimedOut && a.Sent && !a.FailedOver:
-		return Fail // another backend would do the same work with the same result
+		return Fail // another backend would repeat the work with the same result
 	case a.Reused && a.End == Broken:
-		return RetrySame // the backend has probably closed the connection while it was idle
+		return RetrySame // the backend probably closed the connection while it was idle
 	case s.HasAlternative:
 		return RetryOther
 	case !a.Sent, a.End == TimedOut:
-		return Hold // the request has not reached a backend or has left it, and there is no other one now
+		return Hold // never sent or failing over, but no other backend is available yet
 	case a.End == Broken && !s.HasWaited:
-		return Hold // several backends may fail in turn, but a read that breaks all of them must end
+		return Hold // allow for several backends failing in turn, but don't retry forever
 	}
 	return Fail
 }
 
-// decideResponse decides whether a response is forwarded, or whether another attempt may bring a
-// better one.
+// decideResponse decides whether to forward a response or retry in the hope of a better one.
 func decideResponse(s Situation) Verdict {
 	a := s.Attempt
 	replayCanHelp := a.Uncertain() && s.replayOrFail() == Replay
+
 	switch {
 	case a.SessionExpired && (s.InDoubtBefore || !s.Repeatable || !s.HasTime):
-		return Fail // the next session does not know the earlier attempts
+		return Fail // a new session could not deduplicate against earlier attempts
 	case a.SessionExpired:
 		return Hold // the write was never executed, so it can move to the next session
-	case a.IsDecided: // another attempt would bring the same response
+	case a.IsDecided: // a retry would return the same response
 		return Forward
 	case s.InDoubt() && !a.isRefusal() && !replayCanHelp:
-		return Forward // with an unknown outcome
-	case s.InDoubt(): // the client must not get a refusal, because an earlier attempt may have been executed
+		return Forward // the outcome is reported as unknown
+	case s.InDoubt(): // don't forward a rejection, since an earlier attempt may have been executed
 		return s.replayOrFail()
 	case a.Status != fasthttp.StatusServiceUnavailable || !s.Repeatable || !s.HasTime:
 		return Forward

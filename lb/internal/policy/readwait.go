@@ -2,28 +2,28 @@ package policy
 
 import "time"
 
-// ReadWait is the state of a read that waits for a backend. A read that leaves a slow backend is
-// executed twice, so it only leaves a backend that hangs.
+// PendingRead describes a read that is waiting for a backend's response. Failing over executes the
+// read a second time, so we do it when the backend is hung but not when it is merely slow.
 type ReadWait struct {
-	Unusable       bool          // the backend fails its checks or cannot serve the read, and another one can
-	HasAlternative bool          // another backend is ready and does not hang, and the read has not been there
-	Age            time.Duration // of the attempt
-	Silence        time.Duration // time since the last response of the backend to any request, but at most Age
-	ProbeAge       time.Duration // how long the balancer's own probe has waited there; 0: there is none
-	AttemptTimeout time.Duration // Settings.ReadAttemptTimeout, or more for a slow node
+	Unusable       bool          // the backend is down or cannot serve the read, and another one can
+	HasAlternative bool          // an untried backend is ready and not hung
+	Age            time.Duration // time since the attempt started
+	Silence        time.Duration // time since the backend last answered any request, capped at Age
+	ProbeAge       time.Duration // age of the pending probe, or zero if there is none
+	AttemptTimeout time.Duration // Settings.ReadAttemptTimeout, extended for slow nodes
 }
 
-// Step says what a waiting read does next.
+// A Step is the next action for a pending read.
 type Step uint8
 
 const (
-	StepWait  Step = iota // wait
-	StepProbe             // send a probe to the backend, which has sent no response for a while
-	StepLeave             // try another backend, because this one cannot serve the read
-	StepHung              // try another backend, because this one hangs
+	StepWait  Step = iota // keep waiting
+	StepProbe             // probe the backend, since it has not responded for a while
+	StepLeave             // fail over because the backend cannot serve the read
+	StepHung              // fail over because the backend is hung
 )
 
-// Next returns what the read does next.
+// Next returns the action to take for the read.
 func (w ReadWait) Next() Step {
 	limit := w.HungAfter()
 	switch {
@@ -39,6 +39,6 @@ func (w ReadWait) Next() Step {
 	return StepWait
 }
 
-// HungAfter returns how long the backend may send no response at all before it counts as hung. The
-// time grows with the age of the read.
+// HungAfter returns how long the backend can go without answering any request before it is
+// considered hung. The limit grows with the age of the read.
 func (w ReadWait) HungAfter() time.Duration { return max(w.AttemptTimeout, w.Age/4) }

@@ -6,17 +6,17 @@ import (
 	"slices"
 )
 
-// Uploads, upgraded connections and long polls are known to be long before they are sent. Any other
-// request becomes a long one when it has taken long. The pool counts both kinds for each client, so
-// that one client cannot keep all connections from the others.
+// Uploads, upgraded connections and long polls are known in advance to be long-running. Any other
+// request becomes long-running if it takes long enough. The pool counts both kinds per client so
+// that one client cannot monopolise the connections.
 
-// half returns how many connections the long requests of one client may use while others need
-// connections.
+// longRunningLimit returns how many connections one client's long-running requests may hold when
+// other clients need them.
 func (p *Pool) half() int64 { return max(1, p.maxConns.Load()/2) }
 
-// BeginKnownLong counts a request that is known to be long. It returns false if such requests
-// use half of the connections already, or if the client has its share of that half. Otherwise,
-// EndKnownLong must follow.
+// AdmitLongRunning registers a request that is known in advance to be long-running. It returns
+// false if such requests already hold half of the connections, or if client has used up its share
+// of that half. If it returns true, the caller must call ReleaseLongRunning.
 func (p *Pool) BeginKnownLong(client netip.Addr) bool {
 	if !p.knownLong.TryAcquire(client, 1, p.half()) {
 		return false
@@ -25,34 +25,35 @@ func (p *Pool) BeginKnownLong(client netip.Addr) bool {
 	return true
 }
 
-// EndKnownLong ends BeginKnownLong.
+// ReleaseLongRunning undoes AdmitLongRunning.
 func (p *Pool) EndKnownLong(client netip.Addr) {
 	p.knownLong.Release(client, 1)
 	p.EndLong(client)
 }
 
-// BeginLong counts a request that has taken long. EndLong must follow, or TryEvict with the result
-// true.
+// TrackLongRunning registers a request that has turned out to be long-running. The caller must
+// later call UntrackLongRunning, unless TryEvict returns true for the request.
 func (p *Pool) BeginLong(client netip.Addr) { p.long.TryAcquire(client, 1, math.MaxInt64) }
 
-// EndLong ends BeginLong.
+// UntrackLongRunning undoes TrackLongRunning.
 func (p *Pool) EndLong(client netip.Addr) { p.long.Release(client, 1) }
 
-// IsHalfLong reports whether long requests use half of the connections or more.
+// AtLongRunningLimit reports whether long-running requests hold at least half of the connections.
 func (p *Pool) IsHalfLong() bool {
 	used := p.long.Used()
 	return used > 0 && used >= p.half()
 }
 
-// HasHalf reports whether the long requests of one client use half of the connections or more.
+// ClientAtLongRunningLimit is like AtLongRunningLimit but counts only the given client's requests.
 func (p *Pool) HasHalf(client netip.Addr) bool { return p.long.Of(client) >= p.half() }
 
-// TryEvict reports whether a long response must end because a request of another client waits for a
-// connection. It returns true once for each such request, and only while the client's long requests
-// use more than half of the connections.
+// TryEvict reports whether one of client's long-running responses must be aborted because another
+// client is waiting for a connection. It returns true at most once per waiting request, and only
+// while client's long-running requests hold more than half of the connections.
 func (p *Pool) TryEvict(client netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.open() < p.limits.Open || p.long.Of(client) <= p.half() {
 		return false
 	}
@@ -60,6 +61,7 @@ func (p *Pool) TryEvict(client netip.Addr) bool {
 	if i < 0 {
 		return false
 	}
+
 	p.waiting[i].isPromised = true
 	p.long.Release(client, 1)
 	return true

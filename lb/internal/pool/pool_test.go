@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// acceptor returns the address of a backend that accepts connections and sends nothing.
+// idleBackend returns the address of a backend that accepts connections but never responds.
 func acceptor(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -29,7 +29,8 @@ func acceptor(t *testing.T) string {
 	return ln.Addr().String()
 }
 
-// want calls Get in a goroutine, and returns a channel for the error.
+// getAsync calls Get in the background, drops the connection and sends the error on the returned
+// channel.
 func (p *Pool) want(deadline time.Time) <-chan error {
 	out := make(chan error, 1)
 	go func() {
@@ -42,10 +43,12 @@ func (p *Pool) want(deadline time.Time) <-chan error {
 	return out
 }
 
+// awaitWaiters blocks until exactly n requests are queued for a connection.
 func (p *Pool) waiters(t *testing.T, n int) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
+
 	for end := time.Now().Add(time.Minute); ; <-tick.C {
 		p.mu.Lock()
 		got := len(p.waiting)
@@ -54,12 +57,13 @@ func (p *Pool) waiters(t *testing.T, n int) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%d wait, want %d", got, n)
+			t.Fatalf("%d requests are waiting for a connection, want %d", got, n)
 		}
 	}
 }
 
-// A request that waits for a connection to a backend that is removed can try another backend at once.
+// When a backend is removed, requests queued for its connections must be woken so that they can try
+// another backend.
 func TestPoolCloseWakesWaiters(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
@@ -70,25 +74,27 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 	}
 	first, second := p.want(far), p.want(far)
 	p.waiters(t, 2)
+
 	p.Close()
 	for _, ch := range []<-chan error{first, second} {
 		select {
 		case err := <-ch:
 			if !errors.Is(err, ErrClosed) {
-				t.Errorf("the wait ended with %v, want %v", err, ErrClosed)
+				t.Errorf("queued Get returned %v, want %v", err, ErrClosed)
 			}
 		case <-time.After(time.Minute):
-			t.Fatal("it still waits")
+			t.Fatal("Get is still blocked a minute after Close")
 		}
 	}
+
 	p.Put(u)
 	if n := p.Size(); n != 0 {
 		t.Errorf("%d connections are open, want 0", n)
 	}
 }
 
-// After a reload with a lower limit, closed connections are only replaced when there are fewer than
-// the limit.
+// After the limit is lowered, closed connections must not be replaced until the pool is below the
+// new limit.
 func TestPoolShrinks(t *testing.T) {
 	t.Parallel()
 	limits := Limits{Open: 3, Idle: 3, IdleFor: time.Minute, BufferSize: 4096}
@@ -104,15 +110,17 @@ func TestPoolShrinks(t *testing.T) {
 	}
 	waiting := p.want(far)
 	p.waiters(t, 1)
+
 	limits.Open = 1
 	p.Configure(limits)
 	for i, u := range taken {
 		p.waiters(t, 1)
 		p.Drop(u)
 		if i < 2 && p.Size() != 2-i {
-			t.Errorf("after %d ended, %d are open, want %d", i+1, p.Size(), 2-i)
+			t.Errorf("Size after dropping %d connections = %d, want %d", i+1, p.Size(), 2-i)
 		}
 	}
+
 	if err := <-waiting; err != nil {
 		t.Error(err)
 	}
@@ -121,8 +129,8 @@ func TestPoolShrinks(t *testing.T) {
 	}
 }
 
-// If another leader is published while a write is being sent, either Claim returns false or
-// AbortWrites closes the connection.
+// If the leader changes while a write is being sent, either BindToLeader must return false or
+// AbortWrites must close the connection.
 func TestClaimOrBreak(t *testing.T) {
 	t.Parallel()
 	far := time.Now().Add(time.Hour)
@@ -134,22 +142,25 @@ func TestClaimOrBreak(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		elected := make(chan struct{})
 		go func() { defer close(elected); p.AbortWrites(2) }()
 		switch round % 3 {
 		case 0:
-			<-elected // it is too late
+			<-elected // let AbortWrites win the race
 		case 1:
 			runtime.Gosched()
 		}
 		claimed := p.BindToLeader(u, 1)
 		<-elected
+
 		p.mu.Lock()
 		broken := u.broken
 		p.mu.Unlock()
 		if claimed && !broken {
-			t.Fatal("the write stays with a leader that was replaced")
+			t.Fatal("BindToLeader succeeded, but AbortWrites did not close the connection to the old leader")
 		}
+
 		p.Put(u)
 		if n := p.Size(); broken && n != 0 || !broken && n != 1 {
 			t.Fatalf("broken: %v, and %d connections are kept, want none if broken and 1 otherwise", broken, n)
@@ -158,8 +169,8 @@ func TestClaimOrBreak(t *testing.T) {
 	}
 }
 
-// AbortWrites does not close a connection that serves another request after its claim. It ends the
-// waits for a connection.
+// AbortWrites must fail the waiters, but not close a previously bound connection that has since
+// been reused for another request.
 func TestAbortWritesSparesOthers(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
@@ -176,36 +187,39 @@ func TestAbortWritesSparesOthers(t *testing.T) {
 	u.isBound.Store(true)
 	p.Put(u)
 	if again := get(); again != u {
-		t.Fatal("the connection was not kept")
+		t.Fatal("Get opened a new connection instead of reusing the idle one")
 	}
 	waiting := p.want(far)
 	p.waiters(t, 1)
+
 	if n := p.AbortWrites(1); n != 0 {
-		t.Errorf("%d were broken off, want 0", n)
+		t.Errorf("AbortWrites closed %d connections, want 0", n)
 	}
 	if err := <-waiting; !errors.Is(err, ErrNewLeader) {
-		t.Errorf("the wait ended with %v, want ErrNewLeader", err)
+		t.Errorf("queued Get returned %v, want ErrNewLeader", err)
 	}
 	if _, err := u.Conn.Write([]byte("x")); err != nil {
-		t.Errorf("the other request's connection: got %v, want it to stay open", err)
+		t.Errorf("write on the reused connection failed after AbortWrites: %v", err)
 	}
 }
 
-// The pool opens a limited number of connections at the same time, and one for each request.
+// The pool should dial once per request, but no more than maxDials at a time.
 func TestPoolDialsAFewAtOnce(t *testing.T) {
 	t.Parallel()
 	limits := Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}
-	dials := make(chan func(), limits.Open) // they never begin, unless the test runs them
+	dials := make(chan func(), limits.Open) // dials do not start until the test runs them
 	p := New(acceptor(t), limits, func(run func()) { dials <- run }, zap.NewNop())
 	defer p.Close()
+
 	var results []<-chan error
 	for i := range maxDials + 2 {
 		results = append(results, p.want(time.Now().Add(time.Minute)))
 		p.waiters(t, i+1)
 	}
 	if len(dials) != maxDials {
-		t.Fatalf("%d connections are being opened, want %d", len(dials), maxDials)
+		t.Fatalf("%d dials are in flight, want %d", len(dials), maxDials)
 	}
+
 	for _, result := range results {
 		dial := <-dials
 		dial()
@@ -218,16 +232,17 @@ func TestPoolDialsAFewAtOnce(t *testing.T) {
 	}
 }
 
-// Connections with TLS are used again.
 func TestPoolWithTLS(t *testing.T) {
 	t.Parallel()
 	backend := httptest.NewTLSServer(http.NotFoundHandler())
 	defer backend.Close()
+
 	p := New(backend.Listener.Addr().String(), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	defer p.Close()
 	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
-	config.ServerName = "example.com" // of the test certificate
+	config.ServerName = "example.com" // matches httptest's certificate
 	p.TLS.Store(config)
+
 	get := func() *Conn {
 		t.Helper()
 		u, err := p.Get(context.Background(), netip.Addr{}, time.Now().Add(time.Minute), false)
@@ -239,7 +254,7 @@ func TestPoolWithTLS(t *testing.T) {
 	u := get()
 	p.Put(u)
 	if again := get(); again != u {
-		t.Error("the connection was not kept")
+		t.Error("Get opened a new connection instead of reusing the idle one")
 	}
 	if err := u.CloseWrite(); err != nil {
 		t.Error(err)
@@ -247,7 +262,8 @@ func TestPoolWithTLS(t *testing.T) {
 	p.Drop(u)
 }
 
-// A handshake goes on when its request stops waiting. Later requests wait for the same one.
+// A handshake should continue after its request times out, and later requests should wait for it
+// rather than start another.
 func TestHandshakeOutlastsItsRequest(t *testing.T) {
 	t.Parallel()
 	var handshakes atomic.Int64
@@ -260,34 +276,38 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 	}}
 	backend.StartTLS()
 	defer backend.Close()
+
 	limits := Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096, ConnectTimeout: time.Minute}
 	p := New(backend.Listener.Addr().String(), limits, func(run func()) { go run() }, zap.NewNop())
 	defer p.Close()
 	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
-	config.ServerName = "example.com"                           // of the test certificate
+	config.ServerName = "example.com"                           // matches httptest's certificate
 	config.ClientSessionCache = tls.NewLRUClientSessionCache(1) // so that the server sends a ticket
 	p.TLS.Store(config)
+
 	for range 3 {
 		if err := <-p.want(time.Now().Add(20 * time.Millisecond)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("during the handshake: got %v, want a timeout", err)
+			t.Errorf("Get during the handshake returned %v, want a timeout", err)
 		}
 	}
+
 	close(proceed)
 	harness.Eventually(t, "an idle connection", func() error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if len(p.idle) == 0 {
-			return errors.New("there is none")
+			return errors.New("no connection is idle")
 		}
 		return nil
 	})
+
 	if err := <-p.want(time.Now().Add(time.Minute)); err != nil || handshakes.Load() != 1 {
 		t.Errorf("got error %v after %d handshakes, want a connection after 1", err, handshakes.Load())
 	}
 }
 
-// A long response ends only for a request of another client, once for each, and leaves its client
-// half of the connections.
+// One response is evicted for each request that another client has waiting, until the slow client
+// is down to half of the connections.
 func TestYield(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
@@ -299,17 +319,18 @@ func TestYield(t *testing.T) {
 		}
 		p.BeginLong(slow)
 	}
+
 	for i, c := range []struct {
 		waits netip.Addr
 		want  bool
 	}{{slow, false}, {other, true}, {other, true}, {other, false}} {
-		go func() { _, _ = p.Get(context.Background(), c.waits, far, false) }() // ends with the pool
+		go func() { _, _ = p.Get(context.Background(), c.waits, far, false) }() // returns when the pool is closed
 		p.waiters(t, i+1)
 		if got := p.TryEvict(slow); got != c.want {
-			t.Errorf("with %d waiting requests: %v, want %v", i+1, got, c.want)
+			t.Errorf("TryEvict with %d waiters = %v, want %v", i+1, got, c.want)
 		}
 		if p.TryEvict(slow) {
-			t.Errorf("with %d waiting requests, two responses end for the last one", i+1)
+			t.Errorf("second TryEvict with %d waiters = true, want at most one eviction per waiter", i+1)
 		}
 	}
 	p.Close()

@@ -9,12 +9,13 @@ import (
 	"github.com/dengine/dengine/lb/internal/policy"
 )
 
-// The error after a timeout names the limit that has ended the attempt, and its setting.
+// A timeout error should say which timeout expired and which setting controls it.
 func TestTimeoutNamesItsSetting(t *testing.T) {
 	t.Parallel()
 	const s = time.Second
 	now := time.Now()
 	early := attempt{began: now, deadline: now.Add(5 * s), isEarly: true}
+
 	for want, x := range map[string]*exchange{
 		"5m0s (--backend-timeout)":                       {isAppRequest: true, settings: &Settings{BackendTimeout: 300 * s}},
 		"2s (--backend-timeout)":                         {settings: &Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},

@@ -6,31 +6,35 @@ import (
 	"time"
 )
 
-// Long requests must not use all connections to a backend. Requests that are known to be long need
-// admission, and get at most half of them. Other requests turn out to be long too late for that. If
-// a client's long requests use more than half of the connections while another client waits, a
-// streamed response is evicted. Tunnels and requests that wait for a response are never evicted.
+// This file keeps long-running requests from exhausting a backend's connections.
+//
+// Requests that we know in advance to be long-running go through admission control and are limited
+// to half of the connections. For the rest, we find out too late to reject them. Instead, if one
+// client's long-running requests hold more than half of the connections while another client is
+// waiting, one of its streamed responses is evicted. Tunnels and requests that are still waiting
+// for a response are never evicted.
 
-// slowAfter is how long a request may use a connection to a backend before it counts as a long one.
+// longRunningThreshold is how long a request can hold a backend connection before it counts as
+// long-running.
 const slowAfter = time.Second
 
 var (
-	// errTooManyLong means that the requests that are known to be long, or the long requests of this
-	// client, have used up their part of a backend's connections.
+	// errLongRunningLimit means that either the known long-running requests as a whole or this
+	// client's long-running requests have used up their share of a backend's connections.
 	errTooManyLong = errors.New("long-running requests are already using too many backend connections")
-	// errEvicted means that the balancer has ended a long response because another client needed its
-	// connection to the backend.
+	// errEvicted means that a streamed response was aborted to free its backend connection for
+	// another client.
 	errEvicted = errors.New("the client's long-running requests were using more than half of --backend-connections " +
 		"while another client was waiting for a connection")
 )
 
-// isKnownLong reports whether the request is known to be long before it is sent: a streamed body, a
-// switch of protocols or a long poll.
+// knownLongRunning reports whether we can tell in advance that the request will be long-running, as
+// with streamed uploads, protocol upgrades and long polls.
 func (x *exchange) isKnownLong() bool { return x.upload != nil || x.isUpgrade() || x.pollTime > 0 }
 
-// admit reports whether the client may use a connection to the backend now. If so, it counts a
-// request that is known to be long. While connections are scarce, admit also refuses the short
-// requests of a client whose long requests use half of the connections.
+// admit reports whether the client may use a backend connection now. If it admits a known
+// long-running request, it registers it with the pool. When connections are scarce, even short
+// requests are rejected if the client's long-running requests hold half of the connections.
 func (x *exchange) admit() bool {
 	backend := x.attempt.backend
 	if !backend.Accepts(x.clientAddr) {
@@ -39,12 +43,14 @@ func (x *exchange) admit() bool {
 	if !x.isKnownLong() {
 		return true
 	}
+
 	x.attempt.isLong = backend.Pool.BeginKnownLong(x.clientAddr)
 	return x.attempt.isLong
 }
 
-// noteSlow counts a request for which the backend has needed slowAfter. Requests to the nodes' API do
-// not count: they may all wait for a leader.
+// trackLongRunning registers an app request as long-running once the attempt has taken
+// longRunningThreshold. Node API requests are exempt because they could all be waiting for a
+// leader.
 func (x *exchange) noteSlow(now time.Time) {
 	if !x.attempt.isLong && x.isAppRequest && now.Sub(x.attempt.began) >= slowAfter {
 		x.attempt.isLong = true
@@ -52,7 +58,7 @@ func (x *exchange) noteSlow(now time.Time) {
 	}
 }
 
-// endLong reverses admit and noteSlow.
+// untrackLongRunning undoes the registration made by admit or trackLongRunning.
 func (x *exchange) endLong() {
 	switch {
 	case !x.attempt.isLong:
@@ -64,34 +70,38 @@ func (x *exchange) endLong() {
 	x.attempt.isLong = false
 }
 
-// watchEviction counts a request whose response has begun once it has taken slowAfter. From then
-// on, it closes both connections if another client needs the one to the backend more: see
-// pool.Pool.TryEvict. The caller must call end after the response. The result reports whether the
-// connections were closed.
+// watchEviction registers a streamed response as long-running once the attempt has taken
+// longRunningThreshold. From then on the response can be evicted in favour of another client (see
+// pool.Pool.TryEvict), which closes both the client and backend connections.
+//
+// The caller must call stop when the response is done. stop reports whether it was evicted.
 func (x *exchange) watchEviction() (end func() bool) {
 	conns := x.attempt.backend.Pool
 	conn := x.attempt.conn
 	ended := make(chan struct{})
 	wasEvicted := false
+
 	timer := time.AfterFunc(slowAfter-time.Since(x.attempt.began), func() {
 		conns.BeginLong(x.clientAddr)
 		for !conns.TryEvict(x.clientAddr) {
 			select {
 			case <-ended:
 				return
-			case <-time.After(rand.N(slowAfter)): // random, so that one of many checks comes soon
+			case <-time.After(rand.N(slowAfter)): // jitter, so that one of the many watchers checks soon
 			}
 		}
+
 		wasEvicted = true
 		x.client.Conn().CloseSoon()
 		_ = conn.Close()
 		<-ended
 	})
+
 	return func() bool {
 		if !timer.Stop() {
-			// The timer's function runs. After it has received this, wasEvicted does not change.
+			// The callback has started. Once it receives from done, evicted is safe to read.
 			ended <- struct{}{}
-			if !wasEvicted { // otherwise, TryEvict has ended the count
+			if !wasEvicted { // otherwise TryEvict has already unregistered the request
 				conns.EndLong(x.clientAddr)
 			}
 		}

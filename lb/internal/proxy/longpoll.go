@@ -10,23 +10,25 @@ import (
 	"github.com/dengine/dengine/lb/internal/policy"
 )
 
-// A long poll is a read of the nodes' API that waits for a change. It has a connection of its own,
-// and moves to another node with the time that it has left.
+// A long poll is a node API read that blocks until something changes. It always uses a dedicated
+// connection. If it fails over, the next node waits only for the time that remains.
 
-// pollCheckInterval is the time between two checks of a long poll. There may be thousands of them.
+// pollCheckInterval is how often a long poll is checked. It is fairly long because there can be
+// thousands of them.
 const pollCheckInterval = 400 * time.Millisecond
 
-// errDraining ends an attempt of a long poll, so that the next one can ask for a response immediately.
+// errDraining aborts a long poll's attempt so that the retry can ask for an immediate response.
 var errDraining = errors.New("the balancer is draining")
 
-// pollTime returns how long a request may wait for a change, or 0 if it is no long poll.
+// parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
 func pollTime(api policy.API, target []byte) time.Duration {
 	_, query, _ := bytes.Cut(target, []byte("?"))
 	isRead := api == policy.APIKey || api == policy.APIScan
 	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
 		return 0
 	}
-	values, _ := url.ParseQuery(string(query)) // the node reports errors
+
+	values, _ := url.ParseQuery(string(query)) // leave validation to the node
 	wait, _ := protocol.ParseWait(values.Get(protocol.ArgWait))
 	return wait
 }
@@ -39,8 +41,9 @@ func (x *exchange) waitedMillis() uint64 {
 	return uint64(x.attempt.began.Sub(x.record.Start).Milliseconds())
 }
 
-// checkDrain returns errDraining once, if the balancer stops during a long poll. While the port is
-// open, a poll may first wait for pollCheckInterval, because its client sends the next one immediately.
+// checkStopping returns errDraining, at most once per request, if the balancer is shutting down
+// during a long poll. While the listener is still open, each poll is first allowed to run for
+// pollCheckInterval. Clients poll again immediately, so they would otherwise spin.
 func (x *exchange) checkDrain(now time.Time) error {
 	if x.pollTime == 0 || x.mustEndPoll || !x.proxy.IsStopping.Load() {
 		return nil
@@ -48,12 +51,13 @@ func (x *exchange) checkDrain(now time.Time) error {
 	if !x.client.IsClosing() && now.Sub(x.record.Start) < pollCheckInterval {
 		return nil
 	}
+
 	x.mustEndPoll = true
 	return errDraining
 }
 
-// forgetFailures resets the backends that a long poll has tried, and its backoff, once it has waited
-// at a node for a while. A long poll may live through many failovers.
+// resetPollRetries resets a long poll's backoff and its list of tried backends if the last attempt
+// lasted a while. This lets one poll survive many failovers.
 func (x *exchange) forgetFailures() {
 	if x.pollTime > 0 && time.Since(x.attempt.began) >= checkInterval {
 		x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)

@@ -13,12 +13,13 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// errClientGone ends the wait for a response whose client has left.
 var errClientGone = errors.New("the client disconnected")
 
-// deliver makes the backend's response that of the client. It returns true if more of it has to
-// arrive: the server then calls finish at the end. If a write is still in doubt, the client gets
-// the backend's status and body, but protocol.HeaderOutcome says that the outcome is unknown.
+// forwardResponse relays the backend's response to the client. It reports whether the response is
+// being streamed, in which case the server's callback calls finish when it completes.
+//
+// If a write is still in doubt, the backend's status and body are forwarded, but
+// protocol.HeaderOutcome is set to unknown.
 func (x *exchange) deliver() (isStreamed bool) {
 	response := &x.buffers.response
 	x.record.Status = response.Status
@@ -28,8 +29,9 @@ func (x *exchange) deliver() (isStreamed bool) {
 		IsInDoubt:   x.numbering.isInDoubt,
 		ID:          x.buffers.request.ID,
 	})
+
 	switch {
-	case x.attempt.conn == nil: // the whole body has arrived
+	case x.attempt.conn == nil: // the body is fully buffered
 		x.record.Bytes = int64(len(x.attempt.body))
 		x.client.Response.SetBody(x.attempt.body)
 		return false
@@ -38,23 +40,26 @@ func (x *exchange) deliver() (isStreamed bool) {
 	default:
 		x.stream()
 	}
+
 	x.record.Streamed = true
 	return true
 }
 
-// stream makes the server send the body as it arrives.
+// streamResponse arranges for the server to forward the response body as it arrives.
 func (x *exchange) stream() {
 	backend := x.attempt.backend
-	x.attempt.conn.Unbind()          // the client gets a part of the response, so no other backend can take over
-	x.attempt.deadline = time.Time{} // from now on, each read has its own timeout
+	x.attempt.conn.Unbind()          // too late to fail over once the client sees part of the response
+	x.attempt.deadline = time.Time{} // switch to a per-read idle timeout
 	x.releaseNumber()
-	x.endLong() // watchEviction counts the request from now on
+	x.endLong() // watchEviction takes over the accounting
+
 	backend.InFlight.Add(1)
 	stopWatching := x.watchEviction()
 	var err error
 	if x.buffers.response.Length != 0 {
-		err = errClientGone // unless the server asks for the body
+		err = errClientGone // in case the server never calls write
 	}
+
 	write := func(w io.Writer) error {
 		err = x.copyBody(w)
 		if err != nil && x.hasBrokenUpload() {
@@ -62,6 +67,7 @@ func (x *exchange) stream() {
 		}
 		return err
 	}
+
 	x.client.Send(x.buffers.response.Length, write, func() {
 		if err == nil {
 			x.endSender()
@@ -69,6 +75,7 @@ func (x *exchange) stream() {
 		if stopWatching() {
 			err = errEvicted
 		}
+
 		backend.InFlight.Add(-1)
 		if err == nil {
 			backend.Pool.Done(x.attempt.conn, x.buffers.response.KeepsAlive)
@@ -80,16 +87,18 @@ func (x *exchange) stream() {
 	})
 }
 
-// errClientStalled means that a part of a long response could not be sent.
+// errClientStalled means that writing a streamed response to the client failed.
 var errClientStalled = errors.New("the client disconnected or read nothing")
 
-// errUploadBroken means that a response ended early after its request had done so.
+// errUploadFailed means that a response was cut short after the client failed to finish its
+// request.
 var errUploadBroken = errors.New("the client did not send the whole request")
 
-// copyBody sends the body of a long response to the client.
+// copyBody copies a streamed response body to w.
 func (x *exchange) copyBody(w io.Writer) error {
 	buf := copyBuffers.Get().(*copyBuffer)
 	defer copyBuffers.Put(buf)
+
 	response := &x.buffers.response
 	body := response.Body(x.attempt.conn.Reader, len(x.attempt.body))
 	part := x.attempt.body
@@ -102,10 +111,12 @@ func (x *exchange) copyBody(w io.Writer) error {
 		if errRead != nil {
 			break
 		}
+
 		var n int
 		n, errRead = body.Read(buf[:])
 		part = buf[:n]
 	}
+
 	switch {
 	case errRead == io.EOF && x.record.Bytes < int64(response.Length):
 		return io.ErrUnexpectedEOF
@@ -117,8 +128,8 @@ func (x *exchange) copyBody(w io.Writer) error {
 	return errRead
 }
 
-// breakReason describes why a body was not sent to its end, and logs it unless the client was the
-// cause.
+// reportStreamError returns a description of why a response body was cut short. It also logs the
+// error, unless the client caused it.
 func (x *exchange) breakReason(err error) string {
 	var cause string
 	switch {
@@ -131,6 +142,7 @@ func (x *exchange) breakReason(err error) string {
 	default:
 		cause = "the backend" + breakCause(err)
 	}
+
 	problem := &protocol.Problem{Status: x.record.Status, Code: "response_incomplete", Message: cause}
 	x.proxy.Traffic.LogError(x.attempt.backend.Name(), problem, err)
 	return cause

@@ -12,18 +12,19 @@ import (
 	"github.com/dengine/dengine/lb/internal/traffic"
 )
 
-// tryBackends sends the request to backends. It returns true if the last attempt has the response
-// for the client, and false after it has made an error the response.
+// tryBackends runs the retry loop and reports whether the last attempt produced a response to
+// forward. If not, it has already responded to the client with an error.
 func (x *exchange) tryBackends() bool {
 	if x.isKeyRead() {
 		x.proxy.keyReads.Add(1)
 		defer x.proxy.keyReads.Add(-1)
 	}
-	now := time.Now() // the time that the client took for a buffered body does not count
+
+	now := time.Now() // excludes the time spent buffering the body
 	x.holding.readDeadline = now.Add(x.timeout())
 	x.holding.holdUntil = now.Add(x.holdTimeout())
 
-	backend := x.pickBackend(x.view()) // nil: the next attempt has to wait for a backend
+	backend := x.pickBackend(x.view()) // if nil, hold the request before the next attempt
 	needsNewConn := false
 	for {
 		waited := waitReady
@@ -41,21 +42,26 @@ func (x *exchange) tryBackends() bool {
 		result := x.send(backend, needsNewConn)
 		x.reportAttempt(&result)
 		x.forgetFailures()
+
 		if x.isNumberDeclined(result) {
 			x.dropConn()
-			if x.numbering.isInDoubt { // another version of the program may have executed the write
+			if x.numbering.isInDoubt {
+				// The earlier attempt may have been executed by a different version of the
+				// application.
 				x.failInDoubt("the leader was lost before it responded, and this route cannot deduplicate a retried request")
 				return false
 			}
-			if x.checkClient() == waitClientLeft { // as before any other retry of a write
+			if x.checkClient() == waitClientLeft { // checked before every write retry; see below
 				x.failWait(waitClientLeft)
 				return false
 			}
-			// The route has not run, so the same backend gets the write again, without a number.
+
+			// The handler did not run, so retry on the same backend without a sequence number.
 			x.numbering.isDeclined = true
 			x.numbering.isWanted = false
 			continue
 		}
+
 		verdict := x.decide(result)
 		if verdict == policy.Forward {
 			return true
@@ -63,22 +69,25 @@ func (x *exchange) tryBackends() bool {
 
 		x.dropConn()
 		x.recordFailedAttempt(result)
-		// A write must not be executed after its client has left, because it could overwrite the
-		// client's next write. hold checks this for the retries that wait.
+
+		// Don't retry a write after the client has disconnected, or it could overwrite the client's
+		// next write. For delayed retries, hold does this check.
 		retriesAtOnce := verdict == policy.RetrySame || verdict == policy.RetryOther
 		if !x.isRead && retriesAtOnce && x.checkClient() == waitClientLeft {
 			x.failWait(waitClientLeft)
 			return false
 		}
-		// A write that was sent and lost never gets RetrySame or RetryOther, only Replay or Fail.
+
+		// RetrySame and RetryOther are safe for writes: one that was sent but never answered can
+		// only yield Replay or Fail.
 		needsNewConn = verdict == policy.RetrySame
-		switch verdict { // RetrySame keeps the backend
+		switch verdict { // RetrySame needs no case because the backend is unchanged
 		case policy.RetryOther:
 			backend = x.alternative()
 		case policy.Hold:
-			x.releaseNumber() // the write was not executed, so its number need not delay others
+			x.releaseNumber() // not executed, so free the slot for other writes while we wait
 			backend = nil
-		case policy.Replay: // the write keeps its number, by which the next leader recognises it
+		case policy.Replay: // keep the sequence number so that the next leader can deduplicate
 			backend = nil
 		case policy.Fail:
 			x.failAttempt(result)
@@ -88,8 +97,8 @@ func (x *exchange) tryBackends() bool {
 	}
 }
 
-// decide returns what follows an attempt. It also records what the attempt means for later ones:
-// whether the request was sent, whether the write is in doubt, and how long it may wait.
+// decide returns what to do after an attempt. It also updates the state that later attempts depend
+// on: whether the request has been sent, whether the write is in doubt, and the hold deadline.
 func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	wasLostTwice := x.noteLoss(result)
 	situation := policy.Situation{
@@ -103,40 +112,47 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 		HasUsedRetry:  x.wasSent && !x.isRoute,
 		MayCrashNodes: wasLostTwice,
 	}
+
 	x.wasSent = x.wasSent || result.Sent
 	x.numbering.isInDoubt = situation.InDoubt()
 	if x.numbering.isInDoubt && !situation.InDoubtBefore {
 		x.proxy.Traffic.InterruptedWrites.Add(1)
 	}
+
 	hasLostLeader := x.numbering.isInDoubt && result.Uncertain() && situation.HasNumber && result.End != policy.TimedOut
 	if hasLostLeader && !x.holding.isExtended {
-		// The write begins to wait for a leader only now. Only the first loss extends the time, or a
-		// backend that breaks every response would extend it without end. A timeout extends nothing,
-		// because the write has already spent that time waiting for its leader.
+		// Restart the hold timeout, since the wait for a new leader only starts now. Do this at
+		// most once, or a backend that drops every response could keep the write alive forever. A
+		// timed-out attempt does not qualify, because that time was already spent waiting for the
+		// leader.
 		x.holding.holdUntil = time.Now().Add(x.holdTimeout())
 		x.holding.isExtended = true
 	}
-	if result.Succeeded() { // the common case needs neither the clock nor another backend
+
+	if result.Succeeded() { // fast path: avoid reading the clock and picking an alternative
 		return policy.Forward
 	}
+
 	deadline := x.holding.holdUntil
 	if x.isRead {
-		deadline = x.holding.readDeadline // hold also limits a read's waits to HoldTimeout
+		deadline = x.holding.readDeadline // hold separately enforces HoldTimeout
 	}
 	situation.HasAlternative = x.alternative() != nil
 	situation.HasTime = time.Now().Before(deadline)
 	return policy.Decide(situation)
 }
 
-// loss identifies a node that has lost a request: its connection broke after the request was sent.
+// A loss identifies a node on which a request was lost, meaning that the connection broke after the
+// request was sent.
 type loss struct {
 	backend *routing.Backend
-	term    uint64 // distinguishes a leader from the same node after a restart; 0 for a read
+	term    uint64 // distinguishes a leader from itself after a restart; zero for reads
 }
 
-// noteLoss records the first node that loses a request to a route, and reports whether a second one
-// has lost it now. The route's handler may then be what crashes the nodes. Nodes are counted, and
-// not attempts, because a node that is dying can lose the same request on several connections.
+// recordLoss remembers the first node on which a route request is lost. It reports whether the
+// request has now been lost on a second node, in which case its handler may be crashing them. We
+// count nodes rather than attempts because a dying node can lose the same request on several
+// connections.
 func (x *exchange) noteLoss(result policy.Attempt) bool {
 	if !x.isRoute || !result.Sent || result.End != policy.Broken {
 		return false
@@ -146,14 +162,15 @@ func (x *exchange) noteLoss(result policy.Attempt) bool {
 	return latest != x.firstLoss
 }
 
-// maxFailedAttempts is how many failed attempts of a request the access log describes.
+// maxLoggedAttempts limits the number of failed attempts listed in an access log entry.
 const maxFailedAttempts = 8
 
-// recordFailedAttempt records why an attempt brought no response for the client.
+// recordFailedAttempt adds the attempt and the reason it failed to the access log entry.
 func (x *exchange) recordFailedAttempt(result policy.Attempt) {
 	if len(x.record.Tries) == maxFailedAttempts {
 		return
 	}
+
 	code := protocol.ParseProblem(x.attempt.body).Code
 	cause := strings.TrimSpace(fmt.Sprintf("it returned %d %s", result.Status, code))
 	if result.End != policy.Responded {

@@ -13,31 +13,32 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// A backend may respond while it reads a request, or instead of reading it. So a long body is sent
-// by its own goroutine, and the exchange reads the response concurrently.
+// A backend can respond before it has finished reading the request, or without reading it at all.
+// Large request bodies are therefore sent from a separate goroutine while the exchange reads the
+// response.
 
-// copyBuffer is memory for a part of a long body.
 type copyBuffer [message.ShortResponse]byte
 
 var copyBuffers = sync.Pool{New: func() any { return new(copyBuffer) }}
 
-// sender sends the long body of one attempt.
+// A bodySender sends a large or streamed request body for one attempt.
 type sender struct {
 	conn    *pool.Conn
-	timeout time.Duration // for each write
+	timeout time.Duration // applies to each write
 	ended   chan struct{}
 
-	// The following fields may be read after ended is closed.
+	// Valid once done is closed.
 	endedAt    time.Time
-	errClient  error // why the body could not be read
-	errBackend error // why it could not be written
+	errClient  error // error reading from the client
+	errBackend error // error writing to the backend
 }
 
-// startSender begins to send the body, after the head has been sent.
+// startSender starts sending the body in the background. The headers must already have been sent.
 func (x *exchange) startSender(conn *pool.Conn) {
 	s := &sender{conn: conn, timeout: x.timeout(), ended: make(chan struct{})}
 	x.attempt.sender = s
 	x.attempt.awaitsSender = true
+
 	if x.upload == nil {
 		go s.run(bytes.NewReader(x.client.Body), false)
 	} else {
@@ -51,34 +52,38 @@ func (s *sender) run(body io.Reader, isChunked bool) {
 	if isChunked {
 		to = &chunks
 	}
+
 	buf := copyBuffers.Get().(*copyBuffer)
 	_, err := io.CopyBuffer(to, body, buf[:])
 	copyBuffers.Put(buf)
 	if err == nil && isChunked {
 		err = chunks.Close()
 	}
+
 	if s.errBackend == nil {
 		s.errClient = err
 	}
 	isCutOff := s.errClient != nil
 	s.endedAt = time.Now()
 	close(s.ended)
+
 	if isCutOff {
-		// The backend must not wait for the rest, but a response that has begun may continue. This
-		// comes last, so that the exchange knows the cause of what the backend does next.
-		_ = s.conn.Conn.CloseWrite() // fails if the connection has been dropped
+		// Half-close, so that the backend stops waiting for the body but can still finish a
+		// response it has started. This must happen after done is closed, so that the exchange sees
+		// clientErr before it sees the backend's reaction.
+		_ = s.conn.Conn.CloseWrite() // the connection may already be closed
 	}
 }
 
 // Write implements io.Writer.
 func (s *sender) Write(p []byte) (int, error) {
-	_ = s.conn.SetWriteDeadline(time.Now().Add(s.timeout)) // if this fails, so does Write
+	_ = s.conn.SetWriteDeadline(time.Now().Add(s.timeout)) // Write will report any error
 	n, err := s.conn.Write(p)
 	s.errBackend = err
 	return n, err
 }
 
-// isRunning reports whether the body is being sent. s may be nil.
+// running reports whether the body is still being sent. s may be nil.
 func (s *sender) isRunning() bool {
 	if s == nil {
 		return false
@@ -91,14 +96,14 @@ func (s *sender) isRunning() bool {
 	}
 }
 
-// hasBrokenUpload reports whether the client has failed to send the body.
+// uploadFailed reports whether reading the request body from the client failed.
 func (x *exchange) hasBrokenUpload() bool {
 	s := x.attempt.sender
 	return s != nil && !s.isRunning() && s.errClient != nil
 }
 
-// followSender adapts the deadline for the head of the response to the end of the sender. It reports
-// whether a streamed body is on its way, so that the backend's time has not begun.
+// checkSender updates the response header deadline once the sender has finished. It reports whether
+// a streamed body is still being uploaded, in which case the backend's timeout has not started yet.
 func (x *exchange) followSender(now time.Time) (isUploading bool, err error) {
 	s := x.attempt.sender
 	if !x.attempt.awaitsSender {
@@ -107,6 +112,7 @@ func (x *exchange) followSender(now time.Time) (isUploading bool, err error) {
 	if s.isRunning() {
 		return x.upload != nil, nil
 	}
+
 	x.attempt.awaitsSender = false
 	if s.errBackend != nil {
 		x.attempt.deadline = now.Add(earlyResponseTimeout)
@@ -116,8 +122,8 @@ func (x *exchange) followSender(now time.Time) (isUploading bool, err error) {
 	return false, s.errClient
 }
 
-// sinceSent returns how long the backend has been silent after it had the whole request. silence is
-// how long it has sent nothing.
+// idleSinceSent returns how much of the backend's idle time has elapsed since the request was fully
+// sent.
 func (x *exchange) sinceSent(now time.Time, silence time.Duration) time.Duration {
 	s := x.attempt.sender
 	switch {
@@ -129,21 +135,24 @@ func (x *exchange) sinceSent(now time.Time, silence time.Duration) time.Duration
 	return min(silence, now.Sub(s.endedAt))
 }
 
-// needsRest reports whether the backend must get the rest of the body even after the end of its
-// response: it has accepted the request, and the client believes that.
+// mustFinishBody reports whether the rest of the request body must be sent even after the response
+// is complete. If the backend has accepted the request, the client will assume that all of it is
+// delivered.
 func (x *exchange) needsRest() bool {
 	response := &x.buffers.response
 	return x.attempt.sender.isRunning() && response.Status < fasthttp.StatusMultipleChoices &&
 		response.Length != http1.Unframed && string(x.client.Head.Method) != fasthttp.MethodHead
 }
 
-// endSender ends the sending of the body after a complete response. The connection is not reused
-// after an incomplete body, because the backend would read the next request as the rest of this one.
+// finishSender waits for or aborts the sender once the response is complete. If the body was not
+// fully sent, the connection cannot be reused, because the backend would parse the next request as
+// the rest of this one.
 func (x *exchange) endSender() {
 	s := x.attempt.sender
 	if s == nil {
 		return
 	}
+
 	if x.needsRest() {
 		<-s.ended
 	}
@@ -153,12 +162,13 @@ func (x *exchange) endSender() {
 	}
 }
 
-// abortSender stops the sender, if it is running, and forgets the errors that this causes.
+// abortSender stops the sender if it is running, and discards the resulting errors.
 func (x *exchange) abortSender() {
 	s := x.attempt.sender
 	if !s.isRunning() {
 		return
 	}
+
 	s.conn.AbortWrites()
 	x.client.AbortBody()
 	<-s.ended
@@ -166,7 +176,7 @@ func (x *exchange) abortSender() {
 	s.errBackend = nil
 }
 
-// sendError stops the sender, and returns the error with which it had ended before.
+// senderError stops the sender and returns its error if it had already failed.
 func (x *exchange) sendError() error {
 	s := x.attempt.sender
 	if s == nil {

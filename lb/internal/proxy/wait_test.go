@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/lb/internal/routing"
 )
 
-// A write in doubt is only sent to a leader that executes each number once, even if the View has
-// changed since the last decision.
+// A write in doubt must only be sent to a leader that deduplicates, even if the View has changed
+// since the decision to retry.
 func TestPickLeader(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ mayHaveNumber, isInDoubt, keepsNumbers, wantsLeader bool }{
@@ -25,6 +25,7 @@ func TestPickLeader(t *testing.T) {
 			x.api = policy.APIWrite
 		}
 		x.numbering.isInDoubt = c.isInDoubt
+
 		if got := x.pickBackend(v) != nil; got != c.wantsLeader {
 			t.Errorf("%+v: got the leader = %v, want %v", c, got, c.wantsLeader)
 		}

@@ -10,55 +10,54 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// TestChoice plays scenes to a balancer and compares the cluster that it serves after each. A scene
-// is written "REPORT… -> CLUSTER", and begins with "late:" if the start of the balancer is some
-// time ago. A report is "ADDRESS=CLUSTER", followed by
+// Each case feeds the balancer a series of steps and checks which cluster it serves after each one.
+// A step has the form "REPORT… -> CLUSTER", prefixed with "late:" if startupWait has elapsed. A
+// report has the form "ADDRESS=CLUSTER", optionally followed by:
 //
-//	<X,Y   the cluster began with the data of X, and X with those of Y
+//	<X,Y   the cluster's data came from X, whose data came from Y
 //	@N     the generation; defaults to the number of clusters after "<"
-//	>Z     Z has proven to the node that it succeeds the cluster
-//	!a,b   the cluster has a leader, and these members
-//	?a,b   the cluster has no leader, and these members
+//	>Z     the node has verified that Z is the cluster's successor
+//	!a,b   the cluster has a leader, and its members are a and b
+//	?a,b   the cluster has no leader, and its members are a and b
 //
-// Without a list, the members are a, b and c. A node that failed its checks reports nothing:
-// "ADDRESS=".
+// The members default to a, b and c. A bare "ADDRESS=" is a node that is failing its checks.
 func TestChoice(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		given  string
 		scenes []string
 	}{
-		"no backend answers":                 {"a b c", []string{" -> ", "late: -> "}},
-		"other services":                     {"a b c", []string{"a= b= c= -> ", "late: a= b= c= -> "}},
-		"most backends agree":                {"a b c", []string{"a=X b=X c=Y -> X"}},
-		"a leader counts members that fail":  {"a b c", []string{"a=X!a,b,c,d,e -> ", "a=X!a,b,c,d,e b= -> X"}},
-		"an unrelated node answers first":    {"a b c", []string{"c=Y!c -> ", "late: c=Y!c -> Y", "late: a=X b=X c=Y!c -> X", "late: c=Y!c -> X"}},
-		"the settings name other nodes now":  {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Y! b=Y! c=Y! d=X!d -> X"}},
-		"two unrelated clusters, a first":    {"a b", []string{"a=X!a -> ", "a=X!a b=Y!b -> X", "late: b=Y!b -> X"}},
-		"two unrelated clusters, b first":    {"a b", []string{"b=Y!b -> ", "a=X!a b=Y!b -> X"}},
-		"two unrelated clusters, a late":     {"a b", []string{"b=Y!b -> ", "late: b=Y!b -> Y", "late: a=X!a b=Y!b -> X"}},
-		"two with a common member's address": {"a b", []string{"b=Y! -> ", "a=X!a b=Y! -> X"}},
+		"no backend answers":                    {"a b c", []string{" -> ", "late: -> "}},
+		"other services":                        {"a b c", []string{"a= b= c= -> ", "late: a= b= c= -> "}},
+		"most backends agree":                   {"a b c", []string{"a=X b=X c=Y -> X"}},
+		"failing members count if listed":       {"a b c", []string{"a=X!a,b,c,d,e -> ", "a=X!a,b,c,d,e b= -> X"}},
+		"an unrelated node answers first":       {"a b c", []string{"c=Y!c -> ", "late: c=Y!c -> Y", "late: a=X b=X c=Y!c -> X", "late: c=Y!c -> X"}},
+		"unrelated cluster takes the addresses": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Y! b=Y! c=Y! d=X!d -> X"}},
+		"two unrelated clusters, a first":       {"a b", []string{"a=X!a -> ", "a=X!a b=Y!b -> X", "late: b=Y!b -> X"}},
+		"two unrelated clusters, b first":       {"a b", []string{"b=Y!b -> ", "a=X!a b=Y!b -> X"}},
+		"two unrelated clusters, a late":        {"a b", []string{"b=Y!b -> ", "late: b=Y!b -> Y", "late: a=X!a b=Y!b -> X"}},
+		"two clusters list the same address":    {"a b", []string{"b=Y! -> ", "a=X!a b=Y! -> X"}},
 
-		"all disks are empty, and come back": {"a b c", []string{"a=X! b=X c=X -> X", "late: a= b= c= -> X", "late: a=N! b=N! c=N! -> X", "late: a=X b=N c=N -> X"}},
-		"the only disk is empty":             {"a b c", []string{"late: a=X!a -> X", "late: a=N!a -> X"}},
+		"nodes start before disks are mounted":    {"a b c", []string{"a=X! b=X c=X -> X", "late: a= b= c= -> X", "late: a=N! b=N! c=N! -> X", "late: a=X b=N c=N -> X"}},
+		"single node restarts with an empty disk": {"a b c", []string{"late: a=X!a -> X", "late: a=N!a -> X"}},
 
-		"recovered, the others are lost":  {"a b c", []string{"a=X! b=X! c=X! -> X", "late: -> X", "late: a=Z<X!a -> Z"}},
-		"recovered, the others return":    {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X? c=X? -> Z", "late: a=Z<X!a b=X! c=X! -> Z", "late: b=X! c=X! -> Z"}},
-		"recovered twice":                 {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X? -> W", "late: a=Z<X?a,b c=X! -> W"}},
-		"recovered, and others joined":    {"a b c", []string{"b=Z!a,b c=X>Z -> ", "late: b=Z!a,b c=X>Z -> Z"}},
-		"restored, the balancer starts":   {"a b", []string{"a=Z<X!a b=X! -> Z"}},
-		"restored, in another order":      {"b a", []string{"b=X! -> ", "a=Z<X!a b=X! -> Z"}},
-		"restored, the old nodes first":   {"a b c", []string{"b=X! c=X! -> X", "a=Z<X!a b=X! c=X! -> Z"}},
-		"restored, the new node first":    {"a b c", []string{"a=Z<X!a -> ", "late: a=Z<X!a -> Z", "late: b=X! c=X! -> Z", "late: a=Z<X!a b=X! c=X! -> Z"}},
-		"the successor is not in sight":   {"b c", []string{"b=X>Z c=X>Z -> X", "late: a=Z<X!a b=X>Z c=X>Z -> Z"}},
-		"moved, and proven to an old one": {"a b c d", []string{"late: a=X>Z b=X>Z c= d=Z<X!d -> Z"}},
+		"recovered, the others are lost":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: -> X", "late: a=Z<X!a -> Z"}},
+		"recovered, the others return":        {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X? c=X? -> Z", "late: a=Z<X!a b=X! c=X! -> Z", "late: b=X! c=X! -> Z"}},
+		"recovered twice":                     {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X? -> W", "late: a=Z<X?a,b c=X! -> W"}},
+		"recovered, and others joined":        {"a b c", []string{"b=Z!a,b c=X>Z -> ", "late: b=Z!a,b c=X>Z -> Z"}},
+		"restored, the balancer starts":       {"a b", []string{"a=Z<X!a b=X! -> Z"}},
+		"restored, in another order":          {"b a", []string{"b=X! -> ", "a=Z<X!a b=X! -> Z"}},
+		"restored, the old nodes first":       {"a b c", []string{"b=X! c=X! -> X", "a=Z<X!a b=X! c=X! -> Z"}},
+		"restored, the new node first":        {"a b c", []string{"a=Z<X!a -> ", "late: a=Z<X!a -> Z", "late: b=X! c=X! -> Z", "late: a=Z<X!a b=X! c=X! -> Z"}},
+		"successor is not visible at first":   {"b c", []string{"b=X>Z c=X>Z -> X", "late: a=Z<X!a b=X>Z c=X>Z -> Z"}},
+		"verified successor at a new address": {"a b c d", []string{"late: a=X>Z b=X>Z c= d=Z<X!d -> Z"}},
 
-		"restored twice":                   {"a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: -> Y", "late: a=Z<X@2!a -> Z"}},
-		"restored twice, leftovers return": {"a b c", []string{"b=Y<X@1! c=Y<X@1! -> Y", "a=Z<X@2!a b=Y<X@1! c=Y<X@1! -> Z", "late: b=Y<X@1! c=Y<X@1! -> Z"}},
-		"an older backup is restored":      {"a b c", []string{"a=W<Y,X@2! b=W<Y,X@2! -> W", "late: a=Z<X@3!a -> Z"}},
-		"the first restore's disk returns": {"a b c", []string{"a=Z<X@2! b=Z<X@2! -> Z", "late: a=Y<X@1!a b=Z<X@2! c=Z<X@2! -> Z"}},
-		"a trial after the restore":        {"d a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: d=D<X@2!d a=Y<X@1! -> Y", "late: d=D<X@2!d -> Y"}},
-		"a trial before the restore":       {"d a b c", []string{"a=Y<X@2! b=Y<X@2! c=Y<X@2! -> Y", "late: d=D<X@1!d a=Y<X@2! -> Y"}},
+		"restored twice":                    {"a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: -> Y", "late: a=Z<X@2!a -> Z"}},
+		"restored twice, leftovers return":  {"a b c", []string{"b=Y<X@1! c=Y<X@1! -> Y", "a=Z<X@2!a b=Y<X@1! c=Y<X@1! -> Z", "late: b=Y<X@1! c=Y<X@1! -> Z"}},
+		"an older backup is restored":       {"a b c", []string{"a=W<Y,X@2! b=W<Y,X@2! -> W", "late: a=Z<X@3!a -> Z"}},
+		"the first restore's disk returns":  {"a b c", []string{"a=Z<X@2! b=Z<X@2! -> Z", "late: a=Y<X@1!a b=Z<X@2! c=Z<X@2! -> Z"}},
+		"test copy made after the restore":  {"d a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: d=D<X@2!d a=Y<X@1! -> Y", "late: d=D<X@2!d -> Y"}},
+		"test copy made before the restore": {"d a b c", []string{"a=Y<X@2! b=Y<X@2! c=Y<X@2! -> Y", "late: d=D<X@1!d a=Y<X@2! -> Y"}},
 
 		"stray node":                    {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=X! b=X! c=S<X! -> X"}},
 		"stray node at startup":         {"a b c", []string{"c=S<X! -> ", "a=X! b=X! c=S<X! -> X"}},
@@ -68,16 +67,17 @@ func TestChoice(t *testing.T) {
 		"one new node, no old majority": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a,d,e b=X? -> Z"}},
 		"majority of new nodes":         {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X! b=Z<X! c=X! -> Z"}},
 
-		"a copy beside the cluster":           {"d a b c", []string{"a=X! b=X! c=X! -> X", "late: d=D<X!d a=X! b=X! c=X! -> X", "late: d=D<X!d a=X? -> X", "late: d=D<X!d -> X"}},
-		"a copy, then the balancer starts":    {"d a", []string{"d=D<X!d a=X! -> X"}},
-		"a copy answers first":                {"d a", []string{"late: d=D<X!d -> D", "late: d=D<X!d a=X? -> D", "late: d=D<X!d a=X! -> X"}},
-		"a copy goes on, the cluster is lost": {"d a", []string{"d=D<X!d a=X? -> D"}},
-		"a backup of a third cluster":         {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
+		"copy runs alongside the original": {"d a b c", []string{"a=X! b=X! c=X! -> X", "late: d=D<X!d a=X! b=X! c=X! -> X", "late: d=D<X!d a=X? -> X", "late: d=D<X!d -> X"}},
+		"copy exists at startup":           {"d a", []string{"d=D<X!d a=X! -> X"}},
+		"a copy answers first":             {"d a", []string{"late: d=D<X!d -> D", "late: d=D<X!d a=X? -> D", "late: d=D<X!d a=X! -> X"}},
+		"only the copy has a leader":       {"d a", []string{"d=D<X!d a=X? -> D"}},
+		"a backup of a third cluster":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
 	} {
 		var given []Address
 		for _, g := range strings.Fields(c.given) {
 			given = append(given, at(g))
 		}
+
 		var served choice
 		for _, s := range c.scenes {
 			reports, want, _ := strings.Cut(s, " -> ")
@@ -93,36 +93,38 @@ func TestChoice(t *testing.T) {
 	}
 }
 
-// Requests fail at once only if an unrelated cluster has taken the place of the served one. In all
-// other cases, they wait.
+// Requests should fail immediately only if an unrelated cluster has replaced the served one.
+// Otherwise they are held.
 func TestDisplaced(t *testing.T) {
 	t.Parallel()
 	places := []Address{at("a"), at("b"), at("c")}
 	for reports, want := range map[string]bool{
 		"a=N! b=N! c=":      true,
-		"a=N!a b= c=":       false, // one node, while the others start
+		"a=N!a b= c=":       false, // only one node has started so far
 		"a=N b=N c=N":       false, // no leader yet
 		"a=N! b=N! c=Z<X!c": false,
-		"a=X! b=X! c=":      false, // the old nodes, while the successor starts
+		"a=X! b=X! c=":      false, // the old nodes are up, but the successor is still starting
 		"a= b= c=":          false,
 	} {
 		var seen []nodeReport
 		for _, text := range strings.Fields(reports) {
 			seen = append(seen, reportOf(text))
 		}
+
 		served := choice{clusterState: clustersOf([]nodeReport{reportOf("c=Z<X!c")})[0], isFinal: true}
 		if got := served.replacedReason(places, seen, clustersOf(seen)); (got != "") != want {
-			t.Errorf("%s: got %q, want displaced: %t", reports, got, want)
+			t.Errorf("reports %q: replacedReason = %q, want non-empty: %t", reports, got, want)
 		}
 	}
 }
 
-// reportOf reads a report as TestChoice writes it.
+// parseReport parses a report in the notation described at TestClusterChoice.
 func reportOf(text string) nodeReport {
 	where, text, _ := strings.Cut(text, "=")
 	if text == "" {
 		return nodeReport{address: at(where)}
 	}
+
 	members := "a,b,c"
 	if i := strings.IndexAny(text, "!?"); i >= 0 && i < len(text)-1 {
 		members = text[i+1:]
@@ -132,6 +134,7 @@ func reportOf(text string) nodeReport {
 	text, successor, _ := strings.Cut(text, ">")
 	text, generation, hasGeneration := strings.Cut(text, "@")
 	cluster, after, _ := strings.Cut(text, "<")
+
 	r := healthcheck.Report{ID: where, Cluster: cluster, SucceededBy: successor, Following: leads}
 	r.After = slices.DeleteFunc(strings.Split(after, ","), func(s string) bool { return s == "" })
 	r.Generation = uint64(len(r.After))

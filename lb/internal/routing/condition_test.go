@@ -8,11 +8,12 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// Each state in which a backend receives fewer requests has a reason.
+// Every state other than StateUp must come with a reason.
 func TestConditions(t *testing.T) {
 	t.Parallel()
 	hangs := &Backend{}
 	hangs.Outlier.MarkHung(0)
+
 	for name, c := range map[string]struct {
 		in     Node
 		want   State
@@ -37,11 +38,12 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-// The log has a line for each lasting change, but not for each check or request.
+// Lasting changes should be logged, but not every check or request.
 func TestConditionIsDue(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	at := func(ago time.Duration, s State, reason string) Condition { return Condition{s, now.Add(-ago), reason} }
+
 	for name, c := range map[string]struct {
 		logged loggedCondition
 		now    Condition
@@ -49,16 +51,16 @@ func TestConditionIsDue(t *testing.T) {
 	}{
 		"the first check":      {loggedCondition{}, at(0, StateDown, "a"), true},
 		"no check yet":         {loggedCondition{}, at(0, StateUnchecked, "a"), false},
-		"no check for long":    {loggedCondition{}, at(logDelay, StateUnchecked, "a"), true},
-		"again":                {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Hour)}, at(time.Hour, StateDown, "a"), false},
+		"still unchecked":      {loggedCondition{}, at(logDelay, StateUnchecked, "a"), true},
+		"unchanged":            {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Hour)}, at(time.Hour, StateDown, "a"), false},
 		"another reason":       {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Second)}, at(time.Hour, StateDown, "b"), false},
 		"another reason later": {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-reasonInterval)}, at(time.Hour, StateDown, "b"), true},
-		"back":                 {loggedCondition{at(time.Hour, StateDown, "a"), now}, at(0, StateUp, ""), true},
+		"recovered":            {loggedCondition{at(time.Hour, StateDown, "a"), now}, at(0, StateUp, ""), true},
 		"an election":          {loggedCondition{at(time.Hour, StateUp, ""), now}, at(time.Second, StateUnready, "a"), false},
-		"no leader for long":   {loggedCondition{at(time.Hour, StateUp, ""), now}, at(logDelay, StateUnready, "a"), true},
+		"long election":        {loggedCondition{at(time.Hour, StateUp, ""), now}, at(logDelay, StateUnready, "a"), true},
 	} {
 		if got := c.logged.isDue(c.now, now); got != c.want {
-			t.Errorf("%s: got %v, want %v", name, got, c.want)
+			t.Errorf("%s: shouldLog = %v, want %v", name, got, c.want)
 		}
 	}
 }

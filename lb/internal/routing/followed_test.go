@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// TestFollowedLeader: a report is written "LEADER@TERM", with "?" behind it if the leader's appends
-// do not arrive.
+// Reports have the form "LEADER@TERM". A trailing "?" means that the node is not receiving appends
+// from that leader.
 func TestFollowedLeader(t *testing.T) {
 	t.Parallel()
 	for reports, want := range map[string]string{
@@ -18,7 +18,7 @@ func TestFollowedLeader(t *testing.T) {
 		"n1@5 n1@5":        "n1@5",
 		"n1@5? n1@5":       "n1@5",
 		"n1@5?":            "",
-		"n1@5 n4@6 n1@5":   "n4@6", // an outdated report, or a leader that was deposed
+		"n1@5 n4@6 n1@5":   "n4@6", // the reports for n1 are stale, or it has been deposed
 		"n1@5 n4@6?":       "n1@5",
 		"n1@5 @6 n1@5 n1@": "n1@5",
 	} {
@@ -29,12 +29,13 @@ func TestFollowedLeader(t *testing.T) {
 			_, _ = fmt.Sscan(term, &r.Term)
 			seen = append(seen, nodeReport{report: r})
 		}
+
 		got := ""
 		if i := followedLeader(seen); i >= 0 {
 			got = fmt.Sprintf("%s@%d", seen[i].report.Leader.ID, seen[i].report.Term)
 		}
 		if got != want {
-			t.Errorf("%s: got %q, want %q", reports, got, want)
+			t.Errorf("reports %q: inferred leader = %q, want %q", reports, got, want)
 		}
 	}
 }

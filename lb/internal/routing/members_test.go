@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// at returns the addresses of a backend that is written as "name" or "id@name".
+// testAddr builds an Address from a string of the form "host" or "id@host".
 func at(s string) Address {
 	id, name, named := strings.Cut(s, "@")
 	if !named {
@@ -18,8 +18,8 @@ func at(s string) Address {
 	return Address{ID: id, HTTP: name, Health: name + "h"}
 }
 
-// reported returns the report of the node at an address. role is "leader", "follower" or "lost",
-// which means that the node has no leader.
+// newReport builds a report from the node at addr. role is "leader", "follower", or "lost" for a
+// node that has no leader.
 func reported(where, id, role string, term uint64, members ...string) nodeReport {
 	r := healthcheck.Report{ID: id, Primary: role == "leader", Following: role == "follower", Term: term}
 	for _, m := range members {
@@ -35,13 +35,14 @@ func TestWantedBackends(t *testing.T) {
 		seen []nodeReport
 		want string
 	}
+
 	for name, c := range map[string]struct {
 		given string
 		steps []step
 	}{
 		"no reports":                {"a", []step{{nil, "a"}}},
 		"a report without a leader": {"a", []step{{[]nodeReport{reported("a", "a", "lost", 1, "a", "b")}, "a b"}}},
-		"a follower adds members, the leader also removes them": {"a", []step{
+		"only the leader can remove members": {"a", []step{
 			{[]nodeReport{reported("a", "a", "follower", 2, "a", "x")}, "a x"},
 			{[]nodeReport{reported("a", "a", "follower", 2, "a", "x"), reported("x", "x", "leader", 2, "a", "x", "b")}, "a x b"},
 			{[]nodeReport{reported("a", "a", "leader", 3, "a", "b"), reported("x", "x", "leader", 2, "a", "x", "b")}, "a b"},
@@ -51,14 +52,14 @@ func TestWantedBackends(t *testing.T) {
 			{[]nodeReport{reported("b", "b", "lost", 3, "b", "old")}, "a b c"},
 			{[]nodeReport{reported("b", "b", "follower", 3, "b", "d")}, "a b c d"},
 		}},
-		"a member of the settings is removed, fails, and is added again": {"a b", []step{
+		"a configured member is removed and added back": {"a b", []step{
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "b", "c")}, "a b c"},
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "c"), reported("b", "b", "lost", 2, "a", "b", "c")}, "a c"},
 			{nil, "a c"},
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "c")}, "a c"},
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "b", "c")}, "a b c"},
 		}},
-		"a backend of the settings that never was a member stays": {"a b", []step{
+		"a configured non-member is kept": {"a b", []step{
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "c"), reported("b", "b", "lost", 2)}, "a b c"},
 		}},
 		"a member changes its address": {"a n2@b", []step{
@@ -66,21 +67,22 @@ func TestWantedBackends(t *testing.T) {
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "n2@new")}, "a new"},
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "n2@b")}, "a b"},
 		}},
-		"a member changed its address before the start of the balancer": {"a n2@b", []step{
+		"a member moved before the balancer started": {"a n2@b", []step{
 			{[]nodeReport{reported("a", "a", "leader", 2, "a", "n2@new")}, "a b new"},
 		}},
-		"the balancer reaches a member at other addresses than the nodes": {"mine@outside", []step{
+		"a configured address overrides the advertised one": {"mine@outside", []step{
 			{[]nodeReport{reported("mine@outside", "n1", "leader", 2, "n1@inside", "b")}, "outside b"},
 			{[]nodeReport{reported("b", "b", "leader", 3, "n1@inside", "b")}, "outside b"},
 			{[]nodeReport{reported("b", "b", "leader", 3, "b")}, "b"},
 		}},
-		"without addresses": {"a", []step{{[]nodeReport{{at("a"), healthcheck.Report{Primary: true, Members: []healthcheck.Member{
+		"incomplete members are ignored": {"a", []step{{[]nodeReport{{at("a"), healthcheck.Report{Primary: true, Members: []healthcheck.Member{
 			{ID: "a", HTTP: "a"}, {ID: "b", HTTP: "b"}, {ID: "c", Health: "c"}}}}}, "a"}}},
 	} {
 		var given []Address
 		for _, g := range strings.Fields(c.given) {
 			given = append(given, at(g))
 		}
+
 		current, aliases := slices.Clone(given), make(map[string]memberAlias)
 		for i, s := range c.steps {
 			current = wantedBackends(given, current, s.seen, aliases)
@@ -103,6 +105,6 @@ func TestBackendsAreLimited(t *testing.T) {
 	}
 	given := []Address{at("a")}
 	if all := wantedBackends(given, given, []nodeReport{reported("a", "a", "leader", 1, members...)}, make(map[string]memberAlias)); len(all) != MaxBackends {
-		t.Errorf("wantedBackends: got %d backends, want %d", len(all), MaxBackends)
+		t.Errorf("desiredBackends returned %d backends, want %d", len(all), MaxBackends)
 	}
 }

@@ -9,16 +9,16 @@ import (
 	"time"
 )
 
-// lb/DESIGN.md explains the rules of this file under "Names".
+// The rules in this file are explained under "Names" in lb/DESIGN.md.
 
-// resolution is what is known of a host name of the settings.
+// A dnsEntry holds the known addresses for a configured host name.
 type resolution struct {
-	ips      []netip.Addr // the zero Addr stands for the name itself
-	isShared bool         // the name has had several addresses
+	ips      []netip.Addr // a zero Addr means that the name itself is dialled
+	isShared bool         // the name has resolved to multiple addresses at some point
 }
 
-// hostName returns the name that must be looked up for a backend of the settings. It returns "" for
-// an IP address.
+// hostName returns the DNS name to resolve for a configured backend, or "" if it was given as an IP
+// address.
 func (a Address) hostName() string {
 	host := hostOf(a.HTTP)
 	if _, err := netip.ParseAddr(host); err == nil {
@@ -27,38 +27,42 @@ func (a Address) hostName() string {
 	return host
 }
 
-// resolved returns the backends of the settings, with one for each address of a name. The lock is
-// held.
+// resolvedBackends returns the configured backends, with each host name expanded to one backend per
+// IP address. r.mu must be held.
 func (g *Registry) resolved() (all []Address) {
 	for _, a := range g.cfg.Backends {
 		name := g.names[a.hostName()]
-		// Several instances are checked at their own addresses, whatever host the health port has.
+		// If the name is shared, each instance is checked at its own IP, regardless of the host in
+		// the health address.
 		if !name.isShared && hostOf(a.HTTP) != hostOf(a.Health) {
 			all = append(all, a)
 			continue
 		}
+
 		if len(name.ips) == 0 {
 			a.IsUnresolved = a.hostName() != ""
 			all = append(all, a)
 		}
 		if name.isShared {
 			a.IsShared = true
-			a.ID = "" // it cannot name several backends
+			a.ID = "" // one ID cannot identify several backends
 		}
 		for _, ip := range name.ips {
 			a.IP = ip
 			all = append(all, a)
 		}
 	}
+
 	return all[:min(len(all), MaxBackends)]
 }
 
-// followNames starts a goroutine for each host name of the settings, which looks the name up as often
-// as backends are checked. It ends the goroutines of earlier settings. The lock is held.
+// startLookups starts one goroutine per configured host name to resolve it at the health check
+// interval. It first stops any goroutines from the previous configuration. r.mu must be held.
 func (g *Registry) followNames() {
 	g.stopLookups()
 	ctx, stop := context.WithCancel(g.ctx)
 	g.stopLookups = stop
+
 	cfg := g.cfg
 	isFollowed := make(map[string]bool)
 	for _, a := range cfg.Backends {
@@ -67,6 +71,7 @@ func (g *Registry) followNames() {
 			continue
 		}
 		isFollowed[host] = true
+
 		g.wg.Go(func() {
 			for {
 				ips, err := cfg.LookUp(ctx, "ip", host)
@@ -74,6 +79,7 @@ func (g *Registry) followNames() {
 					return
 				}
 				g.noteLookup(host, ips, err)
+
 				select {
 				case <-time.After(cfg.Checks.Interval):
 				case <-ctx.Done():
@@ -83,10 +89,11 @@ func (g *Registry) followNames() {
 	}
 }
 
-// noteLookup updates the backends with the result of a lookup.
+// applyLookup updates the backends with the result of a DNS lookup.
 func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	name := g.names[host]
 	var failure *net.DNSError
 	isDeleted := errors.As(err, &failure) && failure.IsNotFound
@@ -94,6 +101,7 @@ func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
 		name.ips = instances(ips)
 		name.isShared = name.isShared || len(name.ips) > 1
 	}
+
 	for _, be := range g.backends {
 		if err == nil || be.hostName() != host {
 			continue
@@ -101,10 +109,11 @@ func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
 		if be.IsUnresolved {
 			be.observation.Err = err
 			g.publish()
-		} else if isDeleted && be.observation.Err != nil { // a stranger may get the address next
+		} else if isDeleted && be.observation.Err != nil { // the address may be reassigned to an unrelated host
 			name.ips = slices.DeleteFunc(name.ips, func(ip netip.Addr) bool { return ip == be.IP })
 		}
 	}
+
 	g.names[host] = name
 	if !slices.Equal(g.given, g.resolved()) {
 		g.updateGiven()
@@ -112,15 +121,17 @@ func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
 	}
 }
 
-// instances returns one address for each instance behind a name, in ascending order. An instance may
-// have an address of each family, so IPv6 counts only without IPv4. A single instance with both, such
-// as localhost, may listen on either: it gets the zero Addr, and the dialer tries both.
+// instanceAddrs reduces a lookup result to one address per instance, in ascending order. Since
+// instances may be dual-stack, IPv6 addresses are used only if there are no IPv4 ones. A single
+// dual-stack instance, such as localhost, could be listening on either, so it is represented by the
+// zero Addr, which makes the dialer try both.
 func instances(ips []netip.Addr) []netip.Addr {
 	for i, ip := range ips {
 		ips[i] = ip.Unmap()
 	}
-	slices.SortFunc(ips, netip.Addr.Compare) // IPv4 is first
+	slices.SortFunc(ips, netip.Addr.Compare) // IPv4 sorts first
 	ips = slices.Compact(ips)
+
 	switch v4Count := slices.IndexFunc(ips, netip.Addr.Is6); {
 	case v4Count == 1:
 		return []netip.Addr{{}}
@@ -130,16 +141,18 @@ func instances(ips []netip.Addr) []netip.Addr {
 	return ips
 }
 
-// updateGiven replaces the backends of the settings, and keeps the discovered ones. The lock is held.
+// updateConfigured replaces the configured backends while keeping the discovered ones. r.mu must be
+// held.
 func (g *Registry) updateGiven() {
 	before := g.given
 	g.given = g.resolved()
+
 	want := slices.Clone(g.given)
 	for _, be := range g.addresses() {
 		if !slices.Contains(before, be) && g.cfg.Discover {
 			want = include(want, be)
 		} else if !slices.Contains(g.given, be) && !g.aliases[be.HTTP].isListed {
-			delete(g.aliases, be.HTTP) // the name may lead to another node now
+			delete(g.aliases, be.HTTP) // the name may now resolve to a different node
 		}
 	}
 	g.reconcile(want)

@@ -13,18 +13,18 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Response is the response to a request of the balancer's own.
+// Response is the result of Registry.RequestLeader.
 type Response struct {
 	Status int
 	Body   []byte
 }
 
-// Code returns the error code in the response of a dengine node, or "".
+// Code returns the dengine error code in the response body, if any.
 func (r Response) Code() string { return protocol.ParseProblem(r.Body).Code }
 
-// RequestLeader sends a request of the balancer's own, without a body, to the leader of v, and
-// reads the response, which must be short. It ends early if ctx is done or another backend becomes the
-// leader.
+// RequestLeader sends a request to v's leader on the balancer's own behalf and returns the
+// response. The request has no body, and the response body must be small. The call is aborted if
+// ctx is done or the leader changes.
 func (g *Registry) RequestLeader(
 	ctx context.Context, v *View, request *fasthttp.RequestHeader, deadline time.Time,
 ) (r Response, err error) {
@@ -37,18 +37,21 @@ func (g *Registry) RequestLeader(
 		be.Pool.Put(conn)
 		return r, pool.ErrNewLeader
 	}
+
 	if v.Cluster != "" {
 		request.Set(protocol.HeaderCluster, v.Cluster)
 	}
 	if proof := g.tokens.Proof(); proof != "" {
 		request.Set(fasthttp.HeaderAuthorization, proof)
 	}
+
 	var response message.Response
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer func() {
 		isOpen := stop()
 		be.Pool.Done(conn, isOpen && err == nil && response.KeepsAlive)
 	}()
+
 	if err := conn.RoundTrip(request, &response, deadline); err != nil {
 		return r, err
 	}
@@ -56,6 +59,7 @@ func (g *Registry) RequestLeader(
 		return r, fmt.Errorf("%w: its length is unknown or exceeds %d bytes",
 			message.ErrBadResponse, message.ShortResponse)
 	}
+
 	r = Response{Status: response.Status, Body: make([]byte, response.Length)}
 	_, err = io.ReadFull(conn.Reader, r.Body)
 	return r, err

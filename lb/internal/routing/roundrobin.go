@@ -2,22 +2,24 @@ package routing
 
 import "sync/atomic"
 
-// maxRun limits how many requests share a turn. Longer runs gain little.
+// maxRun limits how many consecutive requests can share a turn. Longer runs have little extra
+// benefit.
 const maxRun = 16
 
-// wholeTurn is the unit in which a RoundRobin counts. It is large, so that a fraction of it loses
-// little by rounding.
+// turnScale is the fixed-point representation of one turn. It is large so that fractions of a turn
+// have little rounding error.
 const wholeTurn = 1 << 16
 
-// RoundRobin counts the turns for View.PickReader. The zero value is ready for concurrent use.
+// RoundRobin generates the turn numbers for View.PickReader. It is safe for concurrent use, and the
+// zero value is ready to use.
 type RoundRobin struct{ count atomic.Uint64 }
 
-// Next returns the turn of a new request. run says how many requests in a row should share a turn,
-// and is limited to the range from 1 to maxRun.
+// Next returns the turn for a new request. run is the number of consecutive requests that should
+// share a turn, and is clamped to [1, maxRun].
 func (r *RoundRobin) Next(run int) uint64 {
 	step := wholeTurn / min(max(run, 1), maxRun)
 	return r.count.Add(uint64(step)) / wholeTurn
 }
 
-// Current returns the turn that Next has returned last.
+// Current returns the most recent result of Next.
 func (r *RoundRobin) Current() uint64 { return r.count.Load() / wholeTurn }

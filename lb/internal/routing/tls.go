@@ -17,7 +17,7 @@ var errHTTPSOnly = errors.New("it accepts only HTTPS; set certs to the directory
 	"and if tls is off, start every backend with https://")
 
 // chooseTLS decides how new connections to a backend are encrypted. Reports can be forged, so they
-// cannot turn off TLS that the settings require. The lock is held.
+// cannot turn off TLS that the settings require. r.mu must be held.
 func (g *Registry) chooseTLS(be *Backend) {
 	switch {
 	case g.cfg.TLSOnly, g.cfg.Nodes != nil && be.observation.Report.TLS:
@@ -45,14 +45,14 @@ func (c *Config) requestTLS(addr string) *tls.Config {
 	return c.tlsOf(c.Backends[0].HTTP)
 }
 
-// mayRequireTLS reports whether the node has TLS although our requests to it are in plaintext. The
-// registry's lock is held.
+// mayRequireTLS reports whether we are using plaintext with a node that supports TLS. Registry.mu
+// must be held.
 func (be *Backend) mayRequireTLS() bool {
 	return be.observation.Report.TLS && be.Pool.TLS.Load() == nil
 }
 
-// healthEndpoint returns the address and the TLS configuration for a backend's checks. The registry's
-// lock is held.
+// healthEndpoint returns the address and TLS configuration for be's health checks. Registry.mu must
+// be held.
 func (c *Config) healthEndpoint(be *Backend) (string, *tls.Config) {
 	addr := be.health
 	if c.encryptsChecks() || isHTTPS(be.Health) {
@@ -74,8 +74,8 @@ func (c *Config) encryptsChecks() bool {
 	return c.TLSOnly || !slices.ContainsFunc(c.Backends, func(a Address) bool { return !isHTTPS(a.Health) })
 }
 
-// tlsOf returns the TLS configuration for an address, or nil if the address does not begin with
-// https://. The certificate may be for the host in the address, or for the name of the site.
+// tlsFor returns the TLS configuration for addr, or nil if it is not an https:// address. The
+// certificate must match either the host in addr or Checks.Host.
 func (c *Config) tlsOf(addr string) *tls.Config {
 	if !isHTTPS(addr) {
 		return nil

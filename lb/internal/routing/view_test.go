@@ -18,6 +18,7 @@ func TestView(t *testing.T) {
 	suspect := func(n Node) Node { n.Suspect = true; return n }
 	claim := func(n Node, claim uint64) Node { n.Claim = claim; return n }
 	lagging := func(n Node) Node { n.Ready = false; return n }
+
 	for name, c := range map[string]struct {
 		nodes    []Node
 		previous string
@@ -26,16 +27,16 @@ func TestView(t *testing.T) {
 	}{
 		"none":                       {nil, "", -1, nil},
 		"one leader":                 {[]Node{up("a", 1, false), up("b", 1, true)}, "", 1, []int{0, 1}},
-		"the higher term":            {[]Node{up("a", 3, true), up("b", 4, true), up("c", 2, true)}, "a", 1, []int{1}},
+		"highest term wins":          {[]Node{up("a", 3, true), up("b", 4, true), up("c", 2, true)}, "a", 1, []int{1}},
 		"a follower's higher term":   {[]Node{up("a", 3, true), up("b", 9, false)}, "", 0, []int{0, 1}},
-		"no terms: the later claim":  {[]Node{claim(up("a", 0, true), 1), claim(up("b", 0, true), 3), claim(up("c", 0, true), 2)}, "a", 1, []int{0, 1, 2}},
-		"a leader that is followed":  {[]Node{down(up("a", 5, true)), up("b", 5, false)}, "", 0, []int{1}},
+		"latest claim breaks ties":   {[]Node{claim(up("a", 0, true), 1), claim(up("b", 0, true), 3), claim(up("c", 0, true), 2)}, "a", 1, []int{0, 1, 2}},
+		"an inferred leader":         {[]Node{down(up("a", 5, true)), up("b", 5, false)}, "", 0, []int{1}},
 		"a suspect leader":           {[]Node{suspect(up("a", 5, true)), up("b", 5, false)}, "a", -1, []int{1}},
 		"a leader that is not ready": {[]Node{lagging(up("a", 5, true)), up("b", 5, false)}, "", 0, []int{1}},
 	} {
 		v := newView(c.nodes, &View{Nodes: []Node{{HTTP: c.previous}}})
 		if v.LeaderIndex != c.leader {
-			t.Errorf("%s: leader %d, want %d", name, v.LeaderIndex, c.leader)
+			t.Errorf("%s: LeaderIndex = %d, want %d", name, v.LeaderIndex, c.leader)
 		}
 		if len(v.Readers) != len(c.readers) {
 			t.Errorf("%s: readers %v, want %v", name, v.Readers, c.readers)
@@ -49,65 +50,70 @@ func TestView(t *testing.T) {
 	}
 }
 
-// A backend that leads in an older term has been deposed, and has not noticed yet. If all backends
-// restart, they may begin with a lower term.
+// A leader with an older term has been deposed but has not noticed yet. Its claim is accepted only
+// if no backend with the newer term is up, since terms can start over when all backends restart.
 func TestDeposedLeader(t *testing.T) {
 	t.Parallel()
 	node := func(http string, term uint64, up, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, HTTP: http, Up: up, Backend: &Backend{}}
 	}
+
 	old := newView([]Node{node("a", 4, true, true), node("b", 5, true, true)}, nil)
 	if old.LeaderIndex != 1 || old.Term != 5 {
-		t.Fatalf("two leaders: got leader %d of term %d, want leader 1 of term 5", old.LeaderIndex, old.Term)
+		t.Fatalf("with two primaries, got leader %d in term %d, want leader 1 in term 5", old.LeaderIndex, old.Term)
 	}
+
 	for name, c := range map[string]struct {
 		nodes  []Node
 		leader int
 	}{
-		"the newer one steps down":  {[]Node{node("a", 4, true, true), node("b", 5, true, false)}, -1},
-		"another of the newer term": {[]Node{node("a", 4, true, true), node("b", 5, true, false), node("c", 5, true, true)}, 2},
-		"the older one catches up":  {[]Node{node("a", 6, true, true), node("b", 5, true, false)}, 0},
-		"all of that term are down": {[]Node{node("a", 4, true, true), node("b", 5, false, false)}, 0},
+		"new leader steps down":          {[]Node{node("a", 4, true, true), node("b", 5, true, false)}, -1},
+		"another leader in the new term": {[]Node{node("a", 4, true, true), node("b", 5, true, false), node("c", 5, true, true)}, 2},
+		"old leader is re-elected":       {[]Node{node("a", 6, true, true), node("b", 5, true, false)}, 0},
+		"no node in the new term is up":  {[]Node{node("a", 4, true, true), node("b", 5, false, false)}, 0},
 	} {
 		if v := newView(c.nodes, old); v.LeaderIndex != c.leader {
-			t.Errorf("%s: leader %d, want %d", name, v.LeaderIndex, c.leader)
+			t.Errorf("%s: LeaderIndex = %d, want %d", name, v.LeaderIndex, c.leader)
 		}
 	}
 }
 
-// A leader receives writes as soon as it is elected, even before it reports that it takes them. Its
-// term must be higher than all before.
+// A leader should receive writes as soon as it is elected, without waiting for it to become the
+// primary, provided that its term is the highest so far.
 func TestElectedLeader(t *testing.T) {
 	t.Parallel()
 	a, b := &Backend{}, &Backend{}
 	node := func(be *Backend, role healthcheck.Role, term uint64, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: true, Deduplicates: true, Role: role, Term: term, Primary: primary}, Up: true, Backend: be}
 	}
+
 	follower, leader := healthcheck.RoleFollower, healthcheck.RoleLeader
 	before := newView([]Node{node(a, leader, 5, true), node(b, follower, 5, false)}, nil)
 	elected := newView([]Node{node(a, follower, 5, false), node(b, leader, 6, false)}, before)
 	claimed := newView([]Node{node(a, follower, 6, false), node(b, leader, 6, true)}, elected)
+
 	for name, c := range map[string]struct {
 		v       *View
 		want    *Backend
 		pending bool
 	}{
-		"before":          {before, a, false},
-		"elected":         {elected, b, true},
-		"claimed":         {claimed, b, false},
-		"elected, still":  {newView([]Node{node(a, follower, 6, false), node(b, leader, 6, false)}, elected), b, true},
-		"stepped down":    {newView([]Node{node(a, follower, 6, false), node(b, follower, 6, false)}, elected), nil, false},
-		"lost its lease":  {newView([]Node{node(a, follower, 6, false), node(b, leader, 6, false)}, claimed), nil, false},
-		"an older one":    {newView([]Node{node(a, leader, 4, false), node(b, leader, 6, true)}, elected), b, false},
-		"the first ever":  {newView([]Node{node(a, leader, 5, false), node(b, follower, 5, false)}, newView(nil, nil)), nil, false},
-		"a newer one yet": {newView([]Node{node(a, leader, 7, false), node(b, leader, 6, true)}, elected), a, true},
+		"before":         {before, a, false},
+		"elected":        {elected, b, true},
+		"claimed":        {claimed, b, false},
+		"still pending":  {newView([]Node{node(a, follower, 6, false), node(b, leader, 6, false)}, elected), b, true},
+		"stepped down":   {newView([]Node{node(a, follower, 6, false), node(b, follower, 6, false)}, elected), nil, false},
+		"lost its lease": {newView([]Node{node(a, follower, 6, false), node(b, leader, 6, false)}, claimed), nil, false},
+		"older term":     {newView([]Node{node(a, leader, 4, false), node(b, leader, 6, true)}, elected), b, false},
+		"first leader":   {newView([]Node{node(a, leader, 5, false), node(b, follower, 5, false)}, newView(nil, nil)), nil, false},
+		"newer term":     {newView([]Node{node(a, leader, 7, false), node(b, leader, 6, true)}, elected), a, true},
 	} {
 		if c.v.Leader() != c.want || c.v.IsLeaderPending != c.pending {
 			t.Errorf("%s: got leader %p, pending %v, want %p, pending %v", name, c.v.Leader(), c.v.IsLeaderPending, c.want, c.pending)
 		}
 	}
+
 	if sameRoutes(elected, claimed) {
-		t.Error("writes without a number do not learn that the leader takes writes")
+		t.Error("sameRouting = true after the pending leader became the primary, so held writes would not be woken")
 	}
 }
 
@@ -122,21 +128,22 @@ func TestFormerPrimary(t *testing.T) {
 	}
 	renamed := other(1, 0, true)
 	renamed.Backend.Pool.Addr = "a"
+
 	for name, c := range map[string]struct {
 		nodes []Node
 		want  bool
 	}{
-		"it leads":                       {[]Node{one(1, 0, true), other(0, 0, false)}, false},
-		"it does not answer":             {[]Node{one(1, 0, false), other(0, 0, false)}, false},
-		"it reports that it is not":      {[]Node{one(0, 0, false), other(0, 0, false)}, true},
-		"another one claims later":       {[]Node{one(1, 0, false), other(2, 0, true)}, true},
-		"an older claim, while it hangs": {[]Node{one(2, 0, false), other(1, 0, true)}, false},
-		"it leads under another name":    {[]Node{renamed}, false},
-		"removed, and no primary":        {[]Node{other(0, 0, false)}, false},
-		"removed, and another primary":   {[]Node{other(1, 0, true)}, true},
+		"still the primary":             {[]Node{one(1, 0, true), other(0, 0, false)}, false},
+		"unresponsive":                  {[]Node{one(1, 0, false), other(0, 0, false)}, false},
+		"stepped down":                  {[]Node{one(0, 0, false), other(0, 0, false)}, true},
+		"superseded by a later claim":   {[]Node{one(1, 0, false), other(2, 0, true)}, true},
+		"hung, but has the later claim": {[]Node{one(2, 0, false), other(1, 0, true)}, false},
+		"primary under a new name":      {[]Node{renamed}, false},
+		"removed, and no primary":       {[]Node{other(0, 0, false)}, false},
+		"removed, and another primary":  {[]Node{other(1, 0, true)}, true},
 	} {
 		if got := newView(c.nodes, nil).FormerPrimary(be); got != c.want {
-			t.Errorf("%s: %v, want %v", name, got, c.want)
+			t.Errorf("%s: FormerPrimary = %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -148,17 +155,20 @@ func TestReaderRoundRobin(t *testing.T) {
 		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: &Backend{}})
 	}
 	v := newView(nodes, nil)
+
 	for turn := range uint64(6) {
 		if be := v.PickReader(policy.APIKey, turn, nil); be != nodes[turn%3].Backend {
 			t.Errorf("turn %d: got another backend, want that of node %d", turn, turn%3)
 		}
 	}
+
 	tried := []*Backend{nodes[0].Backend, nodes[1].Backend}
 	for turn := range uint64(3) {
 		if be := v.PickReader(policy.APIKey, turn, tried); be != nodes[2].Backend {
 			t.Errorf("turn %d: not the backend that was not tried", turn)
 		}
 	}
+
 	if v.PickReader(policy.APIKey, 0, append(tried, nodes[2].Backend)) != nil {
 		t.Error("a backend was returned although all were tried")
 	}
@@ -173,11 +183,13 @@ func TestHungBackendIsLast(t *testing.T) {
 	v := newView(nodes, nil)
 	sick := nodes[1].Backend
 	sick.Outlier.MarkHung(0)
+
 	for turn := range uint64(6) {
 		if v.PickReader(policy.APIKey, turn, nil) == sick {
-			t.Errorf("turn %d: the read goes to the backend that hangs", turn)
+			t.Errorf("turn %d: PickReader chose the hung backend although others were available", turn)
 		}
 	}
+
 	if v.PickReader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}) != sick {
 		t.Error("the only remaining backend gets no reads")
 	}
@@ -186,11 +198,11 @@ func TestHungBackendIsLast(t *testing.T) {
 func TestShouldMoveRead(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		waits Node // the backend of the waiting read
+		waits Node // the backend on which the read is pending
 		other bool // another backend can serve reads
 		want  bool
 	}{
-		"serves":                  {Node{Report: healthcheck.Report{Ready: true}, Up: true}, true, false},
+		"healthy":                 {Node{Report: healthcheck.Report{Ready: true}, Up: true}, true, false},
 		"has no leader":           {Node{Up: true}, true, true},
 		"no backend has a leader": {Node{Up: true}, false, false},
 		"fails its checks":        {Node{}, true, true},
@@ -199,13 +211,13 @@ func TestShouldMoveRead(t *testing.T) {
 		c.waits.Backend = be
 		other := Node{Report: healthcheck.Report{Ready: c.other}, Up: true, Backend: &Backend{}}
 		if got := newView([]Node{c.waits, other}, nil).ShouldMoveRead(be); got != c.want {
-			t.Errorf("%s: got %v, want %v", name, got, c.want)
+			t.Errorf("%s: ShouldMoveRead = %v, want %v", name, got, c.want)
 		}
 	}
 }
 
-// Requests that are not for the nodes' API go to the backend with the fewest requests in progress,
-// and equal ones take turns.
+// Reads outside the node API go to the backend with the fewest requests in flight, with ties broken
+// round robin.
 func TestReaderLeastBusy(t *testing.T) {
 	t.Parallel()
 	var nodes []Node
@@ -215,6 +227,7 @@ func TestReaderLeastBusy(t *testing.T) {
 		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: be})
 	}
 	v := newView(nodes, nil)
+
 	counts := make(map[*Backend]int)
 	for turn := range uint64(8) {
 		counts[v.PickReader(policy.APINone, turn, nil)]++
@@ -224,17 +237,18 @@ func TestReaderLeastBusy(t *testing.T) {
 	}
 }
 
-// The time without a leader ends when the next leader takes writes, and not yet with its election.
+// The leaderless period lasts until the new leader accepts writes, not just until it is elected.
 func TestTimeWithoutALeader(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
 	v := &View{LeaderIndex: -1}
 	v.recordTakeover(nil, began)
+
 	for i, c := range []struct {
 		leader   int
 		pending  bool
 		epoch    uint64
-		tookOver int // step
+		tookOver int // in seconds; each step takes one second
 		gap      int
 	}{
 		{0, false, 1, 1, 1},
@@ -242,7 +256,7 @@ func TestTimeWithoutALeader(t *testing.T) {
 		{-1, false, 1, 1, 1},
 		{1, true, 2, 1, 1},
 		{1, false, 2, 5, 2},
-		{0, false, 3, 6, 0}, // a change without a gap
+		{0, false, 3, 6, 0}, // direct handover with no gap
 	} {
 		next := &View{LeaderIndex: c.leader, IsLeaderPending: c.pending, Epoch: c.epoch}
 		next.recordTakeover(v, began.Add(time.Duration(i+1)*time.Second))

@@ -8,17 +8,18 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// deliveryDelay is how long the numbers of delivered responses are collected for one renewal.
+// ackDelay is how long acknowledgements are batched before they are sent in a renewal.
 const deliveryDelay = 100 * time.Millisecond
 
-// NoteDelivered lets the cluster free the response to a write that is not sent again. Otherwise, the
-// cluster keeps the response until the next write in its slot, which may not come for a long time.
-// Call it before Sequence.Release.
+// MarkDelivered acknowledges the response to a write that will not be retried, so that the cluster
+// can discard it. Otherwise the response is stored until the slot is reused, which could take a
+// long time. MarkDelivered must be called before Sequence.Release.
 func (k *Keeper) NoteDelivered(seq Sequence) {
 	s := seq.session
 	if s == nil {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.delivered) == 0 {
@@ -27,21 +28,23 @@ func (k *Keeper) NoteDelivered(seq Sequence) {
 	s.delivered[seq.Number%s.size] = seq.Number
 }
 
-// hastenRenewal makes the next renewal due soon if it has numbers to report. It leaves the pause after
-// a failed renewal as it is.
+// scheduleAcks brings the next renewal forward if there are acknowledgements to send, unless we are
+// backing off after a failed renewal.
 func (s *session) hastenRenewal() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	isRetrying := s.renewal.pause != 0
 	if len(s.delivered) > 0 && !isRetrying && time.Until(s.renewal.due) > deliveryDelay {
 		s.renewal.due = time.Now().Add(deliveryDelay)
 	}
 }
 
-// unreported returns as many numbers of delivered responses as one renewal can report.
+// pendingAcks returns the sequence numbers to acknowledge, up to the limit for one renewal.
 func (s *session) unreported() (numbers []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, number := range s.delivered {
 		if len(numbers) == protocol.MaxDelivered {
 			break
@@ -51,7 +54,7 @@ func (s *session) unreported() (numbers []uint64) {
 	return numbers
 }
 
-// noteReported forgets numbers that the cluster has received.
+// clearAcks removes acknowledgements that the cluster has received.
 func (s *session) noteReported(numbers []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +65,7 @@ func (s *session) noteReported(numbers []uint64) {
 	}
 }
 
-// formatNumbers returns the value of protocol.HeaderDelivered.
+// formatNumbers formats numbers as a protocol.HeaderDelivered value.
 func formatNumbers(numbers []uint64) string {
 	texts := make([]string, len(numbers))
 	for i, number := range numbers {

@@ -1,6 +1,6 @@
-// Package session assigns sequence numbers to writes, so that nodes execute each write once no
-// matter how often it is sent. The numbers belong to a session, which this package keeps open with
-// the cluster.
+// Package session maintains the balancer's session with the cluster and assigns sequence numbers to
+// writes. Nodes use the session and number to deduplicate retries, so a write is executed only once
+// however many times it is sent.
 package session
 
 import (
@@ -20,31 +20,36 @@ import (
 )
 
 const (
-	// requestTimeout is for opening or renewing a session. Each is a write, and takes seconds on slow
-	// disks. A new leader ends the request earlier.
+	// requestTimeout limits a request to open or renew a session. Both are writes, which can take
+	// seconds on slow disks. A leader change aborts the request early.
 	requestTimeout = 20 * time.Second
-	// retryWait is how long writes keep waiting for a session after a request for one has failed.
-	// Then they are sent without a number.
+
+	// failureGracePeriod is how much longer writes wait for a session once an attempt to open one
+	// has failed. After that they are sent without a sequence number.
 	retryWait = time.Second
-	// The pause after a failed request, and after the opening of a session. It doubles each time.
+
+	// Bounds on the exponential backoff that follows a failed request. It also applies after a
+	// session is opened successfully.
 	minRetryPause = 10 * time.Millisecond
 	maxRetryPause = time.Second
-	// refusedPause is the time between two attempts to open a session in a cluster that opens none.
+
+	// refusedRetryInterval is how often to retry when the cluster refuses to open a session.
 	refusedPause = 5 * time.Second
-	// maxTimeout limits the time between renewals, whatever timeout a node reports.
+
+	// maxTimeout caps the session timeout that a node reports, and with it the renewal interval.
 	maxTimeout = 24 * time.Hour
 )
 
-// schedule is when to send the next request of a kind.
+// A schedule tracks when the next open or renew request is due.
 type schedule struct {
 	due   time.Time
-	pause time.Duration // before due
+	pause time.Duration // current backoff
 }
 
 func (s *schedule) isDue() bool { return time.Until(s.due) <= 0 }
 
-// retry sets due after a pause, which doubles with each call, up to most. It begins again if the
-// last one was long ago.
+// backOff schedules the next request, doubling the delay each time up to limit. The delay is reset
+// if the previous request was due more than limit ago.
 func (s *schedule) retry(most time.Duration) {
 	if time.Since(s.due) > most {
 		s.pause = 0
@@ -53,38 +58,37 @@ func (s *schedule) retry(most time.Duration) {
 	s.due = time.Now().Add(s.pause)
 }
 
-// State is the state of the sessions, for /status.
+// State is the session state, as shown in /status.
 type State string
 
 const (
 	Off     State = "off"     // the balancer is shutting down
-	None    State = "none"    // there is no leader that supports sequence numbers
-	Opening State = "opening" // writes wait, unless a request for a session has failed
+	None    State = "none"    // no leader, or it does not support sequence numbers
+	Opening State = "opening" // writes wait, but only briefly once an attempt has failed
 	Open    State = "open"
-	Refused State = "refused" // the cluster opens no session, and writes are sent without a number
+	Refused State = "refused" // the cluster refused; writes are sent without sequence numbers
 )
 
-// Keeper keeps a session open while there is a leader that supports sequence numbers. A session
-// belongs to the cluster, and survives a change of the leader. It does not survive a restart of the
-// balancer.
+// A Manager keeps a session open as long as there is a leader that supports sequence numbers.
+// Sessions are cluster-wide, so they survive leader changes, but not a balancer restart.
 type Keeper struct {
 	registry *routing.Registry
 	log      *zap.Logger
-	wake     chan struct{}           // makes Run call step
-	Waits    atomic.Uint64           // writes that had to wait for a number
-	current  atomic.Pointer[session] // nil if there is none; mu protects changes
+	wake     chan struct{}           // wakes Run
+	Waits    atomic.Uint64           // writes that had to wait for a slot
+	current  atomic.Pointer[session] // nil if no session is open; updated under mu
 
 	mu        sync.Mutex
 	state     State
-	waitUntil time.Time     // how long writes wait while the state is Opening
-	changed   chan struct{} // closed when state or waitUntil changes
+	waitUntil time.Time     // when writes stop waiting in the Opening state
+	changed   chan struct{} // closed when state or waitDeadline changes
 
-	// The following fields belong to Run.
-	epoch   uint64 // of the last View
+	// Owned by Run.
+	epoch   uint64 // last View.LeaderEpoch seen
 	opening schedule
 }
 
-// New returns a Keeper of sessions with the cluster of registry.
+// New returns a Manager for the cluster that registry tracks.
 func New(registry *routing.Registry, log *zap.Logger) *Keeper {
 	return &Keeper{
 		registry: registry,
@@ -95,7 +99,7 @@ func New(registry *routing.Registry, log *zap.Logger) *Keeper {
 	}
 }
 
-// recheck makes Run check immediately what is due.
+// wakeUp makes Run check for work immediately.
 func (k *Keeper) recheck() {
 	select {
 	case k.wake <- struct{}{}:
@@ -103,14 +107,14 @@ func (k *Keeper) recheck() {
 	}
 }
 
-// setState changes the state, and wakes the requests that wait for a change.
+// setState updates the state and wakes any waiting writes.
 func (k *Keeper) setState(s State) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.setStateLocked(s)
 }
 
-// setStateLocked is setState with the lock held.
+// setStateLocked is like setState but requires m.mu to be held.
 func (k *Keeper) setStateLocked(s State) {
 	if s == k.state {
 		return
@@ -122,13 +126,13 @@ func (k *Keeper) setStateLocked(s State) {
 	k.announce()
 }
 
-// announce wakes the writes that wait for a session. The lock is held.
+// broadcastLocked wakes all writes that are waiting for a session. m.mu must be held.
 func (k *Keeper) announce() {
 	close(k.changed)
 	k.changed = make(chan struct{})
 }
 
-// shortenWait lets writes wait for a session for at most retryWait from now on.
+// shortenWait makes writes give up on a session no later than failureGracePeriod from now.
 func (k *Keeper) shortenWait() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -138,24 +142,24 @@ func (k *Keeper) shortenWait() {
 	}
 }
 
-// Await tells a write that has found no session what to do. If isOpen is true, there is one now.
-// Otherwise the write should wait for changed until the given time, or be sent without a number if
-// changed is nil.
+// WaitState tells a write how to proceed after Acquire found no session. If open is true, a session
+// has been opened since. Otherwise the caller should wait on changed until deadline or, if changed
+// is nil, send the write without a sequence number.
 func (k *Keeper) Await() (isOpen bool, changed <-chan struct{}, until time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	switch k.state {
-	case Open: // just now
+	case Open: // opened since the call to Acquire
 		return true, nil, time.Time{}
 	case Opening:
 		return false, k.changed, k.waitUntil
-	case None: // the caller has seen a leader that Run has not seen yet
+	case None: // the caller noticed the leader before Run did
 		return false, k.changed, time.Now().Add(retryWait)
 	}
 	return false, nil, time.Time{}
 }
 
-// add adds an open session.
 func (k *Keeper) add(s *session) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -163,13 +167,13 @@ func (k *Keeper) add(s *session) {
 	k.setStateLocked(Open)
 }
 
-// NoteExpired removes the session of a write, because the cluster does not know it any more. Run
-// then opens another one. Many writes may report the same session, and only the first report has an
-// effect.
+// MarkExpired discards seq's session, which the cluster no longer recognises, and makes Run open a
+// new one. Further calls for the same session have no effect.
 func (k *Keeper) NoteExpired(id Sequence) {
 	defer id.session.end()
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if k.current.CompareAndSwap(id.session, nil) {
 		k.log.Warn("the cluster no longer has this balancer's session")
 		k.setStateLocked(Opening)
@@ -177,8 +181,9 @@ func (k *Keeper) NoteExpired(id Sequence) {
 	}
 }
 
-// NewCluster removes the session, because the balancer serves another cluster now. That cluster may
-// have the old one's state, and must not execute its writes again.
+// ClusterChanged discards the session when the balancer switches to a different cluster. The new
+// cluster may have inherited the old one's state, so the session's writes must not be replayed
+// there.
 func (k *Keeper) NewCluster() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -189,8 +194,8 @@ func (k *Keeper) NewCluster() {
 	k.setStateLocked(None)
 }
 
-// Run keeps a session open until ctx is done. Then it closes it, and no write may use it any more.
-// A session that is not closed within closeTimeout is left to expire.
+// Run keeps a session open until ctx is done and then closes it, after which writes must not use
+// it. If closing takes longer than closeTimeout, the session is left to expire.
 func (k *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
 	for ctx.Err() == nil {
 		view := k.registry.View()
@@ -202,11 +207,12 @@ func (k *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
 		case <-ctx.Done():
 		}
 	}
+
 	k.setState(Off)
 	k.close(closeTimeout)
 }
 
-// Report returns the state, the number of open sessions, and how many sequence numbers are in use.
+// Status returns the state, the number of open sessions and the number of slots in use.
 func (k *Keeper) Report() (state State, open, inUse int) {
 	k.mu.Lock()
 	state = k.state
@@ -217,9 +223,10 @@ func (k *Keeper) Report() (state State, open, inUse int) {
 	return state, 0, 0
 }
 
-// step does what is due, and returns how long Run may wait before the next call.
+// step opens or renews the session if it is time to, and returns how long Run can sleep.
 func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
-	const idle = time.Minute // each change wakes Run
+	const idle = time.Minute // any change wakes Run sooner
+
 	leader := view.Leader()
 	switch {
 	case leader == nil || !view.Deduplicates(leader):
@@ -228,10 +235,11 @@ func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 		}
 		return idle
 	case view.Epoch != k.epoch:
-		// A new leader is asked immediately, whatever the response of the old one was.
+		// Try a new leader immediately, regardless of what the old one said.
 		k.epoch = view.Epoch
 		k.opening = schedule{}
 	}
+
 	if s := k.current.Load(); s != nil {
 		if s.renewal.isDue() {
 			k.renew(ctx, view, s)
@@ -239,29 +247,33 @@ func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 		s.hastenRenewal()
 		return time.Until(s.renewal.due)
 	}
+
 	if k.opening.isDue() {
 		k.open(ctx, view)
 	}
 	return time.Until(k.opening.due)
 }
 
-// open asks the cluster for a session. If it fails, an unused session may remain there until it
-// expires.
+// open asks the cluster for a new session. A failed request may leave an orphaned session behind,
+// which will eventually expire.
 func (k *Keeper) open(ctx context.Context, view *routing.View) {
 	state, _, _ := k.Report()
 	if state != Refused {
 		k.setState(Opening)
 	}
+
 	reply, err := k.ask(ctx, view, fasthttp.MethodPost, protocol.NewSession, requestTimeout)
 	var s *session
 	if err == nil && reply.Status == fasthttp.StatusOK {
 		s, err = readSession(reply.Body)
 	}
+
 	k.opening.retry(maxRetryPause)
 	isRefused := err == nil && refuses(reply)
 	if isRefused {
 		k.opening.due = time.Now().Add(refusedPause)
 	}
+
 	switch {
 	case s != nil:
 		k.add(s)
@@ -276,7 +288,7 @@ func (k *Keeper) open(ctx context.Context, view *routing.View) {
 	}
 }
 
-// ask sends a request that opens, renews or closes a session to the leader of view.
+// send sends an open, renew or close request to view's leader.
 func (k *Keeper) ask(
 	ctx context.Context, view *routing.View, method, id string, timeout time.Duration,
 	delivered ...uint64,
@@ -289,9 +301,9 @@ func (k *Keeper) ask(
 	return k.registry.RequestLeader(ctx, view, request, time.Now().Add(timeout))
 }
 
-// refuses reports whether the cluster has rejected a session for a lasting reason: it has too many,
-// does not support them, or does not trust this balancer. Timeouts and other server errors are
-// transient, and must not turn off deduplication.
+// isRefusal reports whether the cluster has rejected a session for a lasting reason: it has too
+// many, does not support them, or does not trust this balancer. Timeouts and other server errors
+// are transient, and must not turn off deduplication.
 func refuses(reply routing.Response) bool {
 	switch reply.Status {
 	case fasthttp.StatusOK, fasthttp.StatusRequestTimeout, fasthttp.StatusTooManyRequests:
@@ -300,11 +312,12 @@ func refuses(reply routing.Response) bool {
 	return reply.Status < fasthttp.StatusInternalServerError || reply.Code() == protocol.CodeDeduplicationFull
 }
 
-// renew keeps a session alive, and reports the responses that were delivered.
+// renew keeps s alive and acknowledges delivered responses.
 func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
-	interval := s.timeout / 3 // so that a renewal can fail without the loss of the session
+	interval := s.timeout / 3 // leaves time to retry before the session expires
 	delivered := s.unreported()
 	reply, err := k.ask(ctx, view, fasthttp.MethodPut, s.id, min(requestTimeout, interval), delivered...)
+
 	switch {
 	case err == nil && reply.Status == fasthttp.StatusOK:
 		s.renewal = schedule{due: time.Now().Add(interval)}
@@ -317,13 +330,14 @@ func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 	}
 }
 
-// close closes the session, so that the cluster need not keep it until it expires.
+// close closes the session so that the cluster can free it without waiting for it to expire.
 func (k *Keeper) close(timeout time.Duration) {
 	s := k.current.Swap(nil)
 	view := k.registry.View()
 	if s == nil || !view.Deduplicates(view.Leader()) {
 		return
 	}
+
 	s.end()
 	reply, err := k.ask(context.Background(), view, fasthttp.MethodDelete, s.id, timeout)
 	if err != nil || reply.Status != fasthttp.StatusOK {
@@ -331,12 +345,13 @@ func (k *Keeper) close(timeout time.Duration) {
 	}
 }
 
-// readSession parses a node's response to the opening of a session.
+// parseSession parses the response to an open request.
 func readSession(body []byte) (*session, error) {
 	var opened protocol.Session
 	if err := json.Unmarshal(body, &opened); err != nil {
 		return nil, fmt.Errorf("read the new session: %w", err)
 	}
+
 	id, err := hex.DecodeString(opened.ID)
 	if err != nil || len(id) != 16 {
 		return nil, errors.New("read the new session: its id must have 32 hexadecimal digits")

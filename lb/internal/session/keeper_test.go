@@ -16,13 +16,13 @@ func TestReadSessionRejectsNonPositiveTimeout(t *testing.T) {
 	}
 }
 
-// readSession returns an error, or a session whose id is safe in a header and whose timeout can be
-// used.
+// Any session that parseSession accepts must have a header-safe ID and a usable timeout.
 func FuzzReadSession(f *testing.F) {
 	f.Add([]byte(`{"session":"00112233445566778899aabbccddeeff","slots":1024,"timeout_ms":60000}`))
 	f.Add([]byte(`{"session":"00112233445566778899AABBCCDDEEFF","slots":18446744073709551615,"timeout_ms":18446744073711}`))
 	f.Add([]byte(`{"session":"x\r\n"}`))
 	f.Add([]byte(`[]`))
+
 	f.Fuzz(func(t *testing.T, body []byte) {
 		s, err := readSession(body)
 		if err != nil {

@@ -12,13 +12,15 @@ func keeperWith(slots uint64) *Keeper {
 	return k
 }
 
-// The numbers of each slot grow, no two writes use a slot at once, and no write waits for ever.
+// Numbers must increase within each slot, no slot may be held by two writes at the same time, and
+// every waiter must eventually be served.
 func TestSlots(t *testing.T) {
 	t.Parallel()
 	const slots = 3
 	k := keeperWith(slots)
 	var newest [slots]atomic.Uint64
 	var isUsed [slots]atomic.Bool
+
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
@@ -31,6 +33,7 @@ func TestSlots(t *testing.T) {
 				if wait != nil {
 					id = <-wait.Granted
 				}
+
 				slot := id.Number % slots
 				if isUsed[slot].Swap(true) || newest[slot].Swap(id.Number) >= id.Number {
 					t.Errorf("number %d is old, or its slot is in use", id.Number)
@@ -41,23 +44,25 @@ func TestSlots(t *testing.T) {
 		})
 	}
 	wg.Wait()
+
 	if _, _, inUse := k.Report(); inUse != 0 {
 		t.Errorf("%d slots are in use, want none", inUse)
 	}
 }
 
-// If the session ends, the writes that wait for its slots learn that.
 func TestSessionEnds(t *testing.T) {
 	t.Parallel()
 	k := keeperWith(1)
 	k.Acquire()
 	_, wait := k.Acquire()
+
 	k.current.Load().end()
 	if id := <-wait.Granted; id.IsSet() {
-		t.Errorf("got number %d of a session that has ended", id.Number)
+		t.Errorf("waiter was granted number %d by an invalidated session", id.Number)
 	}
-	wait.Cancel() // is allowed after the end, too
+
+	wait.Cancel() // must be safe even after the session is invalidated
 	if id, wait := k.Acquire(); id.IsSet() || wait != nil {
-		t.Errorf("after the end, Acquire returns %+v, %v, want no number and nothing to wait for", id, wait)
+		t.Errorf("Acquire on an invalidated session = %+v, %v, want zero values", id, wait)
 	}
 }

@@ -2,5 +2,6 @@
 
 package stream
 
-// isDead cannot tell on this system, which closes the connection itself after a few minutes.
+// hasDeadPeer is not implemented on this platform. The kernel closes dead connections after a few
+// minutes.
 func (l *link) isDead() bool { return false }

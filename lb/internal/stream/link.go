@@ -16,39 +16,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// link is the connection of a client together with its connection to a backend.
+// A link pairs a client connection with its backend connection.
 type link struct {
 	backend         *routing.Backend
 	toReplica       bool
 	client, server  *net.TCPConn
 	began           time.Time
-	isGreeted       atomic.Bool // greet has succeeded
-	backendSentLast atomic.Bool // the last data came from the backend
+	isGreeted       atomic.Bool // awaitBackend has succeeded, so the client can no longer be moved
+	backendSentLast atomic.Bool // the most recent data came from the backend
 
-	isReleased bool // the backend sends nothing more; the Server's lock protects the field
+	isReleased bool // the backend has finished sending; guarded by Server.mu
 
 	once               sync.Once
-	reason             string // the first reason for the end
-	endedAfterResponse bool   // the last data before the end came from the backend
+	reason             string // why the link was closed; the first reason wins
+	endedAfterResponse bool   // value of backendSentLast when the link was closed
 }
 
-// isOld reports whether the connection is older than a second. Only the end of such a connection
-// may mean that the backend is stopping: younger ones may be failed logins.
+// established reports whether the link has been open for more than a second. Only then does a close
+// suggest that the backend is shutting down, since a short-lived connection could be a failed
+// login.
 func (l *link) isOld() bool { return time.Since(l.began) > time.Second }
 
-// note keeps the first reason for the end.
+// setCloseReason records why the link is closing. Only the first call has any effect.
 func (l *link) note(why string) {
 	l.once.Do(func() {
 		l.reason = why
 		l.endedAfterResponse = l.backendSentLast.Load()
 		if why == ByBackend && l.isOld() {
-			l.backend.Ended.Store(new(time.Now())) // with the monotonic clock, which is never set back
+			l.backend.Ended.Store(new(time.Now())) // keep the monotonic reading, which never goes backwards
 		}
 	})
 }
 
-// end closes both connections. Before greet has succeeded, it closes only that to the backend,
-// since the client can get another backend.
+// close closes both connections. If the link is not yet committed, it leaves the client connection
+// open so that it can be moved to another backend.
 func (l *link) end(why string) {
 	l.note(why)
 	_ = l.server.Close()
@@ -57,25 +58,31 @@ func (l *link) end(why string) {
 	}
 }
 
-// remove forgets a link that has ended.
+// remove unregisters a closed link.
 func (s *Server) remove(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.links[l]() // stops waiting for the end of s.ctx
+	s.links[l]() // cancel the context.AfterFunc
 	delete(s.links, l)
 }
 
-// release frees the place of a link at its backend, which sends nothing more. If it was the last
-// old one, the backend may be shutting down. New connections then wait until a health check has
-// probably shown that. They wait longer if the backend closed one of the connections, since not
-// every health port reports a shutdown. Clients may have closed the others after an error message;
-// otherwise, the last message of a client says that it leaves.
+// release frees l's connection slot once the backend has finished sending.
+//
+// If l was the backend's last established link, the backend may be shutting down, so new
+// connections are held long enough for a health check to be likely to notice. They are held longer
+// if the backend itself closed one of the links, since not every health endpoint reports a
+// shutdown.
+//
+// A close by the client also counts if the primary sent the last message, since that may have been
+// an error. A client that disconnects normally sends a final message of its own.
 func (s *Server) release(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	l.isReleased = true
 	l.backend.Streams.Add(-1)
 	l.backend.Outlier.NoteResult(l.reason == ByBackend && !l.isOld())
+
 	mayFollowError := !l.toReplica && l.endedAfterResponse
 	suggestsShutdown := l.reason == ByBackend || mayFollowError
 	if !l.isOld() || !suggestsShutdown {
@@ -86,6 +93,7 @@ func (s *Server) release(l *link) {
 			return
 		}
 	}
+
 	rest := pause
 	if ended := l.backend.Ended.Load(); ended != nil && time.Since(*ended) < time.Second {
 		rest = time.Second / 2
@@ -94,12 +102,14 @@ func (s *Server) release(l *link) {
 	s.registry.CheckNow(l.backend)
 }
 
-// greet waits for the first byte of the backend. If the backend closes the connection instead, or
-// is no longer the primary, greet returns an error, and the client can get another backend: it has
-// sent nothing, or only the first message of PostgreSQL's protocol, which has no effect without a
-// response. If the client begins in another way, greet returns immediately. If the backend has just
-// closed an old connection, greet waits a moment before that: a process that crashes closes its
-// connections first, and its port last.
+// awaitBackend waits for the first byte from the backend. It returns an error if the backend closes
+// the connection or stops being the primary first. The client can then be moved to another backend,
+// because at most a PostgreSQL startup message has been forwarded, and that has no effect until it
+// is answered.
+//
+// If the client sends anything else first, awaitBackend returns immediately, unless the backend has
+// just closed an established connection. In that case it waits briefly, because a crashing process
+// closes its connections before its listening port.
 func (l *link) greet() error {
 	var first [startupBytes]byte
 	sent := 0
@@ -116,25 +126,28 @@ func (l *link) greet() error {
 			_ = l.server.SetReadDeadline(until)
 		}
 	})
+
 	_, err := peek(l.server, make([]byte, 1))
-	_ = l.client.SetReadDeadline(time.Now()) // ends the goroutine's peek
+	_ = l.client.SetReadDeadline(time.Now()) // interrupt the goroutine's peek
 	client.Wait()
 	_ = l.client.SetReadDeadline(time.Time{})
 	_ = l.server.SetReadDeadline(time.Time{})
+
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
 	}
+
 	l.isGreeted.Store(true)
-	_, err = io.ReadFull(l.client, first[:sent]) // these bytes were only peeked
+	_, err = io.ReadFull(l.client, first[:sent]) // consume the peeked bytes that were already forwarded
 	return err
 }
 
-// startupBytes is the length of the longest message that isStartup gets.
+// maxStartupBytes is the size of the largest startup message that we recognise.
 const startupBytes = 1 << 10
 
-// isStartup reports whether p is the first message of a PostgreSQL client: its length, and version
-// 3.x of the protocol or a request for encryption. A request to cancel a query (0x04d2162e) is
-// none, because it gets no response.
+// isStartupMessage reports whether p is a PostgreSQL client's first message, which consists of a
+// length followed by either protocol version 3.x or an encryption request. Cancel requests
+// (0x04d2162e) are excluded because they are never answered.
 func isStartup(p []byte) bool {
 	if len(p) < 8 || int(binary.BigEndian.Uint32(p)) != len(p) {
 		return false
@@ -144,8 +157,8 @@ func isStartup(p []byte) bool {
 	return isVersion3 || asksForEncryption
 }
 
-// hasLeft reports whether a client that waits for a backend needs none any more. A client that has
-// sent data and closed its sending half may still wait for the response.
+// clientGone reports whether a client has given up waiting for a backend. A client that sent data
+// and then half-closed its connection may still be expecting a response.
 func hasLeft(client *net.TCPConn) bool {
 	if !sock.IsClosed(client) {
 		return false
@@ -155,11 +168,11 @@ func hasLeft(client *net.TCPConn) bool {
 	return n == 0 || isStartup(first[:n])
 }
 
-// peek waits for data, and returns it without removing it from the connection.
+// peek is like Read but does not consume the data.
 func peek(c *net.TCPConn, p []byte) (n int, err error) {
 	raw, _ := c.SyscallConn() // fails only for a nil connection
 	errClosed := raw.Read(func(fd uintptr) bool {
-		n, _, err = unix.Recvfrom(int(fd), p, unix.MSG_PEEK|unix.MSG_DONTWAIT) // descriptors are small
+		n, _, err = unix.Recvfrom(int(fd), p, unix.MSG_PEEK|unix.MSG_DONTWAIT) // file descriptors fit in an int
 		return err != unix.EAGAIN
 	})
 	if n == 0 && err == nil {
@@ -168,21 +181,23 @@ func peek(c *net.TCPConn, p []byte) (n int, err error) {
 	return max(n, 0), cmp.Or(errClosed, err)
 }
 
-// join forwards bytes in both directions until both have ended, and returns the reason.
+// relay copies data in both directions until both are done, and returns the reason that the link
+// was closed.
 func (s *Server) join(l *link) string {
 	var requests sync.WaitGroup
 	requests.Go(func() { l.forward(l.server, l.client, ByClient) })
 	l.forward(l.client, l.server, ByBackend)
 	s.release(l)
 	requests.Wait()
+
 	l.end(ByBackend)
 	s.remove(l)
 	return l.reason
 }
 
-// forward copies bytes until a connection closes. If only the sender has closed its sending half, the
-// receiver is told the same. Small messages cost a third less CPU with a buffer than with
-// splice(2), which io.Copy would use.
+// forward copies from src to dst until either is closed, propagating a half-close. It uses a buffer
+// because, for small messages, that takes a third less CPU than the splice(2) call that io.Copy
+// would use.
 func (l *link) forward(to, from *net.TCPConn, why string) {
 	_, err := io.CopyBuffer(struct{ io.Writer }{to}, sender{l, from}, make([]byte, 16<<10))
 	l.note(why)
@@ -194,7 +209,7 @@ func (l *link) forward(to, from *net.TCPConn, why string) {
 	}
 }
 
-// sender reads from one side of a link, and notes which side has sent the last data.
+// A trackingReader reads from one side of a link and records which side sent data most recently.
 type sender struct {
 	link *link
 	from *net.TCPConn

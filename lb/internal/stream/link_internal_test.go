@@ -8,36 +8,39 @@ import (
 	"github.com/dengine/dengine/lb/internal/routing"
 )
 
-// A backend that crashes ends its connections, and may accept another one before it stops
-// listening. The first bytes of that client must not be lost there.
+// A crashing backend closes its connections first, and may accept a new one before it stops
+// listening. The new client's first bytes must not be sent there, or they would be lost.
 func TestCrashLosesNoBytes(t *testing.T) {
 	backend := new(routing.Backend)
 	(&link{backend: backend, began: time.Now().Add(-time.Minute)}).note(ByBackend)
 	ended := backend.Ended.Load()
 	if ended == nil {
-		t.Fatal("the end of an older connection is not noted")
+		t.Fatal("LastClose is nil after the backend closed an established connection")
 	}
-	later := ended.Add(time.Hour) // so that a slow machine makes no difference
+	later := ended.Add(time.Hour) // make the test independent of machine speed
 	backend.Ended.Store(&later)
+
 	client, ofClient := connect(t)
 	ofServer, server := connect(t)
 	if _, err := client.Write([]byte("?")); err != nil {
 		t.Fatal(err)
 	}
+
 	greeted := make(chan error, 1)
 	go func() { greeted <- (&link{backend: backend, client: ofClient, server: ofServer}).greet() }()
 	select {
 	case err := <-greeted:
-		t.Fatalf("the backend would get the client's bytes at once: %v", err)
+		t.Fatalf("awaitBackend returned %v immediately, want it to hold back the client's data", err)
 	case <-time.After(20 * time.Millisecond):
 	}
+
 	_ = server.Close()
 	if <-greeted == nil {
-		t.Error("the client gets no other backend")
+		t.Error("awaitBackend succeeded after the backend closed the connection, want an error")
 	}
 }
 
-// connect returns both ends of a connection.
+// tcpPair returns both ends of a TCP connection.
 func connect(t *testing.T) (a, b *net.TCPConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -45,6 +48,7 @@ func connect(t *testing.T) (a, b *net.TCPConn) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	dialled, err := net.Dial("tcp", ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)

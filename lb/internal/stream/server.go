@@ -1,6 +1,6 @@
-// Package stream forwards TCP connections to the primary or to the replicas of a service, for
-// example PostgreSQL. While no backend can take a connection, the connection waits. The package
-// relies on package routing's health checks, and parses only PostgreSQL's startup message.
+// Package stream forwards TCP connections to the primary or replicas of a service such as
+// PostgreSQL, holding them while no backend is available. It relies on package routing for health
+// checks, and parses nothing but PostgreSQL's startup message.
 package stream
 
 import (
@@ -24,51 +24,52 @@ import (
 	"go.uber.org/zap"
 )
 
-// Settings are the limits of a Server.
+// Settings configures a Server's limits.
 type Settings struct {
-	Conns          int           // connections of clients, including those that wait
-	BackendConns   int           // connections to each backend; further ones wait
+	Conns          int           // maximum client connections, including held ones
+	BackendConns   int           // maximum connections per backend; any more are held
 	HoldTimeout    time.Duration // how long a connection may wait for a backend
-	ConnectTimeout time.Duration // for one attempt to connect to a backend
+	ConnectTimeout time.Duration // timeout for each dial
 }
 
-// Server forwards connections. Run must run while Serve does.
+// A Server forwards TCP connections. Run must be running for as long as Serve is.
 type Server struct {
-	Open   connlimit.Shares       // connections of clients, including those that wait
-	Closed *prometheus.CounterVec // connections that have ended, by backend and reason
+	Open   connlimit.Shares       // client connections, including held ones
+	Closed *prometheus.CounterVec // closed connections, by backend and reason
 
-	// These count the connections since the start that got a backend, by port, and those that got
-	// none.
+	// These count the connections forwarded from the primary port, forwarded from the replica port,
+	// and never given a backend.
 	ToPrimary, ToReplicas, Failed atomic.Uint64
 
-	ctx      context.Context   // ends all connections
-	waiting  *connlimit.Shares // connections that wait for a backend, or for its first response
-	waited   *atomic.Uint64    // connections that had to wait for a backend, since the start
+	ctx      context.Context   // cancelling it closes all connections
+	waiting  *connlimit.Shares // connections waiting for a backend or its first response
+	waited   *atomic.Uint64    // connections held since startup
 	registry *routing.Registry
 	settings atomic.Pointer[Settings]
 	log      *zap.Logger
 
-	running sync.WaitGroup // the goroutines of the clients
+	running sync.WaitGroup // one goroutine per client
 
 	mu      sync.Mutex
-	opened  map[net.Conn]time.Time         // when each open connection of a client was accepted
-	links   map[*link]func() bool          // the functions stop waiting for the end of ctx
-	resting map[*routing.Backend]time.Time // backends that may be shutting down; no connection tries them until then
+	opened  map[net.Conn]time.Time         // accept time of each open client connection
+	links   map[*link]func() bool          // values are the stop functions from context.AfterFunc
+	resting map[*routing.Backend]time.Time // backends that may be shutting down, and when to try them again
 }
 
-// The reasons why connections end.
+// Reasons for closing a connection.
 const (
-	ByClient    = "client"      // the client closed it
-	ByBackend   = "backend"     // the backend closed it
-	NotPrimary  = "not_primary" // its backend is no longer the primary
-	Unreachable = "unreachable" // the host of the client or of the backend does not acknowledge data
-	NoBackend   = "no_backend"  // it waited for the hold timeout
-	TooMany     = "too_many"    // there were too many connections of clients
+	ByClient    = "client"      // closed by the client
+	ByBackend   = "backend"     // closed by the backend
+	NotPrimary  = "not_primary" // the backend is no longer the primary
+	Unreachable = "unreachable" // the client or backend host stopped acknowledging data
+	NoBackend   = "no_backend"  // the hold timeout expired
+	TooMany     = "too_many"    // the client connection limit was reached
 	Shutdown    = "shutdown"    // the balancer shut down
 )
 
-// New returns a Server whose connections end with ctx. While a connection waits for a backend, the
-// Server counts it in waiting. In waited, it counts all connections that had to wait.
+// New returns a Server that closes all its connections when ctx is done. The Server counts the
+// connections that are currently waiting for a backend in waiting, and keeps a running total of
+// held connections in totalHeld.
 func New(ctx context.Context, registry *routing.Registry, settings Settings,
 	waiting *connlimit.Shares, waited *atomic.Uint64, log *zap.Logger,
 ) *Server {
@@ -82,6 +83,7 @@ func New(ctx context.Context, registry *routing.Registry, settings Settings,
 		links:    map[*link]func() bool{},
 		resting:  map[*routing.Backend]time.Time{},
 	}
+
 	s.Closed = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "dengine_lb_connections_closed_total",
 		Help: "Closed TCP connections, by backend (empty if there was none) and reason.",
@@ -90,14 +92,16 @@ func New(ctx context.Context, registry *routing.Registry, settings Settings,
 	return s
 }
 
-// Configure changes the limits. Connections that wait keep their hold timeout.
+// Configure updates the limits. Connections that are already being held keep their original
+// timeout.
 func (s *Server) Configure(settings Settings) { s.settings.Store(&settings) }
 
-// Serve forwards the connections of a port to the primary or to the replicas. It returns when the
-// port is closed. The connections stay open: see Wait.
+// Serve accepts connections on ln and forwards them to the primary or the replicas. It returns when
+// ln is closed, leaving existing connections open; see Wait.
 func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
-	port := connlimit.New(ln, connlimit.Unbounded, s.log) // for the errors of accept(2)
+	port := connlimit.New(ln, connlimit.Unbounded, s.log) // used only for its handling of accept(2) errors
 	defer port.Close()
+
 	for {
 		c, err := port.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -106,12 +110,13 @@ func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 		if err != nil {
 			return fmt.Errorf("accept connections: %w", err)
 		}
+
 		s.mu.Lock()
 		s.opened[c] = time.Now()
 		s.mu.Unlock()
 		s.running.Go(func() {
 			s.serve(c.(*net.TCPConn), toReplicas)
-			_ = c.Close() // an error means that it is closed
+			_ = c.Close() // may already be closed
 			s.mu.Lock()
 			delete(s.opened, c)
 			s.mu.Unlock()
@@ -119,8 +124,7 @@ func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 	}
 }
 
-// HasConn reports whether a connection of a client is open for whose time of opening matches returns
-// true.
+// HasConn reports whether there is an open client connection whose accept time satisfies matches.
 func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,10 +136,11 @@ func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
 	return false
 }
 
-// Wait blocks until all connections have ended. All calls of Serve must have returned.
+// Wait blocks until all connections have closed. It must not be called until every call to Serve
+// has returned.
 func (s *Server) Wait() { s.running.Wait() }
 
-// serve forwards the connection of a client, and counts why it has ended.
+// serveConn forwards one client connection and records why it closed.
 func (s *Server) serve(client *net.TCPConn, toReplica bool) {
 	from := connlimit.AddressOf(client)
 	var l *link
@@ -145,6 +150,7 @@ func (s *Server) serve(client *net.TCPConn, toReplica bool) {
 		defer s.Open.Release(from, 1)
 		l, why = s.connect(client, from, toReplica)
 	}
+
 	switch {
 	case l != nil:
 		if toReplica {
@@ -160,12 +166,12 @@ func (s *Server) serve(client *net.TCPConn, toReplica bool) {
 	s.Closed.WithLabelValues(backendName, why).Inc()
 }
 
-// pause is the time between two checks while there is no primary, and between two attempts to
-// connect to a backend.
+// retryInterval is the delay between attempts to connect to a backend, and between health checks
+// while there is no primary.
 const pause = 100 * time.Millisecond
 
-// Run closes connections to former primaries and to dead hosts. While there is no primary, it has
-// the backends checked more often. It returns when the context of New ends.
+// Run closes connections to former primaries and dead hosts, and speeds up the health checks while
+// there is no primary. It returns when the context passed to New is done.
 func (s *Server) Run() {
 	for s.ctx.Err() == nil {
 		view := s.registry.View()
@@ -178,6 +184,7 @@ func (s *Server) Run() {
 			}
 		}
 		s.mu.Unlock()
+
 		wait := time.Second
 		if view.Leader() == nil {
 			wait = pause
@@ -191,20 +198,23 @@ func (s *Server) Run() {
 	}
 }
 
-// connect connects a client to a backend, and waits while that is impossible. Without a backend, it
-// returns the reason.
+// connect links client to a backend, holding it until one is available. On failure, it returns nil
+// and the reason for closing the connection.
 func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (*link, string) {
 	settings := s.settings.Load()
-	// Idle connections to a dead host end after 10 s. For the others, see isDead.
+	// Keepalives detect a dead host within 10 s if the connection is idle. hasDeadPeer covers
+	// active connections.
 	dialer := net.Dialer{
 		Timeout:         settings.ConnectTimeout,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 5},
 	}
+
 	until := time.Now().Add(settings.HoldTimeout)
 	s.waiting.TryAcquire(from, 1, math.MaxInt64)
 	defer s.waiting.Release(from, 1)
+
 	hasWaited := false
-	var unreachable []*routing.Backend // since the last wait
+	var unreachable []*routing.Backend // failed dials since the last wait
 	for {
 		view := s.registry.View()
 		backend := s.reserve(view, toReplica, unreachable)
@@ -223,20 +233,22 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 				s.release(l)
 				s.remove(l)
 			}
+
 			backend.Errors.Add(1)
 			s.registry.CheckNow(backend)
-			// Try the next backend if this one is unreachable. If only greet has failed, the client
-			// may be the cause, so wait first.
+			// If the dial failed, move on to the next backend. If only awaitBackend failed, the
+			// client could be to blame, so wait first.
 			if err != nil {
 				backend.Streams.Add(-1)
 				s.registry.CheckPort(backend)
 				unreachable = append(unreachable, backend)
-				wasRefused := errors.Is(err, syscall.ECONNREFUSED) // which took no time
+				wasRefused := errors.Is(err, syscall.ECONNREFUSED) // a refusal is immediate, so ignore the deadline
 				if (wasRefused || time.Now().Before(until)) && !hasLeft(client) {
 					continue
 				}
 			}
 		}
+
 		left := time.Until(until)
 		if left <= 0 {
 			return nil, NoBackend
@@ -245,6 +257,7 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 			hasWaited = true
 			s.waited.Add(1)
 		}
+
 		select {
 		case <-view.Changed:
 		case <-time.After(min(left, pause)):
@@ -258,11 +271,12 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 	}
 }
 
-// reserve returns the backend for a new connection, and counts the connection there. It returns nil
-// if the connection must wait. It skips the backends that this connection has just failed to reach.
+// reserve picks a backend for a new connection and takes one of its connection slots. It skips the
+// backends in unreachable, and returns nil if the connection must be held.
 func (s *Server) reserve(view *routing.View, toReplica bool, unreachable []*routing.Backend) (best *routing.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := time.Now()
 	maps.DeleteFunc(s.resting, func(_ *routing.Backend, until time.Time) bool { return now.After(until) })
 	settings := s.settings.Load()
@@ -272,8 +286,9 @@ func (s *Server) reserve(view *routing.View, toReplica bool, unreachable []*rout
 	isBetter := func(a, b *routing.Backend) bool {
 		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
 	}
+
 	if toReplica {
-		// The turn picks one of several replicas with equally few connections.
+		// Use round robin to break ties between the least busy replicas.
 		turn := int(s.registry.RoundRobin.Next(1) % routing.MaxBackends)
 		for i := range view.Readers {
 			node := view.Nodes[view.Readers[(i+turn)%len(view.Readers)]]
@@ -283,10 +298,12 @@ func (s *Server) reserve(view *routing.View, toReplica bool, unreachable []*rout
 			}
 		}
 	}
-	// The primary also serves the port of the replicas while there is no replica.
+
+	// The replica port falls back to the primary if no replica is available.
 	if leader := view.Leader(); best == nil && leader != nil && isAvailable(leader) {
 		best = leader
 	}
+
 	if best == nil || best.Streams.Load() >= int64(settings.BackendConns) {
 		return nil
 	}

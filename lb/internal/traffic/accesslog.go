@@ -11,17 +11,18 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// AccessLog writes one JSON line for each request to a file, which can be replaced at any time.
+// AccessLog writes one line of JSON per request to a file. The file can be swapped at any time.
 type AccessLog struct {
 	log   *zap.Logger
-	queue logs.Queue              // between log and Write
-	file  atomic.Pointer[os.File] // nil: the log is off
+	queue logs.Queue              // buffers lines on their way from log to Write
+	file  atomic.Pointer[os.File] // nil if the log is disabled
 }
 
-// newAccessLog returns a log that is off. Dropped lines are reported to problems.
+// newAccessLog returns a disabled access log. Dropped lines are reported to errorLog.
 func newAccessLog(problems *zap.Logger) *AccessLog {
 	a := new(AccessLog)
 	a.queue = logs.Queue{To: a, Log: problems.With(zap.String("log", "access-log"))}
+
 	enc := zapcore.NewJSONEncoder(zapcore.EncoderConfig{
 		TimeKey:        "time",
 		EncodeTime:     zapcore.RFC3339NanoTimeEncoder,
@@ -32,7 +33,7 @@ func newAccessLog(problems *zap.Logger) *AccessLog {
 	return a
 }
 
-// Use makes f the file of the log, and closes the old one. If f is nil, the log is off.
+// SetFile directs the log to f and closes the previous file. A nil f disables the log.
 func (a *AccessLog) Use(f *os.File) {
 	_ = a.queue.Sync()
 	old := a.file.Swap(f)
@@ -48,6 +49,7 @@ func (a *AccessLog) Write(p []byte) (int, error) {
 		if f == nil {
 			return len(p), nil
 		}
+
 		n, err := f.Write(p)
 		wasReplaced := errors.Is(err, os.ErrClosed) && f != a.file.Load()
 		if !wasReplaced {
@@ -56,7 +58,7 @@ func (a *AccessLog) Write(p []byte) (int, error) {
 	}
 }
 
-// FailedAttempt describes an attempt that brought no response for the client.
+// FailedAttempt describes an attempt that did not produce a response to forward.
 type FailedAttempt struct {
 	Backend string
 	Took    time.Duration

@@ -14,29 +14,31 @@ import (
 	"go.uber.org/zap"
 )
 
-// StatusClientLeft is the status in logs and metrics of a request whose client did not wait for the
-// response. It is never sent: a client that has only closed its sending half gets status 503.
+// StatusClientGone is the status recorded in logs and metrics when the client disconnects before
+// the response. It is never sent; a client that has only half-closed its connection receives a 503.
 const StatusClientLeft = 499
 
-// Traffic counts requests, and logs why they fail.
+// Traffic collects request metrics and logs failures. Its two-element arrays are indexed by
+// policy.Class.
 type Traffic struct {
-	log        *zap.Logger
-	Access     *AccessLog
-	InFlight   atomic.Int64
-	Responses  [2][6]atomic.Uint64 // by class and by status / 100; 0: the client has left
-	Operations [2]atomic.Uint64    // by class
-	Duration   [2]prometheus.Histogram
-	longest    [2]atomic.Int64 // nanoseconds of the slowest request since the last call of Slowest
-	slow       [2]atomic.Pointer[Record]
-	Retries    [policy.Fail]atomic.Uint64 // by verdict
+	log    *zap.Logger
+	Access *AccessLog
 
-	UnknownOutcomes   atomic.Uint64 // writes whose clients got an unknown outcome
-	InterruptedWrites atomic.Uint64 // writes that were in doubt at some time; a replay may have ended that
-	Replays           atomic.Uint64 // further attempts of such writes
-	ReadFailovers     atomic.Uint64 // reads that left a backend that could not serve them any more
+	InFlight   atomic.Int64
+	Responses  [2][6]atomic.Uint64 // the second index is status/100, or 0 for StatusClientGone
+	Operations [2]atomic.Uint64
+	Duration   [2]prometheus.Histogram
+	longest    [2]atomic.Int64 // in nanoseconds; reset by Slowest
+	slow       [2]atomic.Pointer[Record]
+	Retries    [policy.Fail]atomic.Uint64 // indexed by verdict
+
+	UnknownOutcomes   atomic.Uint64 // writes reported to the client as having an unknown outcome
+	InterruptedWrites atomic.Uint64 // writes that were ever in doubt, even if a replay resolved them
+	Replays           atomic.Uint64 // retries of writes in doubt
+	ReadFailovers     atomic.Uint64 // reads moved off a backend that could no longer serve them
 }
 
-// New returns a Traffic.
+// New returns a Traffic with the access log disabled.
 func New(log *zap.Logger) *Traffic {
 	t := &Traffic{log: log, Access: newAccessLog(log)}
 	for c := range t.Duration {
@@ -50,38 +52,39 @@ func New(log *zap.Logger) *Traffic {
 	return t
 }
 
-// Record has what is counted and logged of a request.
+// A Record describes one request for the metrics and access log.
 type Record struct {
 	Class      policy.Class
 	Status     int
-	Bytes      int64 // of the response body
+	Bytes      int64 // size of the response body
 	Start      time.Time
-	Took       time.Duration // until the response was complete
+	Took       time.Duration // time until the response was complete
 	Held       time.Duration // how long the request waited for a backend
 	Attempts   int
 	Operations int    // number of reads or writes in the request; Finish defaults it to 1
-	Backend    string // of the last attempt; empty: there was none
-	IsLongPoll bool   // the request has waited for a change, so its duration is no latency
-	Streamed   bool   // the duration depended on the client and the backend
-	// Note is the code of an error from the balancer, or "broken: " and the cause if the response is
-	// incomplete.
+	Backend    string // backend used by the last attempt, if any
+	IsLongPoll bool   // the request waited for a change, so Took does not measure latency
+	Streamed   bool   // Took depends on the speed of both the client and the backend
+
+	// Note is the error code if the balancer generated an error, or "broken: " followed by the
+	// cause if the response was cut short.
 	Note string
 
-	// Finish sets the following fields if the request is logged, or may be the slowest one.
+	// Finish fills in the request's details only if it is logged or could be the slowest one.
 	ID, Trace    string
-	Method, Path string          // without the query, which may contain secrets
-	Tries        []FailedAttempt // failed attempts
+	Method, Path string          // Path excludes the query, which may contain secrets
+	Tries        []FailedAttempt // set by the caller
 	client       string
 }
 
-// Finish counts a request whose response is complete, and logs it. head and id are those of the
-// request.
+// Finish counts and logs a completed request, given its headers and ID.
 func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte) {
 	r.Took = time.Since(r.Start)
-	statusClass := r.Status / 100 // package message accepts only statuses from 100 to 599
+	statusClass := r.Status / 100 // statuses outside 100-599 were rejected during parsing
 	if r.Status == StatusClientLeft {
 		statusClass = 0
 	}
+
 	t.Responses[r.Class][statusClass].Add(1)
 	r.Operations = max(1, r.Operations)
 	t.Operations[r.Class].Add(uint64(r.Operations))
@@ -89,6 +92,7 @@ func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte
 		t.Duration[r.Class].Observe(r.Took.Seconds())
 	}
 	t.InFlight.Add(-1)
+
 	isLogged := t.Access.file.Load() != nil
 	isSlowest := r.Took >= slowFrom && int64(r.Took) > t.longest[r.Class].Load()
 	if isLogged || isSlowest {
@@ -99,6 +103,7 @@ func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte
 		r.ID = string(id)
 		r.Trace = string(head.Get("traceparent")) // W3C Trace Context
 	}
+
 	if !r.Streamed && !r.IsLongPoll {
 		t.keepIfSlowest(r)
 	}
@@ -107,10 +112,10 @@ func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte
 	}
 }
 
-// slowFrom is the shortest duration of a request that Slowest describes.
+// slowThreshold is the minimum duration for which Slowest returns a request's details.
 const slowFrom = 10 * time.Millisecond
 
-// keepIfSlowest keeps r if it is the slowest request of its class.
+// recordIfSlowest saves r if it is the slowest request in its class so far.
 func (t *Traffic) keepIfSlowest(r *Record) {
 	longest := &t.longest[r.Class]
 	for {
@@ -122,21 +127,23 @@ func (t *Traffic) keepIfSlowest(r *Record) {
 			break
 		}
 	}
-	// Finish has not described the request if it saw a slower one before a call of Slowest.
+
+	// The details can be missing if Finish saw a slower request just before Slowest reset the
+	// maximum.
 	if r.Method != "" && r.Took >= slowFrom {
 		t.slow[r.Class].Store(new(*r))
 	}
 }
 
-// Slowest returns the duration of the slowest request of a class since the last call. It also
-// returns the request if that took at least slowFrom, and nil otherwise.
+// Slowest returns the duration of the slowest request in class c since the previous call. It also
+// returns the request's Record, or nil if it took less than slowThreshold.
 func (t *Traffic) Slowest(c policy.Class) (time.Duration, *Record) {
 	longest := t.longest[c].Swap(0)
 	return time.Duration(longest), t.slow[c].Swap(nil)
 }
 
-// LogError logs that a request got an error from the balancer. backend is that of the last
-// attempt, or "", and err its error.
+// LogError logs an error response generated by the balancer. backend and err describe the last
+// attempt, if there was one.
 func (t *Traffic) LogError(backend string, problem *protocol.Problem, err error) {
 	t.log.Warn("requests are failing", zap.Int("status", problem.Status), zap.String("code", problem.Code),
 		zap.String("cause", problem.Message), zap.String("backend", backend), zap.NamedError("last_error", err))
