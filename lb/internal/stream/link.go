@@ -201,10 +201,12 @@ func (s *Server) join(l *link) string {
 func (l *link) forward(to, from *net.TCPConn, why string) {
 	_, err := io.CopyBuffer(struct{ io.Writer }{to}, sender{l, from}, make([]byte, 16<<10))
 	l.note(why)
-	if err == nil {
-		err = to.CloseWrite()
-	}
 	if err != nil {
+		l.end(why)
+		return
+	}
+
+	if err := to.CloseWrite(); err != nil {
 		l.end(why)
 	}
 }
