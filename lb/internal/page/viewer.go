@@ -70,8 +70,13 @@ func (p *Page) join(v *viewer) bool {
 	now.Slow = nil
 
 	past := history{
-		p.version, p.control.isSet(), p.control.Faults, p.Stream != nil,
-		p.record.samples, p.record.events, p.record.slow,
+		Version: p.version,
+		Control: p.control.isSet(),
+		Faults:  p.control.Faults,
+		TCP:     p.Stream != nil,
+		Samples: p.record.samples,
+		Events:  p.record.events,
+		Slow:    p.record.slow,
 	}
 	v.frames <- append(frame("history", past), frame("message", now)...)
 	p.viewers[v] = struct{}{}
