@@ -45,12 +45,17 @@ func TestResponseHeads(t *testing.T) {
 			}
 			continue
 		}
+		if err != nil {
+			t.Errorf("Read(%q): %v", in, err)
+			continue
+		}
+
 		var out fasthttp.ResponseHeader
 		out.DisableNormalizing()
 		r.Fill(&out, Changes{})
 		got := regexp.MustCompile("Date: .*\r\n").ReplaceAllString(out.String(), "")
-		if err != nil || got != want+"\r\n" {
-			t.Errorf("%q: got %q, %v; want %q", in, got, err, want)
+		if got != want+"\r\n" {
+			t.Errorf("%q was forwarded as %q, want %q", in, got, want+"\r\n")
 		}
 	}
 }
@@ -64,9 +69,15 @@ func FuzzResponseHead(f *testing.F) {
 		if err := r.Read(bufio.NewReader(bytes.NewReader(b)), Expectation{}, nil); err != nil {
 			return
 		}
-		endsWithConnection := r.Length == http1.Unframed
-		if r.Status < 200 || r.Status > 599 || r.Length < http1.Unframed || (endsWithConnection && r.KeepsAlive) {
-			t.Errorf("%q: status %d, length %d, keeps alive %v, want status 200 to 599, a valid length, and no keep-alive without framing", b, r.Status, r.Length, r.KeepsAlive)
+
+		if r.Status < 200 || r.Status > 599 {
+			t.Errorf("%q: Status = %d, want 200 to 599", b, r.Status)
+		}
+		if r.Length < http1.Unframed {
+			t.Errorf("%q: Length = %d, want a byte count, Chunked or Unframed", b, r.Length)
+		}
+		if r.Length == http1.Unframed && r.KeepsAlive {
+			t.Errorf("%q: KeepAlive = true for an unframed body, want false", b)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestEventsBetweenStates(t *testing.T) {
@@ -23,21 +24,40 @@ func TestEventsBetweenStates(t *testing.T) {
 	before := state{}
 	for i, c := range []struct {
 		now  state
-		want string
+		want []event
 	}{
-		{state{Nodes: nodes("unchecked", "unchecked")}, "[]"}, // the balancer has just started
-		{state{Nodes: nodes("down", "unready")}, "[]"},        // and so have the nodes
-		{state{Nodes: nodes("up", "up"), Leader: "n1", Since: 1, Term: 2, Gap: 9}, "[{3 leader n1  2 0 }]"},
-		{state{Nodes: nodes("down", "up"), Since: 1, Term: 2}, "[{4 down n1  0 0 why}]"},
-		{state{Nodes: nodes("down", "up"), Leader: "n2", Since: 4, Term: 3, Gap: 30}, "[{5 leader n2 n1 3 30 }]"},
-		{state{Nodes: nodes("down", "unready"), Leader: "n2", Since: 4, Term: 3}, "[]"},
-		{state{Nodes: nodes("up", "up", "up"), Leader: "n2", Since: 4, Term: 3}, "[{7 up n1  0 0 } {7 joined n3  0 0 }]"},
-		{state{Nodes: nodes("", "up", "up"), Leader: "n2", Since: 4, Term: 3}, "[{8 left n1  0 0 }]"},
-		{state{Nodes: nodes("", "up", "up"), Leader: "n2", Since: 8, Term: 4, Gap: 2}, "[{9 leader n2 n2 4 2 }]"},
+		// Neither the balancer nor the nodes produce events while starting up.
+		{state{Nodes: nodes("unchecked", "unchecked")}, nil},
+		{state{Nodes: nodes("down", "unready")}, nil},
+		{
+			state{Nodes: nodes("up", "up"), Leader: "n1", Since: 1, Term: 2, Gap: 9},
+			[]event{{At: 3, Kind: "leader", Node: "n1", Term: 2}},
+		},
+		{
+			state{Nodes: nodes("down", "up"), Since: 1, Term: 2},
+			[]event{{At: 4, Kind: "down", Node: "n1", Reason: "why"}},
+		},
+		{
+			state{Nodes: nodes("down", "up"), Leader: "n2", Since: 4, Term: 3, Gap: 30},
+			[]event{{At: 5, Kind: "leader", Node: "n2", From: "n1", Term: 3, Gap: 30}},
+		},
+		{state{Nodes: nodes("down", "unready"), Leader: "n2", Since: 4, Term: 3}, nil},
+		{
+			state{Nodes: nodes("up", "up", "up"), Leader: "n2", Since: 4, Term: 3},
+			[]event{{At: 7, Kind: "up", Node: "n1"}, {At: 7, Kind: "joined", Node: "n3"}},
+		},
+		{
+			state{Nodes: nodes("", "up", "up"), Leader: "n2", Since: 4, Term: 3},
+			[]event{{At: 8, Kind: "left", Node: "n1"}},
+		},
+		{
+			state{Nodes: nodes("", "up", "up"), Leader: "n2", Since: 8, Term: 4, Gap: 2},
+			[]event{{At: 9, Kind: "leader", Node: "n2", From: "n2", Term: 4, Gap: 2}},
+		},
 	} {
 		c.now.At = int64(i + 1)
-		if got := fmt.Sprint(r.compare(before, c.now)); got != c.want {
-			t.Errorf("%d: %s, want %s", i+1, got, c.want)
+		if diff := cmp.Diff(c.want, r.compare(before, c.now)); diff != "" {
+			t.Errorf("step %d: events mismatch (-want +got):\n%s", i+1, diff)
 		}
 		before = c.now
 	}
@@ -55,8 +75,8 @@ func TestSample(t *testing.T) {
 	now.operations[policy.Write], now.slowest[policy.Write] = 4, 5*time.Millisecond
 
 	want := sample{At: now.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
-	if got := r.sample(now); *got != want {
-		t.Errorf("%+v, want %+v", *got, want)
+	if diff := cmp.Diff(want, *r.sample(now)); diff != "" {
+		t.Errorf("sample mismatch (-want +got):\n%s", diff)
 	}
 
 	for range 2 * maxSamples {
@@ -71,7 +91,8 @@ func TestSample(t *testing.T) {
 func TestSlowViewerIsDropped(t *testing.T) {
 	t.Parallel()
 	p := &Page{viewers: make(map[*viewer]struct{})}
-	slow, quick := &viewer{page: p, frames: make(chan []byte, maxFrames)}, &viewer{page: p, frames: make(chan []byte, maxFrames)}
+	slow := &viewer{page: p, frames: make(chan []byte, maxFrames)}
+	quick := &viewer{page: p, frames: make(chan []byte, maxFrames)}
 	if !p.join(slow) || !p.join(quick) {
 		t.Fatal("addViewer rejected one of the first two viewers")
 	}
@@ -87,7 +108,10 @@ func TestSlowViewerIsDropped(t *testing.T) {
 		}
 	}
 
-	if _, here := p.viewers[slow]; here || len(p.viewers) != 1 {
+	if _, ok := p.viewers[slow]; ok {
 		t.Error("the slow viewer was not dropped")
+	}
+	if len(p.viewers) != 1 {
+		t.Errorf("%d viewers remain, want 1", len(p.viewers))
 	}
 }

@@ -6,6 +6,10 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
+var verdictNames = map[Verdict]string{
+	Forward: "Forward", RetrySame: "RetrySame", RetryOther: "RetryOther", Hold: "Hold", Replay: "Replay", Fail: "Fail",
+}
+
 func TestDecide(t *testing.T) {
 	t.Parallel()
 	responded := func(status int, m protocol.Outcome) Attempt {
@@ -115,7 +119,7 @@ func TestDecide(t *testing.T) {
 		"in doubt, session expired":                  {with(Write, expired, doubted, alone), Fail},
 	} {
 		if got := Decide(c.in); got != c.want {
-			t.Errorf("%s: verdict %d, want %d", name, got, c.want)
+			t.Errorf("%s: Decide = %s, want %s", name, verdictNames[got], verdictNames[c.want])
 		}
 	}
 }
@@ -134,18 +138,25 @@ func TestDecideNeverDoublesAWrite(t *testing.T) {
 		switch v {
 		case Forward, Fail:
 		case Replay:
-			if !s.HasNumber || !s.Repeatable || !s.HasTime || a.SessionExpired {
-				t.Fatalf("%+v: replayed, want a replay only with a number, a repeatable request and time left", s)
+			switch {
+			case !s.HasNumber:
+				t.Fatalf("replayed a write that has no sequence number: %+v", s)
+			case !s.Repeatable:
+				t.Fatalf("replayed a write whose body cannot be resent: %+v", s)
+			case !s.HasTime:
+				t.Fatalf("replayed a write after its deadline: %+v", s)
+			case a.SessionExpired:
+				t.Fatalf("replayed a write whose session has expired: %+v", s)
 			}
 		default:
 			if notNow && !before {
 				break
 			}
-			t.Fatalf("%+v: verdict %d sends it again", s, v)
+			t.Fatalf("Decide = %s, which could execute the write twice: %+v", verdictNames[v], s)
 		}
 
 		if (a.IsDecided || a.Succeeded()) && v != Forward {
-			t.Fatalf("%+v: verdict %d repeats a write whose outcome is known", s, v)
+			t.Fatalf("Decide = %s, want Forward because the outcome is known: %+v", verdictNames[v], s)
 		}
 		if v == Forward && a.isRefusal() && before {
 			t.Fatalf("forwarded a rejection for a write that is in doubt: %+v", s)

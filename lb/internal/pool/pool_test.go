@@ -29,6 +29,24 @@ func acceptor(t *testing.T) string {
 	return ln.Addr().String()
 }
 
+// testLimits returns limits that allow the given number of connections, all of which may be idle.
+func testLimits(conns int) Limits {
+	return Limits{Open: conns, Idle: conns, IdleFor: time.Minute, BufferSize: 4096}
+}
+
+func newTestPool(addr string, limits Limits) *Pool {
+	return New(addr, limits, func(run func()) { go run() }, zap.NewNop())
+}
+
+func mustGet(t *testing.T, p *Pool) *Conn {
+	t.Helper()
+	conn, err := p.Get(context.Background(), netip.Addr{}, time.Now().Add(time.Minute), false)
+	if err != nil {
+		t.Fatalf("Get: %v", err)
+	}
+	return conn
+}
+
 // getAsync calls Get in the background, drops the connection and sends the error on the returned
 // channel.
 func (p *Pool) want(deadline time.Time) <-chan error {
@@ -66,12 +84,9 @@ func (p *Pool) waiters(t *testing.T, n int) {
 // another backend.
 func TestPoolCloseWakesWaiters(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
+	p := newTestPool(acceptor(t), testLimits(1))
 	far := time.Now().Add(time.Hour)
-	u, err := p.Get(context.Background(), netip.Addr{}, far, false)
-	if err != nil {
-		t.Fatal(err)
-	}
+	u := mustGet(t, p)
 	first, second := p.want(far), p.want(far)
 	p.waiters(t, 2)
 
@@ -97,16 +112,12 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 // new limit.
 func TestPoolShrinks(t *testing.T) {
 	t.Parallel()
-	limits := Limits{Open: 3, Idle: 3, IdleFor: time.Minute, BufferSize: 4096}
-	p := New(acceptor(t), limits, func(run func()) { go run() }, zap.NewNop())
+	limits := testLimits(3)
+	p := newTestPool(acceptor(t), limits)
 	far := time.Now().Add(time.Hour)
 	var taken []*Conn
 	for range 3 {
-		u, err := p.Get(context.Background(), netip.Addr{}, far, false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		taken = append(taken, u)
+		taken = append(taken, mustGet(t, p))
 	}
 	waiting := p.want(far)
 	p.waiters(t, 1)
@@ -122,7 +133,7 @@ func TestPoolShrinks(t *testing.T) {
 	}
 
 	if err := <-waiting; err != nil {
-		t.Error(err)
+		t.Errorf("queued Get: %v", err)
 	}
 	if n := p.Size(); n != 0 {
 		t.Errorf("%d connections are open, want 0", n)
@@ -133,15 +144,10 @@ func TestPoolShrinks(t *testing.T) {
 // AbortWrites must close the connection.
 func TestClaimOrBreak(t *testing.T) {
 	t.Parallel()
-	far := time.Now().Add(time.Hour)
 	for round := range 300 {
 		// Each round needs its own listener, because some kernels queue only 128 connections.
-		addr := acceptor(t)
-		p := New(addr, Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
-		u, err := p.Get(context.Background(), netip.Addr{}, far, false)
-		if err != nil {
-			t.Fatal(err)
-		}
+		p := newTestPool(acceptor(t), testLimits(1))
+		u := mustGet(t, p)
 
 		elected := make(chan struct{})
 		go func() { defer close(elected); p.AbortWrites(2) }()
@@ -162,8 +168,12 @@ func TestClaimOrBreak(t *testing.T) {
 		}
 
 		p.Put(u)
-		if n := p.Size(); broken && n != 0 || !broken && n != 1 {
-			t.Fatalf("broken: %v, and %d connections are kept, want none if broken and 1 otherwise", broken, n)
+		want := 1
+		if broken {
+			want = 0
+		}
+		if n := p.Size(); n != want {
+			t.Fatalf("Size after Put = %d, want %d (connection aborted: %v)", n, want, broken)
 		}
 		p.Close()
 	}
@@ -173,20 +183,12 @@ func TestClaimOrBreak(t *testing.T) {
 // been reused for another request.
 func TestAbortWritesSparesOthers(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
+	p := newTestPool(acceptor(t), testLimits(1))
 	far := time.Now().Add(time.Hour)
-	get := func() *Conn {
-		t.Helper()
-		u, err := p.Get(context.Background(), netip.Addr{}, far, false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return u
-	}
-	u := get()
+	u := mustGet(t, p)
 	u.isBound.Store(true)
 	p.Put(u)
-	if again := get(); again != u {
+	if again := mustGet(t, p); again != u {
 		t.Fatal("Get opened a new connection instead of reusing the idle one")
 	}
 	waiting := p.want(far)
@@ -237,27 +239,19 @@ func TestPoolWithTLS(t *testing.T) {
 	backend := httptest.NewTLSServer(http.NotFoundHandler())
 	defer backend.Close()
 
-	p := New(backend.Listener.Addr().String(), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
+	p := newTestPool(backend.Listener.Addr().String(), testLimits(4))
 	defer p.Close()
 	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
 	config.ServerName = "example.com" // matches httptest's certificate
 	p.TLS.Store(config)
 
-	get := func() *Conn {
-		t.Helper()
-		u, err := p.Get(context.Background(), netip.Addr{}, time.Now().Add(time.Minute), false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return u
-	}
-	u := get()
+	u := mustGet(t, p)
 	p.Put(u)
-	if again := get(); again != u {
+	if again := mustGet(t, p); again != u {
 		t.Error("Get opened a new connection instead of reusing the idle one")
 	}
 	if err := u.CloseWrite(); err != nil {
-		t.Error(err)
+		t.Errorf("CloseWrite: %v", err)
 	}
 	p.Drop(u)
 }
@@ -278,7 +272,7 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 	defer backend.Close()
 
 	limits := Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096, ConnectTimeout: time.Minute}
-	p := New(backend.Listener.Addr().String(), limits, func(run func()) { go run() }, zap.NewNop())
+	p := newTestPool(backend.Listener.Addr().String(), limits)
 	defer p.Close()
 	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
 	config.ServerName = "example.com"                           // matches httptest's certificate
@@ -301,8 +295,11 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 		return nil
 	})
 
-	if err := <-p.want(time.Now().Add(time.Minute)); err != nil || handshakes.Load() != 1 {
-		t.Errorf("got error %v after %d handshakes, want a connection after 1", err, handshakes.Load())
+	if err := <-p.want(time.Now().Add(time.Minute)); err != nil {
+		t.Errorf("Get after the handshake: %v", err)
+	}
+	if got := handshakes.Load(); got != 1 {
+		t.Errorf("backend saw %d handshakes, want 1", got)
 	}
 }
 
@@ -310,7 +307,7 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 // is down to half of the connections.
 func TestYield(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
+	p := newTestPool(acceptor(t), testLimits(4))
 	far := time.Now().Add(time.Hour)
 	slow, other := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
 	for range 4 {

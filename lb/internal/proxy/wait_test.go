@@ -19,7 +19,8 @@ func TestPickLeader(t *testing.T) {
 		{true, true, false, false},
 		{false, true, true, false},
 	} {
-		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Deduplicates: c.keepsNumbers}, Backend: new(routing.Backend)}}}
+		leader := routing.Node{Report: healthcheck.Report{Deduplicates: c.keepsNumbers}, Backend: new(routing.Backend)}
+		v := &routing.View{Nodes: []routing.Node{leader}}
 		x := exchange{settings: new(Settings)}
 		if c.mayHaveNumber {
 			x.api = policy.APIWrite

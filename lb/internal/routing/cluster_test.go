@@ -73,23 +73,27 @@ func TestChoice(t *testing.T) {
 		"only the copy has a leader":       {"d a", []string{"d=D<X!d a=X? -> D"}},
 		"a backup of a third cluster":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
 	} {
-		var given []Address
-		for _, g := range strings.Fields(c.given) {
-			given = append(given, at(g))
-		}
+		t.Run(name, func(t *testing.T) {
+			var given []Address
+			for _, g := range strings.Fields(c.given) {
+				given = append(given, at(g))
+			}
 
-		var served choice
-		for _, s := range c.scenes {
-			reports, want, _ := strings.Cut(s, " -> ")
-			reports, late := strings.CutPrefix(reports, "late:")
-			var seen []nodeReport
-			for _, text := range strings.Fields(reports) {
-				seen = append(seen, reportOf(text))
+			var served choice
+			for _, s := range c.scenes {
+				reports, want, _ := strings.Cut(s, " -> ")
+				reports, late := strings.CutPrefix(reports, "late:")
+				var seen []nodeReport
+				for _, text := range strings.Fields(reports) {
+					seen = append(seen, reportOf(text))
+				}
+
+				served = served.next(given, seen, clustersOf(seen), late)
+				if served.id != want {
+					t.Errorf("served cluster after step %q = %q, want %q", s, served.id, want)
+				}
 			}
-			if served = served.next(given, seen, clustersOf(seen), late); served.id != want {
-				t.Errorf("%s: after %q, the balancer serves %q, want %q", name, s, served.id, want)
-			}
-		}
+		})
 	}
 }
 

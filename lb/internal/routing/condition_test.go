@@ -31,10 +31,21 @@ func TestConditions(t *testing.T) {
 		if c.in.Backend == nil {
 			c.in.Backend = &Backend{}
 		}
-		v := newView([]Node{{Report: healthcheck.Report{Ready: true, Primary: true, Term: 5}, Up: true, Backend: &Backend{}}, c.in}, nil)
-		if state, reason := v.conditionOf(c.in); state != c.want || !strings.Contains(reason, c.reason) || (reason == "") != (state == StateUp) {
-			t.Errorf("%s: got %s, %q, want %s with reason %q", name, state, reason, c.want, c.reason)
-		}
+		leader := Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 5}, Up: true, Backend: &Backend{}}
+		v := newView([]Node{leader, c.in}, nil)
+
+		t.Run(name, func(t *testing.T) {
+			state, reason := v.conditionOf(c.in)
+			if state != c.want {
+				t.Errorf("state = %s, want %s", state, c.want)
+			}
+			if !strings.Contains(reason, c.reason) {
+				t.Errorf("reason = %q, want it to contain %q", reason, c.reason)
+			}
+			if state == StateUp && reason != "" {
+				t.Errorf("reason = %q, want none for a backend that is up", reason)
+			}
+		})
 	}
 }
 

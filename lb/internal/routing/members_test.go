@@ -78,22 +78,24 @@ func TestWantedBackends(t *testing.T) {
 		"incomplete members are ignored": {"a", []step{{[]nodeReport{{at("a"), healthcheck.Report{Primary: true, Members: []healthcheck.Member{
 			{ID: "a", HTTP: "a"}, {ID: "b", HTTP: "b"}, {ID: "c", Health: "c"}}}}}, "a"}}},
 	} {
-		var given []Address
-		for _, g := range strings.Fields(c.given) {
-			given = append(given, at(g))
-		}
+		t.Run(name, func(t *testing.T) {
+			var given []Address
+			for _, g := range strings.Fields(c.given) {
+				given = append(given, at(g))
+			}
 
-		current, aliases := slices.Clone(given), make(map[string]memberAlias)
-		for i, s := range c.steps {
-			current = wantedBackends(given, current, s.seen, aliases)
-			got := make([]string, len(current))
-			for j, be := range current {
-				got[j] = be.HTTP
+			current, aliases := slices.Clone(given), make(map[string]memberAlias)
+			for i, s := range c.steps {
+				current = wantedBackends(given, current, s.seen, aliases)
+				got := make([]string, len(current))
+				for j, be := range current {
+					got[j] = be.HTTP
+				}
+				if strings.Join(got, " ") != s.want {
+					t.Errorf("backends after step %d = %v, want [%s]", i+1, got, s.want)
+				}
 			}
-			if strings.Join(got, " ") != s.want {
-				t.Errorf("%s, step %d: got %v, want %s", name, i+1, got, s.want)
-			}
-		}
+		})
 	}
 }
 
@@ -104,7 +106,10 @@ func TestBackendsAreLimited(t *testing.T) {
 		members = append(members, fmt.Sprint("m", i))
 	}
 	given := []Address{at("a")}
-	if all := wantedBackends(given, given, []nodeReport{reported("a", "a", "leader", 1, members...)}, make(map[string]memberAlias)); len(all) != MaxBackends {
+	seen := []nodeReport{reported("a", "a", "leader", 1, members...)}
+
+	all := wantedBackends(given, given, seen, make(map[string]memberAlias))
+	if len(all) != MaxBackends {
 		t.Errorf("desiredBackends returned %d backends, want %d", len(all), MaxBackends)
 	}
 }

@@ -23,6 +23,7 @@ func TestPlaintextReportCannotVouchForHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	open := func(t *testing.T, host certs.Host) *certs.Store {
+		t.Helper()
 		store, err := certs.Open(filepath.Join(dir, host.Name), host.Kind, time.Now, zap.NewNop())
 		if err != nil {
 			t.Fatal(err)

@@ -1,12 +1,14 @@
 package routing
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/pool"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestView(t *testing.T) {
@@ -38,14 +40,8 @@ func TestView(t *testing.T) {
 		if v.LeaderIndex != c.leader {
 			t.Errorf("%s: LeaderIndex = %d, want %d", name, v.LeaderIndex, c.leader)
 		}
-		if len(v.Readers) != len(c.readers) {
-			t.Errorf("%s: readers %v, want %v", name, v.Readers, c.readers)
-			continue
-		}
-		for i := range c.readers {
-			if v.Readers[i] != c.readers[i] {
-				t.Errorf("%s: readers %v, want %v", name, v.Readers, c.readers)
-			}
+		if diff := cmp.Diff(c.readers, v.Readers); diff != "" {
+			t.Errorf("%s: Readers mismatch (-want +got):\n%s", name, diff)
 		}
 	}
 }
@@ -82,9 +78,10 @@ func TestDeposedLeader(t *testing.T) {
 // primary, provided that its term is the highest so far.
 func TestElectedLeader(t *testing.T) {
 	t.Parallel()
-	a, b := &Backend{}, &Backend{}
+	a, b := &Backend{Address: Address{ID: "a"}}, &Backend{Address: Address{ID: "b"}}
 	node := func(be *Backend, role healthcheck.Role, term uint64, primary bool) Node {
-		return Node{Report: healthcheck.Report{Ready: true, Deduplicates: true, Role: role, Term: term, Primary: primary}, Up: true, Backend: be}
+		report := healthcheck.Report{Ready: true, Deduplicates: true, Role: role, Term: term, Primary: primary}
+		return Node{Report: report, Up: true, Backend: be}
 	}
 
 	follower, leader := healthcheck.RoleFollower, healthcheck.RoleLeader
@@ -107,8 +104,11 @@ func TestElectedLeader(t *testing.T) {
 		"first leader":   {newView([]Node{node(a, leader, 5, false), node(b, follower, 5, false)}, newView(nil, nil)), nil, false},
 		"newer term":     {newView([]Node{node(a, leader, 7, false), node(b, leader, 6, true)}, elected), a, true},
 	} {
-		if c.v.Leader() != c.want || c.v.IsLeaderPending != c.pending {
-			t.Errorf("%s: got leader %p, pending %v, want %p, pending %v", name, c.v.Leader(), c.v.IsLeaderPending, c.want, c.pending)
+		if got := c.v.Leader(); got != c.want {
+			t.Errorf("%s: leader = %q, want %q", name, got.Name(), c.want.Name())
+		}
+		if c.v.IsLeaderPending != c.pending {
+			t.Errorf("%s: LeaderPending = %v, want %v", name, c.v.IsLeaderPending, c.pending)
 		}
 	}
 
@@ -124,7 +124,8 @@ func TestFormerPrimary(t *testing.T) {
 		return Node{Report: healthcheck.Report{Ready: primary, Primary: primary, Term: term}, Backend: be, Up: primary, Claim: claim}
 	}
 	other := func(claim, term uint64, primary bool) Node {
-		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, Backend: &Backend{Pool: &pool.Pool{Addr: "b"}}, Up: true, Claim: claim}
+		report := healthcheck.Report{Ready: true, Primary: primary, Term: term}
+		return Node{Report: report, Backend: &Backend{Pool: &pool.Pool{Addr: "b"}}, Up: true, Claim: claim}
 	}
 	renamed := other(1, 0, true)
 	renamed.Backend.Pool.Addr = "a"
@@ -148,38 +149,42 @@ func TestFormerPrimary(t *testing.T) {
 	}
 }
 
+// readyNodes returns n nodes that can serve reads, named n0, n1 and so on.
+func readyNodes(n int) []Node {
+	var nodes []Node
+	for i := range n {
+		be := &Backend{Address: Address{ID: fmt.Sprint("n", i)}}
+		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: be})
+	}
+	return nodes
+}
+
 func TestReaderRoundRobin(t *testing.T) {
 	t.Parallel()
-	var nodes []Node
-	for range 3 {
-		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: &Backend{}})
-	}
+	nodes := readyNodes(3)
 	v := newView(nodes, nil)
 
 	for turn := range uint64(6) {
 		if be := v.PickReader(policy.APIKey, turn, nil); be != nodes[turn%3].Backend {
-			t.Errorf("turn %d: got another backend, want that of node %d", turn, turn%3)
+			t.Errorf("turn %d: PickReader = %q, want n%d", turn, be.Name(), turn%3)
 		}
 	}
 
 	tried := []*Backend{nodes[0].Backend, nodes[1].Backend}
 	for turn := range uint64(3) {
 		if be := v.PickReader(policy.APIKey, turn, tried); be != nodes[2].Backend {
-			t.Errorf("turn %d: not the backend that was not tried", turn)
+			t.Errorf("turn %d: PickReader = %q, want n2, the only untried backend", turn, be.Name())
 		}
 	}
 
-	if v.PickReader(policy.APIKey, 0, append(tried, nodes[2].Backend)) != nil {
-		t.Error("a backend was returned although all were tried")
+	if be := v.PickReader(policy.APIKey, 0, append(tried, nodes[2].Backend)); be != nil {
+		t.Errorf("PickReader = %q after every backend was tried, want nil", be.Name())
 	}
 }
 
 func TestHungBackendIsLast(t *testing.T) {
 	t.Parallel()
-	var nodes []Node
-	for range 3 {
-		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: &Backend{}})
-	}
+	nodes := readyNodes(3)
 	v := newView(nodes, nil)
 	sick := nodes[1].Backend
 	sick.Outlier.MarkHung(0)
@@ -190,8 +195,8 @@ func TestHungBackendIsLast(t *testing.T) {
 		}
 	}
 
-	if v.PickReader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}) != sick {
-		t.Error("the only remaining backend gets no reads")
+	if be := v.PickReader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}); be != sick {
+		t.Errorf("PickReader = %q after the healthy backends were tried, want the hung backend n1", be.Name())
 	}
 }
 
@@ -232,8 +237,11 @@ func TestReaderLeastBusy(t *testing.T) {
 	for turn := range uint64(8) {
 		counts[v.PickReader(policy.APINone, turn, nil)]++
 	}
-	if counts[nodes[1].Backend] != 4 || counts[nodes[3].Backend] != 4 {
-		t.Errorf("the backends with one request got %d and %d of 8 requests", counts[nodes[1].Backend], counts[nodes[3].Backend])
+
+	for _, i := range []int{1, 3} {
+		if got := counts[nodes[i].Backend]; got != 4 {
+			t.Errorf("backend %d, one of the two least busy, received %d of 8 reads, want 4", i, got)
+		}
 	}
 }
 
@@ -261,8 +269,12 @@ func TestTimeWithoutALeader(t *testing.T) {
 		next := &View{LeaderIndex: c.leader, IsLeaderPending: c.pending, Epoch: c.epoch}
 		next.recordTakeover(v, began.Add(time.Duration(i+1)*time.Second))
 		v = next
-		if took := v.TookOver.Sub(began); took != time.Duration(c.tookOver)*time.Second || v.Gap != time.Duration(c.gap)*time.Second {
-			t.Errorf("step %d: since %v, after %v, want %ds and %ds", i+1, took, v.Gap, c.tookOver, c.gap)
+
+		if got, want := v.TookOver.Sub(began), time.Duration(c.tookOver)*time.Second; got != want {
+			t.Errorf("step %d: LeaderSince = start + %v, want start + %v", i+1, got, want)
+		}
+		if want := time.Duration(c.gap) * time.Second; v.Gap != want {
+			t.Errorf("step %d: LeaderGap = %v, want %v", i+1, v.Gap, want)
 		}
 	}
 }

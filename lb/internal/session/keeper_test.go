@@ -28,9 +28,15 @@ func FuzzReadSession(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if len(s.id) != 32 || strings.Trim(s.id, "0123456789abcdefABCDEF") != "" || s.size == 0 || s.size > maxSlots || s.timeout < time.Millisecond ||
-			s.timeout%time.Millisecond != 0 {
-			t.Errorf("%q: %q, %d slots, timeout %v, want 32 hex digits, 1 to %d slots and a positive number of whole milliseconds", body, s.id, s.size, s.timeout, maxSlots)
+
+		if len(s.id) != 32 || strings.Trim(s.id, "0123456789abcdefABCDEF") != "" {
+			t.Errorf("%q: session ID = %q, want 32 hex digits", body, s.id)
+		}
+		if s.size == 0 || s.size > maxSlots {
+			t.Errorf("%q: slots = %d, want 1 to %d", body, s.size, maxSlots)
+		}
+		if s.timeout < time.Millisecond || s.timeout%time.Millisecond != 0 {
+			t.Errorf("%q: timeout = %v, want a positive whole number of milliseconds", body, s.timeout)
 		}
 	})
 }

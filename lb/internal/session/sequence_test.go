@@ -35,8 +35,11 @@ func TestSlots(t *testing.T) {
 				}
 
 				slot := id.Number % slots
-				if isUsed[slot].Swap(true) || newest[slot].Swap(id.Number) >= id.Number {
-					t.Errorf("number %d is old, or its slot is in use", id.Number)
+				if isUsed[slot].Swap(true) {
+					t.Errorf("acquired number %d while its slot was still in use", id.Number)
+				}
+				if prev := newest[slot].Swap(id.Number); prev >= id.Number {
+					t.Errorf("acquired number %d, want more than the slot's previous number, %d", id.Number, prev)
 				}
 				isUsed[slot].Store(false)
 				id.Release()
