@@ -10,10 +10,10 @@ import (
 // client supplies an ID, it is preserved.
 const IDHeader = "X-Request-Id"
 
-const longestID = 128
+const maxIDLength = 128
 
 // validID reports whether a client-supplied request ID is safe to use in logs and headers.
-func isID(v []byte) bool {
+func validID(v []byte) bool {
 	for _, c := range v {
 		switch {
 		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9':
@@ -22,7 +22,7 @@ func isID(v []byte) bool {
 			return false
 		}
 	}
-	return len(v) > 0 && len(v) <= longestID
+	return len(v) > 0 && len(v) <= maxIDLength
 }
 
 // appendNewID appends a random ID of 16 hex digits to dst.

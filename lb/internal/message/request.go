@@ -18,10 +18,10 @@ type Request struct {
 	ID      []byte // see IDHeader
 	// ConnectionAuth is set if the request's credentials may authenticate the whole backend
 	// connection.
-	MayLogIn bool
+	ConnectionAuth bool
 
 	head    *http1.Head
-	options options
+	options connectionOptions
 	out     fasthttp.Request
 	scratch []byte
 }
@@ -30,36 +30,36 @@ type Request struct {
 // r.ID in either case.
 func (r *Request) Read(head *http1.Head) *protocol.Problem {
 	r.head = head
-	if id := head.Get(IDHeader); isID(id) {
+	if id := head.Get(IDHeader); validID(id) {
 		r.ID = append(r.ID[:0], id...)
 	} else {
 		r.ID = appendNewID(r.ID[:0])
 	}
 
 	r.options = r.options[:0]
-	r.MayLogIn = false
+	r.ConnectionAuth = false
 	for _, field := range head.Fields {
 		switch {
 		case field.Is(fasthttp.HeaderConnection):
 			r.options.add(field.Value)
-		case field.Is(fasthttp.HeaderAuthorization) && namesConnectionScheme(field.Value):
-			r.MayLogIn = true
+		case field.Is(fasthttp.HeaderAuthorization) && usesConnectionAuth(field.Value):
+			r.ConnectionAuth = true
 		}
 	}
 
-	if len(r.options) > maxOptions {
-		return protocol.BadRequest(fmt.Sprintf("the Connection header may list at most %d options", maxOptions))
+	if len(r.options) > maxConnectionOptions {
+		return protocol.BadRequest(fmt.Sprintf("the Connection header may list at most %d options", maxConnectionOptions))
 	}
 	for _, option := range r.options {
-		if endToEnd.has(option) {
+		if endToEnd.contains(option) {
 			return protocol.BadRequest("the Connection header lists " + string(option) +
 				", which is meant for the server that answers the request")
 		}
 	}
 
 	r.Upgrade = nil
-	asksToSwitch := len(head.Upgrade) > 0 && r.options.has([]byte("upgrade"))
-	if asksToSwitch && !head.IsHTTP10 && !bypasses(head.Upgrade) {
+	wantsUpgrade := len(head.Upgrade) > 0 && r.options.contains([]byte("upgrade"))
+	if wantsUpgrade && !head.IsHTTP10 && !bypassesBalancer(head.Upgrade) {
 		r.Upgrade = head.Upgrade
 	}
 	return nil
@@ -68,7 +68,7 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 // bypassesBalancer reports whether switching to the given protocol would let requests bypass the
 // balancer's rules. That is true of cleartext HTTP/2 (h2c), the balancer's own mux protocol, and
 // upgrades to TLS (RFC 2817), which Apache HttpClient offers with every GET.
-func bypasses(upgrade []byte) bool {
+func bypassesBalancer(upgrade []byte) bool {
 	lower := bytes.ToLower(upgrade)
 	return bytes.Contains(lower, []byte("h2c")) || bytes.HasPrefix(lower, []byte("tls/")) ||
 		bytes.Contains(lower, []byte(protocol.Mux))
@@ -84,7 +84,7 @@ type Client interface {
 // Build returns the request to send to a backend, without a body or framing header. The result is
 // valid until the next call. Hop-by-hop headers are replaced, and the rest keep their order and
 // case. If trusted is true, the client is itself a proxy, and its forwarding headers are passed on.
-func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
+func (r *Request) Build(client Client, trusted bool) *fasthttp.Request {
 	head := r.head
 	r.out.Reset()
 	out := &r.out.Header
@@ -97,7 +97,7 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	if head.Host != nil {
 		out.AddBytesV(fasthttp.HeaderHost, head.Host)
 	} else { // Host is optional in HTTP/1.0 but required in HTTP/1.1
-		out.Add(fasthttp.HeaderHost, from.LocalAddr().String())
+		out.Add(fasthttp.HeaderHost, client.LocalAddr().String())
 	}
 
 	hasProto := false
@@ -106,11 +106,11 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	for i := range head.Fields {
 		field := &head.Fields[i]
 		switch {
-		case replacedInRequests.has(field.Name) || r.options.has(field.Name):
+		case replacedInRequests.contains(field.Name) || r.options.contains(field.Name):
 			// Skip hop-by-hop headers and the ones that we set ourselves.
-		case !claimsForwarding(field.Name):
+		case !isForwardingHeader(field.Name):
 			out.AddBytesKV(field.Name, field.Value)
-		case !isTrusted:
+		case !trusted:
 			// Drop forwarding headers from untrusted clients, since they could be forged.
 		case !field.Is(fasthttp.HeaderXForwardedFor):
 			out.AddBytesKV(field.Name, field.Value)
@@ -122,10 +122,10 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 		}
 	}
 
-	r.scratch = append(chain, from.IP()...)
+	r.scratch = append(chain, client.IP()...)
 	out.AddBytesV(fasthttp.HeaderXForwardedFor, r.scratch)
 	if !hasProto {
-		out.Add(fasthttp.HeaderXForwardedProto, from.Scheme())
+		out.Add(fasthttp.HeaderXForwardedProto, client.Scheme())
 	}
 	if !hasHost && head.Host != nil {
 		out.AddBytesV(fasthttp.HeaderXForwardedHost, head.Host)
@@ -140,7 +140,7 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 }
 
 // AddUint adds a header with a decimal value to the request returned by Build.
-func (r *Request) AddNumber(name string, n uint64) {
+func (r *Request) AddUint(name string, n uint64) {
 	r.scratch = strconv.AppendUint(r.scratch[:0], n, 10)
 	r.out.Header.AddBytesV(name, r.scratch)
 }
@@ -148,15 +148,15 @@ func (r *Request) AddNumber(name string, n uint64) {
 // forwardingHeaders lists the headers other than X-Forwarded-* that a proxy uses to describe its
 // client. Proxy is included because CGI applications would route their own requests through it
 // (httpoxy).
-var forwardingHeaders = namesOf("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP",
+var forwardingHeaders = newHeaderSet("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP",
 	"X-Original-URL", "X-Real-IP", "X-Rewrite-URL")
 
 // isForwardingHeader reports whether name is a forwarding header, or uses underscores to imitate a
 // header that proxies control. WSGI and CGI applications cannot tell underscores from hyphens.
-func claimsForwarding(name []byte) bool {
+func isForwardingHeader(name []byte) bool {
 	if bytes.IndexByte(name, '_') >= 0 {
 		name = bytes.ReplaceAll(name, []byte("_"), []byte("-"))
-		return claimsForwarding(name) || replacedInRequests.has(name) || http1.HasPrefixFold(name, "Dengine-")
+		return isForwardingHeader(name) || replacedInRequests.contains(name) || http1.HasPrefixFold(name, "Dengine-")
 	}
-	return forwardingHeaders.has(name) || http1.HasPrefixFold(name, "X-Forwarded-")
+	return forwardingHeaders.contains(name) || http1.HasPrefixFold(name, "X-Forwarded-")
 }

@@ -11,13 +11,13 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-type client struct{}
+type fakeClient struct{}
 
-func (client) IP() []byte          { return []byte("10.0.0.1") }
-func (client) Scheme() string      { return "http" }
-func (client) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, 2), Port: 80} }
+func (fakeClient) IP() []byte          { return []byte("10.0.0.1") }
+func (fakeClient) Scheme() string      { return "http" }
+func (fakeClient) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, 2), Port: 80} }
 
-func TestBuild(t *testing.T) {
+func TestRequestHeadersAreRewritten(t *testing.T) {
 	t.Parallel()
 	const (
 		get   = "GET /a HTTP/1.1\r\nHost: x\r\n"
@@ -68,7 +68,7 @@ func TestBuild(t *testing.T) {
 				t.Fatalf("valid request was rejected: %+v", p)
 			}
 
-			if got := r.Build(client{}, false).Header.String(); got != tt.want {
+			if got := r.Build(fakeClient{}, false).Header.String(); got != tt.want {
 				t.Errorf("forwarded headers:\n got %q\nwant %q", got, tt.want)
 			}
 		})

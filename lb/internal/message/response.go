@@ -15,11 +15,11 @@ import (
 const (
 	// MaxSmallRequest is the size of the largest request body that is sent in the same write as the
 	// headers.
-	ShortRequest = 16 << 10
+	MaxSmallRequest = 16 << 10
 
 	// MaxSmallResponse is the size of the largest response body that is buffered before being
 	// forwarded. Buffering frees the backend connection sooner.
-	ShortResponse = 64 << 10
+	MaxSmallResponse = 64 << 10
 )
 
 var (
@@ -28,7 +28,7 @@ var (
 	ErrBadResponse = errors.New("response is not valid HTTP/1.1")
 
 	// ErrHeadersTooLarge means that the response headers exceed Limits.HeaderBytes.
-	ErrLongHead = errors.New("the response headers exceed --max-header")
+	ErrHeadersTooLarge = errors.New("the response headers exceed --max-header")
 )
 
 // badResponse wraps ErrBadResponse with a description of what is invalid.
@@ -37,37 +37,37 @@ func badResponse(detail string) error { return fmt.Errorf("%w: %s", ErrBadRespon
 // A Response holds the status and headers of a backend's response. Its buffers are reused across
 // responses.
 type Response struct {
-	Status     int
-	Length     int    // body length in bytes, http1.Chunked or http1.Unframed
-	KeepsAlive bool   // the connection can be reused once the body has been read
-	Upgrade    []byte // the protocol being switched to, if Status is 101
+	Status    int
+	Length    int    // body length in bytes, http1.Chunked or http1.Unframed
+	KeepAlive bool   // the connection can be reused once the body has been read
+	Upgrade   []byte // the protocol being switched to, if Status is 101
 
 	// These fields come from headers that dengine nodes set.
-	IsFromNode bool
+	FromNode   bool
 	Outcome    protocol.Outcome
 	Sequence   uint64 // the write's sequence number if the state machine produced the result, or zero
 	Operations int    // number of reads or writes in a batch; 0 for other requests
 
-	parsed  fasthttp.ResponseHeader
-	chunks  http1.ChunkReader
-	options options
-	codings []byte // all Content-Encoding values, comma-separated
+	parsed    fasthttp.ResponseHeader
+	chunks    http1.ChunkReader
+	options   connectionOptions
+	encodings []byte // all Content-Encoding values, comma-separated
 
-	message bytes.Reader  // reused by ReadFrame
-	reader  *bufio.Reader // wraps frame
+	frame  bytes.Reader  // reused by ReadFrame
+	reader *bufio.Reader // wraps frame
 }
 
 // Expectation describes the properties of a request that affect how its response is read.
 type Expectation struct {
-	IsHead    bool // the response has no body, regardless of its headers
-	MaySwitch bool // a 101 response is allowed
+	IsHead       bool // the response has no body, regardless of its headers
+	AllowUpgrade bool // a 101 response is allowed
 }
 
 // Read reads the headers of the final response. If onInterim is not nil, it is called for each 1xx
 // response that should be forwarded to the client, with r holding that response.
 func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()) error {
 	for {
-		head, err := peekHead(in)
+		head, err := peekHeaders(in)
 		if err != nil {
 			return err
 		}
@@ -75,11 +75,11 @@ func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()
 			return err
 		}
 
-		isSwitch := r.Status == fasthttp.StatusSwitchingProtocols
+		isUpgrade := r.Status == fasthttp.StatusSwitchingProtocols
 		switch {
-		case isSwitch && !expected.MaySwitch:
+		case isUpgrade && !expected.AllowUpgrade:
 			return badResponse("unsolicited protocol switch")
-		case isSwitch || r.Status >= fasthttp.StatusOK:
+		case isUpgrade || r.Status >= fasthttp.StatusOK:
 			return nil
 		case onInterim != nil && r.Status != fasthttp.StatusContinue: // our server sends its own 100 Continue
 			onInterim()
@@ -88,20 +88,20 @@ func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()
 }
 
 // ReadFrame parses the response in a mux frame and returns its body.
-func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
-	const longestHead = 1 << 10 // enough for any node's response
+func (r *Response) ReadFrame(frame []byte) (body []byte, err error) {
+	const maxHeaderBytes = 1 << 10 // enough for any node's response
 	if r.reader == nil {
-		r.reader = bufio.NewReaderSize(nil, longestHead)
+		r.reader = bufio.NewReaderSize(nil, maxHeaderBytes)
 	}
 
-	r.message.Reset(message)
-	r.reader.Reset(&r.message)
+	r.frame.Reset(frame)
+	r.reader.Reset(&r.frame)
 	if err := r.Read(r.reader, Expectation{}, nil); err != nil {
 		return nil, err
 	}
 
-	unread := r.message.Len() + r.reader.Buffered()
-	body = message[len(message)-unread:]
+	unread := r.frame.Len() + r.reader.Buffered()
+	body = frame[len(frame)-unread:]
 	if r.Length != len(body) {
 		return nil, badResponse("body length does not match the headers")
 	}
@@ -110,11 +110,11 @@ func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
 
 // peekHeaders waits for the complete header section and returns it without consuming it. If we left
 // the waiting to fasthttp, it would report a reset as io.EOF and swallow other connection errors.
-func peekHead(in *bufio.Reader) ([]byte, error) {
+func peekHeaders(in *bufio.Reader) ([]byte, error) {
 	for size := 1; ; size = in.Buffered() + 1 {
 		_, err := in.Peek(size)
 		if errors.Is(err, bufio.ErrBufferFull) {
-			return nil, ErrLongHead
+			return nil, ErrHeadersTooLarge
 		}
 		if err != nil {
 			return nil, err
@@ -141,8 +141,8 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 	}
 
 	r.Status = header.StatusCode()
-	isKnownVersion := header.IsHTTP11() || string(header.Protocol()) == "HTTP/1.0"
-	if !isKnownVersion || r.Status < 100 || r.Status > 599 {
+	knownVersion := header.IsHTTP11() || string(header.Protocol()) == "HTTP/1.0"
+	if !knownVersion || r.Status < 100 || r.Status > 599 {
 		return badResponse("status line")
 	}
 
@@ -150,7 +150,7 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 	if isHead || !http1.AllowsBody(r.Status) {
 		r.Length = 0
 	}
-	r.KeepsAlive = !header.ConnectionClose() && r.Length != http1.Unframed
+	r.KeepAlive = !header.ConnectionClose() && r.Length != http1.Unframed
 	return r.readFields()
 }
 
@@ -165,9 +165,9 @@ func (r *Response) checkLines(head []byte) error {
 		return badResponse("status line")
 	}
 
-	r.codings = r.codings[:0]
+	r.encodings = r.encodings[:0]
 	hasLength := false
-	isChunked := false
+	chunked := false
 	for line := range bytes.Lines(fields) {
 		name, value, _ := bytes.Cut(line, []byte(":"))
 		hasSpace := line[0] == '\t' || bytes.IndexByte(name, ' ') >= 0
@@ -177,17 +177,17 @@ func (r *Response) checkLines(head []byte) error {
 		case http1.EqualFold(name, fasthttp.HeaderContentLength):
 			hasLength = true
 		case http1.EqualFold(name, fasthttp.HeaderTransferEncoding):
-			isChunked = true
+			chunked = true
 		case http1.EqualFold(name, fasthttp.HeaderContentEncoding):
-			if len(r.codings) > 0 {
-				r.codings = append(r.codings, ", "...)
+			if len(r.encodings) > 0 {
+				r.encodings = append(r.encodings, ", "...)
 			}
-			r.codings = append(r.codings, bytes.TrimSpace(value)...)
+			r.encodings = append(r.encodings, bytes.TrimSpace(value)...)
 		}
 	}
 
 	isHTTP10 := bytes.HasPrefix(status, []byte("HTTP/1.0"))
-	if isChunked && (hasLength || isHTTP10) {
+	if chunked && (hasLength || isHTTP10) {
 		return badResponse("Transfer-Encoding with Content-Length, or in HTTP/1.0")
 	}
 	return nil
@@ -197,7 +197,7 @@ func (r *Response) checkLines(head []byte) error {
 func (r *Response) readFields() error {
 	r.options = r.options[:0]
 	r.Upgrade = nil
-	r.IsFromNode = false
+	r.FromNode = false
 	r.Outcome = ""
 	r.Sequence = 0
 	r.Operations = 0
@@ -208,11 +208,11 @@ func (r *Response) readFields() error {
 			r.options.add(value)
 		case http1.EqualFold(name, fasthttp.HeaderUpgrade):
 			r.Upgrade = value
-		case http1.EqualFold(name, fasthttp.HeaderWWWAuthenticate) && namesConnectionScheme(value),
+		case http1.EqualFold(name, fasthttp.HeaderWWWAuthenticate) && usesConnectionAuth(value),
 			http1.EqualFold(name, "Persistent-Auth") && http1.EqualFold(value, "true"):
-			r.KeepsAlive = false // the connection is, or is about to be, tied to one user
+			r.KeepAlive = false // the connection is, or is about to be, tied to one user
 		case http1.EqualFold(name, protocol.HeaderNode):
-			r.IsFromNode = true
+			r.FromNode = true
 		case http1.EqualFold(name, protocol.HeaderOutcome):
 			r.Outcome = protocol.ParseOutcome(value)
 		case http1.EqualFold(name, protocol.HeaderOperations):
@@ -226,7 +226,7 @@ func (r *Response) readFields() error {
 		}
 	}
 
-	if len(r.options) > maxOptions {
+	if len(r.options) > maxConnectionOptions {
 		return badResponse("too many Connection options")
 	}
 	return nil
@@ -235,8 +235,8 @@ func (r *Response) readFields() error {
 // CheckSequence verifies that r is the response to the write with the given sequence number. Nodes
 // echo the number for every write that they execute.
 func (r *Response) CheckSequence(number uint64) error {
-	needsNumber := r.IsFromNode && r.Status < fasthttp.StatusMultipleChoices
-	if r.Sequence == number || (r.Sequence == 0 && !needsNumber) {
+	required := r.FromNode && r.Status < fasthttp.StatusMultipleChoices
+	if r.Sequence == number || (r.Sequence == 0 && !required) {
 		return nil
 	}
 	return badResponse("it belongs to another request")
@@ -244,7 +244,7 @@ func (r *Response) CheckSequence(number uint64) error {
 
 // Body returns a reader for the rest of the response body, given how many bytes the caller has
 // already consumed. If the length is known, the caller must check for truncation.
-func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
+func (r *Response) Body(in *bufio.Reader, consumed int) io.Reader {
 	switch r.Length {
 	case http1.Unframed:
 		return in
@@ -252,19 +252,19 @@ func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
 		r.chunks = http1.ChunkReader{From: in}
 		return &r.chunks
 	}
-	return io.LimitReader(in, int64(r.Length-skipped))
+	return io.LimitReader(in, int64(r.Length-consumed))
 }
 
 // Overrides specifies how to modify the backend's response headers for the client.
-type Changes struct {
+type Overrides struct {
 	HasSequence bool   // strip Dengine-Sequence, because the balancer assigned the number
-	IsInDoubt   bool   // report an unknown outcome, whatever the backend said about this attempt
+	InDoubt     bool   // report an unknown outcome, whatever the backend said about this attempt
 	ID          []byte // request ID
 }
 
 // CopyTo copies the status and headers to out, the response to the client. fasthttp adds the
 // hop-by-hop headers.
-func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
+func (r *Response) CopyTo(out *fasthttp.ResponseHeader, o Overrides) {
 	in := &r.parsed
 	out.SetStatusCode(r.Status)
 	if reason := in.StatusMessage(); string(reason) != fasthttp.StatusMessage(r.Status) {
@@ -273,23 +273,23 @@ func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
 
 	for name, value := range in.All() {
 		switch {
-		case replacedInResponses.has(name), r.options.has(name):
-		case c.HasSequence && http1.EqualFold(name, protocol.HeaderSequence):
-		case c.IsInDoubt && http1.EqualFold(name, protocol.HeaderOutcome):
+		case replacedInResponses.contains(name), r.options.contains(name):
+		case o.HasSequence && http1.EqualFold(name, protocol.HeaderSequence):
+		case o.InDoubt && http1.EqualFold(name, protocol.HeaderOutcome):
 		default:
 			out.AddBytesKV(name, value)
 		}
 	}
 
-	out.SetContentEncodingBytes(r.codings)
-	if c.IsInDoubt {
+	out.SetContentEncodingBytes(r.encodings)
+	if o.InDoubt {
 		out.Add(protocol.HeaderOutcome, string(protocol.OutcomeUnknown))
 	}
 	if r.Status == fasthttp.StatusSwitchingProtocols {
 		out.Add(fasthttp.HeaderConnection, "Upgrade")
 		out.AddBytesV(fasthttp.HeaderUpgrade, r.Upgrade)
 	}
-	if c.ID != nil {
-		out.AddBytesV(IDHeader, c.ID)
+	if o.ID != nil {
+		out.AddBytesV(IDHeader, o.ID)
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 // Each case maps a backend's response headers to what the client should receive. On its own,
 // fasthttp would accept all the rejected responses and keep only the last Content-Encoding.
-func TestResponseHeads(t *testing.T) {
+func TestResponseHeadersAreForwardedOrRejected(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
 	const rejected = ""
@@ -52,7 +52,7 @@ func TestResponseHeads(t *testing.T) {
 
 		var out fasthttp.ResponseHeader
 		out.DisableNormalizing()
-		r.Fill(&out, Changes{})
+		r.CopyTo(&out, Overrides{})
 		got := regexp.MustCompile("Date: .*\r\n").ReplaceAllString(out.String(), "")
 		if got != want+"\r\n" {
 			t.Errorf("%q was forwarded as %q, want %q", in, got, want+"\r\n")
@@ -76,7 +76,7 @@ func FuzzResponseHead(f *testing.F) {
 		if r.Length < http1.Unframed {
 			t.Errorf("%q: Length = %d, want a byte count, Chunked or Unframed", b, r.Length)
 		}
-		if r.Length == http1.Unframed && r.KeepsAlive {
+		if r.Length == http1.Unframed && r.KeepAlive {
 			t.Errorf("%q: KeepAlive = true for an unframed body, want false", b)
 		}
 	})

@@ -23,13 +23,13 @@ type Control struct {
 	Faults        bool // the launcher can partition a node from the network
 }
 
-func (c Control) isSet() bool { return c.Socket != "" && c.Token != "" }
+func (c Control) enabled() bool { return c.Socket != "" && c.Token != "" }
 
 const (
 	// commandTimeout is generous because a node has to catch up after it starts.
 	commandTimeout = time.Minute
 	// maxResponseBytes limits the size of the launcher's response.
-	maxResponse = 64 << 10
+	maxResponseBytes = 64 << 10
 )
 
 // commands returns the launcher commands for a button. Bringing a node back can take several tries,
@@ -47,7 +47,7 @@ func (c Control) commands(button string) []string {
 }
 
 // noOpCodes lists the error codes that the launcher returns when a command is unnecessary.
-var needless = []string{"running", "not_paused"}
+var noOpCodes = []string{"running", "not_paused"}
 
 // serveControl handles a button press by forwarding it to the launcher. Any website can make a
 // browser send requests to this port, so we require both a same-origin request and the token.
@@ -64,31 +64,31 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	switch {
 	case !ctx.IsPost():
 		protocol.MethodNotAllowed("POST").Write(ctx)
-	case !p.control.isSet():
+	case !p.control.enabled():
 		forbid(ctx, "the buttons are only available when dengine-up runs the nodes")
-	case !isLocal(host), origin != host, site != "" && site != "same-origin":
+	case !isLocalHost(host), origin != host, site != "" && site != "same-origin":
 		forbid(ctx,
 			"only the balancer's own page may do this, and only when opened via localhost or 127.0.0.1; otherwise use dengine-up")
 	case subtle.ConstantTimeCompare([]byte(token), []byte(p.control.Token)) != 1:
 		forbid(ctx, "missing or invalid token; open the page using the most recent URL printed by dengine-up")
-	case commands == nil || !p.knows(name):
+	case commands == nil || !p.hasNode(name):
 		protocol.NewProblem(fasthttp.StatusNotFound, "not_found",
 			"there is no such node, or the "+button+" command is not available").Write(ctx)
 	default:
-		p.run(ctx, name, commands)
+		p.runCommands(ctx, name, commands)
 	}
 }
 
 // hasNode reports whether there is a backend with the given name.
-func (p *Page) knows(name string) bool {
+func (p *Page) hasNode(name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.ContainsFunc(p.now.Nodes, func(n node) bool { return n.Name == name })
+	return slices.ContainsFunc(p.current.Nodes, func(n node) bool { return n.Name == name })
 }
 
 // runCommands sends commands to the launcher in order, stopping at the first that is not a no-op.
 // It relays the launcher's last response to the browser.
-func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
+func (p *Page) runCommands(ctx *fasthttp.RequestCtx, name string, commands []string) {
 	for _, command := range commands {
 		status, body, err := p.control.send(p.proxy.DialCtx, name, command)
 		if err != nil {
@@ -102,7 +102,7 @@ func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 		ctx.SetStatusCode(status)
 		ctx.SetContentType("application/json")
 		ctx.SetBody(body)
-		if !slices.Contains(needless, protocol.ParseProblem(body).Code) {
+		if !slices.Contains(noOpCodes, protocol.ParseProblem(body).Code) {
 			p.log.Info("received a command from the live page",
 				zap.String("command", command), zap.String("node", name), zap.Int("status", status))
 			return
@@ -131,6 +131,6 @@ func (c Control) send(ctx context.Context, name, command string) (int, []byte, e
 	}
 	defer resp.Body.Close()
 
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	return resp.StatusCode, body, err
 }

@@ -18,7 +18,7 @@ var static embed.FS
 
 // contentSecurityPolicy restricts the page to scripts, styles and data from its own origin, and
 // prevents it from being framed.
-const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // Serve handles requests for the page, its assets, its event stream and its buttons. It reports
@@ -40,7 +40,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		protocol.MethodNotAllowed("GET, HEAD").Write(ctx)
 		return true
 	}
-	if p.isLocal && !isLocal(string(ctx.Host())) {
+	if p.localOnly && !isLocalHost(string(ctx.Host())) {
 		forbid(ctx, "this port is only available locally; open it via localhost or 127.0.0.1")
 		return true
 	}
@@ -53,7 +53,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		return true
 	}
 
-	h.Set("Content-Security-Policy", contentPolicy)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("Referrer-Policy", "no-referrer")
 	ctx.SetContentType(mime.TypeByExtension(path.Ext(file)))
 	ctx.SetBody(body)
@@ -62,7 +62,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 
 // isLocalHost reports whether a Host header is localhost or a loopback address. An attacker could
 // point any other name at this machine to give their own page access to ours (DNS rebinding).
-func isLocal(host string) bool {
+func isLocalHost(host string) bool {
 	name, _, err := net.SplitHostPort(host)
 	if err != nil {
 		name = strings.Trim(host, "[]")
@@ -72,6 +72,6 @@ func isLocal(host string) bool {
 	return isLoopback || strings.EqualFold(name, "localhost")
 }
 
-func forbid(ctx *fasthttp.RequestCtx, why string) {
-	protocol.NewProblem(fasthttp.StatusForbidden, "forbidden", why).Write(ctx)
+func forbid(ctx *fasthttp.RequestCtx, reason string) {
+	protocol.NewProblem(fasthttp.StatusForbidden, "forbidden", reason).Write(ctx)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // historyMessage is the first message on an event stream.
-type history struct {
+type historyMessage struct {
 	Version string           `json:"version"`
 	Control bool             `json:"control"` // a launcher is available, so the buttons are enabled
 	Faults  bool             `json:"faults"`  // the launcher can partition a node from the network
@@ -24,7 +24,7 @@ type history struct {
 // A viewer is a browser that is subscribed to the event stream.
 type viewer struct {
 	page   *Page
-	from   netip.Addr
+	addr   netip.Addr
 	frames chan []byte // closed to end the stream
 }
 
@@ -35,8 +35,8 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 		return
 	}
 
-	v := &viewer{page: p, from: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxFrames)}
-	if !p.join(v) {
+	v := &viewer{page: p, addr: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxQueuedFrames)}
+	if !p.addViewer(v) {
 		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "too_many_viewers",
 			"this page is open in too many browsers; close one of them").Write(ctx)
 		return
@@ -44,7 +44,7 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 
 	ctx.Response.ImmediateHeaderFlush = true
 	ctx.SetBodyStreamWriter(func(w *bufio.Writer) {
-		defer v.leave()
+		defer v.close()
 		for f := range v.frames {
 			_, _ = w.Write(f) // Flush will report any error
 			if w.Flush() != nil {
@@ -56,40 +56,40 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 
 // addViewer sends the history to v and subscribes it to updates. It returns false if there are too
 // many viewers, either in total or from v's address.
-func (p *Page) join(v *viewer) bool {
+func (p *Page) addViewer(v *viewer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.hasEnded || !p.places.TryAcquire(v.from, 1, maxViewers) {
+	if p.closed || !p.viewerSlots.TryAcquire(v.addr, 1, maxViewers) {
 		return false
 	}
 
 	// Omit the parts of the current state that are already in the history.
-	now := p.now
-	now.Events = nil
-	now.Sample = nil
-	now.Slow = nil
+	cur := p.current
+	cur.Events = nil
+	cur.Sample = nil
+	cur.Slow = nil
 
-	past := history{
+	msg := historyMessage{
 		Version: p.version,
-		Control: p.control.isSet(),
+		Control: p.control.enabled(),
 		Faults:  p.control.Faults,
 		TCP:     p.Stream != nil,
-		Samples: p.record.samples,
-		Events:  p.record.events,
-		Slow:    p.record.slow,
+		Samples: p.history.samples,
+		Events:  p.history.events,
+		Slow:    p.history.slow,
 	}
-	v.frames <- append(frame("history", past), frame("message", now)...)
+	v.frames <- append(encodeFrame("history", msg), encodeFrame("message", cur)...)
 	p.viewers[v] = struct{}{}
 	return true
 }
 
 // closeViewers closes all event streams and rejects new ones.
-func (p *Page) end() {
+func (p *Page) closeViewers() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.hasEnded = true
+	p.closed = true
 	for v := range p.viewers {
-		v.drop()
+		v.closeLocked()
 	}
 }
 
@@ -99,22 +99,22 @@ func (v *viewer) send(frame []byte) {
 	select {
 	case v.frames <- frame:
 	default:
-		v.drop()
+		v.closeLocked()
 	}
 }
 
 // closeLocked closes the stream. Page.mu must be held.
-func (v *viewer) drop() {
+func (v *viewer) closeLocked() {
 	delete(v.page.viewers, v)
-	v.page.places.Release(v.from, 1)
+	v.page.viewerSlots.Release(v.addr, 1)
 	close(v.frames)
 }
 
 // close closes the stream if it is still open.
-func (v *viewer) leave() {
+func (v *viewer) close() {
 	v.page.mu.Lock()
 	defer v.page.mu.Unlock()
 	if _, ok := v.page.viewers[v]; ok {
-		v.drop()
+		v.closeLocked()
 	}
 }

@@ -23,20 +23,20 @@ func (c Class) String() string {
 }
 
 // attemptKind describes how an attempt ended.
-type ending uint8
+type attemptKind uint8
 
 const (
-	Responded   ending = iota // the response headers were received
-	Unreachable               // no connection was available, at least for this client
-	Broken                    // the connection broke, or the response was not valid HTTP
-	TimedOut                  // no response arrived in time
-	TooLong                   // the response headers exceeded the size limit
-	ClientLeft                // the client disconnected or did not send the whole request body
+	Responded       attemptKind = iota // the response headers were received
+	Unreachable                        // no connection was available, at least for this client
+	Broken                             // the connection broke, or the response was not valid HTTP
+	TimedOut                           // no response arrived in time
+	HeadersTooLarge                    // the response headers exceeded the size limit
+	ClientGone                         // the client disconnected or did not send the whole request body
 )
 
 // Attempt is the result of a single try at sending a request to a backend.
 type Attempt struct {
-	End     ending
+	Kind    attemptKind
 	Sent    bool // some of the request may have been sent
 	Reused  bool // the connection had been used for earlier requests
 	Status  int  // HTTP status, if there was a response
@@ -48,7 +48,7 @@ type Attempt struct {
 
 	// Decided is set if the response is the state machine's result for the write's sequence number,
 	// whether it was executed by this attempt or an earlier one.
-	IsDecided bool
+	Decided bool
 
 	// SessionExpired is set if the cluster did not recognise the session. This attempt was not
 	// executed, but earlier ones may have been.
@@ -61,12 +61,12 @@ type Attempt struct {
 
 // Succeeded reports whether the attempt received a non-error response. Such responses are always
 // forwarded to the client.
-func (a Attempt) Succeeded() bool { return a.End == Responded && a.Status < fasthttp.StatusBadRequest }
+func (a Attempt) Succeeded() bool { return a.Kind == Responded && a.Status < fasthttp.StatusBadRequest }
 
 // Uncertain reports whether a write attempt failed in such a way that it may still have been
 // executed.
 func (a Attempt) Uncertain() bool {
-	if a.End == Responded {
+	if a.Kind == Responded {
 		return a.Outcome == protocol.OutcomeUnknown && a.Status >= fasthttp.StatusInternalServerError
 	}
 	return a.Sent
@@ -74,19 +74,19 @@ func (a Attempt) Uncertain() bool {
 
 // temporarilyRejected reports whether the backend rejected the write for a transient reason,
 // without executing it.
-func (a Attempt) isRefusal() bool {
-	return a.End == Responded && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
+func (a Attempt) temporarilyRejected() bool {
+	return a.Kind == Responded && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
 }
 
 // Situation is the state of a request after an attempt.
 type Situation struct {
 	Class          Class
 	Attempt        Attempt
-	Repeatable     bool // the whole request is still available to resend
+	CanResend      bool // the whole request is still available to resend
 	HasAlternative bool // another backend is available now; always false for leader-only writes
 	HasTime        bool // there is time for another attempt
-	HasWaited      bool // the request has already been held at least once
-	HasNumber      bool // the write has a sequence number
+	HeldBefore     bool // the request has already been held at least once
+	HasSeq         bool // the write has a sequence number
 	InDoubtBefore  bool // an earlier attempt may have been executed
 	IsAppRequest   bool // for another service or a route, rather than the node API
 
@@ -96,19 +96,19 @@ type Situation struct {
 
 	// SentBefore is set if an earlier attempt reached a backend. It is never set for route
 	// requests, whose retries are limited by MayCrashNodes instead.
-	HasUsedRetry bool
+	SentBefore bool
 }
 
 // InDoubt reports whether the write may have been executed by any attempt so far without our
 // learning the outcome. Only a result for its sequence number settles the question, since a
 // rejection applies to just one attempt.
 func (s Situation) InDoubt() bool {
-	return s.Class == Write && !s.Attempt.IsDecided && (s.InDoubtBefore || s.Attempt.Uncertain())
+	return s.Class == Write && !s.Attempt.Decided && (s.InDoubtBefore || s.Attempt.Uncertain())
 }
 
 // replayOrFail returns Replay if the write can be replayed, and Fail otherwise.
 func (s Situation) replayOrFail() Verdict {
-	if s.HasNumber && s.Repeatable && s.HasTime {
+	if s.HasSeq && s.CanResend && s.HasTime {
 		return Replay
 	}
 	return Fail
@@ -134,25 +134,25 @@ const (
 func Decide(s Situation) Verdict {
 	a := s.Attempt
 	switch {
-	case a.End == Responded:
+	case a.Kind == Responded:
 		return decideResponse(s)
-	case a.End == ClientLeft, s.MayCrashNodes:
+	case a.Kind == ClientGone, s.MayCrashNodes:
 		return Fail
 	case s.InDoubt():
 		return s.replayOrFail()
 
 	// In the remaining cases, the request is either a read or a write that was never sent.
-	case a.Sent && !s.Repeatable, a.Sent && s.IsAppRequest && s.HasUsedRetry:
+	case a.Sent && !s.CanResend, a.Sent && s.IsAppRequest && s.SentBefore:
 		return Fail // the body has been consumed, or an app request has used its only retry
-	case !s.HasTime, a.End == TooLong, a.End == TimedOut && a.Sent && !a.FailedOver:
+	case !s.HasTime, a.Kind == HeadersTooLarge, a.Kind == TimedOut && a.Sent && !a.FailedOver:
 		return Fail // another backend would repeat the work with the same result
-	case a.Reused && a.End == Broken:
+	case a.Reused && a.Kind == Broken:
 		return RetrySame // the backend probably closed the connection while it was idle
 	case s.HasAlternative:
 		return RetryOther
-	case !a.Sent, a.End == TimedOut:
+	case !a.Sent, a.Kind == TimedOut:
 		return Hold // never sent or failing over, but no other backend is available yet
-	case a.End == Broken && !s.HasWaited:
+	case a.Kind == Broken && !s.HeldBefore:
 		return Hold // allow for several backends failing in turn, but don't retry forever
 	}
 	return Fail
@@ -164,19 +164,19 @@ func decideResponse(s Situation) Verdict {
 	replayCanHelp := a.Uncertain() && s.replayOrFail() == Replay
 
 	switch {
-	case a.SessionExpired && (s.InDoubtBefore || !s.Repeatable || !s.HasTime):
+	case a.SessionExpired && (s.InDoubtBefore || !s.CanResend || !s.HasTime):
 		return Fail // a new session could not deduplicate against earlier attempts
 	case a.SessionExpired:
 		return Hold // the write was never executed, so it can move to the next session
-	case a.IsDecided: // a retry would return the same response
+	case a.Decided: // a retry would return the same response
 		return Forward
-	case s.InDoubt() && !a.isRefusal() && !replayCanHelp:
+	case s.InDoubt() && !a.temporarilyRejected() && !replayCanHelp:
 		return Forward // the outcome is reported as unknown
 	case s.InDoubt(): // don't forward a rejection, since an earlier attempt may have been executed
 		return s.replayOrFail()
-	case a.Status != fasthttp.StatusServiceUnavailable || !s.Repeatable || !s.HasTime:
+	case a.Status != fasthttp.StatusServiceUnavailable || !s.CanResend || !s.HasTime:
 		return Forward
-	case s.Class == Write && !a.isRefusal(), s.IsAppRequest && a.Outcome != protocol.NotApplied:
+	case s.Class == Write && !a.temporarilyRejected(), s.IsAppRequest && a.Outcome != protocol.NotApplied:
 		return Forward // a service may have its own reasons for a 503
 	case s.HasAlternative:
 		return RetryOther

@@ -19,7 +19,7 @@ import (
 )
 
 // idleBackend returns the address of a backend that accepts connections but never responds.
-func acceptor(t *testing.T) string {
+func idleBackend(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -49,12 +49,12 @@ func mustGet(t *testing.T, p *Pool) *Conn {
 
 // getAsync calls Get in the background, drops the connection and sends the error on the returned
 // channel.
-func (p *Pool) want(deadline time.Time) <-chan error {
+func (p *Pool) getAsync(deadline time.Time) <-chan error {
 	out := make(chan error, 1)
 	go func() {
-		u, err := p.Get(context.Background(), netip.Addr{}, deadline, false)
+		conn, err := p.Get(context.Background(), netip.Addr{}, deadline, false)
 		if err == nil {
-			p.Drop(u)
+			p.Drop(conn)
 		}
 		out <- err
 	}()
@@ -62,19 +62,19 @@ func (p *Pool) want(deadline time.Time) <-chan error {
 }
 
 // awaitWaiters blocks until exactly n requests are queued for a connection.
-func (p *Pool) waiters(t *testing.T, n int) {
+func (p *Pool) awaitWaiters(t *testing.T, n int) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 
-	for end := time.Now().Add(time.Minute); ; <-tick.C {
+	for deadline := time.Now().Add(time.Minute); ; <-tick.C {
 		p.mu.Lock()
-		got := len(p.waiting)
+		got := len(p.waiters)
 		p.mu.Unlock()
 		if got == n {
 			return
 		}
-		if time.Now().After(end) {
+		if time.Now().After(deadline) {
 			t.Fatalf("%d requests are waiting for a connection, want %d", got, n)
 		}
 	}
@@ -84,11 +84,11 @@ func (p *Pool) waiters(t *testing.T, n int) {
 // another backend.
 func TestPoolCloseWakesWaiters(t *testing.T) {
 	t.Parallel()
-	p := newTestPool(acceptor(t), testLimits(1))
-	far := time.Now().Add(time.Hour)
-	u := mustGet(t, p)
-	first, second := p.want(far), p.want(far)
-	p.waiters(t, 2)
+	p := newTestPool(idleBackend(t), testLimits(1))
+	deadline := time.Now().Add(time.Hour)
+	conn := mustGet(t, p)
+	first, second := p.getAsync(deadline), p.getAsync(deadline)
+	p.awaitWaiters(t, 2)
 
 	p.Close()
 	for _, ch := range []<-chan error{first, second} {
@@ -102,7 +102,7 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 		}
 	}
 
-	p.Put(u)
+	p.Put(conn)
 	if n := p.Size(); n != 0 {
 		t.Errorf("%d connections are open, want 0", n)
 	}
@@ -110,23 +110,23 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 
 // After the limit is lowered, closed connections must not be replaced until the pool is below the
 // new limit.
-func TestPoolShrinks(t *testing.T) {
+func TestPoolShrinksToLowerLimit(t *testing.T) {
 	t.Parallel()
 	limits := testLimits(3)
-	p := newTestPool(acceptor(t), limits)
-	far := time.Now().Add(time.Hour)
+	p := newTestPool(idleBackend(t), limits)
+	deadline := time.Now().Add(time.Hour)
 	var taken []*Conn
 	for range 3 {
 		taken = append(taken, mustGet(t, p))
 	}
-	waiting := p.want(far)
-	p.waiters(t, 1)
+	waiting := p.getAsync(deadline)
+	p.awaitWaiters(t, 1)
 
 	limits.Open = 1
 	p.Configure(limits)
-	for i, u := range taken {
-		p.waiters(t, 1)
-		p.Drop(u)
+	for i, conn := range taken {
+		p.awaitWaiters(t, 1)
+		p.Drop(conn)
 		if i < 2 && p.Size() != 2-i {
 			t.Errorf("Size after dropping %d connections = %d, want %d", i+1, p.Size(), 2-i)
 		}
@@ -142,12 +142,12 @@ func TestPoolShrinks(t *testing.T) {
 
 // If the leader changes while a write is being sent, either BindToLeader must return false or
 // AbortWrites must close the connection.
-func TestClaimOrBreak(t *testing.T) {
+func TestWriteNeverStaysBoundToOldLeader(t *testing.T) {
 	t.Parallel()
 	for round := range 300 {
 		// Each round needs its own listener, because some kernels queue only 128 connections.
-		p := newTestPool(acceptor(t), testLimits(1))
-		u := mustGet(t, p)
+		p := newTestPool(idleBackend(t), testLimits(1))
+		conn := mustGet(t, p)
 
 		elected := make(chan struct{})
 		go func() { defer close(elected); p.AbortWrites(2) }()
@@ -157,23 +157,23 @@ func TestClaimOrBreak(t *testing.T) {
 		case 1:
 			runtime.Gosched()
 		}
-		claimed := p.BindToLeader(u, 1)
+		bound := p.BindToLeader(conn, 1)
 		<-elected
 
 		p.mu.Lock()
-		broken := u.broken
+		aborted := conn.aborted
 		p.mu.Unlock()
-		if claimed && !broken {
+		if bound && !aborted {
 			t.Fatal("BindToLeader succeeded, but AbortWrites did not close the connection to the old leader")
 		}
 
-		p.Put(u)
+		p.Put(conn)
 		want := 1
-		if broken {
+		if aborted {
 			want = 0
 		}
 		if n := p.Size(); n != want {
-			t.Fatalf("Size after Put = %d, want %d (connection aborted: %v)", n, want, broken)
+			t.Fatalf("Size after Put = %d, want %d (connection aborted: %v)", n, want, aborted)
 		}
 		p.Close()
 	}
@@ -181,18 +181,18 @@ func TestClaimOrBreak(t *testing.T) {
 
 // AbortWrites must fail the waiters, but not close a previously bound connection that has since
 // been reused for another request.
-func TestAbortWritesSparesOthers(t *testing.T) {
+func TestAbortWritesKeepsUnboundConnections(t *testing.T) {
 	t.Parallel()
-	p := newTestPool(acceptor(t), testLimits(1))
-	far := time.Now().Add(time.Hour)
-	u := mustGet(t, p)
-	u.isBound.Store(true)
-	p.Put(u)
-	if again := mustGet(t, p); again != u {
+	p := newTestPool(idleBackend(t), testLimits(1))
+	deadline := time.Now().Add(time.Hour)
+	conn := mustGet(t, p)
+	conn.bound.Store(true)
+	p.Put(conn)
+	if again := mustGet(t, p); again != conn {
 		t.Fatal("Get opened a new connection instead of reusing the idle one")
 	}
-	waiting := p.want(far)
-	p.waiters(t, 1)
+	waiting := p.getAsync(deadline)
+	p.awaitWaiters(t, 1)
 
 	if n := p.AbortWrites(1); n != 0 {
 		t.Errorf("AbortWrites closed %d connections, want 0", n)
@@ -200,23 +200,23 @@ func TestAbortWritesSparesOthers(t *testing.T) {
 	if err := <-waiting; !errors.Is(err, ErrNewLeader) {
 		t.Errorf("queued Get returned %v, want ErrNewLeader", err)
 	}
-	if _, err := u.Conn.Write([]byte("x")); err != nil {
+	if _, err := conn.Conn.Write([]byte("x")); err != nil {
 		t.Errorf("write on the reused connection failed after AbortWrites: %v", err)
 	}
 }
 
 // The pool should dial once per request, but no more than maxDials at a time.
-func TestPoolDialsAFewAtOnce(t *testing.T) {
+func TestPoolLimitsConcurrentDials(t *testing.T) {
 	t.Parallel()
 	limits := Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}
 	dials := make(chan func(), limits.Open) // dials do not start until the test runs them
-	p := New(acceptor(t), limits, func(run func()) { dials <- run }, zap.NewNop())
+	p := New(idleBackend(t), limits, func(run func()) { dials <- run }, zap.NewNop())
 	defer p.Close()
 
 	var results []<-chan error
 	for i := range maxDials + 2 {
-		results = append(results, p.want(time.Now().Add(time.Minute)))
-		p.waiters(t, i+1)
+		results = append(results, p.getAsync(time.Now().Add(time.Minute)))
+		p.awaitWaiters(t, i+1)
 	}
 	if len(dials) != maxDials {
 		t.Fatalf("%d dials are in flight, want %d", len(dials), maxDials)
@@ -234,7 +234,7 @@ func TestPoolDialsAFewAtOnce(t *testing.T) {
 	}
 }
 
-func TestPoolWithTLS(t *testing.T) {
+func TestPoolReusesTLSConnections(t *testing.T) {
 	t.Parallel()
 	backend := httptest.NewTLSServer(http.NotFoundHandler())
 	defer backend.Close()
@@ -245,20 +245,20 @@ func TestPoolWithTLS(t *testing.T) {
 	config.ServerName = "example.com" // matches httptest's certificate
 	p.TLS.Store(config)
 
-	u := mustGet(t, p)
-	p.Put(u)
-	if again := mustGet(t, p); again != u {
+	conn := mustGet(t, p)
+	p.Put(conn)
+	if again := mustGet(t, p); again != conn {
 		t.Error("Get opened a new connection instead of reusing the idle one")
 	}
-	if err := u.CloseWrite(); err != nil {
+	if err := conn.CloseWrite(); err != nil {
 		t.Errorf("CloseWrite: %v", err)
 	}
-	p.Drop(u)
+	p.Drop(conn)
 }
 
 // A handshake should continue after its request times out, and later requests should wait for it
 // rather than start another.
-func TestHandshakeOutlastsItsRequest(t *testing.T) {
+func TestHandshakeSurvivesRequestTimeout(t *testing.T) {
 	t.Parallel()
 	var handshakes atomic.Int64
 	proceed := make(chan struct{})
@@ -280,7 +280,7 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 	p.TLS.Store(config)
 
 	for range 3 {
-		if err := <-p.want(time.Now().Add(20 * time.Millisecond)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		if err := <-p.getAsync(time.Now().Add(20 * time.Millisecond)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Get during the handshake returned %v, want a timeout", err)
 		}
 	}
@@ -295,7 +295,7 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 		return nil
 	})
 
-	if err := <-p.want(time.Now().Add(time.Minute)); err != nil {
+	if err := <-p.getAsync(time.Now().Add(time.Minute)); err != nil {
 		t.Errorf("Get after the handshake: %v", err)
 	}
 	if got := handshakes.Load(); got != 1 {
@@ -305,24 +305,24 @@ func TestHandshakeOutlastsItsRequest(t *testing.T) {
 
 // One response is evicted for each request that another client has waiting, until the slow client
 // is down to half of the connections.
-func TestYield(t *testing.T) {
+func TestEvictsOnlyForOtherClients(t *testing.T) {
 	t.Parallel()
-	p := newTestPool(acceptor(t), testLimits(4))
-	far := time.Now().Add(time.Hour)
+	p := newTestPool(idleBackend(t), testLimits(4))
+	deadline := time.Now().Add(time.Hour)
 	slow, other := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
 	for range 4 {
-		if _, err := p.Get(context.Background(), slow, far, false); err != nil {
+		if _, err := p.Get(context.Background(), slow, deadline, false); err != nil {
 			t.Fatal(err)
 		}
-		p.BeginLong(slow)
+		p.TrackLongRunning(slow)
 	}
 
 	for i, c := range []struct {
-		waits netip.Addr
-		want  bool
+		client netip.Addr
+		want   bool
 	}{{slow, false}, {other, true}, {other, true}, {other, false}} {
-		go func() { _, _ = p.Get(context.Background(), c.waits, far, false) }() // returns when the pool is closed
-		p.waiters(t, i+1)
+		go func() { _, _ = p.Get(context.Background(), c.client, deadline, false) }() // returns when the pool is closed
+		p.awaitWaiters(t, i+1)
 		if got := p.TryEvict(slow); got != c.want {
 			t.Errorf("TryEvict with %d waiters = %v, want %v", i+1, got, c.want)
 		}

@@ -30,14 +30,14 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 	err := x.attempt.err
 
 	if x.isAppRequest {
-		backend.Outlier.NoteResult(result.End != policy.Responded || result.Status >= fasthttp.StatusBadRequest)
+		backend.Outlier.RecordResult(result.Kind != policy.Responded || result.Status >= fasthttp.StatusBadRequest)
 	}
 
-	switch result.End {
+	switch result.Kind {
 	case policy.Unreachable:
-		x.record.Held += time.Since(x.attempt.began) // waiting for a connection counts as hold time
+		x.record.Held += time.Since(x.attempt.start) // waiting for a connection counts as hold time
 		switch {
-		case isAnyOf(err, pool.ErrBusy, errTooManyLong, pool.ErrClosed, pool.ErrNewLeader):
+		case isAnyOf(err, pool.ErrBusy, errLongRunningLimit, pool.ErrClosed, pool.ErrNewLeader):
 			// We aborted the attempt ourselves, so it says nothing about the backend.
 		case isBackendDown(err):
 			registry.Suspect(backend, err)
@@ -54,9 +54,9 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 		if isAnyOf(err, errCannotServe, errStranded, errDraining) { // the registry already knows the cause
 			return
 		}
-		x.attempt.wasLost = result.Sent
+		x.attempt.unanswered = result.Sent
 		registry.CheckNow(backend)
-		if errors.Is(err, errBackendHangs) {
+		if errors.Is(err, errBackendHung) {
 			backend.Outlier.MarkHung(x.attempt.responses)
 		}
 	case policy.Responded:
@@ -70,29 +70,29 @@ func (x *exchange) reportResponse(result *policy.Attempt) {
 	registry := x.proxy.Registry
 	backend := x.attempt.backend
 
-	speaksProtocol := x.buffers.response.IsFromNode || result.Outcome != ""
+	speaksProtocol := x.buffers.response.FromNode || result.Outcome != ""
 	if result.Status != fasthttp.StatusServiceUnavailable || !speaksProtocol {
-		backend.Outlier.NoteResponse()
-		if result.Status == fasthttp.StatusConflict && result.Outcome == protocol.OutcomeUnknown && x.hasNumber() {
-			x.handleExpiry(result)
+		backend.Outlier.RecordResponse()
+		if result.Status == fasthttp.StatusConflict && result.Outcome == protocol.OutcomeUnknown && x.hasSeq() {
+			x.checkSessionExpired(result)
 		}
 		return
 	}
 
 	problem := protocol.ParseProblem(x.attempt.body)
 	result.Unready = problem.TryElsewhere()
-	lacksLeader := problem.Code == protocol.CodeNoLeader || problem.Code == protocol.CodeLeaderUnreachable
-	if x.isRead && lacksLeader {
-		registry.NoteRejectedRead(backend)
+	noLeader := problem.Code == protocol.CodeNoLeader || problem.Code == protocol.CodeLeaderUnreachable
+	if x.isRead && noLeader {
+		registry.RecordRejectedRead(backend)
 		return
 	}
 
-	backend.Outlier.NoteResponse()
+	backend.Outlier.RecordResponse()
 	switch {
 	case x.isRead || result.Outcome != protocol.NotApplied:
 		// Only a rejected write tells us anything about the leader.
 	case result.Unready:
-		registry.Suspect(backend, errNotLeading)
+		registry.Suspect(backend, errNotLeader)
 		registry.CheckAll() // there may already be a new leader
 	default: // still the leader, but overloaded
 		x.attempt.overload = &problem
@@ -113,19 +113,19 @@ func isBackendDown(err error) bool {
 
 // errNotLeader is the reason given for taking a former leader out of rotation until its next health
 // report.
-var errNotLeading = errors.New("it rejected a write because it is not currently the leader")
+var errNotLeader = errors.New("it rejected a write because it is not currently the leader")
 
 // checkSessionExpired handles a 409 response if it says that the cluster no longer has our session,
 // in which case this attempt was not executed.
-func (x *exchange) handleExpiry(result *policy.Attempt) {
+func (x *exchange) checkSessionExpired(result *policy.Attempt) {
 	if protocol.ParseProblem(x.attempt.body).Code != protocol.CodeSessionUnknown {
 		return
 	}
 
 	result.SessionExpired = true
-	result.IsDecided = false
-	x.proxy.Sessions.NoteExpired(x.numbering.sequence)
-	if !x.numbering.isInDoubt {
-		x.releaseNumber() // retry with a number from the next session
+	result.Decided = false
+	x.proxy.Sessions.MarkExpired(x.dedup.seq)
+	if !x.dedup.inDoubt {
+		x.releaseSeq() // retry with a number from the next session
 	}
 }

@@ -21,7 +21,7 @@ const pollCheckInterval = 400 * time.Millisecond
 var errDraining = errors.New("the balancer is draining")
 
 // parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
-func pollTime(api policy.API, target []byte) time.Duration {
+func parsePollWait(api policy.API, target []byte) time.Duration {
 	_, query, _ := bytes.Cut(target, []byte("?"))
 	isRead := api == policy.APIKey || api == policy.APIScan
 	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
@@ -35,31 +35,31 @@ func pollTime(api policy.API, target []byte) time.Duration {
 
 // waitedMillis returns the value of protocol.HeaderWaited for the next attempt of a long poll.
 func (x *exchange) waitedMillis() uint64 {
-	if x.mustEndPoll {
+	if x.cutPollShort {
 		return uint64(protocol.MaxWait.Milliseconds())
 	}
-	return uint64(x.attempt.began.Sub(x.record.Start).Milliseconds())
+	return uint64(x.attempt.start.Sub(x.record.Start).Milliseconds())
 }
 
 // checkStopping returns errDraining, at most once per request, if the balancer is shutting down
 // during a long poll. While the listener is still open, each poll is first allowed to run for
 // pollCheckInterval. Clients poll again immediately, so they would otherwise spin.
-func (x *exchange) checkDrain(now time.Time) error {
-	if x.pollTime == 0 || x.mustEndPoll || !x.proxy.IsStopping.Load() {
+func (x *exchange) checkStopping(now time.Time) error {
+	if x.pollWait == 0 || x.cutPollShort || !x.proxy.IsStopping.Load() {
 		return nil
 	}
 	if !x.client.IsClosing() && now.Sub(x.record.Start) < pollCheckInterval {
 		return nil
 	}
 
-	x.mustEndPoll = true
+	x.cutPollShort = true
 	return errDraining
 }
 
 // resetPollRetries resets a long poll's backoff and its list of tried backends if the last attempt
 // lasted a while. This lets one poll survive many failovers.
-func (x *exchange) forgetFailures() {
-	if x.pollTime > 0 && time.Since(x.attempt.began) >= checkInterval {
+func (x *exchange) resetPollRetries() {
+	if x.pollWait > 0 && time.Since(x.attempt.start) >= checkInterval {
 		x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)
 		x.holding.holds = 0
 	}

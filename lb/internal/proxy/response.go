@@ -20,13 +20,13 @@ var errClientGone = errors.New("the client disconnected")
 //
 // If a write is still in doubt, the backend's status and body are forwarded, but
 // protocol.HeaderOutcome is set to unknown.
-func (x *exchange) deliver() (isStreamed bool) {
+func (x *exchange) forwardResponse() (streamed bool) {
 	response := &x.buffers.response
 	x.record.Status = response.Status
 	x.record.Operations = response.Operations
-	response.Fill(&x.client.Response.Header, message.Changes{
-		HasSequence: x.hasNumber(),
-		IsInDoubt:   x.numbering.isInDoubt,
+	response.CopyTo(&x.client.Response.Header, message.Overrides{
+		HasSequence: x.hasSeq(),
+		InDoubt:     x.dedup.inDoubt,
 		ID:          x.buffers.request.ID,
 	})
 
@@ -38,7 +38,7 @@ func (x *exchange) deliver() (isStreamed bool) {
 	case response.Status == fasthttp.StatusSwitchingProtocols:
 		x.tunnel()
 	default:
-		x.stream()
+		x.streamResponse()
 	}
 
 	x.record.Streamed = true
@@ -46,12 +46,12 @@ func (x *exchange) deliver() (isStreamed bool) {
 }
 
 // streamResponse arranges for the server to forward the response body as it arrives.
-func (x *exchange) stream() {
+func (x *exchange) streamResponse() {
 	backend := x.attempt.backend
 	x.attempt.conn.Unbind()          // too late to fail over once the client sees part of the response
 	x.attempt.deadline = time.Time{} // switch to a per-read idle timeout
-	x.releaseNumber()
-	x.endLong() // watchEviction takes over the accounting
+	x.releaseSeq()
+	x.untrackLongRunning() // watchEviction takes over the accounting
 
 	backend.InFlight.Add(1)
 	stopWatching := x.watchEviction()
@@ -62,15 +62,15 @@ func (x *exchange) stream() {
 
 	write := func(w io.Writer) error {
 		err = x.copyBody(w)
-		if err != nil && x.hasBrokenUpload() {
-			err = errUploadBroken
+		if err != nil && x.uploadFailed() {
+			err = errUploadFailed
 		}
 		return err
 	}
 
 	x.client.Send(x.buffers.response.Length, write, func() {
 		if err == nil {
-			x.endSender()
+			x.finishSender()
 		}
 		if stopWatching() {
 			err = errEvicted
@@ -78,10 +78,10 @@ func (x *exchange) stream() {
 
 		backend.InFlight.Add(-1)
 		if err == nil {
-			backend.Pool.Done(x.attempt.conn, x.buffers.response.KeepsAlive)
+			backend.Pool.Release(x.attempt.conn, x.buffers.response.KeepAlive)
 			x.attempt.conn = nil
 		} else {
-			x.record.Note = "broken: " + x.breakReason(err)
+			x.record.Note = "broken: " + x.reportStreamError(err)
 		}
 		x.finish()
 	})
@@ -92,55 +92,55 @@ var errClientStalled = errors.New("the client disconnected or read nothing")
 
 // errUploadFailed means that a response was cut short after the client failed to finish its
 // request.
-var errUploadBroken = errors.New("the client did not send the whole request")
+var errUploadFailed = errors.New("the client did not send the whole request")
 
 // copyBody copies a streamed response body to w.
 func (x *exchange) copyBody(w io.Writer) error {
-	buf := copyBuffers.Get().(*copyBuffer)
-	defer copyBuffers.Put(buf)
+	buf := copyBufferPool.Get().(*copyBuffer)
+	defer copyBufferPool.Put(buf)
 
 	response := &x.buffers.response
 	body := response.Body(x.attempt.conn.Reader, len(x.attempt.body))
-	part := x.attempt.body
-	var errRead error
+	data := x.attempt.body
+	var readErr error
 	for {
-		if _, err := w.Write(part); err != nil {
+		if _, err := w.Write(data); err != nil {
 			return fmt.Errorf("%w for %v", errClientStalled, x.settings.Limits.WriteTimeout)
 		}
-		x.record.Bytes += int64(len(part))
-		if errRead != nil {
+		x.record.Bytes += int64(len(data))
+		if readErr != nil {
 			break
 		}
 
 		var n int
-		n, errRead = body.Read(buf[:])
-		part = buf[:n]
+		n, readErr = body.Read(buf[:])
+		data = buf[:n]
 	}
 
 	switch {
-	case errRead == io.EOF && x.record.Bytes < int64(response.Length):
+	case readErr == io.EOF && x.record.Bytes < int64(response.Length):
 		return io.ErrUnexpectedEOF
-	case errRead == io.EOF:
+	case readErr == io.EOF:
 		return nil
-	case errRead == http1.ErrBadChunks:
+	case readErr == http1.ErrBadChunks:
 		return fmt.Errorf("%w: chunk", message.ErrBadResponse)
 	}
-	return errRead
+	return readErr
 }
 
 // reportStreamError returns a description of why a response body was cut short. It also logs the
 // error, unless the client caused it.
-func (x *exchange) breakReason(err error) string {
+func (x *exchange) reportStreamError(err error) string {
 	var cause string
 	switch {
-	case isAnyOf(err, errClientGone, errClientStalled, errUploadBroken):
+	case isAnyOf(err, errClientGone, errClientStalled, errUploadFailed):
 		return err.Error()
 	case errors.Is(err, errEvicted):
 		cause = err.Error()
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		cause = "the backend sent nothing for " + x.settings.BackendTimeout.String() + " (--backend-timeout)"
 	default:
-		cause = "the backend" + breakCause(err)
+		cause = "the backend" + describeBackendError(err)
 	}
 
 	problem := &protocol.Problem{Status: x.record.Status, Code: "response_incomplete", Message: cause}

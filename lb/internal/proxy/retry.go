@@ -22,7 +22,7 @@ func (x *exchange) tryBackends() bool {
 
 	now := time.Now() // excludes the time spent buffering the body
 	x.holding.readDeadline = now.Add(x.timeout())
-	x.holding.holdUntil = now.Add(x.holdTimeout())
+	x.holding.holdDeadline = now.Add(x.holdTimeout())
 
 	backend := x.pickBackend(x.view()) // if nil, hold the request before the next attempt
 	needsNewConn := false
@@ -32,7 +32,7 @@ func (x *exchange) tryBackends() bool {
 			backend, waited = x.hold()
 		}
 		if waited == waitReady {
-			waited = x.ensureNumber()
+			waited = x.ensureSeq()
 		}
 		if waited != waitReady {
 			x.failWait(waited)
@@ -41,24 +41,24 @@ func (x *exchange) tryBackends() bool {
 
 		result := x.send(backend, needsNewConn)
 		x.reportAttempt(&result)
-		x.forgetFailures()
+		x.resetPollRetries()
 
-		if x.isNumberDeclined(result) {
+		if x.seqDeclined(result) {
 			x.dropConn()
-			if x.numbering.isInDoubt {
+			if x.dedup.inDoubt {
 				// The earlier attempt may have been executed by a different version of the
 				// application.
 				x.failInDoubt("the leader was lost before it responded, and this route cannot deduplicate a retried request")
 				return false
 			}
-			if x.checkClient() == waitClientLeft { // checked before every write retry; see below
-				x.failWait(waitClientLeft)
+			if x.checkClient() == waitClientGone { // checked before every write retry; see below
+				x.failWait(waitClientGone)
 				return false
 			}
 
 			// The handler did not run, so retry on the same backend without a sequence number.
-			x.numbering.isDeclined = true
-			x.numbering.isWanted = false
+			x.dedup.declined = true
+			x.dedup.enabled = false
 			continue
 		}
 
@@ -72,9 +72,9 @@ func (x *exchange) tryBackends() bool {
 
 		// Don't retry a write after the client has disconnected, or it could overwrite the client's
 		// next write. For delayed retries, hold does this check.
-		retriesAtOnce := verdict == policy.RetrySame || verdict == policy.RetryOther
-		if !x.isRead && retriesAtOnce && x.checkClient() == waitClientLeft {
-			x.failWait(waitClientLeft)
+		retryNow := verdict == policy.RetrySame || verdict == policy.RetryOther
+		if !x.isRead && retryNow && x.checkClient() == waitClientGone {
+			x.failWait(waitClientGone)
 			return false
 		}
 
@@ -83,9 +83,9 @@ func (x *exchange) tryBackends() bool {
 		needsNewConn = verdict == policy.RetrySame
 		switch verdict { // RetrySame needs no case because the backend is unchanged
 		case policy.RetryOther:
-			backend = x.alternative()
+			backend = x.pickAlternative()
 		case policy.Hold:
-			x.releaseNumber() // not executed, so free the slot for other writes while we wait
+			x.releaseSeq() // not executed, so free the slot for other writes while we wait
 			backend = nil
 		case policy.Replay: // keep the sequence number so that the next leader can deduplicate
 			backend = nil
@@ -100,44 +100,44 @@ func (x *exchange) tryBackends() bool {
 // decide returns what to do after an attempt. It also updates the state that later attempts depend
 // on: whether the request has been sent, whether the write is in doubt, and the hold deadline.
 func (x *exchange) decide(result policy.Attempt) policy.Verdict {
-	wasLostTwice := x.noteLoss(result)
+	lostTwice := x.recordLoss(result)
 	situation := policy.Situation{
 		Class:         x.record.Class,
 		Attempt:       result,
-		Repeatable:    x.upload == nil || !result.Sent,
-		HasWaited:     x.holding.holds > 0,
-		HasNumber:     x.hasNumber(),
-		InDoubtBefore: x.numbering.isInDoubt,
+		CanResend:     x.upload == nil || !result.Sent,
+		HeldBefore:    x.holding.holds > 0,
+		HasSeq:        x.hasSeq(),
+		InDoubtBefore: x.dedup.inDoubt,
 		IsAppRequest:  x.isAppRequest,
-		HasUsedRetry:  x.wasSent && !x.isRoute,
-		MayCrashNodes: wasLostTwice,
+		SentBefore:    x.sent && !x.isRoute,
+		MayCrashNodes: lostTwice,
 	}
 
-	x.wasSent = x.wasSent || result.Sent
-	x.numbering.isInDoubt = situation.InDoubt()
-	if x.numbering.isInDoubt && !situation.InDoubtBefore {
+	x.sent = x.sent || result.Sent
+	x.dedup.inDoubt = situation.InDoubt()
+	if x.dedup.inDoubt && !situation.InDoubtBefore {
 		x.proxy.Traffic.InterruptedWrites.Add(1)
 	}
 
-	hasLostLeader := x.numbering.isInDoubt && result.Uncertain() && situation.HasNumber && result.End != policy.TimedOut
-	if hasLostLeader && !x.holding.isExtended {
+	leaderLost := x.dedup.inDoubt && result.Uncertain() && situation.HasSeq && result.Kind != policy.TimedOut
+	if leaderLost && !x.holding.extended {
 		// Restart the hold timeout, since the wait for a new leader only starts now. Do this at
 		// most once, or a backend that drops every response could keep the write alive forever. A
 		// timed-out attempt does not qualify, because that time was already spent waiting for the
 		// leader.
-		x.holding.holdUntil = time.Now().Add(x.holdTimeout())
-		x.holding.isExtended = true
+		x.holding.holdDeadline = time.Now().Add(x.holdTimeout())
+		x.holding.extended = true
 	}
 
 	if result.Succeeded() { // fast path: avoid reading the clock and picking an alternative
 		return policy.Forward
 	}
 
-	deadline := x.holding.holdUntil
+	deadline := x.holding.holdDeadline
 	if x.isRead {
 		deadline = x.holding.readDeadline // hold separately enforces HoldTimeout
 	}
-	situation.HasAlternative = x.alternative() != nil
+	situation.HasAlternative = x.pickAlternative() != nil
 	situation.HasTime = time.Now().Before(deadline)
 	return policy.Decide(situation)
 }
@@ -153,32 +153,32 @@ type loss struct {
 // request has now been lost on a second node, in which case its handler may be crashing them. We
 // count nodes rather than attempts because a dying node can lose the same request on several
 // connections.
-func (x *exchange) noteLoss(result policy.Attempt) bool {
-	if !x.isRoute || !result.Sent || result.End != policy.Broken {
+func (x *exchange) recordLoss(result policy.Attempt) bool {
+	if !x.isRoute || !result.Sent || result.Kind != policy.Broken {
 		return false
 	}
-	latest := loss{x.attempt.backend, x.numbering.term}
+	latest := loss{x.attempt.backend, x.dedup.term}
 	x.firstLoss = cmp.Or(x.firstLoss, latest)
 	return latest != x.firstLoss
 }
 
 // maxLoggedAttempts limits the number of failed attempts listed in an access log entry.
-const maxFailedAttempts = 8
+const maxLoggedAttempts = 8
 
 // recordFailedAttempt adds the attempt and the reason it failed to the access log entry.
 func (x *exchange) recordFailedAttempt(result policy.Attempt) {
-	if len(x.record.Tries) == maxFailedAttempts {
+	if len(x.record.Tries) == maxLoggedAttempts {
 		return
 	}
 
 	code := protocol.ParseProblem(x.attempt.body).Code
 	cause := strings.TrimSpace(fmt.Sprintf("it returned %d %s", result.Status, code))
-	if result.End != policy.Responded {
+	if result.Kind != policy.Responded {
 		cause = x.attemptProblem(result).Message
 	}
 	x.record.Tries = append(x.record.Tries, traffic.FailedAttempt{
 		Backend: x.attempt.backend.Name(),
-		Took:    time.Since(x.attempt.began),
+		Took:    time.Since(x.attempt.start),
 		Cause:   cause,
 	})
 }

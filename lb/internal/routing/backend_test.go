@@ -2,24 +2,24 @@ package routing
 
 import "testing"
 
-func TestOutlier(t *testing.T) {
+func TestResponseClearsHungFlag(t *testing.T) {
 	t.Parallel()
-	var s outlier
-	hangs := func(want bool) {
+	var o outlierDetector
+	wantHung := func(want bool) {
 		t.Helper()
-		if s.hangs.Load() != want {
+		if o.hung.Load() != want {
 			t.Errorf("hung = %v, want %v", !want, want)
 		}
 	}
 
-	before := s.Responses.Load()
-	s.NoteResponse()
-	s.MarkHung(before) // the backend has responded since, so it is merely slow
-	hangs(false)
+	before := o.Responses.Load()
+	o.RecordResponse()
+	o.MarkHung(before) // the backend has responded since, so it is merely slow
+	wantHung(false)
 
-	s.MarkHung(s.Responses.Load())
-	hangs(true)
+	o.MarkHung(o.Responses.Load())
+	wantHung(true)
 
-	s.NoteResponse()
-	hangs(false)
+	o.RecordResponse()
+	wantHung(false)
 }

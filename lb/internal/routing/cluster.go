@@ -12,7 +12,7 @@ import (
 
 // startupWait is how long the balancer waits at startup to hear from a majority of its backends.
 // After that, it chooses among the clusters that have responded.
-const startWait = time.Second
+const startupWait = time.Second
 
 // A nodeReport pairs a backend's address with its health report. The report is empty if the backend
 // is failing its checks.
@@ -25,9 +25,9 @@ type nodeReport struct {
 func (r nodeReport) hasLeader() bool { return r.report.Primary || r.report.Following }
 
 // listsMember reports whether the node has a leader and includes addr in its member list.
-func (r nodeReport) lists(be Address) bool {
+func (r nodeReport) listsMember(addr Address) bool {
 	return r.hasLeader() && slices.ContainsFunc(r.report.Members, func(m healthcheck.Member) bool {
-		return be.sameAs(Address{HTTP: m.HTTP, Health: m.Health})
+		return addr.sameAs(Address{HTTP: m.HTTP, Health: m.Health})
 	})
 }
 
@@ -37,27 +37,27 @@ type clusterState struct {
 	hasLeader  bool
 	origin     string   // see healthcheck.Report.Origin
 	generation uint64   // see healthcheck.Report.Generation
-	after      []string // clusters that its data came from, most recent first
+	ancestors  []string // clusters that its data came from, most recent first
 	successor  string   // ID of the successor that one of its nodes has verified, if any
 	nodes      []string // Raft addresses of the nodes that sent a report
 	members    []string // Raft addresses of all members listed in the reports
 }
 
 // groupByCluster combines reports by cluster. The result is in order of first appearance.
-func clustersOf(seen []nodeReport) (all []clusterState) {
-	for _, s := range seen {
-		r := s.report
+func groupByCluster(reports []nodeReport) (clusters []clusterState) {
+	for _, nr := range reports {
+		r := nr.report
 		if r.Cluster == "" {
 			continue
 		}
 
-		c := findCluster(all, r.Cluster)
+		c := findCluster(clusters, r.Cluster)
 		if c == nil {
-			all = append(all, clusterState{id: r.Cluster, origin: r.Origin(), generation: r.Generation, after: r.After})
-			c = &all[len(all)-1]
+			clusters = append(clusters, clusterState{id: r.Cluster, origin: r.Origin(), generation: r.Generation, ancestors: r.After})
+			c = &clusters[len(clusters)-1]
 		}
 
-		c.hasLeader = c.hasLeader || s.hasLeader()
+		c.hasLeader = c.hasLeader || nr.hasLeader()
 		c.successor = cmp.Or(c.successor, r.SucceededBy)
 		for _, m := range r.Members {
 			c.members = append(c.members, m.Raft)
@@ -66,14 +66,14 @@ func clustersOf(seen []nodeReport) (all []clusterState) {
 			}
 		}
 	}
-	return all
+	return clusters
 }
 
 // findCluster returns the cluster with the given ID, or nil if there is none.
-func findCluster(all []clusterState, id string) *clusterState {
-	for i := range all {
-		if all[i].id == id {
-			return &all[i]
+func findCluster(clusters []clusterState, id string) *clusterState {
+	for i := range clusters {
+		if clusters[i].id == id {
+			return &clusters[i]
 		}
 	}
 	return nil
@@ -83,12 +83,12 @@ func findCluster(all []clusterState, id string) *clusterState {
 // the same origin and has a node at the address of one of old's members. The old nodes apply the
 // same rule to fence themselves when they discover that node.
 func (c clusterState) succeeds(old clusterState) bool {
-	isProven := c.id != "" && c.id == old.successor
+	verified := c.id != "" && c.id == old.successor
 	sharesAddress := slices.ContainsFunc(c.nodes, func(addr string) bool {
 		return slices.Contains(old.members, addr)
 	})
-	isLater := c.origin == old.origin && c.generation > old.generation
-	return isProven || (isLater && sharesAddress)
+	newer := c.origin == old.origin && c.generation > old.generation
+	return verified || (newer && sharesAddress)
 }
 
 // majorityPresent reports whether a majority of c's members report to the balancer.
@@ -120,55 +120,55 @@ func (c clusterState) isStray(served *clusterState, started bool) bool {
 // isCopyOf reports whether c was created from old's data at different addresses, for example to
 // test a backup.
 func (c clusterState) isCopyOf(old clusterState) bool {
-	return slices.Contains(c.after, old.id) && !c.succeeds(old)
+	return slices.Contains(c.ancestors, old.id) && !c.succeeds(old)
 }
 
 // clusterChoice identifies the cluster that the balancer serves. Nodes in other clusters do not
 // receive requests.
-type choice struct {
+type clusterChoice struct {
 	// clusterState is the chosen cluster's last known state. Its id is empty if no cluster has been
 	// chosen, which is always the case for services other than dengine.
 	clusterState
 
 	// final is set once a majority of the configured backends have confirmed the choice. After
 	// that, the balancer never switches to an unrelated cluster.
-	isFinal bool
+	final bool
 }
 
 // next returns the cluster to serve in light of the latest reports from all backends. clusters must
 // be the result of groupByCluster(reports), and started indicates that startupWait has elapsed.
-func (ch choice) next(given []Address, seen []nodeReport, all []clusterState, isLate bool) choice {
-	if c := findCluster(all, ch.id); c != nil {
+func (ch clusterChoice) next(configured []Address, reports []nodeReport, clusters []clusterState, started bool) clusterChoice {
+	if c := findCluster(clusters, ch.id); c != nil {
 		ch.clusterState = *c
 	}
 
-	if !ch.isFinal {
-		id, isCertain := majorityCluster(given, seen)
-		c := findCluster(all, id)
-		mustChoose := isLate && ch.id == ""
-		if c != nil && (isCertain || mustChoose) {
+	if !ch.final {
+		id, certain := majorityCluster(configured, reports)
+		c := findCluster(clusters, id)
+		mustChoose := started && ch.id == ""
+		if c != nil && (certain || mustChoose) {
 			// Never go back to a predecessor. Its nodes may still be in the majority, but their
 			// data is stale.
 			if !ch.succeeds(*c) {
 				ch.clusterState = *c
 			}
-			ch.isFinal = isCertain
+			ch.final = certain
 		}
 	}
 
 	// Move from a cluster to its successor, or from a copy to its original, taking at most one step
 	// per cluster.
-	for range all {
-		served := findCluster(all, ch.id)
-		i := slices.IndexFunc(all, func(c clusterState) bool {
+	for range clusters {
+		served := findCluster(clusters, ch.id)
+		i := slices.IndexFunc(clusters, func(c clusterState) bool {
 			isLiveOriginal := c.hasLeader && ch.isCopyOf(c)
-			isSuccessor := c.succeeds(ch.clusterState) && !c.isStray(served, isLate)
+			isSuccessor := c.succeeds(ch.clusterState) && !c.isStray(served, started)
 			return isSuccessor || isLiveOriginal
 		})
 		if i < 0 {
 			break
 		}
-		ch.clusterState = all[i]
+		ch.clusterState = clusters[i]
 	}
 
 	return ch
@@ -178,19 +178,19 @@ func (ch choice) next(given []Address, seen []nodeReport, all []clusterState, is
 // order to break ties. certain is true if further reports cannot change the result. A backend that
 // is failing its checks counts towards a cluster that lists it as a member, provided that cluster
 // has a leader.
-func majorityCluster(backends []Address, seen []nodeReport) (id string, isCertain bool) {
+func majorityCluster(backends []Address, reports []nodeReport) (id string, certain bool) {
 	counts := make(map[string]int)
 	known := 0
 	for _, be := range backends {
-		i := slices.IndexFunc(seen, func(s nodeReport) bool { return s.address.sameAs(be) })
-		if i >= 0 && seen[i].report.Cluster == "" {
-			i = slices.IndexFunc(seen, func(s nodeReport) bool { return s.lists(be) })
+		i := slices.IndexFunc(reports, func(nr nodeReport) bool { return nr.address.sameAs(be) })
+		if i >= 0 && reports[i].report.Cluster == "" {
+			i = slices.IndexFunc(reports, func(nr nodeReport) bool { return nr.listsMember(be) })
 		}
-		if i < 0 || seen[i].report.Cluster == "" {
+		if i < 0 || reports[i].report.Cluster == "" {
 			continue
 		}
 
-		cluster := seen[i].report.Cluster
+		cluster := reports[i].report.Cluster
 		known++
 		counts[cluster]++
 		if counts[cluster] > counts[id] {
@@ -203,14 +203,14 @@ func majorityCluster(backends []Address, seen []nodeReport) (id string, isCertai
 
 // replacedReason explains why requests cannot be served if the chosen cluster has been replaced by
 // one that is not its successor. Otherwise it returns "".
-func (ch choice) replacedReason(backends []Address, seen []nodeReport, all []clusterState) string {
-	if ch.id == "" || findCluster(all, ch.id) != nil {
+func (ch clusterChoice) replacedReason(backends []Address, reports []nodeReport, clusters []clusterState) string {
+	if ch.id == "" || findCluster(clusters, ch.id) != nil {
 		return ""
 	}
 
-	id, isCertain := majorityCluster(backends, seen)
-	c := findCluster(all, id)
-	if !isCertain || c == nil || !c.hasLeader || ch.succeeds(*c) {
+	id, certain := majorityCluster(backends, reports)
+	c := findCluster(clusters, id)
+	if !certain || c == nil || !c.hasLeader || ch.succeeds(*c) {
 		return ""
 	}
 
@@ -220,7 +220,7 @@ func (ch choice) replacedReason(backends []Address, seen []nodeReport, all []clu
 
 // filterReport returns r unchanged unless the node belongs to a cluster that must not receive
 // requests. In that case it returns a report that marks the node as not ready and explains why.
-func (ch choice) filterReport(r healthcheck.Report) healthcheck.Report {
+func (ch clusterChoice) filterReport(r healthcheck.Report) healthcheck.Report {
 	reason := "it belongs to cluster " + r.Cluster + ", but this balancer serves cluster " + ch.id
 	switch {
 	case r.SucceededBy != "":

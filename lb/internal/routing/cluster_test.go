@@ -21,11 +21,11 @@ import (
 //	?a,b   the cluster has no leader, and its members are a and b
 //
 // The members default to a, b and c. A bare "ADDRESS=" is a node that is failing its checks.
-func TestChoice(t *testing.T) {
+func TestClusterChoice(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		given  string
-		scenes []string
+		configured string
+		steps      []string
 	}{
 		"no backend answers":                    {"a b c", []string{" -> ", "late: -> "}},
 		"other services":                        {"a b c", []string{"a= b= c= -> ", "late: a= b= c= -> "}},
@@ -74,21 +74,21 @@ func TestChoice(t *testing.T) {
 		"a backup of a third cluster":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var given []Address
-			for _, g := range strings.Fields(c.given) {
-				given = append(given, at(g))
+			var configured []Address
+			for _, addr := range strings.Fields(c.configured) {
+				configured = append(configured, testAddr(addr))
 			}
 
-			var served choice
-			for _, s := range c.scenes {
-				reports, want, _ := strings.Cut(s, " -> ")
-				reports, late := strings.CutPrefix(reports, "late:")
-				var seen []nodeReport
-				for _, text := range strings.Fields(reports) {
-					seen = append(seen, reportOf(text))
+			var served clusterChoice
+			for _, s := range c.steps {
+				spec, want, _ := strings.Cut(s, " -> ")
+				spec, late := strings.CutPrefix(spec, "late:")
+				var reports []nodeReport
+				for _, text := range strings.Fields(spec) {
+					reports = append(reports, parseReport(text))
 				}
 
-				served = served.next(given, seen, clustersOf(seen), late)
+				served = served.next(configured, reports, groupByCluster(reports), late)
 				if served.id != want {
 					t.Errorf("served cluster after step %q = %q, want %q", s, served.id, want)
 				}
@@ -99,10 +99,10 @@ func TestChoice(t *testing.T) {
 
 // Requests should fail immediately only if an unrelated cluster has replaced the served one.
 // Otherwise they are held.
-func TestDisplaced(t *testing.T) {
+func TestOnlyUnrelatedClusterCountsAsReplacement(t *testing.T) {
 	t.Parallel()
-	places := []Address{at("a"), at("b"), at("c")}
-	for reports, want := range map[string]bool{
+	addrs := []Address{testAddr("a"), testAddr("b"), testAddr("c")}
+	for spec, want := range map[string]bool{
 		"a=N! b=N! c=":      true,
 		"a=N!a b= c=":       false, // only one node has started so far
 		"a=N b=N c=N":       false, // no leader yet
@@ -110,36 +110,36 @@ func TestDisplaced(t *testing.T) {
 		"a=X! b=X! c=":      false, // the old nodes are up, but the successor is still starting
 		"a= b= c=":          false,
 	} {
-		var seen []nodeReport
-		for _, text := range strings.Fields(reports) {
-			seen = append(seen, reportOf(text))
+		var reports []nodeReport
+		for _, text := range strings.Fields(spec) {
+			reports = append(reports, parseReport(text))
 		}
 
-		served := choice{clusterState: clustersOf([]nodeReport{reportOf("c=Z<X!c")})[0], isFinal: true}
-		if got := served.replacedReason(places, seen, clustersOf(seen)); (got != "") != want {
-			t.Errorf("reports %q: replacedReason = %q, want non-empty: %t", reports, got, want)
+		served := clusterChoice{clusterState: groupByCluster([]nodeReport{parseReport("c=Z<X!c")})[0], final: true}
+		if got := served.replacedReason(addrs, reports, groupByCluster(reports)); (got != "") != want {
+			t.Errorf("reports %q: replacedReason = %q, want non-empty: %t", spec, got, want)
 		}
 	}
 }
 
 // parseReport parses a report in the notation described at TestClusterChoice.
-func reportOf(text string) nodeReport {
-	where, text, _ := strings.Cut(text, "=")
+func parseReport(text string) nodeReport {
+	addr, text, _ := strings.Cut(text, "=")
 	if text == "" {
-		return nodeReport{address: at(where)}
+		return nodeReport{address: testAddr(addr)}
 	}
 
 	members := "a,b,c"
 	if i := strings.IndexAny(text, "!?"); i >= 0 && i < len(text)-1 {
 		members = text[i+1:]
 	}
-	leads := strings.Contains(text, "!")
+	hasLeader := strings.Contains(text, "!")
 	text, _, _ = strings.Cut(strings.Replace(text, "?", "!", 1), "!")
 	text, successor, _ := strings.Cut(text, ">")
 	text, generation, hasGeneration := strings.Cut(text, "@")
 	cluster, after, _ := strings.Cut(text, "<")
 
-	r := healthcheck.Report{ID: where, Cluster: cluster, SucceededBy: successor, Following: leads}
+	r := healthcheck.Report{ID: addr, Cluster: cluster, SucceededBy: successor, Following: hasLeader}
 	r.After = slices.DeleteFunc(strings.Split(after, ","), func(s string) bool { return s == "" })
 	r.Generation = uint64(len(r.After))
 	if hasGeneration {
@@ -148,5 +148,5 @@ func reportOf(text string) nodeReport {
 	for m := range strings.SplitSeq(members, ",") {
 		r.Members = append(r.Members, healthcheck.Member{ID: m, HTTP: m, Health: m + "h", Raft: fmt.Sprint(m, ":9081")})
 	}
-	return nodeReport{at(where), r}
+	return nodeReport{testAddr(addr), r}
 }

@@ -25,42 +25,42 @@ func (r Response) Code() string { return protocol.ParseProblem(r.Body).Code }
 // RequestLeader sends a request to v's leader on the balancer's own behalf and returns the
 // response. The request has no body, and the response body must be small. The call is aborted if
 // ctx is done or the leader changes.
-func (g *Registry) RequestLeader(
+func (r *Registry) RequestLeader(
 	ctx context.Context, v *View, request *fasthttp.RequestHeader, deadline time.Time,
-) (r Response, err error) {
+) (resp Response, err error) {
 	be := v.Leader()
 	conn, err := be.Pool.Get(ctx, netip.Addr{}, deadline, false)
 	if err != nil {
-		return r, err
+		return resp, err
 	}
 	if !be.Pool.BindToLeader(conn, v.Epoch) {
 		be.Pool.Put(conn)
-		return r, pool.ErrNewLeader
+		return resp, pool.ErrNewLeader
 	}
 
 	if v.Cluster != "" {
 		request.Set(protocol.HeaderCluster, v.Cluster)
 	}
-	if proof := g.tokens.Proof(); proof != "" {
+	if proof := r.tokens.Proof(); proof != "" {
 		request.Set(fasthttp.HeaderAuthorization, proof)
 	}
 
-	var response message.Response
+	var header message.Response
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer func() {
-		isOpen := stop()
-		be.Pool.Done(conn, isOpen && err == nil && response.KeepsAlive)
+		open := stop()
+		be.Pool.Release(conn, open && err == nil && header.KeepAlive)
 	}()
 
-	if err := conn.RoundTrip(request, &response, deadline); err != nil {
-		return r, err
+	if err := conn.RoundTrip(request, &header, deadline); err != nil {
+		return resp, err
 	}
-	if response.Length < 0 || response.Length > message.ShortResponse {
-		return r, fmt.Errorf("%w: its length is unknown or exceeds %d bytes",
-			message.ErrBadResponse, message.ShortResponse)
+	if header.Length < 0 || header.Length > message.MaxSmallResponse {
+		return resp, fmt.Errorf("%w: its length is unknown or exceeds %d bytes",
+			message.ErrBadResponse, message.MaxSmallResponse)
 	}
 
-	r = Response{Status: response.Status, Body: make([]byte, response.Length)}
-	_, err = io.ReadFull(conn.Reader, r.Body)
-	return r, err
+	resp = Response{Status: header.Status, Body: make([]byte, header.Length)}
+	_, err = io.ReadFull(conn.Reader, resp.Body)
+	return resp, err
 }

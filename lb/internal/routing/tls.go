@@ -18,14 +18,14 @@ var errHTTPSOnly = errors.New("it accepts only HTTPS; set certs to the directory
 
 // chooseTLS decides how new connections to a backend are encrypted. Reports can be forged, so they
 // cannot turn off TLS that the settings require. r.mu must be held.
-func (g *Registry) chooseTLS(be *Backend) {
+func (r *Registry) chooseTLS(be *Backend) {
 	switch {
-	case g.cfg.TLSOnly, g.cfg.Nodes != nil && be.observation.Report.TLS:
-		be.Pool.TLS.Store(g.cfg.Nodes.Client(certs.Node, be.reportedID()))
-	case g.cfg.encryptsRequests():
-		be.Pool.TLS.Store(g.cfg.requestTLS(be.HTTP))
+	case r.cfg.TLSOnly, r.cfg.Nodes != nil && be.observation.Report.TLS:
+		be.Pool.TLS.Store(r.cfg.Nodes.Client(certs.Node, be.reportedID()))
+	case r.cfg.encryptsRequests():
+		be.Pool.TLS.Store(r.cfg.requestTLS(be.HTTP))
 	case be.observation.Up || be.Pool.TLS.Load() == nil:
-		be.Pool.TLS.Store(g.cfg.tlsOf(be.HTTP))
+		be.Pool.TLS.Store(r.cfg.tlsFor(be.HTTP))
 	}
 }
 
@@ -34,7 +34,7 @@ func (g *Registry) chooseTLS(be *Backend) {
 func (c *Config) requestTLS(addr string) *tls.Config {
 	configured := slices.ContainsFunc(c.Backends, func(a Address) bool { return a.HTTP == addr })
 	if configured || c.encryptsChecks() {
-		return c.tlsOf(withHTTPS(addr))
+		return c.tlsFor(withHTTPS(addr))
 	}
 
 	// The address came from a plaintext report, and a forger can get a public certificate for a
@@ -42,7 +42,7 @@ func (c *Config) requestTLS(addr string) *tls.Config {
 	if c.Servers.Authorities() != nil {
 		return c.Servers.Client(certs.Node, "")
 	}
-	return c.tlsOf(c.Backends[0].HTTP)
+	return c.tlsFor(c.Backends[0].HTTP)
 }
 
 // mayRequireTLS reports whether we are using plaintext with a node that supports TLS. Registry.mu
@@ -61,7 +61,7 @@ func (c *Config) healthEndpoint(be *Backend) (string, *tls.Config) {
 
 	// An explicit https:// address is verified against its host. For other addresses we prefer the
 	// cluster's own rules, because a node's certificate need not list the host that it advertises.
-	return addr, cmp.Or(c.tlsOf(be.health), c.Nodes.Client(certs.Node, ""), c.tlsOf(addr))
+	return addr, cmp.Or(c.tlsFor(be.health), c.Nodes.Client(certs.Node, ""), c.tlsFor(addr))
 }
 
 // encryptsRequests reports whether requests to all backends, including discovered ones, use TLS.
@@ -76,11 +76,11 @@ func (c *Config) encryptsChecks() bool {
 
 // tlsFor returns the TLS configuration for addr, or nil if it is not an https:// address. The
 // certificate must match either the host in addr or Checks.Host.
-func (c *Config) tlsOf(addr string) *tls.Config {
+func (c *Config) tlsFor(addr string) *tls.Config {
 	if !isHTTPS(addr) {
 		return nil
 	}
-	host := hostOf(addr)
+	host := hostOnly(addr)
 	site := url.URL{Host: c.Checks.Host}
 	return c.Servers.HostClient(cmp.Or(site.Hostname(), host), host)
 }

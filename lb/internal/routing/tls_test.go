@@ -18,8 +18,8 @@ func TestPlaintextReportCannotVouchForHost(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	node := certs.Host{Kind: certs.Node, Name: "n2", Addresses: []string{"127.0.0.1"}}
-	stranger := certs.Host{Kind: certs.Balancer, Name: "stranger", Addresses: []string{"127.0.0.1"}}
-	if _, err := certs.Issue(dir, time.Now(), false, node, stranger); err != nil {
+	nonMember := certs.Host{Kind: certs.Balancer, Name: "stranger", Addresses: []string{"127.0.0.1"}}
+	if _, err := certs.Issue(dir, time.Now(), false, node, nonMember); err != nil {
 		t.Fatal(err)
 	}
 	open := func(t *testing.T, host certs.Host) *certs.Store {
@@ -38,8 +38,8 @@ func TestPlaintextReportCannotVouchForHost(t *testing.T) {
 		want       bool
 	}{
 		{"plaintext report lists a node", "n1:10001", node, true},
-		{"plaintext report lists another server", "n1:10001", stranger, false},
-		{"encrypted report lists another server", "https://n1:10001", stranger, true},
+		{"plaintext report lists another server", "n1:10001", nonMember, false},
+		{"encrypted report lists another server", "https://n1:10001", nonMember, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			server := httptest.NewUnstartedServer(http.NotFoundHandler())
@@ -48,11 +48,11 @@ func TestPlaintextReportCannotVouchForHost(t *testing.T) {
 			server.StartTLS()
 			defer server.Close()
 
-			g := New(t.Context(), Config{
+			r := New(t.Context(), Config{
 				Backends: []Address{{HTTP: "https://n1:8081", Health: tt.health}},
 				Servers:  open(t, certs.Host{Kind: certs.Other}),
 			}, zap.NewNop())
-			be := g.newBackend(Address{HTTP: server.Listener.Addr().String()})
+			be := r.newBackend(Address{HTTP: server.Listener.Addr().String()})
 
 			_, err := sendProbe(t.Context(), be, true, healthcheck.PathPrimary, time.Minute)
 			if got := err == nil; got != tt.want {
@@ -77,19 +77,19 @@ func TestNodeWithTLSGetsPlaintextOnlyIfItAcceptsIt(t *testing.T) {
 			defer server.Close()
 
 			addr := Address{HTTP: server.Listener.Addr().String(), Health: "n1:10001"}
-			g := New(t.Context(), Config{Backends: []Address{addr}}, zap.NewNop())
+			r := New(t.Context(), Config{Backends: []Address{addr}}, zap.NewNop())
 			report := healthcheck.Report{Primary: true, Ready: true, TLS: true}
-			g.observe(g.backends[0], nil, healthcheck.Observation{Up: true, Report: report})
-			if g.View().Leader() != nil {
+			r.observe(r.backends[0], nil, healthcheck.Observation{Up: true, Report: report})
+			if r.View().Leader() != nil {
 				t.Error("the node receives writes before its port has been checked")
 			}
 
 			release()
-			g.wg.Wait()
-			if got := g.View().Leader() != nil; got != want {
+			r.wg.Wait()
+			if got := r.View().Leader() != nil; got != want {
 				t.Errorf("receives writes = %v, want %v", got, want)
 			}
-			if got := len(g.View().Readers) > 0; got != want {
+			if got := len(r.View().Readers) > 0; got != want {
 				t.Errorf("receives reads = %v, want %v", got, want)
 			}
 		})

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestView(t *testing.T) {
+func TestViewChoosesLeaderAndReaders(t *testing.T) {
 	t.Parallel()
 	up := func(http string, term uint64, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, HTTP: http, Up: true, Backend: &Backend{}}
@@ -48,7 +48,7 @@ func TestView(t *testing.T) {
 
 // A leader with an older term has been deposed but has not noticed yet. Its claim is accepted only
 // if no backend with the newer term is up, since terms can start over when all backends restart.
-func TestDeposedLeader(t *testing.T) {
+func TestDeposedLeaderIsIgnored(t *testing.T) {
 	t.Parallel()
 	node := func(http string, term uint64, up, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, HTTP: http, Up: up, Backend: &Backend{}}
@@ -76,7 +76,7 @@ func TestDeposedLeader(t *testing.T) {
 
 // A leader should receive writes as soon as it is elected, without waiting for it to become the
 // primary, provided that its term is the highest so far.
-func TestElectedLeader(t *testing.T) {
+func TestPendingLeaderReceivesWrites(t *testing.T) {
 	t.Parallel()
 	a, b := &Backend{Address: Address{ID: "a"}}, &Backend{Address: Address{ID: "b"}}
 	node := func(be *Backend, role healthcheck.Role, term uint64, primary bool) Node {
@@ -107,12 +107,12 @@ func TestElectedLeader(t *testing.T) {
 		if got := c.v.Leader(); got != c.want {
 			t.Errorf("%s: leader = %q, want %q", name, got.Name(), c.want.Name())
 		}
-		if c.v.IsLeaderPending != c.pending {
-			t.Errorf("%s: LeaderPending = %v, want %v", name, c.v.IsLeaderPending, c.pending)
+		if c.v.LeaderPending != c.pending {
+			t.Errorf("%s: LeaderPending = %v, want %v", name, c.v.LeaderPending, c.pending)
 		}
 	}
 
-	if sameRoutes(elected, claimed) {
+	if sameRouting(elected, claimed) {
 		t.Error("sameRouting = true after the pending leader became the primary, so held writes would not be woken")
 	}
 }
@@ -120,7 +120,7 @@ func TestElectedLeader(t *testing.T) {
 func TestFormerPrimary(t *testing.T) {
 	t.Parallel()
 	be := &Backend{Pool: &pool.Pool{Addr: "a"}}
-	one := func(claim, term uint64, primary bool) Node {
+	self := func(claim, term uint64, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: primary, Primary: primary, Term: term}, Backend: be, Up: primary, Claim: claim}
 	}
 	other := func(claim, term uint64, primary bool) Node {
@@ -134,11 +134,11 @@ func TestFormerPrimary(t *testing.T) {
 		nodes []Node
 		want  bool
 	}{
-		"still the primary":             {[]Node{one(1, 0, true), other(0, 0, false)}, false},
-		"unresponsive":                  {[]Node{one(1, 0, false), other(0, 0, false)}, false},
-		"stepped down":                  {[]Node{one(0, 0, false), other(0, 0, false)}, true},
-		"superseded by a later claim":   {[]Node{one(1, 0, false), other(2, 0, true)}, true},
-		"hung, but has the later claim": {[]Node{one(2, 0, false), other(1, 0, true)}, false},
+		"still the primary":             {[]Node{self(1, 0, true), other(0, 0, false)}, false},
+		"unresponsive":                  {[]Node{self(1, 0, false), other(0, 0, false)}, false},
+		"stepped down":                  {[]Node{self(0, 0, false), other(0, 0, false)}, true},
+		"superseded by a later claim":   {[]Node{self(1, 0, false), other(2, 0, true)}, true},
+		"hung, but has the later claim": {[]Node{self(2, 0, false), other(1, 0, true)}, false},
 		"primary under a new name":      {[]Node{renamed}, false},
 		"removed, and no primary":       {[]Node{other(0, 0, false)}, false},
 		"removed, and another primary":  {[]Node{other(1, 0, true)}, true},
@@ -159,7 +159,7 @@ func readyNodes(n int) []Node {
 	return nodes
 }
 
-func TestReaderRoundRobin(t *testing.T) {
+func TestAPIReadsUseRoundRobin(t *testing.T) {
 	t.Parallel()
 	nodes := readyNodes(3)
 	v := newView(nodes, nil)
@@ -182,20 +182,20 @@ func TestReaderRoundRobin(t *testing.T) {
 	}
 }
 
-func TestHungBackendIsLast(t *testing.T) {
+func TestHungBackendIsLastResort(t *testing.T) {
 	t.Parallel()
 	nodes := readyNodes(3)
 	v := newView(nodes, nil)
-	sick := nodes[1].Backend
-	sick.Outlier.MarkHung(0)
+	hung := nodes[1].Backend
+	hung.Outlier.MarkHung(0)
 
 	for turn := range uint64(6) {
-		if v.PickReader(policy.APIKey, turn, nil) == sick {
+		if v.PickReader(policy.APIKey, turn, nil) == hung {
 			t.Errorf("turn %d: PickReader chose the hung backend although others were available", turn)
 		}
 	}
 
-	if be := v.PickReader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}); be != sick {
+	if be := v.PickReader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}); be != hung {
 		t.Errorf("PickReader = %q after the healthy backends were tried, want the hung backend n1", be.Name())
 	}
 }
@@ -203,9 +203,9 @@ func TestHungBackendIsLast(t *testing.T) {
 func TestShouldMoveRead(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		waits Node // the backend on which the read is pending
-		other bool // another backend can serve reads
-		want  bool
+		current Node // the backend on which the read is pending
+		other   bool // another backend can serve reads
+		want    bool
 	}{
 		"healthy":                 {Node{Report: healthcheck.Report{Ready: true}, Up: true}, true, false},
 		"has no leader":           {Node{Up: true}, true, true},
@@ -213,9 +213,9 @@ func TestShouldMoveRead(t *testing.T) {
 		"fails its checks":        {Node{}, true, true},
 	} {
 		be := &Backend{}
-		c.waits.Backend = be
+		c.current.Backend = be
 		other := Node{Report: healthcheck.Report{Ready: c.other}, Up: true, Backend: &Backend{}}
-		if got := newView([]Node{c.waits, other}, nil).ShouldMoveRead(be); got != c.want {
+		if got := newView([]Node{c.current, other}, nil).ShouldMoveRead(be); got != c.want {
 			t.Errorf("%s: ShouldMoveRead = %v, want %v", name, got, c.want)
 		}
 	}
@@ -223,7 +223,7 @@ func TestShouldMoveRead(t *testing.T) {
 
 // Reads outside the node API go to the backend with the fewest requests in flight, with ties broken
 // round robin.
-func TestReaderLeastBusy(t *testing.T) {
+func TestAppReadsPreferLeastBusyBackend(t *testing.T) {
 	t.Parallel()
 	var nodes []Node
 	for _, busy := range []int64{2, 1, 5, 1} {
@@ -246,18 +246,18 @@ func TestReaderLeastBusy(t *testing.T) {
 }
 
 // The leaderless period lasts until the new leader accepts writes, not just until it is elected.
-func TestTimeWithoutALeader(t *testing.T) {
+func TestLeaderGapLastsUntilWritesAreAccepted(t *testing.T) {
 	t.Parallel()
-	began := time.Now()
+	start := time.Now()
 	v := &View{LeaderIndex: -1}
-	v.recordTakeover(nil, began)
+	v.recordTakeover(nil, start)
 
 	for i, c := range []struct {
-		leader   int
-		pending  bool
-		epoch    uint64
-		tookOver int // in seconds; each step takes one second
-		gap      int
+		leader      int
+		pending     bool
+		epoch       uint64
+		leaderSince int // in seconds; each step takes one second
+		gap         int
 	}{
 		{0, false, 1, 1, 1},
 		{0, false, 1, 1, 1},
@@ -266,15 +266,15 @@ func TestTimeWithoutALeader(t *testing.T) {
 		{1, false, 2, 5, 2},
 		{0, false, 3, 6, 0}, // direct handover with no gap
 	} {
-		next := &View{LeaderIndex: c.leader, IsLeaderPending: c.pending, Epoch: c.epoch}
-		next.recordTakeover(v, began.Add(time.Duration(i+1)*time.Second))
+		next := &View{LeaderIndex: c.leader, LeaderPending: c.pending, Epoch: c.epoch}
+		next.recordTakeover(v, start.Add(time.Duration(i+1)*time.Second))
 		v = next
 
-		if got, want := v.TookOver.Sub(began), time.Duration(c.tookOver)*time.Second; got != want {
+		if got, want := v.LeaderSince.Sub(start), time.Duration(c.leaderSince)*time.Second; got != want {
 			t.Errorf("step %d: LeaderSince = start + %v, want start + %v", i+1, got, want)
 		}
-		if want := time.Duration(c.gap) * time.Second; v.Gap != want {
-			t.Errorf("step %d: LeaderGap = %v, want %v", i+1, v.Gap, want)
+		if want := time.Duration(c.gap) * time.Second; v.LeaderGap != want {
+			t.Errorf("step %d: LeaderGap = %v, want %v", i+1, v.LeaderGap, want)
 		}
 	}
 }

@@ -6,66 +6,66 @@ import (
 	"testing"
 )
 
-func keeperWith(slots uint64) *Keeper {
-	k := new(Keeper)
-	k.current.Store(&session{size: slots})
-	return k
+func newTestManager(slots uint64) *Keeper {
+	m := new(Keeper)
+	m.current.Store(&session{slots: slots})
+	return m
 }
 
 // Numbers must increase within each slot, no slot may be held by two writes at the same time, and
 // every waiter must eventually be served.
-func TestSlots(t *testing.T) {
+func TestConcurrentAcquireRelease(t *testing.T) {
 	t.Parallel()
 	const slots = 3
-	k := keeperWith(slots)
+	m := newTestManager(slots)
 	var newest [slots]atomic.Uint64
-	var isUsed [slots]atomic.Bool
+	var held [slots]atomic.Bool
 
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for i := range 2_000 {
-				id, wait := k.Acquire()
-				if wait != nil && i%3 == 0 {
-					wait.Cancel()
+				seq, waiter := m.Acquire()
+				if waiter != nil && i%3 == 0 {
+					waiter.Cancel()
 					continue
 				}
-				if wait != nil {
-					id = <-wait.Granted
+				if waiter != nil {
+					seq = <-waiter.Granted
 				}
 
-				slot := id.Number % slots
-				if isUsed[slot].Swap(true) {
-					t.Errorf("acquired number %d while its slot was still in use", id.Number)
+				slot := seq.Number % slots
+				if held[slot].Swap(true) {
+					t.Errorf("acquired number %d while its slot was still in use", seq.Number)
 				}
-				if prev := newest[slot].Swap(id.Number); prev >= id.Number {
-					t.Errorf("acquired number %d, want more than the slot's previous number, %d", id.Number, prev)
+				if prev := newest[slot].Swap(seq.Number); prev >= seq.Number {
+					t.Errorf("acquired number %d, want more than the slot's previous number, %d", seq.Number, prev)
 				}
-				isUsed[slot].Store(false)
-				id.Release()
+				held[slot].Store(false)
+				seq.Release()
 			}
 		})
 	}
 	wg.Wait()
 
-	if _, _, inUse := k.Report(); inUse != 0 {
+	if _, _, inUse := m.Report(); inUse != 0 {
 		t.Errorf("%d slots are in use, want none", inUse)
 	}
 }
 
-func TestSessionEnds(t *testing.T) {
+func TestInvalidateWakesWaiters(t *testing.T) {
 	t.Parallel()
-	k := keeperWith(1)
-	k.Acquire()
-	_, wait := k.Acquire()
+	m := newTestManager(1)
+	m.Acquire()
+	_, waiter := m.Acquire()
 
-	k.current.Load().end()
-	if id := <-wait.Granted; id.IsSet() {
-		t.Errorf("waiter was granted number %d by an invalidated session", id.Number)
+	m.current.Load().invalidate()
+	if seq := <-waiter.Granted; seq.IsSet() {
+		t.Errorf("waiter was granted number %d by an invalidated session", seq.Number)
 	}
 
-	wait.Cancel() // must be safe even after the session is invalidated
-	if id, wait := k.Acquire(); id.IsSet() || wait != nil {
-		t.Errorf("Acquire on an invalidated session = %+v, %v, want zero values", id, wait)
+	waiter.Cancel() // must be safe even after the session is invalidated
+	if seq, waiter := m.Acquire(); seq.IsSet() || waiter != nil {
+		t.Errorf("Acquire on an invalidated session = %+v, %v, want zero values", seq, waiter)
 	}
 }

@@ -21,39 +21,39 @@ type link struct {
 	backend         *routing.Backend
 	toReplica       bool
 	client, server  *net.TCPConn
-	began           time.Time
-	isGreeted       atomic.Bool // awaitBackend has succeeded, so the client can no longer be moved
+	start           time.Time
+	committed       atomic.Bool // awaitBackend has succeeded, so the client can no longer be moved
 	backendSentLast atomic.Bool // the most recent data came from the backend
 
-	isReleased bool // the backend has finished sending; guarded by Server.mu
+	released bool // the backend has finished sending; guarded by Server.mu
 
-	once               sync.Once
-	reason             string // why the link was closed; the first reason wins
-	endedAfterResponse bool   // value of backendSentLast when the link was closed
+	once                sync.Once
+	reason              string // why the link was closed; the first reason wins
+	closedAfterResponse bool   // value of backendSentLast when the link was closed
 }
 
 // established reports whether the link has been open for more than a second. Only then does a close
 // suggest that the backend is shutting down, since a short-lived connection could be a failed
 // login.
-func (l *link) isOld() bool { return time.Since(l.began) > time.Second }
+func (l *link) established() bool { return time.Since(l.start) > time.Second }
 
 // setCloseReason records why the link is closing. Only the first call has any effect.
-func (l *link) note(why string) {
+func (l *link) setCloseReason(reason string) {
 	l.once.Do(func() {
-		l.reason = why
-		l.endedAfterResponse = l.backendSentLast.Load()
-		if why == ByBackend && l.isOld() {
-			l.backend.Ended.Store(new(time.Now())) // keep the monotonic reading, which never goes backwards
+		l.reason = reason
+		l.closedAfterResponse = l.backendSentLast.Load()
+		if reason == ByBackend && l.established() {
+			l.backend.LastClose.Store(new(time.Now())) // keep the monotonic reading, which never goes backwards
 		}
 	})
 }
 
 // close closes both connections. If the link is not yet committed, it leaves the client connection
 // open so that it can be moved to another backend.
-func (l *link) end(why string) {
-	l.note(why)
+func (l *link) close(reason string) {
+	l.setCloseReason(reason)
 	_ = l.server.Close()
-	if l.isGreeted.Load() {
+	if l.committed.Load() {
 		_ = l.client.Close()
 	}
 }
@@ -79,26 +79,26 @@ func (s *Server) release(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	l.isReleased = true
+	l.released = true
 	l.backend.Streams.Add(-1)
-	l.backend.Outlier.NoteResult(l.reason == ByBackend && !l.isOld())
+	l.backend.Outlier.RecordResult(l.reason == ByBackend && !l.established())
 
-	mayFollowError := !l.toReplica && l.endedAfterResponse
+	mayFollowError := !l.toReplica && l.closedAfterResponse
 	suggestsShutdown := l.reason == ByBackend || mayFollowError
-	if !l.isOld() || !suggestsShutdown {
+	if !l.established() || !suggestsShutdown {
 		return
 	}
 	for other := range s.links {
-		if other.backend == l.backend && other.isOld() && !other.isReleased {
+		if other.backend == l.backend && other.established() && !other.released {
 			return
 		}
 	}
 
-	rest := pause
-	if ended := l.backend.Ended.Load(); ended != nil && time.Since(*ended) < time.Second {
-		rest = time.Second / 2
+	delay := retryInterval
+	if lastClose := l.backend.LastClose.Load(); lastClose != nil && time.Since(*lastClose) < time.Second {
+		delay = time.Second / 2
 	}
-	s.resting[l.backend] = time.Now().Add(rest)
+	s.avoidUntil[l.backend] = time.Now().Add(delay)
 	s.registry.CheckNow(l.backend)
 }
 
@@ -110,26 +110,26 @@ func (s *Server) release(l *link) {
 // If the client sends anything else first, awaitBackend returns immediately, unless the backend has
 // just closed an established connection. In that case it waits briefly, because a crashing process
 // closes its connections before its listening port.
-func (l *link) greet() error {
-	var first [startupBytes]byte
+func (l *link) awaitBackend() error {
+	var first [maxStartupBytes]byte
 	sent := 0
-	var client sync.WaitGroup
-	client.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		n, err := peek(l.client, first[:])
-		if isStartup(first[:n]) {
+		if isStartupMessage(first[:n]) {
 			sent, _ = l.server.Write(first[:n])
 		} else if !errors.Is(err, os.ErrDeadlineExceeded) {
-			until := time.Now()
-			if ended := l.backend.Ended.Load(); ended != nil {
-				until = ended.Add(pause)
+			deadline := time.Now()
+			if lastClose := l.backend.LastClose.Load(); lastClose != nil {
+				deadline = lastClose.Add(retryInterval)
 			}
-			_ = l.server.SetReadDeadline(until)
+			_ = l.server.SetReadDeadline(deadline)
 		}
 	})
 
 	_, err := peek(l.server, make([]byte, 1))
 	_ = l.client.SetReadDeadline(time.Now()) // interrupt the goroutine's peek
-	client.Wait()
+	wg.Wait()
 	_ = l.client.SetReadDeadline(time.Time{})
 	_ = l.server.SetReadDeadline(time.Time{})
 
@@ -137,60 +137,60 @@ func (l *link) greet() error {
 		return err
 	}
 
-	l.isGreeted.Store(true)
+	l.committed.Store(true)
 	_, err = io.ReadFull(l.client, first[:sent]) // consume the peeked bytes that were already forwarded
 	return err
 }
 
 // maxStartupBytes is the size of the largest startup message that we recognise.
-const startupBytes = 1 << 10
+const maxStartupBytes = 1 << 10
 
 // isStartupMessage reports whether p is a PostgreSQL client's first message, which consists of a
 // length followed by either protocol version 3.x or an encryption request. Cancel requests
 // (0x04d2162e) are excluded because they are never answered.
-func isStartup(p []byte) bool {
+func isStartupMessage(p []byte) bool {
 	if len(p) < 8 || int(binary.BigEndian.Uint32(p)) != len(p) {
 		return false
 	}
 	isVersion3 := p[4] == 0 && p[5] == 3
-	asksForEncryption := p[4] == 4 && p[5] == 0xd2 && p[7] != 0x2e
-	return isVersion3 || asksForEncryption
+	isEncryptionRequest := p[4] == 4 && p[5] == 0xd2 && p[7] != 0x2e
+	return isVersion3 || isEncryptionRequest
 }
 
 // clientGone reports whether a client has given up waiting for a backend. A client that sent data
 // and then half-closed its connection may still be expecting a response.
-func hasLeft(client *net.TCPConn) bool {
+func clientGone(client *net.TCPConn) bool {
 	if !sock.IsClosed(client) {
 		return false
 	}
-	first := make([]byte, startupBytes)
+	first := make([]byte, maxStartupBytes)
 	n, _ := peek(client, first)
-	return n == 0 || isStartup(first[:n])
+	return n == 0 || isStartupMessage(first[:n])
 }
 
 // peek is like Read but does not consume the data.
 func peek(c *net.TCPConn, p []byte) (n int, err error) {
 	raw, _ := c.SyscallConn() // fails only for a nil connection
-	errClosed := raw.Read(func(fd uintptr) bool {
+	rawErr := raw.Read(func(fd uintptr) bool {
 		n, _, err = unix.Recvfrom(int(fd), p, unix.MSG_PEEK|unix.MSG_DONTWAIT) // file descriptors fit in an int
 		return err != unix.EAGAIN
 	})
 	if n == 0 && err == nil {
 		err = io.EOF
 	}
-	return max(n, 0), cmp.Or(errClosed, err)
+	return max(n, 0), cmp.Or(rawErr, err)
 }
 
 // relay copies data in both directions until both are done, and returns the reason that the link
 // was closed.
-func (s *Server) join(l *link) string {
-	var requests sync.WaitGroup
-	requests.Go(func() { l.forward(l.server, l.client, ByClient) })
+func (s *Server) relay(l *link) string {
+	var wg sync.WaitGroup
+	wg.Go(func() { l.forward(l.server, l.client, ByClient) })
 	l.forward(l.client, l.server, ByBackend)
 	s.release(l)
-	requests.Wait()
+	wg.Wait()
 
-	l.end(ByBackend)
+	l.close(ByBackend)
 	s.remove(l)
 	return l.reason
 }
@@ -198,30 +198,30 @@ func (s *Server) join(l *link) string {
 // forward copies from src to dst until either is closed, propagating a half-close. It uses a buffer
 // because, for small messages, that takes a third less CPU than the splice(2) call that io.Copy
 // would use.
-func (l *link) forward(to, from *net.TCPConn, why string) {
-	_, err := io.CopyBuffer(struct{ io.Writer }{to}, sender{l, from}, make([]byte, 16<<10))
-	l.note(why)
+func (l *link) forward(dst, src *net.TCPConn, reason string) {
+	_, err := io.CopyBuffer(struct{ io.Writer }{dst}, trackingReader{l, src}, make([]byte, 16<<10))
+	l.setCloseReason(reason)
 	if err != nil {
-		l.end(why)
+		l.close(reason)
 		return
 	}
 
-	if err := to.CloseWrite(); err != nil {
-		l.end(why)
+	if err := dst.CloseWrite(); err != nil {
+		l.close(reason)
 	}
 }
 
 // A trackingReader reads from one side of a link and records which side sent data most recently.
-type sender struct {
+type trackingReader struct {
 	link *link
-	from *net.TCPConn
+	src  *net.TCPConn
 }
 
 // Read implements io.Reader.
-func (s sender) Read(p []byte) (int, error) {
-	n, err := s.from.Read(p)
+func (r trackingReader) Read(p []byte) (int, error) {
+	n, err := r.src.Read(p)
 	if n > 0 {
-		s.link.backendSentLast.Store(s.from == s.link.server)
+		r.link.backendSentLast.Store(r.src == r.link.server)
 	}
 	return n, err
 }

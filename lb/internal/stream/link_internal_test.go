@@ -10,38 +10,38 @@ import (
 
 // A crashing backend closes its connections first, and may accept a new one before it stops
 // listening. The new client's first bytes must not be sent there, or they would be lost.
-func TestCrashLosesNoBytes(t *testing.T) {
+func TestBackendCrashDoesNotLoseClientData(t *testing.T) {
 	backend := new(routing.Backend)
-	(&link{backend: backend, began: time.Now().Add(-time.Minute)}).note(ByBackend)
-	ended := backend.Ended.Load()
-	if ended == nil {
+	(&link{backend: backend, start: time.Now().Add(-time.Minute)}).setCloseReason(ByBackend)
+	lastClose := backend.LastClose.Load()
+	if lastClose == nil {
 		t.Fatal("LastClose is nil after the backend closed an established connection")
 	}
-	later := ended.Add(time.Hour) // make the test independent of machine speed
-	backend.Ended.Store(&later)
+	later := lastClose.Add(time.Hour) // make the test independent of machine speed
+	backend.LastClose.Store(&later)
 
-	client, ofClient := connect(t)
-	ofServer, server := connect(t)
+	client, clientSide := tcpPair(t)
+	serverSide, server := tcpPair(t)
 	if _, err := client.Write([]byte("?")); err != nil {
 		t.Fatal(err)
 	}
 
-	greeted := make(chan error, 1)
-	go func() { greeted <- (&link{backend: backend, client: ofClient, server: ofServer}).greet() }()
+	done := make(chan error, 1)
+	go func() { done <- (&link{backend: backend, client: clientSide, server: serverSide}).awaitBackend() }()
 	select {
-	case err := <-greeted:
+	case err := <-done:
 		t.Fatalf("awaitBackend returned %v immediately, want it to hold back the client's data", err)
 	case <-time.After(20 * time.Millisecond):
 	}
 
 	_ = server.Close()
-	if <-greeted == nil {
+	if <-done == nil {
 		t.Error("awaitBackend succeeded after the backend closed the connection, want an error")
 	}
 }
 
 // tcpPair returns both ends of a TCP connection.
-func connect(t *testing.T) (a, b *net.TCPConn) {
+func tcpPair(t *testing.T) (a, b *net.TCPConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -41,19 +41,19 @@ type Server struct {
 	// and never given a backend.
 	ToPrimary, ToReplicas, Failed atomic.Uint64
 
-	ctx      context.Context   // cancelling it closes all connections
-	waiting  *connlimit.Shares // connections waiting for a backend or its first response
-	waited   *atomic.Uint64    // connections held since startup
-	registry *routing.Registry
-	settings atomic.Pointer[Settings]
-	log      *zap.Logger
+	ctx       context.Context   // cancelling it closes all connections
+	waiting   *connlimit.Shares // connections waiting for a backend or its first response
+	totalHeld *atomic.Uint64    // connections held since startup
+	registry  *routing.Registry
+	settings  atomic.Pointer[Settings]
+	log       *zap.Logger
 
 	running sync.WaitGroup // one goroutine per client
 
-	mu      sync.Mutex
-	opened  map[net.Conn]time.Time         // accept time of each open client connection
-	links   map[*link]func() bool          // values are the stop functions from context.AfterFunc
-	resting map[*routing.Backend]time.Time // backends that may be shutting down, and when to try them again
+	mu         sync.Mutex
+	opened     map[net.Conn]time.Time         // accept time of each open client connection
+	links      map[*link]func() bool          // values are the stop functions from context.AfterFunc
+	avoidUntil map[*routing.Backend]time.Time // backends that may be shutting down, and when to try them again
 }
 
 // Reasons for closing a connection.
@@ -71,17 +71,17 @@ const (
 // connections that are currently waiting for a backend in waiting, and keeps a running total of
 // held connections in totalHeld.
 func New(ctx context.Context, registry *routing.Registry, settings Settings,
-	waiting *connlimit.Shares, waited *atomic.Uint64, log *zap.Logger,
+	waiting *connlimit.Shares, totalHeld *atomic.Uint64, log *zap.Logger,
 ) *Server {
 	s := &Server{
-		ctx:      ctx,
-		waiting:  waiting,
-		waited:   waited,
-		registry: registry,
-		log:      log,
-		opened:   map[net.Conn]time.Time{},
-		links:    map[*link]func() bool{},
-		resting:  map[*routing.Backend]time.Time{},
+		ctx:        ctx,
+		waiting:    waiting,
+		totalHeld:  totalHeld,
+		registry:   registry,
+		log:        log,
+		opened:     map[net.Conn]time.Time{},
+		links:      map[*link]func() bool{},
+		avoidUntil: map[*routing.Backend]time.Time{},
 	}
 
 	s.Closed = prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -99,11 +99,11 @@ func (s *Server) Configure(settings Settings) { s.settings.Store(&settings) }
 // Serve accepts connections on ln and forwards them to the primary or the replicas. It returns when
 // ln is closed, leaving existing connections open; see Wait.
 func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
-	port := connlimit.New(ln, connlimit.Unbounded, s.log) // used only for its handling of accept(2) errors
-	defer port.Close()
+	listener := connlimit.New(ln, connlimit.Unbounded, s.log) // used only for its handling of accept(2) errors
+	defer listener.Close()
 
 	for {
-		c, err := port.Accept()
+		c, err := listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return nil
 		}
@@ -115,7 +115,7 @@ func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 		s.opened[c] = time.Now()
 		s.mu.Unlock()
 		s.running.Go(func() {
-			s.serve(c.(*net.TCPConn), toReplicas)
+			s.serveConn(c.(*net.TCPConn), toReplicas)
 			_ = c.Close() // may already be closed
 			s.mu.Lock()
 			delete(s.opened, c)
@@ -141,14 +141,14 @@ func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
 func (s *Server) Wait() { s.running.Wait() }
 
 // serveConn forwards one client connection and records why it closed.
-func (s *Server) serve(client *net.TCPConn, toReplica bool) {
-	from := connlimit.AddressOf(client)
+func (s *Server) serveConn(client *net.TCPConn, toReplica bool) {
+	clientAddr := connlimit.AddressOf(client)
 	var l *link
 	var backendName string
-	why := TooMany
-	if s.Open.TryAcquire(from, 1, int64(s.settings.Load().Conns)) {
-		defer s.Open.Release(from, 1)
-		l, why = s.connect(client, from, toReplica)
+	reason := TooMany
+	if s.Open.TryAcquire(clientAddr, 1, int64(s.settings.Load().Conns)) {
+		defer s.Open.Release(clientAddr, 1)
+		l, reason = s.connect(client, clientAddr, toReplica)
 	}
 
 	switch {
@@ -159,16 +159,16 @@ func (s *Server) serve(client *net.TCPConn, toReplica bool) {
 			s.ToPrimary.Add(1)
 		}
 		backendName = l.backend.Name()
-		why = s.join(l)
-	case why == TooMany, why == NoBackend:
+		reason = s.relay(l)
+	case reason == TooMany, reason == NoBackend:
 		s.Failed.Add(1)
 	}
-	s.Closed.WithLabelValues(backendName, why).Inc()
+	s.Closed.WithLabelValues(backendName, reason).Inc()
 }
 
 // retryInterval is the delay between attempts to connect to a backend, and between health checks
 // while there is no primary.
-const pause = 100 * time.Millisecond
+const retryInterval = 100 * time.Millisecond
 
 // Run closes connections to former primaries and dead hosts, and speeds up the health checks while
 // there is no primary. It returns when the context passed to New is done.
@@ -178,16 +178,16 @@ func (s *Server) Run() {
 		s.mu.Lock()
 		for l := range s.links {
 			if !l.toReplica && view.FormerPrimary(l.backend) {
-				l.end(NotPrimary)
-			} else if l.isDead() {
-				l.end(Unreachable)
+				l.close(NotPrimary)
+			} else if l.hasDeadPeer() {
+				l.close(Unreachable)
 			}
 		}
 		s.mu.Unlock()
 
 		wait := time.Second
 		if view.Leader() == nil {
-			wait = pause
+			wait = retryInterval
 			s.registry.CheckAll()
 		}
 		select {
@@ -200,7 +200,7 @@ func (s *Server) Run() {
 
 // connect links client to a backend, holding it until one is available. On failure, it returns nil
 // and the reason for closing the connection.
-func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (*link, string) {
+func (s *Server) connect(client *net.TCPConn, clientAddr netip.Addr, toReplica bool) (*link, string) {
 	settings := s.settings.Load()
 	// Keepalives detect a dead host within 10 s if the connection is idle. hasDeadPeer covers
 	// active connections.
@@ -209,11 +209,11 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 5},
 	}
 
-	until := time.Now().Add(settings.HoldTimeout)
-	s.waiting.TryAcquire(from, 1, math.MaxInt64)
-	defer s.waiting.Release(from, 1)
+	deadline := time.Now().Add(settings.HoldTimeout)
+	s.waiting.TryAcquire(clientAddr, 1, math.MaxInt64)
+	defer s.waiting.Release(clientAddr, 1)
 
-	hasWaited := false
+	held := false
 	var unreachable []*routing.Backend // failed dials since the last wait
 	for {
 		view := s.registry.View()
@@ -222,14 +222,14 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 			backend.Requests.Add(1)
 			c, err := dial.Once(s.ctx, &dialer, backend.Pool.Addr)
 			if err == nil {
-				l := &link{backend: backend, toReplica: toReplica, client: client, server: c.(*net.TCPConn), began: time.Now()}
+				l := &link{backend: backend, toReplica: toReplica, client: client, server: c.(*net.TCPConn), start: time.Now()}
 				s.mu.Lock()
-				s.links[l] = context.AfterFunc(s.ctx, func() { l.end(Shutdown) })
+				s.links[l] = context.AfterFunc(s.ctx, func() { l.close(Shutdown) })
 				s.mu.Unlock()
-				if l.greet() == nil {
+				if l.awaitBackend() == nil {
 					return l, ""
 				}
-				l.end(ByBackend)
+				l.close(ByBackend)
 				s.release(l)
 				s.remove(l)
 			}
@@ -242,29 +242,29 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 				backend.Streams.Add(-1)
 				s.registry.CheckPort(backend)
 				unreachable = append(unreachable, backend)
-				wasRefused := errors.Is(err, syscall.ECONNREFUSED) // a refusal is immediate, so ignore the deadline
-				if (wasRefused || time.Now().Before(until)) && !hasLeft(client) {
+				refused := errors.Is(err, syscall.ECONNREFUSED) // a refusal is immediate, so ignore the deadline
+				if (refused || time.Now().Before(deadline)) && !clientGone(client) {
 					continue
 				}
 			}
 		}
 
-		left := time.Until(until)
-		if left <= 0 {
+		remaining := time.Until(deadline)
+		if remaining <= 0 {
 			return nil, NoBackend
 		}
-		if !hasWaited {
-			hasWaited = true
-			s.waited.Add(1)
+		if !held {
+			held = true
+			s.totalHeld.Add(1)
 		}
 
 		select {
 		case <-view.Changed:
-		case <-time.After(min(left, pause)):
+		case <-time.After(min(remaining, retryInterval)):
 		case <-s.ctx.Done():
 			return nil, Shutdown
 		}
-		if hasLeft(client) {
+		if clientGone(client) {
 			return nil, ByClient
 		}
 		unreachable = nil
@@ -278,10 +278,10 @@ func (s *Server) reserve(view *routing.View, toReplica bool, unreachable []*rout
 	defer s.mu.Unlock()
 
 	now := time.Now()
-	maps.DeleteFunc(s.resting, func(_ *routing.Backend, until time.Time) bool { return now.After(until) })
+	maps.DeleteFunc(s.avoidUntil, func(_ *routing.Backend, deadline time.Time) bool { return now.After(deadline) })
 	settings := s.settings.Load()
 	isAvailable := func(be *routing.Backend) bool {
-		return now.After(s.resting[be]) && !slices.Contains(unreachable, be)
+		return now.After(s.avoidUntil[be]) && !slices.Contains(unreachable, be)
 	}
 	isBetter := func(a, b *routing.Backend) bool {
 		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)

@@ -19,9 +19,9 @@ type AccessLog struct {
 }
 
 // newAccessLog returns a disabled access log. Dropped lines are reported to errorLog.
-func newAccessLog(problems *zap.Logger) *AccessLog {
+func newAccessLog(errorLog *zap.Logger) *AccessLog {
 	a := new(AccessLog)
-	a.queue = logs.Queue{To: a, Log: problems.With(zap.String("log", "access-log"))}
+	a.queue = logs.Queue{To: a, Log: errorLog.With(zap.String("log", "access-log"))}
 
 	enc := zapcore.NewJSONEncoder(zapcore.EncoderConfig{
 		TimeKey:        "time",
@@ -51,8 +51,8 @@ func (a *AccessLog) Write(p []byte) (int, error) {
 		}
 
 		n, err := f.Write(p)
-		wasReplaced := errors.Is(err, os.ErrClosed) && f != a.file.Load()
-		if !wasReplaced {
+		replaced := errors.Is(err, os.ErrClosed) && f != a.file.Load()
+		if !replaced {
 			return n, err
 		}
 	}
@@ -66,10 +66,10 @@ type FailedAttempt struct {
 }
 
 // MarshalLogObject implements zapcore.ObjectMarshaler.
-func (t FailedAttempt) MarshalLogObject(e zapcore.ObjectEncoder) error {
-	e.AddString("backend", t.Backend)
-	e.AddDuration("duration", t.Took)
-	e.AddString("cause", t.Cause)
+func (a FailedAttempt) MarshalLogObject(e zapcore.ObjectEncoder) error {
+	e.AddString("backend", a.Backend)
+	e.AddDuration("duration", a.Took)
+	e.AddString("cause", a.Cause)
 	return nil
 }
 

@@ -16,12 +16,12 @@ import (
 
 // longRunningThreshold is how long a request can hold a backend connection before it counts as
 // long-running.
-const slowAfter = time.Second
+const longRunningThreshold = time.Second
 
 var (
 	// errLongRunningLimit means that either the known long-running requests as a whole or this
 	// client's long-running requests have used up their share of a backend's connections.
-	errTooManyLong = errors.New("long-running requests are already using too many backend connections")
+	errLongRunningLimit = errors.New("long-running requests are already using too many backend connections")
 	// errEvicted means that a streamed response was aborted to free its backend connection for
 	// another client.
 	errEvicted = errors.New("the client's long-running requests were using more than half of --backend-connections " +
@@ -30,7 +30,7 @@ var (
 
 // knownLongRunning reports whether we can tell in advance that the request will be long-running, as
 // with streamed uploads, protocol upgrades and long polls.
-func (x *exchange) isKnownLong() bool { return x.upload != nil || x.isUpgrade() || x.pollTime > 0 }
+func (x *exchange) knownLongRunning() bool { return x.upload != nil || x.isUpgrade() || x.pollWait > 0 }
 
 // admit reports whether the client may use a backend connection now. If it admits a known
 // long-running request, it registers it with the pool. When connections are scarce, even short
@@ -40,34 +40,34 @@ func (x *exchange) admit() bool {
 	if !backend.Accepts(x.clientAddr) {
 		return false
 	}
-	if !x.isKnownLong() {
+	if !x.knownLongRunning() {
 		return true
 	}
 
-	x.attempt.isLong = backend.Pool.BeginKnownLong(x.clientAddr)
-	return x.attempt.isLong
+	x.attempt.longRunning = backend.Pool.AdmitLongRunning(x.clientAddr)
+	return x.attempt.longRunning
 }
 
 // trackLongRunning registers an app request as long-running once the attempt has taken
 // longRunningThreshold. Node API requests are exempt because they could all be waiting for a
 // leader.
-func (x *exchange) noteSlow(now time.Time) {
-	if !x.attempt.isLong && x.isAppRequest && now.Sub(x.attempt.began) >= slowAfter {
-		x.attempt.isLong = true
-		x.attempt.backend.Pool.BeginLong(x.clientAddr)
+func (x *exchange) trackLongRunning(now time.Time) {
+	if !x.attempt.longRunning && x.isAppRequest && now.Sub(x.attempt.start) >= longRunningThreshold {
+		x.attempt.longRunning = true
+		x.attempt.backend.Pool.TrackLongRunning(x.clientAddr)
 	}
 }
 
 // untrackLongRunning undoes the registration made by admit or trackLongRunning.
-func (x *exchange) endLong() {
+func (x *exchange) untrackLongRunning() {
 	switch {
-	case !x.attempt.isLong:
-	case x.isKnownLong():
-		x.attempt.backend.Pool.EndKnownLong(x.clientAddr)
+	case !x.attempt.longRunning:
+	case x.knownLongRunning():
+		x.attempt.backend.Pool.ReleaseLongRunning(x.clientAddr)
 	default:
-		x.attempt.backend.Pool.EndLong(x.clientAddr)
+		x.attempt.backend.Pool.UntrackLongRunning(x.clientAddr)
 	}
-	x.attempt.isLong = false
+	x.attempt.longRunning = false
 }
 
 // watchEviction registers a streamed response as long-running once the attempt has taken
@@ -75,36 +75,36 @@ func (x *exchange) endLong() {
 // pool.Pool.TryEvict), which closes both the client and backend connections.
 //
 // The caller must call stop when the response is done. stop reports whether it was evicted.
-func (x *exchange) watchEviction() (end func() bool) {
+func (x *exchange) watchEviction() (stop func() bool) {
 	conns := x.attempt.backend.Pool
 	conn := x.attempt.conn
-	ended := make(chan struct{})
-	wasEvicted := false
+	done := make(chan struct{})
+	evicted := false
 
-	timer := time.AfterFunc(slowAfter-time.Since(x.attempt.began), func() {
-		conns.BeginLong(x.clientAddr)
+	timer := time.AfterFunc(longRunningThreshold-time.Since(x.attempt.start), func() {
+		conns.TrackLongRunning(x.clientAddr)
 		for !conns.TryEvict(x.clientAddr) {
 			select {
-			case <-ended:
+			case <-done:
 				return
-			case <-time.After(rand.N(slowAfter)): // jitter, so that one of the many watchers checks soon
+			case <-time.After(rand.N(longRunningThreshold)): // jitter, so that one of the many watchers checks soon
 			}
 		}
 
-		wasEvicted = true
+		evicted = true
 		x.client.Conn().CloseSoon()
 		_ = conn.Close()
-		<-ended
+		<-done
 	})
 
 	return func() bool {
 		if !timer.Stop() {
 			// The callback has started. Once it receives from done, evicted is safe to read.
-			ended <- struct{}{}
-			if !wasEvicted { // otherwise TryEvict has already unregistered the request
-				conns.EndLong(x.clientAddr)
+			done <- struct{}{}
+			if !evicted { // otherwise TryEvict has already unregistered the request
+				conns.UntrackLongRunning(x.clientAddr)
 			}
 		}
-		return wasEvicted
+		return evicted
 	}
 }

@@ -15,33 +15,33 @@ var errNoSlot = errors.New("too many writes with sequence numbers are in flight"
 
 // dedupState holds a write's sequence number and identifies the leader that pickBackend chose for
 // it. A write in doubt keeps its number and is only sent to backends that deduplicate.
-type numbering struct {
-	sequence      session.Sequence // zero until assigned
-	isWanted      bool             // the write is eligible and the chosen backend deduplicates
-	isInDoubt     bool             // may have been executed, and we have no response for seq yet
-	isDeclined    bool             // the route does not accept sequence numbers
-	mayKeepLong   bool             // the cluster may be storing a large response for seq
+type dedupState struct {
+	seq           session.Sequence // zero until assigned
+	enabled       bool             // the write is eligible and the chosen backend deduplicates
+	inDoubt       bool             // may have been executed, and we have no response for seq yet
+	declined      bool             // the route does not accept sequence numbers
+	needsAck      bool             // the cluster may be storing a large response for seq
 	hasRouteShare bool             // counted in Proxy.routeShares
 	term          uint64           // the chosen leader's term
 	epoch         uint64           // View.LeaderEpoch at the time the leader was chosen
 }
 
-func (x *exchange) hasNumber() bool { return x.numbering.sequence.IsSet() }
+func (x *exchange) hasSeq() bool { return x.dedup.seq.IsSet() }
 
 // canUseSeq reports whether the request is a write that is eligible for a sequence number. There is
 // no point in numbering a streamed body, which cannot be replayed, or a write to another service,
 // which would ignore the number.
-func (x *exchange) mayHaveNumber() bool {
-	routeTakesNumber := x.isRoute && !x.numbering.isDeclined && !x.isUpgrade()
-	takesNumber := x.api.IsWrite() || routeTakesNumber
-	return !x.isRead && takesNumber && x.upload == nil
+func (x *exchange) canUseSeq() bool {
+	routeAcceptsSeq := x.isRoute && !x.dedup.declined && !x.isUpgrade()
+	acceptsSeq := x.api.IsWrite() || routeAcceptsSeq
+	return !x.isRead && acceptsSeq && x.upload == nil
 }
 
 // seqDeclined reports whether a route rejected the write because it cannot deduplicate. Nodes
 // signal this with the same status that they use for a request that does not fit on a mux.
-func (x *exchange) isNumberDeclined(result policy.Attempt) bool {
-	isRefusal := result.End == policy.Responded && result.Status == protocol.StatusSendAlone && !result.IsDecided
-	return x.isRoute && x.hasNumber() && isRefusal
+func (x *exchange) seqDeclined(result policy.Attempt) bool {
+	rejected := result.Kind == policy.Responded && result.Status == protocol.StatusSendAlone && !result.Decided
+	return x.isRoute && x.hasSeq() && rejected
 }
 
 // ensureSeq assigns a sequence number to a write before it is first sent to a backend that
@@ -51,25 +51,25 @@ func (x *exchange) isNumberDeclined(result policy.Attempt) bool {
 //
 // The leader can change while ensureSeq is blocked. For a numbered write, BindToLeader or
 // MayBeLeader catches this. An unnumbered write is still sent to the old leader, which rejects it.
-func (x *exchange) ensureNumber() waitResult {
-	if !x.numbering.isWanted {
+func (x *exchange) ensureSeq() waitResult {
+	if !x.dedup.enabled {
 		// The write cannot be in doubt, or pickBackend would not have chosen this backend.
-		x.releaseNumber()
+		x.releaseSeq()
 		return waitReady
 	}
 
-	for !x.hasNumber() {
-		waited := x.acquireNumber()
-		if x.hasNumber() || waited != waitReady {
+	for !x.hasSeq() {
+		waited := x.acquireSeq()
+		if x.hasSeq() || waited != waitReady {
 			return waited
 		}
 
 		// No session was open, so wait for one.
-		isOpen, changed, until := x.proxy.Sessions.Await()
-		if isOpen {
+		open, changed, deadline := x.proxy.Sessions.WaitState()
+		if open {
 			continue
 		}
-		_, waited = awaitChan(x, changed, earlier(until, x.holding.holdUntil))
+		_, waited = awaitChan(x, changed, earlier(deadline, x.holding.holdDeadline))
 		if waited == waitExpired { // send it unnumbered, even if the drain timeout has expired
 			return waitReady
 		}
@@ -82,35 +82,35 @@ func (x *exchange) ensureNumber() waitResult {
 
 // acquireSeq assigns a sequence number to the write if a session is open. It waits for a slot until
 // the hold deadline or for ConnectTimeout, whichever is longer.
-func (x *exchange) acquireNumber() waitResult {
-	until := time.Now().Add(x.settings.ConnectTimeout)
-	if until.Before(x.holding.holdUntil) {
-		until = x.holding.holdUntil
+func (x *exchange) acquireSeq() waitResult {
+	deadline := time.Now().Add(x.settings.ConnectTimeout)
+	if deadline.Before(x.holding.holdDeadline) {
+		deadline = x.holding.holdDeadline
 	}
 
-	waited := x.acquireRouteShare(until)
+	waited := x.acquireRouteShare(deadline)
 	if waited != waitReady {
 		return waited
 	}
 
-	seq, wait := x.proxy.Sessions.Acquire()
-	if wait != nil { // all slots are in use
-		seq, waited = awaitChan(x, wait.Granted, until)
+	seq, waiter := x.proxy.Sessions.Acquire()
+	if waiter != nil { // all slots are in use
+		seq, waited = awaitChan(x, waiter.Granted, deadline)
 		if waited != waitReady && !seq.IsSet() {
-			wait.Cancel()
+			waiter.Cancel()
 			x.attempt.err = errNoSlot
 		}
 	}
 
-	x.numbering.sequence = seq
-	x.numbering.mayKeepLong = x.isRoute || x.isLongTxn()
+	x.dedup.seq = seq
+	x.dedup.needsAck = x.isRoute || x.isLargeTxn()
 	return waited
 }
 
 // isLargeTxn reports whether the request is a transaction whose stored result could use up space
 // that other writes need. Each slot is guaranteed 256 bytes for its result, and a result is smaller
 // than its request.
-func (x *exchange) isLongTxn() bool {
+func (x *exchange) isLargeTxn() bool {
 	return len(x.client.Body) > 256 && bytes.HasPrefix(x.client.Head.Target, []byte(protocol.PathTxn))
 }
 
@@ -121,39 +121,39 @@ const routeSlots = 960
 
 // acquireRouteShare blocks a route request until its client is entitled to another slot. It has to
 // poll because routeShares does not signal releases.
-func (x *exchange) acquireRouteShare(until time.Time) waitResult {
-	if !x.isRoute || x.numbering.hasRouteShare {
+func (x *exchange) acquireRouteShare(deadline time.Time) waitResult {
+	if !x.isRoute || x.dedup.hasRouteShare {
 		return waitReady
 	}
 
 	for !x.proxy.routeShares.TryAcquire(x.clientAddr, 1, routeSlots) {
-		nextTry := earlier(until, time.Now().Add(maxBackoff))
+		nextTry := earlier(deadline, time.Now().Add(maxBackoff))
 		_, waited := awaitChan[struct{}](x, nil, nextTry)
-		if waited == waitClientLeft {
+		if waited == waitClientGone {
 			return waited
 		}
-		if x.isTimeOver(until) {
+		if x.expired(deadline) {
 			x.attempt.err = errNoSlot
 			return waitExpired
 		}
 	}
 
-	x.numbering.hasRouteShare = true
+	x.dedup.hasRouteShare = true
 	return waitReady
 }
 
 // releaseSeq releases the write's sequence number, which must not be sent again. This does not
 // cancel a write in doubt: the cluster can still execute it until the slot's next number is applied
 // or the session ends.
-func (x *exchange) releaseNumber() {
-	if x.numbering.hasRouteShare {
+func (x *exchange) releaseSeq() {
+	if x.dedup.hasRouteShare {
 		x.proxy.routeShares.Release(x.clientAddr, 1)
-		x.numbering.hasRouteShare = false
+		x.dedup.hasRouteShare = false
 	}
-	if x.numbering.mayKeepLong {
-		x.proxy.Sessions.NoteDelivered(x.numbering.sequence)
+	if x.dedup.needsAck {
+		x.proxy.Sessions.MarkDelivered(x.dedup.seq)
 	}
 
-	x.numbering.sequence.Release()
-	x.numbering.sequence = session.Sequence{}
+	x.dedup.seq.Release()
+	x.dedup.seq = session.Sequence{}
 }

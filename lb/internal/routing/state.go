@@ -24,7 +24,7 @@ const (
 	StateSuspect   State = "suspect"   // has rejected a request since its last check
 	StateDeposed   State = "deposed"   // claims to be the leader, but another backend has a newer term
 	StateDrained   State = "drained"   // taken out of service by an operator
-	StateHangs     State = "hangs"     // passing its checks but not serving reads, so reads avoid it
+	StateHung      State = "hangs"     // passing its checks but not serving reads, so reads avoid it
 )
 
 // A Condition describes a backend's state, including when and why it entered that state.
@@ -35,7 +35,7 @@ type Condition struct {
 }
 
 // nodeState returns n's state and the reason for it.
-func (v *View) conditionOf(n Node) (State, string) {
+func (v *View) nodeState(n Node) (State, string) {
 	switch {
 	case !n.Up && n.Reason == "":
 		return StateUnchecked, "no check has completed yet"
@@ -55,12 +55,12 @@ func (v *View) conditionOf(n Node) (State, string) {
 			reason += ", except writes while it is the leader"
 		}
 		return StateDrained, reason
-	case n.Backend.Outlier.hangs.Load():
+	case n.Backend.Outlier.hung.Load():
 		reason := "it passes its checks, but requests to it failed to connect or got no usable response"
 		if v.IsDengine {
 			reason += ", such as no_leader"
 		}
-		return StateHangs, reason
+		return StateHung, reason
 	}
 	return StateUp, ""
 }
@@ -82,7 +82,7 @@ type loggedCondition struct {
 }
 
 // shouldLog reports whether c warrants a new log line.
-func (l loggedCondition) isDue(c Condition, now time.Time) bool {
+func (l loggedCondition) shouldLog(c Condition, now time.Time) bool {
 	switch {
 	case c.State == l.condition.State:
 		return c.Reason != l.condition.Reason && now.Sub(l.loggedAt) >= reasonInterval
@@ -93,11 +93,11 @@ func (l loggedCondition) isDue(c Condition, now time.Time) bool {
 }
 
 // updateConditions refreshes every backend's Condition and logs changes. r.mu must be held.
-func (g *Registry) updateConditions(now time.Time) {
-	v := g.View()
+func (r *Registry) updateConditions(now time.Time) {
+	v := r.View()
 	for _, n := range v.Nodes {
 		be := n.Backend
-		state, reason := v.conditionOf(n)
+		state, reason := v.nodeState(n)
 		if state != be.condition.State {
 			be.condition.Since = now
 		}
@@ -106,7 +106,7 @@ func (g *Registry) updateConditions(now time.Time) {
 
 		// A wrong setting is logged right away, even if the backend was already down.
 		newMismatch := n.kindMismatch != nil && !strings.Contains(be.logged.condition.Reason, n.kindMismatch.Error())
-		if !newMismatch && !be.logged.isDue(be.condition, now) {
+		if !newMismatch && !be.logged.shouldLog(be.condition, now) {
 			continue
 		}
 
@@ -118,19 +118,19 @@ func (g *Registry) updateConditions(now time.Time) {
 			zap.String("state", string(state)),
 		}
 		if state == StateUp {
-			g.log.Info("backend is up", fields...)
+			r.log.Info("backend is up", fields...)
 		} else {
-			g.log.Warn("backend is out of rotation", append(fields, zap.String("reason", reason))...)
+			r.log.Warn("backend is out of rotation", append(fields, zap.String("reason", reason))...)
 		}
 	}
 }
 
 // Conditions returns the current Condition of each backend in v.
-func (g *Registry) Conditions(v *View) (conditions []Condition) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (r *Registry) Conditions(v *View) (conditions []Condition) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	g.updateConditions(time.Now())
+	r.updateConditions(time.Now())
 	for _, n := range v.Nodes {
 		conditions = append(conditions, n.Backend.condition)
 	}
@@ -139,17 +139,17 @@ func (g *Registry) Conditions(v *View) (conditions []Condition) {
 
 // warnMultipleLeaders logs a single warning if several backends claim to be the leader for longer
 // than a switchover should take. It does not apply to dengine nodes. r.mu must be held.
-func (g *Registry) warnSeveralLeaders() {
-	v := g.View()
+func (r *Registry) warnMultipleLeaders() {
+	v := r.View()
 	isRival := func(n Node) bool { return n.Primary && n.Backend != v.Leader() }
 	if v.IsDengine || !slices.ContainsFunc(v.Nodes, isRival) {
-		g.contestedSweeps = 0
+		r.contestedSweeps = 0
 		return
 	}
 
-	g.contestedSweeps++
-	if g.contestedSweeps == 3 {
-		g.log.Warn("several backends claim to be the leader: followers must answer the primary path with 503, "+
-			"so check that no catch-all route serves it", zap.String("path", cmp.Or(g.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
+	r.contestedSweeps++
+	if r.contestedSweeps == 3 {
+		r.log.Warn("several backends claim to be the leader: followers must answer the primary path with 503, "+
+			"so check that no catch-all route serves it", zap.String("path", cmp.Or(r.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
 	}
 }

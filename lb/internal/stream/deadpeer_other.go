@@ -4,4 +4,4 @@ package stream
 
 // hasDeadPeer is not implemented on this platform. The kernel closes dead connections after a few
 // minutes.
-func (l *link) isDead() bool { return false }
+func (l *link) hasDeadPeer() bool { return false }

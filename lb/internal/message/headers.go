@@ -13,21 +13,21 @@ import (
 
 // maxConnectionOptions limits the number of Connection options, because every header has to be
 // compared against each of them.
-const maxOptions = 32
+const maxConnectionOptions = 32
 
 // A headerSet is a set of header names, indexed by length.
-type names [32][]string
+type headerSet [32][]string
 
-func namesOf(all ...string) *names {
-	set := new(names)
-	for _, name := range all {
+func newHeaderSet(names ...string) *headerSet {
+	set := new(headerSet)
+	for _, name := range names {
 		set[len(name)] = append(set[len(name)], name)
 	}
 	return set
 }
 
 // contains reports whether name is in the set, ignoring case.
-func (set *names) has(name []byte) bool {
+func (set *headerSet) contains(name []byte) bool {
 	if len(name) >= len(set) {
 		return false
 	}
@@ -51,26 +51,26 @@ var hopByHop = []string{
 // come only from the balancer, and Expect has already been handled by the server. Via is dropped
 // because it stops nginx from compressing the response.
 var (
-	replacedInRequests = namesOf(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
+	replacedInRequests = newHeaderSet(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
 		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWaited)...)
-	replacedInResponses = namesOf(append(hopByHop, "Date", "Content-Encoding", IDHeader)...)
+	replacedInResponses = newHeaderSet(append(hopByHop, "Date", "Content-Encoding", IDHeader)...)
 )
 
 // endToEnd lists the headers that must not appear in Connection (RFC 9110, section 7.6.1).
 // Stripping one would change the meaning of the request, for example by making a conditional write
 // unconditional.
-var endToEnd = namesOf("If-Match", "If-None-Match", "Content-Type", "Content-Range", "Authorization",
+var endToEnd = newHeaderSet("If-Match", "If-None-Match", "Content-Type", "Content-Range", "Authorization",
 	protocol.HeaderIdempotencyKey, protocol.HeaderMinIndex)
 
 // connectionAuthSchemes lists prefixes of the schemes that authenticate a whole connection rather
 // than a single request (RFC 4559, section 6). "Nego" matches both Negotiate and Nego2.
-var connectionSchemes = []string{"NTLM", "Nego", "Kerberos"}
+var connectionAuthSchemes = []string{"NTLM", "Nego", "Kerberos"}
 
 // usesConnectionAuth reports whether an Authorization or WWW-Authenticate value mentions one of
 // connectionAuthSchemes.
-func namesConnectionScheme(value []byte) bool {
+func usesConnectionAuth(value []byte) bool {
 	for element := range http1.Elements(value) {
-		for _, scheme := range connectionSchemes {
+		for _, scheme := range connectionAuthSchemes {
 			if http1.HasPrefixFold(element, scheme) {
 				return true
 			}
@@ -80,16 +80,16 @@ func namesConnectionScheme(value []byte) bool {
 }
 
 // connectionOptions holds the tokens from a message's Connection headers.
-type options [][]byte
+type connectionOptions [][]byte
 
 // add appends the tokens in a Connection header value.
-func (o *options) add(value []byte) {
+func (o *connectionOptions) add(value []byte) {
 	for option := range http1.Elements(value) {
 		*o = append(*o, option)
 	}
 }
 
 // contains reports whether name is one of the options, ignoring case.
-func (o options) has(name []byte) bool {
+func (o connectionOptions) contains(name []byte) bool {
 	return slices.ContainsFunc(o, func(option []byte) bool { return bytes.EqualFold(option, name) })
 }

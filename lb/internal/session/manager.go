@@ -26,15 +26,15 @@ const (
 
 	// failureGracePeriod is how much longer writes wait for a session once an attempt to open one
 	// has failed. After that they are sent without a sequence number.
-	retryWait = time.Second
+	failureGracePeriod = time.Second
 
 	// Bounds on the exponential backoff that follows a failed request. It also applies after a
 	// session is opened successfully.
-	minRetryPause = 10 * time.Millisecond
-	maxRetryPause = time.Second
+	minBackoff = 10 * time.Millisecond
+	maxBackoff = time.Second
 
 	// refusedRetryInterval is how often to retry when the cluster refuses to open a session.
-	refusedPause = 5 * time.Second
+	refusedRetryInterval = 5 * time.Second
 
 	// maxTimeout caps the session timeout that a node reports, and with it the renewal interval.
 	maxTimeout = 24 * time.Hour
@@ -43,19 +43,19 @@ const (
 // A schedule tracks when the next open or renew request is due.
 type schedule struct {
 	due   time.Time
-	pause time.Duration // current backoff
+	delay time.Duration // current backoff
 }
 
 func (s *schedule) isDue() bool { return time.Until(s.due) <= 0 }
 
 // backOff schedules the next request, doubling the delay each time up to limit. The delay is reset
 // if the previous request was due more than limit ago.
-func (s *schedule) retry(most time.Duration) {
-	if time.Since(s.due) > most {
-		s.pause = 0
+func (s *schedule) backOff(limit time.Duration) {
+	if time.Since(s.due) > limit {
+		s.delay = 0
 	}
-	s.pause = min(max(2*s.pause, minRetryPause), most)
-	s.due = time.Now().Add(s.pause)
+	s.delay = min(max(2*s.delay, minBackoff), limit)
+	s.due = time.Now().Add(s.delay)
 }
 
 // State is the session state, as shown in /status.
@@ -78,10 +78,10 @@ type Keeper struct {
 	Waits    atomic.Uint64           // writes that had to wait for a slot
 	current  atomic.Pointer[session] // nil if no session is open; updated under mu
 
-	mu        sync.Mutex
-	state     State
-	waitUntil time.Time     // when writes stop waiting in the Opening state
-	changed   chan struct{} // closed when state or waitDeadline changes
+	mu           sync.Mutex
+	state        State
+	waitDeadline time.Time     // when writes stop waiting in the Opening state
+	changed      chan struct{} // closed when state or waitDeadline changes
 
 	// Owned by Run.
 	epoch   uint64 // last View.LeaderEpoch seen
@@ -100,196 +100,196 @@ func New(registry *routing.Registry, log *zap.Logger) *Keeper {
 }
 
 // wakeUp makes Run check for work immediately.
-func (k *Keeper) recheck() {
+func (m *Keeper) wakeUp() {
 	select {
-	case k.wake <- struct{}{}:
+	case m.wake <- struct{}{}:
 	default:
 	}
 }
 
 // setState updates the state and wakes any waiting writes.
-func (k *Keeper) setState(s State) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.setStateLocked(s)
+func (m *Keeper) setState(s State) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.setStateLocked(s)
 }
 
 // setStateLocked is like setState but requires m.mu to be held.
-func (k *Keeper) setStateLocked(s State) {
-	if s == k.state {
+func (m *Keeper) setStateLocked(s State) {
+	if s == m.state {
 		return
 	}
 	if s == Opening {
-		k.waitUntil = time.Now().Add(requestTimeout)
+		m.waitDeadline = time.Now().Add(requestTimeout)
 	}
-	k.state = s
-	k.announce()
+	m.state = s
+	m.broadcastLocked()
 }
 
 // broadcastLocked wakes all writes that are waiting for a session. m.mu must be held.
-func (k *Keeper) announce() {
-	close(k.changed)
-	k.changed = make(chan struct{})
+func (m *Keeper) broadcastLocked() {
+	close(m.changed)
+	m.changed = make(chan struct{})
 }
 
 // shortenWait makes writes give up on a session no later than failureGracePeriod from now.
-func (k *Keeper) shortenWait() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if until := time.Now().Add(retryWait); until.Before(k.waitUntil) {
-		k.waitUntil = until
-		k.announce()
+func (m *Keeper) shortenWait() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if deadline := time.Now().Add(failureGracePeriod); deadline.Before(m.waitDeadline) {
+		m.waitDeadline = deadline
+		m.broadcastLocked()
 	}
 }
 
 // WaitState tells a write how to proceed after Acquire found no session. If open is true, a session
 // has been opened since. Otherwise the caller should wait on changed until deadline or, if changed
 // is nil, send the write without a sequence number.
-func (k *Keeper) Await() (isOpen bool, changed <-chan struct{}, until time.Time) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Keeper) WaitState() (open bool, changed <-chan struct{}, deadline time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	switch k.state {
+	switch m.state {
 	case Open: // opened since the call to Acquire
 		return true, nil, time.Time{}
 	case Opening:
-		return false, k.changed, k.waitUntil
+		return false, m.changed, m.waitDeadline
 	case None: // the caller noticed the leader before Run did
-		return false, k.changed, time.Now().Add(retryWait)
+		return false, m.changed, time.Now().Add(failureGracePeriod)
 	}
 	return false, nil, time.Time{}
 }
 
-func (k *Keeper) add(s *session) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.current.Store(s)
-	k.setStateLocked(Open)
+func (m *Keeper) setCurrent(s *session) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.current.Store(s)
+	m.setStateLocked(Open)
 }
 
 // MarkExpired discards seq's session, which the cluster no longer recognises, and makes Run open a
 // new one. Further calls for the same session have no effect.
-func (k *Keeper) NoteExpired(id Sequence) {
-	defer id.session.end()
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Keeper) MarkExpired(seq Sequence) {
+	defer seq.session.invalidate()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	if k.current.CompareAndSwap(id.session, nil) {
-		k.log.Warn("the cluster no longer has this balancer's session")
-		k.setStateLocked(Opening)
-		k.recheck()
+	if m.current.CompareAndSwap(seq.session, nil) {
+		m.log.Warn("the cluster no longer has this balancer's session")
+		m.setStateLocked(Opening)
+		m.wakeUp()
 	}
 }
 
 // ClusterChanged discards the session when the balancer switches to a different cluster. The new
 // cluster may have inherited the old one's state, so the session's writes must not be replayed
 // there.
-func (k *Keeper) NewCluster() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if s := k.current.Swap(nil); s != nil {
-		s.isFromOldCluster.Store(true)
-		s.end()
+func (m *Keeper) NewCluster() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if s := m.current.Swap(nil); s != nil {
+		s.fromOldCluster.Store(true)
+		s.invalidate()
 	}
-	k.setStateLocked(None)
+	m.setStateLocked(None)
 }
 
 // Run keeps a session open until ctx is done and then closes it, after which writes must not use
 // it. If closing takes longer than closeTimeout, the session is left to expire.
-func (k *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
+func (m *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
 	for ctx.Err() == nil {
-		view := k.registry.View()
-		pause := k.step(ctx, view)
+		view := m.registry.View()
+		delay := m.step(ctx, view)
 		select {
-		case <-time.After(pause):
+		case <-time.After(delay):
 		case <-view.Changed:
-		case <-k.wake:
+		case <-m.wake:
 		case <-ctx.Done():
 		}
 	}
 
-	k.setState(Off)
-	k.close(closeTimeout)
+	m.setState(Off)
+	m.close(closeTimeout)
 }
 
 // Status returns the state, the number of open sessions and the number of slots in use.
-func (k *Keeper) Report() (state State, open, inUse int) {
-	k.mu.Lock()
-	state = k.state
-	k.mu.Unlock()
-	if s := k.current.Load(); s != nil {
-		return state, 1, s.used()
+func (m *Keeper) Report() (state State, open, inUse int) {
+	m.mu.Lock()
+	state = m.state
+	m.mu.Unlock()
+	if s := m.current.Load(); s != nil {
+		return state, 1, s.slotsInUse()
 	}
 	return state, 0, 0
 }
 
 // step opens or renews the session if it is time to, and returns how long Run can sleep.
-func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
+func (m *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 	const idle = time.Minute // any change wakes Run sooner
 
 	leader := view.Leader()
 	switch {
 	case leader == nil || !view.Deduplicates(leader):
-		if k.current.Load() == nil {
-			k.setState(None)
+		if m.current.Load() == nil {
+			m.setState(None)
 		}
 		return idle
-	case view.Epoch != k.epoch:
+	case view.Epoch != m.epoch:
 		// Try a new leader immediately, regardless of what the old one said.
-		k.epoch = view.Epoch
-		k.opening = schedule{}
+		m.epoch = view.Epoch
+		m.opening = schedule{}
 	}
 
-	if s := k.current.Load(); s != nil {
+	if s := m.current.Load(); s != nil {
 		if s.renewal.isDue() {
-			k.renew(ctx, view, s)
+			m.renew(ctx, view, s)
 		}
-		s.hastenRenewal()
+		s.scheduleAcks()
 		return time.Until(s.renewal.due)
 	}
 
-	if k.opening.isDue() {
-		k.open(ctx, view)
+	if m.opening.isDue() {
+		m.open(ctx, view)
 	}
-	return time.Until(k.opening.due)
+	return time.Until(m.opening.due)
 }
 
 // open asks the cluster for a new session. A failed request may leave an orphaned session behind,
 // which will eventually expire.
-func (k *Keeper) open(ctx context.Context, view *routing.View) {
-	state, _, _ := k.Report()
+func (m *Keeper) open(ctx context.Context, view *routing.View) {
+	state, _, _ := m.Report()
 	if state != Refused {
-		k.setState(Opening)
+		m.setState(Opening)
 	}
 
-	reply, err := k.ask(ctx, view, fasthttp.MethodPost, protocol.NewSession, requestTimeout)
+	resp, err := m.send(ctx, view, fasthttp.MethodPost, protocol.NewSession, requestTimeout)
 	var s *session
-	if err == nil && reply.Status == fasthttp.StatusOK {
-		s, err = readSession(reply.Body)
+	if err == nil && resp.Status == fasthttp.StatusOK {
+		s, err = parseSession(resp.Body)
 	}
 
-	k.opening.retry(maxRetryPause)
-	isRefused := err == nil && refuses(reply)
-	if isRefused {
-		k.opening.due = time.Now().Add(refusedPause)
+	m.opening.backOff(maxBackoff)
+	refused := err == nil && isRefusal(resp)
+	if refused {
+		m.opening.due = time.Now().Add(refusedRetryInterval)
 	}
 
 	switch {
 	case s != nil:
-		k.add(s)
-		k.log.Info("session opened", zap.Duration("timeout", s.timeout), zap.Uint64("slots", s.size))
-	case isRefused && state != Refused:
-		k.setState(Refused)
-		k.log.Warn("cannot open a session; writes have no sequence number and will not be retried if their outcome is unknown",
-			zap.Int("status", reply.Status), zap.String("code", reply.Code()))
+		m.setCurrent(s)
+		m.log.Info("session opened", zap.Duration("timeout", s.timeout), zap.Uint64("slots", s.slots))
+	case refused && state != Refused:
+		m.setState(Refused)
+		m.log.Warn("cannot open a session; writes have no sequence number and will not be retried if their outcome is unknown",
+			zap.Int("status", resp.Status), zap.String("code", resp.Code()))
 	default:
-		k.shortenWait()
-		k.log.Debug("cannot open a session yet", zap.Int("status", reply.Status), zap.Error(err))
+		m.shortenWait()
+		m.log.Debug("cannot open a session yet", zap.Int("status", resp.Status), zap.Error(err))
 	}
 }
 
 // send sends an open, renew or close request to view's leader.
-func (k *Keeper) ask(
+func (m *Keeper) send(
 	ctx context.Context, view *routing.View, method, id string, timeout time.Duration,
 	delivered ...uint64,
 ) (routing.Response, error) {
@@ -298,55 +298,55 @@ func (k *Keeper) ask(
 	if len(delivered) > 0 {
 		request.Set(protocol.HeaderDelivered, formatNumbers(delivered))
 	}
-	return k.registry.RequestLeader(ctx, view, request, time.Now().Add(timeout))
+	return m.registry.RequestLeader(ctx, view, request, time.Now().Add(timeout))
 }
 
 // isRefusal reports whether the cluster has rejected a session for a lasting reason: it has too
 // many, does not support them, or does not trust this balancer. Timeouts and other server errors
 // are transient, and must not turn off deduplication.
-func refuses(reply routing.Response) bool {
-	switch reply.Status {
+func isRefusal(resp routing.Response) bool {
+	switch resp.Status {
 	case fasthttp.StatusOK, fasthttp.StatusRequestTimeout, fasthttp.StatusTooManyRequests:
 		return false
 	}
-	return reply.Status < fasthttp.StatusInternalServerError || reply.Code() == protocol.CodeDeduplicationFull
+	return resp.Status < fasthttp.StatusInternalServerError || resp.Code() == protocol.CodeDeduplicationFull
 }
 
 // renew keeps s alive and acknowledges delivered responses.
-func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
+func (m *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 	interval := s.timeout / 3 // leaves time to retry before the session expires
-	delivered := s.unreported()
-	reply, err := k.ask(ctx, view, fasthttp.MethodPut, s.id, min(requestTimeout, interval), delivered...)
+	delivered := s.pendingAcks()
+	resp, err := m.send(ctx, view, fasthttp.MethodPut, s.id, min(requestTimeout, interval), delivered...)
 
 	switch {
-	case err == nil && reply.Status == fasthttp.StatusOK:
+	case err == nil && resp.Status == fasthttp.StatusOK:
 		s.renewal = schedule{due: time.Now().Add(interval)}
-		s.noteReported(delivered)
-	case err == nil && reply.Status == fasthttp.StatusConflict && reply.Code() == protocol.CodeSessionUnknown:
-		k.NoteExpired(Sequence{session: s})
+		s.clearAcks(delivered)
+	case err == nil && resp.Status == fasthttp.StatusConflict && resp.Code() == protocol.CodeSessionUnknown:
+		m.MarkExpired(Sequence{session: s})
 	default:
-		k.log.Debug("cannot renew the session yet", zap.Int("status", reply.Status), zap.Error(err))
-		s.renewal.retry(min(maxRetryPause, interval))
+		m.log.Debug("cannot renew the session yet", zap.Int("status", resp.Status), zap.Error(err))
+		s.renewal.backOff(min(maxBackoff, interval))
 	}
 }
 
 // close closes the session so that the cluster can free it without waiting for it to expire.
-func (k *Keeper) close(timeout time.Duration) {
-	s := k.current.Swap(nil)
-	view := k.registry.View()
+func (m *Keeper) close(timeout time.Duration) {
+	s := m.current.Swap(nil)
+	view := m.registry.View()
 	if s == nil || !view.Deduplicates(view.Leader()) {
 		return
 	}
 
-	s.end()
-	reply, err := k.ask(context.Background(), view, fasthttp.MethodDelete, s.id, timeout)
-	if err != nil || reply.Status != fasthttp.StatusOK {
-		k.log.Debug("failed to close the session; leaving it to expire", zap.Int("status", reply.Status), zap.Error(err))
+	s.invalidate()
+	resp, err := m.send(context.Background(), view, fasthttp.MethodDelete, s.id, timeout)
+	if err != nil || resp.Status != fasthttp.StatusOK {
+		m.log.Debug("failed to close the session; leaving it to expire", zap.Int("status", resp.Status), zap.Error(err))
 	}
 }
 
 // parseSession parses the response to an open request.
-func readSession(body []byte) (*session, error) {
+func parseSession(body []byte) (*session, error) {
 	var opened protocol.Session
 	if err := json.Unmarshal(body, &opened); err != nil {
 		return nil, fmt.Errorf("read the new session: %w", err)
@@ -364,7 +364,7 @@ func readSession(body []byte) (*session, error) {
 	return &session{
 		id:        opened.ID,
 		timeout:   timeout,
-		size:      opened.Slots,
+		slots:     opened.Slots,
 		delivered: make(map[uint64]uint64),
 		renewal:   schedule{due: time.Now().Add(timeout / 3)},
 	}, nil

@@ -8,7 +8,7 @@ import (
 
 // maxRetransmits is the number of unacknowledged retransmissions after which a host is considered
 // dead. They take about 10 s.
-const deadRetransmits = 5
+const maxRetransmits = 5
 
 // hasDeadPeer reports whether either host has stopped acknowledging data. We don't use
 // TCP_USER_TIMEOUT because it would also disconnect a live host whose application stops reading for
@@ -16,10 +16,10 @@ const deadRetransmits = 5
 //
 // A backend that has fully closed its connection is indistinguishable from one that has half-closed
 // it, until it answers a keepalive probe with a reset.
-func (l *link) isDead() bool {
+func (l *link) hasDeadPeer() bool {
 	server := tcpInfo(l.server)
-	isReset := l.isReleased && server.State == unix.BPF_TCP_CLOSE
-	return isReset || max(tcpInfo(l.client).Retransmits, server.Retransmits) >= deadRetransmits
+	reset := l.released && server.State == unix.BPF_TCP_CLOSE
+	return reset || max(tcpInfo(l.client).Retransmits, server.Retransmits) >= maxRetransmits
 }
 
 // tcpInfo returns the kernel's TCP_INFO for c, or the zero value if c is closed.

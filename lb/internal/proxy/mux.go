@@ -17,22 +17,22 @@ import (
 // maxMuxFailures is how many times a write can fail on a mux before it falls back to a dedicated
 // connection. One failure usually means that the leader was lost, but a second suggests that the
 // write itself is to blame.
-const maxBrokenMuxes = 2
+const maxMuxFailures = 2
 
 // chooseMux returns the mux for the next attempt, or nil to use a dedicated connection.
 func (x *exchange) chooseMux() *pool.Mux {
 	backend := x.attempt.backend
 	// Held requests qualify regardless of load, because they reach a new leader in a burst, before
 	// we have any connections to it.
-	isWorthwhile := backend.InFlight.Load() >= int64(x.settings.MuxFrom) || x.holding.holds > 0
-	isShortWrite := x.hasNumber() && len(x.client.Body) <= message.ShortRequest
+	worthwhile := backend.InFlight.Load() >= int64(x.settings.MuxFrom) || x.holding.holds > 0
+	smallWrite := x.hasSeq() && len(x.client.Body) <= message.MaxSmallRequest
 
 	switch {
-	case !isWorthwhile, x.isRoute, x.pollTime > 0, x.api == policy.APIBatch:
+	case !worthwhile, x.isRoute, x.pollWait > 0, x.api == policy.APIBatch:
 		return nil
 	case x.isKeyRead() && x.client.Head.Length == http1.Unframed && !x.isUpgrade():
 		return &backend.Pool.ReadMux
-	case isShortWrite && x.brokenMuxes < maxBrokenMuxes:
+	case smallWrite && x.muxFailures < maxMuxFailures:
 		return &backend.Pool.WriteMux
 	}
 	return nil
@@ -53,27 +53,27 @@ func (x *exchange) sendMuxed() (result policy.Attempt, usedMux bool) {
 
 	x.serialize() // always complete, since chooseMux only accepts small bodies
 	call := &x.buffers.call
-	isStarted := len(x.buffers.wire) <= protocol.MaxMessage && muxClient.Start(call)
-	if !isStarted {
+	started := len(x.buffers.wire) <= protocol.MaxMessage && muxClient.Start(call)
+	if !started {
 		return result, false
 	}
 
-	if !x.isRead && !x.attempt.backend.Pool.MayLead(x.numbering.epoch) {
+	if !x.isRead && !x.attempt.backend.Pool.MayBeLeader(x.dedup.epoch) {
 		call.Cancel()
 		return x.unreachable(pool.ErrNewLeader), true
 	}
 
 	call.Send(x.buffers.wire)
-	var errLeave error
+	var abortErr error
 	if x.isRead {
-		errLeave = x.awaitMuxedRead(chosen)
+		abortErr = x.awaitMuxedRead(chosen)
 	} else {
 		call.Await(time.Until(x.attempt.deadline))
 	}
 
 	frame, err := call.Finish()
-	if err != nil && errLeave != nil {
-		result = x.failed(errLeave)
+	if err != nil && abortErr != nil {
+		result = x.failed(abortErr)
 		result.Sent = true
 		return result, true
 	}
@@ -95,7 +95,7 @@ func (x *exchange) sendMuxed() (result policy.Attempt, usedMux bool) {
 	}
 
 	// The mux cannot tell us whether the write was sent, so treat it as in doubt.
-	x.brokenMuxes++
+	x.muxFailures++
 	result = x.failed(err)
 	result.Sent = true
 	return result, true
@@ -105,8 +105,8 @@ func (x *exchange) sendMuxed() (result policy.Attempt, usedMux bool) {
 // It returns an error if the read times out or should fail over.
 func (x *exchange) awaitMuxedRead(m *pool.Mux) error {
 	responses := m.Responses.Load()
-	respondedAt := x.attempt.began
-	for now := x.attempt.began; ; {
+	respondedAt := x.attempt.start
+	for now := x.attempt.start; ; {
 		if x.buffers.call.Await(min(x.nextCheck(now), x.attempt.deadline.Sub(now))) {
 			return nil
 		}
@@ -133,7 +133,7 @@ func (x *exchange) awaitMuxedRead(m *pool.Mux) error {
 }
 
 func (x *exchange) readMuxResponse(frame []byte) (err error) {
-	x.attempt.body, err = x.buffers.response.ReadMessage(frame)
+	x.attempt.body, err = x.buffers.response.ReadFrame(frame)
 	if err != nil {
 		return err
 	}

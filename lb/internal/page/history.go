@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	maxSamples = 300 // five minutes
-	maxEvents  = 50
-	maxSlow    = 20
-	maxText    = 200
+	maxSamples   = 300 // five minutes
+	maxEvents    = 50
+	maxSlow      = 20
+	maxTextBytes = 200
 )
 
 // state is a snapshot of what the page displays. Times are in Unix milliseconds and durations are
@@ -43,7 +43,7 @@ type node struct {
 
 	Name     string `json:"name"`
 	Role     string `json:"role"`
-	Leads    bool   `json:"leads"`
+	IsLeader bool   `json:"leads"`
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 	Applied  uint64 `json:"applied"`
@@ -93,8 +93,8 @@ type counters struct {
 }
 
 // history stores the last few minutes of samples, events and slow requests.
-type record struct {
-	before     counters // as of the last sample
+type history struct {
+	prev       counters // as of the last sample
 	lastLeader string
 	up         map[string]bool // whether each node is up; absent if it never has been
 	samples    []sample
@@ -103,33 +103,33 @@ type record struct {
 }
 
 // addSample records and returns a sample covering the time since the previous one.
-func (r *record) sample(now counters) *sample {
-	before := r.before
-	r.before = now
+func (h *history) addSample(cur counters) *sample {
+	prev := h.prev
+	h.prev = cur
 
 	s := sample{
-		At:           now.at.UnixMilli(),
-		Span:         now.at.Sub(before.at).Milliseconds(),
-		Reads:        now.operations[policy.Read] - before.operations[policy.Read],
-		Writes:       now.operations[policy.Write] - before.operations[policy.Write],
-		Errors:       now.errors - before.errors,
-		Held:         now.held - before.held,
-		Replays:      now.replays - before.replays,
-		SlowestRead:  milliseconds(now.slowest[policy.Read]),
-		SlowestWrite: milliseconds(now.slowest[policy.Write]),
+		At:           cur.at.UnixMilli(),
+		Span:         cur.at.Sub(prev.at).Milliseconds(),
+		Reads:        cur.operations[policy.Read] - prev.operations[policy.Read],
+		Writes:       cur.operations[policy.Write] - prev.operations[policy.Write],
+		Errors:       cur.errors - prev.errors,
+		Held:         cur.held - prev.held,
+		Replays:      cur.replays - prev.replays,
+		SlowestRead:  milliseconds(cur.slowest[policy.Read]),
+		SlowestWrite: milliseconds(cur.slowest[policy.Write]),
 	}
-	r.samples = keep(r.samples, s, maxSamples)
+	h.samples = appendBounded(h.samples, s, maxSamples)
 	return &s
 }
 
 // addSlowest records and returns a sample's slowest requests.
-func (r *record) slowest(now counters) (out []traffic.Record) {
-	for _, s := range now.slow {
+func (h *history) addSlowest(cur counters) (out []traffic.Record) {
+	for _, s := range cur.slow {
 		if s != nil {
-			s.Trace = shorten(s.Trace)
-			s.Path = shorten(s.Path)
+			s.Trace = truncate(s.Trace)
+			s.Path = truncate(s.Path)
 			out = append(out, *s)
-			r.slow = keep(r.slow, *s, maxSlow)
+			h.slow = appendBounded(h.slow, *s, maxSlow)
 		}
 	}
 	return out
@@ -137,69 +137,69 @@ func (r *record) slowest(now counters) (out []traffic.Record) {
 
 // truncate shortens a client-supplied string, which could be very long. The access log contains the
 // full text.
-func shorten(text string) string {
-	if len(text) <= maxText {
+func truncate(text string) string {
+	if len(text) <= maxTextBytes {
 		return text
 	}
-	return text[:maxText] + "…"
+	return text[:maxTextBytes] + "…"
 }
 
 // addEvents records and returns the events that occurred between two states.
-func (r *record) compare(before, now state) (out []event) {
+func (h *history) addEvents(prev, cur state) (events []event) {
 	missing := make(map[string]bool) // nodes in prev that have not yet been found in cur
-	for _, n := range before.Nodes {
+	for _, n := range prev.Nodes {
 		name := n.Name
-		if i := slices.IndexFunc(now.Nodes, func(o node) bool { return o.backend != nil && o.backend == n.backend }); i >= 0 {
-			name = now.Nodes[i].Name
+		if i := slices.IndexFunc(cur.Nodes, func(o node) bool { return o.backend != nil && o.backend == n.backend }); i >= 0 {
+			name = cur.Nodes[i].Name
 		}
 		missing[name] = true
 	}
 
-	for _, n := range now.Nodes {
-		isKnown := missing[n.Name]
+	for _, n := range cur.Nodes {
+		known := missing[n.Name]
 		delete(missing, n.Name)
-		wasUp, wasEverUp := r.up[n.Name]
+		wasUp, wasEverUp := h.up[n.Name]
 		switch {
-		case !isKnown && before.At > 0:
-			out = append(out, event{Kind: "joined", Node: n.Name})
+		case !known && prev.At > 0:
+			events = append(events, event{Kind: "joined", Node: n.Name})
 		case n.State == string(routing.StateDown) && wasUp:
-			r.up[n.Name] = false
-			out = append(out, event{Kind: "down", Node: n.Name, Reason: n.Reason})
+			h.up[n.Name] = false
+			events = append(events, event{Kind: "down", Node: n.Name, Reason: n.Reason})
 		case n.State == string(routing.StateUp) && !wasUp:
-			r.up[n.Name] = true
+			h.up[n.Name] = true
 			if wasEverUp {
-				out = append(out, event{Kind: "up", Node: n.Name})
+				events = append(events, event{Kind: "up", Node: n.Name})
 			}
 		}
 	}
 
-	for _, n := range before.Nodes {
+	for _, n := range prev.Nodes {
 		if missing[n.Name] {
-			out = append(out, event{Kind: "left", Node: n.Name})
-			delete(r.up, n.Name)
+			events = append(events, event{Kind: "left", Node: n.Name})
+			delete(h.up, n.Name)
 		}
 	}
 
-	if now.Since != before.Since {
-		e := event{Kind: "leader", Node: now.Leader, From: r.lastLeader, Term: now.Term}
-		if r.lastLeader != "" {
-			e.Gap = now.Gap
+	if cur.Since != prev.Since {
+		e := event{Kind: "leader", Node: cur.Leader, From: h.lastLeader, Term: cur.Term}
+		if h.lastLeader != "" {
+			e.Gap = cur.Gap
 		}
-		out = append(out, e)
+		events = append(events, e)
 	}
-	if now.Leader != "" {
-		r.lastLeader = now.Leader
+	if cur.Leader != "" {
+		h.lastLeader = cur.Leader
 	}
 
-	for i := range out {
-		out[i].At = now.At
-		r.events = keep(r.events, out[i], maxEvents)
+	for i := range events {
+		events[i].At = cur.At
+		h.events = appendBounded(h.events, events[i], maxEvents)
 	}
-	return out
+	return events
 }
 
 // appendBounded appends item to list, dropping the oldest element if the length would exceed limit.
-func keep[T any](list []T, item T, limit int) []T {
+func appendBounded[T any](list []T, item T, limit int) []T {
 	if len(list) == limit {
 		list = slices.Delete(list, 0, 1)
 	}

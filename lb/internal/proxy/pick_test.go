@@ -10,28 +10,28 @@ import (
 
 // A write in doubt must only be sent to a leader that deduplicates, even if the View has changed
 // since the decision to retry.
-func TestPickLeader(t *testing.T) {
+func TestPickBackendForWrite(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ mayHaveNumber, isInDoubt, keepsNumbers, wantsLeader bool }{
+	for _, tt := range []struct{ canUseSeq, inDoubt, deduplicates, wantLeader bool }{
 		{true, false, true, true},
 		{true, false, false, true},
 		{true, true, true, true},
 		{true, true, false, false},
 		{false, true, true, false},
 	} {
-		leader := routing.Node{Report: healthcheck.Report{Deduplicates: c.keepsNumbers}, Backend: new(routing.Backend)}
+		leader := routing.Node{Report: healthcheck.Report{Deduplicates: tt.deduplicates}, Backend: new(routing.Backend)}
 		v := &routing.View{Nodes: []routing.Node{leader}}
 		x := exchange{settings: new(Settings)}
-		if c.mayHaveNumber {
+		if tt.canUseSeq {
 			x.api = policy.APIWrite
 		}
-		x.numbering.isInDoubt = c.isInDoubt
+		x.dedup.inDoubt = tt.inDoubt
 
-		if got := x.pickBackend(v) != nil; got != c.wantsLeader {
-			t.Errorf("%+v: got the leader = %v, want %v", c, got, c.wantsLeader)
+		if got := x.pickBackend(v) != nil; got != tt.wantLeader {
+			t.Errorf("%+v: got the leader = %v, want %v", tt, got, tt.wantLeader)
 		}
-		if want := c.mayHaveNumber && c.keepsNumbers; x.numbering.isWanted != want {
-			t.Errorf("%+v: gets a number = %v, want %v", c, x.numbering.isWanted, want)
+		if want := tt.canUseSeq && tt.deduplicates; x.dedup.enabled != want {
+			t.Errorf("%+v: gets a number = %v, want %v", tt, x.dedup.enabled, want)
 		}
 	}
 }

@@ -12,40 +12,44 @@ import (
 
 // longRunningLimit returns how many connections one client's long-running requests may hold when
 // other clients need them.
-func (p *Pool) half() int64 { return max(1, p.maxConns.Load()/2) }
+func (p *Pool) longRunningLimit() int64 { return max(1, p.maxConns.Load()/2) }
 
 // AdmitLongRunning registers a request that is known in advance to be long-running. It returns
 // false if such requests already hold half of the connections, or if client has used up its share
 // of that half. If it returns true, the caller must call ReleaseLongRunning.
-func (p *Pool) BeginKnownLong(client netip.Addr) bool {
-	if !p.knownLong.TryAcquire(client, 1, p.half()) {
+func (p *Pool) AdmitLongRunning(client netip.Addr) bool {
+	if !p.admitted.TryAcquire(client, 1, p.longRunningLimit()) {
 		return false
 	}
-	p.BeginLong(client)
+	p.TrackLongRunning(client)
 	return true
 }
 
 // ReleaseLongRunning undoes AdmitLongRunning.
-func (p *Pool) EndKnownLong(client netip.Addr) {
-	p.knownLong.Release(client, 1)
-	p.EndLong(client)
+func (p *Pool) ReleaseLongRunning(client netip.Addr) {
+	p.admitted.Release(client, 1)
+	p.UntrackLongRunning(client)
 }
 
 // TrackLongRunning registers a request that has turned out to be long-running. The caller must
 // later call UntrackLongRunning, unless TryEvict returns true for the request.
-func (p *Pool) BeginLong(client netip.Addr) { p.long.TryAcquire(client, 1, math.MaxInt64) }
+func (p *Pool) TrackLongRunning(client netip.Addr) {
+	p.longRunning.TryAcquire(client, 1, math.MaxInt64)
+}
 
 // UntrackLongRunning undoes TrackLongRunning.
-func (p *Pool) EndLong(client netip.Addr) { p.long.Release(client, 1) }
+func (p *Pool) UntrackLongRunning(client netip.Addr) { p.longRunning.Release(client, 1) }
 
 // AtLongRunningLimit reports whether long-running requests hold at least half of the connections.
-func (p *Pool) IsHalfLong() bool {
-	used := p.long.Used()
-	return used > 0 && used >= p.half()
+func (p *Pool) AtLongRunningLimit() bool {
+	used := p.longRunning.Used()
+	return used > 0 && used >= p.longRunningLimit()
 }
 
 // ClientAtLongRunningLimit is like AtLongRunningLimit but counts only the given client's requests.
-func (p *Pool) HasHalf(client netip.Addr) bool { return p.long.Of(client) >= p.half() }
+func (p *Pool) ClientAtLongRunningLimit(client netip.Addr) bool {
+	return p.longRunning.Of(client) >= p.longRunningLimit()
+}
 
 // TryEvict reports whether one of client's long-running responses must be aborted because another
 // client is waiting for a connection. It returns true at most once per waiting request, and only
@@ -54,15 +58,15 @@ func (p *Pool) TryEvict(client netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if p.open() < p.limits.Open || p.long.Of(client) <= p.half() {
+	if p.numOpen() < p.limits.Open || p.longRunning.Of(client) <= p.longRunningLimit() {
 		return false
 	}
-	i := slices.IndexFunc(p.waiting, func(w waiter) bool { return w.client != client && !w.isPromised })
+	i := slices.IndexFunc(p.waiters, func(w waiter) bool { return w.client != client && !w.evicting })
 	if i < 0 {
 		return false
 	}
 
-	p.waiting[i].isPromised = true
-	p.long.Release(client, 1)
+	p.waiters[i].evicting = true
+	p.longRunning.Release(client, 1)
 	return true
 }

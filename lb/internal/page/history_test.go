@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestEventsBetweenStates(t *testing.T) {
+func TestStateChangesProduceEvents(t *testing.T) {
 	t.Parallel()
 	nodes := func(states ...string) (out []node) {
 		for i, s := range states {
@@ -20,10 +20,10 @@ func TestEventsBetweenStates(t *testing.T) {
 		return out
 	}
 
-	r := record{up: make(map[string]bool)}
-	before := state{}
+	h := history{up: make(map[string]bool)}
+	prev := state{}
 	for i, c := range []struct {
-		now  state
+		cur  state
 		want []event
 	}{
 		// Neither the balancer nor the nodes produce events while starting up.
@@ -55,35 +55,35 @@ func TestEventsBetweenStates(t *testing.T) {
 			[]event{{At: 9, Kind: "leader", Node: "n2", From: "n2", Term: 4, Gap: 2}},
 		},
 	} {
-		c.now.At = int64(i + 1)
-		if diff := cmp.Diff(c.want, r.compare(before, c.now)); diff != "" {
+		c.cur.At = int64(i + 1)
+		if diff := cmp.Diff(c.want, h.addEvents(prev, c.cur)); diff != "" {
 			t.Errorf("step %d: events mismatch (-want +got):\n%s", i+1, diff)
 		}
-		before = c.now
+		prev = c.cur
 	}
 
-	if len(r.events) != 7 {
-		t.Errorf("history contains %d events, want 7", len(r.events))
+	if len(h.events) != 7 {
+		t.Errorf("history contains %d events, want 7", len(h.events))
 	}
 }
 
-func TestSample(t *testing.T) {
+func TestSamplesRecordCounterDeltas(t *testing.T) {
 	t.Parallel()
-	began := time.Now()
-	r := record{before: counters{at: began, held: 1}}
-	now := counters{at: began.Add(time.Second), held: 3, errors: 1}
-	now.operations[policy.Write], now.slowest[policy.Write] = 4, 5*time.Millisecond
+	start := time.Now()
+	h := history{prev: counters{at: start, held: 1}}
+	cur := counters{at: start.Add(time.Second), held: 3, errors: 1}
+	cur.operations[policy.Write], cur.slowest[policy.Write] = 4, 5*time.Millisecond
 
-	want := sample{At: now.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
-	if diff := cmp.Diff(want, *r.sample(now)); diff != "" {
+	want := sample{At: cur.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
+	if diff := cmp.Diff(want, *h.addSample(cur)); diff != "" {
 		t.Errorf("sample mismatch (-want +got):\n%s", diff)
 	}
 
 	for range 2 * maxSamples {
-		r.sample(now)
+		h.addSample(cur)
 	}
-	if len(r.samples) != maxSamples {
-		t.Errorf("history contains %d samples, want %d", len(r.samples), maxSamples)
+	if len(h.samples) != maxSamples {
+		t.Errorf("history contains %d samples, want %d", len(h.samples), maxSamples)
 	}
 }
 
@@ -91,19 +91,19 @@ func TestSample(t *testing.T) {
 func TestSlowViewerIsDropped(t *testing.T) {
 	t.Parallel()
 	p := &Page{viewers: make(map[*viewer]struct{})}
-	slow := &viewer{page: p, frames: make(chan []byte, maxFrames)}
-	quick := &viewer{page: p, frames: make(chan []byte, maxFrames)}
-	if !p.join(slow) || !p.join(quick) {
+	slow := &viewer{page: p, frames: make(chan []byte, maxQueuedFrames)}
+	fast := &viewer{page: p, frames: make(chan []byte, maxQueuedFrames)}
+	if !p.addViewer(slow) || !p.addViewer(fast) {
 		t.Fatal("addViewer rejected one of the first two viewers")
 	}
 
-	for i := range maxFrames + 1 {
+	for i := range maxQueuedFrames + 1 {
 		p.mu.Lock()
 		for w := range p.viewers {
 			w.send([]byte("x"))
 		}
 		p.mu.Unlock()
-		if _, ok := <-quick.frames; !ok {
+		if _, ok := <-fast.frames; !ok {
 			t.Fatalf("the fast viewer was dropped after %d messages", i)
 		}
 	}

@@ -22,7 +22,7 @@ const (
 )
 
 // HoldQueue counts and limits the requests that are waiting for a backend.
-type WaitQueue struct {
+type HoldQueue struct {
 	Requests connlimit.Shares
 	Bytes    connlimit.Shares
 	Total    atomic.Uint64 // requests held since startup
@@ -31,7 +31,7 @@ type WaitQueue struct {
 }
 
 // tryAcquire reserves space in the queue for a request and reports whether it succeeded.
-func (q *WaitQueue) tryAcquire(client netip.Addr, size int, settings *Settings) bool {
+func (q *HoldQueue) tryAcquire(client netip.Addr, size int, settings *Settings) bool {
 	if q.Requests.TryAcquire(client, 1, int64(settings.HoldRequests)) {
 		if q.Bytes.TryAcquire(client, int64(size), int64(settings.HoldBytes)) {
 			return true
@@ -42,7 +42,7 @@ func (q *WaitQueue) tryAcquire(client netip.Addr, size int, settings *Settings) 
 	return false
 }
 
-func (q *WaitQueue) release(client netip.Addr, size int) {
+func (q *HoldQueue) release(client netip.Addr, size int) {
 	q.Requests.Release(client, 1)
 	q.Bytes.Release(client, int64(size))
 }
@@ -50,9 +50,9 @@ func (q *WaitQueue) release(client netip.Addr, size int) {
 // holdState tracks a request's deadlines and backoff across attempts.
 type holdState struct {
 	readDeadline time.Time // overall deadline for a read, covering all attempts
-	holdUntil    time.Time // when to stop waiting for a backend
+	holdDeadline time.Time // when to stop waiting for a backend
 	holds        int       // times held so far; used as the backoff exponent
-	isExtended   bool      // holdDeadline has been extended after losing a leader
+	extended     bool      // holdDeadline has been extended after losing a leader
 }
 
 type waitResult uint8
@@ -60,8 +60,8 @@ type waitResult uint8
 const (
 	waitReady      waitResult = iota // a backend is available and the client is still connected
 	waitExpired                      // timed out, or no backend will become available
-	waitFull                         // the hold queue is full
-	waitClientLeft                   // the client disconnected
+	waitQueueFull                    // the hold queue is full
+	waitClientGone                   // the client disconnected
 )
 
 // hold blocks until pickBackend returns a backend. This is what hides elections from clients. If
@@ -69,13 +69,13 @@ const (
 func (x *exchange) hold() (*routing.Backend, waitResult) {
 	size := x.client.Head.Size + len(x.client.Body)
 	if !x.proxy.Queue.tryAcquire(x.clientAddr, size, x.settings) {
-		return nil, waitFull
+		return nil, waitQueueFull
 	}
 	defer x.proxy.Queue.release(x.clientAddr, size)
 
-	began := time.Now()
+	start := time.Now()
 	if x.isRead { // time spent in backends does not count towards HoldTimeout
-		x.holding.holdUntil = earlier(x.holding.readDeadline, began.Add(x.settings.HoldTimeout-x.record.Held))
+		x.holding.holdDeadline = earlier(x.holding.readDeadline, start.Add(x.settings.HoldTimeout-x.record.Held))
 		if x.record.Held > x.settings.HoldTimeout { // used up by connection attempts
 			return nil, waitExpired
 		}
@@ -84,8 +84,8 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 	if x.holding.holds == 0 {
 		x.proxy.Queue.Total.Add(1)
 	}
-	backoffUntil := began.Add(x.backoff())
-	epoch := x.numbering.epoch
+	backoffUntil := start.Add(x.backoff())
+	epoch := x.dedup.epoch
 	x.buffers.tried = x.buffers.tried[:0] // give every backend another chance
 	x.holding.holds = min(x.holding.holds+1, 10)
 
@@ -95,39 +95,39 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 		backend := x.pickBackend(view)
 
 		// The backoff only protects the backend we just tried, so skip it if there is a new leader.
-		hasNewLeader := !x.isRead && (backend != x.attempt.backend || x.numbering.epoch != epoch)
+		leaderChanged := !x.isRead && (backend != x.attempt.backend || x.dedup.epoch != epoch)
 		switch {
-		case x.isClusterReplaced(backend, view), view.Misconfigured():
+		case x.clusterReplaced(backend, view), view.Misconfigured():
 			return nil, waitExpired
 		case backend == nil: // the last attempt's failure is no longer the reason we are waiting
 			x.attempt.err = nil
 			x.attempt.overload = nil
-		case hasNewLeader || !time.Now().Before(backoffUntil):
+		case leaderChanged || !time.Now().Before(backoffUntil):
 			return backend, x.checkClient()
 		default: // still backing off
 			wakeAt = earlier(wakeAt, backoffUntil)
 		}
 
-		if x.isTimeOver(x.holding.holdUntil) {
+		if x.expired(x.holding.holdDeadline) {
 			return nil, waitExpired
 		}
-		_, waited := awaitChan(x, view.Changed, earlier(wakeAt, x.holding.holdUntil))
-		if waited == waitClientLeft {
+		_, waited := awaitChan(x, view.Changed, earlier(wakeAt, x.holding.holdDeadline))
+		if waited == waitClientGone {
 			return nil, waited
 		}
 	}
 }
 
 // expired reports whether deadline or the drain timeout has passed.
-func (x *exchange) isTimeOver(deadline time.Time) bool {
-	return x.proxy.isDrainExpired() || !time.Now().Before(deadline)
+func (x *exchange) expired(deadline time.Time) bool {
+	return x.proxy.drainTimedOut() || !time.Now().Before(deadline)
 }
 
 // clusterReplaced reports whether waiting is futile because the cluster we were serving has been
 // replaced by another. backend is the result of pickBackend.
-func (x *exchange) isClusterReplaced(backend *routing.Backend, view *routing.View) bool {
-	if x.numbering.isInDoubt {
-		return x.numbering.sequence.IsFromOldCluster()
+func (x *exchange) clusterReplaced(backend *routing.Backend, view *routing.View) bool {
+	if x.dedup.inDoubt {
+		return x.dedup.seq.FromOldCluster()
 	}
 	return backend == nil && view.ReplacedReason != ""
 }
@@ -140,7 +140,7 @@ func (x *exchange) backoff() time.Duration {
 	}
 
 	limit := maxBackoff
-	if x.attempt.overload != nil || x.attempt.wasLost || errors.Is(x.attempt.err, errTooManyLong) {
+	if x.attempt.overload != nil || x.attempt.unanswered || errors.Is(x.attempt.err, errLongRunningLimit) {
 		limit = maxBusyBackoff
 	}
 	return min(time.Millisecond<<x.holding.holds, limit)
@@ -151,26 +151,26 @@ func (x *exchange) backoff() time.Duration {
 func (x *exchange) checkClient() waitResult {
 	if x.client.Conn().HasLeft() {
 		x.proxy.Queue.Dropped.Add(1)
-		return waitClientLeft
+		return waitClientGone
 	}
 	return waitReady
 }
 
 // awaitChan waits until deadline for a value from ch, periodically checking that the client is
 // still connected. A received value is always returned, even if the client has disconnected.
-func awaitChan[T any](x *exchange, ch <-chan T, until time.Time) (value T, waited waitResult) {
-	began := time.Now()
-	defer func() { x.record.Held += time.Since(began) }()
+func awaitChan[T any](x *exchange, ch <-chan T, deadline time.Time) (value T, waited waitResult) {
+	start := time.Now()
+	defer func() { x.record.Held += time.Since(start) }()
 	check := time.NewTimer(checkInterval)
 	defer check.Stop()
 
 	for {
-		left := time.Until(until)
-		if left <= 0 {
+		remaining := time.Until(deadline)
+		if remaining <= 0 {
 			return value, waitExpired
 		}
 
-		check.Reset(min(left, checkInterval))
+		check.Reset(min(remaining, checkInterval))
 		select {
 		case value = <-ch:
 			return value, x.checkClient()

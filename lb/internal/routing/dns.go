@@ -12,15 +12,15 @@ import (
 // The rules in this file are explained under "Names" in lb/DESIGN.md.
 
 // A dnsEntry holds the known addresses for a configured host name.
-type resolution struct {
-	ips      []netip.Addr // a zero Addr means that the name itself is dialled
-	isShared bool         // the name has resolved to multiple addresses at some point
+type dnsEntry struct {
+	ips    []netip.Addr // a zero Addr means that the name itself is dialled
+	shared bool         // the name has resolved to multiple addresses at some point
 }
 
 // hostName returns the DNS name to resolve for a configured backend, or "" if it was given as an IP
 // address.
 func (a Address) hostName() string {
-	host := hostOf(a.HTTP)
+	host := hostOnly(a.HTTP)
 	if _, err := netip.ParseAddr(host); err == nil {
 		return ""
 	}
@@ -29,25 +29,25 @@ func (a Address) hostName() string {
 
 // resolvedBackends returns the configured backends, with each host name expanded to one backend per
 // IP address. r.mu must be held.
-func (g *Registry) resolved() (all []Address) {
-	for _, a := range g.cfg.Backends {
-		name := g.names[a.hostName()]
+func (r *Registry) resolvedBackends() (all []Address) {
+	for _, a := range r.cfg.Backends {
+		entry := r.names[a.hostName()]
 		// If the name is shared, each instance is checked at its own IP, regardless of the host in
 		// the health address.
-		if !name.isShared && hostOf(a.HTTP) != hostOf(a.Health) {
+		if !entry.shared && hostOnly(a.HTTP) != hostOnly(a.Health) {
 			all = append(all, a)
 			continue
 		}
 
-		if len(name.ips) == 0 {
-			a.IsUnresolved = a.hostName() != ""
+		if len(entry.ips) == 0 {
+			a.Unresolved = a.hostName() != ""
 			all = append(all, a)
 		}
-		if name.isShared {
-			a.IsShared = true
+		if entry.shared {
+			a.Shared = true
 			a.ID = "" // one ID cannot identify several backends
 		}
-		for _, ip := range name.ips {
+		for _, ip := range entry.ips {
 			a.IP = ip
 			all = append(all, a)
 		}
@@ -58,27 +58,27 @@ func (g *Registry) resolved() (all []Address) {
 
 // startLookups starts one goroutine per configured host name to resolve it at the health check
 // interval. It first stops any goroutines from the previous configuration. r.mu must be held.
-func (g *Registry) followNames() {
-	g.stopLookups()
-	ctx, stop := context.WithCancel(g.ctx)
-	g.stopLookups = stop
+func (r *Registry) startLookups() {
+	r.stopLookups()
+	ctx, stop := context.WithCancel(r.ctx)
+	r.stopLookups = stop
 
-	cfg := g.cfg
-	isFollowed := make(map[string]bool)
+	cfg := r.cfg
+	started := make(map[string]bool)
 	for _, a := range cfg.Backends {
 		host := a.hostName()
-		if host == "" || isFollowed[host] {
+		if host == "" || started[host] {
 			continue
 		}
-		isFollowed[host] = true
+		started[host] = true
 
-		g.wg.Go(func() {
+		r.wg.Go(func() {
 			for {
 				ips, err := cfg.LookUp(ctx, "ip", host)
 				if ctx.Err() != nil {
 					return
 				}
-				g.noteLookup(host, ips, err)
+				r.applyLookup(host, ips, err)
 
 				select {
 				case <-time.After(cfg.Checks.Interval):
@@ -90,34 +90,34 @@ func (g *Registry) followNames() {
 }
 
 // applyLookup updates the backends with the result of a DNS lookup.
-func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (r *Registry) applyLookup(host string, ips []netip.Addr, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	name := g.names[host]
-	var failure *net.DNSError
-	isDeleted := errors.As(err, &failure) && failure.IsNotFound
+	entry := r.names[host]
+	var dnsErr *net.DNSError
+	notFound := errors.As(err, &dnsErr) && dnsErr.IsNotFound
 	if err == nil {
-		name.ips = instances(ips)
-		name.isShared = name.isShared || len(name.ips) > 1
+		entry.ips = instanceAddrs(ips)
+		entry.shared = entry.shared || len(entry.ips) > 1
 	}
 
-	for _, be := range g.backends {
+	for _, be := range r.backends {
 		if err == nil || be.hostName() != host {
 			continue
 		}
-		if be.IsUnresolved {
+		if be.Unresolved {
 			be.observation.Err = err
-			g.publish()
-		} else if isDeleted && be.observation.Err != nil { // the address may be reassigned to an unrelated host
-			name.ips = slices.DeleteFunc(name.ips, func(ip netip.Addr) bool { return ip == be.IP })
+			r.publish()
+		} else if notFound && be.observation.Err != nil { // the address may be reassigned to an unrelated host
+			entry.ips = slices.DeleteFunc(entry.ips, func(ip netip.Addr) bool { return ip == be.IP })
 		}
 	}
 
-	g.names[host] = name
-	if !slices.Equal(g.given, g.resolved()) {
-		g.updateGiven()
-		g.publish()
+	r.names[host] = entry
+	if !slices.Equal(r.configured, r.resolvedBackends()) {
+		r.updateConfigured()
+		r.publish()
 	}
 }
 
@@ -125,7 +125,7 @@ func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
 // instances may be dual-stack, IPv6 addresses are used only if there are no IPv4 ones. A single
 // dual-stack instance, such as localhost, could be listening on either, so it is represented by the
 // zero Addr, which makes the dialer try both.
-func instances(ips []netip.Addr) []netip.Addr {
+func instanceAddrs(ips []netip.Addr) []netip.Addr {
 	for i, ip := range ips {
 		ips[i] = ip.Unmap()
 	}
@@ -143,17 +143,17 @@ func instances(ips []netip.Addr) []netip.Addr {
 
 // updateConfigured replaces the configured backends while keeping the discovered ones. r.mu must be
 // held.
-func (g *Registry) updateGiven() {
-	before := g.given
-	g.given = g.resolved()
+func (r *Registry) updateConfigured() {
+	before := r.configured
+	r.configured = r.resolvedBackends()
 
-	want := slices.Clone(g.given)
-	for _, be := range g.addresses() {
-		if !slices.Contains(before, be) && g.cfg.Discover {
-			want = include(want, be)
-		} else if !slices.Contains(g.given, be) && !g.aliases[be.HTTP].isListed {
-			delete(g.aliases, be.HTTP) // the name may now resolve to a different node
+	want := slices.Clone(r.configured)
+	for _, be := range r.addresses() {
+		if !slices.Contains(before, be) && r.cfg.Discover {
+			want = appendBackend(want, be)
+		} else if !slices.Contains(r.configured, be) && !r.aliases[be.HTTP].listed {
+			delete(r.aliases, be.HTTP) // the name may now resolve to a different node
 		}
 	}
-	g.reconcile(want)
+	r.reconcile(want)
 }

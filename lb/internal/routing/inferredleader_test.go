@@ -10,9 +10,9 @@ import (
 
 // Reports have the form "LEADER@TERM". A trailing "?" means that the node is not receiving appends
 // from that leader.
-func TestFollowedLeader(t *testing.T) {
+func TestLeaderIsInferredFromHighestTerm(t *testing.T) {
 	t.Parallel()
-	for reports, want := range map[string]string{
+	for spec, want := range map[string]string{
 		"":                 "",
 		"@5 @5":            "",
 		"n1@5 n1@5":        "n1@5",
@@ -22,20 +22,20 @@ func TestFollowedLeader(t *testing.T) {
 		"n1@5 n4@6?":       "n1@5",
 		"n1@5 @6 n1@5 n1@": "n1@5",
 	} {
-		var seen []nodeReport
-		for _, s := range strings.Fields(reports) {
+		var reports []nodeReport
+		for _, s := range strings.Fields(spec) {
 			leader, term, _ := strings.Cut(strings.TrimSuffix(s, "?"), "@")
 			r := healthcheck.Report{Following: !strings.HasSuffix(s, "?"), Leader: healthcheck.Leader{ID: leader}}
 			_, _ = fmt.Sscan(term, &r.Term)
-			seen = append(seen, nodeReport{report: r})
+			reports = append(reports, nodeReport{report: r})
 		}
 
 		got := ""
-		if i := followedLeader(seen); i >= 0 {
-			got = fmt.Sprintf("%s@%d", seen[i].report.Leader.ID, seen[i].report.Term)
+		if i := latestFollowerReport(reports); i >= 0 {
+			got = fmt.Sprintf("%s@%d", reports[i].report.Leader.ID, reports[i].report.Term)
 		}
 		if got != want {
-			t.Errorf("reports %q: inferred leader = %q, want %q", reports, got, want)
+			t.Errorf("reports %q: inferred leader = %q, want %q", spec, got, want)
 		}
 	}
 }

@@ -9,12 +9,12 @@ import (
 )
 
 // ackDelay is how long acknowledgements are batched before they are sent in a renewal.
-const deliveryDelay = 100 * time.Millisecond
+const ackDelay = 100 * time.Millisecond
 
 // MarkDelivered acknowledges the response to a write that will not be retried, so that the cluster
 // can discard it. Otherwise the response is stored until the slot is reused, which could take a
 // long time. MarkDelivered must be called before Sequence.Release.
-func (k *Keeper) NoteDelivered(seq Sequence) {
+func (m *Keeper) MarkDelivered(seq Sequence) {
 	s := seq.session
 	if s == nil {
 		return
@@ -23,25 +23,25 @@ func (k *Keeper) NoteDelivered(seq Sequence) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.delivered) == 0 {
-		k.recheck()
+		m.wakeUp()
 	}
-	s.delivered[seq.Number%s.size] = seq.Number
+	s.delivered[seq.Number%s.slots] = seq.Number
 }
 
 // scheduleAcks brings the next renewal forward if there are acknowledgements to send, unless we are
 // backing off after a failed renewal.
-func (s *session) hastenRenewal() {
+func (s *session) scheduleAcks() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	isRetrying := s.renewal.pause != 0
-	if len(s.delivered) > 0 && !isRetrying && time.Until(s.renewal.due) > deliveryDelay {
-		s.renewal.due = time.Now().Add(deliveryDelay)
+	backingOff := s.renewal.delay != 0
+	if len(s.delivered) > 0 && !backingOff && time.Until(s.renewal.due) > ackDelay {
+		s.renewal.due = time.Now().Add(ackDelay)
 	}
 }
 
 // pendingAcks returns the sequence numbers to acknowledge, up to the limit for one renewal.
-func (s *session) unreported() (numbers []uint64) {
+func (s *session) pendingAcks() (numbers []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -55,21 +55,21 @@ func (s *session) unreported() (numbers []uint64) {
 }
 
 // clearAcks removes acknowledgements that the cluster has received.
-func (s *session) noteReported(numbers []uint64) {
+func (s *session) clearAcks(numbers []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, number := range numbers {
-		if s.delivered[number%s.size] == number {
-			delete(s.delivered, number%s.size)
+		if s.delivered[number%s.slots] == number {
+			delete(s.delivered, number%s.slots)
 		}
 	}
 }
 
 // formatNumbers formats numbers as a protocol.HeaderDelivered value.
 func formatNumbers(numbers []uint64) string {
-	texts := make([]string, len(numbers))
+	parts := make([]string, len(numbers))
 	for i, number := range numbers {
-		texts[i] = strconv.FormatUint(number, 10)
+		parts[i] = strconv.FormatUint(number, 10)
 	}
-	return strings.Join(texts, ",")
+	return strings.Join(parts, ",")
 }

@@ -9,10 +9,10 @@ import (
 )
 
 // Every state other than StateUp must come with a reason.
-func TestConditions(t *testing.T) {
+func TestNodeStateAndReason(t *testing.T) {
 	t.Parallel()
-	hangs := &Backend{}
-	hangs.Outlier.MarkHung(0)
+	hung := &Backend{}
+	hung.Outlier.MarkHung(0)
 
 	for name, c := range map[string]struct {
 		in     Node
@@ -26,7 +26,7 @@ func TestConditions(t *testing.T) {
 		"deposed":   {Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 4}, Up: true}, StateDeposed, "term 4, but another backend is the leader in term 5"},
 		"not ready": {Node{Report: healthcheck.Report{Reason: "no leader is known"}, Up: true}, StateUnready, "no leader is known"},
 		"no reason": {Node{Report: healthcheck.Report{Role: healthcheck.RoleCandidate, Term: 5}, Up: true}, StateUnready, "candidate in term 5"},
-		"hangs":     {Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: hangs}, StateHangs, "no usable response"},
+		"hangs":     {Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: hung}, StateHung, "no usable response"},
 	} {
 		if c.in.Backend == nil {
 			c.in.Backend = &Backend{}
@@ -35,7 +35,7 @@ func TestConditions(t *testing.T) {
 		v := newView([]Node{leader, c.in}, nil)
 
 		t.Run(name, func(t *testing.T) {
-			state, reason := v.conditionOf(c.in)
+			state, reason := v.nodeState(c.in)
 			if state != c.want {
 				t.Errorf("state = %s, want %s", state, c.want)
 			}
@@ -50,27 +50,27 @@ func TestConditions(t *testing.T) {
 }
 
 // Lasting changes should be logged, but not every check or request.
-func TestConditionIsDue(t *testing.T) {
+func TestOnlyLastingChangesAreLogged(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	at := func(ago time.Duration, s State, reason string) Condition { return Condition{s, now.Add(-ago), reason} }
+	condition := func(ago time.Duration, s State, reason string) Condition { return Condition{s, now.Add(-ago), reason} }
 
 	for name, c := range map[string]struct {
 		logged loggedCondition
 		now    Condition
 		want   bool
 	}{
-		"the first check":      {loggedCondition{}, at(0, StateDown, "a"), true},
-		"no check yet":         {loggedCondition{}, at(0, StateUnchecked, "a"), false},
-		"still unchecked":      {loggedCondition{}, at(logDelay, StateUnchecked, "a"), true},
-		"unchanged":            {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Hour)}, at(time.Hour, StateDown, "a"), false},
-		"another reason":       {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Second)}, at(time.Hour, StateDown, "b"), false},
-		"another reason later": {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-reasonInterval)}, at(time.Hour, StateDown, "b"), true},
-		"recovered":            {loggedCondition{at(time.Hour, StateDown, "a"), now}, at(0, StateUp, ""), true},
-		"an election":          {loggedCondition{at(time.Hour, StateUp, ""), now}, at(time.Second, StateUnready, "a"), false},
-		"long election":        {loggedCondition{at(time.Hour, StateUp, ""), now}, at(logDelay, StateUnready, "a"), true},
+		"the first check":      {loggedCondition{}, condition(0, StateDown, "a"), true},
+		"no check yet":         {loggedCondition{}, condition(0, StateUnchecked, "a"), false},
+		"still unchecked":      {loggedCondition{}, condition(logDelay, StateUnchecked, "a"), true},
+		"unchanged":            {loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-time.Hour)}, condition(time.Hour, StateDown, "a"), false},
+		"another reason":       {loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-time.Second)}, condition(time.Hour, StateDown, "b"), false},
+		"another reason later": {loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-reasonInterval)}, condition(time.Hour, StateDown, "b"), true},
+		"recovered":            {loggedCondition{condition(time.Hour, StateDown, "a"), now}, condition(0, StateUp, ""), true},
+		"an election":          {loggedCondition{condition(time.Hour, StateUp, ""), now}, condition(time.Second, StateUnready, "a"), false},
+		"long election":        {loggedCondition{condition(time.Hour, StateUp, ""), now}, condition(logDelay, StateUnready, "a"), true},
 	} {
-		if got := c.logged.isDue(c.now, now); got != c.want {
+		if got := c.logged.shouldLog(c.now, now); got != c.want {
 			t.Errorf("%s: shouldLog = %v, want %v", name, got, c.want)
 		}
 	}

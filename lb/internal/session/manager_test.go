@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-func TestReadSessionRejectsNonPositiveTimeout(t *testing.T) {
+func TestParseSessionRejectsNonPositiveTimeout(t *testing.T) {
 	// The last value overflows to 292 years when it is converted to nanoseconds.
 	for _, ms := range []string{"0", "-1", "-9223372036855"} {
 		body := `{"session":"00112233445566778899aabbccddeeff","slots":1,"timeout_ms":` + ms + `}`
-		if s, err := readSession([]byte(body)); err == nil {
+		if s, err := parseSession([]byte(body)); err == nil {
 			t.Errorf("timeout_ms %s: got timeout %v, want an error", ms, s.timeout)
 		}
 	}
@@ -24,7 +24,7 @@ func FuzzReadSession(f *testing.F) {
 	f.Add([]byte(`[]`))
 
 	f.Fuzz(func(t *testing.T, body []byte) {
-		s, err := readSession(body)
+		s, err := parseSession(body)
 		if err != nil {
 			return
 		}
@@ -32,8 +32,8 @@ func FuzzReadSession(f *testing.F) {
 		if len(s.id) != 32 || strings.Trim(s.id, "0123456789abcdefABCDEF") != "" {
 			t.Errorf("%q: session ID = %q, want 32 hex digits", body, s.id)
 		}
-		if s.size == 0 || s.size > maxSlots {
-			t.Errorf("%q: slots = %d, want 1 to %d", body, s.size, maxSlots)
+		if s.slots == 0 || s.slots > maxSlots {
+			t.Errorf("%q: slots = %d, want 1 to %d", body, s.slots, maxSlots)
 		}
 		if s.timeout < time.Millisecond || s.timeout%time.Millisecond != 0 {
 			t.Errorf("%q: timeout = %v, want a positive whole number of milliseconds", body, s.timeout)
