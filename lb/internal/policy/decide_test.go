@@ -89,34 +89,34 @@ func TestDecide(t *testing.T) {
 		"read, client gone":                     {with(Read, Attempt{Kind: ClientGone, Sent: true}), Fail},
 		"write, client gone mid-upload":         {with(Write, Attempt{Kind: ClientGone, Sent: true}, streamed), Fail},
 
-		"sequence number, 200":                       {with(Write, responded(200, ""), withSequence, decided), Forward},
-		"sequence number, 412":                       {with(Write, responded(412, protocol.NotApplied), withSequence, decided), Forward},
-		"sequence number, broke":                     {with(Write, broken, withSequence), Replay},
-		"sequence number, broke, stale":              {with(Write, Attempt{Kind: Broken, Sent: true, Reused: true}, withSequence), Replay},
-		"sequence number, broke, late":               {with(Write, broken, withSequence, late), Fail},
-		"sequence number, broke, streamed":           {with(Write, broken, withSequence, streamed), Fail},
-		"sequence number, timed out":                 {with(Write, timedOut, withSequence), Replay},
-		"sequence number, 504 unknown":               {with(Write, responded(504, protocol.OutcomeUnknown), withSequence), Replay},
-		"sequence number, 503 unknown":               {with(Write, responded(503, protocol.OutcomeUnknown), withSequence), Replay},
-		"sequence number, 504 unknown, late":         {with(Write, responded(504, protocol.OutcomeUnknown), withSequence, late), Forward},
-		"sequence number, 409 unknown":               {with(Write, responded(409, protocol.OutcomeUnknown), withSequence), Forward},
-		"sequence number, 503 not applied":           {with(Write, responded(503, protocol.NotApplied), withSequence, noOther), Hold},
-		"sequence number, refused":                   {with(Write, Attempt{Kind: Unreachable}, withSequence, noOther), Hold},
-		"sequence number, session expired":           {with(Write, expired, withSequence, noOther), Hold},
-		"sequence number, session expired, late":     {with(Write, expired, withSequence, noOther, late), Fail},
-		"in doubt, 200":                              {with(Write, responded(200, ""), inDoubt, decided), Forward},
-		"in doubt, 412":                              {with(Write, responded(412, protocol.NotApplied), inDoubt, decided), Forward},
-		"in doubt, 200 without a number":             {with(Write, responded(200, ""), inDoubt), Forward},
-		"in doubt, 413 without a number":             {with(Write, responded(413, protocol.NotApplied), inDoubt), Forward},
-		"in doubt, 503 not applied":                  {with(Write, responded(503, protocol.NotApplied), inDoubt, noOther), Replay},
-		"in doubt, 503 not applied, late":            {with(Write, responded(503, protocol.NotApplied), inDoubt, late), Fail},
-		"in doubt, 503 not applied under its number": {with(Write, responded(503, protocol.NotApplied), inDoubt, decided, noOther), Forward},
-		"in doubt, 504 unknown":                      {with(Write, responded(504, protocol.OutcomeUnknown), inDoubt, noOther), Replay},
-		"in doubt, refused":                          {with(Write, Attempt{Kind: Unreachable}, inDoubt, noOther), Replay},
-		"in doubt, refused, late":                    {with(Write, Attempt{Kind: Unreachable}, inDoubt, late), Fail},
-		"in doubt, broke":                            {with(Write, broken, inDoubt), Replay},
-		"in doubt, stale before sending":             {with(Write, Attempt{Kind: Broken, Reused: true}, inDoubt), Replay},
-		"in doubt, session expired":                  {with(Write, expired, inDoubt, noOther), Fail},
+		"sequence number, 200":                   {with(Write, responded(200, ""), withSequence, decided), Forward},
+		"sequence number, 412":                   {with(Write, responded(412, protocol.NotApplied), withSequence, decided), Forward},
+		"sequence number, broke":                 {with(Write, broken, withSequence), Replay},
+		"sequence number, broke, stale":          {with(Write, Attempt{Kind: Broken, Sent: true, Reused: true}, withSequence), Replay},
+		"sequence number, broke, late":           {with(Write, broken, withSequence, late), Fail},
+		"sequence number, broke, streamed":       {with(Write, broken, withSequence, streamed), Fail},
+		"sequence number, timed out":             {with(Write, timedOut, withSequence), Replay},
+		"sequence number, 504 unknown":           {with(Write, responded(504, protocol.OutcomeUnknown), withSequence), Replay},
+		"sequence number, 503 unknown":           {with(Write, responded(503, protocol.OutcomeUnknown), withSequence), Replay},
+		"sequence number, 504 unknown, late":     {with(Write, responded(504, protocol.OutcomeUnknown), withSequence, late), Forward},
+		"sequence number, 409 unknown":           {with(Write, responded(409, protocol.OutcomeUnknown), withSequence), Forward},
+		"sequence number, 503 not applied":       {with(Write, responded(503, protocol.NotApplied), withSequence, noOther), Hold},
+		"sequence number, refused":               {with(Write, Attempt{Kind: Unreachable}, withSequence, noOther), Hold},
+		"sequence number, session expired":       {with(Write, expired, withSequence, noOther), Hold},
+		"sequence number, session expired, late": {with(Write, expired, withSequence, noOther, late), Fail},
+		"in doubt, 200":                          {with(Write, responded(200, ""), inDoubt, decided), Forward},
+		"in doubt, 412":                          {with(Write, responded(412, protocol.NotApplied), inDoubt, decided), Forward},
+		"in doubt, 200 without a number":         {with(Write, responded(200, ""), inDoubt), Forward},
+		"in doubt, 413 without a number":         {with(Write, responded(413, protocol.NotApplied), inDoubt), Forward},
+		"in doubt, 503 not applied":              {with(Write, responded(503, protocol.NotApplied), inDoubt, noOther), Replay},
+		"in doubt, 503 not applied, late":        {with(Write, responded(503, protocol.NotApplied), inDoubt, late), Fail},
+		"in doubt, 503 not applied, decided":     {with(Write, responded(503, protocol.NotApplied), inDoubt, decided, noOther), Forward},
+		"in doubt, 504 unknown":                  {with(Write, responded(504, protocol.OutcomeUnknown), inDoubt, noOther), Replay},
+		"in doubt, refused":                      {with(Write, Attempt{Kind: Unreachable}, inDoubt, noOther), Replay},
+		"in doubt, refused, late":                {with(Write, Attempt{Kind: Unreachable}, inDoubt, late), Fail},
+		"in doubt, broke":                        {with(Write, broken, inDoubt), Replay},
+		"in doubt, stale before sending":         {with(Write, Attempt{Kind: Broken, Reused: true}, inDoubt), Replay},
+		"in doubt, session expired":              {with(Write, expired, inDoubt, noOther), Fail},
 	} {
 		if got := Decide(c.in); got != c.want {
 			t.Errorf("%s: Decide = %s, want %s", name, verdictNames[got], verdictNames[c.want])
@@ -177,7 +177,8 @@ func forEachSituation(visit func(Situation)) {
 			for _, status := range []int{200, 409, 500, 502, 503, 504} {
 				for i := range 1 << 11 {
 					bits = i
-					s := Situation{Class: Write, Attempt: Attempt{Kind: kind, Status: status, Outcome: outcome, Sent: flag(), Reused: flag()}}
+					a := Attempt{Kind: kind, Status: status, Outcome: outcome, Sent: flag(), Reused: flag()}
+					s := Situation{Class: Write, Attempt: a}
 					s.CanResend, s.HasAlternative, s.HasTime, s.HeldBefore = flag(), flag(), flag(), flag()
 					s.HasSeq, s.InDoubtBefore = flag(), flag()
 					if kind == Responded { // the remaining fields apply only to responses

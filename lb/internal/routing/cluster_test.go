@@ -27,36 +27,52 @@ func TestClusterChoice(t *testing.T) {
 		configured string
 		steps      []string
 	}{
-		"no backend answers":                    {"a b c", []string{" -> ", "late: -> "}},
-		"other services":                        {"a b c", []string{"a= b= c= -> ", "late: a= b= c= -> "}},
-		"most backends agree":                   {"a b c", []string{"a=X b=X c=Y -> X"}},
-		"failing members count if listed":       {"a b c", []string{"a=X!a,b,c,d,e -> ", "a=X!a,b,c,d,e b= -> X"}},
-		"an unrelated node answers first":       {"a b c", []string{"c=Y!c -> ", "late: c=Y!c -> Y", "late: a=X b=X c=Y!c -> X", "late: c=Y!c -> X"}},
+		"no backend answers":              {"a b c", []string{" -> ", "late: -> "}},
+		"other services":                  {"a b c", []string{"a= b= c= -> ", "late: a= b= c= -> "}},
+		"most backends agree":             {"a b c", []string{"a=X b=X c=Y -> X"}},
+		"failing members count if listed": {"a b c", []string{"a=X!a,b,c,d,e -> ", "a=X!a,b,c,d,e b= -> X"}},
+		"an unrelated node answers first": {"a b c", []string{
+			"c=Y!c -> ", "late: c=Y!c -> Y", "late: a=X b=X c=Y!c -> X", "late: c=Y!c -> X",
+		}},
 		"unrelated cluster takes the addresses": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Y! b=Y! c=Y! d=X!d -> X"}},
 		"two unrelated clusters, a first":       {"a b", []string{"a=X!a -> ", "a=X!a b=Y!b -> X", "late: b=Y!b -> X"}},
 		"two unrelated clusters, b first":       {"a b", []string{"b=Y!b -> ", "a=X!a b=Y!b -> X"}},
 		"two unrelated clusters, a late":        {"a b", []string{"b=Y!b -> ", "late: b=Y!b -> Y", "late: a=X!a b=Y!b -> X"}},
 		"two clusters list the same address":    {"a b", []string{"b=Y! -> ", "a=X!a b=Y! -> X"}},
 
-		"nodes start before disks are mounted":    {"a b c", []string{"a=X! b=X c=X -> X", "late: a= b= c= -> X", "late: a=N! b=N! c=N! -> X", "late: a=X b=N c=N -> X"}},
+		"nodes start before disks are mounted": {"a b c", []string{
+			"a=X! b=X c=X -> X", "late: a= b= c= -> X", "late: a=N! b=N! c=N! -> X", "late: a=X b=N c=N -> X",
+		}},
 		"single node restarts with an empty disk": {"a b c", []string{"late: a=X!a -> X", "late: a=N!a -> X"}},
 
-		"recovered, the others are lost":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: -> X", "late: a=Z<X!a -> Z"}},
-		"recovered, the others return":        {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X? c=X? -> Z", "late: a=Z<X!a b=X! c=X! -> Z", "late: b=X! c=X! -> Z"}},
-		"recovered twice":                     {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X? -> W", "late: a=Z<X?a,b c=X! -> W"}},
-		"recovered, and others joined":        {"a b c", []string{"b=Z!a,b c=X>Z -> ", "late: b=Z!a,b c=X>Z -> Z"}},
-		"restored, the balancer starts":       {"a b", []string{"a=Z<X!a b=X! -> Z"}},
-		"restored, in another order":          {"b a", []string{"b=X! -> ", "a=Z<X!a b=X! -> Z"}},
-		"restored, the old nodes first":       {"a b c", []string{"b=X! c=X! -> X", "a=Z<X!a b=X! c=X! -> Z"}},
-		"restored, the new node first":        {"a b c", []string{"a=Z<X!a -> ", "late: a=Z<X!a -> Z", "late: b=X! c=X! -> Z", "late: a=Z<X!a b=X! c=X! -> Z"}},
+		"recovered, the others are lost": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: -> X", "late: a=Z<X!a -> Z"}},
+		"recovered, the others return": {"a b c", []string{
+			"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X? c=X? -> Z", "late: a=Z<X!a b=X! c=X! -> Z", "late: b=X! c=X! -> Z",
+		}},
+		"recovered twice": {"a b c", []string{
+			"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X? -> W", "late: a=Z<X?a,b c=X! -> W",
+		}},
+		"recovered, and others joined":  {"a b c", []string{"b=Z!a,b c=X>Z -> ", "late: b=Z!a,b c=X>Z -> Z"}},
+		"restored, the balancer starts": {"a b", []string{"a=Z<X!a b=X! -> Z"}},
+		"restored, in another order":    {"b a", []string{"b=X! -> ", "a=Z<X!a b=X! -> Z"}},
+		"restored, the old nodes first": {"a b c", []string{"b=X! c=X! -> X", "a=Z<X!a b=X! c=X! -> Z"}},
+		"restored, the new node first": {"a b c", []string{
+			"a=Z<X!a -> ", "late: a=Z<X!a -> Z", "late: b=X! c=X! -> Z", "late: a=Z<X!a b=X! c=X! -> Z",
+		}},
 		"successor is not visible at first":   {"b c", []string{"b=X>Z c=X>Z -> X", "late: a=Z<X!a b=X>Z c=X>Z -> Z"}},
 		"verified successor at a new address": {"a b c d", []string{"late: a=X>Z b=X>Z c= d=Z<X!d -> Z"}},
 
-		"restored twice":                    {"a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: -> Y", "late: a=Z<X@2!a -> Z"}},
-		"restored twice, leftovers return":  {"a b c", []string{"b=Y<X@1! c=Y<X@1! -> Y", "a=Z<X@2!a b=Y<X@1! c=Y<X@1! -> Z", "late: b=Y<X@1! c=Y<X@1! -> Z"}},
-		"an older backup is restored":       {"a b c", []string{"a=W<Y,X@2! b=W<Y,X@2! -> W", "late: a=Z<X@3!a -> Z"}},
-		"the first restore's disk returns":  {"a b c", []string{"a=Z<X@2! b=Z<X@2! -> Z", "late: a=Y<X@1!a b=Z<X@2! c=Z<X@2! -> Z"}},
-		"test copy made after the restore":  {"d a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: d=D<X@2!d a=Y<X@1! -> Y", "late: d=D<X@2!d -> Y"}},
+		"restored twice": {"a b c", []string{
+			"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: -> Y", "late: a=Z<X@2!a -> Z",
+		}},
+		"restored twice, leftovers return": {"a b c", []string{
+			"b=Y<X@1! c=Y<X@1! -> Y", "a=Z<X@2!a b=Y<X@1! c=Y<X@1! -> Z", "late: b=Y<X@1! c=Y<X@1! -> Z",
+		}},
+		"an older backup is restored":      {"a b c", []string{"a=W<Y,X@2! b=W<Y,X@2! -> W", "late: a=Z<X@3!a -> Z"}},
+		"the first restore's disk returns": {"a b c", []string{"a=Z<X@2! b=Z<X@2! -> Z", "late: a=Y<X@1!a b=Z<X@2! c=Z<X@2! -> Z"}},
+		"test copy made after the restore": {"d a b c", []string{
+			"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: d=D<X@2!d a=Y<X@1! -> Y", "late: d=D<X@2!d -> Y",
+		}},
 		"test copy made before the restore": {"d a b c", []string{"a=Y<X@2! b=Y<X@2! c=Y<X@2! -> Y", "late: d=D<X@1!d a=Y<X@2! -> Y"}},
 
 		"stray node":                    {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=X! b=X! c=S<X! -> X"}},
@@ -67,11 +83,15 @@ func TestClusterChoice(t *testing.T) {
 		"one new node, no old majority": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a,d,e b=X? -> Z"}},
 		"majority of new nodes":         {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X! b=Z<X! c=X! -> Z"}},
 
-		"copy runs alongside the original": {"d a b c", []string{"a=X! b=X! c=X! -> X", "late: d=D<X!d a=X! b=X! c=X! -> X", "late: d=D<X!d a=X? -> X", "late: d=D<X!d -> X"}},
-		"copy exists at startup":           {"d a", []string{"d=D<X!d a=X! -> X"}},
-		"a copy answers first":             {"d a", []string{"late: d=D<X!d -> D", "late: d=D<X!d a=X? -> D", "late: d=D<X!d a=X! -> X"}},
-		"only the copy has a leader":       {"d a", []string{"d=D<X!d a=X? -> D"}},
-		"a backup of a third cluster":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
+		"copy runs alongside the original": {"d a b c", []string{
+			"a=X! b=X! c=X! -> X", "late: d=D<X!d a=X! b=X! c=X! -> X", "late: d=D<X!d a=X? -> X", "late: d=D<X!d -> X",
+		}},
+		"copy exists at startup": {"d a", []string{"d=D<X!d a=X! -> X"}},
+		"a copy answers first": {"d a", []string{
+			"late: d=D<X!d -> D", "late: d=D<X!d a=X? -> D", "late: d=D<X!d a=X! -> X",
+		}},
+		"only the copy has a leader":  {"d a", []string{"d=D<X!d a=X? -> D"}},
+		"a backup of a third cluster": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var configured []Address

@@ -75,8 +75,11 @@ func TestBackendsFollowMembership(t *testing.T) {
 			{[]nodeReport{newReport("b", "b", "leader", 3, "n1@inside", "b")}, "outside b"},
 			{[]nodeReport{newReport("b", "b", "leader", 3, "b")}, "b"},
 		}},
-		"incomplete members are ignored": {"a", []step{{[]nodeReport{{testAddr("a"), healthcheck.Report{Primary: true, Members: []healthcheck.Member{
-			{ID: "a", HTTP: "a"}, {ID: "b", HTTP: "b"}, {ID: "c", Health: "c"}}}}}, "a"}}},
+		"incomplete members are ignored": {"a", []step{
+			{[]nodeReport{{testAddr("a"), healthcheck.Report{Primary: true, Members: []healthcheck.Member{
+				{ID: "a", HTTP: "a"}, {ID: "b", HTTP: "b"}, {ID: "c", Health: "c"},
+			}}}}, "a"},
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var configured []Address

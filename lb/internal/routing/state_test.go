@@ -19,14 +19,23 @@ func TestNodeStateAndReason(t *testing.T) {
 		want   State
 		reason string
 	}{
-		"up":        {Node{Report: healthcheck.Report{Ready: true, Term: 5}, Up: true}, StateUp, ""},
-		"new":       {Node{}, StateUnchecked, "no check"},
-		"down":      {Node{Report: healthcheck.Report{Reason: "/health answers 302"}}, StateDown, "/health answers 302"},
-		"refused":   {Node{Report: healthcheck.Report{Ready: true, Reason: "connection refused"}, Up: true, Suspect: true}, StateSuspect, "connection refused"},
-		"deposed":   {Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 4}, Up: true}, StateDeposed, "term 4, but another backend is the leader in term 5"},
+		"up":   {Node{Report: healthcheck.Report{Ready: true, Term: 5}, Up: true}, StateUp, ""},
+		"new":  {Node{}, StateUnchecked, "no check"},
+		"down": {Node{Report: healthcheck.Report{Reason: "/health answers 302"}}, StateDown, "/health answers 302"},
+		"refused": {
+			Node{Report: healthcheck.Report{Ready: true, Reason: "connection refused"}, Up: true, Suspect: true},
+			StateSuspect, "connection refused",
+		},
+		"deposed": {
+			Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 4}, Up: true},
+			StateDeposed, "term 4, but another backend is the leader in term 5",
+		},
 		"not ready": {Node{Report: healthcheck.Report{Reason: "no leader is known"}, Up: true}, StateUnready, "no leader is known"},
-		"no reason": {Node{Report: healthcheck.Report{Role: healthcheck.RoleCandidate, Term: 5}, Up: true}, StateUnready, "candidate in term 5"},
-		"hangs":     {Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: hung}, StateHung, "no usable response"},
+		"no reason": {
+			Node{Report: healthcheck.Report{Role: healthcheck.RoleCandidate, Term: 5}, Up: true},
+			StateUnready, "candidate in term 5",
+		},
+		"hangs": {Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: hung}, StateHung, "no usable response"},
 	} {
 		if c.in.Backend == nil {
 			c.in.Backend = &Backend{}
@@ -60,15 +69,30 @@ func TestOnlyLastingChangesAreLogged(t *testing.T) {
 		now    Condition
 		want   bool
 	}{
-		"the first check":      {loggedCondition{}, condition(0, StateDown, "a"), true},
-		"no check yet":         {loggedCondition{}, condition(0, StateUnchecked, "a"), false},
-		"still unchecked":      {loggedCondition{}, condition(logDelay, StateUnchecked, "a"), true},
-		"unchanged":            {loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-time.Hour)}, condition(time.Hour, StateDown, "a"), false},
-		"another reason":       {loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-time.Second)}, condition(time.Hour, StateDown, "b"), false},
-		"another reason later": {loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-reasonInterval)}, condition(time.Hour, StateDown, "b"), true},
-		"recovered":            {loggedCondition{condition(time.Hour, StateDown, "a"), now}, condition(0, StateUp, ""), true},
-		"an election":          {loggedCondition{condition(time.Hour, StateUp, ""), now}, condition(time.Second, StateUnready, "a"), false},
-		"long election":        {loggedCondition{condition(time.Hour, StateUp, ""), now}, condition(logDelay, StateUnready, "a"), true},
+		"the first check": {loggedCondition{}, condition(0, StateDown, "a"), true},
+		"no check yet":    {loggedCondition{}, condition(0, StateUnchecked, "a"), false},
+		"still unchecked": {loggedCondition{}, condition(logDelay, StateUnchecked, "a"), true},
+		"unchanged": {
+			loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-time.Hour)},
+			condition(time.Hour, StateDown, "a"), false,
+		},
+		"another reason": {
+			loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-time.Second)},
+			condition(time.Hour, StateDown, "b"), false,
+		},
+		"another reason later": {
+			loggedCondition{condition(time.Hour, StateDown, "a"), now.Add(-reasonInterval)},
+			condition(time.Hour, StateDown, "b"), true,
+		},
+		"recovered": {loggedCondition{condition(time.Hour, StateDown, "a"), now}, condition(0, StateUp, ""), true},
+		"an election": {
+			loggedCondition{condition(time.Hour, StateUp, ""), now},
+			condition(time.Second, StateUnready, "a"), false,
+		},
+		"long election": {
+			loggedCondition{condition(time.Hour, StateUp, ""), now},
+			condition(logDelay, StateUnready, "a"), true,
+		},
 	} {
 		if got := c.logged.shouldLog(c.now, now); got != c.want {
 			t.Errorf("%s: shouldLog = %v, want %v", name, got, c.want)
