@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptrace"
 	"os"
@@ -97,6 +98,24 @@ func clientFor(t *testing.T, cfg client.Config) *client.Client {
 		t.Fatal(err)
 	}
 	return db
+}
+
+// roomyTimeout is the shortest timeout at which a write's first withdrawal gets a full second.
+const roomyTimeout = 8 * time.Second
+
+// stalledAddress returns a URL whose TLS handshake hangs until stop is called. A write that fails
+// over to it waits out its deadline unsent. Otherwise it would keep retrying, and its outcome would
+// depend on the server answering the last attempt within a fraction of a second.
+func stalledAddress(t *testing.T) (url string, stop func()) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	stop = func() { _ = ln.Close() }
+	t.Cleanup(stop)
+	return "https://" + ln.Addr().String(), stop
 }
 
 func isBatch(r *http.Request) bool { return r.URL.Path == "/kv/batch" || r.URL.Query().Has("partial") }
@@ -378,9 +397,11 @@ func TestBatchWithFullDeduplicationTable(t *testing.T) {
 	})
 
 	// Only the first write's series already has a record.
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	stalled, _ := stalledAddress(t)
+	stalling := clientFor(t, client.Config{URLs: []string{url, stalled}})
+	ctx, cancel := context.WithTimeout(t.Context(), roomyTimeout)
 	defer cancel()
-	results := sendBatch(t, db, writer(ctx, client.Put("known", "2", 0)), adder(ctx, "new"))
+	results := sendBatch(t, stalling, writer(ctx, client.Put("known", "2", 0)), adder(ctx, "new"))
 	wantResults(t, results, "ok", "unavailable")
 	wantResults(t, sendBatch(t, clientFor(t, client.Config{URLs: []string{url}}),
 		getter(t.Context(), "known"), getter(t.Context(), "new")), "2", "not found")
@@ -465,12 +486,14 @@ func TestBatchedWritesAreWithdrawnDuringOutage(t *testing.T) {
 		return c.Do(http.MethodGet, "http://"+c.Admin+"/readyz", "").Status != http.StatusOK
 	})
 
-	db := clientFor(t, client.Config{URLs: []string{c.Front}, Timeout: harness.Patience})
-	short, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+	stalled, stop := stalledAddress(t)
+	db := clientFor(t, client.Config{URLs: []string{c.Front, stalled}, Timeout: harness.Patience})
+	short, cancel := context.WithTimeout(t.Context(), roomyTimeout)
 	defer cancel()
 	results := sendBatch(t, db, adder(short, "n"), adder(t.Context(), "n"))
 	wantResults(t, results[:1], "unavailable")
 
+	stop()
 	c.Nodes[0].Start()
 	wantResults(t, results[1:], "1")
 }
