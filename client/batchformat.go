@@ -56,7 +56,7 @@ func (writeFormat) combine(calls []*batchedCall) request {
 		// The form must match the call's own request, or a retry would count as a different write.
 		object := call.body
 		if call.method != http.MethodPost {
-			object = call.op.element()
+			object = plainElement(call.op)
 		}
 		parts = append(parts, opening, call.idempotencyKey, `",`, object[1:])
 		opening = `,{"idempotency_key":"`
@@ -72,18 +72,40 @@ func (writeFormat) combine(calls []*batchedCall) request {
 	}
 }
 
-func (writeFormat) split(resp response, calls []*batchedCall) error {
-	var body struct{ Results []writeResult }
-	body.Results = make([]writeResult, 0, len(calls))
-	if err := json.Unmarshal(resp.body, &body); err != nil {
-		return unexpected("no JSON")
+// plainElement is like op.element for a plain PUT or DELETE, whose key never needs escaping. It
+// avoids base64 where it can, because nodes parse unescaped text without copying it.
+func plainElement(op Op) string {
+	if op.name != "put" || op.ttl != 0 || needsEscaping(op.value) {
+		return op.element()
 	}
-	if len(body.Results) != len(calls) {
+	return `{"put":"` + op.key + `","value":"` + op.value + `"}`
+}
+
+func needsEscaping(text string) bool {
+	for _, c := range []byte(text) {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' {
+			return true
+		}
+	}
+	return false
+}
+
+func (writeFormat) split(resp response, calls []*batchedCall) error {
+	results, ok := scanPutResults(string(resp.body), len(calls))
+	if !ok {
+		var body struct{ Results []writeResult }
+		body.Results = make([]writeResult, 0, len(calls))
+		if err := json.Unmarshal(resp.body, &body); err != nil {
+			return unexpected("no JSON")
+		}
+		results = body.Results
+	}
+	if len(results) != len(calls) {
 		return unexpected("wrong number of results")
 	}
 
 	for i, call := range calls {
-		own := body.Results[i].response(resp)
+		own := results[i].response(resp)
 		switch {
 		case own.status == http.StatusOK:
 			call.resp = own
@@ -94,6 +116,25 @@ func (writeFormat) split(resp response, calls []*batchedCall) error {
 		}
 	}
 	return nil
+}
+
+// scanPutResults decodes the response to n successful puts, exactly as nodes format it, and reports
+// false for anything else. It is faster than package json, for which all n callers would wait.
+func scanPutResults(body string, n int) ([]writeResult, bool) {
+	const success = "\n" + `{"status":200,"etag":"\"`
+
+	results := make([]writeResult, n)
+	opening := `{"results":[` + success
+	for i := range results {
+		rest, ok := strings.CutPrefix(body, opening)
+		if !ok {
+			return nil, false
+		}
+		body = strings.TrimLeft(rest, "0123456789")
+		results[i] = writeResult{Status: http.StatusOK, ETag: rest[:len(rest)-len(body)]}
+		opening = `\""},` + success
+	}
+	return results, body == `\""}`+"\n]}\n"
 }
 
 // writeResult is an element of the response to POST /kv/batch.

@@ -7,7 +7,10 @@ import (
 	"time"
 )
 
-var DialFirst = dialFirst
+var (
+	DialFirst      = dialFirst
+	ScanPutResults = scanPutResults
+)
 
 // HoldBatches makes an idle client batch every eligible call, and keeps its next batches open until
 // release is called. waiting returns the number of calls in them.

@@ -1,0 +1,48 @@
+package client_test
+
+import (
+	"fmt"
+	"net/http"
+	"testing"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// The response is lost, so each put must also match its retry, which is encoded differently.
+func TestBatchedPutsPreserveValues(t *testing.T) {
+	t.Parallel()
+	f := newBatchFixture(t, node.Config{})
+	values := []string{"plain <text>", `"`, `\n`, "\n", "é", "\xff"}
+	var callers []caller
+	for i, value := range values {
+		callers = append(callers, writer(t.Context(), f.put(fmt.Sprint("ok/", i), value)))
+	}
+
+	for _, batches := range []fate{forward, loseResponse} {
+		results := sendBatch(t, f.client(batches), callers...)
+		for i, want := range values {
+			wantResults(t, results[i:i+1], "ok")
+			if got := f.get(fmt.Sprint("ok/", i)).Value; got != want {
+				t.Errorf("value = %q, want %q", got, want)
+			}
+		}
+	}
+	f.wantAlone(int32(len(values)))
+}
+
+// If nodes changed their formatting, the client would silently fall back to package json.
+func TestScanPutResultsMatchesNodeFormat(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{Nodes: 1})
+	body := c.Do(http.MethodPost, "http://"+c.Front+"/kv/batch", `{"writes":[
+		{"idempotency_key":"1","put":"a","value":"1"},
+		{"idempotency_key":"2","put":"b","value":"2"}]}`).Body
+
+	for n, want := range map[int]bool{1: false, 2: true, 3: false} {
+		if _, got := client.ScanPutResults(body, n); got != want {
+			t.Errorf("scanPutResults(%q, %d) = %t, want %t", body, n, got, want)
+		}
+	}
+}
