@@ -64,6 +64,9 @@ func (b *batcher) send(ctx context.Context, c *Client, r request) (response, err
 	start := time.Now()
 	call := &batchedCall{request: r}
 	shared := b.join(c, call)
+	if r.series != nil {
+		r.series.batchDone = shared.done
+	}
 	first := firstAttempt{server: shared.server, start: start}
 	first.resp.silentSince = start
 

@@ -1,12 +1,14 @@
 package client_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/dengine/dengine/client"
 	"github.com/dengine/dengine/node"
 )
 
@@ -58,4 +60,36 @@ func TestSmallReadDoesNotWaitForManyLargeValues(t *testing.T) {
 
 	wantResults(t, sendBatch(t, f.client(forward), callers...), want...)
 	f.wantAlone(12) // only eight of the large values fit in the response
+}
+
+// The keys are rewritten in the order of cancellation, so the most recently used series is always
+// the wrong one. This test is not parallel, because other tests share the process-wide pool.
+func TestCancelledWritesCannotOverwriteLaterWrites(t *testing.T) {
+	f := newBatchFixture(t, node.Config{})
+	db, arrived, resume := f.gatedClient()
+	var callers []caller
+	var cancels []context.CancelFunc
+	for _, key := range []string{"ok/put", "ok/txn", "ok/dir/a", "ok/unrelated"} {
+		ctx, cancel := context.WithCancel(t.Context())
+		callers = append(callers, writer(ctx, f.put(key, "old")))
+		cancels = append(cancels, cancel)
+	}
+	results := sendBatch(t, db, append(callers, adder(t.Context(), "ok/n"))...)
+
+	<-arrived
+	for i, cancel := range cancels {
+		cancel()
+		wantResults(t, results[i:i+1], "unknown")
+	}
+	f.do(f.put("ok/put", "new"))
+	f.do(f.put("ok/other", "new"), f.put("ok/txn", "new"))
+	f.do(client.DeletePrefix("ok/dir/"))
+
+	resume()
+	wantResults(t, results[len(cancels):], "1")
+	for key, want := range map[string]string{"ok/put": "new", "ok/txn": "new", "ok/dir/a": "not found"} {
+		if got := getter(t.Context(), key)(f.other); got != want {
+			t.Errorf("Get(%q) = %q, want %q", key, got, want)
+		}
+	}
 }

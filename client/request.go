@@ -30,6 +30,7 @@ type request struct {
 	body           string // JSON for a POST
 	isWrite        bool
 	idempotencyKey string            // the same for all attempts; may be empty
+	series         *series           // the source of idempotencyKey, if any
 	ifNoneMatch    uint64            // an ETag, or 0
 	wait           time.Duration     // how long the server may wait for a change
 	deadline       time.Time         // for all attempts; if zero, the client's timeout applies

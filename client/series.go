@@ -3,15 +3,18 @@ package client
 import (
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 )
 
 // series generates idempotency keys for consecutive writes. The cluster remembers only the last write
 // in a series, so a series must have at most one write in flight.
 type series struct {
-	id     string
-	number uint64 // of the last write
+	id        string
+	number    uint64          // of the last write
+	batchDone <-chan struct{} // set by the batcher if the current write joins a batch
 }
 
 // nextKey returns the idempotency key for a new write. Its random suffix distinguishes the write from
@@ -24,18 +27,42 @@ func (s *series) nextKey() string {
 // seriesPool holds the idle series. A sync.Pool would drop them during garbage collection, and each new
 // series takes up space in the cluster.
 type seriesPool struct {
-	mu   sync.Mutex
-	idle []*series
+	mu       sync.Mutex
+	idle     []*series
+	reserved []reservation // oldest first
+}
+
+// reservation holds the series of an abandoned write whose batch is still in flight. It is kept for
+// the next write to the same key, which then cannot be overwritten by the abandoned one.
+type reservation struct {
+	series    *series
+	ops       []Op
+	batchDone <-chan struct{}
 }
 
 // idleSeries is process-wide, so series are reused even if an application creates a Client for each
 // write.
 var idleSeries seriesPool
 
-// take returns the series that was used last, or a new one.
-func (p *seriesPool) take() *series {
+// take returns a series for ops: one that is reserved for any of their keys, or else the one that
+// was used last, or a new one.
+func (p *seriesPool) take(ops []Op) *series {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
+	for i, r := range slices.Backward(p.reserved) {
+		if overlap(r.ops, ops) {
+			p.reserved = slices.Delete(p.reserved, i, i+1)
+			return r.series
+		}
+		select {
+		case <-r.batchDone:
+			p.reserved = slices.Delete(p.reserved, i, i+1)
+			p.idle = append(p.idle, r.series)
+		default:
+		}
+	}
+
 	if len(p.idle) == 0 {
 		return &series{id: rand.Text()}
 	}
@@ -47,11 +74,37 @@ func (p *seriesPool) take() *series {
 // put returns a series to the pool after its write has finished with err. That includes an unknown
 // outcome, so that an outage does not create new series: the next write makes the cluster refuse late
 // copies.
-func (p *seriesPool) put(s *series, err error) {
+func (p *seriesPool) put(s *series, ops []Op, err error) {
 	if refused, ok := errors.AsType[*Error](err); ok && refused.Code == "idempotency_key_reused" {
 		return // a clone of this process uses the series too
 	}
+	batchDone := s.batchDone
+	s.batchDone = nil
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if batchDone != nil && errors.Is(err, ErrOutcomeUnknown) {
+		p.reserved = append(p.reserved, reservation{s, slices.Clone(ops), batchDone})
+		return
+	}
 	p.idle = append(p.idle, s)
+}
+
+// overlap reports whether two transactions write a common key.
+func overlap(a, b []Op) bool {
+	for _, x := range a {
+		for _, y := range b {
+			if x.name != "key" && y.name != "key" && (x.covers(y.key) || y.covers(x.key)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (op Op) covers(key string) bool {
+	if op.name == "delete_prefix" {
+		return strings.HasPrefix(key, op.key)
+	}
+	return key == op.key
 }

@@ -134,9 +134,9 @@ func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
 // For bulk imports, pass hundreds of writes to each call. This uses far less CPU time per write than
 // calling [Client.Put] for each one.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
-	s := idleSeries.take()
-	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey(), batcher: c.writes}, ops...)
-	idleSeries.put(s, err)
+	s := idleSeries.take(ops)
+	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey(), series: s, batcher: c.writes}, ops...)
+	idleSeries.put(s, ops, err)
 	return results, err
 }
 
