@@ -43,7 +43,7 @@ QUICK = $(filter-out $(shell $(GO) list $(SLOW)),$(shell $(GO) list ./...))
 # The README's walk-through, the checks that keep the docs current, and the main simulator scenarios.
 ESSENTIAL_PACKAGES := ./test/e2e ./test/rules ./node/internal/consensus/sim
 ESSENTIAL := TestREADME TestReferenceOfSettings TestReferenceOfCommands TestReferenceOfMetrics \
-	TestImports TestLayers TestLinks TestDocumentsNameWhatExists \
+	TestImports TestLayers TestLinks TestDocumentsNameWhatExists TestRunPatternsMatchExistingTests \
 	TestKilledLeaderStallsBriefly TestSilentLeaderStallsBriefly TestStoppedLeaderStallsBriefly TestMajorityElectsAtOnce \
 	TestRepeatedWriteGetsItsResult TestForwardingAcrossLeaders TestLinearizableReads TestLeaderWithHungDiskIsDeposed \
 	TestRestartKeepsIdentityAndData TestEmptiedNodeComesBack TestRecoverFromLostMajority TestFenceOutlastsARestart
