@@ -19,7 +19,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
-      # Root can install the optional programs, and run the tests with network namespaces and full disks.
+      # Root is needed to install optional dependencies and to test with network namespaces and full disks.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
   lint:

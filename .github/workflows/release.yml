@@ -19,7 +19,7 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
-      - name: Check that the tag names the version of the programs
+      - name: Check that the tag matches the version
         run: test "$GITHUB_REF_NAME" = "v$(cat internal/program/buildinfo/VERSION)"
       - run: make dist
       - name: Run the tests as root, in a copy
@@ -27,7 +27,7 @@ jobs:
           git clone . "$RUNNER_TEMP/copy"
           sudo --preserve-env env "PATH=$PATH" "$RUNNER_TEMP/copy/.ci/run"
           make lint
-      - name: Create a draft of the release
+      - name: Create a draft release
         env:
           GH_TOKEN: ${{ github.token }}
         run: |

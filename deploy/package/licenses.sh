@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 go=${GO:-go}
 
-# licence prints the licence files below a directory.
+# licence prints the licence files under a directory.
 licence() {
 	local name=$1 directory=$2 files
 	files=$(cd "$directory" && find . -type f \( -iname 'LICENSE*' -o -iname 'COPYING*' -o -iname 'NOTICE*' -o -iname 'PATENTS*' \) -printf '%P\n' | LC_ALL=C sort)

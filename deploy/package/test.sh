@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 command -v mmdebstrap >/dev/null || { echo "mmdebstrap not found; run apt-get install mmdebstrap" >&2; exit 1; }
 dir=$(mktemp -d)
 clean() {
-	for _ in 1 2 3 4 5; do # the last processes of the hosts may still be stopping
+	for _ in 1 2 3 4 5; do # processes on the test hosts may still be exiting
 		find /sys/fs/cgroup -depth -type d -path '*/dengine-test-*' -exec rmdir {} + && break
 		sleep 1
 	done

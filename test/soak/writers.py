@@ -1,4 +1,4 @@
-"""Forks into writers that add to a counter until their standard input ends. Each prints its number of writes."""
+"""Forks writers that increment a counter until stdin is closed, then print their write counts."""
 
 import os
 import select
@@ -8,7 +8,7 @@ import dengine
 
 urls, counter, count = sys.argv[1:]
 db = dengine.Client(urls)
-db.add(counter, 0)  # the children inherit a series and a connection, and must use neither
+db.add(counter, 0)  # create a series and a connection, which the children must not reuse
 children = []
 for _ in range(int(count) - 1):
     child = os.fork()
