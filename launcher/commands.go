@@ -16,8 +16,6 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// The functions in this file send commands to a running cluster, and write its response to out.
-
 const (
 	watchInterval = time.Second
 	waitInterval  = 100 * time.Millisecond
@@ -52,6 +50,7 @@ func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string,
 	if err != nil {
 		return cfg.explain(ctx, err)
 	}
+
 	return cfg.writeMessage(out, message)
 }
 
@@ -68,6 +67,7 @@ func (c Config) writeMessage(out io.Writer, message string) error {
 func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) error {
 	waiting, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+
 	tick := time.Tick(waitInterval)
 	missing := errors.New("no response")
 	for {
@@ -88,6 +88,7 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 		case waiting.Err() == nil:
 			missing = err
 		}
+
 		select {
 		case <-tick:
 		case <-waiting.Done():
@@ -99,11 +100,12 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 	}
 }
 
-// Probe returns an error unless /readyz at addr returns 200. The server does not have to have been
-// started by Run.
+// Probe returns an error unless /readyz at addr returns 200. It also works with servers that Run
+// did not start.
 func Probe(addr string) error {
 	client := noretry.Client{Addr: addr, Timeout: 5 * time.Second}
 	defer client.Close()
+
 	r, err := client.Do(http.MethodGet, "/readyz", nil)
 	if err == nil && !r.OK() {
 		return fmt.Errorf("%s is not ready: %s", addr, r.Body)
@@ -125,6 +127,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 	if ctx == nil {
 		return errNoContext
 	}
+
 	tick := time.Tick(watchInterval)
 	return cfg.withClient(ctx, func(c *control.Client) error {
 		for before := clearScreen; ; before = "" {
@@ -136,6 +139,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 			if err != nil && !errors.Is(err, ErrNoWrites) {
 				return err
 			}
+
 			text := frame.String()
 			if isTerminal(out) {
 				text = before + overwrite(text)
@@ -143,6 +147,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 			if _, err := io.WriteString(out, text); err != nil {
 				return err
 			}
+
 			select {
 			case <-tick:
 			case <-ctx.Done():
@@ -151,12 +156,14 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 	})
 }
 
-// writeStatus writes the status once. indent applies to JSON; if it is empty, the JSON is one line.
+// writeStatus fetches and prints the status once. JSON output is indented with indent, or written
+// on a single line if indent is empty.
 func (c Config) writeStatus(ctx context.Context, client *control.Client, out io.Writer, text report.Text, indent string) error {
 	s, err := client.Status(ctx)
 	if err != nil {
 		return err
 	}
+
 	if c.JSON {
 		enc := json.NewEncoder(out)
 		enc.SetIndent("", indent)

@@ -30,14 +30,15 @@ func TestInvalidConfig(t *testing.T) {
 		cfg := DefaultConfig()
 		tc.change(&cfg)
 		if _, err := cfg.options(); err == nil || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("%q does not say %q", err, tc.says)
+			t.Errorf("options() error = %v, want it to contain %q", err, tc.says)
 		}
 	}
+
 	cfg := DefaultConfig()
 	cfg.NodeCommand = "true"
 	cfg.LBBin = "sh"
 	if _, err := cfg.options(); err != nil {
-		t.Errorf("the defaults: got %v, want no error", err)
+		t.Errorf("options() with the default config: %v", err)
 	}
 }
 
@@ -50,6 +51,7 @@ func TestFindProgram(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	path, err := findProgram("dengine-lb", exe, "--lb-bin", "")
 	if err != nil || path != beside {
 		t.Errorf("beside the program: got %q, %v, want %q", path, err, beside)
@@ -75,7 +77,7 @@ func TestShell(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{"./bin/x-y_1": "./bin/x-y_1", "a b": "'a b'", "it's": `'it'\''s'`, "": "''", "$x": "'$x'"} {
 		if got := plan.QuoteShell(in); got != want {
-			t.Errorf("%q: %s, want %s", in, got, want)
+			t.Errorf("QuoteShell(%q) = %s, want %s", in, got, want)
 		}
 	}
 }

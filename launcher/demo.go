@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	demoPause = 3 * time.Second // before each kill, and before each restart
-	demoRate  = 400             // requests per second: enough to notice every fault, and little for a small machine
+	demoPause = 3 * time.Second // delay before each kill and each restart
+	demoRate  = 400             // requests per second; enough to catch every fault without overloading a small machine
 )
 
 // Demo starts a cluster, kills the leader several times while clients are reading and writing, and
@@ -28,27 +28,33 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	if kills < 1 {
 		return fmt.Errorf("%d kills: must be at least 1", kills)
 	}
+
 	if cfg.NodeCommand != "" {
-		cfg.NodeArgs = append(slices.Clone(cfg.NodeArgs), "--kv-api") // the clients use /kv, and the data is temporary
+		cfg.NodeArgs = append(slices.Clone(cfg.NodeArgs), "--kv-api")
+		// The load generator needs /kv. Exposing it is harmless because the data is temporary.
 	}
 	cfg.DataDir = ""
 	cfg.Restore = ""
+
 	balancers := []string{plan.Dengine}
 	_, haproxyErr := findHAProxy()
 	if haproxyErr == nil {
 		balancers = append(balancers, plan.HAProxy, plan.PlainHAProxy)
 	}
+
 	l := DefaultLoadConfig()
 	l.Rate = demoRate
 	times := "once"
 	if kills > 1 {
 		times = fmt.Sprintf("%d times", kills)
 	}
+
 	var columns []report.DemoColumn
 	for _, balancer := range balancers {
 		cfg.Balancer = balancer
 		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy (best)", plan.PlainHAProxy: "HAProxy (plain)"}[balancer]
-		fmt.Fprintf(out, "%d clients are writing and reading through %s while the leader is killed %s:\n", l.Writers+l.Readers, title, times)
+		fmt.Fprintf(out, "%d clients are writing and reading through %s while the leader is killed %s:\n",
+			l.Writers+l.Readers, title, times)
 		total, err := demo(ctx, cfg, l.profile(), kills, out, log)
 		if err != nil || ctx.Err() != nil {
 			return err
@@ -56,6 +62,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		columns = append(columns, report.DemoColumn{Title: title, Figures: total})
 		fmt.Fprintln(out)
 	}
+
 	err := report.WriteDemo(out, columns)
 	if err == nil && haproxyErr != nil {
 		_, err = fmt.Fprintln(out, "\nInstall HAProxy and run the demo again to compare how it handles the same faults.")
@@ -63,7 +70,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	return err
 }
 
-// demo runs one cluster from start to end, and returns what the clients noticed.
+// runDemo runs the demo against a fresh cluster and returns the client statistics.
 func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Writer, log *zap.Logger) (total load.Figures, err error) {
 	text := cfg.text(out)
 	ready := make(chan *report.Status, 1)
@@ -72,19 +79,22 @@ func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Wri
 		case report.EventReady:
 			ready <- e.Status
 		case report.EventLeader, report.EventNoLeader:
-			_ = text.WriteEvent(out, e) // if out is broken, the table at the end fails as well
+			_ = text.WriteEvent(out, e) // a broken writer is reported when we print the final table
 		}
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() { ended <- Run(ctx, cfg, io.Discard, log) }()
+
 	var s *report.Status
 	select {
 	case s = <-ready:
 	case err := <-ended:
 		return total, err
 	}
+
 	cfg.DataDir = s.Dir
 	encryption, err := clientTLS(s.Certs, "")
 	client, findErr := cfg.client(ctx)
@@ -98,14 +108,15 @@ func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Wri
 		total, checkErr = clients.Stop(verifyTimeout(err))
 		err = cmp.Or(err, checkErr)
 	}
-	if ctx.Err() != nil { // Ctrl-C
+	if ctx.Err() != nil { // Ctrl-C is not an error
 		err = nil
 	}
+
 	cancel()
 	return total, errors.Join(err, <-ended)
 }
 
-// killLeader kills the leader, writes what the clients noticed, and starts the node again.
+// killLeader kills the leader, prints the impact on the clients and restarts the node.
 func killLeader(ctx context.Context, client *control.Client, clients *load.Load, out io.Writer) error {
 	pause := func() {
 		select {
@@ -113,8 +124,10 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 		case <-ctx.Done():
 		}
 	}
+
 	pause()
-	clients.Second() // discard the figures from before the kill
+	clients.Second() // discard the stats collected before the kill
+
 	s, err := client.Status(ctx)
 	if err != nil {
 		return err
@@ -125,10 +138,12 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 	if _, err := client.Send(ctx, "kill", []string{s.Leader}, 0); err != nil {
 		return err
 	}
+
 	pause()
 	if err := report.WriteFaultResult(out, clients.Second()); err != nil {
 		return err
 	}
+
 	_, err = client.Send(ctx, "start", []string{s.Leader}, 0)
 	return err
 }

@@ -17,18 +17,21 @@ import (
 func TestSecondRun(t *testing.T) {
 	t.Parallel()
 	c := up(t, func(cfg *launcher.Config) { cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data") })
+
 	err := run(t, c.cfg).waitEnd()
 	if err == nil || !strings.Contains(err.Error(), "in use by another process") || !strings.Contains(err.Error(), "pid "+itoa(os.Getpid())) {
 		t.Errorf("the same socket: got %v, want an error that it is in use by pid %d", err, os.Getpid())
 	}
+
 	other := config(t)
 	other.DataDir = c.cfg.DataDir
 	err = run(t, other).waitEnd()
 	if err == nil || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("the same data directory: got %v, want an error that it is in use", err)
 	}
+
 	if c.hasEnded() {
-		t.Error("the first one has ended")
+		t.Error("the first cluster stopped, want it to keep running")
 	}
 	c.leader()
 }
@@ -41,6 +44,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 	})
 	c.cancel()
 	c.waitEnd()
+
 	for change, says := range map[*launcher.Config]string{
 		{Nodes: 3, PortOffset: c.cfg.PortOffset}: "contains a cluster of 5 nodes, not 3",
 		{PortOffset: new(*c.cfg.PortOffset + 1)}: "contains a cluster with --port-offset " + itoa(*c.cfg.PortOffset),
@@ -51,6 +55,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 			t.Errorf("%v does not say %q", err, says)
 		}
 	}
+
 	inside := c.cfg
 	inside.DataDir = t.TempDir()
 	if err := os.WriteFile(filepath.Join(inside.DataDir, "node.json"), nil, 0o600); err != nil {
@@ -59,29 +64,31 @@ func TestDataDirectoryRemembers(t *testing.T) {
 	if err := run(t, inside).waitEnd(); err == nil || !strings.Contains(err.Error(), "of a single node") {
 		t.Errorf("in a node's directory: got %v, want an error that it is of a single node", err)
 	}
+
 	cfg := c.cfg
-	cfg.Nodes = 0 // as remembered
+	cfg.Nodes = 0 // use the saved size
 	again := run(t, cfg)
-	harness.Until(t, "it is ready or has ended", func() bool {
+	harness.Until(t, "the cluster is ready or has stopped", func() bool {
 		_, ready := again.events.first(0, report.EventReady)
 		return ready || again.hasEnded()
 	})
 	if again.hasEnded() {
-		t.Fatalf("second start: Run ended with %v, want a ready cluster", again.err)
+		t.Fatalf("second Run returned %v, want a ready cluster", again.err)
 	}
+
 	if s := again.status(); len(s.Nodes) != 5 || s.Temporary || s.Dir != c.cfg.DataDir {
 		t.Errorf("status = %+v, want 5 nodes in the kept directory %s", s, c.cfg.DataDir)
 	}
 }
 
-// The next run removes the temporary directory and the socket of a killed run.
+// A killed launcher leaves its temporary directory and socket behind. The next run cleans them up.
 func TestLeftoversOfAKilledRun(t *testing.T) {
 	t.Parallel()
 	left, kept, named := "", "", ""
 	c := up(t, func(cfg *launcher.Config) {
 		left = filepath.Join(cfg.TempDir, "dengine-up-123")
 		kept = filepath.Join(cfg.TempDir, "dengine-up-notes")
-		named = filepath.Join(cfg.TempDir, "dengine-up-mine") // chosen with --data-dir for a killed run
+		named = filepath.Join(cfg.TempDir, "dengine-up-mine") // the --data-dir of a killed launcher
 		for _, dir := range []string{left, kept, named} {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
@@ -92,6 +99,7 @@ func TestLeftoversOfAKilledRun(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		l, err := net.Listen("unix", cfg.Socket)
 		if err != nil {
 			t.Fatal(err)
@@ -99,21 +107,23 @@ func TestLeftoversOfAKilledRun(t *testing.T) {
 		l.(*net.UnixListener).SetUnlinkOnClose(false)
 		l.Close()
 	})
+
 	if _, err := os.Stat(left); !errors.Is(err, os.ErrNotExist) {
-		t.Error("the directory of the killed run is left")
+		t.Error("the stale temporary directory was not removed")
 	}
 	if _, err := os.Stat(kept); err != nil {
-		t.Error("a directory of another program was removed")
+		t.Error("an unrelated directory was removed")
 	}
 	if _, err := os.Stat(filepath.Join(named, "precious")); err != nil {
-		t.Error("a directory chosen with --data-dir was removed")
+		t.Error("a directory specified with --data-dir was removed")
 	}
 	os.RemoveAll(kept)
 	os.RemoveAll(named)
-	// The directory of a running cluster is not removed.
+
+	// A running cluster's directory must be left alone.
 	other := up(t, func(cfg *launcher.Config) { cfg.TempDir = c.cfg.TempDir })
 	if _, err := os.Stat(c.status().Dir); err != nil {
-		t.Errorf("the directory of a running one was removed: %v", err)
+		t.Errorf("a running cluster's directory was removed: %v", err)
 	}
 	other.cancel()
 	other.waitEnd()
@@ -125,12 +135,14 @@ func TestOtherFileAtTheSocketPath(t *testing.T) {
 	if err := os.WriteFile(cfg.Socket, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "file exists") {
 		t.Errorf("Run gives %v, want an error that the file exists", err)
 	}
 	if read(t, cfg.Socket) != "precious" {
-		t.Error("the file was overwritten")
+		t.Error("the file at the socket path was overwritten")
 	}
+
 	if err := os.Chmod(filepath.Dir(cfg.Socket), 0o777); err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +151,6 @@ func TestOtherFileAtTheSocketPath(t *testing.T) {
 	}
 }
 
-// A start that fails because ports are taken does not bind the directory to these ports.
 func TestRefusedStartIsNotRemembered(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
@@ -149,13 +160,15 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Fatalf("Run gives %v, want an error about something in use", err)
 	}
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, "dengine-up.json")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the directory remembers the failed start (%v)", err)
+		t.Errorf("Stat(dengine-up.json) after a failed start = %v, want ErrNotExist", err)
 	}
-	// If the directory already has a cluster, the error does not suggest other ports.
+
+	// An existing cluster cannot change its ports, so the error must not suggest that.
 	memory := fmt.Sprintf(`{"names":["n1","n2","n3"],"port_offset":%d}`, *cfg.PortOffset)
 	if err := os.WriteFile(filepath.Join(cfg.DataDir, "dengine-up.json"), []byte(memory), 0o600); err != nil {
 		t.Fatal(err)

@@ -20,8 +20,8 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// listTimeout limits the time for a list of running clusters. A cluster that has just been started
-// may not answer yet.
+// listTimeout bounds the status queries in listRunning, since a cluster that is still starting up
+// may not respond.
 const listTimeout = 10 * time.Second
 
 var (
@@ -78,8 +78,8 @@ func findByDir(ctx context.Context, dir string) []string {
 	return found
 }
 
-// withClient calls command with a client for the selected cluster. Its errors say what the user can
-// do.
+// withClient calls fn with a client for the selected cluster, and adds a suggested fix to any
+// error.
 func (c Config) withClient(ctx context.Context, command func(*control.Client) error) error {
 	client, err := c.client(ctx)
 	if err == nil {
@@ -88,7 +88,8 @@ func (c Config) withClient(ctx context.Context, command func(*control.Client) er
 	return c.explain(ctx, err)
 }
 
-// explain adds to an error what the user can do, and which clusters are running.
+// explain adds a suggested fix to err. If the cluster could not be found, it also lists the running
+// ones.
 func (c Config) explain(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
@@ -105,8 +106,9 @@ func (c Config) explain(ctx context.Context, err error) error {
 	return fmt.Errorf("%w%s", err, describeRunning(ctx))
 }
 
-// explainLocked suggests a command if err means that another cluster has the ports, the data
-// directory or the socket link. dirUsable says whether that command can keep its --data-dir.
+// explainLocked suggests an alternative command if err means that another cluster is using the
+// ports, data directory or socket symlink. The suggestion keeps --data-dir only if dirUsable is
+// true.
 func (c Config) explainLocked(ctx context.Context, err error, o plan.Options, dirUsable bool) error {
 	if !errors.Is(err, filelock.ErrLocked) {
 		return err
@@ -181,14 +183,14 @@ func (c Config) selection() string {
 	return cmp.Or(plan.QuoteShell(c.flags()...), "user id "+strconv.Itoa(os.Getuid()))
 }
 
-// command returns how the user calls dengine-up for this cluster, for the commands in the output.
-// One flag selects the cluster.
+// command returns the prefix for suggested commands: the dengine-up executable, followed by at most
+// one flag to select this cluster.
 func (c Config) command() string {
 	flags := c.flags()
 	return c.commandLine(flags[:min(2, len(flags))])
 }
 
-// commandLine returns the call of dengine-up with these flags, quoted for a shell.
+// commandLine returns a shell-quoted dengine-up command with the given flags.
 func (c Config) commandLine(flags []string) string {
 	return plan.QuoteShell(append([]string{c.Program}, flags...)...)
 }

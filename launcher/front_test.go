@@ -23,15 +23,18 @@ func TestHAProxyInFront(t *testing.T) {
 	if err != nil {
 		harness.Skip(t, err)
 	}
+
 	c := up(t, func(cfg *launcher.Config) { cfg.Balancer = "haproxy" })
 	s := c.status()
 	if s.Balancer.Kind != "haproxy" {
 		t.Errorf("balancer = %+v, want haproxy", s.Balancer)
 	}
+
 	file := filepath.Join(s.Dir, "haproxy.cfg")
 	if out, err := exec.Command(haproxy, "-c", "-f", file).CombinedOutput(); err != nil || bytes.Contains(out, []byte("WARNING")) {
 		t.Errorf("haproxy -c: got %v, want no error and no warning:\n%s", err, out)
 	}
+
 	c.do("kill", "leader")
 	harness.Until(t, "a write succeeds after a failover", func() bool {
 		resp, err := http.Post("http://"+s.Balancer.HTTP+"/kv", "application/json", strings.NewReader(`{"key":"a","value":"b"}`))
@@ -68,7 +71,7 @@ func TestNoBalancer(t *testing.T) {
 	c.refused("kill", "lb", `unknown process "lb"`)
 }
 
-// Clients know only the balancer, so status and wait fail while it cannot serve them.
+// Clients only connect through the balancer, so status and wait must fail while it is unavailable.
 func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
 	t.Parallel()
 	c := up(t, func(cfg *launcher.Config) { cfg.Nodes = 1 })
@@ -80,20 +83,21 @@ func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
 			t.Errorf("status: got %v, %s, want ErrNoWrites and the reason %q", err, &out, reason)
 		}
 		if launcher.Wait(t.Context(), c.cfg, io.Discard, 200*time.Millisecond) == nil {
-			t.Errorf("wait succeeded, want an error because of %q", reason)
+			t.Errorf("Wait succeeded although the balancer is unavailable (%s)", reason)
 		}
 	}
+
 	c.do("kill", "lb")
 	fails("its state is killed")
 	c.do("start", "lb")
 
 	balancer := c.status().Balancer
-	_ = syscall.Kill(balancer.PID, syscall.SIGSTOP) // the launcher does not learn of this pause
+	_ = syscall.Kill(balancer.PID, syscall.SIGSTOP) // pause it without telling the launcher
 	harness.Until(t, "the balancer is paused", func() bool { return process.IsStopped(balancer.PID) })
 	fails("did not respond")
 	_ = syscall.Kill(balancer.PID, syscall.SIGCONT)
 	if err := launcher.Wait(t.Context(), c.cfg, io.Discard, deadline); err != nil {
-		t.Errorf("wait after the pause: %v", err)
+		t.Errorf("Wait after resuming the balancer: %v", err)
 	}
 
 	resp, err := http.Post("http://"+balancer.Admin+"/drain", "", nil)

@@ -25,12 +25,15 @@ type LoadConfig struct {
 	Rate    int           // total requests per second; zero means no limit
 	Path    string        // if set, Load only sends GET requests for this path, which works with any service
 	For     time.Duration // how long to run; if zero, until the context is done
+
 	// At is the HOST:PORT to send requests to. It defaults to the running cluster's balancer, or its
 	// leader if there is no balancer.
 	At string
+
 	// Certs is the directory containing ca.crt, for TLS. It defaults to the running cluster's
 	// certificate directory, if any.
 	Certs string
+
 	Token string // optional token to send with each request
 }
 
@@ -63,15 +66,18 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	if l.For < 0 {
 		return fmt.Errorf("--for %v: must not be negative", l.For)
 	}
+
 	addr, encryption, status, err := cfg.loadTarget(ctx, l)
 	if err != nil {
 		return err
 	}
+
 	if l.For > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, l.For)
 		defer cancel()
 	}
+
 	text := cfg.text(out)
 	began := time.Now()
 	if !cfg.JSON {
@@ -79,6 +85,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 			return err
 		}
 	}
+
 	clients := load.Start(addr, encryption, l.profile())
 	err = everySecond(ctx, status, func(before, now report.Status) error {
 		f := clients.Second()
@@ -88,6 +95,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		}
 		return text.WriteLoad(out, time.Now(), f, changes)
 	})
+
 	lasted := time.Since(began)
 	total, checkErr := clients.Stop(verifyTimeout(err))
 	switch {
@@ -98,6 +106,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	case checkErr != nil:
 		return checkErr
 	}
+
 	if cfg.JSON {
 		err = report.EncodeLoad(out, time.Now(), lasted, total, nil)
 	} else {
@@ -111,9 +120,8 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 
 type statusFunc func(context.Context) (report.Status, error)
 
-// loadTarget returns the address for clients, the configuration for TLS or nil, and a function that
-// returns the status of the cluster there. The status of a cluster that is given by its address is
-// always empty.
+// loadTarget returns the address to send requests to, its TLS configuration (if any) and a function
+// that fetches the cluster's status. If l.At is set, that function always returns an empty status.
 func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encryption *tls.Config, status statusFunc, err error) {
 	if l.At != "" {
 		host, _, err := net.SplitHostPort(l.At)
@@ -123,16 +131,19 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 		encryption, err = clientTLS(l.Certs, host)
 		return l.At, encryption, func(context.Context) (s report.Status, err error) { return s, nil }, err
 	}
+
 	err = c.withClient(ctx, func(client *control.Client) error {
 		status = client.Status
 		s, err := status(ctx)
 		if err != nil {
 			return err
 		}
+
 		addr = s.API()
 		if addr == "" {
 			return errors.New("the cluster has no balancer and currently no leader; try again, or specify an address with --at")
 		}
+
 		encryption, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
 		if err != nil || s.Command == "" || l.Path != "" {
 			return err
@@ -142,11 +153,11 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 	return addr, encryption, status, err
 }
 
-// checkKeys returns an error unless the program that the shell command starts serves /kv at addr,
-// like a dengine node.
+// checkKVAPI verifies that the --node-cmd program serves the /kv API at addr.
 func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command string) error {
 	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, TLS: encryption, Token: l.Token}
 	defer client.Close()
+
 	r, err := client.Do(http.MethodGet, "/kv/"+load.KeyPrefix, nil)
 	if err == nil && r.Code() == "key_not_found" {
 		return nil
@@ -155,12 +166,13 @@ func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command strin
 		return fmt.Errorf("load writes and reads keys, but %q does not expose /kv; specify the path of one of its routes, "+
 			"or start the cluster with --node-arg=--kv-api", command)
 	}
-	return fmt.Errorf("load writes and reads keys, but %q does not serve /kv like a dengine node (%s); specify a path to request, such as /",
+	return fmt.Errorf(
+		"load writes and reads keys, but %q does not serve /kv like a dengine node (%s); specify a path to request, such as /",
 		command, noretry.Reason(r, err))
 }
 
-// verifyTimeout returns how long the cluster may take to return its data after the load: no time if
-// the load has failed.
+// verifyTimeout returns how long to spend reading the data back after a load test. It is zero if
+// the test has already failed.
 func verifyTimeout(loadErr error) time.Duration {
 	if loadErr != nil {
 		return 0
@@ -168,7 +180,8 @@ func verifyTimeout(loadErr error) time.Duration {
 	return 30 * time.Second
 }
 
-// everySecond calls show with the previous status and the present one, until ctx is done.
+// pollStatus calls fn once a second with the previous and current status, until ctx is done or an
+// error occurs.
 func everySecond(ctx context.Context, status statusFunc, show func(before, now report.Status) error) error {
 	tick := time.Tick(time.Second)
 	before, err := status(ctx)

@@ -20,7 +20,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// logInterval is how often Logs looks for new lines.
+// logPollInterval is how often Logs checks for new lines.
 const logInterval = 100 * time.Millisecond
 
 // Logs writes the most recent output of the named process, or of all processes if name is empty. If
@@ -127,7 +127,7 @@ type processLog struct {
 	process string
 }
 
-// writeLine writes a line that a process has printed.
+// writeLine prints one log line. In text mode, showName prefixes it with the process name.
 func (c Config) writeLine(out io.Writer, process, line string, named bool) (err error) {
 	switch {
 	case c.JSON:

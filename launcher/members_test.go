@@ -6,10 +6,11 @@ import (
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 
-// Impossible changes of members are rejected before anything changes.
+// Invalid membership changes are rejected without side effects.
 func TestImpossibleMemberChanges(t *testing.T) {
 	t.Parallel()
 	c := up(t, nil)
+
 	c.refused("add", "n2", "n2 is already a member", "start n2")
 	c.refused("add", "lb", "must be one of n1 to n7")
 	c.refused("add", "n8", "must be one of n1 to n7")
@@ -19,8 +20,10 @@ func TestImpossibleMemberChanges(t *testing.T) {
 	for _, action := range []string{"remove", "replace"} {
 		c.refused(action, "leader", "requires a process name")
 	}
+
 	c.do("kill", "n1")
 	c.refused("replace", "n2", "1 of the other voters are running, and 2 are needed")
+
 	if s := c.status(); len(s.Nodes) != 3 || s.Nodes[1].State != process.StateRunning {
 		t.Errorf("status = %+v, want 3 nodes and n2 running", s)
 	}

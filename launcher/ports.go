@@ -28,6 +28,7 @@ func (c Config) checkPorts(p plan.Plan, dir *clusterdir.Dir) error {
 	if conflict == nil {
 		return nil
 	}
+
 	conflict.Hint = "Stop the processes that are using them, or "
 	if !dir.HasCluster() {
 		conflict.Hint += "use other ports:\n  " + c.commandOnFreePorts(p.Options)

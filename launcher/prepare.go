@@ -16,8 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// prepare plans the cluster, checks that its ports are free, and makes its directories. It also
-// returns the names of the nodes that the cluster in the data directory does not have yet.
+// prepare plans the cluster, checks that its ports are free and creates its directories. If an
+// existing cluster is being expanded, it also returns the names of the new nodes.
 func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Dir, log *zap.Logger) (p plan.Plan, added []string, err error) {
 	names, added, err := dir.Nodes(cfg.Nodes, o.PortOffset)
 	if err != nil {
@@ -30,7 +30,9 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 	if err := cfg.checkPorts(p, dir); err != nil {
 		return p, nil, err
 	}
-	for _, name := range added { // a removed node of the same name may have left a directory
+
+	// A previously removed node with the same name may have left its directory behind.
+	for _, name := range added {
 		old, err := clusterdir.SetAside(p.Node(name).DataDir, time.Now())
 		if err != nil {
 			return p, nil, err
@@ -39,15 +41,17 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 			log.Info("renamed the old data directory of a node", zap.String("node", name), zap.String("directory", old))
 		}
 	}
+
 	if p.TLS {
 		hosts := []certs.Host{{Kind: certs.Balancer, Name: plan.BalancerName, Addresses: p.AllowedHosts}}
-		for _, name := range plan.GrowNames(nil, plan.MaxNodes) { // also for nodes that the add command starts later
+		for _, name := range plan.GrowNames(nil, plan.MaxNodes) { // include nodes that may be added later
 			hosts = append(hosts, certs.Host{Kind: certs.Node, Name: name})
 		}
 		if _, err := certs.Issue(p.CertsDir(), time.Now(), false, hosts...); err != nil {
 			return p, nil, fmt.Errorf("renew the certificates: %w", err)
 		}
 	}
+
 	if cfg.Restore != "" {
 		if dir.HasCluster() {
 			return p, nil, fmt.Errorf("--restore: data directory %s already contains a cluster; specify a new --data-dir", dir.Path)
@@ -56,21 +60,21 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 			return p, nil, err
 		}
 	}
+
 	if !clusterdir.RunsDengineNodes(p) {
 		added = nil // only dengine nodes need to join a cluster
 	}
 	return p, added, dir.Prepare(p)
 }
 
-// restore runs the program of the first node to put a backup into its new data directory. The other
-// nodes copy the data from that node. The cluster is always a copy, so that it cannot supersede the
-// original.
+// restore loads a backup into the first node's empty data directory, from which the other nodes
+// will replicate it. It always passes --copy so that the new cluster cannot supersede the original.
 func restore(ctx context.Context, p plan.Plan, backup string) error {
 	var stdin io.Reader
 	var err error
 	if backup == "-" {
 		stdin = os.Stdin
-	} else if backup, err = filepath.Abs(backup); err != nil { // a shell command may change its directory
+	} else if backup, err = filepath.Abs(backup); err != nil { // --node-cmd may change the working directory
 		return fmt.Errorf("restore: %w", err)
 	}
 

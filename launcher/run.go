@@ -51,6 +51,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	if cfg.PortOffset == nil {
 		options.PortOffset = dir.PortOffset()
 	}
+
 	socket, err := control.Listen(dir.Path, options.PortOffset, cfg.Socket)
 	if err != nil {
 		return errors.Join(cfg.explainLocked(ctx, err, options, !dir.HasCluster()), dir.Close())
@@ -60,7 +61,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		err = errors.Join(err, dir.Close())
 		socket.Remove()
 		if server != nil {
-			server.Close() // last, because it responds to the down command
+			server.Close() // must come last, because it lets the down command return
 		}
 	}()
 
@@ -91,6 +92,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		Emit:      emit,
 	}, p, dir, log)
 	server = control.Serve(socket, c, log)
+
 	err = c.Start(ctx, added)
 	if err == nil {
 		err = awaitEnd(ctx, cfg, c, printer, p.LogDir())
@@ -105,9 +107,8 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	return err
 }
 
-// clientTLS returns the configuration for connections to host, whose certificate must be from a CA
-// in the directory dir. An empty host is this one. If dir is empty, clientTLS returns nil, for
-// plain connections.
+// clientTLS returns a TLS configuration that verifies host (by default, localhost) against the CA
+// in dir. If dir is empty, TLS is disabled and it returns nil.
 func clientTLS(dir, host string) (*tls.Config, error) {
 	if dir == "" {
 		return nil, nil
@@ -131,6 +132,7 @@ func awaitEnd(ctx context.Context, cfg Config, c *cluster.Cluster, printer *repo
 		case <-ctx.Done():
 		}
 	}
+
 	message := "stopping"
 	select {
 	case <-ctx.Done():

@@ -25,7 +25,7 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// signal kills a process without dengine-up.
+// killProcess kills a process directly, bypassing dengine-up.
 func signal(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
@@ -33,7 +33,7 @@ func signal(t *testing.T, pid int) {
 	}
 }
 
-// pids returns the process ids in a status.
+// pids returns the PIDs of the nodes and the balancer.
 func pids(s report.Status) []int {
 	var out []int
 	for _, n := range s.Nodes {
@@ -45,17 +45,18 @@ func pids(s report.Status) []int {
 	return out
 }
 
-// gone fails if a run has left a process or a file.
+// wantCleanedUp checks that Run left no processes or files behind.
 func gone(t *testing.T, cfg launcher.Config, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
 		if harness.Lives(pid) {
-			t.Errorf("process %d is left", pid)
+			t.Errorf("process %d is still running after shutdown", pid)
 		}
 	}
 	if _, err := os.Lstat(cfg.Socket); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("%s is left", cfg.Socket)
+		t.Errorf("socket %s still exists after shutdown", cfg.Socket)
 	}
+
 	left, err := os.ReadDir(cfg.TempDir)
 	if err != nil || len(left) > 0 {
 		t.Errorf("left in the temporary directory: %v (%v)", left, err)
@@ -68,20 +69,23 @@ func TestUpServesAndLeavesNothing(t *testing.T) {
 		t.Run(itoa(nodes), func(t *testing.T) {
 			t.Parallel()
 			c := up(t, func(cfg *launcher.Config) { cfg.Nodes = nodes })
+
 			s := c.led()
 			e, _ := c.events.first(0, report.EventReady)
 			if len(s.Nodes) != nodes || !s.Ready || !s.Temporary || e.Status == nil ||
 				e.Status.Leader == "" || e.Status.Term == s.Term && e.Status.Leader != s.Leader {
 				t.Errorf("status = %+v, event = %+v; want %d ready nodes, temporary data and the same leader", s, e, nodes)
 			}
+
 			resp, err := http.Post("http://"+s.Balancer.HTTP+"/kv", "application/json", strings.NewReader(`{"key":"a","value":"b"}`))
 			if err != nil {
 				t.Fatal(err)
 			}
 			resp.Body.Close()
 			if resp.StatusCode != http.StatusOK {
-				t.Errorf("a write gives %d, want 200", resp.StatusCode)
+				t.Errorf("POST /kv returned status %d, want 200", resp.StatusCode)
 			}
+
 			info, err := os.Stat(c.cfg.Socket)
 			if err != nil || info.Mode().Perm() != 0o600 {
 				t.Errorf("socket: got %v, %v, want mode 600", info, err)
@@ -91,6 +95,7 @@ func TestUpServesAndLeavesNothing(t *testing.T) {
 					t.Errorf("log file of %s: got %s, want one in %s that says that the node is up", n.Name, n.Log, s.Dir)
 				}
 			}
+
 			c.cancel()
 			if err := c.waitEnd(); err != nil {
 				t.Error(err)
@@ -109,8 +114,8 @@ func read(t *testing.T, path string) string {
 	return string(raw)
 }
 
-// closedOutput accepts the table. The next write fails because the disk is full, and all later ones
-// because the reader has gone.
+// failingWriter accepts the ready event, fails the next write with ENOSPC and fails all later ones
+// with EPIPE.
 type closedOutput struct{ ready, full chan struct{} }
 
 func (d closedOutput) Write(p []byte) (int, error) {
@@ -118,6 +123,7 @@ func (d closedOutput) Write(p []byte) (int, error) {
 		close(d.ready)
 		return len(p), nil
 	}
+
 	select {
 	case <-d.full:
 		return 0, syscall.EPIPE
@@ -127,18 +133,19 @@ func (d closedOutput) Write(p []byte) (int, error) {
 	}
 }
 
-// The cluster ends when the reader of its output has gone, but not because of a full disk.
+// A broken output pipe stops the cluster, but a full disk does not.
 func TestClosedOutputEndsTheCluster(t *testing.T) {
 	t.Parallel()
 	var cfg launcher.Config
 	var err error
-	for range 5 { // another test may take a port meanwhile
+	for range 5 { // retry if another test grabs one of our ports
 		cfg = config(t)
 		out := closedOutput{make(chan struct{}), make(chan struct{})}
 		done := make(chan error, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), deadline)
 		defer cancel()
 		go func() { done <- launcher.Run(ctx, cfg, out, zap.NewNop()) }()
+
 		select {
 		case <-out.ready:
 			client := control.NewClient(cfg.Socket)
@@ -147,19 +154,21 @@ func TestClosedOutputEndsTheCluster(t *testing.T) {
 			}
 			<-out.full
 			if _, err := client.Send(t.Context(), "kill", []string{"n2"}, 0); err != nil {
-				t.Errorf("after a write that failed: got %v, want no error", err)
+				t.Errorf("kill failed after the output returned ENOSPC: %v", err)
 			}
 			err = <-done
 		case err = <-done:
 		}
+
 		if ctx.Err() != nil {
-			t.Fatal("it does not end")
+			t.Fatal("the cluster did not stop after its output pipe broke")
 		}
 		var conflict *process.PortConflictError
 		if !errors.As(err, &conflict) {
 			break
 		}
 	}
+
 	if err != nil {
 		t.Error(err)
 	}
@@ -170,15 +179,17 @@ func TestDownReturnsAfterTheEnd(t *testing.T) {
 	t.Parallel()
 	c := up(t, nil)
 	s := c.status()
+
 	if _, err := c.Send(t.Context(), "down", nil, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	gone(t, c.cfg, pids(s))
 	if err := c.waitEnd(); err != nil {
 		t.Error(err)
 	}
 	if _, err := c.Status(t.Context()); !errors.Is(err, control.ErrNotRunning) {
-		t.Errorf("after the end: got %v, want ErrNotRunning", err)
+		t.Errorf("Status after shutdown = %v, want ErrNotRunning", err)
 	}
 }
 
@@ -186,17 +197,18 @@ func TestNodeThatDoesNotStart(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	cfg.NodeArgs = []string{"--bogus"}
+
 	err := run(t, cfg).waitEnd()
 	if err == nil || !regexp.MustCompile(`^n[1-3] exited \(code 1\) while starting; last lines of output:\n  (.*\n)*.*-bogus`).MatchString(err.Error()) {
 		t.Fatalf("Run gives %v, want the node that exited and its last lines, with -bogus", err)
 	}
 	gone(t, cfg, nil)
 	if left := children(t, filepath.Join(harness.Programs(t), "dengine-node"), *cfg.PortOffset); len(left) > 0 {
-		t.Errorf("processes %v are left", left)
+		t.Errorf("processes %v are still running after the failed start", left)
 	}
 }
 
-// children returns the processes of a program that were started with a port offset.
+// findProcesses returns the PIDs of all instances of program that use the given port offset.
 func children(t *testing.T, program string, offset int) []int {
 	t.Helper()
 	var out []int
@@ -204,6 +216,7 @@ func children(t *testing.T, program string, offset int) []int {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	mark := fmt.Sprintf("127.0.0.1:%d", 9081+offset)
 	for _, f := range files {
 		line, err := os.ReadFile(f)
@@ -215,12 +228,12 @@ func children(t *testing.T, program string, offset int) []int {
 	return out
 }
 
-// The error of a start that takes too long describes every node that is not ready.
 func TestClusterThatIsNotReadyInTime(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	cfg.Wait = 2e9
 	cfg.NodeCommand = "sh -c 'echo {id} is slow; exec sleep 1h'"
+
 	err := run(t, cfg).waitEnd()
 	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): n1 is failing its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`).MatchString(err.Error()) {
 		t.Errorf("Run gives %v, want not ready after 2s, with the last lines of each node", err)
@@ -231,8 +244,8 @@ func TestClusterThatIsNotReadyInTime(t *testing.T) {
 func TestEndWhileStarting(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*running){
-		"context": func(c *running) { c.cancel() },
-		"down": func(c *running) {
+		"context cancelled": func(c *running) { c.cancel() },
+		"down command": func(c *running) {
 			if _, err := c.Send(t.Context(), "down", nil, 0); err != nil {
 				t.Error(err)
 			}
@@ -248,6 +261,7 @@ func TestEndWhileStarting(t *testing.T) {
 				return err == nil && s.Nodes[2].PID != 0
 			})
 			c.refused("kill", "n1", "still starting")
+
 			end(c)
 			if err := c.waitEnd(); err != nil {
 				t.Error(err)
@@ -269,7 +283,9 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 		defer l.Close()
 		held = append(held, l.Addr().String())
 	}
+
 	err := run(t, cfg).waitEnd()
+
 	var conflict *process.PortConflictError
 	if !errors.As(err, &conflict) || len(conflict.Ports) != len(held) {
 		t.Fatalf("Run gives %v, want a conflict of %d ports", err, len(held))
@@ -292,9 +308,11 @@ func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 		cfg.NodeCommand = harness.StubbornNode(t)
 		cfg.Grace = 3e8
 	})
+
 	if m := c.do("stop", "n2"); !strings.Contains(m, "SIGKILL") {
 		t.Errorf("stop says %q, want it to name SIGKILL", m)
 	}
+
 	c.do("start", "n2")
 	s := c.status()
 	c.cancel()
@@ -304,7 +322,7 @@ func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 	gone(t, c.cfg, pids(s))
 }
 
-// stuckTerminal accepts the table. All later writes block.
+// stuckTerminal accepts the ready event and then blocks all writes until release is closed.
 type stuckTerminal struct {
 	ready, release chan struct{}
 }
@@ -320,7 +338,7 @@ func (s stuckTerminal) Write(p []byte) (int, error) {
 
 func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 	t.Parallel()
-	for range 5 { // another test may take a port meanwhile
+	for range 5 { // retry if another test grabs one of our ports
 		cfg := config(t)
 		cfg.Nodes = 1
 		out := stuckTerminal{make(chan struct{}), make(chan struct{})}
@@ -328,6 +346,7 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), deadline)
 		defer cancel()
 		go func() { done <- launcher.Run(ctx, cfg, out, zap.NewNop()) }()
+
 		var err error
 		select {
 		case <-out.ready:
@@ -337,7 +356,7 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 			select {
 			case err = <-done:
 			case <-end.C:
-				t.Error("it never ends")
+				t.Error("Run did not return while the terminal was blocked")
 				close(out.release)
 				<-done
 				return
@@ -345,6 +364,7 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 		case err = <-done:
 		}
 		close(out.release)
+
 		var conflict *process.PortConflictError
 		if errors.As(err, &conflict) {
 			continue
@@ -355,5 +375,6 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 		gone(t, cfg, nil)
 		return
 	}
-	t.Fatal("ports are taken again and again")
+
+	t.Fatal("every attempt to start the cluster hit a port conflict")
 }

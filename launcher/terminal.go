@@ -9,11 +9,11 @@ import (
 	"github.com/fatih/color"
 )
 
-// clearScreen clears a terminal and moves to its first line.
+// clearScreen is the escape sequence that clears the terminal and moves the cursor to the top left.
 const clearScreen = "\x1b[H\x1b[2J"
 
-// overwrite returns text that replaces the previous text on a terminal. It clears only what the new
-// text leaves over, because a screen that is cleared first flickers.
+// overwrite adds escape sequences that draw text over the previous frame. Clearing the whole screen
+// first would flicker, so it erases only the parts that text does not cover.
 func overwrite(text string) string {
 	const home, clearLine, clearBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 	return home + strings.ReplaceAll(text, "\n", clearLine+"\n") + clearBelow
@@ -28,8 +28,8 @@ func isTerminal(out io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// text returns the settings for text output. Colours are for terminals only; package color checks
-// NO_COLOR.
+// text returns the text formatter for out. Colour is enabled only on a terminal, and honours
+// NO_COLOR through package color.
 func (c Config) text(out io.Writer) report.Text {
 	return report.Text{Command: c.command(), Colour: isTerminal(out) && !color.NoColor, Detached: c.Detach != nil}
 }

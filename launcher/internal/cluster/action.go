@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// rejection says why an action is not possible now.
+// A rejection is an error that explains why an action is not currently allowed.
 type rejection struct{ code, message string }
 
 func (r *rejection) Error() string { return r.message }
@@ -28,14 +28,16 @@ func reject(code, format string, args ...any) error {
 
 var (
 	processActions = []string{"kill", "stop", "start", "restart", "pause", "resume"}
-	memberActions  = []string{"add", "remove", "replace"} // one at a time
+	memberActions  = []string{"add", "remove", "replace"} // serialised by membersMu
 	networkActions = []string{"partition", "slow", "heal"}
 )
 
-// RunAction does something to a process, and returns what was done once the effect is there. target
-// is the name of a process, leader or follower; start and network actions take several names separated
-// by commas. The events that follow name the cause. delay is how much longer the action slow makes
-// each round trip.
+// RunAction applies an action to target, waits for it to take effect and returns a message for the
+// user.
+//
+// The target is a process name, "leader" or "follower". The start action and the network actions
+// also accept a comma-separated list. Any resulting events are attributed to cause. delay is the
+// latency that the slow action adds to each round trip.
 func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
@@ -43,12 +45,14 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	if !c.isReady.Load() {
 		return "", reject("not_ready", "the cluster is still starting; try again when it is ready")
 	}
+
 	if slices.Contains(networkActions, action) {
 		return c.changeNetwork(cause, action, target, delay)
 	}
 	if action == "start" && (target == "all" || strings.Contains(target, ",")) {
 		return c.startSeveral(ctx, cause, target)
 	}
+
 	changesMembers := slices.Contains(memberActions, action)
 	p, _ := c.current()
 	if changesMembers && !clusterdir.RunsDengineNodes(p) {
@@ -59,36 +63,44 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 		c.membersMu.Lock()
 		defer c.membersMu.Unlock()
 	}
+
 	if changesMembers || action == "start" || action == "restart" {
-		// The arguments of the processes have the path that the directory had at the start.
+		// The processes' arguments still refer to the directory's original path.
 		if path := c.dir.Locate(); path != p.Dir {
-			return "", reject("moved", "the data directory was moved from %s to %s; stop the cluster with the down command and start it with --data-dir %s",
+			return "", reject("moved",
+				"the data directory was moved from %s to %s; stop the cluster with the down command and start it with --data-dir %s",
 				p.Dir, path, path)
 		}
 		// Another cluster may be using the path by now.
 		if c.dir.Deleted() {
-			return "", reject("deleted", "the data directory %s was deleted or replaced; stop the cluster with the down command", p.Dir)
+			return "", reject("deleted",
+				"the data directory %s was deleted or replaced; stop the cluster with the down command", p.Dir)
 		}
 	}
+
 	if action == "add" {
 		if err := c.checkNotCanceled(ctx, action, target); err != nil {
 			return "", err
 		}
 		return c.addNode(cause, target)
 	}
+
 	ch, err := c.find(action, target)
 	if err != nil {
 		return "", err
 	}
+
 	ch.actionMu.Lock()
 	defer ch.actionMu.Unlock()
 	if err := c.checkNotCanceled(ctx, action, target); err != nil {
 		return "", err
 	}
+
 	defer c.monitor.SetCause(ch.Name, cause)()
 	run, err := ch.Running()
 	isRunning := err == nil
 	startHint := c.cfg.Command + " start " + ch.Name
+
 	switch {
 	case action == "remove":
 		return c.removeNode(cause, ch)
@@ -145,8 +157,8 @@ func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (strin
 	return strings.Join(messages, "\n"), errors.Join(errs...)
 }
 
-// checkNotCanceled returns an error if an action must not begin any more, because it had to wait for
-// another one.
+// checkNotCanceled returns an error if the cluster began shutting down, or the client disconnected,
+// while the action was waiting for its turn.
 func (c *Cluster) checkNotCanceled(ctx context.Context, action, target string) error {
 	switch {
 	case c.ending.Err() != nil:
@@ -157,9 +169,11 @@ func (c *Cluster) checkNotCanceled(ctx context.Context, action, target string) e
 	return nil
 }
 
-// find returns the named process. leader and follower stand for processes that are running, so
-// start and resume do not accept them. Neither do the actions on members, which should not affect a
-// node by mistake.
+// resolve returns the process that target refers to.
+//
+// The aliases "leader" and "follower" always select a running, reachable node, so they make no
+// sense for start, resume or heal. Membership changes reject them too, to avoid hitting the wrong
+// node by accident.
 func (c *Cluster) find(action, target string) (*child, error) {
 	_, children := c.current()
 	var names []string
@@ -167,6 +181,7 @@ func (c *Cluster) find(action, target string) (*child, error) {
 		names = append(names, ch.Name)
 	}
 	all := strings.Join(names, ", ")
+
 	name := target
 	if target == "leader" || target == "follower" {
 		if slices.Contains(append(memberActions, "start", "resume", "heal"), action) {
@@ -180,13 +195,14 @@ func (c *Cluster) find(action, target string) (*child, error) {
 			return nil, reject("no_"+target, "there is no %s at the moment; specify a process name: %s", target, all)
 		}
 	}
+
 	if ch := findChild(children, name); ch != nil {
 		return ch, nil
 	}
 	return nil, reject("unknown_name", "unknown process %q: must be one of %s, leader, follower", target, all)
 }
 
-// stopRun stops a process gracefully, and returns what was done.
+// stopRun stops a process gracefully and returns a message for the user.
 func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 	c.monitor.Stopping(ch.Name)
 	done := fmt.Sprintf("%s (pid %d) was stopped", ch.Name, run.PID)
@@ -196,7 +212,7 @@ func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 	return done
 }
 
-// pause pauses a process, or lets it continue.
+// setPaused pauses or resumes a process.
 func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error) {
 	switch paused := run.Paused(); {
 	case pause && paused:
@@ -204,25 +220,29 @@ func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error)
 	case !pause && !paused:
 		return "", reject("not_paused", "%s is not paused", ch.Name)
 	}
+
 	kind := report.EventResume
 	done := "resumed"
 	if pause {
 		kind = report.EventPause
 		done = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
 	}
+
 	c.monitor.SetReachability(ch.Name, kind)
 	err := run.Pause(pause)
 	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, done), err
 }
 
-// start starts a process and waits until it is ready. Without a majority, no node can become ready:
-// it is then enough that the node responds. done says in the result what was done: "restarted".
+// startChild starts a process and waits for it to become ready. If there is no majority, no node
+// can become ready, so it only waits for a response. verb describes the action in the returned
+// message, for example "started".
 func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, error) {
 	p, _ := c.current()
 	if conflict := process.CheckPorts(p.Addresses(ch.Name, false)); conflict != nil {
 		conflict.Hint = "Stop the processes that are using them, then start " + ch.Name + " again."
 		return "", conflict
 	}
+
 	run, err := ch.Start()
 	if errors.Is(err, process.ErrClosed) && c.ending.Err() == nil {
 		return "", reject("unknown_name", "%s was removed in the meantime", ch.Name)
@@ -234,11 +254,14 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 		return fmt.Sprintf("%s was %s (pid %d); it is cut off and will not be ready until you run: %s heal",
 			ch.Name, done, run.PID, c.cfg.Command), nil
 	}
+
+	// Stop waiting if the process exits or takes too long.
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	defer context.AfterFunc(run.Ended, func() { end(process.ErrNotRunning) })()
 	timeout := time.AfterFunc(c.cfg.Wait, func() { end(errTooSlow) })
 	defer timeout.Stop()
+
 	note := ""
 	switch {
 	case ch.Name != plan.BalancerName:
@@ -248,6 +271,7 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 	default:
 		err = c.awaitBalancer(ctx, healthcheck.PathLive)
 	}
+
 	switch {
 	case errors.Is(err, process.ErrNotRunning):
 		return "", startError(ch.Name, fmt.Sprintf("exited while starting (%v)", ch.Status().Exit), run.LastLines())
@@ -257,9 +281,9 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 	return fmt.Sprintf("%s was %s (pid %d)%s", ch.Name, done, run.PID, note), nil
 }
 
-// awaitNode waits until a node is ready and no longer a learner. Without a majority, it is enough
-// that the node responds. The note about that is for the result. A node that copies the data of the
-// cluster makes progress, which resets the timeout.
+// waitForNode waits until a node is ready and no longer a learner. If there is no majority, it
+// returns as soon as the node responds, with a note that explains this to the user. The timeout is
+// reset whenever the node makes progress in catching up.
 func (c *Cluster) awaitNode(ctx context.Context, name string, timeout *time.Timer) (note string, err error) {
 	var node monitor.Node
 	caughtUp := 0
@@ -269,14 +293,17 @@ func (c *Cluster) awaitNode(ctx context.Context, name string, timeout *time.Time
 			caughtUp = *percent
 			timeout.Reset(c.cfg.Wait)
 		}
+
 		if q := c.monitor.Quorum(map[string]bool{name: true}); node.Up && !q.OK {
 			note = fmt.Sprintf("; there is no majority yet: %d of %d voters are running, %d are needed",
 				q.Running, q.Voters, q.Needed)
 		}
+
 		role := node.Report.Role
 		isReadyVoter := node.IsReady() && role != healthcheck.RoleLearner
 		return note != "" || isReadyVoter || role == healthcheck.RoleStopped
 	})
+
 	switch {
 	case err == nil && node.Report.Role == healthcheck.RoleStopped:
 		return "", fmt.Errorf("%s; to start it with an empty data directory, use: %s replace %s",

@@ -11,12 +11,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// newCluster returns a cluster of one node that was never started.
+// newCluster returns a single-node cluster that is marked as ready but has no running processes.
 func newCluster(t *testing.T) *Cluster {
 	dir, err := clusterdir.Open(t.TempDir(), "", zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := plan.Plan{Options: plan.Options{Dir: dir.Path}, Nodes: []plan.Node{{Program: plan.Program{Name: "n1"}}}}
 	c := New(Config{Emit: func(report.Event) {}}, p, dir, zap.NewNop())
 	t.Cleanup(func() { c.Stop(); dir.Close() })
@@ -24,23 +25,26 @@ func newCluster(t *testing.T) *Cluster {
 	return c
 }
 
-// If the client disconnects while its command waits for another one, the command is not carried out.
+// A command that is queued behind another one is dropped if its client disconnects.
 func TestActionOfADisconnectedClient(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	ctx, disconnect := context.WithCancel(t.Context())
 	disconnect()
+
 	if _, err := c.RunAction(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client disconnected") {
 		t.Errorf("start: got %v, want an error that the client disconnected", err)
 	}
 }
 
-// If a node is removed while it is started, the error says so, and not that the whole cluster ends.
+// If start races with the node's removal, the error must not claim that the whole cluster is
+// shutting down.
 func TestStartOfARemovedNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	_, children := c.current()
-	children[0].Close() // the last step of a removal
+	children[0].Close() // simulate the end of removeNode
+
 	if _, err := c.RunAction(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed in the meantime" {
 		t.Errorf("start: got %v, want an error that n1 was removed in the meantime", err)
 	}

@@ -22,13 +22,14 @@ const (
 	maxProblemBytes = 4 << 10
 )
 
-// awaitBalancer waits until the balancer, if there is one, responds with 200 to a path of its admin
-// port.
+// waitForBalancer polls path on the balancer's admin port until it returns 200. It does nothing if
+// there is no balancer.
 func (c *Cluster) awaitBalancer(ctx context.Context, path string) error {
 	p, _ := c.current()
 	if p.Balancer == nil {
 		return nil
 	}
+
 	return retry(ctx, func() error {
 		if err := c.checkBalancer(ctx, p, path); err != nil {
 			return fmt.Errorf("the balancer is not ready: %w", err)
@@ -37,12 +38,14 @@ func (c *Cluster) awaitBalancer(ctx context.Context, path string) error {
 	})
 }
 
-// checkBalancer returns an error unless the balancer responds with 200 to a path of its admin port.
+// checkBalancer requests path on the balancer's admin port and returns an error unless the status
+// is 200.
 func (c *Cluster) checkBalancer(ctx context.Context, p plan.Plan, path string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.URL(p.Balancer.Admin)+path, nil)
 	if err != nil {
 		return err
 	}
+
 	resp, err := c.client.Do(req)
 	if os.IsTimeout(err) {
 		return fmt.Errorf("%s did not respond within %v", req.URL, requestTimeout)
@@ -51,24 +54,27 @@ func (c *Cluster) checkBalancer(ctx context.Context, p plan.Plan, path string) e
 		return err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode == http.StatusOK {
 		return nil
 	}
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxProblemBytes)) // without it, the status is enough
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxProblemBytes)) // on error, fall back to the status code
 	if problem := protocol.ParseProblem(body); problem.Message != "" {
 		return errors.New(problem.Message)
 	}
 	return fmt.Errorf("%s returned status %d", req.URL, resp.StatusCode)
 }
 
-// balancerStatus returns the status of the balancer, or nil if there is none. It asks a running
-// balancer, which may hang, drain or know no leader, and so blocks for up to requestTimeout.
+// balancerStatus returns the balancer's status, or nil if there is no balancer. A running balancer
+// could still be hung, draining or without a leader, so we query it, which can block for up to
+// requestTimeout.
 func (c *Cluster) balancerStatus() *report.BalancerStatus {
 	p, children := c.current()
 	b := p.Balancer
 	if b == nil {
 		return nil
 	}
+
 	s := &report.BalancerStatus{
 		Status: children[len(p.Nodes)].Status(),
 		Kind:   p.BalancerKind,
@@ -85,8 +91,8 @@ func (c *Cluster) balancerStatus() *report.BalancerStatus {
 	return s
 }
 
-// retry calls try until it returns nil. When ctx is done, retry returns the cause of that and the last
-// error of try.
+// retry calls fn until it succeeds. If ctx is done first, it returns the context's cause joined
+// with fn's last error.
 func retry(ctx context.Context, try func() error) error {
 	var last error
 	for {
@@ -97,6 +103,7 @@ func retry(ctx context.Context, try func() error) error {
 		if ctx.Err() == nil || last == nil {
 			last = err
 		}
+
 		select {
 		case <-time.After(retryInterval):
 		case <-ctx.Done():

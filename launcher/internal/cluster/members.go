@@ -18,22 +18,23 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// Nodes are added, removed and replaced while the other nodes continue. The launcher asks a running
-// node to change the members, through the socket in that node's data directory, and starts and ends
-// the processes. An action that has begun is completed even if its client disconnects, because a
-// half-added node would be neither a member nor gone.
+// This file implements membership changes on a live cluster. The launcher requests the change
+// through the admin socket in a running node's data directory, and starts or stops processes to
+// match. Once started, a change runs to completion even if the client disconnects, so that a node
+// is never left half added.
 
-// steps collects what an action has done, for its result.
+// A stepLog records the completed steps of a membership change so that they can be reported to the
+// user.
 type steps struct {
 	cluster     *Cluster
 	cause, node string
 	done        []string
 }
 
-// add adds a step that the events of the process show anyway.
+// add records a step without emitting an event. Use it for steps that the monitor already reports.
 func (s *steps) add(step string) { s.done = append(s.done, step) }
 
-// announce adds a step, and emits an event for it.
+// announce records a step and emits an event for it.
 func (s *steps) announce(format string, args ...any) {
 	step := fmt.Sprintf(format, args...)
 	s.add(step)
@@ -45,7 +46,7 @@ func (s *steps) announce(format string, args ...any) {
 	})
 }
 
-// addNode starts a new node, and returns when it is a voter.
+// addNode starts a new node and waits for it to become a voter.
 func (c *Cluster) addNode(cause, name string) (string, error) {
 	old, _ := c.current()
 	names := old.Names()
@@ -58,6 +59,7 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	if slices.Contains(names, name) {
 		return "", reject("exists", "%s is already a member; start it with: %s start %s", name, c.cfg.Command, name)
 	}
+
 	p, err := plan.New(old.Options, slices.Sorted(slices.Values(append(names, name))))
 	if err != nil {
 		return "", reject("bad_name", "%v", err)
@@ -66,11 +68,13 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 		conflict.Hint = "Stop the processes that are using them, or add a node with a different name."
 		return "", conflict
 	}
+
 	if err := c.admit(c.ending, name); err != nil {
 		return "", fmt.Errorf("add %s: %w", name, err)
 	}
 	s := &steps{cluster: c, cause: cause, node: name}
 	s.announce("%s may join the cluster", name)
+
 	if err := c.dir.Prepare(p); err != nil {
 		return "", err
 	}
@@ -78,6 +82,7 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	if b := p.Balancer; b != nil && b.ConfigFile != "" {
 		s.announce("%s will not use %s until it is restarted: %s restart %s", p.BalancerKind, name, c.cfg.Command, b.Name)
 	}
+
 	ch := c.child(name)
 	ch.actionMu.Lock()
 	defer ch.actionMu.Unlock()
@@ -85,15 +90,17 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	return s.startEmpty(ch)
 }
 
-// replaceNode starts a node again with an empty data directory.
+// replaceNode restarts a node with an empty data directory.
 func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 	if ch.Name == plan.BalancerName {
 		return "", reject("no_node", "%s is the balancer, which has no data; use the restart command", ch.Name)
 	}
 	if q := c.monitor.Quorum(map[string]bool{ch.Name: false}); !q.OK {
-		return "", reject("no_majority", "the cluster would not have a majority without %s: %d of the other voters are running, and %d are needed",
+		return "", reject("no_majority",
+			"the cluster would not have a majority without %s: %d of the other voters are running, and %d are needed",
 			ch.Name, q.Running, q.Needed)
 	}
+
 	s := &steps{cluster: c, cause: cause, node: ch.Name}
 	if run, err := ch.Running(); err == nil {
 		s.add(c.stopRun(ch, run))
@@ -101,7 +108,7 @@ func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 	return s.startEmpty(ch)
 }
 
-// startEmpty starts a node with an empty data directory, and returns when it is a voter.
+// startEmpty starts a node with an empty data directory and waits for it to become a voter.
 func (s *steps) startEmpty(ch *child) (string, error) {
 	c := s.cluster
 	p, _ := c.current()
@@ -112,6 +119,7 @@ func (s *steps) startEmpty(ch *child) (string, error) {
 	if old != "" {
 		s.announce("the old data directory of %s is now %s", s.node, old)
 	}
+
 	started, err := c.start(c.ending, ch, "started with an empty data directory")
 	if err != nil {
 		return "", err
@@ -121,12 +129,13 @@ func (s *steps) startEmpty(ch *child) (string, error) {
 	return strings.Join(s.done, "\n"), nil
 }
 
-// removeNode removes a member from the cluster, and ends its process.
+// removeNode removes a member from the cluster and stops its process.
 func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	name := ch.Name
 	if name == plan.BalancerName {
 		return "", reject("no_node", "%s is the balancer, not a member; use the stop command", name)
 	}
+
 	err := c.changeMembers(c.ending, (*admin.Client).Remove, name)
 	if err != nil && !hasCode(err, admin.CodeNotAMember) {
 		return "", fmt.Errorf("remove %s: %w", name, err)
@@ -136,6 +145,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	if run, err := ch.Running(); err == nil {
 		s.add(c.stopRun(ch, run))
 	}
+
 	old, _ := c.current()
 	p, err := plan.New(old.Options, slices.DeleteFunc(old.Names(), func(n string) bool { return n == name }))
 	if err == nil {
@@ -144,6 +154,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	c.setPlan(p)
 	ch.Close()
 	c.monitor.Remove(name)
@@ -152,7 +163,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	return strings.Join(s.done, "\n"), nil
 }
 
-// admit lets a node with this name and an empty data directory join the cluster.
+// admit allows the named node to join the cluster with an empty data directory.
 func (c *Cluster) admit(ctx context.Context, name string) error {
 	err := c.changeMembers(ctx, (*admin.Client).Add, name)
 	if hasCode(err, "is_member") { // an earlier "add" was interrupted
@@ -164,11 +175,12 @@ func (c *Cluster) admit(ctx context.Context, name string) error {
 // memberChange is a method of admin.Client that adds or removes the named node.
 type memberChange func(client *admin.Client, ctx context.Context, name string, members any) error
 
-// changeMembers sends a change to a node that is ready, until the cluster accepts the change, or
-// rejects it permanently. A change that is sent twice has the same effect as one.
+// changeMembers submits a membership change through any ready node, retrying until it is accepted
+// or permanently rejected. Retrying is safe because the changes are idempotent.
 func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.Wait, errTooSlow)
 	defer cancel()
+
 	p, _ := c.current()
 	var rejected error
 	err := retry(ctx, func() error {
@@ -177,6 +189,7 @@ func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name s
 		if i < 0 {
 			return errors.New("no node is ready")
 		}
+
 		client := admin.At(p.Node(nodes[i].Name).DataDir, nil)
 		err := change(client, ctx, name, nil)
 		var problem *admin.Error

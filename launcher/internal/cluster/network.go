@@ -12,18 +12,18 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// fault is a network fault of a node.
+// A fault describes the network problems injected for one node.
 type fault struct {
 	cutOff bool
-	slow   time.Duration // added to each round trip
+	slow   time.Duration // latency added to each round trip
 }
 
-// faults are the network faults by node. The nodes that are cut off can still reach each other. The
-// balancer and all clients are on the other side.
+// faults maps node names to their injected faults. Partitioned nodes can still reach each other,
+// while the balancer and all clients are on the other side of the partition.
 type faults map[string]fault
 
-// links returns the effect of the faults on the links between the nodes, and between nodes and
-// clients.
+// links translates the faults into the node-to-node and client-to-node links that must be cut or
+// delayed.
 func (f faults) links(nodes []string) (cut []relay.Link, slow map[relay.Link]time.Duration) {
 	slow = make(map[relay.Link]time.Duration)
 	all := append(slices.Clone(nodes), relay.Clients, relay.Probers)
@@ -42,7 +42,7 @@ func (f faults) links(nodes []string) (cut []relay.Link, slow map[relay.Link]tim
 	return cut, slow
 }
 
-// addRelays puts relays in front of a new node.
+// addRelays puts relays in front of a new node's Raft and HTTP ports if faults are enabled.
 func (c *Cluster) addRelays(n plan.Node) {
 	if n.Listen == n.Advertised {
 		return
@@ -51,15 +51,14 @@ func (c *Cluster) addRelays(n plan.Node) {
 	c.relays.Add(n.Name, relay.Clients, n.Advertised.HTTP, n.Listen.HTTP)
 }
 
-// fault returns the network fault of a node.
 func (c *Cluster) fault(node string) fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.faults[node]
 }
 
-// changeNetwork adds or removes network faults of the target, which is one node, or several names
-// separated by commas.
+// changeNetwork applies the partition, slow or heal action to target, a comma-separated list of
+// nodes.
 func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duration) (string, error) {
 	p, _ := c.current()
 	if !p.Faults {
@@ -69,6 +68,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 	if err != nil {
 		return "", err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {
@@ -91,6 +91,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 		c.faults[name] = f
 	}
 	c.relays.Become(c.faults.links(p.Names()))
+
 	if action == "heal" {
 		return "the network of " + joinWords(names) + " has no faults", nil
 	}
@@ -103,7 +104,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 	return c.faults.describe(p) + undo, nil
 }
 
-// describe says which processes cannot reach each other.
+// describe explains to the user which processes are on each side of the partition.
 func (f faults) describe(p plan.Plan) string {
 	var cutOff, others, addresses []string
 	for _, n := range p.Nodes {
@@ -117,6 +118,7 @@ func (f faults) describe(p plan.Plan) string {
 	if p.Balancer != nil {
 		others = append(others, "the balancer")
 	}
+
 	are := " is"
 	if len(cutOff) > 1 {
 		are = " can reach each other but are"
@@ -125,11 +127,12 @@ func (f faults) describe(p plan.Plan) string {
 		joinWords(cutOff), are, joinWords(append(others, "all clients")), joinWords(addresses))
 }
 
-// findNodes returns the names of the nodes that a target stands for.
+// resolveNodes expands target into a list of node names.
 func (c *Cluster) findNodes(action, target string, p plan.Plan) ([]string, error) {
 	if action == "heal" && target == control.NoName {
 		return p.Names(), nil
 	}
+
 	var out []string
 	for name := range strings.SplitSeq(target, ",") {
 		ch, err := c.find(action, name)

@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/internal/network/relay"
 )
 
-// A node that is cut off reaches only the nodes on its side. Each round trip to a slow node takes
-// longer by the given delay.
+// A partitioned node can only reach nodes on its own side, and a slow node adds its delay to every
+// round trip.
 func TestLinksOfFaults(t *testing.T) {
 	t.Parallel()
 	nodes := []string{"n1", "n2", "n3"}
@@ -26,25 +26,27 @@ func TestLinksOfFaults(t *testing.T) {
 		for _, name := range tt.cutOff {
 			f[name] = fault{cutOff: true}
 		}
+
 		cut, _ := f.links(nodes)
 		var both []string
 		for i := 0; i+1 < len(cut); i += 2 {
 			if cut[i+1] != (relay.Link{From: cut[i].To, To: cut[i].From}) {
-				t.Errorf("%v is cut in one direction only", cut[i])
+				t.Errorf("link %v is cut in only one direction, want both", cut[i])
 			}
 			both = append(both, cut[i].From+"-"+cut[i].To)
 		}
 		if got := strings.Join(both, " "); got != tt.want {
-			t.Errorf("%v cut off: %s, want %s", tt.cutOff, got, tt.want)
+			t.Errorf("links cut by partitioning %v = %q, want %q", tt.cutOff, got, tt.want)
 		}
 	}
+
 	_, slow := faults{"n1": {slow: 50e6}, "n2": {slow: 20e6}}.links(nodes)
 	for _, tt := range []struct {
 		a, b string
 		want time.Duration
 	}{{"n1", "n3", 50e6}, {"n1", "n2", 70e6}, {"n2", relay.Clients, 20e6}, {"n3", relay.Clients, 0}} {
 		if got := slow[relay.Link{From: tt.a, To: tt.b}] + slow[relay.Link{From: tt.b, To: tt.a}]; got != tt.want {
-			t.Errorf("%s to %s and back: %v, want %v", tt.a, tt.b, got, tt.want)
+			t.Errorf("round-trip delay between %s and %s = %v, want %v", tt.a, tt.b, got, tt.want)
 		}
 	}
 }

@@ -14,22 +14,26 @@ func TestSetAside(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "n2")
 	now := time.Date(2026, 1, 2, 3, 4, 5, 6e6, time.UTC)
+
 	for _, there := range []string{"nothing", "an empty directory", "data"} {
 		if there == "data" {
 			if err := os.WriteFile(filepath.Join(dir, "node.json"), nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		old, err := SetAside(dir, now)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 			t.Errorf("%s: the new directory holds %v (%v), want nothing", there, left, err)
 		}
+
 		if there != "data" {
 			if old != "" {
-				t.Errorf("%s is now %s, want nothing set aside", there, old)
+				t.Errorf("starting with %s: MoveAside = %q, want an empty path", there, old)
 			}
 			continue
 		}
@@ -39,7 +43,7 @@ func TestSetAside(t *testing.T) {
 	}
 }
 
-// The nodes are those that the directory remembers, and new ones if a larger number is requested.
+// Nodes returns the saved nodes, plus new ones if a larger cluster is requested.
 func TestNodes(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -48,16 +52,16 @@ func TestNodes(t *testing.T) {
 		want, grown  string
 		says         string
 	}{
-		{"a new directory", "", 0, "n1 n2 n3", "", ""},
-		{"a new directory, one node", "", 1, "n1", "", ""},
-		{"as remembered", `{"names":["n1","n3","n4","n5"]}`, 0, "n1 n3 n4 n5", "", ""},
-		{"it grows", `{"names":["n1"]}`, 3, "n1 n2 n3", "n2 n3", ""},
-		{"it grows around what was removed", `{"names":["n2","n4"]}`, 5, "n1 n2 n3 n4 n5", "n1 n3 n5", ""},
-		{"a number instead of names", `{"nodes":3,"port_offset":0}`, 0, "", "", "does not contain a valid list of nodes"},
-		{"fewer than there are", `{"names":["n1","n2","n3"]}`, 1, "", "", "use the remove command"},
-		{"other ports", `{"names":["n1"],"port_offset":100}`, 0, "", "", "a cluster with --port-offset 100"},
-		{"nonsense", `{"names":["n1","n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
-		{"a name of a directory elsewhere", `{"names":["../n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
+		{"new directory defaults to three nodes", "", 0, "n1 n2 n3", "", ""},
+		{"new directory with one node", "", 1, "n1", "", ""},
+		{"uses the saved list", `{"names":["n1","n3","n4","n5"]}`, 0, "n1 n3 n4 n5", "", ""},
+		{"adds nodes", `{"names":["n1"]}`, 3, "n1 n2 n3", "n2 n3", ""},
+		{"reuses the names of removed nodes", `{"names":["n2","n4"]}`, 5, "n1 n2 n3 n4 n5", "n1 n3 n5", ""},
+		{"rejects a file without names", `{"nodes":3,"port_offset":0}`, 0, "", "", "does not contain a valid list of nodes"},
+		{"refuses to shrink", `{"names":["n1","n2","n3"]}`, 1, "", "", "use the remove command"},
+		{"rejects a different offset", `{"names":["n1"],"port_offset":100}`, 0, "", "", "a cluster with --port-offset 100"},
+		{"rejects duplicate names", `{"names":["n1","n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
+		{"rejects path traversal", `{"names":["../n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 	} {
 		dir := t.TempDir()
 		if c.memory != "" {
@@ -65,6 +69,7 @@ func TestNodes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		names, grown, err := (&Dir{Path: dir}).Nodes(c.nodes, 0)
 		if strings.Join(names, " ") != c.want || strings.Join(grown, " ") != c.grown || (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %q, of which %q are new, %v, want %q, %q and error %q", c.name, names, grown, err, c.want, c.grown, c.says)
@@ -72,19 +77,21 @@ func TestNodes(t *testing.T) {
 	}
 }
 
-// Any content of the file with the list of nodes is either rejected with its path, or gives a
-// cluster that can be started.
+// Whatever the state file contains, Nodes must return either a valid node list or an error that
+// includes the path.
 func FuzzNodes(f *testing.F) {
 	f.Add([]byte(`{"names":["n1"],"port_offset":100}`), 0, 100)
 	f.Add([]byte(`{"nodes":4}`), 4, 0)
 	f.Add([]byte(`{"names":["n1","n3"]}`), 3, 0)
 	f.Add([]byte(`null`), 0, 0)
+
 	dir := f.TempDir()
 	file := filepath.Join(dir, stateName)
 	f.Fuzz(func(t *testing.T, text []byte, nodes, offset int) {
 		if err := os.WriteFile(file, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		names, grown, err := (&Dir{Path: dir}).Nodes(nodes, offset)
 		switch {
 		case err != nil && !strings.Contains(err.Error(), dir):

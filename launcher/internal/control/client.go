@@ -17,7 +17,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// ErrNotRunning means that no process listens on the control socket.
+// ErrNotRunning is returned when nothing is listening on the control socket.
 var ErrNotRunning = errors.New("no dengine-up is running")
 
 // Client sends commands to a running dengine-up.
@@ -26,7 +26,8 @@ type Client struct {
 	http   http.Client
 }
 
-// NewClient returns a client for a control socket, or for a link to one. It does not connect yet.
+// NewClient returns a client for the given control socket, which may be a symlink. It does not
+// connect until the first request.
 func NewClient(socket string) *Client {
 	socket = resolve(socket)
 	transport := &http.Transport{
@@ -38,16 +39,16 @@ func NewClient(socket string) *Client {
 	return &Client{socket: socket, http: http.Client{Transport: transport}}
 }
 
-// Status returns the status of the cluster.
+// Status fetches the cluster's status.
 func (c *Client) Status(ctx context.Context) (report.Status, error) {
 	var s report.Status
 	err := c.call(ctx, http.MethodGet, "/status", &s)
 	return s, err
 }
 
-// Send has the cluster do something to the named processes: n1, n2, …, lb, leader or follower.
-// Without names, the action chooses the processes. delay is for the action slow. Send returns a
-// line about what was done, once the effect is there. The action down ends the whole cluster.
+// Send applies an action to the named processes (n1, n2, …, lb, leader or follower), waits for it
+// to take effect and returns a message for the user. If names is empty, the action uses its default
+// target. delay is only used by the slow action. The down action stops the whole cluster.
 func (c *Client) Send(ctx context.Context, action string, names []string, delay time.Duration) (string, error) {
 	typed := append([]string{"dengine-up", action}, names...)
 	if delay > 0 {
@@ -55,6 +56,7 @@ func (c *Client) Send(ctx context.Context, action string, names []string, delay 
 	}
 	target := cmp.Or(strings.Join(names, ","), NoName)
 	query := url.Values{"command": {strings.Join(typed, " ")}, "by": {delay.String()}}
+
 	var r response
 	err := c.call(ctx, http.MethodPost, "/processes/"+url.PathEscape(target)+"/"+action+"?"+query.Encode(), &r)
 	return r.Message, err
@@ -63,16 +65,17 @@ func (c *Client) Send(ctx context.Context, action string, names []string, delay 
 // Socket returns the path of the control socket, even if the client was created from a link.
 func (c *Client) Socket() string { return c.socket }
 
-// IsRunning reports whether dengine-up listens on the socket.
+// IsRunning reports whether dengine-up is listening on the socket.
 func (c *Client) IsRunning() bool { return accepts(c.socket) }
 
-// call sends a request and decodes the JSON response. For any status but 200, it returns the error
-// in the response.
+// call sends a request and decodes the JSON response into result. If the status is not 200, it
+// returns the server's message as an error.
 func (c *Client) call(ctx context.Context, method, path string, into any) error {
 	if pid := pid(c.socket); process.IsStopped(pid) {
 		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond; resume it with \"bg\" in its terminal, or with: kill -CONT %d",
 			pid, pid)
 	}
+
 	req, err := http.NewRequestWithContext(ctx, method, "http://dengine-up"+path, nil)
 	if err != nil {
 		return err
@@ -85,6 +88,7 @@ func (c *Client) call(ctx context.Context, method, path string, into any) error 
 		return fmt.Errorf("send a command to dengine-up (socket %s): %w", c.socket, err)
 	}
 	defer resp.Body.Close()
+
 	var failed response
 	if resp.StatusCode != http.StatusOK {
 		into = &failed

@@ -15,29 +15,33 @@ import (
 	"go.uber.org/zap"
 )
 
-// closeGrace is how long Close waits for open responses.
+// shutdownTimeout is how long Close waits for in-flight requests.
 const closeGrace = 2 * time.Second
 
-// NoName is the target of an action for which the user has named no process.
+// DefaultTarget is the placeholder sent when the user does not specify a process.
 const NoName = "-"
 
-// Cluster carries out commands. An error with a method Code() string has a code for programs.
+// Cluster executes the commands that the server receives. If it returns an error with a Code()
+// string method, that code is included in the response.
 type Cluster interface {
 	Status() report.Status
-	// RunAction does something to the target: the name of a process, or several names separated by
-	// commas. It returns what was done, once the effect is there. The events of the cluster name
-	// the cause.
+
+	// RunAction applies an action to target, a comma-separated list of processes. It waits for the
+	// action to take effect and returns a message for the user. Any resulting events are attributed
+	// to cause.
 	RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error)
-	Down() // asks for the end of the cluster
+
+	// RequestShutdown initiates shutdown without waiting for it to finish.
+	Down()
 }
 
-// response is the response to a command. Error has a code for programs if the command has failed.
+// response is the JSON reply to a command. On failure, Error holds a machine-readable code.
 type response struct {
 	Error   string `json:"error,omitempty"`
 	Message string `json:"message"`
 }
 
-// Server serves the control socket.
+// A Server handles requests on the control socket.
 type Server struct {
 	cluster Cluster
 	log     *zap.Logger
@@ -46,14 +50,16 @@ type Server struct {
 	ended   chan struct{} // closed by Close
 }
 
-// Serve starts to serve the socket. Close must follow.
+// Serve handles requests on socket in the background until Close is called.
 func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 	s := &Server{cluster: c, log: log.Named("control"), ended: make(chan struct{})}
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 		s.respond(w, http.StatusOK, c.Status())
 	})
 	mux.HandleFunc("POST /processes/{name}/{action}", s.serveAction)
+
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, ErrorLog: zap.NewStdLog(s.log)}
 	s.served.Go(func() {
 		err := s.http.Serve(connlimit.New(socket.Listener, connlimit.Unbounded, s.log))
@@ -64,8 +70,8 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 	return s
 }
 
-// Close responds to the down command, waits for open responses for a moment, and then closes all
-// connections.
+// Close replies to any pending down command, gives in-flight requests a moment to finish and then
+// closes all connections.
 func (s *Server) Close() {
 	close(s.ended)
 	ctx, cancel := context.WithTimeout(context.Background(), closeGrace)
@@ -81,6 +87,7 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("name")
 	query := r.URL.Query()
 	s.log.Info("received a command", zap.String("action", action), zap.String("process", name))
+
 	if action == "down" {
 		s.cluster.Down()
 		select {
@@ -90,11 +97,13 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 		}
 		return
 	}
+
 	delay, err := time.ParseDuration(cmp.Or(query.Get("by"), "0"))
 	cause := "a button on the balancer's page"
 	if typed := query.Get("command"); typed != "" {
 		cause = "`" + typed + "`"
 	}
+
 	var message string
 	if err == nil {
 		message, err = s.cluster.RunAction(r.Context(), cause, action, name, delay)

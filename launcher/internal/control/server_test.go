@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// scarce is a listener that cannot accept the first connection, because the system has no buffers.
+// flakyListener fails its first Accept with ENOBUFS.
 type scarce struct {
 	net.Listener
 	failed atomic.Bool
@@ -26,7 +26,6 @@ func (l *scarce) Accept() (net.Conn, error) {
 	return l.Listener.Accept()
 }
 
-// A temporary error of accept(2) does not end the server.
 func TestServerSurvivesFailedAccept(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "s")
@@ -36,6 +35,7 @@ func TestServerSurvivesFailedAccept(t *testing.T) {
 	}
 	s := Serve(&Socket{Listener: &scarce{Listener: ln}}, nil, zap.NewNop())
 	defer s.Close()
+
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", path)
 	}}}
@@ -44,6 +44,7 @@ func TestServerSurvivesFailedAccept(t *testing.T) {
 		t.Fatal(err)
 	}
 	resp.Body.Close()
+
 	if resp.StatusCode != http.StatusNotFound {
 		t.Errorf("request after a failed Accept: got status %s, want 404", resp.Status)
 	}

@@ -1,16 +1,16 @@
-// Package control carries commands to a running dengine-up: HTTP over a Unix socket that only its
-// user can open.
+// Package control sends commands to a running dengine-up. It uses HTTP over a Unix socket that only
+// the owner can open.
 //
-//	GET  /status                       report.Status as JSON
-//	POST /processes/{name}/{action}    {"message":"<what was done>"}, once the effect is there; see Client.Send
+//	GET  /status                       returns a report.Status as JSON
+//	POST /processes/{name}/{action}    returns {"message":"..."} once the action has taken effect; see Client.Send
 //
-// Every error is {"error":"<code>","message":"<what a person can do>"}.
+// Errors have the form {"error":"<code>","message":"<explanation for the user>"}.
 //
-// The socket is in /tmp/dengine-UID, whatever the environment says, because a command may come from
-// a different session from the cluster: from ssh, cron or sudo. The name of the socket is
-// DEVICE-INODE.OFFSET-NETWORK.PID: the device and the inode of the data directory, the port offset,
-// the network namespace, and the process id of dengine-up. So every path to the data directory
-// leads to the socket, also after the directory was moved. A copy of the directory does not.
+// The socket always lives in /tmp/dengine-UID. The environment is ignored because commands may come
+// from a different session, such as ssh, cron or sudo. The socket is named
+// DEVICE-INODE.OFFSET-NETWORK.PID, after the data directory's device and inode, the port offset,
+// the network namespace and dengine-up's PID. It can therefore be found from any path to the data
+// directory, even after a move, but not from a copy.
 package control
 
 import (
@@ -28,12 +28,13 @@ import (
 	"github.com/dengine/dengine/internal/files/sockdir"
 )
 
+// portsKey returns the OFFSET-NETWORK part of a socket's name.
 func portsName(offset int) string {
-	namespace, _ := os.Readlink("/proc/self/ns/net") // exists on Linux only
+	namespace, _ := os.Readlink("/proc/self/ns/net") // Linux only
 	return fmt.Sprintf("%d-%s", offset, strings.Trim(namespace, "net:[]"))
 }
 
-// pid returns the process id of the dengine-up that has opened a socket.
+// parsePID extracts the owner's PID from a socket's name.
 func pid(socket string) int {
 	pid, _ := strconv.Atoi(strings.TrimPrefix(filepath.Ext(socket), "."))
 	return pid
@@ -70,12 +71,13 @@ func HasOffset(socket string, offset int) bool {
 	return strings.Contains(filepath.Base(socket), fmt.Sprintf(".%d-", offset))
 }
 
-// running returns a user's sockets that match the pattern and accept connections. It removes the
-// sockets of killed processes.
+// liveSockets returns the user's sockets that match pattern and are accepting connections. It also
+// deletes stale sockets left by killed processes.
 func running(uid int, pattern string) []string {
 	if sockdir.CheckPrivate(sockdir.Path(uid), uid) != nil {
-		return nil // another user may have put sockets there
+		return nil // another user could have planted sockets there
 	}
+
 	paths, _ := filepath.Glob(filepath.Join(sockdir.Path(uid), pattern)) // fails only for a malformed pattern
 	return slices.DeleteFunc(paths, func(path string) bool {
 		if accepts(path) {
@@ -96,16 +98,16 @@ func accepts(socket string) bool {
 	return err == nil
 }
 
-// Socket is the control socket of a cluster.
+// A Socket is a cluster's control socket.
 type Socket struct {
 	Listener net.Listener
 	Path     string
-	link     string // symbolic link to the socket; empty: none
+	link     string // optional symlink to the socket
 }
 
-// Listen opens the socket of the cluster with this data directory and port offset. Unless link is
-// empty, it becomes a symbolic link to the socket. If another cluster of this user has the port
-// offset or the link, the error is filelock.ErrLocked.
+// Listen creates the control socket for the given data directory and port offset. If link is not
+// empty, it also creates a symlink to the socket at that path. It returns filelock.ErrLocked if
+// another of the user's clusters is already using the offset or the link.
 func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	info, err := os.Stat(dataDir)
 	if err != nil {
@@ -113,22 +115,26 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	}
 	uid := os.Getuid()
 	ports := portsName(portOffset)
+
+	// Hold the lock until we are listening, so that two clusters cannot claim the same ports.
 	unlock, err := lockDir(sockdir.Path(uid))
 	if err != nil {
 		return nil, err
 	}
-	defer unlock() // until then, no other cluster of this user can start
+	defer unlock()
 	if len(FindByOffset(portOffset)) > 0 {
 		return nil, fmt.Errorf("the ports are %w", filelock.ErrLocked)
 	}
+
 	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", sockdir.Path(uid), sockdir.Key(info), ports, os.Getpid()), link: link}
-	_ = os.Remove(s.Path) // in a container, a killed process may have had the same process id
+	_ = os.Remove(s.Path) // in a container, a killed process may have had the same PID
 	l, err := net.Listen("unix", s.Path)
 	if err != nil {
 		return nil, fmt.Errorf("open the control socket: %w", err)
 	}
-	l.(*net.UnixListener).SetUnlinkOnClose(false) // Remove does it
+	l.(*net.UnixListener).SetUnlinkOnClose(false) // unlinked by Remove instead
 	s.Listener = l
+
 	if err := errors.Join(os.Chmod(s.Path, 0o600), s.makeLink()); err != nil {
 		s.Remove()
 		return nil, err
@@ -136,7 +142,8 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	return s, nil
 }
 
-// lockDir makes a private directory if necessary, and waits until no other process holds its lock.
+// lockDir locks a private directory, creating it if necessary. It blocks until the lock is
+// available.
 func lockDir(path string) (unlock func() error, err error) {
 	if err := sockdir.Make(path); err != nil {
 		return nil, err
@@ -148,7 +155,8 @@ func lockDir(path string) (unlock func() error, err error) {
 	return func() error { return filelock.Close(dir) }, err
 }
 
-// makeLink replaces a link or a socket that an earlier run has left, but no other file.
+// createLink creates the symlink. It replaces a stale link or socket, but never any other kind of
+// file.
 func (s *Socket) makeLink() error {
 	if s.link == "" {
 		return nil
@@ -156,6 +164,7 @@ func (s *Socket) makeLink() error {
 	if accepts(resolve(s.link)) {
 		return fmt.Errorf("--socket %s is %w", s.link, filelock.ErrLocked)
 	}
+
 	dir := filepath.Dir(s.link)
 	if err := sockdir.Make(dir); err != nil {
 		return fmt.Errorf("--socket %s: %w", s.link, err)
@@ -169,7 +178,7 @@ func (s *Socket) makeLink() error {
 	return nil
 }
 
-// resolve returns the socket that a link leads to, or the path itself if it is no link.
+// resolve returns the target of a symlink. Any other path is returned unchanged.
 func resolve(link string) string {
 	if target, err := os.Readlink(link); err == nil {
 		return target
@@ -177,7 +186,7 @@ func resolve(link string) string {
 	return link
 }
 
-// Remove closes the socket, and removes it and its link.
+// Remove closes the socket and deletes it, along with its symlink.
 func (s *Socket) Remove() {
 	_ = s.Listener.Close()
 	if resolve(s.link) == s.Path {

@@ -10,7 +10,8 @@ import (
 
 func TestMissing(t *testing.T) {
 	t.Parallel()
-	// n2 is the leader of n1 and n3.
+
+	// healthyNodes returns three ready nodes that agree on n2 as the leader.
 	fresh := func() []Node {
 		var out []Node
 		for _, id := range []string{"n1", "n2", "n3"} {
@@ -20,6 +21,7 @@ func TestMissing(t *testing.T) {
 		}
 		return out
 	}
+
 	for name, tc := range map[string]struct {
 		change  func(n []Node)
 		missing string
@@ -31,7 +33,7 @@ func TestMissing(t *testing.T) {
 		"a node is not ready":        {func(n []Node) { n[2].Report.Ready, n[2].Report.Reason = false, "disk" }, "n3 is not ready (follower in term 3): disk"},
 		"a node knows no leader":     {func(n []Node) { n[2].Report.Leader.ID = "" }, "n1 follows \"n2\" in term 3, n3 follows \"\" in term 3"},
 		"two leaders":                {func(n []Node) { n[2].Report.Leader.ID = "n3" }, `n1 follows "n2" in term 3, n3 follows "n3" in term 3`},
-		"two terms":                  {func(n []Node) { n[2].Report.Term = 4 }, `n3 follows "n2" in term 4`},
+		"nodes disagree on the term": {func(n []Node) { n[2].Report.Term = 4 }, `n3 follows "n2" in term 4`},
 		"leader not primary":         {func(n []Node) { n[1].Report.Primary = false }, "n2 is the leader but is not accepting writes yet"},
 		"leader is paused":           {func(n []Node) { n[1].paused = true }, "n2 is not ready"},
 	} {

@@ -11,31 +11,36 @@ import (
 )
 
 const (
-	// causeWait is how long the event of a new leader waits for the cause of the change. The two
-	// observations arrive in any order.
+	// causeWait is how long to delay reporting a new leader while the reason for the change is
+	// unknown. The two can be observed in either order.
 	causeWait = 200 * time.Millisecond
-	// leaderWait is how long the end of a leader waits for the next leader, so that one event
-	// reports both.
+
+	// leaderWait is how long to delay reporting the loss of a leader, so that a quick failover
+	// appears as a single event.
 	leaderWait = time.Second
 )
 
-// tracker turns observations of nodes into the few events that matter to a user. It has no clock
-// and does no I/O: every method gets the time of the observation.
+// A tracker condenses node observations into the few events that matter to the user. It does no I/O
+// and never reads the clock; callers pass in the time.
 type tracker struct {
 	emit           func(report.Event)
 	nodes          []*Node
-	voters         []string          // as the last leader reported them
-	causes         map[string]string // by process: the cause of its next events
-	isClusterReady bool              // the cluster is ready, so changes are events
+	voters         []string          // as reported by the most recent leader
+	causes         map[string]string // what to attribute each process's events to; see Monitor.SetCause
+	isClusterReady bool              // startup is complete, so changes should be reported
 
-	leader         string // the last known leader
-	term           uint64
-	lostAt         time.Time     // since when no node accepts writes; zero if one does
-	noticedAt      time.Time     // when lostAt was set first
-	changedAt      time.Time     // since when the event of the next leader waits for its cause
-	isLossReported bool          // an event has reported that there is no leader
-	pending        *report.Event // what happened to the leader; reported with the next leader
-	hasMajority    bool
+	// The state last reported to the user.
+	leader string
+	term   uint64
+
+	// The failover in progress, if any. Reset by reportLeader.
+	lostAt         time.Time     // when the leader stopped accepting writes
+	noticedAt      time.Time     // when we first noticed the loss
+	changedAt      time.Time     // when we saw the new leader and began waiting for the cause
+	isLossReported bool          // the user has been told that there is no leader
+	pending        *report.Event // what happened to the old leader; reported along with the new one
+
+	hasMajority bool // result of the last checkMajority
 }
 
 func newTracker(emit func(report.Event)) *tracker {
@@ -43,13 +48,13 @@ func newTracker(emit func(report.Event)) *tracker {
 }
 
 func (t *tracker) remove(name string) {
-	if name == t.leader && t.lostAt.IsZero() { // its successor is not known yet
+	if name == t.leader && t.lostAt.IsZero() { // we have not seen a new leader yet
 		t.lostAt = t.node(name).seenPrimary
 	}
 	t.nodes = slices.DeleteFunc(t.nodes, func(n *Node) bool { return n.Name == name })
 }
 
-// node returns nil for a process that is not a node, such as the balancer.
+// node returns the named node, or nil for other processes such as the balancer.
 func (t *tracker) node(name string) *Node {
 	for _, n := range t.nodes {
 		if n.Name == name {
@@ -59,7 +64,7 @@ func (t *tracker) node(name string) *Node {
 	return nil
 }
 
-// ready ends the start of the cluster: from now on, changes are events.
+// markReady records the initial leader and enables event reporting.
 func (t *tracker) ready() {
 	t.isClusterReady = true
 	if n := t.primary(); n != nil {
@@ -75,7 +80,9 @@ func (t *tracker) started(now time.Time, name string) {
 	if !t.isClusterReady {
 		return
 	}
-	if t.isPending(name) { // report the end of a process before its start
+
+	if t.isPending(name) {
+		// Report the exit before the restart.
 		t.reportNoLeader(now)
 	}
 	message := name + " was started" + t.causeSuffix(name)
@@ -93,6 +100,7 @@ func (t *tracker) ended(name string, end process.End) {
 	if !t.isClusterReady {
 		return
 	}
+
 	e := report.Event{
 		Time:    end.At,
 		Kind:    report.EventExit,
@@ -106,12 +114,14 @@ func (t *tracker) ended(name string, end process.End) {
 	} else {
 		e.Message += t.causeSuffix(name)
 	}
+
 	t.emitOrHold(e)
 	t.checkMajority(end.At)
 	t.checkLeader(end.At)
 }
 
-// causeSuffix returns the cause of an event, if it is known: " by `dengine-up kill leader`".
+// causeSuffix returns a phrase such as " by `dengine-up kill leader`", or "" if the cause is
+// unknown.
 func (t *tracker) causeSuffix(name string) string {
 	if t.causes[name] == "" {
 		return ""
@@ -119,8 +129,8 @@ func (t *tracker) causeSuffix(name string) string {
 	return " by " + t.causes[name]
 }
 
-// emitOrHold emits the event immediately, unless it is about the leader: then the event waits for the
-// next leader.
+// emitOrHold emits e immediately unless it concerns the leader, in which case it is held back and
+// reported along with the new leader.
 func (t *tracker) emitOrHold(e report.Event) {
 	if e.Node == t.leader {
 		t.noteLoss(e.Time, e.Time)
@@ -132,7 +142,7 @@ func (t *tracker) emitOrHold(e report.Event) {
 	t.emit(e)
 }
 
-// reachabilityText has the text for each change of whether a running process can be reached.
+// reachabilityText maps each reachability event to its message, minus the process name.
 var reachabilityText = map[report.EventKind]string{
 	report.EventPause:     " was paused",
 	report.EventResume:    " was resumed",
@@ -140,15 +150,15 @@ var reachabilityText = map[report.EventKind]string{
 	report.EventHeal:      " was reconnected",
 }
 
-// setReachability handles a change of whether a running process can be reached. kind is a key of
-// reachabilityText.
+// setReachability records that a process was paused, resumed, partitioned or reconnected. kind must
+// be a key in reachabilityText.
 func (t *tracker) setReachability(now time.Time, name string, kind report.EventKind) {
 	if n := t.node(name); n != nil {
 		switch kind {
 		case report.EventPause:
 			n.paused = true
 			n.Up = false
-			n.Report = healthcheck.Report{} // its last report is outdated
+			n.Report = healthcheck.Report{} // the last report is now stale
 		case report.EventResume:
 			n.paused = false
 		case report.EventPartition:
@@ -159,11 +169,13 @@ func (t *tracker) setReachability(now time.Time, name string, kind report.EventK
 			n.seenPrimary = now
 		}
 	}
+
 	e := report.Event{Time: now, Kind: kind, Node: name, Message: name + reachabilityText[kind] + t.causeSuffix(name)}
 	if kind == report.EventPause || kind == report.EventPartition {
 		t.emitOrHold(e)
 	} else {
-		if t.isPending(name) { // report that the node left before its return
+		if t.isPending(name) {
+			// Report the pause or partition before the recovery.
 			t.emit(t.takePending())
 		}
 		t.emit(e)
@@ -171,7 +183,7 @@ func (t *tracker) setReachability(now time.Time, name string, kind report.EventK
 	t.checkMajority(now)
 }
 
-// takePending returns the event that was held back, or an empty one, and forgets it.
+// takePending clears and returns the pending event. It returns the zero Event if there is none.
 func (t *tracker) takePending() (e report.Event) {
 	if t.pending != nil {
 		e = *t.pending
@@ -184,19 +196,22 @@ func (t *tracker) takePending() (e report.Event) {
 func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation) {
 	n := t.node(name)
 	if n == nil || !n.running || n.paused {
-		return // a late response
+		return // ignore late responses
 	}
+
 	wasPrimary := n.isPrimary()
 	isSameTerm := n.Report.Term == o.Report.Term
 	n.Up = o.Up
 	n.Report = o.Report
 	n.Err = o.Err
-	if n.Up && !n.stopping { // a node that stops counts as a voter until its process exits
+
+	if n.Up && !n.stopping { // a stopping node counts as a voter until it exits
 		n.isVoter = n.Report.Role != healthcheck.RoleStarting && n.Report.Role != healthcheck.RoleStopped
 	}
 	if voters := voters(n.Report.Members); n == t.primary() && len(voters) > 0 {
 		t.voters = voters
 	}
+
 	switch isPrimary := n.isPrimary(); {
 	case isPrimary && (!wasPrimary || !isSameTerm):
 		n.primarySince = now
@@ -208,12 +223,13 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	case wasPrimary && name == t.leader:
 		t.noteLoss(n.seenPrimary, now)
 	}
+
 	t.checkMajority(now)
 	t.checkLeader(now)
 }
 
-// noteLoss records since when the leader accepts no writes. The time at which its process exited is
-// more exact than the time of its last response, and replaces that.
+// recordLoss records when the leader stopped accepting writes. A second call shortly afterwards can
+// refine that time, since a process's exit time is more precise than the time of its last response.
 func (t *tracker) noteLoss(since, now time.Time) {
 	switch {
 	case t.lostAt.IsZero():
@@ -227,11 +243,13 @@ func (t *tracker) noteLoss(since, now time.Time) {
 	}
 }
 
-// checkLeader compares the present leader with the last known one.
+// checkLeader compares the current leader with the last one reported, and emits an event if one is
+// due.
 func (t *tracker) checkLeader(now time.Time) {
 	if !t.isClusterReady {
 		return
 	}
+
 	n := t.primary()
 	isLost := !t.lostAt.IsZero()
 	switch {
@@ -240,10 +258,10 @@ func (t *tracker) checkLeader(now time.Time) {
 		if isLost && !t.isLossReported && now.Sub(t.lostAt) >= leaderWait {
 			t.reportNoLeader(now)
 		}
-	case t.leader == "": // there was none when the cluster was ready
+	case t.leader == "": // there was no leader when startup completed
 		t.ready()
 	case n.Name == t.leader && n.Report.Term == t.term:
-		if isLost { // the leader has returned
+		if isLost { // the same leader has recovered
 			t.pending = nil
 			t.reportLeader(n, "")
 		}
@@ -258,8 +276,8 @@ func (t *tracker) checkLeader(now time.Time) {
 	}
 }
 
-// primary returns the node that accepts writes in the highest term. A term before that of the last
-// leader does not count.
+// primary returns the primary with the highest term, or nil if there is none. It ignores nodes
+// whose term is older than the last reported leader's.
 func (t *tracker) primary() *Node {
 	var best *Node
 	for _, n := range t.nodes {
@@ -270,14 +288,15 @@ func (t *tracker) primary() *Node {
 	return best
 }
 
-// cause returns what happened to the last leader, and whether that is sure.
+// cause describes what happened to the previous leader. The boolean is false if a better
+// explanation may still arrive.
 func (t *tracker) cause() (string, bool) {
 	old := t.node(t.leader)
 	switch {
 	case t.pending != nil:
 		return t.pending.Message, true
 	case t.isLossReported:
-		return "", true // the previous event has the cause
+		return "", true // already reported in an earlier event
 	case old == nil:
 		return t.leader + " was removed" + t.causeSuffix(t.leader), true
 	case old.stopping:
@@ -290,7 +309,7 @@ func (t *tracker) cause() (string, bool) {
 	return old.Name + " was replaced in a later term", false
 }
 
-// reportNoLeader emits the event that there is no leader yet, with the cause.
+// reportNoLeader reports why the leader was lost and that it has not been replaced yet.
 func (t *tracker) reportNoLeader(now time.Time) {
 	cause, _ := t.cause()
 	e := t.takePending()
@@ -303,12 +322,13 @@ func (t *tracker) reportNoLeader(now time.Time) {
 	t.isLossReported = true
 }
 
-// reportLeader emits the event that n is the leader, which may be the same node as before.
+// reportLeader announces n as the leader. It may be the same node as before.
 func (t *tracker) reportLeader(n *Node, cause string) {
 	if t.lostAt.IsZero() {
 		t.lostAt = t.node(t.leader).seenPrimary
 	}
 	gap := max(0, n.primarySince.Sub(t.lostAt))
+
 	leads := n.Name + " is the leader"
 	switch {
 	case n.Name == t.leader && t.pending == nil:
@@ -316,6 +336,7 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 	case cause != "":
 		leads = cause + "; " + leads
 	}
+
 	e := t.takePending()
 	e.Time = n.primarySince
 	e.Kind = report.EventLeader
@@ -334,19 +355,22 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 	t.isLossReported = false
 }
 
-// checkMajority emits an event if the majority was lost or is back.
+// checkMajority emits an event when the majority is lost or restored.
 func (t *tracker) checkMajority(now time.Time) {
 	q := t.quorum(nil)
 	if !t.isClusterReady || q.OK == t.hasMajority {
 		return
 	}
 	t.hasMajority = q.OK
+
 	if q.OK {
 		message := fmt.Sprintf("majority restored: %d of %d voters running", q.Running, q.Voters)
 		t.emit(report.Event{Time: now, Kind: report.EventMajorityBack, Message: message})
 		return
 	}
-	if t.pending != nil { // no other leader can follow
+
+	// No new leader can be elected now, so stop waiting for one.
+	if t.pending != nil {
 		t.emit(t.takePending())
 		t.isLossReported = true
 	}
@@ -356,19 +380,20 @@ func (t *tracker) checkMajority(now time.Time) {
 	t.emit(report.Event{Time: now, Kind: report.EventMajorityLost, Message: message})
 }
 
-// quorum counts the voters that are running and reachable. assume overrides what is known of a node.
+// quorum implements Monitor.Quorum.
 func (t *tracker) quorum(assume map[string]bool) report.Quorum {
 	q := report.Quorum{Nodes: len(t.nodes), Voters: len(t.voters), Needed: len(t.voters)/2 + 1}
 	for _, name := range t.voters {
 		isRunning, isAssumed := assume[name]
 		if n := t.node(name); !isAssumed {
-			isForeign := n == nil // another program runs this voter
+			isForeign := n == nil // not started by us, so assume that it is running
 			isRunning = isForeign || (n.isReachable() && n.isVoter)
 		}
 		if isRunning {
 			q.Running++
 		}
 	}
+
 	q.OK = q.Running >= q.Needed || q.Voters == 0
 	return q
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// script passes observations to a tracker of nodes whose leader is n1 in term 3, and collects the
-// messages of the events. The argument ms is the time of an observation in milliseconds.
+// A scenario feeds observations to a tracker and records the events it emits. Its methods take the
+// time of each observation in milliseconds.
 type script struct {
 	t     *tracker
 	start time.Time
@@ -31,6 +31,8 @@ func withNodes(names ...string) *script {
 	return s
 }
 
+// newReadyScenario returns a scenario in which startup has completed and n1 is the leader in term
+// 3.
 func newScript(ids ...string) *script {
 	s := withNodes(ids...)
 	for _, id := range ids {
@@ -48,19 +50,19 @@ func (s *script) note(e report.Event) {
 	s.lines = append(s.lines, e.Message)
 }
 
-// leads is a report of node id about its leader.
+// reportLeader simulates node id reporting the given leader and term.
 func (s *script) leads(ms int, id, leader string, term uint64) {
 	r := healthcheck.Report{ID: id, Term: term, Ready: leader != "", Primary: id == leader}
 	r.Leader.ID = leader
 	s.t.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: r})
 }
 
-// says is a report of node id, which knows no leader, about its role.
+// reportRole simulates node id reporting the given role and no leader.
 func (s *script) says(ms int, id string, role healthcheck.Role) {
 	s.t.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: healthcheck.Report{ID: id, Role: role}})
 }
 
-// has is a report of the leader of term 3 about its voters. It also has a learner.
+// reportVoters simulates the term 3 leader reporting the given voters, plus one learner.
 func (s *script) has(ms int, leader string, voters ...string) {
 	r := healthcheck.Report{ID: leader, Term: 3, Ready: true, Primary: true, Members: []healthcheck.Member{{ID: "learner"}}}
 	r.Leader.ID = leader
@@ -86,7 +88,6 @@ var (
 	code1   = process.Exit{Code: 1}
 )
 
-// A leader that was elected before the cluster was ready causes no event later.
 func TestLeaderDuringTheStart(t *testing.T) {
 	t.Parallel()
 	s := withNodes("n1", "n2", "n3")
@@ -97,11 +98,13 @@ func TestLeaderDuringTheStart(t *testing.T) {
 	for _, id := range []string{"n2", "n1", "n3"} {
 		s.leads(100, id, "n2", 4)
 	}
+
 	s.t.ready()
 	s.leads(200, "n2", "n2", 4)
 	s.tick(5000)
+
 	if len(s.lines) > 0 {
-		t.Errorf("leader during the start: got events %q, want none", s.lines)
+		t.Errorf("got events %q, want none", s.lines)
 	}
 }
 
@@ -114,7 +117,7 @@ func TestTracker(t *testing.T) {
 		play  func(s *script)
 		want  []string
 	}{
-		{"nothing happens", three, func(s *script) {
+		{"a stable cluster emits no events", three, func(s *script) {
 			s.leads(100, "n1", "n1", 3)
 			s.tick(5000)
 		}, nil},
@@ -125,12 +128,12 @@ func TestTracker(t *testing.T) {
 			s.leads(1039, "n2", "n3", 4)
 			s.tick(9000)
 		}, []string{"n1 was killed by `dengine-up kill leader`; n3 is the leader in term 4; no leader for 38 ms"}},
-		{"the leader ends by itself while a command is carried out", three, func(s *script) {
+		{"the leader crashes during an unrelated command", three, func(s *script) {
 			s.t.causes["n1"] = "`dengine-up pause n1`"
 			s.ends(1000, "n1", process.ByItself, sigkill)
 			s.leads(1038, "n3", "n3", 4)
 		}, []string{"n1 died (SIGKILL); n3 is the leader in term 4; no leader for 38 ms"}},
-		{"the leader is killed; its silence is seen first, then the new leader, then its end", three, func(s *script) {
+		{"the leader's exit is seen after the failed health check and the new leader", three, func(s *script) {
 			s.leads(900, "n1", "n1", 3)
 			s.silent(1001, "n1")
 			s.leads(1038, "n3", "n3", 4)
@@ -148,14 +151,14 @@ func TestTracker(t *testing.T) {
 			s.tick(1050)
 			s.ends(1060, "n1", process.Stopped, code0)
 		}, []string{"n1 was stopped; n2 is the leader in term 4; no leader for 7.0 ms"}},
-		{"the leader is stopped, and takes long to end", three, func(s *script) {
+		{"the leader is stopped but is slow to exit", three, func(s *script) {
 			s.t.node("n1").stopping = true
 			s.leads(1000, "n1", "", 3)
 			s.leads(1007, "n2", "n2", 4)
 			s.tick(1300)
 			s.ends(3000, "n1", process.Stopped, code0)
 		}, []string{"n1 is being stopped; n2 is the leader in term 4; no leader for 7.0 ms", "n1 was stopped"}},
-		{"the leader is cut off, and still reports for a while that it leads", three, func(s *script) {
+		{"the leader is partitioned but briefly still claims leadership", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n1", report.EventPartition)
 			s.leads(1500, "n1", "n1", 3)
 			s.leads(2200, "n2", "n2", 5)
@@ -164,7 +167,7 @@ func TestTracker(t *testing.T) {
 			s.leads(4100, "n1", "n2", 5)
 			s.tick(6000)
 		}, []string{"n1 was cut off; n2 is the leader in term 5; no leader for 1.2 s", "n1 was reconnected"}},
-		{"the leader is reconnected before another node leads", three, func(s *script) {
+		{"the leader is reconnected before a new one is elected", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n1", report.EventPartition)
 			s.t.setReachability(s.at(1300), "n1", report.EventHeal)
 			s.leads(1350, "n1", "n1", 3)
@@ -182,13 +185,13 @@ func TestTracker(t *testing.T) {
 		}},
 		{"the leader is paused", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n1", report.EventPause)
-			s.leads(1001, "n1", "n1", 3) // late
+			s.leads(1001, "n1", "n1", 3) // late response
 			s.leads(1300, "n2", "n2", 5)
 			s.t.setReachability(s.at(2000), "n1", report.EventResume)
-			s.leads(2001, "n1", "n1", 3) // it does not know the new leader yet
+			s.leads(2001, "n1", "n1", 3) // n1 has not heard about the new leader yet
 			s.leads(2010, "n1", "n2", 5)
 		}, []string{"n1 was paused; n2 is the leader in term 5; no leader for 300 ms", "n1 was resumed"}},
-		{"the leader hangs without a command", three, func(s *script) {
+		{"the leader hangs unexpectedly", three, func(s *script) {
 			s.leads(900, "n1", "n1", 3)
 			s.leads(1300, "n2", "n2", 4)
 			s.tick(1400)
@@ -199,23 +202,23 @@ func TestTracker(t *testing.T) {
 			s.leads(1000, "n1", "", 3)
 			s.leads(1050, "n1", "n1", 3)
 		}, []string{"n1 is the leader again in term 3; no leader for 50 ms"}},
-		{"the leader is elected again", three, func(s *script) {
+		{"the leader is re-elected", three, func(s *script) {
 			s.leads(1000, "n1", "", 4)
 			s.leads(1050, "n1", "n1", 5)
 			s.tick(1300)
 		}, []string{"n1 is the leader again in term 5; no leader for 50 ms"}},
-		{"the election takes long", three, func(s *script) {
+		{"a slow election is reported as two events", three, func(s *script) {
 			s.ends(1000, "n1", process.ByItself, sigkill)
 			s.tick(1500)
 			s.tick(2000)
 			s.tick(2500)
 			s.leads(3300, "n3", "n3", 6)
 		}, []string{"n1 died (SIGKILL); no leader yet", "n3 is the leader in term 6; no leader for 2.3 s"}},
-		{"a follower ends", three, func(s *script) {
+		{"a follower exits", three, func(s *script) {
 			s.ends(1000, "n2", process.ByItself, code1)
 			s.tick(3000)
 		}, []string{"n2 exited (code 1)"}},
-		{"the majority is lost with the leader, and comes back", three, func(s *script) {
+		{"the leader and the majority are lost and then restored", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
 			s.ends(1100, "n1", process.Killed, sigkill)
 			s.tick(3000)
@@ -231,7 +234,7 @@ func TestTracker(t *testing.T) {
 			"majority restored: 2 of 3 voters running",
 			"n3 is the leader in term 4; no leader for 4.0 s",
 		}},
-		{"the majority is lost while the leader lives", three, func(s *script) {
+		{"the majority is lost while the leader is still running", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
 			s.t.setReachability(s.at(1100), "n3", report.EventPause)
 			s.leads(1200, "n1", "", 3)
@@ -247,7 +250,7 @@ func TestTracker(t *testing.T) {
 			"majority restored: 2 of 3 voters running",
 			"n1 is the leader again in term 4; no leader for 3.0 s",
 		}},
-		{"a node that lost its directory runs and does not vote", three, func(s *script) {
+		{"a node that lost its directory does not count towards the majority", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
 			s.t.started(s.at(2000), "n2")
 			s.says(2100, "n2", healthcheck.RoleStopped)
@@ -258,7 +261,7 @@ func TestTracker(t *testing.T) {
 			"n3 was paused",
 			"majority lost: 1 of 3 voters running, 2 needed; writes will fail until a majority is restored",
 		}},
-		{"a node that was removed is no voter", three, func(s *script) {
+		{"a removed node does not count as a voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n3")
 			s.t.setReachability(s.at(2000), "n2", report.EventPause)
 			s.t.setReachability(s.at(3000), "n3", report.EventPause)
@@ -267,7 +270,7 @@ func TestTracker(t *testing.T) {
 			"n3 was paused",
 			"majority lost: 1 of 2 voters running, 2 needed; writes will fail until a majority is restored",
 		}},
-		{"a node that was added without dengine-up is a voter", three, func(s *script) {
+		{"a node added outside dengine-up counts as a voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n2", "n3", "mine")
 			s.t.setReachability(s.at(2000), "n2", report.EventPause)
 			s.t.setReachability(s.at(3000), "n3", report.EventPause)
@@ -276,7 +279,7 @@ func TestTracker(t *testing.T) {
 			"n3 was paused",
 			"majority lost: 2 of 4 voters running, 3 needed; writes will fail until a majority is restored",
 		}},
-		{"the killed leader is started before another leads", three, func(s *script) {
+		{"the killed leader is restarted before a new one is elected", three, func(s *script) {
 			s.ends(1000, "n1", process.Killed, sigkill)
 			s.t.started(s.at(1100), "n1")
 			s.leads(1700, "n3", "n3", 4)
@@ -285,7 +288,7 @@ func TestTracker(t *testing.T) {
 			"n1 was started",
 			"n3 is the leader in term 4; no leader for 700 ms",
 		}},
-		{"a single node", []string{"n1"}, func(s *script) {
+		{"the only node exits and is restarted", []string{"n1"}, func(s *script) {
 			s.ends(1000, "n1", process.ByItself, code1)
 			s.t.started(s.at(2000), "n1")
 			s.says(2300, "n1", healthcheck.RoleFollower)
@@ -310,7 +313,7 @@ func TestTracker(t *testing.T) {
 	}
 }
 
-// Only a process that ended by itself is shown with its last lines and the command that starts it.
+// The log excerpt and restart hint are only shown when a process exits unexpectedly.
 func TestTrackerShowsLogsWithoutACommand(t *testing.T) {
 	t.Parallel()
 	for why, want := range map[process.Cause]int{process.ByItself: 1, process.Killed: 0, process.Stopped: 0} {
@@ -318,6 +321,7 @@ func TestTrackerShowsLogsWithoutACommand(t *testing.T) {
 			s := newScript("n1", "n2", "n3")
 			s.ends(1000, id, why, code1)
 			s.leads(1010, "n3", "n3", 4)
+
 			if len(s.last) == 0 || len(s.last[0].Log) != want || (s.last[0].Start == id) != (want == 1) {
 				t.Errorf("%s ended, cause %q: got %+v, want an event with %d log lines, and a start command only with a line", id, why, s.last, want)
 			}
@@ -328,8 +332,10 @@ func TestTrackerShowsLogsWithoutACommand(t *testing.T) {
 func TestLeaderEventHasItsParts(t *testing.T) {
 	t.Parallel()
 	s := newScript("n1", "n2", "n3")
+
 	s.ends(1000, "n1", process.Killed, sigkill)
 	s.leads(1038, "n3", "n3", 4)
+
 	if len(s.last) != 1 {
 		t.Fatalf("got %d events, want 1: %v", len(s.last), s.lines)
 	}
@@ -339,23 +345,26 @@ func TestLeaderEventHasItsParts(t *testing.T) {
 	}
 }
 
-// A new node counts once the leader reports it as a voter. If the leader is removed, the event of
-// the next leader says so.
 func TestTrackerOfOtherNodes(t *testing.T) {
 	t.Parallel()
 	s := newScript("n1", "n2", "n3")
+
+	// A new node only counts towards the quorum once the leader reports it as a voter.
 	s.t.nodes = append(s.t.nodes, &Node{Name: "n4"})
 	s.t.started(s.at(100), "n4")
 	if q := s.t.quorum(nil); q.Voters != 3 || q.Nodes != 4 {
 		t.Errorf("quorum = %+v, want 3 voters of 4 nodes", q)
 	}
+
 	s.has(200, "n1", "n1", "n2", "n3", "n4")
 	s.leads(210, "n4", "n1", 3)
 	if q := s.t.quorum(nil); q.Voters != 4 || q.Running != 4 || q.Needed != 3 {
 		t.Errorf("quorum = %+v, want 4 running voters, 3 needed", q)
 	}
+
+	// Removing the leader is reported as the cause of the next leader change.
 	s.t.remove("n1")
-	s.leads(300, "n1", "n1", 3) // late
+	s.leads(300, "n1", "n1", 3) // late response
 	s.leads(310, "n2", "n2", 4)
 	s.tick(900)
 	if want := []string{"n4 was started", "n1 was removed; n2 is the leader in term 4; no leader for 110 ms"}; !slices.Equal(s.lines, want) {

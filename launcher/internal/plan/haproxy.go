@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// bestHAProxy has the settings of deploy/proxies/haproxy.cfg, whose comments explain
-// them. HAProxy sends requests to all nodes, and repeats a write with an Idempotency-Key.
+// tunedHAProxy mirrors deploy/proxies/haproxy.cfg; see the comments there for details. It spreads
+// requests across all nodes and uses an Idempotency-Key to retry writes.
 const bestHAProxy = `    tune.bufsize 131072
 
 defaults
@@ -49,15 +49,15 @@ backend nodes
     default-server inter 100ms rise 1 fall 2
 `
 
-// programRoutes protects the routes of an unknown program, which may be slow, and may ignore an
-// Idempotency-Key.
+// appRouteRules raises the timeout and disables write retries for an application's own routes,
+// since they may be slow or ignore the Idempotency-Key.
 const programRoutes = `    acl is_api path_reg ^/kv(/|$)
     http-request disable-l7-retry if !is_api !is_read
     http-request set-timeout server 60s if !is_api
 `
 
-// plainHAProxy has the settings of testdata/haproxy.cfg. HAProxy sends writes to the node whose
-// /primary responds with 200, and repeats nothing.
+// plainHAProxy mirrors testdata/haproxy.cfg. It sends writes to the node that returns 200 for
+// /primary, and never retries a request.
 const plainHAProxy = `
 defaults
     mode http
@@ -76,7 +76,7 @@ backend leader
     http-check expect status 200
 `
 
-// haproxyConfig returns the configuration for the balancer HAProxy or PlainHAProxy.
+// haproxyConfig generates the HAProxy configuration file for p.
 func haproxyConfig(p Plan) string {
 	var b strings.Builder
 	b.WriteString(`# Written by dengine-up, which overwrites changes at the next start.
@@ -86,11 +86,13 @@ global
     no strict-limits
     hard-stop-after 5s
 `)
+
 	certificate := ""
 	if p.TLS {
-		b.WriteString("    default-path config\n    ssl-load-extra-del-ext\n") // the key is in lb.key
+		b.WriteString("    default-path config\n    ssl-load-extra-del-ext\n") // load the private key from lb.key
 		certificate = " ssl crt certs/lb/lb.crt"
 	}
+
 	writesBackend := "nodes"
 	if p.BalancerKind == PlainHAProxy {
 		writesBackend = "leader"
@@ -106,6 +108,7 @@ global
 		writeServers(&b, p, ".readyz", "")
 		writeServers(&b, p, ".livez", " backup fall 5")
 	}
+
 	fmt.Fprintf(&b, `
 frontend admin
     bind %s
@@ -117,14 +120,15 @@ frontend admin
 	return b.String()
 }
 
-// writeServers writes a line for each node, with a suffix for its name, and options at its end.
+// writeServers writes one server line per node, appending suffix to the server name and options to
+// the line.
 func writeServers(b *strings.Builder, p Plan, suffix, options string) {
 	for _, n := range p.Nodes {
 		encrypt := ""
 		if p.TLS {
 			encrypt = " ssl verify required ca-file certs/ca.crt verifyhost " + n.Name + ".node.dengine"
 		}
-		_, port, _ := net.SplitHostPort(n.Advertised.Health) // plan.New has made the address
+		_, port, _ := net.SplitHostPort(n.Advertised.Health) // New only generates valid addresses
 		fmt.Fprintf(b, "    server %s%s %s%s check port %s%s\n", n.Name, suffix, n.Advertised.HTTP, encrypt, port, options)
 	}
 }

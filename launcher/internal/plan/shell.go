@@ -10,29 +10,35 @@ import (
 const (
 	quotedText = `\\(?s:.)|'[^']*'|"(?:[^"\\]|\\(?s:.))*"`
 	shellWord  = `(?:[^\s;&|()<>'"\\]|` + quotedText + `)+`
-	// shellRest matches arguments and redirections, but no operator that begins another command.
+
+	// shellArgsPattern matches arguments and redirections, but not operators that start another
+	// command.
 	shellRest = `(?:[^\n;&|'"\\]|[<>]&|` + quotedText + `)*`
 )
 
 var (
 	plainWord = regexp.MustCompile(`^[\w./:=@%+,-]+$`)
-	// simpleCommand has three groups: the assignments, the name of the command, and the rest.
+
+	// simpleCommand captures a command's variable assignments, name and arguments.
 	simpleCommand = regexp.MustCompile(`^((?:\w+=(?:` + shellWord + `)?(?:[ \t]|\\\n)+)*)(` + shellWord + `)(` + shellRest + `)$`)
-	// nestedText matches the start of an expansion in which blanks and quotes end no word.
+
+	// nestedExpansion matches the start of an expansion that may contain spaces or quotes, such as
+	// $(...).
 	nestedText = regexp.MustCompile("`" + `|\$\(|\$\{\w*[^\w}]`)
-	// literalText matches what the shell does not expand, and double-quoted text as a group, because
-	// an apostrophe in it begins no quotation.
+
+	// literalText matches escaped and single-quoted text, which the shell does not expand. It also
+	// captures double-quoted strings, so that an apostrophe inside one is not mistaken for a quote.
 	literalText = regexp.MustCompile(`\\.|'[^']*'|("(?:[^"\\]|\\.)*")`)
 )
 
-// shellCommands are the builtins and reserved words of a shell that run another command.
+// shellBuiltins lists the builtins and reserved words that run another command.
 var shellCommands = []string{"!", ".", "builtin", "command", "eval", "exec", "source", "time"}
 
-// shellArgs returns the arguments for /bin/sh that run a command. args are appended to the command,
-// unless it uses "$@" itself.
+// shellArgs returns the /bin/sh arguments to run command. It appends args to the command unless the
+// command already uses "$@".
 //
-// If the command only starts one program, that program replaces the shell. It then has the process id
-// and the exit status that dengine-up reports, and the kernel kills it together with dengine-up.
+// A command that starts a single program is run with exec. That way, dengine-up reports the
+// program's own PID and exit status, and the kernel kills the program if dengine-up dies.
 func shellArgs(command string, args []string) []string {
 	command = strings.TrimSpace(command)
 	placesArgs := strings.Contains(literalText.ReplaceAllString(command, "$1"), "$@")
@@ -42,13 +48,14 @@ func shellArgs(command string, args []string) []string {
 	return append([]string{"-c", withExec(command), "sh"}, args...)
 }
 
-// withExec inserts exec before the program's name if a command certainly starts only one program.
-// It returns any other command unchanged.
+// withExec inserts exec before the program name if command is known to start exactly one program.
+// Otherwise, it returns command unchanged.
 func withExec(command string) string {
 	parts := simpleCommand.FindStringSubmatch(command)
 	if parts == nil {
 		return command
 	}
+
 	assignments, name, rest := parts[1], parts[2], parts[3]
 	isUnclear := nestedText.MatchString(assignments) || strings.Contains(name, "=")
 	if isUnclear || slices.Contains(shellCommands, name) {
@@ -57,7 +64,7 @@ func withExec(command string) string {
 	return assignments + "exec " + name + rest
 }
 
-// QuoteShell quotes words for a shell where necessary, and joins them.
+// QuoteShell joins words into a shell command line, quoting them where necessary.
 func QuoteShell(words ...string) string {
 	quoted := slices.Clone(words)
 	for i, w := range words {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A command of --node-cmd has the same output as in a shell.
+// A --node-cmd must produce the same output as it would if typed into a shell.
 func TestShellCommands(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ command, arg, want string }{
@@ -44,6 +44,7 @@ func TestShellCommands(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		out, err := exec.Command("/bin/sh", p.Nodes[0].Args...).CombinedOutput()
 		if got := strings.TrimSpace(string(out)); err != nil || got != c.want {
 			t.Errorf("%q with argument %q printed %q, %v; want %q", c.command, c.arg, got, err, c.want)
@@ -51,7 +52,8 @@ func TestShellCommands(t *testing.T) {
 	}
 }
 
-// Only a direct child is killed by the kernel together with dengine-up.
+// The program must replace the shell, because the kernel only kills direct children when dengine-up
+// dies.
 func TestSingleProgramReplacesTheShell(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{`sh -c 'true; echo $$'`, `A='x; y' B="&${A}" sh -c "echo \$\$" $((1 + 1)) 2>&1`} {
@@ -61,7 +63,7 @@ func TestSingleProgramReplacesTheShell(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, want := strings.TrimSpace(string(out)), strconv.Itoa(cmd.Process.Pid); got != want {
-			t.Errorf("%q ran as process %s, want %s", command, got, want)
+			t.Errorf("%q ran with pid %s, want the shell's pid %s", command, got, want)
 		}
 	}
 }

@@ -21,34 +21,36 @@ import (
 )
 
 const (
-	// killTimeout limits the wait for the descendants of a child after SIGKILL. They may belong to
-	// another user, or hang in the kernel.
+	// killTimeout is how long to wait for a child's descendants to exit after SIGKILL. They may
+	// never do so if they belong to another user or are stuck in the kernel.
 	killTimeout = 500 * time.Millisecond
-	// descendantsInterval is the time between two checks whether these descendants have ended.
+
+	// exitPollInterval is how often to check whether a child's descendants have exited.
 	descendantsInterval = 20 * time.Millisecond
 )
 
 var (
-	// ErrNotRunning means that a process has exited or was never started.
+	// ErrNotRunning is returned for a process that has exited or was never started.
 	ErrNotRunning = errors.New("process is not running")
-	// ErrClosed means that a process cannot be started any more.
+
+	// ErrClosed is returned when starting a Child that has been closed.
 	ErrClosed = errors.New("dengine-up is shutting down")
 )
 
-// Spawner starts all child processes from one operating system thread, which ends with Close. Linux
-// kills a child when the *thread* that started it exits, and the Go runtime may end any other thread
-// at any time.
+// A Spawner starts all child processes from a dedicated OS thread that lives until Close. This is
+// necessary because Linux kills a child when the *thread* that started it exits, and the Go runtime
+// makes no promises about the lifetime of other threads.
 type Spawner struct {
 	log    *zap.Logger
 	jobs   chan func()
 	thread sync.WaitGroup
 }
 
-// NewSpawner starts the thread.
+// NewSpawner returns a Spawner and starts its thread.
 func NewSpawner(log *zap.Logger) *Spawner {
 	s := &Spawner{log: log, jobs: make(chan func())}
 	s.thread.Go(func() {
-		runtime.LockOSThread() // never unlocked: the thread ends with this goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
 		for job := range s.jobs {
 			job()
 		}
@@ -63,46 +65,50 @@ func (s *Spawner) start(cmd *exec.Cmd) error {
 	return <-err
 }
 
-// Close ends the thread. On Linux, that kills every child that is still running.
+// Close terminates the spawner's thread. On Linux, this kills any children that are still running.
 func (s *Spawner) Close() {
 	close(s.jobs)
 	s.thread.Wait()
 }
 
-// Child is a program that can be started several times, one process after the other.
+// A Child is a restartable program. It runs one process at a time.
 type Child struct {
 	Name string
 
 	spawner *Spawner
-	started func()    // called once for each run, before ended
-	ended   func(End) // called once for each run, before Run.Ended ends
+
+	// Package cluster supplies these callbacks to keep its monitor up to date. Each is called once
+	// per run: first onStart, then onExit, which returns before Run.Exited is cancelled.
+	started func()
+	ended   func(End)
 
 	mu      sync.Mutex
-	program plan.Program // for the next run
-	run     *Run         // the current or last run; nil before the first
+	program plan.Program // used by the next call to Start
+	run     *Run         // current or most recent run; nil if never started
 	closed  bool
 }
 
-// Run is one process of a child, together with its descendants.
+// A Run is a single execution of a Child. It covers the process and all its descendants.
 type Run struct {
-	PID    int
-	Ended  context.Context // ends after the process and its descendants have ended
+	PID   int
+	Ended context.Context // cancelled once the process and its descendants have exited
+
 	child  *Child
 	cmd    *exec.Cmd
 	began  time.Time
-	log    string // path of the log file
-	offset int64  // position of its output in that file
+	log    string
+	offset int64 // where this run's output starts in the log file
 
 	// Guarded by child.mu.
 	groups    groups
 	paused    bool
-	isInGrace bool  // Stop has sent SIGTERM, and SIGKILL is not due yet
-	cause     Cause // of the end that a command has asked for
+	isInGrace bool  // Stop has sent SIGTERM but not yet SIGKILL
+	cause     Cause // set when a command stops or kills the process
 	end       *End  // nil while the process is running
 }
 
-// NewChild returns a child without a program: SetProgram must follow. started and ended are called
-// once for each run, in this order.
+// NewChild returns a new Child. Call SetProgram before starting it. For each run, onStart is called
+// once, followed by onExit.
 func (s *Spawner) NewChild(name string, started func(), ended func(End)) *Child {
 	return &Child{Name: name, spawner: s, started: started, ended: ended}
 }
@@ -114,13 +120,14 @@ func (c *Child) SetProgram(p plan.Program) {
 	c.program = p
 }
 
-// Start starts the program.
+// Start runs the program in a new process, appending its output to the log file.
 func (c *Child) Start() (*Run, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil, ErrClosed
 	}
+
 	log, err := os.OpenFile(c.program.LogFile, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open log of %s: %w", c.Name, err)
@@ -130,6 +137,7 @@ func (c *Child) Start() (*Run, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the size of the log of %s: %w", c.Name, err)
 	}
+
 	cmd := exec.Command(c.program.Path, c.program.Args...)
 	cmd.Env = append(os.Environ(), c.program.Env...)
 	cmd.Stdout = log
@@ -137,6 +145,7 @@ func (c *Child) Start() (*Run, error) {
 	if err := c.spawner.start(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Name, err)
 	}
+
 	ended, end := context.WithCancel(context.Background())
 	c.run = &Run{
 		PID:    cmd.Process.Pid,
@@ -148,32 +157,35 @@ func (c *Child) Start() (*Run, error) {
 		offset: offset,
 		groups: groups{cmd.Process.Pid},
 	}
+
 	c.spawner.log.Info("process started", zap.String("process", c.Name), zap.Int("pid", c.run.PID))
 	c.started()
 	go c.run.await(end)
 	return c.run, nil
 }
 
-// await waits for the end of the process, and reports it. Then it calls done.
+// wait waits for the process and its descendants to exit, reports the result and then calls done.
 func (r *Run) await(done func()) {
 	defer done()
 	err := r.cmd.Wait()
 	end := End{At: time.Now(), Exit: exitOf(r.cmd.ProcessState)}
-	// A wrapper exits immediately on SIGTERM, while its program still needs the grace period. In all other
-	// cases, the descendants are killed, because they may use the ports.
+
+	// A wrapper exits immediately on SIGTERM, but the program it started is still entitled to the
+	// grace period. Outside the grace period, kill any descendants, since they may be holding the
+	// ports.
 	for {
 		left, isInGrace := r.descendants()
 		if isInGrace {
 			end.At = time.Now()
 		} else {
-			_ = left.signal(syscall.SIGKILL) // fails only for processes of another user
+			_ = left.signal(syscall.SIGKILL) // fails only for another user's processes
 		}
 		if len(left) == 0 || time.Since(end.At) > killTimeout {
 			break
 		}
 		time.Sleep(descendantsInterval)
 	}
-	_ = syscall.Kill(-r.PID, syscall.SIGKILL) // the list of processes can miss one that was just forked
+	_ = syscall.Kill(-r.PID, syscall.SIGKILL) // the scan can miss a newly forked process
 	end.Log = r.LastLines()
 
 	c := r.child
@@ -182,12 +194,13 @@ func (r *Run) await(done func()) {
 	r.end = &end
 	r.paused = false
 	c.mu.Unlock()
+
 	c.spawner.log.Info("process exited", zap.String("process", c.Name), zap.Int("pid", r.PID), zap.NamedError("exit", err))
 	c.ended(end)
 }
 
-// descendants returns the process groups of the run that have not ended, and whether their grace
-// period lasts.
+// descendants returns the run's surviving process groups and reports whether they are still within
+// the grace period.
 func (r *Run) descendants() (left groups, isInGrace bool) {
 	r.child.mu.Lock()
 	defer r.child.mu.Unlock()
@@ -195,7 +208,7 @@ func (r *Run) descendants() (left groups, isInGrace bool) {
 	return r.groups, r.isInGrace
 }
 
-// LastLines returns the lines of the output that say most about the end of the process.
+// LastLines returns the lines of output that are most likely to explain why the process exited.
 func (r *Run) LastLines() []string {
 	log, err := OpenLog(r.log, r.offset)
 	if err != nil {
@@ -203,11 +216,12 @@ func (r *Run) LastLines() []string {
 	}
 	defer log.Close()
 	complete := log.Next()
-	unfinished := log.Next() // a last line without its end
+	unfinished := log.Next() // the last line may have no trailing newline
 	return lastLines(append(complete, unfinished...))
 }
 
-// Close prevents further runs. It returns the last run, or nil if there was none.
+// Close prevents the child from being started again. It returns the most recent run, or nil if
+// there was none.
 func (c *Child) Close() *Run {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -225,15 +239,15 @@ func (c *Child) Running() (*Run, error) {
 	return c.run, nil
 }
 
-// Killed reports whether a command has killed the current or last run.
+// Killed reports whether the most recent run was killed by a command.
 func (c *Child) Killed() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.run != nil && c.run.cause == Killed
 }
 
-// signal calls update, and sends signals to the process and to those that it has started, unless it
-// has ended.
+// signal calls update with the lock held, then sends the signals to the process and its
+// descendants. It returns ErrNotRunning if the process has already exited.
 func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 	r.child.mu.Lock()
 	defer r.child.mu.Unlock()
@@ -241,10 +255,13 @@ func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 		return ErrNotRunning
 	}
 	update()
-	r.groups = r.groups.current()          // now, because a descendant loses its parent at the signal
-	if !slices.Contains(r.groups, r.PID) { // /proc may hide the process
+
+	// Find the descendants first, because they will be reparented if the signal kills their parent.
+	r.groups = r.groups.current()
+	if !slices.Contains(r.groups, r.PID) { // the process may not be visible in /proc
 		r.groups = append(r.groups, r.PID)
 	}
+
 	for _, s := range signals {
 		if err := r.groups.signal(s); err != nil {
 			return fmt.Errorf("send %v to %s: %w", s, r.child.Name, err)
@@ -253,7 +270,7 @@ func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 	return nil
 }
 
-// Kill ends a process with SIGKILL, and waits for its end.
+// Kill sends SIGKILL to the process and its descendants, and waits for them to exit.
 func (r *Run) Kill(cause Cause) {
 	markKilled := func() {
 		r.cause = cause
@@ -263,16 +280,17 @@ func (r *Run) Kill(cause Cause) {
 	<-r.Ended.Done()
 }
 
-// Stop sends SIGTERM to a process and its descendants, and waits until all have ended. After grace,
-// or when now is closed, Stop sends SIGKILL and returns false.
+// Stop sends SIGTERM to the process and its descendants, and waits for them to exit. If the grace
+// period expires or skipGrace is closed first, it kills them and returns false.
 func (r *Run) Stop(grace time.Duration, now <-chan struct{}) bool {
 	markStopped := func() {
 		r.cause = Stopped
 		r.isInGrace = true
 		r.paused = false
 	}
-	// A paused process receives SIGTERM only after SIGCONT.
+	// A paused process cannot handle SIGTERM until it receives SIGCONT.
 	_ = r.signal(markStopped, syscall.SIGTERM, syscall.SIGCONT)
+
 	select {
 	case <-r.Ended.Done():
 		return true
@@ -290,7 +308,7 @@ func (r *Run) Paused() bool {
 	return r.paused
 }
 
-// Pause sends SIGSTOP to pause a process, or SIGCONT to resume it.
+// SetPaused pauses the process with SIGSTOP or resumes it with SIGCONT.
 func (r *Run) Pause(pause bool) error {
 	sig := syscall.SIGCONT
 	if pause {
@@ -299,15 +317,17 @@ func (r *Run) Pause(pause bool) error {
 	return r.signal(func() { r.paused = pause }, sig)
 }
 
-// Status returns the status of the current or last run.
+// Status returns the status of the current or most recent run.
 func (c *Child) Status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	s := Status{Name: c.Name, State: StateStarting, Log: c.program.LogFile}
 	r := c.run
 	if r == nil {
 		return s
 	}
+
 	s.Started = r.began
 	if r.end == nil {
 		s.State = StateRunning

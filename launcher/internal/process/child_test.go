@@ -13,14 +13,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// wrapped is a script that needs time after SIGTERM: it ends when the file "go" exists.
+// slowExitScript simulates a slow shutdown. After SIGTERM, it waits for a file named "go" before
+// exiting.
 const wrapped = `trap 'touch stopping; until test -e go; do sleep 0.01; done; touch saved; exit' TERM
 echo $$ >pid
 while true; do sleep 0.01; done
 `
 
-// startWrapped runs the script wrapped below a shell, with a prefix before its command. It returns
-// the script's directory and process id.
+// startWrapped runs slowExitScript under a wrapper shell, prepending prefix to its command. It
+// returns the script's working directory and PID.
 func startWrapped(t *testing.T, prefix string) (run *Run, dir string, pid int) {
 	t.Helper()
 	dir = t.TempDir()
@@ -32,11 +33,13 @@ func startWrapped(t *testing.T, prefix string) (run *Run, dir string, pid int) {
 		Args:    []string{"-c", `cd "$1" && ` + prefix + ` sh -c "$2"; echo ended`, "sh", dir, wrapped},
 		LogFile: filepath.Join(dir, "log"),
 	})
+
 	run, err := child.Start()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { run.Kill(Killed) })
+
 	harness.Until(t, "the program has started", func() bool {
 		text, _ := os.ReadFile(filepath.Join(dir, "pid"))
 		pid, _ = strconv.Atoi(strings.TrimSpace(string(text)))
@@ -50,36 +53,43 @@ func exists(dir, name string) bool {
 	return err == nil
 }
 
-// The program below a wrapper gets signals and its grace period, also in a process group of its own.
+// A program started by a wrapper receives signals and its full grace period, even if it is in a
+// separate process group.
 func TestWrappedProgram(t *testing.T) {
 	t.Parallel()
 	for _, prefix := range []string{"", "setsid"} {
-		t.Run("stop "+prefix, func(t *testing.T) {
+		t.Run("Stop waits for a clean exit "+prefix, func(t *testing.T) {
 			t.Parallel()
 			run, dir, pid := startWrapped(t, prefix)
+
 			isInTime := make(chan bool, 1)
 			go func() { isInTime <- run.Stop(time.Minute, nil) }()
-			harness.Until(t, "the program is stopping, and its wrapper has ended", func() bool {
+			harness.Until(t, "the program is stopping and its wrapper has exited", func() bool {
 				return run.Ended.Err() != nil || (exists(dir, "stopping") && !harness.Lives(run.PID))
 			})
 			if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			if !<-isInTime || !exists(dir, "saved") || harness.Lives(pid) {
 				t.Errorf("after Stop: saved = %t, lives = %t; want a program that has saved its work and ended in time",
 					exists(dir, "saved"), harness.Lives(pid))
 			}
 		})
-		t.Run("end of the grace period "+prefix, func(t *testing.T) {
+
+		t.Run("Stop kills after the grace period "+prefix, func(t *testing.T) {
 			t.Parallel()
 			run, _, pid := startWrapped(t, prefix)
+
 			if run.Stop(100*time.Millisecond, nil) || harness.Lives(pid) {
 				t.Errorf("Stop reports an end in good order, or the program lives (%t); want SIGKILL", harness.Lives(pid))
 			}
 		})
-		t.Run("kill "+prefix, func(t *testing.T) {
+
+		t.Run("Kill skips SIGTERM "+prefix, func(t *testing.T) {
 			t.Parallel()
 			run, dir, pid := startWrapped(t, prefix)
+
 			run.Kill(Killed)
 			if harness.Lives(pid) || exists(dir, "stopping") {
 				t.Error("the program lives or got SIGTERM, want SIGKILL")

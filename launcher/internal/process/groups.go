@@ -6,15 +6,16 @@ import (
 	"syscall"
 )
 
-// entry describes a process of this host that has not ended.
+// procInfo describes a live process on this host.
 type entry struct{ pid, parent, group int }
 
-// groups are the ids of the process groups of a run: its own, and those that its descendants have
-// made, as timeout and setsid do. Signals go to all of them, because a wrapper such as a shell or
-// "go run" does not forward signals to its program.
+// groups lists the IDs of a run's process groups, including any created by descendants such as
+// timeout or setsid. We signal all of them because wrappers like a shell or "go run" do not forward
+// signals.
 type groups []int
 
-// current returns the groups that still have a process, and the groups of their descendants.
+// current returns an updated list that drops empty groups and adds any that descendants have
+// created.
 func (g groups) current() groups {
 	g = slices.DeleteFunc(slices.Clone(g), func(id int) bool { return errors.Is(syscall.Kill(-id, 0), syscall.ESRCH) })
 	if len(g) == 0 {
@@ -24,8 +25,10 @@ func (g groups) current() groups {
 	if !ok {
 		return g
 	}
+
+	// Keep scanning until a pass finds no new descendants.
 	var found groups
-	isMember := make(map[int]bool) // by process id
+	isMember := make(map[int]bool) // keyed by PID
 	for before := -1; len(isMember) > before; {
 		before = len(isMember)
 		for _, p := range all {
@@ -42,7 +45,7 @@ func (g groups) current() groups {
 	return found
 }
 
-// signal sends a signal to all processes of the groups. A group that has exited is not an error.
+// signal sends s to every group, ignoring groups that no longer exist.
 func (g groups) signal(s syscall.Signal) (err error) {
 	for _, id := range g {
 		if failure := syscall.Kill(-id, s); !errors.Is(failure, syscall.ESRCH) {

@@ -8,15 +8,15 @@ import (
 	"strings"
 )
 
-// listening is the state of a listening socket in /proc/net/tcp.
+// tcpListen is how /proc/net/tcp encodes the LISTEN state.
 const listening = "0A"
 
-// holders returns which process listens on a TCP port, such as "used by nginx (pid 812)". Only root
-// sees the processes of other users.
+// portOwners maps each listening TCP port to a description of its owner, such as "used by nginx
+// (pid 812)". Other users' processes are only visible to root.
 func holders() map[string]string {
-	ports := make(map[string]string) // by the name of the socket in /proc/PID/fd
+	ports := make(map[string]string) // keyed by the socket's link target in /proc/PID/fd
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		text, _ := os.ReadFile(table) // the system may have no IPv6
+		text, _ := os.ReadFile(table) // IPv6 may be disabled
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
 			if len(fields) < 10 || fields[3] != listening {
@@ -28,13 +28,14 @@ func holders() map[string]string {
 			}
 		}
 	}
+
 	out := make(map[string]string)
 	fds, _ := filepath.Glob("/proc/[0-9]*/fd/*") // fails only for a malformed pattern
 	for _, fd := range fds {
-		socket, _ := os.Readlink(fd) // fails for the processes of other users
+		socket, _ := os.Readlink(fd) // fails for other users' processes
 		if port := ports[socket]; port != "" {
 			pid := strings.Split(fd, "/")[2]
-			name, _ := os.ReadFile("/proc/" + pid + "/comm") // fails if the process has just ended
+			name, _ := os.ReadFile("/proc/" + pid + "/comm") // fails if the process has just exited
 			out[port] = fmt.Sprintf("used by %s (pid %s)", strings.TrimSpace(string(name)), pid)
 		}
 	}

@@ -2,5 +2,6 @@
 
 package process
 
-// holders returns nothing: on this system, only other programs could tell.
+// portOwners returns nil, because finding a port's owner on this platform would require an external
+// tool.
 func holders() map[string]string { return nil }

@@ -7,29 +7,30 @@ import (
 	"strings"
 )
 
-// logPart is the size of the last part of a log file that OpenLog reads, in bytes.
+// maxTailBytes limits how far back from the end of a log file we read.
 const logPart = 1 << 20
 
-// Log reads the lines of a log file, while processes write to it.
+// A Log tails a log file that another process may still be writing.
 type Log struct {
 	file   *os.File
 	offset int64
 }
 
-// OpenLog opens a log file at a position, or closer to the end if the rest is longer than a megabyte.
+// OpenLog opens a log file for reading from the given offset. If more than a megabyte follows, it
+// skips ahead to the last megabyte.
 func OpenLog(path string, from int64) (*Log, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	end, _ := f.Seek(0, io.SeekEnd) // cannot fail for a file
+	end, _ := f.Seek(0, io.SeekEnd) // cannot fail for a regular file
 	return &Log{f, max(from, end-logPart)}, nil
 }
 
-// Next returns the lines that were written since the previous call. It returns a line without its
-// end only if no other is new.
+// Next returns the lines written since the previous call. A partial line is returned only if there
+// are no complete ones.
 func (l *Log) Next() []string {
-	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.offset, logPart)) // after an error, the next call continues
+	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.offset, logPart)) // on error, the next call picks up where this one stopped
 	if end := bytes.LastIndexByte(b, '\n') + 1; end > 0 {
 		b = b[:end]
 	}
@@ -43,11 +44,12 @@ func (l *Log) Next() []string {
 // Close closes the file.
 func (l *Log) Close() { l.file.Close() }
 
-// shownLines is the number of lines that lastLines returns.
+// maxExcerptLines is the maximum number of lines that lastLines returns.
 const shownLines = 8
 
-// lastLines returns the lines that say why a process exited: its last lines, or the first lines of a
-// Go panic, which ends with the stacks of other goroutines.
+// lastLines picks the lines most likely to explain why a process exited. These are normally the
+// last few, but for a Go panic it returns the start of the trace, since the end only shows
+// unrelated goroutines.
 func lastLines(lines []string) []string {
 	for i, line := range lines {
 		if strings.HasPrefix(line, "panic: ") || strings.HasPrefix(line, "fatal error: ") {

@@ -16,20 +16,21 @@ func TestLastLines(t *testing.T) {
 		many = append(many, fmt.Sprint("line ", i))
 	}
 	panicked := slices.Concat(many, []string{"panic: oops", "", "goroutine 1 [running]:"}, many)
+
 	for name, tc := range map[string]struct{ lines, want []string }{
-		"none":  {nil, nil},
-		"few":   {many[:3], many[:3]},
-		"many":  {many, many[22:]},
-		"panic": {panicked, panicked[30:38]},
-		"short": {panicked[:31], panicked[30:31]},
+		"none":        {nil, nil},
+		"few":         {many[:3], many[:3]},
+		"many":        {many, many[22:]},
+		"panic":       {panicked, panicked[30:38]},
+		"short panic": {panicked[:31], panicked[30:31]},
 	} {
 		if got := lastLines(tc.lines); !slices.Equal(got, tc.want) {
-			t.Errorf("%s: got %q, want %q", name, got, tc.want)
+			t.Errorf("%s: lastLines = %q, want %q", name, got, tc.want)
 		}
 	}
 }
 
-// Next returns each line once, also while it is being written.
+// Next returns each line exactly once, even while the file is being written.
 func TestLog(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "n1.log")
@@ -39,6 +40,7 @@ func TestLog(t *testing.T) {
 	}
 	defer file.Close()
 	fmt.Fprint(file, "before\na\nb")
+
 	log, err := OpenLog(path, int64(len("before\n")))
 	if err != nil {
 		t.Fatal(err)
@@ -47,14 +49,17 @@ func TestLog(t *testing.T) {
 	next := func(want ...string) {
 		t.Helper()
 		if got := log.Next(); !slices.Equal(got, want) {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("Next = %q, want %q", got, want)
 		}
 	}
+
 	next("a")
 	fmt.Fprint(file, "c\n\nd\nunended")
 	next("bc", "", "d")
 	next("unended")
 	next()
+
+	// Only the tail of a large file is read.
 	fmt.Fprint(file, strings.Repeat("x", logPart), "\nlast\n")
 	end, err := OpenLog(path, 0)
 	if err != nil {

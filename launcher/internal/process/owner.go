@@ -5,5 +5,5 @@ import (
 	"syscall"
 )
 
-// FileOwner returns the id of the user that owns a file.
+// FileOwner returns the user ID of a file's owner.
 func FileOwner(info os.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }

@@ -13,12 +13,12 @@ import (
 	"github.com/dengine/dengine/launcher/internal/plan"
 )
 
-// PortConflictError lists all ports that are in use.
+// PortConflictError reports the required ports that are already in use.
 type PortConflictError struct {
-	Ports []string // such as "127.0.0.1:8080 (HTTP of the balancer): used by nginx (pid 812)"
-	Hint  string   // what the user can do
+	Ports []string // e.g. "127.0.0.1:8080 (HTTP of the balancer): used by nginx (pid 812)"
+	Hint  string   // suggested fix
 
-	unidentified []string // port numbers whose process is unknown
+	unidentified []string // ports whose owner could not be determined
 }
 
 func (e *PortConflictError) Error() string {
@@ -30,16 +30,18 @@ func (e *PortConflictError) Error() string {
 	return text + e.Hint
 }
 
-// CheckPorts returns nil if all addresses are free. Otherwise, the caller sets the hint of the error.
+// CheckPorts returns nil if all the addresses are free. Otherwise, it returns an error whose Hint
+// the caller should fill in.
 func CheckPorts(addrs []plan.Address) *PortConflictError {
 	taken := taken(addrs)
 	if len(taken) == 0 {
 		return nil
 	}
+
 	e := &PortConflictError{}
 	holder := holders()
 	for _, c := range taken {
-		_, port, _ := net.SplitHostPort(c.Addr) // the plan has made the address
+		_, port, _ := net.SplitHostPort(c.Addr) // planned addresses are always valid
 		e.Ports = append(e.Ports, fmt.Sprintf("%s (%s): %s", c.Addr, c.Purpose, cmp.Or(holder[port], c.err.Error())))
 		if holder[port] == "" {
 			e.unidentified = append(e.unidentified, port)
@@ -53,27 +55,30 @@ type conflict struct {
 	err error
 }
 
-// taken returns the addresses that are unavailable.
+// findConflicts returns the addresses that are unavailable.
 func taken(addrs []plan.Address) (out []conflict) {
-	// A child that is forked in the meantime would keep the ports until it executes its program. On macOS,
-	// net.Listen takes this lock too, and could then deadlock with a fork that waits.
+	// Block forks while probing, or a child would inherit our listeners and hold the ports until it
+	// execs. We can't do this on macOS, where net.Listen takes the same lock and could deadlock
+	// with a pending fork.
 	if runtime.GOOS == "linux" {
 		syscall.ForkLock.RLock()
 		defer syscall.ForkLock.RUnlock()
 	}
+
 	for _, a := range addrs {
 		if err := probe(a.Addr, net.Listen); err != nil {
 			out = append(out, conflict{a, err})
 			continue
 		}
+
 		port, isLocalhost := strings.CutPrefix(a.Addr, "127.0.0.1:")
 		if !isLocalhost {
 			continue
 		}
-		// Clients of localhost try ::1 first, and would reach another program there.
+		// Clients try ::1 first when connecting to localhost, so the port must be free there too.
 		a.Addr = net.JoinHostPort("::1", port)
 		err := probe(a.Addr, net.Listen)
-		if errors.Is(err, syscall.EADDRINUSE) { // other errors mean that the host has no IPv6
+		if errors.Is(err, syscall.EADDRINUSE) { // any other error means that IPv6 is unavailable
 			out = append(out, conflict{a, err})
 		}
 	}
@@ -100,8 +105,8 @@ func probe(addr string, listen func(network, addr string) (net.Listener, error))
 	return syscall.EADDRINUSE
 }
 
-// offsetStep is the distance between the offsets that FreeOffset tries. Two multiples of it share
-// no port, unless they differ by 1000.
+// offsetStep is the increment between the offsets that FreeOffset tries. Clusters at these offsets
+// never share a port unless they are exactly 1000 apart.
 const offsetStep = 100
 
 // FreeOffset returns the lowest offset that is not claimed and at which all of a cluster's ports are

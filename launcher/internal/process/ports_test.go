@@ -12,16 +12,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// All ports at the offset are free: if one of them is taken, the result is another offset.
+// A single busy port is enough to rule out an offset.
 func TestFreeOffset(t *testing.T) {
 	t.Parallel()
 	o := plan.Options{BalancerKind: plan.Dengine, LogLevel: "info"}
 	unclaimed := func(int) bool { return false }
-	for range 5 { // another test may take the port meanwhile
+	for range 5 { // retry if another test grabs the port first
 		first, ok := FreeOffset(o, 0, unclaimed)
 		if !ok {
 			t.Fatal("found no free offset")
 		}
+
 		taken := o
 		taken.PortOffset = first
 		p, err := plan.New(taken, plan.GrowNames(nil, 3))
@@ -33,26 +34,28 @@ func TestFreeOffset(t *testing.T) {
 			continue
 		}
 		defer l.Close()
+
 		if second, ok := FreeOffset(o, 0, unclaimed); second == first || !ok {
 			t.Errorf("%d again, although %s is taken", first, p.Nodes[2].Advertised.Raft)
 		}
 		return
 	}
-	t.Error("other programs keep taking the ports")
+	t.Error("another process took the port on every attempt")
 }
 
-// A program on ::1 would get the requests of clients that connect to localhost.
+// A program listening on ::1 would intercept clients that connect to localhost.
 func TestPortOfLocalhostOnIPv6(t *testing.T) {
 	t.Parallel()
 	_, port, _ := net.SplitHostPort(harness.FreePorts(t, 1)[0])
 	l, err := net.Listen("tcp", "[::1]:"+port)
 	if err != nil {
-		harness.Skip(t, "no IPv6 here: ", err)
+		harness.Skip(t, "IPv6 is unavailable: ", err)
 	}
 	defer l.Close()
+
 	conflict := CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:" + port}})
 	if conflict == nil || !strings.Contains(conflict.Error(), "[::1]:"+port) {
-		t.Errorf("conflict = %v, want one that names [::1]:%s", conflict, port)
+		t.Errorf("conflict = %v, want it to mention [::1]:%s", conflict, port)
 	}
 }
 

@@ -9,30 +9,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// State is the state of a process.
+// State is a stage in a process's lifecycle.
 type State string
 
 const (
-	StateStarting State = "starting" // not started for the first time yet
+	StateStarting State = "starting" // has never been started
 	StateRunning  State = "running"
-	StatePaused   State = "paused" // by SIGSTOP
-	StateExited   State = "exited" // with an exit code
-	StateKilled   State = "killed" // by a signal
+	StatePaused   State = "paused" // suspended with SIGSTOP
+	StateExited   State = "exited" // terminated with an exit code
+	StateKilled   State = "killed" // terminated by a signal
 )
 
-// Status is the status of a process, as --json prints it.
+// Status describes a process in the --json output.
 type Status struct {
 	Name    string     `json:"name"`
 	State   State      `json:"state"`
-	PID     int        `json:"pid,omitempty"`     // 0 unless the process is running or paused
-	Started time.Time  `json:"started,omitzero"`  // of the current or last run
-	Ended   *time.Time `json:"ended,omitempty"`   // of the last run, if it has ended
-	Exit    *Exit      `json:"exit,omitempty"`    // of the last run, if it has ended
+	PID     int        `json:"pid,omitempty"`     // zero unless the process is running or paused
+	Started time.Time  `json:"started,omitzero"`  // when the process was last started
+	Ended   *time.Time `json:"ended,omitempty"`   // when the process exited; nil while it is running
+	Exit    *Exit      `json:"exit,omitempty"`    // how the process exited; nil while it is running
 	Log     string     `json:"log"`               // path of the log file
-	Uptime  float64    `json:"uptime_s,omitzero"` // seconds since Started; 0 if the process has exited
+	Uptime  float64    `json:"uptime_s,omitzero"` // seconds since Started; zero if the process has exited
 }
 
-// Describe returns the state with the reason of the end: "exited (code 1)".
+// Describe returns the state and any exit status, for example "exited (code 1)".
 func (s Status) Describe() string {
 	if s.Exit != nil {
 		return fmt.Sprintf("%s (%v)", s.State, s.Exit)
@@ -40,13 +40,13 @@ func (s Status) Describe() string {
 	return string(s.State)
 }
 
-// Exit says how a process exited.
+// Exit describes how a process exited.
 type Exit struct {
-	Code   int    `json:"code"`             // exit code; -1 if a signal ended the process
-	Signal string `json:"signal,omitempty"` // name of that signal: "SIGKILL"
+	Code   int    `json:"code"`             // exit code, or -1 if terminated by a signal
+	Signal string `json:"signal,omitempty"` // name of the terminating signal, such as "SIGKILL"
 }
 
-// String returns "code 1" or "SIGKILL".
+// String returns a short description such as "code 1" or "SIGKILL".
 func (e Exit) String() string {
 	if e.Signal != "" {
 		return e.Signal
@@ -55,7 +55,7 @@ func (e Exit) String() string {
 }
 
 func exitOf(s *os.ProcessState) Exit {
-	if s == nil { // Wait has failed
+	if s == nil { // cmd.Wait failed
 		return Exit{Code: -1}
 	}
 	e := Exit{Code: s.ExitCode()}
@@ -65,24 +65,24 @@ func exitOf(s *os.ProcessState) Exit {
 	return e
 }
 
-// Cause says why a process exited.
+// Cause is the reason a process exited.
 type Cause string
 
 const (
-	ByItself Cause = ""     // no command ended the process; another program may have sent a signal
-	Killed   Cause = "kill" // a command ended the process with SIGKILL
-	Stopped  Cause = "stop" // a command stopped the process gracefully
+	ByItself Cause = ""     // exited on its own or was signalled by another program
+	Killed   Cause = "kill" // killed by a command with SIGKILL
+	Stopped  Cause = "stop" // stopped gracefully by a command
 )
 
-// End is the end of a run.
+// A Result records when, how and why a process exited.
 type End struct {
 	At    time.Time
 	Exit  Exit
 	Cause Cause
-	Log   []string // its last lines
+	Log   []string // last lines of output
 }
 
-// String returns what happened to the process: "exited (code 1)".
+// String describes what happened to the process, for example "exited (code 1)".
 func (e End) String() string {
 	switch {
 	case e.Cause == Killed && e.Exit.Signal != "":

@@ -4,14 +4,14 @@ package process
 
 import "syscall"
 
-// childAttributes gives a child a process group of its own. Only Linux can also kill the child when
-// dengine-up exits: on other systems, the nodes keep running if dengine-up is killed.
+// childAttributes puts a child in its own process group. Unlike on Linux, the child keeps running
+// if dengine-up is killed.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }
 
-// IsStopped returns false, because only Linux has a file with the state of a process.
+// IsStopped always returns false, since the check relies on Linux's /proc.
 func IsStopped(int) bool { return false }
 
-// listProcesses returns false, because only Linux has files that describe the processes.
+// listProcesses is unsupported on this platform, since it relies on Linux's /proc.
 func listProcesses() (all []entry, ok bool) { return nil, false }

@@ -8,15 +8,16 @@ import (
 	"github.com/dengine/dengine/internal/load"
 )
 
-// DemoColumn is what clients noticed behind one balancer.
+// A DemoColumn holds the demo's results for one balancer.
 type DemoColumn struct {
 	Title string
 	load.Figures
 }
 
-// WriteFaultResult writes what clients noticed of one fault.
+// WriteFaultResult summarises how a single fault affected the clients.
 func WriteFaultResult(w io.Writer, f load.Figures) error {
-	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n", f.Requests, failed(f.Errors), FormatDuration(f.Worst.Took))
+	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n",
+		f.Requests, failed(f.Errors), FormatDuration(f.Worst.Took))
 	return err
 }
 
@@ -26,12 +27,14 @@ func WriteDemo(w io.Writer, columns []DemoColumn) error {
 	for i, name := range rows {
 		rows[i] = fmt.Sprintf("%-28s", name)
 	}
+
 	for _, c := range columns {
 		width := max(12, len(c.Title)+2)
 		for i, cell := range []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Worst.Took), FormatDuration(c.Stall), c.Lost, c.Doubled} {
 			rows[i] += fmt.Sprintf("%*v", width, cell)
 		}
 	}
+
 	_, err := io.WriteString(w, strings.Join(rows, "\n")+"\n")
 	return err
 }

@@ -8,45 +8,45 @@ import (
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 
-// EventKind says what an Event is about.
+// EventKind identifies the type of an Event.
 type EventKind string
 
 const (
-	EventReady        EventKind = "ready"     // clients can use the cluster; Status has the addresses
-	EventLeader       EventKind = "leader"    // there is a new leader, or the same one in a later term
-	EventNoLeader     EventKind = "no_leader" // there is no leader for longer than a failover should take
-	EventExit         EventKind = "exit"      // a process has exited
-	EventStart        EventKind = "start"     // a process was started again
+	EventReady        EventKind = "ready"     // the cluster can serve clients; see Event.Status for its addresses
+	EventLeader       EventKind = "leader"    // a leader was elected or re-elected
+	EventNoLeader     EventKind = "no_leader" // a failover is taking longer than expected
+	EventExit         EventKind = "exit"      // a process exited
+	EventStart        EventKind = "start"     // a process was restarted
 	EventPause        EventKind = "pause"
 	EventResume       EventKind = "resume"
 	EventPartition    EventKind = "partition"     // a node was cut off
-	EventSlow         EventKind = "slow"          // the network of a node became slow
+	EventSlow         EventKind = "slow"          // latency was added to a node's network
 	EventHeal         EventKind = "heal"          // a node was reconnected
-	EventMajorityLost EventKind = "majority_lost" // too few voters are running for writes
+	EventMajorityLost EventKind = "majority_lost" // too few voters are running to commit writes
 	EventMajorityBack EventKind = "majority_back"
-	EventMembers      EventKind = "members" // a step of the add, remove or replace command
+	EventMembers      EventKind = "members" // progress of an add, remove or replace command
 	EventStopping     EventKind = "stopping"
 	EventStopped      EventKind = "stopped" // every process has exited
 )
 
-// Event is something that a user should know. With --json, each event is a line. Later versions may
-// add fields, but change or remove none.
+// An Event is a change in the cluster that is reported to the user. With --json, events are printed
+// one per line. Future versions may add fields but will not change or remove existing ones.
 type Event struct {
 	Time           time.Time     `json:"time"`
 	Kind           EventKind     `json:"event"`
-	Message        string        `json:"message"` // one line for people
+	Message        string        `json:"message"` // human-readable, one-line summary
 	Node           string        `json:"node,omitempty"`
-	PreviousLeader string        `json:"from,omitempty"`         // the previous leader
+	PreviousLeader string        `json:"from,omitempty"`
 	Leader         string        `json:"leader,omitempty"`       // the new leader
-	Term           uint64        `json:"term,omitempty"`         // of the new leader
-	NoLeaderMS     float64       `json:"no_leader_ms,omitempty"` // how long no node accepted writes
+	Term           uint64        `json:"term,omitempty"`         // the new leader's term
+	NoLeaderMS     float64       `json:"no_leader_ms,omitempty"` // how long writes were unavailable
 	Exit           *process.Exit `json:"exit,omitempty"`
-	Log            []string      `json:"log,omitempty"`    // last lines of a process that exited on its own
-	Start          string        `json:"start,omitempty"`  // the process to start again with "dengine-up start"
-	Status         *Status       `json:"status,omitempty"` // of EventReady
+	Log            []string      `json:"log,omitempty"`    // last lines of output after an unexpected exit
+	Start          string        `json:"start,omitempty"`  // process to suggest restarting with "dengine-up start"
+	Status         *Status       `json:"status,omitempty"` // set only for EventReady
 }
 
-// FormatDuration formats a duration for people: "0.4 ms", "38 ms", "2.3 s".
+// FormatDuration returns a human-readable duration such as "0.4 ms", "38 ms" or "2.3 s".
 func FormatDuration(d time.Duration) string {
 	switch {
 	case d < 10*time.Millisecond:

@@ -12,28 +12,31 @@ import (
 	"github.com/fatih/color"
 )
 
-// LoadHead has the titles of the columns that WriteLoad writes.
+// LoadHeader is the header row for the table written by WriteLoad.
 const LoadHead = "TIME      REQUESTS  ERRORS       P50       P99       MAX     STALL\n"
 
-// shownReasons is the number of different errors that are shown.
+// maxReasons limits the number of distinct errors shown.
 const shownReasons = 3
 
-// WriteLoad writes what clients noticed in a second, and what changed in the cluster.
+// WriteLoad writes the client statistics for one second, followed by any changes in the cluster.
 func (t Text) WriteLoad(w io.Writer, now time.Time, f load.Figures, changes []string) error {
 	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), f.Requests, f.Errors,
 		FormatDuration(f.P50), FormatDuration(f.P99), FormatDuration(f.Worst.Took), FormatDuration(f.Stall))
 	if f.Errors > 0 {
 		line = t.paint(line, color.FgRed)
 	}
+
 	var b bytes.Buffer
 	b.WriteString(line + "\n")
 	if len(changes) > 0 {
 		fmt.Fprintf(&b, "          %s\n", strings.Join(changes, "; "))
 		if f.Worst.Took > 0 {
-			fmt.Fprintf(&b, "          slowest request: a %s, %s, %s\n", f.Worst.What, FormatDuration(f.Worst.Took), result(f.Worst))
+			fmt.Fprintf(&b, "          slowest request: a %s, %s, %s\n",
+				f.Worst.What, FormatDuration(f.Worst.Took), result(f.Worst))
 		}
 	}
 	writeReasons(&b, f)
+
 	_, err := b.WriteTo(w)
 	return err
 }
@@ -43,7 +46,7 @@ func result(r load.Request) string {
 	if r.Failed != "" {
 		out = "failed: " + r.Failed
 	}
-	if r.ID != "" { // the balancer's page and log have more about this request
+	if r.ID != "" { // lets the user look up the request in the balancer's live page or log
 		out += "; id " + r.ID
 	}
 	return out
@@ -56,17 +59,19 @@ func writeReasons(b *bytes.Buffer, f load.Figures) {
 	}
 }
 
-// WriteLoadTotal writes what clients noticed during the whole load.
+// WriteLoadTotal writes the summary at the end of a load test.
 func (t Text) WriteLoadTotal(w io.Writer, lasted time.Duration, f load.Figures) error {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", f.Requests, FormatDuration(lasted), failed(f.Errors))
 	writeReasons(&b, f)
+
 	success := "a write"
 	if f.Writes == 0 {
 		success = "a success"
 	}
 	fmt.Fprintf(&b, "slowest request: a %s, %s; longest time without %s: %s\n",
 		f.Worst.What, FormatDuration(f.Worst.Took), success, FormatDuration(f.Stall))
+
 	switch {
 	case f.Writes == 0:
 	case f.Acked == 0:
@@ -79,6 +84,7 @@ func (t Text) WriteLoadTotal(w io.Writer, lasted time.Duration, f load.Figures) 
 		}
 		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", f.Acked, verdict)
 	}
+
 	_, err := b.WriteTo(w)
 	return err
 }
@@ -90,7 +96,8 @@ func failed(n int) string {
 	return fmt.Sprintf("%d failed", n)
 }
 
-// loadLine is the JSON for one second of a load, or for the whole load if Lasted is set.
+// loadLine is the JSON record for one second of a load test, or for the whole test if Elapsed is
+// set.
 type loadLine struct {
 	Time     time.Time      `json:"time"`
 	Lasted   float64        `json:"lasted_s,omitempty"`
@@ -100,9 +107,9 @@ type loadLine struct {
 	P50      float64        `json:"p50_ms"`
 	P99      float64        `json:"p99_ms"`
 	Max      float64        `json:"max_ms"`
-	Stall    float64        `json:"stall_ms"` // load.Figures.Stall
+	Stall    float64        `json:"stall_ms"` // longest gap between successful writes, or successful GETs when testing a path
 	Changes  []string       `json:"changes,omitempty"`
-	Writes   *loadWrites    `json:"writes,omitempty"` // of the whole load
+	Writes   *loadWrites    `json:"writes,omitempty"` // only present in the final summary
 }
 
 type loadWrites struct {
@@ -112,8 +119,8 @@ type loadWrites struct {
 	Stale        int `json:"stale_reads"`
 }
 
-// EncodeLoad writes one second of a load as a line of JSON, or the whole load if lasted is more
-// than 0.
+// EncodeLoad writes load statistics as a line of JSON. elapsed is zero for the per-second records
+// and positive for the final summary.
 func EncodeLoad(w io.Writer, now time.Time, lasted time.Duration, f load.Figures, changes []string) error {
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	line := loadLine{
@@ -131,6 +138,7 @@ func EncodeLoad(w io.Writer, now time.Time, lasted time.Duration, f load.Figures
 	if f.Writes > 0 {
 		line.Writes = &loadWrites{f.Acked, f.Lost, f.Doubled, f.Stale}
 	}
+
 	return json.NewEncoder(w).Encode(line)
 }
 
@@ -140,6 +148,7 @@ func Changes(before, now Status) (out []string) {
 	for _, n := range before.Processes() {
 		previous[n.Name] = n
 	}
+
 	for _, n := range now.Processes() {
 		old := previous[n.Name]
 		if old.State != n.State || old.PID != n.PID {
@@ -152,6 +161,7 @@ func Changes(before, now Status) (out []string) {
 			out = append(out, n.Name+" is reconnected")
 		}
 	}
+
 	if now.Leader != "" && (now.Leader != before.Leader || now.Term != before.Term) {
 		out = append(out, fmt.Sprintf("%s is the leader in term %d", now.Leader, now.Term))
 	}

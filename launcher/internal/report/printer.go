@@ -12,17 +12,18 @@ import (
 )
 
 const (
-	// printerQueue is the number of events that wait for a terminal that is slow or stopped.
-	// Further events are dropped, because the cluster must not wait for a terminal.
+	// maxQueuedEvents is how many events are buffered for a slow or stopped terminal. Any more are
+	// dropped so that the terminal cannot block the cluster.
 	printerQueue = 1024
-	// printerGrace limits the time for the last events.
+
+	// flushTimeout is how long Close waits for queued events to be written.
 	printerGrace = 2 * time.Second
 )
 
-// Printer writes events in a goroutine.
+// A Printer writes events asynchronously.
 type Printer struct {
-	OutputClosed chan struct{} // closed when the reader of the output has gone
-	Ready        chan struct{} // closed after EventReady was written
+	OutputClosed chan struct{} // closed when a write fails with EPIPE
+	Ready        chan struct{} // closed once EventReady has been written
 
 	mu     sync.Mutex
 	closed bool
@@ -30,8 +31,8 @@ type Printer struct {
 	done   chan struct{}
 }
 
-// NewPrinter returns a printer that writes to out, as JSON or text. Only EPIPE closes Broken. Other
-// errors may pass: a full disk may have space again later.
+// NewPrinter returns a Printer that writes JSON or text to out. It only gives up on EPIPE, because
+// other errors, such as a full disk, may be temporary.
 func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer {
 	p := &Printer{
 		queue:        make(chan Event, printerQueue),
@@ -39,19 +40,21 @@ func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer
 		OutputClosed: make(chan struct{}),
 		Ready:        make(chan struct{}),
 	}
+
 	write := func(e Event) error { return text.WriteEvent(out, e) }
 	if asJSON {
 		write = func(e Event) error {
-			enc := json.NewEncoder(out) // an encoder stops after its first error, so each event has its own
+			enc := json.NewEncoder(out) // encoder errors are sticky, so use a new one for each event
 			enc.SetEscapeHTML(false)
 			return enc.Encode(e)
 		}
 	}
+
 	go func() {
 		defer close(p.done)
 		for e := range p.queue {
 			err := write(e)
-			if e.Kind == EventReady { // happens once
+			if e.Kind == EventReady { // only ever emitted once
 				close(p.Ready)
 			}
 			if errors.Is(err, syscall.EPIPE) {
@@ -66,7 +69,7 @@ func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer
 	return p
 }
 
-// Print queues an event. It never blocks. After Close, it does nothing.
+// Print queues an event without blocking. It is a no-op after Close.
 func (p *Printer) Print(e Event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -79,13 +82,14 @@ func (p *Printer) Print(e Event) {
 	}
 }
 
-// Close returns when all events are written. If the terminal is stopped (Ctrl-S), Close drops them
-// after printerGrace, or when now is closed.
+// Close waits for the queued events to be written. In case the terminal is stopped (Ctrl-S), it
+// gives up after flushTimeout or when abort is closed.
 func (p *Printer) Close(now <-chan struct{}) {
 	p.mu.Lock()
 	p.closed = true
 	close(p.queue)
 	p.mu.Unlock()
+
 	select {
 	case <-p.done:
 	case <-time.After(printerGrace):

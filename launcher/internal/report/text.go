@@ -17,17 +17,18 @@ import (
 	"github.com/fatih/color"
 )
 
-// clockFormat is the format of the time at the start of a line.
+// clockFormat is the layout of the timestamp that starts each line.
 const clockFormat = "15:04:05"
 
-// Text writes events and the status for people. Lines fit 80 columns unless names or paths are long.
+// Text formats events and statuses as human-readable text. Lines fit in 80 columns unless they
+// contain long names or paths.
 type Text struct {
-	Command  string // how the user calls dengine-up, for the commands in the text
+	Command  string // dengine-up invocation to use in suggested commands
 	Colour   bool
-	Detached bool // dengine-up is about to detach from its terminal, so Ctrl-C does not end it
+	Detached bool // dengine-up will detach from the terminal, so don't suggest Ctrl-C
 }
 
-// paint colours a whole line, which keeps the columns of tables aligned.
+// paint colours a line. Colouring whole lines keeps table columns aligned.
 func (t Text) paint(line string, colour color.Attribute) string {
 	if !t.Colour || colour == color.Reset {
 		return line
@@ -47,8 +48,8 @@ func eventColour(k EventKind) color.Attribute {
 	return color.Reset
 }
 
-// WriteEvent writes an event: a line with the time, and below it the log and a command that helps.
-// For EventReady, it writes tables with all addresses and the most useful commands.
+// WriteEvent writes a timestamped line for e, followed by any log excerpt and suggested command.
+// For EventReady, it instead lists the cluster's addresses and the most useful commands.
 func (t Text) WriteEvent(w io.Writer, e Event) error {
 	var b bytes.Buffer
 	if e.Kind == EventReady && e.Status != nil {
@@ -62,6 +63,7 @@ func (t Text) WriteEvent(w io.Writer, e Event) error {
 			fmt.Fprintf(&b, "         start it again with: %s start %s\n", t.Command, e.Start)
 		}
 	}
+
 	_, err := b.WriteTo(w)
 	return err
 }
@@ -69,6 +71,7 @@ func (t Text) WriteEvent(w io.Writer, e Event) error {
 func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	s := e.Status
 	fmt.Fprintf(b, "%s\n\n", t.paint(e.Message, eventColour(e.Kind)))
+
 	table := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "NAME\tROLE\tHTTP\tHEALTH\tRAFT\tPID")
 	for _, n := range s.Nodes {
@@ -87,24 +90,27 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	if env := clientEnv(s); env != "" {
 		fmt.Fprintf(b, "For dengine-node kv and the client libraries:\n  export %s\n\n", env)
 	}
+
 	url := "localhost:" + port(s.API())
 	curl := "curl "
 	if s.Certs != "" {
 		url = "https://" + url
 		curl = "curl --cacert " + plan.QuoteShell(filepath.Join(s.Certs, "ca.crt")) + " "
 	}
+
 	table = tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	row := func(name, command string) { fmt.Fprintf(table, "  %s\t%s\n", name, command) }
 	if b := s.Balancer; b != nil && b.Page != "" {
 		row("live page", b.Page)
 	}
+
 	load := t.Command + " load"
 	if s.Command == "" {
 		row("write", curl+"-i -X PUT "+url+"/kv/username -d alice")
 		row("read", curl+url+"/kv/username")
 	} else {
 		path := "/"
-		if s.Quorum.Voters > 0 { // a dengine node inside, whose routes only the user knows
+		if s.Quorum.Voters > 0 { // the application embeds a dengine node, but we don't know its routes
 			path = "/YOUR-ROUTE"
 		}
 		row("use it", curl+"-i "+url+path)
@@ -112,6 +118,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	}
 	row("show status", t.Command+" status")
 	row("generate load", load)
+
 	if s.Leader != "" {
 		row("crash the leader", t.Command+" kill leader")
 	} else {
@@ -122,6 +129,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		row("cut its network", t.Command+" partition leader")
 		row("undo that", t.Command+" heal")
 	}
+
 	end := t.Command + " down"
 	if !t.Detached {
 		end += "   (or Ctrl-C here)"
@@ -156,7 +164,7 @@ func clientEnv(s *Status) string {
 	return "DENGINE_URL=" + url
 }
 
-// WriteStatus writes the status as a table, followed by a summary and the problems of each node.
+// WriteStatus writes the status as a table, followed by a summary and any problems.
 func (t Text) WriteStatus(w io.Writer, s Status) error {
 	var b bytes.Buffer
 	table := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
@@ -176,12 +184,15 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 		colours = append(colours, processColour(b.Status, b.Ready))
 	}
 	table.Flush()
-	// Colours are added afterwards, because the table would count their codes as text.
+
+	// Apply colours after layout, or tabwriter would count the escape codes towards the column
+	// widths.
 	lines := slices.Collect(strings.Lines(b.String()))
 	b.Reset()
 	for i, line := range lines {
 		b.WriteString(t.paint(strings.TrimSuffix(line, "\n"), colours[i]) + "\n")
 	}
+
 	b.WriteString("\n" + s.Summary() + "\n")
 	if !s.Quorum.OK {
 		b.WriteString(t.paint("writes will fail until a majority is restored", color.FgRed) + "\n")
@@ -189,6 +200,7 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 	if problem := s.BalancerProblem(); problem != "" {
 		b.WriteString(t.paint(problem, color.FgRed) + "\n")
 	}
+
 	for _, n := range s.Nodes {
 		if n.CutOff {
 			fmt.Fprintf(&b, "%s is cut off; to connect from its side, use %s\n", n.Name, n.DirectAddr)
@@ -203,6 +215,7 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 			fmt.Fprintf(&b, "%s: %s\n", n.Name, n.Notice)
 		}
 	}
+
 	_, err := b.WriteTo(w)
 	return err
 }
@@ -217,7 +230,7 @@ func processColour(p process.Status, ready bool) color.Attribute {
 	return color.FgYellow
 }
 
-// Summary returns a summary of the nodes in one line.
+// Summary returns a one-line summary of the nodes.
 func (s Status) Summary() string {
 	if s.Quorum.Voters == 0 {
 		running := 0
@@ -232,13 +245,15 @@ func (s Status) Summary() string {
 		}
 		return ready
 	}
+
 	leader := "no leader"
 	switch {
 	case s.Leader != "":
 		leader = fmt.Sprintf("%s is the leader in term %d", s.Leader, s.Term)
-	case s.Term > 0: // 0 means that no node has responded
+	case s.Term > 0: // the term is zero if no node has responded
 		leader = fmt.Sprintf("no leader (last term %d)", s.Term)
 	}
+
 	q := s.Quorum
 	majority := "%d needed for a majority"
 	if !q.OK {
@@ -247,7 +262,7 @@ func (s Status) Summary() string {
 	return fmt.Sprintf("%s; %d of %d voters running, "+majority, leader, q.Running, q.Voters, q.Needed)
 }
 
-// uptime formats the uptime. It leaves out the seconds after an hour.
+// formatUptime formats a process's uptime, omitting the seconds once it reaches an hour.
 func uptime(p process.Status) string {
 	if p.PID == 0 {
 		return "-"

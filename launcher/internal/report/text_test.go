@@ -37,7 +37,7 @@ func status() Status {
 	}
 }
 
-// hurt is a cluster with one example of every problem.
+// degradedStatus returns a status with one example of each kind of problem.
 func hurt() Status {
 	s := status()
 	end := noon.Add(-time.Second)
@@ -47,13 +47,14 @@ func hurt() Status {
 	}
 	s.Nodes[0].PID, s.Nodes[0].Uptime, s.Nodes[0].Ended, s.Nodes[0].Exit = 0, 0, &end, &process.Exit{Code: -1, Signal: "SIGKILL"}
 	s.Nodes[2].Role, s.Nodes[2].Ready, s.Nodes[2].Lag, s.Nodes[2].Reason = "candidate", false, 3, "no leader is known"
+
 	s.Balancer.State, s.Balancer.PID, s.Balancer.Exit = process.StateExited, 0, &process.Exit{Code: 1}
 	s.Balancer.Ready, s.Balancer.Reason = false, "its state is exited (code 1)"
 	s.Leader, s.Quorum = "", Quorum{Nodes: 3, Voters: 3, Running: 1, Needed: 2}
 	return s
 }
 
-// wide is a cluster with the longest possible values.
+// wideStatus returns a status with the widest possible value in each column.
 func wide() Status {
 	s := status()
 	for i := range s.Nodes {
@@ -75,6 +76,7 @@ func TestStatusTable(t *testing.T) {
 		}
 		golden.Compare(t, "testdata/status-"+name+".golden", b.String())
 		fits(t, b.String())
+
 		if name == "wide" {
 			continue
 		}
@@ -86,17 +88,17 @@ func TestStatusTable(t *testing.T) {
 	}
 }
 
-// fits fails if a line has more than 80 columns.
+// checkLineWidth fails the test if any line is wider than 80 columns.
 func fits(t *testing.T, text string) {
 	t.Helper()
 	for line := range strings.Lines(text) {
 		if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > 80 {
-			t.Errorf("a line has %d columns, want at most 80: %s", n, line)
+			t.Errorf("line is %d columns wide, want at most 80: %s", n, line)
 		}
 	}
 }
 
-// Colours mark problems, and do not change the columns.
+// Colours highlight problems without affecting column alignment.
 func TestColours(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
@@ -110,6 +112,7 @@ func TestColours(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	golden.Compare(t, "testdata/colours.golden", strings.ReplaceAll(b.String(), "\x1b", "ESC"))
 }
 
@@ -117,6 +120,7 @@ func TestReadyTable(t *testing.T) {
 	t.Parallel()
 	whole, bare := status(), status()
 	bare.Balancer, bare.Temporary = nil, true
+
 	for name, tc := range map[string]struct {
 		status  Status
 		command string
@@ -129,6 +133,7 @@ func TestReadyTable(t *testing.T) {
 		if err := (Text{Command: tc.command}).WriteEvent(&b, e); err != nil {
 			t.Fatal(err)
 		}
+
 		golden.Compare(t, "testdata/ready-"+name+".golden", b.String())
 		fits(t, b.String())
 	}
@@ -145,10 +150,11 @@ func TestEventLines(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	golden.Compare(t, "testdata/events.golden", b.String())
 }
 
-// Lines of the command load, while a leader is killed.
+// This covers the load command's output before, during and after a failover.
 func TestLoadLines(t *testing.T) {
 	t.Parallel()
 	calm := load.Figures{Requests: 1000, P50: 900e3, P99: 2100e3, Worst: load.Request{What: "read", Took: 5e6}, Stall: 6e6}
@@ -157,15 +163,18 @@ func TestLoadLines(t *testing.T) {
 		Requests: 12, Errors: 5, Reasons: map[string]int{"write: 503 no_leader not-applied": 4, "read: 503 no_leader": 1},
 		P50: 900e3, P99: 10e9, Worst: load.Request{What: "write", Took: 10e9, Failed: "503 no_leader not-applied"}, Stall: 1e9,
 	}
+
 	before, after := status(), status()
 	after.Leader, after.Term = "n3", 5
 	after.Nodes[1].State, after.Nodes[1].PID, after.Nodes[1].Exit = process.StateKilled, 0, &process.Exit{Code: -1, Signal: "SIGKILL"}
+
 	total, wrong := failover, broken
 	total.Writes, total.Acked, wrong.Writes, wrong.Acked, wrong.Lost = 500, 500, 12, 7, 2
 	path := load.Figures{
 		Requests: 100, Errors: 1, Reasons: map[string]int{"GET: status 200": 99, "GET: status 503": 1},
 		P50: 900e3, P99: 2100e3, Worst: load.Request{What: "GET", Took: 5e6}, Stall: 6e6,
 	}
+
 	var b, raw bytes.Buffer
 	b.WriteString(LoadHead)
 	for _, err := range []error{
@@ -184,6 +193,7 @@ func TestLoadLines(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	golden.Compare(t, "testdata/load.golden", b.String())
 	fits(t, b.String())
 	golden.Compare(t, "testdata/load.json", raw.String())
