@@ -22,14 +22,15 @@ func TestKillAndStart(t *testing.T) {
 	for _, name := range []string{"n2", "lb"} {
 		before := c.process(name)
 		message := c.do("kill", name)
-		if !strings.Contains(message, name) || !strings.Contains(message, "start "+name) {
-			t.Errorf("%q does not say what was done, and how to undo it", message)
-		}
+		wantContains(t, "output of kill", message, "start "+name)
 		if harness.Lives(before.PID) {
 			t.Errorf("%s is still running after kill", name)
 		}
-		if p := c.process(name); p.State != process.StateKilled || p.PID != 0 || p.Exit == nil || p.Exit.Signal != "SIGKILL" {
-			t.Errorf("process = %+v, want it killed by SIGKILL, without a pid", p)
+		killed := c.process(name)
+		wantState(t, killed, process.StateKilled)
+		wantSIGKILL(t, name, killed.Exit)
+		if killed.PID != 0 {
+			t.Errorf("PID of %s after kill = %d, want 0", name, killed.PID)
 		}
 		for _, action := range []string{"kill", "stop", "pause", "resume"} {
 			c.refused(action, name, name+" is not running", "start "+name)
@@ -37,12 +38,11 @@ func TestKillAndStart(t *testing.T) {
 
 		c.do("start", name)
 		after := c.process(name)
-		if after.State != process.StateRunning || after.PID == before.PID || !harness.Lives(after.PID) {
-			t.Errorf("process = %+v, want it running with a new pid", after)
-		}
+		wantState(t, after, process.StateRunning)
+		wantNewProcess(t, before, after)
 		for _, n := range c.status().Nodes {
 			if !n.Ready {
-				t.Errorf("%s was started, and %s is not ready: %s", name, n.Name, n.Reason)
+				t.Errorf("%s is not ready after starting %s: %s", n.Name, name, n.Reason)
 			}
 		}
 		c.refused("start", name, name+" is already running")
@@ -57,20 +57,24 @@ func TestStopAndRestart(t *testing.T) {
 		before := c.process(name)
 		c.do("restart", name)
 		after := c.process(name)
-		if harness.Lives(before.PID) || !harness.Lives(after.PID) || after.PID == before.PID {
-			t.Errorf("restart: %+v, then %+v, want the old process ended and a new one running", before, after)
+		wantNewProcess(t, before, after)
+		if harness.Lives(before.PID) {
+			t.Errorf("the old %s process (pid %d) is still running after restart", name, before.PID)
 		}
 
 		c.do("stop", name)
-		if p := c.process(name); harness.Lives(after.PID) || p.State != process.StateExited || p.Exit.Code != 0 {
-			t.Errorf("stop: got %+v, want a process that exited with code 0", p)
+		if harness.Lives(after.PID) {
+			t.Errorf("%s is still running after stop", name)
+		}
+		stopped := c.process(name)
+		wantState(t, stopped, process.StateExited)
+		if stopped.Exit == nil || stopped.Exit.Code != 0 {
+			t.Errorf("exit status of %s after stop = %v, want code 0", name, stopped.Exit)
 		}
 
 		// Restarting a stopped process simply starts it.
 		c.do("restart", name)
-		if p := c.process(name); p.State != process.StateRunning {
-			t.Errorf("restart of a stopped process: got %+v, want state running", p)
-		}
+		wantState(t, c.process(name), process.StateRunning)
 	}
 }
 
@@ -82,17 +86,17 @@ func TestPausedProcesses(t *testing.T) {
 		c.refused("resume", name, "not paused")
 		before := c.process(name)
 		c.do("pause", name)
-		if p := c.process(name); p.State != process.StatePaused || p.PID != before.PID {
-			t.Errorf("paused: got %+v, want state paused and pid %d", p, before.PID)
+		paused := c.process(name)
+		wantState(t, paused, process.StatePaused)
+		if paused.PID != before.PID {
+			t.Errorf("PID of %s after pause = %d, want %d", name, paused.PID, before.PID)
 		}
 		harness.Until(t, "the kernel has stopped the process", func() bool { return process.IsStopped(before.PID) })
 		c.refused("pause", name, "already paused", "resume "+name)
 		c.refused("start", name, "already running")
 
 		c.do("resume", name)
-		if p := c.process(name); p.State != process.StateRunning {
-			t.Errorf("resumed: got %+v, want state running", p)
-		}
+		wantState(t, c.process(name), process.StateRunning)
 		harness.Until(t, "the process has resumed", func() bool { return !process.IsStopped(before.PID) })
 	}
 
@@ -100,8 +104,11 @@ func TestPausedProcesses(t *testing.T) {
 	for action, name := range map[string]string{"stop": "n3", "kill": "n4", "restart": "lb"} {
 		c.do("pause", name)
 		pid := c.process(name).PID
-		if m := c.do(action, name); harness.Lives(pid) || strings.Contains(m, "SIGKILL") {
-			t.Errorf("%s of paused %s: lives: %v; %s, want it to end without SIGKILL", action, name, harness.Lives(pid), m)
+		if message := c.do(action, name); strings.Contains(message, "SIGKILL") {
+			t.Errorf("%s of paused %s printed %q, want no fallback to SIGKILL", action, name, message)
+		}
+		if harness.Lives(pid) {
+			t.Errorf("paused process %s is still alive after %s", name, action)
 		}
 	}
 
@@ -135,12 +142,13 @@ func TestRolesAreNames(t *testing.T) {
 		// On a busy machine, the failover can be slow enough to be reported as two events.
 		died, message = none, strings.TrimSuffix(none.Message, "no leader yet")+e.Message
 	}
-	if e.PreviousLeader != leader || e.Leader == leader || e.Leader == "" || died.Exit == nil || died.Exit.Signal != "SIGKILL" {
-		t.Errorf("event = %+v, want another leader after SIGKILL of %s", e, leader)
+	wantLeaderChange(t, e, leader)
+	wantSIGKILL(t, leader, died.Exit)
+	prefix := leader + " was killed by `dengine-up kill leader`; " + e.Leader + " is the leader in term "
+	if !strings.HasPrefix(message, prefix) {
+		t.Errorf("failover message = %q, want prefix %q", message, prefix)
 	}
-	if !strings.HasPrefix(message, leader+" was killed by `dengine-up kill leader`; "+e.Leader+" is the leader in term ") || !strings.Contains(message, "; no leader for ") {
-		t.Errorf("the line is %q, want the killed %s, the new leader %s and the time without a leader", message, leader, e.Leader)
-	}
+	wantContains(t, "failover message", message, "; no leader for ")
 	if now := c.leader(); now != e.Leader {
 		t.Errorf("the event reports leader %s, but the status reports %s", e.Leader, now)
 	}
@@ -165,14 +173,16 @@ func TestMajorityLostAndBack(t *testing.T) {
 	from := len(c.events.all())
 	c.do("kill", "n2")
 	c.event(from, report.EventMajorityLost)
-	if s := c.status(); s.Quorum.OK || s.Quorum.Running != 1 || s.Quorum.Needed != 2 {
-		t.Errorf("quorum = %+v, want no majority: 1 running, 2 needed", s.Quorum)
+	quorum := c.status().Quorum
+	if quorum.OK {
+		t.Error("quorum.OK = true after killing two of three nodes, want false")
+	}
+	if quorum.Running != 1 || quorum.Needed != 2 {
+		t.Errorf("got %d running voters with %d needed, want 1 with 2 needed", quorum.Running, quorum.Needed)
 	}
 
 	c.do("kill", "n3")
-	if m := c.do("start", "n3"); !strings.Contains(m, "no majority yet: 1 of 3 voters are running, 2 are needed") {
-		t.Errorf("a start without a majority says %q, want that 1 of 3 voters are running and 2 are needed", m)
-	}
+	wantContains(t, "output of start", c.do("start", "n3"), "no majority yet: 1 of 3 voters are running, 2 are needed")
 
 	c.do("start", "n1")
 	c.event(from, report.EventMajorityBack)
@@ -183,9 +193,10 @@ func TestMajorityLostAndBack(t *testing.T) {
 func TestButtonAsTheCause(t *testing.T) {
 	t.Parallel()
 	c := up(t, nil)
-	page := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.cfg.Socket)
-	}}}
+	}
+	page := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
 
 	resp, err := page.Post("http://launcher/processes/lb/pause", "", nil)
 	if err != nil {
@@ -193,8 +204,9 @@ func TestButtonAsTheCause(t *testing.T) {
 	}
 	resp.Body.Close()
 
-	if e := c.event(0, report.EventPause); e.Message != "lb was paused by a button on the balancer's page" {
-		t.Errorf("event = %+v, want the button as its cause", e)
+	want := "lb was paused by a button on the balancer's page"
+	if got := c.event(0, report.EventPause).Message; got != want {
+		t.Errorf("event message = %q, want %q", got, want)
 	}
 }
 
@@ -216,12 +228,14 @@ func TestUnexpectedEnd(t *testing.T) {
 			return false
 		})
 
-		if e.Start != name || len(e.Log) == 0 || !strings.Contains(strings.Join(e.Log, "\n"), `"msg":"`) || e.Exit.Signal != "SIGKILL" {
-			t.Errorf("event = %+v, want SIGKILL, last lines and a hint to start %s", e, name)
+		wantSIGKILL(t, name, e.Exit)
+		wantContains(t, "log excerpt of "+name, strings.Join(e.Log, "\n"), `"msg":"`)
+		if e.Start != name {
+			t.Errorf("the event suggests starting %q, want %q", e.Start, name)
 		}
-		if p := c.process(name); p.State != process.StateKilled {
-			t.Errorf("dengine-up must not start it again by itself: %+v", p)
-		}
+
+		// The process must not be restarted automatically.
+		wantState(t, c.process(name), process.StateKilled)
 		c.do("start", name)
 	}
 }
@@ -242,8 +256,10 @@ func TestStartThatFails(t *testing.T) {
 
 	write("damaged")
 	c.refused("restart", "n2", "n2 exited while starting (code 1)", "a data file is damaged: "+file)
-	if s := c.status(); s.Quorum.Running != 2 || s.Nodes[1].State != process.StateExited {
-		t.Errorf("status = %+v, want 2 running voters and n2 exited", s)
+	s := c.status()
+	wantState(t, s.Nodes[1].Status, process.StateExited)
+	if s.Quorum.Running != 2 {
+		t.Errorf("running voters = %d, want 2", s.Quorum.Running)
 	}
 
 	write(whole)

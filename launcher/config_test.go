@@ -16,7 +16,10 @@ func TestInvalidConfig(t *testing.T) {
 		change func(*Config)
 		says   string
 	}{
-		{func(c *Config) { c.Nodes = 2 }, "2 nodes: must be 1, 3, 5 or 7; an even-sized cluster tolerates no more failures than a cluster of 1"},
+		{
+			func(c *Config) { c.Nodes = 2 },
+			"2 nodes: must be 1, 3, 5 or 7; an even-sized cluster tolerates no more failures than a cluster of 1",
+		},
 		{func(c *Config) { c.Nodes = 4 }, "4 nodes"},
 		{func(c *Config) { c.Nodes = 9 }, "9 nodes: must be 1, 3, 5 or 7"},
 		{func(c *Config) { c.Nodes = -1 }, "-1 nodes"},
@@ -52,30 +55,40 @@ func TestFindProgram(t *testing.T) {
 		}
 	}
 
-	path, err := findProgram("dengine-lb", exe, "--lb-bin", "")
-	if err != nil || path != beside {
-		t.Errorf("beside the program: got %q, %v, want %q", path, err, beside)
+	sh, _ := exec.LookPath("sh")
+	for _, tc := range []struct{ name, program, flagValue, want string }{
+		{"next to the executable", "dengine-lb", "", beside},
+		{"in PATH", "sh", "", sh},
+		{"given by a flag", "dengine-lb", other, other},
+	} {
+		if got, err := findProgram(tc.program, exe, "--lb-bin", tc.flagValue); err != nil {
+			t.Errorf("finding a program %s: %v", tc.name, err)
+		} else if got != tc.want {
+			t.Errorf("path of a program %s = %q, want %q", tc.name, got, tc.want)
+		}
 	}
-	path, err = findProgram("sh", exe, "--lb-bin", "")
-	if want, _ := exec.LookPath("sh"); err != nil || path != want {
-		t.Errorf("in PATH: got %q, %v, want %q", path, err, want)
-	}
-	path, err = findProgram("dengine-lb", exe, "--lb-bin", other)
-	if err != nil || path != other {
-		t.Errorf("by flag: got %q, %v, want %q", path, err, other)
-	}
-	_, err = findProgram("dengine-nothing", exe, "--lb-bin", "")
-	if err == nil || !strings.Contains(err.Error(), `"make build"`) || !strings.Contains(err.Error(), "--lb-bin") {
-		t.Errorf("nowhere: got %v, want an error that suggests make build and --lb-bin", err)
-	}
-	if _, err = findProgram("sh", exe, "--lb-bin", "/nowhere/x"); err == nil || !strings.Contains(err.Error(), "--lb-bin /nowhere/x") {
-		t.Errorf("by a flag that is wrong: got %v, want an error that names the flag and its value", err)
+
+	for _, tc := range []struct{ program, flagValue, wantErr string }{
+		{"dengine-nothing", "", `"make build"`},
+		{"dengine-nothing", "", "--lb-bin"},
+		{"sh", "/nowhere/x", "--lb-bin /nowhere/x"},
+	} {
+		_, err := findProgram(tc.program, exe, "--lb-bin", tc.flagValue)
+		if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
+			t.Errorf("findProgram(%q) error = %v, want it to contain %q", tc.program, err, tc.wantErr)
+		}
 	}
 }
 
 func TestShell(t *testing.T) {
 	t.Parallel()
-	for in, want := range map[string]string{"./bin/x-y_1": "./bin/x-y_1", "a b": "'a b'", "it's": `'it'\''s'`, "": "''", "$x": "'$x'"} {
+	for in, want := range map[string]string{
+		"./bin/x-y_1": "./bin/x-y_1",
+		"a b":         "'a b'",
+		"it's":        `'it'\''s'`,
+		"":            "''",
+		"$x":          "'$x'",
+	} {
 		if got := plan.QuoteShell(in); got != want {
 			t.Errorf("QuoteShell(%q) = %s, want %s", in, got, want)
 		}

@@ -19,16 +19,12 @@ func TestSecondRun(t *testing.T) {
 	c := up(t, func(cfg *launcher.Config) { cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data") })
 
 	err := run(t, c.cfg).waitEnd()
-	if err == nil || !strings.Contains(err.Error(), "in use by another process") || !strings.Contains(err.Error(), "pid "+itoa(os.Getpid())) {
-		t.Errorf("the same socket: got %v, want an error that it is in use by pid %d", err, os.Getpid())
-	}
+	wantError(t, "Run with the same socket", err, "in use by another process", "pid "+itoa(os.Getpid()))
 
 	other := config(t)
 	other.DataDir = c.cfg.DataDir
 	err = run(t, other).waitEnd()
-	if err == nil || !strings.Contains(err.Error(), "in use by another process") {
-		t.Errorf("the same data directory: got %v, want an error that it is in use", err)
-	}
+	wantError(t, "Run with the same data directory", err, "in use by another process")
 
 	if c.hasEnded() {
 		t.Error("the first cluster stopped, want it to keep running")
@@ -51,9 +47,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 	} {
 		cfg := c.cfg
 		cfg.Nodes, cfg.PortOffset = change.Nodes, change.PortOffset
-		if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%v does not say %q", err, says)
-		}
+		wantError(t, "Run with conflicting settings", run(t, cfg).waitEnd(), says)
 	}
 
 	inside := c.cfg
@@ -61,9 +55,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(inside.DataDir, "node.json"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := run(t, inside).waitEnd(); err == nil || !strings.Contains(err.Error(), "of a single node") {
-		t.Errorf("in a node's directory: got %v, want an error that it is of a single node", err)
-	}
+	wantError(t, "Run in a node's data directory", run(t, inside).waitEnd(), "of a single node")
 
 	cfg := c.cfg
 	cfg.Nodes = 0 // use the saved size
@@ -76,8 +68,15 @@ func TestDataDirectoryRemembers(t *testing.T) {
 		t.Fatalf("second Run returned %v, want a ready cluster", again.err)
 	}
 
-	if s := again.status(); len(s.Nodes) != 5 || s.Temporary || s.Dir != c.cfg.DataDir {
-		t.Errorf("status = %+v, want 5 nodes in the kept directory %s", s, c.cfg.DataDir)
+	s := again.status()
+	if len(s.Nodes) != 5 {
+		t.Errorf("got %d nodes after the restart, want 5", len(s.Nodes))
+	}
+	if s.Dir != c.cfg.DataDir {
+		t.Errorf("data directory = %q, want %q", s.Dir, c.cfg.DataDir)
+	}
+	if s.Temporary {
+		t.Error("the data directory is reported as temporary, want permanent")
 	}
 }
 
@@ -94,7 +93,14 @@ func TestLeftoversOfAKilledRun(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, file := range []string{filepath.Join(left, "dengine-up.lock"), filepath.Join(left, "dengine-up.temporary"), filepath.Join(named, "dengine-up.lock"), filepath.Join(named, "precious"), filepath.Join(left, "n1"), filepath.Join(kept, "mine")} {
+		for _, file := range []string{
+			filepath.Join(left, "dengine-up.lock"),
+			filepath.Join(left, "dengine-up.temporary"),
+			filepath.Join(named, "dengine-up.lock"),
+			filepath.Join(named, "precious"),
+			filepath.Join(left, "n1"),
+			filepath.Join(kept, "mine"),
+		} {
 			if err := os.WriteFile(file, []byte("1\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
@@ -136,9 +142,7 @@ func TestOtherFileAtTheSocketPath(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "file exists") {
-		t.Errorf("Run gives %v, want an error that the file exists", err)
-	}
+	wantError(t, "Run with a regular file at the socket path", run(t, cfg).waitEnd(), "file exists")
 	if read(t, cfg.Socket) != "precious" {
 		t.Error("the file at the socket path was overwritten")
 	}
@@ -146,9 +150,7 @@ func TestOtherFileAtTheSocketPath(t *testing.T) {
 	if err := os.Chmod(filepath.Dir(cfg.Socket), 0o777); err != nil {
 		t.Fatal(err)
 	}
-	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "not writable by other users") {
-		t.Errorf("in a directory open to all, Run gives %v", err)
-	}
+	wantError(t, "Run with a world-writable socket directory", run(t, cfg).waitEnd(), "not writable by other users")
 }
 
 func TestRefusedStartIsNotRemembered(t *testing.T) {
@@ -161,9 +163,7 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 	}
 	defer l.Close()
 
-	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Fatalf("Run gives %v, want an error about something in use", err)
-	}
+	wantError(t, "Run with a port conflict", run(t, cfg).waitEnd(), "in use")
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, "dengine-up.json")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("Stat(dengine-up.json) after a failed start = %v, want ErrNotExist", err)
 	}
@@ -173,7 +173,9 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(cfg.DataDir, "dengine-up.json"), []byte(memory), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "cannot use other ports") || strings.Contains(err.Error(), "or use other ports") {
-		t.Errorf("a start with data gives %v, want an error that it cannot use other ports, and no advice to try them", err)
+	err = run(t, cfg).waitEnd()
+	wantError(t, "Run with an existing cluster", err, "cannot use other ports")
+	if err != nil && strings.Contains(err.Error(), "or use other ports") {
+		t.Errorf("Run with an existing cluster = %q, want no suggestion to use other ports", err)
 	}
 }

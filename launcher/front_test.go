@@ -27,12 +27,14 @@ func TestHAProxyInFront(t *testing.T) {
 	c := up(t, func(cfg *launcher.Config) { cfg.Balancer = "haproxy" })
 	s := c.status()
 	if s.Balancer.Kind != "haproxy" {
-		t.Errorf("balancer = %+v, want haproxy", s.Balancer)
+		t.Errorf("balancer kind = %q, want haproxy", s.Balancer.Kind)
 	}
 
 	file := filepath.Join(s.Dir, "haproxy.cfg")
-	if out, err := exec.Command(haproxy, "-c", "-f", file).CombinedOutput(); err != nil || bytes.Contains(out, []byte("WARNING")) {
-		t.Errorf("haproxy -c: got %v, want no error and no warning:\n%s", err, out)
+	if out, err := exec.Command(haproxy, "-c", "-f", file).CombinedOutput(); err != nil {
+		t.Errorf("haproxy rejected the configuration: %v\n%s", err, out)
+	} else if bytes.Contains(out, []byte("WARNING")) {
+		t.Errorf("haproxy warned about the configuration:\n%s", out)
 	}
 
 	c.do("kill", "leader")
@@ -66,7 +68,7 @@ func TestNoBalancer(t *testing.T) {
 	t.Parallel()
 	c := up(t, func(cfg *launcher.Config) { cfg.Balancer, cfg.LBBin = "none", "" })
 	if s := c.led(); s.Balancer != nil {
-		t.Errorf("status = %+v, want no balancer", s)
+		t.Errorf("balancer status = %+v, want nil", s.Balancer)
 	}
 	c.refused("kill", "lb", `unknown process "lb"`)
 }
@@ -79,9 +81,10 @@ func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
 		t.Helper()
 		var out bytes.Buffer
 		err := launcher.Status(t.Context(), c.cfg, &out)
-		if !errors.Is(err, launcher.ErrNoWrites) || !strings.Contains(out.String(), reason) {
-			t.Errorf("status: got %v, %s, want ErrNoWrites and the reason %q", err, &out, reason)
+		if !errors.Is(err, launcher.ErrNoWrites) {
+			t.Errorf("Status = %v, want ErrNoWrites", err)
 		}
+		wantContains(t, "output of Status", out.String(), reason)
 		if launcher.Wait(t.Context(), c.cfg, io.Discard, 200*time.Millisecond) == nil {
 			t.Errorf("Wait succeeded although the balancer is unavailable (%s)", reason)
 		}

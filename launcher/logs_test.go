@@ -22,8 +22,11 @@ func TestLogs(t *testing.T) {
 	if err := launcher.Logs(t.Context(), plain, &b, "n2", 5, false); err != nil {
 		t.Fatal(err)
 	}
-	if got := b.String(); strings.Count(got, "\n") != 5 || strings.Count(got, `node="n2"`) != 5 {
-		t.Errorf("logs of n2: got %q, want 5 lines of n2", got)
+	if got := strings.Count(b.String(), "\n"); got != 5 {
+		t.Errorf("Logs printed %d lines, want 5:\n%s", got, &b)
+	}
+	if got := strings.Count(b.String(), `node="n2"`); got != 5 {
+		t.Errorf("Logs printed %d lines from n2, want 5:\n%s", got, &b)
 	}
 
 	// All processes.
@@ -31,11 +34,7 @@ func TestLogs(t *testing.T) {
 	if err := launcher.Logs(t.Context(), plain, &b, "", 5, false); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"n1", "n2", "n3", "lb"} {
-		if !strings.Contains(b.String(), name+" | ") {
-			t.Errorf("%s is not in %q", name, b.String())
-		}
-	}
+	wantContains(t, "combined logs", b.String(), "n1 | ", "n2 | ", "n3 | ", "lb | ")
 
 	// JSON output.
 	b.Reset()
@@ -43,12 +42,15 @@ func TestLogs(t *testing.T) {
 		t.Fatal(err)
 	}
 	var line struct{ Process, Line string }
-	if err := json.Unmarshal(b.Bytes(), &line); err != nil || line.Process != "n2" || !strings.Contains(line.Line, `"node":"n2"`) {
-		t.Errorf("logs as JSON: got %q, %v, want a line of n2", b.String(), err)
+	if err := json.Unmarshal(b.Bytes(), &line); err != nil {
+		t.Errorf("decoding log line %q: %v", &b, err)
 	}
-	if err := launcher.Logs(t.Context(), plain, &b, "n9", 1, false); err == nil || !strings.Contains(err.Error(), "n1, n2, n3, lb") {
-		t.Errorf("logs of an unknown process: got %v, want an error that lists n1, n2, n3, lb", err)
+	if line.Process != "n2" {
+		t.Errorf("process in the JSON log line = %q, want n2", line.Process)
 	}
+	wantContains(t, "JSON log line", line.Line, `"node":"n2"`)
+
+	wantError(t, "Logs for an unknown process", launcher.Logs(t.Context(), plain, &b, "n9", 1, false), "n1, n2, n3, lb")
 
 	// Follow mode keeps working across a restart.
 	ctx, cancel := context.WithCancel(t.Context())

@@ -24,7 +24,9 @@ func TestImpossibleMemberChanges(t *testing.T) {
 	c.do("kill", "n1")
 	c.refused("replace", "n2", "1 of the other voters are running, and 2 are needed")
 
-	if s := c.status(); len(s.Nodes) != 3 || s.Nodes[1].State != process.StateRunning {
-		t.Errorf("status = %+v, want 3 nodes and n2 running", s)
+	s := c.status()
+	if len(s.Nodes) != 3 {
+		t.Fatalf("got %d nodes, want 3", len(s.Nodes))
 	}
+	wantState(t, s.Nodes[1].Status, process.StateRunning)
 }

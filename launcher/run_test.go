@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -58,23 +57,39 @@ func gone(t *testing.T, cfg launcher.Config, pids []int) {
 	}
 
 	left, err := os.ReadDir(cfg.TempDir)
-	if err != nil || len(left) > 0 {
-		t.Errorf("left in the temporary directory: %v (%v)", left, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(left) > 0 {
+		t.Errorf("temporary directory contains %v after shutdown, want it empty", left)
 	}
 }
 
 func TestUpServesAndLeavesNothing(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 5} {
-		t.Run(itoa(nodes), func(t *testing.T) {
+		t.Run(fmt.Sprintf("nodes=%d", nodes), func(t *testing.T) {
 			t.Parallel()
 			c := up(t, func(cfg *launcher.Config) { cfg.Nodes = nodes })
 
 			s := c.led()
-			e, _ := c.events.first(0, report.EventReady)
-			if len(s.Nodes) != nodes || !s.Ready || !s.Temporary || e.Status == nil ||
-				e.Status.Leader == "" || e.Status.Term == s.Term && e.Status.Leader != s.Leader {
-				t.Errorf("status = %+v, event = %+v; want %d ready nodes, temporary data and the same leader", s, e, nodes)
+			if len(s.Nodes) != nodes {
+				t.Errorf("got %d nodes, want %d", len(s.Nodes), nodes)
+			}
+			if !s.Ready {
+				t.Error("status.Ready = false, want true")
+			}
+			if !s.Temporary {
+				t.Error("status.Temporary = false, want true")
+			}
+
+			switch e, _ := c.events.first(0, report.EventReady); {
+			case e.Status == nil:
+				t.Error("the ready event does not include a status")
+			case e.Status.Leader == "":
+				t.Error("the ready event does not report a leader")
+			case e.Status.Term == s.Term && e.Status.Leader != s.Leader:
+				t.Errorf("leader in the ready event = %s, want %s", e.Status.Leader, s.Leader)
 			}
 
 			resp, err := http.Post("http://"+s.Balancer.HTTP+"/kv", "application/json", strings.NewReader(`{"key":"a","value":"b"}`))
@@ -87,13 +102,17 @@ func TestUpServesAndLeavesNothing(t *testing.T) {
 			}
 
 			info, err := os.Stat(c.cfg.Socket)
-			if err != nil || info.Mode().Perm() != 0o600 {
-				t.Errorf("socket: got %v, %v, want mode 600", info, err)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := info.Mode().Perm(); got != 0o600 {
+				t.Errorf("socket mode = %#o, want 0600", got)
 			}
 			for _, n := range s.Nodes {
-				if !strings.HasPrefix(n.Log, s.Dir) || !strings.Contains(read(t, n.Log), `"msg":"node is up"`) {
-					t.Errorf("log file of %s: got %s, want one in %s that says that the node is up", n.Name, n.Log, s.Dir)
+				if !strings.HasPrefix(n.Log, s.Dir) {
+					t.Errorf("log file of %s = %s, want a path under %s", n.Name, n.Log, s.Dir)
 				}
+				wantContains(t, "log of "+n.Name, read(t, n.Log), `"msg":"node is up"`)
 			}
 
 			c.cancel()
@@ -199,9 +218,7 @@ func TestNodeThatDoesNotStart(t *testing.T) {
 	cfg.NodeArgs = []string{"--bogus"}
 
 	err := run(t, cfg).waitEnd()
-	if err == nil || !regexp.MustCompile(`^n[1-3] exited \(code 1\) while starting; last lines of output:\n  (.*\n)*.*-bogus`).MatchString(err.Error()) {
-		t.Fatalf("Run gives %v, want the node that exited and its last lines, with -bogus", err)
-	}
+	wantErrorMatch(t, "Run", err, `^n[1-3] exited \(code 1\) while starting; last lines of output:\n  (.*\n)*.*-bogus`)
 	gone(t, cfg, nil)
 	if left := children(t, filepath.Join(harness.Programs(t), "dengine-node"), *cfg.PortOffset); len(left) > 0 {
 		t.Errorf("processes %v are still running after the failed start", left)
@@ -231,13 +248,12 @@ func children(t *testing.T, program string, offset int) []int {
 func TestClusterThatIsNotReadyInTime(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	cfg.Wait = 2e9
+	cfg.Wait = 2 * time.Second
 	cfg.NodeCommand = "sh -c 'echo {id} is slow; exec sleep 1h'"
 
 	err := run(t, cfg).waitEnd()
-	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): n1 is failing its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`).MatchString(err.Error()) {
-		t.Errorf("Run gives %v, want not ready after 2s, with the last lines of each node", err)
-	}
+	wantErrorMatch(t, "Run", err,
+		`not ready after 2s \(--wait\): n1 is failing its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`)
 	gone(t, cfg, nil)
 }
 
@@ -287,18 +303,20 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 	err := run(t, cfg).waitEnd()
 
 	var conflict *process.PortConflictError
-	if !errors.As(err, &conflict) || len(conflict.Ports) != len(held) {
-		t.Fatalf("Run gives %v, want a conflict of %d ports", err, len(held))
+	if !errors.As(err, &conflict) {
+		t.Fatalf("Run = %v, want a PortConflictError", err)
 	}
-	me := fmt.Sprintf("(pid %d)", os.Getpid())
-	for i, want := range []string{held[1] + " (HTTP of n2)", held[3] + " (health of n1)", held[2] + " (Raft of n3)", held[0] + " (HTTP of the balancer)"} {
-		if !strings.Contains(err.Error(), want+": used by ") || !strings.Contains(err.Error(), me) {
-			t.Errorf("conflict %d: %q and %q are not in:\n%v", i, want, me, err)
-		}
+	if len(conflict.Ports) != len(held) {
+		t.Fatalf("got %d port conflicts, want %d: %v", len(conflict.Ports), len(held), err)
 	}
-	if !strings.Contains(err.Error(), "nothing was started") || !regexp.MustCompile(`or use other ports:\n  dengine-up --port-offset \d+$`).MatchString(err.Error()) {
-		t.Errorf("Run gives %q, want it to say that nothing was started and to name a free offset", err)
-	}
+	wantError(t, "Run", err,
+		"nothing was started",
+		held[0]+" (HTTP of the balancer): used by ",
+		held[1]+" (HTTP of n2): used by ",
+		held[2]+" (Raft of n3): used by ",
+		held[3]+" (health of n1): used by ",
+		fmt.Sprintf("(pid %d)", os.Getpid()))
+	wantErrorMatch(t, "Run", err, `or use other ports:\n  dengine-up --port-offset \d+$`)
 	gone(t, cfg, nil)
 }
 
@@ -306,12 +324,10 @@ func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 	t.Parallel()
 	c := up(t, func(cfg *launcher.Config) {
 		cfg.NodeCommand = harness.StubbornNode(t)
-		cfg.Grace = 3e8
+		cfg.Grace = 300 * time.Millisecond
 	})
 
-	if m := c.do("stop", "n2"); !strings.Contains(m, "SIGKILL") {
-		t.Errorf("stop says %q, want it to name SIGKILL", m)
-	}
+	wantContains(t, "output of stop", c.do("stop", "n2"), "SIGKILL")
 
 	c.do("start", "n2")
 	s := c.status()

@@ -13,6 +13,7 @@ import (
 
 // newCluster returns a single-node cluster that is marked as ready but has no running processes.
 func newCluster(t *testing.T) *Cluster {
+	t.Helper()
 	dir, err := clusterdir.Open(t.TempDir(), "", zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
@@ -32,8 +33,9 @@ func TestActionOfADisconnectedClient(t *testing.T) {
 	ctx, disconnect := context.WithCancel(t.Context())
 	disconnect()
 
-	if _, err := c.RunAction(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client disconnected") {
-		t.Errorf("start: got %v, want an error that the client disconnected", err)
+	_, err := c.RunAction(ctx, "a test", "start", "n1", 0)
+	if want := "the client disconnected"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("start: error = %v, want it to contain %q", err, want)
 	}
 }
 
@@ -45,7 +47,8 @@ func TestStartOfARemovedNode(t *testing.T) {
 	_, children := c.current()
 	children[0].Close() // simulate the end of removeNode
 
-	if _, err := c.RunAction(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed in the meantime" {
-		t.Errorf("start: got %v, want an error that n1 was removed in the meantime", err)
+	_, err := c.RunAction(t.Context(), "a test", "start", "n1", 0)
+	if want := "n1 was removed in the meantime"; err == nil || err.Error() != want {
+		t.Errorf("start: error = %v, want %q", err, want)
 	}
 }

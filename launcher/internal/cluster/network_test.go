@@ -40,11 +40,12 @@ func TestLinksOfFaults(t *testing.T) {
 		}
 	}
 
-	_, slow := faults{"n1": {slow: 50e6}, "n2": {slow: 20e6}}.links(nodes)
+	const ms = time.Millisecond
+	_, slow := faults{"n1": {slow: 50 * ms}, "n2": {slow: 20 * ms}}.links(nodes)
 	for _, tt := range []struct {
 		a, b string
 		want time.Duration
-	}{{"n1", "n3", 50e6}, {"n1", "n2", 70e6}, {"n2", relay.Clients, 20e6}, {"n3", relay.Clients, 0}} {
+	}{{"n1", "n3", 50 * ms}, {"n1", "n2", 70 * ms}, {"n2", relay.Clients, 20 * ms}, {"n3", relay.Clients, 0}} {
 		if got := slow[relay.Link{From: tt.a, To: tt.b}] + slow[relay.Link{From: tt.b, To: tt.a}]; got != tt.want {
 			t.Errorf("round-trip delay between %s and %s = %v, want %v", tt.a, tt.b, got, tt.want)
 		}

@@ -27,8 +27,12 @@ func TestSetAside(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-			t.Errorf("%s: the new directory holds %v (%v), want nothing", there, left, err)
+		left, err := os.ReadDir(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(left) > 0 {
+			t.Errorf("starting with %s: the new directory contains %v, want it empty", there, left)
 		}
 
 		if there != "data" {
@@ -37,8 +41,11 @@ func TestSetAside(t *testing.T) {
 			}
 			continue
 		}
-		if _, err := os.Stat(filepath.Join(old, "node.json")); err != nil || old != dir+".old-20260102-030405.006" {
-			t.Errorf("the data was set aside as %s (%v), want node.json in %s.old-20260102-030405.006", old, err, dir)
+		if want := dir + ".old-20260102-030405.006"; old != want {
+			t.Errorf("MoveAside = %q, want %q", old, want)
+		}
+		if _, err := os.Stat(filepath.Join(old, "node.json")); err != nil {
+			t.Errorf("the old data was not preserved: %v", err)
 		}
 	}
 }
@@ -63,17 +70,29 @@ func TestNodes(t *testing.T) {
 		{"rejects duplicate names", `{"names":["n1","n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 		{"rejects path traversal", `{"names":["../n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 	} {
-		dir := t.TempDir()
-		if c.memory != "" {
-			if err := os.WriteFile(filepath.Join(dir, stateName), []byte(c.memory), 0o600); err != nil {
-				t.Fatal(err)
+		t.Run(c.name, func(t *testing.T) {
+			dir := t.TempDir()
+			if c.memory != "" {
+				if err := os.WriteFile(filepath.Join(dir, stateName), []byte(c.memory), 0o600); err != nil {
+					t.Fatal(err)
+				}
 			}
-		}
 
-		names, grown, err := (&Dir{Path: dir}).Nodes(c.nodes, 0)
-		if strings.Join(names, " ") != c.want || strings.Join(grown, " ") != c.grown || (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %q, of which %q are new, %v, want %q, %q and error %q", c.name, names, grown, err, c.want, c.grown, c.says)
-		}
+			names, grown, err := (&Dir{Path: dir}).Nodes(c.nodes, 0)
+			if c.says == "" {
+				if err != nil {
+					t.Fatalf("Nodes: %v", err)
+				}
+			} else if err == nil || !strings.Contains(err.Error(), c.says) {
+				t.Errorf("Nodes error = %v, want it to contain %q", err, c.says)
+			}
+			if got := strings.Join(names, " "); got != c.want {
+				t.Errorf("nodes = %q, want %q", got, c.want)
+			}
+			if got := strings.Join(grown, " "); got != c.grown {
+				t.Errorf("added nodes = %q, want %q", got, c.grown)
+			}
+		})
 	}
 }
 
@@ -93,12 +112,21 @@ func FuzzNodes(f *testing.F) {
 		}
 
 		names, grown, err := (&Dir{Path: dir}).Nodes(nodes, offset)
-		switch {
-		case err != nil && !strings.Contains(err.Error(), dir):
-			t.Errorf("%q: the error does not have the path: %v", text, err)
-		case err != nil:
-		case !plan.AreValidNames(names) || nodes > 0 && len(names) != min(nodes, plan.MaxNodes) || len(grown) >= len(names):
-			t.Errorf("%q with %d: %q, of which %q are new, want as many valid names as were asked for, not all new", text, nodes, names, grown)
+		if err != nil {
+			if !strings.Contains(err.Error(), dir) {
+				t.Errorf("state file %q: error = %q, want it to contain the path", text, err)
+			}
+			return
+		}
+
+		if !plan.AreValidNames(names) {
+			t.Errorf("state file %q: got invalid node names %q", text, names)
+		}
+		if want := min(nodes, plan.MaxNodes); nodes > 0 && len(names) != want {
+			t.Errorf("state file %q: got %d nodes, want %d", text, len(names), want)
+		}
+		if len(grown) >= len(names) {
+			t.Errorf("state file %q: all of %q are new, want at least one existing node", text, names)
 		}
 	})
 }

@@ -36,9 +36,10 @@ func TestServerSurvivesFailedAccept(t *testing.T) {
 	s := Serve(&Socket{Listener: &scarce{Listener: ln}}, nil, zap.NewNop())
 	defer s.Close()
 
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", path)
-	}}}
+	}
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
 	resp, err := client.Get("http://control/nothing")
 	if err != nil {
 		t.Fatal(err)

@@ -26,21 +26,43 @@ func TestMissing(t *testing.T) {
 		change  func(n []Node)
 		missing string
 	}{
-		"all agree":                  {func([]Node) {}, ""},
-		"a node is not running":      {func(n []Node) { n[1].running = false }, "n2 is not running"},
-		"a node has not responded":   {func(n []Node) { n[0].Up = false }, "n1 has not responded to a health check yet"},
-		"a node refuses connections": {func(n []Node) { n[0].Up, n[0].Err = false, errors.New("connection refused") }, "n1 is failing its health check: connection refused"},
-		"a node is not ready":        {func(n []Node) { n[2].Report.Ready, n[2].Report.Reason = false, "disk" }, "n3 is not ready (follower in term 3): disk"},
-		"a node knows no leader":     {func(n []Node) { n[2].Report.Leader.ID = "" }, "n1 follows \"n2\" in term 3, n3 follows \"\" in term 3"},
-		"two leaders":                {func(n []Node) { n[2].Report.Leader.ID = "n3" }, `n1 follows "n2" in term 3, n3 follows "n3" in term 3`},
+		"all agree":                {func([]Node) {}, ""},
+		"a node is not running":    {func(n []Node) { n[1].running = false }, "n2 is not running"},
+		"a node has not responded": {func(n []Node) { n[0].Up = false }, "n1 has not responded to a health check yet"},
+		"a node refuses connections": {
+			func(n []Node) { n[0].Up, n[0].Err = false, errors.New("connection refused") },
+			"n1 is failing its health check: connection refused",
+		},
+		"a node is not ready": {
+			func(n []Node) { n[2].Report.Ready, n[2].Report.Reason = false, "disk" },
+			"n3 is not ready (follower in term 3): disk",
+		},
+		"a node has no leader": {
+			func(n []Node) { n[2].Report.Leader.ID = "" },
+			`n1 follows "n2" in term 3, n3 follows "" in term 3`,
+		},
+		"nodes disagree on the leader": {
+			func(n []Node) { n[2].Report.Leader.ID = "n3" },
+			`n1 follows "n2" in term 3, n3 follows "n3" in term 3`,
+		},
 		"nodes disagree on the term": {func(n []Node) { n[2].Report.Term = 4 }, `n3 follows "n2" in term 4`},
-		"leader not primary":         {func(n []Node) { n[1].Report.Primary = false }, "n2 is the leader but is not accepting writes yet"},
-		"leader is paused":           {func(n []Node) { n[1].paused = true }, "n2 is not ready"},
+		"leader is not yet the primary": {
+			func(n []Node) { n[1].Report.Primary = false },
+			"n2 is the leader but is not accepting writes yet",
+		},
+		"leader is paused": {func(n []Node) { n[1].paused = true }, "n2 is not ready"},
 	} {
-		nodes := fresh()
-		tc.change(nodes)
-		if missing := WhyNotReady(nodes); (missing == "") != (tc.missing == "") || !strings.Contains(missing, tc.missing) {
-			t.Errorf("%s: missing %q, want %q", name, missing, tc.missing)
-		}
+		t.Run(name, func(t *testing.T) {
+			nodes := fresh()
+			tc.change(nodes)
+
+			got := WhyNotReady(nodes)
+			if tc.missing == "" && got != "" {
+				t.Errorf("WhyNotReady = %q, want an empty string", got)
+			}
+			if !strings.Contains(got, tc.missing) {
+				t.Errorf("WhyNotReady = %q, want it to contain %q", got, tc.missing)
+			}
+		})
 	}
 }

@@ -2,14 +2,13 @@ package monitor
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/google/go-cmp/cmp"
 )
 
 // A scenario feeds observations to a tracker and records the events it emits. Its methods take the
@@ -306,8 +305,8 @@ func TestTracker(t *testing.T) {
 			t.Parallel()
 			s := newScript(tc.nodes...)
 			tc.play(s)
-			if got, want := strings.Join(s.lines, "\n"), strings.Join(tc.want, "\n"); got != want {
-				t.Errorf("got:\n%s\nwant:\n%s", got, want)
+			if diff := cmp.Diff(tc.want, s.lines); diff != "" {
+				t.Errorf("event messages (-want +got):\n%s", diff)
 			}
 		})
 	}
@@ -322,8 +321,16 @@ func TestTrackerShowsLogsWithoutACommand(t *testing.T) {
 			s.ends(1000, id, why, code1)
 			s.leads(1010, "n3", "n3", 4)
 
-			if len(s.last) == 0 || len(s.last[0].Log) != want || (s.last[0].Start == id) != (want == 1) {
-				t.Errorf("%s ended, cause %q: got %+v, want an event with %d log lines, and a start command only with a line", id, why, s.last, want)
+			if len(s.last) == 0 {
+				t.Errorf("%s exited with cause %q, but no event was emitted", id, why)
+				continue
+			}
+			e := s.last[0]
+			if len(e.Log) != want {
+				t.Errorf("%s exited with cause %q: got %d log lines, want %d", id, why, len(e.Log), want)
+			}
+			if gotHint, wantHint := e.Start == id, why == process.ByItself; gotHint != wantHint {
+				t.Errorf("%s exited with cause %q: restart hint shown = %t, want %t", id, why, gotHint, wantHint)
 			}
 		}
 	}
@@ -339,9 +346,19 @@ func TestLeaderEventHasItsParts(t *testing.T) {
 	if len(s.last) != 1 {
 		t.Fatalf("got %d events, want 1: %v", len(s.last), s.lines)
 	}
-	e := s.last[0]
-	if e.Kind != report.EventLeader || e.PreviousLeader != "n1" || e.Leader != "n3" || e.Term != 4 || e.NoLeaderMS != 38 || e.Exit == nil || *e.Exit != sigkill {
-		t.Errorf("event = %+v, want n3 to lead in term 4, 38 ms after SIGKILL of n1", e)
+	want := report.Event{
+		Time:           s.at(1038),
+		Kind:           report.EventLeader,
+		Message:        "n1 was killed; n3 is the leader in term 4; no leader for 38 ms",
+		Node:           "n1",
+		PreviousLeader: "n1",
+		Leader:         "n3",
+		Term:           4,
+		NoLeaderMS:     38,
+		Exit:           &sigkill,
+	}
+	if diff := cmp.Diff(want, s.last[0]); diff != "" {
+		t.Errorf("failover event (-want +got):\n%s", diff)
 	}
 }
 
@@ -352,14 +369,14 @@ func TestTrackerOfOtherNodes(t *testing.T) {
 	// A new node only counts towards the quorum once the leader reports it as a voter.
 	s.t.nodes = append(s.t.nodes, &Node{Name: "n4"})
 	s.t.started(s.at(100), "n4")
-	if q := s.t.quorum(nil); q.Voters != 3 || q.Nodes != 4 {
-		t.Errorf("quorum = %+v, want 3 voters of 4 nodes", q)
+	if diff := cmp.Diff(report.Quorum{Nodes: 4, Voters: 3, Running: 3, Needed: 2, OK: true}, s.t.quorum(nil)); diff != "" {
+		t.Errorf("quorum before n4 is a voter (-want +got):\n%s", diff)
 	}
 
 	s.has(200, "n1", "n1", "n2", "n3", "n4")
 	s.leads(210, "n4", "n1", 3)
-	if q := s.t.quorum(nil); q.Voters != 4 || q.Running != 4 || q.Needed != 3 {
-		t.Errorf("quorum = %+v, want 4 running voters, 3 needed", q)
+	if diff := cmp.Diff(report.Quorum{Nodes: 4, Voters: 4, Running: 4, Needed: 3, OK: true}, s.t.quorum(nil)); diff != "" {
+		t.Errorf("quorum once n4 is a voter (-want +got):\n%s", diff)
 	}
 
 	// Removing the leader is reported as the cause of the next leader change.
@@ -367,7 +384,8 @@ func TestTrackerOfOtherNodes(t *testing.T) {
 	s.leads(300, "n1", "n1", 3) // late response
 	s.leads(310, "n2", "n2", 4)
 	s.tick(900)
-	if want := []string{"n4 was started", "n1 was removed; n2 is the leader in term 4; no leader for 110 ms"}; !slices.Equal(s.lines, want) {
-		t.Errorf("events: got %q, want %q", s.lines, want)
+	want := []string{"n4 was started", "n1 was removed; n2 is the leader in term 4; no leader for 110 ms"}
+	if diff := cmp.Diff(want, s.lines); diff != "" {
+		t.Errorf("event messages (-want +got):\n%s", diff)
 	}
 }

@@ -46,8 +46,12 @@ func TestShellCommands(t *testing.T) {
 		}
 
 		out, err := exec.Command("/bin/sh", p.Nodes[0].Args...).CombinedOutput()
-		if got := strings.TrimSpace(string(out)); err != nil || got != c.want {
-			t.Errorf("%q with argument %q printed %q, %v; want %q", c.command, c.arg, got, err, c.want)
+		if err != nil {
+			t.Errorf("%q with argument %q failed: %v\n%s", c.command, c.arg, err, out)
+			continue
+		}
+		if got := strings.TrimSpace(string(out)); got != c.want {
+			t.Errorf("%q with argument %q printed %q, want %q", c.command, c.arg, got, c.want)
 		}
 	}
 }

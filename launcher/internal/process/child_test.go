@@ -71,9 +71,14 @@ func TestWrappedProgram(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			if !<-isInTime || !exists(dir, "saved") || harness.Lives(pid) {
-				t.Errorf("after Stop: saved = %t, lives = %t; want a program that has saved its work and ended in time",
-					exists(dir, "saved"), harness.Lives(pid))
+			if !<-isInTime {
+				t.Error("Stop = false, want true for an exit within the grace period")
+			}
+			if !exists(dir, "saved") {
+				t.Error("the program did not get to finish its SIGTERM handler")
+			}
+			if harness.Lives(pid) {
+				t.Error("the program is still running after Stop")
 			}
 		})
 
@@ -81,8 +86,11 @@ func TestWrappedProgram(t *testing.T) {
 			t.Parallel()
 			run, _, pid := startWrapped(t, prefix)
 
-			if run.Stop(100*time.Millisecond, nil) || harness.Lives(pid) {
-				t.Errorf("Stop reports an end in good order, or the program lives (%t); want SIGKILL", harness.Lives(pid))
+			if run.Stop(100*time.Millisecond, nil) {
+				t.Error("Stop = true, want false once the grace period has expired")
+			}
+			if harness.Lives(pid) {
+				t.Error("the program is still running after Stop")
 			}
 		})
 
@@ -91,8 +99,11 @@ func TestWrappedProgram(t *testing.T) {
 			run, dir, pid := startWrapped(t, prefix)
 
 			run.Kill(Killed)
-			if harness.Lives(pid) || exists(dir, "stopping") {
-				t.Error("the program lives or got SIGTERM, want SIGKILL")
+			if harness.Lives(pid) {
+				t.Error("the program is still running after Kill")
+			}
+			if exists(dir, "stopping") {
+				t.Error("the program received SIGTERM, want only SIGKILL")
 			}
 		})
 	}

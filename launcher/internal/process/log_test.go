@@ -66,7 +66,11 @@ func TestLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer end.Close()
-	if lines := end.Next(); len(lines) != 2 || lines[1] != "last" {
-		t.Errorf("%d lines at the end of a long file", len(lines))
+	lines := end.Next()
+	if len(lines) != 2 {
+		t.Fatalf("got %d lines from the tail of a large file, want 2", len(lines))
+	}
+	if want := "last"; lines[1] != want {
+		t.Errorf("final line = %q, want %q", lines[1], want)
 	}
 }

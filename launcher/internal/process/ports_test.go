@@ -35,8 +35,12 @@ func TestFreeOffset(t *testing.T) {
 		}
 		defer l.Close()
 
-		if second, ok := FreeOffset(o, 0, unclaimed); second == first || !ok {
-			t.Errorf("%d again, although %s is taken", first, p.Nodes[2].Advertised.Raft)
+		second, ok := FreeOffset(o, 0, unclaimed)
+		if !ok {
+			t.Fatal("found no second free offset")
+		}
+		if second == first {
+			t.Errorf("FreeOffset = %d, want a different offset because %s is in use", second, l.Addr())
 		}
 		return
 	}

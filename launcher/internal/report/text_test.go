@@ -18,8 +18,11 @@ var noon = time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)
 func node(i int, role string) NodeStatus {
 	digit := string(rune('0' + i))
 	return NodeStatus{
-		Status: process.Status{Name: "n" + digit, State: process.StateRunning, PID: 4100 + i, Started: noon.Add(-time.Hour), Uptime: 3600, Log: "/data/logs/n" + digit + ".log"},
-		HTTP:   "127.0.0.1:808" + digit, Health: "127.0.0.1:1000" + digit, Raft: "127.0.0.1:908" + digit,
+		Status: process.Status{
+			Name: "n" + digit, State: process.StateRunning, PID: 4100 + i,
+			Started: noon.Add(-time.Hour), Uptime: 3600, Log: "/data/logs/n" + digit + ".log",
+		},
+		HTTP: "127.0.0.1:808" + digit, Health: "127.0.0.1:1000" + digit, Raft: "127.0.0.1:908" + digit,
 		Role: role, Term: 4, Primary: role == "leader", Ready: true, Applied: 120,
 	}
 }
@@ -30,9 +33,12 @@ func status() Status {
 		Quorum: Quorum{Nodes: 3, Voters: 3, Running: 3, Needed: 2, OK: true},
 		Nodes:  []NodeStatus{node(1, "follower"), node(2, "leader"), node(3, "follower")},
 		Balancer: &BalancerStatus{
-			Ready:  true,
-			Status: process.Status{Name: "lb", State: process.StateRunning, PID: 4104, Started: noon.Add(-time.Minute), Uptime: 60, Log: "/data/logs/lb.log"},
-			Kind:   "dengine", HTTP: "127.0.0.1:8080", Admin: "127.0.0.1:8088", Page: "http://localhost:8088/#token",
+			Ready: true,
+			Status: process.Status{
+				Name: "lb", State: process.StateRunning, PID: 4104,
+				Started: noon.Add(-time.Minute), Uptime: 60, Log: "/data/logs/lb.log",
+			},
+			Kind: "dengine", HTTP: "127.0.0.1:8080", Admin: "127.0.0.1:8088", Page: "http://localhost:8088/#token",
 		},
 	}
 }
@@ -45,7 +51,8 @@ func hurt() Status {
 		n := &s.Nodes[i]
 		n.State, n.Role, n.Term, n.Primary, n.Ready, n.Applied = state, "", 0, false, false, 0
 	}
-	s.Nodes[0].PID, s.Nodes[0].Uptime, s.Nodes[0].Ended, s.Nodes[0].Exit = 0, 0, &end, &process.Exit{Code: -1, Signal: "SIGKILL"}
+	s.Nodes[0].PID, s.Nodes[0].Uptime = 0, 0
+	s.Nodes[0].Ended, s.Nodes[0].Exit = &end, &process.Exit{Code: -1, Signal: "SIGKILL"}
 	s.Nodes[2].Role, s.Nodes[2].Ready, s.Nodes[2].Lag, s.Nodes[2].Reason = "candidate", false, 3, "no leader is known"
 
 	s.Balancer.State, s.Balancer.PID, s.Balancer.Exit = process.StateExited, 0, &process.Exit{Code: 1}
@@ -59,7 +66,8 @@ func wide() Status {
 	s := status()
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		n.Role, n.State, n.PID, n.Uptime, n.HTTP, n.Lag = "candidate", process.StatePaused, 4194304, 3600*24*99, "127.0.0.1:65087", 1234567
+		n.Role, n.State, n.PID = "candidate", process.StatePaused, 4194304
+		n.Uptime, n.HTTP, n.Lag = 3600*24*99, "127.0.0.1:65087", 1234567
 		n.Ready, n.CutOff, n.DirectAddr, n.ExtraDelayMS = false, true, "127.0.0.2:65087", 50
 	}
 	s.Nodes[0].Exit = &process.Exit{Signal: "SIGKILL"}
@@ -129,7 +137,12 @@ func TestReadyTable(t *testing.T) {
 		"none": {bare, "./bin/dengine-up --port-offset 100"},
 	} {
 		var b bytes.Buffer
-		e := Event{Time: noon, Kind: EventReady, Message: "3 nodes are ready after 1.2 s; n2 is the leader in term 4", Status: &tc.status}
+		e := Event{
+			Time:    noon,
+			Kind:    EventReady,
+			Message: "3 nodes are ready after 1.2 s; n2 is the leader in term 4",
+			Status:  &tc.status,
+		}
 		if err := (Text{Command: tc.command}).WriteEvent(&b, e); err != nil {
 			t.Fatal(err)
 		}
@@ -158,7 +171,9 @@ func TestEventLines(t *testing.T) {
 func TestLoadLines(t *testing.T) {
 	t.Parallel()
 	calm := load.Figures{Requests: 1000, P50: 900e3, P99: 2100e3, Worst: load.Request{What: "read", Took: 5e6}, Stall: 6e6}
-	failover := load.Figures{Requests: 990, P50: 900e3, P99: 38e6, Worst: load.Request{What: "write", Took: 41e6, ID: "9f3ac04bd2e1f00a"}, Stall: 40e6}
+	failover := load.Figures{
+		Requests: 990, P50: 900e3, P99: 38e6, Worst: load.Request{What: "write", Took: 41e6, ID: "9f3ac04bd2e1f00a"}, Stall: 40e6,
+	}
 	broken := load.Figures{
 		Requests: 12, Errors: 5, Reasons: map[string]int{"write: 503 no_leader not-applied": 4, "read: 503 no_leader": 1},
 		P50: 900e3, P99: 10e9, Worst: load.Request{What: "write", Took: 10e9, Failed: "503 no_leader not-applied"}, Stall: 1e9,
@@ -166,7 +181,8 @@ func TestLoadLines(t *testing.T) {
 
 	before, after := status(), status()
 	after.Leader, after.Term = "n3", 5
-	after.Nodes[1].State, after.Nodes[1].PID, after.Nodes[1].Exit = process.StateKilled, 0, &process.Exit{Code: -1, Signal: "SIGKILL"}
+	after.Nodes[1].State, after.Nodes[1].PID = process.StateKilled, 0
+	after.Nodes[1].Exit = &process.Exit{Code: -1, Signal: "SIGKILL"}
 
 	total, wrong := failover, broken
 	total.Writes, total.Acked, wrong.Writes, wrong.Acked, wrong.Lost = 500, 500, 12, 7, 2
