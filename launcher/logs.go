@@ -1,7 +1,6 @@
 package launcher
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -31,18 +30,9 @@ func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int
 	if err != nil {
 		return cfg.explain(ctx, err)
 	}
-
-	names := src.names
-	if name == "leader" {
-		name = cmp.Or(src.leader, name)
-	}
-	switch {
-	case slices.Contains(names, name):
-		names = []string{name}
-	case name == "leader":
-		return fmt.Errorf("there is no leader; specify one of %s", strings.Join(names, ", "))
-	case name != "":
-		return fmt.Errorf("unknown process %q: must be one of %s, leader", name, strings.Join(names, ", "))
+	names, err := src.resolve(name)
+	if err != nil {
+		return err
 	}
 
 	var logs []processLog
@@ -55,19 +45,17 @@ func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int
 		logs = append(logs, processLog{log, name})
 	}
 
-	for limit := lines; ; limit = math.MaxInt {
-		last := !follow || src.client == nil || !src.client.IsRunning()
-		for _, log := range logs {
-			lines := log.file.Next()
-			for _, line := range lines[max(0, len(lines)-limit):] {
-				if err := cfg.writeLine(out, log.process, line, len(logs) > 1); err != nil {
-					return err
-				}
-			}
+	limit := lines
+	for {
+		// Check before reading so that we don't miss the lines written just before the cluster stops.
+		last := !follow || !src.running()
+		if err := cfg.writeNewLines(out, logs, limit); err != nil {
+			return err
 		}
 		if last {
 			return nil
 		}
+		limit = math.MaxInt // only the backlog is limited
 
 		select {
 		case <-time.After(logInterval):
@@ -83,6 +71,27 @@ type logSource struct {
 	names  []string
 	leader string
 	client *control.Client // nil if the cluster is not running
+}
+
+func (s logSource) running() bool { return s.client != nil && s.client.IsRunning() }
+
+// resolve returns the processes selected by name, which is a process name, "leader", or empty to
+// select them all.
+func (s logSource) resolve(name string) ([]string, error) {
+	if name == "" {
+		return s.names, nil
+	}
+
+	if name == "leader" {
+		if s.leader == "" {
+			return nil, fmt.Errorf("there is no leader; specify one of %s", strings.Join(s.names, ", "))
+		}
+		name = s.leader
+	}
+	if !slices.Contains(s.names, name) {
+		return nil, fmt.Errorf("unknown process %q: must be one of %s, leader", name, strings.Join(s.names, ", "))
+	}
+	return []string{name}, nil
 }
 
 // findLogs locates the logs of the selected cluster, whether or not it is running.
@@ -125,6 +134,19 @@ func logPath(dir, name string) string { return filepath.Join(dir, "logs", name+"
 type processLog struct {
 	file    *process.Log
 	process string
+}
+
+// writeNewLines prints each log's unread lines, skipping all but the last limit of them.
+func (c Config) writeNewLines(out io.Writer, logs []processLog, limit int) error {
+	for _, log := range logs {
+		lines := log.file.Next()
+		for _, line := range lines[max(0, len(lines)-limit):] {
+			if err := c.writeLine(out, log.process, line, len(logs) > 1); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // writeLine prints one log line. In text mode, showName prefixes it with the process name.
