@@ -56,7 +56,9 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	changesMembers := slices.Contains(memberActions, action)
 	p, _ := c.current()
 	if changesMembers && !clusterdir.RunsDengineNodes(p) {
-		return "", reject("no_members", "%s requires dengine nodes with {dir} as their data directory, and %q does not start one; start the cluster with a different --nodes",
+		return "", reject("no_members",
+			"%s requires dengine nodes with {dir} as their data directory, and %q does not start one; "+
+				"start the cluster with a different --nodes",
 			action, p.Command)
 	}
 	if changesMembers {
@@ -97,6 +99,11 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	}
 
 	defer c.monitor.SetCause(ch.Name, cause)()
+	return c.applyAction(ctx, cause, action, ch)
+}
+
+// applyAction applies an action to a single process. The caller must hold ch.actionMu.
+func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *child) (string, error) {
 	run, err := ch.Running()
 	isRunning := err == nil
 	startHint := c.cfg.Command + " start " + ch.Name

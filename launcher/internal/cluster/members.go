@@ -148,10 +148,10 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 
 	old, _ := c.current()
 	p, err := plan.New(old.Options, slices.DeleteFunc(old.Names(), func(n string) bool { return n == name }))
-	if err == nil {
-		err = c.dir.Prepare(p)
-	}
 	if err != nil {
+		return "", err
+	}
+	if err := c.dir.Prepare(p); err != nil {
 		return "", err
 	}
 
