@@ -72,7 +72,8 @@ func (c *Client) IsRunning() bool { return accepts(c.socket) }
 // returns the server's message as an error.
 func (c *Client) call(ctx context.Context, method, path string, into any) error {
 	if pid := pid(c.socket); process.IsStopped(pid) {
-		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond; resume it with \"bg\" in its terminal, or with: kill -CONT %d",
+		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond; "+
+			"resume it with \"bg\" in its terminal, or with: kill -CONT %d",
 			pid, pid)
 	}
 

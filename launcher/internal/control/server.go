@@ -99,19 +99,24 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 	}
 
 	delay, err := time.ParseDuration(cmp.Or(query.Get("by"), "0"))
+	if err != nil {
+		s.respondError(w, err)
+		return
+	}
 	cause := "a button on the balancer's page"
 	if typed := query.Get("command"); typed != "" {
 		cause = "`" + typed + "`"
 	}
 
-	var message string
-	if err == nil {
-		message, err = s.cluster.RunAction(r.Context(), cause, action, name, delay)
-	}
-	if err == nil {
-		s.respond(w, http.StatusOK, response{Message: message})
+	message, err := s.cluster.RunAction(r.Context(), cause, action, name, delay)
+	if err != nil {
+		s.respondError(w, err)
 		return
 	}
+	s.respond(w, http.StatusOK, response{Message: message})
+}
+
+func (s *Server) respondError(w http.ResponseWriter, err error) {
 	failure := response{"failed", err.Error()}
 	var coded interface{ Code() string }
 	if errors.As(err, &coded) {

@@ -92,10 +92,11 @@ func running(uid int, pattern string) []string {
 
 func accepts(socket string) bool {
 	c, err := net.Dial("unix", socket)
-	if err == nil {
-		c.Close()
+	if err != nil {
+		return false
 	}
-	return err == nil
+	c.Close()
+	return true
 }
 
 // A Socket is a cluster's control socket.
@@ -149,9 +150,10 @@ func lockDir(path string) (unlock func() error, err error) {
 		return nil, err
 	}
 	dir, err := os.Open(path)
-	if err == nil {
-		err = filelock.Wait(dir)
+	if err != nil {
+		return nil, err
 	}
+	err = filelock.Wait(dir)
 	return func() error { return filelock.Close(dir) }, err
 }
 

@@ -30,7 +30,8 @@ func WriteDemo(w io.Writer, columns []DemoColumn) error {
 
 	for _, c := range columns {
 		width := max(12, len(c.Title)+2)
-		for i, cell := range []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Worst.Took), FormatDuration(c.Stall), c.Lost, c.Doubled} {
+		cells := []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Worst.Took), FormatDuration(c.Stall), c.Lost, c.Doubled}
+		for i, cell := range cells {
 			rows[i] += fmt.Sprintf("%*v", width, cell)
 		}
 	}
