@@ -34,12 +34,7 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 // action stops the whole cluster, and succeeds if it is not running. The start action also accepts
 // several names, or "all".
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
-	var message string
-	client, err := cfg.client(ctx)
-	if err == nil {
-		message, err = client.Send(ctx, command, names, delay)
-	}
-
+	message, err := cfg.send(ctx, command, names, delay)
 	if command == "down" && errors.Is(err, control.ErrNotRunning) {
 		// Another user's cluster is invisible to us, so don't claim that it has stopped.
 		if _, err := os.ReadDir(cfg.DataDir); errors.Is(err, os.ErrPermission) {
@@ -52,6 +47,22 @@ func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string,
 	}
 
 	return cfg.writeMessage(out, message)
+}
+
+func (c Config) send(ctx context.Context, command string, names []string, delay time.Duration) (string, error) {
+	client, err := c.client(ctx)
+	if err != nil {
+		return "", err
+	}
+	return client.Send(ctx, command, names, delay)
+}
+
+func (c Config) fetchStatus(ctx context.Context) (report.Status, error) {
+	client, err := c.client(ctx)
+	if err != nil {
+		return report.Status{}, err
+	}
+	return client.Status(ctx)
 }
 
 func (c Config) writeMessage(out io.Writer, message string) error {
@@ -71,22 +82,21 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 	tick := time.Tick(waitInterval)
 	missing := errors.New("no response")
 	for {
-		var s report.Status
-		client, err := cfg.client(waiting)
-		if err == nil {
-			s, err = client.Status(waiting)
-		}
+		s, err := cfg.fetchStatus(waiting)
 		switch {
-		case err == nil && s.Ready && s.AcceptsWrites():
-			return cfg.writeMessage(out, s.Summary())
-		case err == nil && !s.Ready:
+		case err != nil:
+			// Don't let our own timeout overwrite a more useful error.
+			if waiting.Err() == nil {
+				missing = err
+			}
+		case !s.Ready:
 			missing = errors.New("the cluster is still starting")
-		case err == nil && s.BalancerProblem() != "":
+		case s.AcceptsWrites():
+			return cfg.writeMessage(out, s.Summary())
+		case s.BalancerProblem() != "":
 			missing = fmt.Errorf("%s; %s", s.Summary(), s.BalancerProblem())
-		case err == nil:
+		default:
 			missing = errors.New(s.Summary())
-		case waiting.Err() == nil:
-			missing = err
 		}
 
 		select {
@@ -107,10 +117,13 @@ func Probe(addr string) error {
 	defer client.Close()
 
 	r, err := client.Do(http.MethodGet, "/readyz", nil)
-	if err == nil && !r.OK() {
+	if err != nil {
+		return err
+	}
+	if !r.OK() {
 		return fmt.Errorf("%s is not ready: %s", addr, r.Body)
 	}
-	return err
+	return nil
 }
 
 // Status writes the state of every process. It returns [ErrNoWrites] if the cluster is not
@@ -171,8 +184,12 @@ func (c Config) writeStatus(ctx context.Context, client *control.Client, out io.
 	} else {
 		err = text.WriteStatus(out, s)
 	}
-	if err == nil && !s.AcceptsWrites() {
-		err = ErrNoWrites
+	if err != nil {
+		return err
 	}
-	return err
+
+	if !s.AcceptsWrites() {
+		return ErrNoWrites
+	}
+	return nil
 }

@@ -49,10 +49,11 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		times = fmt.Sprintf("%d times", kills)
 	}
 
+	titles := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy (best)", plan.PlainHAProxy: "HAProxy (plain)"}
 	var columns []report.DemoColumn
 	for _, balancer := range balancers {
 		cfg.Balancer = balancer
-		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy (best)", plan.PlainHAProxy: "HAProxy (plain)"}[balancer]
+		title := titles[balancer]
 		fmt.Fprintf(out, "%d clients are writing and reading through %s while the leader is killed %s:\n",
 			l.Writers+l.Readers, title, times)
 		total, err := demo(ctx, cfg, l.profile(), kills, out, log)
@@ -63,15 +64,20 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		fmt.Fprintln(out)
 	}
 
-	err := report.WriteDemo(out, columns)
-	if err == nil && haproxyErr != nil {
-		_, err = fmt.Fprintln(out, "\nInstall HAProxy and run the demo again to compare how it handles the same faults.")
+	if err := report.WriteDemo(out, columns); err != nil {
+		return err
 	}
-	return err
+	if haproxyErr != nil {
+		_, err := fmt.Fprintln(out, "\nInstall HAProxy and run the demo again to compare how it handles the same faults.")
+		return err
+	}
+	return nil
 }
 
 // runDemo runs the demo against a fresh cluster and returns the client statistics.
-func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Writer, log *zap.Logger) (total load.Figures, err error) {
+func demo(
+	ctx context.Context, cfg Config, p load.Profile, kills int, out io.Writer, log *zap.Logger,
+) (total load.Figures, err error) {
 	text := cfg.text(out)
 	ready := make(chan *report.Status, 1)
 	cfg.onEvent = func(e report.Event) {
@@ -96,24 +102,35 @@ func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Wri
 	}
 
 	cfg.DataDir = s.Dir
-	encryption, err := clientTLS(s.Certs, "")
-	client, findErr := cfg.client(ctx)
-	err = errors.Join(err, findErr)
-	if err == nil {
-		clients := load.Start(s.API(), encryption, p)
-		for i := 0; i < kills && err == nil; i++ {
-			err = killLeader(ctx, client, clients, out)
-		}
-		var checkErr error
-		total, checkErr = clients.Stop(verifyTimeout(err))
-		err = cmp.Or(err, checkErr)
-	}
+	total, err = killUnderLoad(ctx, cfg, s, p, kills, out)
 	if ctx.Err() != nil { // Ctrl-C is not an error
 		err = nil
 	}
 
 	cancel()
 	return total, errors.Join(err, <-ended)
+}
+
+// killUnderLoad repeatedly kills the leader while generating load, and returns the client statistics.
+func killUnderLoad(
+	ctx context.Context, cfg Config, s *report.Status, p load.Profile, kills int, out io.Writer,
+) (load.Figures, error) {
+	encryption, tlsErr := clientTLS(s.Certs, "")
+	client, findErr := cfg.client(ctx)
+	if err := errors.Join(tlsErr, findErr); err != nil {
+		return load.Figures{}, err
+	}
+
+	clients := load.Start(s.API(), encryption, p)
+	var err error
+	for range kills {
+		if err = killLeader(ctx, client, clients, out); err != nil {
+			break
+		}
+	}
+
+	total, checkErr := clients.Stop(verifyTimeout(err))
+	return total, cmp.Or(err, checkErr)
 }
 
 // killLeader kills the leader, prints the impact on the clients and restarts the node.

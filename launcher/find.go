@@ -82,10 +82,10 @@ func findByDir(ctx context.Context, dir string) []string {
 // error.
 func (c Config) withClient(ctx context.Context, command func(*control.Client) error) error {
 	client, err := c.client(ctx)
-	if err == nil {
-		err = command(client)
+	if err != nil {
+		return c.explain(ctx, err)
 	}
-	return c.explain(ctx, err)
+	return c.explain(ctx, command(client))
 }
 
 // explain adds a suggested fix to err. If the cluster could not be found, it also lists the running

@@ -112,17 +112,23 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	} else {
 		err = text.WriteLoadTotal(out, lasted, total)
 	}
-	if err == nil && !total.Consistent() {
-		err = ErrInconsistent
+	if err != nil {
+		return err
 	}
-	return err
+
+	if !total.Consistent() {
+		return ErrInconsistent
+	}
+	return nil
 }
 
 type statusFunc func(context.Context) (report.Status, error)
 
 // loadTarget returns the address to send requests to, its TLS configuration (if any) and a function
 // that fetches the cluster's status. If l.At is set, that function always returns an empty status.
-func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encryption *tls.Config, status statusFunc, err error) {
+func (c Config) loadTarget(
+	ctx context.Context, l LoadConfig,
+) (addr string, encryption *tls.Config, status statusFunc, err error) {
 	if l.At != "" {
 		host, _, err := net.SplitHostPort(l.At)
 		if err != nil {
@@ -185,21 +191,28 @@ func verifyTimeout(loadErr error) time.Duration {
 func everySecond(ctx context.Context, status statusFunc, show func(before, now report.Status) error) error {
 	tick := time.Tick(time.Second)
 	before, err := status(ctx)
-	for err == nil {
+	if err != nil {
+		return err
+	}
+
+	for {
 		select {
 		case <-tick:
 		case <-ctx.Done():
 			return nil
 		}
-		var now report.Status
-		now, err = status(ctx)
+
+		now, err := status(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err == nil {
-			err = show(before, now)
+		if err != nil {
+			return err
+		}
+
+		if err := show(before, now); err != nil {
+			return err
 		}
 		before = now
 	}
-	return err
 }

@@ -18,7 +18,9 @@ import (
 
 // prepare plans the cluster, checks that its ports are free and creates its directories. If an
 // existing cluster is being expanded, it also returns the names of the new nodes.
-func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Dir, log *zap.Logger) (p plan.Plan, added []string, err error) {
+func prepare(
+	ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Dir, log *zap.Logger,
+) (p plan.Plan, added []string, err error) {
 	names, added, err := dir.Nodes(cfg.Nodes, o.PortOffset)
 	if err != nil {
 		return p, nil, err

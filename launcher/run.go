@@ -93,18 +93,15 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	}, p, dir, log)
 	server = control.Serve(socket, c, log)
 
-	err = c.Start(ctx, added)
-	if err == nil {
-		err = awaitEnd(ctx, cfg, c, printer, p.LogDir())
-	}
+	err = runUntilShutdown(ctx, cfg, c, added, printer, p.LogDir())
 	c.Stop()
-	if errors.Is(err, process.ErrClosed) {
-		err = nil // the cluster was ended during its start
+	// ErrClosed only means that shutdown was requested during startup.
+	if err != nil && !errors.Is(err, process.ErrClosed) {
+		return err
 	}
-	if err == nil {
-		printer.Print(report.Event{Time: time.Now(), Kind: report.EventStopped, Message: "cluster stopped"})
-	}
-	return err
+
+	printer.Print(report.Event{Time: time.Now(), Kind: report.EventStopped, Message: "cluster stopped"})
+	return nil
 }
 
 // clientTLS returns a TLS configuration that verifies host (by default, localhost) against the CA
@@ -120,9 +117,15 @@ func clientTLS(dir, host string) (*tls.Config, error) {
 	return store.HostClient(cmp.Or(host, "localhost")), nil
 }
 
-// awaitEnd returns when the cluster must end. Before that, it detaches from the terminal if cfg
-// asks for it.
-func awaitEnd(ctx context.Context, cfg Config, c *cluster.Cluster, printer *report.Printer, logs string) error {
+// runUntilShutdown starts the cluster, detaches from the terminal if requested, and blocks until it
+// is time to shut down.
+func runUntilShutdown(
+	ctx context.Context, cfg Config, c *cluster.Cluster, added []string, printer *report.Printer, logs string,
+) error {
+	if err := c.Start(ctx, added); err != nil {
+		return err
+	}
+
 	if cfg.Detach != nil {
 		select {
 		case <-printer.Ready:
