@@ -15,9 +15,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestKillAndStart(t *testing.T) {
+func TestKilledProcessCanBeStarted(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 
 	for _, name := range []string{"n2", "lb"} {
 		before := c.process(name)
@@ -33,7 +33,7 @@ func TestKillAndStart(t *testing.T) {
 			t.Errorf("PID of %s after kill = %d, want 0", name, killed.PID)
 		}
 		for _, action := range []string{"kill", "stop", "pause", "resume"} {
-			c.refused(action, name, name+" is not running", "start "+name)
+			c.wantRejected(action, name, name+" is not running", "start "+name)
 		}
 
 		c.do("start", name)
@@ -45,13 +45,13 @@ func TestKillAndStart(t *testing.T) {
 				t.Errorf("%s is not ready after starting %s: %s", n.Name, name, n.Reason)
 			}
 		}
-		c.refused("start", name, name+" is already running")
+		c.wantRejected("start", name, name+" is already running")
 	}
 }
 
-func TestStopAndRestart(t *testing.T) {
+func TestStopAndRestartAreGraceful(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 
 	for _, name := range []string{"n3", "lb"} {
 		before := c.process(name)
@@ -78,12 +78,12 @@ func TestStopAndRestart(t *testing.T) {
 	}
 }
 
-func TestPausedProcesses(t *testing.T) {
+func TestPausedProcessCanBeResumedOrStopped(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) { cfg.Nodes = 5 })
+	c := startCluster(t, func(cfg *launcher.Config) { cfg.Nodes = 5 })
 
 	for _, name := range []string{"n2", "lb"} {
-		c.refused("resume", name, "not paused")
+		c.wantRejected("resume", name, "not paused")
 		before := c.process(name)
 		c.do("pause", name)
 		paused := c.process(name)
@@ -92,8 +92,8 @@ func TestPausedProcesses(t *testing.T) {
 			t.Errorf("PID of %s after pause = %d, want %d", name, paused.PID, before.PID)
 		}
 		harness.Until(t, "the kernel has stopped the process", func() bool { return process.IsStopped(before.PID) })
-		c.refused("pause", name, "already paused", "resume "+name)
-		c.refused("start", name, "already running")
+		c.wantRejected("pause", name, "already paused", "resume "+name)
+		c.wantRejected("start", name, "already running")
 
 		c.do("resume", name)
 		wantState(t, c.process(name), process.StateRunning)
@@ -116,14 +116,14 @@ func TestPausedProcesses(t *testing.T) {
 	if _, err := c.Send(t.Context(), "down", nil, 0); err != nil {
 		t.Error(err)
 	}
-	if err := c.waitEnd(); err != nil {
+	if err := c.wait(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestRolesAreNames(t *testing.T) {
+func TestCommandsAcceptLeaderAndFollowerAliases(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 
 	leader := c.leader()
 	if m := c.do("restart", "follower"); strings.HasPrefix(m, leader) {
@@ -136,43 +136,43 @@ func TestRolesAreNames(t *testing.T) {
 		t.Errorf("kill leader printed %q, want it to start with %s", m, leader)
 	}
 
-	e := c.event(from, report.EventLeader)
-	died, message := e, e.Message
-	if none, late := c.events.first(from, report.EventNoLeader); late {
+	e := c.waitForEvent(from, report.EventLeader)
+	exitEvent, message := e, e.Message
+	if noLeader, ok := c.events.first(from, report.EventNoLeader); ok {
 		// On a busy machine, the failover can be slow enough to be reported as two events.
-		died, message = none, strings.TrimSuffix(none.Message, "no leader yet")+e.Message
+		exitEvent, message = noLeader, strings.TrimSuffix(noLeader.Message, "no leader yet")+e.Message
 	}
 	wantLeaderChange(t, e, leader)
-	wantSIGKILL(t, leader, died.Exit)
+	wantSIGKILL(t, leader, exitEvent.Exit)
 	prefix := leader + " was killed by `dengine-up kill leader`; " + e.Leader + " is the leader in term "
 	if !strings.HasPrefix(message, prefix) {
 		t.Errorf("failover message = %q, want prefix %q", message, prefix)
 	}
 	wantContains(t, "failover message", message, "; no leader for ")
-	if now := c.leader(); now != e.Leader {
-		t.Errorf("the event reports leader %s, but the status reports %s", e.Leader, now)
+	if current := c.leader(); current != e.Leader {
+		t.Errorf("the event reports leader %s, but the status reports %s", e.Leader, current)
 	}
 
 	for _, name := range []string{"leader", "follower"} {
-		c.refused("start", name, "requires a process name", "n1, n2, n3, lb")
-		c.refused("resume", name, "requires a process name")
+		c.wantRejected("start", name, "requires a process name", "n1, n2, n3, lb")
+		c.wantRejected("resume", name, "requires a process name")
 	}
-	c.refused("kill", "n4", `"n4"`, "n1, n2, n3, lb, leader, follower")
-	c.refused("explode", "n2", "unknown action")
+	c.wantRejected("kill", "n4", `"n4"`, "n1, n2, n3, lb, leader, follower")
+	c.wantRejected("explode", "n2", "unknown action")
 
 	// Killing the last follower also leaves the cluster without a leader.
 	c.do("kill", "follower")
-	c.refused("kill", "follower", "there is no follower")
+	c.wantRejected("kill", "follower", "there is no follower")
 }
 
-func TestMajorityLostAndBack(t *testing.T) {
+func TestMajorityLossAndRecoveryAreReported(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 
 	c.do("kill", "n1")
 	from := len(c.events.all())
 	c.do("kill", "n2")
-	c.event(from, report.EventMajorityLost)
+	c.waitForEvent(from, report.EventMajorityLost)
 	quorum := c.status().Quorum
 	if quorum.OK {
 		t.Error("quorum.OK = true after killing two of three nodes, want false")
@@ -185,43 +185,43 @@ func TestMajorityLostAndBack(t *testing.T) {
 	wantContains(t, "output of start", c.do("start", "n3"), "no majority yet: 1 of 3 voters are running, 2 are needed")
 
 	c.do("start", "n1")
-	c.event(from, report.EventMajorityBack)
+	c.waitForEvent(from, report.EventMajorityRestored)
 	c.leader()
 }
 
 // Unlike the CLI, the balancer's live page does not include a command line in its requests.
-func TestButtonAsTheCause(t *testing.T) {
+func TestEventIsAttributedToLivePageButton(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.cfg.Socket)
 	}
-	page := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
 
-	resp, err := page.Post("http://launcher/processes/lb/pause", "", nil)
+	resp, err := client.Post("http://launcher/processes/lb/pause", "", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	resp.Body.Close()
 
 	want := "lb was paused by a button on the balancer's page"
-	if got := c.event(0, report.EventPause).Message; got != want {
+	if got := c.waitForEvent(0, report.EventPause).Message; got != want {
 		t.Errorf("event message = %q, want %q", got, want)
 	}
 }
 
-func TestUnexpectedEnd(t *testing.T) {
+func TestUnexpectedExitIsReportedWithLogs(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 
 	for _, name := range []string{"n2", "lb"} {
 		from := len(c.events.all())
-		signal(t, c.process(name).PID)
+		killProcess(t, c.process(name).PID)
 		var e report.Event
 		harness.Until(t, "an exit is reported for "+name, func() bool {
-			for _, one := range c.events.all()[from:] {
-				if one.Exit != nil && one.Node == name {
-					e = one
+			for _, event := range c.events.all()[from:] {
+				if event.Exit != nil && event.Node == name {
+					e = event
 					return true
 				}
 			}
@@ -241,12 +241,12 @@ func TestUnexpectedEnd(t *testing.T) {
 }
 
 // When a node fails to start, the error quotes its output and the other processes keep running.
-func TestStartThatFails(t *testing.T) {
+func TestFailedRestartLeavesClusterRunning(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 	c.do("stop", "n2")
 	file := filepath.Join(c.status().Dir, "n2", "node.json")
-	whole := read(t, file)
+	original := readFile(t, file)
 	write := func(text string) {
 		t.Helper()
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -255,13 +255,13 @@ func TestStartThatFails(t *testing.T) {
 	}
 
 	write("damaged")
-	c.refused("restart", "n2", "n2 exited while starting (code 1)", "a data file is damaged: "+file)
+	c.wantRejected("restart", "n2", "n2 exited while starting (code 1)", "a data file is damaged: "+file)
 	s := c.status()
 	wantState(t, s.Nodes[1].Status, process.StateExited)
 	if s.Quorum.Running != 2 {
 		t.Errorf("running voters = %d, want 2", s.Quorum.Running)
 	}
 
-	write(whole)
+	write(original)
 	c.do("start", "n2")
 }

@@ -75,37 +75,37 @@ func (c Config) writeMessage(out io.Writer, message string) error {
 
 // Wait blocks until the cluster accepts writes. If it times out, the error explains what is
 // missing. It may be called before the cluster has been started.
-func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) error {
-	waiting, cancel := context.WithTimeout(ctx, limit)
+func Wait(ctx context.Context, cfg Config, out io.Writer, timeout time.Duration) error {
+	waitCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	tick := time.Tick(waitInterval)
-	missing := errors.New("no response")
+	lastErr := errors.New("no response")
 	for {
-		s, err := cfg.fetchStatus(waiting)
+		s, err := cfg.fetchStatus(waitCtx)
 		switch {
 		case err != nil:
 			// Don't let our own timeout overwrite a more useful error.
-			if waiting.Err() == nil {
-				missing = err
+			if waitCtx.Err() == nil {
+				lastErr = err
 			}
 		case !s.Ready:
-			missing = errors.New("the cluster is still starting")
+			lastErr = errors.New("the cluster is still starting")
 		case s.AcceptsWrites():
 			return cfg.writeMessage(out, s.Summary())
 		case s.BalancerProblem() != "":
-			missing = fmt.Errorf("%s; %s", s.Summary(), s.BalancerProblem())
+			lastErr = fmt.Errorf("%s; %s", s.Summary(), s.BalancerProblem())
 		default:
-			missing = errors.New(s.Summary())
+			lastErr = errors.New(s.Summary())
 		}
 
 		select {
 		case <-tick:
-		case <-waiting.Done():
+		case <-waitCtx.Done():
 			if ctx.Err() != nil {
 				return cfg.explain(ctx, ctx.Err())
 			}
-			return fmt.Errorf("not ready after %v (--timeout): %w", limit, cfg.explain(ctx, missing))
+			return fmt.Errorf("not ready after %v (--timeout): %w", timeout, cfg.explain(ctx, lastErr))
 		}
 	}
 }
@@ -116,12 +116,12 @@ func Probe(addr string) error {
 	client := noretry.Client{Addr: addr, Timeout: 5 * time.Second}
 	defer client.Close()
 
-	r, err := client.Do(http.MethodGet, "/readyz", nil)
+	resp, err := client.Do(http.MethodGet, "/readyz", nil)
 	if err != nil {
 		return err
 	}
-	if !r.OK() {
-		return fmt.Errorf("%s is not ready: %s", addr, r.Body)
+	if !resp.OK() {
+		return fmt.Errorf("%s is not ready: %s", addr, resp.Body)
 	}
 	return nil
 }
@@ -138,12 +138,12 @@ func Status(ctx context.Context, cfg Config, out io.Writer) error {
 // previous one.
 func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 	if ctx == nil {
-		return errNoContext
+		return errNilContext
 	}
 
 	tick := time.Tick(watchInterval)
 	return cfg.withClient(ctx, func(c *control.Client) error {
-		for before := clearScreen; ; before = "" {
+		for prefix := clearScreen; ; prefix = "" {
 			var frame bytes.Buffer
 			err := cfg.writeStatus(ctx, c, &frame, cfg.text(out), "")
 			if ctx.Err() != nil {
@@ -155,7 +155,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 
 			text := frame.String()
 			if isTerminal(out) {
-				text = before + overwrite(text)
+				text = prefix + overwrite(text)
 			}
 			if _, err := io.WriteString(out, text); err != nil {
 				return err

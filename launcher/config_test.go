@@ -10,11 +10,11 @@ import (
 	"github.com/dengine/dengine/launcher/internal/plan"
 )
 
-func TestInvalidConfig(t *testing.T) {
+func TestInvalidConfigIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
-		change func(*Config)
-		says   string
+		modify  func(*Config)
+		wantErr string
 	}{
 		{
 			func(c *Config) { c.Nodes = 2 },
@@ -31,9 +31,9 @@ func TestInvalidConfig(t *testing.T) {
 		{func(c *Config) { c.LogLevel = "loud" }, `log level "loud"`},
 	} {
 		cfg := DefaultConfig()
-		tc.change(&cfg)
-		if _, err := cfg.options(); err == nil || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("options() error = %v, want it to contain %q", err, tc.says)
+		tc.modify(&cfg)
+		if _, err := cfg.options(); err == nil || !strings.Contains(err.Error(), tc.wantErr) {
+			t.Errorf("options() error = %v, want it to contain %q", err, tc.wantErr)
 		}
 	}
 
@@ -48,8 +48,8 @@ func TestInvalidConfig(t *testing.T) {
 func TestFindProgram(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	exe, beside, other := filepath.Join(dir, "dengine-up"), filepath.Join(dir, "dengine-lb"), filepath.Join(dir, "other")
-	for _, path := range []string{beside, other} {
+	exe, sibling, other := filepath.Join(dir, "dengine-up"), filepath.Join(dir, "dengine-lb"), filepath.Join(dir, "other")
+	for _, path := range []string{sibling, other} {
 		if err := os.WriteFile(path, nil, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +57,7 @@ func TestFindProgram(t *testing.T) {
 
 	sh, _ := exec.LookPath("sh")
 	for _, tc := range []struct{ name, program, flagValue, want string }{
-		{"next to the executable", "dengine-lb", "", beside},
+		{"next to the executable", "dengine-lb", "", sibling},
 		{"in PATH", "sh", "", sh},
 		{"given by a flag", "dengine-lb", other, other},
 	} {
@@ -80,7 +80,7 @@ func TestFindProgram(t *testing.T) {
 	}
 }
 
-func TestShell(t *testing.T) {
+func TestQuoteShell(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
 		"./bin/x-y_1": "./bin/x-y_1",
@@ -99,7 +99,7 @@ func TestFaultsReportMissingLoopbackAlias(t *testing.T) {
 	t.Parallel()
 	p := plan.Plan{
 		Options: plan.Options{Faults: true},
-		Nodes:   []plan.Node{{Listen: plan.Ports{HTTP: "192.0.2.1:8081"}}},
+		Nodes:   []plan.Node{{Listen: plan.Addrs{HTTP: "192.0.2.1:8081"}}},
 	}
 
 	err := DefaultConfig().checkPorts(p, nil)

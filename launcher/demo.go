@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	demoPause = 3 * time.Second // delay before each kill and each restart
+	demoDelay = 3 * time.Second // delay before each kill and each restart
 	demoRate  = 400             // requests per second; enough to catch every fault without overloading a small machine
 )
 
@@ -56,7 +56,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		title := titles[balancer]
 		fmt.Fprintf(out, "%d clients are writing and reading through %s while the leader is killed %s:\n",
 			l.Writers+l.Readers, title, times)
-		total, err := demo(ctx, cfg, l.profile(), kills, out, log)
+		total, err := runDemo(ctx, cfg, l.profile(), kills, out, log)
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 }
 
 // runDemo runs the demo against a fresh cluster and returns the client statistics.
-func demo(
+func runDemo(
 	ctx context.Context, cfg Config, p load.Profile, kills int, out io.Writer, log *zap.Logger,
 ) (total load.Figures, err error) {
 	text := cfg.text(out)
@@ -91,13 +91,13 @@ func demo(
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ended := make(chan error, 1)
-	go func() { ended <- Run(ctx, cfg, io.Discard, log) }()
+	done := make(chan error, 1)
+	go func() { done <- Run(ctx, cfg, io.Discard, log) }()
 
 	var s *report.Status
 	select {
 	case s = <-ready:
-	case err := <-ended:
+	case err := <-done:
 		return total, err
 	}
 
@@ -108,20 +108,20 @@ func demo(
 	}
 
 	cancel()
-	return total, errors.Join(err, <-ended)
+	return total, errors.Join(err, <-done)
 }
 
 // killUnderLoad repeatedly kills the leader while generating load, and returns the client statistics.
 func killUnderLoad(
 	ctx context.Context, cfg Config, s *report.Status, p load.Profile, kills int, out io.Writer,
 ) (load.Figures, error) {
-	encryption, tlsErr := clientTLS(s.Certs, "")
+	tlsConfig, tlsErr := clientTLS(s.Certs, "")
 	client, findErr := cfg.client(ctx)
 	if err := errors.Join(tlsErr, findErr); err != nil {
 		return load.Figures{}, err
 	}
 
-	clients := load.Start(s.API(), encryption, p)
+	clients := load.Start(s.ClientAddr(), tlsConfig, p)
 	var err error
 	for range kills {
 		if err = killLeader(ctx, client, clients, out); err != nil {
@@ -135,14 +135,14 @@ func killUnderLoad(
 
 // killLeader kills the leader, prints the impact on the clients and restarts the node.
 func killLeader(ctx context.Context, client *control.Client, clients *load.Load, out io.Writer) error {
-	pause := func() {
+	sleep := func() {
 		select {
-		case <-time.After(demoPause):
+		case <-time.After(demoDelay):
 		case <-ctx.Done():
 		}
 	}
 
-	pause()
+	sleep()
 	clients.Second() // discard the stats collected before the kill
 
 	s, err := client.Status(ctx)
@@ -156,7 +156,7 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 		return err
 	}
 
-	pause()
+	sleep()
 	if err := report.WriteFaultResult(out, clients.Second()); err != nil {
 		return err
 	}

@@ -14,61 +14,61 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestSecondRun(t *testing.T) {
+func TestSecondRunCannotShareSocketOrDataDir(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) { cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data") })
+	c := startCluster(t, func(cfg *launcher.Config) { cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data") })
 
-	err := run(t, c.cfg).waitEnd()
+	err := launch(t, c.cfg).wait()
 	wantError(t, "Run with the same socket", err, "in use by another process", "pid "+itoa(os.Getpid()))
 
-	other := config(t)
+	other := newConfig(t)
 	other.DataDir = c.cfg.DataDir
-	err = run(t, other).waitEnd()
+	err = launch(t, other).wait()
 	wantError(t, "Run with the same data directory", err, "in use by another process")
 
-	if c.hasEnded() {
+	if c.stopped() {
 		t.Error("the first cluster stopped, want it to keep running")
 	}
 	c.leader()
 }
 
-func TestDataDirectoryRemembers(t *testing.T) {
+func TestDataDirPersistsSizeAndPortOffset(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) {
+	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data")
 		cfg.Nodes = 5
 	})
 	c.cancel()
-	c.waitEnd()
+	c.wait()
 
-	for change, says := range map[*launcher.Config]string{
+	for change, wantErr := range map[*launcher.Config]string{
 		{Nodes: 3, PortOffset: c.cfg.PortOffset}: "contains a cluster of 5 nodes, not 3",
 		{PortOffset: new(*c.cfg.PortOffset + 1)}: "contains a cluster with --port-offset " + itoa(*c.cfg.PortOffset),
 	} {
 		cfg := c.cfg
 		cfg.Nodes, cfg.PortOffset = change.Nodes, change.PortOffset
-		wantError(t, "Run with conflicting settings", run(t, cfg).waitEnd(), says)
+		wantError(t, "Run with conflicting settings", launch(t, cfg).wait(), wantErr)
 	}
 
-	inside := c.cfg
-	inside.DataDir = t.TempDir()
-	if err := os.WriteFile(filepath.Join(inside.DataDir, "node.json"), nil, 0o600); err != nil {
+	nodeDirCfg := c.cfg
+	nodeDirCfg.DataDir = t.TempDir()
+	if err := os.WriteFile(filepath.Join(nodeDirCfg.DataDir, "node.json"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wantError(t, "Run in a node's data directory", run(t, inside).waitEnd(), "of a single node")
+	wantError(t, "Run in a node's data directory", launch(t, nodeDirCfg).wait(), "of a single node")
 
 	cfg := c.cfg
 	cfg.Nodes = 0 // use the saved size
-	again := run(t, cfg)
+	restarted := launch(t, cfg)
 	harness.Until(t, "the cluster is ready or has stopped", func() bool {
-		_, ready := again.events.first(0, report.EventReady)
-		return ready || again.hasEnded()
+		_, ready := restarted.events.first(0, report.EventReady)
+		return ready || restarted.stopped()
 	})
-	if again.hasEnded() {
-		t.Fatalf("second Run returned %v, want a ready cluster", again.err)
+	if restarted.stopped() {
+		t.Fatalf("second Run returned %v, want a ready cluster", restarted.err)
 	}
 
-	s := again.status()
+	s := restarted.status()
 	if len(s.Nodes) != 5 {
 		t.Errorf("got %d nodes after the restart, want 5", len(s.Nodes))
 	}
@@ -81,25 +81,25 @@ func TestDataDirectoryRemembers(t *testing.T) {
 }
 
 // A killed launcher leaves its temporary directory and socket behind. The next run cleans them up.
-func TestLeftoversOfAKilledRun(t *testing.T) {
+func TestRunRemovesStaleTempDirAndSocket(t *testing.T) {
 	t.Parallel()
-	left, kept, named := "", "", ""
-	c := up(t, func(cfg *launcher.Config) {
-		left = filepath.Join(cfg.TempDir, "dengine-up-123")
-		kept = filepath.Join(cfg.TempDir, "dengine-up-notes")
-		named = filepath.Join(cfg.TempDir, "dengine-up-mine") // the --data-dir of a killed launcher
-		for _, dir := range []string{left, kept, named} {
+	staleDir, unrelatedDir, userDir := "", "", ""
+	c := startCluster(t, func(cfg *launcher.Config) {
+		staleDir = filepath.Join(cfg.TempDir, "dengine-up-123")
+		unrelatedDir = filepath.Join(cfg.TempDir, "dengine-up-notes")
+		userDir = filepath.Join(cfg.TempDir, "dengine-up-mine") // the --data-dir of a killed launcher
+		for _, dir := range []string{staleDir, unrelatedDir, userDir} {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for _, file := range []string{
-			filepath.Join(left, "dengine-up.lock"),
-			filepath.Join(left, "dengine-up.temporary"),
-			filepath.Join(named, "dengine-up.lock"),
-			filepath.Join(named, "precious"),
-			filepath.Join(left, "n1"),
-			filepath.Join(kept, "mine"),
+			filepath.Join(staleDir, "dengine-up.lock"),
+			filepath.Join(staleDir, "dengine-up.temporary"),
+			filepath.Join(userDir, "dengine-up.lock"),
+			filepath.Join(userDir, "precious"),
+			filepath.Join(staleDir, "n1"),
+			filepath.Join(unrelatedDir, "mine"),
 		} {
 			if err := os.WriteFile(file, []byte("1\n"), 0o600); err != nil {
 				t.Fatal(err)
@@ -114,48 +114,48 @@ func TestLeftoversOfAKilledRun(t *testing.T) {
 		l.Close()
 	})
 
-	if _, err := os.Stat(left); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(staleDir); !errors.Is(err, os.ErrNotExist) {
 		t.Error("the stale temporary directory was not removed")
 	}
-	if _, err := os.Stat(kept); err != nil {
+	if _, err := os.Stat(unrelatedDir); err != nil {
 		t.Error("an unrelated directory was removed")
 	}
-	if _, err := os.Stat(filepath.Join(named, "precious")); err != nil {
+	if _, err := os.Stat(filepath.Join(userDir, "precious")); err != nil {
 		t.Error("a directory specified with --data-dir was removed")
 	}
-	os.RemoveAll(kept)
-	os.RemoveAll(named)
+	os.RemoveAll(unrelatedDir)
+	os.RemoveAll(userDir)
 
 	// A running cluster's directory must be left alone.
-	other := up(t, func(cfg *launcher.Config) { cfg.TempDir = c.cfg.TempDir })
+	other := startCluster(t, func(cfg *launcher.Config) { cfg.TempDir = c.cfg.TempDir })
 	if _, err := os.Stat(c.status().Dir); err != nil {
 		t.Errorf("a running cluster's directory was removed: %v", err)
 	}
 	other.cancel()
-	other.waitEnd()
+	other.wait()
 }
 
-func TestOtherFileAtTheSocketPath(t *testing.T) {
+func TestUnsafeSocketPathIsRejected(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	if err := os.WriteFile(cfg.Socket, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
-	wantError(t, "Run with a regular file at the socket path", run(t, cfg).waitEnd(), "file exists")
-	if read(t, cfg.Socket) != "precious" {
+	wantError(t, "Run with a regular file at the socket path", launch(t, cfg).wait(), "file exists")
+	if readFile(t, cfg.Socket) != "precious" {
 		t.Error("the file at the socket path was overwritten")
 	}
 
 	if err := os.Chmod(filepath.Dir(cfg.Socket), 0o777); err != nil {
 		t.Fatal(err)
 	}
-	wantError(t, "Run with a world-writable socket directory", run(t, cfg).waitEnd(), "not writable by other users")
+	wantError(t, "Run with a world-writable socket directory", launch(t, cfg).wait(), "not writable by other users")
 }
 
-func TestRefusedStartIsNotRemembered(t *testing.T) {
+func TestFailedStartDoesNotSavePortOffset(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data")
 	l, err := net.Listen("tcp", "127.0.0.1:"+itoa(8081+*cfg.PortOffset))
 	if err != nil {
@@ -163,17 +163,17 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 	}
 	defer l.Close()
 
-	wantError(t, "Run with a port conflict", run(t, cfg).waitEnd(), "in use")
+	wantError(t, "Run with a port conflict", launch(t, cfg).wait(), "in use")
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, "dengine-up.json")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("Stat(dengine-up.json) after a failed start = %v, want ErrNotExist", err)
 	}
 
 	// An existing cluster cannot change its ports, so the error must not suggest that.
-	memory := fmt.Sprintf(`{"names":["n1","n2","n3"],"port_offset":%d}`, *cfg.PortOffset)
-	if err := os.WriteFile(filepath.Join(cfg.DataDir, "dengine-up.json"), []byte(memory), 0o600); err != nil {
+	state := fmt.Sprintf(`{"names":["n1","n2","n3"],"port_offset":%d}`, *cfg.PortOffset)
+	if err := os.WriteFile(filepath.Join(cfg.DataDir, "dengine-up.json"), []byte(state), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	err = run(t, cfg).waitEnd()
+	err = launch(t, cfg).wait()
 	wantError(t, "Run with an existing cluster", err, "cannot use other ports")
 	if err != nil && strings.Contains(err.Error(), "or use other ports") {
 		t.Errorf("Run with an existing cluster = %q, want no suggestion to use other ports", err)

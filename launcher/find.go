@@ -25,8 +25,8 @@ import (
 const listTimeout = 10 * time.Second
 
 var (
-	errSeveral  = errors.New("several clusters are running")
-	errMismatch = errors.New("these flags do not select the same cluster")
+	errAmbiguous = errors.New("several clusters are running")
+	errMismatch  = errors.New("these flags do not select the same cluster")
 )
 
 // client returns a client for the running cluster that matches all of Socket, DataDir and
@@ -47,7 +47,7 @@ func (c Config) client(ctx context.Context) (*control.Client, error) {
 		return nil, control.ErrNotRunning
 	}
 	if len(found) > 1 {
-		return nil, errSeveral
+		return nil, errAmbiguous
 	}
 
 	client := control.NewClient(found[0])
@@ -80,12 +80,12 @@ func findByDir(ctx context.Context, dir string) []string {
 
 // withClient calls fn with a client for the selected cluster, and adds a suggested fix to any
 // error.
-func (c Config) withClient(ctx context.Context, command func(*control.Client) error) error {
+func (c Config) withClient(ctx context.Context, fn func(*control.Client) error) error {
 	client, err := c.client(ctx)
 	if err != nil {
 		return c.explain(ctx, err)
 	}
-	return c.explain(ctx, command(client))
+	return c.explain(ctx, fn(client))
 }
 
 // explain adds a suggested fix to err. If the cluster could not be found, it also lists the running
@@ -94,7 +94,7 @@ func (c Config) explain(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("interrupted; the command may still take effect; check with: %s status", c.command())
-	case errors.Is(err, errSeveral):
+	case errors.Is(err, errAmbiguous):
 		err = fmt.Errorf("%w; select one with the flag shown below", err)
 	case errors.Is(err, errMismatch):
 		err = fmt.Errorf("%s: %w; specify only one of them", c.selection(), err)

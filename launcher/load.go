@@ -67,7 +67,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		return fmt.Errorf("--for %v: must not be negative", l.For)
 	}
 
-	addr, encryption, status, err := cfg.loadTarget(ctx, l)
+	addr, tlsConfig, status, err := cfg.loadTarget(ctx, l)
 	if err != nil {
 		return err
 	}
@@ -79,24 +79,24 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	}
 
 	text := cfg.text(out)
-	began := time.Now()
+	start := time.Now()
 	if !cfg.JSON {
-		if _, err := io.WriteString(out, report.LoadHead); err != nil {
+		if _, err := io.WriteString(out, report.LoadHeader); err != nil {
 			return err
 		}
 	}
 
-	clients := load.Start(addr, encryption, l.profile())
-	err = everySecond(ctx, status, func(before, now report.Status) error {
-		f := clients.Second()
-		changes := report.Changes(before, now)
+	clients := load.Start(addr, tlsConfig, l.profile())
+	err = pollStatus(ctx, status, func(prev, cur report.Status) error {
+		stats := clients.Second()
+		changes := report.Changes(prev, cur)
 		if cfg.JSON {
-			return report.EncodeLoad(out, time.Now(), 0, f, changes)
+			return report.EncodeLoad(out, time.Now(), 0, stats, changes)
 		}
-		return text.WriteLoad(out, time.Now(), f, changes)
+		return text.WriteLoad(out, time.Now(), stats, changes)
 	})
 
-	lasted := time.Since(began)
+	elapsed := time.Since(start)
 	total, checkErr := clients.Stop(verifyTimeout(err))
 	switch {
 	case errors.Is(err, control.ErrNotRunning):
@@ -108,9 +108,9 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	}
 
 	if cfg.JSON {
-		err = report.EncodeLoad(out, time.Now(), lasted, total, nil)
+		err = report.EncodeLoad(out, time.Now(), elapsed, total, nil)
 	} else {
-		err = text.WriteLoadTotal(out, lasted, total)
+		err = text.WriteLoadTotal(out, elapsed, total)
 	}
 	if err != nil {
 		return err
@@ -128,14 +128,14 @@ type statusFunc func(context.Context) (report.Status, error)
 // that fetches the cluster's status. If l.At is set, that function always returns an empty status.
 func (c Config) loadTarget(
 	ctx context.Context, l LoadConfig,
-) (addr string, encryption *tls.Config, status statusFunc, err error) {
+) (addr string, tlsConfig *tls.Config, status statusFunc, err error) {
 	if l.At != "" {
 		host, _, err := net.SplitHostPort(l.At)
 		if err != nil {
 			return "", nil, nil, fmt.Errorf("--at %s: must be HOST:PORT", l.At)
 		}
-		encryption, err = clientTLS(l.Certs, host)
-		return l.At, encryption, func(context.Context) (s report.Status, err error) { return s, nil }, err
+		tlsConfig, err = clientTLS(l.Certs, host)
+		return l.At, tlsConfig, func(context.Context) (s report.Status, err error) { return s, nil }, err
 	}
 
 	err = c.withClient(ctx, func(client *control.Client) error {
@@ -145,36 +145,36 @@ func (c Config) loadTarget(
 			return err
 		}
 
-		addr = s.API()
+		addr = s.ClientAddr()
 		if addr == "" {
 			return errors.New("the cluster has no balancer and currently no leader; try again, or specify an address with --at")
 		}
 
-		encryption, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
+		tlsConfig, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
 		if err != nil || s.Command == "" || l.Path != "" {
 			return err
 		}
-		return l.checkKeys(addr, encryption, s.Command)
+		return l.checkKVAPI(addr, tlsConfig, s.Command)
 	})
-	return addr, encryption, status, err
+	return addr, tlsConfig, status, err
 }
 
 // checkKVAPI verifies that the --node-cmd program serves the /kv API at addr.
-func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command string) error {
-	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, TLS: encryption, Token: l.Token}
+func (l LoadConfig) checkKVAPI(addr string, tlsConfig *tls.Config, command string) error {
+	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, TLS: tlsConfig, Token: l.Token}
 	defer client.Close()
 
-	r, err := client.Do(http.MethodGet, "/kv/"+load.KeyPrefix, nil)
-	if err == nil && r.Code() == "key_not_found" {
+	resp, err := client.Do(http.MethodGet, "/kv/"+load.KeyPrefix, nil)
+	if err == nil && resp.Code() == "key_not_found" {
 		return nil
 	}
-	if err == nil && r.Code() == "kv_closed" {
+	if err == nil && resp.Code() == "kv_closed" {
 		return fmt.Errorf("load writes and reads keys, but %q does not expose /kv; specify the path of one of its routes, "+
 			"or start the cluster with --node-arg=--kv-api", command)
 	}
 	return fmt.Errorf(
 		"load writes and reads keys, but %q does not serve /kv like a dengine node (%s); specify a path to request, such as /",
-		command, noretry.Reason(r, err))
+		command, noretry.Reason(resp, err))
 }
 
 // verifyTimeout returns how long to spend reading the data back after a load test. It is zero if
@@ -188,9 +188,9 @@ func verifyTimeout(loadErr error) time.Duration {
 
 // pollStatus calls fn once a second with the previous and current status, until ctx is done or an
 // error occurs.
-func everySecond(ctx context.Context, status statusFunc, show func(before, now report.Status) error) error {
+func pollStatus(ctx context.Context, status statusFunc, fn func(prev, cur report.Status) error) error {
 	tick := time.Tick(time.Second)
-	before, err := status(ctx)
+	prev, err := status(ctx)
 	if err != nil {
 		return err
 	}
@@ -202,7 +202,7 @@ func everySecond(ctx context.Context, status statusFunc, show func(before, now r
 			return nil
 		}
 
-		now, err := status(ctx)
+		cur, err := status(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -210,9 +210,9 @@ func everySecond(ctx context.Context, status statusFunc, show func(before, now r
 			return err
 		}
 
-		if err := show(before, now); err != nil {
+		if err := fn(prev, cur); err != nil {
 			return err
 		}
-		before = now
+		prev = cur
 	}
 }

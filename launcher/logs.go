@@ -20,7 +20,7 @@ import (
 )
 
 // logPollInterval is how often Logs checks for new lines.
-const logInterval = 100 * time.Millisecond
+const logPollInterval = 100 * time.Millisecond
 
 // Logs writes the most recent output of the named process, or of all processes if name is empty. If
 // follow is set, it keeps writing new lines until the cluster stops or ctx is done, neither of
@@ -58,7 +58,7 @@ func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int
 		limit = math.MaxInt // only the backlog is limited
 
 		select {
-		case <-time.After(logInterval):
+		case <-time.After(logPollInterval):
 		case <-ctx.Done():
 			return nil
 		}
@@ -150,14 +150,14 @@ func (c Config) writeNewLines(out io.Writer, logs []processLog, limit int) error
 }
 
 // writeLine prints one log line. In text mode, showName prefixes it with the process name.
-func (c Config) writeLine(out io.Writer, process, line string, named bool) (err error) {
+func (c Config) writeLine(out io.Writer, process, line string, showName bool) (err error) {
 	switch {
 	case c.JSON:
 		err = json.NewEncoder(out).Encode(struct {
 			Process string `json:"process"`
 			Line    string `json:"line"`
 		}{process, line})
-	case named:
+	case showName:
 		_, err = fmt.Fprintf(out, "%s | %s\n", process, report.FormatLogLine(line))
 	default:
 		_, err = fmt.Fprintln(out, report.FormatLogLine(line))

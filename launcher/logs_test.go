@@ -13,13 +13,13 @@ import (
 
 func TestLogs(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 	var b bytes.Buffer
-	plain := c.cfg
-	plain.JSON = false
+	textCfg := c.cfg
+	textCfg.JSON = false
 
 	// A single process.
-	if err := launcher.Logs(t.Context(), plain, &b, "n2", 5, false); err != nil {
+	if err := launcher.Logs(t.Context(), textCfg, &b, "n2", 5, false); err != nil {
 		t.Fatal(err)
 	}
 	if got := strings.Count(b.String(), "\n"); got != 5 {
@@ -31,7 +31,7 @@ func TestLogs(t *testing.T) {
 
 	// All processes.
 	b.Reset()
-	if err := launcher.Logs(t.Context(), plain, &b, "", 5, false); err != nil {
+	if err := launcher.Logs(t.Context(), textCfg, &b, "", 5, false); err != nil {
 		t.Fatal(err)
 	}
 	wantContains(t, "combined logs", b.String(), "n1 | ", "n2 | ", "n3 | ", "lb | ")
@@ -50,14 +50,14 @@ func TestLogs(t *testing.T) {
 	}
 	wantContains(t, "JSON log line", line.Line, `"node":"n2"`)
 
-	wantError(t, "Logs for an unknown process", launcher.Logs(t.Context(), plain, &b, "n9", 1, false), "n1, n2, n3, lb")
+	wantError(t, "Logs for an unknown process", launcher.Logs(t.Context(), textCfg, &b, "n9", 1, false), "n1, n2, n3, lb")
 
 	// Follow mode keeps working across a restart.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	followed := &harness.Buffer{}
 	done := make(chan error, 1)
-	go func() { done <- launcher.Logs(ctx, plain, followed, "n2", 1, true) }()
+	go func() { done <- launcher.Logs(ctx, textCfg, followed, "n2", 1, true) }()
 	harness.Until(t, "the backlog is printed", func() bool { return strings.Count(followed.String(), "\n") > 0 })
 	c.do("restart", "n2")
 	harness.Until(t, "the new process's output appears", func() bool { return strings.Contains(followed.String(), "node is up") })
@@ -67,8 +67,8 @@ func TestLogs(t *testing.T) {
 	}
 
 	// Follow mode returns when the cluster stops.
-	go func() { done <- launcher.Logs(t.Context(), plain, &harness.Buffer{}, "", 1, true) }()
+	go func() { done <- launcher.Logs(t.Context(), textCfg, &harness.Buffer{}, "", 1, true) }()
 	c.cancel()
-	c.waitEnd()
+	c.wait()
 	<-done
 }

@@ -35,7 +35,7 @@ func prepare(
 
 	// A previously removed node with the same name may have left its directory behind.
 	for _, name := range added {
-		old, err := clusterdir.SetAside(p.Node(name).DataDir, time.Now())
+		old, err := clusterdir.MoveAside(p.Node(name).DataDir, time.Now())
 		if err != nil {
 			return p, nil, err
 		}

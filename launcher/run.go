@@ -25,7 +25,7 @@ import (
 	"go.uber.org/zap"
 )
 
-var errNoContext = errors.New("the context is nil")
+var errNilContext = errors.New("the context is nil")
 
 // Run starts the cluster described by cfg and writes its addresses, followed by its events, to out.
 // It stops the cluster when ctx is done, the down command is received or the reader of out goes
@@ -36,7 +36,7 @@ var errNoContext = errors.New("the context is nil")
 // fails to start, the error includes its last lines of output. log may be nil.
 func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err error) {
 	if ctx == nil {
-		return errNoContext
+		return errNilContext
 	}
 	log = cmp.Or(log, zap.NewNop()).Named("launcher")
 	options, err := cfg.options()
@@ -79,17 +79,17 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		emit = cfg.onEvent
 	}
 
-	encryption, err := clientTLS(p.CertsDir(), "")
+	tlsConfig, err := clientTLS(p.CertsDir(), "")
 	if err != nil {
 		return err
 	}
 	c := cluster.New(cluster.Config{
-		TLS:       encryption,
-		Wait:      cfg.Wait,
-		Grace:     cfg.Grace,
-		SkipGrace: cfg.SkipGrace,
-		Command:   cfg.command(),
-		Emit:      emit,
+		TLS:          tlsConfig,
+		ReadyTimeout: cfg.Wait,
+		Grace:        cfg.Grace,
+		SkipGrace:    cfg.SkipGrace,
+		Command:      cfg.command(),
+		Emit:         emit,
 	}, p, dir, log)
 	server = control.Serve(socket, c, log)
 
@@ -120,7 +120,7 @@ func clientTLS(dir, host string) (*tls.Config, error) {
 // runUntilShutdown starts the cluster, detaches from the terminal if requested, and blocks until it
 // is time to shut down.
 func runUntilShutdown(
-	ctx context.Context, cfg Config, c *cluster.Cluster, added []string, printer *report.Printer, logs string,
+	ctx context.Context, cfg Config, c *cluster.Cluster, added []string, printer *report.Printer, logDir string,
 ) error {
 	if err := c.Start(ctx, added); err != nil {
 		return err
@@ -129,7 +129,7 @@ func runUntilShutdown(
 	if cfg.Detach != nil {
 		select {
 		case <-printer.Ready:
-			if err := cfg.Detach(logs); err != nil {
+			if err := cfg.Detach(logDir); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -139,7 +139,7 @@ func runUntilShutdown(
 	message := "stopping"
 	select {
 	case <-ctx.Done():
-	case <-c.Ending():
+	case <-c.ShutdownRequested():
 		message = "`dengine-up down`: stopping"
 	case <-printer.OutputClosed:
 	}

@@ -25,7 +25,7 @@ import (
 func itoa(n int) string { return strconv.Itoa(n) }
 
 // killProcess kills a process directly, bypassing dengine-up.
-func signal(t *testing.T, pid int) {
+func killProcess(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -45,7 +45,7 @@ func pids(s report.Status) []int {
 }
 
 // wantCleanedUp checks that Run left no processes or files behind.
-func gone(t *testing.T, cfg launcher.Config, pids []int) {
+func wantCleanedUp(t *testing.T, cfg launcher.Config, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
 		if harness.Lives(pid) {
@@ -56,23 +56,23 @@ func gone(t *testing.T, cfg launcher.Config, pids []int) {
 		t.Errorf("socket %s still exists after shutdown", cfg.Socket)
 	}
 
-	left, err := os.ReadDir(cfg.TempDir)
+	entries, err := os.ReadDir(cfg.TempDir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(left) > 0 {
-		t.Errorf("temporary directory contains %v after shutdown, want it empty", left)
+	if len(entries) > 0 {
+		t.Errorf("temporary directory contains %v after shutdown, want it empty", entries)
 	}
 }
 
-func TestUpServesAndLeavesNothing(t *testing.T) {
+func TestRunServesWritesAndCleansUp(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 5} {
 		t.Run(fmt.Sprintf("nodes=%d", nodes), func(t *testing.T) {
 			t.Parallel()
-			c := up(t, func(cfg *launcher.Config) { cfg.Nodes = nodes })
+			c := startCluster(t, func(cfg *launcher.Config) { cfg.Nodes = nodes })
 
-			s := c.led()
+			s := c.waitForLeader()
 			if len(s.Nodes) != nodes {
 				t.Errorf("got %d nodes, want %d", len(s.Nodes), nodes)
 			}
@@ -112,19 +112,19 @@ func TestUpServesAndLeavesNothing(t *testing.T) {
 				if !strings.HasPrefix(n.Log, s.Dir) {
 					t.Errorf("log file of %s = %s, want a path under %s", n.Name, n.Log, s.Dir)
 				}
-				wantContains(t, "log of "+n.Name, read(t, n.Log), `"msg":"node is up"`)
+				wantContains(t, "log of "+n.Name, readFile(t, n.Log), `"msg":"node is up"`)
 			}
 
 			c.cancel()
-			if err := c.waitEnd(); err != nil {
+			if err := c.wait(); err != nil {
 				t.Error(err)
 			}
-			gone(t, c.cfg, pids(s))
+			wantCleanedUp(t, c.cfg, pids(s))
 		})
 	}
 }
 
-func read(t *testing.T, path string) string {
+func readFile(t *testing.T, path string) string {
 	t.Helper()
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -135,33 +135,33 @@ func read(t *testing.T, path string) string {
 
 // failingWriter accepts the ready event, fails the next write with ENOSPC and fails all later ones
 // with EPIPE.
-type closedOutput struct{ ready, full chan struct{} }
+type failingWriter struct{ ready, full chan struct{} }
 
-func (d closedOutput) Write(p []byte) (int, error) {
+func (w failingWriter) Write(p []byte) (int, error) {
 	if strings.Contains(string(p), "are ready after") {
-		close(d.ready)
+		close(w.ready)
 		return len(p), nil
 	}
 
 	select {
-	case <-d.full:
+	case <-w.full:
 		return 0, syscall.EPIPE
 	default:
-		close(d.full)
+		close(w.full)
 		return 0, syscall.ENOSPC
 	}
 }
 
 // A broken output pipe stops the cluster, but a full disk does not.
-func TestClosedOutputEndsTheCluster(t *testing.T) {
+func TestBrokenPipeStopsCluster(t *testing.T) {
 	t.Parallel()
 	var cfg launcher.Config
 	var err error
 	for range 5 { // retry if another test grabs one of our ports
-		cfg = config(t)
-		out := closedOutput{make(chan struct{}), make(chan struct{})}
+		cfg = newConfig(t)
+		out := failingWriter{make(chan struct{}), make(chan struct{})}
 		done := make(chan error, 1)
-		ctx, cancel := context.WithTimeout(t.Context(), deadline)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		go func() { done <- launcher.Run(ctx, cfg, out, zap.NewNop()) }()
 
@@ -191,20 +191,20 @@ func TestClosedOutputEndsTheCluster(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	gone(t, cfg, nil)
+	wantCleanedUp(t, cfg, nil)
 }
 
-func TestDownReturnsAfterTheEnd(t *testing.T) {
+func TestDownWaitsForShutdown(t *testing.T) {
 	t.Parallel()
-	c := up(t, nil)
+	c := startCluster(t, nil)
 	s := c.status()
 
 	if _, err := c.Send(t.Context(), "down", nil, 0); err != nil {
 		t.Fatal(err)
 	}
 
-	gone(t, c.cfg, pids(s))
-	if err := c.waitEnd(); err != nil {
+	wantCleanedUp(t, c.cfg, pids(s))
+	if err := c.wait(); err != nil {
 		t.Error(err)
 	}
 	if _, err := c.Status(t.Context()); !errors.Is(err, control.ErrNotRunning) {
@@ -212,21 +212,21 @@ func TestDownReturnsAfterTheEnd(t *testing.T) {
 	}
 }
 
-func TestNodeThatDoesNotStart(t *testing.T) {
+func TestRunFailsIfNodeExitsDuringStartup(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	cfg.NodeArgs = []string{"--bogus"}
 
-	err := run(t, cfg).waitEnd()
+	err := launch(t, cfg).wait()
 	wantErrorMatch(t, "Run", err, `^n[1-3] exited \(code 1\) while starting; last lines of output:\n  (.*\n)*.*-bogus`)
-	gone(t, cfg, nil)
-	if left := children(t, filepath.Join(harness.Programs(t), "dengine-node"), *cfg.PortOffset); len(left) > 0 {
-		t.Errorf("processes %v are still running after the failed start", left)
+	wantCleanedUp(t, cfg, nil)
+	if leaked := findProcesses(t, filepath.Join(harness.Programs(t), "dengine-node"), *cfg.PortOffset); len(leaked) > 0 {
+		t.Errorf("processes %v are still running after the failed start", leaked)
 	}
 }
 
 // findProcesses returns the PIDs of all instances of program that use the given port offset.
-func children(t *testing.T, program string, offset int) []int {
+func findProcesses(t *testing.T, program string, offset int) []int {
 	t.Helper()
 	var out []int
 	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -234,10 +234,10 @@ func children(t *testing.T, program string, offset int) []int {
 		t.Fatal(err)
 	}
 
-	mark := fmt.Sprintf("127.0.0.1:%d", 9081+offset)
+	raftAddr := fmt.Sprintf("127.0.0.1:%d", 9081+offset)
 	for _, f := range files {
 		line, err := os.ReadFile(f)
-		if err == nil && strings.HasPrefix(string(line), program+"\x00") && strings.Contains(string(line), mark) {
+		if err == nil && strings.HasPrefix(string(line), program+"\x00") && strings.Contains(string(line), raftAddr) {
 			pid, _ := strconv.Atoi(strings.Split(f, "/")[2])
 			out = append(out, pid)
 		}
@@ -245,23 +245,23 @@ func children(t *testing.T, program string, offset int) []int {
 	return out
 }
 
-func TestClusterThatIsNotReadyInTime(t *testing.T) {
+func TestStartupTimeoutListsUnreadyNodes(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	cfg.Wait = 2 * time.Second
 	cfg.NodeCommand = "sh -c 'echo {id} is slow; exec sleep 1h'"
 
-	err := run(t, cfg).waitEnd()
+	err := launch(t, cfg).wait()
 	wantErrorMatch(t, "Run", err,
 		`not ready after 2s \(--wait\): n1 is failing its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`)
-	gone(t, cfg, nil)
+	wantCleanedUp(t, cfg, nil)
 }
 
-func TestEndWhileStarting(t *testing.T) {
+func TestShutdownDuringStartupIsClean(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(*running){
-		"context cancelled": func(c *running) { c.cancel() },
-		"down command": func(c *running) {
+	for name, shutdown := range map[string]func(*testCluster){
+		"context cancelled": func(c *testCluster) { c.cancel() },
+		"down command": func(c *testCluster) {
 			if _, err := c.Send(t.Context(), "down", nil, 0); err != nil {
 				t.Error(err)
 			}
@@ -269,27 +269,27 @@ func TestEndWhileStarting(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cfg := config(t)
+			cfg := newConfig(t)
 			cfg.NodeCommand = "sleep 1h"
-			c := run(t, cfg)
+			c := launch(t, cfg)
 			harness.Until(t, "the nodes are started", func() bool {
 				s, err := c.Status(t.Context())
 				return err == nil && s.Nodes[2].PID != 0
 			})
-			c.refused("kill", "n1", "still starting")
+			c.wantRejected("kill", "n1", "still starting")
 
-			end(c)
-			if err := c.waitEnd(); err != nil {
+			shutdown(c)
+			if err := c.wait(); err != nil {
 				t.Error(err)
 			}
-			gone(t, cfg, nil)
+			wantCleanedUp(t, cfg, nil)
 		})
 	}
 }
 
 func TestEveryPortConflictIsListed(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	var held []string
 	for _, base := range []int{8080, 8082, 9083, 10001} {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+*cfg.PortOffset))
@@ -300,7 +300,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 		held = append(held, l.Addr().String())
 	}
 
-	err := run(t, cfg).waitEnd()
+	err := launch(t, cfg).wait()
 
 	var conflict *process.PortConflictError
 	if !errors.As(err, &conflict) {
@@ -317,12 +317,12 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 		held[3]+" (health of n1): used by ",
 		fmt.Sprintf("(pid %d)", os.Getpid()))
 	wantErrorMatch(t, "Run", err, `or use other ports:\n  dengine-up --port-offset \d+$`)
-	gone(t, cfg, nil)
+	wantCleanedUp(t, cfg, nil)
 }
 
 func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) {
+	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.NodeCommand = harness.StubbornNode(t)
 		cfg.Grace = 300 * time.Millisecond
 	})
@@ -332,10 +332,10 @@ func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 	c.do("start", "n2")
 	s := c.status()
 	c.cancel()
-	if err := c.waitEnd(); err != nil {
+	if err := c.wait(); err != nil {
 		t.Error(err)
 	}
-	gone(t, c.cfg, pids(s))
+	wantCleanedUp(t, c.cfg, pids(s))
 }
 
 // stuckTerminal accepts the ready event and then blocks all writes until release is closed.
@@ -352,14 +352,14 @@ func (s stuckTerminal) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
+func TestStuckTerminalDoesNotBlockShutdown(t *testing.T) {
 	t.Parallel()
 	for range 5 { // retry if another test grabs one of our ports
-		cfg := config(t)
+		cfg := newConfig(t)
 		cfg.Nodes = 1
 		out := stuckTerminal{make(chan struct{}), make(chan struct{})}
 		done := make(chan error, 1)
-		ctx, cancel := context.WithTimeout(t.Context(), deadline)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		go func() { done <- launcher.Run(ctx, cfg, out, zap.NewNop()) }()
 
@@ -367,11 +367,11 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 		select {
 		case <-out.ready:
 			cancel()
-			end := time.NewTimer(deadline)
-			defer end.Stop()
+			timer := time.NewTimer(testTimeout)
+			defer timer.Stop()
 			select {
 			case err = <-done:
-			case <-end.C:
+			case <-timer.C:
 				t.Error("Run did not return while the terminal was blocked")
 				close(out.release)
 				<-done
@@ -388,7 +388,7 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-		gone(t, cfg, nil)
+		wantCleanedUp(t, cfg, nil)
 		return
 	}
 

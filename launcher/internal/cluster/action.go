@@ -42,7 +42,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
 	}
-	if !c.isReady.Load() {
+	if !c.ready.Load() {
 		return "", reject("not_ready", "the cluster is still starting; try again when it is ready")
 	}
 
@@ -54,7 +54,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	}
 
 	changesMembers := slices.Contains(memberActions, action)
-	p, _ := c.current()
+	p, _ := c.snapshot()
 	if changesMembers && !clusterdir.RunsDengineNodes(p) {
 		return "", reject("no_members",
 			"%s requires dengine nodes with {dir} as their data directory, and %q does not start one; "+
@@ -68,7 +68,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 
 	if changesMembers || action == "start" || action == "restart" {
 		// The processes' arguments still refer to the directory's original path.
-		if path := c.dir.Locate(); path != p.Dir {
+		if path := c.dir.CurrentPath(); path != p.Dir {
 			return "", reject("moved",
 				"the data directory was moved from %s to %s; stop the cluster with the down command and start it with --data-dir %s",
 				p.Dir, path, path)
@@ -87,7 +87,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 		return c.addNode(cause, target)
 	}
 
-	ch, err := c.find(action, target)
+	ch, err := c.resolve(action, target)
 	if err != nil {
 		return "", err
 	}
@@ -105,7 +105,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 // applyAction applies an action to a single process. The caller must hold ch.actionMu.
 func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *child) (string, error) {
 	run, err := ch.Running()
-	isRunning := err == nil
+	running := err == nil
 	startHint := c.cfg.Command + " start " + ch.Name
 
 	switch {
@@ -113,13 +113,13 @@ func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *chi
 		return c.removeNode(cause, ch)
 	case action == "replace":
 		return c.replaceNode(cause, ch)
-	case action == "start" && isRunning:
+	case action == "start" && running:
 		return "", reject("running", "%s is already running (pid %d); restart it, or resume it if it is paused", ch.Name, run.PID)
 	case action == "start":
-		return c.start(ctx, ch, "started")
-	case action == "restart" && !isRunning:
-		return c.start(ctx, ch, "started (it was not running)")
-	case !isRunning:
+		return c.startChild(ctx, ch, "started")
+	case action == "restart" && !running:
+		return c.startChild(ctx, ch, "started (it was not running)")
+	case !running:
 		return "", reject("not_running", "%s is not running; start it with: %s", ch.Name, startHint)
 	case action == "kill":
 		run.Kill(process.Killed)
@@ -129,7 +129,7 @@ func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *chi
 		return stopped + "; start it again with: " + startHint, nil
 	case action == "restart":
 		stopped := c.stopRun(ch, run)
-		started, err := c.start(ctx, ch, "started")
+		started, err := c.startChild(ctx, ch, "started")
 		return stopped + "\n" + started, err
 	}
 	return c.pause(ch, run, action == "pause")
@@ -138,11 +138,11 @@ func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *chi
 // startSeveral starts the processes in target, which is "all" or a comma-separated list of names.
 // It skips those that are already running, and a failure does not keep the rest from starting.
 func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (string, error) {
-	_, children := c.current()
+	_, children := c.snapshot()
 	if target != "all" {
 		children = nil
 		for name := range strings.SplitSeq(target, ",") {
-			ch, err := c.find("start", name)
+			ch, err := c.resolve("start", name)
 			if err != nil {
 				return "", err
 			}
@@ -168,7 +168,7 @@ func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (strin
 // while the action was waiting for its turn.
 func (c *Cluster) checkNotCanceled(ctx context.Context, action, target string) error {
 	switch {
-	case c.ending.Err() != nil:
+	case c.ctx.Err() != nil:
 		return reject("stopping", "%v", process.ErrClosed)
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s %s: the client disconnected", action, target)
@@ -181,8 +181,8 @@ func (c *Cluster) checkNotCanceled(ctx context.Context, action, target string) e
 // The aliases "leader" and "follower" always select a running, reachable node, so they make no
 // sense for start, resume or heal. Membership changes reject them too, to avoid hitting the wrong
 // node by accident.
-func (c *Cluster) find(action, target string) (*child, error) {
-	_, children := c.current()
+func (c *Cluster) resolve(action, target string) (*child, error) {
+	_, children := c.snapshot()
 	var names []string
 	for _, ch := range children {
 		names = append(names, ch.Name)
@@ -212,11 +212,11 @@ func (c *Cluster) find(action, target string) (*child, error) {
 // stopRun stops a process gracefully and returns a message for the user.
 func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 	c.monitor.Stopping(ch.Name)
-	done := fmt.Sprintf("%s (pid %d) was stopped", ch.Name, run.PID)
+	message := fmt.Sprintf("%s (pid %d) was stopped", ch.Name, run.PID)
 	if !run.Stop(c.cfg.Grace, c.cfg.SkipGrace) {
-		done += fmt.Sprintf(" (with SIGKILL, because it did not exit within %v)", c.cfg.Grace)
+		message += fmt.Sprintf(" (with SIGKILL, because it did not exit within %v)", c.cfg.Grace)
 	}
-	return done
+	return message
 }
 
 // setPaused pauses or resumes a process.
@@ -229,54 +229,54 @@ func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error)
 	}
 
 	kind := report.EventResume
-	done := "resumed"
+	verb := "resumed"
 	if pause {
 		kind = report.EventPause
-		done = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
+		verb = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
 	}
 
 	c.monitor.SetReachability(ch.Name, kind)
-	err := run.Pause(pause)
-	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, done), err
+	err := run.SetPaused(pause)
+	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, verb), err
 }
 
 // startChild starts a process and waits for it to become ready. If there is no majority, no node
 // can become ready, so it only waits for a response. verb describes the action in the returned
 // message, for example "started".
-func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, error) {
-	p, _ := c.current()
+func (c *Cluster) startChild(ctx context.Context, ch *child, verb string) (string, error) {
+	p, _ := c.snapshot()
 	if conflict := process.CheckPorts(p.Addresses(ch.Name, false)); conflict != nil {
 		conflict.Hint = "Stop the processes that are using them, then start " + ch.Name + " again."
 		return "", conflict
 	}
 
 	run, err := ch.Start()
-	if errors.Is(err, process.ErrClosed) && c.ending.Err() == nil {
+	if errors.Is(err, process.ErrClosed) && c.ctx.Err() == nil {
 		return "", reject("unknown_name", "%s was removed in the meantime", ch.Name)
 	}
 	if err != nil {
 		return "", err
 	}
-	if c.fault(ch.Name).cutOff {
+	if c.fault(ch.Name).partitioned {
 		return fmt.Sprintf("%s was %s (pid %d); it is cut off and will not be ready until you run: %s heal",
-			ch.Name, done, run.PID, c.cfg.Command), nil
+			ch.Name, verb, run.PID, c.cfg.Command), nil
 	}
 
 	// Stop waiting if the process exits or takes too long.
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	defer context.AfterFunc(run.Ended, func() { end(process.ErrNotRunning) })()
-	timeout := time.AfterFunc(c.cfg.Wait, func() { end(errTooSlow) })
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(run.Exited, func() { cancel(process.ErrNotRunning) })()
+	timeout := time.AfterFunc(c.cfg.ReadyTimeout, func() { cancel(errReadyTimeout) })
 	defer timeout.Stop()
 
 	note := ""
 	switch {
 	case ch.Name != plan.BalancerName:
-		note, err = c.awaitNode(ctx, ch.Name, timeout)
+		note, err = c.waitForNode(ctx, ch.Name, timeout)
 	case c.monitor.Leader() != "":
-		err = c.awaitBalancer(ctx, healthcheck.PathReady)
+		err = c.waitForBalancer(ctx, healthcheck.PathReady)
 	default:
-		err = c.awaitBalancer(ctx, healthcheck.PathLive)
+		err = c.waitForBalancer(ctx, healthcheck.PathLive)
 	}
 
 	switch {
@@ -285,20 +285,20 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 	case err != nil:
 		return "", startError(ch.Name, fmt.Sprintf("is running (pid %d) but not ready: %v", run.PID, err), run.LastLines())
 	}
-	return fmt.Sprintf("%s was %s (pid %d)%s", ch.Name, done, run.PID, note), nil
+	return fmt.Sprintf("%s was %s (pid %d)%s", ch.Name, verb, run.PID, note), nil
 }
 
 // waitForNode waits until a node is ready and no longer a learner. If there is no majority, it
 // returns as soon as the node responds, with a note that explains this to the user. The timeout is
 // reset whenever the node makes progress in catching up.
-func (c *Cluster) awaitNode(ctx context.Context, name string, timeout *time.Timer) (note string, err error) {
+func (c *Cluster) waitForNode(ctx context.Context, name string, timeout *time.Timer) (note string, err error) {
 	var node monitor.Node
-	caughtUp := 0
-	err = c.monitor.Await(ctx, func([]monitor.Node) bool {
+	progress := 0
+	err = c.monitor.WaitFor(ctx, func([]monitor.Node) bool {
 		node = c.monitor.Node(name)
-		if percent := node.Report.CatchUpPercent; percent != nil && *percent > caughtUp {
-			caughtUp = *percent
-			timeout.Reset(c.cfg.Wait)
+		if percent := node.Report.CatchUpPercent; percent != nil && *percent > progress {
+			progress = *percent
+			timeout.Reset(c.cfg.ReadyTimeout)
 		}
 
 		if q := c.monitor.Quorum(map[string]bool{name: true}); node.Up && !q.OK {
@@ -315,8 +315,8 @@ func (c *Cluster) awaitNode(ctx context.Context, name string, timeout *time.Time
 	case err == nil && node.Report.Role == healthcheck.RoleStopped:
 		return "", fmt.Errorf("%s; to start it with an empty data directory, use: %s replace %s",
 			node.Describe(), c.cfg.Command, name)
-	case errors.Is(err, errTooSlow):
-		return "", fmt.Errorf("%w (--wait %v): %s", err, c.cfg.Wait, node.Describe())
+	case errors.Is(err, errReadyTimeout):
+		return "", fmt.Errorf("%w (--wait %v): %s", err, c.cfg.ReadyTimeout, node.Describe())
 	}
 	return note, err
 }

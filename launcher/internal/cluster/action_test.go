@@ -22,12 +22,12 @@ func newCluster(t *testing.T) *Cluster {
 	p := plan.Plan{Options: plan.Options{Dir: dir.Path}, Nodes: []plan.Node{{Program: plan.Program{Name: "n1"}}}}
 	c := New(Config{Emit: func(report.Event) {}}, p, dir, zap.NewNop())
 	t.Cleanup(func() { c.Stop(); dir.Close() })
-	c.isReady.Store(true)
+	c.ready.Store(true)
 	return c
 }
 
 // A command that is queued behind another one is dropped if its client disconnects.
-func TestActionOfADisconnectedClient(t *testing.T) {
+func TestActionIsSkippedAfterClientDisconnects(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	ctx, disconnect := context.WithCancel(t.Context())
@@ -41,10 +41,10 @@ func TestActionOfADisconnectedClient(t *testing.T) {
 
 // If start races with the node's removal, the error must not claim that the whole cluster is
 // shutting down.
-func TestStartOfARemovedNode(t *testing.T) {
+func TestStartReportsThatNodeWasRemoved(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	_, children := c.current()
+	_, children := c.snapshot()
 	children[0].Close() // simulate the end of removeNode
 
 	_, err := c.RunAction(t.Context(), "a test", "start", "n1", 0)

@@ -25,17 +25,17 @@ import (
 
 // A stepLog records the completed steps of a membership change so that they can be reported to the
 // user.
-type steps struct {
+type stepLog struct {
 	cluster     *Cluster
 	cause, node string
-	done        []string
+	lines       []string
 }
 
 // add records a step without emitting an event. Use it for steps that the monitor already reports.
-func (s *steps) add(step string) { s.done = append(s.done, step) }
+func (s *stepLog) add(step string) { s.lines = append(s.lines, step) }
 
 // announce records a step and emits an event for it.
-func (s *steps) announce(format string, args ...any) {
+func (s *stepLog) announce(format string, args ...any) {
 	step := fmt.Sprintf(format, args...)
 	s.add(step)
 	s.cluster.cfg.Emit(report.Event{
@@ -48,12 +48,12 @@ func (s *steps) announce(format string, args ...any) {
 
 // addNode starts a new node and waits for it to become a voter.
 func (c *Cluster) addNode(cause, name string) (string, error) {
-	old, _ := c.current()
+	old, _ := c.snapshot()
 	names := old.Names()
 	if len(names) == plan.MaxNodes {
 		return "", reject("too_many", "the cluster has %d nodes, which is the maximum", plan.MaxNodes)
 	}
-	if name == control.NoName {
+	if name == control.DefaultTarget {
 		name = plan.FreeNames(names)[0]
 	}
 	if slices.Contains(names, name) {
@@ -69,10 +69,10 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 		return "", conflict
 	}
 
-	if err := c.admit(c.ending, name); err != nil {
+	if err := c.admit(c.ctx, name); err != nil {
 		return "", fmt.Errorf("add %s: %w", name, err)
 	}
-	s := &steps{cluster: c, cause: cause, node: name}
+	s := &stepLog{cluster: c, cause: cause, node: name}
 	s.announce("%s may join the cluster", name)
 
 	if err := c.dir.Prepare(p); err != nil {
@@ -101,7 +101,7 @@ func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 			ch.Name, q.Running, q.Needed)
 	}
 
-	s := &steps{cluster: c, cause: cause, node: ch.Name}
+	s := &stepLog{cluster: c, cause: cause, node: ch.Name}
 	if run, err := ch.Running(); err == nil {
 		s.add(c.stopRun(ch, run))
 	}
@@ -109,10 +109,10 @@ func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 }
 
 // startEmpty starts a node with an empty data directory and waits for it to become a voter.
-func (s *steps) startEmpty(ch *child) (string, error) {
+func (s *stepLog) startEmpty(ch *child) (string, error) {
 	c := s.cluster
-	p, _ := c.current()
-	old, err := clusterdir.SetAside(p.Node(s.node).DataDir, time.Now())
+	p, _ := c.snapshot()
+	old, err := clusterdir.MoveAside(p.Node(s.node).DataDir, time.Now())
 	if err != nil {
 		return "", err
 	}
@@ -120,13 +120,13 @@ func (s *steps) startEmpty(ch *child) (string, error) {
 		s.announce("the old data directory of %s is now %s", s.node, old)
 	}
 
-	started, err := c.start(c.ending, ch, "started with an empty data directory")
+	started, err := c.startChild(c.ctx, ch, "started with an empty data directory")
 	if err != nil {
 		return "", err
 	}
 	s.add(started)
 	s.announce("%s has caught up and is now a voter", s.node)
-	return strings.Join(s.done, "\n"), nil
+	return strings.Join(s.lines, "\n"), nil
 }
 
 // removeNode removes a member from the cluster and stops its process.
@@ -136,17 +136,17 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 		return "", reject("no_node", "%s is the balancer, not a member; use the stop command", name)
 	}
 
-	err := c.changeMembers(c.ending, (*admin.Client).Remove, name)
+	err := c.changeMembers(c.ctx, (*admin.Client).Remove, name)
 	if err != nil && !hasCode(err, admin.CodeNotAMember) {
 		return "", fmt.Errorf("remove %s: %w", name, err)
 	}
-	s := &steps{cluster: c, cause: cause, node: name}
+	s := &stepLog{cluster: c, cause: cause, node: name}
 	s.announce("%s was removed from the cluster", name)
 	if run, err := ch.Running(); err == nil {
 		s.add(c.stopRun(ch, run))
 	}
 
-	old, _ := c.current()
+	old, _ := c.snapshot()
 	p, err := plan.New(old.Options, slices.DeleteFunc(old.Names(), func(n string) bool { return n == name }))
 	if err != nil {
 		return "", err
@@ -160,7 +160,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	c.monitor.Remove(name)
 	c.relays.Remove(name)
 	s.announce("kept the data directory of %s: %s", name, old.Node(name).DataDir)
-	return strings.Join(s.done, "\n"), nil
+	return strings.Join(s.lines, "\n"), nil
 }
 
 // admit allows the named node to join the cluster with an empty data directory.
@@ -178,10 +178,10 @@ type memberChange func(client *admin.Client, ctx context.Context, name string, m
 // changeMembers submits a membership change through any ready node, retrying until it is accepted
 // or permanently rejected. Retrying is safe because the changes are idempotent.
 func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.Wait, errTooSlow)
+	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.ReadyTimeout, errReadyTimeout)
 	defer cancel()
 
-	p, _ := c.current()
+	p, _ := c.snapshot()
 	var rejected error
 	err := retry(ctx, func() error {
 		nodes := c.monitor.Nodes()
@@ -193,8 +193,8 @@ func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name s
 		client := admin.At(p.Node(nodes[i].Name).DataDir, nil)
 		err := change(client, ctx, name, nil)
 		var problem *admin.Error
-		isRejected := errors.As(err, &problem) && problem.Status < http.StatusInternalServerError
-		if isRejected && problem.Code != "change_under_way" {
+		isClientError := errors.As(err, &problem) && problem.Status < http.StatusInternalServerError
+		if isClientError && problem.Code != "change_under_way" {
 			rejected = err
 			return nil
 		}

@@ -14,8 +14,8 @@ import (
 
 // A fault describes the network problems injected for one node.
 type fault struct {
-	cutOff bool
-	slow   time.Duration // latency added to each round trip
+	partitioned bool
+	delay       time.Duration // latency added to each round trip
 }
 
 // faults maps node names to their injected faults. Partitioned nodes can still reach each other,
@@ -29,10 +29,10 @@ func (f faults) links(nodes []string) (cut []relay.Link, slow map[relay.Link]tim
 	all := append(slices.Clone(nodes), relay.Clients, relay.Probers)
 	for i, a := range nodes {
 		for _, b := range all[i+1:] {
-			if f[a].cutOff != f[b].cutOff {
+			if f[a].partitioned != f[b].partitioned {
 				cut = append(cut, relay.Both(a, b)...)
 			}
-			if delay := f[a].slow + f[b].slow; delay > 0 {
+			if delay := f[a].delay + f[b].delay; delay > 0 {
 				for _, direction := range relay.Both(a, b) {
 					slow[direction] = delay / 2
 				}
@@ -60,11 +60,11 @@ func (c *Cluster) fault(node string) fault {
 // changeNetwork applies the partition, slow or heal action to target, a comma-separated list of
 // nodes.
 func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duration) (string, error) {
-	p, _ := c.current()
+	p, _ := c.snapshot()
 	if !p.Faults {
 		return "", reject("no_relays", "%s requires relays in front of the nodes; stop this cluster and start one with --faults", action)
 	}
-	names, err := c.findNodes(action, target, p)
+	names, err := c.resolveNodes(action, target, p)
 	if err != nil {
 		return "", err
 	}
@@ -76,14 +76,14 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 		f := c.faults[name]
 		switch action {
 		case "partition":
-			if !f.cutOff {
+			if !f.partitioned {
 				c.monitor.SetReachability(name, report.EventPartition)
 			}
-			f.cutOff = true
+			f.partitioned = true
 		case "slow":
-			f.slow = delay
+			f.delay = delay
 		default:
-			if f.cutOff {
+			if f.partitioned {
 				c.monitor.SetReachability(name, report.EventHeal)
 			}
 			f = fault{}
@@ -106,10 +106,10 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 
 // describe explains to the user which processes are on each side of the partition.
 func (f faults) describe(p plan.Plan) string {
-	var cutOff, others, addresses []string
+	var partitioned, others, addresses []string
 	for _, n := range p.Nodes {
-		if f[n.Name].cutOff {
-			cutOff = append(cutOff, n.Name)
+		if f[n.Name].partitioned {
+			partitioned = append(partitioned, n.Name)
 			addresses = append(addresses, n.Listen.HTTP)
 		} else {
 			others = append(others, n.Name)
@@ -119,23 +119,23 @@ func (f faults) describe(p plan.Plan) string {
 		others = append(others, "the balancer")
 	}
 
-	are := " is"
-	if len(cutOff) > 1 {
-		are = " can reach each other but are"
+	verb := " is"
+	if len(partitioned) > 1 {
+		verb = " can reach each other but are"
 	}
 	return fmt.Sprintf("%s%s cut off from %s\nto connect from that side, use %s",
-		joinWords(cutOff), are, joinWords(append(others, "all clients")), joinWords(addresses))
+		joinWords(partitioned), verb, joinWords(append(others, "all clients")), joinWords(addresses))
 }
 
 // resolveNodes expands target into a list of node names.
-func (c *Cluster) findNodes(action, target string, p plan.Plan) ([]string, error) {
-	if action == "heal" && target == control.NoName {
+func (c *Cluster) resolveNodes(action, target string, p plan.Plan) ([]string, error) {
+	if action == "heal" && target == control.DefaultTarget {
 		return p.Names(), nil
 	}
 
 	var out []string
 	for name := range strings.SplitSeq(target, ",") {
-		ch, err := c.find(action, name)
+		ch, err := c.resolve(action, name)
 		if err != nil {
 			return nil, err
 		}

@@ -10,12 +10,12 @@ import (
 
 // A partitioned node can only reach nodes on its own side, and a slow node adds its delay to every
 // round trip.
-func TestLinksOfFaults(t *testing.T) {
+func TestFaultsCutAndDelayExpectedLinks(t *testing.T) {
 	t.Parallel()
 	nodes := []string{"n1", "n2", "n3"}
 	for _, tt := range []struct {
-		cutOff []string
-		want   string
+		partitioned []string
+		want        string
 	}{
 		{nil, ""},
 		{[]string{"n1"}, "n1-n2 n1-n3 n1-clients n1-probers"},
@@ -23,25 +23,25 @@ func TestLinksOfFaults(t *testing.T) {
 		{nodes, "n1-clients n1-probers n2-clients n2-probers n3-clients n3-probers"},
 	} {
 		f := faults{}
-		for _, name := range tt.cutOff {
-			f[name] = fault{cutOff: true}
+		for _, name := range tt.partitioned {
+			f[name] = fault{partitioned: true}
 		}
 
 		cut, _ := f.links(nodes)
-		var both []string
+		var pairs []string
 		for i := 0; i+1 < len(cut); i += 2 {
 			if cut[i+1] != (relay.Link{From: cut[i].To, To: cut[i].From}) {
 				t.Errorf("link %v is cut in only one direction, want both", cut[i])
 			}
-			both = append(both, cut[i].From+"-"+cut[i].To)
+			pairs = append(pairs, cut[i].From+"-"+cut[i].To)
 		}
-		if got := strings.Join(both, " "); got != tt.want {
-			t.Errorf("links cut by partitioning %v = %q, want %q", tt.cutOff, got, tt.want)
+		if got := strings.Join(pairs, " "); got != tt.want {
+			t.Errorf("links cut by partitioning %v = %q, want %q", tt.partitioned, got, tt.want)
 		}
 	}
 
 	const ms = time.Millisecond
-	_, slow := faults{"n1": {slow: 50 * ms}, "n2": {slow: 20 * ms}}.links(nodes)
+	_, slow := faults{"n1": {delay: 50 * ms}, "n2": {delay: 20 * ms}}.links(nodes)
 	for _, tt := range []struct {
 		a, b string
 		want time.Duration

@@ -10,34 +10,34 @@ import (
 	"github.com/dengine/dengine/launcher/internal/plan"
 )
 
-func TestSetAside(t *testing.T) {
+func TestMoveAsidePreservesOldData(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "n2")
 	now := time.Date(2026, 1, 2, 3, 4, 5, 6e6, time.UTC)
 
-	for _, there := range []string{"nothing", "an empty directory", "data"} {
-		if there == "data" {
+	for _, initial := range []string{"nothing", "an empty directory", "data"} {
+		if initial == "data" {
 			if err := os.WriteFile(filepath.Join(dir, "node.json"), nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
 
-		old, err := SetAside(dir, now)
+		old, err := MoveAside(dir, now)
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		left, err := os.ReadDir(dir)
+		entries, err := os.ReadDir(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(left) > 0 {
-			t.Errorf("starting with %s: the new directory contains %v, want it empty", there, left)
+		if len(entries) > 0 {
+			t.Errorf("starting with %s: the new directory contains %v, want it empty", initial, entries)
 		}
 
-		if there != "data" {
+		if initial != "data" {
 			if old != "" {
-				t.Errorf("starting with %s: MoveAside = %q, want an empty path", there, old)
+				t.Errorf("starting with %s: MoveAside = %q, want an empty path", initial, old)
 			}
 			continue
 		}
@@ -51,13 +51,13 @@ func TestSetAside(t *testing.T) {
 }
 
 // Nodes returns the saved nodes, plus new ones if a larger cluster is requested.
-func TestNodes(t *testing.T) {
+func TestNodesValidatesAndExtendsSavedList(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		name, memory string
-		nodes        int
-		want, grown  string
-		says         string
+	for _, tc := range []struct {
+		name, saved string
+		nodes       int
+		want, added string
+		wantErr     string
 	}{
 		{"new directory defaults to three nodes", "", 0, "n1 n2 n3", "", ""},
 		{"new directory with one node", "", 1, "n1", "", ""},
@@ -70,27 +70,27 @@ func TestNodes(t *testing.T) {
 		{"rejects duplicate names", `{"names":["n1","n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 		{"rejects path traversal", `{"names":["../n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			dir := t.TempDir()
-			if c.memory != "" {
-				if err := os.WriteFile(filepath.Join(dir, stateName), []byte(c.memory), 0o600); err != nil {
+			if tc.saved != "" {
+				if err := os.WriteFile(filepath.Join(dir, stateFile), []byte(tc.saved), 0o600); err != nil {
 					t.Fatal(err)
 				}
 			}
 
-			names, grown, err := (&Dir{Path: dir}).Nodes(c.nodes, 0)
-			if c.says == "" {
+			names, added, err := (&Dir{Path: dir}).Nodes(tc.nodes, 0)
+			if tc.wantErr == "" {
 				if err != nil {
 					t.Fatalf("Nodes: %v", err)
 				}
-			} else if err == nil || !strings.Contains(err.Error(), c.says) {
-				t.Errorf("Nodes error = %v, want it to contain %q", err, c.says)
+			} else if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
+				t.Errorf("Nodes error = %v, want it to contain %q", err, tc.wantErr)
 			}
-			if got := strings.Join(names, " "); got != c.want {
-				t.Errorf("nodes = %q, want %q", got, c.want)
+			if got := strings.Join(names, " "); got != tc.want {
+				t.Errorf("nodes = %q, want %q", got, tc.want)
 			}
-			if got := strings.Join(grown, " "); got != c.grown {
-				t.Errorf("added nodes = %q, want %q", got, c.grown)
+			if got := strings.Join(added, " "); got != tc.added {
+				t.Errorf("added nodes = %q, want %q", got, tc.added)
 			}
 		})
 	}
@@ -105,13 +105,13 @@ func FuzzNodes(f *testing.F) {
 	f.Add([]byte(`null`), 0, 0)
 
 	dir := f.TempDir()
-	file := filepath.Join(dir, stateName)
+	file := filepath.Join(dir, stateFile)
 	f.Fuzz(func(t *testing.T, text []byte, nodes, offset int) {
 		if err := os.WriteFile(file, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
 
-		names, grown, err := (&Dir{Path: dir}).Nodes(nodes, offset)
+		names, added, err := (&Dir{Path: dir}).Nodes(nodes, offset)
 		if err != nil {
 			if !strings.Contains(err.Error(), dir) {
 				t.Errorf("state file %q: error = %q, want it to contain the path", text, err)
@@ -119,13 +119,13 @@ func FuzzNodes(f *testing.F) {
 			return
 		}
 
-		if !plan.AreValidNames(names) {
+		if !plan.ValidNames(names) {
 			t.Errorf("state file %q: got invalid node names %q", text, names)
 		}
 		if want := min(nodes, plan.MaxNodes); nodes > 0 && len(names) != want {
 			t.Errorf("state file %q: got %d nodes, want %d", text, len(names), want)
 		}
-		if len(grown) >= len(names) {
+		if len(added) >= len(names) {
 			t.Errorf("state file %q: all of %q are new, want at least one existing node", text, names)
 		}
 	})

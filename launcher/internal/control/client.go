@@ -50,12 +50,12 @@ func (c *Client) Status(ctx context.Context) (report.Status, error) {
 // to take effect and returns a message for the user. If names is empty, the action uses its default
 // target. delay is only used by the slow action. The down action stops the whole cluster.
 func (c *Client) Send(ctx context.Context, action string, names []string, delay time.Duration) (string, error) {
-	typed := append([]string{"dengine-up", action}, names...)
+	command := append([]string{"dengine-up", action}, names...)
 	if delay > 0 {
-		typed = append(typed, "--by", delay.String())
+		command = append(command, "--by", delay.String())
 	}
-	target := cmp.Or(strings.Join(names, ","), NoName)
-	query := url.Values{"command": {strings.Join(typed, " ")}, "by": {delay.String()}}
+	target := cmp.Or(strings.Join(names, ","), DefaultTarget)
+	query := url.Values{"command": {strings.Join(command, " ")}, "by": {delay.String()}}
 
 	var r response
 	err := c.call(ctx, http.MethodPost, "/processes/"+url.PathEscape(target)+"/"+action+"?"+query.Encode(), &r)
@@ -66,11 +66,11 @@ func (c *Client) Send(ctx context.Context, action string, names []string, delay 
 func (c *Client) Socket() string { return c.socket }
 
 // IsRunning reports whether dengine-up is listening on the socket.
-func (c *Client) IsRunning() bool { return accepts(c.socket) }
+func (c *Client) IsRunning() bool { return isListening(c.socket) }
 
 // call sends a request and decodes the JSON response into result. If the status is not 200, it
 // returns the server's message as an error.
-func (c *Client) call(ctx context.Context, method, path string, into any) error {
+func (c *Client) call(ctx context.Context, method, path string, result any) error {
 	if pid := pid(c.socket); process.IsStopped(pid) {
 		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond; "+
 			"resume it with \"bg\" in its terminal, or with: kill -CONT %d",
@@ -90,15 +90,15 @@ func (c *Client) call(ctx context.Context, method, path string, into any) error 
 	}
 	defer resp.Body.Close()
 
-	var failed response
+	var failure response
 	if resp.StatusCode != http.StatusOK {
-		into = &failed
+		result = &failure
 	}
-	if err := json.NewDecoder(resp.Body).Decode(into); err != nil {
+	if err := json.NewDecoder(resp.Body).Decode(result); err != nil {
 		return fmt.Errorf("read the response from dengine-up (%s): %w", resp.Status, err)
 	}
 	if resp.StatusCode != http.StatusOK {
-		return errors.New(failed.Message)
+		return errors.New(failure.Message)
 	}
 	return nil
 }

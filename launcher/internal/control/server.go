@@ -16,10 +16,10 @@ import (
 )
 
 // shutdownTimeout is how long Close waits for in-flight requests.
-const closeGrace = 2 * time.Second
+const shutdownTimeout = 2 * time.Second
 
 // DefaultTarget is the placeholder sent when the user does not specify a process.
-const NoName = "-"
+const DefaultTarget = "-"
 
 // Cluster executes the commands that the server receives. If it returns an error with a Code()
 // string method, that code is included in the response.
@@ -32,7 +32,7 @@ type Cluster interface {
 	RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error)
 
 	// RequestShutdown initiates shutdown without waiting for it to finish.
-	Down()
+	RequestShutdown()
 }
 
 // response is the JSON reply to a command. On failure, Error holds a machine-readable code.
@@ -46,13 +46,13 @@ type Server struct {
 	cluster Cluster
 	log     *zap.Logger
 	http    *http.Server
-	served  sync.WaitGroup
-	ended   chan struct{} // closed by Close
+	wg      sync.WaitGroup
+	done    chan struct{} // closed by Close
 }
 
 // Serve handles requests on socket in the background until Close is called.
 func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
-	s := &Server{cluster: c, log: log.Named("control"), ended: make(chan struct{})}
+	s := &Server{cluster: c, log: log.Named("control"), done: make(chan struct{})}
 
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
@@ -61,7 +61,7 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 	mux.HandleFunc("POST /processes/{name}/{action}", s.serveAction)
 
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, ErrorLog: zap.NewStdLog(s.log)}
-	s.served.Go(func() {
+	s.wg.Go(func() {
 		err := s.http.Serve(connlimit.New(socket.Listener, connlimit.Unbounded, s.log))
 		if !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
 			s.log.Error("control socket failed", zap.Error(err))
@@ -73,13 +73,13 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 // Close replies to any pending down command, gives in-flight requests a moment to finish and then
 // closes all connections.
 func (s *Server) Close() {
-	close(s.ended)
-	ctx, cancel := context.WithTimeout(context.Background(), closeGrace)
+	close(s.done)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	if err := s.http.Shutdown(ctx); err != nil {
 		s.http.Close()
 	}
-	s.served.Wait()
+	s.wg.Wait()
 }
 
 func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
@@ -89,9 +89,9 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 	s.log.Info("received a command", zap.String("action", action), zap.String("process", name))
 
 	if action == "down" {
-		s.cluster.Down()
+		s.cluster.RequestShutdown()
 		select {
-		case <-s.ended:
+		case <-s.done:
 			s.respond(w, http.StatusOK, response{Message: "cluster stopped"})
 		case <-r.Context().Done():
 		}
@@ -104,8 +104,8 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	cause := "a button on the balancer's page"
-	if typed := query.Get("command"); typed != "" {
-		cause = "`" + typed + "`"
+	if command := query.Get("command"); command != "" {
+		cause = "`" + command + "`"
 	}
 
 	message, err := s.cluster.RunAction(r.Context(), cause, action, name, delay)

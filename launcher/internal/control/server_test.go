@@ -14,13 +14,13 @@ import (
 )
 
 // flakyListener fails its first Accept with ENOBUFS.
-type scarce struct {
+type flakyListener struct {
 	net.Listener
-	failed atomic.Bool
+	failure atomic.Bool
 }
 
-func (l *scarce) Accept() (net.Conn, error) {
-	if !l.failed.Swap(true) {
+func (l *flakyListener) Accept() (net.Conn, error) {
+	if !l.failure.Swap(true) {
 		return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", syscall.ENOBUFS)}
 	}
 	return l.Listener.Accept()
@@ -33,7 +33,7 @@ func TestServerSurvivesFailedAccept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := Serve(&Socket{Listener: &scarce{Listener: ln}}, nil, zap.NewNop())
+	s := Serve(&Socket{Listener: &flakyListener{Listener: ln}}, nil, zap.NewNop())
 	defer s.Close()
 
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {

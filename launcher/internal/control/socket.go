@@ -29,7 +29,7 @@ import (
 )
 
 // portsKey returns the OFFSET-NETWORK part of a socket's name.
-func portsName(offset int) string {
+func portsKey(offset int) string {
 	namespace, _ := os.Readlink("/proc/self/ns/net") // Linux only
 	return fmt.Sprintf("%d-%s", offset, strings.Trim(namespace, "net:[]"))
 }
@@ -42,13 +42,13 @@ func pid(socket string) int {
 
 // FindAll returns the sockets of all of the user's running clusters.
 func FindAll() []string {
-	return running(os.Getuid(), "*.*.*") // excludes node sockets, whose names have only one dot
+	return liveSockets(os.Getuid(), "*.*.*") // excludes node sockets, whose names have only one dot
 }
 
 // FindByOffset returns the socket of the user's cluster at a port offset, if one is running in this
 // network namespace.
 func FindByOffset(offset int) []string {
-	return running(os.Getuid(), "*."+portsName(offset)+".*")
+	return liveSockets(os.Getuid(), "*."+portsKey(offset)+".*")
 }
 
 // FindByDir returns the socket of the cluster in dataDir, if one is running. Root can also find
@@ -61,7 +61,7 @@ func FindByDir(dataDir string) []string {
 
 	var found []string
 	for _, uid := range sockdir.Users(info) {
-		found = append(found, running(uid, sockdir.Key(info)+".*")...)
+		found = append(found, liveSockets(uid, sockdir.Key(info)+".*")...)
 	}
 	return found
 }
@@ -73,14 +73,14 @@ func HasOffset(socket string, offset int) bool {
 
 // liveSockets returns the user's sockets that match pattern and are accepting connections. It also
 // deletes stale sockets left by killed processes.
-func running(uid int, pattern string) []string {
+func liveSockets(uid int, pattern string) []string {
 	if sockdir.CheckPrivate(sockdir.Path(uid), uid) != nil {
 		return nil // another user could have planted sockets there
 	}
 
 	paths, _ := filepath.Glob(filepath.Join(sockdir.Path(uid), pattern)) // fails only for a malformed pattern
 	return slices.DeleteFunc(paths, func(path string) bool {
-		if accepts(path) {
+		if isListening(path) {
 			return false
 		}
 		if errors.Is(syscall.Kill(pid(path), 0), syscall.ESRCH) {
@@ -90,7 +90,7 @@ func running(uid int, pattern string) []string {
 	})
 }
 
-func accepts(socket string) bool {
+func isListening(socket string) bool {
 	c, err := net.Dial("unix", socket)
 	if err != nil {
 		return false
@@ -115,7 +115,7 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	uid := os.Getuid()
-	ports := portsName(portOffset)
+	ports := portsKey(portOffset)
 
 	// Hold the lock until we are listening, so that two clusters cannot claim the same ports.
 	unlock, err := lockDir(sockdir.Path(uid))
@@ -136,7 +136,7 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	l.(*net.UnixListener).SetUnlinkOnClose(false) // unlinked by Remove instead
 	s.Listener = l
 
-	if err := errors.Join(os.Chmod(s.Path, 0o600), s.makeLink()); err != nil {
+	if err := errors.Join(os.Chmod(s.Path, 0o600), s.createLink()); err != nil {
 		s.Remove()
 		return nil, err
 	}
@@ -159,11 +159,11 @@ func lockDir(path string) (unlock func() error, err error) {
 
 // createLink creates the symlink. It replaces a stale link or socket, but never any other kind of
 // file.
-func (s *Socket) makeLink() error {
+func (s *Socket) createLink() error {
 	if s.link == "" {
 		return nil
 	}
-	if accepts(resolve(s.link)) {
+	if isListening(resolve(s.link)) {
 		return fmt.Errorf("--socket %s is %w", s.link, filelock.ErrLocked)
 	}
 

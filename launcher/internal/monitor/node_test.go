@@ -8,11 +8,11 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-func TestMissing(t *testing.T) {
+func TestWhyNotReady(t *testing.T) {
 	t.Parallel()
 
 	// healthyNodes returns three ready nodes that agree on n2 as the leader.
-	fresh := func() []Node {
+	healthyNodes := func() []Node {
 		var out []Node
 		for _, id := range []string{"n1", "n2", "n3"} {
 			r := healthcheck.Report{ID: id, Role: healthcheck.RoleFollower, Term: 3, Ready: true, Primary: id == "n2"}
@@ -23,8 +23,8 @@ func TestMissing(t *testing.T) {
 	}
 
 	for name, tc := range map[string]struct {
-		change  func(n []Node)
-		missing string
+		modify func(n []Node)
+		want   string
 	}{
 		"all agree":                {func([]Node) {}, ""},
 		"a node is not running":    {func(n []Node) { n[1].running = false }, "n2 is not running"},
@@ -53,15 +53,15 @@ func TestMissing(t *testing.T) {
 		"leader is paused": {func(n []Node) { n[1].paused = true }, "n2 is not ready"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			nodes := fresh()
-			tc.change(nodes)
+			nodes := healthyNodes()
+			tc.modify(nodes)
 
 			got := WhyNotReady(nodes)
-			if tc.missing == "" && got != "" {
+			if tc.want == "" && got != "" {
 				t.Errorf("WhyNotReady = %q, want an empty string", got)
 			}
-			if !strings.Contains(got, tc.missing) {
-				t.Errorf("WhyNotReady = %q, want it to contain %q", got, tc.missing)
+			if !strings.Contains(got, tc.want) {
+				t.Errorf("WhyNotReady = %q, want it to contain %q", got, tc.want)
 			}
 		})
 	}

@@ -23,22 +23,22 @@ const (
 // A tracker condenses node observations into the few events that matter to the user. It does no I/O
 // and never reads the clock; callers pass in the time.
 type tracker struct {
-	emit           func(report.Event)
-	nodes          []*Node
-	voters         []string          // as reported by the most recent leader
-	causes         map[string]string // what to attribute each process's events to; see Monitor.SetCause
-	isClusterReady bool              // startup is complete, so changes should be reported
+	emit         func(report.Event)
+	nodes        []*Node
+	voters       []string          // as reported by the most recent leader
+	causes       map[string]string // what to attribute each process's events to; see Monitor.SetCause
+	clusterReady bool              // startup is complete, so changes should be reported
 
 	// The state last reported to the user.
 	leader string
 	term   uint64
 
 	// The failover in progress, if any. Reset by reportLeader.
-	lostAt         time.Time     // when the leader stopped accepting writes
-	noticedAt      time.Time     // when we first noticed the loss
-	changedAt      time.Time     // when we saw the new leader and began waiting for the cause
-	isLossReported bool          // the user has been told that there is no leader
-	pending        *report.Event // what happened to the old leader; reported along with the new one
+	lostAt       time.Time     // when the leader stopped accepting writes
+	noticedAt    time.Time     // when we first noticed the loss
+	changedAt    time.Time     // when we saw the new leader and began waiting for the cause
+	lossReported bool          // the user has been told that there is no leader
+	pending      *report.Event // what happened to the old leader; reported along with the new one
 
 	hasMajority bool // result of the last checkMajority
 }
@@ -49,7 +49,7 @@ func newTracker(emit func(report.Event)) *tracker {
 
 func (t *tracker) remove(name string) {
 	if name == t.leader && t.lostAt.IsZero() { // we have not seen a new leader yet
-		t.lostAt = t.node(name).seenPrimary
+		t.lostAt = t.node(name).lastSeenPrimary
 	}
 	t.nodes = slices.DeleteFunc(t.nodes, func(n *Node) bool { return n.Name == name })
 }
@@ -65,8 +65,8 @@ func (t *tracker) node(name string) *Node {
 }
 
 // markReady records the initial leader and enables event reporting.
-func (t *tracker) ready() {
-	t.isClusterReady = true
+func (t *tracker) markReady() {
+	t.clusterReady = true
 	if n := t.primary(); n != nil {
 		t.leader = n.Name
 		t.term = n.Report.Term
@@ -75,9 +75,9 @@ func (t *tracker) ready() {
 
 func (t *tracker) started(now time.Time, name string) {
 	if n := t.node(name); n != nil {
-		*n = Node{Name: name, running: true, cutOff: n.cutOff}
+		*n = Node{Name: name, running: true, partitioned: n.partitioned}
 	}
-	if !t.isClusterReady {
+	if !t.clusterReady {
 		return
 	}
 
@@ -93,31 +93,31 @@ func (t *tracker) started(now time.Time, name string) {
 // isPending reports whether an event about the process is being held back.
 func (t *tracker) isPending(name string) bool { return t.pending != nil && t.pending.Node == name }
 
-func (t *tracker) ended(name string, end process.End) {
+func (t *tracker) exited(name string, result process.Result) {
 	if n := t.node(name); n != nil {
-		*n = Node{Name: name, seenPrimary: n.seenPrimary, cutOff: n.cutOff}
+		*n = Node{Name: name, lastSeenPrimary: n.lastSeenPrimary, partitioned: n.partitioned}
 	}
-	if !t.isClusterReady {
+	if !t.clusterReady {
 		return
 	}
 
 	e := report.Event{
-		Time:    end.At,
+		Time:    result.At,
 		Kind:    report.EventExit,
 		Node:    name,
-		Message: name + " " + end.String(),
-		Exit:    &end.Exit,
+		Message: name + " " + result.String(),
+		Exit:    &result.Exit,
 	}
-	if end.Cause == process.ByItself {
-		e.Log = end.Log
+	if result.Cause == process.Unexpected {
+		e.Log = result.Log
 		e.Start = name
 	} else {
 		e.Message += t.causeSuffix(name)
 	}
 
 	t.emitOrHold(e)
-	t.checkMajority(end.At)
-	t.checkLeader(end.At)
+	t.checkMajority(result.At)
+	t.checkLeader(result.At)
 }
 
 // causeSuffix returns a phrase such as " by `dengine-up kill leader`", or "" if the cause is
@@ -133,8 +133,8 @@ func (t *tracker) causeSuffix(name string) string {
 // reported along with the new leader.
 func (t *tracker) emitOrHold(e report.Event) {
 	if e.Node == t.leader {
-		t.noteLoss(e.Time, e.Time)
-		if !t.isLossReported {
+		t.recordLoss(e.Time, e.Time)
+		if !t.lossReported {
 			t.pending = &e
 			return
 		}
@@ -162,11 +162,11 @@ func (t *tracker) setReachability(now time.Time, name string, kind report.EventK
 		case report.EventResume:
 			n.paused = false
 		case report.EventPartition:
-			n.cutOff = true
+			n.partitioned = true
 		case report.EventHeal:
-			n.cutOff = false
+			n.partitioned = false
 			n.primarySince = now
-			n.seenPrimary = now
+			n.lastSeenPrimary = now
 		}
 	}
 
@@ -200,7 +200,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	}
 
 	wasPrimary := n.isPrimary()
-	isSameTerm := n.Report.Term == o.Report.Term
+	sameTerm := n.Report.Term == o.Report.Term
 	n.Up = o.Up
 	n.Report = o.Report
 	n.Err = o.Err
@@ -208,20 +208,20 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	if n.Up && !n.stopping { // a stopping node counts as a voter until it exits
 		n.isVoter = n.Report.Role != healthcheck.RoleStarting && n.Report.Role != healthcheck.RoleStopped
 	}
-	if voters := voters(n.Report.Members); n == t.primary() && len(voters) > 0 {
+	if voters := voterIDs(n.Report.Members); n == t.primary() && len(voters) > 0 {
 		t.voters = voters
 	}
 
 	switch isPrimary := n.isPrimary(); {
-	case isPrimary && (!wasPrimary || !isSameTerm):
+	case isPrimary && (!wasPrimary || !sameTerm):
 		n.primarySince = now
-		n.seenPrimary = now
+		n.lastSeenPrimary = now
 	case isPrimary:
-		n.seenPrimary = now
+		n.lastSeenPrimary = now
 	case wasPrimary && name == t.leader && o.Up:
-		t.noteLoss(now, now)
+		t.recordLoss(now, now)
 	case wasPrimary && name == t.leader:
-		t.noteLoss(n.seenPrimary, now)
+		t.recordLoss(n.lastSeenPrimary, now)
 	}
 
 	t.checkMajority(now)
@@ -230,7 +230,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 
 // recordLoss records when the leader stopped accepting writes. A second call shortly afterwards can
 // refine that time, since a process's exit time is more precise than the time of its last response.
-func (t *tracker) noteLoss(since, now time.Time) {
+func (t *tracker) recordLoss(since, now time.Time) {
 	switch {
 	case t.lostAt.IsZero():
 		t.lostAt = since
@@ -246,22 +246,22 @@ func (t *tracker) noteLoss(since, now time.Time) {
 // checkLeader compares the current leader with the last one reported, and emits an event if one is
 // due.
 func (t *tracker) checkLeader(now time.Time) {
-	if !t.isClusterReady {
+	if !t.clusterReady {
 		return
 	}
 
 	n := t.primary()
-	isLost := !t.lostAt.IsZero()
+	lost := !t.lostAt.IsZero()
 	switch {
 	case n == nil:
 		t.changedAt = time.Time{}
-		if isLost && !t.isLossReported && now.Sub(t.lostAt) >= leaderWait {
+		if lost && !t.lossReported && now.Sub(t.lostAt) >= leaderWait {
 			t.reportNoLeader(now)
 		}
 	case t.leader == "": // there was no leader when startup completed
-		t.ready()
+		t.markReady()
 	case n.Name == t.leader && n.Report.Term == t.term:
-		if isLost { // the same leader has recovered
+		if lost { // the same leader has recovered
 			t.pending = nil
 			t.reportLeader(n, "")
 		}
@@ -269,8 +269,8 @@ func (t *tracker) checkLeader(now time.Time) {
 		if t.changedAt.IsZero() {
 			t.changedAt = now
 		}
-		cause, isSure := t.cause()
-		if isSure || now.Sub(t.changedAt) >= causeWait {
+		cause, certain := t.cause()
+		if certain || now.Sub(t.changedAt) >= causeWait {
 			t.reportLeader(n, cause)
 		}
 	}
@@ -295,7 +295,7 @@ func (t *tracker) cause() (string, bool) {
 	switch {
 	case t.pending != nil:
 		return t.pending.Message, true
-	case t.isLossReported:
+	case t.lossReported:
 		return "", true // already reported in an earlier event
 	case old == nil:
 		return t.leader + " was removed" + t.causeSuffix(t.leader), true
@@ -319,22 +319,22 @@ func (t *tracker) reportNoLeader(now time.Time) {
 	e.Term = t.term
 	e.Message = cause + "; no leader yet"
 	t.emit(e)
-	t.isLossReported = true
+	t.lossReported = true
 }
 
 // reportLeader announces n as the leader. It may be the same node as before.
 func (t *tracker) reportLeader(n *Node, cause string) {
 	if t.lostAt.IsZero() {
-		t.lostAt = t.node(t.leader).seenPrimary
+		t.lostAt = t.node(t.leader).lastSeenPrimary
 	}
 	gap := max(0, n.primarySince.Sub(t.lostAt))
 
-	leads := n.Name + " is the leader"
+	message := n.Name + " is the leader"
 	switch {
 	case n.Name == t.leader && t.pending == nil:
-		leads += " again"
+		message += " again"
 	case cause != "":
-		leads = cause + "; " + leads
+		message = cause + "; " + message
 	}
 
 	e := t.takePending()
@@ -344,7 +344,7 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 	e.Leader = n.Name
 	e.Term = n.Report.Term
 	e.NoLeaderMS = float64(gap.Microseconds()) / 1000
-	e.Message = leads + report.InTerm(e.Term) + "; no leader for " + report.FormatDuration(gap)
+	e.Message = message + report.InTerm(e.Term) + "; no leader for " + report.FormatDuration(gap)
 	t.emit(e)
 
 	t.leader = e.Leader
@@ -352,27 +352,27 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 	t.lostAt = time.Time{}
 	t.noticedAt = time.Time{}
 	t.changedAt = time.Time{}
-	t.isLossReported = false
+	t.lossReported = false
 }
 
 // checkMajority emits an event when the majority is lost or restored.
 func (t *tracker) checkMajority(now time.Time) {
 	q := t.quorum(nil)
-	if !t.isClusterReady || q.OK == t.hasMajority {
+	if !t.clusterReady || q.OK == t.hasMajority {
 		return
 	}
 	t.hasMajority = q.OK
 
 	if q.OK {
 		message := fmt.Sprintf("majority restored: %d of %d voters running", q.Running, q.Voters)
-		t.emit(report.Event{Time: now, Kind: report.EventMajorityBack, Message: message})
+		t.emit(report.Event{Time: now, Kind: report.EventMajorityRestored, Message: message})
 		return
 	}
 
 	// No new leader can be elected now, so stop waiting for one.
 	if t.pending != nil {
 		t.emit(t.takePending())
-		t.isLossReported = true
+		t.lossReported = true
 	}
 	message := fmt.Sprintf(
 		"majority lost: %d of %d voters running, %d needed; writes will fail until a majority is restored",
@@ -381,15 +381,15 @@ func (t *tracker) checkMajority(now time.Time) {
 }
 
 // quorum implements Monitor.Quorum.
-func (t *tracker) quorum(assume map[string]bool) report.Quorum {
+func (t *tracker) quorum(overrides map[string]bool) report.Quorum {
 	q := report.Quorum{Nodes: len(t.nodes), Voters: len(t.voters), Needed: len(t.voters)/2 + 1}
 	for _, name := range t.voters {
-		isRunning, isAssumed := assume[name]
-		if n := t.node(name); !isAssumed {
-			isForeign := n == nil // not started by us, so assume that it is running
-			isRunning = isForeign || (n.isReachable() && n.isVoter)
+		running, overridden := overrides[name]
+		if n := t.node(name); !overridden {
+			external := n == nil // not started by us, so assume that it is running
+			running = external || (n.isReachable() && n.isVoter)
 		}
-		if isRunning {
+		if running {
 			q.Running++
 		}
 	}

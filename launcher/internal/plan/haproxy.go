@@ -8,7 +8,7 @@ import (
 
 // tunedHAProxy mirrors deploy/proxies/haproxy.cfg; see the comments there for details. It spreads
 // requests across all nodes and uses an Idempotency-Key to retry writes.
-const bestHAProxy = `    tune.bufsize 131072
+const tunedHAProxy = `    tune.bufsize 131072
 
 defaults
     mode http
@@ -51,7 +51,7 @@ backend nodes
 
 // appRouteRules raises the timeout and disables write retries for an application's own routes,
 // since they may be slow or ignore the Idempotency-Key.
-const programRoutes = `    acl is_api path_reg ^/kv(/|$)
+const appRouteRules = `    acl is_api path_reg ^/kv(/|$)
     http-request disable-l7-retry if !is_api !is_read
     http-request set-timeout server 60s if !is_api
 `
@@ -101,9 +101,9 @@ global
 		b.WriteString("\nbackend all_nodes\n    balance roundrobin\n")
 		writeServers(&b, p, "", "")
 	} else {
-		fmt.Fprintf(&b, bestHAProxy, p.Balancer.HTTP+certificate)
+		fmt.Fprintf(&b, tunedHAProxy, p.Balancer.HTTP+certificate)
 		if p.Command != "" {
-			b.WriteString(programRoutes)
+			b.WriteString(appRouteRules)
 		}
 		writeServers(&b, p, ".readyz", "")
 		writeServers(&b, p, ".livez", " backup fall 5")
@@ -124,11 +124,11 @@ frontend admin
 // the line.
 func writeServers(b *strings.Builder, p Plan, suffix, options string) {
 	for _, n := range p.Nodes {
-		encrypt := ""
+		tlsOptions := ""
 		if p.TLS {
-			encrypt = " ssl verify required ca-file certs/ca.crt verifyhost " + n.Name + ".node.dengine"
+			tlsOptions = " ssl verify required ca-file certs/ca.crt verifyhost " + n.Name + ".node.dengine"
 		}
 		_, port, _ := net.SplitHostPort(n.Advertised.Health) // New only generates valid addresses
-		fmt.Fprintf(b, "    server %s%s %s%s check port %s%s\n", n.Name, suffix, n.Advertised.HTTP, encrypt, port, options)
+		fmt.Fprintf(b, "    server %s%s %s%s check port %s%s\n", n.Name, suffix, n.Advertised.HTTP, tlsOptions, port, options)
 	}
 }

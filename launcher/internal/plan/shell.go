@@ -13,18 +13,18 @@ const (
 
 	// shellArgsPattern matches arguments and redirections, but not operators that start another
 	// command.
-	shellRest = `(?:[^\n;&|'"\\]|[<>]&|` + quotedText + `)*`
+	shellArgsPattern = `(?:[^\n;&|'"\\]|[<>]&|` + quotedText + `)*`
 )
 
 var (
 	plainWord = regexp.MustCompile(`^[\w./:=@%+,-]+$`)
 
 	// simpleCommand captures a command's variable assignments, name and arguments.
-	simpleCommand = regexp.MustCompile(`^((?:\w+=(?:` + shellWord + `)?(?:[ \t]|\\\n)+)*)(` + shellWord + `)(` + shellRest + `)$`)
+	simpleCommand = regexp.MustCompile(`^((?:\w+=(?:` + shellWord + `)?(?:[ \t]|\\\n)+)*)(` + shellWord + `)(` + shellArgsPattern + `)$`)
 
 	// nestedExpansion matches the start of an expansion that may contain spaces or quotes, such as
 	// $(...).
-	nestedText = regexp.MustCompile("`" + `|\$\(|\$\{\w*[^\w}]`)
+	nestedExpansion = regexp.MustCompile("`" + `|\$\(|\$\{\w*[^\w}]`)
 
 	// literalText matches escaped and single-quoted text, which the shell does not expand. It also
 	// captures double-quoted strings, so that an apostrophe inside one is not mistaken for a quote.
@@ -32,7 +32,7 @@ var (
 )
 
 // shellBuiltins lists the builtins and reserved words that run another command.
-var shellCommands = []string{"!", ".", "builtin", "command", "eval", "exec", "source", "time"}
+var shellBuiltins = []string{"!", ".", "builtin", "command", "eval", "exec", "source", "time"}
 
 // shellArgs returns the /bin/sh arguments to run command. It appends args to the command unless the
 // command already uses "$@".
@@ -41,8 +41,8 @@ var shellCommands = []string{"!", ".", "builtin", "command", "eval", "exec", "so
 // program's own PID and exit status, and the kernel kills the program if dengine-up dies.
 func shellArgs(command string, args []string) []string {
 	command = strings.TrimSpace(command)
-	placesArgs := strings.Contains(literalText.ReplaceAllString(command, "$1"), "$@")
-	if len(args) > 0 && !placesArgs {
+	usesArgs := strings.Contains(literalText.ReplaceAllString(command, "$1"), "$@")
+	if len(args) > 0 && !usesArgs {
 		command = strings.TrimSuffix(command, ";") + ` "$@"`
 	}
 	return append([]string{"-c", withExec(command), "sh"}, args...)
@@ -57,8 +57,8 @@ func withExec(command string) string {
 	}
 
 	assignments, name, rest := parts[1], parts[2], parts[3]
-	isUnclear := nestedText.MatchString(assignments) || strings.Contains(name, "=")
-	if isUnclear || slices.Contains(shellCommands, name) {
+	ambiguous := nestedExpansion.MatchString(assignments) || strings.Contains(name, "=")
+	if ambiguous || slices.Contains(shellBuiltins, name) {
 		return command
 	}
 	return assignments + "exec " + name + rest

@@ -8,9 +8,9 @@ import (
 )
 
 // A --node-cmd must produce the same output as it would if typed into a shell.
-func TestShellCommands(t *testing.T) {
+func TestNodeCommandPreservesShellSemantics(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ command, arg, want string }{
+	for _, tc := range []struct{ command, arg, want string }{
 		{`cd / && pwd`, "", "/"},
 		{"cd /\npwd\n", "", "/"},
 		{`(cd / && pwd)`, "", "/"},
@@ -35,10 +35,10 @@ func TestShellCommands(t *testing.T) {
 		{`echo a "$@" | tr b c`, "b", "a c"},
 		{`sh -c 'echo "$@"' sh a`, "b", "a b"},
 	} {
-		o := options()
-		o.Command = c.command
-		if c.arg != "" {
-			o.NodeArgs = []string{c.arg}
+		o := defaultOptions()
+		o.Command = tc.command
+		if tc.arg != "" {
+			o.NodeArgs = []string{tc.arg}
 		}
 		p, err := New(o, []string{"n1"})
 		if err != nil {
@@ -47,11 +47,11 @@ func TestShellCommands(t *testing.T) {
 
 		out, err := exec.Command("/bin/sh", p.Nodes[0].Args...).CombinedOutput()
 		if err != nil {
-			t.Errorf("%q with argument %q failed: %v\n%s", c.command, c.arg, err, out)
+			t.Errorf("%q with argument %q failed: %v\n%s", tc.command, tc.arg, err, out)
 			continue
 		}
-		if got := strings.TrimSpace(string(out)); got != c.want {
-			t.Errorf("%q with argument %q printed %q, want %q", c.command, c.arg, got, c.want)
+		if got := strings.TrimSpace(string(out)); got != tc.want {
+			t.Errorf("%q with argument %q printed %q, want %q", tc.command, tc.arg, got, tc.want)
 		}
 	}
 }

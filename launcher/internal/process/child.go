@@ -26,7 +26,7 @@ const (
 	killTimeout = 500 * time.Millisecond
 
 	// exitPollInterval is how often to check whether a child's descendants have exited.
-	descendantsInterval = 20 * time.Millisecond
+	exitPollInterval = 20 * time.Millisecond
 )
 
 var (
@@ -60,9 +60,9 @@ func NewSpawner(log *zap.Logger) *Spawner {
 
 func (s *Spawner) start(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = childAttributes()
-	err := make(chan error, 1)
-	s.jobs <- func() { err <- cmd.Start() }
-	return <-err
+	errc := make(chan error, 1)
+	s.jobs <- func() { errc <- cmd.Start() }
+	return <-errc
 }
 
 // Close terminates the spawner's thread. On Linux, this kills any children that are still running.
@@ -79,8 +79,8 @@ type Child struct {
 
 	// Package cluster supplies these callbacks to keep its monitor up to date. Each is called once
 	// per run: first onStart, then onExit, which returns before Run.Exited is cancelled.
-	started func()
-	ended   func(End)
+	onStart func()
+	onExit  func(Result)
 
 	mu      sync.Mutex
 	program plan.Program // used by the next call to Start
@@ -90,27 +90,27 @@ type Child struct {
 
 // A Run is a single execution of a Child. It covers the process and all its descendants.
 type Run struct {
-	PID   int
-	Ended context.Context // cancelled once the process and its descendants have exited
+	PID    int
+	Exited context.Context // cancelled once the process and its descendants have exited
 
-	child  *Child
-	cmd    *exec.Cmd
-	began  time.Time
-	log    string
-	offset int64 // where this run's output starts in the log file
+	child     *Child
+	cmd       *exec.Cmd
+	startedAt time.Time
+	logPath   string
+	logOffset int64 // where this run's output starts in the log file
 
 	// Guarded by child.mu.
-	groups    groups
-	paused    bool
-	isInGrace bool  // Stop has sent SIGTERM but not yet SIGKILL
-	cause     Cause // set when a command stops or kills the process
-	end       *End  // nil while the process is running
+	groups        groups
+	paused        bool
+	inGracePeriod bool    // Stop has sent SIGTERM but not yet SIGKILL
+	cause         Cause   // set when a command stops or kills the process
+	result        *Result // nil while the process is running
 }
 
 // NewChild returns a new Child. Call SetProgram before starting it. For each run, onStart is called
 // once, followed by onExit.
-func (s *Spawner) NewChild(name string, started func(), ended func(End)) *Child {
-	return &Child{Name: name, spawner: s, started: started, ended: ended}
+func (s *Spawner) NewChild(name string, onStart func(), onExit func(Result)) *Child {
+	return &Child{Name: name, spawner: s, onStart: onStart, onExit: onExit}
 }
 
 // SetProgram sets the program for the next run.
@@ -146,78 +146,78 @@ func (c *Child) Start() (*Run, error) {
 		return nil, fmt.Errorf("start %s: %w", c.Name, err)
 	}
 
-	ended, end := context.WithCancel(context.Background())
+	exited, cancel := context.WithCancel(context.Background())
 	c.run = &Run{
-		PID:    cmd.Process.Pid,
-		Ended:  ended,
-		child:  c,
-		cmd:    cmd,
-		began:  time.Now(),
-		log:    log.Name(),
-		offset: offset,
-		groups: groups{cmd.Process.Pid},
+		PID:       cmd.Process.Pid,
+		Exited:    exited,
+		child:     c,
+		cmd:       cmd,
+		startedAt: time.Now(),
+		logPath:   log.Name(),
+		logOffset: offset,
+		groups:    groups{cmd.Process.Pid},
 	}
 
 	c.spawner.log.Info("process started", zap.String("process", c.Name), zap.Int("pid", c.run.PID))
-	c.started()
-	go c.run.await(end)
+	c.onStart()
+	go c.run.wait(cancel)
 	return c.run, nil
 }
 
 // wait waits for the process and its descendants to exit, reports the result and then calls done.
-func (r *Run) await(done func()) {
+func (r *Run) wait(done func()) {
 	defer done()
 	err := r.cmd.Wait()
-	end := End{At: time.Now(), Exit: exitOf(r.cmd.ProcessState)}
+	result := Result{At: time.Now(), Exit: exitStatus(r.cmd.ProcessState)}
 
 	// A wrapper exits immediately on SIGTERM, but the program it started is still entitled to the
 	// grace period. Outside the grace period, kill any descendants, since they may be holding the
 	// ports.
 	for {
-		left, isInGrace := r.descendants()
-		if isInGrace {
-			end.At = time.Now()
+		remaining, inGracePeriod := r.descendants()
+		if inGracePeriod {
+			result.At = time.Now()
 		} else {
-			_ = left.signal(syscall.SIGKILL) // fails only for another user's processes
+			_ = remaining.signal(syscall.SIGKILL) // fails only for another user's processes
 		}
-		if len(left) == 0 || time.Since(end.At) > killTimeout {
+		if len(remaining) == 0 || time.Since(result.At) > killTimeout {
 			break
 		}
-		time.Sleep(descendantsInterval)
+		time.Sleep(exitPollInterval)
 	}
 	_ = syscall.Kill(-r.PID, syscall.SIGKILL) // the scan can miss a newly forked process
-	end.Log = r.LastLines()
+	result.Log = r.LastLines()
 
 	c := r.child
 	c.mu.Lock()
-	end.Cause = r.cause
-	r.end = &end
+	result.Cause = r.cause
+	r.result = &result
 	r.paused = false
 	c.mu.Unlock()
 
 	c.spawner.log.Info("process exited", zap.String("process", c.Name), zap.Int("pid", r.PID), zap.NamedError("exit", err))
-	c.ended(end)
+	c.onExit(result)
 }
 
 // descendants returns the run's surviving process groups and reports whether they are still within
 // the grace period.
-func (r *Run) descendants() (left groups, isInGrace bool) {
+func (r *Run) descendants() (remaining groups, inGracePeriod bool) {
 	r.child.mu.Lock()
 	defer r.child.mu.Unlock()
 	r.groups = r.groups.current()
-	return r.groups, r.isInGrace
+	return r.groups, r.inGracePeriod
 }
 
 // LastLines returns the lines of output that are most likely to explain why the process exited.
 func (r *Run) LastLines() []string {
-	log, err := OpenLog(r.log, r.offset)
+	log, err := OpenLog(r.logPath, r.logOffset)
 	if err != nil {
 		return nil
 	}
 	defer log.Close()
 	complete := log.Next()
-	unfinished := log.Next() // the last line may have no trailing newline
-	return lastLines(append(complete, unfinished...))
+	partial := log.Next() // the last line may have no trailing newline
+	return lastLines(append(complete, partial...))
 }
 
 // Close prevents the child from being started again. It returns the most recent run, or nil if
@@ -233,7 +233,7 @@ func (c *Child) Close() *Run {
 func (c *Child) Running() (*Run, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.run == nil || c.run.end != nil {
+	if c.run == nil || c.run.result != nil {
 		return nil, ErrNotRunning
 	}
 	return c.run, nil
@@ -251,7 +251,7 @@ func (c *Child) Killed() bool {
 func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 	r.child.mu.Lock()
 	defer r.child.mu.Unlock()
-	if r.end != nil {
+	if r.result != nil {
 		return ErrNotRunning
 	}
 	update()
@@ -274,28 +274,28 @@ func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 func (r *Run) Kill(cause Cause) {
 	markKilled := func() {
 		r.cause = cause
-		r.isInGrace = false
+		r.inGracePeriod = false
 	}
 	_ = r.signal(markKilled, syscall.SIGKILL) // fails only if the process has exited
-	<-r.Ended.Done()
+	<-r.Exited.Done()
 }
 
 // Stop sends SIGTERM to the process and its descendants, and waits for them to exit. If the grace
 // period expires or skipGrace is closed first, it kills them and returns false.
-func (r *Run) Stop(grace time.Duration, now <-chan struct{}) bool {
+func (r *Run) Stop(grace time.Duration, skipGrace <-chan struct{}) bool {
 	markStopped := func() {
 		r.cause = Stopped
-		r.isInGrace = true
+		r.inGracePeriod = true
 		r.paused = false
 	}
 	// A paused process cannot handle SIGTERM until it receives SIGCONT.
 	_ = r.signal(markStopped, syscall.SIGTERM, syscall.SIGCONT)
 
 	select {
-	case <-r.Ended.Done():
+	case <-r.Exited.Done():
 		return true
 	case <-time.After(grace):
-	case <-now:
+	case <-skipGrace:
 	}
 	r.Kill(Stopped)
 	return false
@@ -309,7 +309,7 @@ func (r *Run) Paused() bool {
 }
 
 // SetPaused pauses the process with SIGSTOP or resumes it with SIGCONT.
-func (r *Run) Pause(pause bool) error {
+func (r *Run) SetPaused(pause bool) error {
 	sig := syscall.SIGCONT
 	if pause {
 		sig = syscall.SIGSTOP
@@ -328,19 +328,19 @@ func (c *Child) Status() Status {
 		return s
 	}
 
-	s.Started = r.began
-	if r.end == nil {
+	s.Started = r.startedAt
+	if r.result == nil {
 		s.State = StateRunning
 		s.PID = r.PID
-		s.Uptime = time.Since(r.began).Seconds()
+		s.Uptime = time.Since(r.startedAt).Seconds()
 		if r.paused {
 			s.State = StatePaused
 		}
 	} else {
 		s.State = StateExited
-		s.Ended = &r.end.At
-		s.Exit = &r.end.Exit
-		if r.end.Exit.Signal != "" {
+		s.Ended = &r.result.At
+		s.Exit = &r.result.Exit
+		if r.result.Exit.Signal != "" {
 			s.State = StateKilled
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 // slowExitScript simulates a slow shutdown. After SIGTERM, it waits for a file named "go" before
 // exiting.
-const wrapped = `trap 'touch stopping; until test -e go; do sleep 0.01; done; touch saved; exit' TERM
+const slowExitScript = `trap 'touch stopping; until test -e go; do sleep 0.01; done; touch saved; exit' TERM
 echo $$ >pid
 while true; do sleep 0.01; done
 `
@@ -27,10 +27,10 @@ func startWrapped(t *testing.T, prefix string) (run *Run, dir string, pid int) {
 	dir = t.TempDir()
 	spawner := NewSpawner(zap.NewNop())
 	t.Cleanup(spawner.Close)
-	child := spawner.NewChild("n1", func() {}, func(End) {})
+	child := spawner.NewChild("n1", func() {}, func(Result) {})
 	child.SetProgram(plan.Program{
 		Path:    "/bin/sh",
-		Args:    []string{"-c", `cd "$1" && ` + prefix + ` sh -c "$2"; echo ended`, "sh", dir, wrapped},
+		Args:    []string{"-c", `cd "$1" && ` + prefix + ` sh -c "$2"; echo ended`, "sh", dir, slowExitScript},
 		LogFile: filepath.Join(dir, "log"),
 	})
 
@@ -55,23 +55,23 @@ func exists(dir, name string) bool {
 
 // A program started by a wrapper receives signals and its full grace period, even if it is in a
 // separate process group.
-func TestWrappedProgram(t *testing.T) {
+func TestSignalsReachWrappedProgram(t *testing.T) {
 	t.Parallel()
 	for _, prefix := range []string{"", "setsid"} {
 		t.Run("Stop waits for a clean exit "+prefix, func(t *testing.T) {
 			t.Parallel()
 			run, dir, pid := startWrapped(t, prefix)
 
-			isInTime := make(chan bool, 1)
-			go func() { isInTime <- run.Stop(time.Minute, nil) }()
+			graceful := make(chan bool, 1)
+			go func() { graceful <- run.Stop(time.Minute, nil) }()
 			harness.Until(t, "the program is stopping and its wrapper has exited", func() bool {
-				return run.Ended.Err() != nil || (exists(dir, "stopping") && !harness.Lives(run.PID))
+				return run.Exited.Err() != nil || (exists(dir, "stopping") && !harness.Lives(run.PID))
 			})
 			if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
 
-			if !<-isInTime {
+			if !<-graceful {
 				t.Error("Stop = false, want true for an exit within the grace period")
 			}
 			if !exists(dir, "saved") {

@@ -7,7 +7,7 @@ import (
 )
 
 // procInfo describes a live process on this host.
-type entry struct{ pid, parent, group int }
+type procInfo struct{ pid, parent, group int }
 
 // groups lists the IDs of a run's process groups, including any created by descendants such as
 // timeout or setsid. We signal all of them because wrappers like a shell or "go run" do not forward
@@ -32,8 +32,8 @@ func (g groups) current() groups {
 	for before := -1; len(isMember) > before; {
 		before = len(isMember)
 		for _, p := range all {
-			isInGroup := slices.Contains(g, p.group) || slices.Contains(found, p.group)
-			if !isInGroup && !isMember[p.parent] {
+			inGroup := slices.Contains(g, p.group) || slices.Contains(found, p.group)
+			if !inGroup && !isMember[p.parent] {
 				continue
 			}
 			isMember[p.pid] = true
@@ -48,8 +48,8 @@ func (g groups) current() groups {
 // signal sends s to every group, ignoring groups that no longer exist.
 func (g groups) signal(s syscall.Signal) (err error) {
 	for _, id := range g {
-		if failure := syscall.Kill(-id, s); !errors.Is(failure, syscall.ESRCH) {
-			err = errors.Join(err, failure)
+		if killErr := syscall.Kill(-id, s); !errors.Is(killErr, syscall.ESRCH) {
+			err = errors.Join(err, killErr)
 		}
 	}
 	return err

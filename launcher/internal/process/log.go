@@ -8,7 +8,7 @@ import (
 )
 
 // maxTailBytes limits how far back from the end of a log file we read.
-const logPart = 1 << 20
+const maxTailBytes = 1 << 20
 
 // A Log tails a log file that another process may still be writing.
 type Log struct {
@@ -24,13 +24,13 @@ func OpenLog(path string, from int64) (*Log, error) {
 		return nil, err
 	}
 	end, _ := f.Seek(0, io.SeekEnd) // cannot fail for a regular file
-	return &Log{f, max(from, end-logPart)}, nil
+	return &Log{f, max(from, end-maxTailBytes)}, nil
 }
 
 // Next returns the lines written since the previous call. A partial line is returned only if there
 // are no complete ones.
 func (l *Log) Next() []string {
-	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.offset, logPart)) // on error, the next call picks up where this one stopped
+	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.offset, maxTailBytes)) // on error, the next call picks up where this one stopped
 	if end := bytes.LastIndexByte(b, '\n') + 1; end > 0 {
 		b = b[:end]
 	}
@@ -45,7 +45,7 @@ func (l *Log) Next() []string {
 func (l *Log) Close() { l.file.Close() }
 
 // maxExcerptLines is the maximum number of lines that lastLines returns.
-const shownLines = 8
+const maxExcerptLines = 8
 
 // lastLines picks the lines most likely to explain why a process exited. These are normally the
 // last few, but for a Go panic it returns the start of the trace, since the end only shows
@@ -53,8 +53,8 @@ const shownLines = 8
 func lastLines(lines []string) []string {
 	for i, line := range lines {
 		if strings.HasPrefix(line, "panic: ") || strings.HasPrefix(line, "fatal error: ") {
-			return lines[i:min(i+shownLines, len(lines))]
+			return lines[i:min(i+maxExcerptLines, len(lines))]
 		}
 	}
-	return lines[max(0, len(lines)-shownLines):]
+	return lines[max(0, len(lines)-maxExcerptLines):]
 }

@@ -31,7 +31,7 @@ func TestLastLines(t *testing.T) {
 }
 
 // Next returns each line exactly once, even while the file is being written.
-func TestLog(t *testing.T) {
+func TestLogReturnsEachLineOnce(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "n1.log")
 	file, err := os.Create(path)
@@ -46,27 +46,27 @@ func TestLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	next := func(want ...string) {
+	wantNext := func(want ...string) {
 		t.Helper()
 		if got := log.Next(); !slices.Equal(got, want) {
 			t.Errorf("Next = %q, want %q", got, want)
 		}
 	}
 
-	next("a")
+	wantNext("a")
 	fmt.Fprint(file, "c\n\nd\nunended")
-	next("bc", "", "d")
-	next("unended")
-	next()
+	wantNext("bc", "", "d")
+	wantNext("unended")
+	wantNext()
 
 	// Only the tail of a large file is read.
-	fmt.Fprint(file, strings.Repeat("x", logPart), "\nlast\n")
-	end, err := OpenLog(path, 0)
+	fmt.Fprint(file, strings.Repeat("x", maxTailBytes), "\nlast\n")
+	tail, err := OpenLog(path, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer end.Close()
-	lines := end.Next()
+	defer tail.Close()
+	lines := tail.Next()
 	if len(lines) != 2 {
 		t.Fatalf("got %d lines from the tail of a large file, want 2", len(lines))
 	}

@@ -33,17 +33,17 @@ func (e *PortConflictError) Error() string {
 // CheckPorts returns nil if all the addresses are free. Otherwise, it returns an error whose Hint
 // the caller should fill in.
 func CheckPorts(addrs []plan.Address) *PortConflictError {
-	taken := taken(addrs)
-	if len(taken) == 0 {
+	conflicts := findConflicts(addrs)
+	if len(conflicts) == 0 {
 		return nil
 	}
 
 	e := &PortConflictError{}
-	holder := holders()
-	for _, c := range taken {
+	owners := portOwners()
+	for _, c := range conflicts {
 		_, port, _ := net.SplitHostPort(c.Addr) // planned addresses are always valid
-		e.Ports = append(e.Ports, fmt.Sprintf("%s (%s): %s", c.Addr, c.Purpose, cmp.Or(holder[port], c.err.Error())))
-		if holder[port] == "" {
+		e.Ports = append(e.Ports, fmt.Sprintf("%s (%s): %s", c.Addr, c.Purpose, cmp.Or(owners[port], c.err.Error())))
+		if owners[port] == "" {
 			e.unidentified = append(e.unidentified, port)
 		}
 	}
@@ -56,7 +56,7 @@ type conflict struct {
 }
 
 // findConflicts returns the addresses that are unavailable.
-func taken(addrs []plan.Address) (out []conflict) {
+func findConflicts(addrs []plan.Address) (out []conflict) {
 	// Block forks while probing, or a child would inherit our listeners and hold the ports until it
 	// execs. We can't do this on macOS, where net.Listen takes the same lock and could deadlock
 	// with a pending fork.
@@ -117,7 +117,7 @@ func FreeOffset(o plan.Options, nodes int, claimed func(offset int) bool) (offse
 		if claimed(o.PortOffset) {
 			continue
 		}
-		if p, err := plan.New(o, names); err == nil && len(taken(p.Addresses("", true))) == 0 {
+		if p, err := plan.New(o, names); err == nil && len(findConflicts(p.Addresses("", true))) == 0 {
 			return o.PortOffset, true
 		}
 	}

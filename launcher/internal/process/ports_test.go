@@ -13,7 +13,7 @@ import (
 )
 
 // A single busy port is enough to rule out an offset.
-func TestFreeOffset(t *testing.T) {
+func TestFreeOffsetSkipsBusyPorts(t *testing.T) {
 	t.Parallel()
 	o := plan.Options{BalancerKind: plan.Dengine, LogLevel: "info"}
 	unclaimed := func(int) bool { return false }
@@ -23,9 +23,9 @@ func TestFreeOffset(t *testing.T) {
 			t.Fatal("found no free offset")
 		}
 
-		taken := o
-		taken.PortOffset = first
-		p, err := plan.New(taken, plan.GrowNames(nil, 3))
+		busy := o
+		busy.PortOffset = first
+		p, err := plan.New(busy, plan.GrowNames(nil, 3))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -48,7 +48,7 @@ func TestFreeOffset(t *testing.T) {
 }
 
 // A program listening on ::1 would intercept clients that connect to localhost.
-func TestPortOfLocalhostOnIPv6(t *testing.T) {
+func TestCheckPortsDetectsIPv6Listener(t *testing.T) {
 	t.Parallel()
 	_, port, _ := net.SplitHostPort(harness.FreePorts(t, 1)[0])
 	l, err := net.Listen("tcp", "[::1]:"+port)

@@ -54,7 +54,7 @@ func (e Exit) String() string {
 	return fmt.Sprintf("code %d", e.Code)
 }
 
-func exitOf(s *os.ProcessState) Exit {
+func exitStatus(s *os.ProcessState) Exit {
 	if s == nil { // cmd.Wait failed
 		return Exit{Code: -1}
 	}
@@ -69,13 +69,13 @@ func exitOf(s *os.ProcessState) Exit {
 type Cause string
 
 const (
-	ByItself Cause = ""     // exited on its own or was signalled by another program
-	Killed   Cause = "kill" // killed by a command with SIGKILL
-	Stopped  Cause = "stop" // stopped gracefully by a command
+	Unexpected Cause = ""     // exited on its own or was signalled by another program
+	Killed     Cause = "kill" // killed by a command with SIGKILL
+	Stopped    Cause = "stop" // stopped gracefully by a command
 )
 
 // A Result records when, how and why a process exited.
-type End struct {
+type Result struct {
 	At    time.Time
 	Exit  Exit
 	Cause Cause
@@ -83,7 +83,7 @@ type End struct {
 }
 
 // String describes what happened to the process, for example "exited (code 1)".
-func (e End) String() string {
+func (e Result) String() string {
 	switch {
 	case e.Cause == Killed && e.Exit.Signal != "":
 		return "was killed"

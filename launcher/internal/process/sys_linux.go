@@ -43,7 +43,7 @@ func IsStopped(pid int) bool {
 // listProcesses returns every process that could be a child's descendant. It skips zombies, which
 // are never reaped in a container without an init process. ok is false if /proc is missing or
 // belongs to a different PID namespace.
-func listProcesses() (all []entry, ok bool) {
+func listProcesses() (all []procInfo, ok bool) {
 	self, _ := os.Readlink("/proc/self")
 	files, err := os.ReadDir("/proc")
 	if err != nil || self != strconv.Itoa(os.Getpid()) {
@@ -67,7 +67,7 @@ func listProcesses() (all []entry, ok bool) {
 		parent, _ := strconv.Atoi(stat[statParent])
 		group, _ := strconv.Atoi(stat[statGroup])
 		if group > 1 && group != ownGroup { // kill(2) treats -1 as all processes and 0 as our own group
-			all = append(all, entry{pid, parent, group})
+			all = append(all, procInfo{pid, parent, group})
 		}
 	}
 	return all, true

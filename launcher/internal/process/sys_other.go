@@ -14,4 +14,4 @@ func childAttributes() *syscall.SysProcAttr {
 func IsStopped(int) bool { return false }
 
 // listProcesses is unsupported on this platform, since it relies on Linux's /proc.
-func listProcesses() (all []entry, ok bool) { return nil, false }
+func listProcesses() (all []procInfo, ok bool) { return nil, false }

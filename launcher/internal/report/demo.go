@@ -15,9 +15,9 @@ type DemoColumn struct {
 }
 
 // WriteFaultResult summarises how a single fault affected the clients.
-func WriteFaultResult(w io.Writer, f load.Figures) error {
+func WriteFaultResult(w io.Writer, stats load.Figures) error {
 	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n",
-		f.Requests, failed(f.Errors), FormatDuration(f.Worst.Took))
+		stats.Requests, formatFailures(stats.Errors), FormatDuration(stats.Worst.Took))
 	return err
 }
 

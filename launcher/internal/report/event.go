@@ -12,21 +12,21 @@ import (
 type EventKind string
 
 const (
-	EventReady        EventKind = "ready"     // the cluster can serve clients; see Event.Status for its addresses
-	EventLeader       EventKind = "leader"    // a leader was elected or re-elected
-	EventNoLeader     EventKind = "no_leader" // a failover is taking longer than expected
-	EventExit         EventKind = "exit"      // a process exited
-	EventStart        EventKind = "start"     // a process was restarted
-	EventPause        EventKind = "pause"
-	EventResume       EventKind = "resume"
-	EventPartition    EventKind = "partition"     // a node was cut off
-	EventSlow         EventKind = "slow"          // latency was added to a node's network
-	EventHeal         EventKind = "heal"          // a node was reconnected
-	EventMajorityLost EventKind = "majority_lost" // too few voters are running to commit writes
-	EventMajorityBack EventKind = "majority_back"
-	EventMembers      EventKind = "members" // progress of an add, remove or replace command
-	EventStopping     EventKind = "stopping"
-	EventStopped      EventKind = "stopped" // every process has exited
+	EventReady            EventKind = "ready"     // the cluster can serve clients; see Event.Status for its addresses
+	EventLeader           EventKind = "leader"    // a leader was elected or re-elected
+	EventNoLeader         EventKind = "no_leader" // a failover is taking longer than expected
+	EventExit             EventKind = "exit"      // a process exited
+	EventStart            EventKind = "start"     // a process was restarted
+	EventPause            EventKind = "pause"
+	EventResume           EventKind = "resume"
+	EventPartition        EventKind = "partition"     // a node was cut off
+	EventSlow             EventKind = "slow"          // latency was added to a node's network
+	EventHeal             EventKind = "heal"          // a node was reconnected
+	EventMajorityLost     EventKind = "majority_lost" // too few voters are running to commit writes
+	EventMajorityRestored EventKind = "majority_back"
+	EventMembers          EventKind = "members" // progress of an add, remove or replace command
+	EventStopping         EventKind = "stopping"
+	EventStopped          EventKind = "stopped" // every process has exited
 )
 
 // An Event is a change in the cluster that is reported to the user. With --json, events are printed

@@ -13,16 +13,16 @@ import (
 )
 
 // LoadHeader is the header row for the table written by WriteLoad.
-const LoadHead = "TIME      REQUESTS  ERRORS       P50       P99       MAX     STALL\n"
+const LoadHeader = "TIME      REQUESTS  ERRORS       P50       P99       MAX     STALL\n"
 
 // maxReasons limits the number of distinct errors shown.
-const shownReasons = 3
+const maxReasons = 3
 
 // WriteLoad writes the client statistics for one second, followed by any changes in the cluster.
-func (t Text) WriteLoad(w io.Writer, now time.Time, f load.Figures, changes []string) error {
-	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), f.Requests, f.Errors,
-		FormatDuration(f.P50), FormatDuration(f.P99), FormatDuration(f.Worst.Took), FormatDuration(f.Stall))
-	if f.Errors > 0 {
+func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Figures, changes []string) error {
+	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), stats.Requests, stats.Errors,
+		FormatDuration(stats.P50), FormatDuration(stats.P99), FormatDuration(stats.Worst.Took), FormatDuration(stats.Stall))
+	if stats.Errors > 0 {
 		line = t.paint(line, color.FgRed)
 	}
 
@@ -30,18 +30,18 @@ func (t Text) WriteLoad(w io.Writer, now time.Time, f load.Figures, changes []st
 	b.WriteString(line + "\n")
 	if len(changes) > 0 {
 		fmt.Fprintf(&b, "          %s\n", strings.Join(changes, "; "))
-		if f.Worst.Took > 0 {
+		if stats.Worst.Took > 0 {
 			fmt.Fprintf(&b, "          slowest request: a %s, %s, %s\n",
-				f.Worst.What, FormatDuration(f.Worst.Took), result(f.Worst))
+				stats.Worst.What, FormatDuration(stats.Worst.Took), formatResult(stats.Worst))
 		}
 	}
-	writeReasons(&b, f)
+	writeReasons(&b, stats)
 
 	_, err := b.WriteTo(w)
 	return err
 }
 
-func result(r load.Request) string {
+func formatResult(r load.Request) string {
 	out := "succeeded"
 	if r.Failed != "" {
 		out = "failed: " + r.Failed
@@ -52,44 +52,44 @@ func result(r load.Request) string {
 	return out
 }
 
-func writeReasons(b *bytes.Buffer, f load.Figures) {
-	reasons := f.CommonReasons()
-	for _, reason := range reasons[:min(len(reasons), shownReasons)] {
-		fmt.Fprintf(b, "          %d × %s\n", f.Reasons[reason], reason)
+func writeReasons(b *bytes.Buffer, stats load.Figures) {
+	reasons := stats.CommonReasons()
+	for _, reason := range reasons[:min(len(reasons), maxReasons)] {
+		fmt.Fprintf(b, "          %d × %s\n", stats.Reasons[reason], reason)
 	}
 }
 
 // WriteLoadTotal writes the summary at the end of a load test.
-func (t Text) WriteLoadTotal(w io.Writer, lasted time.Duration, f load.Figures) error {
+func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats load.Figures) error {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", f.Requests, FormatDuration(lasted), failed(f.Errors))
-	writeReasons(&b, f)
+	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", stats.Requests, FormatDuration(elapsed), formatFailures(stats.Errors))
+	writeReasons(&b, stats)
 
 	success := "a write"
-	if f.Writes == 0 {
+	if stats.Writes == 0 {
 		success = "a success"
 	}
 	fmt.Fprintf(&b, "slowest request: a %s, %s; longest time without %s: %s\n",
-		f.Worst.What, FormatDuration(f.Worst.Took), success, FormatDuration(f.Stall))
+		stats.Worst.What, FormatDuration(stats.Worst.Took), success, FormatDuration(stats.Stall))
 
 	switch {
-	case f.Writes == 0:
-	case f.Acked == 0:
+	case stats.Writes == 0:
+	case stats.Acked == 0:
 		b.WriteString("no write was acknowledged\n")
 	default:
 		verdict := t.paint("all applied exactly once", color.FgGreen)
-		if !f.Consistent() {
-			counts := fmt.Sprintf("%d lost, %d duplicated, %d not seen by later reads", f.Lost, f.Doubled, f.Stale)
+		if !stats.Consistent() {
+			counts := fmt.Sprintf("%d lost, %d duplicated, %d not seen by later reads", stats.Lost, stats.Doubled, stats.Stale)
 			verdict = t.paint(counts, color.FgRed)
 		}
-		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", f.Acked, verdict)
+		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", stats.Acked, verdict)
 	}
 
 	_, err := b.WriteTo(w)
 	return err
 }
 
-func failed(n int) string {
+func formatFailures(n int) string {
 	if n == 0 {
 		return "none failed"
 	}
@@ -100,7 +100,7 @@ func failed(n int) string {
 // set.
 type loadLine struct {
 	Time     time.Time      `json:"time"`
-	Lasted   float64        `json:"lasted_s,omitempty"`
+	Elapsed  float64        `json:"lasted_s,omitempty"`
 	Requests int            `json:"requests"`
 	Errors   int            `json:"errors"`
 	Reasons  map[string]int `json:"reasons,omitempty"`
@@ -121,35 +121,35 @@ type loadWrites struct {
 
 // EncodeLoad writes load statistics as a line of JSON. elapsed is zero for the per-second records
 // and positive for the final summary.
-func EncodeLoad(w io.Writer, now time.Time, lasted time.Duration, f load.Figures, changes []string) error {
+func EncodeLoad(w io.Writer, now time.Time, elapsed time.Duration, stats load.Figures, changes []string) error {
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	line := loadLine{
 		Time:     now,
-		Lasted:   lasted.Seconds(),
-		Requests: f.Requests,
-		Errors:   f.Errors,
-		Reasons:  f.Reasons,
-		P50:      ms(f.P50),
-		P99:      ms(f.P99),
-		Max:      ms(f.Worst.Took),
-		Stall:    ms(f.Stall),
+		Elapsed:  elapsed.Seconds(),
+		Requests: stats.Requests,
+		Errors:   stats.Errors,
+		Reasons:  stats.Reasons,
+		P50:      ms(stats.P50),
+		P99:      ms(stats.P99),
+		Max:      ms(stats.Worst.Took),
+		Stall:    ms(stats.Stall),
 		Changes:  changes,
 	}
-	if f.Writes > 0 {
-		line.Writes = &loadWrites{f.Acked, f.Lost, f.Doubled, f.Stale}
+	if stats.Writes > 0 {
+		line.Writes = &loadWrites{stats.Acked, stats.Lost, stats.Doubled, stats.Stale}
 	}
 
 	return json.NewEncoder(w).Encode(line)
 }
 
 // Changes describes the differences between two statuses.
-func Changes(before, now Status) (out []string) {
+func Changes(before, after Status) (out []string) {
 	previous := make(map[string]NodeStatus)
 	for _, n := range before.Processes() {
 		previous[n.Name] = n
 	}
 
-	for _, n := range now.Processes() {
+	for _, n := range after.Processes() {
 		old := previous[n.Name]
 		if old.State != n.State || old.PID != n.PID {
 			out = append(out, n.Name+" is "+n.Describe())
@@ -162,8 +162,8 @@ func Changes(before, now Status) (out []string) {
 		}
 	}
 
-	if now.Leader != "" && (now.Leader != before.Leader || now.Term != before.Term) {
-		out = append(out, fmt.Sprintf("%s is the leader in term %d", now.Leader, now.Term))
+	if after.Leader != "" && (after.Leader != before.Leader || after.Term != before.Term) {
+		out = append(out, fmt.Sprintf("%s is the leader in term %d", after.Leader, after.Term))
 	}
 	return out
 }

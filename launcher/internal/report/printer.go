@@ -14,10 +14,10 @@ import (
 const (
 	// maxQueuedEvents is how many events are buffered for a slow or stopped terminal. Any more are
 	// dropped so that the terminal cannot block the cluster.
-	printerQueue = 1024
+	maxQueuedEvents = 1024
 
 	// flushTimeout is how long Close waits for queued events to be written.
-	printerGrace = 2 * time.Second
+	flushTimeout = 2 * time.Second
 )
 
 // A Printer writes events asynchronously.
@@ -35,7 +35,7 @@ type Printer struct {
 // other errors, such as a full disk, may be temporary.
 func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer {
 	p := &Printer{
-		queue:        make(chan Event, printerQueue),
+		queue:        make(chan Event, maxQueuedEvents),
 		done:         make(chan struct{}),
 		OutputClosed: make(chan struct{}),
 		Ready:        make(chan struct{}),
@@ -84,7 +84,7 @@ func (p *Printer) Print(e Event) {
 
 // Close waits for the queued events to be written. In case the terminal is stopped (Ctrl-S), it
 // gives up after flushTimeout or when abort is closed.
-func (p *Printer) Close(now <-chan struct{}) {
+func (p *Printer) Close(abort <-chan struct{}) {
 	p.mu.Lock()
 	p.closed = true
 	close(p.queue)
@@ -92,7 +92,7 @@ func (p *Printer) Close(now <-chan struct{}) {
 
 	select {
 	case <-p.done:
-	case <-time.After(printerGrace):
-	case <-now:
+	case <-time.After(flushTimeout):
+	case <-abort:
 	}
 }

@@ -83,7 +83,7 @@ type Status struct {
 
 // ClientAddr returns the address that clients should connect to. It prefers the balancer, falls
 // back to the leader, and returns "" if there is neither.
-func (s Status) API() string {
+func (s Status) ClientAddr() string {
 	if s.Balancer != nil {
 		return s.Balancer.HTTP
 	}

@@ -40,7 +40,7 @@ func (t Text) paint(line string, colour color.Attribute) string {
 
 func eventColour(k EventKind) color.Attribute {
 	switch k {
-	case EventReady, EventLeader, EventMajorityBack:
+	case EventReady, EventLeader, EventMajorityRestored:
 		return color.FgGreen
 	case EventExit, EventNoLeader, EventMajorityLost:
 		return color.FgRed
@@ -82,16 +82,16 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	}
 	table.Flush()
 
-	kept := "kept"
+	retention := "kept"
 	if s.Temporary {
-		kept = "temporary, removed on exit"
+		retention = "temporary, removed on exit"
 	}
-	fmt.Fprintf(b, "\nData and logs: %s (%s)\n\n", s.Dir, kept)
+	fmt.Fprintf(b, "\nData and logs: %s (%s)\n\n", s.Dir, retention)
 	if env := clientEnv(s); env != "" {
 		fmt.Fprintf(b, "For dengine-node kv and the client libraries:\n  export %s\n\n", env)
 	}
 
-	url := "localhost:" + port(s.API())
+	url := "localhost:" + port(s.ClientAddr())
 	curl := "curl "
 	if s.Certs != "" {
 		url = "https://" + url
@@ -130,11 +130,11 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		row("undo that", t.Command+" heal")
 	}
 
-	end := t.Command + " down"
+	stopCommand := t.Command + " down"
 	if !t.Detached {
-		end += "   (or Ctrl-C here)"
+		stopCommand += "   (or Ctrl-C here)"
 	}
-	row("stop the cluster", end)
+	row("stop the cluster", stopCommand)
 	table.Flush()
 	fmt.Fprintln(b)
 }
@@ -146,7 +146,7 @@ func clientEnv(s *Status) string {
 		return ""
 	}
 
-	url := s.API()
+	url := s.ClientAddr()
 	if s.Balancer == nil {
 		var addrs []string
 		for _, n := range s.Nodes {
@@ -176,11 +176,11 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 			lag = strconv.FormatUint(n.Lag, 10)
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-			n.Name, cmp.Or(n.Role, "-"), n.Describe(), lag, n.HTTP, pid(n.PID), uptime(n.Status))
+			n.Name, cmp.Or(n.Role, "-"), n.Describe(), lag, n.HTTP, formatPID(n.PID), formatUptime(n.Status))
 		colours = append(colours, processColour(n.Status, n.Ready && !n.CutOff))
 	}
 	if b := s.Balancer; b != nil {
-		fmt.Fprintf(table, "%s\t%s\t%s\t-\t%s\t%s\t%s\n", b.Name, b.Kind, b.Describe(), b.HTTP, pid(b.PID), uptime(b.Status))
+		fmt.Fprintf(table, "%s\t%s\t%s\t-\t%s\t%s\t%s\n", b.Name, b.Kind, b.Describe(), b.HTTP, formatPID(b.PID), formatUptime(b.Status))
 		colours = append(colours, processColour(b.Status, b.Ready))
 	}
 	table.Flush()
@@ -233,17 +233,17 @@ func processColour(p process.Status, ready bool) color.Attribute {
 // Summary returns a one-line summary of the nodes.
 func (s Status) Summary() string {
 	if s.Quorum.Voters == 0 {
-		running := 0
+		readyCount := 0
 		for _, n := range s.Nodes {
 			if n.Ready {
-				running++
+				readyCount++
 			}
 		}
-		ready := fmt.Sprintf("%d of %d nodes are ready", running, len(s.Nodes))
+		summary := fmt.Sprintf("%d of %d nodes are ready", readyCount, len(s.Nodes))
 		if s.Leader != "" {
-			ready = s.Leader + " is the leader" + InTerm(s.Term) + "; " + ready
+			summary = s.Leader + " is the leader" + InTerm(s.Term) + "; " + summary
 		}
-		return ready
+		return summary
 	}
 
 	leader := "no leader"
@@ -263,7 +263,7 @@ func (s Status) Summary() string {
 }
 
 // formatUptime formats a process's uptime, omitting the seconds once it reaches an hour.
-func uptime(p process.Status) string {
+func formatUptime(p process.Status) string {
 	if p.PID == 0 {
 		return "-"
 	}
@@ -274,7 +274,7 @@ func uptime(p process.Status) string {
 	return strings.TrimSuffix(d.Truncate(time.Minute).String(), "0s")
 }
 
-func pid(n int) string {
+func formatPID(n int) string {
 	if n == 0 {
 		return "-"
 	}

@@ -15,7 +15,7 @@ import (
 
 var noon = time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)
 
-func node(i int, role string) NodeStatus {
+func nodeStatus(i int, role string) NodeStatus {
 	digit := string(rune('0' + i))
 	return NodeStatus{
 		Status: process.Status{
@@ -27,11 +27,11 @@ func node(i int, role string) NodeStatus {
 	}
 }
 
-func status() Status {
+func healthyStatus() Status {
 	return Status{
 		PID: 4000, Started: noon.Add(-time.Hour), At: noon, Ready: true, Dir: "/data", Leader: "n2", Term: 4,
 		Quorum: Quorum{Nodes: 3, Voters: 3, Running: 3, Needed: 2, OK: true},
-		Nodes:  []NodeStatus{node(1, "follower"), node(2, "leader"), node(3, "follower")},
+		Nodes:  []NodeStatus{nodeStatus(1, "follower"), nodeStatus(2, "leader"), nodeStatus(3, "follower")},
 		Balancer: &BalancerStatus{
 			Ready: true,
 			Status: process.Status{
@@ -44,15 +44,15 @@ func status() Status {
 }
 
 // degradedStatus returns a status with one example of each kind of problem.
-func hurt() Status {
-	s := status()
-	end := noon.Add(-time.Second)
+func degradedStatus() Status {
+	s := healthyStatus()
+	exitTime := noon.Add(-time.Second)
 	for i, state := range []process.State{process.StateKilled, process.StatePaused} {
 		n := &s.Nodes[i]
 		n.State, n.Role, n.Term, n.Primary, n.Ready, n.Applied = state, "", 0, false, false, 0
 	}
 	s.Nodes[0].PID, s.Nodes[0].Uptime = 0, 0
-	s.Nodes[0].Ended, s.Nodes[0].Exit = &end, &process.Exit{Code: -1, Signal: "SIGKILL"}
+	s.Nodes[0].Ended, s.Nodes[0].Exit = &exitTime, &process.Exit{Code: -1, Signal: "SIGKILL"}
 	s.Nodes[2].Role, s.Nodes[2].Ready, s.Nodes[2].Lag, s.Nodes[2].Reason = "candidate", false, 3, "no leader is known"
 
 	s.Balancer.State, s.Balancer.PID, s.Balancer.Exit = process.StateExited, 0, &process.Exit{Code: 1}
@@ -62,8 +62,8 @@ func hurt() Status {
 }
 
 // wideStatus returns a status with the widest possible value in each column.
-func wide() Status {
-	s := status()
+func wideStatus() Status {
+	s := healthyStatus()
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
 		n.Role, n.State, n.PID = "candidate", process.StatePaused, 4194304
@@ -77,13 +77,13 @@ func wide() Status {
 
 func TestStatusTable(t *testing.T) {
 	t.Parallel()
-	for name, s := range map[string]Status{"well": status(), "hurt": hurt(), "wide": wide()} {
+	for name, s := range map[string]Status{"well": healthyStatus(), "hurt": degradedStatus(), "wide": wideStatus()} {
 		var b bytes.Buffer
 		if err := (Text{}).WriteStatus(&b, s); err != nil {
 			t.Fatal(err)
 		}
 		golden.Compare(t, "testdata/status-"+name+".golden", b.String())
-		fits(t, b.String())
+		checkLineWidth(t, b.String())
 
 		if name == "wide" {
 			continue
@@ -97,7 +97,7 @@ func TestStatusTable(t *testing.T) {
 }
 
 // checkLineWidth fails the test if any line is wider than 80 columns.
-func fits(t *testing.T, text string) {
+func checkLineWidth(t *testing.T, text string) {
 	t.Helper()
 	for line := range strings.Lines(text) {
 		if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > 80 {
@@ -107,12 +107,12 @@ func fits(t *testing.T, text string) {
 }
 
 // Colours highlight problems without affecting column alignment.
-func TestColours(t *testing.T) {
+func TestColoursPreserveAlignment(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
 	text := Text{Colour: true}
 	for _, err := range []error{
-		text.WriteStatus(&b, hurt()),
+		text.WriteStatus(&b, degradedStatus()),
 		text.WriteEvent(&b, Event{Time: noon, Kind: EventMajorityLost, Message: "the majority is lost"}),
 		text.WriteEvent(&b, Event{Time: noon, Kind: EventStart, Message: "n2 was started"}),
 	} {
@@ -126,15 +126,15 @@ func TestColours(t *testing.T) {
 
 func TestReadyTable(t *testing.T) {
 	t.Parallel()
-	whole, bare := status(), status()
-	bare.Balancer, bare.Temporary = nil, true
+	withBalancer, noBalancer := healthyStatus(), healthyStatus()
+	noBalancer.Balancer, noBalancer.Temporary = nil, true
 
 	for name, tc := range map[string]struct {
 		status  Status
 		command string
 	}{
-		"lb":   {whole, "dengine-up"},
-		"none": {bare, "./bin/dengine-up --port-offset 100"},
+		"lb":   {withBalancer, "dengine-up"},
+		"none": {noBalancer, "./bin/dengine-up --port-offset 100"},
 	} {
 		var b bytes.Buffer
 		e := Event{
@@ -148,11 +148,11 @@ func TestReadyTable(t *testing.T) {
 		}
 
 		golden.Compare(t, "testdata/ready-"+name+".golden", b.String())
-		fits(t, b.String())
+		checkLineWidth(t, b.String())
 	}
 }
 
-func TestEventLines(t *testing.T) {
+func TestWriteEvent(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
 	for _, e := range []Event{
@@ -168,42 +168,42 @@ func TestEventLines(t *testing.T) {
 }
 
 // This covers the load command's output before, during and after a failover.
-func TestLoadLines(t *testing.T) {
+func TestLoadOutputMatchesGoldenFiles(t *testing.T) {
 	t.Parallel()
-	calm := load.Figures{Requests: 1000, P50: 900e3, P99: 2100e3, Worst: load.Request{What: "read", Took: 5e6}, Stall: 6e6}
+	steady := load.Figures{Requests: 1000, P50: 900e3, P99: 2100e3, Worst: load.Request{What: "read", Took: 5e6}, Stall: 6e6}
 	failover := load.Figures{
 		Requests: 990, P50: 900e3, P99: 38e6, Worst: load.Request{What: "write", Took: 41e6, ID: "9f3ac04bd2e1f00a"}, Stall: 40e6,
 	}
-	broken := load.Figures{
+	outage := load.Figures{
 		Requests: 12, Errors: 5, Reasons: map[string]int{"write: 503 no_leader not-applied": 4, "read: 503 no_leader": 1},
 		P50: 900e3, P99: 10e9, Worst: load.Request{What: "write", Took: 10e9, Failed: "503 no_leader not-applied"}, Stall: 1e9,
 	}
 
-	before, after := status(), status()
+	before, after := healthyStatus(), healthyStatus()
 	after.Leader, after.Term = "n3", 5
 	after.Nodes[1].State, after.Nodes[1].PID = process.StateKilled, 0
 	after.Nodes[1].Exit = &process.Exit{Code: -1, Signal: "SIGKILL"}
 
-	total, wrong := failover, broken
-	total.Writes, total.Acked, wrong.Writes, wrong.Acked, wrong.Lost = 500, 500, 12, 7, 2
+	total, inconsistent := failover, outage
+	total.Writes, total.Acked, inconsistent.Writes, inconsistent.Acked, inconsistent.Lost = 500, 500, 12, 7, 2
 	path := load.Figures{
 		Requests: 100, Errors: 1, Reasons: map[string]int{"GET: status 200": 99, "GET: status 503": 1},
 		P50: 900e3, P99: 2100e3, Worst: load.Request{What: "GET", Took: 5e6}, Stall: 6e6,
 	}
 
 	var b, raw bytes.Buffer
-	b.WriteString(LoadHead)
+	b.WriteString(LoadHeader)
 	for _, err := range []error{
-		Text{}.WriteLoad(&b, noon, calm, Changes(before, before)),
+		Text{}.WriteLoad(&b, noon, steady, Changes(before, before)),
 		Text{}.WriteLoad(&b, noon, failover, Changes(before, after)),
-		Text{}.WriteLoad(&b, noon, broken, nil),
+		Text{}.WriteLoad(&b, noon, outage, nil),
 		Text{}.WriteLoad(&b, noon, path, nil),
 		Text{}.WriteLoadTotal(&b, 30*time.Second, path),
 		Text{}.WriteLoadTotal(&b, 30*time.Second, total),
-		Text{}.WriteLoadTotal(&b, 30*time.Second, wrong),
-		WriteDemo(&b, []DemoColumn{{"dengine-lb", total}, {"HAProxy", wrong}}),
+		Text{}.WriteLoadTotal(&b, 30*time.Second, inconsistent),
+		WriteDemo(&b, []DemoColumn{{"dengine-lb", total}, {"HAProxy", inconsistent}}),
 		EncodeLoad(&raw, noon, 0, failover, Changes(before, after)),
-		EncodeLoad(&raw, noon, 30*time.Second, wrong, nil),
+		EncodeLoad(&raw, noon, 30*time.Second, inconsistent, nil),
 	} {
 		if err != nil {
 			t.Fatal(err)
@@ -211,6 +211,6 @@ func TestLoadLines(t *testing.T) {
 	}
 
 	golden.Compare(t, "testdata/load.golden", b.String())
-	fits(t, b.String())
+	checkLineWidth(t, b.String())
 	golden.Compare(t, "testdata/load.json", raw.String())
 }

@@ -20,9 +20,9 @@ import (
 
 // --node-cmd can run an ordinary web application. Signals must reach it even through a wrapper, as
 // when npm starts node.
-func TestWebApplications(t *testing.T) {
+func TestNodeCommandRunsWebApplication(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) {
+	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.Nodes = 2
 		cfg.NodeCommand = "LEADER_PATH=/primary sh -c '" + os.Args[0] + " web $PORT & wait'"
 	})
@@ -42,7 +42,7 @@ func TestWebApplications(t *testing.T) {
 	}
 
 	// servedBy sends a request to addr and returns the PID of the process that handled it.
-	serving := func(addr string) int {
+	servedBy := func(addr string) int {
 		t.Helper()
 		resp, err := http.Get("http://" + addr)
 		if err != nil {
@@ -56,21 +56,21 @@ func TestWebApplications(t *testing.T) {
 		}
 		return pid
 	}
-	front, second := s.Balancer.HTTP, serving(s.Nodes[1].HTTP)
-	if second == s.Nodes[1].PID {
-		t.Errorf("n2's application has the same PID as its wrapper (%d), want a separate process", second)
+	lbAddr, n2PID := s.Balancer.HTTP, servedBy(s.Nodes[1].HTTP)
+	if n2PID == s.Nodes[1].PID {
+		t.Errorf("n2's application has the same PID as its wrapper (%d), want a separate process", n2PID)
 	}
 
 	c.do("kill", "n1")
 	for range 4 {
-		if pid := serving(front); pid != second {
-			t.Errorf("request after killing n1 was served by pid %d, want %d (n2)", pid, second)
+		if pid := servedBy(lbAddr); pid != n2PID {
+			t.Errorf("request after killing n1 was served by pid %d, want %d (n2)", pid, n2PID)
 		}
 	}
 
 	c.do("start", "n1")
-	pid := serving(s.Nodes[0].HTTP)
-	harness.Until(t, "the balancer sends requests to n1 again", func() bool { return serving(front) == pid })
+	pid := servedBy(s.Nodes[0].HTTP)
+	harness.Until(t, "the balancer sends requests to n1 again", func() bool { return servedBy(lbAddr) == pid })
 
 	var out bytes.Buffer
 	l := launcher.DefaultLoadConfig()
@@ -91,24 +91,24 @@ func TestWebApplications(t *testing.T) {
 	}
 
 	c.do("start", "n1")
-	c.refused("add", "n3", "add requires dengine nodes", "--nodes")
+	c.wantRejected("add", "n3", "add requires dengine nodes", "--nodes")
 }
 
 // --primary-path lets both the launcher and the balancer find the leader of a third-party service.
-func TestPrimaryPath(t *testing.T) {
+func TestPrimaryPathRoutesWritesToLeader(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) {
+	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.Nodes = 2
 		cfg.NodeCommand = os.Args[0] + " web $PORT"
 		cfg.PrimaryPath = "/leads"
 	})
 
-	s := c.led()
+	s := c.waitForLeader()
 	if s.Leader != "n2" {
 		t.Errorf("leader = %q, want n2", s.Leader)
 	}
 
-	client := noretry.Client{Addr: s.Balancer.HTTP, Timeout: deadline}
+	client := noretry.Client{Addr: s.Balancer.HTTP, Timeout: testTimeout}
 	defer client.Close()
 	for range 4 {
 		r, err := client.Do(http.MethodPost, "/", nil)
@@ -123,36 +123,36 @@ func TestPrimaryPath(t *testing.T) {
 
 // If the program does not serve /primary, startup fails immediately instead of waiting for the
 // --wait timeout.
-func TestProgramWithoutPrimaryPath(t *testing.T) {
+func TestMissingPrimaryPathFailsFast(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	cfg.Nodes = 2
 	cfg.NodeCommand = os.Args[0] + " web $PORT"
 
-	err := run(t, cfg).waitEnd()
+	err := launch(t, cfg).wait()
 	want := "n1 is failing its health check: /primary returned 404: the leader must"
 	if err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("Run = %v, want an error that starts with %q", err, want)
 	}
-	gone(t, cfg, nil)
+	wantCleanedUp(t, cfg, nil)
 }
 
 func TestPrimaryPathIsRejectedForNodes(t *testing.T) {
 	t.Parallel()
-	cfg := config(t)
+	cfg := newConfig(t)
 	cfg.Nodes = 1
 	cfg.NodeCommand = harness.NodeCommand(t)
 	cfg.PrimaryPath = "/primary"
 
-	err := run(t, cfg).waitEnd()
+	err := launch(t, cfg).wait()
 	if want := "remove --primary-path"; err == nil || !strings.HasSuffix(err.Error(), want) {
 		t.Errorf("Run = %v, want an error that ends with %q", err, want)
 	}
 }
 
-func TestProgramsWithALeader(t *testing.T) {
+func TestNodeCommandSupportsFailoverAndMembershipChanges(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) {
+	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.NodeCommand = harness.NodeCommand(t)
 	})
 
@@ -166,7 +166,7 @@ func TestProgramsWithALeader(t *testing.T) {
 
 	before := c.leader()
 	c.do("kill", "leader")
-	wantLeaderChange(t, c.event(0, report.EventLeader), before)
+	wantLeaderChange(t, c.waitForEvent(0, report.EventLeader), before)
 
 	c.do("replace", before)
 	c.do("add", "n4")
@@ -175,20 +175,20 @@ func TestProgramsWithALeader(t *testing.T) {
 
 // An application that calls node.Main behaves like dengine-node without any placeholders in its
 // command.
-func TestProgramsOnNodeMain(t *testing.T) {
+func TestEmbeddedNodeNeedsNoPlaceholders(t *testing.T) {
 	t.Parallel()
 	command := serviceEnv + "=1 " + os.Args[0] + " -v --greeting hello"
-	c := up(t, func(cfg *launcher.Config) {
+	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.Nodes = 1
 		cfg.NodeCommand = command
 	})
 
-	s := c.led()
+	s := c.waitForLeader()
 	if n := s.Nodes[0]; n.Health == n.HTTP {
 		t.Errorf("health checks use the HTTP address %s, want a dedicated port", n.HTTP)
 	}
 
-	client := noretry.Client{Addr: s.API(), Timeout: deadline}
+	client := noretry.Client{Addr: s.ClientAddr(), Timeout: testTimeout}
 	defer client.Close()
 	if r, err := client.Do(http.MethodPost, "/greet", nil); err != nil {
 		t.Errorf("POST /greet: %v", err)
@@ -204,14 +204,14 @@ func TestProgramsOnNodeMain(t *testing.T) {
 	if err := os.WriteFile(backup, []byte(`{"key":"a","value":"b"}`+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c = up(t, func(cfg *launcher.Config) {
+	c = startCluster(t, func(cfg *launcher.Config) {
 		cfg.Nodes = 1
 		cfg.NodeCommand = command
 		cfg.NodeArgs = []string{"--kv-api"}
 		cfg.Restore = backup
 	})
 
-	restored := noretry.Client{Addr: c.led().API(), Timeout: deadline}
+	restored := noretry.Client{Addr: c.waitForLeader().ClientAddr(), Timeout: testTimeout}
 	defer restored.Close()
 	r, err := restored.Do(http.MethodGet, "/kv/a?raw", nil)
 	if err != nil {

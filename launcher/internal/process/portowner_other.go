@@ -4,4 +4,4 @@ package process
 
 // portOwners returns nil, because finding a port's owner on this platform would require an external
 // tool.
-func holders() map[string]string { return nil }
+func portOwners() map[string]string { return nil }

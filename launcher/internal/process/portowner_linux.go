@@ -9,17 +9,17 @@ import (
 )
 
 // tcpListen is how /proc/net/tcp encodes the LISTEN state.
-const listening = "0A"
+const tcpListen = "0A"
 
 // portOwners maps each listening TCP port to a description of its owner, such as "used by nginx
 // (pid 812)". Other users' processes are only visible to root.
-func holders() map[string]string {
+func portOwners() map[string]string {
 	ports := make(map[string]string) // keyed by the socket's link target in /proc/PID/fd
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
 		text, _ := os.ReadFile(table) // IPv6 may be disabled
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
-			if len(fields) < 10 || fields[3] != listening {
+			if len(fields) < 10 || fields[3] != tcpListen {
 				continue
 			}
 			_, hex, _ := strings.Cut(fields[1], ":")

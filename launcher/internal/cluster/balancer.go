@@ -24,8 +24,8 @@ const (
 
 // waitForBalancer polls path on the balancer's admin port until it returns 200. It does nothing if
 // there is no balancer.
-func (c *Cluster) awaitBalancer(ctx context.Context, path string) error {
-	p, _ := c.current()
+func (c *Cluster) waitForBalancer(ctx context.Context, path string) error {
+	p, _ := c.snapshot()
 	if p.Balancer == nil {
 		return nil
 	}
@@ -69,7 +69,7 @@ func (c *Cluster) checkBalancer(ctx context.Context, p plan.Plan, path string) e
 // could still be hung, draining or without a leader, so we query it, which can block for up to
 // requestTimeout.
 func (c *Cluster) balancerStatus() *report.BalancerStatus {
-	p, children := c.current()
+	p, children := c.snapshot()
 	b := p.Balancer
 	if b == nil {
 		return nil
@@ -93,21 +93,21 @@ func (c *Cluster) balancerStatus() *report.BalancerStatus {
 
 // retry calls fn until it succeeds. If ctx is done first, it returns the context's cause joined
 // with fn's last error.
-func retry(ctx context.Context, try func() error) error {
-	var last error
+func retry(ctx context.Context, fn func() error) error {
+	var lastErr error
 	for {
-		err := try()
+		err := fn()
 		if err == nil {
 			return nil
 		}
-		if ctx.Err() == nil || last == nil {
-			last = err
+		if ctx.Err() == nil || lastErr == nil {
+			lastErr = err
 		}
 
 		select {
 		case <-time.After(retryInterval):
 		case <-ctx.Done():
-			return errors.Join(context.Cause(ctx), last)
+			return errors.Join(context.Cause(ctx), lastErr)
 		}
 	}
 }

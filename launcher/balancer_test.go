@@ -17,14 +17,14 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestHAProxyInFront(t *testing.T) {
+func TestHAProxyServesWritesAfterFailover(t *testing.T) {
 	t.Parallel()
 	haproxy, err := harness.Find("haproxy")
 	if err != nil {
 		harness.Skip(t, err)
 	}
 
-	c := up(t, func(cfg *launcher.Config) { cfg.Balancer = "haproxy" })
+	c := startCluster(t, func(cfg *launcher.Config) { cfg.Balancer = "haproxy" })
 	s := c.status()
 	if s.Balancer.Kind != "haproxy" {
 		t.Errorf("balancer kind = %q, want haproxy", s.Balancer.Kind)
@@ -58,26 +58,26 @@ func TestHAProxyInFront(t *testing.T) {
 
 	c.do("restart", "lb")
 	c.cancel()
-	if err := c.waitEnd(); err != nil {
+	if err := c.wait(); err != nil {
 		t.Error(err)
 	}
-	gone(t, c.cfg, pids(s))
+	wantCleanedUp(t, c.cfg, pids(s))
 }
 
-func TestNoBalancer(t *testing.T) {
+func TestClusterRunsWithoutBalancer(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) { cfg.Balancer, cfg.LBBin = "none", "" })
-	if s := c.led(); s.Balancer != nil {
+	c := startCluster(t, func(cfg *launcher.Config) { cfg.Balancer, cfg.LBBin = "none", "" })
+	if s := c.waitForLeader(); s.Balancer != nil {
 		t.Errorf("balancer status = %+v, want nil", s.Balancer)
 	}
-	c.refused("kill", "lb", `unknown process "lb"`)
+	c.wantRejected("kill", "lb", `unknown process "lb"`)
 }
 
 // Clients only connect through the balancer, so status and wait must fail while it is unavailable.
-func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
+func TestStatusAndWaitFailWhileBalancerIsUnavailable(t *testing.T) {
 	t.Parallel()
-	c := up(t, func(cfg *launcher.Config) { cfg.Nodes = 1 })
-	fails := func(reason string) {
+	c := startCluster(t, func(cfg *launcher.Config) { cfg.Nodes = 1 })
+	wantUnavailable := func(reason string) {
 		t.Helper()
 		var out bytes.Buffer
 		err := launcher.Status(t.Context(), c.cfg, &out)
@@ -91,15 +91,15 @@ func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
 	}
 
 	c.do("kill", "lb")
-	fails("its state is killed")
+	wantUnavailable("its state is killed")
 	c.do("start", "lb")
 
 	balancer := c.status().Balancer
 	_ = syscall.Kill(balancer.PID, syscall.SIGSTOP) // pause it without telling the launcher
 	harness.Until(t, "the balancer is paused", func() bool { return process.IsStopped(balancer.PID) })
-	fails("did not respond")
+	wantUnavailable("did not respond")
 	_ = syscall.Kill(balancer.PID, syscall.SIGCONT)
-	if err := launcher.Wait(t.Context(), c.cfg, io.Discard, deadline); err != nil {
+	if err := launcher.Wait(t.Context(), c.cfg, io.Discard, testTimeout); err != nil {
 		t.Errorf("Wait after resuming the balancer: %v", err)
 	}
 
@@ -108,5 +108,5 @@ func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
 		t.Fatal(err)
 	}
 	resp.Body.Close()
-	fails("draining")
+	wantUnavailable("draining")
 }
