@@ -132,7 +132,7 @@ func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *chi
 		started, err := c.startChild(ctx, ch, "started")
 		return stopped + "\n" + started, err
 	}
-	return c.pause(ch, run, action == "pause")
+	return c.setPaused(ch, run, action == "pause")
 }
 
 // startSeveral starts the processes in target, which is "all" or a comma-separated list of names.
@@ -220,7 +220,7 @@ func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 }
 
 // setPaused pauses or resumes a process.
-func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error) {
+func (c *Cluster) setPaused(ch *child, run *process.Run, pause bool) (string, error) {
 	switch paused := run.Paused(); {
 	case pause && paused:
 		return "", reject("paused", "%s is already paused; resume it with: %s resume %s", ch.Name, c.cfg.Command, ch.Name)

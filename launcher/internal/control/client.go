@@ -71,7 +71,7 @@ func (c *Client) IsRunning() bool { return isListening(c.socket) }
 // call sends a request and decodes the JSON response into result. If the status is not 200, it
 // returns the server's message as an error.
 func (c *Client) call(ctx context.Context, method, path string, result any) error {
-	if pid := pid(c.socket); process.IsStopped(pid) {
+	if pid := parsePID(c.socket); process.IsStopped(pid) {
 		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond; "+
 			"resume it with \"bg\" in its terminal, or with: kill -CONT %d",
 			pid, pid)

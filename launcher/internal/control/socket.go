@@ -35,7 +35,7 @@ func portsKey(offset int) string {
 }
 
 // parsePID extracts the owner's PID from a socket's name.
-func pid(socket string) int {
+func parsePID(socket string) int {
 	pid, _ := strconv.Atoi(strings.TrimPrefix(filepath.Ext(socket), "."))
 	return pid
 }
@@ -83,7 +83,7 @@ func liveSockets(uid int, pattern string) []string {
 		if isListening(path) {
 			return false
 		}
-		if errors.Is(syscall.Kill(pid(path), 0), syscall.ESRCH) {
+		if errors.Is(syscall.Kill(parsePID(path), 0), syscall.ESRCH) {
 			_ = os.Remove(path)
 		}
 		return true

@@ -77,7 +77,7 @@ func wideStatus() Status {
 
 func TestStatusTable(t *testing.T) {
 	t.Parallel()
-	for name, s := range map[string]Status{"well": healthyStatus(), "hurt": degradedStatus(), "wide": wideStatus()} {
+	for name, s := range map[string]Status{"healthy": healthyStatus(), "degraded": degradedStatus(), "wide": wideStatus()} {
 		var b bytes.Buffer
 		if err := (Text{}).WriteStatus(&b, s); err != nil {
 			t.Fatal(err)
