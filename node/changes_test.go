@@ -15,6 +15,7 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 	n, _ := alone(t, node.Config{}, func(*node.Node) {})
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Patience)
 	defer cancel()
+
 	steps := []struct {
 		want string
 		then func(*node.Tx)
@@ -24,6 +25,7 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 		{"[{p/a  true}]", func(tx *node.Tx) { tx.Add("p/b", 1) }},
 		{"[{p/b 2 false}]", nil},
 	}
+
 	errDone := errors.New("all steps are done")
 	since := ""
 	err := n.Watch(ctx, func(tx *node.Tx) error {
@@ -35,6 +37,7 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 		if step.then == nil {
 			return errDone
 		}
+
 		since = next
 		steps = steps[1:]
 		return n.Update(ctx, func(tx *node.Tx) error {
@@ -49,11 +52,12 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 	if !errors.Is(err, errDone) {
 		t.Fatal(err)
 	}
+
 	err = n.View(ctx, func(tx *node.Tx) error {
 		_, _, err := tx.Changes("q", since)
 		return err
 	})
 	if !errors.Is(err, node.ErrTooOld) {
-		t.Errorf("the position of another prefix: error = %v, want ErrTooOld", err)
+		t.Errorf("Changes with another prefix's position = %v, want ErrTooOld", err)
 	}
 }

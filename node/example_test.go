@@ -16,11 +16,13 @@ func open() (n *node.Node, stop func()) {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	members := []node.Member{{ID: "n1", Raft: "127.0.0.1:7391"}}
 	n, err = node.Open(node.Config{ID: "n1", DataDir: dir, InitialCluster: members}, nil)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	return n, func() {
 		if err := errors.Join(n.Close(), os.RemoveAll(dir)); err != nil {
 			log.Fatal(err)
@@ -31,6 +33,7 @@ func open() (n *node.Node, stop func()) {
 func ExampleNode_Update() {
 	n, stop := open() // calls node.Open
 	defer stop()
+
 	for _, guest := range []string{"ada", "bob"} {
 		err := n.Update(context.Background(), func(tx *node.Tx) error {
 			if owner, isTaken := tx.Get("seat/1"); isTaken {
@@ -51,12 +54,14 @@ func ExampleNode_Update() {
 func ExampleNode_WhileLeading() {
 	n, stop := open()
 	defer stop()
+
 	n.WhileLeading(func(ctx context.Context) error {
 		return n.Update(ctx, func(tx *node.Tx) error { // if this fails, the task is restarted
 			tx.Put("job/1", "clean up")
 			return nil
 		})
 	})
+
 	var taken string
 	err := n.Update(context.Background(), func(tx *node.Tx) error {
 		for key, job := range tx.Scan("job/", "") {
@@ -75,6 +80,7 @@ func ExampleNode_Watch() {
 	defer stop()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	colours := make(chan string)
 	go n.Watch(ctx, func(tx *node.Tx) error {
 		colour, _ := tx.Get("colour")
@@ -82,6 +88,7 @@ func ExampleNode_Watch() {
 		return nil
 	})
 	fmt.Printf("%q\n", <-colours)
+
 	err := n.Update(ctx, func(tx *node.Tx) error {
 		tx.Put("colour", "blue")
 		return nil

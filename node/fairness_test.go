@@ -21,17 +21,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// A transaction that takes 10 ms commits, although writes that read nothing change its key all the time.
+// A slow transaction eventually commits, even though blind writes keep changing the key it reads.
 func TestTransactionBesideBlindWrites(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
-		t.Skip("the test writes at full speed")
+		t.Skip("skipping load test in short mode")
 	}
+
 	c := nodetest.Start(t, func(*node.Node) {})
 	ctx, stop := context.WithCancel(t.Context())
 	var writers sync.WaitGroup
 	defer writers.Wait()
 	defer stop()
+
 	var added atomic.Int64
 	progress := make(chan struct{})
 	for i := range 6 {
@@ -50,22 +52,26 @@ func TestTransactionBesideBlindWrites(t *testing.T) {
 		})
 	}
 	<-progress
+
 	collected := 0
 	for _, n := range c.Nodes {
 		count := 0
 		collect := func(tx *node.Tx) error {
 			text, _ := tx.Get("visits")
 			count, _ = strconv.Atoi(text)
-			select { // the run ends when a write has overtaken it, or when the writes are held
+			// Stall until a write conflicts with this run. The timeout fires if writes are being
+			// held.
+			select {
 			case <-progress:
 			case <-time.After(50 * time.Millisecond):
 			}
 			tx.Delete("visits")
 			return nil
 		}
-		harness.Eventually(t, "a commit at "+n.Name(), func() error { return n.Update(ctx, collect) })
+		harness.Eventually(t, "a commit on "+n.Name(), func() error { return n.Update(ctx, collect) })
 		collected += count
 	}
+
 	stop()
 	writers.Wait()
 	rest, _ := strconv.Atoi(ask(t, "GET", c.URL+"/kv/visits?raw").Body)
@@ -74,7 +80,8 @@ func TestTransactionBesideBlindWrites(t *testing.T) {
 	}
 }
 
-// addOne counts a visit: at a node for the first three writers, and through the balancer for the others.
+// addVisit increments the visit counter. The first three writers call a node directly, and the rest
+// go through the balancer.
 func addOne(c *nodetest.Cluster, writer int) error {
 	if writer < len(c.Nodes) {
 		return c.Nodes[writer].Update(context.Background(), func(tx *node.Tx) error {
@@ -82,6 +89,7 @@ func addOne(c *nodetest.Cluster, writer int) error {
 			return nil
 		})
 	}
+
 	a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
 	if err == nil && a.Status != http.StatusOK {
 		return fmt.Errorf("add through the balancer: %+v", a)
@@ -89,8 +97,8 @@ func addOne(c *nodetest.Cluster, writer int) error {
 	return err
 }
 
-// behindBalancer starts one node and a balancer, and returns the URLs of the balancer and of the node's
-// health port.
+// startWithBalancer starts a single node behind a balancer. It returns the URLs of the balancer and
+// the node's health port.
 func behindBalancer(t *testing.T, setup func(*node.Node)) (front, health string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 3)
@@ -100,10 +108,11 @@ func behindBalancer(t *testing.T, setup func(*node.Node)) (front, health string)
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { n.Close() })
+
 	return startBalancer(t, m), "http://" + m.Health
 }
 
-// startBalancer starts a balancer in front of nodes, and returns its URL.
+// startBalancer starts a balancer in front of the given nodes and returns its URL.
 func startBalancer(t *testing.T, members ...node.Member) string {
 	t.Helper()
 	cfg := lb.DefaultConfig()
@@ -114,17 +123,20 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 	for _, m := range members {
 		cfg.Backends = append(cfg.Backends, lb.Backend{ID: m.ID, HTTP: m.HTTP, Health: m.Health})
 	}
+
 	balancer, err := lb.New(cfg, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan error)
 	go func() { ended <- balancer.Run(t.Context()) }()
 	t.Cleanup(func() { <-ended })
 	return "http://" + balancer.Addr()
 }
 
-// Without the balancer's report, a response would stay for a minute.
+// A stored response is freed once the balancer reports that it was delivered, instead of being
+// retained for a minute.
 func TestDeliveredResponsesAreFreed(t *testing.T) {
 	t.Parallel()
 	front, health := behindBalancer(t, func(n *node.Node) {
@@ -139,18 +151,20 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	for i := range 200 {
 		checks = append(checks, fmt.Sprintf(`{"key":"missing/%d","exists":true}`, i))
 	}
+
 	for path, body := range map[string]string{
 		"/long":   "",
 		"/kv/txn": `{"if":[` + strings.Join(checks, ",") + `],"then":[{"delete":"a"}]}`,
 	} {
-		// The first attempt may precede the log entry that lets the cluster free responses.
-		harness.Eventually(t, "room after "+path, func() error {
+		// Retry, because the first request may arrive before the log entry that enables freeing
+		// responses.
+		harness.Eventually(t, "the node to free the response to "+path, func() error {
 			a, err := harness.Ask(http.DefaultClient, "POST", front+path, body)
 			if err != nil || len(a.Body) < 1000 {
 				return fmt.Errorf("got %+v, %v, want a long response", a, err)
 			}
 			if !harness.Within(10*time.Second, hasRoom) {
-				return errors.New("the response is still kept")
+				return errors.New("the response is still stored")
 			}
 			return nil
 		})
@@ -163,7 +177,7 @@ func TestRetryOfAForm(t *testing.T) {
 	post := func(item string) harness.Answer {
 		var body bytes.Buffer
 		form := multipart.NewWriter(&body) // chooses a random boundary
-		_ = form.WriteField("item", item)  // a buffer never fails
+		_ = form.WriteField("item", item)  // writing to a buffer cannot fail
 		_ = form.Close()
 		a, err := harness.Ask(http.DefaultClient, "POST", url+"/count", body.String(),
 			"Content-Type: "+form.FormDataContentType(), "Idempotency-Key: order-1")
@@ -172,6 +186,7 @@ func TestRetryOfAForm(t *testing.T) {
 		}
 		return a
 	}
+
 	post("book")
 	if a := post("book"); a.Body != "1" || a.Header.Get("Idempotency-Replayed") != "true" {
 		t.Errorf("the same form: got %+v, want the first response", a)

@@ -18,11 +18,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// comparedHandler is a handler that returns what it has seen, such as the errors of its writes.
+// A probeHandler is an HTTP handler that returns what it observed, such as write errors.
 type comparedHandler func(w http.ResponseWriter, r *http.Request) (seen any)
 
-// writing returns a handler that sets a status and headers, and writes parts of these sizes. The
-// size 0 stands for Flush.
+// writeChunks returns a handler that sets the status and headers, then writes chunks of the given
+// sizes. A size of 0 flushes instead.
 func writing(status int, header http.Header, sizes ...int) comparedHandler {
 	return func(w http.ResponseWriter, r *http.Request) any {
 		for name, values := range header {
@@ -31,12 +31,13 @@ func writing(status int, header http.Header, sizes ...int) comparedHandler {
 		w.WriteHeader(status)
 		w.Header().Set("Too-Late", "1")
 		w.Header().Set("Content-Length", "1")
+
 		var results []any
 		for _, size := range sizes {
 			if size == 0 {
 				results = append(results, http.NewResponseController(w).Flush())
 				if r.Method == http.MethodHead || status != 200 {
-					break // the response has ended: a documented difference
+					break // a node ends the response here, which is a documented difference
 				}
 				continue
 			}
@@ -47,7 +48,7 @@ func writing(status int, header http.Header, sizes ...int) comparedHandler {
 	}
 }
 
-// comparedHandlers returns the handlers that are compared, by their paths.
+// probeHandlers returns the handlers to run on both servers, keyed by path.
 func comparedHandlers() map[string]comparedHandler {
 	all := map[string]comparedHandler{
 		"/empty":         func(http.ResponseWriter, *http.Request) any { return nil },
@@ -91,6 +92,7 @@ func comparedHandlers() map[string]comparedHandler {
 			return []any{control.SetWriteDeadline(time.Unix(1, 0)), control.SetWriteDeadline(time.Time{}), writing(200, nil, 5, 0)(w, r)}
 		},
 	}
+
 	for _, status := range []int{200, 204, 304} {
 		for _, length := range []string{"", "0", "10", "40000"} {
 			for _, sizes := range [][]int{{}, {10}, {5, 6, 5}, {10, 1}, {5, 0, 5}, {10, 0, 1}, {40_000}, {20_000, 20_000, 1}, {30_000, 30_000}} {
@@ -106,8 +108,8 @@ func comparedHandlers() map[string]comparedHandler {
 	return all
 }
 
-// underBothServers serves handlers with net/http and with a node, and returns their addresses. Each
-// call of a handler sends what it has seen to the channel.
+// startBothServers serves the handlers from a net/http server and from a node, and returns the two
+// addresses in that order. Each handler's result is sent on seen.
 func underBothServers(t *testing.T, handlers map[string]comparedHandler) (addrs [2]string, seen chan string) {
 	seen = make(chan string, 1)
 	mux := http.NewServeMux()
@@ -118,15 +120,17 @@ func underBothServers(t *testing.T, handlers map[string]comparedHandler) (addrs 
 			result = h(w, r)
 		})
 	}
+
 	reference := httptest.NewUnstartedServer(mux)
 	reference.Config.ErrorLog = zap.NewStdLog(zap.NewNop())
 	reference.Start()
 	t.Cleanup(reference.Close)
+
 	_, url := alone(t, node.Config{}, func(n *node.Node) { n.Handle("/", mux) })
 	return [2]string{reference.Listener.Addr().String(), strings.TrimPrefix(url, "http://")}, seen
 }
 
-// sendRaw opens a connection, and sends bytes over it.
+// sendRaw connects to addr and writes request verbatim.
 func sendRaw(t *testing.T, addr, request string) (net.Conn, *bufio.Reader) {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
@@ -134,18 +138,20 @@ func sendRaw(t *testing.T, addr, request string) (net.Conn, *bufio.Reader) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+
 	c.SetDeadline(time.Now().Add(harness.Patience))
 	io.WriteString(c, request)
 	return c, bufio.NewReader(c)
 }
 
-// describeResponse reads a response, and returns all that its client can rely on. A server is free
-// to choose the framing, and to add the length of a body.
+// describeResponse reads a response and summarises the parts that a client can rely on. It ignores
+// the framing and any Content-Length that the server added, since those are up to the server.
 func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 	resp, err := http.ReadResponse(in, &http.Request{Method: method})
 	if err != nil {
 		return err.Error()
 	}
+
 	for name := range resp.Header {
 		if name == "Date" || name == "Connection" || strings.HasPrefix(name, "Dengine-") || (name == "Content-Length" && !hasLength) {
 			delete(resp.Header, name)
@@ -154,6 +160,7 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 	if codings := resp.Header["Content-Encoding"]; codings != nil {
 		resp.Header.Set("Content-Encoding", strings.Join(codings, ", "))
 	}
+
 	if resp.StatusCode < 200 {
 		return fmt.Sprint(resp.StatusCode, resp.Header, describeResponse(in, method, hasLength))
 	}
@@ -161,12 +168,13 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 	return fmt.Sprint(resp.StatusCode, resp.Header, n, err, resp.Close)
 }
 
-// The same handlers run under net/http and in a node. Handler and client see the same under both.
-// docs/guides/go-service.md lists the differences that remain.
+// Neither a handler nor its client should be able to tell a node from net/http, apart from the
+// differences listed in docs/guides/go-service.md.
 func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
 	t.Parallel()
 	handlers := comparedHandlers()
 	addrs, seen := underBothServers(t, handlers)
+
 	for path := range handlers {
 		for _, request := range []string{
 			"GET %s?a=%%20 HTTP/1.1\r\nHost: x\r\na: 1\r\nA: 2\r\n\r\n",
@@ -177,6 +185,7 @@ func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
 			if (path == "/hints" || path == "/abort") && strings.Contains(request, "HTTP/1.0") {
 				continue // a documented difference
 			}
+
 			request = fmt.Sprintf(request, path)
 			method, _, _ := strings.Cut(request, " ")
 			hasLength := path == "/file" || (strings.HasPrefix(path, "/200/length=") && !strings.Contains(path, "=/"))
@@ -186,14 +195,15 @@ func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
 				results[i] = describeResponse(in, method, hasLength) + "; the handler saw " + <-seen
 				c.Close()
 			}
+
 			if results[0] != results[1] {
-				t.Errorf("%q:\nnet/http: %s\nnode:     %s", request, results[0], results[1])
+				t.Errorf("results differ for request %q:\nnet/http: %s\nnode:     %s", request, results[0], results[1])
 			}
 		}
 	}
 }
 
-// Both servers give a handler the same control of its connection.
+// Full duplex, deadlines, hijacking and CloseNotify work as they do in net/http.
 func TestRoutesControlTheirConnection(t *testing.T) {
 	t.Parallel()
 	addrs, seen := underBothServers(t, map[string]comparedHandler{
@@ -234,11 +244,12 @@ func TestRoutesControlTheirConnection(t *testing.T) {
 			return <-closed
 		},
 	})
+
 	const chunked = " HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 	const plain = " HTTP/1.1\r\nHost: x\r\n\r\n"
 	for _, addr := range addrs {
 		for _, c := range []struct {
-			turns []string // what the client sends, and a line that it then waits for
+			turns []string // alternates between data to send and a line to wait for
 			want  string
 		}{
 			{[]string{"POST /echo" + chunked + "2\r\na\n\r\n", "a", "2\r\nb\n\r\n", "b", "0\r\n\r\n", "0"}, "<nil>"},
@@ -252,23 +263,26 @@ func TestRoutesControlTheirConnection(t *testing.T) {
 				io.WriteString(conn, c.turns[i])
 				for lines.Text() != c.turns[i+1] {
 					if !lines.Scan() {
-						t.Fatalf("%s, %q: the line %q is missing: %v", addr, c.turns[0], c.turns[i+1], lines.Err())
+						t.Fatalf("%s, %q: never received line %q: %v", addr, c.turns[0], c.turns[i+1], lines.Err())
 					}
 				}
 			}
+
 			conn.Close()
 			if got := <-seen; got != c.want {
 				t.Errorf("%s, %q: the handler saw %s, want %s", addr, c.turns[0], got, c.want)
 			}
 		}
+
 		sendRaw(t, addr, "GET /write-deadline"+plain)
 		if got := <-seen; got != "true" {
-			t.Errorf("%s: a write to a client that reads nothing has not reached its deadline", addr)
+			t.Errorf("%s: write to a stalled client did not fail with ErrDeadlineExceeded", addr)
 		}
 	}
 }
 
-// A transactional route keeps its Content-Length too. It commits nothing with an incomplete response.
+// A transactional route also honours the handler's Content-Length. Nothing is committed if the body
+// does not match it.
 func TestLengthOfTransactionalResponses(t *testing.T) {
 	t.Parallel()
 	_, url := alone(t, node.Config{}, func(n *node.Node) {
@@ -277,22 +291,24 @@ func TestLengthOfTransactionalResponses(t *testing.T) {
 				tx.Put("text", r.PathValue("text"))
 			}
 			kept, _ := tx.Get("text")
-			w.Header().Set("Kept", kept)
+			w.Header().Set("Stored", kept)
 			w.Header().Set("Content-Length", "3")
 			io.WriteString(w, r.PathValue("text"))
 		})
 	})
+
 	for text, want := range map[string]int{"abc": 200, "ab": 500, "abcd": 500} {
 		if a := ask(t, "POST", url+"/"+text); a.Status != want {
 			t.Errorf("a body of %q: got %+v, want status %d", text, a, want)
 		}
 	}
-	if a := ask(t, "HEAD", url+"/a"); a.Header.Get("Content-Length") != "3" || a.Header.Get("Kept") != "abc" {
+
+	if a := ask(t, "HEAD", url+"/a"); a.Header.Get("Content-Length") != "3" || a.Header.Get("Stored") != "abc" {
 		t.Errorf("HEAD: got %+v, want the length 3 and the text abc", a)
 	}
 }
 
-// The limit on the body of an ordinary route is the one that docs/guides/go-service.md names.
+// The request body limit for ordinary routes must match docs/guides/go-service.md.
 func TestLimitOfAnOrdinaryBody(t *testing.T) {
 	t.Parallel()
 	_, url := alone(t, node.Config{}, func(n *node.Node) {
@@ -303,9 +319,10 @@ func TestLimitOfAnOrdinaryBody(t *testing.T) {
 			}
 		}))
 	})
+
 	request := "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n700000\r\n" + strings.Repeat("x", 7<<20)
 	_, in := sendRaw(t, strings.TrimPrefix(url, "http://"), request)
 	if got, _ := io.ReadAll(in); !strings.HasSuffix(string(got), "\r\n\r\n6.3 MB") {
-		t.Errorf("got %q, want the body 6.3 MB", got)
+		t.Errorf("response = %q, want it to report a limit of 6.3 MB", got)
 	}
 }

@@ -24,7 +24,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// counter adds 1 to a key, and responds with the new value. The query selects what else it does.
+// setupCounter registers a route that responds with a counter's value, incrementing it first on
+// POST. The query string triggers various failures.
 func counter(n *node.Node) {
 	n.HandleTx("/count", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 		text, _ := tx.Get("n")
@@ -33,6 +34,7 @@ func counter(n *node.Node) {
 			count++
 			tx.Put("n", strconv.Itoa(count))
 		}
+
 		switch r.URL.RawQuery {
 		case "panic":
 			panic(http.ErrAbortHandler)
@@ -47,11 +49,13 @@ func counter(n *node.Node) {
 			tx.Put("text", "x")
 			tx.Add("text", 1)
 		}
+
 		w.Header().Set("Dengine-Outcome", "forged")
 		fmt.Fprint(w, count)
 	})
 }
 
+// send sends a request with no body. It is safe to call from any goroutine.
 func ask(t *testing.T, method, url string, headers ...string) harness.Answer {
 	t.Helper()
 	a, err := harness.Ask(http.DefaultClient, method, url, "", headers...)
@@ -61,32 +65,37 @@ func ask(t *testing.T, method, url string, headers ...string) harness.Answer {
 	return a
 }
 
-// alone starts a cluster of one node, and returns it with its URL.
+// startNode starts a single-node cluster, waits until it serves reads, and returns the node and its
+// URL.
 func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
 	cfg.ID = "n1"
 	cfg.DataDir = cmp.Or(cfg.DataDir, filepath.Join(t.TempDir(), "n1"))
 	cfg.InitialCluster = []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1]}}
+
 	n, err := node.Open(cfg, setup)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { n.Close() })
+
 	if err := n.View(t.Context(), func(*node.Tx) error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 	return n, "http://" + ports[1]
 }
 
-// Each request to a route is executed once while leaders stop or crash, and kept responses survive that.
+// Each request is executed exactly once, and stored responses are preserved, while leaders restart
+// and crash.
 func TestRoutesSurviveTheLeader(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, counter)
 	kept := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k")
+
 	var responses sync.Map
 	var total atomic.Int64
-	var answered [4]atomic.Bool // by client
+	var answered [4]atomic.Bool // indexed by client
 	var wg sync.WaitGroup
 	running, stop := context.WithCancel(t.Context())
 	for client := range answered {
@@ -101,14 +110,16 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 			}
 		})
 	}
+
 	for _, replaceLeader := range []func(){c.RestartLeader, c.CrashLeader, c.RestartLeader, c.CrashLeader} {
 		replaceLeader()
-		// The balancer gives up a request that two nodes have lost, because its handler may have crashed them.
+		// Let in-flight requests finish before the next failover. The balancer gives up on a
+		// request that is lost on two nodes, in case its handler crashed them.
 		for client := range answered {
 			answered[client].Store(false)
-			harness.Eventually(t, "the end of the client's request", func() error {
+			harness.Eventually(t, "the client's request to finish", func() error {
 				if !answered[client].Load() && !t.Failed() {
-					return errors.New("it has no response yet")
+					return errors.New("no response yet")
 				}
 				return nil
 			})
@@ -116,6 +127,7 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 	}
 	stop()
 	wg.Wait()
+
 	if again := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k"); again.Body != kept.Body {
 		t.Errorf("a copy of the first request got %+v, want %+v", again, kept)
 	}
@@ -124,15 +136,17 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 	}
 }
 
-// A handler that fails writes nothing, and harms only its own request.
+// A failing handler commits nothing and does not affect other requests.
 func TestHandlersThatFail(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, counter)
+
 	for query, status := range map[string]int{"panic": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409} {
 		if a := ask(t, "POST", c.URL+"/count?"+query); a.Status != status || a.Header.Get("Dengine-Outcome") == "forged" {
 			t.Errorf("%s: got %+v, want %d", query, a, status)
 		}
 	}
+
 	if a := ask(t, "GET", c.URL+"/count?write"); a.Status != 500 || !strings.Contains(a.Body, "cannot write") {
 		t.Errorf("a GET that writes got %+v, want 500", a)
 	}
@@ -146,6 +160,7 @@ func TestKeptResponsesBelongToOneUser(t *testing.T) {
 	_, url := alone(t, node.Config{}, counter)
 	const key = "Idempotency-Key: k"
 	first := ask(t, "POST", url+"/count", key)
+
 	for header, status := range map[string]int{"Authorization: Basic x": 200, "Cookie: a=b": 422} {
 		if a := ask(t, "POST", url+"/count", key, header); a.Status != status || a.Body == first.Body {
 			t.Errorf("%s: got %+v, want %d and another body", header, a, status)
@@ -156,7 +171,7 @@ func TestKeptResponsesBelongToOneUser(t *testing.T) {
 	}
 }
 
-// The data of a program are closed to clients of /kv, whether the program has routes or not.
+// By default, an application's data is not exposed through /kv, whether or not it has routes.
 func TestKVIsClosed(t *testing.T) {
 	t.Parallel()
 	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": counter} {
@@ -168,6 +183,7 @@ func TestKVIsClosed(t *testing.T) {
 			}
 		}
 	}
+
 	_, url := alone(t, node.Config{KVAPI: true}, nil)
 	if a := ask(t, "PUT", url+"/kv/n"); a.Status != 200 {
 		t.Errorf("PUT with KVAPI = %+v, want 200", a)
@@ -181,9 +197,13 @@ func TestRightsForRoutes(t *testing.T) {
 	if err = errors.Join(err, os.WriteFile(file, []byte(line+"\n- - route:/public/\n"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
+
 	_, url := alone(t, node.Config{Tokens: file}, func(n *node.Node) {
-		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Authorization")) }))
+		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			io.WriteString(w, r.Header.Get("Authorization"))
+		}))
 	})
+
 	for _, c := range []struct {
 		path, bearer string
 		status       int
@@ -199,7 +219,8 @@ func TestRightsForRoutes(t *testing.T) {
 	}
 }
 
-// An ordinary route runs once, without a number, and can stream and hijack.
+// An ordinary route runs once, without a sequence number. It can stream its response and hijack the
+// connection.
 func TestOrdinaryRoutes(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int64
@@ -223,10 +244,12 @@ func TestOrdinaryRoutes(t *testing.T) {
 			io.Copy(conn, conn)
 		}))
 	})
+
 	long := strings.Repeat("x", 100_000)
 	if a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", long); a.Body != long || calls.Load() != 1 {
 		t.Errorf("got %d with %d bytes after %d calls and error %v, want the whole body after 1 call", a.Status, len(a.Body), calls.Load(), err)
 	}
+
 	awaitLine := func(request, want string) {
 		t.Helper()
 		conn, err := net.Dial("tcp", strings.TrimPrefix(c.URL, "http://"))
@@ -237,7 +260,7 @@ func TestOrdinaryRoutes(t *testing.T) {
 		io.WriteString(conn, request)
 		for lines := bufio.NewScanner(conn); lines.Text() != want; {
 			if !lines.Scan() {
-				t.Fatalf("%q: the line %q is missing", request, want)
+				t.Fatalf("request %q: never received line %q", request, want)
 			}
 		}
 	}
@@ -255,8 +278,9 @@ func TestTxSeesItsWrites(t *testing.T) {
 		}
 		return all
 	}
+
 	var inside string
-	errDropped := errors.New("dropped")
+	errDropped := errors.New("roll back")
 	for _, result := range []error{errDropped, nil} {
 		err := n.Update(t.Context(), func(tx *node.Tx) error {
 			tx.Put("old/a", "1")
@@ -273,6 +297,7 @@ func TestTxSeesItsWrites(t *testing.T) {
 			t.Errorf("Update = %v, want %v", err, result)
 		}
 	}
+
 	err := n.ViewLocal(func(tx *node.Tx) error {
 		if got, want := list(tx), "n=5 new/old/a=1 "; got != want || inside != want {
 			t.Errorf("keys = %q, and %q inside the Update, want %q", got, inside, want)
@@ -281,11 +306,12 @@ func TestTxSeesItsWrites(t *testing.T) {
 		return nil
 	})
 	if !errors.Is(err, node.ErrNotApplied) {
-		t.Errorf("a View that writes = %v, want ErrNotApplied", err)
+		t.Errorf("ViewLocal with a write = %v, want ErrNotApplied", err)
 	}
 }
 
-// Workers that wait with ErrNotYet take each job once, and a Watch ends with the final state.
+// Workers blocked on ErrNotYet consume each job exactly once, and a Watch eventually sees the final
+// state.
 func TestWaitingTransactions(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, nil)
@@ -296,6 +322,7 @@ func TestWaitingTransactions(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	for i := range jobs {
 		wg.Go(func() {
 			run(c.Nodes[i%3].Update(t.Context(), func(tx *node.Tx) error {
@@ -308,6 +335,7 @@ func TestWaitingTransactions(t *testing.T) {
 			}))
 		})
 	}
+
 	wg.Go(func() {
 		run(c.Nodes[1].Watch(t.Context(), func(tx *node.Tx) error {
 			if done, _ := tx.Get("done"); done == strconv.Itoa(jobs) {
@@ -316,6 +344,7 @@ func TestWaitingTransactions(t *testing.T) {
 			return nil
 		}))
 	})
+
 	for i := range jobs {
 		run(c.Nodes[2].Update(t.Context(), func(tx *node.Tx) error {
 			tx.Put(fmt.Sprint("job/", i), "")
@@ -325,15 +354,16 @@ func TestWaitingTransactions(t *testing.T) {
 	wg.Wait()
 }
 
-// A read that waits through the balancer notices nothing of nodes that stop.
+// A long poll through the balancer is unaffected by node restarts.
 func TestWaitingReadsSurviveTheLeader(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, nil)
+
 	var wg sync.WaitGroup
 	for range 6 {
 		wg.Go(func() {
 			a := ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
-			for a.Status == 404 { // on a slow machine
+			for a.Status == 404 { // the poll can time out on a slow machine
 				a = ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
 			}
 			if a.Body != "v" {
@@ -341,6 +371,7 @@ func TestWaitingReadsSurviveTheLeader(t *testing.T) {
 			}
 		})
 	}
+
 	for range 4 {
 		c.RestartLeader()
 	}
@@ -354,7 +385,6 @@ func TestWaitingReadsSurviveTheLeader(t *testing.T) {
 	wg.Wait()
 }
 
-// Routes of different hosts share no kept responses.
 func TestPatternsWithHosts(t *testing.T) {
 	t.Parallel()
 	_, url := alone(t, node.Config{}, func(n *node.Node) {
@@ -362,6 +392,7 @@ func TestPatternsWithHosts(t *testing.T) {
 			n.HandleTx("POST "+host+"/x", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) { io.WriteString(w, host) })
 		}
 	})
+
 	first := ask(t, "POST", url+"/x", "Idempotency-Key: k")
 	other := ask(t, "POST", strings.Replace(url, "127.0.0.1", "localhost", 1)+"/x", "Idempotency-Key: k")
 	if first.Status != 200 || other.Status != 422 {
@@ -369,7 +400,7 @@ func TestPatternsWithHosts(t *testing.T) {
 	}
 }
 
-// A node that has failed closes its ports by itself, so that the others replace it.
+// A failed node closes its ports automatically so that another node can take over.
 func TestFailedNodeClosesItself(t *testing.T) {
 	t.Parallel()
 	ports := harness.FreePorts(t, 1)
@@ -379,6 +410,7 @@ func TestFailedNodeClosesItself(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer n.Close()
+
 	if err := os.Rename(dir, dir+".away"); err != nil {
 		t.Fatal(err)
 	}
@@ -388,6 +420,6 @@ func TestFailedNodeClosesItself(t *testing.T) {
 			return nil
 		}
 		c.Close()
-		return errors.New("it accepts connections")
+		return errors.New("still accepting connections")
 	})
 }

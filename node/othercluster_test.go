@@ -12,7 +12,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// openCluster starts a cluster whose routes respond with its name. Without a name, it has no routes.
+// openCluster starts a cluster with a /name route that responds with the given name. If name is
+// empty, no routes are registered.
 func openCluster(t *testing.T, size int, name string) []node.Member {
 	t.Helper()
 	members := make([]node.Member, size)
@@ -20,6 +21,7 @@ func openCluster(t *testing.T, size int, name string) []node.Member {
 		ports := harness.FreePorts(t, 3)
 		members[i] = node.Member{ID: fmt.Sprint("n", i+1), Raft: ports[0], HTTP: ports[1], Health: ports[2]}
 	}
+
 	for _, m := range members {
 		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, KVAPI: true}, func(n *node.Node) {
 			if name != "" {
@@ -33,15 +35,16 @@ func openCluster(t *testing.T, size int, name string) []node.Member {
 		}
 		t.Cleanup(func() { n.Close() })
 	}
-	harness.Until(t, "a write", func() bool {
+
+	harness.Until(t, "the cluster to accept a write", func() bool {
 		a, err := harness.Ask(http.DefaultClient, "PUT", "http://"+members[0].HTTP+"/kv/name", name)
 		return err == nil && a.Status == http.StatusOK
 	})
 	return members
 }
 
-// A node of another cluster has taken the HTTP address of a follower, and no health check has shown
-// this yet. Clients of the balancer get only responses of their own cluster.
+// A node from another cluster takes over a follower's HTTP address before the health checks notice.
+// The balancer's clients must still only see responses from their own cluster.
 func TestOtherClusterBetweenHealthChecks(t *testing.T) {
 	t.Parallel()
 	for _, other := range []string{"other", ""} {
@@ -54,11 +57,13 @@ func TestOtherClusterBetweenHealthChecks(t *testing.T) {
 			})
 			return follower >= 0
 		})
+
 		members[follower].HTTP = stranger.HTTP
 		front := startBalancer(t, members...)
+
 		for _, path := range []string{"/kv/name?raw", "/name"} {
 			before := refusals(t, stranger)
-			harness.Until(t, "a request to the other cluster", func() bool {
+			harness.Until(t, "the other cluster to reject a request", func() bool {
 				if a := ask(t, "GET", front+path); a.Status != http.StatusOK || a.Body != "own" {
 					t.Fatalf("GET %s: %+v, want 200 with the body own", path, a)
 				}
@@ -68,17 +73,19 @@ func TestOtherClusterBetweenHealthChecks(t *testing.T) {
 	}
 }
 
-// refusals returns the lines of a node's metrics that count refusals.
+// rejectionMetrics returns the lines of the node's metrics that count rejected requests.
 func refusals(t *testing.T, m node.Member) string {
 	t.Helper()
 	metrics := ask(t, "GET", "http://"+m.Health+"/metrics").Body
 	return strings.Join(regexp.MustCompile(`.*"5(03|xx)".*`).FindAllString(metrics, -1), "\n")
 }
 
-// A node executes no request that names another cluster, and says so.
+// A request addressed to another cluster is not executed, and the response reports it as not
+// applied.
 func TestRequestForAnotherCluster(t *testing.T) {
 	t.Parallel()
 	m := openCluster(t, 1, "own")[0]
+
 	for _, s := range [][2]string{
 		{"GET", "/kv/name"}, {"DELETE", "/kv/name"}, {"GET", "/name"}, {"POST", "/name"}, {"POST", "/dengine/session"}, {"GET", "/dengine/unknown"},
 	} {
@@ -90,6 +97,7 @@ func TestRequestForAnotherCluster(t *testing.T) {
 			t.Errorf("%s: the index is %q, want 0", s, index)
 		}
 	}
+
 	if a := ask(t, "GET", "http://"+m.HTTP+"/kv/name?raw"); a.Body != "own" {
 		t.Errorf("the key is %+v, want the value own", a)
 	}

@@ -19,6 +19,7 @@ func TestDiscoveryWithACatchAllRoute(t *testing.T) {
 		ports := harness.FreePorts(t, 3)
 		members[i] = node.Member{ID: fmt.Sprint("n", i+1), Raft: ports[0], HTTP: ports[1], Health: ports[2]}
 	}
+
 	forged := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"id":"x","role":"leader","primary":true,"epoch":"1"}`)
 	})
@@ -30,6 +31,7 @@ func TestDiscoveryWithACatchAllRoute(t *testing.T) {
 		}
 		t.Cleanup(func() { n.Close() })
 	}
+
 	var follower node.Member
 	harness.Until(t, "a follower's report on its API port", func() bool {
 		for _, follower = range members {

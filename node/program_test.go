@@ -20,7 +20,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// programEnv makes the test binary a program on node.Main. Its value is the name of one more flag.
+// appEnv is the environment variable that makes the test binary call node.Main instead of running
+// tests. Its value is the name of an extra flag to define.
 const programEnv = "NODE_TEST_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -35,10 +36,11 @@ func TestMain(m *testing.M) {
 			os.Exit(0)
 		})
 	}
+
 	os.Exit(harness.Test(m))
 }
 
-// runProgram runs the test binary as a program, and returns its output.
+// runApp runs the test binary as an application and returns its combined output.
 func runProgram(t *testing.T, env []string, args ...string) (output string, err error) {
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
 	cmd.Env = append(append(os.Environ(), programEnv+"=site.admin", "GORACE=atexit_sleep_ms=0"), env...)
@@ -55,6 +57,7 @@ func TestFlagsOfAProgramAreSettings(t *testing.T) {
 	if err := os.WriteFile(file, []byte(settings), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		env, args, want string
 		fails           bool
@@ -85,8 +88,8 @@ func TestHelpAfterAnOperand(t *testing.T) {
 	}
 }
 
-// The owner of a data directory can use keys and doctor, although the nodes have only Raft ports,
-// and their clients need tokens.
+// The owner of a data directory can run kv and doctor, even if the nodes only have Raft ports and
+// require tokens from clients.
 func TestCommandsAtADataDirectory(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
@@ -94,6 +97,7 @@ func TestCommandsAtADataDirectory(t *testing.T) {
 	if err := os.WriteFile(tokens, []byte("- - route:/\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var members []node.Member
 	for i, addr := range harness.FreePorts(t, 3) {
 		members = append(members, node.Member{ID: fmt.Sprint("n", i+1), Raft: addr})
@@ -107,33 +111,38 @@ func TestCommandsAtADataDirectory(t *testing.T) {
 		defer n.Close()
 		nodes = append(nodes, n)
 	}
-	for i, n := range nodes { // at least two of them are followers
+
+	for i, n := range nodes { // covers at least two followers
 		get(t, n, "a")
 		if out, err := runProgram(t, nil, "kv", "--at", filepath.Join(root, n.Name()), "put", n.Name(), "v"); err != nil {
 			t.Errorf("kv put at %s: %v: %s", n.Name(), err, out)
 		}
 		if got := get(t, nodes[(i+1)%3], n.Name()); got != "v" {
-			t.Errorf("after kv put at %s, another node has %q, want v", n.Name(), got)
+			t.Errorf("after kv put at %s, value on another node = %q, want v", n.Name(), got)
 		}
 	}
+
 	dir := filepath.Join(root, "n1")
 	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); out != "n1\tv\nn2\tv\nn3\tv\n" {
-		t.Errorf("kv list = %q and error %v, want three keys", out, err)
+		t.Errorf("kv list = %q, %v; want keys n1, n2 and n3", out, err)
 	}
+
 	socket := filepath.Join(dir, admin.KVSocket)
 	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the socket is %v with error %v, want the mode 0600", info, err)
 	}
-	harness.Eventually(t, "doctor to see the leader and the program's version", func() error {
-		out, _ := runProgram(t, nil, "doctor", "--at", dir) // a busy machine may cause other findings
+
+	harness.Eventually(t, "doctor to report the leader and the application version", func() error {
+		out, _ := runProgram(t, nil, "doctor", "--at", dir) // ignore the exit status, since a busy machine can cause findings
 		if !strings.Contains(out, "(no health port): n2 and n3\naddresses  all") || !strings.Contains(out, " on dengine ") {
-			return fmt.Errorf("it prints %q", out)
+			return fmt.Errorf("output = %q", out)
 		}
 		return nil
 	})
+
 	nodes[0].Close()
 	if _, err := os.Stat(socket); err == nil {
-		t.Error("a closed node has left its socket")
+		t.Error("socket still exists after Close")
 	}
 	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); err == nil || !strings.Contains(out, "no node is running") {
 		t.Errorf("kv list at a closed node = %q and error %v, want no node runs", out, err)
@@ -152,6 +161,7 @@ func TestProfilesAreForAdmins(t *testing.T) {
 		lines += line + "\n"
 		secrets[right] = "Authorization: Bearer " + secret
 	}
+
 	cfg := node.Config{
 		DataDir:     filepath.Join(t.TempDir(), "n1"),
 		Tokens:      filepath.Join(t.TempDir(), "tokens"),
@@ -161,11 +171,13 @@ func TestProfilesAreForAdmins(t *testing.T) {
 		t.Fatal(err)
 	}
 	alone(t, cfg, nil)
+
 	url := "http://" + cfg.AdminListen + "/profile/"
 	socket := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return admin.Dial(ctx, cfg.DataDir, admin.Socket)
 	}}}
 	const gzipMagic = "\x1f\x8b"
+
 	var cpu sync.WaitGroup
 	cpu.Go(func() {
 		if a, err := harness.Ask(socket, "GET", url+"cpu", ""); a.Status != 200 || !strings.HasPrefix(a.Body, gzipMagic) {
@@ -173,6 +185,7 @@ func TestProfilesAreForAdmins(t *testing.T) {
 		}
 	})
 	defer cpu.Wait()
+
 	for _, c := range []struct {
 		name, right string
 		status      int
@@ -182,16 +195,16 @@ func TestProfilesAreForAdmins(t *testing.T) {
 			t.Errorf("%s with the right %s = %d %.80q, want %d", c.name, c.right, a.Status, a.Body, c.status)
 		}
 	}
+
 	req, _ := http.NewRequest("GET", "/debug/pprof/", nil)
 	if _, pattern := http.DefaultServeMux.Handler(req); pattern != "" {
-		t.Errorf("http.DefaultServeMux has the pattern %q", pattern)
+		t.Errorf("http.DefaultServeMux serves %q, want no pprof handlers", pattern)
 	}
 }
 
-// Open takes the short form of a cluster, with the standard ports.
 func TestOpenWithCluster(t *testing.T) {
 	t.Parallel()
-	host := fmt.Sprintf("127.52.%d.%d", os.Getpid()>>8&0xff, 1+os.Getpid()%250) // of this test alone
+	host := fmt.Sprintf("127.52.%d.%d", os.Getpid()>>8&0xff, 1+os.Getpid()%250) // unique to this test process
 	harness.RequireAddress(t, host)
 	n, err := node.Open(node.Config{Cluster: host, DataDir: filepath.Join(t.TempDir(), "data")}, counter)
 	if err != nil {
@@ -199,13 +212,15 @@ func TestOpenWithCluster(t *testing.T) {
 	}
 	defer n.Close()
 	get(t, n, "a")
+
 	if a := ask(t, "POST", "http://"+host+":8081/count"); a.Body != "1" {
 		t.Errorf("the route = %+v, want 1", a)
 	}
 	if a := ask(t, "GET", "http://"+host+":10001/metrics"); !strings.Contains(a.Body, `program_version="`+buildinfo.Program()+`"`) {
 		t.Error("the metrics lack the program's version")
 	}
+
 	if _, err := node.Open(node.Config{Cluster: "n1:9081"}, nil); err == nil || !strings.HasPrefix(err.Error(), "cluster: ") {
-		t.Errorf("Open with a port in Cluster = %v, want an error about cluster", err)
+		t.Errorf("Open with a port in Cluster = %v, want an error about the cluster setting", err)
 	}
 }

@@ -5,8 +5,9 @@ import (
 	"os"
 )
 
-// The log store imports github.com/coreos/pkg/capnslog, whose init takes over package log. That would
-// change the format and the destination of the program's own messages, so this restores the defaults.
+// Restore the standard logger's defaults. The log store imports github.com/coreos/pkg/capnslog,
+// which reconfigures package log on import and would change the format and destination of the
+// application's messages.
 func init() {
 	log.SetOutput(os.Stderr)
 	log.SetFlags(log.LstdFlags)

@@ -29,7 +29,7 @@ func put(key, value string) func(*node.Tx) error {
 	}
 }
 
-// get returns the value of a key, or "".
+// get returns the key's value, or "" if it does not exist.
 func get(t *testing.T, n *node.Node, key string) (value string) {
 	t.Helper()
 	err := n.View(t.Context(), func(tx *node.Tx) error {
@@ -42,7 +42,7 @@ func get(t *testing.T, n *node.Node, key string) (value string) {
 	return value
 }
 
-// A leader task that panics runs again. One that has returned nil runs again on the next leader.
+// A leader task is restarted after a panic. Once it returns nil, it runs again on the next leader.
 func TestLeaderTaskSurvivesPanics(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int64
@@ -56,15 +56,18 @@ func TestLeaderTaskSurvivesPanics(t *testing.T) {
 			return nil
 		})
 	})
+
 	<-finished
 	c.RestartLeader()
 	<-finished
 }
 
-// Close ends the contexts of all tasks, and serves their writes and the routes until they return.
+// Close cancels every task's context, but keeps serving writes and routes until the tasks have
+// returned.
 func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 	t.Parallel()
 	n, url := alone(t, node.Config{}, counter)
+
 	started := make(chan struct{})
 	var finished atomic.Int64
 	task := func(ctx context.Context) error {
@@ -77,8 +80,9 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 			finished.Add(1)
 			return nil
 		})
+
 		if err := n.Update(n.Context(), put("last", "write")); err != nil {
-			t.Errorf("Update during the stop = %v, want nil", err)
+			t.Errorf("Update during shutdown = %v, want nil", err)
 		}
 		if a := ask(t, "POST", url+"/count"); a.Status != 200 {
 			t.Errorf("a route during the stop = %+v, want 200", a)
@@ -86,16 +90,18 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 		finished.Add(1)
 		return nil
 	}
+
 	n.Go(task)
 	n.WhileLeading(task)
 	<-started
 	<-started
+
 	if err := n.Close(); err != nil || finished.Load() != 4 {
 		t.Errorf("Close = %v after %d tasks had finished, want nil after 4", err, finished.Load())
 	}
 }
 
-// A request that outlasts the node's other tasks starts one more, and Close waits for it.
+// Close waits for a task even if a request starts it after all the other tasks have stopped.
 func TestTaskOfTheLastRequest(t *testing.T) {
 	t.Parallel()
 	entered := make(chan struct{})
@@ -110,16 +116,18 @@ func TestTaskOfTheLastRequest(t *testing.T) {
 			})
 		}))
 	})
+
 	var request sync.WaitGroup
 	defer request.Wait()
 	request.Go(func() { ask(t, "POST", url+"/last") })
 	<-entered
+
 	if err := n.Close(); err != nil || !isDone.Load() {
 		t.Errorf("Close = %v, and the task has ended: %v, want nil and true", err, isDone.Load())
 	}
 }
 
-// After a crash, the leader's task cannot write any more, and runs again on the next leader.
+// After a crash, the old leader's task can no longer write, and the task starts on the new leader.
 func TestCrashCutsTheLeadersTask(t *testing.T) {
 	t.Parallel()
 	started := make(chan struct{}, 100)
@@ -132,15 +140,17 @@ func TestCrashCutsTheLeadersTask(t *testing.T) {
 			return nil
 		})
 	})
+
 	<-started
 	c.CrashLeader()
 	if err := <-lastWrites; !errors.Is(err, node.ErrNotApplied) {
-		t.Errorf("Update of the crashed leader = %v, want ErrNotApplied", err)
+		t.Errorf("Update on the crashed leader = %v, want ErrNotApplied", err)
 	}
 	<-started
 }
 
-// If a port is taken, Open does not wait for a task that waits for the node.
+// If a port is in use, Open fails promptly, even though a task is blocked waiting for the node to
+// start.
 func TestFailedOpenEndsTasks(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -149,6 +159,7 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 	}
 	defer taken.Close()
 	members := []node.Member{{ID: "n1", Raft: harness.FreePorts(t, 1)[0], HTTP: taken.Addr().String()}}
+
 	result := make(chan error, 1)
 	began := time.Now()
 	_, err = node.Open(node.Config{ID: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), InitialCluster: members}, func(n *node.Node) {
@@ -160,6 +171,7 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 		})
 		<-started
 	})
+
 	if took := time.Since(began); err == nil || took >= tasks.StopTimeout {
 		t.Errorf("Open = %v after %v, want an error at once", err, took)
 	}
@@ -168,13 +180,15 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 	}
 }
 
-// Each supervisor lets a node wait for its tasks, and then for each of the six steps of its drain.
+// Every supervisor must give a node enough time to stop its tasks and complete all six steps of
+// draining.
 func TestSupervisorsWaitForTheStop(t *testing.T) {
 	t.Parallel()
 	const want = tasks.StopTimeout + 6*5*time.Second + tasks.FinishTimeout
 	if got := launcher.DefaultConfig().Grace; got < want {
-		t.Errorf("the launcher waits %v, want at least %v", got, want)
+		t.Errorf("launcher grace period = %v, want at least %v", got, want)
 	}
+
 	for file, setting := range map[string]string{
 		"package/dengine-node.service": "TimeoutStopSec=",
 		"kubernetes/dengine.yaml":      "terminationGracePeriodSeconds: ",
@@ -184,12 +198,13 @@ func TestSupervisorsWaitForTheStop(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		seconds := 0
 		if match := regexp.MustCompile(setting + `(\d+)`).FindSubmatch(text); match != nil {
 			seconds, _ = strconv.Atoi(string(match[1]))
 		}
 		if got := time.Duration(seconds) * time.Second; got < want {
-			t.Errorf("%s waits %v, want at least %v", file, got, want)
+			t.Errorf("grace period in %s = %v, want at least %v", file, got, want)
 		}
 	}
 }

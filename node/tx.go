@@ -16,19 +16,23 @@ import (
 )
 
 // A failed transaction returns either its function's error or an error that wraps ErrNotApplied or
-// ErrUnknown.
+// ErrOutcomeUnknown.
 var (
 	// ErrNotYet can be returned by a transaction's function to make Update or View wait. The function
 	// runs again when something it read changes, for example when a job arrives.
 	ErrNotYet = engine.ErrNotYet
+
 	// ErrNotApplied means that nothing was written. The message gives the cause.
 	ErrNotApplied = consensus.ErrNotApplied
-	// ErrUnknown means that the writes may still be applied: the context was done during the commit, or
-	// this node stopped or lost contact with its cluster.
+
+	// ErrOutcomeUnknown means that the writes may still be applied: the context was done during the
+	// commit, or this node stopped or lost contact with its cluster.
 	ErrUnknown = consensus.ErrUnknown
+
 	// ErrInvalid accompanies ErrNotApplied when retrying cannot help: the transaction exceeds a limit,
 	// uses an invalid key or TTL, writes in a View, or adds to a value that is not a number.
 	ErrInvalid = errors.New("the transaction is invalid")
+
 	// ErrQuotaExceeded accompanies ErrNotApplied when the data would exceed max-data-bytes.
 	ErrQuotaExceeded = engine.ErrQuotaExceeded
 )
@@ -48,12 +52,14 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return markInvalid(err)
 	}
-	var onCommit []func() // from the last run
+
+	var onCommit []func() // callbacks registered by the most recent run of f
 	result, err := n.engine.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 		err := f(&Tx{tx})
 		onCommit = tx.OnCommitFunctions()
 		return err
 	})
+
 	switch {
 	case err == nil:
 		n.server.Tasks.RunOnCommit(onCommit)
@@ -86,10 +92,11 @@ func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
 	return markInvalid(n.engine.Watch(ctx, false, wrap(f)))
 }
 
-// invalidCauses lists the errors that ErrInvalid stands for. Applications cannot create them.
+// invalidCauses lists the internal errors that are reported as ErrInvalid. Applications cannot
+// create them.
 var invalidCauses = []error{engine.ErrBadInput, engine.ErrTooLarge, engine.ErrNotANumber, txn.ErrReadOnly}
 
-// markInvalid adds ErrInvalid to an error if a retry cannot help.
+// markInvalid wraps err with ErrInvalid if retrying cannot help.
 func markInvalid(err error) error {
 	isInvalid := slices.ContainsFunc(invalidCauses, func(cause error) bool { return errors.Is(err, cause) })
 	if isInvalid && !errors.Is(err, ErrInvalid) {

@@ -20,14 +20,15 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// metric returns the sum of a counter's values, or the number of a histogram's observations, for
-// the series whose labels have these values.
+// metricSum sums a metric over the series with the given label values, or over all series if none
+// are given. For a histogram, it counts observations.
 func metric(t *testing.T, from prometheus.Gatherer, name string, labels ...string) (sum float64) {
 	t.Helper()
 	families, err := from.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, family := range families {
 		for _, m := range family.GetMetric() {
 			var values []string
@@ -42,13 +43,13 @@ func metric(t *testing.T, from prometheus.Gatherer, name string, labels ...strin
 	return sum
 }
 
-// events collects what OnCommit functions report.
+// eventLog records calls to OnCommit callbacks.
 type events struct {
 	mu  sync.Mutex
 	all []string
 }
 
-// note returns a function that adds an event.
+// recorder returns a callback that appends event to the log.
 func (e *events) note(event ...any) func() {
 	return func() {
 		e.mu.Lock()
@@ -57,7 +58,7 @@ func (e *events) note(event ...any) func() {
 	}
 }
 
-// take returns the events since its last call.
+// take returns the recorded events and clears the log.
 func (e *events) take() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -70,6 +71,7 @@ func TestOnCommitInUpdate(t *testing.T) {
 	t.Parallel()
 	n, _ := alone(t, node.Config{}, nil)
 	var e events
+
 	runs := 0
 	err := n.Update(t.Context(), func(tx *node.Tx) error {
 		runs++
@@ -83,13 +85,16 @@ func TestOnCommitInUpdate(t *testing.T) {
 		}
 		return nil
 	})
+
 	if got, want := e.take(), "run2 written"; err != nil || got != want {
 		t.Errorf("Update = %v with the events %q, want nil with %q", err, got, want)
 	}
 	if got := metric(t, n.Metrics(), "dengine_node_program_failures_total"); got != 1 {
-		t.Errorf("failures = %v, want 1 for the panic", got)
+		t.Errorf("failure count = %v, want 1 for the panic", got)
 	}
-	errOwn := errors.New("own")
+
+	// Both updates fail: the first returns an error, and the second adds to a non-numeric value.
+	errOwn := errors.New("application error")
 	for _, result := range []error{errOwn, nil} {
 		err := n.Update(t.Context(), func(tx *node.Tx) error {
 			tx.OnCommit(e.note("failed"))
@@ -112,13 +117,14 @@ func TestOnCommitInRoutes(t *testing.T) {
 			w.WriteHeader(status)
 		})
 	})
+
 	for _, c := range []struct {
 		method, key    string
 		status, result int
 		events         string
 	}{
 		{"POST", "a", 201, 201, "201"},
-		{"POST", "a", 201, 201, ""}, // a replay
+		{"POST", "a", 201, 201, ""}, // replays the stored response
 		{"POST", "b", 400, 400, ""},
 		{"POST", "c", 503, 503, ""},
 		{"GET", "d", 200, 500, ""},
@@ -130,8 +136,9 @@ func TestOnCommitInRoutes(t *testing.T) {
 	}
 }
 
-// If a context ends during the commit, the write exists without the call, and a retry makes no call
-// either. The test ends the context at various moments until it has met that case.
+// If the context is cancelled mid-commit, the write is applied but the OnCommit callback never
+// runs, not even on a retry. The test varies the timing of the cancellation until it hits that
+// window.
 func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	var e events
@@ -143,10 +150,11 @@ func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 	}
 	write := func(ctx context.Context, tx *node.Tx, key string) {
 		tx.Put(key, "written")
-		tx.Put("long", strings.Repeat("v", 512<<10)) // makes the commit last
+		tx.Put("long", strings.Repeat("v", 512<<10)) // slow down the commit
 		tx.OnCommit(e.note(key))
 		time.AfterFunc(50*time.Microsecond<<(tries.Load()%6), ctx.Value(cancelKey{}).(context.CancelFunc))
 	}
+
 	n, url := alone(t, node.Config{}, func(n *node.Node) {
 		n.HandleTx("POST /{key}", func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
 			write(r.Context(), tx, r.PathValue("key"))
@@ -155,6 +163,7 @@ func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 		}))
 	})
 	post := func(key string) harness.Answer { return ask(t, "POST", url+"/"+key, "Idempotency-Key: "+key) }
+
 	for name, isUnknown := range map[string]func(key string) bool{
 		"Update": func(key string) bool {
 			ctx := cancelable(t.Context())
@@ -169,17 +178,18 @@ func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 			key = fmt.Sprint("k", tries.Add(1))
 			return isUnknown(key) && n.Update(t.Context(), put("later", "")) == nil && get(t, n, key) != ""
 		})
+
 		if name == "route" && post(key).Header.Get("Idempotency-Replayed") != "true" {
-			t.Error("the retry did not get the kept response")
+			t.Error("retry did not receive the stored response")
 		}
 		if got := e.take(); got != "" {
-			t.Errorf("%s: the events are %q, want none", name, got)
+			t.Errorf("%s: OnCommit events = %q, want none", name, got)
 		}
 	}
 }
 
-// ScanBackward sees the transaction's writes, and conflicts only with writes into the part that it
-// has read.
+// ScanBackward sees the transaction's own writes, and only conflicts with writes to the range that
+// it actually visited.
 func TestScanBackward(t *testing.T) {
 	t.Parallel()
 	n, _ := alone(t, node.Config{}, nil)
@@ -188,6 +198,7 @@ func TestScanBackward(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, c := range []struct {
 		before, changed, want string
 		runs                  int
@@ -218,6 +229,7 @@ func TestScanBackward(t *testing.T) {
 			}
 			return nil
 		})
+
 		if got := strings.Join(keys, " "); err != nil || got != c.want || runs != c.runs {
 			t.Errorf("before %q, with a write to %s: got %q in %d runs and error %v, want %q in %d",
 				c.before, c.changed, got, runs, err, c.want, c.runs)
@@ -229,6 +241,7 @@ func TestNotBefore(t *testing.T) {
 	t.Parallel()
 	n, _ := alone(t, node.Config{}, nil)
 	errDone := errors.New("done")
+
 	for name, transact := range map[string]func(context.Context, func(*node.Tx) error) error{
 		"Update": n.Update, "View": n.View, "Watch": n.Watch,
 	} {
@@ -238,9 +251,9 @@ func TestNotBefore(t *testing.T) {
 			runs++
 			tx.Get(name)
 			switch runs {
-			case 1: // a past time
+			case 1: // a time in the past reruns immediately
 				return node.NotBefore(time.Time{})
-			case 2: // a change comes before the alarm
+			case 2: // a write wakes the transaction early
 				return errors.Join(node.NotBefore(time.Now().Add(time.Hour)), n.Update(t.Context(), put(name, "")))
 			case 3:
 				alarm = time.Now().Add(30 * time.Millisecond)
@@ -251,13 +264,14 @@ func TestNotBefore(t *testing.T) {
 		if early := time.Until(alarm); err != errDone || early > 0 {
 			t.Errorf("%s = %v, %v before the alarm, want its function's error after the alarm", name, err, early)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		err = transact(ctx, func(*node.Tx) error {
 			cancel()
 			return node.NotBefore(time.Time{})
 		})
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("%s with an ended context = %v, want Canceled", name, err)
+			t.Errorf("%s with a cancelled context = %v, want Canceled", name, err)
 		}
 	}
 }
@@ -266,20 +280,21 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 	t.Parallel()
 	n, _ := alone(t, node.Config{MaxValueBytes: 1 << 20, MaxDataBytes: 1 << 20}, nil)
 	view := func(_ context.Context, f func(*node.Tx) error) error { return n.ViewLocal(f) }
+
 	for name, c := range map[string]struct {
 		transact func(context.Context, func(*node.Tx) error) error
 		f        func(*node.Tx)
 	}{
 		"empty key":        {n.Update, func(tx *node.Tx) { tx.Put("", "") }},
 		"long key":         {n.Update, func(tx *node.Tx) { tx.Put(strings.Repeat("k", 5000), "") }},
-		"long value":       {n.Update, func(tx *node.Tx) { tx.Put("k", strings.Repeat("v", 2<<20)) }},
+		"large value":      {n.Update, func(tx *node.Tx) { tx.Put("k", strings.Repeat("v", 2<<20)) }},
 		"short TTL":        {n.Update, func(tx *node.Tx) { tx.PutWithTTL("k", "", time.Millisecond) }},
-		"short TTL of add": {n.Update, func(tx *node.Tx) { tx.AddWithTTL("n", 1, time.Millisecond) }},
-		"add on text":      {n.Update, func(tx *node.Tx) { tx.Put("k", "x"); tx.Add("k", 1) }},
+		"short TTL in add": {n.Update, func(tx *node.Tx) { tx.AddWithTTL("n", 1, time.Millisecond) }},
+		"add to text":      {n.Update, func(tx *node.Tx) { tx.Put("k", "x"); tx.Add("k", 1) }},
 		"write in View":    {n.View, func(tx *node.Tx) { tx.Delete("k") }},
 		"write in Watch":   {n.Watch, func(tx *node.Tx) { tx.Delete("k") }},
 		"OnCommit in read": {view, func(tx *node.Tx) { tx.OnCommit(func() {}) }},
-		"many reads": {n.Update, func(tx *node.Tx) {
+		"too many reads": {n.Update, func(tx *node.Tx) {
 			for i := range 10_001 {
 				tx.Get(strconv.Itoa(i))
 			}
@@ -288,9 +303,10 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 	} {
 		err := c.transact(t.Context(), func(tx *node.Tx) error { c.f(tx); return nil })
 		if !errors.Is(err, node.ErrInvalid) || !errors.Is(err, node.ErrNotApplied) {
-			t.Errorf("%s: got %v, want ErrInvalid and ErrNotApplied", name, err)
+			t.Errorf("%s: error = %v, want ErrInvalid and ErrNotApplied", name, err)
 		}
 	}
+
 	var err error
 	for i := 0; err == nil && i < 100; i++ {
 		err = n.Update(t.Context(), put(strconv.Itoa(i), strings.Repeat("v", 600<<10)))
@@ -298,6 +314,7 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 	if !errors.Is(err, node.ErrQuotaExceeded) || !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
 		t.Errorf("a full store: got %v, want only ErrQuotaExceeded and ErrNotApplied", err)
 	}
+
 	n.Close()
 	if err := n.Update(t.Context(), put("k", "")); !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
 		t.Errorf("a closed node: got %v, want only ErrNotApplied", err)
@@ -308,7 +325,8 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 	}
 }
 
-// A route that always conflicts is in the metrics and in the log. Its visitor learns no key.
+// A route that always conflicts shows up in the metrics and the log, but the response does not
+// reveal the key.
 func TestContendedRouteIsExplained(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.WarnLevel)
@@ -317,7 +335,7 @@ func TestContendedRouteIsExplained(t *testing.T) {
 		n.HandleTx(route, func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
 			tx.Get("sessions/secret")
 			tx.Put("a", "")
-			// The wait takes some time, so that the 10 s of conflicts need little work.
+			// Slow each run down so that 10 s of conflicts do not burn much CPU.
 			until := time.Now().Add(200 * time.Millisecond)
 			err := n.Update(r.Context(), func(tx *node.Tx) error {
 				if time.Now().Before(until) {
@@ -331,6 +349,7 @@ func TestContendedRouteIsExplained(t *testing.T) {
 			}
 		})
 	})
+
 	a := ask(t, "POST", url+"/a/1")
 	if a.Code() != "contended" || strings.Contains(a.Body, "sessions") {
 		t.Errorf("got %q, want contended without a key", a.Body)
@@ -338,15 +357,17 @@ func TestContendedRouteIsExplained(t *testing.T) {
 	if !strings.Contains(a.Body, "slow transaction") {
 		t.Errorf("got %q, want the name of the log entry that has the cause", a.Body)
 	}
+
 	entries := logs.FilterMessage("slow transaction").All()
 	if len(entries) != 1 {
-		t.Fatalf("the log has %d slow transactions, want 1", len(entries))
+		t.Fatalf("logged %d slow transactions, want 1", len(entries))
 	}
 	fields := entries[0].ContextMap()
 	runs := fields["runs"].(int64)
 	if fields["route"] != route || fields["conflict"] != "sessions/" || runs < 2 || fields["took"].(time.Duration) < 10*time.Second {
 		t.Errorf("the log has %v, want the route, the conflict sessions/, several runs and 10 s", fields)
 	}
+
 	own := prometheus.NewRegistry() // as a program on Open has one
 	own.MustRegister(n.Metrics())
 	got := []float64{

@@ -18,19 +18,23 @@ func TestLinksSurviveTheLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		resp, err := http.DefaultTransport.RoundTrip(req) // follows no redirect
+		resp, err := http.DefaultTransport.RoundTrip(req) // does not follow redirects
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer resp.Body.Close()
+
 		body, err := io.ReadAll(resp.Body)
 		if err != nil || resp.StatusCode != status || !strings.Contains(string(body), text) {
 			t.Fatalf("%s %s: %s %q, %v; want %d with %q", method, path, resp.Status, body, err, status, text)
 		}
 	}
+
 	expect("POST", "/links", "name=go&url=https://go.dev", http.StatusCreated, "/links/go")
 	expect("POST", "/links", "url=nowhere", http.StatusBadRequest, "url must be")
+
 	c.RestartLeader()
+
 	expect("POST", "/links", "name=go&url=https://example.org", http.StatusConflict, "taken")
 	expect("GET", "/links/go", "", http.StatusFound, "https://go.dev")
 	expect("GET", "/links", "", http.StatusOK, "go https://go.dev\n")

@@ -21,17 +21,18 @@ const (
 	callTimeout  = 5 * time.Second // shorter than the node's 10 s shutdown grace period
 )
 
-// deliverAll is the leader's task. The node restarts it if it returns an error.
+// deliverAll runs on the leader and delivers jobs as they become due. The node restarts it if it
+// returns an error.
 func (s *scheduler) deliverAll(ctx context.Context) error {
 	for ctx.Err() == nil {
-		var due map[string]string // the records, by their keys in the index
+		var due map[string]string // maps index keys to job records
 		err := s.node.View(ctx, func(tx *node.Tx) error {
 			due = make(map[string]string)
-			wait := node.ErrNotYet // until a job arrives
+			wait := node.ErrNotYet // by default, wait for a job to arrive
 			for entry, key := range tx.Scan("due/", "") {
-				at, _ := time.Parse(dueFormat, strings.Split(entry, "/")[1]) // a bad time is due now
+				at, _ := time.Parse(dueFormat, strings.Split(entry, "/")[1]) // treat an invalid time as already due
 				if at.After(time.Now()) || len(due) == batchSize {
-					wait = node.NotBefore(at) // until then, or until an earlier job arrives
+					wait = node.NotBefore(at) // wakes early if another job is scheduled ahead of this one
 					break
 				}
 				due[entry], _ = tx.Get(key)
@@ -44,12 +45,14 @@ func (s *scheduler) deliverAll(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		var calls sync.WaitGroup
 		results := make(chan error, len(due))
 		for entry, record := range due {
 			calls.Go(func() { results <- s.deliver(entry, record) })
 		}
 		calls.Wait()
+
 		for range due {
 			err = errors.Join(err, <-results)
 		}
@@ -60,8 +63,9 @@ func (s *scheduler) deliverAll(ctx context.Context) error {
 	return nil
 }
 
-// deliver makes one attempt and stores the result. It uses the node's context so that a deployment
-// does not interrupt the call. If the leader dies in between, the next one retries the call.
+// deliver makes one delivery attempt and stores the result. It uses the node's context so that a
+// deployment does not interrupt the call. If the leader dies before storing the result, the next
+// leader retries.
 func (s *scheduler) deliver(entry, record string) error {
 	ctx := s.node.Context()
 	var j job
@@ -69,6 +73,7 @@ func (s *scheduler) deliver(entry, record string) error {
 		s.node.Log().Error("skipping corrupt job", zap.String("entry", entry), zap.Error(err))
 		return s.node.Update(ctx, func(tx *node.Tx) error { tx.Delete(entry); return nil })
 	}
+
 	j.Attempts++
 	switch {
 	case j.call(ctx):
@@ -78,8 +83,9 @@ func (s *scheduler) deliver(entry, record string) error {
 	default:
 		j.At = time.Now().Add(time.Second << (j.Attempts - 1)).UTC()
 	}
+
 	return s.node.Update(ctx, func(tx *node.Tx) error {
-		if _, isDue := tx.Get(entry); isDue { // otherwise, another leader was faster
+		if _, isDue := tx.Get(entry); isDue { // unless another leader has already handled it
 			tx.Delete(entry)
 			j.store(tx)
 			tx.OnCommit(s.attempts.WithLabelValues(j.State).Inc)
@@ -95,6 +101,7 @@ func (j *job) call(ctx context.Context) bool {
 		return false
 	}
 	req.Header.Set("Idempotency-Key", j.User+"/"+j.ID) // lets the receiver recognise a retry
+
 	resp, err := (&http.Client{Timeout: callTimeout, CheckRedirect: followOnlyPosts}).Do(req)
 	if err != nil {
 		return false
@@ -103,8 +110,8 @@ func (j *job) call(ctx context.Context) bool {
 	return resp.StatusCode >= http.StatusOK && resp.StatusCode < http.StatusMultipleChoices
 }
 
-// followOnlyPosts follows 307 and 308 redirects, which keep the body. After 301, 302 or 303, the
-// next request would be a GET without the body, and its success would say nothing about the job.
+// followOnlyPosts follows 307 and 308 redirects, which preserve the body. A 301, 302 or 303 would
+// turn the request into a GET, which could succeed without delivering anything.
 func followOnlyPosts(next *http.Request, earlier []*http.Request) error {
 	if next.Method != http.MethodPost || len(earlier) >= maxRedirects {
 		return http.ErrUseLastResponse

@@ -17,7 +17,8 @@ import (
 	"github.com/dengine/dengine/node/nodetest"
 )
 
-// service is a cluster with the users ada and bob, whose API keys are their names.
+// service is a test cluster with two users, ada and bob. Each user's API key is the same as their
+// name.
 type service struct {
 	*nodetest.Cluster
 	t *testing.T
@@ -41,7 +42,8 @@ func (s service) update(f func(*node.Tx)) {
 	}
 }
 
-// send sends a request, checks its status, and decodes the response into out, unless that is nil.
+// send sends a request and checks the response status. If out is not nil, it decodes the body into
+// out.
 func (s service) send(request, apiKey, idempotencyKey, body string, status int, out any) {
 	s.t.Helper()
 	method, path, _ := strings.Cut(request, " ")
@@ -50,12 +52,14 @@ func (s service) send(request, apiKey, idempotencyKey, body string, status int, 
 	if idempotencyKey != "" {
 		req.Header.Set("Idempotency-Key", idempotencyKey)
 	}
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		s.t.Error(err)
 		return
 	}
 	defer resp.Body.Close()
+
 	text, err := io.ReadAll(resp.Body)
 	if err == nil && out != nil {
 		err = json.Unmarshal(text, out)
@@ -65,7 +69,7 @@ func (s service) send(request, apiKey, idempotencyKey, body string, status int, 
 	}
 }
 
-// jobAt returns the request for a job.
+// jobAt returns the request body for a job that is due at the given time.
 func jobAt(url string, at time.Time) string {
 	return fmt.Sprintf(`{"url":%q,"body":"hello","at":%q}`, url, at.Format(time.RFC3339Nano))
 }
@@ -77,6 +81,7 @@ func TestUsersHaveTheirOwnJobs(t *testing.T) {
 	s := start(t)
 	s.send("POST /jobs", "eve", "", tomorrow, http.StatusUnauthorized, nil)
 	s.send("POST /jobs", "ada", "", `{"url":"nowhere"}`, http.StatusBadRequest, nil)
+
 	for _, user := range []string{"ada", "bob", "ada"} { // the last request is a retry
 		var j job
 		s.send("POST /jobs", user, "k", tomorrow, http.StatusCreated, &j)
@@ -84,14 +89,17 @@ func TestUsersHaveTheirOwnJobs(t *testing.T) {
 			t.Errorf("%s got the job %s of %s, want their own first job", user, j.ID, j.User)
 		}
 	}
+
 	s.update(func(tx *node.Tx) { tx.Delete(keyOf("ada")) })
 	s.send("POST /jobs", "ada", "k", tomorrow, http.StatusUnauthorized, nil)
 }
 
-// Requests that conflict create one job each, and count once. The pages have each job once.
+// Conflicting requests each create exactly one job and increment the metric once. Paging returns
+// every job exactly once.
 func TestConflictsAndPages(t *testing.T) {
 	t.Parallel()
 	s := start(t)
+
 	const jobs = 45
 	var clients sync.WaitGroup
 	for range 5 {
@@ -102,6 +110,7 @@ func TestConflictsAndPages(t *testing.T) {
 		})
 	}
 	clients.Wait()
+
 	want := jobs
 	for next, isFirst := "", true; isFirst || next != ""; isFirst = false {
 		var page struct {
@@ -111,12 +120,13 @@ func TestConflictsAndPages(t *testing.T) {
 		s.send("GET /jobs?before="+next, "ada", "", "", http.StatusOK, &page)
 		for _, j := range page.Jobs {
 			if j.ID != fmt.Sprintf("%012d", want) {
-				t.Fatalf("the list has the job %s, want %d", j.ID, want)
+				t.Fatalf("listed job ID = %s, want %d", j.ID, want)
 			}
 			want--
 		}
 		next = page.Next
 	}
+
 	created := 0.0
 	for _, n := range s.Nodes {
 		families, _ := n.Metrics().Gather()
@@ -131,7 +141,7 @@ func TestConflictsAndPages(t *testing.T) {
 	}
 }
 
-// A job is delivered after its time, in spite of a damaged job, a failed attempt and a new leader.
+// A job is delivered once it is due, despite a corrupt job, a failed attempt and a leader restart.
 func TestDelivery(t *testing.T) {
 	t.Parallel()
 	at := time.Now().Add(200 * time.Millisecond).Truncate(time.Millisecond)
@@ -146,10 +156,12 @@ func TestDelivery(t *testing.T) {
 		}
 	}))
 	t.Cleanup(receiver.Close)
+
 	s := start(t)
-	s.update(func(tx *node.Tx) { tx.Put("due/damaged", "job/missing") })
+	s.update(func(tx *node.Tx) { tx.Put("due/corrupt", "job/missing") })
 	s.send("POST /jobs", "ada", "", jobAt(receiver.URL, at), http.StatusCreated, nil)
 	s.RestartLeader()
+
 	err := s.Nodes[0].View(t.Context(), func(tx *node.Tx) error {
 		if record, _ := tx.Get("job/ada/000000000001"); !strings.Contains(record, `"delivered"`) {
 			return node.ErrNotYet
@@ -161,7 +173,7 @@ func TestDelivery(t *testing.T) {
 	}
 }
 
-// A call counts only if a POST with the body was accepted.
+// A call only succeeds if the receiver accepted a POST that included the body.
 func TestRedirects(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]bool{301: false, 302: false, 303: false, 307: true, 308: true} {
@@ -171,13 +183,13 @@ func TestRedirects(t *testing.T) {
 		receiver := httptest.NewServer(mux)
 		j := job{URL: receiver.URL + "/old", Body: "hello"}
 		if got := j.call(t.Context()); got != want {
-			t.Errorf("after a redirect with %d, call = %v, want %v", status, got, want)
+			t.Errorf("call with a %d redirect = %v, want %v", status, got, want)
 		}
 		receiver.Close()
 	}
 }
 
-// The leader dies during a call, and the next one repeats the call.
+// If the leader crashes during a call, the next leader retries it with the same Idempotency-Key.
 func TestCallIsRepeatedAfterACrash(t *testing.T) {
 	t.Parallel()
 	keys := make(chan string, maxAttempts)
@@ -190,11 +202,13 @@ func TestCallIsRepeatedAfterACrash(t *testing.T) {
 		}
 	}))
 	t.Cleanup(receiver.Close)
+
 	s := start(t)
 	s.send("POST /jobs", "ada", "", jobAt(receiver.URL, time.Now()), http.StatusCreated, nil)
 	first := <-keys
+
 	s.CrashLeader()
 	if second := <-keys; second != first {
-		t.Errorf("the second call has the key %q, want %q", second, first)
+		t.Errorf("Idempotency-Key on retry = %q, want %q", second, first)
 	}
 }

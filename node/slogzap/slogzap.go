@@ -21,8 +21,8 @@ func New(log *slog.Logger) *zap.Logger {
 // core implements zapcore.Core.
 type core struct{ handler slog.Handler }
 
-// levelOf returns slog's level of the same name. Zap's levels above Error (panics, fatal errors)
-// are also above slog's.
+// slogLevel converts a zap level to the slog level of the same name. Panic and fatal levels map to
+// values above slog.LevelError.
 func levelOf(l zapcore.Level) slog.Level { return slog.Level(4 * l) }
 
 // Enabled implements zapcore.Core.
@@ -61,7 +61,7 @@ func attrs(fields []zapcore.Field) []slog.Attr {
 	for _, f := range fields {
 		values := zapcore.NewMapObjectEncoder()
 		f.AddTo(values)
-		if v, ok := values.Fields[f.Key]; ok { // an error may add a second field with details
+		if v, ok := values.Fields[f.Key]; ok { // skip the extra detail field that an error may add
 			out = append(out, slog.Any(f.Key, v))
 		}
 	}

@@ -23,15 +23,14 @@ func ExampleNew() {
 	log = log.With(zap.String("node", "n1"))
 	log.Info("role changed", zap.Uint64("term", 2), zap.Bool("primary", true))
 	log.Named("api").Warn("slow", zap.Duration("took", time.Second), zap.Strings("keys", []string{"a", "b"}))
-	log.Error("the node stops", zap.Error(errors.New("its disk is gone")))
+	log.Error("node failed", zap.Error(errors.New("disk is missing")))
 	log.Debug("below the handler's level")
 	// Output:
 	// level=INFO msg="role changed" node=n1 term=2 primary=true
 	// level=WARN msg=slow node=n1 logger=api took=1s keys="[a b]"
-	// level=ERROR msg="the node stops" node=n1 error="its disk is gone"
+	// level=ERROR msg="node failed" node=n1 error="disk is missing"
 }
 
-// A nil logger is not an error: it discards everything.
 func TestNoLogger(t *testing.T) {
 	t.Parallel()
 	slogzap.New(nil).Error("discarded")

@@ -18,26 +18,26 @@ import (
 	"go.uber.org/zap"
 )
 
-// purpose is what a command needs a node for.
+// A purpose says why a command contacts a node. It determines which --at values are acceptable.
 type purpose int
 
 const (
 	toInspect purpose = iota // a health port is enough
-	toBackUp                 // needs the admin socket or port
-	toChange                 // likewise, and the command never guesses which cluster is meant
+	toBackUp                 // requires the admin socket or port
+	toChange                 // like toBackUp, but never guesses the cluster
 )
 
-// atAdminUsage describes where a node accepts admin requests, for help texts and errors.
+// atAdminUsage describes the --at values for admin requests. It appears in help and error messages.
 const atAdminUsage = "the data directory of a node running on this host, or a node's admin-listen address (HOST:PORT)"
 
-// atAnyNodeUsage describes where a node lists the members, for help texts and errors.
+// atAnyNodeUsage is like atAdminUsage but for commands that only inspect the cluster.
 const atAnyNodeUsage = "any node's health address (HOST:PORT) or data directory"
 
-// certsFlag is for commands that connect to a node's admin-listen.
+// certsFlag is shared by the commands that connect to a node's admin port.
 var certsFlag = &cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
 	"Required if the admin-listen port uses TLS. If it requires a token, put the secret in DENGINE_TOKEN."}
 
-// atUsage describes the values of --at that serve the purpose.
+// atUsage describes the --at values that are acceptable for p.
 func (p purpose) atUsage() string {
 	if p == toInspect {
 		return atAnyNodeUsage
@@ -45,7 +45,7 @@ func (p purpose) atUsage() string {
 	return atAdminUsage
 }
 
-// atFlag returns the flag that names the node to ask.
+// atFlag returns the --at flag, which selects the node to contact.
 func atFlag(use purpose) cli.Flag {
 	port := "admin"
 	if use == toInspect {
@@ -55,12 +55,13 @@ func atFlag(use purpose) cli.Flag {
 	return &cli.StringFlag{Name: "at", Usage: usage, Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), standardDataDir)}
 }
 
-// adminAt returns a client for the node that the flags of a command name.
+// newAdminClient returns a client for the node selected by the command's flags.
 func adminAt(c *cli.Context, use purpose) (*admin.Client, error) {
 	at, err := settings.ParseAddress(c.String("at"))
 	if err != nil {
 		return nil, fmt.Errorf("--at %w", err)
 	}
+
 	isNamed := c.IsSet("at") || os.Getenv("DENGINE_DATA_DIR") != ""
 	if !isNamed && !hasNode(at) {
 		at, err = findNode(c.Context, localHealthAddrs(), use)
@@ -72,6 +73,7 @@ func adminAt(c *cli.Context, use purpose) (*admin.Client, error) {
 	if first := filepath.Join(at, "n1"); !hasNode(at) && hasNode(first) {
 		return nil, fmt.Errorf("%s contains a whole cluster; specify one node, such as --at %s", at, first)
 	}
+
 	var encryption *tls.Config
 	if dir := c.String("certs"); dir != "" {
 		store, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
@@ -80,13 +82,14 @@ func adminAt(c *cli.Context, use purpose) (*admin.Client, error) {
 		}
 		encryption = store.Client(certs.Node, "")
 	}
+
 	client := admin.At(at, encryption)
 	client.Token = os.Getenv("DENGINE_TOKEN")
 	return client, nil
 }
 
-// findNode returns the value of --at for a command that has none, on a host whose standard data
-// directory has no node. It looks for a node such as those of dengine-up at the health addresses.
+// findNode chooses a target when --at is not set and there is no node in the default data
+// directory. It probes healthAddrs for a local node, such as one started by dengine-up.
 func findNode(ctx context.Context, healthAddrs []string, use purpose) (string, error) {
 	found, ok := askLocalNodes(ctx, healthAddrs)
 	if !ok {
@@ -94,13 +97,17 @@ func findNode(ctx context.Context, healthAddrs []string, use purpose) (string, e
 			"with dengine-up, use n1, n2, … inside its data directory",
 			standardDataDir, healthAddrs[0], use.atUsage())
 	}
+
 	at := found.DataDir
 	if use == toInspect {
 		at = found.health
 	} else if !filepath.IsAbs(at) {
 		return "", fmt.Errorf("node %s is running on this host; set --at to the path of its data directory (%s)", found.ID, at)
 	}
-	isOtherClusterLikely := os.Getenv("DENGINE_URL") != "" // kv and lock then use another address too
+
+	// If DENGINE_URL points kv and lock elsewhere, the user probably does not mean the local
+	// cluster.
+	isOtherClusterLikely := os.Getenv("DENGINE_URL") != ""
 	if use == toChange || isOtherClusterLikely {
 		return "", fmt.Errorf("no node specified; to use node %s on this host, add --at %s", found.ID, at)
 	}
@@ -115,7 +122,7 @@ type localNode struct {
 	health  string // the address that responded
 }
 
-// localHealthAddrs returns the health ports of the nodes that dengine-up starts by default.
+// localHealthAddrs returns the default health addresses used by dengine-up.
 func localHealthAddrs() (addrs []string) {
 	for port := 10001; port <= 10007; port++ {
 		addrs = append(addrs, fmt.Sprint("127.0.0.1:", port))
@@ -123,10 +130,10 @@ func localHealthAddrs() (addrs []string) {
 	return addrs
 }
 
-// localTimeout is how long askLocalNodes waits for each node, which may be paused.
+// probeTimeout limits how long probeLocalNodes waits for each node, in case one is paused.
 const localTimeout = time.Second
 
-// askLocalNodes returns the first node that is ready, or else the first one that responds.
+// probeLocalNodes returns the first ready node, falling back to the first one that responds.
 func askLocalNodes(ctx context.Context, healthAddrs []string) (first localNode, ok bool) {
 	for _, addr := range healthAddrs {
 		n := localNode{health: addr}
@@ -136,6 +143,7 @@ func askLocalNodes(ctx context.Context, healthAddrs []string) (first localNode, 
 		if err != nil || n.DataDir == "" {
 			continue
 		}
+
 		if n.Ready {
 			return n, true
 		}
@@ -144,7 +152,7 @@ func askLocalNodes(ctx context.Context, healthAddrs []string) (first localNode, 
 	return first, first.health != ""
 }
 
-// hasNode reports whether dir is the data directory of a node, and this user can read it.
+// isDataDir reports whether dir is a node's data directory and is accessible to the current user.
 func hasNode(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "node.json"))
 	return err == nil

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Without --at, commands find the nodes of dengine-up, or say which --at to use.
+// Without --at, a command either finds a dengine-up node or suggests a value for the flag.
 func TestFindNode(t *testing.T) {
 	healthPort := func(id string, isReady bool) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -18,6 +18,7 @@ func TestFindNode(t *testing.T) {
 		return s.Listener.Addr().String()
 	}
 	dead, unready, ready := "127.0.0.1:1", healthPort("n2", false), healthPort("n3", true)
+
 	for _, c := range []struct {
 		addrs              []string
 		use                purpose

@@ -13,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// clientFlags returns the flags that newClient reads, followed by more.
+// clientFlags returns the flags used by newClient, plus any extra ones.
 func clientFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringFlag{Name: "url", Usage: "connect to `ADDRS`\n" +
@@ -24,12 +24,13 @@ func clientFlags(more ...cli.Flag) []cli.Flag {
 	}, more...)
 }
 
-// newClient returns a client for the servers that the flags of a command name.
+// newClient returns a client configured from the command's flags.
 func newClient(c *cli.Context) (*client.Client, error) {
 	cfg := client.Config{Timeout: c.Duration("timeout"), Consistency: client.Consistency(c.String("consistency"))}
 	if cfg.Timeout <= 0 {
 		return nil, fmt.Errorf("--timeout is %v: want a positive duration, such as 15s", cfg.Timeout)
 	}
+
 	if c.IsSet("at") {
 		return newSocketClient(c.Context, c.String("at"), cfg)
 	}
@@ -38,8 +39,8 @@ func newClient(c *cli.Context) (*client.Client, error) {
 	return client.New(cfg)
 }
 
-// newSocketClient returns a client for the node with a data directory, or an error if no node runs
-// there.
+// newSocketClient returns a client that connects through the socket in the data directory dir. It
+// fails if no node is running there.
 func newSocketClient(ctx context.Context, dir string, cfg client.Config) (*client.Client, error) {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return admin.Dial(ctx, dir, admin.KVSocket) }
 	conn, err := dial(ctx, "", "")
@@ -47,6 +48,7 @@ func newSocketClient(ctx context.Context, dir string, cfg client.Config) (*clien
 		return nil, fmt.Errorf("--at %s: %w; specify the data directory of a node running on this host, and run as the directory's owner or root", dir, err)
 	}
 	conn.Close()
+
 	cfg.URLs = []string{"localhost"}
 	cfg.Transport = &http.Transport{DialContext: dial}
 	return client.New(cfg)

@@ -19,26 +19,28 @@ import (
 	"github.com/dengine/dengine/node/internal/server"
 )
 
-// standardDataDir is the data directory of the packages.
+// defaultDataDir is the data directory used by the OS packages.
 const standardDataDir = "/var/lib/dengine"
 
-// lookupTimeout is how long a node waits for DNS to learn its name.
+// lookupTimeout is how long a node waits for its own name to appear in DNS.
 const lookupTimeout = 30 * time.Second
 
-// ApplyCluster derives the node's name, the members and the addresses to listen on from text, the
-// setting cluster. isDefault reports whether the user has left out a setting such as "raft-listen".
+// ApplyCluster derives the node's name, the members and the listen addresses from spec, the value
+// of the cluster setting. isDefault reports whether a setting such as "raft-listen" was left unset.
 func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *server.Config, isDefault func(setting string) bool) error {
 	listed, err := hostlist.Parse(text)
 	if err != nil {
 		return err
 	}
+
 	hosts := listed
-	// With fewer initial members, the loss of one or two disks could bootstrap a second cluster
-	// alongside the nodes that have joined since.
+	// Only extend the pattern if there are enough initial members. Otherwise, losing one or two
+	// disks could bootstrap a second cluster alongside the nodes that joined later.
 	const minInitialMembers = 3
 	if all := hostlist.Continued(text); all != nil && len(listed) >= minInitialMembers {
 		hosts = all[:max(len(listed), consensus.MaxMembers)]
 	}
+
 	var members []consensus.Member
 	for _, host := range hosts {
 		members = append(members, consensus.Member{
@@ -48,6 +50,7 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 			Health: net.JoinHostPort(host, "10001"),
 		})
 	}
+
 	initialMembers := members[:len(listed)]
 	if node.InitialCluster != nil && !slices.Equal(node.InitialCluster, initialMembers) {
 		return errors.New("cannot be combined with initial-cluster; remove one of them")
@@ -61,6 +64,7 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 		return err
 	}
 	node.ID = hostlist.Name(host)
+
 	own, _ := node.Member(node.ID)
 	return cmp.Or(
 		listenAt("raft-listen", &node.RaftListen, own.Raft, isDefault),
@@ -69,9 +73,12 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 	)
 }
 
-// listenAt makes a port listen where other hosts expect it. The default is all of the host's
-// addresses, because the node's name may not be in DNS yet, or may be a loopback address in its own
-// /etc/hosts. Nodes that share a host keep to their loopback addresses.
+// setListenAddr fills in *listen if the setting is unset, and checks that it uses the advertised
+// port.
+//
+// By default we listen on all interfaces, because the node's name may not be in DNS yet, or the
+// local /etc/hosts may map it to a loopback address. An advertised loopback address is used as is,
+// so that several nodes can share a host.
 func listenAt(setting string, listen *string, advertised string, isDefault func(string) bool) error {
 	_, port, _ := net.SplitHostPort(advertised)
 	if isDefault(setting) {
@@ -80,17 +87,18 @@ func listenAt(setting string, listen *string, advertised string, isDefault func(
 			*listen = advertised
 		}
 	}
+
 	if !strings.HasSuffix(*listen, ":"+port) {
 		return fmt.Errorf("%s is %q, but other hosts expect port %s; to use custom ports, set initial-cluster instead", setting, *listen, port)
 	}
 	return nil
 }
 
-// findOwnHost returns the host that id selects. Without an id, it returns the one with this
-// machine's host name, or else with one of its addresses. It waits while DNS lacks one of the first
-// listed hosts, which may be this one.
+// findOwnHost returns this node's entry in hosts. It matches on id if that is set, and otherwise on
+// the machine's host name and then its addresses. If no address matches and one of the first
+// numListed hosts does not resolve, it waits for DNS, since that host could be this one.
 func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (string, error) {
-	hostName, _ := os.Hostname() // without a name, the addresses decide
+	hostName, _ := os.Hostname() // on error, fall back to matching addresses
 	wanted := cmp.Or(id, hostlist.Name(hostName))
 	for _, host := range hosts {
 		if strings.EqualFold(wanted, hostlist.Name(host)) || wanted == host {
@@ -100,14 +108,15 @@ func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (st
 	if id != "" {
 		return "", fmt.Errorf("id %s is not one of %s; add this host to the list or remove id", id, strings.Join(hosts, ", "))
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	var own []string
 	for {
 		isResolved := true
 		for i, host := range hosts {
-			// Only an address of this machine can be bound. The systemd unit forbids listing the
-			// interfaces.
+			// Test whether the address is local by binding to it. We can't list the interfaces
+			// because the systemd unit forbids it.
 			socket, err := new(net.ListenConfig).ListenPacket(ctx, "udp", net.JoinHostPort(host, "0"))
 			if err == nil {
 				socket.Close()
@@ -120,6 +129,7 @@ func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (st
 			break
 		}
 	}
+
 	if len(own) != 1 {
 		return "", fmt.Errorf("cannot tell which of %s is this node: none is named %q and there is no unique match for this host's addresses; add this host to the list or set id to its entry",
 			strings.Join(hosts, ", "), wanted)

@@ -9,13 +9,15 @@ import (
 	"github.com/dengine/dengine/internal/network/hostlist"
 )
 
-// The setting cluster yields the other settings, or an error that says what to change.
+// The cluster setting either fills in the other settings or fails with an error that suggests a
+// fix.
 func TestClusterSetting(t *testing.T) {
 	hostName, err := os.Hostname()
 	if err != nil {
 		t.Fatal(err)
 	}
 	own := hostlist.Name(strings.ToLower(hostName))
+
 	for args, want := range map[string][]string{
 		"--cluster a.invalid," + own + ".invalid":          {`id = "` + own + `"`, `raft_listen = ":9081"`, `data_dir = "/var/lib/dengine"`},
 		"--cluster 203.0.113.1,127.0.0.1":                  {`id = "ip-127-0-0-1"`, `http_listen = "127.0.0.1:8081"`},

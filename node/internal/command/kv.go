@@ -18,7 +18,7 @@ import (
 
 const kvOperands = "get KEY | put KEY [VALUE] | add KEY [N] | delete KEY | list [PREFIX] | watch KEY"
 
-// kvFlagVerbs has the flags of kv that only some of its verbs take.
+// kvFlagVerbs maps each verb-specific kv flag to the verbs that accept it.
 var kvFlagVerbs = map[string][]string{
 	"ttl": {"put", "add"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "if-locked": {"put", "add", "delete"},
 	"etag": {"get"}, "prefix": {"watch"}, "consistency": {"get", "list"},
@@ -63,9 +63,10 @@ a write is unknown.
 
 func runKV(c *cli.Context, out io.Writer) error {
 	args := c.Args().Slice()
-	if i := slices.Index(args, "--"); i >= 0 { // package cli leaves it behind an operand
+	if i := slices.Index(args, "--"); i >= 0 { // package cli does not strip a -- that follows an operand
 		args = slices.Delete(args, i, i+1)
 	}
+
 	usage := errors.New("usage: dengine-node kv " + kvOperands)
 	if slices.Equal(args, []string{"list"}) {
 		args = append(args, "")
@@ -74,6 +75,7 @@ func runKV(c *cli.Context, out io.Writer) error {
 	if len(args) != 2 && !hasValue {
 		return usage
 	}
+
 	verb := args[0]
 	key := args[1]
 	for name, verbs := range kvFlagVerbs {
@@ -81,10 +83,12 @@ func runKV(c *cli.Context, out io.Writer) error {
 			return fmt.Errorf("--%s does not apply to kv %s, only to kv %s", name, verb, strings.Join(verbs, ", kv "))
 		}
 	}
+
 	db, err := newClient(c)
 	if err != nil {
 		return err
 	}
+
 	switch verb {
 	case "get":
 		return printValue(c, db, out, key)
@@ -110,7 +114,8 @@ func runKV(c *cli.Context, out io.Writer) error {
 	return usage
 }
 
-// putKey stores the value in operands, or standard input if there is none.
+// putKey stores the first operand under key. If there are no operands, it reads the value from
+// stdin.
 func putKey(c *cli.Context, db *client.Client, key string, operands []string) (err error) {
 	var value string
 	if len(operands) > 0 {
@@ -121,11 +126,12 @@ func putKey(c *cli.Context, db *client.Client, key string, operands []string) (e
 			return err
 		}
 	}
+
 	_, err = writeKey(c, db, key, client.Put(key, value, c.Duration("ttl")))
 	return err
 }
 
-// addToKey adds the number in operands, or 1 if there is none, and prints the sum.
+// addToKey adds the first operand, which defaults to 1, to the key's value and prints the sum.
 func addToKey(c *cli.Context, db *client.Client, out io.Writer, key string, operands []string) (err error) {
 	n := int64(1)
 	if len(operands) > 0 {
@@ -134,6 +140,7 @@ func addToKey(c *cli.Context, db *client.Client, out io.Writer, key string, oper
 			return fmt.Errorf("cannot add %q: want a 64-bit integer", operands[0])
 		}
 	}
+
 	results, err := writeKey(c, db, key, client.AddWithTTL(key, n, c.Duration("ttl")))
 	if err != nil {
 		return err
@@ -146,11 +153,12 @@ func addToKey(c *cli.Context, db *client.Client, out io.Writer, key string, oper
 func readStdin(ctx context.Context) (string, error) {
 	var value []byte
 	done := make(chan error, 1)
-	go func() { // a read cannot be interrupted, so this may run until the process exits
+	go func() { // the read can't be interrupted, so this goroutine may live until the process exits
 		var err error
 		value, err = io.ReadAll(os.Stdin)
 		done <- err
 	}()
+
 	select {
 	case err := <-done:
 		return string(value), err
@@ -159,7 +167,7 @@ func readStdin(ctx context.Context) (string, error) {
 	}
 }
 
-// writeKey executes a write of a key with the conditions in the flags.
+// writeKey applies write, subject to the conditions given by the --if-* flags.
 func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([]client.Result, error) {
 	ops := []client.Op{write}
 	if c.IsSet("if-match") {
@@ -175,6 +183,7 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([
 		}
 		ops = append(ops, client.If(os.Getenv(envLockKey), etag))
 	}
+
 	results, err := db.Do(c.Context, ops...)
 	if errors.Is(err, client.ErrConditionFailed) {
 		return nil, exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: %v", key, err)}
@@ -185,7 +194,7 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([
 	return results, err
 }
 
-// printValue prints the value of a key, or its ETag.
+// printValue prints the key's value, or its ETag if --etag is set.
 func printValue(c *cli.Context, db *client.Client, out io.Writer, key string) error {
 	it, err := db.Get(c.Context, key)
 	switch {
@@ -213,9 +222,10 @@ func printList(ctx context.Context, db *client.Client, out io.Writer, prefix str
 	return nil
 }
 
-// watchKey prints a value now and after each change, until an error.
+// watchKey prints the key's current value, and prints it again whenever it changes. It only returns
+// on error.
 func watchKey(ctx context.Context, db *client.Client, out io.Writer, key string) error {
-	etag := uint64(math.MaxUint64) // no key has it, so the first wait returns immediately
+	etag := uint64(math.MaxUint64) // never matches, so the first Wait returns immediately
 	for {
 		it, err := db.Wait(ctx, key, etag)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
@@ -228,12 +238,13 @@ func watchKey(ctx context.Context, db *client.Client, out io.Writer, key string)
 	}
 }
 
-// watchPrefix prints the keys with a prefix now and after each change, until an error.
+// watchPrefix is like watchKey but lists all the keys under prefix.
 func watchPrefix(ctx context.Context, db *client.Client, out io.Writer, prefix string) error {
 	for items, err := range db.Watch(ctx, prefix) {
 		if err != nil {
 			return err
 		}
+
 		var list strings.Builder
 		for _, key := range slices.Sorted(maps.Keys(items)) {
 			list.WriteString(listLine(items[key]))
@@ -249,9 +260,10 @@ func listLine(it client.Item) string {
 	return quoteIfUnsafe(it.Key) + "\t" + quoteIfUnsafe(it.Value) + "\n"
 }
 
-// quoteIfUnsafe returns s, in quotes and with escapes if it could break a line or control a terminal.
+// quoteIfUnsafe quotes s if it could break up a line of output or send control sequences to a
+// terminal.
 func quoteIfUnsafe(s string) string {
-	isUnsafe := func(r rune) bool { return !strconv.IsPrint(r) || r == '\uFFFD' } // not UTF-8
+	isUnsafe := func(r rune) bool { return !strconv.IsPrint(r) || r == '\uFFFD' } // U+FFFD indicates invalid UTF-8
 	if strings.ContainsFunc(s, isUnsafe) || strings.HasPrefix(s, `"`) {
 		return strconv.Quote(s)
 	}

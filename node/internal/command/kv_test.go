@@ -21,7 +21,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// process is the test binary, running as dengine-node.
+// A process is a copy of the test binary running as dengine-node.
 type process struct {
 	t      *testing.T
 	cmd    *exec.Cmd
@@ -29,7 +29,8 @@ type process struct {
 	stdout *bufio.Reader
 }
 
-// programEnv returns the environment in which the test binary runs as dengine-node.
+// childEnv returns an environment that makes the test binary act as dengine-node and connect to
+// url.
 func programEnv(url string) []string {
 	return append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1", "DENGINE_URL="+url, "GORACE=atexit_sleep_ms=0")
 }
@@ -41,6 +42,7 @@ func start(t *testing.T, url string, args ...string) *process {
 	cmd.Stderr = t.Output()
 	stdin, _ := cmd.StdinPipe()
 	stdout, _ := cmd.StdoutPipe()
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -52,12 +54,13 @@ func (p *process) line() string {
 	p.t.Helper()
 	line, err := p.stdout.ReadString('\n')
 	if err != nil {
-		p.t.Fatalf("%q has printed no line: %v", p.cmd.Args[1:], err)
+		p.t.Fatalf("%q: read a line of output: %v", p.cmd.Args[1:], err)
 	}
 	return strings.TrimSuffix(line, "\n")
 }
 
-// ends checks the rest of the output, which lasts until the children have ended too, and the status.
+// wantExit waits for the process to exit, then checks its status and remaining output. It reads
+// stdout to EOF, so it also waits for any children.
 func (p *process) ends(status int, output string) {
 	p.t.Helper()
 	got, _ := io.ReadAll(p.stdout)
@@ -67,7 +70,8 @@ func (p *process) ends(status int, output string) {
 	}
 }
 
-// proxy returns a server that forwards requests, and loses the responses for which lose is true.
+// startLossyProxy starts a reverse proxy. Whenever drop returns true, the proxy simulates a lost
+// response by changing the status to 502.
 func proxy(t *testing.T, to string, lose func() bool) *httptest.Server {
 	target, _ := url.Parse(to)
 	forward := httputil.NewSingleHostReverseProxy(target)
@@ -77,6 +81,7 @@ func proxy(t *testing.T, to string, lose func() bool) *httptest.Server {
 		}
 		return nil
 	}
+
 	server := httptest.NewServer(forward)
 	t.Cleanup(server.Close)
 	return server
@@ -104,6 +109,7 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 	_, _ = io.WriteString(put.stdin, "1\n2")
 	put.stdin.Close()
 	put.ends(0, "")
+
 	for _, step := range []struct {
 		args   []string
 		status int
@@ -116,11 +122,11 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"put", "v/n", "2", "--ttl", "1ms"}, 1, ""},
 		{[]string{"delete", "v/n", "--if-match", "999999"}, 3, ""},
 		{[]string{"delete", "v/", "--prefix"}, 1, ""},
-		{[]string{"delete", "v/n", "--if-locked"}, 1, ""}, // not under lock
+		{[]string{"delete", "v/n", "--if-locked"}, 1, ""}, // not running under the lock command
 		{[]string{"put", "v/n", "2", "--ttl", "0"}, 0, ""},
 		{[]string{"get", "v/n", "--consistency", "weak"}, 1, ""},
 		{[]string{"get", "v/n", "--timeout", "0"}, 1, ""},
-		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // also a setting of the node
+		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // --certs is also a node setting
 		{[]string{"delete", odd}, 0, ""},
 		{[]string{"get", odd}, 2, ""},
 		{[]string{"add", "counter", "--ttl", "1h"}, 0, "1\n"},
@@ -130,20 +136,21 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 	} {
 		start(t, c.URL, append([]string{"kv"}, step.args...)...).ends(step.status, step.output)
 	}
+
 	etag := start(t, c.URL, "kv", "get", "--etag", "v/n").line()
 	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").ends(0, "")
 }
 
 func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {
 	put := start(t, c.URL, "kv", "put", "interrupted")
-	_, _ = put.stdin.Write(make([]byte, 512<<10)) // more than a pipe holds, so put is now reading
+	_, _ = put.stdin.Write(make([]byte, 512<<10)) // exceeds the pipe buffer, so this blocks until put is reading
 	_ = put.cmd.Process.Signal(syscall.SIGTERM)
 	defer time.AfterFunc(harness.Patience, func() { _ = put.cmd.Process.Kill() }).Stop()
 	put.ends(1, "")
 	start(t, c.URL, "kv", "get", "interrupted").ends(2, "")
 }
 
-// make passes its job server to commands as descriptors 3 and 4.
+// The command must inherit extra file descriptors, because make passes its jobserver on 3 and 4.
 func testLockDescriptors(t *testing.T, c *nodetest.Cluster) {
 	const script = `"$0" lock descriptors -- sh -c 'echo three >&3; echo four >&4' 3>&1 4>&1`
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, os.Args[0])
@@ -157,16 +164,18 @@ func testWatch(t *testing.T, c *nodetest.Cluster) {
 	key := start(t, c.URL, "kv", "watch", "w/a")
 	list := start(t, c.URL, "kv", "watch", "--prefix", "w/")
 	got := []string{key.line(), list.line()}
+
 	start(t, c.URL, "kv", "put", "w/a", "on").ends(0, "")
 	got = append(got, key.line(), list.line(), list.line())
 	start(t, c.URL, "kv", "delete", "w/a").ends(0, "")
 	got = append(got, key.line(), list.line())
+
 	if got, want := strings.Join(got, "|"), "||on|w/a\ton|||"; got != want {
-		t.Errorf("lines = %q, want %q", got, want)
+		t.Errorf("output lines = %q, want %q", got, want)
 	}
 }
 
-// The second copy of a write, at the next address, gets the response to the first.
+// A write that is retried at the next address receives the response to the original attempt.
 func testLostResponse(t *testing.T, c *nodetest.Cluster) {
 	broken := proxy(t, c.URL, func() bool { return true })
 	start(t, broken.URL+","+c.URL, "kv", "put", "--if-absent", "once", "1").ends(0, "")
@@ -187,10 +196,11 @@ func testPages(t *testing.T, c *nodetest.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	start(t, c.URL, "kv", "list", "p/").ends(0, want)
 }
 
-// Commands that wait go on after an outage that is longer than --timeout.
+// Blocking commands keep going through an outage that lasts longer than --timeout.
 func testOutage(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "kv", "put", "o/a", "on").ends(0, "")
 	run := func(args ...string) *process {
@@ -198,11 +208,12 @@ func testOutage(t *testing.T, c *nodetest.Cluster) {
 		down := proxy(t, c.URL, func() bool { return responses.Add(1) <= 6 })
 		return start(t, down.URL, append([]string{args[0], "--timeout", "1ms"}, args[1:]...)...)
 	}
+
 	key := run("kv", "watch", "o/a")
 	list := run("kv", "watch", "--prefix", "o/")
 	lock := run("lock", "--wait", "1h", "outage", "--", "echo", "ran")
 	if got, want := key.line()+"|"+list.line()+"|"+lock.line(), "on|o/a\ton|ran"; got != want {
-		t.Errorf("lines = %q, want %q", got, want)
+		t.Errorf("output lines = %q, want %q", got, want)
 	}
 	run("kv", "get", "o/a").ends(1, "")
 }

@@ -18,7 +18,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// These variables tell the command of lock, and so "kv --if-locked", which lock is held.
+// The lock command sets these environment variables so that its child, and in turn "kv
+// --if-locked", knows which lock is held.
 const (
 	envLockKey   = "DENGINE_LOCK_KEY"
 	envLockToken = "DENGINE_LOCK_TOKEN"
@@ -26,8 +27,8 @@ const (
 
 const (
 	guardName = "lock-guard"
-	killDelay = 10 * time.Second // from SIGTERM to SIGKILL, while the lock is held
-	shortWait = 5 * time.Second  // a shorter --wait cannot tell a slow cluster from an unavailable one
+	killDelay = 10 * time.Second // time between SIGTERM and SIGKILL, provided the lock is still held
+	shortWait = 5 * time.Second  // a --wait below this is too short to tell a slow cluster from an outage
 )
 
 // lockCommand returns the command that runs another command under a lock.
@@ -56,7 +57,8 @@ The exit status is the command's, 75 if another client holds the lock, or 76 if 
 	}
 }
 
-// guardCommand returns the command of the second process, which kills the group if lock is killed.
+// guardCommand returns the hidden command run by the guard process, which kills the process group
+// if the lock command itself is killed.
 func guardCommand() *cli.Command {
 	return &cli.Command{Name: guardName, Hidden: true, Action: func(c *cli.Context) error {
 		return procgroup.Guard(os.Stdin, c.Args().Slice())
@@ -68,6 +70,7 @@ func runLock(c *cli.Context) error {
 	if len(args) < 3 || args[1] != "--" {
 		return errors.New("usage: dengine-node lock NAME -- COMMAND [ARG...]")
 	}
+
 	cmd := exec.Command(args[2], args[3:]...)
 	if cmd.Err != nil {
 		return cmd.Err
@@ -77,9 +80,10 @@ func runLock(c *cli.Context) error {
 		return err
 	}
 
-	// No signal that a terminal or a pipe sends may interrupt the renewals while the command runs.
+	// Don't let signals from a terminal or pipe stop us from renewing the lock while the command is
+	// running.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP)
-	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // with a handler, a write to the terminal could repeat forever
+	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // if we handled these instead, a terminal write could retry forever
 	program.IgnoreBrokenPipe()
 	ctx, stopQuit := signal.NotifyContext(c.Context, syscall.SIGQUIT)
 	defer stopQuit()
@@ -95,6 +99,7 @@ func runLock(c *cli.Context) error {
 	case err != nil:
 		return err
 	}
+
 	cmd.Env = append(os.Environ(), envLockKey+"=locks/"+args[0], envLockToken+"="+strconv.FormatUint(lock.ETag, 10),
 		"DENGINE_URL="+c.String("url"))
 	if dir := c.String("certs"); dir != "" {
@@ -102,9 +107,10 @@ func runLock(c *cli.Context) error {
 	}
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
-	if !isTerminal(os.Stdin) { // a terminal would stop the command's process group at a read
+	if !isTerminal(os.Stdin) { // reading from the terminal would suspend the command's process group
 		cmd.Stdin = os.Stdin
 	}
+
 	status, runErr := runLocked(ctx, killNow, lock, c.Duration("ttl"), cmd)
 	err = lock.Release()
 	switch {
@@ -118,34 +124,39 @@ func runLock(c *cli.Context) error {
 	return exitError{status: status}
 }
 
-// takeLock tries to take a lock once, however short wait is, and then waits for the rest of that time.
+// acquireLock acquires the named lock, waiting up to wait for it. It always makes one full attempt,
+// no matter how short wait is.
 func takeLock(ctx context.Context, db *client.Client, name string, ttl, wait time.Duration) (*client.Lock, error) {
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
+
 	lock, err := db.TryLock(ctx, name, ttl)
 	mayPass := errors.Is(err, client.ErrLockHeld) || errors.Is(err, client.ErrUnavailable)
 	if !mayPass || waiting.Err() != nil {
 		return lock, err
 	}
+
 	lock, waitErr := db.Lock(waiting, name, ttl)
 	if errors.Is(waitErr, client.ErrUnavailable) && wait < shortWait {
-		return nil, err // the wait may have timed out during the first read, which does not show an outage
+		return nil, err // the wait may have expired during its first read, which is no evidence of an outage
 	}
 	return lock, waitErr
 }
 
-// runLocked runs cmd, and returns its exit status once its whole process group has exited. Every case
-// follows the same path, and only the timing of SIGKILL differs.
+// runLocked runs cmd and returns its exit status once the whole process group has exited. Shutdown
+// is the same whatever triggers it, except for when SIGKILL is sent.
 func runLocked(ctx context.Context, killNow <-chan struct{}, lock *client.Lock, ttl time.Duration, cmd *exec.Cmd) (int, error) {
 	group, err := procgroup.Start(cmd, guardName)
 	if err != nil {
 		return 0, fmt.Errorf("start the command: %w", err)
 	}
+
 	select {
 	case <-group.LeaderEnded():
 	case <-ctx.Done():
 	case <-lock.Context.Done():
 	}
+
 	group.Terminate()
 	kill := time.After(killDelay)
 	var killBeforeExpiry <-chan time.Time

@@ -12,39 +12,44 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// TestKVAndLock runs the tests in this file.
+// The tests in this file are subtests of TestKVAndLock.
 
 func testLockTurns(t *testing.T, c *nodetest.Cluster) {
 	first := start(t, c.URL, "lock", "--ttl", "1h", "turns", "--", "sh", "-c", "echo $DENGINE_LOCK_TOKEN; read line; exit 7")
 	token := first.line()
+
 	second := start(t, c.URL, "lock", "turns", "--wait", "1m", "--", "echo", "--ttl", "-h")
 	start(t, c.URL, "kv", "get", "--etag", "locks/turns").ends(0, token+"\n")
 	start(t, c.URL, "lock", "--wait", "50ms", "turns", "--", "echo", "overlap").ends(75, "")
+
 	first.stdin.Close()
 	first.ends(7, "")
 	second.ends(0, "--ttl -h\n")
 }
 
-// Without responses, a holder ends even a command that survives SIGTERM, and does so within the TTL.
+// A holder that stops receiving responses kills its command within the TTL, even if the command
+// ignores SIGTERM.
 func testLockCutOff(t *testing.T, c *nodetest.Cluster) {
 	var isCut atomic.Bool
 	flaky := proxy(t, c.URL, isCut.Load)
-	holder := start(t, flaky.URL, "lock", "--ttl", "4s", "cut", "--", "sh", "-c", "trap '' TERM; echo held; sleep 8; echo survived")
+	holder := start(t, flaky.URL, "lock", "--ttl", "4s", "cut", "--",
+		"sh", "-c", "trap '' TERM; echo held; sleep 8; echo survived")
 	holder.line()
 	isCut.Store(true)
 	holder.ends(76, "")
 }
 
 func testLockTakenAway(t *testing.T, c *nodetest.Cluster) {
-	holder := start(t, c.URL, "lock", "--ttl", "4s", "away", "--", "sh", "-c", "trap 'echo TERM; exit' TERM; sleep 60 & echo held; wait")
+	holder := start(t, c.URL, "lock", "--ttl", "4s", "away", "--",
+		"sh", "-c", "trap 'echo TERM; exit' TERM; sleep 60 & echo held; wait")
 	holder.line()
 	start(t, c.URL, "kv", "put", "locks/away", "other").ends(0, "")
 	holder.ends(76, "TERM\n")
 	start(t, c.URL, "kv", "get", "locks/away").ends(0, "other")
 }
 
-// Neither the command nor its children outlive lock. Unless lock is killed, the command gets a signal
-// that it can handle, even if it is stopped, and the lock is released.
+// Neither the command nor its children outlive the lock process. For any signal but SIGKILL, the
+// command gets a chance to clean up, even if it is suspended, and the lock is released.
 func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 	harness.DefaultSignals(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGKILL} {
@@ -55,11 +60,13 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 		if err != nil || group <= 1 {
 			t.Fatalf("the group of process %d is %d, error %v", child, group, err)
 		}
+
 		if signal == syscall.SIGQUIT {
 			_ = syscall.Kill(group, syscall.SIGSTOP)
 		}
 		_ = holder.cmd.Process.Signal(signal)
-		harness.Until(t, "the end of the command's child", func() bool { return !harness.Lives(child) })
+
+		harness.Until(t, "the command's child to exit", func() bool { return !harness.Lives(child) })
 		if signal == syscall.SIGKILL {
 			holder.ends(-1, "")
 			continue
@@ -69,23 +76,25 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 	}
 }
 
-// A terminal stops a whole job, also if only another program of its pipeline has used the terminal. A
-// lock that was stopped would expire while its command goes on.
+// A terminal suspends the whole job when any process in the pipeline touches it. If the lock
+// process were suspended, the lock would expire while the command kept running.
 func testLockTerminalSignals(t *testing.T, c *nodetest.Cluster) {
 	holder := start(t, c.URL, "lock", "--ttl", "1h", "terminal", "--", "sh", "-c", "echo held; read line; exit 7")
 	holder.line()
+
 	for _, signal := range []syscall.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU} {
 		_ = holder.cmd.Process.Signal(signal)
 	}
 	holder.stdin.Close()
-	harness.Until(t, "the end of lock", func() bool { return !harness.Lives(holder.cmd.Process.Pid) })
+	harness.Until(t, "the lock process to exit", func() bool { return !harness.Lives(holder.cmd.Process.Pid) })
 	holder.ends(7, "")
 }
 
 func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	holder := start(t, c.URL, "lock", "--ttl", "1h", "twice", "--", "sh", "-c", "trap '' TERM; echo $$; sleep 8; echo survived")
 	command, _ := strconv.Atoi(holder.line())
-	harness.Until(t, "the end of the command", func() bool {
+
+	harness.Until(t, "the command to exit", func() bool {
 		if !harness.Lives(command) {
 			return true
 		}
@@ -96,7 +105,8 @@ func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "kv", "get", "locks/twice").ends(2, "")
 }
 
-// timeout(1) makes itself the leader of a group, and so stays in reach only if it leads one already.
+// timeout(1) makes itself a process group leader, so it would escape our signals if it were not the
+// leader already.
 func testLockOwnGroup(t *testing.T, c *nodetest.Cluster) {
 	if _, err := harness.Find("timeout"); err != nil {
 		harness.Skip(t, err)
@@ -104,20 +114,21 @@ func testLockOwnGroup(t *testing.T, c *nodetest.Cluster) {
 	holder := start(t, c.URL, "lock", "own", "--", "timeout", "100", "sh", "-c", "echo $$; exec sleep 100")
 	child, _ := strconv.Atoi(holder.line())
 	_ = holder.cmd.Process.Kill()
-	harness.Until(t, "the end of timeout's child", func() bool { return !harness.Lives(child) })
+	harness.Until(t, "timeout's child to exit", func() bool { return !harness.Lives(child) })
 }
 
-// A child that outlives the command gets SIGTERM, and the lock is held until that child has ended.
+// A child that outlives the command receives SIGTERM, and the lock is held until it exits.
 func testLockWholeGroup(t *testing.T, c *nodetest.Cluster) {
 	const child = `trap '"$0" kv put --if-locked whole late; exit' TERM; sh -c 'echo ready; exec sleep 100' & wait`
-	holder := start(t, c.URL, "lock", "--ttl", "1h", "whole", "--", "sh", "-c", `sh -c "$1" "$0" & read line; exit 5`, os.Args[0], child)
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "whole", "--",
+		"sh", "-c", `sh -c "$1" "$0" & read line; exit 5`, os.Args[0], child)
 	holder.line()
 	holder.stdin.Close()
 	holder.ends(5, "")
 	start(t, c.URL, "kv", "get", "whole").ends(0, "late")
 }
 
-// The command ends before the next renewal would notice the loss.
+// The lock is lost, but the command exits before the next renewal can detect that.
 func testLockLostUnnoticed(t *testing.T, c *nodetest.Cluster) {
 	const script = `"$0" kv delete "$DENGINE_LOCK_KEY"; "$0" kv put --if-locked unnoticed 1; echo $?`
 	start(t, c.URL, "lock", "--ttl", "1h", "unnoticed", "--", "sh", "-c", script, os.Args[0]).ends(76, "3\n")

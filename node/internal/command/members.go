@@ -15,8 +15,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// memberAction sends the request of a command to a node. It returns the members afterwards, and a
-// message to print above them.
+// A memberAction sends a membership command's request to a node. It returns the resulting
+// membership and a message to print above it.
 type memberAction func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error)
 
 // memberCommands returns the commands that list and change the members of a running cluster.
@@ -49,6 +49,7 @@ func memberCommand(out io.Writer, name, operands string, use purpose, action mem
 			if c.NArg() > maxArgs || lacksOperand {
 				return fmt.Errorf("usage: dengine-node %s --at …", strings.TrimSpace(name+" "+operands))
 			}
+
 			ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
 			defer cancel()
 			node, err := adminAt(c, use)
@@ -59,6 +60,7 @@ func memberCommand(out io.Writer, name, operands string, use purpose, action mem
 			if err != nil {
 				return err
 			}
+
 			m = doctor.FromLeader(ctx, m)
 			if c.Bool("json") {
 				return printJSON(out, m)
@@ -101,8 +103,8 @@ func transferLeadership(ctx context.Context, node *admin.Client, name string) (h
 	return m, "", err
 }
 
-// redundancyWarning returns a line for operators if the failure of one more voter would stop all
-// writes, and else "". Voters that have not caught up with the leader count as failed.
+// redundancyWarning returns a warning if losing one more voter would block all writes, and ""
+// otherwise. Voters that are lagging behind the leader count as already lost.
 func redundancyWarning(m healthcheck.Membership) string {
 	var voters, running int
 	for _, one := range m.Members {
@@ -113,6 +115,7 @@ func redundancyWarning(m healthcheck.Membership) string {
 			}
 		}
 	}
+
 	majority := voters/2 + 1
 	if running > majority {
 		return ""
@@ -120,7 +123,7 @@ func redundancyWarning(m healthcheck.Membership) string {
 	return fmt.Sprintf("\nThe cluster cannot tolerate another failure: writes need %d of %d voters, with %d available. Add a member or start the voters that are down.", majority, voters, running)
 }
 
-// jsonFlag is for commands that can print their result with printJSON.
+// jsonFlag is shared by the commands that support JSON output.
 var jsonFlag = &cli.BoolFlag{Name: "json", Usage: "print JSON"}
 
 // printJSON writes v as indented JSON.
@@ -139,6 +142,7 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 	case m.Reason != "":
 		fmt.Fprintf(out, "%s is not ready: %s. Members according to this node:\n", m.Node, m.Reason)
 	}
+
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ID\tROLE\tCAUGHT UP\tRAFT\tHTTP\tHEALTH")
 	for _, one := range m.Members {
@@ -149,6 +153,7 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 		case one.Voter:
 			role = "follower"
 		}
+
 		caughtUp := "no"
 		switch {
 		case one.CatchUpPercent != nil:
@@ -158,6 +163,7 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 		case *one.CaughtUp:
 			caughtUp = "yes"
 		}
+
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", one.ID, role, caughtUp, one.Raft, one.HTTP, one.Health)
 	}
 	err := t.Flush()

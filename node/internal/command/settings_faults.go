@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// testSettings returns the settings that only tests and measuring tools change.
+// testSettings returns the settings that are only meant for tests and benchmarks.
 func testSettings(c *engine.Config) []settings.Setting {
 	return []settings.Setting{
 		{Name: "commit-timeout", Category: "Testing", Usage: "ask the leader for new commits every `DURATION`", Value: settings.Duration(&c.CommitTimeout)},

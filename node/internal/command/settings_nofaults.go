@@ -7,6 +7,6 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// testSettings returns nothing: only builds with the tag faults have settings for tests
-// (settings_faults.go).
+// testSettings returns nil, because test settings require the faults build tag; see
+// settings_faults.go.
 func testSettings(*engine.Config) []settings.Setting { return nil }

@@ -9,13 +9,15 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// backup refuses a terminal before it asks a node. No node runs here, so every call fails.
+// The backup command checks for a terminal before contacting the node. No node is running, so every
+// case fails and only the error differs.
 func TestBackupRefusesATerminal(t *testing.T) {
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
 		harness.Skip(t, "this machine has no pseudoterminals:", err)
 	}
 	defer terminal.Close()
+
 	for flags, wantRefusal := range map[string]bool{
 		"":                true,
 		"--out /dev/ptmx": true,
@@ -26,7 +28,7 @@ func TestBackupRefusesATerminal(t *testing.T) {
 		err := run(t.Context(), args, terminal, io.Discard, nil)
 		isRefused := err != nil && strings.Contains(err.Error(), "refusing to write the backup to a terminal")
 		if isRefused != wantRefusal {
-			t.Errorf("backup %s: error = %v, want a refusal of the terminal: %t", flags, err, wantRefusal)
+			t.Errorf("backup %s: error = %v, want error about writing to a terminal: %t", flags, err, wantRefusal)
 		}
 	}
 }

@@ -12,26 +12,26 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// Check is the result of one kind of check.
+// A Check is the result of examining one aspect of the cluster.
 type Check struct {
 	Name     string    `json:"name"`
 	Summary  string    `json:"summary,omitempty"` // printed if there are no findings
 	Findings []Finding `json:"findings,omitempty"`
 }
 
-// Finding is a problem, its consequence, and how to fix it.
+// A Finding describes a problem, its consequence and how to fix it.
 type Finding struct {
 	Problem     string `json:"problem"`
 	Consequence string `json:"consequence,omitempty"`
 	Remedy      string `json:"remedy"`
 }
 
-// Limits beyond which a value becomes a finding.
+// Thresholds for reporting a finding.
 const (
 	maxClockSkew       = 500 * time.Millisecond
-	slowWrite          = 50 * time.Millisecond // median time to write to the log
-	minFreeShare       = 0.1                   // fraction of the disk that should be free, unless ampleFreeBytes is free
-	ampleFreeBytes     = 10 << 30              // enough free space for a disk of any size
+	slowWrite          = 50 * time.Millisecond // median log write latency
+	minFreeShare       = 0.1                   // fraction of the disk that should be free
+	ampleFreeBytes     = 10 << 30              // this much free space is enough, regardless of minFreeRatio
 	maxQuotaShare      = 0.8                   // fraction of the quota that may be in use
 	maxTimerDelayShare = 0.5                   // fraction of the heartbeat timeout
 )
@@ -40,6 +40,7 @@ const (
 func Examine(a Responses) []Check {
 	c := clusterOf(a)
 	a.Members = c.members
+
 	return []Check{
 		c.checkMembers(),
 		c.checkAddresses(),
@@ -59,7 +60,7 @@ func (c *Check) addFinding(problem, consequence, remedy string) {
 	c.Findings = append(c.Findings, Finding{problem, consequence, remedy})
 }
 
-// withStatus returns the members that have sent their status.
+// withStatus returns the responses that include a status.
 func (a Responses) withStatus() []Response {
 	return slices.DeleteFunc(slices.Clone(a.Members), func(m Response) bool { return m.Status == nil })
 }
@@ -74,8 +75,8 @@ func (a Responses) newestStatus() (newest engine.Status) {
 	return newest
 }
 
-// checkClocks compares the clocks of the members. Each clock was read between the request and the
-// response, so its offset from the local clock is only known to lie within a range.
+// checkClocks looks for clock skew between members. Each clock was read at some point during a
+// round trip, so we only know a range for its offset from the local clock.
 func (a Responses) checkClocks() Check {
 	c := Check{Name: "clocks"}
 	type clock struct {
@@ -84,6 +85,7 @@ func (a Responses) checkClocks() Check {
 	}
 	byLeast := func(x, y clock) int { return cmp.Compare(x.least, y.least) }
 	byMost := func(x, y clock) int { return cmp.Compare(x.most, y.most) }
+
 	var all []clock
 	for _, m := range a.withStatus() {
 		if now := m.Status.Now; !now.IsZero() {
@@ -95,8 +97,9 @@ func (a Responses) checkClocks() Check {
 		return c
 	}
 	c.Summary = "at most " + formatDuration(slices.MaxFunc(all, byMost).most-slices.MinFunc(all, byLeast).least) + " apart"
+
 	slices.SortFunc(all, byMost)
-	middle := all[len(all)/2] // the median: a single wrong clock is not taken as the reference
+	middle := all[len(all)/2] // compare against the median so that a single bad clock is never the reference
 	for _, one := range all {
 		gap := one.least - middle.most
 		direction := "ahead of"
@@ -117,14 +120,16 @@ func (a Responses) checkClocks() Check {
 func (a Responses) checkDisks() Check {
 	c := Check{Name: "disks"}
 	var slowest time.Duration
-	least := 1.0 // the smallest share of free space
+	least := 1.0 // lowest fraction of free space on any disk
 	isKnown := false
+
 	for _, m := range a.withStatus() {
 		d := m.Status.Disk
 		median := parseDuration(d.Write)
 		worst := parseDuration(d.WriteWorst)
 		timeout := parseDuration(m.Status.Settings["disk-timeout"])
 		slowest = max(slowest, median)
+
 		switch {
 		case d.Stuck:
 			c.addFinding(fmt.Sprintf("%s's disk is stalled: a write has been pending for %s", m.ID, d.StuckFor),
@@ -139,6 +144,7 @@ func (a Responses) checkDisks() Check {
 				fmt.Sprintf("If a write takes longer than %s (disk_timeout), the node stops sending heartbeats and votes, which leaves leadership to another node.", formatDuration(timeout)),
 				"Check for other I/O on this disk (iostat -x 1), such as backups, logging or VMs that share the storage.")
 		}
+
 		if d.Size == 0 {
 			continue
 		}
@@ -151,6 +157,7 @@ func (a Responses) checkDisks() Check {
 				"Free up space on the disk that holds "+m.Status.DataDir+", or grow it. Do not delete anything in that directory.")
 		}
 	}
+
 	c.Summary = "unknown: no node is using its disk yet"
 	if isKnown {
 		c.Summary = fmt.Sprintf("at worst, %s per log write and %.0f%% free", formatDuration(slowest), 100*least)
@@ -158,7 +165,8 @@ func (a Responses) checkDisks() Check {
 	return c
 }
 
-// checkQuota looks for data that nearly fills the quota, and for nodes with too little memory for it.
+// checkQuota checks that the quota is not nearly used up and that every node has enough memory for
+// it.
 func (a Responses) checkQuota() Check {
 	c := Check{Name: "quota", Summary: "unknown"}
 	for _, m := range a.withStatus() {
@@ -168,6 +176,7 @@ func (a Responses) checkQuota() Check {
 				"Give the node more memory, or delete keys and lower max_data_bytes.")
 		}
 	}
+
 	d := a.newestStatus().Data
 	if d.Quota == 0 {
 		return c
@@ -186,6 +195,7 @@ func (a Responses) checkTables() Check {
 	c := Check{Name: "tables", Summary: "unknown"}
 	newest := a.newestStatus()
 	fullest := 0.0
+
 	for _, table := range slices.Sorted(maps.Keys(newest.Tables)) {
 		share := newest.Tables[table]
 		fullest = max(fullest, share)
@@ -198,8 +208,8 @@ func (a Responses) checkTables() Check {
 	return c
 }
 
-// checkTimers looks for processes that were not scheduled in time. Its summary includes the leader timeout, which
-// such delays raise.
+// checkTimers looks for nodes with long scheduling delays. The summary includes the leader timeout,
+// because such delays increase it.
 func (a Responses) checkTimers() Check {
 	c := Check{Name: "timers"}
 	var worst, leaderTimeout time.Duration
@@ -214,6 +224,7 @@ func (a Responses) checkTimers() Check {
 				"Check for processes competing for the CPU (top) and for CPU steal by other VMs (the st column of vmstat 1), and whether the host was suspended.")
 		}
 	}
+
 	c.Summary = "at most " + formatDuration(worst) + " late in the last minute"
 	if leaderTimeout > 0 {
 		c.Summary += "; a silent leader is replaced after " + formatDuration(leaderTimeout)
@@ -221,7 +232,7 @@ func (a Responses) checkTimers() Check {
 	return c
 }
 
-// consequences describes what happens when a setting differs between members.
+// mismatchConsequences describes what happens when a setting differs between members.
 var consequences = map[string]string{
 	"heartbeat-timeout":  "The member with the shortest timeout starts elections while the others still consider the leader healthy.",
 	"max-value-bytes":    "A value accepted by one leader may be rejected by the next.",
@@ -232,7 +243,8 @@ var consequences = map[string]string{
 	"idempotency-window": "The leader's setting applies to the whole cluster, so the window changes when the leader does.",
 }
 
-// remedies holds the fixes for settings that need more than a matching value and a restart.
+// mismatchFixes overrides the default advice, which is to use the same value everywhere and
+// restart.
 var remedies = map[string]string{
 	"tokens": "Copy the same tokens file to all nodes; they reload it within 10 seconds. If a node shows \"none\", also set tokens on that node and restart it.",
 	"tls":    "Use the same certs and tls settings on all nodes, then restart the ones you changed, one at a time. TLS is off unless certs is set.",
@@ -247,6 +259,7 @@ func (a Responses) checkSettings() Check {
 			names[name] = true
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		values := a.groupBy(func(m Response) []string { return []string{m.Status.Settings[name]} })
 		if len(values) < 2 {
@@ -278,6 +291,7 @@ func (a Responses) checkVersions() Check {
 			"This is expected during an upgrade. New features are enabled once all members are running the new version.",
 			"Upgrade the remaining nodes, one at a time.")
 	}
+
 	for version := range values {
 		c.Summary = version
 	}
@@ -287,8 +301,8 @@ func (a Responses) checkVersions() Check {
 // membersByValue maps each value to the members that reported it.
 type membersByValue map[string][]string
 
-// groupBy groups the members by the texts that they sent. It omits members that run an older
-// version and do not report the value.
+// groupBy groups the members by the values that extract returns for them. Empty values are skipped,
+// since members running an older version may not report them.
 func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 	out := make(membersByValue)
 	for _, m := range a.withStatus() {
@@ -301,7 +315,7 @@ func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 	return out
 }
 
-// String returns text such as "1s (n1 and n2), 300ms (n3)".
+// String formats the groups like "1s (n1 and n2), 300ms (n3)".
 func (s membersByValue) String() string {
 	var parts []string
 	for _, what := range slices.Sorted(maps.Keys(s)) {
@@ -310,13 +324,13 @@ func (s membersByValue) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// parseDuration returns a duration that a node has sent, or 0 if there is none.
+// parseDuration parses a duration reported by a node. It returns 0 if s is empty or invalid.
 func parseDuration(s string) time.Duration {
 	d, _ := time.ParseDuration(s)
 	return d
 }
 
-// formatDuration returns a duration rounded for display.
+// formatDuration rounds and formats d for display.
 func formatDuration(d time.Duration) string {
 	switch {
 	case d >= time.Second:

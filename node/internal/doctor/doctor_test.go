@@ -15,7 +15,8 @@ import (
 	"github.com/dengine/dengine/test/golden"
 )
 
-// healthy returns answers of size members without a finding. n1 leads.
+// healthyCluster returns the responses from a healthy cluster of the given size, with n1 as the
+// leader.
 func healthy(size int) doctor.Responses {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	a := doctor.Responses{Taken: at, Cluster: "c"}
@@ -24,6 +25,7 @@ func healthy(size int) doctor.Responses {
 		id, host := fmt.Sprintf("n%d", i+1), fmt.Sprintf("10.0.0.%d", i+1)
 		members = append(members, healthcheck.Member{ID: id, HTTP: host + ":8081", Health: host + ":10001", Raft: host + ":9081", Voter: true, Member: id + "-data"})
 	}
+
 	for i, m := range members {
 		s := &engine.Status{
 			Report: healthcheck.Report{ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members},
@@ -43,18 +45,19 @@ func healthy(size int) doctor.Responses {
 	return a
 }
 
-// TestFindings compares the output for each problem with a golden file. The answers go through JSON
-// first, as in a saved file.
+// The responses are round-tripped through JSON first, as if they had been saved to a file. The
+// cases are not subtests because they share one golden file.
 func TestFindings(t *testing.T) {
 	t.Parallel()
 	silent := func(m *doctor.Response) { m.Status, m.Answered, m.Silent = nil, time.Time{}, "connection refused" }
-	follows := func(m *doctor.Response) { // no leader
+	follows := func(m *doctor.Response) {
 		m.Status.Role, m.Status.Ready, m.Status.Reason = healthcheck.RoleFollower, false, "it has no known leader"
 	}
 	emptied := func(m *doctor.Response) {
 		s := m.Status
 		m.Status = &engine.Status{Report: healthcheck.Report{
-			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting, Reason: "its data directory is empty, and it is waiting for a leader to admit it",
+			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting,
+			Reason: "its data directory is empty, and it is waiting for a leader to admit it",
 		}, Version: s.Version, Now: s.Now, Settings: s.Settings}
 	}
 	removed := func(m *doctor.Response, from []doctor.Response) {
@@ -63,13 +66,14 @@ func TestFindings(t *testing.T) {
 			o.Status.Voters = len(o.Status.Members)
 		}
 	}
-	withoutHealthPorts := func(m []doctor.Response) { // n3 has answered at its admin socket
+	withoutHealthPorts := func(m []doctor.Response) { // only n3 responds, over its admin socket
 		for i := range m {
 			m[2].Status.Members[i].Health = ""
 		}
 		silent(&m[0])
 		silent(&m[1])
 	}
+
 	var out strings.Builder
 	for _, c := range []struct {
 		name string
@@ -231,6 +235,7 @@ func TestFindings(t *testing.T) {
 		if a.Members[0].Member.Member == "" {
 			a.Cluster = ""
 		}
+
 		text, err := json.Marshal(a)
 		if err != nil {
 			t.Fatal(err)
@@ -239,16 +244,18 @@ func TestFindings(t *testing.T) {
 		if err := json.Unmarshal(text, &read); err != nil {
 			t.Fatal(err)
 		}
+
 		out.WriteString("--- " + c.name + "\n")
 		checks := doctor.Examine(read)
 		if err := doctor.Print(&out, checks); err != nil {
 			t.Fatal(err)
 		}
 		if got := doctor.CountFindings(checks); got != c.want {
-			t.Errorf("%s: %d findings, want %d", c.name, got, c.want)
+			t.Errorf("%s: got %d findings, want %d", c.name, got, c.want)
 		}
 	}
 	golden.Compare(t, "testdata/findings.golden", out.String())
+
 	text, err := json.MarshalIndent(healthy(3), "", "  ")
 	if err != nil {
 		t.Fatal(err)
@@ -256,12 +263,13 @@ func TestFindings(t *testing.T) {
 	golden.Compare(t, "testdata/answers.json", string(text)+"\n")
 }
 
-// A saved file may come from a stranger. Its texts must not contain escape sequences for the
-// terminal.
+// A saved file may come from an untrusted source, so any terminal escape sequences in it must not
+// be printed.
 func TestAnswersAreText(t *testing.T) {
 	t.Parallel()
 	a := healthy(3)
 	a.Members[0].Status.Members[0].ID, a.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
+
 	var out strings.Builder
 	if err := doctor.Print(&out, doctor.Examine(a)); err != nil || strings.ContainsAny(out.String(), "\x1b\a\u009b") || !strings.Contains(out.String(), "n1") {
 		t.Errorf("Print: got %q, %v, want text with n1 and without control characters", out.String(), err)

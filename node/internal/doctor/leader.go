@@ -8,15 +8,16 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 )
 
-// leaderTimeout is how long FromLeader waits for a leader, which may hang.
+// leaderTimeout limits how long FromLeader waits, in case the leader is hung.
 const leaderTimeout = 2 * time.Second
 
-// FromLeader returns the members according to the leader that m names, from its health port. It
-// returns m itself if the leader does not respond in time.
+// FromLeader fetches the membership from the health port of m's leader. It falls back to m if the
+// leader does not respond in time.
 func FromLeader(ctx context.Context, m healthcheck.Membership) healthcheck.Membership {
 	if m.Leader.ID == m.Node || m.Leader.Health == "" {
 		return m
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	var fromLeader healthcheck.Membership

@@ -12,7 +12,8 @@ import (
 	"github.com/dengine/dengine/node/internal/doctor"
 )
 
-// healthPort starts the health port of a node, which answers every request with answer.
+// fakeHealthPort starts a fake health port that serves the status and JSON value returned by
+// respond.
 func healthPort(t *testing.T, answer func(r *http.Request) (int, any)) (addr string) {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -24,7 +25,7 @@ func healthPort(t *testing.T, answer func(r *http.Request) (int, any)) (addr str
 	return strings.TrimPrefix(s.URL, "http://")
 }
 
-// membersAt asks the node at an address for the members.
+// membersAt fetches the membership from the node at addr.
 func membersAt(t *testing.T, addr string) (m healthcheck.Membership, err error) {
 	err = admin.At(addr, nil).Members(t.Context(), &m)
 	return m, err
@@ -40,6 +41,7 @@ func TestListMembers(t *testing.T) {
 			return http.StatusOK, healthcheck.Membership{Node: "n2", Leader: healthcheck.Member{ID: "n1", Health: health}}
 		})
 	}
+
 	for _, c := range []struct{ name, at, from string }{
 		{"the leader", leader, "n1"}, {"a follower", follows(leader), "n1"}, {"a follower of a dead leader", follows("127.0.0.1:1"), "n2"},
 	} {
@@ -47,15 +49,16 @@ func TestListMembers(t *testing.T) {
 			t.Errorf("%s: got %+v and error %v, want the response of %s", c.name, m, err, c.from)
 		}
 	}
+
 	stranger := healthPort(t, func(*http.Request) (int, any) { return http.StatusOK, "welcome" })
 	for _, addr := range []string{stranger, "127.0.0.1:1", "no address"} {
 		if _, err := membersAt(t, addr); err == nil || !strings.Contains(err.Error(), addr) {
-			t.Errorf("%s: got error %v, want one that names the address", addr, err)
+			t.Errorf("Members at %q: error = %v, want it to mention the address", addr, err)
 		}
 	}
 }
 
-// FromLeader ignores a node of another cluster that answers at the leader's address.
+// FromLeader ignores the response if the leader's address now belongs to a node in another cluster.
 func TestMembersOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	stray := healthPort(t, func(*http.Request) (int, any) {
@@ -64,6 +67,7 @@ func TestMembersOfAnotherCluster(t *testing.T) {
 	addr := healthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n2", Cluster: "x", Leader: healthcheck.Member{ID: "n1", Health: stray}}
 	})
+
 	if m, err := membersAt(t, addr); err != nil || doctor.FromLeader(t.Context(), m).Node != "n2" {
 		t.Errorf("got %+v and error %v, want the response of n2", m, err)
 	}

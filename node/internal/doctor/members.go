@@ -13,18 +13,20 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// cluster is one cluster as its own nodes describe it.
+// cluster is the state of a cluster, pieced together from its nodes' responses.
 type cluster struct {
 	id     string         // empty if no cluster has been bootstrapped yet
 	leader *engine.Status // nil if no leader responded
-	// leaderName is the leader that a majority follows, as the leader or a follower reports it, or
-	// empty if there is none.
+
+	// leaderName is the name of the leader that has a majority, as reported by the leader itself or
+	// by a follower. It is empty if there is no such leader.
 	leaderName string
+
 	newest     *engine.Status // status of the member with the newest data; nil if no member responded
-	members    []Response     // according to the leader, or without one to the member with the newest data
-	nonMembers []Response     // nodes that answer and are not members
-	voters     int            // including lost ones; 0 if unknown
-	running    int            // voters that answer and have their data
+	members    []Response     // as listed by leader, or by newest if leader is nil
+	nonMembers []Response     // nodes that responded but are not members
+	voters     int            // total voters, including lost ones; 0 if unknown
+	running    int            // voters that responded and still have their data
 }
 
 // isSuccessor reports whether r's cluster was recovered or restored to replace old's.
@@ -32,8 +34,8 @@ func isSuccessor(r, old healthcheck.Report) bool {
 	return r.Origin() == old.Origin() && r.Generation > old.Generation
 }
 
-// clusterOf finds the members of the cluster that was asked for. If that cluster was restored or
-// recovered into another one, clusterOf finds the members of the latter.
+// newCluster works out the state of the cluster that was queried. If a restore or recovery has
+// superseded that cluster, it describes the successor instead.
 func clusterOf(a Responses) cluster {
 	answered := a.withStatus()
 	var latest healthcheck.Report
@@ -98,24 +100,24 @@ func clusterOf(a Responses) cluster {
 	return c
 }
 
-// hasData reports whether the node answers with the member's own data directory, not an emptied
-// one. Before a cluster has been bootstrapped, there are no members, and hasData reports whether the
-// node answers.
+// hasData reports whether the node responded and still has the member's original data directory.
+// There are no members before the cluster is bootstrapped, so until then any response counts.
 func (a Response) hasData() bool {
 	return a.Status != nil && (a.Member.Member == "" || a.Member.Member == a.Status.Member)
 }
 
-// isEmpty reports whether the node answers with a data directory that belongs to no cluster yet.
+// isEmpty reports whether the node responded but its data directory does not belong to a cluster
+// yet.
 func (a Response) isEmpty() bool { return a.Status != nil && a.Status.Cluster == "" }
 
-// checkMembers looks for members that do not answer, have lost their data or do not serve, and for
-// nodes that are not members.
+// checkMembers looks for members that are unresponsive, have lost their data or are not serving. It
+// also reports nodes that are not members.
 func (c cluster) checkMembers() Check {
 	out := Check{Name: "members"}
 	var silent, lost, removals []string
-	unreachable := 0      // silent voters that may run
-	var unseen []Response // members without a health port: nothing is known of them
-	mayRun := c.running   // voters
+	unreachable := 0      // unresponsive voters that might still be running
+	var unseen []Response // members that we can't check because they have no health port
+	mayRun := c.running   // running voters plus unchecked ones
 	for _, m := range c.members {
 		switch {
 		case m.Status == nil && m.Health == "":
@@ -133,9 +135,10 @@ func (c cluster) checkMembers() Check {
 		case m.isEmpty():
 			lost = append(lost, fmt.Sprintf("%s's data directory is empty", m.ID))
 		default:
-			lost = append(lost, fmt.Sprintf("%s belongs to another cluster", m.ID)) // see compare
+			lost = append(lost, fmt.Sprintf("%s belongs to another cluster", m.ID)) // see reportOtherCluster
 		}
 	}
+
 	majority := c.voters/2 + 1
 	i := slices.IndexFunc(c.members, func(m Response) bool { return m.Status != nil && m.Status.SucceededBy != "" })
 	switch {
@@ -171,6 +174,7 @@ func (c cluster) checkMembers() Check {
 			out.Summary = fmt.Sprintf("%s is the leader; not checked (no health port): %s", cmp.Or(c.leaderName, "no member"), names(unseen))
 		}
 	}
+
 	c.checkNonMembers(&out)
 	return out
 }
@@ -186,8 +190,8 @@ func (c cluster) describeQuorum() string {
 	return fmt.Sprintf("At least %d of %d voters are up and have their data; writes require %d.", c.running, c.voters, c.voters/2+1)
 }
 
-// remedy returns what to do when the majority is lost. If mayReturn is true, the silent members may
-// still have their data, and would be enough for a majority.
+// lostMajorityFix returns the advice for a cluster that has lost its majority. mayReturn indicates
+// that the unresponsive members would restore the majority if they still have their data.
 func (c cluster) remedy(mayReturn bool) string {
 	steps := ""
 	if mayReturn {
@@ -197,13 +201,14 @@ func (c cluster) remedy(mayReturn bool) string {
 		"(last entry: term %d, index %d). See \"The majority is lost\" in docs/operating/recovery.md for the full procedure.", c.newest.ID, c.newest.Log.LastTerm, c.newest.Log.Last)
 }
 
-// checkReady looks for members that answer but do not serve.
+// checkReady looks for members that responded but are not serving.
 func (c cluster) checkReady(out *Check) {
 	for _, m := range c.members {
 		s := m.Status
 		if s == nil {
 			continue
 		}
+
 		// Without a leader, followers are never ready. Report that once, not for each follower.
 		hasLeader := c.leader != nil || c.leaderName != ""
 		switch {
@@ -221,6 +226,7 @@ func (c cluster) checkReady(out *Check) {
 				"Update its settings and restart it.")
 		}
 	}
+
 	switch {
 	case c.leader != nil:
 		out.Summary = fmt.Sprintf("%d of %d serving; %s is the leader (term %d)", len(c.members), len(c.members), c.leader.ID, c.leader.Term)
@@ -231,10 +237,10 @@ func (c cluster) checkReady(out *Check) {
 	}
 }
 
-// checkNonMembers looks for nodes that are not members: they were removed, are waiting to join, or belong to
-// another cluster.
+// checkNonMembers reports nodes that were removed, are waiting to join or belong to another
+// cluster.
 func (c cluster) checkNonMembers(out *Check) {
-	others := make(map[string][]Response) // by cluster
+	others := make(map[string][]Response) // keyed by cluster ID
 	for _, m := range c.nonMembers {
 		switch s := m.Status; s.Cluster {
 		case c.id:
@@ -249,20 +255,23 @@ func (c cluster) checkNonMembers(out *Check) {
 			others[s.Cluster] = append(others[s.Cluster], m)
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(others)) {
 		c.reportOtherCluster(out, id, others[id])
 	}
 }
 
-// reportOtherCluster describes another cluster whose nodes are named in the settings of this
-// cluster's nodes, or the reverse.
+// reportOtherCluster adds a finding about a second cluster, which we discovered because one
+// cluster's settings list nodes from the other.
 func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 	own := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
 	others := names(nodes)
+
 	consequence := fmt.Sprintf("Clients that connect to %s will get errors or stale data.", others)
 	if slices.ContainsFunc(nodes, func(m Response) bool { return m.Status.Primary }) {
 		consequence = "Both clusters are accepting writes, and neither sees the other's."
 	}
+
 	remedy := "Decide which cluster to keep. Stop the other cluster's nodes, move their data directories aside and restart them with empty ones. " +
 		"To keep both, make sure that no initial_cluster setting lists nodes from both."
 	if slices.ContainsFunc(own, func(m Response) bool { return isSuccessor(m.Status.Report, nodes[0].Status.Report) }) {
@@ -270,6 +279,7 @@ func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 		remedy = fmt.Sprintf("To save any writes that are missing from the first cluster, run \"dengine-node backup\" on %s. "+
 			"Then stop each old node, move its data directory aside and restart it with an empty one. It will sync from the first cluster.", others)
 	}
+
 	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s) and one on %s (%s)", names(own), c.id, others, id),
 		consequence,
 		remedy)
@@ -289,6 +299,7 @@ func (c cluster) checkAddresses() Check {
 	out := Check{Name: "addresses", Summary: "all reachable"}
 	joining := slices.DeleteFunc(slices.Clone(c.nonMembers), func(m Response) bool { return !m.isEmpty() })
 	nodes := slices.Concat(c.members, joining)
+
 	for i, m := range nodes {
 		if m.Status == nil {
 			out.Summary = "all others reachable"
@@ -299,6 +310,7 @@ func (c cluster) checkAddresses() Check {
 				"Clients and balancers on this host cannot reach it.",
 				"Check that its http_listen matches its address in initial_cluster and that no firewall is blocking the port.")
 		}
+
 		for _, o := range nodes[i+1:] {
 			var failed []string
 			for _, way := range [][2]Response{{m, o}, {o, m}} {
@@ -320,11 +332,12 @@ func (c cluster) checkAddresses() Check {
 	return out
 }
 
-// connectionRemedy returns what to do about two running nodes that cannot connect to each other.
+// connectionFix returns the advice for two running nodes that cannot connect to each other.
 func connectionRemedy(a, b Response, problem string) string {
 	const modeMismatch = "TLS is enabled on %s but not on %s. Use the same certs and tls settings on both, then restart the one you changed."
 	modeA := certs.Mode(a.Status.Settings["tls"])
 	modeB := certs.Mode(b.Status.Settings["tls"])
+
 	switch {
 	case modeA == certs.On && modeB == certs.Off:
 		return fmt.Sprintf(modeMismatch, a.ID, b.ID)

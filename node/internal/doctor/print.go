@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	indent = 11 // width of the column with the names of the checks
+	indent = 11 // width of the check name column
 	width  = 80
 )
 
-// Print writes one line for each check without findings, and each finding with its consequence and
-// remedy.
+// Print writes a report to out. It prints a one-line summary for each check that passed, and the
+// problem, consequence and fix for each finding.
 func Print(out io.Writer, checks []Check) error {
 	var b strings.Builder
 	for _, c := range checks {
@@ -29,11 +29,12 @@ func Print(out io.Writer, checks []Check) error {
 			b.WriteString(wrap("→ " + f.Remedy))
 		}
 	}
+
 	_, err := io.WriteString(out, strings.Map(dropControl, b.String()))
 	return err
 }
 
-// CountFindings returns the number of findings in all checks.
+// CountFindings returns the total number of findings.
 func CountFindings(checks []Check) (count int) {
 	for _, c := range checks {
 		count += len(c.Findings)
@@ -41,8 +42,8 @@ func CountFindings(checks []Check) (count int) {
 	return count
 }
 
-// dropControl drops control characters, which a terminal would execute: a file of responses may
-// come from an untrusted source.
+// dropControl is a strings.Map function that removes control characters other than newline. Saved
+// responses may come from an untrusted source, and must not be able to control the terminal.
 func dropControl(r rune) rune {
 	if unicode.IsControl(r) && r != '\n' {
 		return -1
@@ -55,6 +56,7 @@ func wrap(text string) string {
 	var b strings.Builder
 	margin := strings.Repeat(" ", indent)
 	column := 0
+
 	for word := range strings.FieldsSeq(text) {
 		n := utf8.RuneCountInString(word)
 		switch {

@@ -13,17 +13,21 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// This file compares the states of the members. Only hashes of the same log index are comparable, and
-// under writes the members are never at the same index at the same time. So all members are asked for
-// an index in the near future, and each hashes its state when it gets there. If the writes stop
-// earlier or a member is faster, the attempt fails, which is never reported as a difference.
+// State hashes can only be compared at the same log index, but members of a busy cluster are never
+// at the same index at the same time. We therefore pick an index in the near future and ask each
+// member to hash its state when it gets there. The attempt fails if the writes stop early or a
+// member has already passed the index. A failed attempt is never reported as a difference.
 const (
 	maxAttempts = 6
-	// firstLead is how far ahead the index of the first attempt should lie. It doubles with each
-	// attempt up to maxLead, which must be well below the time that a node waits for an index.
+
+	// initialLookahead is how far into the future the first attempt aims. It doubles on each
+	// attempt up to maxLookahead, which must be well below the time that a node will wait for an
+	// index.
 	firstLead = 100 * time.Millisecond
 	maxLead   = 800 * time.Millisecond
-	// slowestHashing, in bytes per second, is used to scale a request's timeout with the data size.
+
+	// minHashRate is the slowest hashing speed that we allow for, in bytes per second. It scales
+	// the request timeout with the data size.
 	slowestHashing = 16 << 20
 )
 
@@ -37,12 +41,12 @@ type StateHash struct {
 type replica struct {
 	response *Response
 	node     *admin.Client
-	last     StateHash // from its last response; without a Hash, Index is what it has applied
+	last     StateHash // most recent result; if Hash is empty, Index is the applied index
 	isSilent bool
 }
 
-// askForHashes sets State in the responses of the members that serve. Each must respond within
-// limit, plus an allowance for hashing large data sets.
+// collectHashes fills in State for each member that is serving. Members must respond within
+// timeout, plus an allowance for hashing large data sets.
 func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Member) *admin.Client, limit time.Duration) {
 	c := clusterOf(*a)
 	var replicas []*replica
@@ -53,8 +57,10 @@ func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Me
 		i := slices.IndexFunc(a.Members, func(o Response) bool { return o.Status == m.Status })
 		replicas = append(replicas, &replica{response: &a.Members[i], node: portOf(a.Members[i].Member)})
 	}
+
 	newest := a.newestStatus()
 	hashLimit := limit + time.Duration((newest.Data.Bytes+newest.Dedup.KeyBytes)/slowestHashing)*time.Second
+
 	var index uint64
 	var lagging []*replica
 	mostCompared := 1
@@ -65,6 +71,7 @@ func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Me
 			index = indexAhead(ctx, replicas, min(firstLead<<attempt, maxLead), limit)
 		}
 		askReplicas(ctx, asked, fmt.Sprintf("?hash=true&index=%d", index), hashLimit)
+
 		replicas = slices.DeleteFunc(replicas, func(r *replica) bool { return r.isSilent })
 		lagging = laggingBehind(replicas, index)
 		if group := mostAtOneIndex(replicas); len(group) > mostCompared {
@@ -74,7 +81,7 @@ func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Me
 	}
 }
 
-// setStates keeps the last hashes of the replicas, instead of those of earlier attempts.
+// setStates records the given replicas' latest hashes and discards any from earlier attempts.
 func (a *Responses) setStates(replicas []*replica) {
 	for i := range a.Members {
 		a.Members[i].State = StateHash{}
@@ -84,10 +91,11 @@ func (a *Responses) setStates(replicas []*replica) {
 	}
 }
 
-// askReplicas requests the status of all replicas at the same time, except for the silent ones.
+// queryReplicas fetches the replicas' statuses concurrently, skipping any that have already failed.
 func askReplicas(ctx context.Context, replicas []*replica, query string, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+
 	var all sync.WaitGroup
 	for _, r := range replicas {
 		if r.isSilent {
@@ -103,8 +111,8 @@ func askReplicas(ctx context.Context, replicas []*replica, query string, limit t
 	all.Wait()
 }
 
-// indexAhead estimates the log index that the fastest replica will have applied after the time lead.
-// It takes that time to measure the rate of entries.
+// predictIndex estimates the index that the fastest replica will have applied once lookahead has
+// elapsed. It first spends the same amount of time measuring the write rate.
 func indexAhead(ctx context.Context, replicas []*replica, lead, limit time.Duration) uint64 {
 	newest := func() (index uint64) {
 		askReplicas(ctx, replicas, "", limit)
@@ -113,14 +121,15 @@ func indexAhead(ctx context.Context, replicas []*replica, lead, limit time.Durat
 		}
 		return index
 	}
+
 	before := newest()
 	clock.Sleep(ctx, lead)
 	now := max(before, newest())
 	return now + (now - before)
 }
 
-// laggingBehind returns the replicas that can still hash the state at an index, if another replica has
-// done so.
+// laggingBehind returns the replicas that have yet to reach index and so can still hash it. It
+// returns nil unless another replica has already produced a hash for that index.
 func laggingBehind(replicas []*replica, index uint64) (lagging []*replica) {
 	isReached := false
 	for _, r := range replicas {
@@ -132,14 +141,15 @@ func laggingBehind(replicas []*replica, index uint64) (lagging []*replica) {
 			lagging = append(lagging, r)
 		}
 	}
+
 	if !isReached {
 		return nil
 	}
 	return lagging
 }
 
-// mostAtOneIndex returns the largest group of replicas whose last hashes are of the same index. That
-// need not be the index that was asked for, because a node may reuse a recent hash.
+// largestGroup returns the largest set of replicas whose latest hashes were taken at the same
+// index. This may not be the index we requested, because a node can reuse a recent hash.
 func mostAtOneIndex(replicas []*replica) (most []*replica) {
 	byIndex := make(map[uint64][]*replica)
 	for _, r := range replicas {
@@ -168,6 +178,7 @@ func (c cluster) checkReplicas() Check {
 		compared = append(compared, m)
 		byHash[m.State.Hash] = append(byHash[m.State.Hash], m)
 	}
+
 	switch {
 	case len(c.members) == 1:
 		out.Summary = "only one replica"
@@ -176,6 +187,7 @@ func (c cluster) checkReplicas() Check {
 		out.Summary = "not compared: no two serving members reported the same log index"
 		return out
 	}
+
 	index := compared[0].State.Index
 	out.Summary = fmt.Sprintf("%d of %d have the same state at index %d", len(compared), len(c.members), index)
 	if len(others) > 0 {
@@ -184,6 +196,7 @@ func (c cluster) checkReplicas() Check {
 	if len(byHash) == 1 {
 		return out
 	}
+
 	const consequence = "Reads and backups may return incorrect data. The usual cause is faulty memory or a data directory that was restored from a copy."
 	const manual = `See "A replica differs" in docs/operating/recovery.md for the full procedure.`
 	var groups []string
@@ -197,6 +210,7 @@ func (c cluster) checkReplicas() Check {
 		}
 		groups = append(groups, "one on "+names(agreeing))
 	}
+
 	slices.Sort(groups)
 	out.addFinding(fmt.Sprintf("states differ at index %d and none has a majority: %s", index, strings.Join(groups, ", ")),
 		consequence,

@@ -16,37 +16,39 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// compareReplicas returns the check of the replicas, from the first run that compares all of them. It
-// fails the test if an earlier run blames one of the healthy members.
+// compareReplicas runs doctor until it manages to compare all the replicas, and returns that check.
+// It fails the test if any run blames one of the healthy members.
 func compareReplicas(t *testing.T, c *clustertest.Cluster, healthy ...string) (check doctor.Check) {
 	t.Helper()
 	harness.Eventually(t, "a comparison of all replicas", func() error {
 		responses := doctor.Ask(t.Context(), admin.At(c.Member(0).Health, nil), c.Nodes[0].Group.Members(), harness.Patience)
 		checks := doctor.Examine(responses)
 		check = checks[slices.IndexFunc(checks, func(c doctor.Check) bool { return c.Name == "replicas" })]
+
 		for _, name := range healthy {
 			if len(check.Findings) > 0 && strings.HasPrefix(check.Findings[0].Problem, "the state on "+name) {
 				t.Fatalf("finding = %q, want none about %s", check.Findings[0].Problem, name)
 			}
 		}
 		if !strings.HasPrefix(check.Summary, "3 of 3") {
-			return fmt.Errorf("summary = %q", check.Summary)
+			return fmt.Errorf("summary = %q, want 3 of 3 compared", check.Summary)
 		}
 		return nil
 	})
 	return check
 }
 
-// keepWriting writes keys that expire, until the returned function is called.
+// keepWriting writes expiring keys in the background until stop is called.
 func keepWriting(t *testing.T, n *engine.Node) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			// A write that fails does not matter to the comparison.
+			// Failed writes don't affect the comparison.
 			_, _ = n.Do(ctx, engine.Write{Key: fmt.Append(nil, i%100), Value: fmt.Append(nil, i), TTL: time.Second})
 		}
 	})
+
 	return func() {
 		cancel()
 		writer.Wait()
@@ -57,6 +59,7 @@ func TestReplicaThatDiffersIsNamed(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3, clustertest.Timeouts2s)
 	c.Put(c.Leader(), "account", "1000")
+
 	stop := keepWriting(t, c.Nodes[0])
 	if check := compareReplicas(t, c, "n1", "n2", "n3"); len(check.Findings) > 0 {
 		t.Errorf("findings for equal replicas under writes = %+v, want none", check.Findings)
@@ -67,12 +70,13 @@ func TestReplicaThatDiffersIsNamed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stored.Value[0] = '9' // the value is the node's own memory
+	stored.Value[0] = '9' // corrupts the replica, since Value aliases the node's memory
+
 	const want = "the state on n2 differs from n1 and n3 at index "
 	expectFinding := func(when string) {
 		check := compareReplicas(t, c, "n1", "n3")
 		if len(check.Findings) != 1 || !strings.HasPrefix(check.Findings[0].Problem, want) {
-			t.Errorf("findings %s = %+v, want one that begins with %q", when, check.Findings, want)
+			t.Errorf("findings %s = %+v, want one starting with %q", when, check.Findings, want)
 		}
 	}
 	expectFinding("without writes")

@@ -19,34 +19,36 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// Responses are the responses of the nodes of a cluster. They contain no keys, no values and no
-// secrets.
+// Responses holds everything collected from a cluster's nodes. It does not contain any keys, values
+// or secrets.
 type Responses struct {
 	Taken   time.Time  `json:"taken"`
-	By      string     `json:"by"`      // version of the program that asked
-	Cluster string     `json:"cluster"` // id of the cluster that was asked for; empty if no cluster has been bootstrapped yet
-	Members []Response `json:"members"` // the members, then other nodes that their settings name
+	By      string     `json:"by"`      // version of the binary that collected the responses
+	Cluster string     `json:"cluster"` // ID of the queried cluster; empty if it has not been bootstrapped yet
+	Members []Response `json:"members"` // the members, followed by any other nodes listed in their settings
 }
 
-// Response is the status of one node, or the reason why there is none.
+// A Response holds one node's status, or the reason it could not be fetched.
 type Response struct {
 	healthcheck.Member
-	Asked    time.Time      `json:"asked"` // Asked and Answered are read from the local clock
+	Asked    time.Time      `json:"asked"` // both times are from the local clock
 	Answered time.Time      `json:"answered,omitzero"`
 	Status   *engine.Status `json:"status,omitempty"`
-	Silent   string         `json:"silent,omitempty"` // the error of the health port, if Status is nil
-	NoAPI    string         `json:"no_api,omitempty"` // why the port of the node's HTTP API cannot be reached
-	State    StateHash      `json:"state,omitzero"`   // of the same index for all nodes; zero if the node was not compared
+	Silent   string         `json:"silent,omitempty"` // why Status is nil
+	NoAPI    string         `json:"no_api,omitempty"` // set if the node's HTTP API port is unreachable
+	State    StateHash      `json:"state,omitzero"`   // taken at the same index on every node; zero if not compared
 }
 
-// Ask requests the status of the members, of the node that returned m, and of the other nodes that
-// their settings name: after a restore or a recovery, these may belong to the old cluster. Each
-// node must respond within limit. node is the client that has requested m. It also requests the
-// status of its node, if that has no health port. Finally, Ask requests hashes of the members' states.
+// Collect fetches the status of every member of m and of the node that returned m, followed by the
+// members' state hashes. It also queries any other nodes listed in their settings, which may still
+// belong to the old cluster after a restore or recovery. Each node must respond within timeout.
+//
+// node is the client that fetched m. It is used to query that node if it has no health port.
 func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limit time.Duration) Responses {
 	first := m
 	m = FromLeader(ctx, m)
 	out := Responses{Taken: time.Now(), By: buildinfo.Version(), Cluster: m.Cluster}
+
 	portOf := func(one healthcheck.Member) *admin.Client {
 		switch {
 		case one.Health != "":
@@ -56,7 +58,8 @@ func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limi
 		}
 		return nil
 	}
-	asked := make(map[string]bool) // by health address and name
+
+	asked := make(map[string]bool) // keyed by health address and name
 	askAll := func(nodes []healthcheck.Member) {
 		nodes = slices.DeleteFunc(nodes, func(m healthcheck.Member) bool {
 			key := m.Health + " " + m.ID
@@ -64,6 +67,7 @@ func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limi
 			asked[key] = true
 			return wasAsked
 		})
+
 		responses := make([]Response, len(nodes))
 		var all sync.WaitGroup
 		for i, one := range nodes {
@@ -76,30 +80,34 @@ func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limi
 		all.Wait()
 		out.Members = append(out.Members, responses...)
 	}
+
 	var members, named []healthcheck.Member
 	for _, one := range m.Members {
 		members = append(members, one.Member)
 	}
 	for _, one := range first.Members {
-		if one.ID == first.Node { // the leader does not list a node that was removed
+		if one.ID == first.Node { // the leader won't list this node if it has been removed
 			members = append(members, one.Member)
 		}
 	}
 	askAll(members)
+
 	for _, a := range out.withStatus() {
 		named = slices.Concat(named, a.Status.Members, a.Status.InitialCluster)
 	}
 	askAll(named)
+
 	out.askForHashes(ctx, portOf, limit)
 	return out
 }
 
-// ask requests the status of a member from node, which is nil if the member cannot be asked.
+// queryMember fetches m's status and checks that its API port is reachable. node is nil if there is
+// no way to contact m.
 func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
 	a := Response{Member: m}
 	var port sync.WaitGroup
 	port.Go(func() {
-		if m.HTTP == "" { // the program serves its clients on a port of its own
+		if m.HTTP == "" { // the application serves clients on its own port
 			return
 		}
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", m.HTTP)
@@ -108,6 +116,7 @@ func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response
 		}
 		a.NoAPI = reason(ctx, err)
 	})
+
 	a.Asked = time.Now()
 	status, err := statusOf(ctx, node, "")
 	if err == nil && status.ID != m.ID {
@@ -117,17 +126,18 @@ func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response
 	if err == nil {
 		a.Status = status
 		a.Answered = time.Now()
-		// Connecting to the other nodes may take seconds, which would spoil the comparison of the
-		// clocks. So it has a request of its own.
+		// Check connectivity in a separate request. It can take seconds, which would ruin the clock
+		// comparison.
 		if s, err := statusOf(ctx, node, "?connect=true"); err == nil {
 			a.Status.Unreachable = s.Unreachable
 		}
 	}
+
 	port.Wait()
 	return a
 }
 
-// statusOf requests the status from a node, which may be nil.
+// fetchStatus fetches a node's status. It returns an error if node is nil.
 func statusOf(ctx context.Context, node *admin.Client, query string) (*engine.Status, error) {
 	if node == nil {
 		return nil, errors.New("no health address is known for this node")
@@ -137,8 +147,8 @@ func statusOf(ctx context.Context, node *admin.Client, query string) (*engine.St
 	return s, err
 }
 
-// reason returns the text of an error without addresses, which the output shows already, and "" for
-// nil.
+// describeError returns the message of err's root cause, or "" if err is nil. This drops the
+// addresses, which the report already shows.
 func reason(ctx context.Context, err error) string {
 	switch {
 	case err == nil:
@@ -146,6 +156,7 @@ func reason(ctx context.Context, err error) string {
 	case ctx.Err() != nil:
 		return "timed out"
 	}
+
 	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
 		err = cause
 	}
