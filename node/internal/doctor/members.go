@@ -37,67 +37,109 @@ func isSuccessor(r, old healthcheck.Report) bool {
 // newCluster works out the state of the cluster that was queried. If a restore or recovery has
 // superseded that cluster, it describes the successor instead.
 func clusterOf(a Responses) cluster {
-	answered := a.withStatus()
-	var latest healthcheck.Report
-	if i := slices.IndexFunc(answered, func(m Response) bool { return m.Status.Cluster == a.Cluster }); i >= 0 {
-		latest = answered[i].Status.Report
-	}
-	for _, m := range answered {
-		s := m.Status
-		if latest.Cluster == "" || isSuccessor(s.Report, latest) {
-			latest = s.Report
+	c := cluster{id: a.currentClusterID()}
+	for _, m := range a.withStatus() {
+		if c.id != "" && m.Status.Cluster == c.id && m.Status.Role != healthcheck.RoleStarting {
+			c.observe(m.Status)
 		}
 	}
-	c := cluster{id: latest.Cluster}
-	for _, m := range answered {
-		s := m.Status
-		if c.id == "" || s.Cluster != c.id || s.Role == healthcheck.RoleStarting {
-			continue
-		}
-		// The last term decides which log is newer, and then the length (Raft paper, section 5.4.1).
-		if c.newest == nil ||
-			cmp.Or(cmp.Compare(s.Log.LastTerm, c.newest.Log.LastTerm), cmp.Compare(s.Log.Last, c.newest.Log.Last)) > 0 {
-			c.newest = s
-		}
-		if s.Role == healthcheck.RoleLeader && (c.leader == nil || s.Term > c.leader.Term) {
-			c.leader = s
-		}
-		if s.Primary || s.Following {
-			c.leaderName = s.Leader.ID
-		}
-	}
+
+	// Use the leader's member list if we have it, and otherwise the most up-to-date one.
 	source := cmp.Or(c.leader, c.newest)
 	if source == nil {
 		c.members = a.Members
 		return c
 	}
-	listed := make(map[string]bool) // names and member ids
+
 	for _, m := range source.Members {
-		listed[m.ID] = true
-		listed[m.Member] = true
-		one := Response{Member: m, Silent: "not queried"}
-		if i := slices.IndexFunc(answered, func(a Response) bool { return a.Status.Member == m.Member }); i >= 0 {
-			one = answered[i]
-		} else if i := slices.IndexFunc(a.Members, func(a Response) bool { return a.ID == m.ID }); i >= 0 {
-			one = a.Members[i]
-		}
-		one.Member = m
-		c.members = append(c.members, one)
+		resp := a.responseFor(m)
+		c.members = append(c.members, resp)
 		if m.Voter {
 			c.voters++
-			if one.hasData() {
+			if resp.hasData() {
 				c.running++
 			}
 		}
 	}
 	c.voters = max(c.voters, source.Voters)
-	for _, m := range answered {
-		if !listed[m.Status.Member] && (m.Status.Cluster != "" || !listed[m.ID]) {
-			listed[m.Status.Member] = true
-			c.nonMembers = append(c.nonMembers, m)
+	c.nonMembers = a.nonMembers(source.Members)
+	return c
+}
+
+// currentClusterID returns the ID of the queried cluster or its latest successor. If none of that
+// cluster's nodes responded, it starts from the first cluster that any node reported.
+func (a Responses) currentClusterID() string {
+	responded := a.withStatus()
+	var latest healthcheck.Report
+	if i := slices.IndexFunc(responded, func(m Response) bool { return m.Status.Cluster == a.Cluster }); i >= 0 {
+		latest = responded[i].Status.Report
+	}
+
+	for _, m := range responded {
+		if latest.Cluster == "" || isSuccessor(m.Status.Report, latest) {
+			latest = m.Status.Report
 		}
 	}
-	return c
+	return latest.Cluster
+}
+
+// observe updates newest, leader and leaderName from one node's status.
+func (c *cluster) observe(s *engine.Status) {
+	if c.newest == nil || hasNewerLog(s, c.newest) {
+		c.newest = s
+	}
+	if s.Role == healthcheck.RoleLeader && (c.leader == nil || s.Term > c.leader.Term) {
+		c.leader = s
+	}
+	if s.Primary || s.Following {
+		c.leaderName = s.Leader.ID
+	}
+}
+
+// hasNewerLog reports whether s has a more up-to-date log than other. Logs are compared by last
+// term and then by length (Raft paper, section 5.4.1).
+func hasNewerLog(s, other *engine.Status) bool {
+	if s.Log.LastTerm != other.Log.LastTerm {
+		return s.Log.LastTerm > other.Log.LastTerm
+	}
+	return s.Log.Last > other.Log.Last
+}
+
+// responseFor returns the response from the node that has m's data directory or, failing that,
+// m's name. The result's Member is always m.
+func (a Responses) responseFor(m healthcheck.Member) Response {
+	i := slices.IndexFunc(a.Members, func(r Response) bool { return r.Status != nil && r.Status.Member == m.Member })
+	if i < 0 {
+		i = slices.IndexFunc(a.Members, func(r Response) bool { return r.ID == m.ID })
+	}
+	if i < 0 {
+		return Response{Member: m, Silent: "not queried"}
+	}
+
+	resp := a.Members[i]
+	resp.Member = m
+	return resp
+}
+
+// nonMembers returns one response for each node that responded but is not in members. An empty node
+// with a member's name is left out, because it is reported as a member that has lost its data.
+func (a Responses) nonMembers(members []healthcheck.Member) []Response {
+	known := make(map[string]bool) // holds both names and member IDs
+	for _, m := range members {
+		known[m.ID] = true
+		known[m.Member] = true
+	}
+
+	var others []Response
+	for _, m := range a.withStatus() {
+		wiped := m.isEmpty() && known[m.ID]
+		if wiped || known[m.Status.Member] {
+			continue
+		}
+		known[m.Status.Member] = true
+		others = append(others, m)
+	}
+	return others
 }
 
 // hasData reports whether the node responded and still has the member's original data directory.
