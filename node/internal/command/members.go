@@ -34,7 +34,9 @@ func memberCommands(out io.Writer) []*cli.Command {
 }
 
 // memberCommand returns a command that runs action and prints the members.
-func memberCommand(out io.Writer, name, operands string, use purpose, action memberAction, usage, description string) *cli.Command {
+func memberCommand(
+	out io.Writer, name, operands string, use purpose, action memberAction, usage, description string,
+) *cli.Command {
 	return &cli.Command{
 		Name: name, Category: "Cluster", Usage: usage, Description: description, ArgsUsage: operands,
 		Flags: []cli.Flag{
@@ -166,9 +168,13 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", one.ID, role, caughtUp, one.Raft, one.HTTP, one.Health)
 	}
-	err := t.Flush()
-	if err == nil && len(m.MayJoin) > 0 {
-		_, err = fmt.Fprintf(out, "Allowed to join but not yet members: %s\n", strings.Join(m.MayJoin, ", "))
+	if err := t.Flush(); err != nil {
+		return err
 	}
+
+	if len(m.MayJoin) == 0 {
+		return nil
+	}
+	_, err := fmt.Fprintf(out, "Allowed to join but not yet members: %s\n", strings.Join(m.MayJoin, ", "))
 	return err
 }
