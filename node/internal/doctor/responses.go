@@ -104,37 +104,49 @@ func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limi
 // queryMember fetches m's status and checks that its API port is reachable. node is nil if there is
 // no way to contact m.
 func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
-	a := Response{Member: m}
+	var apiError string
 	var port sync.WaitGroup
-	port.Go(func() {
-		if m.HTTP == "" { // the application serves clients on its own port
-			return
-		}
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", m.HTTP)
-		if err == nil {
-			err = conn.Close()
-		}
-		a.NoAPI = reason(ctx, err)
-	})
-
-	a.Asked = time.Now()
-	status, err := statusOf(ctx, node, "")
-	if err == nil && status.ID != m.ID {
-		err = fmt.Errorf("that address belongs to %s; check the addresses in both nodes' settings", status.ID)
-	}
-	a.Silent = reason(ctx, err)
-	if err == nil {
-		a.Status = status
-		a.Answered = time.Now()
-		// Check connectivity in a separate request. It can take seconds, which would ruin the clock
-		// comparison.
-		if s, err := statusOf(ctx, node, "?connect=true"); err == nil {
-			a.Status.Unreachable = s.Unreachable
-		}
+	if m.HTTP != "" { // empty if the application serves clients on its own port
+		port.Go(func() { apiError = reason(ctx, checkPort(ctx, m.HTTP)) })
 	}
 
+	a := queryStatus(ctx, m, node)
 	port.Wait()
+	a.NoAPI = apiError
 	return a
+}
+
+// checkPort checks that addr accepts TCP connections.
+func checkPort(ctx context.Context, addr string) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// queryStatus is the part of queryMember that fetches the status and verifies the node's name.
+func queryStatus(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
+	resp := Response{Member: m, Asked: time.Now()}
+	status, err := statusOf(ctx, node, "")
+	if err != nil {
+		resp.Silent = reason(ctx, err)
+		return resp
+	}
+	if status.ID != m.ID {
+		err := fmt.Errorf("that address belongs to %s; check the addresses in both nodes' settings", status.ID)
+		resp.Silent = reason(ctx, err)
+		return resp
+	}
+	resp.Status = status
+	resp.Answered = time.Now()
+
+	// Check connectivity in a separate request. It can take seconds, which would ruin the clock
+	// comparison.
+	if s, err := statusOf(ctx, node, "?connect=true"); err == nil {
+		resp.Status.Unreachable = s.Unreachable
+	}
+	return resp
 }
 
 // fetchStatus fetches a node's status. It returns an error if node is nil.
