@@ -31,8 +31,11 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 	err := n.Watch(ctx, func(tx *node.Tx) error {
 		changes, next, err := tx.Changes("p/", since)
 		step := steps[0]
-		if got := fmt.Sprint(changes); err != nil || got != step.want {
-			return fmt.Errorf("changes = %s, %v, want %s", got, err, step.want)
+		if err != nil {
+			return fmt.Errorf("read changes since %q: %w", since, err)
+		}
+		if got := fmt.Sprint(changes); got != step.want {
+			return fmt.Errorf("changes = %s, want %s", got, step.want)
 		}
 		if step.then == nil {
 			return errDone
@@ -50,7 +53,7 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 		})
 	})
 	if !errors.Is(err, errDone) {
-		t.Fatal(err)
+		t.Fatalf("Watch = %v, want it to complete all steps", err)
 	}
 
 	err = n.View(ctx, func(tx *node.Tx) error {

@@ -37,17 +37,17 @@ func ExampleNode_Update() {
 	for _, guest := range []string{"ada", "bob"} {
 		err := n.Update(context.Background(), func(tx *node.Tx) error {
 			if owner, isTaken := tx.Get("seat/1"); isTaken {
-				return fmt.Errorf("%s has the seat", owner)
+				return errors.New("seat taken by " + owner)
 			}
 			tx.Put("seat/1", guest)
 			tx.Add("sold", 1)
 			return nil
 		})
-		fmt.Println(guest, err)
+		fmt.Printf("%s: %v\n", guest, err)
 	}
 	// Output:
-	// ada <nil>
-	// bob ada has the seat
+	// ada: <nil>
+	// bob: seat taken by ada
 }
 
 // The leader adds a job, and a worker waits for it with ErrNotYet.

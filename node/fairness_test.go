@@ -91,10 +91,13 @@ func addOne(c *nodetest.Cluster, writer int) error {
 	}
 
 	a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
-	if err == nil && a.Status != http.StatusOK {
-		return fmt.Errorf("add through the balancer: %+v", a)
+	if err != nil {
+		return err
 	}
-	return err
+	if a.Status != http.StatusOK {
+		return fmt.Errorf("add through the balancer: status = %d, want 200; body: %s", a.Status, a.Body)
+	}
+	return nil
 }
 
 // startWithBalancer starts a single node behind a balancer. It returns the URLs of the balancer and
@@ -160,8 +163,11 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 		// responses.
 		harness.Eventually(t, "the node to free the response to "+path, func() error {
 			a, err := harness.Ask(http.DefaultClient, "POST", front+path, body)
-			if err != nil || len(a.Body) < 1000 {
-				return fmt.Errorf("got %+v, %v, want a long response", a, err)
+			if err != nil {
+				return err
+			}
+			if len(a.Body) < 1000 {
+				return fmt.Errorf("response = %d %q, want a body of at least 1000 bytes", a.Status, a.Body)
 			}
 			if !harness.Within(10*time.Second, hasRoom) {
 				return errors.New("the response is still stored")
@@ -188,10 +194,11 @@ func TestRetryOfAForm(t *testing.T) {
 	}
 
 	post("book")
-	if a := post("book"); a.Body != "1" || a.Header.Get("Idempotency-Replayed") != "true" {
-		t.Errorf("the same form: got %+v, want the first response", a)
-	}
-	if a := post("boot"); a.Code() != "idempotency_key_reused" || a.Header.Get("Dengine-Outcome") != "unknown" {
-		t.Errorf("another form: got %+v, want idempotency_key_reused with an unknown outcome", a)
-	}
+	retry := post("book")
+	wantBody(t, "same form", retry, "1")
+	wantHeader(t, "same form", retry, "Idempotency-Replayed", "true")
+
+	different := post("boot")
+	wantCode(t, "different form", different, "idempotency_key_reused")
+	wantHeader(t, "different form", different, "Dengine-Outcome", "unknown")
 }

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,6 +20,7 @@ import (
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // middlewareFunc adapts f to the standard middleware signature.
@@ -90,20 +90,29 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 
 	for i := range 2 {
 		a := ask(t, "POST", url+"/a/x", "Idempotency-Key: k")
-		got := []string{a.Body, a.Header.Get("X-Call"), a.Header.Get("Content-Type"),
-			fmt.Sprint(a.Header["Cache-Control"]), fmt.Sprint(a.Header["Set-Cookie"]), a.Header.Get("Idempotency-Replayed")}
-		want := []string{"[outer inner] x body 1", fmt.Sprint(i+1, "POST /a/{id}x"), "application/json",
-			"[from the handler]", "[a=middleware b=handler]", []string{"", "true"}[i]}
-		if !slices.Equal(got, want) {
-			t.Errorf("response %d = %q, want %q", i+1, got, want)
+		what := fmt.Sprint("response ", i+1)
+		wantBody(t, what, a, "[outer inner] x body 1")
+		wantHeader(t, what, a, "X-Call", fmt.Sprint(i+1, "POST /a/{id}x"))
+		wantHeader(t, what, a, "Content-Type", "application/json")
+		wantHeader(t, what, a, "Idempotency-Replayed", []string{"", "true"}[i])
+		if diff := cmp.Diff([]string{"from the handler"}, a.Header["Cache-Control"]); diff != "" {
+			t.Errorf("%s: Cache-Control mismatch (-want +got):\n%s", what, diff)
+		}
+		if diff := cmp.Diff([]string{"a=middleware", "b=handler"}, a.Header["Set-Cookie"]); diff != "" {
+			t.Errorf("%s: Set-Cookie mismatch (-want +got):\n%s", what, diff)
 		}
 	}
 
-	if a := ask(t, "OPTIONS", url+"/a/x"); a.Status != 405 || calls.Load() != 2 {
-		t.Errorf("a request without a route got %d after %d calls of the middleware, want 405 after 2", a.Status, calls.Load())
+	// A request that matches no route does not reach the middleware.
+	wantStatus(t, "OPTIONS", ask(t, "OPTIONS", url+"/a/x"), 405)
+	if got := calls.Load(); got != 2 {
+		t.Errorf("outer middleware ran %d times, want 2", got)
 	}
-	if got := get(t, n, "requests") + " " + get(t, n, "executions"); got != "2 1" {
-		t.Errorf("requests and executions = %s, want 2 1", got)
+	if got := get(t, n, "requests"); got != "2" {
+		t.Errorf("commits by the inner middleware = %q, want 2", got)
+	}
+	if got := get(t, n, "executions"); got != "1" {
+		t.Errorf("commits by the handler = %q, want 1", got)
 	}
 }
 
@@ -224,23 +233,27 @@ func TestMiddlewareOutcomes(t *testing.T) {
 	})
 
 	for name, want := range cases {
-		a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/"+name, "body")
-		outcome := a.Header.Get("Dengine-Outcome")
-		if err != nil || a.Status != want.status || !strings.Contains(a.Body, want.body) || outcome != want.outcome {
-			t.Errorf("%s: got %d %q with outcome %q and error %v, want %d %q with outcome %q",
-				name, a.Status, a.Body, outcome, err, want.status, want.body, want.outcome)
-		}
-		if strings.Contains(a.Body, "not JSON") {
-			t.Errorf("%s: the middleware has changed the node's refusal: %q", name, a.Body)
-		}
-		if got := get(t, c.Nodes[0], "/"+name); got != want.adds {
-			t.Errorf("%s: the key has %q, want %q", name, got, want.adds)
-		}
+		t.Run(name, func(t *testing.T) {
+			a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/"+name, "body")
+			if err != nil {
+				t.Fatalf("POST: %v", err)
+			}
+
+			wantStatus(t, "POST", a, want.status)
+			wantBodyContains(t, "POST", a, want.body)
+			wantHeader(t, "POST", a, "Dengine-Outcome", want.outcome)
+			if strings.Contains(a.Body, "not JSON") {
+				t.Errorf("body = %q, want the node's error without the middleware's output", a.Body)
+			}
+			if got := get(t, c.Nodes[0], "/"+name); got != want.adds {
+				t.Errorf("counter = %q, want %q", got, want.adds)
+			}
+			if got := seen.Load(); name == "rejected-by-node" && got != 409 {
+				t.Errorf("middleware saw status %d, want 409", got)
+			}
+		})
 	}
 
-	if got := seen.Load(); got != 409 {
-		t.Errorf("the middleware saw the status %d of the refusal, want 409", got)
-	}
 }
 
 func TestNothingIsKeptWithoutNext(t *testing.T) {
@@ -255,9 +268,8 @@ func TestNothingIsKeptWithoutNext(t *testing.T) {
 
 	first := ask(t, "POST", url+"/a", "Idempotency-Key: k")
 	second := ask(t, "POST", url+"/a", "Idempotency-Key: k", "X-Pass: yes")
-	if first.Body != "" || second.Body != "1" {
-		t.Errorf("bodies = %q and %q, want none and 1", first.Body, second.Body)
-	}
+	wantBody(t, "request answered by the middleware", first, "")
+	wantBody(t, "retry passed to the handler", second, "1")
 }
 
 // Once middleware has returned, it can no longer start a transaction. If it returns without waiting
@@ -289,9 +301,8 @@ func TestMiddlewareThatDoesNotWait(t *testing.T) {
 	close(responded)
 	background.Wait()
 
-	if outcome := a.Header.Get("Dengine-Outcome"); a.Status != 504 || outcome != "unknown" {
-		t.Errorf("got %d with outcome %q after a commit, want 504 and unknown", a.Status, outcome)
-	}
+	wantStatus(t, "POST /early", a, 504)
+	wantHeader(t, "POST /early", a, "Dengine-Outcome", "unknown")
 	if got := get(t, n, "/late"); got != "" {
 		t.Errorf("transaction started after the response wrote %q, want no write", got)
 	}
@@ -322,9 +333,9 @@ func TestMiddlewareInAStoppingNode(t *testing.T) {
 	for _, method := range []string{"POST", "GET"} {
 		clients.Go(func() {
 			a := ask(t, method, url+"/a")
-			if a.Status != 503 || a.Code() != "shutting_down" || a.Header.Get("Dengine-Outcome") != "not-applied" {
-				t.Errorf("%s = %+v, want 503 shutting_down, not-applied", method, a)
-			}
+			wantStatus(t, method, a, 503)
+			wantCode(t, method, a, "shutting_down")
+			wantHeader(t, method, a, "Dengine-Outcome", "not-applied")
 		})
 		<-entered
 	}
@@ -356,9 +367,8 @@ func TestIdempotencyKeysBelongToTheUser(t *testing.T) {
 
 	check := func(want string, headers ...string) {
 		t.Helper()
-		if a := ask(t, "POST", url+"/a", append(headers, "Idempotency-Key: k")...); !strings.Contains(a.Body, want) {
-			t.Errorf("%q: got %d %q, want %q", headers, a.Status, a.Body, want)
-		}
+		a := ask(t, "POST", url+"/a", append(headers, "Idempotency-Key: k")...)
+		wantBodyContains(t, fmt.Sprintf("POST with headers %q", headers), a, want)
 	}
 
 	check("ada1", "X-User: ada")

@@ -51,10 +51,12 @@ func writing(status int, header http.Header, sizes ...int) comparedHandler {
 // probeHandlers returns the handlers to run on both servers, keyed by path.
 func comparedHandlers() map[string]comparedHandler {
 	all := map[string]comparedHandler{
-		"/empty":         func(http.ResponseWriter, *http.Request) any { return nil },
-		"/no-type":       writing(200, http.Header{"Content-Type": nil}, 5),
-		"/encoded":       writing(200, http.Header{"Content-Encoding": {"gzip", "br"}}, 5),
-		"/headers":       writing(418, http.Header{"Set-Cookie": {"a=1", "a=2"}, "Empty": {""}, "Split": {"a\r\nB: c"}, "Server": {"mine"}}, 5),
+		"/empty":   func(http.ResponseWriter, *http.Request) any { return nil },
+		"/no-type": writing(200, http.Header{"Content-Type": nil}, 5),
+		"/encoded": writing(200, http.Header{"Content-Encoding": {"gzip", "br"}}, 5),
+		"/headers": writing(418, http.Header{
+			"Set-Cookie": {"a=1", "a=2"}, "Empty": {""}, "Split": {"a\r\nB: c"}, "Server": {"mine"},
+		}, 5),
 		"/close":         writing(200, http.Header{"Connection": {"close"}}, 5),
 		"/close-flushed": writing(200, http.Header{"Connection": {"close"}}, 5, 0),
 		"/not-modified":  writing(304, http.Header{"Content-Type": {"a/b"}, "Etag": {`"1"`}}),
@@ -89,13 +91,19 @@ func comparedHandlers() map[string]comparedHandler {
 		},
 		"/moved-deadline": func(w http.ResponseWriter, r *http.Request) any {
 			control := http.NewResponseController(w)
-			return []any{control.SetWriteDeadline(time.Unix(1, 0)), control.SetWriteDeadline(time.Time{}), writing(200, nil, 5, 0)(w, r)}
+			return []any{
+				control.SetWriteDeadline(time.Unix(1, 0)),
+				control.SetWriteDeadline(time.Time{}),
+				writing(200, nil, 5, 0)(w, r),
+			}
 		},
 	}
 
 	for _, status := range []int{200, 204, 304} {
 		for _, length := range []string{"", "0", "10", "40000"} {
-			for _, sizes := range [][]int{{}, {10}, {5, 6, 5}, {10, 1}, {5, 0, 5}, {10, 0, 1}, {40_000}, {20_000, 20_000, 1}, {30_000, 30_000}} {
+			for _, sizes := range [][]int{
+				{}, {10}, {5, 6, 5}, {10, 1}, {5, 0, 5}, {10, 0, 1}, {40_000}, {20_000, 20_000, 1}, {30_000, 30_000},
+			} {
 				header := http.Header{}
 				if length != "" {
 					header.Set("Content-Length", length)
@@ -111,6 +119,7 @@ func comparedHandlers() map[string]comparedHandler {
 // startBothServers serves the handlers from a net/http server and from a node, and returns the two
 // addresses in that order. Each handler's result is sent on seen.
 func underBothServers(t *testing.T, handlers map[string]comparedHandler) (addrs [2]string, seen chan string) {
+	t.Helper()
 	seen = make(chan string, 1)
 	mux := http.NewServeMux()
 	for path, h := range handlers {
@@ -298,14 +307,12 @@ func TestLengthOfTransactionalResponses(t *testing.T) {
 	})
 
 	for text, want := range map[string]int{"abc": 200, "ab": 500, "abcd": 500} {
-		if a := ask(t, "POST", url+"/"+text); a.Status != want {
-			t.Errorf("a body of %q: got %+v, want status %d", text, a, want)
-		}
+		wantStatus(t, fmt.Sprintf("handler writing %q", text), ask(t, "POST", url+"/"+text), want)
 	}
 
-	if a := ask(t, "HEAD", url+"/a"); a.Header.Get("Content-Length") != "3" || a.Header.Get("Stored") != "abc" {
-		t.Errorf("HEAD: got %+v, want the length 3 and the text abc", a)
-	}
+	head := ask(t, "HEAD", url+"/a")
+	wantHeader(t, "HEAD", head, "Content-Length", "3")
+	wantHeader(t, "HEAD", head, "Stored", "abc")
 }
 
 // The request body limit for ordinary routes must match docs/guides/go-service.md.

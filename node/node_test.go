@@ -65,6 +65,43 @@ func ask(t *testing.T, method, url string, headers ...string) harness.Answer {
 	return a
 }
 
+// wantStatus checks the response's status. Like the helpers below, it prefixes a failure with what,
+// which describes the request, and lets the test continue.
+func wantStatus(t *testing.T, what string, resp harness.Answer, want int) {
+	t.Helper()
+	if resp.Status != want {
+		t.Errorf("%s: status = %d, want %d; body: %.200q", what, resp.Status, want, resp.Body)
+	}
+}
+
+func wantCode(t *testing.T, what string, resp harness.Answer, want string) {
+	t.Helper()
+	if got := resp.Code(); got != want {
+		t.Errorf("%s: error code = %q, want %q (status %d)", what, got, want, resp.Status)
+	}
+}
+
+func wantHeader(t *testing.T, what string, resp harness.Answer, name, want string) {
+	t.Helper()
+	if got := resp.Header.Get(name); got != want {
+		t.Errorf("%s: %s header = %q, want %q (status %d)", what, name, got, want, resp.Status)
+	}
+}
+
+func wantBody(t *testing.T, what string, resp harness.Answer, want string) {
+	t.Helper()
+	if resp.Body != want {
+		t.Errorf("%s: body = %.200q, want %q (status %d)", what, resp.Body, want, resp.Status)
+	}
+}
+
+func wantBodyContains(t *testing.T, what string, resp harness.Answer, want string) {
+	t.Helper()
+	if !strings.Contains(resp.Body, want) {
+		t.Errorf("%s: body = %.500q, want it to contain %q (status %d)", what, resp.Body, want, resp.Status)
+	}
+}
+
 // startNode starts a single-node cluster, waits until it serves reads, and returns the node and its
 // URL.
 func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, string) {
@@ -102,8 +139,9 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 		wg.Go(func() {
 			for running.Err() == nil && !t.Failed() {
 				a := ask(t, "POST", c.URL+"/count")
-				if _, isRepeated := responses.LoadOrStore(a.Body, true); a.Status != 200 || isRepeated {
-					t.Errorf("got %+v, want a new number", a)
+				wantStatus(t, "POST", a, 200)
+				if _, duplicate := responses.LoadOrStore(a.Body, true); duplicate {
+					t.Errorf("received %q twice, want a new count in every response", a.Body)
 				}
 				total.Add(1)
 				answered[client].Store(true)
@@ -128,12 +166,8 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 	stop()
 	wg.Wait()
 
-	if again := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k"); again.Body != kept.Body {
-		t.Errorf("a copy of the first request got %+v, want %+v", again, kept)
-	}
-	if a := ask(t, "GET", c.URL+"/count"); a.Body != fmt.Sprint(total.Load()+1) {
-		t.Errorf("got %+v, want the count %d", a, total.Load()+1)
-	}
+	wantBody(t, "retry of the first request", ask(t, "POST", c.URL+"/count", "Idempotency-Key: k"), kept.Body)
+	wantBody(t, "final count", ask(t, "GET", c.URL+"/count"), fmt.Sprint(total.Load()+1))
 }
 
 // A failing handler commits nothing and does not affect other requests.
@@ -142,17 +176,18 @@ func TestHandlersThatFail(t *testing.T) {
 	c := nodetest.Start(t, counter)
 
 	for query, status := range map[string]int{"panic": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409} {
-		if a := ask(t, "POST", c.URL+"/count?"+query); a.Status != status || a.Header.Get("Dengine-Outcome") == "forged" {
-			t.Errorf("%s: got %+v, want %d", query, a, status)
+		a := ask(t, "POST", c.URL+"/count?"+query)
+		wantStatus(t, "POST /count?"+query, a, status)
+		if a.Header.Get("Dengine-Outcome") == "forged" {
+			t.Errorf("POST /count?%s: the handler was able to forge Dengine-Outcome", query)
 		}
 	}
 
-	if a := ask(t, "GET", c.URL+"/count?write"); a.Status != 500 || !strings.Contains(a.Body, "cannot write") {
-		t.Errorf("a GET that writes got %+v, want 500", a)
-	}
-	if a := ask(t, "POST", c.URL+"/count"); a.Body != "1" {
-		t.Errorf("the first request that succeeds got %+v, want 1", a)
-	}
+	a := ask(t, "GET", c.URL+"/count?write")
+	wantStatus(t, "GET that writes", a, 500)
+	wantBodyContains(t, "GET that writes", a, "cannot write")
+
+	wantBody(t, "first successful POST", ask(t, "POST", c.URL+"/count"), "1")
 }
 
 func TestKeptResponsesBelongToOneUser(t *testing.T) {
@@ -162,13 +197,13 @@ func TestKeptResponsesBelongToOneUser(t *testing.T) {
 	first := ask(t, "POST", url+"/count", key)
 
 	for header, status := range map[string]int{"Authorization: Basic x": 200, "Cookie: a=b": 422} {
-		if a := ask(t, "POST", url+"/count", key, header); a.Status != status || a.Body == first.Body {
-			t.Errorf("%s: got %+v, want %d and another body", header, a, status)
+		a := ask(t, "POST", url+"/count", key, header)
+		wantStatus(t, header, a, status)
+		if a.Body == first.Body {
+			t.Errorf("%s: received another user's stored response %q", header, a.Body)
 		}
 	}
-	if a := ask(t, "POST", url+"/count", key, "X-Other: b"); a.Body != first.Body {
-		t.Errorf("the same user got %+v, want %+v", a, first)
-	}
+	wantBody(t, "retry by the same user", ask(t, "POST", url+"/count", key, "X-Other: b"), first.Body)
 }
 
 // By default, an application's data is not exposed through /kv, whether or not it has routes.
@@ -176,18 +211,16 @@ func TestKVIsClosed(t *testing.T) {
 	t.Parallel()
 	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": counter} {
 		_, url := alone(t, node.Config{}, setup)
-		for _, request := range []string{"GET /kv/n", "PUT /kv/n", "DELETE /kv/n", "GET /kv", "POST /kv", "POST /kv/txn", "POST /kv/batch", "POST /kv/get"} {
+		for _, request := range []string{
+			"GET /kv/n", "PUT /kv/n", "DELETE /kv/n", "GET /kv", "POST /kv", "POST /kv/txn", "POST /kv/batch", "POST /kv/get",
+		} {
 			method, path, _ := strings.Cut(request, " ")
-			if a := ask(t, method, url+path); a.Code() != "kv_closed" {
-				t.Errorf("%s: %s = %+v, want kv_closed", name, request, a)
-			}
+			wantCode(t, name+": "+request, ask(t, method, url+path), "kv_closed")
 		}
 	}
 
 	_, url := alone(t, node.Config{KVAPI: true}, nil)
-	if a := ask(t, "PUT", url+"/kv/n"); a.Status != 200 {
-		t.Errorf("PUT with KVAPI = %+v, want 200", a)
-	}
+	wantStatus(t, "PUT with KVAPI set", ask(t, "PUT", url+"/kv/n"), 200)
 }
 
 func TestRightsForRoutes(t *testing.T) {
@@ -213,8 +246,10 @@ func TestRightsForRoutes(t *testing.T) {
 		{"/public/%2e%2e/secret", "own", 401}, {"/public%2fa", "own", 401}, {"/kv/a", secret, 403},
 	} {
 		a := ask(t, "GET", url+c.path, "Authorization: Bearer "+c.bearer)
-		if a.Status != c.status || (a.Status == 200 && a.Body != "Bearer "+c.bearer) {
-			t.Errorf("%s with %.8s: got %+v, want %d", c.path, c.bearer, a, c.status)
+		what := fmt.Sprintf("GET %s with token %.8s", c.path, c.bearer)
+		wantStatus(t, what, a, c.status)
+		if a.Status == 200 {
+			wantBody(t, what, a, "Bearer "+c.bearer)
 		}
 	}
 }
@@ -246,8 +281,15 @@ func TestOrdinaryRoutes(t *testing.T) {
 	})
 
 	long := strings.Repeat("x", 100_000)
-	if a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", long); a.Body != long || calls.Load() != 1 {
-		t.Errorf("got %d with %d bytes after %d calls and error %v, want the whole body after 1 call", a.Status, len(a.Body), calls.Load(), err)
+	a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", long)
+	if err != nil {
+		t.Fatalf("POST /echo: %v", err)
+	}
+	if a.Body != long {
+		t.Errorf("POST /echo returned %d bytes (status %d), want the %d bytes that were sent", len(a.Body), a.Status, len(long))
+	}
+	if got := calls.Load(); got != 1 {
+		t.Errorf("handler ran %d times, want 1", got)
 	}
 
 	awaitLine := func(request, want string) {
@@ -298,9 +340,13 @@ func TestTxSeesItsWrites(t *testing.T) {
 		}
 	}
 
+	const want = "n=5 new/old/a=1 "
+	if inside != want {
+		t.Errorf("keys inside Update = %q, want %q", inside, want)
+	}
 	err := n.ViewLocal(func(tx *node.Tx) error {
-		if got, want := list(tx), "n=5 new/old/a=1 "; got != want || inside != want {
-			t.Errorf("keys = %q, and %q inside the Update, want %q", got, inside, want)
+		if got := list(tx); got != want {
+			t.Errorf("keys after commit = %q, want %q", got, want)
 		}
 		tx.Delete("n")
 		return nil
@@ -366,9 +412,7 @@ func TestWaitingReadsSurviveTheLeader(t *testing.T) {
 			for a.Status == 404 { // the poll can time out on a slow machine
 				a = ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
 			}
-			if a.Body != "v" {
-				t.Errorf("got %+v, want the value", a)
-			}
+			wantBody(t, "long poll", a, "v")
 		})
 	}
 
@@ -395,9 +439,8 @@ func TestPatternsWithHosts(t *testing.T) {
 
 	first := ask(t, "POST", url+"/x", "Idempotency-Key: k")
 	other := ask(t, "POST", strings.Replace(url, "127.0.0.1", "localhost", 1)+"/x", "Idempotency-Key: k")
-	if first.Status != 200 || other.Status != 422 {
-		t.Errorf("got %+v and %+v, want 200 and 422", first, other)
-	}
+	wantStatus(t, "first host", first, 200)
+	wantStatus(t, "second host with the same Idempotency-Key", other, 422)
 }
 
 // A failed node closes its ports automatically so that another node can take over.

@@ -65,7 +65,7 @@ func TestOtherClusterBetweenHealthChecks(t *testing.T) {
 			before := refusals(t, stranger)
 			harness.Until(t, "the other cluster to reject a request", func() bool {
 				if a := ask(t, "GET", front+path); a.Status != http.StatusOK || a.Body != "own" {
-					t.Fatalf("GET %s: %+v, want 200 with the body own", path, a)
+					t.Fatalf("GET %s = %d %q, want 200 \"own\"", path, a.Status, a.Body)
 				}
 				return refusals(t, stranger) != before
 			})
@@ -86,19 +86,15 @@ func TestRequestForAnotherCluster(t *testing.T) {
 	t.Parallel()
 	m := openCluster(t, 1, "own")[0]
 
-	for _, s := range [][2]string{
-		{"GET", "/kv/name"}, {"DELETE", "/kv/name"}, {"GET", "/name"}, {"POST", "/name"}, {"POST", "/dengine/session"}, {"GET", "/dengine/unknown"},
+	for _, request := range []string{
+		"GET /kv/name", "DELETE /kv/name", "GET /name", "POST /name", "POST /dengine/session", "GET /dengine/unknown",
 	} {
-		a, err := harness.Ask(http.DefaultClient, s[0], "http://"+m.HTTP+s[1], "", "Dengine-Cluster: 0123")
-		if err != nil || a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
-			t.Errorf("%s: %+v and %v, want 503 with the outcome not-applied", s, a, err)
-		}
-		if index := a.Header.Get("Dengine-Index"); index != "0" {
-			t.Errorf("%s: the index is %q, want 0", s, index)
-		}
+		method, path, _ := strings.Cut(request, " ")
+		a := ask(t, method, "http://"+m.HTTP+path, "Dengine-Cluster: 0123")
+		wantStatus(t, request, a, http.StatusServiceUnavailable)
+		wantHeader(t, request, a, "Dengine-Outcome", "not-applied")
+		wantHeader(t, request, a, "Dengine-Index", "0")
 	}
 
-	if a := ask(t, "GET", "http://"+m.HTTP+"/kv/name?raw"); a.Body != "own" {
-		t.Errorf("the key is %+v, want the value own", a)
-	}
+	wantBody(t, "GET after the rejected DELETE", ask(t, "GET", "http://"+m.HTTP+"/kv/name?raw"), "own")
 }

@@ -49,10 +49,6 @@ func TestDiscoveryWithACatchAllRoute(t *testing.T) {
 	}
 
 	front := startBalancer(t, node.Member{HTTP: follower.HTTP})
-	if a := ask(t, "PUT", front+"/kv/a"); a.Status != http.StatusOK {
-		t.Errorf("write through the balancer: got %+v, want status 200", a)
-	}
-	if a := ask(t, "GET", front+"/primary"); a.Status != http.StatusNotFound {
-		t.Errorf("/primary through the balancer: got %+v, want status 404", a)
-	}
+	wantStatus(t, "write through the balancer", ask(t, "PUT", front+"/kv/a"), http.StatusOK)
+	wantStatus(t, "/primary through the balancer", ask(t, "GET", front+"/primary"), http.StatusNotFound)
 }

@@ -69,12 +69,22 @@ func TestFlagsOfAProgramAreSettings(t *testing.T) {
 		{args: "--check", want: "# mail_password = (not shown) # " + file + "\n"},
 		{args: "--help", want: "items on a page"},
 		{args: "--version", want: " on dengine " + buildinfo.Version()},
-		{env: programEnv + "=data_dir", want: "--data_dir and --data-dir would both use the environment variable DENGINE_DATA_DIR", fails: true},
+		{
+			env:   programEnv + "=data_dir",
+			want:  "--data_dir and --data-dir would both use the environment variable DENGINE_DATA_DIR",
+			fails: true,
+		},
 	} {
 		out, err := runProgram(t, strings.Fields(c.env), append(strings.Fields(c.args), "--config", file)...)
-		showsSecret := strings.Contains(out, "hunter2") && !strings.Contains(c.want, "hunter2")
-		if (err != nil) != c.fails || !strings.Contains(out, c.want) || showsSecret {
-			t.Errorf("%s %s: got %q and error %v, want %q", c.env, c.args, out, err, c.want)
+		what := fmt.Sprintf("env %q, args %q", c.env, c.args)
+		if (err != nil) != c.fails {
+			t.Errorf("%s: error = %v, want error: %t", what, err, c.fails)
+		}
+		if !strings.Contains(out, c.want) {
+			t.Errorf("%s: output = %q, want it to contain %q", what, out, c.want)
+		}
+		if strings.Contains(out, "hunter2") && !strings.Contains(c.want, "hunter2") {
+			t.Errorf("%s: output leaks the password: %q", what, out)
 		}
 	}
 }
@@ -82,8 +92,12 @@ func TestFlagsOfAProgramAreSettings(t *testing.T) {
 func TestHelpAfterAnOperand(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{"kv put --help": "--ttl", "lock job -h": "--wait", "remove n1 --help": "--at"} {
-		if out, err := runProgram(t, nil, strings.Fields(args)...); err != nil || !strings.Contains(out, want) {
-			t.Errorf("%s: got %q and error %v, want help with %s", args, out, err, want)
+		out, err := runProgram(t, nil, strings.Fields(args)...)
+		if err != nil {
+			t.Errorf("%s: %v", args, err)
+		}
+		if !strings.Contains(out, want) {
+			t.Errorf("%s: output = %q, want help that mentions %s", args, out, want)
 		}
 	}
 }
@@ -128,8 +142,10 @@ func TestCommandsAtADataDirectory(t *testing.T) {
 	}
 
 	socket := filepath.Join(dir, admin.KVSocket)
-	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the socket is %v with error %v, want the mode 0600", info, err)
+	if info, err := os.Stat(socket); err != nil {
+		t.Errorf("stat socket: %v", err)
+	} else if got := info.Mode().Perm(); got != 0o600 {
+		t.Errorf("socket mode = %#o, want 0600", got)
 	}
 
 	harness.Eventually(t, "doctor to report the leader and the application version", func() error {
@@ -144,8 +160,12 @@ func TestCommandsAtADataDirectory(t *testing.T) {
 	if _, err := os.Stat(socket); err == nil {
 		t.Error("socket still exists after Close")
 	}
-	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); err == nil || !strings.Contains(out, "no node is running") {
-		t.Errorf("kv list at a closed node = %q and error %v, want no node runs", out, err)
+	out, err := runProgram(t, nil, "kv", "list", "--at", dir)
+	if err == nil {
+		t.Error("kv list succeeded after Close, want an error")
+	}
+	if want := "no node is running"; !strings.Contains(out, want) {
+		t.Errorf("kv list after Close printed %q, want it to contain %q", out, want)
 	}
 }
 
@@ -180,8 +200,14 @@ func TestProfilesAreForAdmins(t *testing.T) {
 
 	var cpu sync.WaitGroup
 	cpu.Go(func() {
-		if a, err := harness.Ask(socket, "GET", url+"cpu", ""); a.Status != 200 || !strings.HasPrefix(a.Body, gzipMagic) {
-			t.Errorf("cpu at the socket = %d %.40q and error %v, want a profile", a.Status, a.Body, err)
+		a, err := harness.Ask(socket, "GET", url+"cpu", "")
+		if err != nil {
+			t.Errorf("CPU profile over the socket: %v", err)
+			return
+		}
+		wantStatus(t, "CPU profile over the socket", a, 200)
+		if !strings.HasPrefix(a.Body, gzipMagic) {
+			t.Errorf("CPU profile = %.40q, want gzip data", a.Body)
 		}
 	})
 	defer cpu.Wait()
@@ -190,10 +216,15 @@ func TestProfilesAreForAdmins(t *testing.T) {
 		name, right string
 		status      int
 		body        string
-	}{{"heap", "admin", 200, gzipMagic}, {"heap", "route:/", 403, ""}, {"colour", "admin", 400, "goroutine"}} {
-		if a := ask(t, "GET", url+c.name, secrets[c.right]); a.Status != c.status || !strings.Contains(a.Body, c.body) {
-			t.Errorf("%s with the right %s = %d %.80q, want %d", c.name, c.right, a.Status, a.Body, c.status)
-		}
+	}{
+		{"heap", "admin", 200, gzipMagic},
+		{"heap", "route:/", 403, ""},
+		{"colour", "admin", 400, "goroutine"},
+	} {
+		a := ask(t, "GET", url+c.name, secrets[c.right])
+		what := fmt.Sprintf("%s profile with permission %s", c.name, c.right)
+		wantStatus(t, what, a, c.status)
+		wantBodyContains(t, what, a, c.body)
 	}
 
 	req, _ := http.NewRequest("GET", "/debug/pprof/", nil)
@@ -213,12 +244,9 @@ func TestOpenWithCluster(t *testing.T) {
 	defer n.Close()
 	get(t, n, "a")
 
-	if a := ask(t, "POST", "http://"+host+":8081/count"); a.Body != "1" {
-		t.Errorf("the route = %+v, want 1", a)
-	}
-	if a := ask(t, "GET", "http://"+host+":10001/metrics"); !strings.Contains(a.Body, `program_version="`+buildinfo.Program()+`"`) {
-		t.Error("the metrics lack the program's version")
-	}
+	wantBody(t, "POST on the standard HTTP port", ask(t, "POST", "http://"+host+":8081/count"), "1")
+	metrics := ask(t, "GET", "http://"+host+":10001/metrics")
+	wantBodyContains(t, "metrics on the standard health port", metrics, `program_version="`+buildinfo.Program()+`"`)
 
 	if _, err := node.Open(node.Config{Cluster: "n1:9081"}, nil); err == nil || !strings.HasPrefix(err.Error(), "cluster: ") {
 		t.Errorf("Open with a port in Cluster = %v, want an error about the cluster setting", err)

@@ -74,8 +74,11 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 		started <- struct{}{}
 		<-ctx.Done()
 		n.Go(func(ctx context.Context) error {
-			if err := n.Update(n.Context(), put("late", "write")); err != nil || ctx.Err() == nil {
-				t.Errorf("a task that starts during the stop: Update = %v, ctx.Err = %v, want nil and an error", err, ctx.Err())
+			if err := n.Update(n.Context(), put("late", "write")); err != nil {
+				t.Errorf("Update in a task started during shutdown: %v", err)
+			}
+			if ctx.Err() == nil {
+				t.Error("task started during shutdown has a live context, want it cancelled")
 			}
 			finished.Add(1)
 			return nil
@@ -84,9 +87,7 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 		if err := n.Update(n.Context(), put("last", "write")); err != nil {
 			t.Errorf("Update during shutdown = %v, want nil", err)
 		}
-		if a := ask(t, "POST", url+"/count"); a.Status != 200 {
-			t.Errorf("a route during the stop = %+v, want 200", a)
-		}
+		wantStatus(t, "POST during shutdown", ask(t, "POST", url+"/count"), 200)
 		finished.Add(1)
 		return nil
 	}
@@ -96,8 +97,11 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 	<-started
 	<-started
 
-	if err := n.Close(); err != nil || finished.Load() != 4 {
-		t.Errorf("Close = %v after %d tasks had finished, want nil after 4", err, finished.Load())
+	if err := n.Close(); err != nil {
+		t.Errorf("Close: %v", err)
+	}
+	if got := finished.Load(); got != 4 {
+		t.Errorf("%d tasks finished before Close returned, want 4", got)
 	}
 }
 
@@ -122,8 +126,11 @@ func TestTaskOfTheLastRequest(t *testing.T) {
 	request.Go(func() { ask(t, "POST", url+"/last") })
 	<-entered
 
-	if err := n.Close(); err != nil || !isDone.Load() {
-		t.Errorf("Close = %v, and the task has ended: %v, want nil and true", err, isDone.Load())
+	if err := n.Close(); err != nil {
+		t.Errorf("Close: %v", err)
+	}
+	if !isDone.Load() {
+		t.Error("Close returned before the task finished")
 	}
 }
 
@@ -162,7 +169,8 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 
 	result := make(chan error, 1)
 	began := time.Now()
-	_, err = node.Open(node.Config{ID: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), InitialCluster: members}, func(n *node.Node) {
+	cfg := node.Config{ID: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), InitialCluster: members}
+	_, err = node.Open(cfg, func(n *node.Node) {
 		started := make(chan struct{})
 		n.Go(func(context.Context) error {
 			close(started)
@@ -172,8 +180,11 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 		<-started
 	})
 
-	if took := time.Since(began); err == nil || took >= tasks.StopTimeout {
-		t.Errorf("Open = %v after %v, want an error at once", err, took)
+	if err == nil {
+		t.Error("Open succeeded on a port that is in use, want an error")
+	}
+	if elapsed := time.Since(began); elapsed >= tasks.StopTimeout {
+		t.Errorf("Open took %v, want less than %v", elapsed, tasks.StopTimeout)
 	}
 	if err := <-result; !errors.Is(err, node.ErrNotApplied) {
 		t.Errorf("the task's Update = %v, want ErrNotApplied", err)

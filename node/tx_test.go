@@ -86,8 +86,11 @@ func TestOnCommitInUpdate(t *testing.T) {
 		return nil
 	})
 
-	if got, want := e.take(), "run2 written"; err != nil || got != want {
-		t.Errorf("Update = %v with the events %q, want nil with %q", err, got, want)
+	if err != nil {
+		t.Errorf("Update: %v", err)
+	}
+	if got, want := e.take(), "run2 written"; got != want {
+		t.Errorf("OnCommit events = %q, want %q", got, want)
 	}
 	if got := metric(t, n.Metrics(), "dengine_node_program_failures_total"); got != 1 {
 		t.Errorf("failure count = %v, want 1 for the panic", got)
@@ -101,8 +104,11 @@ func TestOnCommitInUpdate(t *testing.T) {
 			tx.Add("b", 1)
 			return result
 		})
-		if got := e.take(); err == nil || got != "" {
-			t.Errorf("Update = %v with the events %q, want an error and none", err, got)
+		if err == nil {
+			t.Errorf("Update with a function returning %v succeeded, want an error", result)
+		}
+		if got := e.take(); got != "" {
+			t.Errorf("OnCommit events after a failed Update = %q, want none", got)
 		}
 	}
 }
@@ -130,8 +136,10 @@ func TestOnCommitInRoutes(t *testing.T) {
 		{"GET", "d", 200, 500, ""},
 	} {
 		a := ask(t, c.method, fmt.Sprint(url, "/", c.status), "Idempotency-Key: "+c.key)
-		if got := e.take(); a.Status != c.result || got != c.events {
-			t.Errorf("%s /%d = %d with the events %q, want %d with %q", c.method, c.status, a.Status, got, c.result, c.events)
+		what := fmt.Sprintf("%s /%d", c.method, c.status)
+		wantStatus(t, what, a, c.result)
+		if got := e.take(); got != c.events {
+			t.Errorf("%s: OnCommit events = %q, want %q", what, got, c.events)
 		}
 	}
 }
@@ -230,9 +238,15 @@ func TestScanBackward(t *testing.T) {
 			return nil
 		})
 
-		if got := strings.Join(keys, " "); err != nil || got != c.want || runs != c.runs {
-			t.Errorf("before %q, with a write to %s: got %q in %d runs and error %v, want %q in %d",
-				c.before, c.changed, got, runs, err, c.want, c.runs)
+		what := fmt.Sprintf("scan before %q with a concurrent write to %s", c.before, c.changed)
+		if err != nil {
+			t.Errorf("%s: %v", what, err)
+		}
+		if got := strings.Join(keys, " "); got != c.want {
+			t.Errorf("%s: keys = %q, want %q", what, got, c.want)
+		}
+		if runs != c.runs {
+			t.Errorf("%s: transaction ran %d times, want %d", what, runs, c.runs)
 		}
 	}
 }
@@ -261,8 +275,11 @@ func TestNotBefore(t *testing.T) {
 			}
 			return errDone
 		})
-		if early := time.Until(alarm); err != errDone || early > 0 {
-			t.Errorf("%s = %v, %v before the alarm, want its function's error after the alarm", name, err, early)
+		if err != errDone {
+			t.Errorf("%s = %v, want %v", name, err, errDone)
+		}
+		if early := time.Until(alarm); early > 0 {
+			t.Errorf("%s reran its function %v too early", name, early)
 		}
 
 		ctx, cancel := context.WithCancel(t.Context())
@@ -311,17 +328,28 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 	for i := 0; err == nil && i < 100; i++ {
 		err = n.Update(t.Context(), put(strconv.Itoa(i), strings.Repeat("v", 600<<10)))
 	}
-	if !errors.Is(err, node.ErrQuotaExceeded) || !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
-		t.Errorf("a full store: got %v, want only ErrQuotaExceeded and ErrNotApplied", err)
+	if !errors.Is(err, node.ErrQuotaExceeded) || !errors.Is(err, node.ErrNotApplied) {
+		t.Errorf("Update over quota = %v, want ErrQuotaExceeded and ErrNotApplied", err)
+	}
+	if errors.Is(err, node.ErrInvalid) {
+		t.Errorf("Update over quota = %v, should not be ErrInvalid", err)
 	}
 
 	n.Close()
-	if err := n.Update(t.Context(), put("k", "")); !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
-		t.Errorf("a closed node: got %v, want only ErrNotApplied", err)
+	err = n.Update(t.Context(), put("k", ""))
+	if !errors.Is(err, node.ErrNotApplied) {
+		t.Errorf("Update after Close = %v, want ErrNotApplied", err)
 	}
+	if errors.Is(err, node.ErrInvalid) {
+		t.Errorf("Update after Close = %v, should not be ErrInvalid", err)
+	}
+
 	err = n.Watch(t.Context(), func(*node.Tx) error { return nil })
-	if !errors.Is(err, node.ErrNotApplied) || strings.Contains(err.Error(), "write") {
-		t.Errorf("Watch on a closed node = %v, want ErrNotApplied with a message that mentions no write", err)
+	if !errors.Is(err, node.ErrNotApplied) {
+		t.Fatalf("Watch after Close = %v, want ErrNotApplied", err)
+	}
+	if strings.Contains(err.Error(), "write") {
+		t.Errorf("Watch after Close = %q, should not mention a write", err)
 	}
 }
 
@@ -351,11 +379,10 @@ func TestContendedRouteIsExplained(t *testing.T) {
 	})
 
 	a := ask(t, "POST", url+"/a/1")
-	if a.Code() != "contended" || strings.Contains(a.Body, "sessions") {
-		t.Errorf("got %q, want contended without a key", a.Body)
-	}
-	if !strings.Contains(a.Body, "slow transaction") {
-		t.Errorf("got %q, want the name of the log entry that has the cause", a.Body)
+	wantCode(t, "POST", a, "contended")
+	wantBodyContains(t, "POST", a, "slow transaction") // points to the log entry
+	if strings.Contains(a.Body, "sessions") {
+		t.Errorf("response leaks the conflicting key: %q", a.Body)
 	}
 
 	entries := logs.FilterMessage("slow transaction").All()
@@ -364,18 +391,29 @@ func TestContendedRouteIsExplained(t *testing.T) {
 	}
 	fields := entries[0].ContextMap()
 	runs := fields["runs"].(int64)
-	if fields["route"] != route || fields["conflict"] != "sessions/" || runs < 2 || fields["took"].(time.Duration) < 10*time.Second {
-		t.Errorf("the log has %v, want the route, the conflict sessions/, several runs and 10 s", fields)
+	if got := fields["route"]; got != route {
+		t.Errorf("logged route = %v, want %s", got, route)
+	}
+	if got := fields["conflict"]; got != "sessions/" {
+		t.Errorf("logged conflict = %v, want sessions/", got)
+	}
+	if runs < 2 {
+		t.Errorf("logged runs = %d, want at least 2", runs)
+	}
+	if got := fields["took"].(time.Duration); got < 10*time.Second {
+		t.Errorf("logged duration = %v, want at least 10s", got)
 	}
 
-	own := prometheus.NewRegistry() // as a program on Open has one
-	own.MustRegister(n.Metrics())
-	got := []float64{
-		metric(t, own, "dengine_node_route_conflicts_total", route),
-		metric(t, own, "dengine_node_route_duration_seconds", "5xx", route),
-		metric(t, own, "dengine_node_leader"),
+	// Read the metrics through a separate registry, like an application that uses Open.
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(n.Metrics())
+	if got := metric(t, registry, "dengine_node_route_conflicts_total", route); got != float64(runs) {
+		t.Errorf("conflict count = %v, want %d", got, runs)
 	}
-	if want := []float64{float64(runs), 1, 1}; !slices.Equal(got, want) {
-		t.Errorf("conflicts, requests and leader = %v, want %v", got, want)
+	if got := metric(t, registry, "dengine_node_route_duration_seconds", "5xx", route); got != 1 {
+		t.Errorf("5xx response count = %v, want 1", got)
+	}
+	if got := metric(t, registry, "dengine_node_leader"); got != 1 {
+		t.Errorf("leader gauge = %v, want 1", got)
 	}
 }

@@ -25,8 +25,14 @@ func TestLinksSurviveTheLeader(t *testing.T) {
 		defer resp.Body.Close()
 
 		body, err := io.ReadAll(resp.Body)
-		if err != nil || resp.StatusCode != status || !strings.Contains(string(body), text) {
-			t.Fatalf("%s %s: %s %q, %v; want %d with %q", method, path, resp.Status, body, err, status, text)
+		if err != nil {
+			t.Fatalf("%s %s: read body: %v", method, path, err)
+		}
+		if resp.StatusCode != status {
+			t.Fatalf("%s %s: status = %d, want %d; body: %q", method, path, resp.StatusCode, status, body)
+		}
+		if !strings.Contains(string(body), text) {
+			t.Fatalf("%s %s: body = %q, want it to contain %q", method, path, body, text)
 		}
 	}
 

@@ -25,6 +25,7 @@ type service struct {
 }
 
 func start(t *testing.T) service {
+	t.Helper()
 	s := service{nodetest.Start(t, setup), t}
 	s.update(func(tx *node.Tx) {
 		tx.Put(keyOf("ada"), "ada")
@@ -61,11 +62,19 @@ func (s service) send(request, apiKey, idempotencyKey, body string, status int, 
 	defer resp.Body.Close()
 
 	text, err := io.ReadAll(resp.Body)
-	if err == nil && out != nil {
-		err = json.Unmarshal(text, out)
+	if err != nil {
+		s.t.Errorf("%s as %s: read body: %v", request, apiKey, err)
+		return
 	}
-	if err != nil || resp.StatusCode != status {
-		s.t.Errorf("%s as %s: got %s %q and error %v, want %d", request, apiKey, resp.Status, text, err, status)
+	if resp.StatusCode != status {
+		s.t.Errorf("%s as %s: status = %d, want %d; body: %q", request, apiKey, resp.StatusCode, status, text)
+		return
+	}
+	if out == nil {
+		return
+	}
+	if err := json.Unmarshal(text, out); err != nil {
+		s.t.Errorf("%s as %s: decode %q: %v", request, apiKey, text, err)
 	}
 }
 
@@ -85,8 +94,11 @@ func TestUsersHaveTheirOwnJobs(t *testing.T) {
 	for _, user := range []string{"ada", "bob", "ada"} { // the last request is a retry
 		var j job
 		s.send("POST /jobs", user, "k", tomorrow, http.StatusCreated, &j)
-		if j.User != user || j.ID != "000000000001" {
-			t.Errorf("%s got the job %s of %s, want their own first job", user, j.ID, j.User)
+		if j.User != user {
+			t.Errorf("job owner = %q, want %q", j.User, user)
+		}
+		if want := "000000000001"; j.ID != want {
+			t.Errorf("%s's job ID = %q, want %q", user, j.ID, want)
 		}
 	}
 
@@ -126,6 +138,9 @@ func TestConflictsAndPages(t *testing.T) {
 		}
 		next = page.Next
 	}
+	if want != 0 {
+		t.Errorf("listed %d jobs, want %d", jobs-want, jobs)
+	}
 
 	created := 0.0
 	for _, n := range s.Nodes {
@@ -136,8 +151,8 @@ func TestConflictsAndPages(t *testing.T) {
 			}
 		}
 	}
-	if want != 0 || created != jobs {
-		t.Errorf("the list lacks %d jobs, and the counter has %v, want 0 and %d", want, created, jobs)
+	if created != jobs {
+		t.Errorf("webhooks_jobs_created_total = %v, want %d", created, jobs)
 	}
 }
 
@@ -148,8 +163,14 @@ func TestDelivery(t *testing.T) {
 	var calls atomic.Int64
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		if key := r.Header.Get("Idempotency-Key"); string(body) != "hello" || key != "ada/000000000001" || time.Now().Before(at) {
-			t.Errorf("got %q with the key %q, %v before its time, want hello for ada's first job", body, key, time.Until(at))
+		if string(body) != "hello" {
+			t.Errorf("webhook body = %q, want hello", body)
+		}
+		if got, want := r.Header.Get("Idempotency-Key"), "ada/000000000001"; got != want {
+			t.Errorf("Idempotency-Key = %q, want %q", got, want)
+		}
+		if early := time.Until(at); early > 0 {
+			t.Errorf("webhook was called %v early", early)
 		}
 		if calls.Add(1) == 1 {
 			w.WriteHeader(http.StatusBadGateway)
@@ -168,8 +189,11 @@ func TestDelivery(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil || calls.Load() < 2 {
-		t.Errorf("the job was delivered after %d calls with error %v, want at least 2 calls", calls.Load(), err)
+	if err != nil {
+		t.Fatalf("wait for delivery: %v", err)
+	}
+	if got := calls.Load(); got < 2 {
+		t.Errorf("job was marked as delivered after %d calls, want at least 2", got)
 	}
 }
 

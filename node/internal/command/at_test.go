@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"testing"
 )
 
@@ -20,21 +19,25 @@ func TestFindNode(t *testing.T) {
 	dead, unready, ready := "127.0.0.1:1", healthPort("n2", false), healthPort("n3", true)
 
 	for _, c := range []struct {
+		name               string
 		addrs              []string
 		use                purpose
 		url, want, wantErr string
 	}{
-		{addrs: []string{dead, unready, ready}, use: toInspect, want: ready},
-		{addrs: []string{dead, unready}, use: toInspect, want: unready},
-		{addrs: []string{unready, ready}, use: toBackUp, want: "/up/n3"},
-		{addrs: []string{ready}, use: toChange, wantErr: "add --at /up/n3"},
-		{addrs: []string{ready}, use: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
-		{addrs: []string{dead}, use: toInspect, wantErr: "set --at to"},
+		{name: "prefers a ready node", addrs: []string{dead, unready, ready}, use: toInspect, want: ready},
+		{name: "falls back to an unready node", addrs: []string{dead, unready}, use: toInspect, want: unready},
+		{name: "backup uses the data directory", addrs: []string{unready, ready}, use: toBackUp, want: "/up/n3"},
+		{name: "changes require --at", addrs: []string{ready}, use: toChange, wantErr: "add --at /up/n3"},
+		{name: "DENGINE_URL requires --at", addrs: []string{ready}, use: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
+		{name: "fails if no node responds", addrs: []string{dead}, use: toInspect, wantErr: "set --at to"},
 	} {
-		t.Setenv("DENGINE_URL", c.url)
-		got, err := findNode(t.Context(), c.addrs, c.use)
-		if got != c.want || (err != nil && !strings.Contains(err.Error(), c.wantErr)) {
-			t.Errorf("%+v: got %q, %v", c, got, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Setenv("DENGINE_URL", c.url)
+			got, err := findNode(t.Context(), c.addrs, c.use)
+			checkError(t, "findNode", err, c.wantErr)
+			if got != c.want {
+				t.Errorf("findNode = %q, want %q", got, c.want)
+			}
+		})
 	}
 }

@@ -19,9 +19,13 @@ func TestClusterSetting(t *testing.T) {
 	own := hostlist.Name(strings.ToLower(hostName))
 
 	for args, want := range map[string][]string{
-		"--cluster a.invalid," + own + ".invalid":          {`id = "` + own + `"`, `raft_listen = ":9081"`, `data_dir = "/var/lib/dengine"`},
+		"--cluster a.invalid," + own + ".invalid": {
+			`id = "` + own + `"`, `raft_listen = ":9081"`, `data_dir = "/var/lib/dengine"`,
+		},
+		"--cluster fd00::1,fd00::2 --id fd00::2": {
+			`id = "ip-fd00--2"`, "raft=[fd00::1]:9081,http=[fd00::1]:8081,health=[fd00::1]:10001",
+		},
 		"--cluster 203.0.113.1,127.0.0.1":                  {`id = "ip-127-0-0-1"`, `http_listen = "127.0.0.1:8081"`},
-		"--cluster fd00::1,fd00::2 --id fd00::2":           {`id = "ip-fd00--2"`, "raft=[fd00::1]:9081,http=[fd00::1]:8081,health=[fd00::1]:10001"},
 		"--cluster d-{0..2}.nodes --id d-4":                {`id = "d-4"`, `health=d-2.nodes:10001"]`},
 		"--cluster=n1 --cluster=n2 --id n2":                {"id=n1,", "id=n2,"},
 		"--cluster n1 --id n1 --http-listen 10.0.0.1:8081": {`http_listen = "10.0.0.1:8081"`},
@@ -39,15 +43,14 @@ func TestClusterSetting(t *testing.T) {
 	} {
 		var out bytes.Buffer
 		err := run(t.Context(), strings.Fields("dengine-node --check "+args), &out, &out, nil)
-		if (err != nil) != (want[0] == "error") {
-			t.Errorf("%s: error = %v, want %q", args, err, want)
-		} else if err != nil {
-			out.WriteString("error " + err.Error())
+		if want[0] == "error" {
+			checkError(t, args, err, want[1])
+			continue
 		}
+
+		checkError(t, args, err, "")
 		for _, part := range want {
-			if !strings.Contains(out.String(), part) {
-				t.Errorf("%s: the output lacks %q:\n%s", args, part, &out)
-			}
+			checkOutput(t, args, out.String(), part)
 		}
 	}
 }

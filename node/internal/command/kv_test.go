@@ -65,8 +65,11 @@ func (p *process) ends(status int, output string) {
 	p.t.Helper()
 	got, _ := io.ReadAll(p.stdout)
 	_ = p.cmd.Wait()
-	if code := p.cmd.ProcessState.ExitCode(); code != status || string(got) != output {
-		p.t.Errorf("%q: status %d and output %q, want %d and %q", p.cmd.Args[1:], code, got, status, output)
+	if code := p.cmd.ProcessState.ExitCode(); code != status {
+		p.t.Errorf("%q: exit status = %d, want %d", p.cmd.Args[1:], code, status)
+	}
+	if string(got) != output {
+		p.t.Errorf("%q: output = %q, want %q", p.cmd.Args[1:], got, output)
 	}
 }
 
@@ -90,11 +93,24 @@ func proxy(t *testing.T, to string, lose func() bool) *httptest.Server {
 func TestKVAndLock(t *testing.T) {
 	cluster := nodetest.Start(t, nil)
 	for name, test := range map[string]func(*testing.T, *nodetest.Cluster){
-		"verbs": testVerbs, "watch": testWatch, "lost response": testLostResponse, "pages": testPages,
-		"turns": testLockTurns, "cut off": testLockCutOff, "taken away": testLockTakenAway, "signals": testLockSignals,
-		"own group": testLockOwnGroup, "whole group": testLockWholeGroup, "lost unnoticed": testLockLostUnnoticed,
-		"second signal": testLockSecondSignal, "cannot start": testLockCannotStart, "outage": testOutage,
-		"terminal": testLockTerminalSignals, "descriptors": testLockDescriptors, "interrupted put": testInterruptedPut,
+		"kv verbs return the documented output and status": testVerbs,
+		"watch prints every change":                        testWatch,
+		"put is applied once if its response is lost":      testLostResponse,
+		"put writes nothing if interrupted":                testInterruptedPut,
+		"list prints all pages":                            testPages,
+		"blocking commands survive an outage":              testOutage,
+
+		"lock is exclusive":                            testLockTurns,
+		"lock kills the command when partitioned":      testLockCutOff,
+		"lock stops the command when the key is taken": testLockTakenAway,
+		"lock stops the command on a signal":           testLockSignals,
+		"lock kills the command on a second signal":    testLockSecondSignal,
+		"lock kills a command that calls setpgid":      testLockOwnGroup,
+		"lock is held until the whole group exits":     testLockWholeGroup,
+		"lock reports a loss detected on release":      testLockLostUnnoticed,
+		"lock is released if the command cannot start": testLockCannotStart,
+		"lock ignores job control signals":             testLockTerminalSignals,
+		"lock passes on file descriptors":              testLockDescriptors,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -155,8 +171,13 @@ func testLockDescriptors(t *testing.T, c *nodetest.Cluster) {
 	const script = `"$0" lock descriptors -- sh -c 'echo three >&3; echo four >&4' 3>&1 4>&1`
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, os.Args[0])
 	cmd.Env = programEnv(c.URL)
-	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "three\nfour\n" {
-		t.Errorf("got %q and error %v, want a line from each descriptor", out, err)
+
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Errorf("lock: %v", err)
+	}
+	if want := "three\nfour\n"; string(out) != want {
+		t.Errorf("output = %q, want %q", out, want)
 	}
 }
 

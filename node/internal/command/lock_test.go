@@ -57,8 +57,11 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 			"trap 'echo cleaned; exit 9' TERM; sh -c 'echo $$; exec sleep 100' & wait")
 		child, _ := strconv.Atoi(holder.line())
 		group, err := syscall.Getpgid(child)
-		if err != nil || group <= 1 {
-			t.Fatalf("the group of process %d is %d, error %v", child, group, err)
+		if err != nil {
+			t.Fatalf("Getpgid(%d): %v", child, err)
+		}
+		if group <= 1 {
+			t.Fatalf("Getpgid(%d) = %d, want a group ID above 1", child, group)
 		}
 
 		if signal == syscall.SIGQUIT {

@@ -23,12 +23,16 @@ func healthy(size int) doctor.Responses {
 	var members []healthcheck.Member
 	for i := range size {
 		id, host := fmt.Sprintf("n%d", i+1), fmt.Sprintf("10.0.0.%d", i+1)
-		members = append(members, healthcheck.Member{ID: id, HTTP: host + ":8081", Health: host + ":10001", Raft: host + ":9081", Voter: true, Member: id + "-data"})
+		members = append(members, healthcheck.Member{
+			ID: id, HTTP: host + ":8081", Health: host + ":10001", Raft: host + ":9081", Voter: true, Member: id + "-data",
+		})
 	}
 
 	for i, m := range members {
 		s := &engine.Status{
-			Report: healthcheck.Report{ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members},
+			Report: healthcheck.Report{
+				ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members,
+			},
 			Voters: size, Log: consensus.LogStatus{Last: uint64(100 + i), LastTerm: 7},
 			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimersLate: "1.2ms", DataDir: "/var/lib/dengine",
 			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
@@ -40,7 +44,9 @@ func healthy(size int) doctor.Responses {
 			s.Role = healthcheck.RoleLeader
 		}
 		state := doctor.StateHash{Index: 99, Hash: "5eed"}
-		a.Members = append(a.Members, doctor.Response{Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s, State: state})
+		a.Members = append(a.Members, doctor.Response{
+			Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s, State: state,
+		})
 	}
 	return a
 }
@@ -81,7 +87,7 @@ func TestFindings(t *testing.T) {
 		hurt func(m []doctor.Response)
 		want int
 	}{
-		{"all is well", 3, func([]doctor.Response) {}, 0},
+		{"healthy cluster", 3, func([]doctor.Response) {}, 0},
 		{"the quota is nearly full", 3, func(m []doctor.Response) {
 			m[1].Status.Applied++
 			m[1].Status.Data.Bytes = 800 << 20
@@ -99,8 +105,8 @@ func TestFindings(t *testing.T) {
 			m[0].State.Hash = "bad"
 			m[2].State = doctor.StateHash{}
 		}, 1},
-		{"one has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.MaxQuota = 900 << 20 }, 1},
-		{"one is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
+		{"one member has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.MaxQuota = 900 << 20 }, 1},
+		{"one member is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
 		{"the majority is down", 3, func(m []doctor.Response) {
 			silent(&m[0])
 			silent(&m[1])
@@ -117,7 +123,7 @@ func TestFindings(t *testing.T) {
 			silent(&m[0])
 			m[1].Status.Following, m[1].Status.Leader.ID = true, "n1"
 		}, 1},
-		{"a host that is cut off", 3, func(m []doctor.Response) {
+		{"this host is partitioned", 3, func(m []doctor.Response) {
 			for i := range 2 {
 				silent(&m[i])
 				m[i].Silent = "no route to host"
@@ -138,7 +144,7 @@ func TestFindings(t *testing.T) {
 			emptied(&m[3])
 			emptied(&m[4])
 		}, 2},
-		{"no member leads", 3, func(m []doctor.Response) {
+		{"there is no leader", 3, func(m []doctor.Response) {
 			follows(&m[0])
 			follows(&m[1])
 			follows(&m[2])
@@ -146,20 +152,24 @@ func TestFindings(t *testing.T) {
 		{"a member is starting", 3, func(m []doctor.Response) {
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStarting, false, "it reads its log"
 		}, 1},
-		{"a first start", 3, func(m []doctor.Response) {
+		{"the cluster is waiting to bootstrap", 3, func(m []doctor.Response) {
 			for i := range m {
 				emptied(&m[i])
-				m[i].Member.Member, m[i].Status.Reason = "", "a new cluster will start once all of n1, n2, n3 are running; waiting for n3"
+				m[i].Member.Member = ""
+				m[i].Status.Reason = "a new cluster will start once all of n1, n2, n3 are running; waiting for n3"
 			}
 			m[0].Status.Unreachable = map[string]string{"n3": "10.0.0.33:9081: no route to host"}
 		}, 4},
-		{"connections that fail, also to one that is down", 3, func(m []doctor.Response) {
+		{"connections fail while one member is down", 3, func(m []doctor.Response) {
 			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: i/o timeout"}
-			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: i/o timeout", "n3": "10.0.0.3:9081: connect: connection refused"}
+			m[1].Status.Unreachable = map[string]string{
+				"n1": "10.0.0.1:9081: i/o timeout",
+				"n3": "10.0.0.3:9081: connect: connection refused",
+			}
 			m[1].NoAPI = "timed out"
 			silent(&m[2])
 		}, 3},
-		{"one has no TLS", 2, func(m []doctor.Response) {
+		{"one member has TLS disabled", 2, func(m []doctor.Response) {
 			m[0].Status.Settings["tls"] = "on"
 			m[1].Status.Settings["tls"] = "off"
 			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: EOF"}
@@ -173,42 +183,46 @@ func TestFindings(t *testing.T) {
 			emptied(&m[1])
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
 		}, 2},
-		{"one has no tokens file", 2, func(m []doctor.Response) {
+		{"one member has no tokens file", 2, func(m []doctor.Response) {
 			m[0].Status.Settings["tokens"] = "5eed"
 			m[1].Status.Settings["tokens"] = "none"
 		}, 1},
-		{"a removed node still runs", 3, func(m []doctor.Response) {
+		{"a removed node is still running", 3, func(m []doctor.Response) {
 			removed(&m[2], m[:2])
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStopped, false, "it was removed from the cluster"
 		}, 1},
-		{"a recovered node beside old ones", 3, func(m []doctor.Response) {
+		{"old nodes are still running after a recovery", 3, func(m []doctor.Response) {
 			removed(&m[1], m[:1])
 			removed(&m[2], m[:1])
 			m[0].Status.Cluster, m[0].Status.After = "d", []string{"c"}
 			m[0].Status.Generation = 1
 			m[1].Status.Role, m[1].Status.Primary = healthcheck.RoleLeader, true
 		}, 1},
-		{"a successor that does not answer", 3, func(m []doctor.Response) {
+		{"the successor cluster is not responding", 3, func(m []doctor.Response) {
 			silent(&m[0])
 			for _, o := range m[1:] {
 				o.Status.Role, o.Status.Ready, o.Status.SucceededBy = healthcheck.RoleStopped, false, "d"
 			}
 		}, 1},
-		{"nodes of two clusters", 3, func(m []doctor.Response) {
+		{"nodes belong to two clusters", 3, func(m []doctor.Response) {
 			removed(&m[2], m[:2])
 			m[2].Status.Cluster = "d"
 		}, 1},
-		{"another clock", 3, func(m []doctor.Response) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
-		{"disks", 3, func(m []doctor.Response) {
+		{"one clock is skewed", 3, func(m []doctor.Response) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
+		{"disks are slow, stalled or full", 3, func(m []doctor.Response) {
 			m[0].Status.Disk.Write, m[0].Status.Disk.Free = "52.3ms", 2<<30
 			m[1].Status.Disk.Stuck, m[1].Status.Disk.StuckFor = true, "3.1s"
 			m[2].Status.Disk.WriteWorst = "700ms"
 		}, 4},
-		{"a busy host", 3, func(m []doctor.Response) { m[2].Status.TimersLate, m[2].Status.LeaderTimeout = "730.4ms", "1s" }, 1},
-		{"settings", 3, func(m []doctor.Response) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
-		{"open ports, and a certificate that expires", 3, func(m []doctor.Response) {
+		{"one host is overloaded", 3, func(m []doctor.Response) {
+			m[2].Status.TimersLate = "730.4ms"
+			m[2].Status.LeaderTimeout = "1s"
+		}, 1},
+		{"settings differ", 3, func(m []doctor.Response) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
+		{"ports are unprotected and a certificate is expiring", 3, func(m []doctor.Response) {
 			open := "connections are not encrypted: create certificates"
-			m[0].Status.Warnings, m[1].Status.Warnings = []string{open}, []string{open, "/etc/dengine/certs/node.crt is valid until 2026-12-31T00:00:00Z: replace the file"}
+			m[0].Status.Warnings = []string{open}
+			m[1].Status.Warnings = []string{open, "/etc/dengine/certs/node.crt is valid until 2026-12-31T00:00:00Z: replace the file"}
 		}, 2},
 		{"members without health ports", 3, func(m []doctor.Response) {
 			withoutHealthPorts(m)
@@ -218,10 +232,10 @@ func TestFindings(t *testing.T) {
 			withoutHealthPorts(m)
 			follows(&m[2])
 		}, 1},
-		{"an upgrade of the program", 3, func(m []doctor.Response) {
+		{"application versions differ", 3, func(m []doctor.Response) {
 			m[0].Status.Program, m[1].Status.Program, m[2].Status.Program = "v7", "v7", "v8"
 		}, 1},
-		{"an upgrade from a version that tells less", 3, func(m []doctor.Response) {
+		{"an older version reports fewer fields", 3, func(m []doctor.Response) {
 			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimersLate = "v1.1.0", nil, time.Time{}, ""
 		}, 1},
 	} {
@@ -271,7 +285,14 @@ func TestAnswersAreText(t *testing.T) {
 	a.Members[0].Status.Members[0].ID, a.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
 
 	var out strings.Builder
-	if err := doctor.Print(&out, doctor.Examine(a)); err != nil || strings.ContainsAny(out.String(), "\x1b\a\u009b") || !strings.Contains(out.String(), "n1") {
-		t.Errorf("Print: got %q, %v, want text with n1 and without control characters", out.String(), err)
+	if err := doctor.Print(&out, doctor.Examine(a)); err != nil {
+		t.Fatalf("Print: %v", err)
+	}
+
+	if strings.ContainsAny(out.String(), "\x1b\a\u009b") {
+		t.Errorf("output = %q, want no control characters", out.String())
+	}
+	if !strings.Contains(out.String(), "n1") {
+		t.Errorf("output = %q, want it to mention n1", out.String())
 	}
 }

@@ -43,10 +43,17 @@ func TestListMembers(t *testing.T) {
 	}
 
 	for _, c := range []struct{ name, at, from string }{
-		{"the leader", leader, "n1"}, {"a follower", follows(leader), "n1"}, {"a follower of a dead leader", follows("127.0.0.1:1"), "n2"},
+		{"leader", leader, "n1"},
+		{"follower", follows(leader), "n1"},
+		{"follower with a dead leader", follows("127.0.0.1:1"), "n2"},
 	} {
-		if m, err := membersAt(t, c.at); err != nil || doctor.FromLeader(t.Context(), m).Node != c.from {
-			t.Errorf("%s: got %+v and error %v, want the response of %s", c.name, m, err, c.from)
+		m, err := membersAt(t, c.at)
+		if err != nil {
+			t.Errorf("%s: Members: %v", c.name, err)
+			continue
+		}
+		if got := doctor.FromLeader(t.Context(), m).Node; got != c.from {
+			t.Errorf("%s: membership came from %s, want %s", c.name, got, c.from)
 		}
 	}
 
@@ -68,7 +75,11 @@ func TestMembersOfAnotherCluster(t *testing.T) {
 		return http.StatusOK, healthcheck.Membership{Node: "n2", Cluster: "x", Leader: healthcheck.Member{ID: "n1", Health: stray}}
 	})
 
-	if m, err := membersAt(t, addr); err != nil || doctor.FromLeader(t.Context(), m).Node != "n2" {
-		t.Errorf("got %+v and error %v, want the response of n2", m, err)
+	m, err := membersAt(t, addr)
+	if err != nil {
+		t.Fatalf("Members: %v", err)
+	}
+	if got := doctor.FromLeader(t.Context(), m).Node; got != "n2" {
+		t.Errorf("membership came from %s, want n2", got)
 	}
 }
