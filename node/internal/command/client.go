@@ -16,8 +16,12 @@ import (
 // clientFlags returns the flags used by newClient, plus any extra ones.
 func clientFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
-		&cli.StringFlag{Name: "url", Usage: "connect to `ADDRS`\n" +
-			"A comma-separated list of balancer or node addresses.", Value: "127.0.0.1:8080,127.0.0.1:8081", EnvVars: []string{"DENGINE_URL"}},
+		&cli.StringFlag{
+			Name:    "url",
+			Usage:   "connect to `ADDRS`\nA comma-separated list of balancer or node addresses.",
+			Value:   "127.0.0.1:8080,127.0.0.1:8081",
+			EnvVars: []string{"DENGINE_URL"},
+		},
 		&cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
 			"If the cluster requires a token, put the secret in DENGINE_TOKEN.", EnvVars: []string{"DENGINE_CERTS"}},
 		&cli.DurationFlag{Name: "timeout", Usage: "give up on a request, including retries, after `DURATION`", Value: 15 * time.Second},
@@ -45,7 +49,8 @@ func newSocketClient(ctx context.Context, dir string, cfg client.Config) (*clien
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return admin.Dial(ctx, dir, admin.KVSocket) }
 	conn, err := dial(ctx, "", "")
 	if err != nil {
-		return nil, fmt.Errorf("--at %s: %w; specify the data directory of a node running on this host, and run as the directory's owner or root", dir, err)
+		return nil, fmt.Errorf("--at %s: %w; specify the data directory of a node running on this host, and run as the directory's owner or root",
+			dir, err)
 	}
 	conn.Close()
 

@@ -27,7 +27,9 @@ const lookupTimeout = 30 * time.Second
 
 // ApplyCluster derives the node's name, the members and the listen addresses from spec, the value
 // of the cluster setting. isDefault reports whether a setting such as "raft-listen" was left unset.
-func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *server.Config, isDefault func(setting string) bool) error {
+func ApplyCluster(
+	ctx context.Context, text string, node *engine.Config, ports *server.Config, isDefault func(setting string) bool,
+) error {
 	listed, err := hostlist.Parse(text)
 	if err != nil {
 		return err
@@ -89,7 +91,8 @@ func listenAt(setting string, listen *string, advertised string, isDefault func(
 	}
 
 	if !strings.HasSuffix(*listen, ":"+port) {
-		return fmt.Errorf("%s is %q, but other hosts expect port %s; to use custom ports, set initial-cluster instead", setting, *listen, port)
+		return fmt.Errorf("%s is %q, but other hosts expect port %s; to use custom ports, set initial-cluster instead",
+			setting, *listen, port)
 	}
 	return nil
 }

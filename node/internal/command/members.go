@@ -122,7 +122,8 @@ func redundancyWarning(m healthcheck.Membership) string {
 	if running > majority {
 		return ""
 	}
-	return fmt.Sprintf("\nThe cluster cannot tolerate another failure: writes need %d of %d voters, with %d available. Add a member or start the voters that are down.", majority, voters, running)
+	return fmt.Sprintf("\nThe cluster cannot tolerate another failure: writes need %d of %d voters, with %d available. Add a member or start the voters that are down.",
+		majority, voters, running)
 }
 
 // jsonFlag is shared by the commands that support JSON output.

@@ -141,7 +141,8 @@ func (a Responses) checkDisks() Check {
 				"Check for other I/O on this disk (iostat -x 1), and put data_dir on an SSD, ideally one with power-loss protection.")
 		case timeout > 0 && worst > timeout/2:
 			c.addFinding(fmt.Sprintf("a log write on %s took %s in the last few minutes", m.ID, formatDuration(worst)),
-				fmt.Sprintf("If a write takes longer than %s (disk_timeout), the node stops sending heartbeats and votes, which leaves leadership to another node.", formatDuration(timeout)),
+				fmt.Sprintf("If a write takes longer than %s (disk_timeout), the node stops sending heartbeats and votes, which leaves leadership to another node.",
+					formatDuration(timeout)),
 				"Check for other I/O on this disk (iostat -x 1), such as backups, logging or VMs that share the storage.")
 		}
 
@@ -220,7 +221,8 @@ func (a Responses) checkTimers() Check {
 		worst = max(worst, late)
 		if heartbeat > 0 && late.Seconds() > maxTimerDelayShare*heartbeat.Seconds() {
 			c.addFinding(fmt.Sprintf("%s stalled for %s in the last minute", m.ID, formatDuration(late)),
-				fmt.Sprintf("A leader that stays silent for longer than the leader timeout is replaced. That timeout is at most %s (heartbeat_timeout).", formatDuration(heartbeat)),
+				fmt.Sprintf("A leader that stays silent for longer than the leader timeout is replaced. That timeout is at most %s (heartbeat_timeout).",
+					formatDuration(heartbeat)),
 				"Check for processes competing for the CPU (top) and for CPU steal by other VMs (the st column of vmstat 1), and whether the host was suspended.")
 		}
 	}

@@ -185,14 +185,17 @@ func (c cluster) checkMembers() Check {
 	i := slices.IndexFunc(c.members, func(m Response) bool { return m.Status != nil && m.Status.SucceededBy != "" })
 	switch {
 	case i >= 0:
-		out.addFinding(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, but none of the new cluster's nodes are responding", c.id, c.members[i].Status.SucceededBy),
+		out.addFinding(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, but none of the new cluster's nodes are responding",
+			c.id, c.members[i].Status.SucceededBy),
 			"The nodes that did respond must not accept writes.",
 			"Start the new cluster's nodes and rerun this command against one of them.")
 		return out
+
 	case c.voters > 0 && c.running < majority && c.leaderName == "" && mayRun >= majority:
 		out.addFinding(strings.Join(slices.Concat(silent, lost, []string{"none of the responding members knows of a leader"}), ", and "),
 			"Writes and linearizable reads are blocked until there is a leader.",
 			"Rerun this command against the data directory of "+names(unseen)+". A node without a health port can only be checked from its own host.")
+
 	case c.voters > 0 && c.running < majority && c.leaderName == "":
 		consequence := "The cluster has lost its majority"
 		steps := ""
@@ -201,8 +204,10 @@ func (c cluster) checkMembers() Check {
 			steps = "First run this command on the unresponsive members' hosts. "
 		}
 		out.addFinding(strings.Join(append(silent, lost...), ", and "),
-			fmt.Sprintf("%s (%d of %d voters with data, %d needed). The reachable nodes cannot accept writes and can serve only eventual reads, if any.", consequence, c.running, c.voters, majority),
+			fmt.Sprintf("%s (%d of %d voters with data, %d needed). The reachable nodes cannot accept writes and can serve only eventual reads, if any.",
+				consequence, c.running, c.voters, majority),
 			steps+c.remedy(len(silent) >= majority-mayRun))
+
 	default:
 		if len(silent) > 0 {
 			out.addFinding(strings.Join(silent, ", and "),
@@ -213,7 +218,8 @@ func (c cluster) checkMembers() Check {
 		}
 		c.checkReady(&out)
 		if len(unseen) > 0 {
-			out.Summary = fmt.Sprintf("%s is the leader; not checked (no health port): %s", cmp.Or(c.leaderName, "no member"), names(unseen))
+			out.Summary = fmt.Sprintf("%s is the leader; not checked (no health port): %s",
+				cmp.Or(c.leaderName, "no member"), names(unseen))
 		}
 	}
 
@@ -227,7 +233,8 @@ func (c cluster) describeQuorum() string {
 		return "Writes require a majority of the nodes. A new cluster does not start until all of its nodes are up at the same time."
 	}
 	if c.running < c.voters/2+1 {
-		return fmt.Sprintf("%s is the leader, so a majority must be up, but some of their health ports are unreachable from this host.", c.leaderName)
+		return fmt.Sprintf("%s is the leader, so a majority must be up, but some of their health ports are unreachable from this host.",
+			c.leaderName)
 	}
 	return fmt.Sprintf("At least %d of %d voters are up and have their data; writes require %d.", c.running, c.voters, c.voters/2+1)
 }
@@ -271,7 +278,8 @@ func (c cluster) checkReady(out *Check) {
 
 	switch {
 	case c.leader != nil:
-		out.Summary = fmt.Sprintf("%d of %d serving; %s is the leader (term %d)", len(c.members), len(c.members), c.leader.ID, c.leader.Term)
+		out.Summary = fmt.Sprintf("%d of %d serving; %s is the leader (term %d)",
+			len(c.members), len(c.members), c.leader.ID, c.leader.Term)
 	case c.voters > 0 && c.leaderName == "":
 		out.addFinding("the cluster has no leader",
 			"Writes and linearizable reads are blocked until there is a leader.",
@@ -360,7 +368,8 @@ func (c cluster) checkAddresses() Check {
 				to := way[1]
 				canJudge := (from.hasData() || from.isEmpty()) && to.hasData()
 				if canJudge && from.Status.Unreachable[to.ID] != "" {
-					failed = append(failed, fmt.Sprintf("%s cannot connect to %s at %s", from.ID, to.ID, from.Status.Unreachable[to.ID]))
+					failed = append(failed, fmt.Sprintf("%s cannot connect to %s at %s",
+						from.ID, to.ID, from.Status.Unreachable[to.ID]))
 				}
 			}
 			if len(failed) > 0 {

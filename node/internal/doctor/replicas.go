@@ -205,7 +205,8 @@ func (c cluster) checkReplicas() Check {
 			differing := slices.DeleteFunc(compared, func(m Response) bool { return m.State.Hash == hash })
 			out.addFinding(fmt.Sprintf("the state on %s differs from %s at index %d", names(differing), names(agreeing), index),
 				consequence,
-				fmt.Sprintf("Replace %s (one member at a time): stop the node, move its data directory aside and restart it with an empty one. %s", names(differing), manual))
+				fmt.Sprintf("Replace %s (one member at a time): stop the node, move its data directory aside and restart it with an empty one. %s",
+					names(differing), manual))
 			return out
 		}
 		groups = append(groups, "one on "+names(agreeing))
