@@ -12,7 +12,7 @@ import (
 
 func TestWatchReadsOnlyChanges(t *testing.T) {
 	t.Parallel()
-	n, _ := alone(t, node.Config{}, func(*node.Node) {})
+	n, _ := startNode(t, node.Config{}, func(*node.Node) {})
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Patience)
 	defer cancel()
 
@@ -45,9 +45,9 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 		steps = steps[1:]
 		return n.Update(ctx, func(tx *node.Tx) error {
 			step.then(tx)
-			own, _, err := tx.Changes("p/", since)
-			if len(own) > 0 {
-				return fmt.Errorf("changes = %v, want none of the transaction's own writes", own)
+			ownChanges, _, err := tx.Changes("p/", since)
+			if len(ownChanges) > 0 {
+				return fmt.Errorf("changes = %v, want none of the transaction's own writes", ownChanges)
 			}
 			return err
 		})

@@ -36,7 +36,7 @@ func ExampleNode_Update() {
 
 	for _, guest := range []string{"ada", "bob"} {
 		err := n.Update(context.Background(), func(tx *node.Tx) error {
-			if owner, isTaken := tx.Get("seat/1"); isTaken {
+			if owner, taken := tx.Get("seat/1"); taken {
 				return errors.New("seat taken by " + owner)
 			}
 			tx.Put("seat/1", guest)
@@ -62,16 +62,16 @@ func ExampleNode_WhileLeading() {
 		})
 	})
 
-	var taken string
+	var claimed string
 	err := n.Update(context.Background(), func(tx *node.Tx) error {
 		for key, job := range tx.Scan("job/", "") {
 			tx.Delete(key)
-			taken = job
+			claimed = job
 			return nil
 		}
 		return node.ErrNotYet
 	})
-	fmt.Println(taken, err)
+	fmt.Println(claimed, err)
 	// Output: clean up <nil>
 }
 

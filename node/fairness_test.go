@@ -22,24 +22,24 @@ import (
 )
 
 // A slow transaction eventually commits, even though blind writes keep changing the key it reads.
-func TestTransactionBesideBlindWrites(t *testing.T) {
+func TestBlindWritesDoNotStarveTransaction(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipping load test in short mode")
 	}
 
 	c := nodetest.Start(t, func(*node.Node) {})
-	ctx, stop := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(t.Context())
 	var writers sync.WaitGroup
 	defer writers.Wait()
-	defer stop()
+	defer cancel()
 
 	var added atomic.Int64
 	progress := make(chan struct{})
 	for i := range 6 {
 		writers.Go(func() {
 			for ctx.Err() == nil {
-				if err := addOne(c, i); err != nil {
+				if err := addVisit(c, i); err != nil {
 					t.Error(err)
 					return
 				}
@@ -72,17 +72,17 @@ func TestTransactionBesideBlindWrites(t *testing.T) {
 		collected += count
 	}
 
-	stop()
+	cancel()
 	writers.Wait()
-	rest, _ := strconv.Atoi(ask(t, "GET", c.URL+"/kv/visits?raw").Body)
-	if got := int64(collected + rest); got != added.Load() {
+	remaining, _ := strconv.Atoi(send(t, "GET", c.URL+"/kv/visits?raw").Body)
+	if got := int64(collected + remaining); got != added.Load() {
 		t.Errorf("collected %d visits, want %d", got, added.Load())
 	}
 }
 
 // addVisit increments the visit counter. The first three writers call a node directly, and the rest
 // go through the balancer.
-func addOne(c *nodetest.Cluster, writer int) error {
+func addVisit(c *nodetest.Cluster, writer int) error {
 	if writer < len(c.Nodes) {
 		return c.Nodes[writer].Update(context.Background(), func(tx *node.Tx) error {
 			tx.Add("visits", 1)
@@ -90,19 +90,19 @@ func addOne(c *nodetest.Cluster, writer int) error {
 		})
 	}
 
-	a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
+	resp, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
 	if err != nil {
 		return err
 	}
-	if a.Status != http.StatusOK {
-		return fmt.Errorf("add through the balancer: status = %d, want 200; body: %s", a.Status, a.Body)
+	if resp.Status != http.StatusOK {
+		return fmt.Errorf("add through the balancer: status = %d, want 200; body: %s", resp.Status, resp.Body)
 	}
 	return nil
 }
 
 // startWithBalancer starts a single node behind a balancer. It returns the URLs of the balancer and
 // the node's health port.
-func behindBalancer(t *testing.T, setup func(*node.Node)) (front, health string) {
+func startWithBalancer(t *testing.T, setup func(*node.Node)) (lbURL, healthURL string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 3)
 	m := node.Member{ID: "n1", Raft: ports[0], HTTP: ports[1], Health: ports[2]}
@@ -132,9 +132,9 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 		t.Fatal(err)
 	}
 
-	ended := make(chan error)
-	go func() { ended <- balancer.Run(t.Context()) }()
-	t.Cleanup(func() { <-ended })
+	done := make(chan error)
+	go func() { done <- balancer.Run(t.Context()) }()
+	t.Cleanup(func() { <-done })
 	return "http://" + balancer.Addr()
 }
 
@@ -142,13 +142,13 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 // retained for a minute.
 func TestDeliveredResponsesAreFreed(t *testing.T) {
 	t.Parallel()
-	front, health := behindBalancer(t, func(n *node.Node) {
+	lbURL, healthURL := startWithBalancer(t, func(n *node.Node) {
 		n.HandleTx("POST /long", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprint(w, strings.Repeat("x", 60_000))
 		})
 	})
-	hasRoom := func() bool {
-		return strings.Contains(ask(t, "GET", health+"/metrics").Body, `table_fill_ratio{table="session_responses"} 0`+"\n")
+	freed := func() bool {
+		return strings.Contains(send(t, "GET", healthURL+"/metrics").Body, `table_fill_ratio{table="session_responses"} 0`+"\n")
 	}
 	var checks []string
 	for i := range 200 {
@@ -162,14 +162,14 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 		// Retry, because the first request may arrive before the log entry that enables freeing
 		// responses.
 		harness.Eventually(t, "the node to free the response to "+path, func() error {
-			a, err := harness.Ask(http.DefaultClient, "POST", front+path, body)
+			resp, err := harness.Ask(http.DefaultClient, "POST", lbURL+path, body)
 			if err != nil {
 				return err
 			}
-			if len(a.Body) < 1000 {
-				return fmt.Errorf("response = %d %q, want a body of at least 1000 bytes", a.Status, a.Body)
+			if len(resp.Body) < 1000 {
+				return fmt.Errorf("response = %d %q, want a body of at least 1000 bytes", resp.Status, resp.Body)
 			}
-			if !harness.Within(10*time.Second, hasRoom) {
+			if !harness.Within(10*time.Second, freed) {
 				return errors.New("the response is still stored")
 			}
 			return nil
@@ -177,20 +177,20 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	}
 }
 
-func TestRetryOfAForm(t *testing.T) {
+func TestMultipartRetryIgnoresBoundary(t *testing.T) {
 	t.Parallel()
-	_, url := alone(t, node.Config{}, counter)
+	_, url := startNode(t, node.Config{}, setupCounter)
 	post := func(item string) harness.Answer {
 		var body bytes.Buffer
 		form := multipart.NewWriter(&body) // chooses a random boundary
 		_ = form.WriteField("item", item)  // writing to a buffer cannot fail
 		_ = form.Close()
-		a, err := harness.Ask(http.DefaultClient, "POST", url+"/count", body.String(),
+		resp, err := harness.Ask(http.DefaultClient, "POST", url+"/count", body.String(),
 			"Content-Type: "+form.FormDataContentType(), "Idempotency-Key: order-1")
 		if err != nil {
 			t.Fatal(err)
 		}
-		return a
+		return resp
 	}
 
 	post("book")

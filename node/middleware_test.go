@@ -24,7 +24,7 @@ import (
 )
 
 // middlewareFunc adapts f to the standard middleware signature.
-func around(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) func(http.Handler) http.Handler {
+func middlewareFunc(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) func(http.Handler) http.Handler {
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { f(w, r, next) })
 	}
@@ -32,7 +32,7 @@ func around(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) f
 
 // countPath increments the key named after the request path. It responds with the user's name
 // followed by the new value.
-func count(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+func countPath(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 	tx.Add(r.URL.Path, 1)
 	value, _ := tx.Get(r.URL.Path)
 	fmt.Fprint(w, node.User(r), value)
@@ -54,8 +54,8 @@ func (w *statusWriter) WriteHeader(status int) {
 func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int64
-	n, url := alone(t, node.Config{RepeatUpdates: true}, func(n *node.Node) {
-		outer := around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	n, url := startNode(t, node.Config{RepeatUpdates: true}, func(n *node.Node) {
+		outer := middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			w.Header().Set("Content-Type", "application/json")
 			w.Header().Set("Cache-Control", "from the middleware")
 			w.Header().Set("Set-Cookie", "a=middleware")
@@ -70,7 +70,7 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 
-		inner := around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		inner := middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if err := n.Update(r.Context(), func(tx *node.Tx) error { tx.Add("requests", 1); return nil }); err != nil {
 				t.Error(err)
 			}
@@ -89,22 +89,22 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 	})
 
 	for i := range 2 {
-		a := ask(t, "POST", url+"/a/x", "Idempotency-Key: k")
+		resp := send(t, "POST", url+"/a/x", "Idempotency-Key: k")
 		what := fmt.Sprint("response ", i+1)
-		wantBody(t, what, a, "[outer inner] x body 1")
-		wantHeader(t, what, a, "X-Call", fmt.Sprint(i+1, "POST /a/{id}x"))
-		wantHeader(t, what, a, "Content-Type", "application/json")
-		wantHeader(t, what, a, "Idempotency-Replayed", []string{"", "true"}[i])
-		if diff := cmp.Diff([]string{"from the handler"}, a.Header["Cache-Control"]); diff != "" {
+		wantBody(t, what, resp, "[outer inner] x body 1")
+		wantHeader(t, what, resp, "X-Call", fmt.Sprint(i+1, "POST /a/{id}x"))
+		wantHeader(t, what, resp, "Content-Type", "application/json")
+		wantHeader(t, what, resp, "Idempotency-Replayed", []string{"", "true"}[i])
+		if diff := cmp.Diff([]string{"from the handler"}, resp.Header["Cache-Control"]); diff != "" {
 			t.Errorf("%s: Cache-Control mismatch (-want +got):\n%s", what, diff)
 		}
-		if diff := cmp.Diff([]string{"a=middleware", "b=handler"}, a.Header["Set-Cookie"]); diff != "" {
+		if diff := cmp.Diff([]string{"a=middleware", "b=handler"}, resp.Header["Set-Cookie"]); diff != "" {
 			t.Errorf("%s: Set-Cookie mismatch (-want +got):\n%s", what, diff)
 		}
 	}
 
 	// A request that matches no route does not reach the middleware.
-	wantStatus(t, "OPTIONS", ask(t, "OPTIONS", url+"/a/x"), 405)
+	wantStatus(t, "OPTIONS", send(t, "OPTIONS", url+"/a/x"), 405)
 	if got := calls.Load(); got != 2 {
 		t.Errorf("outer middleware ran %d times, want 2", got)
 	}
@@ -118,22 +118,22 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 
 // Whatever the middleware does, the reported outcome must match what was committed. Each case
 // registers a route and calls it through the balancer.
-func TestMiddlewareOutcomes(t *testing.T) {
+func TestOutcomeIsAccurateWithMiddleware(t *testing.T) {
 	t.Parallel()
 	type middleware = func(w http.ResponseWriter, r *http.Request, next http.Handler)
 	release := make(chan struct{})
 	defer close(release)
 	hang := func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
-		count(tx, w, r)
+		countPath(tx, w, r)
 		<-release
 	}
-	var seen atomic.Int64
+	var seenStatus atomic.Int64
 
 	cases := map[string]struct {
-		middleware          middleware
-		handler             func(*node.Tx, http.ResponseWriter, *http.Request) // defaults to countPath
-		status              int
-		body, outcome, adds string
+		middleware           middleware
+		handler              func(*node.Tx, http.ResponseWriter, *http.Request) // defaults to countPath
+		status               int
+		body, outcome, count string
 	}{
 		"success-without-next": {
 			middleware: func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { io.WriteString(w, "cached") },
@@ -149,7 +149,7 @@ func TestMiddlewareOutcomes(t *testing.T) {
 			middleware: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				status := &statusWriter{ResponseWriter: w}
 				next.ServeHTTP(status, r)
-				seen.Store(int64(status.status))
+				seenStatus.Store(int64(status.status))
 				io.WriteString(w, "not JSON")
 			},
 			handler: func(tx *node.Tx, _ http.ResponseWriter, _ *http.Request) {
@@ -182,14 +182,14 @@ func TestMiddlewareOutcomes(t *testing.T) {
 				next.ServeHTTP(w, r)
 				panic(http.ErrAbortHandler)
 			},
-			status: 500, body: `"handler_failed"`, outcome: "unknown", adds: "1",
+			status: 500, body: `"handler_failed"`, outcome: "unknown", count: "1",
 		},
 		"next-twice": {
 			middleware: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				next.ServeHTTP(w, r)
 				next.ServeHTTP(w, r)
 			},
-			status: 500, body: `"handler_failed"`, outcome: "unknown", adds: "1",
+			status: 500, body: `"handler_failed"`, outcome: "unknown", count: "1",
 		},
 		"unrelated-context": {
 			middleware: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -202,7 +202,7 @@ func TestMiddlewareOutcomes(t *testing.T) {
 				w.WriteHeader(418)
 				next.ServeHTTP(w, r)
 			},
-			status: 418, adds: "1",
+			status: 418, count: "1",
 		},
 		"limited-body": {
 			middleware: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -212,11 +212,11 @@ func TestMiddlewareOutcomes(t *testing.T) {
 		},
 		"inflated-body": {
 			middleware: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				var packed bytes.Buffer
-				packer := gzip.NewWriter(&packed)
-				packer.Write(make([]byte, 2<<20))
-				packer.Close()
-				r.Body, _ = gzip.NewReader(&packed)
+				var compressed bytes.Buffer
+				gz := gzip.NewWriter(&compressed)
+				gz.Write(make([]byte, 2<<20))
+				gz.Close()
+				r.Body, _ = gzip.NewReader(&compressed)
 				next.ServeHTTP(w, r)
 			},
 			status: 413,
@@ -224,31 +224,31 @@ func TestMiddlewareOutcomes(t *testing.T) {
 	}
 
 	c := nodetest.Start(t, func(n *node.Node) {
-		for name, one := range cases {
-			if one.handler == nil {
-				one.handler = count
+		for name, tt := range cases {
+			if tt.handler == nil {
+				tt.handler = countPath
 			}
-			n.HandleTx("POST /"+name, one.handler, around(one.middleware))
+			n.HandleTx("POST /"+name, tt.handler, middlewareFunc(tt.middleware))
 		}
 	})
 
 	for name, want := range cases {
 		t.Run(name, func(t *testing.T) {
-			a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/"+name, "body")
+			resp, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/"+name, "body")
 			if err != nil {
 				t.Fatalf("POST: %v", err)
 			}
 
-			wantStatus(t, "POST", a, want.status)
-			wantBodyContains(t, "POST", a, want.body)
-			wantHeader(t, "POST", a, "Dengine-Outcome", want.outcome)
-			if strings.Contains(a.Body, "not JSON") {
-				t.Errorf("body = %q, want the node's error without the middleware's output", a.Body)
+			wantStatus(t, "POST", resp, want.status)
+			wantBodyContains(t, "POST", resp, want.body)
+			wantHeader(t, "POST", resp, "Dengine-Outcome", want.outcome)
+			if strings.Contains(resp.Body, "not JSON") {
+				t.Errorf("body = %q, want the node's error without the middleware's output", resp.Body)
 			}
-			if got := get(t, c.Nodes[0], "/"+name); got != want.adds {
-				t.Errorf("counter = %q, want %q", got, want.adds)
+			if got := get(t, c.Nodes[0], "/"+name); got != want.count {
+				t.Errorf("counter = %q, want %q", got, want.count)
 			}
-			if got := seen.Load(); name == "rejected-by-node" && got != 409 {
+			if got := seenStatus.Load(); name == "rejected-by-node" && got != 409 {
 				t.Errorf("middleware saw status %d, want 409", got)
 			}
 		})
@@ -256,53 +256,53 @@ func TestMiddlewareOutcomes(t *testing.T) {
 
 }
 
-func TestNothingIsKeptWithoutNext(t *testing.T) {
+func TestMiddlewareResponseIsNotStored(t *testing.T) {
 	t.Parallel()
-	_, url := alone(t, node.Config{}, func(n *node.Node) {
-		n.HandleTx("POST /a", count, around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("POST /a", countPath, middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Header.Get("X-Pass") != "" {
 				next.ServeHTTP(w, r)
 			}
 		}))
 	})
 
-	first := ask(t, "POST", url+"/a", "Idempotency-Key: k")
-	second := ask(t, "POST", url+"/a", "Idempotency-Key: k", "X-Pass: yes")
+	first := send(t, "POST", url+"/a", "Idempotency-Key: k")
+	second := send(t, "POST", url+"/a", "Idempotency-Key: k", "X-Pass: yes")
 	wantBody(t, "request answered by the middleware", first, "")
 	wantBody(t, "retry passed to the handler", second, "1")
 }
 
 // Once middleware has returned, it can no longer start a transaction. If it returns without waiting
 // for a commit, the client is told that the outcome is unknown.
-func TestMiddlewareThatDoesNotWait(t *testing.T) {
+func TestMiddlewareReturningEarlyCannotHideCommit(t *testing.T) {
 	t.Parallel()
 	responded := make(chan struct{})
 	committed := make(chan struct{})
 	var background sync.WaitGroup
-	n, url := alone(t, node.Config{}, func(n *node.Node) {
-		n.HandleTx("POST /late", count, around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("POST /late", countPath, middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			background.Go(func() {
 				<-responded
 				next.ServeHTTP(blockedWriter{responded}, r.WithContext(context.WithoutCancel(r.Context())))
 			})
 		}))
 		n.HandleTx("POST /early", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
-			count(tx, w, r)
+			countPath(tx, w, r)
 			tx.OnCommit(func() { close(committed) })
-		}, around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		}, middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			background.Go(func() { next.ServeHTTP(blockedWriter{responded}, r) })
 			<-committed
 			http.Error(w, "too slow", http.StatusServiceUnavailable)
 		}))
 	})
 
-	ask(t, "POST", url+"/late")
-	a := ask(t, "POST", url+"/early")
+	send(t, "POST", url+"/late")
+	resp := send(t, "POST", url+"/early")
 	close(responded)
 	background.Wait()
 
-	wantStatus(t, "POST /early", a, 504)
-	wantHeader(t, "POST /early", a, "Dengine-Outcome", "unknown")
+	wantStatus(t, "POST /early", resp, 504)
+	wantHeader(t, "POST /early", resp, "Dengine-Outcome", "unknown")
 	if got := get(t, n, "/late"); got != "" {
 		t.Errorf("transaction started after the response wrote %q, want no write", got)
 	}
@@ -318,11 +318,11 @@ func (blockedWriter) Write(p []byte) (int, error) { return len(p), nil }
 
 // Reads in middleware fail while the node is shutting down. The middleware's error must not reach
 // the client, because another node could still serve the request.
-func TestMiddlewareInAStoppingNode(t *testing.T) {
+func TestShutdownErrorOverridesMiddlewareResponse(t *testing.T) {
 	t.Parallel()
 	entered := make(chan struct{})
-	n, url := alone(t, node.Config{}, func(n *node.Node) {
-		n.HandleTx("/a", count, around(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/a", countPath, middlewareFunc(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 			entered <- struct{}{}
 			err := n.View(r.Context(), func(*node.Tx) error { return node.ErrNotYet })
 			http.Error(w, err.Error(), http.StatusUnauthorized)
@@ -332,10 +332,10 @@ func TestMiddlewareInAStoppingNode(t *testing.T) {
 	var clients sync.WaitGroup
 	for _, method := range []string{"POST", "GET"} {
 		clients.Go(func() {
-			a := ask(t, method, url+"/a")
-			wantStatus(t, method, a, 503)
-			wantCode(t, method, a, "shutting_down")
-			wantHeader(t, method, a, "Dengine-Outcome", "not-applied")
+			resp := send(t, method, url+"/a")
+			wantStatus(t, method, resp, 503)
+			wantCode(t, method, resp, "shutting_down")
+			wantHeader(t, method, resp, "Dengine-Outcome", "not-applied")
 		})
 		<-entered
 	}
@@ -346,7 +346,7 @@ func TestMiddlewareInAStoppingNode(t *testing.T) {
 	clients.Wait()
 }
 
-func TestIdempotencyKeysBelongToTheUser(t *testing.T) {
+func TestIdempotencyKeysAreScopedToUser(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("partner", "route:/")
 	file := filepath.Join(t.TempDir(), "tokens")
@@ -354,8 +354,8 @@ func TestIdempotencyKeysBelongToTheUser(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	n, url := alone(t, node.Config{Tokens: file}, func(n *node.Node) {
-		n.HandleTx("POST /a", count, around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	n, url := startNode(t, node.Config{Tokens: file}, func(n *node.Node) {
+		n.HandleTx("POST /a", countPath, middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			name := r.Header.Get("X-User")
 			if get(t, n, "banned/"+name) != "" {
 				http.Error(w, "banned", http.StatusForbidden)
@@ -367,8 +367,8 @@ func TestIdempotencyKeysBelongToTheUser(t *testing.T) {
 
 	check := func(want string, headers ...string) {
 		t.Helper()
-		a := ask(t, "POST", url+"/a", append(headers, "Idempotency-Key: k")...)
-		wantBodyContains(t, fmt.Sprintf("POST with headers %q", headers), a, want)
+		resp := send(t, "POST", url+"/a", append(headers, "Idempotency-Key: k")...)
+		wantBodyContains(t, fmt.Sprintf("POST with headers %q", headers), resp, want)
 	}
 
 	check("ada1", "X-User: ada")

@@ -19,11 +19,11 @@ import (
 )
 
 // A probeHandler is an HTTP handler that returns what it observed, such as write errors.
-type comparedHandler func(w http.ResponseWriter, r *http.Request) (seen any)
+type probeHandler func(w http.ResponseWriter, r *http.Request) (seen any)
 
 // writeChunks returns a handler that sets the status and headers, then writes chunks of the given
 // sizes. A size of 0 flushes instead.
-func writing(status int, header http.Header, sizes ...int) comparedHandler {
+func writeChunks(status int, header http.Header, sizes ...int) probeHandler {
 	return func(w http.ResponseWriter, r *http.Request) any {
 		for name, values := range header {
 			w.Header()[name] = values
@@ -49,17 +49,17 @@ func writing(status int, header http.Header, sizes ...int) comparedHandler {
 }
 
 // probeHandlers returns the handlers to run on both servers, keyed by path.
-func comparedHandlers() map[string]comparedHandler {
-	all := map[string]comparedHandler{
+func probeHandlers() map[string]probeHandler {
+	handlers := map[string]probeHandler{
 		"/empty":   func(http.ResponseWriter, *http.Request) any { return nil },
-		"/no-type": writing(200, http.Header{"Content-Type": nil}, 5),
-		"/encoded": writing(200, http.Header{"Content-Encoding": {"gzip", "br"}}, 5),
-		"/headers": writing(418, http.Header{
+		"/no-type": writeChunks(200, http.Header{"Content-Type": nil}, 5),
+		"/encoded": writeChunks(200, http.Header{"Content-Encoding": {"gzip", "br"}}, 5),
+		"/headers": writeChunks(418, http.Header{
 			"Set-Cookie": {"a=1", "a=2"}, "Empty": {""}, "Split": {"a\r\nB: c"}, "Server": {"mine"},
 		}, 5),
-		"/close":         writing(200, http.Header{"Connection": {"close"}}, 5),
-		"/close-flushed": writing(200, http.Header{"Connection": {"close"}}, 5, 0),
-		"/not-modified":  writing(304, http.Header{"Content-Type": {"a/b"}, "Etag": {`"1"`}}),
+		"/close":         writeChunks(200, http.Header{"Connection": {"close"}}, 5),
+		"/close-flushed": writeChunks(200, http.Header{"Connection": {"close"}}, 5, 0),
+		"/not-modified":  writeChunks(304, http.Header{"Content-Type": {"a/b"}, "Etag": {`"1"`}}),
 		"/file": func(w http.ResponseWriter, r *http.Request) any {
 			http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(strings.Repeat("x", 500_000)))
 			return nil
@@ -75,7 +75,7 @@ func comparedHandlers() map[string]comparedHandler {
 			return err
 		},
 		"/abort": func(w http.ResponseWriter, r *http.Request) any {
-			writing(200, nil, 5, 0)(w, r)
+			writeChunks(200, nil, 5, 0)(w, r)
 			panic(http.ErrAbortHandler)
 		},
 		"/request": func(_ http.ResponseWriter, r *http.Request) any {
@@ -90,11 +90,11 @@ func comparedHandlers() map[string]comparedHandler {
 			return err
 		},
 		"/moved-deadline": func(w http.ResponseWriter, r *http.Request) any {
-			control := http.NewResponseController(w)
+			rc := http.NewResponseController(w)
 			return []any{
-				control.SetWriteDeadline(time.Unix(1, 0)),
-				control.SetWriteDeadline(time.Time{}),
-				writing(200, nil, 5, 0)(w, r),
+				rc.SetWriteDeadline(time.Unix(1, 0)),
+				rc.SetWriteDeadline(time.Time{}),
+				writeChunks(200, nil, 5, 0)(w, r),
 			}
 		},
 	}
@@ -109,16 +109,16 @@ func comparedHandlers() map[string]comparedHandler {
 					header.Set("Content-Length", length)
 				}
 				path := fmt.Sprintf("/%d/length=%s/writes=%v", status, length, sizes)
-				all[strings.ReplaceAll(path, " ", ",")] = writing(status, header, sizes...)
+				handlers[strings.ReplaceAll(path, " ", ",")] = writeChunks(status, header, sizes...)
 			}
 		}
 	}
-	return all
+	return handlers
 }
 
 // startBothServers serves the handlers from a net/http server and from a node, and returns the two
 // addresses in that order. Each handler's result is sent on seen.
-func underBothServers(t *testing.T, handlers map[string]comparedHandler) (addrs [2]string, seen chan string) {
+func startBothServers(t *testing.T, handlers map[string]probeHandler) (addrs [2]string, seen chan string) {
 	t.Helper()
 	seen = make(chan string, 1)
 	mux := http.NewServeMux()
@@ -135,7 +135,7 @@ func underBothServers(t *testing.T, handlers map[string]comparedHandler) (addrs 
 	reference.Start()
 	t.Cleanup(reference.Close)
 
-	_, url := alone(t, node.Config{}, func(n *node.Node) { n.Handle("/", mux) })
+	_, url := startNode(t, node.Config{}, func(n *node.Node) { n.Handle("/", mux) })
 	return [2]string{reference.Listener.Addr().String(), strings.TrimPrefix(url, "http://")}, seen
 }
 
@@ -179,10 +179,10 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 
 // Neither a handler nor its client should be able to tell a node from net/http, apart from the
 // differences listed in docs/guides/go-service.md.
-func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
+func TestRoutesBehaveLikeNetHTTP(t *testing.T) {
 	t.Parallel()
-	handlers := comparedHandlers()
-	addrs, seen := underBothServers(t, handlers)
+	handlers := probeHandlers()
+	addrs, seen := startBothServers(t, handlers)
 
 	for path := range handlers {
 		for _, request := range []string{
@@ -213,23 +213,23 @@ func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
 }
 
 // Full duplex, deadlines, hijacking and CloseNotify work as they do in net/http.
-func TestRoutesControlTheirConnection(t *testing.T) {
+func TestRoutesSupportResponseController(t *testing.T) {
 	t.Parallel()
-	addrs, seen := underBothServers(t, map[string]comparedHandler{
+	addrs, seen := startBothServers(t, map[string]probeHandler{
 		"/echo": func(w http.ResponseWriter, r *http.Request) any {
-			control := http.NewResponseController(w)
-			err := control.EnableFullDuplex()
+			rc := http.NewResponseController(w)
+			err := rc.EnableFullDuplex()
 			for lines := bufio.NewScanner(r.Body); lines.Scan(); {
 				fmt.Fprintln(w, lines.Text())
-				err = errors.Join(err, control.Flush())
+				err = errors.Join(err, rc.Flush())
 			}
 			return err
 		},
 		"/read-deadline": func(w http.ResponseWriter, r *http.Request) any {
 			http.NewResponseController(w).SetReadDeadline(time.Now().Add(10 * time.Millisecond))
-			began := time.Now()
+			start := time.Now()
 			_, err := io.ReadAll(r.Body)
-			return errors.Is(err, os.ErrDeadlineExceeded) && time.Since(began) < 25*time.Second
+			return errors.Is(err, os.ErrDeadlineExceeded) && time.Since(start) < 25*time.Second
 		},
 		"/write-deadline": func(w http.ResponseWriter, _ *http.Request) any {
 			http.NewResponseController(w).SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
@@ -239,10 +239,10 @@ func TestRoutesControlTheirConnection(t *testing.T) {
 		"/switch": func(w http.ResponseWriter, _ *http.Request) any {
 			w.Header().Set("Upgrade", "echo")
 			w.WriteHeader(http.StatusSwitchingProtocols)
-			c, buffered, err := http.NewResponseController(w).Hijack()
+			tt, buffered, err := http.NewResponseController(w).Hijack()
 			if err == nil {
-				defer c.Close()
-				_, err = io.CopyN(c, buffered, 5)
+				defer tt.Close()
+				_, err = io.CopyN(tt, buffered, 5)
 			}
 			return err
 		},
@@ -257,9 +257,9 @@ func TestRoutesControlTheirConnection(t *testing.T) {
 	const chunked = " HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 	const plain = " HTTP/1.1\r\nHost: x\r\n\r\n"
 	for _, addr := range addrs {
-		for _, c := range []struct {
-			turns []string // alternates between data to send and a line to wait for
-			want  string
+		for _, tt := range []struct {
+			script []string // alternates between data to send and a line to wait for
+			want   string
 		}{
 			{[]string{"POST /echo" + chunked + "2\r\na\n\r\n", "a", "2\r\nb\n\r\n", "b", "0\r\n\r\n", "0"}, "<nil>"},
 			{[]string{"POST /read-deadline" + chunked, "HTTP/1.1 200 OK"}, "true"},
@@ -268,18 +268,18 @@ func TestRoutesControlTheirConnection(t *testing.T) {
 		} {
 			conn, in := sendRaw(t, addr, "")
 			lines := bufio.NewScanner(in)
-			for i := 0; i < len(c.turns); i += 2 {
-				io.WriteString(conn, c.turns[i])
-				for lines.Text() != c.turns[i+1] {
+			for i := 0; i < len(tt.script); i += 2 {
+				io.WriteString(conn, tt.script[i])
+				for lines.Text() != tt.script[i+1] {
 					if !lines.Scan() {
-						t.Fatalf("%s, %q: never received line %q: %v", addr, c.turns[0], c.turns[i+1], lines.Err())
+						t.Fatalf("%s, %q: never received line %q: %v", addr, tt.script[0], tt.script[i+1], lines.Err())
 					}
 				}
 			}
 
 			conn.Close()
-			if got := <-seen; got != c.want {
-				t.Errorf("%s, %q: the handler saw %s, want %s", addr, c.turns[0], got, c.want)
+			if got := <-seen; got != tt.want {
+				t.Errorf("%s, %q: the handler saw %s, want %s", addr, tt.script[0], got, tt.want)
 			}
 		}
 
@@ -292,33 +292,33 @@ func TestRoutesControlTheirConnection(t *testing.T) {
 
 // A transactional route also honours the handler's Content-Length. Nothing is committed if the body
 // does not match it.
-func TestLengthOfTransactionalResponses(t *testing.T) {
+func TestHandleTxEnforcesContentLength(t *testing.T) {
 	t.Parallel()
-	_, url := alone(t, node.Config{}, func(n *node.Node) {
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.HandleTx("/{text}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPost {
 				tx.Put("text", r.PathValue("text"))
 			}
-			kept, _ := tx.Get("text")
-			w.Header().Set("Stored", kept)
+			stored, _ := tx.Get("text")
+			w.Header().Set("Stored", stored)
 			w.Header().Set("Content-Length", "3")
 			io.WriteString(w, r.PathValue("text"))
 		})
 	})
 
 	for text, want := range map[string]int{"abc": 200, "ab": 500, "abcd": 500} {
-		wantStatus(t, fmt.Sprintf("handler writing %q", text), ask(t, "POST", url+"/"+text), want)
+		wantStatus(t, fmt.Sprintf("handler writing %q", text), send(t, "POST", url+"/"+text), want)
 	}
 
-	head := ask(t, "HEAD", url+"/a")
+	head := send(t, "HEAD", url+"/a")
 	wantHeader(t, "HEAD", head, "Content-Length", "3")
 	wantHeader(t, "HEAD", head, "Stored", "abc")
 }
 
 // The request body limit for ordinary routes must match docs/guides/go-service.md.
-func TestLimitOfAnOrdinaryBody(t *testing.T) {
+func TestHandleLimitsRequestBody(t *testing.T) {
 	t.Parallel()
-	_, url := alone(t, node.Config{}, func(n *node.Node) {
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			_, err := io.Copy(io.Discard, r.Body)
 			if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {

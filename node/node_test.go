@@ -26,7 +26,7 @@ import (
 
 // setupCounter registers a route that responds with a counter's value, incrementing it first on
 // POST. The query string triggers various failures.
-func counter(n *node.Node) {
+func setupCounter(n *node.Node) {
 	n.HandleTx("/count", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 		text, _ := tx.Get("n")
 		count, _ := strconv.Atoi(text)
@@ -56,13 +56,13 @@ func counter(n *node.Node) {
 }
 
 // send sends a request with no body. It is safe to call from any goroutine.
-func ask(t *testing.T, method, url string, headers ...string) harness.Answer {
+func send(t *testing.T, method, url string, headers ...string) harness.Answer {
 	t.Helper()
-	a, err := harness.Ask(http.DefaultClient, method, url, "", headers...)
+	resp, err := harness.Ask(http.DefaultClient, method, url, "", headers...)
 	if err != nil {
 		t.Error(err)
 	}
-	return a
+	return resp
 }
 
 // wantStatus checks the response's status. Like the helpers below, it prefixes a failure with what,
@@ -104,7 +104,7 @@ func wantBodyContains(t *testing.T, what string, resp harness.Answer, want strin
 
 // startNode starts a single-node cluster, waits until it serves reads, and returns the node and its
 // URL.
-func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, string) {
+func startNode(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
 	cfg.ID = "n1"
@@ -125,23 +125,23 @@ func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, s
 
 // Each request is executed exactly once, and stored responses are preserved, while leaders restart
 // and crash.
-func TestRoutesSurviveTheLeader(t *testing.T) {
+func TestRoutesExecuteOnceAcrossFailovers(t *testing.T) {
 	t.Parallel()
-	c := nodetest.Start(t, counter)
-	kept := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k")
+	c := nodetest.Start(t, setupCounter)
+	stored := send(t, "POST", c.URL+"/count", "Idempotency-Key: k")
 
 	var responses sync.Map
 	var total atomic.Int64
 	var answered [4]atomic.Bool // indexed by client
 	var wg sync.WaitGroup
-	running, stop := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(t.Context())
 	for client := range answered {
 		wg.Go(func() {
-			for running.Err() == nil && !t.Failed() {
-				a := ask(t, "POST", c.URL+"/count")
-				wantStatus(t, "POST", a, 200)
-				if _, duplicate := responses.LoadOrStore(a.Body, true); duplicate {
-					t.Errorf("received %q twice, want a new count in every response", a.Body)
+			for ctx.Err() == nil && !t.Failed() {
+				resp := send(t, "POST", c.URL+"/count")
+				wantStatus(t, "POST", resp, 200)
+				if _, duplicate := responses.LoadOrStore(resp.Body, true); duplicate {
+					t.Errorf("received %q twice, want a new count in every response", resp.Body)
 				}
 				total.Add(1)
 				answered[client].Store(true)
@@ -163,67 +163,67 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 			})
 		}
 	}
-	stop()
+	cancel()
 	wg.Wait()
 
-	wantBody(t, "retry of the first request", ask(t, "POST", c.URL+"/count", "Idempotency-Key: k"), kept.Body)
-	wantBody(t, "final count", ask(t, "GET", c.URL+"/count"), fmt.Sprint(total.Load()+1))
+	wantBody(t, "retry of the first request", send(t, "POST", c.URL+"/count", "Idempotency-Key: k"), stored.Body)
+	wantBody(t, "final count", send(t, "GET", c.URL+"/count"), fmt.Sprint(total.Load()+1))
 }
 
 // A failing handler commits nothing and does not affect other requests.
-func TestHandlersThatFail(t *testing.T) {
+func TestFailedHandlerCommitsNothing(t *testing.T) {
 	t.Parallel()
-	c := nodetest.Start(t, counter)
+	c := nodetest.Start(t, setupCounter)
 
 	for query, status := range map[string]int{"panic": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409} {
-		a := ask(t, "POST", c.URL+"/count?"+query)
-		wantStatus(t, "POST /count?"+query, a, status)
-		if a.Header.Get("Dengine-Outcome") == "forged" {
+		resp := send(t, "POST", c.URL+"/count?"+query)
+		wantStatus(t, "POST /count?"+query, resp, status)
+		if resp.Header.Get("Dengine-Outcome") == "forged" {
 			t.Errorf("POST /count?%s: the handler was able to forge Dengine-Outcome", query)
 		}
 	}
 
-	a := ask(t, "GET", c.URL+"/count?write")
-	wantStatus(t, "GET that writes", a, 500)
-	wantBodyContains(t, "GET that writes", a, "cannot write")
+	resp := send(t, "GET", c.URL+"/count?write")
+	wantStatus(t, "GET that writes", resp, 500)
+	wantBodyContains(t, "GET that writes", resp, "cannot write")
 
-	wantBody(t, "first successful POST", ask(t, "POST", c.URL+"/count"), "1")
+	wantBody(t, "first successful POST", send(t, "POST", c.URL+"/count"), "1")
 }
 
-func TestKeptResponsesBelongToOneUser(t *testing.T) {
+func TestStoredResponsesAreNotSharedBetweenUsers(t *testing.T) {
 	t.Parallel()
-	_, url := alone(t, node.Config{}, counter)
+	_, url := startNode(t, node.Config{}, setupCounter)
 	const key = "Idempotency-Key: k"
-	first := ask(t, "POST", url+"/count", key)
+	first := send(t, "POST", url+"/count", key)
 
 	for header, status := range map[string]int{"Authorization: Basic x": 200, "Cookie: a=b": 422} {
-		a := ask(t, "POST", url+"/count", key, header)
-		wantStatus(t, header, a, status)
-		if a.Body == first.Body {
-			t.Errorf("%s: received another user's stored response %q", header, a.Body)
+		resp := send(t, "POST", url+"/count", key, header)
+		wantStatus(t, header, resp, status)
+		if resp.Body == first.Body {
+			t.Errorf("%s: received another user's stored response %q", header, resp.Body)
 		}
 	}
-	wantBody(t, "retry by the same user", ask(t, "POST", url+"/count", key, "X-Other: b"), first.Body)
+	wantBody(t, "retry by the same user", send(t, "POST", url+"/count", key, "X-Other: b"), first.Body)
 }
 
 // By default, an application's data is not exposed through /kv, whether or not it has routes.
-func TestKVIsClosed(t *testing.T) {
+func TestKVIsDisabledByDefault(t *testing.T) {
 	t.Parallel()
-	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": counter} {
-		_, url := alone(t, node.Config{}, setup)
+	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": setupCounter} {
+		_, url := startNode(t, node.Config{}, setup)
 		for _, request := range []string{
 			"GET /kv/n", "PUT /kv/n", "DELETE /kv/n", "GET /kv", "POST /kv", "POST /kv/txn", "POST /kv/batch", "POST /kv/get",
 		} {
 			method, path, _ := strings.Cut(request, " ")
-			wantCode(t, name+": "+request, ask(t, method, url+path), "kv_closed")
+			wantCode(t, name+": "+request, send(t, method, url+path), "kv_closed")
 		}
 	}
 
-	_, url := alone(t, node.Config{KVAPI: true}, nil)
-	wantStatus(t, "PUT with KVAPI set", ask(t, "PUT", url+"/kv/n"), 200)
+	_, url := startNode(t, node.Config{KVAPI: true}, nil)
+	wantStatus(t, "PUT with KVAPI set", send(t, "PUT", url+"/kv/n"), 200)
 }
 
-func TestRightsForRoutes(t *testing.T) {
+func TestRoutePermissionsAreEnforced(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("staff", "route:/")
 	file := filepath.Join(t.TempDir(), "tokens")
@@ -231,13 +231,13 @@ func TestRightsForRoutes(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	_, url := alone(t, node.Config{Tokens: file}, func(n *node.Node) {
+	_, url := startNode(t, node.Config{Tokens: file}, func(n *node.Node) {
 		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			io.WriteString(w, r.Header.Get("Authorization"))
 		}))
 	})
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		path, bearer string
 		status       int
 	}{
@@ -245,21 +245,21 @@ func TestRightsForRoutes(t *testing.T) {
 		{"/secret", "own", 401}, {"/public/a", "dng_unknown", 401},
 		{"/public/%2e%2e/secret", "own", 401}, {"/public%2fa", "own", 401}, {"/kv/a", secret, 403},
 	} {
-		a := ask(t, "GET", url+c.path, "Authorization: Bearer "+c.bearer)
-		what := fmt.Sprintf("GET %s with token %.8s", c.path, c.bearer)
-		wantStatus(t, what, a, c.status)
-		if a.Status == 200 {
-			wantBody(t, what, a, "Bearer "+c.bearer)
+		resp := send(t, "GET", url+tt.path, "Authorization: Bearer "+tt.bearer)
+		what := fmt.Sprintf("GET %s with token %.8s", tt.path, tt.bearer)
+		wantStatus(t, what, resp, tt.status)
+		if resp.Status == 200 {
+			wantBody(t, what, resp, "Bearer "+tt.bearer)
 		}
 	}
 }
 
 // An ordinary route runs once, without a sequence number. It can stream its response and hijack the
 // connection.
-func TestOrdinaryRoutes(t *testing.T) {
+func TestOrdinaryRoutesRunOnceAndCanStream(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int64
-	left := make(chan struct{})
+	clientGone := make(chan struct{})
 	c := nodetest.Start(t, func(n *node.Node) {
 		n.Handle("POST /echo", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			calls.Add(1)
@@ -270,7 +270,7 @@ func TestOrdinaryRoutes(t *testing.T) {
 			fmt.Fprintln(w, "first")
 			w.(http.Flusher).Flush()
 			<-r.Context().Done()
-			close(left)
+			close(clientGone)
 		}))
 		n.Handle("GET /tunnel", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			conn, _, _ := w.(http.Hijacker).Hijack()
@@ -280,19 +280,19 @@ func TestOrdinaryRoutes(t *testing.T) {
 		}))
 	})
 
-	long := strings.Repeat("x", 100_000)
-	a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", long)
+	largeBody := strings.Repeat("x", 100_000)
+	resp, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", largeBody)
 	if err != nil {
 		t.Fatalf("POST /echo: %v", err)
 	}
-	if a.Body != long {
-		t.Errorf("POST /echo returned %d bytes (status %d), want the %d bytes that were sent", len(a.Body), a.Status, len(long))
+	if resp.Body != largeBody {
+		t.Errorf("POST /echo returned %d bytes (status %d), want the %d bytes that were sent", len(resp.Body), resp.Status, len(largeBody))
 	}
 	if got := calls.Load(); got != 1 {
 		t.Errorf("handler ran %d times, want 1", got)
 	}
 
-	awaitLine := func(request, want string) {
+	waitForLine := func(request, want string) {
 		t.Helper()
 		conn, err := net.Dial("tcp", strings.TrimPrefix(c.URL, "http://"))
 		if err != nil {
@@ -306,14 +306,14 @@ func TestOrdinaryRoutes(t *testing.T) {
 			}
 		}
 	}
-	awaitLine("GET /tunnel HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\nping\n", "ping")
-	awaitLine("GET /events HTTP/1.1\r\nHost: x\r\n\r\n", "first")
-	<-left
+	waitForLine("GET /tunnel HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\nping\n", "ping")
+	waitForLine("GET /events HTTP/1.1\r\nHost: x\r\n\r\n", "first")
+	<-clientGone
 }
 
 func TestTxSeesItsWrites(t *testing.T) {
 	t.Parallel()
-	n, _ := alone(t, node.Config{}, nil)
+	n, _ := startNode(t, node.Config{}, nil)
 	list := func(tx *node.Tx) (all string) {
 		for key, value := range tx.Scan("", "") {
 			all += key + "=" + value + " "
@@ -322,8 +322,8 @@ func TestTxSeesItsWrites(t *testing.T) {
 	}
 
 	var inside string
-	errDropped := errors.New("roll back")
-	for _, result := range []error{errDropped, nil} {
+	errRollback := errors.New("roll back")
+	for _, result := range []error{errRollback, nil} {
 		err := n.Update(t.Context(), func(tx *node.Tx) error {
 			tx.Put("old/a", "1")
 			tx.Add("n", 2)
@@ -358,12 +358,12 @@ func TestTxSeesItsWrites(t *testing.T) {
 
 // Workers blocked on ErrNotYet consume each job exactly once, and a Watch eventually sees the final
 // state.
-func TestWaitingTransactions(t *testing.T) {
+func TestBlockedTransactionsWakeOnChange(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, nil)
 	const jobs = 9
 	var wg sync.WaitGroup
-	run := func(err error) {
+	check := func(err error) {
 		if err != nil && err != io.EOF {
 			t.Error(err)
 		}
@@ -371,7 +371,7 @@ func TestWaitingTransactions(t *testing.T) {
 
 	for i := range jobs {
 		wg.Go(func() {
-			run(c.Nodes[i%3].Update(t.Context(), func(tx *node.Tx) error {
+			check(c.Nodes[i%3].Update(t.Context(), func(tx *node.Tx) error {
 				for key := range tx.Scan("job/", "") {
 					tx.Delete(key)
 					tx.Add("done", 1)
@@ -383,7 +383,7 @@ func TestWaitingTransactions(t *testing.T) {
 	}
 
 	wg.Go(func() {
-		run(c.Nodes[1].Watch(t.Context(), func(tx *node.Tx) error {
+		check(c.Nodes[1].Watch(t.Context(), func(tx *node.Tx) error {
 			if done, _ := tx.Get("done"); done == strconv.Itoa(jobs) {
 				return io.EOF
 			}
@@ -392,7 +392,7 @@ func TestWaitingTransactions(t *testing.T) {
 	})
 
 	for i := range jobs {
-		run(c.Nodes[2].Update(t.Context(), func(tx *node.Tx) error {
+		check(c.Nodes[2].Update(t.Context(), func(tx *node.Tx) error {
 			tx.Put(fmt.Sprint("job/", i), "")
 			return nil
 		}))
@@ -401,18 +401,18 @@ func TestWaitingTransactions(t *testing.T) {
 }
 
 // A long poll through the balancer is unaffected by node restarts.
-func TestWaitingReadsSurviveTheLeader(t *testing.T) {
+func TestLongPollsSurviveLeaderRestarts(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, nil)
 
 	var wg sync.WaitGroup
 	for range 6 {
 		wg.Go(func() {
-			a := ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
-			for a.Status == 404 { // the poll can time out on a slow machine
-				a = ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
+			resp := send(t, "GET", c.URL+"/kv/late?raw&wait=25s")
+			for resp.Status == 404 { // the poll can time out on a slow machine
+				resp = send(t, "GET", c.URL+"/kv/late?raw&wait=25s")
 			}
-			wantBody(t, "long poll", a, "v")
+			wantBody(t, "long poll", resp, "v")
 		})
 	}
 
@@ -429,16 +429,16 @@ func TestWaitingReadsSurviveTheLeader(t *testing.T) {
 	wg.Wait()
 }
 
-func TestPatternsWithHosts(t *testing.T) {
+func TestStoredResponsesAreNotSharedBetweenHosts(t *testing.T) {
 	t.Parallel()
-	_, url := alone(t, node.Config{}, func(n *node.Node) {
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		for _, host := range []string{"127.0.0.1", "localhost"} {
 			n.HandleTx("POST "+host+"/x", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) { io.WriteString(w, host) })
 		}
 	})
 
-	first := ask(t, "POST", url+"/x", "Idempotency-Key: k")
-	other := ask(t, "POST", strings.Replace(url, "127.0.0.1", "localhost", 1)+"/x", "Idempotency-Key: k")
+	first := send(t, "POST", url+"/x", "Idempotency-Key: k")
+	other := send(t, "POST", strings.Replace(url, "127.0.0.1", "localhost", 1)+"/x", "Idempotency-Key: k")
 	wantStatus(t, "first host", first, 200)
 	wantStatus(t, "second host with the same Idempotency-Key", other, 422)
 }

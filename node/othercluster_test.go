@@ -37,52 +37,52 @@ func openCluster(t *testing.T, size int, name string) []node.Member {
 	}
 
 	harness.Until(t, "the cluster to accept a write", func() bool {
-		a, err := harness.Ask(http.DefaultClient, "PUT", "http://"+members[0].HTTP+"/kv/name", name)
-		return err == nil && a.Status == http.StatusOK
+		resp, err := harness.Ask(http.DefaultClient, "PUT", "http://"+members[0].HTTP+"/kv/name", name)
+		return err == nil && resp.Status == http.StatusOK
 	})
 	return members
 }
 
 // A node from another cluster takes over a follower's HTTP address before the health checks notice.
 // The balancer's clients must still only see responses from their own cluster.
-func TestOtherClusterBetweenHealthChecks(t *testing.T) {
+func TestClientsNeverSeeResponsesFromAnotherCluster(t *testing.T) {
 	t.Parallel()
 	for _, other := range []string{"other", ""} {
 		members := openCluster(t, 3, "own")
-		stranger := openCluster(t, 1, other)[0]
+		otherNode := openCluster(t, 1, other)[0]
 		var follower int
 		harness.Until(t, "a follower", func() bool {
 			follower = slices.IndexFunc(members, func(m node.Member) bool {
-				return ask(t, "GET", "http://"+m.Health+"/replica").Status == http.StatusOK
+				return send(t, "GET", "http://"+m.Health+"/replica").Status == http.StatusOK
 			})
 			return follower >= 0
 		})
 
-		members[follower].HTTP = stranger.HTTP
-		front := startBalancer(t, members...)
+		members[follower].HTTP = otherNode.HTTP
+		lbURL := startBalancer(t, members...)
 
 		for _, path := range []string{"/kv/name?raw", "/name"} {
-			before := refusals(t, stranger)
+			before := rejectionMetrics(t, otherNode)
 			harness.Until(t, "the other cluster to reject a request", func() bool {
-				if a := ask(t, "GET", front+path); a.Status != http.StatusOK || a.Body != "own" {
-					t.Fatalf("GET %s = %d %q, want 200 \"own\"", path, a.Status, a.Body)
+				if resp := send(t, "GET", lbURL+path); resp.Status != http.StatusOK || resp.Body != "own" {
+					t.Fatalf("GET %s = %d %q, want 200 \"own\"", path, resp.Status, resp.Body)
 				}
-				return refusals(t, stranger) != before
+				return rejectionMetrics(t, otherNode) != before
 			})
 		}
 	}
 }
 
 // rejectionMetrics returns the lines of the node's metrics that count rejected requests.
-func refusals(t *testing.T, m node.Member) string {
+func rejectionMetrics(t *testing.T, m node.Member) string {
 	t.Helper()
-	metrics := ask(t, "GET", "http://"+m.Health+"/metrics").Body
+	metrics := send(t, "GET", "http://"+m.Health+"/metrics").Body
 	return strings.Join(regexp.MustCompile(`.*"5(03|xx)".*`).FindAllString(metrics, -1), "\n")
 }
 
 // A request addressed to another cluster is not executed, and the response reports it as not
 // applied.
-func TestRequestForAnotherCluster(t *testing.T) {
+func TestRequestForAnotherClusterIsRejected(t *testing.T) {
 	t.Parallel()
 	m := openCluster(t, 1, "own")[0]
 
@@ -90,11 +90,11 @@ func TestRequestForAnotherCluster(t *testing.T) {
 		"GET /kv/name", "DELETE /kv/name", "GET /name", "POST /name", "POST /dengine/session", "GET /dengine/unknown",
 	} {
 		method, path, _ := strings.Cut(request, " ")
-		a := ask(t, method, "http://"+m.HTTP+path, "Dengine-Cluster: 0123")
-		wantStatus(t, request, a, http.StatusServiceUnavailable)
-		wantHeader(t, request, a, "Dengine-Outcome", "not-applied")
-		wantHeader(t, request, a, "Dengine-Index", "0")
+		resp := send(t, method, "http://"+m.HTTP+path, "Dengine-Cluster: 0123")
+		wantStatus(t, request, resp, http.StatusServiceUnavailable)
+		wantHeader(t, request, resp, "Dengine-Outcome", "not-applied")
+		wantHeader(t, request, resp, "Dengine-Index", "0")
 	}
 
-	wantBody(t, "GET after the rejected DELETE", ask(t, "GET", "http://"+m.HTTP+"/kv/name?raw"), "own")
+	wantBody(t, "GET after the rejected DELETE", send(t, "GET", "http://"+m.HTTP+"/kv/name?raw"), "own")
 }

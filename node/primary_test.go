@@ -12,7 +12,7 @@ import (
 
 // A balancer discovers the cluster from a follower's API port, even if a catch-all route serves a
 // forged report. The follower's 503s are not counted as errors.
-func TestDiscoveryWithACatchAllRoute(t *testing.T) {
+func TestCatchAllRouteDoesNotBreakDiscovery(t *testing.T) {
 	t.Parallel()
 	members := make([]node.Member, 3)
 	for i := range members {
@@ -35,20 +35,20 @@ func TestDiscoveryWithACatchAllRoute(t *testing.T) {
 	var follower node.Member
 	harness.Until(t, "a follower's report on its API port", func() bool {
 		for _, follower = range members {
-			a := ask(t, "GET", "http://"+follower.HTTP+"/primary")
-			if a.Status == http.StatusServiceUnavailable && strings.Contains(a.Body, `"replica": true`) {
+			resp := send(t, "GET", "http://"+follower.HTTP+"/primary")
+			if resp.Status == http.StatusServiceUnavailable && strings.Contains(resp.Body, `"replica": true`) {
 				return true
 			}
 		}
 		return false
 	})
-	for line := range strings.Lines(ask(t, "GET", "http://"+follower.Health+"/metrics").Body) {
+	for line := range strings.Lines(send(t, "GET", "http://"+follower.Health+"/metrics").Body) {
 		if strings.HasPrefix(line, "dengine_node_requests_total") && !strings.HasSuffix(line, " 0\n") {
 			t.Errorf("health checks were counted as requests: %s", line)
 		}
 	}
 
-	front := startBalancer(t, node.Member{HTTP: follower.HTTP})
-	wantStatus(t, "write through the balancer", ask(t, "PUT", front+"/kv/a"), http.StatusOK)
-	wantStatus(t, "/primary through the balancer", ask(t, "GET", front+"/primary"), http.StatusNotFound)
+	lbURL := startBalancer(t, node.Member{HTTP: follower.HTTP})
+	wantStatus(t, "write through the balancer", send(t, "PUT", lbURL+"/kv/a"), http.StatusOK)
+	wantStatus(t, "/primary through the balancer", send(t, "GET", lbURL+"/primary"), http.StatusNotFound)
 }

@@ -66,7 +66,7 @@ func TestLeaderTaskSurvivesPanics(t *testing.T) {
 // returned.
 func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 	t.Parallel()
-	n, url := alone(t, node.Config{}, counter)
+	n, url := startNode(t, node.Config{}, setupCounter)
 
 	started := make(chan struct{})
 	var finished atomic.Int64
@@ -87,7 +87,7 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 		if err := n.Update(n.Context(), put("last", "write")); err != nil {
 			t.Errorf("Update during shutdown = %v, want nil", err)
 		}
-		wantStatus(t, "POST during shutdown", ask(t, "POST", url+"/count"), 200)
+		wantStatus(t, "POST during shutdown", send(t, "POST", url+"/count"), 200)
 		finished.Add(1)
 		return nil
 	}
@@ -106,36 +106,36 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 }
 
 // Close waits for a task even if a request starts it after all the other tasks have stopped.
-func TestTaskOfTheLastRequest(t *testing.T) {
+func TestCloseWaitsForTaskStartedByLastRequest(t *testing.T) {
 	t.Parallel()
 	entered := make(chan struct{})
-	var isDone atomic.Bool
-	n, url := alone(t, node.Config{}, func(n *node.Node) {
+	var finished atomic.Bool
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.Handle("POST /last", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			close(entered)
 			<-n.Context().Done()
 			n.Go(func(context.Context) error {
-				isDone.Store(true)
+				finished.Store(true)
 				return nil
 			})
 		}))
 	})
 
-	var request sync.WaitGroup
-	defer request.Wait()
-	request.Go(func() { ask(t, "POST", url+"/last") })
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { send(t, "POST", url+"/last") })
 	<-entered
 
 	if err := n.Close(); err != nil {
 		t.Errorf("Close: %v", err)
 	}
-	if !isDone.Load() {
+	if !finished.Load() {
 		t.Error("Close returned before the task finished")
 	}
 }
 
 // After a crash, the old leader's task can no longer write, and the task starts on the new leader.
-func TestCrashCutsTheLeadersTask(t *testing.T) {
+func TestLeaderTaskCannotWriteAfterCrash(t *testing.T) {
 	t.Parallel()
 	started := make(chan struct{}, 100)
 	lastWrites := make(chan error, 100)
@@ -158,17 +158,17 @@ func TestCrashCutsTheLeadersTask(t *testing.T) {
 
 // If a port is in use, Open fails promptly, even though a task is blocked waiting for the node to
 // start.
-func TestFailedOpenEndsTasks(t *testing.T) {
+func TestFailedOpenStopsTasks(t *testing.T) {
 	t.Parallel()
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer taken.Close()
-	members := []node.Member{{ID: "n1", Raft: harness.FreePorts(t, 1)[0], HTTP: taken.Addr().String()}}
+	defer listener.Close()
+	members := []node.Member{{ID: "n1", Raft: harness.FreePorts(t, 1)[0], HTTP: listener.Addr().String()}}
 
 	result := make(chan error, 1)
-	began := time.Now()
+	start := time.Now()
 	cfg := node.Config{ID: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), InitialCluster: members}
 	_, err = node.Open(cfg, func(n *node.Node) {
 		started := make(chan struct{})
@@ -183,7 +183,7 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 	if err == nil {
 		t.Error("Open succeeded on a port that is in use, want an error")
 	}
-	if elapsed := time.Since(began); elapsed >= tasks.StopTimeout {
+	if elapsed := time.Since(start); elapsed >= tasks.StopTimeout {
 		t.Errorf("Open took %v, want less than %v", elapsed, tasks.StopTimeout)
 	}
 	if err := <-result; !errors.Is(err, node.ErrNotApplied) {
@@ -193,7 +193,7 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 
 // Every supervisor must give a node enough time to stop its tasks and complete all six steps of
 // draining.
-func TestSupervisorsWaitForTheStop(t *testing.T) {
+func TestGracePeriodsCoverShutdown(t *testing.T) {
 	t.Parallel()
 	const want = tasks.StopTimeout + 6*5*time.Second + tasks.FinishTimeout
 	if got := launcher.DefaultConfig().Grace; got < want {

@@ -98,8 +98,8 @@ var invalidCauses = []error{engine.ErrBadInput, engine.ErrTooLarge, engine.ErrNo
 
 // markInvalid wraps err with ErrInvalid if retrying cannot help.
 func markInvalid(err error) error {
-	isInvalid := slices.ContainsFunc(invalidCauses, func(cause error) bool { return errors.Is(err, cause) })
-	if isInvalid && !errors.Is(err, ErrInvalid) {
+	invalid := slices.ContainsFunc(invalidCauses, func(cause error) bool { return errors.Is(err, cause) })
+	if invalid && !errors.Is(err, ErrInvalid) {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	return err
@@ -151,8 +151,8 @@ var ErrTooOld = kv.ErrTooOld
 // snapshot this node loaded or its history of removed keys (8 MiB). In ViewLocal and eventual reads, it
 // returns a different error if the position is ahead of this node's state.
 func (tx *Tx) Changes(prefix, since string) (changes []Change, next string, err error) {
-	next, err = tx.tx.ChangesSince(prefix, since, func(key, value string, isDeleted bool) {
-		changes = append(changes, Change{Key: key, Value: value, Deleted: isDeleted})
+	next, err = tx.tx.ChangesSince(prefix, since, func(key, value string, deleted bool) {
+		changes = append(changes, Change{Key: key, Value: value, Deleted: deleted})
 	})
 	return changes, next, err
 }

@@ -22,9 +22,9 @@ import (
 
 // metricSum sums a metric over the series with the given label values, or over all series if none
 // are given. For a histogram, it counts observations.
-func metric(t *testing.T, from prometheus.Gatherer, name string, labels ...string) (sum float64) {
+func metricSum(t *testing.T, gatherer prometheus.Gatherer, name string, labels ...string) (sum float64) {
 	t.Helper()
-	families, err := from.Gather()
+	families, err := gatherer.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,42 +44,42 @@ func metric(t *testing.T, from prometheus.Gatherer, name string, labels ...strin
 }
 
 // eventLog records calls to OnCommit callbacks.
-type events struct {
-	mu  sync.Mutex
-	all []string
+type eventLog struct {
+	mu     sync.Mutex
+	events []string
 }
 
 // recorder returns a callback that appends event to the log.
-func (e *events) note(event ...any) func() {
+func (e *eventLog) recorder(event ...any) func() {
 	return func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.all = append(e.all, fmt.Sprint(event...))
+		e.events = append(e.events, fmt.Sprint(event...))
 	}
 }
 
 // take returns the recorded events and clears the log.
-func (e *events) take() string {
+func (e *eventLog) take() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	all := strings.Join(e.all, " ")
-	e.all = nil
+	all := strings.Join(e.events, " ")
+	e.events = nil
 	return all
 }
 
-func TestOnCommitInUpdate(t *testing.T) {
+func TestOnCommitRunsOnlyAfterUpdateCommits(t *testing.T) {
 	t.Parallel()
-	n, _ := alone(t, node.Config{}, nil)
-	var e events
+	n, _ := startNode(t, node.Config{}, nil)
+	var e eventLog
 
 	runs := 0
 	err := n.Update(t.Context(), func(tx *node.Tx) error {
 		runs++
 		tx.Get("a")
 		tx.Put("b", "written")
-		tx.OnCommit(e.note("run", runs))
+		tx.OnCommit(e.recorder("run", runs))
 		tx.OnCommit(func() { panic("in OnCommit") })
-		tx.OnCommit(func() { e.note(get(t, n, "b"))() })
+		tx.OnCommit(func() { e.recorder(get(t, n, "b"))() })
 		if runs == 1 {
 			return n.Update(t.Context(), put("a", "a conflict"))
 		}
@@ -92,15 +92,15 @@ func TestOnCommitInUpdate(t *testing.T) {
 	if got, want := e.take(), "run2 written"; got != want {
 		t.Errorf("OnCommit events = %q, want %q", got, want)
 	}
-	if got := metric(t, n.Metrics(), "dengine_node_program_failures_total"); got != 1 {
+	if got := metricSum(t, n.Metrics(), "dengine_node_program_failures_total"); got != 1 {
 		t.Errorf("failure count = %v, want 1 for the panic", got)
 	}
 
 	// Both updates fail: the first returns an error, and the second adds to a non-numeric value.
-	errOwn := errors.New("application error")
-	for _, result := range []error{errOwn, nil} {
+	errApp := errors.New("application error")
+	for _, result := range []error{errApp, nil} {
 		err := n.Update(t.Context(), func(tx *node.Tx) error {
-			tx.OnCommit(e.note("failed"))
+			tx.OnCommit(e.recorder("failed"))
 			tx.Add("b", 1)
 			return result
 		})
@@ -113,21 +113,21 @@ func TestOnCommitInUpdate(t *testing.T) {
 	}
 }
 
-func TestOnCommitInRoutes(t *testing.T) {
+func TestOnCommitRunsOncePerCommittedRequest(t *testing.T) {
 	t.Parallel()
-	var e events
-	_, url := alone(t, node.Config{RepeatUpdates: true}, func(n *node.Node) {
+	var e eventLog
+	_, url := startNode(t, node.Config{RepeatUpdates: true}, func(n *node.Node) {
 		n.HandleTx("/{status}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 			status, _ := strconv.Atoi(r.PathValue("status"))
-			tx.OnCommit(e.note(status))
+			tx.OnCommit(e.recorder(status))
 			w.WriteHeader(status)
 		})
 	})
 
-	for _, c := range []struct {
-		method, key    string
-		status, result int
-		events         string
+	for _, tt := range []struct {
+		method, key            string
+		status, wantStatusCode int
+		wantEvents             string
 	}{
 		{"POST", "a", 201, 201, "201"},
 		{"POST", "a", 201, 201, ""}, // replays the stored response
@@ -135,11 +135,11 @@ func TestOnCommitInRoutes(t *testing.T) {
 		{"POST", "c", 503, 503, ""},
 		{"GET", "d", 200, 500, ""},
 	} {
-		a := ask(t, c.method, fmt.Sprint(url, "/", c.status), "Idempotency-Key: "+c.key)
-		what := fmt.Sprintf("%s /%d", c.method, c.status)
-		wantStatus(t, what, a, c.result)
-		if got := e.take(); got != c.events {
-			t.Errorf("%s: OnCommit events = %q, want %q", what, got, c.events)
+		resp := send(t, tt.method, fmt.Sprint(url, "/", tt.status), "Idempotency-Key: "+tt.key)
+		what := fmt.Sprintf("%s /%d", tt.method, tt.status)
+		wantStatus(t, what, resp, tt.wantStatusCode)
+		if got := e.take(); got != tt.wantEvents {
+			t.Errorf("%s: OnCommit events = %q, want %q", what, got, tt.wantEvents)
 		}
 	}
 }
@@ -147,10 +147,10 @@ func TestOnCommitInRoutes(t *testing.T) {
 // If the context is cancelled mid-commit, the write is applied but the OnCommit callback never
 // runs, not even on a retry. The test varies the timing of the cancellation until it hits that
 // window.
-func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
+func TestOnCommitIsSkippedIfOutcomeUnknown(t *testing.T) {
 	t.Parallel()
-	var e events
-	var tries atomic.Int64
+	var e eventLog
+	var attempts atomic.Int64
 	type cancelKey struct{}
 	cancelable := func(parent context.Context) context.Context {
 		ctx, cancel := context.WithCancel(parent)
@@ -159,20 +159,20 @@ func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 	write := func(ctx context.Context, tx *node.Tx, key string) {
 		tx.Put(key, "written")
 		tx.Put("long", strings.Repeat("v", 512<<10)) // slow down the commit
-		tx.OnCommit(e.note(key))
-		time.AfterFunc(50*time.Microsecond<<(tries.Load()%6), ctx.Value(cancelKey{}).(context.CancelFunc))
+		tx.OnCommit(e.recorder(key))
+		time.AfterFunc(50*time.Microsecond<<(attempts.Load()%6), ctx.Value(cancelKey{}).(context.CancelFunc))
 	}
 
-	n, url := alone(t, node.Config{}, func(n *node.Node) {
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.HandleTx("POST /{key}", func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
 			write(r.Context(), tx, r.PathValue("key"))
-		}, around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		}, middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			next.ServeHTTP(w, r.WithContext(cancelable(r.Context())))
 		}))
 	})
-	post := func(key string) harness.Answer { return ask(t, "POST", url+"/"+key, "Idempotency-Key: "+key) }
+	post := func(key string) harness.Answer { return send(t, "POST", url+"/"+key, "Idempotency-Key: "+key) }
 
-	for name, isUnknown := range map[string]func(key string) bool{
+	for name, outcomeUnknown := range map[string]func(key string) bool{
 		"Update": func(key string) bool {
 			ctx := cancelable(t.Context())
 			err := n.Update(ctx, func(tx *node.Tx) error { write(ctx, tx, key); return nil })
@@ -183,8 +183,8 @@ func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 		var key string
 		harness.Until(t, name+" to commit with an unknown outcome", func() bool {
 			e.take()
-			key = fmt.Sprint("k", tries.Add(1))
-			return isUnknown(key) && n.Update(t.Context(), put("later", "")) == nil && get(t, n, key) != ""
+			key = fmt.Sprint("k", attempts.Add(1))
+			return outcomeUnknown(key) && n.Update(t.Context(), put("later", "")) == nil && get(t, n, key) != ""
 		})
 
 		if name == "route" && post(key).Header.Get("Idempotency-Replayed") != "true" {
@@ -198,16 +198,16 @@ func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
 
 // ScanBackward sees the transaction's own writes, and only conflicts with writes to the range that
 // it actually visited.
-func TestScanBackward(t *testing.T) {
+func TestScanBackwardConflictsOnlyOnVisitedRange(t *testing.T) {
 	t.Parallel()
-	n, _ := alone(t, node.Config{}, nil)
+	n, _ := startNode(t, node.Config{}, nil)
 	for _, key := range []string{"a", "k/1", "k/3", "k/5", "k/7", "l"} {
 		if err := n.Update(t.Context(), put(key, "")); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		before, changed, want string
 		runs                  int
 	}{
@@ -225,7 +225,7 @@ func TestScanBackward(t *testing.T) {
 			runs++
 			keys = nil
 			tx.Put("k/6", "")
-			for key := range tx.ScanBackward("k/", c.before) {
+			for key := range tx.ScanBackward("k/", tt.before) {
 				keys = append(keys, key)
 				if len(keys) == 3 {
 					break
@@ -233,33 +233,33 @@ func TestScanBackward(t *testing.T) {
 			}
 			tx.Delete("k/6")
 			if runs == 1 {
-				return n.Update(t.Context(), put(c.changed, ""))
+				return n.Update(t.Context(), put(tt.changed, ""))
 			}
 			return nil
 		})
 
-		what := fmt.Sprintf("scan before %q with a concurrent write to %s", c.before, c.changed)
+		what := fmt.Sprintf("scan before %q with a concurrent write to %s", tt.before, tt.changed)
 		if err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
-		if got := strings.Join(keys, " "); got != c.want {
-			t.Errorf("%s: keys = %q, want %q", what, got, c.want)
+		if got := strings.Join(keys, " "); got != tt.want {
+			t.Errorf("%s: keys = %q, want %q", what, got, tt.want)
 		}
-		if runs != c.runs {
-			t.Errorf("%s: transaction ran %d times, want %d", what, runs, c.runs)
+		if runs != tt.runs {
+			t.Errorf("%s: transaction ran %d times, want %d", what, runs, tt.runs)
 		}
 	}
 }
 
-func TestNotBefore(t *testing.T) {
+func TestNotBeforeRerunsAtTimeOrOnChange(t *testing.T) {
 	t.Parallel()
-	n, _ := alone(t, node.Config{}, nil)
+	n, _ := startNode(t, node.Config{}, nil)
 	errDone := errors.New("done")
 
 	for name, transact := range map[string]func(context.Context, func(*node.Tx) error) error{
 		"Update": n.Update, "View": n.View, "Watch": n.Watch,
 	} {
-		var alarm time.Time
+		var wakeAt time.Time
 		runs := 0
 		err := transact(t.Context(), func(tx *node.Tx) error {
 			runs++
@@ -270,15 +270,15 @@ func TestNotBefore(t *testing.T) {
 			case 2: // a write wakes the transaction early
 				return errors.Join(node.NotBefore(time.Now().Add(time.Hour)), n.Update(t.Context(), put(name, "")))
 			case 3:
-				alarm = time.Now().Add(30 * time.Millisecond)
-				return node.NotBefore(alarm)
+				wakeAt = time.Now().Add(30 * time.Millisecond)
+				return node.NotBefore(wakeAt)
 			}
 			return errDone
 		})
 		if err != errDone {
 			t.Errorf("%s = %v, want %v", name, err, errDone)
 		}
-		if early := time.Until(alarm); early > 0 {
+		if early := time.Until(wakeAt); early > 0 {
 			t.Errorf("%s reran its function %v too early", name, early)
 		}
 
@@ -293,12 +293,12 @@ func TestNotBefore(t *testing.T) {
 	}
 }
 
-func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
+func TestErrInvalidMarksOnlyPermanentFailures(t *testing.T) {
 	t.Parallel()
-	n, _ := alone(t, node.Config{MaxValueBytes: 1 << 20, MaxDataBytes: 1 << 20}, nil)
+	n, _ := startNode(t, node.Config{MaxValueBytes: 1 << 20, MaxDataBytes: 1 << 20}, nil)
 	view := func(_ context.Context, f func(*node.Tx) error) error { return n.ViewLocal(f) }
 
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		transact func(context.Context, func(*node.Tx) error) error
 		f        func(*node.Tx)
 	}{
@@ -318,7 +318,7 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 			tx.Put("k", "")
 		}},
 	} {
-		err := c.transact(t.Context(), func(tx *node.Tx) error { c.f(tx); return nil })
+		err := tt.transact(t.Context(), func(tx *node.Tx) error { tt.f(tx); return nil })
 		if !errors.Is(err, node.ErrInvalid) || !errors.Is(err, node.ErrNotApplied) {
 			t.Errorf("%s: error = %v, want ErrInvalid and ErrNotApplied", name, err)
 		}
@@ -355,11 +355,11 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 
 // A route that always conflicts shows up in the metrics and the log, but the response does not
 // reveal the key.
-func TestContendedRouteIsExplained(t *testing.T) {
+func TestContendedRouteIsLoggedAndCounted(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.WarnLevel)
 	const route = "POST /a/{id}"
-	n, url := alone(t, node.Config{Log: zap.New(core)}, func(n *node.Node) {
+	n, url := startNode(t, node.Config{Log: zap.New(core)}, func(n *node.Node) {
 		n.HandleTx(route, func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
 			tx.Get("sessions/secret")
 			tx.Put("a", "")
@@ -378,11 +378,11 @@ func TestContendedRouteIsExplained(t *testing.T) {
 		})
 	})
 
-	a := ask(t, "POST", url+"/a/1")
-	wantCode(t, "POST", a, "contended")
-	wantBodyContains(t, "POST", a, "slow transaction") // points to the log entry
-	if strings.Contains(a.Body, "sessions") {
-		t.Errorf("response leaks the conflicting key: %q", a.Body)
+	resp := send(t, "POST", url+"/a/1")
+	wantCode(t, "POST", resp, "contended")
+	wantBodyContains(t, "POST", resp, "slow transaction") // points to the log entry
+	if strings.Contains(resp.Body, "sessions") {
+		t.Errorf("response leaks the conflicting key: %q", resp.Body)
 	}
 
 	entries := logs.FilterMessage("slow transaction").All()
@@ -407,13 +407,13 @@ func TestContendedRouteIsExplained(t *testing.T) {
 	// Read the metrics through a separate registry, like an application that uses Open.
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(n.Metrics())
-	if got := metric(t, registry, "dengine_node_route_conflicts_total", route); got != float64(runs) {
+	if got := metricSum(t, registry, "dengine_node_route_conflicts_total", route); got != float64(runs) {
 		t.Errorf("conflict count = %v, want %d", got, runs)
 	}
-	if got := metric(t, registry, "dengine_node_route_duration_seconds", "5xx", route); got != 1 {
+	if got := metricSum(t, registry, "dengine_node_route_duration_seconds", "5xx", route); got != 1 {
 		t.Errorf("5xx response count = %v, want 1", got)
 	}
-	if got := metric(t, registry, "dengine_node_leader"); got != 1 {
+	if got := metricSum(t, registry, "dengine_node_leader"); got != 1 {
 		t.Errorf("leader gauge = %v, want 1", got)
 	}
 }

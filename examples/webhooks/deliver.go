@@ -85,7 +85,7 @@ func (s *scheduler) deliver(entry, record string) error {
 	}
 
 	return s.node.Update(ctx, func(tx *node.Tx) error {
-		if _, isDue := tx.Get(entry); isDue { // unless another leader has already handled it
+		if _, ok := tx.Get(entry); ok { // unless another leader has already handled it
 			tx.Delete(entry)
 			j.store(tx)
 			tx.OnCommit(s.attempts.WithLabelValues(j.State).Inc)
@@ -112,8 +112,8 @@ func (j *job) call(ctx context.Context) bool {
 
 // followOnlyPosts follows 307 and 308 redirects, which preserve the body. A 301, 302 or 303 would
 // turn the request into a GET, which could succeed without delivering anything.
-func followOnlyPosts(next *http.Request, earlier []*http.Request) error {
-	if next.Method != http.MethodPost || len(earlier) >= maxRedirects {
+func followOnlyPosts(next *http.Request, via []*http.Request) error {
+	if next.Method != http.MethodPost || len(via) >= maxRedirects {
 		return http.ErrUseLastResponse
 	}
 	return nil

@@ -28,13 +28,15 @@ func start(t *testing.T) service {
 	t.Helper()
 	s := service{nodetest.Start(t, setup), t}
 	s.update(func(tx *node.Tx) {
-		tx.Put(keyOf("ada"), "ada")
-		tx.Put(keyOf("bob"), "bob")
+		tx.Put(apiKeyEntry("ada"), "ada")
+		tx.Put(apiKeyEntry("bob"), "bob")
 	})
 	return s
 }
 
-func keyOf(apiKey string) string { return fmt.Sprintf("apikey/%x", sha256.Sum256([]byte(apiKey))) }
+func apiKeyEntry(apiKey string) string {
+	return fmt.Sprintf("apikey/%x", sha256.Sum256([]byte(apiKey)))
+}
 
 func (s service) update(f func(*node.Tx)) {
 	s.t.Helper()
@@ -83,17 +85,17 @@ func jobAt(url string, at time.Time) string {
 	return fmt.Sprintf(`{"url":%q,"body":"hello","at":%q}`, url, at.Format(time.RFC3339Nano))
 }
 
-var tomorrow = jobAt("http://127.0.0.1:1/", time.Now().Add(24*time.Hour))
+var futureJob = jobAt("http://127.0.0.1:1/", time.Now().Add(24*time.Hour))
 
-func TestUsersHaveTheirOwnJobs(t *testing.T) {
+func TestJobsAreScopedToUser(t *testing.T) {
 	t.Parallel()
 	s := start(t)
-	s.send("POST /jobs", "eve", "", tomorrow, http.StatusUnauthorized, nil)
+	s.send("POST /jobs", "eve", "", futureJob, http.StatusUnauthorized, nil)
 	s.send("POST /jobs", "ada", "", `{"url":"nowhere"}`, http.StatusBadRequest, nil)
 
 	for _, user := range []string{"ada", "bob", "ada"} { // the last request is a retry
 		var j job
-		s.send("POST /jobs", user, "k", tomorrow, http.StatusCreated, &j)
+		s.send("POST /jobs", user, "k", futureJob, http.StatusCreated, &j)
 		if j.User != user {
 			t.Errorf("job owner = %q, want %q", j.User, user)
 		}
@@ -102,13 +104,13 @@ func TestUsersHaveTheirOwnJobs(t *testing.T) {
 		}
 	}
 
-	s.update(func(tx *node.Tx) { tx.Delete(keyOf("ada")) })
-	s.send("POST /jobs", "ada", "k", tomorrow, http.StatusUnauthorized, nil)
+	s.update(func(tx *node.Tx) { tx.Delete(apiKeyEntry("ada")) })
+	s.send("POST /jobs", "ada", "k", futureJob, http.StatusUnauthorized, nil)
 }
 
 // Conflicting requests each create exactly one job and increment the metric once. Paging returns
 // every job exactly once.
-func TestConflictsAndPages(t *testing.T) {
+func TestConcurrentJobsAreCreatedAndListedOnce(t *testing.T) {
 	t.Parallel()
 	s := start(t)
 
@@ -117,14 +119,14 @@ func TestConflictsAndPages(t *testing.T) {
 	for range 5 {
 		clients.Go(func() {
 			for range jobs / 5 {
-				s.send("POST /jobs", "ada", "", tomorrow, http.StatusCreated, nil)
+				s.send("POST /jobs", "ada", "", futureJob, http.StatusCreated, nil)
 			}
 		})
 	}
 	clients.Wait()
 
 	want := jobs
-	for next, isFirst := "", true; isFirst || next != ""; isFirst = false {
+	for next, first := "", true; first || next != ""; first = false {
 		var page struct {
 			Jobs []job
 			Next string
@@ -157,7 +159,7 @@ func TestConflictsAndPages(t *testing.T) {
 }
 
 // A job is delivered once it is due, despite a corrupt job, a failed attempt and a leader restart.
-func TestDelivery(t *testing.T) {
+func TestJobIsDeliveredDespiteFailures(t *testing.T) {
 	t.Parallel()
 	at := time.Now().Add(200 * time.Millisecond).Truncate(time.Millisecond)
 	var calls atomic.Int64
@@ -198,7 +200,7 @@ func TestDelivery(t *testing.T) {
 }
 
 // A call only succeeds if the receiver accepted a POST that included the body.
-func TestRedirects(t *testing.T) {
+func TestOnlyBodyPreservingRedirectsAreFollowed(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]bool{301: false, 302: false, 303: false, 307: true, 308: true} {
 		mux := http.NewServeMux()
@@ -214,7 +216,7 @@ func TestRedirects(t *testing.T) {
 }
 
 // If the leader crashes during a call, the next leader retries it with the same Idempotency-Key.
-func TestCallIsRepeatedAfterACrash(t *testing.T) {
+func TestCallIsRetriedAfterCrash(t *testing.T) {
 	t.Parallel()
 	keys := make(chan string, maxAttempts)
 	var calls atomic.Int64

@@ -23,16 +23,16 @@ type core struct{ handler slog.Handler }
 
 // slogLevel converts a zap level to the slog level of the same name. Panic and fatal levels map to
 // values above slog.LevelError.
-func levelOf(l zapcore.Level) slog.Level { return slog.Level(4 * l) }
+func slogLevel(l zapcore.Level) slog.Level { return slog.Level(4 * l) }
 
 // Enabled implements zapcore.Core.
 func (c core) Enabled(l zapcore.Level) bool {
-	return c.handler.Enabled(context.Background(), levelOf(l))
+	return c.handler.Enabled(context.Background(), slogLevel(l))
 }
 
 // With implements zapcore.Core.
 func (c core) With(fields []zapcore.Field) zapcore.Core {
-	return core{c.handler.WithAttrs(attrs(fields))}
+	return core{c.handler.WithAttrs(slogAttrs(fields))}
 }
 
 // Check implements zapcore.Core.
@@ -45,18 +45,18 @@ func (c core) Check(e zapcore.Entry, ce *zapcore.CheckedEntry) *zapcore.CheckedE
 
 // Write implements zapcore.Core.
 func (c core) Write(e zapcore.Entry, fields []zapcore.Field) error {
-	r := slog.NewRecord(e.Time, levelOf(e.Level), e.Message, e.Caller.PC)
+	r := slog.NewRecord(e.Time, slogLevel(e.Level), e.Message, e.Caller.PC)
 	if e.LoggerName != "" {
 		r.AddAttrs(slog.String("logger", e.LoggerName))
 	}
-	r.AddAttrs(attrs(fields)...)
+	r.AddAttrs(slogAttrs(fields)...)
 	return c.handler.Handle(context.Background(), r)
 }
 
 // Sync implements zapcore.Core.
 func (core) Sync() error { return nil }
 
-func attrs(fields []zapcore.Field) []slog.Attr {
+func slogAttrs(fields []zapcore.Field) []slog.Attr {
 	var out []slog.Attr
 	for _, f := range fields {
 		values := zapcore.NewMapObjectEncoder()

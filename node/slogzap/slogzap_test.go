@@ -31,7 +31,7 @@ func ExampleNew() {
 	// level=ERROR msg="node failed" node=n1 error="disk is missing"
 }
 
-func TestNoLogger(t *testing.T) {
+func TestNilLoggerDiscardsOutput(t *testing.T) {
 	t.Parallel()
 	slogzap.New(nil).Error("discarded")
 }

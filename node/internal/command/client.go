@@ -14,7 +14,7 @@ import (
 )
 
 // clientFlags returns the flags used by newClient, plus any extra ones.
-func clientFlags(more ...cli.Flag) []cli.Flag {
+func clientFlags(extra ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringFlag{
 			Name:    "url",
@@ -25,7 +25,7 @@ func clientFlags(more ...cli.Flag) []cli.Flag {
 		&cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
 			"If the cluster requires a token, put the secret in DENGINE_TOKEN.", EnvVars: []string{"DENGINE_CERTS"}},
 		&cli.DurationFlag{Name: "timeout", Usage: "give up on a request, including retries, after `DURATION`", Value: 15 * time.Second},
-	}, more...)
+	}, extra...)
 }
 
 // newClient returns a client configured from the command's flags.

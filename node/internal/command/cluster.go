@@ -20,7 +20,7 @@ import (
 )
 
 // defaultDataDir is the data directory used by the OS packages.
-const standardDataDir = "/var/lib/dengine"
+const defaultDataDir = "/var/lib/dengine"
 
 // lookupTimeout is how long a node waits for its own name to appear in DNS.
 const lookupTimeout = 30 * time.Second
@@ -28,9 +28,9 @@ const lookupTimeout = 30 * time.Second
 // ApplyCluster derives the node's name, the members and the listen addresses from spec, the value
 // of the cluster setting. isDefault reports whether a setting such as "raft-listen" was left unset.
 func ApplyCluster(
-	ctx context.Context, text string, node *engine.Config, ports *server.Config, isDefault func(setting string) bool,
+	ctx context.Context, spec string, node *engine.Config, ports *server.Config, isDefault func(setting string) bool,
 ) error {
-	listed, err := hostlist.Parse(text)
+	listed, err := hostlist.Parse(spec)
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func ApplyCluster(
 	// Only extend the pattern if there are enough initial members. Otherwise, losing one or two
 	// disks could bootstrap a second cluster alongside the nodes that joined later.
 	const minInitialMembers = 3
-	if all := hostlist.Continued(text); all != nil && len(listed) >= minInitialMembers {
+	if all := hostlist.Continued(spec); all != nil && len(listed) >= minInitialMembers {
 		hosts = all[:max(len(listed), consensus.MaxMembers)]
 	}
 
@@ -59,7 +59,7 @@ func ApplyCluster(
 	}
 	node.InitialCluster = initialMembers
 	node.FutureMembers = members[len(listed):]
-	node.DataDir = cmp.Or(node.DataDir, standardDataDir)
+	node.DataDir = cmp.Or(node.DataDir, defaultDataDir)
 
 	host, err := findOwnHost(ctx, hosts, len(listed), node.ID)
 	if err != nil {
@@ -67,11 +67,11 @@ func ApplyCluster(
 	}
 	node.ID = hostlist.Name(host)
 
-	own, _ := node.Member(node.ID)
+	self, _ := node.Member(node.ID)
 	return cmp.Or(
-		listenAt("raft-listen", &node.RaftListen, own.Raft, isDefault),
-		listenAt("http-listen", &ports.Listen, own.HTTP, isDefault),
-		listenAt("health-listen", &ports.HealthListen, own.Health, isDefault),
+		setListenAddr("raft-listen", &node.RaftListen, self.Raft, isDefault),
+		setListenAddr("http-listen", &ports.Listen, self.HTTP, isDefault),
+		setListenAddr("health-listen", &ports.HealthListen, self.Health, isDefault),
 	)
 }
 
@@ -81,7 +81,7 @@ func ApplyCluster(
 // By default we listen on all interfaces, because the node's name may not be in DNS yet, or the
 // local /etc/hosts may map it to a loopback address. An advertised loopback address is used as is,
 // so that several nodes can share a host.
-func listenAt(setting string, listen *string, advertised string, isDefault func(string) bool) error {
+func setListenAddr(setting string, listen *string, advertised string, isDefault func(string) bool) error {
 	_, port, _ := net.SplitHostPort(advertised)
 	if isDefault(setting) {
 		*listen = ":" + port
@@ -100,7 +100,7 @@ func listenAt(setting string, listen *string, advertised string, isDefault func(
 // findOwnHost returns this node's entry in hosts. It matches on id if that is set, and otherwise on
 // the machine's host name and then its addresses. If no address matches and one of the first
 // numListed hosts does not resolve, it waits for DNS, since that host could be this one.
-func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (string, error) {
+func findOwnHost(ctx context.Context, hosts []string, numListed int, id string) (string, error) {
 	hostName, _ := os.Hostname() // on error, fall back to matching addresses
 	wanted := cmp.Or(id, hostlist.Name(hostName))
 	for _, host := range hosts {
@@ -114,28 +114,28 @@ func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (st
 
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	var own []string
+	var localHosts []string
 	for {
-		isResolved := true
+		allResolved := true
 		for i, host := range hosts {
 			// Test whether the address is local by binding to it. We can't list the interfaces
 			// because the systemd unit forbids it.
 			socket, err := new(net.ListenConfig).ListenPacket(ctx, "udp", net.JoinHostPort(host, "0"))
 			if err == nil {
 				socket.Close()
-				own = append(own, host)
-			} else if i < listed && errors.As(err, new(*net.DNSError)) {
-				isResolved = false
+				localHosts = append(localHosts, host)
+			} else if i < numListed && errors.As(err, new(*net.DNSError)) {
+				allResolved = false
 			}
 		}
-		if own != nil || isResolved || !clock.Sleep(ctx, time.Second) {
+		if localHosts != nil || allResolved || !clock.Sleep(ctx, time.Second) {
 			break
 		}
 	}
 
-	if len(own) != 1 {
+	if len(localHosts) != 1 {
 		return "", fmt.Errorf("cannot tell which of %s is this node: none is named %q and there is no unique match for this host's addresses; add this host to the list or set id to its entry",
 			strings.Join(hosts, ", "), wanted)
 	}
-	return own[0], nil
+	return localHosts[0], nil
 }

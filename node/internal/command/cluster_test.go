@@ -11,16 +11,16 @@ import (
 
 // The cluster setting either fills in the other settings or fails with an error that suggests a
 // fix.
-func TestClusterSetting(t *testing.T) {
+func TestClusterSettingDerivesOtherSettings(t *testing.T) {
 	hostName, err := os.Hostname()
 	if err != nil {
 		t.Fatal(err)
 	}
-	own := hostlist.Name(strings.ToLower(hostName))
+	self := hostlist.Name(strings.ToLower(hostName))
 
 	for args, want := range map[string][]string{
-		"--cluster a.invalid," + own + ".invalid": {
-			`id = "` + own + `"`, `raft_listen = ":9081"`, `data_dir = "/var/lib/dengine"`,
+		"--cluster a.invalid," + self + ".invalid": {
+			`id = "` + self + `"`, `raft_listen = ":9081"`, `data_dir = "/var/lib/dengine"`,
 		},
 		"--cluster fd00::1,fd00::2 --id fd00::2": {
 			`id = "ip-fd00--2"`, "raft=[fd00::1]:9081,http=[fd00::1]:8081,health=[fd00::1]:10001",

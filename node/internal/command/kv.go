@@ -196,26 +196,26 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([
 
 // printValue prints the key's value, or its ETag if --etag is set.
 func printValue(c *cli.Context, db *client.Client, out io.Writer, key string) error {
-	it, err := db.Get(c.Context, key)
+	item, err := db.Get(c.Context, key)
 	switch {
 	case errors.Is(err, client.ErrNotFound):
 		return exitError{exitNotFound, fmt.Sprintf("key %q does not exist", key)}
 	case err != nil:
 		return err
 	case c.Bool("etag"):
-		_, err = fmt.Fprintln(out, it.ETag)
+		_, err = fmt.Fprintln(out, item.ETag)
 	default:
-		_, err = io.WriteString(out, it.Value)
+		_, err = io.WriteString(out, item.Value)
 	}
 	return err
 }
 
 func printList(ctx context.Context, db *client.Client, out io.Writer, prefix string) error {
-	for it, err := range db.List(ctx, prefix) {
+	for item, err := range db.List(ctx, prefix) {
 		if err != nil {
 			return err
 		}
-		if _, err := io.WriteString(out, listLine(it)); err != nil {
+		if _, err := io.WriteString(out, listLine(item)); err != nil {
 			return err
 		}
 	}
@@ -227,14 +227,14 @@ func printList(ctx context.Context, db *client.Client, out io.Writer, prefix str
 func watchKey(ctx context.Context, db *client.Client, out io.Writer, key string) error {
 	etag := uint64(math.MaxUint64) // never matches, so the first Wait returns immediately
 	for {
-		it, err := db.Wait(ctx, key, etag)
+		item, err := db.Wait(ctx, key, etag)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			return err
 		}
-		if _, err := fmt.Fprintln(out, it.Value); err != nil {
+		if _, err := fmt.Fprintln(out, item.Value); err != nil {
 			return err
 		}
-		etag = it.ETag
+		etag = item.ETag
 	}
 }
 
@@ -256,8 +256,8 @@ func watchPrefix(ctx context.Context, db *client.Client, out io.Writer, prefix s
 	return nil
 }
 
-func listLine(it client.Item) string {
-	return quoteIfUnsafe(it.Key) + "\t" + quoteIfUnsafe(it.Value) + "\n"
+func listLine(item client.Item) string {
+	return quoteIfUnsafe(item.Key) + "\t" + quoteIfUnsafe(item.Value) + "\n"
 }
 
 // quoteIfUnsafe quotes s if it could break up a line of output or send control sequences to a

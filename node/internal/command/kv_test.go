@@ -31,14 +31,14 @@ type process struct {
 
 // childEnv returns an environment that makes the test binary act as dengine-node and connect to
 // url.
-func programEnv(url string) []string {
+func childEnv(url string) []string {
 	return append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1", "DENGINE_URL="+url, "GORACE=atexit_sleep_ms=0")
 }
 
 func start(t *testing.T, url string, args ...string) *process {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
-	cmd.Env = programEnv(url)
+	cmd.Env = childEnv(url)
 	cmd.Stderr = t.Output()
 	stdin, _ := cmd.StdinPipe()
 	stdout, _ := cmd.StdoutPipe()
@@ -61,7 +61,7 @@ func (p *process) line() string {
 
 // wantExit waits for the process to exit, then checks its status and remaining output. It reads
 // stdout to EOF, so it also waits for any children.
-func (p *process) ends(status int, output string) {
+func (p *process) wantExit(status int, output string) {
 	p.t.Helper()
 	got, _ := io.ReadAll(p.stdout)
 	_ = p.cmd.Wait()
@@ -75,11 +75,11 @@ func (p *process) ends(status int, output string) {
 
 // startLossyProxy starts a reverse proxy. Whenever drop returns true, the proxy simulates a lost
 // response by changing the status to 502.
-func proxy(t *testing.T, to string, lose func() bool) *httptest.Server {
-	target, _ := url.Parse(to)
+func startLossyProxy(t *testing.T, targetURL string, drop func() bool) *httptest.Server {
+	target, _ := url.Parse(targetURL)
 	forward := httputil.NewSingleHostReverseProxy(target)
 	forward.ModifyResponse = func(r *http.Response) error {
-		if lose() {
+		if drop() {
 			r.StatusCode = http.StatusBadGateway
 		}
 		return nil
@@ -97,18 +97,18 @@ func TestKVAndLock(t *testing.T) {
 		"watch prints every change":                        testWatch,
 		"put is applied once if its response is lost":      testLostResponse,
 		"put writes nothing if interrupted":                testInterruptedPut,
-		"list prints all pages":                            testPages,
+		"list prints all pages":                            testListPagination,
 		"blocking commands survive an outage":              testOutage,
 
-		"lock is exclusive":                            testLockTurns,
-		"lock kills the command when partitioned":      testLockCutOff,
-		"lock stops the command when the key is taken": testLockTakenAway,
+		"lock is exclusive":                            testLockIsExclusive,
+		"lock kills the command when partitioned":      testLockHolderPartitioned,
+		"lock stops the command when the key is taken": testLockKeyOverwritten,
 		"lock stops the command on a signal":           testLockSignals,
 		"lock kills the command on a second signal":    testLockSecondSignal,
-		"lock kills a command that calls setpgid":      testLockOwnGroup,
-		"lock is held until the whole group exits":     testLockWholeGroup,
-		"lock reports a loss detected on release":      testLockLostUnnoticed,
-		"lock is released if the command cannot start": testLockCannotStart,
+		"lock kills a command that calls setpgid":      testLockCommandCallsSetpgid,
+		"lock is held until the whole group exits":     testLockWaitsForProcessGroup,
+		"lock reports a loss detected on release":      testLockLossDetectedOnRelease,
+		"lock is released if the command cannot start": testLockCommandFailsToStart,
 		"lock ignores job control signals":             testLockTerminalSignals,
 		"lock passes on file descriptors":              testLockDescriptors,
 	} {
@@ -120,18 +120,18 @@ func TestKVAndLock(t *testing.T) {
 }
 
 func testVerbs(t *testing.T, c *nodetest.Cluster) {
-	const odd = "v/../a//b c?%+\xff"
-	put := start(t, c.URL, "kv", "put", odd)
+	const oddKey = "v/../a//b c?%+\xff"
+	put := start(t, c.URL, "kv", "put", oddKey)
 	_, _ = io.WriteString(put.stdin, "1\n2")
 	put.stdin.Close()
-	put.ends(0, "")
+	put.wantExit(0, "")
 
 	for _, step := range []struct {
 		args   []string
 		status int
 		output string
 	}{
-		{[]string{"get", odd}, 0, "1\n2"},
+		{[]string{"get", oddKey}, 0, "1\n2"},
 		{[]string{"put", "--ttl", "1h", "--", "v/n", "-1"}, 0, ""},
 		{[]string{"list", "v/"}, 0, `"v/../a//b c?%+\xff"` + "\t\"1\\n2\"\nv/n\t-1\n"},
 		{[]string{"put", "v/n", "2", "--if-absent"}, 3, ""},
@@ -142,19 +142,19 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"put", "v/n", "2", "--ttl", "0"}, 0, ""},
 		{[]string{"get", "v/n", "--consistency", "weak"}, 1, ""},
 		{[]string{"get", "v/n", "--timeout", "0"}, 1, ""},
-		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // --certs is also a node setting
-		{[]string{"delete", odd}, 0, ""},
-		{[]string{"get", odd}, 2, ""},
+		{[]string{"delete", oddKey, "--certs", "missing"}, 1, ""}, // --certs is also a node setting
+		{[]string{"delete", oddKey}, 0, ""},
+		{[]string{"get", oddKey}, 2, ""},
 		{[]string{"add", "counter", "--ttl", "1h"}, 0, "1\n"},
 		{[]string{"add", "counter", "--", "-5"}, 0, "-4\n"},
 		{[]string{"add", "counter", "1.5"}, 1, ""},
 		{[]string{"add", "counter", "--ttl", "1ms"}, 1, ""},
 	} {
-		start(t, c.URL, append([]string{"kv"}, step.args...)...).ends(step.status, step.output)
+		start(t, c.URL, append([]string{"kv"}, step.args...)...).wantExit(step.status, step.output)
 	}
 
 	etag := start(t, c.URL, "kv", "get", "--etag", "v/n").line()
-	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").ends(0, "")
+	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").wantExit(0, "")
 }
 
 func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {
@@ -162,15 +162,15 @@ func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {
 	_, _ = put.stdin.Write(make([]byte, 512<<10)) // exceeds the pipe buffer, so this blocks until put is reading
 	_ = put.cmd.Process.Signal(syscall.SIGTERM)
 	defer time.AfterFunc(harness.Patience, func() { _ = put.cmd.Process.Kill() }).Stop()
-	put.ends(1, "")
-	start(t, c.URL, "kv", "get", "interrupted").ends(2, "")
+	put.wantExit(1, "")
+	start(t, c.URL, "kv", "get", "interrupted").wantExit(2, "")
 }
 
 // The command must inherit extra file descriptors, because make passes its jobserver on 3 and 4.
 func testLockDescriptors(t *testing.T, c *nodetest.Cluster) {
 	const script = `"$0" lock descriptors -- sh -c 'echo three >&3; echo four >&4' 3>&1 4>&1`
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, os.Args[0])
-	cmd.Env = programEnv(c.URL)
+	cmd.Env = childEnv(c.URL)
 
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -186,9 +186,9 @@ func testWatch(t *testing.T, c *nodetest.Cluster) {
 	list := start(t, c.URL, "kv", "watch", "--prefix", "w/")
 	got := []string{key.line(), list.line()}
 
-	start(t, c.URL, "kv", "put", "w/a", "on").ends(0, "")
+	start(t, c.URL, "kv", "put", "w/a", "on").wantExit(0, "")
 	got = append(got, key.line(), list.line(), list.line())
-	start(t, c.URL, "kv", "delete", "w/a").ends(0, "")
+	start(t, c.URL, "kv", "delete", "w/a").wantExit(0, "")
 	got = append(got, key.line(), list.line())
 
 	if got, want := strings.Join(got, "|"), "||on|w/a\ton|||"; got != want {
@@ -198,12 +198,12 @@ func testWatch(t *testing.T, c *nodetest.Cluster) {
 
 // A write that is retried at the next address receives the response to the original attempt.
 func testLostResponse(t *testing.T, c *nodetest.Cluster) {
-	broken := proxy(t, c.URL, func() bool { return true })
-	start(t, broken.URL+","+c.URL, "kv", "put", "--if-absent", "once", "1").ends(0, "")
-	start(t, broken.URL, "kv", "put", "--timeout", "2s", "unknown", "1").ends(4, "")
+	broken := startLossyProxy(t, c.URL, func() bool { return true })
+	start(t, broken.URL+","+c.URL, "kv", "put", "--if-absent", "once", "1").wantExit(0, "")
+	start(t, broken.URL, "kv", "put", "--timeout", "2s", "unknown", "1").wantExit(4, "")
 }
 
-func testPages(t *testing.T, c *nodetest.Cluster) {
+func testListPagination(t *testing.T, c *nodetest.Cluster) {
 	want := ""
 	for i := 1000; i < 2100; i++ {
 		want += "p/" + strconv.Itoa(i) + "\tx\n"
@@ -218,15 +218,15 @@ func testPages(t *testing.T, c *nodetest.Cluster) {
 		t.Fatal(err)
 	}
 
-	start(t, c.URL, "kv", "list", "p/").ends(0, want)
+	start(t, c.URL, "kv", "list", "p/").wantExit(0, want)
 }
 
 // Blocking commands keep going through an outage that lasts longer than --timeout.
 func testOutage(t *testing.T, c *nodetest.Cluster) {
-	start(t, c.URL, "kv", "put", "o/a", "on").ends(0, "")
+	start(t, c.URL, "kv", "put", "o/a", "on").wantExit(0, "")
 	run := func(args ...string) *process {
 		var responses atomic.Int32
-		down := proxy(t, c.URL, func() bool { return responses.Add(1) <= 6 })
+		down := startLossyProxy(t, c.URL, func() bool { return responses.Add(1) <= 6 })
 		return start(t, down.URL, append([]string{args[0], "--timeout", "1ms"}, args[1:]...)...)
 	}
 
@@ -236,5 +236,5 @@ func testOutage(t *testing.T, c *nodetest.Cluster) {
 	if got, want := key.line()+"|"+list.line()+"|"+lock.line(), "on|o/a\ton|ran"; got != want {
 		t.Errorf("output lines = %q, want %q", got, want)
 	}
-	run("kv", "get", "o/a").ends(1, "")
+	run("kv", "get", "o/a").wantExit(1, "")
 }

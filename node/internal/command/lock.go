@@ -90,7 +90,7 @@ func runLock(c *cli.Context) error {
 	ctx, killNow, stop := program.TwoStageContext(ctx)
 	defer stop()
 
-	lock, err := takeLock(ctx, db, args[0], c.Duration("ttl"), c.Duration("wait"))
+	lock, err := acquireLock(ctx, db, args[0], c.Duration("ttl"), c.Duration("wait"))
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return errors.New("interrupted by a signal; the command was not started")
@@ -103,7 +103,7 @@ func runLock(c *cli.Context) error {
 	cmd.Env = append(os.Environ(), envLockKey+"=locks/"+args[0], envLockToken+"="+strconv.FormatUint(lock.ETag, 10),
 		"DENGINE_URL="+c.String("url"))
 	if dir := c.String("certs"); dir != "" {
-		cmd.Env = append(cmd.Env, "DENGINE_CERTS="+absolute(dir))
+		cmd.Env = append(cmd.Env, "DENGINE_CERTS="+absPath(dir))
 	}
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
@@ -126,17 +126,17 @@ func runLock(c *cli.Context) error {
 
 // acquireLock acquires the named lock, waiting up to wait for it. It always makes one full attempt,
 // no matter how short wait is.
-func takeLock(ctx context.Context, db *client.Client, name string, ttl, wait time.Duration) (*client.Lock, error) {
-	waiting, cancel := context.WithTimeout(ctx, wait)
+func acquireLock(ctx context.Context, db *client.Client, name string, ttl, wait time.Duration) (*client.Lock, error) {
+	waitCtx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 
 	lock, err := db.TryLock(ctx, name, ttl)
-	mayPass := errors.Is(err, client.ErrLockHeld) || errors.Is(err, client.ErrUnavailable)
-	if !mayPass || waiting.Err() != nil {
+	retryable := errors.Is(err, client.ErrLockHeld) || errors.Is(err, client.ErrUnavailable)
+	if !retryable || waitCtx.Err() != nil {
 		return lock, err
 	}
 
-	lock, waitErr := db.Lock(waiting, name, ttl)
+	lock, waitErr := db.Lock(waitCtx, name, ttl)
 	if errors.Is(waitErr, client.ErrUnavailable) && wait < shortWait {
 		return nil, err // the wait may have expired during its first read, which is no evidence of an outage
 	}
@@ -180,7 +180,7 @@ func runLocked(ctx context.Context, killNow <-chan struct{}, lock *client.Lock, 
 }
 
 // absolute returns a path that stays valid if the command changes its directory.
-func absolute(path string) string {
+func absPath(path string) string {
 	if abs, err := filepath.Abs(path); err == nil {
 		return abs
 	}

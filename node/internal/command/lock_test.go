@@ -14,38 +14,38 @@ import (
 
 // The tests in this file are subtests of TestKVAndLock.
 
-func testLockTurns(t *testing.T, c *nodetest.Cluster) {
+func testLockIsExclusive(t *testing.T, c *nodetest.Cluster) {
 	first := start(t, c.URL, "lock", "--ttl", "1h", "turns", "--", "sh", "-c", "echo $DENGINE_LOCK_TOKEN; read line; exit 7")
 	token := first.line()
 
 	second := start(t, c.URL, "lock", "turns", "--wait", "1m", "--", "echo", "--ttl", "-h")
-	start(t, c.URL, "kv", "get", "--etag", "locks/turns").ends(0, token+"\n")
-	start(t, c.URL, "lock", "--wait", "50ms", "turns", "--", "echo", "overlap").ends(75, "")
+	start(t, c.URL, "kv", "get", "--etag", "locks/turns").wantExit(0, token+"\n")
+	start(t, c.URL, "lock", "--wait", "50ms", "turns", "--", "echo", "overlap").wantExit(75, "")
 
 	first.stdin.Close()
-	first.ends(7, "")
-	second.ends(0, "--ttl -h\n")
+	first.wantExit(7, "")
+	second.wantExit(0, "--ttl -h\n")
 }
 
 // A holder that stops receiving responses kills its command within the TTL, even if the command
 // ignores SIGTERM.
-func testLockCutOff(t *testing.T, c *nodetest.Cluster) {
-	var isCut atomic.Bool
-	flaky := proxy(t, c.URL, isCut.Load)
+func testLockHolderPartitioned(t *testing.T, c *nodetest.Cluster) {
+	var partitioned atomic.Bool
+	flaky := startLossyProxy(t, c.URL, partitioned.Load)
 	holder := start(t, flaky.URL, "lock", "--ttl", "4s", "cut", "--",
 		"sh", "-c", "trap '' TERM; echo held; sleep 8; echo survived")
 	holder.line()
-	isCut.Store(true)
-	holder.ends(76, "")
+	partitioned.Store(true)
+	holder.wantExit(76, "")
 }
 
-func testLockTakenAway(t *testing.T, c *nodetest.Cluster) {
+func testLockKeyOverwritten(t *testing.T, c *nodetest.Cluster) {
 	holder := start(t, c.URL, "lock", "--ttl", "4s", "away", "--",
 		"sh", "-c", "trap 'echo TERM; exit' TERM; sleep 60 & echo held; wait")
 	holder.line()
-	start(t, c.URL, "kv", "put", "locks/away", "other").ends(0, "")
-	holder.ends(76, "TERM\n")
-	start(t, c.URL, "kv", "get", "locks/away").ends(0, "other")
+	start(t, c.URL, "kv", "put", "locks/away", "other").wantExit(0, "")
+	holder.wantExit(76, "TERM\n")
+	start(t, c.URL, "kv", "get", "locks/away").wantExit(0, "other")
 }
 
 // Neither the command nor its children outlive the lock process. For any signal but SIGKILL, the
@@ -71,11 +71,11 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 
 		harness.Until(t, "the command's child to exit", func() bool { return !harness.Lives(child) })
 		if signal == syscall.SIGKILL {
-			holder.ends(-1, "")
+			holder.wantExit(-1, "")
 			continue
 		}
-		holder.ends(9, "cleaned\n")
-		start(t, c.URL, "kv", "get", "locks/"+signal.String()).ends(2, "")
+		holder.wantExit(9, "cleaned\n")
+		start(t, c.URL, "kv", "get", "locks/"+signal.String()).wantExit(2, "")
 	}
 }
 
@@ -90,27 +90,27 @@ func testLockTerminalSignals(t *testing.T, c *nodetest.Cluster) {
 	}
 	holder.stdin.Close()
 	harness.Until(t, "the lock process to exit", func() bool { return !harness.Lives(holder.cmd.Process.Pid) })
-	holder.ends(7, "")
+	holder.wantExit(7, "")
 }
 
 func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	holder := start(t, c.URL, "lock", "--ttl", "1h", "twice", "--", "sh", "-c", "trap '' TERM; echo $$; sleep 8; echo survived")
-	command, _ := strconv.Atoi(holder.line())
+	pid, _ := strconv.Atoi(holder.line())
 
 	harness.Until(t, "the command to exit", func() bool {
-		if !harness.Lives(command) {
+		if !harness.Lives(pid) {
 			return true
 		}
 		_ = holder.cmd.Process.Signal(syscall.SIGTERM)
 		return false
 	})
-	holder.ends(137, "")
-	start(t, c.URL, "kv", "get", "locks/twice").ends(2, "")
+	holder.wantExit(137, "")
+	start(t, c.URL, "kv", "get", "locks/twice").wantExit(2, "")
 }
 
 // timeout(1) makes itself a process group leader, so it would escape our signals if it were not the
 // leader already.
-func testLockOwnGroup(t *testing.T, c *nodetest.Cluster) {
+func testLockCommandCallsSetpgid(t *testing.T, c *nodetest.Cluster) {
 	if _, err := harness.Find("timeout"); err != nil {
 		harness.Skip(t, err)
 	}
@@ -121,23 +121,23 @@ func testLockOwnGroup(t *testing.T, c *nodetest.Cluster) {
 }
 
 // A child that outlives the command receives SIGTERM, and the lock is held until it exits.
-func testLockWholeGroup(t *testing.T, c *nodetest.Cluster) {
+func testLockWaitsForProcessGroup(t *testing.T, c *nodetest.Cluster) {
 	const child = `trap '"$0" kv put --if-locked whole late; exit' TERM; sh -c 'echo ready; exec sleep 100' & wait`
 	holder := start(t, c.URL, "lock", "--ttl", "1h", "whole", "--",
 		"sh", "-c", `sh -c "$1" "$0" & read line; exit 5`, os.Args[0], child)
 	holder.line()
 	holder.stdin.Close()
-	holder.ends(5, "")
-	start(t, c.URL, "kv", "get", "whole").ends(0, "late")
+	holder.wantExit(5, "")
+	start(t, c.URL, "kv", "get", "whole").wantExit(0, "late")
 }
 
 // The lock is lost, but the command exits before the next renewal can detect that.
-func testLockLostUnnoticed(t *testing.T, c *nodetest.Cluster) {
+func testLockLossDetectedOnRelease(t *testing.T, c *nodetest.Cluster) {
 	const script = `"$0" kv delete "$DENGINE_LOCK_KEY"; "$0" kv put --if-locked unnoticed 1; echo $?`
-	start(t, c.URL, "lock", "--ttl", "1h", "unnoticed", "--", "sh", "-c", script, os.Args[0]).ends(76, "3\n")
+	start(t, c.URL, "lock", "--ttl", "1h", "unnoticed", "--", "sh", "-c", script, os.Args[0]).wantExit(76, "3\n")
 }
 
-func testLockCannotStart(t *testing.T, c *nodetest.Cluster) {
-	start(t, c.URL, "lock", "--ttl", "1h", "missing", "--", filepath.Join(t.TempDir(), "missing")).ends(1, "")
-	start(t, c.URL, "kv", "get", "locks/missing").ends(2, "")
+func testLockCommandFailsToStart(t *testing.T, c *nodetest.Cluster) {
+	start(t, c.URL, "lock", "--ttl", "1h", "missing", "--", filepath.Join(t.TempDir(), "missing")).wantExit(1, "")
+	start(t, c.URL, "kv", "get", "locks/missing").wantExit(2, "")
 }

@@ -35,26 +35,26 @@ func memberCommands(out io.Writer) []*cli.Command {
 
 // memberCommand returns a command that runs action and prints the members.
 func memberCommand(
-	out io.Writer, name, operands string, use purpose, action memberAction, usage, description string,
+	out io.Writer, name, operands string, p purpose, action memberAction, usage, description string,
 ) *cli.Command {
 	return &cli.Command{
 		Name: name, Category: "Cluster", Usage: usage, Description: description, ArgsUsage: operands,
 		Flags: []cli.Flag{
-			atFlag(use),
+			atFlag(p),
 			&cli.DurationFlag{Name: "timeout", Usage: "give up after `DURATION`", Value: 15 * time.Second},
 			jsonFlag,
 			certsFlag,
 		},
 		Action: func(c *cli.Context) error {
 			maxArgs := len(strings.Fields(operands))
-			lacksOperand := c.NArg() < maxArgs && !strings.HasPrefix(operands, "[")
-			if c.NArg() > maxArgs || lacksOperand {
+			missingOperand := c.NArg() < maxArgs && !strings.HasPrefix(operands, "[")
+			if c.NArg() > maxArgs || missingOperand {
 				return fmt.Errorf("usage: dengine-node %s --at …", strings.TrimSpace(name+" "+operands))
 			}
 
 			ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
 			defer cancel()
-			node, err := adminAt(c, use)
+			node, err := newAdminClient(c, p)
 			if err != nil {
 				return err
 			}
@@ -109,10 +109,10 @@ func transferLeadership(ctx context.Context, node *admin.Client, name string) (h
 // otherwise. Voters that are lagging behind the leader count as already lost.
 func redundancyWarning(m healthcheck.Membership) string {
 	var voters, running int
-	for _, one := range m.Members {
-		if one.Voter {
+	for _, member := range m.Members {
+		if member.Voter {
 			voters++
-			if one.CaughtUp == nil || *one.CaughtUp { // only the leader knows which members have caught up
+			if member.CaughtUp == nil || *member.CaughtUp { // only the leader knows which members have caught up
 				running++
 			}
 		}
@@ -148,26 +148,26 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ID\tROLE\tCAUGHT UP\tRAFT\tHTTP\tHEALTH")
-	for _, one := range m.Members {
+	for _, member := range m.Members {
 		role := "learner"
 		switch {
-		case one.ID == m.Leader.ID:
+		case member.ID == m.Leader.ID:
 			role = "leader"
-		case one.Voter:
+		case member.Voter:
 			role = "follower"
 		}
 
 		caughtUp := "no"
 		switch {
-		case one.CatchUpPercent != nil:
-			caughtUp = fmt.Sprintf("%d%%", *one.CatchUpPercent)
-		case one.CaughtUp == nil:
+		case member.CatchUpPercent != nil:
+			caughtUp = fmt.Sprintf("%d%%", *member.CatchUpPercent)
+		case member.CaughtUp == nil:
 			caughtUp = "unknown"
-		case *one.CaughtUp:
+		case *member.CaughtUp:
 			caughtUp = "yes"
 		}
 
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", one.ID, role, caughtUp, one.Raft, one.HTTP, one.Health)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", member.ID, role, caughtUp, member.Raft, member.HTTP, member.Health)
 	}
 	if err := t.Flush(); err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 
 // The backup command checks for a terminal before contacting the node. No node is running, so every
 // case fails and only the error differs.
-func TestBackupRefusesATerminal(t *testing.T) {
+func TestBackupRefusesToWriteToTerminal(t *testing.T) {
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
 		harness.Skip(t, "this machine has no pseudoterminals:", err)
@@ -26,8 +26,8 @@ func TestBackupRefusesATerminal(t *testing.T) {
 	} {
 		args := append([]string{"dengine-node", "backup", "--at", t.TempDir()}, strings.Fields(flags)...)
 		err := run(t.Context(), args, terminal, io.Discard, nil)
-		isRefused := err != nil && strings.Contains(err.Error(), "refusing to write the backup to a terminal")
-		if isRefused != wantRefusal {
+		refused := err != nil && strings.Contains(err.Error(), "refusing to write the backup to a terminal")
+		if refused != wantRefusal {
 			t.Errorf("backup %s: error = %v, want error about writing to a terminal: %t", flags, err, wantRefusal)
 		}
 	}

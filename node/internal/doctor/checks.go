@@ -23,51 +23,51 @@ type Check struct {
 type Finding struct {
 	Problem     string `json:"problem"`
 	Consequence string `json:"consequence,omitempty"`
-	Remedy      string `json:"remedy"`
+	Fix         string `json:"remedy"`
 }
 
 // Thresholds for reporting a finding.
 const (
 	maxClockSkew       = 500 * time.Millisecond
-	slowWrite          = 50 * time.Millisecond // median log write latency
-	minFreeShare       = 0.1                   // fraction of the disk that should be free
+	maxWriteLatency    = 50 * time.Millisecond // median log write latency
+	minFreeRatio       = 0.1                   // fraction of the disk that should be free
 	ampleFreeBytes     = 10 << 30              // this much free space is enough, regardless of minFreeRatio
-	maxQuotaShare      = 0.8                   // fraction of the quota that may be in use
-	maxTimerDelayShare = 0.5                   // fraction of the heartbeat timeout
+	maxQuotaRatio      = 0.8                   // fraction of the quota that may be in use
+	maxTimerDelayRatio = 0.5                   // fraction of the heartbeat timeout
 )
 
 // Examine runs all checks on the responses.
-func Examine(a Responses) []Check {
-	c := clusterOf(a)
-	a.Members = c.members
+func Examine(rs Responses) []Check {
+	c := newCluster(rs)
+	rs.Members = c.members
 
 	return []Check{
 		c.checkMembers(),
 		c.checkAddresses(),
 		c.checkReplicas(),
-		a.checkClocks(),
-		a.checkDisks(),
-		a.checkQuota(),
-		a.checkTables(),
-		a.checkTimers(),
-		a.checkSettings(),
-		a.checkSecurity(),
-		a.checkVersions(),
+		rs.checkClocks(),
+		rs.checkDisks(),
+		rs.checkQuota(),
+		rs.checkTables(),
+		rs.checkTimers(),
+		rs.checkSettings(),
+		rs.checkSecurity(),
+		rs.checkVersions(),
 	}
 }
 
-func (c *Check) addFinding(problem, consequence, remedy string) {
-	c.Findings = append(c.Findings, Finding{problem, consequence, remedy})
+func (c *Check) addFinding(problem, consequence, fix string) {
+	c.Findings = append(c.Findings, Finding{problem, consequence, fix})
 }
 
 // withStatus returns the responses that include a status.
-func (a Responses) withStatus() []Response {
-	return slices.DeleteFunc(slices.Clone(a.Members), func(m Response) bool { return m.Status == nil })
+func (rs Responses) withStatus() []Response {
+	return slices.DeleteFunc(slices.Clone(rs.Members), func(m Response) bool { return m.Status == nil })
 }
 
 // newestStatus returns the status of the member that has applied the most entries.
-func (a Responses) newestStatus() (newest engine.Status) {
-	for _, m := range a.withStatus() {
+func (rs Responses) newestStatus() (newest engine.Status) {
+	for _, m := range rs.withStatus() {
 		if m.Status.Applied >= newest.Applied {
 			newest = *m.Status
 		}
@@ -77,38 +77,38 @@ func (a Responses) newestStatus() (newest engine.Status) {
 
 // checkClocks looks for clock skew between members. Each clock was read at some point during a
 // round trip, so we only know a range for its offset from the local clock.
-func (a Responses) checkClocks() Check {
+func (rs Responses) checkClocks() Check {
 	c := Check{Name: "clocks"}
 	type clock struct {
-		id          string
-		least, most time.Duration // bounds on how far this clock is ahead of the local one
+		id                   string
+		minOffset, maxOffset time.Duration // bounds on how far this clock is ahead of the local one
 	}
-	byLeast := func(x, y clock) int { return cmp.Compare(x.least, y.least) }
-	byMost := func(x, y clock) int { return cmp.Compare(x.most, y.most) }
+	byMin := func(x, y clock) int { return cmp.Compare(x.minOffset, y.minOffset) }
+	byMax := func(x, y clock) int { return cmp.Compare(x.maxOffset, y.maxOffset) }
 
-	var all []clock
-	for _, m := range a.withStatus() {
+	var clocks []clock
+	for _, m := range rs.withStatus() {
 		if now := m.Status.Now; !now.IsZero() {
-			all = append(all, clock{m.ID, now.Sub(m.Answered), now.Sub(m.Asked)})
+			clocks = append(clocks, clock{m.ID, now.Sub(m.ReceivedAt), now.Sub(m.SentAt)})
 		}
 	}
-	if len(all) == 0 {
+	if len(clocks) == 0 {
 		c.Summary = "no member reported its time"
 		return c
 	}
-	c.Summary = "at most " + formatDuration(slices.MaxFunc(all, byMost).most-slices.MinFunc(all, byLeast).least) + " apart"
+	c.Summary = "at most " + formatDuration(slices.MaxFunc(clocks, byMax).maxOffset-slices.MinFunc(clocks, byMin).minOffset) + " apart"
 
-	slices.SortFunc(all, byMost)
-	middle := all[len(all)/2] // compare against the median so that a single bad clock is never the reference
-	for _, one := range all {
-		gap := one.least - middle.most
+	slices.SortFunc(clocks, byMax)
+	median := clocks[len(clocks)/2] // compare against the median so that a single bad clock is never the reference
+	for _, clk := range clocks {
+		skew := clk.minOffset - median.maxOffset
 		direction := "ahead of"
-		if behind := middle.least - one.most; behind > gap {
-			gap = behind
+		if behind := median.minOffset - clk.maxOffset; behind > skew {
+			skew = behind
 			direction = "behind"
 		}
-		if gap > maxClockSkew {
-			c.addFinding(fmt.Sprintf("%s's clock is %s %s %s's", one.id, formatDuration(gap), direction, middle.id),
+		if skew > maxClockSkew {
+			c.addFinding(fmt.Sprintf("%s's clock is %s %s %s's", clk.id, formatDuration(skew), direction, median.id),
 				"Reads and writes do not depend on clocks, but skew makes it hard to correlate logs across nodes.",
 				"Synchronise the host's clock with chrony or systemd-timesyncd.")
 		}
@@ -117,13 +117,13 @@ func (a Responses) checkClocks() Check {
 }
 
 // checkDisks looks for disks that are slow, stalled or nearly full.
-func (a Responses) checkDisks() Check {
+func (rs Responses) checkDisks() Check {
 	c := Check{Name: "disks"}
 	var slowest time.Duration
-	least := 1.0 // lowest fraction of free space on any disk
-	isKnown := false
+	minFree := 1.0 // lowest fraction of free space on any disk
+	known := false
 
-	for _, m := range a.withStatus() {
+	for _, m := range rs.withStatus() {
 		d := m.Status.Disk
 		median := parseDuration(d.Write)
 		worst := parseDuration(d.WriteWorst)
@@ -135,7 +135,7 @@ func (a Responses) checkDisks() Check {
 			c.addFinding(fmt.Sprintf("%s's disk is stalled: a write has been pending for %s", m.ID, d.StuckFor),
 				"Until the write completes, the node does not send heartbeats or vote, which leaves leadership to another node.",
 				"Check the kernel log (dmesg) for disk errors and replace the disk.")
-		case median > slowWrite:
+		case median > maxWriteLatency:
 			c.addFinding(fmt.Sprintf("%s's disk is slow: log writes are taking %s", m.ID, formatDuration(median)),
 				"Writes must reach disk on a majority of nodes. If this node is the leader or is needed for a majority, every write takes that long.",
 				"Check for other I/O on this disk (iostat -x 1), and put data_dir on an SSD, ideally one with power-loss protection.")
@@ -149,10 +149,10 @@ func (a Responses) checkDisks() Check {
 		if d.Size == 0 {
 			continue
 		}
-		isKnown = true
+		known = true
 		free := float64(d.Free) / float64(d.Size)
-		least = min(least, free)
-		if free < minFreeShare && d.Free < ampleFreeBytes {
+		minFree = min(minFree, free)
+		if free < minFreeRatio && d.Free < ampleFreeBytes {
 			c.addFinding(fmt.Sprintf("%s's disk is nearly full: %.0f%% free (%d MiB)", m.ID, 100*free, d.Free>>20),
 				"A leader that runs out of space rejects writes (disk_nearly_full). A node that cannot write its log exits.",
 				"Free up space on the disk that holds "+m.Status.DataDir+", or grow it. Do not delete anything in that directory.")
@@ -160,17 +160,17 @@ func (a Responses) checkDisks() Check {
 	}
 
 	c.Summary = "unknown: no node is using its disk yet"
-	if isKnown {
-		c.Summary = fmt.Sprintf("at worst, %s per log write and %.0f%% free", formatDuration(slowest), 100*least)
+	if known {
+		c.Summary = fmt.Sprintf("at worst, %s per log write and %.0f%% free", formatDuration(slowest), 100*minFree)
 	}
 	return c
 }
 
 // checkQuota checks that the quota is not nearly used up and that every node has enough memory for
 // it.
-func (a Responses) checkQuota() Check {
+func (rs Responses) checkQuota() Check {
 	c := Check{Name: "quota", Summary: "unknown"}
-	for _, m := range a.withStatus() {
+	for _, m := range rs.withStatus() {
 		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.MaxQuota {
 			c.addFinding(fmt.Sprintf("%s only has enough memory for %d MiB of data", m.ID, d.MaxQuota>>20),
 				"The node may run out of memory before the quota is reached.",
@@ -178,12 +178,12 @@ func (a Responses) checkQuota() Check {
 		}
 	}
 
-	d := a.newestStatus().Data
+	d := rs.newestStatus().Data
 	if d.Quota == 0 {
 		return c
 	}
 	c.Summary = fmt.Sprintf("%d%% of %d MiB used", 100*d.Bytes/d.Quota, d.Quota>>20)
-	if float64(d.Bytes) >= maxQuotaShare*float64(d.Quota) {
+	if float64(d.Bytes) >= maxQuotaRatio*float64(d.Quota) {
 		c.addFinding(c.Summary,
 			"At 100%, writes that add data are rejected (quota_exceeded).",
 			"Delete keys, or give the nodes more memory and raise max_data_bytes.")
@@ -192,18 +192,18 @@ func (a Responses) checkQuota() Check {
 }
 
 // checkTables looks for deduplication tables that are nearly full.
-func (a Responses) checkTables() Check {
+func (rs Responses) checkTables() Check {
 	c := Check{Name: "tables", Summary: "unknown"}
-	newest := a.newestStatus()
+	newest := rs.newestStatus()
 	fullest := 0.0
 
 	for _, table := range slices.Sorted(maps.Keys(newest.Tables)) {
-		share := newest.Tables[table]
-		fullest = max(fullest, share)
+		ratio := newest.Tables[table]
+		fullest = max(fullest, ratio)
 		c.Summary = fmt.Sprintf("at most %.0f%% full", 100*fullest)
-		if share >= engine.NearlyFull {
-			consequence, remedy := table.Advice()
-			c.addFinding(fmt.Sprintf("the %s deduplication table is %.0f%% full", table, 100*share), consequence, remedy)
+		if ratio >= engine.NearlyFull {
+			consequence, fix := table.Advice()
+			c.addFinding(fmt.Sprintf("the %s deduplication table is %.0f%% full", table, 100*ratio), consequence, fix)
 		}
 	}
 	return c
@@ -211,15 +211,15 @@ func (a Responses) checkTables() Check {
 
 // checkTimers looks for nodes with long scheduling delays. The summary includes the leader timeout,
 // because such delays increase it.
-func (a Responses) checkTimers() Check {
+func (rs Responses) checkTimers() Check {
 	c := Check{Name: "timers"}
 	var worst, leaderTimeout time.Duration
-	for _, m := range a.withStatus() {
+	for _, m := range rs.withStatus() {
 		leaderTimeout = max(leaderTimeout, parseDuration(m.Status.LeaderTimeout))
 		late := parseDuration(m.Status.TimersLate)
 		heartbeat := parseDuration(m.Status.Settings["heartbeat-timeout"])
 		worst = max(worst, late)
-		if heartbeat > 0 && late.Seconds() > maxTimerDelayShare*heartbeat.Seconds() {
+		if heartbeat > 0 && late.Seconds() > maxTimerDelayRatio*heartbeat.Seconds() {
 			c.addFinding(fmt.Sprintf("%s stalled for %s in the last minute", m.ID, formatDuration(late)),
 				fmt.Sprintf("A leader that stays silent for longer than the leader timeout is replaced. That timeout is at most %s (heartbeat_timeout).",
 					formatDuration(heartbeat)),
@@ -235,7 +235,7 @@ func (a Responses) checkTimers() Check {
 }
 
 // mismatchConsequences describes what happens when a setting differs between members.
-var consequences = map[string]string{
+var mismatchConsequences = map[string]string{
 	"heartbeat-timeout":  "The member with the shortest timeout starts elections while the others still consider the leader healthy.",
 	"max-value-bytes":    "A value accepted by one leader may be rejected by the next.",
 	"read-consistency":   "Read consistency depends on which node serves the request.",
@@ -247,47 +247,47 @@ var consequences = map[string]string{
 
 // mismatchFixes overrides the default advice, which is to use the same value everywhere and
 // restart.
-var remedies = map[string]string{
+var mismatchFixes = map[string]string{
 	"tokens": "Copy the same tokens file to all nodes; they reload it within 10 seconds. If a node shows \"none\", also set tokens on that node and restart it.",
 	"tls":    "Use the same certs and tls settings on all nodes, then restart the ones you changed, one at a time. TLS is off unless certs is set.",
 }
 
 // checkSettings compares the settings that should be the same on all members.
-func (a Responses) checkSettings() Check {
+func (rs Responses) checkSettings() Check {
 	c := Check{Name: "settings", Summary: "consistent across members"}
 	names := make(map[string]bool)
-	for _, m := range a.withStatus() {
+	for _, m := range rs.withStatus() {
 		for name := range m.Status.Settings {
 			names[name] = true
 		}
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		values := a.groupBy(func(m Response) []string { return []string{m.Status.Settings[name]} })
+		values := rs.groupBy(func(m Response) []string { return []string{m.Status.Settings[name]} })
 		if len(values) < 2 {
 			continue
 		}
 		c.addFinding(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(),
-			cmp.Or(consequences[name], "Clients see different behaviour depending on which node responds or is the leader."),
-			cmp.Or(remedies[name], "Use the same value on all nodes, then restart the ones you changed, one at a time."))
+			cmp.Or(mismatchConsequences[name], "Clients see different behaviour depending on which node responds or is the leader."),
+			cmp.Or(mismatchFixes[name], "Use the same value on all nodes, then restart the ones you changed, one at a time."))
 	}
 	return c
 }
 
 // checkSecurity reports the members' own warnings about their ports and certificates.
-func (a Responses) checkSecurity() Check {
+func (rs Responses) checkSecurity() Check {
 	c := Check{Name: "security", Summary: "no warnings"}
-	warnings := a.groupBy(func(m Response) []string { return m.Status.Warnings })
+	warnings := rs.groupBy(func(m Response) []string { return m.Status.Warnings })
 	for _, w := range slices.Sorted(maps.Keys(warnings)) {
-		problem, remedy, _ := strings.Cut(w, ": ")
-		c.addFinding(strings.Join(warnings[w], " and ")+": "+problem, "", remedy)
+		problem, fix, _ := strings.Cut(w, ": ")
+		c.addFinding(strings.Join(warnings[w], " and ")+": "+problem, "", fix)
 	}
 	return c
 }
 
-func (a Responses) checkVersions() Check {
+func (rs Responses) checkVersions() Check {
 	c := Check{Name: "versions"}
-	values := a.groupBy(func(m Response) []string { return []string{buildinfo.Join(m.Status.Program, m.Status.Version)} })
+	values := rs.groupBy(func(m Response) []string { return []string{buildinfo.Join(m.Status.Program, m.Status.Version)} })
 	if len(values) > 1 {
 		c.addFinding("members are running different versions: "+values.String(),
 			"This is expected during an upgrade. New features are enabled once all members are running the new version.",
@@ -305,10 +305,10 @@ type membersByValue map[string][]string
 
 // groupBy groups the members by the values that extract returns for them. Empty values are skipped,
 // since members running an older version may not report them.
-func (a Responses) groupBy(texts func(Response) []string) membersByValue {
+func (rs Responses) groupBy(extract func(Response) []string) membersByValue {
 	out := make(membersByValue)
-	for _, m := range a.withStatus() {
-		for _, s := range texts(m) {
+	for _, m := range rs.withStatus() {
+		for _, s := range extract(m) {
 			if s != "" {
 				out[s] = append(out[s], m.ID)
 			}
@@ -320,8 +320,8 @@ func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 // String formats the groups like "1s (n1 and n2), 300ms (n3)".
 func (s membersByValue) String() string {
 	var parts []string
-	for _, what := range slices.Sorted(maps.Keys(s)) {
-		parts = append(parts, what+" ("+strings.Join(s[what], " and ")+")")
+	for _, value := range slices.Sorted(maps.Keys(s)) {
+		parts = append(parts, value+" ("+strings.Join(s[value], " and ")+")")
 	}
 	return strings.Join(parts, ", ")
 }

@@ -17,9 +17,9 @@ import (
 
 // healthyCluster returns the responses from a healthy cluster of the given size, with n1 as the
 // leader.
-func healthy(size int) doctor.Responses {
+func healthyCluster(size int) doctor.Responses {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	a := doctor.Responses{Taken: at, Cluster: "c"}
+	rs := doctor.Responses{CollectedAt: at, Cluster: "c"}
 	var members []healthcheck.Member
 	for i := range size {
 		id, host := fmt.Sprintf("n%d", i+1), fmt.Sprintf("10.0.0.%d", i+1)
@@ -44,29 +44,31 @@ func healthy(size int) doctor.Responses {
 			s.Role = healthcheck.RoleLeader
 		}
 		state := doctor.StateHash{Index: 99, Hash: "5eed"}
-		a.Members = append(a.Members, doctor.Response{
-			Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s, State: state,
+		rs.Members = append(rs.Members, doctor.Response{
+			Member: m, SentAt: at, ReceivedAt: at.Add(3 * time.Millisecond), Status: s, State: state,
 		})
 	}
-	return a
+	return rs
 }
 
 // The responses are round-tripped through JSON first, as if they had been saved to a file. The
 // cases are not subtests because they share one golden file.
-func TestFindings(t *testing.T) {
+func TestFindingsMatchGoldenFile(t *testing.T) {
 	t.Parallel()
-	silent := func(m *doctor.Response) { m.Status, m.Answered, m.Silent = nil, time.Time{}, "connection refused" }
-	follows := func(m *doctor.Response) {
+	takeDown := func(m *doctor.Response) {
+		m.Status, m.ReceivedAt, m.StatusError = nil, time.Time{}, "connection refused"
+	}
+	loseLeader := func(m *doctor.Response) {
 		m.Status.Role, m.Status.Ready, m.Status.Reason = healthcheck.RoleFollower, false, "it has no known leader"
 	}
-	emptied := func(m *doctor.Response) {
+	wipe := func(m *doctor.Response) {
 		s := m.Status
 		m.Status = &engine.Status{Report: healthcheck.Report{
 			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting,
 			Reason: "its data directory is empty, and it is waiting for a leader to admit it",
 		}, Version: s.Version, Now: s.Now, Settings: s.Settings}
 	}
-	removed := func(m *doctor.Response, from []doctor.Response) {
+	remove := func(m *doctor.Response, from []doctor.Response) {
 		for _, o := range from {
 			o.Status.Members = slices.DeleteFunc(slices.Clone(o.Status.Members), func(x healthcheck.Member) bool { return x.ID == m.ID })
 			o.Status.Voters = len(o.Status.Members)
@@ -76,16 +78,16 @@ func TestFindings(t *testing.T) {
 		for i := range m {
 			m[2].Status.Members[i].Health = ""
 		}
-		silent(&m[0])
-		silent(&m[1])
+		takeDown(&m[0])
+		takeDown(&m[1])
 	}
 
 	var out strings.Builder
-	for _, c := range []struct {
-		name string
-		size int
-		hurt func(m []doctor.Response)
-		want int
+	for _, tt := range []struct {
+		name   string
+		size   int
+		mutate func(m []doctor.Response)
+		want   int
 	}{
 		{"healthy cluster", 3, func([]doctor.Response) {}, 0},
 		{"the quota is nearly full", 3, func(m []doctor.Response) {
@@ -106,55 +108,55 @@ func TestFindings(t *testing.T) {
 			m[2].State = doctor.StateHash{}
 		}, 1},
 		{"one member has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.MaxQuota = 900 << 20 }, 1},
-		{"one member is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
+		{"one member is down", 3, func(m []doctor.Response) { takeDown(&m[2]) }, 1},
 		{"the majority is down", 3, func(m []doctor.Response) {
-			silent(&m[0])
-			silent(&m[1])
-			follows(&m[2])
+			takeDown(&m[0])
+			takeDown(&m[1])
+			loseLeader(&m[2])
 		}, 1},
 		{"only one health port can be reached", 3, func(m []doctor.Response) {
 			for i := range 2 {
-				silent(&m[i])
-				m[i].Silent = "timed out"
+				takeDown(&m[i])
+				m[i].StatusError = "timed out"
 			}
 			m[2].Status.Following, m[2].Status.Leader.ID = true, "n1"
 		}, 1},
 		{"the leader's health port cannot be reached", 3, func(m []doctor.Response) {
-			silent(&m[0])
+			takeDown(&m[0])
 			m[1].Status.Following, m[1].Status.Leader.ID = true, "n1"
 		}, 1},
 		{"this host is partitioned", 3, func(m []doctor.Response) {
 			for i := range 2 {
-				silent(&m[i])
-				m[i].Silent = "no route to host"
+				takeDown(&m[i])
+				m[i].StatusError = "no route to host"
 			}
-			follows(&m[2])
+			loseLeader(&m[2])
 		}, 1},
 		{"one is down, and one has lost its data", 3, func(m []doctor.Response) {
-			follows(&m[0])
-			emptied(&m[1])
-			silent(&m[2])
+			loseLeader(&m[0])
+			wipe(&m[1])
+			takeDown(&m[2])
 		}, 1},
 		{"the majority has lost its data", 3, func(m []doctor.Response) {
-			follows(&m[0])
-			emptied(&m[1])
-			emptied(&m[2])
+			loseLeader(&m[0])
+			wipe(&m[1])
+			wipe(&m[2])
 		}, 1},
 		{"two of five have lost their data", 5, func(m []doctor.Response) {
-			emptied(&m[3])
-			emptied(&m[4])
+			wipe(&m[3])
+			wipe(&m[4])
 		}, 2},
 		{"there is no leader", 3, func(m []doctor.Response) {
-			follows(&m[0])
-			follows(&m[1])
-			follows(&m[2])
+			loseLeader(&m[0])
+			loseLeader(&m[1])
+			loseLeader(&m[2])
 		}, 1},
 		{"a member is starting", 3, func(m []doctor.Response) {
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStarting, false, "it reads its log"
 		}, 1},
 		{"the cluster is waiting to bootstrap", 3, func(m []doctor.Response) {
 			for i := range m {
-				emptied(&m[i])
+				wipe(&m[i])
 				m[i].Member.Member = ""
 				m[i].Status.Reason = "a new cluster will start once all of n1, n2, n3 are running; waiting for n3"
 			}
@@ -166,8 +168,8 @@ func TestFindings(t *testing.T) {
 				"n1": "10.0.0.1:9081: i/o timeout",
 				"n3": "10.0.0.3:9081: connect: connection refused",
 			}
-			m[1].NoAPI = "timed out"
-			silent(&m[2])
+			m[1].APIError = "timed out"
+			takeDown(&m[2])
 		}, 3},
 		{"one member has TLS disabled", 2, func(m []doctor.Response) {
 			m[0].Status.Settings["tls"] = "on"
@@ -175,12 +177,12 @@ func TestFindings(t *testing.T) {
 			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: EOF"}
 		}, 2},
 		{"a replacement has a certificate from another CA", 3, func(m []doctor.Response) {
-			emptied(&m[1])
+			wipe(&m[1])
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
 		}, 2},
 		{"a new node has a certificate from another CA", 2, func(m []doctor.Response) {
-			removed(&m[1], m[:1])
-			emptied(&m[1])
+			remove(&m[1], m[:1])
+			wipe(&m[1])
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
 		}, 2},
 		{"one member has no tokens file", 2, func(m []doctor.Response) {
@@ -188,24 +190,24 @@ func TestFindings(t *testing.T) {
 			m[1].Status.Settings["tokens"] = "none"
 		}, 1},
 		{"a removed node is still running", 3, func(m []doctor.Response) {
-			removed(&m[2], m[:2])
+			remove(&m[2], m[:2])
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStopped, false, "it was removed from the cluster"
 		}, 1},
 		{"old nodes are still running after a recovery", 3, func(m []doctor.Response) {
-			removed(&m[1], m[:1])
-			removed(&m[2], m[:1])
+			remove(&m[1], m[:1])
+			remove(&m[2], m[:1])
 			m[0].Status.Cluster, m[0].Status.After = "d", []string{"c"}
 			m[0].Status.Generation = 1
 			m[1].Status.Role, m[1].Status.Primary = healthcheck.RoleLeader, true
 		}, 1},
 		{"the successor cluster is not responding", 3, func(m []doctor.Response) {
-			silent(&m[0])
+			takeDown(&m[0])
 			for _, o := range m[1:] {
 				o.Status.Role, o.Status.Ready, o.Status.SucceededBy = healthcheck.RoleStopped, false, "d"
 			}
 		}, 1},
 		{"nodes belong to two clusters", 3, func(m []doctor.Response) {
-			removed(&m[2], m[:2])
+			remove(&m[2], m[:2])
 			m[2].Status.Cluster = "d"
 		}, 1},
 		{"one clock is skewed", 3, func(m []doctor.Response) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
@@ -230,7 +232,7 @@ func TestFindings(t *testing.T) {
 		}, 0},
 		{"members without health ports, and no leader", 3, func(m []doctor.Response) {
 			withoutHealthPorts(m)
-			follows(&m[2])
+			loseLeader(&m[2])
 		}, 1},
 		{"application versions differ", 3, func(m []doctor.Response) {
 			m[0].Status.Program, m[1].Status.Program, m[2].Status.Program = "v7", "v7", "v8"
@@ -239,38 +241,38 @@ func TestFindings(t *testing.T) {
 			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimersLate = "v1.1.0", nil, time.Time{}, ""
 		}, 1},
 	} {
-		a := healthy(c.size)
-		c.hurt(a.Members)
-		for i, m := range a.Members {
+		rs := healthyCluster(tt.size)
+		tt.mutate(rs.Members)
+		for i, m := range rs.Members {
 			if m.Status == nil || !m.Status.Ready {
-				a.Members[i].State = doctor.StateHash{}
+				rs.Members[i].State = doctor.StateHash{}
 			}
 		}
-		if a.Members[0].Member.Member == "" {
-			a.Cluster = ""
+		if rs.Members[0].Member.Member == "" {
+			rs.Cluster = ""
 		}
 
-		text, err := json.Marshal(a)
+		text, err := json.Marshal(rs)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var read doctor.Responses
-		if err := json.Unmarshal(text, &read); err != nil {
+		var decoded doctor.Responses
+		if err := json.Unmarshal(text, &decoded); err != nil {
 			t.Fatal(err)
 		}
 
-		out.WriteString("--- " + c.name + "\n")
-		checks := doctor.Examine(read)
+		out.WriteString("--- " + tt.name + "\n")
+		checks := doctor.Examine(decoded)
 		if err := doctor.Print(&out, checks); err != nil {
 			t.Fatal(err)
 		}
-		if got := doctor.CountFindings(checks); got != c.want {
-			t.Errorf("%s: got %d findings, want %d", c.name, got, c.want)
+		if got := doctor.CountFindings(checks); got != tt.want {
+			t.Errorf("%s: got %d findings, want %d", tt.name, got, tt.want)
 		}
 	}
 	golden.Compare(t, "testdata/findings.golden", out.String())
 
-	text, err := json.MarshalIndent(healthy(3), "", "  ")
+	text, err := json.MarshalIndent(healthyCluster(3), "", "  ")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,13 +281,13 @@ func TestFindings(t *testing.T) {
 
 // A saved file may come from an untrusted source, so any terminal escape sequences in it must not
 // be printed.
-func TestAnswersAreText(t *testing.T) {
+func TestPrintStripsControlCharacters(t *testing.T) {
 	t.Parallel()
-	a := healthy(3)
-	a.Members[0].Status.Members[0].ID, a.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
+	rs := healthyCluster(3)
+	rs.Members[0].Status.Members[0].ID, rs.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
 
 	var out strings.Builder
-	if err := doctor.Print(&out, doctor.Examine(a)); err != nil {
+	if err := doctor.Print(&out, doctor.Examine(rs)); err != nil {
 		t.Fatalf("Print: %v", err)
 	}
 

@@ -14,10 +14,10 @@ import (
 
 // fakeHealthPort starts a fake health port that serves the status and JSON value returned by
 // respond.
-func healthPort(t *testing.T, answer func(r *http.Request) (int, any)) (addr string) {
+func fakeHealthPort(t *testing.T, respond func(r *http.Request) (int, any)) (addr string) {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		status, v := answer(r)
+		status, v := respond(r)
 		w.WriteHeader(status)
 		_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 	}))
@@ -31,34 +31,34 @@ func membersAt(t *testing.T, addr string) (m healthcheck.Membership, err error) 
 	return m, err
 }
 
-func TestListMembers(t *testing.T) {
+func TestMembershipComesFromLeaderIfReachable(t *testing.T) {
 	t.Parallel()
-	leader := healthPort(t, func(*http.Request) (int, any) {
+	leader := fakeHealthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n1", Leader: healthcheck.Member{ID: "n1"}}
 	})
-	follows := func(health string) string {
-		return healthPort(t, func(*http.Request) (int, any) {
+	newFollower := func(health string) string {
+		return fakeHealthPort(t, func(*http.Request) (int, any) {
 			return http.StatusOK, healthcheck.Membership{Node: "n2", Leader: healthcheck.Member{ID: "n1", Health: health}}
 		})
 	}
 
-	for _, c := range []struct{ name, at, from string }{
+	for _, tt := range []struct{ name, addr, wantNode string }{
 		{"leader", leader, "n1"},
-		{"follower", follows(leader), "n1"},
-		{"follower with a dead leader", follows("127.0.0.1:1"), "n2"},
+		{"follower", newFollower(leader), "n1"},
+		{"follower with a dead leader", newFollower("127.0.0.1:1"), "n2"},
 	} {
-		m, err := membersAt(t, c.at)
+		m, err := membersAt(t, tt.addr)
 		if err != nil {
-			t.Errorf("%s: Members: %v", c.name, err)
+			t.Errorf("%s: Members: %v", tt.name, err)
 			continue
 		}
-		if got := doctor.FromLeader(t.Context(), m).Node; got != c.from {
-			t.Errorf("%s: membership came from %s, want %s", c.name, got, c.from)
+		if got := doctor.FromLeader(t.Context(), m).Node; got != tt.wantNode {
+			t.Errorf("%s: membership came from %s, want %s", tt.name, got, tt.wantNode)
 		}
 	}
 
-	stranger := healthPort(t, func(*http.Request) (int, any) { return http.StatusOK, "welcome" })
-	for _, addr := range []string{stranger, "127.0.0.1:1", "no address"} {
+	otherService := fakeHealthPort(t, func(*http.Request) (int, any) { return http.StatusOK, "welcome" })
+	for _, addr := range []string{otherService, "127.0.0.1:1", "no address"} {
 		if _, err := membersAt(t, addr); err == nil || !strings.Contains(err.Error(), addr) {
 			t.Errorf("Members at %q: error = %v, want it to mention the address", addr, err)
 		}
@@ -66,13 +66,13 @@ func TestListMembers(t *testing.T) {
 }
 
 // FromLeader ignores the response if the leader's address now belongs to a node in another cluster.
-func TestMembersOfAnotherCluster(t *testing.T) {
+func TestFromLeaderIgnoresOtherCluster(t *testing.T) {
 	t.Parallel()
-	stray := healthPort(t, func(*http.Request) (int, any) {
+	otherNode := fakeHealthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n1", Cluster: "y"}
 	})
-	addr := healthPort(t, func(*http.Request) (int, any) {
-		return http.StatusOK, healthcheck.Membership{Node: "n2", Cluster: "x", Leader: healthcheck.Member{ID: "n1", Health: stray}}
+	addr := fakeHealthPort(t, func(*http.Request) (int, any) {
+		return http.StatusOK, healthcheck.Membership{Node: "n2", Cluster: "x", Leader: healthcheck.Member{ID: "n1", Health: otherNode}}
 	})
 
 	m, err := membersAt(t, addr)

@@ -36,9 +36,9 @@ func isSuccessor(r, old healthcheck.Report) bool {
 
 // newCluster works out the state of the cluster that was queried. If a restore or recovery has
 // superseded that cluster, it describes the successor instead.
-func clusterOf(a Responses) cluster {
-	c := cluster{id: a.currentClusterID()}
-	for _, m := range a.withStatus() {
+func newCluster(rs Responses) cluster {
+	c := cluster{id: rs.currentClusterID()}
+	for _, m := range rs.withStatus() {
 		if c.id != "" && m.Status.Cluster == c.id && m.Status.Role != healthcheck.RoleStarting {
 			c.observe(m.Status)
 		}
@@ -47,12 +47,12 @@ func clusterOf(a Responses) cluster {
 	// Use the leader's member list if we have it, and otherwise the most up-to-date one.
 	source := cmp.Or(c.leader, c.newest)
 	if source == nil {
-		c.members = a.Members
+		c.members = rs.Members
 		return c
 	}
 
 	for _, m := range source.Members {
-		resp := a.responseFor(m)
+		resp := rs.responseFor(m)
 		c.members = append(c.members, resp)
 		if m.Voter {
 			c.voters++
@@ -62,16 +62,16 @@ func clusterOf(a Responses) cluster {
 		}
 	}
 	c.voters = max(c.voters, source.Voters)
-	c.nonMembers = a.nonMembers(source.Members)
+	c.nonMembers = rs.nonMembers(source.Members)
 	return c
 }
 
 // currentClusterID returns the ID of the queried cluster or its latest successor. If none of that
 // cluster's nodes responded, it starts from the first cluster that any node reported.
-func (a Responses) currentClusterID() string {
-	responded := a.withStatus()
+func (rs Responses) currentClusterID() string {
+	responded := rs.withStatus()
 	var latest healthcheck.Report
-	if i := slices.IndexFunc(responded, func(m Response) bool { return m.Status.Cluster == a.Cluster }); i >= 0 {
+	if i := slices.IndexFunc(responded, func(m Response) bool { return m.Status.Cluster == rs.Cluster }); i >= 0 {
 		latest = responded[i].Status.Report
 	}
 
@@ -107,23 +107,23 @@ func hasNewerLog(s, other *engine.Status) bool {
 
 // responseFor returns the response from the node that has m's data directory or, failing that,
 // m's name. The result's Member is always m.
-func (a Responses) responseFor(m healthcheck.Member) Response {
-	i := slices.IndexFunc(a.Members, func(r Response) bool { return r.Status != nil && r.Status.Member == m.Member })
+func (rs Responses) responseFor(m healthcheck.Member) Response {
+	i := slices.IndexFunc(rs.Members, func(r Response) bool { return r.Status != nil && r.Status.Member == m.Member })
 	if i < 0 {
-		i = slices.IndexFunc(a.Members, func(r Response) bool { return r.ID == m.ID })
+		i = slices.IndexFunc(rs.Members, func(r Response) bool { return r.ID == m.ID })
 	}
 	if i < 0 {
-		return Response{Member: m, Silent: "not queried"}
+		return Response{Member: m, StatusError: "not queried"}
 	}
 
-	resp := a.Members[i]
+	resp := rs.Members[i]
 	resp.Member = m
 	return resp
 }
 
 // nonMembers returns one response for each node that responded but is not in members. An empty node
 // with a member's name is left out, because it is reported as a member that has lost its data.
-func (a Responses) nonMembers(members []healthcheck.Member) []Response {
+func (rs Responses) nonMembers(members []healthcheck.Member) []Response {
 	known := make(map[string]bool) // holds both names and member IDs
 	for _, m := range members {
 		known[m.ID] = true
@@ -131,7 +131,7 @@ func (a Responses) nonMembers(members []healthcheck.Member) []Response {
 	}
 
 	var others []Response
-	for _, m := range a.withStatus() {
+	for _, m := range rs.withStatus() {
 		wiped := m.isEmpty() && known[m.ID]
 		if wiped || known[m.Status.Member] {
 			continue
@@ -144,33 +144,33 @@ func (a Responses) nonMembers(members []healthcheck.Member) []Response {
 
 // hasData reports whether the node responded and still has the member's original data directory.
 // There are no members before the cluster is bootstrapped, so until then any response counts.
-func (a Response) hasData() bool {
-	return a.Status != nil && (a.Member.Member == "" || a.Member.Member == a.Status.Member)
+func (r Response) hasData() bool {
+	return r.Status != nil && (r.Member.Member == "" || r.Member.Member == r.Status.Member)
 }
 
 // isEmpty reports whether the node responded but its data directory does not belong to a cluster
 // yet.
-func (a Response) isEmpty() bool { return a.Status != nil && a.Status.Cluster == "" }
+func (r Response) isEmpty() bool { return r.Status != nil && r.Status.Cluster == "" }
 
 // checkMembers looks for members that are unresponsive, have lost their data or are not serving. It
 // also reports nodes that are not members.
 func (c cluster) checkMembers() Check {
 	out := Check{Name: "members"}
-	var silent, lost, removals []string
-	unreachable := 0      // unresponsive voters that might still be running
-	var unseen []Response // members that we can't check because they have no health port
-	mayRun := c.running   // running voters plus unchecked ones
+	var unresponsive, lost, removeCommands []string
+	unreachable := 0          // unresponsive voters that might still be running
+	var unchecked []Response  // members that we can't check because they have no health port
+	maybeRunning := c.running // running voters plus unchecked ones
 	for _, m := range c.members {
 		switch {
 		case m.Status == nil && m.Health == "":
-			unseen = append(unseen, m)
+			unchecked = append(unchecked, m)
 			if m.Voter {
-				mayRun++
+				maybeRunning++
 			}
 		case m.Status == nil:
-			silent = append(silent, fmt.Sprintf("%s is not responding at %s: %s", m.ID, m.Health, m.Silent))
-			removals = append(removals, `"dengine-node remove `+m.ID+`"`)
-			if m.Voter && m.Silent != syscall.ECONNREFUSED.Error() {
+			unresponsive = append(unresponsive, fmt.Sprintf("%s is not responding at %s: %s", m.ID, m.Health, m.StatusError))
+			removeCommands = append(removeCommands, `"dengine-node remove `+m.ID+`"`)
+			if m.Voter && m.StatusError != syscall.ECONNREFUSED.Error() {
 				unreachable++
 			}
 		case m.hasData():
@@ -191,10 +191,10 @@ func (c cluster) checkMembers() Check {
 			"Start the new cluster's nodes and rerun this command against one of them.")
 		return out
 
-	case c.voters > 0 && c.running < majority && c.leaderName == "" && mayRun >= majority:
-		out.addFinding(strings.Join(slices.Concat(silent, lost, []string{"none of the responding members knows of a leader"}), ", and "),
+	case c.voters > 0 && c.running < majority && c.leaderName == "" && maybeRunning >= majority:
+		out.addFinding(strings.Join(slices.Concat(unresponsive, lost, []string{"none of the responding members knows of a leader"}), ", and "),
 			"Writes and linearizable reads are blocked until there is a leader.",
-			"Rerun this command against the data directory of "+names(unseen)+". A node without a health port can only be checked from its own host.")
+			"Rerun this command against the data directory of "+joinNames(unchecked)+". A node without a health port can only be checked from its own host.")
 
 	case c.voters > 0 && c.running < majority && c.leaderName == "":
 		consequence := "The cluster has lost its majority"
@@ -203,23 +203,23 @@ func (c cluster) checkMembers() Check {
 			consequence = "Either the cluster has lost its majority or this host cannot reach it"
 			steps = "First run this command on the unresponsive members' hosts. "
 		}
-		out.addFinding(strings.Join(append(silent, lost...), ", and "),
+		out.addFinding(strings.Join(append(unresponsive, lost...), ", and "),
 			fmt.Sprintf("%s (%d of %d voters with data, %d needed). The reachable nodes cannot accept writes and can serve only eventual reads, if any.",
 				consequence, c.running, c.voters, majority),
-			steps+c.remedy(len(silent) >= majority-mayRun))
+			steps+c.lostMajorityFix(len(unresponsive) >= majority-maybeRunning))
 
 	default:
-		if len(silent) > 0 {
-			out.addFinding(strings.Join(silent, ", and "),
+		if len(unresponsive) > 0 {
+			out.addFinding(strings.Join(unresponsive, ", and "),
 				c.describeQuorum(),
 				"If the connection was refused, start the node; if it exits again, its last log line says why. "+
 					"Otherwise, the host is down, a firewall is blocking the connection, or the process is hung. A node that is permanently gone (after \"kubectl scale\", for example) "+
-					"remains a member until you run "+strings.Join(removals, " and ")+".")
+					"remains a member until you run "+strings.Join(removeCommands, " and ")+".")
 		}
 		c.checkReady(&out)
-		if len(unseen) > 0 {
+		if len(unchecked) > 0 {
 			out.Summary = fmt.Sprintf("%s is the leader; not checked (no health port): %s",
-				cmp.Or(c.leaderName, "no member"), names(unseen))
+				cmp.Or(c.leaderName, "no member"), joinNames(unchecked))
 		}
 	}
 
@@ -241,7 +241,7 @@ func (c cluster) describeQuorum() string {
 
 // lostMajorityFix returns the advice for a cluster that has lost its majority. mayReturn indicates
 // that the unresponsive members would restore the majority if they still have their data.
-func (c cluster) remedy(mayReturn bool) string {
+func (c cluster) lostMajorityFix(mayReturn bool) string {
 	steps := ""
 	if mayReturn {
 		steps = "Start the unresponsive members with their existing data directories and nothing will be lost. Continue with the following steps only if those directories are permanently gone. "
@@ -314,28 +314,28 @@ func (c cluster) checkNonMembers(out *Check) {
 // reportOtherCluster adds a finding about a second cluster, which we discovered because one
 // cluster's settings list nodes from the other.
 func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
-	own := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
-	others := names(nodes)
+	ownNodes := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
+	others := joinNames(nodes)
 
 	consequence := fmt.Sprintf("Clients that connect to %s will get errors or stale data.", others)
 	if slices.ContainsFunc(nodes, func(m Response) bool { return m.Status.Primary }) {
 		consequence = "Both clusters are accepting writes, and neither sees the other's."
 	}
 
-	remedy := "Decide which cluster to keep. Stop the other cluster's nodes, move their data directories aside and restart them with empty ones. " +
+	fix := "Decide which cluster to keep. Stop the other cluster's nodes, move their data directories aside and restart them with empty ones. " +
 		"To keep both, make sure that no initial_cluster setting lists nodes from both."
-	if slices.ContainsFunc(own, func(m Response) bool { return isSuccessor(m.Status.Report, nodes[0].Status.Report) }) {
+	if slices.ContainsFunc(ownNodes, func(m Response) bool { return isSuccessor(m.Status.Report, nodes[0].Status.Report) }) {
 		consequence = "The first cluster was restored or recovered to replace the second. " + consequence
-		remedy = fmt.Sprintf("To save any writes that are missing from the first cluster, run \"dengine-node backup\" on %s. "+
+		fix = fmt.Sprintf("To save any writes that are missing from the first cluster, run \"dengine-node backup\" on %s. "+
 			"Then stop each old node, move its data directory aside and restart it with an empty one. It will sync from the first cluster.", others)
 	}
 
-	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s) and one on %s (%s)", names(own), c.id, others, id),
+	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s) and one on %s (%s)", joinNames(ownNodes), c.id, others, id),
 		consequence,
-		remedy)
+		fix)
 }
 
-func names(nodes []Response) string {
+func joinNames(nodes []Response) string {
 	var out []string
 	for _, m := range nodes {
 		out = append(out, m.ID)
@@ -355,19 +355,19 @@ func (c cluster) checkAddresses() Check {
 			out.Summary = "all others reachable"
 			continue
 		}
-		if m.NoAPI != "" {
-			out.addFinding(fmt.Sprintf("%s's HTTP API is not responding at %s: %s", m.ID, m.HTTP, m.NoAPI),
+		if m.APIError != "" {
+			out.addFinding(fmt.Sprintf("%s's HTTP API is not responding at %s: %s", m.ID, m.HTTP, m.APIError),
 				"Clients and balancers on this host cannot reach it.",
 				"Check that its http_listen matches its address in initial_cluster and that no firewall is blocking the port.")
 		}
 
-		for _, o := range nodes[i+1:] {
+		for _, other := range nodes[i+1:] {
 			var failed []string
-			for _, way := range [][2]Response{{m, o}, {o, m}} {
-				from := way[0]
-				to := way[1]
-				canJudge := (from.hasData() || from.isEmpty()) && to.hasData()
-				if canJudge && from.Status.Unreachable[to.ID] != "" {
+			for _, pair := range [][2]Response{{m, other}, {other, m}} {
+				from := pair[0]
+				to := pair[1]
+				relevant := (from.hasData() || from.isEmpty()) && to.hasData()
+				if relevant && from.Status.Unreachable[to.ID] != "" {
 					failed = append(failed, fmt.Sprintf("%s cannot connect to %s at %s",
 						from.ID, to.ID, from.Status.Unreachable[to.ID]))
 				}
@@ -376,7 +376,7 @@ func (c cluster) checkAddresses() Check {
 				problem := strings.Join(failed, ", and ")
 				out.addFinding(problem,
 					"Members must be able to connect to each other in both directions for writes, elections and linearizable reads.",
-					connectionRemedy(m, o, problem))
+					connectionFix(m, other, problem))
 			}
 		}
 	}
@@ -384,7 +384,7 @@ func (c cluster) checkAddresses() Check {
 }
 
 // connectionFix returns the advice for two running nodes that cannot connect to each other.
-func connectionRemedy(a, b Response, problem string) string {
+func connectionFix(a, b Response, problem string) string {
 	const modeMismatch = "TLS is enabled on %s but not on %s. Use the same certs and tls settings on both, then restart the one you changed."
 	modeA := certs.Mode(a.Status.Settings["tls"])
 	modeB := certs.Mode(b.Status.Settings["tls"])

@@ -26,7 +26,7 @@ func Print(out io.Writer, checks []Check) error {
 			if f.Consequence != "" {
 				b.WriteString(wrap(f.Consequence))
 			}
-			b.WriteString(wrap("→ " + f.Remedy))
+			b.WriteString(wrap("→ " + f.Fix))
 		}
 	}
 

@@ -23,12 +23,12 @@ const (
 	// initialLookahead is how far into the future the first attempt aims. It doubles on each
 	// attempt up to maxLookahead, which must be well below the time that a node will wait for an
 	// index.
-	firstLead = 100 * time.Millisecond
-	maxLead   = 800 * time.Millisecond
+	initialLookahead = 100 * time.Millisecond
+	maxLookahead     = 800 * time.Millisecond
 
 	// minHashRate is the slowest hashing speed that we allow for, in bytes per second. It scales
 	// the request timeout with the data size.
-	slowestHashing = 16 << 20
+	minHashRate = 16 << 20
 )
 
 // StateHash is the hash of a member's whole replicated state at a log index.
@@ -42,49 +42,49 @@ type replica struct {
 	response *Response
 	node     *admin.Client
 	last     StateHash // most recent result; if Hash is empty, Index is the applied index
-	isSilent bool
+	failed   bool
 }
 
 // collectHashes fills in State for each member that is serving. Members must respond within
 // timeout, plus an allowance for hashing large data sets.
-func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Member) *admin.Client, limit time.Duration) {
-	c := clusterOf(*a)
+func (rs *Responses) collectHashes(ctx context.Context, clientFor func(healthcheck.Member) *admin.Client, timeout time.Duration) {
+	c := newCluster(*rs)
 	var replicas []*replica
 	for _, m := range c.members {
 		if !m.hasData() || !m.Status.Ready {
 			continue
 		}
-		i := slices.IndexFunc(a.Members, func(o Response) bool { return o.Status == m.Status })
-		replicas = append(replicas, &replica{response: &a.Members[i], node: portOf(a.Members[i].Member)})
+		i := slices.IndexFunc(rs.Members, func(o Response) bool { return o.Status == m.Status })
+		replicas = append(replicas, &replica{response: &rs.Members[i], node: clientFor(rs.Members[i].Member)})
 	}
 
-	newest := a.newestStatus()
-	hashLimit := limit + time.Duration((newest.Data.Bytes+newest.Dedup.KeyBytes)/slowestHashing)*time.Second
+	newest := rs.newestStatus()
+	hashTimeout := timeout + time.Duration((newest.Data.Bytes+newest.Dedup.KeyBytes)/minHashRate)*time.Second
 
 	var index uint64
 	var lagging []*replica
-	mostCompared := 1
-	for attempt := 0; attempt < maxAttempts && mostCompared < len(replicas); attempt++ {
-		asked := lagging
-		if len(asked) == 0 {
-			asked = replicas
-			index = indexAhead(ctx, replicas, min(firstLead<<attempt, maxLead), limit)
+	maxCompared := 1
+	for attempt := 0; attempt < maxAttempts && maxCompared < len(replicas); attempt++ {
+		targets := lagging
+		if len(targets) == 0 {
+			targets = replicas
+			index = predictIndex(ctx, replicas, min(initialLookahead<<attempt, maxLookahead), timeout)
 		}
-		askReplicas(ctx, asked, fmt.Sprintf("?hash=true&index=%d", index), hashLimit)
+		queryReplicas(ctx, targets, fmt.Sprintf("?hash=true&index=%d", index), hashTimeout)
 
-		replicas = slices.DeleteFunc(replicas, func(r *replica) bool { return r.isSilent })
+		replicas = slices.DeleteFunc(replicas, func(r *replica) bool { return r.failed })
 		lagging = laggingBehind(replicas, index)
-		if group := mostAtOneIndex(replicas); len(group) > mostCompared {
-			mostCompared = len(group)
-			a.setStates(group)
+		if group := largestGroup(replicas); len(group) > maxCompared {
+			maxCompared = len(group)
+			rs.setStates(group)
 		}
 	}
 }
 
 // setStates records the given replicas' latest hashes and discards any from earlier attempts.
-func (a *Responses) setStates(replicas []*replica) {
-	for i := range a.Members {
-		a.Members[i].State = StateHash{}
+func (rs *Responses) setStates(replicas []*replica) {
+	for i := range rs.Members {
+		rs.Members[i].State = StateHash{}
 	}
 	for _, r := range replicas {
 		r.response.State = r.last
@@ -92,30 +92,30 @@ func (a *Responses) setStates(replicas []*replica) {
 }
 
 // queryReplicas fetches the replicas' statuses concurrently, skipping any that have already failed.
-func askReplicas(ctx context.Context, replicas []*replica, query string, limit time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func queryReplicas(ctx context.Context, replicas []*replica, query string, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, r := range replicas {
-		if r.isSilent {
+		if r.failed {
 			continue
 		}
-		all.Go(func() {
-			s, err := statusOf(ctx, r.node, query)
+		wg.Go(func() {
+			s, err := fetchStatus(ctx, r.node, query)
 			expected := r.response.Status
-			r.isSilent = err != nil || s.Cluster != expected.Cluster || s.Member != expected.Member
+			r.failed = err != nil || s.Cluster != expected.Cluster || s.Member != expected.Member
 			r.last = StateHash{s.Applied, s.StateHash}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 // predictIndex estimates the index that the fastest replica will have applied once lookahead has
 // elapsed. It first spends the same amount of time measuring the write rate.
-func indexAhead(ctx context.Context, replicas []*replica, lead, limit time.Duration) uint64 {
+func predictIndex(ctx context.Context, replicas []*replica, lookahead, timeout time.Duration) uint64 {
 	newest := func() (index uint64) {
-		askReplicas(ctx, replicas, "", limit)
+		queryReplicas(ctx, replicas, "", timeout)
 		for _, r := range replicas {
 			index = max(index, r.last.Index)
 		}
@@ -123,7 +123,7 @@ func indexAhead(ctx context.Context, replicas []*replica, lead, limit time.Durat
 	}
 
 	before := newest()
-	clock.Sleep(ctx, lead)
+	clock.Sleep(ctx, lookahead)
 	now := max(before, newest())
 	return now + (now - before)
 }
@@ -131,18 +131,18 @@ func indexAhead(ctx context.Context, replicas []*replica, lead, limit time.Durat
 // laggingBehind returns the replicas that have yet to reach index and so can still hash it. It
 // returns nil unless another replica has already produced a hash for that index.
 func laggingBehind(replicas []*replica, index uint64) (lagging []*replica) {
-	isReached := false
+	reached := false
 	for _, r := range replicas {
 		hasHash := r.last.Hash != ""
 		switch {
 		case hasHash && r.last.Index == index:
-			isReached = true
+			reached = true
 		case !hasHash && r.last.Index < index:
 			lagging = append(lagging, r)
 		}
 	}
 
-	if !isReached {
+	if !reached {
 		return nil
 	}
 	return lagging
@@ -150,7 +150,7 @@ func laggingBehind(replicas []*replica, index uint64) (lagging []*replica) {
 
 // largestGroup returns the largest set of replicas whose latest hashes were taken at the same
 // index. This may not be the index we requested, because a node can reuse a recent hash.
-func mostAtOneIndex(replicas []*replica) (most []*replica) {
+func largestGroup(replicas []*replica) (largest []*replica) {
 	byIndex := make(map[uint64][]*replica)
 	for _, r := range replicas {
 		if r.last.Hash == "" {
@@ -158,11 +158,11 @@ func mostAtOneIndex(replicas []*replica) (most []*replica) {
 		}
 		group := append(byIndex[r.last.Index], r)
 		byIndex[r.last.Index] = group
-		if len(group) > len(most) {
-			most = group
+		if len(group) > len(largest) {
+			largest = group
 		}
 	}
-	return most
+	return largest
 }
 
 // checkReplicas looks for members whose state differs from the others' at the same log index.
@@ -191,30 +191,30 @@ func (c cluster) checkReplicas() Check {
 	index := compared[0].State.Index
 	out.Summary = fmt.Sprintf("%d of %d have the same state at index %d", len(compared), len(c.members), index)
 	if len(others) > 0 {
-		out.Summary += "; not compared: " + names(others)
+		out.Summary += "; not compared: " + joinNames(others)
 	}
 	if len(byHash) == 1 {
 		return out
 	}
 
 	const consequence = "Reads and backups may return incorrect data. The usual cause is faulty memory or a data directory that was restored from a copy."
-	const manual = `See "A replica differs" in docs/operating/recovery.md for the full procedure.`
+	const seeDocs = `See "A replica differs" in docs/operating/recovery.md for the full procedure.`
 	var groups []string
 	for hash, agreeing := range byHash {
 		if len(agreeing) > len(compared)/2 {
 			differing := slices.DeleteFunc(compared, func(m Response) bool { return m.State.Hash == hash })
-			out.addFinding(fmt.Sprintf("the state on %s differs from %s at index %d", names(differing), names(agreeing), index),
+			out.addFinding(fmt.Sprintf("the state on %s differs from %s at index %d", joinNames(differing), joinNames(agreeing), index),
 				consequence,
 				fmt.Sprintf("Replace %s (one member at a time): stop the node, move its data directory aside and restart it with an empty one. %s",
-					names(differing), manual))
+					joinNames(differing), seeDocs))
 			return out
 		}
-		groups = append(groups, "one on "+names(agreeing))
+		groups = append(groups, "one on "+joinNames(agreeing))
 	}
 
 	slices.Sort(groups)
 	out.addFinding(fmt.Sprintf("states differ at index %d and none has a majority: %s", index, strings.Join(groups, ", ")),
 		consequence,
-		`Run "dengine-node backup --format json --out FILE" on each member and compare the files to find the correct state. `+manual)
+		`Run "dengine-node backup --format json --out FILE" on each member and compare the files to find the correct state. `+seeDocs)
 	return out
 }

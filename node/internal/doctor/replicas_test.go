@@ -21,7 +21,7 @@ import (
 func compareReplicas(t *testing.T, c *clustertest.Cluster, healthy ...string) (check doctor.Check) {
 	t.Helper()
 	harness.Eventually(t, "a comparison of all replicas", func() error {
-		responses := doctor.Ask(t.Context(), admin.At(c.Member(0).Health, nil), c.Nodes[0].Group.Members(), harness.Patience)
+		responses := doctor.Collect(t.Context(), admin.At(c.Member(0).Health, nil), c.Nodes[0].Group.Members(), harness.Patience)
 		checks := doctor.Examine(responses)
 		check = checks[slices.IndexFunc(checks, func(c doctor.Check) bool { return c.Name == "replicas" })]
 
@@ -55,7 +55,7 @@ func keepWriting(t *testing.T, n *engine.Node) (stop func()) {
 	}
 }
 
-func TestReplicaThatDiffersIsNamed(t *testing.T) {
+func TestDivergentReplicaIsReported(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3, clustertest.Timeouts2s)
 	c.Put(c.Leader(), "account", "1000")

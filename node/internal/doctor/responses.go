@@ -22,21 +22,21 @@ import (
 // Responses holds everything collected from a cluster's nodes. It does not contain any keys, values
 // or secrets.
 type Responses struct {
-	Taken   time.Time  `json:"taken"`
-	By      string     `json:"by"`      // version of the binary that collected the responses
-	Cluster string     `json:"cluster"` // ID of the queried cluster; empty if it has not been bootstrapped yet
-	Members []Response `json:"members"` // the members, followed by any other nodes listed in their settings
+	CollectedAt time.Time  `json:"taken"`
+	CollectedBy string     `json:"by"`      // version of the binary that collected the responses
+	Cluster     string     `json:"cluster"` // ID of the queried cluster; empty if it has not been bootstrapped yet
+	Members     []Response `json:"members"` // the members, followed by any other nodes listed in their settings
 }
 
 // A Response holds one node's status, or the reason it could not be fetched.
 type Response struct {
 	healthcheck.Member
-	Asked    time.Time      `json:"asked"` // both times are from the local clock
-	Answered time.Time      `json:"answered,omitzero"`
-	Status   *engine.Status `json:"status,omitempty"`
-	Silent   string         `json:"silent,omitempty"` // why Status is nil
-	NoAPI    string         `json:"no_api,omitempty"` // set if the node's HTTP API port is unreachable
-	State    StateHash      `json:"state,omitzero"`   // taken at the same index on every node; zero if not compared
+	SentAt      time.Time      `json:"asked"` // both times are from the local clock
+	ReceivedAt  time.Time      `json:"answered,omitzero"`
+	Status      *engine.Status `json:"status,omitempty"`
+	StatusError string         `json:"silent,omitempty"` // why Status is nil
+	APIError    string         `json:"no_api,omitempty"` // set if the node's HTTP API port is unreachable
+	State       StateHash      `json:"state,omitzero"`   // taken at the same index on every node; zero if not compared
 }
 
 // Collect fetches the status of every member of m and of the node that returned m, followed by the
@@ -44,76 +44,76 @@ type Response struct {
 // belong to the old cluster after a restore or recovery. Each node must respond within timeout.
 //
 // node is the client that fetched m. It is used to query that node if it has no health port.
-func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limit time.Duration) Responses {
-	first := m
+func Collect(ctx context.Context, node *admin.Client, m healthcheck.Membership, timeout time.Duration) Responses {
+	initial := m
 	m = FromLeader(ctx, m)
-	out := Responses{Taken: time.Now(), By: buildinfo.Version(), Cluster: m.Cluster}
+	out := Responses{CollectedAt: time.Now(), CollectedBy: buildinfo.Version(), Cluster: m.Cluster}
 
-	portOf := func(one healthcheck.Member) *admin.Client {
+	clientFor := func(member healthcheck.Member) *admin.Client {
 		switch {
-		case one.Health != "":
-			return admin.At(one.Health, nil)
-		case one.ID == first.Node:
+		case member.Health != "":
+			return admin.At(member.Health, nil)
+		case member.ID == initial.Node:
 			return node
 		}
 		return nil
 	}
 
-	asked := make(map[string]bool) // keyed by health address and name
-	askAll := func(nodes []healthcheck.Member) {
+	queried := make(map[string]bool) // keyed by health address and name
+	queryAll := func(nodes []healthcheck.Member) {
 		nodes = slices.DeleteFunc(nodes, func(m healthcheck.Member) bool {
 			key := m.Health + " " + m.ID
-			wasAsked := asked[key]
-			asked[key] = true
-			return wasAsked
+			seen := queried[key]
+			queried[key] = true
+			return seen
 		})
 
 		responses := make([]Response, len(nodes))
-		var all sync.WaitGroup
-		for i, one := range nodes {
-			all.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, limit)
+		var wg sync.WaitGroup
+		for i, member := range nodes {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(ctx, timeout)
 				defer cancel()
-				responses[i] = ask(ctx, one, portOf(one))
+				responses[i] = queryMember(ctx, member, clientFor(member))
 			})
 		}
-		all.Wait()
+		wg.Wait()
 		out.Members = append(out.Members, responses...)
 	}
 
-	var members, named []healthcheck.Member
-	for _, one := range m.Members {
-		members = append(members, one.Member)
+	var members, others []healthcheck.Member
+	for _, member := range m.Members {
+		members = append(members, member.Member)
 	}
-	for _, one := range first.Members {
-		if one.ID == first.Node { // the leader won't list this node if it has been removed
-			members = append(members, one.Member)
+	for _, member := range initial.Members {
+		if member.ID == initial.Node { // the leader won't list this node if it has been removed
+			members = append(members, member.Member)
 		}
 	}
-	askAll(members)
+	queryAll(members)
 
-	for _, a := range out.withStatus() {
-		named = slices.Concat(named, a.Status.Members, a.Status.InitialCluster)
+	for _, resp := range out.withStatus() {
+		others = slices.Concat(others, resp.Status.Members, resp.Status.InitialCluster)
 	}
-	askAll(named)
+	queryAll(others)
 
-	out.askForHashes(ctx, portOf, limit)
+	out.collectHashes(ctx, clientFor, timeout)
 	return out
 }
 
 // queryMember fetches m's status and checks that its API port is reachable. node is nil if there is
 // no way to contact m.
-func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
+func queryMember(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
 	var apiError string
-	var port sync.WaitGroup
+	var wg sync.WaitGroup
 	if m.HTTP != "" { // empty if the application serves clients on its own port
-		port.Go(func() { apiError = reason(ctx, checkPort(ctx, m.HTTP)) })
+		wg.Go(func() { apiError = describeError(ctx, checkPort(ctx, m.HTTP)) })
 	}
 
-	a := queryStatus(ctx, m, node)
-	port.Wait()
-	a.NoAPI = apiError
-	return a
+	resp := queryStatus(ctx, m, node)
+	wg.Wait()
+	resp.APIError = apiError
+	return resp
 }
 
 // checkPort checks that addr accepts TCP connections.
@@ -127,30 +127,30 @@ func checkPort(ctx context.Context, addr string) error {
 
 // queryStatus is the part of queryMember that fetches the status and verifies the node's name.
 func queryStatus(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
-	resp := Response{Member: m, Asked: time.Now()}
-	status, err := statusOf(ctx, node, "")
+	resp := Response{Member: m, SentAt: time.Now()}
+	status, err := fetchStatus(ctx, node, "")
 	if err != nil {
-		resp.Silent = reason(ctx, err)
+		resp.StatusError = describeError(ctx, err)
 		return resp
 	}
 	if status.ID != m.ID {
 		err := fmt.Errorf("that address belongs to %s; check the addresses in both nodes' settings", status.ID)
-		resp.Silent = reason(ctx, err)
+		resp.StatusError = describeError(ctx, err)
 		return resp
 	}
 	resp.Status = status
-	resp.Answered = time.Now()
+	resp.ReceivedAt = time.Now()
 
 	// Check connectivity in a separate request. It can take seconds, which would ruin the clock
 	// comparison.
-	if s, err := statusOf(ctx, node, "?connect=true"); err == nil {
+	if s, err := fetchStatus(ctx, node, "?connect=true"); err == nil {
 		resp.Status.Unreachable = s.Unreachable
 	}
 	return resp
 }
 
 // fetchStatus fetches a node's status. It returns an error if node is nil.
-func statusOf(ctx context.Context, node *admin.Client, query string) (*engine.Status, error) {
+func fetchStatus(ctx context.Context, node *admin.Client, query string) (*engine.Status, error) {
 	if node == nil {
 		return nil, errors.New("no health address is known for this node")
 	}
@@ -161,7 +161,7 @@ func statusOf(ctx context.Context, node *admin.Client, query string) (*engine.St
 
 // describeError returns the message of err's root cause, or "" if err is nil. This drops the
 // addresses, which the report already shows.
-func reason(ctx context.Context, err error) string {
+func describeError(ctx context.Context, err error) string {
 	switch {
 	case err == nil:
 		return ""

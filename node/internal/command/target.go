@@ -46,69 +46,69 @@ func (p purpose) atUsage() string {
 }
 
 // atFlag returns the --at flag, which selects the node to contact.
-func atFlag(use purpose) cli.Flag {
+func atFlag(p purpose) cli.Flag {
 	port := "admin"
-	if use == toInspect {
+	if p == toInspect {
 		port = "health"
 	}
-	usage := "`NODE` to ask: data directory or " + port + " address\nSpecify " + use.atUsage() + "."
-	return &cli.StringFlag{Name: "at", Usage: usage, Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), standardDataDir)}
+	usage := "`NODE` to ask: data directory or " + port + " address\nSpecify " + p.atUsage() + "."
+	return &cli.StringFlag{Name: "at", Usage: usage, Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), defaultDataDir)}
 }
 
 // newAdminClient returns a client for the node selected by the command's flags.
-func adminAt(c *cli.Context, use purpose) (*admin.Client, error) {
+func newAdminClient(c *cli.Context, p purpose) (*admin.Client, error) {
 	at, err := settings.ParseAddress(c.String("at"))
 	if err != nil {
 		return nil, fmt.Errorf("--at %w", err)
 	}
 
-	isNamed := c.IsSet("at") || os.Getenv("DENGINE_DATA_DIR") != ""
-	if !isNamed && !hasNode(at) {
-		at, err = findNode(c.Context, localHealthAddrs(), use)
+	explicit := c.IsSet("at") || os.Getenv("DENGINE_DATA_DIR") != ""
+	if !explicit && !isDataDir(at) {
+		at, err = findNode(c.Context, localHealthAddrs(), p)
 		if err != nil {
 			return nil, err
 		}
 		fmt.Fprintf(c.App.ErrWriter, "using --at %s\n", at)
 	}
-	if first := filepath.Join(at, "n1"); !hasNode(at) && hasNode(first) {
+	if first := filepath.Join(at, "n1"); !isDataDir(at) && isDataDir(first) {
 		return nil, fmt.Errorf("%s contains a whole cluster; specify one node, such as --at %s", at, first)
 	}
 
-	var encryption *tls.Config
+	var tlsConfig *tls.Config
 	if dir := c.String("certs"); dir != "" {
 		store, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
 		if err != nil {
 			return nil, err
 		}
-		encryption = store.Client(certs.Node, "")
+		tlsConfig = store.Client(certs.Node, "")
 	}
 
-	client := admin.At(at, encryption)
+	client := admin.At(at, tlsConfig)
 	client.Token = os.Getenv("DENGINE_TOKEN")
 	return client, nil
 }
 
 // findNode chooses a target when --at is not set and there is no node in the default data
 // directory. It probes healthAddrs for a local node, such as one started by dengine-up.
-func findNode(ctx context.Context, healthAddrs []string, use purpose) (string, error) {
-	found, ok := askLocalNodes(ctx, healthAddrs)
+func findNode(ctx context.Context, healthAddrs []string, p purpose) (string, error) {
+	found, ok := probeLocalNodes(ctx, healthAddrs)
 	if !ok {
 		return "", fmt.Errorf("no node found in %s or at %s; set --at to %s; "+
 			"with dengine-up, use n1, n2, … inside its data directory",
-			standardDataDir, healthAddrs[0], use.atUsage())
+			defaultDataDir, healthAddrs[0], p.atUsage())
 	}
 
 	at := found.DataDir
-	if use == toInspect {
-		at = found.health
+	if p == toInspect {
+		at = found.healthAddr
 	} else if !filepath.IsAbs(at) {
 		return "", fmt.Errorf("node %s is running on this host; set --at to the path of its data directory (%s)", found.ID, at)
 	}
 
 	// If DENGINE_URL points kv and lock elsewhere, the user probably does not mean the local
 	// cluster.
-	isOtherClusterLikely := os.Getenv("DENGINE_URL") != ""
-	if use == toChange || isOtherClusterLikely {
+	hasURL := os.Getenv("DENGINE_URL") != ""
+	if p == toChange || hasURL {
 		return "", fmt.Errorf("no node specified; to use node %s on this host, add --at %s", found.ID, at)
 	}
 	return at, nil
@@ -116,10 +116,10 @@ func findNode(ctx context.Context, healthAddrs []string, use purpose) (string, e
 
 // localNode is the part of a node's status that findNode needs.
 type localNode struct {
-	ID      string `json:"id"`
-	Ready   bool   `json:"ready"`
-	DataDir string `json:"data_dir"`
-	health  string // the address that responded
+	ID         string `json:"id"`
+	Ready      bool   `json:"ready"`
+	DataDir    string `json:"data_dir"`
+	healthAddr string // the address that responded
 }
 
 // localHealthAddrs returns the default health addresses used by dengine-up.
@@ -131,13 +131,13 @@ func localHealthAddrs() (addrs []string) {
 }
 
 // probeTimeout limits how long probeLocalNodes waits for each node, in case one is paused.
-const localTimeout = time.Second
+const probeTimeout = time.Second
 
 // probeLocalNodes returns the first ready node, falling back to the first one that responds.
-func askLocalNodes(ctx context.Context, healthAddrs []string) (first localNode, ok bool) {
+func probeLocalNodes(ctx context.Context, healthAddrs []string) (first localNode, ok bool) {
 	for _, addr := range healthAddrs {
-		n := localNode{health: addr}
-		ctx, cancel := context.WithTimeout(ctx, localTimeout)
+		n := localNode{healthAddr: addr}
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		err := admin.At(addr, nil).Ask(ctx, http.MethodGet, healthcheck.PathStatus, &n)
 		cancel()
 		if err != nil || n.DataDir == "" {
@@ -149,11 +149,11 @@ func askLocalNodes(ctx context.Context, healthAddrs []string) (first localNode, 
 		}
 		first = cmp.Or(first, n)
 	}
-	return first, first.health != ""
+	return first, first.healthAddr != ""
 }
 
 // isDataDir reports whether dir is a node's data directory and is accessible to the current user.
-func hasNode(dir string) bool {
+func isDataDir(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "node.json"))
 	return err == nil
 }

@@ -1,0 +1,43 @@
+package command
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+)
+
+// Without --at, a command either finds a dengine-up node or suggests a value for the flag.
+func TestFindNodePicksOrSuggestsLocalNode(t *testing.T) {
+	fakeHealthPort := func(id string, ready bool) string {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `{"id":%q,"ready":%t,"data_dir":"/up/%s"}`, id, ready, id)
+		}))
+		t.Cleanup(s.Close)
+		return s.Listener.Addr().String()
+	}
+	dead, unready, ready := "127.0.0.1:1", fakeHealthPort("n2", false), fakeHealthPort("n3", true)
+
+	for _, tt := range []struct {
+		name               string
+		addrs              []string
+		p                  purpose
+		url, want, wantErr string
+	}{
+		{name: "prefers a ready node", addrs: []string{dead, unready, ready}, p: toInspect, want: ready},
+		{name: "falls back to an unready node", addrs: []string{dead, unready}, p: toInspect, want: unready},
+		{name: "backup uses the data directory", addrs: []string{unready, ready}, p: toBackUp, want: "/up/n3"},
+		{name: "changes require --at", addrs: []string{ready}, p: toChange, wantErr: "add --at /up/n3"},
+		{name: "DENGINE_URL requires --at", addrs: []string{ready}, p: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
+		{name: "fails if no node responds", addrs: []string{dead}, p: toInspect, wantErr: "set --at to"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Setenv("DENGINE_URL", tt.url)
+			got, err := findNode(t.Context(), tt.addrs, tt.p)
+			checkError(t, "findNode", err, tt.wantErr)
+			if got != tt.want {
+				t.Errorf("findNode = %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
