@@ -253,7 +253,6 @@ func TestOutcomeIsAccurateWithMiddleware(t *testing.T) {
 			}
 		})
 	}
-
 }
 
 func TestMiddlewareResponseIsNotStored(t *testing.T) {

@@ -21,19 +21,19 @@ func TestFindNodePicksOrSuggestsLocalNode(t *testing.T) {
 	for _, tt := range []struct {
 		name               string
 		addrs              []string
-		p                  purpose
+		purpose            purpose
 		url, want, wantErr string
 	}{
-		{name: "prefers a ready node", addrs: []string{dead, unready, ready}, p: toInspect, want: ready},
-		{name: "falls back to an unready node", addrs: []string{dead, unready}, p: toInspect, want: unready},
-		{name: "backup uses the data directory", addrs: []string{unready, ready}, p: toBackUp, want: "/up/n3"},
-		{name: "changes require --at", addrs: []string{ready}, p: toChange, wantErr: "add --at /up/n3"},
-		{name: "DENGINE_URL requires --at", addrs: []string{ready}, p: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
-		{name: "fails if no node responds", addrs: []string{dead}, p: toInspect, wantErr: "set --at to"},
+		{name: "prefers a ready node", addrs: []string{dead, unready, ready}, purpose: toInspect, want: ready},
+		{name: "falls back to an unready node", addrs: []string{dead, unready}, purpose: toInspect, want: unready},
+		{name: "backup uses the data directory", addrs: []string{unready, ready}, purpose: toBackUp, want: "/up/n3"},
+		{name: "changes require --at", addrs: []string{ready}, purpose: toChange, wantErr: "add --at /up/n3"},
+		{name: "DENGINE_URL requires --at", addrs: []string{ready}, purpose: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
+		{name: "fails if no node responds", addrs: []string{dead}, purpose: toInspect, wantErr: "set --at to"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Setenv("DENGINE_URL", tt.url)
-			got, err := findNode(t.Context(), tt.addrs, tt.p)
+			got, err := findNode(t.Context(), tt.addrs, tt.purpose)
 			checkError(t, "findNode", err, tt.wantErr)
 			if got != tt.want {
 				t.Errorf("findNode = %q, want %q", got, tt.want)
