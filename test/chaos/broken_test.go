@@ -13,27 +13,32 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// brokenNode is a defect of nodes, and the workloads that must detect it.
+// A defect is a deliberate bug in the nodes, along with the workloads that must detect it.
 type brokenNode struct {
 	name       string
-	env        string          // environment variable of all nodes that causes the defect; see the files faults.go below node
-	faults     []nemesis.Fault // faults that make the defect visible
+	env        string          // environment variable that enables the bug on every node; see faults.go under node/
+	faults     []nemesis.Fault // faults that expose the bug
 	detectedBy []string
 }
 
-// brokenNodes returns all defects. The workload deduplication does not read data, so it detects only forgotten
-// deduplication ids.
+// nodeDefects returns the general defects. The deduplication workload does not read data, so it can
+// only detect nodes that fail to deduplicate.
 func brokenNodes(t *testing.T) []brokenNode {
 	t.Helper()
-	all := slices.DeleteFunc(workload.Names(), func(name string) bool { return name == "locks" }) // it writes too little
+
+	// The locks workload does not write enough to detect these defects.
+	all := slices.DeleteFunc(workload.Names(), func(name string) bool { return name == "locks" })
 	without := func(workload string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == workload })
 	}
 	data := without("deduplication")
-	// The workload registers rarely detects a write that is executed twice: another write must come between the two
-	// executions, and a read after them. It did so in one of eight rounds.
+
+	// The registers workload rarely notices a write that is applied twice (one round in eight when
+	// measured), because it takes another write between the duplicates and a read after them.
 	doubles := without("registers")
-	doubles = slices.DeleteFunc(doubles, func(name string) bool { return name == "mirrors" }) // a copy of a step fails its check
+	// In the mirrors workload, a duplicate step just fails its precondition.
+	doubles = slices.DeleteFunc(doubles, func(name string) bool { return name == "mirrors" })
+
 	return []brokenNode{
 		{"stale reads", "DENGINE_FAULT_STALE_READS=1", named(t, "two-way"), data},
 		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", named(t, "kill-all"), data},
@@ -42,8 +47,8 @@ func brokenNodes(t *testing.T) []brokenNode {
 	}
 }
 
-// brokenTransactions returns the defects for which the workloads of transactions, locks and mirrors exist. To save
-// time, only "make chaos-broken" tests them.
+// transactionDefects returns the defects that the transaction, lock and mirror workloads were
+// written to detect. To save time, they are only tested by "make chaos-broken".
 func brokenTransactions(t *testing.T) []brokenNode {
 	t.Helper()
 	return []brokenNode{
@@ -55,11 +60,11 @@ func brokenTransactions(t *testing.T) []brokenNode {
 }
 
 const (
-	brokenRounds = 5 // at least one of these rounds must detect the defect
+	brokenRounds = 5 // at least one round must detect the defect
 	brokenLasts  = 4 * time.Second
 )
 
-// Each defect is detected while all workloads run. Without this test, a passed round would prove nothing.
+// Together, the workloads must detect every defect. Otherwise a passing round would prove nothing.
 func TestBrokenNodesAreCaught(t *testing.T) {
 	t.Parallel()
 	for _, b := range brokenNodes(t) {
@@ -70,11 +75,13 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 	}
 }
 
-// Each workload detects the defect alone. This takes minutes: "make chaos-broken" runs it.
+// Each workload must also detect its defects when run on its own. This takes minutes, so only "make
+// chaos-broken" runs it.
 func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 	if os.Getenv("DENGINE_TEST_CHAOS_BROKEN") == "" {
 		t.Skip(`run by "make chaos-broken"`)
 	}
+
 	for _, b := range slices.Concat(brokenNodes(t), brokenTransactions(t)) {
 		for _, name := range b.detectedBy {
 			load := workload.DefaultProfile()
@@ -84,7 +91,8 @@ func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 	}
 }
 
-// caught runs rounds until one detects the defect, and returns its verdict.
+// runUntilDetected runs rounds until one of them detects the defect, and returns that round's
+// verdict.
 func (b brokenNode) caught(t *testing.T, load workload.Profile) string {
 	t.Helper()
 	for n := range brokenRounds {
@@ -94,15 +102,17 @@ func (b brokenNode) caught(t *testing.T, load workload.Profile) string {
 		for _, p := range c.All() {
 			p.Kill()
 		}
+
 		if row.Verdict != Passed {
 			return fmt.Sprintf("round %d of %d operations: %s", n+1, row.Operations, row.Verdict)
 		}
 	}
-	t.Errorf("%s: not detected in %d rounds", b.name, brokenRounds)
+
+	t.Errorf("defect %q was not detected in %d rounds", b.name, brokenRounds)
 	return ""
 }
 
-// Sessions expire during a load, and writes in expired sessions are rejected.
+// The deduplication workload must actually see sessions expire and their writes rejected.
 func TestDedupIDsExpire(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
@@ -110,17 +120,19 @@ func TestDedupIDsExpire(t *testing.T) {
 	profile.Only = []string{"deduplication"}
 	l := workload.New(profile, linearizable, "")
 	t.Cleanup(l.Stop)
+
 	l.Start(seed, targets(c, profile))
 	harness.Eventually(t, "expired sessions", func() error {
 		expired := l.History().Only(func(o history.Op) bool { return o.Kind == history.Repeat && o.Result == history.Failed })
 		if len(expired) < 3 {
-			return fmt.Errorf("%d of %d operations", len(expired), len(l.History()))
+			return fmt.Errorf("%d of %d operations hit an expired session, want at least 3", len(expired), len(l.History()))
 		}
 		return nil
 	})
 	l.Stop()
 	l.ReadAll(t)
+
 	if f := l.Check(); f != nil {
-		t.Errorf("Check: got %+v, want no finding", f)
+		t.Errorf("Check() = %+v, want no finding", f)
 	}
 }

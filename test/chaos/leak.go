@@ -11,23 +11,25 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// A process without a leak uses as many resources after an hour as after a minute. So the metrics of each process are
-// sampled during a round. The median of the last third of its samples is compared with that of the middle third; the
-// first third is the warm-up. A process that is restarted is judged anew.
+// A process that does not leak uses about the same resources after an hour as after a minute. To
+// detect leaks, we sample each process's metrics during a round, discard the first third as
+// warm-up, and compare the medians of the other two thirds. A restarted process starts a new series
+// of samples.
 
-// measure is a resource that a process uses.
+// A resource is something that a process can leak.
 type measure struct {
 	metric string
 	name   string
-	unit   float64 // the unit of the printed numbers
-	// The resource has grown if the later median exceeds the earlier one by more than slack, and by more than the
-	// fraction share.
+	unit   float64 // divisor for printed values
+
+	// Usage counts as growing only if the median rises by more than both tolerances. relTolerance
+	// is a fraction of the earlier median.
 	slack, share float64
-	fails        bool // if it has grown, the round has failed; otherwise, the report only mentions it
+	fails        bool // if false, growth is only noted in the report
 }
 
-// measures returns the resources and their tolerances. The slack is more than one fault or one client uses, and less
-// than what many of them would leave behind.
+// resources returns the resources to monitor. Each absolute tolerance is larger than what one fault
+// or client uses, but smaller than what many of them would leak.
 func measures() []measure {
 	const mib = 1 << 20
 	return []measure{
@@ -38,40 +40,45 @@ func measures() []measure {
 	}
 }
 
-// trend returns text such as "12 to 13 goroutines", with the medians of the middle and the last third of the samples,
-// and whether the resource has grown.
+// trend compares the medians of the middle and last thirds of samples. It returns a description
+// such as "12 to 13 goroutines" and reports whether usage grew.
 func (m measure) trend(samples []sample) (text string, grew bool) {
 	var values []float64
 	for _, l := range samples {
 		values = append(values, l[m.metric])
 	}
+
 	third := len(values) / 3
 	from, to := stats.Quantile(values[third:len(values)-third], 0.5), stats.Quantile(values[len(values)-third:], 0.5)
 	return fmt.Sprintf("%.0f to %.0f %s", from/m.unit, to/m.unit, m.name), to-from > max(m.slack, m.share*from)
 }
 
-// sample has the metrics of a process at one moment.
+// A sample is a snapshot of a process's metrics.
 type sample map[string]float64
 
 const (
 	sampleEvery = 500 * time.Millisecond
-	// sampleTimeout is the time limit for one sample. A stopped process is sampled again when it continues.
+
+	// sampleTimeout limits each metrics request. Sampling of a suspended process picks up again
+	// once it resumes.
 	sampleTimeout = 2 * time.Second
-	// minSamples is the number of samples needed to judge a process.
+
+	// minSamples is the minimum number of samples needed to check for leaks.
 	minSamples = 60
-	// leads is a metric whose value is 1 on the leader.
+
+	// leaderMetric is 1 on the leader.
 	leads = "dengine_node_leader"
 )
 
-// life is a part of one run of a process in which it always led, or never led: a leader uses more resources than a
-// follower.
+// A series holds the samples from one process in one role. Leader and follower samples are kept
+// apart because a leader uses more resources.
 type life struct {
 	name    string
 	pid     int
 	samples []sample
 }
 
-// leakWatch samples all processes of a cluster until it is stopped.
+// A leakDetector periodically samples every process in a cluster.
 type leakWatch struct {
 	ended chan struct{}
 	end   sync.Once
@@ -81,16 +88,17 @@ type leakWatch struct {
 	lives []*life
 }
 
-// watchLeaks starts to sample. stop ends it.
+// startLeakDetector samples in the background until stop is called.
 func watchLeaks(c *harness.Cluster, every time.Duration) *leakWatch {
 	w := &leakWatch{ended: make(chan struct{})}
 	for _, p := range c.All() {
-		w.wg.Go(func() { w.follow(c, p, every) }) // one goroutine for each process: a stopped process does not delay the others
+		// Use a goroutine per process so that a suspended one does not block the rest.
+		w.wg.Go(func() { w.follow(c, p, every) })
 	}
 	return w
 }
 
-// stop stops the sampling. It may be called again.
+// stop stops sampling. It is safe to call more than once.
 func (w *leakWatch) stop() {
 	w.end.Do(func() { close(w.ended) })
 	w.wg.Wait()
@@ -99,12 +107,14 @@ func (w *leakWatch) stop() {
 func (w *leakWatch) follow(c *harness.Cluster, p *harness.Process, every time.Duration) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-tick.C:
 		case <-w.ended:
 			return
 		}
+
 		if !p.Running() {
 			continue
 		}
@@ -115,10 +125,11 @@ func (w *leakWatch) follow(c *harness.Cluster, p *harness.Process, every time.Du
 	}
 }
 
-// note adds a sample to the life that it belongs to.
+// addSample appends latest to the matching series, creating one if necessary.
 func (w *leakWatch) note(name string, pid int, now sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for _, l := range slices.Backward(w.lives) {
 		if l.name == name && l.pid == pid && l.samples[0][leads] == now[leads] {
 			l.samples = append(l.samples, now)
@@ -128,11 +139,12 @@ func (w *leakWatch) note(name string, pid int, now sample) {
 	w.lives = append(w.lives, &life{name, pid, []sample{now}})
 }
 
-// judge returns notes on the resources of each process during its longest life, and on each resource that has grown.
-// bad lists the growth that makes a round fail; it is empty if there is none.
+// analyze summarises each process's longest series and notes any memory growth. If it finds leaks
+// that should fail the round, it describes them in failure.
 func (w *leakWatch) judge() (summary, bad string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	var list, short, failed []string
 	for _, l := range longest(w.lives) {
 		if len(l.samples) < minSamples {
@@ -146,6 +158,7 @@ func (w *leakWatch) judge() (summary, bad string) {
 		}
 		list = append(list, l.name+": "+strings.Join(trends, ", "))
 	}
+
 	for _, l := range w.lives {
 		if len(l.samples) < minSamples {
 			continue
@@ -159,6 +172,7 @@ func (w *leakWatch) judge() (summary, bad string) {
 			}
 		}
 	}
+
 	if len(short) > 0 {
 		list = append(list, "the longest runs were too short to judge: "+strings.Join(short, ", "))
 	}
@@ -168,7 +182,8 @@ func (w *leakWatch) judge() (summary, bad string) {
 	return strings.Join(list, "; "), bad
 }
 
-// longest returns the longest life of each process, in the order of their first samples.
+// longestPerProcess returns the longest series for each process name, in the order the processes
+// were first sampled.
 func longest(lives []*life) []*life {
 	var out []*life
 	for _, l := range lives {

@@ -8,10 +8,12 @@ import (
 	"github.com/dengine/dengine/test/powerdisk"
 )
 
-// The fault power has a test of its own, because it needs FUSE. Package test/power cuts at chosen moments.
+// The power fault is tested separately because it requires FUSE. See test/power for cuts at
+// specific file operations.
 func TestPowerCutRound(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
+
 	s := Setup{Reads: linearizable, Faults: named(t, "power"), Store: "wal", Lasts: 2 * time.Second, Seed: seed}
 	if row := run(t, harness.Start(t, s.Options()), s); row.Verdict != Passed {
 		t.Errorf("round: got %+v, want a pass", row)

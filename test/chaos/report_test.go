@@ -14,14 +14,17 @@ func TestTable(t *testing.T) {
 	var out strings.Builder
 	err := WriteTable(&out, []Row{
 		{
-			Level: "lease", Fault: "kill", Nodes: 3, Store: "wal", Seed: 7, Operations: 9, PerSecond: 3, Healthy: 4, Reads: 5, Acked: 3, Unknown: 1,
-			Elections: 2, Faults: 2, Stall: 1500 * time.Millisecond, Verdict: Passed, Reasons: map[string]int{"read: EOF": 6},
+			Level: "lease", Fault: "kill", Nodes: 3, Store: "wal", Seed: 7,
+			Operations: 9, PerSecond: 3, Healthy: 4, Reads: 5, Acked: 3, Unknown: 1,
+			Elections: 2, Faults: 2, Stall: 1500 * time.Millisecond,
+			Verdict: Passed, Reasons: map[string]int{"read: EOF": 6},
 		},
 		Unfinished(Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: time.Second}, Faults: []nemesis.Fault{{Name: "pause"}, {Name: "slow"}}, Nodes: 5, Seed: 8}, "no leader"),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := `| round | fault | level | nodes | store | operations | ops/s | healthy ops/s | reads | acknowledged writes | unknown outcomes | elections | installed snapshots | faults caused | longest stall | seed | verdict |
 |---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
 | 1 | kill | lease | 3 | wal | 9 | 3 | 4 | 5 | 3 | 1 | 2 | 0 | 2 | 1.50 s | 7 | OK |
@@ -43,6 +46,7 @@ func TestSummary(t *testing.T) {
 			Elections: 2, Snapshots: 1, Faults: 3, Healthy: 100, Stall: stall, Verdict: verdict,
 		}
 	}
+
 	var out strings.Builder
 	err := WriteSummary(&out, "make chaos ROUNDS=4", []Row{
 		row("pause", "lease", 1, time.Second, Passed),
@@ -50,6 +54,7 @@ func TestSummary(t *testing.T) {
 		row("kill+pause", "linearizable", 3, 3*time.Second, "k|1: lost"),
 		row("pause", "linearizable", 4, 2*time.Second, Passed),
 	})
+
 	head := func(what string) string {
 		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes | elections | installed snapshots | longest stall |\n|---|---|---|---|---|---|---|---|---|---|\n"
 	}

@@ -1,8 +1,10 @@
-// Package chaos runs rounds. In a round, faults are caused in a fresh cluster while clients write and read, and then
-// the history of all operations is checked. A failed round leaves its evidence, and the command that repeats it.
+// Package chaos runs fault-injection tests in rounds. Each round injects faults into a fresh
+// cluster while clients read and write, then checks the history of their operations. A failed round
+// saves its history and logs, along with the command to rerun it.
 //
-// Package nemesis causes the faults, workload has the clients, history the operations, and checker the rules that a
-// history must follow. test/chaos/cmd chooses the rounds, and package harness runs the cluster.
+// Package nemesis injects the faults, workload runs the clients, history defines the recorded
+// operations and checker validates them. test/chaos/cmd decides which rounds to run, and package
+// harness runs the cluster.
 package chaos
 
 import (
@@ -19,19 +21,19 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// Setup describes a round.
+// Setup configures a round.
 type Setup struct {
 	Reads    workload.Consistency
-	Faults   []nemesis.Fault // one fault, or two that are caused independently of each other
-	Nodes    int             // 3 or 5; 0: 3
-	Store    string          // bolt or wal; empty: bolt
-	Lasts    time.Duration   // duration of the faults; the round takes a little longer
-	Seed     uint64          // seed of all random choices
+	Faults   []nemesis.Fault // one fault, or two that are injected independently
+	Nodes    int             // 3 or 5; defaults to 3
+	Store    string          // "bolt" or "wal"; defaults to "bolt"
+	Lasts    time.Duration   // how long to inject faults; the whole round takes slightly longer
+	Seed     uint64          // determines all random choices
 	Load     workload.Profile
-	Evidence string // directory for the evidence of failed rounds; empty: the system's directory for temporary files
+	Evidence string // where failed rounds save evidence; defaults to os.TempDir
 }
 
-// complete returns the setup with its defaults.
+// withDefaults returns a copy of s with defaults filled in.
 func (s Setup) complete() Setup {
 	if s.Nodes == 0 {
 		s.Nodes = 3
@@ -42,7 +44,8 @@ func (s Setup) complete() Setup {
 	return s
 }
 
-// Command returns the command that repeats the round, with the same random choices but not the same timing.
+// Command returns the command line that reruns the round. A rerun makes the same random choices,
+// but its timing differs.
 func (s Setup) Command() string {
 	s = s.complete()
 	out := fmt.Sprintf("make chaos ROUNDS=1 LEVEL=%s FAULTS=%s NODES=%d STORE=%s SECONDS=%.0f SEED=%d",
@@ -53,10 +56,11 @@ func (s Setup) Command() string {
 	return out
 }
 
-// Options returns the options of a cluster for the round. The nodes take snapshots all the time, and keep few log
-// entries behind them. With lasting slowness, they have the default timeouts, for which dengine promises writes.
+// Options returns the cluster options for the round. The nodes snapshot frequently and keep few
+// trailing log entries. Rounds with a sustained fault use the default timeouts, since those are the
+// settings under which a slow cluster is guaranteed to accept writes.
 func (s Setup) Options() harness.Options {
-	s = s.complete() // so that Command describes this cluster
+	s = s.complete() // use the same defaults as Command
 	o := nemesis.Options(s.Faults, s.Nodes)
 	o.Bank = true
 	o.NodeArgs = []string{"--log-store", s.Store, "--snapshot-threshold", "200", "--snapshot-interval", "500ms", "--trailing-logs", "100"}
@@ -66,49 +70,57 @@ func (s Setup) Options() harness.Options {
 	return o
 }
 
-// round is a running round.
+// round holds the state of a running round.
 type round struct {
 	Setup
 	c         *harness.Cluster
-	faulty    *nemesis.Cluster // c with its current faults
+	faulty    *nemesis.Cluster // wraps cluster and tracks its active faults
 	load      *workload.Load
 	leaks     *leakWatch
-	term      uint64 // term at the start
-	snapshots int    // installed before the round
+	term      uint64
+	snapshots int // snapshots installed before the round started
 	done      bool
 }
 
-// Run runs a round and checks its history. It fails t only if the round cannot be completed, for example because the
-// cluster does not recover. The caller handles the verdict. In both cases, a failed round leaves its evidence.
+// Run runs a round and checks its history. It fails t only if the round cannot be completed, for
+// example because the cluster does not recover. Acting on the verdict is up to the caller. Evidence
+// is saved for both kinds of failure.
 func Run(t harness.T, c *harness.Cluster, s Setup) Row {
 	t.Helper()
 	if err := s.Load.Validate(); err != nil {
 		t.Fatal(err)
 	}
+
 	r := &round{Setup: s, c: c, faulty: nemesis.New(c), term: newestTerm(c)}
 	r.snapshots = r.faulty.Snapshots()
 	r.load = workload.New(s.Load, s.Reads, fmt.Sprintf("%s-%x-", nemesis.Names(s.Faults), s.Seed))
 	t.Cleanup(func() { r.end(t) })
 	r.leaks = watchLeaks(c, sampleEvery)
 	t.Cleanup(r.leaks.stop)
+
 	r.load.Start(s.Seed, targets(c, s.Load))
 	r.load.Await(t, s.Load.Registers)
+
+	// Measure baseline throughput over a fixed period.
 	before, since := len(r.load.History()), time.Now()
-	time.Sleep(max(500*time.Millisecond, s.Lasts/12)) // a measurement of fixed length
+	time.Sleep(max(500*time.Millisecond, s.Lasts/12))
 	healthy := float64(len(r.load.History())-before) / time.Since(since).Seconds()
+
 	r.faulty.Attack(s.Faults, s.Lasts, s.Seed, r.load.Now)
 	t.Logf("%s, %s: %d faults, %d operations", s.Reads, nemesis.Names(s.Faults), len(r.faulty.Events()), len(r.load.History()))
+
 	r.load.Stop()
 	r.leaks.stop()
 	r.load.ReadAll(t)
+
 	row := r.row(healthy)
 	r.judge(t, &row)
 	r.done = true
 	return row
 }
 
-// targets returns the balancer and all nodes. Clients of nodes do not use the relays, so that they also reach a node
-// that is cut off from the others.
+// targets returns the balancer followed by the nodes. Clients bypass the relays when connecting to
+// a node, so they can reach it even when it is partitioned from its peers.
 func targets(c *harness.Cluster, p workload.Profile) []workload.Target {
 	out := []workload.Target{{Name: "lb", Addr: c.Front, Clients: p.Balancer}}
 	for _, n := range c.Nodes {
@@ -117,7 +129,7 @@ func targets(c *harness.Cluster, p workload.Profile) []workload.Target {
 	return out
 }
 
-// newestTerm returns the newest term that a node knows.
+// highestTerm returns the highest term reported by any node.
 func newestTerm(c *harness.Cluster) (newest uint64) {
 	for _, p := range c.Nodes {
 		if report, err := c.Role(p); err == nil {
@@ -127,10 +139,11 @@ func newestTerm(c *harness.Cluster) (newest uint64) {
 	return newest
 }
 
-// judge sets the verdict, and saves the evidence of a failed round.
+// setVerdict sets row.Verdict and saves evidence if the round failed.
 func (r *round) judge(t harness.T, row *Row) {
 	levels, grew := r.leaks.judge()
 	row.Levels = levels
+
 	f, unexplained := r.load.Check(), r.faulty.Finding()
 	switch {
 	case f != nil:
@@ -139,16 +152,18 @@ func (r *round) judge(t harness.T, row *Row) {
 		row.Verdict = unexplained
 	case grew != "":
 		row.Verdict = grew
-	case len(r.Faults) == 1 && r.Faults[0].Snapshots && row.Snapshots == 0: // a second fault may prevent them
+	case len(r.Faults) == 1 && r.Faults[0].Snapshots && row.Snapshots == 0:
+		// Only require a snapshot if the fault ran alone, since a second fault could prevent it.
 		row.Verdict = "no follower installed a snapshot, so that was not tested"
 	default:
 		row.Verdict = Passed
 		return
 	}
+
 	row.Evidence = r.save(t, row.Verdict, f)
 }
 
-// end saves the evidence of a round that was not completed.
+// cleanup stops the load and saves evidence if the round was aborted.
 func (r *round) end(t harness.T) {
 	r.load.Stop()
 	if !r.done && t.Failed() {
@@ -156,24 +171,26 @@ func (r *round) end(t harness.T) {
 	}
 }
 
-// evidence is the file that a failed round leaves beside its history, picture and logs.
+// evidence is the format of round.json, which a failed round saves alongside its history,
+// visualisation and logs.
 type evidence struct {
 	Verdict string          `json:"verdict"`
-	Command string          `json:"command"` // command that repeats the round
+	Command string          `json:"command"` // reruns the round
 	Faults  []nemesis.Event `json:"faults"`
 }
 
-// pictureTime is the time limit for the search for a picture.
+// visualizeTimeout limits porcupine's search when visualising a failed history.
 const pictureTime = 20 * time.Second
 
-// save writes the evidence of a failed round into a new directory, and returns its name.
+// saveEvidence writes the round's history, faults and logs to a new directory and returns its path.
 func (r *round) save(t harness.T, verdict string, f *checker.Finding) string {
 	t.Helper()
 	dir, err := r.directory()
 	if err != nil {
-		t.Errorf("save the evidence: %v", err)
+		t.Errorf("saving evidence: %v", err)
 		return ""
 	}
+
 	file := func(name string) string { return filepath.Join(dir, name) }
 	errs := []error{
 		stats.Save(file("round.json"), evidence{verdict, r.Command(), r.faulty.Events()}),
@@ -185,16 +202,16 @@ func (r *round) save(t harness.T, verdict string, f *checker.Finding) string {
 	for _, p := range r.c.All() {
 		errs = append(errs, os.WriteFile(file(p.Name+".log"), []byte(p.Log()), 0o600))
 	}
+
 	for _, err := range errs {
 		if err != nil {
-			t.Errorf("save the evidence: %v", err)
+			t.Errorf("saving evidence: %v", err)
 		}
 	}
 	t.Logf("%s\n  evidence: %s\n  repeat:   %s", verdict, dir, r.Command())
 	return dir
 }
 
-// directory creates the directory for the evidence.
 func (s Setup) directory() (string, error) {
 	if s.Evidence != "" {
 		if err := os.MkdirAll(s.Evidence, 0o755); err != nil {

@@ -21,35 +21,37 @@ func TestMain(m *testing.M) {
 	os.Exit(harness.Test(m))
 }
 
-// shortLoad returns the load of the rounds in tests, a third of that of "make chaos". TestBrokenNodesAreCaught shows
-// that this load reveals defects.
+// lightLoad returns the load profile for tests, which runs at a third of the rate of "make chaos".
+// TestBrokenNodesAreCaught confirms that this is enough to expose bugs.
 func shortLoad() workload.Profile {
 	p := workload.DefaultProfile()
 	p.PerSecond /= 3
 	if harness.Race {
-		p.PerSecond = 200 // the programs are about ten times slower
+		p.PerSecond = 200 // race builds are about ten times slower
 	}
 	return p
 }
 
-// run runs a short round and checks that there were enough operations and a fault.
+// runShortRound runs a round under light load and checks that it performed enough operations and
+// injected a fault.
 func run(t *testing.T, c *harness.Cluster, s Setup) Row {
 	t.Helper()
 	s.Load = shortLoad()
 	row := Run(t, c, s)
 	t.Logf("%+v", row)
-	// The limits are low, because a busy machine does less.
+
+	// Keep the minimum low to allow for busy machines.
 	if least := int(float64(s.Load.PerSecond) / 10 * min(1, s.Lasts.Seconds()/6)); row.Operations < least || row.Reads == 0 || row.Reads == row.Operations || row.Faults == 0 {
 		t.Errorf("too few operations, want at least %d, or no fault: %+v", least, row)
 	}
 	return row
 }
 
-// With this seed, the first cut of each kind makes the leader lose its leadership. A fault without an effect would
-// prove nothing.
+// seed is chosen so that the first partition of each kind deposes the leader. A fault that had no
+// effect would prove nothing.
 const seed = 42
 
-// named returns the faults with these names.
+// faultsNamed looks up faults by name.
 func named(t *testing.T, names ...string) []nemesis.Fault {
 	t.Helper()
 	var out []nemesis.Fault
@@ -63,12 +65,14 @@ func named(t *testing.T, names ...string) []nemesis.Fault {
 	return out
 }
 
-// Bounded reads are not older than their bound, while nodes are stopped and cut off. Two faults of a round overlap, and
-// each occurs as often as it would alone. TestEveryNemesis covers linearizable reads.
+// Reads must stay within max_staleness while nodes are paused and partitioned. When a round has two
+// faults, they overlap and each fires as often as it would alone. Linearizable reads are covered by
+// TestClusterSurvivesEachFault.
 func TestStalenessIsBounded(t *testing.T) {
 	t.Parallel()
 	s := Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}, Lasts: 3 * time.Second, Seed: seed}
 	c := harness.Start(t, s.Options())
+
 	for _, faults := range [][]string{{"pause"}, {"two-way", "one-way"}} {
 		s.Faults = named(t, faults...)
 		if row := run(t, c, s); row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
@@ -77,13 +81,16 @@ func TestStalenessIsBounded(t *testing.T) {
 	}
 }
 
-// Eventual reads without a bound may be stale. The checker must find that, and the round must leave its evidence.
+// Eventual reads without max_staleness can be stale, which gives the checker a real violation to
+// find.
 func TestViolationLeavesItsEvidence(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s := Setup{Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"), Lasts: 3 * time.Second, Seed: seed, Evidence: dir}
 	c, row := harness.Start(t, s.Options()), Row{Verdict: Passed}
-	for range 5 { // a busy machine may read too seldom to find a stale node
+
+	// On a busy machine, a single round may not read often enough to hit a stale node.
+	for range 5 {
 		if row.Verdict == Passed {
 			row = run(t, c, s)
 		}
@@ -91,16 +98,19 @@ func TestViolationLeavesItsEvidence(t *testing.T) {
 	if row.Verdict == Passed || filepath.Dir(row.Evidence) != dir {
 		t.Fatalf("round with a violation: got %+v, want a failure with evidence in %s", row, dir)
 	}
+
 	var e evidence
 	readJSON(t, filepath.Join(row.Evidence, "round.json"), &e)
 	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=3 SEED=42"; e.Command != want || len(e.Faults) != row.Faults {
 		t.Errorf("%+v, want %s", e, want)
 	}
+
 	var h history.History
 	readJSON(t, filepath.Join(row.Evidence, "history.json"), &h)
 	if f := checker.Registers(h.Of("registers"), 0); len(h) != row.Operations || f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
 		t.Errorf("the saved history gives %+v, not %s", f, row.Verdict)
 	}
+
 	for _, name := range []string{"picture.html", "n1.log", "n2.log", "n3.log", "lb.log"} {
 		if info, err := os.Stat(filepath.Join(row.Evidence, name)); err != nil || info.Size() == 0 {
 			t.Errorf("%s is missing or empty: %v", name, err)
@@ -108,24 +118,26 @@ func TestViolationLeavesItsEvidence(t *testing.T) {
 	}
 }
 
-// A round that cannot be completed leaves its evidence too. This test cannot run in parallel, because it changes
-// TMPDIR.
+// This test cannot run in parallel because it sets TMPDIR.
 func TestUnfinishedRoundLeavesItsEvidence(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	dir := t.TempDir()
 	broken := nemesis.Fault{Name: "broken", Strike: func(c *nemesis.Cluster, _ *nemesis.Random) (string, func()) {
-		c.T.Fatal("this fault cannot be caused")
+		c.T.Fatal("deliberate failure to inject a fault")
 		return "", nil
 	}}
+
 	var out bytes.Buffer
 	code := harness.Main(&out, func(t *harness.Program) {
 		s := Setup{Reads: linearizable, Faults: []nemesis.Fault{broken}, Lasts: time.Second, Load: shortLoad(), Evidence: dir}
 		Run(t, harness.Start(t, s.Options()), s)
 	})
+
 	left, err := filepath.Glob(filepath.Join(dir, "*"))
 	if code != 1 || err != nil || len(left) != 1 {
 		t.Fatalf("unfinished round: got exit %d, left %v (%v), want exit 1 and one directory:\n%s", code, left, err, out.String())
 	}
+
 	var e evidence
 	readJSON(t, filepath.Join(left[0], "round.json"), &e)
 	var h history.History
@@ -146,11 +158,12 @@ func readJSON(t *testing.T, file string, v any) {
 	}
 }
 
-// linearizable is the consistency of most rounds.
+// linearizable is the read consistency used by most tests.
 var linearizable = workload.Consistency{Level: "linearizable"}
 
-// TestEveryNemesis is the short version of "make chaos". It causes each fault once on three nodes, two at the same time,
-// and half of them with each log store. Of the faults that change the members, it causes two.
+// This is a short version of "make chaos". It injects each fault once into a three-node cluster,
+// two at a time, splitting them between the two log stores. Only two of the membership faults are
+// included.
 func TestEveryNemesis(t *testing.T) {
 	t.Parallel()
 	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool {
@@ -160,11 +173,13 @@ func TestEveryNemesis(t *testing.T) {
 	})
 	pairs := slices.Collect(slices.Chunk(faults, 2))
 	half := (len(pairs) + 1) / 2
+
 	for store, pairs := range map[string][][]nemesis.Fault{"wal": pairs[:half], "bolt": pairs[half:]} {
 		t.Run(store, func(t *testing.T) {
 			t.Parallel()
 			s := Setup{Reads: linearizable, Faults: slices.Concat(pairs...), Store: store, Lasts: time.Second, Seed: seed}
 			c := harness.Start(t, s.Options())
+
 			elections := uint64(0)
 			for _, pair := range pairs {
 				s.Faults = pair
@@ -174,14 +189,14 @@ func TestEveryNemesis(t *testing.T) {
 				}
 				elections += row.Elections
 			}
+
 			if elections == 0 {
-				t.Error("no fault had an effect")
+				t.Error("the faults caused no elections, want at least one")
 			}
 		})
 	}
 }
 
-// A round reports a node that has ended without the nemesis.
 func TestUnexplainedEndIsReported(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())

@@ -16,26 +16,27 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// clients write short values, each under a new key, and long values under one key. The writers of
-// package load cannot replace them: these overwrite a few short counters, so the state would not
-// grow, and no append would span several pages of the disk.
+// clients writes small values to unique keys, and large values to a single key. The regular load
+// generator is not suitable here because it only overwrites a few small counters. The state would
+// never grow, and no append would span multiple disk pages.
 type clients struct {
 	at      map[node]*noretry.Client
-	stop    context.CancelFunc // nil while no client writes
+	stop    context.CancelFunc // nil when no writers are running
 	running sync.WaitGroup
-	longKey string // "" if there is no long value
+	longKey string // empty if there is no large value
 
 	mu       sync.Mutex
-	last     int                     // number of the last write that was sent
-	outcomes map[int]noretry.Outcome // of the short writes, by number, unless unknown
+	last     int                     // number of the most recent write
+	outcomes map[int]noretry.Outcome // known outcomes of small writes, by number
 	acks     int
-	lastLong int // number of the last long write that was acknowledged
+	lastLong int // number of the last acknowledged large write
 }
 
 func shortKey(n int) string   { return fmt.Sprint("short/", n) }
 func shortValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(n%211))) }
 
-// longValue returns n and nearly 1 MiB of small 64-bit integers, which raft-wal can take for frames.
+// largeValue returns n followed by almost 1 MiB of small 64-bit integers, which raft-wal could
+// mistake for frames.
 func longValue(n int) string {
 	dice := rand.New(rand.NewPCG(uint64(n), 0))
 	b := fmt.Appendf(make([]byte, 0, 1<<20), "%d %*s", n, n%8, "")
@@ -45,10 +46,10 @@ func longValue(n int) string {
 	return string(b)
 }
 
-// writeTimeout is how long a client waits for a response. The outcome is unknown after that.
+// writeTimeout is how long a client waits for a response before treating the outcome as unknown.
 const writeTimeout = 20 * time.Second
 
-// connect gives each node a client, until the test ends.
+// connect creates a client for each node. The clients are closed when the test ends.
 func (c *cluster) connect() {
 	c.clients.outcomes = map[int]noretry.Outcome{}
 	c.clients.at = map[node]*noretry.Client{}
@@ -60,16 +61,18 @@ func (c *cluster) connect() {
 	c.t.Cleanup(c.stopWriting)
 }
 
-// put sends a write to a node once.
+// put sends a write to p without retrying.
 func (c *clients) put(p node, key, value string) noretry.Outcome {
 	return noretry.OutcomeOf(c.at[p].Do(http.MethodPut, "/kv/"+key, []byte(value)))
 }
 
-// repeat calls write with new numbers, at most once an interval, until ctx ends or write returns false.
+// startWriter starts a goroutine that calls write with a new number at most once per interval,
+// until ctx is cancelled or write returns false.
 func (c *clients) repeat(ctx context.Context, interval time.Duration, write func(n int) bool) {
 	c.running.Go(func() {
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
+
 		for ; ctx.Err() == nil; <-tick.C {
 			c.mu.Lock()
 			c.last++
@@ -82,13 +85,14 @@ func (c *clients) repeat(ctx context.Context, interval time.Duration, write func
 	})
 }
 
-// writeShort sends short writes to every node until stopWriting. It returns after some
-// acknowledgements, with a context that stopWriting ends.
+// startSmallWrites starts sending small writes to every node and waits for a few to be
+// acknowledged. The writes continue until stopWriting cancels the returned context.
 func (c *cluster) writeShort() context.Context {
 	c.t.Helper()
 	w := &c.clients
 	ctx, stop := context.WithCancel(context.Background())
 	w.stop = stop
+
 	for _, p := range c.Nodes {
 		w.repeat(ctx, 5*time.Millisecond, func(n int) bool {
 			result := w.put(p, shortKey(n), shortValue(n))
@@ -103,12 +107,14 @@ func (c *cluster) writeShort() context.Context {
 			return true
 		})
 	}
+
 	goal := w.ackCount() + 1 + c.dice.IntN(10)
 	c.await("writes to be acknowledged", func() bool { return w.ackCount() >= goal })
 	return ctx
 }
 
-// writeLong is writeShort, and also sends long writes to the leader until one of them fails.
+// startLargeWrites is like startSmallWrites but also sends large writes to the leader until one
+// fails.
 func (c *cluster) writeLong() {
 	c.t.Helper()
 	ctx := c.writeShort()
@@ -116,9 +122,10 @@ func (c *cluster) writeLong() {
 	w := &c.clients
 	key := fmt.Sprint("long/", c.dice.Uint64())
 	w.longKey = key
+
 	w.repeat(ctx, 20*time.Millisecond, func(n int) bool {
 		if w.put(leader, key, longValue(n)) != noretry.Acked {
-			return false // the write may still overwrite a later one
+			return false // this write could still be applied and overwrite a later one
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -141,15 +148,16 @@ func (c *cluster) stopWriting() {
 	}
 }
 
-// check starts nodes, and compares the data of each with what the clients were told. The clients
-// write until there is a leader.
+// startAndCheck starts nodes and checks each one's data against the outcomes that the clients saw.
+// The clients keep writing until a leader is elected.
 func (c *cluster) check(nodes ...node) {
 	c.t.Helper()
 	c.start(nodes...)
 	c.roles()
 	c.stopWriting()
+
 	for _, p := range nodes {
-		c.checkLong(p) // its read is linearizable, so the node has applied all writes afterwards
+		c.checkLong(p) // a linearizable read, so it also ensures that p has applied all writes
 		items := c.Items(p, "short/")
 		for n, told := range c.clients.outcomes {
 			item, found := items[shortKey(n)]
@@ -158,24 +166,25 @@ func (c *cluster) check(nodes ...node) {
 				c.t.Fatalf("write %d was acknowledged, and %s has %+v", n, p.Name, item)
 			}
 			if told == noretry.NotApplied && found {
-				c.t.Fatalf("write %d was not applied, and %s has it", n, p.Name)
+				c.t.Fatalf("write %d was reported as not applied, but is present on %s", n, p.Name)
 			}
 		}
 	}
 }
 
-// checkLong verifies that a node has the last long value that was acknowledged, or a later one.
+// checkLargeValue checks that p has the last acknowledged large value or a later one.
 func (c *cluster) checkLong(p node) {
 	c.t.Helper()
 	url := "http://" + p.HTTP + "/kv/" + cmp.Or(c.clients.longKey, "none") + "?raw"
 	var a harness.Answer
 	c.await(p.Name+" to serve a read", func() bool {
-		a, _ = c.Try(http.MethodGet, url, "") // without a response, the status is 0
+		a, _ = c.Try(http.MethodGet, url, "") // on error, the status is 0
 		return a.Status == http.StatusOK || a.Status == http.StatusNotFound
 	})
 	if c.clients.lastLong == 0 {
 		return
 	}
+
 	number, _, _ := strings.Cut(a.Body, " ")
 	n, _ := strconv.Atoi(number) // 0 if the key is missing
 	if n < c.clients.lastLong || a.Body != longValue(n) {
@@ -183,13 +192,14 @@ func (c *cluster) checkLong(p node) {
 	}
 }
 
-// dropLong deletes the long value, so that the state stays small.
+// deleteLargeValue deletes the large value, if any, to keep the state small.
 func (c *cluster) dropLong() {
 	c.t.Helper()
 	if c.clients.longKey == "" {
 		return
 	}
-	c.await("the long value to be deleted", func() bool {
+
+	c.await("the large value to be deleted", func() bool {
 		leader, _ := c.roles()
 		a, _ := c.Try(http.MethodDelete, "http://"+leader.HTTP+"/kv/"+c.clients.longKey, "")
 		return a.Status == http.StatusOK || a.Status == http.StatusNotFound

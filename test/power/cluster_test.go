@@ -21,24 +21,27 @@ import (
 
 type node = *harness.Process
 
-// cluster is three nodes, each on a disk of its own, and what their clients were told.
+// A cluster is a three-node test cluster with a separate disk for each node.
 type cluster struct {
 	*harness.Cluster
 	t     *testing.T
 	dice  *rand.Rand
 	tally *tally
-	// isWorstCase makes each cut lose all that was not synced, at as many nodes as the scene allows.
-	// The first cut then finds a missing fsync.
+
+	// worstCase makes every cut lose all unsynced data, on as many nodes as the scenario allows. A
+	// missing fsync is then caught by the first cut.
 	isWorstCase bool
 
-	started map[node]bool // the nodes that must be running
+	started map[node]bool // nodes that are expected to be running
 	clients clients
-	// settledTerm is a term after which all three nodes were voters with their present directories.
-	// It is the maximum while the members change.
+
+	// In every term after settledTerm, all three nodes have been voters with their current data
+	// directories. It is math.MaxUint64 while the membership is changing.
 	settledTerm uint64
 }
 
-// newCluster prepares a cluster, and starts no node. The nodes take snapshots all the time.
+// newCluster prepares a cluster without starting any nodes. The nodes are configured to snapshot
+// frequently.
 func newCluster(t *testing.T, store string, seed uint64, tally *tally) *cluster {
 	c := &cluster{t: t, dice: rand.New(rand.NewPCG(seed, 0)), tally: tally, started: map[node]bool{}, settledTerm: math.MaxUint64}
 	c.Cluster = harness.Prepare(t, harness.Options{
@@ -54,14 +57,14 @@ func newCluster(t *testing.T, store string, seed uint64, tally *tally) *cluster 
 
 func diskOf(p node) *powerdisk.Disk { return p.Disk.(*powerdisk.Disk) }
 
-// shuffled returns all nodes but those in except, in random order.
+// shuffled returns the nodes in random order, omitting those in except.
 func (c *cluster) shuffled(except ...node) []node {
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(p node) bool { return slices.Contains(except, p) })
 	c.dice.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	return nodes
 }
 
-// victims returns one, two or all nodes.
+// victims picks one, two or all three nodes to lose power.
 func (c *cluster) victims() []node {
 	if c.isWorstCase {
 		return c.shuffled()
@@ -69,7 +72,7 @@ func (c *cluster) victims() []node {
 	return c.shuffled()[:min(3, 1+c.dice.IntN(4))]
 }
 
-// start starts those of the nodes that do not run.
+// start starts any of the given nodes that are not already running.
 func (c *cluster) start(nodes ...node) {
 	for _, p := range nodes {
 		if !c.started[p] {
@@ -79,16 +82,17 @@ func (c *cluster) start(nodes ...node) {
 	}
 }
 
-// wantRunning fails the test if a node has ended by itself.
+// wantRunning fails the test if p has exited.
 func (c *cluster) wantRunning(p node) {
 	c.t.Helper()
 	if !p.Running() {
 		lines := strings.Split(strings.TrimSpace(p.RunLog()), "\n")
-		c.t.Fatalf("%s has ended by itself: %s", p.Name, lines[len(lines)-1])
+		c.t.Fatalf("%s exited unexpectedly: %s", p.Name, lines[len(lines)-1])
 	}
 }
 
-// await waits until done returns true. It fails at once if a node has ended by itself.
+// waitFor polls until done returns true. It fails the test immediately if a node exits
+// unexpectedly.
 func (c *cluster) await(what string, done func() bool) {
 	c.t.Helper()
 	isDone := harness.Within(harness.Patience, func() bool {
@@ -98,17 +102,17 @@ func (c *cluster) await(what string, done func() bool) {
 		return done()
 	})
 	if !isDone {
-		c.t.Fatalf("waited %v for %s", harness.Patience, what)
+		c.t.Fatalf("timed out after %v waiting for %s", harness.Patience, what)
 	}
 }
 
-// report returns what a node reports, or the zero value if it does not respond.
+// report returns p's health report, or the zero value if p does not respond.
 func (c *cluster) report(p node) healthcheck.Report {
 	r, _ := c.RoleWithin(p, time.Second)
 	return r
 }
 
-// roles returns the leader, and the other nodes in random order.
+// roles waits for a leader and returns it along with the other nodes in random order.
 func (c *cluster) roles() (leader node, others []node) {
 	c.t.Helper()
 	c.await("a leader", func() bool {
@@ -122,37 +126,43 @@ func (c *cluster) roles() (leader node, others []node) {
 	return leader, c.shuffled(leader)
 }
 
-// trapTime limits the wait for a disk to freeze. A cut at another moment is a valid test too.
+// freezeTimeout limits the wait for a disk to freeze. Timing out is harmless, since a cut at any
+// other moment is also a valid test.
 const trapTime = 3 * time.Second
 
-// freezeAt calls act, and returns once the disk of one of the nodes has frozen, or its program has
-// ended. A disk freezes at one of span changes, counted from the first that matches pattern.
+// freezeAt calls action and waits until one of the nodes exits or its disk freezes. Each disk
+// freezes at a random point within span operations of the first one that matches pattern.
 func (c *cluster) freezeAt(pattern string, span int, nodes []node, act func()) {
 	for _, p := range nodes {
 		diskOf(p).FreezeAt(pattern, c.dice.IntN(span))
 	}
 	act()
+
 	isFrozen := func(p node) bool { return diskOf(p).IsFrozen() }
 	isOver := func(p node) bool { return isFrozen(p) || !p.Running() }
 	harness.Within(trapTime, func() bool { return slices.ContainsFunc(nodes, isOver) })
 	if slices.ContainsFunc(nodes, isFrozen) {
-		c.tally.add("stops at a chosen operation", 1)
+		c.tally.add("freezes at a chosen operation", 1)
 	}
 }
 
-// halt stops the disks of the nodes, and then kills the nodes. It returns their last reports.
+// halt freezes the nodes' disks and then kills the nodes. It returns their final health reports.
 func (c *cluster) halt(nodes []node) map[node]healthcheck.Report {
 	c.t.Helper()
 	for _, p := range nodes {
-		if c.started[p] && !diskOf(p).IsFrozen() { // a signal makes a write to a frozen disk fail
+		// A node with a frozen disk may have exited, because any signal makes its blocked write
+		// fail.
+		if c.started[p] && !diskOf(p).IsFrozen() {
 			c.wantRunning(p)
 		}
 		diskOf(p).Freeze()
 	}
+
 	reports := make(map[node]healthcheck.Report)
 	for _, p := range nodes {
-		reports[p], _ = c.RoleWithin(p, 100*time.Millisecond) // a node that is starting does not respond
+		reports[p], _ = c.RoleWithin(p, 100*time.Millisecond) // fails if the node is still starting
 	}
+
 	for _, p := range nodes {
 		p.Signal(syscall.SIGKILL)
 	}
@@ -163,7 +173,8 @@ func (c *cluster) halt(nodes []node) map[node]healthcheck.Report {
 	return reports
 }
 
-// kill kills nodes. What they have not synced stays in the page cache, and a later cut can lose it.
+// kill kills nodes without cutting the power. Unsynced data stays in the page cache and can still
+// be lost by a later cut.
 func (c *cluster) kill(nodes ...node) {
 	c.t.Helper()
 	c.halt(nodes)
@@ -172,7 +183,7 @@ func (c *cluster) kill(nodes ...node) {
 	}
 }
 
-// cut cuts the power of nodes, and checks that their disks have their terms and votes.
+// cut cuts power to nodes and checks that their terms and votes survived.
 func (c *cluster) cut(nodes ...node) {
 	c.t.Helper()
 	reports := c.halt(nodes)
@@ -183,11 +194,13 @@ func (c *cluster) cut(nodes ...node) {
 		}
 		diskOf(p).Cut(loss)
 	}
+
 	c.tally.add(cuts, 1)
 	c.tally.add(fmt.Sprintf("cuts of %d of 3 nodes", len(nodes)), 1)
+
 	for p, r := range reports {
 		if term, _ := votesOf(p); term < r.Term {
-			c.t.Fatalf("%s has reported term %d, and its disk has term %d", p.Name, r.Term, term)
+			c.t.Fatalf("%s reported term %d before the power cut, but only term %d is on disk", p.Name, r.Term, term)
 		}
 		if r.Role == healthcheck.RoleLeader && r.Term > c.settledTerm {
 			c.checkElection(r.Term)
@@ -195,7 +208,8 @@ func (c *cluster) cut(nodes ...node) {
 	}
 }
 
-// checkElection verifies that a majority remembers a vote in a term that had a leader, or a later one.
+// checkElection checks that a majority has a vote on disk for term or later, as it must if term had
+// a leader.
 func (c *cluster) checkElection(term uint64) {
 	c.t.Helper()
 	voters := 0
@@ -205,23 +219,24 @@ func (c *cluster) checkElection(term uint64) {
 		}
 	}
 	if voters < 2 {
-		c.t.Fatalf("term %d had a leader, but only %d nodes remember their vote", term, voters)
+		c.t.Fatalf("term %d had a leader, but only %d nodes have their vote on disk, want at least 2", term, voters)
 	}
 }
 
-// votesOf returns the term and the term of the last vote in a node's directory, or zeros.
+// readVotes returns the current term and last vote term stored in p's directory, or zeros if they
+// cannot be read.
 func votesOf(p node) (term, voted uint64) {
 	var votes struct{ Term, Vote []byte }
-	b, _ := os.ReadFile(filepath.Join(p.Dir, "votes")) // the first start may not have created it yet
-	_, text, _ := strings.Cut(string(b), " ")          // after the checksum
+	b, _ := os.ReadFile(filepath.Join(p.Dir, "votes")) // may not exist yet during the first start
+	_, text, _ := strings.Cut(string(b), " ")          // skip the checksum
 	if json.Unmarshal([]byte(text), &votes) != nil {
 		return 0, 0
 	}
 	return binary.BigEndian.Uint64(votes.Term), binary.BigEndian.Uint64(votes.Vote)
 }
 
-// cutAndCheck cuts the power of nodes, and checks the cluster. If these are a majority, the first two
-// must have all data without the third node.
+// cutAndCheck cuts power to nodes and then checks the cluster's data. If a majority lost power, the
+// first two nodes must have all the data without help from the third.
 func (c *cluster) cutAndCheck(nodes ...node) {
 	c.t.Helper()
 	c.cut(nodes...)
@@ -232,7 +247,7 @@ func (c *cluster) cutAndCheck(nodes ...node) {
 	c.check(c.Nodes...)
 }
 
-// empty kills nodes, and removes their data directories for good.
+// wipe kills nodes and durably deletes their data directories.
 func (c *cluster) empty(nodes ...node) {
 	c.settledTerm = math.MaxUint64
 	c.kill(nodes...)
@@ -242,16 +257,18 @@ func (c *cluster) empty(nodes ...node) {
 	}
 }
 
-// checkAndSettle checks all nodes, and waits until each knows that all are voters.
+// checkAndSettle starts and checks all nodes, then waits until they all see each other as voters.
 func (c *cluster) checkAndSettle() {
 	c.t.Helper()
 	c.check(c.Nodes...)
+
 	var term uint64
 	c.await("three voters", func() bool {
 		var reports []healthcheck.Report
 		for _, p := range c.Nodes {
 			reports = append(reports, c.report(p))
 		}
+
 		for _, r := range reports {
 			term = max(term, r.Term)
 			isVoter := func(m healthcheck.Member) bool { return m.Member == r.Member && m.Voter }

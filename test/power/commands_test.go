@@ -19,14 +19,15 @@ import (
 	"github.com/dengine/dengine/test/powerdisk"
 )
 
-// A cut at any moment of certs leaves a directory in which the command can be repeated, with the
-// same CA if there was one. Once certs has succeeded, a cut changes nothing.
+// If the power is cut at any point during "dengine-node certs", rerunning the command must succeed
+// and keep any existing CA. Once the command has succeeded, its output must be durable.
 func TestCertsSurviveACut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	program := filepath.Join(harness.FaultyPrograms(t), "dengine-node")
 	dice := rand.New(rand.NewPCG(*firstSeed, 2))
 	disk := powerdisk.New(t)
+
 	for _, tt := range []struct {
 		name  string
 		hasCA bool
@@ -40,13 +41,14 @@ func TestCertsSurviveACut(t *testing.T) {
 			dir := filepath.Join(disk.Path(), fmt.Sprint(tt.name, step), "certs")
 			issue := func() {
 				if out, err := exec.Command(program, "certs", "--out", dir, "n1").CombinedOutput(); err != nil {
-					t.Fatalf("%s, cut at change %d: %v: %s", tt.name, step, err, out)
+					t.Fatalf("%s, cut at operation %d: certs failed: %v: %s", tt.name, step, err, out)
 				}
 			}
 			if tt.hasCA {
 				issue()
 			}
-			oldCA, _ := os.ReadFile(filepath.Join(dir, "ca.crt")) // empty without a CA
+			oldCA, _ := os.ReadFile(filepath.Join(dir, "ca.crt")) // empty if there is no CA yet
+
 			disk.FreezeAt(".", step)
 			p := harness.Foreign(t, t.TempDir(), program, append([]string{"certs", "--out", dir}, tt.args...))
 			harness.Within(harness.Patience, func() bool { return disk.IsFrozen() || !p.Running() })
@@ -55,6 +57,7 @@ func TestCertsSurviveACut(t *testing.T) {
 				wantCutToChangeNothing(t, disk, dir)
 				break
 			}
+
 			disk.Cut(powerdisk.RandomLoss(dice))
 			issue()
 			_, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", "node.crt"), filepath.Join(dir, "n1", "node.key"))
@@ -66,18 +69,20 @@ func TestCertsSurviveACut(t *testing.T) {
 	}
 }
 
+// wantDurable checks that the files in dir survive a power cut that loses all unsynced data.
 func wantCutToChangeNothing(t *testing.T, disk *powerdisk.Disk, dir string) {
 	t.Helper()
 	before := harness.ReadDir(t, dir)
 	disk.Cut(powerdisk.Loss{})
 	after := harness.ReadDir(t, dir)
+
 	isSame := func(a, b harness.DirFile) bool { return bytes.Equal(a.Data, b.Data) }
 	if len(before) == 0 || !maps.EqualFunc(before, after, isSame) {
 		t.Errorf("%s had %d files, and the cut has lost or changed some", dir, len(before))
 	}
 }
 
-// After a cut, dengine-up starts the same nodes again, with their data.
+// After a power cut, dengine-up must restart the same nodes with their data intact.
 func TestLauncherSurvivesACut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
@@ -85,15 +90,17 @@ func TestLauncherSurvivesACut(t *testing.T) {
 	dir := filepath.Join(disk.Path(), "a", "cluster")
 	up := harness.NewLauncher(t, harness.FaultyPrograms(t))
 	url := fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+up.Offset)
+
 	up.Start("--data-dir", dir, "--nodes", "1")
 	up.AwaitReady()
 	if a, err := harness.Ask(http.DefaultClient, http.MethodPut, url, "1"); a.Status != http.StatusOK {
-		t.Fatalf("write: got %+v (%v), want 200", a, err)
+		t.Fatalf("PUT before the power cut = %+v, %v; want status 200", a, err)
 	}
+
 	disk.Freeze()
 	up.Signal(syscall.SIGKILL)
 	up.Wait()
-	for _, port := range []int{8080, 8081} { // the balancer and the node end with dengine-up
+	for _, port := range []int{8080, 8081} { // wait for the balancer and the node to exit along with dengine-up
 		harness.Eventually(t, "a free port", func() error {
 			l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port+up.Offset))
 			if err != nil {
@@ -103,9 +110,11 @@ func TestLauncherSurvivesACut(t *testing.T) {
 		})
 	}
 	disk.Cut(powerdisk.Loss{})
+
 	up.Start("--data-dir", dir)
 	up.AwaitReady()
-	up.AwaitLine("stop the cluster") // the last line, after the list of nodes
+	up.AwaitLine("stop the cluster") // printed last, after the node list
+
 	a, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
 	if a.Status != http.StatusOK || strings.Contains(up.Stdout.String(), " n2 ") {
 		t.Errorf("read: got %+v (%v), want 200 from a cluster of one node", a, err)

@@ -1,6 +1,7 @@
-// Package power tests that a power cut loses nothing, and that every program starts again. The
-// tests run the real programs on disks of package powerdisk, and cut at chosen file operations.
+// Package power tests that a power cut loses no data and that every program can restart afterwards.
+// The tests run the real binaries on disks from package powerdisk and cut the power at specific
+// file operations.
 //
-// "make test-all" plays each scene once. The flag -cuts repeats them with random choices: see
-// docs/internals/chaos.md.
+// "make test-all" runs each scenario once. Use the -cuts flag to repeat them with random
+// variations; see docs/internals/chaos.md.
 package power

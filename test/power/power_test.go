@@ -17,21 +17,21 @@ import (
 )
 
 var (
-	wantCuts  = flag.Int("cuts", 0, "play random scenes until the power was cut this often; 0: play each scene once")
-	firstSeed = flag.Uint64("seed", 1, "seed of the random choices; their timing differs between runs")
+	wantCuts  = flag.Int("cuts", 0, "run random scenarios until this many power cuts; if 0, run each scenario once")
+	firstSeed = flag.Uint64("seed", 1, "random seed; timing still varies between runs")
 )
 
 func TestMain(m *testing.M) {
 	os.Exit(harness.Test(m))
 }
 
-// tally counts what has happened in a test.
+// A tally counts events for the summary logged at the end of a test.
 type tally struct {
 	mu     sync.Mutex
 	counts map[string]int
 }
 
-// cuts is the name under which a tally counts all cuts.
+// cutsCounter is the tally key for the total number of power cuts.
 const cuts = "cuts"
 
 func (t *tally) add(what string, n int) (sum int) {
@@ -49,19 +49,20 @@ func (t *tally) String() string {
 	return strings.Join(lines, "\n")
 }
 
-// life is the story of one cluster: its first start, and then some scenes.
+// A testPlan lists the scenarios to run on one cluster after its first start.
 type life struct {
 	store       string
 	isWorstCase bool
 	scenes      []string
 }
 
-// shortLives have each scene at least once. Those that a missing fsync must fail are worst cases.
+// defaultPlans covers every scenario at least once. Scenarios that are meant to catch a missing
+// fsync run in worst-case mode.
 var shortLives = []life{
 	{"wal", true, []string{"append", "election", "slow leader", "conflict", "failed fsync", "kill", "restore"}},
-	{"wal", false, []string{"long append", "new segment", "installation", "recover"}},
+	{"wal", false, []string{"large append", "new segment", "install snapshot", "recover"}},
 	{"bolt", true, []string{"append", "compaction", "failed fsync"}},
-	{"bolt", false, []string{"snapshot", "start", "new member", "restore at a node"}},
+	{"bolt", false, []string{"snapshot", "start", "new member", "online restore"}},
 }
 
 func (l life) play(t *testing.T, seed uint64, tally *tally) {
@@ -71,27 +72,31 @@ func (l life) play(t *testing.T, seed uint64, tally *tally) {
 		t.Log(time.Now().UTC().Format(time.StampMilli), name)
 		scene(c)
 		c.dropLong()
-		tally.add(fmt.Sprintf("scenes with %s: %s", l.store, name), 1)
+		tally.add(fmt.Sprintf("scenarios with %s: %s", l.store, name), 1)
 	}
+
 	play("first start", firstStart)
 	for _, name := range l.scenes {
 		play(name, scenes[name])
 	}
+
 	tally.add("writes that were acknowledged", c.clients.acks)
 	tally.add("writes that were not sent or not applied", len(c.clients.outcomes)-c.clients.acks)
 }
 
-// After a power cut, every node starts by itself. No acknowledged write and no vote is lost, and no
-// write appears that was reported as not applied.
+// Every node must restart without intervention after a power cut. Acknowledged writes and votes
+// must survive, and writes that were reported as not applied must not appear.
 func TestPowerCuts(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	tally := &tally{counts: map[string]int{}}
 	t.Cleanup(func() { t.Logf("\n%v", tally) })
+
 	if *wantCuts > 0 {
 		playRandomLives(t, tally)
 		return
 	}
+
 	for i, l := range shortLives {
 		t.Run(l.store, func(t *testing.T) {
 			t.Parallel()
@@ -100,11 +105,13 @@ func TestPowerCuts(t *testing.T) {
 	}
 }
 
-// playRandomLives plays all scenes with both log stores in random order, until there were enough cuts.
+// runRandomPlans runs all scenarios in random order against both log stores until the number of
+// cuts set by -cuts is reached.
 func playRandomLives(t *testing.T, tally *tally) {
 	const scenesPerLife = 4
 	dice := rand.New(rand.NewPCG(*firstSeed, 1))
 	names := slices.Sorted(maps.Keys(scenes))
+
 	for {
 		dice.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 		for some := range slices.Chunk(names, scenesPerLife) {

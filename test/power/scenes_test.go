@@ -10,27 +10,27 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A scene begins and ends with a complete cluster, and cuts the power in between.
+// Each scenario starts with a healthy cluster, cuts the power and leaves the cluster healthy again.
 var scenes = map[string]func(*cluster){
-	"append":            underLoad(false, syncOfLog, 4),
-	"long append":       underLoad(true, syncOfLog, 12),
-	"new segment":       underLoad(true, growthOfLog, 10),
-	"snapshot":          underLoad(true, syncOfSnapshot, 16),
-	"compaction":        underLoad(true, `^fsync .*snapshots$`, 20),
-	"slow leader":       slowLeader,
-	"election":          election,
-	"kill":              killThenCut,
-	"start":             cutDuringStart,
-	"conflict":          conflict,
-	"failed fsync":      failedSync,
-	"installation":      installation,
-	"new member":        newMember,
-	"restore":           restore,
-	"restore at a node": restoreAtNode,
-	"recover":           recoverOne,
+	"append":           underLoad(false, syncOfLog, 4),
+	"large append":     underLoad(true, syncOfLog, 12),
+	"new segment":      underLoad(true, growthOfLog, 10),
+	"snapshot":         underLoad(true, syncOfSnapshot, 16),
+	"compaction":       underLoad(true, `^fsync .*snapshots$`, 20),
+	"slow leader":      slowLeader,
+	"election":         election,
+	"kill":             killThenCut,
+	"start":            cutDuringStart,
+	"conflict":         conflict,
+	"failed fsync":     failedSync,
+	"install snapshot": installation,
+	"new member":       newMember,
+	"restore":          restore,
+	"online restore":   restoreAtNode,
+	"recover":          recoverOne,
 }
 
-// Patterns for the operations of a disk; see powerdisk.Disk.FreezeAt.
+// Patterns that match disk operations; see powerdisk.Disk.FreezeAt.
 const (
 	logFile        = `(\.wal|raft\.db)$`
 	syncOfLog      = `^fsync .*` + logFile
@@ -38,7 +38,8 @@ const (
 	syncOfSnapshot = `^fsync .*state\.bin`
 )
 
-// firstStart cuts the power while the nodes create their directories and bootstrap the cluster.
+// firstStart cuts the power while the nodes are creating their directories and bootstrapping the
+// cluster.
 func firstStart(c *cluster) {
 	pattern := "."
 	span := 70
@@ -46,12 +47,14 @@ func firstStart(c *cluster) {
 		pattern = logFile
 		span = 6
 	}
+
 	c.freezeAt(pattern, span, c.Nodes, func() { c.start(c.Nodes...) })
 	c.cut(c.Nodes...)
 	c.checkAndSettle()
 }
 
-// underLoad returns a scene that cuts the power while clients write; see cluster.freezeAt.
+// underLoad returns a scenario that cuts the power while clients are writing. See cluster.freezeAt
+// for pattern and span.
 func underLoad(hasLongValues bool, pattern string, span int) func(*cluster) {
 	return func(c *cluster) {
 		if hasLongValues {
@@ -59,27 +62,29 @@ func underLoad(hasLongValues bool, pattern string, span int) func(*cluster) {
 		} else {
 			c.writeShort()
 		}
+
 		nodes := c.victims()
 		c.freezeAt(pattern, span, nodes, func() {})
 		c.cutAndCheck(nodes...)
 	}
 }
 
-// slowLeader stops the disks of the leader and of a follower some time before the cut. Only the third
-// node stores entries meanwhile, so no new write may be acknowledged.
+// slowLeader freezes the disks of the leader and one follower for a while before the cut. Only the
+// third node can store entries during that time, so no new write may be acknowledged.
 func slowLeader(c *cluster) {
 	c.writeShort()
 	leader, others := c.roles()
 	diskOf(leader).Freeze()
 	diskOf(others[0]).Freeze()
+
 	before := c.clients.ackCount()
-	// Each client may still get the response to an earlier write. More responses are a fault, which
-	// the check reports.
+	// Each client may still receive a response to an earlier write. Anything beyond that is a bug,
+	// which cutAndCheck will catch.
 	harness.Within(300*time.Millisecond, func() bool { return c.clients.ackCount() > before+2*len(c.Nodes) })
 	c.cutAndCheck(leader, others[0], others[1])
 }
 
-// election cuts the power of the leader, and that of the others while they vote or right after.
+// election cuts power to the leader, and then to the other nodes during or just after the election.
 func election(c *cluster) {
 	c.writeShort()
 	leader, others := c.roles()
@@ -92,8 +97,9 @@ func election(c *cluster) {
 	c.cutAndCheck(others...)
 }
 
-// killThenCut kills nodes before an fsync. The next run finds what was not synced, and relies on it.
-// Then the power fails.
+// killThenCut kills the nodes just before an fsync, and cuts the power after they restart. A
+// restarted node sees the unsynced data in the page cache and relies on it, so it must have made it
+// durable.
 func killThenCut(c *cluster) {
 	c.writeLong()
 	patterns := []string{syncOfLog, `^fsync .*wal$|^truncate .*raft\.db`, `^fsync .*snapshots$`}
@@ -101,15 +107,17 @@ func killThenCut(c *cluster) {
 	if !c.isWorstCase {
 		pattern = patterns[c.dice.IntN(len(patterns))]
 	}
+
 	p := c.shuffled()[0]
 	c.freezeAt(pattern, 1, []node{p}, func() {})
 	c.kill(c.Nodes...)
+
 	c.restartAndCut(p)
 	c.check(c.Nodes...)
 	c.cutAndCheck(c.shuffled()...)
 }
 
-// cutDuringStart cuts the power while the nodes start after a cut or a kill.
+// cutDuringStart cuts the power while the nodes are restarting after an earlier cut or kill.
 func cutDuringStart(c *cluster) {
 	c.writeLong()
 	c.freezeAt(syncOfLog, 8, c.Nodes, func() {})
@@ -118,24 +126,29 @@ func cutDuringStart(c *cluster) {
 	} else {
 		c.kill(c.Nodes...)
 	}
+
 	c.freezeAt(".", 40, c.Nodes, func() { c.start(c.Nodes...) })
 	c.cutAndCheck(c.shuffled()...)
 }
 
-// conflict cuts the power while an old leader replaces entries at the end of its log, or right after.
+// conflict cuts the power while a former leader is replacing conflicting entries at the end of its
+// log, or just afterwards.
 func conflict(c *cluster) {
 	leader, others := c.roles()
 	diskOf(others[0]).Freeze()
 	diskOf(others[1]).Freeze()
+
 	var writers sync.WaitGroup
 	goal := c.logOf(leader).Last + 2
 	harness.Within(trapTime, func() bool {
 		writers.Go(func() { c.clients.put(leader, "uncommitted", "1") })
 		return c.logOf(leader).Last > goal
 	})
+
 	c.kill(c.Nodes...)
 	writers.Wait()
-	diskOf(leader).Sync() // log.end names the uncommitted entries
+	diskOf(leader).Sync() // make sure that log.end covers the uncommitted entries
+
 	c.check(others...)
 	if c.isWorstCase {
 		c.check(c.Nodes...)
@@ -145,11 +158,11 @@ func conflict(c *cluster) {
 	c.cutAndCheck(leader)
 }
 
-// logRange has the indexes of the first and the last entry of a log.
+// logRange holds the first and last index of a log.
 type logRange struct{ First, Last uint64 }
 
-// logOf returns the range of a node's log, or zeros if the node does not respond. Last also covers the
-// newest snapshot.
+// fetchLogRange returns the range of p's log, or zeros if p does not respond. Last is at least the
+// index of the newest snapshot.
 func (c *cluster) logOf(p node) logRange {
 	var status struct {
 		Log      logRange
@@ -159,30 +172,34 @@ func (c *cluster) logOf(p node) logRange {
 	return logRange{status.Log.First, max(status.Log.Last, status.Snapshot.Index)}
 }
 
-// failedSync lets an fsync of a log fail. The node exits, and starts again with the lost write in its
-// page cache.
+// failedSync makes an fsync of a follower's log fail. The node exits, then restarts with the lost
+// write still in the page cache.
 func failedSync(c *cluster) {
 	_, others := c.roles()
 	p := others[0]
-	segments, _ := filepath.Glob(filepath.Join(p.Dir, "wal", "*.wal")) // the pattern is valid
+	segments, _ := filepath.Glob(filepath.Join(p.Dir, "wal", "*.wal")) // only fails on a malformed pattern
 	for _, path := range segments {
-		_, _ = os.ReadFile(path) // FUSE caches a short write only if its page is in the cache already
+		_, _ = os.ReadFile(path) // FUSE only caches a small write if the page is already cached
 	}
-	skip := 1 // the second fsync of an append to raft.db is that of the meta page
+
+	skip := 1 // in a raft.db append, the second fsync is for the meta page
 	if !c.isWorstCase {
 		skip = c.dice.IntN(2)
 	}
 	diskOf(p).FailSync(logFile, skip)
+
 	delete(c.started, p)
 	c.writeShort()
 	p.Wait()
+
 	c.kill(c.Nodes...)
 	c.restartAndCut(p)
 	c.check(c.Nodes...)
 }
 
-// restartAndCut starts a node while no other one runs, and cuts its power. All entries that the node
-// has found at its start must survive, because it would acknowledge them without storing them again.
+// restartAndCut starts p while the other nodes are down, then cuts its power. Every entry that p
+// found at startup must survive, because p would acknowledge those entries without writing them
+// again.
 func (c *cluster) restartAndCut(p node) {
 	c.t.Helper()
 	lastAfterStart := func() (last uint64) {
@@ -193,24 +210,27 @@ func (c *cluster) restartAndCut(p node) {
 		})
 		return last
 	}
+
 	before := lastAfterStart()
 	c.cut(p)
 	if after := lastAfterStart(); after < before {
-		c.t.Fatalf("%s has started with the entries up to %d, but its disk has only those up to %d", p.Name, before, after)
+		c.t.Fatalf("%s started with entries up to %d, but only those up to %d survived the power cut", p.Name, before, after)
 	}
 }
 
-// installation cuts the power while a follower receives a snapshot.
+// installSnapshot cuts the power while a follower is receiving a snapshot.
 func installation(c *cluster) {
 	leader, others := c.roles()
 	behind := others[0]
 	needed := c.logOf(leader).Last + 5
 	c.cut(behind)
 	c.writeShort()
-	// A snapshot takes 100 appends, so on a slow machine each append needs a time limit of its own.
+
+	// It takes 100 appends to trigger a snapshot. Apply the timeout to each append separately to
+	// allow for slow machines.
 	for log := c.logOf(leader); log.First <= needed; {
 		if log.Last > needed+10_000 {
-			c.t.Fatalf("the log of %s has the entries %d to %d, and is not compacted", leader.Name, log.First, log.Last)
+			c.t.Fatalf("%s has not compacted its log, which still holds entries %d to %d", leader.Name, log.First, log.Last)
 		}
 		before := log.Last
 		c.await("another entry", func() bool {
@@ -219,13 +239,14 @@ func installation(c *cluster) {
 			return log.Last > before
 		})
 	}
+
 	c.freezeAt(syncOfSnapshot, 30, []node{behind}, func() { c.start(behind) })
 	nodes := append([]node{behind}, c.shuffled(behind)...)
 	c.cutAndCheck(nodes[:1+c.dice.IntN(3)]...)
 }
 
-// newMember cuts the power while an emptied node joins: the leader removes the old member, adds a
-// learner, and promotes it.
+// newMember cuts the power while a wiped node is rejoining, which involves the leader removing the
+// old member, adding a learner and promoting it.
 func newMember(c *cluster) {
 	_, others := c.roles()
 	c.empty(others[0])
@@ -235,7 +256,7 @@ func newMember(c *cluster) {
 	c.checkAndSettle()
 }
 
-// restore cuts the power right after a backup, and then while the backup is restored.
+// restore cuts the power right after a backup is taken, and again while it is being restored.
 func restore(c *cluster) {
 	leader, _ := c.roles()
 	leader.Backup()
@@ -244,11 +265,13 @@ func restore(c *cluster) {
 	c.bootstrap(leader, "restore", backupOf(leader))
 }
 
-// restoreAtNode cuts the power while an empty node that runs restores a backup, as on Kubernetes.
+// restoreOnRunningNode cuts the power while a backup is being restored to an empty, running node,
+// as is done on Kubernetes.
 func restoreAtNode(c *cluster) {
-	p := c.Nodes[0] // only the first initial member restores
+	p := c.Nodes[0] // only the first initial member can restore
 	p.Backup()
 	c.empty(c.Nodes...)
+
 	startWaiting := func() {
 		for _, n := range c.Nodes {
 			c.started[n] = true
@@ -263,22 +286,25 @@ func restoreAtNode(c *cluster) {
 		program := filepath.Join(harness.FaultyPrograms(c.t), "dengine-node")
 		return harness.Foreign(c.t, c.t.TempDir(), program, []string{"restore", "--data-dir", p.Dir, backupOf(p)})
 	}
+
 	startWaiting()
 	var command *harness.Process
 	c.freezeAt("snapshots", 60, []node{p}, func() { command = startRestore() })
 	command.Kill()
 	c.cut(c.Nodes...)
+
 	startWaiting()
 	if command.Wait() != 0 {
-		startRestore().Wait() // fails if the first call has come far enough
+		startRestore().Wait() // expected to fail if the first attempt got far enough
 	}
 	c.checkAndSettle()
 }
 
-// backupOf returns the file that harness.Process.Backup writes.
+// backupPath returns the path that harness.Process.Backup writes to.
 func backupOf(p node) string { return filepath.Join(p.Disk.Path(), "backup") }
 
-// recoverOne cuts the power of all nodes, and then while the leader's data is recovered.
+// recoverOne cuts power to all nodes, then cuts it again while the cluster is being recovered from
+// the leader's data.
 func recoverOne(c *cluster) {
 	leader, others := c.roles()
 	c.cut(c.Nodes...)
@@ -286,9 +312,9 @@ func recoverOne(c *cluster) {
 	c.bootstrap(leader, "recover", "--yes")
 }
 
-// bootstrap cuts the power during a command that bootstraps a cluster at p, or right after it. If the
-// command has not succeeded, the operator repeats it. Another cut hits the only member while clients
-// write.
+// bootstrap runs a command that creates a new cluster on p, and cuts the power during or just after
+// it. If the command did not succeed, it is rerun, as an operator would do. The power is then cut
+// again while clients are writing to the single-node cluster.
 func (c *cluster) bootstrap(p node, command ...string) {
 	c.t.Helper()
 	if c.isWorstCase {
@@ -298,11 +324,13 @@ func (c *cluster) bootstrap(p node, command ...string) {
 		c.freezeAt("successor", 130, []node{p}, func() { p.StartWith(command...) })
 	}
 	c.cut(p)
+
 	if p.Wait() != 0 {
 		p.StartWith(command...)
-		p.Wait() // restore fails if the first call has come far enough; the check finds other failures
+		p.Wait() // restore fails if the first attempt got far enough; other failures are caught below
 	}
 	c.check(p)
+
 	c.writeShort()
 	c.cut(p)
 	c.check(p)

@@ -1,11 +1,11 @@
-// Package powerdisk is a disk whose power a test can cut. It is a FUSE file system in memory.
+// Package powerdisk provides an in-memory FUSE file system that simulates power cuts.
 //
-// After a cut, the disk has what POSIX guarantees: the contents of a file as of its last fsync, and
-// the names in a directory as of the directory's last fsync. Of all later changes, it keeps a random
-// part. Writes are torn into sectors, which survive in any order. A rename is atomic.
+// A cut preserves what POSIX guarantees: each file's contents as of its last fsync, and each
+// directory's entries as of the directory's last fsync. A random subset of later changes also
+// survives. Writes are torn at sector boundaries and may be reordered, but renames are atomic.
 //
-// The process that mounts a disk also serves it, so that process must not map its files into
-// memory. Run the code under test in other processes.
+// The process that mounts a disk also serves it, so it must not mmap files on that disk. Run the
+// code under test in separate processes.
 package powerdisk
 
 import (
@@ -24,27 +24,27 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// Disk is a mounted disk. Its methods are safe for concurrent use.
+// A Disk is a mounted file system. Its methods are safe for concurrent use.
 type Disk struct {
 	path string
 	root *node
 
-	mu      sync.Mutex // guards what follows, and all files
+	mu      sync.Mutex // guards the fields below and every file
 	tree    tree
-	thawed  chan struct{} // nil unless the disk is frozen
-	trap    *trap         // nil unless FreezeAt waits for a change
-	failing *trap         // nil unless FailSync waits for an fsync
+	thawed  chan struct{} // non-nil while frozen; closed by Thaw
+	trap    *trap         // set by FreezeAt
+	failing *trap         // set by FailSync
 }
 
-// trap selects a future operation.
+// A trigger selects a future disk operation.
 type trap struct {
-	pattern  *regexp.Regexp // nil matches all
+	pattern  *regexp.Regexp // if nil, every operation matches
 	skip     int
-	skipsAny bool // after the first match, all operations count
+	skipsAny bool // after the first match, every operation counts towards skip
 }
 
-// New mounts an empty disk on a temporary directory of t. Call it before the programs that use the
-// disk are prepared: cleanups run in reverse order, and the disk is unmounted after they have ended.
+// New mounts an empty disk on a temporary directory. Call it before setting up the processes that
+// use the disk. Cleanups run in reverse order, so the disk is then unmounted after they exit.
 func New(t harness.T) *Disk {
 	t.Helper()
 	d, err := mount(t)
@@ -54,7 +54,7 @@ func New(t harness.T) *Disk {
 	return d
 }
 
-// SkipWithoutFUSE skips a test if this machine or this user cannot mount a disk.
+// SkipWithoutFUSE skips the test if the current user cannot mount a FUSE file system.
 func SkipWithoutFUSE(t harness.Skipper) {
 	t.Helper()
 	if _, err := mount(t); err != nil {
@@ -65,14 +65,15 @@ func SkipWithoutFUSE(t harness.Skipper) {
 func mount(t harness.T) (*Disk, error) {
 	d := &Disk{path: t.TempDir()}
 	d.root = &node{disk: d, file: d.tree.newFile(syscall.S_IFDIR | 0o755)}
-	forever := time.Hour // only Cut changes files without the kernel
+
+	forever := time.Hour // safe because only Cut modifies files behind the kernel's back
 	server, err := fs.Mount(d.path, d.root, &fs.Options{
 		EntryTimeout: &forever,
 		AttrTimeout:  &forever,
 		UID:          uint32(os.Getuid()),
 		GID:          uint32(os.Getgid()),
 		MountOptions: fuse.MountOptions{
-			DirectMount:              true, // a user other than root needs the program fusermount
+			DirectMount:              true, // non-root users still need fusermount
 			MaxWrite:                 1 << 20,
 			DisableXAttrs:            true,
 			DisableSplice:            true,
@@ -82,9 +83,10 @@ func mount(t harness.T) (*Disk, error) {
 	if err != nil {
 		return nil, fmt.Errorf("power cuts need FUSE (/dev/fuse, and root or the program fusermount): %w", err)
 	}
+
 	t.Cleanup(func() {
-		// A child of another test holds copies of this process's descriptors between its fork and its
-		// exec, and the disk is busy meanwhile. Each call of Unmount tries only for about 100 ms.
+		// When another test forks, the child holds copies of our file descriptors until it execs,
+		// which keeps the mount busy. Unmount gives up after about 100 ms, so retry it.
 		err := server.Unmount()
 		for end := time.Now().Add(harness.Patience); err != nil && time.Now().Before(end); {
 			err = server.Unmount()
@@ -96,11 +98,11 @@ func mount(t harness.T) (*Disk, error) {
 	return d, nil
 }
 
-// Path returns the directory on which the disk is mounted.
+// Path returns the mount point.
 func (d *Disk) Path() string { return d.path }
 
-// Freeze stops the disk until Cut or Thaw. Each change blocks, and has no effect if its process is
-// killed meanwhile.
+// Freeze blocks all modifications until Cut or Thaw is called. A blocked operation has no effect if
+// its process is killed in the meantime.
 func (d *Disk) Freeze() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -113,24 +115,25 @@ func (d *Disk) freeze() {
 	}
 }
 
-// FreezeAt lets the disk freeze before the first change that matches a regular expression, or skip
-// changes later. A change is a verb and a path on the disk, as in "fsync data/votes". The verbs are
-// create, write, truncate, allocate, fsync, rename and remove.
+// FreezeAt arranges for the disk to freeze just before the first operation that matches the regular
+// expression pattern, or skip operations after that. Operations are matched as a verb followed by a
+// relative path, such as "fsync data/votes". The verbs are create, write, truncate, allocate,
+// fsync, rename and remove.
 func (d *Disk) FreezeAt(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.trap = &trap{pattern: regexp.MustCompile(pattern), skip: skip, skipsAny: true}
 }
 
-// IsFrozen reports whether the disk has stopped.
+// Frozen reports whether the disk is frozen.
 func (d *Disk) IsFrozen() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.thawed != nil
 }
 
-// Thaw undoes Freeze and FreezeAt, and loses nothing. After a SIGKILL at the frozen disk, the next
-// process finds the changes that were not synced, and a later Cut can still lose them.
+// Thaw undoes Freeze and FreezeAt without losing any data. If a process was killed while the disk
+// was frozen, its unsynced changes remain visible but can still be lost by a later Cut.
 func (d *Disk) Thaw() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -141,72 +144,77 @@ func (d *Disk) Thaw() {
 	d.trap = nil
 }
 
-// FailSync makes one fsync fail: the next of a file whose path matches a regular expression, after
-// skip such fsyncs. As in Linux, the writes since the last fsync are lost, but the kernel still has
-// them in its page cache.
+// FailSync makes one fsync fail for a file whose path matches the regular expression pattern. The
+// first skip matching calls still succeed. As on Linux, the writes since the previous fsync are
+// lost but remain in the kernel's page cache.
 func (d *Disk) FailSync(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.failing = &trap{pattern: regexp.MustCompile(pattern), skip: skip}
 }
 
-// Sync makes all changes durable, as the kernel does after some time.
+// Sync makes all changes durable, simulating the kernel's background writeback.
 func (d *Disk) Sync() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.tree.syncAll(d.root.file)
 }
 
-// Loss describes what a cut does to the changes that were not synced. The zero value loses all.
+// Loss describes what happens to unsynced changes in a power cut. With the zero value, they are all
+// lost.
 type Loss struct {
-	Keep        float64 // probability with which each sector, size and name survives
-	SectorBytes int     // 0: 512
+	Keep        float64 // probability that each sector, size change or directory entry survives
+	SectorBytes int     // defaults to 512
 	Seed        uint64
 }
 
-// RandomLoss returns a loss between nothing and everything.
+// RandomLoss returns a Loss that discards anywhere from almost none to all of the unsynced changes.
 func RandomLoss(r *rand.Rand) Loss {
 	keep := []float64{0, 0.5, 0.5, 0.9, 0.99}
 	sectors := []int{512, 4096}
 	return Loss{keep[r.IntN(len(keep))], sectors[r.IntN(len(sectors))], r.Uint64()}
 }
 
-// Cut cuts the power, and switches the disk on again. All processes that used it must have ended.
+// Cut simulates a power cut and brings the disk back online. All processes using the disk must have
+// exited.
 func (d *Disk) Cut(loss Loss) {
 	d.mu.Lock()
 	d.root.file = d.tree.afterCut(d.root.file, loss)
 	d.failing = nil
 	d.mu.Unlock()
-	// All files have new inode numbers. Once the kernel has forgotten the names at the top, it cannot
-	// reach anything that it has cached.
+
+	// Every file now has a new inode number, so invalidating the top-level entries makes everything
+	// in the kernel's cache unreachable.
 	for name := range d.root.Children() {
 		d.root.RmChild(name)
-		_ = d.root.NotifyEntry(name) // fails if the kernel has forgotten the name already
+		_ = d.root.NotifyEntry(name) // fails if the kernel has already dropped the entry
 	}
 	d.Thaw()
 }
 
-// change calls do with the lock held, once the disk is not frozen.
+// change waits until the disk is not frozen, then calls do with d.mu held.
 func (d *Disk) change(ctx context.Context, what string, do func() syscall.Errno) syscall.Errno {
 	d.mu.Lock()
 	if d.trap != nil && d.trap.isSprungBy(what) {
 		d.freeze()
 	}
+
 	for d.thawed != nil {
 		thawed := d.thawed
 		d.mu.Unlock()
 		select {
 		case <-thawed:
-		case <-ctx.Done(): // the kernel interrupts a request when its process gets a signal
+		case <-ctx.Done(): // the kernel interrupts the request if the caller receives a signal
 			return syscall.EINTR
 		}
 		d.mu.Lock()
 	}
+
 	defer d.mu.Unlock()
 	return do()
 }
 
-// isSprungBy counts an operation, and reports whether it is the selected one.
+// fires advances the trigger past op and reports whether op is the selected operation.
 func (t *trap) isSprungBy(what string) bool {
 	if t.pattern != nil && !t.pattern.MatchString(what) {
 		return false

@@ -21,18 +21,19 @@ func run(t *testing.T, d *powerdisk.Disk, script string) string {
 	t.Helper()
 	out, err := shell(d, script).CombinedOutput()
 	if err != nil {
-		t.Fatalf("%s: %v: %s", script, err, out)
+		t.Fatalf("script %q failed: %v: %s", script, err, out)
 	}
 	return string(out)
 }
 
-// listFiles prints each file with its contents.
+// listFiles is a script that prints the name and contents of every file.
 const listFiles = `for f in $(find . -type f | sort); do printf '%s=%s ' "${f#./}" "$(cat $f)"; done`
 
-// "sync FILE" is an fsync.
+// In these scripts, "sync FILE" calls fsync on FILE.
 func TestCutKeepsWhatPOSIXGuarantees(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
+
 	for script, want := range map[string]string{
 		"echo 1 >a":                             "",
 		"echo 1 >a; sync a":                     "",
@@ -49,7 +50,7 @@ func TestCutKeepsWhatPOSIXGuarantees(t *testing.T) {
 		run(t, d, script)
 		d.Cut(powerdisk.Loss{})
 		if got := run(t, d, listFiles); got != want {
-			t.Errorf("%s: the disk has %q, want %q", script, got, want)
+			t.Errorf("%s: files after the power cut = %q, want %q", script, got, want)
 		}
 	}
 }
@@ -58,8 +59,10 @@ func TestCutTearsWrites(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)
+
 	run(t, d, "touch a; sync .; yes | dd of=a bs=64k count=1 iflag=fullblock")
 	d.Cut(powerdisk.Loss{Keep: 0.5})
+
 	b, err := os.ReadFile(filepath.Join(d.Path(), "a"))
 	keptAfterLost := append(make([]byte, 512), bytes.Repeat([]byte("y\n"), 256)...)
 	if err != nil || !bytes.Contains(b, keptAfterLost) {
@@ -72,25 +75,28 @@ func TestFreezeAtAChange(t *testing.T) {
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)
 	d.FreezeAt("^create b$", 2)
+
 	cmd := shell(d, "for f in a b c d; do echo 1 >$f; done")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	harness.Within(harness.Patience, d.IsFrozen)
-	_ = cmd.Process.Kill() // if the shell has ended, the comparison fails
+	_ = cmd.Process.Kill() // if the shell has already exited, the check below fails
 	_ = cmd.Wait()
 	d.Thaw()
+
 	if got, want := run(t, d, listFiles), "a=1 b=1 "; got != want {
-		t.Errorf("the disk has %q, want %q", got, want)
+		t.Errorf("files written before the freeze = %q, want %q", got, want)
 	}
 }
 
-// The kernel shows the lost write until its cache is dropped.
+// The lost write remains readable until the page cache is dropped.
 func TestFailedSyncLeavesThePageCache(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)
 	run(t, d, "echo 1 >a; sync a .; cat a")
+
 	d.FailSync("^a$", 0)
 	got := run(t, d, "echo 2 1<>a; sync a 2>/dev/null || echo failed; sync a; cat a; dd if=a iflag=nocache count=0 status=none; cat a")
 	if want := "failed\n2\n1\n"; got != want {

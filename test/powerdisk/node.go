@@ -15,14 +15,15 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// node serves the kernel's requests for a file. Its methods implement the interfaces of go-fuse.
+// node implements the go-fuse interfaces for a file or directory.
 type node struct {
 	fs.Inode
 	disk *Disk
-	file *file // guarded by disk.mu, because Cut replaces that of the root
+	file *file // guarded by disk.mu, since Cut replaces the root's file
 }
 
-// go-fuse finds these methods at run time, and silently ignores one with a wrong signature.
+// go-fuse discovers these methods at run time and would silently ignore one with the wrong
+// signature.
 var _ interface {
 	fs.NodeLookuper
 	fs.NodeReaddirer
@@ -42,7 +43,7 @@ var _ interface {
 	fs.NodeStatfser
 } = (*node)(nil)
 
-// change passes a change of the file, or of a name in the directory, to Disk.change.
+// change calls Disk.change for an operation on n or, if name is not empty, on that entry in n.
 func (n *node) change(ctx context.Context, verb, name string, do func() syscall.Errno) syscall.Errno {
 	return n.disk.change(ctx, verb+" "+path.Join(n.Path(n.Root()), name), do)
 }
@@ -59,7 +60,7 @@ func (n *node) child(ctx context.Context, f *file, out *fuse.EntryOut) *fs.Inode
 	return n.NewInode(ctx, &node{disk: n.disk, file: f}, fs.StableAttr{Mode: f.mode & syscall.S_IFMT, Ino: f.inode})
 }
 
-// Lookup finds a name in a directory.
+// Lookup looks up a directory entry.
 func (n *node) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
 	n.disk.mu.Lock()
 	defer n.disk.mu.Unlock()
@@ -81,7 +82,7 @@ func (n *node) Readdir(context.Context) (fs.DirStream, syscall.Errno) {
 	return fs.NewListDirStream(list), 0
 }
 
-// Getattr returns the mode and the size.
+// Getattr returns the file's mode and size.
 func (n *node) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
 	n.disk.mu.Lock()
 	defer n.disk.mu.Unlock()
@@ -89,7 +90,7 @@ func (n *node) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) sy
 	return 0
 }
 
-// Setattr changes the size, and ignores all other attributes.
+// Setattr sets the file's size. All other attributes are ignored.
 func (n *node) Setattr(ctx context.Context, _ fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	if size, ok := in.GetSize(); ok {
 		if errno := n.write(ctx, "truncate", write{offset: int(size)}); errno != 0 {
@@ -122,13 +123,13 @@ func (n *node) Create(ctx context.Context, name string, _, mode uint32, out *fus
 	return child, nil, openFlags, errno
 }
 
-// isFullDir reports whether a name in the directory is that of a directory with files.
+// isNonEmptyDir reports whether the named child of f is a non-empty directory.
 func (f *file) isFullDir(name string) bool {
 	child := f.names[name]
 	return child != nil && len(child.names) > 0
 }
 
-// Unlink removes a name.
+// Unlink removes a directory entry.
 func (n *node) Unlink(ctx context.Context, name string) syscall.Errno {
 	return n.change(ctx, "remove", name, func() syscall.Errno {
 		if n.file.isFullDir(name) {
@@ -142,7 +143,7 @@ func (n *node) Unlink(ctx context.Context, name string) syscall.Errno {
 // Rmdir removes an empty directory.
 func (n *node) Rmdir(ctx context.Context, name string) syscall.Errno { return n.Unlink(ctx, name) }
 
-// Rename moves a name, and replaces the target.
+// Rename moves a directory entry, replacing any existing target.
 func (n *node) Rename(ctx context.Context, name string, to fs.InodeEmbedder, newName string, _ uint32) syscall.Errno {
 	return n.change(ctx, "rename", name, func() syscall.Errno {
 		dir := to.(*node).file
@@ -154,7 +155,8 @@ func (n *node) Rename(ctx context.Context, name string, to fs.InodeEmbedder, new
 	})
 }
 
-// openFlags lets the page cache outlive a process, as on a real disk. Closing a file needs no request.
+// openFlags keeps the page cache across opens, as on a real disk, and skips the flush request on
+// close.
 const openFlags = fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
 
 // Open opens a file.
@@ -162,7 +164,7 @@ func (n *node) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Err
 	return nil, openFlags, 0
 }
 
-// Read reads what is not in the kernel's page cache.
+// Read serves reads that miss the kernel's page cache.
 func (n *node) Read(_ context.Context, _ fs.FileHandle, b []byte, offset int64) (fuse.ReadResult, syscall.Errno) {
 	n.disk.mu.Lock()
 	defer n.disk.mu.Unlock()
@@ -171,7 +173,7 @@ func (n *node) Read(_ context.Context, _ fs.FileHandle, b []byte, offset int64) 
 	return fuse.ReadResultData(b[:length]), 0
 }
 
-// Write changes the contents.
+// Write writes b at offset. The data is not durable until it is synced.
 func (n *node) Write(ctx context.Context, _ fs.FileHandle, b []byte, offset int64) (uint32, syscall.Errno) {
 	return uint32(len(b)), n.write(ctx, "write", write{int(offset), slices.Clone(b)})
 }
@@ -183,7 +185,7 @@ func (n *node) write(ctx context.Context, verb string, w write) syscall.Errno {
 	})
 }
 
-// Allocate extends a file. It punches no holes.
+// Allocate extends a file. Hole punching is not supported.
 func (n *node) Allocate(ctx context.Context, _ fs.FileHandle, offset, length uint64, mode uint32) syscall.Errno {
 	if mode != 0 {
 		return syscall.EOPNOTSUPP
@@ -194,16 +196,17 @@ func (n *node) Allocate(ctx context.Context, _ fs.FileHandle, offset, length uin
 	})
 }
 
-// maxSyncTime is the longest duration of an fsync. Without one, a cut at a random moment would
-// seldom find a write that is not synced.
+// maxSyncDelay bounds the random delay added to each fsync. If fsync were instant, a randomly timed
+// cut would rarely catch an unsynced write.
 const maxSyncTime = 2 * time.Millisecond
 
-// Fsync makes the contents of a file, or the names in a directory, durable.
+// Fsync makes a file's contents or a directory's entries durable.
 func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Errno {
 	time.Sleep(rand.N(maxSyncTime))
 	if isKilled(ctx) {
 		return syscall.EINTR
 	}
+
 	return n.change(ctx, "fsync", "", func() syscall.Errno {
 		d := n.disk
 		if d.failing != nil && d.failing.isSprungBy(n.Path(n.Root())) {
@@ -216,21 +219,23 @@ func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Err
 	})
 }
 
-// isKilled reports whether the process that has sent a request is being killed. Other signals also
-// interrupt a request, but bbolt does not expect them to end an fsync.
+// callerKilled reports whether the calling process has a pending SIGKILL. Other signals also
+// interrupt FUSE requests, but bbolt does not expect them to abort an fsync.
 func isKilled(ctx context.Context) bool {
 	caller, ok := fuse.FromContext(ctx)
 	if !ok || ctx.Err() == nil {
 		return false
 	}
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", caller.Pid)) // without it, nothing is pending
+
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", caller.Pid)) // on error, assume that no signal is pending
 	_, rest, _ := strings.Cut(string(status), "SigPnd:")
 	var pending uint64
 	_, _ = fmt.Sscanf(rest, "%x", &pending)
 	return pending&(1<<(syscall.SIGKILL-1)) != 0
 }
 
-// Statfs reports a disk of 64 MiB, on which a node uses short segments, but 4 GiB of free space.
+// Statfs reports a total size of 64 MiB, so that nodes use small log segments, but 4 GiB of free
+// space.
 func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
 	*out = fuse.StatfsOut{Bsize: 4096, Frsize: 4096, Blocks: 16 << 10, Bfree: 1 << 20, Bavail: 1 << 20, NameLen: 255}
 	return 0

@@ -7,24 +7,25 @@ import (
 	"slices"
 )
 
-// file is a file or a directory. It has two states: what programs see, and what is durable.
+// A file is a regular file or a directory. It tracks both the state that is visible to programs and
+// the state that is durable.
 type file struct {
 	inode uint64
 	mode  uint32
 
 	data, durableData []byte
-	writes            []write // since the last fsync, the oldest first
+	writes            []write // unsynced writes, oldest first
 
 	names, durableNames map[string]*file
 }
 
-// write puts data at an offset. Without data, it sets the size of the file to the offset.
+// A write stores data at offset. If data is nil, it resizes the file to offset instead.
 type write struct {
 	offset int
 	data   []byte
 }
 
-// applyTo returns the contents b after the write.
+// applyTo applies w to the file contents b and returns the result.
 func (w write) applyTo(b []byte) []byte {
 	end := w.offset + len(w.data)
 	if end > len(b) {
@@ -37,7 +38,7 @@ func (w write) applyTo(b []byte) []byte {
 	return b
 }
 
-// sectors splits a write at the borders of sectors.
+// sectors splits w at sector boundaries.
 func (w write) sectors(sectorBytes int) []write {
 	var out []write
 	for {
@@ -62,7 +63,7 @@ func (f *file) syncData() {
 	f.writes = nil
 }
 
-// dropWrites undoes the writes since the last fsync. The file keeps its size.
+// dropWrites discards all unsynced writes but preserves the file's size.
 func (f *file) dropWrites() {
 	size := len(f.data)
 	f.data = slices.Clone(f.durableData)
@@ -70,11 +71,11 @@ func (f *file) dropWrites() {
 	f.write(write{offset: size})
 }
 
-// link is a change of one name in a directory.
+// A link is an update to a single directory entry.
 type link struct {
 	dir    *file
 	name   string
-	target *file // nil removes the name
+	target *file // if nil, the entry is removed
 }
 
 func (l link) applyTo(names map[string]*file) {
@@ -85,23 +86,23 @@ func (l link) applyTo(names map[string]*file) {
 	names[l.name] = l.target
 }
 
-// nameChange is an atomic change of names. A rename has two links.
+// A nameChange is a set of links that are applied atomically. A rename consists of two.
 type nameChange struct {
 	links     []link
 	isDurable bool
 }
 
-// sharesNameWith reports whether both changes affect the same name in the same directory.
+// sharesNameWith reports whether c and other touch the same directory entry.
 func (c *nameChange) sharesNameWith(other *nameChange) bool {
 	return slices.ContainsFunc(c.links, func(a link) bool {
 		return slices.ContainsFunc(other.links, func(b link) bool { return a.dir == b.dir && a.name == b.name })
 	})
 }
 
-// tree has the state that all files of a disk share.
+// tree holds the state shared by all files on a disk.
 type tree struct {
 	lastInode uint64
-	pending   []*nameChange // not durable yet, the oldest first
+	pending   []*nameChange // not yet durable, oldest first
 }
 
 func (t *tree) newFile(mode uint32) *file {
@@ -116,8 +117,8 @@ func (t *tree) changeNames(links ...link) {
 	t.pending = append(t.pending, &nameChange{links: links})
 }
 
-// syncNames makes the pending changes durable that isChosen selects, and the earlier ones of the
-// same names.
+// syncNames makes the selected pending changes durable, along with any earlier changes to the same
+// entries.
 func (t *tree) syncNames(isChosen func(*nameChange) bool) {
 	for i, c := range slices.Backward(t.pending) {
 		isNeeded := slices.ContainsFunc(t.pending[i+1:], func(later *nameChange) bool {
@@ -125,6 +126,7 @@ func (t *tree) syncNames(isChosen func(*nameChange) bool) {
 		})
 		c.isDurable = isNeeded || isChosen(c)
 	}
+
 	for _, c := range t.pending {
 		if !c.isDurable {
 			continue
@@ -136,7 +138,7 @@ func (t *tree) syncNames(isChosen func(*nameChange) bool) {
 	t.pending = slices.DeleteFunc(t.pending, func(c *nameChange) bool { return c.isDurable })
 }
 
-// sync is the fsync of a file or a directory.
+// sync implements fsync for a file or directory.
 func (t *tree) sync(f *file) {
 	f.syncData()
 	t.syncNames(func(c *nameChange) bool {
@@ -144,7 +146,7 @@ func (t *tree) sync(f *file) {
 	})
 }
 
-// syncAll syncs f and everything below it.
+// syncAll syncs f recursively.
 func (t *tree) syncAll(f *file) {
 	t.sync(f)
 	for _, child := range f.names {
@@ -152,7 +154,7 @@ func (t *tree) syncAll(f *file) {
 	}
 }
 
-// afterCut returns what a cut leaves of root and everything below it, as new files.
+// afterCut returns a copy of the tree under root that contains only what survives a power cut.
 func (t *tree) afterCut(root *file, loss Loss) *file {
 	dice := rand.New(rand.NewPCG(loss.Seed, 0))
 	survives := func() bool { return dice.Float64() < loss.Keep }
@@ -172,6 +174,7 @@ func (t *tree) remainsOf(f *file, sectorBytes int, survives func() bool) *file {
 		}
 	}
 	next.durableData = slices.Clone(next.data)
+
 	for _, name := range slices.Sorted(maps.Keys(f.durableNames)) {
 		next.names[name] = t.remainsOf(f.durableNames[name], sectorBytes, survives)
 	}

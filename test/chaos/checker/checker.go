@@ -1,6 +1,6 @@
-// Package checker checks histories. Each workload has a checker with the rules that hold whatever fails in the cluster.
-// If the outcome of a write is unknown to the client, the write may have been executed at any later time, or never. The
-// package is pure: it uses neither clients nor clusters.
+// Package checker validates operation histories. Each workload has a checker for the invariants
+// that must hold no matter what fails in the cluster. A write with an unknown outcome may take
+// effect at any later time, or never. The package has no dependency on clients or clusters.
 package checker
 
 import (
@@ -14,14 +14,15 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// Finding is a violation in a history.
+// A Finding describes a violation found in a history.
 type Finding struct {
 	Key      string
 	What     string
-	Register bool // Picture can draw the history of the key
+	Register bool // the key's history can be passed to Visualize
 }
 
-// eachKey calls judge for the history of each key, and returns the first finding, or nil.
+// checkEachKey calls check on each key's history and returns the first finding, or nil if there is
+// none. Like the other check functions in this package, check returns "" for a valid history.
 func eachKey(h history.History, judge func(history.History) (violation string)) *Finding {
 	keys := h.ByKey()
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
@@ -32,16 +33,18 @@ func eachKey(h history.History, judge func(history.History) (violation string)) 
 	return nil
 }
 
-// watermark has the minimum of a value that only grows, for each moment: the operations that had ended by then show it.
+// A watermark gives a lower bound for a monotonically increasing value at any point in time, based
+// on the operations that had completed by then.
 type watermark struct {
 	ends  []time.Duration
-	marks []int // the highest value that these operations show
+	marks []int // marks[i] is the highest value observed by times[i]
 }
 
-// newWatermark returns the watermark for the operations that show a value.
+// newWatermark builds a watermark from the completed operations for which observe returns a value.
 func newWatermark(h history.History, shows func(history.Op) (mark int, ok bool)) watermark {
 	ended := h.Only(func(o history.Op) bool { _, ok := shows(o); return ok && o.Return != history.Never })
 	slices.SortFunc(ended, func(a, b history.Op) int { return int(a.Return - b.Return) })
+
 	w, highest := watermark{}, 0
 	for _, o := range ended {
 		mark, _ := shows(o)
@@ -51,7 +54,7 @@ func newWatermark(h history.History, shows func(history.Op) (mark int, ok bool))
 	return w
 }
 
-// before returns the minimum of the value before t, or 0 if it is unknown.
+// before returns the highest value observed before t, or 0 if there is none.
 func (w watermark) before(t time.Duration) int {
 	n := sort.Search(len(w.ends), func(i int) bool { return w.ends[i] >= t })
 	if n == 0 {
@@ -60,13 +63,14 @@ func (w watermark) before(t time.Duration) int {
 	return w.marks[n-1]
 }
 
-// Counters checks keys that clients increment by CAS. Each number is written once, as the successor of the previous
-// one, by a write that was not rejected. No read returns a lower number than a read or a write before it. So the final
-// number lies between the number of acknowledged increments, and the number of those that may have been executed.
+// Counters checks keys that clients increment with CAS. Each number must be written exactly once,
+// in sequence, by a write that was not rejected. A read must never return a lower number than an
+// earlier read or write. Together, these imply that the final value is at least the number of
+// acknowledged increments and at most the number that may have been applied.
 func Counters(h history.History) *Finding { return eachKey(h, counter) }
 
 func counter(h history.History) string {
-	begun, acked := map[int]time.Duration{}, map[int]history.Op{} // by the written number
+	begun, acked := map[int]time.Duration{}, map[int]history.Op{} // keyed by the number written
 	for _, o := range h.Only(history.Op.IsWrite) {
 		n := history.Number(o.Value)
 		if first, ok := begun[n]; !ok || o.Call < first {
@@ -76,10 +80,13 @@ func counter(h history.History) string {
 			continue
 		}
 		if other, twice := acked[n]; twice {
-			return fmt.Sprintf("the increment from %[3]d to %[4]d was acknowledged to clients %[1]d and %[2]d", other.Client, o.Client, n-1, n)
+			return fmt.Sprintf("the increment from %[3]d to %[4]d was acknowledged to both client %[1]d and client %[2]d",
+				other.Client, o.Client, n-1, n)
 		}
 		acked[n] = o
 	}
+
+	// Every observed number must be up to date and come from a write that had already started.
 	reached := func(o history.Op) (int, bool) { return history.Number(o.Value), o.Result == history.OK }
 	least, most := newWatermark(h, reached), 0
 	for _, o := range h {
@@ -89,15 +96,19 @@ func counter(h history.History) string {
 		}
 		most = max(most, saw)
 		if o.Kind == history.CAS {
-			saw-- // a CAS shows the previous number
+			saw-- // a successful CAS saw the previous number
 		}
+
 		if was := least.before(o.Call); saw < was {
-			return fmt.Sprintf("client %d at %s saw %d in an operation that started at %v: it was %d before", o.Client, o.At, saw, o.Call, was)
+			return fmt.Sprintf("client %d at %s saw %d in an operation that started at %v, but the counter was already %d",
+				o.Client, o.At, saw, o.Call, was)
 		}
 		if first, ok := begun[saw]; saw != 0 && (!ok || first >= o.Return) {
-			return fmt.Sprintf("client %d at %s saw %d before it was written, or although the write was rejected", o.Client, o.At, saw)
+			return fmt.Sprintf("client %d at %s saw %d before it was written, or after its write was rejected", o.Client, o.At, saw)
 		}
 	}
+
+	// No number may be skipped.
 	for n := range most {
 		if _, ok := begun[n+1]; !ok {
 			return fmt.Sprintf("the counter reached %d, but %d was not written, or its write was rejected", most, n+1)
@@ -106,9 +117,9 @@ func counter(h history.History) string {
 	return ""
 }
 
-// Lists checks keys to which clients append elements by CAS. Every value is a prefix of the longest value. No read
-// returns a shorter value than a read or a write before it. Each element was appended once, by a write that was not
-// rejected.
+// Lists checks keys that clients append to with CAS. Every value must be a prefix of the longest
+// one, and a read must never return a shorter list than an earlier read or write. Each element must
+// have been appended exactly once, by a write that was not rejected.
 func Lists(h history.History) *Finding { return eachKey(h, list) }
 
 func list(h history.History) string {
@@ -119,19 +130,23 @@ func list(h history.History) string {
 			longest = o.Value
 		}
 	}
+
 	least := newWatermark(shown, func(o history.Op) (int, bool) { return len(o.Value), true })
 	for _, o := range shown {
 		if o.Value != "" && !strings.HasPrefix(longest+" ", o.Value+" ") {
-			return fmt.Sprintf("client %d at %s: the list was %s, which is not a prefix of another value: %s", o.Client, o.At, tail(o.Value), tail(longest))
+			return fmt.Sprintf("client %d at %s saw the list %s, which is not a prefix of the longest list %s",
+				o.Client, o.At, tail(o.Value), tail(longest))
 		}
 		saw := o.Value
 		if o.Kind == history.CAS {
 			saw = o.Expect
 		}
 		if was := least.before(o.Call); len(saw) < was {
-			return fmt.Sprintf("client %d at %s, in an operation that started at %v: the list was %s, but it had been %s", o.Client, o.At, o.Call, tail(saw), tail(longest[:was]))
+			return fmt.Sprintf("client %d at %s, in an operation that started at %v, saw %s, but the list was already %s",
+				o.Client, o.At, o.Call, tail(saw), tail(longest[:was]))
 		}
 	}
+
 	appended, seen := map[string]bool{}, map[string]bool{}
 	for _, o := range h.Only(history.Op.IsWrite) {
 		words := strings.Fields(o.Value)
@@ -149,12 +164,12 @@ func list(h history.History) string {
 	return ""
 }
 
-// tail returns the length and the end of a list for people.
+// abbreviate formats a list for a message, reducing a long one to its length and last few elements.
 func tail(list string) string {
 	const most = 4
 	words := strings.Fields(list)
 	if len(words) <= most {
 		return fmt.Sprint(words)
 	}
-	return fmt.Sprintf("%d elements to %v", len(words), words[len(words)-most:])
+	return fmt.Sprintf("%d elements ending in %v", len(words), words[len(words)-most:])
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// judged is a history, and whether it is correct.
+// A historyCase is a test case whose operations are written in parseHistory's notation.
 type judged struct {
 	name string
 	good bool
 	ops  []string
 }
 
-// judge parses histories, completes their operations, and checks them.
+// runCases parses each history, calls adjust on every operation and verifies the result of check.
 func judge(t *testing.T, check func(history.History) *Finding, complete func(*history.Op), cases []judged) {
 	t.Helper()
 	for _, tt := range cases {
@@ -39,20 +39,20 @@ func TestCounters(t *testing.T) {
 	judge(t, Counters, func(*history.Op) {}, []judged{
 		{"sequential operations", true, []string{"read - 0..1", "cas - 1 2..3", "read 1 4..5", "cas 1 2 6..7", "read 2 8..9"}},
 		{"concurrent reads see either value", true, []string{"cas - 1 0..9", "read - 1..2", "read 1 3..4", "read 1 10..11"}},
-		{"the value goes back", false, []string{"cas - 1 0..9", "read 1 3..4", "read - 5..6"}},
+		{"value goes backwards", false, []string{"cas - 1 0..9", "read 1 3..4", "read - 5..6"}},
 		{"lost write", false, []string{"cas - 1 0..1", "read - 2..3"}},
 		{"lost increment, repeated by another client", false, []string{"cas - 1 0..1", "cas - 1 2..3", "read 1 4..5"}},
 		{"two clients write the same number", false, []string{"cas - 1 0..9", "cas - 1 0..9"}},
 		{"increment of an outdated value", false, []string{"cas - 1 0..1", "cas 1 2 2..3", "cas! 1 2 4..5", "cas 1 2 6..7"}},
 		{"one increment executed twice", false, []string{"cas - 1 0..1", "read 2 2..3"}},
 		{"rejected write is visible", false, []string{"cas - 1 0..1", "cas! 1 2 2..3", "read 2 4..5"}},
-		{"rejected write is part of the next number", false, []string{"cas! - 1 0..1", "cas 1 2 2..3"}},
+		{"increment builds on a rejected write", false, []string{"cas! - 1 0..1", "cas 1 2 2..3"}},
 		{"unknown outcome, executed", true, []string{"cas - 1 0..", "read 1 2..3"}},
 		{"unknown outcome, not executed", true, []string{"cas - 1 0..", "read - 2..3", "cas - 1 4..5", "read 1 6..7"}},
 		{"two unknown outcomes, one executed", true, []string{"cas - 1 0..", "cas - 1 0..", "read 1 6..7"}},
 		{"unknown outcome, executed twice", false, []string{"cas - 1 0..", "read 2 6..7"}},
 		{"read before the write", false, []string{"read 1 0..1", "cas - 1 2.."}},
-		{"a number that no client wrote on the way", false, []string{"cas - 1 0..1", "cas 2 3 2..", "read 3 4..5"}},
+		{"skipped number", false, []string{"cas - 1 0..1", "cas 2 3 2..", "read 3 4..5"}},
 		{"value is not a number", false, []string{"read x 0..1"}},
 	})
 }
@@ -62,7 +62,7 @@ func TestCountersByKey(t *testing.T) {
 	h := parse(t, "cas - 1 0..1", "cas - 1 2..3")
 	h[1].Key = "other"
 	if f := Counters(h); f != nil {
-		t.Errorf("Counters: got %+v, want no finding", f)
+		t.Errorf("Counters() = %+v, want no finding", f)
 	}
 }
 
@@ -76,6 +76,7 @@ func TestBank(t *testing.T) {
 			}
 			return
 		}
+
 		var page []history.Item
 		for i, held := range strings.Split(o.Value, ",") {
 			page = append(page, history.Item{Key: fmt.Sprint(i), Value: held})
@@ -83,7 +84,7 @@ func TestBank(t *testing.T) {
 		o.Value, o.Pages = "", [][]history.Item{page}
 	}, []judged{
 		{"no transfers", true, []string{"scan 100,100 0..1"}},
-		{"moved", true, []string{"put -10 0..1", "put 10 2..3", "scan 90,110 4..5"}},
+		{"completed transfer", true, []string{"put -10 0..1", "put 10 2..3", "scan 90,110 4..5"}},
 		{"between withdrawal and deposit", true, []string{"put -10 0..1", "scan 90,100 2..3", "put 10 4..5", "scan 90,110 6..7"}},
 		{"concurrent scans see either state", true, []string{"put -10 0..9", "scan 100,100 1..2", "scan 90,100 1..2"}},
 		{"scan of an outdated state", false, []string{"put -10 0..1", "scan 100,100 2..3"}},
@@ -92,11 +93,13 @@ func TestBank(t *testing.T) {
 		{"deposit lost", false, []string{"put -10 0..1", "put 10 2..3", "scan 90,100 4..5"}},
 		{"withdrawal lost", false, []string{"put -10 0..1", "put 10 2..3", "scan 100,110 4..5"}},
 		{"rejected withdrawal is visible", false, []string{"put! -10 0..1", "scan 90,100 4..5"}},
-		{"rejected deposit is visible after a second one", false, []string{"put -10 0..1", "put! 10 2..3", "put 10 4..5", "scan 90,120 6..7"}},
+		{"rejected deposit is visible after a second one", false,
+			[]string{"put -10 0..1", "put! 10 2..3", "put 10 4..5", "scan 90,120 6..7"}},
 		{"rejected deposit is visible", false, []string{"put -10 0..1", "put! 10 2..3", "scan 90,110 4..5"}},
 		{"unknown withdrawal", true, []string{"put -10 0..", "scan 90,100 2..3", "scan 100,100 4..5"}},
 		{"unknown deposit", true, []string{"put -10 0..1", "put 10 2..", "scan 90,100 4..5", "scan 90,110 4..5"}},
-		{"scan mixes two states", false, []string{"put -10 0..1", "put 10 2..3", "put -20 4..5", "put 20 6..7", "scan 70,110 8..9"}},
+		{"scan mixes two states", false,
+			[]string{"put -10 0..1", "put 10 2..3", "put -20 4..5", "put 20 6..7", "scan 70,110 8..9"}},
 		{"deposit without its withdrawal", false, []string{"put -10 0..9", "put 10 0..9", "scan 100,110 1..2"}},
 		{"negative balance", false, []string{"put -110 0..1", "put 110 2..3", "scan -10,210 4..5"}},
 		{"negative balance of -1", false, []string{"put -101 0..1", "put 101 2..3", "scan -1,201 4..5"}},
@@ -110,6 +113,7 @@ func TestSet(t *testing.T) {
 			o.Key = "s-" + o.Value
 			return
 		}
+
 		var page []history.Item
 		for _, element := range strings.FieldsFunc(o.Value, func(r rune) bool { return r == ',' }) {
 			name, twice := strings.CutSuffix(element, "x2")
@@ -134,10 +138,11 @@ func TestSet(t *testing.T) {
 		{"unknown outcome, either state is allowed", true, []string{"put a 0..", "scan - 2..3", "scan a 4..5"}},
 		{"unknown outcome, seen element disappears", false, []string{"put a 0..", "scan a 2..3", "scan - 4..5"}},
 	})
+
 	h := parse(t, "put a 0..1", "scan - 2..3")
 	h[0].Key, h[1].Key = "s-00-a", "s-01-"
 	if f := Set(h); f != nil {
-		t.Errorf("an element of another prefix: got %+v, want no finding", f)
+		t.Errorf("scan that omits an element under a different prefix: got %+v, want no finding", f)
 	}
 }
 
@@ -170,6 +175,7 @@ func TestLadders(t *testing.T) {
 			o.Key, o.Value = "l-"+rung, n
 			return
 		}
+
 		n, text := 0, o.Value
 		o.Key, o.Value = "l-", ""
 		for _, p := range strings.Split(text, "/") {
@@ -204,7 +210,7 @@ func TestLadders(t *testing.T) {
 	})
 }
 
-// twice returns operations that write every rung of a ladder twice, all at the same time.
+// writeLadderTwice returns concurrent operations that write every rung of a ladder twice.
 func twice(from, to int) (out []string) {
 	for r := range Rungs {
 		for n := 1; n <= 2; n++ {
@@ -214,7 +220,6 @@ func twice(from, to int) (out []string) {
 	return out
 }
 
-// The checker finds a ladder in which a rung between others is missing.
 func TestLadderWithoutARung(t *testing.T) {
 	t.Parallel()
 	h := parse(t, append(twice(0, 9), "scan - 1..2")...)
@@ -224,7 +229,8 @@ func TestLadderWithoutARung(t *testing.T) {
 		h[i].Key, h[i].Value = "l-"+rung, n
 	}
 	look.Key, look.Pages = "l-", [][]history.Item{{{Key: "l-0", Value: "1", Writes: 1}, {Key: "l-2", Value: "1", Writes: 1}}}
+
 	if f := Ladders(h); f == nil || !strings.Contains(f.What, "rung before it") {
-		t.Errorf("Ladders: got %+v, want a finding about the rung before it", f)
+		t.Errorf("Ladders() = %+v, want a finding about the missing rung", f)
 	}
 }

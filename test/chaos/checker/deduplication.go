@@ -8,18 +8,20 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// Lifetimes of the deduplication ids with which writes are repeated. Keys live longer than a client needs to learn the
-// outcome of a write.
+// How long the nodes remember sessions and idempotency keys. The key TTL is longer than a client
+// needs to learn the outcome of a write.
 const (
 	SessionLife = 3 * time.Second
 	KeyLife     = 20 * time.Second
 )
 
-// Kinds of deduplication ids. They are part of the names of the keys that are written with them.
+// KeyMarker and SessionMarker appear in a key's name to indicate whether it was written with an
+// idempotency key or in a session.
 const UnderKey, InSession = "key-", "session-"
 
-// Deduplication checks writes that are repeated at once, and again after their deduplication id has expired. Each such
-// write has a key of its own, whose number of writes shows the executions.
+// Deduplication checks writes that are retried immediately and again after their session or
+// idempotency key has expired. Each write uses a unique key, so the key's write count tells us how
+// many times it was applied.
 func Deduplication(h history.History) *Finding {
 	executed := map[string]int{}
 	f := eachKey(h.Only(func(o history.Op) bool { return o.Kind != history.Scan }), func(h history.History) (what string) {
@@ -29,6 +31,7 @@ func Deduplication(h history.History) *Finding {
 	if f != nil {
 		return f
 	}
+
 	for _, o := range h {
 		for _, it := range o.Items() {
 			if most := executed[it.Key]; it.Writes > uint64(most) {
@@ -39,24 +42,30 @@ func Deduplication(h history.History) *Finding {
 	return nil
 }
 
-// checkRepeats checks a write and its repeats, in order. It returns a violation or "", and how often the write may have
-// been executed. The cluster's clock runs no faster than the clients', so a deduplication id lives at least for its
-// lifetime after the write was sent, or after the last use of a session. A write in an expired session is never
-// executed. An expired key counts as a new one.
+// checkRetries checks a write followed by its retries. It returns the maximum number of times the
+// write may have been applied, and a violation if there is one.
+//
+// The cluster's clock never runs faster than the clients', so an idempotency key is valid for at
+// least its TTL after the write was sent, and a session for at least its TTL after it was last
+// used. A write in an expired session is never applied, whereas an expired idempotency key is
+// treated as new.
 func checkRepeats(h history.History) (executed int, what string) {
 	session, life := strings.Contains(h[0].Key, "-"+InSession), KeyLife
 	if session {
 		life = SessionLife
 	}
+
 	first, used := h[0], h[0].Call
 	if executed = 1; first.Result == history.OK && first.Writes != 1 {
-		return executed, fmt.Sprintf("client %d at %s: the response to the first write of the key says that it was write %d", first.Client, first.At, first.Writes)
+		return executed, fmt.Sprintf("client %d at %s: the first write to the key returned a write count of %d, want 1",
+			first.Client, first.At, first.Writes)
 	}
+
 	for _, o := range h[1:] {
 		late := o.Return >= used+life
 		switch {
 		case o.Result == history.Unknown:
-			if !session && late { // after the key has expired, a repeat may be a new write
+			if !session && late { // once the key has expired, a retry may be applied as a new write
 				executed++
 			}
 		case o.Result == history.OK && o.Replayed && o.Tag == first.Tag && o.Writes == first.Writes:
@@ -65,7 +74,8 @@ func checkRepeats(h history.History) (executed int, what string) {
 			}
 		case late && session && o.Result == history.Failed:
 		case late && !session && o.Result == history.OK && o.Writes > first.Writes && o.Writes <= uint64(executed)+1:
-			// This is a new write. The response may be a replay, if the balancer had to repeat the request.
+			// The retry was applied as a new write. The response can still be marked as replayed if
+			// the balancer had to resend it.
 			executed++
 			first, used = o, o.Call
 		default:

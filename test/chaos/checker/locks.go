@@ -8,12 +8,12 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// LockTTL is the TTL of the keys that Locks checks.
+// LockTTL is the TTL that Locks assumes for every lock.
 const LockTTL = time.Second
 
-// Locks checks keys that are created with a TTL, and never deleted. A holder counts its TTL from the
-// moment when it sent its request. Until then, no other client may get the lock, or see that it is
-// gone. No client may see an earlier holder's token.
+// Locks checks keys that are created with a TTL and never deleted. The TTL is measured from when
+// the holder sent its request. Until it expires, no other client may acquire the lock or find it
+// missing. No client may see a previous holder's token.
 func Locks(h history.History) *Finding {
 	seen := h.Only(func(o history.Op) bool { return o.Result == history.OK })
 	return eachKey(seen, func(h history.History) string {
@@ -22,11 +22,12 @@ func Locks(h history.History) *Finding {
 				isAfter := o.Call > take.Return
 				isNewer := token(o) > token(take)
 				isGone := isNewer || (isAfter && o.Tag == "")
+
 				switch {
 				case isGone && o.Return < take.Call+LockTTL:
-					return fmt.Sprintf("the lock with token %d had ended after %v, by %s", token(take), o.Return-take.Call, o)
+					return fmt.Sprintf("the lock with token %d expired after only %v, as seen by %s", token(take), o.Return-take.Call, o)
 				case isAfter && o.Tag != "" && token(o) < token(take):
-					return fmt.Sprintf("token %d came after token %d, by %s", token(o), token(take), o)
+					return fmt.Sprintf("token %d was seen after token %d was issued: %s", token(o), token(take), o)
 				}
 			}
 		}
@@ -34,5 +35,5 @@ func Locks(h history.History) *Finding {
 	})
 }
 
-// token returns the revision in the ETag of a response, or 0 if it has none.
+// token returns the fencing token (the revision in o's ETag), or 0 if there is no ETag.
 func token(o history.Op) int { return history.Number(strings.Trim(o.Tag, `"`)) }

@@ -12,15 +12,16 @@ func TestLocks(t *testing.T) {
 	at := func(kind history.Kind, tag string, call time.Duration) history.Op {
 		return history.Op{Key: "a", Kind: kind, Tag: tag, Result: history.OK, Call: call, Return: call + 10}
 	}
+
 	for name, c := range map[string]struct {
 		other history.Op
 		good  bool
 	}{
 		"next holder after the TTL":  {at(history.CAS, `"9"`, 100+LockTTL), true},
 		"next holder within the TTL": {at(history.CAS, `"9"`, 200), false},
-		"token falls":                {at(history.CAS, `"3"`, 2*LockTTL), false},
+		"token decreases":            {at(history.CAS, `"3"`, 2*LockTTL), false},
 		"lock is seen":               {at(history.Read, `"5"`, 200), true},
-		"lock is not there yet":      {at(history.Read, "", 105), true},
+		"lock is not yet visible":    {at(history.Read, "", 105), true},
 		"lock is gone too early":     {at(history.Read, "", 200), false},
 		"lock has expired":           {at(history.Read, "", 100+LockTTL), true},
 		"earlier holder is seen":     {at(history.Read, `"3"`, 200), false},

@@ -9,18 +9,20 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// A wheel is a group of keys whose state follows from its number of steps. Each step is one
-// transaction: see WheelStep. Only the expiry of leases changes a wheel between two steps.
+// A wheel is a group of keys whose contents can be computed from a step counter. Each step is a
+// single transaction; see WheelStep. Between steps, a wheel only changes when one of its leases
+// expires.
 const (
-	WheelCounter = "counter" // ends the key that has the number of steps
-	wheelSpokes  = 7         // keys that are written in turn
-	liveSpokes   = 4         // how many of them exist
-	leaseEvery   = 4         // steps
+	WheelCounter = "counter" // suffix of the key that holds the step count
+	wheelSpokes  = 7         // number of keys written in rotation
+	liveSpokes   = 4         // number of spokes that exist at any one time
+	leaseEvery   = 4
 	leaseName    = "lease"
 )
 
-// WheelStep returns what step n, from 1, changes: the keys that get the value n, the key that is
-// deleted, and a key that gets the value n with a TTL, or "". All leases must have the same TTL.
+// WheelStep returns the changes made by step n, counting from 1. The keys in put are set to n, and
+// deleted is removed. If lease is not empty, it is set to n with a TTL, which must be the same for
+// all leases.
 func WheelStep(wheel string, n int) (put []string, deleted, lease string) {
 	spoke := func(n int) string { return wheel + "spoke" + strconv.Itoa(n%wheelSpokes) }
 	if n%leaseEvery == 0 {
@@ -29,8 +31,8 @@ func WheelStep(wheel string, n int) (put []string, deleted, lease string) {
 	return []string{wheel + WheelCounter, spoke(n)}, spoke(n + wheelSpokes - liveSpokes), lease
 }
 
-// WheelState returns the number of steps that the keys of a wheel show, and how many of its leases
-// have expired. The error says why no wheel ever has these keys.
+// WheelState derives a wheel's step count and number of expired leases from its keys and values. It
+// returns an error if they are not a valid wheel state.
 func WheelState(wheel string, values map[string]string) (steps, expired int, err error) {
 	steps = history.Number(values[wheel+WheelCounter])
 	expired = steps / leaseEvery
@@ -39,6 +41,7 @@ func WheelState(wheel string, values map[string]string) (steps, expired int, err
 			expired--
 		}
 	}
+
 	want := map[string]string{}
 	for n := max(1, min(steps-liveSpokes, expired*leaseEvery)); n <= steps; n++ {
 		put, deleted, lease := WheelStep(wheel, n)
@@ -46,19 +49,20 @@ func WheelState(wheel string, values map[string]string) (steps, expired int, err
 			want[key] = strconv.Itoa(n)
 		}
 		delete(want, deleted)
-		if lease != "" && n/leaseEvery > expired { // leases expire in their order
+		if lease != "" && n/leaseEvery > expired { // leases expire oldest first
 			want[lease] = strconv.Itoa(n)
 		}
 	}
+
 	if !maps.Equal(values, want) {
-		return steps, expired, fmt.Errorf("the keys %v are no state of the cluster: want %v", values, want)
+		return steps, expired, fmt.Errorf("the keys %v match no state the cluster could have been in: want %v", values, want)
 	}
 	return steps, expired, nil
 }
 
-// Mirrors checks the copies of wheels that clients keep up to date with the parameter since. A complete
-// copy counts as a scan. It shows a state that has existed, with all steps and all expiries that any
-// operation had seen before the copy's last page was requested.
+// Mirrors checks the copies of wheels that clients maintain using the "since" parameter. A complete
+// copy is recorded as a scan. It must match a state that really existed, and reflect every step and
+// expiry that any operation had observed before the copy's last page was requested.
 func Mirrors(h history.History) *Finding {
 	var counters, expiries history.History
 	for _, o := range h {
@@ -66,6 +70,7 @@ func Mirrors(h history.History) *Finding {
 			counters = append(counters, o)
 			continue
 		}
+
 		values := map[string]string{}
 		for _, it := range o.Items() {
 			values[it.Key] = it.Value
@@ -74,6 +79,8 @@ func Mirrors(h history.History) *Finding {
 		if err != nil {
 			return &Finding{Key: o.Key, What: fmt.Sprintf("client %d at %s, at %v: %v", o.Client, o.At, o.Return, err)}
 		}
+
+		// Treat the scan as two reads, one of the expiry count and one of the step counter.
 		o.Kind = history.Read
 		o.Value = strconv.Itoa(expired)
 		expiries = append(expiries, o)
@@ -81,18 +88,19 @@ func Mirrors(h history.History) *Finding {
 		o.Value = strconv.Itoa(steps)
 		counters = append(counters, o)
 	}
+
 	if f := Counters(counters); f != nil {
 		return f
 	}
 	return eachKey(expiries, missedExpiry)
 }
 
-// missedExpiry describes a read that shows fewer expired leases than an earlier one, or returns "".
+// checkExpiries checks that no read sees fewer expired leases than an earlier read did.
 func missedExpiry(reads history.History) string {
 	least := newWatermark(reads, func(o history.Op) (int, bool) { return history.Number(o.Value), true })
 	for _, o := range reads {
 		if was := least.before(o.Call); history.Number(o.Value) < was {
-			return fmt.Sprintf("client %d at %s, in a read that started at %v: %s leases have expired, but %d had before",
+			return fmt.Sprintf("client %d at %s, in a read that started at %v: saw %s expired leases, but %d had already expired",
 				o.Client, o.At, o.Call, o.Value, was)
 		}
 	}

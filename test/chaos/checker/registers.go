@@ -8,11 +8,12 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// patience is the time limit for porcupine to check a history.
+// checkTimeout limits how long porcupine may spend on a history.
 const patience = time.Minute
 
-// Registers checks that keys which clients read, put, delete and compare-and-set are linearizable. If reads accept an
-// age of maxStaleness, the writes must be linearizable, and each read must be recent enough.
+// Registers checks that the reads, puts, deletes and CAS operations on each key are linearizable.
+// If maxStaleness is positive, only the writes must be linearizable, and reads may be stale by up
+// to that amount.
 func Registers(h history.History, maxStaleness time.Duration) *Finding {
 	f := (*Finding)(nil)
 	if maxStaleness > 0 {
@@ -22,22 +23,26 @@ func Registers(h history.History, maxStaleness time.Duration) *Finding {
 	if f == nil {
 		f = linearizable(h, patience)
 	}
+
 	if f != nil {
 		f.Register = true
 	}
 	return f
 }
 
-// linearizable returns a key whose history is not linearizable (Herlihy and Wing, 1990).
+// checkLinearizable returns a finding for the first key whose history is not linearizable (Herlihy
+// and Wing, 1990).
 func linearizable(h history.History, patience time.Duration) *Finding {
 	deadline := time.Now().Add(patience)
-	return eachKey(settled(h), func(h history.History) string { return decide(register(), h, deadline, "linearizable") })
+	return eachKey(settled(h), func(h history.History) string {
+		return decide(register(), h, deadline, "linearizable")
+	})
 }
 
-// decide returns a violation if a history is not linearizable in a model, or "". property is what
-// the violation calls that. A history that porcupine cannot decide in time is a violation too.
+// checkModel checks that h is linearizable with respect to model. property is the name used for the
+// guarantee in the violation message. Failing to finish by the deadline also counts as a violation.
 func decide(model porcupine.Model, h history.History, deadline time.Time, property string) string {
-	left := max(time.Until(deadline), time.Millisecond) // 0 would mean no limit
+	left := max(time.Until(deadline), time.Millisecond) // zero would disable the timeout
 	switch porcupine.CheckOperationsTimeout(model, operations(h), left) {
 	case porcupine.Illegal:
 		return "its history is not " + property
@@ -47,9 +52,9 @@ func decide(model porcupine.Model, h history.History, deadline time.Time, proper
 	return ""
 }
 
-// settled returns a history in which a write of unknown outcome ends when its value is first read: the value cannot be
-// read before it is written. This is exact, because each value is written only once, and it saves porcupine most of its
-// search.
+// resolveUnknownWrites returns a copy of h in which a write with an unknown outcome is treated as
+// complete once its value has been read. This is exact because written values are unique, and it
+// eliminates most of porcupine's search.
 func settled(h history.History) history.History {
 	type value struct{ key, value string }
 	seen := map[value]time.Duration{}
@@ -59,6 +64,7 @@ func settled(h history.History) history.History {
 			seen[v] = o.Return
 		}
 	}
+
 	out := make(history.History, len(h))
 	for i, o := range h {
 		if first, ok := seen[value{o.Key, o.Value}]; ok && o.Result == history.Unknown && o.Kind != history.Delete {
@@ -69,8 +75,8 @@ func settled(h history.History) history.History {
 	return out
 }
 
-// register returns porcupine's model of one key. The state is the key's value, or "" if the key does not exist. Inputs
-// and outputs are the same operation.
+// registerModel returns the porcupine model for a single key. The state is the key's value, or ""
+// if it does not exist. The same history.Op serves as both input and output.
 func register() porcupine.Model {
 	return porcupine.Model{
 		Init:              func() any { return "" },
@@ -80,7 +86,7 @@ func register() porcupine.Model {
 	}
 }
 
-// step reports whether an operation can have its result in a state, and returns the next state.
+// step reports whether o's result is legal in the given state, and returns the next state.
 func step(state string, o history.Op) (bool, string) {
 	switch o.Kind {
 	case history.Read:
@@ -88,6 +94,7 @@ func step(state string, o history.Op) (bool, string) {
 	case history.Put, history.Delete:
 		return true, written(o)
 	}
+
 	held := state == o.Expect
 	switch {
 	case o.Result == history.Unknown && !held:
@@ -98,7 +105,7 @@ func step(state string, o history.Op) (bool, string) {
 	return held, o.Value
 }
 
-// written returns the value of a register after a write.
+// valueAfter returns the value that the write o leaves in the register.
 func written(o history.Op) string {
 	if o.Kind == history.Delete {
 		return ""
@@ -106,7 +113,7 @@ func written(o history.Op) string {
 	return o.Value
 }
 
-// Picture draws the history of one register into an HTML file, with the longest part that is linearizable.
+// Visualize renders one register's history as an HTML file, showing the longest linearizable part.
 func Picture(h history.History, key, file string, patience time.Duration) error {
 	m := register()
 	_, info := porcupine.CheckOperationsVerbose(m, operations(settled(h).ByKey()[key]), patience)
@@ -116,8 +123,8 @@ func Picture(h history.History, key, file string, patience time.Duration) error 
 	return nil
 }
 
-// operations returns the operations of one key in porcupine's format. An operation without an end gets one shortly
-// after all others, so that the picture is not compressed.
+// toPorcupine converts one key's history to porcupine's format. Operations that never returned are
+// given a return time just after all the others, to keep the visualisation at a readable scale.
 func operations(h history.History) []porcupine.Operation {
 	last := time.Duration(0)
 	for _, o := range h {
@@ -126,6 +133,7 @@ func operations(h history.History) []porcupine.Operation {
 			last = max(last, o.Return)
 		}
 	}
+
 	out := make([]porcupine.Operation, len(h))
 	for i, o := range h {
 		out[i] = porcupine.Operation{
@@ -136,12 +144,14 @@ func operations(h history.History) []porcupine.Operation {
 	return out
 }
 
-// staleness returns a read that is too old. If a read starts at t, no write that is later than the one it saw may have
-// been acknowledged before t - bound. A write is later if it started after the other one had ended.
+// checkStaleness returns a finding for the first read that is too stale. A read that starts at time
+// t is too stale if a newer write than the one it saw was acknowledged before t - bound. One write
+// is newer than another if it started after the other completed.
 func staleness(h history.History, bound time.Duration) *Finding {
 	return eachKey(h, func(h history.History) string {
-		acknowledged := h.Only(history.Op.IsWrite) // writes of unknown outcome never end
+		acknowledged := h.Only(history.Op.IsWrite) // writes with unknown outcomes are harmless here, as they never return
 		sources := settled(h).Only(history.Op.IsWrite)
+
 		for _, o := range h {
 			if o.Kind != history.Read {
 				continue
@@ -154,10 +164,11 @@ func staleness(h history.History, bound time.Duration) *Finding {
 	})
 }
 
-// stale returns why a read is too old, or "". Possible sources of the value are the writes of this value; without a
-// value, any delete, or the initial state.
+// checkReadAge checks a single read against bound. The value could have come from any write of that
+// value or, if the key was missing, from any delete or the initial state.
 func stale(read history.Op, sources, acknowledged history.History, bound time.Duration) string {
-	latest, found := time.Duration(-1), read.Value == "" // latest end of a source; the initial state is before all writes
+	// Find the latest return time of any possible source. The initial state counts as time -1.
+	latest, found := time.Duration(-1), read.Value == ""
 	for _, w := range sources {
 		if written(w) == read.Value && w.Call < read.Return {
 			latest, found = max(latest, w.Return), true
@@ -166,6 +177,7 @@ func stale(read history.Op, sources, acknowledged history.History, bound time.Du
 	if !found {
 		return fmt.Sprintf("client %d: %v, before this value was written", read.Client, read)
 	}
+
 	for _, w := range acknowledged {
 		if w.Call > latest && w.Return < read.Call-bound {
 			return fmt.Sprintf("client %d: %v, started at %v: %v was acknowledged %v before that, and the limit is %v",

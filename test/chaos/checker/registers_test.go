@@ -11,27 +11,33 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// parse parses operations on one key, one on each line:
+// parseHistory builds the history of a single key from lines such as these:
 //
-//	put a 0..1     read a 2..3     read - 2..3     del 2..3
-//	cas a b 2..3   cas! a b 2..3 (it failed)       cas - b 2..3 (- is nothing)
+//	put a 0..1      put "a", called at time 0 and returned at time 1
+//	put a 0..       no return time, so the outcome is unknown
+//	read - 2..3     "-" means that the key does not exist
+//	del 2..3
+//	cas a b 2..3    replace "a" with "b"
+//	cas! a b 2..3   "!" marks a failed operation
 //
-// Without an end, the outcome is unknown. Each operation has a client of its own.
+// Each operation is assigned to a different client.
 func parse(t *testing.T, lines ...string) history.History {
 	t.Helper()
 	var out history.History
 	for i, line := range lines {
 		words := slices.DeleteFunc(strings.Fields(line), func(word string) bool { return word == "-" })
 		o := history.Op{Client: i + 1, At: "n1", Key: "k", Result: history.OK, Return: history.Never}
+
 		from, to, _ := strings.Cut(words[len(words)-1], "..")
 		if _, err := fmt.Sscan(from, &o.Call); err != nil {
-			t.Fatalf("%s: %v", line, err)
+			t.Fatalf("parsing %q: %v", line, err)
 		}
 		if to == "" {
 			o.Result = history.Unknown
 		} else if _, err := fmt.Sscan(to, &o.Return); err != nil {
-			t.Fatalf("%s: %v", line, err)
+			t.Fatalf("parsing %q: %v", line, err)
 		}
+
 		kind, failed := strings.CutSuffix(words[0], "!")
 		o.Kind = map[string]history.Kind{"put": history.Put, "read": history.Read, "del": history.Delete, "cas": history.CAS, "scan": history.Scan}[kind]
 		if failed {
@@ -93,7 +99,7 @@ func TestRegisters(t *testing.T) {
 	}
 }
 
-// Keys are checked separately, and the finding names the bad one.
+// Keys are checked independently, so only the invalid one is reported.
 func TestRegistersByKey(t *testing.T) {
 	t.Parallel()
 	h := parse(t, "put a 0..1", "read a 2..3")
@@ -101,21 +107,22 @@ func TestRegistersByKey(t *testing.T) {
 	for i := range other {
 		other[i].Key = "other"
 	}
+
 	if f := linearizable(append(h, other...), patience); f == nil || f.Key != "other" {
-		t.Errorf("linearizable: got %+v, want a finding for key other", f)
+		t.Errorf("finding = %+v, want one for the key \"other\"", f)
 	}
 }
 
-// A history that porcupine cannot decide in time is a finding.
 func TestUndecidedIsAFinding(t *testing.T) {
 	t.Parallel()
 	lines := []string{"read z 101..102"}
 	for i := range 40 {
 		lines = append(lines, fmt.Sprintf("put v%d 0..100", i))
 	}
+
 	f := linearizable(parse(t, lines...), 50*time.Millisecond)
 	if f == nil || !strings.Contains(f.What, "could not decide") {
-		t.Errorf("linearizable with too little time: got %+v, want a finding that it could not decide", f)
+		t.Errorf("finding = %+v, want one saying that porcupine timed out", f)
 	}
 }
 
@@ -157,11 +164,12 @@ func TestStaleness(t *testing.T) {
 	}
 }
 
-// If reads may be stale, porcupine checks only the writes.
+// Writes must still be linearizable when reads are allowed to be stale.
 func TestReadsThatMayBeStale(t *testing.T) {
 	t.Parallel()
 	old := parse(t, "put a 0..1", "put b 2..3", "read a 4..5")
 	twice := parse(t, "put a 0..1", "cas a b 2..3", "cas a c 4..5")
+
 	for _, tt := range []struct {
 		maxStaleness time.Duration
 		h            history.History
@@ -179,10 +187,11 @@ func TestPicture(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "picture.html")
 	h := parse(t, "put a 0..1", "put b 2..3", "cas a c 3..", "read a 4..5")
+
 	if err := Picture(h, "k", file, patience); err != nil {
 		t.Fatal(err)
 	}
 	if err := Picture(h, "k", filepath.Join(file, "no", "such", "directory"), patience); err == nil {
-		t.Error("no error for a directory that does not exist")
+		t.Error("Visualize succeeded with a nonexistent directory, want an error")
 	}
 }

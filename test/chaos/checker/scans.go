@@ -11,13 +11,13 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// Initial state of a bank.
+// The bank's initial state.
 const (
 	Accounts = 6
-	opening  = 100 // balance of each account; an account without a key has it too
+	opening  = 100 // also the balance of an account whose key does not exist yet
 )
 
-// Balance returns the balance of an account, or -1 if the value is not a number.
+// Balance parses an account's value. It returns -1 if the value is not a number.
 func Balance(value string) int {
 	if value == "" {
 		return opening
@@ -25,8 +25,8 @@ func Balance(value string) int {
 	return history.Number(value)
 }
 
-// Bank checks accounts between which clients move money. A read of all accounts shows the initial sum, less the amounts
-// that are being moved.
+// Bank checks transfers between accounts. The balances in a scan must add up to the initial total,
+// minus any money in transit.
 func Bank(h history.History) *Finding {
 	moves := h.Only(func(o history.Op) bool { return o.Amount != 0 && o.IsWrite() })
 	for _, o := range h {
@@ -40,9 +40,9 @@ func Bank(h history.History) *Finding {
 	return nil
 }
 
-// sum returns what is wrong with a read of all accounts, or "". The read includes all withdrawals and deposits that
-// were acknowledged before it. It may include those that ran at the same time, or have an unknown outcome. The sum is
-// never higher than the initial one.
+// checkTotal checks a scan of all accounts. The scan must reflect every withdrawal and deposit that
+// was acknowledged before it started, and may reflect those that were concurrent or have an unknown
+// outcome. The total can never exceed the initial total.
 func sum(look history.Op, moves history.History) string {
 	const all = Accounts * opening
 	sum, least, most := all, all, all
@@ -55,6 +55,7 @@ func sum(look history.Op, moves history.History) string {
 		sum += held - opening
 		balances = append(balances, strconv.Itoa(held))
 	}
+
 	for _, m := range moves {
 		sure, may := m.Result == history.OK && m.Return < look.Call, m.Call < look.Return
 		if sure || may && m.Amount < 0 {
@@ -64,18 +65,21 @@ func sum(look history.Op, moves history.History) string {
 			most += m.Amount
 		}
 	}
+
 	if most = min(most, all); sum >= least && sum <= most {
 		return ""
 	}
-	return fmt.Sprintf("client %d at %s, in a read that started at %v, saw %s with the sum %d: want %d to %d",
+	return fmt.Sprintf("client %d at %s, in a read that started at %v, saw balances %s = %d, want %d to %d",
 		look.Client, look.At, look.Call, strings.Join(balances, "+"), sum, least, most)
 }
 
-// prefix returns a key up to its last dash, which is the prefix of a scan.
+// scanPrefix returns key up to and including its last dash. This is the prefix that clients scan to
+// find it.
 func prefix(key string) string { return key[:strings.LastIndexByte(key, '-')+1] }
 
-// Set checks elements that are put once and scanned by prefix. A scan has all elements that were acknowledged or seen
-// before it, no element that was not put, and none that was written twice.
+// Set checks elements that are written once and scanned by prefix. A scan must include every
+// element that was acknowledged or observed before it started. It must not include an element that
+// was never written, or written twice.
 func Set(h history.History) *Finding {
 	puts, there := map[string]history.Op{}, presence{}
 	for _, o := range h {
@@ -89,12 +93,14 @@ func Set(h history.History) *Finding {
 			there.note(o.Key, o.Return)
 		}
 	}
+
 	scans := h.Only(func(o history.Op) bool { return o.Kind == history.Scan })
 	for _, s := range scans {
 		for _, it := range s.Items() {
 			there.note(it.Key, s.Return)
 		}
 	}
+
 	for _, s := range scans {
 		if key, what := elements(s, puts, there); what != "" {
 			return &Finding{Key: key, What: fmt.Sprintf("client %d at %s, in a scan that started at %v: %s", s.Client, s.At, s.Call, what)}
@@ -103,7 +109,8 @@ func Set(h history.History) *Finding {
 	return nil
 }
 
-// presence has the time since when an element certainly exists, by prefix and by key.
+// presence records the earliest time at which each element is known to have existed. It is indexed
+// by prefix and then by key.
 type presence map[string]map[string]time.Duration
 
 func (p presence) note(key string, since time.Duration) {
@@ -116,14 +123,15 @@ func (p presence) note(key string, since time.Duration) {
 	}
 }
 
-// elements returns an element that is wrong in a scan, and what is wrong.
+// checkSetScan returns the key of an element that is wrong or missing in scan, along with the
+// violation.
 func elements(scan history.Op, puts map[string]history.Op, there presence) (key, what string) {
 	seen := map[string]bool{}
 	for _, it := range scan.Items() {
 		put, ok := puts[it.Key]
 		switch {
 		case !ok || put.Call >= scan.Return:
-			return it.Key, "it appears before it was put, or although the put was rejected"
+			return it.Key, "it appeared before it was written, or after its write was rejected"
 		case seen[it.Key]:
 			return it.Key, "it appears twice"
 		case it.Writes != 1 || it.Value != put.Value:
@@ -131,6 +139,7 @@ func elements(scan history.Op, puts map[string]history.Op, there presence) (key,
 		}
 		seen[it.Key] = true
 	}
+
 	for key, since := range there[scan.Key] {
 		if since < scan.Call && !seen[key] {
 			return key, fmt.Sprintf("it is missing, but existed at %v", since)
@@ -139,12 +148,13 @@ func elements(scan history.Op, puts map[string]history.Op, there presence) (key,
 	return "", ""
 }
 
-// Rungs is the number of keys of a ladder.
+// Rungs is the number of keys in a ladder.
 const Rungs = 5
 
-// Ladders checks groups of keys that a single client writes in a fixed order, each after the previous write was
-// acknowledged: every rung gets 1, then every rung gets 2, and so on. In any state, the numbers do not increase along
-// the rungs, and differ by at most one. Each rung was written as often as its number says.
+// Ladders checks groups of keys ("rungs") that a single client writes in a fixed order, waiting for
+// each write to be acknowledged. The client sets every rung to 1, then every rung to 2, and so on.
+// In any valid state, the values therefore never increase from one rung to the next and differ by
+// at most one. Each rung's write count must equal its value.
 func Ladders(h history.History) *Finding {
 	looks, steps := map[string]history.History{}, map[string]history.History{}
 	for _, o := range h {
@@ -154,6 +164,7 @@ func Ladders(h history.History) *Finding {
 			steps[prefix(o.Key)] = append(steps[prefix(o.Key)], o)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(looks)) {
 		if what := ladder(name, looks[name], steps[name]); what != "" {
 			return &Finding{Key: name, What: what}
@@ -162,7 +173,7 @@ func Ladders(h history.History) *Finding {
 	return nil
 }
 
-// ladder returns what is wrong with the reads of one ladder, or "".
+// checkLadder checks the scans of one ladder against its writes.
 func ladder(name string, looks, steps history.History) string {
 	acked, begun := [Rungs]watermark{}, [Rungs]map[int]time.Duration{}
 	for r := range Rungs {
@@ -173,26 +184,29 @@ func ladder(name string, looks, steps history.History) string {
 			begun[r][history.Number(o.Value)] = o.Call
 		}
 	}
+
 	for _, o := range looks {
 		seen, what := pages(name, o)
 		for r := 0; r < Rungs && what == ""; r++ {
 			first, written := begun[r][seen[r]]
 			switch was := acked[r].before(o.Call); {
 			case seen[r] < was:
-				what = fmt.Sprintf("rung %d is %d, but was %d before", r, seen[r], was)
+				what = fmt.Sprintf("rung %d is %d, but had already reached %d", r, seen[r], was)
 			case seen[r] > 0 && (!written || first >= o.Return):
 				what = fmt.Sprintf("rung %d is %d before this number was written", r, seen[r])
 			}
 		}
 		if what != "" {
-			return fmt.Sprintf("client %d at %s, in a read that started at %v: %s; it saw %v", o.Client, o.At, o.Call, what, o.Pages)
+			return fmt.Sprintf("client %d at %s, in a read that started at %v: %s; it saw %v",
+				o.Client, o.At, o.Call, what, o.Pages)
 		}
 	}
 	return ""
 }
 
-// pages checks each page of a scan, and returns the number of each rung, or 0 for missing ones. A page is not older
-// than the previous one, so its first rung is at most one behind the last rung of the previous page.
+// checkPages checks each page of a scan and returns the value of each rung, using 0 for missing
+// rungs. A page must not be older than the previous page, so its first rung can be at most one less
+// than that page's last rung.
 func pages(name string, look history.Op) (seen [Rungs]int, what string) {
 	next, before := 0, 0
 	for i, page := range look.Pages {
@@ -209,12 +223,14 @@ func pages(name string, look history.Op) (seen [Rungs]int, what string) {
 			numbers = append(numbers, n)
 			next++
 		}
+
 		if i == len(look.Pages)-1 {
-			numbers = append(numbers, make([]int, Rungs-next)...) // the missing rungs
+			numbers = append(numbers, make([]int, Rungs-next)...) // pad with zeros for the missing rungs
 		}
 		if len(numbers) == 0 {
 			continue
 		}
+
 		last := numbers[len(numbers)-1]
 		if numbers[0]-last > 1 || !slices.IsSortedFunc(numbers, func(a, b int) int { return b - a }) {
 			return seen, fmt.Sprintf("page %d shows a state that never existed", i+1)

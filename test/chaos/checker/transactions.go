@@ -12,9 +12,10 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// Transactions checks that each transaction was executed as often as its response says, and that
-// the transactions and scans of each group of keys are strictly serializable. That is the same as
-// linearizability of the group as one object. The history must end with a scan of the receipts.
+// Transactions checks that each transaction was applied as many times as its response implies, and
+// that the transactions and scans on each key group are strictly serializable. The latter is
+// equivalent to the group being linearizable as a single object. The history must end with a scan
+// of the receipts.
 func Transactions(h history.History) *Finding {
 	receipts := map[string]history.Item{}
 	for _, o := range h.Only(isScanOfReceipts) {
@@ -22,6 +23,7 @@ func Transactions(h history.History) *Finding {
 			receipts[it.Key] = it
 		}
 	}
+
 	var known history.History
 	for _, o := range h {
 		switch {
@@ -36,11 +38,13 @@ func Transactions(h history.History) *Finding {
 				return &Finding{Key: o.Effects.Receipt, What: what}
 			}
 			if o.Result == history.Unknown && receipt.Writes == 0 {
-				continue // it was not executed before the last read
+				continue // still not applied by the final read
 			}
 		}
 		known = append(known, o)
 	}
+
+	// Any remaining receipt belongs to a transaction that is not in the history.
 	for key := range receipts {
 		return &Finding{Key: key, What: "the transaction was executed, although its request was rejected"}
 	}
@@ -59,47 +63,53 @@ func effectsOfScan(o history.Op) *history.Effects {
 	return e
 }
 
-// checkReceipt compares the result of a transaction with its receipt, and returns a violation or "".
-// It adds the effects in the receipt to o.
+// checkReceipt checks a transaction's result against its receipt. If the outcome was unknown, it
+// fills in o.Effects from the receipt.
 func checkReceipt(o *history.Op, receipt history.Item) string {
 	isLost := o.Result == history.OK && receipt.Writes == 0
 	isUnwanted := o.Result == history.Failed && receipt.Writes > 0
 	if isLost || isUnwanted || receipt.Writes > 1 {
-		return fmt.Sprintf("client %d at %s: the transaction was executed %d times, and its result is %q", o.Client, o.At, receipt.Writes, o.Result)
+		return fmt.Sprintf("client %d at %s: the transaction was executed %d times, but its result was %q",
+			o.Client, o.At, receipt.Writes, o.Result)
 	}
 	if receipt.Writes == 0 {
 		return ""
 	}
+
 	var stored history.Effects
 	if err := json.Unmarshal([]byte(receipt.Value), &stored); err != nil {
-		return fmt.Sprintf("the receipt is damaged: %v", err)
+		return fmt.Sprintf("the receipt is corrupt: %v", err)
 	}
+
 	switch {
-	case stored.Saw == nil: // the client knows the effects from its request
+	case stored.Saw == nil: // the request alone determines the effects
 	case o.Result == history.Unknown:
 		stored.Receipt = o.Effects.Receipt
 		o.Effects = &stored
 	case !maps.Equal(stored.Saw, o.Effects.Saw):
-		return fmt.Sprintf("client %d at %s got the response of a run that read %v, but the committed run read %v", o.Client, o.At, o.Effects.Saw, stored.Saw)
+		return fmt.Sprintf("client %d at %s received the response from a run that read %v, but the committed run read %v",
+			o.Client, o.At, o.Effects.Saw, stored.Saw)
 	}
 	return ""
 }
 
-// serializable returns a group whose transactions have no serial order that agrees with their times.
+// checkSerializable returns a finding for the first group whose transactions have no serial order
+// consistent with real time.
 func serializable(h history.History) *Finding {
 	model := porcupine.Model{
 		Init:  func() any { return group{} },
 		Step:  func(state, in, _ any) (bool, any) { return state.(group).step(in.(history.Op).Effects) },
 		Equal: func(a, b any) bool { return maps.Equal(a.(group), b.(group)) },
 	}
+
 	deadline := time.Now().Add(patience)
 	return eachKey(h, func(h history.History) string { return decide(model, h, deadline, "strictly serializable") })
 }
 
-// group is the state of a group of keys. It has no empty values.
+// group is the model's state for one key group. It never contains empty values.
 type group map[string]string
 
-// step reports whether a transaction can have its effects in this state, and returns the next state.
+// step reports whether e is legal in state g, and returns the next state.
 func (g group) step(e *history.Effects) (bool, group) {
 	hasWrongCount := e.Cleared != nil && *e.Cleared != len(g)
 	failedWithoutReason := len(e.Missed) > 0 && g.has(e.Missed)
@@ -107,6 +117,7 @@ func (g group) step(e *history.Effects) (bool, group) {
 	if !g.has(e.Saw) || hasWrongCount || failedWithoutReason || hasPhantom {
 		return false, g
 	}
+
 	next := group{}
 	if !e.Clears {
 		maps.Copy(next, g)
@@ -119,7 +130,7 @@ func (g group) step(e *history.Effects) (bool, group) {
 	return e.Sum == "" || e.Sum == next[e.Adds], next
 }
 
-// has reports whether each of the keys has its value.
+// contains reports whether every key in values has the same value in g.
 func (g group) has(values map[string]string) bool {
 	for key, value := range values {
 		if g[key] != value {
@@ -129,5 +140,5 @@ func (g group) has(values map[string]string) bool {
 	return true
 }
 
-// isWithin reports whether values has all keys of the group.
+// isSubsetOf reports whether every entry of g is also in values.
 func (g group) isWithin(values map[string]string) bool { return group(values).has(g) }

@@ -22,24 +22,26 @@ func TestTransactions(t *testing.T) {
 	receipt := func(writes uint64, value string) history.Op {
 		return history.Op{Key: history.Receipts, Kind: history.Scan, Pages: [][]history.Item{{{Key: "r", Value: value, Writes: writes}}}}
 	}
+
 	a, b := values{"a": "1"}, values{"b": "1"}
 	putA := ok(1, 2, effects{Wrote: a})
 	withReceipt := ok(1, 2, effects{Wrote: a, Receipt: "r"})
 	unknown := txn(1, history.Never, history.Unknown, effects{Receipt: "r"})
 	const serial = "not strictly serializable"
+
 	for _, tt := range []struct {
 		name string
 		h    ops
-		want string // part of the finding; empty: none
+		want string // substring of the finding, or "" if the history is valid
 	}{
 		{"a read during a write", ops{putA, ok(1, 3, effects{SawAll: true})}, ""},
 		{"a stale read", ops{putA, ok(3, 4, effects{Saw: values{"a": ""}})}, serial},
 		{"a stale scan", ops{putA, {Key: "g-", Kind: history.Scan, Call: 3, Return: 4}}, serial},
-		{"half a transaction", ops{ok(1, 4, effects{Wrote: values{"a": "1", "b": "1"}}), ok(2, 3, effects{Saw: a, SawAll: true})}, serial},
-		{"two inserts, of which one saw the other", ops{ok(1, 4, effects{SawAll: true, Wrote: a}), ok(2, 3, effects{Saw: a, SawAll: true, Wrote: b})}, ""},
+		{"partially visible transaction", ops{ok(1, 4, effects{Wrote: values{"a": "1", "b": "1"}}), ok(2, 3, effects{Saw: a, SawAll: true})}, serial},
+		{"second insert sees the first", ops{ok(1, 4, effects{SawAll: true, Wrote: a}), ok(2, 3, effects{Saw: a, SawAll: true, Wrote: b})}, ""},
 		{"a phantom", ops{ok(1, 4, effects{SawAll: true, Wrote: a}), ok(2, 3, effects{SawAll: true, Wrote: b})}, serial},
 		{"a check that failed", ops{putA, txn(3, 4, history.Failed, effects{Missed: b})}, ""},
-		{"a check that failed without a reason", ops{putA, txn(3, 4, history.Failed, effects{Missed: a})}, serial},
+		{"a check that should have passed", ops{putA, txn(3, 4, history.Failed, effects{Missed: a})}, serial},
 		{"a deleted prefix", ops{putA, ok(3, 4, effects{Clears: true, Cleared: new(1)}), ok(5, 6, effects{SawAll: true})}, ""},
 		{"a wrong number of deleted keys", ops{putA, ok(3, 4, effects{Clears: true, Cleared: new(0)})}, serial},
 		{"an addition", ops{putA, ok(3, 4, effects{Adds: "a", Sum: "2"})}, ""},
@@ -49,7 +51,7 @@ func TestTransactions(t *testing.T) {
 		{"lost", ops{withReceipt}, "executed 0 times"},
 		{"failed, but executed", ops{txn(1, 2, history.Failed, effects{Receipt: "r"}), receipt(1, "{}")}, "executed 1 times"},
 		{"rejected, but executed", ops{receipt(1, "{}")}, "was rejected"},
-		{"the response of another run", ops{withReceipt, receipt(1, `{"saw":{"b":"1"}}`)}, "the committed run"},
+		{"response from an uncommitted run", ops{withReceipt, receipt(1, `{"saw":{"b":"1"}}`)}, "the committed run"},
 		{"unknown, and executed", ops{unknown, ok(3, 4, effects{Saw: a}), receipt(1, `{"saw":{},"wrote":{"a":"1"}}`)}, ""},
 		{"unknown, and seen without a receipt", ops{unknown, ok(3, 4, effects{Saw: a})}, serial},
 	} {

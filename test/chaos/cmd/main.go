@@ -1,6 +1,6 @@
-// Command chaos causes faults in clusters under load, and checks the histories of their clients.
-// "make chaos" runs it. The exit code is 1 if a promise was broken, or if a round could not be
-// completed.
+// Command chaos injects faults into clusters under load and checks what their clients observed. It
+// is normally run with "make chaos". It exits with status 1 if a guarantee was violated or a round
+// could not be completed.
 package main
 
 import (
@@ -40,6 +40,7 @@ func runAll(p *harness.Program, o options, setups []chaos.Setup, stdout io.Write
 		return err
 	}
 	defer rec.close()
+
 	rows, errs := make([]chaos.Row, len(setups)), make([]error, len(setups))
 	next := make(chan int)
 	var wg sync.WaitGroup
@@ -54,15 +55,17 @@ func runAll(p *harness.Program, o options, setups []chaos.Setup, stdout io.Write
 			}
 		})
 	}
+
 	for i := range setups {
 		next <- i
 	}
 	close(next)
 	wg.Wait()
+
 	return report(o, rows, errs, stdout)
 }
 
-// report prints the results of the rounds, and returns an error if one has failed.
+// report prints the results and returns an error if any round failed.
 func report(o options, rows []chaos.Row, errs []error, stdout io.Writer) error {
 	var bad []string
 	for i, r := range rows {
@@ -73,6 +76,7 @@ func report(o options, rows []chaos.Row, errs []error, stdout io.Writer) error {
 			bad = append(bad, fmt.Sprintf("round %d: %v", i+1, errs[i]))
 		}
 	}
+
 	if err := chaos.WriteTable(stdout, rows); err != nil {
 		return fmt.Errorf("write the table: %w", err)
 	}
@@ -81,6 +85,7 @@ func report(o options, rows []chaos.Row, errs []error, stdout io.Writer) error {
 			return fmt.Errorf("write the summary: %w", err)
 		}
 	}
+
 	if len(bad) > 0 {
 		return fmt.Errorf("failed rounds:\n  %s", strings.Join(bad, "\n  "))
 	}
@@ -95,13 +100,14 @@ func summarize(o options, rows []chaos.Row) error {
 	return os.WriteFile(o.summary, out.Bytes(), 0o644)
 }
 
-// runRound runs one round. A round that cannot be completed has failed.
+// runRound runs one round, treating an incomplete round as a failure.
 func runRound(p *harness.Program, s chaos.Setup) chaos.Row {
 	var row chaos.Row
 	problem := p.Run(fmt.Sprintf("%s at %s", nemesis.Names(s.Faults), s.Reads), func(p *harness.Program) {
 		row = chaos.Run(p, harness.Start(p, s.Options()), s)
 	})
-	problem, _, _ = strings.Cut(problem, "\n") // the other lines, such as a log, were printed already
+	problem, _, _ = strings.Cut(problem, "\n") // the rest, such as log output, has already been printed
+
 	switch {
 	case row.Verdict == "":
 		return chaos.Unfinished(s, problem)

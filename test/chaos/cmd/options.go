@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/test/cmdline"
 )
 
-// options are the options of the command line.
+// options holds the command-line flags.
 type options struct {
 	rounds    int
 	seconds   int
@@ -44,13 +44,13 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.StringVar(&o.results, "results", "", "append a line of JSON to this file after each round")
 	f.BoolVar(&o.resume, "resume", false, "skip rounds that have passed according to the file of --results, and include their results in the report")
 	f.Usage = func() { usage(f) }
+
 	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
 	return o, o.check()
 }
 
-// check returns an error for invalid options.
 func (o options) check() error {
 	switch {
 	case o.rounds < 0 || o.seconds < 1 || o.jobs < 1:
@@ -76,11 +76,12 @@ func usage(f *flag.FlagSet) {
 	}
 }
 
-// command returns the command that repeats the same rounds.
+// command returns the command line that reruns the same rounds.
 func (o options) command() string {
 	out := fmt.Sprintf("make chaos ROUNDS=%d SECONDS=%d SEED=%d", o.rounds, o.seconds, o.seed)
 	for _, f := range []struct{ name, value string }{
-		{"FAULTS", o.faults}, {"LEVEL", o.level}, {"STORE", o.store}, {"NODES", number(o.nodes, 0)}, {"JOBS", number(o.jobs, 1)},
+		{"FAULTS", o.faults}, {"LEVEL", o.level}, {"STORE", o.store},
+		{"NODES", number(o.nodes, 0)}, {"JOBS", number(o.jobs, 1)},
 	} {
 		if f.value != "" {
 			out += fmt.Sprintf(" %s=%s", f.name, f.value)
@@ -92,7 +93,7 @@ func (o options) command() string {
 	return out
 }
 
-// number returns n as text, or "" if n is the default.
+// formatUnlessDefault returns n as a string, or "" if it equals def.
 func number(n, def int) string {
 	if n == def {
 		return ""

@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/test/cmdline"
 )
 
-// levels returns the consistencies of reads: the one in the options, or all.
+// levels returns the read consistency selected by --level, or both defaults if the flag is not set.
 func levels(o options) []workload.Consistency {
 	if o.level != "" {
 		return []workload.Consistency{{Level: o.level, MaxStaleness: o.staleness}}
@@ -24,7 +24,7 @@ func levels(o options) []workload.Consistency {
 	}
 }
 
-// settings returns all combinations of read consistency, log store and number of nodes.
+// settings returns every combination of read consistency, log store and cluster size that o allows.
 func settings(o options) ([]chaos.Setup, error) {
 	sizes, stores := []int{3, 5}, []string{"bolt", "wal"}
 	if o.nodes != 0 {
@@ -33,6 +33,7 @@ func settings(o options) ([]chaos.Setup, error) {
 	if o.store != "" {
 		stores = []string{o.store}
 	}
+
 	var out []chaos.Setup
 	for _, p := range levels(o) {
 		if err := p.Validate(); err != nil {
@@ -50,15 +51,17 @@ func settings(o options) ([]chaos.Setup, error) {
 	return out, nil
 }
 
-// pairsAtATime is the number of pairs of faults that follow after each fault alone.
+// pairsPerBatch is the number of fault pairs to run after each pass through the single faults.
 const pairsAtATime = 21
 
-// ofMembers selects all faults that change the members.
+// membershipFaults is the --faults value that selects all faults affecting cluster membership.
 const ofMembers = "members"
 
-// faults returns the faults of all rounds: those that the options name, repeatedly, or each alone,
-// then some pairs, and so on. With ofMembers, at least one fault of each pair changes the members.
-// once is the number of rounds that cover each selected fault.
+// faultSchedule returns the list of faults that the rounds cycle through. Unless --faults lists
+// them explicitly, it alternates between all the single faults and a batch of random pairs. With
+// membershipFaults, every entry includes at least one membership fault.
+//
+// defaultRounds is the number of rounds needed to run each selected fault once.
 func faults(o options, dice *rand.Rand) (out [][]nemesis.Fault, once int, err error) {
 	all := nemesis.Faults()
 	wanted := func(...nemesis.Fault) bool { return true }
@@ -72,12 +75,14 @@ func faults(o options, dice *rand.Rand) (out [][]nemesis.Fault, once int, err er
 		out, err = named(o.faults, all)
 		return out, len(out), err
 	}
+
 	var alone [][]nemesis.Fault
 	for _, f := range all {
 		if wanted(f) {
 			alone = append(alone, []nemesis.Fault{f})
 		}
 	}
+
 	pairs := slices.DeleteFunc(pairsOf(all), func(pair []nemesis.Fault) bool { return !wanted(pair...) })
 	dice.Shuffle(len(pairs), func(i, j int) { pairs[i], pairs[j] = pairs[j], pairs[i] })
 	for len(pairs) > 0 {
@@ -88,7 +93,7 @@ func faults(o options, dice *rand.Rand) (out [][]nemesis.Fault, once int, err er
 	return out, len(alone), nil
 }
 
-// named parses a list such as "kill,kill+slow".
+// parseFaults parses a list such as "kill,kill+slow".
 func named(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
 	var out [][]nemesis.Fault
 	for entry := range strings.SplitSeq(list, ",") {
@@ -105,7 +110,8 @@ func named(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
 	return out, nil
 }
 
-// pairsOf returns all pairs of faults. Each pair has the order of all, in which it is printed.
+// allPairs returns every pair of distinct faults. Within a pair, the faults keep their original
+// order, which is also how they are printed.
 func pairsOf(all []nemesis.Fault) [][]nemesis.Fault {
 	var out [][]nemesis.Fault
 	for i, a := range all {
@@ -116,8 +122,8 @@ func pairsOf(all []nemesis.Fault) [][]nemesis.Fault {
 	return out
 }
 
-// plan returns the rounds. Each has a seed of its own. The first seed also determines the pairs of
-// faults, and the setting of each round. All settings are used before one is repeated.
+// plan returns the rounds to run, each with its own seed. The first seed also determines the fault
+// pairs and each round's settings. Every combination of settings is used once before any is reused.
 func plan(o options) ([]chaos.Setup, error) {
 	dice := rand.New(rand.NewPCG(o.seed, 0))
 	chosen, once, err := faults(o, dice)
@@ -131,6 +137,7 @@ func plan(o options) ([]chaos.Setup, error) {
 	if o.rounds == 0 {
 		o.rounds = once
 	}
+
 	var deck []int
 	out := make([]chaos.Setup, o.rounds)
 	for i := range out {

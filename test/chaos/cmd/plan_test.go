@@ -28,7 +28,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// planned returns the plan for valid arguments.
+// mustPlan returns the plan for args, failing the test if they are invalid.
 func planned(t *testing.T, args string) []chaos.Setup {
 	t.Helper()
 	o, err := parse(strings.Fields(args), io.Discard)
@@ -42,8 +42,8 @@ func planned(t *testing.T, args string) []chaos.Setup {
 	return setups
 }
 
-// A few hundred rounds include every fault alone, many pairs, and all settings equally often. Another
-// seed selects other pairs.
+// A plan of a few hundred rounds must cover every single fault, many pairs and all settings. A
+// different seed must pick different pairs.
 func TestPlanOfManyRounds(t *testing.T) {
 	t.Parallel()
 	alone, pairs, settings := map[string]int{}, map[string]int{}, map[string]int{}
@@ -55,6 +55,7 @@ func TestPlanOfManyRounds(t *testing.T) {
 		}
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}
+
 	if len(alone) != len(nemesis.Faults()) || len(pairs) < 20 || len(settings) != 8 {
 		t.Errorf("got %d faults alone, %d pairs and %d settings, want every fault, at least 20 and 8: %v, %v, %v", len(alone), len(pairs), len(settings), alone, pairs, settings)
 	}
@@ -65,7 +66,8 @@ func TestPlanOfManyRounds(t *testing.T) {
 			}
 		}
 	}
-	rounds := fmt.Sprintf("--rounds %d --seed ", len(alone)+12) // each fault alone, and then some pairs
+
+	rounds := fmt.Sprintf("--rounds %d --seed ", len(alone)+12) // all single faults, then 12 pairs
 	first, other := planned(t, rounds+"1"), planned(t, rounds+"2")
 	same := 0
 	for i := range first {
@@ -78,32 +80,34 @@ func TestPlanOfManyRounds(t *testing.T) {
 	}
 }
 
-// With --faults members, each such fault is alone in a round, and each pair has at least one.
-// Twenty rounds use all stores and sizes equally.
+// With "--faults members", each membership fault runs on its own and every pair includes one.
+// Twenty rounds are spread evenly over the log stores and cluster sizes.
 func TestPlanOfMembers(t *testing.T) {
 	t.Parallel()
 	alone, settings := map[string]int{}, map[string]int{}
 	for _, s := range planned(t, "--faults members --rounds 20 --level linearizable --seed 1") {
 		if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.Members }) {
-			t.Errorf("%s does not change the members", nemesis.Names(s.Faults))
+			t.Errorf("round %s has no membership fault", nemesis.Names(s.Faults))
 		}
 		if len(s.Faults) == 1 {
 			alone[s.Faults[0].Name]++
 		}
 		settings[fmt.Sprint(s.Store, s.Nodes)]++
 	}
+
 	if len(alone) != len(planned(t, "--faults members")) || len(alone) < 7 || len(settings) != 4 || settings["wal5"] != 5 {
 		t.Errorf("plan: got alone %v, settings %v, want each of at least 7 faults alone, and 4 settings with 5 rounds of wal5", alone, settings)
 	}
 }
 
-// The command that a failed round prints repeats the same round.
+// The command printed by a failed round must rerun exactly that round.
 func TestCommandPlansTheSameRound(t *testing.T) {
 	t.Parallel()
 	setups := planned(t, "--level eventual --staleness 250ms --faults two-way,one-way --rounds 4 --seconds 9 --seed 5")
 	setups = append(setups, planned(t, "--rounds 70 --seed 99")...)
 	flags := strings.NewReplacer("make chaos ", "", "ROUNDS=", "--rounds=", "LEVEL=", "--level=", "FAULTS=", "--faults=",
 		"SECONDS=", "--seconds=", "SEED=", "--seed=", "STALENESS=", "--staleness=", "NODES=", "--nodes=", "STORE=", "--store=")
+
 	for _, s := range setups {
 		same := planned(t, flags.Replace(s.Command()))
 		if len(same) != 1 || same[0].Command() != s.Command() || same[0].Reads != s.Reads || same[0].Lasts != s.Lasts {
@@ -112,7 +116,6 @@ func TestCommandPlansTheSameRound(t *testing.T) {
 	}
 }
 
-// The command in the summary repeats the same rounds.
 func TestCommandOfAllRounds(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{

@@ -13,26 +13,28 @@ import (
 	"github.com/dengine/dengine/test/chaos"
 )
 
-// record appends each finished round to a file as a line of JSON, so that an interrupted run loses
-// no results.
+// A resultLog appends each finished round to a file as a line of JSON, so that results survive an
+// interrupted run.
 type record struct {
 	mu     sync.Mutex
-	file   *os.File             // nil: results are not saved
-	passed map[string]chaos.Row // by command
+	file   *os.File             // nil if results are not being saved
+	passed map[string]chaos.Row // keyed by Row.Command
 }
 
-// openRecord opens a file to append results, or none if name is empty. If resume is true, it reads
-// the rounds that have passed.
+// openResultLog opens the named file for appending. If name is empty, results are not saved. If
+// resume is true, it first loads the rounds that have already passed.
 func openRecord(name string, resume bool) (*record, error) {
 	r := &record{passed: map[string]chaos.Row{}}
 	if name == "" {
 		return r, nil
 	}
+
 	if resume {
 		if err := r.read(name); err != nil {
 			return nil, fmt.Errorf("read finished rounds: %w", err)
 		}
 	}
+
 	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 		return nil, err
 	}
@@ -44,7 +46,8 @@ func openRecord(name string, resume bool) (*record, error) {
 	return r, nil
 }
 
-// read reads the rounds that have passed. The others run again.
+// loadPassed loads the passing rounds from the named file. Failed rounds are ignored so that they
+// run again.
 func (r *record) read(name string) error {
 	f, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -54,6 +57,7 @@ func (r *record) read(name string) error {
 		return err
 	}
 	defer f.Close()
+
 	lines := bufio.NewScanner(f)
 	lines.Buffer(nil, 1<<20)
 	for n := 1; lines.Scan(); n++ {
@@ -68,16 +72,18 @@ func (r *record) read(name string) error {
 	return lines.Err()
 }
 
-// once runs a round and saves its result, unless the round has passed before. The result of an
-// interrupted round is not saved.
+// runOrSkip returns the stored result if the round has already passed. Otherwise it runs the round
+// and saves the result, unless the round was interrupted.
 func (r *record) once(s chaos.Setup, run func() chaos.Row, interrupted func() bool) (chaos.Row, error) {
 	if row, ok := r.passed[s.Command()]; ok {
 		return row, nil
 	}
+
 	row := run()
 	if r.file == nil || interrupted() {
 		return row, nil
 	}
+
 	line, err := json.Marshal(row)
 	if err != nil {
 		return row, err
@@ -90,6 +96,6 @@ func (r *record) once(s chaos.Setup, run func() chaos.Row, interrupted func() bo
 
 func (r *record) close() {
 	if r.file != nil {
-		r.file.Close() // errors of writes were reported before
+		r.file.Close() // write errors have already been reported
 	}
 }

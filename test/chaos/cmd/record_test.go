@@ -9,20 +9,21 @@ import (
 	"github.com/dengine/dengine/test/chaos"
 )
 
-// never means that a round is not interrupted.
 func never() bool { return false }
 
-// A round that has passed is not run again, and a failed one is. The file has one line for each
-// completed round.
+// Resuming reruns failed rounds but not those that passed. Only completed rounds are written to the
+// results file.
 func TestResume(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "new", "rounds.jsonl")
 	good, bad := chaos.Setup{Seed: 1}, chaos.Setup{Seed: 2}
+
 	for run, want := range []string{"1 OK, 2 lost", "2 lost", "2 lost"} {
 		rec, err := openRecord(file, run > 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var ran []string
 		for _, s := range []chaos.Setup{good, bad} {
 			row, err := rec.once(s, func() chaos.Row {
@@ -34,14 +35,17 @@ func TestResume(t *testing.T) {
 				t.Errorf("once: got %+v, %v, want the row of seed %d", row, err, s.Seed)
 			}
 		}
+
 		if _, err := rec.once(chaos.Setup{Seed: 3}, func() chaos.Row { return chaos.Row{Seed: 3} }, func() bool { return true }); err != nil {
 			t.Error(err)
 		}
 		rec.close()
+
 		if got := strings.Join(ran, ", "); got != want {
-			t.Errorf("run %d: ran %q, want %q", run, got, want)
+			t.Errorf("run %d: executed rounds = %q, want %q", run, got, want)
 		}
 	}
+
 	b, err := os.ReadFile(file)
 	if lines := strings.Count(string(b), "\n"); err != nil || lines != 4 {
 		t.Errorf("the record: got %d lines (%v), want 4 lines:\n%s", lines, err, b)
@@ -55,14 +59,16 @@ func TestRecordOfNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer rec.close()
+
 	if row, err := rec.once(chaos.Setup{}, func() chaos.Row { return chaos.Row{Seed: 3} }, never); err != nil || row.Seed != 3 {
 		t.Errorf("once without a file: got %+v, %v, want the row of seed 3", row, err)
 	}
+
 	file := filepath.Join(t.TempDir(), "broken")
 	if err := os.WriteFile(file, []byte("{}\n{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := openRecord(file, true); err == nil || !strings.Contains(err.Error(), "line 2") {
-		t.Errorf("half a line: got %v, want an error that names line 2", err)
+		t.Errorf("resuming from a truncated file: got %v, want an error mentioning line 2", err)
 	}
 }

@@ -1,22 +1,23 @@
 package history
 
-// Effects has what a transaction has read and written in one group of keys. The maps are by key. An
-// empty value stands for a missing key. The first three fields have the form of test/bank's responses.
+// Effects records what a transaction read and wrote within one key group. In the maps, an empty
+// value means that the key does not exist. The first three fields match the response format of
+// test/bank.
 type Effects struct {
 	Saw    map[string]string `json:"saw,omitempty"`
-	SawAll bool              `json:"saw_all,omitempty"` // the group had no keys beside those in Saw
+	SawAll bool              `json:"saw_all,omitempty"` // Saw includes every key in the group
 	Wrote  map[string]string `json:"wrote,omitempty"`
 
-	Missed  map[string]string `json:"missed,omitempty"`  // at least one of these keys had another value
-	Clears  bool              `json:"clears,omitempty"`  // all keys were deleted before the other writes
-	Cleared *int              `json:"cleared,omitempty"` // how many keys that were; nil: unknown
-	Adds    string            `json:"adds,omitempty"`    // a key whose number was raised by 1
-	Sum     string            `json:"sum,omitempty"`     // its new value; empty: unknown
+	Missed  map[string]string `json:"missed,omitempty"`  // expected values, at least one of which did not match
+	Clears  bool              `json:"clears,omitempty"`  // the whole group was deleted before the other writes
+	Cleared *int              `json:"cleared,omitempty"` // number of keys deleted, or nil if unknown
+	Adds    string            `json:"adds,omitempty"`    // key that was incremented by 1
+	Sum     string            `json:"sum,omitempty"`     // value after the increment, or "" if unknown
 
-	// Receipt is a key outside the group that only this transaction writes. Its value is Effects in
-	// JSON, with what the client cannot know without a response.
+	// Receipt is a key outside the group that only this transaction writes. It holds a JSON-encoded
+	// Effects containing whatever the client could otherwise only learn from the response.
 	Receipt string `json:"receipt,omitempty"`
 }
 
-// Receipts ends the prefix of the keys that are receipts.
+// ReceiptMarker is appended to a workload's key prefix to form the prefix of its receipts.
 const Receipts = "receipt-"

@@ -1,5 +1,5 @@
-// Package history has the operations of the clients in a round, with their results. Package workload records them, and
-// package checker checks them.
+// Package history defines the record of client operations and their results in a chaos round.
+// Histories are produced by package workload and validated by package checker.
 package history
 
 import (
@@ -9,63 +9,64 @@ import (
 	"time"
 )
 
-// Kind is what an operation does to its key.
+// Kind is the type of an operation.
 type Kind string
 
-// Kinds of operations.
+// Operation kinds.
 const (
 	Read   Kind = "read"
 	Put    Kind = "put"
 	Delete Kind = "delete"
-	CAS    Kind = "cas"    // a put that is executed only if the key holds Expect
-	Scan   Kind = "scan"   // a read of all keys that begin with Key
-	Repeat Kind = "repeat" // an acknowledged put that is sent again with its deduplication id
-	Txn    Kind = "txn"    // a transaction on the keys that begin with Key
+	CAS    Kind = "cas"    // a put that only succeeds if the current value is Expect
+	Scan   Kind = "scan"   // a read of all keys with the prefix Key
+	Repeat Kind = "repeat" // an acknowledged put, resent with the same deduplication ID
+	Txn    Kind = "txn"    // a transaction on keys with the prefix Key
 )
 
-// Result is the result of an operation as far as the client knows it.
+// Result is an operation's outcome from the client's point of view.
 type Result string
 
-// Results of operations. Rejected writes and failed reads are not operations.
+// Operation results. Rejected writes and failed reads are not recorded at all.
 const (
 	OK      Result = "ok"
-	Failed  Result = "failed"  // for a CAS: the key held another value; for a Repeat: the deduplication id has expired
-	Unknown Result = "unknown" // it may have been executed since Call, or may be executed later
+	Failed  Result = "failed"  // a CAS found a different value, or a Retry's deduplication ID had expired
+	Unknown Result = "unknown" // may take effect at any time after Call, or never
 )
 
-// Op is an operation. Times are relative to the start of the round, on one monotonic clock.
+// Op is a single client operation. All times are measured from the start of the round using the
+// same monotonic clock.
 type Op struct {
 	Workload string        `json:"workload"`
-	Client   int           `json:"client"` // a client executes one operation after the other
+	Client   int           `json:"client"` // each client runs one operation at a time
 	At       string        `json:"at"`     // "lb", or the name of the node that received the request
 	Key      string        `json:"key"`
 	Kind     Kind          `json:"kind"`
-	Value    string        `json:"value,omitempty"`  // value written or read; empty: no value. Each value is written only once
-	Expect   string        `json:"expect,omitempty"` // expected value of a CAS
+	Value    string        `json:"value,omitempty"`  // value read or written, if any; written values are unique
+	Expect   string        `json:"expect,omitempty"` // for CAS only
 	Result   Result        `json:"result"`
 	Call     time.Duration `json:"call_ns"`
 	Return   time.Duration `json:"return_ns"` // Never if the result is unknown
 
-	// Fields that only some workloads use.
-	Tag      string   `json:"tag,omitempty"`    // ETag of the response
-	Writes   uint64   `json:"writes,omitempty"` // number of writes to the key, according to the response
+	// The remaining fields are only used by some workloads.
+	Tag      string   `json:"tag,omitempty"`    // from the response
+	Writes   uint64   `json:"writes,omitempty"` // the key's write count, from the response
 	Replayed bool     `json:"replayed,omitempty"`
-	Amount   int      `json:"amount,omitempty"`  // amount that a transfer moves to the key
-	Pages    [][]Item `json:"pages,omitempty"`   // pages of a Scan, in order; each shows one state
-	Effects  *Effects `json:"effects,omitempty"` // of a Txn
+	Amount   int      `json:"amount,omitempty"`  // change to the account's balance in a transfer
+	Pages    [][]Item `json:"pages,omitempty"`   // Scan results in order; each page is a consistent snapshot
+	Effects  *Effects `json:"effects,omitempty"` // for Txn only
 }
 
-// Item is a key in the result of a scan.
+// An Item is one entry in a scan result.
 type Item struct {
 	Key    string `json:"key"`
 	Value  string `json:"value"`
 	Writes uint64 `json:"writes"`
 }
 
-// Never is later than all other times.
+// Never is the return time of an operation that never completed. It sorts after every other time.
 const Never = time.Duration(math.MaxInt64)
 
-// IsWrite reports whether the operation has changed its key, or may have.
+// IsWrite reports whether o modified its key or may have done so.
 func (o Op) IsWrite() bool {
 	if o.Kind == Txn {
 		return o.Effects.Receipt != "" && o.Result != Failed
@@ -73,7 +74,7 @@ func (o Op) IsWrite() bool {
 	return (o.Kind == Put || o.Kind == Delete || o.Kind == CAS) && o.Result != Failed
 }
 
-// Items returns the items of all pages of a scan.
+// Items returns a scan's results with all pages concatenated.
 func (o Op) Items() []Item { return slices.Concat(o.Pages...) }
 
 // String returns a short description of the operation.
@@ -89,13 +90,14 @@ func (o Op) String() string {
 	case CAS:
 		what = "put " + o.Value + " for " + Shown(o.Expect)
 	}
+
 	if o.Result != OK {
 		what += ", " + string(o.Result)
 	}
 	return what + " at " + o.At
 }
 
-// Shown returns a value for people.
+// FormatValue formats a value for use in messages.
 func Shown(value string) string {
 	if value == "" {
 		return "nothing"
@@ -103,7 +105,8 @@ func Shown(value string) string {
 	return value
 }
 
-// Number returns the number in a value: 0 for an empty value, and -1 if the value is not a number.
+// Number parses value as a non-negative integer. It returns 0 if value is empty and -1 if it is
+// invalid.
 func Number(value string) int {
 	if value == "" {
 		return 0
@@ -115,10 +118,10 @@ func Number(value string) int {
 	return n
 }
 
-// History has operations in the order in which they ended.
+// A History is a list of operations in order of completion.
 type History []Op
 
-// Only returns the operations for which want returns true.
+// Filter returns the operations for which keep returns true.
 func (h History) Only(want func(Op) bool) History {
 	var out History
 	for _, o := range h {
@@ -129,12 +132,12 @@ func (h History) Only(want func(Op) bool) History {
 	return out
 }
 
-// Of returns the operations of one workload.
+// ForWorkload returns the operations that belong to the named workload.
 func (h History) Of(workload string) History {
 	return h.Only(func(o Op) bool { return o.Workload == workload })
 }
 
-// ByKey returns the history of each key.
+// ByKey splits h into one history per key.
 func (h History) ByKey() map[string]History {
 	keys := map[string]History{}
 	for _, o := range h {
@@ -143,10 +146,11 @@ func (h History) ByKey() map[string]History {
 	return keys
 }
 
-// LongestStall returns the longest time in which writes through the balancer were waiting, but none was acknowledged. A
-// write of unknown outcome waited until its client's timeout, or until the end.
+// LongestStall returns the longest period during which writes through the balancer were pending but
+// none was acknowledged. A write with an unknown outcome is considered pending until timeout
+// elapses or the history ends.
 func (h History) LongestStall(timeout time.Duration) time.Duration {
-	var writes History // sorted by their start
+	var writes History // sorted by call time below
 	var ends []time.Duration
 	last := time.Duration(0)
 	for _, o := range h {
@@ -162,6 +166,7 @@ func (h History) LongestStall(timeout time.Duration) time.Duration {
 	}
 	slices.SortFunc(writes, func(a, b Op) int { return int(a.Call - b.Call) })
 	slices.Sort(ends)
+
 	longest, since := time.Duration(0), time.Duration(0)
 	for _, end := range append(ends, last) {
 		if from, waiting := writes.firstWaiting(since, end, timeout); waiting {
@@ -172,10 +177,10 @@ func (h History) LongestStall(timeout time.Duration) time.Duration {
 	return longest
 }
 
-// firstWaiting returns when the first write started to wait, within a time without an acknowledged write, and whether
-// any write waited. The result is since if a write was waiting already.
+// firstWaiting returns the earliest time between since and end at which a write was pending, and
+// reports whether there was one. h must be sorted by call time.
 func (h History) firstWaiting(since, end, timeout time.Duration) (from time.Duration, waiting bool) {
-	// Writes older than the timeout do not wait any more.
+	// Skip writes that had already timed out.
 	i, _ := slices.BinarySearchFunc(h, since-timeout, func(o Op, t time.Duration) int { return int(o.Call - t) })
 	for ; i < len(h) && h[i].Call < end; i++ {
 		o := h[i]

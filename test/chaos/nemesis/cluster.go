@@ -12,48 +12,52 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Cluster is a cluster with its current faults. Two faults may affect the same node, so Cluster counts the faults that
-// keep a node down or stopped. Each fault ends only its own effects.
+// Cluster wraps a harness.Cluster and tracks its active faults. Two faults can affect the same
+// node, so kills and suspensions are reference-counted. Healing one fault does not undo another.
 type Cluster struct {
 	*harness.Cluster
 
-	directories sync.Mutex   // locked while a fault changes a data directory: one at a time
-	turn        sync.RWMutex // shared by active faults; locked while a fault starts alone
+	directories sync.Mutex   // serialises faults that modify data directories
+	turn        sync.RWMutex // read-locked by active faults; write-locked while injecting an exclusive one
 
 	mu        sync.Mutex
-	down      map[*harness.Process]int    // number of faults that keep a node from running
-	paused    map[*harness.Process]int    // number of faults that have stopped a node
-	failing   map[*harness.Process]bool   // nodes whose disk has failed, so that they may have exited
-	joined    []*harness.Process          // guests that are members
-	moved     map[*harness.Process]string // Raft addresses of nodes that have moved
-	strangers map[string]int              // number of acknowledged writes of other clusters, by data directory
-	findings  []string                    // events that no fault explains
+	down      map[*harness.Process]int    // number of faults keeping each node down
+	paused    map[*harness.Process]int    // number of faults keeping each node suspended
+	failing   map[*harness.Process]bool   // nodes that may have exited because of a disk failure
+	joined    []*harness.Process          // guests that are currently members
+	moved     map[*harness.Process]string // new Raft addresses of relocated nodes
+	strangers map[string]int              // writes acknowledged by each foreign cluster, by data directory
+	findings  []string                    // problems that no fault accounts for
 	events    []Event
 
-	disturbances int       // number of active faults that are not Lasting
-	disturbedAt  time.Time // when that number last changed
+	disturbances int       // number of active faults, excluding sustained ones
+	disturbedAt  time.Time // when disruptions last changed
 }
 
-// New returns the Cluster for a cluster started with Options.
+// New wraps h, which must have been started with the result of Options.
 func New(h *harness.Cluster) *Cluster {
 	c := &Cluster{
-		Cluster: h, down: map[*harness.Process]int{}, paused: map[*harness.Process]int{}, failing: map[*harness.Process]bool{},
-		moved: map[*harness.Process]string{}, strangers: map[string]int{},
+		Cluster:   h,
+		down:      map[*harness.Process]int{},
+		paused:    map[*harness.Process]int{},
+		failing:   map[*harness.Process]bool{},
+		moved:     map[*harness.Process]string{},
+		strangers: map[string]int{},
 	}
 	for _, p := range h.Guests {
-		c.down[p] = 1 // kept down by the fault that uses the guest
+		c.down[p] = 1 // guests stay down until a fault needs them
 	}
 	return c
 }
 
-// Time limits for a cluster with faults.
+// Timeouts used while faults are active.
 const (
-	askTime    = 300 * ms // for one response of a node
+	askTime    = 300 * ms // for a single request to a node
 	leaderTime = time.Second
 	settleTime = 10 * time.Second // for a node to recover
 )
 
-// leader returns the leader, or any node if it finds none in time.
+// leader returns the current leader, or a random member if no leader is found in time.
 func (c *Cluster) leader(r *Random) *harness.Process {
 	var leader *harness.Process
 	harness.Within(leaderTime, func() bool {
@@ -65,13 +69,14 @@ func (c *Cluster) leader(r *Random) *harness.Process {
 		}
 		return leader != nil
 	})
+
 	if leader == nil {
 		return c.any(r)
 	}
 	return leader
 }
 
-// awake returns the members that run and are not stopped.
+// running returns the members that are neither down nor suspended.
 func (c *Cluster) awake() []*harness.Process {
 	return slices.DeleteFunc(c.members(), func(p *harness.Process) bool {
 		c.mu.Lock()
@@ -80,7 +85,7 @@ func (c *Cluster) awake() []*harness.Process {
 	})
 }
 
-// any returns a running member, or one that is down if none runs.
+// randomMember returns a random running member, or any member if none is running.
 func (c *Cluster) any(r *Random) *harness.Process {
 	from := c.awake()
 	if len(from) == 0 {
@@ -89,7 +94,7 @@ func (c *Cluster) any(r *Random) *harness.Process {
 	return from[r.IntN(len(from))]
 }
 
-// leaderOrAny alternates between the leader and any member.
+// leaderOrRandom alternates between returning the leader and a random member.
 func (c *Cluster) leaderOrAny(r *Random) *harness.Process {
 	r.turn++
 	if r.turn%2 == 1 {
@@ -98,7 +103,8 @@ func (c *Cluster) leaderOrAny(r *Random) *harness.Process {
 	return c.any(r)
 }
 
-// some returns n of the initial nodes. Every other time, the leader is among them.
+// pickNodes chooses n of the initial nodes. Every other call includes the leader if it is one of
+// them.
 func (c *Cluster) some(r *Random, n int) []*harness.Process {
 	victims := []*harness.Process{c.leaderOrAny(r)}
 	if !slices.Contains(c.Nodes, victims[0]) {
@@ -112,17 +118,17 @@ func (c *Cluster) some(r *Random, n int) []*harness.Process {
 	return victims
 }
 
-// minority returns how many nodes may fail without stopping the cluster.
+// maxFailures returns the number of node failures that the cluster can tolerate.
 func (c *Cluster) minority() int { return (len(c.Nodes) - 1) / 2 }
 
-// members returns the current members except those in not.
+// members returns the current members, omitting those in except.
 func (c *Cluster) members(not ...*harness.Process) []*harness.Process {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.DeleteFunc(slices.Concat(c.Nodes, c.joined), func(p *harness.Process) bool { return slices.Contains(not, p) })
 }
 
-// others returns the names of all members except one.
+// namesExcept returns the names of all members other than the given one.
 func (c *Cluster) others(name string) []string {
 	return slices.DeleteFunc(names(c.members()), func(n string) bool { return n == name })
 }
@@ -135,13 +141,14 @@ func names(nodes []*harness.Process) []string {
 	return out
 }
 
-// hold prevents that nodes are started until release is called.
+// blockStart prevents nodes from being restarted until release is called.
 func (c *Cluster) hold(nodes ...*harness.Process) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range nodes {
 		c.down[p]++
 	}
+
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -149,7 +156,8 @@ func (c *Cluster) hold(nodes ...*harness.Process) (release func()) {
 	}
 }
 
-// release starts the nodes that no other fault keeps down; c.mu is held.
+// releaseLocked undoes blockStart and starts each node unless another fault is keeping it down.
+// c.mu must be held.
 func (c *Cluster) release(nodes ...*harness.Process) {
 	for _, p := range nodes {
 		if c.down[p]--; c.down[p] == 0 && !p.Running() {
@@ -158,25 +166,26 @@ func (c *Cluster) release(nodes ...*harness.Process) {
 	}
 }
 
-// isDown reports whether a fault keeps the node from running.
+// isDown reports whether a fault is keeping p down.
 func (c *Cluster) isDown(p *harness.Process) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.down[p] > 0
 }
 
-// isFaulty reports whether a fault has stopped the node or affects its disk, so that it may be slow or have exited.
+// isFaulty reports whether p is suspended or has a disk fault, either of which could explain it
+// being slow or exiting.
 func (c *Cluster) isFaulty(p *harness.Process) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.paused[p] > 0 || c.failing[p] || p.Faulty()
 }
 
-// keepDown kills nodes and keeps them down until up is called.
+// keepDown kills nodes and keeps them down until bringUp is called.
 func (c *Cluster) keepDown(nodes ...*harness.Process) (up func()) {
 	up = c.hold(nodes...)
 	for _, p := range nodes {
-		p.Signal(syscall.SIGKILL) // kill all at the same moment
+		p.Signal(syscall.SIGKILL) // signal them all first so that they die together
 	}
 	for _, p := range nodes {
 		p.Kill()
@@ -184,12 +193,13 @@ func (c *Cluster) keepDown(nodes ...*harness.Process) (up func()) {
 	return up
 }
 
-// stop stops a node, as if its host hung, until resume is called.
+// suspend freezes p until resume is called, simulating a hung host.
 func (c *Cluster) stop(p *harness.Process) (resume func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.paused[p]++
 	p.Signal(syscall.SIGSTOP)
+
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -199,15 +209,15 @@ func (c *Cluster) stop(p *harness.Process) (resume func()) {
 	}
 }
 
-// restartEnded starts nodes that have exited, and records a finding if no fault explains the exit. It returns an error
-// while a fault keeps a node down.
+// restartExited restarts any nodes that have exited, recording a finding if no fault explains the
+// exit. It returns an error if a fault is still keeping a node down.
 func (c *Cluster) restartEnded() error {
 	var errs []error
 	for _, p := range c.members() {
 		switch {
 		case p.Running():
 		case c.isDown(p):
-			errs = append(errs, fmt.Errorf("%s is kept down", p.Name))
+			errs = append(errs, fmt.Errorf("a fault is keeping %s down", p.Name))
 		default:
 			if log := p.RunLog(); !c.isFaulty(p) || panicked(log) {
 				c.find("%s ended by itself: %s", p.Name, lastLine(log))
@@ -218,10 +228,10 @@ func (c *Cluster) restartEnded() error {
 	return errors.Join(errs...)
 }
 
-// awaitComplete waits until every node runs and is a member, and the cluster serves.
+// waitUntilHealthy waits until every node is a running member and the cluster is serving requests.
 func (c *Cluster) awaitComplete() {
 	c.T.Helper()
-	harness.Eventually(c.T, "a complete cluster", func() error {
+	harness.Eventually(c.T, "a healthy cluster", func() error {
 		if err := c.restartEnded(); err != nil {
 			return err
 		}
@@ -230,14 +240,15 @@ func (c *Cluster) awaitComplete() {
 	})
 }
 
-// find records a problem that no fault explains.
+// addFinding records a problem that no fault explains.
 func (c *Cluster) find(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.findings = append(c.findings, fmt.Sprintf(format, args...))
 }
 
-// Finding returns the first such problem, or "".
+// FirstFinding returns the first problem that could not be explained by a fault, or "" if there was
+// none.
 func (c *Cluster) Finding() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,14 +258,14 @@ func (c *Cluster) Finding() string {
 	return c.findings[0]
 }
 
-// Events returns the faults that were caused so far.
+// Events returns the faults injected so far.
 func (c *Cluster) Events() []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.events)
 }
 
-// panicked reports whether a Go program ended with a panic or a fatal error of the runtime.
+// panicked reports whether log contains a Go panic or fatal runtime error.
 func panicked(log string) bool {
 	for line := range strings.Lines(log) {
 		for _, start := range []string{"panic: ", "fatal error: ", "unexpected fault address", "SIGSEGV: ", "SIGBUS: "} {

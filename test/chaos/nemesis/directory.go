@@ -14,21 +14,25 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// kinds are the kinds of files that are damaged in turn.
+// fileKinds lists the kinds of files that the corrupt fault cycles through.
 var kinds = []string{"log", "snapshot", "vote", "identity"}
 
-// startTime is the time limit for a node to reject its data directory, or to serve with it.
+// startTimeout is how long a node has to either start serving or reject its data directory.
 const startTime = 30 * time.Second
 
-// corrupt kills a node, damages one of its files, and starts it. The node must either exit with a message that names
-// the file, or have all its data. Meanwhile the node is isolated: it forgets the promises that it makes, because
-// corrupt restores the original directory in the end.
+// corrupt kills a node, corrupts one of its files and restarts it. The node must either come up
+// with all its data or exit with an error that identifies the file.
+//
+// The node is isolated in the meantime, because restoring its original directory afterwards would
+// make it forget anything it had promised its peers.
 func corrupt(c *Cluster, r *Random) (string, func()) {
 	c.directories.Lock()
 	defer c.directories.Unlock()
+
 	p := c.any(r)
 	last, committed := c.memory(p)
 	up := c.keepDown(p)
+
 	what := ""
 	kept := p.Dir + ".kept"
 	p.SwapData(func(dir string) (err error) {
@@ -37,25 +41,31 @@ func corrupt(c *Cluster, r *Random) (string, func()) {
 		}
 		return err
 	})
+
 	joined := c.Net.Isolate(p.Name)
-	outcome := "there was no file to damage"
+	outcome := "there was no file to corrupt"
 	if what != "" {
-		outcome = c.tryDamaged(p, what, min(last, committed)) // a node that lags may know of committed entries that it does not have
+		// A lagging node's commit index can be ahead of its log.
+		outcome = c.tryDamaged(p, what, min(last, committed))
 	}
+
 	p.SwapData(func(dir string) error { return errors.Join(os.RemoveAll(dir), os.Rename(kept, dir)) })
 	joined()
 	return fmt.Sprintf("%s: %s: %s", p.Name, what, outcome), up
 }
 
-// tryDamaged starts a node with a damaged directory, checks its behaviour, and kills it.
+// checkCorruptStart starts a node whose directory is corrupt, checks how it reacts and kills it. It
+// returns a description of the outcome.
 func (c *Cluster) tryDamaged(p *harness.Process, what string, committed uint64) string {
 	p.Start()
 	defer p.Kill()
+
 	last := uint64(0)
 	ended := harness.Within(startTime, func() bool {
 		last, _ = c.memory(p)
 		return last > 0 || !p.Running()
 	})
+
 	log := p.RunLog()
 	switch {
 	case panicked(log):
@@ -76,8 +86,8 @@ func (c *Cluster) tryDamaged(p *harness.Process, what string, committed uint64) 
 	return "it refused to start"
 }
 
-// memory returns the last index in a node's log or snapshot, and the last index that the node knows to be committed.
-// Both are 0 if the node does not respond.
+// logIndexes returns the last index in p's log or snapshot, and p's commit index. Both are 0 if p
+// does not respond.
 func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 	var s struct {
 		Commit   uint64
@@ -90,51 +100,59 @@ func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 	return max(s.Log.Last, s.Snapshot.Index), s.Commit
 }
 
-// Log messages of a node about its data directory.
+// Messages that a node logs about its data directory.
 const (
 	logKnown     = "all members have seen this incarnation"
 	logOlder     = "the data directory is an older copy"
 	logRemoved   = "it was removed from the cluster"
-	logNoMembers = "no known peers" // by raft, if the log is empty
+	logNoMembers = "no known peers" // logged by the raft library when its log is empty
 )
 
-// oldCopy replaces a data directory by a copy from before the node's last run. The node has forgotten what it
-// acknowledged in that run, and must not take part. In the end, it gets its newest directory back. Nodes promise to
-// detect this only if all others know of the last run. Otherwise, oldCopy does nothing.
+// oldCopy rolls a node's data directory back to a copy taken before its last run. Having forgotten
+// what it acknowledged during that run, the node must not participate in the cluster. Its current
+// directory is restored afterwards.
+//
+// A rollback is only guaranteed to be detected if all other members know about the last run, so
+// oldCopy skips it if they do not.
 func oldCopy(c *Cluster, r *Random) (string, func()) {
 	c.directories.Lock()
 	defer c.directories.Unlock()
+
 	p := c.any(r)
 	up := c.keepDown(p)
 	old, kept := p.Dir+".old", p.Dir+".kept"
 	p.SwapData(func(dir string) error { return copyDir(dir, old) })
-	defer os.RemoveAll(old) // in case it was not used
+	defer os.RemoveAll(old)
+
 	p.Start()
 	known := harness.Within(settleTime, func() bool { return strings.Contains(p.RunLog(), logKnown) })
-	time.Sleep(r.between(200*ms, 1000*ms)) // time in which the node acknowledges something
+	time.Sleep(r.between(200*ms, 1000*ms)) // let the node acknowledge some entries
 	p.Kill()
 	if !known {
 		return p.Name + " keeps its directory, because some nodes do not know of its last run", up
 	}
+
 	p.SwapData(func(dir string) error { return move(dir, kept, old, dir) })
 	p.Start()
 	noticed := harness.Within(startTime, func() bool { return !p.Running() })
 	killed := noticed && p.Wait() < 0
 	p.Kill()
-	// If another fault has removed the member, the others refuse it for that reason first.
+
+	// If another fault has removed this member, its peers reject it for that reason instead.
 	log := p.RunLog()
 	wasRefused := strings.Contains(log, logOlder) || strings.Contains(log, logRemoved)
-	// A copy with an empty log knows no member that it could call, so it is not told. The members
-	// refuse it when they call, and it must never have followed a leader.
+	// A copy with an empty log has no peers to contact, so it never learns that it is outdated. The
+	// members reject it when they connect to it, so just check that it never followed a leader.
 	stayedOut := strings.Contains(log, logNoMembers) && !strings.Contains(log, `"leader":"n`)
 	if !killed && !wasRefused && !stayedOut && !c.isFaulty(p) {
-		c.find("%s took part with an older copy of its directory, or did not log that it is older: %s", p.Name, lastLine(log))
+		c.find("%s participated with an outdated data directory, or did not log that it was outdated: %s", p.Name, lastLine(log))
 	}
+
 	p.SwapData(func(dir string) error { return move(dir, old, kept, dir) })
-	return "replaced the directory of " + p.Name + " by an older copy", up
+	return "replaced the directory of " + p.Name + " with an older copy", up
 }
 
-// move renames directories. names are from, to, from, to and so on.
+// renameAll performs a sequence of renames, given as alternating old and new paths.
 func move(names ...string) error {
 	for i := 0; i+1 < len(names); i += 2 {
 		if err := os.Rename(names[i], names[i+1]); err != nil {
@@ -144,8 +162,8 @@ func move(names ...string) error {
 	return nil
 }
 
-// copyDir copies a data directory. Empty blocks of files remain holes, because most of a log is empty. Sockets are not
-// copied.
+// copyDir copies a data directory, skipping sockets. The copies are sparse because log files are
+// mostly zeros.
 func copyDir(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -155,6 +173,7 @@ func copyDir(from, to string) error {
 		if err != nil {
 			return err
 		}
+
 		switch {
 		case e.IsDir():
 			return os.MkdirAll(filepath.Join(to, name), 0o755)
@@ -165,7 +184,7 @@ func copyDir(from, to string) error {
 	})
 }
 
-// block is the size in which files are copied.
+// blockSize is the granularity at which copyFile detects holes.
 const block = 64 << 10
 
 func copyFile(from, to string) (err error) {
@@ -174,11 +193,13 @@ func copyFile(from, to string) (err error) {
 		return err
 	}
 	defer in.Close()
+
 	out, err := os.Create(to)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
+
 	buf, empty, size := make([]byte, block), make([]byte, block), int64(0)
 	for {
 		n, err := io.ReadFull(in, buf)
@@ -197,8 +218,8 @@ func copyFile(from, to string) (err error) {
 	}
 }
 
-// files returns the files of a data directory that hold the given kind of data: all files of the log, and those of the
-// newest snapshot.
+// filesOfKind returns the files in a data directory that store the given kind of data. For
+// snapshots, only the newest is included.
 func files(dir, what string) ([]string, error) {
 	patterns := map[string][]string{
 		"log":      {"raft.db", "wal/*.wal", "log.end"},
@@ -206,6 +227,7 @@ func files(dir, what string) ([]string, error) {
 		"snapshot": {"snapshots/*/state.bin", "snapshots/*/meta.json"},
 		"identity": {"node.json", "starts.json"},
 	}[what]
+
 	var out []string
 	for _, p := range patterns {
 		found, err := filepath.Glob(filepath.Join(dir, p))
@@ -220,13 +242,14 @@ func files(dir, what string) ([]string, error) {
 	return out, nil
 }
 
-// damage truncates a file of the kind, or flips one of its bits, and returns a description, or "" if there is no such
-// file.
+// corruptFile truncates a random file of the given kind or flips one of its bits. It returns a
+// description of the change, or "" if there is no suitable file.
 func damage(dir, kind string, r *Random) (string, error) {
 	found, err := files(dir, kind)
 	if err != nil || len(found) == 0 {
 		return "", err
 	}
+
 	file := found[r.IntN(len(found))]
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -236,15 +259,18 @@ func damage(dir, kind string, r *Random) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	held := len(bytes.TrimRight(b, "\x00")) // the rest of the file is unwritten
+
+	held := len(bytes.TrimRight(b, "\x00")) // ignore the unwritten tail of the file
 	if held == 0 {
 		return "", nil
 	}
+
 	if r.IntN(2) == 0 {
 		sizes := []int{0, held / 2, held - 1, max(0, held-4096)}
 		size := sizes[r.IntN(len(sizes))]
 		return fmt.Sprintf("%s truncated to %d of %d bytes", name, size, len(b)), os.Truncate(file, int64(size))
 	}
+
 	bit := r.IntN(8 * held)
 	b[bit/8] ^= 1 << (bit % 8)
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)

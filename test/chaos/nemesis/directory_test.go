@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// put writes a file, and creates its directories.
+// writeFile writes b to file, creating parent directories as needed.
 func put(t *testing.T, file string, b []byte) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
@@ -19,7 +19,6 @@ func put(t *testing.T, file string, b []byte) {
 	}
 }
 
-// The copies of files with holes are identical, byte for byte.
 func TestCopyDir(t *testing.T) {
 	t.Parallel()
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")
@@ -32,9 +31,11 @@ func TestCopyDir(t *testing.T) {
 	for name, b := range want {
 		put(t, filepath.Join(from, name), b)
 	}
+
 	if err := copyDir(from, to); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, b := range want {
 		if got, err := os.ReadFile(filepath.Join(to, name)); err != nil || !bytes.Equal(got, b) {
 			t.Errorf("%s: %d bytes (%v), want %d", name, len(got), err, len(b))
@@ -42,11 +43,12 @@ func TestCopyDir(t *testing.T) {
 	}
 }
 
-// damage changes the written part of one file of the kind, and describes the change correctly.
+// corruptFile must pick a file of the right kind and corrupt its data rather than its zero padding.
 func TestDamage(t *testing.T) {
 	t.Parallel()
 	held := bytes.Repeat([]byte("data"), 3000)
 	whole := append(bytes.Clone(held), make([]byte, 1<<16)...)
+
 	for kind, name := range map[string]string{
 		"log": "wal/1.wal", "vote": "votes", "snapshot": "snapshots/2-9/state.bin", "identity": "node.json",
 	} {
@@ -55,10 +57,12 @@ func TestDamage(t *testing.T) {
 			dir := t.TempDir()
 			put(t, filepath.Join(dir, "snapshots/1-5/state.bin"), whole)
 			put(t, filepath.Join(dir, name), whole)
+
 			what, err := damage(dir, kind, newRandom(1, n))
 			if err != nil || !strings.HasPrefix(what, name) {
 				t.Fatalf("%s: %s (%v), want damage to %s", kind, what, err, name)
 			}
+
 			b, err := os.ReadFile(filepath.Join(dir, name))
 			if err != nil {
 				t.Fatal(err)
@@ -69,13 +73,14 @@ func TestDamage(t *testing.T) {
 			case len(b) == len(whole) && !bytes.Equal(b[:len(held)], held) && bytes.Equal(b[len(held):], whole[len(held):]):
 				flipped++
 			default:
-				t.Errorf("%s: the file is not damaged as described: %d bytes", what, len(b))
+				t.Errorf("%s: file (%d bytes) was neither truncated nor modified within its data", what, len(b))
 			}
 		}
 		if cut == 0 || flipped == 0 {
 			t.Errorf("%s: truncated %d times, flipped a bit %d times, want each at least once", kind, cut, flipped)
 		}
 	}
+
 	if what, err := damage(t.TempDir(), "log", newRandom(1, 1)); what != "" || err != nil {
 		t.Errorf("a directory without files: got %q, %v, want no damage and no error", what, err)
 	}

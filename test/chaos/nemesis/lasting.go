@@ -11,22 +11,25 @@ import (
 	"github.com/dengine/dengine/internal/network/relay"
 )
 
-// Most faults end by themselves, and the cluster only has to recover afterwards. The faults in this file make all
-// nodes slow, and last until the cluster has shown that it takes writes nevertheless.
+// Most faults are healed after a set time, and the cluster only has to recover afterwards. The
+// sustained faults in this file slow down every node, and stay active until the cluster has shown
+// that it can still accept writes.
 
 const (
-	// slowWrites is the number of successive writes that a slow cluster must acknowledge.
+	// slowWrites is the number of consecutive writes that a slow cluster must acknowledge.
 	slowWrites = 3
-	// slowWriteTime is the time limit for each of them. It counts only while no fault of another kind is active.
+
+	// slowWriteTimeout is the time allowed for each write to a slow cluster; see waitForWrite.
 	slowWriteTime = 30 * time.Second
 )
 
-// lasting returns a strike that makes the cluster slow. It may then restart the leader or all nodes, because elections
-// and new connections suffer most from slowness.
+// sustained turns slowDown into a sustained fault. It sometimes also restarts the leader or all
+// nodes, since elections and new connections are hit hardest by slowness.
 func lasting(slowDown func(*Cluster, *Random) (string, func())) func(*Cluster, *Random) (string, func()) {
 	return func(c *Cluster, r *Random) (string, func()) {
 		leader := c.leader(r)
 		what, speedUp := slowDown(c, r)
+
 		switch r.deal(3) {
 		case 1:
 			what += ", and restarted the leader " + leader.Name
@@ -35,11 +38,12 @@ func lasting(slowDown func(*Cluster, *Random) (string, func())) func(*Cluster, *
 			what += ", and restarted all nodes"
 			c.keepDown(c.members()...)()
 		}
+
 		return what, func() {
 			defer speedUp()
 			for range slowWrites {
 				if !c.awaitWrite(slowWriteTime) {
-					c.find("no write was acknowledged for %v, although all nodes ran: %s", slowWriteTime, what)
+					c.find("no write was acknowledged for %v, although all nodes were running: %s", slowWriteTime, what)
 					return
 				}
 			}
@@ -47,8 +51,9 @@ func lasting(slowDown func(*Cluster, *Random) (string, func())) func(*Cluster, *
 	}
 }
 
-// awaitWrite writes through the balancer, and reports whether a write is acknowledged in time. The limit begins again
-// while a fault is active that may take the majority away.
+// waitForWrite reports whether a write through the balancer is acknowledged within timeout. The
+// timer keeps resetting while any non-sustained fault is active, since that could leave the cluster
+// without a majority.
 func (c *Cluster) awaitWrite(limit time.Duration) bool {
 	began := time.Now()
 	for {
@@ -57,11 +62,11 @@ func (c *Cluster) awaitWrite(limit time.Duration) bool {
 		if isLate || a.Status == http.StatusOK {
 			return !isLate
 		}
-		time.Sleep(100 * ms) // an error may have come at once
+		time.Sleep(100 * ms) // avoid spinning on immediate errors
 	}
 }
 
-// slowDisks delays each write to the log of every node.
+// slowDisks delays every log write on every node.
 func slowDisks(c *Cluster, r *Random) (string, func()) {
 	order := fmt.Sprintf("slow %v", r.between(300*ms, 2000*ms).Round(ms))
 	var heals []func()
@@ -71,8 +76,8 @@ func slowDisks(c *Cluster, r *Random) (string, func()) {
 	return "disks of all nodes: " + order, func() { healAll(heals) }
 }
 
-// slowLinks delays all connections, also those of the balancer. A relay delays one piece of data after the other, so a
-// round trip takes two to four times the delay.
+// slowLinks delays all connections, including the balancer's. Relays delay chunks sequentially, so
+// a round trip takes two to four times the delay.
 func slowLinks(c *Cluster, r *Random) (string, func()) {
 	by := r.between(100*ms, 150*ms).Round(ms)
 	var all []relay.Link
@@ -82,10 +87,10 @@ func slowLinks(c *Cluster, r *Random) (string, func()) {
 	return fmt.Sprintf("delayed all links by %v", by), c.Net.Slow(by, all...)
 }
 
-// cpuPeriod is the time in which slowProcessors lets the nodes run once. Control groups have the same period.
+// cpuPeriod is the throttling period used by slowCPUs. It matches the period used by cgroups.
 const cpuPeriod = 100 * ms
 
-// slowProcessors stops all nodes for most of each cpuPeriod, as the CPU limit of a container does.
+// slowCPUs simulates a container CPU limit by suspending all nodes for most of each cpuPeriod.
 func slowProcessors(c *Cluster, r *Random) (string, func()) {
 	share := r.between(5*ms, 20*ms).Round(ms)
 	healed := make(chan struct{})
@@ -102,13 +107,14 @@ func slowProcessors(c *Cluster, r *Random) (string, func()) {
 			}
 		}
 	})
+
 	return fmt.Sprintf("let all nodes run for %v of each %v", share, cpuPeriod), func() {
 		close(healed)
 		throttling.Wait()
 	}
 }
 
-// signalUnpaused sends a signal to the nodes and guests that no other fault has stopped.
+// signalUnpaused sends s to every node and guest that has not been suspended by another fault.
 func (c *Cluster) signalUnpaused(s syscall.Signal) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,16 +16,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Raft loses no write as long as a majority of each configuration that may be valid keeps its data directories. So a
-// fault that deletes directories waits until all members have the same committed configuration without lost
-// directories. It then deletes those of a minority. The next such fault waits until the members are complete again.
+// Raft only guarantees durability if a majority of every potentially active configuration keeps its
+// data. A fault that deletes data directories therefore waits until all members agree on a
+// committed configuration in which no member has lost its data, and then wipes only a minority. The
+// next such fault waits until the membership is whole again.
 
-// Guests: processes that are not members. Each belongs to one fault.
+// Guests are extra processes that start out as non-members. Each is reserved for one fault.
 const (
 	guestCopy      = "copy"      // runs with a copy of a member's directory
-	guestStranger  = "stranger"  // belongs to another cluster
-	guestElsewhere = "elsewhere" // never runs; a member moves to its addresses
-	newcomers      = 2           // number of guests that join the cluster; they are n4 and n5, or n6 and n7
+	guestStranger  = "stranger"  // belongs to a different cluster
+	guestElsewhere = "elsewhere" // never started; provides addresses for a member to move to
+	newcomers      = 2           // number of guests that can join, as n4 and n5 or n6 and n7
 )
 
 func guests(nodes int) []string {
@@ -41,16 +42,18 @@ func (c *Cluster) guest(name string) *harness.Process {
 	return c.Guests[i]
 }
 
-// agree returns nil if these nodes are certainly the members, with their current data directories: each node reports
-// so, and then a write is committed. Otherwise, the error says what differs.
+// verifyMembership checks that the cluster consists of exactly these nodes, with their current data
+// directories. Every node must report that membership both before and after a committed write.
 func (c *Cluster) agree(nodes []*harness.Process) error {
 	before, err := c.sameMembers(nodes)
 	if err != nil {
 		return err
 	}
+
 	if a := c.writeOnce(fmt.Sprint("members-", time.Now().UnixNano())); a.Status != http.StatusOK {
-		return fmt.Errorf("the response to a write is %d", a.Status)
+		return fmt.Errorf("write returned status %d, want 200", a.Status)
 	}
+
 	after, err := c.sameMembers(nodes)
 	if err == nil && after != before {
 		err = fmt.Errorf("the members changed from %s to %s", before, after)
@@ -58,8 +61,8 @@ func (c *Cluster) agree(nodes []*harness.Process) error {
 	return err
 }
 
-// sameMembers returns the members that all nodes report. It is an error if they are not exactly these nodes, all as
-// voters.
+// agreedMembers returns the membership reported by nodes. It returns an error unless each of them
+// lists exactly these nodes, all as voters.
 func (c *Cluster) sameMembers(nodes []*harness.Process) (string, error) {
 	var want []string
 	for _, p := range nodes {
@@ -71,24 +74,26 @@ func (c *Cluster) sameMembers(nodes []*harness.Process) (string, error) {
 	}
 	slices.Sort(want)
 	all := strings.Join(want, ", ")
+
 	for _, p := range nodes {
 		var m healthcheck.Membership
 		if err := c.Ask(p, healthcheck.PathMembers, askTime, &m); err != nil {
-			return "", fmt.Errorf("%s does not report its members: %w", p.Name, err)
+			return "", fmt.Errorf("fetching members from %s: %w", p.Name, err)
 		}
+
 		var have []string
 		for _, s := range m.Members {
 			have = append(have, memberLine(s.ID, s.Member.Member, s.Raft, s.Voter))
 		}
 		slices.Sort(have)
 		if got := strings.Join(have, ", "); got != all {
-			return "", fmt.Errorf("%s has the members %s, not %s", p.Name, got, all)
+			return "", fmt.Errorf("%s reports members %s, want %s", p.Name, got, all)
 		}
 	}
 	return all, nil
 }
 
-// raftOf returns the current Raft address of a node.
+// raftAddr returns p's current Raft address.
 func (c *Cluster) raftOf(p *harness.Process) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -99,9 +104,9 @@ func memberLine(name, id, raft string, voter bool) string {
 	return fmt.Sprintf("%s %.6s at %s (voter %t)", name, id, raft, voter)
 }
 
-// memberID returns the member id in a data directory.
+// memberID reads the member ID from a data directory.
 func memberID(dir string) (string, error) {
-	var identity struct{ Data struct{ Member string } } // the file also has a checksum
+	var identity struct{ Data struct{ Member string } } // ignore the file's checksum
 	b, err := os.ReadFile(filepath.Join(dir, "node.json"))
 	if err == nil {
 		err = json.Unmarshal(b, &identity)
@@ -109,13 +114,14 @@ func memberID(dir string) (string, error) {
 	return identity.Data.Member, err
 }
 
-// settle waits until all nodes are members with their current data directories.
+// waitForMembership waits until verifyMembership succeeds for the current members.
 func (c *Cluster) settle() {
 	c.T.Helper()
-	harness.Eventually(c.T, "members that agree", func() error { return c.agree(c.members()) })
+	harness.Eventually(c.T, "agreement on the membership", func() error { return c.agree(c.members()) })
 }
 
-// losing returns a strike that deletes data directories only when this is safe, and when no other such fault is active.
+// withSafeDataLoss wraps a fault that deletes data directories. The fault is only injected if the
+// cluster can survive the loss and no similar fault is active.
 func losing(strike func(*Cluster, *Random) (string, func())) func(*Cluster, *Random) (string, func()) {
 	return func(c *Cluster, r *Random) (string, func()) {
 		c.directories.Lock()
@@ -125,10 +131,12 @@ func losing(strike func(*Cluster, *Random) (string, func())) func(*Cluster, *Ran
 				c.directories.Unlock()
 			}
 		}()
+
 		var err error
 		if !harness.Within(settleTime, func() bool { err = c.agree(c.members()); return err == nil }) {
 			return fmt.Sprintf("deleted no directory: %v", err), func() {}
 		}
+
 		what, heal := strike(c, r)
 		struck = true
 		return what, func() {
@@ -139,18 +147,19 @@ func losing(strike func(*Cluster, *Random) (string, func())) func(*Cluster, *Ran
 	}
 }
 
-// emptied replaces a data directory by an empty one.
+// emptyDir replaces dir with an empty directory.
 func emptied(dir string) error {
 	return errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o755))
 }
 
-// grow adds one or two members, and removes them after all have joined. A removed node runs until all others know that
-// it is not a member any more.
+// grow adds one or two members, then removes them once they have joined. A removed node is kept
+// running until all the others know that it is no longer a member.
 func grow(c *Cluster, r *Random) (string, func()) {
 	var new []*harness.Process
 	for i := range 1 + r.IntN(newcomers) {
 		new = append(new, c.guest(fmt.Sprint("n", len(c.Nodes)+i+1)))
 	}
+
 	var leave []func()
 	for _, p := range new {
 		p.Settings(p.Name, append(c.Known(), p.Known)...)
@@ -160,19 +169,20 @@ func grow(c *Cluster, r *Random) (string, func()) {
 		c.enlist(p)
 	}
 	c.settle()
+
 	return "added " + strings.Join(names(new), "+"), func() {
 		c.settle()
 		for _, p := range new {
 			c.RemoveMember(p.Name, c.awake)
 			c.discharge(p)
 		}
-		c.settle() // their directories do not matter any more
+		c.settle() // after this, the cluster no longer needs the guests' data
 		c.keepDown(new...)
 		healAll(leave)
 	}
 }
 
-// enlist starts a guest that may join the cluster.
+// startJoiningGuest starts a guest and tracks it as a member.
 func (c *Cluster) enlist(p *harness.Process) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -180,19 +190,20 @@ func (c *Cluster) enlist(p *harness.Process) {
 	c.release(p)
 }
 
-// discharge marks a guest as no longer a member. It still runs.
+// markRemoved stops tracking a guest as a member, but leaves it running.
 func (c *Cluster) discharge(p *harness.Process) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.joined = slices.DeleteFunc(c.joined, func(o *harness.Process) bool { return o == p })
 }
 
-// redirect lets connections to these addresses reach a process, under the name of node. If to is nil, the connections
-// are refused.
+// redirect routes connections for addrs to the given process, which the relays then treat as the
+// named node. If the process is nil, connections are refused.
 func (c *Cluster) redirect(at harness.Addresses, node string, to *harness.Process) (heal func()) {
 	if to == nil {
 		to = new(harness.Process)
 	}
+
 	var heals []func()
 	for _, way := range [][2]string{{at.Raft, to.Raft}, {at.HTTP, to.HTTP}, {at.Health, to.Health}} {
 		heals = append(heals, c.Net.Redirect(way[0], node, way[1]))
@@ -200,7 +211,8 @@ func (c *Cluster) redirect(at harness.Addresses, node string, to *harness.Proces
 	return func() { healAll(heals) }
 }
 
-// remove removes a member while it runs. In the end, the node returns with an empty directory.
+// removeMember removes a running member. When the fault is healed, the node rejoins with an empty
+// directory.
 func remove(c *Cluster, r *Random) (string, func()) {
 	p := c.some(r, 1)[0]
 	c.RemoveMember(p.Name, c.awake)
@@ -213,7 +225,8 @@ func remove(c *Cluster, r *Random) (string, func()) {
 	}
 }
 
-// empty empties the data directories of some nodes, which then rejoin by themselves.
+// emptyNodes wipes the data directories of a minority of the nodes, which must then rejoin
+// automatically.
 func empty(c *Cluster, r *Random) (string, func()) {
 	victims := c.some(r, 1+r.IntN(c.minority()))
 	up := c.keepDown(victims...)
@@ -223,8 +236,8 @@ func empty(c *Cluster, r *Random) (string, func()) {
 	return "emptied " + strings.Join(names(victims), "+"), up
 }
 
-// putBack lets a node rejoin with an empty directory, and then gives it its old directory back for a while. The old
-// directory must do no harm.
+// putBack has a node rejoin with an empty directory, then temporarily restores its old one. Running
+// with the old directory must not harm the cluster.
 func putBack(c *Cluster, r *Random) (string, func()) {
 	p := c.some(r, 1)[0]
 	old, kept := p.Dir+".old", p.Dir+".kept"
@@ -232,9 +245,11 @@ func putBack(c *Cluster, r *Random) (string, func()) {
 	p.SwapData(func(dir string) error { return errors.Join(move(dir, old), emptied(dir)) })
 	up()
 	c.settle()
+
 	up = c.keepDown(p)
 	p.SwapData(func(dir string) error { return move(dir, kept, old, dir) })
 	up()
+
 	return "gave " + p.Name + " its replaced directory back", func() {
 		up := c.keepDown(p)
 		p.SwapData(func(dir string) error { return errors.Join(os.RemoveAll(dir), move(kept, dir)) })
@@ -242,11 +257,12 @@ func putBack(c *Cluster, r *Random) (string, func()) {
 	}
 }
 
-// openCopy starts a node with a copy of a member's directory at other addresses, while the member runs. The settings of
-// the copy either have the new addresses or do not.
+// runCopy starts a second node from a copy of a running member's directory, on different addresses.
+// The copy is randomly configured with either the new addresses or the original ones.
 func openCopy(c *Cluster, r *Random) (string, func()) {
 	c.directories.Lock()
 	defer c.directories.Unlock()
+
 	p, g := c.Nodes[r.IntN(len(c.Nodes))], c.guest(guestCopy)
 	up := c.keepDown(p)
 	g.SwapData(func(dir string) error { return errors.Join(emptied(dir), copyDir(p.Dir, dir)) })
@@ -254,6 +270,7 @@ func openCopy(c *Cluster, r *Random) (string, func()) {
 	if !harness.Within(settleTime, func() bool { return strings.Contains(p.RunLog(), logKnown) }) {
 		return "opened no copy of " + p.Name + ", because some nodes do not know of its last run", func() {}
 	}
+
 	list, where := c.Known(), "with the same settings"
 	if r.IntN(2) == 0 {
 		list, where = c.knownAt(p, g.Known), "as its new address"
@@ -261,13 +278,15 @@ func openCopy(c *Cluster, r *Random) (string, func()) {
 	leave := c.redirect(g.Known, p.Name, g)
 	g.Settings(p.Name, list...)
 	g.Start()
+
 	return "opened a copy of " + p.Name + " elsewhere, " + where, func() {
 		g.Kill()
 		leave()
 	}
 }
 
-// relocate moves a member to other addresses, which only its own settings have, and back again.
+// relocate moves a member to new addresses and back, without updating the other nodes'
+// configuration.
 func relocate(c *Cluster, r *Random) (string, func()) {
 	p := c.Nodes[r.IntN(len(c.Nodes))]
 	move := func(to harness.Addresses, way func()) {
@@ -279,9 +298,11 @@ func relocate(c *Cluster, r *Random) (string, func()) {
 		c.mu.Unlock()
 		up()
 	}
+
 	var leave, arrive func()
 	elsewhere := c.guest(guestElsewhere).Known
 	move(elsewhere, func() { leave, arrive = c.redirect(p.Known, p.Name, nil), c.redirect(elsewhere, p.Name, p) })
+
 	return "moved " + p.Name, func() {
 		c.settle()
 		move(p.Known, func() {
@@ -292,7 +313,7 @@ func relocate(c *Cluster, r *Random) (string, func()) {
 	}
 }
 
-// knownAt returns the addresses of all nodes, with other ones for p.
+// addressesWith returns the addresses of all nodes, substituting the given ones for p's.
 func (c *Cluster) knownAt(p *harness.Process, to harness.Addresses) []harness.Addresses {
 	list := c.Known()
 	for i := range list {
@@ -303,20 +324,23 @@ func (c *Cluster) knownAt(p *harness.Process, to harness.Addresses) []harness.Ad
 	return list
 }
 
-// writesOfStranger is the number of writes to the other cluster each time.
+// foreignWritesPerFault is the number of writes that each call to runForeignNode sends to the
+// foreign cluster.
 const writesOfStranger = 5
 
-// stranger lets a node of another cluster serve at a member's addresses while the member is down. The node has the
-// member's name and settings, except initial_cluster. Clients of the balancer must never reach the other cluster, and
-// its own writes must survive.
+// runForeignNode kills a member and runs a node from a different cluster on its addresses. The
+// foreign node has the same name and settings, except for initial_cluster. The balancer's clients
+// must never reach it, and it must not lose its own writes.
 func stranger(c *Cluster, r *Random) (string, func()) {
 	p, g := c.Nodes[r.IntN(len(c.Nodes))], c.guest(guestStranger)
 	up := c.keepDown(p)
 	leave := c.redirect(p.Known, p.Name, g)
+
 	g.Dir = filepath.Join(filepath.Dir(p.Dir), guestStranger+"-"+p.Name)
 	g.Settings(p.Name, p.Known)
 	g.Start()
 	c.writeStranger(g, writesOfStranger)
+
 	return "ran another cluster at the address of " + p.Name, func() {
 		c.writeStranger(g, 0)
 		g.Kill()
@@ -325,16 +349,19 @@ func stranger(c *Cluster, r *Random) (string, func()) {
 	}
 }
 
-// writeStranger checks all acknowledged writes of the other cluster, and writes n more.
+// checkAndWriteForeign checks that the foreign cluster still has all its acknowledged writes, then
+// performs n more.
 func (c *Cluster) writeStranger(g *harness.Process, n int) {
 	c.T.Helper()
 	url := func(i int) string { return fmt.Sprintf("http://%s/kv/stranger-%d", g.HTTP, i) }
 	done := c.strangers[g.Dir]
+
 	for i := range done + n {
-		harness.Eventually(c.T, "the other cluster at "+g.HTTP, func() error {
+		harness.Eventually(c.T, "the foreign cluster at "+g.HTTP, func() error {
 			if !g.Running() {
-				c.T.Fatalf("the node of the other cluster ended: %s", lastLine(g.RunLog()))
+				c.T.Fatalf("the foreign node exited unexpectedly: %s", lastLine(g.RunLog()))
 			}
+
 			method, want := http.MethodGet, http.StatusOK
 			if i >= done {
 				method = http.MethodPut
@@ -342,10 +369,10 @@ func (c *Cluster) writeStranger(g *harness.Process, n int) {
 			a, err := c.Try(method, url(i), fmt.Sprint(i))
 			switch {
 			case err == nil && a.Status == http.StatusNotFound:
-				c.find("the other cluster at the address of a member has lost write %d of %d", i, done)
+				c.find("the foreign cluster lost write %d of %d", i, done)
 				return nil
 			case err != nil || a.Status != want:
-				return fmt.Errorf("%d %s %w", a.Status, a.Body, err)
+				return fmt.Errorf("got status %d, body %q, error %w; want status 200", a.Status, a.Body, err)
 			}
 			return nil
 		})

@@ -1,8 +1,9 @@
-// Package nemesis causes random faults in a running cluster. It kills and stops nodes, cuts and delays connections,
-// makes disks fail, damages data directories, sets clocks, and changes the members. Every fault is removed in the end.
-// A problem that no fault explains is a finding. Other packages check what clients see.
+// Package nemesis injects random faults into a running cluster. It kills and suspends nodes,
+// partitions and delays the network, breaks disks, corrupts data directories, skews clocks and
+// changes the membership. Every fault is eventually healed. Node behaviour that no fault explains
+// is reported as a finding. Checking what clients observe is left to other packages.
 //
-// To add a fault, add a line to Faults, and a Strike function beside similar ones.
+// To add a fault, write its Inject function next to similar ones and add an entry to Faults.
 package nemesis
 
 import (
@@ -16,24 +17,27 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Fault is a kind of fault.
+// A Fault is a type of failure that can be injected into a cluster.
 type Fault struct {
-	Name        string
-	What        string        // description for people
-	Members     bool          // it changes the members, their directories or their addresses
-	Lasting     bool          // it makes all nodes slow until they have taken writes
-	Snapshots   bool          // it makes a follower install a snapshot
-	startsAlone bool          // no other fault is active during Strike; others may begin before heal
-	Least, Most time.Duration // range of the time between Strike and heal
-	guests      bool          // it needs guests
-	Power       bool          // it needs disks whose power can be cut, and thus FUSE
-	// Strike causes the fault, even if others are active, and describes it. heal removes this fault and no other.
+	Name string
+	What string // shown by --help
+
+	Members     bool          // changes the membership, or a member's directory or addresses
+	Lasting     bool          // slows down all nodes until they have accepted some writes
+	Snapshots   bool          // forces a follower to install a snapshot
+	startsAlone bool          // no other fault is active during Inject, but one may start before heal
+	Least, Most time.Duration // bounds on the delay between Inject and heal
+	guests      bool
+	Power       bool // requires powerdisk, and therefore FUSE
+
+	// Inject injects the fault and returns a description of what it did. Other faults may be active
+	// at the same time, so heal must undo only this one.
 	Strike func(*Cluster, *Random) (what string, heal func())
 }
 
 const ms = time.Millisecond
 
-// Faults returns all faults.
+// Faults returns all available faults.
 func Faults() []Fault {
 	return []Fault{
 		{Name: "kill", What: "SIGKILL of the leader, every other time after 150 ms in which its responses were lost", Least: 100 * ms, Most: 1500 * ms, Strike: kill},
@@ -85,7 +89,7 @@ func Names(faults []Fault) string {
 	return strings.Join(names, "+")
 }
 
-// Options returns the options of a cluster in which the faults can be caused.
+// Options returns the options for a cluster that supports the given faults.
 func Options(faults []Fault, nodes int) harness.Options {
 	o := harness.Options{Nodes: nodes, Relays: true, Faults: true}
 	if slices.ContainsFunc(faults, func(f Fault) bool { return f.guests }) {
@@ -97,48 +101,58 @@ func Options(faults []Fault, nodes int) harness.Options {
 	return o
 }
 
-// Event is a fault that was caused.
+// An Event records one injection of a fault.
 type Event struct {
 	At   time.Duration `json:"at_ns"`
-	For  time.Duration `json:"for_ns"` // time until the fault was removed; the cluster may have needed longer to recover
+	For  time.Duration `json:"for_ns"` // time until the fault was healed; recovery may have taken longer
 	What string        `json:"what"`
 }
 
 const (
-	// leastRest and mostRest limit the pause between two faults.
+	// minGap and maxGap bound the random delay between faults.
 	leastRest, mostRest = 100 * ms, 700 * ms
-	// bout is the time for which several faults go on before the cluster must be complete again.
+
+	// burstDuration is how long overlapping faults run before we wait for the cluster to become
+	// healthy.
 	bout = 10 * time.Second
 )
 
-// Attack causes faults for the duration lasts. now returns the time for their Events. A single fault always starts in a
-// complete cluster. Several faults are caused independently, so that they overlap by chance, and every few seconds the
-// cluster must become complete. In the end, it is complete.
+// RunFaults repeatedly injects and heals faults for the given duration, then waits for the cluster
+// to become healthy. Events are timestamped using now.
+//
+// A single fault is always injected into a healthy cluster. Multiple faults run independently and
+// overlap at random, with a pause after each burst for the cluster to recover.
 func (c *Cluster) Attack(faults []Fault, lasts time.Duration, seed uint64, now func() time.Duration) {
 	c.T.Helper()
 	strike := func(f Fault, r *Random) {
-		time.Sleep(r.between(leastRest, mostRest)) // a pause of random length, as below: there is no condition to wait for
+		// Both sleeps are deliberate random delays, not waits for a condition.
+		time.Sleep(r.between(leastRest, mostRest))
 		struck, ended := c.admit(f)
 		defer ended()
+
 		at := now()
 		what, heal := f.Strike(c, r)
 		struck()
 		time.Sleep(r.between(f.Least, f.Most))
 		heal()
+
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.events = append(c.events, Event{at, now() - at, what})
 	}
+
 	chances := make([]*Random, len(faults))
 	for i := range chances {
-		chances[i] = newRandom(seed, uint64(i)<<32) // the random numbers of clients use the same seed with small second values
+		chances[i] = newRandom(seed, uint64(i)<<32) // clients use the same seed with small stream numbers
 	}
+
 	for end := time.Now().Add(lasts); time.Now().Before(end); {
 		c.awaitComplete()
 		until := time.Now()
 		if len(faults) > 1 {
 			until = until.Add(min(bout, time.Until(end)))
 		}
+
 		var healed atomic.Int32
 		var wg sync.WaitGroup
 		for i, f := range faults {
@@ -151,14 +165,15 @@ func (c *Cluster) Attack(faults []Fault, lasts time.Duration, seed uint64, now f
 			})
 		}
 		if wg.Wait(); int(healed.Load()) < len(faults) {
-			c.T.Fatal("a fault could not be caused or removed")
+			c.T.Fatal("failed to inject or heal a fault")
 		}
 	}
+
 	c.awaitComplete()
 }
 
-// admit blocks until a fault may begin. The caller calls struck after Strike, and ended after heal, or if the round
-// has failed.
+// beginFault blocks until f is allowed to start. The caller must call injected after Inject
+// returns, and done after the fault is healed or the round fails.
 func (c *Cluster) admit(f Fault) (struck, ended func()) {
 	if f.startsAlone {
 		c.turn.Lock()
@@ -172,6 +187,7 @@ func (c *Cluster) admit(f Fault) (struck, ended func()) {
 	if f.Lasting {
 		return struck, ended
 	}
+
 	c.countDisturbance(1)
 	endTurn := ended
 	return struck, func() {
@@ -180,7 +196,7 @@ func (c *Cluster) admit(f Fault) (struck, ended func()) {
 	}
 }
 
-// countDisturbance counts the beginning or the end of a fault that is not Lasting.
+// addDisruptions adjusts the count of active non-sustained faults.
 func (c *Cluster) countDisturbance(change int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,7 +204,7 @@ func (c *Cluster) countDisturbance(change int) {
 	c.disturbedAt = time.Now()
 }
 
-// undisturbedFor returns for how long only Lasting faults have been active.
+// timeSinceDisruption returns how long it has been since a non-sustained fault was active.
 func (c *Cluster) undisturbedFor() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -198,7 +214,7 @@ func (c *Cluster) undisturbedFor() time.Duration {
 	return time.Since(c.disturbedAt)
 }
 
-// Random has the random choices for one fault. They depend only on the seed.
+// Random is a deterministic source of random choices for one fault.
 type Random struct {
 	*rand.Rand
 	deck []int
@@ -207,7 +223,8 @@ type Random struct {
 
 func newRandom(seed, n uint64) *Random { return &Random{Rand: rand.New(rand.NewPCG(seed, n))} }
 
-// deal returns one of n choices. It returns all of them before it repeats one.
+// deal returns a random number in [0, n). As with a shuffled deck, every number comes up once
+// before any is repeated.
 func (r *Random) deal(n int) int {
 	if len(r.deck) == 0 {
 		r.deck = r.Perm(n)
@@ -217,7 +234,7 @@ func (r *Random) deal(n int) int {
 	return card
 }
 
-// between returns a random duration.
+// between returns a random duration in [lo, hi).
 func (r *Random) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(r.Int64N(int64(most-least)))
 }

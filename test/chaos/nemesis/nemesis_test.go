@@ -12,7 +12,6 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
-// Every fault has a unique name that the command line can use, and a description.
 func TestFaultsAreNamed(t *testing.T) {
 	t.Parallel()
 	var seen []string
@@ -24,12 +23,13 @@ func TestFaultsAreNamed(t *testing.T) {
 	}
 }
 
-// In a ring, each node has connections to two others. In a ring of three, two nodes have only one.
+// Each node in a ring stays connected to its two neighbours. With only three nodes, one of those
+// links is cut as well.
 func TestRing(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		ring string
-		want map[string]string // nodes from which each node receives nothing
+		want map[string]string // for each node, the senders that cannot reach it
 	}{
 		{"a b c", map[string]string{"a": "c", "c": "a"}},
 		{"a b c d e", map[string]string{"a": "c d", "b": "d e", "c": "a e", "d": "a b", "e": "b c"}},
@@ -38,6 +38,7 @@ func TestRing(t *testing.T) {
 		for _, l := range acrossRing(strings.Fields(tt.ring)) {
 			got[l.To] = append(got[l.To], l.From)
 		}
+
 		for to, from := range got {
 			slices.Sort(from)
 			if strings.Join(from, " ") != tt.want[to] {
@@ -50,13 +51,14 @@ func TestRing(t *testing.T) {
 	}
 }
 
-// If two faults keep the same node down, it runs when both are removed. A node that exits without a fault is started
-// again, and is a finding.
+// A node that is kept down by two faults restarts only when both are healed. A node that exits for
+// no reason is restarted and reported as a finding.
 func TestFaultsHealOnlyThemselves(t *testing.T) {
 	t.Parallel()
 	c := New(harness.Start(t, Options(nil, 3)))
 	p := c.Nodes[0]
 	one, other := c.keepDown(p), c.keepDown(p)
+
 	if one(); p.Running() {
 		t.Error("the node runs, although one fault still keeps it down")
 	}
@@ -75,25 +77,27 @@ func TestFaultsHealOnlyThemselves(t *testing.T) {
 	}
 }
 
-// The wait for a write during lasting slowness fails without a majority, but not while another fault explains that.
+// waitForWrite times out when there is no majority, unless an active fault could be the cause.
 func TestWritesMustGoOn(t *testing.T) {
 	t.Parallel()
 	o := Options(nil, 3)
 	o.LBArgs = []string{"--hold-timeout", "100ms"}
 	c := New(harness.Start(t, o))
+
 	up := c.keepDown(c.Nodes...)
 	if c.awaitWrite(200 * ms) {
-		t.Error("without a node, awaitWrite reports a write")
+		t.Error("waitForWrite succeeded with all nodes down, want a timeout")
 	}
+
 	_, ended := c.admit(Fault{})
 	defer ended()
 	time.AfterFunc(time.Second, up)
 	if !c.awaitWrite(200 * ms) {
-		t.Error("awaitWrite gave up while another fault was active")
+		t.Error("waitForWrite timed out while another fault was active")
 	}
 }
 
-// A log message that mentions a panic is not a panic.
+// A log message that merely mentions a panic must not count as one.
 func TestPanicked(t *testing.T) {
 	t.Parallel()
 	for log, want := range map[string]bool{
@@ -103,7 +107,7 @@ func TestPanicked(t *testing.T) {
 		`{"msg":"a panic: of others"}`: false,
 	} {
 		if got := panicked(log); got != want {
-			t.Errorf("%q: got %v, want %v", log, got, want)
+			t.Errorf("panicked(%q) = %v, want %v", log, got, want)
 		}
 	}
 }

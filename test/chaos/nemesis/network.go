@@ -10,9 +10,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// cutTwoWay cuts the leader or a follower off from the other nodes, and sometimes from the balancer too: a node that
-// the balancer still reaches could return outdated data. Of five nodes, it may cut off two that still have a connection
-// to each other.
+// cutTwoWay partitions the leader or a follower from the other nodes. It only sometimes cuts off
+// the balancer too, since a node that is still reachable could serve stale data. In a five-node
+// cluster, it may instead partition two nodes together.
 func cutTwoWay(c *Cluster, r *Random) (string, func()) {
 	leader, followers := c.sides(r)
 	ways := 4
@@ -20,6 +20,7 @@ func cutTwoWay(c *Cluster, r *Random) (string, func()) {
 		ways = 6
 	}
 	way := r.deal(ways)
+
 	victim := leader.Name
 	if way%2 == 1 {
 		victim = followers[r.IntN(len(followers))]
@@ -27,6 +28,7 @@ func cutTwoWay(c *Cluster, r *Random) (string, func()) {
 	if way < 2 {
 		return ledBy(leader, "cut "+victim+" off from all"), c.Net.Sever(c.Net.Around(victim)...)
 	}
+
 	group, others := []string{victim}, c.others(victim)
 	if way >= 4 {
 		r.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
@@ -36,32 +38,33 @@ func cutTwoWay(c *Cluster, r *Random) (string, func()) {
 	return ledBy(leader, "cut "+strings.Join(group, "+")+" off from the other nodes"), c.sever(group, others)
 }
 
-// ledBy adds the name of the leader to the description of a fault.
+// withLeader appends the leader's name to a fault description.
 func ledBy(leader *harness.Process, what string) string {
 	return fmt.Sprintf("%s (leader %s)", what, leader.Name)
 }
 
-// cutLeader cuts the leader off from the other nodes, but not from clients.
+// cutLeader partitions the leader from the other nodes, but not from clients.
 func cutLeader(c *Cluster, r *Random) (string, func()) {
 	leader := c.leader(r)
-	return "cut " + leader.Name + ", which led, off from the other nodes", c.sever([]string{leader.Name}, c.others(leader.Name))
+	return "cut " + leader.Name + " (the leader) off from the other nodes", c.sever([]string{leader.Name}, c.others(leader.Name))
 }
 
-// cutRing cuts all connections except those between neighbours in a ring.
+// cutRing arranges the nodes in a ring and cuts all links except those between neighbours.
 func cutRing(c *Cluster, r *Random) (string, func()) {
 	ring := c.others("")
 	r.Shuffle(len(ring), func(i, j int) { ring[i], ring[j] = ring[j], ring[i] })
 	return "cut all connections except those in the ring " + strings.Join(ring, "-"), c.Net.Sever(acrossRing(ring)...)
 }
 
-// acrossRing returns the links between nodes that are not neighbours in a ring. Of five nodes, each reaches a majority,
-// and no two the same. In a ring of three, all are neighbours, so acrossRing returns the link between the first and the
-// last.
+// nonAdjacentLinks returns the links between nodes that are not neighbours in ring. With five
+// nodes, cutting these leaves each node connected to a different majority. With three, all nodes
+// are neighbours, so it returns the link between the first and last instead.
 func acrossRing(ring []string) []relay.Link {
 	last := len(ring) - 1
 	if last == 2 {
 		return relay.Both(ring[0], ring[last])
 	}
+
 	var out []relay.Link
 	for i := range ring {
 		for j := i + 2; j <= last; j++ {
@@ -73,7 +76,7 @@ func acrossRing(ring []string) []relay.Link {
 	return out
 }
 
-// cutOneWay drops data in one direction, and delivers it in the other.
+// cutOneWay creates an asymmetric partition, which drops traffic in only one direction.
 func cutOneWay(c *Cluster, r *Random) (string, func()) {
 	leader, followers := c.sides(r)
 	one, led := followers[r.IntN(len(followers)):][:1], []string{leader.Name}
@@ -85,6 +88,7 @@ func cutOneWay(c *Cluster, r *Random) (string, func()) {
 		{led, []string{relay.Clients}},
 		{[]string{relay.Clients}, led},
 	}
+
 	way := ways[r.deal(len(ways))]
 	return ledBy(leader, "cut "+strings.Join(way.from, "+")+" to "+strings.Join(way.to, "+")), c.Net.Sever(links(way.from, way.to)...)
 }
@@ -96,8 +100,8 @@ func blockDials(c *Cluster, r *Random) (string, func()) {
 	return ledBy(leader, "kept "+one+" from connecting to the leader"), c.Net.Sever(relay.Link{From: relay.Dialled(one), To: leader.Name})
 }
 
-// cutBalancer cuts the balancer, and other users of the relays, off from the leader, from all followers, or from some.
-// It blocks requests, health checks, or both.
+// cutBalancer partitions the balancer and any other relay clients from either the leader or some or
+// all of the followers. It blocks requests, health checks or both.
 func cutBalancer(c *Cluster, r *Random) (string, func()) {
 	leader, followers := c.sides(r)
 	victims := [][]string{{leader.Name}, followers, followers[:1+r.IntN(len(followers))]}[r.deal(3)]
@@ -106,25 +110,26 @@ func cutBalancer(c *Cluster, r *Random) (string, func()) {
 	return ledBy(leader, what), c.sever(callers, victims)
 }
 
-// slow delays the connections of a node, or of all nodes.
+// slow adds latency to the links of one node or all nodes.
 func slow(c *Cluster, r *Random) (string, func()) {
 	some, whose := c.someLinks(r)
 	by := r.between(5*ms, 200*ms).Round(ms)
 	return fmt.Sprintf("delayed %s by %v", whose, by), c.Net.Slow(by, some...)
 }
 
-// lossy makes connections stall or break sometimes.
+// lossy makes connections occasionally stall or break.
 func lossy(c *Cluster, r *Random) (string, func()) {
 	some, whose := c.someLinks(r)
 	return "made " + whose + " lossy", c.Net.Lossy(some...)
 }
 
-// reset breaks all connections of a follower again and again, while the leader stays. They are also
-// delayed a little, so that writes are in flight which the follower has forwarded.
+// reset repeatedly resets a follower's connections without disturbing the leader. It also adds a
+// little latency, so that the resets catch forwarded writes in flight.
 func reset(c *Cluster, r *Random) (string, func()) {
 	leader, followers := c.sides(r)
 	victim := followers[r.IntN(len(followers))]
 	hurry := c.Net.Slow(5*ms, bothWays([]string{victim}, c.others(victim))...)
+
 	every := time.NewTicker(r.between(80*ms, 200*ms))
 	healed := make(chan struct{})
 	var resetting sync.WaitGroup
@@ -135,18 +140,19 @@ func reset(c *Cluster, r *Random) (string, func()) {
 				return
 			case <-every.C:
 				rejoin := c.Net.Isolate(victim)
-				rejoin() // resets the connections
+				rejoin() // rejoining resets the connections
 			}
 		}
 	})
-	return ledBy(leader, "reset the connections of "+victim+" again and again"), func() {
+
+	return ledBy(leader, "reset the connections of "+victim+" repeatedly"), func() {
 		close(healed)
 		resetting.Wait()
 		hurry()
 	}
 }
 
-// someLinks returns the links between the other nodes and the leader, any node, or all nodes.
+// pickLinks returns the peer links of the leader, a random node or all nodes.
 func (c *Cluster) someLinks(r *Random) (some []relay.Link, whose string) {
 	var victims []string
 	switch r.deal(3) {
@@ -157,24 +163,25 @@ func (c *Cluster) someLinks(r *Random) (some []relay.Link, whose string) {
 	default:
 		victims = c.others("")
 	}
+
 	for _, v := range victims {
 		some = append(some, bothWays([]string{v}, c.others(v))...)
 	}
 	return some, "the links of " + strings.Join(victims, "+")
 }
 
-// sides returns the leader and the names of all other nodes.
+// roles returns the leader and the names of the other members.
 func (c *Cluster) sides(r *Random) (leader *harness.Process, followers []string) {
 	leader = c.leader(r)
 	return leader, c.others(leader.Name)
 }
 
-// sever cuts everything between two groups.
+// sever cuts all links between two groups of nodes.
 func (c *Cluster) sever(ones, others []string) (heal func()) {
 	return c.Net.Sever(bothWays(ones, others)...)
 }
 
-// links returns the links from each node in from to each in to.
+// links returns a one-way link for every combination of source and destination.
 func links(from, to []string) (out []relay.Link) {
 	for _, f := range from {
 		for _, t := range to {

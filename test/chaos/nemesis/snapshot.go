@@ -10,10 +10,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// logInstalled is what raft logs when a follower has installed its leader's snapshot.
+// logInstalled is the message that raft logs after a follower installs a snapshot from the leader.
 const logInstalled = "Installed remote snapshot"
 
-// Snapshots returns how many snapshots of a leader the nodes have installed since the cluster started.
+// InstalledSnapshots returns the number of snapshots that followers have installed since the
+// cluster started.
 func (c *Cluster) Snapshots() (n int) {
 	for _, p := range c.All() {
 		n += strings.Count(p.Log(), logInstalled)
@@ -21,16 +22,19 @@ func (c *Cluster) Snapshots() (n int) {
 	return n
 }
 
-// compactTime is the time limit for the other nodes to remove the entries that a follower lacks. It is shorter than
-// harness.Patience, because another fault may wait for the follower.
+// compactionTimeout is how long to wait for the other nodes to discard the entries that a follower
+// is missing. It is shorter than the harness's wait timeout because another fault may be waiting
+// for that follower.
 const compactTime = 45 * time.Second
 
-// behind keeps a follower down until no other node has the entries that it lacks. So it must install a snapshot. Every
-// other time, it is killed again right after that, when its log may still be the old one.
+// forceSnapshot keeps a follower down until the other nodes have discarded the entries it needs, so
+// that it has to install a snapshot. Half the time, it kills the follower again right after the
+// install, when the old log may still be in place.
 func behind(c *Cluster, r *Random) (string, func()) {
 	followers := c.members(c.leader(r))
 	p := followers[r.IntN(len(followers))]
 	killsAgain := r.deal(2) == 0
+
 	up := c.keepDown(p)
 	isCompacted := c.awaitCompaction()
 	if isCompacted {
@@ -40,6 +44,7 @@ func behind(c *Cluster, r *Random) (string, func()) {
 	if !isCompacted {
 		return fmt.Sprintf("kept %s down, but the others kept their entries", p.Name), func() {}
 	}
+
 	if !harness.Within(settleTime, func() bool { return strings.Contains(p.RunLog(), logInstalled) }) {
 		return fmt.Sprintf("kept %s down until it needed a snapshot, which it has not installed yet", p.Name), func() {}
 	}
@@ -50,8 +55,9 @@ func behind(c *Cluster, r *Random) (string, func()) {
 	return what, func() {}
 }
 
-// awaitCompaction waits until the running members have removed all entries that exist now, and the next one. It returns
-// false after compactTime, or if the log has not grown for settleTime.
+// waitForCompaction waits until the running members have discarded all current log entries and the
+// one after them. It gives up and returns false after compactionTimeout, or if the log stops
+// growing for settleTimeout.
 func (c *Cluster) awaitCompaction() bool {
 	began := time.Now()
 	var wanted, newest uint64
@@ -65,6 +71,7 @@ func (c *Cluster) awaitCompaction() bool {
 				grewAt = time.Now()
 			}
 		}
+
 		wanted = cmp.Or(wanted, newest)
 		if len(firsts) > 0 && slices.Min(firsts) > wanted+1 {
 			return true
@@ -73,23 +80,23 @@ func (c *Cluster) awaitCompaction() bool {
 	return false
 }
 
-// restartWALNodes restarts the running members that use raft-wal. Until then, raft-wal still returns the removed entries
-// of its last segment, which holds the log of a whole round.
+// restartWALNodes restarts the running members that use raft-wal. Without a restart, raft-wal keeps
+// serving deleted entries from its last segment, which is large enough to hold a whole round.
 func (c *Cluster) restartWALNodes() {
 	nodes := slices.DeleteFunc(c.awake(), func(p *harness.Process) bool { return c.logOf(p).Store == "bolt" })
 	c.keepDown(nodes...)()
 }
 
-// logStatus is what a node reports about its log.
+// logStatus is the log section of a node's /status response.
 type logStatus struct {
 	Store string
 	First uint64
 	Last  uint64
 }
 
-// logOf returns the status of a node's log, or the zero value if the node does not respond.
+// fetchLogStatus returns the status of p's log, or the zero value if p does not respond.
 func (c *Cluster) logOf(p *harness.Process) logStatus {
 	var s struct{ Log logStatus }
-	_ = c.Ask(p, "/status", askTime, &s) // s stays empty
+	_ = c.Ask(p, "/status", askTime, &s) // on error, s keeps its zero value
 	return s.Log
 }

@@ -13,33 +13,33 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// client executes one operation after the other at one address, with random choices among all workloads.
+// A client sends operations to one endpoint sequentially, choosing a random workload each time.
 type client struct {
 	*Load
 	here     *place
-	writesAt *place // here, or the balancer
-	id       int    // changes after an unknown outcome, because the operation may still be running
-	made     int    // number of values and deduplication ids created so far
+	writesAt *place // either home or the balancer
+	id       int    // replaced after an unknown outcome, since that operation may still be in flight
+	made     int    // counter for generating unique values and deduplication IDs
 	random   *rand.Rand
 	parts    []part
-	workload string // workload of the current operation
+	workload string // name of the workload currently running
 }
 
-// place is an address to which clients send requests.
+// An endpoint is an HTTP client for the balancer or a node.
 type place struct {
-	name string // "lb", or the name of a node
+	name string // "lb" or a node name
 	noretry.Client
 }
 
-// newPlace returns a target with connections of its own.
+// newEndpoint returns an endpoint for t that does not share connections with any other.
 func newPlace(t Target) *place {
 	return &place{name: t.Name, Client: noretry.Client{Addr: t.Addr, Timeout: Timeout}}
 }
 
-// part is a client's part in one workload.
+// An action performs one workload's operations on behalf of a client.
 type part struct {
 	workload string
-	share    int // weight among the parts of the client
+	share    int // relative probability of being chosen
 	act      func()
 }
 
@@ -47,12 +47,13 @@ func (l *Load) newClient(at *place, r *rand.Rand) *client {
 	return &client{Load: l, here: at, writesAt: at, id: l.newID(), random: r}
 }
 
-// act executes one or a few operations of a random workload.
+// act runs one of the client's actions, chosen at random by weight.
 func (c *client) act() {
 	all := 0
 	for _, p := range c.parts {
 		all += p.share
 	}
+
 	n := c.random.IntN(all)
 	for _, p := range c.parts {
 		if n -= p.share; n < 0 {
@@ -63,16 +64,16 @@ func (c *client) act() {
 	}
 }
 
-// newValue returns a value that no client has used before.
+// newValue returns a value that is unique across all clients.
 func (c *client) newValue() string {
 	c.made++
 	return fmt.Sprintf("%d.%d", c.id, c.made)
 }
 
-// chance returns true once in n times on average.
+// oneIn returns true with probability 1/n.
 func (c *client) chance(n int) bool { return c.random.IntN(n) == 0 }
 
-// send sends the request of an operation once, and records the times.
+// send sends the request for o without retrying, and sets o's call and return times.
 func (c *client) send(o *history.Op, at *place, method, path string, headers ...string) (noretry.Response, error) {
 	o.Workload, o.Client, o.At, o.Call = c.workload, c.id, at.name, c.Now()
 	a, err := at.Do(method, path, []byte(o.Value), headers...)
@@ -92,11 +93,13 @@ func (c *client) get(at *place, key, query string) (history.Op, bool) {
 		c.fail(o, a, err)
 		return o, false
 	}
+
 	c.note(o)
 	return o, true
 }
 
-// write sends a put, a delete or a CAS once, and records it. A rejected write is not recorded, and has no result.
+// write sends a put, delete or CAS without retrying, and records it. If the write is rejected, it
+// is not recorded and the returned Op has an empty Result.
 func (c *client) write(o history.Op, headers ...string) history.Op {
 	method := http.MethodPut
 	if o.Kind == history.Delete {
@@ -106,7 +109,8 @@ func (c *client) write(o history.Op, headers ...string) history.Op {
 	return c.ended(o, a, err)
 }
 
-// ended records the result of a write.
+// recordWrite sets o's result from the response and adds it to the history, unless the write was
+// rejected.
 func (c *client) ended(o history.Op, a noretry.Response, err error) history.Op {
 	switch outcome := noretry.OutcomeOf(a, err); {
 	case outcome == noretry.Acked:
@@ -121,60 +125,67 @@ func (c *client) ended(o history.Op, a noretry.Response, err error) history.Op {
 		c.fail(o, a, err)
 		c.id = c.newID()
 	}
+
 	c.note(o)
 	return o
 }
 
 const (
-	// certainFor is the time for which a write is repeated. It is shorter than checker.KeyLife by more than a request
-	// may take to arrive: a repeat after the key has expired would be a new write.
+	// retryTimeout limits how long a write is retried. It is far enough below
+	// checker.IdempotencyKeyTTL that even a delayed retry arrives before its key expires. Otherwise
+	// the retry would be applied as a new write.
 	certainFor = 8 * time.Second
 	retryPause = 20 * time.Millisecond
-	// lostAnswers is the average number of first responses of which one is ignored, as if it were lost.
+
+	// dropResponseOneIn sets how often a client discards the first response to a write, to simulate
+	// losing it.
 	lostAnswers = 8
 )
 
-// errInDoubt means that the outcome of a write was still unknown after many repeats.
-var errInDoubt = errors.New("outcome still unknown after many repeats")
+// errInDoubt is returned if a write's outcome is still unknown after retryTimeout.
+var errInDoubt = errors.New("outcome still unknown after many retries")
 
-// certain writes a value with sendUntilDecided, and records the write.
+// putUntilDecided sends a put using sendUntilDecided and records it.
 func (c *client) certain(at *place, o history.Op, headers ...string) history.Op {
 	a, err := c.sendUntilDecided(&o, at, http.MethodPut, "/kv/"+o.Key, headers...)
 	return c.ended(o, a, err)
 }
 
 // sendUntilDecided sends a write with an Idempotency-Key. If the outcome is unknown or the response
-// is lost, it repeats the request at the balancer until the outcome is known. The recorded start is
-// that of the first request.
+// is lost, it retries through the balancer until the outcome is known. o.Call is set to the start
+// of the first attempt.
 func (c *client) sendUntilDecided(o *history.Op, at *place, method, path string, headers ...string) (noretry.Response, error) {
 	headers = append(headers, "Idempotency-Key", c.prefix+"key-"+c.newValue())
 	call := c.Now()
+
 	for doubt := false; ; doubt = true {
 		a, err := c.send(o, at, method, path, headers...)
 		o.Call = call
+
 		lost := !doubt && err == nil && c.chance(lostAnswers)
 		switch refused := !doubt && noretry.OutcomeOf(a, err) == noretry.NotApplied; {
-		case lost: // repeat the request
+		case lost: // retry
 		case refused, decided(a, err):
 			return a, err
 		case o.Return-call > certainFor:
 			return noretry.Response{}, errInDoubt
 		}
+
 		at = c.front
 		time.Sleep(retryPause)
 	}
 }
 
-// decided reports whether a response has the outcome of the write in the state machine, for any of the repeated
-// requests.
+// decided reports whether resp is a definitive result from the state machine, and therefore applies
+// to every attempt at the write.
 func decided(a noretry.Response, err error) bool {
 	checkFailed := a.Status == http.StatusPreconditionFailed && a.Outcome == "not-applied"
 	bankRefused := a.Status == http.StatusPaymentRequired
 	return err == nil && (a.OK() || checkFailed || bankRefused)
 }
 
-// replace writes a value if the key is unchanged since it was read. Half of the time, it repeats the write until the
-// outcome is known.
+// replace writes value if the key has not changed since it was read. Half the time, it retries
+// until the outcome is known.
 func (c *client) replace(seen history.Op, value string) {
 	o := history.Op{Key: seen.Key, Kind: history.CAS, Value: value, Expect: seen.Value}
 	if c.chance(2) {
@@ -184,8 +195,8 @@ func (c *client) replace(seen history.Op, value string) {
 	c.certain(c.writesAt, o, unchanged(seen)...)
 }
 
-// unchanged returns the header for a write that is only executed if the key has not changed since it was read: it still
-// does not exist, or has the same ETag.
+// ifUnchanged returns a precondition header requiring that the key still has the ETag that was
+// seen, or still does not exist.
 func unchanged(seen history.Op) []string {
 	if seen.Value == "" {
 		return []string{"If-None-Match", "*"}
@@ -193,35 +204,36 @@ func unchanged(seen history.Op) []string {
 	return []string{"If-Match", seen.Tag}
 }
 
-// mostItems is the number of keys on a page of a scan.
+// maxPageSize is the largest number of keys requested in one page of a scan.
 const mostItems = 1000
 
-// scan reads all keys with a prefix, limit keys on each page, and records them. It returns false if a page could not be
-// read.
+// scan reads all keys under prefix in pages of limit keys and records the result. It returns false
+// if any page could not be read.
 func (c *client) scan(at *place, prefix string, limit int) bool {
 	path := fmt.Sprintf("/kv%s&limit=%d&prefix=%s", c.reads.strong(), limit, url.QueryEscape(prefix))
 	return c.pages(at, history.Op{Key: prefix}, http.MethodGet, path)
 }
 
-// getMany reads several keys with a common prefix in one request, and records those that exist.
+// getMany reads several keys under prefix in a single request and records the ones that exist.
 func (c *client) getMany(at *place, prefix string, keys []string) bool {
 	body, err := json.Marshal(map[string][]string{"keys": keys})
-	if err != nil { // strings can always be marshalled
+	if err != nil { // marshalling strings cannot fail
 		panic(err)
 	}
 	return c.pages(at, history.Op{Key: prefix, Value: string(body)}, http.MethodPost, "/kv/get"+c.reads.strong())
 }
 
-// pages reads one page after the other, and records them as one operation.
+// readPages fetches every page of a result and records them as a single operation.
 func (c *client) pages(at *place, o history.Op, method, path string) bool {
 	call := c.Now()
 	o.Kind, o.Result = history.Scan, history.OK
+
 	for next := path; next != ""; {
 		a, err := c.send(&o, at, method, next)
 		var page struct { // response to GET /kv or POST /kv/get
 			Items []struct {
 				history.Item
-				Found *bool // only in responses to POST /kv/get
+				Found *bool // only set by POST /kv/get
 			}
 			Cursor string
 		}
@@ -232,6 +244,7 @@ func (c *client) pages(at *place, o history.Op, method, path string) bool {
 			c.fail(o, a, err)
 			return false
 		}
+
 		found := []history.Item{}
 		for _, it := range page.Items {
 			if it.Found == nil || *it.Found {
@@ -243,7 +256,8 @@ func (c *client) pages(at *place, o history.Op, method, path string) bool {
 			next = path + "&cursor=" + url.QueryEscape(page.Cursor)
 		}
 	}
-	o.Call, o.Value = call, "" // o.Value was the body of the request
+
+	o.Call, o.Value = call, "" // o.Value held the request body
 	c.note(o)
 	return true
 }

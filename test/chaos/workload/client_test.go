@@ -12,11 +12,12 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// answerer is a server that sends the same response to every request.
+// fakeServer sends the same response to every request. If status is zero, it aborts the connection
+// instead.
 type answerer struct {
 	status               int
 	outcome, etag, body  string
-	method, query, match string // of the last request
+	method, query, match string // recorded from the most recent request
 }
 
 func (s *answerer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -24,6 +25,7 @@ func (s *answerer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.status == 0 {
 		panic(http.ErrAbortHandler)
 	}
+
 	w.Header().Set("Dengine-Outcome", s.outcome)
 	w.Header().Set("ETag", s.etag)
 	w.Header().Set("Content-Type", "application/json")
@@ -31,11 +33,12 @@ func (s *answerer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, s.body)
 }
 
-// newTestClient returns a client whose node and balancer are the server s.
+// newTestClient returns a client that uses s as both its node and its balancer.
 func newTestClient(t *testing.T, s http.Handler, reads Consistency) *registrar {
 	t.Helper()
 	srv := httptest.NewServer(s)
 	t.Cleanup(srv.Close)
+
 	l := New(DefaultProfile(), reads, "k")
 	l.begin = time.Now()
 	at := newPlace(Target{Name: "n1", Addr: srv.Listener.Addr().String()})
@@ -44,16 +47,18 @@ func newTestClient(t *testing.T, s http.Handler, reads Consistency) *registrar {
 	return &registrar{client: l.newClient(at, rand.New(rand.NewPCG(1, 1)))}
 }
 
-// Each response results in the right operation. Rejected writes and failed reads result in none.
+// Each response must be recorded with the right result, except that rejected writes and failed
+// reads are not recorded at all.
 func TestWhatBecomesAnOperation(t *testing.T) {
 	t.Parallel()
 	put, cas := history.Op{Key: "k", Kind: history.Put, Value: "v"}, history.Op{Key: "k", Kind: history.CAS, Value: "v", Expect: "u"}
 	read := history.Op{Key: "k", Kind: history.Read}
+
 	for _, tt := range []struct {
 		name string
 		o    history.Op
 		s    answerer
-		want string // result and value; empty: no operation
+		want string // recorded result and value, or "" if nothing is recorded
 	}{
 		{"put", put, answerer{status: 200}, "ok v"},
 		{"rejected put", put, answerer{status: 503, outcome: "not-applied"}, ""},
@@ -76,6 +81,7 @@ func TestWhatBecomesAnOperation(t *testing.T) {
 		} else {
 			c.write(tt.o)
 		}
+
 		got := ""
 		for _, o := range c.ops {
 			got = fmt.Sprintf("%s %s", o.Result, o.Value)
@@ -84,12 +90,11 @@ func TestWhatBecomesAnOperation(t *testing.T) {
 			}
 		}
 		if got != tt.want {
-			t.Errorf("%s: %q, want %q; %+v", tt.name, got, tt.want, c.reasons)
+			t.Errorf("%s: recorded %q, want %q (failures: %v)", tt.name, got, tt.want, c.reasons)
 		}
 	}
 }
 
-// A CAS replaces the value that the client has seen last, and uses it only once.
 func TestCompareAndSetWhatWasSeen(t *testing.T) {
 	t.Parallel()
 	s := &answerer{status: 200, body: "x", etag: `"7"`}
@@ -99,6 +104,7 @@ func TestCompareAndSetWhatWasSeen(t *testing.T) {
 	if o := c.ops[1]; s.match != `"7"` || o.Key != "a" || o.Expect != "x" || o.Value == "" {
 		t.Errorf("compare and set: got If-Match %s, %+v, want version 7, and a new value for key a that expects x", s.match, o)
 	}
+
 	s.status, s.body = 404, `{"error":"key_not_found"}`
 	c.read("b")
 	s.status, s.body = 200, "{}"
@@ -106,6 +112,7 @@ func TestCompareAndSetWhatWasSeen(t *testing.T) {
 	if o := c.ops[3]; s.match != "*" || o.Key != "b" || o.Expect != "" {
 		t.Errorf("compare and set: got If-None-Match %s, %+v, want *, and key b with no expected value", s.match, o)
 	}
+
 	c.write(history.Op{Key: "c", Kind: history.Delete})
 	c.compareAndSet()
 	if o := c.ops[5]; s.match != "*" || o.Key != "c" || o.Expect != "" {
@@ -119,8 +126,9 @@ func TestReadsAskForTheirLevel(t *testing.T) {
 	c := newTestClient(t, s, Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond})
 	c.read("k")
 	if want := "consistency=eventual&max_staleness=500ms"; s.query != want {
-		t.Errorf("%s, want %s", s.query, want)
+		t.Errorf("query = %q, want %q", s.query, want)
 	}
+
 	c = newTestClient(t, s, Consistency{Level: "linearizable"})
 	asked := map[string]bool{}
 	for range 50 {
@@ -132,30 +140,32 @@ func TestReadsAskForTheirLevel(t *testing.T) {
 	}
 }
 
-// No value is written twice, by any client.
 func TestValuesAreUnique(t *testing.T) {
 	t.Parallel()
-	s := &answerer{status: 502} // each write has an unknown outcome, after which the client gets a new id
+	// Alternate between 502 and 200. A 502 leaves the outcome unknown, so the client switches to a
+	// new ID.
+	s := &answerer{status: 502}
 	c := newTestClient(t, s, Consistency{Level: "lease"})
 	for range 20 {
 		c.write(history.Op{Key: "k", Kind: history.Put, Value: c.newValue()})
 		s.status ^= 502 ^ 200
 	}
+
 	seen := map[string]bool{}
 	for _, o := range c.ops {
 		if seen[o.Value] {
-			t.Errorf("%s was written twice", o.Value)
+			t.Errorf("value %q was written twice", o.Value)
 		}
 		seen[o.Value] = true
 	}
 	if len(seen) != 20 {
-		t.Errorf("%d values, want 20", len(seen))
+		t.Errorf("wrote %d distinct values, want 20", len(seen))
 	}
 }
 
-// scripted sends its responses in order, and repeats the last one.
+// sequenceServer sends its responses in order, then keeps repeating the last one.
 type scripted struct {
-	mu      sync.Mutex // a broken connection does not synchronise with the client
+	mu      sync.Mutex // needed because an aborted request does not synchronise with the client
 	answers []answerer
 	keys    []string // Idempotency-Key of each request
 }
@@ -176,7 +186,7 @@ func (s *scripted) next(key string) answerer {
 	return next
 }
 
-// never sets a random seed with which the first response is not ignored.
+// keepFirstResponse reseeds c so that sendUntilDecided does not discard the first response.
 func (c *client) never() {
 	for r := uint64(0); ; r++ {
 		c.random = rand.New(rand.NewPCG(r, 1))
@@ -187,21 +197,22 @@ func (c *client) never() {
 	}
 }
 
-// A write is repeated with the same key until a response has its outcome. The rejection of one request does not tell
-// the outcome of an earlier one.
+// Retries must reuse the same idempotency key. A rejected retry says nothing about earlier
+// attempts, so the client has to keep trying.
 func TestCertain(t *testing.T) {
 	t.Parallel()
 	acked, failed := answerer{status: 200, etag: `"7"`}, answerer{status: 412, outcome: "not-applied"}
 	refused, doubt, silent := answerer{status: 503, outcome: "not-applied"}, answerer{status: 504, outcome: "unknown"}, answerer{}
+
 	for _, tt := range []struct {
 		name    string
 		answers []answerer
 		want    history.Result
 		copies  int
 	}{
-		{"first response has the outcome", []answerer{acked, refused}, history.OK, 1},
+		{"acknowledged immediately", []answerer{acked, refused}, history.OK, 1},
 		{"failed", []answerer{failed, refused}, history.Failed, 1},
-		{"refused", []answerer{refused, acked}, "", 1},
+		{"rejected", []answerer{refused, acked}, "", 1},
 		{"unknown, then acknowledged", []answerer{doubt, acked}, history.OK, 2},
 		{"unknown, then failed", []answerer{doubt, failed}, history.Failed, 2},
 		{"unknown, then rejected, then acknowledged", []answerer{doubt, refused, refused, acked}, history.OK, 4},
@@ -210,7 +221,9 @@ func TestCertain(t *testing.T) {
 		s := &scripted{answers: tt.answers}
 		c := newTestClient(t, s, Consistency{Level: "lease"})
 		c.never()
+
 		o := c.certain(c.here, history.Op{Key: "k", Kind: history.CAS, Value: "v"})
+
 		s.mu.Lock()
 		if o.Result != tt.want || len(s.keys) != tt.copies {
 			t.Errorf("%s: %q after %d copies, want %q after %d", tt.name, o.Result, len(s.keys), tt.want, tt.copies)
@@ -220,7 +233,7 @@ func TestCertain(t *testing.T) {
 		}
 		for _, key := range s.keys {
 			if key == "" || key != s.keys[0] {
-				t.Errorf("%s: keys %v, want the same key each time, not empty", tt.name, s.keys)
+				t.Errorf("%s: idempotency keys = %q, want the same non-empty key on every request", tt.name, s.keys)
 			}
 		}
 		s.mu.Unlock()

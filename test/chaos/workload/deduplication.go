@@ -11,17 +11,17 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// deduplication is a workload of writes that are repeated: at once, when each must get its first response again, and
-// after their deduplication id has expired. Clients open sessions at the nodes, because the balancer does not forward
-// sessions of clients.
+// The deduplication workload retries acknowledged writes. An immediate retry must return the
+// original response, and a second one is sent after the session or idempotency key has expired.
+// Sessions are opened directly on the nodes because the balancer does not forward client sessions.
 type deduplication struct{ keyspace }
 
 const (
-	mostHeld    = 8 // limit of unexpired deduplication ids of each kind for a client
-	repeatAfter = 2 // a write is repeated after this number of lifetimes
+	mostHeld    = 8 // per client, counting sessions and idempotency keys separately
+	repeatAfter = 2 // delay before the late retry, as a multiple of the TTL
 )
 
-// held is an acknowledged write that will be repeated.
+// A pendingRetry is an acknowledged write that will be retried later.
 type held struct {
 	op      history.Op
 	headers []string
@@ -29,7 +29,7 @@ type held struct {
 	due     time.Duration
 }
 
-// holder is a client's part in the workload.
+// dedupClient holds one client's state for the deduplication workload.
 type holder struct {
 	*client
 	w    deduplication
@@ -40,7 +40,8 @@ func (w deduplication) last() (keys, prefixes []string) { return nil, []string{w
 
 func (w deduplication) join(c *client) func() { return (&holder{client: c, w: w}).act }
 
-// act repeats a write that is due, or starts with a new deduplication id.
+// act sends a retry if one is due. Otherwise it sends a new write with a fresh session or
+// idempotency key.
 func (c *holder) act() {
 	due := slices.IndexFunc(c.held, func(h held) bool { return h.due <= c.Now() })
 	switch {
@@ -56,7 +57,7 @@ func (c *holder) act() {
 	}
 }
 
-// holds returns the number of writes of a kind that will be repeated.
+// countPending returns the number of pending retries with the given TTL.
 func (c *holder) holds(life time.Duration) (n int) {
 	for _, h := range c.held {
 		if h.life == life {
@@ -70,13 +71,14 @@ func (c *holder) newSession() {
 	a, err := c.writesAt.Do(http.MethodPost, "/dengine/session", nil, "Dengine-Session", "new")
 	var opened struct{ Session string }
 	if err != nil || !a.OK() || json.Unmarshal(a.Body, &opened) != nil {
-		return // followers, which are most nodes, reject sessions
+		return // usually a follower, which cannot open sessions
 	}
-	c.first(checker.InSession, c.newValue(), checker.SessionLife, "Dengine-Session", opened.Session, "Dengine-Sequence", "1")
+	c.first(checker.InSession, c.newValue(), checker.SessionLife,
+		"Dengine-Session", opened.Session, "Dengine-Sequence", "1")
 }
 
-// first sends a write. If the write is acknowledged, first repeats it at once, and keeps it for a later repeat unless
-// there are enough.
+// writeAndRetry sends a write and, if it is acknowledged, retries it immediately. It also schedules
+// a later retry unless too many are already pending.
 func (c *holder) first(kind, value string, life time.Duration, headers ...string) {
 	o := c.write(history.Op{Key: c.w.prefix + kind + value, Kind: history.Put, Value: value}, headers...)
 	h := held{o, headers, life, c.Now() + repeatAfter*life}
@@ -85,14 +87,15 @@ func (c *holder) first(kind, value string, life time.Duration, headers ...string
 	}
 }
 
-// repeat sends the write again, to one node after the other until one accepts it, and records the result. It returns
-// false if all nodes reject it.
+// retry resends a write to each node in turn until one accepts it, and records the result. It
+// returns false if they all reject it.
 func (c *holder) repeat(h held) bool {
 	for _, at := range append([]*place{c.writesAt}, c.nodes...) {
 		o := h.op
 		o.Kind, o.Result = history.Repeat, history.OK
 		a, err := c.send(&o, at, http.MethodPut, "/kv/"+o.Key, h.headers...)
 		o.Tag, o.Writes, o.Replayed = a.ETag, a.Writes, a.Replayed
+
 		switch outcome := noretry.OutcomeOf(a, err); {
 		case outcome == noretry.Acked:
 		case err == nil && a.Code() == "session_unknown":
@@ -103,6 +106,7 @@ func (c *holder) repeat(h held) bool {
 			o.Result, o.Return = history.Unknown, history.Never
 			c.fail(o, a, err)
 		}
+
 		c.note(o)
 		return true
 	}

@@ -14,45 +14,48 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Timeout is the time limit for one request. It is longer than a read or an election takes, and short enough for
-// clients to be active during the next fault.
+// Timeout is the per-request timeout. It is long enough for a read or an election, but short enough
+// that clients are active again in time for the next fault.
 const Timeout = 5 * time.Second
 
-// Load runs clients until Stop, and records the history of their operations.
+// A Load runs a set of clients and records their operations until Stop is called.
 type Load struct {
 	p         Profile
 	reads     Consistency
-	prefix    string // prefix of all keys, which is different for each round on a cluster
+	prefix    string // key prefix that separates rounds on the same cluster
 	workloads []entry
-	front     *place   // the balancer, which is the first target
-	nodes     []*place // all other targets
-	begin     time.Time
-	ended     chan struct{}
-	ending    sync.Once
-	wg        sync.WaitGroup
+	front     *place   // the first target
+	nodes     []*place // the remaining targets
+
+	begin  time.Time
+	ended  chan struct{}
+	ending sync.Once
+	wg     sync.WaitGroup
 
 	mu      sync.Mutex
-	clients int // number of client ids so far
+	clients int // number of client IDs allocated
 	ops     history.History
 	unknown int            // number of unknown outcomes
-	reasons map[string]int // reasons of failed requests
+	reasons map[string]int // failed requests, counted by reason
 }
 
-// Target is a server to which clients send requests.
+// A Target is a server and the number of clients to run against it.
 type Target struct {
 	Name, Addr string
 	Clients    int
 }
 
-// New returns a load on keys with a prefix. Start starts it.
+// New returns a Load whose keys all start with prefix. Call Start to run it.
 func New(p Profile, reads Consistency, prefix string) *Load {
 	l := &Load{p: p, reads: reads, prefix: prefix, ended: make(chan struct{}), reasons: map[string]int{}}
-	l.workloads = slices.DeleteFunc(l.all(), func(w entry) bool { return len(p.Only) > 0 && !slices.Contains(p.Only, w.name) })
+	l.workloads = slices.DeleteFunc(l.all(), func(w entry) bool {
+		return len(p.Only) > 0 && !slices.Contains(p.Only, w.name)
+	})
 	return l
 }
 
-// Start starts the clients. The first target is the balancer. The seed and the number of a client determine its
-// choices, but not the order of operations of different clients.
+// Start starts the clients. The first target must be the balancer. The seed determines each
+// client's choices, but not how their operations interleave.
 func (l *Load) Start(seed uint64, targets []Target) {
 	l.begin, l.front = time.Now(), newPlace(targets[0])
 	all := 0
@@ -60,6 +63,7 @@ func (l *Load) Start(seed uint64, targets []Target) {
 		all += t.Clients
 	}
 	pause := time.Duration(all) * time.Second / time.Duration(l.p.PerSecond)
+
 	n := uint64(0)
 	for i, t := range targets {
 		if i > 0 {
@@ -69,13 +73,14 @@ func (l *Load) Start(seed uint64, targets []Target) {
 			n++
 			c := l.newClient(newPlace(t), rand.New(rand.NewPCG(seed, n)))
 			if i > 0 && j == 0 {
-				// A node that is cut off holds writes until it finds a leader. One of its clients must
-				// go on reading, or stale reads would not be noticed.
+				// A partitioned node holds writes until it finds a leader. Send this client's
+				// writes elsewhere so that it keeps reading, or we would miss stale reads.
 				c.writesAt = l.front
 			}
 			for _, w := range l.workloads {
 				c.parts = append(c.parts, part{w.name, w.share, w.join(c)})
 			}
+
 			reconnects := l.p.Reconnect > 0 && n%uint64(l.p.Reconnect) == 0
 			l.wg.Go(func() {
 				defer c.here.Close()
@@ -90,28 +95,30 @@ func (l *Load) Start(seed uint64, targets []Target) {
 	}
 }
 
-// pace calls act at intervals until the load ends, for the first time after wait. Calls that took too long are not made
-// up for.
+// pace calls act after an initial wait, and then once per interval until the load stops. It does
+// not try to catch up after a slow call.
 func (l *Load) pace(wait, interval time.Duration, act func()) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-l.ended:
 			return
 		case <-timer.C:
 		}
+
 		due := time.Now().Add(interval)
 		act()
 		timer.Reset(time.Until(due))
 	}
 }
 
-// Stop ends the load, and waits for all responses. It may be called again.
+// Stop stops the clients and waits for in-flight requests. It is safe to call more than once.
 func (l *Load) Stop() {
 	l.ending.Do(func() { close(l.ended) })
 	l.wg.Wait()
-	if l.front == nil { // the load was never started
+	if l.front == nil { // never started
 		return
 	}
 	for _, p := range append(slices.Clone(l.nodes), l.front) {
@@ -119,16 +126,17 @@ func (l *Load) Stop() {
 	}
 }
 
-// ReadAll reads all data after the load has ended and the cluster has recovered. This finds lost writes that no client
-// has missed yet.
+// ReadAll reads back all the data, to expose lost writes that no client happened to notice. Call it
+// after the load has stopped and the cluster has recovered.
 func (l *Load) ReadAll(t harness.T) {
 	t.Helper()
 	c := l.newClient(l.front, rand.New(rand.NewPCG(0, 0)))
 	defer c.here.Close()
+
 	for _, w := range l.workloads {
 		c.workload = w.name
 		keys, prefixes := w.last()
-		harness.Eventually(t, "the last state of the "+w.name, func() error {
+		harness.Eventually(t, "the final reads of workload "+w.name, func() error {
 			for len(keys) > 0 && wasRead(c.get(c.here, keys[0], l.reads.strong())) {
 				keys = keys[1:]
 			}
@@ -145,7 +153,7 @@ func (l *Load) ReadAll(t harness.T) {
 
 func wasRead(_ history.Op, ok bool) bool { return ok }
 
-// Check checks the history, and returns the first finding of a workload, or nil.
+// Check runs each workload's checker and returns the first finding, or nil if there is none.
 func (l *Load) Check() *checker.Finding {
 	for _, w := range l.workloads {
 		if f := w.check(l.ops.Of(w.name)); f != nil {
@@ -155,33 +163,34 @@ func (l *Load) Check() *checker.Finding {
 	return nil
 }
 
-// History returns all operations so far.
+// History returns the operations recorded so far.
 func (l *Load) History() history.History {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.ops[:len(l.ops):len(l.ops)]
 }
 
-// Failures returns the number of unknown outcomes, and the reasons of failed requests. The load must have ended.
+// Failures returns the number of unknown outcomes and a count of failed requests by reason. It must
+// only be called after Stop.
 func (l *Load) Failures() (unknown int, reasons map[string]int) { return l.unknown, l.reasons }
 
-// Now returns the time in the history.
+// Now returns the time elapsed since Start. All timestamps in the history use this clock.
 func (l *Load) Now() time.Duration { return time.Since(l.begin) }
 
-// Await waits until the history has this number of operations.
+// WaitForOps waits until at least the given number of operations have been recorded.
 func (l *Load) Await(t harness.T, operations int) {
 	t.Helper()
-	harness.Eventually(t, "a load", func() error {
+	harness.Eventually(t, "the clients' first operations", func() error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if now := len(l.ops); now < operations {
-			return fmt.Errorf("%d of %d; what failed so far: %v", now, operations, l.reasons)
+			return fmt.Errorf("recorded %d operations, want %d; failures so far: %v", now, operations, l.reasons)
 		}
 		return nil
 	})
 }
 
-// newID returns a new id for a client.
+// newID allocates a client ID.
 func (l *Load) newID() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -189,17 +198,18 @@ func (l *Load) newID() int {
 	return l.clients
 }
 
-// note adds an operation to the history.
+// record appends o to the history.
 func (l *Load) note(o history.Op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ops = append(l.ops, o)
 }
 
-// fail counts a failed request.
+// recordFailure counts a failed request.
 func (l *Load) fail(o history.Op, a noretry.Response, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	what := "write"
 	switch {
 	case o.Kind == history.Read, o.Kind == history.Scan:
@@ -207,8 +217,9 @@ func (l *Load) fail(o history.Op, a noretry.Response, err error) {
 	case o.Result == history.Unknown:
 		l.unknown++
 	case a.Code() == "not_leader":
-		return // followers reject the writes of sessions with this code
+		return // expected when a session write reaches a follower
 	}
+
 	if errors.Is(err, noretry.ErrNotSent) {
 		what += ", not sent"
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A profile selects workloads by name. An unknown name is an error.
 func TestProfileChooses(t *testing.T) {
 	t.Parallel()
 	for name, good := range map[string]bool{"": true, "bank": true, "registers": true, "nonsense": false} {
@@ -18,12 +17,14 @@ func TestProfileChooses(t *testing.T) {
 		if name != "" {
 			p.Only = []string{name}
 		}
+
 		if err := p.Validate(); (err == nil) != good {
-			t.Errorf("%q: got %v, want valid: %t", name, err, good)
+			t.Errorf("workload %q: Validate() = %v, want valid = %t", name, err, good)
 		}
 		if !good {
 			continue
 		}
+
 		want := max(len(p.Only), 1)
 		if name == "" {
 			want = len(Names())
@@ -34,20 +35,22 @@ func TestProfileChooses(t *testing.T) {
 	}
 }
 
-// The profile determines how many clients open a new connection for each request. The others reuse theirs.
+// With ReconnectOneIn set, some clients keep opening new connections while the rest reuse theirs.
 func TestSomeClientsReconnect(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
-	requests := map[string]int{} // by the address of the connection
+	requests := map[string]int{} // keyed by remote address
 	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
 		requests[r.RemoteAddr]++
 	}))
 	t.Cleanup(srv.Close)
+
 	l := New(Profile{Registers: 1, PerSecond: 400, Reconnect: 2}, Consistency{Level: "lease"}, "k")
 	l.Start(1, []Target{{"lb", srv.Listener.Addr().String(), 4}})
-	harness.Eventually(t, "both kinds of connections", func() error {
+
+	harness.Eventually(t, "both single-use and reused connections", func() error {
 		mu.Lock()
 		defer mu.Unlock()
 		once, kept := 0, 0
@@ -60,7 +63,7 @@ func TestSomeClientsReconnect(t *testing.T) {
 			}
 		}
 		if once < 20 || kept == 0 {
-			return fmt.Errorf("%d served one request, %d many", once, kept)
+			return fmt.Errorf("got %d single-use and %d reused connections, want at least 20 and 1", once, kept)
 		}
 		return nil
 	})

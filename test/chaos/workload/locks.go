@@ -7,8 +7,8 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// locks is a workload of keys with a TTL, which clients create if they are absent. No holder releases
-// its lock, so each one expires. The other clients wait for that.
+// The locks workload acquires locks by creating keys with a TTL. Locks are never released, so other
+// clients have to wait for them to expire.
 type locks struct{ keyspace }
 
 const lockCount = 8
@@ -26,7 +26,7 @@ func (w locks) join(c *client) func() {
 	}
 }
 
-// awaitChange waits a moment for the end of a lock, and records what the read has seen.
+// waitForChange briefly long-polls for a lock to expire and records the result as a read.
 func (c *client) awaitChange(key, known string) {
 	o := history.Op{Key: key, Kind: history.Read, Result: history.OK}
 	a, err := c.send(&o, c.here, http.MethodGet, "/kv/"+key+"?wait=20ms", "If-None-Match", known)

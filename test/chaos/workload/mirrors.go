@@ -13,18 +13,18 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// mirrors is a workload for the parameter since. All clients move some wheels forward (see
-// checker.WheelStep), and each keeps a copy of one wheel by reading its changes in small pages.
+// The mirrors workload tests the "since" parameter. All clients advance a few shared wheels (see
+// checker.WheelStep), and each maintains a copy of one wheel by reading its changes in small pages.
 type mirrors struct{ keyspace }
 
 const (
 	wheels       = 3
-	pagesPerRead = 8 // the client continues with its next act, so that faults fall between two pages
+	pagesPerRead = 8 // the rest are read later, so that faults can occur between pages
 )
 
 func (w mirrors) last() (keys, prefixes []string) { return nil, w.groups(wheels) }
 
-// mirror is a client's copy of a wheel.
+// A mirror is a client's local copy of a wheel.
 type mirror struct {
 	wheel, since string
 	items        map[string]history.Item
@@ -45,16 +45,19 @@ func (w mirrors) join(c *client) func() {
 	}
 }
 
-// step moves a wheel forward, unless another client does so first. It is recorded as a CAS of the counter.
+// step advances a wheel unless another client gets there first. It is recorded as a CAS on the
+// wheel's counter.
 func (w mirrors) step(c *client, wheel string) {
 	seen, ok := c.get(c.writesAt, wheel+checker.WheelCounter, w.reads.strong())
 	if !ok {
 		return
 	}
+
 	check := element{"key": seen.Key, "etag": seen.Tag}
 	if seen.Value == "" {
 		check = element{"key": seen.Key, "exists": false}
 	}
+
 	n := history.Number(seen.Value) + 1
 	value := strconv.Itoa(n)
 	put, deleted, lease := checker.WheelStep(wheel, n)
@@ -65,18 +68,21 @@ func (w mirrors) step(c *client, wheel string) {
 	if lease != "" {
 		changes = append(changes, element{"put": lease, "value": value, "ttl": "1s"})
 	}
+
 	body, err := json.Marshal(map[string][]element{"if": {check}, "then": changes})
-	if err != nil { // strings can always be marshalled
+	if err != nil { // marshalling strings cannot fail
 		panic(err)
 	}
+
 	o := history.Op{Key: seen.Key, Kind: history.CAS, Value: string(body), Expect: seen.Value}
 	a, err := c.post(&o, "/kv/txn")
 	o.Value = value
 	c.ended(o, a, err)
 }
 
-// readPage applies the next page of changes, and reports whether more follow. It records a complete
-// copy as a scan. Pages come from different nodes, and some from nodes that may lag.
+// readPage applies the next page of changes and reports whether there are more. Once the copy is
+// complete, it is recorded as a scan. Pages are read from different nodes, including ones that may
+// be lagging.
 func (m *mirror) readPage(c *client) (more bool) {
 	at := c.here
 	if c.chance(3) {
@@ -91,6 +97,7 @@ func (m *mirror) readPage(c *client) (more bool) {
 		query += "&wait=10ms"
 	}
 	path := fmt.Sprintf("/kv%s&limit=%d&prefix=%s&since=%s", query, 1+c.random.IntN(6), url.QueryEscape(m.wheel), m.since)
+
 	o := history.Op{Key: m.wheel, Kind: history.Scan, Result: history.OK}
 	a, err := c.send(&o, at, http.MethodGet, path)
 	var page struct {
@@ -113,6 +120,7 @@ func (m *mirror) readPage(c *client) (more bool) {
 		c.fail(o, a, err)
 		return false
 	}
+
 	for _, it := range page.Items {
 		m.items[it.Key] = it.Item
 		if !it.Found {
@@ -123,8 +131,9 @@ func (m *mirror) readPage(c *client) (more bool) {
 	if page.More {
 		return true
 	}
+
 	if isWeak {
-		o.Call = 0 // the state may have any age
+		o.Call = 0 // eventual reads can be arbitrarily stale
 	}
 	o.Pages = [][]history.Item{slices.Collect(maps.Values(m.items))}
 	c.note(o)

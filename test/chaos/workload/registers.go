@@ -8,24 +8,24 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// registers is a workload of keys that are read, put, deleted, and compared and set.
+// The registers workload performs reads, puts, deletes and CAS operations on individual keys.
 type registers struct{ keyspace }
 
-// registrar is a client's part in the workload.
+// registerClient holds one client's state for the registers workload.
 type registrar struct {
 	*client
 	w    registers
-	last history.Op // last operation of the client, for the next CAS; without a key, there is none
+	last history.Op // supplies the next CAS's expected value; unset if Key is empty
 }
 
-// Percentages of the requests. The rest are CAS.
+// The mix of operations. The remainder are CAS operations.
 const reads, puts, deletes = 55, 25, 6
 
 func (w registers) join(c *client) func() { return (&registrar{client: c, w: w}).act }
 
 func (w registers) last() (keys, prefixes []string) { return w.keys(w.p.Registers), nil }
 
-// act executes one operation.
+// act performs one random operation.
 func (c *registrar) act() {
 	key := c.w.key(c.random.IntN(c.p.Registers))
 	switch n := c.random.IntN(100); {
@@ -42,7 +42,8 @@ func (c *registrar) act() {
 	}
 }
 
-// read reads with the consistency of the round. If that is the nodes' default, half of the reads do not specify it.
+// read reads key at the round's consistency level. If that is the default level, half of the reads
+// omit the parameter.
 func (c *registrar) read(key string) {
 	query := c.reads.query()
 	if c.reads.Level == "linearizable" && c.chance(2) {
@@ -53,22 +54,22 @@ func (c *registrar) read(key string) {
 	}
 }
 
-// compareAndSet replaces the value that the client has seen last, if it is unchanged.
+// compareAndSet tries to replace the value that the client saw most recently.
 func (c *registrar) compareAndSet() {
 	seen := c.last
 	c.last = history.Op{}
 	c.write(history.Op{Key: seen.Key, Kind: history.CAS, Value: c.newValue(), Expect: seen.Value}, unchanged(seen)...)
 }
 
-// write writes, and remembers the result for the next CAS.
+// write is like client.write but also remembers the result for the next CAS.
 func (c *registrar) write(o history.Op, headers ...string) {
 	if o = c.client.write(o, headers...); o.Result == history.OK {
 		c.last = o
 	}
 }
 
-// counters is a workload of keys that hold a number, or 0 without a value. A client reads a number, and writes the next
-// one if the key is unchanged.
+// The counters workload increments numbers using a read followed by a CAS. A missing key counts as
+// 0.
 type counters struct{ keyspace }
 
 const counterKeys = 4
@@ -84,13 +85,13 @@ func (w counters) join(c *client) func() {
 
 func (w counters) last() (keys, prefixes []string) { return w.keys(counterKeys), nil }
 
-// lists is a workload of values to which clients append elements. A new list starts every few seconds, so that none
-// becomes long.
+// The lists workload appends elements to values. It moves on to a new list every few seconds to
+// keep them short.
 type lists struct{ keyspace }
 
 const listTime = 2 * time.Second
 
-// newest returns the number of the current list.
+// current returns the index of the list that is being appended to.
 func (w lists) newest() int { return int(w.Now() / listTime) }
 
 func (w lists) join(c *client) func() {

@@ -9,13 +9,16 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// bank is a workload of accounts between which clients move money. A client withdraws an amount from one account. When
-// the withdrawal is certain, it deposits the amount in another. Both are CAS with an Idempotency-Key.
+// The bank workload transfers money between accounts in two steps. A client withdraws from one
+// account and, once that is confirmed, deposits into another. Each step is a CAS with an
+// Idempotency-Key.
 type bank struct{ keyspace }
 
 const (
 	mostMoved = 20
-	// depositFor is the time for which a deposit is tried. After that, the amount counts as being moved.
+
+	// depositTimeout limits how long a deposit is retried. After that, the money is considered to
+	// be still in transit.
 	depositFor = 30 * time.Second
 )
 
@@ -37,7 +40,7 @@ func (w bank) join(c *client) func() {
 
 func (w bank) transfer(c *client, from, to string, amount int) {
 	if w.move(c, c.writesAt, from, -amount) != history.OK {
-		return // the withdrawal was not executed, or its outcome is unknown
+		return // the withdrawal failed or its outcome is unknown
 	}
 	for end := c.Now() + depositFor; c.Now() < end; time.Sleep(retryPause) {
 		if r := w.move(c, c.front, to, amount); r == history.OK || r == history.Unknown {
@@ -46,7 +49,8 @@ func (w bank) transfer(c *client, from, to string, amount int) {
 	}
 }
 
-// move changes the balance of an account once. It returns "" if the write was rejected, or not sent.
+// move makes one attempt to add amount to an account. It returns "" if the write was rejected or
+// never sent.
 func (w bank) move(c *client, at *place, account string, amount int) history.Result {
 	seen, ok := c.get(at, account, w.reads.strong())
 	held := checker.Balance(seen.Value)
@@ -57,9 +61,9 @@ func (w bank) move(c *client, at *place, account string, amount int) history.Res
 	return c.certain(at, o, unchanged(seen)...).Result
 }
 
-// set is a workload of sets that only grow. Each element is a key that one client puts once: half of them on the
-// condition that the key does not exist, the others with an Idempotency-Key until the outcome is certain. The elements
-// have several prefixes, which clients scan.
+// The set workload builds several grow-only sets, which clients scan by prefix. Each element is a
+// key that is written once by one client. Half of the writes require that the key does not exist.
+// The rest use an Idempotency-Key and are retried until the outcome is known.
 type set struct{ keyspace }
 
 const setGroups = 24
@@ -73,6 +77,7 @@ func (w set) join(c *client) func() {
 			c.scan(c.here, group, mostItems)
 			return
 		}
+
 		element := c.newValue()
 		o := history.Op{Key: group + element, Kind: history.Put, Value: element}
 		if c.chance(2) {
@@ -83,23 +88,22 @@ func (w set) join(c *client) func() {
 	}
 }
 
-// ladders is a workload of groups of keys, the rungs. A single client writes the rungs of a ladder in a fixed order,
-// again and again, each after the previous write was acknowledged (see checker.Ladders). All clients read. Clients of
-// the balancer write too.
+// The ladders workload repeatedly writes groups of keys in a fixed order, waiting for each write to
+// be acknowledged; see checker.Ladders. Each of the balancer's clients writes its own ladder, and
+// all clients read.
 type ladders struct {
 	keyspace
 	mu sync.Mutex
-	n  int // number of ladders so far
+	n  int // number of ladders created
 }
 
-// count returns the number of ladders.
 func (w *ladders) count() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.n
 }
 
-// build starts a new ladder, and returns its prefix.
+// newLadder allocates a ladder and returns its key prefix.
 func (w *ladders) build() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -113,28 +117,31 @@ func (w *ladders) join(c *client) func() {
 	if c.here.name != w.front.name {
 		return func() { w.read(c) }
 	}
-	ladder, steps := w.build(), 0 // number of acknowledged writes to the ladder
+
+	ladder, steps := w.build(), 0 // steps counts acknowledged writes
 	return func() {
 		if c.chance(3) {
 			w.read(c)
 			return
 		}
+
 		o := history.Op{Key: ladder + strconv.Itoa(steps%checker.Rungs), Kind: history.Put, Value: strconv.Itoa(steps/checker.Rungs + 1)}
 		switch c.certain(c.writesAt, o).Result {
 		case history.OK:
 			steps++
-		case history.Unknown, history.Failed: // the state of the ladder is unknown
+		case history.Unknown, history.Failed: // we no longer know the ladder's state, so start a new one
 			ladder, steps = w.build(), 0
 		}
 	}
 }
 
-// read reads all rungs of a random ladder: in one page, in three pages, or by their names.
+// read reads a random ladder using a one-page scan, a three-page scan or a multi-key get.
 func (w *ladders) read(c *client) {
 	n := w.count()
 	if n == 0 {
 		return
 	}
+
 	ladder := w.group(c.random.IntN(n))
 	switch c.random.IntN(3) {
 	case 0:

@@ -12,9 +12,9 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// arena has the keys of a workload of transactions. Each transaction uses one small group of keys,
-// so that conflicts are frequent. New groups replace the old ones every few seconds, so that the
-// checker's search stays short.
+// txnKeyspace provides the keys for a transactional workload. Each transaction stays within one
+// small group of keys to make conflicts likely. The groups are replaced every few seconds to keep
+// the checker's search short.
 type arena struct{ keyspace }
 
 const (
@@ -23,20 +23,23 @@ const (
 	groupTime  = 2 * time.Second
 )
 
-// used returns the number of groups so far.
+// groupCount returns the number of groups used so far.
 func (w arena) used() int { return liveGroups * (1 + int(w.Now()/groupTime)) }
 
-// liveGroup returns the prefix of one of the newest groups.
-func (w arena) liveGroup(c *client) string { return w.group(w.used() - 1 - c.random.IntN(liveGroups)) }
+// liveGroup returns the prefix of a random active group.
+func (w arena) liveGroup(c *client) string {
+	return w.group(w.used() - 1 - c.random.IntN(liveGroups))
+}
 
 func (w arena) newReceipt(c *client) string { return w.prefix + history.Receipts + c.newValue() }
 
-// last has the receipts at the end: a transaction without a receipt then had no effect on any read.
+// finalReads lists the receipts last, so that a transaction with no receipt cannot have affected
+// any read.
 func (w arena) last() (keys, prefixes []string) {
 	return nil, append(w.groups(w.used()), w.prefix+history.Receipts)
 }
 
-// post sends a transaction. Half of the time, it repeats the request until the outcome is known.
+// post sends a transaction. Half the time, it retries until the outcome is known.
 func (c *client) post(o *history.Op, path string) (noretry.Response, error) {
 	if c.chance(2) {
 		return c.send(o, c.writesAt, http.MethodPost, path, "Content-Type", "application/json")
@@ -44,11 +47,11 @@ func (c *client) post(o *history.Op, path string) (noretry.Response, error) {
 	return c.sendUntilDecided(o, c.writesAt, http.MethodPost, path, "Content-Type", "application/json")
 }
 
-// txns is a workload for POST /kv/txn: checks of ETags and of missing keys, with puts, deletes,
-// additions and deletions of a prefix.
+// The txns workload tests POST /kv/txn. Transactions check ETags and key absence, and perform puts,
+// deletes, increments and prefix deletes.
 type txns struct{ arena }
 
-// element is an element of "if" or "then".
+// A clause is an entry in a transaction's "if" or "then" list.
 type element map[string]any
 
 func (w txns) join(c *client) func() {
@@ -58,15 +61,17 @@ func (w txns) join(c *client) func() {
 			c.scan(c.here, group, mostItems)
 			return
 		}
+
 		e := &history.Effects{Saw: map[string]string{}, Wrote: map[string]string{}, Receipt: w.newReceipt(c)}
 		checks, ok := w.checks(c, group, e)
 		if !ok {
 			return
 		}
 		body, err := json.Marshal(map[string][]element{"if": checks, "then": w.changes(c, group, e)})
-		if err != nil { // strings and numbers can always be marshalled
+		if err != nil { // marshalling strings and numbers cannot fail
 			panic(err)
 		}
+
 		o := history.Op{Key: group, Kind: history.Txn, Value: string(body), Effects: e}
 		a, err := c.post(&o, "/kv/txn")
 		if err == nil {
@@ -76,8 +81,8 @@ func (w txns) join(c *client) func() {
 	}
 }
 
-// checks reads up to two keys, and returns checks that they are unchanged. Each value is written
-// only once, so that an ETag stands for a value.
+// checks reads up to two keys and returns conditions requiring them to be unchanged. Written values
+// are unique, so checking the ETag is equivalent to checking the value.
 func (w txns) checks(c *client, group string, e *history.Effects) (checks []element, ok bool) {
 	checks = []element{}
 	for _, n := range c.random.Perm(groupKeys)[:c.random.IntN(3)] {
@@ -97,12 +102,13 @@ func (w txns) checks(c *client, group string, e *history.Effects) (checks []elem
 	return checks, true
 }
 
-// changes returns random writes, and notes them in e.
+// changes generates random writes and records them in e.
 func (w txns) changes(c *client, group string, e *history.Effects) (changes []element) {
 	if c.chance(6) {
 		e.Clears = true
 		changes = append(changes, element{"delete_prefix": group})
 	}
+
 	for _, n := range c.random.Perm(groupKeys)[:2] {
 		key := group + strconv.Itoa(n)
 		if c.chance(3) {
@@ -113,16 +119,18 @@ func (w txns) changes(c *client, group string, e *history.Effects) (changes []el
 		e.Wrote[key] = c.newValue()
 		changes = append(changes, element{"put": key, "value": e.Wrote[key]})
 	}
+
 	e.Adds = group + "count"
 	return append(changes, element{"add": e.Adds, "by": 1}, element{"put": e.Receipt, "value": "{}"})
 }
 
-// learnResults completes e with the response to POST /kv/txn.
+// applyResponse updates e with the results from a POST /kv/txn response.
 func learnResults(e *history.Effects, a noretry.Response) {
 	if a.Status == http.StatusPreconditionFailed {
 		*e = history.Effects{Missed: e.Saw, Receipt: e.Receipt}
 		return
 	}
+
 	var body struct {
 		Results []struct {
 			Value   string
@@ -133,18 +141,19 @@ func learnResults(e *history.Effects, a noretry.Response) {
 		return
 	}
 	if err := json.Unmarshal(a.Body, &body); err != nil || len(body.Results) < 2 {
-		e.Sum = "invalid response" // no state explains this
+		e.Sum = "invalid response" // matches no state, so the checker will report it
 		return
 	}
+
 	e.Cleared = body.Results[0].Deleted
 	e.Sum = body.Results[len(body.Results)-2].Value
 }
 
-// routes is a workload for the routes of test/bank. Each group is a branch. A response shows what
-// the handler has read and written.
+// The routes workload tests the HTTP handlers in test/bank, treating each key group as a bank
+// branch. Responses report what the handler read and wrote.
 type routes struct{ arena }
 
-// Amounts and the credit are small, so that accounts are often closed, and transfers refused.
+// Keep amounts and credit small, so that closed accounts and rejected transfers are common.
 const mostTransferred, credit = 2, 2
 
 func (w routes) join(c *client) func() {
@@ -156,13 +165,16 @@ func (w routes) join(c *client) func() {
 			w.list(c, o, path)
 			return
 		}
+
 		o.Effects.Receipt = w.newReceipt(c)
 		accounts := c.random.Perm(groupKeys)
 		if c.chance(3) {
 			path += fmt.Sprintf("/close?to=%d", accounts[0])
 		} else {
-			path += fmt.Sprintf("/transfer?from=%d&to=%d&amount=%d&credit=%d", accounts[0], accounts[1], 1+c.random.IntN(mostTransferred), credit)
+			path += fmt.Sprintf("/transfer?from=%d&to=%d&amount=%d&credit=%d",
+				accounts[0], accounts[1], 1+c.random.IntN(mostTransferred), credit)
 		}
+
 		a, err := c.post(&o, path+"&receipt="+url.QueryEscape(o.Effects.Receipt))
 		if decided(a, err) {
 			err = json.Unmarshal(a.Body, o.Effects)
@@ -171,7 +183,7 @@ func (w routes) join(c *client) func() {
 	}
 }
 
-// list reads all accounts of a branch.
+// list reads all the accounts in a branch.
 func (w routes) list(c *client, o history.Op, path string) {
 	a, err := c.send(&o, c.here, http.MethodGet, path)
 	if err == nil && a.OK() {
@@ -181,6 +193,7 @@ func (w routes) list(c *client, o history.Op, path string) {
 		c.fail(history.Op{Kind: history.Read}, a, err)
 		return
 	}
+
 	o.Result = history.OK
 	c.note(o)
 }

@@ -1,6 +1,6 @@
-// Package workload has the clients of a round. They run all workloads at a steady rate, through the balancer and at
-// every node, and record all operations in a history. Package checker has the rules that the history of each workload
-// must follow.
+// Package workload implements the clients for a chaos round. They run all workloads at a steady
+// rate, both through the balancer and directly against each node, and record every operation.
+// Package checker validates the resulting history.
 package workload
 
 import (
@@ -14,15 +14,16 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// workload is a kind of operations with keys of its own.
+// A workload generates one pattern of operations on its own set of keys.
 type workload interface {
-	// join returns a client's part in the workload. Each call of act executes one or a few operations.
+	// newAction returns a function that performs one or a few operations as client c.
 	join(c *client) (act func())
-	// last returns the keys, and the prefixes of keys, to read after all clients have ended.
+
+	// finalReads returns the keys and prefixes to read back after the clients have stopped.
 	last() (keys, prefixes []string)
 }
 
-// keyspace has the keys of one workload in a load.
+// A keyspace generates the keys for one workload.
 type keyspace struct {
 	*Load
 	prefix string
@@ -38,7 +39,7 @@ func (s keyspace) keys(n int) (out []string) {
 	return out
 }
 
-// groups returns the prefixes of the first n groups of keys.
+// groups returns the prefixes of the first n key groups.
 func (s keyspace) groups(n int) (out []string) {
 	for i := range n {
 		out = append(out, s.group(i))
@@ -48,18 +49,18 @@ func (s keyspace) groups(n int) (out []string) {
 
 func (s keyspace) group(n int) string { return s.key(n) + "-" }
 
-// entry is a workload of a load.
+// A namedWorkload pairs a workload with its name, weight and checker.
 type entry struct {
 	name  string
-	share int // weight among the workloads
+	share int // relative probability of being chosen
 	workload
 	check func(history.History) *checker.Finding
 }
 
-// all returns all workloads.
 func (l *Load) all() []entry {
 	in := func(name string) keyspace { return keyspace{l, l.prefix + name + "-"} }
 	judgeRegisters := func(h history.History) *checker.Finding { return checker.Registers(h, l.reads.MaxStaleness) }
+
 	return []entry{
 		{"registers", 40, registers{in("registers")}, judgeRegisters},
 		{"counters", 14, counters{in("counters")}, checker.Counters},
@@ -75,7 +76,7 @@ func (l *Load) all() []entry {
 	}
 }
 
-// Names returns the names of all workloads, for Profile.Only.
+// Names returns the workload names that are valid in Profile.Workloads.
 func Names() []string {
 	var out []string
 	for _, w := range new(Load).all() {
@@ -84,23 +85,26 @@ func Names() []string {
 	return out
 }
 
-// Profile describes the amount of requests of a load. All numbers must be positive unless their comments say otherwise.
+// Profile configures the size and rate of a Load. All numbers must be positive unless noted
+// otherwise.
 type Profile struct {
 	Registers int
-	Balancer  int      // clients of the balancer
-	Direct    int      // clients of each node
-	PerSecond int      // limit for all clients together. An act is one request, or a few that depend on each other
-	Only      []string // names of workloads; empty: all workloads
-	// Reconnect makes one in this number of clients close its connection after each act. 0: no client does.
+	Balancer  int
+	Direct    int
+	PerSecond int      // limit on actions across all clients; an action is one request or a few dependent ones
+	Only      []string // if empty, all workloads run
+
+	// ReconnectOneIn makes every nth client close its connection after each action. If zero, all
+	// clients reuse their connections.
 	Reconnect int
 }
 
-// DefaultProfile returns a profile for about 900 operations per second.
+// DefaultProfile returns a profile that generates about 900 operations per second.
 func DefaultProfile() Profile {
 	return Profile{Registers: 24, Balancer: 6, Direct: 3, PerSecond: 900, Reconnect: 4}
 }
 
-// Validate returns an error for an unknown workload.
+// Validate returns an error if p selects an unknown workload.
 func (p Profile) Validate() error {
 	for _, name := range p.Only {
 		if known := Names(); !slices.Contains(known, name) {
@@ -110,15 +114,17 @@ func (p Profile) Validate() error {
 	return nil
 }
 
-// Consistency is the consistency that reads ask for, and by which they are checked.
+// Consistency is the guarantee that reads request and are checked against.
 type Consistency struct {
-	Level string // linearizable, lease or eventual
-	// MaxStaleness is the age that eventual reads accept. If it is 0, reads specify no age, and are checked as if they
-	// were linearizable. The checker must then find violations: this tests the checker.
+	Level string // "linearizable", "lease" or "eventual"
+
+	// MaxStaleness bounds the age of eventual reads. If zero, reads are unbounded but are still
+	// checked for linearizability. That is expected to fail, which is useful for testing the
+	// checker.
 	MaxStaleness time.Duration
 }
 
-// Validate returns an error for an invalid combination.
+// Validate checks that the level is known and compatible with MaxStaleness.
 func (c Consistency) Validate() error {
 	levels := []string{"linearizable", "lease", "eventual"}
 	switch {
@@ -132,7 +138,7 @@ func (c Consistency) Validate() error {
 	return nil
 }
 
-// String returns the level and the accepted age.
+// String returns the level, followed by the staleness bound if there is one.
 func (c Consistency) String() string {
 	if c.MaxStaleness > 0 {
 		return fmt.Sprintf("%s, %v", c.Level, c.MaxStaleness)
@@ -140,7 +146,7 @@ func (c Consistency) String() string {
 	return c.Level
 }
 
-// query returns the query parameters for a read.
+// query returns the query string for a read.
 func (c Consistency) query() string {
 	if c.MaxStaleness > 0 {
 		return fmt.Sprintf("?consistency=%s&max_staleness=%v", c.Level, c.MaxStaleness)
@@ -148,8 +154,8 @@ func (c Consistency) query() string {
 	return "?consistency=" + c.Level
 }
 
-// strong returns the query parameters for a read that must see all writes acknowledged before it. This is the level of
-// the round, unless that is eventual.
+// strongQuery returns the query string for a read that must see all previously acknowledged writes.
+// It is like query but upgrades eventual reads to linearizable.
 func (c Consistency) strong() string {
 	if c.Level == "eventual" {
 		return "?consistency=linearizable"
@@ -157,7 +163,7 @@ func (c Consistency) strong() string {
 	return c.query()
 }
 
-// NodeArgs returns the flags of the nodes for a load.
+// NodeArgs returns the node flags that the workloads rely on.
 func (c Consistency) NodeArgs() []string {
 	// With this heartbeat timeout, a fault of about a second makes the leader lose its leadership.
 	return []string{"--session-timeout", checker.SessionLife.String(), "--idempotency-window", checker.KeyLife.String(), "--heartbeat-timeout", "300ms"}
