@@ -36,9 +36,10 @@ func corrupt(c *Cluster, r *Random) (string, func()) {
 	what := ""
 	kept := p.Dir + ".kept"
 	p.SwapData(func(dir string) (err error) {
-		if err = errors.Join(os.Rename(dir, kept), copyDir(kept, dir)); err == nil {
-			what, err = damage(dir, kinds[r.deal(len(kinds))], r)
+		if err = errors.Join(os.Rename(dir, kept), copyDir(kept, dir)); err != nil {
+			return err
 		}
+		what, err = damage(dir, kinds[r.deal(len(kinds))], r)
 		return err
 	})
 

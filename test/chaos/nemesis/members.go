@@ -55,10 +55,13 @@ func (c *Cluster) agree(nodes []*harness.Process) error {
 	}
 
 	after, err := c.sameMembers(nodes)
-	if err == nil && after != before {
-		err = fmt.Errorf("the members changed from %s to %s", before, after)
+	if err != nil {
+		return err
 	}
-	return err
+	if after != before {
+		return fmt.Errorf("membership changed from %s to %s", before, after)
+	}
+	return nil
 }
 
 // agreedMembers returns the membership reported by nodes. It returns an error unless each of them
@@ -108,9 +111,10 @@ func memberLine(name, id, raft string, voter bool) string {
 func memberID(dir string) (string, error) {
 	var identity struct{ Data struct{ Member string } } // ignore the file's checksum
 	b, err := os.ReadFile(filepath.Join(dir, "node.json"))
-	if err == nil {
-		err = json.Unmarshal(b, &identity)
+	if err != nil {
+		return "", err
 	}
+	err = json.Unmarshal(b, &identity)
 	return identity.Data.Member, err
 }
 
