@@ -50,7 +50,10 @@ type Row struct {
 // newRow returns a Row with only the configuration filled in.
 func newRow(s Setup) Row {
 	s = s.complete()
-	return Row{Level: s.Reads.String(), Fault: nemesis.Names(s.Faults), Nodes: s.Nodes, Store: s.Store, Seed: s.Seed, Command: s.Command()}
+	return Row{
+		Level: s.Reads.String(), Fault: nemesis.Names(s.Faults), Nodes: s.Nodes, Store: s.Store,
+		Seed: s.Seed, Command: s.Command(),
+	}
 }
 
 // Unfinished returns the Row for a round that could not be completed.
@@ -89,7 +92,10 @@ func (r *round) row(healthy float64) Row {
 
 // WriteTable writes rows as a Markdown table, followed by notes on individual rounds.
 func WriteTable(w io.Writer, rows []Row) error {
-	head := []string{"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes", "unknown outcomes", "elections", "installed snapshots", "faults caused", "longest stall", "seed", "verdict"}
+	head := []string{
+		"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes",
+		"unknown outcomes", "elections", "installed snapshots", "faults caused", "longest stall", "seed", "verdict",
+	}
 
 	var lines [][]string
 	var notes strings.Builder
@@ -185,5 +191,8 @@ func sums(what string, rows []Row, name func(Row) string) string {
 		lines = append(lines, cells(n, s.rounds, s.failed, s.Faults, s.Operations, s.Acked, s.Unknown,
 			s.Elections, s.Snapshots, seconds(s.Stall)))
 	}
-	return "\n" + stats.Table([]string{what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes", "elections", "installed snapshots", "longest stall"}, lines)
+	return "\n" + stats.Table([]string{
+		what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes",
+		"elections", "installed snapshots", "longest stall",
+	}, lines)
 }

@@ -79,7 +79,8 @@ func checkRepeats(h history.History) (executed int, what string) {
 			executed++
 			first, used = o, o.Call
 		default:
-			return executed, fmt.Sprintf("client %d at %s repeated the write %v after the last use, and got: %s, replayed %t, %s, write %d; the first response was %s, write %d",
+			return executed, fmt.Sprintf("client %d at %s retried the write %v after the last use and got %s "+
+				"(replayed %t, ETag %s, write count %d); the first response had ETag %s, write count %d",
 				o.Client, o.At, o.Call-used, o.Result, o.Replayed, o.Tag, o.Writes, first.Tag, first.Writes)
 		}
 	}

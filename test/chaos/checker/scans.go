@@ -45,14 +45,14 @@ func Bank(h history.History) *Finding {
 // outcome. The total can never exceed the initial total.
 func sum(look history.Op, moves history.History) string {
 	const all = Accounts * opening
-	sum, least, most := all, all, all
+	total, least, most := all, all, all
 	var balances []string
 	for _, it := range look.Items() {
 		held := Balance(it.Value)
 		if held < 0 {
 			return fmt.Sprintf("%s holds %q, which no client wrote", it.Key, it.Value)
 		}
-		sum += held - opening
+		total += held - opening
 		balances = append(balances, strconv.Itoa(held))
 	}
 
@@ -66,11 +66,11 @@ func sum(look history.Op, moves history.History) string {
 		}
 	}
 
-	if most = min(most, all); sum >= least && sum <= most {
+	if most = min(most, all); total >= least && total <= most {
 		return ""
 	}
 	return fmt.Sprintf("client %d at %s, in a read that started at %v, saw balances %s = %d, want %d to %d",
-		look.Client, look.At, look.Call, strings.Join(balances, "+"), sum, least, most)
+		look.Client, look.At, look.Call, strings.Join(balances, "+"), total, least, most)
 }
 
 // scanPrefix returns key up to and including its last dash. This is the prefix that clients scan to
@@ -87,7 +87,8 @@ func Set(h history.History) *Finding {
 			continue
 		}
 		if o.Result == history.Failed {
-			return &Finding{Key: o.Key, What: fmt.Sprintf("client %d at %s: the put of a new element was rejected because the element exists", o.Client, o.At)}
+			what := fmt.Sprintf("client %d at %s: a new element was rejected as already existing", o.Client, o.At)
+			return &Finding{Key: o.Key, What: what}
 		}
 		if puts[o.Key] = o; o.Result == history.OK {
 			there.note(o.Key, o.Return)
@@ -103,7 +104,8 @@ func Set(h history.History) *Finding {
 
 	for _, s := range scans {
 		if key, what := elements(s, puts, there); what != "" {
-			return &Finding{Key: key, What: fmt.Sprintf("client %d at %s, in a scan that started at %v: %s", s.Client, s.At, s.Call, what)}
+			what = fmt.Sprintf("client %d at %s, in a scan that started at %v: %s", s.Client, s.At, s.Call, what)
+			return &Finding{Key: key, What: what}
 		}
 	}
 	return nil

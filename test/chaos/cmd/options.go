@@ -32,17 +32,27 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	f.IntVar(&o.rounds, "rounds", 0, "number of rounds, each on a new cluster; 0: one for each entry of --faults")
 	f.IntVar(&o.seconds, "seconds", 60, "duration of the faults in each round, in seconds")
-	f.Uint64Var(&o.seed, "seed", uint64(rand.Uint32()), "seed of the choice of rounds, and of the first round; each following round adds 1")
-	f.StringVar(&o.faults, "faults", "", "faults, separated by commas; a+b causes two at the same time; members: all faults that change members, alone and in pairs; empty: each fault alone, then random pairs, repeatedly")
-	f.StringVar(&o.level, "level", "", "consistency of reads: linearizable or eventual; empty: linearizable, and eventual with a staleness of 500ms")
-	f.DurationVar(&o.staleness, "staleness", 0, "max_staleness of eventual reads; 0: reads accept any age, but are checked as linearizable, so that rounds fail")
+	f.Uint64Var(&o.seed, "seed", uint64(rand.Uint32()),
+		"seed of the choice of rounds, and of the first round; each following round adds 1")
+	f.StringVar(&o.faults, "faults", "",
+		"faults, separated by commas; a+b causes two at the same time; "+
+			"members: all faults that change members, alone and in pairs; "+
+			"empty: each fault alone, then random pairs, repeatedly")
+	f.StringVar(&o.level, "level", "",
+		"consistency of reads: linearizable or eventual; "+
+			"empty: linearizable, and eventual with a staleness of 500ms")
+	f.DurationVar(&o.staleness, "staleness", 0,
+		"max_staleness of eventual reads; "+
+			"0: reads accept any age, but are checked as linearizable, so that rounds fail")
 	f.IntVar(&o.nodes, "nodes", 0, "number of nodes of a cluster, 3 or 5; 0: alternate between both")
 	f.StringVar(&o.store, "store", "", "log store, bolt or wal; empty: alternate between both")
 	f.IntVar(&o.jobs, "jobs", 1, "number of rounds that run at the same time")
-	f.StringVar(&o.evidence, "evidence", "", "directory for the evidence of failed rounds; empty: the system's directory for temporary files")
+	f.StringVar(&o.evidence, "evidence", "",
+		"directory for the evidence of failed rounds; empty: the system's directory for temporary files")
 	f.StringVar(&o.summary, "summary", "", "write the sums of all rounds to this file, in Markdown")
 	f.StringVar(&o.results, "results", "", "append a line of JSON to this file after each round")
-	f.BoolVar(&o.resume, "resume", false, "skip rounds that have passed according to the file of --results, and include their results in the report")
+	f.BoolVar(&o.resume, "resume", false,
+		"skip rounds that have passed according to the file of --results, and include their results in the report")
 	f.Usage = func() { usage(f) }
 
 	if err := cmdline.ParseFlags(f, args, stderr); err != nil {

@@ -90,14 +90,16 @@ func cutOneWay(c *Cluster, r *Random) (string, func()) {
 	}
 
 	way := ways[r.deal(len(ways))]
-	return ledBy(leader, "cut "+strings.Join(way.from, "+")+" to "+strings.Join(way.to, "+")), c.Net.Sever(links(way.from, way.to)...)
+	what := "cut " + strings.Join(way.from, "+") + " to " + strings.Join(way.to, "+")
+	return ledBy(leader, what), c.Net.Sever(links(way.from, way.to)...)
 }
 
 // blockDials prevents a follower from connecting to the leader. The leader can still connect to the follower.
 func blockDials(c *Cluster, r *Random) (string, func()) {
 	leader, followers := c.sides(r)
 	one := followers[r.IntN(len(followers))]
-	return ledBy(leader, "kept "+one+" from connecting to the leader"), c.Net.Sever(relay.Link{From: relay.Dialled(one), To: leader.Name})
+	heal := c.Net.Sever(relay.Link{From: relay.Dialled(one), To: leader.Name})
+	return ledBy(leader, "kept "+one+" from connecting to the leader"), heal
 }
 
 // cutBalancer partitions the balancer and any other relay clients from either the leader or some or

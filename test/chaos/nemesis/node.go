@@ -87,7 +87,8 @@ func restartLeader(c *Cluster, r *Random) (string, func()) {
 	}
 
 	c.keepDown(leader)()
-	return fmt.Sprintf("killed %s, which led, and started it at once, while %s", leader.Name, strings.Join(what, " and ")), func() { healAll(heals) }
+	summary := fmt.Sprintf("killed and immediately restarted the leader %s while %s", leader.Name, strings.Join(what, " and "))
+	return summary, func() { healAll(heals) }
 }
 
 // transfer requests a leadership transfer. The target is either the leader itself or a follower
@@ -139,8 +140,10 @@ func clockJump(c *Cluster, r *Random) (string, func()) {
 	}
 
 	return "clock jumps: " + strings.Join(what, ", "), func() {
-		if a := c.writeOnce(key); first.Status == http.StatusOK && a.Status == http.StatusOK && a.Header.Get("Idempotency-Replayed") != "true" {
-			c.find("an idempotency key expired within seconds, while the clocks of %s had jumped", strings.Join(what, ", "))
+		a := c.writeOnce(key)
+		bothSucceeded := first.Status == http.StatusOK && a.Status == http.StatusOK
+		if bothSucceeded && a.Header.Get("Idempotency-Replayed") != "true" {
+			c.find("an idempotency key expired within seconds after clocks jumped: %s", strings.Join(what, ", "))
 		}
 		healAll(heals)
 	}

@@ -19,7 +19,8 @@ func (w locks) join(c *client) func() {
 	return func() {
 		key := w.key(c.random.IntN(lockCount))
 		take := history.Op{Key: key, Kind: history.CAS, Value: c.newValue()}
-		a, err := c.sendUntilDecided(&take, c.writesAt, http.MethodPut, "/kv/"+key+"?ttl="+checker.LockTTL.String(), "If-None-Match", "*")
+		path := "/kv/" + key + "?ttl=" + checker.LockTTL.String()
+		a, err := c.sendUntilDecided(&take, c.writesAt, http.MethodPut, path, "If-None-Match", "*")
 		if c.ended(take, a, err).Result == history.Failed {
 			c.awaitChange(key, a.ETag)
 		}

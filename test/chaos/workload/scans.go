@@ -125,7 +125,8 @@ func (w *ladders) join(c *client) func() {
 			return
 		}
 
-		o := history.Op{Key: ladder + strconv.Itoa(steps%checker.Rungs), Kind: history.Put, Value: strconv.Itoa(steps/checker.Rungs + 1)}
+		rung, value := steps%checker.Rungs, steps/checker.Rungs+1
+		o := history.Op{Key: ladder + strconv.Itoa(rung), Kind: history.Put, Value: strconv.Itoa(value)}
 		switch c.certain(c.writesAt, o).Result {
 		case history.OK:
 			steps++

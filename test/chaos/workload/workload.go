@@ -165,6 +165,9 @@ func (c Consistency) strong() string {
 
 // NodeArgs returns the node flags that the workloads rely on.
 func (c Consistency) NodeArgs() []string {
-	// With this heartbeat timeout, a fault of about a second makes the leader lose its leadership.
-	return []string{"--session-timeout", checker.SessionLife.String(), "--idempotency-window", checker.KeyLife.String(), "--heartbeat-timeout", "300ms"}
+	return []string{
+		"--session-timeout", checker.SessionLife.String(),
+		"--idempotency-window", checker.KeyLife.String(),
+		"--heartbeat-timeout", "300ms", // short enough for a fault of about a second to depose the leader
+	}
 }
