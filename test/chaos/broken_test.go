@@ -96,8 +96,13 @@ func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 func (b brokenNode) caught(t *testing.T, load workload.Profile) string {
 	t.Helper()
 	for n := range brokenRounds {
-		c := harness.Start(t, harness.Options{Relays: true, Faults: true, Bank: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs()})
-		s := Setup{Reads: linearizable, Faults: b.faults, Lasts: brokenLasts, Seed: seed + uint64(n), Load: load, Evidence: t.TempDir()}
+		c := harness.Start(t, harness.Options{
+			Relays: true, Faults: true, Bank: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs(),
+		})
+		s := Setup{
+			Reads: linearizable, Faults: b.faults, Lasts: brokenLasts,
+			Seed: seed + uint64(n), Load: load, Evidence: t.TempDir(),
+		}
 		row := Run(t, c, s)
 		for _, p := range c.All() {
 			p.Kill()

@@ -31,34 +31,79 @@ func sampleCount(w *leakWatch, name string) (n int) {
 	return n
 }
 
+func wantContains(t *testing.T, name, got, want string) {
+	t.Helper()
+	if !strings.Contains(got, want) {
+		t.Errorf("%s = %q, want it to contain %q", name, got, want)
+	}
+}
+
 // Warm-up, a single burst and slow drift within the tolerance are not leaks, but one extra
 // goroutine or file per event is. Memory growth is noted without failing the round.
 func TestTrendsAreJudged(t *testing.T) {
 	t.Parallel()
 	const mib = 1 << 20
+	oneMetric := func(name string, samples int, metric string, value func(i int) float64) *life {
+		return lived(name, samples, func(i int) sample { return sample{metric: value(i)} })
+	}
+
 	for name, c := range map[string]struct {
 		l          *life
-		notes, bad string
+		notes, bad string // expected substrings
 	}{
-		"level": {
-			lived("lb", 90, func(int) sample {
-				return sample{"go_goroutines": 40, "process_open_fds": 20, "go_gc_heap_live_bytes": 5 * mib, "process_resident_memory_bytes": 30 * mib}
+		"constant usage": {
+			l: lived("lb", 90, func(int) sample {
+				return sample{
+					"go_goroutines": 40, "process_open_fds": 20,
+					"go_gc_heap_live_bytes": 5 * mib, "process_resident_memory_bytes": 30 * mib,
+				}
 			}),
-			"lb: 40 to 40 goroutines, 20 to 20 open files, 5 to 5 MiB of heap, 30 to 30 MiB resident", "",
+			notes: "lb: 40 to 40 goroutines, 20 to 20 open files, 5 to 5 MiB of heap, 30 to 30 MiB resident",
 		},
-		"warm-up":                   {lived("n1", 90, func(i int) sample { return sample{"go_goroutines": 10 * float64(min(i, 30))} }), "300 to 300 goroutines", ""},
-		"a burst":                   {lived("n1", 90, func(i int) sample { return sample{"go_goroutines": float64(40 + i/80*1000)} }), "40 to 40 goroutines", ""},
-		"a drift":                   {lived("n1", 90, func(i int) sample { return sample{"go_goroutines": 40 + float64(i)/2} }), "62 to 77 goroutines", ""},
-		"a goroutine each":          {lived("n1", 90, func(i int) sample { return sample{"go_goroutines": 40 + 2*float64(i)} }), "128 to 188 goroutines", "n1, process 7: 128 to 188 goroutines"},
-		"a file each":               {lived("lb", 600, func(i int) sample { return sample{"process_open_fds": 20 + float64(i)/4} }), "95 to 145 open files", "lb, process 7: 95 to 145 open files"},
-		"many, and a tenth more":    {lived("lb", 90, func(i int) sample { return sample{"go_goroutines": 1000 + float64(i)} }), "1044 to 1074 goroutines", ""},
-		"memory":                    {lived("n1", 90, func(i int) sample { return sample{"go_gc_heap_live_bytes": float64(i) * mib} }), "growing: n1, process 7: 44 to 74 MiB of heap", ""},
-		"a life too short to judge": {lived("n1", minSamples-1, func(i int) sample { return sample{"go_goroutines": 9 * float64(i)} }), "too short to judge", ""},
+		"warm-up": {
+			l:     oneMetric("n1", 90, "go_goroutines", func(i int) float64 { return 10 * float64(min(i, 30)) }),
+			notes: "300 to 300 goroutines",
+		},
+		"single burst": {
+			l:     oneMetric("n1", 90, "go_goroutines", func(i int) float64 { return float64(40 + i/80*1000) }),
+			notes: "40 to 40 goroutines",
+		},
+		"slow drift": {
+			l:     oneMetric("n1", 90, "go_goroutines", func(i int) float64 { return 40 + float64(i)/2 }),
+			notes: "62 to 77 goroutines",
+		},
+		"goroutine leak": {
+			l:     oneMetric("n1", 90, "go_goroutines", func(i int) float64 { return 40 + 2*float64(i) }),
+			notes: "128 to 188 goroutines",
+			bad:   "n1, process 7: 128 to 188 goroutines",
+		},
+		"file leak": {
+			l:     oneMetric("lb", 600, "process_open_fds", func(i int) float64 { return 20 + float64(i)/4 }),
+			notes: "95 to 145 open files",
+			bad:   "lb, process 7: 95 to 145 open files",
+		},
+		"slight growth from a high baseline": {
+			l:     oneMetric("lb", 90, "go_goroutines", func(i int) float64 { return 1000 + float64(i) }),
+			notes: "1044 to 1074 goroutines",
+		},
+		"memory growth": {
+			l:     oneMetric("n1", 90, "go_gc_heap_live_bytes", func(i int) float64 { return float64(i) * mib }),
+			notes: "growing: n1, process 7: 44 to 74 MiB of heap",
+		},
+		"too few samples": {
+			l:     oneMetric("n1", minSamples-1, "go_goroutines", func(i int) float64 { return 9 * float64(i) }),
+			notes: "too short to judge",
+		},
 	} {
-		notes, bad := (&leakWatch{lives: []*life{c.l}}).judge()
-		if !strings.Contains(notes, c.notes) || (bad == "") != (c.bad == "") || !strings.Contains(bad, c.bad) {
-			t.Errorf("%s: got %q, %q, want notes with %q and finding %q", name, notes, bad, c.notes, c.bad)
-		}
+		t.Run(name, func(t *testing.T) {
+			notes, bad := (&leakWatch{lives: []*life{c.l}}).judge()
+
+			wantContains(t, "usage notes", notes, c.notes)
+			wantContains(t, "leak report", bad, c.bad)
+			if c.bad == "" && bad != "" {
+				t.Errorf("leak report = %q, want none", bad)
+			}
+		})
 	}
 }
 
@@ -67,10 +112,12 @@ func TestEachRunIsJudged(t *testing.T) {
 	leaks := lived("n1", 90, func(i int) sample { return sample{"process_open_fds": 2 * float64(i)} })
 	longer := lived("n1", 300, func(int) sample { return sample{"process_open_fds": 9} })
 	longer.pid = 8
-	notes, bad := (&leakWatch{lives: []*life{leaks, longer, lived("n1", 3, func(int) sample { return sample{"process_open_fds": 9} })}}).judge()
-	if !strings.Contains(notes, "n1: 0 to 0 goroutines, 9 to 9 open files") || !strings.Contains(bad, "process 7: 88 to 148 open files") {
-		t.Errorf("judge: got %q, %q, want notes on n1 and a finding of 88 to 148 open files in process 7", notes, bad)
-	}
+	brief := lived("n1", 3, func(int) sample { return sample{"process_open_fds": 9} })
+
+	notes, bad := (&leakWatch{lives: []*life{leaks, longer, brief}}).judge()
+
+	wantContains(t, "usage notes", notes, "n1: 0 to 0 goroutines, 9 to 9 open files")
+	wantContains(t, "leak report", bad, "process 7: 88 to 148 open files")
 }
 
 // Samples taken while a node is the leader must not be compared with those taken while it was a
@@ -86,8 +133,14 @@ func TestLeadersAreComparedWithLeaders(t *testing.T) {
 		}
 	}
 
-	if notes, bad := w.judge(); bad != "" || !strings.Contains(notes, "50 to 50 goroutines") || sampleCount(w, "n1") != 90 {
-		t.Errorf("judge: got %q, %q, %d samples, want 50 to 50 goroutines, no finding and 90 samples", notes, bad, sampleCount(w, "n1"))
+	notes, bad := w.judge()
+
+	if bad != "" {
+		t.Errorf("leak report = %q, want none", bad)
+	}
+	wantContains(t, "usage notes", notes, "50 to 50 goroutines")
+	if got := sampleCount(w, "n1"); got != 90 {
+		t.Errorf("got %d samples, want 90", got)
 	}
 }
 
@@ -110,12 +163,17 @@ func TestGrowthOfARealProcessIsDetected(t *testing.T) {
 		return w.judge()
 	}
 
-	if notes, bad := watch(func(int) {}); bad != "" || !strings.Contains(notes, "lb: ") || strings.Contains(notes, " 0 to 0 ") {
-		t.Errorf("without clients: %s; %s, want notes with figures of lb and no finding", notes, bad)
+	notes, bad := watch(func(int) {})
+	if bad != "" {
+		t.Errorf("leak report for an idle cluster = %q, want none", bad)
+	}
+	wantContains(t, "usage notes", notes, "lb: ")
+	if strings.Contains(notes, " 0 to 0 ") {
+		t.Errorf("usage notes = %q, want nonzero values for every resource", notes)
 	}
 
 	opened := 0
-	notes, bad := watch(func(samples int) {
+	notes, bad = watch(func(samples int) {
 		// The medians are 20 samples apart, so they differ by three times the tolerance however
 		// fast the machine is. Starting halfway keeps us below the per-client limit of about 200
 		// connections under ulimit -n 1024.
@@ -128,7 +186,10 @@ func TestGrowthOfARealProcessIsDetected(t *testing.T) {
 		}
 	})
 
-	if !strings.Contains(bad, "lb, ") || !strings.Contains(bad, "open files") || strings.Contains(bad, "n1") {
-		t.Errorf("while connections are left open: %s; %s, want a finding about the open files of lb only", notes, bad)
+	t.Logf("usage with open connections: %s", notes)
+	wantContains(t, "leak report", bad, "lb, ")
+	wantContains(t, "leak report", bad, "open files")
+	if strings.Contains(bad, "n1") {
+		t.Errorf("leak report = %q, want no mention of n1", bad)
 	}
 }

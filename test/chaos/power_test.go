@@ -15,7 +15,5 @@ func TestPowerCutRound(t *testing.T) {
 	powerdisk.SkipWithoutFUSE(t)
 
 	s := Setup{Reads: linearizable, Faults: named(t, "power"), Store: "wal", Lasts: 2 * time.Second, Seed: seed}
-	if row := run(t, harness.Start(t, s.Options()), s); row.Verdict != Passed {
-		t.Errorf("round: got %+v, want a pass", row)
-	}
+	wantPassed(t, run(t, harness.Start(t, s.Options()), s))
 }

@@ -14,11 +14,17 @@ import (
 // libraries.
 func TestProgramsHaveNoDataRace(t *testing.T) {
 	t.Parallel()
-	s := Setup{Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second, Seed: seed, Load: shortLoad(), Evidence: t.TempDir()}
+	s := Setup{
+		Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second,
+		Seed: seed, Load: shortLoad(), Evidence: t.TempDir(),
+	}
 	c := harness.Start(t, s.Options())
 
 	// The harness reports any data race when the cluster shuts down.
-	if row := Run(t, c, s); row.Verdict != Passed || row.Faults == 0 {
-		t.Errorf("round: got %+v, want a pass with at least one fault", row)
+	row := Run(t, c, s)
+
+	wantPassed(t, row)
+	if row.Faults == 0 {
+		t.Error("no faults were injected, want at least one")
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/chaos/workload"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestTable(t *testing.T) {
@@ -19,7 +20,12 @@ func TestTable(t *testing.T) {
 			Elections: 2, Faults: 2, Stall: 1500 * time.Millisecond,
 			Verdict: Passed, Reasons: map[string]int{"read: EOF": 6},
 		},
-		Unfinished(Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: time.Second}, Faults: []nemesis.Fault{{Name: "pause"}, {Name: "slow"}}, Nodes: 5, Seed: 8}, "no leader"),
+		Unfinished(Setup{
+			Reads:  workload.Consistency{Level: "eventual", MaxStaleness: time.Second},
+			Faults: []nemesis.Fault{{Name: "pause"}, {Name: "slow"}},
+			Nodes:  5,
+			Seed:   8,
+		}, "no leader"),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -33,8 +39,8 @@ func TestTable(t *testing.T) {
 - round 1: 6 × read: EOF
 - round 2: the round was not completed: no leader
 `
-	if out.String() != want {
-		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
+	if diff := cmp.Diff(want, out.String()); diff != "" {
+		t.Errorf("table mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -54,16 +60,22 @@ func TestSummary(t *testing.T) {
 		row("kill+pause", "linearizable", 3, 3*time.Second, "k|1: lost"),
 		row("pause", "linearizable", 4, 2*time.Second, Passed),
 	})
+	if err != nil {
+		t.Fatalf("WriteSummary: %v", err)
+	}
 
 	head := func(what string) string {
-		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes | elections | installed snapshots | longest stall |\n|---|---|---|---|---|---|---|---|---|---|\n"
+		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes" +
+			" | elections | installed snapshots | longest stall |\n|---|---|---|---|---|---|---|---|---|---|\n"
 	}
 	want := "`make chaos ROUNDS=4`; before the first fault of a round 100 operations a second (median).\n\n" +
 		head("all") + "| rounds | 4 | 1 | 12 | 40 | 16 | 4 | 8 | 4 | 3.00 s |\n\n" +
-		head("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1 | 1.00 s |\n| pause | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 2.00 s |\n\n" +
+		head("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1 | 1.00 s |\n" +
+		"| pause | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 2.00 s |\n\n" +
 		head("two at once") + "| kill+pause | 1 | 1 | 3 | 10 | 4 | 1 | 2 | 1 | 3.00 s |\n\n" +
-		head("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 1.00 s |\n| linearizable; 3 nodes, bolt | 2 | 1 | 6 | 20 | 8 | 2 | 4 | 2 | 3.00 s |\n"
-	if err != nil || out.String() != want {
-		t.Errorf("got (%v)\n%s\nwant\n%s", err, out.String(), want)
+		head("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 1.00 s |\n" +
+		"| linearizable; 3 nodes, bolt | 2 | 1 | 6 | 20 | 8 | 2 | 4 | 2 | 3.00 s |\n"
+	if diff := cmp.Diff(want, out.String()); diff != "" {
+		t.Errorf("summary mismatch (-want +got):\n%s", diff)
 	}
 }

@@ -41,10 +41,24 @@ func run(t *testing.T, c *harness.Cluster, s Setup) Row {
 	t.Logf("%+v", row)
 
 	// Keep the minimum low to allow for busy machines.
-	if least := int(float64(s.Load.PerSecond) / 10 * min(1, s.Lasts.Seconds()/6)); row.Operations < least || row.Reads == 0 || row.Reads == row.Operations || row.Faults == 0 {
-		t.Errorf("too few operations, want at least %d, or no fault: %+v", least, row)
+	minOps := int(float64(s.Load.PerSecond) / 10 * min(1, s.Lasts.Seconds()/6))
+	if row.Operations < minOps {
+		t.Errorf("round performed %d operations, want at least %d", row.Operations, minOps)
+	}
+	if row.Reads == 0 || row.Reads == row.Operations {
+		t.Errorf("%d of %d operations were reads, want a mix of reads and writes", row.Reads, row.Operations)
+	}
+	if row.Faults == 0 {
+		t.Error("no faults were injected, want at least one")
 	}
 	return row
+}
+
+func wantPassed(t *testing.T, row Row) {
+	t.Helper()
+	if row.Verdict != Passed {
+		t.Errorf("%s round: verdict = %q, want %q", row.Fault, row.Verdict, Passed)
+	}
 }
 
 // seed is chosen so that the first partition of each kind deposes the leader. A fault that had no
@@ -70,13 +84,16 @@ func named(t *testing.T, names ...string) []nemesis.Fault {
 // TestClusterSurvivesEachFault.
 func TestStalenessIsBounded(t *testing.T) {
 	t.Parallel()
-	s := Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}, Lasts: 3 * time.Second, Seed: seed}
+	reads := workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}
+	s := Setup{Reads: reads, Lasts: 3 * time.Second, Seed: seed}
 	c := harness.Start(t, s.Options())
 
 	for _, faults := range [][]string{{"pause"}, {"two-way", "one-way"}} {
 		s.Faults = named(t, faults...)
-		if row := run(t, c, s); row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
-			t.Errorf("round: got %+v, want a pass with at least one election", row)
+		row := run(t, c, s)
+		wantPassed(t, row)
+		if row.Elections == 0 {
+			t.Errorf("%s caused no elections, want at least one", row.Fault)
 		}
 	}
 }
@@ -86,7 +103,10 @@ func TestStalenessIsBounded(t *testing.T) {
 func TestViolationLeavesItsEvidence(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s := Setup{Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"), Lasts: 3 * time.Second, Seed: seed, Evidence: dir}
+	s := Setup{
+		Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"),
+		Lasts: 3 * time.Second, Seed: seed, Evidence: dir,
+	}
 	c, row := harness.Start(t, s.Options()), Row{Verdict: Passed}
 
 	// On a busy machine, a single round may not read often enough to hit a stale node.
@@ -95,20 +115,29 @@ func TestViolationLeavesItsEvidence(t *testing.T) {
 			row = run(t, c, s)
 		}
 	}
-	if row.Verdict == Passed || filepath.Dir(row.Evidence) != dir {
-		t.Fatalf("round with a violation: got %+v, want a failure with evidence in %s", row, dir)
+	if row.Verdict == Passed {
+		t.Fatal("all rounds passed, want one to fail because of a stale read")
+	}
+	if filepath.Dir(row.Evidence) != dir {
+		t.Fatalf("evidence directory = %q, want a subdirectory of %s", row.Evidence, dir)
 	}
 
 	var e evidence
 	readJSON(t, filepath.Join(row.Evidence, "round.json"), &e)
-	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=3 SEED=42"; e.Command != want || len(e.Faults) != row.Faults {
-		t.Errorf("%+v, want %s", e, want)
+	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=3 SEED=42"; e.Command != want {
+		t.Errorf("saved command = %q, want %q", e.Command, want)
+	}
+	if len(e.Faults) != row.Faults {
+		t.Errorf("round.json lists %d faults, want %d", len(e.Faults), row.Faults)
 	}
 
 	var h history.History
 	readJSON(t, filepath.Join(row.Evidence, "history.json"), &h)
-	if f := checker.Registers(h.Of("registers"), 0); len(h) != row.Operations || f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
-		t.Errorf("the saved history gives %+v, not %s", f, row.Verdict)
+	if len(h) != row.Operations {
+		t.Errorf("saved history has %d operations, want %d", len(h), row.Operations)
+	}
+	if f := checker.Registers(h.Of("registers"), 0); f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
+		t.Errorf("finding in the saved history = %+v, want one matching the verdict %q", f, row.Verdict)
 	}
 
 	for _, name := range []string{"picture.html", "n1.log", "n2.log", "n3.log", "lb.log"} {
@@ -133,28 +162,35 @@ func TestUnfinishedRoundLeavesItsEvidence(t *testing.T) {
 		Run(t, harness.Start(t, s.Options()), s)
 	})
 
+	if code != 1 {
+		t.Fatalf("exit code = %d, want 1; output:\n%s", code, out.String())
+	}
 	left, err := filepath.Glob(filepath.Join(dir, "*"))
-	if code != 1 || err != nil || len(left) != 1 {
-		t.Fatalf("unfinished round: got exit %d, left %v (%v), want exit 1 and one directory:\n%s", code, left, err, out.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(left) != 1 {
+		t.Fatalf("evidence directories = %v, want exactly one; output:\n%s", left, out.String())
 	}
 
 	var e evidence
 	readJSON(t, filepath.Join(left[0], "round.json"), &e)
 	var h history.History
 	readJSON(t, filepath.Join(left[0], "history.json"), &h)
-	if !strings.Contains(e.Verdict, "was not completed") || len(h) == 0 {
-		t.Errorf("evidence: got %+v, %d operations, want the verdict that it was not completed, and a history", e, len(h))
+	wantContains(t, "saved verdict", e.Verdict, "was not completed")
+	if len(h) == 0 {
+		t.Error("saved history is empty")
 	}
 }
 
 func readJSON(t *testing.T, file string, v any) {
 	t.Helper()
 	b, err := os.ReadFile(file)
-	if err == nil {
-		err = json.Unmarshal(b, v)
-	}
 	if err != nil {
-		t.Fatalf("%s: %v", file, err)
+		t.Fatal(err)
+	}
+	if err := json.Unmarshal(b, v); err != nil {
+		t.Fatalf("parsing %s: %v", file, err)
 	}
 }
 
@@ -184,9 +220,7 @@ func TestEveryNemesis(t *testing.T) {
 			for _, pair := range pairs {
 				s.Faults = pair
 				row := run(t, c, s)
-				if row.Verdict != Passed {
-					t.Errorf("round: got %+v, want a pass", row)
-				}
+				wantPassed(t, row)
 				elections += row.Elections
 			}
 
@@ -200,12 +234,18 @@ func TestEveryNemesis(t *testing.T) {
 func TestUnexplainedEndIsReported(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
-	murder := nemesis.Fault{Name: "murder", Most: time.Millisecond, Strike: func(*nemesis.Cluster, *nemesis.Random) (string, func()) {
+	murder := nemesis.Fault{Name: "untracked-kill", Most: time.Millisecond}
+	murder.Strike = func(*nemesis.Cluster, *nemesis.Random) (string, func()) {
 		c.Nodes[0].Kill()
 		return "killed without telling the nemesis", func() {}
-	}}
-	row := run(t, c, Setup{Reads: linearizable, Faults: []nemesis.Fault{murder}, Lasts: time.Second, Seed: seed, Evidence: t.TempDir()})
-	if !strings.Contains(row.Verdict, "ended by itself") || row.Evidence == "" {
-		t.Errorf("the end of a node was not reported: %+v", row)
+	}
+
+	row := run(t, c, Setup{
+		Reads: linearizable, Faults: []nemesis.Fault{murder}, Lasts: time.Second, Seed: seed, Evidence: t.TempDir(),
+	})
+
+	wantContains(t, "verdict", row.Verdict, "ended by itself")
+	if row.Evidence == "" {
+		t.Error("the round saved no evidence")
 	}
 }

@@ -11,8 +11,11 @@ func TestLastingSlowness(t *testing.T) {
 	t.Parallel()
 	s := Setup{Reads: linearizable, Faults: named(t, "slow-links", "slow-cpu"), Lasts: time.Second, Seed: seed, Load: shortLoad()}
 
-	if row := Run(t, harness.Start(t, s.Options()), s); row.Verdict != Passed || row.Faults < 2 {
-		t.Errorf("round: got %+v, want a pass with both faults", row)
+	row := Run(t, harness.Start(t, s.Options()), s)
+
+	wantPassed(t, row)
+	if row.Faults < 2 {
+		t.Errorf("injected %d faults, want at least 2", row.Faults)
 	}
 }
 
@@ -21,7 +24,10 @@ func TestSnapshotsAreCounted(t *testing.T) {
 	t.Parallel()
 	s := Setup{Reads: linearizable, Faults: named(t, "behind"), Store: "wal", Lasts: time.Second, Seed: seed}
 
-	if row := run(t, harness.Start(t, s.Options()), s); row.Verdict != Passed || row.Snapshots == 0 {
-		t.Errorf("round: got %+v, want a pass with at least one installed snapshot", row)
+	row := run(t, harness.Start(t, s.Options()), s)
+
+	wantPassed(t, row)
+	if row.Snapshots == 0 {
+		t.Error("installed snapshots = 0, want at least 1")
 	}
 }

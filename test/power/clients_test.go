@@ -163,7 +163,7 @@ func (c *cluster) check(nodes ...node) {
 			item, found := items[shortKey(n)]
 			isWhole := item.Value == shortValue(n) && item.Writes == 1
 			if told == noretry.Acked && !isWhole {
-				c.t.Fatalf("write %d was acknowledged, and %s has %+v", n, p.Name, item)
+				c.t.Fatalf("acknowledged write %d: %s has %+v, want %q written once", n, p.Name, item, shortValue(n))
 			}
 			if told == noretry.NotApplied && found {
 				c.t.Fatalf("write %d was reported as not applied, but is present on %s", n, p.Name)
@@ -187,8 +187,11 @@ func (c *cluster) checkLong(p node) {
 
 	number, _, _ := strings.Cut(a.Body, " ")
 	n, _ := strconv.Atoi(number) // 0 if the key is missing
-	if n < c.clients.lastLong || a.Body != longValue(n) {
-		c.t.Fatalf("long write %d was acknowledged, and %s has %d bytes of write %d", c.clients.lastLong, p.Name, len(a.Body), n)
+	if n < c.clients.lastLong {
+		c.t.Fatalf("%s has large write %d, want acknowledged write %d or later", p.Name, n, c.clients.lastLong)
+	}
+	if want := longValue(n); a.Body != want {
+		c.t.Fatalf("large write %d is corrupt on %s (read %d bytes, wrote %d)", n, p.Name, len(a.Body), len(want))
 	}
 }
 

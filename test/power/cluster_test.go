@@ -43,7 +43,11 @@ type cluster struct {
 // newCluster prepares a cluster without starting any nodes. The nodes are configured to snapshot
 // frequently.
 func newCluster(t *testing.T, store string, seed uint64, tally *tally) *cluster {
-	c := &cluster{t: t, dice: rand.New(rand.NewPCG(seed, 0)), tally: tally, started: map[node]bool{}, settledTerm: math.MaxUint64}
+	t.Helper()
+	c := &cluster{
+		t: t, dice: rand.New(rand.NewPCG(seed, 0)), tally: tally,
+		started: map[node]bool{}, settledTerm: math.MaxUint64,
+	}
 	c.Cluster = harness.Prepare(t, harness.Options{
 		NoLB:    true,
 		Faults:  true,

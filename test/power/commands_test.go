@@ -61,9 +61,12 @@ func TestCertsSurviveACut(t *testing.T) {
 			disk.Cut(powerdisk.RandomLoss(dice))
 			issue()
 			_, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", "node.crt"), filepath.Join(dir, "n1", "node.key"))
+			if err != nil {
+				t.Fatalf("%s, cut at operation %d: loading the new certificate: %v", tt.name, step, err)
+			}
 			cas, _ := os.ReadFile(filepath.Join(dir, "ca.crt"))
-			if err != nil || !bytes.Contains(cas, oldCA) {
-				t.Fatalf("%s, cut at change %d: the old CA is lost, or the new certificate is unusable (%v)", tt.name, step, err)
+			if !bytes.Contains(cas, oldCA) {
+				t.Fatalf("%s, cut at operation %d: ca.crt no longer contains the old CA", tt.name, step)
 			}
 		}
 	}
@@ -77,8 +80,11 @@ func wantCutToChangeNothing(t *testing.T, disk *powerdisk.Disk, dir string) {
 	after := harness.ReadDir(t, dir)
 
 	isSame := func(a, b harness.DirFile) bool { return bytes.Equal(a.Data, b.Data) }
-	if len(before) == 0 || !maps.EqualFunc(before, after, isSame) {
-		t.Errorf("%s had %d files, and the cut has lost or changed some", dir, len(before))
+	if len(before) == 0 {
+		t.Errorf("%s was already empty before the power cut", dir)
+	}
+	if !maps.EqualFunc(before, after, isSame) {
+		t.Errorf("the power cut lost or changed files in %s (%d before, %d after)", dir, len(before), len(after))
 	}
 }
 
@@ -116,8 +122,11 @@ func TestLauncherSurvivesACut(t *testing.T) {
 	up.AwaitLine("stop the cluster") // printed last, after the node list
 
 	a, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
-	if a.Status != http.StatusOK || strings.Contains(up.Stdout.String(), " n2 ") {
-		t.Errorf("read: got %+v (%v), want 200 from a cluster of one node", a, err)
+	if a.Status != http.StatusOK {
+		t.Errorf("GET after the power cut = %+v, %v; want status 200", a, err)
+	}
+	if out := up.Stdout.String(); strings.Contains(out, " n2 ") {
+		t.Errorf("the restarted cluster includes n2, want only one node; output:\n%s", out)
 	}
 	up.Down()
 }

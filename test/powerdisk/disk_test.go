@@ -64,9 +64,12 @@ func TestCutTearsWrites(t *testing.T) {
 	d.Cut(powerdisk.Loss{Keep: 0.5})
 
 	b, err := os.ReadFile(filepath.Join(d.Path(), "a"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	keptAfterLost := append(make([]byte, 512), bytes.Repeat([]byte("y\n"), 256)...)
-	if err != nil || !bytes.Contains(b, keptAfterLost) {
-		t.Errorf("no sector has survived after a lost one (%v)", err)
+	if !bytes.Contains(b, keptAfterLost) {
+		t.Error("the write was not torn: want a lost sector followed by a surviving one")
 	}
 }
 
@@ -98,7 +101,8 @@ func TestFailedSyncLeavesThePageCache(t *testing.T) {
 	run(t, d, "echo 1 >a; sync a .; cat a")
 
 	d.FailSync("^a$", 0)
-	got := run(t, d, "echo 2 1<>a; sync a 2>/dev/null || echo failed; sync a; cat a; dd if=a iflag=nocache count=0 status=none; cat a")
+	got := run(t, d, "echo 2 1<>a; sync a 2>/dev/null || echo failed; sync a; cat a; "+
+		"dd if=a iflag=nocache count=0 status=none; cat a")
 	if want := "failed\n2\n1\n"; got != want {
 		t.Errorf("output = %q, want %q", got, want)
 	}

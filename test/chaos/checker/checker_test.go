@@ -20,17 +20,30 @@ type judged struct {
 func judge(t *testing.T, check func(history.History) *Finding, complete func(*history.Op), cases []judged) {
 	t.Helper()
 	for _, tt := range cases {
-		h := parse(t, tt.ops...)
-		for i := range h {
-			complete(&h[i])
-		}
-		f := check(h)
-		if (f == nil) != tt.good {
-			t.Errorf("%s: %+v, want good %t", tt.name, f, tt.good)
-		}
-		if f != nil && (f.Key == "" || f.What == "") {
-			t.Errorf("%s: %+v lacks a key or a description", tt.name, f)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			h := parse(t, tt.ops...)
+			for i := range h {
+				complete(&h[i])
+			}
+
+			f := check(h)
+
+			wantValid(t, tt.name, f, tt.good)
+			if f != nil && (f.Key == "" || f.What == "") {
+				t.Errorf("finding = %+v, want both a key and a description", f)
+			}
+		})
+	}
+}
+
+// wantValid checks that f is nil if and only if the history is valid.
+func wantValid(t *testing.T, name string, f *Finding, valid bool) {
+	t.Helper()
+	switch {
+	case valid && f != nil:
+		t.Errorf("%s: valid history was rejected: %+v", name, *f)
+	case !valid && f == nil:
+		t.Errorf("%s: invalid history was accepted", name)
 	}
 }
 
@@ -85,7 +98,8 @@ func TestBank(t *testing.T) {
 	}, []judged{
 		{"no transfers", true, []string{"scan 100,100 0..1"}},
 		{"completed transfer", true, []string{"put -10 0..1", "put 10 2..3", "scan 90,110 4..5"}},
-		{"between withdrawal and deposit", true, []string{"put -10 0..1", "scan 90,100 2..3", "put 10 4..5", "scan 90,110 6..7"}},
+		{"between withdrawal and deposit", true,
+			[]string{"put -10 0..1", "scan 90,100 2..3", "put 10 4..5", "scan 90,110 6..7"}},
 		{"concurrent scans see either state", true, []string{"put -10 0..9", "scan 100,100 1..2", "scan 90,100 1..2"}},
 		{"scan of an outdated state", false, []string{"put -10 0..1", "scan 100,100 2..3"}},
 		{"withdrawn twice", false, []string{"put -10 0..1", "put 10 2..3", "scan 80,110 4..5"}},
@@ -204,7 +218,8 @@ func TestLadders(t *testing.T) {
 		{"every state of a round", true, append(twice(0, 9), "scan 2,2,1,1,1 1..2", "scan 2,2,2,2,2 1..2", "scan 1,1,1 1..2")},
 		{"final state", true, append(twice(0, 1), "scan 2,2,2,2,2 2..3")},
 		{"outdated rung", false, append(twice(0, 1), "scan 2,2,2,2,1 2..3")},
-		{"each page shows a later state", true, append(twice(0, 9), "scan 1,1/2,2/2 1..2", "scan 1/1,1 1..2", "scan 1,1/1 1..2")},
+		{"each page shows a later state", true,
+			append(twice(0, 9), "scan 1,1/2,2/2 1..2", "scan 1/1,1 1..2", "scan 1,1/1 1..2")},
 		{"page shows an earlier state", false, append(twice(0, 9), "scan 2,2/ 1..2")},
 		{"page mixes two states", false, append(twice(0, 9), "scan 1,1/1,2/2 1..2")},
 	})

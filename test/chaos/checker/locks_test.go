@@ -26,8 +26,7 @@ func TestLocks(t *testing.T) {
 		"lock has expired":           {at(history.Read, "", 100+LockTTL), true},
 		"earlier holder is seen":     {at(history.Read, `"3"`, 200), false},
 	} {
-		if f := Locks(history.History{at(history.CAS, `"5"`, 100), c.other}); (f == nil) != c.good {
-			t.Errorf("%s: finding = %+v, want good = %t", name, f, c.good)
-		}
+		f := Locks(history.History{at(history.CAS, `"5"`, 100), c.other})
+		wantValid(t, name, f, c.good)
 	}
 }

@@ -21,7 +21,10 @@ func TestMirrors(t *testing.T) {
 			key, value, _ := strings.Cut(pair, "=")
 			page = append(page, history.Item{Key: "w-" + key, Value: value})
 		}
-		return history.Op{Key: "w-", Kind: history.Scan, Result: history.OK, Call: call, Return: max(call, 9) + 1, Pages: [][]history.Item{page}}
+		return history.Op{
+			Key: "w-", Kind: history.Scan, Result: history.OK,
+			Call: call, Return: max(call, 9) + 1, Pages: [][]history.Item{page},
+		}
 	}
 
 	for name, c := range map[string]struct {
@@ -39,7 +42,9 @@ func TestMirrors(t *testing.T) {
 	} {
 		h := history.History{scan(9, state), c.mirror}
 		for n := range time.Duration(8) {
-			h = append(h, history.Op{Key: "w-counter", Kind: history.CAS, Value: strconv.Itoa(int(n + 1)), Result: history.OK, Call: n, Return: n + 1})
+			h = append(h, history.Op{
+				Key: "w-counter", Kind: history.CAS, Value: strconv.Itoa(int(n + 1)), Result: history.OK, Call: n, Return: n + 1,
+			})
 		}
 
 		got := ""

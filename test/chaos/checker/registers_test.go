@@ -39,7 +39,9 @@ func parse(t *testing.T, lines ...string) history.History {
 		}
 
 		kind, failed := strings.CutSuffix(words[0], "!")
-		o.Kind = map[string]history.Kind{"put": history.Put, "read": history.Read, "del": history.Delete, "cas": history.CAS, "scan": history.Scan}[kind]
+		o.Kind = map[string]history.Kind{
+			"put": history.Put, "read": history.Read, "del": history.Delete, "cas": history.CAS, "scan": history.Scan,
+		}[kind]
 		if failed {
 			o.Result = history.Failed
 		}
@@ -72,13 +74,16 @@ func TestRegisters(t *testing.T) {
 		{"write is executed twice", false, []string{"put a 0..1", "put b 2..3", "read b 4..5", "read a 6..7"}},
 
 		{"unknown outcome, executed late", true, []string{"put a 0..1", "put b 2..", "read a 10..11", "read b 20..21"}},
-		{"unknown outcome, never executed", true, []string{"put a 0..1", "put b 2..", "read a 10..11", "put c 20..21", "read c 22..23"}},
+		{"unknown outcome, never executed", true,
+			[]string{"put a 0..1", "put b 2..", "read a 10..11", "put c 20..21", "read c 22..23"}},
 		{"unknown outcome, seen value disappears", false, []string{"put a 0..1", "put b 2..", "read b 10..11", "read a 20..21"}},
 		{"unknown outcome, read before the write", false, []string{"read b 0..1", "put b 2.."}},
 		{"unknown delete, executed late", true, []string{"put a 0..1", "del 2..", "read a 10..11", "read - 20..21"}},
 		{"unknown delete, deleted value returns", false, []string{"put a 0..1", "del 2..", "read - 10..11", "read a 20..21"}},
-		{"unknown delete, executed after a later write", true, []string{"read - 0..1", "del 0..", "put a 2..3", "read a 4..5", "read - 6..7"}},
-		{"several unknown outcomes, all executed", true, []string{"put a 0..", "put b 0..", "put c 0..", "read b 1..2", "read a 3..4", "read c 5..6"}},
+		{"unknown delete, executed after a later write", true,
+			[]string{"read - 0..1", "del 0..", "put a 2..3", "read a 4..5", "read - 6..7"}},
+		{"several unknown outcomes, all executed", true,
+			[]string{"put a 0..", "put b 0..", "put c 0..", "read b 1..2", "read a 3..4", "read c 5..6"}},
 
 		{"CAS", true, []string{"cas - a 0..1", "cas a b 2..3", "read b 4..5"}},
 		{"CAS of an outdated value succeeds", false, []string{"put a 0..1", "put b 2..3", "cas a c 4..5"}},
@@ -90,12 +95,11 @@ func TestRegisters(t *testing.T) {
 		{"unknown CAS, executed", true, []string{"put a 0..1", "cas a b 2..", "read a 3..4", "read b 5..6"}},
 		{"unknown CAS, not executed", true, []string{"put a 0..1", "cas a b 2..", "put c 3..4", "read c 5..6"}},
 		{"unknown CAS, executed but never read", true, []string{"put a 0..1", "cas a b 2..", "cas! a c 4..5"}},
-		{"unknown CAS is visible although the value did not match", false, []string{"put a 0..1", "put c 2..3", "cas a b 4..", "read b 5..6"}},
+		{"unknown CAS is visible although the value did not match", false,
+			[]string{"put a 0..1", "put c 2..3", "cas a b 4..", "read b 5..6"}},
 	} {
 		f := linearizable(parse(t, tt.ops...), patience)
-		if (f == nil) != tt.good {
-			t.Errorf("%s: %v, want good %t", tt.name, f, tt.good)
-		}
+		wantValid(t, tt.name, f, tt.good)
 	}
 }
 
@@ -149,18 +153,18 @@ func TestStaleness(t *testing.T) {
 		{"value that a CAS has replaced", false, []string{"put a 0..1", "cas a b 2..3", "read a 100..101"}},
 		{"value that a failed CAS has not replaced", true, []string{"put a 0..1", "cas! x b 2..3", "read a 100..101"}},
 		{"unknown write need not be executed", true, []string{"put a 0..1", "put b 2..", "read a 100..101"}},
-		{"unknown write was read, but not acknowledged", true, []string{"put a 0..1", "put b 2..", "read b 3..4", "read a 100..101"}},
+		{"unknown write was read, but not acknowledged", true,
+			[]string{"put a 0..1", "put b 2..", "read b 3..4", "read a 100..101"}},
 		{"unknown write may be executed late", true, []string{"put a 0..", "put b 2..3", "read a 100..101"}},
-		{"unknown write was read before a later write", false, []string{"put a 0..", "read a 1..2", "put b 3..4", "read a 100..101"}},
+		{"unknown write was read before a later write", false,
+			[]string{"put a 0..", "read a 1..2", "put b 3..4", "read a 100..101"}},
 		{"unknown delete may be executed late", true, []string{"del 0..", "put a 2..3", "read - 100..101"}},
 		{"value was never written", false, []string{"put a 0..1", "read z 2..3"}},
 		{"value of a failed CAS", false, []string{"put a 0..1", "cas! x b 2..3", "read b 4..5"}},
 		{"read before the write", false, []string{"read a 0..1", "put a 2..3"}},
 	} {
 		f := staleness(parse(t, tt.ops...), bound)
-		if (f == nil) != tt.good {
-			t.Errorf("%s: %v, want good %t", tt.name, f, tt.good)
-		}
+		wantValid(t, tt.name, f, tt.good)
 	}
 }
 
@@ -177,9 +181,8 @@ func TestReadsThatMayBeStale(t *testing.T) {
 	}{
 		{0, old, false}, {10, old, true}, {0, twice, false}, {10, twice, false},
 	} {
-		if f := Registers(tt.h, tt.maxStaleness); (f == nil) != tt.good {
-			t.Errorf("%v, %v: %+v, want good %t", tt.maxStaleness, tt.h, f, tt.good)
-		}
+		name := fmt.Sprintf("%v with max staleness %v", tt.h, tt.maxStaleness)
+		wantValid(t, name, Registers(tt.h, tt.maxStaleness), tt.good)
 	}
 }
 

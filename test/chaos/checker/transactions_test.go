@@ -20,7 +20,8 @@ func TestTransactions(t *testing.T) {
 	}
 	ok := func(call, end time.Duration, e effects) history.Op { return txn(call, end, history.OK, e) }
 	receipt := func(writes uint64, value string) history.Op {
-		return history.Op{Key: history.Receipts, Kind: history.Scan, Pages: [][]history.Item{{{Key: "r", Value: value, Writes: writes}}}}
+		item := history.Item{Key: "r", Value: value, Writes: writes}
+		return history.Op{Key: history.Receipts, Kind: history.Scan, Pages: [][]history.Item{{item}}}
 	}
 
 	a, b := values{"a": "1"}, values{"b": "1"}
@@ -37,8 +38,10 @@ func TestTransactions(t *testing.T) {
 		{"a read during a write", ops{putA, ok(1, 3, effects{SawAll: true})}, ""},
 		{"a stale read", ops{putA, ok(3, 4, effects{Saw: values{"a": ""}})}, serial},
 		{"a stale scan", ops{putA, {Key: "g-", Kind: history.Scan, Call: 3, Return: 4}}, serial},
-		{"partially visible transaction", ops{ok(1, 4, effects{Wrote: values{"a": "1", "b": "1"}}), ok(2, 3, effects{Saw: a, SawAll: true})}, serial},
-		{"second insert sees the first", ops{ok(1, 4, effects{SawAll: true, Wrote: a}), ok(2, 3, effects{Saw: a, SawAll: true, Wrote: b})}, ""},
+		{"partially visible transaction",
+			ops{ok(1, 4, effects{Wrote: values{"a": "1", "b": "1"}}), ok(2, 3, effects{Saw: a, SawAll: true})}, serial},
+		{"second insert sees the first",
+			ops{ok(1, 4, effects{SawAll: true, Wrote: a}), ok(2, 3, effects{Saw: a, SawAll: true, Wrote: b})}, ""},
 		{"a phantom", ops{ok(1, 4, effects{SawAll: true, Wrote: a}), ok(2, 3, effects{SawAll: true, Wrote: b})}, serial},
 		{"a check that failed", ops{putA, txn(3, 4, history.Failed, effects{Missed: b})}, ""},
 		{"a check that should have passed", ops{putA, txn(3, 4, history.Failed, effects{Missed: a})}, serial},

@@ -9,22 +9,44 @@ import (
 
 	"github.com/dengine/dengine/test/chaos"
 	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestPlan(t *testing.T) {
 	t.Parallel()
-	for args, want := range map[string]string{
-		"--level lease --nodes 3 --store wal --faults pause --seed 7":                                   "lease/wal/3/pause/7",
-		"--level eventual --staleness 1s --nodes 5 --store bolt --faults kill+slow --seed 1":            "eventual, 1s/bolt/5/kill+slow/1",
-		"--level linearizable --nodes 3 --store bolt --faults pause,kill,slow+kill --rounds 4 --seed 4": "linearizable/bolt/3/pause/4 linearizable/bolt/3/kill/5 linearizable/bolt/3/kill+slow/6 linearizable/bolt/3/pause/7",
+	for _, tt := range []struct {
+		name, args string
+		want       []string
+	}{
+		{
+			"single fault",
+			"--level lease --nodes 3 --store wal --faults pause --seed 7",
+			[]string{"lease/wal/3/pause/7"},
+		},
+		{
+			"pair of faults",
+			"--level eventual --staleness 1s --nodes 5 --store bolt --faults kill+slow --seed 1",
+			[]string{"eventual, 1s/bolt/5/kill+slow/1"},
+		},
+		{
+			"more rounds than faults",
+			"--level linearizable --nodes 3 --store bolt --faults pause,kill,slow+kill --rounds 4 --seed 4",
+			[]string{
+				"linearizable/bolt/3/pause/4", "linearizable/bolt/3/kill/5",
+				"linearizable/bolt/3/kill+slow/6", "linearizable/bolt/3/pause/7",
+			},
+		},
 	} {
-		var got []string
-		for _, s := range planned(t, args) {
-			got = append(got, fmt.Sprintf("%s/%s/%d/%s/%d", s.Reads, s.Store, s.Nodes, nemesis.Names(s.Faults), s.Seed))
-		}
-		if strings.Join(got, " ") != want {
-			t.Errorf("%s: %s, want %s", args, got, want)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			var got []string
+			for _, s := range planned(t, tt.args) {
+				got = append(got, fmt.Sprintf("%s/%s/%d/%s/%d", s.Reads, s.Store, s.Nodes, nemesis.Names(s.Faults), s.Seed))
+			}
+
+			if diff := cmp.Diff(tt.want, got); diff != "" {
+				t.Errorf("planned rounds mismatch (-want +got):\n%s", diff)
+			}
+		})
 	}
 }
 
@@ -56,8 +78,14 @@ func TestPlanOfManyRounds(t *testing.T) {
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}
 
-	if len(alone) != len(nemesis.Faults()) || len(pairs) < 20 || len(settings) != 8 {
-		t.Errorf("got %d faults alone, %d pairs and %d settings, want every fault, at least 20 and 8: %v, %v, %v", len(alone), len(pairs), len(settings), alone, pairs, settings)
+	if got, want := len(alone), len(nemesis.Faults()); got != want {
+		t.Errorf("plan has %d single faults, want %d: %v", got, want, alone)
+	}
+	if len(pairs) < 20 {
+		t.Errorf("plan has %d fault pairs, want at least 20: %v", len(pairs), pairs)
+	}
+	if len(settings) != 8 {
+		t.Errorf("plan has %d combinations of settings, want 8: %v", len(settings), settings)
 	}
 	for what, counts := range map[string]map[string]int{"fault": alone, "setting": settings} {
 		for name, n := range counts {
@@ -76,7 +104,7 @@ func TestPlanOfManyRounds(t *testing.T) {
 		}
 	}
 	if same > len(alone)+3 {
-		t.Errorf("with another seed %d of %d rounds have the same faults", same, len(first))
+		t.Errorf("seeds 1 and 2 chose the same faults in %d of %d rounds, want at most %d", same, len(first), len(alone)+3)
 	}
 }
 
@@ -95,8 +123,17 @@ func TestPlanOfMembers(t *testing.T) {
 		settings[fmt.Sprint(s.Store, s.Nodes)]++
 	}
 
-	if len(alone) != len(planned(t, "--faults members")) || len(alone) < 7 || len(settings) != 4 || settings["wal5"] != 5 {
-		t.Errorf("plan: got alone %v, settings %v, want each of at least 7 faults alone, and 4 settings with 5 rounds of wal5", alone, settings)
+	if got, want := len(alone), len(planned(t, "--faults members")); got != want {
+		t.Errorf("plan has %d single faults, want %d: %v", got, want, alone)
+	}
+	if len(alone) < 7 {
+		t.Errorf("plan has %d membership faults, want at least 7: %v", len(alone), alone)
+	}
+	if len(settings) != 4 {
+		t.Errorf("plan has %d combinations of settings, want 4: %v", len(settings), settings)
+	}
+	if got := settings["wal5"]; got != 5 {
+		t.Errorf("plan has %d rounds with five wal nodes, want 5", got)
 	}
 }
 
@@ -110,22 +147,43 @@ func TestCommandPlansTheSameRound(t *testing.T) {
 
 	for _, s := range setups {
 		same := planned(t, flags.Replace(s.Command()))
-		if len(same) != 1 || same[0].Command() != s.Command() || same[0].Reads != s.Reads || same[0].Lasts != s.Lasts {
-			t.Errorf("%s: got %+v, want only the round %+v", s.Command(), same, s)
+		if len(same) != 1 {
+			t.Errorf("%s: planned %d rounds, want 1", s.Command(), len(same))
+			continue
+		}
+
+		got := same[0]
+		if got.Command() != s.Command() {
+			t.Errorf("rerun command = %q, want %q", got.Command(), s.Command())
+		}
+		if got.Reads != s.Reads {
+			t.Errorf("%s: read consistency = %v, want %v", s.Command(), got.Reads, s.Reads)
+		}
+		if got.Lasts != s.Lasts {
+			t.Errorf("%s: duration = %v, want %v", s.Command(), got.Lasts, s.Lasts)
 		}
 	}
 }
 
 func TestCommandOfAllRounds(t *testing.T) {
 	t.Parallel()
-	for args, want := range map[string]string{
-		"--rounds 200 --seed 1 --jobs 2": "make chaos ROUNDS=200 SECONDS=60 SEED=1 JOBS=2",
-		"--seed 3 --faults kill,kill+slow --level eventual --staleness 1s --nodes 5 --store wal --seconds 5": "make chaos ROUNDS=0 SECONDS=5 SEED=3 FAULTS=kill,kill+slow LEVEL=eventual STORE=wal NODES=5 STALENESS=1s",
+	for _, tt := range []struct{ name, args, want string }{
+		{"mostly defaults", "--rounds 200 --seed 1 --jobs 2", "make chaos ROUNDS=200 SECONDS=60 SEED=1 JOBS=2"},
+		{
+			"explicit settings",
+			"--seed 3 --faults kill,kill+slow --level eventual --staleness 1s --nodes 5 --store wal --seconds 5",
+			"make chaos ROUNDS=0 SECONDS=5 SEED=3 FAULTS=kill,kill+slow LEVEL=eventual STORE=wal NODES=5 STALENESS=1s",
+		},
 	} {
-		o, err := parse(strings.Fields(args), io.Discard)
-		if err != nil || o.command() != want {
-			t.Errorf("%s: %s (%v), want %s", args, o.command(), err, want)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			o, err := parse(strings.Fields(tt.args), io.Discard)
+			if err != nil {
+				t.Fatalf("parsing %q: %v", tt.args, err)
+			}
+			if got := o.command(); got != tt.want {
+				t.Errorf("command() = %q, want %q", got, tt.want)
+			}
+		})
 	}
 }
 
@@ -148,8 +206,11 @@ func TestBadFlags(t *testing.T) {
 		"extra":                            `"extra"`,
 	} {
 		var stderr strings.Builder
-		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 || !strings.Contains(stderr.String(), want) {
-			t.Errorf("%s: exit %d, %q; want 2 and %q", args, code, stderr.String(), want)
+		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 {
+			t.Errorf("%s: exit code = %d, want 2", args, code)
+		}
+		if !strings.Contains(stderr.String(), want) {
+			t.Errorf("%s: stderr = %q, want it to contain %q", args, stderr.String(), want)
 		}
 	}
 }

@@ -31,13 +31,17 @@ func TestResume(t *testing.T) {
 				ran = append(ran, strings.Join([]string{string(rune('0' + s.Seed)), verdict}, " "))
 				return chaos.Row{Command: s.Command(), Seed: s.Seed, Verdict: verdict}
 			}, never)
-			if err != nil || row.Seed != s.Seed {
-				t.Errorf("once: got %+v, %v, want the row of seed %d", row, err, s.Seed)
+			if err != nil {
+				t.Errorf("run %d: round with seed %d: %v", run, s.Seed, err)
+			}
+			if row.Seed != s.Seed {
+				t.Errorf("run %d: result has seed %d, want %d", run, row.Seed, s.Seed)
 			}
 		}
 
-		if _, err := rec.once(chaos.Setup{Seed: 3}, func() chaos.Row { return chaos.Row{Seed: 3} }, func() bool { return true }); err != nil {
-			t.Error(err)
+		interrupted := func() bool { return true }
+		if _, err := rec.once(chaos.Setup{Seed: 3}, func() chaos.Row { return chaos.Row{Seed: 3} }, interrupted); err != nil {
+			t.Errorf("run %d: interrupted round: %v", run, err)
 		}
 		rec.close()
 
@@ -47,8 +51,11 @@ func TestResume(t *testing.T) {
 	}
 
 	b, err := os.ReadFile(file)
-	if lines := strings.Count(string(b), "\n"); err != nil || lines != 4 {
-		t.Errorf("the record: got %d lines (%v), want 4 lines:\n%s", lines, err, b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if lines := strings.Count(string(b), "\n"); lines != 4 {
+		t.Errorf("results file has %d lines, want 4:\n%s", lines, b)
 	}
 }
 
@@ -60,8 +67,12 @@ func TestRecordOfNothing(t *testing.T) {
 	}
 	defer rec.close()
 
-	if row, err := rec.once(chaos.Setup{}, func() chaos.Row { return chaos.Row{Seed: 3} }, never); err != nil || row.Seed != 3 {
-		t.Errorf("once without a file: got %+v, %v, want the row of seed 3", row, err)
+	row, err := rec.once(chaos.Setup{}, func() chaos.Row { return chaos.Row{Seed: 3} }, never)
+	if err != nil {
+		t.Errorf("running a round without a results file: %v", err)
+	}
+	if row.Seed != 3 {
+		t.Errorf("result has seed %d, want 3", row.Seed)
 	}
 
 	file := filepath.Join(t.TempDir(), "broken")

@@ -37,8 +37,13 @@ func TestCopyDir(t *testing.T) {
 	}
 
 	for name, b := range want {
-		if got, err := os.ReadFile(filepath.Join(to, name)); err != nil || !bytes.Equal(got, b) {
-			t.Errorf("%s: %d bytes (%v), want %d", name, len(got), err, len(b))
+		got, err := os.ReadFile(filepath.Join(to, name))
+		if err != nil {
+			t.Errorf("reading the copy: %v", err)
+			continue
+		}
+		if !bytes.Equal(got, b) {
+			t.Errorf("copy of %s (%d bytes) differs from the original (%d bytes)", name, len(got), len(b))
 		}
 	}
 }
@@ -59,8 +64,11 @@ func TestDamage(t *testing.T) {
 			put(t, filepath.Join(dir, name), whole)
 
 			what, err := damage(dir, kind, newRandom(1, n))
-			if err != nil || !strings.HasPrefix(what, name) {
-				t.Fatalf("%s: %s (%v), want damage to %s", kind, what, err, name)
+			if err != nil {
+				t.Fatalf("corruptFile(%q): %v", kind, err)
+			}
+			if !strings.HasPrefix(what, name) {
+				t.Fatalf("corruptFile(%q) = %q, want a change to %s", kind, what, name)
 			}
 
 			b, err := os.ReadFile(filepath.Join(dir, name))
@@ -81,7 +89,11 @@ func TestDamage(t *testing.T) {
 		}
 	}
 
-	if what, err := damage(t.TempDir(), "log", newRandom(1, 1)); what != "" || err != nil {
-		t.Errorf("a directory without files: got %q, %v, want no damage and no error", what, err)
+	what, err := damage(t.TempDir(), "log", newRandom(1, 1))
+	if err != nil {
+		t.Fatalf("corruptFile on an empty directory: %v", err)
+	}
+	if what != "" {
+		t.Errorf("corruptFile on an empty directory = %q, want no change", what)
 	}
 }

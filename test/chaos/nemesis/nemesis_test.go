@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
@@ -16,8 +17,17 @@ func TestFaultsAreNamed(t *testing.T) {
 	t.Parallel()
 	var seen []string
 	for _, f := range Faults() {
-		if f.Name == "" || f.What == "" || slices.Contains(seen, f.Name) || strings.ContainsAny(f.Name, "+, ") || f.Most <= f.Least {
-			t.Errorf("Faults: got %+v, want a unique name without +, comma or space, a description, and Most above Least", f)
+		if f.Name == "" || strings.ContainsAny(f.Name, "+, ") {
+			t.Errorf("fault name %q is empty or contains a plus, comma or space", f.Name)
+		}
+		if slices.Contains(seen, f.Name) {
+			t.Errorf("duplicate fault name %q", f.Name)
+		}
+		if f.What == "" {
+			t.Errorf("fault %q has no description", f.Name)
+		}
+		if f.Most <= f.Least {
+			t.Errorf("fault %q: MaxDuration = %v, want more than MinDuration (%v)", f.Name, f.Most, f.Least)
 		}
 		seen = append(seen, f.Name)
 	}
@@ -39,14 +49,13 @@ func TestRing(t *testing.T) {
 			got[l.To] = append(got[l.To], l.From)
 		}
 
+		blocked := map[string]string{}
 		for to, from := range got {
 			slices.Sort(from)
-			if strings.Join(from, " ") != tt.want[to] {
-				t.Errorf("%s: %s receives nothing from %v, want %s", tt.ring, to, from, tt.want[to])
-			}
+			blocked[to] = strings.Join(from, " ")
 		}
-		if len(got) != len(tt.want) {
-			t.Errorf("%s: got %v, want %v", tt.ring, got, tt.want)
+		if diff := cmp.Diff(tt.want, blocked); diff != "" {
+			t.Errorf("ring %q: blocked senders mismatch (-want +got):\n%s", tt.ring, diff)
 		}
 	}
 }
@@ -59,21 +68,30 @@ func TestFaultsHealOnlyThemselves(t *testing.T) {
 	p := c.Nodes[0]
 	one, other := c.keepDown(p), c.keepDown(p)
 
-	if one(); p.Running() {
-		t.Error("the node runs, although one fault still keeps it down")
+	one()
+	if p.Running() {
+		t.Error("node restarted after only one of two faults was healed")
 	}
-	if err := c.restartEnded(); err == nil || p.Running() {
-		t.Errorf("the node was started, although a fault keeps it down: %v", err)
+	if err := c.restartEnded(); err == nil {
+		t.Error("restartExited succeeded while a fault was keeping a node down, want an error")
 	}
-	if other(); !p.Running() {
-		t.Error("no fault keeps the node down, and it does not run")
+	if p.Running() {
+		t.Error("node is running after restartExited, want it to stay down")
 	}
-	if c.awaitComplete(); c.Finding() != "" {
-		t.Errorf("after healing: got %q, want no finding", c.Finding())
+
+	other()
+	if !p.Running() {
+		t.Error("node is still down after both faults were healed")
 	}
+	c.awaitComplete()
+	if got := c.Finding(); got != "" {
+		t.Errorf("finding after healing = %q, want none", got)
+	}
+
 	p.Kill()
-	if c.awaitComplete(); !strings.Contains(c.Finding(), "ended by itself") {
-		t.Errorf("want the finding that the node ended by itself, got %q", c.Finding())
+	c.awaitComplete()
+	if got, want := c.Finding(), "ended by itself"; !strings.Contains(got, want) {
+		t.Errorf("finding after an unexpected exit = %q, want it to contain %q", got, want)
 	}
 }
 

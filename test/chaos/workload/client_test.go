@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/test/chaos/history"
+	"github.com/google/go-cmp/cmp"
 )
 
 // fakeServer sends the same response to every request. If status is zero, it aborts the connection
@@ -51,7 +52,8 @@ func newTestClient(t *testing.T, s http.Handler, reads Consistency) *registrar {
 // reads are not recorded at all.
 func TestWhatBecomesAnOperation(t *testing.T) {
 	t.Parallel()
-	put, cas := history.Op{Key: "k", Kind: history.Put, Value: "v"}, history.Op{Key: "k", Kind: history.CAS, Value: "v", Expect: "u"}
+	put := history.Op{Key: "k", Kind: history.Put, Value: "v"}
+	cas := history.Op{Key: "k", Kind: history.CAS, Value: "v", Expect: "u"}
 	read := history.Op{Key: "k", Kind: history.Read}
 
 	for _, tt := range []struct {
@@ -85,8 +87,12 @@ func TestWhatBecomesAnOperation(t *testing.T) {
 		got := ""
 		for _, o := range c.ops {
 			got = fmt.Sprintf("%s %s", o.Result, o.Value)
-			if unknown := o.Result == history.Unknown; unknown != (o.Return == history.Never) || unknown == (c.id == o.Client) {
-				t.Errorf("%s: %+v, and the id of the client is %d now", tt.name, o, c.id)
+			unknown := o.Result == history.Unknown
+			if pending := o.Return == history.Never; pending != unknown {
+				t.Errorf("%s: recorded as never returning = %t, want %t", tt.name, pending, unknown)
+			}
+			if changed := c.id != o.Client; changed != unknown {
+				t.Errorf("%s: client ID changed = %t, want %t", tt.name, changed, unknown)
 			}
 		}
 		if got != tt.want {
@@ -99,25 +105,35 @@ func TestCompareAndSetWhatWasSeen(t *testing.T) {
 	t.Parallel()
 	s := &answerer{status: 200, body: "x", etag: `"7"`}
 	c := newTestClient(t, s, Consistency{Level: "lease"})
+	wantCAS := func(o history.Op, key, expect, precondition string) {
+		t.Helper()
+		if o.Key != key {
+			t.Errorf("CAS key = %q, want %q", o.Key, key)
+		}
+		if o.Expect != expect {
+			t.Errorf("CAS on %q expects the value %q, want %q", key, o.Expect, expect)
+		}
+		if s.match != precondition {
+			t.Errorf("CAS on %q sent the precondition %q, want %q", key, s.match, precondition)
+		}
+	}
+
 	c.read("a")
 	c.compareAndSet()
-	if o := c.ops[1]; s.match != `"7"` || o.Key != "a" || o.Expect != "x" || o.Value == "" {
-		t.Errorf("compare and set: got If-Match %s, %+v, want version 7, and a new value for key a that expects x", s.match, o)
+	wantCAS(c.ops[1], "a", "x", `"7"`)
+	if c.ops[1].Value == "" {
+		t.Error("CAS wrote an empty value")
 	}
 
 	s.status, s.body = 404, `{"error":"key_not_found"}`
 	c.read("b")
 	s.status, s.body = 200, "{}"
 	c.compareAndSet()
-	if o := c.ops[3]; s.match != "*" || o.Key != "b" || o.Expect != "" {
-		t.Errorf("compare and set: got If-None-Match %s, %+v, want *, and key b with no expected value", s.match, o)
-	}
+	wantCAS(c.ops[3], "b", "", "*")
 
 	c.write(history.Op{Key: "c", Kind: history.Delete})
 	c.compareAndSet()
-	if o := c.ops[5]; s.match != "*" || o.Key != "c" || o.Expect != "" {
-		t.Errorf("after a delete: If-None-Match %s, %+v, want *, and key c with no expected value", s.match, o)
-	}
+	wantCAS(c.ops[5], "c", "", "*")
 }
 
 func TestReadsAskForTheirLevel(t *testing.T) {
@@ -135,8 +151,9 @@ func TestReadsAskForTheirLevel(t *testing.T) {
 		c.read("k")
 		asked[s.query] = true
 	}
-	if len(asked) != 2 || !asked[""] || !asked["consistency=linearizable"] {
-		t.Errorf("the reads had the parameters %v, want none and consistency=linearizable", asked)
+	want := map[string]bool{"": true, "consistency=linearizable": true}
+	if diff := cmp.Diff(want, asked); diff != "" {
+		t.Errorf("queries for linearizable reads mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -202,7 +219,9 @@ func (c *client) never() {
 func TestCertain(t *testing.T) {
 	t.Parallel()
 	acked, failed := answerer{status: 200, etag: `"7"`}, answerer{status: 412, outcome: "not-applied"}
-	refused, doubt, silent := answerer{status: 503, outcome: "not-applied"}, answerer{status: 504, outcome: "unknown"}, answerer{}
+	refused := answerer{status: 503, outcome: "not-applied"}
+	doubt := answerer{status: 504, outcome: "unknown"}
+	silent := answerer{}
 
 	for _, tt := range []struct {
 		name    string
@@ -225,11 +244,19 @@ func TestCertain(t *testing.T) {
 		o := c.certain(c.here, history.Op{Key: "k", Kind: history.CAS, Value: "v"})
 
 		s.mu.Lock()
-		if o.Result != tt.want || len(s.keys) != tt.copies {
-			t.Errorf("%s: %q after %d copies, want %q after %d", tt.name, o.Result, len(s.keys), tt.want, tt.copies)
+		if o.Result != tt.want {
+			t.Errorf("%s: result = %q, want %q", tt.name, o.Result, tt.want)
 		}
-		if noted := len(c.ops); (noted == 1) != (tt.want != "") {
-			t.Errorf("%s: got %d operations, want one exactly if there is an outcome (%q)", tt.name, noted, tt.want)
+		if len(s.keys) != tt.copies {
+			t.Errorf("%s: sent %d requests, want %d", tt.name, len(s.keys), tt.copies)
+		}
+
+		wantOps := 1
+		if tt.want == "" {
+			wantOps = 0
+		}
+		if len(c.ops) != wantOps {
+			t.Errorf("%s: recorded %d operations, want %d", tt.name, len(c.ops), wantOps)
 		}
 		for _, key := range s.keys {
 			if key == "" || key != s.keys[0] {

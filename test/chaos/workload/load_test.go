@@ -29,8 +29,13 @@ func TestProfileChooses(t *testing.T) {
 		if name == "" {
 			want = len(Names())
 		}
-		if got := New(p, Consistency{Level: "lease"}, "k").workloads; len(got) != want || name != "" && got[0].name != name {
-			t.Errorf("%q: got %+v, want %d workloads, starting with the named one", name, got, want)
+		got := New(p, Consistency{Level: "lease"}, "k").workloads
+		if len(got) != want {
+			t.Errorf("selecting %q enabled %d workloads, want %d", name, len(got), want)
+			continue
+		}
+		if name != "" && got[0].name != name {
+			t.Errorf("selected workload = %q, want %q", got[0].name, name)
 		}
 	}
 }
