@@ -14,7 +14,7 @@ import (
 )
 
 // A defect is a deliberate bug in the nodes, along with the workloads that must detect it.
-type brokenNode struct {
+type defect struct {
 	name       string
 	env        string          // environment variable that enables the bug on every node; see faults.go under node/
 	faults     []nemesis.Fault // faults that expose the bug
@@ -23,7 +23,7 @@ type brokenNode struct {
 
 // nodeDefects returns the general defects. The deduplication workload does not read data, so it can
 // only detect nodes that fail to deduplicate.
-func brokenNodes(t *testing.T) []brokenNode {
+func nodeDefects(t *testing.T) []defect {
 	t.Helper()
 
 	// The locks workload does not write enough to detect these defects.
@@ -31,46 +31,46 @@ func brokenNodes(t *testing.T) []brokenNode {
 	without := func(workload string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == workload })
 	}
-	data := without("deduplication")
+	detectsData := without("deduplication")
 
 	// The registers workload rarely notices a write that is applied twice (one round in eight when
 	// measured), because it takes another write between the duplicates and a read after them.
-	doubles := without("registers")
+	detectsDuplicates := without("registers")
 	// In the mirrors workload, a duplicate step just fails its precondition.
-	doubles = slices.DeleteFunc(doubles, func(name string) bool { return name == "mirrors" })
+	detectsDuplicates = slices.DeleteFunc(detectsDuplicates, func(name string) bool { return name == "mirrors" })
 
-	return []brokenNode{
-		{"stale reads", "DENGINE_FAULT_STALE_READS=1", named(t, "two-way"), data},
-		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", named(t, "kill-all"), data},
-		{"acknowledged before it is committed", "DENGINE_FAULT_EARLY_ACK=1", named(t, "kill"), data},
-		{"deduplication ids are forgotten", "DENGINE_FAULT_NO_DEDUPLICATION=1", named(t, "pause"), doubles},
+	return []defect{
+		{"stale reads", "DENGINE_FAULT_STALE_READS=1", faultsNamed(t, "two-way"), detectsData},
+		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", faultsNamed(t, "kill-all"), detectsData},
+		{"acknowledged before it is committed", "DENGINE_FAULT_EARLY_ACK=1", faultsNamed(t, "kill"), detectsData},
+		{"deduplication ids are forgotten", "DENGINE_FAULT_NO_DEDUPLICATION=1", faultsNamed(t, "pause"), detectsDuplicates},
 	}
 }
 
 // transactionDefects returns the defects that the transaction, lock and mirror workloads were
 // written to detect. To save time, they are only tested by "make chaos-broken".
-func brokenTransactions(t *testing.T) []brokenNode {
+func transactionDefects(t *testing.T) []defect {
 	t.Helper()
-	return []brokenNode{
-		{"keys expire by the node's clock", "DENGINE_FAULT_OWN_CLOCK=1", named(t, "clock"), []string{"locks"}},
-		{"ranges are not checked", "DENGINE_FAULT_SKIP_RANGES=1", named(t, "slow"), []string{"routes"}},
-		{"expired keys are not reported", "DENGINE_FAULT_SILENT_EXPIRY=1", named(t, "slow"), []string{"mirrors"}},
-		{"followers resend blindly", "DENGINE_FAULT_BLIND_RESEND=1", named(t, "reset"), []string{"txns", "routes"}},
+	return []defect{
+		{"keys expire by the node's clock", "DENGINE_FAULT_OWN_CLOCK=1", faultsNamed(t, "clock"), []string{"locks"}},
+		{"ranges are not checked", "DENGINE_FAULT_SKIP_RANGES=1", faultsNamed(t, "slow"), []string{"routes"}},
+		{"expired keys are not reported", "DENGINE_FAULT_SILENT_EXPIRY=1", faultsNamed(t, "slow"), []string{"mirrors"}},
+		{"followers resend blindly", "DENGINE_FAULT_BLIND_RESEND=1", faultsNamed(t, "reset"), []string{"txns", "routes"}},
 	}
 }
 
 const (
-	brokenRounds = 5 // at least one round must detect the defect
-	brokenLasts  = 4 * time.Second
+	maxDetectionRounds     = 5 // at least one round must detect the defect
+	detectionRoundDuration = 4 * time.Second
 )
 
 // Together, the workloads must detect every defect. Otherwise a passing round would prove nothing.
 func TestBrokenNodesAreCaught(t *testing.T) {
 	t.Parallel()
-	for _, b := range brokenNodes(t) {
-		t.Run(b.name, func(t *testing.T) {
+	for _, d := range nodeDefects(t) {
+		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
-			t.Log(b.caught(t, shortLoad()))
+			t.Log(d.runUntilDetected(t, lightLoad()))
 		})
 	}
 }
@@ -82,26 +82,26 @@ func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 		t.Skip(`run by "make chaos-broken"`)
 	}
 
-	for _, b := range slices.Concat(brokenNodes(t), brokenTransactions(t)) {
-		for _, name := range b.detectedBy {
+	for _, d := range slices.Concat(nodeDefects(t), transactionDefects(t)) {
+		for _, name := range d.detectedBy {
 			load := workload.DefaultProfile()
-			load.Only = []string{name}
-			t.Run(b.name+"/"+name, func(t *testing.T) { t.Log(b.caught(t, load)) })
+			load.Workloads = []string{name}
+			t.Run(d.name+"/"+name, func(t *testing.T) { t.Log(d.runUntilDetected(t, load)) })
 		}
 	}
 }
 
 // runUntilDetected runs rounds until one of them detects the defect, and returns that round's
 // verdict.
-func (b brokenNode) caught(t *testing.T, load workload.Profile) string {
+func (d defect) runUntilDetected(t *testing.T, load workload.Profile) string {
 	t.Helper()
-	for n := range brokenRounds {
+	for n := range maxDetectionRounds {
 		c := harness.Start(t, harness.Options{
-			Relays: true, Faults: true, Bank: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs(),
+			Relays: true, Faults: true, Bank: true, NodeEnv: []string{d.env}, NodeArgs: linearizable.NodeArgs(),
 		})
 		s := Setup{
-			Reads: linearizable, Faults: b.faults, Lasts: brokenLasts,
-			Seed: seed + uint64(n), Load: load, Evidence: t.TempDir(),
+			Reads: linearizable, Faults: d.faults, Duration: detectionRoundDuration,
+			Seed: seed + uint64(n), Load: load, EvidenceDir: t.TempDir(),
 		}
 		row := Run(t, c, s)
 		for _, p := range c.All() {
@@ -113,22 +113,22 @@ func (b brokenNode) caught(t *testing.T, load workload.Profile) string {
 		}
 	}
 
-	t.Errorf("defect %q was not detected in %d rounds", b.name, brokenRounds)
+	t.Errorf("defect %q was not detected in %d rounds", d.name, maxDetectionRounds)
 	return ""
 }
 
 // The deduplication workload must actually see sessions expire and their writes rejected.
-func TestDedupIDsExpire(t *testing.T) {
+func TestSessionsExpireUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
-	profile := shortLoad()
-	profile.Only = []string{"deduplication"}
+	profile := lightLoad()
+	profile.Workloads = []string{"deduplication"}
 	l := workload.New(profile, linearizable, "")
 	t.Cleanup(l.Stop)
 
 	l.Start(seed, targets(c, profile))
 	harness.Eventually(t, "expired sessions", func() error {
-		expired := l.History().Only(func(o history.Op) bool { return o.Kind == history.Repeat && o.Result == history.Failed })
+		expired := l.History().Filter(func(o history.Op) bool { return o.Kind == history.Retry && o.Result == history.Failed })
 		if len(expired) < 3 {
 			return fmt.Errorf("%d of %d operations hit an expired session, want at least 3", len(expired), len(l.History()))
 		}

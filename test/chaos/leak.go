@@ -17,47 +17,47 @@ import (
 // of samples.
 
 // A resource is something that a process can leak.
-type measure struct {
+type resource struct {
 	metric string
 	name   string
 	unit   float64 // divisor for printed values
 
 	// Usage counts as growing only if the median rises by more than both tolerances. relTolerance
 	// is a fraction of the earlier median.
-	slack, share float64
-	fails        bool // if false, growth is only noted in the report
+	absTolerance, relTolerance float64
+	failsRound                 bool // if false, growth is only noted in the report
 }
 
 // resources returns the resources to monitor. Each absolute tolerance is larger than what one fault
 // or client uses, but smaller than what many of them would leak.
-func measures() []measure {
+func resources() []resource {
 	const mib = 1 << 20
-	return []measure{
-		{metric: "go_goroutines", name: "goroutines", unit: 1, slack: 40, share: 0.1, fails: true},
-		{metric: "process_open_fds", name: "open files", unit: 1, slack: 40, share: 0.1, fails: true},
-		{metric: "go_gc_heap_live_bytes", name: "MiB of heap", unit: mib, slack: 8 * mib, share: 0.25},
-		{metric: "process_resident_memory_bytes", name: "MiB resident", unit: mib, slack: 16 * mib, share: 0.25},
+	return []resource{
+		{metric: "go_goroutines", name: "goroutines", unit: 1, absTolerance: 40, relTolerance: 0.1, failsRound: true},
+		{metric: "process_open_fds", name: "open files", unit: 1, absTolerance: 40, relTolerance: 0.1, failsRound: true},
+		{metric: "go_gc_heap_live_bytes", name: "MiB of heap", unit: mib, absTolerance: 8 * mib, relTolerance: 0.25},
+		{metric: "process_resident_memory_bytes", name: "MiB resident", unit: mib, absTolerance: 16 * mib, relTolerance: 0.25},
 	}
 }
 
 // trend compares the medians of the middle and last thirds of samples. It returns a description
 // such as "12 to 13 goroutines" and reports whether usage grew.
-func (m measure) trend(samples []sample) (text string, grew bool) {
+func (r resource) trend(samples []sample) (text string, grew bool) {
 	var values []float64
-	for _, l := range samples {
-		values = append(values, l[m.metric])
+	for _, s := range samples {
+		values = append(values, s[r.metric])
 	}
 
 	third := len(values) / 3
 	from, to := stats.Quantile(values[third:len(values)-third], 0.5), stats.Quantile(values[len(values)-third:], 0.5)
-	return fmt.Sprintf("%.0f to %.0f %s", from/m.unit, to/m.unit, m.name), to-from > max(m.slack, m.share*from)
+	return fmt.Sprintf("%.0f to %.0f %s", from/r.unit, to/r.unit, r.name), to-from > max(r.absTolerance, r.relTolerance*from)
 }
 
 // A sample is a snapshot of a process's metrics.
 type sample map[string]float64
 
 const (
-	sampleEvery = 500 * time.Millisecond
+	sampleInterval = 500 * time.Millisecond
 
 	// sampleTimeout limits each metrics request. Sampling of a suspended process picks up again
 	// once it resumes.
@@ -67,51 +67,51 @@ const (
 	minSamples = 60
 
 	// leaderMetric is 1 on the leader.
-	leads = "dengine_node_leader"
+	leaderMetric = "dengine_node_leader"
 )
 
 // A series holds the samples from one process in one role. Leader and follower samples are kept
 // apart because a leader uses more resources.
-type life struct {
+type series struct {
 	name    string
 	pid     int
 	samples []sample
 }
 
 // A leakDetector periodically samples every process in a cluster.
-type leakWatch struct {
-	ended chan struct{}
-	end   sync.Once
-	wg    sync.WaitGroup
+type leakDetector struct {
+	done     chan struct{}
+	stopOnce sync.Once
+	wg       sync.WaitGroup
 
-	mu    sync.Mutex
-	lives []*life
+	mu        sync.Mutex
+	allSeries []*series
 }
 
 // startLeakDetector samples in the background until stop is called.
-func watchLeaks(c *harness.Cluster, every time.Duration) *leakWatch {
-	w := &leakWatch{ended: make(chan struct{})}
+func startLeakDetector(c *harness.Cluster, interval time.Duration) *leakDetector {
+	d := &leakDetector{done: make(chan struct{})}
 	for _, p := range c.All() {
 		// Use a goroutine per process so that a suspended one does not block the rest.
-		w.wg.Go(func() { w.follow(c, p, every) })
+		d.wg.Go(func() { d.sampleLoop(c, p, interval) })
 	}
-	return w
+	return d
 }
 
 // stop stops sampling. It is safe to call more than once.
-func (w *leakWatch) stop() {
-	w.end.Do(func() { close(w.ended) })
-	w.wg.Wait()
+func (d *leakDetector) stop() {
+	d.stopOnce.Do(func() { close(d.done) })
+	d.wg.Wait()
 }
 
-func (w *leakWatch) follow(c *harness.Cluster, p *harness.Process, every time.Duration) {
-	tick := time.NewTicker(every)
-	defer tick.Stop()
+func (d *leakDetector) sampleLoop(c *harness.Cluster, p *harness.Process, interval time.Duration) {
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
 
 	for {
 		select {
-		case <-tick.C:
-		case <-w.ended:
+		case <-ticker.C:
+		case <-d.done:
 			return
 		}
 
@@ -119,80 +119,80 @@ func (w *leakWatch) follow(c *harness.Cluster, p *harness.Process, every time.Du
 			continue
 		}
 		pid := p.PID()
-		if l, err := c.Metrics(p, sampleTimeout); err == nil && p.Running() && p.PID() == pid {
-			w.note(p.Name, pid, l)
+		if s, err := c.Metrics(p, sampleTimeout); err == nil && p.Running() && p.PID() == pid {
+			d.addSample(p.Name, pid, s)
 		}
 	}
 }
 
 // addSample appends latest to the matching series, creating one if necessary.
-func (w *leakWatch) note(name string, pid int, now sample) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (d *leakDetector) addSample(name string, pid int, latest sample) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 
-	for _, l := range slices.Backward(w.lives) {
-		if l.name == name && l.pid == pid && l.samples[0][leads] == now[leads] {
-			l.samples = append(l.samples, now)
+	for _, s := range slices.Backward(d.allSeries) {
+		if s.name == name && s.pid == pid && s.samples[0][leaderMetric] == latest[leaderMetric] {
+			s.samples = append(s.samples, latest)
 			return
 		}
 	}
-	w.lives = append(w.lives, &life{name, pid, []sample{now}})
+	d.allSeries = append(d.allSeries, &series{name, pid, []sample{latest}})
 }
 
 // analyze summarises each process's longest series and notes any memory growth. If it finds leaks
 // that should fail the round, it describes them in failure.
-func (w *leakWatch) judge() (summary, bad string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (d *leakDetector) analyze() (summary, failure string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 
-	var list, short, failed []string
-	for _, l := range longest(w.lives) {
-		if len(l.samples) < minSamples {
-			short = append(short, l.name)
+	var notes, tooShort, leaks []string
+	for _, s := range longestPerProcess(d.allSeries) {
+		if len(s.samples) < minSamples {
+			tooShort = append(tooShort, s.name)
 			continue
 		}
 		var trends []string
-		for _, m := range measures() {
-			trend, _ := m.trend(l.samples)
+		for _, r := range resources() {
+			trend, _ := r.trend(s.samples)
 			trends = append(trends, trend)
 		}
-		list = append(list, l.name+": "+strings.Join(trends, ", "))
+		notes = append(notes, s.name+": "+strings.Join(trends, ", "))
 	}
 
-	for _, l := range w.lives {
-		if len(l.samples) < minSamples {
+	for _, s := range d.allSeries {
+		if len(s.samples) < minSamples {
 			continue
 		}
-		for _, m := range measures() {
-			switch trend, grew := m.trend(l.samples); {
-			case grew && m.fails:
-				failed = append(failed, fmt.Sprintf("%s, process %d: %s", l.name, l.pid, trend))
-			case grew:
-				list = append(list, fmt.Sprintf("growing: %s, process %d: %s", l.name, l.pid, trend))
+		for _, r := range resources() {
+			switch trend, leak := r.trend(s.samples); {
+			case leak && r.failsRound:
+				leaks = append(leaks, fmt.Sprintf("%s, process %d: %s", s.name, s.pid, trend))
+			case leak:
+				notes = append(notes, fmt.Sprintf("growing: %s, process %d: %s", s.name, s.pid, trend))
 			}
 		}
 	}
 
-	if len(short) > 0 {
-		list = append(list, "the longest runs were too short to judge: "+strings.Join(short, ", "))
+	if len(tooShort) > 0 {
+		notes = append(notes, "the longest runs were too short to judge: "+strings.Join(tooShort, ", "))
 	}
-	if len(failed) > 0 {
-		bad = "a process uses more and more resources: " + strings.Join(failed, "; ")
+	if len(leaks) > 0 {
+		failure = "a process uses more and more resources: " + strings.Join(leaks, "; ")
 	}
-	return strings.Join(list, "; "), bad
+	return strings.Join(notes, "; "), failure
 }
 
 // longestPerProcess returns the longest series for each process name, in the order the processes
 // were first sampled.
-func longest(lives []*life) []*life {
-	var out []*life
-	for _, l := range lives {
-		i := slices.IndexFunc(out, func(o *life) bool { return o.name == l.name })
+func longestPerProcess(allSeries []*series) []*series {
+	var out []*series
+	for _, s := range allSeries {
+		i := slices.IndexFunc(out, func(o *series) bool { return o.name == s.name })
 		switch {
 		case i < 0:
-			out = append(out, l)
-		case len(l.samples) > len(out[i].samples):
-			out[i] = l
+			out = append(out, s)
+		case len(s.samples) > len(out[i].samples):
+			out[i] = s
 		}
 	}
 	return out

@@ -10,10 +10,10 @@ import (
 
 // The power fault is tested separately because it requires FUSE. See test/power for cuts at
 // specific file operations.
-func TestPowerCutRound(t *testing.T) {
+func TestRoundWithPowerCutsPasses(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 
-	s := Setup{Reads: linearizable, Faults: named(t, "power"), Store: "wal", Lasts: 2 * time.Second, Seed: seed}
-	wantPassed(t, run(t, harness.Start(t, s.Options()), s))
+	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "power"), Store: "wal", Duration: 2 * time.Second, Seed: seed}
+	wantPassed(t, runShortRound(t, harness.Start(t, s.Options()), s))
 }

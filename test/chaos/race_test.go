@@ -15,8 +15,8 @@ import (
 func TestProgramsHaveNoDataRace(t *testing.T) {
 	t.Parallel()
 	s := Setup{
-		Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second,
-		Seed: seed, Load: shortLoad(), Evidence: t.TempDir(),
+		Reads: linearizable, Faults: faultsNamed(t, "kill", "two-way"), Duration: 4 * time.Second,
+		Seed: seed, Load: lightLoad(), EvidenceDir: t.TempDir(),
 	}
 	c := harness.Start(t, s.Options())
 

@@ -10,14 +10,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestTable(t *testing.T) {
+func TestWriteTable(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	err := WriteTable(&out, []Row{
 		{
 			Level: "lease", Fault: "kill", Nodes: 3, Store: "wal", Seed: 7,
-			Operations: 9, PerSecond: 3, Healthy: 4, Reads: 5, Acked: 3, Unknown: 1,
-			Elections: 2, Faults: 2, Stall: 1500 * time.Millisecond,
+			Operations: 9, PerSecond: 3, HealthyPerSecond: 4, Reads: 5, Acked: 3, Unknown: 1,
+			Elections: 2, Faults: 2, LongestStall: 1500 * time.Millisecond,
 			Verdict: Passed, Reasons: map[string]int{"read: EOF": 6},
 		},
 		Unfinished(Setup{
@@ -44,12 +44,12 @@ func TestTable(t *testing.T) {
 	}
 }
 
-func TestSummary(t *testing.T) {
+func TestWriteSummary(t *testing.T) {
 	t.Parallel()
 	row := func(fault, level string, seed uint64, stall time.Duration, verdict string) Row {
 		return Row{
 			Level: level, Fault: fault, Nodes: 3, Store: "bolt", Seed: seed, Operations: 10, Acked: 4, Unknown: 1,
-			Elections: 2, Snapshots: 1, Faults: 3, Healthy: 100, Stall: stall, Verdict: verdict,
+			Elections: 2, Snapshots: 1, Faults: 3, HealthyPerSecond: 100, LongestStall: stall, Verdict: verdict,
 		}
 	}
 
@@ -64,16 +64,16 @@ func TestSummary(t *testing.T) {
 		t.Fatalf("WriteSummary: %v", err)
 	}
 
-	head := func(what string) string {
+	header := func(what string) string {
 		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes" +
 			" | elections | installed snapshots | longest stall |\n|---|---|---|---|---|---|---|---|---|---|\n"
 	}
 	want := "`make chaos ROUNDS=4`; before the first fault of a round 100 operations a second (median).\n\n" +
-		head("all") + "| rounds | 4 | 1 | 12 | 40 | 16 | 4 | 8 | 4 | 3.00 s |\n\n" +
-		head("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1 | 1.00 s |\n" +
+		header("all") + "| rounds | 4 | 1 | 12 | 40 | 16 | 4 | 8 | 4 | 3.00 s |\n\n" +
+		header("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1 | 1.00 s |\n" +
 		"| pause | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 2.00 s |\n\n" +
-		head("two at once") + "| kill+pause | 1 | 1 | 3 | 10 | 4 | 1 | 2 | 1 | 3.00 s |\n\n" +
-		head("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 1.00 s |\n" +
+		header("two at once") + "| kill+pause | 1 | 1 | 3 | 10 | 4 | 1 | 2 | 1 | 3.00 s |\n\n" +
+		header("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 1.00 s |\n" +
 		"| linearizable; 3 nodes, bolt | 2 | 1 | 6 | 20 | 8 | 2 | 4 | 2 | 3.00 s |\n"
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("summary mismatch (-want +got):\n%s", diff)

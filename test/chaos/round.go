@@ -23,18 +23,18 @@ import (
 
 // Setup configures a round.
 type Setup struct {
-	Reads    workload.Consistency
-	Faults   []nemesis.Fault // one fault, or two that are injected independently
-	Nodes    int             // 3 or 5; defaults to 3
-	Store    string          // "bolt" or "wal"; defaults to "bolt"
-	Lasts    time.Duration   // how long to inject faults; the whole round takes slightly longer
-	Seed     uint64          // determines all random choices
-	Load     workload.Profile
-	Evidence string // where failed rounds save evidence; defaults to os.TempDir
+	Reads       workload.Consistency
+	Faults      []nemesis.Fault // one fault, or two that are injected independently
+	Nodes       int             // 3 or 5; defaults to 3
+	Store       string          // "bolt" or "wal"; defaults to "bolt"
+	Duration    time.Duration   // how long to inject faults; the whole round takes slightly longer
+	Seed        uint64          // determines all random choices
+	Load        workload.Profile
+	EvidenceDir string // where failed rounds save evidence; defaults to os.TempDir
 }
 
 // withDefaults returns a copy of s with defaults filled in.
-func (s Setup) complete() Setup {
+func (s Setup) withDefaults() Setup {
 	if s.Nodes == 0 {
 		s.Nodes = 3
 	}
@@ -47,9 +47,9 @@ func (s Setup) complete() Setup {
 // Command returns the command line that reruns the round. A rerun makes the same random choices,
 // but its timing differs.
 func (s Setup) Command() string {
-	s = s.complete()
+	s = s.withDefaults()
 	out := fmt.Sprintf("make chaos ROUNDS=1 LEVEL=%s FAULTS=%s NODES=%d STORE=%s SECONDS=%.0f SEED=%d",
-		s.Reads.Level, nemesis.Names(s.Faults), s.Nodes, s.Store, s.Lasts.Seconds(), s.Seed)
+		s.Reads.Level, nemesis.Names(s.Faults), s.Nodes, s.Store, s.Duration.Seconds(), s.Seed)
 	if s.Reads.MaxStaleness > 0 {
 		out += fmt.Sprintf(" STALENESS=%v", s.Reads.MaxStaleness)
 	}
@@ -60,11 +60,11 @@ func (s Setup) Command() string {
 // trailing log entries. Rounds with a sustained fault use the default timeouts, since those are the
 // settings under which a slow cluster is guaranteed to accept writes.
 func (s Setup) Options() harness.Options {
-	s = s.complete() // use the same defaults as Command
+	s = s.withDefaults() // use the same defaults as Command
 	o := nemesis.Options(s.Faults, s.Nodes)
 	o.Bank = true
 	o.NodeArgs = []string{"--log-store", s.Store, "--snapshot-threshold", "200", "--snapshot-interval", "500ms", "--trailing-logs", "100"}
-	if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.Lasting }) {
+	if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.Sustained }) {
 		o.NodeArgs = append(o.NodeArgs, s.Reads.NodeArgs()...)
 	}
 	return o
@@ -73,13 +73,13 @@ func (s Setup) Options() harness.Options {
 // round holds the state of a running round.
 type round struct {
 	Setup
-	c         *harness.Cluster
-	faulty    *nemesis.Cluster // wraps cluster and tracks its active faults
-	load      *workload.Load
-	leaks     *leakWatch
-	term      uint64
-	snapshots int // snapshots installed before the round started
-	done      bool
+	cluster        *harness.Cluster
+	nemesis        *nemesis.Cluster // wraps cluster and tracks its active faults
+	load           *workload.Load
+	leaks          *leakDetector
+	startTerm      uint64
+	startSnapshots int // snapshots installed before the round started
+	done           bool
 }
 
 // Run runs a round and checks its history. It fails t only if the round cannot be completed, for
@@ -91,30 +91,30 @@ func Run(t harness.T, c *harness.Cluster, s Setup) Row {
 		t.Fatal(err)
 	}
 
-	r := &round{Setup: s, c: c, faulty: nemesis.New(c), term: newestTerm(c)}
-	r.snapshots = r.faulty.Snapshots()
+	r := &round{Setup: s, cluster: c, nemesis: nemesis.New(c), startTerm: highestTerm(c)}
+	r.startSnapshots = r.nemesis.InstalledSnapshots()
 	r.load = workload.New(s.Load, s.Reads, fmt.Sprintf("%s-%x-", nemesis.Names(s.Faults), s.Seed))
-	t.Cleanup(func() { r.end(t) })
-	r.leaks = watchLeaks(c, sampleEvery)
+	t.Cleanup(func() { r.cleanup(t) })
+	r.leaks = startLeakDetector(c, sampleInterval)
 	t.Cleanup(r.leaks.stop)
 
 	r.load.Start(s.Seed, targets(c, s.Load))
-	r.load.Await(t, s.Load.Registers)
+	r.load.WaitForOps(t, s.Load.Registers)
 
 	// Measure baseline throughput over a fixed period.
-	before, since := len(r.load.History()), time.Now()
-	time.Sleep(max(500*time.Millisecond, s.Lasts/12))
-	healthy := float64(len(r.load.History())-before) / time.Since(since).Seconds()
+	before, start := len(r.load.History()), time.Now()
+	time.Sleep(max(500*time.Millisecond, s.Duration/12))
+	healthy := float64(len(r.load.History())-before) / time.Since(start).Seconds()
 
-	r.faulty.Attack(s.Faults, s.Lasts, s.Seed, r.load.Now)
-	t.Logf("%s, %s: %d faults, %d operations", s.Reads, nemesis.Names(s.Faults), len(r.faulty.Events()), len(r.load.History()))
+	r.nemesis.RunFaults(s.Faults, s.Duration, s.Seed, r.load.Now)
+	t.Logf("%s, %s: %d faults, %d operations", s.Reads, nemesis.Names(s.Faults), len(r.nemesis.Events()), len(r.load.History()))
 
 	r.load.Stop()
 	r.leaks.stop()
 	r.load.ReadAll(t)
 
 	row := r.row(healthy)
-	r.judge(t, &row)
+	r.setVerdict(t, &row)
 	r.done = true
 	return row
 }
@@ -122,37 +122,37 @@ func Run(t harness.T, c *harness.Cluster, s Setup) Row {
 // targets returns the balancer followed by the nodes. Clients bypass the relays when connecting to
 // a node, so they can reach it even when it is partitioned from its peers.
 func targets(c *harness.Cluster, p workload.Profile) []workload.Target {
-	out := []workload.Target{{Name: "lb", Addr: c.Front, Clients: p.Balancer}}
+	out := []workload.Target{{Name: "lb", Addr: c.Front, Clients: p.BalancerClients}}
 	for _, n := range c.Nodes {
-		out = append(out, workload.Target{Name: n.Name, Addr: n.HTTP, Clients: p.Direct})
+		out = append(out, workload.Target{Name: n.Name, Addr: n.HTTP, Clients: p.ClientsPerNode})
 	}
 	return out
 }
 
 // highestTerm returns the highest term reported by any node.
-func newestTerm(c *harness.Cluster) (newest uint64) {
+func highestTerm(c *harness.Cluster) (highest uint64) {
 	for _, p := range c.Nodes {
 		if report, err := c.Role(p); err == nil {
-			newest = max(newest, report.Term)
+			highest = max(highest, report.Term)
 		}
 	}
-	return newest
+	return highest
 }
 
 // setVerdict sets row.Verdict and saves evidence if the round failed.
-func (r *round) judge(t harness.T, row *Row) {
-	levels, grew := r.leaks.judge()
-	row.Levels = levels
+func (r *round) setVerdict(t harness.T, row *Row) {
+	usage, leak := r.leaks.analyze()
+	row.ResourceUsage = usage
 
-	f, unexplained := r.load.Check(), r.faulty.Finding()
+	f, unexplained := r.load.Check(), r.nemesis.FirstFinding()
 	switch {
 	case f != nil:
-		row.Verdict = fmt.Sprintf("%s: %s", f.Key, f.What)
+		row.Verdict = fmt.Sprintf("%s: %s", f.Key, f.Description)
 	case unexplained != "":
 		row.Verdict = unexplained
-	case grew != "":
-		row.Verdict = grew
-	case len(r.Faults) == 1 && r.Faults[0].Snapshots && row.Snapshots == 0:
+	case leak != "":
+		row.Verdict = leak
+	case len(r.Faults) == 1 && r.Faults[0].ForcesSnapshot && row.Snapshots == 0:
 		// Only require a snapshot if the fault ran alone, since a second fault could prevent it.
 		row.Verdict = "no follower installed a snapshot, so that was not tested"
 	default:
@@ -160,14 +160,14 @@ func (r *round) judge(t harness.T, row *Row) {
 		return
 	}
 
-	row.Evidence = r.save(t, row.Verdict, f)
+	row.EvidenceDir = r.saveEvidence(t, row.Verdict, f)
 }
 
 // cleanup stops the load and saves evidence if the round was aborted.
-func (r *round) end(t harness.T) {
+func (r *round) cleanup(t harness.T) {
 	r.load.Stop()
 	if !r.done && t.Failed() {
-		r.save(t, "the round was not completed", nil)
+		r.saveEvidence(t, "the round was not completed", nil)
 	}
 }
 
@@ -180,12 +180,12 @@ type evidence struct {
 }
 
 // visualizeTimeout limits porcupine's search when visualising a failed history.
-const pictureTime = 20 * time.Second
+const visualizeTimeout = 20 * time.Second
 
 // saveEvidence writes the round's history, faults and logs to a new directory and returns its path.
-func (r *round) save(t harness.T, verdict string, f *checker.Finding) string {
+func (r *round) saveEvidence(t harness.T, verdict string, f *checker.Finding) string {
 	t.Helper()
-	dir, err := r.directory()
+	dir, err := r.createEvidenceDir()
 	if err != nil {
 		t.Errorf("saving evidence: %v", err)
 		return ""
@@ -193,13 +193,13 @@ func (r *round) save(t harness.T, verdict string, f *checker.Finding) string {
 
 	file := func(name string) string { return filepath.Join(dir, name) }
 	errs := []error{
-		stats.Save(file("round.json"), evidence{verdict, r.Command(), r.faulty.Events()}),
+		stats.Save(file("round.json"), evidence{verdict, r.Command(), r.nemesis.Events()}),
 		stats.Save(file("history.json"), r.load.History()),
 	}
-	if f != nil && f.Register {
-		errs = append(errs, checker.Picture(r.load.History(), f.Key, file("picture.html"), pictureTime))
+	if f != nil && f.IsRegister {
+		errs = append(errs, checker.Visualize(r.load.History(), f.Key, file("picture.html"), visualizeTimeout))
 	}
-	for _, p := range r.c.All() {
+	for _, p := range r.cluster.All() {
 		errs = append(errs, os.WriteFile(file(p.Name+".log"), []byte(p.Log()), 0o600))
 	}
 
@@ -212,11 +212,11 @@ func (r *round) save(t harness.T, verdict string, f *checker.Finding) string {
 	return dir
 }
 
-func (s Setup) directory() (string, error) {
-	if s.Evidence != "" {
-		if err := os.MkdirAll(s.Evidence, 0o755); err != nil {
+func (s Setup) createEvidenceDir() (string, error) {
+	if s.EvidenceDir != "" {
+		if err := os.MkdirAll(s.EvidenceDir, 0o755); err != nil {
 			return "", err
 		}
 	}
-	return os.MkdirTemp(s.Evidence, fmt.Sprintf("dengine-chaos-%s-%s-%d-", s.Reads.Level, nemesis.Names(s.Faults), s.Seed))
+	return os.MkdirTemp(s.EvidenceDir, fmt.Sprintf("dengine-chaos-%s-%s-%d-", s.Reads.Level, nemesis.Names(s.Faults), s.Seed))
 }

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 
 // lightLoad returns the load profile for tests, which runs at a third of the rate of "make chaos".
 // TestBrokenNodesAreCaught confirms that this is enough to expose bugs.
-func shortLoad() workload.Profile {
+func lightLoad() workload.Profile {
 	p := workload.DefaultProfile()
 	p.PerSecond /= 3
 	if harness.Race {
@@ -34,14 +34,14 @@ func shortLoad() workload.Profile {
 
 // runShortRound runs a round under light load and checks that it performed enough operations and
 // injected a fault.
-func run(t *testing.T, c *harness.Cluster, s Setup) Row {
+func runShortRound(t *testing.T, c *harness.Cluster, s Setup) Row {
 	t.Helper()
-	s.Load = shortLoad()
+	s.Load = lightLoad()
 	row := Run(t, c, s)
 	t.Logf("%+v", row)
 
 	// Keep the minimum low to allow for busy machines.
-	minOps := int(float64(s.Load.PerSecond) / 10 * min(1, s.Lasts.Seconds()/6))
+	minOps := int(float64(s.Load.PerSecond) / 10 * min(1, s.Duration.Seconds()/6))
 	if row.Operations < minOps {
 		t.Errorf("round performed %d operations, want at least %d", row.Operations, minOps)
 	}
@@ -66,7 +66,7 @@ func wantPassed(t *testing.T, row Row) {
 const seed = 42
 
 // faultsNamed looks up faults by name.
-func named(t *testing.T, names ...string) []nemesis.Fault {
+func faultsNamed(t *testing.T, names ...string) []nemesis.Fault {
 	t.Helper()
 	var out []nemesis.Fault
 	for _, n := range names {
@@ -85,12 +85,12 @@ func named(t *testing.T, names ...string) []nemesis.Fault {
 func TestStalenessIsBounded(t *testing.T) {
 	t.Parallel()
 	reads := workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}
-	s := Setup{Reads: reads, Lasts: 3 * time.Second, Seed: seed}
+	s := Setup{Reads: reads, Duration: 3 * time.Second, Seed: seed}
 	c := harness.Start(t, s.Options())
 
 	for _, faults := range [][]string{{"pause"}, {"two-way", "one-way"}} {
-		s.Faults = named(t, faults...)
-		row := run(t, c, s)
+		s.Faults = faultsNamed(t, faults...)
+		row := runShortRound(t, c, s)
 		wantPassed(t, row)
 		if row.Elections == 0 {
 			t.Errorf("%s caused no elections, want at least one", row.Fault)
@@ -100,30 +100,30 @@ func TestStalenessIsBounded(t *testing.T) {
 
 // Eventual reads without max_staleness can be stale, which gives the checker a real violation to
 // find.
-func TestViolationLeavesItsEvidence(t *testing.T) {
+func TestFailedRoundSavesEvidence(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s := Setup{
-		Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"),
-		Lasts: 3 * time.Second, Seed: seed, Evidence: dir,
+		Reads: workload.Consistency{Level: "eventual"}, Faults: faultsNamed(t, "two-way"),
+		Duration: 3 * time.Second, Seed: seed, EvidenceDir: dir,
 	}
 	c, row := harness.Start(t, s.Options()), Row{Verdict: Passed}
 
 	// On a busy machine, a single round may not read often enough to hit a stale node.
 	for range 5 {
 		if row.Verdict == Passed {
-			row = run(t, c, s)
+			row = runShortRound(t, c, s)
 		}
 	}
 	if row.Verdict == Passed {
 		t.Fatal("all rounds passed, want one to fail because of a stale read")
 	}
-	if filepath.Dir(row.Evidence) != dir {
-		t.Fatalf("evidence directory = %q, want a subdirectory of %s", row.Evidence, dir)
+	if filepath.Dir(row.EvidenceDir) != dir {
+		t.Fatalf("evidence directory = %q, want a subdirectory of %s", row.EvidenceDir, dir)
 	}
 
 	var e evidence
-	readJSON(t, filepath.Join(row.Evidence, "round.json"), &e)
+	readJSON(t, filepath.Join(row.EvidenceDir, "round.json"), &e)
 	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=3 SEED=42"; e.Command != want {
 		t.Errorf("saved command = %q, want %q", e.Command, want)
 	}
@@ -132,51 +132,51 @@ func TestViolationLeavesItsEvidence(t *testing.T) {
 	}
 
 	var h history.History
-	readJSON(t, filepath.Join(row.Evidence, "history.json"), &h)
+	readJSON(t, filepath.Join(row.EvidenceDir, "history.json"), &h)
 	if len(h) != row.Operations {
 		t.Errorf("saved history has %d operations, want %d", len(h), row.Operations)
 	}
-	if f := checker.Registers(h.Of("registers"), 0); f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
+	if f := checker.Registers(h.ForWorkload("registers"), 0); f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
 		t.Errorf("finding in the saved history = %+v, want one matching the verdict %q", f, row.Verdict)
 	}
 
 	for _, name := range []string{"picture.html", "n1.log", "n2.log", "n3.log", "lb.log"} {
-		if info, err := os.Stat(filepath.Join(row.Evidence, name)); err != nil || info.Size() == 0 {
+		if info, err := os.Stat(filepath.Join(row.EvidenceDir, name)); err != nil || info.Size() == 0 {
 			t.Errorf("%s is missing or empty: %v", name, err)
 		}
 	}
 }
 
 // This test cannot run in parallel because it sets TMPDIR.
-func TestUnfinishedRoundLeavesItsEvidence(t *testing.T) {
+func TestUnfinishedRoundSavesEvidence(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	dir := t.TempDir()
-	broken := nemesis.Fault{Name: "broken", Strike: func(c *nemesis.Cluster, _ *nemesis.Random) (string, func()) {
+	broken := nemesis.Fault{Name: "broken", Inject: func(c *nemesis.Cluster, _ *nemesis.Random) (string, func()) {
 		c.T.Fatal("deliberate failure to inject a fault")
 		return "", nil
 	}}
 
 	var out bytes.Buffer
 	code := harness.Main(&out, func(t *harness.Program) {
-		s := Setup{Reads: linearizable, Faults: []nemesis.Fault{broken}, Lasts: time.Second, Load: shortLoad(), Evidence: dir}
+		s := Setup{Reads: linearizable, Faults: []nemesis.Fault{broken}, Duration: time.Second, Load: lightLoad(), EvidenceDir: dir}
 		Run(t, harness.Start(t, s.Options()), s)
 	})
 
 	if code != 1 {
 		t.Fatalf("exit code = %d, want 1; output:\n%s", code, out.String())
 	}
-	left, err := filepath.Glob(filepath.Join(dir, "*"))
+	dirs, err := filepath.Glob(filepath.Join(dir, "*"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(left) != 1 {
-		t.Fatalf("evidence directories = %v, want exactly one; output:\n%s", left, out.String())
+	if len(dirs) != 1 {
+		t.Fatalf("evidence directories = %v, want exactly one; output:\n%s", dirs, out.String())
 	}
 
 	var e evidence
-	readJSON(t, filepath.Join(left[0], "round.json"), &e)
+	readJSON(t, filepath.Join(dirs[0], "round.json"), &e)
 	var h history.History
-	readJSON(t, filepath.Join(left[0], "history.json"), &h)
+	readJSON(t, filepath.Join(dirs[0], "history.json"), &h)
 	wantContains(t, "saved verdict", e.Verdict, "was not completed")
 	if len(h) == 0 {
 		t.Error("saved history is empty")
@@ -200,12 +200,12 @@ var linearizable = workload.Consistency{Level: "linearizable"}
 // This is a short version of "make chaos". It injects each fault once into a three-node cluster,
 // two at a time, splitting them between the two log stores. Only two of the membership faults are
 // included.
-func TestEveryNemesis(t *testing.T) {
+func TestClusterSurvivesEachFault(t *testing.T) {
 	t.Parallel()
 	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool {
-		hasOwnTest := f.Power || f.Lasting || f.Snapshots
-		isLeftOut := f.Members && f.Name != "empty" && f.Name != "stranger"
-		return hasOwnTest || isLeftOut
+		hasOwnTest := f.CutsPower || f.Sustained || f.ForcesSnapshot
+		skipped := f.ChangesMembers && f.Name != "empty" && f.Name != "stranger"
+		return hasOwnTest || skipped
 	})
 	pairs := slices.Collect(slices.Chunk(faults, 2))
 	half := (len(pairs) + 1) / 2
@@ -213,13 +213,13 @@ func TestEveryNemesis(t *testing.T) {
 	for store, pairs := range map[string][][]nemesis.Fault{"wal": pairs[:half], "bolt": pairs[half:]} {
 		t.Run(store, func(t *testing.T) {
 			t.Parallel()
-			s := Setup{Reads: linearizable, Faults: slices.Concat(pairs...), Store: store, Lasts: time.Second, Seed: seed}
+			s := Setup{Reads: linearizable, Faults: slices.Concat(pairs...), Store: store, Duration: time.Second, Seed: seed}
 			c := harness.Start(t, s.Options())
 
 			elections := uint64(0)
 			for _, pair := range pairs {
 				s.Faults = pair
-				row := run(t, c, s)
+				row := runShortRound(t, c, s)
 				wantPassed(t, row)
 				elections += row.Elections
 			}
@@ -231,21 +231,21 @@ func TestEveryNemesis(t *testing.T) {
 	}
 }
 
-func TestUnexplainedEndIsReported(t *testing.T) {
+func TestUnexpectedNodeExitFailsRound(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
-	murder := nemesis.Fault{Name: "untracked-kill", Most: time.Millisecond}
-	murder.Strike = func(*nemesis.Cluster, *nemesis.Random) (string, func()) {
+	untrackedKill := nemesis.Fault{Name: "untracked-kill", MaxDuration: time.Millisecond}
+	untrackedKill.Inject = func(*nemesis.Cluster, *nemesis.Random) (string, func()) {
 		c.Nodes[0].Kill()
 		return "killed without telling the nemesis", func() {}
 	}
 
-	row := run(t, c, Setup{
-		Reads: linearizable, Faults: []nemesis.Fault{murder}, Lasts: time.Second, Seed: seed, Evidence: t.TempDir(),
+	row := runShortRound(t, c, Setup{
+		Reads: linearizable, Faults: []nemesis.Fault{untrackedKill}, Duration: time.Second, Seed: seed, EvidenceDir: t.TempDir(),
 	})
 
 	wantContains(t, "verdict", row.Verdict, "ended by itself")
-	if row.Evidence == "" {
+	if row.EvidenceDir == "" {
 		t.Error("the round saved no evidence")
 	}
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestLastingSlowness(t *testing.T) {
+func TestRoundWithSustainedSlownessPasses(t *testing.T) {
 	t.Parallel()
-	s := Setup{Reads: linearizable, Faults: named(t, "slow-links", "slow-cpu"), Lasts: time.Second, Seed: seed, Load: shortLoad()}
+	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "slow-links", "slow-cpu"), Duration: time.Second, Seed: seed, Load: lightLoad()}
 
 	row := Run(t, harness.Start(t, s.Options()), s)
 
@@ -20,11 +20,11 @@ func TestLastingSlowness(t *testing.T) {
 }
 
 // The "behind" fault must force a follower to install a snapshot, even with raft-wal.
-func TestSnapshotsAreCounted(t *testing.T) {
+func TestInstalledSnapshotsAreCounted(t *testing.T) {
 	t.Parallel()
-	s := Setup{Reads: linearizable, Faults: named(t, "behind"), Store: "wal", Lasts: time.Second, Seed: seed}
+	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "behind"), Store: "wal", Duration: time.Second, Seed: seed}
 
-	row := run(t, harness.Start(t, s.Options()), s)
+	row := runShortRound(t, harness.Start(t, s.Options()), s)
 
 	wantPassed(t, row)
 	if row.Snapshots == 0 {

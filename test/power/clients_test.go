@@ -20,28 +20,28 @@ import (
 // generator is not suitable here because it only overwrites a few small counters. The state would
 // never grow, and no append would span multiple disk pages.
 type clients struct {
-	at      map[node]*noretry.Client
-	stop    context.CancelFunc // nil when no writers are running
-	running sync.WaitGroup
-	longKey string // empty if there is no large value
+	byNode   map[node]*noretry.Client
+	stop     context.CancelFunc // nil when no writers are running
+	running  sync.WaitGroup
+	largeKey string // empty if there is no large value
 
-	mu       sync.Mutex
-	last     int                     // number of the most recent write
-	outcomes map[int]noretry.Outcome // known outcomes of small writes, by number
-	acks     int
-	lastLong int // number of the last acknowledged large write
+	mu             sync.Mutex
+	lastSent       int                     // number of the most recent write
+	outcomes       map[int]noretry.Outcome // known outcomes of small writes, by number
+	acks           int
+	lastLargeAcked int // number of the last acknowledged large write
 }
 
-func shortKey(n int) string   { return fmt.Sprint("short/", n) }
-func shortValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(n%211))) }
+func smallKey(n int) string   { return fmt.Sprint("short/", n) }
+func smallValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(n%211))) }
 
 // largeValue returns n followed by almost 1 MiB of small 64-bit integers, which raft-wal could
 // mistake for frames.
-func longValue(n int) string {
-	dice := rand.New(rand.NewPCG(uint64(n), 0))
+func largeValue(n int) string {
+	rng := rand.New(rand.NewPCG(uint64(n), 0))
 	b := fmt.Appendf(make([]byte, 0, 1<<20), "%d %*s", n, n%8, "")
 	for len(b) < 1<<20-8 {
-		b = binary.LittleEndian.AppendUint64(b, 1+dice.Uint64N(3))
+		b = binary.LittleEndian.AppendUint64(b, 1+rng.Uint64N(3))
 	}
 	return string(b)
 }
@@ -52,10 +52,10 @@ const writeTimeout = 20 * time.Second
 // connect creates a client for each node. The clients are closed when the test ends.
 func (c *cluster) connect() {
 	c.clients.outcomes = map[int]noretry.Outcome{}
-	c.clients.at = map[node]*noretry.Client{}
+	c.clients.byNode = map[node]*noretry.Client{}
 	for _, p := range c.Nodes {
 		client := &noretry.Client{Addr: p.HTTP, Timeout: writeTimeout}
-		c.clients.at[p] = client
+		c.clients.byNode[p] = client
 		c.t.Cleanup(client.Close)
 	}
 	c.t.Cleanup(c.stopWriting)
@@ -63,20 +63,20 @@ func (c *cluster) connect() {
 
 // put sends a write to p without retrying.
 func (c *clients) put(p node, key, value string) noretry.Outcome {
-	return noretry.OutcomeOf(c.at[p].Do(http.MethodPut, "/kv/"+key, []byte(value)))
+	return noretry.OutcomeOf(c.byNode[p].Do(http.MethodPut, "/kv/"+key, []byte(value)))
 }
 
 // startWriter starts a goroutine that calls write with a new number at most once per interval,
 // until ctx is cancelled or write returns false.
-func (c *clients) repeat(ctx context.Context, interval time.Duration, write func(n int) bool) {
+func (c *clients) startWriter(ctx context.Context, interval time.Duration, write func(n int) bool) {
 	c.running.Go(func() {
-		tick := time.NewTicker(interval)
-		defer tick.Stop()
+		ticker := time.NewTicker(interval)
+		defer ticker.Stop()
 
-		for ; ctx.Err() == nil; <-tick.C {
+		for ; ctx.Err() == nil; <-ticker.C {
 			c.mu.Lock()
-			c.last++
-			n := c.last
+			c.lastSent++
+			n := c.lastSent
 			c.mu.Unlock()
 			if !write(n) {
 				return
@@ -87,15 +87,15 @@ func (c *clients) repeat(ctx context.Context, interval time.Duration, write func
 
 // startSmallWrites starts sending small writes to every node and waits for a few to be
 // acknowledged. The writes continue until stopWriting cancels the returned context.
-func (c *cluster) writeShort() context.Context {
+func (c *cluster) startSmallWrites() context.Context {
 	c.t.Helper()
 	w := &c.clients
 	ctx, stop := context.WithCancel(context.Background())
 	w.stop = stop
 
 	for _, p := range c.Nodes {
-		w.repeat(ctx, 5*time.Millisecond, func(n int) bool {
-			result := w.put(p, shortKey(n), shortValue(n))
+		w.startWriter(ctx, 5*time.Millisecond, func(n int) bool {
+			result := w.put(p, smallKey(n), smallValue(n))
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			if result != noretry.Unknown {
@@ -108,28 +108,28 @@ func (c *cluster) writeShort() context.Context {
 		})
 	}
 
-	goal := w.ackCount() + 1 + c.dice.IntN(10)
-	c.await("writes to be acknowledged", func() bool { return w.ackCount() >= goal })
+	goal := w.ackCount() + 1 + c.rng.IntN(10)
+	c.waitFor("writes to be acknowledged", func() bool { return w.ackCount() >= goal })
 	return ctx
 }
 
 // startLargeWrites is like startSmallWrites but also sends large writes to the leader until one
 // fails.
-func (c *cluster) writeLong() {
+func (c *cluster) startLargeWrites() {
 	c.t.Helper()
-	ctx := c.writeShort()
+	ctx := c.startSmallWrites()
 	leader, _ := c.roles()
 	w := &c.clients
-	key := fmt.Sprint("long/", c.dice.Uint64())
-	w.longKey = key
+	key := fmt.Sprint("long/", c.rng.Uint64())
+	w.largeKey = key
 
-	w.repeat(ctx, 20*time.Millisecond, func(n int) bool {
-		if w.put(leader, key, longValue(n)) != noretry.Acked {
+	w.startWriter(ctx, 20*time.Millisecond, func(n int) bool {
+		if w.put(leader, key, largeValue(n)) != noretry.Acked {
 			return false // this write could still be applied and overwrite a later one
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.lastLong = n
+		w.lastLargeAcked = n
 		return true
 	})
 }
@@ -150,22 +150,22 @@ func (c *cluster) stopWriting() {
 
 // startAndCheck starts nodes and checks each one's data against the outcomes that the clients saw.
 // The clients keep writing until a leader is elected.
-func (c *cluster) check(nodes ...node) {
+func (c *cluster) startAndCheck(nodes ...node) {
 	c.t.Helper()
 	c.start(nodes...)
 	c.roles()
 	c.stopWriting()
 
 	for _, p := range nodes {
-		c.checkLong(p) // a linearizable read, so it also ensures that p has applied all writes
+		c.checkLargeValue(p) // a linearizable read, so it also ensures that p has applied all writes
 		items := c.Items(p, "short/")
-		for n, told := range c.clients.outcomes {
-			item, found := items[shortKey(n)]
-			isWhole := item.Value == shortValue(n) && item.Writes == 1
-			if told == noretry.Acked && !isWhole {
-				c.t.Fatalf("acknowledged write %d: %s has %+v, want %q written once", n, p.Name, item, shortValue(n))
+		for n, outcome := range c.clients.outcomes {
+			item, found := items[smallKey(n)]
+			intact := item.Value == smallValue(n) && item.Writes == 1
+			if outcome == noretry.Acked && !intact {
+				c.t.Fatalf("acknowledged write %d: %s has %+v, want %q written once", n, p.Name, item, smallValue(n))
 			}
-			if told == noretry.NotApplied && found {
+			if outcome == noretry.NotApplied && found {
 				c.t.Fatalf("write %d was reported as not applied, but is present on %s", n, p.Name)
 			}
 		}
@@ -173,40 +173,40 @@ func (c *cluster) check(nodes ...node) {
 }
 
 // checkLargeValue checks that p has the last acknowledged large value or a later one.
-func (c *cluster) checkLong(p node) {
+func (c *cluster) checkLargeValue(p node) {
 	c.t.Helper()
-	url := "http://" + p.HTTP + "/kv/" + cmp.Or(c.clients.longKey, "none") + "?raw"
-	var a harness.Answer
-	c.await(p.Name+" to serve a read", func() bool {
-		a, _ = c.Try(http.MethodGet, url, "") // on error, the status is 0
-		return a.Status == http.StatusOK || a.Status == http.StatusNotFound
+	url := "http://" + p.HTTP + "/kv/" + cmp.Or(c.clients.largeKey, "none") + "?raw"
+	var resp harness.Answer
+	c.waitFor(p.Name+" to serve a read", func() bool {
+		resp, _ = c.Try(http.MethodGet, url, "") // on error, the status is 0
+		return resp.Status == http.StatusOK || resp.Status == http.StatusNotFound
 	})
-	if c.clients.lastLong == 0 {
+	if c.clients.lastLargeAcked == 0 {
 		return
 	}
 
-	number, _, _ := strings.Cut(a.Body, " ")
+	number, _, _ := strings.Cut(resp.Body, " ")
 	n, _ := strconv.Atoi(number) // 0 if the key is missing
-	if n < c.clients.lastLong {
-		c.t.Fatalf("%s has large write %d, want acknowledged write %d or later", p.Name, n, c.clients.lastLong)
+	if n < c.clients.lastLargeAcked {
+		c.t.Fatalf("%s has large write %d, want acknowledged write %d or later", p.Name, n, c.clients.lastLargeAcked)
 	}
-	if want := longValue(n); a.Body != want {
-		c.t.Fatalf("large write %d is corrupt on %s (read %d bytes, wrote %d)", n, p.Name, len(a.Body), len(want))
+	if want := largeValue(n); resp.Body != want {
+		c.t.Fatalf("large write %d is corrupt on %s (read %d bytes, wrote %d)", n, p.Name, len(resp.Body), len(want))
 	}
 }
 
 // deleteLargeValue deletes the large value, if any, to keep the state small.
-func (c *cluster) dropLong() {
+func (c *cluster) deleteLargeValue() {
 	c.t.Helper()
-	if c.clients.longKey == "" {
+	if c.clients.largeKey == "" {
 		return
 	}
 
-	c.await("the large value to be deleted", func() bool {
+	c.waitFor("the large value to be deleted", func() bool {
 		leader, _ := c.roles()
-		a, _ := c.Try(http.MethodDelete, "http://"+leader.HTTP+"/kv/"+c.clients.longKey, "")
-		return a.Status == http.StatusOK || a.Status == http.StatusNotFound
+		resp, _ := c.Try(http.MethodDelete, "http://"+leader.HTTP+"/kv/"+c.clients.largeKey, "")
+		return resp.Status == http.StatusOK || resp.Status == http.StatusNotFound
 	})
-	c.clients.longKey = ""
-	c.clients.lastLong = 0
+	c.clients.largeKey = ""
+	c.clients.lastLargeAcked = 0
 }

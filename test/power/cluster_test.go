@@ -25,12 +25,12 @@ type node = *harness.Process
 type cluster struct {
 	*harness.Cluster
 	t     *testing.T
-	dice  *rand.Rand
+	rng   *rand.Rand
 	tally *tally
 
 	// worstCase makes every cut lose all unsynced data, on as many nodes as the scenario allows. A
 	// missing fsync is then caught by the first cut.
-	isWorstCase bool
+	worstCase bool
 
 	started map[node]bool // nodes that are expected to be running
 	clients clients
@@ -45,7 +45,7 @@ type cluster struct {
 func newCluster(t *testing.T, store string, seed uint64, tally *tally) *cluster {
 	t.Helper()
 	c := &cluster{
-		t: t, dice: rand.New(rand.NewPCG(seed, 0)), tally: tally,
+		t: t, rng: rand.New(rand.NewPCG(seed, 0)), tally: tally,
 		started: map[node]bool{}, settledTerm: math.MaxUint64,
 	}
 	c.Cluster = harness.Prepare(t, harness.Options{
@@ -59,21 +59,21 @@ func newCluster(t *testing.T, store string, seed uint64, tally *tally) *cluster 
 	return c
 }
 
-func diskOf(p node) *powerdisk.Disk { return p.Disk.(*powerdisk.Disk) }
+func nodeDisk(p node) *powerdisk.Disk { return p.Disk.(*powerdisk.Disk) }
 
 // shuffled returns the nodes in random order, omitting those in except.
 func (c *cluster) shuffled(except ...node) []node {
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(p node) bool { return slices.Contains(except, p) })
-	c.dice.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	c.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	return nodes
 }
 
 // victims picks one, two or all three nodes to lose power.
 func (c *cluster) victims() []node {
-	if c.isWorstCase {
+	if c.worstCase {
 		return c.shuffled()
 	}
-	return c.shuffled()[:min(3, 1+c.dice.IntN(4))]
+	return c.shuffled()[:min(3, 1+c.rng.IntN(4))]
 }
 
 // start starts any of the given nodes that are not already running.
@@ -97,15 +97,15 @@ func (c *cluster) wantRunning(p node) {
 
 // waitFor polls until done returns true. It fails the test immediately if a node exits
 // unexpectedly.
-func (c *cluster) await(what string, done func() bool) {
+func (c *cluster) waitFor(what string, done func() bool) {
 	c.t.Helper()
-	isDone := harness.Within(harness.Patience, func() bool {
+	ok := harness.Within(harness.Patience, func() bool {
 		for p := range c.started {
 			c.wantRunning(p)
 		}
 		return done()
 	})
-	if !isDone {
+	if !ok {
 		c.t.Fatalf("timed out after %v waiting for %s", harness.Patience, what)
 	}
 }
@@ -119,7 +119,7 @@ func (c *cluster) report(p node) healthcheck.Report {
 // roles waits for a leader and returns it along with the other nodes in random order.
 func (c *cluster) roles() (leader node, others []node) {
 	c.t.Helper()
-	c.await("a leader", func() bool {
+	c.waitFor("a leader", func() bool {
 		for p := range c.started {
 			if c.report(p).Primary {
 				leader = p
@@ -132,20 +132,20 @@ func (c *cluster) roles() (leader node, others []node) {
 
 // freezeTimeout limits the wait for a disk to freeze. Timing out is harmless, since a cut at any
 // other moment is also a valid test.
-const trapTime = 3 * time.Second
+const freezeTimeout = 3 * time.Second
 
 // freezeAt calls action and waits until one of the nodes exits or its disk freezes. Each disk
 // freezes at a random point within span operations of the first one that matches pattern.
-func (c *cluster) freezeAt(pattern string, span int, nodes []node, act func()) {
+func (c *cluster) freezeAt(pattern string, span int, nodes []node, action func()) {
 	for _, p := range nodes {
-		diskOf(p).FreezeAt(pattern, c.dice.IntN(span))
+		nodeDisk(p).FreezeAt(pattern, c.rng.IntN(span))
 	}
-	act()
+	action()
 
-	isFrozen := func(p node) bool { return diskOf(p).IsFrozen() }
-	isOver := func(p node) bool { return isFrozen(p) || !p.Running() }
-	harness.Within(trapTime, func() bool { return slices.ContainsFunc(nodes, isOver) })
-	if slices.ContainsFunc(nodes, isFrozen) {
+	frozen := func(p node) bool { return nodeDisk(p).Frozen() }
+	frozenOrExited := func(p node) bool { return frozen(p) || !p.Running() }
+	harness.Within(freezeTimeout, func() bool { return slices.ContainsFunc(nodes, frozenOrExited) })
+	if slices.ContainsFunc(nodes, frozen) {
 		c.tally.add("freezes at a chosen operation", 1)
 	}
 }
@@ -156,10 +156,10 @@ func (c *cluster) halt(nodes []node) map[node]healthcheck.Report {
 	for _, p := range nodes {
 		// A node with a frozen disk may have exited, because any signal makes its blocked write
 		// fail.
-		if c.started[p] && !diskOf(p).IsFrozen() {
+		if c.started[p] && !nodeDisk(p).Frozen() {
 			c.wantRunning(p)
 		}
-		diskOf(p).Freeze()
+		nodeDisk(p).Freeze()
 	}
 
 	reports := make(map[node]healthcheck.Report)
@@ -183,7 +183,7 @@ func (c *cluster) kill(nodes ...node) {
 	c.t.Helper()
 	c.halt(nodes)
 	for _, p := range nodes {
-		diskOf(p).Thaw()
+		nodeDisk(p).Thaw()
 	}
 }
 
@@ -193,17 +193,17 @@ func (c *cluster) cut(nodes ...node) {
 	reports := c.halt(nodes)
 	for _, p := range nodes {
 		var loss powerdisk.Loss
-		if !c.isWorstCase {
-			loss = powerdisk.RandomLoss(c.dice)
+		if !c.worstCase {
+			loss = powerdisk.RandomLoss(c.rng)
 		}
-		diskOf(p).Cut(loss)
+		nodeDisk(p).Cut(loss)
 	}
 
-	c.tally.add(cuts, 1)
+	c.tally.add(cutsCounter, 1)
 	c.tally.add(fmt.Sprintf("cuts of %d of 3 nodes", len(nodes)), 1)
 
 	for p, r := range reports {
-		if term, _ := votesOf(p); term < r.Term {
+		if term, _ := readVotes(p); term < r.Term {
 			c.t.Fatalf("%s reported term %d before the power cut, but only term %d is on disk", p.Name, r.Term, term)
 		}
 		if r.Role == healthcheck.RoleLeader && r.Term > c.settledTerm {
@@ -218,7 +218,7 @@ func (c *cluster) checkElection(term uint64) {
 	c.t.Helper()
 	voters := 0
 	for _, p := range c.Nodes {
-		if _, voted := votesOf(p); voted >= term {
+		if _, voted := readVotes(p); voted >= term {
 			voters++
 		}
 	}
@@ -229,7 +229,7 @@ func (c *cluster) checkElection(term uint64) {
 
 // readVotes returns the current term and last vote term stored in p's directory, or zeros if they
 // cannot be read.
-func votesOf(p node) (term, voted uint64) {
+func readVotes(p node) (term, voted uint64) {
 	var votes struct{ Term, Vote []byte }
 	b, _ := os.ReadFile(filepath.Join(p.Dir, "votes")) // may not exist yet during the first start
 	_, text, _ := strings.Cut(string(b), " ")          // skip the checksum
@@ -246,28 +246,28 @@ func (c *cluster) cutAndCheck(nodes ...node) {
 	c.cut(nodes...)
 	if len(nodes) >= 2 {
 		c.kill(c.shuffled(nodes...)...)
-		c.check(nodes[:2]...)
+		c.startAndCheck(nodes[:2]...)
 	}
-	c.check(c.Nodes...)
+	c.startAndCheck(c.Nodes...)
 }
 
 // wipe kills nodes and durably deletes their data directories.
-func (c *cluster) empty(nodes ...node) {
+func (c *cluster) wipe(nodes ...node) {
 	c.settledTerm = math.MaxUint64
 	c.kill(nodes...)
 	for _, p := range nodes {
 		p.SwapData(os.RemoveAll)
-		diskOf(p).Sync()
+		nodeDisk(p).Sync()
 	}
 }
 
 // checkAndSettle starts and checks all nodes, then waits until they all see each other as voters.
 func (c *cluster) checkAndSettle() {
 	c.t.Helper()
-	c.check(c.Nodes...)
+	c.startAndCheck(c.Nodes...)
 
 	var term uint64
-	c.await("three voters", func() bool {
+	c.waitFor("three voters", func() bool {
 		var reports []healthcheck.Report
 		for _, p := range c.Nodes {
 			reports = append(reports, c.report(p))

@@ -21,11 +21,11 @@ import (
 
 // If the power is cut at any point during "dengine-node certs", rerunning the command must succeed
 // and keep any existing CA. Once the command has succeeded, its output must be durable.
-func TestCertsSurviveACut(t *testing.T) {
+func TestCertsSurvivePowerCut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	program := filepath.Join(harness.FaultyPrograms(t), "dengine-node")
-	dice := rand.New(rand.NewPCG(*firstSeed, 2))
+	rng := rand.New(rand.NewPCG(*firstSeed, 2))
 	disk := powerdisk.New(t)
 
 	for _, tt := range []struct {
@@ -37,7 +37,7 @@ func TestCertsSurviveACut(t *testing.T) {
 		{"renewal", true, []string{"n1"}},
 		{"new-ca", true, []string{"--new-ca", "n1"}},
 	} {
-		for step := 0; ; step += 1 + dice.IntN(4) {
+		for step := 0; ; step += 1 + rng.IntN(4) {
 			dir := filepath.Join(disk.Path(), fmt.Sprint(tt.name, step), "certs")
 			issue := func() {
 				if out, err := exec.Command(program, "certs", "--out", dir, "n1").CombinedOutput(); err != nil {
@@ -51,14 +51,14 @@ func TestCertsSurviveACut(t *testing.T) {
 
 			disk.FreezeAt(".", step)
 			p := harness.Foreign(t, t.TempDir(), program, append([]string{"certs", "--out", dir}, tt.args...))
-			harness.Within(harness.Patience, func() bool { return disk.IsFrozen() || !p.Running() })
+			harness.Within(harness.Patience, func() bool { return disk.Frozen() || !p.Running() })
 			p.Kill()
-			if !disk.IsFrozen() {
-				wantCutToChangeNothing(t, disk, dir)
+			if !disk.Frozen() {
+				wantDurable(t, disk, dir)
 				break
 			}
 
-			disk.Cut(powerdisk.RandomLoss(dice))
+			disk.Cut(powerdisk.RandomLoss(rng))
 			issue()
 			_, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", "node.crt"), filepath.Join(dir, "n1", "node.key"))
 			if err != nil {
@@ -73,23 +73,23 @@ func TestCertsSurviveACut(t *testing.T) {
 }
 
 // wantDurable checks that the files in dir survive a power cut that loses all unsynced data.
-func wantCutToChangeNothing(t *testing.T, disk *powerdisk.Disk, dir string) {
+func wantDurable(t *testing.T, disk *powerdisk.Disk, dir string) {
 	t.Helper()
 	before := harness.ReadDir(t, dir)
 	disk.Cut(powerdisk.Loss{})
 	after := harness.ReadDir(t, dir)
 
-	isSame := func(a, b harness.DirFile) bool { return bytes.Equal(a.Data, b.Data) }
+	sameData := func(a, b harness.DirFile) bool { return bytes.Equal(a.Data, b.Data) }
 	if len(before) == 0 {
 		t.Errorf("%s was already empty before the power cut", dir)
 	}
-	if !maps.EqualFunc(before, after, isSame) {
+	if !maps.EqualFunc(before, after, sameData) {
 		t.Errorf("the power cut lost or changed files in %s (%d before, %d after)", dir, len(before), len(after))
 	}
 }
 
 // After a power cut, dengine-up must restart the same nodes with their data intact.
-func TestLauncherSurvivesACut(t *testing.T) {
+func TestLauncherSurvivesPowerCut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	disk := powerdisk.New(t)
@@ -99,8 +99,8 @@ func TestLauncherSurvivesACut(t *testing.T) {
 
 	up.Start("--data-dir", dir, "--nodes", "1")
 	up.AwaitReady()
-	if a, err := harness.Ask(http.DefaultClient, http.MethodPut, url, "1"); a.Status != http.StatusOK {
-		t.Fatalf("PUT before the power cut = %+v, %v; want status 200", a, err)
+	if resp, err := harness.Ask(http.DefaultClient, http.MethodPut, url, "1"); resp.Status != http.StatusOK {
+		t.Fatalf("PUT before the power cut = %+v, %v; want status 200", resp, err)
 	}
 
 	disk.Freeze()
@@ -121,9 +121,9 @@ func TestLauncherSurvivesACut(t *testing.T) {
 	up.AwaitReady()
 	up.AwaitLine("stop the cluster") // printed last, after the node list
 
-	a, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
-	if a.Status != http.StatusOK {
-		t.Errorf("GET after the power cut = %+v, %v; want status 200", a, err)
+	resp, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
+	if resp.Status != http.StatusOK {
+		t.Errorf("GET after the power cut = %+v, %v; want status 200", resp, err)
 	}
 	if out := up.Stdout.String(); strings.Contains(out, " n2 ") {
 		t.Errorf("the restarted cluster includes n2, want only one node; output:\n%s", out)

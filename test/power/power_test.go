@@ -32,7 +32,7 @@ type tally struct {
 }
 
 // cutsCounter is the tally key for the total number of power cuts.
-const cuts = "cuts"
+const cutsCounter = "cuts"
 
 func (t *tally) add(what string, n int) (sum int) {
 	t.mu.Lock()
@@ -50,34 +50,34 @@ func (t *tally) String() string {
 }
 
 // A testPlan lists the scenarios to run on one cluster after its first start.
-type life struct {
-	store       string
-	isWorstCase bool
-	scenes      []string
+type testPlan struct {
+	store     string
+	worstCase bool
+	scenarios []string
 }
 
 // defaultPlans covers every scenario at least once. Scenarios that are meant to catch a missing
 // fsync run in worst-case mode.
-var shortLives = []life{
+var defaultPlans = []testPlan{
 	{"wal", true, []string{"append", "election", "slow leader", "conflict", "failed fsync", "kill", "restore"}},
 	{"wal", false, []string{"large append", "new segment", "install snapshot", "recover"}},
 	{"bolt", true, []string{"append", "compaction", "failed fsync"}},
 	{"bolt", false, []string{"snapshot", "start", "new member", "online restore"}},
 }
 
-func (l life) play(t *testing.T, seed uint64, tally *tally) {
-	c := newCluster(t, l.store, seed, tally)
-	c.isWorstCase = l.isWorstCase
-	play := func(name string, scene func(*cluster)) {
+func (plan testPlan) run(t *testing.T, seed uint64, tally *tally) {
+	c := newCluster(t, plan.store, seed, tally)
+	c.worstCase = plan.worstCase
+	run := func(name string, scenario func(*cluster)) {
 		t.Log(time.Now().UTC().Format(time.StampMilli), name)
-		scene(c)
-		c.dropLong()
-		tally.add(fmt.Sprintf("scenarios with %s: %s", l.store, name), 1)
+		scenario(c)
+		c.deleteLargeValue()
+		tally.add(fmt.Sprintf("scenarios with %s: %s", plan.store, name), 1)
 	}
 
-	play("first start", firstStart)
-	for _, name := range l.scenes {
-		play(name, scenes[name])
+	run("first start", firstStart)
+	for _, name := range plan.scenarios {
+		run(name, scenarios[name])
 	}
 
 	tally.add("writes that were acknowledged", c.clients.acks)
@@ -93,32 +93,32 @@ func TestPowerCuts(t *testing.T) {
 	t.Cleanup(func() { t.Logf("\n%v", tally) })
 
 	if *wantCuts > 0 {
-		playRandomLives(t, tally)
+		runRandomPlans(t, tally)
 		return
 	}
 
-	for i, l := range shortLives {
-		t.Run(l.store, func(t *testing.T) {
+	for i, plan := range defaultPlans {
+		t.Run(plan.store, func(t *testing.T) {
 			t.Parallel()
-			l.play(t, *firstSeed+uint64(i), tally)
+			plan.run(t, *firstSeed+uint64(i), tally)
 		})
 	}
 }
 
 // runRandomPlans runs all scenarios in random order against both log stores until the number of
 // cuts set by -cuts is reached.
-func playRandomLives(t *testing.T, tally *tally) {
-	const scenesPerLife = 4
-	dice := rand.New(rand.NewPCG(*firstSeed, 1))
-	names := slices.Sorted(maps.Keys(scenes))
+func runRandomPlans(t *testing.T, tally *tally) {
+	const scenariosPerPlan = 4
+	rng := rand.New(rand.NewPCG(*firstSeed, 1))
+	names := slices.Sorted(maps.Keys(scenarios))
 
 	for {
-		dice.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
-		for some := range slices.Chunk(names, scenesPerLife) {
+		rng.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+		for batch := range slices.Chunk(names, scenariosPerPlan) {
 			for _, store := range []string{"wal", "bolt"} {
-				t.Run(store, func(t *testing.T) { life{store: store, scenes: some}.play(t, dice.Uint64(), tally) })
+				t.Run(store, func(t *testing.T) { testPlan{store: store, scenarios: batch}.run(t, rng.Uint64(), tally) })
 			}
-			if t.Failed() || tally.add(cuts, 0) >= *wantCuts {
+			if t.Failed() || tally.add(cutsCounter, 0) >= *wantCuts {
 				return
 			}
 		}

@@ -29,18 +29,18 @@ type Disk struct {
 	path string
 	root *node
 
-	mu      sync.Mutex // guards the fields below and every file
-	tree    tree
-	thawed  chan struct{} // non-nil while frozen; closed by Thaw
-	trap    *trap         // set by FreezeAt
-	failing *trap         // set by FailSync
+	mu            sync.Mutex // guards the fields below and every file
+	tree          tree
+	thawed        chan struct{} // non-nil while frozen; closed by Thaw
+	freezeTrigger *trigger      // set by FreezeAt
+	failTrigger   *trigger      // set by FailSync
 }
 
 // A trigger selects a future disk operation.
-type trap struct {
-	pattern  *regexp.Regexp // if nil, every operation matches
-	skip     int
-	skipsAny bool // after the first match, every operation counts towards skip
+type trigger struct {
+	pattern            *regexp.Regexp // if nil, every operation matches
+	skip               int
+	countAllAfterMatch bool // after the first match, every operation counts towards skip
 }
 
 // New mounts an empty disk on a temporary directory. Call it before setting up the processes that
@@ -66,10 +66,10 @@ func mount(t harness.T) (*Disk, error) {
 	d := &Disk{path: t.TempDir()}
 	d.root = &node{disk: d, file: d.tree.newFile(syscall.S_IFDIR | 0o755)}
 
-	forever := time.Hour // safe because only Cut modifies files behind the kernel's back
+	cacheTimeout := time.Hour // safe because only Cut modifies files behind the kernel's back
 	server, err := fs.Mount(d.path, d.root, &fs.Options{
-		EntryTimeout: &forever,
-		AttrTimeout:  &forever,
+		EntryTimeout: &cacheTimeout,
+		AttrTimeout:  &cacheTimeout,
 		UID:          uint32(os.Getuid()),
 		GID:          uint32(os.Getgid()),
 		MountOptions: fuse.MountOptions{
@@ -88,7 +88,7 @@ func mount(t harness.T) (*Disk, error) {
 		// When another test forks, the child holds copies of our file descriptors until it execs,
 		// which keeps the mount busy. Unmount gives up after about 100 ms, so retry it.
 		err := server.Unmount()
-		for end := time.Now().Add(harness.Patience); err != nil && time.Now().Before(end); {
+		for deadline := time.Now().Add(harness.Patience); err != nil && time.Now().Before(deadline); {
 			err = server.Unmount()
 		}
 		if err != nil {
@@ -122,11 +122,11 @@ func (d *Disk) freeze() {
 func (d *Disk) FreezeAt(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.trap = &trap{pattern: regexp.MustCompile(pattern), skip: skip, skipsAny: true}
+	d.freezeTrigger = &trigger{pattern: regexp.MustCompile(pattern), skip: skip, countAllAfterMatch: true}
 }
 
 // Frozen reports whether the disk is frozen.
-func (d *Disk) IsFrozen() bool {
+func (d *Disk) Frozen() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.thawed != nil
@@ -141,7 +141,7 @@ func (d *Disk) Thaw() {
 		close(d.thawed)
 	}
 	d.thawed = nil
-	d.trap = nil
+	d.freezeTrigger = nil
 }
 
 // FailSync makes one fsync fail for a file whose path matches the regular expression pattern. The
@@ -150,7 +150,7 @@ func (d *Disk) Thaw() {
 func (d *Disk) FailSync(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.failing = &trap{pattern: regexp.MustCompile(pattern), skip: skip}
+	d.failTrigger = &trigger{pattern: regexp.MustCompile(pattern), skip: skip}
 }
 
 // Sync makes all changes durable, simulating the kernel's background writeback.
@@ -180,7 +180,7 @@ func RandomLoss(r *rand.Rand) Loss {
 func (d *Disk) Cut(loss Loss) {
 	d.mu.Lock()
 	d.root.file = d.tree.afterCut(d.root.file, loss)
-	d.failing = nil
+	d.failTrigger = nil
 	d.mu.Unlock()
 
 	// Every file now has a new inode number, so invalidating the top-level entries makes everything
@@ -193,9 +193,9 @@ func (d *Disk) Cut(loss Loss) {
 }
 
 // change waits until the disk is not frozen, then calls do with d.mu held.
-func (d *Disk) change(ctx context.Context, what string, do func() syscall.Errno) syscall.Errno {
+func (d *Disk) change(ctx context.Context, op string, do func() syscall.Errno) syscall.Errno {
 	d.mu.Lock()
-	if d.trap != nil && d.trap.isSprungBy(what) {
+	if d.freezeTrigger != nil && d.freezeTrigger.fires(op) {
 		d.freeze()
 	}
 
@@ -215,11 +215,11 @@ func (d *Disk) change(ctx context.Context, what string, do func() syscall.Errno)
 }
 
 // fires advances the trigger past op and reports whether op is the selected operation.
-func (t *trap) isSprungBy(what string) bool {
-	if t.pattern != nil && !t.pattern.MatchString(what) {
+func (t *trigger) fires(op string) bool {
+	if t.pattern != nil && !t.pattern.MatchString(op) {
 		return false
 	}
-	if t.skipsAny {
+	if t.countAllAfterMatch {
 		t.pattern = nil
 	}
 	t.skip--

@@ -73,7 +73,7 @@ func TestCutTearsWrites(t *testing.T) {
 	}
 }
 
-func TestFreezeAtAChange(t *testing.T) {
+func TestFreezeAtBlocksSelectedOperation(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)
@@ -83,7 +83,7 @@ func TestFreezeAtAChange(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Within(harness.Patience, d.IsFrozen)
+	harness.Within(harness.Patience, d.Frozen)
 	_ = cmd.Process.Kill() // if the shell has already exited, the check below fails
 	_ = cmd.Wait()
 	d.Thaw()
@@ -94,7 +94,7 @@ func TestFreezeAtAChange(t *testing.T) {
 }
 
 // The lost write remains readable until the page cache is dropped.
-func TestFailedSyncLeavesThePageCache(t *testing.T) {
+func TestFailedSyncLeavesWriteInPageCache(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)

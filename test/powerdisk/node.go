@@ -48,7 +48,7 @@ func (n *node) change(ctx context.Context, verb, name string, do func() syscall.
 	return n.disk.change(ctx, verb+" "+path.Join(n.Path(n.Root()), name), do)
 }
 
-func (f *file) describe(a *fuse.Attr) {
+func (f *file) fillAttr(a *fuse.Attr) {
 	a.Ino = f.inode
 	a.Mode = f.mode
 	a.Size = uint64(len(f.data))
@@ -56,7 +56,7 @@ func (f *file) describe(a *fuse.Attr) {
 }
 
 func (n *node) child(ctx context.Context, f *file, out *fuse.EntryOut) *fs.Inode {
-	f.describe(&out.Attr)
+	f.fillAttr(&out.Attr)
 	return n.NewInode(ctx, &node{disk: n.disk, file: f}, fs.StableAttr{Mode: f.mode & syscall.S_IFMT, Ino: f.inode})
 }
 
@@ -86,7 +86,7 @@ func (n *node) Readdir(context.Context) (fs.DirStream, syscall.Errno) {
 func (n *node) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
 	n.disk.mu.Lock()
 	defer n.disk.mu.Unlock()
-	n.file.describe(&out.Attr)
+	n.file.fillAttr(&out.Attr)
 	return 0
 }
 
@@ -126,7 +126,7 @@ func (n *node) Create(
 }
 
 // isNonEmptyDir reports whether the named child of f is a non-empty directory.
-func (f *file) isFullDir(name string) bool {
+func (f *file) isNonEmptyDir(name string) bool {
 	child := f.names[name]
 	return child != nil && len(child.names) > 0
 }
@@ -134,7 +134,7 @@ func (f *file) isFullDir(name string) bool {
 // Unlink removes a directory entry.
 func (n *node) Unlink(ctx context.Context, name string) syscall.Errno {
 	return n.change(ctx, "remove", name, func() syscall.Errno {
-		if n.file.isFullDir(name) {
+		if n.file.isNonEmptyDir(name) {
 			return syscall.ENOTEMPTY
 		}
 		n.disk.tree.changeNames(link{n.file, name, nil})
@@ -149,7 +149,7 @@ func (n *node) Rmdir(ctx context.Context, name string) syscall.Errno { return n.
 func (n *node) Rename(ctx context.Context, name string, to fs.InodeEmbedder, newName string, _ uint32) syscall.Errno {
 	return n.change(ctx, "rename", name, func() syscall.Errno {
 		dir := to.(*node).file
-		if dir.isFullDir(newName) {
+		if dir.isNonEmptyDir(newName) {
 			return syscall.ENOTEMPTY
 		}
 		n.disk.tree.changeNames(link{n.file, name, nil}, link{dir, newName, n.file.names[name]})
@@ -200,19 +200,19 @@ func (n *node) Allocate(ctx context.Context, _ fs.FileHandle, offset, length uin
 
 // maxSyncDelay bounds the random delay added to each fsync. If fsync were instant, a randomly timed
 // cut would rarely catch an unsynced write.
-const maxSyncTime = 2 * time.Millisecond
+const maxSyncDelay = 2 * time.Millisecond
 
 // Fsync makes a file's contents or a directory's entries durable.
 func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Errno {
-	time.Sleep(rand.N(maxSyncTime))
-	if isKilled(ctx) {
+	time.Sleep(rand.N(maxSyncDelay))
+	if callerKilled(ctx) {
 		return syscall.EINTR
 	}
 
 	return n.change(ctx, "fsync", "", func() syscall.Errno {
 		d := n.disk
-		if d.failing != nil && d.failing.isSprungBy(n.Path(n.Root())) {
-			d.failing = nil
+		if d.failTrigger != nil && d.failTrigger.fires(n.Path(n.Root())) {
+			d.failTrigger = nil
 			n.file.dropWrites()
 			return syscall.EIO
 		}
@@ -223,7 +223,7 @@ func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Err
 
 // callerKilled reports whether the calling process has a pending SIGKILL. Other signals also
 // interrupt FUSE requests, but bbolt does not expect them to abort an fsync.
-func isKilled(ctx context.Context) bool {
+func callerKilled(ctx context.Context) bool {
 	caller, ok := fuse.FromContext(ctx)
 	if !ok || ctx.Err() == nil {
 		return false

@@ -88,8 +88,8 @@ func (l link) applyTo(names map[string]*file) {
 
 // A nameChange is a set of links that are applied atomically. A rename consists of two.
 type nameChange struct {
-	links     []link
-	isDurable bool
+	links   []link
+	durable bool
 }
 
 // sharesNameWith reports whether c and other touch the same directory entry.
@@ -119,23 +119,23 @@ func (t *tree) changeNames(links ...link) {
 
 // syncNames makes the selected pending changes durable, along with any earlier changes to the same
 // entries.
-func (t *tree) syncNames(isChosen func(*nameChange) bool) {
+func (t *tree) syncNames(selected func(*nameChange) bool) {
 	for i, c := range slices.Backward(t.pending) {
-		isNeeded := slices.ContainsFunc(t.pending[i+1:], func(later *nameChange) bool {
-			return later.isDurable && later.sharesNameWith(c)
+		needed := slices.ContainsFunc(t.pending[i+1:], func(later *nameChange) bool {
+			return later.durable && later.sharesNameWith(c)
 		})
-		c.isDurable = isNeeded || isChosen(c)
+		c.durable = needed || selected(c)
 	}
 
 	for _, c := range t.pending {
-		if !c.isDurable {
+		if !c.durable {
 			continue
 		}
 		for _, l := range c.links {
 			l.applyTo(l.dir.durableNames)
 		}
 	}
-	t.pending = slices.DeleteFunc(t.pending, func(c *nameChange) bool { return c.isDurable })
+	t.pending = slices.DeleteFunc(t.pending, func(c *nameChange) bool { return c.durable })
 }
 
 // sync implements fsync for a file or directory.
@@ -156,14 +156,14 @@ func (t *tree) syncAll(f *file) {
 
 // afterCut returns a copy of the tree under root that contains only what survives a power cut.
 func (t *tree) afterCut(root *file, loss Loss) *file {
-	dice := rand.New(rand.NewPCG(loss.Seed, 0))
-	survives := func() bool { return dice.Float64() < loss.Keep }
+	rng := rand.New(rand.NewPCG(loss.Seed, 0))
+	survives := func() bool { return rng.Float64() < loss.Keep }
 	t.syncNames(func(*nameChange) bool { return survives() })
 	t.pending = nil
-	return t.remainsOf(root, cmp.Or(loss.SectorBytes, 512), survives)
+	return t.survivingCopy(root, cmp.Or(loss.SectorBytes, 512), survives)
 }
 
-func (t *tree) remainsOf(f *file, sectorBytes int, survives func() bool) *file {
+func (t *tree) survivingCopy(f *file, sectorBytes int, survives func() bool) *file {
 	next := t.newFile(f.mode)
 	next.data = slices.Clone(f.durableData)
 	for _, w := range f.writes {
@@ -176,7 +176,7 @@ func (t *tree) remainsOf(f *file, sectorBytes int, survives func() bool) *file {
 	next.durableData = slices.Clone(next.data)
 
 	for _, name := range slices.Sorted(maps.Keys(f.durableNames)) {
-		next.names[name] = t.remainsOf(f.durableNames[name], sectorBytes, survives)
+		next.names[name] = t.survivingCopy(f.durableNames[name], sectorBytes, survives)
 	}
 	next.durableNames = maps.Clone(next.names)
 	return next

@@ -10,26 +10,26 @@ import (
 )
 
 // A historyCase is a test case whose operations are written in parseHistory's notation.
-type judged struct {
-	name string
-	good bool
-	ops  []string
+type historyCase struct {
+	name  string
+	valid bool
+	ops   []string
 }
 
 // runCases parses each history, calls adjust on every operation and verifies the result of check.
-func judge(t *testing.T, check func(history.History) *Finding, complete func(*history.Op), cases []judged) {
+func runCases(t *testing.T, check func(history.History) *Finding, adjust func(*history.Op), cases []historyCase) {
 	t.Helper()
 	for _, tt := range cases {
 		t.Run(tt.name, func(t *testing.T) {
-			h := parse(t, tt.ops...)
+			h := parseHistory(t, tt.ops...)
 			for i := range h {
-				complete(&h[i])
+				adjust(&h[i])
 			}
 
 			f := check(h)
 
-			wantValid(t, tt.name, f, tt.good)
-			if f != nil && (f.Key == "" || f.What == "") {
+			wantValid(t, tt.name, f, tt.valid)
+			if f != nil && (f.Key == "" || f.Description == "") {
 				t.Errorf("finding = %+v, want both a key and a description", f)
 			}
 		})
@@ -49,7 +49,7 @@ func wantValid(t *testing.T, name string, f *Finding, valid bool) {
 
 func TestCounters(t *testing.T) {
 	t.Parallel()
-	judge(t, Counters, func(*history.Op) {}, []judged{
+	runCases(t, Counters, func(*history.Op) {}, []historyCase{
 		{"sequential operations", true, []string{"read - 0..1", "cas - 1 2..3", "read 1 4..5", "cas 1 2 6..7", "read 2 8..9"}},
 		{"concurrent reads see either value", true, []string{"cas - 1 0..9", "read - 1..2", "read 1 3..4", "read 1 10..11"}},
 		{"value goes backwards", false, []string{"cas - 1 0..9", "read 1 3..4", "read - 5..6"}},
@@ -70,9 +70,9 @@ func TestCounters(t *testing.T) {
 	})
 }
 
-func TestCountersByKey(t *testing.T) {
+func TestCounterKeysAreIndependent(t *testing.T) {
 	t.Parallel()
-	h := parse(t, "cas - 1 0..1", "cas - 1 2..3")
+	h := parseHistory(t, "cas - 1 0..1", "cas - 1 2..3")
 	h[1].Key = "other"
 	if f := Counters(h); f != nil {
 		t.Errorf("Counters() = %+v, want no finding", f)
@@ -81,7 +81,7 @@ func TestCountersByKey(t *testing.T) {
 
 func TestBank(t *testing.T) {
 	t.Parallel()
-	judge(t, Bank, func(o *history.Op) {
+	runCases(t, Bank, func(o *history.Op) {
 		if o.Kind != history.Scan {
 			o.Kind, o.Amount = history.CAS, history.Number(strings.TrimPrefix(o.Value, "-"))
 			if strings.HasPrefix(o.Value, "-") {
@@ -91,11 +91,11 @@ func TestBank(t *testing.T) {
 		}
 
 		var page []history.Item
-		for i, held := range strings.Split(o.Value, ",") {
-			page = append(page, history.Item{Key: fmt.Sprint(i), Value: held})
+		for i, balance := range strings.Split(o.Value, ",") {
+			page = append(page, history.Item{Key: fmt.Sprint(i), Value: balance})
 		}
 		o.Value, o.Pages = "", [][]history.Item{page}
-	}, []judged{
+	}, []historyCase{
 		{"no transfers", true, []string{"scan 100,100 0..1"}},
 		{"completed transfer", true, []string{"put -10 0..1", "put 10 2..3", "scan 90,110 4..5"}},
 		{"between withdrawal and deposit", true,
@@ -122,7 +122,7 @@ func TestBank(t *testing.T) {
 
 func TestSet(t *testing.T) {
 	t.Parallel()
-	judge(t, Set, func(o *history.Op) {
+	runCases(t, Set, func(o *history.Op) {
 		if o.Kind != history.Scan {
 			o.Key = "s-" + o.Value
 			return
@@ -138,7 +138,7 @@ func TestSet(t *testing.T) {
 			page = append(page, it)
 		}
 		o.Key, o.Value, o.Pages = "s-", "", [][]history.Item{page}
-	}, []judged{
+	}, []historyCase{
 		{"grows", true, []string{"scan - 0..1", "put a 2..3", "scan a 4..5", "put b 6..7", "scan a,b 8..9"}},
 		{"concurrent scans see either state", true, []string{"put a 0..9", "scan - 1..2", "scan a 3..4"}},
 		{"a seen element disappears", false, []string{"put a 0..9", "scan a 1..2", "scan - 3..4"}},
@@ -153,18 +153,18 @@ func TestSet(t *testing.T) {
 		{"unknown outcome, seen element disappears", false, []string{"put a 0..", "scan a 2..3", "scan - 4..5"}},
 	})
 
-	h := parse(t, "put a 0..1", "scan - 2..3")
+	h := parseHistory(t, "put a 0..1", "scan - 2..3")
 	h[0].Key, h[1].Key = "s-00-a", "s-01-"
 	if f := Set(h); f != nil {
 		t.Errorf("scan that omits an element under a different prefix: got %+v, want no finding", f)
 	}
 }
 
-func TestList(t *testing.T) {
+func TestLists(t *testing.T) {
 	t.Parallel()
-	judge(t, Lists, func(o *history.Op) {
+	runCases(t, Lists, func(o *history.Op) {
 		o.Value, o.Expect = strings.ReplaceAll(o.Value, "+", " "), strings.ReplaceAll(o.Expect, "+", " ")
-	}, []judged{
+	}, []historyCase{
 		{"grows", true, []string{"read - 0..1", "cas - a 2..3", "cas a a+b 4..5", "read a+b 6..7"}},
 		{"concurrent scans see either state", true, []string{"cas - a 0..9", "read - 1..2", "read a 3..4"}},
 		{"a seen element disappears", false, []string{"cas - a 0..9", "read a 1..2", "read - 3..4"}},
@@ -183,7 +183,7 @@ func TestList(t *testing.T) {
 
 func TestLadders(t *testing.T) {
 	t.Parallel()
-	judge(t, Ladders, func(o *history.Op) {
+	runCases(t, Ladders, func(o *history.Op) {
 		if o.Kind != history.Scan {
 			rung, n, _ := strings.Cut(o.Value, ":")
 			o.Key, o.Value = "l-"+rung, n
@@ -205,7 +205,7 @@ func TestLadders(t *testing.T) {
 			}
 			o.Pages = append(o.Pages, page)
 		}
-	}, []judged{
+	}, []historyCase{
 		{"no writes", true, []string{"scan - 0..1"}},
 		{"first writes", true, []string{"put 0:1 0..1", "scan 1 2..3", "put 1:1 4..5", "scan 1,1 6..7"}},
 		{"concurrent scans see either state", true, []string{"put 0:1 0..9", "scan - 1..2", "scan 1 3..4"}},
@@ -213,20 +213,20 @@ func TestLadders(t *testing.T) {
 		{"read before the write", false, []string{"scan 1 0..1", "put 0:1 2..3"}},
 		{"unknown outcome, either state is allowed", true, []string{"put 0:1 0..", "scan - 2..3", "scan 1 4..5"}},
 		{"executed twice", false, []string{"put 0:1 0..1", "scan 1x 2..3"}},
-		{"numbers increase along the ladder", false, append(twice(0, 9), "scan 1,2,1,1,1 1..2")},
-		{"rung is two behind", false, append(twice(0, 9), "scan 2 1..2")},
-		{"every state of a round", true, append(twice(0, 9), "scan 2,2,1,1,1 1..2", "scan 2,2,2,2,2 1..2", "scan 1,1,1 1..2")},
-		{"final state", true, append(twice(0, 1), "scan 2,2,2,2,2 2..3")},
-		{"outdated rung", false, append(twice(0, 1), "scan 2,2,2,2,1 2..3")},
+		{"numbers increase along the ladder", false, append(writeLadderTwice(0, 9), "scan 1,2,1,1,1 1..2")},
+		{"rung is two behind", false, append(writeLadderTwice(0, 9), "scan 2 1..2")},
+		{"every state of a round", true, append(writeLadderTwice(0, 9), "scan 2,2,1,1,1 1..2", "scan 2,2,2,2,2 1..2", "scan 1,1,1 1..2")},
+		{"final state", true, append(writeLadderTwice(0, 1), "scan 2,2,2,2,2 2..3")},
+		{"outdated rung", false, append(writeLadderTwice(0, 1), "scan 2,2,2,2,1 2..3")},
 		{"each page shows a later state", true,
-			append(twice(0, 9), "scan 1,1/2,2/2 1..2", "scan 1/1,1 1..2", "scan 1,1/1 1..2")},
-		{"page shows an earlier state", false, append(twice(0, 9), "scan 2,2/ 1..2")},
-		{"page mixes two states", false, append(twice(0, 9), "scan 1,1/1,2/2 1..2")},
+			append(writeLadderTwice(0, 9), "scan 1,1/2,2/2 1..2", "scan 1/1,1 1..2", "scan 1,1/1 1..2")},
+		{"page shows an earlier state", false, append(writeLadderTwice(0, 9), "scan 2,2/ 1..2")},
+		{"page mixes two states", false, append(writeLadderTwice(0, 9), "scan 1,1/1,2/2 1..2")},
 	})
 }
 
 // writeLadderTwice returns concurrent operations that write every rung of a ladder twice.
-func twice(from, to int) (out []string) {
+func writeLadderTwice(from, to int) (out []string) {
 	for r := range Rungs {
 		for n := 1; n <= 2; n++ {
 			out = append(out, fmt.Sprintf("put %d:%d %d..%d", r, n, from, to))
@@ -235,17 +235,17 @@ func twice(from, to int) (out []string) {
 	return out
 }
 
-func TestLadderWithoutARung(t *testing.T) {
+func TestMissingLadderRungIsReported(t *testing.T) {
 	t.Parallel()
-	h := parse(t, append(twice(0, 9), "scan - 1..2")...)
-	look := &h[len(h)-1]
+	h := parseHistory(t, append(writeLadderTwice(0, 9), "scan - 1..2")...)
+	scan := &h[len(h)-1]
 	for i := range h[:len(h)-1] {
 		rung, n, _ := strings.Cut(h[i].Value, ":")
 		h[i].Key, h[i].Value = "l-"+rung, n
 	}
-	look.Key, look.Pages = "l-", [][]history.Item{{{Key: "l-0", Value: "1", Writes: 1}, {Key: "l-2", Value: "1", Writes: 1}}}
+	scan.Key, scan.Pages = "l-", [][]history.Item{{{Key: "l-0", Value: "1", Writes: 1}, {Key: "l-2", Value: "1", Writes: 1}}}
 
-	if f := Ladders(h); f == nil || !strings.Contains(f.What, "rung before it") {
+	if f := Ladders(h); f == nil || !strings.Contains(f.Description, "rung before it") {
 		t.Errorf("Ladders() = %+v, want a finding about the missing rung", f)
 	}
 }

@@ -11,22 +11,22 @@ import (
 // How long the nodes remember sessions and idempotency keys. The key TTL is longer than a client
 // needs to learn the outcome of a write.
 const (
-	SessionLife = 3 * time.Second
-	KeyLife     = 20 * time.Second
+	SessionTTL        = 3 * time.Second
+	IdempotencyKeyTTL = 20 * time.Second
 )
 
 // KeyMarker and SessionMarker appear in a key's name to indicate whether it was written with an
 // idempotency key or in a session.
-const UnderKey, InSession = "key-", "session-"
+const KeyMarker, SessionMarker = "key-", "session-"
 
 // Deduplication checks writes that are retried immediately and again after their session or
 // idempotency key has expired. Each write uses a unique key, so the key's write count tells us how
 // many times it was applied.
 func Deduplication(h history.History) *Finding {
-	executed := map[string]int{}
-	f := eachKey(h.Only(func(o history.Op) bool { return o.Kind != history.Scan }), func(h history.History) (what string) {
-		executed[h[0].Key], what = checkRepeats(h)
-		return what
+	executions := map[string]int{}
+	f := checkEachKey(h.Filter(func(o history.Op) bool { return o.Kind != history.Scan }), func(h history.History) (violation string) {
+		executions[h[0].Key], violation = checkRetries(h)
+		return violation
 	})
 	if f != nil {
 		return f
@@ -34,8 +34,8 @@ func Deduplication(h history.History) *Finding {
 
 	for _, o := range h {
 		for _, it := range o.Items() {
-			if most := executed[it.Key]; it.Writes > uint64(most) {
-				return &Finding{Key: it.Key, What: fmt.Sprintf("the key was written %d times, want at most %d", it.Writes, most)}
+			if limit := executions[it.Key]; it.Writes > uint64(limit) {
+				return &Finding{Key: it.Key, Description: fmt.Sprintf("the key was written %d times, want at most %d", it.Writes, limit)}
 			}
 		}
 	}
@@ -49,40 +49,40 @@ func Deduplication(h history.History) *Finding {
 // least its TTL after the write was sent, and a session for at least its TTL after it was last
 // used. A write in an expired session is never applied, whereas an expired idempotency key is
 // treated as new.
-func checkRepeats(h history.History) (executed int, what string) {
-	session, life := strings.Contains(h[0].Key, "-"+InSession), KeyLife
-	if session {
-		life = SessionLife
+func checkRetries(h history.History) (executions int, violation string) {
+	inSession, ttl := strings.Contains(h[0].Key, "-"+SessionMarker), IdempotencyKeyTTL
+	if inSession {
+		ttl = SessionTTL
 	}
 
-	first, used := h[0], h[0].Call
-	if executed = 1; first.Result == history.OK && first.Writes != 1 {
-		return executed, fmt.Sprintf("client %d at %s: the first write to the key returned a write count of %d, want 1",
-			first.Client, first.At, first.Writes)
+	first, lastUsed := h[0], h[0].Call
+	if executions = 1; first.Result == history.OK && first.Writes != 1 {
+		return executions, fmt.Sprintf("client %d at %s: the first write to the key returned a write count of %d, want 1",
+			first.Client, first.Target, first.Writes)
 	}
 
 	for _, o := range h[1:] {
-		late := o.Return >= used+life
+		mayHaveExpired := o.Return >= lastUsed+ttl
 		switch {
 		case o.Result == history.Unknown:
-			if !session && late { // once the key has expired, a retry may be applied as a new write
-				executed++
+			if !inSession && mayHaveExpired { // once the key has expired, a retry may be applied as a new write
+				executions++
 			}
-		case o.Result == history.OK && o.Replayed && o.Tag == first.Tag && o.Writes == first.Writes:
-			if session {
-				used = o.Call
+		case o.Result == history.OK && o.Replayed && o.ETag == first.ETag && o.Writes == first.Writes:
+			if inSession {
+				lastUsed = o.Call
 			}
-		case late && session && o.Result == history.Failed:
-		case late && !session && o.Result == history.OK && o.Writes > first.Writes && o.Writes <= uint64(executed)+1:
+		case mayHaveExpired && inSession && o.Result == history.Failed:
+		case mayHaveExpired && !inSession && o.Result == history.OK && o.Writes > first.Writes && o.Writes <= uint64(executions)+1:
 			// The retry was applied as a new write. The response can still be marked as replayed if
 			// the balancer had to resend it.
-			executed++
-			first, used = o, o.Call
+			executions++
+			first, lastUsed = o, o.Call
 		default:
-			return executed, fmt.Sprintf("client %d at %s retried the write %v after the last use and got %s "+
+			return executions, fmt.Sprintf("client %d at %s retried the write %v after the last use and got %s "+
 				"(replayed %t, ETag %s, write count %d); the first response had ETag %s, write count %d",
-				o.Client, o.At, o.Call-used, o.Result, o.Replayed, o.Tag, o.Writes, first.Tag, first.Writes)
+				o.Client, o.Target, o.Call-lastUsed, o.Result, o.Replayed, o.ETag, o.Writes, first.ETag, first.Writes)
 		}
 	}
-	return executed, ""
+	return executions, ""
 }

@@ -15,19 +15,19 @@ const LockTTL = time.Second
 // the holder sent its request. Until it expires, no other client may acquire the lock or find it
 // missing. No client may see a previous holder's token.
 func Locks(h history.History) *Finding {
-	seen := h.Only(func(o history.Op) bool { return o.Result == history.OK })
-	return eachKey(seen, func(h history.History) string {
-		for _, take := range h.Only(history.Op.IsWrite) {
+	seen := h.Filter(func(o history.Op) bool { return o.Result == history.OK })
+	return checkEachKey(seen, func(h history.History) string {
+		for _, acquire := range h.Filter(history.Op.IsWrite) {
 			for _, o := range h {
-				isAfter := o.Call > take.Return
-				isNewer := token(o) > token(take)
-				isGone := isNewer || (isAfter && o.Tag == "")
+				startedAfter := o.Call > acquire.Return
+				newerHolder := token(o) > token(acquire)
+				released := newerHolder || (startedAfter && o.ETag == "")
 
 				switch {
-				case isGone && o.Return < take.Call+LockTTL:
-					return fmt.Sprintf("the lock with token %d expired after only %v, as seen by %s", token(take), o.Return-take.Call, o)
-				case isAfter && o.Tag != "" && token(o) < token(take):
-					return fmt.Sprintf("token %d was seen after token %d was issued: %s", token(o), token(take), o)
+				case released && o.Return < acquire.Call+LockTTL:
+					return fmt.Sprintf("the lock with token %d expired after only %v, as seen by %s", token(acquire), o.Return-acquire.Call, o)
+				case startedAfter && o.ETag != "" && token(o) < token(acquire):
+					return fmt.Sprintf("token %d was seen after token %d was issued: %s", token(o), token(acquire), o)
 				}
 			}
 		}
@@ -36,4 +36,4 @@ func Locks(h history.History) *Finding {
 }
 
 // token returns the fencing token (the revision in o's ETag), or 0 if there is no ETag.
-func token(o history.Op) int { return history.Number(strings.Trim(o.Tag, `"`)) }
+func token(o history.Op) int { return history.Number(strings.Trim(o.ETag, `"`)) }

@@ -13,11 +13,11 @@ import (
 // single transaction; see WheelStep. Between steps, a wheel only changes when one of its leases
 // expires.
 const (
-	WheelCounter = "counter" // suffix of the key that holds the step count
-	wheelSpokes  = 7         // number of keys written in rotation
-	liveSpokes   = 4         // number of spokes that exist at any one time
-	leaseEvery   = 4
-	leaseName    = "lease"
+	WheelCounter  = "counter" // suffix of the key that holds the step count
+	wheelSpokes   = 7         // number of keys written in rotation
+	liveSpokes    = 4         // number of spokes that exist at any one time
+	stepsPerLease = 4
+	leaseName     = "lease"
 )
 
 // WheelStep returns the changes made by step n, counting from 1. The keys in put are set to n, and
@@ -25,7 +25,7 @@ const (
 // all leases.
 func WheelStep(wheel string, n int) (put []string, deleted, lease string) {
 	spoke := func(n int) string { return wheel + "spoke" + strconv.Itoa(n%wheelSpokes) }
-	if n%leaseEvery == 0 {
+	if n%stepsPerLease == 0 {
 		lease = fmt.Sprintf("%s%s%09d", wheel, leaseName, n)
 	}
 	return []string{wheel + WheelCounter, spoke(n)}, spoke(n + wheelSpokes - liveSpokes), lease
@@ -35,7 +35,7 @@ func WheelStep(wheel string, n int) (put []string, deleted, lease string) {
 // returns an error if they are not a valid wheel state.
 func WheelState(wheel string, values map[string]string) (steps, expired int, err error) {
 	steps = history.Number(values[wheel+WheelCounter])
-	expired = steps / leaseEvery
+	expired = steps / stepsPerLease
 	for key := range values {
 		if strings.HasPrefix(key, wheel+leaseName) {
 			expired--
@@ -43,13 +43,13 @@ func WheelState(wheel string, values map[string]string) (steps, expired int, err
 	}
 
 	want := map[string]string{}
-	for n := max(1, min(steps-liveSpokes, expired*leaseEvery)); n <= steps; n++ {
+	for n := max(1, min(steps-liveSpokes, expired*stepsPerLease)); n <= steps; n++ {
 		put, deleted, lease := WheelStep(wheel, n)
 		for _, key := range put {
 			want[key] = strconv.Itoa(n)
 		}
 		delete(want, deleted)
-		if lease != "" && n/leaseEvery > expired { // leases expire oldest first
+		if lease != "" && n/stepsPerLease > expired { // leases expire oldest first
 			want[lease] = strconv.Itoa(n)
 		}
 	}
@@ -77,7 +77,7 @@ func Mirrors(h history.History) *Finding {
 		}
 		steps, expired, err := WheelState(o.Key, values)
 		if err != nil {
-			return &Finding{Key: o.Key, What: fmt.Sprintf("client %d at %s, at %v: %v", o.Client, o.At, o.Return, err)}
+			return &Finding{Key: o.Key, Description: fmt.Sprintf("client %d at %s, at %v: %v", o.Client, o.Target, o.Return, err)}
 		}
 
 		// Treat the scan as two reads, one of the expiry count and one of the step counter.
@@ -92,16 +92,16 @@ func Mirrors(h history.History) *Finding {
 	if f := Counters(counters); f != nil {
 		return f
 	}
-	return eachKey(expiries, missedExpiry)
+	return checkEachKey(expiries, checkExpiries)
 }
 
 // checkExpiries checks that no read sees fewer expired leases than an earlier read did.
-func missedExpiry(reads history.History) string {
-	least := newWatermark(reads, func(o history.Op) (int, bool) { return history.Number(o.Value), true })
+func checkExpiries(reads history.History) string {
+	floor := newWatermark(reads, func(o history.Op) (int, bool) { return history.Number(o.Value), true })
 	for _, o := range reads {
-		if was := least.before(o.Call); history.Number(o.Value) < was {
+		if earlier := floor.before(o.Call); history.Number(o.Value) < earlier {
 			return fmt.Sprintf("client %d at %s, in a read that started at %v: saw %s expired leases, but %d had already expired",
-				o.Client, o.At, o.Call, o.Value, was)
+				o.Client, o.Target, o.Call, o.Value, earlier)
 		}
 	}
 	return ""

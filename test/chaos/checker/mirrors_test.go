@@ -27,7 +27,7 @@ func TestMirrors(t *testing.T) {
 		}
 	}
 
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		mirror history.Op
 		want   string
 	}{
@@ -40,7 +40,7 @@ func TestMirrors(t *testing.T) {
 		"a missed expiry":     {scan(20, state+" lease000000004=4"), "had already expired"},
 		"a stale copy":        {scan(20, "counter=2 spoke1=1 spoke2=2"), "the counter was already 8"},
 	} {
-		h := history.History{scan(9, state), c.mirror}
+		h := history.History{scan(9, state), tt.mirror}
 		for n := range time.Duration(8) {
 			h = append(h, history.Op{
 				Key: "w-counter", Kind: history.CAS, Value: strconv.Itoa(int(n + 1)), Result: history.OK, Call: n, Return: n + 1,
@@ -49,10 +49,10 @@ func TestMirrors(t *testing.T) {
 
 		got := ""
 		if f := Mirrors(h); f != nil {
-			got = f.What
+			got = f.Description
 		}
-		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
-			t.Errorf("%s: finding = %q, want %q", name, got, c.want)
+		if !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
+			t.Errorf("%s: finding = %q, want %q", name, got, tt.want)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // checkTimeout limits how long porcupine may spend on a history.
-const patience = time.Minute
+const checkTimeout = time.Minute
 
 // Registers checks that the reads, puts, deletes and CAS operations on each key are linearizable.
 // If maxStaleness is positive, only the writes must be linearizable, and reads may be stale by up
@@ -17,33 +17,33 @@ const patience = time.Minute
 func Registers(h history.History, maxStaleness time.Duration) *Finding {
 	f := (*Finding)(nil)
 	if maxStaleness > 0 {
-		f = staleness(h, maxStaleness)
-		h = settled(h).Only(func(o history.Op) bool { return o.Kind != history.Read })
+		f = checkStaleness(h, maxStaleness)
+		h = resolveUnknownWrites(h).Filter(func(o history.Op) bool { return o.Kind != history.Read })
 	}
 	if f == nil {
-		f = linearizable(h, patience)
+		f = checkLinearizable(h, checkTimeout)
 	}
 
 	if f != nil {
-		f.Register = true
+		f.IsRegister = true
 	}
 	return f
 }
 
 // checkLinearizable returns a finding for the first key whose history is not linearizable (Herlihy
 // and Wing, 1990).
-func linearizable(h history.History, patience time.Duration) *Finding {
-	deadline := time.Now().Add(patience)
-	return eachKey(settled(h), func(h history.History) string {
-		return decide(register(), h, deadline, "linearizable")
+func checkLinearizable(h history.History, timeout time.Duration) *Finding {
+	deadline := time.Now().Add(timeout)
+	return checkEachKey(resolveUnknownWrites(h), func(h history.History) string {
+		return checkModel(registerModel(), h, deadline, "linearizable")
 	})
 }
 
 // checkModel checks that h is linearizable with respect to model. property is the name used for the
 // guarantee in the violation message. Failing to finish by the deadline also counts as a violation.
-func decide(model porcupine.Model, h history.History, deadline time.Time, property string) string {
-	left := max(time.Until(deadline), time.Millisecond) // zero would disable the timeout
-	switch porcupine.CheckOperationsTimeout(model, operations(h), left) {
+func checkModel(model porcupine.Model, h history.History, deadline time.Time, property string) string {
+	remaining := max(time.Until(deadline), time.Millisecond) // zero would disable the timeout
+	switch porcupine.CheckOperationsTimeout(model, toPorcupine(h), remaining) {
 	case porcupine.Illegal:
 		return "its history is not " + property
 	case porcupine.Unknown:
@@ -55,7 +55,7 @@ func decide(model porcupine.Model, h history.History, deadline time.Time, proper
 // resolveUnknownWrites returns a copy of h in which a write with an unknown outcome is treated as
 // complete once its value has been read. This is exact because written values are unique, and it
 // eliminates most of porcupine's search.
-func settled(h history.History) history.History {
+func resolveUnknownWrites(h history.History) history.History {
 	type value struct{ key, value string }
 	seen := map[value]time.Duration{}
 	for _, o := range h {
@@ -77,12 +77,12 @@ func settled(h history.History) history.History {
 
 // registerModel returns the porcupine model for a single key. The state is the key's value, or ""
 // if it does not exist. The same history.Op serves as both input and output.
-func register() porcupine.Model {
+func registerModel() porcupine.Model {
 	return porcupine.Model{
 		Init:              func() any { return "" },
 		Step:              func(state, in, _ any) (bool, any) { return step(state.(string), in.(history.Op)) },
 		DescribeOperation: func(in, _ any) string { return in.(history.Op).String() },
-		DescribeState:     func(state any) string { return history.Shown(state.(string)) },
+		DescribeState:     func(state any) string { return history.FormatValue(state.(string)) },
 	}
 }
 
@@ -92,21 +92,21 @@ func step(state string, o history.Op) (bool, string) {
 	case history.Read:
 		return o.Value == state, state
 	case history.Put, history.Delete:
-		return true, written(o)
+		return true, valueAfter(o)
 	}
 
-	held := state == o.Expect
+	matches := state == o.Expect
 	switch {
-	case o.Result == history.Unknown && !held:
+	case o.Result == history.Unknown && !matches:
 		return true, state
 	case o.Result == history.Failed:
-		return !held, state
+		return !matches, state
 	}
-	return held, o.Value
+	return matches, o.Value
 }
 
 // valueAfter returns the value that the write o leaves in the register.
-func written(o history.Op) string {
+func valueAfter(o history.Op) string {
 	if o.Kind == history.Delete {
 		return ""
 	}
@@ -114,9 +114,9 @@ func written(o history.Op) string {
 }
 
 // Visualize renders one register's history as an HTML file, showing the longest linearizable part.
-func Picture(h history.History, key, file string, patience time.Duration) error {
-	m := register()
-	_, info := porcupine.CheckOperationsVerbose(m, operations(settled(h).ByKey()[key]), patience)
+func Visualize(h history.History, key, file string, timeout time.Duration) error {
+	m := registerModel()
+	_, info := porcupine.CheckOperationsVerbose(m, toPorcupine(resolveUnknownWrites(h).ByKey()[key]), timeout)
 	if err := porcupine.VisualizePath(m, info, file); err != nil {
 		return fmt.Errorf("draw the history of %s: %w", key, err)
 	}
@@ -125,7 +125,7 @@ func Picture(h history.History, key, file string, patience time.Duration) error 
 
 // toPorcupine converts one key's history to porcupine's format. Operations that never returned are
 // given a return time just after all the others, to keep the visualisation at a readable scale.
-func operations(h history.History) []porcupine.Operation {
+func toPorcupine(h history.History) []porcupine.Operation {
 	last := time.Duration(0)
 	for _, o := range h {
 		last = max(last, o.Call)
@@ -147,17 +147,17 @@ func operations(h history.History) []porcupine.Operation {
 // checkStaleness returns a finding for the first read that is too stale. A read that starts at time
 // t is too stale if a newer write than the one it saw was acknowledged before t - bound. One write
 // is newer than another if it started after the other completed.
-func staleness(h history.History, bound time.Duration) *Finding {
-	return eachKey(h, func(h history.History) string {
-		acknowledged := h.Only(history.Op.IsWrite) // writes with unknown outcomes are harmless here, as they never return
-		sources := settled(h).Only(history.Op.IsWrite)
+func checkStaleness(h history.History, bound time.Duration) *Finding {
+	return checkEachKey(h, func(h history.History) string {
+		acknowledged := h.Filter(history.Op.IsWrite) // writes with unknown outcomes are harmless here, as they never return
+		sources := resolveUnknownWrites(h).Filter(history.Op.IsWrite)
 
 		for _, o := range h {
 			if o.Kind != history.Read {
 				continue
 			}
-			if what := stale(o, sources, acknowledged, bound); what != "" {
-				return what
+			if violation := checkReadAge(o, sources, acknowledged, bound); violation != "" {
+				return violation
 			}
 		}
 		return ""
@@ -166,11 +166,11 @@ func staleness(h history.History, bound time.Duration) *Finding {
 
 // checkReadAge checks a single read against bound. The value could have come from any write of that
 // value or, if the key was missing, from any delete or the initial state.
-func stale(read history.Op, sources, acknowledged history.History, bound time.Duration) string {
+func checkReadAge(read history.Op, sources, acknowledged history.History, bound time.Duration) string {
 	// Find the latest return time of any possible source. The initial state counts as time -1.
 	latest, found := time.Duration(-1), read.Value == ""
 	for _, w := range sources {
-		if written(w) == read.Value && w.Call < read.Return {
+		if valueAfter(w) == read.Value && w.Call < read.Return {
 			latest, found = max(latest, w.Return), true
 		}
 	}

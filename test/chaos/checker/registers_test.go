@@ -21,12 +21,12 @@ import (
 //	cas! a b 2..3   "!" marks a failed operation
 //
 // Each operation is assigned to a different client.
-func parse(t *testing.T, lines ...string) history.History {
+func parseHistory(t *testing.T, lines ...string) history.History {
 	t.Helper()
 	var out history.History
 	for i, line := range lines {
 		words := slices.DeleteFunc(strings.Fields(line), func(word string) bool { return word == "-" })
-		o := history.Op{Client: i + 1, At: "n1", Key: "k", Result: history.OK, Return: history.Never}
+		o := history.Op{Client: i + 1, Target: "n1", Key: "k", Result: history.OK, Return: history.Never}
 
 		from, to, _ := strings.Cut(words[len(words)-1], "..")
 		if _, err := fmt.Sscan(from, &o.Call); err != nil {
@@ -59,9 +59,9 @@ func parse(t *testing.T, lines ...string) history.History {
 func TestRegisters(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		name string
-		good bool
-		ops  []string
+		name  string
+		valid bool
+		ops   []string
 	}{
 		{"sequential operations", true, []string{"read - 0..1", "put a 2..3", "read a 4..5", "del 6..7", "read - 8..9"}},
 		{"concurrent reads see either value", true, []string{"put a 0..1", "put b 2..9", "read a 3..4", "read b 5..6"}},
@@ -98,45 +98,45 @@ func TestRegisters(t *testing.T) {
 		{"unknown CAS is visible although the value did not match", false,
 			[]string{"put a 0..1", "put c 2..3", "cas a b 4..", "read b 5..6"}},
 	} {
-		f := linearizable(parse(t, tt.ops...), patience)
-		wantValid(t, tt.name, f, tt.good)
+		f := checkLinearizable(parseHistory(t, tt.ops...), checkTimeout)
+		wantValid(t, tt.name, f, tt.valid)
 	}
 }
 
 // Keys are checked independently, so only the invalid one is reported.
-func TestRegistersByKey(t *testing.T) {
+func TestRegisterFindingIdentifiesKey(t *testing.T) {
 	t.Parallel()
-	h := parse(t, "put a 0..1", "read a 2..3")
-	other := parse(t, "put b 0..1", "put c 2..3", "read b 4..5")
+	h := parseHistory(t, "put a 0..1", "read a 2..3")
+	other := parseHistory(t, "put b 0..1", "put c 2..3", "read b 4..5")
 	for i := range other {
 		other[i].Key = "other"
 	}
 
-	if f := linearizable(append(h, other...), patience); f == nil || f.Key != "other" {
+	if f := checkLinearizable(append(h, other...), checkTimeout); f == nil || f.Key != "other" {
 		t.Errorf("finding = %+v, want one for the key \"other\"", f)
 	}
 }
 
-func TestUndecidedIsAFinding(t *testing.T) {
+func TestCheckTimeoutIsReportedAsFinding(t *testing.T) {
 	t.Parallel()
 	lines := []string{"read z 101..102"}
 	for i := range 40 {
 		lines = append(lines, fmt.Sprintf("put v%d 0..100", i))
 	}
 
-	f := linearizable(parse(t, lines...), 50*time.Millisecond)
-	if f == nil || !strings.Contains(f.What, "could not decide") {
+	f := checkLinearizable(parseHistory(t, lines...), 50*time.Millisecond)
+	if f == nil || !strings.Contains(f.Description, "could not decide") {
 		t.Errorf("finding = %+v, want one saying that porcupine timed out", f)
 	}
 }
 
-func TestStaleness(t *testing.T) {
+func TestReadsMustRespectStalenessBound(t *testing.T) {
 	t.Parallel()
 	const bound = 10
 	for _, tt := range []struct {
-		name string
-		good bool
-		ops  []string
+		name  string
+		valid bool
+		ops   []string
 	}{
 		{"newest value", true, []string{"put a 0..1", "put b 2..3", "read b 100..101"}},
 		{"old value within the bound", true, []string{"put a 0..1", "put b 2..3", "read a 4..5"}},
@@ -163,38 +163,38 @@ func TestStaleness(t *testing.T) {
 		{"value of a failed CAS", false, []string{"put a 0..1", "cas! x b 2..3", "read b 4..5"}},
 		{"read before the write", false, []string{"read a 0..1", "put a 2..3"}},
 	} {
-		f := staleness(parse(t, tt.ops...), bound)
-		wantValid(t, tt.name, f, tt.good)
+		f := checkStaleness(parseHistory(t, tt.ops...), bound)
+		wantValid(t, tt.name, f, tt.valid)
 	}
 }
 
 // Writes must still be linearizable when reads are allowed to be stale.
-func TestReadsThatMayBeStale(t *testing.T) {
+func TestMaxStalenessRelaxesOnlyReads(t *testing.T) {
 	t.Parallel()
-	old := parse(t, "put a 0..1", "put b 2..3", "read a 4..5")
-	twice := parse(t, "put a 0..1", "cas a b 2..3", "cas a c 4..5")
+	old := parseHistory(t, "put a 0..1", "put b 2..3", "read a 4..5")
+	twice := parseHistory(t, "put a 0..1", "cas a b 2..3", "cas a c 4..5")
 
 	for _, tt := range []struct {
 		maxStaleness time.Duration
 		h            history.History
-		good         bool
+		valid        bool
 	}{
 		{0, old, false}, {10, old, true}, {0, twice, false}, {10, twice, false},
 	} {
 		name := fmt.Sprintf("%v with max staleness %v", tt.h, tt.maxStaleness)
-		wantValid(t, name, Registers(tt.h, tt.maxStaleness), tt.good)
+		wantValid(t, name, Registers(tt.h, tt.maxStaleness), tt.valid)
 	}
 }
 
-func TestPicture(t *testing.T) {
+func TestVisualize(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "picture.html")
-	h := parse(t, "put a 0..1", "put b 2..3", "cas a c 3..", "read a 4..5")
+	h := parseHistory(t, "put a 0..1", "put b 2..3", "cas a c 3..", "read a 4..5")
 
-	if err := Picture(h, "k", file, patience); err != nil {
+	if err := Visualize(h, "k", file, checkTimeout); err != nil {
 		t.Fatal(err)
 	}
-	if err := Picture(h, "k", filepath.Join(file, "no", "such", "directory"), patience); err == nil {
+	if err := Visualize(h, "k", filepath.Join(file, "no", "such", "directory"), checkTimeout); err == nil {
 		t.Error("Visualize succeeded with a nonexistent directory, want an error")
 	}
 }

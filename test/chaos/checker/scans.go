@@ -13,14 +13,14 @@ import (
 
 // The bank's initial state.
 const (
-	Accounts = 6
-	opening  = 100 // also the balance of an account whose key does not exist yet
+	Accounts       = 6
+	openingBalance = 100 // also the balance of an account whose key does not exist yet
 )
 
 // Balance parses an account's value. It returns -1 if the value is not a number.
 func Balance(value string) int {
 	if value == "" {
-		return opening
+		return openingBalance
 	}
 	return history.Number(value)
 }
@@ -28,13 +28,13 @@ func Balance(value string) int {
 // Bank checks transfers between accounts. The balances in a scan must add up to the initial total,
 // minus any money in transit.
 func Bank(h history.History) *Finding {
-	moves := h.Only(func(o history.Op) bool { return o.Amount != 0 && o.IsWrite() })
+	moves := h.Filter(func(o history.Op) bool { return o.Amount != 0 && o.IsWrite() })
 	for _, o := range h {
 		if o.Kind != history.Scan {
 			continue
 		}
-		if what := sum(o, moves); what != "" {
-			return &Finding{Key: o.Key, What: what}
+		if violation := checkTotal(o, moves); violation != "" {
+			return &Finding{Key: o.Key, Description: violation}
 		}
 	}
 	return nil
@@ -43,69 +43,69 @@ func Bank(h history.History) *Finding {
 // checkTotal checks a scan of all accounts. The scan must reflect every withdrawal and deposit that
 // was acknowledged before it started, and may reflect those that were concurrent or have an unknown
 // outcome. The total can never exceed the initial total.
-func sum(look history.Op, moves history.History) string {
-	const all = Accounts * opening
-	total, least, most := all, all, all
+func checkTotal(scan history.Op, moves history.History) string {
+	const initialTotal = Accounts * openingBalance
+	total, minTotal, maxTotal := initialTotal, initialTotal, initialTotal
 	var balances []string
-	for _, it := range look.Items() {
-		held := Balance(it.Value)
-		if held < 0 {
+	for _, it := range scan.Items() {
+		balance := Balance(it.Value)
+		if balance < 0 {
 			return fmt.Sprintf("%s holds %q, which no client wrote", it.Key, it.Value)
 		}
-		total += held - opening
-		balances = append(balances, strconv.Itoa(held))
+		total += balance - openingBalance
+		balances = append(balances, strconv.Itoa(balance))
 	}
 
 	for _, m := range moves {
-		sure, may := m.Result == history.OK && m.Return < look.Call, m.Call < look.Return
-		if sure || may && m.Amount < 0 {
-			least += m.Amount
+		definite, possible := m.Result == history.OK && m.Return < scan.Call, m.Call < scan.Return
+		if definite || possible && m.Amount < 0 {
+			minTotal += m.Amount
 		}
-		if sure || may && m.Amount > 0 {
-			most += m.Amount
+		if definite || possible && m.Amount > 0 {
+			maxTotal += m.Amount
 		}
 	}
 
-	if most = min(most, all); total >= least && total <= most {
+	if maxTotal = min(maxTotal, initialTotal); total >= minTotal && total <= maxTotal {
 		return ""
 	}
 	return fmt.Sprintf("client %d at %s, in a read that started at %v, saw balances %s = %d, want %d to %d",
-		look.Client, look.At, look.Call, strings.Join(balances, "+"), total, least, most)
+		scan.Client, scan.Target, scan.Call, strings.Join(balances, "+"), total, minTotal, maxTotal)
 }
 
 // scanPrefix returns key up to and including its last dash. This is the prefix that clients scan to
 // find it.
-func prefix(key string) string { return key[:strings.LastIndexByte(key, '-')+1] }
+func scanPrefix(key string) string { return key[:strings.LastIndexByte(key, '-')+1] }
 
 // Set checks elements that are written once and scanned by prefix. A scan must include every
 // element that was acknowledged or observed before it started. It must not include an element that
 // was never written, or written twice.
 func Set(h history.History) *Finding {
-	puts, there := map[string]history.Op{}, presence{}
+	puts, present := map[string]history.Op{}, presence{}
 	for _, o := range h {
 		if o.Kind != history.Put {
 			continue
 		}
 		if o.Result == history.Failed {
-			what := fmt.Sprintf("client %d at %s: a new element was rejected as already existing", o.Client, o.At)
-			return &Finding{Key: o.Key, What: what}
+			violation := fmt.Sprintf("client %d at %s: a new element was rejected as already existing", o.Client, o.Target)
+			return &Finding{Key: o.Key, Description: violation}
 		}
 		if puts[o.Key] = o; o.Result == history.OK {
-			there.note(o.Key, o.Return)
+			present.record(o.Key, o.Return)
 		}
 	}
 
-	scans := h.Only(func(o history.Op) bool { return o.Kind == history.Scan })
+	scans := h.Filter(func(o history.Op) bool { return o.Kind == history.Scan })
 	for _, s := range scans {
 		for _, it := range s.Items() {
-			there.note(it.Key, s.Return)
+			present.record(it.Key, s.Return)
 		}
 	}
 
 	for _, s := range scans {
-		if key, what := elements(s, puts, there); what != "" {
-			what = fmt.Sprintf("client %d at %s, in a scan that started at %v: %s", s.Client, s.At, s.Call, what)
-			return &Finding{Key: key, What: what}
+		if key, violation := checkSetScan(s, puts, present); violation != "" {
+			violation = fmt.Sprintf("client %d at %s, in a scan that started at %v: %s", s.Client, s.Target, s.Call, violation)
+			return &Finding{Key: key, Description: violation}
 		}
 	}
 	return nil
@@ -115,8 +115,8 @@ func Set(h history.History) *Finding {
 // by prefix and then by key.
 type presence map[string]map[string]time.Duration
 
-func (p presence) note(key string, since time.Duration) {
-	group := prefix(key)
+func (p presence) record(key string, since time.Duration) {
+	group := scanPrefix(key)
 	if p[group] == nil {
 		p[group] = map[string]time.Duration{}
 	}
@@ -127,7 +127,7 @@ func (p presence) note(key string, since time.Duration) {
 
 // checkSetScan returns the key of an element that is wrong or missing in scan, along with the
 // violation.
-func elements(scan history.Op, puts map[string]history.Op, there presence) (key, what string) {
+func checkSetScan(scan history.Op, puts map[string]history.Op, present presence) (key, violation string) {
 	seen := map[string]bool{}
 	for _, it := range scan.Items() {
 		put, ok := puts[it.Key]
@@ -142,7 +142,7 @@ func elements(scan history.Op, puts map[string]history.Op, there presence) (key,
 		seen[it.Key] = true
 	}
 
-	for key, since := range there[scan.Key] {
+	for key, since := range present[scan.Key] {
 		if since < scan.Call && !seen[key] {
 			return key, fmt.Sprintf("it is missing, but existed at %v", since)
 		}
@@ -158,49 +158,49 @@ const Rungs = 5
 // In any valid state, the values therefore never increase from one rung to the next and differ by
 // at most one. Each rung's write count must equal its value.
 func Ladders(h history.History) *Finding {
-	looks, steps := map[string]history.History{}, map[string]history.History{}
+	scans, writes := map[string]history.History{}, map[string]history.History{}
 	for _, o := range h {
 		if o.Kind == history.Scan {
-			looks[o.Key] = append(looks[o.Key], o)
+			scans[o.Key] = append(scans[o.Key], o)
 		} else {
-			steps[prefix(o.Key)] = append(steps[prefix(o.Key)], o)
+			writes[scanPrefix(o.Key)] = append(writes[scanPrefix(o.Key)], o)
 		}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(looks)) {
-		if what := ladder(name, looks[name], steps[name]); what != "" {
-			return &Finding{Key: name, What: what}
+	for _, name := range slices.Sorted(maps.Keys(scans)) {
+		if violation := checkLadder(name, scans[name], writes[name]); violation != "" {
+			return &Finding{Key: name, Description: violation}
 		}
 	}
 	return nil
 }
 
 // checkLadder checks the scans of one ladder against its writes.
-func ladder(name string, looks, steps history.History) string {
-	acked, begun := [Rungs]watermark{}, [Rungs]map[int]time.Duration{}
+func checkLadder(name string, scans, writes history.History) string {
+	acked, firstCall := [Rungs]watermark{}, [Rungs]map[int]time.Duration{}
 	for r := range Rungs {
-		own := steps.Only(func(o history.Op) bool { return o.Key == name+strconv.Itoa(r) })
-		acked[r] = newWatermark(own, func(o history.Op) (int, bool) { return history.Number(o.Value), o.Result == history.OK })
-		begun[r] = map[int]time.Duration{}
-		for _, o := range own {
-			begun[r][history.Number(o.Value)] = o.Call
+		rungWrites := writes.Filter(func(o history.Op) bool { return o.Key == name+strconv.Itoa(r) })
+		acked[r] = newWatermark(rungWrites, func(o history.Op) (int, bool) { return history.Number(o.Value), o.Result == history.OK })
+		firstCall[r] = map[int]time.Duration{}
+		for _, o := range rungWrites {
+			firstCall[r][history.Number(o.Value)] = o.Call
 		}
 	}
 
-	for _, o := range looks {
-		seen, what := pages(name, o)
-		for r := 0; r < Rungs && what == ""; r++ {
-			first, written := begun[r][seen[r]]
-			switch was := acked[r].before(o.Call); {
-			case seen[r] < was:
-				what = fmt.Sprintf("rung %d is %d, but had already reached %d", r, seen[r], was)
+	for _, o := range scans {
+		seen, violation := checkPages(name, o)
+		for r := 0; r < Rungs && violation == ""; r++ {
+			first, written := firstCall[r][seen[r]]
+			switch earlier := acked[r].before(o.Call); {
+			case seen[r] < earlier:
+				violation = fmt.Sprintf("rung %d is %d, but had already reached %d", r, seen[r], earlier)
 			case seen[r] > 0 && (!written || first >= o.Return):
-				what = fmt.Sprintf("rung %d is %d before this number was written", r, seen[r])
+				violation = fmt.Sprintf("rung %d is %d before this number was written", r, seen[r])
 			}
 		}
-		if what != "" {
+		if violation != "" {
 			return fmt.Sprintf("client %d at %s, in a read that started at %v: %s; it saw %v",
-				o.Client, o.At, o.Call, what, o.Pages)
+				o.Client, o.Target, o.Call, violation, o.Pages)
 		}
 	}
 	return ""
@@ -209,9 +209,9 @@ func ladder(name string, looks, steps history.History) string {
 // checkPages checks each page of a scan and returns the value of each rung, using 0 for missing
 // rungs. A page must not be older than the previous page, so its first rung can be at most one less
 // than that page's last rung.
-func pages(name string, look history.Op) (seen [Rungs]int, what string) {
-	next, before := 0, 0
-	for i, page := range look.Pages {
+func checkPages(name string, scan history.Op) (seen [Rungs]int, violation string) {
+	next, prevLast := 0, 0
+	for i, page := range scan.Pages {
 		numbers := []int{}
 		for _, it := range page {
 			n := history.Number(it.Value)
@@ -226,7 +226,7 @@ func pages(name string, look history.Op) (seen [Rungs]int, what string) {
 			next++
 		}
 
-		if i == len(look.Pages)-1 {
+		if i == len(scan.Pages)-1 {
 			numbers = append(numbers, make([]int, Rungs-next)...) // pad with zeros for the missing rungs
 		}
 		if len(numbers) == 0 {
@@ -237,10 +237,10 @@ func pages(name string, look history.Op) (seen [Rungs]int, what string) {
 		if numbers[0]-last > 1 || !slices.IsSortedFunc(numbers, func(a, b int) int { return b - a }) {
 			return seen, fmt.Sprintf("page %d shows a state that never existed", i+1)
 		}
-		if i > 0 && numbers[0] < before-1 {
+		if i > 0 && numbers[0] < prevLast-1 {
 			return seen, fmt.Sprintf("page %d shows an older state than page %d", i+1, i)
 		}
-		before = last
+		prevLast = last
 	}
 	return seen, ""
 }

@@ -24,7 +24,7 @@ func main() {
 
 func run(args []string, stdout, stderr io.Writer) int {
 	return cmdline.Run("chaos", stderr, func() (func(*harness.Program) error, error) {
-		o, err := parse(args, stderr)
+		o, err := parseOptions(args, stderr)
 		if err != nil {
 			return nil, err
 		}
@@ -35,11 +35,11 @@ func run(args []string, stdout, stderr io.Writer) int {
 
 // runAll runs all rounds, o.jobs at a time, and reports the results.
 func runAll(p *harness.Program, o options, setups []chaos.Setup, stdout io.Writer) error {
-	rec, err := openRecord(o.results, o.resume)
+	results, err := openResultLog(o.resultsFile, o.resume)
 	if err != nil {
 		return err
 	}
-	defer rec.close()
+	defer results.close()
 
 	rows, errs := make([]chaos.Row, len(setups)), make([]error, len(setups))
 	next := make(chan int)
@@ -50,7 +50,7 @@ func runAll(p *harness.Program, o options, setups []chaos.Setup, stdout io.Write
 				if p.Halted() {
 					continue
 				}
-				rows[i], errs[i] = rec.once(setups[i], func() chaos.Row { return runRound(p, setups[i]) }, p.Halted)
+				rows[i], errs[i] = results.runOrSkip(setups[i], func() chaos.Row { return runRound(p, setups[i]) }, p.Halted)
 				p.Logf("round %d of %d, %s, seed %d: %s", i+1, len(setups), rows[i].Fault, rows[i].Seed, rows[i].Verdict)
 			}
 		})
@@ -67,37 +67,37 @@ func runAll(p *harness.Program, o options, setups []chaos.Setup, stdout io.Write
 
 // report prints the results and returns an error if any round failed.
 func report(o options, rows []chaos.Row, errs []error, stdout io.Writer) error {
-	var bad []string
+	var failures []string
 	for i, r := range rows {
 		if r.Verdict != chaos.Passed {
-			bad = append(bad, fmt.Sprintf("round %d: %s\n    repeat: %s", i+1, r.Verdict, r.Command))
+			failures = append(failures, fmt.Sprintf("round %d: %s\n    repeat: %s", i+1, r.Verdict, r.Command))
 		}
 		if errs[i] != nil {
-			bad = append(bad, fmt.Sprintf("round %d: %v", i+1, errs[i]))
+			failures = append(failures, fmt.Sprintf("round %d: %v", i+1, errs[i]))
 		}
 	}
 
 	if err := chaos.WriteTable(stdout, rows); err != nil {
 		return fmt.Errorf("write the table: %w", err)
 	}
-	if o.summary != "" {
-		if err := summarize(o, rows); err != nil {
+	if o.summaryFile != "" {
+		if err := writeSummary(o, rows); err != nil {
 			return fmt.Errorf("write the summary: %w", err)
 		}
 	}
 
-	if len(bad) > 0 {
-		return fmt.Errorf("failed rounds:\n  %s", strings.Join(bad, "\n  "))
+	if len(failures) > 0 {
+		return fmt.Errorf("failed rounds:\n  %s", strings.Join(failures, "\n  "))
 	}
 	return nil
 }
 
-func summarize(o options, rows []chaos.Row) error {
+func writeSummary(o options, rows []chaos.Row) error {
 	var out bytes.Buffer
 	if err := chaos.WriteSummary(&out, o.command(), rows); err != nil {
 		return err
 	}
-	return os.WriteFile(o.summary, out.Bytes(), 0o644)
+	return os.WriteFile(o.summaryFile, out.Bytes(), 0o644)
 }
 
 // runRound runs one round, treating an incomplete round as a failure.

@@ -13,22 +13,22 @@ import (
 
 // options holds the command-line flags.
 type options struct {
-	rounds    int
-	seconds   int
-	seed      uint64
-	faults    string
-	level     string
-	staleness time.Duration
-	nodes     int
-	store     string
-	jobs      int
-	evidence  string
-	summary   string
-	results   string
-	resume    bool
+	rounds      int
+	seconds     int
+	seed        uint64
+	faults      string
+	level       string
+	staleness   time.Duration
+	nodes       int
+	store       string
+	jobs        int
+	evidenceDir string
+	summaryFile string
+	resultsFile string
+	resume      bool
 }
 
-func parse(args []string, stderr io.Writer) (o options, err error) {
+func parseOptions(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	f.IntVar(&o.rounds, "rounds", 0, "number of rounds, each on a new cluster; 0: one for each entry of --faults")
 	f.IntVar(&o.seconds, "seconds", 60, "duration of the faults in each round, in seconds")
@@ -47,10 +47,10 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.IntVar(&o.nodes, "nodes", 0, "number of nodes of a cluster, 3 or 5; 0: alternate between both")
 	f.StringVar(&o.store, "store", "", "log store, bolt or wal; empty: alternate between both")
 	f.IntVar(&o.jobs, "jobs", 1, "number of rounds that run at the same time")
-	f.StringVar(&o.evidence, "evidence", "",
+	f.StringVar(&o.evidenceDir, "evidence", "",
 		"directory for the evidence of failed rounds; empty: the system's directory for temporary files")
-	f.StringVar(&o.summary, "summary", "", "write the sums of all rounds to this file, in Markdown")
-	f.StringVar(&o.results, "results", "", "append a line of JSON to this file after each round")
+	f.StringVar(&o.summaryFile, "summary", "", "write the sums of all rounds to this file, in Markdown")
+	f.StringVar(&o.resultsFile, "results", "", "append a line of JSON to this file after each round")
 	f.BoolVar(&o.resume, "resume", false,
 		"skip rounds that have passed according to the file of --results, and include their results in the report")
 	f.Usage = func() { usage(f) }
@@ -58,10 +58,10 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
-	return o, o.check()
+	return o, o.validate()
 }
 
-func (o options) check() error {
+func (o options) validate() error {
 	switch {
 	case o.rounds < 0 || o.seconds < 1 || o.jobs < 1:
 		return fmt.Errorf("--rounds %d, --seconds %d, --jobs %d: want at least 0, 1 and 1", o.rounds, o.seconds, o.jobs)
@@ -71,7 +71,7 @@ func (o options) check() error {
 		return fmt.Errorf("--nodes %d: want 3 or 5", o.nodes)
 	case o.store != "" && o.store != "bolt" && o.store != "wal":
 		return fmt.Errorf("--store %q: want bolt or wal", o.store)
-	case o.resume && o.results == "":
+	case o.resume && o.resultsFile == "":
 		return fmt.Errorf("--resume needs the file with finished rounds: add --results")
 	}
 	return nil
@@ -82,7 +82,7 @@ func usage(f *flag.FlagSet) {
 	f.PrintDefaults()
 	fmt.Fprintln(f.Output(), "Faults:")
 	for _, n := range nemesis.Faults() {
-		fmt.Fprintf(f.Output(), "  %-13s %s\n", n.Name, n.What)
+		fmt.Fprintf(f.Output(), "  %-13s %s\n", n.Name, n.Description)
 	}
 }
 
@@ -91,7 +91,7 @@ func (o options) command() string {
 	out := fmt.Sprintf("make chaos ROUNDS=%d SECONDS=%d SEED=%d", o.rounds, o.seconds, o.seed)
 	for _, f := range []struct{ name, value string }{
 		{"FAULTS", o.faults}, {"LEVEL", o.level}, {"STORE", o.store},
-		{"NODES", number(o.nodes, 0)}, {"JOBS", number(o.jobs, 1)},
+		{"NODES", formatUnlessDefault(o.nodes, 0)}, {"JOBS", formatUnlessDefault(o.jobs, 1)},
 	} {
 		if f.value != "" {
 			out += fmt.Sprintf(" %s=%s", f.name, f.value)
@@ -104,7 +104,7 @@ func (o options) command() string {
 }
 
 // formatUnlessDefault returns n as a string, or "" if it equals def.
-func number(n, def int) string {
+func formatUnlessDefault(n, def int) string {
 	if n == def {
 		return ""
 	}

@@ -42,8 +42,8 @@ func settings(o options) ([]chaos.Setup, error) {
 		for _, store := range stores {
 			for _, nodes := range sizes {
 				out = append(out, chaos.Setup{
-					Reads: p, Nodes: nodes, Store: store, Lasts: time.Duration(o.seconds) * time.Second,
-					Load: workload.DefaultProfile(), Evidence: o.evidence,
+					Reads: p, Nodes: nodes, Store: store, Duration: time.Duration(o.seconds) * time.Second,
+					Load: workload.DefaultProfile(), EvidenceDir: o.evidenceDir,
 				})
 			}
 		}
@@ -52,49 +52,49 @@ func settings(o options) ([]chaos.Setup, error) {
 }
 
 // pairsPerBatch is the number of fault pairs to run after each pass through the single faults.
-const pairsAtATime = 21
+const pairsPerBatch = 21
 
 // membershipFaults is the --faults value that selects all faults affecting cluster membership.
-const ofMembers = "members"
+const membershipFaults = "members"
 
 // faultSchedule returns the list of faults that the rounds cycle through. Unless --faults lists
 // them explicitly, it alternates between all the single faults and a batch of random pairs. With
 // membershipFaults, every entry includes at least one membership fault.
 //
 // defaultRounds is the number of rounds needed to run each selected fault once.
-func faults(o options, dice *rand.Rand) (out [][]nemesis.Fault, once int, err error) {
+func faultSchedule(o options, rng *rand.Rand) (out [][]nemesis.Fault, defaultRounds int, err error) {
 	all := nemesis.Faults()
 	wanted := func(...nemesis.Fault) bool { return true }
 	switch o.faults {
 	case "":
-	case ofMembers:
-		wanted = func(some ...nemesis.Fault) bool {
-			return slices.ContainsFunc(some, func(f nemesis.Fault) bool { return f.Members })
+	case membershipFaults:
+		wanted = func(faults ...nemesis.Fault) bool {
+			return slices.ContainsFunc(faults, func(f nemesis.Fault) bool { return f.ChangesMembers })
 		}
 	default:
-		out, err = named(o.faults, all)
+		out, err = parseFaults(o.faults, all)
 		return out, len(out), err
 	}
 
-	var alone [][]nemesis.Fault
+	var singles [][]nemesis.Fault
 	for _, f := range all {
 		if wanted(f) {
-			alone = append(alone, []nemesis.Fault{f})
+			singles = append(singles, []nemesis.Fault{f})
 		}
 	}
 
-	pairs := slices.DeleteFunc(pairsOf(all), func(pair []nemesis.Fault) bool { return !wanted(pair...) })
-	dice.Shuffle(len(pairs), func(i, j int) { pairs[i], pairs[j] = pairs[j], pairs[i] })
+	pairs := slices.DeleteFunc(allPairs(all), func(pair []nemesis.Fault) bool { return !wanted(pair...) })
+	rng.Shuffle(len(pairs), func(i, j int) { pairs[i], pairs[j] = pairs[j], pairs[i] })
 	for len(pairs) > 0 {
-		n := min(pairsAtATime, len(pairs))
-		out = append(append(out, alone...), pairs[:n]...)
+		n := min(pairsPerBatch, len(pairs))
+		out = append(append(out, singles...), pairs[:n]...)
 		pairs = pairs[n:]
 	}
-	return out, len(alone), nil
+	return out, len(singles), nil
 }
 
 // parseFaults parses a list such as "kill,kill+slow".
-func named(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
+func parseFaults(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
 	var out [][]nemesis.Fault
 	for entry := range strings.SplitSeq(list, ",") {
 		words := strings.Split(entry, "+")
@@ -112,7 +112,7 @@ func named(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
 
 // allPairs returns every pair of distinct faults. Within a pair, the faults keep their original
 // order, which is also how they are printed.
-func pairsOf(all []nemesis.Fault) [][]nemesis.Fault {
+func allPairs(all []nemesis.Fault) [][]nemesis.Fault {
 	var out [][]nemesis.Fault
 	for i, a := range all {
 		for _, b := range all[i+1:] {
@@ -125,8 +125,8 @@ func pairsOf(all []nemesis.Fault) [][]nemesis.Fault {
 // plan returns the rounds to run, each with its own seed. The first seed also determines the fault
 // pairs and each round's settings. Every combination of settings is used once before any is reused.
 func plan(o options) ([]chaos.Setup, error) {
-	dice := rand.New(rand.NewPCG(o.seed, 0))
-	chosen, once, err := faults(o, dice)
+	rng := rand.New(rand.NewPCG(o.seed, 0))
+	chosen, defaultRounds, err := faultSchedule(o, rng)
 	if err != nil {
 		return nil, err
 	}
@@ -135,14 +135,14 @@ func plan(o options) ([]chaos.Setup, error) {
 		return nil, err
 	}
 	if o.rounds == 0 {
-		o.rounds = once
+		o.rounds = defaultRounds
 	}
 
 	var deck []int
 	out := make([]chaos.Setup, o.rounds)
 	for i := range out {
 		if len(deck) == 0 {
-			deck = dice.Perm(len(all))
+			deck = rng.Perm(len(all))
 		}
 		out[i] = all[deck[0]]
 		deck = deck[1:]

@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestPlan(t *testing.T) {
+func TestPlanFollowsFlags(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name, args string
@@ -39,7 +39,7 @@ func TestPlan(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var got []string
-			for _, s := range planned(t, tt.args) {
+			for _, s := range mustPlan(t, tt.args) {
 				got = append(got, fmt.Sprintf("%s/%s/%d/%s/%d", s.Reads, s.Store, s.Nodes, nemesis.Names(s.Faults), s.Seed))
 			}
 
@@ -51,9 +51,9 @@ func TestPlan(t *testing.T) {
 }
 
 // mustPlan returns the plan for args, failing the test if they are invalid.
-func planned(t *testing.T, args string) []chaos.Setup {
+func mustPlan(t *testing.T, args string) []chaos.Setup {
 	t.Helper()
-	o, err := parse(strings.Fields(args), io.Discard)
+	o, err := parseOptions(strings.Fields(args), io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,20 +66,20 @@ func planned(t *testing.T, args string) []chaos.Setup {
 
 // A plan of a few hundred rounds must cover every single fault, many pairs and all settings. A
 // different seed must pick different pairs.
-func TestPlanOfManyRounds(t *testing.T) {
+func TestLongPlanCoversAllFaultsAndSettings(t *testing.T) {
 	t.Parallel()
-	alone, pairs, settings := map[string]int{}, map[string]int{}, map[string]int{}
-	for _, s := range planned(t, fmt.Sprint("--seed 1 --rounds ", 4*(len(nemesis.Faults())+pairsAtATime))) {
+	singles, pairs, settings := map[string]int{}, map[string]int{}, map[string]int{}
+	for _, s := range mustPlan(t, fmt.Sprint("--seed 1 --rounds ", 4*(len(nemesis.Faults())+pairsPerBatch))) {
 		if name := nemesis.Names(s.Faults); len(s.Faults) == 1 {
-			alone[name]++
+			singles[name]++
 		} else {
 			pairs[name]++
 		}
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}
 
-	if got, want := len(alone), len(nemesis.Faults()); got != want {
-		t.Errorf("plan has %d single faults, want %d: %v", got, want, alone)
+	if got, want := len(singles), len(nemesis.Faults()); got != want {
+		t.Errorf("plan has %d single faults, want %d: %v", got, want, singles)
 	}
 	if len(pairs) < 20 {
 		t.Errorf("plan has %d fault pairs, want at least 20: %v", len(pairs), pairs)
@@ -87,7 +87,7 @@ func TestPlanOfManyRounds(t *testing.T) {
 	if len(settings) != 8 {
 		t.Errorf("plan has %d combinations of settings, want 8: %v", len(settings), settings)
 	}
-	for what, counts := range map[string]map[string]int{"fault": alone, "setting": settings} {
+	for what, counts := range map[string]map[string]int{"fault": singles, "setting": settings} {
 		for name, n := range counts {
 			if n < 4 {
 				t.Errorf("%s %s: got %d rounds, want at least 4", what, name, n)
@@ -95,39 +95,39 @@ func TestPlanOfManyRounds(t *testing.T) {
 		}
 	}
 
-	rounds := fmt.Sprintf("--rounds %d --seed ", len(alone)+12) // all single faults, then 12 pairs
-	first, other := planned(t, rounds+"1"), planned(t, rounds+"2")
+	rounds := fmt.Sprintf("--rounds %d --seed ", len(singles)+12) // all single faults, then 12 pairs
+	first, other := mustPlan(t, rounds+"1"), mustPlan(t, rounds+"2")
 	same := 0
 	for i := range first {
 		if nemesis.Names(first[i].Faults) == nemesis.Names(other[i].Faults) {
 			same++
 		}
 	}
-	if same > len(alone)+3 {
-		t.Errorf("seeds 1 and 2 chose the same faults in %d of %d rounds, want at most %d", same, len(first), len(alone)+3)
+	if same > len(singles)+3 {
+		t.Errorf("seeds 1 and 2 chose the same faults in %d of %d rounds, want at most %d", same, len(first), len(singles)+3)
 	}
 }
 
 // With "--faults members", each membership fault runs on its own and every pair includes one.
 // Twenty rounds are spread evenly over the log stores and cluster sizes.
-func TestPlanOfMembers(t *testing.T) {
+func TestMembersPlanUsesMembershipFaults(t *testing.T) {
 	t.Parallel()
-	alone, settings := map[string]int{}, map[string]int{}
-	for _, s := range planned(t, "--faults members --rounds 20 --level linearizable --seed 1") {
-		if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.Members }) {
+	singles, settings := map[string]int{}, map[string]int{}
+	for _, s := range mustPlan(t, "--faults members --rounds 20 --level linearizable --seed 1") {
+		if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.ChangesMembers }) {
 			t.Errorf("round %s has no membership fault", nemesis.Names(s.Faults))
 		}
 		if len(s.Faults) == 1 {
-			alone[s.Faults[0].Name]++
+			singles[s.Faults[0].Name]++
 		}
 		settings[fmt.Sprint(s.Store, s.Nodes)]++
 	}
 
-	if got, want := len(alone), len(planned(t, "--faults members")); got != want {
-		t.Errorf("plan has %d single faults, want %d: %v", got, want, alone)
+	if got, want := len(singles), len(mustPlan(t, "--faults members")); got != want {
+		t.Errorf("plan has %d single faults, want %d: %v", got, want, singles)
 	}
-	if len(alone) < 7 {
-		t.Errorf("plan has %d membership faults, want at least 7: %v", len(alone), alone)
+	if len(singles) < 7 {
+		t.Errorf("plan has %d membership faults, want at least 7: %v", len(singles), singles)
 	}
 	if len(settings) != 4 {
 		t.Errorf("plan has %d combinations of settings, want 4: %v", len(settings), settings)
@@ -138,15 +138,15 @@ func TestPlanOfMembers(t *testing.T) {
 }
 
 // The command printed by a failed round must rerun exactly that round.
-func TestCommandPlansTheSameRound(t *testing.T) {
+func TestRoundCommandReproducesRound(t *testing.T) {
 	t.Parallel()
-	setups := planned(t, "--level eventual --staleness 250ms --faults two-way,one-way --rounds 4 --seconds 9 --seed 5")
-	setups = append(setups, planned(t, "--rounds 70 --seed 99")...)
+	setups := mustPlan(t, "--level eventual --staleness 250ms --faults two-way,one-way --rounds 4 --seconds 9 --seed 5")
+	setups = append(setups, mustPlan(t, "--rounds 70 --seed 99")...)
 	flags := strings.NewReplacer("make chaos ", "", "ROUNDS=", "--rounds=", "LEVEL=", "--level=", "FAULTS=", "--faults=",
 		"SECONDS=", "--seconds=", "SEED=", "--seed=", "STALENESS=", "--staleness=", "NODES=", "--nodes=", "STORE=", "--store=")
 
 	for _, s := range setups {
-		same := planned(t, flags.Replace(s.Command()))
+		same := mustPlan(t, flags.Replace(s.Command()))
 		if len(same) != 1 {
 			t.Errorf("%s: planned %d rounds, want 1", s.Command(), len(same))
 			continue
@@ -159,13 +159,13 @@ func TestCommandPlansTheSameRound(t *testing.T) {
 		if got.Reads != s.Reads {
 			t.Errorf("%s: read consistency = %v, want %v", s.Command(), got.Reads, s.Reads)
 		}
-		if got.Lasts != s.Lasts {
-			t.Errorf("%s: duration = %v, want %v", s.Command(), got.Lasts, s.Lasts)
+		if got.Duration != s.Duration {
+			t.Errorf("%s: duration = %v, want %v", s.Command(), got.Duration, s.Duration)
 		}
 	}
 }
 
-func TestCommandOfAllRounds(t *testing.T) {
+func TestSummaryCommandReproducesOptions(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ name, args, want string }{
 		{"mostly defaults", "--rounds 200 --seed 1 --jobs 2", "make chaos ROUNDS=200 SECONDS=60 SEED=1 JOBS=2"},
@@ -176,7 +176,7 @@ func TestCommandOfAllRounds(t *testing.T) {
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			o, err := parse(strings.Fields(tt.args), io.Discard)
+			o, err := parseOptions(strings.Fields(tt.args), io.Discard)
 			if err != nil {
 				t.Fatalf("parsing %q: %v", tt.args, err)
 			}
@@ -187,7 +187,7 @@ func TestCommandOfAllRounds(t *testing.T) {
 	}
 }
 
-func TestBadFlags(t *testing.T) {
+func TestInvalidFlagsAreRejected(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"--faults nonsense":                `unknown name "nonsense": want one of kill`,

@@ -19,7 +19,7 @@ const (
 	Delete Kind = "delete"
 	CAS    Kind = "cas"    // a put that only succeeds if the current value is Expect
 	Scan   Kind = "scan"   // a read of all keys with the prefix Key
-	Repeat Kind = "repeat" // an acknowledged put, resent with the same deduplication ID
+	Retry  Kind = "repeat" // an acknowledged put, resent with the same deduplication ID
 	Txn    Kind = "txn"    // a transaction on keys with the prefix Key
 )
 
@@ -38,7 +38,7 @@ const (
 type Op struct {
 	Workload string        `json:"workload"`
 	Client   int           `json:"client"` // each client runs one operation at a time
-	At       string        `json:"at"`     // "lb", or the name of the node that received the request
+	Target   string        `json:"at"`     // "lb", or the name of the node that received the request
 	Key      string        `json:"key"`
 	Kind     Kind          `json:"kind"`
 	Value    string        `json:"value,omitempty"`  // value read or written, if any; written values are unique
@@ -48,7 +48,7 @@ type Op struct {
 	Return   time.Duration `json:"return_ns"` // Never if the result is unknown
 
 	// The remaining fields are only used by some workloads.
-	Tag      string   `json:"tag,omitempty"`    // from the response
+	ETag     string   `json:"tag,omitempty"`    // from the response
 	Writes   uint64   `json:"writes,omitempty"` // the key's write count, from the response
 	Replayed bool     `json:"replayed,omitempty"`
 	Amount   int      `json:"amount,omitempty"`  // change to the account's balance in a transfer
@@ -79,26 +79,26 @@ func (o Op) Items() []Item { return slices.Concat(o.Pages...) }
 
 // String returns a short description of the operation.
 func (o Op) String() string {
-	what := ""
+	desc := ""
 	switch o.Kind {
 	case Read:
-		what = "read " + Shown(o.Value)
+		desc = "read " + FormatValue(o.Value)
 	case Put:
-		what = "put " + o.Value
+		desc = "put " + o.Value
 	case Delete:
-		what = "delete"
+		desc = "delete"
 	case CAS:
-		what = "put " + o.Value + " for " + Shown(o.Expect)
+		desc = "put " + o.Value + " for " + FormatValue(o.Expect)
 	}
 
 	if o.Result != OK {
-		what += ", " + string(o.Result)
+		desc += ", " + string(o.Result)
 	}
-	return what + " at " + o.At
+	return desc + " at " + o.Target
 }
 
 // FormatValue formats a value for use in messages.
-func Shown(value string) string {
+func FormatValue(value string) string {
 	if value == "" {
 		return "nothing"
 	}
@@ -122,10 +122,10 @@ func Number(value string) int {
 type History []Op
 
 // Filter returns the operations for which keep returns true.
-func (h History) Only(want func(Op) bool) History {
+func (h History) Filter(keep func(Op) bool) History {
 	var out History
 	for _, o := range h {
-		if want(o) {
+		if keep(o) {
 			out = append(out, o)
 		}
 	}
@@ -133,8 +133,8 @@ func (h History) Only(want func(Op) bool) History {
 }
 
 // ForWorkload returns the operations that belong to the named workload.
-func (h History) Of(workload string) History {
-	return h.Only(func(o Op) bool { return o.Workload == workload })
+func (h History) ForWorkload(workload string) History {
+	return h.Filter(func(o Op) bool { return o.Workload == workload })
 }
 
 // ByKey splits h into one history per key.
@@ -151,24 +151,24 @@ func (h History) ByKey() map[string]History {
 // elapses or the history ends.
 func (h History) LongestStall(timeout time.Duration) time.Duration {
 	var writes History // sorted by call time below
-	var ends []time.Duration
+	var ackTimes []time.Duration
 	last := time.Duration(0)
 	for _, o := range h {
 		last = max(last, o.Call)
-		if o.At != "lb" || !o.IsWrite() {
+		if o.Target != "lb" || !o.IsWrite() {
 			continue
 		}
 		writes = append(writes, o)
 		if o.Result == OK {
-			ends = append(ends, o.Return)
+			ackTimes = append(ackTimes, o.Return)
 			last = max(last, o.Return)
 		}
 	}
 	slices.SortFunc(writes, func(a, b Op) int { return int(a.Call - b.Call) })
-	slices.Sort(ends)
+	slices.Sort(ackTimes)
 
 	longest, since := time.Duration(0), time.Duration(0)
-	for _, end := range append(ends, last) {
+	for _, end := range append(ackTimes, last) {
 		if from, waiting := writes.firstWaiting(since, end, timeout); waiting {
 			longest = max(longest, end-from)
 		}

@@ -10,8 +10,8 @@ import (
 func TestLongestStall(t *testing.T) {
 	t.Parallel()
 	const s = time.Second
-	put := func(at string, call, ret time.Duration, r Result) Op {
-		return Op{At: at, Kind: Put, Call: call, Return: ret, Result: r}
+	put := func(target string, call, ret time.Duration, r Result) Op {
+		return Op{Target: target, Kind: Put, Call: call, Return: ret, Result: r}
 	}
 
 	for name, tt := range map[string]struct {
@@ -26,7 +26,7 @@ func TestLongestStall(t *testing.T) {
 		"client timed out":     {[]Op{put("lb", s, 2*s, OK), put("lb", s, Never, Unknown), put("lb", 20*s, 21*s, OK)}, 19 * s},
 		"never acknowledged":   {[]Op{put("lb", s, Never, Unknown), put("n1", 4*s, 5*s, OK)}, 3 * s},
 		"direct write to node": {[]Op{put("n1", 0, 9*s, OK), put("lb", 0, s, OK)}, s},
-		"reads":                {[]Op{{At: "lb", Kind: Read, Call: 0, Return: 9 * s, Result: OK}}, 0},
+		"reads":                {[]Op{{Target: "lb", Kind: Read, Call: 0, Return: 9 * s, Result: OK}}, 0},
 	} {
 		if got := tt.h.LongestStall(5 * s); got != tt.want {
 			t.Errorf("%s: LongestStall() = %v, want %v", name, got, tt.want)

@@ -17,32 +17,32 @@ import (
 type Cluster struct {
 	*harness.Cluster
 
-	directories sync.Mutex   // serialises faults that modify data directories
-	turn        sync.RWMutex // read-locked by active faults; write-locked while injecting an exclusive one
+	dirMu       sync.Mutex   // serialises faults that modify data directories
+	exclusiveMu sync.RWMutex // read-locked by active faults; write-locked while injecting an exclusive one
 
-	mu        sync.Mutex
-	down      map[*harness.Process]int    // number of faults keeping each node down
-	paused    map[*harness.Process]int    // number of faults keeping each node suspended
-	failing   map[*harness.Process]bool   // nodes that may have exited because of a disk failure
-	joined    []*harness.Process          // guests that are currently members
-	moved     map[*harness.Process]string // new Raft addresses of relocated nodes
-	strangers map[string]int              // writes acknowledged by each foreign cluster, by data directory
-	findings  []string                    // problems that no fault accounts for
-	events    []Event
+	mu            sync.Mutex
+	down          map[*harness.Process]int    // number of faults keeping each node down
+	paused        map[*harness.Process]int    // number of faults keeping each node suspended
+	diskFailed    map[*harness.Process]bool   // nodes that may have exited because of a disk failure
+	joined        []*harness.Process          // guests that are currently members
+	moved         map[*harness.Process]string // new Raft addresses of relocated nodes
+	foreignWrites map[string]int              // writes acknowledged by each foreign cluster, by data directory
+	findings      []string                    // problems that no fault accounts for
+	events        []Event
 
-	disturbances int       // number of active faults, excluding sustained ones
-	disturbedAt  time.Time // when disruptions last changed
+	disruptions    int       // number of active faults, excluding sustained ones
+	lastDisruption time.Time // when disruptions last changed
 }
 
 // New wraps h, which must have been started with the result of Options.
 func New(h *harness.Cluster) *Cluster {
 	c := &Cluster{
-		Cluster:   h,
-		down:      map[*harness.Process]int{},
-		paused:    map[*harness.Process]int{},
-		failing:   map[*harness.Process]bool{},
-		moved:     map[*harness.Process]string{},
-		strangers: map[string]int{},
+		Cluster:       h,
+		down:          map[*harness.Process]int{},
+		paused:        map[*harness.Process]int{},
+		diskFailed:    map[*harness.Process]bool{},
+		moved:         map[*harness.Process]string{},
+		foreignWrites: map[string]int{},
 	}
 	for _, p := range h.Guests {
 		c.down[p] = 1 // guests stay down until a fault needs them
@@ -52,18 +52,18 @@ func New(h *harness.Cluster) *Cluster {
 
 // Timeouts used while faults are active.
 const (
-	askTime    = 300 * ms // for a single request to a node
-	leaderTime = time.Second
-	settleTime = 10 * time.Second // for a node to recover
+	requestTimeout    = 300 * ms // for a single request to a node
+	findLeaderTimeout = time.Second
+	settleTimeout     = 10 * time.Second // for a node to recover
 )
 
 // leader returns the current leader, or a random member if no leader is found in time.
 func (c *Cluster) leader(r *Random) *harness.Process {
 	var leader *harness.Process
-	harness.Within(leaderTime, func() bool {
+	harness.Within(findLeaderTimeout, func() bool {
 		term := uint64(0)
-		for _, p := range c.awake() {
-			if r, err := c.RoleWithin(p, askTime); err == nil && r.Primary && r.Term >= term {
+		for _, p := range c.running() {
+			if r, err := c.RoleWithin(p, requestTimeout); err == nil && r.Primary && r.Term >= term {
 				leader, term = p, r.Term
 			}
 		}
@@ -71,13 +71,13 @@ func (c *Cluster) leader(r *Random) *harness.Process {
 	})
 
 	if leader == nil {
-		return c.any(r)
+		return c.randomMember(r)
 	}
 	return leader
 }
 
 // running returns the members that are neither down nor suspended.
-func (c *Cluster) awake() []*harness.Process {
+func (c *Cluster) running() []*harness.Process {
 	return slices.DeleteFunc(c.members(), func(p *harness.Process) bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -86,27 +86,27 @@ func (c *Cluster) awake() []*harness.Process {
 }
 
 // randomMember returns a random running member, or any member if none is running.
-func (c *Cluster) any(r *Random) *harness.Process {
-	from := c.awake()
-	if len(from) == 0 {
-		from = c.members()
+func (c *Cluster) randomMember(r *Random) *harness.Process {
+	candidates := c.running()
+	if len(candidates) == 0 {
+		candidates = c.members()
 	}
-	return from[r.IntN(len(from))]
+	return candidates[r.IntN(len(candidates))]
 }
 
 // leaderOrRandom alternates between returning the leader and a random member.
-func (c *Cluster) leaderOrAny(r *Random) *harness.Process {
-	r.turn++
-	if r.turn%2 == 1 {
+func (c *Cluster) leaderOrRandom(r *Random) *harness.Process {
+	r.picks++
+	if r.picks%2 == 1 {
 		return c.leader(r)
 	}
-	return c.any(r)
+	return c.randomMember(r)
 }
 
 // pickNodes chooses n of the initial nodes. Every other call includes the leader if it is one of
 // them.
-func (c *Cluster) some(r *Random, n int) []*harness.Process {
-	victims := []*harness.Process{c.leaderOrAny(r)}
+func (c *Cluster) pickNodes(r *Random, n int) []*harness.Process {
+	victims := []*harness.Process{c.leaderOrRandom(r)}
 	if !slices.Contains(c.Nodes, victims[0]) {
 		victims = nil
 	}
@@ -119,17 +119,17 @@ func (c *Cluster) some(r *Random, n int) []*harness.Process {
 }
 
 // maxFailures returns the number of node failures that the cluster can tolerate.
-func (c *Cluster) minority() int { return (len(c.Nodes) - 1) / 2 }
+func (c *Cluster) maxFailures() int { return (len(c.Nodes) - 1) / 2 }
 
 // members returns the current members, omitting those in except.
-func (c *Cluster) members(not ...*harness.Process) []*harness.Process {
+func (c *Cluster) members(except ...*harness.Process) []*harness.Process {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(slices.Concat(c.Nodes, c.joined), func(p *harness.Process) bool { return slices.Contains(not, p) })
+	return slices.DeleteFunc(slices.Concat(c.Nodes, c.joined), func(p *harness.Process) bool { return slices.Contains(except, p) })
 }
 
 // namesExcept returns the names of all members other than the given one.
-func (c *Cluster) others(name string) []string {
+func (c *Cluster) namesExcept(name string) []string {
 	return slices.DeleteFunc(names(c.members()), func(n string) bool { return n == name })
 }
 
@@ -142,7 +142,7 @@ func names(nodes []*harness.Process) []string {
 }
 
 // blockStart prevents nodes from being restarted until release is called.
-func (c *Cluster) hold(nodes ...*harness.Process) (release func()) {
+func (c *Cluster) blockStart(nodes ...*harness.Process) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range nodes {
@@ -152,13 +152,13 @@ func (c *Cluster) hold(nodes ...*harness.Process) (release func()) {
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.release(nodes...)
+		c.releaseLocked(nodes...)
 	}
 }
 
 // releaseLocked undoes blockStart and starts each node unless another fault is keeping it down.
 // c.mu must be held.
-func (c *Cluster) release(nodes ...*harness.Process) {
+func (c *Cluster) releaseLocked(nodes ...*harness.Process) {
 	for _, p := range nodes {
 		if c.down[p]--; c.down[p] == 0 && !p.Running() {
 			p.Start()
@@ -178,23 +178,23 @@ func (c *Cluster) isDown(p *harness.Process) bool {
 func (c *Cluster) isFaulty(p *harness.Process) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.paused[p] > 0 || c.failing[p] || p.Faulty()
+	return c.paused[p] > 0 || c.diskFailed[p] || p.Faulty()
 }
 
 // keepDown kills nodes and keeps them down until bringUp is called.
-func (c *Cluster) keepDown(nodes ...*harness.Process) (up func()) {
-	up = c.hold(nodes...)
+func (c *Cluster) keepDown(nodes ...*harness.Process) (bringUp func()) {
+	bringUp = c.blockStart(nodes...)
 	for _, p := range nodes {
 		p.Signal(syscall.SIGKILL) // signal them all first so that they die together
 	}
 	for _, p := range nodes {
 		p.Kill()
 	}
-	return up
+	return bringUp
 }
 
 // suspend freezes p until resume is called, simulating a hung host.
-func (c *Cluster) stop(p *harness.Process) (resume func()) {
+func (c *Cluster) suspend(p *harness.Process) (resume func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.paused[p]++
@@ -211,7 +211,7 @@ func (c *Cluster) stop(p *harness.Process) (resume func()) {
 
 // restartExited restarts any nodes that have exited, recording a finding if no fault explains the
 // exit. It returns an error if a fault is still keeping a node down.
-func (c *Cluster) restartEnded() error {
+func (c *Cluster) restartExited() error {
 	var errs []error
 	for _, p := range c.members() {
 		switch {
@@ -220,7 +220,7 @@ func (c *Cluster) restartEnded() error {
 			errs = append(errs, fmt.Errorf("a fault is keeping %s down", p.Name))
 		default:
 			if log := p.RunLog(); !c.isFaulty(p) || panicked(log) {
-				c.find("%s ended by itself: %s", p.Name, lastLine(log))
+				c.addFinding("%s ended by itself: %s", p.Name, lastLine(log))
 			}
 			p.Start()
 		}
@@ -229,19 +229,19 @@ func (c *Cluster) restartEnded() error {
 }
 
 // waitUntilHealthy waits until every node is a running member and the cluster is serving requests.
-func (c *Cluster) awaitComplete() {
+func (c *Cluster) waitUntilHealthy() {
 	c.T.Helper()
 	harness.Eventually(c.T, "a healthy cluster", func() error {
-		if err := c.restartEnded(); err != nil {
+		if err := c.restartExited(); err != nil {
 			return err
 		}
 		c.WaitReady()
-		return c.agree(c.members())
+		return c.verifyMembership(c.members())
 	})
 }
 
 // addFinding records a problem that no fault explains.
-func (c *Cluster) find(format string, args ...any) {
+func (c *Cluster) addFinding(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.findings = append(c.findings, fmt.Sprintf(format, args...))
@@ -249,7 +249,7 @@ func (c *Cluster) find(format string, args ...any) {
 
 // FirstFinding returns the first problem that could not be explained by a fault, or "" if there was
 // none.
-func (c *Cluster) Finding() string {
+func (c *Cluster) FirstFinding() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.findings) == 0 {

@@ -15,10 +15,10 @@ import (
 )
 
 // fileKinds lists the kinds of files that the corrupt fault cycles through.
-var kinds = []string{"log", "snapshot", "vote", "identity"}
+var fileKinds = []string{"log", "snapshot", "vote", "identity"}
 
 // startTimeout is how long a node has to either start serving or reject its data directory.
-const startTime = 30 * time.Second
+const startTimeout = 30 * time.Second
 
 // corrupt kills a node, corrupts one of its files and restarts it. The node must either come up
 // with all its data or exit with an error that identifies the file.
@@ -26,76 +26,76 @@ const startTime = 30 * time.Second
 // The node is isolated in the meantime, because restoring its original directory afterwards would
 // make it forget anything it had promised its peers.
 func corrupt(c *Cluster, r *Random) (string, func()) {
-	c.directories.Lock()
-	defer c.directories.Unlock()
+	c.dirMu.Lock()
+	defer c.dirMu.Unlock()
 
-	p := c.any(r)
-	last, committed := c.memory(p)
-	up := c.keepDown(p)
+	p := c.randomMember(r)
+	last, committed := c.logIndexes(p)
+	bringUp := c.keepDown(p)
 
-	what := ""
-	kept := p.Dir + ".kept"
+	desc := ""
+	saved := p.Dir + ".kept"
 	p.SwapData(func(dir string) (err error) {
-		if err = errors.Join(os.Rename(dir, kept), copyDir(kept, dir)); err != nil {
+		if err = errors.Join(os.Rename(dir, saved), copyDir(saved, dir)); err != nil {
 			return err
 		}
-		what, err = damage(dir, kinds[r.deal(len(kinds))], r)
+		desc, err = corruptFile(dir, fileKinds[r.deal(len(fileKinds))], r)
 		return err
 	})
 
-	joined := c.Net.Isolate(p.Name)
+	reconnect := c.Net.Isolate(p.Name)
 	outcome := "there was no file to corrupt"
-	if what != "" {
+	if desc != "" {
 		// A lagging node's commit index can be ahead of its log.
-		outcome = c.tryDamaged(p, what, min(last, committed))
+		outcome = c.checkCorruptStart(p, desc, min(last, committed))
 	}
 
-	p.SwapData(func(dir string) error { return errors.Join(os.RemoveAll(dir), os.Rename(kept, dir)) })
-	joined()
-	return fmt.Sprintf("%s: %s: %s", p.Name, what, outcome), up
+	p.SwapData(func(dir string) error { return errors.Join(os.RemoveAll(dir), os.Rename(saved, dir)) })
+	reconnect()
+	return fmt.Sprintf("%s: %s: %s", p.Name, desc, outcome), bringUp
 }
 
 // checkCorruptStart starts a node whose directory is corrupt, checks how it reacts and kills it. It
 // returns a description of the outcome.
-func (c *Cluster) tryDamaged(p *harness.Process, what string, committed uint64) string {
+func (c *Cluster) checkCorruptStart(p *harness.Process, desc string, committed uint64) string {
 	p.Start()
 	defer p.Kill()
 
 	last := uint64(0)
-	ended := harness.Within(startTime, func() bool {
-		last, _ = c.memory(p)
+	done := harness.Within(startTimeout, func() bool {
+		last, _ = c.logIndexes(p)
 		return last > 0 || !p.Running()
 	})
 
 	log := p.RunLog()
 	switch {
 	case panicked(log):
-		c.find("%s: %s: it panicked: %s", p.Name, what, lastLine(log))
+		c.addFinding("%s: %s: it panicked: %s", p.Name, desc, lastLine(log))
 		return "it panicked"
 	case last > 0:
 		if last < committed {
-			c.find("%s: %s: it started with entries up to %d, but %d were committed", p.Name, what, last, committed)
+			c.addFinding("%s: %s: it started with entries up to %d, but %d were committed", p.Name, desc, last, committed)
 		}
 		return "it started"
-	case ended && p.Wait() < 0:
+	case done && p.Wait() < 0:
 		return "it was killed by another fault"
-	case ended && !strings.Contains(log, p.Dir):
-		c.find("%s: %s: it refused to start and named no file: %s", p.Name, what, lastLine(log))
-	case !ended && !c.isFaulty(p):
-		c.find("%s: %s: it neither started nor exited within %v", p.Name, what, startTime)
+	case done && !strings.Contains(log, p.Dir):
+		c.addFinding("%s: %s: it refused to start and named no file: %s", p.Name, desc, lastLine(log))
+	case !done && !c.isFaulty(p):
+		c.addFinding("%s: %s: it neither started nor exited within %v", p.Name, desc, startTimeout)
 	}
 	return "it refused to start"
 }
 
 // logIndexes returns the last index in p's log or snapshot, and p's commit index. Both are 0 if p
 // does not respond.
-func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
+func (c *Cluster) logIndexes(p *harness.Process) (last, committed uint64) {
 	var s struct {
 		Commit   uint64
 		Log      struct{ Last uint64 }
 		Snapshot struct{ Index uint64 }
 	}
-	if c.Ask(p, "/status", askTime, &s) != nil {
+	if c.Ask(p, "/status", requestTimeout, &s) != nil {
 		return 0, 0
 	}
 	return max(s.Log.Last, s.Snapshot.Index), s.Commit
@@ -103,10 +103,10 @@ func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 
 // Messages that a node logs about its data directory.
 const (
-	logKnown     = "all members have seen this incarnation"
-	logOlder     = "the data directory is an older copy"
-	logRemoved   = "it was removed from the cluster"
-	logNoMembers = "no known peers" // logged by the raft library when its log is empty
+	logIncarnationKnown = "all members have seen this incarnation"
+	logOlderCopy        = "the data directory is an older copy"
+	logRemoved          = "it was removed from the cluster"
+	logNoMembers        = "no known peers" // logged by the raft library when its log is empty
 )
 
 // oldCopy rolls a node's data directory back to a copy taken before its last run. Having forgotten
@@ -116,45 +116,45 @@ const (
 // A rollback is only guaranteed to be detected if all other members know about the last run, so
 // oldCopy skips it if they do not.
 func oldCopy(c *Cluster, r *Random) (string, func()) {
-	c.directories.Lock()
-	defer c.directories.Unlock()
+	c.dirMu.Lock()
+	defer c.dirMu.Unlock()
 
-	p := c.any(r)
-	up := c.keepDown(p)
-	old, kept := p.Dir+".old", p.Dir+".kept"
+	p := c.randomMember(r)
+	bringUp := c.keepDown(p)
+	old, saved := p.Dir+".old", p.Dir+".kept"
 	p.SwapData(func(dir string) error { return copyDir(dir, old) })
 	defer os.RemoveAll(old)
 
 	p.Start()
-	known := harness.Within(settleTime, func() bool { return strings.Contains(p.RunLog(), logKnown) })
+	known := harness.Within(settleTimeout, func() bool { return strings.Contains(p.RunLog(), logIncarnationKnown) })
 	time.Sleep(r.between(200*ms, 1000*ms)) // let the node acknowledge some entries
 	p.Kill()
 	if !known {
-		return p.Name + " keeps its directory, because some nodes do not know of its last run", up
+		return p.Name + " keeps its directory, because some nodes do not know of its last run", bringUp
 	}
 
-	p.SwapData(func(dir string) error { return move(dir, kept, old, dir) })
+	p.SwapData(func(dir string) error { return renameAll(dir, saved, old, dir) })
 	p.Start()
-	noticed := harness.Within(startTime, func() bool { return !p.Running() })
-	killed := noticed && p.Wait() < 0
+	exited := harness.Within(startTimeout, func() bool { return !p.Running() })
+	killed := exited && p.Wait() < 0
 	p.Kill()
 
 	// If another fault has removed this member, its peers reject it for that reason instead.
 	log := p.RunLog()
-	wasRefused := strings.Contains(log, logOlder) || strings.Contains(log, logRemoved)
+	rejected := strings.Contains(log, logOlderCopy) || strings.Contains(log, logRemoved)
 	// A copy with an empty log has no peers to contact, so it never learns that it is outdated. The
 	// members reject it when they connect to it, so just check that it never followed a leader.
 	stayedOut := strings.Contains(log, logNoMembers) && !strings.Contains(log, `"leader":"n`)
-	if !killed && !wasRefused && !stayedOut && !c.isFaulty(p) {
-		c.find("%s participated with an outdated data directory, or did not log that it was outdated: %s", p.Name, lastLine(log))
+	if !killed && !rejected && !stayedOut && !c.isFaulty(p) {
+		c.addFinding("%s participated with an outdated data directory, or did not log that it was outdated: %s", p.Name, lastLine(log))
 	}
 
-	p.SwapData(func(dir string) error { return move(dir, old, kept, dir) })
-	return "replaced the directory of " + p.Name + " with an older copy", up
+	p.SwapData(func(dir string) error { return renameAll(dir, old, saved, dir) })
+	return "replaced the directory of " + p.Name + " with an older copy", bringUp
 }
 
 // renameAll performs a sequence of renames, given as alternating old and new paths.
-func move(names ...string) error {
+func renameAll(names ...string) error {
 	for i := 0; i+1 < len(names); i += 2 {
 		if err := os.Rename(names[i], names[i+1]); err != nil {
 			return err
@@ -186,7 +186,7 @@ func copyDir(from, to string) error {
 }
 
 // blockSize is the granularity at which copyFile detects holes.
-const block = 64 << 10
+const blockSize = 64 << 10
 
 func copyFile(from, to string) (err error) {
 	in, err := os.Open(from)
@@ -201,10 +201,10 @@ func copyFile(from, to string) (err error) {
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
 
-	buf, empty, size := make([]byte, block), make([]byte, block), int64(0)
+	buf, zeros, size := make([]byte, blockSize), make([]byte, blockSize), int64(0)
 	for {
 		n, err := io.ReadFull(in, buf)
-		if !bytes.Equal(buf[:n], empty[:n]) {
+		if !bytes.Equal(buf[:n], zeros[:n]) {
 			if _, err := out.WriteAt(buf[:n], size); err != nil {
 				return err
 			}
@@ -221,13 +221,13 @@ func copyFile(from, to string) (err error) {
 
 // filesOfKind returns the files in a data directory that store the given kind of data. For
 // snapshots, only the newest is included.
-func files(dir, what string) ([]string, error) {
+func filesOfKind(dir, kind string) ([]string, error) {
 	patterns := map[string][]string{
 		"log":      {"raft.db", "wal/*.wal", "log.end"},
 		"vote":     {"votes", "wal/meta.json"},
 		"snapshot": {"snapshots/*/state.bin", "snapshots/*/meta.json"},
 		"identity": {"node.json", "starts.json"},
-	}[what]
+	}[kind]
 
 	var out []string
 	for _, p := range patterns {
@@ -235,7 +235,7 @@ func files(dir, what string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		if what == "snapshot" && len(found) > 0 {
+		if kind == "snapshot" && len(found) > 0 {
 			found = found[len(found)-1:]
 		}
 		out = append(out, found...)
@@ -245,8 +245,8 @@ func files(dir, what string) ([]string, error) {
 
 // corruptFile truncates a random file of the given kind or flips one of its bits. It returns a
 // description of the change, or "" if there is no suitable file.
-func damage(dir, kind string, r *Random) (string, error) {
-	found, err := files(dir, kind)
+func corruptFile(dir, kind string, r *Random) (string, error) {
+	found, err := filesOfKind(dir, kind)
 	if err != nil || len(found) == 0 {
 		return "", err
 	}
@@ -261,23 +261,23 @@ func damage(dir, kind string, r *Random) (string, error) {
 		return "", err
 	}
 
-	held := len(bytes.TrimRight(b, "\x00")) // ignore the unwritten tail of the file
-	if held == 0 {
+	used := len(bytes.TrimRight(b, "\x00")) // ignore the unwritten tail of the file
+	if used == 0 {
 		return "", nil
 	}
 
 	if r.IntN(2) == 0 {
-		sizes := []int{0, held / 2, held - 1, max(0, held-4096)}
+		sizes := []int{0, used / 2, used - 1, max(0, used-4096)}
 		size := sizes[r.IntN(len(sizes))]
 		return fmt.Sprintf("%s truncated to %d of %d bytes", name, size, len(b)), os.Truncate(file, int64(size))
 	}
 
-	bit := r.IntN(8 * held)
+	bit := r.IntN(8 * used)
 	b[bit/8] ^= 1 << (bit % 8)
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)
 	if err != nil {
 		return "", err
 	}
 	_, err = f.WriteAt(b[bit/8:bit/8+1], int64(bit/8))
-	return fmt.Sprintf("%s with bit %d flipped at %d of %d bytes", name, bit%8, bit/8, held), errors.Join(err, f.Close())
+	return fmt.Sprintf("%s with bit %d flipped at %d of %d bytes", name, bit%8, bit/8, used), errors.Join(err, f.Close())
 }

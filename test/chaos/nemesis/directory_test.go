@@ -9,7 +9,7 @@ import (
 )
 
 // writeFile writes b to file, creating parent directories as needed.
-func put(t *testing.T, file string, b []byte) {
+func writeFile(t *testing.T, file string, b []byte) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		t.Fatal(err)
@@ -19,17 +19,17 @@ func put(t *testing.T, file string, b []byte) {
 	}
 }
 
-func TestCopyDir(t *testing.T) {
+func TestCopyDirPreservesSparseContents(t *testing.T) {
 	t.Parallel()
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	want := map[string][]byte{
 		"empty":       {},
 		"small":       []byte("x"),
-		"sub/exactly": bytes.Repeat([]byte{7}, block),
-		"sub/holes":   append(append(make([]byte, 2*block), "middle"...), make([]byte, 3*block+5)...),
+		"sub/exactly": bytes.Repeat([]byte{7}, blockSize),
+		"sub/holes":   append(append(make([]byte, 2*blockSize), "middle"...), make([]byte, 3*blockSize+5)...),
 	}
 	for name, b := range want {
-		put(t, filepath.Join(from, name), b)
+		writeFile(t, filepath.Join(from, name), b)
 	}
 
 	if err := copyDir(from, to); err != nil {
@@ -49,26 +49,26 @@ func TestCopyDir(t *testing.T) {
 }
 
 // corruptFile must pick a file of the right kind and corrupt its data rather than its zero padding.
-func TestDamage(t *testing.T) {
+func TestCorruptFileTruncatesOrFlipsBit(t *testing.T) {
 	t.Parallel()
-	held := bytes.Repeat([]byte("data"), 3000)
-	whole := append(bytes.Clone(held), make([]byte, 1<<16)...)
+	data := bytes.Repeat([]byte("data"), 3000)
+	padded := append(bytes.Clone(data), make([]byte, 1<<16)...)
 
 	for kind, name := range map[string]string{
 		"log": "wal/1.wal", "vote": "votes", "snapshot": "snapshots/2-9/state.bin", "identity": "node.json",
 	} {
-		cut, flipped := 0, 0
+		truncated, flipped := 0, 0
 		for n := range uint64(40) {
 			dir := t.TempDir()
-			put(t, filepath.Join(dir, "snapshots/1-5/state.bin"), whole)
-			put(t, filepath.Join(dir, name), whole)
+			writeFile(t, filepath.Join(dir, "snapshots/1-5/state.bin"), padded)
+			writeFile(t, filepath.Join(dir, name), padded)
 
-			what, err := damage(dir, kind, newRandom(1, n))
+			desc, err := corruptFile(dir, kind, newRandom(1, n))
 			if err != nil {
 				t.Fatalf("corruptFile(%q): %v", kind, err)
 			}
-			if !strings.HasPrefix(what, name) {
-				t.Fatalf("corruptFile(%q) = %q, want a change to %s", kind, what, name)
+			if !strings.HasPrefix(desc, name) {
+				t.Fatalf("corruptFile(%q) = %q, want a change to %s", kind, desc, name)
 			}
 
 			b, err := os.ReadFile(filepath.Join(dir, name))
@@ -76,24 +76,24 @@ func TestDamage(t *testing.T) {
 				t.Fatal(err)
 			}
 			switch {
-			case len(b) < len(held):
-				cut++
-			case len(b) == len(whole) && !bytes.Equal(b[:len(held)], held) && bytes.Equal(b[len(held):], whole[len(held):]):
+			case len(b) < len(data):
+				truncated++
+			case len(b) == len(padded) && !bytes.Equal(b[:len(data)], data) && bytes.Equal(b[len(data):], padded[len(data):]):
 				flipped++
 			default:
-				t.Errorf("%s: file (%d bytes) was neither truncated nor modified within its data", what, len(b))
+				t.Errorf("%s: file (%d bytes) was neither truncated nor modified within its data", desc, len(b))
 			}
 		}
-		if cut == 0 || flipped == 0 {
-			t.Errorf("%s: truncated %d times, flipped a bit %d times, want each at least once", kind, cut, flipped)
+		if truncated == 0 || flipped == 0 {
+			t.Errorf("%s: truncated %d times, flipped a bit %d times, want each at least once", kind, truncated, flipped)
 		}
 	}
 
-	what, err := damage(t.TempDir(), "log", newRandom(1, 1))
+	desc, err := corruptFile(t.TempDir(), "log", newRandom(1, 1))
 	if err != nil {
 		t.Fatalf("corruptFile on an empty directory: %v", err)
 	}
-	if what != "" {
-		t.Errorf("corruptFile on an empty directory = %q, want no change", what)
+	if desc != "" {
+		t.Errorf("corruptFile on an empty directory = %q, want no change", desc)
 	}
 }

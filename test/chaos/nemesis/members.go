@@ -24,14 +24,14 @@ import (
 // Guests are extra processes that start out as non-members. Each is reserved for one fault.
 const (
 	guestCopy      = "copy"      // runs with a copy of a member's directory
-	guestStranger  = "stranger"  // belongs to a different cluster
+	guestForeign   = "stranger"  // belongs to a different cluster
 	guestElsewhere = "elsewhere" // never started; provides addresses for a member to move to
-	newcomers      = 2           // number of guests that can join, as n4 and n5 or n6 and n7
+	joiningGuests  = 2           // number of guests that can join, as n4 and n5 or n6 and n7
 )
 
-func guests(nodes int) []string {
-	out := []string{guestCopy, guestStranger, guestElsewhere}
-	for i := range newcomers {
+func guestNames(nodes int) []string {
+	out := []string{guestCopy, guestForeign, guestElsewhere}
+	for i := range joiningGuests {
 		out = append(out, fmt.Sprint("n", nodes+i+1))
 	}
 	return out
@@ -44,17 +44,17 @@ func (c *Cluster) guest(name string) *harness.Process {
 
 // verifyMembership checks that the cluster consists of exactly these nodes, with their current data
 // directories. Every node must report that membership both before and after a committed write.
-func (c *Cluster) agree(nodes []*harness.Process) error {
-	before, err := c.sameMembers(nodes)
+func (c *Cluster) verifyMembership(nodes []*harness.Process) error {
+	before, err := c.agreedMembers(nodes)
 	if err != nil {
 		return err
 	}
 
-	if a := c.writeOnce(fmt.Sprint("members-", time.Now().UnixNano())); a.Status != http.StatusOK {
-		return fmt.Errorf("write returned status %d, want 200", a.Status)
+	if resp := c.idempotentWrite(fmt.Sprint("members-", time.Now().UnixNano())); resp.Status != http.StatusOK {
+		return fmt.Errorf("write returned status %d, want 200", resp.Status)
 	}
 
-	after, err := c.sameMembers(nodes)
+	after, err := c.agreedMembers(nodes)
 	if err != nil {
 		return err
 	}
@@ -66,27 +66,27 @@ func (c *Cluster) agree(nodes []*harness.Process) error {
 
 // agreedMembers returns the membership reported by nodes. It returns an error unless each of them
 // lists exactly these nodes, all as voters.
-func (c *Cluster) sameMembers(nodes []*harness.Process) (string, error) {
+func (c *Cluster) agreedMembers(nodes []*harness.Process) (string, error) {
 	var want []string
 	for _, p := range nodes {
 		id, err := memberID(p.Dir)
 		if err != nil {
 			return "", err
 		}
-		want = append(want, memberLine(p.Name, id, c.raftOf(p), true))
+		want = append(want, formatMember(p.Name, id, c.raftAddr(p), true))
 	}
 	slices.Sort(want)
 	all := strings.Join(want, ", ")
 
 	for _, p := range nodes {
 		var m healthcheck.Membership
-		if err := c.Ask(p, healthcheck.PathMembers, askTime, &m); err != nil {
+		if err := c.Ask(p, healthcheck.PathMembers, requestTimeout, &m); err != nil {
 			return "", fmt.Errorf("fetching members from %s: %w", p.Name, err)
 		}
 
 		var have []string
 		for _, s := range m.Members {
-			have = append(have, memberLine(s.ID, s.Member.Member, s.Raft, s.Voter))
+			have = append(have, formatMember(s.ID, s.Member.Member, s.Raft, s.Voter))
 		}
 		slices.Sort(have)
 		if got := strings.Join(have, ", "); got != all {
@@ -97,13 +97,13 @@ func (c *Cluster) sameMembers(nodes []*harness.Process) (string, error) {
 }
 
 // raftAddr returns p's current Raft address.
-func (c *Cluster) raftOf(p *harness.Process) string {
+func (c *Cluster) raftAddr(p *harness.Process) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return cmp.Or(c.moved[p], p.Known.Raft)
 }
 
-func memberLine(name, id, raft string, voter bool) string {
+func formatMember(name, id, raft string, voter bool) string {
 	return fmt.Sprintf("%s %.6s at %s (voter %t)", name, id, raft, voter)
 }
 
@@ -119,83 +119,83 @@ func memberID(dir string) (string, error) {
 }
 
 // waitForMembership waits until verifyMembership succeeds for the current members.
-func (c *Cluster) settle() {
+func (c *Cluster) waitForMembership() {
 	c.T.Helper()
-	harness.Eventually(c.T, "agreement on the membership", func() error { return c.agree(c.members()) })
+	harness.Eventually(c.T, "agreement on the membership", func() error { return c.verifyMembership(c.members()) })
 }
 
 // withSafeDataLoss wraps a fault that deletes data directories. The fault is only injected if the
 // cluster can survive the loss and no similar fault is active.
-func losing(strike func(*Cluster, *Random) (string, func())) func(*Cluster, *Random) (string, func()) {
+func withSafeDataLoss(inject func(*Cluster, *Random) (string, func())) func(*Cluster, *Random) (string, func()) {
 	return func(c *Cluster, r *Random) (string, func()) {
-		c.directories.Lock()
-		struck := false
+		c.dirMu.Lock()
+		injected := false
 		defer func() {
-			if !struck {
-				c.directories.Unlock()
+			if !injected {
+				c.dirMu.Unlock()
 			}
 		}()
 
 		var err error
-		if !harness.Within(settleTime, func() bool { err = c.agree(c.members()); return err == nil }) {
+		if !harness.Within(settleTimeout, func() bool { err = c.verifyMembership(c.members()); return err == nil }) {
 			return fmt.Sprintf("deleted no directory: %v", err), func() {}
 		}
 
-		what, heal := strike(c, r)
-		struck = true
-		return what, func() {
-			defer c.directories.Unlock()
+		desc, heal := inject(c, r)
+		injected = true
+		return desc, func() {
+			defer c.dirMu.Unlock()
 			heal()
-			c.settle()
+			c.waitForMembership()
 		}
 	}
 }
 
 // emptyDir replaces dir with an empty directory.
-func emptied(dir string) error {
+func emptyDir(dir string) error {
 	return errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o755))
 }
 
 // grow adds one or two members, then removes them once they have joined. A removed node is kept
 // running until all the others know that it is no longer a member.
 func grow(c *Cluster, r *Random) (string, func()) {
-	var new []*harness.Process
-	for i := range 1 + r.IntN(newcomers) {
-		new = append(new, c.guest(fmt.Sprint("n", len(c.Nodes)+i+1)))
+	var added []*harness.Process
+	for i := range 1 + r.IntN(joiningGuests) {
+		added = append(added, c.guest(fmt.Sprint("n", len(c.Nodes)+i+1)))
 	}
 
-	var leave []func()
-	for _, p := range new {
+	var undoRedirect []func()
+	for _, p := range added {
 		p.Settings(p.Name, append(c.Known(), p.Known)...)
-		p.SwapData(emptied)
-		c.AddMember(p.Name, c.awake)
-		leave = append(leave, c.redirect(p.Known, p.Name, p))
-		c.enlist(p)
+		p.SwapData(emptyDir)
+		c.AddMember(p.Name, c.running)
+		undoRedirect = append(undoRedirect, c.redirect(p.Known, p.Name, p))
+		c.startJoiningGuest(p)
 	}
-	c.settle()
+	c.waitForMembership()
 
-	return "added " + strings.Join(names(new), "+"), func() {
-		c.settle()
-		for _, p := range new {
-			c.RemoveMember(p.Name, c.awake)
-			c.discharge(p)
+	return "added " + strings.Join(names(added), "+"), func() {
+		c.waitForMembership()
+		for _, p := range added {
+			c.RemoveMember(p.Name, c.running)
+			c.markRemoved(p)
 		}
-		c.settle() // after this, the cluster no longer needs the guests' data
-		c.keepDown(new...)
-		healAll(leave)
+		c.waitForMembership() // after this, the cluster no longer needs the guests' data
+		c.keepDown(added...)
+		healAll(undoRedirect)
 	}
 }
 
 // startJoiningGuest starts a guest and tracks it as a member.
-func (c *Cluster) enlist(p *harness.Process) {
+func (c *Cluster) startJoiningGuest(p *harness.Process) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.joined = append(c.joined, p)
-	c.release(p)
+	c.releaseLocked(p)
 }
 
 // markRemoved stops tracking a guest as a member, but leaves it running.
-func (c *Cluster) discharge(p *harness.Process) {
+func (c *Cluster) markRemoved(p *harness.Process) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.joined = slices.DeleteFunc(c.joined, func(o *harness.Process) bool { return o == p })
@@ -203,89 +203,89 @@ func (c *Cluster) discharge(p *harness.Process) {
 
 // redirect routes connections for addrs to the given process, which the relays then treat as the
 // named node. If the process is nil, connections are refused.
-func (c *Cluster) redirect(at harness.Addresses, node string, to *harness.Process) (heal func()) {
+func (c *Cluster) redirect(addrs harness.Addresses, node string, to *harness.Process) (heal func()) {
 	if to == nil {
 		to = new(harness.Process)
 	}
 
 	var heals []func()
-	for _, way := range [][2]string{{at.Raft, to.Raft}, {at.HTTP, to.HTTP}, {at.Health, to.Health}} {
-		heals = append(heals, c.Net.Redirect(way[0], node, way[1]))
+	for _, route := range [][2]string{{addrs.Raft, to.Raft}, {addrs.HTTP, to.HTTP}, {addrs.Health, to.Health}} {
+		heals = append(heals, c.Net.Redirect(route[0], node, route[1]))
 	}
 	return func() { healAll(heals) }
 }
 
 // removeMember removes a running member. When the fault is healed, the node rejoins with an empty
 // directory.
-func remove(c *Cluster, r *Random) (string, func()) {
-	p := c.some(r, 1)[0]
-	c.RemoveMember(p.Name, c.awake)
+func removeMember(c *Cluster, r *Random) (string, func()) {
+	p := c.pickNodes(r, 1)[0]
+	c.RemoveMember(p.Name, c.running)
 	return "removed " + p.Name, func() {
-		up := c.keepDown(p)
-		harness.Eventually(c.T, "members without "+p.Name, func() error { return c.agree(c.members(p)) })
-		p.SwapData(emptied)
-		c.AddMember(p.Name, c.awake)
-		up()
+		bringUp := c.keepDown(p)
+		harness.Eventually(c.T, "members without "+p.Name, func() error { return c.verifyMembership(c.members(p)) })
+		p.SwapData(emptyDir)
+		c.AddMember(p.Name, c.running)
+		bringUp()
 	}
 }
 
 // emptyNodes wipes the data directories of a minority of the nodes, which must then rejoin
 // automatically.
-func empty(c *Cluster, r *Random) (string, func()) {
-	victims := c.some(r, 1+r.IntN(c.minority()))
-	up := c.keepDown(victims...)
+func emptyNodes(c *Cluster, r *Random) (string, func()) {
+	victims := c.pickNodes(r, 1+r.IntN(c.maxFailures()))
+	bringUp := c.keepDown(victims...)
 	for _, p := range victims {
-		p.SwapData(emptied)
+		p.SwapData(emptyDir)
 	}
-	return "emptied " + strings.Join(names(victims), "+"), up
+	return "emptied " + strings.Join(names(victims), "+"), bringUp
 }
 
 // putBack has a node rejoin with an empty directory, then temporarily restores its old one. Running
 // with the old directory must not harm the cluster.
 func putBack(c *Cluster, r *Random) (string, func()) {
-	p := c.some(r, 1)[0]
-	old, kept := p.Dir+".old", p.Dir+".kept"
-	up := c.keepDown(p)
-	p.SwapData(func(dir string) error { return errors.Join(move(dir, old), emptied(dir)) })
-	up()
-	c.settle()
+	p := c.pickNodes(r, 1)[0]
+	old, saved := p.Dir+".old", p.Dir+".kept"
+	bringUp := c.keepDown(p)
+	p.SwapData(func(dir string) error { return errors.Join(renameAll(dir, old), emptyDir(dir)) })
+	bringUp()
+	c.waitForMembership()
 
-	up = c.keepDown(p)
-	p.SwapData(func(dir string) error { return move(dir, kept, old, dir) })
-	up()
+	bringUp = c.keepDown(p)
+	p.SwapData(func(dir string) error { return renameAll(dir, saved, old, dir) })
+	bringUp()
 
 	return "gave " + p.Name + " its replaced directory back", func() {
-		up := c.keepDown(p)
-		p.SwapData(func(dir string) error { return errors.Join(os.RemoveAll(dir), move(kept, dir)) })
-		up()
+		bringUp := c.keepDown(p)
+		p.SwapData(func(dir string) error { return errors.Join(os.RemoveAll(dir), renameAll(saved, dir)) })
+		bringUp()
 	}
 }
 
 // runCopy starts a second node from a copy of a running member's directory, on different addresses.
 // The copy is randomly configured with either the new addresses or the original ones.
-func openCopy(c *Cluster, r *Random) (string, func()) {
-	c.directories.Lock()
-	defer c.directories.Unlock()
+func runCopy(c *Cluster, r *Random) (string, func()) {
+	c.dirMu.Lock()
+	defer c.dirMu.Unlock()
 
 	p, g := c.Nodes[r.IntN(len(c.Nodes))], c.guest(guestCopy)
-	up := c.keepDown(p)
-	g.SwapData(func(dir string) error { return errors.Join(emptied(dir), copyDir(p.Dir, dir)) })
-	up()
-	if !harness.Within(settleTime, func() bool { return strings.Contains(p.RunLog(), logKnown) }) {
+	bringUp := c.keepDown(p)
+	g.SwapData(func(dir string) error { return errors.Join(emptyDir(dir), copyDir(p.Dir, dir)) })
+	bringUp()
+	if !harness.Within(settleTimeout, func() bool { return strings.Contains(p.RunLog(), logIncarnationKnown) }) {
 		return "opened no copy of " + p.Name + ", because some nodes do not know of its last run", func() {}
 	}
 
 	list, where := c.Known(), "with the same settings"
 	if r.IntN(2) == 0 {
-		list, where = c.knownAt(p, g.Known), "as its new address"
+		list, where = c.addressesWith(p, g.Known), "as its new address"
 	}
-	leave := c.redirect(g.Known, p.Name, g)
+	undoRedirect := c.redirect(g.Known, p.Name, g)
 	g.Settings(p.Name, list...)
 	g.Start()
 
 	return "opened a copy of " + p.Name + " elsewhere, " + where, func() {
 		g.Kill()
-		leave()
+		undoRedirect()
 	}
 }
 
@@ -293,32 +293,32 @@ func openCopy(c *Cluster, r *Random) (string, func()) {
 // configuration.
 func relocate(c *Cluster, r *Random) (string, func()) {
 	p := c.Nodes[r.IntN(len(c.Nodes))]
-	move := func(to harness.Addresses, way func()) {
-		up := c.keepDown(p)
-		way()
-		p.Settings(p.Name, c.knownAt(p, to)...)
+	move := func(to harness.Addresses, reroute func()) {
+		bringUp := c.keepDown(p)
+		reroute()
+		p.Settings(p.Name, c.addressesWith(p, to)...)
 		c.mu.Lock()
 		c.moved[p] = to.Raft
 		c.mu.Unlock()
-		up()
+		bringUp()
 	}
 
-	var leave, arrive func()
+	var reopenOld, closeNew func()
 	elsewhere := c.guest(guestElsewhere).Known
-	move(elsewhere, func() { leave, arrive = c.redirect(p.Known, p.Name, nil), c.redirect(elsewhere, p.Name, p) })
+	move(elsewhere, func() { reopenOld, closeNew = c.redirect(p.Known, p.Name, nil), c.redirect(elsewhere, p.Name, p) })
 
 	return "moved " + p.Name, func() {
-		c.settle()
+		c.waitForMembership()
 		move(p.Known, func() {
-			arrive()
-			leave()
+			closeNew()
+			reopenOld()
 		})
-		c.settle()
+		c.waitForMembership()
 	}
 }
 
 // addressesWith returns the addresses of all nodes, substituting the given ones for p's.
-func (c *Cluster) knownAt(p *harness.Process, to harness.Addresses) []harness.Addresses {
+func (c *Cluster) addressesWith(p *harness.Process, to harness.Addresses) []harness.Addresses {
 	list := c.Known()
 	for i := range list {
 		if list[i].Name == p.Name {
@@ -330,35 +330,35 @@ func (c *Cluster) knownAt(p *harness.Process, to harness.Addresses) []harness.Ad
 
 // foreignWritesPerFault is the number of writes that each call to runForeignNode sends to the
 // foreign cluster.
-const writesOfStranger = 5
+const foreignWritesPerFault = 5
 
 // runForeignNode kills a member and runs a node from a different cluster on its addresses. The
 // foreign node has the same name and settings, except for initial_cluster. The balancer's clients
 // must never reach it, and it must not lose its own writes.
-func stranger(c *Cluster, r *Random) (string, func()) {
-	p, g := c.Nodes[r.IntN(len(c.Nodes))], c.guest(guestStranger)
-	up := c.keepDown(p)
-	leave := c.redirect(p.Known, p.Name, g)
+func runForeignNode(c *Cluster, r *Random) (string, func()) {
+	p, g := c.Nodes[r.IntN(len(c.Nodes))], c.guest(guestForeign)
+	bringUp := c.keepDown(p)
+	undoRedirect := c.redirect(p.Known, p.Name, g)
 
-	g.Dir = filepath.Join(filepath.Dir(p.Dir), guestStranger+"-"+p.Name)
+	g.Dir = filepath.Join(filepath.Dir(p.Dir), guestForeign+"-"+p.Name)
 	g.Settings(p.Name, p.Known)
 	g.Start()
-	c.writeStranger(g, writesOfStranger)
+	c.checkAndWriteForeign(g, foreignWritesPerFault)
 
 	return "ran another cluster at the address of " + p.Name, func() {
-		c.writeStranger(g, 0)
+		c.checkAndWriteForeign(g, 0)
 		g.Kill()
-		leave()
-		up()
+		undoRedirect()
+		bringUp()
 	}
 }
 
 // checkAndWriteForeign checks that the foreign cluster still has all its acknowledged writes, then
 // performs n more.
-func (c *Cluster) writeStranger(g *harness.Process, n int) {
+func (c *Cluster) checkAndWriteForeign(g *harness.Process, n int) {
 	c.T.Helper()
 	url := func(i int) string { return fmt.Sprintf("http://%s/kv/stranger-%d", g.HTTP, i) }
-	done := c.strangers[g.Dir]
+	done := c.foreignWrites[g.Dir]
 
 	for i := range done + n {
 		harness.Eventually(c.T, "the foreign cluster at "+g.HTTP, func() error {
@@ -370,16 +370,16 @@ func (c *Cluster) writeStranger(g *harness.Process, n int) {
 			if i >= done {
 				method = http.MethodPut
 			}
-			a, err := c.Try(method, url(i), fmt.Sprint(i))
+			resp, err := c.Try(method, url(i), fmt.Sprint(i))
 			switch {
-			case err == nil && a.Status == http.StatusNotFound:
-				c.find("the foreign cluster lost write %d of %d", i, done)
+			case err == nil && resp.Status == http.StatusNotFound:
+				c.addFinding("the foreign cluster lost write %d of %d", i, done)
 				return nil
-			case err != nil || a.Status != want:
-				return fmt.Errorf("got status %d, body %q, error %w; want status 200", a.Status, a.Body, err)
+			case err != nil || resp.Status != want:
+				return fmt.Errorf("got status %d, body %q, error %w; want status 200", resp.Status, resp.Body, err)
 			}
 			return nil
 		})
 	}
-	c.strangers[g.Dir] = done + n
+	c.foreignWrites[g.Dir] = done + n
 }

@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
-func TestFaultsAreNamed(t *testing.T) {
+func TestFaultDefinitionsAreValid(t *testing.T) {
 	t.Parallel()
 	var seen []string
 	for _, f := range Faults() {
@@ -23,11 +23,11 @@ func TestFaultsAreNamed(t *testing.T) {
 		if slices.Contains(seen, f.Name) {
 			t.Errorf("duplicate fault name %q", f.Name)
 		}
-		if f.What == "" {
+		if f.Description == "" {
 			t.Errorf("fault %q has no description", f.Name)
 		}
-		if f.Most <= f.Least {
-			t.Errorf("fault %q: MaxDuration = %v, want more than MinDuration (%v)", f.Name, f.Most, f.Least)
+		if f.MaxDuration <= f.MinDuration {
+			t.Errorf("fault %q: MaxDuration = %v, want more than MinDuration (%v)", f.Name, f.MaxDuration, f.MinDuration)
 		}
 		seen = append(seen, f.Name)
 	}
@@ -35,7 +35,7 @@ func TestFaultsAreNamed(t *testing.T) {
 
 // Each node in a ring stays connected to its two neighbours. With only three nodes, one of those
 // links is cut as well.
-func TestRing(t *testing.T) {
+func TestRingCutsNonAdjacentLinks(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		ring string
@@ -45,7 +45,7 @@ func TestRing(t *testing.T) {
 		{"a b c d e", map[string]string{"a": "c d", "b": "d e", "c": "a e", "d": "a b", "e": "b c"}},
 	} {
 		got := map[string][]string{}
-		for _, l := range acrossRing(strings.Fields(tt.ring)) {
+		for _, l := range nonAdjacentLinks(strings.Fields(tt.ring)) {
 			got[l.To] = append(got[l.To], l.From)
 		}
 
@@ -62,61 +62,61 @@ func TestRing(t *testing.T) {
 
 // A node that is kept down by two faults restarts only when both are healed. A node that exits for
 // no reason is restarted and reported as a finding.
-func TestFaultsHealOnlyThemselves(t *testing.T) {
+func TestNodeRestartsOnlyAfterAllFaultsHeal(t *testing.T) {
 	t.Parallel()
 	c := New(harness.Start(t, Options(nil, 3)))
 	p := c.Nodes[0]
-	one, other := c.keepDown(p), c.keepDown(p)
+	healFirst, healSecond := c.keepDown(p), c.keepDown(p)
 
-	one()
+	healFirst()
 	if p.Running() {
 		t.Error("node restarted after only one of two faults was healed")
 	}
-	if err := c.restartEnded(); err == nil {
+	if err := c.restartExited(); err == nil {
 		t.Error("restartExited succeeded while a fault was keeping a node down, want an error")
 	}
 	if p.Running() {
 		t.Error("node is running after restartExited, want it to stay down")
 	}
 
-	other()
+	healSecond()
 	if !p.Running() {
 		t.Error("node is still down after both faults were healed")
 	}
-	c.awaitComplete()
-	if got := c.Finding(); got != "" {
+	c.waitUntilHealthy()
+	if got := c.FirstFinding(); got != "" {
 		t.Errorf("finding after healing = %q, want none", got)
 	}
 
 	p.Kill()
-	c.awaitComplete()
-	if got, want := c.Finding(), "ended by itself"; !strings.Contains(got, want) {
+	c.waitUntilHealthy()
+	if got, want := c.FirstFinding(), "ended by itself"; !strings.Contains(got, want) {
 		t.Errorf("finding after an unexpected exit = %q, want it to contain %q", got, want)
 	}
 }
 
 // waitForWrite times out when there is no majority, unless an active fault could be the cause.
-func TestWritesMustGoOn(t *testing.T) {
+func TestWriteTimeoutIsSuspendedDuringOtherFaults(t *testing.T) {
 	t.Parallel()
 	o := Options(nil, 3)
 	o.LBArgs = []string{"--hold-timeout", "100ms"}
 	c := New(harness.Start(t, o))
 
-	up := c.keepDown(c.Nodes...)
-	if c.awaitWrite(200 * ms) {
+	bringUp := c.keepDown(c.Nodes...)
+	if c.waitForWrite(200 * ms) {
 		t.Error("waitForWrite succeeded with all nodes down, want a timeout")
 	}
 
-	_, ended := c.admit(Fault{})
-	defer ended()
-	time.AfterFunc(time.Second, up)
-	if !c.awaitWrite(200 * ms) {
+	_, done := c.beginFault(Fault{})
+	defer done()
+	time.AfterFunc(time.Second, bringUp)
+	if !c.waitForWrite(200 * ms) {
 		t.Error("waitForWrite timed out while another fault was active")
 	}
 }
 
 // A log message that merely mentions a panic must not count as one.
-func TestPanicked(t *testing.T) {
+func TestPanickedMatchesOnlyRuntimeCrashes(t *testing.T) {
 	t.Parallel()
 	for log, want := range map[string]bool{
 		"error: it is damaged":                      false,

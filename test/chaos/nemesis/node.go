@@ -11,12 +11,12 @@ import (
 )
 
 // killNodes sends SIGKILL to victims. Every write they acknowledged must already be on disk.
-func (c *Cluster) killed(victims ...*harness.Process) (string, func()) {
+func (c *Cluster) killNodes(victims ...*harness.Process) (string, func()) {
 	return "killed " + strings.Join(names(victims), "+"), c.keepDown(victims...)
 }
 
 // responseLossWindow is how long kill drops the leader's responses before killing it.
-const lostResponses = 150 * ms
+const responseLossWindow = 150 * ms
 
 // kill kills the leader. The interesting case is a write that is committed but not yet
 // acknowledged, which the next leader must not apply again. A plain kill rarely hits that window,
@@ -24,31 +24,31 @@ const lostResponses = 150 * ms
 func kill(c *Cluster, r *Random) (string, func()) {
 	leader := c.leader(r)
 	if r.deal(2) == 0 {
-		return c.killed(leader)
+		return c.killNodes(leader)
 	}
 
-	mend := c.Net.Sever(relay.Link{From: leader.Name, To: relay.Clients})
-	defer mend()
-	time.Sleep(lostResponses)
+	heal := c.Net.Sever(relay.Link{From: leader.Name, To: relay.Clients})
+	defer heal()
+	time.Sleep(responseLossWindow)
 
-	what, up := c.killed(leader)
+	desc, bringUp := c.killNodes(leader)
 	rejoin := c.Net.Isolate(leader.Name)
 	rejoin() // reset the connections so that the relay does not deliver the responses late
-	return fmt.Sprintf("%s after dropping its responses for %v", what, lostResponses), up
+	return fmt.Sprintf("%s after dropping its responses for %v", desc, responseLossWindow), bringUp
 }
 
-func killAny(c *Cluster, r *Random) (string, func()) { return c.killed(c.any(r)) }
+func killAny(c *Cluster, r *Random) (string, func()) { return c.killNodes(c.randomMember(r)) }
 
 func killMinority(c *Cluster, r *Random) (string, func()) {
-	return c.killed(c.some(r, c.minority())...)
+	return c.killNodes(c.pickNodes(r, c.maxFailures())...)
 }
 
-func killAll(c *Cluster, _ *Random) (string, func()) { return c.killed(c.members()...) }
+func killAll(c *Cluster, _ *Random) (string, func()) { return c.killNodes(c.members()...) }
 
 // pause suspends a node. It resumes with stale state, and may still think that it is the leader.
 func pause(c *Cluster, r *Random) (string, func()) {
-	p := c.leaderOrAny(r)
-	return "stopped " + p.Name, c.stop(p)
+	p := c.leaderOrRandom(r)
+	return "stopped " + p.Name, c.suspend(p)
 }
 
 // restart performs a rolling restart with SIGTERM, waiting for each node to be ready before
@@ -58,11 +58,11 @@ func restart(c *Cluster, r *Random) (string, func()) {
 	r.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 
 	for _, p := range nodes {
-		release := c.hold(p)
+		release := c.blockStart(p)
 		p.Stop()
 		release()
-		harness.Within(settleTime, func() bool {
-			role, err := c.RoleWithin(p, askTime)
+		harness.Within(settleTimeout, func() bool {
+			role, err := c.RoleWithin(p, requestTimeout)
 			return err == nil && role.Ready
 		})
 	}
@@ -77,17 +77,17 @@ func restartLeader(c *Cluster, r *Random) (string, func()) {
 	r.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 
 	var heals []func()
-	var what []string
-	for _, p := range others[:c.minority()] {
+	var desc []string
+	for _, p := range others[:c.maxFailures()] {
 		if r.IntN(2) == 0 {
-			heals, what = append(heals, c.stop(p)), append(what, p.Name+" was stopped")
+			heals, desc = append(heals, c.suspend(p)), append(desc, p.Name+" was stopped")
 		} else {
-			heals, what = append(heals, c.keepDown(p)), append(what, p.Name+" was down")
+			heals, desc = append(heals, c.keepDown(p)), append(desc, p.Name+" was down")
 		}
 	}
 
 	c.keepDown(leader)()
-	summary := fmt.Sprintf("killed and immediately restarted the leader %s while %s", leader.Name, strings.Join(what, " and "))
+	summary := fmt.Sprintf("killed and immediately restarted the leader %s while %s", leader.Name, strings.Join(desc, " and "))
 	return summary, func() { healAll(heals) }
 }
 
@@ -103,17 +103,17 @@ func transfer(c *Cluster, r *Random) (string, func()) {
 	case 1:
 		heal, state = c.keepDown(to), "is down"
 	case 2:
-		heal, state = c.stop(to), "is stopped"
+		heal, state = c.suspend(to), "is stopped"
 	case 3:
-		up := c.keepDown(to)
+		bringUp := c.keepDown(to)
 		time.Sleep(r.between(100*ms, 1000*ms)) // let the target fall behind
-		up()
+		bringUp()
 		state = "has just started"
 	}
 
 	err := leader.Transfer(to.Name)
 	if err == nil && state == "is down" {
-		c.find("leadership was transferred to %s, which is down", to.Name)
+		c.addFinding("leadership was transferred to %s, which is down", to.Name)
 	}
 	return fmt.Sprintf("requested a transfer from %s to %s, which %s: %v", leader.Name, to.Name, state, err), heal
 }
@@ -122,28 +122,28 @@ func transfer(c *Cluster, r *Random) (string, func()) {
 // make anything expire early. In particular, a write that is retried with the same Idempotency-Key
 // must be deduplicated even if the clocks have jumped by a year.
 func clockJump(c *Cluster, r *Random) (string, func()) {
-	victims := []*harness.Process{c.leaderOrAny(r)}
+	victims := []*harness.Process{c.leaderOrRandom(r)}
 	if r.IntN(2) == 0 {
 		victims = c.Nodes
 	}
 
 	key := fmt.Sprintf("clock-%x", r.Uint64())
-	first := c.writeOnce(key)
+	first := c.idempotentWrite(key)
 
 	jumps := []time.Duration{-8760 * time.Hour, -time.Hour, -5 * time.Second, 5 * time.Second, time.Hour, 8760 * time.Hour}
-	var what []string
+	var desc []string
 	var heals []func()
 	for _, p := range victims {
-		by := jumps[r.IntN(len(jumps))]
-		what = append(what, fmt.Sprintf("%s by %v", p.Name, by))
-		heals = append(heals, p.Fault(fmt.Sprintf("clock %v", by)))
+		offset := jumps[r.IntN(len(jumps))]
+		desc = append(desc, fmt.Sprintf("%s by %v", p.Name, offset))
+		heals = append(heals, p.Fault(fmt.Sprintf("clock %v", offset)))
 	}
 
-	return "clock jumps: " + strings.Join(what, ", "), func() {
-		a := c.writeOnce(key)
-		bothSucceeded := first.Status == http.StatusOK && a.Status == http.StatusOK
-		if bothSucceeded && a.Header.Get("Idempotency-Replayed") != "true" {
-			c.find("an idempotency key expired within seconds after clocks jumped: %s", strings.Join(what, ", "))
+	return "clock jumps: " + strings.Join(desc, ", "), func() {
+		resp := c.idempotentWrite(key)
+		bothSucceeded := first.Status == http.StatusOK && resp.Status == http.StatusOK
+		if bothSucceeded && resp.Header.Get("Idempotency-Replayed") != "true" {
+			c.addFinding("an idempotency key expired within seconds after clocks jumped: %s", strings.Join(desc, ", "))
 		}
 		healAll(heals)
 	}
@@ -157,49 +157,49 @@ func healAll(heals []func()) {
 
 // idempotentWrite sends a write with an idempotency key through the balancer. It returns the zero
 // value if there is no response.
-func (c *Cluster) writeOnce(key string) harness.Answer {
-	a, _ := c.Try(http.MethodPut, "http://"+c.Front+"/kv/"+key, "once", "Idempotency-Key: "+key)
-	return a
+func (c *Cluster) idempotentWrite(key string) harness.Answer {
+	resp, _ := c.Try(http.MethodPut, "http://"+c.Front+"/kv/"+key, "once", "Idempotency-Key: "+key)
+	return resp
 }
 
 // diskSlow delays every log write on one node.
 func diskSlow(c *Cluster, r *Random) (string, func()) {
-	p := c.leaderOrAny(r)
-	order := fmt.Sprintf("slow %v", r.between(5*ms, 100*ms).Round(ms))
-	return "disk of " + p.Name + ": " + order, p.Fault(order)
+	p := c.leaderOrRandom(r)
+	spec := fmt.Sprintf("slow %v", r.between(5*ms, 100*ms).Round(ms))
+	return "disk of " + p.Name + ": " + spec, p.Fault(spec)
 }
 
 // diskHang blocks log writes on one node until the fault is healed.
 func diskHang(c *Cluster, r *Random) (string, func()) {
-	p := c.leaderOrAny(r)
+	p := c.leaderOrRandom(r)
 	return "disk of " + p.Name + " hangs", p.Fault("hang")
 }
 
 // exitTimeout is how long to wait for a node to exit after its disk fails. It might not exit at
 // all, since it may have nothing to write while there is no leader.
-const endTime = 2 * time.Second
+const exitTimeout = 2 * time.Second
 
 // diskFails returns an Inject function that makes a node's log writes fail. The node must exit as a
 // result.
-func diskFails(order string) func(*Cluster, *Random) (string, func()) {
+func diskFails(spec string) func(*Cluster, *Random) (string, func()) {
 	return func(c *Cluster, r *Random) (string, func()) {
-		p := c.leaderOrAny(r)
+		p := c.leaderOrRandom(r)
 		c.mu.Lock()
-		c.failing[p] = true
+		c.diskFailed[p] = true
 		c.mu.Unlock()
 
-		heal := p.Fault(order)
-		what := fmt.Sprintf("disk of %s: %s", p.Name, order)
-		if !harness.Within(endTime, func() bool { return !p.Running() }) {
-			what += ", but the node wrote nothing"
+		heal := p.Fault(spec)
+		desc := fmt.Sprintf("disk of %s: %s", p.Name, spec)
+		if !harness.Within(exitTimeout, func() bool { return !p.Running() }) {
+			desc += ", but the node wrote nothing"
 		} else if log := p.RunLog(); !c.isDown(p) && !strings.Contains(log, p.Dir) {
 			// The isDown check excludes a node that another fault killed first.
-			c.find("%s exited after a disk failure without logging its data directory: %s", p.Name, lastLine(log))
+			c.addFinding("%s exited after a disk failure without logging its data directory: %s", p.Name, lastLine(log))
 		}
 
-		return what, func() {
+		return desc, func() {
 			heal()
-			c.hold(p)() // restart the node unless another fault is keeping it down
+			c.blockStart(p)() // restart the node unless another fault is keeping it down
 		}
 	}
 }

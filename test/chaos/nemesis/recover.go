@@ -11,7 +11,7 @@ import (
 
 // lastEntryPattern matches the line in which "dengine-node recover" describes a stopped member's
 // log.
-var lastEntry = regexp.MustCompile(`The last log entry has term (\d+) and index (\d+)`)
+var lastEntryPattern = regexp.MustCompile(`The last log entry has term (\d+) and index (\d+)`)
 
 // recoverOne kills all nodes and recovers the one with the newest log as a new single-node cluster.
 // While that cluster accepts writes, the others restart with their old data, as they would under
@@ -23,14 +23,14 @@ var lastEntry = regexp.MustCompile(`The last log entry has term (\d+) and index 
 // then kill the recovered node and restart the old members without it.
 func recoverOne(c *Cluster, r *Random) (string, func()) {
 	nodes := c.members()
-	everyNode := c.keepDown(nodes...)
+	releaseAll := c.keepDown(nodes...)
 
 	newest, term, index := nodes[0], uint64(0), uint64(0)
 	for _, p := range nodes {
 		out, _ := p.Command("recover") // fails without --yes, but still describes the log
-		found := lastEntry.FindStringSubmatch(out)
+		found := lastEntryPattern.FindStringSubmatch(out)
 		if found == nil {
-			c.find("dengine-node recover did not print the last log entry of %s: %s", p.Name, lastLine(out))
+			c.addFinding("dengine-node recover did not print the last log entry of %s: %s", p.Name, lastLine(out))
 			continue
 		}
 		t, _ := strconv.ParseUint(found[1], 10, 64) // the pattern only matches digits
@@ -41,52 +41,52 @@ func recoverOne(c *Cluster, r *Random) (string, func()) {
 	}
 
 	others := c.members(newest)
-	stayDown := c.hold(others...)
+	releaseOthers := c.blockStart(others...)
 	if out, err := newest.Command("recover", "--yes"); err != nil {
-		c.find("%s could not be recovered: %v: %s", newest.Name, err, lastLine(out))
+		c.addFinding("%s could not be recovered: %v: %s", newest.Name, err, lastLine(out))
 	}
-	everyNode()
+	releaseAll()
 
-	leads := harness.Within(settleTime, func() bool {
-		report, err := c.RoleWithin(newest, askTime)
+	isLeader := harness.Within(settleTimeout, func() bool {
+		report, err := c.RoleWithin(newest, requestTimeout)
 		return err == nil && report.Primary
 	})
-	if !leads {
-		c.find("%s did not become the leader after being recovered", newest.Name)
+	if !isLeader {
+		c.addFinding("%s did not become the leader after being recovered", newest.Name)
 	}
 
-	stayDown()
-	c.awaitFences(others)
-	what := fmt.Sprintf("recovered %s, and started %s with their old data", newest.Name, strings.Join(names(others), "+"))
+	releaseOthers()
+	c.waitUntilFenced(others)
+	desc := fmt.Sprintf("recovered %s, and started %s with their old data", newest.Name, strings.Join(names(others), "+"))
 
-	comeBack := func() {}
+	restartRecovered := func() {}
 	if r.deal(2) == 0 {
-		what += ", and again while " + newest.Name + " was down"
-		comeBack = c.keepDown(newest)
+		desc += ", and again while " + newest.Name + " was down"
+		restartRecovered = c.keepDown(newest)
 		c.keepDown(others...)()
-		c.awaitFences(others)
+		c.waitUntilFenced(others)
 	}
 
-	return what, func() {
-		comeBack()
-		up := c.keepDown(others...)
+	return desc, func() {
+		restartRecovered()
+		bringUp := c.keepDown(others...)
 		for _, p := range others {
-			p.SwapData(emptied)
+			p.SwapData(emptyDir)
 		}
-		up()
+		bringUp()
 	}
 }
 
 // waitUntilFenced waits for each old member to report that its cluster has a successor. It records
 // a finding for any that does not.
-func (c *Cluster) awaitFences(old []*harness.Process) {
+func (c *Cluster) waitUntilFenced(old []*harness.Process) {
 	for _, p := range old {
-		isFenced := harness.Within(settleTime, func() bool {
-			report, err := c.RoleWithin(p, askTime)
+		fenced := harness.Within(settleTimeout, func() bool {
+			report, err := c.RoleWithin(p, requestTimeout)
 			return err == nil && report.SucceededBy != ""
 		})
-		if !isFenced {
-			c.find("%s is running with pre-recovery data but is not fenced after %v", p.Name, settleTime)
+		if !fenced {
+			c.addFinding("%s is running with pre-recovery data but is not fenced after %v", p.Name, settleTimeout)
 		}
 	}
 }

@@ -15,7 +15,7 @@ const logInstalled = "Installed remote snapshot"
 
 // InstalledSnapshots returns the number of snapshots that followers have installed since the
 // cluster started.
-func (c *Cluster) Snapshots() (n int) {
+func (c *Cluster) InstalledSnapshots() (n int) {
 	for _, p := range c.All() {
 		n += strings.Count(p.Log(), logInstalled)
 	}
@@ -25,46 +25,46 @@ func (c *Cluster) Snapshots() (n int) {
 // compactionTimeout is how long to wait for the other nodes to discard the entries that a follower
 // is missing. It is shorter than the harness's wait timeout because another fault may be waiting
 // for that follower.
-const compactTime = 45 * time.Second
+const compactionTimeout = 45 * time.Second
 
 // forceSnapshot keeps a follower down until the other nodes have discarded the entries it needs, so
 // that it has to install a snapshot. Half the time, it kills the follower again right after the
 // install, when the old log may still be in place.
-func behind(c *Cluster, r *Random) (string, func()) {
+func forceSnapshot(c *Cluster, r *Random) (string, func()) {
 	followers := c.members(c.leader(r))
 	p := followers[r.IntN(len(followers))]
-	killsAgain := r.deal(2) == 0
+	killAgain := r.deal(2) == 0
 
-	up := c.keepDown(p)
-	isCompacted := c.awaitCompaction()
-	if isCompacted {
+	bringUp := c.keepDown(p)
+	compacted := c.waitForCompaction()
+	if compacted {
 		c.restartWALNodes()
 	}
-	up()
-	if !isCompacted {
+	bringUp()
+	if !compacted {
 		return fmt.Sprintf("kept %s down, but the others kept their entries", p.Name), func() {}
 	}
 
-	if !harness.Within(settleTime, func() bool { return strings.Contains(p.RunLog(), logInstalled) }) {
+	if !harness.Within(settleTimeout, func() bool { return strings.Contains(p.RunLog(), logInstalled) }) {
 		return fmt.Sprintf("kept %s down until it needed a snapshot, which it has not installed yet", p.Name), func() {}
 	}
-	what := fmt.Sprintf("kept %s down until it needed a snapshot", p.Name)
-	if killsAgain {
-		return what + ", and killed it when it had installed one", c.keepDown(p)
+	desc := fmt.Sprintf("kept %s down until it needed a snapshot", p.Name)
+	if killAgain {
+		return desc + ", and killed it when it had installed one", c.keepDown(p)
 	}
-	return what, func() {}
+	return desc, func() {}
 }
 
 // waitForCompaction waits until the running members have discarded all current log entries and the
 // one after them. It gives up and returns false after compactionTimeout, or if the log stops
 // growing for settleTimeout.
-func (c *Cluster) awaitCompaction() bool {
-	began := time.Now()
-	var wanted, newest uint64
-	for grewAt := began; time.Since(grewAt) < settleTime && time.Since(began) < compactTime; time.Sleep(100 * ms) {
+func (c *Cluster) waitForCompaction() bool {
+	start := time.Now()
+	var target, newest uint64
+	for grewAt := start; time.Since(grewAt) < settleTimeout && time.Since(start) < compactionTimeout; time.Sleep(100 * ms) {
 		var firsts []uint64
-		for _, p := range c.awake() {
-			log := c.logOf(p)
+		for _, p := range c.running() {
+			log := c.fetchLogStatus(p)
 			firsts = append(firsts, log.First)
 			if log.Last > newest {
 				newest = log.Last
@@ -72,8 +72,8 @@ func (c *Cluster) awaitCompaction() bool {
 			}
 		}
 
-		wanted = cmp.Or(wanted, newest)
-		if len(firsts) > 0 && slices.Min(firsts) > wanted+1 {
+		target = cmp.Or(target, newest)
+		if len(firsts) > 0 && slices.Min(firsts) > target+1 {
 			return true
 		}
 	}
@@ -83,7 +83,7 @@ func (c *Cluster) awaitCompaction() bool {
 // restartWALNodes restarts the running members that use raft-wal. Without a restart, raft-wal keeps
 // serving deleted entries from its last segment, which is large enough to hold a whole round.
 func (c *Cluster) restartWALNodes() {
-	nodes := slices.DeleteFunc(c.awake(), func(p *harness.Process) bool { return c.logOf(p).Store == "bolt" })
+	nodes := slices.DeleteFunc(c.running(), func(p *harness.Process) bool { return c.fetchLogStatus(p).Store == "bolt" })
 	c.keepDown(nodes...)()
 }
 
@@ -95,8 +95,8 @@ type logStatus struct {
 }
 
 // fetchLogStatus returns the status of p's log, or the zero value if p does not respond.
-func (c *Cluster) logOf(p *harness.Process) logStatus {
+func (c *Cluster) fetchLogStatus(p *harness.Process) logStatus {
 	var s struct{ Log logStatus }
-	_ = c.Ask(p, "/status", askTime, &s) // on error, s keeps its zero value
+	_ = c.Ask(p, "/status", requestTimeout, &s) // on error, s keeps its zero value
 	return s.Log
 }

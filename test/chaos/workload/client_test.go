@@ -15,13 +15,13 @@ import (
 
 // fakeServer sends the same response to every request. If status is zero, it aborts the connection
 // instead.
-type answerer struct {
+type fakeServer struct {
 	status               int
 	outcome, etag, body  string
 	method, query, match string // recorded from the most recent request
 }
 
-func (s *answerer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.method, s.query, s.match = r.Method, r.URL.RawQuery, r.Header.Get("If-Match")+r.Header.Get("If-None-Match")
 	if s.status == 0 {
 		panic(http.ErrAbortHandler)
@@ -35,22 +35,22 @@ func (s *answerer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // newTestClient returns a client that uses s as both its node and its balancer.
-func newTestClient(t *testing.T, s http.Handler, reads Consistency) *registrar {
+func newTestClient(t *testing.T, s http.Handler, reads Consistency) *registerClient {
 	t.Helper()
 	srv := httptest.NewServer(s)
 	t.Cleanup(srv.Close)
 
 	l := New(DefaultProfile(), reads, "k")
-	l.begin = time.Now()
-	at := newPlace(Target{Name: "n1", Addr: srv.Listener.Addr().String()})
-	l.front = at
-	t.Cleanup(at.Close)
-	return &registrar{client: l.newClient(at, rand.New(rand.NewPCG(1, 1)))}
+	l.start = time.Now()
+	target := newEndpoint(Target{Name: "n1", Addr: srv.Listener.Addr().String()})
+	l.balancer = target
+	t.Cleanup(target.Close)
+	return &registerClient{client: l.newClient(target, rand.New(rand.NewPCG(1, 1)))}
 }
 
 // Each response must be recorded with the right result, except that rejected writes and failed
 // reads are not recorded at all.
-func TestWhatBecomesAnOperation(t *testing.T) {
+func TestResponsesAreRecordedInHistory(t *testing.T) {
 	t.Parallel()
 	put := history.Op{Key: "k", Kind: history.Put, Value: "v"}
 	cas := history.Op{Key: "k", Kind: history.CAS, Value: "v", Expect: "u"}
@@ -59,23 +59,23 @@ func TestWhatBecomesAnOperation(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		o    history.Op
-		s    answerer
+		s    fakeServer
 		want string // recorded result and value, or "" if nothing is recorded
 	}{
-		{"put", put, answerer{status: 200}, "ok v"},
-		{"rejected put", put, answerer{status: 503, outcome: "not-applied"}, ""},
-		{"put with an unknown outcome", put, answerer{status: 504, outcome: "unknown"}, "unknown v"},
-		{"put with an error of unknown outcome", put, answerer{status: 502}, "unknown v"},
-		{"put without a response", put, answerer{}, "unknown v"},
-		{"delete", history.Op{Key: "k", Kind: history.Delete}, answerer{status: 200}, "ok "},
-		{"CAS", cas, answerer{status: 200}, "ok v"},
-		{"failed CAS", cas, answerer{status: 412, outcome: "not-applied"}, "failed v"},
-		{"CAS that failed, perhaps because it was executed before", cas, answerer{status: 412, outcome: "unknown"}, "unknown v"},
-		{"read", read, answerer{status: 200, body: "x"}, "ok x"},
-		{"read of a missing key", read, answerer{status: 404, body: `{"error":"key_not_found"}`}, "ok "},
-		{"failed read", read, answerer{status: 503, body: `{"error":"no_leader"}`}, ""},
-		{"read of a wrong path", read, answerer{status: 404, body: `{"error":"not_found"}`}, ""},
-		{"read without a response", read, answerer{}, ""},
+		{"put", put, fakeServer{status: 200}, "ok v"},
+		{"rejected put", put, fakeServer{status: 503, outcome: "not-applied"}, ""},
+		{"put with an unknown outcome", put, fakeServer{status: 504, outcome: "unknown"}, "unknown v"},
+		{"put with an error of unknown outcome", put, fakeServer{status: 502}, "unknown v"},
+		{"put without a response", put, fakeServer{}, "unknown v"},
+		{"delete", history.Op{Key: "k", Kind: history.Delete}, fakeServer{status: 200}, "ok "},
+		{"CAS", cas, fakeServer{status: 200}, "ok v"},
+		{"failed CAS", cas, fakeServer{status: 412, outcome: "not-applied"}, "failed v"},
+		{"CAS that failed, perhaps because it was executed before", cas, fakeServer{status: 412, outcome: "unknown"}, "unknown v"},
+		{"read", read, fakeServer{status: 200, body: "x"}, "ok x"},
+		{"read of a missing key", read, fakeServer{status: 404, body: `{"error":"key_not_found"}`}, "ok "},
+		{"failed read", read, fakeServer{status: 503, body: `{"error":"no_leader"}`}, ""},
+		{"read of a wrong path", read, fakeServer{status: 404, body: `{"error":"not_found"}`}, ""},
+		{"read without a response", read, fakeServer{}, ""},
 	} {
 		c := newTestClient(t, &tt.s, Consistency{Level: "lease"})
 		if tt.o.Kind == history.Read {
@@ -101,9 +101,9 @@ func TestWhatBecomesAnOperation(t *testing.T) {
 	}
 }
 
-func TestCompareAndSetWhatWasSeen(t *testing.T) {
+func TestCompareAndSetExpectsLastSeenValue(t *testing.T) {
 	t.Parallel()
-	s := &answerer{status: 200, body: "x", etag: `"7"`}
+	s := &fakeServer{status: 200, body: "x", etag: `"7"`}
 	c := newTestClient(t, s, Consistency{Level: "lease"})
 	wantCAS := func(o history.Op, key, expect, precondition string) {
 		t.Helper()
@@ -136,9 +136,9 @@ func TestCompareAndSetWhatWasSeen(t *testing.T) {
 	wantCAS(c.ops[5], "c", "", "*")
 }
 
-func TestReadsAskForTheirLevel(t *testing.T) {
+func TestReadsRequestConfiguredConsistency(t *testing.T) {
 	t.Parallel()
-	s := &answerer{status: 200}
+	s := &fakeServer{status: 200}
 	c := newTestClient(t, s, Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond})
 	c.read("k")
 	if want := "consistency=eventual&max_staleness=500ms"; s.query != want {
@@ -146,13 +146,13 @@ func TestReadsAskForTheirLevel(t *testing.T) {
 	}
 
 	c = newTestClient(t, s, Consistency{Level: "linearizable"})
-	asked := map[string]bool{}
+	queries := map[string]bool{}
 	for range 50 {
 		c.read("k")
-		asked[s.query] = true
+		queries[s.query] = true
 	}
 	want := map[string]bool{"": true, "consistency=linearizable": true}
-	if diff := cmp.Diff(want, asked); diff != "" {
+	if diff := cmp.Diff(want, queries); diff != "" {
 		t.Errorf("queries for linearizable reads mismatch (-want +got):\n%s", diff)
 	}
 }
@@ -161,7 +161,7 @@ func TestValuesAreUnique(t *testing.T) {
 	t.Parallel()
 	// Alternate between 502 and 200. A 502 leaves the outcome unknown, so the client switches to a
 	// new ID.
-	s := &answerer{status: 502}
+	s := &fakeServer{status: 502}
 	c := newTestClient(t, s, Consistency{Level: "lease"})
 	for range 20 {
 		c.write(history.Op{Key: "k", Kind: history.Put, Value: c.newValue()})
@@ -181,34 +181,34 @@ func TestValuesAreUnique(t *testing.T) {
 }
 
 // sequenceServer sends its responses in order, then keeps repeating the last one.
-type scripted struct {
-	mu      sync.Mutex // needed because an aborted request does not synchronise with the client
-	answers []answerer
-	keys    []string // Idempotency-Key of each request
+type sequenceServer struct {
+	mu        sync.Mutex // needed because an aborted request does not synchronise with the client
+	responses []fakeServer
+	keys      []string // Idempotency-Key of each request
 }
 
-func (s *scripted) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *sequenceServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	next := s.next(r.Header.Get("Idempotency-Key"))
 	next.ServeHTTP(w, r)
 }
 
-func (s *scripted) next(key string) answerer {
+func (s *sequenceServer) next(key string) fakeServer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.keys = append(s.keys, key)
-	next := s.answers[0]
-	if len(s.answers) > 1 {
-		s.answers = s.answers[1:]
+	next := s.responses[0]
+	if len(s.responses) > 1 {
+		s.responses = s.responses[1:]
 	}
 	return next
 }
 
 // keepFirstResponse reseeds c so that sendUntilDecided does not discard the first response.
-func (c *client) never() {
+func (c *client) keepFirstResponse() {
 	for r := uint64(0); ; r++ {
-		c.random = rand.New(rand.NewPCG(r, 1))
-		if !c.chance(lostAnswers) {
-			c.random = rand.New(rand.NewPCG(r, 1))
+		c.rng = rand.New(rand.NewPCG(r, 1))
+		if !c.oneIn(dropResponseOneIn) {
+			c.rng = rand.New(rand.NewPCG(r, 1))
 			return
 		}
 	}
@@ -216,39 +216,39 @@ func (c *client) never() {
 
 // Retries must reuse the same idempotency key. A rejected retry says nothing about earlier
 // attempts, so the client has to keep trying.
-func TestCertain(t *testing.T) {
+func TestWriteIsRetriedUntilOutcomeIsKnown(t *testing.T) {
 	t.Parallel()
-	acked, failed := answerer{status: 200, etag: `"7"`}, answerer{status: 412, outcome: "not-applied"}
-	refused := answerer{status: 503, outcome: "not-applied"}
-	doubt := answerer{status: 504, outcome: "unknown"}
-	silent := answerer{}
+	acked, failed := fakeServer{status: 200, etag: `"7"`}, fakeServer{status: 412, outcome: "not-applied"}
+	rejected := fakeServer{status: 503, outcome: "not-applied"}
+	inDoubt := fakeServer{status: 504, outcome: "unknown"}
+	noResponse := fakeServer{}
 
 	for _, tt := range []struct {
-		name    string
-		answers []answerer
-		want    history.Result
-		copies  int
+		name         string
+		responses    []fakeServer
+		want         history.Result
+		wantRequests int
 	}{
-		{"acknowledged immediately", []answerer{acked, refused}, history.OK, 1},
-		{"failed", []answerer{failed, refused}, history.Failed, 1},
-		{"rejected", []answerer{refused, acked}, "", 1},
-		{"unknown, then acknowledged", []answerer{doubt, acked}, history.OK, 2},
-		{"unknown, then failed", []answerer{doubt, failed}, history.Failed, 2},
-		{"unknown, then rejected, then acknowledged", []answerer{doubt, refused, refused, acked}, history.OK, 4},
-		{"no response, then acknowledged", []answerer{silent, silent, acked}, history.OK, 3},
+		{"acknowledged immediately", []fakeServer{acked, rejected}, history.OK, 1},
+		{"failed", []fakeServer{failed, rejected}, history.Failed, 1},
+		{"rejected", []fakeServer{rejected, acked}, "", 1},
+		{"unknown, then acknowledged", []fakeServer{inDoubt, acked}, history.OK, 2},
+		{"unknown, then failed", []fakeServer{inDoubt, failed}, history.Failed, 2},
+		{"unknown, then rejected, then acknowledged", []fakeServer{inDoubt, rejected, rejected, acked}, history.OK, 4},
+		{"no response, then acknowledged", []fakeServer{noResponse, noResponse, acked}, history.OK, 3},
 	} {
-		s := &scripted{answers: tt.answers}
+		s := &sequenceServer{responses: tt.responses}
 		c := newTestClient(t, s, Consistency{Level: "lease"})
-		c.never()
+		c.keepFirstResponse()
 
-		o := c.certain(c.here, history.Op{Key: "k", Kind: history.CAS, Value: "v"})
+		o := c.putUntilDecided(c.home, history.Op{Key: "k", Kind: history.CAS, Value: "v"})
 
 		s.mu.Lock()
 		if o.Result != tt.want {
 			t.Errorf("%s: result = %q, want %q", tt.name, o.Result, tt.want)
 		}
-		if len(s.keys) != tt.copies {
-			t.Errorf("%s: sent %d requests, want %d", tt.name, len(s.keys), tt.copies)
+		if len(s.keys) != tt.wantRequests {
+			t.Errorf("%s: sent %d requests, want %d", tt.name, len(s.keys), tt.wantRequests)
 		}
 
 		wantOps := 1

@@ -17,97 +17,97 @@ import (
 type deduplication struct{ keyspace }
 
 const (
-	mostHeld    = 8 // per client, counting sessions and idempotency keys separately
-	repeatAfter = 2 // delay before the late retry, as a multiple of the TTL
+	maxPendingRetries = 8 // per client, counting sessions and idempotency keys separately
+	retryAfterTTLs    = 2 // delay before the late retry, as a multiple of the TTL
 )
 
 // A pendingRetry is an acknowledged write that will be retried later.
-type held struct {
+type pendingRetry struct {
 	op      history.Op
 	headers []string
-	life    time.Duration
+	ttl     time.Duration
 	due     time.Duration
 }
 
 // dedupClient holds one client's state for the deduplication workload.
-type holder struct {
+type dedupClient struct {
 	*client
-	w    deduplication
-	held []held
+	w       deduplication
+	pending []pendingRetry
 }
 
-func (w deduplication) last() (keys, prefixes []string) { return nil, []string{w.prefix} }
+func (w deduplication) finalReads() (keys, prefixes []string) { return nil, []string{w.prefix} }
 
-func (w deduplication) join(c *client) func() { return (&holder{client: c, w: w}).act }
+func (w deduplication) newAction(c *client) func() { return (&dedupClient{client: c, w: w}).act }
 
 // act sends a retry if one is due. Otherwise it sends a new write with a fresh session or
 // idempotency key.
-func (c *holder) act() {
-	due := slices.IndexFunc(c.held, func(h held) bool { return h.due <= c.Now() })
+func (c *dedupClient) act() {
+	due := slices.IndexFunc(c.pending, func(p pendingRetry) bool { return p.due <= c.Now() })
 	switch {
-	case due >= 0 && c.repeat(c.held[due]):
-		c.held = slices.Delete(c.held, due, due+1)
+	case due >= 0 && c.retry(c.pending[due]):
+		c.pending = slices.Delete(c.pending, due, due+1)
 	case due >= 0:
-		c.held[due].due = c.Now() + checker.SessionLife/10
-	case c.writesAt.name != c.front.name && c.holds(checker.SessionLife) < mostHeld:
+		c.pending[due].due = c.Now() + checker.SessionTTL/10
+	case c.writeTarget.name != c.balancer.name && c.countPending(checker.SessionTTL) < maxPendingRetries:
 		c.newSession()
 	default:
 		value := c.newValue()
-		c.first(checker.UnderKey, value, checker.KeyLife, "Idempotency-Key", c.w.prefix+value)
+		c.writeAndRetry(checker.KeyMarker, value, checker.IdempotencyKeyTTL, "Idempotency-Key", c.w.prefix+value)
 	}
 }
 
 // countPending returns the number of pending retries with the given TTL.
-func (c *holder) holds(life time.Duration) (n int) {
-	for _, h := range c.held {
-		if h.life == life {
+func (c *dedupClient) countPending(ttl time.Duration) (n int) {
+	for _, p := range c.pending {
+		if p.ttl == ttl {
 			n++
 		}
 	}
 	return n
 }
 
-func (c *holder) newSession() {
-	a, err := c.writesAt.Do(http.MethodPost, "/dengine/session", nil, "Dengine-Session", "new")
+func (c *dedupClient) newSession() {
+	resp, err := c.writeTarget.Do(http.MethodPost, "/dengine/session", nil, "Dengine-Session", "new")
 	var opened struct{ Session string }
-	if err != nil || !a.OK() || json.Unmarshal(a.Body, &opened) != nil {
+	if err != nil || !resp.OK() || json.Unmarshal(resp.Body, &opened) != nil {
 		return // usually a follower, which cannot open sessions
 	}
-	c.first(checker.InSession, c.newValue(), checker.SessionLife,
+	c.writeAndRetry(checker.SessionMarker, c.newValue(), checker.SessionTTL,
 		"Dengine-Session", opened.Session, "Dengine-Sequence", "1")
 }
 
 // writeAndRetry sends a write and, if it is acknowledged, retries it immediately. It also schedules
 // a later retry unless too many are already pending.
-func (c *holder) first(kind, value string, life time.Duration, headers ...string) {
+func (c *dedupClient) writeAndRetry(kind, value string, ttl time.Duration, headers ...string) {
 	o := c.write(history.Op{Key: c.w.prefix + kind + value, Kind: history.Put, Value: value}, headers...)
-	h := held{o, headers, life, c.Now() + repeatAfter*life}
-	if o.Result == history.OK && c.repeat(h) && c.holds(life) < mostHeld {
-		c.held = append(c.held, h)
+	p := pendingRetry{o, headers, ttl, c.Now() + retryAfterTTLs*ttl}
+	if o.Result == history.OK && c.retry(p) && c.countPending(ttl) < maxPendingRetries {
+		c.pending = append(c.pending, p)
 	}
 }
 
 // retry resends a write to each node in turn until one accepts it, and records the result. It
 // returns false if they all reject it.
-func (c *holder) repeat(h held) bool {
-	for _, at := range append([]*place{c.writesAt}, c.nodes...) {
-		o := h.op
-		o.Kind, o.Result = history.Repeat, history.OK
-		a, err := c.send(&o, at, http.MethodPut, "/kv/"+o.Key, h.headers...)
-		o.Tag, o.Writes, o.Replayed = a.ETag, a.Writes, a.Replayed
+func (c *dedupClient) retry(p pendingRetry) bool {
+	for _, target := range append([]*endpoint{c.writeTarget}, c.nodes...) {
+		o := p.op
+		o.Kind, o.Result = history.Retry, history.OK
+		resp, err := c.send(&o, target, http.MethodPut, "/kv/"+o.Key, p.headers...)
+		o.ETag, o.Writes, o.Replayed = resp.ETag, resp.Writes, resp.Replayed
 
-		switch outcome := noretry.OutcomeOf(a, err); {
+		switch outcome := noretry.OutcomeOf(resp, err); {
 		case outcome == noretry.Acked:
-		case err == nil && a.Code() == "session_unknown":
+		case err == nil && resp.Code() == "session_unknown":
 			o.Result = history.Failed
 		case outcome == noretry.NotApplied:
 			continue
 		default:
 			o.Result, o.Return = history.Unknown, history.Never
-			c.fail(o, a, err)
+			c.recordFailure(o, resp, err)
 		}
 
-		c.note(o)
+		c.record(o)
 		return true
 	}
 	return false

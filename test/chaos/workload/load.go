@@ -20,17 +20,17 @@ const Timeout = 5 * time.Second
 
 // A Load runs a set of clients and records their operations until Stop is called.
 type Load struct {
-	p         Profile
+	profile   Profile
 	reads     Consistency
 	prefix    string // key prefix that separates rounds on the same cluster
-	workloads []entry
-	front     *place   // the first target
-	nodes     []*place // the remaining targets
+	workloads []namedWorkload
+	balancer  *endpoint   // the first target
+	nodes     []*endpoint // the remaining targets
 
-	begin  time.Time
-	ended  chan struct{}
-	ending sync.Once
-	wg     sync.WaitGroup
+	start    time.Time
+	done     chan struct{}
+	stopOnce sync.Once
+	wg       sync.WaitGroup
 
 	mu      sync.Mutex
 	clients int // number of client IDs allocated
@@ -47,9 +47,9 @@ type Target struct {
 
 // New returns a Load whose keys all start with prefix. Call Start to run it.
 func New(p Profile, reads Consistency, prefix string) *Load {
-	l := &Load{p: p, reads: reads, prefix: prefix, ended: make(chan struct{}), reasons: map[string]int{}}
-	l.workloads = slices.DeleteFunc(l.all(), func(w entry) bool {
-		return len(p.Only) > 0 && !slices.Contains(p.Only, w.name)
+	l := &Load{profile: p, reads: reads, prefix: prefix, done: make(chan struct{}), reasons: map[string]int{}}
+	l.workloads = slices.DeleteFunc(l.allWorkloads(), func(w namedWorkload) bool {
+		return len(p.Workloads) > 0 && !slices.Contains(p.Workloads, w.name)
 	})
 	return l
 }
@@ -57,37 +57,37 @@ func New(p Profile, reads Consistency, prefix string) *Load {
 // Start starts the clients. The first target must be the balancer. The seed determines each
 // client's choices, but not how their operations interleave.
 func (l *Load) Start(seed uint64, targets []Target) {
-	l.begin, l.front = time.Now(), newPlace(targets[0])
-	all := 0
+	l.start, l.balancer = time.Now(), newEndpoint(targets[0])
+	totalClients := 0
 	for _, t := range targets {
-		all += t.Clients
+		totalClients += t.Clients
 	}
-	pause := time.Duration(all) * time.Second / time.Duration(l.p.PerSecond)
+	interval := time.Duration(totalClients) * time.Second / time.Duration(l.profile.PerSecond)
 
 	n := uint64(0)
 	for i, t := range targets {
 		if i > 0 {
-			l.nodes = append(l.nodes, newPlace(t))
+			l.nodes = append(l.nodes, newEndpoint(t))
 		}
 		for j := range t.Clients {
 			n++
-			c := l.newClient(newPlace(t), rand.New(rand.NewPCG(seed, n)))
+			c := l.newClient(newEndpoint(t), rand.New(rand.NewPCG(seed, n)))
 			if i > 0 && j == 0 {
 				// A partitioned node holds writes until it finds a leader. Send this client's
 				// writes elsewhere so that it keeps reading, or we would miss stale reads.
-				c.writesAt = l.front
+				c.writeTarget = l.balancer
 			}
 			for _, w := range l.workloads {
-				c.parts = append(c.parts, part{w.name, w.share, w.join(c)})
+				c.actions = append(c.actions, action{w.name, w.weight, w.newAction(c)})
 			}
 
-			reconnects := l.p.Reconnect > 0 && n%uint64(l.p.Reconnect) == 0
+			reconnects := l.profile.ReconnectOneIn > 0 && n%uint64(l.profile.ReconnectOneIn) == 0
 			l.wg.Go(func() {
-				defer c.here.Close()
-				l.pace(time.Duration(c.random.Int64N(int64(pause))), pause, func() {
+				defer c.home.Close()
+				l.pace(time.Duration(c.rng.Int64N(int64(interval))), interval, func() {
 					c.act()
 					if reconnects {
-						c.here.Close()
+						c.home.Close()
 					}
 				})
 			})
@@ -103,7 +103,7 @@ func (l *Load) pace(wait, interval time.Duration, act func()) {
 
 	for {
 		select {
-		case <-l.ended:
+		case <-l.done:
 			return
 		case <-timer.C:
 		}
@@ -116,12 +116,12 @@ func (l *Load) pace(wait, interval time.Duration, act func()) {
 
 // Stop stops the clients and waits for in-flight requests. It is safe to call more than once.
 func (l *Load) Stop() {
-	l.ending.Do(func() { close(l.ended) })
+	l.stopOnce.Do(func() { close(l.done) })
 	l.wg.Wait()
-	if l.front == nil { // never started
+	if l.balancer == nil { // never started
 		return
 	}
-	for _, p := range append(slices.Clone(l.nodes), l.front) {
+	for _, p := range append(slices.Clone(l.nodes), l.balancer) {
 		p.Close()
 	}
 }
@@ -130,17 +130,17 @@ func (l *Load) Stop() {
 // after the load has stopped and the cluster has recovered.
 func (l *Load) ReadAll(t harness.T) {
 	t.Helper()
-	c := l.newClient(l.front, rand.New(rand.NewPCG(0, 0)))
-	defer c.here.Close()
+	c := l.newClient(l.balancer, rand.New(rand.NewPCG(0, 0)))
+	defer c.home.Close()
 
 	for _, w := range l.workloads {
 		c.workload = w.name
-		keys, prefixes := w.last()
+		keys, prefixes := w.finalReads()
 		harness.Eventually(t, "the final reads of workload "+w.name, func() error {
-			for len(keys) > 0 && wasRead(c.get(c.here, keys[0], l.reads.strong())) {
+			for len(keys) > 0 && readOK(c.get(c.home, keys[0], l.reads.strongQuery())) {
 				keys = keys[1:]
 			}
-			for len(prefixes) > 0 && c.scan(c.here, prefixes[0], mostItems) {
+			for len(prefixes) > 0 && c.scan(c.home, prefixes[0], maxPageSize) {
 				prefixes = prefixes[1:]
 			}
 			if len(keys)+len(prefixes) > 0 {
@@ -151,12 +151,12 @@ func (l *Load) ReadAll(t harness.T) {
 	}
 }
 
-func wasRead(_ history.Op, ok bool) bool { return ok }
+func readOK(_ history.Op, ok bool) bool { return ok }
 
 // Check runs each workload's checker and returns the first finding, or nil if there is none.
 func (l *Load) Check() *checker.Finding {
 	for _, w := range l.workloads {
-		if f := w.check(l.ops.Of(w.name)); f != nil {
+		if f := w.check(l.ops.ForWorkload(w.name)); f != nil {
 			return f
 		}
 	}
@@ -175,10 +175,10 @@ func (l *Load) History() history.History {
 func (l *Load) Failures() (unknown int, reasons map[string]int) { return l.unknown, l.reasons }
 
 // Now returns the time elapsed since Start. All timestamps in the history use this clock.
-func (l *Load) Now() time.Duration { return time.Since(l.begin) }
+func (l *Load) Now() time.Duration { return time.Since(l.start) }
 
 // WaitForOps waits until at least the given number of operations have been recorded.
-func (l *Load) Await(t harness.T, operations int) {
+func (l *Load) WaitForOps(t harness.T, operations int) {
 	t.Helper()
 	harness.Eventually(t, "the clients' first operations", func() error {
 		l.mu.Lock()
@@ -199,29 +199,29 @@ func (l *Load) newID() int {
 }
 
 // record appends o to the history.
-func (l *Load) note(o history.Op) {
+func (l *Load) record(o history.Op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ops = append(l.ops, o)
 }
 
 // recordFailure counts a failed request.
-func (l *Load) fail(o history.Op, a noretry.Response, err error) {
+func (l *Load) recordFailure(o history.Op, resp noretry.Response, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	what := "write"
+	label := "write"
 	switch {
 	case o.Kind == history.Read, o.Kind == history.Scan:
-		what = "read"
+		label = "read"
 	case o.Result == history.Unknown:
 		l.unknown++
-	case a.Code() == "not_leader":
+	case resp.Code() == "not_leader":
 		return // expected when a session write reaches a follower
 	}
 
 	if errors.Is(err, noretry.ErrNotSent) {
-		what += ", not sent"
+		label += ", not sent"
 	}
-	l.reasons[what+": "+noretry.Reason(a, err)]++
+	l.reasons[label+": "+noretry.Reason(resp, err)]++
 }

@@ -10,22 +10,22 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestProfileChooses(t *testing.T) {
+func TestProfileSelectsWorkloadsByName(t *testing.T) {
 	t.Parallel()
-	for name, good := range map[string]bool{"": true, "bank": true, "registers": true, "nonsense": false} {
+	for name, valid := range map[string]bool{"": true, "bank": true, "registers": true, "nonsense": false} {
 		p := DefaultProfile()
 		if name != "" {
-			p.Only = []string{name}
+			p.Workloads = []string{name}
 		}
 
-		if err := p.Validate(); (err == nil) != good {
-			t.Errorf("workload %q: Validate() = %v, want valid = %t", name, err, good)
+		if err := p.Validate(); (err == nil) != valid {
+			t.Errorf("workload %q: Validate() = %v, want valid = %t", name, err, valid)
 		}
-		if !good {
+		if !valid {
 			continue
 		}
 
-		want := max(len(p.Only), 1)
+		want := max(len(p.Workloads), 1)
 		if name == "" {
 			want = len(Names())
 		}
@@ -52,23 +52,23 @@ func TestSomeClientsReconnect(t *testing.T) {
 	}))
 	t.Cleanup(srv.Close)
 
-	l := New(Profile{Registers: 1, PerSecond: 400, Reconnect: 2}, Consistency{Level: "lease"}, "k")
+	l := New(Profile{Registers: 1, PerSecond: 400, ReconnectOneIn: 2}, Consistency{Level: "lease"}, "k")
 	l.Start(1, []Target{{"lb", srv.Listener.Addr().String(), 4}})
 
 	harness.Eventually(t, "both single-use and reused connections", func() error {
 		mu.Lock()
 		defer mu.Unlock()
-		once, kept := 0, 0
+		singleUse, reused := 0, 0
 		for _, n := range requests {
 			switch {
 			case n == 1:
-				once++
+				singleUse++
 			case n > 10:
-				kept++
+				reused++
 			}
 		}
-		if once < 20 || kept == 0 {
-			return fmt.Errorf("got %d single-use and %d reused connections, want at least 20 and 1", once, kept)
+		if singleUse < 20 || reused == 0 {
+			return fmt.Errorf("got %d single-use and %d reused connections, want at least 20 and 1", singleUse, reused)
 		}
 		return nil
 	})

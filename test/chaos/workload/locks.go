@@ -13,31 +13,31 @@ type locks struct{ keyspace }
 
 const lockCount = 8
 
-func (w locks) last() (keys, prefixes []string) { return w.keys(lockCount), nil }
+func (w locks) finalReads() (keys, prefixes []string) { return w.keys(lockCount), nil }
 
-func (w locks) join(c *client) func() {
+func (w locks) newAction(c *client) func() {
 	return func() {
-		key := w.key(c.random.IntN(lockCount))
-		take := history.Op{Key: key, Kind: history.CAS, Value: c.newValue()}
+		key := w.key(c.rng.IntN(lockCount))
+		acquire := history.Op{Key: key, Kind: history.CAS, Value: c.newValue()}
 		path := "/kv/" + key + "?ttl=" + checker.LockTTL.String()
-		a, err := c.sendUntilDecided(&take, c.writesAt, http.MethodPut, path, "If-None-Match", "*")
-		if c.ended(take, a, err).Result == history.Failed {
-			c.awaitChange(key, a.ETag)
+		resp, err := c.sendUntilDecided(&acquire, c.writeTarget, http.MethodPut, path, "If-None-Match", "*")
+		if c.recordWrite(acquire, resp, err).Result == history.Failed {
+			c.waitForChange(key, resp.ETag)
 		}
 	}
 }
 
 // waitForChange briefly long-polls for a lock to expire and records the result as a read.
-func (c *client) awaitChange(key, known string) {
+func (c *client) waitForChange(key, etag string) {
 	o := history.Op{Key: key, Kind: history.Read, Result: history.OK}
-	a, err := c.send(&o, c.here, http.MethodGet, "/kv/"+key+"?wait=20ms", "If-None-Match", known)
+	resp, err := c.send(&o, c.home, http.MethodGet, "/kv/"+key+"?wait=20ms", "If-None-Match", etag)
 	switch {
-	case err == nil && (a.OK() || a.Status == http.StatusNotModified):
-		o.Tag = a.ETag
-	case err == nil && a.Code() == "key_not_found":
+	case err == nil && (resp.OK() || resp.Status == http.StatusNotModified):
+		o.ETag = resp.ETag
+	case err == nil && resp.Code() == "key_not_found":
 	default:
-		c.fail(o, a, err)
+		c.recordFailure(o, resp, err)
 		return
 	}
-	c.note(o)
+	c.record(o)
 }

@@ -22,7 +22,7 @@ const (
 	pagesPerRead = 8 // the rest are read later, so that faults can occur between pages
 )
 
-func (w mirrors) last() (keys, prefixes []string) { return nil, w.groups(wheels) }
+func (w mirrors) finalReads() (keys, prefixes []string) { return nil, w.groups(wheels) }
 
 // A mirror is a client's local copy of a wheel.
 type mirror struct {
@@ -30,14 +30,14 @@ type mirror struct {
 	items        map[string]history.Item
 }
 
-func (w mirrors) join(c *client) func() {
-	m := &mirror{wheel: w.group(c.random.IntN(wheels)), items: map[string]history.Item{}}
+func (w mirrors) newAction(c *client) func() {
+	m := &mirror{wheel: w.group(c.rng.IntN(wheels)), items: map[string]history.Item{}}
 	return func() {
 		switch {
-		case c.chance(2):
-			w.step(c, w.group(c.random.IntN(wheels)))
-		case c.chance(8):
-			c.scan(c.here, m.wheel, mostItems)
+		case c.oneIn(2):
+			w.step(c, w.group(c.rng.IntN(wheels)))
+		case c.oneIn(8):
+			c.scan(c.home, m.wheel, maxPageSize)
 		default:
 			for i := 0; i < pagesPerRead && m.readPage(c); i++ {
 			}
@@ -48,58 +48,58 @@ func (w mirrors) join(c *client) func() {
 // step advances a wheel unless another client gets there first. It is recorded as a CAS on the
 // wheel's counter.
 func (w mirrors) step(c *client, wheel string) {
-	seen, ok := c.get(c.writesAt, wheel+checker.WheelCounter, w.reads.strong())
+	seen, ok := c.get(c.writeTarget, wheel+checker.WheelCounter, w.reads.strongQuery())
 	if !ok {
 		return
 	}
 
-	check := element{"key": seen.Key, "etag": seen.Tag}
+	check := clause{"key": seen.Key, "etag": seen.ETag}
 	if seen.Value == "" {
-		check = element{"key": seen.Key, "exists": false}
+		check = clause{"key": seen.Key, "exists": false}
 	}
 
 	n := history.Number(seen.Value) + 1
 	value := strconv.Itoa(n)
 	put, deleted, lease := checker.WheelStep(wheel, n)
-	changes := []element{{"delete": deleted}}
+	changes := []clause{{"delete": deleted}}
 	for _, key := range put {
-		changes = append(changes, element{"put": key, "value": value})
+		changes = append(changes, clause{"put": key, "value": value})
 	}
 	if lease != "" {
-		changes = append(changes, element{"put": lease, "value": value, "ttl": "1s"})
+		changes = append(changes, clause{"put": lease, "value": value, "ttl": "1s"})
 	}
 
-	body, err := json.Marshal(map[string][]element{"if": {check}, "then": changes})
+	body, err := json.Marshal(map[string][]clause{"if": {check}, "then": changes})
 	if err != nil { // marshalling strings cannot fail
 		panic(err)
 	}
 
 	o := history.Op{Key: seen.Key, Kind: history.CAS, Value: string(body), Expect: seen.Value}
-	a, err := c.post(&o, "/kv/txn")
+	resp, err := c.post(&o, "/kv/txn")
 	o.Value = value
-	c.ended(o, a, err)
+	c.recordWrite(o, resp, err)
 }
 
 // readPage applies the next page of changes and reports whether there are more. Once the copy is
 // complete, it is recorded as a scan. Pages are read from different nodes, including ones that may
 // be lagging.
 func (m *mirror) readPage(c *client) (more bool) {
-	at := c.here
-	if c.chance(3) {
-		at = c.front
+	target := c.home
+	if c.oneIn(3) {
+		target = c.balancer
 	}
-	query := c.reads.strong()
-	isWeak := c.chance(4)
+	query := c.reads.strongQuery()
+	eventual := c.oneIn(4)
 	switch {
-	case isWeak:
+	case eventual:
 		query = "?consistency=eventual"
-	case c.chance(4):
+	case c.oneIn(4):
 		query += "&wait=10ms"
 	}
-	path := fmt.Sprintf("/kv%s&limit=%d&prefix=%s&since=%s", query, 1+c.random.IntN(6), url.QueryEscape(m.wheel), m.since)
+	path := fmt.Sprintf("/kv%s&limit=%d&prefix=%s&since=%s", query, 1+c.rng.IntN(6), url.QueryEscape(m.wheel), m.since)
 
 	o := history.Op{Key: m.wheel, Kind: history.Scan, Result: history.OK}
-	a, err := c.send(&o, at, http.MethodGet, path)
+	resp, err := c.send(&o, target, http.MethodGet, path)
 	var page struct {
 		Items []struct {
 			history.Item
@@ -108,16 +108,16 @@ func (m *mirror) readPage(c *client) (more bool) {
 		Since string
 		More  bool
 	}
-	if err == nil && a.OK() {
-		err = json.Unmarshal(a.Body, &page)
+	if err == nil && resp.OK() {
+		err = json.Unmarshal(resp.Body, &page)
 	}
 	switch {
-	case err == nil && a.Code() == "too_old":
+	case err == nil && resp.Code() == "too_old":
 		m.since = ""
 		clear(m.items)
 		return true
-	case err != nil || !a.OK():
-		c.fail(o, a, err)
+	case err != nil || !resp.OK():
+		c.recordFailure(o, resp, err)
 		return false
 	}
 
@@ -132,10 +132,10 @@ func (m *mirror) readPage(c *client) (more bool) {
 		return true
 	}
 
-	if isWeak {
+	if eventual {
 		o.Call = 0 // eventual reads can be arbitrarily stale
 	}
 	o.Pages = [][]history.Item{slices.Collect(maps.Values(m.items))}
-	c.note(o)
+	c.record(o)
 	return false
 }

@@ -12,30 +12,30 @@ import (
 type registers struct{ keyspace }
 
 // registerClient holds one client's state for the registers workload.
-type registrar struct {
+type registerClient struct {
 	*client
-	w    registers
-	last history.Op // supplies the next CAS's expected value; unset if Key is empty
+	w      registers
+	lastOp history.Op // supplies the next CAS's expected value; unset if Key is empty
 }
 
 // The mix of operations. The remainder are CAS operations.
-const reads, puts, deletes = 55, 25, 6
+const readPercent, putPercent, deletePercent = 55, 25, 6
 
-func (w registers) join(c *client) func() { return (&registrar{client: c, w: w}).act }
+func (w registers) newAction(c *client) func() { return (&registerClient{client: c, w: w}).act }
 
-func (w registers) last() (keys, prefixes []string) { return w.keys(w.p.Registers), nil }
+func (w registers) finalReads() (keys, prefixes []string) { return w.keys(w.profile.Registers), nil }
 
 // act performs one random operation.
-func (c *registrar) act() {
-	key := c.w.key(c.random.IntN(c.p.Registers))
-	switch n := c.random.IntN(100); {
-	case n < reads:
+func (c *registerClient) act() {
+	key := c.w.key(c.rng.IntN(c.profile.Registers))
+	switch n := c.rng.IntN(100); {
+	case n < readPercent:
 		c.read(key)
-	case n < reads+puts:
+	case n < readPercent+putPercent:
 		c.write(history.Op{Key: key, Kind: history.Put, Value: c.newValue()})
-	case n < reads+puts+deletes:
+	case n < readPercent+putPercent+deletePercent:
 		c.write(history.Op{Key: key, Kind: history.Delete})
-	case c.last.Key == "":
+	case c.lastOp.Key == "":
 		c.read(key)
 	default:
 		c.compareAndSet()
@@ -44,27 +44,27 @@ func (c *registrar) act() {
 
 // read reads key at the round's consistency level. If that is the default level, half of the reads
 // omit the parameter.
-func (c *registrar) read(key string) {
+func (c *registerClient) read(key string) {
 	query := c.reads.query()
-	if c.reads.Level == "linearizable" && c.chance(2) {
+	if c.reads.Level == "linearizable" && c.oneIn(2) {
 		query = ""
 	}
-	if o, ok := c.get(c.here, key, query); ok {
-		c.last = o
+	if o, ok := c.get(c.home, key, query); ok {
+		c.lastOp = o
 	}
 }
 
 // compareAndSet tries to replace the value that the client saw most recently.
-func (c *registrar) compareAndSet() {
-	seen := c.last
-	c.last = history.Op{}
-	c.write(history.Op{Key: seen.Key, Kind: history.CAS, Value: c.newValue(), Expect: seen.Value}, unchanged(seen)...)
+func (c *registerClient) compareAndSet() {
+	seen := c.lastOp
+	c.lastOp = history.Op{}
+	c.write(history.Op{Key: seen.Key, Kind: history.CAS, Value: c.newValue(), Expect: seen.Value}, ifUnchanged(seen)...)
 }
 
 // write is like client.write but also remembers the result for the next CAS.
-func (c *registrar) write(o history.Op, headers ...string) {
+func (c *registerClient) write(o history.Op, headers ...string) {
 	if o = c.client.write(o, headers...); o.Result == history.OK {
-		c.last = o
+		c.lastOp = o
 	}
 }
 
@@ -74,37 +74,37 @@ type counters struct{ keyspace }
 
 const counterKeys = 4
 
-func (w counters) join(c *client) func() {
+func (w counters) newAction(c *client) func() {
 	return func() {
-		seen, ok := c.get(c.here, w.key(c.random.IntN(counterKeys)), w.reads.strong())
-		if ok && !c.chance(3) {
+		seen, ok := c.get(c.home, w.key(c.rng.IntN(counterKeys)), w.reads.strongQuery())
+		if ok && !c.oneIn(3) {
 			c.replace(seen, strconv.Itoa(history.Number(seen.Value)+1))
 		}
 	}
 }
 
-func (w counters) last() (keys, prefixes []string) { return w.keys(counterKeys), nil }
+func (w counters) finalReads() (keys, prefixes []string) { return w.keys(counterKeys), nil }
 
 // The lists workload appends elements to values. It moves on to a new list every few seconds to
 // keep them short.
 type lists struct{ keyspace }
 
-const listTime = 2 * time.Second
+const listInterval = 2 * time.Second
 
 // current returns the index of the list that is being appended to.
-func (w lists) newest() int { return int(w.Now() / listTime) }
+func (w lists) current() int { return int(w.Now() / listInterval) }
 
-func (w lists) join(c *client) func() {
+func (w lists) newAction(c *client) func() {
 	return func() {
-		n := w.newest()
-		if n > 0 && c.chance(4) {
-			n = c.random.IntN(n)
+		n := w.current()
+		if n > 0 && c.oneIn(4) {
+			n = c.rng.IntN(n)
 		}
-		seen, ok := c.get(c.here, w.key(n), w.reads.strong())
-		if ok && n == w.newest() && !c.chance(3) {
+		seen, ok := c.get(c.home, w.key(n), w.reads.strongQuery())
+		if ok && n == w.current() && !c.oneIn(3) {
 			c.replace(seen, strings.TrimSpace(seen.Value+" "+c.newValue()))
 		}
 	}
 }
 
-func (w lists) last() (keys, prefixes []string) { return w.keys(w.newest() + 1), nil }
+func (w lists) finalReads() (keys, prefixes []string) { return w.keys(w.current() + 1), nil }

@@ -15,35 +15,35 @@ import (
 type bank struct{ keyspace }
 
 const (
-	mostMoved = 20
+	maxMoveAmount = 20
 
 	// depositTimeout limits how long a deposit is retried. After that, the money is considered to
 	// be still in transit.
-	depositFor = 30 * time.Second
+	depositTimeout = 30 * time.Second
 )
 
-func (w bank) last() (keys, prefixes []string) { return nil, []string{w.prefix} }
+func (w bank) finalReads() (keys, prefixes []string) { return nil, []string{w.prefix} }
 
-func (w bank) join(c *client) func() {
+func (w bank) newAction(c *client) func() {
 	return func() {
 		switch {
-		case !c.chance(3):
-			pair := c.random.Perm(checker.Accounts)
-			w.transfer(c, w.key(pair[0]), w.key(pair[1]), 1+c.random.IntN(mostMoved))
-		case c.chance(2):
-			c.scan(c.here, w.prefix, checker.Accounts)
+		case !c.oneIn(3):
+			pair := c.rng.Perm(checker.Accounts)
+			w.transfer(c, w.key(pair[0]), w.key(pair[1]), 1+c.rng.IntN(maxMoveAmount))
+		case c.oneIn(2):
+			c.scan(c.home, w.prefix, checker.Accounts)
 		default:
-			c.getMany(c.here, w.prefix, w.keys(checker.Accounts))
+			c.getMany(c.home, w.prefix, w.keys(checker.Accounts))
 		}
 	}
 }
 
 func (w bank) transfer(c *client, from, to string, amount int) {
-	if w.move(c, c.writesAt, from, -amount) != history.OK {
+	if w.move(c, c.writeTarget, from, -amount) != history.OK {
 		return // the withdrawal failed or its outcome is unknown
 	}
-	for end := c.Now() + depositFor; c.Now() < end; time.Sleep(retryPause) {
-		if r := w.move(c, c.front, to, amount); r == history.OK || r == history.Unknown {
+	for end := c.Now() + depositTimeout; c.Now() < end; time.Sleep(retryDelay) {
+		if r := w.move(c, c.balancer, to, amount); r == history.OK || r == history.Unknown {
 			return
 		}
 	}
@@ -51,14 +51,14 @@ func (w bank) transfer(c *client, from, to string, amount int) {
 
 // move makes one attempt to add amount to an account. It returns "" if the write was rejected or
 // never sent.
-func (w bank) move(c *client, at *place, account string, amount int) history.Result {
-	seen, ok := c.get(at, account, w.reads.strong())
-	held := checker.Balance(seen.Value)
-	if !ok || held+amount < 0 {
+func (w bank) move(c *client, target *endpoint, account string, amount int) history.Result {
+	seen, ok := c.get(target, account, w.reads.strongQuery())
+	balance := checker.Balance(seen.Value)
+	if !ok || balance+amount < 0 {
 		return ""
 	}
-	o := history.Op{Key: account, Kind: history.CAS, Value: strconv.Itoa(held + amount), Expect: seen.Value, Amount: amount}
-	return c.certain(at, o, unchanged(seen)...).Result
+	o := history.Op{Key: account, Kind: history.CAS, Value: strconv.Itoa(balance + amount), Expect: seen.Value, Amount: amount}
+	return c.putUntilDecided(target, o, ifUnchanged(seen)...).Result
 }
 
 // The set workload builds several grow-only sets, which clients scan by prefix. Each element is a
@@ -68,23 +68,23 @@ type set struct{ keyspace }
 
 const setGroups = 24
 
-func (w set) last() (keys, prefixes []string) { return nil, w.groups(setGroups) }
+func (w set) finalReads() (keys, prefixes []string) { return nil, w.groups(setGroups) }
 
-func (w set) join(c *client) func() {
+func (w set) newAction(c *client) func() {
 	return func() {
-		group := w.group(c.random.IntN(setGroups))
-		if c.chance(4) {
-			c.scan(c.here, group, mostItems)
+		group := w.group(c.rng.IntN(setGroups))
+		if c.oneIn(4) {
+			c.scan(c.home, group, maxPageSize)
 			return
 		}
 
 		element := c.newValue()
 		o := history.Op{Key: group + element, Kind: history.Put, Value: element}
-		if c.chance(2) {
+		if c.oneIn(2) {
 			c.write(o, "If-None-Match", "*")
 			return
 		}
-		c.certain(c.writesAt, o)
+		c.putUntilDecided(c.writeTarget, o)
 	}
 }
 
@@ -104,34 +104,34 @@ func (w *ladders) count() int {
 }
 
 // newLadder allocates a ladder and returns its key prefix.
-func (w *ladders) build() string {
+func (w *ladders) newLadder() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.n++
 	return w.group(w.n - 1)
 }
 
-func (w *ladders) last() (keys, prefixes []string) { return nil, w.groups(w.count()) }
+func (w *ladders) finalReads() (keys, prefixes []string) { return nil, w.groups(w.count()) }
 
-func (w *ladders) join(c *client) func() {
-	if c.here.name != w.front.name {
+func (w *ladders) newAction(c *client) func() {
+	if c.home.name != w.balancer.name {
 		return func() { w.read(c) }
 	}
 
-	ladder, steps := w.build(), 0 // steps counts acknowledged writes
+	ladder, steps := w.newLadder(), 0 // steps counts acknowledged writes
 	return func() {
-		if c.chance(3) {
+		if c.oneIn(3) {
 			w.read(c)
 			return
 		}
 
 		rung, value := steps%checker.Rungs, steps/checker.Rungs+1
 		o := history.Op{Key: ladder + strconv.Itoa(rung), Kind: history.Put, Value: strconv.Itoa(value)}
-		switch c.certain(c.writesAt, o).Result {
+		switch c.putUntilDecided(c.writeTarget, o).Result {
 		case history.OK:
 			steps++
 		case history.Unknown, history.Failed: // we no longer know the ladder's state, so start a new one
-			ladder, steps = w.build(), 0
+			ladder, steps = w.newLadder(), 0
 		}
 	}
 }
@@ -143,13 +143,13 @@ func (w *ladders) read(c *client) {
 		return
 	}
 
-	ladder := w.group(c.random.IntN(n))
-	switch c.random.IntN(3) {
+	ladder := w.group(c.rng.IntN(n))
+	switch c.rng.IntN(3) {
 	case 0:
-		c.scan(c.here, ladder, checker.Rungs)
+		c.scan(c.home, ladder, checker.Rungs)
 	case 1:
-		c.scan(c.here, ladder, 2)
+		c.scan(c.home, ladder, 2)
 	case 2:
-		c.getMany(c.here, ladder, keyspace{prefix: ladder}.keys(checker.Rungs))
+		c.getMany(c.home, ladder, keyspace{prefix: ladder}.keys(checker.Rungs))
 	}
 }

@@ -15,50 +15,52 @@ import (
 // txnKeyspace provides the keys for a transactional workload. Each transaction stays within one
 // small group of keys to make conflicts likely. The groups are replaced every few seconds to keep
 // the checker's search short.
-type arena struct{ keyspace }
+type txnKeyspace struct{ keyspace }
 
 const (
-	groupKeys  = 5
-	liveGroups = 3
-	groupTime  = 2 * time.Second
+	groupKeys     = 5
+	liveGroups    = 3
+	groupInterval = 2 * time.Second
 )
 
 // groupCount returns the number of groups used so far.
-func (w arena) used() int { return liveGroups * (1 + int(w.Now()/groupTime)) }
+func (w txnKeyspace) groupCount() int { return liveGroups * (1 + int(w.Now()/groupInterval)) }
 
 // liveGroup returns the prefix of a random active group.
-func (w arena) liveGroup(c *client) string {
-	return w.group(w.used() - 1 - c.random.IntN(liveGroups))
+func (w txnKeyspace) liveGroup(c *client) string {
+	return w.group(w.groupCount() - 1 - c.rng.IntN(liveGroups))
 }
 
-func (w arena) newReceipt(c *client) string { return w.prefix + history.Receipts + c.newValue() }
+func (w txnKeyspace) newReceipt(c *client) string {
+	return w.prefix + history.ReceiptMarker + c.newValue()
+}
 
 // finalReads lists the receipts last, so that a transaction with no receipt cannot have affected
 // any read.
-func (w arena) last() (keys, prefixes []string) {
-	return nil, append(w.groups(w.used()), w.prefix+history.Receipts)
+func (w txnKeyspace) finalReads() (keys, prefixes []string) {
+	return nil, append(w.groups(w.groupCount()), w.prefix+history.ReceiptMarker)
 }
 
 // post sends a transaction. Half the time, it retries until the outcome is known.
 func (c *client) post(o *history.Op, path string) (noretry.Response, error) {
-	if c.chance(2) {
-		return c.send(o, c.writesAt, http.MethodPost, path, "Content-Type", "application/json")
+	if c.oneIn(2) {
+		return c.send(o, c.writeTarget, http.MethodPost, path, "Content-Type", "application/json")
 	}
-	return c.sendUntilDecided(o, c.writesAt, http.MethodPost, path, "Content-Type", "application/json")
+	return c.sendUntilDecided(o, c.writeTarget, http.MethodPost, path, "Content-Type", "application/json")
 }
 
 // The txns workload tests POST /kv/txn. Transactions check ETags and key absence, and perform puts,
 // deletes, increments and prefix deletes.
-type txns struct{ arena }
+type txns struct{ txnKeyspace }
 
 // A clause is an entry in a transaction's "if" or "then" list.
-type element map[string]any
+type clause map[string]any
 
-func (w txns) join(c *client) func() {
+func (w txns) newAction(c *client) func() {
 	return func() {
 		group := w.liveGroup(c)
-		if c.chance(4) {
-			c.scan(c.here, group, mostItems)
+		if c.oneIn(4) {
+			c.scan(c.home, group, maxPageSize)
 			return
 		}
 
@@ -67,34 +69,34 @@ func (w txns) join(c *client) func() {
 		if !ok {
 			return
 		}
-		body, err := json.Marshal(map[string][]element{"if": checks, "then": w.changes(c, group, e)})
+		body, err := json.Marshal(map[string][]clause{"if": checks, "then": w.changes(c, group, e)})
 		if err != nil { // marshalling strings and numbers cannot fail
 			panic(err)
 		}
 
 		o := history.Op{Key: group, Kind: history.Txn, Value: string(body), Effects: e}
-		a, err := c.post(&o, "/kv/txn")
+		resp, err := c.post(&o, "/kv/txn")
 		if err == nil {
-			learnResults(e, a)
+			applyResponse(e, resp)
 		}
-		c.ended(o, a, err)
+		c.recordWrite(o, resp, err)
 	}
 }
 
 // checks reads up to two keys and returns conditions requiring them to be unchanged. Written values
 // are unique, so checking the ETag is equivalent to checking the value.
-func (w txns) checks(c *client, group string, e *history.Effects) (checks []element, ok bool) {
-	checks = []element{}
-	for _, n := range c.random.Perm(groupKeys)[:c.random.IntN(3)] {
+func (w txns) checks(c *client, group string, e *history.Effects) (checks []clause, ok bool) {
+	checks = []clause{}
+	for _, n := range c.rng.Perm(groupKeys)[:c.rng.IntN(3)] {
 		key := group + strconv.Itoa(n)
-		a, err := c.here.Do(http.MethodGet, "/kv/"+key+w.reads.strong(), nil, "Accept", "application/octet-stream")
+		resp, err := c.home.Do(http.MethodGet, "/kv/"+key+w.reads.strongQuery(), nil, "Accept", "application/octet-stream")
 		switch {
-		case err == nil && a.OK():
-			e.Saw[key] = string(a.Body)
-			checks = append(checks, element{"key": key, "etag": a.ETag})
-		case err == nil && a.Code() == "key_not_found":
+		case err == nil && resp.OK():
+			e.Saw[key] = string(resp.Body)
+			checks = append(checks, clause{"key": key, "etag": resp.ETag})
+		case err == nil && resp.Code() == "key_not_found":
 			e.Saw[key] = ""
-			checks = append(checks, element{"key": key, "exists": false})
+			checks = append(checks, clause{"key": key, "exists": false})
 		default:
 			return nil, false
 		}
@@ -103,31 +105,31 @@ func (w txns) checks(c *client, group string, e *history.Effects) (checks []elem
 }
 
 // changes generates random writes and records them in e.
-func (w txns) changes(c *client, group string, e *history.Effects) (changes []element) {
-	if c.chance(6) {
+func (w txns) changes(c *client, group string, e *history.Effects) (changes []clause) {
+	if c.oneIn(6) {
 		e.Clears = true
-		changes = append(changes, element{"delete_prefix": group})
+		changes = append(changes, clause{"delete_prefix": group})
 	}
 
-	for _, n := range c.random.Perm(groupKeys)[:2] {
+	for _, n := range c.rng.Perm(groupKeys)[:2] {
 		key := group + strconv.Itoa(n)
-		if c.chance(3) {
+		if c.oneIn(3) {
 			e.Wrote[key] = ""
-			changes = append(changes, element{"delete": key})
+			changes = append(changes, clause{"delete": key})
 			continue
 		}
 		e.Wrote[key] = c.newValue()
-		changes = append(changes, element{"put": key, "value": e.Wrote[key]})
+		changes = append(changes, clause{"put": key, "value": e.Wrote[key]})
 	}
 
-	e.Adds = group + "count"
-	return append(changes, element{"add": e.Adds, "by": 1}, element{"put": e.Receipt, "value": "{}"})
+	e.CounterKey = group + "count"
+	return append(changes, clause{"add": e.CounterKey, "by": 1}, clause{"put": e.Receipt, "value": "{}"})
 }
 
 // applyResponse updates e with the results from a POST /kv/txn response.
-func learnResults(e *history.Effects, a noretry.Response) {
-	if a.Status == http.StatusPreconditionFailed {
-		*e = history.Effects{Missed: e.Saw, Receipt: e.Receipt}
+func applyResponse(e *history.Effects, resp noretry.Response) {
+	if resp.Status == http.StatusPreconditionFailed {
+		*e = history.Effects{FailedChecks: e.Saw, Receipt: e.Receipt}
 		return
 	}
 
@@ -137,63 +139,63 @@ func learnResults(e *history.Effects, a noretry.Response) {
 			Deleted *int
 		}
 	}
-	if !a.OK() {
+	if !resp.OK() {
 		return
 	}
-	if err := json.Unmarshal(a.Body, &body); err != nil || len(body.Results) < 2 {
-		e.Sum = "invalid response" // matches no state, so the checker will report it
+	if err := json.Unmarshal(resp.Body, &body); err != nil || len(body.Results) < 2 {
+		e.CounterValue = "invalid response" // matches no state, so the checker will report it
 		return
 	}
 
 	e.Cleared = body.Results[0].Deleted
-	e.Sum = body.Results[len(body.Results)-2].Value
+	e.CounterValue = body.Results[len(body.Results)-2].Value
 }
 
 // The routes workload tests the HTTP handlers in test/bank, treating each key group as a bank
 // branch. Responses report what the handler read and wrote.
-type routes struct{ arena }
+type routes struct{ txnKeyspace }
 
 // Keep amounts and credit small, so that closed accounts and rejected transfers are common.
-const mostTransferred, credit = 2, 2
+const maxTransferAmount, credit = 2, 2
 
-func (w routes) join(c *client) func() {
+func (w routes) newAction(c *client) func() {
 	return func() {
 		branch := w.liveGroup(c)
 		o := history.Op{Key: branch, Kind: history.Txn, Effects: &history.Effects{}}
 		path := "/branches/" + branch
-		if c.chance(4) {
+		if c.oneIn(4) {
 			w.list(c, o, path)
 			return
 		}
 
 		o.Effects.Receipt = w.newReceipt(c)
-		accounts := c.random.Perm(groupKeys)
-		if c.chance(3) {
+		accounts := c.rng.Perm(groupKeys)
+		if c.oneIn(3) {
 			path += fmt.Sprintf("/close?to=%d", accounts[0])
 		} else {
 			path += fmt.Sprintf("/transfer?from=%d&to=%d&amount=%d&credit=%d",
-				accounts[0], accounts[1], 1+c.random.IntN(mostTransferred), credit)
+				accounts[0], accounts[1], 1+c.rng.IntN(maxTransferAmount), credit)
 		}
 
-		a, err := c.post(&o, path+"&receipt="+url.QueryEscape(o.Effects.Receipt))
-		if decided(a, err) {
-			err = json.Unmarshal(a.Body, o.Effects)
+		resp, err := c.post(&o, path+"&receipt="+url.QueryEscape(o.Effects.Receipt))
+		if decided(resp, err) {
+			err = json.Unmarshal(resp.Body, o.Effects)
 		}
-		c.ended(o, a, err)
+		c.recordWrite(o, resp, err)
 	}
 }
 
 // list reads all the accounts in a branch.
 func (w routes) list(c *client, o history.Op, path string) {
-	a, err := c.send(&o, c.here, http.MethodGet, path)
-	if err == nil && a.OK() {
-		err = json.Unmarshal(a.Body, o.Effects)
+	resp, err := c.send(&o, c.home, http.MethodGet, path)
+	if err == nil && resp.OK() {
+		err = json.Unmarshal(resp.Body, o.Effects)
 	}
-	if err != nil || !a.OK() {
-		c.fail(history.Op{Kind: history.Read}, a, err)
+	if err != nil || !resp.OK() {
+		c.recordFailure(history.Op{Kind: history.Read}, resp, err)
 		return
 	}
 
 	o.Result = history.OK
-	c.note(o)
+	c.record(o)
 }

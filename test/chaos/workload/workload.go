@@ -17,10 +17,10 @@ import (
 // A workload generates one pattern of operations on its own set of keys.
 type workload interface {
 	// newAction returns a function that performs one or a few operations as client c.
-	join(c *client) (act func())
+	newAction(c *client) (act func())
 
 	// finalReads returns the keys and prefixes to read back after the clients have stopped.
-	last() (keys, prefixes []string)
+	finalReads() (keys, prefixes []string)
 }
 
 // A keyspace generates the keys for one workload.
@@ -50,36 +50,36 @@ func (s keyspace) groups(n int) (out []string) {
 func (s keyspace) group(n int) string { return s.key(n) + "-" }
 
 // A namedWorkload pairs a workload with its name, weight and checker.
-type entry struct {
-	name  string
-	share int // relative probability of being chosen
+type namedWorkload struct {
+	name   string
+	weight int // relative probability of being chosen
 	workload
 	check func(history.History) *checker.Finding
 }
 
-func (l *Load) all() []entry {
-	in := func(name string) keyspace { return keyspace{l, l.prefix + name + "-"} }
-	judgeRegisters := func(h history.History) *checker.Finding { return checker.Registers(h, l.reads.MaxStaleness) }
+func (l *Load) allWorkloads() []namedWorkload {
+	keysFor := func(name string) keyspace { return keyspace{l, l.prefix + name + "-"} }
+	checkRegisters := func(h history.History) *checker.Finding { return checker.Registers(h, l.reads.MaxStaleness) }
 
-	return []entry{
-		{"registers", 40, registers{in("registers")}, judgeRegisters},
-		{"counters", 14, counters{in("counters")}, checker.Counters},
-		{"bank", 12, bank{in("bank")}, checker.Bank},
-		{"set", 12, set{in("set")}, checker.Set},
-		{"lists", 8, lists{in("lists")}, checker.Lists},
-		{"ladders", 10, &ladders{keyspace: in("ladders")}, checker.Ladders},
-		{"mirrors", 10, mirrors{in("mirrors")}, checker.Mirrors},
-		{"deduplication", 4, deduplication{in("deduplication")}, checker.Deduplication},
-		{"locks", 5, locks{in("locks")}, checker.Locks},
-		{"txns", 10, txns{arena{in("txns")}}, checker.Transactions},
-		{"routes", 14, routes{arena{in("routes")}}, checker.Transactions},
+	return []namedWorkload{
+		{"registers", 40, registers{keysFor("registers")}, checkRegisters},
+		{"counters", 14, counters{keysFor("counters")}, checker.Counters},
+		{"bank", 12, bank{keysFor("bank")}, checker.Bank},
+		{"set", 12, set{keysFor("set")}, checker.Set},
+		{"lists", 8, lists{keysFor("lists")}, checker.Lists},
+		{"ladders", 10, &ladders{keyspace: keysFor("ladders")}, checker.Ladders},
+		{"mirrors", 10, mirrors{keysFor("mirrors")}, checker.Mirrors},
+		{"deduplication", 4, deduplication{keysFor("deduplication")}, checker.Deduplication},
+		{"locks", 5, locks{keysFor("locks")}, checker.Locks},
+		{"txns", 10, txns{txnKeyspace{keysFor("txns")}}, checker.Transactions},
+		{"routes", 14, routes{txnKeyspace{keysFor("routes")}}, checker.Transactions},
 	}
 }
 
 // Names returns the workload names that are valid in Profile.Workloads.
 func Names() []string {
 	var out []string
-	for _, w := range new(Load).all() {
+	for _, w := range new(Load).allWorkloads() {
 		out = append(out, w.name)
 	}
 	return out
@@ -88,25 +88,25 @@ func Names() []string {
 // Profile configures the size and rate of a Load. All numbers must be positive unless noted
 // otherwise.
 type Profile struct {
-	Registers int
-	Balancer  int
-	Direct    int
-	PerSecond int      // limit on actions across all clients; an action is one request or a few dependent ones
-	Only      []string // if empty, all workloads run
+	Registers       int
+	BalancerClients int
+	ClientsPerNode  int
+	PerSecond       int      // limit on actions across all clients; an action is one request or a few dependent ones
+	Workloads       []string // if empty, all workloads run
 
 	// ReconnectOneIn makes every nth client close its connection after each action. If zero, all
 	// clients reuse their connections.
-	Reconnect int
+	ReconnectOneIn int
 }
 
 // DefaultProfile returns a profile that generates about 900 operations per second.
 func DefaultProfile() Profile {
-	return Profile{Registers: 24, Balancer: 6, Direct: 3, PerSecond: 900, Reconnect: 4}
+	return Profile{Registers: 24, BalancerClients: 6, ClientsPerNode: 3, PerSecond: 900, ReconnectOneIn: 4}
 }
 
 // Validate returns an error if p selects an unknown workload.
 func (p Profile) Validate() error {
-	for _, name := range p.Only {
+	for _, name := range p.Workloads {
 		if known := Names(); !slices.Contains(known, name) {
 			return fmt.Errorf("unknown workload %q: want one of %s", name, strings.Join(known, ", "))
 		}
@@ -156,7 +156,7 @@ func (c Consistency) query() string {
 
 // strongQuery returns the query string for a read that must see all previously acknowledged writes.
 // It is like query but upgrades eventual reads to linearizable.
-func (c Consistency) strong() string {
+func (c Consistency) strongQuery() string {
 	if c.Level == "eventual" {
 		return "?consistency=linearizable"
 	}
@@ -166,8 +166,8 @@ func (c Consistency) strong() string {
 // NodeArgs returns the node flags that the workloads rely on.
 func (c Consistency) NodeArgs() []string {
 	return []string{
-		"--session-timeout", checker.SessionLife.String(),
-		"--idempotency-window", checker.KeyLife.String(),
+		"--session-timeout", checker.SessionTTL.String(),
+		"--idempotency-window", checker.IdempotencyKeyTTL.String(),
 		"--heartbeat-timeout", "300ms", // short enough for a fault of about a second to depose the leader
 	}
 }

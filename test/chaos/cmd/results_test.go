@@ -9,28 +9,28 @@ import (
 	"github.com/dengine/dengine/test/chaos"
 )
 
-func never() bool { return false }
+func notInterrupted() bool { return false }
 
 // Resuming reruns failed rounds but not those that passed. Only completed rounds are written to the
 // results file.
-func TestResume(t *testing.T) {
+func TestResumeSkipsPassedRounds(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "new", "rounds.jsonl")
 	good, bad := chaos.Setup{Seed: 1}, chaos.Setup{Seed: 2}
 
 	for run, want := range []string{"1 OK, 2 lost", "2 lost", "2 lost"} {
-		rec, err := openRecord(file, run > 0)
+		results, err := openResultLog(file, run > 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 
 		var ran []string
 		for _, s := range []chaos.Setup{good, bad} {
-			row, err := rec.once(s, func() chaos.Row {
+			row, err := results.runOrSkip(s, func() chaos.Row {
 				verdict := map[uint64]string{1: chaos.Passed, 2: "lost"}[s.Seed]
 				ran = append(ran, strings.Join([]string{string(rune('0' + s.Seed)), verdict}, " "))
 				return chaos.Row{Command: s.Command(), Seed: s.Seed, Verdict: verdict}
-			}, never)
+			}, notInterrupted)
 			if err != nil {
 				t.Errorf("run %d: round with seed %d: %v", run, s.Seed, err)
 			}
@@ -40,10 +40,10 @@ func TestResume(t *testing.T) {
 		}
 
 		interrupted := func() bool { return true }
-		if _, err := rec.once(chaos.Setup{Seed: 3}, func() chaos.Row { return chaos.Row{Seed: 3} }, interrupted); err != nil {
+		if _, err := results.runOrSkip(chaos.Setup{Seed: 3}, func() chaos.Row { return chaos.Row{Seed: 3} }, interrupted); err != nil {
 			t.Errorf("run %d: interrupted round: %v", run, err)
 		}
-		rec.close()
+		results.close()
 
 		if got := strings.Join(ran, ", "); got != want {
 			t.Errorf("run %d: executed rounds = %q, want %q", run, got, want)
@@ -59,15 +59,15 @@ func TestResume(t *testing.T) {
 	}
 }
 
-func TestRecordOfNothing(t *testing.T) {
+func TestResultsFileIsOptionalButMustBeValid(t *testing.T) {
 	t.Parallel()
-	rec, err := openRecord("", false)
+	results, err := openResultLog("", false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer rec.close()
+	defer results.close()
 
-	row, err := rec.once(chaos.Setup{}, func() chaos.Row { return chaos.Row{Seed: 3} }, never)
+	row, err := results.runOrSkip(chaos.Setup{}, func() chaos.Row { return chaos.Row{Seed: 3} }, notInterrupted)
 	if err != nil {
 		t.Errorf("running a round without a results file: %v", err)
 	}
@@ -79,7 +79,7 @@ func TestRecordOfNothing(t *testing.T) {
 	if err := os.WriteFile(file, []byte("{}\n{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openRecord(file, true); err == nil || !strings.Contains(err.Error(), "line 2") {
+	if _, err := openResultLog(file, true); err == nil || !strings.Contains(err.Error(), "line 2") {
 		t.Errorf("resuming from a truncated file: got %v, want an error mentioning line 2", err)
 	}
 }

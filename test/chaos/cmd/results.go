@@ -15,7 +15,7 @@ import (
 
 // A resultLog appends each finished round to a file as a line of JSON, so that results survive an
 // interrupted run.
-type record struct {
+type resultLog struct {
 	mu     sync.Mutex
 	file   *os.File             // nil if results are not being saved
 	passed map[string]chaos.Row // keyed by Row.Command
@@ -23,14 +23,14 @@ type record struct {
 
 // openResultLog opens the named file for appending. If name is empty, results are not saved. If
 // resume is true, it first loads the rounds that have already passed.
-func openRecord(name string, resume bool) (*record, error) {
-	r := &record{passed: map[string]chaos.Row{}}
+func openResultLog(name string, resume bool) (*resultLog, error) {
+	r := &resultLog{passed: map[string]chaos.Row{}}
 	if name == "" {
 		return r, nil
 	}
 
 	if resume {
-		if err := r.read(name); err != nil {
+		if err := r.loadPassed(name); err != nil {
 			return nil, fmt.Errorf("read finished rounds: %w", err)
 		}
 	}
@@ -48,7 +48,7 @@ func openRecord(name string, resume bool) (*record, error) {
 
 // loadPassed loads the passing rounds from the named file. Failed rounds are ignored so that they
 // run again.
-func (r *record) read(name string) error {
+func (r *resultLog) loadPassed(name string) error {
 	f, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -74,7 +74,7 @@ func (r *record) read(name string) error {
 
 // runOrSkip returns the stored result if the round has already passed. Otherwise it runs the round
 // and saves the result, unless the round was interrupted.
-func (r *record) once(s chaos.Setup, run func() chaos.Row, interrupted func() bool) (chaos.Row, error) {
+func (r *resultLog) runOrSkip(s chaos.Setup, run func() chaos.Row, interrupted func() bool) (chaos.Row, error) {
 	if row, ok := r.passed[s.Command()]; ok {
 		return row, nil
 	}
@@ -94,7 +94,7 @@ func (r *record) once(s chaos.Setup, run func() chaos.Row, interrupted func() bo
 	return row, err
 }
 
-func (r *record) close() {
+func (r *resultLog) close() {
 	if r.file != nil {
 		r.file.Close() // write errors have already been reported
 	}

@@ -20,30 +20,30 @@ const (
 	slowWrites = 3
 
 	// slowWriteTimeout is the time allowed for each write to a slow cluster; see waitForWrite.
-	slowWriteTime = 30 * time.Second
+	slowWriteTimeout = 30 * time.Second
 )
 
 // sustained turns slowDown into a sustained fault. It sometimes also restarts the leader or all
 // nodes, since elections and new connections are hit hardest by slowness.
-func lasting(slowDown func(*Cluster, *Random) (string, func())) func(*Cluster, *Random) (string, func()) {
+func sustained(slowDown func(*Cluster, *Random) (string, func())) func(*Cluster, *Random) (string, func()) {
 	return func(c *Cluster, r *Random) (string, func()) {
 		leader := c.leader(r)
-		what, speedUp := slowDown(c, r)
+		desc, speedUp := slowDown(c, r)
 
 		switch r.deal(3) {
 		case 1:
-			what += ", and restarted the leader " + leader.Name
+			desc += ", and restarted the leader " + leader.Name
 			c.keepDown(leader)()
 		case 2:
-			what += ", and restarted all nodes"
+			desc += ", and restarted all nodes"
 			c.keepDown(c.members()...)()
 		}
 
-		return what, func() {
+		return desc, func() {
 			defer speedUp()
 			for range slowWrites {
-				if !c.awaitWrite(slowWriteTime) {
-					c.find("no write was acknowledged for %v, although all nodes were running: %s", slowWriteTime, what)
+				if !c.waitForWrite(slowWriteTimeout) {
+					c.addFinding("no write was acknowledged for %v, although all nodes were running: %s", slowWriteTimeout, desc)
 					return
 				}
 			}
@@ -54,13 +54,13 @@ func lasting(slowDown func(*Cluster, *Random) (string, func())) func(*Cluster, *
 // waitForWrite reports whether a write through the balancer is acknowledged within timeout. The
 // timer keeps resetting while any non-sustained fault is active, since that could leave the cluster
 // without a majority.
-func (c *Cluster) awaitWrite(limit time.Duration) bool {
-	began := time.Now()
+func (c *Cluster) waitForWrite(timeout time.Duration) bool {
+	start := time.Now()
 	for {
-		a := c.writeOnce(fmt.Sprint("slow-", time.Now().UnixNano()))
-		isLate := min(time.Since(began), c.undisturbedFor()) > limit
-		if isLate || a.Status == http.StatusOK {
-			return !isLate
+		resp := c.idempotentWrite(fmt.Sprint("slow-", time.Now().UnixNano()))
+		expired := min(time.Since(start), c.timeSinceDisruption()) > timeout
+		if expired || resp.Status == http.StatusOK {
+			return !expired
 		}
 		time.Sleep(100 * ms) // avoid spinning on immediate errors
 	}
@@ -68,47 +68,47 @@ func (c *Cluster) awaitWrite(limit time.Duration) bool {
 
 // slowDisks delays every log write on every node.
 func slowDisks(c *Cluster, r *Random) (string, func()) {
-	order := fmt.Sprintf("slow %v", r.between(300*ms, 2000*ms).Round(ms))
+	spec := fmt.Sprintf("slow %v", r.between(300*ms, 2000*ms).Round(ms))
 	var heals []func()
 	for _, p := range c.members() {
-		heals = append(heals, p.Fault(order))
+		heals = append(heals, p.Fault(spec))
 	}
-	return "disks of all nodes: " + order, func() { healAll(heals) }
+	return "disks of all nodes: " + spec, func() { healAll(heals) }
 }
 
 // slowLinks delays all connections, including the balancer's. Relays delay chunks sequentially, so
 // a round trip takes two to four times the delay.
 func slowLinks(c *Cluster, r *Random) (string, func()) {
-	by := r.between(100*ms, 150*ms).Round(ms)
+	delay := r.between(100*ms, 150*ms).Round(ms)
 	var all []relay.Link
 	for _, p := range c.members() {
 		all = append(all, c.Net.Around(p.Name)...)
 	}
-	return fmt.Sprintf("delayed all links by %v", by), c.Net.Slow(by, all...)
+	return fmt.Sprintf("delayed all links by %v", delay), c.Net.Slow(delay, all...)
 }
 
 // cpuPeriod is the throttling period used by slowCPUs. It matches the period used by cgroups.
 const cpuPeriod = 100 * ms
 
 // slowCPUs simulates a container CPU limit by suspending all nodes for most of each cpuPeriod.
-func slowProcessors(c *Cluster, r *Random) (string, func()) {
-	share := r.between(5*ms, 20*ms).Round(ms)
+func slowCPUs(c *Cluster, r *Random) (string, func()) {
+	quota := r.between(5*ms, 20*ms).Round(ms)
 	healed := make(chan struct{})
 	var throttling sync.WaitGroup
 	throttling.Go(func() {
 		for {
 			c.signalUnpaused(syscall.SIGSTOP)
-			time.Sleep(cpuPeriod - share)
+			time.Sleep(cpuPeriod - quota)
 			c.signalUnpaused(syscall.SIGCONT)
 			select {
 			case <-healed:
 				return
-			case <-time.After(share):
+			case <-time.After(quota):
 			}
 		}
 	})
 
-	return fmt.Sprintf("let all nodes run for %v of each %v", share, cpuPeriod), func() {
+	return fmt.Sprintf("let all nodes run for %v of each %v", quota, cpuPeriod), func() {
 		close(healed)
 		throttling.Wait()
 	}

@@ -11,11 +11,11 @@ import (
 )
 
 // Each scenario starts with a healthy cluster, cuts the power and leaves the cluster healthy again.
-var scenes = map[string]func(*cluster){
-	"append":           underLoad(false, syncOfLog, 4),
-	"large append":     underLoad(true, syncOfLog, 12),
-	"new segment":      underLoad(true, growthOfLog, 10),
-	"snapshot":         underLoad(true, syncOfSnapshot, 16),
+var scenarios = map[string]func(*cluster){
+	"append":           underLoad(false, logSync, 4),
+	"large append":     underLoad(true, logSync, 12),
+	"new segment":      underLoad(true, logGrowth, 10),
+	"snapshot":         underLoad(true, snapshotSync, 16),
 	"compaction":       underLoad(true, `^fsync .*snapshots$`, 20),
 	"slow leader":      slowLeader,
 	"election":         election,
@@ -23,19 +23,19 @@ var scenes = map[string]func(*cluster){
 	"start":            cutDuringStart,
 	"conflict":         conflict,
 	"failed fsync":     failedSync,
-	"install snapshot": installation,
+	"install snapshot": installSnapshot,
 	"new member":       newMember,
 	"restore":          restore,
-	"online restore":   restoreAtNode,
+	"online restore":   restoreOnRunningNode,
 	"recover":          recoverOne,
 }
 
 // Patterns that match disk operations; see powerdisk.Disk.FreezeAt.
 const (
-	logFile        = `(\.wal|raft\.db)$`
-	syncOfLog      = `^fsync .*` + logFile
-	growthOfLog    = `^create .*wal/meta\.json|^truncate .*raft\.db`
-	syncOfSnapshot = `^fsync .*state\.bin`
+	logFile      = `(\.wal|raft\.db)$`
+	logSync      = `^fsync .*` + logFile
+	logGrowth    = `^create .*wal/meta\.json|^truncate .*raft\.db`
+	snapshotSync = `^fsync .*state\.bin`
 )
 
 // firstStart cuts the power while the nodes are creating their directories and bootstrapping the
@@ -43,7 +43,7 @@ const (
 func firstStart(c *cluster) {
 	pattern := "."
 	span := 70
-	if c.dice.IntN(2) == 0 {
+	if c.rng.IntN(2) == 0 {
 		pattern = logFile
 		span = 6
 	}
@@ -55,12 +55,12 @@ func firstStart(c *cluster) {
 
 // underLoad returns a scenario that cuts the power while clients are writing. See cluster.freezeAt
 // for pattern and span.
-func underLoad(hasLongValues bool, pattern string, span int) func(*cluster) {
+func underLoad(largeValues bool, pattern string, span int) func(*cluster) {
 	return func(c *cluster) {
-		if hasLongValues {
-			c.writeLong()
+		if largeValues {
+			c.startLargeWrites()
 		} else {
-			c.writeShort()
+			c.startSmallWrites()
 		}
 
 		nodes := c.victims()
@@ -72,10 +72,10 @@ func underLoad(hasLongValues bool, pattern string, span int) func(*cluster) {
 // slowLeader freezes the disks of the leader and one follower for a while before the cut. Only the
 // third node can store entries during that time, so no new write may be acknowledged.
 func slowLeader(c *cluster) {
-	c.writeShort()
+	c.startSmallWrites()
 	leader, others := c.roles()
-	diskOf(leader).Freeze()
-	diskOf(others[0]).Freeze()
+	nodeDisk(leader).Freeze()
+	nodeDisk(others[0]).Freeze()
 
 	before := c.clients.ackCount()
 	// Each client may still receive a response to an earlier write. Anything beyond that is a bug,
@@ -86,9 +86,9 @@ func slowLeader(c *cluster) {
 
 // election cuts power to the leader, and then to the other nodes during or just after the election.
 func election(c *cluster) {
-	c.writeShort()
+	c.startSmallWrites()
 	leader, others := c.roles()
-	if c.isWorstCase || c.dice.IntN(4) == 0 {
+	if c.worstCase || c.rng.IntN(4) == 0 {
 		c.cut(leader)
 		c.roles()
 	} else {
@@ -101,11 +101,11 @@ func election(c *cluster) {
 // restarted node sees the unsynced data in the page cache and relies on it, so it must have made it
 // durable.
 func killThenCut(c *cluster) {
-	c.writeLong()
-	patterns := []string{syncOfLog, `^fsync .*wal$|^truncate .*raft\.db`, `^fsync .*snapshots$`}
+	c.startLargeWrites()
+	patterns := []string{logSync, `^fsync .*wal$|^truncate .*raft\.db`, `^fsync .*snapshots$`}
 	pattern := patterns[0]
-	if !c.isWorstCase {
-		pattern = patterns[c.dice.IntN(len(patterns))]
+	if !c.worstCase {
+		pattern = patterns[c.rng.IntN(len(patterns))]
 	}
 
 	p := c.shuffled()[0]
@@ -113,15 +113,15 @@ func killThenCut(c *cluster) {
 	c.kill(c.Nodes...)
 
 	c.restartAndCut(p)
-	c.check(c.Nodes...)
+	c.startAndCheck(c.Nodes...)
 	c.cutAndCheck(c.shuffled()...)
 }
 
 // cutDuringStart cuts the power while the nodes are restarting after an earlier cut or kill.
 func cutDuringStart(c *cluster) {
-	c.writeLong()
-	c.freezeAt(syncOfLog, 8, c.Nodes, func() {})
-	if c.dice.IntN(2) == 0 {
+	c.startLargeWrites()
+	c.freezeAt(logSync, 8, c.Nodes, func() {})
+	if c.rng.IntN(2) == 0 {
 		c.cut(c.Nodes...)
 	} else {
 		c.kill(c.Nodes...)
@@ -135,23 +135,23 @@ func cutDuringStart(c *cluster) {
 // log, or just afterwards.
 func conflict(c *cluster) {
 	leader, others := c.roles()
-	diskOf(others[0]).Freeze()
-	diskOf(others[1]).Freeze()
+	nodeDisk(others[0]).Freeze()
+	nodeDisk(others[1]).Freeze()
 
 	var writers sync.WaitGroup
-	goal := c.logOf(leader).Last + 2
-	harness.Within(trapTime, func() bool {
+	goal := c.fetchLogRange(leader).Last + 2
+	harness.Within(freezeTimeout, func() bool {
 		writers.Go(func() { c.clients.put(leader, "uncommitted", "1") })
-		return c.logOf(leader).Last > goal
+		return c.fetchLogRange(leader).Last > goal
 	})
 
 	c.kill(c.Nodes...)
 	writers.Wait()
-	diskOf(leader).Sync() // make sure that log.end covers the uncommitted entries
+	nodeDisk(leader).Sync() // make sure that log.end covers the uncommitted entries
 
-	c.check(others...)
-	if c.isWorstCase {
-		c.check(c.Nodes...)
+	c.startAndCheck(others...)
+	if c.worstCase {
+		c.startAndCheck(c.Nodes...)
 	} else {
 		c.freezeAt(`log\.end`, 10, []node{leader}, func() { c.start(leader) })
 	}
@@ -163,7 +163,7 @@ type logRange struct{ First, Last uint64 }
 
 // fetchLogRange returns the range of p's log, or zeros if p does not respond. Last is at least the
 // index of the newest snapshot.
-func (c *cluster) logOf(p node) logRange {
+func (c *cluster) fetchLogRange(p node) logRange {
 	var status struct {
 		Log      logRange
 		Snapshot struct{ Index uint64 }
@@ -183,18 +183,18 @@ func failedSync(c *cluster) {
 	}
 
 	skip := 1 // in a raft.db append, the second fsync is for the meta page
-	if !c.isWorstCase {
-		skip = c.dice.IntN(2)
+	if !c.worstCase {
+		skip = c.rng.IntN(2)
 	}
-	diskOf(p).FailSync(logFile, skip)
+	nodeDisk(p).FailSync(logFile, skip)
 
 	delete(c.started, p)
-	c.writeShort()
+	c.startSmallWrites()
 	p.Wait()
 
 	c.kill(c.Nodes...)
 	c.restartAndCut(p)
-	c.check(c.Nodes...)
+	c.startAndCheck(c.Nodes...)
 }
 
 // restartAndCut starts p while the other nodes are down, then cuts its power. Every entry that p
@@ -204,8 +204,8 @@ func (c *cluster) restartAndCut(p node) {
 	c.t.Helper()
 	lastAfterStart := func() (last uint64) {
 		c.start(p)
-		c.await(p.Name+" to report its log", func() bool {
-			last = c.logOf(p).Last
+		c.waitFor(p.Name+" to report its log", func() bool {
+			last = c.fetchLogRange(p).Last
 			return last > 0
 		})
 		return last
@@ -219,38 +219,38 @@ func (c *cluster) restartAndCut(p node) {
 }
 
 // installSnapshot cuts the power while a follower is receiving a snapshot.
-func installation(c *cluster) {
+func installSnapshot(c *cluster) {
 	leader, others := c.roles()
 	behind := others[0]
-	needed := c.logOf(leader).Last + 5
+	needed := c.fetchLogRange(leader).Last + 5
 	c.cut(behind)
-	c.writeShort()
+	c.startSmallWrites()
 
 	// It takes 100 appends to trigger a snapshot. Apply the timeout to each append separately to
 	// allow for slow machines.
-	for log := c.logOf(leader); log.First <= needed; {
+	for log := c.fetchLogRange(leader); log.First <= needed; {
 		if log.Last > needed+10_000 {
 			c.t.Fatalf("%s has not compacted its log, which still holds entries %d to %d", leader.Name, log.First, log.Last)
 		}
 		before := log.Last
-		c.await("another entry", func() bool {
+		c.waitFor("another entry", func() bool {
 			leader, _ = c.roles()
-			log = c.logOf(leader)
+			log = c.fetchLogRange(leader)
 			return log.Last > before
 		})
 	}
 
-	c.freezeAt(syncOfSnapshot, 30, []node{behind}, func() { c.start(behind) })
+	c.freezeAt(snapshotSync, 30, []node{behind}, func() { c.start(behind) })
 	nodes := append([]node{behind}, c.shuffled(behind)...)
-	c.cutAndCheck(nodes[:1+c.dice.IntN(3)]...)
+	c.cutAndCheck(nodes[:1+c.rng.IntN(3)]...)
 }
 
 // newMember cuts the power while a wiped node is rejoining, which involves the leader removing the
 // old member, adding a learner and promoting it.
 func newMember(c *cluster) {
 	_, others := c.roles()
-	c.empty(others[0])
-	c.writeShort()
+	c.wipe(others[0])
+	c.startSmallWrites()
 	c.freezeAt(`node\.json`, 100, others[:1], func() { c.start(others[0]) })
 	c.cut(c.Nodes...)
 	c.checkAndSettle()
@@ -261,30 +261,30 @@ func restore(c *cluster) {
 	leader, _ := c.roles()
 	leader.Backup()
 	c.cut(leader)
-	c.empty(c.Nodes...)
-	c.bootstrap(leader, "restore", backupOf(leader))
+	c.wipe(c.Nodes...)
+	c.bootstrap(leader, "restore", backupPath(leader))
 }
 
 // restoreOnRunningNode cuts the power while a backup is being restored to an empty, running node,
 // as is done on Kubernetes.
-func restoreAtNode(c *cluster) {
+func restoreOnRunningNode(c *cluster) {
 	p := c.Nodes[0] // only the first initial member can restore
 	p.Backup()
-	c.empty(c.Nodes...)
+	c.wipe(c.Nodes...)
 
 	startWaiting := func() {
 		for _, n := range c.Nodes {
 			c.started[n] = true
 			n.StartWith("--initial-cluster-state", "existing")
 		}
-		c.await("the admin socket", func() bool {
+		c.waitFor("the admin socket", func() bool {
 			err := admin.At(p.Dir, nil).Members(c.t.Context(), nil)
 			return err == nil
 		})
 	}
 	startRestore := func() *harness.Process {
 		program := filepath.Join(harness.FaultyPrograms(c.t), "dengine-node")
-		return harness.Foreign(c.t, c.t.TempDir(), program, []string{"restore", "--data-dir", p.Dir, backupOf(p)})
+		return harness.Foreign(c.t, c.t.TempDir(), program, []string{"restore", "--data-dir", p.Dir, backupPath(p)})
 	}
 
 	startWaiting()
@@ -301,14 +301,14 @@ func restoreAtNode(c *cluster) {
 }
 
 // backupPath returns the path that harness.Process.Backup writes to.
-func backupOf(p node) string { return filepath.Join(p.Disk.Path(), "backup") }
+func backupPath(p node) string { return filepath.Join(p.Disk.Path(), "backup") }
 
 // recoverOne cuts power to all nodes, then cuts it again while the cluster is being recovered from
 // the leader's data.
 func recoverOne(c *cluster) {
 	leader, others := c.roles()
 	c.cut(c.Nodes...)
-	c.empty(others...)
+	c.wipe(others...)
 	c.bootstrap(leader, "recover", "--yes")
 }
 
@@ -317,7 +317,7 @@ func recoverOne(c *cluster) {
 // again while clients are writing to the single-node cluster.
 func (c *cluster) bootstrap(p node, command ...string) {
 	c.t.Helper()
-	if c.isWorstCase {
+	if c.worstCase {
 		p.StartWith(command...)
 		p.Wait()
 	} else {
@@ -329,10 +329,10 @@ func (c *cluster) bootstrap(p node, command ...string) {
 		p.StartWith(command...)
 		p.Wait() // restore fails if the first attempt got far enough; other failures are caught below
 	}
-	c.check(p)
+	c.startAndCheck(p)
 
-	c.writeShort()
+	c.startSmallWrites()
 	c.cut(p)
-	c.check(p)
+	c.startAndCheck(p)
 	c.checkAndSettle()
 }
