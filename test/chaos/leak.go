@@ -164,10 +164,10 @@ func (d *leakDetector) analyze() (summary, failure string) {
 			continue
 		}
 		for _, r := range resources() {
-			switch trend, leak := r.trend(s.samples); {
-			case leak && r.failsRound:
+			switch trend, grew := r.trend(s.samples); {
+			case grew && r.failsRound:
 				leaks = append(leaks, fmt.Sprintf("%s, process %d: %s", s.name, s.pid, trend))
-			case leak:
+			case grew:
 				notes = append(notes, fmt.Sprintf("growing: %s, process %d: %s", s.name, s.pid, trend))
 			}
 		}

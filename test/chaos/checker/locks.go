@@ -25,7 +25,8 @@ func Locks(h history.History) *Finding {
 
 				switch {
 				case released && o.Return < acquire.Call+LockTTL:
-					return fmt.Sprintf("the lock with token %d expired after only %v, as seen by %s", token(acquire), o.Return-acquire.Call, o)
+					return fmt.Sprintf("the lock with token %d expired after only %v, as seen by %s",
+						token(acquire), o.Return-acquire.Call, o)
 				case startedAfter && o.ETag != "" && token(o) < token(acquire):
 					return fmt.Sprintf("token %d was seen after token %d was issued: %s", token(o), token(acquire), o)
 				}

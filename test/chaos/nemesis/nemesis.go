@@ -22,13 +22,15 @@ type Fault struct {
 	Name        string
 	Description string // shown by --help
 
-	ChangesMembers           bool          // changes the membership, or a member's directory or addresses
-	Sustained                bool          // slows down all nodes until they have accepted some writes
-	ForcesSnapshot           bool          // forces a follower to install a snapshot
-	exclusive                bool          // no other fault is active during Inject, but one may start before heal
-	MinDuration, MaxDuration time.Duration // bounds on the delay between Inject and heal
-	needsGuests              bool
-	CutsPower                bool // requires powerdisk, and therefore FUSE
+	// MinDuration and MaxDuration bound the delay between Inject and heal.
+	MinDuration, MaxDuration time.Duration
+
+	ChangesMembers bool // changes the membership, or a member's directory or addresses
+	Sustained      bool // slows down all nodes until they have accepted some writes
+	ForcesSnapshot bool // forces a follower to install a snapshot
+	exclusive      bool // no other fault is active during Inject, but one may start before heal
+	needsGuests    bool
+	CutsPower      bool // requires powerdisk, and therefore FUSE
 
 	// Inject injects the fault and returns a description of what it did. Other faults may be active
 	// at the same time, so heal must undo only this one.

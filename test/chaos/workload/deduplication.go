@@ -12,7 +12,7 @@ import (
 )
 
 // The deduplication workload retries acknowledged writes. An immediate retry must return the
-// original response, and a second one is sent after the session or idempotency key has expired.
+// original response. Another retry follows after the session or idempotency key has expired.
 // Sessions are opened directly on the nodes because the balancer does not forward client sessions.
 type deduplication struct{ keyspace }
 
