@@ -86,6 +86,10 @@ func TestOnlySteadyGrowthCountsAsLeak(t *testing.T) {
 			series: oneMetric("lb", 90, "go_goroutines", func(i int) float64 { return 1000 + float64(i) }),
 			notes:  "1044 to 1074 goroutines",
 		},
+		"growth within the relative tolerance": {
+			series: oneMetric("lb", 90, "go_goroutines", func(i int) float64 { return 1000 + 2*float64(i) }),
+			notes:  "1088 to 1148 goroutines",
+		},
 		"memory growth": {
 			series: oneMetric("n1", 90, "go_gc_heap_live_bytes", func(i int) float64 { return float64(i) * mib }),
 			notes:  "growing: n1, process 7: 44 to 74 MiB of heap",
