@@ -195,7 +195,7 @@ func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf fu
 
 // Campaign tells raft to call an election immediately. absent lists the voters that did not support
 // the election. It returns false if the suspicion no longer holds, if raft stays busy for too long,
-// or if all it did was clean up after a lost election.
+// or if it only cleaned up after a lost election.
 //
 // The transport rechecks the suspicion at the last moment, so a follower won't depose a leader that
 // it heard from during the poll. A candidate still can, because EndCandidacy increments the term

@@ -30,7 +30,7 @@ func (e *Elections) recordCandidate(voter Rank) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
 
-	if c.best.ID == voter.ID { // its rank drops when it starts shutting down
+	if c.best.ID == voter.ID { // its rank can change, for example when it shuts down
 		c.best = voter
 	}
 	if !voter.MayWin {

@@ -81,7 +81,7 @@ func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livene
 }
 
 // awaitDisconnect blocks until the liveness connection breaks, and returns true. It returns false
-// if ctx is done or this node stops following the leader first. Either way, it closes the
+// early if ctx is done or this node stops following that leader. Either way, it closes the
 // connection.
 func (e *Elections) awaitDisconnect(ctx context.Context, live *livenessConn) bool {
 	closed := e.notifyOnClose(live)

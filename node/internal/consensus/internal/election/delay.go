@@ -7,9 +7,9 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// TimerDelay returns the longest time by which this process's timers fired late in the past minute,
-// which is how long it was suspended or starved of CPU. It helps operators tell whether an election
-// was caused by the leader or by this machine.
+// TimerDelay returns the worst timer delay in the past minute, which shows how long this process
+// was suspended or starved of CPU. It helps operators tell whether an election was caused by the
+// leader or by this machine.
 func (e *Elections) TimerDelay() time.Duration { return e.delays.longestRecent(clock.Now()) }
 
 // A delayMeter measures how late watchSilence's ticker fires.

@@ -119,8 +119,8 @@ type Config struct {
 	IsWriting func() bool
 	// Closing reports whether the node is shutting down.
 	Closing func() bool
-	// OnLeaderPoll is called when this node polls for an election while it is the leader, thereby
-	// giving up its lease.
+	// OnLeaderPoll is called when this node, as the leader, sends a poll request. Doing so gives up
+	// its lease.
 	OnAsk func()
 	// HasCaughtUp reports whether this node has, at some point since it started, applied all
 	// committed entries. It is provided by package readindex.

@@ -15,8 +15,8 @@ import (
 // election. since is the start time of the suspicion.
 //
 // It returns once every voter has responded, enough of them have agreed, or the port's timeout
-// expires. Even when enough have agreed, it waits for stragglers until slowVoterWait has passed or
-// the poll has taken 25% longer, whichever is later.
+// expires. Even when enough have agreed, it waits for stragglers until slowVoterWait has passed
+// since the start, or for a quarter of the time taken so far, whichever ends later.
 func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	start := clock.Now()
 	e.polledAt.Store(&start)
@@ -96,15 +96,15 @@ func (e *Elections) requestSupport(ctx context.Context, key requestKey, req Supp
 }
 
 // canVote uses a voter's poll response to judge whether our vote request can still succeed. If the
-// poll was sent a heartbeat timeout after the vote request and still arrived first, a firewall has
-// probably dropped the request's connection. The exception is a voter that is writing to disk,
-// which may simply not have read the request yet.
+// poll was sent more than one heartbeat timeout after the vote request but still arrived first, a
+// firewall has probably dropped the request's connection. The exception is a voter that is writing
+// to disk, which may simply not have read the request yet.
 func (e *Elections) canVote(resp supportResponse, sentAt time.Time) bool {
 	return resp.Writing || !e.cfg.Transport.MissedVoteRequest(resp.VoteRequestTerm, sentAt.Add(-e.timeouts.Heartbeat))
 }
 
 // A requestKey identifies requests that can share a response. Responses can't be reused across
-// suspicions, because the voter may have heard from a leader in between.
+// suspicions, because a leader may have made contact in between.
 type requestKey struct {
 	voter string
 	since time.Time // when the suspicion was raised

@@ -31,8 +31,8 @@ const (
 //
 // drainWrites must reject new writes and block until raft has committed or rejected the pending
 // ones, since a transfer would leave their outcome unknown. Checking a target's connections takes
-// about ten round trips, so drainWrites is not called until that check is done or no target has
-// been found.
+// about ten round trips, so drainWrites is not called until that check is done or the search for a
+// target fails.
 func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) {
 	const failed = "failed to transfer leadership; the remaining voters must elect a leader"
 	if e.raft.State() != raft.Leader {

@@ -125,9 +125,9 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepar
 // runTransfer starts the transfer in raft and waits for the target to become the leader.
 // targetExited is closed when the liveness connection to the target breaks.
 //
-// If that happens or raft returns an error, we reset the deadline and wait a little longer, because
-// the target may already have called its election. We also keep waiting if raft reports success,
-// which only means that this node has stepped down.
+// If that happens or raft returns an error, we reset the deadline to a short grace period instead
+// of returning, because the target may already have called its election. We also keep waiting if
+// raft reports success, which only means that this node has stepped down.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetExited chan struct{}) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // stop requestTransfer from starting a transfer after we return

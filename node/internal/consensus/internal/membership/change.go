@@ -77,8 +77,8 @@ func (c Change) String() string {
 // To replace a lost data directory, the new node first catches up as a learner while the lost
 // member is still a voter. The old member is then removed and the new one promoted.
 //
-// A two-voter cluster can't tolerate any failures, so a single voter waits for all of its learners
-// to catch up and then promotes them in quick succession.
+// A two-voter cluster can't tolerate any failures, so a single voter waits for all the promotable
+// learners that are following it to catch up, and then promotes them in quick succession.
 func Next(s State) Change {
 	if !s.Settled {
 		return Change{}

@@ -29,9 +29,9 @@ type Hello struct {
 
 // CheckHello returns an error if the node identified by self must reject the connection.
 //
-// If self doesn't belong to a cluster yet, it adopts the caller's cluster, whose id is returned as
-// adopt and must be persisted before responding. This is safe because a cluster only knows a
-// directory's id if that directory is one of its members.
+// If self doesn't belong to a cluster yet, it joins the caller's. In that case adopt is the
+// cluster's id, which the node must persist before responding. This is safe because a cluster only
+// knows a directory's id if that directory is one of its members.
 func Receive(self Self, h Hello) (adopt string, err error) {
 	switch {
 	case h.From.Cluster != self.Cluster && h.From.Cluster != "" && self.Cluster != "":

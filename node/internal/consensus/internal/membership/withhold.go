@@ -1,8 +1,8 @@
 package membership
 
-// Withhold returns how many of the given log entries the leader may send to member to right now.
-// entries holds the configuration in each entry, or nil if there is none, and first is the index of
-// entries[0].
+// Withhold returns how many of the given log entries the leader may currently send to the member
+// with the given id. entries holds the configuration in each entry, or nil if there is none, and
+// first is the index of entries[0].
 //
 // Unlike hashicorp/raft, we don't send a member its own removal until that entry is committed. Once
 // it has the entry it can neither campaign nor win votes, yet the cluster may still need its vote.

@@ -255,7 +255,7 @@ func (r *Roster) transfer(to string) error {
 // a new member is also absent from the early entries.
 
 // checkRemoved asks all known members whether this node is still in the cluster, and takes it out
-// of service if not. Only a leader's response is trusted.
+// of service if not. Only a leader in our term or later is trusted.
 func (r *Roster) checkRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()

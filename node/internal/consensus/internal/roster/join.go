@@ -112,7 +112,8 @@ func (j *Joiner) initialNames() (names []string) {
 }
 
 // Self returns the identity of this node's data directory. Cluster is only set if the log is
-// non-empty. Until raft has started, we assume that it is if the directory has joined a cluster.
+// non-empty. Until raft has started, a directory that has joined a cluster is assumed to have a
+// non-empty log.
 func (j *Joiner) Self() membership.Self {
 	self := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
 	empty := !j.Identity().Joined

@@ -60,7 +60,7 @@ func (r *Roster) fetchStatus(ctx context.Context, m membership.Server) (s Status
 	s, err := statusRPC.Call(ctx, r.Port, m.ID, struct{}{})
 	if err != nil {
 		// Keep only the catch-up progress. The member may restart with different settings, but it
-		// will have the same data.
+		// will still have the same data.
 		r.statuses.Store(m.ID, Status{CatchUpPercent: r.LastStatus(m.ID).CatchUpPercent})
 		return s, false
 	}

@@ -148,7 +148,7 @@ func (r *Roster) recordApplicant(address string) (rejection string) {
 	checkKey := s.ID
 	if _, isMember := members.Find(s.ID); !isMember {
 		checkKey = s.Name
-		if !r.hasExpectedAddr(s) { // only members can change address, and identify verifies their key
+		if !r.hasExpectedAddr(s) { // only members may move, and r.identify verifies their key
 			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, HasExpectedAddr: r.hasExpectedAddr}
 			return rules.Admit(s).Error()
 		}
@@ -221,8 +221,8 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 }
 
 // isSteady reports whether we can tell, without sending any requests, that no change is needed.
-// That is the case when there are no applicants and every member is a responsive voter or permanent
-// learner.
+// That is the case when there are no applicants and every member is responsive and is either a
+// voter or a permanent learner.
 func (r *Roster) isSteady(term uint64) bool {
 	if len(r.currentApplicants()) > 0 {
 		return false

@@ -17,8 +17,8 @@ func (t *Transport) entriesFor(peer raft.ServerID, args *raft.AppendEntriesReque
 const maxEntries = 1024
 
 // extendBatch appends subsequent log entries, up to index last, until the batch reaches maxBytes or
-// maxEntries. The final entry may take it over maxBytes. It stops at an entry from a later term,
-// which must have come from another leader.
+// maxEntries. The final entry may push it over maxBytes. The batch also ends before an entry from a
+// later term, which must have come from another leader.
 //
 // raft does not take entry sizes into account, so we configure it to read only a few at a time
 // (eight by default). After each batch it waits for the response or its commit timeout, so a

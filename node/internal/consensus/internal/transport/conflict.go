@@ -96,8 +96,9 @@ func (s localState) checkHistory(req *raft.AppendEntriesRequest) error {
 	return err
 }
 
-// findAppendConflict returns the index of the first entry in req that conflicts with our history,
-// along with an error wrapping ErrConflict. The error is nil if there is no conflict.
+// findAppendConflict returns the first index at which req conflicts with our history, along with an
+// error wrapping ErrConflict. The check includes the entry preceding req's entries. The error is
+// nil if there is no conflict.
 func (s localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, error) {
 	previous := entryID{req.PrevLogEntry, req.PrevLogTerm}
 	if err := s.findConflict(req.Term, previous); err != nil {

@@ -59,7 +59,7 @@ func (f *follower) install(index uint64, keys ...string) {
 }
 
 // A follower must abandon a snapshot if the leader hangs partway through sending it. raft reads
-// snapshots on its main loop, so it can't vote until it does.
+// snapshots on its main loop, so the follower can't vote in the meantime.
 func TestFollowerAbortsStalledSnapshot(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)

@@ -59,7 +59,7 @@ func NewPeerProgress() *PeerProgress {
 	return &PeerProgress{acked: make(map[raft.ServerID]ack), handshakes: make(map[raft.ServerID]handshake)}
 }
 
-// record merges a into the peer's progress. Responses may arrive out of order.
+// record merges an acknowledgement into the peer's progress. Responses may arrive out of order.
 func (p *PeerProgress) record(peer raft.ServerID, a ack) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -145,8 +145,8 @@ func (p *PeerProgress) recordReceived(term, commit uint64, at time.Time) {
 	}
 }
 
-// recordAnnounced records the leader timeout from a newly received message. We keep the latest
-// deadline seen, because heartbeats can overtake appends.
+// recordAnnounced records the leader timeout from a newly received message. The deadline never
+// moves backwards, because heartbeats can overtake appends.
 func (p *PeerProgress) recordAnnounced(timeout time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -203,8 +203,7 @@ func (p *PeerProgress) Matched(peer raft.ServerID, term uint64) (index uint64, s
 }
 
 // QuorumSent returns the latest time t such that a majority of voters have responded to a message
-// sent at or after t in the given term. If self is a voter, it is treated as having responded at
-// now.
+// sent at or after t in the given term. If self is a voter, its timestamp is taken to be now.
 func (p *PeerProgress) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
 	return p.quorumTime(voters, self, term, now, func(a ack) time.Time { return a.sent })
 }

@@ -38,7 +38,7 @@ type pipeline struct {
 	wg     sync.WaitGroup
 }
 
-// watch forwards responses to raft, stopping at the first failure.
+// watch forwards responses to raft, up to and including the first failed append.
 func (p *pipeline) watch() {
 	defer p.inner.Close()
 	for {

@@ -11,9 +11,9 @@ import (
 const MaxPool = 3
 
 // retryStaleConn calls send, retrying if the connection turns out to be closed. raft doesn't
-// monitor its pooled connections, so all of them may be long dead. A lost vote would cost a full
-// RPC timeout if the old leader is unresponsive. Retrying is safe because a peer just votes for the
-// same candidate again.
+// monitor its pooled connections, so all of them may be long dead. Without the retry, a lost vote
+// request would cost a full RPC timeout if the old leader is unresponsive. Retrying is safe because
+// a peer just votes for the same candidate again.
 func retryStaleConn(send func() error) error {
 	err := send()
 	for range MaxPool {

@@ -98,9 +98,9 @@ func (t *Transport) awaitDurable(
 	return err
 }
 
-// recordFasterPeer records that the leader's disk is overdue with entries that peer had already
-// stored at start. Once that is true of a majority, Config.OnSlowerThanMajority decides whether to
-// step aside.
+// recordFasterPeer records that peer's disk is faster than ours: it had stored a batch of entries
+// by start, and our write is overdue. Once a majority is faster, Config.OnSlowerThanMajority
+// decides whether to step aside.
 func (t *Transport) recordFasterPeer(peer raft.ServerID, term uint64, start time.Time) {
 	t.fasterAt.Store(peer, clock.Now())
 	faster, majority := t.countVoters(func(id raft.ServerID) bool {

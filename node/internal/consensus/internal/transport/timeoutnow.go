@@ -154,8 +154,8 @@ type sentTransfer struct {
 }
 
 // IsTransferring reports whether this leader has told a peer to call an election in the given term.
-// If so, the voters will elect the peer even though they can still hear from us, and we may not
-// find out right away. If the term doesn't change, the transfer expires after twice
+// If so, the voters may elect the peer even though they can still hear from us, and we may not find
+// out right away. If the term doesn't change, the transfer expires after twice
 // Config.HeartbeatTimeout, which is when raft abandons it.
 func (t *Transport) IsHandingOver(term uint64) bool {
 	last := t.lastTransfer.Load()

@@ -44,7 +44,7 @@ type Transport struct {
 	readTimeout time.Duration // snapshotReadTimeout, unless overridden by a test
 
 	// Follower state. Both atomic values hold a leadership.
-	lastLeader  atomic.Value    // sender of the last valid append or snapshot
+	lastLeader  atomic.Value    // last sender recorded by recordLeader
 	staleLeader atomic.Value    // last leader rejected with errStaleLeader; see conflict.go
 	hints       chan commitHint // latest commit hint not yet picked up by dispatch
 
@@ -70,8 +70,8 @@ type Transport struct {
 	steppedAside atomic.Pointer[stepAsideState] // latest decision to step aside, or nil
 	lastTransfer atomic.Pointer[sentTransfer]   // latest TimeoutNow sent, or nil
 
-	// stateMu makes it atomic to check raft's state and then hand raft a message that depends on
-	// that state. See StateChangeBarrier.
+	// stateMu is held from the time we check raft's state until raft accepts the message that
+	// depends on it. See StateChangeBarrier.
 	stateMu syncs.Mutex
 
 	// Close cancels ctx and waits for the goroutines in wg.
@@ -285,8 +285,9 @@ type replicationFailure struct {
 }
 
 // awaitPeer blocks if the last attempt to replicate to the peer in this term failed. It returns
-// once the peer responds to a heartbeat or this node steps down. If we let the attempts keep
-// failing, raft would back off for up to ten seconds, even if the peer recovered much sooner.
+// once the peer responds to a heartbeat or is removed, or this node steps down. If we let the
+// attempts keep failing, raft would back off for up to ten seconds, even if the peer recovered much
+// sooner.
 func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	v, _ := t.failures.Load(id)
 	last, failed := v.(replicationFailure)
@@ -298,7 +299,7 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 }
 
 // checkLeadership returns raft.ErrLeadershipLost unless this node is the leader of the given term.
-// It must be the last check before sending an append or snapshot, because raft keeps replicating
+// It must be the last check before sending an append or snapshot, because raft can keep replicating
 // briefly after stepping down, and may read a log or configuration that the next leader has
 // modified.
 func (t *Transport) checkLeadership(term uint64) error {

@@ -127,9 +127,9 @@ func (t *Transport) SetCanVote(voter raft.ServerID, canVote bool, grace time.Dur
 }
 
 // MayWin reports whether this node can still win a majority in its most recent election. A vote is
-// considered in flight until its request fails, however slow the voter's disk is. timeout limits
-// how long raft may take to send the first request, and to count the votes once all the results are
-// in.
+// considered in flight until its request fails, however slow the voter's disk is, unless SetCanVote
+// or CallElection has ruled it out. timeout limits how long raft may take to send the first
+// request, and to count the votes once all the results are in.
 func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
 	vt := &t.tally
 	vt.mu.Lock()
