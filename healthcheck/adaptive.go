@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	// responseMargin is the multiple of its recent response time that a node is allowed. A request on
-	// a new TLS connection takes three round trips, whereas a check takes one.
+	// responseMargin is the ratio of the timeout to a node's recent response time. It allows for
+	// requests on new TLS connections, which take three round trips where a check takes one.
 	responseMargin = 4
 	// maxAdaptedTimeout caps how far slow responses can raise a timeout.
 	maxAdaptedTimeout = 10 * time.Second

@@ -23,5 +23,5 @@ type Membership struct {
 	Members []MemberState `json:"members"`
 	// MayJoin lists the names that are allowed to join and are not already used by a member.
 	MayJoin []string `json:"may_join,omitempty"`
-	Reason  string   `json:"reason,omitempty"` // why Node is neither primary nor replica, for operators
+	Reason  string   `json:"reason,omitempty"` // human-readable reason why Node is neither primary nor replica
 }

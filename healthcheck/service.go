@@ -7,8 +7,8 @@ import (
 	"net/http"
 )
 
-// serviceReport derives the Report of another service from status codes, given its response on the
-// primary path.
+// serviceReport derives a Report from the status codes of a service other than dengine, starting
+// with its response on the primary path.
 func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, error) {
 	if err := p.checkStopping(primary); err != nil {
 		return Report{}, err
@@ -64,8 +64,8 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 		return follower, nil
 	}
 
-	// On /primary, it means "follower" by convention. The service may not reserve /replica, so it must
-	// not matter whether a page exists there.
+	// By convention, a 503 on /primary means "follower". The service might not reserve /replica, so
+	// the result must not depend on whether a page exists there.
 	switch {
 	case primary.StatusCode == http.StatusServiceUnavailable, primary.StatusCode == http.StatusPartialContent:
 		return follower, nil
@@ -87,7 +87,7 @@ func explainNoRole(primary response, statuses string) error {
 	return fmt.Errorf("%w: %w", NoRole(statuses), ErrNoReplicaPath)
 }
 
-// getReplica requests a replica path.
+// getReplica sends a check to the given replica path.
 func (p *Prober) getReplica(ctx context.Context, path string) (response, error) {
 	resp, err := p.get(ctx, p.scheme, path, p.checks.Timeout)
 	if err != nil {

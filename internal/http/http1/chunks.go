@@ -8,30 +8,32 @@ import (
 	"strings"
 )
 
-// ErrBadChunks means that a body does not have the chunked transfer coding that its head announces.
+// ErrBadChunks is returned when a chunked body is malformed.
 var ErrBadChunks = errors.New("invalid chunk size, chunk end or trailer")
 
 const (
-	// maxFraming limits the bytes of sizes, extensions and trailers, which no other limit counts.
+	// maxOverhead limits the bytes spent on chunk sizes, extensions and trailers, which no other
+	// limit covers.
 	maxFraming = 16 << 10
-	// framingPerChunk is how many such bytes a chunk may have in addition to its own size.
+	// overheadPerChunk is the extra overhead allowed for each chunk, on top of one byte per byte of
+	// data.
 	framingPerChunk = 128
 )
 
-// Source is what a ChunkReader reads from, such as a bufio.Reader.
+// Source is the input to a ChunkReader, typically a bufio.Reader.
 type Source interface {
 	io.Reader
 	io.ByteReader
 }
 
-// chunkState is what a ChunkReader expects next.
+// chunkState identifies the part of the encoding that a ChunkReader expects next.
 type chunkState uint8
 
 const (
 	wantSize chunkState = iota
 	wantMoreSize
-	wantExtension // after white space
-	wantLineEnd   // in an extension, or in the value of a trailer
+	wantExtension // after whitespace following the size
+	wantLineEnd   // inside an extension or a trailer value
 	wantLF
 	wantData
 	wantDataEnd
@@ -41,18 +43,20 @@ const (
 	isInvalid
 )
 
-// ChunkReader decodes the chunked transfer coding (RFC 9112, section 7.1). It reads no byte beyond
-// the body, returns data as soon as they have arrived, and can continue after a timeout of its source.
-// Extensions and trailers are checked and discarded. The decoders of fasthttp and net/http reject
-// some valid sizes, and fasthttp accepts a bare LF, behind which a request can hide.
+// ChunkReader decodes the chunked transfer coding (RFC 9112, section 7.1). It never reads past the
+// end of the body, returns data as soon as it arrives, and can resume after a read timeout.
+// Extensions and trailers are validated and discarded.
+//
+// We don't use the decoders in fasthttp and net/http because both reject some valid sizes, and
+// fasthttp's accepts a bare LF, which allows request smuggling.
 type ChunkReader struct {
 	From        Source
 	HasTrailers bool
 
 	state     chunkState
-	afterLine chunkState // follows wantLF
-	left      int        // bytes of the current chunk
-	framing   int        // see maxFraming
+	afterLine chunkState // state to enter after wantLF
+	left      int        // unread bytes in the current chunk
+	framing   int        // bytes counted against maxOverhead
 }
 
 // Read implements io.Reader. It returns io.EOF only at the end of a complete body.
@@ -64,6 +68,7 @@ func (r *ChunkReader) Read(p []byte) (int, error) {
 		case isInvalid:
 			return 0, ErrBadChunks
 		}
+
 		c, err := r.From.ReadByte()
 		if err != nil {
 			return 0, unexpected(err)
@@ -74,6 +79,7 @@ func (r *ChunkReader) Read(p []byte) (int, error) {
 			r.state = isInvalid
 		}
 	}
+
 	n, err := r.From.Read(p[:min(len(p), r.left)])
 	r.left -= n
 	r.framing = max(0, r.framing-n)
@@ -84,7 +90,7 @@ func (r *ChunkReader) Read(p []byte) (int, error) {
 	return n, unexpected(err)
 }
 
-// unexpected turns io.EOF into io.ErrUnexpectedEOF.
+// noEOF converts io.EOF to io.ErrUnexpectedEOF.
 func unexpected(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
@@ -92,7 +98,7 @@ func unexpected(err error) error {
 	return err
 }
 
-// next returns the state after a byte that is not data.
+// next consumes the framing byte c and returns the new state.
 func (r *ChunkReader) next(c byte) chunkState {
 	switch state := r.state; {
 	case state <= wantExtension:
@@ -118,19 +124,21 @@ func (r *ChunkReader) next(c byte) chunkState {
 	return isInvalid
 }
 
-// nextInSize is next for the size of a chunk, and the white space behind it.
+// nextInSize is the part of next that parses the chunk size and any trailing whitespace.
 func (r *ChunkReader) nextInSize(c byte) chunkState {
 	digit := strings.IndexByte("0123456789abcdef", lower(c))
 	if digit >= 0 && r.state != wantExtension && r.left <= math.MaxInt>>4 {
 		r.left = r.left<<4 | digit
 		return wantMoreSize
 	}
+
 	r.afterLine = wantData
 	if r.left == 0 {
 		r.afterLine = wantTrailer
 	}
+
 	switch {
-	case r.state == wantSize: // the size has no digit
+	case r.state == wantSize: // at least one digit is required
 	case c == ' ' || c == '\t':
 		return wantExtension
 	case c == ';':
@@ -141,7 +149,7 @@ func (r *ChunkReader) nextInSize(c byte) chunkState {
 	return isInvalid
 }
 
-// ChunkWriter sends each Write immediately as a chunk.
+// ChunkWriter encodes a chunked body. Each Write is sent immediately as one chunk.
 type ChunkWriter struct {
 	To    io.Writer
 	chunk []byte
@@ -149,9 +157,10 @@ type ChunkWriter struct {
 
 // Write implements io.Writer.
 func (w *ChunkWriter) Write(p []byte) (int, error) {
-	if len(p) == 0 { // an empty chunk would end the body
+	if len(p) == 0 { // an empty chunk would terminate the body
 		return 0, nil
 	}
+
 	w.chunk = fmt.Appendf(w.chunk[:0], "%x\r\n", len(p))
 	w.chunk = append(w.chunk, p...)
 	w.chunk = append(w.chunk, "\r\n"...)
@@ -161,16 +170,17 @@ func (w *ChunkWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Close sends the end of the body.
+// Close terminates the body by writing the final, empty chunk.
 func (w *ChunkWriter) Close() error {
 	_, err := io.WriteString(w.To, "0\r\n\r\n")
 	return err
 }
 
-// IsControl reports whether c is a control character, which no line of a message may have.
+// IsControl reports whether c is a control character other than tab. These are not allowed within a
+// header line.
 func IsControl(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }
 
-// isToken reports whether c may be in the name of a field (RFC 9110, section 5.6.2).
+// isToken reports whether c is valid in a header name (RFC 9110, section 5.6.2).
 func isToken(c byte) bool {
 	return c > ' ' && c < 0x7f && strings.IndexByte(`"(),/:;<=>?@[\]{}`, c) < 0
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/internal/http/http1"
 )
 
-// stutter returns one byte at a time, and a timeout before each.
+// flakyReader alternates between timing out and returning a single byte.
 type stutter struct {
 	*strings.Reader
 	isReady bool
@@ -27,7 +27,7 @@ func (s *stutter) Read(p []byte) (int, error) {
 	return s.Reader.Read(p[:1])
 }
 
-// decode returns the body at the beginning of in, and what follows it.
+// decode decodes the chunked body at the start of in and also returns the remaining input.
 func decode(in string) (body, rest string, err error) {
 	from := &stutter{Reader: strings.NewReader(in)}
 	chunks := http1.ChunkReader{From: bufio.NewReader(from)}
@@ -54,16 +54,19 @@ func TestChunkReader(t *testing.T) {
 		if body, rest, err := decode(in + "next"); body != "ab" || rest != "next" || err != nil {
 			t.Errorf("%q: got %q before %q, %v, want ab before next", in, body, rest, err)
 		}
+
 		for n := range len(in) {
 			if _, _, err := decode(in[:n]); err != io.ErrUnexpectedEOF {
 				t.Errorf("%q: error = %v, want io.ErrUnexpectedEOF", in[:n], err)
 			}
 		}
 	}
+
 	many := strings.Repeat("0000000000000001;a=b\r\nx\r\n", 5000) + "0\r\n\r\n"
 	if body, _, err := decode(many); len(body) != 5000 || err != nil {
 		t.Errorf("5000 short chunks: got %d bytes, %v", len(body), err)
 	}
+
 	for _, in := range []string{
 		"\r\n", " 1\r\n", "+1\r\n", "-1\r\n", "0x1\r\n", "1 1\r\n", "1\n", "1\rx", "1;a\nb\r\n", "1;\x00\r\n",
 		"8000000000000000\r\n", "10000000000000001\r\n", "1\r\nab\r\n", "1\r\na\n",
@@ -78,23 +81,26 @@ func TestChunkReader(t *testing.T) {
 	}
 }
 
-// If both ChunkReader and the standard library accept a body, they read the same one. ChunkReader
-// also reads what ChunkWriter writes.
+// FuzzChunks checks that ChunkReader agrees with the standard library on any body that both accept,
+// and that it can decode ChunkWriter's output.
 func FuzzChunks(f *testing.F) {
 	for _, in := range validChunks {
 		f.Add(in)
 	}
+
 	f.Fuzz(func(t *testing.T, in string) {
 		got, _, err := decode(in)
 		want, errWant := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(in)))
 		if err == nil && errWant == nil && got != string(want) {
 			t.Errorf("%q: body = %q, want %q", in, got, want)
 		}
+
 		var encoded strings.Builder
 		chunks := http1.ChunkWriter{To: &encoded}
 		_, _ = io.WriteString(&chunks, in[:len(in)/2])
 		_, _ = io.WriteString(&chunks, in[len(in)/2:])
 		_ = chunks.Close()
+
 		if got, rest, err := decode(encoded.String()); got != in || rest != "" || err != nil {
 			t.Errorf("%q: got %q before %q, %v", encoded.String(), got, rest, err)
 		}

@@ -5,16 +5,16 @@ import (
 	"iter"
 )
 
-// Field is a header line.
+// A Field is a single header line.
 type Field struct {
 	Name  []byte
-	Value []byte // without the white space around it
+	Value []byte // with surrounding whitespace trimmed
 }
 
-// Is reports whether the field has a name, in upper or lower case.
+// Is reports whether the field has the given name, ignoring case.
 func (f *Field) Is(name string) bool { return EqualFold(f.Name, name) }
 
-// EqualFold reports whether b and s are equal apart from the case of ASCII letters.
+// EqualFold reports whether b and s are equal, ignoring ASCII case.
 func EqualFold(b []byte, s string) bool {
 	if len(b) != len(s) {
 		return false
@@ -27,7 +27,7 @@ func EqualFold(b []byte, s string) bool {
 	return true
 }
 
-// HasPrefixFold reports whether b begins with prefix, apart from the case of ASCII letters.
+// HasPrefixFold reports whether b starts with prefix, ignoring ASCII case.
 func HasPrefixFold(b []byte, prefix string) bool {
 	return len(b) >= len(prefix) && EqualFold(b[:len(prefix)], prefix)
 }
@@ -39,8 +39,8 @@ func lower(c byte) byte {
 	return c
 }
 
-// Elements returns the elements of a list that is separated by commas, without white space and
-// without empty elements (RFC 9110, section 5.6.1).
+// Elements iterates over a comma-separated list, trimming whitespace and skipping empty elements
+// (RFC 9110, section 5.6.1).
 func Elements(list []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for element := range bytes.SplitSeq(list, []byte(",")) {
@@ -52,8 +52,8 @@ func Elements(list []byte) iter.Seq[[]byte] {
 	}
 }
 
-// IsMediaType reports whether a value of Content-Type, or an element of Accept, is a certain media
-// type, with any parameters.
+// IsMediaType reports whether a Content-Type value or Accept element matches mediaType. Parameters
+// are ignored.
 func IsMediaType(value []byte, mediaType string) bool {
 	value, _, _ = bytes.Cut(value, []byte(";"))
 	return EqualFold(bytes.Trim(value, " \t"), mediaType)

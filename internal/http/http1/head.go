@@ -10,26 +10,27 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Head is a view of a request's line and headers. Its slices belong to the fasthttp.RequestHeader
-// that Check got.
+// Head holds a parsed request line and headers. Its slices point into the fasthttp.RequestHeader
+// that was passed to Check.
 type Head struct {
 	Method   []byte
-	Target   []byte  // path and query, or *
-	Host     []byte  // nil if there is none, as in some HTTP/1.0 requests
-	Fields   []Field // all header lines, in their order and case
-	Length   int     // of the body: a number of bytes, Chunked or Unframed
-	Upgrade  []byte  // the protocols that the client offers to switch to; nil if it offers none
-	Size     int     // of the head, in bytes
+	Target   []byte  // path and query, or "*"
+	Host     []byte  // nil if absent, which HTTP/1.0 allows
+	Fields   []Field // all headers, in their original order and case
+	Length   int     // body length in bytes, or Chunked or Unframed
+	Upgrade  []byte  // value of the Upgrade header, or nil
+	Size     int     // size of the request line and headers in bytes
 	IsHTTP10 bool
 }
 
-// Lengths of a body that are not a number of bytes. fasthttp uses the same values.
+// Special values for a body length. They match the ones fasthttp uses.
 const (
-	Chunked  = -1 // the body has the transfer coding chunked
-	Unframed = -2 // a request has no body, and the body of a response ends with the connection
+	Chunked  = -1 // Transfer-Encoding is chunked
+	Unframed = -2 // a request without a body, or a response that is read until EOF
 )
 
-// AllowsBody reports whether a response with a status can have a body (RFC 9110, section 6.4.1).
+// AllowsBody reports whether a response with the given status may have a body (RFC 9110, section
+// 6.4.1).
 func AllowsBody(status int) bool {
 	return status >= fasthttp.StatusOK && status != fasthttp.StatusNoContent && status != fasthttp.StatusNotModified
 }
@@ -37,11 +38,12 @@ func AllowsBody(status int) bool {
 // maxFields is the maximum number of header lines.
 const maxFields = 200
 
-// Check makes h the view of a parsed request. It returns the error for the client if the request
-// must be rejected. Then only Method is certain to be set.
+// Check populates h from a parsed request and validates it. If the request is invalid, Check
+// returns the error to send to the client, and only h.Method is guaranteed to be set.
 func (h *Head) Check(parsed *fasthttp.RequestHeader) *protocol.Problem {
 	*h = Head{Method: parsed.Method(), Target: parsed.RequestURI(), Fields: h.Fields[:0], Length: Unframed}
 	h.Size = len(h.Method) + len(h.Target) + len("  HTTP/1.1\r\n") + len(parsed.RawHeaders())
+
 	if problem := h.checkVersion(parsed.Protocol()); problem != nil {
 		return problem
 	}
@@ -54,10 +56,10 @@ func (h *Head) Check(parsed *fasthttp.RequestHeader) *protocol.Problem {
 	return h.checkTarget()
 }
 
-// HasBody reports whether any bytes of a body follow the head.
+// HasBody reports whether the request has a chunked or non-empty body.
 func (h *Head) HasBody() bool { return h.Length > 0 || h.Length == Chunked }
 
-// Get returns the value of the first field with a name, or nil.
+// Get returns the value of the first header with the given name, or nil if there is none.
 func (h *Head) Get(name string) []byte {
 	for i := range h.Fields {
 		if h.Fields[i].Is(name) {
@@ -88,6 +90,7 @@ func checkMethod(method []byte) *protocol.Problem {
 				"the method must be upper-case letters only, such as GET")
 		}
 	}
+
 	if string(method) == fasthttp.MethodConnect || string(method) == fasthttp.MethodTrace {
 		problem := protocol.MethodNotAllowed("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 		problem.Message = "CONNECT and TRACE are not supported"
@@ -96,10 +99,10 @@ func checkMethod(method []byte) *protocol.Problem {
 	return nil
 }
 
-// checkFields collects and checks the header lines.
+// checkFields fills in h.Fields and validates each header.
 func (h *Head) checkFields(parsed *fasthttp.RequestHeader) *protocol.Problem {
-	// The lines are counted first, because AllInOrder joins folded lines in place. fasthttp has
-	// rejected each CR that does not end a line.
+	// Count the lines first, because AllInOrder joins folded lines in place. fasthttp has already
+	// rejected any CR that is not at the end of a line.
 	raw := parsed.RawHeaders()
 	lines := bytes.Count(raw, []byte("\n"))
 	if lines != bytes.Count(raw, []byte("\r")) {
@@ -109,12 +112,14 @@ func (h *Head) checkFields(parsed *fasthttp.RequestHeader) *protocol.Problem {
 		return protocol.NewProblem(fasthttp.StatusRequestHeaderFieldsTooLarge, "header_too_large",
 			"a request may have at most 200 header lines")
 	}
+
 	for name, value := range parsed.AllInOrder() {
 		h.Fields = append(h.Fields, Field{name, value})
 	}
-	if lines > len(h.Fields)+1 { // the empty line at the end is not a field
+	if lines > len(h.Fields)+1 { // +1 for the blank line that ends the headers
 		return protocol.BadRequest("a header is folded over two lines (obs-fold), which RFC 9112 forbids")
 	}
+
 	for i := range h.Fields {
 		if problem := h.checkField(&h.Fields[i]); problem != nil {
 			return problem
@@ -133,7 +138,7 @@ func (h *Head) checkField(f *Field) *protocol.Problem {
 		}
 		h.Host = f.Value
 	case f.Is(fasthttp.HeaderContentLength):
-		length, _ := fasthttp.ParseUint(f.Value) // fasthttp has rejected other values
+		length, _ := fasthttp.ParseUint(f.Value) // already validated by fasthttp
 		return h.setLength(length)
 	case f.Is(fasthttp.HeaderTransferEncoding):
 		if !EqualFold(f.Value, "chunked") {
@@ -157,26 +162,29 @@ func (h *Head) setLength(length int) *protocol.Problem {
 	return nil
 }
 
-// checkTarget checks the target, and removes scheme and authority from one in absolute form (RFC
-// 9112, section 3.2.2).
+// checkTarget validates the request target. If it is in absolute form (RFC 9112, section 3.2.2),
+// the scheme and authority are stripped.
 func (h *Head) checkTarget() *protocol.Problem {
-	// Some readers take a fragment for a part of the path, and others remove it.
+	// Parsers disagree about fragments: some treat them as part of the path and others strip them.
 	if bytes.IndexByte(h.Target, '#') >= 0 {
 		return protocol.BadRequest("the request target must not contain a fragment; encode # as %23")
 	}
 	if h.Target[0] == '/' || string(h.Target) == "*" {
 		return nil
 	}
+
 	scheme, rest, _ := bytes.Cut(h.Target, []byte("://"))
 	end := bytes.IndexAny(rest, "/?")
 	if end < 0 {
 		end = len(rest)
 	}
-	// If the authority differed from Host, two readers could take the request for different sites.
+
+	// The authority must match Host, or two parsers could route the request to different sites.
 	isHTTP := EqualFold(scheme, "http") || EqualFold(scheme, "https")
 	if !isHTTP || !bytes.EqualFold(rest[:end], h.Host) {
 		return protocol.BadRequest("the request target must be a path, or an http URL that matches the Host header")
 	}
+
 	h.Target = rest[end:]
 	if len(h.Target) == 0 || h.Target[0] == '?' {
 		h.Target = append([]byte("/"), h.Target...)
@@ -184,11 +192,11 @@ func (h *Head) checkTarget() *protocol.Problem {
 	return nil
 }
 
-// TLSRecord is the first byte of a TLS connection. No request begins with it.
+// TLSRecord is the first byte of a TLS handshake. It can never start an HTTP request.
 const TLSRecord = 0x16
 
-// CheckProtocol returns an error if the first bytes of a connection show that its client speaks
-// another protocol. fasthttp would wait for the end of a line, or give a general error.
+// CheckProtocol returns an error if the first bytes of a connection belong to a protocol other than
+// HTTP/1. Without this check, fasthttp would either wait for a newline or return a generic error.
 func CheckProtocol(start []byte) *protocol.Problem {
 	const noMethod = "invalid HTTP/1.1: a request must start with a method"
 	var problem *protocol.Problem
@@ -209,10 +217,11 @@ func CheckProtocol(start []byte) *protocol.Problem {
 	return problem
 }
 
-// isBinary reports whether c can be neither in a method nor in the empty lines before it.
+// isBinary reports whether c is neither printable ASCII nor a line ending, and so cannot appear at
+// the start of a request.
 func isBinary(c rune) bool { return (c < ' ' && c != '\r' && c != '\n') || c > '~' }
 
-// BadProxyHeader returns the error for a PROXY header that a server does not accept.
+// BadProxyHeader returns the error for an invalid or untrusted PROXY header.
 func BadProxyHeader() *protocol.Problem {
 	problem := protocol.BadRequest("a PROXY header must be valid and come from a trusted proxy")
 	problem.Warning = "rejected a PROXY header: only dengine-lb accepts them, and only from addresses in trusted-proxies"

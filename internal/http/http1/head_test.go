@@ -17,12 +17,13 @@ import (
 
 const limit = 4 << 10
 
-// read lets fasthttp parse a head, and checks it. closes reports whether the connection ends after
-// it.
+// parseHead parses request headers with fasthttp and validates them. closes reports whether the
+// connection would be closed after the request.
 func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 	if p := http1.CheckProtocol([]byte(in)); p != nil {
 		return h, true, p
 	}
+
 	var parsed fasthttp.RequestHeader
 	parsed.DisableNormalizing()
 	if err := parsed.Read(bufio.NewReaderSize(strings.NewReader(in), limit)); err != nil {
@@ -32,8 +33,8 @@ func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 	return h, parsed.ConnectionClose(), p
 }
 
-// The golden cases: what Check makes of a head, or the status of its Problem. Most invalid heads
-// are in package httpserver, whose tests send them to real ports.
+// Each case expects either a summary of the parsed request or an error status. Most invalid
+// requests are covered by the httpserver tests, which send them to a real server.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	const get = "GET /a HTTP/1.1\r\nHost: x\r\n"
@@ -64,6 +65,7 @@ func TestCheck(t *testing.T) {
 		"get / HTTP/1.1\r\nHost: x\r\n\r\n":                             "501",
 	} {
 		h, closes, p := read(in)
+
 		got := ""
 		switch {
 		case p != nil:
@@ -81,11 +83,12 @@ func TestCheck(t *testing.T) {
 				got += ", upgrade " + string(h.Upgrade)
 			}
 			if body := in[h.Size:]; !strings.HasSuffix(in[:h.Size], "\r\n\r\n") || strings.Contains(body, "\r\n") {
-				t.Errorf("%q: the head ends before %q", in, body)
+				t.Errorf("%q: Size does not match the end of the headers; remaining input is %q", in, body)
 			}
 		}
+
 		if got != want {
-			t.Errorf("%q: got %q, want %q", in, got, want)
+			t.Errorf("Check(%q) = %q, want %q", in, got, want)
 		}
 	}
 }
@@ -93,9 +96,12 @@ func TestCheck(t *testing.T) {
 func TestHost(t *testing.T) {
 	t.Parallel()
 	for host, valid := range map[string]bool{
-		"shop": true, "shop.example:8080": true, "my_shop": true, "127.0.0.1:8080": true, "[::1]:8080": true, "[fe80::1]": true, "xn--caf-dma.fr": true, "a:": true,
-		"": false, ":80": false, "<script>": false, `a"b`: false, "user@shop": false, `a\b`: false, "a|b": false, "a^b": false, "{a}": false, "a'b": false, "a b": false,
-		"a/b": false, "a,b": false, "a:b": false, "::1": false, "[::1": false, "[a]": false, "[::1]80": false, "[fe80::1%25eth0]": false, "a:1:2": false, "a%41": false,
+		"shop": true, "shop.example:8080": true, "my_shop": true, "xn--caf-dma.fr": true, "a:": true,
+		"127.0.0.1:8080": true, "[::1]:8080": true, "[fe80::1]": true,
+
+		"": false, ":80": false, "<script>": false, `a"b`: false, "user@shop": false, `a\b`: false, "a|b": false,
+		"a^b": false, "{a}": false, "a'b": false, "a b": false, "a/b": false, "a,b": false, "a:b": false, "a%41": false,
+		"::1": false, "[::1": false, "[a]": false, "[::1]80": false, "[fe80::1%25eth0]": false, "a:1:2": false,
 	} {
 		_, _, p := read("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
 		if (p == nil) != valid {
@@ -104,25 +110,30 @@ func TestHost(t *testing.T) {
 	}
 }
 
-// Whatever Check accepts, the parser of the standard library reads as the same request.
+// FuzzRead checks that the standard library agrees with Check on every request that Check accepts.
 func FuzzRead(f *testing.F) {
 	for _, in := range []string{
-		"GET /a?b#c HTTP/1.1\r\nHost: x\r\n\r\n", "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nConnection: close\r\n\r\nabc", "\r\nGET http://x/a HTTP/1.1\r\nHost: x\r\n\r\n",
-		"POST / HTTP/1.1\r\nHost: [::1]:1\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n0\r\n\r\n", "GET / HTTP/1.0\r\nA : b\r\n c\r\n\r\n",
+		"GET /a?b#c HTTP/1.1\r\nHost: x\r\n\r\n",
+		"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nConnection: close\r\n\r\nabc",
+		"\r\nGET http://x/a HTTP/1.1\r\nHost: x\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: [::1]:1\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n0\r\n\r\n",
+		"GET / HTTP/1.0\r\nA : b\r\n c\r\n\r\n",
 	} {
 		f.Add([]byte(in))
 	}
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		h, _, p := read(string(in))
 		if p != nil {
 			return
 		}
-		if h.Length > 0 { // the other reader wants the body as well
+
+		if h.Length > 0 { // ReadRequest also reads the body
 			in = append(bytes.Clone(in), make([]byte, min(h.Length, limit))...)
 		}
 		want, err := fuzzing.ReadRequest(bufio.NewReader(bytes.NewReader(bytes.TrimLeft(in, "\r\n"))))
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzing.ErrMalformed) && h.Length == http1.Chunked {
-			err = nil // the body
+			err = nil // ignore errors in the body
 		}
 		if err != nil || string(h.Method) != want.Method || string(h.Target) != want.Target || want.Host != "" && !strings.EqualFold(string(h.Host), want.Host) {
 			t.Errorf("%q is read as %q %q %q, and the standard library reads %+v, %v", in, h.Method, h.Target, h.Host, want, err)

@@ -10,22 +10,23 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Hosts are the names that a port accepts in the Host header. Addresses, localhost and its
-// subdomains are always accepted. An empty list accepts all names.
+// Hosts is an allowlist for the Host header. IP addresses, localhost and its subdomains are always
+// allowed. An empty list allows everything.
 //
-// The list protects programs on a developer's machine against DNS rebinding: a web site can change
-// its own DNS record to 127.0.0.1, and its scripts can then send requests to local ports, with the
-// site's name in Host.
+// It protects servers on a developer's machine from DNS rebinding, in which a website points its
+// own DNS name at 127.0.0.1 so that its scripts can reach local ports. Such requests still carry
+// the site's name in Host.
 type Hosts []string
 
-// Check returns the error for a request whose Host is not accepted.
+// Check returns an error if host is not allowed.
 func (h Hosts) Check(host []byte) *protocol.Problem {
-	if len(h) == 0 || len(host) == 0 { // only HTTP/1.0 clients send none, and no browser is one
+	if len(h) == 0 || len(host) == 0 { // only HTTP/1.0 clients can omit Host, and browsers never do
 		return nil
 	}
+
 	withoutPort, _ := splitPort(host)
 	name := strings.ToLower(strings.Trim(string(withoutPort), "[]"))
-	name = strings.TrimSuffix(name, ".") // of a fully qualified name
+	name = strings.TrimSuffix(name, ".") // the name may be fully qualified
 	isLocal := name == "localhost" || strings.HasSuffix(name, ".localhost")
 	isSame := func(accepted string) bool { return strings.EqualFold(strings.TrimSuffix(accepted, "."), name) }
 	if isLocal || slices.ContainsFunc(h, isSame) {
@@ -34,12 +35,13 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	if _, err := netip.ParseAddr(name); err == nil {
 		return nil
 	}
+
 	return protocol.NewProblem(fasthttp.StatusForbidden, "host_not_allowed",
 		"requests for the host "+name+" are not accepted here; "+
 			"use localhost or an IP address, or add the name to allowed-hosts (--allowed-hosts "+name+")")
 }
 
-// splitPort splits the value of a Host header. The port is empty if there is none.
+// splitPort splits a Host header into host and port. The port is empty if there is none.
 func splitPort(value []byte) (host, port []byte) {
 	colon := bytes.LastIndexByte(value, ':')
 	if colon <= bytes.LastIndexByte(value, ']') {
@@ -48,19 +50,21 @@ func splitPort(value []byte) (host, port []byte) {
 	return value[:colon], value[colon+1:]
 }
 
-// isHost reports whether value is a DNS name or an address, optionally with a port. RFC 3986,
-// section 3.2.2, also allows characters such as ' and %. No DNS name has them, and they are
-// dangerous in applications that build links from Host.
+// isValidHost reports whether value is a DNS name or IP address with an optional port. It is
+// stricter than RFC 3986, section 3.2.2, which also allows characters such as ' and %. These never
+// appear in DNS names and are dangerous for applications that build links from Host.
 func isHost(value []byte) bool {
 	host, port := splitPort(value)
 	if len(host) == 0 || slices.ContainsFunc(port, isNonDigit) {
 		return false
 	}
+
 	if inner, isIPv6 := bytes.CutPrefix(host, []byte("[")); isIPv6 {
 		inner, isClosed := bytes.CutSuffix(inner, []byte("]"))
 		ip, err := netip.ParseAddr(string(inner))
 		return isClosed && err == nil && ip.Is6() && ip.Zone() == ""
 	}
+
 	for _, c := range host {
 		isLetter := lower(c) >= 'a' && lower(c) <= 'z'
 		if !isLetter && isNonDigit(c) && c != '.' && c != '-' && c != '_' && c != '~' {

@@ -2,18 +2,18 @@ package http1
 
 import "bytes"
 
-// HeadScanner finds the end of a request's head as its bytes arrive. It also finds a bare LF, which
-// fasthttp accepts without a trace. The zero value is at the beginning of a request.
+// HeadScanner incrementally finds the end of a request's headers. It also detects bare LFs, which
+// fasthttp silently accepts. The zero value is ready to scan a new request.
 type HeadScanner struct {
 	HasEnded  bool
 	HasBareLF bool
 
-	hasText    bool // empty lines may precede the request
-	lineLength int  // of the current line so far
-	last       byte // of the current line
+	hasText    bool // seen a non-blank line; blank lines may precede the request
+	lineLength int  // bytes seen so far on the current line
+	last       byte // last byte seen on the current line
 }
 
-// Scan looks at the next bytes of the connection, and returns how many of them belong to the head.
+// Scan consumes data up to the end of the headers and returns the number of bytes consumed.
 func (s *HeadScanner) Scan(data []byte) (n int) {
 	for n < len(data) && !s.HasEnded {
 		text := data[n:]
@@ -21,6 +21,7 @@ func (s *HeadScanner) Scan(data []byte) (n int) {
 		if end >= 0 {
 			text = text[:end]
 		}
+
 		if len(text) > 0 {
 			s.last = text[len(text)-1]
 			s.lineLength += len(text)
@@ -40,6 +41,7 @@ func (s *HeadScanner) endLine() {
 	} else {
 		s.HasBareLF = true
 	}
+
 	s.HasEnded = s.hasText && s.lineLength == 0
 	s.hasText = s.hasText || s.lineLength > 0
 	s.lineLength = 0

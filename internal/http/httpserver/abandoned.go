@@ -10,21 +10,22 @@ import (
 // A write must not be executed after its client has given up, because it could overwrite the
 // client's next write. DESIGN.md explains the rule.
 
-// maxSilence is how long after its last data a client counts as present without a look at its socket.
+// maxDataAge is how long after receiving data we assume that the client is still connected, without
+// checking its socket.
 const maxSilence = 50 * time.Millisecond
 
-// maxUnstalledBytes is the longest body that arrives completely while the server does not read. It is
-// half of the first receive window of Linux.
+// maxUnstalledBytes is the size of the largest body that can arrive in full even if the server is
+// not reading. It is half of Linux's initial receive window.
 const maxUnstalledBytes = 32 << 10
 
-// ErrClientLeft is the response to a write that is dropped because its client has left.
+// ErrClientGone is the response to a write that was dropped because the client disconnected.
 var ErrClientLeft = closingProblem(fasthttp.StatusServiceUnavailable, "client_left",
 	"the client closed or half-closed the connection while the request was waiting; "+
 		"keep the connection open until the response arrives")
 
-// CheckClient returns ErrClientLeft if the client has left, and its last data have waited for a
-// while. Call it before a write is executed after a wait. Any goroutine may call it. It makes no
-// system call for most requests of a busy connection.
+// CheckClient returns ErrClientGone if the client has disconnected and has not sent data recently.
+// Call it before executing a write that had to wait. It is safe to call from any goroutine and
+// rarely needs a system call on a busy connection.
 func (c *Conn) CheckClient() error {
 	if c.isSilent() && c.HasLeft() {
 		return ErrClientLeft
@@ -32,11 +33,11 @@ func (c *Conn) CheckClient() error {
 	return nil
 }
 
-// CheckClient is Conn.CheckClient for the connection of a tunnel.
+// CheckClient calls Conn.CheckClient on the underlying connection.
 func (t *Tunnel) CheckClient() error { return t.conn.CheckClient() }
 
-// isSilent reports whether the kernel has received no data of the client for maxSilence. It also
-// returns true if the kernel does not tell.
+// dataIsStale reports whether the kernel last received data from the client at least maxDataAge
+// ago. It also returns true if the arrival time is unavailable.
 func (c *Conn) isSilent() bool {
 	if c.ageUnknown.Load() {
 		return true
@@ -46,6 +47,7 @@ func (c *Conn) isSilent() bool {
 	if now < time.Duration(c.presentUntil.Load()) {
 		return false
 	}
+
 	silence, isKnown := sock.Silence(c.socket.Conn)
 	if !isKnown {
 		c.ageUnknown.Store(true)
@@ -54,11 +56,12 @@ func (c *Conn) isSilent() bool {
 	if silence >= maxSilence {
 		return true
 	}
+
 	c.presentUntil.Store(int64(now - silence + maxSilence))
 	return false
 }
 
-// IsWrite reports whether the method of the request is one that changes data.
+// IsWrite reports whether the request's method can modify data.
 func (x *Exchange) IsWrite() bool {
 	switch string(x.Head.Method) {
 	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodOptions:
@@ -67,9 +70,11 @@ func (x *Exchange) IsWrite() bool {
 	return true
 }
 
-// isAbandoned reports whether the request is a write that may have waited, and whose client has left.
-// The server asks after the head and after the body. A long body can wait unseen in the socket of a
-// client that has left: its rest arrives when the server reads, and so looks new.
+// isAbandoned reports whether the request is a write that may have been delayed and whose client
+// has disconnected. It is called once after the headers and again after the body.
+//
+// A large body always counts as delayed. Part of it can sit in the client's socket until the server
+// starts reading, and it then looks fresh even if the client is long gone.
 func (b *bodyReader) isAbandoned() bool {
 	x := b.exchange
 	if !x.IsWrite() {

@@ -14,26 +14,26 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// longWait is longer than a request may wait without a check of its client. Its end is the condition
-// that these tests wait for.
+// staleDelay is long enough for the server to consider a request delayed. These tests have to sleep
+// because elapsed time is the condition under test.
 const longWait = 150 * time.Millisecond
 
-// A write is dropped if it has waited where the server could not see it, and its client has left.
-// The clients close only their sending halves, so that they can read the responses.
+// A write is dropped if its client disconnects while it is queued ahead of the server. The clients
+// only half-close, so that they can still read the response.
 func TestAbandonedWriteIsDropped(t *testing.T) {
 	t.Parallel()
 	const deleteA = "DELETE /a HTTP/1.1\r\nHost: x\r\n\r\n"
-	const longBytes = 256 << 10 // fits into the client's socket, but not into the server's
+	const longBytes = 256 << 10 // fits in the client's socket buffer but not the server's
 	for name, tc := range map[string]struct {
 		request   string
 		stays     bool
 		isDropped bool
 	}{
-		"write":             {request: putAbc, isDropped: true},
-		"without a body":    {request: deleteA, isDropped: true},
-		"long body":         {request: putHead + strconv.Itoa(longBytes) + "\r\n\r\n" + repeat("a", longBytes), isDropped: true},
-		"read":              {request: slowGet},
-		"client that stays": {request: putAbc, stays: true},
+		"write":                {request: putAbc, isDropped: true},
+		"write without a body": {request: deleteA, isDropped: true},
+		"large write":          {request: putHead + strconv.Itoa(longBytes) + "\r\n\r\n" + repeat("a", longBytes), isDropped: true},
+		"read":                 {request: slowGet},
+		"connected client":     {request: putAbc, stays: true},
 	} {
 		for _, place := range []string{"accept queue", "pipeline"} {
 			t.Run(name+" in the "+place, func(t *testing.T) {
@@ -45,7 +45,8 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 				s := &testServer{t: t, addr: ln.Addr().String(), waits: make(chan struct{}), let: make(chan string)}
 				s.Server = httpserver.New(ln, httpserver.Config{Limits: httpserver.DefaultLimits()}, testLog(t))
 				defer s.Close()
-				serve := func() { _ = s.Serve((*handler)(s)) } // a failure shows in the response
+				serve := func() { _ = s.Serve((*handler)(s)) } // an error would fail the checks below
+
 				c := s.dial(t)
 				if place == "pipeline" {
 					go serve()
@@ -56,8 +57,9 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 				}
 				c.send(tc.request)
 				if !tc.stays {
-					_ = c.CloseWrite() // a failure shows in the response
+					_ = c.CloseWrite() // an error would fail the checks below
 				}
+
 				<-time.After(longWait)
 				if place == "pipeline" {
 					s.answer("first")
@@ -65,21 +67,22 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 				} else {
 					go serve()
 				}
+
 				if !tc.isDropped {
 					c.read()
 					return
 				}
 				got, _ := io.ReadAll(c.in)
 				if !strings.Contains(string(got), `"client_left"`) || !strings.Contains(string(got), "Executed: false") {
-					t.Errorf("got %.200q, want client_left for a request that was not executed", got)
+					t.Errorf("response = %.200q, want client_left for a request that was not executed", got)
 				}
 			})
 		}
 	}
 }
 
-// idleEnder is a listener whose connections were ended as idle just as their request arrived, which is
-// what can happen during a shutdown.
+// closeReadListener shuts down the read side of each accepted connection. This simulates Shutdown
+// closing an idle connection just as a request arrives.
 type idleEnder struct{ *net.TCPListener }
 
 func (l idleEnder) Accept() (net.Conn, error) {
@@ -96,6 +99,7 @@ func TestWriteOnAConnectionThatTheServerIsEnding(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux reports the state of a connection")
 	}
+
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
@@ -103,20 +107,22 @@ func TestWriteOnAConnectionThatTheServerIsEnding(t *testing.T) {
 	s := &testServer{t: t, addr: ln.Addr().String()}
 	s.Server = httpserver.New(idleEnder{ln}, httpserver.Config{Limits: httpserver.DefaultLimits()}, testLog(t))
 	defer s.Close()
+
 	stays := s.dial(t)
 	stays.send(putAbc)
 	leaves := s.dial(t)
 	leaves.send(putAbc)
-	_ = leaves.CloseWrite() // a failure shows in the response
+	_ = leaves.CloseWrite() // an error would fail the checks below
 	<-time.After(longWait)
-	go func() { _ = s.Serve((*handler)(s)) }() // a failure shows in the responses
+
+	go func() { _ = s.Serve((*handler)(s)) }() // an error would fail the checks below
 	stays.want("served /put abc")
 	if got, _ := io.ReadAll(leaves.in); !strings.Contains(string(got), `"client_left"`) {
-		t.Errorf("got %.200q, want client_left for the client that left", got)
+		t.Errorf("response to the disconnected client = %.200q, want client_left", got)
 	}
 }
 
-// A client such as "nc -N" closes its sending half right after its write, and waits for the response.
+// Clients such as "nc -N" half-close right after sending a request and then wait for the response.
 func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 	t.Parallel()
 	harness.RequireArrivalTimes(t)
@@ -128,20 +134,22 @@ func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 			respond(x, fmt.Sprint("error ", x.BufferAll()))
 		}
 	})
-	harness.Until(t, "a write that does not wait", func() bool { // on a busy machine, it may wait
+
+	// Retry, because a busy machine can delay the write enough for it to be dropped.
+	harness.Until(t, "a half-closed write to be served", func() bool {
 		c := s.dial(t)
 		c.send(putAbc)
-		_ = c.CloseWrite() // a failure shows in the response
+		_ = c.CloseWrite() // an error would fail the checks below
 		got, _ := io.ReadAll(c.in)
 		return strings.HasSuffix(string(got), "error <nil>")
 	})
 }
 
-// A long body waits in the client's socket while the server does not read. Its last data then arrive
-// without a delay, although the client has left long ago.
+// A large body stalls in the client's socket while the server isn't reading. When the rest finally
+// arrives, it looks fresh even though the client disconnected long ago.
 func TestAbandonedWriteWithAStalledBody(t *testing.T) {
 	t.Parallel()
-	const longBytes = 256 << 10 // fits into the client's socket, but not into the server's
+	const longBytes = 256 << 10 // fits in the client's socket buffer but not the server's
 	hasHead, hasLeft := make(chan struct{}), make(chan struct{})
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
@@ -150,6 +158,7 @@ func TestAbandonedWriteWithAStalledBody(t *testing.T) {
 			respond(x, fmt.Sprint("error ", x.BufferAll()))
 		}
 	})
+
 	c := s.dial(t)
 	if err := c.SetWriteBuffer(2 * longBytes); err != nil {
 		t.Fatal(err)
@@ -157,10 +166,11 @@ func TestAbandonedWriteWithAStalledBody(t *testing.T) {
 	c.send(putHead + strconv.Itoa(longBytes) + "\r\n\r\n")
 	<-hasHead
 	c.send(repeat("a", longBytes))
-	_ = c.CloseWrite() // a failure shows in the response
+	_ = c.CloseWrite() // an error would fail the checks below
 	<-time.After(longWait)
 	close(hasLeft)
+
 	if got, _ := io.ReadAll(c.in); !strings.Contains(string(got), httpserver.ErrClientLeft.Message) {
-		t.Errorf("got %.200q, want client_left", got)
+		t.Errorf("response = %.200q, want client_left", got)
 	}
 }

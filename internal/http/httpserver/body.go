@@ -13,29 +13,29 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// maxUncounted is the size up to which a body does not count for Limits.MemoryBytes.
+// smallBodyBytes is the size of the largest body that is exempt from Limits.MemoryBytes.
 const maxUncounted = 16 << 10
 
-// firstBuffer is the memory with which Buffer begins. It is enough for most bodies.
+// bodyBuffer is the initial buffer used by Exchange.Buffer. Most bodies fit in it.
 type firstBuffer [4 << 10]byte
 
 var firstBuffers = sync.Pool{New: func() any { return new(firstBuffer) }}
 
-// bodyReader reads the body of a request from its connection, within the limits.
+// bodyReader reads a request body from the connection and enforces the limits on it.
 type bodyReader struct {
 	exchange    *Exchange
 	chunks      http1.ChunkReader
-	total       int         // bytes that were read
-	hasEnded    atomic.Bool // the whole body was read
+	total       int         // bytes read so far
+	hasEnded    atomic.Bool // the whole body has been read
 	hasWaited   bool        // see isAbandoned
-	bufferUntil time.Time   // set while BufferUntil runs
+	bufferUntil time.Time   // only set during BufferUntil
 	buffer      *firstBuffer
 }
 
-// errBufferedEnough means that the time for BufferUntil is over.
+// errBufferDeadline signals that the deadline passed to BufferUntil has expired.
 var errBufferedEnough = errors.New("the rest of the body must be streamed")
 
-// begin prepares b for the request of x.
+// reset prepares b to read the body of x.
 func (b *bodyReader) begin(x *Exchange) {
 	*b = bodyReader{exchange: x, chunks: http1.ChunkReader{From: (*bodySource)(x.conn)}}
 	b.hasEnded.Store(!x.Head.HasBody())
@@ -46,6 +46,7 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	if b.hasEnded.Load() {
 		return 0, io.EOF
 	}
+
 	x := b.exchange
 	n, err := b.readFramed(p)
 	b.total += n
@@ -55,9 +56,9 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	case err == nil:
 		return n, nil
 	case err == io.EOF && b.isAbandoned():
-		n = 0 // a backend that gets the body as it arrives must not get all of it
+		n = 0 // withhold the last bytes so that a streaming backend never sees a complete body
 		err = ErrClientLeft
-	case err == io.EOF && x.conn.client.SetBusy(): // until now, the connection counted as idle
+	case err == io.EOF && x.conn.client.SetBusy(): // the connection counts as idle until the body is complete
 		b.hasEnded.Store(true)
 		return n, io.EOF
 	case err == io.EOF:
@@ -66,11 +67,12 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	case errors.Is(err, os.ErrDeadlineExceeded) && !b.bufferUntil.IsZero() && time.Until(b.bufferUntil) <= 0:
 		return n, errBufferedEnough
 	}
+
 	x.conn.isAborted.Store(true)
 	return n, err
 }
 
-// readFramed reads the next part of the body.
+// readFramed reads from the body according to its Content-Length or chunked encoding.
 func (b *bodyReader) readFramed(p []byte) (int, error) {
 	x := b.exchange
 	switch {
@@ -79,6 +81,7 @@ func (b *bodyReader) readFramed(p []byte) (int, error) {
 	case x.Head.Length == http1.Chunked:
 		return b.chunks.Read(p)
 	}
+
 	left := x.Head.Length - b.total
 	n, err := (*bodySource)(x.conn).Read(p[:min(len(p), left)])
 	switch {
@@ -97,8 +100,8 @@ func (b *bodyReader) release() {
 	}
 }
 
-// Stream returns the body as it arrives. After Buffer, it begins with what Buffer has read. Each
-// pause of the client has the body timeout. ReadProblem returns the response to an error.
+// Stream returns a reader for the request body, including any part already read by Buffer. The body
+// timeout applies to each read. Use ReadProblem to convert a read error to a response.
 func (x *Exchange) Stream() io.Reader {
 	if len(x.Body) == 0 {
 		return &x.body
@@ -106,8 +109,9 @@ func (x *Exchange) Stream() io.Reader {
 	return io.MultiReader(bytes.NewReader(x.Body), &x.body)
 }
 
-// AbortBody makes the current read of Stream fail, and all later ones. The connection closes after
-// the response. AbortBody has no effect on a body that has ended. Any goroutine may call it.
+// AbortBody makes pending and future reads from Stream fail, and causes the connection to be closed
+// after the response. It does nothing if the body has been fully read. It is safe to call from any
+// goroutine.
 func (x *Exchange) AbortBody() {
 	if !x.body.hasEnded.Load() {
 		x.conn.isAborted.Store(true)
@@ -115,17 +119,19 @@ func (x *Exchange) AbortBody() {
 	}
 }
 
-// Buffer reads up to limit bytes of the body into x.Body, and reports whether that is the whole
-// body. The memory counts for Limits.MemoryBytes as the body arrives. ReadProblem returns the
-// response to an error.
+// Buffer reads up to limit bytes of the body into x.Body and reports whether the body is complete.
+// Memory is charged against Limits.MemoryBytes as the data arrives. Use ReadProblem to convert an
+// error to a response.
 func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 	if x.body.hasEnded.Load() || x.Head.Length > limit {
 		return x.body.hasEnded.Load(), nil
 	}
+
 	maxSize := x.Head.Length
 	if maxSize == http1.Chunked {
-		maxSize = limit + 1 // one more byte shows that the body is too long
+		maxSize = limit + 1 // read one extra byte to detect an oversized body
 	}
+
 	x.body.buffer = firstBuffers.Get().(*firstBuffer)
 	x.Body = x.body.buffer[:0]
 	for !x.body.hasEnded.Load() && len(x.Body) <= limit {
@@ -136,6 +142,7 @@ func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 			}
 			x.Body = append(make([]byte, 0, size), x.Body...)
 		}
+
 		free := x.Body[len(x.Body):min(cap(x.Body), maxSize)]
 		n, err := x.body.Read(free)
 		x.Body = x.Body[:len(x.Body)+n]
@@ -146,8 +153,8 @@ func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 	return x.body.hasEnded.Load(), nil
 }
 
-// BufferUntil is Buffer, but stops waiting for the body at a deadline. That is not an error.
-// The zero time means no deadline.
+// BufferUntil is like Buffer but stops at the deadline without returning an error. A zero deadline
+// means no limit.
 func (x *Exchange) BufferUntil(limit int, deadline time.Time) (isWhole bool, err error) {
 	x.body.bufferUntil = deadline
 	isWhole, err = x.Buffer(limit)
@@ -158,7 +165,8 @@ func (x *Exchange) BufferUntil(limit int, deadline time.Time) (isWhole bool, err
 	return isWhole, err
 }
 
-// BufferAll reads the whole body into x.Body, and returns the response to an error.
+// BufferAll reads the whole body into x.Body. Any error is a *protocol.Problem that can be sent to
+// the client.
 func (x *Exchange) BufferAll() error {
 	limits := x.server.limits.Load()
 	isWhole, err := x.Buffer(limits.BodyBytes)
@@ -171,5 +179,6 @@ func (x *Exchange) BufferAll() error {
 	return nil
 }
 
-// HasTrailers reports whether header fields have followed a body that was read to its end.
+// HasTrailers reports whether the request had trailers. It is only valid once the body has been
+// fully read.
 func (x *Exchange) HasTrailers() bool { return x.body.chunks.HasTrailers }

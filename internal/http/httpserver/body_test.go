@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// count reads the body as a stream, and responds with its length.
+// serveBodyLength streams the request body and responds with its length.
 func count(x *httpserver.Exchange) {
 	n, err := io.Copy(io.Discard, x.Stream())
 	respond(x, fmt.Sprintf("%d bytes, trailers %v, error %v", n, x.HasTrailers(), err))
@@ -24,6 +24,7 @@ func TestBodyStreams(t *testing.T) {
 	l := httpserver.DefaultLimits()
 	s := start(t, l, func(s *testServer) { s.serve = count })
 	chunked := "PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+
 	for _, c := range []struct{ request, want string }{
 		{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "0 bytes, trailers false, error <nil>"},
 		{putAbc, "3 bytes, trailers false, error <nil>"},
@@ -40,25 +41,27 @@ func TestBodyStreams(t *testing.T) {
 		k.send(c.request + c.request)
 		k.want(c.want, c.want)
 	}
-	// A body that is cut off or invalid does not end with io.EOF.
+
+	// A truncated or malformed body must produce an error other than io.EOF.
 	for _, request := range []string{chunked + "3\r\nabcdef", chunked + "3\r\nabc\r\n0\r\n", chunked + "0\r\nA b\r\n\r\n", chunked + "0\r\nA: b\n", putHead + "5\r\n\r\nabc"} {
 		k := s.dial(t)
-		k.send("GET" + strings.TrimPrefix(request, "PUT")) // a write that has to wait would be dropped
+		k.send("GET" + strings.TrimPrefix(request, "PUT")) // use GET, since a delayed write would be dropped
 		_ = k.CloseWrite()
 		if got := k.read(); strings.HasSuffix(got, "error <nil>") {
-			t.Errorf("%q: %s, want an error", request, got)
+			t.Errorf("%q: handler reported %q, want a read error", request, got)
 		}
 		k.wantEnd()
 	}
 }
 
-// Some parsers end trailers at a bare LF, and others take what follows for more trailers. So that
-// must not be served as a request.
+// Parsers disagree about whether a bare LF ends the trailers, so the data after one must never be
+// served as a request.
 func TestNoRequestHidesInTrailers(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	const chunked = "PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n"
 	const last = "Host: x\r\nConnection: close\r\n"
+
 	for _, hidden := range []string{
 		"\nGET /hidden HTTP/1.1\r\n" + last + "\r\n",
 		"A: b\n\nGET /hidden HTTP/1.1\r\n" + last + "\r\n",
@@ -70,8 +73,8 @@ func TestNoRequestHidesInTrailers(t *testing.T) {
 	}
 }
 
-// A client that waits for "100 Continue" gets it only if the body is wanted, whatever the case of
-// the header's name is.
+// The server sends "100 Continue" only if WantsBody returns true. The Expect header's name is
+// case-insensitive.
 func TestExpectContinue(t *testing.T) {
 	t.Parallel()
 	const request = "PUT %s HTTP/1.1\r\nHost: x\r\n%s: 100-continue\r\nContent-Length: 3\r\n\r\n"
@@ -85,6 +88,7 @@ func TestExpectContinue(t *testing.T) {
 			return isWanted
 		}
 	})
+
 	for _, name := range []string{"Expect", "expect", "EXPECT"} {
 		c := s.dial(t)
 		c.send(fmt.Sprintf(request, "/accept", name))
@@ -93,14 +97,15 @@ func TestExpectContinue(t *testing.T) {
 		if _, err := io.ReadFull(c.in, got); err != nil || string(got) != interim {
 			t.Fatalf("%s: got %q, %v, want %q", name, got, err, interim)
 		}
+
 		c.send("abc" + fmt.Sprintf(request, "/refuse", name))
 		c.want("3 bytes, trailers false, error <nil>", "no")
-		c.wantEnd() // the client may or may not send the body
+		c.wantEnd() // the server can't know whether the body will still be sent
 	}
 }
 
-// The handler gets a request before its body begins, and a short body that it leaves unread
-// does not cost the connection.
+// The handler runs before the body arrives. If it leaves a small body unread, the connection can
+// still be reused.
 func TestHandlerDoesNotWaitForTheBody(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -111,7 +116,6 @@ func TestHandlerDoesNotWaitForTheBody(t *testing.T) {
 	c.want("quick")
 }
 
-// The time for a head does not run on while the client pauses before the body.
 func TestBodyHasItsOwnTimeout(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -119,18 +123,21 @@ func TestBodyHasItsOwnTimeout(t *testing.T) {
 	s := start(t, l)
 	c := s.dial(t)
 	c.send(putHead + "3\r\n\r\n")
+
+	// Use a second connection to find out when the header timeout has expired.
 	slow := s.dial(t)
 	slow.send("GET")
 	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != 408 { // so the time is over
 		t.Fatalf("a part of a head got %+v, %v, want status 408", a, err)
 	}
+
 	c.send("abc")
 	c.want("served /put abc")
 }
 
-// Each part of a long response reaches the client at once, and an incomplete one does not look
-// complete, whatever its framing is. fasthttp would keep parts of a body with a length in its
-// buffer, and send chunks to a client that speaks HTTP/1.0.
+// With any framing, each part of a streamed response must reach the client immediately, and a
+// truncated response must not look complete. By default, fasthttp would buffer a body of known
+// length and send chunks to HTTP/1.0 clients.
 func TestSend(t *testing.T) {
 	t.Parallel()
 	for _, version := range []string{"1.1", "1.0"} {
@@ -154,12 +161,14 @@ func TestSend(t *testing.T) {
 						}, func() { close(isDone) })
 					}
 				})
+
 				c := s.dial(t)
 				c.send("GET / HTTP/" + version + "\r\nHost: x\r\n\r\n")
 				resp, err := http.ReadResponse(c.in, nil)
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				first := make([]byte, 2)
 				_, _ = io.ReadFull(resp.Body, first)
 				close(hasFirstPart)
@@ -175,15 +184,15 @@ func TestSend(t *testing.T) {
 	}
 }
 
-// Whatever the source of a body writes, the client gets no byte that the head has not announced.
-// After too few bytes, the connection ends, so that no other response can fill the gap.
+// The client never receives more bytes than the headers declare. If the body falls short, the
+// connection is closed so that the next response can't be mistaken for the rest of it.
 func TestSendKeepsTheAnnouncedLength(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		request        string
 		status, length int
-		want           string // what follows the head
-		wantErr        error  // of the second write
+		want           string // bytes after the headers
+		wantErr        error  // error from the second write
 	}{
 		{"GET / HTTP/1.1", 200, 2, "ab", http.ErrContentLength},
 		{"GET / HTTP/1.1", 200, 3, "ab", http.ErrContentLength},
@@ -206,6 +215,7 @@ func TestSendKeepsTheAnnouncedLength(t *testing.T) {
 				}, func() { result <- err })
 			}
 		})
+
 		k := s.dial(t)
 		k.send(c.request + "\r\nHost: x\r\n\r\n")
 		_ = k.CloseWrite()
@@ -217,8 +227,8 @@ func TestSendKeepsTheAnnouncedLength(t *testing.T) {
 	}
 }
 
-// A response reaches a client that is still sending, also if that client has asked for the end of
-// the connection. A reset would destroy the response.
+// The server must not reset a client that is still uploading, even one that asked to close the
+// connection, because a reset can discard the response.
 func TestRefusalArrivesBeforeTheEnd(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -227,16 +237,16 @@ func TestRefusalArrivesBeforeTheEnd(t *testing.T) {
 		c.send(head + "\r\nHost: x\r\nContent-Length: 4\r\n\r\na")
 		c.want("quick")
 		c.wantEnd()
-		c.sendPieces("b", "c", "d") // fails after a reset
+		c.sendPieces("b", "c", "d") // fails if the connection was reset
 	}
 }
 
-// An empty line behind a body does not start the time for a head.
 func TestEmptyLineBeginsNoRequest(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.HeaderTimeout = time.Second
 	s := start(t, l)
+
 	together := s.dial(t)
 	together.send(putAbc + "\r\n")
 	together.want("served /put abc")
@@ -244,37 +254,41 @@ func TestEmptyLineBeginsNoRequest(t *testing.T) {
 	later.send(putAbc)
 	later.want("served /put abc")
 	later.send("\r\n")
+
+	// Use another connection to find out when the header timeout has expired.
 	slow := s.dial(t)
 	slow.sendPieces("", "GET")
 	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != 408 { // so the time is over
 		t.Fatalf("a part of a head got %+v, %v, want status 408", a, err)
 	}
+
 	for _, c := range []*client{together, later} {
 		c.send(quickGet)
 		c.want("quick")
 	}
 }
 
-// At the end of a long response, the balancer logs the request. It must not see that of another
-// client.
+// The balancer logs the request when a streamed response finishes, so the headers must not have
+// been reused for another client by then.
 func TestHeadIsValidUntilDone(t *testing.T) {
 	t.Parallel()
 	targets := make(chan string, 1)
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			write := func(io.Writer) error { return io.ErrUnexpectedEOF }
-			x.Response.Header.Set("Mark", "mine") // has the same life as Head, and its end can be seen
+			x.Response.Header.Set("Mark", "mine") // released together with Head, but visibly cleared
 			x.Send(1, write, func() { targets <- string(x.Head.Target) + " " + string(x.Response.Header.Peek("Mark")) })
 		}
 	})
+
 	s.dial(t).send("GET /long HTTP/1.1\r\nHost: x\r\n\r\n")
 	if got := <-targets; got != "/long mine" {
-		t.Errorf("done saw %q: fasthttp has released the request before", got)
+		t.Errorf("done callback saw %q, want \"/long mine\"; the request was released too early", got)
 	}
 }
 
-// A response that is sent before an upload has ended reaches the client, which sends everything
-// before it reads.
+// A response sent in the middle of an upload must reach a client that only reads after it has
+// finished sending.
 func TestEarlyResponseReachesTheClient(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -282,6 +296,7 @@ func TestEarlyResponseReachesTheClient(t *testing.T) {
 	s := start(t, l, func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) { respond(x, "no") }
 	})
+
 	chunk := "10000\r\n" + repeat("x", 1<<16) + "\r\n"
 	for request, want := range map[string]string{
 		putHead + "20000000\r\n\r\n" + repeat("x", 20_000_000):                                          "HTTP/1.1 413",
@@ -298,7 +313,7 @@ func TestEarlyResponseReachesTheClient(t *testing.T) {
 	}
 }
 
-// echo makes the connection a tunnel that sends back what it receives.
+// serveEchoTunnel upgrades the connection to a tunnel that echoes its input.
 func echo(x *httpserver.Exchange) {
 	x.Response.SetStatusCode(101)
 	x.Tunnel(func(c *httpserver.Tunnel) {
@@ -307,7 +322,7 @@ func echo(x *httpserver.Exchange) {
 	}, nil)
 }
 
-// readSwitch reads a response with status 101.
+// wantUpgrade reads a response and checks that its status is 101.
 func readSwitch(t *testing.T, in *bufio.Reader) {
 	t.Helper()
 	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
@@ -315,8 +330,8 @@ func readSwitch(t *testing.T, in *bufio.Reader) {
 	}
 }
 
-// A tunnel gets the data that arrived with its request. Shutdown does not wait for it, and Close
-// ends it.
+// A tunnel receives any data sent along with the upgrade request. It survives Shutdown but not
+// Close.
 func TestTunnel(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.serve = echo })
@@ -326,6 +341,7 @@ func TestTunnel(t *testing.T) {
 	other := s.dial(t)
 	other.send(slowGet)
 	readSwitch(t, other.in)
+
 	if err := s.shutdown(); err != nil {
 		t.Fatal(err)
 	}
@@ -334,17 +350,18 @@ func TestTunnel(t *testing.T) {
 	if got, err := io.ReadAll(c.in); err != nil || string(got) != "early data and more" {
 		t.Errorf("read from the tunnel: got %q, %v, want \"early data and more\"", got, err)
 	}
+
 	_ = s.Close()
 	other.wantEnd()
 }
 
-// Requests in frames are checked like those on connections.
 func TestFrames(t *testing.T) {
 	t.Parallel()
 	s := start(t, small())
 	c := s.dial(t)
 	c.send(quickGet)
-	c.want("quick") // the server has its handler now
+	c.want("quick") // ensures that Serve has set the handler
+
 	s.ServeFrames(func(f *httpserver.Frames) {
 		for request, want := range map[string]string{
 			putAbc:                    "HTTP/1.1 200",
@@ -358,7 +375,7 @@ func TestFrames(t *testing.T) {
 		} {
 			f.Read([]byte(request))
 			if got := string(f.TakeResponse(nil)); !strings.HasPrefix(got, want) {
-				t.Errorf("%q: got %q, want %s", request, got, want)
+				t.Errorf("response to %q = %q, want %s", request, got, want)
 			}
 		}
 	})

@@ -17,71 +17,75 @@ import (
 )
 
 const (
-	// A connection that is closed while its client may still be sending lingers: what arrives is
-	// discarded. Otherwise, the client would get a reset instead of the response (RFC 9112, section
+	// If the client may still be sending, we do a lingering close and discard its data for a while.
+	// Closing immediately would cause a reset that can destroy the response (RFC 9112, section
 	// 9.6).
-	lingerIdleTimeout = 5 * time.Second  // the longest pause of the client
-	lingerTimeout     = 30 * time.Second // the longest time in total
+	lingerIdleTimeout = 5 * time.Second  // maximum wait for more data
+	lingerTimeout     = 30 * time.Second // maximum total duration
 
-	// writePartBytes is how much of a long response a client must accept within Limits.WriteTimeout.
+	// writeChunkBytes is how much of a large response the client must read within each
+	// Limits.WriteTimeout.
 	writePartBytes = 256 << 10
-	// overLimitTimeout replaces that timeout for a response that the memory limit has no room for. It
-	// is too late to refuse the request, and a client that reads its responses loses nothing.
+	// overLimitTimeout is the write timeout for a response that exceeds the memory limit. It is too
+	// late to reject the request by then, and clients that read promptly are unaffected.
 	overLimitTimeout = time.Second
 
-	// manyConns is the number of connections from which other goroutines are usually ready to run. If
-	// none is, runtime.Gosched only wakes a thread in vain.
+	// minConnsToYield is the number of connections at which other goroutines are usually runnable.
+	// With fewer, runtime.Gosched would just wake a thread for nothing.
 	manyConns = 12
 )
 
-// phase is what a connection waits for. It selects the timeout of a read.
+// phase identifies what a connection is waiting for, which determines its read timeout.
 type phase uint8
 
 const (
-	phaseIdle phase = iota // the first byte of a request
-	phaseHead              // the rest of a head
-	phaseBody              // more of a body
+	phaseIdle phase = iota // waiting for the first byte of a request
+	phaseHead              // reading the headers
+	phaseBody              // reading the body
 )
 
-// Conn is a client's connection, as fasthttp gets it. It applies the timeouts of Limits itself,
-// because those of fasthttp cannot change, and cover whole bodies. Unless a method says otherwise,
-// only the goroutine that serves the connection may call it.
+// Conn wraps a client connection for fasthttp. It enforces the timeouts in Limits itself, because
+// fasthttp's cannot be reloaded and apply to the whole body. Unless noted otherwise, its methods
+// must be called from the goroutine that serves the connection.
 type Conn struct {
 	server   *Server
 	socket   *sock.Conn
-	stream   net.Conn  // socket, or tls
-	tls      *tls.Conn // nil if the connection is plain
+	stream   net.Conn  // tls if encrypted, otherwise socket
+	tls      *tls.Conn // nil for plaintext connections
 	client   connlimit.Client
-	opened   time.Duration // since processStart
+	opened   time.Duration // relative to processStart
 	peer     netip.AddrPort
-	ip       []byte // see IP
+	ip       []byte // cached result of IP
 	exchange Exchange
 
+	// Read state; see read.go.
 	phase  phase
-	since  time.Time // when the phase began; zero in a head that has needed no second read yet
+	since  time.Time // in phaseHead, zero until a second read is needed
 	head   http1.HeadScanner
-	unread []byte      // has arrived, and was not used yet
-	buffer *readBuffer // has unread; nil if that is empty or in other memory
+	unread []byte      // received but not yet consumed
+	buffer *readBuffer // pooled buffer backing unread, if any
 	reads  uint64      // see Exchange.Arrival
 
 	mustLinger        bool
 	isOverMemoryLimit bool // the current response exceeds the client's share of Limits.MemoryBytes
 
 	serving       sync.Mutex // see serveRequests
-	afterClose    func()     // if set, Close runs it in a new goroutine, and leaves the connection open
+	afterClose    func()     // if set, Close runs this in a new goroutine instead of closing
 	wasSuspended  bool       // the last request was suspended
 	hasResumeSlot bool       // see maxResuming
 
-	// Other goroutines use the following fields.
+	// These fields are accessed by other goroutines.
 	isAborted atomic.Bool  // see Exchange.AbortBody
 	idleSince atomic.Int64 // nanoseconds since processStart; 0 during a request
 	isTunnel  atomic.Bool
-	// presentUntil is maxSilence after data of the client have arrived, in nanoseconds since processStart.
+	// freshUntil is when the last known data from the client becomes older than maxDataAge, in
+	// nanoseconds since processStart.
 	presentUntil atomic.Int64
 	ageUnknown   atomic.Bool // the kernel does not report when data arrived
 }
 
-// processStart is the origin of the times that are kept as numbers, so that they are monotonic.
+// processStart is the reference point for timestamps stored as integers, which keeps them
+// monotonic.
 var processStart = time.Now()
 
 func newConn(s *Server, accepted net.Conn) *Conn {
@@ -92,6 +96,7 @@ func newConn(s *Server, accepted net.Conn) *Conn {
 	if addr, isTCP := accepted.RemoteAddr().(*net.TCPAddr); isTCP {
 		c.setPeer(addr)
 	}
+
 	c.setIdle()
 	c.opened = c.since.Sub(processStart)
 	return c
@@ -102,7 +107,7 @@ func (c *Conn) setPeer(addr *net.TCPAddr) {
 	c.peer = netip.AddrPortFrom(peer.Addr().Unmap(), peer.Port())
 }
 
-// serve serves the connection until it closes.
+// serve handles the connection until it is closed.
 func (c *Conn) serve() {
 	if !c.greet() {
 		_ = c.Close()
@@ -111,15 +116,15 @@ func (c *Conn) serve() {
 	c.serveRequests()
 }
 
-// serveRequests gives the connection to fasthttp. An earlier call may not have returned yet, and
-// would then remove this one's entry from fasthttp's table of idle connections.
+// serveRequests hands the connection to fasthttp. Calls are serialised because an earlier one that
+// was still returning would remove the new entry from fasthttp's table of idle connections.
 func (c *Conn) serveRequests() {
 	c.serving.Lock()
 	defer c.serving.Unlock()
-	_ = c.server.fast.ServeConn(c) // calls Close; the errors are the client's
+	_ = c.server.fast.ServeConn(c) // calls Close; any error was caused by the client
 }
 
-// setIdle begins the wait for a request. The connection may be evicted in the meantime.
+// setIdle marks the connection as waiting for a request, which makes it eligible for eviction.
 func (c *Conn) setIdle() {
 	c.phase = phaseIdle
 	c.head = http1.HeadScanner{}
@@ -128,30 +133,31 @@ func (c *Conn) setIdle() {
 	c.client.SetIdle(c.since)
 }
 
-// beginRequest notes that the first byte of a request has arrived.
+// startRequest records that the first byte of a request has arrived.
 func (c *Conn) beginRequest() {
 	c.phase = phaseHead
 	c.since = time.Time{}
 	c.idleSince.Store(0)
 }
 
-// endIfIdle ends a connection that has been idle for Config.IdleGrace. A request that has just
-// arrived is still read and served. Any goroutine may call it.
+// closeIfIdle shuts down the read side if the connection has been idle for Config.IdleGrace. A
+// request that has just arrived is still served. It is safe to call from any goroutine.
 func (c *Conn) endIfIdle() {
 	since := time.Duration(c.idleSince.Load())
 	if since != 0 && time.Since(processStart)-since > c.server.config.IdleGrace {
-		_ = c.socket.CloseRead() // fails if the connection has ended
+		_ = c.socket.CloseRead() // fails if already closed
 	}
 }
 
-// Write implements net.Conn. Each part has its own timeout, so that a slow client gets a long
-// response.
+// Write implements net.Conn. The deadline is renewed for each chunk so that slow clients can
+// receive large responses.
 func (c *Conn) Write(p []byte) (total int, err error) {
 	c.releaseResumeSlot() // a slow client must not delay others
 	timeout := c.server.limits.Load().WriteTimeout
 	if c.isOverMemoryLimit {
 		timeout = min(timeout, overLimitTimeout)
 	}
+
 	for part := range slices.Chunk(p, writePartBytes) {
 		_ = c.socket.SetWriteDeadline(time.Now().Add(timeout))
 		n, err := c.stream.Write(part)
@@ -172,14 +178,14 @@ func (c *Conn) SetWriteDeadline(time.Time) error { return nil }
 // SetDeadline implements net.Conn. It has no effect.
 func (c *Conn) SetDeadline(time.Time) error { return nil }
 
-// closeAfterResponse makes the current response the last one.
+// closeAfterResponse arranges for the connection to be closed after the current response.
 func (c *Conn) closeAfterResponse() {
 	c.exchange.Response.SetConnectionClose()
 	c.mustLinger = true
 }
 
-// Close implements net.Conn. Only fasthttp calls it, when it is done with the connection, which
-// stays open if its request is suspended. Others call CloseSoon.
+// Close implements net.Conn. fasthttp calls it when it is done with the connection; other
+// goroutines must use CloseSoon. If the request is suspended, the connection stays open.
 func (c *Conn) Close() error {
 	c.releaseResumeSlot()
 	if afterClose := c.afterClose; afterClose != nil {
@@ -187,12 +193,14 @@ func (c *Conn) Close() error {
 		go afterClose()
 		return nil
 	}
+
 	c.exchange.finish()
 	c.setUnread(nil)
 	if c.mustLinger {
 		c.linger()
 	}
 	err := c.stream.Close()
+
 	s := c.server
 	s.ln.Release(&c.client)
 	s.mu.Lock()
@@ -202,37 +210,40 @@ func (c *Conn) Close() error {
 	return err
 }
 
-// linger discards what the client still sends, until the client closes the connection.
+// linger half-closes the connection and discards incoming data until the client closes it or a
+// timeout expires.
 func (c *Conn) linger() {
 	err := c.closeWrite()
 	c.setIdle()
-	raw := c.socket.Conn // can be read even after AbortBody
+	raw := c.socket.Conn // still readable after AbortBody
 	for err == nil && time.Since(c.since) < lingerTimeout {
 		_ = raw.SetReadDeadline(time.Now().Add(lingerIdleTimeout))
 		_, err = io.CopyN(io.Discard, raw, maxUncounted)
 	}
 }
 
-// closeWrite tells the client that no more data will come.
+// closeWrite shuts down the write side of the connection.
 func (c *Conn) closeWrite() error {
 	if c.tls != nil {
-		_ = c.tls.CloseWrite() // if this fails, so does the next call
+		_ = c.tls.CloseWrite() // the call below reports any error
 	}
 	return c.socket.CloseWrite()
 }
 
-// CloseSoon closes the socket, which makes the goroutine of the connection end. Any goroutine may
-// call it. It implements connlimit.Holder.
+// CloseSoon implements connlimit.Owner. It closes the socket, which causes the connection's
+// goroutine to exit. It is safe to call from any goroutine.
 func (c *Conn) CloseSoon() { _ = c.socket.Close() }
 
-// HasLeft reports whether the client has closed the connection. A client that has only closed its
-// sending half counts as gone: it cannot be distinguished, and HTTP gives it no reason to do so.
+// ClientGone reports whether the client has closed the connection. A half-close counts too, since
+// we can't tell the two apart and HTTP clients have no need to half-close.
 func (c *Conn) HasLeft() bool { return c.socket.PeerClosed() }
 
-// WhileOpen returns a context that ends within a second after the client has left.
+// CancelOnDisconnect returns a context that is cancelled within a second of the client
+// disconnecting.
 func (c *Conn) WhileOpen(parent context.Context) (context.Context, context.CancelFunc) {
 	const firstPause, maxPause = 100 * time.Millisecond, time.Second
 	ctx, cancel := context.WithCancel(parent)
+
 	var checkAfter func(time.Duration)
 	checkAfter = func(pause time.Duration) {
 		time.AfterFunc(pause, func() {
@@ -245,14 +256,15 @@ func (c *Conn) WhileOpen(parent context.Context) (context.Context, context.Cance
 			}
 		})
 	}
+
 	checkAfter(firstPause)
 	return ctx, cancel
 }
 
-// Client returns the client's address. It is the zero value on a Unix socket.
+// Client returns the client's IP address, or the zero value on a Unix socket.
 func (c *Conn) Client() netip.Addr { return c.peer.Addr() }
 
-// IP returns the client's address without the port, as text.
+// IP returns the client's IP address as text.
 func (c *Conn) IP() []byte {
 	if c.ip == nil {
 		c.ip = c.peer.Addr().AppendTo(nil)
@@ -266,7 +278,7 @@ func (c *Conn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.peer) }
 // LocalAddr implements net.Conn.
 func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
 
-// TLS returns the state of an encrypted connection, or nil.
+// TLS returns the TLS connection state, or nil for a plaintext connection.
 func (c *Conn) TLS() *tls.ConnectionState {
 	if c.tls == nil {
 		return nil
@@ -274,7 +286,7 @@ func (c *Conn) TLS() *tls.ConnectionState {
 	return new(c.tls.ConnectionState())
 }
 
-// Scheme returns "https" for an encrypted connection, and "http" for a plain one.
+// Scheme returns "https" if the connection uses TLS and "http" otherwise.
 func (c *Conn) Scheme() string {
 	if c.tls != nil {
 		return "https"

@@ -11,44 +11,46 @@ import (
 	"go.uber.org/zap"
 )
 
-// Exchange is one request and its response. The server uses it again for the next request of the
+// An Exchange holds one request and its response. It is reused for the next request on the same
 // connection.
 type Exchange struct {
 	Head     http1.Head
-	Body     []byte // what Buffer has read; nil if the request has no body
+	Body     []byte // filled in by Buffer; nil if the request has no body
 	Response *fasthttp.Response
-	// State belongs to the handler. The server keeps it for the next request.
+	// State is for the handler's use. It is preserved across requests.
 	State any
 
 	server     *Server
-	conn       *Conn // nil if the request came in a frame
+	conn       *Conn // nil for mux requests
 	ctx        *fasthttp.RequestCtx
 	body       bodyReader
-	arrival    uint64     // of a request in a frame: see Arrival
-	reserved   int        // bytes of the server's memory
-	reservedBy netip.Addr // the client that reserved counts for
+	arrival    uint64     // only used for mux requests; see Arrival
+	reserved   int        // bytes charged against Limits.MemoryBytes
+	reservedBy netip.Addr // the client that the reservation is charged to
 	done       func()     // see Defer
 	isResumed  bool
 }
 
-// Conn returns the client's connection, or nil if the request came in a frame.
+// Conn returns the client's connection, or nil if the request arrived over a mux.
 func (x *Exchange) Conn() *Conn { return x.conn }
 
 // IsDraining reports whether the server is about to stop.
 func (x *Exchange) IsDraining() bool { return x.server.IsDraining() }
 
-// IsClosing reports whether the server accepts no more connections, and waits for its last requests.
+// IsClosing reports whether the server has stopped accepting connections and is finishing its
+// remaining requests.
 func (x *Exchange) IsClosing() bool { return x.server.IsClosing() }
 
-// IsLast reports whether the client has asked for the end of its connection after this request. The
-// request must not be in a frame.
+// CloseRequested reports whether the client asked to close the connection after this request. It
+// must not be called for mux requests.
 func (x *Exchange) IsLast() bool { return x.ctx.Request.Header.ConnectionClose() }
 
-// IsInFrame reports whether the request came over a mux, so that its response must fit in a frame.
+// IsMuxed reports whether the request arrived over a mux, in which case the response must fit in a
+// frame.
 func (x *Exchange) IsInFrame() bool { return x.conn == nil }
 
-// Arrival returns a number that pipelined requests share if all of them had arrived before the
-// first was served.
+// Arrival identifies the batch in which the request arrived. Pipelined requests share a value only
+// if they were all received before the first one was served.
 func (x *Exchange) Arrival() uint64 {
 	if x.conn != nil {
 		return x.conn.reads
@@ -56,19 +58,20 @@ func (x *Exchange) Arrival() uint64 {
 	return x.arrival
 }
 
-// Client returns the address for which the request counts in limits for each client. Behind trusted
-// proxies, that is the last address in X-Forwarded-For that is not one of them, because the client
-// can write anything into those before. The result is the zero value for a request in a frame,
-// which comes from a balancer.
+// Client returns the address used for per-client limits. Behind trusted proxies, this is the
+// rightmost untrusted address in X-Forwarded-For, since anything to its left could be forged. It
+// returns the zero value for mux requests, which come from a balancer.
 func (x *Exchange) Client() netip.Addr {
 	if x.conn == nil {
 		return netip.Addr{}
 	}
+
 	addr := x.conn.Client()
 	limits := x.server.limits.Load()
 	if !limits.Trusts(addr) {
 		return addr
 	}
+
 	for _, f := range slices.Backward(x.Head.Fields) {
 		if !f.Is(fasthttp.HeaderXForwardedFor) {
 			continue
@@ -84,7 +87,7 @@ func (x *Exchange) Client() netip.Addr {
 	return addr
 }
 
-// parseForwarded parses an address in X-Forwarded-For. Some proxies add the port.
+// parseForwarded parses one X-Forwarded-For entry. Some proxies include a port.
 func parseForwarded(text string) (netip.Addr, error) {
 	if a, err := netip.ParseAddrPort(text); err == nil {
 		return a.Addr(), nil
@@ -92,12 +95,13 @@ func parseForwarded(text string) (netip.Addr, error) {
 	return netip.ParseAddr(text)
 }
 
-// Reserve reserves memory for a long body until the response has been sent. It returns false if
-// the client's share of Limits.MemoryBytes is in use.
+// Reserve reserves memory for a large body until the response has been sent. It returns false if
+// that would exceed the client's share of Limits.MemoryBytes.
 func (x *Exchange) Reserve(bytes int) bool {
 	if x.reserved == 0 {
-		x.reservedBy = x.Client() // a reload can change the result of Client
+		x.reservedBy = x.Client() // saved because a config reload can change what Client returns
 	}
+
 	limit := x.server.limits.Load().MemoryBytes
 	if !x.server.memory.TryAcquire(x.reservedBy, int64(bytes), int64(limit)) {
 		return false
@@ -106,36 +110,39 @@ func (x *Exchange) Reserve(bytes int) bool {
 	return true
 }
 
-// Refuse replaces the response with an error.
+// Reject replaces the response with an error.
 func (x *Exchange) Refuse(problem *protocol.Problem) {
 	x.Response.Reset()
 	x.Response.Header.DisableNormalizing()
 	problem.Fill(x.Response)
 }
 
-// refuse is Refuse for an error of the server. The connection closes after it.
+// rejectAndClose is like Reject but for errors generated by the server rather than the handler. The
+// connection is closed after the response.
 func (x *Exchange) refuse(problem *protocol.Problem, wasServed bool) {
 	x.Refuse(problem)
 	x.server.handler.AddErrorHeaders(x, wasServed)
 	if x.conn == nil {
 		return
 	}
+
 	x.conn.closeAfterResponse()
 	if problem.Warning != "" {
 		x.server.log.Warn(problem.Warning, zap.Stringer("client", x.conn.RemoteAddr()))
 	}
 }
 
-// Defer makes the server call done after the response was sent or has failed, or after the wait of
-// a suspended request. A request can have only one such function.
+// Defer registers done to be called once the response has been sent or has failed. For a suspended
+// request, it is called after the wait. Only one function can be registered per request.
 func (x *Exchange) Defer(done func()) { x.done = done }
 
-// finish frees what the request has used, after its response was sent or has failed.
+// finish releases the request's resources once the response has been sent or has failed.
 func (x *Exchange) finish() {
 	if done := x.done; done != nil {
 		x.done = nil
 		done()
 	}
+
 	if x.reserved > 0 {
 		x.server.memory.Release(x.reservedBy, int64(x.reserved))
 		x.reserved = 0

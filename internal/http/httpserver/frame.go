@@ -10,21 +10,22 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Frames parses the requests that arrived together in the frames of a mux, one after the other, and
-// serializes their responses. The requests are checked like those on a connection.
+// Frames parses a batch of mux requests one at a time and serialises their responses. The requests
+// go through the same validation as those on a dedicated connection.
 type Frames struct {
 	exchange Exchange
 	header   fasthttp.RequestHeader
 	response fasthttp.Response
 	message  bytes.Reader
-	reader   *bufio.Reader // of message
+	reader   *bufio.Reader // wraps message
 }
 
 var framesPool = sync.Pool{New: func() any { return new(Frames) }}
 
-// ServeFrames calls serve with a Frames, and reports whether serve has returned without a panic.
+// ServeFrames calls serve with a pooled Frames. It returns false if serve panicked.
 func (s *Server) ServeFrames(serve func(*Frames)) (ok bool) {
 	defer func() { s.logPanic(recover()) }()
+
 	f := framesPool.Get().(*Frames)
 	if f.reader == nil {
 		f.reader = bufio.NewReaderSize(&f.message, protocol.MaxMessage)
@@ -35,16 +36,17 @@ func (s *Server) ServeFrames(serve func(*Frames)) (ok bool) {
 	f.exchange.Response = &f.response
 	f.exchange.body.hasEnded.Store(true)
 	f.exchange.arrival++
+
 	serve(f)
 	framesPool.Put(f)
 	return true
 }
 
-// Exchange returns the Exchange that all requests use in turn.
+// Exchange returns the Exchange that is reused for each request in the batch.
 func (f *Frames) Exchange() *Exchange { return &f.exchange }
 
-// Read parses the message of a frame, which must be exactly one request. If it returns false, it
-// has filled the response.
+// Read parses message, which must contain exactly one request. If it is invalid, Read fills in an
+// error response and returns false.
 func (f *Frames) Read(message []byte) bool {
 	problem := f.parse(message)
 	if problem != nil {
@@ -56,6 +58,7 @@ func (f *Frames) Read(message []byte) bool {
 func (f *Frames) parse(message []byte) *protocol.Problem {
 	x := &f.exchange
 	limits := x.server.limits.Load()
+
 	f.message.Reset(message)
 	f.reader.Reset(&f.message)
 	if err := f.header.Read(f.reader); err != nil {
@@ -65,6 +68,7 @@ func (f *Frames) parse(message []byte) *protocol.Problem {
 	if problem := limits.check(&x.Head, &f.header); problem != nil {
 		return problem
 	}
+
 	x.Body = message[len(message)-f.reader.Buffered():]
 	length := max(x.Head.Length, 0) // 0 for http1.Unframed
 	if x.Head.Length == http1.Chunked || length != len(x.Body) {
@@ -73,13 +77,14 @@ func (f *Frames) parse(message []byte) *protocol.Problem {
 	return nil
 }
 
-// TakeResponse returns the response as a message, and resets it for the next request. The result
-// is valid until the next call.
+// TakeResponse serialises the response into buf and resets it for the next request. The result is
+// valid until the next call.
 func (f *Frames) TakeResponse(buf []byte) []byte {
 	r := &f.response
 	r.Header.SetContentLength(len(r.Body()))
 	buf = r.Header.AppendBytes(buf[:0])
 	buf = append(buf, r.Body()...)
+
 	r.Reset()
 	r.Header.DisableNormalizing()
 	f.exchange.finish()

@@ -11,8 +11,8 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// Whatever bytes arrive, the server responds or closes the connection. A request that it accepts is
-// the one that the parser of the standard library reads at the same place.
+// FuzzServer checks that the server responds to any input or closes the connection, and that the
+// standard library agrees with it on every request it accepts.
 func FuzzServer(f *testing.F) {
 	for _, in := range []string{
 		"GET /kv/a?b=c HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -30,6 +30,7 @@ func FuzzServer(f *testing.F) {
 	} {
 		f.Add([]byte(in))
 	}
+
 	var mu sync.Mutex
 	var got []fuzzing.Request
 	s := start(f, small(), func(s *testServer) {
@@ -38,24 +39,28 @@ func FuzzServer(f *testing.F) {
 				x.Refuse(httpserver.ReadProblem(err, new(small())))
 				return
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			got = append(got, fuzzing.Request{Method: string(x.Head.Method), Target: string(x.Head.Target), Host: string(x.Head.Host), Body: bytes.Clone(x.Body)})
 			respond(x, "fine")
 		}
 	})
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if bytes.Contains(in, []byte(" /quick")) || bytes.Contains(in, []byte(" /wait")) || bytes.Contains(in, []byte(" /big")) {
-			return // the test server answers these in other ways
+			return // the test server handles these paths itself
 		}
 		mu.Lock()
 		got = nil
 		mu.Unlock()
+
 		c := s.dial(t)
 		_, _ = c.Write(in) // fails if the server has responded and closed the connection
 		_ = c.CloseWrite()
 		out, _ := io.ReadAll(c)
 		_ = c.Close()
+
 		mu.Lock()
 		defer mu.Unlock()
 		fuzzing.Understood(t, in, got)

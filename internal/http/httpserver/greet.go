@@ -16,20 +16,22 @@ import (
 	"go.uber.org/zap"
 )
 
-// greet handles what precedes the first request: a PROXY header, and a TLS handshake. It reports
-// whether requests may follow.
+// handshake handles the optional PROXY header and TLS handshake that precede the first request. It
+// reports whether the connection is ready for requests.
 func (c *Conn) greet() bool {
 	s := c.server
 	limits := s.limits.Load()
 	r := bufio.NewReaderSize(c.socket, 1<<10)
-	_ = c.socket.SetReadDeadline(c.since.Add(limits.IdleTimeout)) // if this fails, so does Peek
+	_ = c.socket.SetReadDeadline(c.since.Add(limits.IdleTimeout)) // Peek will report any error
 	if _, err := r.Peek(1); err != nil {
 		return false
 	}
+
 	_ = c.socket.SetDeadline(time.Now().Add(limits.HeaderTimeout))
 	if limits.Trusts(c.Client()) && !c.readProxyHeader(r) {
 		return false
 	}
+
 	start, _ := r.Peek(r.Buffered()) // cannot fail
 	c.socket.Unread(start)
 	if s.config.TLS != nil {
@@ -38,6 +40,7 @@ func (c *Conn) greet() bool {
 		}
 		s.plain.Add(1)
 	}
+
 	problem := http1.CheckProtocol(start)
 	if problem != nil {
 		c.reject(problem)
@@ -45,8 +48,8 @@ func (c *Conn) greet() bool {
 	return problem == nil
 }
 
-// readProxyHeader reads the PROXY header with which a trusted proxy may name its client. From then
-// on, the connection has the address of this client. If it returns true, r has data that follow.
+// readProxyHeader reads an optional PROXY header from a trusted proxy and attributes the connection
+// to the client it identifies. If it returns true, r has at least one byte buffered.
 func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
 	awaitLine(r)
 	header, err := proxyproto.Read(r)
@@ -57,6 +60,7 @@ func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
 		c.reject(http1.BadProxyHeader())
 		return false
 	}
+
 	client, isTCP := header.SourceAddr.(*net.TCPAddr)
 	if isTCP && header.Command.IsProxy() { // otherwise, the proxy itself is the client
 		c.setPeer(client)
@@ -66,12 +70,14 @@ func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
 			return false
 		}
 	}
+
 	_ = c.socket.SetReadDeadline(time.Now().Add(c.server.limits.Load().IdleTimeout))
 	_, err = r.Peek(1)
 	return err == nil
 }
 
-// awaitLine waits for the end of a PROXY header of version 1, which proxyproto must find complete.
+// bufferProxyLine waits until a version 1 PROXY header is fully buffered, as proxyproto requires.
+// It returns early if the input is anything else.
 func awaitLine(r *bufio.Reader) {
 	const signature = "PROXY "
 	for size := 1; ; size++ {
@@ -90,12 +96,13 @@ func (c *Conn) handshake() bool {
 		c.server.log.Debug("TLS handshake failed", zap.Stringer("client", c.RemoteAddr()), zap.Error(err))
 		return false
 	}
+
 	c.stream = stream
 	c.tls = stream.(*tls.Conn)
 	return true
 }
 
-// reject sends an error response over a connection that fasthttp does not get.
+// reject sends an error response on a connection that has not been handed to fasthttp.
 func (c *Conn) reject(problem *protocol.Problem) {
 	x := &c.exchange
 	x.Response = new(fasthttp.Response)
@@ -103,22 +110,25 @@ func (c *Conn) reject(problem *protocol.Problem) {
 	if problem.Status == fasthttp.StatusServiceUnavailable {
 		x.Response.Header.Set(fasthttp.HeaderRetryAfter, "1")
 	}
-	_, _ = x.Response.WriteTo(c) // fails if the client has left
+	_, _ = x.Response.WriteTo(c) // fails if the client has disconnected
 }
 
-// maxRefusing is how many refused connections may linger, in addition to the limit on connections.
+// maxRefusing limits the number of refused connections in a lingering close. They don't count
+// towards the connection limit.
 const maxRefusing = 16
 
-// rejectOverLimit refuses a connection because there are too many. It does not block.
+// rejectOverLimit refuses a connection that exceeds the connection limit. It does not block.
 func (c *Conn) rejectOverLimit() {
 	s := c.server
 	s.refused.Add(1)
-	c.reject(errTooManyConns) // the buffer of a new socket has room for it
+	c.reject(errTooManyConns) // always fits in a new socket's send buffer
+
 	if s.refusing.Load() >= maxRefusing {
 		c.mustLinger = false
 		_ = c.Close()
 		return
 	}
+
 	s.refusing.Add(1)
 	go func() {
 		defer s.refusing.Add(-1)

@@ -12,9 +12,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file has the functions that fasthttp calls for a request, in the order of the calls.
+// This file contains the fasthttp callbacks, in the order in which they run.
 
-// trackState is called when a request begins to arrive, and when its response has been sent.
+// trackState is called when a request starts to arrive and again after its response has been sent.
 func trackState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*Conn)
 	switch state {
@@ -27,19 +27,19 @@ func trackState(nc net.Conn, state fasthttp.ConnState) {
 	}
 }
 
-// discardBody reads what the handler has left of a short body, so that the next request can follow.
+// discardBody drains the unread part of a small body so that the connection can be reused.
 func (c *Conn) discardBody() {
 	if c.exchange.body.hasEnded.Load() {
 		return
 	}
 	if _, err := io.Copy(io.Discard, &c.exchange.body); err != nil {
-		c.setUnread(nil) // a part of the body must not be taken for a request
+		c.setUnread(nil) // don't parse leftover body bytes as a request
 		c.CloseSoon()
 	}
 }
 
-// hideBody is called after the head has been parsed. It makes fasthttp believe that no body follows,
-// because bodyReader reads it. admit still sees the headers that the client has sent.
+// hideBody is called once the headers have been parsed. It tells fasthttp that there is no body, so
+// that bodyReader can read it instead. admit still sees the original headers.
 func hideBody(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	if h.ContentLength() != http1.Unframed {
 		h.SetContentLength(0)
@@ -50,7 +50,8 @@ func hideBody(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	return fasthttp.RequestConfig{}
 }
 
-// normalizeExpect lets fasthttp find an Expect header whose name has another case.
+// normalizeExpect adds the Expect header under its canonical name, since fasthttp's lookup is
+// case-sensitive.
 func normalizeExpect(h *fasthttp.RequestHeader) {
 	for name, value := range h.All() {
 		if http1.EqualFold(name, fasthttp.HeaderExpect) {
@@ -67,7 +68,7 @@ func (s *Server) handleError(ctx *fasthttp.RequestCtx, err error) {
 	x.refuse(ReadProblem(err, s.limits.Load()), false)
 }
 
-// handleExpect returns the status for a client that waits before it sends the body.
+// handleExpect returns the status to send in reply to "Expect: 100-continue".
 func (s *Server) handleExpect(ctx *fasthttp.RequestCtx) int {
 	x := exchangeOf(ctx)
 	if !s.admit(x) {
@@ -76,21 +77,23 @@ func (s *Server) handleExpect(ctx *fasthttp.RequestCtx) int {
 	if s.config.WantsBody == nil || s.config.WantsBody(x) {
 		return fasthttp.StatusContinue
 	}
+
 	x.conn.closeAfterResponse()
 	ctx.Response.SkipBody = ctx.IsHead()
 	return ctx.Response.StatusCode()
 }
 
-// maxDiscarded is the longest body that the server reads and discards after the response, so that
-// the connection can stay open.
+// maxDiscardBytes is the size of the largest unread body that the server will drain to keep the
+// connection open.
 const maxDiscarded = 64 << 10
 
-// handle responds to a request.
+// handle validates a request, runs the handler and decides whether to keep the connection open.
 func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 	x := exchangeOf(ctx)
 	if !s.admit(x) {
 		return
 	}
+
 	s.serve(x)
 	if x.reserved == 0 && !ctx.Response.IsBodyStream() {
 		length := len(ctx.Response.Body())
@@ -98,7 +101,9 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 			x.conn.isOverMemoryLimit = true
 		}
 	}
-	// The rest of a body would reset a connection that is closed without lingering.
+
+	// If part of the body is unread, a normal close would reset the connection, so we have to
+	// linger.
 	isLong := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscarded
 	leavesRest := !x.body.hasEnded.Load() && (isLong || x.IsLast())
 	if leavesRest || x.conn.isAborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
@@ -113,16 +118,17 @@ func exchangeOf(ctx *fasthttp.RequestCtx) *Exchange {
 	return x
 }
 
-// admit validates a request. If it returns false, it has filled the response.
+// admit validates a request. On failure, it fills in an error response and returns false.
 func (s *Server) admit(x *Exchange) bool {
 	c := x.conn
 	c.phase = phaseBody
 	c.isOverMemoryLimit = false
+
 	limits := s.limits.Load()
 	problem := limits.check(&x.Head, &x.ctx.Request.Header)
 	x.body.begin(x)
 	switch {
-	case problem != nil: // the first problem counts
+	case problem != nil: // report only the first problem
 	case c.head.HasBareLF || !c.head.HasEnded:
 		problem = protocol.BadRequest("lines must end in CR LF")
 	case s.config.TLSOnly && c.tls == nil && !slices.Contains(s.config.PlainPaths, string(x.Head.Target)):
@@ -130,9 +136,10 @@ func (s *Server) admit(x *Exchange) bool {
 	case x.body.isAbandoned():
 		problem = ErrClientLeft
 		s.log.Info("dropped a write because the client disconnected", zap.Stringer("client", c.Client()))
-	case !x.Head.HasBody() && !c.client.SetBusy(): // otherwise, bodyReader.Read calls SetBusy
+	case !x.Head.HasBody() && !c.client.SetBusy(): // if there is a body, bodyReader.Read calls SetBusy
 		problem = ReadProblem(errEvicted, limits)
 	}
+
 	if problem != nil {
 		x.refuse(problem, false)
 	}
@@ -142,7 +149,7 @@ func (s *Server) admit(x *Exchange) bool {
 var errPanic = protocol.NewProblem(fasthttp.StatusInternalServerError, "internal",
 	"internal server error; see the server's log for details")
 
-// serve calls the handler. A panic would otherwise end the process.
+// serve calls the handler and recovers from panics, which would otherwise crash the process.
 func (s *Server) serve(x *Exchange) {
 	defer func() {
 		if s.logPanic(recover()) {
@@ -152,7 +159,7 @@ func (s *Server) serve(x *Exchange) {
 	s.handler.Serve(x)
 }
 
-// logPanic logs the result of recover, and reports whether there was a panic.
+// logPanic logs the value returned by recover, if any, and reports whether there was a panic.
 func (s *Server) logPanic(recovered any) bool {
 	if recovered != nil {
 		s.log.Error("handler panicked", zap.Any("panic", recovered), zap.Stack("stack"))

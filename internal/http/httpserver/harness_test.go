@@ -23,9 +23,9 @@ import (
 
 const (
 	quickGet = "GET /quick HTTP/1.1\r\nHost: x\r\n\r\n"
-	bigGet   = "GET /big HTTP/1.1\r\nHost: x\r\n\r\n"  // gets more than the kernel accepts at once
-	slowGet  = "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n" // gets its target back
-	waitGet  = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" // gets its response when testServer.let says so
+	bigGet   = "GET /big HTTP/1.1\r\nHost: x\r\n\r\n"  // response overflows the socket buffer
+	slowGet  = "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n" // response echoes the target
+	waitGet  = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" // blocks until the test sends on testServer.release
 	putHead  = "PUT /put HTTP/1.1\r\nHost: x\r\nContent-Length: "
 	putAbc   = putHead + "3\r\n\r\nabc"
 	bigBytes = 1 << 20
@@ -33,15 +33,15 @@ const (
 
 var big = bytes.Repeat([]byte("b"), bigBytes)
 
-// testServer is a Server with a Handler for the requests above.
+// testServer is a Server that handles the requests defined above.
 type testServer struct {
 	*httpserver.Server
 	t     testing.TB
 	addr  string
-	ended chan error // result of Serve
+	ended chan error // receives the result of Serve
 
-	waits chan struct{} // has an element when a request waits for let
-	let   chan string   // response for it; nil: all get "at once"
+	waits chan struct{} // signalled when a /wait request blocks
+	let   chan string   // supplies the body for /wait; if nil, /wait does not block
 	serve func(*httpserver.Exchange)
 
 	wantsBody func(*httpserver.Exchange) bool
@@ -49,8 +49,8 @@ type testServer struct {
 	tlsOnly   bool
 }
 
-// smallBufferListener makes the kernel buffer less than bigBytes of a response. It configures each
-// connection because not every kernel passes on the listener's buffer size.
+// smallBufferListener keeps the kernel's send buffer below bigBytes. It configures each connection
+// because not all kernels inherit the size from the listener.
 type smallBufferListener struct{ *net.TCPListener }
 
 func (l smallBufferListener) Accept() (net.Conn, error) {
@@ -68,11 +68,13 @@ func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *test
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &testServer{t: t, addr: ln.Addr().String(), ended: make(chan error, 1), waits: make(chan struct{}), let: make(chan string)}
 	for _, f := range change {
 		f(s)
 	}
 	s.Server = httpserver.New(smallBufferListener{ln}, httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}, testLog(t))
+
 	go func() { s.ended <- s.Serve((*handler)(s)) }()
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
@@ -98,7 +100,7 @@ func (s *handler) Serve(x *httpserver.Exchange) {
 	case s.serve != nil:
 		s.serve(x)
 	case target == "/panic":
-		panic("as asked")
+		panic("deliberate panic")
 	default:
 		if p, failed := errors.AsType[*protocol.Problem](x.BufferAll()); failed {
 			x.Refuse(p)
@@ -131,13 +133,14 @@ func (s *testServer) dial(t testing.TB) *client {
 func (s *testServer) dialFrom(t testing.TB, host byte) *client {
 	t.Helper()
 	var dialer net.Dialer
-	// The first address is the default. A bound socket cannot reuse a port in TIME_WAIT, so the
-	// fuzzer would run out of ports.
+	// Don't bind to 127.0.0.1, which is the default anyway. A bound socket cannot reuse a port in
+	// TIME_WAIT, so the fuzzer would run out of ports.
 	if host != 1 {
 		ip := net.IPv4(127, 0, 0, host)
 		harness.RequireAddress(t, ip.String())
 		dialer.LocalAddr = &net.TCPAddr{IP: ip}
 	}
+
 	c, err := dialer.Dial("tcp", s.addr)
 	if err != nil {
 		t.Fatal(err)
@@ -156,7 +159,7 @@ func (c *client) send(s string) {
 	}
 }
 
-// sendPieces sends pieces with pauses, so that they arrive separately.
+// sendParts pauses between the parts so that they arrive separately.
 func (c *client) sendPieces(pieces ...string) {
 	c.t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -169,7 +172,7 @@ func (c *client) sendPieces(pieces ...string) {
 	}
 }
 
-// read reads a response, and returns its body.
+// readBody reads a 200 response and returns its body.
 func (c *client) read() string {
 	c.t.Helper()
 	a, err := fuzzing.ReadAnswer(c.in, "GET")
@@ -182,21 +185,21 @@ func (c *client) read() string {
 	return string(a.Body)
 }
 
-// want reads responses with these bodies.
+// wantBodies reads one response for each of the given bodies and checks that they match.
 func (c *client) want(bodies ...string) {
 	c.t.Helper()
 	for i, body := range bodies {
 		if got := c.read(); got != body {
-			c.t.Fatalf("response %d: got %.40q, want %.40q", i, got, body)
+			c.t.Fatalf("response %d: body = %.40q, want %.40q", i, got, body)
 		}
 	}
 }
 
-// wantEnd checks that the server closes the connection.
+// wantEOF checks that the server closes the connection.
 func (c *client) wantEnd() {
 	c.t.Helper()
 	if b, err := c.in.ReadByte(); err != io.EOF {
-		c.t.Fatalf("got %q, %v, want the end of the connection", b, err)
+		c.t.Fatalf("ReadByte = %q, %v; want the server to close the connection", b, err)
 	}
 }
 
@@ -206,20 +209,21 @@ func (s *testServer) shutdown() error {
 	return s.Shutdown(ctx)
 }
 
-// answer lets the next request that waits get a response.
+// unblock waits for a /wait request and makes it respond with body.
 func (s *testServer) answer(body string) {
 	s.t.Helper()
 	select {
 	case <-s.waits:
 		s.let <- body
 	case <-time.After(harness.Patience):
-		s.t.Fatal("no request waits")
+		s.t.Fatal("timed out waiting for a /wait request to reach the handler")
 	}
 }
 
 func repeat(s string, n int) string { return strings.Repeat(s, n) }
 
-// testLog returns a logger for errors of the server, which are bugs, unless the test causes them.
+// testLog returns a logger that prints only errors. These indicate a bug unless the test provoked
+// them.
 func testLog(t testing.TB) *zap.Logger {
 	return zaptest.NewLogger(t, zaptest.Level(zap.ErrorLevel))
 }

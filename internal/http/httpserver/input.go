@@ -8,27 +8,31 @@ import (
 	"time"
 )
 
-// This file reads from a client. fasthttp gets one head at a time, and nothing else. What has arrived
-// behind a head stays in the Conn, for the body, the next request or a tunnel.
+// This file implements reading from the client. fasthttp only ever sees the headers of one request
+// at a time. Any bytes after them stay in the Conn for the body, the next request or a tunnel.
 
-// readBuffer is memory for Conn.unread. A connection has one only while it has unread bytes.
+// readBuffer is the pooled storage for Conn.unread. A connection only holds one while it has unread
+// bytes.
 type readBuffer [16 << 10]byte
 
 var readBuffers = sync.Pool{New: func() any { return new(readBuffer) }}
 
-// crlf is an empty line. Some clients send one behind a body (RFC 9112, section 2.2). It must not
-// begin a request, or the idle connection would get status 408.
+// crlf is the blank line that some clients send after a body (RFC 9112, section 2.2). If we treated
+// it as the start of a request, the idle connection would time out with a 408.
 const crlf = "\r\n"
 
-// errUnclearHead means that fasthttp and http1.HeadScanner disagree on where a head ends.
+// errAmbiguousHead is returned if fasthttp and http1.HeadScanner disagree about where the headers
+// end.
 var errUnclearHead = errors.New("the end of the headers is ambiguous")
 
-// Read implements net.Conn for fasthttp. It returns the next part of the current head.
+// Read implements net.Conn for fasthttp. It never reads past the end of the current request's
+// headers.
 func (c *Conn) Read(p []byte) (int, error) {
 	p = p[:min(len(p), len(readBuffer{}))]
 	if c.phase == phaseIdle && string(c.unread) == crlf {
 		c.setUnread(nil)
 	}
+
 	switch {
 	case c.head.HasEnded:
 		return 0, errUnclearHead
@@ -36,16 +40,19 @@ func (c *Conn) Read(p []byte) (int, error) {
 		n := c.head.Scan(c.unread[:min(len(p), len(c.unread))])
 		return c.takeUnread(p[:n]), nil
 	case c.phase == phaseIdle && c.wasSuspended:
-		// One change can make thousands of connections idle at the same time. fasthttp waits without a
-		// buffer only for the first request, so it must begin anew.
+		// A single change can resume thousands of requests and leave their connections idle.
+		// Restart ServeConn, because fasthttp only avoids holding a buffer while waiting for the
+		// first request.
 		c.wasSuspended = false
 		c.afterClose = c.serveRequests
 		return 0, io.EOF
 	}
+
 	n, err := c.receive(p)
 	for c.phase == phaseIdle && string(p[:n]) == crlf {
 		n, err = c.receive(p)
 	}
+
 	end := c.head.Scan(p[:n])
 	if end < n {
 		c.buffer = readBuffers.Get().(*readBuffer)
@@ -54,7 +61,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return end, err
 }
 
-// takeUnread moves unread bytes to p, and returns their number.
+// takeUnread moves buffered bytes into p and returns how many it moved.
 func (c *Conn) takeUnread(p []byte) int {
 	n := copy(p, c.unread)
 	c.unread = c.unread[n:]
@@ -64,7 +71,8 @@ func (c *Conn) takeUnread(p []byte) int {
 	return n
 }
 
-// setUnread replaces the unread bytes with data that are not in a readBuffer.
+// setUnread replaces the unread bytes and releases the pooled buffer. data must not point into that
+// buffer.
 func (c *Conn) setUnread(data []byte) {
 	c.unread = data
 	if c.buffer != nil {
@@ -73,21 +81,23 @@ func (c *Conn) setUnread(data []byte) {
 	}
 }
 
-// receive reads from the socket, with the timeout of the phase. It returns either data or an error.
+// receive reads from the socket using the current phase's timeout. It returns data or an error, but
+// never both.
 func (c *Conn) receive(p []byte) (int, error) {
 	c.reads++
-	_ = c.socket.SetReadDeadline(c.readDeadline()) // if this fails, so does Read
+	_ = c.socket.SetReadDeadline(c.readDeadline()) // Read will report any error
 	if c.phase == phaseIdle && c.server.open.Load() >= manyConns {
-		runtime.Gosched() // afterwards, the request has often arrived, which saves a system call
+		runtime.Gosched() // the request often arrives in the meantime, saving a system call
 	}
+
 	n, err := c.stream.Read(p)
 	if n > 0 {
-		return n, nil // TLS repeats its error in the next call
+		return n, nil // TLS will return any error again on the next call
 	}
 	return 0, err
 }
 
-// readDeadline returns the deadline for a read that begins now.
+// readDeadline returns the deadline for a read that starts now.
 func (c *Conn) readDeadline() time.Time {
 	limits := c.server.limits.Load()
 	switch c.phase {
@@ -99,6 +109,7 @@ func (c *Conn) readDeadline() time.Time {
 		}
 		return c.since.Add(limits.HeaderTimeout)
 	}
+
 	deadline := time.Now().Add(limits.BodyTimeout)
 	if until := c.exchange.body.bufferUntil; !until.IsZero() && until.Before(deadline) {
 		return until
@@ -106,7 +117,7 @@ func (c *Conn) readDeadline() time.Time {
 	return deadline
 }
 
-// bodySource is a Conn as the source of a body. It implements http1.Source.
+// bodySource adapts a Conn to http1.Source for reading request bodies.
 type bodySource Conn
 
 func (s *bodySource) Read(p []byte) (int, error) {
@@ -128,6 +139,7 @@ func (s *bodySource) ReadByte() (byte, error) {
 		}
 		c.unread = c.buffer[:n]
 	}
+
 	var b [1]byte
 	c.takeUnread(b[:])
 	return b[0], nil

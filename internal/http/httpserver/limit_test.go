@@ -17,28 +17,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// If all connections are in use, the one that has been idle for longest is closed for a new one.
-// That includes connections that never send a complete request.
+// At the connection limit, a new connection evicts the longest-idle one. A connection that never
+// completes a request counts as idle.
 func TestIdleConnectionsMakeRoom(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
-	l.Conns = 5 // one address may have 4
+	l.Conns = 5 // at most 4 per address
 	s := start(t, l)
+
 	used, silent, idle, slow := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
 	idle.send(quickGet)
 	idle.want("quick")
 	slow.send("GET /slow HTTP/1.1\r\nHost: ")
+
 	for i := range 20 {
-		_, _ = io.WriteString(slow.TCPConn, "x") // the connection may be closed
+		_, _ = io.WriteString(slow.TCPConn, "x") // fails once the connection has been evicted
 		used.send(quickGet)
 		used.want("quick")
 		another := s.dialFrom(t, byte(2+i))
 		another.send(slowGet)
 		another.want("served /slow ")
 	}
+
 	for name, c := range map[string]*client{"silent": silent, "idle": idle, "slow": slow} {
 		if _, err := io.Copy(io.Discard, c.in); err != nil && !errors.Is(err, unix.ECONNRESET) {
-			t.Errorf("%s: got %v, want a closed connection", name, err)
+			t.Errorf("%s connection was not evicted: %v", name, err)
 		}
 	}
 	s.wantOpen(l.Conns)
@@ -48,40 +51,44 @@ func (s *testServer) wantOpen(n int) {
 	s.t.Helper()
 	harness.Eventually(s.t, fmt.Sprintf("%d connections", n), func() error {
 		if got := s.Stats().Open; got != n {
-			return fmt.Errorf("%d are open", got)
+			return fmt.Errorf("%d connections are open", got)
 		}
 		return nil
 	})
 }
 
-// A connection whose request waits for its response is not closed. A new connection is refused
-// instead.
+// If every connection has a request in flight, new connections are refused.
 func TestBusyConnectionsStay(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.Conns = 2
 	s := start(t, l)
+
 	one, other := s.dial(t), s.dial(t)
 	one.send(waitGet)
 	<-s.waits
 	other.send(waitGet)
 	<-s.waits
+
 	more := s.dial(t)
 	if got, err := io.ReadAll(more); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"too_many_connections"`) {
 		t.Errorf("a third connection got %q, %v, want 503 with too_many_connections", got, err)
 	}
+
 	s.let <- "at last"
 	s.let <- "at last"
 	one.want("at last")
 	other.want("at last")
 }
 
-// Each connection counts until it has ended, also if its client leaves while a response is pending.
+// A connection is counted until it closes, even if the client disconnects while a response is
+// pending.
 func TestConnectionsAreCounted(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.Conns = 3
 	s := start(t, l)
+
 	for range 5 {
 		var all []*client
 		for _, request := range []string{waitGet, waitGet, slowGet} {
@@ -93,6 +100,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 		<-s.waits
 		<-s.waits
 		s.wantOpen(3)
+
 		for _, c := range all {
 			_ = c.Close()
 		}
@@ -102,15 +110,17 @@ func TestConnectionsAreCounted(t *testing.T) {
 	}
 }
 
-// An active connection stays open, an idle one is closed, and a part of a request has the time for
-// headers.
+// Active connections stay open, idle ones are closed, and incomplete requests hit the header
+// timeout.
 func TestTimeouts(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.IdleTimeout, l.HeaderTimeout = 6*time.Second, 3*time.Second
 	s := start(t, l)
+
 	used, unused, slow, rests := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
 	slow.send(quickGet[:5])
+
 	tick := time.NewTicker(l.IdleTimeout / 6)
 	defer tick.Stop()
 	for i := range 7 { // seven seconds, longer than the idle timeout
@@ -122,6 +132,7 @@ func TestTimeouts(t *testing.T) {
 		}
 		<-tick.C
 	}
+
 	unused.wantEnd()
 	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != fasthttp.StatusRequestTimeout {
 		t.Errorf("a part of a request got %+v, %v, want 408", a, err)
@@ -130,7 +141,7 @@ func TestTimeouts(t *testing.T) {
 	used.want("quick")
 }
 
-// A client that does not read its response in time is disconnected, whatever else it sends.
+// A client that doesn't read its response in time is disconnected, even if it keeps sending.
 func TestClientThatReadsNothing(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -138,9 +149,11 @@ func TestClientThatReadsNothing(t *testing.T) {
 	s := start(t, l, func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) { respond(x, string(big)) }
 	})
+
 	for _, request := range []string{bigGet, slowGet} {
 		c := s.dial(t)
 		c.send(request)
+
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		closed := false
@@ -150,16 +163,16 @@ func TestClientThatReadsNothing(t *testing.T) {
 			closed = err != nil
 		}
 		if !closed {
-			t.Errorf("%q: the connection is still open", request)
+			t.Errorf("%q: connection is still open after the write timeout", request)
 		}
 	}
 }
 
-// A client that sends many requests does not delay others.
 func TestBusyClientDelaysNoOther(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	loud, quiet := s.dial(t), s.dial(t)
+
 	var all sync.WaitGroup
 	all.Go(func() {
 		for much := []byte(repeat(quickGet, 4000)); ; {
@@ -169,26 +182,29 @@ func TestBusyClientDelaysNoOther(t *testing.T) {
 		}
 	})
 	all.Go(func() { _, _ = io.Copy(io.Discard, loud.in) })
+
 	for range 50 {
 		quiet.send(quickGet)
 		quiet.want("quick")
 	}
+
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
 	all.Wait()
 }
 
-// Long request bodies and responses of all clients together have one limit, and short requests are
-// still served.
+// Large bodies share one memory limit across all clients. Small requests are still served when it
+// is reached.
 func TestMemoryIsLimited(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
-	l.MemoryBytes = 4 << 20 // one client may use 3 MiB
+	l.MemoryBytes = 4 << 20 // at most 3 MiB per client
 	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	s := start(t, l)
 	body := repeat("x", 1<<20)
 	put := fmt.Sprintf("%s%d\r\n\r\n%s", putHead, len(body), body)
+
 	var slow []*client
 	for range 3 {
 		c := s.dial(t)
@@ -201,17 +217,20 @@ func TestMemoryIsLimited(t *testing.T) {
 		}
 		return nil
 	})
+
 	c := s.dial(t)
 	c.send(put)
 	if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err != nil || a.Status != fasthttp.StatusServiceUnavailable || !strings.Contains(string(a.Body), `"overloaded"`) {
 		t.Errorf("another long body got %+v, %v, want 503 with overloaded", a, err)
 	}
+
 	c = s.dial(t)
 	c.send(putAbc)
 	c.want("served /put abc")
 	c = s.dial(t)
 	c.send(strings.Replace(put, "Host", "X-Forwarded-For: 10.0.0.2\r\nHost", 1)) // another client has its own share
 	c.want("served /put " + body)
+
 	for _, c := range slow {
 		c.send("x")
 		c.want("served /put " + body)
@@ -224,14 +243,15 @@ func TestMemoryIsLimited(t *testing.T) {
 	})
 }
 
-// Many connections whose clients neither finish a short request nor read their responses do not
-// take all memory.
+// Clients can't exhaust memory by opening many connections and then stalling their uploads or not
+// reading their responses.
 func TestWaitingConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.MemoryBytes = 3 * bigBytes
 	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	s := start(t, l)
+
 	for range 10 {
 		s.dial(t).send(bigGet)
 	}
@@ -241,6 +261,7 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 		}
 		return nil
 	})
+
 	refused := make(chan int, 400)
 	for range cap(refused) {
 		c := s.dial(t)
@@ -252,19 +273,21 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 		}()
 	}
 	if status := <-refused; status != fasthttp.StatusServiceUnavailable {
-		t.Errorf("a short request got status %d, want 503", status)
+		t.Errorf("upload over the memory limit: status = %d, want 503", status)
 	}
+
 	other := s.dial(t)
 	other.send(strings.Replace(putHead, "Host", "X-Forwarded-For: 10.0.0.2\r\nHost", 1) + "60000\r\n\r\n" + repeat("x", 59999))
-	for range 20 { // until the server has counted the incomplete request
+	for range 20 { // give the server time to account for the incomplete request
 		c := s.dial(t)
 		c.send(quickGet)
 		c.want("quick")
 	}
 	other.send("x")
 	other.want("served /put " + repeat("x", 60000))
+
 	_ = s.Close()
-	harness.Eventually(t, "no reserved memory", func() error {
+	harness.Eventually(t, "all memory to be released", func() error {
 		if st := s.Stats(); st.Open+int(st.Memory) > 0 {
 			return fmt.Errorf("%+v", st)
 		}

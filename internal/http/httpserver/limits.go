@@ -14,28 +14,31 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Limits limit what clients can cost. All numbers must be positive.
+// Limits bounds the resources that clients can consume. All numeric fields must be positive.
 type Limits struct {
-	HeaderBytes int // request line and headers, in bytes
-	BodyBytes   int // request body, in bytes
-	// MemoryBytes is for the long request bodies and responses of all clients together.
-	MemoryBytes   int
-	HeaderTimeout time.Duration // from the first byte of a request to the end of its headers
-	BodyTimeout   time.Duration // without any data, while a request body arrives
-	IdleTimeout   time.Duration // without a request on an open connection
-	WriteTimeout  time.Duration // until the client has received a response, or a part of a long one
-	Conns         int           // connections at the same time
-	Hosts         http1.Hosts   // names that are accepted in the Host header; empty for all
-	// TrustedProxies are the addresses that may name their own client in a PROXY header.
+	HeaderBytes int // maximum size of the request line and headers
+	BodyBytes   int // maximum size of a request body
+	// MemoryBytes limits the total memory used for large request bodies and responses across all
+	// clients.
+	MemoryBytes int
+
+	HeaderTimeout time.Duration // maximum time from a request's first byte to the end of its headers
+	BodyTimeout   time.Duration // maximum wait for more of a request body
+	IdleTimeout   time.Duration // maximum wait for the next request
+	WriteTimeout  time.Duration // maximum time to write a response, or each chunk of a large one
+
+	Conns int         // maximum number of open connections
+	Hosts http1.Hosts // allowed values of the Host header; if empty, all are allowed
+	// TrustedProxies lists the networks that may identify the original client in a PROXY header.
 	TrustedProxies []netip.Prefix
 }
 
-// Trusts reports whether an address is that of a trusted proxy.
+// Trusts reports whether client is a trusted proxy.
 func (l *Limits) Trusts(client netip.Addr) bool {
 	return slices.ContainsFunc(l.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(client) })
 }
 
-// DefaultLimits returns limits for a port that clients reach directly.
+// DefaultLimits returns limits suitable for a client-facing port.
 func DefaultLimits() Limits {
 	return Limits{
 		HeaderBytes:   16 << 10,
@@ -45,18 +48,19 @@ func DefaultLimits() Limits {
 		BodyTimeout:   30 * time.Second,
 		IdleTimeout:   75 * time.Second,
 		WriteTimeout:  30 * time.Second,
-		Conns:         16384, // idle, they take 300 MiB, or 600 MiB with TLS
+		Conns:         16384, // uses 300 MiB when idle, or 600 MiB with TLS
 	}
 }
 
 var (
-	// ErrNoMemory is returned by Exchange.Buffer if a long body exceeds the client's share of
+	// ErrNoMemory is returned by Exchange.Buffer if a large body exceeds the client's share of
 	// Limits.MemoryBytes.
 	ErrNoMemory = errors.New("not enough memory for another large request body")
 	errEvicted  = errors.New("the connection is being closed to make room for others")
 )
 
-// check makes head the view of a parsed request, and returns an error if it must be rejected.
+// check populates head from a parsed request and returns an error if the request is invalid or
+// exceeds a limit.
 func (l *Limits) check(head *http1.Head, parsed *fasthttp.RequestHeader) *protocol.Problem {
 	if problem := head.Check(parsed); problem != nil {
 		return problem
@@ -70,8 +74,8 @@ func (l *Limits) check(head *http1.Head, parsed *fasthttp.RequestHeader) *protoc
 	return l.Hosts.Check(head.Host)
 }
 
-// ReadProblem returns the response to a request that could not be read because of err. It names the
-// limit that was exceeded, like the settings.
+// ReadProblem converts an error from reading a request into a response. If a limit was exceeded,
+// the message mentions the corresponding setting.
 func ReadProblem(err error, l *Limits) *protocol.Problem {
 	switch {
 	case errors.As(err, new(*fasthttp.ErrSmallBuffer)):
@@ -96,7 +100,7 @@ func ReadProblem(err error, l *Limits) *protocol.Problem {
 		"(one Host, at most one Content-Length) and the framing of the body; lines must end in CR LF")
 }
 
-// BodyTooLarge returns the error for a body of more than limit bytes.
+// BodyTooLarge returns the error for a body larger than limit bytes.
 func BodyTooLarge(limit int) *protocol.Problem {
 	return closingProblem(fasthttp.StatusRequestEntityTooLarge, "body_too_large",
 		fmt.Sprintf("the request body must not exceed %d bytes (max body bytes)", limit))
@@ -112,12 +116,13 @@ const codeTooManyConns = "too_many_connections"
 var errTooManyConns = closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
 	"all connections are in use; close some or retry later")
 
-// closingProblem returns an error response after which the server closes the connection.
+// closingProblem returns an error response that also closes the connection.
 func closingProblem(status int, code, message string) *protocol.Problem {
 	return &protocol.Problem{Status: status, Code: code, Message: message, Close: true}
 }
 
-// httpsOnly returns the error for a plain request to a port that requires TLS. host may be empty.
+// httpsOnly returns the error for a plaintext request to a port that requires TLS. host may be
+// empty.
 func httpsOnly(host []byte) *protocol.Problem {
 	return protocol.NewProblem(fasthttp.StatusBadRequest, protocol.CodeHTTPSOnly,
 		"this port accepts only HTTPS: use https://"+cmp.Or(string(host), " instead of http://"))

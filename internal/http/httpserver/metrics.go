@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Metrics returns the handler of /metrics, with the metrics of the sources, of the process and of
-// Go. If metrics are missing in a response, the handler logs the reason.
+// Metrics returns a /metrics handler that serves the given collectors along with process and Go
+// runtime metrics. Collection errors are logged and do not fail the request.
 func Metrics(log *zap.Logger, sources ...prometheus.Collector) http.Handler {
 	liveHeap := collectors.GoRuntimeMetricsRule{Matcher: regexp.MustCompile(`^/gc/heap/live:bytes$`)}
 	registry := prometheus.NewRegistry()
@@ -20,6 +20,7 @@ func Metrics(log *zap.Logger, sources ...prometheus.Collector) http.Handler {
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		collectors.NewGoCollector(collectors.WithGoCollectorRuntimeMetrics(liveHeap)),
 	)
+
 	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
 		DisableCompression: true,
 		ErrorHandling:      promhttp.ContinueOnError,

@@ -13,23 +13,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// OperatorConfig has the settings of a health or admin port.
+// AdminConfig configures a health or admin port.
 type OperatorConfig struct {
 	Conns     int           // see Limits
 	Hosts     http1.Hosts   // see Limits
-	TLS       *tls.Config   // for clients that use TLS; nil if none may
-	Mode      certs.Mode    // says whether other clients are accepted
+	TLS       *tls.Config   // if nil, TLS is disabled
+	Mode      certs.Mode    // determines whether plaintext is accepted
 	IdleGrace time.Duration // see Config
 }
 
-// NewForOperators returns a Server for a health or admin port, whose requests have short bodies or
-// none. Its Handler is an OperatorHandler.
+// NewAdmin returns a Server for a health or admin port, which only accepts small request bodies.
+// Use it with an AdminHandler.
 func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server {
 	limits := DefaultLimits()
 	limits.BodyBytes = 1 << 10
 	limits.Conns = c.Conns
 	limits.Hosts = c.Hosts
-	probes := []string{"/livez", "/readyz"} // so that health checks are the same with and without TLS
+
+	probes := []string{"/livez", "/readyz"} // exempt from TLS, so that enabling it doesn't break health checks
 	s := New(ln, Config{
 		Limits:     limits,
 		TLS:        c.TLS,
@@ -37,12 +38,14 @@ func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server
 		PlainPaths: probes,
 		IdleGrace:  c.IdleGrace,
 	}, log)
-	s.ln.Setting = ""                            // max-connections applies only to the port for clients
-	s.fast.DisableHeaderNamesNormalizing = false // the handlers look up headers by their usual names
+
+	s.ln.Setting = ""                            // max-connections only applies to the client port
+	s.fast.DisableHeaderNamesNormalizing = false // the handlers look up headers by their canonical names
 	return s
 }
 
-// OperatorHandler is a Handler that gets fasthttp's own view of each request, with the whole body.
+// AdminHandler adapts a fasthttp.RequestHandler to Handler. It buffers the whole request body
+// first.
 type OperatorHandler fasthttp.RequestHandler
 
 // Serve implements Handler.

@@ -10,13 +10,14 @@ import (
 	"github.com/dengine/dengine/internal/http/httpserver"
 )
 
-// Pipelined requests get their responses in order, whichever way each of them is answered, and
-// however the data is cut.
+// Pipelined requests are answered in order, regardless of how each is handled or where the input is
+// split.
 func TestResponsesAreInOrder(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	requests := []string{quickGet, slowGet, waitGet, putAbc, bigGet}
 	bodies := map[string]string{quickGet: "quick", slowGet: "served /slow ", waitGet: "waited", putAbc: "served /put abc", bigGet: string(big)}
+
 	for _, first := range requests {
 		for _, second := range requests {
 			all := first + second + quickGet
@@ -31,6 +32,7 @@ func TestResponsesAreInOrder(t *testing.T) {
 						}
 					}
 				}()
+
 				c.sendPieces(all[:cut], all[cut:])
 				c.want(bodies[first], bodies[second], "quick")
 				<-done
@@ -40,20 +42,23 @@ func TestResponsesAreInOrder(t *testing.T) {
 	}
 }
 
-// All data is read, also if it is more than one read returns, and if the end of the stream comes
-// with it.
+// Every request must be served, even if the pipeline spans many reads and is immediately followed
+// by EOF.
 func TestManyPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	const many = 10000
+
 	for first, want := range map[string]string{quickGet: "quick", putAbc: "served /put abc"} {
 		c := s.dial(t)
-		mayClose := make(chan struct{}) // not before the first response: a write that waits would be dropped
+		// Don't half-close until the first response arrives, or a delayed write would be dropped.
+		mayClose := make(chan struct{})
 		go func() {
 			_, _ = io.WriteString(c.TCPConn, first+repeat(quickGet, many))
 			<-mayClose
 			_ = c.CloseWrite()
 		}()
+
 		c.want(want)
 		close(mayClose)
 		for range many {
@@ -63,17 +68,24 @@ func TestManyPipelinedRequests(t *testing.T) {
 	}
 }
 
-// Data in a body is not a request, wherever the body begins, and whatever its length.
+// A body must never be parsed as a request, regardless of its size or where the input is split.
 func TestBodiesAreNotRequests(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	for _, n := range []int{1, 100, 10_000} {
 		body := repeat(quickGet, n)
 		head := putHead + strconv.Itoa(len(body)) + "\r\n\r\n"
-		chunked := "PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + strconv.FormatInt(int64(len(body)), 16) + "\r\n"
+		chunked := "PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" +
+			strconv.FormatInt(int64(len(body)), 16) + "\r\n"
+
 		for _, sent := range [][]string{
-			{head, body}, {head[:20], head[20:], body}, {head + body[:5], body[5:]}, {head + body},
-			{chunked, body + "\r\n0\r\n\r\n"}, {chunked + body[:5], body[5:] + "\r\n0\r", "\n\r\n"}, {chunked + body + "\r\n0\r\n\r\n"},
+			{head, body},
+			{head[:20], head[20:], body},
+			{head + body[:5], body[5:]},
+			{head + body},
+			{chunked, body + "\r\n0\r\n\r\n"},
+			{chunked + body[:5], body[5:] + "\r\n0\r", "\n\r\n"},
+			{chunked + body + "\r\n0\r\n\r\n"},
 		} {
 			c := s.dial(t)
 			c.sendPieces(sent...)
@@ -84,12 +96,13 @@ func TestBodiesAreNotRequests(t *testing.T) {
 	}
 }
 
-// No request is lost or answered twice if requests arrive at any time while others get their
-// responses.
+// Requests that arrive while earlier responses are being written must each be answered exactly
+// once.
 func TestNoRequestIsLostInAHurry(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.let = nil })
 	const many = 4000
+
 	var all sync.WaitGroup
 	for ahead := range 4 {
 		c := s.dial(t)
@@ -104,6 +117,7 @@ func TestNoRequestIsLostInAHurry(t *testing.T) {
 				}
 			}
 		})
+
 		all.Go(func() {
 			for range sent {
 				c.want("at once")
@@ -115,7 +129,6 @@ func TestNoRequestIsLostInAHurry(t *testing.T) {
 	all.Wait()
 }
 
-// A client that has closed its sending half still gets its responses.
 func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -126,6 +139,7 @@ func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 			if err := c.CloseWrite(); err != nil {
 				t.Fatal(err)
 			}
+
 			if body == "at last" {
 				s.answer(body)
 			}
@@ -135,37 +149,41 @@ func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 	}
 }
 
-// fasthttp would keep a response in its buffer until the next pipelined request has one too.
+// By default, fasthttp would buffer a response until the next pipelined request has been answered
+// too.
 func TestResponseDoesNotWaitForASlowOne(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	c := s.dial(t)
 	c.send(quickGet + quickGet + waitGet + quickGet)
 	defer c.want("at last", "quick")
-	defer s.answer("at last") // also if the test fails, so that the handler ends
+	defer s.answer("at last") // deferred so that the handler returns even if the test fails
 	c.want("quick", "quick")
 }
 
-// A panic, which fasthttp does not recover from, harms only its own connection.
+// fasthttp does not recover from panics, so the server has to.
 func TestPanics(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if string(x.Head.Target) == "/tunnel" {
-				x.Tunnel(func(*httpserver.Tunnel) { panic("as asked") }, nil)
+				x.Tunnel(func(*httpserver.Tunnel) { panic("deliberate panic") }, nil)
 				return
 			}
-			panic("as asked")
+			panic("deliberate panic")
 		}
 	})
+
 	got := exchange(t, s.addr, slowGet)
 	if !strings.HasPrefix(got, "HTTP/1.1 500") || !strings.Contains(got, "Executed: true") {
 		t.Errorf("got %q, want status 500 with the stamp of a request that was served", got)
 	}
+
 	exchange(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
-	if s.ServeFrames(func(*httpserver.Frames) { panic("as asked") }) {
-		t.Error("ServeFrames reports success after a panic")
+	if s.ServeFrames(func(*httpserver.Frames) { panic("deliberate panic") }) {
+		t.Error("ServeFrames = true after a panic, want false")
 	}
+
 	c := s.dial(t)
 	c.send(quickGet)
 	c.want("quick")

@@ -19,14 +19,14 @@ import (
 const (
 	header1  = "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\n"
 	version2 = "\r\n\r\n\x00\r\nQUIT\n"
-	// This header has an empty extension.
+	// headerV2 ends with an empty extension.
 	header2      = version2 + "\x21\x11\x00\x0f" + "\xc0\x00\x02\x01\x0a\x00\x00\x01\x9c\x40\x00\x50" + "\x04\x00\x00"
 	named        = "192.0.2.1:40000"
-	addressBytes = 36 // of IPv6
+	addressBytes = 36 // two IPv6 addresses and two ports
 )
 
-// startBehindProxy starts a server that trusts the proxies on this host, and responds with the
-// address of the client.
+// startBehindProxy starts a server that trusts proxies on localhost and responds with the client's
+// address.
 func startBehindProxy(t *testing.T, change ...func(*testServer)) *testServer {
 	t.Helper()
 	l := httpserver.DefaultLimits()
@@ -36,8 +36,8 @@ func startBehindProxy(t *testing.T, change ...func(*testServer)) *testServer {
 	})...)
 }
 
-// The client that a PROXY header names takes the place of the proxy, however the header arrives,
-// and with and without TLS.
+// The address in a PROXY header replaces the proxy's own, with or without TLS, even if the header
+// is fragmented.
 func TestProxyHeader(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
@@ -54,7 +54,7 @@ func TestProxyHeader(t *testing.T) {
 	} {
 		for _, size := range []int{1000, 3} {
 			for _, encrypted := range []bool{false, true} {
-				t.Run(fmt.Sprintf("%s, pieces of %d bytes, TLS %t", name, size, encrypted), func(t *testing.T) {
+				t.Run(fmt.Sprintf("%s, %d-byte writes, TLS %t", name, size, encrypted), func(t *testing.T) {
 					t.Parallel()
 					proxy := s.dial(t)
 					var pieces []string
@@ -62,6 +62,7 @@ func TestProxyHeader(t *testing.T) {
 						pieces = append(pieces, rest[:min(size, len(rest))])
 					}
 					proxy.sendPieces(pieces...)
+
 					var conn io.ReadWriter = proxy.TCPConn
 					if encrypted {
 						conn = tls.Client(proxy.TCPConn, &tls.Config{RootCAs: pool, ServerName: "x"})
@@ -70,6 +71,7 @@ func TestProxyHeader(t *testing.T) {
 					if want == "" {
 						want = proxy.LocalAddr().String()
 					}
+
 					in := bufio.NewReader(conn)
 					for range 2 {
 						if _, err := io.WriteString(conn, slowGet); err != nil {
@@ -83,13 +85,14 @@ func TestProxyHeader(t *testing.T) {
 			}
 		}
 	}
+
 	together := s.dial(t)
 	together.send(header1 + slowGet + slowGet)
 	together.want(named, named)
 }
 
-// A PROXY header is refused if it is invalid, if it is the second one, and if the proxy is not
-// trusted.
+// A PROXY header is rejected if it is malformed, follows another one or comes from an untrusted
+// address.
 func TestInvalidProxyHeader(t *testing.T) {
 	t.Parallel()
 	trusting, other := startBehindProxy(t), start(t, small())
@@ -97,16 +100,16 @@ func TestInvalidProxyHeader(t *testing.T) {
 		*testServer
 		header string
 	}{
-		"version 1 from another address":  {other, header1},
-		"version 2 from another address":  {other, header2},
-		"unknown from another address":    {other, "PROXY UNKNOWN\r\n"},
-		"before TLS from another address": {other, header1 + "\x16\x03\x01"},
-		"no address":                      {trusting, "PROXY TCP4 x 10.0.0.1 40000 80\r\n"},
-		"endless":                         {trusting, "PROXY " + strings.Repeat("a", 200)},
-		"long":                            {trusting, version2 + "\x21\x11\xff\xff"},
-		"second header":                   {trusting, header1 + header1},
-		"second header after unknown":     {trusting, "PROXY UNKNOWN\r\n|" + header1},
-		"second header after local":       {trusting, version2 + "\x20\x11\x00\x01a|" + header2},
+		"version 1 from untrusted peer":  {other, header1},
+		"version 2 from untrusted peer":  {other, header2},
+		"unknown from untrusted peer":    {other, "PROXY UNKNOWN\r\n"},
+		"before TLS from untrusted peer": {other, header1 + "\x16\x03\x01"},
+		"invalid address":                {trusting, "PROXY TCP4 x 10.0.0.1 40000 80\r\n"},
+		"unterminated":                   {trusting, "PROXY " + strings.Repeat("a", 200)},
+		"oversized":                      {trusting, version2 + "\x21\x11\xff\xff"},
+		"second header":                  {trusting, header1 + header1},
+		"second header after unknown":    {trusting, "PROXY UNKNOWN\r\n|" + header1},
+		"second header after local":      {trusting, version2 + "\x20\x11\x00\x01a|" + header2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -126,6 +129,7 @@ func TestHAProxySendsProxyHeader(t *testing.T) {
 	if err != nil {
 		harness.Skip(t, err)
 	}
+
 	s := startBehindProxy(t)
 	dir, ports := t.TempDir(), harness.FreePorts(t, 2)
 	config := "defaults\n mode tcp\n timeout connect 1m\n timeout client 1m\n timeout server 1m\n"
@@ -137,6 +141,7 @@ func TestHAProxySendsProxyHeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	harness.Foreign(t, dir, program, []string{"-f", file})
+
 	for _, port := range ports {
 		harness.AwaitPort(t, "HAProxy", port)
 		c := (&testServer{addr: port}).dial(t)
@@ -145,12 +150,12 @@ func TestHAProxySendsProxyHeader(t *testing.T) {
 	}
 }
 
-// Behind a trusted proxy, the connections of each client count for its own share.
+// Behind a trusted proxy, each client gets its own share of the connection limit.
 func TestShareBehindProxy(t *testing.T) {
 	t.Parallel()
 	s := startBehindProxy(t)
 	l := httpserver.DefaultLimits()
-	// One address may have 6 connections.
+	// This allows 6 connections per address.
 	l.Conns, l.TrustedProxies = 8, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	s.SetLimits(l)
 	from := func(host int, request string) *client {
@@ -158,17 +163,20 @@ func TestShareBehindProxy(t *testing.T) {
 		c.send(fmt.Sprintf("PROXY TCP4 192.0.2.%d 10.0.0.1 40000 80\r\n%s", host, request))
 		return c
 	}
-	for range 6 { // they are not idle, so none of them can be closed for another one
+
+	for range 6 { // keep them busy so that they can't be evicted
 		from(1, waitGet)
 	}
 	for range 6 {
 		<-s.waits
 	}
+
 	for host, want := range map[int]int{1: 503, 2: 200} {
 		if a, err := fuzzing.ReadAnswer(from(host, slowGet).in, "GET"); err != nil || a.Status != want {
 			t.Errorf("another connection from host %d: status %d, %v, want %d", host, a.Status, err, want)
 		}
 	}
+
 	for range 6 {
 		s.let <- "done"
 	}

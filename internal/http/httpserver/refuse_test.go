@@ -12,16 +12,16 @@ import (
 	"go.uber.org/zap"
 )
 
-// small has low limits.
+// smallLimits returns limits that are easy to exceed in a test.
 func small() httpserver.Limits {
 	l := httpserver.DefaultLimits()
 	l.HeaderBytes, l.BodyBytes = 4096, 1024
-	// With less, complete requests would be too slow on a busy machine.
+	// Any shorter, and valid requests could time out on a busy machine.
 	l.HeaderTimeout, l.BodyTimeout = 2*time.Second, 2*time.Second
 	return l
 }
 
-// startForOperators starts a server of NewForOperators, and returns its address.
+// startAdminServer starts a server created by NewAdmin and returns its address.
 func startForOperators(t *testing.T, l httpserver.Limits) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -30,6 +30,7 @@ func startForOperators(t *testing.T, l httpserver.Limits) string {
 	}
 	srv := httpserver.NewForOperators(ln, httpserver.OperatorConfig{Conns: l.Conns}, zap.NewNop())
 	srv.SetLimits(l)
+
 	done := make(chan error, 1)
 	go func() {
 		done <- srv.Serve(httpserver.OperatorHandler(func(ctx *fasthttp.RequestCtx) {
@@ -43,7 +44,7 @@ func startForOperators(t *testing.T, l httpserver.Limits) string {
 	return ln.Addr().String()
 }
 
-// exchange sends a request in the pieces between "\x00", with pauses, and returns all that comes
+// rawRoundTrip sends raw, pausing at each "\x00" separator, and returns everything the server sends
 // back.
 func exchange(t *testing.T, addr, raw string) string {
 	t.Helper()
@@ -55,6 +56,7 @@ func exchange(t *testing.T, addr, raw string) string {
 	if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
+
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for i, piece := range strings.Split(raw, "\x00") {
@@ -62,19 +64,20 @@ func exchange(t *testing.T, addr, raw string) string {
 			<-tick.C
 		}
 		if _, err := io.WriteString(c, piece); err != nil {
-			break // the response is there already
+			break // the server has already responded
 		}
 	}
-	got, _ := io.ReadAll(c) // the port for operators may reset the connection after the response
+
+	got, _ := io.ReadAll(c) // the admin port may reset the connection after responding
 	return string(got)
 }
 
-// Requests that two readers could understand differently, and those that exceed a limit, get an
-// error response at once.
+// Requests that are ambiguous or exceed a limit are rejected immediately.
 func TestInvalidRequests(t *testing.T) {
 	t.Parallel()
-	addrs := map[string]string{"clients": start(t, small()).addr, "operators": startForOperators(t, small())}
+	addrs := map[string]string{"clients": start(t, small()).addr, "admin": startForOperators(t, small())}
 	host := "Host: x\r\n"
+
 	for name, c := range map[string]struct{ raw, status, says string }{
 		"two lengths":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400", ""},
 		"length and chunked":  {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "must not have both"},
@@ -83,10 +86,10 @@ func TestInvalidRequests(t *testing.T) {
 		"negative length":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: -1\r\n\r\n", "400", ""},
 		"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400", ""},
 		"list of lengths":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400", ""},
-		"no length":           {"POST / HTTP/1.1\r\n" + host + "Content-Length:\r\n\r\n", "400", ""},
+		"empty length":        {"POST / HTTP/1.1\r\n" + host + "Content-Length:\r\n\r\n", "400", ""},
 		"other encoding":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n", "400", "framing"},
 		"identity encoding":   {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: identity\r\n\r\n", "400", "Transfer-Encoding is chunked"},
-		"foreign scheme":      {"GET ftp://x/ HTTP/1.1\r\n" + host + "\r\n", "400", "must be a path"},
+		"non-HTTP scheme":     {"GET ftp://x/ HTTP/1.1\r\n" + host + "\r\n", "400", "must be a path"},
 		"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "framing"},
 		"obs-fold":            {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400", ""},
 		"LF in a header":      {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400", ""},
@@ -98,7 +101,7 @@ func TestInvalidRequests(t *testing.T) {
 		"no host":             {"GET / HTTP/1.1\r\n\r\n", "400", "not valid"},
 		"two hosts":           {"GET / HTTP/1.1\r\n" + host + host + "\r\n", "400", ""},
 		"empty host":          {"GET / HTTP/1.1\r\nHost:\r\n\r\n", "400", "Host"},
-		"odd host":            {"GET / HTTP/1.1\r\nHost: <script>\r\n\r\n", "400", "Host"},
+		"invalid host":        {"GET / HTTP/1.1\r\nHost: <script>\r\n\r\n", "400", "Host"},
 		"garbage":             {"\x16\x03\x01\x02\r\n\r\n", "400", "invalid HTTP"},
 		"space in a name":     {"GET / HTTP/1.1\r\n" + host + "Content-Length : 1\r\n\r\n", "400", "not valid"},
 		"control character":   {"GET / HTTP/1.1\r\n" + host + "A: \x01\r\n\r\n", "400", "not valid"},
@@ -108,17 +111,18 @@ func TestInvalidRequests(t *testing.T) {
 		"other authority":     {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400", "must be a path"},
 		"fragment":            {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400", "fragment"},
 		"unknown expectation": {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417", "100-continue"},
-		"long header":         {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431", "4096 bytes"},
-		"long body":           {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\n", "413", "1024 bytes"},
-		"very long body":      {"POST / HTTP/1.1\r\n" + host + "Content-Length: 99999999999999999999999\r\n\r\n", "4", ""},
+		"header too large":    {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431", "4096 bytes"},
+		"body too large":      {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\n", "413", "1024 bytes"},
+		"length overflow":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 99999999999999999999999\r\n\r\n", "4", ""},
 		"slow header":         {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 20), "408", "timed out"},
-		"body never comes":    {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408", "timed out"},
+		"stalled body":        {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408", "timed out"},
 	} {
 		for port, addr := range addrs {
 			t.Run(port+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				got := exchange(t, addr, c.raw)
 				head, body, _ := strings.Cut(got, "\r\n\r\n")
+
 				if !strings.HasPrefix(head, "HTTP/1.1 "+c.status) || port == "clients" && !strings.Contains(body, c.says) || !strings.Contains(body, `"error"`) || !strings.Contains(head, "Connection: close") {
 					t.Errorf("got %q, want status %s and a message with %q", got, c.status, c.says)
 				}
@@ -135,8 +139,9 @@ func TestInvalidRequests(t *testing.T) {
 
 func TestValidRequests(t *testing.T) {
 	t.Parallel()
-	addrs := map[string]string{"clients": start(t, small()).addr, "operators": startForOperators(t, small())}
+	addrs := map[string]string{"clients": start(t, small()).addr, "admin": startForOperators(t, small())}
 	const end = "Connection: close\r\n\r\n"
+
 	for name, c := range map[string]struct{ raw, body string }{
 		"plain":           {"GET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
 		"HTTP/1.0":        {"GET /a HTTP/1.0\r\n\r\n", "served /a "},
@@ -161,7 +166,7 @@ func TestValidRequests(t *testing.T) {
 	}
 }
 
-// The first line of a request has the same rule as the others, however it arrives.
+// Like header lines, the request line must end in CRLF, whether or not the request is pipelined.
 func TestRequestLineEndsInCRLF(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -169,12 +174,14 @@ func TestRequestLineEndsInCRLF(t *testing.T) {
 		c := s.dial(t)
 		c.sendPieces("PUT /put HTTP/1.1\r", "\nHost: x\r\nContent-Length: 2\r\n\r\n\n\n")
 		c.want("served /put \n\n")
+
 		c.send(line + "Host: x\r\n\r\n")
 		if got, _ := c.in.ReadString('\n'); !strings.HasPrefix(got, "HTTP/1.1 400") {
-			t.Errorf("%q: got %q, want status 400", line, got)
+			t.Errorf("%q: response = %q, want status 400", line, got)
 		}
+
 		if got := exchange(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "HTTP/1.1 400") {
-			t.Errorf("%q in a pipeline: got %q, want status 400", line, got)
+			t.Errorf("%q in a pipeline: response = %q, want status 400", line, got)
 		}
 	}
 }

@@ -8,18 +8,18 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Send makes write the source of a long body, whose length is a number of bytes or negative if it
-// is not known. The client gets each part immediately. The status must be set before.
+// Send streams the response body produced by write, flushing each part immediately. length is the
+// size of the body in bytes, or negative if unknown. The status must already be set.
 //
-// The body never has more bytes than the head announces: the writer returns http.ErrContentLength
-// for a part that exceeds the length. If write fails or writes too little, the connection is closed,
-// so that the response does not look complete. write is not called if the response has no body.
+// A write that would exceed the declared length fails with http.ErrContentLength. If write returns
+// an error or writes too little, the connection is closed so that the response does not look
+// complete.
 //
-// The server calls write after the handler has returned. It calls done at the end, even if the
-// client left before write could be called.
+// The server calls write after the handler returns, unless the response has no body. It always
+// calls done afterwards, even if the client disconnected before write could run.
 //
-// Another goroutine may read Stream until done returns. If the request's body has not ended when Send
-// is called, this response is the last one of the connection.
+// Another goroutine may read from Stream until done returns. If the request body has not been fully
+// read when Send is called, the connection is closed after the response.
 func (x *Exchange) Send(length int, write func(io.Writer) error, done func()) {
 	x.done = done
 	body := &longBody{exchange: x, write: write, length: max(length, http1.Chunked)}
@@ -31,12 +31,13 @@ func (x *Exchange) Send(length int, write func(io.Writer) error, done func()) {
 	x.Response.SetBodyStream(body, body.length)
 }
 
-// longBody is the body of a streamed response. All its bytes pass through Write. fasthttp itself
-// sets the length of any other body. It implements fasthttp.BodyWriterTo.
+// streamedBody implements fasthttp.BodyWriterTo for a streamed response. All data goes through
+// Write, which enforces the declared length. Buffered bodies don't need this because fasthttp
+// measures them.
 type longBody struct {
 	exchange *Exchange
 	write    func(io.Writer) error
-	length   int // a number of bytes, or http1.Chunked if it is not known
+	length   int // in bytes, or http1.Chunked if unknown
 	out      io.Writer
 	sent     int
 }
@@ -53,8 +54,8 @@ func (b *longBody) copyTo(out io.Writer) error {
 	return nil
 }
 
-// Write sends a part of the body. A proxy would take bytes beyond the length for the response to
-// its next request, which is another user's.
+// Write sends part of the body. It never exceeds the declared length, because a proxy would treat
+// the excess as the response to another user's request.
 func (b *longBody) Write(p []byte) (int, error) {
 	if b.length >= 0 && b.sent+len(p) > b.length {
 		return 0, http.ErrContentLength
@@ -68,8 +69,8 @@ func (*longBody) SupportsBodyWriteTo() bool { return true }
 
 func (*longBody) Read([]byte) (int, error) { return 0, io.ErrNoProgress } // never called
 
-// WriteTo bypasses fasthttp's writer for a body with a length. That writer sends each chunk immediately,
-// but keeps the parts of other bodies until its buffer is full.
+// WriteTo bypasses fasthttp's writer if the length is known. That writer flushes chunked bodies
+// immediately but buffers all others.
 func (b *longBody) WriteTo(w io.Writer) (int64, error) {
 	if b.length >= 0 {
 		w = b.exchange.conn
@@ -78,15 +79,16 @@ func (b *longBody) WriteTo(w io.Writer) (int64, error) {
 	return int64(b.sent), err
 }
 
-// Close ends the exchange while its Head is valid. If this is the last response, fasthttp gives the
-// request's memory to other connections before it closes this one.
+// Close finishes the exchange while its Head is still valid. After a connection's last response,
+// fasthttp recycles the request's memory before it calls Conn.Close.
 func (b *longBody) Close() error {
 	b.exchange.finish()
 	return nil
 }
 
-// sendLast sends a response without fasthttp, and then ends the connection. fasthttp would send
-// chunks to HTTP/1.0, and would keep the last chunk until done has returned.
+// sendAndClose writes the response directly and then closes the connection. We bypass fasthttp
+// because it would send chunks to HTTP/1.0 clients and hold back the final chunk until done
+// returns.
 func (x *Exchange) sendLast(body *longBody) {
 	hasBody := string(x.Head.Method) != http.MethodHead && http1.AllowsBody(x.Response.StatusCode())
 	isUnframed := body.length < 0 && x.Head.IsHTTP10
@@ -94,6 +96,7 @@ func (x *Exchange) sendLast(body *longBody) {
 	if isUnframed {
 		x.Response.Header.Del(fasthttp.HeaderTransferEncoding)
 	}
+
 	x.conn.closeAfterResponse()
 	x.hijack(x.Response.Header.AppendBytes(nil), func() {
 		switch {
@@ -101,11 +104,11 @@ func (x *Exchange) sendLast(body *longBody) {
 		case body.length < 0 && !isUnframed:
 			chunks := http1.ChunkWriter{To: x.conn}
 			if body.copyTo(&chunks) == nil {
-				_ = chunks.Close() // fails if the client has left
+				_ = chunks.Close() // fails if the client has disconnected
 			}
 		case body.copyTo(x.conn) != nil && isUnframed:
-			x.conn.socket.Reset() // shows the client that a part is missing
+			x.conn.socket.Reset() // tell the client that the body is truncated
 		}
-		_ = x.conn.closeWrite() // done may take long
+		_ = x.conn.closeWrite() // don't keep the client waiting if done is slow
 	})
 }

@@ -9,16 +9,17 @@ import (
 	"github.com/dengine/dengine/internal/http/httpserver"
 )
 
-// Shutdown does not wait for idle connections.
 func TestShutdownClosesIdleConnections(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	used, unused := s.dial(t), s.dial(t)
 	used.send(quickGet)
 	used.want("quick")
+
 	if err := s.shutdown(); err != nil {
 		t.Fatal(err)
 	}
+
 	used.wantEnd()
 	unused.wantEnd()
 	if err := <-s.ended; err != nil {
@@ -26,15 +27,15 @@ func TestShutdownClosesIdleConnections(t *testing.T) {
 	}
 }
 
-// Clients that connected before the port is closed get responses, although the server has not
-// accepted their connections yet.
+// Connections that are still in the accept queue when Shutdown is called must be served.
 func TestShutdownServesWaitingConnections(t *testing.T) {
 	t.Parallel()
 	for range 20 {
 		s := start(t, httpserver.DefaultLimits())
 		first := s.dial(t)
 		first.send(quickGet)
-		first.want("quick") // Serve is running
+		first.want("quick") // ensures that Serve is running
+
 		all := make([]*client, 20)
 		for i := range all {
 			all[i] = s.dial(t)
@@ -43,6 +44,7 @@ func TestShutdownServesWaitingConnections(t *testing.T) {
 		if err := s.shutdown(); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, c := range all {
 			c.want("quick")
 			c.wantEnd()
@@ -50,7 +52,6 @@ func TestShutdownServesWaitingConnections(t *testing.T) {
 	}
 }
 
-// While a server drains, each response tells the client that the connection ends.
 func TestDrainAnnouncesTheEnd(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -65,22 +66,24 @@ func TestDrainAnnouncesTheEnd(t *testing.T) {
 	pipelining := s.dial(t)
 	pipelining.send(quickGet)
 	pipelining.want("quick")
+
 	s.Drain()
-	pipelining.send(quickGet + slowGet + quickGet) // the first response tells the client to send the others again
+	pipelining.send(quickGet + slowGet + quickGet) // the first response closes the connection, so the client must resend the rest
 	pipelining.want("quick")
 	pipelining.wantEnd()
+
 	for i, request := range requests {
 		all[i].send(request)
 		if request == waitGet {
 			s.answer("at last")
 		}
+
 		if got, err := io.ReadAll(all[i].in); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
 			t.Errorf("%q: got %q, %v, want 200 with Connection: close", request, got, err)
 		}
 	}
 }
 
-// Shutdown waits for requests that wait for their responses.
 func TestShutdownWaitsForResponses(t *testing.T) {
 	t.Parallel()
 	for _, request := range []string{waitGet} {
@@ -88,16 +91,18 @@ func TestShutdownWaitsForResponses(t *testing.T) {
 		c := s.dial(t)
 		c.send(request)
 		<-s.waits
+
 		down := make(chan error, 1)
 		go func() { down <- s.shutdown() }()
-		if err := <-s.ended; err != nil { // now the port is closed
-			t.Errorf("end of the server: got %v, want no error", err)
+		if err := <-s.ended; err != nil { // wait for the server to stop accepting
+			t.Errorf("Serve = %v, want nil", err)
 		}
 		select {
 		case err := <-down:
-			t.Fatalf("Shutdown did not wait: %v", err)
+			t.Fatalf("Shutdown returned %v while a request was still in flight", err)
 		case <-time.After(100 * time.Millisecond):
 		}
+
 		s.let <- "at last"
 		c.want("at last")
 		c.wantEnd()
@@ -107,28 +112,30 @@ func TestShutdownWaitsForResponses(t *testing.T) {
 	}
 }
 
-// Close closes connections at once, and waits for handlers.
+// Close disconnects clients immediately but waits for their handlers.
 func TestCloseDisconnectsClients(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	c := s.dial(t)
 	c.send(waitGet)
 	<-s.waits
+
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
 	if b, err := c.in.ReadByte(); err == nil {
-		t.Errorf("got %q, want the end of the connection", b)
+		t.Errorf("read %q after Close, want a closed connection", b)
 	}
 	select {
 	case err := <-closed:
 		t.Fatalf("Close did not wait for the handler: %v", err)
 	case <-time.After(50 * time.Millisecond):
 	}
+
 	s.let <- "too late"
 	if err := <-closed; err != nil {
 		t.Error(err)
 	}
 	if err := s.shutdown(); err != nil {
-		t.Errorf("Shutdown after Close: got %v, want no error", err)
+		t.Errorf("Shutdown after Close = %v, want nil", err)
 	}
 }

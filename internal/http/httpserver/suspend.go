@@ -8,17 +8,18 @@ import (
 	"github.com/dengine/dengine/internal/http/http1"
 )
 
-// maxResuming is how many resumed requests are handled at the same time. One event can end thousands
-// of waits, and each request would hold a read buffer while it waits for a lock.
+// maxResuming limits how many resumed requests are handled concurrently. A single event can wake
+// thousands of them, and each would hold a read buffer while waiting for a lock.
 const maxResuming = 64
 
-// Suspend lets a request wait without the memory that a running handler needs: fasthttp's read
-// buffer and the grown stack, together 32 KiB. The handler must return immediately, and its response is
-// discarded. The server then calls wait in a new goroutine, with a context that ends if the client
-// leaves. Afterwards, the handler gets the same request again, and must not block: see IsResumed.
+// Suspend parks a request, freeing the 32 KiB that a running handler ties up in its stack and
+// fasthttp's read buffer. The handler must return immediately, and its response is discarded. The
+// server then calls wait in a new goroutine, with a context that is cancelled if the client
+// disconnects. When wait returns, the handler is called again with the same request and must not
+// block; see IsResumed.
 //
-// The request must have no body, and must not be in a frame. wait must not use x, or any bytes of
-// the request.
+// The request must not have a body or come from a mux. wait must not use x or any of the request's
+// memory.
 func (x *Exchange) Suspend(wait func(context.Context)) {
 	c := x.conn
 	h := &x.ctx.Request.Header
@@ -28,33 +29,36 @@ func (x *Exchange) Suspend(wait func(context.Context)) {
 	}
 	space := []byte(" ")
 	head := slices.Concat(h.Method(), space, h.RequestURI(), space, h.Protocol(), []byte("\r\n"), fields)
+
 	x.ctx.HijackSetNoResponse(true)
 	x.ctx.Hijack(func(net.Conn) {
 		c.setUnread(append(head, c.unread...))
-		c.afterClose = func() { c.resume(wait) } // fasthttp now calls Close
+		c.afterClose = func() { c.resume(wait) } // fasthttp calls Close next
 	})
 }
 
-// IsResumed reports whether the handler has suspended this request before.
+// IsResumed reports whether the request was previously suspended.
 func (x *Exchange) IsResumed() bool { return x.isResumed }
 
-// resume runs the wait of a suspended request, and gives the connection back to fasthttp.
+// resume calls wait for a suspended request and then hands the connection back to fasthttp.
 func (c *Conn) resume(wait func(context.Context)) {
 	ctx, cancel := c.WhileOpen(context.Background())
 	wait(ctx)
 	cancel()
+
 	c.exchange.finish()
 	c.exchange.isResumed = true
 	c.phase = phaseIdle
 	c.head = http1.HeadScanner{}
-	c.reads++ // the request must not get a state from before its wait
+	c.reads++ // change Arrival so that the request isn't served stale state from before the wait
+
 	c.server.resumeSlots <- struct{}{}
 	c.hasResumeSlot = true
 	c.wasSuspended = true
 	c.serveRequests()
 }
 
-// releaseResumeSlot lets another request be resumed, if the current one counts for maxResuming.
+// releaseResumeSlot releases the connection's slot in Server.resumeSlots, if it holds one.
 func (c *Conn) releaseResumeSlot() {
 	if c.hasResumeSlot {
 		c.hasResumeSlot = false

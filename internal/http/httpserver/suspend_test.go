@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/internal/http/httpserver"
 )
 
-// suspending returns a server that suspends each request once. The response is its target and the
-// value of its last header.
+// startSuspendingServer starts a server that suspends each request once, then responds with the
+// target and the value of the last header.
 func suspending(t *testing.T, wait func(context.Context)) *testServer {
 	return start(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
@@ -17,6 +17,7 @@ func suspending(t *testing.T, wait func(context.Context)) *testServer {
 				x.Suspend(wait)
 				return
 			}
+
 			body := string(x.Head.Target)
 			if n := len(x.Head.Fields); n > 0 {
 				body += " " + string(x.Head.Fields[n-1].Value)
@@ -30,13 +31,14 @@ func TestSuspendedRequestsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	s := suspending(t, func(context.Context) {})
 	c := s.dial(t)
-	long := strings.Repeat("l", 9000) // two such requests exceed the read buffer
+	long := strings.Repeat("l", 9000) // two of these overflow the read buffer
 	var requests string
 	var responses []string
-	for range 100 { // more than may be resumed at the same time
+	for range 100 { // more than maxResuming
 		requests += "GET /a HTTP/1.1\r\nHost: x\r\nX: " + long + "\r\n\r\n" + quickGet + "GET /b HTTP/1.1\r\nHost: y\r\n\r\n"
 		responses = append(responses, "/a "+long, "quick", "/b y")
 	}
+
 	go func() { _, _ = c.Write([]byte(requests + "GET /last HTTP/1.0\r\n\r\n")) }()
 	c.want(responses...)
 	c.want("/last")
@@ -53,13 +55,14 @@ func TestWaitOfASuspendedRequestEndsWithItsClient(t *testing.T) {
 	c := s.dial(t)
 	c.send("GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
 	<-began
+
 	_ = c.Close()
 	if err := s.shutdown(); err != nil {
-		t.Errorf("Shutdown = %v, want no open connection", err)
+		t.Errorf("Shutdown = %v, want nil; the suspended request was not cancelled", err)
 	}
 }
 
-// fasthttp's goroutine may still be running when a short wait has already ended.
+// A short wait can finish while fasthttp's goroutine is still running.
 func TestSuspendedRequestsOfManyConnections(t *testing.T) {
 	t.Parallel()
 	s := suspending(t, func(context.Context) {})
@@ -67,6 +70,7 @@ func TestSuspendedRequestsOfManyConnections(t *testing.T) {
 	for i := range clients {
 		clients[i] = s.dial(t)
 	}
+
 	for range 100 {
 		for _, c := range clients {
 			c.send("GET /a HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -20,13 +20,14 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// certificate returns a self-signed certificate for the name "x", and the pool that trusts it.
+// selfSignedCert returns a certificate for the name "x" and a pool that trusts it.
 func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	template := &x509.Certificate{SerialNumber: mathbig.NewInt(1), DNSNames: []string{"x"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
@@ -36,12 +37,13 @@ func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pool := x509.NewCertPool()
 	pool.AddCert(parsed)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, pool
 }
 
-// startTLS starts a server that accepts TLS, and returns a function that connects to it.
+// startTLS starts a TLS-enabled server and returns it along with a function that dials it.
 func startTLS(t testing.TB, change func(*testServer)) (*testServer, func() *tls.Conn) {
 	t.Helper()
 	cert, pool := certificate(t)
@@ -51,6 +53,7 @@ func startTLS(t testing.TB, change func(*testServer)) (*testServer, func() *tls.
 			change(s)
 		}
 	})
+
 	return s, func() *tls.Conn {
 		t.Helper()
 		c, err := tls.Dial("tcp", s.addr, &tls.Config{RootCAs: pool, ServerName: "x"})
@@ -65,8 +68,8 @@ func startTLS(t testing.TB, change func(*testServer)) (*testServer, func() *tls.
 	}
 }
 
-// Over TLS, requests get the same responses as over plain connections, in order, whichever way each
-// of them is answered.
+// Pipelined requests of every kind get the same responses over TLS as over plaintext, in the same
+// order.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	s, dial := startTLS(t, func(s *testServer) { s.let = nil })
@@ -76,10 +79,11 @@ func TestTLS(t *testing.T) {
 		"PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
 	}
 	bodies := []string{"quick", "served /slow ", "at once", "served /put abc", string(big), "quick", "at once", "at once", "served /put " + long, "served /put abc"}
+
 	var all sync.WaitGroup
 	for _, size := range []int{1 << 30, 10_000, 997} {
 		c := dial()
-		all.Go(func() { // in pieces of different sizes
+		all.Go(func() {
 			for rest := strings.Join(requests, ""); len(rest) > 0; {
 				n := min(size, len(rest))
 				if _, err := io.WriteString(c, rest[:n]); err != nil {
@@ -89,6 +93,7 @@ func TestTLS(t *testing.T) {
 				rest = rest[n:]
 			}
 		})
+
 		all.Go(func() {
 			in := bufio.NewReader(c)
 			for i, want := range bodies {
@@ -100,17 +105,19 @@ func TestTLS(t *testing.T) {
 		})
 	}
 	all.Wait()
+
 	plain := s.dial(t)
 	plain.send(quickGet)
 	plain.want("quick")
 }
 
-// One request after the other, as most clients send them.
+// Send requests one at a time, as most clients do.
 func TestTLSKeepsConnections(t *testing.T) {
 	t.Parallel()
 	s, dial := startTLS(t, func(s *testServer) { s.let = nil })
 	c := dial()
 	in := bufio.NewReader(c)
+
 	for i := range 300 {
 		request, want := quickGet, "quick"
 		if i%3 == 1 {
@@ -118,6 +125,7 @@ func TestTLSKeepsConnections(t *testing.T) {
 		} else if i%3 == 2 {
 			request, want = putAbc, "served /put abc"
 		}
+
 		if _, err := io.WriteString(c, request); err != nil {
 			t.Fatal(err)
 		}
@@ -125,23 +133,26 @@ func TestTLSKeepsConnections(t *testing.T) {
 			t.Fatalf("request %d: got %.60q, %v, want %.60q", i, a.Body, err, want)
 		}
 	}
+
 	if err := s.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := in.ReadByte(); err != io.EOF { // without an announcement of the end, the error would be another one
-		t.Errorf("after the shutdown: got %v, want EOF", err)
+	if _, err := in.ReadByte(); err != io.EOF { // expect a clean TLS shutdown
+		t.Errorf("read after Shutdown returned %v, want EOF", err)
 	}
 }
 
 func TestTLSOnly(t *testing.T) {
 	t.Parallel()
 	s, dial := startTLS(t, func(s *testServer) { s.tlsOnly = true })
+
 	c := s.dial(t)
 	c.send(quickGet)
 	got, err := io.ReadAll(c)
 	if _ = c.Close(); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 400") || !strings.Contains(string(got), "https_only") {
 		t.Errorf("got %q, %v, want 400 with https_only", got, err)
 	}
+
 	encrypted := dial()
 	if _, err := fmt.Fprint(encrypted, quickGet); err != nil {
 		t.Fatal(err)
@@ -149,7 +160,9 @@ func TestTLSOnly(t *testing.T) {
 	if a, err := fuzzing.ReadAnswer(bufio.NewReader(encrypted), "GET"); err != nil || string(a.Body) != "quick" {
 		t.Errorf("got %q, %v, want quick", a.Body, err)
 	}
-	for _, hello := range []string{"\x16\x03\x01", "\x16garbage garbage garbage"} { // neither holds up others
+
+	// Truncated and invalid handshakes must not tie up connections.
+	for _, hello := range []string{"\x16\x03\x01", "\x16garbage garbage garbage"} {
 		c := s.dial(t)
 		c.send(hello)
 		_ = c.CloseWrite()
@@ -158,7 +171,6 @@ func TestTLSOnly(t *testing.T) {
 	s.wantOpen(1)
 }
 
-// A tunnel is encrypted in both directions.
 func TestTLSTunnel(t *testing.T) {
 	t.Parallel()
 	_, dial := startTLS(t, func(s *testServer) { s.serve = echo })
@@ -167,6 +179,7 @@ func TestTLSTunnel(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = c.CloseWrite()
+
 	in := bufio.NewReader(c)
 	readSwitch(t, in)
 	if got, err := io.ReadAll(in); err != nil || string(got) != "early and late" {

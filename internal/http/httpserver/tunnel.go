@@ -10,9 +10,9 @@ import (
 	"github.com/dengine/dengine/internal/network/connlimit"
 )
 
-// Tunnel sends the head of the response, and calls serve with the connection after the handler has
-// returned. The connection closes when serve does, and Shutdown does not wait for that. done is as
-// for Send, and may be nil.
+// Tunnel sends the response headers and passes the connection to serve once the handler has
+// returned. The connection is closed when serve returns. Shutdown does not wait for tunnels. If
+// done is not nil, it is called as in Send.
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
 	c := x.conn
@@ -23,14 +23,14 @@ func (c *Conn) beginTunnel() *Tunnel {
 	c.isTunnel.Store(true)
 	c.mustLinger = false
 	c.socket.ClearDeadlines()
-	unread := bytes.NewReader(bytes.Clone(c.unread)) // a Read may outlive the connection
+	unread := bytes.NewReader(bytes.Clone(c.unread)) // copied because a Read may outlive the connection
 	c.setUnread(nil)
 	return &Tunnel{Conn: c.stream, conn: c, in: io.MultiReader(unread, c.stream)}
 }
 
-// Hijack is Tunnel for code that expects a connection of package net/http. It sends no head, and
-// passes the connection to result, which must have room, after the handler has returned. The
-// connection closes when it is closed, or ctx is done.
+// Hijack is like Tunnel but behaves like a net/http hijack, so it does not send any headers. Once
+// the handler has returned, the connection is sent on result, which must have buffer space. It
+// stays open until the caller closes it or ctx is done.
 func (x *Exchange) Hijack(ctx context.Context, result chan<- net.Conn, done func()) {
 	x.done = done
 	c := x.conn
@@ -43,10 +43,10 @@ func (x *Exchange) Hijack(ctx context.Context, result chan<- net.Conn, done func
 	})
 }
 
-// hijacked is a Tunnel whose deadlines any goroutine may set.
+// hijackedConn is a Tunnel whose deadlines can be set from any goroutine.
 type hijacked struct {
 	*Tunnel
-	cancel func() // lets Hijack return the connection to fasthttp, which closes it
+	cancel func() // returns the connection to fasthttp, which closes it
 }
 
 func (h *hijacked) SetDeadline(t time.Time) error      { return h.conn.socket.Conn.SetDeadline(t) }
@@ -58,8 +58,8 @@ func (h *hijacked) Close() error {
 	return nil
 }
 
-// hijack sends head, and takes the connection from fasthttp. The caller has taken the head from the
-// response, because a drain would add "Connection: close" to it later.
+// hijack takes over the connection from fasthttp, writes head and calls serve. The caller
+// serialises the headers in advance because a drain would later add "Connection: close" to them.
 func (x *Exchange) hijack(head []byte, serve func()) {
 	x.ctx.HijackSetNoResponse(true)
 	x.ctx.Hijack(func(net.Conn) {
@@ -70,22 +70,22 @@ func (x *Exchange) hijack(head []byte, serve func()) {
 	})
 }
 
-// Tunnel is a client's connection that has switched to another protocol. One goroutine may read
-// while another one writes.
+// A Tunnel is a client connection that has switched protocols. It supports one concurrent reader
+// and one concurrent writer.
 type Tunnel struct {
 	net.Conn
 	conn *Conn
-	in   io.Reader // begins with what had arrived behind the head
+	in   io.Reader // starts with any data received after the request headers
 }
 
 // Read implements net.Conn.
 func (t *Tunnel) Read(p []byte) (int, error) { return t.in.Read(p) }
 
-// CloseWrite tells the client that no more data will come.
+// CloseWrite shuts down the write side of the connection.
 func (t *Tunnel) CloseWrite() error { return t.conn.closeWrite() }
 
-// Close implements net.Conn. Any goroutine may call it.
+// Close implements net.Conn. It is safe to call from any goroutine.
 func (t *Tunnel) Close() error { return t.conn.socket.Close() }
 
-// CountsFor returns the Client by which the limit on connections counts t: see connlimit.ClientOf.
+// LimiterClient returns the tunnel's entry in the connection limiter; see connlimit.ClientFor.
 func (t *Tunnel) CountsFor() *connlimit.Client { return &t.conn.client }

@@ -10,56 +10,58 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// clientWriteTimeout is how long a node may take to accept a part of the frames. On a thin link, the
-// kernel makes room in its buffer only every few seconds.
+// clientWriteTimeout is the timeout for each write to a node. It is generous because on a slow link
+// the kernel only frees buffer space every few seconds.
 const clientWriteTimeout = 10 * time.Second
 
-// errUnexpectedResponse means that a node sent a response on a stream without a request.
+// errUnexpectedResponse is returned when a node responds on a stream that has no outstanding
+// request.
 var errUnexpectedResponse = errors.New("unsolicited response on the mux")
 
-// Client is a balancer's end of a mux.
+// Client is the balancer's side of a mux.
 type Client struct {
 	conn net.Conn
 	out  *writer
 
 	mu        sync.Mutex
-	streams   []*Call  // the call that waits on each stream; nil if the stream is free
-	free      []uint32 // streams without a request
-	waiting   int      // calls in streams, apart from abandoned
-	responses uint64   // that have arrived
-	isClosing bool     // Start accepts no more calls
+	streams   []*Call  // pending call for each stream, or nil if the stream is free
+	free      []uint32 // IDs of unused streams
+	waiting   int      // number of calls in streams, excluding abandoned ones
+	responses uint64   // total responses received
+	isClosing bool     // if set, Start rejects new calls
 }
 
-// Call is a request on a mux. The zero value is ready for use, and can be used again after Finish or
-// Cancel.
+// A Call is a single request on a mux. The zero value is ready to use, and a Call can be reused
+// after Finish or Cancel.
 type Call struct {
 	client    *Client
 	stream    uint32
-	responses uint64 // Client.responses when the call started
+	responses uint64 // value of Client.responses when the call started
 	response  []byte
 	ended     chan error // receives exactly one value for each Start
-	hasEnded  bool       // Await has received that value
-	err       error      // the value
+	hasEnded  bool       // Wait has received from done
+	err       error      // the value received from done
 	timer     *time.Timer
 }
 
-// abandoned takes the place of a call whose caller has stopped waiting, until its response arrives.
-// Otherwise, the next call on the stream would get that response.
+// abandoned is a placeholder that keeps a stream reserved after its caller has given up. Without
+// it, a late response would be delivered to the next call on that stream.
 var abandoned = new(Call)
 
-// NewClient returns a Client for a connection that the node has upgraded. Run must be called.
+// NewClient returns a Client for an upgraded connection to a node. The caller must call Run.
 func NewClient(c net.Conn) *Client {
 	return &Client{conn: c, out: newWriter(c, clientWriteTimeout)}
 }
 
-// Start gives a call a stream. It returns false if none is free, or the connection is ending.
-// Otherwise, the caller must call Call.Send and Call.Finish, or Call.Cancel.
+// Start assigns a stream to call. It returns false if no stream is free or the connection is
+// closing. On success, the caller must either call Send followed by Finish, or call Cancel.
 func (c *Client) Start(call *Call) bool {
 	if call.ended == nil {
 		call.ended = make(chan error, 1)
 		call.timer = time.NewTimer(time.Hour)
 		call.timer.Stop()
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isClosing {
@@ -72,6 +74,7 @@ func (c *Client) Start(call *Call) bool {
 		c.free = append(c.free, uint32(len(c.streams)))
 		c.streams = append(c.streams, nil)
 	}
+
 	last := len(c.free) - 1
 	call.client = c
 	call.hasEnded = false
@@ -83,7 +86,7 @@ func (c *Client) Start(call *Call) bool {
 	return true
 }
 
-// Cancel ends a call whose request was not sent.
+// Cancel releases a call that was started but never sent.
 func (call *Call) Cancel() {
 	c := call.client
 	c.mu.Lock()
@@ -100,8 +103,8 @@ func (call *Call) Send(request []byte) {
 	call.client.out.flush(maxCallerRounds)
 }
 
-// Await blocks until the call has ended or the timeout is over, and reports whether the call has
-// ended. After false, the caller may wait again.
+// Wait blocks until the call completes or the timeout expires, and reports whether it completed. It
+// may be called again after a timeout.
 func (call *Call) Await(timeout time.Duration) bool {
 	call.timer.Reset(timeout)
 	select {
@@ -113,9 +116,9 @@ func (call *Call) Await(timeout time.Duration) bool {
 	return call.hasEnded
 }
 
-// Finish returns the response, which is valid until the Call is used again. It does not wait: the
-// error is os.ErrDeadlineExceeded if no response has arrived yet. After an error, the node may have
-// executed the request.
+// Finish returns the response, which is valid until the Call is reused. It does not block, and
+// returns os.ErrDeadlineExceeded if the response has not arrived. The node may have executed the
+// request even if Finish returns an error.
 func (call *Call) Finish() ([]byte, error) {
 	if !call.hasEnded {
 		call.client.abandon(call)
@@ -124,14 +127,15 @@ func (call *Call) Finish() ([]byte, error) {
 	return call.response, call.err
 }
 
-// abandon ends a call that still waits. If no response at all has arrived since it started, the
-// connection may be dead, and is closed after its other calls.
+// abandon gives up on a pending call. If no responses have arrived since the call started, the
+// connection may be dead, so it is closed once its other calls complete.
 func (c *Client) abandon(call *Call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.streams[call.stream] != call { // it has just ended
+	if c.streams[call.stream] != call { // the call completed in the meantime
 		return
 	}
+
 	if c.responses == call.responses {
 		c.isClosing = true
 	}
@@ -139,7 +143,7 @@ func (c *Client) abandon(call *Call) {
 	c.endCall(call, os.ErrDeadlineExceeded)
 }
 
-// freeStream frees a stream, and ends its call with err. The caller holds the lock.
+// freeStream releases a stream and completes its call with err. c.mu must be held.
 func (c *Client) freeStream(stream uint32, err error) {
 	call := c.streams[stream]
 	if call == nil {
@@ -152,7 +156,7 @@ func (c *Client) freeStream(stream uint32, err error) {
 	}
 }
 
-// endCall wakes the goroutine that waits for a call. The caller holds the lock.
+// completeCall wakes the goroutine waiting on call. c.mu must be held.
 func (c *Client) endCall(call *Call, err error) {
 	call.ended <- err
 	c.waiting--
@@ -161,7 +165,7 @@ func (c *Client) endCall(call *Call, err error) {
 	}
 }
 
-// Run reads responses until the connection closes. Then it ends all calls with the error.
+// Run reads responses until the connection closes, and then fails all pending calls.
 func (c *Client) Run() {
 	r := protocol.NewFrameReader(c.conn)
 	for {
@@ -176,13 +180,14 @@ func (c *Client) Run() {
 	}
 }
 
-// deliver gives a response to the call that waits on its stream.
+// deliver passes a response to the call waiting on the given stream.
 func (c *Client) deliver(stream uint32, message []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if int(stream) >= len(c.streams) || c.streams[stream] == nil {
 		return errUnexpectedResponse
 	}
+
 	c.responses++
 	if call := c.streams[stream]; call != abandoned {
 		call.response = append(call.response[:0], message...)
@@ -191,7 +196,7 @@ func (c *Client) deliver(stream uint32, message []byte) error {
 	return nil
 }
 
-// Abort closes the connection, and ends all calls with err.
+// Abort closes the connection and fails all pending calls with err.
 func (c *Client) Abort(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -202,7 +207,7 @@ func (c *Client) Abort(err error) {
 	_ = c.conn.Close()
 }
 
-// Close closes the connection as soon as all calls have ended.
+// Close closes the connection as soon as all pending calls have completed.
 func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -212,7 +217,7 @@ func (c *Client) Close() {
 	}
 }
 
-// Waiting returns how many calls wait for their responses.
+// Pending returns the number of calls waiting for a response.
 func (c *Client) Waiting() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

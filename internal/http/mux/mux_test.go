@@ -16,14 +16,14 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// node is a Server that sends each message back. It holds a batch with the message "slow" until
+// fakeNode is a Server that echoes each message. A batch containing the message "slow" blocks until
 // release is called.
 type node struct {
 	*mux.Server
-	conn    net.Conn      // the balancer's end
-	slow    chan struct{} // receives a value when a slow message has arrived
+	conn    net.Conn      // client side of the connection
+	slow    chan struct{} // signalled when a "slow" message arrives
 	release func()
-	ended   chan struct{} // closed when Run has returned
+	ended   chan struct{} // closed when Run returns
 }
 
 func startNode(t testing.TB) *node {
@@ -42,6 +42,7 @@ func startNode(t testing.TB) *node {
 		t.Fatal(err)
 	}
 	_ = c.SetReadDeadline(time.Now().Add(time.Minute))
+
 	released := make(chan struct{})
 	n := &node{conn: c, slow: make(chan struct{}, protocol.MaxStreams), release: sync.OnceFunc(func() { close(released) }), ended: make(chan struct{})}
 	n.Server = mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
@@ -54,6 +55,7 @@ func startNode(t testing.TB) *node {
 		}
 		return true
 	})
+
 	go func() {
 		defer close(n.ended)
 		n.Run()
@@ -79,6 +81,7 @@ func ask(c *mux.Client, message string, timeout time.Duration) error {
 	if !c.Start(&call) {
 		return errNoStream
 	}
+
 	call.Send([]byte(message))
 	call.Await(timeout)
 	got, err := call.Finish()
@@ -88,7 +91,7 @@ func ask(c *mux.Client, message string, timeout time.Duration) error {
 	return err
 }
 
-// askSlow sends a slow message, and returns when the node has it.
+// startSlowCall sends a "slow" message in the background and waits for the node to receive it.
 func (n *node) askSlow(c *mux.Client, timeout time.Duration) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- ask(c, "slow", timeout) }()
@@ -96,12 +99,13 @@ func (n *node) askSlow(c *mux.Client, timeout time.Duration) <-chan error {
 	return result
 }
 
-// Each caller gets the response to its own request, also while another one is slow.
+// Each caller receives its own response, even while another call is blocked.
 func TestEachCallGetsItsResponse(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
 	slow := n.askSlow(c, time.Minute)
+
 	var callers sync.WaitGroup
 	for caller := range 32 {
 		callers.Go(func() {
@@ -114,17 +118,18 @@ func TestEachCallGetsItsResponse(t *testing.T) {
 		})
 	}
 	callers.Wait()
+
 	n.release()
 	if err := <-slow; err != nil {
 		t.Error(err)
 	}
 }
 
-// The response to a call that has timed out reaches no other call.
 func TestLateResponse(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
+
 	slow := n.askSlow(c, 2*time.Second)
 	for len(slow) == 0 {
 		if err := ask(c, "before", time.Minute); err != nil {
@@ -132,8 +137,9 @@ func TestLateResponse(t *testing.T) {
 		}
 	}
 	if err := <-slow; !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("error = %v, want a timeout", err)
+		t.Errorf("slow call returned %v, want a timeout", err)
 	}
+
 	for i := range 100 {
 		if i == 50 {
 			n.release()
@@ -144,24 +150,25 @@ func TestLateResponse(t *testing.T) {
 	}
 }
 
-// A mux on which nothing has arrived for a whole timeout may be dead, and gets no more calls.
+// A mux that delivers no responses for an entire timeout may be dead, so it stops accepting calls.
 func TestSilentMuxIsGivenUp(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
 	<-n.askSlow(c, 100*time.Millisecond)
 	if err := ask(c, "next", time.Minute); err != errNoStream {
-		t.Errorf("error = %v, want %v", err, errNoStream)
+		t.Errorf("call on an unresponsive mux returned %v, want %v", err, errNoStream)
 	}
 }
 
-// Close at either end lets the requests that are in progress get their responses first.
+// In-flight requests complete no matter which side calls Close.
 func TestCloseWaitsForResponses(t *testing.T) {
 	t.Parallel()
 	for _, end := range []string{"node", "balancer"} {
 		n := startNode(t)
 		c := n.client()
 		slow := n.askSlow(c, time.Minute)
+
 		if end == "node" {
 			n.Close()
 		} else {
@@ -169,7 +176,7 @@ func TestCloseWaitsForResponses(t *testing.T) {
 		}
 		n.release()
 		if err := <-slow; err != nil {
-			t.Errorf("closed by the %s: got %v, want the response in flight", end, err)
+			t.Errorf("in-flight call failed after the %s closed the mux: %v", end, err)
 		}
 		<-n.ended
 	}
@@ -179,7 +186,8 @@ func frame(stream uint32, message string) []byte {
 	return protocol.AppendFrame(nil, stream, []byte(message))
 }
 
-// An invalid frame, or a second request on a stream that waits for a response, ends the connection.
+// The server closes the connection if it receives an invalid frame or a request on a stream that is
+// still busy.
 func TestInvalidFramesEndTheConnection(t *testing.T) {
 	t.Parallel()
 	for name, frames := range map[string][]byte{
@@ -196,12 +204,13 @@ func TestInvalidFramesEndTheConnection(t *testing.T) {
 	}
 }
 
-// Short requests can have long responses, which must not pile up for a client that reads slowly.
+// Small requests can produce large responses. The server must limit how many it buffers for a slow
+// reader.
 func TestResponsesDoNotPileUp(t *testing.T) {
 	t.Parallel()
 	const requests = 64
 	long := make([]byte, protocol.MaxMessage)
-	c, served := net.Pipe() // a Read returns all that the server had collected for one Write
+	c, served := net.Pipe() // with a pipe, each Read reveals the size of one Write
 	s := mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
 		for stream := range b.Requests() {
 			b.Respond(stream, long)
@@ -212,12 +221,14 @@ func TestResponsesDoNotPileUp(t *testing.T) {
 	running.Go(s.Run)
 	defer running.Wait()
 	defer c.Close()
+
 	var frames []byte
 	for stream := range uint32(requests) {
 		frames = append(frames, frame(stream, "a")...)
 	}
 	_ = c.SetDeadline(time.Now().Add(time.Minute))
 	_, _ = c.Write(frames)
+
 	buf := make([]byte, requests*len(frame(0, string(long))))
 	for total := 0; total < len(buf); {
 		n, err := c.Read(buf)
@@ -228,34 +239,38 @@ func TestResponsesDoNotPileUp(t *testing.T) {
 	}
 }
 
-// Whatever the client sends, the connection responds with valid frames or ends.
+// FuzzServer checks that the server responds to any input with valid frames or by closing the
+// connection.
 func FuzzServer(f *testing.F) {
 	f.Add(append(frame(0, "a"), frame(1, "b")...))
 	f.Add(append(frame(0, "a"), frame(0, "b")...))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		n := startNode(t)
 		n.release()
-		_, _ = n.conn.Write(in) // fails if the connection has ended already
+		_, _ = n.conn.Write(in) // fails if the server has already closed the connection
 		_ = n.conn.(*net.TCPConn).CloseWrite()
+
 		r := protocol.NewFrameReader(n.conn)
 		var err error
 		for err == nil {
 			_, _, err = protocol.ReadFrame(r)
 		}
 		if errors.Is(err, protocol.ErrFrame) {
-			t.Errorf("read the server's frames: got %v, want only valid ones", err)
+			t.Errorf("server sent an invalid frame: %v", err)
 		}
 		<-n.ended
 	})
 }
 
-// On a thin link, requests wait for seconds until the kernel accepts them. The mux stays open.
+// On a slow link, the kernel can take seconds to accept the requests. That must not close the mux.
 func TestThinLink(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := mux.NewClient(thinConn{n.conn})
 	go c.Run()
+
 	message := strings.Repeat("x", protocol.MaxMessage)
 	var callers sync.WaitGroup
 	for range 6 {
@@ -268,7 +283,7 @@ func TestThinLink(t *testing.T) {
 	callers.Wait()
 }
 
-// thinConn sends 1 Mbit/s.
+// throttledConn limits writes to 1 Mbit/s.
 type thinConn struct{ net.Conn }
 
 func (c thinConn) Write(p []byte) (int, error) {

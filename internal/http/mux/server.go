@@ -11,43 +11,43 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// Server is a node's end of a mux.
+// Server is the node's side of a mux.
 type Server struct {
 	conn    net.Conn
-	client  *connlimit.Client // nil if no Listener counts the connection
+	client  *connlimit.Client // nil if the connection is not subject to a limit
 	out     *writer
 	serve   func(*Batch) bool
 	serving sync.WaitGroup
 
 	mu        sync.Mutex
-	isBusy    [protocol.MaxStreams]bool // by stream: a request has no response yet
-	batches   int                       // that are being served
+	isBusy    [protocol.MaxStreams]bool // whether each stream has an unanswered request
+	batches   int                       // number of batches being served
 	isClosing bool
 }
 
-// NewServer returns a Server for a connection. serve is called in a new goroutine for each Batch,
-// and must respond to all of its requests. If it returns false, the connection is closed.
+// NewServer returns a Server for c. It calls serve in a new goroutine for each Batch. serve must
+// respond to every request in the batch, and can return false to close the connection.
 func NewServer(c net.Conn, writeTimeout time.Duration, serve func(*Batch) bool) *Server {
 	return &Server{conn: c, client: connlimit.ClientOf(c), out: newWriter(c, writeTimeout), serve: serve}
 }
 
-// Batch has requests that arrived together. Serving them together is much cheaper: writes share a
-// log entry, and reads the leader's confirmation.
+// A Batch is a group of requests that arrived together. Serving them as a group is much cheaper,
+// because writes share one log entry and reads share one confirmation from the leader.
 type Batch struct {
 	server   *Server
 	requests []request
 	messages []byte
 }
 
-// request is a request in a Batch.
 type request struct {
 	stream uint32
-	end    int // of its message in Batch.messages
+	end    int // end offset in Batch.messages
 }
 
 var batchPool = sync.Pool{New: func() any { return new(Batch) }}
 
-// Requests returns the stream and the message of each request. A message may be any bytes.
+// Requests iterates over the stream ID and message of each request. The messages have not been
+// validated.
 func (b *Batch) Requests() iter.Seq2[uint32, []byte] {
 	return func(yield func(uint32, []byte) bool) {
 		start := 0
@@ -60,8 +60,9 @@ func (b *Batch) Requests() iter.Seq2[uint32, []byte] {
 	}
 }
 
-// Respond copies the response to a request, of at most protocol.MaxMessage bytes. The responses
-// are sent when the Batch has been served, or earlier if they are long: then Respond may block.
+// Respond queues a copy of message, which must not exceed protocol.MaxMessage bytes. Responses are
+// normally flushed once the batch has been served. If too much data is queued, it is flushed early
+// and Respond may block.
 func (b *Batch) Respond(stream uint32, message []byte) {
 	s := b.server
 	s.out.makeRoom()
@@ -71,8 +72,8 @@ func (b *Batch) Respond(stream uint32, message []byte) {
 	s.out.add(stream, message)
 }
 
-// Run serves the connection until it closes, or the client breaks the protocol. It returns after all
-// requests were served.
+// Run serves the connection until it closes or the client violates the protocol. It waits for
+// in-flight requests before returning.
 func (s *Server) Run() {
 	r := protocol.NewFrameReader(s.conn)
 	b := s.newBatch()
@@ -81,14 +82,16 @@ func (s *Server) Run() {
 		if err != nil || !s.markBusy(stream) {
 			break
 		}
+
 		b.messages = append(b.messages, message...)
 		b.requests = append(b.requests, request{stream, len(b.messages)})
-		if !protocol.HasFrame(r) { // the batch must not wait for requests that have not arrived
+		if !protocol.HasFrame(r) { // don't delay the batch by waiting for more requests
 			s.out.makeRoom()
 			s.start(b)
 			b = s.newBatch()
 		}
 	}
+
 	_ = s.conn.Close()
 	s.serving.Wait()
 }
@@ -99,7 +102,7 @@ func (s *Server) newBatch() *Batch {
 	return b
 }
 
-// markBusy marks a stream as busy. It returns false if the stream's previous request has no response.
+// markBusy marks a stream as busy. It returns false if the stream was already busy.
 func (s *Server) markBusy(stream uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,17 +114,20 @@ func (s *Server) markBusy(stream uint32) bool {
 // start serves a batch in a new goroutine.
 func (s *Server) start(b *Batch) {
 	if s.client != nil {
-		// The mux stays idle for the limit on connections, or clients could fill the port with
-		// muxes. The balancer retries what an eviction leaves without a response.
+		// A mux always counts as idle so that it can be evicted. Otherwise, clients could use muxes
+		// to exhaust the connection limit. The balancer retries any requests lost to an eviction.
 		s.client.SetIdle(time.Now())
 	}
+
 	s.mu.Lock()
 	s.batches++
 	s.mu.Unlock()
+
 	s.serving.Go(func() {
 		isServed := s.serve(b)
 		batchPool.Put(b)
-		s.out.flush(math.MaxInt) // no handover, because the connection may be closed below
+		s.out.flush(math.MaxInt) // don't hand off to another goroutine, since we may close the connection below
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.batches--
@@ -132,8 +138,8 @@ func (s *Server) start(b *Batch) {
 	})
 }
 
-// Close closes the connection once all requests that were received have their responses. It does
-// not wait for that; Run does.
+// Close closes the connection once all received requests have been answered. It does not block;
+// wait for Run to return instead.
 func (s *Server) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,28 +15,30 @@ import (
 )
 
 const (
-	// maxWaiting is how many bytes may wait to be sent before makeRoom blocks.
+	// maxQueuedBytes is the queue size above which waitForSpace blocks.
 	maxWaiting = 128 << 10
-	// maxKeptBuffer is the largest buffer that is kept for reuse.
+	// maxSpareBytes is the capacity of the largest buffer that is kept for reuse.
 	maxKeptBuffer = 256 << 10
-	// maxWrite is how many bytes share one timeout. So the deadline moves while bytes flow.
+	// maxWriteBytes limits the size of a single write, so that the deadline is extended as long as
+	// data is flowing.
 	maxWrite = 128 << 10
-	// maxCallerRounds is how often a request empties the queue before it hands that work over. On a
-	// busy mux, the queue may never stay empty, and the request has its own response to return.
+	// maxCallerRounds is how many times a caller drains the queue before handing off to another
+	// goroutine. On a busy mux the queue may never stay empty, and the caller has its own response
+	// to return.
 	maxCallerRounds = 8
 )
 
-// writer sends the frames of several goroutines over one connection. If that fails, it closes the
-// connection, so that the goroutine that reads it notices.
+// writer batches frames from many goroutines onto one connection. If a write fails, it closes the
+// connection so that the reader notices.
 type writer struct {
 	conn    net.Conn
-	timeout time.Duration // for each write
+	timeout time.Duration // per write
 
 	mu        sync.Mutex
-	waiting   []byte // frames that have not been sent
-	spare     []byte // memory for the next value of waiting
+	waiting   []byte // frames waiting to be sent
+	spare     []byte // buffer to reuse for the next queue
 	isSending bool
-	taken     sync.Cond // the goroutine that sends has emptied waiting
+	taken     sync.Cond // signalled when the sender empties the queue
 }
 
 func newWriter(c net.Conn, timeout time.Duration) *writer {
@@ -45,7 +47,8 @@ func newWriter(c net.Conn, timeout time.Duration) *writer {
 	return w
 }
 
-// makeRoom blocks while many frames wait, so that a peer that reads nothing cannot fill the memory.
+// waitForSpace blocks while the queue is full, so that a peer that isn't reading cannot exhaust our
+// memory.
 func (w *writer) makeRoom() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -58,15 +61,15 @@ func (w *writer) makeRoom() {
 	}
 }
 
-// add adds a frame to those that flush sends.
+// enqueue queues a frame for the next flush.
 func (w *writer) add(stream uint32, message []byte) {
 	w.mu.Lock()
 	w.waiting = protocol.AppendFrame(w.waiting, stream, message)
 	w.mu.Unlock()
 }
 
-// flush sends all frames. If another goroutine is sending, flush returns immediately, and that
-// goroutine sends them. After maxRounds, flush leaves the rest to a new goroutine.
+// flush sends all queued frames, or returns immediately if another goroutine is already doing so.
+// After draining the queue maxRounds times, it hands off to a new goroutine.
 func (w *writer) flush(maxRounds int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -75,22 +78,25 @@ func (w *writer) flush(maxRounds int) {
 	}
 }
 
-// sendAll is flush for a caller that holds the lock, which sendAll releases during each write.
+// flushLocked implements flush. w.mu must be held, but is released during each write.
 func (w *writer) sendAll(maxRounds int) {
 	w.isSending = true
 	w.mu.Unlock()
-	// Goroutines that are ready to run can add their frames to the same system call.
+	// Yield so that other goroutines can add their frames to the same system call.
 	runtime.Gosched()
 	w.mu.Lock()
+
 	for round := 0; len(w.waiting) > 0; round++ {
 		if round == maxRounds {
 			go w.flush(math.MaxInt) // exits when the queue is empty; a failed write empties it too
 			break
 		}
+
 		frames := w.waiting
 		w.waiting = w.spare[:0]
 		w.spare = nil
 		w.taken.Broadcast()
+
 		w.mu.Unlock()
 		w.send(frames)
 		w.mu.Lock()
@@ -103,7 +109,7 @@ func (w *writer) sendAll(maxRounds int) {
 
 func (w *writer) send(frames []byte) {
 	for part := range slices.Chunk(frames, maxWrite) {
-		_ = w.conn.SetWriteDeadline(time.Now().Add(w.timeout)) // if this fails, so does Write
+		_ = w.conn.SetWriteDeadline(time.Now().Add(w.timeout)) // Write will report any error
 		if _, err := w.conn.Write(part); err != nil {
 			_ = w.conn.Close()
 			return

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// busyConn is a connection on which each write takes a second, during which another frame is added.
+// busyConn simulates a busy mux. Each write takes a second and queues another frame.
 type busyConn struct {
 	net.Conn
 	out  *writer
-	left int // frames still to be added
+	left int // number of frames still to be queued
 }
 
 func (c *busyConn) SetWriteDeadline(time.Time) error { return nil }
@@ -31,11 +31,13 @@ func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
 		conn := &busyConn{left: 100}
 		conn.out = newWriter(conn, time.Minute)
 		call := &Call{client: &Client{out: conn.out}}
+
 		start := time.Now()
 		call.Send([]byte("request"))
 		if took, limit := time.Since(start), maxCallerRounds*time.Second; took > limit {
 			t.Errorf("Send took %v, want at most %v", took, limit)
 		}
+
 		time.Sleep(time.Hour)
 		conn.out.mu.Lock()
 		defer conn.out.mu.Unlock()

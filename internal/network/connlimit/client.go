@@ -10,23 +10,22 @@ import (
 	"time"
 )
 
-// Client is what a Listener keeps for each connection that it counts.
+// Client holds a Listener's state for one connection.
 type Client struct {
-	idle   atomic.Int64 // when the connection became idle, as a stamp; or busy, or gone
+	idle   atomic.Int64 // timestamp when the connection became idle, or one of busy and gone
 	index  int          // index in Listener.clients
 	from   netip.Addr
 	holder Holder
 }
 
-// AddressOf returns the address of a connection's client without the port, or the zero value if the
-// connection has none.
+// RemoteIP returns the IP address of c's peer, or the zero value if it has none.
 func AddressOf(c net.Conn) netip.Addr {
 	from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
 	return from.Addr()
 }
 
-// ClientOf returns the Client of a connection that has a method CountsFor. It returns nil if no
-// Listener counts the connection.
+// ClientFor returns the Client for a connection that has a LimiterClient method. It returns nil if
+// the connection is not tracked by a Listener.
 func ClientOf(c net.Conn) *Client {
 	if counted, ok := c.(interface{ CountsFor() *Client }); ok {
 		return counted.CountsFor()
@@ -34,27 +33,27 @@ func ClientOf(c net.Conn) *Client {
 	return nil
 }
 
-// Holder serves a connection.
+// An Owner serves a connection and closes it when it is evicted.
 type Holder interface {
-	// CloseSoon closes the connection, or makes the goroutine that serves it do so. The connection
-	// may have been closed before.
+	// CloseSoon closes the connection or tells its goroutine to do so. The connection may already
+	// be closed.
 	CloseSoon()
 }
 
-// Values of Client.idle that are not a time.
+// Sentinel values for Client.idleSince.
 const (
 	busy = math.MinInt64 + iota
-	gone // evicted, or closed
+	gone // evicted or closed
 )
 
-// processStart is the time from which stamps count, so that they are monotonic.
+// processStart is the reference point for timestamps, which keeps them monotonic.
 var processStart = time.Now()
 
 func stamp(t time.Time) int64 { return int64(t.Sub(processStart)) }
 
-// SetBusy marks the connection as busy. It must be called before a request is executed. It returns
-// false if the connection is being evicted: the request must not be executed then, because the
-// client would not get the response.
+// SetBusy marks the connection as busy and must be called before executing a request. It returns
+// false if the connection is being evicted. In that case the request must not be executed, because
+// the client would never see the response.
 func (c *Client) SetBusy() bool {
 	for {
 		since := c.idle.Load()
@@ -67,37 +66,38 @@ func (c *Client) SetBusy() bool {
 	}
 }
 
-// SetIdle marks the connection as idle since now. It must be called once all requests have a
-// response.
+// SetIdle marks the connection as idle as of now. It must be called once all requests have been
+// answered.
 func (c *Client) SetIdle(now time.Time) {
 	if since := c.idle.Load(); since != gone {
 		c.idle.CompareAndSwap(since, stamp(now)) // fails if the connection has just been evicted
 	}
 }
 
-// idleClients are clients that were idle when findIdle ran.
+// idleClients caches the eviction candidates found by findIdle.
 type idleClients struct {
-	from   netip.Addr   // the address of all of them; the zero value if they have any address
-	oldest []idleClient // the client that has been idle for longest is at the end
+	from   netip.Addr   // if set, only clients from this address are included
+	oldest []idleClient // sorted with the longest-idle client last
 }
 
 type idleClient struct {
 	client *Client
-	since  int64 // stamp since when it was idle
+	since  int64 // timestamp when it became idle
 }
 
-// has reports whether a client's address matches. Attribute can change the address after findIdle.
+// matches reports whether c passes the address filter. Reassign may have changed its address since
+// findIdle ran.
 func (i *idleClients) has(c *Client) bool { return !i.from.IsValid() || c.from == i.from }
 
-// findIdle fills idle with the eighth of the idle clients that have been idle for longest, so that
-// one scan is enough for many evictions. Clients that become idle later do not belong there. The
-// caller holds the lock.
+// findIdle collects the oldest eighth of the idle clients, which amortises one scan over many
+// evictions. Any client that becomes idle later is newer than all of them. l.mu must be held.
 func (l *Listener) findIdle(idle *idleClients) {
 	for _, c := range l.clients {
 		if since := c.idle.Load(); since != busy && since != gone && idle.has(c) {
 			idle.oldest = append(idle.oldest, idleClient{c, since})
 		}
 	}
+
 	slices.SortFunc(idle.oldest, func(a, b idleClient) int { return cmp.Compare(a.since, b.since) })
 	if kept := len(idle.oldest)/8 + 1; kept < len(idle.oldest) {
 		clear(idle.oldest[kept:])

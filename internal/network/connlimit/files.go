@@ -7,11 +7,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// raiseFileLimit tells operators how to raise the limit.
+// fileLimitHint is the fix suggested in warnings about the open file limit.
 const raiseFileLimit = "raise the open file limit (ulimit -n, or LimitNOFILE= in the systemd unit)"
 
-// Files returns how many files the process may have open, connections included. Go's runtime has
-// already raised the soft limit to the hard limit (package syscall).
+// FileLimit returns the process's limit on open files, including sockets. Package syscall has
+// already raised the soft limit to the hard limit at startup.
 func Files() int {
 	var l syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil || l.Cur > math.MaxInt32 {
@@ -20,21 +20,21 @@ func Files() int {
 	return int(l.Cur)
 }
 
-// ForClients returns how many of files may be client connections, and in a proxy also backend
-// connections. The rest is for the two other ports (ForOthers) and for the process itself: its log,
-// its peers and its health checks.
+// MaxClientConns returns how much of the given file limit is available for client connections and,
+// in a proxy, backend connections. The rest is reserved for the two other ports (see MaxAuxConns)
+// and for the process's own log, peers and health checks.
 func ForClients(files int) int { return files - min(files/3, 1024) - 2*ForOthers(files) }
 
-// ForOthers returns how many connections a port may have that is not for clients. Such ports serve
-// operators, health checks, and peers that are not authenticated yet.
+// MaxAuxConns returns the connection limit for an auxiliary port, such as one for operators, health
+// checks or peers that have not yet authenticated.
 func ForOthers(files int) int { return files / 16 }
 
-// ForAdmins returns how many connections an admin port may have. ForClients leaves room for two
-// such ports.
+// MaxAdminConns returns the connection limit for an admin port. MaxClientConns reserves enough
+// descriptors for two such ports.
 func ForAdmins(files int) int { return min(ForOthers(files), 256) }
 
-// Fit returns asked, or room if that is lower. Then it also logs a warning that names the setting.
-// The result is at least 1.
+// Clamp caps requested at available, but never lowers it below 1. It logs a warning about the given
+// setting if it has to reduce the value.
 func Fit(asked, room int, setting string, log *zap.Logger) int {
 	given := min(asked, max(1, room))
 	if given < asked {

@@ -1,12 +1,12 @@
-// Package connlimit limits the connections of a port. It also keeps the port accepting after
-// temporary errors of accept(2), for example when there are no free descriptors.
+// Package connlimit limits the number of connections to a listener. It also retries temporary
+// accept(2) errors, such as running out of file descriptors.
 //
-// If the limit is reached, the connection that has been idle for longest is evicted for a new one.
-// A connection is idle while none of its requests is being served, and before it has sent its first
-// complete request. The caller decides how a client learns that its connection was refused.
+// At the limit, a new connection evicts the longest-idle one. A connection is idle whenever none of
+// its requests is being served, including before its first request is complete. It is up to the
+// caller to tell a client that its connection was refused.
 //
-// Above three quarters of the limit, a new connection from the address that has the most can only
-// replace one of its own: see Shares.
+// Above three quarters of the limit, the address with the most connections can only evict its own;
+// see Shares.
 package connlimit
 
 import (
@@ -27,47 +27,47 @@ const (
 	// minIdle is how long a connection must be idle before it can be evicted, so that clients have
 	// time to send a first request. In the meantime, new connections wait in the port's accept queue.
 	minIdle = 100 * time.Millisecond
-	// maxClosing is how many evicted connections may still be open, in addition to the limit. They
-	// use descriptors until they are closed.
+	// maxClosing limits how many evicted connections may still be open. They don't count towards
+	// the limit, but hold descriptors until they close.
 	maxClosing = 8
-	// admitTimeout is how long Admit waits until another connection is closed.
+	// admitTimeout is how long Admit waits for another connection to close.
 	admitTimeout = time.Second
-	// waitInterval limits how often one address can make Admit wait: see mayWait.
+	// waitInterval limits how often one address can make Admit wait; see canWait.
 	waitInterval = 5 * time.Second
-	// acceptPause is how long Accept waits after accept(2) has failed, so that descriptors can be
+	// acceptBackoff is the delay after accept(2) fails, which allows time for descriptors to be
 	// freed.
 	acceptPause = 10 * time.Millisecond
-	// logInterval is the shortest time between two warnings of a Listener.
+	// logInterval is the minimum interval between warnings.
 	logInterval = time.Minute
 )
 
-// Listener is a net.Listener with a limit on its connections. Only one goroutine may call Accept
-// and Admit. The other methods are safe for concurrent use.
+// Listener is a net.Listener with a connection limit. Accept and Admit must be called from a single
+// goroutine. The other methods are safe for concurrent use.
 type Listener struct {
 	net.Listener
-	// Setting is the name of the setting that raises the limit, if there is one. Warnings mention it.
+	// Setting is the name of the setting that controls the limit, if any. It is used in warnings.
 	Setting string
 
 	log       *zap.Logger
-	loggedAt  time.Time // when warn last logged something
-	waitStart time.Time // see mayWait
+	loggedAt  time.Time // time of the last warning
+	waitStart time.Time // see canWait
 	evicted   atomic.Uint64
-	released  chan struct{} // has an element after a connection was released
+	released  chan struct{} // signalled when a connection is released
 	closed    chan struct{}
 	closeOnce sync.Once
 
 	mu      sync.Mutex
 	limit   int
 	clients []*Client
-	closing int    // number of clients that were evicted, and are still open
-	shares  Shares // counts the other clients by address
+	closing int    // number of evicted clients that have not closed yet
+	shares  Shares // connections per address, excluding evicted ones
 
-	// takeOldest evicts these clients next.
+	// Eviction candidates, consumed by takeOldest.
 	idleOfAll     idleClients // from any address
-	idleOfLargest idleClients // from the address that has the most connections
+	idleOfLargest idleClients // from the address with the most connections
 }
 
-// New returns a Listener that admits at most limit connections of ln at the same time. Its Close
+// New wraps ln in a Listener that admits up to limit concurrent connections. Closing the Listener
 // also closes ln.
 func New(ln net.Listener, limit int, log *zap.Logger) *Listener {
 	return &Listener{
@@ -79,18 +79,17 @@ func New(ln net.Listener, limit int, log *zap.Logger) *Listener {
 	}
 }
 
-// Unbounded is a limit that is never reached.
+// Unbounded disables the connection limit.
 const Unbounded = math.MaxInt
 
-// SetLimit changes the limit. If there are more connections than the new limit, they stay open
-// until a new one needs their place.
+// SetLimit changes the limit. Any excess connections stay open until new ones evict them.
 func (l *Listener) SetLimit(limit int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.limit = limit
 }
 
-// Open returns the number of connections that are admitted now.
+// Open returns the number of currently admitted connections.
 func (l *Listener) Open() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -100,8 +99,8 @@ func (l *Listener) Open() int {
 // Evicted returns how many idle connections have been closed to make room for new ones.
 func (l *Listener) Evicted() uint64 { return l.evicted.Load() }
 
-// Accept implements net.Listener. It returns an error only if the port is closed, or can never
-// accept again.
+// Accept implements net.Listener. It retries temporary errors, so it only fails if the listener is
+// closed or permanently broken.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
@@ -110,15 +109,17 @@ func (l *Listener) Accept() (net.Conn, error) {
 			LimitUnsent(c)
 			return c, err
 		}
+
 		switch errno {
 		case syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, syscall.EFAULT:
-			return nil, err // there is no listening socket
+			return nil, err // the listening socket is unusable
 		case syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM:
-			// Each open connection uses these resources, so closing one helps.
+			// Evicting a connection frees some of these resources.
 			l.warn(tooManyWarning, err)
 			l.evict(netip.Addr{}, time.Now())
 		default:
-			// Linux also reports here that the new connection has a network error, or has ended.
+			// Linux also returns errors that only affect the new connection, such as a network
+			// error or an abort.
 			l.warn("cannot accept connections", err)
 		}
 		l.wait(acceptPause)
@@ -128,7 +129,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 const tooManyWarning = "too many connections: closing the longest-idle ones, " +
 	"or refusing new ones if none is idle"
 
-// warn logs an event, unless another one was logged in the last minute.
+// warn logs a warning, at most once per logInterval.
 func (l *Listener) warn(event string, err error) {
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
 		l.loggedAt = now
@@ -142,25 +143,28 @@ func (l *Listener) warn(event string, err error) {
 	}
 }
 
-// Admit counts a new connection from an address until Release. If the limit is reached, it evicts
-// an idle connection. It returns false if there is none: the caller must then refuse the new one,
-// and close it.
+// Admit starts tracking a new connection until Release is called. At the limit, it evicts an idle
+// connection to make room. If there is none, it returns false and the caller must refuse and close
+// the new connection.
 func (l *Listener) Admit(c *Client, h Holder, from netip.Addr) bool {
 	c.holder = h
 	c.from = network(from)
+
 	deadline := time.Now().Add(admitTimeout)
-	hasPlace := false // c takes the place of an evicted connection
+	hasPlace := false // whether we have evicted a connection to make room for c
 	for {
 		now := time.Now()
 		if l.tryAdmit(c, now, hasPlace) {
 			return true
 		}
+
 		wait := l.evict(c.from, now)
 		if wait == 0 {
 			hasPlace = true
 			continue
 		}
-		awaitsClose := wait > minIdle // evict has found too many connections that are closing
+
+		awaitsClose := wait > minIdle // too many evicted connections are still closing
 		canWait := awaitsClose || (wait > 0 && l.mayWait(c.from, now))
 		if !canWait || now.After(deadline) || !l.wait(wait) {
 			l.warn(tooManyWarning, nil)
@@ -169,9 +173,9 @@ func (l *Listener) Admit(c *Client, h Holder, from netip.Addr) bool {
 	}
 }
 
-// mayWait reports whether Admit may wait until a connection can be evicted for one from an address.
-// Other clients wait in the accept queue in the meantime, so the address that has the most connections
-// gets only one period of minIdle in each waitInterval.
+// canWait reports whether Admit may wait for a connection to become evictable on behalf of the
+// given address. Waiting blocks the accept queue for everyone, so the address with the most
+// connections can only wait for minIdle once per waitInterval.
 func (l *Listener) mayWait(from netip.Addr, now time.Time) bool {
 	if !l.shares.hasMost(from) {
 		return true
@@ -182,10 +186,11 @@ func (l *Listener) mayWait(from netip.Addr, now time.Time) bool {
 	return now.Sub(l.waitStart) <= minIdle
 }
 
-// tryAdmit admits a connection if it has a place, or if the limit allows another one.
+// tryAdmit admits c if it is within the limit or is replacing an evicted connection.
 func (l *Listener) tryAdmit(c *Client, now time.Time, hasPlace bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	limit := int64(l.limit)
 	if hasPlace {
 		limit = math.MaxInt64
@@ -193,21 +198,23 @@ func (l *Listener) tryAdmit(c *Client, now time.Time, hasPlace bool) bool {
 	if l.closing > maxClosing || !l.shares.TryAcquire(c.from, 1, limit) {
 		return false
 	}
+
 	c.idle.Store(stamp(now))
 	c.index = len(l.clients)
 	l.clients = append(l.clients, c)
 	return true
 }
 
-// Attribute counts a connection for another address from now on, because a proxy has named its
-// client. If this address has its share already, Attribute evicts an idle connection of it. It
-// returns false if there is none: the caller must then refuse the connection.
+// Reassign charges a connection to a different address after a proxy has identified the real
+// client. If that address has used up its share, one of its idle connections is evicted. If it has
+// none, Reassign returns false and the caller must refuse the connection.
 func (l *Listener) Attribute(c *Client, from netip.Addr) bool {
-	if !c.SetBusy() { // so that it does not evict itself
+	if !c.SetBusy() { // prevent c from evicting itself
 		return false
 	}
 	now := time.Now()
 	defer c.SetIdle(now)
+
 	from = network(from)
 	l.mu.Lock()
 	l.shares.Release(c.from, 1)
@@ -216,12 +223,13 @@ func (l *Listener) Attribute(c *Client, from netip.Addr) bool {
 	if !fits {
 		evicted, _ = l.takeOldest(from, stamp(now))
 		if evicted == nil {
-			from = c.from // until the caller closes the connection, it counts for the proxy
+			from = c.from // keep charging the proxy until the caller closes the connection
 		}
 		l.shares.TryAcquire(from, 1, math.MaxInt64)
 	}
 	c.from = from
 	l.mu.Unlock()
+
 	if evicted != nil {
 		l.evicted.Add(1)
 		evicted.holder.CloseSoon()
@@ -229,10 +237,9 @@ func (l *Listener) Attribute(c *Client, from netip.Addr) bool {
 	return fits || evicted != nil
 }
 
-// evict closes the connection that has been idle for longest, unless maxClosing are closing
-// already. from is the address of the connection that needs its place. wait is 0 if evict has
-// closed a connection, and negative if none is idle. Otherwise, it is how long Admit should wait
-// for a release before it tries again.
+// evict closes the longest-idle connection to make room for one from the given address, unless too
+// many are already closing. It returns zero on success and a negative duration if no connection is
+// idle. Otherwise, it returns how long Admit should wait for a release before retrying.
 func (l *Listener) evict(from netip.Addr, now time.Time) (wait time.Duration) {
 	l.mu.Lock()
 	if l.closing > maxClosing {
@@ -241,6 +248,7 @@ func (l *Listener) evict(from netip.Addr, now time.Time) (wait time.Duration) {
 	}
 	c, wait := l.takeOldest(from, stamp(now))
 	l.mu.Unlock()
+
 	if c != nil {
 		l.evicted.Add(1)
 		l.warn(tooManyWarning, nil)
@@ -249,9 +257,9 @@ func (l *Listener) evict(from netip.Addr, now time.Time) (wait time.Duration) {
 	return wait
 }
 
-// takeOldest marks the client that has been idle for longest as evicted, and returns it. If the
-// address from has the most connections, only these are considered. If none has been idle for
-// minIdle, takeOldest returns nil, and wait as evict does. The caller holds the lock.
+// takeOldest marks the longest-idle client as evicted and returns it. If the given address has the
+// most connections, only its own are considered. If no client has been idle for minIdle, it returns
+// nil and a wait as described for evict. l.mu must be held.
 func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.Duration) {
 	idle := &l.idleOfAll
 	if l.shares.hasMost(from) {
@@ -260,6 +268,7 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 			*idle = idleClients{from: from}
 		}
 	}
+
 	hasScanned := false
 	for {
 		if len(idle.oldest) == 0 && !hasScanned {
@@ -270,14 +279,16 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 		if last < 0 {
 			return nil, -1
 		}
+
 		c = idle.oldest[last].client
 		since := idle.oldest[last].since
 		idleTime := time.Duration(now - since)
 		if idleTime < minIdle && c.idle.Load() == since {
 			return nil, minIdle - idleTime
 		}
+
 		idle.oldest = slices.Delete(idle.oldest, last, last+1)
-		// The swap fails if the client has been busy since the scan, or was released.
+		// The swap fails if the client has been used or released since the scan.
 		if idle.has(c) && c.idle.CompareAndSwap(since, gone) {
 			l.closing++
 			l.shares.Release(c.from, 1)
@@ -286,19 +297,21 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 	}
 }
 
-// Release stops counting a connection. It must be called after the descriptor was closed, and may
-// be called more than once.
+// Release stops tracking a connection. It must be called after the descriptor is closed, and is
+// idempotent.
 func (l *Listener) Release(c *Client) {
 	l.mu.Lock()
 	if c.index >= len(l.clients) || l.clients[c.index] != c {
 		l.mu.Unlock()
 		return
 	}
+
 	last := len(l.clients) - 1
 	l.clients[c.index] = l.clients[last]
 	l.clients[c.index].index = c.index
 	l.clients[last] = nil
 	l.clients = l.clients[:last]
+
 	wasEvicted := c.idle.Swap(gone) == gone
 	if wasEvicted {
 		l.closing--
@@ -306,14 +319,15 @@ func (l *Listener) Release(c *Client) {
 		l.shares.Release(c.from, 1)
 	}
 	l.mu.Unlock()
+
 	select {
 	case l.released <- struct{}{}:
 	default:
 	}
 }
 
-// wait blocks until a connection is released, or timeout has passed. It returns false if the port
-// was closed.
+// wait blocks until a connection is released or the timeout expires. It returns false if the
+// listener is closed.
 func (l *Listener) wait(timeout time.Duration) bool {
 	select {
 	case <-l.released:

@@ -18,8 +18,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// faulty is a listener whose Accept returns the errors in errs, one after the other, and then
-// connections.
+// fakeListener returns each of errs from Accept in turn, and succeeds after that.
 type faulty struct {
 	errs  []error // a nil error means success
 	ended chan struct{}
@@ -31,6 +30,7 @@ func (l *faulty) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	default:
 	}
+
 	var err error
 	if len(l.errs) > 0 {
 		err, l.errs = l.errs[0], l.errs[1:]
@@ -48,7 +48,7 @@ func (l *faulty) Close() error {
 
 func (l *faulty) Addr() net.Addr { return &net.TCPAddr{} }
 
-// conn is a connection that is released when it is evicted.
+// fakeConn releases itself as soon as it is evicted.
 type conn struct {
 	Client
 	net.Conn
@@ -66,7 +66,7 @@ func open(limit int, errs ...error) (*Listener, *observer.ObservedLogs) {
 	return New(&faulty{errs: errs, ended: make(chan struct{})}, limit, zap.New(core)), logs
 }
 
-// admit lets one more client connect, from an address of its own.
+// admit connects a new client from a unique address.
 func admit(l *Listener) (c *conn, admitted bool) {
 	return admitFrom(l, fmt.Sprint("10.0.0.", uint64(l.Open())+l.Evicted()))
 }
@@ -76,7 +76,7 @@ func admitFrom(l *Listener, addr string) (c *conn, admitted bool) {
 	return c, l.Admit(&c.Client, c, netip.MustParseAddr(addr))
 }
 
-// Temporary errors do not close a port. The log has one line about them a minute.
+// Accept retries temporary errors and logs them at most once a minute.
 func TestTemporaryErrors(t *testing.T) {
 	t.Parallel()
 	for _, e := range []syscall.Errno{
@@ -94,11 +94,12 @@ func TestTemporaryErrors(t *testing.T) {
 				if c, err := l.Accept(); c == nil || err != nil {
 					t.Fatalf("after %v: got %v, want a connection", e, err)
 				}
+
 				if err := l.Close(); err != nil {
 					t.Error(err)
 				}
 				if n := logs.Len(); n != 1 {
-					t.Errorf("the log has %d lines, want 1: %v", n, logs.All())
+					t.Errorf("logged %d warnings, want 1: %v", n, logs.All())
 				}
 			})
 		})
@@ -113,6 +114,7 @@ func TestWarningAdvisesOnlyThePortsOwnSetting(t *testing.T) {
 		if _, err := l.Accept(); err != nil {
 			t.Fatal(err)
 		}
+
 		remedy := fmt.Sprint(logs.All()[0].ContextMap()["remedy"])
 		if got, want := strings.Contains(remedy, "max-connections"), setting != ""; got != want {
 			t.Errorf("Setting %q: remedy %q mentions max-connections = %t, want %t", setting, remedy, got, want)
@@ -120,18 +122,16 @@ func TestWarningAdvisesOnlyThePortsOwnSetting(t *testing.T) {
 	}
 }
 
-// Accept returns permanent errors at once.
 func TestPermanentErrors(t *testing.T) {
 	t.Parallel()
 	for _, e := range []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, net.ErrClosed, io.EOF} {
 		l, _ := open(Unbounded, e)
 		if _, err := l.Accept(); !errors.Is(err, e) {
-			t.Errorf("got error %v, want %v", err, e)
+			t.Errorf("Accept error = %v, want %v", err, e)
 		}
 	}
 }
 
-// Close interrupts the pause after a temporary error.
 func TestCloseEndsThePause(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -142,6 +142,7 @@ func TestCloseEndsThePause(t *testing.T) {
 			ended <- err
 		}()
 		synctest.Wait()
+
 		begin := time.Now()
 		_ = l.Close()
 		if err := <-ended; !errors.Is(err, net.ErrClosed) || time.Since(begin) > 0 {
@@ -150,7 +151,6 @@ func TestCloseEndsThePause(t *testing.T) {
 	})
 }
 
-// If there are no free descriptors, the connection that has been idle for longest is evicted.
 func TestNoDescriptorEvicts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -158,6 +158,7 @@ func TestNoDescriptorEvicts(t *testing.T) {
 		first, _ := admit(l)
 		time.Sleep(time.Second)
 		second, _ := admit(l)
+
 		if _, err := l.Accept(); err != nil {
 			t.Fatal(err)
 		}
@@ -168,8 +169,8 @@ func TestNoDescriptorEvicts(t *testing.T) {
 	})
 }
 
-// Connections that have been idle for longest are evicted first, whatever order they were accepted
-// in. Busy ones are not evicted.
+// Eviction order depends on idle time rather than on when a connection was accepted. Busy
+// connections are never evicted.
 func TestLongestIdleLeaveFirst(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -186,6 +187,7 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 				c.SetIdle(time.Now())
 			}
 		}
+
 		for i := limit - 1; i > 0; i -= 2 {
 			if c, ok := admit(l); !ok || !c.SetBusy() {
 				t.Fatalf("no connection was evicted instead of number %d", i)
@@ -196,26 +198,29 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 				}
 			}
 		}
+
 		if _, ok := admit(l); ok || l.Open() != limit {
 			t.Errorf("a connection was admitted although %d are busy", l.Open())
 		}
 		if all[limit-1].SetBusy() {
 			t.Error("SetBusy returned true for an evicted connection")
 		}
+
 		_ = l.Close()
 		if n := logs.Len(); n != 1 {
-			t.Errorf("the log has %d lines, want 1", n)
+			t.Errorf("logged %d warnings, want 1", n)
 		}
 	})
 }
 
-// A new connection has time to send a request before it can be evicted, however many others are
-// waiting.
+// A new connection gets time to send a request before it can be evicted, no matter how many others
+// are waiting.
 func TestNewConnectionsAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := open(1)
 		admit(l)
+
 		for range 10 {
 			begin := time.Now()
 			if _, ok := admit(l); !ok || time.Since(begin) != minIdle {
@@ -226,15 +231,15 @@ func TestNewConnectionsAreNotEvicted(t *testing.T) {
 	})
 }
 
-// Above three quarters of the limit, the address with the most connections can only replace its
-// own, however long those of others have been idle. Its new connections delay others for a moment
-// at most.
+// Above three quarters of the limit, the address with the most connections can only evict its own,
+// even if others have been idle for longer. It can only block the accept queue briefly.
 func TestShareOfConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 40
 		l, _ := open(limit)
 		quiet, _ := admitFrom(l, "10.0.0.2")
+
 		begin := time.Now()
 		var hostile []*conn
 		for range 1000 {
@@ -245,18 +250,21 @@ func TestShareOfConnections(t *testing.T) {
 		if took := time.Since(begin); quiet.evicted || l.Open() != limit*3/4 || took > 2*minIdle {
 			t.Errorf("after %v: evicted %v, %d connections are open, want the quiet one kept and %d open within %v", took, quiet.evicted, l.Open(), limit*3/4, 2*minIdle)
 		}
+
 		time.Sleep(time.Second)
 		if _, ok := admitFrom(l, "10.0.0.1"); !ok || quiet.evicted {
 			t.Errorf("an address with idle connections: admitted %v, evicted another one %v", ok, quiet.evicted)
 		}
+
 		for _, c := range hostile {
 			c.SetBusy()
 		}
 		for i := l.Open(); i < limit; i++ {
 			if _, ok := admitFrom(l, "10.0.0.3"); !ok {
-				t.Errorf("connection %d of another address was refused", i)
+				t.Errorf("connection %d from another address was refused", i)
 			}
 		}
+
 		for _, c := range hostile {
 			c.SetIdle(time.Now())
 		}
@@ -269,15 +277,16 @@ func TestShareOfConnections(t *testing.T) {
 	})
 }
 
-// Some files are reserved for purposes other than client connections, and Fit always leaves at
-// least one connection.
+// Some descriptors are reserved for other purposes, but Clamp always allows at least one
+// connection.
 func TestForClients(t *testing.T) {
 	t.Parallel()
 	for files, want := range map[int]int{300: 164, 1024: 555, 65536: 56320, 1 << 30: 1<<30 - 1024 - 1<<27} {
 		if got := ForClients(files); got != want {
-			t.Errorf("ForClients(%d) = %d, want %d", files, got, want)
+			t.Errorf("MaxClientConns(%d) = %d, want %d", files, got, want)
 		}
 	}
+
 	for _, c := range []struct{ asked, room, want, lines int }{{65536, 640, 640, 1}, {100, 640, 100, 0}, {100, -3, 1, 1}} {
 		core, logs := observer.New(zapcore.DebugLevel)
 		if got := Fit(c.asked, c.room, "max-connections", zap.New(core)); got != c.want || logs.Len() != c.lines {

@@ -6,27 +6,29 @@ import (
 	"sync/atomic"
 )
 
-// Shares divides a limited resource between clients, so that one of them cannot exclude all others.
-// Up to three quarters of the limit, a client may use any part, because many clients behind a proxy
-// have the same address. Above that, a client gets no more if no other client uses more than it
-// does. IPv6 clients with the same /64 prefix count as one. The zero value is ready for use.
+// Shares divides a limited resource among clients so that no single client can starve the rest. The
+// first three quarters of the limit are unrestricted, since many clients behind a proxy can share
+// an address. Above that, the heaviest user is denied any more. IPv6 addresses in the same /64
+// count as one client. The zero value is ready to use.
 type Shares struct {
 	mu       sync.Mutex
-	used     atomic.Int64 // changes only while mu is locked
+	used     atomic.Int64 // only modified with mu held
 	byClient map[netip.Addr]int64
 }
 
-// TryAcquire takes n units for a client, and reports whether they were available. Release must
-// follow.
+// TryAcquire tries to reserve n units for client and reports whether it succeeded. If so, the
+// caller must release them with Release.
 func (s *Shares) TryAcquire(client netip.Addr, n, limit int64) bool {
 	client = network(client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	total := s.used.Load() + n
 	isScarce := total > limit-limit/4
 	if total > limit || (isScarce && s.hasMostLocked(client)) {
 		return false
 	}
+
 	if s.byClient == nil {
 		s.byClient = make(map[netip.Addr]int64)
 	}
@@ -35,21 +37,22 @@ func (s *Shares) TryAcquire(client netip.Addr, n, limit int64) bool {
 	return true
 }
 
-// Of returns how many units a client uses.
+// UsedBy returns the number of units that client holds.
 func (s *Shares) Of(client netip.Addr) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.byClient[network(client)]
 }
 
-// hasMost reports whether no other client uses more. client must be a result of network.
+// isHeaviest reports whether client holds at least as many units as any other. client must have
+// been normalised by clientKey.
 func (s *Shares) hasMost(client netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.hasMostLocked(client)
 }
 
-// hasMostLocked is hasMost for a caller that holds the lock.
+// isHeaviestLocked is like isHeaviest but requires s.mu to be held.
 func (s *Shares) hasMostLocked(client netip.Addr) bool {
 	own := s.byClient[client]
 	for _, n := range s.byClient {
@@ -60,7 +63,7 @@ func (s *Shares) hasMostLocked(client netip.Addr) bool {
 	return true
 }
 
-// Release returns units that TryAcquire has taken.
+// Release frees units reserved by TryAcquire.
 func (s *Shares) Release(client netip.Addr, n int64) {
 	client = network(client)
 	s.mu.Lock()
@@ -72,14 +75,14 @@ func (s *Shares) Release(client netip.Addr, n int64) {
 	}
 }
 
-// Used returns how many units are in use.
+// Used returns the total number of units in use.
 func (s *Shares) Used() int64 { return s.used.Load() }
 
-// network returns the address by which a client is counted.
+// clientKey normalises an address for accounting. IPv6 addresses are reduced to their /64 prefix.
 func network(a netip.Addr) netip.Addr {
 	a = a.Unmap()
 	if a.Is6() {
-		p, _ := a.WithZone("").Prefix(64) // valid for each IPv6 address
+		p, _ := a.WithZone("").Prefix(64) // cannot fail for an IPv6 address
 		return p.Addr()
 	}
 	return a

@@ -17,17 +17,20 @@ func TestShares(t *testing.T) {
 			t.Errorf("%v takes %d of %d that are in use: got %v, want %v", client, n, s.Used(), got, want)
 		}
 	}
+
 	take(a, 75, true)
-	take(a, 1, false) // a uses the most
+	take(a, 1, false) // a is the heaviest user
 	take(b, 20, true)
 	take(c, 6, false) // only 5 are left
 	take(c, 5, true)
+
 	s.Release(a, 75)
 	take(a, 50, true)
 	take(a, 1, false)
+
 	s.Release(a, 50)
-	s.Release(b, 25) // c has the same prefix
+	s.Release(b, 25) // includes c's units, since they share a /64
 	if n := s.Used(); n != 0 {
-		t.Errorf("%d are in use at the end, want 0", n)
+		t.Errorf("Used = %d after releasing everything, want 0", n)
 	}
 }

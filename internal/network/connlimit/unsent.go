@@ -6,23 +6,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxUnsent is how many bytes the kernel keeps for a client that is not ready to receive them.
+// maxUnsent limits how much unsent data the kernel buffers for each connection.
 //
-// Without this limit, a client that reads nothing holds up to 4 MiB (net.ipv4.tcp_wmem). Some
-// hundred such connections use up the TCP memory of the whole host (net.ipv4.tcp_mem), and the
-// kernel then drops the packets of all others. Unlike a smaller send buffer, the limit does not count
-// the bytes in flight, so it does not slow down a distant client. See tcp_notsent_lowat in Linux's
+// By default, a client that never reads can tie up 4 MiB (net.ipv4.tcp_wmem). A few hundred such
+// connections exhaust the host's TCP memory (net.ipv4.tcp_mem), at which point the kernel drops
+// packets for everyone. Unlike a smaller send buffer, this limit excludes bytes in flight, so it
+// does not slow down high-latency clients. See tcp_notsent_lowat in Linux's
 // Documentation/networking/ip-sysctl.rst.
 const maxUnsent = 256 << 10
 
-// LimitUnsent applies maxUnsent to c, if that is a TCP connection.
+// LimitUnsent applies the maxUnsent limit to c. It does nothing unless c is a TCP connection.
 func LimitUnsent(c net.Conn) {
 	tcp, isTCP := c.(*net.TCPConn)
 	if !isTCP {
 		return
 	}
+
 	raw, _ := tcp.SyscallConn() // fails only for a nil connection
-	// The connection also works on a system that refuses the option.
+	// This is best effort, since the connection still works without the option.
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent)
 	})

@@ -19,15 +19,17 @@ func TestClientThatReadsNothingHoldsLittleMemory(t *testing.T) {
 	}
 	l := New(port, Unbounded, zap.NewNop())
 	defer l.Close()
+
 	client, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	// What the client's socket receives also counts as written.
+	// Shrink the client's receive buffer, since data in it also counts as written.
 	if err := client.(*net.TCPConn).SetReadBuffer(64 << 10); err != nil {
 		t.Fatal(err)
 	}
+
 	server, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)

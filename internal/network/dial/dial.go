@@ -1,5 +1,6 @@
 // Package dial opens TCP connections for nodes, the balancer and health checks. Unlike package net,
-// it does not wait a second after a lost SYN, and it connects to known hosts while the DNS is down.
+// it recovers from a lost SYN without waiting a full second, and it can reach known hosts during a
+// DNS outage.
 package dial
 
 import (
@@ -11,23 +12,24 @@ import (
 	"time"
 )
 
-// The pauses between the attempts of Eager. The kernel waits for a second before it sends a lost SYN
-// again.
+// Backoff between Eager's attempts. By comparison, the kernel waits a second before retransmitting
+// a lost SYN.
 const (
 	minRedialPause = 20 * time.Millisecond
 	maxRedialPause = 100 * time.Millisecond
 )
 
-// redialTime is how long a further attempt of Eager lasts, so that a long wait uses few sockets.
+// redialTimeout limits each of Eager's additional attempts, so that sockets don't pile up during a
+// long wait.
 const redialTime = time.Second
 
-// Eager connects to addr as Once does. While its SYN gets no answer, it starts further attempts
-// after short pauses, and returns the first result. So it succeeds soon after a network cut has
-// ended, and fails soon if a process has just crashed: the first SYN to its port sometimes gets no
-// answer.
+// Eager is like Once, but keeps starting parallel attempts while its SYN goes unanswered, and
+// returns the first result. This lets it connect quickly after a network partition heals. It also
+// fails quickly after a process crashes, when the first SYN to the port is sometimes ignored.
 func Eager(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	type result struct {
 		conn net.Conn
 		err  error
@@ -35,11 +37,13 @@ func Eager(ctx context.Context, addr string) (net.Conn, error) {
 	results := make(chan result)
 	done := make(chan struct{})
 	defer close(done)
-	var newest atomic.Pointer[syscall.RawConn] // the socket of the newest attempt, once it has one
+
+	var newest atomic.Pointer[syscall.RawConn] // the latest attempt's socket, once it has been created
 	dialer := &net.Dialer{Control: func(_, _ string, socket syscall.RawConn) error {
 		newest.Store(&socket)
 		return nil
 	}}
+
 	report := func(conn net.Conn, err error) {
 		select {
 		case results <- result{conn, err}:
@@ -58,6 +62,7 @@ func Eager(ctx context.Context, addr string) (net.Conn, error) {
 			report(conn, err)
 		}
 	}
+
 	go func() { report(Once(ctx, dialer, addr)) }()
 	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
 		select {
@@ -65,8 +70,9 @@ func Eager(ctx context.Context, addr string) (net.Conn, error) {
 			return r.conn, r.err
 		case <-time.After(pause):
 		}
-		// Only the kernel knows whether the network is slow, or this process. More connections
-		// would make a process that lacks CPU time even slower.
+
+		// Ask the kernel whether the handshake is really still pending. If the delay is because we
+		// are starved of CPU, more connections would only make it worse.
 		if socket := newest.Load(); socket != nil && !isConnected(*socket) {
 			newest.Store(nil)
 			go redial()
@@ -74,9 +80,9 @@ func Eager(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// isConnected reports whether the kernel has completed the handshake of a socket.
+// isConnected reports whether the socket has completed its TCP handshake.
 func isConnected(socket syscall.RawConn) bool {
-	var peer syscall.Sockaddr // stays nil after any error
+	var peer syscall.Sockaddr // remains nil on error
 	_ = socket.Control(func(fd uintptr) { peer, _ = syscall.Getpeername(int(fd)) })
 	return peer != nil
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Linux drops each SYN while a listener's queue is full. Eager then makes further attempts, and
-// succeeds when there is room again.
+// Linux drops SYNs while the accept queue is full. Eager should keep retrying and connect once the
+// queue drains.
 func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
 	t.Parallel()
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -22,11 +22,12 @@ func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	socket, err := ln.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = socket.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }) // room for one connection
+	_ = socket.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }) // a backlog of 0 queues one connection
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,19 +53,20 @@ func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
 	const synSent = "02"
 	port := ln.Addr().(*net.TCPAddr).Port
 	unanswered := regexp.MustCompile(fmt.Sprintf(":(%04X|0000) %s ", port, synSent))
-	harness.Eventually(t, "three attempts at the same time", func() error {
+	harness.Eventually(t, "three concurrent dial attempts", func() error {
 		sockets, err := os.ReadFile("/proc/net/tcp")
 		if n := len(unanswered.FindAll(sockets, -1)); err == nil && n < 3 {
-			return fmt.Errorf("%d so far", n)
+			return fmt.Errorf("found %d sockets in SYN_SENT", n)
 		}
 		return err
 	})
+
 	conn, err := ln.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	if err := <-dialed; err != nil {
-		t.Errorf("Dial: got %v, want a connection once the queue has room", err)
+		t.Errorf("Eager failed after the accept queue drained: %v", err)
 	}
 }

@@ -11,34 +11,35 @@ import (
 )
 
 const (
-	lookupWait    = 50 * time.Millisecond // for the DNS server, if the host's last address is known
-	lookupTimeout = 10 * time.Second      // for a late response, which later connections profit from
-	maxHosts      = 4096                  // other programs can make a node connect to names of their choice
+	lookupWait    = 50 * time.Millisecond // how long to wait for DNS before using the cached address
+	lookupTimeout = 10 * time.Second      // a late response still updates the cache for future dials
+	maxHosts      = 4096                  // bounded because others can make a node dial arbitrary names
 )
 
-// hosts has the last address that worked for each host name. The zero value is ready for use.
+// hostCache stores the last known good address for each host name. The zero value is ready to use.
 type hosts struct {
 	mu   sync.Mutex
 	last map[string]string
 }
 
-// knownHosts is shared by the whole process, as the resolver is. So the address that a health check
-// has learned also serves the first request to another port of that host.
+// knownHosts is process-wide, like the resolver. This way, an address learned by a health check is
+// available for the first request to another port on the same host.
 var knownHosts hosts
 
-// Once makes one attempt to connect to addr (host:port) with d. If the DNS server fails or is
-// slow, Once uses the last address that worked for the host: one lost machine can take both the
-// leader and a DNS server. Each response takes precedence, also "no such host", because the old
-// address may belong to another service by then.
+// Once makes a single attempt to connect to addr (host:port) using d. If DNS fails or is slow, it
+// falls back to the host's last known good address, since one machine failure can take out both the
+// leader and a DNS server. Any DNS answer, even "no such host", overrides the cache, because the
+// old address may have been reassigned to another service.
 func Once(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
 	return knownHosts.dial(ctx, d, addr)
 }
 
 func (h *hosts) dial(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
-	host, port, _ := net.SplitHostPort(addr) // d reports a malformed address
+	host, port, _ := net.SplitHostPort(addr) // the dialer will report a malformed address
 	if ip := h.choose(d.Resolver, host); ip != "" {
 		return d.DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
 	}
+
 	conn, err := d.DialContext(ctx, "tcp", addr)
 	if _, notIP := netip.ParseAddr(host); err == nil && notIP != nil {
 		ip, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
@@ -47,8 +48,8 @@ func (h *hosts) dial(ctx context.Context, d *net.Dialer, addr string) (net.Conn,
 	return conn, err
 }
 
-// choose returns the IP address at which to connect to a host, or "" if the dialer must resolve the
-// name: the host is new, or has no address or several.
+// resolve returns the IP address to dial for host. It returns "" to leave resolution to the dialer
+// if the host is not cached or does not have exactly one address.
 func (h *hosts) choose(resolver *net.Resolver, host string) string {
 	h.mu.Lock()
 	last := h.last[host]
@@ -56,8 +57,9 @@ func (h *hosts) choose(resolver *net.Resolver, host string) string {
 	if last == "" {
 		return ""
 	}
+
 	chosen := make(chan string, 1)
-	go func() { chosen <- h.refresh(resolver, host, last) }() // ends after lookupTimeout
+	go func() { chosen <- h.refresh(resolver, host, last) }() // exits within lookupTimeout
 	select {
 	case ip := <-chosen:
 		return ip
@@ -66,11 +68,12 @@ func (h *hosts) choose(resolver *net.Resolver, host string) string {
 	}
 }
 
-// refresh looks a host up, replaces its last address if that is outdated, and returns what choose
-// does.
+// refresh looks up host and updates the cache if it is stale. The result has the same meaning as
+// for resolve.
 func (h *hosts) refresh(resolver *net.Resolver, host, last string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
+
 	ips, err := resolver.LookupHost(ctx, host)
 	var failure *net.DNSError
 	switch {
@@ -81,13 +84,14 @@ func (h *hosts) refresh(resolver *net.Resolver, host, last string) string {
 	case !slices.Contains(ips, last):
 		h.store(host, ips[0])
 	}
+
 	if len(ips) == 1 {
 		return ips[0]
 	}
 	return ""
 }
 
-// store records the address of a host, or forgets the host if ip is empty.
+// store caches the address for host, or removes the entry if ip is empty.
 func (h *hosts) store(host, ip string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

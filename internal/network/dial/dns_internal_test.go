@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// zone is what a DNS server responds for every name.
+// fakeDNS is a DNS server that gives the same answer for every name.
 type zone struct {
-	code  byte          // 2: server failure; 3: no such name
+	code  byte          // 2 for SERVFAIL, 3 for NXDOMAIN
 	ip    net.IP        // nil if there is no address
-	delay time.Duration // before the response
+	delay time.Duration // how long to wait before responding
 }
 
-// respond answers one query in the format of DNS over TCP (RFC 1035, 4.2.2).
+// respond answers a single DNS-over-TCP query (RFC 1035, section 4.2.2).
 func (z *zone) respond(ctx context.Context, c net.Conn) {
 	defer c.Close()
 	var size uint16
@@ -28,6 +28,7 @@ func (z *zone) respond(ctx context.Context, c net.Conn) {
 	if _, err := io.ReadFull(c, query); err != nil {
 		return
 	}
+
 	end := 12
 	for query[end] != 0 {
 		end += 1 + int(query[end])
@@ -37,6 +38,7 @@ func (z *zone) respond(ctx context.Context, c net.Conn) {
 		response[7] = 1
 		response = append(append(response, 0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4), z.ip.To4()...)
 	}
+
 	select {
 	case <-time.After(z.delay):
 		_, _ = c.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(response))), response...))
@@ -44,21 +46,21 @@ func (z *zone) respond(ctx context.Context, c net.Conn) {
 	}
 }
 
-// A host that was reached once is reached without the DNS server, also at another port. A response
-// of the server replaces the last address, even if the response is late.
+// Once a host has been dialled, any of its ports can be reached without DNS. A DNS answer overrides
+// the cached address even if it arrives late.
 func TestLastAddress(t *testing.T) {
 	t.Parallel()
-	home, elsewhere := net.IPv4(127, 0, 0, 1), net.IPv4(224, 0, 0, 1) // TCP rejects the latter at once
+	home, elsewhere := net.IPv4(127, 0, 0, 1), net.IPv4(224, 0, 0, 1) // dialling a multicast address fails immediately
 	for name, tt := range map[string]struct {
 		then    zone
 		reached bool
 	}{
-		"a silent server":       {zone{delay: time.Hour}, true},
-		"a failing server":      {zone{code: 2}, true},
-		"a deleted name":        {zone{code: 3}, false},
-		"a new address":         {zone{ip: elsewhere}, false},
-		"a late, deleted name":  {zone{code: 3, delay: 100 * time.Millisecond}, false},
-		"a late, other address": {zone{ip: elsewhere, delay: 100 * time.Millisecond}, false},
+		"unresponsive server":          {zone{delay: time.Hour}, true},
+		"server failure":               {zone{code: 2}, true},
+		"name deleted":                 {zone{code: 3}, false},
+		"address changed":              {zone{ip: elsewhere}, false},
+		"name deleted, late answer":    {zone{code: 3, delay: 100 * time.Millisecond}, false},
+		"address changed, late answer": {zone{ip: elsewhere, delay: 100 * time.Millisecond}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -69,12 +71,14 @@ func TestLastAddress(t *testing.T) {
 				go now.Load().respond(t.Context(), server)
 				return client, nil
 			}}}
+
 			dial := func() error {
 				ln, err := net.Listen("tcp", "127.0.0.1:0")
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer ln.Close()
+
 				_, port, _ := net.SplitHostPort(ln.Addr().String())
 				conn, err := known.dial(t.Context(), dialer, "n1.dengine.test.:"+port)
 				if err != nil {
@@ -82,22 +86,24 @@ func TestLastAddress(t *testing.T) {
 				}
 				return conn.Close()
 			}
+
 			now.Store(&zone{ip: home})
 			if err := dial(); err != nil {
 				t.Fatal(err)
 			}
+
 			now.Store(&tt.then)
 			if !tt.reached {
-				for end := time.Now().Add(time.Minute); dial() == nil; { // until a late response has arrived
+				for end := time.Now().Add(time.Minute); dial() == nil; { // retry until the late answer arrives
 					if time.Now().After(end) {
-						t.Fatal("the last address is still in use")
+						t.Fatal("still dialling the stale cached address after a minute")
 					}
 				}
 				return
 			}
 			for range 2 {
 				if err := dial(); err != nil {
-					t.Errorf("error = %v, want a connection to the last address", err)
+					t.Errorf("dial did not fall back to the cached address: %v", err)
 				}
 			}
 		})

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// maxEntries limits what a text can expand to.
+// maxEntries is the maximum length of an expanded list.
 const maxEntries = 256
 
 var (
@@ -20,12 +20,13 @@ var (
 	numeric  = regexp.MustCompile(`^[\d.]+$`)
 )
 
-// isHostName reports whether s is a valid host name. A mistyped IP address is none.
+// isHostName reports whether s is a valid host name. It rejects all-numeric names, which are
+// mistyped IP addresses.
 func isHostName(s string) bool { return hostName.MatchString(s) && !numeric.MatchString(s) }
 
-// Expand splits text at its commas, and replaces an entry with a range, such as n{1..3}, by one
-// entry for each number. The numbers of {01..10} keep their width. Expand does not check the rest
-// of an entry, which may therefore have a scheme or a port.
+// Expand splits a comma-separated list and expands numeric ranges such as n{1..3}. Zero padding, as
+// in {01..10}, is preserved. Entries are not otherwise validated, so they may include a scheme or
+// port.
 func Expand(text string) ([]string, error) {
 	var entries []string
 	for entry := range strings.SplitSeq(text, ",") {
@@ -33,6 +34,7 @@ func Expand(text string) ([]string, error) {
 		if entry == "" {
 			return nil, fmt.Errorf("%q has an empty entry: want host1,host2,host3", text)
 		}
+
 		if strings.ContainsAny(entry, "{}") {
 			numbered := expandRange(entry, 0)
 			if numbered == nil {
@@ -42,6 +44,7 @@ func Expand(text string) ([]string, error) {
 		} else {
 			entries = append(entries, entry)
 		}
+
 		if len(entries) > maxEntries {
 			return nil, fmt.Errorf("%q has too many entries, limit is %d", text, maxEntries)
 		}
@@ -49,14 +52,15 @@ func Expand(text string) ([]string, error) {
 	return entries, nil
 }
 
-// expandRange returns the entries of a pattern, followed by those of the next extra numbers, or nil
-// if entry is not a pattern. It stops just after maxEntries.
+// expandRange expands the range in entry, continuing for extra numbers past its end. It returns nil
+// if entry is not a range pattern. The result is truncated to maxEntries+1 entries.
 func expandRange(entry string, extra int) (entries []string) {
 	parts := pattern.FindStringSubmatch(entry)
 	if parts == nil {
 		return nil
 	}
-	first, _ := strconv.Atoi(parts[2]) // the expression admits only short numbers
+
+	first, _ := strconv.Atoi(parts[2]) // cannot fail, since the pattern allows at most six digits
 	last, _ := strconv.Atoi(parts[3])
 	for n := first; n <= min(last+extra, first+maxEntries); n++ {
 		entries = append(entries, fmt.Sprintf("%s%0*d%s", parts[1], len(parts[2]), n, parts[4]))
@@ -64,13 +68,14 @@ func expandRange(entry string, extra int) (entries []string) {
 	return entries
 }
 
-// Parse returns the hosts that text lists: host names in lower case, and IP addresses in their
-// canonical form, without brackets. An entry with a port is an error.
+// Parse expands and validates a list of hosts. Host names are lowercased, and IP addresses are
+// returned in canonical form without brackets. Ports are not allowed.
 func Parse(text string) ([]string, error) {
 	hosts, err := Expand(strings.ToLower(text))
 	if err != nil {
 		return nil, err
 	}
+
 	for i, host := range hosts {
 		ip, err := netip.ParseAddr(strings.Trim(host, "[]"))
 		if err == nil && ip.Zone() == "" {
@@ -82,9 +87,9 @@ func Parse(text string) ([]string, error) {
 	return hosts, nil
 }
 
-// Continued returns the hosts of a text that Parse accepts, followed by those of the next numbers,
-// if the text is a single pattern of host names. For any other text it returns nil: the addresses
-// next to those of a cluster often belong to other machines.
+// Extend is like Parse but continues the range past its end. text must be valid for Parse. Extend
+// returns nil unless text is a single range of host names, since the IP addresses next to a
+// cluster's often belong to unrelated machines.
 func Continued(text string) []string {
 	hosts := expandRange(strings.ToLower(strings.TrimSpace(text)), maxEntries)
 	if hosts == nil || !isHostName(hosts[0]) {
@@ -93,8 +98,8 @@ func Continued(text string) []string {
 	return hosts
 }
 
-// Name returns the name of the node on a host that Parse returned: the first label of a host name,
-// or "ip-10-0-0-1" for the address 10.0.0.1.
+// Name derives a node name from a host returned by Parse. It uses the first label of a host name,
+// and turns an IP address such as 10.0.0.1 into "ip-10-0-0-1".
 func Name(host string) string {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return "ip-" + strings.NewReplacer(".", "-", ":", "-").Replace(host)

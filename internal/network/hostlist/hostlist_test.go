@@ -39,6 +39,7 @@ func TestParse(t *testing.T) {
 		if (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("Parse(%q): error = %v, want %q", c.text, err, c.err)
 		}
+
 		var names []string
 		for _, host := range hosts {
 			names = append(names, hostlist.Name(host))
@@ -62,35 +63,40 @@ func TestOnlyOnePatternOfNamesContinues(t *testing.T) {
 	t.Parallel()
 	got := hostlist.Continued("D-{1..2}.nodes")
 	if want := []string{"d-1.nodes", "d-2.nodes", "d-3.nodes"}; len(got) < 3 || !slices.Equal(got[:3], want) {
-		t.Errorf("Continued = %q, want it to begin with %q", got, want)
+		t.Errorf("Extend = %q, want prefix %q", got, want)
 	}
+
 	for _, text := range []string{"n1,n2", "n{1..2},m", "m,n{1..2}", "10.0.0.{1..3}", "fd00::{1..3}"} {
 		if got := hostlist.Continued(text); got != nil {
-			t.Errorf("Continued(%q) has %d hosts, want none", text, len(got))
+			t.Errorf("Extend(%q) returned %d hosts, want none", text, len(got))
 		}
 	}
 }
 
-// What Parse returns is bounded, is read back unchanged, and is the beginning of its continuation.
+// FuzzParse checks that Parse's result is bounded in length, survives a round trip and is a prefix
+// of Extend's result.
 func FuzzParse(f *testing.F) {
 	for _, c := range lists {
 		f.Add(c.text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		hosts, err := hostlist.Parse(text)
 		if err != nil {
 			return
 		}
 		if len(hosts) == 0 || len(hosts) > 256 {
-			t.Fatalf("%d hosts, want 1 to 256", len(hosts))
+			t.Fatalf("Parse returned %d hosts, want 1 to 256", len(hosts))
 		}
+
 		again, err := hostlist.Parse(strings.Join(hosts, ","))
 		if err != nil || !slices.Equal(again, hosts) {
 			t.Fatalf("%q is read back as %q, %v, want the same hosts", hosts, again, err)
 		}
+
 		continued := hostlist.Continued(text)
 		if continued != nil && !slices.Equal(continued[:len(hosts)], hosts) {
-			t.Fatalf("the continuation %q does not begin with %q", continued, hosts)
+			t.Fatalf("Extend = %q, want prefix %q", continued, hosts)
 		}
 	})
 }

@@ -1,9 +1,9 @@
-// Package relay simulates a faulty network between the nodes of a cluster and their clients. Each
-// relay forwards the connections to one port of a node, and can block them, delay them or lose
-// data. This needs no root, since the relays run in the current process.
+// Package relay simulates an unreliable network between a cluster's nodes and their clients. Each
+// relay proxies connections to one of a node's ports and can block, delay or drop their data.
+// Relays run in-process, so they do not require root.
 //
-// The caller starts the nodes. A node must listen on one address, and give the address of its relay
-// to the others.
+// The caller is responsible for starting the nodes. Each node must listen on its own address but
+// advertise its relay's.
 package relay
 
 import (
@@ -16,50 +16,52 @@ import (
 	"time"
 )
 
-// Names for the ends of a Link that are not nodes.
+// Link endpoints other than nodes.
 const (
 	Clients = "clients" // connections to the HTTP API, for example from the balancer
 	Probers = "probers" // connections to the health port
 )
 
-// Network has all relays of a cluster, and the faults of its links. A link that is cut forwards no
-// bytes, but connections stay open, and new ones can be opened. When the link is healed, the
-// delayed bytes arrive.
+// Network manages a cluster's relays and the faults injected into their links. A severed link does
+// not forward data, but existing connections stay open and new ones succeed. The blocked data is
+// delivered when the link heals.
 type Network struct {
-	// ReadCaller returns the name of the node that has opened a connection to a Raft port. It must only
-	// peek at the first message. New sets it for dengine's nodes; replace it before the first Add.
+	// ReadCaller identifies the node that opened a Raft connection by peeking at the first message,
+	// which it must not consume. The default works for dengine nodes. To override it, set it before
+	// the first call to Add.
 	ReadCaller func(*bufio.Reader) (name string, err error)
 
 	mu      sync.Mutex
 	faults  []*fault
 	held    map[Link]int   // see Held
-	changed chan struct{}  // closed by the next change of the faults
-	relays  []*relay       // never modified, only replaced
-	random  func() float64 // from 0 to 1, decides what happens on a lossy link
+	changed chan struct{}  // closed and replaced whenever faults changes
+	relays  []*relay       // copy-on-write
+	random  func() float64 // random source for lossy links; returns a value between 0 and 1
+	// isDying is supplied by the caller of New.
 	isDying func(node string) bool
 }
 
-// fault is a fault of some links.
+// A fault describes how a set of links misbehaves.
 type fault struct {
 	links []Link
 	cut   bool
-	delay time.Duration // of all data, on average
+	delay time.Duration // average added latency
 	lossy bool
 }
 
-// Link is one direction between two ends. An end is the name of a node, Clients or Probers.
+// A Link is a one-way path between two endpoints. Each endpoint is a node name, Clients or Probers.
 type Link struct{ From, To string }
 
-// Dialled returns an end for Link.From that stands only for connections which the given end has
-// opened. So a test can simulate a firewall that blocks a node's own connections, but not its
-// responses on other connections.
+// Dialled returns a value for Link.From that only matches connections opened by the given endpoint.
+// Tests use it to simulate a firewall that blocks a node's outgoing connections but lets it respond
+// on incoming ones.
 func Dialled(by string) string { return "connections of " + by }
 
 // Both returns the links in both directions between a and b.
 func Both(a, b string) []Link { return []Link{{a, b}, {b, a}} }
 
-// New returns a network without relays. The function isDying reports whether the node has been
-// killed since its last start, even if its process has not ended yet.
+// New returns an empty Network. isDying must report whether a node has been killed since it was
+// last started, even if its process has not exited yet.
 func New(isDying func(node string) bool) *Network {
 	return &Network{
 		ReadCaller: readCaller,
@@ -70,13 +72,13 @@ func New(isDying func(node string) bool) *Network {
 	}
 }
 
-// Sever blocks links until heal is called. If a link was severed twice, it is blocked until both
-// calls are healed.
+// Sever blocks the given links until heal is called. A link that is severed more than once stays
+// blocked until every call has been healed.
 func (n *Network) Sever(links ...Link) (heal func()) {
 	return n.add(&fault{links: links, cut: true})
 }
 
-// Held returns the number of connections whose data waits because the link is severed.
+// Held returns the number of connections that have data blocked on the severed link l.
 func (n *Network) Held(l Link) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -89,8 +91,8 @@ func (n *Network) addHeld(l Link, delta int) {
 	n.held[l] += delta
 }
 
-// Isolate severs all links of a node. Before heal restores the links, it resets their connections,
-// so that no delayed bytes arrive.
+// Isolate severs all of a node's links. heal resets their connections before restoring them, so the
+// blocked data is never delivered.
 func (n *Network) Isolate(node string) (heal func()) {
 	join := n.Sever(n.Around(node)...)
 	return func() {
@@ -101,13 +103,13 @@ func (n *Network) Isolate(node string) (heal func()) {
 	}
 }
 
-// Slow delays all data on the links by about this duration, until heal is called.
+// Slow adds roughly the given latency to the links until heal is called.
 func (n *Network) Slow(by time.Duration, links ...Link) (heal func()) {
 	return n.add(&fault{links: links, delay: by})
 }
 
-// Lossy simulates lost packets on the links until heal is called. Programs see them as TCP does:
-// data stalls until it is sent again, and sometimes a connection is reset.
+// Lossy simulates packet loss on the links until heal is called. As with real TCP, applications see
+// this as retransmission stalls and occasional connection resets.
 func (n *Network) Lossy(links ...Link) (heal func()) {
 	return n.add(&fault{links: links, lossy: true})
 }
@@ -119,7 +121,7 @@ func (n *Network) add(f *fault) (heal func()) {
 	}
 }
 
-// Around returns all links of a node, also those with Clients and Probers.
+// NodeLinks returns all links to and from node, including those to Clients and Probers.
 func (n *Network) Around(node string) []Link {
 	out := append(Both(node, Clients), Both(node, Probers)...)
 	for _, r := range n.all() {
@@ -128,14 +130,15 @@ func (n *Network) Around(node string) []Link {
 	return out
 }
 
-// Redirect makes the relay at an address forward to target, which is a port of node. With an empty
-// target, the relay refuses connections. Existing connections are reset, as if another machine had
-// taken over the address. heal restores the previous target.
+// Redirect points the relay listening on addr at target, one of node's ports. If target is empty,
+// the relay refuses connections. Existing connections are reset, as if another machine had taken
+// over the address. heal restores the previous target.
 func (n *Network) Redirect(addr, node, target string) (heal func()) {
 	relays := n.all()
 	i := slices.IndexFunc(relays, func(r *relay) bool { return r.addr == addr })
 	r := relays[i]
 	before := r.destination()
+
 	redirect := func(to destination) {
 		r.mu.Lock()
 		r.to = to
@@ -146,7 +149,7 @@ func (n *Network) Redirect(addr, node, target string) (heal func()) {
 	return func() { redirect(before) }
 }
 
-// Become replaces all faults of the network: exactly these links are then cut or slow.
+// SetFaults replaces all current faults with the given severed and slow links.
 func (n *Network) Become(cut []Link, slow map[Link]time.Duration) {
 	n.change(func() {
 		n.faults = []*fault{{links: cut, cut: true}}
@@ -156,16 +159,17 @@ func (n *Network) Become(cut []Link, slow map[Link]time.Duration) {
 	})
 }
 
-// Heal removes all faults of the network.
+// Heal removes all faults.
 func (n *Network) Heal() { n.Become(nil, nil) }
 
-// Remove closes the relays of a node.
+// Remove closes all of node's relays.
 func (n *Network) Remove(node string) {
 	isOfNode := func(r *relay) bool { return r.destination().node == node }
 	all := n.all()
 	n.mu.Lock()
 	n.relays = slices.DeleteFunc(slices.Clone(all), isOfNode)
 	n.mu.Unlock()
+
 	for _, r := range all {
 		if isOfNode(r) {
 			r.close()
@@ -186,7 +190,8 @@ func (n *Network) all() []*relay {
 	return n.relays
 }
 
-// change calls f, which changes faults, and wakes all goroutines that wait for a change.
+// updateFaults calls f with n.mu held and then wakes all goroutines waiting for the faults to
+// change.
 func (n *Network) change(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -195,8 +200,8 @@ func (n *Network) change(f func()) {
 	n.changed = make(chan struct{})
 }
 
-// Probabilities and durations on a lossy link. TCP sends a lost segment again after at least 200
-// ms, and doubles this time whenever the segment is lost again.
+// Lossy link parameters. TCP waits at least 200 ms before retransmitting a segment, and doubles the
+// wait after each further loss.
 const (
 	stallChance = 0.01
 	resetChance = 0.001
@@ -204,11 +209,11 @@ const (
 	maxStall    = 800 * time.Millisecond
 )
 
-// errLost is why a connection over a lossy link was reset.
+// errLost is the cause recorded when a lossy link resets a connection.
 var errLost = errors.New("too many packets were lost")
 
-// pass waits until data can be forwarded over a link, according to its faults. It returns the cause
-// of ctx if it is done first, and errLost if the connection must be reset.
+// applyFaults blocks until the faults on l allow data through. It returns errLost if the connection
+// should be reset, or the context's cause if ctx is done first.
 func (n *Network) pass(ctx context.Context, l Link) error {
 	faults, _ := n.faultsOf(l)
 	wait := faults.delay*3/4 + rand.N(faults.delay/2+1)
@@ -220,17 +225,20 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 			wait += minStall + rand.N(maxStall-minStall)
 		}
 	}
+
 	if wait > 0 {
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
 		}
 	}
+
 	for ctx.Err() == nil {
 		faults, changed := n.faultsOf(l)
 		if !faults.cut {
 			return nil
 		}
+
 		n.addHeld(l, 1)
 		select {
 		case <-changed:
@@ -241,8 +249,7 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 	return context.Cause(ctx)
 }
 
-// faultsOf returns all faults of a link together, and a channel that is closed when any fault
-// changes.
+// linkFaults returns the combined faults on l and a channel that is closed when any fault changes.
 func (n *Network) faultsOf(l Link) (all fault, changed <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

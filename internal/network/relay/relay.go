@@ -14,21 +14,19 @@ import (
 	"time"
 )
 
-// While a node is down, its relay checks its port again after minPause, and doubles the pause up to
-// maxPause.
+// While a node is down, its relay probes it with exponential backoff between these bounds.
 const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
 
-// relay listens on the address that others know for a port of a node, and forwards their
-// connections to the port itself. While the port of the node refuses connections, the relay refuses
-// them too. Otherwise a dead node would look alive.
+// A relay listens on a node's advertised address and forwards connections to the real port. It
+// refuses connections whenever the real port does, so that a dead node does not look alive.
 type relay struct {
 	net *Network
-	// caller is the end that opens connections; "" at a Raft port, where the first message of a
-	// connection names the calling node.
+	// caller is the endpoint that dials this relay. It is empty for a Raft port, where each
+	// connection's first message identifies the caller.
 	caller string
-	addr   string // where the relay listens
+	addr   string // listen address
 
-	ctx context.Context // ends when the relay is closed
+	ctx context.Context // cancelled when the relay is closed
 	end context.CancelFunc
 	wg  sync.WaitGroup
 
@@ -46,13 +44,13 @@ type flow struct {
 
 // destination is where a relay forwards connections.
 type destination struct {
-	node   string // name of the node
-	target string // address of the node's port; "" refuses connections
+	node   string
+	target string // address to dial; if empty, connections are refused
 }
 
-// Add adds a relay that listens on addr and forwards connections to target, which is a port of
-// node. caller names the other end of the links, for example Clients or Probers. For a Raft port,
-// caller may be empty, since the first message of each connection names the calling node.
+// Add starts a relay that listens on addr and forwards connections to target, one of node's ports.
+// caller is the endpoint that dials it, such as Clients or Probers. It may be empty for a Raft
+// port, where each connection's first message identifies the calling node.
 func (n *Network) Add(node, caller, addr, target string) {
 	ctx, end := context.WithCancel(context.Background())
 	r := &relay{
@@ -64,32 +62,35 @@ func (n *Network) Add(node, caller, addr, target string) {
 		end:    end,
 		flows:  map[*flow]struct{}{},
 	}
+
 	n.mu.Lock()
 	n.relays = append(slices.Clip(n.relays), r)
 	n.mu.Unlock()
 	r.wg.Go(r.run)
 }
 
-// destination returns where the relay forwards connections now.
+// destination returns the relay's current destination.
 func (r *relay) destination() destination {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.to
 }
 
-// run listens as long as the node does, until the relay is closed.
+// run accepts connections whenever the node is up, until the relay is closed.
 func (r *relay) run() {
 	for r.awaitNode() {
 		ln, err := net.Listen("tcp", r.addr)
-		if err != nil { // another program uses the port at the moment
+		if err != nil { // another process is temporarily using the port
 			continue
 		}
+
 		r.mu.Lock()
 		r.ln = ln
 		if r.ctx.Err() != nil || r.to.target == "" {
-			ln.Close() // then Accept fails
+			ln.Close() // make Accept fail below
 		}
 		r.mu.Unlock()
+
 		for {
 			c, err := ln.Accept()
 			if err != nil {
@@ -101,8 +102,8 @@ func (r *relay) run() {
 	}
 }
 
-// awaitNode waits until the port of the node accepts connections. It returns false when the relay
-// is closed.
+// waitForNode blocks until the node accepts connections. It returns false if the relay is closed
+// first.
 func (r *relay) awaitNode() bool {
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
 		select {
@@ -117,10 +118,10 @@ func (r *relay) awaitNode() bool {
 	}
 }
 
-// nodeDied reports whether the node is dead, after one of its connections has ended. When a process
-// dies, the kernel closes its connections before its listening ports. A new connection in between
-// is accepted and then reset. On a busy machine, this takes longer than one check, so the check is
-// repeated for a node that has been killed.
+// nodeDied is called after a connection to the node closes and reports whether the node is dead.
+// The kernel closes a dying process's connections before its listeners, so a probe sent in between
+// is accepted and then reset. On a busy machine that window can outlast a probe, so we keep probing
+// a node that is known to have been killed.
 func (r *relay) nodeDied() bool {
 	for {
 		to := r.destination()
@@ -133,6 +134,7 @@ func (r *relay) nodeDied() bool {
 			_, err = c.Read(make([]byte, 1))
 		}
 		c.Close()
+
 		looksAlive := errors.Is(err, os.ErrDeadlineExceeded) && !r.net.isDying(to.node)
 		if err == nil || looksAlive {
 			return false
@@ -140,7 +142,7 @@ func (r *relay) nodeDied() bool {
 	}
 }
 
-// shut stops listening and resets all connections.
+// disconnect closes the listener and resets all connections.
 func (r *relay) shut() {
 	r.mu.Lock()
 	if r.ln != nil {
@@ -150,8 +152,8 @@ func (r *relay) shut() {
 	r.drop("")
 }
 
-// drop resets the connections through the relay that come from the node or lead to it, or all if
-// node is empty.
+// resetConns resets the relayed connections to or from node. If node is empty, it resets all of
+// them.
 func (r *relay) drop(node string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -168,8 +170,8 @@ func (r *relay) close() {
 	r.wg.Wait()
 }
 
-// closeAfter closes a connection when ctx is done. Unless the cause is io.EOF, closeAfter sends RST
-// instead of FIN.
+// closeWhenDone closes c when ctx is done. It sends an RST rather than a FIN unless the cause is
+// io.EOF.
 func closeAfter(ctx context.Context, c net.Conn) {
 	context.AfterFunc(ctx, func() {
 		if t, ok := c.(*net.TCPConn); ok && context.Cause(ctx) != io.EOF {
@@ -179,11 +181,12 @@ func closeAfter(ctx context.Context, c net.Conn) {
 	})
 }
 
-// carry forwards a connection in both directions until one side closes it.
+// forward proxies a connection in both directions until either side closes it.
 func (r *relay) carry(c net.Conn) {
 	ctx, end := context.WithCancelCause(r.ctx)
 	defer end(io.EOF)
 	closeAfter(ctx, c)
+
 	caller := r.caller
 	in := bufio.NewReaderSize(c, bufferSize)
 	if caller == "" {
@@ -193,6 +196,7 @@ func (r *relay) carry(c net.Conn) {
 			return
 		}
 	}
+
 	to := r.destination()
 	upstream, err := net.Dial("tcp", to.target)
 	if err != nil {
@@ -201,26 +205,29 @@ func (r *relay) carry(c net.Conn) {
 		return
 	}
 	closeAfter(ctx, upstream)
+
 	f := &flow{caller, end}
 	r.mu.Lock()
 	r.flows[f] = struct{}{}
 	r.mu.Unlock()
+
 	r.wg.Go(func() {
 		err := r.pump(ctx, c, upstream, Link{to.node, caller})
 		if r.nodeDied() {
-			r.shut() // before closing the connection: a caller that then checks the port must find it closed
+			r.shut() // do this first, so that a caller who sees the connection close finds the port closed too
 		}
 		end(err)
 	})
 	err = r.pump(ctx, upstream, in, Link{caller, to.node}, Link{Dialled(caller), to.node})
 	end(err)
+
 	r.mu.Lock()
 	delete(r.flows, f)
 	r.mu.Unlock()
 }
 
-// pump copies data over the links until the source closes its connection. Once the links have
-// forwarded this too, pump returns io.EOF.
+// pump copies from src to dst, subject to the faults on links, and returns io.EOF when src closes.
+// The faults delay the EOF just as they do data.
 func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ...Link) error {
 	buf := make([]byte, bufferSize)
 	for {
@@ -230,6 +237,7 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ..
 				return err
 			}
 		}
+
 		if _, err := dst.Write(buf[:n]); err != nil {
 			return err
 		}
@@ -239,13 +247,13 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ..
 	}
 }
 
-// bufferSize is also the maximum size of the first message of a connection to a Raft port. Real
-// ones have a few hundred bytes.
+// bufferSize is the size of the copy buffers. It also limits the first message on a Raft
+// connection, which is normally a few hundred bytes.
 const bufferSize = 32 << 10
 
-// readCaller returns the name of the calling node from the first message of a connection to a Raft
-// port (node/internal/consensus/internal/peer), which stays in the buffer. The message is one byte for the
-// purpose of the connection, four bytes for the length, and JSON.
+// readCaller peeks at the first message on a Raft connection and returns the name of the calling
+// node. The message consists of a one-byte connection type, a four-byte length and a JSON payload;
+// see node/internal/consensus/internal/peer.
 func readCaller(in *bufio.Reader) (name string, err error) {
 	const head = 1 + 4
 	message, err := in.Peek(head)
@@ -255,6 +263,7 @@ func readCaller(in *bufio.Reader) (name string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	var hello struct{ From string }
 	err = json.Unmarshal(message[head:], &hello)
 	return hello.From, err

@@ -15,11 +15,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// living is for New: no node is being killed.
+// neverDying is the isDying callback for tests that don't kill nodes.
 func living(string) bool { return false }
 
-// echo returns a client's connection, through a relay for node n, to a server that sends all data
-// back.
+// dialEchoServer starts an echo server as node "n" and connects to it through a relay.
 func echo(t *testing.T, n *relay.Network) net.Conn {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -27,6 +26,7 @@ func echo(t *testing.T, n *relay.Network) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
+
 	go func() {
 		for {
 			c, err := ln.Accept()
@@ -39,12 +39,13 @@ func echo(t *testing.T, n *relay.Network) net.Conn {
 			}()
 		}
 	}()
+
 	c, _ := through(t, n, ln)
 	return c
 }
 
-// through returns a client's connection, through a relay for node n, to a listener, and the address
-// of the relay.
+// dialViaRelay puts a relay for node "n" in front of ln and connects to it. It also returns the
+// relay's address.
 func through(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr string) {
 	t.Helper()
 	addr = harness.FreePorts(t, 1)[0]
@@ -58,7 +59,7 @@ func through(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr 
 	return c, addr
 }
 
-// roundTrip sends a word and returns how long it took to come back.
+// roundTrip sends four bytes and returns how long they take to be echoed.
 func roundTrip(c net.Conn, patience time.Duration) (time.Duration, error) {
 	begin := time.Now()
 	if err := c.SetDeadline(begin.Add(patience)); err != nil {
@@ -78,12 +79,14 @@ func TestSlowLink(t *testing.T) {
 	if _, err := roundTrip(c, harness.Patience); err != nil {
 		t.Fatal(err)
 	}
+
 	heal := n.Slow(200*time.Millisecond, relay.Both("n", relay.Clients)...)
 	if took, err := roundTrip(c, harness.Patience); err != nil || took < 300*time.Millisecond {
 		t.Errorf("a round trip over two links with a delay of 150 ms or more took %v (error %v)", took, err)
 	}
+
 	heal()
-	harness.Eventually(t, "a fast answer", func() error {
+	harness.Eventually(t, "a fast round trip after healing", func() error {
 		if took, err := roundTrip(c, harness.Patience); err != nil || took > 100*time.Millisecond {
 			return errors.Join(err, errors.New(took.String()))
 		}
@@ -91,40 +94,44 @@ func TestSlowLink(t *testing.T) {
 	})
 }
 
-// Data on a lossy link stalls, and sometimes the connection is reset.
 func TestLossyLink(t *testing.T) {
 	t.Parallel()
 	n := relay.New(living)
 	n.SetRandom(func() float64 { return relay.ResetChance + relay.StallChance/2 })
 	c := echo(t, n)
+
 	heal := n.Lossy(relay.Link{relay.Clients, "n"})
 	if took, err := roundTrip(c, harness.Patience); err != nil || took < relay.MinStall {
 		t.Errorf("the data stalled for only %v (error %v)", took, err)
 	}
 	heal()
+
 	other := relay.New(living)
 	other.SetRandom(func() float64 { return relay.ResetChance / 2 })
 	c = echo(t, other)
 	if _, err := roundTrip(c, harness.Patience); err != nil {
 		t.Fatal(err)
 	}
+
 	other.Lossy(relay.Link{"n", relay.Clients})
 	if _, err := roundTrip(c, harness.Patience); err == nil {
 		t.Error("the connection was not reset")
 	}
 }
 
-// A link that was severed twice is blocked until both calls are healed, in any order.
+// A link that is severed twice stays blocked until both faults are healed, in either order.
 func TestSeverTwice(t *testing.T) {
 	t.Parallel()
 	n := relay.New(living)
 	c := echo(t, n)
+
 	first := n.Sever(n.Around("n")...)
 	second := n.Sever(relay.Link{relay.Clients, "n"})
 	first()
 	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
-		t.Error("data was forwarded, although one of two cuts is not healed")
+		t.Error("data was forwarded after healing only one of two faults")
 	}
+
 	second()
 	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
@@ -132,6 +139,7 @@ func TestSeverTwice(t *testing.T) {
 	if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
 		t.Errorf("the delayed data did not arrive: %v", err)
 	}
+
 	n.Heal()
 	second() // has no effect after Heal
 	if _, err := roundTrip(c, harness.Patience); err != nil {
@@ -139,11 +147,11 @@ func TestSeverTwice(t *testing.T) {
 	}
 }
 
-// A link from Dialled blocks only the connections that this end has opened.
 func TestDialled(t *testing.T) {
 	t.Parallel()
 	n := relay.New(living)
 	c := echo(t, n)
+
 	for _, l := range []struct {
 		link    relay.Link
 		blocked bool
@@ -153,10 +161,11 @@ func TestDialled(t *testing.T) {
 	} {
 		heal := n.Sever(l.link)
 		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != l.blocked {
-			t.Errorf("%v: got %v, want blocked: %t", l.link, err, l.blocked)
+			t.Errorf("with %v severed: round trip error = %v, want blocked = %t", l.link, err, l.blocked)
 		}
+
 		heal()
-		if l.blocked { // the delayed data arrives
+		if l.blocked { // drain the data that was held back
 			if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 				t.Fatal(err)
 			}
@@ -167,15 +176,17 @@ func TestDialled(t *testing.T) {
 	}
 }
 
-// Data that was sent while a node was isolated never arrives.
+// Data sent while a node is isolated is never delivered.
 func TestIsolateLosesData(t *testing.T) {
 	t.Parallel()
 	n := relay.New(living)
 	c := echo(t, n)
+
 	heal := n.Isolate("n")
 	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
-		t.Error("data was forwarded")
+		t.Error("data was forwarded to an isolated node")
 	}
+
 	heal()
 	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
@@ -199,12 +210,13 @@ func TestRedirect(t *testing.T) {
 		t.Cleanup(func() { ln.Close() })
 		go func() {
 			for c, err := ln.Accept(); err == nil; c, err = ln.Accept() {
-				_, _ = io.WriteString(c, says) // the connection stays open
+				_, _ = io.WriteString(c, says) // leave the connection open
 			}
 		}()
 		ends = append(ends, ln)
 	}
 	first, addr := through(t, n, ends[0])
+
 	reach := func(want string) {
 		t.Helper()
 		harness.Eventually(t, "a connection to "+want, func() error {
@@ -215,6 +227,7 @@ func TestRedirect(t *testing.T) {
 				}
 				return err
 			}
+
 			defer c.Close()
 			b := make([]byte, 1)
 			if _, err := io.ReadFull(c, b); err != nil || string(b) != want {
@@ -223,11 +236,13 @@ func TestRedirect(t *testing.T) {
 			return nil
 		})
 	}
-	// Redirect ends only the connections that the relay already forwards.
+
+	// Wait until the relay is forwarding this connection, or Redirect won't reset it.
 	if _, err := io.ReadFull(first, make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
 	reach("a")
+
 	heal := n.Redirect(addr, "other", ends[1].Addr().String())
 	reach("b")
 	if err := first.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
@@ -236,15 +251,15 @@ func TestRedirect(t *testing.T) {
 	if _, err := io.ReadAll(first); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("a connection to the previous target is still open")
 	}
+
 	n.Redirect(addr, "other", "")
 	reach("")
 	heal()
 	reach("a")
 }
 
-// On a busy machine, a killed process still accepts connections for some time after its old ones
-// were closed. The relay hides this from callers: when their connection ends, its port refuses new
-// ones.
+// On a busy machine, a killed process can keep accepting connections for a while after its existing
+// ones close. The relay must hide this by refusing new connections before it closes the old ones.
 func TestSlowDeath(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -252,6 +267,7 @@ func TestSlowDeath(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
+
 	checks := atomic.Int32{}
 	n := relay.New(func(string) bool {
 		if checks.Add(1) == 3 { // the port closes only after three checks
@@ -259,11 +275,13 @@ func TestSlowDeath(t *testing.T) {
 		}
 		return true
 	})
+
 	caller, addr := through(t, n, ln)
 	if _, err := caller.Write([]byte("word")); err != nil {
 		t.Fatal(err)
 	}
-	for one := make([]byte, 1); ; { // skip connections that only check whether the port is open: they send nothing
+
+	for one := make([]byte, 1); ; { // skip the relay's probes, which don't send any data
 		c, err := ln.Accept()
 		if err != nil {
 			t.Fatal(err)
@@ -274,10 +292,11 @@ func TestSlowDeath(t *testing.T) {
 			break
 		}
 	}
+
 	if _, err := caller.Read(make([]byte, 1)); err == nil {
 		t.Fatal("got data from a dead node")
 	}
 	if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("after %d checks, connecting to the relay gives %v, want a refused connection", checks.Load(), err)
+		t.Errorf("after %d probes: dial error = %v, want ECONNREFUSED", checks.Load(), err)
 	}
 }

@@ -8,20 +8,20 @@ import (
 	"time"
 )
 
-// Conn is a net.Conn with cheap deadlines. At any time, only one goroutine may read and set read
-// deadlines, and only one may write and set write deadlines.
+// Conn is a net.Conn with cheap deadlines. It supports one reader and one writer at a time, and
+// each deadline may only be set by the goroutine using that direction.
 type Conn struct {
 	net.Conn
 	socket        *socket       // nil if Conn is not a TCP connection
-	io            io.ReadWriter // socket, or Conn if that is nil
+	io            io.ReadWriter // socket if available, otherwise Conn
 	reads, writes lazyDeadline
 	unread        []byte // see Unread
 	isPolling     bool   // see Poll
-	hasReceived   bool   // a Read in the current Poll has returned data
+	hasReceived   bool   // whether any data was read during the current Poll
 }
 
-// New wraps a TCP or Unix connection. It uses the cheaper system calls only for TCP. TLS belongs on
-// top of the result, because it cannot repeat a write after a deadline.
+// New wraps a TCP or Unix connection. The cheaper system calls are only used for TCP. TLS must be
+// layered on top of the returned Conn, because a TLS write cannot be retried after a timeout.
 func New(c net.Conn) *Conn {
 	out := &Conn{Conn: c, io: c, socket: newSocket(c)}
 	out.reads.set = c.SetReadDeadline
@@ -38,15 +38,17 @@ func (c *Conn) Read(b []byte) (int, error) {
 		n := copy(b, c.unread)
 		c.unread = c.unread[n:]
 		if len(c.unread) == 0 {
-			c.unread = nil // frees the memory
+			c.unread = nil // release the backing array
 		}
 		return n, nil
 	}
+
 	if c.isPolling {
 		n, err := c.socket.readNow(b)
 		c.hasReceived = c.hasReceived || n > 0
 		return n, err
 	}
+
 	for {
 		n, err := c.io.Read(b)
 		if err == nil || n > 0 || !c.reads.rearm(err) {
@@ -55,12 +57,12 @@ func (c *Conn) Read(b []byte) (int, error) {
 	}
 }
 
-// Unread makes Read return data before anything else. The connection keeps the slice.
+// Unread pushes data back so that Read returns it first. The slice is retained.
 func (c *Conn) Unread(data []byte) { c.unread = data }
 
-// Poll calls read, during which Read returns syscall.EAGAIN instead of waiting for data. It reports
-// whether any data has arrived. crypto/tls and bufio keep working after this error, so a caller
-// can look at what has arrived through both. c must be a TCP connection.
+// Poll calls read with the connection in non-blocking mode, in which Read returns syscall.EAGAIN if
+// no data is available. It reports whether any data was received. Both crypto/tls and bufio survive
+// this error, so read may go through them. c must be a TCP connection.
 func (c *Conn) Poll(read func()) (hasReceived bool) {
 	c.isPolling = true
 	c.hasReceived = false
@@ -69,10 +71,10 @@ func (c *Conn) Poll(read func()) (hasReceived bool) {
 	return c.hasReceived
 }
 
-// AbortReads makes the current Read and all later ones time out. Any goroutine may call it.
+// AbortReads makes pending and future reads time out. It is safe to call from any goroutine.
 func (c *Conn) AbortReads() { c.reads.abort() }
 
-// AbortWrites makes the current Write and all later ones time out. Any goroutine may call it.
+// AbortWrites makes pending and future writes time out. It is safe to call from any goroutine.
 func (c *Conn) AbortWrites() { c.writes.abort() }
 
 // Write implements net.Conn.
@@ -101,25 +103,27 @@ func (c *Conn) SetDeadline(t time.Time) error {
 	return c.SetWriteDeadline(t)
 }
 
-// ClearDeadlines removes both deadlines immediately. Afterwards, those of c.Conn can be used instead.
+// ClearDeadlines removes both deadlines immediately. After that, deadlines can be set directly on
+// c.Conn.
 func (c *Conn) ClearDeadlines() {
 	c.reads.clear()
 	c.writes.clear()
 }
 
-// halfCloser is a TCP or Unix connection.
+// halfCloser is implemented by TCP and Unix connections.
 type halfCloser interface {
 	CloseRead() error
 	CloseWrite() error
 }
 
-// CloseRead makes Read return io.EOF instead of waiting for data. Any goroutine may call it.
+// CloseRead makes Read return io.EOF instead of waiting for data. It is safe to call from any
+// goroutine.
 func (c *Conn) CloseRead() error { return c.Conn.(halfCloser).CloseRead() }
 
-// CloseWrite tells the other side that no more data will come.
+// CloseWrite shuts down the write side of the connection.
 func (c *Conn) CloseWrite() error { return c.Conn.(halfCloser).CloseWrite() }
 
-// Reset closes a TCP connection so that the other side gets an error instead of io.EOF.
+// Reset closes a TCP connection with an RST, so that the peer sees an error instead of io.EOF.
 func (c *Conn) Reset() {
 	if tcp, ok := c.Conn.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0) // fails only if the connection is closed

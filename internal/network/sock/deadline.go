@@ -7,17 +7,17 @@ import (
 	"time"
 )
 
-// longAgo is a deadline that has passed.
+// longAgo is a deadline in the past, used to interrupt I/O.
 var longAgo = time.Unix(1, 0)
 
-// lazyDeadline is the deadline of one direction of a connection. Each request sets several
-// deadlines, which are almost never reached, but each of them would cost a timer of the runtime.
-// Therefore an earlier deadline stays in place, and if it passes, rearm sets the later one. Except
-// for abort, only one goroutine at a time may use a lazyDeadline.
+// A lazyDeadline manages a connection's read or write deadline. Every request sets several
+// deadlines that almost never expire, and each would normally cost a runtime timer update. To avoid
+// that, we leave an earlier deadline in place and only set the real one if the earlier one fires.
+// Only abort is safe for concurrent use.
 type lazyDeadline struct {
-	set       func(time.Time) error // sets the connection's deadline
-	want      time.Time             // the last requested deadline; zero means none
-	armed     time.Time             // the connection's deadline, not after want; zero means none
+	set       func(time.Time) error // sets the deadline on the underlying connection
+	want      time.Time             // most recently requested deadline, or zero for none
+	armed     time.Time             // deadline actually set, or zero for none; never later than want
 	isAborted atomic.Bool
 }
 
@@ -31,8 +31,8 @@ func (d *lazyDeadline) request(t time.Time) error {
 	return d.arm()
 }
 
-// rearm reports whether err was caused by an earlier deadline than the requested one. If so, it
-// sets the requested deadline, and the caller must repeat the operation.
+// rearm reports whether err is a spurious timeout from an outdated deadline. If so, it sets the
+// requested deadline and the caller must retry the operation.
 func (d *lazyDeadline) rearm(err error) bool {
 	if !errors.Is(err, os.ErrDeadlineExceeded) || d.armed.Equal(d.want) {
 		return false
@@ -40,11 +40,11 @@ func (d *lazyDeadline) rearm(err error) bool {
 	return d.arm() == nil
 }
 
-// arm gives the requested deadline to the connection.
+// arm sets the requested deadline on the underlying connection.
 func (d *lazyDeadline) arm() error {
 	d.armed = d.want
 	err := d.set(d.want)
-	if d.isAborted.Load() { // the line above may have undone abort
+	if d.isAborted.Load() { // we may have just overwritten abort's deadline
 		return d.set(longAgo)
 	}
 	return err
@@ -56,7 +56,7 @@ func (d *lazyDeadline) clear() {
 	_ = d.arm() // fails only if the connection is closed
 }
 
-// abort makes the current operation and all later ones time out.
+// abort makes pending and future operations time out.
 func (d *lazyDeadline) abort() {
 	d.isAborted.Store(true)
 	_ = d.set(longAgo) // fails only if the connection is closed, which has the same effect

@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// Reads and writes end at the last deadline that was requested, not at an earlier one that is still
-// set.
+// Reads and writes time out at the most recently requested deadline, even if an earlier one is
+// still armed.
 func TestDeadlines(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		deadlines []time.Duration // requested one after the other, relative to the start
+		deadlines []time.Duration // set in order, relative to the start time
 		want      time.Duration
 	}{
-		"one":                  {[]time.Duration{time.Second}, time.Second},
-		"later ones":           {[]time.Duration{time.Second, 2 * time.Second, 5 * time.Second}, 5 * time.Second},
-		"a sooner one":         {[]time.Duration{5 * time.Second, time.Second}, time.Second},
-		"sooner, then later":   {[]time.Duration{5 * time.Second, time.Second, 3 * time.Second}, 3 * time.Second},
-		"one in the past":      {[]time.Duration{time.Second, -time.Second}, 0},
-		"past, then a new one": {[]time.Duration{-time.Second, time.Second}, time.Second},
+		"single":                  {[]time.Duration{time.Second}, time.Second},
+		"extended twice":          {[]time.Duration{time.Second, 2 * time.Second, 5 * time.Second}, 5 * time.Second},
+		"shortened":               {[]time.Duration{5 * time.Second, time.Second}, time.Second},
+		"shortened then extended": {[]time.Duration{5 * time.Second, time.Second, 3 * time.Second}, 3 * time.Second},
+		"in the past":             {[]time.Duration{time.Second, -time.Second}, 0},
+		"expired then extended":   {[]time.Duration{-time.Second, time.Second}, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -30,6 +30,7 @@ func TestDeadlines(t *testing.T) {
 				ours, theirs := net.Pipe()
 				defer ours.Close()
 				defer theirs.Close()
+
 				for _, operation := range []func(*Conn) error{
 					func(p *Conn) error { _, err := p.Read(make([]byte, 1)); return err },
 					func(p *Conn) error { _, err := p.Write([]byte("x")); return err },
@@ -40,8 +41,9 @@ func TestDeadlines(t *testing.T) {
 							t.Fatal(err)
 						}
 					}
+
 					if err := operation(p); !errors.Is(err, os.ErrDeadlineExceeded) {
-						t.Errorf("got error %v, want a timeout", err)
+						t.Errorf("error = %v, want os.ErrDeadlineExceeded", err)
 					}
 					if took := time.Since(start); took != c.want {
 						t.Errorf("timed out after %v, want %v", took, c.want)
@@ -62,26 +64,28 @@ func TestRemovedDeadline(t *testing.T) {
 		if err := errors.Join(p.SetDeadline(time.Now().Add(time.Second)), p.SetDeadline(time.Time{})); err != nil {
 			t.Fatal(err)
 		}
+
 		go func() {
-			time.Sleep(time.Hour) // virtual time of synctest
+			time.Sleep(time.Hour) // uses synctest's fake clock
 			_, _ = theirs.Write([]byte("x"))
 		}()
 		if n, err := p.Read(make([]byte, 1)); n != 1 || err != nil {
-			t.Errorf("got %d bytes and error %v, want 1 byte", n, err)
+			t.Errorf("Read = %d, %v; want 1, nil", n, err)
 		}
 	})
 }
 
-// After an earlier deadline has passed, a new deadline before the current one takes effect.
+// Shortening the deadline must still work after a spurious timeout has rearmed it.
 func TestEarlierDeadlineAfterRearm(t *testing.T) {
 	t.Parallel()
-	for name, later := range map[string]time.Duration{"a later one": 10 * time.Second, "none": 0} {
+	for name, later := range map[string]time.Duration{"extended": 10 * time.Second, "removed": 0} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				ours, theirs := net.Pipe()
 				defer ours.Close()
 				defer theirs.Close()
+
 				p, start := New(ours), time.Now()
 				second := time.Time{}
 				if later > 0 {
@@ -90,20 +94,22 @@ func TestEarlierDeadlineAfterRearm(t *testing.T) {
 				if err := errors.Join(p.SetReadDeadline(start.Add(time.Second)), p.SetReadDeadline(second)); err != nil {
 					t.Fatal(err)
 				}
+
 				go func() {
-					time.Sleep(2 * time.Second) // virtual time of synctest; the first deadline has passed
+					time.Sleep(2 * time.Second) // let the first deadline expire
 					_, _ = theirs.Write([]byte("x"))
 				}()
 				if n, err := p.Read(make([]byte, 1)); n != 1 || err != nil {
-					t.Fatalf("got %d bytes and error %v, want 1 byte", n, err)
+					t.Fatalf("Read = %d, %v; want 1, nil", n, err)
 				}
+
 				if err := p.SetReadDeadline(start.Add(3 * time.Second)); err != nil {
 					t.Fatal(err)
 				}
-				// This ends the test even without a timeout.
+				// Don't hang if the deadline never fires.
 				time.AfterFunc(time.Minute, func() { _ = theirs.Close() })
 				if _, err := p.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-					t.Errorf("got error %v, want a timeout", err)
+					t.Errorf("error = %v, want os.ErrDeadlineExceeded", err)
 				}
 				if took := time.Since(start); took != 3*time.Second {
 					t.Errorf("timed out after %v, want 3s", took)

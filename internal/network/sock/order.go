@@ -2,6 +2,6 @@
 
 package sock
 
-// See order_race.go.
+// These are no-ops without the race detector; see race.go.
 func sending()  {}
 func received() {}

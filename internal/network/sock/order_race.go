@@ -4,9 +4,9 @@ package sock
 
 import "syscall"
 
-// Data that one goroutine sends to another one synchronizes them. Package syscall reports this to
-// the race detector for its own system calls, but the detector does not see the raw calls of this
-// package. So a call of package syscall next to each raw call reports it. This also works if only
+// Sending data over a socket synchronises the sender with the receiver. Package syscall tells the
+// race detector about this, but our raw system calls bypass it. To compensate, we pair each raw
+// call with an empty read or write on /dev/null through package syscall. This works even if only
 // one end of the connection uses this package.
 var null = func() int {
 	fd, err := syscall.Open("/dev/null", syscall.O_RDWR|syscall.O_CLOEXEC, 0)

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// A send happens before the receive of its data, also for the race detector. This holds if both
-// ends use this package, and if one end is a connection of package net.
+// The race detector must see that a send happens before the matching receive, whether one or both
+// ends use this package.
 func TestSendHappensBeforeReceive(t *testing.T) {
 	t.Parallel()
 	for name, ends := range map[string]func(ours *Conn, theirs net.Conn) (from, to net.Conn){
@@ -21,6 +21,7 @@ func TestSendHappensBeforeReceive(t *testing.T) {
 				shared = 1
 				_, _ = from.Write([]byte("x"))
 			}()
+
 			if _, err := to.Read(make([]byte, 1)); err != nil {
 				t.Fatal(err)
 			}

@@ -11,8 +11,8 @@ import (
 // and report POLLHUP instead.
 const hangupEvents = unix.POLLHUP | 0x2000
 
-// PeerClosed is like [IsClosed] but does not allocate while a TCP connection is open. Any goroutine
-// may call it.
+// PeerClosed is like [IsClosed] but does not allocate while a TCP connection is open. It is safe to
+// call from any goroutine.
 func (c *Conn) PeerClosed() bool {
 	if s := c.socket; s != nil {
 		if err := s.raw.Control(s.checkHangup); err == nil && !s.hungUp.Load() {
@@ -22,21 +22,21 @@ func (c *Conn) PeerClosed() bool {
 	return IsClosed(c.Conn)
 }
 
-// IsClosed reports whether the other side has closed a TCP connection, or at least its sending
-// half. Peeking at the data would not show that behind pipelined requests.
+// IsClosed reports whether the peer has closed or half-closed a TCP connection. Unlike peeking, it
+// works even if pipelined requests are still unread.
 func IsClosed(c net.Conn) bool {
 	isSet, err := hasEvent(c, hangupEvents)
 	// A local CloseRead raises the same event, but leaves the connection established.
 	return err != nil || (isSet && !isEstablished(c))
 }
 
-// IsReadable reports whether a connection waits in the accept queue of a listener.
+// HasPendingConn reports whether a connection is waiting in ln's accept queue.
 func IsReadable(ln net.Listener) bool {
 	isSet, _ := hasEvent(ln, unix.POLLIN)
 	return isSet
 }
 
-// hasEvent reports whether one of the events of poll(2) holds for a socket now.
+// hasEvent reports whether any of the given poll(2) events is pending on socket.
 func hasEvent(socket any, events int16) (isSet bool, err error) {
 	conn, ok := socket.(syscall.Conn)
 	if !ok {
@@ -46,6 +46,7 @@ func hasEvent(socket any, events int16) (isSet bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	err = raw.Control(func(fd uintptr) { isSet = poll(fd, events) })
 	return isSet, err
 }

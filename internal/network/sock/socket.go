@@ -10,31 +10,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxSend is the maximum number of bytes in one system call. Until the call returns, the runtime
-// cannot take the processor away from the goroutine.
+// maxSend limits the bytes sent per system call, because the goroutine cannot be preempted until
+// the call returns.
 const maxSend = 128 << 10
 
-// socket reads and writes a TCP connection. Its system calls never block, so it does not inform
-// Go's scheduler about them. That saves a good part of their cost, and keeps the runtime from
-// moving goroutines between threads. A goroutine that has to wait does so in Go's poller as usual,
-// with the connection's deadlines. Only one goroutine at a time may read, and only one may write.
+// socket performs I/O on a TCP connection using raw system calls. Since they never block, there is
+// no need to notify the Go scheduler, which makes them considerably cheaper and avoids moving
+// goroutines between threads. Waiting still goes through the runtime's poller and respects the
+// connection's deadlines. It supports one reader and one writer at a time.
 type socket struct {
 	raw syscall.RawConn
 
-	// These functions are made once, because a closure for each call would allocate. raw.Read and
-	// raw.Write call the first two until they return true.
+	// These closures are created once to avoid an allocation per call. raw.Read and raw.Write call
+	// receive and send, respectively, until they return true.
 	receive, send func(fd uintptr) (done bool)
 	receiveOnce   func(fd uintptr)
-	in, out       []byte // buffers of the current Read and Write
-	nIn, nOut     int    // number of bytes that were received into in, and sent from out
+	in, out       []byte // buffers passed to the current Read and Write
+	nIn, nOut     int    // bytes transferred by the current Read and Write
 	errIn, errOut error
 
 	checkHangup func(fd uintptr) // sets hungUp
 	hungUp      atomic.Bool      // one of hangupEvents has occurred
 }
 
-// newSocket returns nil unless c is a *net.TCPConn. Other types, such as wrappers, may do more than
-// read and write.
+// newSocket returns nil unless c is a *net.TCPConn. We can't bypass other types, since a wrapper
+// may do more than just read and write.
 func newSocket(c net.Conn) *socket {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
@@ -44,12 +44,14 @@ func newSocket(c net.Conn) *socket {
 	if err != nil {
 		return nil
 	}
+
 	s := &socket{raw: raw}
 	s.receive = func(fd uintptr) bool {
 		s.nIn, s.errIn = Receive(fd, s.in)
 		return s.errIn != unix.EAGAIN
 	}
 	s.receiveOnce = func(fd uintptr) { s.receive(fd) }
+
 	s.send = func(fd uintptr) bool {
 		for s.nOut < len(s.out) && s.errOut == nil {
 			var n int
@@ -62,6 +64,7 @@ func newSocket(c net.Conn) *socket {
 		}
 		return true
 	}
+
 	s.checkHangup = func(fd uintptr) {
 		if poll(fd, hangupEvents) {
 			s.hungUp.Store(true)
@@ -75,6 +78,7 @@ func (s *socket) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
+
 	s.in = p
 	err := s.raw.Read(s.receive)
 	s.in = nil
@@ -84,7 +88,7 @@ func (s *socket) Read(p []byte) (int, error) {
 	return s.nIn, s.errIn
 }
 
-// readNow is Read, but returns EAGAIN instead of waiting, and ignores the deadline.
+// readNow is like Read but returns EAGAIN instead of blocking. It ignores the deadline.
 func (s *socket) readNow(p []byte) (int, error) {
 	s.in = p
 	err := s.raw.Control(s.receiveOnce)
@@ -105,7 +109,7 @@ func (s *socket) Write(p []byte) (int, error) {
 	return s.nOut, cmp.Or(err, s.errOut)
 }
 
-// Receive reads the data that is available now. It returns EAGAIN if there is none, and io.EOF at
+// Receive reads from fd without blocking. It returns EAGAIN if no data is available and io.EOF at
 // the end of the stream. p must not be empty.
 func Receive(fd uintptr, p []byte) (int, error) {
 	n, err := rawCall(unix.SYS_RECVFROM, fd, p, unix.MSG_DONTWAIT)
@@ -116,15 +120,14 @@ func Receive(fd uintptr, p []byte) (int, error) {
 	return n, err
 }
 
-// Send writes as much of p as the socket accepts now, but at most maxSend bytes. If the socket
-// accepts nothing, Send returns EAGAIN. p must not be empty.
+// Send writes up to maxSend bytes of p without blocking. It returns EAGAIN if the socket's buffer
+// is full. p must not be empty.
 func Send(fd uintptr, p []byte) (int, error) {
 	sending()
 	return rawCall(unix.SYS_SENDTO, fd, p[:min(len(p), maxSend)], unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
-// rawCall makes a system call without informing Go's scheduler, and repeats it after interrupts by
-// signals.
+// ignoringEINTR calls rawIO, retrying if it is interrupted by a signal.
 func rawCall(trap, fd uintptr, p []byte, flags uintptr) (int, error) {
 	for {
 		n, errno := call(trap, fd, p, flags)

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// pair returns the two ends of a TCP connection. The first one uses this package.
+// connPair returns both ends of a TCP connection, with the first wrapped in a Conn.
 func pair(t *testing.T) (*Conn, net.Conn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -27,6 +27,7 @@ func pair(t *testing.T) (*Conn, net.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := New(ours)
 	if p.socket == nil {
 		t.Fatal("New returned a Conn without a socket for a TCP connection")
@@ -40,33 +41,33 @@ func pair(t *testing.T) (*Conn, net.Conn) {
 	return p, theirs
 }
 
-// Data that is larger than the kernel's buffers arrives complete, in both directions at the same
-// time.
+// Send more data than the kernel can buffer, in both directions at once.
 func TestSocketTransfersLargeData(t *testing.T) {
 	t.Parallel()
 	ours, theirs := pair(t)
 	sent := make([]byte, 16<<20)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(sent)
+
 	go func() {
 		_, _ = io.Copy(theirs, theirs)
 		_ = theirs.Close()
 	}()
 	go func() {
 		if n, err := ours.Write(sent); n != len(sent) || err != nil {
-			t.Errorf("wrote %d bytes, error %v, want %d bytes", n, err, len(sent))
+			t.Errorf("Write = %d, %v; want %d, nil", n, err, len(sent))
 		}
 		_ = ours.Conn.(*net.TCPConn).CloseWrite()
 	}()
+
 	got, err := io.ReadAll(ours)
 	if err != nil || !bytes.Equal(got, sent) {
 		t.Errorf("received %d of %d bytes, equal: %v, error %v, want all bytes unchanged", len(got), len(sent), bytes.Equal(got, sent), err)
 	}
 	if n, err := ours.Read(make([]byte, 1)); n != 0 || err != io.EOF {
-		t.Errorf("after the end of the stream: got %d bytes and error %v", n, err)
+		t.Errorf("Read after EOF = %d, %v; want 0, EOF", n, err)
 	}
 }
 
-// A blocked read or write ends at its deadline, and when the connection is closed.
 func TestBlockedOperationsEnd(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]struct {
@@ -89,13 +90,14 @@ func TestBlockedOperationsEnd(t *testing.T) {
 			t.Run(name+" "+operation, func(t *testing.T) {
 				t.Parallel()
 				ours, _ := pair(t)
-				if name == "deadline" { // the goroutine that reads or writes must set it
+				if name == "deadline" { // deadlines must be set by the goroutine doing the I/O
 					if err := end.do(ours); err != nil {
 						t.Fatal(err)
 					}
 				} else {
 					time.AfterFunc(20*time.Millisecond, func() { _ = end.do(ours) })
 				}
+
 				if err := block(ours); !errors.Is(err, end.want) {
 					t.Errorf("got error %v, want %v", err, end.want)
 				}
@@ -104,7 +106,6 @@ func TestBlockedOperationsEnd(t *testing.T) {
 	}
 }
 
-// After a reset, reads and writes return an error.
 func TestReset(t *testing.T) {
 	t.Parallel()
 	ours, theirs := pair(t)
@@ -112,10 +113,11 @@ func TestReset(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = theirs.Close()
+
 	if _, err := ours.Read(make([]byte, 1)); err == nil || err == io.EOF {
-		t.Errorf("read: got error %v, want a reset", err)
+		t.Errorf("Read error = %v, want a connection reset", err)
 	}
 	if n, err := ours.Write([]byte("x")); n != 0 || err == nil {
-		t.Errorf("write: got %d bytes and error %v, want an error", n, err)
+		t.Errorf("Write = %d, %v; want 0 and an error", n, err)
 	}
 }

@@ -9,15 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// call receives or sends data without informing Go's scheduler.
+// rawIO makes a send or receive system call without notifying the Go scheduler.
 func call(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.Errno) {
 	n, _, errno = unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), flags, 0, 0)
 	return n, errno
 }
 
-// Silence returns how long ago the kernel received the last data of a TCP connection, whether they
-// were read or not. The resolution is a few milliseconds. isKnown is false for any other connection,
-// for a closed one, and if the kernel does not keep track.
+// DataAge returns how long ago the kernel last received data on a TCP connection, whether or not it
+// has been read. The resolution is a few milliseconds. ok is false if c is closed or not TCP, or if
+// the kernel does not track this.
 func Silence(c net.Conn) (silence time.Duration, isKnown bool) {
 	info := tcpInfo(c)
 	if info == nil {
@@ -38,12 +38,13 @@ func isEstablished(c net.Conn) bool {
 	return info != nil && info.State == unix.BPF_TCP_ESTABLISHED
 }
 
-// tcpInfo returns the kernel's view of a TCP connection, or nil if c is closed or does not use TCP.
+// tcpInfo returns the TCP_INFO for c, or nil if c is closed or does not use TCP.
 func tcpInfo(c net.Conn) (info *unix.TCPInfo) {
 	tcp, isTCP := c.(*net.TCPConn)
 	if !isTCP {
 		return nil
 	}
+
 	raw, _ := tcp.SyscallConn() // fails only for a nil connection
 	_ = raw.Control(func(fd uintptr) {
 		if got, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {

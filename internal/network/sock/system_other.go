@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// call receives or sends data. Only Linux guarantees that programs can make system calls without
-// the C library. The flags have no effect, because all sockets are non-blocking, and Go ignores
-// SIGPIPE for them.
+// rawIO sends or receives data through package syscall, because only Linux guarantees that system
+// calls can bypass the C library. The flags can be ignored, since all sockets are non-blocking and
+// Go ignores SIGPIPE on them.
 func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 	do := syscall.Read
 	if trap == unix.SYS_SENDTO {
@@ -23,7 +23,7 @@ func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 	return uintptr(max(n, 0)), errno
 }
 
-// Silence reports that it does not know when the last data of a connection arrived. Only Linux tells.
+// DataAge always returns false, because only Linux reports when data last arrived.
 func Silence(net.Conn) (silence time.Duration, isKnown bool) { return 0, false }
 
 // isEstablished returns false, because only Linux reports the state of a connection.
