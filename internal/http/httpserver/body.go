@@ -170,11 +170,11 @@ func (x *Exchange) BufferUntil(limit int, deadline time.Time) (isWhole bool, err
 func (x *Exchange) BufferAll() error {
 	limits := x.server.limits.Load()
 	isWhole, err := x.Buffer(limits.BodyBytes)
-	if err == nil && !isWhole {
-		err = fasthttp.ErrBodyTooLarge
-	}
 	if err != nil {
 		return ReadProblem(err, limits)
+	}
+	if !isWhole {
+		return ReadProblem(fasthttp.ErrBodyTooLarge, limits)
 	}
 	return nil
 }

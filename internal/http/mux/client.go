@@ -170,10 +170,11 @@ func (c *Client) Run() {
 	r := protocol.NewFrameReader(c.conn)
 	for {
 		stream, message, err := protocol.ReadFrame(r)
-		if err == nil {
-			err = c.deliver(stream, message)
-		}
 		if err != nil {
+			c.Abort(err)
+			return
+		}
+		if err := c.deliver(stream, message); err != nil {
 			c.Abort(err)
 			return
 		}

@@ -129,10 +129,7 @@ func (r *relay) nodeDied() bool {
 		if err != nil {
 			return true
 		}
-		err = c.SetReadDeadline(time.Now().Add(minPause))
-		if err == nil {
-			_, err = c.Read(make([]byte, 1))
-		}
+		err = readOneByte(c, minPause)
 		c.Close()
 
 		looksAlive := errors.Is(err, os.ErrDeadlineExceeded) && !r.net.isDying(to.node)
@@ -140,6 +137,15 @@ func (r *relay) nodeDied() bool {
 			return false
 		}
 	}
+}
+
+// readOneByte waits up to timeout for a byte from c and discards it.
+func readOneByte(c net.Conn, timeout time.Duration) error {
+	if err := c.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	_, err := c.Read(make([]byte, 1))
+	return err
 }
 
 // disconnect closes the listener and resets all connections.
@@ -257,9 +263,10 @@ const bufferSize = 32 << 10
 func readCaller(in *bufio.Reader) (name string, err error) {
 	const head = 1 + 4
 	message, err := in.Peek(head)
-	if err == nil {
-		message, err = in.Peek(head + int(binary.BigEndian.Uint32(message[1:])))
+	if err != nil {
+		return "", err
 	}
+	message, err = in.Peek(head + int(binary.BigEndian.Uint32(message[1:])))
 	if err != nil {
 		return "", err
 	}
