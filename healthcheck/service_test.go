@@ -15,6 +15,7 @@ import (
 
 // checkOnce runs a single check with the given settings.
 func checkOnce(t *testing.T, addr string, checks healthcheck.Checks) (healthcheck.Report, error) {
+	t.Helper()
 	checks.Timeout = patience
 	prober := healthcheck.NewProber(addr, checks)
 	defer prober.Close()

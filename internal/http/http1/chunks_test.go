@@ -51,8 +51,15 @@ var validChunks = []string{
 
 func TestChunkReader(t *testing.T) {
 	for _, in := range validChunks {
-		if body, rest, err := decode(in + "next"); body != "ab" || rest != "next" || err != nil {
-			t.Errorf("%q: got %q before %q, %v, want ab before next", in, body, rest, err)
+		body, rest, err := decode(in + "next")
+		if err != nil {
+			t.Errorf("decode(%q): %v", in, err)
+		}
+		if body != "ab" {
+			t.Errorf("%q: body = %q, want ab", in, body)
+		}
+		if rest != "next" {
+			t.Errorf("%q: remaining input = %q, want next", in, rest)
 		}
 
 		for n := range len(in) {
@@ -63,8 +70,12 @@ func TestChunkReader(t *testing.T) {
 	}
 
 	many := strings.Repeat("0000000000000001;a=b\r\nx\r\n", 5000) + "0\r\n\r\n"
-	if body, _, err := decode(many); len(body) != 5000 || err != nil {
-		t.Errorf("5000 short chunks: got %d bytes, %v", len(body), err)
+	body, _, err := decode(many)
+	if err != nil {
+		t.Errorf("decoding 5000 one-byte chunks: %v", err)
+	}
+	if len(body) != 5000 {
+		t.Errorf("decoded %d bytes from one-byte chunks, want 5000", len(body))
 	}
 
 	for _, in := range []string{
@@ -101,8 +112,15 @@ func FuzzChunks(f *testing.F) {
 		_, _ = io.WriteString(&chunks, in[len(in)/2:])
 		_ = chunks.Close()
 
-		if got, rest, err := decode(encoded.String()); got != in || rest != "" || err != nil {
-			t.Errorf("%q: got %q before %q, %v", encoded.String(), got, rest, err)
+		got, rest, err := decode(encoded.String())
+		if err != nil {
+			t.Fatalf("decode(%q): %v", encoded.String(), err)
+		}
+		if got != in {
+			t.Errorf("body after a round trip = %q, want %q", got, in)
+		}
+		if rest != "" {
+			t.Errorf("decode(%q) left %q unread", encoded.String(), rest)
 		}
 	})
 }

@@ -105,7 +105,7 @@ func TestHost(t *testing.T) {
 	} {
 		_, _, p := read("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
 		if (p == nil) != valid {
-			t.Errorf("%q: %+v, want valid %v", host, p, valid)
+			t.Errorf("Host %q: accepted = %t, want %t (problem: %+v)", host, p == nil, valid, p)
 		}
 	}
 }
@@ -135,8 +135,18 @@ func FuzzRead(f *testing.F) {
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzing.ErrMalformed) && h.Length == http1.Chunked {
 			err = nil // ignore errors in the body
 		}
-		if err != nil || string(h.Method) != want.Method || string(h.Target) != want.Target || want.Host != "" && !strings.EqualFold(string(h.Host), want.Host) {
-			t.Errorf("%q is read as %q %q %q, and the standard library reads %+v, %v", in, h.Method, h.Target, h.Host, want, err)
+		if err != nil {
+			t.Fatalf("Check accepted %q, but net/http rejected it: %v", in, err)
+		}
+
+		if string(h.Method) != want.Method {
+			t.Errorf("%q: Method = %q, but net/http parsed %q", in, h.Method, want.Method)
+		}
+		if string(h.Target) != want.Target {
+			t.Errorf("%q: Target = %q, but net/http parsed %q", in, h.Target, want.Target)
+		}
+		if want.Host != "" && !strings.EqualFold(string(h.Host), want.Host) {
+			t.Errorf("%q: Host = %q, but net/http parsed %q", in, h.Host, want.Host)
 		}
 	})
 }

@@ -73,9 +73,7 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 					return
 				}
 				got, _ := io.ReadAll(c.in)
-				if !strings.Contains(string(got), `"client_left"`) || !strings.Contains(string(got), "Executed: false") {
-					t.Errorf("response = %.200q, want client_left for a request that was not executed", got)
-				}
+				wantContains(t, "response", string(got), `"client_left"`, "Executed: false")
 			})
 		}
 	}

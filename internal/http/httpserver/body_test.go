@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
-	"github.com/dengine/dengine/test/fuzzing"
 )
 
 // serveBodyLength streams the request body and responds with its length.
@@ -43,7 +42,13 @@ func TestBodyStreams(t *testing.T) {
 	}
 
 	// A truncated or malformed body must produce an error other than io.EOF.
-	for _, request := range []string{chunked + "3\r\nabcdef", chunked + "3\r\nabc\r\n0\r\n", chunked + "0\r\nA b\r\n\r\n", chunked + "0\r\nA: b\n", putHead + "5\r\n\r\nabc"} {
+	for _, request := range []string{
+		chunked + "3\r\nabcdef",
+		chunked + "3\r\nabc\r\n0\r\n",
+		chunked + "0\r\nA b\r\n\r\n",
+		chunked + "0\r\nA: b\n",
+		putHead + "5\r\n\r\nabc",
+	} {
 		k := s.dial(t)
 		k.send("GET" + strings.TrimPrefix(request, "PUT")) // use GET, since a delayed write would be dropped
 		_ = k.CloseWrite()
@@ -67,9 +72,11 @@ func TestNoRequestHidesInTrailers(t *testing.T) {
 		"A: b\n\nGET /hidden HTTP/1.1\r\n" + last + "\r\n",
 		"\nPUT /hidden HTTP/1.1\r\n" + last + "Content-Length: 1\r\n\r\n\x00a",
 	} {
-		if got := exchange(t, s.addr, chunked+hidden); strings.Contains(got, "/hidden") || !strings.Contains(got, "HTTP/1.1 400") {
-			t.Errorf("%q: got %q, want status 400 for the hidden request", hidden, got)
+		got := exchange(t, s.addr, chunked+hidden)
+		if strings.Contains(got, "/hidden") {
+			t.Errorf("smuggled request %q was served: %q", hidden, got)
 		}
+		wantContains(t, fmt.Sprintf("response to %q", hidden), got, "HTTP/1.1 400")
 	}
 }
 
@@ -94,8 +101,11 @@ func TestExpectContinue(t *testing.T) {
 		c.send(fmt.Sprintf(request, "/accept", name))
 		const interim = "HTTP/1.1 100 Continue\r\n\r\n"
 		got := make([]byte, len(interim))
-		if _, err := io.ReadFull(c.in, got); err != nil || string(got) != interim {
-			t.Fatalf("%s: got %q, %v, want %q", name, got, err, interim)
+		if _, err := io.ReadFull(c.in, got); err != nil {
+			t.Fatalf("%s: reading the interim response: %v", name, err)
+		}
+		if string(got) != interim {
+			t.Fatalf("%s: interim response = %q, want %q", name, got, interim)
 		}
 
 		c.send("abc" + fmt.Sprintf(request, "/refuse", name))
@@ -127,9 +137,7 @@ func TestBodyHasItsOwnTimeout(t *testing.T) {
 	// Use a second connection to find out when the header timeout has expired.
 	slow := s.dial(t)
 	slow.send("GET")
-	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != 408 { // so the time is over
-		t.Fatalf("a part of a head got %+v, %v, want status 408", a, err)
-	}
+	slow.wantStatus("incomplete headers", http.StatusRequestTimeout)
 
 	c.send("abc")
 	c.want("served /put abc")
@@ -173,10 +181,21 @@ func TestSend(t *testing.T) {
 				_, _ = io.ReadFull(resp.Body, first)
 				close(hasFirstPart)
 				rest, err := io.ReadAll(resp.Body)
-				isComplete := err == nil && string(first)+string(rest) == "abcd"
-				hasChunks := len(resp.TransferEncoding) > 0
-				if isComplete != (failure == nil) || (failure != nil && err == nil) || (hasChunks && version == "1.0") {
-					t.Errorf("HTTP/%s, length %d, failure %v: got %q%q, %v, chunks %v, want a complete response exactly without a failure, and no chunks for HTTP/1.0", version, length, failure, first, rest, err, hasChunks)
+
+				name := fmt.Sprintf("HTTP/%s, length %d, write error %v", version, length, failure)
+				body := string(first) + string(rest)
+				switch {
+				case failure != nil:
+					if err == nil {
+						t.Errorf("%s: truncated body %q was read without an error", name, body)
+					}
+				case err != nil:
+					t.Errorf("%s: reading the body: %v", name, err)
+				case body != "abcd":
+					t.Errorf("%s: body = %q, want abcd", name, body)
+				}
+				if version == "1.0" && len(resp.TransferEncoding) > 0 {
+					t.Errorf("%s: Transfer-Encoding = %q, want none", name, resp.TransferEncoding)
 				}
 				<-isDone
 			}
@@ -221,8 +240,13 @@ func TestSendKeepsTheAnnouncedLength(t *testing.T) {
 		_ = k.CloseWrite()
 		all, _ := io.ReadAll(k.in)
 		_, got, _ := strings.Cut(string(all), "\r\n\r\n")
-		if err := <-result; got != c.want || err != c.wantErr {
-			t.Errorf("%+v: the head is followed by %q, and the error is %v", c, got, err)
+
+		name := fmt.Sprintf("%s, status %d, length %d", c.request, c.status, c.length)
+		if err := <-result; err != c.wantErr {
+			t.Errorf("%s: second write returned %v, want %v", name, err, c.wantErr)
+		}
+		if got != c.want {
+			t.Errorf("%s: body = %q, want %q", name, got, c.want)
 		}
 	}
 }
@@ -258,9 +282,7 @@ func TestEmptyLineBeginsNoRequest(t *testing.T) {
 	// Use another connection to find out when the header timeout has expired.
 	slow := s.dial(t)
 	slow.sendPieces("", "GET")
-	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != 408 { // so the time is over
-		t.Fatalf("a part of a head got %+v, %v, want status 408", a, err)
-	}
+	slow.wantStatus("incomplete headers", http.StatusRequestTimeout)
 
 	for _, c := range []*client{together, later} {
 		c.send(quickGet)
@@ -306,9 +328,11 @@ func TestEarlyResponseReachesTheClient(t *testing.T) {
 		for range 3 {
 			c := s.dial(t)
 			c.send(request)
-			if got, err := io.ReadAll(c.in); err != nil || !strings.HasPrefix(string(got), want) || !strings.Contains(string(got), "Connection: close") {
-				t.Errorf("%.60q: got %.80q, %v, want %q with Connection: close", request, got, err, want)
-			}
+			got := c.readAll()
+
+			what := fmt.Sprintf("response to %.60q", request)
+			wantPrefix(t, what, got, want)
+			wantContains(t, what, got, "Connection: close")
 		}
 	}
 }
@@ -325,8 +349,12 @@ func echo(x *httpserver.Exchange) {
 // wantUpgrade reads a response and checks that its status is 101.
 func readSwitch(t *testing.T, in *bufio.Reader) {
 	t.Helper()
-	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
-		t.Fatalf("got %+v, %v, want status 101", resp, err)
+	resp, err := http.ReadResponse(in, nil)
+	if err != nil {
+		t.Fatalf("reading the upgrade response: %v", err)
+	}
+	if resp.StatusCode != http.StatusSwitchingProtocols {
+		t.Fatalf("upgrade status = %d, want 101", resp.StatusCode)
 	}
 }
 
@@ -347,8 +375,8 @@ func TestTunnel(t *testing.T) {
 	}
 	c.sendPieces("data", " and more")
 	_ = c.CloseWrite()
-	if got, err := io.ReadAll(c.in); err != nil || string(got) != "early data and more" {
-		t.Errorf("read from the tunnel: got %q, %v, want \"early data and more\"", got, err)
+	if got, want := c.readAll(), "early data and more"; got != want {
+		t.Errorf("tunnel echoed %q, want %q", got, want)
 	}
 
 	_ = s.Close()

@@ -42,7 +42,12 @@ func FuzzServer(f *testing.F) {
 
 			mu.Lock()
 			defer mu.Unlock()
-			got = append(got, fuzzing.Request{Method: string(x.Head.Method), Target: string(x.Head.Target), Host: string(x.Head.Host), Body: bytes.Clone(x.Body)})
+			got = append(got, fuzzing.Request{
+				Method: string(x.Head.Method),
+				Target: string(x.Head.Target),
+				Host:   string(x.Head.Host),
+				Body:   bytes.Clone(x.Body),
+			})
 			respond(x, "fine")
 		}
 	})
@@ -65,11 +70,22 @@ func FuzzServer(f *testing.F) {
 		defer mu.Unlock()
 		fuzzing.Understood(t, in, got)
 		for i, a := range fuzzing.Answers(t, in, out) {
-			switch {
-			case i < len(got) && (a.Status != http.StatusOK || a.To.Method != http.MethodHead && string(a.Body) != "fine"):
-				t.Errorf("%q: request %d was accepted and answered with %+v", in, i, a)
-			case i >= len(got) && (a.Status < 400 || a.To.Method != http.MethodHead && !bytes.Contains(a.Body, []byte(`"error"`))):
-				t.Errorf("%q: request %d was refused with %+v, want an error status and a JSON error", in, i, a)
+			hasBody := a.To.Method != http.MethodHead
+			if accepted := i < len(got); accepted {
+				if a.Status != http.StatusOK {
+					t.Errorf("%q: accepted request %d: status = %d, want 200", in, i, a.Status)
+				}
+				if hasBody && string(a.Body) != "fine" {
+					t.Errorf("%q: accepted request %d: body = %q, want fine", in, i, a.Body)
+				}
+				continue
+			}
+
+			if a.Status < 400 {
+				t.Errorf("%q: rejected request %d: status = %d, want at least 400", in, i, a.Status)
+			}
+			if hasBody && !bytes.Contains(a.Body, []byte(`"error"`)) {
+				t.Errorf("%q: rejected request %d: body = %q, want a JSON error", in, i, a.Body)
 			}
 		}
 	})

@@ -73,7 +73,8 @@ func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *test
 	for _, f := range change {
 		f(s)
 	}
-	s.Server = httpserver.New(smallBufferListener{ln}, httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}, testLog(t))
+	config := httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}
+	s.Server = httpserver.New(smallBufferListener{ln}, config, testLog(t))
 
 	go func() { s.ended <- s.Serve((*handler)(s)) }()
 	t.Cleanup(func() {
@@ -176,11 +177,37 @@ func (c *client) sendPieces(pieces ...string) {
 func (c *client) read() string {
 	c.t.Helper()
 	a, err := fuzzing.ReadAnswer(c.in, "GET")
-	if err != nil || a.Status != 200 {
-		c.t.Fatalf("read a response: got status %d and body %.40q, %v, want 200", a.Status, a.Body, err)
+	if err != nil {
+		c.t.Fatalf("reading response: %v", err)
+	}
+
+	if a.Status != 200 {
+		c.t.Fatalf("status = %d, want 200; body: %.200q", a.Status, a.Body)
 	}
 	if _, err := time.Parse(time.RFC1123, a.Header.Get("Date")); err != nil {
-		c.t.Fatal(err)
+		c.t.Fatalf("invalid Date header: %v", err)
+	}
+	return string(a.Body)
+}
+
+// readAll reads raw bytes until the server closes the connection.
+func (c *client) readAll() string {
+	c.t.Helper()
+	got, err := io.ReadAll(c.in)
+	if err != nil {
+		c.t.Errorf("reading until EOF: %v (after %.200q)", err, got)
+	}
+	return string(got)
+}
+
+// wantStatus reads a response, checks its status and returns its body.
+func (c *client) wantStatus(what string, want int) string {
+	c.t.Helper()
+	a, err := fuzzing.ReadAnswer(c.in, "GET")
+	if err != nil {
+		c.t.Errorf("%s: reading response: %v", what, err)
+	} else if a.Status != want {
+		c.t.Errorf("%s: status = %d, want %d", what, a.Status, want)
 	}
 	return string(a.Body)
 }
@@ -201,6 +228,34 @@ func (c *client) wantEnd() {
 	if b, err := c.in.ReadByte(); err != io.EOF {
 		c.t.Fatalf("ReadByte = %q, %v; want the server to close the connection", b, err)
 	}
+}
+
+func wantPrefix(t testing.TB, what, got, want string) {
+	t.Helper()
+	if !strings.HasPrefix(got, want) {
+		t.Errorf("%s = %.500q, want prefix %q", what, got, want)
+	}
+}
+
+func wantContains(t testing.TB, what, got string, substrings ...string) {
+	t.Helper()
+	for _, want := range substrings {
+		if !strings.Contains(got, want) {
+			t.Errorf("%s = %.500q, want it to contain %q", what, got, want)
+		}
+	}
+}
+
+// checkBody reads a response and returns an error unless its body is want.
+func checkBody(in *bufio.Reader, want string) error {
+	a, err := fuzzing.ReadAnswer(in, "GET")
+	if err != nil {
+		return fmt.Errorf("reading response: %w", err)
+	}
+	if string(a.Body) != want {
+		return fmt.Errorf("body = %.60q (status %d), want %.60q", a.Body, a.Status, want)
+	}
+	return nil
 }
 
 func (s *testServer) shutdown() error {

@@ -70,10 +70,9 @@ func TestBusyConnectionsStay(t *testing.T) {
 	other.send(waitGet)
 	<-s.waits
 
-	more := s.dial(t)
-	if got, err := io.ReadAll(more); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"too_many_connections"`) {
-		t.Errorf("a third connection got %q, %v, want 503 with too_many_connections", got, err)
-	}
+	got := s.dial(t).readAll()
+	wantPrefix(t, "response on the third connection", got, "HTTP/1.1 503")
+	wantContains(t, "response on the third connection", got, `"too_many_connections"`)
 
 	s.let <- "at last"
 	s.let <- "at last"
@@ -134,9 +133,7 @@ func TestTimeouts(t *testing.T) {
 	}
 
 	unused.wantEnd()
-	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != fasthttp.StatusRequestTimeout {
-		t.Errorf("a part of a request got %+v, %v, want 408", a, err)
-	}
+	slow.wantStatus("incomplete request", fasthttp.StatusRequestTimeout)
 	used.send(quickGet)
 	used.want("quick")
 }
@@ -220,9 +217,8 @@ func TestMemoryIsLimited(t *testing.T) {
 
 	c := s.dial(t)
 	c.send(put)
-	if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err != nil || a.Status != fasthttp.StatusServiceUnavailable || !strings.Contains(string(a.Body), `"overloaded"`) {
-		t.Errorf("another long body got %+v, %v, want 503 with overloaded", a, err)
-	}
+	rejection := c.wantStatus("upload over the memory limit", fasthttp.StatusServiceUnavailable)
+	wantContains(t, "error body", rejection, `"overloaded"`)
 
 	c = s.dial(t)
 	c.send(putAbc)
@@ -257,7 +253,7 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 	}
 	harness.Eventually(t, "connections to be closed", func() error {
 		if st := s.Stats(); st.Open == 10 || st.Memory > int64(l.MemoryBytes) {
-			return fmt.Errorf("%+v", st)
+			return fmt.Errorf("%d connections hold %d bytes, want fewer than 10 and at most %d", st.Open, st.Memory, l.MemoryBytes)
 		}
 		return nil
 	})
@@ -289,7 +285,7 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 	_ = s.Close()
 	harness.Eventually(t, "all memory to be released", func() error {
 		if st := s.Stats(); st.Open+int(st.Memory) > 0 {
-			return fmt.Errorf("%+v", st)
+			return fmt.Errorf("%d connections still hold %d bytes", st.Open, st.Memory)
 		}
 		return nil
 	})

@@ -3,7 +3,6 @@ package httpserver_test
 import (
 	"io"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 
@@ -16,7 +15,13 @@ func TestResponsesAreInOrder(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
 	requests := []string{quickGet, slowGet, waitGet, putAbc, bigGet}
-	bodies := map[string]string{quickGet: "quick", slowGet: "served /slow ", waitGet: "waited", putAbc: "served /put abc", bigGet: string(big)}
+	bodies := map[string]string{
+		quickGet: "quick",
+		slowGet:  "served /slow ",
+		waitGet:  "waited",
+		putAbc:   "served /put abc",
+		bigGet:   string(big),
+	}
 
 	for _, first := range requests {
 		for _, second := range requests {
@@ -175,9 +180,8 @@ func TestPanics(t *testing.T) {
 	})
 
 	got := exchange(t, s.addr, slowGet)
-	if !strings.HasPrefix(got, "HTTP/1.1 500") || !strings.Contains(got, "Executed: true") {
-		t.Errorf("got %q, want status 500 with the stamp of a request that was served", got)
-	}
+	wantPrefix(t, "response after a panic", got, "HTTP/1.1 500")
+	wantContains(t, "response after a panic", got, "Executed: true")
 
 	exchange(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
 	if s.ServeFrames(func(*httpserver.Frames) { panic("deliberate panic") }) {

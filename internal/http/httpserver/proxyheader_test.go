@@ -12,7 +12,6 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
-	"github.com/dengine/dengine/test/fuzzing"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -42,14 +41,18 @@ func TestProxyHeader(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
 	s := startBehindProxy(t, func(s *testServer) { s.tls = &tls.Config{Certificates: []tls.Certificate{cert}} })
+	ipv6Header := func(source string) string {
+		return version2 + "\x21\x21\x00\x24" + source + strings.Repeat("\x00", addressBytes-20) + "\x9c\x40\x00\x50"
+	}
+
 	for name, c := range map[string]struct{ header, client string }{
 		"none":               {"", ""},
 		"version 1, IPv4":    {header1, named},
 		"version 1, IPv6":    {"PROXY TCP6 2001:db8::1 ::1 40000 80\r\n", "[2001:db8::1]:40000"},
 		"version 1, unknown": {"PROXY UNKNOWN\r\n", ""},
 		"version 2, IPv4":    {header2, named},
-		"version 2, IPv6":    {version2 + "\x21\x21\x00\x24" + "\x20\x01\x0d\xb8" + strings.Repeat("\x00", 11) + "\x01" + strings.Repeat("\x00", addressBytes-20) + "\x9c\x40\x00\x50", "[2001:db8::1]:40000"},
-		"version 2, mapped":  {version2 + "\x21\x21\x00\x24" + strings.Repeat("\x00", 10) + "\xff\xff\xc0\x00\x02\x01" + strings.Repeat("\x00", addressBytes-20) + "\x9c\x40\x00\x50", named},
+		"version 2, IPv6":    {ipv6Header("\x20\x01\x0d\xb8" + strings.Repeat("\x00", 11) + "\x01"), "[2001:db8::1]:40000"},
+		"version 2, mapped":  {ipv6Header(strings.Repeat("\x00", 10) + "\xff\xff\xc0\x00\x02\x01"), named},
 		"version 2, local":   {version2 + "\x20\x00\x00\x00", ""},
 	} {
 		for _, size := range []int{1000, 3} {
@@ -77,8 +80,8 @@ func TestProxyHeader(t *testing.T) {
 						if _, err := io.WriteString(conn, slowGet); err != nil {
 							t.Fatal(err)
 						}
-						if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
-							t.Fatalf("got status %d and client %q, %v, want %q", a.Status, a.Body, err, want)
+						if err := checkBody(in, want); err != nil {
+							t.Fatalf("requesting the client address: %v", err)
 						}
 					}
 				})
@@ -115,10 +118,10 @@ func TestInvalidProxyHeader(t *testing.T) {
 			t.Parallel()
 			client := c.dial(t)
 			client.sendPieces(strings.Split(c.header, "|")...)
-			got, err := io.ReadAll(client.in)
-			if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 400") || !strings.Contains(string(got), "PROXY header") {
-				t.Errorf("invalid PROXY header: got %q, %v, want 400 that names the header", got, err)
-			}
+
+			got := client.readAll()
+			wantPrefix(t, "response", got, "HTTP/1.1 400")
+			wantContains(t, "response", got, "PROXY header")
 		})
 	}
 }
@@ -172,9 +175,7 @@ func TestShareBehindProxy(t *testing.T) {
 	}
 
 	for host, want := range map[int]int{1: 503, 2: 200} {
-		if a, err := fuzzing.ReadAnswer(from(host, slowGet).in, "GET"); err != nil || a.Status != want {
-			t.Errorf("another connection from host %d: status %d, %v, want %d", host, a.Status, err, want)
-		}
+		from(host, slowGet).wantStatus(fmt.Sprintf("new connection from host %d", host), want)
 	}
 
 	for range 6 {

@@ -76,19 +76,23 @@ func exchange(t *testing.T, addr, raw string) string {
 func TestInvalidRequests(t *testing.T) {
 	t.Parallel()
 	addrs := map[string]string{"clients": start(t, small()).addr, "admin": startForOperators(t, small())}
-	host := "Host: x\r\n"
+	const (
+		host    = "Host: x\r\n"
+		post    = "POST / HTTP/1.1\r\n" + host
+		chunked = "Transfer-Encoding: chunked\r\n"
+	)
 
 	for name, c := range map[string]struct{ raw, status, says string }{
-		"two lengths":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400", ""},
-		"length and chunked":  {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "must not have both"},
-		"chunked and length":  {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n", "400", "must not have both"},
-		"chunked twice":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", ""},
-		"negative length":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: -1\r\n\r\n", "400", ""},
-		"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400", ""},
-		"list of lengths":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400", ""},
-		"empty length":        {"POST / HTTP/1.1\r\n" + host + "Content-Length:\r\n\r\n", "400", ""},
-		"other encoding":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n", "400", "framing"},
-		"identity encoding":   {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: identity\r\n\r\n", "400", "Transfer-Encoding is chunked"},
+		"two lengths":         {post + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400", ""},
+		"length and chunked":  {post + "Content-Length: 5\r\n" + chunked + "\r\n0\r\n\r\n", "400", "must not have both"},
+		"chunked and length":  {post + chunked + "Content-Length: 5\r\n\r\n0\r\n\r\n", "400", "must not have both"},
+		"chunked twice":       {post + chunked + chunked + "\r\n0\r\n\r\n", "400", ""},
+		"negative length":     {post + "Content-Length: -1\r\n\r\n", "400", ""},
+		"signed length":       {post + "Content-Length: +1\r\n\r\na", "400", ""},
+		"list of lengths":     {post + "Content-Length: 1, 1\r\n\r\na", "400", ""},
+		"empty length":        {post + "Content-Length:\r\n\r\n", "400", ""},
+		"other encoding":      {post + "Transfer-Encoding: gzip\r\n\r\n", "400", "framing"},
+		"identity encoding":   {post + "Transfer-Encoding: identity\r\n\r\n", "400", "Transfer-Encoding is chunked"},
 		"non-HTTP scheme":     {"GET ftp://x/ HTTP/1.1\r\n" + host + "\r\n", "400", "must be a path"},
 		"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "framing"},
 		"obs-fold":            {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400", ""},
@@ -110,12 +114,12 @@ func TestInvalidRequests(t *testing.T) {
 		"lower-case method":   {"get / HTTP/1.1\r\n" + host + "\r\n", "501", "upper-case"},
 		"other authority":     {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400", "must be a path"},
 		"fragment":            {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400", "fragment"},
-		"unknown expectation": {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417", "100-continue"},
+		"unknown expectation": {post + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417", "100-continue"},
 		"header too large":    {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431", "4096 bytes"},
-		"body too large":      {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\n", "413", "1024 bytes"},
-		"length overflow":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 99999999999999999999999\r\n\r\n", "4", ""},
+		"body too large":      {post + "Content-Length: 1025\r\n\r\n", "413", "1024 bytes"},
+		"length overflow":     {post + "Content-Length: 99999999999999999999999\r\n\r\n", "4", ""},
 		"slow header":         {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 20), "408", "timed out"},
-		"stalled body":        {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408", "timed out"},
+		"stalled body":        {post + "Content-Length: 5\r\n\r\nab", "408", "timed out"},
 	} {
 		for port, addr := range addrs {
 			t.Run(port+"/"+name, func(t *testing.T) {
@@ -123,15 +127,16 @@ func TestInvalidRequests(t *testing.T) {
 				got := exchange(t, addr, c.raw)
 				head, body, _ := strings.Cut(got, "\r\n\r\n")
 
-				if !strings.HasPrefix(head, "HTTP/1.1 "+c.status) || port == "clients" && !strings.Contains(body, c.says) || !strings.Contains(body, `"error"`) || !strings.Contains(head, "Connection: close") {
-					t.Errorf("got %q, want status %s and a message with %q", got, c.status, c.says)
+				wantPrefix(t, "response", head, "HTTP/1.1 "+c.status)
+				wantContains(t, "headers", head, "Connection: close")
+				wantContains(t, "body", body, `"error"`)
+				if port == "clients" {
+					wantContains(t, "body", body, c.says)
+					wantContains(t, "headers", head, "Executed: false")
 				}
-				if port == "clients" && !strings.Contains(head, "Executed: false") {
-					t.Errorf("response %q was not stamped", got)
-				}
-				if ok := exchange(t, addr, "GET / HTTP/1.1\r\n"+host+"Connection: close\r\n\r\n"); !strings.HasPrefix(ok, "HTTP/1.1 200") {
-					t.Errorf("the next request of another client got %q, want 200", ok)
-				}
+
+				next := exchange(t, addr, "GET / HTTP/1.1\r\n"+host+"Connection: close\r\n\r\n")
+				wantPrefix(t, "response to the next client", next, "HTTP/1.1 200")
 			})
 		}
 	}
@@ -158,8 +163,10 @@ func TestValidRequests(t *testing.T) {
 		for port, addr := range addrs {
 			t.Run(port+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				if got := exchange(t, addr, c.raw); !strings.Contains(got, "HTTP/1.1 200") || !strings.HasSuffix(got, "\r\n\r\n"+c.body) {
-					t.Errorf("got %q, want the body %q", got, c.body)
+				got := exchange(t, addr, c.raw)
+				wantContains(t, "response", got, "HTTP/1.1 200")
+				if !strings.HasSuffix(got, "\r\n\r\n"+c.body) {
+					t.Errorf("response = %q, want body %q", got, c.body)
 				}
 			})
 		}
@@ -180,7 +187,8 @@ func TestRequestLineEndsInCRLF(t *testing.T) {
 			t.Errorf("%q: response = %q, want status 400", line, got)
 		}
 
-		if got := exchange(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "HTTP/1.1 400") {
+		got := exchange(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n")
+		if !strings.Contains(got, "HTTP/1.1 400") {
 			t.Errorf("%q in a pipeline: response = %q, want status 400", line, got)
 		}
 	}

@@ -1,8 +1,7 @@
 package httpserver_test
 
 import (
-	"io"
-	"strings"
+	"fmt"
 	"testing"
 	"time"
 
@@ -78,37 +77,36 @@ func TestDrainAnnouncesTheEnd(t *testing.T) {
 			s.answer("at last")
 		}
 
-		if got, err := io.ReadAll(all[i].in); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
-			t.Errorf("%q: got %q, %v, want 200 with Connection: close", request, got, err)
-		}
+		got := all[i].readAll()
+		what := fmt.Sprintf("response to %q", request)
+		wantPrefix(t, what, got, "HTTP/1.1 200")
+		wantContains(t, what, got, "Connection: close")
 	}
 }
 
 func TestShutdownWaitsForResponses(t *testing.T) {
 	t.Parallel()
-	for _, request := range []string{waitGet} {
-		s := start(t, httpserver.DefaultLimits())
-		c := s.dial(t)
-		c.send(request)
-		<-s.waits
+	s := start(t, httpserver.DefaultLimits())
+	c := s.dial(t)
+	c.send(waitGet)
+	<-s.waits
 
-		down := make(chan error, 1)
-		go func() { down <- s.shutdown() }()
-		if err := <-s.ended; err != nil { // wait for the server to stop accepting
-			t.Errorf("Serve = %v, want nil", err)
-		}
-		select {
-		case err := <-down:
-			t.Fatalf("Shutdown returned %v while a request was still in flight", err)
-		case <-time.After(100 * time.Millisecond):
-		}
+	down := make(chan error, 1)
+	go func() { down <- s.shutdown() }()
+	if err := <-s.ended; err != nil { // wait for the server to stop accepting
+		t.Errorf("Serve = %v, want nil", err)
+	}
+	select {
+	case err := <-down:
+		t.Fatalf("Shutdown returned %v while a request was still in flight", err)
+	case <-time.After(100 * time.Millisecond):
+	}
 
-		s.let <- "at last"
-		c.want("at last")
-		c.wantEnd()
-		if err := <-down; err != nil {
-			t.Error(err)
-		}
+	s.let <- "at last"
+	c.want("at last")
+	c.wantEnd()
+	if err := <-down; err != nil {
+		t.Error(err)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 // startSuspendingServer starts a server that suspends each request once, then responds with the
 // target and the value of the last header.
 func suspending(t *testing.T, wait func(context.Context)) *testServer {
+	t.Helper()
 	return start(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if !x.IsResumed() {

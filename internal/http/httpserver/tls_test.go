@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
-	"github.com/dengine/dengine/test/fuzzing"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -28,7 +27,12 @@ func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 		t.Fatal(err)
 	}
 
-	template := &x509.Certificate{SerialNumber: mathbig.NewInt(1), DNSNames: []string{"x"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
+	template := &x509.Certificate{
+		SerialNumber: mathbig.NewInt(1),
+		DNSNames:     []string{"x"},
+		NotBefore:    time.Now().Add(-time.Hour),
+		NotAfter:     time.Now().Add(time.Hour),
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +82,10 @@ func TestTLS(t *testing.T) {
 		quickGet, slowGet, waitGet, putAbc, bigGet, quickGet, waitGet, waitGet, putHead + "300000\r\n\r\n" + long,
 		"PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
 	}
-	bodies := []string{"quick", "served /slow ", "at once", "served /put abc", string(big), "quick", "at once", "at once", "served /put " + long, "served /put abc"}
+	bodies := []string{
+		"quick", "served /slow ", "at once", "served /put abc", string(big), "quick", "at once", "at once", "served /put " + long,
+		"served /put abc",
+	}
 
 	var all sync.WaitGroup
 	for _, size := range []int{1 << 30, 10_000, 997} {
@@ -97,8 +104,8 @@ func TestTLS(t *testing.T) {
 		all.Go(func() {
 			in := bufio.NewReader(c)
 			for i, want := range bodies {
-				if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
-					t.Errorf("pieces of %d bytes, response %d: got %.60q, %v, want %.60q", size, i, a.Body, err, want)
+				if err := checkBody(in, want); err != nil {
+					t.Errorf("%d-byte writes, response %d: %v", size, i, err)
 					return
 				}
 			}
@@ -129,8 +136,8 @@ func TestTLSKeepsConnections(t *testing.T) {
 		if _, err := io.WriteString(c, request); err != nil {
 			t.Fatal(err)
 		}
-		if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
-			t.Fatalf("request %d: got %.60q, %v, want %.60q", i, a.Body, err, want)
+		if err := checkBody(in, want); err != nil {
+			t.Fatalf("request %d: %v", i, err)
 		}
 	}
 
@@ -148,17 +155,17 @@ func TestTLSOnly(t *testing.T) {
 
 	c := s.dial(t)
 	c.send(quickGet)
-	got, err := io.ReadAll(c)
-	if _ = c.Close(); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 400") || !strings.Contains(string(got), "https_only") {
-		t.Errorf("got %q, %v, want 400 with https_only", got, err)
-	}
+	got := c.readAll()
+	_ = c.Close()
+	wantPrefix(t, "plaintext response", got, "HTTP/1.1 400")
+	wantContains(t, "plaintext response", got, "https_only")
 
 	encrypted := dial()
 	if _, err := fmt.Fprint(encrypted, quickGet); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := fuzzing.ReadAnswer(bufio.NewReader(encrypted), "GET"); err != nil || string(a.Body) != "quick" {
-		t.Errorf("got %q, %v, want quick", a.Body, err)
+	if err := checkBody(bufio.NewReader(encrypted), "quick"); err != nil {
+		t.Errorf("request over TLS: %v", err)
 	}
 
 	// Truncated and invalid handshakes must not tie up connections.
@@ -182,7 +189,11 @@ func TestTLSTunnel(t *testing.T) {
 
 	in := bufio.NewReader(c)
 	readSwitch(t, in)
-	if got, err := io.ReadAll(in); err != nil || string(got) != "early and late" {
-		t.Errorf("got %q, %v, want early and late", got, err)
+	got, err := io.ReadAll(in)
+	if err != nil {
+		t.Fatalf("reading from the tunnel: %v", err)
+	}
+	if want := "early and late"; string(got) != want {
+		t.Errorf("tunnel echoed %q, want %q", got, want)
 	}
 }

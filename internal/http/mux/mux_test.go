@@ -44,7 +44,12 @@ func startNode(t testing.TB) *node {
 	_ = c.SetReadDeadline(time.Now().Add(time.Minute))
 
 	released := make(chan struct{})
-	n := &node{conn: c, slow: make(chan struct{}, protocol.MaxStreams), release: sync.OnceFunc(func() { close(released) }), ended: make(chan struct{})}
+	n := &node{
+		conn:    c,
+		slow:    make(chan struct{}, protocol.MaxStreams),
+		release: sync.OnceFunc(func() { close(released) }),
+		ended:   make(chan struct{}),
+	}
 	n.Server = mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
 		for stream, message := range b.Requests() {
 			if string(message) == "slow" {
@@ -85,10 +90,13 @@ func ask(c *mux.Client, message string, timeout time.Duration) error {
 	call.Send([]byte(message))
 	call.Await(timeout)
 	got, err := call.Finish()
-	if err == nil && string(got) != message {
+	if err != nil {
+		return err
+	}
+	if string(got) != message {
 		return fmt.Errorf("response = %q, want %q", got, message)
 	}
-	return err
+	return nil
 }
 
 // startSlowCall sends a "slow" message in the background and waits for the node to receive it.
@@ -198,8 +206,13 @@ func TestInvalidFramesEndTheConnection(t *testing.T) {
 	} {
 		n := startNode(t)
 		_, _ = n.conn.Write(frames)
-		if got, err := io.ReadAll(n.conn); len(got) > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%s: got %q, %v, want the end of the connection", name, got, err)
+
+		got, err := io.ReadAll(n.conn)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("%s: server did not close the connection", name)
+		}
+		if len(got) > 0 {
+			t.Errorf("%s: server sent %q, want no response", name, got)
 		}
 	}
 }
@@ -232,8 +245,11 @@ func TestResponsesDoNotPileUp(t *testing.T) {
 	buf := make([]byte, requests*len(frame(0, string(long))))
 	for total := 0; total < len(buf); {
 		n, err := c.Read(buf)
-		if err != nil || n > 4*len(long) {
-			t.Fatalf("the server had collected %d bytes, %v, want at most %d", n, err, 4*len(long))
+		if err != nil {
+			t.Fatalf("reading responses: %v", err)
+		}
+		if limit := 4 * len(long); n > limit {
+			t.Fatalf("server buffered %d bytes, want at most %d", n, limit)
 		}
 		total += n
 	}

@@ -41,8 +41,11 @@ func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
 		time.Sleep(time.Hour)
 		conn.out.mu.Lock()
 		defer conn.out.mu.Unlock()
-		if conn.left > 0 || len(conn.out.waiting) > 0 {
-			t.Errorf("%d writes and %d bytes are left, want all frames sent", conn.left, len(conn.out.waiting))
+		if conn.left > 0 {
+			t.Errorf("flushing stopped with %d writes remaining, want 0", conn.left)
+		}
+		if n := len(conn.out.waiting); n > 0 {
+			t.Errorf("%d bytes are still queued, want 0", n)
 		}
 	})
 }

@@ -91,8 +91,13 @@ func TestTemporaryErrors(t *testing.T) {
 					errs[i] = e
 				}
 				l, logs := open(Unbounded, errs...)
-				if c, err := l.Accept(); c == nil || err != nil {
-					t.Fatalf("after %v: got %v, want a connection", e, err)
+
+				c, err := l.Accept()
+				if err != nil {
+					t.Fatalf("Accept: %v", err)
+				}
+				if c == nil {
+					t.Fatal("Accept returned a nil connection")
 				}
 
 				if err := l.Close(); err != nil {
@@ -145,8 +150,11 @@ func TestCloseEndsThePause(t *testing.T) {
 
 		begin := time.Now()
 		_ = l.Close()
-		if err := <-ended; !errors.Is(err, net.ErrClosed) || time.Since(begin) > 0 {
-			t.Errorf("Accept on Close: got error %v after %v, want net.ErrClosed at once", err, time.Since(begin))
+		if err := <-ended; !errors.Is(err, net.ErrClosed) {
+			t.Errorf("Accept error = %v, want net.ErrClosed", err)
+		}
+		if took := time.Since(begin); took > 0 {
+			t.Errorf("Accept returned %v after Close, want immediately", took)
 		}
 	})
 }
@@ -162,8 +170,11 @@ func TestNoDescriptorEvicts(t *testing.T) {
 		if _, err := l.Accept(); err != nil {
 			t.Fatal(err)
 		}
-		if !first.evicted || second.evicted {
-			t.Errorf("evicted: first %v, second %v; want only the first", first.evicted, second.evicted)
+		if !first.evicted {
+			t.Error("the older connection was not evicted")
+		}
+		if second.evicted {
+			t.Error("the newer connection was evicted")
 		}
 		_ = l.Close()
 	})
@@ -189,18 +200,25 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 		}
 
 		for i := limit - 1; i > 0; i -= 2 {
-			if c, ok := admit(l); !ok || !c.SetBusy() {
-				t.Fatalf("no connection was evicted instead of number %d", i)
+			added, ok := admit(l)
+			if !ok {
+				t.Fatalf("new connection was refused, want it to evict connection %d", i)
+			}
+			if !added.SetBusy() {
+				t.Fatalf("new connection was evicted instead of connection %d", i)
 			}
 			for j, c := range all {
 				if want := j >= i && j%2 == 1; c.evicted != want {
-					t.Errorf("after number %d was evicted: evicted is %v for number %d", i, c.evicted, j)
+					t.Errorf("after evicting connection %d: connection %d evicted = %t, want %t", i, j, c.evicted, want)
 				}
 			}
 		}
 
-		if _, ok := admit(l); ok || l.Open() != limit {
-			t.Errorf("a connection was admitted although %d are busy", l.Open())
+		if _, ok := admit(l); ok {
+			t.Error("new connection was admitted while all others were busy")
+		}
+		if got := l.Open(); got != limit {
+			t.Errorf("Open = %d, want %d", got, limit)
 		}
 		if all[limit-1].SetBusy() {
 			t.Error("SetBusy returned true for an evicted connection")
@@ -223,8 +241,11 @@ func TestNewConnectionsAreNotEvicted(t *testing.T) {
 
 		for range 10 {
 			begin := time.Now()
-			if _, ok := admit(l); !ok || time.Since(begin) != minIdle {
-				t.Errorf("admitted: %v, after %v, want %v", ok, time.Since(begin), minIdle)
+			if _, ok := admit(l); !ok {
+				t.Error("connection was refused, want it admitted")
+			}
+			if took := time.Since(begin); took != minIdle {
+				t.Errorf("Admit took %v, want %v", took, minIdle)
 			}
 		}
 		_ = l.Close()
@@ -247,13 +268,22 @@ func TestShareOfConnections(t *testing.T) {
 				hostile = append(hostile, c)
 			}
 		}
-		if took := time.Since(begin); quiet.evicted || l.Open() != limit*3/4 || took > 2*minIdle {
-			t.Errorf("after %v: evicted %v, %d connections are open, want the quiet one kept and %d open within %v", took, quiet.evicted, l.Open(), limit*3/4, 2*minIdle)
+		if quiet.evicted {
+			t.Error("the flood evicted another address's connection")
+		}
+		if got, want := l.Open(), limit*3/4; got != want {
+			t.Errorf("Open = %d after the flood, want %d", got, want)
+		}
+		if took := time.Since(begin); took > 2*minIdle {
+			t.Errorf("the flood blocked Admit for %v, want at most %v", took, 2*minIdle)
 		}
 
 		time.Sleep(time.Second)
-		if _, ok := admitFrom(l, "10.0.0.1"); !ok || quiet.evicted {
-			t.Errorf("an address with idle connections: admitted %v, evicted another one %v", ok, quiet.evicted)
+		if _, ok := admitFrom(l, "10.0.0.1"); !ok {
+			t.Error("the flooding address could not replace its own idle connection")
+		}
+		if quiet.evicted {
+			t.Error("the flooding address evicted another address's connection instead of its own")
 		}
 
 		for _, c := range hostile {
@@ -270,8 +300,11 @@ func TestShareOfConnections(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		before := l.evicted.Load()
-		if _, ok := admitFrom(l, "10.0.0.1"); !ok || l.evicted.Load() != before+1 {
-			t.Errorf("at the limit: admitted %v, and %d connections were evicted for it", ok, l.evicted.Load()-before)
+		if _, ok := admitFrom(l, "10.0.0.1"); !ok {
+			t.Error("connection was refused at the limit, want it to evict an idle one")
+		}
+		if got := l.evicted.Load() - before; got != 1 {
+			t.Errorf("evicted %d connections at the limit, want 1", got)
 		}
 		_ = l.Close()
 	})
@@ -287,10 +320,17 @@ func TestForClients(t *testing.T) {
 		}
 	}
 
-	for _, c := range []struct{ asked, room, want, lines int }{{65536, 640, 640, 1}, {100, 640, 100, 0}, {100, -3, 1, 1}} {
+	for _, c := range []struct{ asked, room, want, lines int }{
+		{65536, 640, 640, 1},
+		{100, 640, 100, 0},
+		{100, -3, 1, 1},
+	} {
 		core, logs := observer.New(zapcore.DebugLevel)
-		if got := Fit(c.asked, c.room, "max-connections", zap.New(core)); got != c.want || logs.Len() != c.lines {
-			t.Errorf("%+v: got %d and log lines %v, want %d and %d lines", c, got, logs.All(), c.want, c.lines)
+		if got := Fit(c.asked, c.room, "max-connections", zap.New(core)); got != c.want {
+			t.Errorf("Clamp(%d, %d) = %d, want %d", c.asked, c.room, got, c.want)
+		}
+		if got := logs.Len(); got != c.lines {
+			t.Errorf("Clamp(%d, %d) logged %d warnings, want %d", c.asked, c.room, got, c.lines)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func TestShares(t *testing.T) {
 	take := func(client netip.Addr, n int64, want bool) {
 		t.Helper()
 		if got := s.TryAcquire(client, n, 100); got != want {
-			t.Errorf("%v takes %d of %d that are in use: got %v, want %v", client, n, s.Used(), got, want)
+			t.Errorf("TryAcquire(%v, %d) = %t, want %t (%d now in use)", client, n, got, want, s.Used())
 		}
 	}
 

@@ -39,7 +39,10 @@ func TestClientThatReadsNothingHoldsLittleMemory(t *testing.T) {
 	response := make([]byte, 16<<20)
 	_ = server.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
 	n, err := server.Write(response)
-	if want := 3 * maxUnsent; n > want || !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the kernel took %d bytes (%v), want at most %d and a timeout", n, err, want)
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("Write error = %v, want a timeout", err)
+	}
+	if want := 3 * maxUnsent; n > want {
+		t.Errorf("kernel accepted %d bytes, want at most %d", n, want)
 	}
 }

@@ -66,11 +66,12 @@ func TestLastAddress(t *testing.T) {
 			t.Parallel()
 			var known hosts
 			var now atomic.Pointer[zone]
-			dialer := &net.Dialer{Resolver: &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+			dialDNS := func(context.Context, string, string) (net.Conn, error) {
 				client, server := net.Pipe()
 				go now.Load().respond(t.Context(), server)
 				return client, nil
-			}}}
+			}
+			dialer := &net.Dialer{Resolver: &net.Resolver{PreferGo: true, Dial: dialDNS}}
 
 			dial := func() error {
 				ln, err := net.Listen("tcp", "127.0.0.1:0")

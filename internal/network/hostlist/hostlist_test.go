@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/network/hostlist"
+	"github.com/google/go-cmp/cmp"
 )
 
 var lists = []struct{ text, hosts, names, err string }{
@@ -36,16 +37,23 @@ func TestParse(t *testing.T) {
 	t.Parallel()
 	for _, c := range lists {
 		hosts, err := hostlist.Parse(c.text)
-		if (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
-			t.Errorf("Parse(%q): error = %v, want %q", c.text, err, c.err)
+		if c.err == "" {
+			if err != nil {
+				t.Errorf("Parse(%q): %v", c.text, err)
+			}
+		} else if err == nil || !strings.Contains(err.Error(), c.err) {
+			t.Errorf("Parse(%q): error = %v, want it to contain %q", c.text, err, c.err)
+		}
+		if got := strings.Join(hosts, " "); got != c.hosts {
+			t.Errorf("Parse(%q) = %q, want %q", c.text, got, c.hosts)
 		}
 
 		var names []string
 		for _, host := range hosts {
 			names = append(names, hostlist.Name(host))
 		}
-		if strings.Join(hosts, " ") != c.hosts || strings.Join(names, " ") != c.names {
-			t.Errorf("Parse(%q) = %q with names %q, want %q and %q", c.text, hosts, names, c.hosts, c.names)
+		if got := strings.Join(names, " "); got != c.names {
+			t.Errorf("node names for %q = %q, want %q", c.text, got, c.names)
 		}
 	}
 }
@@ -53,9 +61,13 @@ func TestParse(t *testing.T) {
 func TestExpandKeepsSchemesAndPorts(t *testing.T) {
 	t.Parallel()
 	got, err := hostlist.Expand("https://N{1..2}:8443,[::1]:808{1..2}")
+	if err != nil {
+		t.Fatalf("Expand: %v", err)
+	}
+
 	want := []string{"https://N1:8443", "https://N2:8443", "[::1]:8081", "[::1]:8082"}
-	if err != nil || !slices.Equal(got, want) {
-		t.Errorf("Expand = %q, %v, want %q", got, err, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("Expand mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -90,8 +102,11 @@ func FuzzParse(f *testing.F) {
 		}
 
 		again, err := hostlist.Parse(strings.Join(hosts, ","))
-		if err != nil || !slices.Equal(again, hosts) {
-			t.Fatalf("%q is read back as %q, %v, want the same hosts", hosts, again, err)
+		if err != nil {
+			t.Fatalf("reparsing %q: %v", hosts, err)
+		}
+		if diff := cmp.Diff(hosts, again); diff != "" {
+			t.Fatalf("hosts changed in a round trip (-want +got):\n%s", diff)
 		}
 
 		continued := hostlist.Continued(text)

@@ -81,14 +81,22 @@ func TestSlowLink(t *testing.T) {
 	}
 
 	heal := n.Slow(200*time.Millisecond, relay.Both("n", relay.Clients)...)
-	if took, err := roundTrip(c, harness.Patience); err != nil || took < 300*time.Millisecond {
-		t.Errorf("a round trip over two links with a delay of 150 ms or more took %v (error %v)", took, err)
+	took, err := roundTrip(c, harness.Patience)
+	if err != nil {
+		t.Fatalf("round trip on a slow link: %v", err)
+	}
+	if want := 300 * time.Millisecond; took < want { // at least 150 ms in each direction
+		t.Errorf("round trip on a slow link took %v, want at least %v", took, want)
 	}
 
 	heal()
 	harness.Eventually(t, "a fast round trip after healing", func() error {
-		if took, err := roundTrip(c, harness.Patience); err != nil || took > 100*time.Millisecond {
-			return errors.Join(err, errors.New(took.String()))
+		took, err := roundTrip(c, harness.Patience)
+		if err != nil {
+			return err
+		}
+		if took > 100*time.Millisecond {
+			return fmt.Errorf("round trip took %v, want at most 100ms", took)
 		}
 		return nil
 	})
@@ -101,8 +109,12 @@ func TestLossyLink(t *testing.T) {
 	c := echo(t, n)
 
 	heal := n.Lossy(relay.Link{relay.Clients, "n"})
-	if took, err := roundTrip(c, harness.Patience); err != nil || took < relay.MinStall {
-		t.Errorf("the data stalled for only %v (error %v)", took, err)
+	took, err := roundTrip(c, harness.Patience)
+	if err != nil {
+		t.Errorf("round trip on a lossy link: %v", err)
+	}
+	if took < relay.MinStall {
+		t.Errorf("round trip on a lossy link took %v, want at least %v", took, relay.MinStall)
 	}
 	heal()
 
@@ -191,8 +203,12 @@ func TestIsolateLosesData(t *testing.T) {
 	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
 	}
-	if b, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 {
-		t.Errorf("%q arrived (error %v), want no data and a closed connection", b, err)
+	b, err := io.ReadAll(c)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("connection is still open after healing, want it reset")
+	}
+	if len(b) > 0 {
+		t.Errorf("received %q after healing, want no data", b)
 	}
 }
 
@@ -230,8 +246,11 @@ func TestRedirect(t *testing.T) {
 
 			defer c.Close()
 			b := make([]byte, 1)
-			if _, err := io.ReadFull(c, b); err != nil || string(b) != want {
-				return fmt.Errorf("got %q (error %w)", b, err)
+			if _, err := io.ReadFull(c, b); err != nil {
+				return err
+			}
+			if string(b) != want {
+				return fmt.Errorf("reached server %q, want %q", b, want)
 			}
 			return nil
 		})

@@ -26,7 +26,7 @@ func TestSendHappensBeforeReceive(t *testing.T) {
 				t.Fatal(err)
 			}
 			if shared != 1 {
-				t.Error("the receiver does not see what the sender wrote before")
+				t.Errorf("shared = %d after the receive, want 1", shared)
 			}
 		})
 	}

@@ -60,8 +60,11 @@ func TestSocketTransfersLargeData(t *testing.T) {
 	}()
 
 	got, err := io.ReadAll(ours)
-	if err != nil || !bytes.Equal(got, sent) {
-		t.Errorf("received %d of %d bytes, equal: %v, error %v, want all bytes unchanged", len(got), len(sent), bytes.Equal(got, sent), err)
+	if err != nil {
+		t.Errorf("ReadAll: %v", err)
+	}
+	if !bytes.Equal(got, sent) {
+		t.Errorf("the %d bytes received differ from the %d bytes sent", len(got), len(sent))
 	}
 	if n, err := ours.Read(make([]byte, 1)); n != 0 || err != io.EOF {
 		t.Errorf("Read after EOF = %d, %v; want 0, EOF", n, err)
@@ -99,7 +102,7 @@ func TestBlockedOperationsEnd(t *testing.T) {
 				}
 
 				if err := block(ours); !errors.Is(err, end.want) {
-					t.Errorf("got error %v, want %v", err, end.want)
+					t.Errorf("%s error = %v, want %v", operation, err, end.want)
 				}
 			})
 		}
