@@ -17,11 +17,11 @@ const (
 // CPU or disk is busy. With a fixed timeout, every request to such a node would fail. The zero
 // value leaves timeouts unchanged. It is safe for concurrent use, although concurrent calls may
 // lose an update.
-type AdaptiveTimeout struct{ least atomic.Int64 }
+type AdaptiveTimeout struct{ floor atomic.Int64 }
 
 // Raise returns the given timeout, adjusted for recent response times.
 func (a *AdaptiveTimeout) Raise(timeout time.Duration) time.Duration {
-	return max(timeout, time.Duration(a.least.Load()))
+	return max(timeout, time.Duration(a.floor.Load()))
 }
 
 // Observe records how long a response took. A slow response raises timeouts immediately, and each
@@ -30,6 +30,6 @@ func (a *AdaptiveTimeout) Observe(took time.Duration) {
 	a.set(max(responseMargin*took, a.Raise(0)*3/4))
 }
 
-func (a *AdaptiveTimeout) set(least time.Duration) {
-	a.least.Store(int64(min(least, maxAdaptedTimeout)))
+func (a *AdaptiveTimeout) set(floor time.Duration) {
+	a.floor.Store(int64(min(floor, maxAdaptedTimeout)))
 }

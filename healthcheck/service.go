@@ -39,7 +39,7 @@ func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, er
 	return r, nil
 }
 
-// followerReport returns the Report of a backend that is not the leader, or a NoRole if it must not
+// followerReport returns the Report of a backend that is not the leader, or a NoRoleError if it must not
 // receive reads.
 func (p *Prober) followerReport(ctx context.Context, primary response) (Report, error) {
 	if p.checks.ReplicaPath == "" {
@@ -75,7 +75,7 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 	return Report{}, fmt.Errorf("%w: %w", NoRole(primary.String()), ErrNoPrimaryPath)
 }
 
-// explainNoRole returns the NoRole for a backend without a working replica path, with the most likely
+// explainNoRole returns the NoRoleError for a backend without a working replica path, with the most likely
 // fix if there is one.
 func explainNoRole(primary response, statuses string) error {
 	switch {

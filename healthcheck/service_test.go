@@ -16,7 +16,7 @@ import (
 // checkOnce runs a single check with the given settings.
 func checkOnce(t *testing.T, addr string, checks healthcheck.Checks) (healthcheck.Report, error) {
 	t.Helper()
-	checks.Timeout = patience
+	checks.Timeout = waitTimeout
 	prober := healthcheck.NewProber(addr, checks)
 	defer prober.Close()
 	return prober.Check(t.Context(), "", 0)
@@ -36,8 +36,8 @@ func TestCustomPrimaryPathRequiresReplicaPathForReads(t *testing.T) {
 		{"misspelt path", 404, 404, healthcheck.ErrNoPrimaryPath},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			b := newBackend(t)
-			b.statuses(map[string]int{"/health": tt.primary, "/replica": tt.replica})
+			b := startBackend(t)
+			b.setStatuses(map[string]int{"/health": tt.primary, "/replica": tt.replica})
 
 			report, err := checkOnce(t, b.addr, healthcheck.Checks{PrimaryPath: "/health", ReplicaPath: "/replica"})
 			if !errors.Is(err, tt.wantErr) {
@@ -52,11 +52,11 @@ func TestCustomPrimaryPathRequiresReplicaPathForReads(t *testing.T) {
 
 func TestReadOnlyPathDoesNotDelayPromotion(t *testing.T) {
 	t.Parallel()
-	b := newBackend(t)
+	b := startBackend(t)
 	checks := healthcheck.Checks{IsDatabase: true, PrimaryPath: "/primary", ReplicaPath: "/read-only"}
 
 	for status, promoting := range map[int]bool{200: true, 503: false} {
-		b.statuses(map[string]int{"/primary": 200, "/read-only": 200, "/replica": status})
+		b.setStatuses(map[string]int{"/primary": 200, "/read-only": 200, "/replica": status})
 		report, err := checkOnce(t, b.addr, checks)
 		if err != nil {
 			t.Fatal(err)
@@ -67,7 +67,7 @@ func TestReadOnlyPathDoesNotDelayPromotion(t *testing.T) {
 	}
 }
 
-func TestCheckWithTruncatedBodyCounts(t *testing.T) {
+func TestServiceCheckToleratesTruncatedBody(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "100")
@@ -103,7 +103,7 @@ func TestLongPollsWaitForValidReport(t *testing.T) {
 
 	checks := healthcheck.DefaultChecks()
 	checks.Interval = time.Millisecond
-	checks.Timeout = patience
+	checks.Timeout = waitTimeout
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 

@@ -14,10 +14,10 @@ var ErrBadChunks = errors.New("invalid chunk size, chunk end or trailer")
 const (
 	// maxOverhead limits the bytes spent on chunk sizes, extensions and trailers, which no other
 	// limit covers.
-	maxFraming = 16 << 10
+	maxOverhead = 16 << 10
 	// overheadPerChunk is the extra overhead allowed for each chunk, on top of one byte per byte of
 	// data.
-	framingPerChunk = 128
+	overheadPerChunk = 128
 )
 
 // Source is the input to a ChunkReader, typically a bufio.Reader.
@@ -39,8 +39,8 @@ const (
 	wantDataEnd
 	wantTrailer
 	wantColon
-	wantNothing
-	isInvalid
+	finished
+	invalid
 )
 
 // ChunkReader decodes the chunked transfer coding (RFC 9112, section 7.1). It never reads past the
@@ -55,43 +55,43 @@ type ChunkReader struct {
 
 	state     chunkState
 	afterLine chunkState // state to enter after wantLF
-	left      int        // unread bytes in the current chunk
-	framing   int        // bytes counted against maxOverhead
+	remaining int        // unread bytes in the current chunk
+	overhead  int        // bytes counted against maxOverhead
 }
 
 // Read implements io.Reader. It returns io.EOF only at the end of a complete body.
 func (r *ChunkReader) Read(p []byte) (int, error) {
 	for r.state != wantData {
 		switch r.state {
-		case wantNothing:
+		case finished:
 			return 0, io.EOF
-		case isInvalid:
+		case invalid:
 			return 0, ErrBadChunks
 		}
 
 		c, err := r.From.ReadByte()
 		if err != nil {
-			return 0, unexpected(err)
+			return 0, noEOF(err)
 		}
 		r.state = r.next(c)
-		r.framing++
-		if r.framing > maxFraming {
-			r.state = isInvalid
+		r.overhead++
+		if r.overhead > maxOverhead {
+			r.state = invalid
 		}
 	}
 
-	n, err := r.From.Read(p[:min(len(p), r.left)])
-	r.left -= n
-	r.framing = max(0, r.framing-n)
-	if r.left == 0 {
+	n, err := r.From.Read(p[:min(len(p), r.remaining)])
+	r.remaining -= n
+	r.overhead = max(0, r.overhead-n)
+	if r.remaining == 0 {
 		r.state = wantDataEnd
-		r.framing = max(0, r.framing-framingPerChunk)
+		r.overhead = max(0, r.overhead-overheadPerChunk)
 	}
-	return n, unexpected(err)
+	return n, noEOF(err)
 }
 
 // noEOF converts io.EOF to io.ErrUnexpectedEOF.
-func unexpected(err error) error {
+func noEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
 	}
@@ -113,7 +113,7 @@ func (r *ChunkReader) next(c byte) chunkState {
 		r.afterLine = wantSize
 		return wantLF
 	case state == wantTrailer && c == '\r':
-		r.afterLine = wantNothing
+		r.afterLine = finished
 		return wantLF
 	case (state == wantTrailer || state == wantColon) && isToken(c):
 		r.HasTrailers = true
@@ -121,19 +121,19 @@ func (r *ChunkReader) next(c byte) chunkState {
 	case state == wantColon && c == ':':
 		return wantLineEnd // afterLine is still wantTrailer
 	}
-	return isInvalid
+	return invalid
 }
 
 // nextInSize is the part of next that parses the chunk size and any trailing whitespace.
 func (r *ChunkReader) nextInSize(c byte) chunkState {
-	digit := strings.IndexByte("0123456789abcdef", lower(c))
-	if digit >= 0 && r.state != wantExtension && r.left <= math.MaxInt>>4 {
-		r.left = r.left<<4 | digit
+	digit := strings.IndexByte("0123456789abcdef", toLower(c))
+	if digit >= 0 && r.state != wantExtension && r.remaining <= math.MaxInt>>4 {
+		r.remaining = r.remaining<<4 | digit
 		return wantMoreSize
 	}
 
 	r.afterLine = wantData
-	if r.left == 0 {
+	if r.remaining == 0 {
 		r.afterLine = wantTrailer
 	}
 
@@ -146,7 +146,7 @@ func (r *ChunkReader) nextInSize(c byte) chunkState {
 	case c == '\r':
 		return wantLF
 	}
-	return isInvalid
+	return invalid
 }
 
 // ChunkWriter encodes a chunked body. Each Write is sent immediately as one chunk.

@@ -14,22 +14,22 @@ import (
 )
 
 // flakyReader alternates between timing out and returning a single byte.
-type stutter struct {
+type flakyReader struct {
 	*strings.Reader
-	isReady bool
+	ready bool
 }
 
-func (s *stutter) Read(p []byte) (int, error) {
-	s.isReady = !s.isReady
-	if s.isReady {
+func (r *flakyReader) Read(p []byte) (int, error) {
+	r.ready = !r.ready
+	if r.ready {
 		return 0, os.ErrDeadlineExceeded
 	}
-	return s.Reader.Read(p[:1])
+	return r.Reader.Read(p[:1])
 }
 
 // decode decodes the chunked body at the start of in and also returns the remaining input.
 func decode(in string) (body, rest string, err error) {
-	from := &stutter{Reader: strings.NewReader(in)}
+	from := &flakyReader{Reader: strings.NewReader(in)}
 	chunks := http1.ChunkReader{From: bufio.NewReader(from)}
 	var out bytes.Buffer
 	err = os.ErrDeadlineExceeded
@@ -49,7 +49,7 @@ var validChunks = []string{
 	"2\r\nab\r\n0\r\nContent-Type: a\r\nB:\r\n\r\n",
 }
 
-func TestChunkReader(t *testing.T) {
+func TestChunkReaderAcceptsOnlyValidEncoding(t *testing.T) {
 	for _, in := range validChunks {
 		body, rest, err := decode(in + "next")
 		if err != nil {
@@ -101,8 +101,8 @@ func FuzzChunks(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, in string) {
 		got, _, err := decode(in)
-		want, errWant := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(in)))
-		if err == nil && errWant == nil && got != string(want) {
+		want, stdErr := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(in)))
+		if err == nil && stdErr == nil && got != string(want) {
 			t.Errorf("%q: body = %q, want %q", in, got, want)
 		}
 

@@ -20,7 +20,7 @@ func EqualFold(b []byte, s string) bool {
 		return false
 	}
 	for i, c := range b {
-		if c != s[i] && lower(c) != lower(s[i]) {
+		if c != s[i] && toLower(c) != toLower(s[i]) {
 			return false
 		}
 	}
@@ -32,7 +32,7 @@ func HasPrefixFold(b []byte, prefix string) bool {
 	return len(b) >= len(prefix) && EqualFold(b[:len(prefix)], prefix)
 }
 
-func lower(c byte) byte {
+func toLower(c byte) byte {
 	if c >= 'A' && c <= 'Z' {
 		return c + 'a' - 'A'
 	}

@@ -133,7 +133,7 @@ func (h *Head) checkField(f *Field) *protocol.Problem {
 	case bytes.IndexByte(f.Name, ' ') >= 0:
 		return protocol.BadRequest("invalid HTTP/1.1: header names must not contain spaces")
 	case f.Is(fasthttp.HeaderHost):
-		if !isHost(f.Value) {
+		if !isValidHost(f.Value) {
 			return protocol.BadRequest("Host must be a name or an address, with an optional port")
 		}
 		h.Host = f.Value

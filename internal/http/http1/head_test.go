@@ -15,18 +15,18 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-const limit = 4 << 10
+const bufferSize = 4 << 10
 
 // parseHead parses request headers with fasthttp and validates them. closes reports whether the
 // connection would be closed after the request.
-func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
+func parseHead(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 	if p := http1.CheckProtocol([]byte(in)); p != nil {
 		return h, true, p
 	}
 
 	var parsed fasthttp.RequestHeader
 	parsed.DisableNormalizing()
-	if err := parsed.Read(bufio.NewReaderSize(strings.NewReader(in), limit)); err != nil {
+	if err := parsed.Read(bufio.NewReaderSize(strings.NewReader(in), bufferSize)); err != nil {
 		return h, true, protocol.BadRequest(err.Error())
 	}
 	p = h.Check(&parsed)
@@ -35,7 +35,7 @@ func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 
 // Each case expects either a summary of the parsed request or an error status. Most invalid
 // requests are covered by the httpserver tests, which send them to a real server.
-func TestCheck(t *testing.T) {
+func TestCheckParsesAndValidatesHeaders(t *testing.T) {
 	t.Parallel()
 	const get = "GET /a HTTP/1.1\r\nHost: x\r\n"
 	for in, want := range map[string]string{
@@ -64,7 +64,7 @@ func TestCheck(t *testing.T) {
 		"\x16\x03\x01\x02\x00":                                          "400 TLS",
 		"get / HTTP/1.1\r\nHost: x\r\n\r\n":                             "501",
 	} {
-		h, closes, p := read(in)
+		h, closes, p := parseHead(in)
 
 		got := ""
 		switch {
@@ -93,7 +93,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestHost(t *testing.T) {
+func TestHostHeaderIsValidated(t *testing.T) {
 	t.Parallel()
 	for host, valid := range map[string]bool{
 		"shop": true, "shop.example:8080": true, "my_shop": true, "xn--caf-dma.fr": true, "a:": true,
@@ -103,7 +103,7 @@ func TestHost(t *testing.T) {
 		"a^b": false, "{a}": false, "a'b": false, "a b": false, "a/b": false, "a,b": false, "a:b": false, "a%41": false,
 		"::1": false, "[::1": false, "[a]": false, "[::1]80": false, "[fe80::1%25eth0]": false, "a:1:2": false,
 	} {
-		_, _, p := read("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
+		_, _, p := parseHead("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
 		if (p == nil) != valid {
 			t.Errorf("Host %q: accepted = %t, want %t (problem: %+v)", host, p == nil, valid, p)
 		}
@@ -123,13 +123,13 @@ func FuzzRead(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, in []byte) {
-		h, _, p := read(string(in))
+		h, _, p := parseHead(string(in))
 		if p != nil {
 			return
 		}
 
 		if h.Length > 0 { // ReadRequest also reads the body
-			in = append(bytes.Clone(in), make([]byte, min(h.Length, limit))...)
+			in = append(bytes.Clone(in), make([]byte, min(h.Length, bufferSize))...)
 		}
 		want, err := fuzzing.ReadRequest(bufio.NewReader(bytes.NewReader(bytes.TrimLeft(in, "\r\n"))))
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzing.ErrMalformed) && h.Length == http1.Chunked {

@@ -28,8 +28,8 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	name := strings.ToLower(strings.Trim(string(withoutPort), "[]"))
 	name = strings.TrimSuffix(name, ".") // the name may be fully qualified
 	isLocal := name == "localhost" || strings.HasSuffix(name, ".localhost")
-	isSame := func(accepted string) bool { return strings.EqualFold(strings.TrimSuffix(accepted, "."), name) }
-	if isLocal || slices.ContainsFunc(h, isSame) {
+	matches := func(accepted string) bool { return strings.EqualFold(strings.TrimSuffix(accepted, "."), name) }
+	if isLocal || slices.ContainsFunc(h, matches) {
 		return nil
 	}
 	if _, err := netip.ParseAddr(name); err == nil {
@@ -53,20 +53,20 @@ func splitPort(value []byte) (host, port []byte) {
 // isValidHost reports whether value is a DNS name or IP address with an optional port. It is
 // stricter than RFC 3986, section 3.2.2, which also allows characters such as ' and %. These never
 // appear in DNS names and are dangerous for applications that build links from Host.
-func isHost(value []byte) bool {
+func isValidHost(value []byte) bool {
 	host, port := splitPort(value)
 	if len(host) == 0 || slices.ContainsFunc(port, isNonDigit) {
 		return false
 	}
 
 	if inner, isIPv6 := bytes.CutPrefix(host, []byte("[")); isIPv6 {
-		inner, isClosed := bytes.CutSuffix(inner, []byte("]"))
+		inner, closed := bytes.CutSuffix(inner, []byte("]"))
 		ip, err := netip.ParseAddr(string(inner))
-		return isClosed && err == nil && ip.Is6() && ip.Zone() == ""
+		return closed && err == nil && ip.Is6() && ip.Zone() == ""
 	}
 
 	for _, c := range host {
-		isLetter := lower(c) >= 'a' && lower(c) <= 'z'
+		isLetter := toLower(c) >= 'a' && toLower(c) <= 'z'
 		if !isLetter && isNonDigit(c) && c != '.' && c != '-' && c != '_' && c != '~' {
 			return false
 		}

@@ -5,17 +5,17 @@ import "bytes"
 // HeadScanner incrementally finds the end of a request's headers. It also detects bare LFs, which
 // fasthttp silently accepts. The zero value is ready to scan a new request.
 type HeadScanner struct {
-	HasEnded  bool
+	Done      bool
 	HasBareLF bool
 
-	hasText    bool // seen a non-blank line; blank lines may precede the request
+	started    bool // seen a non-blank line; blank lines may precede the request
 	lineLength int  // bytes seen so far on the current line
 	last       byte // last byte seen on the current line
 }
 
 // Scan consumes data up to the end of the headers and returns the number of bytes consumed.
 func (s *HeadScanner) Scan(data []byte) (n int) {
-	for n < len(data) && !s.HasEnded {
+	for n < len(data) && !s.Done {
 		text := data[n:]
 		end := bytes.IndexByte(text, '\n')
 		if end >= 0 {
@@ -42,8 +42,8 @@ func (s *HeadScanner) endLine() {
 		s.HasBareLF = true
 	}
 
-	s.HasEnded = s.hasText && s.lineLength == 0
-	s.hasText = s.hasText || s.lineLength > 0
+	s.Done = s.started && s.lineLength == 0
+	s.started = s.started || s.lineLength > 0
 	s.lineLength = 0
 	s.last = 0
 }

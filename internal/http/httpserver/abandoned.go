@@ -12,14 +12,14 @@ import (
 
 // maxDataAge is how long after receiving data we assume that the client is still connected, without
 // checking its socket.
-const maxSilence = 50 * time.Millisecond
+const maxDataAge = 50 * time.Millisecond
 
 // maxUnstalledBytes is the size of the largest body that can arrive in full even if the server is
 // not reading. It is half of Linux's initial receive window.
 const maxUnstalledBytes = 32 << 10
 
 // ErrClientGone is the response to a write that was dropped because the client disconnected.
-var ErrClientLeft = closingProblem(fasthttp.StatusServiceUnavailable, "client_left",
+var ErrClientGone = closingProblem(fasthttp.StatusServiceUnavailable, "client_left",
 	"the client closed or half-closed the connection while the request was waiting; "+
 		"keep the connection open until the response arrives")
 
@@ -27,8 +27,8 @@ var ErrClientLeft = closingProblem(fasthttp.StatusServiceUnavailable, "client_le
 // Call it before executing a write that had to wait. It is safe to call from any goroutine and
 // rarely needs a system call on a busy connection.
 func (c *Conn) CheckClient() error {
-	if c.isSilent() && c.HasLeft() {
-		return ErrClientLeft
+	if c.dataIsStale() && c.HasLeft() {
+		return ErrClientGone
 	}
 	return nil
 }
@@ -38,26 +38,26 @@ func (t *Tunnel) CheckClient() error { return t.conn.CheckClient() }
 
 // dataIsStale reports whether the kernel last received data from the client at least maxDataAge
 // ago. It also returns true if the arrival time is unavailable.
-func (c *Conn) isSilent() bool {
+func (c *Conn) dataIsStale() bool {
 	if c.ageUnknown.Load() {
 		return true
 	}
 
 	now := time.Since(processStart)
-	if now < time.Duration(c.presentUntil.Load()) {
+	if now < time.Duration(c.freshUntil.Load()) {
 		return false
 	}
 
-	silence, isKnown := sock.Silence(c.socket.Conn)
-	if !isKnown {
+	age, ok := sock.DataAge(c.socket.Conn)
+	if !ok {
 		c.ageUnknown.Store(true)
 		return true
 	}
-	if silence >= maxSilence {
+	if age >= maxDataAge {
 		return true
 	}
 
-	c.presentUntil.Store(int64(now - silence + maxSilence))
+	c.freshUntil.Store(int64(now - age + maxDataAge))
 	return false
 }
 
@@ -80,6 +80,6 @@ func (b *bodyReader) isAbandoned() bool {
 	if !x.IsWrite() {
 		return false
 	}
-	b.hasWaited = b.hasWaited || b.total > maxUnstalledBytes || x.conn.isSilent()
-	return b.hasWaited && x.conn.HasLeft()
+	b.delayed = b.delayed || b.total > maxUnstalledBytes || x.conn.dataIsStale()
+	return b.delayed && x.conn.HasLeft()
 }

@@ -16,60 +16,60 @@ import (
 
 // staleDelay is long enough for the server to consider a request delayed. These tests have to sleep
 // because elapsed time is the condition under test.
-const longWait = 150 * time.Millisecond
+const staleDelay = 150 * time.Millisecond
 
 // A write is dropped if its client disconnects while it is queued ahead of the server. The clients
 // only half-close, so that they can still read the response.
 func TestAbandonedWriteIsDropped(t *testing.T) {
 	t.Parallel()
 	const deleteA = "DELETE /a HTTP/1.1\r\nHost: x\r\n\r\n"
-	const longBytes = 256 << 10 // fits in the client's socket buffer but not the server's
+	const bodySize = 256 << 10 // fits in the client's socket buffer but not the server's
 	for name, tc := range map[string]struct {
-		request   string
-		stays     bool
-		isDropped bool
+		request     string
+		connected   bool
+		wantDropped bool
 	}{
-		"write":                {request: putAbc, isDropped: true},
-		"write without a body": {request: deleteA, isDropped: true},
-		"large write":          {request: putHead + strconv.Itoa(longBytes) + "\r\n\r\n" + repeat("a", longBytes), isDropped: true},
-		"read":                 {request: slowGet},
-		"connected client":     {request: putAbc, stays: true},
+		"write":                {request: putAbc, wantDropped: true},
+		"write without a body": {request: deleteA, wantDropped: true},
+		"large write":          {request: putHead + strconv.Itoa(bodySize) + "\r\n\r\n" + repeat("a", bodySize), wantDropped: true},
+		"read":                 {request: echoGet},
+		"connected client":     {request: putAbc, connected: true},
 	} {
-		for _, place := range []string{"accept queue", "pipeline"} {
-			t.Run(name+" in the "+place, func(t *testing.T) {
+		for _, queue := range []string{"accept queue", "pipeline"} {
+			t.Run(name+" in the "+queue, func(t *testing.T) {
 				t.Parallel()
 				ln, err := net.Listen("tcp", "127.0.0.1:0")
 				if err != nil {
 					t.Fatal(err)
 				}
-				s := &testServer{t: t, addr: ln.Addr().String(), waits: make(chan struct{}), let: make(chan string)}
+				s := &testServer{t: t, addr: ln.Addr().String(), blocked: make(chan struct{}), release: make(chan string)}
 				s.Server = httpserver.New(ln, httpserver.Config{Limits: httpserver.DefaultLimits()}, testLog(t))
 				defer s.Close()
-				serve := func() { _ = s.Serve((*handler)(s)) } // an error would fail the checks below
+				serve := func() { _ = s.Serve((*testHandler)(s)) } // an error would fail the checks below
 
 				c := s.dial(t)
-				if place == "pipeline" {
+				if queue == "pipeline" {
 					go serve()
 					c.send(waitGet)
 				}
-				if err := c.SetWriteBuffer(2 * longBytes); err != nil {
+				if err := c.SetWriteBuffer(2 * bodySize); err != nil {
 					t.Fatal(err)
 				}
 				c.send(tc.request)
-				if !tc.stays {
+				if !tc.connected {
 					_ = c.CloseWrite() // an error would fail the checks below
 				}
 
-				<-time.After(longWait)
-				if place == "pipeline" {
-					s.answer("first")
-					c.want("first")
+				<-time.After(staleDelay)
+				if queue == "pipeline" {
+					s.unblock("first")
+					c.wantBodies("first")
 				} else {
 					go serve()
 				}
 
-				if !tc.isDropped {
-					c.read()
+				if !tc.wantDropped {
+					c.readBody()
 					return
 				}
 				got, _ := io.ReadAll(c.in)
@@ -81,9 +81,9 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 
 // closeReadListener shuts down the read side of each accepted connection. This simulates Shutdown
 // closing an idle connection just as a request arrives.
-type idleEnder struct{ *net.TCPListener }
+type closeReadListener struct{ *net.TCPListener }
 
-func (l idleEnder) Accept() (net.Conn, error) {
+func (l closeReadListener) Accept() (net.Conn, error) {
 	c, err := l.AcceptTCP()
 	if err != nil {
 		return nil, err
@@ -92,7 +92,7 @@ func (l idleEnder) Accept() (net.Conn, error) {
 }
 
 // The server must not mistake its own half-close for the client's, and must still notice the client's.
-func TestWriteOnAConnectionThatTheServerIsEnding(t *testing.T) {
+func TestServerHalfCloseDoesNotDropWrite(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux reports the state of a connection")
@@ -103,28 +103,28 @@ func TestWriteOnAConnectionThatTheServerIsEnding(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &testServer{t: t, addr: ln.Addr().String()}
-	s.Server = httpserver.New(idleEnder{ln}, httpserver.Config{Limits: httpserver.DefaultLimits()}, testLog(t))
+	s.Server = httpserver.New(closeReadListener{ln}, httpserver.Config{Limits: httpserver.DefaultLimits()}, testLog(t))
 	defer s.Close()
 
-	stays := s.dial(t)
-	stays.send(putAbc)
-	leaves := s.dial(t)
-	leaves.send(putAbc)
-	_ = leaves.CloseWrite() // an error would fail the checks below
-	<-time.After(longWait)
+	connected := s.dial(t)
+	connected.send(putAbc)
+	disconnected := s.dial(t)
+	disconnected.send(putAbc)
+	_ = disconnected.CloseWrite() // an error would fail the checks below
+	<-time.After(staleDelay)
 
-	go func() { _ = s.Serve((*handler)(s)) }() // an error would fail the checks below
-	stays.want("served /put abc")
-	if got, _ := io.ReadAll(leaves.in); !strings.Contains(string(got), `"client_left"`) {
+	go func() { _ = s.Serve((*testHandler)(s)) }() // an error would fail the checks below
+	connected.wantBodies("served /put abc")
+	if got, _ := io.ReadAll(disconnected.in); !strings.Contains(string(got), `"client_left"`) {
 		t.Errorf("response to the disconnected client = %.200q, want client_left", got)
 	}
 }
 
 // Clients such as "nc -N" half-close right after sending a request and then wait for the response.
-func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
+func TestWriteIsServedAfterImmediateHalfClose(t *testing.T) {
 	t.Parallel()
 	harness.RequireArrivalTimes(t)
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			for !x.Conn().HasLeft() {
 				runtime.Gosched()
@@ -145,30 +145,30 @@ func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 
 // A large body stalls in the client's socket while the server isn't reading. When the rest finally
 // arrives, it looks fresh even though the client disconnected long ago.
-func TestAbandonedWriteWithAStalledBody(t *testing.T) {
+func TestAbandonedWriteWithStalledBodyIsDropped(t *testing.T) {
 	t.Parallel()
-	const longBytes = 256 << 10 // fits in the client's socket buffer but not the server's
-	hasHead, hasLeft := make(chan struct{}), make(chan struct{})
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+	const bodySize = 256 << 10 // fits in the client's socket buffer but not the server's
+	headersRead, clientGone := make(chan struct{}), make(chan struct{})
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
-			close(hasHead)
-			<-hasLeft
+			close(headersRead)
+			<-clientGone
 			respond(x, fmt.Sprint("error ", x.BufferAll()))
 		}
 	})
 
 	c := s.dial(t)
-	if err := c.SetWriteBuffer(2 * longBytes); err != nil {
+	if err := c.SetWriteBuffer(2 * bodySize); err != nil {
 		t.Fatal(err)
 	}
-	c.send(putHead + strconv.Itoa(longBytes) + "\r\n\r\n")
-	<-hasHead
-	c.send(repeat("a", longBytes))
+	c.send(putHead + strconv.Itoa(bodySize) + "\r\n\r\n")
+	<-headersRead
+	c.send(repeat("a", bodySize))
 	_ = c.CloseWrite() // an error would fail the checks below
-	<-time.After(longWait)
-	close(hasLeft)
+	<-time.After(staleDelay)
+	close(clientGone)
 
-	if got, _ := io.ReadAll(c.in); !strings.Contains(string(got), httpserver.ErrClientLeft.Message) {
+	if got, _ := io.ReadAll(c.in); !strings.Contains(string(got), httpserver.ErrClientGone.Message) {
 		t.Errorf("response = %.200q, want client_left", got)
 	}
 }

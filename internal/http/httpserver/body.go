@@ -14,36 +14,36 @@ import (
 )
 
 // smallBodyBytes is the size of the largest body that is exempt from Limits.MemoryBytes.
-const maxUncounted = 16 << 10
+const smallBodyBytes = 16 << 10
 
 // bodyBuffer is the initial buffer used by Exchange.Buffer. Most bodies fit in it.
-type firstBuffer [4 << 10]byte
+type bodyBuffer [4 << 10]byte
 
-var firstBuffers = sync.Pool{New: func() any { return new(firstBuffer) }}
+var bodyBufferPool = sync.Pool{New: func() any { return new(bodyBuffer) }}
 
 // bodyReader reads a request body from the connection and enforces the limits on it.
 type bodyReader struct {
 	exchange    *Exchange
 	chunks      http1.ChunkReader
 	total       int         // bytes read so far
-	hasEnded    atomic.Bool // the whole body has been read
-	hasWaited   bool        // see isAbandoned
+	complete    atomic.Bool // the whole body has been read
+	delayed     bool        // see isAbandoned
 	bufferUntil time.Time   // only set during BufferUntil
-	buffer      *firstBuffer
+	buffer      *bodyBuffer
 }
 
 // errBufferDeadline signals that the deadline passed to BufferUntil has expired.
-var errBufferedEnough = errors.New("the rest of the body must be streamed")
+var errBufferDeadline = errors.New("the rest of the body must be streamed")
 
 // reset prepares b to read the body of x.
-func (b *bodyReader) begin(x *Exchange) {
+func (b *bodyReader) reset(x *Exchange) {
 	*b = bodyReader{exchange: x, chunks: http1.ChunkReader{From: (*bodySource)(x.conn)}}
-	b.hasEnded.Store(!x.Head.HasBody())
+	b.complete.Store(!x.Head.HasBody())
 }
 
 // Read implements io.Reader. It returns io.EOF only if the whole body has arrived.
 func (b *bodyReader) Read(p []byte) (int, error) {
-	if b.hasEnded.Load() {
+	if b.complete.Load() {
 		return 0, io.EOF
 	}
 
@@ -57,18 +57,18 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 		return n, nil
 	case err == io.EOF && b.isAbandoned():
 		n = 0 // withhold the last bytes so that a streaming backend never sees a complete body
-		err = ErrClientLeft
+		err = ErrClientGone
 	case err == io.EOF && x.conn.client.SetBusy(): // the connection counts as idle until the body is complete
-		b.hasEnded.Store(true)
+		b.complete.Store(true)
 		return n, io.EOF
 	case err == io.EOF:
 		n = 0
 		err = errEvicted
 	case errors.Is(err, os.ErrDeadlineExceeded) && !b.bufferUntil.IsZero() && time.Until(b.bufferUntil) <= 0:
-		return n, errBufferedEnough
+		return n, errBufferDeadline
 	}
 
-	x.conn.isAborted.Store(true)
+	x.conn.aborted.Store(true)
 	return n, err
 }
 
@@ -76,16 +76,16 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 func (b *bodyReader) readFramed(p []byte) (int, error) {
 	x := b.exchange
 	switch {
-	case x.conn.isAborted.Load():
+	case x.conn.aborted.Load():
 		return 0, os.ErrDeadlineExceeded
 	case x.Head.Length == http1.Chunked:
 		return b.chunks.Read(p)
 	}
 
-	left := x.Head.Length - b.total
-	n, err := (*bodySource)(x.conn).Read(p[:min(len(p), left)])
+	remaining := x.Head.Length - b.total
+	n, err := (*bodySource)(x.conn).Read(p[:min(len(p), remaining)])
 	switch {
-	case n == left:
+	case n == remaining:
 		return n, io.EOF
 	case err == io.EOF:
 		return n, io.ErrUnexpectedEOF
@@ -95,7 +95,7 @@ func (b *bodyReader) readFramed(p []byte) (int, error) {
 
 func (b *bodyReader) release() {
 	if b.buffer != nil {
-		firstBuffers.Put(b.buffer)
+		bodyBufferPool.Put(b.buffer)
 		b.buffer = nil
 	}
 }
@@ -113,8 +113,8 @@ func (x *Exchange) Stream() io.Reader {
 // after the response. It does nothing if the body has been fully read. It is safe to call from any
 // goroutine.
 func (x *Exchange) AbortBody() {
-	if !x.body.hasEnded.Load() {
-		x.conn.isAborted.Store(true)
+	if !x.body.complete.Load() {
+		x.conn.aborted.Store(true)
 		x.conn.socket.AbortReads()
 	}
 }
@@ -122,9 +122,9 @@ func (x *Exchange) AbortBody() {
 // Buffer reads up to limit bytes of the body into x.Body and reports whether the body is complete.
 // Memory is charged against Limits.MemoryBytes as the data arrives. Use ReadProblem to convert an
 // error to a response.
-func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
-	if x.body.hasEnded.Load() || x.Head.Length > limit {
-		return x.body.hasEnded.Load(), nil
+func (x *Exchange) Buffer(limit int) (complete bool, err error) {
+	if x.body.complete.Load() || x.Head.Length > limit {
+		return x.body.complete.Load(), nil
 	}
 
 	maxSize := x.Head.Length
@@ -132,12 +132,12 @@ func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 		maxSize = limit + 1 // read one extra byte to detect an oversized body
 	}
 
-	x.body.buffer = firstBuffers.Get().(*firstBuffer)
+	x.body.buffer = bodyBufferPool.Get().(*bodyBuffer)
 	x.Body = x.body.buffer[:0]
-	for !x.body.hasEnded.Load() && len(x.Body) <= limit {
+	for !x.body.complete.Load() && len(x.Body) <= limit {
 		if len(x.Body) == cap(x.Body) && len(x.Body) < maxSize {
 			size := min(2*cap(x.Body), maxSize)
-			if size > maxUncounted && !x.Reserve(size-x.reserved) {
+			if size > smallBodyBytes && !x.Reserve(size-x.reserved) {
 				return false, ErrNoMemory
 			}
 			x.Body = append(make([]byte, 0, size), x.Body...)
@@ -150,30 +150,30 @@ func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 			return false, err
 		}
 	}
-	return x.body.hasEnded.Load(), nil
+	return x.body.complete.Load(), nil
 }
 
 // BufferUntil is like Buffer but stops at the deadline without returning an error. A zero deadline
 // means no limit.
-func (x *Exchange) BufferUntil(limit int, deadline time.Time) (isWhole bool, err error) {
+func (x *Exchange) BufferUntil(limit int, deadline time.Time) (complete bool, err error) {
 	x.body.bufferUntil = deadline
-	isWhole, err = x.Buffer(limit)
+	complete, err = x.Buffer(limit)
 	x.body.bufferUntil = time.Time{}
-	if err == errBufferedEnough {
+	if err == errBufferDeadline {
 		return false, nil
 	}
-	return isWhole, err
+	return complete, err
 }
 
 // BufferAll reads the whole body into x.Body. Any error is a *protocol.Problem that can be sent to
 // the client.
 func (x *Exchange) BufferAll() error {
 	limits := x.server.limits.Load()
-	isWhole, err := x.Buffer(limits.BodyBytes)
+	complete, err := x.Buffer(limits.BodyBytes)
 	if err != nil {
 		return ReadProblem(err, limits)
 	}
-	if !isWhole {
+	if !complete {
 		return ReadProblem(fasthttp.ErrBodyTooLarge, limits)
 	}
 	return nil

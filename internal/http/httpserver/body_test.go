@@ -13,18 +13,18 @@ import (
 )
 
 // serveBodyLength streams the request body and responds with its length.
-func count(x *httpserver.Exchange) {
+func serveBodyLength(x *httpserver.Exchange) {
 	n, err := io.Copy(io.Discard, x.Stream())
 	respond(x, fmt.Sprintf("%d bytes, trailers %v, error %v", n, x.HasTrailers(), err))
 }
 
-func TestBodyStreams(t *testing.T) {
+func TestStreamReadsRequestBody(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
-	s := start(t, l, func(s *testServer) { s.serve = count })
+	s := startServer(t, l, func(s *testServer) { s.serve = serveBodyLength })
 	chunked := "PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-	for _, c := range []struct{ request, want string }{
+	for _, tc := range []struct{ request, want string }{
 		{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "0 bytes, trailers false, error <nil>"},
 		{putAbc, "3 bytes, trailers false, error <nil>"},
 		{putHead + "200000\r\n\r\n" + repeat("x", 200000), "200000 bytes, trailers false, error <nil>"},
@@ -32,13 +32,13 @@ func TestBodyStreams(t *testing.T) {
 		{chunked + "3\r\nabc\r\n0\r\nA: b\r\n\r\n", "3 bytes, trailers true, error <nil>"},
 		{chunked + "00000000000000000003 ;a\r\nabc\r\n0000000000000000\r\n\r\n", "3 bytes, trailers false, error <nil>"},
 	} {
-		k := s.dial(t)
+		c := s.dial(t)
 		for range 2 {
-			k.send(c.request)
-			k.want(c.want)
+			c.send(tc.request)
+			c.wantBodies(tc.want)
 		}
-		k.send(c.request + c.request)
-		k.want(c.want, c.want)
+		c.send(tc.request + tc.request)
+		c.wantBodies(tc.want, tc.want)
 	}
 
 	// A truncated or malformed body must produce an error other than io.EOF.
@@ -49,21 +49,21 @@ func TestBodyStreams(t *testing.T) {
 		chunked + "0\r\nA: b\n",
 		putHead + "5\r\n\r\nabc",
 	} {
-		k := s.dial(t)
-		k.send("GET" + strings.TrimPrefix(request, "PUT")) // use GET, since a delayed write would be dropped
-		_ = k.CloseWrite()
-		if got := k.read(); strings.HasSuffix(got, "error <nil>") {
+		c := s.dial(t)
+		c.send("GET" + strings.TrimPrefix(request, "PUT")) // use GET, since a delayed write would be dropped
+		_ = c.CloseWrite()
+		if got := c.readBody(); strings.HasSuffix(got, "error <nil>") {
 			t.Errorf("%q: handler reported %q, want a read error", request, got)
 		}
-		k.wantEnd()
+		c.wantEOF()
 	}
 }
 
 // Parsers disagree about whether a bare LF ends the trailers, so the data after one must never be
 // served as a request.
-func TestNoRequestHidesInTrailers(t *testing.T) {
+func TestRequestCannotBeSmuggledInTrailers(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	const chunked = "PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n"
 	const last = "Host: x\r\nConnection: close\r\n"
 
@@ -72,7 +72,7 @@ func TestNoRequestHidesInTrailers(t *testing.T) {
 		"A: b\n\nGET /hidden HTTP/1.1\r\n" + last + "\r\n",
 		"\nPUT /hidden HTTP/1.1\r\n" + last + "Content-Length: 1\r\n\r\n\x00a",
 	} {
-		got := exchange(t, s.addr, chunked+hidden)
+		got := rawRoundTrip(t, s.addr, chunked+hidden)
 		if strings.Contains(got, "/hidden") {
 			t.Errorf("smuggled request %q was served: %q", hidden, got)
 		}
@@ -82,17 +82,17 @@ func TestNoRequestHidesInTrailers(t *testing.T) {
 
 // The server sends "100 Continue" only if WantsBody returns true. The Expect header's name is
 // case-insensitive.
-func TestExpectContinue(t *testing.T) {
+func TestContinueIsSentOnlyIfBodyIsWanted(t *testing.T) {
 	t.Parallel()
 	const request = "PUT %s HTTP/1.1\r\nHost: x\r\n%s: 100-continue\r\nContent-Length: 3\r\n\r\n"
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
-		s.serve = count
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.serve = serveBodyLength
 		s.wantsBody = func(x *httpserver.Exchange) bool {
-			isWanted := string(x.Head.Target) == "/accept"
-			if !isWanted {
+			wanted := string(x.Head.Target) == "/accept"
+			if !wanted {
 				respond(x, "no")
 			}
-			return isWanted
+			return wanted
 		}
 	})
 
@@ -109,8 +109,8 @@ func TestExpectContinue(t *testing.T) {
 		}
 
 		c.send("abc" + fmt.Sprintf(request, "/refuse", name))
-		c.want("3 bytes, trailers false, error <nil>", "no")
-		c.wantEnd() // the server can't know whether the body will still be sent
+		c.wantBodies("3 bytes, trailers false, error <nil>", "no")
+		c.wantEOF() // the server can't know whether the body will still be sent
 	}
 }
 
@@ -118,19 +118,19 @@ func TestExpectContinue(t *testing.T) {
 // still be reused.
 func TestHandlerDoesNotWaitForTheBody(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
 	c.send("PUT /quick HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
-	c.want("quick")
+	c.wantBodies("quick")
 	c.send("abc" + quickGet)
-	c.want("quick")
+	c.wantBodies("quick")
 }
 
-func TestBodyHasItsOwnTimeout(t *testing.T) {
+func TestHeaderTimeoutDoesNotApplyToBody(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.HeaderTimeout = time.Second
-	s := start(t, l)
+	s := startServer(t, l)
 	c := s.dial(t)
 	c.send(putHead + "3\r\n\r\n")
 
@@ -140,33 +140,33 @@ func TestBodyHasItsOwnTimeout(t *testing.T) {
 	slow.wantStatus("incomplete headers", http.StatusRequestTimeout)
 
 	c.send("abc")
-	c.want("served /put abc")
+	c.wantBodies("served /put abc")
 }
 
 // With any framing, each part of a streamed response must reach the client immediately, and a
 // truncated response must not look complete. By default, fasthttp would buffer a body of known
 // length and send chunks to HTTP/1.0 clients.
-func TestSend(t *testing.T) {
+func TestSendFlushesAndSignalsTruncation(t *testing.T) {
 	t.Parallel()
 	for _, version := range []string{"1.1", "1.0"} {
 		for _, length := range []int{4, -1} {
-			for _, failure := range []error{nil, io.ErrUnexpectedEOF} {
-				hasFirstPart := make(chan struct{})
-				isDone := make(chan struct{})
-				s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+			for _, writeErr := range []error{nil, io.ErrUnexpectedEOF} {
+				firstPartRead := make(chan struct{})
+				done := make(chan struct{})
+				s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 					s.serve = func(x *httpserver.Exchange) {
 						x.Send(length, func(w io.Writer) error {
 							_, _ = io.WriteString(w, "ab")
 							select {
-							case <-hasFirstPart:
+							case <-firstPartRead:
 							case <-t.Context().Done():
 							}
-							if failure != nil {
-								return failure
+							if writeErr != nil {
+								return writeErr
 							}
 							_, err := io.WriteString(w, "cd")
 							return err
-						}, func() { close(isDone) })
+						}, func() { close(done) })
 					}
 				})
 
@@ -179,13 +179,13 @@ func TestSend(t *testing.T) {
 
 				first := make([]byte, 2)
 				_, _ = io.ReadFull(resp.Body, first)
-				close(hasFirstPart)
+				close(firstPartRead)
 				rest, err := io.ReadAll(resp.Body)
 
-				name := fmt.Sprintf("HTTP/%s, length %d, write error %v", version, length, failure)
+				name := fmt.Sprintf("HTTP/%s, length %d, write error %v", version, length, writeErr)
 				body := string(first) + string(rest)
 				switch {
-				case failure != nil:
+				case writeErr != nil:
 					if err == nil {
 						t.Errorf("%s: truncated body %q was read without an error", name, body)
 					}
@@ -197,7 +197,7 @@ func TestSend(t *testing.T) {
 				if version == "1.0" && len(resp.TransferEncoding) > 0 {
 					t.Errorf("%s: Transfer-Encoding = %q, want none", name, resp.TransferEncoding)
 				}
-				<-isDone
+				<-done
 			}
 		}
 	}
@@ -205,9 +205,9 @@ func TestSend(t *testing.T) {
 
 // The client never receives more bytes than the headers declare. If the body falls short, the
 // connection is closed so that the next response can't be mistaken for the rest of it.
-func TestSendKeepsTheAnnouncedLength(t *testing.T) {
+func TestSendEnforcesContentLength(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		request        string
 		status, length int
 		want           string // bytes after the headers
@@ -223,11 +223,11 @@ func TestSendKeepsTheAnnouncedLength(t *testing.T) {
 		{"GET / HTTP/1.0", 304, -1, "", nil},
 	} {
 		result := make(chan error, 1)
-		s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 			s.serve = func(x *httpserver.Exchange) {
 				var err error
-				x.Response.SetStatusCode(c.status)
-				x.Send(c.length, func(w io.Writer) error {
+				x.Response.SetStatusCode(tc.status)
+				x.Send(tc.length, func(w io.Writer) error {
 					_, _ = io.WriteString(w, "ab")
 					_, err = io.WriteString(w, "cd")
 					return err
@@ -235,67 +235,67 @@ func TestSendKeepsTheAnnouncedLength(t *testing.T) {
 			}
 		})
 
-		k := s.dial(t)
-		k.send(c.request + "\r\nHost: x\r\n\r\n")
-		_ = k.CloseWrite()
-		all, _ := io.ReadAll(k.in)
+		c := s.dial(t)
+		c.send(tc.request + "\r\nHost: x\r\n\r\n")
+		_ = c.CloseWrite()
+		all, _ := io.ReadAll(c.in)
 		_, got, _ := strings.Cut(string(all), "\r\n\r\n")
 
-		name := fmt.Sprintf("%s, status %d, length %d", c.request, c.status, c.length)
-		if err := <-result; err != c.wantErr {
-			t.Errorf("%s: second write returned %v, want %v", name, err, c.wantErr)
+		name := fmt.Sprintf("%s, status %d, length %d", tc.request, tc.status, tc.length)
+		if err := <-result; err != tc.wantErr {
+			t.Errorf("%s: second write returned %v, want %v", name, err, tc.wantErr)
 		}
-		if got != c.want {
-			t.Errorf("%s: body = %q, want %q", name, got, c.want)
+		if got != tc.want {
+			t.Errorf("%s: body = %q, want %q", name, got, tc.want)
 		}
 	}
 }
 
 // The server must not reset a client that is still uploading, even one that asked to close the
 // connection, because a reset can discard the response.
-func TestRefusalArrivesBeforeTheEnd(t *testing.T) {
+func TestEarlyResponseDoesNotResetConnection(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	for _, head := range []string{"PUT /quick HTTP/1.1\r\nConnection: close", "PUT /quick HTTP/1.0"} {
 		c := s.dial(t)
 		c.send(head + "\r\nHost: x\r\nContent-Length: 4\r\n\r\na")
-		c.want("quick")
-		c.wantEnd()
-		c.sendPieces("b", "c", "d") // fails if the connection was reset
+		c.wantBodies("quick")
+		c.wantEOF()
+		c.sendParts("b", "c", "d") // fails if the connection was reset
 	}
 }
 
-func TestEmptyLineBeginsNoRequest(t *testing.T) {
+func TestBlankLineDoesNotStartHeaderTimeout(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.HeaderTimeout = time.Second
-	s := start(t, l)
+	s := startServer(t, l)
 
 	together := s.dial(t)
 	together.send(putAbc + "\r\n")
-	together.want("served /put abc")
+	together.wantBodies("served /put abc")
 	later := s.dial(t)
 	later.send(putAbc)
-	later.want("served /put abc")
+	later.wantBodies("served /put abc")
 	later.send("\r\n")
 
 	// Use another connection to find out when the header timeout has expired.
 	slow := s.dial(t)
-	slow.sendPieces("", "GET")
+	slow.sendParts("", "GET")
 	slow.wantStatus("incomplete headers", http.StatusRequestTimeout)
 
 	for _, c := range []*client{together, later} {
 		c.send(quickGet)
-		c.want("quick")
+		c.wantBodies("quick")
 	}
 }
 
 // The balancer logs the request when a streamed response finishes, so the headers must not have
 // been reused for another client by then.
-func TestHeadIsValidUntilDone(t *testing.T) {
+func TestHeadersAreValidInDoneCallback(t *testing.T) {
 	t.Parallel()
 	targets := make(chan string, 1)
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			write := func(io.Writer) error { return io.ErrUnexpectedEOF }
 			x.Response.Header.Set("Mark", "mine") // released together with Head, but visibly cleared
@@ -315,7 +315,7 @@ func TestEarlyResponseReachesTheClient(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.BodyBytes = 1 << 20
-	s := start(t, l, func(s *testServer) {
+	s := startServer(t, l, func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) { respond(x, "no") }
 	})
 
@@ -338,7 +338,7 @@ func TestEarlyResponseReachesTheClient(t *testing.T) {
 }
 
 // serveEchoTunnel upgrades the connection to a tunnel that echoes its input.
-func echo(x *httpserver.Exchange) {
+func serveEchoTunnel(x *httpserver.Exchange) {
 	x.Response.SetStatusCode(101)
 	x.Tunnel(func(c *httpserver.Tunnel) {
 		_, _ = io.Copy(c, c)
@@ -347,7 +347,7 @@ func echo(x *httpserver.Exchange) {
 }
 
 // wantUpgrade reads a response and checks that its status is 101.
-func readSwitch(t *testing.T, in *bufio.Reader) {
+func wantUpgrade(t *testing.T, in *bufio.Reader) {
 	t.Helper()
 	resp, err := http.ReadResponse(in, nil)
 	if err != nil {
@@ -360,41 +360,41 @@ func readSwitch(t *testing.T, in *bufio.Reader) {
 
 // A tunnel receives any data sent along with the upgrade request. It survives Shutdown but not
 // Close.
-func TestTunnel(t *testing.T) {
+func TestTunnelSurvivesShutdown(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.serve = echo })
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) { s.serve = serveEchoTunnel })
 	c := s.dial(t)
-	c.send(slowGet + "early ")
-	readSwitch(t, c.in)
+	c.send(echoGet + "early ")
+	wantUpgrade(t, c.in)
 	other := s.dial(t)
-	other.send(slowGet)
-	readSwitch(t, other.in)
+	other.send(echoGet)
+	wantUpgrade(t, other.in)
 
 	if err := s.shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	c.sendPieces("data", " and more")
+	c.sendParts("data", " and more")
 	_ = c.CloseWrite()
 	if got, want := c.readAll(), "early data and more"; got != want {
 		t.Errorf("tunnel echoed %q, want %q", got, want)
 	}
 
 	_ = s.Close()
-	other.wantEnd()
+	other.wantEOF()
 }
 
-func TestFrames(t *testing.T) {
+func TestMuxRequestsAreValidated(t *testing.T) {
 	t.Parallel()
-	s := start(t, small())
+	s := startServer(t, smallLimits())
 	c := s.dial(t)
 	c.send(quickGet)
-	c.want("quick") // ensures that Serve has set the handler
+	c.wantBodies("quick") // ensures that Serve has set the handler
 
 	s.ServeFrames(func(f *httpserver.Frames) {
 		for request, want := range map[string]string{
 			putAbc:                    "HTTP/1.1 200",
-			slowGet:                   "HTTP/1.1 200",
-			slowGet + slowGet:         "HTTP/1.1 400",
+			echoGet:                   "HTTP/1.1 200",
+			echoGet + echoGet:         "HTTP/1.1 400",
 			putHead + "4\r\n\r\nabc":  "HTTP/1.1 400",
 			putHead + "2\r\n\r\nabc":  "HTTP/1.1 400",
 			"PUT":                     "HTTP/1.1 400",

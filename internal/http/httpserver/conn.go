@@ -25,14 +25,14 @@ const (
 
 	// writeChunkBytes is how much of a large response the client must read within each
 	// Limits.WriteTimeout.
-	writePartBytes = 256 << 10
+	writeChunkBytes = 256 << 10
 	// overLimitTimeout is the write timeout for a response that exceeds the memory limit. It is too
 	// late to reject the request by then, and clients that read promptly are unaffected.
 	overLimitTimeout = time.Second
 
 	// minConnsToYield is the number of connections at which other goroutines are usually runnable.
 	// With fewer, runtime.Gosched would just wake a thread for nothing.
-	manyConns = 12
+	minConnsToYield = 12
 )
 
 // phase identifies what a connection is waiting for, which determines its read timeout.
@@ -50,7 +50,7 @@ const (
 type Conn struct {
 	server   *Server
 	socket   *sock.Conn
-	stream   net.Conn  // tls if encrypted, otherwise socket
+	stream   net.Conn  // the TLS connection if there is one, otherwise the socket
 	tls      *tls.Conn // nil for plaintext connections
 	client   connlimit.Client
 	opened   time.Duration // relative to processStart
@@ -59,15 +59,15 @@ type Conn struct {
 	exchange Exchange
 
 	// Read state; see read.go.
-	phase  phase
-	since  time.Time // in phaseHead, zero until a second read is needed
-	head   http1.HeadScanner
-	unread []byte      // received but not yet consumed
-	buffer *readBuffer // pooled buffer backing unread, if any
-	reads  uint64      // see Exchange.Arrival
+	phase      phase
+	phaseStart time.Time // in phaseHead, zero until a second read is needed
+	head       http1.HeadScanner
+	unread     []byte      // received but not yet consumed
+	buffer     *readBuffer // pooled buffer backing unread, if any
+	reads      uint64      // see Exchange.Arrival
 
-	mustLinger        bool
-	isOverMemoryLimit bool // the current response exceeds the client's share of Limits.MemoryBytes
+	lingerOnClose   bool
+	overMemoryLimit bool // the current response exceeds the client's share of Limits.MemoryBytes
 
 	serving       sync.Mutex // see serveRequests
 	afterClose    func()     // if set, Close runs this in a new goroutine instead of closing
@@ -75,13 +75,13 @@ type Conn struct {
 	hasResumeSlot bool       // see maxResuming
 
 	// These fields are accessed by other goroutines.
-	isAborted atomic.Bool  // see Exchange.AbortBody
+	aborted   atomic.Bool  // see Exchange.AbortBody
 	idleSince atomic.Int64 // nanoseconds since processStart; 0 during a request
 	isTunnel  atomic.Bool
-	// freshUntil is when the last known data from the client becomes older than maxDataAge, in
+	// freshUntil is the time until which dataIsStale can skip its system call, in
 	// nanoseconds since processStart.
-	presentUntil atomic.Int64
-	ageUnknown   atomic.Bool // the kernel does not report when data arrived
+	freshUntil atomic.Int64
+	ageUnknown atomic.Bool // the kernel does not report when data arrived
 }
 
 // processStart is the reference point for timestamps stored as integers, which keeps them
@@ -93,12 +93,12 @@ func newConn(s *Server, accepted net.Conn) *Conn {
 	c.stream = c.socket
 	c.exchange.server = s
 	c.exchange.conn = c
-	if addr, isTCP := accepted.RemoteAddr().(*net.TCPAddr); isTCP {
+	if addr, ok := accepted.RemoteAddr().(*net.TCPAddr); ok {
 		c.setPeer(addr)
 	}
 
 	c.setIdle()
-	c.opened = c.since.Sub(processStart)
+	c.opened = c.phaseStart.Sub(processStart)
 	return c
 }
 
@@ -109,7 +109,7 @@ func (c *Conn) setPeer(addr *net.TCPAddr) {
 
 // serve handles the connection until it is closed.
 func (c *Conn) serve() {
-	if !c.greet() {
+	if !c.handshake() {
 		_ = c.Close()
 		return
 	}
@@ -128,21 +128,21 @@ func (c *Conn) serveRequests() {
 func (c *Conn) setIdle() {
 	c.phase = phaseIdle
 	c.head = http1.HeadScanner{}
-	c.since = time.Now()
-	c.idleSince.Store(int64(c.since.Sub(processStart)))
-	c.client.SetIdle(c.since)
+	c.phaseStart = time.Now()
+	c.idleSince.Store(int64(c.phaseStart.Sub(processStart)))
+	c.client.SetIdle(c.phaseStart)
 }
 
 // startRequest records that the first byte of a request has arrived.
-func (c *Conn) beginRequest() {
+func (c *Conn) startRequest() {
 	c.phase = phaseHead
-	c.since = time.Time{}
+	c.phaseStart = time.Time{}
 	c.idleSince.Store(0)
 }
 
 // closeIfIdle shuts down the read side if the connection has been idle for Config.IdleGrace. A
 // request that has just arrived is still served. It is safe to call from any goroutine.
-func (c *Conn) endIfIdle() {
+func (c *Conn) closeIfIdle() {
 	since := time.Duration(c.idleSince.Load())
 	if since != 0 && time.Since(processStart)-since > c.server.config.IdleGrace {
 		_ = c.socket.CloseRead() // fails if already closed
@@ -154,13 +154,13 @@ func (c *Conn) endIfIdle() {
 func (c *Conn) Write(p []byte) (total int, err error) {
 	c.releaseResumeSlot() // a slow client must not delay others
 	timeout := c.server.limits.Load().WriteTimeout
-	if c.isOverMemoryLimit {
+	if c.overMemoryLimit {
 		timeout = min(timeout, overLimitTimeout)
 	}
 
-	for part := range slices.Chunk(p, writePartBytes) {
+	for chunk := range slices.Chunk(p, writeChunkBytes) {
 		_ = c.socket.SetWriteDeadline(time.Now().Add(timeout))
-		n, err := c.stream.Write(part)
+		n, err := c.stream.Write(chunk)
 		total += n
 		if err != nil {
 			return total, err
@@ -181,7 +181,7 @@ func (c *Conn) SetDeadline(time.Time) error { return nil }
 // closeAfterResponse arranges for the connection to be closed after the current response.
 func (c *Conn) closeAfterResponse() {
 	c.exchange.Response.SetConnectionClose()
-	c.mustLinger = true
+	c.lingerOnClose = true
 }
 
 // Close implements net.Conn. fasthttp calls it when it is done with the connection; other
@@ -196,7 +196,7 @@ func (c *Conn) Close() error {
 
 	c.exchange.finish()
 	c.setUnread(nil)
-	if c.mustLinger {
+	if c.lingerOnClose {
 		c.linger()
 	}
 	err := c.stream.Close()
@@ -216,9 +216,9 @@ func (c *Conn) linger() {
 	err := c.closeWrite()
 	c.setIdle()
 	raw := c.socket.Conn // still readable after AbortBody
-	for err == nil && time.Since(c.since) < lingerTimeout {
+	for err == nil && time.Since(c.phaseStart) < lingerTimeout {
 		_ = raw.SetReadDeadline(time.Now().Add(lingerIdleTimeout))
-		_, err = io.CopyN(io.Discard, raw, maxUncounted)
+		_, err = io.CopyN(io.Discard, raw, smallBodyBytes)
 	}
 }
 
@@ -241,23 +241,23 @@ func (c *Conn) HasLeft() bool { return c.socket.PeerClosed() }
 // CancelOnDisconnect returns a context that is cancelled within a second of the client
 // disconnecting.
 func (c *Conn) WhileOpen(parent context.Context) (context.Context, context.CancelFunc) {
-	const firstPause, maxPause = 100 * time.Millisecond, time.Second
+	const minInterval, maxInterval = 100 * time.Millisecond, time.Second
 	ctx, cancel := context.WithCancel(parent)
 
 	var checkAfter func(time.Duration)
-	checkAfter = func(pause time.Duration) {
-		time.AfterFunc(pause, func() {
+	checkAfter = func(interval time.Duration) {
+		time.AfterFunc(interval, func() {
 			switch {
 			case ctx.Err() != nil:
 			case c.HasLeft():
 				cancel()
 			default:
-				checkAfter(min(2*pause, maxPause))
+				checkAfter(min(2*interval, maxInterval))
 			}
 		})
 	}
 
-	checkAfter(firstPause)
+	checkAfter(minInterval)
 	return ctx, cancel
 }
 

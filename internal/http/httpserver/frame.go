@@ -34,7 +34,7 @@ func (s *Server) ServeFrames(serve func(*Frames)) (ok bool) {
 	}
 	f.exchange.server = s
 	f.exchange.Response = &f.response
-	f.exchange.body.hasEnded.Store(true)
+	f.exchange.body.complete.Store(true)
 	f.exchange.arrival++
 
 	serve(f)
@@ -50,7 +50,7 @@ func (f *Frames) Exchange() *Exchange { return &f.exchange }
 func (f *Frames) Read(message []byte) bool {
 	problem := f.parse(message)
 	if problem != nil {
-		f.exchange.refuse(problem, false)
+		f.exchange.rejectAndClose(problem, false)
 	}
 	return problem == nil
 }

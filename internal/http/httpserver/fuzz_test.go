@@ -33,10 +33,10 @@ func FuzzServer(f *testing.F) {
 
 	var mu sync.Mutex
 	var got []fuzzing.Request
-	s := start(f, small(), func(s *testServer) {
+	s := startServer(f, smallLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if _, err := x.Buffer(1 << 20); err != nil {
-				x.Refuse(httpserver.ReadProblem(err, new(small())))
+				x.Refuse(httpserver.ReadProblem(err, new(smallLimits())))
 				return
 			}
 
@@ -69,23 +69,23 @@ func FuzzServer(f *testing.F) {
 		mu.Lock()
 		defer mu.Unlock()
 		fuzzing.Understood(t, in, got)
-		for i, a := range fuzzing.Answers(t, in, out) {
-			hasBody := a.To.Method != http.MethodHead
+		for i, resp := range fuzzing.Answers(t, in, out) {
+			hasBody := resp.To.Method != http.MethodHead
 			if accepted := i < len(got); accepted {
-				if a.Status != http.StatusOK {
-					t.Errorf("%q: accepted request %d: status = %d, want 200", in, i, a.Status)
+				if resp.Status != http.StatusOK {
+					t.Errorf("%q: accepted request %d: status = %d, want 200", in, i, resp.Status)
 				}
-				if hasBody && string(a.Body) != "fine" {
-					t.Errorf("%q: accepted request %d: body = %q, want fine", in, i, a.Body)
+				if hasBody && string(resp.Body) != "fine" {
+					t.Errorf("%q: accepted request %d: body = %q, want fine", in, i, resp.Body)
 				}
 				continue
 			}
 
-			if a.Status < 400 {
-				t.Errorf("%q: rejected request %d: status = %d, want at least 400", in, i, a.Status)
+			if resp.Status < 400 {
+				t.Errorf("%q: rejected request %d: status = %d, want at least 400", in, i, resp.Status)
 			}
-			if hasBody && !bytes.Contains(a.Body, []byte(`"error"`)) {
-				t.Errorf("%q: rejected request %d: body = %q, want a JSON error", in, i, a.Body)
+			if hasBody && !bytes.Contains(resp.Body, []byte(`"error"`)) {
+				t.Errorf("%q: rejected request %d: body = %q, want a JSON error", in, i, resp.Body)
 			}
 		}
 	})

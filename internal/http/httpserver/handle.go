@@ -19,7 +19,7 @@ func trackState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*Conn)
 	switch state {
 	case fasthttp.StateActive:
-		c.beginRequest()
+		c.startRequest()
 	case fasthttp.StateIdle:
 		c.exchange.finish()
 		c.discardBody()
@@ -29,7 +29,7 @@ func trackState(nc net.Conn, state fasthttp.ConnState) {
 
 // discardBody drains the unread part of a small body so that the connection can be reused.
 func (c *Conn) discardBody() {
-	if c.exchange.body.hasEnded.Load() {
+	if c.exchange.body.complete.Load() {
 		return
 	}
 	if _, err := io.Copy(io.Discard, &c.exchange.body); err != nil {
@@ -63,14 +63,14 @@ func normalizeExpect(h *fasthttp.RequestHeader) {
 
 // handleError responds to a request that fasthttp could not read.
 func (s *Server) handleError(ctx *fasthttp.RequestCtx, err error) {
-	x := exchangeOf(ctx)
+	x := exchangeFor(ctx)
 	x.Head.Method = nil
-	x.refuse(ReadProblem(err, s.limits.Load()), false)
+	x.rejectAndClose(ReadProblem(err, s.limits.Load()), false)
 }
 
 // handleExpect returns the status to send in reply to "Expect: 100-continue".
 func (s *Server) handleExpect(ctx *fasthttp.RequestCtx) int {
-	x := exchangeOf(ctx)
+	x := exchangeFor(ctx)
 	if !s.admit(x) {
 		return ctx.Response.StatusCode()
 	}
@@ -85,11 +85,11 @@ func (s *Server) handleExpect(ctx *fasthttp.RequestCtx) int {
 
 // maxDiscardBytes is the size of the largest unread body that the server will drain to keep the
 // connection open.
-const maxDiscarded = 64 << 10
+const maxDiscardBytes = 64 << 10
 
 // handle validates a request, runs the handler and decides whether to keep the connection open.
 func (s *Server) handle(ctx *fasthttp.RequestCtx) {
-	x := exchangeOf(ctx)
+	x := exchangeFor(ctx)
 	if !s.admit(x) {
 		return
 	}
@@ -97,21 +97,21 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 	s.serve(x)
 	if x.reserved == 0 && !ctx.Response.IsBodyStream() {
 		length := len(ctx.Response.Body())
-		if length > maxUncounted && !x.Reserve(length) {
-			x.conn.isOverMemoryLimit = true
+		if length > smallBodyBytes && !x.Reserve(length) {
+			x.conn.overMemoryLimit = true
 		}
 	}
 
 	// If part of the body is unread, a normal close would reset the connection, so we have to
 	// linger.
-	isLong := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscarded
-	leavesRest := !x.body.hasEnded.Load() && (isLong || x.IsLast())
-	if leavesRest || x.conn.isAborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
+	large := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscardBytes
+	bodyUnread := !x.body.complete.Load() && (large || x.IsLast())
+	if bodyUnread || x.conn.aborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
 		x.conn.closeAfterResponse()
 	}
 }
 
-func exchangeOf(ctx *fasthttp.RequestCtx) *Exchange {
+func exchangeFor(ctx *fasthttp.RequestCtx) *Exchange {
 	x := &ctx.Conn().(*Conn).exchange
 	x.ctx = ctx
 	x.Response = &ctx.Response
@@ -122,26 +122,26 @@ func exchangeOf(ctx *fasthttp.RequestCtx) *Exchange {
 func (s *Server) admit(x *Exchange) bool {
 	c := x.conn
 	c.phase = phaseBody
-	c.isOverMemoryLimit = false
+	c.overMemoryLimit = false
 
 	limits := s.limits.Load()
 	problem := limits.check(&x.Head, &x.ctx.Request.Header)
-	x.body.begin(x)
+	x.body.reset(x)
 	switch {
 	case problem != nil: // report only the first problem
-	case c.head.HasBareLF || !c.head.HasEnded:
+	case c.head.HasBareLF || !c.head.Done:
 		problem = protocol.BadRequest("lines must end in CR LF")
 	case s.config.TLSOnly && c.tls == nil && !slices.Contains(s.config.PlainPaths, string(x.Head.Target)):
 		problem = httpsOnly(x.Head.Host)
 	case x.body.isAbandoned():
-		problem = ErrClientLeft
+		problem = ErrClientGone
 		s.log.Info("dropped a write because the client disconnected", zap.Stringer("client", c.Client()))
 	case !x.Head.HasBody() && !c.client.SetBusy(): // if there is a body, bodyReader.Read calls SetBusy
 		problem = ReadProblem(errEvicted, limits)
 	}
 
 	if problem != nil {
-		x.refuse(problem, false)
+		x.rejectAndClose(problem, false)
 	}
 	return problem == nil
 }
@@ -153,7 +153,7 @@ var errPanic = protocol.NewProblem(fasthttp.StatusInternalServerError, "internal
 func (s *Server) serve(x *Exchange) {
 	defer func() {
 		if s.logPanic(recover()) {
-			x.refuse(errPanic, true)
+			x.rejectAndClose(errPanic, true)
 		}
 	}()
 	s.handler.Serve(x)

@@ -24,25 +24,25 @@ import (
 const (
 	quickGet = "GET /quick HTTP/1.1\r\nHost: x\r\n\r\n"
 	bigGet   = "GET /big HTTP/1.1\r\nHost: x\r\n\r\n"  // response overflows the socket buffer
-	slowGet  = "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n" // response echoes the target
+	echoGet  = "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n" // response echoes the target
 	waitGet  = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" // blocks until the test sends on testServer.release
 	putHead  = "PUT /put HTTP/1.1\r\nHost: x\r\nContent-Length: "
 	putAbc   = putHead + "3\r\n\r\nabc"
 	bigBytes = 1 << 20
 )
 
-var big = bytes.Repeat([]byte("b"), bigBytes)
+var bigBody = bytes.Repeat([]byte("b"), bigBytes)
 
 // testServer is a Server that handles the requests defined above.
 type testServer struct {
 	*httpserver.Server
-	t     testing.TB
-	addr  string
-	ended chan error // receives the result of Serve
+	t        testing.TB
+	addr     string
+	serveErr chan error // receives the result of Serve
 
-	waits chan struct{} // signalled when a /wait request blocks
-	let   chan string   // supplies the body for /wait; if nil, /wait does not block
-	serve func(*httpserver.Exchange)
+	blocked chan struct{} // signalled when a /wait request blocks
+	release chan string   // supplies the body for /wait; if nil, /wait does not block
+	serve   func(*httpserver.Exchange)
 
 	wantsBody func(*httpserver.Exchange) bool
 	tls       *tls.Config
@@ -62,21 +62,21 @@ func (l smallBufferListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *testServer {
+func startServer(t testing.TB, l httpserver.Limits, configure ...func(*testServer)) *testServer {
 	t.Helper()
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	s := &testServer{t: t, addr: ln.Addr().String(), ended: make(chan error, 1), waits: make(chan struct{}), let: make(chan string)}
-	for _, f := range change {
+	s := &testServer{t: t, addr: ln.Addr().String(), serveErr: make(chan error, 1), blocked: make(chan struct{}), release: make(chan string)}
+	for _, f := range configure {
 		f(s)
 	}
 	config := httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}
 	s.Server = httpserver.New(smallBufferListener{ln}, config, testLog(t))
 
-	go func() { s.ended <- s.Serve((*handler)(s)) }()
+	go func() { s.serveErr <- s.Serve((*testHandler)(s)) }()
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
@@ -85,27 +85,27 @@ func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *test
 	return s
 }
 
-type handler testServer
+type testHandler testServer
 
-func (s *handler) Serve(x *httpserver.Exchange) {
+func (h *testHandler) Serve(x *httpserver.Exchange) {
 	switch target := string(x.Head.Target); {
 	case target == "/quick":
 		respond(x, "quick")
 	case target == "/big":
-		x.Response.SetBodyRaw(big)
-	case target == "/wait" && s.let == nil:
+		x.Response.SetBodyRaw(bigBody)
+	case target == "/wait" && h.release == nil:
 		respond(x, "at once")
 	case target == "/wait":
-		s.waits <- struct{}{}
-		respond(x, <-s.let)
-	case s.serve != nil:
-		s.serve(x)
+		h.blocked <- struct{}{}
+		respond(x, <-h.release)
+	case h.serve != nil:
+		h.serve(x)
 	case target == "/panic":
 		panic("deliberate panic")
 	default:
 		if p, failed := errors.AsType[*protocol.Problem](x.BufferAll()); failed {
 			x.Refuse(p)
-			s.AddErrorHeaders(x, false)
+			h.AddErrorHeaders(x, false)
 			return
 		}
 		respond(x, "served "+target+" "+string(x.Body))
@@ -114,8 +114,8 @@ func (s *handler) Serve(x *httpserver.Exchange) {
 
 func respond(x *httpserver.Exchange, body string) { x.Response.SetBodyString(body) }
 
-func (s *handler) AddErrorHeaders(x *httpserver.Exchange, wasServed bool) {
-	x.Response.Header.Set("Executed", fmt.Sprint(wasServed))
+func (h *testHandler) AddErrorHeaders(x *httpserver.Exchange, served bool) {
+	x.Response.Header.Set("Executed", fmt.Sprint(served))
 }
 
 // client is a connection to a testServer.
@@ -161,33 +161,33 @@ func (c *client) send(s string) {
 }
 
 // sendParts pauses between the parts so that they arrive separately.
-func (c *client) sendPieces(pieces ...string) {
+func (c *client) sendParts(parts ...string) {
 	c.t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for i, piece := range pieces {
+	for i, part := range parts {
 		if i > 0 {
 			<-tick.C
 		}
-		c.send(piece)
+		c.send(part)
 	}
 }
 
 // readBody reads a 200 response and returns its body.
-func (c *client) read() string {
+func (c *client) readBody() string {
 	c.t.Helper()
-	a, err := fuzzing.ReadAnswer(c.in, "GET")
+	resp, err := fuzzing.ReadAnswer(c.in, "GET")
 	if err != nil {
 		c.t.Fatalf("reading response: %v", err)
 	}
 
-	if a.Status != 200 {
-		c.t.Fatalf("status = %d, want 200; body: %.200q", a.Status, a.Body)
+	if resp.Status != 200 {
+		c.t.Fatalf("status = %d, want 200; body: %.200q", resp.Status, resp.Body)
 	}
-	if _, err := time.Parse(time.RFC1123, a.Header.Get("Date")); err != nil {
+	if _, err := time.Parse(time.RFC1123, resp.Header.Get("Date")); err != nil {
 		c.t.Fatalf("invalid Date header: %v", err)
 	}
-	return string(a.Body)
+	return string(resp.Body)
 }
 
 // readAll reads raw bytes until the server closes the connection.
@@ -203,27 +203,27 @@ func (c *client) readAll() string {
 // wantStatus reads a response, checks its status and returns its body.
 func (c *client) wantStatus(what string, want int) string {
 	c.t.Helper()
-	a, err := fuzzing.ReadAnswer(c.in, "GET")
+	resp, err := fuzzing.ReadAnswer(c.in, "GET")
 	if err != nil {
 		c.t.Errorf("%s: reading response: %v", what, err)
-	} else if a.Status != want {
-		c.t.Errorf("%s: status = %d, want %d", what, a.Status, want)
+	} else if resp.Status != want {
+		c.t.Errorf("%s: status = %d, want %d", what, resp.Status, want)
 	}
-	return string(a.Body)
+	return string(resp.Body)
 }
 
 // wantBodies reads one response for each of the given bodies and checks that they match.
-func (c *client) want(bodies ...string) {
+func (c *client) wantBodies(bodies ...string) {
 	c.t.Helper()
 	for i, body := range bodies {
-		if got := c.read(); got != body {
+		if got := c.readBody(); got != body {
 			c.t.Fatalf("response %d: body = %.40q, want %.40q", i, got, body)
 		}
 	}
 }
 
 // wantEOF checks that the server closes the connection.
-func (c *client) wantEnd() {
+func (c *client) wantEOF() {
 	c.t.Helper()
 	if b, err := c.in.ReadByte(); err != io.EOF {
 		c.t.Fatalf("ReadByte = %q, %v; want the server to close the connection", b, err)
@@ -248,12 +248,12 @@ func wantContains(t testing.TB, what, got string, substrings ...string) {
 
 // checkBody reads a response and returns an error unless its body is want.
 func checkBody(in *bufio.Reader, want string) error {
-	a, err := fuzzing.ReadAnswer(in, "GET")
+	resp, err := fuzzing.ReadAnswer(in, "GET")
 	if err != nil {
 		return fmt.Errorf("reading response: %w", err)
 	}
-	if string(a.Body) != want {
-		return fmt.Errorf("body = %.60q (status %d), want %.60q", a.Body, a.Status, want)
+	if string(resp.Body) != want {
+		return fmt.Errorf("body = %.60q (status %d), want %.60q", resp.Body, resp.Status, want)
 	}
 	return nil
 }
@@ -265,11 +265,11 @@ func (s *testServer) shutdown() error {
 }
 
 // unblock waits for a /wait request and makes it respond with body.
-func (s *testServer) answer(body string) {
+func (s *testServer) unblock(body string) {
 	s.t.Helper()
 	select {
-	case <-s.waits:
-		s.let <- body
+	case <-s.blocked:
+		s.release <- body
 	case <-time.After(harness.Patience):
 		s.t.Fatal("timed out waiting for a /wait request to reach the handler")
 	}

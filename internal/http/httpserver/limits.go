@@ -86,8 +86,8 @@ func ReadProblem(err error, l *Limits) *protocol.Problem {
 		return closingProblem(fasthttp.StatusServiceUnavailable, protocol.CodeOverloaded,
 			fmt.Sprintf("not enough memory for another large request body or response for this client; "+
 				"all clients share a limit of %d bytes; retry later", l.MemoryBytes))
-	case errors.Is(err, ErrClientLeft):
-		return ErrClientLeft
+	case errors.Is(err, ErrClientGone):
+		return ErrClientGone
 	case errors.Is(err, errEvicted):
 		return closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
 			"this connection is being closed to make room for others; retry the request")

@@ -10,74 +10,74 @@ import (
 
 func TestShutdownClosesIdleConnections(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	used, unused := s.dial(t), s.dial(t)
 	used.send(quickGet)
-	used.want("quick")
+	used.wantBodies("quick")
 
 	if err := s.shutdown(); err != nil {
 		t.Fatal(err)
 	}
 
-	used.wantEnd()
-	unused.wantEnd()
-	if err := <-s.ended; err != nil {
+	used.wantEOF()
+	unused.wantEOF()
+	if err := <-s.serveErr; err != nil {
 		t.Error(err)
 	}
 }
 
 // Connections that are still in the accept queue when Shutdown is called must be served.
-func TestShutdownServesWaitingConnections(t *testing.T) {
+func TestShutdownDrainsAcceptQueue(t *testing.T) {
 	t.Parallel()
 	for range 20 {
-		s := start(t, httpserver.DefaultLimits())
+		s := startServer(t, httpserver.DefaultLimits())
 		first := s.dial(t)
 		first.send(quickGet)
-		first.want("quick") // ensures that Serve is running
+		first.wantBodies("quick") // ensures that Serve is running
 
-		all := make([]*client, 20)
-		for i := range all {
-			all[i] = s.dial(t)
-			all[i].send(quickGet)
+		clients := make([]*client, 20)
+		for i := range clients {
+			clients[i] = s.dial(t)
+			clients[i].send(quickGet)
 		}
 		if err := s.shutdown(); err != nil {
 			t.Fatal(err)
 		}
 
-		for _, c := range all {
-			c.want("quick")
-			c.wantEnd()
+		for _, c := range clients {
+			c.wantBodies("quick")
+			c.wantEOF()
 		}
 	}
 }
 
-func TestDrainAnnouncesTheEnd(t *testing.T) {
+func TestDrainSendsConnectionClose(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	requests := []string{quickGet, slowGet, waitGet, putAbc}
-	var all []*client
+	s := startServer(t, httpserver.DefaultLimits())
+	requests := []string{quickGet, echoGet, waitGet, putAbc}
+	var clients []*client
 	for range requests {
 		c := s.dial(t)
 		c.send(quickGet)
-		c.want("quick")
-		all = append(all, c)
+		c.wantBodies("quick")
+		clients = append(clients, c)
 	}
 	pipelining := s.dial(t)
 	pipelining.send(quickGet)
-	pipelining.want("quick")
+	pipelining.wantBodies("quick")
 
 	s.Drain()
-	pipelining.send(quickGet + slowGet + quickGet) // the first response closes the connection, so the client must resend the rest
-	pipelining.want("quick")
-	pipelining.wantEnd()
+	pipelining.send(quickGet + echoGet + quickGet) // the first response closes the connection, so the client must resend the rest
+	pipelining.wantBodies("quick")
+	pipelining.wantEOF()
 
 	for i, request := range requests {
-		all[i].send(request)
+		clients[i].send(request)
 		if request == waitGet {
-			s.answer("at last")
+			s.unblock("at last")
 		}
 
-		got := all[i].readAll()
+		got := clients[i].readAll()
 		what := fmt.Sprintf("response to %q", request)
 		wantPrefix(t, what, got, "HTTP/1.1 200")
 		wantContains(t, what, got, "Connection: close")
@@ -86,26 +86,26 @@ func TestDrainAnnouncesTheEnd(t *testing.T) {
 
 func TestShutdownWaitsForResponses(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
 	c.send(waitGet)
-	<-s.waits
+	<-s.blocked
 
-	down := make(chan error, 1)
-	go func() { down <- s.shutdown() }()
-	if err := <-s.ended; err != nil { // wait for the server to stop accepting
+	shutdownErr := make(chan error, 1)
+	go func() { shutdownErr <- s.shutdown() }()
+	if err := <-s.serveErr; err != nil { // wait for the server to stop accepting
 		t.Errorf("Serve = %v, want nil", err)
 	}
 	select {
-	case err := <-down:
+	case err := <-shutdownErr:
 		t.Fatalf("Shutdown returned %v while a request was still in flight", err)
 	case <-time.After(100 * time.Millisecond):
 	}
 
-	s.let <- "at last"
-	c.want("at last")
-	c.wantEnd()
-	if err := <-down; err != nil {
+	s.release <- "at last"
+	c.wantBodies("at last")
+	c.wantEOF()
+	if err := <-shutdownErr; err != nil {
 		t.Error(err)
 	}
 }
@@ -113,10 +113,10 @@ func TestShutdownWaitsForResponses(t *testing.T) {
 // Close disconnects clients immediately but waits for their handlers.
 func TestCloseDisconnectsClients(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
 	c.send(waitGet)
-	<-s.waits
+	<-s.blocked
 
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
@@ -129,7 +129,7 @@ func TestCloseDisconnectsClients(t *testing.T) {
 	case <-time.After(50 * time.Millisecond):
 	}
 
-	s.let <- "too late"
+	s.release <- "too late"
 	if err := <-closed; err != nil {
 		t.Error(err)
 	}

@@ -38,7 +38,7 @@ func (x *Exchange) Suspend(wait func(context.Context)) {
 }
 
 // IsResumed reports whether the request was previously suspended.
-func (x *Exchange) IsResumed() bool { return x.isResumed }
+func (x *Exchange) IsResumed() bool { return x.resumed }
 
 // resume calls wait for a suspended request and then hands the connection back to fasthttp.
 func (c *Conn) resume(wait func(context.Context)) {
@@ -47,7 +47,7 @@ func (c *Conn) resume(wait func(context.Context)) {
 	cancel()
 
 	c.exchange.finish()
-	c.exchange.isResumed = true
+	c.exchange.resumed = true
 	c.phase = phaseIdle
 	c.head = http1.HeadScanner{}
 	c.reads++ // change Arrival so that the request isn't served stale state from before the wait

@@ -10,9 +10,9 @@ import (
 
 // startSuspendingServer starts a server that suspends each request once, then responds with the
 // target and the value of the last header.
-func suspending(t *testing.T, wait func(context.Context)) *testServer {
+func startSuspendingServer(t *testing.T, wait func(context.Context)) *testServer {
 	t.Helper()
-	return start(t, httpserver.DefaultLimits(), func(s *testServer) {
+	return startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if !x.IsResumed() {
 				x.Suspend(wait)
@@ -30,32 +30,32 @@ func suspending(t *testing.T, wait func(context.Context)) *testServer {
 
 func TestSuspendedRequestsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
-	s := suspending(t, func(context.Context) {})
+	s := startSuspendingServer(t, func(context.Context) {})
 	c := s.dial(t)
-	long := strings.Repeat("l", 9000) // two of these overflow the read buffer
+	large := strings.Repeat("l", 9000) // two of these overflow the read buffer
 	var requests string
 	var responses []string
 	for range 100 { // more than maxResuming
-		requests += "GET /a HTTP/1.1\r\nHost: x\r\nX: " + long + "\r\n\r\n" + quickGet + "GET /b HTTP/1.1\r\nHost: y\r\n\r\n"
-		responses = append(responses, "/a "+long, "quick", "/b y")
+		requests += "GET /a HTTP/1.1\r\nHost: x\r\nX: " + large + "\r\n\r\n" + quickGet + "GET /b HTTP/1.1\r\nHost: y\r\n\r\n"
+		responses = append(responses, "/a "+large, "quick", "/b y")
 	}
 
 	go func() { _, _ = c.Write([]byte(requests + "GET /last HTTP/1.0\r\n\r\n")) }()
-	c.want(responses...)
-	c.want("/last")
-	c.wantEnd()
+	c.wantBodies(responses...)
+	c.wantBodies("/last")
+	c.wantEOF()
 }
 
-func TestWaitOfASuspendedRequestEndsWithItsClient(t *testing.T) {
+func TestDisconnectCancelsSuspendedRequest(t *testing.T) {
 	t.Parallel()
-	began := make(chan struct{})
-	s := suspending(t, func(ctx context.Context) {
-		close(began)
+	started := make(chan struct{})
+	s := startSuspendingServer(t, func(ctx context.Context) {
+		close(started)
 		<-ctx.Done()
 	})
 	c := s.dial(t)
 	c.send("GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
-	<-began
+	<-started
 
 	_ = c.Close()
 	if err := s.shutdown(); err != nil {
@@ -64,9 +64,9 @@ func TestWaitOfASuspendedRequestEndsWithItsClient(t *testing.T) {
 }
 
 // A short wait can finish while fasthttp's goroutine is still running.
-func TestSuspendedRequestsOfManyConnections(t *testing.T) {
+func TestManyConnectionsCanSuspendConcurrently(t *testing.T) {
 	t.Parallel()
-	s := suspending(t, func(context.Context) {})
+	s := startSuspendingServer(t, func(context.Context) {})
 	clients := make([]*client, 50)
 	for i := range clients {
 		clients[i] = s.dial(t)
@@ -77,7 +77,7 @@ func TestSuspendedRequestsOfManyConnections(t *testing.T) {
 			c.send("GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
 		}
 		for _, c := range clients {
-			c.want("/a x")
+			c.wantBodies("/a x")
 		}
 	}
 }

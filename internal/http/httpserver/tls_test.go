@@ -20,7 +20,7 @@ import (
 )
 
 // selfSignedCert returns a certificate for the name "x" and a pool that trusts it.
-func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
+func selfSignedCert(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -48,13 +48,13 @@ func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 }
 
 // startTLS starts a TLS-enabled server and returns it along with a function that dials it.
-func startTLS(t testing.TB, change func(*testServer)) (*testServer, func() *tls.Conn) {
+func startTLS(t testing.TB, configure func(*testServer)) (*testServer, func() *tls.Conn) {
 	t.Helper()
-	cert, pool := certificate(t)
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+	cert, pool := selfSignedCert(t)
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.tls = &tls.Config{Certificates: []tls.Certificate{cert}}
-		if change != nil {
-			change(s)
+		if configure != nil {
+			configure(s)
 		}
 	})
 
@@ -74,23 +74,23 @@ func startTLS(t testing.TB, change func(*testServer)) (*testServer, func() *tls.
 
 // Pipelined requests of every kind get the same responses over TLS as over plaintext, in the same
 // order.
-func TestTLS(t *testing.T) {
+func TestPipeliningWorksOverTLS(t *testing.T) {
 	t.Parallel()
-	s, dial := startTLS(t, func(s *testServer) { s.let = nil })
-	long := repeat("l", 300_000)
+	s, dial := startTLS(t, func(s *testServer) { s.release = nil })
+	large := repeat("l", 300_000)
 	requests := []string{
-		quickGet, slowGet, waitGet, putAbc, bigGet, quickGet, waitGet, waitGet, putHead + "300000\r\n\r\n" + long,
+		quickGet, echoGet, waitGet, putAbc, bigGet, quickGet, waitGet, waitGet, putHead + "300000\r\n\r\n" + large,
 		"PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
 	}
 	bodies := []string{
-		"quick", "served /slow ", "at once", "served /put abc", string(big), "quick", "at once", "at once", "served /put " + long,
+		"quick", "served /slow ", "at once", "served /put abc", string(bigBody), "quick", "at once", "at once", "served /put " + large,
 		"served /put abc",
 	}
 
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, size := range []int{1 << 30, 10_000, 997} {
 		c := dial()
-		all.Go(func() {
+		wg.Go(func() {
 			for rest := strings.Join(requests, ""); len(rest) > 0; {
 				n := min(size, len(rest))
 				if _, err := io.WriteString(c, rest[:n]); err != nil {
@@ -101,7 +101,7 @@ func TestTLS(t *testing.T) {
 			}
 		})
 
-		all.Go(func() {
+		wg.Go(func() {
 			in := bufio.NewReader(c)
 			for i, want := range bodies {
 				if err := checkBody(in, want); err != nil {
@@ -111,17 +111,17 @@ func TestTLS(t *testing.T) {
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 
 	plain := s.dial(t)
 	plain.send(quickGet)
-	plain.want("quick")
+	plain.wantBodies("quick")
 }
 
 // Send requests one at a time, as most clients do.
-func TestTLSKeepsConnections(t *testing.T) {
+func TestTLSConnectionIsKeptAlive(t *testing.T) {
 	t.Parallel()
-	s, dial := startTLS(t, func(s *testServer) { s.let = nil })
+	s, dial := startTLS(t, func(s *testServer) { s.release = nil })
 	c := dial()
 	in := bufio.NewReader(c)
 
@@ -149,7 +149,7 @@ func TestTLSKeepsConnections(t *testing.T) {
 	}
 }
 
-func TestTLSOnly(t *testing.T) {
+func TestTLSOnlyRejectsPlaintext(t *testing.T) {
 	t.Parallel()
 	s, dial := startTLS(t, func(s *testServer) { s.tlsOnly = true })
 
@@ -178,17 +178,17 @@ func TestTLSOnly(t *testing.T) {
 	s.wantOpen(1)
 }
 
-func TestTLSTunnel(t *testing.T) {
+func TestTunnelWorksOverTLS(t *testing.T) {
 	t.Parallel()
-	_, dial := startTLS(t, func(s *testServer) { s.serve = echo })
+	_, dial := startTLS(t, func(s *testServer) { s.serve = serveEchoTunnel })
 	c := dial()
-	if _, err := fmt.Fprint(c, slowGet+"early and late"); err != nil {
+	if _, err := fmt.Fprint(c, echoGet+"early and late"); err != nil {
 		t.Fatal(err)
 	}
 	_ = c.CloseWrite()
 
 	in := bufio.NewReader(c)
-	readSwitch(t, in)
+	wantUpgrade(t, in)
 	got, err := io.ReadAll(in)
 	if err != nil {
 		t.Fatalf("reading from the tunnel: %v", err)

@@ -16,12 +16,12 @@ import (
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
 	c := x.conn
-	x.hijack(x.Response.Header.AppendBytes(nil), func() { serve(c.beginTunnel()) })
+	x.hijack(x.Response.Header.AppendBytes(nil), func() { serve(c.startTunnel()) })
 }
 
-func (c *Conn) beginTunnel() *Tunnel {
+func (c *Conn) startTunnel() *Tunnel {
 	c.isTunnel.Store(true)
-	c.mustLinger = false
+	c.lingerOnClose = false
 	c.socket.ClearDeadlines()
 	unread := bytes.NewReader(bytes.Clone(c.unread)) // copied because a Read may outlive the connection
 	c.setUnread(nil)
@@ -35,25 +35,29 @@ func (x *Exchange) Hijack(ctx context.Context, result chan<- net.Conn, done func
 	x.done = done
 	c := x.conn
 	x.hijack(nil, func() {
-		tunnel := c.beginTunnel()
-		open, cancel := context.WithCancel(ctx)
+		tunnel := c.startTunnel()
+		connCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		result <- &hijacked{Tunnel: tunnel, cancel: cancel}
-		<-open.Done()
+		result <- &hijackedConn{Tunnel: tunnel, cancel: cancel}
+		<-connCtx.Done()
 	})
 }
 
 // hijackedConn is a Tunnel whose deadlines can be set from any goroutine.
-type hijacked struct {
+type hijackedConn struct {
 	*Tunnel
 	cancel func() // returns the connection to fasthttp, which closes it
 }
 
-func (h *hijacked) SetDeadline(t time.Time) error      { return h.conn.socket.Conn.SetDeadline(t) }
-func (h *hijacked) SetReadDeadline(t time.Time) error  { return h.conn.socket.Conn.SetReadDeadline(t) }
-func (h *hijacked) SetWriteDeadline(t time.Time) error { return h.conn.socket.Conn.SetWriteDeadline(t) }
+func (h *hijackedConn) SetDeadline(t time.Time) error { return h.conn.socket.Conn.SetDeadline(t) }
+func (h *hijackedConn) SetReadDeadline(t time.Time) error {
+	return h.conn.socket.Conn.SetReadDeadline(t)
+}
+func (h *hijackedConn) SetWriteDeadline(t time.Time) error {
+	return h.conn.socket.Conn.SetWriteDeadline(t)
+}
 
-func (h *hijacked) Close() error {
+func (h *hijackedConn) Close() error {
 	h.cancel()
 	return nil
 }
@@ -88,4 +92,4 @@ func (t *Tunnel) CloseWrite() error { return t.conn.closeWrite() }
 func (t *Tunnel) Close() error { return t.conn.socket.Close() }
 
 // LimiterClient returns the tunnel's entry in the connection limiter; see connlimit.ClientFor.
-func (t *Tunnel) CountsFor() *connlimit.Client { return &t.conn.client }
+func (t *Tunnel) LimiterClient() *connlimit.Client { return &t.conn.client }

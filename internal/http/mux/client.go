@@ -26,9 +26,9 @@ type Client struct {
 	mu        sync.Mutex
 	streams   []*Call  // pending call for each stream, or nil if the stream is free
 	free      []uint32 // IDs of unused streams
-	waiting   int      // number of calls in streams, excluding abandoned ones
+	pending   int      // number of calls in streams, excluding abandoned ones
 	responses uint64   // total responses received
-	isClosing bool     // if set, Start rejects new calls
+	closing   bool     // if set, Start rejects new calls
 }
 
 // A Call is a single request on a mux. The zero value is ready to use, and a Call can be reused
@@ -38,8 +38,8 @@ type Call struct {
 	stream    uint32
 	responses uint64 // value of Client.responses when the call started
 	response  []byte
-	ended     chan error // receives exactly one value for each Start
-	hasEnded  bool       // Wait has received from done
+	done      chan error // receives exactly one value for each Start
+	completed bool       // Wait has received from done
 	err       error      // the value received from done
 	timer     *time.Timer
 }
@@ -56,15 +56,15 @@ func NewClient(c net.Conn) *Client {
 // Start assigns a stream to call. It returns false if no stream is free or the connection is
 // closing. On success, the caller must either call Send followed by Finish, or call Cancel.
 func (c *Client) Start(call *Call) bool {
-	if call.ended == nil {
-		call.ended = make(chan error, 1)
+	if call.done == nil {
+		call.done = make(chan error, 1)
 		call.timer = time.NewTimer(time.Hour)
 		call.timer.Stop()
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.isClosing {
+	if c.closing {
 		return false
 	}
 	if len(c.free) == 0 {
@@ -77,12 +77,12 @@ func (c *Client) Start(call *Call) bool {
 
 	last := len(c.free) - 1
 	call.client = c
-	call.hasEnded = false
+	call.completed = false
 	call.stream = c.free[last]
 	call.responses = c.responses
 	c.free = c.free[:last]
 	c.streams[call.stream] = call
-	c.waiting++
+	c.pending++
 	return true
 }
 
@@ -94,12 +94,12 @@ func (call *Call) Cancel() {
 		c.freeStream(call.stream, nil)
 	}
 	c.mu.Unlock()
-	<-call.ended
+	<-call.done
 }
 
 // Send sends a request of at most protocol.MaxMessage bytes.
 func (call *Call) Send(request []byte) {
-	call.client.out.add(call.stream, request)
+	call.client.out.enqueue(call.stream, request)
 	call.client.out.flush(maxCallerRounds)
 }
 
@@ -108,21 +108,21 @@ func (call *Call) Send(request []byte) {
 func (call *Call) Await(timeout time.Duration) bool {
 	call.timer.Reset(timeout)
 	select {
-	case call.err = <-call.ended:
+	case call.err = <-call.done:
 		call.timer.Stop()
-		call.hasEnded = true
+		call.completed = true
 	case <-call.timer.C:
 	}
-	return call.hasEnded
+	return call.completed
 }
 
 // Finish returns the response, which is valid until the Call is reused. It does not block, and
 // returns os.ErrDeadlineExceeded if the response has not arrived. The node may have executed the
 // request even if Finish returns an error.
 func (call *Call) Finish() ([]byte, error) {
-	if !call.hasEnded {
+	if !call.completed {
 		call.client.abandon(call)
-		call.err = <-call.ended
+		call.err = <-call.done
 	}
 	return call.response, call.err
 }
@@ -137,10 +137,10 @@ func (c *Client) abandon(call *Call) {
 	}
 
 	if c.responses == call.responses {
-		c.isClosing = true
+		c.closing = true
 	}
 	c.streams[call.stream] = abandoned
-	c.endCall(call, os.ErrDeadlineExceeded)
+	c.completeCall(call, os.ErrDeadlineExceeded)
 }
 
 // freeStream releases a stream and completes its call with err. c.mu must be held.
@@ -152,15 +152,15 @@ func (c *Client) freeStream(stream uint32, err error) {
 	c.streams[stream] = nil
 	c.free = append(c.free, stream)
 	if call != abandoned {
-		c.endCall(call, err)
+		c.completeCall(call, err)
 	}
 }
 
 // completeCall wakes the goroutine waiting on call. c.mu must be held.
-func (c *Client) endCall(call *Call, err error) {
-	call.ended <- err
-	c.waiting--
-	if c.isClosing && c.waiting == 0 {
+func (c *Client) completeCall(call *Call, err error) {
+	call.done <- err
+	c.pending--
+	if c.closing && c.pending == 0 {
 		_ = c.conn.Close()
 	}
 }
@@ -201,7 +201,7 @@ func (c *Client) deliver(stream uint32, message []byte) error {
 func (c *Client) Abort(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.isClosing = true
+	c.closing = true
 	for stream := range c.streams {
 		c.freeStream(uint32(stream), err)
 	}
@@ -212,8 +212,8 @@ func (c *Client) Abort(err error) {
 func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.isClosing = true
-	if c.waiting == 0 {
+	c.closing = true
+	if c.pending == 0 {
 		_ = c.conn.Close()
 	}
 }
@@ -222,5 +222,5 @@ func (c *Client) Close() {
 func (c *Client) Waiting() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.waiting
+	return c.pending
 }

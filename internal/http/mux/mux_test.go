@@ -18,15 +18,15 @@ import (
 
 // fakeNode is a Server that echoes each message. A batch containing the message "slow" blocks until
 // release is called.
-type node struct {
+type fakeNode struct {
 	*mux.Server
 	conn    net.Conn      // client side of the connection
 	slow    chan struct{} // signalled when a "slow" message arrives
 	release func()
-	ended   chan struct{} // closed when Run returns
+	done    chan struct{} // closed when Run returns
 }
 
-func startNode(t testing.TB) *node {
+func startNode(t testing.TB) *fakeNode {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -37,20 +37,20 @@ func startNode(t testing.TB) *node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	served, err := ln.Accept()
+	serverConn, err := ln.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = c.SetReadDeadline(time.Now().Add(time.Minute))
 
 	released := make(chan struct{})
-	n := &node{
+	n := &fakeNode{
 		conn:    c,
 		slow:    make(chan struct{}, protocol.MaxStreams),
 		release: sync.OnceFunc(func() { close(released) }),
-		ended:   make(chan struct{}),
+		done:    make(chan struct{}),
 	}
-	n.Server = mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
+	n.Server = mux.NewServer(serverConn, time.Minute, func(b *mux.Batch) bool {
 		for stream, message := range b.Requests() {
 			if string(message) == "slow" {
 				n.slow <- struct{}{}
@@ -62,18 +62,18 @@ func startNode(t testing.TB) *node {
 	})
 
 	go func() {
-		defer close(n.ended)
+		defer close(n.done)
 		n.Run()
 	}()
 	t.Cleanup(func() {
 		n.release()
 		_ = c.Close()
-		<-n.ended
+		<-n.done
 	})
 	return n
 }
 
-func (n *node) client() *mux.Client {
+func (n *fakeNode) client() *mux.Client {
 	c := mux.NewClient(n.conn)
 	go c.Run()
 	return c
@@ -81,7 +81,7 @@ func (n *node) client() *mux.Client {
 
 var errNoStream = errors.New("no stream")
 
-func ask(c *mux.Client, message string, timeout time.Duration) error {
+func roundTrip(c *mux.Client, message string, timeout time.Duration) error {
 	var call mux.Call
 	if !c.Start(&call) {
 		return errNoStream
@@ -100,9 +100,9 @@ func ask(c *mux.Client, message string, timeout time.Duration) error {
 }
 
 // startSlowCall sends a "slow" message in the background and waits for the node to receive it.
-func (n *node) askSlow(c *mux.Client, timeout time.Duration) <-chan error {
+func (n *fakeNode) startSlowCall(c *mux.Client, timeout time.Duration) <-chan error {
 	result := make(chan error, 1)
-	go func() { result <- ask(c, "slow", timeout) }()
+	go func() { result <- roundTrip(c, "slow", timeout) }()
 	<-n.slow
 	return result
 }
@@ -112,13 +112,13 @@ func TestEachCallGetsItsResponse(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
-	slow := n.askSlow(c, time.Minute)
+	slow := n.startSlowCall(c, time.Minute)
 
 	var callers sync.WaitGroup
 	for caller := range 32 {
 		callers.Go(func() {
 			for i := range 200 {
-				if err := ask(c, fmt.Sprint(caller, "/", i), time.Minute); err != nil {
+				if err := roundTrip(c, fmt.Sprint(caller, "/", i), time.Minute); err != nil {
 					t.Error(err)
 					return
 				}
@@ -133,14 +133,14 @@ func TestEachCallGetsItsResponse(t *testing.T) {
 	}
 }
 
-func TestLateResponse(t *testing.T) {
+func TestLateResponseIsDiscarded(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
 
-	slow := n.askSlow(c, 2*time.Second)
+	slow := n.startSlowCall(c, 2*time.Second)
 	for len(slow) == 0 {
-		if err := ask(c, "before", time.Minute); err != nil {
+		if err := roundTrip(c, "before", time.Minute); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -152,19 +152,19 @@ func TestLateResponse(t *testing.T) {
 		if i == 50 {
 			n.release()
 		}
-		if err := ask(c, "after", time.Minute); err != nil {
+		if err := roundTrip(c, "after", time.Minute); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
 // A mux that delivers no responses for an entire timeout may be dead, so it stops accepting calls.
-func TestSilentMuxIsGivenUp(t *testing.T) {
+func TestUnresponsiveMuxRejectsNewCalls(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
-	<-n.askSlow(c, 100*time.Millisecond)
-	if err := ask(c, "next", time.Minute); err != errNoStream {
+	<-n.startSlowCall(c, 100*time.Millisecond)
+	if err := roundTrip(c, "next", time.Minute); err != errNoStream {
 		t.Errorf("call on an unresponsive mux returned %v, want %v", err, errNoStream)
 	}
 }
@@ -172,21 +172,21 @@ func TestSilentMuxIsGivenUp(t *testing.T) {
 // In-flight requests complete no matter which side calls Close.
 func TestCloseWaitsForResponses(t *testing.T) {
 	t.Parallel()
-	for _, end := range []string{"node", "balancer"} {
+	for _, side := range []string{"node", "balancer"} {
 		n := startNode(t)
 		c := n.client()
-		slow := n.askSlow(c, time.Minute)
+		slow := n.startSlowCall(c, time.Minute)
 
-		if end == "node" {
+		if side == "node" {
 			n.Close()
 		} else {
 			c.Close()
 		}
 		n.release()
 		if err := <-slow; err != nil {
-			t.Errorf("in-flight call failed after the %s closed the mux: %v", end, err)
+			t.Errorf("in-flight call failed after the %s closed the mux: %v", side, err)
 		}
-		<-n.ended
+		<-n.done
 	}
 }
 
@@ -196,7 +196,7 @@ func frame(stream uint32, message string) []byte {
 
 // The server closes the connection if it receives an invalid frame or a request on a stream that is
 // still busy.
-func TestInvalidFramesEndTheConnection(t *testing.T) {
+func TestInvalidFrameClosesConnection(t *testing.T) {
 	t.Parallel()
 	for name, frames := range map[string][]byte{
 		"empty":      frame(0, ""),
@@ -222,11 +222,11 @@ func TestInvalidFramesEndTheConnection(t *testing.T) {
 func TestResponsesDoNotPileUp(t *testing.T) {
 	t.Parallel()
 	const requests = 64
-	long := make([]byte, protocol.MaxMessage)
-	c, served := net.Pipe() // with a pipe, each Read reveals the size of one Write
-	s := mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
+	large := make([]byte, protocol.MaxMessage)
+	c, serverConn := net.Pipe() // with a pipe, each Read reveals the size of one Write
+	s := mux.NewServer(serverConn, time.Minute, func(b *mux.Batch) bool {
 		for stream := range b.Requests() {
-			b.Respond(stream, long)
+			b.Respond(stream, large)
 		}
 		return true
 	})
@@ -242,13 +242,13 @@ func TestResponsesDoNotPileUp(t *testing.T) {
 	_ = c.SetDeadline(time.Now().Add(time.Minute))
 	_, _ = c.Write(frames)
 
-	buf := make([]byte, requests*len(frame(0, string(long))))
+	buf := make([]byte, requests*len(frame(0, string(large))))
 	for total := 0; total < len(buf); {
 		n, err := c.Read(buf)
 		if err != nil {
 			t.Fatalf("reading responses: %v", err)
 		}
-		if limit := 4 * len(long); n > limit {
+		if limit := 4 * len(large); n > limit {
 			t.Fatalf("server buffered %d bytes, want at most %d", n, limit)
 		}
 		total += n
@@ -276,22 +276,22 @@ func FuzzServer(f *testing.F) {
 		if errors.Is(err, protocol.ErrFrame) {
 			t.Errorf("server sent an invalid frame: %v", err)
 		}
-		<-n.ended
+		<-n.done
 	})
 }
 
 // On a slow link, the kernel can take seconds to accept the requests. That must not close the mux.
-func TestThinLink(t *testing.T) {
+func TestSlowLinkDoesNotTimeOut(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
-	c := mux.NewClient(thinConn{n.conn})
+	c := mux.NewClient(throttledConn{n.conn})
 	go c.Run()
 
 	message := strings.Repeat("x", protocol.MaxMessage)
 	var callers sync.WaitGroup
 	for range 6 {
 		callers.Go(func() {
-			if err := ask(c, message, time.Minute); err != nil {
+			if err := roundTrip(c, message, time.Minute); err != nil {
 				t.Error(err)
 			}
 		})
@@ -300,9 +300,9 @@ func TestThinLink(t *testing.T) {
 }
 
 // throttledConn limits writes to 1 Mbit/s.
-type thinConn struct{ net.Conn }
+type throttledConn struct{ net.Conn }
 
-func (c thinConn) Write(p []byte) (int, error) {
+func (c throttledConn) Write(p []byte) (int, error) {
 	<-time.After(time.Duration(len(p)) * 8 * time.Microsecond)
 	return c.Conn.Write(p)
 }

@@ -19,16 +19,16 @@ type Server struct {
 	serve   func(*Batch) bool
 	serving sync.WaitGroup
 
-	mu        sync.Mutex
-	isBusy    [protocol.MaxStreams]bool // whether each stream has an unanswered request
-	batches   int                       // number of batches being served
-	isClosing bool
+	mu      sync.Mutex
+	busy    [protocol.MaxStreams]bool // whether each stream has an unanswered request
+	batches int                       // number of batches being served
+	closing bool
 }
 
 // NewServer returns a Server for c. It calls serve in a new goroutine for each Batch. serve must
 // respond to every request in the batch, and can return false to close the connection.
 func NewServer(c net.Conn, writeTimeout time.Duration, serve func(*Batch) bool) *Server {
-	return &Server{conn: c, client: connlimit.ClientOf(c), out: newWriter(c, writeTimeout), serve: serve}
+	return &Server{conn: c, client: connlimit.ClientFor(c), out: newWriter(c, writeTimeout), serve: serve}
 }
 
 // A Batch is a group of requests that arrived together. Serving them as a group is much cheaper,
@@ -65,11 +65,11 @@ func (b *Batch) Requests() iter.Seq2[uint32, []byte] {
 // and Respond may block.
 func (b *Batch) Respond(stream uint32, message []byte) {
 	s := b.server
-	s.out.makeRoom()
+	s.out.waitForSpace()
 	s.mu.Lock()
-	s.isBusy[stream] = false
+	s.busy[stream] = false
 	s.mu.Unlock()
-	s.out.add(stream, message)
+	s.out.enqueue(stream, message)
 }
 
 // Run serves the connection until it closes or the client violates the protocol. It waits for
@@ -86,7 +86,7 @@ func (s *Server) Run() {
 		b.messages = append(b.messages, message...)
 		b.requests = append(b.requests, request{stream, len(b.messages)})
 		if !protocol.HasFrame(r) { // don't delay the batch by waiting for more requests
-			s.out.makeRoom()
+			s.out.waitForSpace()
 			s.start(b)
 			b = s.newBatch()
 		}
@@ -106,8 +106,8 @@ func (s *Server) newBatch() *Batch {
 func (s *Server) markBusy(stream uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	wasBusy := s.isBusy[stream]
-	s.isBusy[stream] = true
+	wasBusy := s.busy[stream]
+	s.busy[stream] = true
 	return !wasBusy
 }
 
@@ -124,15 +124,15 @@ func (s *Server) start(b *Batch) {
 	s.mu.Unlock()
 
 	s.serving.Go(func() {
-		isServed := s.serve(b)
+		ok := s.serve(b)
 		batchPool.Put(b)
 		s.out.flush(math.MaxInt) // don't hand off to another goroutine, since we may close the connection below
 
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.batches--
-		isFinished := s.isClosing && s.batches == 0
-		if isFinished || !isServed {
+		finished := s.closing && s.batches == 0
+		if finished || !ok {
 			_ = s.conn.Close()
 		}
 	})
@@ -143,7 +143,7 @@ func (s *Server) start(b *Batch) {
 func (s *Server) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.isClosing = true
+	s.closing = true
 	if s.batches == 0 {
 		_ = s.conn.Close()
 	}

@@ -16,12 +16,12 @@ import (
 
 const (
 	// maxQueuedBytes is the queue size above which waitForSpace blocks.
-	maxWaiting = 128 << 10
+	maxQueuedBytes = 128 << 10
 	// maxSpareBytes is the capacity of the largest buffer that is kept for reuse.
-	maxKeptBuffer = 256 << 10
+	maxSpareBytes = 256 << 10
 	// maxWriteBytes limits the size of a single write, so that the deadline is extended as long as
 	// data is flowing.
-	maxWrite = 128 << 10
+	maxWriteBytes = 128 << 10
 	// maxCallerRounds is how many times a caller drains the queue before handing off to another
 	// goroutine. On a busy mux the queue may never stay empty, and the caller has its own response
 	// to return.
@@ -34,37 +34,37 @@ type writer struct {
 	conn    net.Conn
 	timeout time.Duration // per write
 
-	mu        sync.Mutex
-	waiting   []byte // frames waiting to be sent
-	spare     []byte // buffer to reuse for the next queue
-	isSending bool
-	taken     sync.Cond // signalled when the sender empties the queue
+	mu      sync.Mutex
+	queue   []byte // frames waiting to be sent
+	spare   []byte // buffer to reuse for the next queue
+	sending bool
+	drained sync.Cond // signalled when the sender empties the queue
 }
 
 func newWriter(c net.Conn, timeout time.Duration) *writer {
 	w := &writer{conn: c, timeout: timeout}
-	w.taken.L = &w.mu
+	w.drained.L = &w.mu
 	return w
 }
 
 // waitForSpace blocks while the queue is full, so that a peer that isn't reading cannot exhaust our
 // memory.
-func (w *writer) makeRoom() {
+func (w *writer) waitForSpace() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for len(w.waiting) > maxWaiting {
-		if w.isSending {
-			w.taken.Wait()
+	for len(w.queue) > maxQueuedBytes {
+		if w.sending {
+			w.drained.Wait()
 		} else {
-			w.sendAll(math.MaxInt)
+			w.flushLocked(math.MaxInt)
 		}
 	}
 }
 
 // enqueue queues a frame for the next flush.
-func (w *writer) add(stream uint32, message []byte) {
+func (w *writer) enqueue(stream uint32, message []byte) {
 	w.mu.Lock()
-	w.waiting = protocol.AppendFrame(w.waiting, stream, message)
+	w.queue = protocol.AppendFrame(w.queue, stream, message)
 	w.mu.Unlock()
 }
 
@@ -73,44 +73,44 @@ func (w *writer) add(stream uint32, message []byte) {
 func (w *writer) flush(maxRounds int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.isSending {
-		w.sendAll(maxRounds)
+	if !w.sending {
+		w.flushLocked(maxRounds)
 	}
 }
 
 // flushLocked implements flush. w.mu must be held, but is released during each write.
-func (w *writer) sendAll(maxRounds int) {
-	w.isSending = true
+func (w *writer) flushLocked(maxRounds int) {
+	w.sending = true
 	w.mu.Unlock()
 	// Yield so that other goroutines can add their frames to the same system call.
 	runtime.Gosched()
 	w.mu.Lock()
 
-	for round := 0; len(w.waiting) > 0; round++ {
+	for round := 0; len(w.queue) > 0; round++ {
 		if round == maxRounds {
 			go w.flush(math.MaxInt) // exits when the queue is empty; a failed write empties it too
 			break
 		}
 
-		frames := w.waiting
-		w.waiting = w.spare[:0]
+		frames := w.queue
+		w.queue = w.spare[:0]
 		w.spare = nil
-		w.taken.Broadcast()
+		w.drained.Broadcast()
 
 		w.mu.Unlock()
 		w.send(frames)
 		w.mu.Lock()
-		if cap(frames) <= maxKeptBuffer {
+		if cap(frames) <= maxSpareBytes {
 			w.spare = frames
 		}
 	}
-	w.isSending = false
+	w.sending = false
 }
 
 func (w *writer) send(frames []byte) {
-	for part := range slices.Chunk(frames, maxWrite) {
+	for chunk := range slices.Chunk(frames, maxWriteBytes) {
 		_ = w.conn.SetWriteDeadline(time.Now().Add(w.timeout)) // Write will report any error
-		if _, err := w.conn.Write(part); err != nil {
+		if _, err := w.conn.Write(chunk); err != nil {
 			_ = w.conn.Close()
 			return
 		}

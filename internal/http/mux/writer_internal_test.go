@@ -10,17 +10,17 @@ import (
 // busyConn simulates a busy mux. Each write takes a second and queues another frame.
 type busyConn struct {
 	net.Conn
-	out  *writer
-	left int // number of frames still to be queued
+	out       *writer
+	remaining int // number of frames still to be queued
 }
 
 func (c *busyConn) SetWriteDeadline(time.Time) error { return nil }
 
 func (c *busyConn) Write(p []byte) (int, error) {
 	time.Sleep(time.Second)
-	if c.left > 0 {
-		c.left--
-		c.out.add(1, []byte("another request"))
+	if c.remaining > 0 {
+		c.remaining--
+		c.out.enqueue(1, []byte("another request"))
 	}
 	return len(p), nil
 }
@@ -28,7 +28,7 @@ func (c *busyConn) Write(p []byte) (int, error) {
 func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		conn := &busyConn{left: 100}
+		conn := &busyConn{remaining: 100}
 		conn.out = newWriter(conn, time.Minute)
 		call := &Call{client: &Client{out: conn.out}}
 
@@ -41,10 +41,10 @@ func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
 		time.Sleep(time.Hour)
 		conn.out.mu.Lock()
 		defer conn.out.mu.Unlock()
-		if conn.left > 0 {
-			t.Errorf("flushing stopped with %d writes remaining, want 0", conn.left)
+		if conn.remaining > 0 {
+			t.Errorf("flushing stopped with %d writes remaining, want 0", conn.remaining)
 		}
-		if n := len(conn.out.waiting); n > 0 {
+		if n := len(conn.out.queue); n > 0 {
 			t.Errorf("%d bytes are still queued, want 0", n)
 		}
 	})

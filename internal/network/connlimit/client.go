@@ -12,10 +12,10 @@ import (
 
 // Client holds a Listener's state for one connection.
 type Client struct {
-	idle   atomic.Int64 // timestamp when the connection became idle, or one of busy and gone
-	index  int          // index in Listener.clients
-	from   netip.Addr
-	holder Holder
+	idleSince atomic.Int64 // timestamp when the connection became idle, or one of busy and gone
+	index     int          // index in Listener.clients
+	from      netip.Addr
+	owner     Holder
 }
 
 // RemoteIP returns the IP address of c's peer, or the zero value if it has none.
@@ -26,9 +26,9 @@ func AddressOf(c net.Conn) netip.Addr {
 
 // ClientFor returns the Client for a connection that has a LimiterClient method. It returns nil if
 // the connection is not tracked by a Listener.
-func ClientOf(c net.Conn) *Client {
-	if counted, ok := c.(interface{ CountsFor() *Client }); ok {
-		return counted.CountsFor()
+func ClientFor(c net.Conn) *Client {
+	if counted, ok := c.(interface{ LimiterClient() *Client }); ok {
+		return counted.LimiterClient()
 	}
 	return nil
 }
@@ -49,18 +49,18 @@ const (
 // processStart is the reference point for timestamps, which keeps them monotonic.
 var processStart = time.Now()
 
-func stamp(t time.Time) int64 { return int64(t.Sub(processStart)) }
+func timestamp(t time.Time) int64 { return int64(t.Sub(processStart)) }
 
 // SetBusy marks the connection as busy and must be called before executing a request. It returns
 // false if the connection is being evicted. In that case the request must not be executed, because
 // the client would never see the response.
 func (c *Client) SetBusy() bool {
 	for {
-		since := c.idle.Load()
+		since := c.idleSince.Load()
 		if since == gone {
 			return false
 		}
-		if since == busy || c.idle.CompareAndSwap(since, busy) {
+		if since == busy || c.idleSince.CompareAndSwap(since, busy) {
 			return true
 		}
 	}
@@ -69,8 +69,8 @@ func (c *Client) SetBusy() bool {
 // SetIdle marks the connection as idle as of now. It must be called once all requests have been
 // answered.
 func (c *Client) SetIdle(now time.Time) {
-	if since := c.idle.Load(); since != gone {
-		c.idle.CompareAndSwap(since, stamp(now)) // fails if the connection has just been evicted
+	if since := c.idleSince.Load(); since != gone {
+		c.idleSince.CompareAndSwap(since, timestamp(now)) // fails if the connection has just been evicted
 	}
 }
 
@@ -87,21 +87,21 @@ type idleClient struct {
 
 // matches reports whether c passes the address filter. Reassign may have changed its address since
 // findIdle ran.
-func (i *idleClients) has(c *Client) bool { return !i.from.IsValid() || c.from == i.from }
+func (i *idleClients) matches(c *Client) bool { return !i.from.IsValid() || c.from == i.from }
 
 // findIdle collects the oldest eighth of the idle clients, which amortises one scan over many
 // evictions. Any client that becomes idle later is newer than all of them. l.mu must be held.
 func (l *Listener) findIdle(idle *idleClients) {
 	for _, c := range l.clients {
-		if since := c.idle.Load(); since != busy && since != gone && idle.has(c) {
+		if since := c.idleSince.Load(); since != busy && since != gone && idle.matches(c) {
 			idle.oldest = append(idle.oldest, idleClient{c, since})
 		}
 	}
 
 	slices.SortFunc(idle.oldest, func(a, b idleClient) int { return cmp.Compare(a.since, b.since) })
-	if kept := len(idle.oldest)/8 + 1; kept < len(idle.oldest) {
-		clear(idle.oldest[kept:])
-		idle.oldest = idle.oldest[:kept]
+	if keep := len(idle.oldest)/8 + 1; keep < len(idle.oldest) {
+		clear(idle.oldest[keep:])
+		idle.oldest = idle.oldest[:keep]
 	}
 	slices.Reverse(idle.oldest)
 }

@@ -36,7 +36,7 @@ const (
 	waitInterval = 5 * time.Second
 	// acceptBackoff is the delay after accept(2) fails, which allows time for descriptors to be
 	// freed.
-	acceptPause = 10 * time.Millisecond
+	acceptBackoff = 10 * time.Millisecond
 	// logInterval is the minimum interval between warnings.
 	logInterval = time.Minute
 )
@@ -63,8 +63,8 @@ type Listener struct {
 	shares  Shares // connections per address, excluding evicted ones
 
 	// Eviction candidates, consumed by takeOldest.
-	idleOfAll     idleClients // from any address
-	idleOfLargest idleClients // from the address with the most connections
+	idleAll      idleClients // from any address
+	idleHeaviest idleClients // from the address with the most connections
 }
 
 // New wraps ln in a Listener that admits up to limit concurrent connections. Closing the Listener
@@ -104,8 +104,8 @@ func (l *Listener) Evicted() uint64 { return l.evicted.Load() }
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
-		errno, isErrno := errors.AsType[syscall.Errno](err)
-		if !isErrno {
+		errno, ok := errors.AsType[syscall.Errno](err)
+		if !ok {
 			LimitUnsent(c)
 			return c, err
 		}
@@ -122,7 +122,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			// error or an abort.
 			l.warn("cannot accept connections", err)
 		}
-		l.wait(acceptPause)
+		l.wait(acceptBackoff)
 	}
 }
 
@@ -133,40 +133,40 @@ const tooManyWarning = "too many connections: closing the longest-idle ones, " +
 func (l *Listener) warn(event string, err error) {
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
 		l.loggedAt = now
-		remedy := raiseFileLimit
+		hint := fileLimitHint
 		if l.Setting != "" {
-			remedy += ", raise " + l.Setting + " if it is lower"
+			hint += ", raise " + l.Setting + " if it is lower"
 		}
-		remedy += ", or have clients keep fewer idle connections"
+		hint += ", or have clients keep fewer idle connections"
 		l.log.Warn(event, zap.Error(err), zap.Int("open", l.Open()), zap.Uint64("closed", l.Evicted()),
-			zap.Int("files", Files()), zap.String("remedy", remedy))
+			zap.Int("files", Files()), zap.String("remedy", hint))
 	}
 }
 
 // Admit starts tracking a new connection until Release is called. At the limit, it evicts an idle
 // connection to make room. If there is none, it returns false and the caller must refuse and close
 // the new connection.
-func (l *Listener) Admit(c *Client, h Holder, from netip.Addr) bool {
-	c.holder = h
-	c.from = network(from)
+func (l *Listener) Admit(c *Client, owner Holder, from netip.Addr) bool {
+	c.owner = owner
+	c.from = clientKey(from)
 
 	deadline := time.Now().Add(admitTimeout)
-	hasPlace := false // whether we have evicted a connection to make room for c
+	replacing := false // whether we have evicted a connection to make room for c
 	for {
 		now := time.Now()
-		if l.tryAdmit(c, now, hasPlace) {
+		if l.tryAdmit(c, now, replacing) {
 			return true
 		}
 
 		wait := l.evict(c.from, now)
 		if wait == 0 {
-			hasPlace = true
+			replacing = true
 			continue
 		}
 
-		awaitsClose := wait > minIdle // too many evicted connections are still closing
-		canWait := awaitsClose || (wait > 0 && l.mayWait(c.from, now))
-		if !canWait || now.After(deadline) || !l.wait(wait) {
+		closePending := wait > minIdle // too many evicted connections are still closing
+		shouldWait := closePending || (wait > 0 && l.canWait(c.from, now))
+		if !shouldWait || now.After(deadline) || !l.wait(wait) {
 			l.warn(tooManyWarning, nil)
 			return false
 		}
@@ -176,8 +176,8 @@ func (l *Listener) Admit(c *Client, h Holder, from netip.Addr) bool {
 // canWait reports whether Admit may wait for a connection to become evictable on behalf of the
 // given address. Waiting blocks the accept queue for everyone, so the address with the most
 // connections can only wait for minIdle once per waitInterval.
-func (l *Listener) mayWait(from netip.Addr, now time.Time) bool {
-	if !l.shares.hasMost(from) {
+func (l *Listener) canWait(from netip.Addr, now time.Time) bool {
+	if !l.shares.isHeaviest(from) {
 		return true
 	}
 	if now.Sub(l.waitStart) >= waitInterval {
@@ -187,19 +187,19 @@ func (l *Listener) mayWait(from netip.Addr, now time.Time) bool {
 }
 
 // tryAdmit admits c if it is within the limit or is replacing an evicted connection.
-func (l *Listener) tryAdmit(c *Client, now time.Time, hasPlace bool) bool {
+func (l *Listener) tryAdmit(c *Client, now time.Time, replacing bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	limit := int64(l.limit)
-	if hasPlace {
+	if replacing {
 		limit = math.MaxInt64
 	}
 	if l.closing > maxClosing || !l.shares.TryAcquire(c.from, 1, limit) {
 		return false
 	}
 
-	c.idle.Store(stamp(now))
+	c.idleSince.Store(timestamp(now))
 	c.index = len(l.clients)
 	l.clients = append(l.clients, c)
 	return true
@@ -208,20 +208,20 @@ func (l *Listener) tryAdmit(c *Client, now time.Time, hasPlace bool) bool {
 // Reassign charges a connection to a different address after a proxy has identified the real
 // client. If that address has used up its share, one of its idle connections is evicted. If it has
 // none, Reassign returns false and the caller must refuse the connection.
-func (l *Listener) Attribute(c *Client, from netip.Addr) bool {
+func (l *Listener) Reassign(c *Client, from netip.Addr) bool {
 	if !c.SetBusy() { // prevent c from evicting itself
 		return false
 	}
 	now := time.Now()
 	defer c.SetIdle(now)
 
-	from = network(from)
+	from = clientKey(from)
 	l.mu.Lock()
 	l.shares.Release(c.from, 1)
 	fits := l.shares.TryAcquire(from, 1, int64(l.limit))
 	var evicted *Client
 	if !fits {
-		evicted, _ = l.takeOldest(from, stamp(now))
+		evicted, _ = l.takeOldest(from, timestamp(now))
 		if evicted == nil {
 			from = c.from // keep charging the proxy until the caller closes the connection
 		}
@@ -232,7 +232,7 @@ func (l *Listener) Attribute(c *Client, from netip.Addr) bool {
 
 	if evicted != nil {
 		l.evicted.Add(1)
-		evicted.holder.CloseSoon()
+		evicted.owner.CloseSoon()
 	}
 	return fits || evicted != nil
 }
@@ -246,13 +246,13 @@ func (l *Listener) evict(from netip.Addr, now time.Time) (wait time.Duration) {
 		l.mu.Unlock()
 		return admitTimeout
 	}
-	c, wait := l.takeOldest(from, stamp(now))
+	c, wait := l.takeOldest(from, timestamp(now))
 	l.mu.Unlock()
 
 	if c != nil {
 		l.evicted.Add(1)
 		l.warn(tooManyWarning, nil)
-		c.holder.CloseSoon()
+		c.owner.CloseSoon()
 	}
 	return wait
 }
@@ -261,19 +261,19 @@ func (l *Listener) evict(from netip.Addr, now time.Time) (wait time.Duration) {
 // most connections, only its own are considered. If no client has been idle for minIdle, it returns
 // nil and a wait as described for evict. l.mu must be held.
 func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.Duration) {
-	idle := &l.idleOfAll
-	if l.shares.hasMost(from) {
-		idle = &l.idleOfLargest
+	idle := &l.idleAll
+	if l.shares.isHeaviest(from) {
+		idle = &l.idleHeaviest
 		if idle.from != from {
 			*idle = idleClients{from: from}
 		}
 	}
 
-	hasScanned := false
+	scanned := false
 	for {
-		if len(idle.oldest) == 0 && !hasScanned {
+		if len(idle.oldest) == 0 && !scanned {
 			l.findIdle(idle)
-			hasScanned = true
+			scanned = true
 		}
 		last := len(idle.oldest) - 1
 		if last < 0 {
@@ -283,13 +283,13 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 		c = idle.oldest[last].client
 		since := idle.oldest[last].since
 		idleTime := time.Duration(now - since)
-		if idleTime < minIdle && c.idle.Load() == since {
+		if idleTime < minIdle && c.idleSince.Load() == since {
 			return nil, minIdle - idleTime
 		}
 
 		idle.oldest = slices.Delete(idle.oldest, last, last+1)
 		// The swap fails if the client has been used or released since the scan.
-		if idle.has(c) && c.idle.CompareAndSwap(since, gone) {
+		if idle.matches(c) && c.idleSince.CompareAndSwap(since, gone) {
 			l.closing++
 			l.shares.Release(c.from, 1)
 			return c, 0
@@ -312,8 +312,8 @@ func (l *Listener) Release(c *Client) {
 	l.clients[last] = nil
 	l.clients = l.clients[:last]
 
-	wasEvicted := c.idle.Swap(gone) == gone
-	if wasEvicted {
+	evicted := c.idleSince.Swap(gone) == gone
+	if evicted {
 		l.closing--
 	} else {
 		l.shares.Release(c.from, 1)

@@ -19,14 +19,14 @@ import (
 )
 
 // fakeListener returns each of errs from Accept in turn, and succeeds after that.
-type faulty struct {
-	errs  []error // a nil error means success
-	ended chan struct{}
+type fakeListener struct {
+	errs   []error // a nil error means success
+	closed chan struct{}
 }
 
-func (l *faulty) Accept() (net.Conn, error) {
+func (l *fakeListener) Accept() (net.Conn, error) {
 	select {
-	case <-l.ended:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	default:
 	}
@@ -38,46 +38,46 @@ func (l *faulty) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", err)}
 	}
-	return &conn{}, nil
+	return &fakeConn{}, nil
 }
 
-func (l *faulty) Close() error {
-	close(l.ended)
+func (l *fakeListener) Close() error {
+	close(l.closed)
 	return nil
 }
 
-func (l *faulty) Addr() net.Addr { return &net.TCPAddr{} }
+func (l *fakeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // fakeConn releases itself as soon as it is evicted.
-type conn struct {
+type fakeConn struct {
 	Client
 	net.Conn
-	of      *Listener
-	evicted bool
+	listener *Listener
+	evicted  bool
 }
 
-func (c *conn) CloseSoon() {
+func (c *fakeConn) CloseSoon() {
 	c.evicted = true
-	c.of.Release(&c.Client)
+	c.listener.Release(&c.Client)
 }
 
-func open(limit int, errs ...error) (*Listener, *observer.ObservedLogs) {
+func newTestListener(limit int, errs ...error) (*Listener, *observer.ObservedLogs) {
 	core, logs := observer.New(zapcore.DebugLevel)
-	return New(&faulty{errs: errs, ended: make(chan struct{})}, limit, zap.New(core)), logs
+	return New(&fakeListener{errs: errs, closed: make(chan struct{})}, limit, zap.New(core)), logs
 }
 
 // admit connects a new client from a unique address.
-func admit(l *Listener) (c *conn, admitted bool) {
+func admit(l *Listener) (c *fakeConn, admitted bool) {
 	return admitFrom(l, fmt.Sprint("10.0.0.", uint64(l.Open())+l.Evicted()))
 }
 
-func admitFrom(l *Listener, addr string) (c *conn, admitted bool) {
-	c = &conn{of: l}
+func admitFrom(l *Listener, addr string) (c *fakeConn, admitted bool) {
+	c = &fakeConn{listener: l}
 	return c, l.Admit(&c.Client, c, netip.MustParseAddr(addr))
 }
 
 // Accept retries temporary errors and logs them at most once a minute.
-func TestTemporaryErrors(t *testing.T) {
+func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 	t.Parallel()
 	for _, e := range []syscall.Errno{
 		syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.ECONNABORTED,
@@ -90,7 +90,7 @@ func TestTemporaryErrors(t *testing.T) {
 				for i := range errs {
 					errs[i] = e
 				}
-				l, logs := open(Unbounded, errs...)
+				l, logs := newTestListener(Unbounded, errs...)
 
 				c, err := l.Accept()
 				if err != nil {
@@ -111,58 +111,58 @@ func TestTemporaryErrors(t *testing.T) {
 	}
 }
 
-func TestWarningAdvisesOnlyThePortsOwnSetting(t *testing.T) {
+func TestWarningMentionsSettingOnlyIfSet(t *testing.T) {
 	t.Parallel()
 	for _, setting := range []string{"", "max-connections"} {
-		l, logs := open(Unbounded, syscall.EMFILE)
+		l, logs := newTestListener(Unbounded, syscall.EMFILE)
 		l.Setting = setting
 		if _, err := l.Accept(); err != nil {
 			t.Fatal(err)
 		}
 
-		remedy := fmt.Sprint(logs.All()[0].ContextMap()["remedy"])
-		if got, want := strings.Contains(remedy, "max-connections"), setting != ""; got != want {
-			t.Errorf("Setting %q: remedy %q mentions max-connections = %t, want %t", setting, remedy, got, want)
+		hint := fmt.Sprint(logs.All()[0].ContextMap()["remedy"])
+		if got, want := strings.Contains(hint, "max-connections"), setting != ""; got != want {
+			t.Errorf("Setting %q: remedy %q mentions max-connections = %t, want %t", setting, hint, got, want)
 		}
 	}
 }
 
-func TestPermanentErrors(t *testing.T) {
+func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	t.Parallel()
 	for _, e := range []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, net.ErrClosed, io.EOF} {
-		l, _ := open(Unbounded, e)
+		l, _ := newTestListener(Unbounded, e)
 		if _, err := l.Accept(); !errors.Is(err, e) {
 			t.Errorf("Accept error = %v, want %v", err, e)
 		}
 	}
 }
 
-func TestCloseEndsThePause(t *testing.T) {
+func TestCloseInterruptsAcceptBackoff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, _ := open(Unbounded, syscall.EMFILE)
-		ended := make(chan error, 1)
+		l, _ := newTestListener(Unbounded, syscall.EMFILE)
+		acceptErr := make(chan error, 1)
 		go func() {
 			_, err := l.Accept()
-			ended <- err
+			acceptErr <- err
 		}()
 		synctest.Wait()
 
-		begin := time.Now()
+		start := time.Now()
 		_ = l.Close()
-		if err := <-ended; !errors.Is(err, net.ErrClosed) {
+		if err := <-acceptErr; !errors.Is(err, net.ErrClosed) {
 			t.Errorf("Accept error = %v, want net.ErrClosed", err)
 		}
-		if took := time.Since(begin); took > 0 {
+		if took := time.Since(start); took > 0 {
 			t.Errorf("Accept returned %v after Close, want immediately", took)
 		}
 	})
 }
 
-func TestNoDescriptorEvicts(t *testing.T) {
+func TestDescriptorExhaustionEvictsIdleConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, _ := open(Unbounded, syscall.EMFILE)
+		l, _ := newTestListener(Unbounded, syscall.EMFILE)
 		first, _ := admit(l)
 		time.Sleep(time.Second)
 		second, _ := admit(l)
@@ -182,19 +182,19 @@ func TestNoDescriptorEvicts(t *testing.T) {
 
 // Eviction order depends on idle time rather than on when a connection was accepted. Busy
 // connections are never evicted.
-func TestLongestIdleLeaveFirst(t *testing.T) {
+func TestLongestIdleIsEvictedFirst(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 20
-		l, logs := open(limit)
-		var all []*conn
+		l, logs := newTestListener(limit)
+		var conns []*fakeConn
 		for range limit {
 			c, _ := admit(l)
-			all = append(all, c)
+			conns = append(conns, c)
 		}
-		for i := range all { // the last connection becomes idle first
+		for i := range conns { // the last connection becomes idle first
 			time.Sleep(time.Second)
-			if c := all[limit-1-i]; c.SetBusy() && i%2 == 0 {
+			if c := conns[limit-1-i]; c.SetBusy() && i%2 == 0 {
 				c.SetIdle(time.Now())
 			}
 		}
@@ -207,7 +207,7 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 			if !added.SetBusy() {
 				t.Fatalf("new connection was evicted instead of connection %d", i)
 			}
-			for j, c := range all {
+			for j, c := range conns {
 				if want := j >= i && j%2 == 1; c.evicted != want {
 					t.Errorf("after evicting connection %d: connection %d evicted = %t, want %t", i, j, c.evicted, want)
 				}
@@ -220,7 +220,7 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 		if got := l.Open(); got != limit {
 			t.Errorf("Open = %d, want %d", got, limit)
 		}
-		if all[limit-1].SetBusy() {
+		if conns[limit-1].SetBusy() {
 			t.Error("SetBusy returned true for an evicted connection")
 		}
 
@@ -236,15 +236,15 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 func TestNewConnectionsAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, _ := open(1)
+		l, _ := newTestListener(1)
 		admit(l)
 
 		for range 10 {
-			begin := time.Now()
+			start := time.Now()
 			if _, ok := admit(l); !ok {
 				t.Error("connection was refused, want it admitted")
 			}
-			if took := time.Since(begin); took != minIdle {
+			if took := time.Since(start); took != minIdle {
 				t.Errorf("Admit took %v, want %v", took, minIdle)
 			}
 		}
@@ -254,15 +254,15 @@ func TestNewConnectionsAreNotEvicted(t *testing.T) {
 
 // Above three quarters of the limit, the address with the most connections can only evict its own,
 // even if others have been idle for longer. It can only block the accept queue briefly.
-func TestShareOfConnections(t *testing.T) {
+func TestOneAddressCannotStarveOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 40
-		l, _ := open(limit)
+		l, _ := newTestListener(limit)
 		quiet, _ := admitFrom(l, "10.0.0.2")
 
-		begin := time.Now()
-		var hostile []*conn
+		start := time.Now()
+		var hostile []*fakeConn
 		for range 1000 {
 			if c, ok := admitFrom(l, "10.0.0.1"); ok {
 				hostile = append(hostile, c)
@@ -274,7 +274,7 @@ func TestShareOfConnections(t *testing.T) {
 		if got, want := l.Open(), limit*3/4; got != want {
 			t.Errorf("Open = %d after the flood, want %d", got, want)
 		}
-		if took := time.Since(begin); took > 2*minIdle {
+		if took := time.Since(start); took > 2*minIdle {
 			t.Errorf("the flood blocked Admit for %v, want at most %v", took, 2*minIdle)
 		}
 
@@ -312,7 +312,7 @@ func TestShareOfConnections(t *testing.T) {
 
 // Some descriptors are reserved for other purposes, but Clamp always allows at least one
 // connection.
-func TestForClients(t *testing.T) {
+func TestConnectionLimitFitsFileLimit(t *testing.T) {
 	t.Parallel()
 	for files, want := range map[int]int{300: 164, 1024: 555, 65536: 56320, 1 << 30: 1<<30 - 1024 - 1<<27} {
 		if got := ForClients(files); got != want {
@@ -320,17 +320,17 @@ func TestForClients(t *testing.T) {
 		}
 	}
 
-	for _, c := range []struct{ asked, room, want, lines int }{
+	for _, tc := range []struct{ requested, available, want, wantWarnings int }{
 		{65536, 640, 640, 1},
 		{100, 640, 100, 0},
 		{100, -3, 1, 1},
 	} {
 		core, logs := observer.New(zapcore.DebugLevel)
-		if got := Fit(c.asked, c.room, "max-connections", zap.New(core)); got != c.want {
-			t.Errorf("Clamp(%d, %d) = %d, want %d", c.asked, c.room, got, c.want)
+		if got := Fit(tc.requested, tc.available, "max-connections", zap.New(core)); got != tc.want {
+			t.Errorf("Clamp(%d, %d) = %d, want %d", tc.requested, tc.available, got, tc.want)
 		}
-		if got := logs.Len(); got != c.lines {
-			t.Errorf("Clamp(%d, %d) logged %d warnings, want %d", c.asked, c.room, got, c.lines)
+		if got := logs.Len(); got != tc.wantWarnings {
+			t.Errorf("Clamp(%d, %d) logged %d warnings, want %d", tc.requested, tc.available, got, tc.wantWarnings)
 		}
 	}
 }

@@ -19,13 +19,13 @@ type Shares struct {
 // TryAcquire tries to reserve n units for client and reports whether it succeeded. If so, the
 // caller must release them with Release.
 func (s *Shares) TryAcquire(client netip.Addr, n, limit int64) bool {
-	client = network(client)
+	client = clientKey(client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	total := s.used.Load() + n
-	isScarce := total > limit-limit/4
-	if total > limit || (isScarce && s.hasMostLocked(client)) {
+	scarce := total > limit-limit/4
+	if total > limit || (scarce && s.isHeaviestLocked(client)) {
 		return false
 	}
 
@@ -41,19 +41,19 @@ func (s *Shares) TryAcquire(client netip.Addr, n, limit int64) bool {
 func (s *Shares) Of(client netip.Addr) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.byClient[network(client)]
+	return s.byClient[clientKey(client)]
 }
 
 // isHeaviest reports whether client holds at least as many units as any other. client must have
 // been normalised by clientKey.
-func (s *Shares) hasMost(client netip.Addr) bool {
+func (s *Shares) isHeaviest(client netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.hasMostLocked(client)
+	return s.isHeaviestLocked(client)
 }
 
 // isHeaviestLocked is like isHeaviest but requires s.mu to be held.
-func (s *Shares) hasMostLocked(client netip.Addr) bool {
+func (s *Shares) isHeaviestLocked(client netip.Addr) bool {
 	own := s.byClient[client]
 	for _, n := range s.byClient {
 		if n > own {
@@ -65,7 +65,7 @@ func (s *Shares) hasMostLocked(client netip.Addr) bool {
 
 // Release frees units reserved by TryAcquire.
 func (s *Shares) Release(client netip.Addr, n int64) {
-	client = network(client)
+	client = clientKey(client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.used.Add(-n)
@@ -79,7 +79,7 @@ func (s *Shares) Release(client netip.Addr, n int64) {
 func (s *Shares) Used() int64 { return s.used.Load() }
 
 // clientKey normalises an address for accounting. IPv6 addresses are reduced to their /64 prefix.
-func network(a netip.Addr) netip.Addr {
+func clientKey(a netip.Addr) netip.Addr {
 	a = a.Unmap()
 	if a.Is6() {
 		p, _ := a.WithZone("").Prefix(64) // cannot fail for an IPv6 address

@@ -7,26 +7,26 @@ import (
 	"github.com/dengine/dengine/internal/network/connlimit"
 )
 
-func TestShares(t *testing.T) {
+func TestSharesLimitHeaviestUser(t *testing.T) {
 	t.Parallel()
 	a, b, c := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fe80::1%eth0"), netip.MustParseAddr("fe80::2")
 	var s connlimit.Shares
-	take := func(client netip.Addr, n int64, want bool) {
+	acquire := func(client netip.Addr, n int64, want bool) {
 		t.Helper()
 		if got := s.TryAcquire(client, n, 100); got != want {
 			t.Errorf("TryAcquire(%v, %d) = %t, want %t (%d now in use)", client, n, got, want, s.Used())
 		}
 	}
 
-	take(a, 75, true)
-	take(a, 1, false) // a is the heaviest user
-	take(b, 20, true)
-	take(c, 6, false) // only 5 are left
-	take(c, 5, true)
+	acquire(a, 75, true)
+	acquire(a, 1, false) // a is the heaviest user
+	acquire(b, 20, true)
+	acquire(c, 6, false) // only 5 are left
+	acquire(c, 5, true)
 
 	s.Release(a, 75)
-	take(a, 50, true)
-	take(a, 1, false)
+	acquire(a, 50, true)
+	acquire(a, 1, false)
 
 	s.Release(a, 50)
 	s.Release(b, 25) // includes c's units, since they share a /64

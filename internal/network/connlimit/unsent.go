@@ -17,8 +17,8 @@ const maxUnsent = 256 << 10
 
 // LimitUnsent applies the maxUnsent limit to c. It does nothing unless c is a TCP connection.
 func LimitUnsent(c net.Conn) {
-	tcp, isTCP := c.(*net.TCPConn)
-	if !isTCP {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
 		return
 	}
 

@@ -11,13 +11,13 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestClientThatReadsNothingHoldsLittleMemory(t *testing.T) {
+func TestUnsentDataIsLimitedForStalledClient(t *testing.T) {
 	harness.RequireUnsentLimit(t)
-	port, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := New(port, Unbounded, zap.NewNop())
+	l := New(ln, Unbounded, zap.NewNop())
 	defer l.Close()
 
 	client, err := net.Dial("tcp", l.Addr().String())

@@ -15,13 +15,13 @@ import (
 // Backoff between Eager's attempts. By comparison, the kernel waits a second before retransmitting
 // a lost SYN.
 const (
-	minRedialPause = 20 * time.Millisecond
-	maxRedialPause = 100 * time.Millisecond
+	minRedialDelay = 20 * time.Millisecond
+	maxRedialDelay = 100 * time.Millisecond
 )
 
 // redialTimeout limits each of Eager's additional attempts, so that sockets don't pile up during a
 // long wait.
-const redialTime = time.Second
+const redialTimeout = time.Second
 
 // Eager is like Once, but keeps starting parallel attempts while its SYN goes unanswered, and
 // returns the first result. This lets it connect quickly after a network partition heals. It also
@@ -54,21 +54,21 @@ func Eager(ctx context.Context, addr string) (net.Conn, error) {
 		}
 	}
 	redial := func() {
-		ctx, cancel := context.WithTimeout(ctx, redialTime)
+		ctx, cancel := context.WithTimeout(ctx, redialTimeout)
 		defer cancel()
 		conn, err := Once(ctx, dialer, addr)
-		timeout, isNetError := errors.AsType[net.Error](err)
-		if !isNetError || !timeout.Timeout() { // only the first attempt reports a timeout
+		netErr, ok := errors.AsType[net.Error](err)
+		if !ok || !netErr.Timeout() { // only the first attempt reports a timeout
 			report(conn, err)
 		}
 	}
 
 	go func() { report(Once(ctx, dialer, addr)) }()
-	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
+	for delay := minRedialDelay; ; delay = min(2*delay, maxRedialDelay) {
 		select {
 		case r := <-results:
 			return r.conn, r.err
-		case <-time.After(pause):
+		case <-time.After(delay):
 		}
 
 		// Ask the kernel whether the handshake is really still pending. If the delay is because we

@@ -15,7 +15,7 @@ import (
 
 // Linux drops SYNs while the accept queue is full. Eager should keep retrying and connect once the
 // queue drains.
-func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
+func TestEagerRetriesUnansweredSYN(t *testing.T) {
 	t.Parallel()
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {

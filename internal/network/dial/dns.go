@@ -17,14 +17,14 @@ const (
 )
 
 // hostCache stores the last known good address for each host name. The zero value is ready to use.
-type hosts struct {
+type hostCache struct {
 	mu   sync.Mutex
 	last map[string]string
 }
 
 // knownHosts is process-wide, like the resolver. This way, an address learned by a health check is
 // available for the first request to another port on the same host.
-var knownHosts hosts
+var knownHosts hostCache
 
 // Once makes a single attempt to connect to addr (host:port) using d. If DNS fails or is slow, it
 // falls back to the host's last known good address, since one machine failure can take out both the
@@ -34,14 +34,14 @@ func Once(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
 	return knownHosts.dial(ctx, d, addr)
 }
 
-func (h *hosts) dial(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
+func (h *hostCache) dial(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
 	host, port, _ := net.SplitHostPort(addr) // the dialer will report a malformed address
-	if ip := h.choose(d.Resolver, host); ip != "" {
+	if ip := h.resolve(d.Resolver, host); ip != "" {
 		return d.DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
 	}
 
 	conn, err := d.DialContext(ctx, "tcp", addr)
-	if _, notIP := netip.ParseAddr(host); err == nil && notIP != nil {
+	if _, parseErr := netip.ParseAddr(host); err == nil && parseErr != nil {
 		ip, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 		h.store(host, ip)
 	}
@@ -50,7 +50,7 @@ func (h *hosts) dial(ctx context.Context, d *net.Dialer, addr string) (net.Conn,
 
 // resolve returns the IP address to dial for host. It returns "" to leave resolution to the dialer
 // if the host is not cached or does not have exactly one address.
-func (h *hosts) choose(resolver *net.Resolver, host string) string {
+func (h *hostCache) resolve(resolver *net.Resolver, host string) string {
 	h.mu.Lock()
 	last := h.last[host]
 	h.mu.Unlock()
@@ -58,10 +58,10 @@ func (h *hosts) choose(resolver *net.Resolver, host string) string {
 		return ""
 	}
 
-	chosen := make(chan string, 1)
-	go func() { chosen <- h.refresh(resolver, host, last) }() // exits within lookupTimeout
+	resolved := make(chan string, 1)
+	go func() { resolved <- h.refresh(resolver, host, last) }() // exits within lookupTimeout
 	select {
-	case ip := <-chosen:
+	case ip := <-resolved:
 		return ip
 	case <-time.After(lookupWait):
 		return last
@@ -70,14 +70,14 @@ func (h *hosts) choose(resolver *net.Resolver, host string) string {
 
 // refresh looks up host and updates the cache if it is stale. The result has the same meaning as
 // for resolve.
-func (h *hosts) refresh(resolver *net.Resolver, host, last string) string {
+func (h *hostCache) refresh(resolver *net.Resolver, host, last string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 
 	ips, err := resolver.LookupHost(ctx, host)
-	var failure *net.DNSError
+	var dnsErr *net.DNSError
 	switch {
-	case errors.As(err, &failure) && failure.IsNotFound:
+	case errors.As(err, &dnsErr) && dnsErr.IsNotFound:
 		h.store(host, "")
 	case len(ips) == 0:
 		return last
@@ -92,7 +92,7 @@ func (h *hosts) refresh(resolver *net.Resolver, host, last string) string {
 }
 
 // store caches the address for host, or removes the entry if ip is empty.
-func (h *hosts) store(host, ip string) {
+func (h *hostCache) store(host, ip string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.last == nil {

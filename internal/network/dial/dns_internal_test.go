@@ -11,14 +11,14 @@ import (
 )
 
 // fakeDNS is a DNS server that gives the same answer for every name.
-type zone struct {
-	code  byte          // 2 for SERVFAIL, 3 for NXDOMAIN
+type fakeDNS struct {
+	rcode byte          // 2 for SERVFAIL, 3 for NXDOMAIN
 	ip    net.IP        // nil if there is no address
 	delay time.Duration // how long to wait before responding
 }
 
 // respond answers a single DNS-over-TCP query (RFC 1035, section 4.2.2).
-func (z *zone) respond(ctx context.Context, c net.Conn) {
+func (d *fakeDNS) respond(ctx context.Context, c net.Conn) {
 	defer c.Close()
 	var size uint16
 	if binary.Read(c, binary.BigEndian, &size) != nil {
@@ -33,14 +33,14 @@ func (z *zone) respond(ctx context.Context, c net.Conn) {
 	for query[end] != 0 {
 		end += 1 + int(query[end])
 	}
-	response := append([]byte{query[0], query[1], 0x85, 0x80 | z.code, 0, 1, 0, 0, 0, 0, 0, 0}, query[12:end+5]...)
-	if asksForIPv4 := query[end+2] == 1; asksForIPv4 && z.ip != nil {
+	response := append([]byte{query[0], query[1], 0x85, 0x80 | d.rcode, 0, 1, 0, 0, 0, 0, 0, 0}, query[12:end+5]...)
+	if isTypeA := query[end+2] == 1; isTypeA && d.ip != nil {
 		response[7] = 1
-		response = append(append(response, 0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4), z.ip.To4()...)
+		response = append(append(response, 0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4), d.ip.To4()...)
 	}
 
 	select {
-	case <-time.After(z.delay):
+	case <-time.After(d.delay):
 		_, _ = c.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(response))), response...))
 	case <-ctx.Done():
 	}
@@ -48,27 +48,27 @@ func (z *zone) respond(ctx context.Context, c net.Conn) {
 
 // Once a host has been dialled, any of its ports can be reached without DNS. A DNS answer overrides
 // the cached address even if it arrives late.
-func TestLastAddress(t *testing.T) {
+func TestCachedAddressIsUsedOnlyWhenDNSFails(t *testing.T) {
 	t.Parallel()
-	home, elsewhere := net.IPv4(127, 0, 0, 1), net.IPv4(224, 0, 0, 1) // dialling a multicast address fails immediately
+	loopback, unreachable := net.IPv4(127, 0, 0, 1), net.IPv4(224, 0, 0, 1) // dialling a multicast address fails immediately
 	for name, tt := range map[string]struct {
-		then    zone
-		reached bool
+		dns           fakeDNS
+		wantReachable bool
 	}{
-		"unresponsive server":          {zone{delay: time.Hour}, true},
-		"server failure":               {zone{code: 2}, true},
-		"name deleted":                 {zone{code: 3}, false},
-		"address changed":              {zone{ip: elsewhere}, false},
-		"name deleted, late answer":    {zone{code: 3, delay: 100 * time.Millisecond}, false},
-		"address changed, late answer": {zone{ip: elsewhere, delay: 100 * time.Millisecond}, false},
+		"unresponsive server":          {fakeDNS{delay: time.Hour}, true},
+		"server failure":               {fakeDNS{rcode: 2}, true},
+		"name deleted":                 {fakeDNS{rcode: 3}, false},
+		"address changed":              {fakeDNS{ip: unreachable}, false},
+		"name deleted, late answer":    {fakeDNS{rcode: 3, delay: 100 * time.Millisecond}, false},
+		"address changed, late answer": {fakeDNS{ip: unreachable, delay: 100 * time.Millisecond}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var known hosts
-			var now atomic.Pointer[zone]
+			var cache hostCache
+			var current atomic.Pointer[fakeDNS]
 			dialDNS := func(context.Context, string, string) (net.Conn, error) {
 				client, server := net.Pipe()
-				go now.Load().respond(t.Context(), server)
+				go current.Load().respond(t.Context(), server)
 				return client, nil
 			}
 			dialer := &net.Dialer{Resolver: &net.Resolver{PreferGo: true, Dial: dialDNS}}
@@ -81,22 +81,22 @@ func TestLastAddress(t *testing.T) {
 				defer ln.Close()
 
 				_, port, _ := net.SplitHostPort(ln.Addr().String())
-				conn, err := known.dial(t.Context(), dialer, "n1.dengine.test.:"+port)
+				conn, err := cache.dial(t.Context(), dialer, "n1.dengine.test.:"+port)
 				if err != nil {
 					return err
 				}
 				return conn.Close()
 			}
 
-			now.Store(&zone{ip: home})
+			current.Store(&fakeDNS{ip: loopback})
 			if err := dial(); err != nil {
 				t.Fatal(err)
 			}
 
-			now.Store(&tt.then)
-			if !tt.reached {
-				for end := time.Now().Add(time.Minute); dial() == nil; { // retry until the late answer arrives
-					if time.Now().After(end) {
+			current.Store(&tt.dns)
+			if !tt.wantReachable {
+				for deadline := time.Now().Add(time.Minute); dial() == nil; { // retry until the late answer arrives
+					if time.Now().After(deadline) {
 						t.Fatal("still dialling the stale cached address after a minute")
 					}
 				}

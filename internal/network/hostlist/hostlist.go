@@ -15,9 +15,9 @@ import (
 const maxEntries = 256
 
 var (
-	pattern  = regexp.MustCompile(`^([^{},]*)\{(\d{1,6})\.\.(\d{1,6})\}([^{},]*)$`)
-	hostName = regexp.MustCompile(`^\w[\w-]{0,62}(\.[\w-]{1,63})*\.?$`)
-	numeric  = regexp.MustCompile(`^[\d.]+$`)
+	rangePattern = regexp.MustCompile(`^([^{},]*)\{(\d{1,6})\.\.(\d{1,6})\}([^{},]*)$`)
+	hostName     = regexp.MustCompile(`^\w[\w-]{0,62}(\.[\w-]{1,63})*\.?$`)
+	numeric      = regexp.MustCompile(`^[\d.]+$`)
 )
 
 // isHostName reports whether s is a valid host name. It rejects all-numeric names, which are
@@ -55,7 +55,7 @@ func Expand(text string) ([]string, error) {
 // expandRange expands the range in entry, continuing for extra numbers past its end. It returns nil
 // if entry is not a range pattern. The result is truncated to maxEntries+1 entries.
 func expandRange(entry string, extra int) (entries []string) {
-	parts := pattern.FindStringSubmatch(entry)
+	parts := rangePattern.FindStringSubmatch(entry)
 	if parts == nil {
 		return nil
 	}

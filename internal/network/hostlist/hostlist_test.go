@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-var lists = []struct{ text, hosts, names, err string }{
+var parseTests = []struct{ text, hosts, names, err string }{
 	{text: "a, B.example.com ,c.", hosts: "a b.example.com c.", names: "a b c"},
 	{text: "d-{0..2}.nodes", hosts: "d-0.nodes d-1.nodes d-2.nodes", names: "d-0 d-1 d-2"},
 	{text: "n{09..10},m{9..10}", hosts: "n09 n10 m9 m10", names: "n09 n10 m9 m10"},
@@ -33,27 +33,27 @@ var lists = []struct{ text, hosts, names, err string }{
 	{text: "n{1..200},m{1..200}", err: "limit is 256"},
 }
 
-func TestParse(t *testing.T) {
+func TestParseExpandsAndValidatesHosts(t *testing.T) {
 	t.Parallel()
-	for _, c := range lists {
-		hosts, err := hostlist.Parse(c.text)
-		if c.err == "" {
+	for _, tc := range parseTests {
+		hosts, err := hostlist.Parse(tc.text)
+		if tc.err == "" {
 			if err != nil {
-				t.Errorf("Parse(%q): %v", c.text, err)
+				t.Errorf("Parse(%q): %v", tc.text, err)
 			}
-		} else if err == nil || !strings.Contains(err.Error(), c.err) {
-			t.Errorf("Parse(%q): error = %v, want it to contain %q", c.text, err, c.err)
+		} else if err == nil || !strings.Contains(err.Error(), tc.err) {
+			t.Errorf("Parse(%q): error = %v, want it to contain %q", tc.text, err, tc.err)
 		}
-		if got := strings.Join(hosts, " "); got != c.hosts {
-			t.Errorf("Parse(%q) = %q, want %q", c.text, got, c.hosts)
+		if got := strings.Join(hosts, " "); got != tc.hosts {
+			t.Errorf("Parse(%q) = %q, want %q", tc.text, got, tc.hosts)
 		}
 
 		var names []string
 		for _, host := range hosts {
 			names = append(names, hostlist.Name(host))
 		}
-		if got := strings.Join(names, " "); got != c.names {
-			t.Errorf("node names for %q = %q, want %q", c.text, got, c.names)
+		if got := strings.Join(names, " "); got != tc.names {
+			t.Errorf("node names for %q = %q, want %q", tc.text, got, tc.names)
 		}
 	}
 }
@@ -71,7 +71,7 @@ func TestExpandKeepsSchemesAndPorts(t *testing.T) {
 	}
 }
 
-func TestOnlyOnePatternOfNamesContinues(t *testing.T) {
+func TestExtendRequiresSingleHostNameRange(t *testing.T) {
 	t.Parallel()
 	got := hostlist.Continued("D-{1..2}.nodes")
 	if want := []string{"d-1.nodes", "d-2.nodes", "d-3.nodes"}; len(got) < 3 || !slices.Equal(got[:3], want) {
@@ -88,8 +88,8 @@ func TestOnlyOnePatternOfNamesContinues(t *testing.T) {
 // FuzzParse checks that Parse's result is bounded in length, survives a round trip and is a prefix
 // of Extend's result.
 func FuzzParse(f *testing.F) {
-	for _, c := range lists {
-		f.Add(c.text)
+	for _, tc := range parseTests {
+		f.Add(tc.text)
 	}
 
 	f.Fuzz(func(t *testing.T, text string) {
@@ -109,9 +109,9 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("hosts changed in a round trip (-want +got):\n%s", diff)
 		}
 
-		continued := hostlist.Continued(text)
-		if continued != nil && !slices.Equal(continued[:len(hosts)], hosts) {
-			t.Fatalf("Extend = %q, want prefix %q", continued, hosts)
+		extended := hostlist.Continued(text)
+		if extended != nil && !slices.Equal(extended[:len(hosts)], hosts) {
+			t.Fatalf("Extend = %q, want prefix %q", extended, hosts)
 		}
 	})
 }

@@ -75,7 +75,7 @@ func New(isDying func(node string) bool) *Network {
 // Sever blocks the given links until heal is called. A link that is severed more than once stays
 // blocked until every call has been healed.
 func (n *Network) Sever(links ...Link) (heal func()) {
-	return n.add(&fault{links: links, cut: true})
+	return n.addFault(&fault{links: links, cut: true})
 }
 
 // Held returns the number of connections that have data blocked on the severed link l.
@@ -94,37 +94,37 @@ func (n *Network) addHeld(l Link, delta int) {
 // Isolate severs all of a node's links. heal resets their connections before restoring them, so the
 // blocked data is never delivered.
 func (n *Network) Isolate(node string) (heal func()) {
-	join := n.Sever(n.Around(node)...)
+	restore := n.Sever(n.Around(node)...)
 	return func() {
-		for _, r := range n.all() {
-			r.drop(node)
+		for _, r := range n.allRelays() {
+			r.resetConns(node)
 		}
-		join()
+		restore()
 	}
 }
 
 // Slow adds roughly the given latency to the links until heal is called.
-func (n *Network) Slow(by time.Duration, links ...Link) (heal func()) {
-	return n.add(&fault{links: links, delay: by})
+func (n *Network) Slow(delay time.Duration, links ...Link) (heal func()) {
+	return n.addFault(&fault{links: links, delay: delay})
 }
 
 // Lossy simulates packet loss on the links until heal is called. As with real TCP, applications see
 // this as retransmission stalls and occasional connection resets.
 func (n *Network) Lossy(links ...Link) (heal func()) {
-	return n.add(&fault{links: links, lossy: true})
+	return n.addFault(&fault{links: links, lossy: true})
 }
 
-func (n *Network) add(f *fault) (heal func()) {
-	n.change(func() { n.faults = append(n.faults, f) })
+func (n *Network) addFault(f *fault) (heal func()) {
+	n.updateFaults(func() { n.faults = append(n.faults, f) })
 	return func() {
-		n.change(func() { n.faults = slices.DeleteFunc(n.faults, func(o *fault) bool { return o == f }) })
+		n.updateFaults(func() { n.faults = slices.DeleteFunc(n.faults, func(o *fault) bool { return o == f }) })
 	}
 }
 
 // NodeLinks returns all links to and from node, including those to Clients and Probers.
 func (n *Network) Around(node string) []Link {
 	out := append(Both(node, Clients), Both(node, Probers)...)
-	for _, r := range n.all() {
+	for _, r := range n.allRelays() {
 		out = append(out, Both(node, r.destination().node)...)
 	}
 	return out
@@ -134,7 +134,7 @@ func (n *Network) Around(node string) []Link {
 // the relay refuses connections. Existing connections are reset, as if another machine had taken
 // over the address. heal restores the previous target.
 func (n *Network) Redirect(addr, node, target string) (heal func()) {
-	relays := n.all()
+	relays := n.allRelays()
 	i := slices.IndexFunc(relays, func(r *relay) bool { return r.addr == addr })
 	r := relays[i]
 	before := r.destination()
@@ -143,7 +143,7 @@ func (n *Network) Redirect(addr, node, target string) (heal func()) {
 		r.mu.Lock()
 		r.to = to
 		r.mu.Unlock()
-		r.shut()
+		r.disconnect()
 	}
 	redirect(destination{node, target})
 	return func() { redirect(before) }
@@ -151,10 +151,10 @@ func (n *Network) Redirect(addr, node, target string) (heal func()) {
 
 // SetFaults replaces all current faults with the given severed and slow links.
 func (n *Network) Become(cut []Link, slow map[Link]time.Duration) {
-	n.change(func() {
+	n.updateFaults(func() {
 		n.faults = []*fault{{links: cut, cut: true}}
-		for l, by := range slow {
-			n.faults = append(n.faults, &fault{links: []Link{l}, delay: by})
+		for l, delay := range slow {
+			n.faults = append(n.faults, &fault{links: []Link{l}, delay: delay})
 		}
 	})
 }
@@ -164,14 +164,14 @@ func (n *Network) Heal() { n.Become(nil, nil) }
 
 // Remove closes all of node's relays.
 func (n *Network) Remove(node string) {
-	isOfNode := func(r *relay) bool { return r.destination().node == node }
-	all := n.all()
+	belongsToNode := func(r *relay) bool { return r.destination().node == node }
+	all := n.allRelays()
 	n.mu.Lock()
-	n.relays = slices.DeleteFunc(slices.Clone(all), isOfNode)
+	n.relays = slices.DeleteFunc(slices.Clone(all), belongsToNode)
 	n.mu.Unlock()
 
 	for _, r := range all {
-		if isOfNode(r) {
+		if belongsToNode(r) {
 			r.close()
 		}
 	}
@@ -179,12 +179,12 @@ func (n *Network) Remove(node string) {
 
 // Close closes all relays and resets their connections.
 func (n *Network) Close() {
-	for _, r := range n.all() {
+	for _, r := range n.allRelays() {
 		r.close()
 	}
 }
 
-func (n *Network) all() []*relay {
+func (n *Network) allRelays() []*relay {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.relays
@@ -192,7 +192,7 @@ func (n *Network) all() []*relay {
 
 // updateFaults calls f with n.mu held and then wakes all goroutines waiting for the faults to
 // change.
-func (n *Network) change(f func()) {
+func (n *Network) updateFaults(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
@@ -214,8 +214,8 @@ var errLost = errors.New("too many packets were lost")
 
 // applyFaults blocks until the faults on l allow data through. It returns errLost if the connection
 // should be reset, or the context's cause if ctx is done first.
-func (n *Network) pass(ctx context.Context, l Link) error {
-	faults, _ := n.faultsOf(l)
+func (n *Network) applyFaults(ctx context.Context, l Link) error {
+	faults, _ := n.linkFaults(l)
 	wait := faults.delay*3/4 + rand.N(faults.delay/2+1)
 	if faults.lossy {
 		switch chance := n.random(); {
@@ -234,7 +234,7 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 	}
 
 	for ctx.Err() == nil {
-		faults, changed := n.faultsOf(l)
+		faults, changed := n.linkFaults(l)
 		if !faults.cut {
 			return nil
 		}
@@ -250,15 +250,15 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 }
 
 // linkFaults returns the combined faults on l and a channel that is closed when any fault changes.
-func (n *Network) faultsOf(l Link) (all fault, changed <-chan struct{}) {
+func (n *Network) linkFaults(l Link) (combined fault, changed <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, f := range n.faults {
 		if slices.Contains(f.links, l) {
-			all.cut = all.cut || f.cut
-			all.lossy = all.lossy || f.lossy
-			all.delay = max(all.delay, f.delay)
+			combined.cut = combined.cut || f.cut
+			combined.lossy = combined.lossy || f.lossy
+			combined.delay = max(combined.delay, f.delay)
 		}
 	}
-	return all, n.changed
+	return combined, n.changed
 }

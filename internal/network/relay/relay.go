@@ -15,7 +15,7 @@ import (
 )
 
 // While a node is down, its relay probes it with exponential backoff between these bounds.
-const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
+const minProbeDelay, maxProbeDelay = 5 * time.Millisecond, 50 * time.Millisecond
 
 // A relay listens on a node's advertised address and forwards connections to the real port. It
 // refuses connections whenever the real port does, so that a dead node does not look alive.
@@ -26,9 +26,9 @@ type relay struct {
 	caller string
 	addr   string // listen address
 
-	ctx context.Context // cancelled when the relay is closed
-	end context.CancelFunc
-	wg  sync.WaitGroup
+	ctx    context.Context // cancelled when the relay is closed
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
 	mu    sync.Mutex
 	to    destination
@@ -39,7 +39,7 @@ type relay struct {
 // flow is a connection that is being forwarded.
 type flow struct {
 	caller string
-	end    context.CancelCauseFunc // resets the connection, or closes it if the cause is io.EOF
+	cancel context.CancelCauseFunc // resets the connection, or closes it if the cause is io.EOF
 }
 
 // destination is where a relay forwards connections.
@@ -52,14 +52,14 @@ type destination struct {
 // caller is the endpoint that dials it, such as Clients or Probers. It may be empty for a Raft
 // port, where each connection's first message identifies the calling node.
 func (n *Network) Add(node, caller, addr, target string) {
-	ctx, end := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(context.Background())
 	r := &relay{
 		net:    n,
 		to:     destination{node, target},
 		caller: caller,
 		addr:   addr,
 		ctx:    ctx,
-		end:    end,
+		cancel: cancel,
 		flows:  map[*flow]struct{}{},
 	}
 
@@ -78,7 +78,7 @@ func (r *relay) destination() destination {
 
 // run accepts connections whenever the node is up, until the relay is closed.
 func (r *relay) run() {
-	for r.awaitNode() {
+	for r.waitForNode() {
 		ln, err := net.Listen("tcp", r.addr)
 		if err != nil { // another process is temporarily using the port
 			continue
@@ -96,7 +96,7 @@ func (r *relay) run() {
 			if err != nil {
 				break
 			}
-			r.wg.Go(func() { r.carry(c) })
+			r.wg.Go(func() { r.forward(c) })
 		}
 		ln.Close()
 	}
@@ -104,8 +104,8 @@ func (r *relay) run() {
 
 // waitForNode blocks until the node accepts connections. It returns false if the relay is closed
 // first.
-func (r *relay) awaitNode() bool {
-	for wait := minPause; ; wait = min(2*wait, maxPause) {
+func (r *relay) waitForNode() bool {
+	for wait := minProbeDelay; ; wait = min(2*wait, maxProbeDelay) {
 		select {
 		case <-r.ctx.Done():
 			return false
@@ -129,7 +129,7 @@ func (r *relay) nodeDied() bool {
 		if err != nil {
 			return true
 		}
-		err = readOneByte(c, minPause)
+		err = readOneByte(c, minProbeDelay)
 		c.Close()
 
 		looksAlive := errors.Is(err, os.ErrDeadlineExceeded) && !r.net.isDying(to.node)
@@ -149,36 +149,36 @@ func readOneByte(c net.Conn, timeout time.Duration) error {
 }
 
 // disconnect closes the listener and resets all connections.
-func (r *relay) shut() {
+func (r *relay) disconnect() {
 	r.mu.Lock()
 	if r.ln != nil {
 		r.ln.Close()
 	}
 	r.mu.Unlock()
-	r.drop("")
+	r.resetConns("")
 }
 
 // resetConns resets the relayed connections to or from node. If node is empty, it resets all of
 // them.
-func (r *relay) drop(node string) {
+func (r *relay) resetConns(node string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for f := range r.flows {
 		if node == "" || node == r.to.node || node == f.caller {
-			f.end(errLost)
+			f.cancel(errLost)
 		}
 	}
 }
 
 func (r *relay) close() {
-	r.end()
-	r.shut()
+	r.cancel()
+	r.disconnect()
 	r.wg.Wait()
 }
 
 // closeWhenDone closes c when ctx is done. It sends an RST rather than a FIN unless the cause is
 // io.EOF.
-func closeAfter(ctx context.Context, c net.Conn) {
+func closeWhenDone(ctx context.Context, c net.Conn) {
 	context.AfterFunc(ctx, func() {
 		if t, ok := c.(*net.TCPConn); ok && context.Cause(ctx) != io.EOF {
 			_ = t.SetLinger(0) // fails only if the connection is already closed
@@ -188,10 +188,10 @@ func closeAfter(ctx context.Context, c net.Conn) {
 }
 
 // forward proxies a connection in both directions until either side closes it.
-func (r *relay) carry(c net.Conn) {
-	ctx, end := context.WithCancelCause(r.ctx)
-	defer end(io.EOF)
-	closeAfter(ctx, c)
+func (r *relay) forward(c net.Conn) {
+	ctx, cancel := context.WithCancelCause(r.ctx)
+	defer cancel(io.EOF)
+	closeWhenDone(ctx, c)
 
 	caller := r.caller
 	in := bufio.NewReaderSize(c, bufferSize)
@@ -206,13 +206,13 @@ func (r *relay) carry(c net.Conn) {
 	to := r.destination()
 	upstream, err := net.Dial("tcp", to.target)
 	if err != nil {
-		r.shut()
-		end(err)
+		r.disconnect()
+		cancel(err)
 		return
 	}
-	closeAfter(ctx, upstream)
+	closeWhenDone(ctx, upstream)
 
-	f := &flow{caller, end}
+	f := &flow{caller, cancel}
 	r.mu.Lock()
 	r.flows[f] = struct{}{}
 	r.mu.Unlock()
@@ -220,12 +220,12 @@ func (r *relay) carry(c net.Conn) {
 	r.wg.Go(func() {
 		err := r.pump(ctx, c, upstream, Link{to.node, caller})
 		if r.nodeDied() {
-			r.shut() // do this first, so that a caller who sees the connection close finds the port closed too
+			r.disconnect() // do this first, so that a caller who sees the connection close finds the port closed too
 		}
-		end(err)
+		cancel(err)
 	})
 	err = r.pump(ctx, upstream, in, Link{caller, to.node}, Link{Dialled(caller), to.node})
-	end(err)
+	cancel(err)
 
 	r.mu.Lock()
 	delete(r.flows, f)
@@ -239,7 +239,7 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ..
 	for {
 		n, readErr := src.Read(buf)
 		for _, l := range links {
-			if err := r.net.pass(ctx, l); err != nil {
+			if err := r.net.applyFaults(ctx, l); err != nil {
 				return err
 			}
 		}
@@ -261,17 +261,17 @@ const bufferSize = 32 << 10
 // node. The message consists of a one-byte connection type, a four-byte length and a JSON payload;
 // see node/internal/consensus/internal/peer.
 func readCaller(in *bufio.Reader) (name string, err error) {
-	const head = 1 + 4
-	message, err := in.Peek(head)
+	const headerSize = 1 + 4
+	message, err := in.Peek(headerSize)
 	if err != nil {
 		return "", err
 	}
-	message, err = in.Peek(head + int(binary.BigEndian.Uint32(message[1:])))
+	message, err = in.Peek(headerSize + int(binary.BigEndian.Uint32(message[1:])))
 	if err != nil {
 		return "", err
 	}
 
 	var hello struct{ From string }
-	err = json.Unmarshal(message[head:], &hello)
+	err = json.Unmarshal(message[headerSize:], &hello)
 	return hello.From, err
 }

@@ -16,10 +16,10 @@ import (
 )
 
 // neverDying is the isDying callback for tests that don't kill nodes.
-func living(string) bool { return false }
+func neverDying(string) bool { return false }
 
 // dialEchoServer starts an echo server as node "n" and connects to it through a relay.
-func echo(t *testing.T, n *relay.Network) net.Conn {
+func dialEchoServer(t *testing.T, n *relay.Network) net.Conn {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -40,13 +40,13 @@ func echo(t *testing.T, n *relay.Network) net.Conn {
 		}
 	}()
 
-	c, _ := through(t, n, ln)
+	c, _ := dialViaRelay(t, n, ln)
 	return c
 }
 
 // dialViaRelay puts a relay for node "n" in front of ln and connects to it. It also returns the
 // relay's address.
-func through(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr string) {
+func dialViaRelay(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr string) {
 	t.Helper()
 	addr = harness.FreePorts(t, 1)[0]
 	n.Add("n", relay.Clients, addr, ln.Addr().String())
@@ -60,22 +60,22 @@ func through(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr 
 }
 
 // roundTrip sends four bytes and returns how long they take to be echoed.
-func roundTrip(c net.Conn, patience time.Duration) (time.Duration, error) {
-	begin := time.Now()
-	if err := c.SetDeadline(begin.Add(patience)); err != nil {
+func roundTrip(c net.Conn, timeout time.Duration) (time.Duration, error) {
+	start := time.Now()
+	if err := c.SetDeadline(start.Add(timeout)); err != nil {
 		return 0, err
 	}
 	if _, err := c.Write([]byte("word")); err != nil {
 		return 0, err
 	}
 	_, err := io.ReadFull(c, make([]byte, 4))
-	return time.Since(begin), err
+	return time.Since(start), err
 }
 
-func TestSlowLink(t *testing.T) {
+func TestSlowLinkAddsLatency(t *testing.T) {
 	t.Parallel()
-	n := relay.New(living)
-	c := echo(t, n)
+	n := relay.New(neverDying)
+	c := dialEchoServer(t, n)
 	if _, err := roundTrip(c, harness.Patience); err != nil {
 		t.Fatal(err)
 	}
@@ -102,11 +102,11 @@ func TestSlowLink(t *testing.T) {
 	})
 }
 
-func TestLossyLink(t *testing.T) {
+func TestLossyLinkStallsAndResets(t *testing.T) {
 	t.Parallel()
-	n := relay.New(living)
+	n := relay.New(neverDying)
 	n.SetRandom(func() float64 { return relay.ResetChance + relay.StallChance/2 })
-	c := echo(t, n)
+	c := dialEchoServer(t, n)
 
 	heal := n.Lossy(relay.Link{relay.Clients, "n"})
 	took, err := roundTrip(c, harness.Patience)
@@ -118,9 +118,9 @@ func TestLossyLink(t *testing.T) {
 	}
 	heal()
 
-	other := relay.New(living)
+	other := relay.New(neverDying)
 	other.SetRandom(func() float64 { return relay.ResetChance / 2 })
-	c = echo(t, other)
+	c = dialEchoServer(t, other)
 	if _, err := roundTrip(c, harness.Patience); err != nil {
 		t.Fatal(err)
 	}
@@ -132,19 +132,19 @@ func TestLossyLink(t *testing.T) {
 }
 
 // A link that is severed twice stays blocked until both faults are healed, in either order.
-func TestSeverTwice(t *testing.T) {
+func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 	t.Parallel()
-	n := relay.New(living)
-	c := echo(t, n)
+	n := relay.New(neverDying)
+	c := dialEchoServer(t, n)
 
-	first := n.Sever(n.Around("n")...)
-	second := n.Sever(relay.Link{relay.Clients, "n"})
-	first()
+	healFirst := n.Sever(n.Around("n")...)
+	healSecond := n.Sever(relay.Link{relay.Clients, "n"})
+	healFirst()
 	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
 		t.Error("data was forwarded after healing only one of two faults")
 	}
 
-	second()
+	healSecond()
 	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
 	}
@@ -153,31 +153,31 @@ func TestSeverTwice(t *testing.T) {
 	}
 
 	n.Heal()
-	second() // has no effect after Heal
+	healSecond() // has no effect after Heal
 	if _, err := roundTrip(c, harness.Patience); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestDialled(t *testing.T) {
+func TestDialledBlocksOnlyOutgoingConnections(t *testing.T) {
 	t.Parallel()
-	n := relay.New(living)
-	c := echo(t, n)
+	n := relay.New(neverDying)
+	c := dialEchoServer(t, n)
 
-	for _, l := range []struct {
+	for _, tc := range []struct {
 		link    relay.Link
 		blocked bool
 	}{
 		{relay.Link{relay.Dialled(relay.Clients), "n"}, true},
 		{relay.Link{relay.Dialled("n"), relay.Clients}, false},
 	} {
-		heal := n.Sever(l.link)
-		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != l.blocked {
-			t.Errorf("with %v severed: round trip error = %v, want blocked = %t", l.link, err, l.blocked)
+		heal := n.Sever(tc.link)
+		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != tc.blocked {
+			t.Errorf("with %v severed: round trip error = %v, want blocked = %t", tc.link, err, tc.blocked)
 		}
 
 		heal()
-		if l.blocked { // drain the data that was held back
+		if tc.blocked { // drain the data that was held back
 			if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 				t.Fatal(err)
 			}
@@ -191,8 +191,8 @@ func TestDialled(t *testing.T) {
 // Data sent while a node is isolated is never delivered.
 func TestIsolateLosesData(t *testing.T) {
 	t.Parallel()
-	n := relay.New(living)
-	c := echo(t, n)
+	n := relay.New(neverDying)
+	c := dialEchoServer(t, n)
 
 	heal := n.Isolate("n")
 	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
@@ -214,11 +214,11 @@ func TestIsolateLosesData(t *testing.T) {
 
 // After Redirect, connections reach the new target, or are refused if there is none. Existing
 // connections are closed.
-func TestRedirect(t *testing.T) {
+func TestRedirectSwitchesTarget(t *testing.T) {
 	t.Parallel()
-	n := relay.New(living)
-	var ends []net.Listener
-	for _, says := range []string{"a", "b"} {
+	n := relay.New(neverDying)
+	var listeners []net.Listener
+	for _, greeting := range []string{"a", "b"} {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
@@ -226,14 +226,14 @@ func TestRedirect(t *testing.T) {
 		t.Cleanup(func() { ln.Close() })
 		go func() {
 			for c, err := ln.Accept(); err == nil; c, err = ln.Accept() {
-				_, _ = io.WriteString(c, says) // leave the connection open
+				_, _ = io.WriteString(c, greeting) // leave the connection open
 			}
 		}()
-		ends = append(ends, ln)
+		listeners = append(listeners, ln)
 	}
-	first, addr := through(t, n, ends[0])
+	first, addr := dialViaRelay(t, n, listeners[0])
 
-	reach := func(want string) {
+	wantServer := func(want string) {
 		t.Helper()
 		harness.Eventually(t, "a connection to "+want, func() error {
 			c, err := net.Dial("tcp", addr)
@@ -260,10 +260,10 @@ func TestRedirect(t *testing.T) {
 	if _, err := io.ReadFull(first, make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	reach("a")
+	wantServer("a")
 
-	heal := n.Redirect(addr, "other", ends[1].Addr().String())
-	reach("b")
+	heal := n.Redirect(addr, "other", listeners[1].Addr().String())
+	wantServer("b")
 	if err := first.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
 	}
@@ -272,14 +272,14 @@ func TestRedirect(t *testing.T) {
 	}
 
 	n.Redirect(addr, "other", "")
-	reach("")
+	wantServer("")
 	heal()
-	reach("a")
+	wantServer("a")
 }
 
 // On a busy machine, a killed process can keep accepting connections for a while after its existing
 // ones close. The relay must hide this by refusing new connections before it closes the old ones.
-func TestSlowDeath(t *testing.T) {
+func TestRelayRefusesConnectionsToDyingNode(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -295,17 +295,17 @@ func TestSlowDeath(t *testing.T) {
 		return true
 	})
 
-	caller, addr := through(t, n, ln)
+	caller, addr := dialViaRelay(t, n, ln)
 	if _, err := caller.Write([]byte("word")); err != nil {
 		t.Fatal(err)
 	}
 
-	for one := make([]byte, 1); ; { // skip the relay's probes, which don't send any data
+	for buf := make([]byte, 1); ; { // skip the relay's probes, which don't send any data
 		c, err := ln.Accept()
 		if err != nil {
 			t.Fatal(err)
 		}
-		n, _ := c.Read(one)
+		n, _ := c.Read(buf)
 		c.Close()
 		if n > 0 {
 			break

@@ -12,20 +12,20 @@ import (
 // each deadline may only be set by the goroutine using that direction.
 type Conn struct {
 	net.Conn
-	socket        *socket       // nil if Conn is not a TCP connection
-	io            io.ReadWriter // socket if available, otherwise Conn
-	reads, writes lazyDeadline
-	unread        []byte // see Unread
-	isPolling     bool   // see Poll
-	hasReceived   bool   // whether any data was read during the current Poll
+	socket                      *socket       // nil if Conn is not a TCP connection
+	io                          io.ReadWriter // socket if available, otherwise Conn
+	readDeadline, writeDeadline lazyDeadline
+	unread                      []byte // see Unread
+	polling                     bool   // see Poll
+	received                    bool   // whether any data was read during the current Poll
 }
 
 // New wraps a TCP or Unix connection. The cheaper system calls are only used for TCP. TLS must be
 // layered on top of the returned Conn, because a TLS write cannot be retried after a timeout.
 func New(c net.Conn) *Conn {
 	out := &Conn{Conn: c, io: c, socket: newSocket(c)}
-	out.reads.set = c.SetReadDeadline
-	out.writes.set = c.SetWriteDeadline
+	out.readDeadline.set = c.SetReadDeadline
+	out.writeDeadline.set = c.SetWriteDeadline
 	if out.socket != nil {
 		out.io = out.socket
 	}
@@ -43,15 +43,15 @@ func (c *Conn) Read(b []byte) (int, error) {
 		return n, nil
 	}
 
-	if c.isPolling {
+	if c.polling {
 		n, err := c.socket.readNow(b)
-		c.hasReceived = c.hasReceived || n > 0
+		c.received = c.received || n > 0
 		return n, err
 	}
 
 	for {
 		n, err := c.io.Read(b)
-		if err == nil || n > 0 || !c.reads.rearm(err) {
+		if err == nil || n > 0 || !c.readDeadline.rearm(err) {
 			return n, err
 		}
 	}
@@ -63,19 +63,19 @@ func (c *Conn) Unread(data []byte) { c.unread = data }
 // Poll calls read with the connection in non-blocking mode, in which Read returns syscall.EAGAIN if
 // no data is available. It reports whether any data was received. Both crypto/tls and bufio survive
 // this error, so read may go through them. c must be a TCP connection.
-func (c *Conn) Poll(read func()) (hasReceived bool) {
-	c.isPolling = true
-	c.hasReceived = false
+func (c *Conn) Poll(read func()) (received bool) {
+	c.polling = true
+	c.received = false
 	read()
-	c.isPolling = false
-	return c.hasReceived
+	c.polling = false
+	return c.received
 }
 
 // AbortReads makes pending and future reads time out. It is safe to call from any goroutine.
-func (c *Conn) AbortReads() { c.reads.abort() }
+func (c *Conn) AbortReads() { c.readDeadline.abort() }
 
 // AbortWrites makes pending and future writes time out. It is safe to call from any goroutine.
-func (c *Conn) AbortWrites() { c.writes.abort() }
+func (c *Conn) AbortWrites() { c.writeDeadline.abort() }
 
 // Write implements net.Conn.
 func (c *Conn) Write(b []byte) (int, error) {
@@ -83,21 +83,21 @@ func (c *Conn) Write(b []byte) (int, error) {
 	for {
 		n, err := c.io.Write(b[total:])
 		total += n
-		if err == nil || !c.writes.rearm(err) {
+		if err == nil || !c.writeDeadline.rearm(err) {
 			return total, err
 		}
 	}
 }
 
 // SetReadDeadline implements net.Conn.
-func (c *Conn) SetReadDeadline(t time.Time) error { return c.reads.request(t) }
+func (c *Conn) SetReadDeadline(t time.Time) error { return c.readDeadline.request(t) }
 
 // SetWriteDeadline implements net.Conn.
-func (c *Conn) SetWriteDeadline(t time.Time) error { return c.writes.request(t) }
+func (c *Conn) SetWriteDeadline(t time.Time) error { return c.writeDeadline.request(t) }
 
 // SetDeadline implements net.Conn.
 func (c *Conn) SetDeadline(t time.Time) error {
-	if err := c.reads.request(t); err != nil {
+	if err := c.readDeadline.request(t); err != nil {
 		return err
 	}
 	return c.SetWriteDeadline(t)
@@ -106,8 +106,8 @@ func (c *Conn) SetDeadline(t time.Time) error {
 // ClearDeadlines removes both deadlines immediately. After that, deadlines can be set directly on
 // c.Conn.
 func (c *Conn) ClearDeadlines() {
-	c.reads.clear()
-	c.writes.clear()
+	c.readDeadline.clear()
+	c.writeDeadline.clear()
 }
 
 // halfCloser is implemented by TCP and Unix connections.

@@ -15,10 +15,10 @@ var longAgo = time.Unix(1, 0)
 // that, we leave an earlier deadline in place and only set the real one if the earlier one fires.
 // Only abort is safe for concurrent use.
 type lazyDeadline struct {
-	set       func(time.Time) error // sets the deadline on the underlying connection
-	want      time.Time             // most recently requested deadline, or zero for none
-	armed     time.Time             // deadline actually set, or zero for none; never later than want
-	isAborted atomic.Bool
+	set     func(time.Time) error // sets the deadline on the underlying connection
+	want    time.Time             // most recently requested deadline, or zero for none
+	armed   time.Time             // deadline actually set, or zero for none; never later than want
+	aborted atomic.Bool
 }
 
 // request sets the deadline. The zero time means no deadline.
@@ -44,7 +44,7 @@ func (d *lazyDeadline) rearm(err error) bool {
 func (d *lazyDeadline) arm() error {
 	d.armed = d.want
 	err := d.set(d.want)
-	if d.isAborted.Load() { // we may have just overwritten abort's deadline
+	if d.aborted.Load() { // we may have just overwritten abort's deadline
 		return d.set(longAgo)
 	}
 	return err
@@ -58,6 +58,6 @@ func (d *lazyDeadline) clear() {
 
 // abort makes pending and future operations time out.
 func (d *lazyDeadline) abort() {
-	d.isAborted.Store(true)
+	d.aborted.Store(true)
 	_ = d.set(longAgo) // fails only if the connection is closed, which has the same effect
 }

@@ -11,9 +11,9 @@ import (
 
 // Reads and writes time out at the most recently requested deadline, even if an earlier one is
 // still armed.
-func TestDeadlines(t *testing.T) {
+func TestMostRecentDeadlineApplies(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		deadlines []time.Duration // set in order, relative to the start time
 		want      time.Duration
 	}{
@@ -32,21 +32,21 @@ func TestDeadlines(t *testing.T) {
 				defer theirs.Close()
 
 				for _, operation := range []func(*Conn) error{
-					func(p *Conn) error { _, err := p.Read(make([]byte, 1)); return err },
-					func(p *Conn) error { _, err := p.Write([]byte("x")); return err },
+					func(conn *Conn) error { _, err := conn.Read(make([]byte, 1)); return err },
+					func(conn *Conn) error { _, err := conn.Write([]byte("x")); return err },
 				} {
-					p, start := New(ours), time.Now()
-					for _, d := range c.deadlines {
-						if err := p.SetDeadline(start.Add(d)); err != nil {
+					conn, start := New(ours), time.Now()
+					for _, d := range tc.deadlines {
+						if err := conn.SetDeadline(start.Add(d)); err != nil {
 							t.Fatal(err)
 						}
 					}
 
-					if err := operation(p); !errors.Is(err, os.ErrDeadlineExceeded) {
+					if err := operation(conn); !errors.Is(err, os.ErrDeadlineExceeded) {
 						t.Errorf("error = %v, want os.ErrDeadlineExceeded", err)
 					}
-					if took := time.Since(start); took != c.want {
-						t.Errorf("timed out after %v, want %v", took, c.want)
+					if took := time.Since(start); took != tc.want {
+						t.Errorf("timed out after %v, want %v", took, tc.want)
 					}
 				}
 			})
@@ -54,14 +54,14 @@ func TestDeadlines(t *testing.T) {
 	}
 }
 
-func TestRemovedDeadline(t *testing.T) {
+func TestRemovedDeadlineDoesNotFire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		defer ours.Close()
 		defer theirs.Close()
-		p := New(ours)
-		if err := errors.Join(p.SetDeadline(time.Now().Add(time.Second)), p.SetDeadline(time.Time{})); err != nil {
+		conn := New(ours)
+		if err := errors.Join(conn.SetDeadline(time.Now().Add(time.Second)), conn.SetDeadline(time.Time{})); err != nil {
 			t.Fatal(err)
 		}
 
@@ -69,14 +69,14 @@ func TestRemovedDeadline(t *testing.T) {
 			time.Sleep(time.Hour) // uses synctest's fake clock
 			_, _ = theirs.Write([]byte("x"))
 		}()
-		if n, err := p.Read(make([]byte, 1)); n != 1 || err != nil {
+		if n, err := conn.Read(make([]byte, 1)); n != 1 || err != nil {
 			t.Errorf("Read = %d, %v; want 1, nil", n, err)
 		}
 	})
 }
 
 // Shortening the deadline must still work after a spurious timeout has rearmed it.
-func TestEarlierDeadlineAfterRearm(t *testing.T) {
+func TestDeadlineCanBeShortenedAfterRearm(t *testing.T) {
 	t.Parallel()
 	for name, later := range map[string]time.Duration{"extended": 10 * time.Second, "removed": 0} {
 		t.Run(name, func(t *testing.T) {
@@ -86,12 +86,12 @@ func TestEarlierDeadlineAfterRearm(t *testing.T) {
 				defer ours.Close()
 				defer theirs.Close()
 
-				p, start := New(ours), time.Now()
+				conn, start := New(ours), time.Now()
 				second := time.Time{}
 				if later > 0 {
 					second = start.Add(later)
 				}
-				if err := errors.Join(p.SetReadDeadline(start.Add(time.Second)), p.SetReadDeadline(second)); err != nil {
+				if err := errors.Join(conn.SetReadDeadline(start.Add(time.Second)), conn.SetReadDeadline(second)); err != nil {
 					t.Fatal(err)
 				}
 
@@ -99,16 +99,16 @@ func TestEarlierDeadlineAfterRearm(t *testing.T) {
 					time.Sleep(2 * time.Second) // let the first deadline expire
 					_, _ = theirs.Write([]byte("x"))
 				}()
-				if n, err := p.Read(make([]byte, 1)); n != 1 || err != nil {
+				if n, err := conn.Read(make([]byte, 1)); n != 1 || err != nil {
 					t.Fatalf("Read = %d, %v; want 1, nil", n, err)
 				}
 
-				if err := p.SetReadDeadline(start.Add(3 * time.Second)); err != nil {
+				if err := conn.SetReadDeadline(start.Add(3 * time.Second)); err != nil {
 					t.Fatal(err)
 				}
 				// Don't hang if the deadline never fires.
 				time.AfterFunc(time.Minute, func() { _ = theirs.Close() })
-				if _, err := p.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+				if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 					t.Errorf("error = %v, want os.ErrDeadlineExceeded", err)
 				}
 				if took := time.Since(start); took != 3*time.Second {

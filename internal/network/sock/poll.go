@@ -25,19 +25,19 @@ func (c *Conn) PeerClosed() bool {
 // IsClosed reports whether the peer has closed or half-closed a TCP connection. Unlike peeking, it
 // works even if pipelined requests are still unread.
 func IsClosed(c net.Conn) bool {
-	isSet, err := hasEvent(c, hangupEvents)
+	pending, err := hasEvent(c, hangupEvents)
 	// A local CloseRead raises the same event, but leaves the connection established.
-	return err != nil || (isSet && !isEstablished(c))
+	return err != nil || (pending && !isEstablished(c))
 }
 
 // HasPendingConn reports whether a connection is waiting in ln's accept queue.
-func IsReadable(ln net.Listener) bool {
-	isSet, _ := hasEvent(ln, unix.POLLIN)
-	return isSet
+func HasPendingConn(ln net.Listener) bool {
+	pending, _ := hasEvent(ln, unix.POLLIN)
+	return pending
 }
 
 // hasEvent reports whether any of the given poll(2) events is pending on socket.
-func hasEvent(socket any, events int16) (isSet bool, err error) {
+func hasEvent(socket any, events int16) (pending bool, err error) {
 	conn, ok := socket.(syscall.Conn)
 	if !ok {
 		return false, syscall.ENOTSOCK
@@ -47,8 +47,8 @@ func hasEvent(socket any, events int16) (isSet bool, err error) {
 		return false, err
 	}
 
-	err = raw.Control(func(fd uintptr) { isSet = poll(fd, events) })
-	return isSet, err
+	err = raw.Control(func(fd uintptr) { pending = poll(fd, events) })
+	return pending, err
 }
 
 // poll reports whether any of the events is pending on fd, without blocking.

@@ -112,8 +112,8 @@ func (s *socket) Write(p []byte) (int, error) {
 // Receive reads from fd without blocking. It returns EAGAIN if no data is available and io.EOF at
 // the end of the stream. p must not be empty.
 func Receive(fd uintptr, p []byte) (int, error) {
-	n, err := rawCall(unix.SYS_RECVFROM, fd, p, unix.MSG_DONTWAIT)
-	received()
+	n, err := ignoringEINTR(unix.SYS_RECVFROM, fd, p, unix.MSG_DONTWAIT)
+	raceAcquire()
 	if n == 0 && err == nil {
 		return 0, io.EOF
 	}
@@ -123,14 +123,14 @@ func Receive(fd uintptr, p []byte) (int, error) {
 // Send writes up to maxSend bytes of p without blocking. It returns EAGAIN if the socket's buffer
 // is full. p must not be empty.
 func Send(fd uintptr, p []byte) (int, error) {
-	sending()
-	return rawCall(unix.SYS_SENDTO, fd, p[:min(len(p), maxSend)], unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+	raceRelease()
+	return ignoringEINTR(unix.SYS_SENDTO, fd, p[:min(len(p), maxSend)], unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
 // ignoringEINTR calls rawIO, retrying if it is interrupted by a signal.
-func rawCall(trap, fd uintptr, p []byte, flags uintptr) (int, error) {
+func ignoringEINTR(trap, fd uintptr, p []byte, flags uintptr) (int, error) {
 	for {
-		n, errno := call(trap, fd, p, flags)
+		n, errno := rawIO(trap, fd, p, flags)
 		switch errno {
 		case 0:
 			return int(n), nil

@@ -12,7 +12,7 @@ import (
 )
 
 // connPair returns both ends of a TCP connection, with the first wrapped in a Conn.
-func pair(t *testing.T) (*Conn, net.Conn) {
+func connPair(t *testing.T) (*Conn, net.Conn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -28,23 +28,23 @@ func pair(t *testing.T) (*Conn, net.Conn) {
 		t.Fatal(err)
 	}
 
-	p := New(ours)
-	if p.socket == nil {
+	conn := New(ours)
+	if conn.socket == nil {
 		t.Fatal("New returned a Conn without a socket for a TCP connection")
 	}
-	for _, c := range []net.Conn{p, theirs} {
+	for _, c := range []net.Conn{conn, theirs} {
 		t.Cleanup(func() { _ = c.Close() })
 		if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	return p, theirs
+	return conn, theirs
 }
 
 // Send more data than the kernel can buffer, in both directions at once.
 func TestSocketTransfersLargeData(t *testing.T) {
 	t.Parallel()
-	ours, theirs := pair(t)
+	ours, theirs := connPair(t)
 	sent := make([]byte, 16<<20)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(sent)
 
@@ -71,20 +71,20 @@ func TestSocketTransfersLargeData(t *testing.T) {
 	}
 }
 
-func TestBlockedOperationsEnd(t *testing.T) {
+func TestDeadlineAndCloseInterruptIO(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]struct {
+	for name, tc := range map[string]struct {
 		do   func(*Conn) error
 		want error
 	}{
-		"deadline": {func(p *Conn) error { return p.SetDeadline(time.Now()) }, os.ErrDeadlineExceeded},
+		"deadline": {func(c *Conn) error { return c.SetDeadline(time.Now()) }, os.ErrDeadlineExceeded},
 		"closed":   {(*Conn).Close, net.ErrClosed},
 	} {
 		for operation, block := range map[string]func(*Conn) error{
-			"read": func(p *Conn) error { _, err := p.Read(make([]byte, 1)); return err },
-			"write": func(p *Conn) error {
-				for piece := make([]byte, 1<<20); ; {
-					if _, err := p.Write(piece); err != nil {
+			"read": func(c *Conn) error { _, err := c.Read(make([]byte, 1)); return err },
+			"write": func(c *Conn) error {
+				for chunk := make([]byte, 1<<20); ; {
+					if _, err := c.Write(chunk); err != nil {
 						return err
 					}
 				}
@@ -92,26 +92,26 @@ func TestBlockedOperationsEnd(t *testing.T) {
 		} {
 			t.Run(name+" "+operation, func(t *testing.T) {
 				t.Parallel()
-				ours, _ := pair(t)
+				ours, _ := connPair(t)
 				if name == "deadline" { // deadlines must be set by the goroutine doing the I/O
-					if err := end.do(ours); err != nil {
+					if err := tc.do(ours); err != nil {
 						t.Fatal(err)
 					}
 				} else {
-					time.AfterFunc(20*time.Millisecond, func() { _ = end.do(ours) })
+					time.AfterFunc(20*time.Millisecond, func() { _ = tc.do(ours) })
 				}
 
-				if err := block(ours); !errors.Is(err, end.want) {
-					t.Errorf("%s error = %v, want %v", operation, err, end.want)
+				if err := block(ours); !errors.Is(err, tc.want) {
+					t.Errorf("%s error = %v, want %v", operation, err, tc.want)
 				}
 			})
 		}
 	}
 }
 
-func TestReset(t *testing.T) {
+func TestIOFailsAfterReset(t *testing.T) {
 	t.Parallel()
-	ours, theirs := pair(t)
+	ours, theirs := connPair(t)
 	if err := theirs.(*net.TCPConn).SetLinger(0); err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // rawIO makes a send or receive system call without notifying the Go scheduler.
-func call(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.Errno) {
+func rawIO(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.Errno) {
 	n, _, errno = unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), flags, 0, 0)
 	return n, errno
 }
@@ -18,7 +18,7 @@ func call(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.E
 // DataAge returns how long ago the kernel last received data on a TCP connection, whether or not it
 // has been read. The resolution is a few milliseconds. ok is false if c is closed or not TCP, or if
 // the kernel does not track this.
-func Silence(c net.Conn) (silence time.Duration, isKnown bool) {
+func DataAge(c net.Conn) (age time.Duration, ok bool) {
 	info := tcpInfo(c)
 	if info == nil {
 		return 0, false
@@ -40,8 +40,8 @@ func isEstablished(c net.Conn) bool {
 
 // tcpInfo returns the TCP_INFO for c, or nil if c is closed or does not use TCP.
 func tcpInfo(c net.Conn) (info *unix.TCPInfo) {
-	tcp, isTCP := c.(*net.TCPConn)
-	if !isTCP {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
 		return nil
 	}
 

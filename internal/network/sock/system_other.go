@@ -13,7 +13,7 @@ import (
 // rawIO sends or receives data through package syscall, because only Linux guarantees that system
 // calls can bypass the C library. The flags can be ignored, since all sockets are non-blocking and
 // Go ignores SIGPIPE on them.
-func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
+func rawIO(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 	do := syscall.Read
 	if trap == unix.SYS_SENDTO {
 		do = syscall.Write
@@ -24,7 +24,7 @@ func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 }
 
 // DataAge always returns false, because only Linux reports when data last arrived.
-func Silence(net.Conn) (silence time.Duration, isKnown bool) { return 0, false }
+func DataAge(net.Conn) (age time.Duration, ok bool) { return 0, false }
 
 // isEstablished returns false, because only Linux reports the state of a connection.
 func isEstablished(net.Conn) bool { return false }

@@ -15,7 +15,7 @@ import (
 // bytes.
 type readBuffer [16 << 10]byte
 
-var readBuffers = sync.Pool{New: func() any { return new(readBuffer) }}
+var readBufferPool = sync.Pool{New: func() any { return new(readBuffer) }}
 
 // crlf is the blank line that some clients send after a body (RFC 9112, section 2.2). If we treated
 // it as the start of a request, the idle connection would time out with a 408.
@@ -23,7 +23,7 @@ const crlf = "\r\n"
 
 // errAmbiguousHead is returned if fasthttp and http1.HeadScanner disagree about where the headers
 // end.
-var errUnclearHead = errors.New("the end of the headers is ambiguous")
+var errAmbiguousHead = errors.New("the end of the headers is ambiguous")
 
 // Read implements net.Conn for fasthttp. It never reads past the end of the current request's
 // headers.
@@ -34,8 +34,8 @@ func (c *Conn) Read(p []byte) (int, error) {
 	}
 
 	switch {
-	case c.head.HasEnded:
-		return 0, errUnclearHead
+	case c.head.Done:
+		return 0, errAmbiguousHead
 	case len(c.unread) > 0:
 		n := c.head.Scan(c.unread[:min(len(p), len(c.unread))])
 		return c.takeUnread(p[:n]), nil
@@ -55,7 +55,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 
 	end := c.head.Scan(p[:n])
 	if end < n {
-		c.buffer = readBuffers.Get().(*readBuffer)
+		c.buffer = readBufferPool.Get().(*readBuffer)
 		c.unread = append(c.buffer[:0], p[end:n]...)
 	}
 	return end, err
@@ -76,7 +76,7 @@ func (c *Conn) takeUnread(p []byte) int {
 func (c *Conn) setUnread(data []byte) {
 	c.unread = data
 	if c.buffer != nil {
-		readBuffers.Put(c.buffer)
+		readBufferPool.Put(c.buffer)
 		c.buffer = nil
 	}
 }
@@ -86,7 +86,7 @@ func (c *Conn) setUnread(data []byte) {
 func (c *Conn) receive(p []byte) (int, error) {
 	c.reads++
 	_ = c.socket.SetReadDeadline(c.readDeadline()) // Read will report any error
-	if c.phase == phaseIdle && c.server.open.Load() >= manyConns {
+	if c.phase == phaseIdle && c.server.open.Load() >= minConnsToYield {
 		runtime.Gosched() // the request often arrives in the meantime, saving a system call
 	}
 
@@ -102,12 +102,12 @@ func (c *Conn) readDeadline() time.Time {
 	limits := c.server.limits.Load()
 	switch c.phase {
 	case phaseIdle:
-		return c.since.Add(limits.IdleTimeout)
+		return c.phaseStart.Add(limits.IdleTimeout)
 	case phaseHead:
-		if c.since.IsZero() {
-			c.since = time.Now()
+		if c.phaseStart.IsZero() {
+			c.phaseStart = time.Now()
 		}
-		return c.since.Add(limits.HeaderTimeout)
+		return c.phaseStart.Add(limits.HeaderTimeout)
 	}
 
 	deadline := time.Now().Add(limits.BodyTimeout)
@@ -131,7 +131,7 @@ func (s *bodySource) Read(p []byte) (int, error) {
 func (s *bodySource) ReadByte() (byte, error) {
 	c := (*Conn)(s)
 	if len(c.unread) == 0 {
-		c.buffer = readBuffers.Get().(*readBuffer)
+		c.buffer = readBufferPool.Get().(*readBuffer)
 		n, err := c.receive(c.buffer[:])
 		if err != nil {
 			c.setUnread(nil)

@@ -19,24 +19,24 @@ import (
 
 // At the connection limit, a new connection evicts the longest-idle one. A connection that never
 // completes a request counts as idle.
-func TestIdleConnectionsMakeRoom(t *testing.T) {
+func TestIdleConnectionsAreEvictedAtLimit(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.Conns = 5 // at most 4 per address
-	s := start(t, l)
+	s := startServer(t, l)
 
 	used, silent, idle, slow := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
 	idle.send(quickGet)
-	idle.want("quick")
+	idle.wantBodies("quick")
 	slow.send("GET /slow HTTP/1.1\r\nHost: ")
 
 	for i := range 20 {
 		_, _ = io.WriteString(slow.TCPConn, "x") // fails once the connection has been evicted
 		used.send(quickGet)
-		used.want("quick")
+		used.wantBodies("quick")
 		another := s.dialFrom(t, byte(2+i))
-		another.send(slowGet)
-		another.want("served /slow ")
+		another.send(echoGet)
+		another.wantBodies("served /slow ")
 	}
 
 	for name, c := range map[string]*client{"silent": silent, "idle": idle, "slow": slow} {
@@ -58,26 +58,26 @@ func (s *testServer) wantOpen(n int) {
 }
 
 // If every connection has a request in flight, new connections are refused.
-func TestBusyConnectionsStay(t *testing.T) {
+func TestBusyConnectionsAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.Conns = 2
-	s := start(t, l)
+	s := startServer(t, l)
 
 	one, other := s.dial(t), s.dial(t)
 	one.send(waitGet)
-	<-s.waits
+	<-s.blocked
 	other.send(waitGet)
-	<-s.waits
+	<-s.blocked
 
 	got := s.dial(t).readAll()
 	wantPrefix(t, "response on the third connection", got, "HTTP/1.1 503")
 	wantContains(t, "response on the third connection", got, `"too_many_connections"`)
 
-	s.let <- "at last"
-	s.let <- "at last"
-	one.want("at last")
-	other.want("at last")
+	s.release <- "at last"
+	s.release <- "at last"
+	one.wantBodies("at last")
+	other.wantBodies("at last")
 }
 
 // A connection is counted until it closes, even if the client disconnects while a response is
@@ -86,68 +86,68 @@ func TestConnectionsAreCounted(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.Conns = 3
-	s := start(t, l)
+	s := startServer(t, l)
 
 	for range 5 {
-		var all []*client
-		for _, request := range []string{waitGet, waitGet, slowGet} {
+		var clients []*client
+		for _, request := range []string{waitGet, waitGet, echoGet} {
 			c := s.dial(t)
 			c.send(request)
-			all = append(all, c)
+			clients = append(clients, c)
 		}
-		all[2].want("served /slow ")
-		<-s.waits
-		<-s.waits
+		clients[2].wantBodies("served /slow ")
+		<-s.blocked
+		<-s.blocked
 		s.wantOpen(3)
 
-		for _, c := range all {
+		for _, c := range clients {
 			_ = c.Close()
 		}
-		s.let <- "too late"
-		s.let <- "too late"
+		s.release <- "too late"
+		s.release <- "too late"
 		s.wantOpen(0)
 	}
 }
 
 // Active connections stay open, idle ones are closed, and incomplete requests hit the header
 // timeout.
-func TestTimeouts(t *testing.T) {
+func TestIdleAndHeaderTimeoutsAreEnforced(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.IdleTimeout, l.HeaderTimeout = 6*time.Second, 3*time.Second
-	s := start(t, l)
+	s := startServer(t, l)
 
-	used, unused, slow, rests := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
+	used, unused, slow, occasional := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
 	slow.send(quickGet[:5])
 
 	tick := time.NewTicker(l.IdleTimeout / 6)
 	defer tick.Stop()
 	for i := range 7 { // seven seconds, longer than the idle timeout
 		used.send(quickGet)
-		used.want("quick")
+		used.wantBodies("quick")
 		if i%4 == 0 {
-			rests.send(quickGet)
-			rests.want("quick")
+			occasional.send(quickGet)
+			occasional.wantBodies("quick")
 		}
 		<-tick.C
 	}
 
-	unused.wantEnd()
+	unused.wantEOF()
 	slow.wantStatus("incomplete request", fasthttp.StatusRequestTimeout)
 	used.send(quickGet)
-	used.want("quick")
+	used.wantBodies("quick")
 }
 
 // A client that doesn't read its response in time is disconnected, even if it keeps sending.
-func TestClientThatReadsNothing(t *testing.T) {
+func TestWriteTimeoutDisconnectsStalledClient(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.WriteTimeout = 300 * time.Millisecond
-	s := start(t, l, func(s *testServer) {
-		s.serve = func(x *httpserver.Exchange) { respond(x, string(big)) }
+	s := startServer(t, l, func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) { respond(x, string(bigBody)) }
 	})
 
-	for _, request := range []string{bigGet, slowGet} {
+	for _, request := range []string{bigGet, echoGet} {
 		c := s.dial(t)
 		c.send(request)
 
@@ -165,30 +165,30 @@ func TestClientThatReadsNothing(t *testing.T) {
 	}
 }
 
-func TestBusyClientDelaysNoOther(t *testing.T) {
+func TestBusyClientDoesNotStarveOthers(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	loud, quiet := s.dial(t), s.dial(t)
+	s := startServer(t, httpserver.DefaultLimits())
+	flooder, quiet := s.dial(t), s.dial(t)
 
-	var all sync.WaitGroup
-	all.Go(func() {
-		for much := []byte(repeat(quickGet, 4000)); ; {
-			if _, err := loud.Write(much); err != nil {
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for batch := []byte(repeat(quickGet, 4000)); ; {
+			if _, err := flooder.Write(batch); err != nil {
 				return // the server has closed the connection
 			}
 		}
 	})
-	all.Go(func() { _, _ = io.Copy(io.Discard, loud.in) })
+	wg.Go(func() { _, _ = io.Copy(io.Discard, flooder.in) })
 
 	for range 50 {
 		quiet.send(quickGet)
-		quiet.want("quick")
+		quiet.wantBodies("quick")
 	}
 
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 // Large bodies share one memory limit across all clients. Small requests are still served when it
@@ -198,7 +198,7 @@ func TestMemoryIsLimited(t *testing.T) {
 	l := httpserver.DefaultLimits()
 	l.MemoryBytes = 4 << 20 // at most 3 MiB per client
 	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	s := start(t, l)
+	s := startServer(t, l)
 	body := repeat("x", 1<<20)
 	put := fmt.Sprintf("%s%d\r\n\r\n%s", putHead, len(body), body)
 
@@ -222,14 +222,14 @@ func TestMemoryIsLimited(t *testing.T) {
 
 	c = s.dial(t)
 	c.send(putAbc)
-	c.want("served /put abc")
+	c.wantBodies("served /put abc")
 	c = s.dial(t)
 	c.send(strings.Replace(put, "Host", "X-Forwarded-For: 10.0.0.2\r\nHost", 1)) // another client has its own share
-	c.want("served /put " + body)
+	c.wantBodies("served /put " + body)
 
 	for _, c := range slow {
 		c.send("x")
-		c.want("served /put " + body)
+		c.wantBodies("served /put " + body)
 	}
 	harness.Eventually(t, "the memory to be free", func() error {
 		if n := s.Stats().Memory; n != 0 {
@@ -241,12 +241,12 @@ func TestMemoryIsLimited(t *testing.T) {
 
 // Clients can't exhaust memory by opening many connections and then stalling their uploads or not
 // reading their responses.
-func TestWaitingConnectionsAreLimited(t *testing.T) {
+func TestStalledConnectionsCannotExhaustMemory(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.MemoryBytes = 3 * bigBytes
 	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	s := start(t, l)
+	s := startServer(t, l)
 
 	for range 10 {
 		s.dial(t).send(bigGet)
@@ -277,10 +277,10 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 	for range 20 { // give the server time to account for the incomplete request
 		c := s.dial(t)
 		c.send(quickGet)
-		c.want("quick")
+		c.wantBodies("quick")
 	}
 	other.send("x")
-	other.want("served /put " + repeat("x", 60000))
+	other.wantBodies("served /put " + repeat("x", 60000))
 
 	_ = s.Close()
 	harness.Eventually(t, "all memory to be released", func() error {

@@ -8,7 +8,7 @@ import (
 )
 
 // fileLimitHint is the fix suggested in warnings about the open file limit.
-const raiseFileLimit = "raise the open file limit (ulimit -n, or LimitNOFILE= in the systemd unit)"
+const fileLimitHint = "raise the open file limit (ulimit -n, or LimitNOFILE= in the systemd unit)"
 
 // FileLimit returns the process's limit on open files, including sockets. Package syscall has
 // already raised the soft limit to the hard limit at startup.
@@ -35,11 +35,11 @@ func ForAdmins(files int) int { return min(ForOthers(files), 256) }
 
 // Clamp caps requested at available, but never lowers it below 1. It logs a warning about the given
 // setting if it has to reduce the value.
-func Fit(asked, room int, setting string, log *zap.Logger) int {
-	given := min(asked, max(1, room))
-	if given < asked {
-		log.Warn("the open file limit is too low for "+setting, zap.Int("asked", asked), zap.Int("given", given),
-			zap.Int("files", Files()), zap.String("remedy", raiseFileLimit+", or lower "+setting))
+func Fit(requested, available int, setting string, log *zap.Logger) int {
+	granted := min(requested, max(1, available))
+	if granted < requested {
+		log.Warn("the open file limit is too low for "+setting, zap.Int("asked", requested), zap.Int("given", granted),
+			zap.Int("files", Files()), zap.String("remedy", fileLimitHint+", or lower "+setting))
 	}
-	return given
+	return granted
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // smallLimits returns limits that are easy to exceed in a test.
-func small() httpserver.Limits {
+func smallLimits() httpserver.Limits {
 	l := httpserver.DefaultLimits()
 	l.HeaderBytes, l.BodyBytes = 4096, 1024
 	// Any shorter, and valid requests could time out on a busy machine.
@@ -22,7 +22,7 @@ func small() httpserver.Limits {
 }
 
 // startAdminServer starts a server created by NewAdmin and returns its address.
-func startForOperators(t *testing.T, l httpserver.Limits) string {
+func startAdminServer(t *testing.T, l httpserver.Limits) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -46,7 +46,7 @@ func startForOperators(t *testing.T, l httpserver.Limits) string {
 
 // rawRoundTrip sends raw, pausing at each "\x00" separator, and returns everything the server sends
 // back.
-func exchange(t *testing.T, addr, raw string) string {
+func rawRoundTrip(t *testing.T, addr, raw string) string {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -59,11 +59,11 @@ func exchange(t *testing.T, addr, raw string) string {
 
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for i, piece := range strings.Split(raw, "\x00") {
+	for i, part := range strings.Split(raw, "\x00") {
 		if i > 0 {
 			<-tick.C
 		}
-		if _, err := io.WriteString(c, piece); err != nil {
+		if _, err := io.WriteString(c, part); err != nil {
 			break // the server has already responded
 		}
 	}
@@ -73,16 +73,16 @@ func exchange(t *testing.T, addr, raw string) string {
 }
 
 // Requests that are ambiguous or exceed a limit are rejected immediately.
-func TestInvalidRequests(t *testing.T) {
+func TestInvalidRequestsAreRejected(t *testing.T) {
 	t.Parallel()
-	addrs := map[string]string{"clients": start(t, small()).addr, "admin": startForOperators(t, small())}
+	addrs := map[string]string{"clients": startServer(t, smallLimits()).addr, "admin": startAdminServer(t, smallLimits())}
 	const (
 		host    = "Host: x\r\n"
 		post    = "POST / HTTP/1.1\r\n" + host
 		chunked = "Transfer-Encoding: chunked\r\n"
 	)
 
-	for name, c := range map[string]struct{ raw, status, says string }{
+	for name, tc := range map[string]struct{ raw, status, message string }{
 		"two lengths":         {post + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400", ""},
 		"length and chunked":  {post + "Content-Length: 5\r\n" + chunked + "\r\n0\r\n\r\n", "400", "must not have both"},
 		"chunked and length":  {post + chunked + "Content-Length: 5\r\n\r\n0\r\n\r\n", "400", "must not have both"},
@@ -124,30 +124,30 @@ func TestInvalidRequests(t *testing.T) {
 		for port, addr := range addrs {
 			t.Run(port+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				got := exchange(t, addr, c.raw)
+				got := rawRoundTrip(t, addr, tc.raw)
 				head, body, _ := strings.Cut(got, "\r\n\r\n")
 
-				wantPrefix(t, "response", head, "HTTP/1.1 "+c.status)
+				wantPrefix(t, "response", head, "HTTP/1.1 "+tc.status)
 				wantContains(t, "headers", head, "Connection: close")
 				wantContains(t, "body", body, `"error"`)
 				if port == "clients" {
-					wantContains(t, "body", body, c.says)
+					wantContains(t, "body", body, tc.message)
 					wantContains(t, "headers", head, "Executed: false")
 				}
 
-				next := exchange(t, addr, "GET / HTTP/1.1\r\n"+host+"Connection: close\r\n\r\n")
+				next := rawRoundTrip(t, addr, "GET / HTTP/1.1\r\n"+host+"Connection: close\r\n\r\n")
 				wantPrefix(t, "response to the next client", next, "HTTP/1.1 200")
 			})
 		}
 	}
 }
 
-func TestValidRequests(t *testing.T) {
+func TestValidRequestsAreServed(t *testing.T) {
 	t.Parallel()
-	addrs := map[string]string{"clients": start(t, small()).addr, "admin": startForOperators(t, small())}
+	addrs := map[string]string{"clients": startServer(t, smallLimits()).addr, "admin": startAdminServer(t, smallLimits())}
 	const end = "Connection: close\r\n\r\n"
 
-	for name, c := range map[string]struct{ raw, body string }{
+	for name, tc := range map[string]struct{ raw, body string }{
 		"plain":           {"GET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
 		"HTTP/1.0":        {"GET /a HTTP/1.0\r\n\r\n", "served /a "},
 		"absolute form":   {"GET http://X/a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
@@ -163,10 +163,10 @@ func TestValidRequests(t *testing.T) {
 		for port, addr := range addrs {
 			t.Run(port+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				got := exchange(t, addr, c.raw)
+				got := rawRoundTrip(t, addr, tc.raw)
 				wantContains(t, "response", got, "HTTP/1.1 200")
-				if !strings.HasSuffix(got, "\r\n\r\n"+c.body) {
-					t.Errorf("response = %q, want body %q", got, c.body)
+				if !strings.HasSuffix(got, "\r\n\r\n"+tc.body) {
+					t.Errorf("response = %q, want body %q", got, tc.body)
 				}
 			})
 		}
@@ -174,20 +174,20 @@ func TestValidRequests(t *testing.T) {
 }
 
 // Like header lines, the request line must end in CRLF, whether or not the request is pipelined.
-func TestRequestLineEndsInCRLF(t *testing.T) {
+func TestRequestLineMustEndInCRLF(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	for _, line := range []string{"GET / HTTP/1.1\n", "\r\nGET / HTTP/1.1\n"} {
 		c := s.dial(t)
-		c.sendPieces("PUT /put HTTP/1.1\r", "\nHost: x\r\nContent-Length: 2\r\n\r\n\n\n")
-		c.want("served /put \n\n")
+		c.sendParts("PUT /put HTTP/1.1\r", "\nHost: x\r\nContent-Length: 2\r\n\r\n\n\n")
+		c.wantBodies("served /put \n\n")
 
 		c.send(line + "Host: x\r\n\r\n")
 		if got, _ := c.in.ReadString('\n'); !strings.HasPrefix(got, "HTTP/1.1 400") {
 			t.Errorf("%q: response = %q, want status 400", line, got)
 		}
 
-		got := exchange(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n")
+		got := rawRoundTrip(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n")
 		if !strings.Contains(got, "HTTP/1.1 400") {
 			t.Errorf("%q in a pipeline: response = %q, want status 400", line, got)
 		}

@@ -3,5 +3,5 @@
 package sock
 
 // These are no-ops without the race detector; see race.go.
-func sending()  {}
-func received() {}
+func raceRelease() {}
+func raceAcquire() {}

@@ -8,7 +8,7 @@ import "syscall"
 // race detector about this, but our raw system calls bypass it. To compensate, we pair each raw
 // call with an empty read or write on /dev/null through package syscall. This works even if only
 // one end of the connection uses this package.
-var null = func() int {
+var devNull = func() int {
 	fd, err := syscall.Open("/dev/null", syscall.O_RDWR|syscall.O_CLOEXEC, 0)
 	if err != nil {
 		panic("the race detector needs /dev/null: " + err.Error())
@@ -16,5 +16,5 @@ var null = func() int {
 	return fd
 }()
 
-func sending()  { _, _ = syscall.Write(null, nil) }
-func received() { _, _ = syscall.Read(null, nil) }
+func raceRelease() { _, _ = syscall.Write(devNull, nil) }
+func raceAcquire() { _, _ = syscall.Read(devNull, nil) }

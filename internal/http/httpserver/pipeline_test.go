@@ -13,14 +13,14 @@ import (
 // split.
 func TestResponsesAreInOrder(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	requests := []string{quickGet, slowGet, waitGet, putAbc, bigGet}
+	s := startServer(t, httpserver.DefaultLimits())
+	requests := []string{quickGet, echoGet, waitGet, putAbc, bigGet}
 	bodies := map[string]string{
 		quickGet: "quick",
-		slowGet:  "served /slow ",
+		echoGet:  "served /slow ",
 		waitGet:  "waited",
 		putAbc:   "served /put abc",
-		bigGet:   string(big),
+		bigGet:   string(bigBody),
 	}
 
 	for _, first := range requests {
@@ -33,13 +33,13 @@ func TestResponsesAreInOrder(t *testing.T) {
 					defer close(done)
 					for _, r := range []string{first, second} {
 						if r == waitGet {
-							s.answer(bodies[r])
+							s.unblock(bodies[r])
 						}
 					}
 				}()
 
-				c.sendPieces(all[:cut], all[cut:])
-				c.want(bodies[first], bodies[second], "quick")
+				c.sendParts(all[:cut], all[cut:])
+				c.wantBodies(bodies[first], bodies[second], "quick")
 				<-done
 				_ = c.Close()
 			}
@@ -49,34 +49,34 @@ func TestResponsesAreInOrder(t *testing.T) {
 
 // Every request must be served, even if the pipeline spans many reads and is immediately followed
 // by EOF.
-func TestManyPipelinedRequests(t *testing.T) {
+func TestLongPipelineIsFullyServed(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	const many = 10000
+	s := startServer(t, httpserver.DefaultLimits())
+	const numRequests = 10000
 
 	for first, want := range map[string]string{quickGet: "quick", putAbc: "served /put abc"} {
 		c := s.dial(t)
 		// Don't half-close until the first response arrives, or a delayed write would be dropped.
 		mayClose := make(chan struct{})
 		go func() {
-			_, _ = io.WriteString(c.TCPConn, first+repeat(quickGet, many))
+			_, _ = io.WriteString(c.TCPConn, first+repeat(quickGet, numRequests))
 			<-mayClose
 			_ = c.CloseWrite()
 		}()
 
-		c.want(want)
+		c.wantBodies(want)
 		close(mayClose)
-		for range many {
-			c.want("quick")
+		for range numRequests {
+			c.wantBodies("quick")
 		}
-		c.wantEnd()
+		c.wantEOF()
 	}
 }
 
 // A body must never be parsed as a request, regardless of its size or where the input is split.
-func TestBodiesAreNotRequests(t *testing.T) {
+func TestBodyIsNeverParsedAsRequest(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	for _, n := range []int{1, 100, 10_000} {
 		body := repeat(quickGet, n)
 		head := putHead + strconv.Itoa(len(body)) + "\r\n\r\n"
@@ -93,28 +93,28 @@ func TestBodiesAreNotRequests(t *testing.T) {
 			{chunked + body + "\r\n0\r\n\r\n"},
 		} {
 			c := s.dial(t)
-			c.sendPieces(sent...)
-			c.want("served /put " + body)
+			c.sendParts(sent...)
+			c.wantBodies("served /put " + body)
 			c.send(quickGet + quickGet)
-			c.want("quick", "quick")
+			c.wantBodies("quick", "quick")
 		}
 	}
 }
 
 // Requests that arrive while earlier responses are being written must each be answered exactly
 // once.
-func TestNoRequestIsLostInAHurry(t *testing.T) {
+func TestOverlappingRequestsAreAnsweredOnce(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.let = nil })
-	const many = 4000
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) { s.release = nil })
+	const numRequests = 4000
 
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for ahead := range 4 {
 		c := s.dial(t)
 		sent := make(chan struct{}, 1+ahead)
-		all.Go(func() {
+		wg.Go(func() {
 			defer close(sent)
-			for range many {
+			for range numRequests {
 				sent <- struct{}{}
 				if _, err := io.WriteString(c.TCPConn, waitGet); err != nil {
 					t.Error(err)
@@ -123,21 +123,21 @@ func TestNoRequestIsLostInAHurry(t *testing.T) {
 			}
 		})
 
-		all.Go(func() {
+		wg.Go(func() {
 			for range sent {
-				c.want("at once")
+				c.wantBodies("at once")
 			}
-			c.send(slowGet)
-			c.want("served /slow ")
+			c.send(echoGet)
+			c.wantBodies("served /slow ")
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	for request, body := range map[string]string{waitGet: "at last", slowGet: "served /slow ", quickGet: "quick"} {
+	s := startServer(t, httpserver.DefaultLimits())
+	for request, body := range map[string]string{waitGet: "at last", echoGet: "served /slow ", quickGet: "quick"} {
 		for range 20 {
 			c := s.dial(t)
 			c.send(request)
@@ -146,30 +146,30 @@ func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 			}
 
 			if body == "at last" {
-				s.answer(body)
+				s.unblock(body)
 			}
-			c.want(body)
-			c.wantEnd()
+			c.wantBodies(body)
+			c.wantEOF()
 		}
 	}
 }
 
 // By default, fasthttp would buffer a response until the next pipelined request has been answered
 // too.
-func TestResponseDoesNotWaitForASlowOne(t *testing.T) {
+func TestPipelinedResponsesAreFlushedImmediately(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
+	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
 	c.send(quickGet + quickGet + waitGet + quickGet)
-	defer c.want("at last", "quick")
-	defer s.answer("at last") // deferred so that the handler returns even if the test fails
-	c.want("quick", "quick")
+	defer c.wantBodies("at last", "quick")
+	defer s.unblock("at last") // deferred so that the handler returns even if the test fails
+	c.wantBodies("quick", "quick")
 }
 
 // fasthttp does not recover from panics, so the server has to.
-func TestPanics(t *testing.T) {
+func TestPanicOnlyAffectsItsConnection(t *testing.T) {
 	t.Parallel()
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if string(x.Head.Target) == "/tunnel" {
 				x.Tunnel(func(*httpserver.Tunnel) { panic("deliberate panic") }, nil)
@@ -179,16 +179,16 @@ func TestPanics(t *testing.T) {
 		}
 	})
 
-	got := exchange(t, s.addr, slowGet)
+	got := rawRoundTrip(t, s.addr, echoGet)
 	wantPrefix(t, "response after a panic", got, "HTTP/1.1 500")
 	wantContains(t, "response after a panic", got, "Executed: true")
 
-	exchange(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
+	rawRoundTrip(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
 	if s.ServeFrames(func(*httpserver.Frames) { panic("deliberate panic") }) {
 		t.Error("ServeFrames = true after a panic, want false")
 	}
 
 	c := s.dial(t)
 	c.send(quickGet)
-	c.want("quick")
+	c.wantBodies("quick")
 }

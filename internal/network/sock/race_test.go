@@ -15,7 +15,7 @@ func TestSendHappensBeforeReceive(t *testing.T) {
 		"both":     func(ours *Conn, theirs net.Conn) (from, to net.Conn) { return ours, New(theirs) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			from, to := ends(pair(t))
+			from, to := ends(connPair(t))
 			var shared int
 			go func() {
 				shared = 1

@@ -18,11 +18,11 @@ import (
 
 // handshake handles the optional PROXY header and TLS handshake that precede the first request. It
 // reports whether the connection is ready for requests.
-func (c *Conn) greet() bool {
+func (c *Conn) handshake() bool {
 	s := c.server
 	limits := s.limits.Load()
 	r := bufio.NewReaderSize(c.socket, 1<<10)
-	_ = c.socket.SetReadDeadline(c.since.Add(limits.IdleTimeout)) // Peek will report any error
+	_ = c.socket.SetReadDeadline(c.phaseStart.Add(limits.IdleTimeout)) // Peek will report any error
 	if _, err := r.Peek(1); err != nil {
 		return false
 	}
@@ -36,7 +36,7 @@ func (c *Conn) greet() bool {
 	c.socket.Unread(start)
 	if s.config.TLS != nil {
 		if start[0] == http1.TLSRecord {
-			return c.handshake()
+			return c.handshakeTLS()
 		}
 		s.plain.Add(1)
 	}
@@ -51,7 +51,7 @@ func (c *Conn) greet() bool {
 // readProxyHeader reads an optional PROXY header from a trusted proxy and attributes the connection
 // to the client it identifies. If it returns true, r has at least one byte buffered.
 func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
-	awaitLine(r)
+	bufferProxyLine(r)
 	header, err := proxyproto.Read(r)
 	if errors.Is(err, proxyproto.ErrNoProxyProtocol) {
 		return true
@@ -61,10 +61,10 @@ func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
 		return false
 	}
 
-	client, isTCP := header.SourceAddr.(*net.TCPAddr)
-	if isTCP && header.Command.IsProxy() { // otherwise, the proxy itself is the client
+	client, ok := header.SourceAddr.(*net.TCPAddr)
+	if ok && header.Command.IsProxy() { // otherwise, the proxy itself is the client
 		c.setPeer(client)
-		if !c.server.ln.Attribute(&c.client, c.Client()) {
+		if !c.server.ln.Reassign(&c.client, c.Client()) {
 			c.server.refused.Add(1)
 			c.reject(errTooManyConns)
 			return false
@@ -78,7 +78,7 @@ func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
 
 // bufferProxyLine waits until a version 1 PROXY header is fully buffered, as proxyproto requires.
 // It returns early if the input is anything else.
-func awaitLine(r *bufio.Reader) {
+func bufferProxyLine(r *bufio.Reader) {
 	const signature = "PROXY "
 	for size := 1; ; size++ {
 		start, err := r.Peek(size)
@@ -89,7 +89,7 @@ func awaitLine(r *bufio.Reader) {
 	}
 }
 
-func (c *Conn) handshake() bool {
+func (c *Conn) handshakeTLS() bool {
 	_ = c.socket.SetDeadline(time.Now().Add(c.server.limits.Load().HeaderTimeout))
 	stream, err := certs.Accept(c.socket, c.server.config.TLS, certs.On)
 	if err != nil {
@@ -106,7 +106,7 @@ func (c *Conn) handshake() bool {
 func (c *Conn) reject(problem *protocol.Problem) {
 	x := &c.exchange
 	x.Response = new(fasthttp.Response)
-	x.refuse(problem, false)
+	x.rejectAndClose(problem, false)
 	if problem.Status == fasthttp.StatusServiceUnavailable {
 		x.Response.Header.Set(fasthttp.HeaderRetryAfter, "1")
 	}
@@ -124,7 +124,7 @@ func (c *Conn) rejectOverLimit() {
 	c.reject(errTooManyConns) // always fits in a new socket's send buffer
 
 	if s.refusing.Load() >= maxRefusing {
-		c.mustLinger = false
+		c.lingerOnClose = false
 		_ = c.Close()
 		return
 	}

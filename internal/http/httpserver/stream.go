@@ -22,9 +22,9 @@ import (
 // read when Send is called, the connection is closed after the response.
 func (x *Exchange) Send(length int, write func(io.Writer) error, done func()) {
 	x.done = done
-	body := &longBody{exchange: x, write: write, length: max(length, http1.Chunked)}
-	if !x.body.hasEnded.Load() || (length < 0 && x.Head.IsHTTP10) {
-		x.sendLast(body)
+	body := &streamedBody{exchange: x, write: write, length: max(length, http1.Chunked)}
+	if !x.body.complete.Load() || (length < 0 && x.Head.IsHTTP10) {
+		x.sendAndClose(body)
 		return
 	}
 	x.Response.ImmediateHeaderFlush = true
@@ -34,7 +34,7 @@ func (x *Exchange) Send(length int, write func(io.Writer) error, done func()) {
 // streamedBody implements fasthttp.BodyWriterTo for a streamed response. All data goes through
 // Write, which enforces the declared length. Buffered bodies don't need this because fasthttp
 // measures them.
-type longBody struct {
+type streamedBody struct {
 	exchange *Exchange
 	write    func(io.Writer) error
 	length   int // in bytes, or http1.Chunked if unknown
@@ -43,7 +43,7 @@ type longBody struct {
 }
 
 // copyTo writes the whole body to out.
-func (b *longBody) copyTo(out io.Writer) error {
+func (b *streamedBody) copyTo(out io.Writer) error {
 	b.out = out
 	if err := b.write(b); err != nil {
 		return err
@@ -56,7 +56,7 @@ func (b *longBody) copyTo(out io.Writer) error {
 
 // Write sends part of the body. It never exceeds the declared length, because a proxy would treat
 // the excess as the response to another user's request.
-func (b *longBody) Write(p []byte) (int, error) {
+func (b *streamedBody) Write(p []byte) (int, error) {
 	if b.length >= 0 && b.sent+len(p) > b.length {
 		return 0, http.ErrContentLength
 	}
@@ -65,13 +65,13 @@ func (b *longBody) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (*longBody) SupportsBodyWriteTo() bool { return true }
+func (*streamedBody) SupportsBodyWriteTo() bool { return true }
 
-func (*longBody) Read([]byte) (int, error) { return 0, io.ErrNoProgress } // never called
+func (*streamedBody) Read([]byte) (int, error) { return 0, io.ErrNoProgress } // never called
 
 // WriteTo bypasses fasthttp's writer if the length is known. That writer flushes chunked bodies
 // immediately but buffers all others.
-func (b *longBody) WriteTo(w io.Writer) (int64, error) {
+func (b *streamedBody) WriteTo(w io.Writer) (int64, error) {
 	if b.length >= 0 {
 		w = b.exchange.conn
 	}
@@ -81,7 +81,7 @@ func (b *longBody) WriteTo(w io.Writer) (int64, error) {
 
 // Close finishes the exchange while its Head is still valid. After a connection's last response,
 // fasthttp recycles the request's memory before it calls Conn.Close.
-func (b *longBody) Close() error {
+func (b *streamedBody) Close() error {
 	b.exchange.finish()
 	return nil
 }
@@ -89,11 +89,11 @@ func (b *longBody) Close() error {
 // sendAndClose writes the response directly and then closes the connection. We bypass fasthttp
 // because it would send chunks to HTTP/1.0 clients and hold back the final chunk until done
 // returns.
-func (x *Exchange) sendLast(body *longBody) {
+func (x *Exchange) sendAndClose(body *streamedBody) {
 	hasBody := string(x.Head.Method) != http.MethodHead && http1.AllowsBody(x.Response.StatusCode())
-	isUnframed := body.length < 0 && x.Head.IsHTTP10
+	unframed := body.length < 0 && x.Head.IsHTTP10
 	x.Response.Header.SetContentLength(body.length)
-	if isUnframed {
+	if unframed {
 		x.Response.Header.Del(fasthttp.HeaderTransferEncoding)
 	}
 
@@ -101,12 +101,12 @@ func (x *Exchange) sendLast(body *longBody) {
 	x.hijack(x.Response.Header.AppendBytes(nil), func() {
 		switch {
 		case !hasBody:
-		case body.length < 0 && !isUnframed:
+		case body.length < 0 && !unframed:
 			chunks := http1.ChunkWriter{To: x.conn}
 			if body.copyTo(&chunks) == nil {
 				_ = chunks.Close() // fails if the client has disconnected
 			}
-		case body.copyTo(x.conn) != nil && isUnframed:
+		case body.copyTo(x.conn) != nil && unframed:
 			x.conn.socket.Reset() // tell the client that the body is truncated
 		}
 		_ = x.conn.closeWrite() // don't keep the client waiting if done is slow
