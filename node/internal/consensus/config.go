@@ -78,7 +78,7 @@ type Config struct {
 
 	ElectionTimeout time.Duration // how long a candidate waits before retrying; defaults to HeartbeatTimeout
 	CommitTimeout   time.Duration // how long a follower waits before asking whether new entries are committed
-	RPCTimeout      time.Duration // how long before an unresponsive node is unreachable; defaults to peer.Timeout
+	RPCTimeout      time.Duration // how long to wait for an unresponsive node; defaults to peer.Timeout
 	WriteTimeout    time.Duration // how long before a write fails with ErrOutcomeUnknown; extended for slow disks
 	ReadTimeout     time.Duration // applies separately to each phase of a read: MinIndex, read index and apply
 

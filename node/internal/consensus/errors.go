@@ -27,7 +27,7 @@ func Unknown(cause error) error { return outcome.Unknown(cause) }
 // Reasons for rejecting a request.
 var (
 	ErrNotLeader  = outcome.ErrNotLeader  // the request must go to the leader; see Group.Report
-	ErrNoLeader   = outcome.ErrNoLeader   // no leader can reach a majority; retry shortly
+	ErrNoLeader   = outcome.ErrNoLeader   // there is no leader, or it cannot reach a majority; retry shortly
 	ErrOverloaded = outcome.ErrOverloaded // too many writes are queued; retry later
 	ErrKeyShare   = outcome.ErrKeyShare   // the client holds too many idempotency keys
 	ErrClosed     = outcome.ErrClosed     // Close or Drain was called; use another node

@@ -129,7 +129,7 @@ func (g *Group) header() raft.RPCHeader {
 // transport, it waits for the response even if this node is not the leader.
 func (g *Group) SendTimeoutNow(to string) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: g.header()}
-	req.Addr = fmt.Append(nil, g.Term()) // see transport.termOfTransfer
+	req.Addr = fmt.Append(nil, g.Term()) // see transport.encodeTransferTerm
 	return g.components().transport.NetworkTransport.TimeoutNow(g.memberID(to), "", req, new(raft.TimeoutNowResponse))
 }
 

@@ -256,7 +256,7 @@ func (g *Group) joinAndMonitor() error {
 	return nil
 }
 
-// watchDir stops the node if any files in the data directory are deleted or replaced. Otherwise, it
+// watchDir stops the node if its files in the data directory are deleted or replaced. Otherwise, it
 // would keep writing to files that no longer exist.
 func (g *Group) watchDir(w *datadir.Watch) {
 	err := w.Run(g.ctx, func() []datadir.File {

@@ -87,8 +87,8 @@ func (g *Group) wakeMonitor() {
 // A new leader has all the committed entries, but does not know which ones they are until it
 // commits an entry in its own term (Raft paper, section 8). Once this command has been applied, so
 // has every write acknowledged by earlier leaders. The node does not serve linearizable reads or
-// report itself as primary until it has applied a command from its term. That command may also be a
-// write, since writes do not wait for startTerm.
+// report itself as primary until it has applied a command from its term. An ordinary write also
+// counts, and may come first because writes do not wait for startTerm.
 func (g *Group) startTerm(c *components) bool {
 	start := clock.Now()
 	if err := c.proposer.ProposeTermStart(g.cfg.dedupLimits(), g.cfg.WriteTimeout); err != nil {

@@ -42,8 +42,8 @@ func (g *Group) logOutage(o *outage, r healthcheck.Report) {
 	}
 }
 
-// memberLiveness tracks which members are not responding to this leader, so that we can log each
-// one once rather than repeatedly, as raft would.
+// memberLiveness tracks which members are not responding to this leader, so that we can log each of
+// them only once. raft would log them repeatedly.
 type memberLiveness struct {
 	term         uint64
 	firstSeen    map[raft.ServerID]time.Time // when this leader first saw each member

@@ -280,7 +280,7 @@ func TestRemovedNodeCannotImpersonateOthers(t *testing.T) {
 	}
 }
 
-// No other process can change a running member's addresses, even if it has the cluster key.
+// An impostor cannot change a running member's addresses, even if it has the cluster key.
 func TestMemberAddressesCannotBeForged(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
@@ -303,8 +303,8 @@ func TestMemberAddressesCannotBeForged(t *testing.T) {
 	})
 }
 
-// A node must vote for a member that joined while it was offline, even if none of the nodes it
-// knows can vouch for that member.
+// A node must be able to vote for a member that joined while it was offline, even if none of the
+// nodes it knows can vouch for that member.
 func TestNodeAcceptsMemberAddedWhileOffline(t *testing.T) {
 	t.Parallel()
 	const first, removed, offline, joined = 0, 1, 2, 3

@@ -136,7 +136,7 @@ func (g *Group) startRaftOnStore(c *components, cfg *raft.Config, initialMembers
 		IsDraining:           g.draining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
 		OnSlowerThanMajority: c.store.Disk.NoteFasterMajority,
-		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // includes two for raft's lease
+		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // raft's lease takes up two of the six
 		// c.elections is still nil, but it is set before peers can connect.
 		OnCandidate: func(id raft.ServerID) { c.elections.AwaitCandidate(id) },
 		OnConflict:  g.rejectDataDir,

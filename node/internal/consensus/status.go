@@ -16,7 +16,7 @@ type Status struct {
 	IsRunning      bool                 // whether Raft has started
 	Voters         int                  // includes lost voters that are being replaced
 	TimersLate     string               // longest timer delay in the last minute, if any
-	LeaderTimeout  string               // how long followers currently wait before replacing the leader
+	LeaderTimeout  string               // how long followers currently wait before replacing an unresponsive leader
 	Disk           DiskStatus
 	Log            LogStatus
 	Snapshot       SnapshotStatus

@@ -24,9 +24,9 @@ import (
 // It does not retry after ErrOverloaded, ErrKeyShareExceeded or ErrNoSpace.
 //
 // If there is no leader, Commit waits for up to Config.WriteTimeout. It then returns
-// ErrOutcomeUnknown if an attempt is still in doubt, or else ErrNotApplied and ErrNoLeader. If this
-// node installs a snapshot while Commit is waiting, a command without a deduplication id
-// (kv.Command.ID) fails with ErrOutcomeUnknown.
+// ErrOutcomeUnknown if an attempt is still in doubt, and otherwise an error wrapping ErrNotApplied
+// and ErrNoLeader. If this node installs a snapshot while Commit is waiting, a command without a
+// deduplication id (kv.Command.ID) fails with ErrOutcomeUnknown.
 func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.Result, error) {
 	var token forward.LockToken
 	if lock != nil {
@@ -121,8 +121,8 @@ func (b *Batch) Len() int { return b.commands.Len() }
 
 // Commit waits up to Config.WriteTimeout for a majority to persist the commands and for this node
 // to apply them, and returns one result per command. An error applies to the whole batch and wraps
-// either ErrOutcomeUnknown or ErrNotApplied, for example if Check(Leading) fails. Commit leaves the
-// batch empty and ready for reuse.
+// either ErrNotApplied (for example, if Check(Leading) fails) or ErrOutcomeUnknown. Commit leaves
+// the batch empty and ready for reuse.
 func (b *Batch) Commit(ctx context.Context) ([]kv.Result, error) {
 	defer b.commands.Reset()
 	if err := b.group.Check(Leading); err != nil {
@@ -136,8 +136,9 @@ func (b *Batch) Commit(ctx context.Context) ([]kv.Result, error) {
 // A KeyLock helps an optimistic transaction make progress on heavily contended keys. After a
 // conflict (kv.StatusConflict), the transaction calls RecordConflict and Acquire, runs again, and
 // then either passes the lock to Group.Commit or calls Release. While the lock is held,
-// transactions that use those keys without a lock conflict and queue up behind it. After repeated
-// conflicts, plain writes to the ranges that the transaction read have to wait as well.
+// other transactions that use those keys without locking them fail with a conflict and join the
+// queue. After repeated conflicts, plain writes to the ranges that the lock holder read have to
+// wait as well.
 //
 // Locks live in the leader's memory and expire after 250 ms. They only serve to avoid conflicts and
 // are not needed for correctness. A KeyLock is not safe for concurrent use.

@@ -344,8 +344,8 @@ func (n runningNode) asError() error {
 	return fmt.Errorf("%w: %s is responding at %s with data from cluster %s", ErrMemberAnswers, n.Name, n.addr, n.Cluster)
 }
 
-// runningNodes queries the nodes in the initial cluster and in others, and returns the ones that
-// have data.
+// runningNodes queries the initial cluster's nodes, plus those listed in others, and returns the
+// ones that have data.
 func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Member) ([]runningNode, error) {
 	// Be generous, since a member on a busy host may be slow to respond and overlooking it would
 	// lose its cluster's data.

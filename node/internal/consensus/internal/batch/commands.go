@@ -37,8 +37,8 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 }
 
 // prefixWeight is the extra weight of a prefix delete, based on how many keys it may touch. It
-// limits the number of prefix deletes per log entry so that applying one doesn't block reads for
-// long.
+// limits the number of prefix deletes per log entry so that applying the entry doesn't block reads
+// for long.
 const prefixWeight = 16 * kv.MaxTxnKeys
 
 func extraWeight(cmd *kv.Command) int {

@@ -99,7 +99,7 @@ type Config struct {
 	// roster.Roster.
 	CheckFormat func(format uint64) error
 
-	MaxBytes int // limit on the commands in one entry; a larger command gets its own entry
+	MaxBytes int // size limit for the commands in one entry; a larger command gets its own entry
 	Log      *zap.Logger
 }
 

@@ -83,8 +83,8 @@ func (p *Proposer) appendHeader(b []byte, n int) []byte {
 	return kv.AppendEntry(b, term, uint64(p.clock.elapsed(term, now)), uint64(now.UnixMicro()), n)
 }
 
-// ProposeTermStart proposes the first command of a leader's term, which puts limits into effect. It
-// blocks until the command is applied or fails.
+// ProposeTermStart proposes the first command of a leader's term, which puts the given limits into
+// effect. It blocks until the command is applied or fails.
 func (p *Proposer) ProposeTermStart(limits kv.Limits, timeout time.Duration) error {
 	entry := kv.AppendCommand(p.appendHeader(nil, 1), &kv.Command{Op: kv.OpTermStart, Limits: limits})
 	return p.await(p.raft.Apply(entry, timeout))

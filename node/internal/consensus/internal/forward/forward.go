@@ -69,8 +69,8 @@ func New(cfg Config) *Forwarder {
 }
 
 // Commit executes a write once and returns the result after this node has applied it. If there is
-// no leader, it waits until ctx is done. token comes from AcquireLock and is zero if no lock is
-// held. Every error wraps outcome.ErrNotApplied or outcome.ErrOutcomeUnknown.
+// no leader, it waits for one until ctx is done. token comes from AcquireLock and is zero if no
+// lock is held. Every error wraps outcome.ErrNotApplied or outcome.ErrOutcomeUnknown.
 func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	f.inFlight.Add(1)
 	defer func() {
@@ -115,7 +115,7 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 type retryCheckKey struct{}
 
 // WithRetryCheck returns a context that makes Commit call check each time it has waited for a
-// leader. If check returns an error, Commit gives up and returns it.
+// leader. If check returns an error, Commit gives up.
 func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return context.WithValue(ctx, retryCheckKey{}, check)
 }

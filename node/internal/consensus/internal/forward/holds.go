@@ -129,8 +129,8 @@ func (hl *holdList) all() []*hold {
 	return nil
 }
 
-// acquire starts a hold on keys. It returns nil if keys is empty, overlaps another hold, or the
-// list is full.
+// acquire starts a hold on keys. It returns nil if keys is empty or overlaps another hold, or if
+// the list is full.
 func (hl *holdList) acquire(token LockToken, keys spanSet) *hold {
 	if len(keys) == 0 {
 		return nil
@@ -163,7 +163,7 @@ func (hl *holdList) release(h *hold) {
 }
 
 // blocking returns the holds that c must wait for. A transaction that has its own hold never waits,
-// or two of them could deadlock.
+// since two such transactions could otherwise block each other.
 func (hl *holdList) blocking(c *kv.Command, token LockToken) (found []*hold) {
 	for _, h := range hl.all() {
 		switch {

@@ -15,7 +15,7 @@ type State struct {
 	appliedAt time.Time // when the last command entry was applied
 	waiters   waiters
 
-	// Index, Term and Format mirror the machine's values for callers that can't afford to take the
+	// Index, Term and Format mirror the machine's values for callers that must not block on the
 	// lock. Only the FSM may modify them.
 	Index, Term, Format atomic.Uint64
 }

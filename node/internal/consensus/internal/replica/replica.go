@@ -46,9 +46,9 @@ func (r *Replica) OtherLeader() (id raft.ServerID, ok bool) {
 	return id, id != "" && id != r.Self
 }
 
-// FollowedLeader returns the leader that this node is following, or "" if there is none, for
-// example because it is a candidate. ok is false if the node has no say in elections because it is
-// the leader or a non-voter.
+// FollowedLeader returns the leader that this node is following, or "" if it knows of none, as is
+// the case for a candidate. ok is false if the node has no say in elections because it is the
+// leader or a non-voter.
 func (r *Replica) FollowedLeader() (leader raft.ServerID, ok bool) {
 	state := r.Raft.State()
 	if state == raft.Leader || state == raft.Shutdown || !slices.Contains(r.Voters(), r.Self) {

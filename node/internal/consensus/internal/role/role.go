@@ -74,10 +74,10 @@ type Components struct {
 	// SlowestWrite returns the duration of the slowest log, term or vote write in the current term.
 	SlowestWrite func() time.Duration
 	// Transferring reports whether this leader is transferring leadership; see
-	// transport.Transport.IsHandingOver.
+	// transport.Transport.IsTransferring.
 	Transferring func(term uint64) bool
 	// ElectionRequestedAt returns when this node last requested an election; see
-	// election.Elections.AskedAt.
+	// election.Elections.PolledAt.
 	ElectionRequestedAt func() time.Time
 	// IncomingSnapshot returns the snapshot being received from the leader, if any.
 	IncomingSnapshot func() *transport.IncomingSnapshot
