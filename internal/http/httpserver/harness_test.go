@@ -69,7 +69,13 @@ func startServer(t testing.TB, l httpserver.Limits, configure ...func(*testServe
 		t.Fatal(err)
 	}
 
-	s := &testServer{t: t, addr: ln.Addr().String(), serveErr: make(chan error, 1), blocked: make(chan struct{}), release: make(chan string)}
+	s := &testServer{
+		t:        t,
+		addr:     ln.Addr().String(),
+		serveErr: make(chan error, 1),
+		blocked:  make(chan struct{}),
+		release:  make(chan string),
+	}
 	for _, f := range configure {
 		f(s)
 	}

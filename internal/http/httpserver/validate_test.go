@@ -148,10 +148,12 @@ func TestValidRequestsAreServed(t *testing.T) {
 	const end = "Connection: close\r\n\r\n"
 
 	for name, tc := range map[string]struct{ raw, body string }{
-		"plain":           {"GET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
-		"HTTP/1.0":        {"GET /a HTTP/1.0\r\n\r\n", "served /a "},
-		"absolute form":   {"GET http://X/a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
-		"chunked":         {"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n" + end + "3\r\nabc\r\n0\r\n\r\n", "served /a abc"},
+		"plain":         {"GET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
+		"HTTP/1.0":      {"GET /a HTTP/1.0\r\n\r\n", "served /a "},
+		"absolute form": {"GET http://X/a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
+		"chunked": {"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n" + end + "3\r\nabc\r\n0\r\n\r\n",
+			"served /a abc",
+		},
 		"other method":    {"PROPFIND /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
 		"empty lines":     {"\r\n\r\nGET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
 		"IPv6 host":       {"GET /a HTTP/1.1\r\nHost: [::1]:80\r\n" + end, "served /a "},
