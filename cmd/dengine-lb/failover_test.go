@@ -12,15 +12,16 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// While any one node fails, no read through the balancer fails, at the default consistency.
+// At the default consistency level, reads through the balancer survive the failure of any one node.
 func TestNoReadFailsInAFailover(t *testing.T) {
 	t.Parallel()
-	// On a busy machine, an election can take long. A read that no node serves must still fail
-	// before its client gives up.
+	// Elections can be slow on a busy machine. The hold timeout must still be shorter than the
+	// client's timeout, so that a read that no node serves is failed by the balancer.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
 	if a := c.Do("PUT", "http://"+c.Front+"/kv/a", "v"); a.Status != 200 {
 		t.Fatalf("PUT: got %+v, want 200", a)
 	}
+
 	for _, f := range []struct {
 		name  string
 		begin func() (end func())
@@ -35,11 +36,11 @@ func TestNoReadFailsInAFailover(t *testing.T) {
 			p.Signal(syscall.SIGSTOP)
 			return func() { p.Signal(syscall.SIGCONT) }
 		}},
-		{"a follower is cut off from the others", func() func() {
+		{"a follower is partitioned", func() func() {
 			cut(c, c.Followers()[0])
 			return c.Net.Heal
 		}},
-		{"the leader is cut off from the others", func() func() {
+		{"the leader is partitioned", func() func() {
 			cut(c, c.Leader())
 			return c.Net.Heal
 		}},
@@ -49,26 +50,29 @@ func TestNoReadFailsInAFailover(t *testing.T) {
 	} {
 		r := startReaders(c)
 		r.progress(100)
+
 		end := f.begin()
-		harness.Eventually(t, "a write", func() error {
+		harness.Eventually(t, "a write to succeed", func() error {
 			if a, err := c.Try("PUT", "http://"+c.Front+"/kv/a", "v"); err != nil || a.Status != 200 {
 				return fmt.Errorf("%+v, %w", a, err)
 			}
 			return nil
 		})
 		r.outlastTimeouts()
+
 		end()
 		c.WaitReady()
 		r.progress(100)
+
 		longest := r.end()
-		t.Logf("%s: the longest of %d reads took %v", f.name, r.done.Load(), longest)
+		t.Logf("%s: the slowest of %d reads took %v", f.name, r.done.Load(), longest)
 		for _, what := range r.failed {
 			t.Errorf("%s: a read failed: %s", f.name, what)
 		}
 	}
 }
 
-// cut interrupts the network between a node and all others, in both directions.
+// isolate partitions p from all other nodes, in both directions.
 func cut(c *harness.Cluster, p *harness.Process) {
 	for _, other := range c.Nodes {
 		if other != p {
@@ -77,7 +81,7 @@ func cut(c *harness.Cluster, p *harness.Process) {
 	}
 }
 
-// readers read a key through the balancer without a pause.
+// readers is a group of clients that continuously read one key through the balancer.
 type readers struct {
 	c    *harness.Cluster
 	stop chan struct{}
@@ -108,10 +112,12 @@ func (r *readers) run() {
 			return
 		case <-tick:
 		}
+
 		began := time.Now()
 		a, err := r.c.Try("GET", "http://"+r.c.Front+"/kv/a", "")
 		took := time.Since(began)
 		r.done.Add(1)
+
 		r.mu.Lock()
 		r.longest = max(r.longest, took)
 		if err != nil || a.Status >= 500 { // a node that has just started may return 404
@@ -121,32 +127,32 @@ func (r *readers) run() {
 	}
 }
 
-// progress waits until n more reads have been answered.
+// waitForReads blocks until n more reads have completed.
 func (r *readers) progress(n int64) {
 	r.c.T.Helper()
 	from := r.done.Load()
 	harness.Eventually(r.c.T, "more reads", func() error {
 		if now := r.done.Load(); now < from+n {
-			return fmt.Errorf("%d of %d", now-from, n)
+			return fmt.Errorf("%d of %d reads completed", now-from, n)
 		}
 		return nil
 	})
 }
 
-// outlastTimeouts waits for 500 reads, or for ten seconds and 100 reads. Then all timeouts that
-// the fault can cause have passed.
+// waitOutTimeouts blocks until every timeout that a fault can trigger has expired. It waits for 500
+// reads, or for just 100 once ten seconds have passed.
 func (r *readers) outlastTimeouts() {
 	r.c.T.Helper()
 	from, began := r.done.Load(), time.Now()
 	harness.Eventually(r.c.T, "more reads", func() error {
 		if n := r.done.Load() - from; n < 100 || n < 500 && time.Since(began) < 10*time.Second {
-			return fmt.Errorf("%d reads", n)
+			return fmt.Errorf("only %d reads completed", n)
 		}
 		return nil
 	})
 }
 
-// end stops the readers, and returns the duration of the longest read.
+// close stops the readers and returns the latency of the slowest read.
 func (r *readers) end() time.Duration {
 	close(r.stop)
 	r.wg.Wait()

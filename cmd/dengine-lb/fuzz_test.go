@@ -9,12 +9,13 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// A settings file is rejected with the name of the wrong setting, or it has the same meaning after
-// --check has printed it.
+// FuzzConfig checks that a config file either round-trips through --check or is rejected with an
+// error that identifies the invalid setting.
 func FuzzConfig(f *testing.F) {
 	f.Add("listen = \"127.0.0.1:0\"\nbackend = [\"id=n1,http=a:1,health=a:2\", {http = \"b:1\"}]\nexpect_status = \"200-299, 304\"\n")
 	f.Add("read_path = [\"POST /search\"]\nread_method = []\nwrite_policy = \"any\"\nhold_timeout = \"0s\"\nbuffer_body = \"8MiB\"\n")
 	f.Add("health-host = \"/\"\nprimary_path = \"\"\nreplica_path = \"x\"\nmax_body = 0\nlog_level = \"warn\"\ncheck = true\n")
+
 	file := filepath.Join(f.TempDir(), "lb.toml")
 	f.Fuzz(func(t *testing.T, text string) {
 		p := fuzzing.Program{Prefix: "DENGINE_LB", File: file, Fresh: func() ([]settings.Setting, func() string) {

@@ -14,8 +14,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// startStalled runs the program with stdout and stderr on a full pipe, and returns the pipe's other
-// end.
+// startWithBlockedOutput starts dengine-lb with stdout and stderr connected to a pipe that is
+// already full. It returns the command and the read end of the pipe.
 func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -25,6 +25,7 @@ func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	defer w.Close()
 	_ = w.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	_, _ = w.Write(make([]byte, 1<<20))
+
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
 	cmd.Env = append(os.Environ(), asProgram+"=1")
 	cmd.Stdout = w
@@ -32,6 +33,7 @@ func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	watchdog := time.AfterFunc(deadline, func() { _ = cmd.Process.Kill() })
 	t.Cleanup(func() {
 		watchdog.Stop()
@@ -41,7 +43,7 @@ func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	return cmd, r
 }
 
-// Logs that are not read stop no request, and their lines are written before the program ends.
+// A blocked log must not stall requests, and its backlog must be flushed before the process exits.
 func TestStalledLogs(t *testing.T) {
 	t.Parallel()
 	for _, accessLog := range []string{"stdout", "-"} {
@@ -53,7 +55,9 @@ func testStalledLogs(t *testing.T, accessLog string) {
 	app := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer app.Close()
 	listen := freeAddr(t)
-	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0", "--access-log", accessLog, "--primary-path", "/primary", app.URL)
+	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0",
+		"--access-log", accessLog, "--primary-path", "/primary", app.URL)
+
 	c := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
 	served := 0
 	harness.Until(t, "ten responses", func() bool {
@@ -63,6 +67,7 @@ func testStalledLogs(t *testing.T, accessLog string) {
 		}
 		return served == 10
 	})
+
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -76,6 +81,6 @@ func TestFatalErrorEndsTheProgramWithAStalledLog(t *testing.T) {
 	t.Parallel()
 	cmd, _ := startStalled(t, "--nonsense")
 	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 1 {
-		t.Errorf("the program ends with %v, want exit status 1", err)
+		t.Errorf("Wait = %v, want exit status 1", err)
 	}
 }

@@ -18,11 +18,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// manager plays the part of systemd, which keeps the ports open between two processes.
+// fakeSystemd implements the part of systemd that keeps listening sockets open across a restart.
 type manager struct {
 	t      *testing.T
 	socket *net.UnixConn
-	store  map[string]*os.File // the file descriptor store, by name
+	store  map[string]*os.File // file descriptor store, keyed by name
 }
 
 func newManager(t *testing.T) *manager {
@@ -31,6 +31,7 @@ func newManager(t *testing.T) *manager {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := &manager{t: t, socket: socket, store: make(map[string]*os.File)}
 	t.Cleanup(func() {
 		socket.Close()
@@ -41,7 +42,7 @@ func newManager(t *testing.T) *manager {
 	return m
 }
 
-// start runs the program with the stored sockets.
+// start starts dengine-lb and passes it the stored sockets.
 func (m *manager) start(args ...string) *process {
 	m.t.Helper()
 	cmd := exec.Command("sh", append([]string{"-c", `LISTEN_PID=$$ exec "$0" "$@"`, os.Args[0]}, args...)...)
@@ -55,7 +56,7 @@ func (m *manager) start(args ...string) *process {
 	return launch(m.t, cmd)
 }
 
-// receive handles the next message of the program, and returns it.
+// receive waits for the next sd_notify message, applies it to the store and returns it.
 func (m *manager) receive() string {
 	m.t.Helper()
 	text, rights := make([]byte, 4096), make([]byte, 64)
@@ -64,8 +65,9 @@ func (m *manager) receive() string {
 	}
 	n, rightsLen, _, _, err := m.socket.ReadMsgUnix(text, rights)
 	if err != nil {
-		m.t.Fatalf("no message from the program, with %d stored sockets: %v", len(m.store), err)
+		m.t.Fatalf("waiting for an sd_notify message (%d sockets stored): %v", len(m.store), err)
 	}
+
 	message := string(text[:n])
 	switch command, name, _ := strings.Cut(message, "\nFDNAME="); command {
 	case "FDSTOREREMOVE=1":
@@ -85,7 +87,7 @@ func (m *manager) receive() string {
 	return message
 }
 
-// awaitStored handles messages until the store has n sockets.
+// waitForSockets processes messages until the store holds exactly n sockets.
 func (m *manager) awaitStored(n int) {
 	m.t.Helper()
 	for len(m.store) != n {
@@ -93,13 +95,14 @@ func (m *manager) awaitStored(n int) {
 	}
 }
 
-// startAndStop runs a balancer until it is ready, and stops it. It must store n sockets.
+// startAndStop starts a balancer, stops it once it is ready, and waits for it to store n sockets.
 func (m *manager) startAndStop(n int, args ...string) {
 	m.t.Helper()
 	p := m.start(args...)
 	for isReady := false; !isReady; {
 		isReady = strings.Contains(m.receive(), "READY=1")
 	}
+
 	p.signal(m.t, syscall.SIGTERM)
 	m.awaitStored(n)
 	code, out := p.wait(m.t)
@@ -108,7 +111,8 @@ func (m *manager) startAndStop(n int, args ...string) {
 	}
 }
 
-// primary starts a server that answers all requests except /replica with 200.
+// startPrimary starts a backend that returns 200 for every path except /replica, and returns its
+// address.
 func primary(t *testing.T) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/replica" {
@@ -119,8 +123,7 @@ func primary(t *testing.T) string {
 	return server.Listener.Addr().String()
 }
 
-// A client that connects to any port while systemd restarts the balancer gets a response from the new
-// process.
+// Connections made to any of the ports during a systemd restart are served by the new process.
 func TestRestartRefusesNoClient(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"http", "tcp"} {
@@ -135,17 +138,19 @@ func TestRestartRefusesNoClient(t *testing.T) {
 			}
 			m := newManager(t)
 			m.startAndStop(len(addrs), args...)
+
 			var clients []net.Conn
 			for _, addr := range addrs {
 				c, err := net.Dial("tcp", addr)
 				if err != nil {
-					t.Fatalf("connect between the two processes: %v", err)
+					t.Fatalf("connecting during the restart: %v", err)
 				}
 				defer c.Close()
 				_ = c.SetDeadline(time.Now().Add(deadline))
 				fmt.Fprint(c, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
 				clients = append(clients, c)
 			}
+
 			m.start(args...)
 			m.awaitStored(0)
 			for _, c := range clients {
@@ -158,20 +163,25 @@ func TestRestartRefusesNoClient(t *testing.T) {
 	}
 }
 
-// If the new program cannot start, clients are refused instead of waiting, and a later start works.
+// If the new process fails to start, connections are refused rather than left hanging, and the next
+// start succeeds.
 func TestRestartWithAProgramThatCannotStart(t *testing.T) {
 	t.Parallel()
 	addrs := harness.FreePorts(t, 2)
 	args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", primary(t)}
 	m := newManager(t)
 	m.startAndStop(2, args...)
+
 	broken := m.start(append(args, "--removed-setting")...)
 	m.awaitStored(0)
 	if code, out := broken.wait(t); code != 1 || !strings.Contains(out, "removed-setting") {
 		t.Errorf("got exit %d, %q, want exit 1 and an error that names the setting", code, out)
 	}
+
 	for _, addr := range addrs {
-		harness.Until(t, "a refusal at "+addr, func() bool { // a child of another test may have the socket until its exec
+		// Poll, because a child forked by another test can hold the socket open until it calls
+		// exec.
+		harness.Until(t, "connections to be refused on "+addr, func() bool {
 			c, err := net.Dial("tcp", addr)
 			if err == nil {
 				c.Close()
@@ -179,10 +189,12 @@ func TestRestartWithAProgramThatCannotStart(t *testing.T) {
 			return errors.Is(err, syscall.ECONNREFUSED)
 		})
 	}
+
 	m.startAndStop(2, args...)
 }
 
-// In a pod, the balancer serves new connections after SIGTERM, unless no Service can reach its port.
+// In a Kubernetes pod, the balancer keeps accepting connections after SIGTERM, unless it listens on
+// an address that a Service cannot reach.
 func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 	t.Parallel()
 	backend := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
@@ -193,20 +205,22 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 	}{
 		"pod":             {"", "10.96.0.1", true},
 		"loopback in pod": {"127.0.0.1", "10.96.0.1", false},
-		"no pod":          {"", "", false},
+		"outside a pod":   {"", "", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			addr, admin := freeAddr(t), freeAddr(t)
 			listen := tc.host + strings.TrimPrefix(addr, "127.0.0.1")
-			cmd := exec.Command(os.Args[0], "--listen", listen, "--admin-listen", admin, "--primary-path", "/primary", backend.Listener.Addr().String())
+			cmd := exec.Command(os.Args[0], "--listen", listen, "--admin-listen", admin,
+				"--primary-path", "/primary", backend.Listener.Addr().String())
 			cmd.Env = append(os.Environ(), "KUBERNETES_SERVICE_HOST="+tc.apiServer)
 			p := launch(t, cmd)
 			client := &http.Client{Timeout: deadline, Transport: &http.Transport{}}
-			harness.Until(t, "the balancer is ready", func() bool {
+			harness.Until(t, "the balancer to become ready", func() bool {
 				a, err := harness.Ask(client, http.MethodGet, "http://"+admin+"/readyz", "")
 				return err == nil && a.Status == http.StatusOK
 			})
+
 			p.signal(t, syscall.SIGTERM)
 			const message = "still accepting connections"
 			if !tc.lingers {
@@ -215,7 +229,8 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 				}
 				return
 			}
-			harness.Until(t, "the signal has arrived", func() bool { return strings.Contains(p.out.String(), message) })
+
+			harness.Until(t, "the balancer to handle SIGTERM", func() bool { return strings.Contains(p.out.String(), message) })
 			resp, err := client.Get("http://" + addr)
 			if err != nil {
 				t.Fatal(err)

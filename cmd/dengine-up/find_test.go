@@ -15,19 +15,20 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// user is a user of this machine without other processes.
+// A user runs commands under a UID that no other process is using.
 type user struct {
 	t   *testing.T
 	uid int
 	dir string // working directory
 }
 
-// newUser returns a new user, or skips the test if it cannot run programs as another user.
+// newUser allocates a UID for the test. It skips the test unless it is running as root.
 func newUser(t *testing.T) user {
 	t.Helper()
 	if os.Getuid() != 0 {
 		harness.Skip(t, "only root can run programs as another user")
 	}
+
 	u := user{t: t, uid: 100_000 + harness.LauncherOffset(t), dir: harness.ShortTempDir(t)}
 	t.Cleanup(func() { os.RemoveAll(u.socketDir()) })
 	for _, path := range []string{harness.Programs(t), u.dir} {
@@ -52,7 +53,7 @@ func (u user) command(args ...string) *exec.Cmd {
 	return cmd
 }
 
-// runs runs a command that must succeed, and returns its output.
+// wantSuccess runs dengine-up, checks that it succeeds and returns its output.
 func (u user) runs(args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
@@ -62,21 +63,22 @@ func (u user) runs(args ...string) string {
 	return string(out)
 }
 
-// fails runs a command that must fail with these words, and returns its output.
+// wantFailure runs dengine-up, checks that it fails with a message containing want, and returns its
+// output.
 func (u user) fails(words string, args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), words) {
-		u.t.Errorf("%q as user %d: got %v, want a failure that says %q\n%s", args, u.uid, err, words, out)
+		u.t.Errorf("%q as user %d: got %v, want an error containing %q\n%s", args, u.uid, err, words, out)
 	}
 	return string(out)
 }
 
-// up starts a cluster in the background, with another environment than later commands, and returns
-// its port offset.
+// up starts a cluster in the background and returns its port offset. The cluster deliberately runs
+// with a different environment from the commands that follow.
 func (u user) up(args ...string) string {
 	u.t.Helper()
-	for range 5 { // another test may take a port meanwhile
+	for range 5 { // retry in case another test grabs one of the ports
 		offset := fmt.Sprint(harness.LauncherOffset(u.t))
 		cmd := u.command(append(args, "--detach", "--port-offset", offset)...)
 		cmd.Env = append(os.Environ(), "TMPDIR="+u.dir, "XDG_RUNTIME_DIR="+u.dir)
@@ -89,12 +91,12 @@ func (u user) up(args ...string) string {
 			u.t.Fatalf("start: got %v, want success or ports in use\n%s", err, out)
 		}
 	}
-	u.t.Fatal("ports are taken again and again")
+	u.t.Fatal("no free ports after 5 attempts")
 	return ""
 }
 
-// A command finds the cluster by every path to its data directory. Without a flag, it finds the
-// only cluster of its user.
+// Any path to a cluster's data directory selects that cluster. If the user has only one cluster, no
+// selector is needed.
 func TestCommandsReachTheRightCluster(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
@@ -102,7 +104,8 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 	if out := u.fails("no dengine-up is running with user id", "status"); strings.Contains(out, "running clusters") {
 		t.Errorf("status without a cluster: got %q, want no list of running clusters", out)
 	}
-	long := strings.Repeat("long/", 40) + "data" // longer than the path of a socket may be
+
+	long := strings.Repeat("long/", 40) + "data" // exceeds the length limit for socket paths
 	u.up("--data-dir", long)
 	if err := os.Symlink(path(long), path("link")); err != nil {
 		t.Fatal(err)
@@ -110,13 +113,14 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 	for _, dir := range []string{long, long + "/", path(long), "link", "link/", "link/../data"} {
 		u.runs("--data-dir", dir, "restart", "lb")
 	}
+
 	harness.Until(t, "a leader", func() bool { return u.command("kill", "leader").Run() == nil })
-	harness.Until(t, "the command in the cluster's own output", func() bool {
+	harness.Until(t, "the kill to appear in the event log", func() bool {
 		log, _ := os.ReadFile(path(long + "/logs/dengine-up.log"))
 		return strings.Contains(string(log), " was killed by `dengine-up kill leader`")
 	})
 
-	// Neither a copy of the directory nor its previous path leads to the cluster.
+	// Neither a copy of the data directory nor its old path selects the cluster.
 	if out, err := exec.Command("cp", "-a", path(long), path("copy")).CombinedOutput(); err != nil {
 		t.Fatalf("copy the directory: %v\n%s", err, out)
 	}
@@ -128,32 +132,36 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 			t.Errorf("it does not list the running cluster: %s", out)
 		}
 	}
+
 	u.fails("the data directory was moved from", "--data-dir", "moved", "restart", "lb")
 	u.runs("--data-dir", "moved", "kill", "lb")
 	u.runs("down")
 	u.fails("no dengine-up is running", "status")
 }
 
-// If a user has several clusters, a command without a flag affects none of them, and lists them. No
-// command affects the clusters of another user, except that root can name their data directory.
+// When a user has several clusters, a command without a selector lists them and does nothing else.
+// Other users' clusters are off limits, although root can select one by its data directory.
 func TestCommandsOfSeveralClusters(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	first, second := u.up("--data-dir", "my data"), u.up()
+
 	for _, offset := range []string{first, second} {
 		port, _ := strconv.Atoi(offset)
 		port += 8080
-		described := regexp.MustCompile(fmt.Sprintf(`(?m)^  (--data-dir .*)  ports %d %d %d %d  since 20.*$`, port, port+1, port+2, port+3))
+		described := regexp.MustCompile(fmt.Sprintf(`(?m)^  (--data-dir .*)  ports %d %d %d %d  since 20.*$`,
+			port, port+1, port+2, port+3))
 		var line []string
-		// On a busy machine, a cluster may respond too late.
-		harness.Until(t, "a list with port "+fmt.Sprint(port), func() bool {
+		// Poll, because a cluster may not respond in time on a busy machine.
+		harness.Until(t, "the cluster list to include port "+fmt.Sprint(port), func() bool {
 			line = described.FindStringSubmatch(u.fails("several clusters are running; select one with the flag shown below\n", "kill", "leader"))
 			return line != nil
 		})
+
 		pasted := u.command()
 		pasted.Path, pasted.Args = "/bin/sh", []string{"sh", "-c", pasted.Path + " " + line[1] + " status --json"}
 		if out, _ := pasted.Output(); !strings.Contains(string(out), fmt.Sprintf("127.0.0.1:%d", port)) {
-			t.Errorf("with %s: got %q, want the address 127.0.0.1:%d", line[1], out, port)
+			t.Errorf("status %s: got %q, want the address 127.0.0.1:%d", line[1], out, port)
 		}
 	}
 
@@ -164,45 +172,51 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 	other.fails("permission denied", "--data-dir", dir, "down")
 	other.fails("no dengine-up is running with --port-offset", "--port-offset", first, "kill", "lb")
 	if out, _ := root.command("--port-offset", first, "down").CombinedOutput(); strings.Contains(string(out), u.dir) {
-		t.Errorf("root sees the clusters of another user: %s", out)
+		t.Errorf("another user's clusters were listed for root: %s", out)
 	}
 	root.runs("--data-dir", dir, "restart", "lb")
 
-	// A killed cluster is not running, and can be started again.
-	out, _ := u.command("--data-dir", dir, "status", "--json").Output() // fails if there is no leader at the moment
+	// After SIGKILL, a cluster no longer counts as running and can be restarted.
+	out, _ := u.command("--data-dir", dir, "status", "--json").Output() // exits non-zero during an election
 	type process struct{ PID int }
 	var s struct {
 		process
 		Nodes    []process
 		Balancer process
 	}
+
 	if err := json.Unmarshal(out, &s); err != nil {
 		t.Fatal(err)
 	}
+
 	syscall.Kill(s.PID, syscall.SIGKILL)
 	for _, p := range append(s.Nodes, s.Balancer, s.process) {
-		harness.Until(t, "the end of the killed processes", func() bool { return !harness.Lives(p.PID) })
+		harness.Until(t, "the killed processes to exit", func() bool { return !harness.Lives(p.PID) })
 	}
+
 	u.runs("restart", "lb")
 	u.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
 	root.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
 	u.runs("--data-dir", dir, "--port-offset", first, "--detach")
 	u.runs("--data-dir", dir, "down")
 	u.runs("down")
-	harness.Until(t, "an empty socket directory", func() bool { // after init has reaped the killed process
+
+	// The stale socket is only cleaned up once init has reaped the killed process.
+	harness.Until(t, "an empty socket directory", func() bool {
 		u.fails("no dengine-up is running", "status")
 		left, err := os.ReadDir(u.socketDir())
 		return err == nil && len(left) == 0
 	})
 }
 
-// If several clusters are started at the same time and at the same ports, one of them runs. The
-// others fail and say so.
+// When several clusters race to start on the same ports, exactly one wins and the others report the
+// conflict.
 func TestStartsAtTheSameTime(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
+
 	ready, taken := 0, true
-	for i := 0; i < 5 && taken && ready == 0; i++ { // another program may take a port meanwhile
+	for i := 0; i < 5 && taken && ready == 0; i++ { // retry in case another process grabs one of the ports
 		offset, outs := fmt.Sprint(harness.LauncherOffset(t)), make(chan string)
 		for i := range 4 {
 			go func() {
@@ -210,6 +224,7 @@ func TestStartsAtTheSameTime(t *testing.T) {
 				outs <- string(out)
 			}()
 		}
+
 		taken = false
 		for range 4 {
 			switch out := <-outs; {
@@ -222,13 +237,14 @@ func TestStartsAtTheSameTime(t *testing.T) {
 			}
 		}
 	}
+
 	if ready != 1 {
 		t.Errorf("%d clusters are ready, want 1", ready)
 	}
 	u.runs("down")
 }
 
-// A directory that another user has made in the place of the user's own one is not used.
+// dengine-up must not trust a socket directory that was planted by another user.
 func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	t.Parallel()
 	u, other := newUser(t), newUser(t)
@@ -241,6 +257,7 @@ func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	if out, err := exec.Command("sh", "-c", "chmod 755 "+dir+" && chmod 666 "+dir+"/*").CombinedOutput(); err != nil {
 		t.Fatalf("chmod %s: %v\n%s", dir, err, out)
 	}
+
 	for _, command := range []string{"logs", "status"} {
 		u.fails("no dengine-up is running with user id", command)
 	}

@@ -9,10 +9,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Another container calls the cluster by a service name. A website's name is still refused.
+// With --public, other containers can reach the cluster by its service name, but arbitrary domains
+// are still rejected.
 func TestPublicByName(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t, "--public", "--allowed-hosts", "Store,kv.test.svc")
+
 	for host, want := range map[string]int{
 		"dengine:8080":       http.StatusOK,
 		"store:8080":         http.StatusOK,
@@ -24,6 +26,7 @@ func TestPublicByName(t *testing.T) {
 			t.Fatal(err)
 		}
 		req.Host = host
+
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)

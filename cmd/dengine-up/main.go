@@ -1,6 +1,7 @@
-// Command dengine-up runs a local dengine cluster: nodes and a balancer, as child processes. Its
-// other commands, such as status and kill, go to a running cluster. Package launcher does the work;
-// this package has the flags, signals and exit codes.
+// Command dengine-up runs a local dengine cluster, with the nodes and a balancer as child
+// processes. Subcommands such as status and kill control a cluster that is already running.
+//
+// This package only handles flags, signals and exit codes. Everything else is in package launcher.
 package main
 
 import (
@@ -17,8 +18,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// exitNoWrites is the exit code of the status command if the cluster is up but not accepting writes.
-// Any error gives 1, and a Go program that panics gives 2.
+// exitNoWrites is the status command's exit code when the cluster is up but not accepting writes.
+// Codes 1 and 2 are taken by errors and panics, respectively.
 const exitNoWrites = 3
 
 func main() {
@@ -38,32 +39,34 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return settings.Run(ctx, newApp(args, stdout, stderr).cli, args, commandFlags...)
 }
 
-// up starts a cluster and returns when it has stopped. With --detach, up returns when the cluster is
-// ready.
+// up starts a cluster and blocks until it stops or, with --detach, until it is ready.
 func (a *app) up(c *cli.Context) error {
 	if c.Args().Present() {
 		return fmt.Errorf("unknown command %q; see dengine-up --help", c.Args().First())
 	}
+
 	log, err := a.logger()
 	if err != nil {
 		return err
 	}
 	defer log.Sync()
+
 	if a.detach {
 		a.config.Detach = detachFunc()
 		if a.config.Detach == nil {
 			return a.startDetached(c.Context)
 		}
 	}
-	program.IgnoreBrokenPipe() // launcher.Run stops the cluster when the reader of its output has gone
+
+	program.IgnoreBrokenPipe() // let launcher.Run stop the cluster if stdout is closed
 	ctx, now, stop := program.TwoStageContext(c.Context)
 	defer stop()
 	a.config.SkipGrace = now
 	return launcher.Run(ctx, a.config, a.stdout, log)
 }
 
-// logger returns the log of the launcher itself. What happens to the cluster is not logged but
-// printed.
+// logger returns a logger for the launcher's own diagnostics. Cluster events are printed
+// separately.
 func (a *app) logger() (*zap.Logger, error) {
 	logs := program.LogConfig{Level: "warn", Format: "console"}
 	if a.config.JSON {

@@ -12,13 +12,13 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
-// notStarted returns a launcher without a cluster.
+// newLauncher returns a launcher whose cluster has not been started.
 func notStarted(t *testing.T) *harness.Launcher {
 	t.Helper()
 	return harness.NewLauncher(t, harness.Programs(t))
 }
 
-// status has the fields of the JSON status that the tests need.
+// status is the subset of the "status --json" output that the tests use.
 type status struct {
 	Leader   string
 	Quorum   struct{ OK bool }
@@ -36,7 +36,7 @@ func statusOf(t *testing.T, p *harness.Launcher) status {
 	return s
 }
 
-// pidsOf returns the process ids of the balancer and of the nodes.
+// childPIDs returns the PID of the balancer, followed by the PIDs of the nodes.
 func pidsOf(t *testing.T, p *harness.Launcher) []int {
 	s := statusOf(t, p)
 	out := []int{s.Balancer.PID}
@@ -46,17 +46,18 @@ func pidsOf(t *testing.T, p *harness.Launcher) []int {
 	return out
 }
 
-// wantNothingLeft fails if processes or temporary data are left.
+// wantCleanedUp checks that the given processes have exited and that no temporary files remain.
 func wantNothingLeft(t *testing.T, p *harness.Launcher, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
 		if harness.Lives(pid) {
-			t.Errorf("process %d is left", pid)
+			t.Errorf("process %d is still running", pid)
 		}
 	}
+
 	filepath.WalkDir(p.Dir, func(path string, d os.DirEntry, err error) error {
 		if err == nil && !d.IsDir() || strings.Contains(path, "dengine-up-") {
-			t.Errorf("%s is left", path)
+			t.Errorf("%s was not removed", path)
 		}
 		return nil
 	})

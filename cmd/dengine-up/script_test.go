@@ -13,15 +13,16 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A script can start a cluster in the background, use it, and end it.
+// A script can start a cluster in the background, use it and shut it down.
 func TestDetach(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
+
 	var out, errs string
 	code := 1
-	for i := 0; i < 5 && code != 0; i++ { // another test may take a port meanwhile
+	for i := 0; i < 5 && code != 0; i++ { // retry in case another test grabs one of the ports
 		p.Offset = harness.LauncherOffset(t)
-		out, errs, code = p.Ask("--detach") // returns only when the background process has closed the output
+		out, errs, code = p.Ask("--detach") // blocks until the background process closes stdout and stderr
 		if code != 0 && !strings.Contains(errs, "in use") {
 			break
 		}
@@ -33,6 +34,7 @@ func TestDetach(t *testing.T) {
 	if out, errs, code := p.Ask("wait"); code != 0 || !strings.Contains(out, "is the leader in term") {
 		t.Errorf("wait: got exit %d, stdout %q, stderr %q, want exit 0 and the leader", code, out, errs)
 	}
+
 	raw, _, _ := p.Ask("status", "--json")
 	var s struct{ Dir string }
 	if err := json.Unmarshal([]byte(raw), &s); err != nil {
@@ -40,17 +42,19 @@ func TestDetach(t *testing.T) {
 	}
 	pids := pidsOf(t, p)
 	p.Ask("kill", "n2")
-	harness.Until(t, "the command in the log", func() bool {
+	harness.Until(t, "the kill to appear in the event log", func() bool {
 		log, _ := os.ReadFile(filepath.Join(s.Dir, "logs", "dengine-up.log"))
 		return strings.Contains(string(log), "n2 was killed by `dengine-up kill n2`")
 	})
+
 	if out, errs, code := p.Ask("down"); code != 0 {
 		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
 	}
 	wantNothingLeft(t, p, pids)
 }
 
-// The lock of a script ends with the script, although the cluster continues.
+// A lock held by the calling script must be released when the script exits, even though the cluster
+// keeps running.
 func TestDetachKeepsNoDescriptor(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
@@ -59,6 +63,7 @@ func TestDetachKeepsNoDescriptor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
+
 	cmd := p.Command("--detach", "--nodes", "1")
 	cmd.ExtraFiles = []*os.File{writer, writer, nil, writer}
 	out, err := cmd.CombinedOutput()
@@ -67,11 +72,12 @@ func TestDetachKeepsNoDescriptor(t *testing.T) {
 		t.Fatalf("--detach: %v: %s", err, out)
 	}
 	defer p.Ask("down")
+
 	if err := reader.SetReadDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(reader); err != nil {
-		t.Errorf("read the caller's pipe: %v, want its end", err)
+		t.Errorf("reading the inherited pipe: got %v, want EOF", err)
 	}
 }
 
@@ -107,7 +113,8 @@ func TestDetachedStartThatFails(t *testing.T) {
 	wantNothingLeft(t, p, nil)
 }
 
-// If the cluster is ended before it is ready, --detach fails, so that a script does not continue.
+// If the cluster is stopped before it becomes ready, --detach must fail so that the calling script
+// does not carry on.
 func TestDetachedStartThatIsEnded(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
@@ -116,21 +123,25 @@ func TestDetachedStartThatIsEnded(t *testing.T) {
 		_, _, code := p.Ask("--detach", "--node-cmd=sleep 1h")
 		starting <- code
 	}()
-	harness.Until(t, "a cluster that can be ended", func() bool {
+
+	harness.Until(t, "down to stop the cluster", func() bool {
 		out, _, _ := p.Ask("down")
 		return out == "cluster stopped\n"
 	})
+
 	if code := <-starting; code != 1 {
-		t.Errorf("detached start that is ended: got exit %d, want exit 1", code)
+		t.Errorf("--detach: exit code = %d, want 1", code)
 	}
 	wantNothingLeft(t, p, nil)
 }
 
-// Network faults need the names of nodes. TestResultsForScripts covers a cluster without relays.
+// The network fault commands only accept node names. See TestJSONOutputAndExitCodes for a cluster
+// without relays.
 func TestNetworkFaults(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
 	p := harness.Up(t, "--faults")
+
 	for args, says := range map[string]string{
 		"partition":       "usage: partition NAME…",
 		"partition lb":    "lb is the balancer",
@@ -141,6 +152,7 @@ func TestNetworkFaults(t *testing.T) {
 			t.Errorf("%s: got exit %d, stdout %q, stderr %q, want exit 1 and %q on stderr only", args, code, out, errs, says)
 		}
 	}
+
 	if out, _, code := p.Ask("slow", "n1", "n2", "--by", "20ms"); code != 0 || !strings.HasPrefix(out, "each round trip to n1 and n2 takes 20ms longer\n") {
 		t.Errorf("slow: got exit %d, %q, want exit 0 and 20ms more for n1 and n2", code, out)
 	}

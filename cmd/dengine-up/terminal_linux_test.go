@@ -11,14 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminal returns a pseudo terminal, and everything that is written to it.
+// openTerminal returns a pseudo-terminal and a buffer that captures everything written to it.
 func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
-		harness.Skip(t, "no pseudo terminals here: ", err)
+		harness.Skip(t, "pseudo-terminals are not available: ", err)
 	}
 	t.Cleanup(func() { master.Close() })
+
 	if err := unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -31,6 +32,7 @@ func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { tty.Close() })
+
 	shown = &harness.Buffer{}
 	go func() {
 		b := make([]byte, 4096)
@@ -41,11 +43,12 @@ func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
 	return tty, shown
 }
 
-// On a terminal, the status has colours, and each one overwrites the previous one.
+// On a terminal, "status --watch" uses colour and redraws the screen in place.
 func TestTerminal(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	p.Ask("kill", "n2")
+
 	const red, home = "\x1b[31m", "\x1b[H"
 	for _, tt := range []struct {
 		env     string
@@ -58,20 +61,23 @@ func TestTerminal(t *testing.T) {
 		if err := watch.Start(); err != nil {
 			t.Fatal(err)
 		}
-		harness.Until(t, "the status twice", func() bool { return strings.Count(shown.String(), "NAME ") >= 2 })
+
+		harness.Until(t, "the status to refresh", func() bool { return strings.Count(shown.String(), "NAME ") >= 2 })
 		watch.Process.Signal(os.Interrupt)
 		if err := watch.Wait(); err != nil {
 			t.Error(err)
 		}
+
 		text := shown.String()
 		if got := strings.Contains(text, red+"n2"); got != tt.colours {
-			t.Errorf("%s: got colours %t, want %t\n%q", tt.env, got, tt.colours, text)
+			t.Errorf("%s: coloured output = %t, want %t\n%q", tt.env, got, tt.colours, text)
 		}
 		if strings.Count(text, "\x1b[2J") != 1 || strings.Count(text, home) < 2 {
 			t.Errorf("it does not overwrite the previous status: %q", text)
 		}
 	}
+
 	if out, _, _ := p.Ask("status"); strings.Contains(out, "\x1b") {
-		t.Errorf("without a terminal: got %q, want no escape sequences", out)
+		t.Errorf("status without a terminal = %q, want no escape sequences", out)
 	}
 }

@@ -27,11 +27,12 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t, "--nodes", "5")
 	pids := pidsOf(t, p)
-	if _, errs, code := p.Ask("pause", "n2"); code != 0 { // SIGKILL reaches a paused process as well
+	if _, errs, code := p.Ask("pause", "n2"); code != 0 { // paused processes must be killed too
 		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, errs)
 	}
+
 	p.Signal(syscall.SIGKILL)
-	harness.Until(t, "every process has ended", func() bool {
+	harness.Until(t, "all processes to exit", func() bool {
 		for _, pid := range pids {
 			if harness.Lives(pid) {
 				return false
@@ -44,7 +45,7 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 		t.Errorf("status afterwards: got exit %d, %q, want exit 1 because no dengine-up is running", code, errs)
 	}
 
-	// The next run can use the same ports, and removes the temporary directory.
+	// The next run can reuse the ports, and cleans up the leftover temporary directory.
 	left, _ := filepath.Glob(filepath.Join(p.Dir, "dengine-up-*"))
 	if len(left) != 1 {
 		t.Fatalf("temporary directories: got %v, want one", left)
@@ -52,7 +53,7 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 	p.Start()
 	p.AwaitReady()
 	if _, err := os.Stat(left[0]); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("%s is left", left[0])
+		t.Errorf("%s was not removed", left[0])
 	}
 }
 
@@ -64,9 +65,10 @@ func TestSignalsEndEverything(t *testing.T) {
 			harness.DefaultSignals(t)
 			p := harness.Up(t)
 			pids := pidsOf(t, p)
+
 			p.Signal(sig)
 			if code := p.Wait(); code != 0 {
-				t.Errorf("end by a signal: got exit %d, %q, want exit 0", code, p.Stderr)
+				t.Errorf("exit code = %d, want 0; stderr: %q", code, p.Stderr)
 			}
 			wantNothingLeft(t, p, pids)
 			if p.Stderr.String() != "" {
@@ -81,21 +83,27 @@ func TestSecondCtrlCKillsAtOnce(t *testing.T) {
 	p := harness.Up(t, "--node-cmd", harness.StubbornNode(t))
 	s := statusOf(t, p)
 	pids := pidsOf(t, p)
+
 	asked := time.Now()
 	p.Signal(syscall.SIGTERM)
-	harness.Until(t, "it is ending", func() bool { return strings.Contains(p.Stdout.String(), " stopping\n") })
-	if time.Since(asked) < 800*time.Millisecond { // it is later on a busy machine only
-		p.Signal(syscall.SIGTERM) // timeout(1) also sends two signals, which count as one
+	harness.Until(t, "shutdown to start", func() bool { return strings.Contains(p.Stdout.String(), " stopping\n") })
+
+	// Duplicate signals count as one. Both timeout(1) and a closing terminal send them. On a busy
+	// machine, it may already be too late for SIGTERM to be treated as a duplicate.
+	if time.Since(asked) < 800*time.Millisecond {
+		p.Signal(syscall.SIGTERM)
 	}
-	p.Signal(syscall.SIGHUP) // so does a terminal that closes
-	harness.Until(t, "the balancer has ended", func() bool { return !harness.Lives(s.Balancer.PID) })
-	harness.Until(t, "the time after which a second Ctrl-C counts", func() bool { return time.Since(asked) > 1500*time.Millisecond })
+	p.Signal(syscall.SIGHUP)
+
+	harness.Until(t, "the balancer to exit", func() bool { return !harness.Lives(s.Balancer.PID) })
+	harness.Until(t, "the duplicate signal window to pass", func() bool { return time.Since(asked) > 1500*time.Millisecond })
 	if !harness.Lives(s.Nodes[1].PID) {
-		t.Error("it did not wait for the nodes that ignore SIGTERM")
+		t.Error("a node that ignores SIGTERM was killed before the second Ctrl-C")
 	}
+
 	p.Signal(os.Interrupt)
-	if !harness.Within(8*time.Second, func() bool { return !p.Running() }) { // the grace is 45 s
-		t.Fatal("dengine-up has not ended within 8 s of the second Ctrl-C")
+	if !harness.Within(8*time.Second, func() bool { return !p.Running() }) { // well within the 45s grace period
+		t.Fatal("dengine-up did not exit within 8s of the second Ctrl-C")
 	}
 	if code := p.Wait(); code != 0 {
 		t.Errorf("second Ctrl-C: got exit %d, want exit 0", code)
@@ -120,7 +128,7 @@ func TestDown(t *testing.T) {
 	}
 }
 
-// The cluster ends when the reader of its output has gone, as in "dengine-up | head".
+// The cluster shuts down when its output pipe is closed, as in "dengine-up | head".
 func TestClosedOutput(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
@@ -130,12 +138,14 @@ func TestClosedOutput(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.StartCommand(cmd)
+
 	lines := bufio.NewScanner(out)
 	for lines.Scan() && !strings.Contains(lines.Text(), "(or Ctrl-C here)") {
 	}
 	pids := pidsOf(t, p)
+
 	out.Close()
-	harness.Until(t, "an event", func() bool { _, _, code := p.Ask("kill", "leader"); return code == 0 })
+	harness.Until(t, "a kill to trigger more output", func() bool { _, _, code := p.Ask("kill", "leader"); return code == 0 })
 	p.Wait()
 	wantNothingLeft(t, p, pids)
 }
@@ -149,14 +159,16 @@ func TestFailoverIsOneLine(t *testing.T) {
 	if code != 0 || !named || strings.Count(out, "\n") != 1 {
 		t.Errorf("kill leader: got exit %d, stdout %q, stderr %q, want exit 0 and one line with the name and the pid", code, out, errs)
 	}
-	// A busy machine may elect more than one leader, or need longer than a second, which is an
-	// event of its own.
+
+	// On a busy machine there may be several elections, and one that takes more than a second
+	// produces an extra event.
 	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] is the leader in term \d+; no leader for .+$`)
-	harness.Until(t, "the event", func() bool { return event.MatchString(p.Stdout.String()[before:]) })
+	harness.Until(t, "the failover event", func() bool { return event.MatchString(p.Stdout.String()[before:]) })
 	if n := strings.Count(p.Stdout.String()[before:], leader+" was killed"); n != 1 {
 		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.Stdout.String()[before:])
 	}
-	// The response has the command that starts the node again.
+
+	// The output includes a command that restarts the node.
 	_, back, _ := strings.Cut(strings.TrimSpace(out), "start it again with: ")
 	if out, err := p.Shell(back).CombinedOutput(); err != nil || !bytes.HasPrefix(out, []byte(leader+" was started")) {
 		t.Errorf("%s: got %v, %s, want that %s was started", back, err, out, leader)
@@ -166,6 +178,7 @@ func TestFailoverIsOneLine(t *testing.T) {
 func TestPastedCommandsWork(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
+
 	for _, row := range []struct{ name, want string }{
 		{"write", "200"},
 		{"read", `{"value":"alice"}`},
@@ -180,8 +193,10 @@ func TestPastedCommandsWork(t *testing.T) {
 			out, err = p.Shell(line).Output()
 			return err == nil && strings.Contains(string(out), row.want)
 		}
-		if row.name == "look" { // on a busy machine, the leader may respond too late for a status
-			harness.Until(t, "a leader in the status", works)
+
+		if row.name == "look" {
+			// Poll, because the leader may not respond in time on a busy machine.
+			harness.Until(t, "the status to show a leader", works)
 		} else if !works() {
 			t.Errorf("%s: got %v, want success:\n%s", line, err, out)
 		}
@@ -191,10 +206,14 @@ func TestPastedCommandsWork(t *testing.T) {
 func TestEventsAsJSON(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t, "--json")
+
 	p.Ask("kill", "leader")
-	harness.Until(t, "a change of leader", func() bool { return !p.Running() || strings.Contains(p.Stdout.String(), `"event":"leader"`) })
+	harness.Until(t, "a leader change", func() bool {
+		return !p.Running() || strings.Contains(p.Stdout.String(), `"event":"leader"`)
+	})
 	p.Ask("down")
 	p.Wait()
+
 	var kinds []string
 	for line := range strings.Lines(p.Stdout.String()) {
 		var e struct{ Event string }
@@ -205,8 +224,9 @@ func TestEventsAsJSON(t *testing.T) {
 			kinds = append(kinds, e.Event)
 		}
 	}
-	// A busy machine may elect more than one leader, or need longer than a second, which is an
-	// event of its own.
+
+	// Ignore repeated and no_leader events. On a busy machine there may be several elections, or
+	// one that takes more than a second.
 	if got := strings.Join(slices.Compact(kinds), " "); got != "ready leader stopping stopped" {
 		t.Errorf("events: got %s, want ready leader stopping stopped", got)
 	}
@@ -215,28 +235,31 @@ func TestEventsAsJSON(t *testing.T) {
 func TestStatusAndLogs(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
-	harness.Until(t, "a status with a leader", func() bool { // a busy machine may have no leader for a moment
+	harness.Until(t, "a status with a leader", func() bool { // a busy machine can briefly lose its leader
 		out, _, code := p.Ask("status")
-		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
+		return code == 0 && strings.HasPrefix(out, "NAME ") &&
+			strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
+
 	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `node="n1"`) {
 		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
 	}
+
 	watch := p.Command("status", "--watch")
 	seen := &harness.Buffer{}
 	watch.Stdout = seen
 	if err := watch.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "the status twice", func() bool { return strings.Count(seen.String(), "NAME ") >= 2 })
+	harness.Until(t, "the status to refresh", func() bool { return strings.Count(seen.String(), "NAME ") >= 2 })
 	watch.Process.Signal(os.Interrupt)
 	if err := watch.Wait(); err != nil {
 		t.Errorf("status --watch after Ctrl-C: got %v, want exit 0", err)
 	}
 }
 
-// With --json, which may come before or after the command, results are JSON. The exit code of
-// status says whether the cluster accepts writes.
+// --json works both before and after the subcommand, and the exit code of status indicates whether
+// the cluster is accepting writes.
 func TestResultsForScripts(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
@@ -244,7 +267,8 @@ func TestResultsForScripts(t *testing.T) {
 		_, _, code := p.Ask("probe", fmt.Sprintf("localhost:%d", port+p.Offset))
 		return code
 	}
-	harness.Until(t, "probes of n3 and the balancer succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
+	harness.Until(t, "probes of n3 and the balancer to succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
+
 	for _, name := range []string{"n1", "n2"} {
 		out, errs, code := p.Ask("--json", "kill", name)
 		var done struct{ Message string }
@@ -252,6 +276,7 @@ func TestResultsForScripts(t *testing.T) {
 			t.Errorf("--json kill: got exit %d, stdout %q, stderr %q, want exit 0 and JSON that names %s and its pid", code, out, errs, name)
 		}
 	}
+
 	out, errs, code := p.Ask("--json", "status")
 	var s status
 	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Quorum.OK || code != 3 || errs != "" {
@@ -263,10 +288,12 @@ func TestResultsForScripts(t *testing.T) {
 	if _, errs, code := p.Ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters running") {
 		t.Errorf("wait without a majority: got exit %d, %q, want exit 1 after 2s because 1 of 3 voters running", code, errs)
 	}
-	harness.Until(t, "probes of n3 and the balancer fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
+	harness.Until(t, "probes of n3 and the balancer to fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
+
 	if _, errs, code := p.Ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
 		t.Errorf("partition without relays: got exit %d, %q, want exit 1 and a hint at --faults", code, errs)
 	}
+
 	waits := p.Command("wait", "--timeout", "1m")
 	if err := waits.Start(); err != nil {
 		t.Fatal(err)
@@ -284,8 +311,8 @@ func TestResultsForScripts(t *testing.T) {
 	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := p.Ask("status"); return code == 0 })
 }
 
-// A second start at the same ports fails and names the running cluster. If dengine-up is stopped,
-// commands say how to continue it.
+// Starting a second cluster on the same ports fails with an error that lists the first one. If
+// dengine-up is suspended, subcommands explain how to resume it.
 func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
@@ -293,9 +320,10 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one:\n  .*dengine-up.* --port-offset \d+\nyour running clusters:\n`).MatchString(errs) {
 		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
 	}
-	p.Signal(syscall.SIGSTOP) // like Ctrl-Z
+
+	p.Signal(syscall.SIGSTOP) // simulate Ctrl-Z
 	want := fmt.Sprintf("kill -CONT %d", p.PID())
-	harness.Until(t, "the error of a command", func() bool {
+	harness.Until(t, "status to suggest kill -CONT", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		cmd := p.Command("status")
@@ -304,23 +332,25 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 		out, err := asked.CombinedOutput()
 		return err != nil && strings.Contains(string(out), want)
 	})
+
 	p.Signal(syscall.SIGCONT)
 	p.Down()
 }
 
-// Clients that disconnect from the control socket at any moment do not affect the cluster.
+// A client can disconnect from the control socket at any point without affecting the cluster.
 func TestClientsThatDisconnect(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(harness.ShortTempDir(t), "socket")
 	p := harness.Up(t, "--socket", socket)
 	before := pidsOf(t, p)
+
 	follow := p.Command("logs", "-f")
 	seen := &harness.Buffer{}
 	follow.Stdout = seen
 	if err := follow.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "a line", func() bool { return strings.Contains(seen.String(), " info ") })
+	harness.Until(t, "a log line", func() bool { return strings.Contains(seen.String(), " info ") })
 	follow.Process.Signal(os.Interrupt)
 	if err := follow.Wait(); err != nil {
 		t.Errorf("logs -f after Ctrl-C: got %v, want exit 0", err)
@@ -332,12 +362,13 @@ func TestClientsThatDisconnect(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer c.Close() // three stay connected, and read nothing
+		defer c.Close() // the first three clients stay connected without reading
 		if _, err := io.WriteString(c, sent); err != nil {
 			t.Fatal(err)
 		}
-		// After the extra byte, the server does not notice that the client disconnects, and writes
-		// to it.
+
+		// The extra byte keeps the server from noticing the disconnect, so it will write to a
+		// closed connection.
 		if sent == request+"G" {
 			if _, err := c.Read(make([]byte, 1)); err != nil {
 				t.Fatal(err)
@@ -345,6 +376,7 @@ func TestClientsThatDisconnect(t *testing.T) {
 			c.Close()
 		}
 	}
+
 	if _, errs, code := p.Ask("restart", "n2"); code != 0 { // new lines for the clients that follow the logs
 		t.Errorf("restart: got exit %d, %q, want exit 0", code, errs)
 	}
@@ -352,6 +384,7 @@ func TestClientsThatDisconnect(t *testing.T) {
 	if slices.Equal(before, after) || before[0] != after[0] || before[1] != after[1] || before[3] != after[3] {
 		t.Errorf("restart n2: got processes %v, then %v, want only the third to change", before, after)
 	}
+
 	p.Down()
 	wantNothingLeft(t, p, after)
 }
@@ -411,6 +444,7 @@ func TestHelp(t *testing.T) {
 	if out, errs, code := p.Ask("--version"); code != 0 || errs != "" || !strings.HasPrefix(out, "dengine-up version ") || !strings.Contains(out, runtime.Version()) {
 		t.Errorf("--version: got exit %d, stdout %q, stderr %q, want exit 0 and the versions of dengine-up and Go", code, out, errs)
 	}
+
 	for _, word := range []string{"--nodes", "--data-dir", "--port-offset", "--wait", "--log-level", "--json", "--lb", "--socket", "--node-arg", "status", "kill", "resume", "logs", "down"} {
 		if !strings.Contains(out, word) {
 			t.Errorf("--help does not name %s", word)
@@ -421,7 +455,7 @@ func TestHelp(t *testing.T) {
 func TestFailedStartExitsWithOne(t *testing.T) {
 	t.Parallel()
 	var p *harness.Launcher
-	for range 5 { // another test may take a port meanwhile
+	for range 5 { // retry in case another test grabs one of the ports
 		p = notStarted(t)
 		p.Start("--node-arg=--bogus")
 		if code := p.Wait(); code != 1 {
@@ -431,13 +465,14 @@ func TestFailedStartExitsWithOne(t *testing.T) {
 			break
 		}
 	}
+
 	if errs := p.Stderr.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; last lines of output:\n(.*\n)*.*-bogus`).MatchString(errs) {
 		t.Errorf("stderr: got %q, want the node that exited and its last lines, with -bogus", errs)
 	}
 	wantNothingLeft(t, p, nil)
 }
 
-// With nohup, the cluster keeps running when its terminal closes.
+// Under nohup, the cluster keeps running after its terminal is closed.
 func TestNohup(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
@@ -446,6 +481,7 @@ func TestNohup(t *testing.T) {
 	cmd.Env = plain.Env
 	p.StartCommand(cmd)
 	p.AwaitReady()
+
 	p.Signal(syscall.SIGHUP)
 	if out, errs, code := p.Ask("restart", "n2"); code != 0 {
 		t.Errorf("after a hangup: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)

@@ -6,11 +6,11 @@
 //	GET    /members          returns a healthcheck.Membership
 //	POST   /members/{name}   allows a node with an empty data directory to join with this name
 //	DELETE /members/{name}   removes a member; no node can join with its name until the name is added again
-//	POST   /transfer         transfers leadership, to the member NAME with ?to=NAME
-//	GET    /backup           returns a backup of all keys at one point in time
-//	POST   /restore          makes a node that waits for its cluster bootstrap one from BackupFile
+//	POST   /transfer         transfers leadership, optionally to the member given by ?to=NAME
+//	GET    /backup           returns a point-in-time backup of all keys
+//	POST   /restore          bootstraps a cluster from BackupFile on a node that is waiting for one
 //
-// Every node accepts these requests, and forwards changes of the members to the leader if necessary.
+// Any node accepts these requests. Membership changes are forwarded to the leader if necessary.
 package admin
 
 import (
@@ -28,7 +28,7 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// Paths of the requests.
+// Paths served by the admin API.
 const (
 	PathMembers  = "/members"
 	PathTransfer = "/transfer"
@@ -37,39 +37,43 @@ const (
 	PathProfile  = "/profile/"
 )
 
-// File names of the sockets in a data directory.
+// Names of the Unix sockets in a data directory.
 const (
-	Socket   = "admin.sock" // for the requests of this package
-	KVSocket = "kv.sock"    // for /kv, without tokens
+	Socket   = "admin.sock" // serves the admin API
+	KVSocket = "kv.sock"    // serves /kv without requiring a token
 )
 
-// BackupFile is the file in a data directory that a request for PathRestore restores.
+// BackupFile is the file in the data directory from which PathRestore reads the backup.
 const BackupFile = "restore.backup"
 
-// Error is the response to a request that the node rejects.
+// Error is returned when the node rejects a request.
 type Error = protocol.Problem
 
-// CodeNotAMember is the error code of a request that names an unknown member.
+// CodeNotAMember is the error code returned when a request refers to an unknown member.
 const CodeNotAMember = "not_a_member"
 
-// Client sends admin requests to one node.
+// Client sends admin requests to a single node.
+//
+// Members, Add, Remove and Transfer decode the response, a healthcheck.Membership, into their
+// members argument if it is not nil.
 type Client struct {
-	Token string // secret for a node's admin-listen; empty: none
+	Token string // optional bearer token for the node's admin-listen address
 
-	target string // see At
+	target string // data directory or HOST:PORT
 	scheme string
 	http   http.Client
 }
 
-// At returns a client for a node. target is the node's data directory on this host, or the
-// HOST:PORT of its admin-listen. For requests that change nothing, its health port is enough.
-// tlsConfig is for an admin-listen with TLS, and nil otherwise.
+// NewClient returns a client for the node at target, which is either a local data directory or the
+// node's admin-listen address (HOST:PORT). The health port also works for read-only requests.
+// tlsConfig should be nil unless the admin port uses TLS.
 func At(target string, tlsConfig *tls.Config) *Client {
 	c := &Client{target: target, scheme: "http"}
 	isLocal := isDir(target)
 	if !isLocal && tlsConfig != nil {
 		c.scheme = "https"
 	}
+
 	c.http.Transport = &http.Transport{
 		DisableKeepAlives: true,
 		TLSClientConfig:   tlsConfig,
@@ -83,7 +87,8 @@ func At(target string, tlsConfig *tls.Config) *Client {
 	return c
 }
 
-// isDir reports whether target is a directory and not HOST:PORT. The directory need not exist.
+// isDir reports whether target is a directory path rather than HOST:PORT. The directory need not
+// exist.
 func isDir(target string) bool {
 	if _, _, err := net.SplitHostPort(target); err != nil {
 		return true
@@ -92,32 +97,30 @@ func isDir(target string) bool {
 	return err == nil && info.IsDir()
 }
 
-// The following four methods store the node's response, a healthcheck.Membership, in members, unless
-// that is nil.
-
-// Members asks for the members of the cluster.
+// Members lists the cluster's members.
 func (c *Client) Members(ctx context.Context, members any) error {
 	return c.Ask(ctx, http.MethodGet, PathMembers, members)
 }
 
-// Add allows a node with an empty data directory to join with this name.
+// Add allows a node with an empty data directory to join under the given name.
 func (c *Client) Add(ctx context.Context, name string, members any) error {
 	return c.Ask(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name), members)
 }
 
-// Remove removes the member with this name.
+// Remove removes the named member from the cluster.
 func (c *Client) Remove(ctx context.Context, name string, members any) error {
 	return c.Ask(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name), members)
 }
 
-// Transfer transfers leadership to the member with this name. If the name is empty, the leader
-// chooses the most up-to-date member.
+// Transfer transfers leadership to the named member. If to is empty, the leader picks the most
+// up-to-date member.
 func (c *Client) Transfer(ctx context.Context, to string, members any) error {
 	return c.Ask(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to), members)
 }
 
-// Backup returns a backup, which the caller reads and closes. If the backup is incomplete, Read
-// returns an error. A stale backup needs no quorum, but may lack acknowledged writes.
+// Backup streams a backup from the node. The caller must close the reader, which returns an error
+// if the backup is truncated. If stale is true, no quorum is required, but acknowledged writes may
+// be missing.
 func (c *Client) Backup(ctx context.Context, isStale bool) (io.ReadCloser, error) {
 	resp, err := c.send(ctx, http.MethodGet, fmt.Sprintf("%s?stale=%t", PathBackup, isStale))
 	if err != nil {
@@ -126,16 +129,17 @@ func (c *Client) Backup(ctx context.Context, isStale bool) (io.ReadCloser, error
 	return resp.Body, nil
 }
 
-// maxResponseBytes is the maximum size of a response in JSON.
+// maxResponseBytes limits the size of a JSON response.
 const maxResponseBytes = 1 << 20
 
-// Ask sends a request, and stores the JSON of the response in result, unless that is nil.
+// Do sends a request and decodes the JSON response into result, which may be nil.
 func (c *Client) Ask(ctx context.Context, method, path string, result any) error {
 	resp, err := c.send(ctx, method, path)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	if result == nil {
 		result = new(struct{})
 	}
@@ -149,10 +153,10 @@ func decode(resp *http.Response, result any) error {
 	return json.NewDecoder(io.LimitReader(resp.Body, maxResponseBytes)).Decode(result)
 }
 
-// targetHint is the advice in errors for a target that is not the admin port of a running node.
+// targetHint is appended to errors when the target is not a running node's admin port.
 const targetHint = "specify the data directory of a node running on this host, or its admin-listen address (HOST:PORT)"
 
-// send sends a request. It returns an error unless the status is 200.
+// send performs a request and converts any status other than 200 into an error.
 func (c *Client) send(ctx context.Context, method, path string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, c.scheme+"://localhost"+path, nil)
 	if err != nil {
@@ -161,6 +165,7 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	if c.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.Token)
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, fmt.Errorf("contact the node at %s: %w; %s", c.target, errors.Unwrap(err), targetHint)
@@ -168,16 +173,19 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	if resp.StatusCode == http.StatusOK {
 		return resp, nil
 	}
+
 	defer resp.Body.Close()
 	rejection := &Error{Status: resp.StatusCode}
 	if err := decode(resp, rejection); err != nil || rejection.Code == "" {
 		return nil, fmt.Errorf("%s is not the admin port of a node: it returned %s", c.target, resp.Status)
 	}
-	// A health port rejects the method, and the HTTP API rejects the path.
+
+	// Detect the node's other ports: the health port rejects the method, and the API port rejects
+	// the path.
 	if resp.StatusCode == http.StatusMethodNotAllowed || rejection.Code == "not_found" {
 		return nil, fmt.Errorf("%s is not the admin port of a node; %s", c.target, targetHint)
 	}
-	if rejection.Code == protocol.CodeHTTPSOnly { // the node's message repeats our placeholder host
+	if rejection.Code == protocol.CodeHTTPSOnly { // the node's own message would mention our placeholder host
 		rejection.Message = c.target + " requires TLS; add --certs with the directory that contains ca.crt"
 	}
 	return nil, rejection

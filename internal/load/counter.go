@@ -8,23 +8,23 @@ import (
 	"github.com/dengine/dengine/internal/load/noretry"
 )
 
-// Counter checks whether every acknowledged write is executed exactly once. It is a key whose value
-// one goroutine increments by compare-and-set. If the outcome of an increment is unknown, the
-// counter is not used any more. Its final value must then be the number of acknowledged increments,
-// or one more.
+// A Counter verifies that every acknowledged write is executed exactly once. A single goroutine
+// increments its key using compare-and-set. If the outcome of an increment is unknown, the counter
+// is retired, and its final value must equal the number of acknowledged increments or exceed it by
+// one.
 //
-// Only the counter writes its key. If the condition of an increment fails, an earlier increment was
-// therefore lost or applied twice, or its response was wrong. The counter is then not used any more
-// either, and Judge finds the error.
+// Nothing else writes to the key, so a failed precondition means that an earlier increment was
+// lost, duplicated or misreported. This also retires the counter, leaving Verify to determine what
+// went wrong.
 type Counter struct {
 	Key     string
 	Acked   uint64          // number of acknowledged increments
-	Outcome noretry.Outcome // of the last increment
-	Ended   bool            // the counter must not be used any more
+	Outcome noretry.Outcome // outcome of the most recent increment
+	Ended   bool            // no further increments may be sent
 	etag    string
 }
 
-// Increment sends the next increment, with a value of at least size bytes.
+// Increment sends the next increment, padding the value to at least size bytes.
 func (c *Counter) Increment(client *noretry.Client, size int) (noretry.Response, error) {
 	condition := []string{"If-None-Match", "*"}
 	if c.etag != "" {
@@ -35,7 +35,7 @@ func (c *Counter) Increment(client *noretry.Client, size int) (noretry.Response,
 	return client.Do(http.MethodPut, "/kv/"+c.Key, []byte(value+padding), condition...)
 }
 
-// Note processes the results of Increment.
+// Record updates the counter with the result of Increment.
 func (c *Counter) Note(r noretry.Response, err error) {
 	c.Outcome = noretry.OutcomeOf(r, err)
 	c.Ended = c.Outcome == noretry.Unknown
@@ -49,14 +49,14 @@ func (c *Counter) Note(r noretry.Response, err error) {
 	}
 }
 
-// Judge compares the final value of the key with the acknowledged increments, and returns how many
-// were lost or executed twice. writes is how often the key has been written, or 0 if it does not
-// exist.
+// Verify compares the key's final value with the acknowledged increments and returns how many were
+// lost or duplicated. writes is the number of times the key was written, or 0 if it does not exist.
 func (c *Counter) Judge(value string, writes uint64) (lost, doubled uint64) {
 	maxValid := c.Acked
 	if c.Outcome == noretry.Unknown {
 		maxValid++
 	}
+
 	count, err := strconv.ParseUint(strings.TrimRight(value, " "), 10, 64)
 	switch {
 	case writes == 0 && c.Acked == 0: // the key was never created

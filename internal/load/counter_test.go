@@ -29,21 +29,22 @@ func TestJudge(t *testing.T) {
 	} {
 		c := Counter{Acked: tt.acked, Outcome: tt.outcome}
 		if lost, doubled := c.Judge(tt.value+"  ", tt.writes); lost != tt.lost || doubled != tt.doubled {
-			t.Errorf("%+v: got %d lost, %d doubled, want %d and %d", tt, lost, doubled, tt.lost, tt.doubled)
+			t.Errorf("Verify(%+v) = %d lost, %d duplicated, want %d and %d", tt, lost, doubled, tt.lost, tt.doubled)
 		}
 	}
 }
 
-// After a failed condition, the final value shows whether the previous increment was lost or
-// applied twice.
+// After a failed precondition, the final value reveals whether the previous increment was lost or
+// duplicated.
 func TestFailedCondition(t *testing.T) {
 	t.Parallel()
-	for value, want := range map[string]string{"1": "0 lost, 0 doubled", "2": "0 lost, 1 doubled", "0": "1 lost, 0 doubled"} {
+	for value, want := range map[string]string{"1": "0 lost, 0 duplicated", "2": "0 lost, 1 duplicated", "0": "1 lost, 0 duplicated"} {
 		var c Counter
 		c.Note(noretry.Response{Status: 200, ETag: `"1"`}, nil)
 		c.Note(noretry.Response{Status: 412}, nil)
+
 		lost, doubled := c.Judge(value, uint64(value[0]-'0'))
-		if got := fmt.Sprintf("%d lost, %d doubled", lost, doubled); got != want || !c.Ended {
+		if got := fmt.Sprintf("%d lost, %d duplicated", lost, doubled); got != want || !c.Ended {
 			t.Errorf("value %s: %s, want %s; ended %v", value, got, want, c.Ended)
 		}
 	}

@@ -7,42 +7,43 @@ import (
 	"time"
 )
 
-// Figures are what clients noticed in a second, or during the whole load.
+// Stats summarises what the clients observed during one sample (usually a second) or a whole run.
 type Figures struct {
 	Requests int
 	Errors   int
-	Reasons  map[string]int // number of errors by reason; for Profile.Path, also number of responses by status
-	P50, P99 time.Duration  // of a second; for the whole load, the median P50 and the highest P99 of all seconds
-	Worst    Request        // the slowest request
-	// Stall is the longest time without a successful write, or for Profile.Path without a
-	// successful request.
-	Stall   time.Duration
-	Stalled time.Time // when that time began
+	Reasons  map[string]int // error counts by reason; with Profile.Path, also response counts by status
+	P50, P99 time.Duration  // for a whole run, the median P50 and the highest P99 across its samples
+	Worst    Request
 
-	// Only for the whole load.
+	// Stall is the longest gap between successful writes or, with Profile.Path, between successful
+	// requests.
+	Stall   time.Duration
+	Stalled time.Time
+
+	// The following fields are only set for a whole run.
 	Writes  int
 	Acked   int // acknowledged writes
-	Unknown int // failed writes that the cluster may have applied
+	Unknown int // failed writes that may still have been applied
 	Lost    int // acknowledged writes that are missing
-	Doubled int // writes that were applied twice, or although the response said otherwise
-	Stale   int // reads that did not return a write that was acknowledged before
+	Doubled int // writes applied twice, or applied despite being reported as not applied
+	Stale   int // reads that missed a previously acknowledged write
 
 	took []time.Duration
 	p50s []time.Duration
 }
 
-// Request is one request of a client.
+// Request describes a completed request.
 type Request struct {
-	What   string // "write" or "read"
+	What   string // "write", "read" or, with Profile.Path, "GET"
 	Took   time.Duration
-	Failed string // reason of the error; empty if the request succeeded
-	ID     string // the request's ID in the balancer's log; empty if unknown
+	Failed string // why the request failed; empty on success
+	ID     string // request ID in the balancer's log, if known
 }
 
-// Consistent reports whether no write was lost or applied twice, and no read was stale.
+// Consistent reports whether there were no lost writes, duplicate writes or stale reads.
 func (f Figures) Consistent() bool { return f.Lost+f.Doubled+f.Stale == 0 }
 
-// summarize computes the figures of one second.
+// summarize computes a sample's request count and percentiles from its latencies.
 func (f *Figures) summarize() {
 	slices.Sort(f.took)
 	f.Requests = len(f.took)
@@ -51,16 +52,18 @@ func (f *Figures) summarize() {
 	f.took = nil
 }
 
-// add adds one second to the figures of the whole load.
+// add merges a sample into the totals for the run.
 func (f *Figures) add(s Figures) {
 	f.Requests += s.Requests
 	f.Errors += s.Errors
 	for reason, n := range s.Reasons {
 		f.count(reason, n)
 	}
+
 	f.p50s = append(f.p50s, s.P50)
 	f.P50 = quantile(slices.Sorted(slices.Values(f.p50s)), 0.5)
 	f.P99 = max(f.P99, s.P99)
+
 	if s.Stall > f.Stall {
 		f.Stall = s.Stall
 		f.Stalled = s.Stalled
@@ -77,12 +80,12 @@ func (f *Figures) count(reason string, n int) {
 	f.Reasons[reason] += n
 }
 
-// CommonReasons returns the keys of Reasons, the most frequent first.
+// CommonReasons returns the keys of Reasons in descending order of frequency.
 func (f Figures) CommonReasons() []string {
 	return slices.SortedFunc(maps.Keys(f.Reasons), func(a, b string) int { return f.Reasons[b] - f.Reasons[a] })
 }
 
-// quantile returns a quantile of sorted values by nearest rank, or 0 if there are no values.
+// quantile returns the q-quantile of sorted using the nearest-rank method, or 0 if sorted is empty.
 func quantile(sorted []time.Duration, q float64) time.Duration {
 	if len(sorted) == 0 {
 		return 0

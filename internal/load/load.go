@@ -21,36 +21,39 @@ import (
 )
 
 const (
-	// requestTimeout is longer than a balancer or a node holds a write.
+	// requestTimeout must exceed the time for which a balancer or node can hold a write.
 	requestTimeout = 2 * time.Minute
 	valueBytes     = 100
 )
 
-// Profile is the size of a load.
+// Profile describes the load to generate.
 type Profile struct {
-	Writers int `json:"writers"` // clients that each increment a key of their own, one request after the other
-	Readers int `json:"readers"` // clients that read these keys
-	Rate    int `json:"rate"`    // requests per second of all clients together; 0: no limit
-	// ValueBytes is the size of the written values; 0: 100.
+	Writers int `json:"writers"` // clients that each increment their own key, one request at a time
+	Readers int `json:"readers"` // clients that read the writers' keys
+	Rate    int `json:"rate"`    // total requests per second; zero means unlimited
+
+	// ValueBytes is the size of each value written. It defaults to 100.
 	ValueBytes int `json:"value_bytes,omitempty"`
-	// Path has the readers send GET requests to this path instead. There must be no writers. This
-	// works with any service.
+	// Path, if set, makes the readers GET this path instead of reading keys, which works with any
+	// HTTP service. Writers must be zero.
 	Path string `json:"path,omitempty"`
-	// Token is the secret that all requests send, if the cluster requires a token.
+	// Token is sent with every request, for clusters that require one.
 	Token string `json:"-"`
-	// Service sends the requests instead, if it is not nil. Its owner checks the data.
+	// Service, if non-nil, replaces the built-in reads and writes. The caller is then responsible
+	// for verifying the data.
 	Service Service `json:"-"`
 }
 
-// Service has the requests for a program with routes of its own. Each call sends one request.
+// A Service generates load for an application that has its own routes. Each method call sends one
+// request.
 type Service interface {
 	Write(*noretry.Client) (noretry.Response, error)
 	Read(*noretry.Client) (noretry.Response, error)
 }
 
-// Validate returns an error that names the first invalid field and its value.
+// Validate returns an error describing the first invalid field, if any.
 func (p Profile) Validate() error {
-	const maxClients = 10_000 // connections
+	const maxClients = 10_000 // each client uses a connection
 	lacksWriters := p.Path == "" && p.Writers < 1
 	switch {
 	case lacksWriters || p.Writers > maxClients:
@@ -63,28 +66,28 @@ func (p Profile) Validate() error {
 	return nil
 }
 
-// Load is a running load.
+// Load is a running load generator.
 type Load struct {
 	Profile
 	client  noretry.Client
 	prefix  string
 	writers []*writer
-	burst   chan struct{} // makes an idle writer send its next request immediately
+	burst   chan struct{} // wakes an idle writer so that it sends its next request early
 	stop    chan struct{}
 	ending  sync.Once
 	working sync.WaitGroup
 
 	mu          sync.Mutex
-	second      Figures // since the last call of Second
+	second      Figures // since the last call to Sample
 	total       Figures
-	lastSuccess time.Time // time of the last successful write, or of the last successful request for Path
+	lastSuccess time.Time // time of the last successful write or, with Path, request
 }
 
-// writer increments a counter. After a write with an unknown outcome, it continues with a new
-// counter.
+// A writer repeatedly increments a counter, switching to a new one whenever the outcome of a write
+// is unknown.
 type writer struct {
-	counters []*Counter                     // used only by the writer's goroutine until that has ended
-	acked    atomic.Pointer[acknowledgment] // the last one, for readers
+	counters []*Counter                     // owned by the writer's goroutine until it exits
+	acked    atomic.Pointer[acknowledgment] // most recent acknowledged write; checked by readers
 }
 
 type acknowledgment struct {
@@ -92,11 +95,11 @@ type acknowledgment struct {
 	count uint64
 }
 
-// KeyPrefix is the prefix of the keys that all loads write.
+// KeyPrefix is the prefix of every key written by this package.
 const KeyPrefix = "dengine-up.load-"
 
-// Start starts clients that send requests to addr, with TLS unless encryption is nil. Stop or End
-// must follow.
+// Start starts generating load against addr, using TLS if tlsConfig is not nil. The caller must
+// eventually call Stop or StopClients.
 func Start(addr string, encryption *tls.Config, p Profile) *Load {
 	l := &Load{
 		Profile:     p,
@@ -106,11 +109,13 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 		stop:        make(chan struct{}),
 		prefix:      fmt.Sprintf(KeyPrefix+"%08x-", rand.Uint32()),
 	}
+
 	for i := range p.Writers {
 		w := &writer{}
 		l.writers = append(l.writers, w)
 		l.working.Go(func() { l.pace(i, p.Writers, l.burst, func() { l.write(i, w) }) })
 	}
+
 	read := l.read
 	switch {
 	case p.Service != nil:
@@ -124,7 +129,7 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 	return l
 }
 
-// Burst makes up to n idle writers send their next write immediately, so that writes are in flight.
+// Burst wakes up to n idle writers immediately. Use it to make sure that some writes are in flight.
 func (l *Load) Burst(n int) {
 	for range n {
 		select {
@@ -134,10 +139,12 @@ func (l *Load) Burst(n int) {
 	}
 }
 
-// pace calls request at the rate of one client of several, and also for each value in extra, until
-// the load stops. Each client has its own fixed times, which slow and extra requests do not change.
-// Otherwise, all clients would send at the same time after a stall, and the pauses between would
-// look like stalls. A client does not catch up after a slow request.
+// pace calls request at this client's share of the total rate until the load is stopped. Each value
+// received from extra triggers an additional call.
+//
+// Clients follow fixed, staggered schedules that are not shifted by slow or extra requests.
+// Otherwise a stall would synchronise them, and the gaps between their bursts would look like
+// further stalls. Ticks that are missed during a slow request are skipped.
 func (l *Load) pace(client, clients int, extra <-chan struct{}, request func()) {
 	var interval time.Duration
 	if l.Rate > 0 {
@@ -145,6 +152,7 @@ func (l *Load) pace(client, clients int, extra <-chan struct{}, request func()) 
 	}
 	begin := time.Now().Add(time.Duration(client) * interval / time.Duration(clients))
 	next := time.After(time.Until(begin))
+
 	for {
 		select {
 		case <-l.stop:
@@ -156,6 +164,7 @@ func (l *Load) pace(client, clients int, extra <-chan struct{}, request func()) 
 			return
 		default:
 		}
+
 		request()
 		var pause time.Duration
 		if interval > 0 {
@@ -170,9 +179,11 @@ func (l *Load) write(client int, w *writer) {
 	if l.Service != nil {
 		send = l.Service.Write
 	}
+
 	began := time.Now()
 	resp, err := send(&l.client)
 	took := time.Since(began)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.total.Writes++
@@ -186,7 +197,7 @@ func (l *Load) write(client int, w *writer) {
 	l.note(request("write", took, resp, err))
 }
 
-// increment increments the counter of a writer.
+// increment increments w's current counter, creating a new one if necessary.
 func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
 	var c *Counter
 	if n := len(w.counters); n > 0 && !w.counters[n-1].Ended {
@@ -195,6 +206,7 @@ func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
 		c = &Counter{Key: fmt.Sprintf("%s%d-%d", l.prefix, client, n)}
 		w.counters = append(w.counters, c)
 	}
+
 	resp, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))
 	c.Note(resp, err)
 	if c.Outcome == noretry.Acked {
@@ -203,29 +215,33 @@ func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
 	return resp, err
 }
 
-// readService sends a read of Profile.Service.
+// readService sends one read using Profile.Service.
 func (l *Load) readService() {
 	began := time.Now()
 	resp, err := l.Service.Read(&l.client)
 	took := time.Since(began)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.note(request("read", took, resp, err))
 }
 
-// read reads the counter of a random writer, which must have at least its last acknowledged value.
+// read reads a random writer's counter. The read is counted as stale if it returns less than the
+// last acknowledged value.
 func (l *Load) read() {
 	acked := l.writers[rand.IntN(len(l.writers))].acked.Load()
-	if acked == nil { // the writer has written nothing yet
+	if acked == nil { // nothing to read yet
 		select {
 		case <-l.stop:
 		case <-time.After(10 * time.Millisecond):
 		}
 		return
 	}
+
 	began := time.Now()
 	resp, err := l.getKey(acked.key)
 	took := time.Since(began)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	isOld := resp.OK() && number(resp.Body) < acked.count
@@ -239,11 +255,12 @@ func (l *Load) getKey(key string) (noretry.Response, error) {
 	return l.client.Do(http.MethodGet, "/kv/"+key, nil, "Accept", "application/octet-stream")
 }
 
-// getPath requests Profile.Path, and counts the status of the response.
+// getPath requests Profile.Path and records the response status.
 func (l *Load) getPath() {
 	began := time.Now()
 	resp, err := l.client.Do(http.MethodGet, l.Path, nil)
 	r := Request{What: "GET", Took: time.Since(began), ID: resp.ID}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	status := fmt.Sprintf("status %d", resp.Status)
@@ -260,18 +277,19 @@ func (l *Load) getPath() {
 }
 
 func number(body []byte) uint64 {
-	// An invalid number counts as 0, which is less than any written value.
+	// Treat an invalid number as 0, which is lower than any value we write.
 	n, _ := strconv.ParseUint(strings.TrimRight(string(body), " "), 10, 64)
 	return n
 }
 
-// noteSuccess notes the time of a success. The caller holds the lock.
+// recordSuccess ends the current stall. l.mu must be held.
 func (l *Load) noteSuccess(now time.Time) {
 	l.updateStall(now)
 	l.lastSuccess = now
 }
 
-// updateStall updates the longest time without a success. The caller holds the lock.
+// updateStall records the time since the last success if it is the longest in this sample. l.mu
+// must be held.
 func (l *Load) updateStall(now time.Time) {
 	if stall := now.Sub(l.lastSuccess); stall > l.second.Stall {
 		l.second.Stall = stall
@@ -279,7 +297,7 @@ func (l *Load) updateStall(now time.Time) {
 	}
 }
 
-// request describes a request for a key, for which noretry.Client.Do has returned resp and err.
+// newRequest builds a Request from the result of noretry.Client.Do.
 func request(what string, took time.Duration, resp noretry.Response, err error) Request {
 	r := Request{What: what, Took: took, ID: resp.ID}
 	if err != nil || !resp.OK() {
@@ -288,7 +306,7 @@ func request(what string, took time.Duration, resp noretry.Response, err error) 
 	return r
 }
 
-// note counts a request. The caller holds the lock.
+// record adds r to the current sample. l.mu must be held.
 func (l *Load) note(r Request) {
 	s := &l.second
 	if r.Failed != "" {
@@ -301,7 +319,7 @@ func (l *Load) note(r Request) {
 	}
 }
 
-// Second returns the figures since the previous call.
+// Sample returns the statistics collected since the previous call.
 func (l *Load) Second() Figures {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -313,8 +331,8 @@ func (l *Load) Second() Figures {
 	return s
 }
 
-// Total returns the figures since the start, without the results of Check. The next call of Second
-// then has only later requests.
+// Total returns the statistics for the run so far, excluding the results of Check. It also starts a
+// new sample.
 func (l *Load) Total() Figures {
 	l.Second()
 	l.mu.Lock()
@@ -324,24 +342,26 @@ func (l *Load) Total() Figures {
 	return t
 }
 
-// End ends the load, and returns after the last response. It can be called several times.
+// StopClients stops sending requests and waits for those in flight to complete. It is safe to call
+// more than once.
 func (l *Load) End() {
 	l.ending.Do(func() { close(l.stop) })
 	l.working.Wait()
 	l.client.Close()
 }
 
-// Violation is a key whose value contradicts the responses to the writes.
+// A Violation describes a key whose final value is inconsistent with the responses that its writer
+// received.
 type Violation struct {
 	Key           string
 	Acked         uint64 // acknowledged increments
 	Value         string
-	Writes        uint64 // how often the key was written, according to the cluster
-	Lost, Doubled int    // increments
+	Writes        uint64 // number of writes to the key, according to the cluster
+	Lost, Doubled int    // number of increments lost or duplicated
 }
 
-// Check compares all written keys with what read returns: the value of a key and how often it was
-// written, or 0 if the key does not exist. The load must have ended.
+// Check verifies every key that was written. read must return a key's value and write count, with a
+// count of 0 if the key does not exist. The clients must already be stopped.
 func (l *Load) Check(read func(key string) (value string, writes uint64, err error)) (found []Violation, err error) {
 	for _, w := range l.writers {
 		for _, c := range w.counters {
@@ -357,20 +377,21 @@ func (l *Load) Check(read func(key string) (value string, writes uint64, err err
 	return found, nil
 }
 
-// Stop ends the load, checks the written keys, and deletes them. If the cluster does not return a
-// key within the time limit, Stop returns an error, and the keys are not checked.
+// Stop stops the clients, then verifies and deletes the keys that they wrote. If a key cannot be
+// read within timeout, Stop abandons the verification and returns an error.
 func (l *Load) Stop(limit time.Duration) (Figures, error) {
 	l.End()
 	defer l.client.Close()
 	t := l.Total()
-	if t.Acked == 0 { // there may be no cluster, and nothing can be lost
+	if t.Acked == 0 { // nothing can have been lost, and the cluster may not even exist
 		limit = 0
 	}
 	end := time.Now().Add(limit)
+
 	found, err := l.Check(func(key string) (string, uint64, error) {
 		resp, err := l.final(key, end)
 		if err == nil && resp.OK() {
-			_, _ = l.client.Do(http.MethodDelete, "/kv/"+key, nil) // a key that is left does no harm
+			_, _ = l.client.Do(http.MethodDelete, "/kv/"+key, nil) // best effort
 		}
 		return string(resp.Body), resp.Writes, err
 	})
@@ -378,13 +399,14 @@ func (l *Load) Stop(limit time.Duration) (Figures, error) {
 		t.Lost += v.Lost
 		t.Doubled += v.Doubled
 	}
+
 	if err != nil && t.Acked > 0 {
 		return t, fmt.Errorf("the acknowledged writes could not be checked: %w", err)
 	}
 	return t, nil
 }
 
-// final returns the last value of a key. It repeats the read until the time end.
+// readFinal reads a key's final value, retrying until the deadline.
 func (l *Load) final(key string, end time.Time) (noretry.Response, error) {
 	for {
 		resp, err := l.getKey(key)

@@ -15,7 +15,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// store is a key-value service that mishandles its hundredth write.
+// fakeStore is a key-value server that injects a fault into the 100th write.
 type store struct {
 	trick string
 	mu    sync.Mutex
@@ -29,9 +29,10 @@ type item struct {
 }
 
 func (s *store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	body, _ := io.ReadAll(r.Body) // an incomplete body leads to a wrong value
+	body, _ := io.ReadAll(r.Body) // a truncated body shows up as a wrong value
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now, there := s.keys[r.URL.Path]
 	etag := fmt.Sprintf("%q", fmt.Sprint(now.writes))
 	switch {
@@ -51,6 +52,7 @@ func (s *store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusPreconditionFailed)
 		return
 	}
+
 	now = item{string(body), now.writes + 1}
 	s.puts++
 	tricked := s.puts == 100
@@ -60,6 +62,7 @@ func (s *store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !tricked || s.trick != "forget" {
 		s.keys[r.URL.Path] = now
 	}
+
 	w.Header().Set("ETag", fmt.Sprintf("%q", fmt.Sprint(now.writes)))
 	switch {
 	case !tricked:
@@ -73,7 +76,6 @@ func (s *store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// The load finds writes that were lost or applied twice.
 func TestLoadFindsErrors(t *testing.T) {
 	t.Parallel()
 	for trick, want := range map[string]string{
@@ -89,6 +91,7 @@ func TestLoadFindsErrors(t *testing.T) {
 			s := &store{trick: trick, keys: map[string]item{}}
 			srv := httptest.NewServer(s)
 			defer srv.Close()
+
 			l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Writers: 1, Readers: 2})
 			harness.Until(t, "a hundred writes", func() bool {
 				s.mu.Lock()
@@ -99,34 +102,37 @@ func TestLoadFindsErrors(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := fmt.Sprintf("errors %t, lost %t, twice %t, consistent %t", f.Errors > 0, f.Lost > 0, f.Doubled > 0, f.Consistent())
+
+			got := fmt.Sprintf("errors %t, lost %t, twice %t, consistent %t",
+				f.Errors > 0, f.Lost > 0, f.Doubled > 0, f.Consistent())
 			if got != want {
-				t.Errorf("%s, want %s: %+v", got, want, f)
+				t.Errorf("got %q, want %q; stats: %+v", got, want, f)
 			}
 			if f.Acked < 99 || f.Requests < f.Acked || f.Worst.Took == 0 || f.P99 < f.P50 {
 				t.Errorf("figures = %+v, want at least 99 acknowledged writes, and their latencies", f)
 			}
 			if len(s.keys) > 0 {
-				t.Errorf("keys are left: %v", s.keys)
+				t.Errorf("Stop did not delete these keys: %v", s.keys)
 			}
 		})
 	}
 }
 
-// A burst does not wait until the writes are due.
 func TestBurst(t *testing.T) {
 	t.Parallel()
 	srv := httptest.NewServer(&store{keys: map[string]item{}})
 	defer srv.Close()
 	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Writers: 200, Rate: 1})
 	defer l.End()
-	harness.Until(t, "500 writes, of which less than 100 are due", func() bool {
+
+	// At one request per second, fewer than 100 writes would be sent before this times out.
+	harness.Until(t, "500 acknowledged writes", func() bool {
 		l.Burst(100)
 		return l.Total().Acked >= 500
 	})
 }
 
-// With a path, the load works with any service, and counts the statuses.
+// With Profile.Path, the load works against any HTTP service and counts responses by status.
 func TestPath(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
@@ -139,6 +145,7 @@ func TestPath(t *testing.T) {
 		}
 	}))
 	defer srv.Close()
+
 	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Readers: 2, Path: "/shop"})
 	harness.Until(t, "a hundred requests", func() bool { return requests.Load() >= 100 })
 	f, err := l.Stop(time.Minute)

@@ -2,7 +2,7 @@ package load
 
 import "testing"
 
-// After the end of the load, a client sends no request, even if one is overdue.
+// Once the load is stopped, a client must not send another request, even if one is overdue.
 func TestStoppedClientsSendNothing(t *testing.T) {
 	t.Parallel()
 	for range 100 {
@@ -14,7 +14,7 @@ func TestStoppedClientsSendNothing(t *testing.T) {
 			}
 		})
 		if sent != 1 {
-			t.Fatalf("after the stop: got %d more requests, want none", sent-1)
+			t.Fatalf("sent %d requests after being stopped, want 0", sent-1)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-// Package program provides what the main functions of all three programs need: a logger, signal
-// handling, and the sd_notify(3) protocol, with which a program reports its status to systemd
-// and keeps its listening sockets open during a restart.
+// Package program provides the process-level plumbing shared by the three dengine commands:
+// logging, signal handling and systemd integration. It uses the sd_notify(3) protocol to report
+// status and to keep listening sockets open across restarts.
 package program

@@ -14,14 +14,14 @@ import (
 
 // LogConfig configures a logger.
 type LogConfig struct {
-	Level  string // lowest level that is logged: debug, info, warn or error
-	Format string // json, for programs; or console, for people
+	Level  string // minimum level to log: debug, info, warn or error
+	Format string // json (machine-readable) or console (human-readable)
 }
 
-// DefaultLogConfig returns the settings for JSON lines of level info and above.
+// DefaultLogConfig returns a configuration that logs JSON at info level and above.
 func DefaultLogConfig() LogConfig { return LogConfig{Level: "info", Format: "json"} }
 
-// Settings returns the program's settings that set the fields of c.
+// Settings returns the logging settings, bound to the fields of c.
 func (c *LogConfig) Settings() []settings.Setting {
 	return []settings.Setting{
 		{Name: "log-level", Category: "Logging", Usage: "minimum `LEVEL`: debug, info, warn or error", Value: settings.String(&c.Level)},
@@ -29,7 +29,7 @@ func (c *LogConfig) Settings() []settings.Setting {
 	}
 }
 
-// Validate returns an error if a field has an unknown value.
+// Validate returns an error if the level or format is not recognised.
 func (c LogConfig) Validate() error {
 	if _, err := zapcore.ParseLevel(c.Level); err != nil {
 		return fmt.Errorf("log level %q: want debug, info, warn or error", c.Level)
@@ -40,23 +40,26 @@ func (c LogConfig) Validate() error {
 	return nil
 }
 
-// NewLogger returns a logger that writes to w in the background. The program must call its Sync
+// NewLogger returns a logger that writes to w asynchronously. The caller must call Sync on it
 // before exiting.
 func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	level, _ := zapcore.ParseLevel(c.Level) // Validate has checked it
+	level, _ := zapcore.ParseLevel(c.Level) // already validated
+
 	encoding := zap.NewProductionEncoderConfig()
 	encoding.EncodeTime = zapcore.RFC3339NanoTimeEncoder
 	encoding.EncodeDuration = zapcore.StringDurationEncoder
 	encoder := zapcore.NewJSONEncoder(encoding)
-	if c.Format == "console" { // people read these lines as they appear, so the time has no date
+	if c.Format == "console" {
+		// Console output is normally read live, so omit the date.
 		encoding.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
 		encoding.ConsoleSeparator = " "
 		encoding.NameKey = zapcore.OmitKey
 		encoder = zapcore.NewConsoleEncoder(encoding)
 	}
+
 	queue := &logs.Queue{To: w}
 	log := zap.New(zapcore.NewCore(encoder, queue, level))
 	queue.Log, _ = logs.Summarise(log)
@@ -71,7 +74,7 @@ func Fail(name, message string, status int) {
 	os.Exit(status)
 }
 
-// PrintWarnings prints the warnings of --check, one per line.
+// PrintWarnings prints the warnings found by --check, one per line.
 func PrintWarnings(w io.Writer, warnings []string) {
 	for _, warning := range warnings {
 		fmt.Fprintln(w, "warning:", warning)

@@ -18,12 +18,15 @@ func TestConsoleIsForPeople(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	log.Debug("too much")
 	log.Info("ready")
-	log.With(zap.String("process", "n2")).Warn("slow", zap.Duration("took", time.Second), zap.Error(errors.New("disk full")), zap.Error(nil))
+	log.With(zap.String("process", "n2")).Warn("slow",
+		zap.Duration("took", time.Second), zap.Error(errors.New("disk full")), zap.Error(nil))
 	_ = log.Sync()
+
 	want := `^[0-9:.]{12} info ready\n[0-9:.]{12} warn slow {"process": "n2", "took": "1s", "error": "disk full"}\n$`
 	if !regexp.MustCompile(want).MatchString(b.String()) {
-		t.Errorf("console log: got %q, want a match of %s", b.String(), want)
+		t.Errorf("console log = %q, want a match for %s", b.String(), want)
 	}
 }

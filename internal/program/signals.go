@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// duplicatePeriod is how long after the first signal others are ignored as duplicates. For example,
-// timeout(1) sends a signal to the program and another one to its process group, and a terminal
-// that closes sends two.
+// duplicateWindow is how long further signals are ignored after the first one. Duplicates are
+// common: timeout(1) signals both the process and its process group, and closing a terminal also
+// sends two signals.
 const duplicatePeriod = time.Second
 
-// SignalContext returns a context that is canceled by SIGINT or SIGTERM. Another signal kills the
+// SignalContext returns a context that is cancelled by SIGINT or SIGTERM. A second signal kills the
 // process.
 func SignalContext() (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -21,9 +21,10 @@ func SignalContext() (context.Context, context.CancelFunc) {
 	return ctx, stop
 }
 
-// TwoStageContext is for a program that must stop child processes, even after a second signal. The
-// first SIGINT, SIGTERM or SIGHUP cancels ctx. Another SIGINT or SIGTERM closes now, and the
-// program should kill its child processes. SIGHUP is ignored if the program was started with nohup.
+// TwoStageContext is like SignalContext, but for processes that must clean up their children even
+// after a second signal. The first SIGINT, SIGTERM or SIGHUP cancels ctx. A second SIGINT or
+// SIGTERM closes force, at which point the caller should kill its children. Under nohup, SIGHUP is
+// ignored.
 func TwoStageContext(parent context.Context) (ctx context.Context, now <-chan struct{}, stop context.CancelFunc) {
 	stopSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	first := stopSignals
@@ -31,6 +32,7 @@ func TwoStageContext(parent context.Context) (ctx context.Context, now <-chan st
 		first = append(first, syscall.SIGHUP)
 	}
 	ctx, stop = signal.NotifyContext(parent, first...)
+
 	second := make(chan struct{})
 	context.AfterFunc(ctx, func() {
 		time.AfterFunc(duplicatePeriod, func() {
@@ -43,10 +45,9 @@ func TwoStageContext(parent context.Context) (ctx context.Context, now <-chan st
 	return ctx, second, stop
 }
 
-// IgnoreBrokenPipe keeps the program running if the reader of its stdout or stderr exits, such as "|
-// tee" or the journal. By default, Go kills a process that then writes there. After
-// IgnoreBrokenPipe, the write returns EPIPE instead.
+// IgnoreBrokenPipe makes writes to a closed stdout or stderr return EPIPE instead of killing the
+// process. This lets the process outlive whatever is reading its output, such as tee or journald.
 //
-// The signals are discarded, since they do not tell which file or socket was closed. signal.Ignore
-// would also work, but child processes would inherit it.
+// The signals are discarded, since they don't say which descriptor was closed. We avoid
+// signal.Ignore because child processes would inherit it.
 func IgnoreBrokenPipe() { signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) }

@@ -12,32 +12,32 @@ import (
 	"syscall"
 )
 
-// Sockets are listening sockets that stay open while systemd restarts the program. Connections that
-// arrive during the restart wait, instead of being refused. FileDescriptorStoreMax in the unit must
+// Sockets manages listening sockets that stay open across a systemd restart, so that connections
+// arriving in the meantime are queued rather than refused. The unit's FileDescriptorStoreMax must
 // be at least the number of sockets.
 //
-// Only a program that shuts down gracefully calls Keep, since a program that has crashed may not
-// start again. A program cannot know whether systemd restarts it or only stops it. If systemd only
-// stops it, the connections that it has not accepted are closed when it exits.
+// Call Keep only during a graceful shutdown, since a process that crashes may never come back.
+// There is no way to tell whether systemd is restarting the service or just stopping it. In the
+// latter case, any queued connections are closed when the process exits.
 type Sockets struct {
-	// The keys are the names of the sockets in systemd's file descriptor store.
-	inherited map[string]*os.File // from the previous run of the program, and not used yet
+	// Both maps are keyed by the socket's name in systemd's file descriptor store.
+	inherited map[string]*os.File // left by the previous process and not yet claimed by Listen
 	listeners map[string]net.Listener
 }
 
-// firstFile is the number of the first file descriptor that systemd passes to a program, see
-// sd_listen_fds(3).
+// listenFDsStart is the first file descriptor passed by systemd; see sd_listen_fds(3).
 const firstFile = 3
 
-// InheritSockets returns the sockets that the previous run of the program has kept, and removes them
-// from systemd's store. Call it before anything that can fail: if the program cannot start, the
-// sockets must be closed, so that connections are refused.
+// InheritSockets takes over the sockets kept by the previous process and removes them from
+// systemd's store. Call it before anything else that can fail. That way, a failed start closes the
+// sockets and connections are refused.
 func InheritSockets() (*Sockets, error) {
 	s := &Sockets{inherited: make(map[string]*os.File), listeners: make(map[string]net.Listener)}
 	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
 	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) || os.Getenv("LISTEN_FDS") != strconv.Itoa(len(names)) {
 		return s, nil
 	}
+
 	for i, name := range names {
 		s.inherited[name] = os.NewFile(uintptr(firstFile+i), name)
 		if err := send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name); err != nil {
@@ -47,39 +47,41 @@ func InheritSockets() (*Sockets, error) {
 	return s, nil
 }
 
-// storeName returns the name of the socket for an address. systemd allows no colon in a name.
+// storeName returns the name under which addr's socket is stored. systemd does not allow colons in
+// names.
 func storeName(addr string) string { return strings.ReplaceAll(addr, ":", "/") }
 
-// CloseExcept closes the inherited sockets that have none of the addresses. Call it before Listen,
-// because a new address may have the port of an old one.
+// CloseExcept closes all inherited sockets other than those for addrs. Call it before Listen, in
+// case a new address uses the same port as an old one.
 func (s *Sockets) CloseExcept(addrs ...string) {
 	for name, file := range s.inherited {
 		if !slices.ContainsFunc(addrs, func(addr string) bool { return storeName(addr) == name }) {
-			_ = file.Close() // nothing was written
+			_ = file.Close() // nothing to flush
 			delete(s.inherited, name)
 		}
 	}
 }
 
-// Listen listens on a TCP address. It uses an inherited socket if that has the same address.
+// Listen listens on a TCP address, reusing the inherited socket for that address if there is one.
 func (s *Sockets) Listen(addr string) (ln net.Listener, err error) {
 	name := storeName(addr)
 	if file := s.inherited[name]; file != nil {
 		defer file.Close()
 		delete(s.inherited, name)
-		ln, err = net.FileListener(file) // copies the file descriptor
+		ln, err = net.FileListener(file) // duplicates the file descriptor
 	} else {
 		ln, err = net.Listen("tcp", addr)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	s.listeners[name] = ln
 	return ln, nil
 }
 
-// Keep passes the sockets to systemd, which gives them to the next run of the program. The listeners
-// must still be open. isKept is false if systemd has not started the program, and after an error.
+// Keep hands the sockets to systemd so that the next process can inherit them. The listeners must
+// still be open. It returns false if the process is not running under systemd or an error occurs.
 func (s *Sockets) Keep() (isKept bool, err error) {
 	manager := os.Getenv("NOTIFY_SOCKET")
 	if manager == "" {
@@ -91,7 +93,7 @@ func (s *Sockets) Keep() (isKept bool, err error) {
 	return err == nil, err
 }
 
-// store puts the socket of a listener into systemd's store.
+// store adds ln's socket to systemd's file descriptor store.
 func store(manager, name string, ln net.Listener) error {
 	raw, err := ln.(syscall.Conn).SyscallConn()
 	if err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/internal/program"
 )
 
-// A program reports why it is not ready, and later that it is ready.
 func TestReportStatus(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	t.Setenv("NOTIFY_SOCKET", socket)
@@ -19,6 +18,7 @@ func TestReportStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer manager.Close()
+
 	var ready atomic.Bool
 	stop := program.ReportStatus(func() string {
 		if ready.Load() {
@@ -27,6 +27,7 @@ func TestReportStatus(t *testing.T) {
 		return "waiting for\nn2"
 	})
 	defer stop()
+
 	for _, want := range []string{"STATUS=waiting for n2", "READY=1\nSTATUS=ready"} {
 		if err := manager.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 			t.Fatal(err)
@@ -34,7 +35,7 @@ func TestReportStatus(t *testing.T) {
 		got := make([]byte, 100)
 		n, err := manager.Read(got)
 		if string(got[:n]) != want {
-			t.Fatalf("%q, %v; want %q", got[:n], err, want)
+			t.Fatalf("sd_notify message = %q (error: %v), want %q", got[:n], err, want)
 		}
 		ready.Store(true)
 	}

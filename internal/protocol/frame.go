@@ -9,31 +9,35 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Mux is the value of the Upgrade header with which a balancer turns a connection to PathMux into a
-// mux. From then on, both sides send frames. A frame has one complete HTTP request or response,
-// and the number of its stream. A stream has one request at a time.
+// Mux is the Upgrade header value that a balancer sends to PathMux to turn a connection into a mux.
+// After the upgrade, both sides exchange frames, each containing a stream ID and one complete HTTP
+// request or response. A stream carries one request at a time.
 const Mux = "dengine-mux"
 
 const (
-	// MaxMessage is the maximum length of the request or response in a frame, in bytes.
+	// MaxMessage is the maximum size in bytes of the request or response in a frame.
 	MaxMessage = 64 << 10
-	// MaxStreams is how many requests on one mux can wait for their responses.
+
+	// MaxStreams is the maximum number of in-flight requests on one mux.
 	MaxStreams = 1024
-	// StatusSendAlone is the status with which a node declines a request in a frame, for example
-	// because the value is long. The node has not executed the request, and the balancer sends it
-	// again over an ordinary connection. A route of a program that cannot recognise a repeated
-	// request declines a sequence number in the same way, and then gets the request without one.
+
+	// StatusDeclined is returned when a node will not serve a request over a mux, for example
+	// because the value is too large. The request has not been executed, and the balancer resends
+	// it on a regular connection.
+	//
+	// An application route that cannot deduplicate requests uses the same status to decline a
+	// sequence number. The balancer then resends the request without one.
 	StatusSendAlone = fasthttp.StatusMisdirectedRequest
 )
 
-// frameHeader is the size of what precedes the message: its length and the number of its stream, in
-// four bytes each, big-endian.
+// frameHeaderSize is the size of a frame's header, which holds the message length and the stream ID
+// as big-endian uint32s.
 const frameHeader = 8
 
-// ErrFrame means that a frame has an invalid length or stream number.
+// ErrFrame is returned for a frame with an invalid length or stream ID.
 var ErrFrame = errors.New("invalid frame")
 
-// AppendFrame appends a frame with a message to b.
+// AppendFrame appends a frame containing message to b and returns the extended buffer.
 func AppendFrame(b []byte, stream uint32, message []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(message)))
 	b = binary.BigEndian.AppendUint32(b, stream)
@@ -45,17 +49,19 @@ func NewFrameReader(r io.Reader) *bufio.Reader {
 	return bufio.NewReaderSize(r, frameHeader+MaxMessage)
 }
 
-// ReadFrame returns the next message and its stream. The message is valid until r is used again.
+// ReadFrame reads the next frame. The returned message is only valid until the next use of r.
 func ReadFrame(r *bufio.Reader) (stream uint32, message []byte, err error) {
 	header, err := r.Peek(frameHeader)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	length := binary.BigEndian.Uint32(header)
 	stream = binary.BigEndian.Uint32(header[4:])
 	if length == 0 || length > MaxMessage || stream >= MaxStreams {
 		return 0, nil, ErrFrame
 	}
+
 	frame, err := r.Peek(frameHeader + int(length))
 	if err != nil {
 		return 0, nil, err
@@ -64,7 +70,7 @@ func ReadFrame(r *bufio.Reader) (stream uint32, message []byte, err error) {
 	return stream, frame[frameHeader:], err
 }
 
-// HasFrame reports whether ReadFrame would return without reading from the connection.
+// HasFrame reports whether a complete frame is buffered, so that ReadFrame will not block.
 func HasFrame(r *bufio.Reader) bool {
 	if r.Buffered() < frameHeader {
 		return false

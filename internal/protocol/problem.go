@@ -6,7 +6,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Error codes that a balancer acts on, or that both balancer and nodes send.
+// Error codes that the balancer interprets, or that are sent by both the balancer and the nodes.
 const (
 	CodeBadRequest        = "bad_request"
 	CodeHTTPSOnly         = "https_only"
@@ -25,26 +25,25 @@ const (
 // Problem is an error response. Its body is {"error":code,"message":message}.
 type Problem struct {
 	Status  int    `json:"-"`       // HTTP status
-	Code    string `json:"error"`   // for programs, in snake_case
-	Message string `json:"message"` // for people: what is wrong, and what to do
-	Close   bool   `json:"-"`       // the server closes the connection after the response
-	Allow   string `json:"-"`       // value of the Allow header, for status 405
-	Warning string `json:"-"`       // for the server's log, if the client speaks another protocol
+	Code    string `json:"error"`   // machine-readable code in snake_case
+	Message string `json:"message"` // human-readable description of the problem and how to fix it
+	Close   bool   `json:"-"`       // whether to close the connection after responding
+	Allow   string `json:"-"`       // Allow header for a 405 response
+	Warning string `json:"-"`       // logged by the server when the client is using the wrong protocol
 }
 
-// NewProblem returns an error response after which the connection stays open.
+// NewProblem returns a Problem that leaves the connection open.
 func NewProblem(status int, code, message string) *Problem {
 	return &Problem{Status: status, Code: code, Message: message}
 }
 
-// BadRequest returns the error for a request that the server cannot understand. The connection closes
-// after it, because it is not known where the next request begins.
+// BadRequest returns a Problem for a malformed request. It closes the connection, since the server
+// can no longer tell where the next request starts.
 func BadRequest(message string) *Problem {
 	return &Problem{Status: fasthttp.StatusBadRequest, Code: CodeBadRequest, Message: message, Close: true}
 }
 
-// MethodNotAllowed returns the error for a method that the path does not support. allow lists the
-// methods that it supports.
+// MethodNotAllowed returns a 405 Problem. allow lists the methods that the path supports.
 func MethodNotAllowed(allow string) *Problem {
 	return &Problem{
 		Status: fasthttp.StatusMethodNotAllowed, Code: "method_not_allowed", Allow: allow,
@@ -52,8 +51,8 @@ func MethodNotAllowed(allow string) *Problem {
 	}
 }
 
-// ParseProblem returns the code and the message in the body of an error response. Both are empty if
-// the body has another form.
+// ParseProblem extracts the code and message from an error response body. It returns a zero Problem
+// if the body is not in the expected format.
 func ParseProblem(body []byte) Problem {
 	var p Problem
 	if err := json.Unmarshal(body, &p); err != nil {
@@ -62,10 +61,10 @@ func ParseProblem(body []byte) Problem {
 	return p
 }
 
-// Error returns the message. A Problem is an error, so that functions can return it like any other.
+// Error implements the error interface by returning the message.
 func (p *Problem) Error() string { return p.Message }
 
-// TryElsewhere reports whether another node, or the next leader, can serve the request.
+// TryElsewhere reports whether the request could be served by another node or by the next leader.
 func (p *Problem) TryElsewhere() bool {
 	switch p.Code {
 	case CodeNotLeader, CodeNoLeader, CodeLeaderUnreachable, CodeStarting, CodeShuttingDown, CodeOutOfService:
@@ -74,10 +73,11 @@ func (p *Problem) TryElsewhere() bool {
 	return false
 }
 
-// Body returns the body of the response.
+// Body returns the JSON response body.
 func (p *Problem) Body() []byte { return append(MustJSON(p), '\n') }
 
-// MustJSON encodes a plain struct or map. It panics if that fails, which is a programming error.
+// MustJSON returns the JSON encoding of a plain struct or map. It panics on failure, which
+// indicates a programming error.
 func MustJSON(v any) []byte {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -86,10 +86,11 @@ func MustJSON(v any) []byte {
 	return body
 }
 
-// Fill makes p the response r. It keeps the headers that r already has.
+// Fill writes p to r, preserving any other headers that are already set.
 func (p *Problem) Fill(r *fasthttp.Response) {
 	r.SetStatusCode(p.Status)
 	r.Header.SetContentType("application/json")
+
 	if p.Status == fasthttp.StatusUnauthorized {
 		r.Header.Set(fasthttp.HeaderWWWAuthenticate, "Bearer")
 	}
@@ -99,6 +100,7 @@ func (p *Problem) Fill(r *fasthttp.Response) {
 	if p.Close {
 		r.SetConnectionClose()
 	}
+
 	r.SetBodyRaw(p.Body())
 }
 

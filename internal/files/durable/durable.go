@@ -1,8 +1,8 @@
-// Package durable writes files and makes directories so that they survive a power failure. All
-// programs use it for every file that must last; a test in test/rules enforces that.
+// Package durable creates files and directories that survive a power failure. All persistent files
+// must be written through it, which is enforced by a test in test/rules.
 //
-// It relies only on what POSIX guarantees: a rename is atomic, the contents of a file are on disk
-// after an fsync of the file, and its name is on disk after an fsync of its directory.
+// It relies only on POSIX guarantees: renames are atomic, syncing a file persists its contents, and
+// syncing a directory persists its entries.
 package durable
 
 import (
@@ -17,11 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PartialSuffix is appended to the name of a file while the file is being written.
+// PartialSuffix is appended to a file's name while it is being written.
 const PartialSuffix = ".part"
 
-// WriteFile creates or replaces the file at path, and returns once data and the name are on disk.
-// See Write.
+// WriteFile is like Write but takes the contents as a byte slice.
 func WriteFile(path string, data []byte, perm fs.FileMode) error {
 	return Write(path, perm, func(f *os.File) error {
 		_, err := f.Write(data)
@@ -29,25 +28,28 @@ func WriteFile(path string, data []byte, perm fs.FileMode) error {
 	})
 }
 
-// Write creates or replaces the file at path with what fill writes, and returns once the contents
-// and the name are on disk. The file has the mode perm, without the bits of the umask.
+// Write creates or replaces the file at path, calling fill to write its contents. The file is
+// created with mode perm (before umask). Both the contents and the directory entry are synced
+// before Write returns.
 //
-// At any moment, and after an error or a power failure, path is the old file or the complete new
-// one. A crash can leave the file path+".part", which the next call removes. While a call runs,
-// other calls with the same path fail, if the file system has locks.
+// The replacement is atomic: even after an error or a power failure, path is either the old file or
+// the complete new one. A crash may leave path+".part" behind, and the next call removes it.
+// Concurrent calls for the same path fail, provided that the file system supports locking.
 func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 	partial := path + PartialSuffix
 	if err := removeLeft(partial); err != nil {
 		return err
 	}
+
 	f, err := os.OpenFile(partial, os.O_CREATE|os.O_EXCL|os.O_WRONLY, perm)
 	if err != nil {
 		return err
 	}
-	defer filelock.Close(f) // Sync reports the errors of writes
+	defer filelock.Close(f) // write errors are reported by Sync
 	if err := claim(f); err != nil {
 		return err
 	}
+
 	err = fill(f)
 	if err == nil {
 		err = f.Sync()
@@ -61,45 +63,50 @@ func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 	return err
 }
 
-// removeLeft removes the partial file that a crash has left. It could have a wider mode, or be a link.
-// removeLeft returns an error only if another call still writes the file.
+// removeStale removes a partial file left behind by a crash. We can't reuse it, since it could be a
+// link or have looser permissions. An error is returned only if another call is still writing the
+// file.
 func removeLeft(partial string) error {
 	f, err := os.OpenFile(partial, os.O_WRONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	if err == nil {
-		defer filelock.Close(f) // nothing is written to f
+		defer filelock.Close(f) // nothing was written, so the error can be ignored
 		if err := claim(f); err != nil {
 			return err
 		}
 	}
-	_ = os.Remove(partial) // if the file stays, creating it fails
+
+	_ = os.Remove(partial) // if this fails, so will the caller's attempt to create the file
 	return nil
 }
 
-// claim locks a partial file until filelock.Close. Only the holder of the lock may rename or remove the
-// file. Otherwise, one call could give the final name to the incomplete file of another.
+// claim locks a partial file until filelock.Close is called. Only the lock holder may rename or
+// remove the file, which prevents one writer from publishing another's incomplete file.
 func claim(f *os.File) error {
 	isLocked := errors.Is(filelock.Try(f), filelock.ErrLocked)
 	opened, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	named, _ := os.Lstat(f.Name()) // after an error, the files count as different
+
+	named, _ := os.Lstat(f.Name()) // on error, SameFile returns false
 	if isLocked || !os.SameFile(opened, named) {
 		return fmt.Errorf("another process is writing %s; wait for it to finish", f.Name())
 	}
 	return nil
 }
 
-// Rename renames a file or directory, and returns once the change is on disk. It does not sync the
-// contents: the caller must have done so.
+// Rename durably renames a file or directory. The caller is responsible for syncing its contents
+// first.
 func Rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	// The new name comes first, so that the file has a name at any moment.
+
+	// Sync the destination first, so that a crash can never leave the file without a name.
 	if err := SyncDir(parent(to)); err != nil {
 		return err
 	}
@@ -109,20 +116,20 @@ func Rename(from, to string) error {
 	return SyncDir(parent(from))
 }
 
-// parent returns the directory that has the name path. Unlike filepath.Dir, it leaves ".." to the
-// kernel, which resolves it differently after a symbolic link.
+// parent returns the directory containing path. Unlike filepath.Dir, it does not resolve ".."
+// lexically, which would give the wrong result after a symlink.
 func parent(path string) string {
 	dir, _ := filepath.Split(path)
 	return dir + "."
 }
 
-// MkdirAll makes a directory and its parents, as os.MkdirAll does, and returns once their names are
-// on disk. It also syncs the names that exist already, because a process that was killed may have
-// made them.
+// MkdirAll is like os.MkdirAll but also syncs the directory entries. This includes directories that
+// already exist, in case the process that created them was killed before it could sync.
 func MkdirAll(path string, perm fs.FileMode) error {
 	if err := os.MkdirAll(path, perm); err != nil {
 		return err
 	}
+
 	var dir unix.Stat_t
 	if err := unix.Stat(path, &dir); err != nil {
 		return &fs.PathError{Op: "stat", Path: path, Err: err}
@@ -131,12 +138,13 @@ func MkdirAll(path string, perm fs.FileMode) error {
 		path += "/.."
 		var above unix.Stat_t
 		if unix.Access(path, unix.W_OK) != nil || unix.Stat(path, &above) != nil {
-			return nil // this user cannot have made a directory there
+			return nil // not writable, so we can't have created anything here
 		}
-		isRoot := above.Dev != dir.Dev || above.Ino == dir.Ino // dir is the root of its file system
+		isRoot := above.Dev != dir.Dev || above.Ino == dir.Ino // dir is a mount point or /
 		if isRoot {
 			return nil
 		}
+
 		if err := SyncDir(path); err != nil {
 			return err
 		}
@@ -144,11 +152,12 @@ func MkdirAll(path string, perm fs.FileMode) error {
 	}
 }
 
-// SyncDir returns once all names that were created, renamed or removed in a directory are on disk.
+// SyncDir persists all creations, renames and removals in the directory at path.
 func SyncDir(path string) error {
 	d, err := os.Open(path)
 	if errors.Is(err, fs.ErrPermission) {
-		// A directory for backups may allow writing but not reading. Only sync(2) covers it.
+		// A backup directory may be writable but not readable, in which case sync(2) is the only
+		// option.
 		syscall.Sync()
 		return nil
 	}
@@ -156,9 +165,10 @@ func SyncDir(path string) error {
 		return err
 	}
 	defer d.Close()
+
 	err = d.Sync()
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
-		return nil // some network file systems have no fsync for directories
+		return nil // some network file systems cannot fsync a directory
 	}
 	return err
 }

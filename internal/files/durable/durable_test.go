@@ -29,21 +29,23 @@ func TestFailedWriteKeepsTheOldFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "file")
 	must(t, durable.WriteFile(path, []byte("old"), 0o600))
-	failure := errors.New("the source has failed")
+
+	failure := errors.New("source failed")
 	err := durable.Write(path, 0o600, func(f *os.File) error {
 		_, err := f.WriteString("half")
 		return errors.Join(err, failure)
 	})
+
 	if !errors.Is(err, failure) {
 		t.Errorf("error = %v, want %v", err, failure)
 	}
 	wantContents(t, path, "old")
 	if entries, _ := os.ReadDir(dir); len(entries) != 1 {
-		t.Errorf("the directory has %v, want only the file", entries)
+		t.Errorf("directory contains %v, want only the original file", entries)
 	}
 }
 
-// What an interrupted call has left gives the new file neither its mode nor its place.
+// A leftover partial file must not affect the new file's mode or redirect the write elsewhere.
 func TestWriteIgnoresWhatWasLeft(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -51,7 +53,9 @@ func TestWriteIgnoresWhatWasLeft(t *testing.T) {
 	other := filepath.Join(dir, "other")
 	must(t, os.WriteFile(other, []byte("other"), 0o644))
 	must(t, os.Symlink(other, path+".part"))
+
 	must(t, durable.WriteFile(path, []byte("secret"), 0o600))
+
 	wantContents(t, path, "secret")
 	wantContents(t, other, "other")
 	info, err := os.Lstat(path)
@@ -61,19 +65,21 @@ func TestWriteIgnoresWhatWasLeft(t *testing.T) {
 	}
 }
 
-// A backup may be started while the one before still runs. Neither may get the other's contents.
+// A backup can start while the previous one is still running. Their contents must not get mixed up.
 func TestOverlappingWriteIsRefused(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
+
 	must(t, durable.Write(path, 0o600, func(f *os.File) error {
 		err := durable.WriteFile(path, []byte("second"), 0o600)
 		if err == nil || !strings.Contains(err.Error(), "another process") {
-			t.Errorf("the second call returned %v, want a refusal", err)
+			t.Errorf("concurrent WriteFile = %v, want an error about another process", err)
 		}
 		_, err = f.WriteString("first")
 		return err
 	}))
 	wantContents(t, path, "first")
+
 	must(t, os.WriteFile(path+".part", []byte("left by a crash"), 0o600))
 	must(t, durable.WriteFile(path, []byte("third"), 0o600))
 	wantContents(t, path, "third")

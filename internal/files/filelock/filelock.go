@@ -1,5 +1,5 @@
-// Package filelock takes exclusive locks on open files with flock(2). The operating system releases
-// them when the process exits.
+// Package filelock provides exclusive file locks using flock(2). The operating system releases the
+// locks when the process exits.
 package filelock
 
 import (
@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrLocked means that another process holds a lock.
+// ErrLocked is returned when another process holds the lock.
 var ErrLocked = errors.New("in use by another process")
 
-// Try locks f without waiting. If another open file holds the lock, the error is ErrLocked.
+// Try locks f without blocking. It returns ErrLocked if the lock is held through another open file.
 func Try(f *os.File) error {
 	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
@@ -21,14 +21,14 @@ func Try(f *os.File) error {
 	return err
 }
 
-// Wait locks f as soon as no other open file holds the lock.
+// Wait locks f, blocking until the lock is available.
 func Wait(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) }
 
-// Close releases the lock of f, and closes f.
+// Close unlocks and closes f.
 //
-// Closing alone is not enough. Between its fork and its exec, a child of this process has a copy of
-// each descriptor, and the lock lasts until all copies are closed.
+// The explicit unlock is necessary because a child process holds a copy of every descriptor between
+// fork and exec, and closing only releases the lock once all copies are closed.
 func Close(f *os.File) error {
-	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // after an error, closing releases the lock
+	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // if this fails, rely on Close to release the lock
 	return f.Close()
 }

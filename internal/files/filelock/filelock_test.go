@@ -20,21 +20,24 @@ func TestCloseReleasesALockThatAChildHasInherited(t *testing.T) {
 	}
 	first, second := open(), open()
 	defer second.Close()
+
 	if err := filelock.Wait(first); err != nil {
 		t.Fatal(err)
 	}
-	inherited, err := syscall.Dup(int(first.Fd())) // a fork copies a descriptor in the same way
+	inherited, err := syscall.Dup(int(first.Fd())) // simulate a fork
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer syscall.Close(inherited)
+
 	if err := filelock.Try(second); !errors.Is(err, filelock.ErrLocked) {
-		t.Fatalf("while the lock is held, Try gives %v, want ErrLocked", err)
+		t.Fatalf("Try while locked = %v, want ErrLocked", err)
 	}
+
 	if err := filelock.Close(first); err != nil {
 		t.Fatal(err)
 	}
 	if err := filelock.Try(second); err != nil {
-		t.Errorf("after Close, Try gives %v", err)
+		t.Errorf("Try after Close = %v, want nil", err)
 	}
 }

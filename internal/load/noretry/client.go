@@ -23,48 +23,52 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// idleTimeout is how long an idle connection can be used again. It is shorter than the idle
-// timeouts of the servers.
+// idleTimeout is how long an idle connection remains eligible for reuse. It is shorter than the
+// servers' idle timeouts.
 const idleTimeout = 3 * time.Second
 
-// connectTimeout limits the wait for a connection. The kernel repeats its attempt from the same
-// port, so address translation keeps choosing the same server, even one that no longer exists.
+// connectTimeout limits each dial. The kernel retransmits from the same source port, so NAT keeps
+// picking the same server even if that server is gone.
 const connectTimeout = 10 * time.Second
 
-// Client sends HTTP/1.1 requests to one address, and reuses idle connections. Several goroutines
-// can use it at the same time.
+// Client sends HTTP/1.1 requests to a single address, reusing idle connections. It is safe for
+// concurrent use.
 type Client struct {
 	Addr    string        // host:port
-	Timeout time.Duration // for connecting, and for a request with its response
-	TLS     *tls.Config   // nil for plain connections
-	Token   string        // secret that authorizes the requests; empty: none
+	Timeout time.Duration // applies separately to the dial and to each round trip
+	TLS     *tls.Config   // if nil, connections are not encrypted
+	Token   string        // optional bearer token
 
 	mu   sync.Mutex
-	idle []*conn // the most recently used connection is the last
+	idle []*conn // most recently used last
 }
 
 type conn struct {
 	net.Conn
-	tcp  net.Conn // without TLS
+	tcp  net.Conn // underlying connection, below any TLS layer
 	in   *bufio.Reader
-	used time.Time // end of the last request
+	used time.Time // when the last request completed
 }
 
-// ErrNotSent means that no byte of the request was sent, since there was no connection.
+// ErrNotSent is returned when no connection could be established, so no part of the request was
+// sent.
 var ErrNotSent = errors.New("no connection")
 
-// Do sends a request once, and returns the response. The headers are name, value, name, value and
-// so on. After any error except ErrNotSent, the server may have executed the request.
+// Do sends a request without retrying and returns the response. headers is a list of alternating
+// names and values. If Do returns any error other than ErrNotSent, the server may still have
+// executed the request.
 func (c *Client) Do(method, path string, body []byte, headers ...string) (Response, error) {
 	cn, err := c.get()
 	if err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
+
 	resp, isReusable, err := cn.exchange(c, method, path, body, headers)
 	if err != nil || !isReusable {
 		cn.Close()
 		return resp, err
 	}
+
 	cn.used = time.Now()
 	c.mu.Lock()
 	c.idle = append(c.idle, cn)
@@ -72,23 +76,26 @@ func (c *Client) Do(method, path string, body []byte, headers ...string) (Respon
 	return resp, nil
 }
 
-// get returns an idle connection that is still open, or a new one.
+// getConn returns a usable idle connection, or dials a new one.
 func (c *Client) get() (*conn, error) {
 	for cn := c.pop(); cn != nil; cn = c.pop() {
-		// A request on a connection that the server has closed would look like a failure.
+		// Skip connections that the server has closed, since using one would cause a spurious
+		// failure.
 		if time.Since(cn.used) < idleTimeout && !sock.IsClosed(cn.tcp) {
 			return cn, nil
 		}
 		cn.Close()
 	}
+
 	tcp, err := net.DialTimeout("tcp", c.Addr, min(c.Timeout, connectTimeout))
 	if err != nil {
 		return nil, err
 	}
+
 	cn := &conn{Conn: tcp, tcp: tcp}
 	if c.TLS != nil {
 		t := tls.Client(tcp, c.TLS)
-		_ = t.SetDeadline(time.Now().Add(c.Timeout)) // if this fails, so does the handshake
+		_ = t.SetDeadline(time.Now().Add(c.Timeout)) // Handshake will report any error
 		if err := t.Handshake(); err != nil {
 			tcp.Close()
 			return nil, err
@@ -99,7 +106,7 @@ func (c *Client) get() (*conn, error) {
 	return cn, nil
 }
 
-// pop removes and returns the most recently used idle connection, or returns nil.
+// popIdle removes and returns the most recently used idle connection, or nil if there is none.
 func (c *Client) pop() *conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,8 +125,8 @@ func (c *Client) Close() {
 	}
 }
 
-// exchange sends a request and reads the response. isReusable reports whether the connection can be
-// used again, unless there is an error.
+// roundTrip sends a request and reads the response. If err is nil, reusable reports whether the
+// connection can be kept alive.
 func (cn *conn) exchange(
 	c *Client, method, path string, body []byte, headers []string,
 ) (r Response, isReusable bool, err error) {
@@ -133,7 +140,8 @@ func (cn *conn) exchange(
 	if c.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.Token)
 	}
-	_ = cn.SetDeadline(time.Now().Add(c.Timeout)) // if this fails, so does Write
+
+	_ = cn.SetDeadline(time.Now().Add(c.Timeout)) // Write will report any error
 	if err := req.Write(cn); err != nil {
 		return r, false, err
 	}
@@ -142,6 +150,7 @@ func (cn *conn) exchange(
 		return r, false, err
 	}
 	defer resp.Body.Close()
+
 	r = Response{
 		Status:   resp.StatusCode,
 		Type:     resp.Header.Get("Content-Type"),
@@ -150,27 +159,27 @@ func (cn *conn) exchange(
 		ID:       resp.Header.Get("X-Request-Id"),
 		Replayed: resp.Header.Get(protocol.HeaderReplayed) == "true",
 	}
-	r.Writes, _ = strconv.ParseUint(resp.Header.Get(protocol.HeaderWrites), 10, 64) // 0 without the header
+	r.Writes, _ = strconv.ParseUint(resp.Header.Get(protocol.HeaderWrites), 10, 64) // 0 if the header is missing
 	r.Body, err = io.ReadAll(resp.Body)
 	return r, !resp.Close, err
 }
 
-// Response has the parts of an HTTP response that load generators need.
+// Response holds the parts of an HTTP response that are of interest to load generators.
 type Response struct {
 	Status   int
-	Type     string // Content-Type
-	Outcome  string // Dengine-Outcome
+	Type     string
+	Outcome  string // Dengine-Outcome header
 	ETag     string
-	Writes   uint64 // Dengine-Writes: how often the key has been written
-	ID       string // X-Request-Id, which is also in the balancer's access log
-	Replayed bool   // Idempotency-Replayed: the response to an earlier copy of the write
+	Writes   uint64 // number of writes to the key, from the Dengine-Writes header
+	ID       string // X-Request-Id header; also appears in the balancer's access log
+	Replayed bool   // the write was a duplicate, according to the Idempotency-Replayed header
 	Body     []byte
 }
 
 // OK reports whether the status is 2xx.
 func (r Response) OK() bool { return r.Status >= 200 && r.Status < 300 }
 
-// Code returns the error code in the JSON body of an error response, or "no code".
+// Code returns the error code from the response's JSON body, or "no code" if there is none.
 func (r Response) Code() string {
 	code := protocol.ParseProblem(r.Body).Code
 	if r.Type != "application/json" || code == "" {
@@ -179,18 +188,18 @@ func (r Response) Code() string {
 	return code
 }
 
-// Outcome is what a client knows about a write.
+// Outcome describes what the client knows about the fate of a write.
 type Outcome byte
 
-// The outcomes.
+// The possible outcomes of a write.
 const (
-	Pending    Outcome = iota // there is no response yet
-	Acked                     // acknowledged with 2xx: the write was executed once
-	Unknown                   // the write was executed, or will be, at most once
-	NotApplied                // the write was not sent, or Dengine-Outcome says that it failed
+	Pending    Outcome = iota // no response yet
+	Acked                     // acknowledged with a 2xx status, so executed exactly once
+	Unknown                   // may have been executed, or may still be, but at most once
+	NotApplied                // never sent, or reported as not applied in Dengine-Outcome
 )
 
-// OutcomeOf returns the outcome of a write for which Do has returned r and err.
+// Classify returns the outcome of a write, given the results of Client.Do.
 func OutcomeOf(r Response, err error) Outcome {
 	switch {
 	case err == nil && r.OK():
@@ -202,8 +211,8 @@ func OutcomeOf(r Response, err error) Outcome {
 	}
 }
 
-// Reason returns why a request failed. The text is short and has no addresses, so that equal
-// reasons can be counted.
+// Reason returns a short description of why a request failed. It omits addresses so that failures
+// can be grouped by reason.
 func Reason(r Response, err error) string {
 	switch {
 	case err == nil:

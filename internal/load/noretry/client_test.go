@@ -29,13 +29,12 @@ func TestOutcomeOf(t *testing.T) {
 		{err: fmt.Errorf("%w: refused", ErrNotSent), want: NotApplied},
 	} {
 		if got := OutcomeOf(tt.r, tt.err); got != tt.want {
-			t.Errorf("%+v, %v: %d, want %d", tt.r, tt.err, got, tt.want)
+			t.Errorf("Classify(%+v, %v) = %d, want %d", tt.r, tt.err, got, tt.want)
 		}
 	}
 }
 
-// Before a request, the client checks whether the server has closed the idle connection. So no
-// request fails because of that.
+// A request must not fail just because the server has closed an idle connection.
 func TestClosedIdleConnection(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*httptest.Server){"plain": (*httptest.Server).Start, "tls": (*httptest.Server).StartTLS} {
@@ -50,21 +49,24 @@ func TestClosedIdleConnection(t *testing.T) {
 			}
 			start(srv)
 			defer srv.Close()
+
 			c := Client{Addr: srv.Listener.Addr().String(), Timeout: time.Minute}
 			defer c.Close()
 			if name == "tls" {
 				c.TLS = srv.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
 				c.TLS.ServerName = "example.com"
 			}
+
 			for range 20 {
 				if a, err := c.Do(http.MethodPut, "/", nil); err != nil || a.Status != 200 {
 					t.Fatalf("%+v, %v, want status 200", a, err)
 				}
 				if len(c.idle) != 1 {
-					t.Fatalf("%d idle connections, want 1", len(c.idle))
+					t.Fatalf("got %d idle connections, want 1", len(c.idle))
 				}
+
 				(<-conns).Close()
-				harness.Eventually(t, "the end of the connection", func() error {
+				harness.Eventually(t, "the connection to close", func() error {
 					if !sock.IsClosed(c.idle[0].tcp) {
 						return errors.New("the connection is still open")
 					}
@@ -77,7 +79,7 @@ func TestClosedIdleConnection(t *testing.T) {
 
 func TestReasonHasNoAddress(t *testing.T) {
 	t.Parallel()
-	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // a port without a listener
+	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // nothing listens on this port
 	_, err := c.Do(http.MethodGet, "/", nil)
 	if !errors.Is(err, ErrNotSent) || Reason(Response{}, err) != "connection refused" {
 		t.Errorf("request to a closed port: got %v with reason %q, want ErrNotSent and connection refused", err, Reason(Response{}, err))

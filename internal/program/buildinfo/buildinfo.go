@@ -1,30 +1,30 @@
-// Package buildinfo returns the version of dengine, and that of the program that it is part of.
+// Package buildinfo reports the versions of dengine and of the application that embeds it.
 package buildinfo
 
 import (
-	_ "embed" // the version
+	_ "embed" // for the VERSION file
 	"fmt"
 	"runtime"
 	"runtime/debug"
 	"strings"
 )
 
-// The file VERSION is the only place with the version. The .deb and .rpm packages read it too.
+// The VERSION file is the single source of truth. It is also used to build the .deb and .rpm packages.
 //
 //go:embed VERSION
 var version string
 
-// Version returns the version of dengine, also in a program that embeds a node.
+// Version returns dengine's version, even when it is embedded in another application.
 func Version() string { return strings.TrimSpace(version) }
 
-// Program returns the version of a program that embeds a node: the tag or the commit that the Go
-// tool has recorded, or "unknown". It returns "" in dengine's own programs.
+// AppVersion returns the version of the embedding application, which is the tag or commit recorded
+// by the Go toolchain, or "unknown". It returns "" in dengine's own binaries.
 func Program() string {
 	info, _ := debug.ReadBuildInfo()
 	return programOf(info)
 }
 
-// programOf is Program for the build information of any program. info may be nil.
+// appVersion implements AppVersion for the given build information, which may be nil.
 func programOf(info *debug.BuildInfo) string {
 	if info != nil && strings.HasPrefix(info.Path, "github.com/dengine/dengine/cmd/dengine-") {
 		return ""
@@ -32,8 +32,8 @@ func programOf(info *debug.BuildInfo) string {
 	return mainVersion(info)
 }
 
-// mainVersion returns the version of the main module. The Go tool names a commit like a version,
-// unless the module is below the root of its repository.
+// mainVersion returns the main module's version, falling back to its commit. The Go toolchain only
+// derives a pseudo-version from the commit if the module is at the root of its repository.
 func mainVersion(info *debug.BuildInfo) string {
 	if info == nil {
 		return "unknown"
@@ -41,6 +41,7 @@ func mainVersion(info *debug.BuildInfo) string {
 	if v := info.Main.Version; v != "" && v != "(devel)" {
 		return v
 	}
+
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" {
 			return s.Value[:min(12, len(s.Value))]
@@ -49,7 +50,7 @@ func mainVersion(info *debug.BuildInfo) string {
 	return "unknown"
 }
 
-// Join returns the version of dengine, after that of the program if there is one.
+// Join formats the application's version, if any, together with dengine's.
 func Join(program, dengine string) string {
 	if program == "" {
 		return dengine
@@ -57,7 +58,7 @@ func Join(program, dengine string) string {
 	return program + " on dengine " + dengine
 }
 
-// String returns the versions of the program, of dengine and of Go for --version.
+// String returns the application, dengine and Go versions, formatted for --version.
 func String() string {
 	info, _ := debug.ReadBuildInfo()
 	platform := fmt.Sprintf("%s %s/%s", runtime.Version(), runtime.GOOS, runtime.GOARCH)

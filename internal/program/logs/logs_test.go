@@ -17,19 +17,21 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// A reader that stalls delays no writer. When it continues, it gets the last lines, and each other
-// line is either written or counted.
+// When a stalled reader resumes, it receives the most recent lines. Every earlier line is either
+// written or counted as dropped.
 func TestStalledReader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
 		core, notices := observer.New(zap.InfoLevel)
 		q := &logs.Queue{To: w, Log: zap.New(core)}
+
 		const lines = 10_000
 		for i := range lines {
 			fmt.Fprintf(q, "%1000d\n", i)
 		}
-		_ = q.Sync() // gives up
+		_ = q.Sync() // times out
+
 		go func() {
 			_ = q.Sync()
 			_ = w.Close()
@@ -39,8 +41,9 @@ func TestStalledReader(t *testing.T) {
 		for s := bufio.NewScanner(r); s.Scan(); written++ {
 			last = strings.TrimSpace(s.Text())
 		}
+
 		if notices.Len() == 0 {
-			t.Fatal("no dropped lines are reported")
+			t.Fatal("dropped lines were not reported")
 		}
 		dropped := notices.All()[notices.Len()-1].ContextMap()["total"].(int64)
 		if written+dropped != lines || last != "9999" {
@@ -49,7 +52,8 @@ func TestStalledReader(t *testing.T) {
 	})
 }
 
-// A log that cannot be written reports that to itself, but not without end.
+// A write error is reported to the same log that just failed, which must not cause an infinite
+// loop.
 func TestLogThatFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -59,10 +63,11 @@ func TestLogThatFails(t *testing.T) {
 		observed, notices := observer.New(zap.InfoLevel)
 		log := zap.New(zapcore.NewTee(observed, zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), q, zap.InfoLevel)))
 		q.Log, _ = logs.Summarise(log)
+
 		log.Info("lost")
 		synctest.Wait()
 		if notices.FilterFieldKey("total").Len() == 0 {
-			t.Error("no dropped lines are reported")
+			t.Error("dropped lines were not reported")
 		}
 	})
 }
@@ -72,6 +77,7 @@ func TestSummarise(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, lines := observer.New(zap.DebugLevel)
 		log, flush := logs.Summarise(zap.New(core))
+
 		for i := range 100 {
 			log.Named("part").With(zap.Int("context", 1)).Warn("equal", zap.Error(os.ErrClosed))
 			log.Info("similar", zap.Int("port", i))
@@ -79,20 +85,23 @@ func TestSummarise(t *testing.T) {
 			logs.Complete(log.With(zap.Int("context", 1))).Info("complete")
 		}
 		log.Warn("equal", zap.Error(os.ErrExist))
+
 		for message, want := range map[string]int{"equal": 4, "similar": 30, "debug": 100, "complete": 100} {
 			if got := lines.FilterMessage(message).Len(); got != want {
-				t.Errorf("%q is logged %d times, want %d", message, got, want)
+				t.Errorf("%q was logged %d times, want %d", message, got, want)
 			}
 		}
+
 		wantCount := func(message string, omitted int) {
 			t.Helper()
 			if lines.FilterField(zap.String("message", message)).FilterField(zap.Int("omitted", omitted)).Len() != 1 {
-				t.Errorf("no line reports that %q was omitted %d times", message, omitted)
+				t.Errorf("want exactly one summary saying that %q was omitted %d times", message, omitted)
 			}
 		}
 		<-time.After(time.Minute + time.Second)
 		wantCount("equal", 97)
 		wantCount("similar", 70)
+
 		for range 5 {
 			log.Info("similar")
 		}

@@ -1,5 +1,5 @@
-// Package logs keeps logging from harming a program: a Queue never waits for the reader of a log,
-// and Summarise replaces a message that repeats by a count.
+// Package logs protects a process from its own logging. Queue keeps a slow log destination from
+// blocking callers, and Summarise collapses repeated messages into a count.
 package logs
 
 import (
@@ -13,18 +13,18 @@ import (
 )
 
 const (
-	// queueBytes is how much may wait for the reader: about 15,000 lines of an access log.
+	// maxQueueBytes limits the backlog. It is enough for about 15,000 access log lines.
 	queueBytes = 4 << 20
-	// ExitTimeout is how long an exiting program waits for the reader of a log.
+	// ExitTimeout is how long to wait for logs to be flushed at exit.
 	ExitTimeout = 2 * time.Second
 )
 
-// Queue writes lines in the background, so that a full pipe or a stalled disk never blocks a caller.
-// It has a goroutine only while lines wait.
+// Queue writes lines asynchronously, so that a full pipe or a stalled disk never blocks the caller.
+// Its goroutine only runs while there are lines to write.
 type Queue struct {
 	To io.Writer
-	// Log receives a message when lines are dropped. If it writes to this queue, it must be from
-	// Summarise: otherwise, a write that fails would cause the next one forever.
+	// Log is used to report dropped lines. If it writes to this queue, it must be wrapped with
+	// Summarise, or each failed write would trigger another.
 	Log *zap.Logger
 
 	lost    atomic.Int64
@@ -33,8 +33,9 @@ type Queue struct {
 	done    chan struct{} // closed when the goroutine exits; nil if none is running
 }
 
-// Write adds whole lines to the queue, and never fails. A full queue drops its old lines and not
-// the new ones, because the last lines explain why a program exited.
+// Write enqueues one or more complete lines and never fails. When the queue is full, it drops the
+// backlog rather than the new lines, since the last lines are the ones that explain why a process
+// exited.
 func (q *Queue) Write(lines []byte) (int, error) {
 	var old []byte
 	q.mu.Lock()
@@ -48,11 +49,12 @@ func (q *Queue) Write(lines []byte) (int, error) {
 		go q.run()
 	}
 	q.mu.Unlock()
+
 	q.drop(old, nil)
 	return len(lines), nil
 }
 
-// run writes until the queue is empty.
+// run drains the queue.
 func (q *Queue) run() {
 	for lines := q.take(); lines != nil; lines = q.take() {
 		n, err := q.To.Write(lines)
@@ -60,7 +62,7 @@ func (q *Queue) run() {
 	}
 }
 
-// take removes the waiting lines. If it returns nil, the goroutine must exit.
+// take removes and returns the pending lines. If it returns nil, the calling goroutine must exit.
 func (q *Queue) take() []byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -81,11 +83,12 @@ func (q *Queue) drop(lines []byte, err error) {
 	}
 }
 
-// Sync waits until all lines are written, but not longer than ExitTimeout. It never fails.
+// Sync waits up to ExitTimeout for the queue to drain. It always returns nil.
 func (q *Queue) Sync() error {
 	q.mu.Lock()
 	done := q.done
 	q.mu.Unlock()
+
 	if done != nil {
 		select {
 		case <-done:

@@ -9,28 +9,28 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// In each period, a message is logged maxSimilar times, but only maxEqual times with the same
-// fields. So a flood of one error does not hide another error that has the same message.
+// A message is logged at most maxSimilar times per period, and at most maxIdentical times with the
+// same fields. The second limit keeps a flood of one error from hiding a different error with the
+// same message.
 const (
 	period     = time.Minute
 	maxSimilar = 30
 	maxEqual   = 3
 )
 
-// Summarise returns a logger that leaves out a message that repeats, and logs once a minute how
-// often it has done so. Debug messages are never omitted. Call flush at shutdown to log the last
-// counts.
+// Summarise returns a logger that suppresses repeated messages and reports once a minute how many
+// it omitted. Debug messages are never suppressed. Call flush at shutdown to log the final counts.
 func Summarise(log *zap.Logger) (summarised *zap.Logger, flush func()) {
 	r := &repeats{log: log}
 	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return filter{c, r} })), r.flush
 }
 
-// Complete undoes Summarise: the logger it returns never omits a message.
+// Unfiltered undoes Summarise, returning a logger that never suppresses messages.
 func Complete(summarised *zap.Logger) *zap.Logger {
 	return summarised.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return c.(filter).Core }))
 }
 
-// filter is a zapcore.Core that passes on the entries that repeats admits.
+// filter is a zapcore.Core that drops the entries rejected by a limiter.
 type filter struct {
 	zapcore.Core
 	repeats *repeats
@@ -38,7 +38,7 @@ type filter struct {
 
 func (f filter) With(fields []zap.Field) zapcore.Core { return filter{f.Core.With(fields), f.repeats} }
 
-// Check leaves the decision to Write, which knows the fields.
+// Check accepts every entry. Filtering happens in Write, where the fields are available.
 func (f filter) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
 	return checked.AddCore(e, f)
 }
@@ -50,26 +50,27 @@ func (f filter) Write(e zapcore.Entry, fields []zap.Field) error {
 	return nil
 }
 
-// repeats counts the messages of the present period.
+// A limiter tracks how often each message has occurred in the current period.
 type repeats struct {
-	log *zap.Logger // for the counts
+	log *zap.Logger // receives the summaries
 
 	mu       sync.Mutex
-	messages map[string]*count // if nil, the next message starts a period
+	messages map[string]*count // nil until the first message of a period
 }
 
-// count is how often a message has occurred in a period.
+// messageCounts holds one message's counters for the current period.
 type count struct {
 	level           zapcore.Level
 	logged, omitted int
-	byFields        map[string]int // of the logged entries
+	byFields        map[string]int // number of logged entries for each set of fields
 }
 
-// admit counts an entry, and reports whether to log it.
+// allow counts an entry and reports whether it should be logged.
 func (r *repeats) admit(e zapcore.Entry, fields []zap.Field) bool {
 	values := fmt.Sprint(fields)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.messages == nil {
 		r.messages = make(map[string]*count)
 		time.AfterFunc(period, r.flush)
@@ -79,6 +80,7 @@ func (r *repeats) admit(e zapcore.Entry, fields []zap.Field) bool {
 		c = &count{level: e.Level, byFields: make(map[string]int)}
 		r.messages[e.Message] = c
 	}
+
 	if c.logged == maxSimilar || c.byFields[values] == maxEqual {
 		c.omitted++
 		return false
@@ -88,12 +90,13 @@ func (r *repeats) admit(e zapcore.Entry, fields []zap.Field) bool {
 	return true
 }
 
-// flush ends the period, and logs how often each message was left out.
+// flush logs how many times each message was suppressed and resets the counts.
 func (r *repeats) flush() {
 	r.mu.Lock()
 	messages := r.messages
 	r.messages = nil
 	r.mu.Unlock()
+
 	for message, c := range messages {
 		if c.omitted > 0 {
 			r.log.Log(c.level, "a message was repeated in the last minute",

@@ -3,19 +3,19 @@ package metric
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// Sink sends metrics to the channel of a prometheus.Collector. The labels of its methods list all
-// names first, and then all values: "a", "b", valueOfA, valueOfB.
+// Sink sends metrics to a prometheus.Collector's channel. Its methods take all the label names
+// followed by all the values, as in "a", "b", valueOfA, valueOfB.
 type Sink struct {
 	To     chan<- prometheus.Metric
-	Prefix string // of all metric names
+	Prefix string // prepended to every metric name
 }
 
-// Gauge sends a gauge.
+// Gauge emits a gauge with the value v.
 func (s Sink) Gauge(name, help string, v float64, labels ...string) {
 	s.send(prometheus.GaugeValue, name, help, v, labels)
 }
 
-// Counter sends a counter.
+// Counter emits a counter with the value v.
 func (s Sink) Counter(name, help string, v float64, labels ...string) {
 	s.send(prometheus.CounterValue, name, help, v, labels)
 }
@@ -26,7 +26,7 @@ func (s Sink) send(kind prometheus.ValueType, name, help string, v float64, labe
 	s.To <- prometheus.MustNewConstMetric(desc, kind, v, labels[count:]...)
 }
 
-// OneIf returns 1 for true, and 0 for false.
+// OneIf returns 1 if b is true and 0 otherwise.
 func OneIf(b bool) float64 {
 	if b {
 		return 1

@@ -9,18 +9,17 @@ import (
 	"strings"
 )
 
-// Address returns the value of a setting that ParseAddress reads.
+// Address returns a flag.Value for an address in the format accepted by ParseAddress.
 func Address(p *string) flag.Value {
 	return Parsed(p, ParseAddress, identity)
 }
 
-// ParseAddress reads HOST:PORT, or the URL http://HOST:PORT, whose default port is 80, and returns
-// HOST:PORT. Text without "://" is returned unchanged: the caller checks whether it is a valid
-// address.
+// ParseAddress converts an http:// URL to HOST:PORT, with a default port of 80. Input that does not
+// contain "://" is returned as is, and must be validated by the caller.
 func ParseAddress(s string) (string, error) { return parseURL(s, "http") }
 
-// ParseServer reads an address as ParseAddress does, or the URL https://HOST:PORT of a server with
-// TLS, whose default port is 443. It returns HOST:PORT or https://HOST:PORT.
+// ParseServer is like ParseAddress but also accepts https:// URLs, with a default port of 443. It
+// returns either HOST:PORT or https://HOST:PORT.
 func ParseServer(s string) (string, error) { return parseURL(s, "http", "https") }
 
 func parseURL(s string, schemes ...string) (string, error) {
@@ -28,6 +27,7 @@ func parseURL(s string, schemes ...string) (string, error) {
 	if !strings.Contains(s, "://") {
 		return s, nil
 	}
+
 	want := "want HOST:PORT or " + strings.Join(schemes, "://HOST:PORT or ") + "://HOST:PORT"
 	u, err := url.Parse(s)
 	switch {
@@ -40,6 +40,7 @@ func parseURL(s string, schemes ...string) (string, error) {
 	if u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || hasPath {
 		return "", fmt.Errorf("%q: %s, without a path, query or user name", s, want)
 	}
+
 	prefix := ""
 	port := "80"
 	if u.Scheme == "https" {
@@ -52,8 +53,8 @@ func parseURL(s string, schemes ...string) (string, error) {
 	return prefix + u.Host, nil
 }
 
-// Endpoint reads "id=n1,http=HOST:PORT,…" into a map. Keys that are not in known are errors.
-// All values, except that of id, are addresses, which parse reads.
+// ParseEndpoint parses a string such as "id=n1,http=HOST:PORT" into a map, rejecting keys that are
+// not listed in known. Every value other than id is an address and is passed through parse.
 func Endpoint(s string, parse func(string) (string, error), known ...string) (map[string]string, error) {
 	out := make(map[string]string)
 	for part := range strings.SplitSeq(s, ",") {
@@ -67,6 +68,7 @@ func Endpoint(s string, parse func(string) (string, error), known ...string) (ma
 		if _, twice := out[k]; twice {
 			return nil, fmt.Errorf("duplicate key %q", k)
 		}
+
 		if k != "id" {
 			var err error
 			if v, err = parse(v); err != nil {

@@ -12,13 +12,14 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// documentation returns the "completion", "man" and "describe" commands, whose output is generated
-// from the program's commands and flags.
+// docCommands returns the "completion", "man" and "describe" commands, which generate their output
+// from app's commands and flags.
 func documentation(app *cli.App) []*cli.Command {
 	show := func(text string, err error) error {
 		_, writeErr := io.WriteString(app.Writer, text)
 		return errors.Join(err, writeErr)
 	}
+
 	return []*cli.Command{{
 		Name:      "completion",
 		ArgsUsage: "bash|zsh|fish",
@@ -39,14 +40,13 @@ func documentation(app *cli.App) []*cli.Command {
 	}}
 }
 
-// allFlags matches the list of all flags, without explanations, that the library puts before the
-// text.
+// flagSynopsis matches the bare list of flags that package cli puts at the top of the man page.
 var allFlags = regexp.MustCompile("(?s)\n```\n\\[--.*?```\n")
 
-// summaryWithDetails matches the first line of a flag's text if more lines follow.
+// summaryWithDetails matches the first line of a multi-line flag description.
 var summaryWithDetails = regexp.MustCompile(`(?m)^(\*\*--.*)\n(.)`)
 
-// manual returns the program's manual page in roff.
+// manPage returns app's man page in roff format.
 func manual(app *cli.App) (string, error) {
 	text, err := app.ToMarkdown()
 	text = allFlags.ReplaceAllString(text, "")
@@ -55,11 +55,11 @@ func manual(app *cli.App) (string, error) {
 	return string(md2man.Render([]byte("% " + app.Name + " 8\n\n" + text))), err
 }
 
-// askCompletions is the last argument when a shell asks the program for the words that can follow.
+// completionFlag is passed as the last argument when a shell requests completions.
 const askCompletions = "--generate-bash-completion"
 
-// The scripts call the program to get the completions. For the program, "--" alone means the end of
-// the flags. The scripts therefore pass "-" instead, which also returns all flags.
+// The completion scripts run the command itself to obtain candidates. They replace a bare "--",
+// which would be parsed as the end of the flags, with "-", which also lists every flag.
 const (
 	bashCompletion = `# bash completion of PROGRAM
 _PROGRAM() {

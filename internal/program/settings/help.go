@@ -39,6 +39,7 @@ func describeFlag(flag cli.Flag) FlagDoc {
 		Names: f.Names(), EnvVars: f.GetEnvVars(), Default: strings.Trim(f.GetDefaultText(), `"`),
 		Summary: strings.ReplaceAll(summary, "`", ""), Details: details,
 	}
+
 	if parts := strings.Split(summary, "`"); len(parts) > 2 {
 		doc.Placeholder = parts[1]
 	} else if !isBool(f) {
@@ -59,6 +60,7 @@ func helpLine(f cli.Flag) string {
 	for _, name := range doc.Names {
 		names = append(names, strings.Repeat("-", min(len(name), 2))+name)
 	}
+
 	line := strings.TrimSpace(strings.Join(names, ", ")+" "+doc.Placeholder) + "\t" + doc.Summary
 	if !slices.Contains([]string{"", "[]", "false", "0", "0s", "0B"}, doc.Default) {
 		line += " (default: " + doc.Default + ")"

@@ -10,16 +10,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Run runs the command line args of a program. It never exits: main prints the error and exits.
-// The flags in shared can be used with the program's commands too.
+// Run runs app with the command line args. It never exits the process, leaving main to print any
+// error. shared lists the top-level flags that may also be used with subcommands.
 //
-// Only the first line of a flag's Usage appears in --help, and the part of it in backquotes is the
-// placeholder for the value. Any further lines are details for the man page and the reference.
+// Only the first line of a flag's Usage appears in --help, with the backquoted word as the value's
+// placeholder. Any further lines are only shown in the man page and the reference.
 func Run(ctx context.Context, app *cli.App, args []string, shared ...string) error {
 	useShortHelp()
 	app.HideHelpCommand = true
 	app.EnableBashCompletion = len(args) > 0
 	app.Commands = append(app.Commands, documentation(app)...)
+
 	app.ExitErrHandler = func(*cli.Context, error) {}
 	app.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
 		return fmt.Errorf("%w; %s", err, seeHelp(app, nil))
@@ -30,7 +31,8 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 			return fmt.Errorf("%w; %s", err, seeHelp(app, c))
 		}
 	}
-	if !slices.Contains(args, askCompletions) { // an incomplete command line is not checked
+
+	if !slices.Contains(args, askCompletions) { // don't validate a command line that is still being typed
 		var err error
 		if args, err = Hoist(args, app, shared...); err != nil {
 			return err
@@ -39,14 +41,15 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 	return app.RunContext(ctx, args)
 }
 
-// Hoist returns args in an order that package cli understands: the program's flags, the command,
-// its flags, and the operands. Package cli stops reading flags at the first operand, but people
-// write "logs n1 -f", "kill leader --port-offset 100" and "-f logs n1".
+// Hoist reorders args into the form that package cli expects: top-level flags, the subcommand, its
+// flags, and finally the operands. Package cli stops parsing flags at the first operand, but users
+// expect "logs n1 -f", "kill leader --port-offset 100" and "-f logs n1" to work.
 //
-// A flag of the program together with a command is an error, because the command would ignore the
-// flag. Exceptions are the flags in shared. If the command has a flag with the same name, the
-// command gets it. Hoist also reports three mistakes that package cli accepts or explains poorly: an
-// invalid duration, an operand such as -5, and a value after a boolean flag, as in "--tcp false".
+// Using a top-level flag with a subcommand is an error, since it would be ignored, unless the flag
+// is listed in shared. If both define a flag with the same name, the subcommand's takes precedence.
+//
+// Hoist also reports three mistakes that package cli accepts or explains poorly: an invalid
+// duration, an operand such as -5, and a separate value after a boolean flag, as in "--tcp false".
 func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
@@ -113,7 +116,8 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	return slices.Concat(args[:1], ofProgram, ofCommand, operands), nil
 }
 
-// seeHelp returns a pointer to cmd's help, or to the program's if cmd is nil.
+// seeHelp returns a hint that refers the user to cmd's help, or to the top-level help if cmd is
+// nil.
 func seeHelp(app *cli.App, cmd *cli.Command) string {
 	if cmd == nil {
 		return "see " + app.Name + " --help"
@@ -134,7 +138,7 @@ func looksBoolean(word string, cmd *cli.Command) bool {
 	return false
 }
 
-// checkDuration returns an error if flag takes a duration, and words contains an invalid one.
+// checkDuration returns an error if flag is a duration flag and its value in words is invalid.
 func checkDuration(flag cli.Flag, words []string) error {
 	_, value, hasValue := strings.Cut(strings.Join(words, "="), "=")
 	if _, isDuration := flag.(*cli.DurationFlag); !isDuration || !hasValue {
@@ -143,14 +147,15 @@ func checkDuration(flag cli.Flag, words []string) error {
 	return Duration(new(time.Duration)).Set(value)
 }
 
-// typedFlag is a flag on the command line: one word, or two if its value follows.
+// A flagArg is one occurrence of a flag on the command line. It spans two words if the value is a
+// separate argument.
 type typedFlag struct {
 	name  string
 	words []string
 }
 
-// commandFlag returns the command's flag with this name. If cmd is nil, because its name comes
-// later on the command line, it looks in all commands.
+// commandFlag looks up one of cmd's flags by name. If cmd is nil because the subcommand has not
+// been seen yet, it searches all subcommands.
 func commandFlag(name string, cmd *cli.Command, all []*cli.Command) cli.Flag {
 	if cmd != nil {
 		return lookup(name, cmd.Flags)

@@ -15,6 +15,7 @@ func TestValueAfterBooleanFlag(t *testing.T) {
 		Flags:    settings.New("T", new(config).settings()).Flags(),
 		Commands: []*cli.Command{{Name: "kv", Flags: []cli.Flag{&cli.BoolFlag{Name: "new", Aliases: []string{"n"}}}}},
 	}
+
 	for args, wantError := range map[string]bool{
 		"t --on false":             true,
 		"t host --on True":         true,

@@ -1,9 +1,8 @@
-// Package settings reads a program's settings from flags, environment variables and a TOML file, in
-// this order of precedence. A setting without any of them has its default.
+// Package settings loads configuration from flags, environment variables and a TOML file, in that
+// order of precedence. Settings that are not specified anywhere keep their defaults.
 //
-// The name of a setting is the name of its flag, such as "raft-listen". The names of the
-// environment variable (DENGINE_RAFT_LISTEN) and of the key in the file (raft_listen) are derived
-// from it.
+// A setting is identified by its flag name, such as "raft-listen". Its environment variable
+// (DENGINE_RAFT_LISTEN) and TOML key (raft_listen) are derived from that name.
 package settings
 
 import (
@@ -18,22 +17,23 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// ConfigFlag is the flag that names the TOML file.
+// ConfigFlag is the name of the flag that specifies the TOML file.
 const ConfigFlag = "config"
 
-// Setting is one setting of a program.
+// A Setting describes a single configuration option.
 type Setting struct {
 	Name        string
 	Category    string     // heading in --help
 	Usage       string     // see [Run] for the format
 	DefaultText string     // if set, shown instead of the default value
 	Value       flag.Value // parses and formats the value; see String, Int, List and so on
-	// IsForeign means that a program which embeds a node has defined the setting. Its value may be a
-	// secret, so Print leaves it out.
+
+	// AppDefined marks a setting defined by an application that embeds a node. Print omits its
+	// value, which could be a secret.
 	IsForeign bool
 }
 
-// Set holds all settings of a program.
+// A Set is a collection of settings that are loaded together.
 type Set struct {
 	list   []*entry
 	file   string
@@ -42,13 +42,13 @@ type Set struct {
 
 type entry struct {
 	Setting
-	origin string // source of the current value: default, flag, an environment variable, or the name of the file
+	origin string // where the value came from: "default", "flag", an environment variable or a file name
 }
 
-// Set sets the value from a flag. Package cli calls Set for each flag on the command line.
+// Set implements flag.Value. It is called for each occurrence of the flag on the command line.
 func (e *entry) Set(s string) error { return e.set("flag", []string{s}) }
 
-// set sets the values of a source. They replace those of all other sources.
+// set applies values from the given origin, replacing any values from other origins.
 func (e *entry) set(origin string, values []string) error {
 	if l, ok := e.Value.(resetter); ok && e.origin != origin {
 		l.Reset()
@@ -69,7 +69,7 @@ func (e *entry) String() string {
 	return e.Value.String()
 }
 
-// IsBoolFlag reports whether the flag needs no value: --check is --check=true.
+// IsBoolFlag reports whether the flag can be used without a value, as in --check.
 func (e *entry) IsBoolFlag() bool { return isBoolValue(e.Value) }
 
 func isBoolValue(v any) bool {
@@ -77,13 +77,14 @@ func isBoolValue(v any) bool {
 	return ok && b.IsBoolFlag()
 }
 
-// IsDefault reports whether no source has set the setting with this name.
+// IsDefault reports whether the named setting was left unspecified.
 func (s *Set) IsDefault(name string) bool { return s.named(name).origin == "default" }
 
-// Value returns the value of the flag of the setting with this name.
+// Value returns the flag.Value for the named setting.
 func (s *Set) Value(name string) flag.Value { return s.named(name) }
 
-// named returns the setting with this name, or nil. "-" and "_" count as equal.
+// lookup returns the named setting, or nil if there is none. Dashes and underscores are
+// interchangeable.
 func (s *Set) named(name string) *entry {
 	for _, e := range s.list {
 		if key(e.Name) == key(name) {
@@ -93,7 +94,8 @@ func (s *Set) named(name string) *entry {
 	return nil
 }
 
-// New returns a set of settings. The names of its environment variables start with prefix and "_".
+// New returns a Set containing the given settings. Their environment variables start with prefix
+// followed by an underscore.
 func New(prefix string, list []Setting) *Set {
 	s := &Set{prefix: prefix}
 	for _, one := range list {
@@ -102,8 +104,8 @@ func New(prefix string, list []Setting) *Set {
 	return s
 }
 
-// Add adds a setting, and returns its flag. It fails if its environment variable would
-// collide with another setting's.
+// Add adds a setting and returns its flag. It fails if the setting's environment variable is
+// already in use.
 func (s *Set) Add(one Setting) (cli.Flag, error) {
 	names := []string{ConfigFlag}
 	for _, e := range s.list {
@@ -114,12 +116,13 @@ func (s *Set) Add(one Setting) (cli.Flag, error) {
 			return nil, fmt.Errorf("--%s and --%s would both use the environment variable %s", one.Name, name, s.env(name))
 		}
 	}
+
 	e := &entry{Setting: one, origin: "default"}
 	s.list = append(s.list, e)
 	return s.flagOf(e), nil
 }
 
-// env returns the name of a setting's environment variable.
+// envName returns the name of a setting's environment variable.
 func (s *Set) env(name string) string {
 	return s.prefix + "_" + strings.ToUpper(strings.ReplaceAll(key(name), ".", "_"))
 }
@@ -128,7 +131,7 @@ func (s *Set) flagOf(e *entry) cli.Flag {
 	return &cli.GenericFlag{Name: e.Name, Category: e.Category, Usage: e.Usage, DefaultText: e.DefaultText, Value: e}
 }
 
-// Flags returns a flag for each setting, and --config, which names the TOML file.
+// Flags returns one flag per setting, plus --config.
 func (s *Set) Flags() []cli.Flag {
 	out := []cli.Flag{&cli.GenericFlag{
 		Name: ConfigFlag, Usage: "read settings from a TOML `FILE`", Value: String(&s.file),
@@ -139,8 +142,8 @@ func (s *Set) Flags() []cli.Flag {
 	return out
 }
 
-// Load reads the settings without a flag from the environment and the file. Call it once, after
-// package cli has parsed the command line. An environment variable that is empty is ignored.
+// Load fills in settings that were not given as flags from the environment and the config file.
+// Empty environment variables are ignored. Call it once, after the command line has been parsed.
 func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 	if s.file == "" {
 		s.file, _ = lookupEnv(s.env(ConfigFlag))
@@ -149,6 +152,7 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 	if err != nil {
 		return err
 	}
+
 	for _, e := range s.list {
 		_, isList := e.Value.(resetter)
 		origin := s.file
@@ -163,7 +167,9 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 		if e.origin == "flag" || values == nil {
 			continue
 		}
-		// The single values of package flag have a method Get. Other foreign flags may be lists.
+
+		// Package flag's scalar values implement flag.Getter. Assume that any other
+		// application-defined flag could be a list.
 		_, isSingle := e.Value.(flag.Getter)
 		mayRepeat := isList || (e.IsForeign && !isSingle)
 		if !mayRepeat && len(values) != 1 {
@@ -176,15 +182,17 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 	return nil
 }
 
-// readFile returns the values of each setting in the file, as text, by the setting's name.
+// readFile parses the config file and returns its values as strings, keyed by setting name.
 func (s *Set) readFile() (map[string][]string, error) {
 	if s.file == "" {
 		return nil, nil
 	}
+
 	var doc map[string]any
 	if _, err := toml.DecodeFile(s.file, &doc); err != nil {
 		return nil, fmt.Errorf("read config file %s: %w", s.file, err)
 	}
+
 	out := make(map[string][]string)
 	for _, k := range slices.Sorted(maps.Keys(doc)) {
 		e := s.named(k)
@@ -199,8 +207,8 @@ func (s *Set) readFile() (map[string][]string, error) {
 	return out, nil
 }
 
-// flatten converts a TOML value into the values of the same flag: a table becomes "key=value,…",
-// and an array one value for each element.
+// flatten converts a TOML value to the equivalent flag values. A table becomes "key=value,…", and
+// an array yields one value per element.
 func flatten(v any) []string {
 	out := []string{}
 	switch v := v.(type) {
@@ -223,11 +231,11 @@ func flatten(v any) []string {
 	return out
 }
 
-// Print writes the current value of every setting as a TOML file, with the source of each value in
-// a comment.
+// Print writes the current settings to w in TOML format, with a comment showing where each value
+// came from.
 func (s *Set) Print(w io.Writer) error {
 	for _, e := range s.list {
-		value := strings.ReplaceAll(e.String(), `", "`, "\",\n  \"") // each element of a list on a line of its own
+		value := strings.ReplaceAll(e.String(), `", "`, "\",\n  \"") // one list element per line
 		line := key(e.Name) + " = " + value
 		if e.IsForeign {
 			line = "# " + key(e.Name) + " = (not shown)"
@@ -239,5 +247,5 @@ func (s *Set) Print(w io.Writer) error {
 	return nil
 }
 
-// key returns the name of a setting in the TOML file.
+// tomlKey returns the key used for a setting in the config file.
 func key(name string) string { return strings.ReplaceAll(name, "-", "_") }

@@ -13,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// config has one field for each kind of setting.
+// config covers every supported type of setting.
 type config struct {
 	name  string
 	count int
@@ -24,7 +24,6 @@ type config struct {
 	peers []string
 }
 
-// settings returns a setting for each field.
 func (c *config) settings() []settings.Setting {
 	text := func(s string) (string, error) {
 		if s == "bad" {
@@ -32,6 +31,7 @@ func (c *config) settings() []settings.Setting {
 		}
 		return s, nil
 	}
+
 	return []settings.Setting{
 		{Name: "name", Value: settings.String(&c.name)},
 		{Name: "count", Value: settings.Int(&c.count)},
@@ -43,12 +43,13 @@ func (c *config) settings() []settings.Setting {
 	}
 }
 
-// load runs a program with this environment and these arguments, and returns its settings and the
-// output of Print. Tests call it one at a time, since package cli has a global help flag.
+// load loads a config from env and args, and returns it along with the output of Print. It must not
+// be used in parallel tests, because package cli has a global help flag.
 func load(t *testing.T, env map[string]string, args ...string) (config, string, error) {
 	t.Helper()
 	c := config{name: "default", count: 1, wait: time.Second, size: 1 << 20, peers: []string{"d"}}
 	set := settings.New("T", c.settings())
+
 	var out bytes.Buffer
 	var err error
 	app := &cli.App{
@@ -61,6 +62,7 @@ func load(t *testing.T, env map[string]string, args ...string) (config, string, 
 	if err = app.Run(append([]string{"t"}, args...)); err != nil {
 		return c, "", err
 	}
+
 	out.Reset()
 	if err := set.Print(&out); err != nil {
 		t.Fatal(err)
@@ -80,23 +82,31 @@ func file(t *testing.T, text string) string {
 func TestPrecedence(t *testing.T) {
 	f := file(t, "name = \"file\"\ncount = 2\nwait_time = \"2s\"\non = true\npeers = [\"f1\", {b = \"2\", a = 1}]\n")
 	env := map[string]string{"T_COUNT": "3", "T_WAIT_TIME": "3s", "T_SIZE": "3KiB"}
+
 	c, printed, err := load(t, env, "--config", f, "--wait-time", "4s", "--peers", "x", "--peers", "y")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := config{name: "file", count: 3, on: true, wait: 4 * time.Second, size: 3 << 10, peers: []string{"x", "y"}}
 	if fmt.Sprint(c) != fmt.Sprint(want) {
 		t.Errorf("got %+v, want %+v", c, want)
 	}
+
 	for _, line := range []string{
-		`name = "file" # ` + f, "count = 3 # environment T_COUNT", `wait_time = "4s" # flag`, `size = "3KiB" # environment T_SIZE`, "big = 0 # default",
+		`name = "file" # ` + f,
+		"count = 3 # environment T_COUNT",
+		`wait_time = "4s" # flag`,
+		`size = "3KiB" # environment T_SIZE`,
+		"big = 0 # default",
 		"peers = [\"x\",\n  \"y\"] # flag",
 	} {
 		if !strings.Contains(printed, line+"\n") {
-			t.Errorf("printed\n%s\nwithout %s", printed, line)
+			t.Errorf("Print wrote:\n%s\nwant a line %q", printed, line)
 		}
 	}
-	// The output is a settings file with the same settings.
+
+	// Loading the output of Print must reproduce the same settings.
 	again, _, err := load(t, nil, "--config", file(t, printed))
 	if err != nil || fmt.Sprint(again) != fmt.Sprint(c) {
 		t.Errorf("the printed file sets %+v (error %v), want %+v", again, err, c)
@@ -109,6 +119,7 @@ func TestListsFromFileAndEnvironment(t *testing.T) {
 	if err != nil || fmt.Sprint(c.peers) != "[f1 a=1,b=2]" {
 		t.Errorf("peers from the file: got %q, %v, want [f1 a=1,b=2]", c.peers, err)
 	}
+
 	c, _, err = load(t, map[string]string{"T_CONFIG": f, "T_PEERS": "e1; e2;"})
 	if err != nil || fmt.Sprint(c.peers) != "[e1 e2]" {
 		t.Errorf("peers from the environment: got %q, %v, want [e1 e2]", c.peers, err)
@@ -140,14 +151,15 @@ func TestMistakesAreNamed(t *testing.T) {
 		if c.file != "" {
 			args = []string{"--config", file(t, c.file)}
 		}
+
 		_, _, err := load(t, c.env, args...)
 		if err == nil {
-			t.Errorf("%+v: no error, want one that says %q", c, c.says)
+			t.Errorf("loading %+v succeeded, want an error containing %q", c, c.says)
 			continue
 		}
 		for _, s := range c.says {
 			if !strings.Contains(err.Error(), s) {
-				t.Errorf("%q does not say %q", err, s)
+				t.Errorf("error = %q, want it to contain %q", err, s)
 			}
 		}
 	}
@@ -156,13 +168,17 @@ func TestMistakesAreNamed(t *testing.T) {
 func TestEndpoint(t *testing.T) {
 	t.Parallel()
 	for s, want := range map[string]string{
-		"id=a,raft=b": "map[id:a raft:b]", "id=a, raft=b=c": "map[id:a raft:b=c]",
-		"id=http://a,raft=http://b:9/": "map[id:http://a raft:b:9]", "raft=https://b": "raft: \"https://b\": https is not supported",
-		"id": "want key=value", "id=a,id=b": "duplicate key", "x=1": "unknown key",
+		"id=a,raft=b":                  "map[id:a raft:b]",
+		"id=a, raft=b=c":               "map[id:a raft:b=c]",
+		"id=http://a,raft=http://b:9/": "map[id:http://a raft:b:9]",
+		"raft=https://b":               "raft: \"https://b\": https is not supported",
+		"id":                           "want key=value",
+		"id=a,id=b":                    "duplicate key",
+		"x=1":                          "unknown key",
 	} {
 		f, err := settings.Endpoint(s, settings.ParseAddress, "id", "raft")
 		if got := fmt.Sprint(f, err); !strings.Contains(got, want) {
-			t.Errorf("%s: %s, want %s", s, got, want)
+			t.Errorf("ParseEndpoint(%q) = %s, want it to contain %q", s, got, want)
 		}
 	}
 }
@@ -174,22 +190,24 @@ func TestParseAddress(t *testing.T) {
 		"http://a:1": "a:1", "http://a:1/": "a:1", "http://a": "a:80", "http://[::1]:2": "[::1]:2", "http://[::1]/": "[::1]:80",
 	} {
 		if got, err := settings.ParseAddress(s); err != nil || got != want {
-			t.Errorf("%q: %q, %v; want %q", s, got, err, want)
+			t.Errorf("ParseAddress(%q) = %q, %v, want %q, nil", s, got, err, want)
 		}
 	}
+
 	for s, want := range map[string]string{
 		"a:1": "a:1", "http://a": "a:80", "https://a": "https://a:443", "https://[::1]:2/": "https://[::1]:2",
 	} {
 		if got, err := settings.ParseServer(s); err != nil || got != want {
-			t.Errorf("%q: %q, %v; want %q", s, got, err, want)
+			t.Errorf("ParseServer(%q) = %q, %v, want %q, nil", s, got, err, want)
 		}
 	}
+
 	for s, says := range map[string]string{
 		"https://a": "https is not supported", "http://a/api": "without a path", "http://a?x": "without a path",
 		"http://u@a": "without a path", "http://": "want HOST:PORT", "http://a:b": "want HOST:PORT",
 	} {
 		if got, err := settings.ParseAddress(s); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q: %q, %v; want %q", s, got, err, says)
+			t.Errorf("ParseAddress(%q) = %q, %v, want an error containing %q", s, got, err, says)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 type value[T any] struct {
 	target *T
 	parse  func(string) (T, error)
-	format func(T) string // nil for a type of TOML
+	format func(T) string // nil if TOML supports T natively
 }
 
 func (v value[T]) Set(s string) error {
@@ -32,22 +32,22 @@ func (v value[T]) String() string {
 	return literal(v.format(*v.target))
 }
 
-// IsBoolFlag reports whether the flag needs no value: --check is --check=true.
+// IsBoolFlag reports whether the flag can be used without a value, as in --check.
 func (v value[T]) IsBoolFlag() bool {
 	_, ok := any(v.target).(*bool)
 	return ok
 }
 
-// literal returns v as it is written in a TOML file.
+// literal formats v as a TOML literal.
 func literal(v any) string {
 	text, err := toml.Marshal(map[string]any{"v": v})
-	if err != nil { // impossible for texts, numbers and lists of texts
+	if err != nil { // cannot happen for strings, numbers or string slices
 		panic(err)
 	}
 	return strings.TrimSuffix(strings.TrimPrefix(string(text), "v = "), "\n")
 }
 
-// wanted returns parse with an error that says what a value must be.
+// expecting wraps parse, replacing its errors with a description of the expected input.
 func wanted[T any](what string, parse func(string) (T, error)) func(string) (T, error) {
 	return func(s string) (T, error) {
 		v, err := parse(s)
@@ -58,23 +58,23 @@ func wanted[T any](what string, parse func(string) (T, error)) func(string) (T, 
 	}
 }
 
-// Parsed returns the value of a setting that parse converts from text, and format to text. format
-// is nil for the types of TOML.
+// Parsed returns a flag.Value that uses parse and format to convert *p from and to text. format may
+// be nil if TOML supports T natively.
 func Parsed[T any](p *T, parse func(string) (T, error), format func(T) string) flag.Value {
 	return value[T]{p, parse, format}
 }
 
-// String returns the value of a setting that is a string.
+// String returns a flag.Value that stores a string in p.
 func String[T ~string](p *T) flag.Value {
 	return Parsed(p, parseText, nil)
 }
 
-// Bool returns the value of a setting that is true or false.
+// Bool returns a flag.Value that stores a boolean in p.
 func Bool(p *bool) flag.Value {
 	return Parsed(p, wanted("true or false", strconv.ParseBool), nil)
 }
 
-// Int returns the value of a setting that is a whole number.
+// Int returns a flag.Value that stores an integer in p.
 func Int[T int | uint64](p *T) flag.Value {
 	parse := func(s string) (T, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
@@ -87,12 +87,12 @@ func Int[T int | uint64](p *T) flag.Value {
 	return Parsed(p, wanted("a whole number", parse), nil)
 }
 
-// Duration returns the value of a setting that is a duration, such as 300ms.
+// Duration returns a flag.Value that stores a duration, such as 300ms, in p.
 func Duration(p *time.Duration) flag.Value {
 	return Parsed(p, wanted("a duration such as 300ms or 10s", time.ParseDuration), time.Duration.String)
 }
 
-// Bytes returns the value of a setting that is a size in bytes, such as 8MiB, 64KiB or 4096.
+// Bytes returns a flag.Value that stores a byte size, such as 8MiB, 64KiB or 4096, in p.
 func Bytes[T int | int64](p *T) flag.Value {
 	return Parsed(p, wanted("a size such as 8MiB, 64KiB or 4096", parseBytes[T]), formatBytes[T])
 }
@@ -111,6 +111,7 @@ func parseBytes[T int | int64](s string) (T, error) {
 			break
 		}
 	}
+
 	n, err := strconv.ParseInt(s, 10, 64)
 	if n < 0 || n > (1<<62)/size {
 		err = strconv.ErrRange
@@ -127,7 +128,7 @@ func formatBytes[T int | int64](n T) string {
 	return "0B"
 }
 
-// resetter is the value of a setting with several elements.
+// resetter is implemented by list values.
 type resetter interface{ Reset() }
 
 type list[T any] struct {
@@ -147,15 +148,15 @@ func (l list[T]) Set(s string) error {
 }
 
 func (l list[T]) String() string {
-	texts := []string{} // TOML has no text for nil
+	texts := []string{} // TOML cannot represent a nil slice
 	for _, v := range *l.target {
 		texts = append(texts, l.format(v))
 	}
 	return literal(texts)
 }
 
-// List returns the value of a setting with several elements. They come from repeated flags, from an
-// environment variable with semicolons between them, or from an array in the file.
+// List returns a flag.Value that stores a list in p. The elements can be given as repeated flags, a
+// semicolon-separated environment variable or a TOML array.
 func List[T any](p *[]T, parse func(string) (T, error), format func(T) string) flag.Value {
 	return ExpandedList(p, func(s string) ([]T, error) {
 		v, err := parse(s)
@@ -163,12 +164,12 @@ func List[T any](p *[]T, parse func(string) (T, error), format func(T) string) f
 	}, format)
 }
 
-// ExpandedList is like List, but one text may stand for several elements.
+// ExpandedList is like List, but each input value may expand to several elements.
 func ExpandedList[T any](p *[]T, parse func(string) ([]T, error), format func(T) string) flag.Value {
 	return list[T]{p, parse, format}
 }
 
-// Strings returns the value of a List of texts.
+// Strings returns a flag.Value that stores a list of strings in p; see List.
 func Strings(p *[]string) flag.Value { return List(p, parseText, identity) }
 
 func parseText[T ~string](s string) (T, error) { return T(s), nil }

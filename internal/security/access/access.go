@@ -1,5 +1,5 @@
-// Package access authorises clients. A file lists tokens and their permissions. Clients send a
-// token's secret, and the file stores only its SHA-256.
+// Package access authorises clients using a file of tokens and their permissions. Clients send a
+// token's secret, but the file only stores its SHA-256 hash.
 package access
 
 import (
@@ -26,49 +26,50 @@ import (
 	"go.uber.org/zap"
 )
 
-// unauthorized returns the error for a request that needs a token, or a different one.
+// unauthorized returns a 401 error for a request whose token is missing or invalid.
 func unauthorized(format string, args ...any) error {
 	return protocol.NewProblem(http.StatusUnauthorized, "unauthorized", fmt.Sprintf(format, args...))
 }
 
-// Right is a kind of operation that tokens allow.
+// A Permission is a class of operations that a token can be allowed to perform.
 type Right string
 
-// The rights. Read and Write are for keys with certain prefixes, and neither includes the other.
+// The available permissions. Read and Write are granted per key prefix, and neither implies the
+// other.
 const (
 	Read    Right = "read"
 	Write   Right = "write"
-	Route   Right = "route"   // use the routes of a program whose paths have certain prefixes
-	Admin   Right = "admin"   // change members, take backups
-	Session Right = "session" // open sessions and send writes for other clients, as a balancer does
+	Route   Right = "route"   // call application routes under a path prefix
+	Admin   Right = "admin"   // change the membership and take backups
+	Session Right = "session" // open sessions and write on behalf of other clients, as a balancer does
 )
 
 func (r Right) hasPrefix() bool { return r == Read || r == Write || r == Route }
 
-// Token has the rights of one line of the file.
+// A Token represents one line of the tokens file.
 type Token struct {
-	// Name is the same for the old and the new token during a rotation. It is Anonymous for
-	// requests without a token.
+	// Name need not be unique, since the old and new tokens share it during a rotation. It is
+	// Anonymous for requests without a token.
 	Name    string
-	rights  map[Right][]string // prefixes of keys; only "" for the rights that are not for keys
-	expires time.Time          // zero: never
-	found   prometheus.Counter // how often Find returned the token
+	rights  map[Right][]string // allowed prefixes; just "" for permissions that don't take one
+	expires time.Time          // zero if the token never expires
+	found   prometheus.Counter // number of times Find has returned this token
 }
 
-// Anonymous is the name for requests without a token.
+// Anonymous is the token name used for unauthenticated requests.
 const Anonymous = "-"
 
-// unrestricted is the token of every request if no file is configured.
+// unrestricted is used for every request when no tokens file is configured.
 var unrestricted = &Token{Name: Anonymous}
 
-// Allows reports whether the token has a right. For Read and Write, key is the key, or the prefix
-// of a list of keys; for the other rights, key is ignored.
+// Allows reports whether the token has the given permission. For Read and Write, key is the key or
+// the prefix being listed. For Route, it is the path. It is ignored for other permissions.
 func (t *Token) Allows(right Right, key []byte) bool {
 	if t == unrestricted {
 		return true
 	}
 	for _, prefix := range t.rights[right] {
-		// This is bytes.HasPrefix without a copy of the prefix.
+		// Equivalent to bytes.HasPrefix, but avoids copying prefix.
 		if len(key) >= len(prefix) && string(key[:len(prefix)]) == prefix {
 			return true
 		}
@@ -76,12 +77,12 @@ func (t *Token) Allows(right Right, key []byte) bool {
 	return false
 }
 
-// Check returns an error, which is a protocol.Problem, unless the token has a right. The parameters
-// are those of Allows.
+// Check is like Allows but returns a *protocol.Problem if the permission is missing.
 func (t *Token) Check(right Right, key []byte) error {
 	if t.Allows(right, key) {
 		return nil
 	}
+
 	missing := string(right)
 	if right.hasPrefix() {
 		missing = fmt.Sprintf("%s for %.100q", right, key)
@@ -94,18 +95,20 @@ func (t *Token) Check(right Right, key []byte) error {
 		fmt.Sprintf("token %s lacks the permission %s; add it to the line for %[1]s in the tokens file", t.Name, missing))
 }
 
-// Find returns the token for a request with this Authorization header, which may be nil. Other
-// schemes than Bearer count as no token. Find allocates no memory unless it returns an error. A nil
-// *Tokens allows everything.
+// Find returns the token for an Authorization header. A nil header or a scheme other than Bearer is
+// treated as anonymous. If t is nil, the returned token allows everything. Find only allocates when
+// it returns an error.
 func (t *Tokens) Find(authorization []byte) (*Token, error) {
 	if t == nil {
 		return unrestricted, nil
 	}
+
 	const scheme = "bearer "
 	sum := noSecret
 	if http1.HasPrefixFold(authorization, scheme) {
 		sum = sha256.Sum256(bytes.TrimSpace(authorization[len(scheme):]))
 	}
+
 	token := t.table.Load().tokens[sum]
 	switch {
 	case token == nil:
@@ -115,12 +118,13 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 		return nil, unauthorized("token %s was only valid until %s; create a new one with dengine-node token",
 			token.Name, lastDay)
 	}
+
 	token.found.Inc()
 	return token, nil
 }
 
-// FindForRoute is Find for the routes of a program, which may have tokens of its own. An
-// Authorization header that is not a dengine token counts as none.
+// FindForRoute is like Find but for application routes. Since an application may have its own
+// authentication, anything other than a dengine token is treated as anonymous.
 func (t *Tokens) FindForRoute(authorization []byte) (*Token, error) {
 	_, secret, _ := bytes.Cut(authorization, []byte(" "))
 	if !bytes.HasPrefix(bytes.TrimSpace(secret), []byte(secretPrefix)) {
@@ -129,8 +133,7 @@ func (t *Tokens) FindForRoute(authorization []byte) (*Token, error) {
 	return t.Find(authorization)
 }
 
-// CheckAdmin returns the error for a request with this Authorization header, unless its token has
-// the right Admin.
+// CheckAdmin returns a problem unless the Authorization header grants the Admin permission.
 func (t *Tokens) CheckAdmin(authorization []byte) *protocol.Problem {
 	token, err := t.Find(authorization)
 	if err == nil {
@@ -140,11 +143,11 @@ func (t *Tokens) CheckAdmin(authorization []byte) *protocol.Problem {
 	return problem
 }
 
-// Tokens has the tokens of a file, and replaces them while the program runs. Its methods may be
-// called concurrently.
+// Tokens is a reloadable set of tokens backed by a file. It is safe for concurrent use.
 //
-// Each line of the file has a name, the SHA-256 of the secret, the rights, and optionally the last
-// day (UTC) on which the token is valid. The line "-  -  RIGHTS" is for requests without a token.
+// Each line of the file contains a name, the SHA-256 hash of the secret, a list of permissions and,
+// optionally, the last day (UTC) on which the token is valid. A line of the form "- - PERMISSIONS"
+// applies to requests without a token.
 type Tokens struct {
 	path  string
 	now   func() time.Time
@@ -153,23 +156,23 @@ type Tokens struct {
 	table atomic.Pointer[table]
 }
 
-// secretPrefix begins every secret, so that programs that search for leaked secrets recognise them.
+// secretPrefix is prepended to every secret so that scanners can recognise leaked ones.
 const secretPrefix = "dng_"
 
 type hash = [sha256.Size]byte
 
-// noSecret is the hash for requests without a token.
+// noSecret is the hash used to look up the anonymous token.
 var noSecret = sha256.Sum256(nil)
 
-// table has the content of the file at one time.
+// A table is a parsed snapshot of the tokens file.
 type table struct {
 	tokens map[hash]*Token
 	hash   string
 	proof  string        // see Tokens.Proof
-	proofs map[hash]bool // has the hash of the proof of each line
+	proofs map[hash]bool // hashes of the accepted proofs, one per line
 }
 
-// Open reads the tokens file at path. now is the clock that decides which tokens have expired.
+// Open loads the tokens file at path. The now function is used to check for expiry.
 func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	t := &Tokens{path: path, now: now, log: log.Named("access")}
 	t.found = prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -182,8 +185,7 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	return t, nil
 }
 
-// Reload reads the file again. If it cannot be used, Reload returns an error, and the old tokens
-// stay in use.
+// Reload rereads the tokens file. On error, the previous tokens remain in effect.
 func (t *Tokens) Reload() error {
 	text, err := os.ReadFile(t.path)
 	if err != nil {
@@ -193,6 +195,7 @@ func (t *Tokens) Reload() error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", t.path, err)
 	}
+
 	if old := t.table.Load(); old == nil || old.hash != parsed.hash {
 		for _, token := range parsed.tokens {
 			token.found = t.found.WithLabelValues(token.Name)
@@ -204,7 +207,8 @@ func (t *Tokens) Reload() error {
 	return nil
 }
 
-// AreRequired reports whether a client needs a token to act as an operator, and to write all keys.
+// Required reports whether anonymous clients are denied both admin access and unrestricted write
+// access.
 func (t *Tokens) AreRequired() bool {
 	if t == nil {
 		return false
@@ -213,11 +217,11 @@ func (t *Tokens) AreRequired() bool {
 	return !anonymous.Allows(Admin, nil) && !anonymous.Allows(Write, nil)
 }
 
-// Proof returns an Authorization header that shows that its sender has the tokens file, or "" if the
-// file has no hash. With it, a balancer without a certificate opens sessions.
+// Proof returns an Authorization header value that proves possession of the tokens file, or "" if
+// the file contains no hashes. A balancer that has no certificate uses it to open sessions.
 //
-// The proof is derived from the first hash in the file, and IsProof accepts that of any line. So it
-// stays valid while a changed file is being copied to the hosts.
+// The proof is derived from the first hash in the file, but IsProof accepts one derived from any
+// line. This keeps it valid while an updated file is being rolled out.
 func (t *Tokens) Proof() string {
 	if t == nil {
 		return ""
@@ -225,13 +229,12 @@ func (t *Tokens) Proof() string {
 	return t.table.Load().proof
 }
 
-// IsProof reports whether an Authorization header is the Proof of a file that has a token in common
-// with this one.
+// IsProof reports whether authorization is a Proof derived from one of the tokens in this file.
 func (t *Tokens) IsProof(authorization []byte) bool {
 	return t != nil && t.table.Load().proofs[sha256.Sum256(authorization)]
 }
 
-// Hash returns a hash of the file in use, to find nodes whose copy is out of date.
+// Hash returns a hash of the loaded file, which is used to detect nodes with an outdated copy.
 func (t *Tokens) Hash() string { return t.table.Load().hash }
 
 func parse(text string) (*table, error) {
@@ -241,7 +244,8 @@ func parse(text string) (*table, error) {
 		hash:   hex.EncodeToString(fileHash[:8]),
 		proofs: make(map[hash]bool),
 	}
-	lineOf := make(map[hash]int) // the number of the line that has a hash
+
+	lineOf := make(map[hash]int) // used to report duplicate hashes
 	number := 0
 	for line := range strings.Lines(text) {
 		number++
@@ -249,6 +253,7 @@ func parse(text string) (*table, error) {
 		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
 			continue
 		}
+
 		token, sum, err := parseLine(fields)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
@@ -257,6 +262,7 @@ func parse(text string) (*table, error) {
 			return nil, fmt.Errorf("line %d has the same hash as line %d; delete one of them",
 				number, lineOf[sum])
 		}
+
 		lineOf[sum] = number
 		out.tokens[sum] = token
 		if token.Name != Anonymous {
@@ -265,7 +271,8 @@ func parse(text string) (*table, error) {
 			out.proofs[sha256.Sum256([]byte(proof))] = true
 		}
 	}
-	if len(lineOf) == 0 { // perhaps an editor is writing the file
+
+	if len(lineOf) == 0 { // an editor may be in the middle of saving the file
 		return nil, errors.New("the file contains no tokens; generate one with dengine-node token")
 	}
 	return out, nil
@@ -273,17 +280,19 @@ func parse(text string) (*table, error) {
 
 var nameForm = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
-// parseLine parses the fields of a line: the name, the hash, the rights, and optionally a date.
+// parseLine parses a line's fields: name, hash, permissions and an optional expiry date.
 func parseLine(fields []string) (t *Token, sum hash, err error) {
-	// This check comes first, because the other errors quote the line, and are logged.
+	// Check for secrets first, since the other errors quote the line and end up in the log.
 	if slices.ContainsFunc(fields, isSecret) {
 		return nil, sum, errors.New("the line contains a secret instead of its SHA-256; " +
 			"generate a new line with dengine-node token")
 	}
+
 	t = &Token{Name: fields[0], rights: make(map[Right][]string)}
 	if !nameForm.MatchString(t.Name) {
 		return nil, sum, fmt.Errorf("name %q: want 1 to 64 letters, digits, dots, dashes or underscores", t.Name)
 	}
+
 	var hashField string
 	if len(fields) > 1 {
 		hashField = fields[1]
@@ -292,13 +301,14 @@ func parseLine(fields []string) (t *Token, sum hash, err error) {
 	if err != nil {
 		return nil, sum, err
 	}
+
 	err = t.parseRights(fields[2:])
 	return t, sum, err
 }
 
 func isSecret(text string) bool { return strings.HasPrefix(text, secretPrefix) }
 
-// parseHash parses the hash of the token with a name.
+// parseHash parses the hash field of the named token.
 func parseHash(name, field string) (hash, error) {
 	text, hasPrefix := strings.CutPrefix(field, "sha256:")
 	if name == Anonymous {
@@ -307,6 +317,7 @@ func parseHash(name, field string) (hash, error) {
 		}
 		return noSecret, nil
 	}
+
 	sum, err := hex.DecodeString(text)
 	if !hasPrefix || err != nil || len(sum) != sha256.Size || hash(sum) == noSecret {
 		return noSecret, fmt.Errorf(
@@ -315,7 +326,7 @@ func parseHash(name, field string) (hash, error) {
 	return hash(sum), nil
 }
 
-// parseRights parses the rights of a token. The last field may be a date instead.
+// parsePermissions parses a list of permissions, optionally followed by an expiry date.
 func (t *Token) parseRights(fields []string) error {
 	for i, field := range fields {
 		lastDay, dateErr := time.Parse(time.DateOnly, field)
@@ -334,12 +345,14 @@ func (t *Token) parseRights(fields []string) error {
 	return nil
 }
 
-// New creates a token. It returns the line for the file, and the secret, which is stored nowhere.
-// rights are as in the file, and may end with a date.
+// New generates a token and returns its line for the tokens file along with its secret, which is
+// not stored anywhere. permissions uses the same syntax as the file and may end with an expiry
+// date.
 func New(name string, rights ...string) (line, secret string, err error) {
 	var random [32]byte
 	_, _ = rand.Read(random[:]) // never returns an error
 	secret = secretPrefix + base64.RawURLEncoding.EncodeToString(random[:])
+
 	sum := sha256.Sum256([]byte(secret))
 	fields := append([]string{name, fmt.Sprintf("sha256:%x", sum)}, rights...)
 	line = strings.Join(fields, "  ")

@@ -17,7 +17,8 @@ import (
 
 var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 
-// open opens a tokens file with this text. Each SECRET(x) in the text becomes the hash of x.
+// openTokens creates and opens a tokens file containing text, with each SECRET(x) replaced by the
+// hash of x.
 func open(t *testing.T, text string, now func() time.Time) (tokens *access.Tokens, file string, err error) {
 	t.Helper()
 	file = filepath.Join(t.TempDir(), "tokens")
@@ -37,7 +38,7 @@ func write(t *testing.T, file, text string) {
 	}
 }
 
-const example = `# name  sha256 of the secret  rights  until
+const example = `# name  sha256 of the secret  permissions  until
 shop  SECRET(s1)  read:shop/ write:shop/  2027-12-31
 shop  SECRET(s2)  read:shop/ write:shop/
 
@@ -53,15 +54,16 @@ func TestRights(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		header string
 		right  access.Right
 		key    string
-		want   string // the token's name, or the error
+		want   string // token name on success, or a prefix of the error
 	}{
 		{"Bearer s1", access.Read, "shop/a", "shop"},
 		{"bearer  s2 ", access.Write, "shop/", "shop"},
-		// The same goes for the list of all keys with this prefix.
+		// This also covers listing the keys with the prefix "shop".
 		{"Bearer s1", access.Read, "shop", `forbidden: token shop lacks the permission read for "shop"`},
 		{"Bearer s1", access.Read, "stock/a", `forbidden: token shop lacks the permission read for "stock/a"`},
 		{"Bearer s1", access.Write, "", `forbidden: token shop lacks the permission write for ""`},
@@ -95,36 +97,38 @@ func TestRights(t *testing.T) {
 
 	now = time.Date(2027, 12, 31, 23, 59, 59, 0, time.UTC)
 	if _, err := tokens.Find([]byte("Bearer s1")); err != nil {
-		t.Errorf("on its last day: got %v, want no error", err)
+		t.Errorf("Find on the token's last day = %v, want nil", err)
 	}
+
 	now = now.Add(time.Second)
 	if _, err := tokens.Find([]byte("Bearer s1")); codeOf(err) != "unauthorized" || !strings.Contains(err.Error(), "shop was only valid until 2027-12-31") {
 		t.Errorf("after its last day: got %v, want unauthorized, with the last day", err)
 	}
+
 	now = time.Date(2029, 1, 1, 0, 0, 0, 0, time.UTC)
 	if _, err := tokens.Find(nil); codeOf(err) != "unauthorized" {
-		t.Errorf("without a token, after the last day of the line for such requests: %v", err)
+		t.Errorf("expired anonymous token: error = %v, want unauthorized", err)
 	}
 	if token, err := tokens.Find([]byte("Bearer s2")); err != nil || token.Name != "shop" {
 		t.Errorf("the new token of the same name: got %v, want token shop", err)
 	}
 }
 
-// Without a file, every client may do everything.
 func TestNoFile(t *testing.T) {
 	t.Parallel()
 	token, err := (*access.Tokens)(nil).Find([]byte("Bearer x"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, right := range []access.Right{access.Read, access.Write, access.Admin, access.Session} {
 		if !token.Allows(right, []byte("a")) {
-			t.Errorf("%s is not allowed", right)
+			t.Errorf("Allows(%s) = false, want true", right)
 		}
 	}
 }
 
-// Errors name the line and what to do, and never contain a secret.
+// Errors must give the line number and a fix without revealing any secrets.
 func TestInvalidFiles(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
@@ -134,7 +138,7 @@ func TestInvalidFiles(t *testing.T) {
 		"shop sha256:12 read:":               "line 1: shop has no hash",
 		"shop SECRET(a)0 read:":              "line 1: shop has no hash",
 		"shop hunter2 read:":                 "line 1: shop has no hash",
-		"shop SECRET() read:":                "line 1: shop has no hash", // an empty variable in a script
+		"shop SECRET() read:":                "line 1: shop has no hash", // as if a script had hashed an unset variable
 		"shop - read:":                       "line 1: shop has no hash",
 		"- SECRET(a) read:":                  `line 1: the name "-" is reserved for requests without a token`,
 		"- - read:\n- - write:":              "line 2 has the same hash as line 1",
@@ -154,7 +158,6 @@ func TestInvalidFiles(t *testing.T) {
 	}
 }
 
-// A new file replaces the old one, unless it has an error.
 func TestReload(t *testing.T) {
 	t.Parallel()
 	tokens, file, err := open(t, "a SECRET(a) read:", time.Now)
@@ -162,6 +165,7 @@ func TestReload(t *testing.T) {
 		t.Fatal(err)
 	}
 	hash := tokens.Hash()
+
 	write(t, file, "b SECRET(b) raed:")
 	for range 2 {
 		if err := tokens.Reload(); err == nil || tokens.Hash() != hash {
@@ -169,8 +173,9 @@ func TestReload(t *testing.T) {
 		}
 	}
 	if _, err := tokens.Find([]byte("Bearer a")); err != nil {
-		t.Errorf("the old tokens are not valid any more: %v", err)
+		t.Errorf("old token was rejected after a failed reload: %v", err)
 	}
+
 	write(t, file, "b SECRET(b) read:")
 	if err := tokens.Reload(); err != nil || tokens.Hash() == hash {
 		t.Errorf("a new file is not used: %v", err)
@@ -180,13 +185,13 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// The line that New returns belongs to the secret.
 func TestNew(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
 	if err != nil || len(secret) != 47 || !strings.HasPrefix(secret, "dng_") || strings.Contains(line, secret) {
 		t.Fatalf("New: got line %q, secret %q, %v, want a secret of 47 bytes that starts with dng_ and is not in the line", line, secret, err)
 	}
+
 	tokens, _, err := open(t, line, time.Now)
 	if err != nil {
 		t.Fatal(err)
@@ -194,9 +199,10 @@ func TestNew(t *testing.T) {
 	if token, err := tokens.Find([]byte("Bearer " + secret)); err != nil || !token.Allows(access.Read, []byte("shop/a")) {
 		t.Errorf("Find with the new secret: got %+v, %v, want a token that may read shop/a", token, err)
 	}
+
 	for _, bad := range [][]string{{"shop", "raed:"}, {"a b"}, {""}, {"-", "read:"}, {"shop", "read:a b"}, {"shop", "read:a\nops"}, {"#shop"}} {
 		if line, _, err := access.New(bad[0], bad[1:]...); err == nil {
-			t.Errorf("%q: got %s, want an error", bad, line)
+			t.Errorf("New(%q) = %q, want an error", bad, line)
 		}
 	}
 }
@@ -206,6 +212,7 @@ func TestFindAllocatesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	header, key := []byte("Bearer s1"), []byte("shop/a")
 	if n := testing.AllocsPerRun(1000, func() {
 		if token, err := tokens.Find(header); err != nil || !token.Allows(access.Read, key) {
@@ -229,6 +236,7 @@ func BenchmarkFind(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	header := []byte("Bearer " + secret)
 	for b.Loop() {
 		if _, err := tokens.Find(header); err != nil {
@@ -237,7 +245,7 @@ func BenchmarkFind(b *testing.B) {
 	}
 }
 
-// codeOf returns the code of the HTTP response to an error, or "" if there is none.
+// errorCode returns err's API error code, or "" if it has none.
 func codeOf(err error) string {
 	if p := (*protocol.Problem)(nil); errors.As(err, &p) {
 		return p.Code

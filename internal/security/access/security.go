@@ -12,50 +12,53 @@ import (
 	"go.uber.org/zap"
 )
 
-// Settings has the settings of a program that concern security.
+// Settings holds the security configuration of a node or balancer.
 type Settings struct {
-	Certs             string // directory; empty: there are no certificates
+	Certs             string // certificate directory, if any
 	TLS               string // a certs.Mode
-	Tokens            string // file; empty: clients need no token
-	NoInsecureWarning bool   // no warnings about open ports
+	Tokens            string // tokens file; if empty, no token is required
+	NoInsecureWarning bool   // suppress warnings about unprotected ports
 
 	Kind certs.Kind
-	Name string // that the program's certificate must have; "": any
-	// Ports returns the ports through which a client can read keys or change something.
+	Name string // name that our certificate must be valid for; if empty, any name will do
+
+	// Ports lists the ports on which clients can read keys or make changes. Like ExtraWarnings, it
+	// is supplied by package lb or package engine.
 	Ports func(*Security) []Port
-	// Others returns more warnings of the program.
+	// ExtraWarnings returns any warnings that are specific to the node or balancer.
 	Others func(*Security) []string
 }
 
-// Security has the certificates of a program, and the tokens of its clients.
+// Security holds a process's certificates and the tokens that it accepts from clients.
 type Security struct {
-	Certs *certs.Store // nil without TLS
-	// Servers is for certs.Store.HostClient. A balancer without TLS has it too, if there is a
-	// directory with certificates.
+	Certs *certs.Store // nil if TLS is off
+	// Servers is used to verify servers with certs.Store.HostClient. Unlike Certs, it is also set
+	// on a balancer that has a certificate directory but has TLS turned off.
 	Servers *certs.Store
 	TLS     certs.Mode
-	Tokens  *Tokens // nil: clients need no token
-	API     API     // of a node; package server sets it before the node opens its other ports
+	Tokens  *Tokens // nil if no token is required
+	API     API     // nodes only; set by package server before the node opens its other ports
 
 	settings Settings
 	log      *zap.Logger
-	unusable atomic.Pointer[error] // why the last reload could not use some files; the error may be nil
+	unusable atomic.Pointer[error] // result of the last reload; points to nil on success
 }
 
-// API describes the port of a node's HTTP API. It is zero if the node has none.
+// API describes a node's HTTP API port. It is the zero value if the node does not serve the API.
 type API struct {
 	Listen string        // host:port
-	Hosts  http1.Hosts   // names that all HTTP ports of the node accept in the Host header
-	Plain  func() uint64 // returns the number of connections without TLS since the start
+	Hosts  http1.Hosts   // Host header values accepted on all of the node's HTTP ports
+	Plain  func() uint64 // returns the number of unencrypted connections accepted so far
 }
 
-// OpenSecurity reads the certificates and the tokens. now is the clock that decides what has expired.
+// OpenSecurity loads the certificates and tokens. The now function is used to check for expiry.
 func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *Security, err error) {
 	s = &Security{settings: settings, log: log.Named("access")}
 	s.TLS, err = certs.Mode(settings.TLS).Resolve(settings.Certs)
 	if err != nil {
 		return nil, err
 	}
+
 	switch {
 	case s.TLS != certs.Off:
 		s.Certs, err = certs.OpenAs(settings.Certs, settings.Kind, settings.Name, now, log)
@@ -69,12 +72,13 @@ func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *
 	if err != nil {
 		return nil, err
 	}
-	_ = s.reload() // Warnings reports certificates that are not valid now
+
+	_ = s.reload() // expired or not yet valid certificates are reported by Warnings
 	return s, nil
 }
 
-// Check returns the warnings that a program with these settings would have, or an error if it could
-// not use its files.
+// Check returns the warnings that settings would produce, or an error if any of the files is
+// unusable.
 func Check(settings Settings) (warnings []string, err error) {
 	s, err := OpenSecurity(settings, time.Now, zap.NewNop())
 	if err == nil {
@@ -86,8 +90,8 @@ func Check(settings Settings) (warnings []string, err error) {
 	return s.Warnings(), nil
 }
 
-// reload reads the files again. It returns an error if an operator must replace one. Until then,
-// the old content stays in use.
+// reload rereads the certificates and tokens. It returns an error if a file needs to be replaced.
+// The previous contents of an unusable file remain in effect.
 func (s *Security) reload() error {
 	var err error
 	if s.Servers != nil {
@@ -100,8 +104,8 @@ func (s *Security) reload() error {
 	return errors.Join(err, s.Servers.Expiring())
 }
 
-// Watch reads the files again when they change, until ctx is done. It logs once a day which files must
-// be replaced.
+// Watch reloads the files as they change, until ctx is done. It logs a daily reminder about any
+// that need to be replaced.
 func (s *Security) Watch(ctx context.Context) {
 	watch(ctx, s.log, s.reload)
 }
@@ -111,10 +115,10 @@ const (
 	reminderInterval = 24 * time.Hour
 )
 
-// watch calls check every 4 s until ctx is done, and logs each error once a day.
+// watch calls check every reloadInterval until ctx is done, logging each error once a day.
 //
-// An error is logged only if the next call returns it too: while files are being copied, they may
-// not match for a moment.
+// An error is only logged if it occurs twice in a row, since files can be briefly inconsistent
+// while they are being copied.
 func watch(ctx context.Context, log *zap.Logger, check func() error) {
 	tick := time.Tick(reloadInterval)
 	var previous, logged string
@@ -125,10 +129,12 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 			return
 		case <-tick:
 		}
+
 		current := ""
 		if err := check(); err != nil {
 			current = err.Error()
 		}
+
 		isLasting := current != "" && current == previous
 		isDue := current != logged || time.Since(loggedAt) >= reminderInterval
 		if isLasting && isDue {
@@ -150,8 +156,8 @@ var (
 		"Time when the certificate in a file is due for renewal, as a Unix timestamp.", []string{"file"}, nil)
 )
 
-// Describe implements prometheus.Collector. It sends nothing, because the metrics depend on the
-// settings.
+// Describe implements prometheus.Collector. It sends no descriptors, because the set of metrics
+// depends on the configuration.
 func (s *Security) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.

@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// An error is logged within 10 s, and then once a day. An error that only one check returns is not
-// logged.
+// A persistent error is logged within 10s and then once a day. A transient error is not logged at
+// all.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
@@ -28,6 +28,7 @@ func TestWatch(t *testing.T) {
 			}
 			return nil
 		})
+
 		for _, c := range []struct {
 			problem string
 			wait    time.Duration
@@ -44,7 +45,7 @@ func TestWatch(t *testing.T) {
 			time.Sleep(c.wait)
 			synctest.Wait()
 			if got := logs.TakeAll(); len(got) != c.want {
-				t.Errorf("%q for %v: logged %v, want %d lines", c.problem, c.wait, got, c.want)
+				t.Errorf("error %q lasting %v: logged %v, want %d lines", c.problem, c.wait, got, c.want)
 			}
 		}
 	})

@@ -7,15 +7,17 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-// Port is a port through which a client can read keys or change something.
+// Port describes a port on which clients can read keys or make changes.
 type Port struct {
-	Setting string // that has the address
-	Addr    string // empty if the port is closed
-	// IsGuarded means that a client with TLS still needs a token, or the certificate of a node.
+	Setting string // name of the setting that configures the address
+	Addr    string // empty if the port is disabled
+	// RequiresAuth is true if a client that connects over TLS must also present a token or a node
+	// certificate.
 	IsGuarded bool
 }
 
-// Warnings returns what an operator should change. Each warning has the form "problem: details".
+// Warnings returns the issues that need an operator's attention, each in the form "problem:
+// details".
 func (s *Security) Warnings() []string {
 	out := s.Problems()
 	if err := s.Servers.Expiring(); err != nil {
@@ -24,13 +26,14 @@ func (s *Security) Warnings() []string {
 	return out
 }
 
-// Problems returns the Warnings, except those that announce an expiry.
+// Problems is like Warnings but omits warnings about certificate expiry.
 func (s *Security) Problems() (out []string) {
 	if err := *s.unusable.Load(); err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") {
 			out = append(out, "a file is unusable, so its previous contents stay in use until it is fixed: "+line)
 		}
 	}
+
 	var exposed, unguarded []string
 	for _, port := range s.settings.Ports(s) {
 		if s.settings.NoInsecureWarning || port.Addr == "" || IsLoopback(port.Addr) {
@@ -41,6 +44,7 @@ func (s *Security) Problems() (out []string) {
 			unguarded = append(unguarded, port.Setting)
 		}
 	}
+
 	const orFirewall = ", or protect the ports with a firewall and set no-insecure-warning"
 	if s.TLS == certs.Off && len(exposed) > 0 {
 		out = append(out, "connections are not encrypted, and other hosts can reach "+strings.Join(exposed, " and ")+
@@ -54,14 +58,14 @@ func (s *Security) Problems() (out []string) {
 	return append(out, s.settings.Others(s)...)
 }
 
-// LogProblems logs the Problems. A program calls it once, when it knows its ports.
+// LogProblems logs the result of Problems. Call it once, after the listen addresses are known.
 func (s *Security) LogProblems() {
 	for _, problem := range s.Problems() {
 		s.log.Warn(problem)
 	}
 }
 
-// IsLoopback reports whether only this host can connect to a listening address.
+// IsLoopback reports whether a listen address is only reachable from this host.
 func IsLoopback(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	return host == "localhost" || net.ParseIP(host).IsLoopback()

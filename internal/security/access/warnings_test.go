@@ -12,7 +12,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// onePort returns the settings of a node with one port, and with a tokens file if there are lines.
+// nodeSettings returns the settings for a node that listens on addr. If any lines are given, they
+// are written to a tokens file.
 func onePort(t *testing.T, addr string, lines ...string) Settings {
 	t.Helper()
 	set := Settings{
@@ -33,16 +34,17 @@ func writeLines(t *testing.T, file string, lines ...string) {
 	}
 }
 
-// line returns a line of a tokens file.
+// tokenLine returns a line for the tokens file that defines a read-only token.
 func line(name string) string { return fmt.Sprintf("%s sha256:%064x read:", name, name) }
 
-// Each combination of certificates and tokens protects a port, or has a warning.
+// Any combination of TLS and tokens that leaves a port unprotected must produce a warning.
 func TestOpenPortsWarn(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		addr, tls       string
 		tokens          []string
@@ -62,6 +64,7 @@ func TestOpenPortsWarn(t *testing.T) {
 		set.Certs = filepath.Join(dir, "n1")
 		set.TLS = c.tls
 		set.NoInsecureWarning = c.insecure
+
 		warnings, err := Check(set)
 		text := fmt.Sprint(warnings)
 		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "do not need a token") != c.isOpen {
@@ -70,7 +73,7 @@ func TestOpenPortsWarn(t *testing.T) {
 	}
 }
 
-// A file that cannot be used is a problem until it is corrected, also with the setting no-insecure-warning.
+// An unusable file is reported until it is fixed, even with --no-insecure-warning.
 func TestUnusableFileIsAState(t *testing.T) {
 	t.Parallel()
 	set := onePort(t, ":1", line("a"))
@@ -79,6 +82,7 @@ func TestUnusableFileIsAState(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, text := range []string{"typo", "typo", line("b")} {
 		writeLines(t, set.Tokens, text)
 		_ = s.reload()
@@ -90,7 +94,7 @@ func TestUnusableFileIsAState(t *testing.T) {
 	}
 }
 
-// A balancer's proof is valid at nodes whose file has its first token, and nowhere else.
+// A node accepts a balancer's proof only if the node's file contains the balancer's first token.
 func TestProof(t *testing.T) {
 	t.Parallel()
 	open := func(lines ...string) *Tokens {
@@ -101,6 +105,7 @@ func TestProof(t *testing.T) {
 		return tokens
 	}
 	node := open("- - read:", line("a"), line("b"))
+
 	for _, c := range []struct {
 		balancer *Tokens
 		want     bool

@@ -10,38 +10,37 @@ import (
 	"strings"
 )
 
-// Kind is the kind of program that a certificate identifies. It is also the name of the
-// certificate's file, without ".crt".
+// Kind is the type of peer that a certificate identifies. It doubles as the base name of the
+// certificate file.
 type Kind string
 
-// The kinds of programs. Other is any other program or person: a command, a browser, or a client of
-// the balancer.
+// The kinds of peer. Other covers everything but nodes and balancers, such as CLI commands,
+// browsers and the balancer's clients.
 const (
 	Other    Kind = ""
 	Node     Kind = "node"
 	Balancer Kind = "lb"
 )
 
-// dnsName returns the DNS name in the certificate of a node or balancer.
+// dnsName returns the DNS name that identifies the named node or balancer in a certificate.
 func (k Kind) dnsName(name string) string { return name + "." + string(k) + ".dengine" }
 
-// Names has the names of the programs that a certificate is for. Several nodes can share a
-// certificate that has all their names, or the wildcard "*".
+// Names lists the nodes or balancers that a certificate is valid for. Several nodes can share a
+// certificate that contains all their names or the wildcard "*".
 type Names []string
 
-// Include reports whether the certificate is valid for the program with this name. Names are not
-// compared as host names, because names of members may have characters that host names may not have.
+// Contains reports whether the certificate is valid for name. It does not use host name matching,
+// because member names can contain characters that are not allowed in host names.
 func (n Names) Include(name string) bool {
 	return slices.Contains(n, name) || slices.Contains(n, "*")
 }
 
-// String returns the names for a message.
+// String returns the names as a comma-separated list.
 func (n Names) String() string { return strings.Join(n, ", ") }
 
-// Identify returns the kind and the names of the program at the other end of a connection, which
-// must have been made with a configuration from a Store. The kind is Other if cs is nil, as for a
-// connection without TLS, if the program sent no certificate, or if its certificate is not for a
-// node or balancer.
+// Identify returns the kind and names of a connection's peer. The connection must use a
+// configuration obtained from a Store. The kind is Other if cs is nil (as for a plaintext
+// connection) or if the peer did not present a node or balancer certificate.
 func Identify(cs *tls.ConnectionState) (Kind, Names) {
 	if cs == nil || len(cs.PeerCertificates) == 0 {
 		return Other, nil
@@ -49,8 +48,8 @@ func Identify(cs *tls.ConnectionState) (Kind, Names) {
 	return identity(cs.PeerCertificates[0])
 }
 
-// identity returns the programs that a certificate is for. A certificate with the names of a node
-// and of a balancer identifies neither, because a balancer must not reach the Raft ports.
+// identity returns the kind and names that c is valid for. A certificate that has both node and
+// balancer names is treated as neither, since balancers must not have access to the Raft ports.
 func identity(c *x509.Certificate) (kind Kind, names Names) {
 	for _, dns := range c.DNSNames {
 		for _, k := range []Kind{Node, Balancer} {
@@ -68,8 +67,8 @@ func identity(c *x509.Certificate) (kind Kind, names Names) {
 	return kind, names
 }
 
-// isFor reports whether a certificate is for a program of this kind with this name, or with any
-// name if name is "".
+// identifies reports whether c is valid for the given kind and name. An empty name matches any
+// name.
 func isFor(c *x509.Certificate, kind Kind, name string) bool {
 	k, names := identity(c)
 	return k == kind && (name == "" || names.Include(name))

@@ -24,7 +24,8 @@ import (
 
 var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 
-// issue creates certificates for hosts, which are as in certs.ParseHost, and returns their directory.
+// issue creates certificates for hosts in a new directory and returns its path. See certs.ParseHost
+// for the syntax.
 func issue(t *testing.T, hosts ...string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -32,6 +33,7 @@ func issue(t *testing.T, hosts ...string) string {
 	return dir
 }
 
+// issueAt is like issue but uses an existing directory and the given time.
 func again(t *testing.T, dir string, now time.Time, newCA bool, hosts ...string) {
 	t.Helper()
 	var parsed []certs.Host
@@ -42,6 +44,7 @@ func again(t *testing.T, dir string, now time.Time, newCA bool, hosts ...string)
 		}
 		parsed = append(parsed, h)
 	}
+
 	if _, err := certs.Issue(dir, now, newCA, parsed...); err != nil {
 		t.Fatal(err)
 	}
@@ -58,8 +61,8 @@ func open(t *testing.T, dir string, kind certs.Kind, now func() time.Time) *cert
 
 func atStart() time.Time { return start }
 
-// connect opens a TLS connection, and returns what client and server see. The error is that of the
-// client.
+// connect performs a TLS handshake and returns the connection state on each side, along with any
+// error seen by the client.
 func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.ConnectionState, err error) {
 	t.Helper()
 	l, err := tls.Listen("tcp", "127.0.0.1:0", server)
@@ -67,6 +70,7 @@ func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.C
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	accepted := make(chan tls.ConnectionState, 1)
 	go func() {
 		defer close(accepted)
@@ -75,12 +79,13 @@ func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.C
 			return
 		}
 		defer conn.Close()
-		// The write makes the client read: in TLS 1.3, it learns only then that its certificate was
-		// refused.
+		// Give the client something to read. In TLS 1.3, it only finds out that its certificate was
+		// rejected when it reads.
 		if _, err := conn.Write([]byte("x")); err == nil {
 			accepted <- conn.(*tls.Conn).ConnectionState()
 		}
 	}()
+
 	raw, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +98,7 @@ func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.C
 	return c.ConnectionState(), <-accepted, nil
 }
 
-// Programs accept each other by name, whatever their addresses are.
+// Nodes and balancers authenticate each other by name, regardless of their addresses.
 func TestConnections(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("N", 61) + "_.x"
@@ -103,28 +108,30 @@ func TestConnections(t *testing.T) {
 		return open(t, filepath.Join(dir, host), kind, atStart)
 	}
 	n1, odd, lb, command, foreign := store(dir, "n1", certs.Node), store(dir, long, certs.Node), store(dir, "lb", certs.Balancer), store(dir, "", certs.Other), store(other, "n1", certs.Node)
+
 	pair, err := tls.LoadX509KeyPair(filepath.Join(other, "n1", "node.crt"), filepath.Join(other, "n1", "node.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	stranger := []tls.Certificate{pair}
+
 	for _, c := range []struct {
 		what           string
 		client, server *tls.Config
-		kind           certs.Kind // of the client, for the server
+		kind           certs.Kind // the client's identity, as seen by the server
 		name           string
 		err            string
 	}{
-		{"a node to another one", odd.Client(certs.Node, "n1"), n1.Server(), certs.Node, long, ""},
-		{"a balancer to any node", lb.Client(certs.Node, ""), odd.Server(), certs.Balancer, "lb", ""},
-		{"the wrong node", n1.Client(certs.Node, "n1"), odd.Server(), "", "", "want n1.node.dengine"},
-		{"a name with other capitals", n1.Client(certs.Node, "N1"), n1.Server(), "", "", "want N1.node.dengine"},
-		{"a node instead of a balancer", n1.Client(certs.Balancer, ""), odd.Server(), "", "", "want *.lb.dengine"},
-		{"a server with another CA", n1.Client(certs.Node, ""), foreign.Server(), "", "", "unknown authority"},
-		{"a client with another CA", foreign.HostClient("localhost"), n1.Server(), "", "", "authority"},
-		{"a command", command.Client(certs.Node, "n1"), n1.Server(), certs.Other, "", ""},
-		{"a browser by name", command.HostClient("n1.example.org"), n1.Server(), certs.Other, "", ""},
-		{"a browser by address", command.HostClient("10.0.0.1"), n1.Server(), certs.Other, "", ""},
+		{"node to node", odd.Client(certs.Node, "n1"), n1.Server(), certs.Node, long, ""},
+		{"balancer to any node", lb.Client(certs.Node, ""), odd.Server(), certs.Balancer, "lb", ""},
+		{"wrong node name", n1.Client(certs.Node, "n1"), odd.Server(), "", "", "want n1.node.dengine"},
+		{"name differs in case", n1.Client(certs.Node, "N1"), n1.Server(), "", "", "want N1.node.dengine"},
+		{"node instead of balancer", n1.Client(certs.Balancer, ""), odd.Server(), "", "", "want *.lb.dengine"},
+		{"server uses another CA", n1.Client(certs.Node, ""), foreign.Server(), "", "", "unknown authority"},
+		{"client uses another CA", foreign.HostClient("localhost"), n1.Server(), "", "", "authority"},
+		{"CLI command", command.Client(certs.Node, "n1"), n1.Server(), certs.Other, "", ""},
+		{"browser by name", command.HostClient("n1.example.org"), n1.Server(), certs.Other, "", ""},
+		{"browser by address", command.HostClient("10.0.0.1"), n1.Server(), certs.Other, "", ""},
 		{"a browser with a wrong address", command.HostClient("10.0.0.2"), n1.Server(), "", "", "valid for 10.0.0.1, 127.0.0.1, ::1, not 10.0.0.2"},
 		{"a client certificate that is not from our CA", &tls.Config{InsecureSkipVerify: true, Certificates: stranger}, n1.Server(), "", "", "authority"},
 		{"the same for clients of the balancer", &tls.Config{InsecureSkipVerify: true, Certificates: stranger}, lb.Public(), certs.Other, "", ""},
@@ -139,12 +146,13 @@ func TestConnections(t *testing.T) {
 	}
 }
 
-// A certificate that is replaced is used for new connections. One that does not match its key is not.
+// New connections use a replaced certificate, but only once the matching key is in place.
 func TestReload(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
 	node, lb := open(t, filepath.Join(dir, "n1"), certs.Node, atStart), open(t, filepath.Join(dir, "lb"), certs.Balancer, atStart)
 	server, public, client := node.Server(), lb.Public(), lb.Client(certs.Node, "n1")
+
 	serial := func(server *tls.Config) string {
 		t.Helper()
 		seen, _, err := connect(t, client, server)
@@ -174,14 +182,15 @@ func TestReload(t *testing.T) {
 		}
 	}
 	if serial(server) != first {
-		t.Error("a certificate is used without its key")
+		t.Error("node switched to a certificate that does not match its key")
 	}
+
 	move("n1/new.key", "n1/node.key")
 	if err := node.Reload(); err != nil || serial(server) == first {
 		t.Errorf("the node still uses the old certificate: %v", err)
 	}
 
-	// The balancer's clients get public.crt once it exists.
+	// The balancer starts serving public.crt to its clients once the file exists.
 	again(t, dir, start, false, "web=www.example.org")
 	move("web/node.crt", "lb/public.crt")
 	move("web/node.key", "lb/public.key")
@@ -191,22 +200,25 @@ func TestReload(t *testing.T) {
 	serial(public)
 }
 
-// Each step of the replacement of a CA works with hosts that are still at the step before.
+// At each step of a CA rotation, updated hosts can still talk to hosts that are one step behind.
 func TestNewCA(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "n2=10.0.0.2")
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, atStart)
+
 	step := func(newCA bool) (n2 *certs.Store) {
 		t.Helper()
 		if hosts, err := certs.Issue(dir, start, newCA); err != nil || len(hosts) != 2 {
 			t.Fatalf("Issue with a new CA: got %v, %v, want 2 hosts", hosts, err)
 		}
+
 		n2 = open(t, filepath.Join(dir, "n2"), certs.Node, atStart)
 		for _, pair := range [][2]*tls.Config{{n1.Client(certs.Node, "n2"), n2.Server()}, {n2.Client(certs.Node, "n1"), n1.Server()}, {n1.HostClient("10.0.0.2"), n2.Server()}} {
 			if _, _, err := connect(t, pair[0], pair[1]); err != nil {
-				t.Errorf("a host with new files and one with files of the step before: %v", err)
+				t.Errorf("connecting hosts that are one rotation step apart: %v", err)
 			}
 		}
+
 		if err := n1.Reload(); err != nil {
 			t.Fatal(err)
 		}
@@ -219,23 +231,26 @@ func TestNewCA(t *testing.T) {
 		}
 		return string(seen.PeerCertificates[0].AuthorityKeyId)
 	}
+
 	renewed, added, replaced := authority(step(false)), authority(step(true)), authority(step(false))
 	if renewed != added || added == replaced {
 		t.Errorf("the new CA signs too early or never: %x %x %x", renewed, added, replaced)
 	}
 }
 
-// An expired certificate refuses connections and never ends the process. New files end the refusal.
+// An expired certificate makes connections fail until it is renewed, but is never fatal to the
+// process.
 func TestExpiry(t *testing.T) {
 	t.Parallel()
 	dir, now := issue(t, "n1"), start
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
 	client, server := n1.Client(certs.Node, "n1"), n1.Server()
+
 	for _, c := range []struct {
 		days          int
 		warning, fail string
 	}{
-		{-1, "", ""}, // the clock of this host is behind
+		{-1, "", ""}, // this host's clock is slow
 		{240, "", ""},
 		{250, "node.crt is valid until 2027-12-24T12:00:00Z", ""},
 		{366, "node.crt is valid until 2027-12-24T12:00:00Z", "certificate has expired"},
@@ -248,14 +263,16 @@ func TestExpiry(t *testing.T) {
 			t.Errorf("after %d days: warning %v, want %q", c.days, err, c.warning)
 		}
 	}
+
 	open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
 	again(t, dir, now, false, "n1")
 	if err := n1.Reload(); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := connect(t, client, server); err != nil {
-		t.Errorf("with a new certificate: got %v, want a connection", err)
+		t.Errorf("connect after renewal: %v", err)
 	}
+
 	registry := prometheus.NewPedanticRegistry()
 	security, err := access.OpenSecurity(access.Settings{
 		Certs: filepath.Join(dir, "n1"), Kind: certs.Node,
@@ -265,19 +282,21 @@ func TestExpiry(t *testing.T) {
 		t.Fatal(err)
 	}
 	registry.MustRegister(security)
+
 	metrics, err := registry.Gather()
 	if err != nil || len(metrics) != 3 {
 		t.Fatalf("Gather: got %v, %v, want 3 metrics", metrics, err)
 	}
-	metrics = metrics[1:]                          // without the number of warnings
-	for i, days := range []int{365, 365 - 366/3} { // the expiry, and the time from which the alert fires
+
+	metrics = metrics[1:]                          // skip the warning count
+	for i, days := range []int{365, 365 - 366/3} { // expiry time, then renewal time
 		if leaf := metrics[i].Metric[1]; leaf.Label[0].GetValue() != "node.crt" || leaf.Gauge.GetValue() != float64(now.AddDate(0, 0, days).Unix()) {
 			t.Errorf("%s has %v, want the time in %d days", metrics[i].GetName(), leaf, days)
 		}
 	}
 }
 
-// A node starts although its CA has expired long before the node's certificate.
+// A node can still start if its CA expires long before its own certificate does.
 func TestExpiredCA(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1")
@@ -285,6 +304,7 @@ func TestExpiredCA(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ca.Leaf.NotAfter = start.Add(time.Hour)
 	der, err := x509.CreateCertificate(rand.Reader, ca.Leaf, ca.Leaf, ca.Leaf.PublicKey, ca.PrivateKey)
 	if err != nil {
@@ -293,13 +313,15 @@ func TestExpiredCA(t *testing.T) {
 	if err := os.WriteFile(dir+"/n1/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return start.AddDate(0, 0, 1) })
 	if err := n1.Expiring(); err == nil || !strings.Contains(err.Error(), "ca.crt is valid until 2026-12-24T13:00:00Z") {
 		t.Errorf("Expiring: got warning %v, want one that names the end of ca.crt", err)
 	}
 }
 
-// A key may have any mode in a volume that Kubernetes writes. The warning says how to change it there.
+// In a volume managed by Kubernetes, a key with loose permissions is accepted with a warning that
+// explains how to tighten them.
 func TestKeyInASecret(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
@@ -308,6 +330,7 @@ func TestKeyInASecret(t *testing.T) {
 		if err := errors.Join(os.Chmod(own+"/"+string(kind)+".key", 0o644), os.Symlink(".", own+"/..data")); err != nil {
 			t.Fatal(err)
 		}
+
 		core, logs := observer.New(zap.WarnLevel)
 		_, err := certs.Open(own, kind, atStart, zap.New(core))
 		if err != nil || logs.FilterMessageSnippet("defaultMode").Len() != 1 {
@@ -319,16 +342,17 @@ func TestKeyInASecret(t *testing.T) {
 func TestExplainPermission(t *testing.T) {
 	t.Parallel()
 	if err := certs.ExplainPermission(os.ErrPermission); !strings.Contains(err.Error(), "fsGroup") {
-		t.Errorf("error = %v, want advice that names fsGroup", err)
+		t.Errorf("error = %v, want it to mention fsGroup", err)
 	}
 	if err := certs.ExplainPermission(os.ErrNotExist); err != os.ErrNotExist {
 		t.Errorf("error = %v, want it unchanged", err)
 	}
 }
 
-// Errors name the file and what to do.
+// Each error must identify the file and suggest a fix.
 func TestUnusableFiles(t *testing.T) {
 	t.Parallel()
+
 	for _, c := range []struct {
 		what   string
 		damage func(dir string) error
@@ -363,7 +387,7 @@ func TestParseHost(t *testing.T) {
 		"n1":                         {Kind: certs.Node, Name: "n1"},
 		"n1=10.0.0.1,n1.example.org": {Kind: certs.Node, Name: "n1", Addresses: []string{"10.0.0.1", "n1.example.org"}},
 		"lb:a_B.c=fd00::1":           {Kind: certs.Balancer, Name: "a_B.c", Addresses: []string{"fd00::1"}},
-		"..=10.0.0.1":                {}, // would write outside of the directory
+		"..=10.0.0.1":                {}, // would escape the output directory
 		"a/b":                        {},
 		"n1=10.0.0.1:8081":           {},
 		"n1=https://n1":              {},
@@ -376,7 +400,7 @@ func TestParseHost(t *testing.T) {
 	}
 }
 
-// Only the owner can read a key, and no host gets the key of the CA.
+// Keys are only readable by their owner, and the CA's key is not copied to any host.
 func TestKeysArePrivate(t *testing.T) {
 	t.Parallel()
 	keys := 0

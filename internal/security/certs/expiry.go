@@ -8,18 +8,19 @@ import (
 	"time"
 )
 
-// Expiry says until when the certificate in a file is valid. The first expiry in its chain counts.
+// Expiry describes when a certificate file expires, which is when the first certificate in its
+// chain does.
 type Expiry struct {
 	File    string    `json:"file"`
-	Subject string    `json:"subject"` // of the certificate in the chain that expires first
+	Subject string    `json:"subject"` // subject of the first certificate to expire
 	Expires time.Time `json:"expires"`
-	// RenewFrom is the time from which operators are warned: less than a third of the lifetime is
-	// left then, and less than half a year.
+	// RenewFrom is when expiry warnings start. By then, less than a third of the certificate's
+	// lifetime and less than six months remain.
 	RenewFrom time.Time `json:"renew_from"`
 }
 
-// earliestWarning is how long before the expiry the first warning comes at most. A third of a CA's
-// lifetime would be years.
+// maxWarningPeriod limits how far in advance we warn about expiry. Without it, warnings for a CA
+// would start years early.
 const earliestWarning = 180 * 24 * time.Hour
 
 func expiry(file string, c *x509.Certificate) Expiry {
@@ -34,8 +35,8 @@ func expiry(file string, c *x509.Certificate) Expiry {
 
 func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 
-// Expiries returns when the certificates in use expire. For ca.crt, the certificate that expires
-// last counts.
+// Expiries returns the expiry times of the loaded certificates. For ca.crt, it uses the last
+// certificate to expire.
 func (s *Store) Expiries() []Expiry {
 	if s == nil || s.current.Load() == nil {
 		return nil
@@ -44,11 +45,12 @@ func (s *Store) Expiries() []Expiry {
 	return slices.DeleteFunc([]Expiry{l.cas.expiry, l.own.expiry, l.public.expiry}, func(e Expiry) bool { return e.File == "" })
 }
 
-// Expiring returns an error that names the certificates that have expired or will expire soon.
+// Expiring returns an error listing any certificates that have expired or are about to.
 func (s *Store) Expiring() (err error) {
 	for _, e := range s.Expiries() {
 		if s.now().After(e.RenewFrom) {
-			err = errors.Join(err, fmt.Errorf("%s is valid until %s, when the certificate %q expires; replace the file before then or connections will fail",
+			err = errors.Join(err, fmt.Errorf(
+				"%s is valid until %s, when the certificate %q expires; replace the file before then or connections will fail",
 				s.path(e.File), e.Expires.Format(time.RFC3339), e.Subject))
 		}
 	}

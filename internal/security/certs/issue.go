@@ -23,25 +23,25 @@ import (
 	"github.com/dengine/dengine/internal/files/durable"
 )
 
-// Certificates are valid from a day before they are issued, because the clocks of hosts differ.
+// Certificate lifetimes. Certificates are also backdated by a day to allow for clock skew.
 const (
 	day          = 24 * time.Hour
 	leafLifetime = 365 * day
 	caLifetime   = 10 * 365 * day
 )
 
-// Host describes the certificate of a node or balancer.
+// Host describes a node or balancer to issue a certificate for.
 type Host struct {
 	Kind      Kind
 	Name      string
-	Addresses []string // host names and IP addresses for clients that verify them, such as curl; localhost is added
+	Addresses []string // host names and IPs for clients such as curl to verify; localhost is always included
 }
 
-// hostName matches names of members that can also be the name of a folder.
+// validHostName matches member names that are safe to use as directory names.
 var hostName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
 
-// ParseHost parses NAME=ADDRESS,ADDRESS… for a node, and lb:NAME=ADDRESS,ADDRESS… for a balancer.
-// The addresses are optional.
+// ParseHost parses NAME=ADDRESS,… as a node or lb:NAME=ADDRESS,… as a balancer. The addresses are
+// optional.
 func ParseHost(s string) (Host, error) {
 	h := Host{Kind: Node}
 	program, addresses, _ := strings.Cut(s, "=")
@@ -53,6 +53,7 @@ func ParseHost(s string) (Host, error) {
 	if !hostName.MatchString(h.Name) {
 		return h, fmt.Errorf("%q: want NAME=ADDRESS,… for a node or lb:NAME=ADDRESS,… for a balancer, with a name of 1 to 64 letters, digits, dashes, underscores or dots", s)
 	}
+
 	for a := range strings.FieldsFuncSeq(addresses, func(r rune) bool { return r == ',' }) {
 		if strings.ContainsAny(a, ":/ ") && net.ParseIP(a) == nil {
 			return h, fmt.Errorf("%q: address %q: want a host name or an IP address, without a port", s, a)
@@ -62,13 +63,15 @@ func ParseHost(s string) (Host, error) {
 	return h, nil
 }
 
-// Issue writes new certificates and keys for hosts into the folder dir/NAME of each. Without hosts,
-// it renews all certificates in dir. It returns the hosts that have new certificates.
+// Issue writes a new certificate and key for each host to dir/NAME, and returns the hosts. If no
+// hosts are given, it renews every certificate in dir.
 //
-// The CA is in dir/ca.crt and dir/ca.key, and Issue creates it if there is none. Each folder has a
-// copy of ca.crt, and none of ca.key. With newCA, Issue adds a new CA to each ca.crt, but the old
-// one still signs. The next call signs with the new one. Between the two calls, ca.crt must be
-// copied to all hosts.
+// The CA is stored in dir/ca.crt and dir/ca.key, and is created if necessary. ca.crt is copied to
+// each host's directory, but ca.key is not.
+//
+// Rotating the CA takes two calls. The first, with newCA set, adds a new CA to each ca.crt but
+// still signs with the old one. The next call signs with the new CA, so ca.crt must be distributed
+// to all hosts in between.
 func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error) {
 	if len(hosts) == 0 {
 		var err error
@@ -76,6 +79,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 			return nil, err
 		}
 	}
+
 	crtFile := filepath.Join(dir, "ca.crt")
 	keyFile := filepath.Join(dir, "ca.key")
 	var caKey []byte
@@ -92,6 +96,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	if signer == nil {
 		return nil, fmt.Errorf("%s is not the key of any certificate in %s; restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
 	}
+
 	if newCA {
 		var next []byte
 		if next, caKey, err = sign(caTemplate(now), now, caLifetime, nil); err != nil {
@@ -99,6 +104,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 		}
 		cas = append(next, cas...)
 	}
+
 	for _, h := range hosts {
 		crt, key, err := sign(h.template(), now, leafLifetime, signer)
 		if err != nil {
@@ -114,15 +120,17 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 			return nil, err
 		}
 	}
+
 	if !newCA {
 		return hosts, nil
 	}
-	// The key is last. If Issue fails, the next call still signs with a CA that all hosts know.
+	// Write the key last, so that after a failure the next call still signs with a CA that every
+	// host trusts.
 	return hosts, write(pemFile{crtFile, cas}, pemFile{keyFile, caKey})
 }
 
-// createCA writes the first CA of a directory, and returns its certificate and key. The key is
-// written first, because a directory without the certificate counts as new.
+// createCA creates a directory's initial CA and returns its certificate and key. The certificate is
+// written last, since its presence marks the directory as initialised.
 func createCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err error) {
 	crt, key, err = sign(caTemplate(now), now, caLifetime, nil)
 	if err != nil {
@@ -131,7 +139,7 @@ func createCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err erro
 	return crt, key, write(pemFile{keyFile, key}, pemFile{crtFile, crt})
 }
 
-// issuedHosts returns the hosts for which dir has certificates.
+// issuedHosts returns the hosts that already have a certificate in dir.
 func issuedHosts(dir string) (hosts []Host, err error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*", "*.crt"))
 	for _, file := range files {
@@ -140,22 +148,24 @@ func issuedHosts(dir string) (hosts []Host, err error) {
 		if err := cmp.Or(err, parseErr); err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
+
 		h := Host{Name: filepath.Base(filepath.Dir(file)), Addresses: chain[0].DNSNames}
 		for _, ip := range chain[0].IPAddresses {
 			h.Addresses = append(h.Addresses, ip.String())
 		}
 		h.Kind, _ = identity(chain[0])
-		if h.Kind != Other { // not a CA
+		if h.Kind != Other { // skip CA certificates
 			hosts = append(hosts, h)
 		}
 	}
+
 	if len(hosts) == 0 {
 		return nil, fmt.Errorf("%s has no certificates to renew; specify the hosts, as in n1=10.0.0.1 lb:lb=10.0.0.9", dir)
 	}
 	return hosts, err
 }
 
-// findSigner returns the certificate in text that belongs to key, or nil.
+// findSigner returns the certificate in pemData that matches key, or nil if there is none.
 func findSigner(key, text []byte) *tls.Certificate {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := tls.X509KeyPair(pem.EncodeToMemory(block), key); err == nil {
@@ -167,7 +177,7 @@ func findSigner(key, text []byte) *tls.Certificate {
 
 func caTemplate(now time.Time) *x509.Certificate {
 	return &x509.Certificate{
-		// The time makes the subject different for each CA.
+		// Include the time so that each CA has a distinct subject.
 		Subject:               pkix.Name{CommonName: "dengine CA " + now.UTC().Format(time.DateTime)},
 		IsCA:                  true,
 		BasicConstraintsValid: true,
@@ -182,6 +192,7 @@ func (h Host) template() *x509.Certificate {
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
+
 	names := append([]string{h.Kind.dnsName(h.Name), "localhost", "127.0.0.1", "::1"}, h.Addresses...)
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -194,13 +205,14 @@ func (h Host) template() *x509.Certificate {
 	return c
 }
 
-// sign returns a new certificate and its key in PEM format. Without a signer, the certificate signs
-// itself.
+// sign generates a key and a certificate from the template c, and returns both in PEM format. If
+// signer is nil, the certificate is self-signed.
 func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tls.Certificate) (crt, key []byte, err error) {
 	own, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	c.NotBefore = now.Add(-day)
 	c.NotAfter = now.Add(lifetime)
 	if signer == nil {
@@ -212,24 +224,26 @@ func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tl
 	if err != nil {
 		return nil, nil, err
 	}
+
 	secret, err := x509.MarshalPKCS8PrivateKey(own)
 	crt = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
 	return crt, key, err
 }
 
-// pemFile is a file with certificates or a key.
+// A pemFile is a certificate or key file to be written.
 type pemFile struct {
 	path string
 	text []byte
 }
 
-// write replaces files of one directory, and makes the directory if necessary. Each file is on disk
-// before the next one is written. Only its owner may read a key.
+// writeFiles durably writes files in order. They must all be in the same directory, which is
+// created if necessary. Keys are only readable by their owner.
 func write(files ...pemFile) error {
 	if err := durable.MkdirAll(filepath.Dir(files[0].path), 0o755); err != nil {
 		return err
 	}
+
 	for _, f := range files {
 		mode := fs.FileMode(0o644)
 		if filepath.Ext(f.path) == ".key" {

@@ -11,17 +11,17 @@ import (
 	"net"
 )
 
-// Mode says which connections a program accepts and makes.
+// Mode controls whether incoming and outgoing connections use TLS.
 type Mode string
 
-// The modes. The empty Mode is On if there are certificates, and otherwise Off.
+// The TLS modes. An empty Mode means On if certificates are configured and Off otherwise.
 const (
-	Off  Mode = "off"  // plain connections
-	Both Mode = "both" // TLS, and plain connections if the other side does not support TLS: for the time of a change
-	On   Mode = "on"   // only TLS
+	Off  Mode = "off"  // plaintext only
+	Both Mode = "both" // TLS, falling back to plaintext if the peer does not support it; used for migrations
+	On   Mode = "on"   // TLS only
 )
 
-// Resolve returns the Mode for a program whose certificates are in dir.
+// Resolve validates m and returns the effective mode, given the certificate directory.
 func (m Mode) Resolve(dir string) (Mode, error) {
 	switch {
 	case m != "" && m != Off && m != Both && m != On:
@@ -34,63 +34,69 @@ func (m Mode) Resolve(dir string) (Mode, error) {
 	return cmp.Or(m, On), nil
 }
 
-// RecordType is the first byte of a TLS connection. It begins neither an HTTP request nor a stream
-// between nodes.
+// RecordType is the first byte of a TLS handshake. Neither HTTP requests nor node-to-node streams
+// can start with it.
 const RecordType = 0x16
 
-// ErrPlain means that a client does not use TLS, although it must.
+// ErrPlaintext is returned when a client connects without TLS to a port that requires it.
 var ErrPlain = errors.New("the connection is not encrypted, and this port accepts only TLS")
 
-// Accept reads the first byte of an accepted connection, and makes the TLS handshake if the client
-// uses TLS. Otherwise, it returns the plain connection, or ErrPlain if the mode is On. Deadlines of
-// c apply. config is nil if the mode is Off.
+// Accept peeks at the first byte of an incoming connection and performs a handshake if the client
+// is using TLS. Otherwise it returns the plaintext connection, along with ErrPlaintext if mode is
+// On. Any deadlines set on c apply. config must be nil if mode is Off.
 func Accept(c net.Conn, config *tls.Config, mode Mode) (net.Conn, error) {
 	if config == nil {
 		return c, nil
 	}
+
 	var first [1]byte
 	if _, err := c.Read(first[:]); err != nil {
 		return c, err
 	}
 	c = peekedConn{c, io.MultiReader(bytes.NewReader(first[:]), c)}
+
 	if first[0] != RecordType {
 		if mode == On {
 			return c, ErrPlain
 		}
 		return c, nil
 	}
+
 	t := tls.Server(c, config)
 	return t, t.Handshake()
 }
 
-// peekedConn is a connection whose first byte was read already.
+// peekedConn replays a byte that has already been read from a connection.
 type peekedConn struct {
 	net.Conn
-	data io.Reader // that byte, then the rest
+	data io.Reader // the peeked byte followed by the rest of the stream
 }
 
 func (b peekedConn) Read(p []byte) (int, error) { return b.data.Read(p) }
 
-// Dial connects with TLS, as config says. If the mode is Both and the other side does not support
-// TLS, the connection is plain.
+// Dial opens a connection using dial and performs a TLS handshake. If mode is Both and the server
+// does not support TLS, it falls back to plaintext.
 //
-// If config is from a Store, the Store closes the connection that dial has returned when ca.crt no
-// longer accepts the server. Accept does the same for clients.
+// If config came from a Store, the Store closes the underlying connection once ca.crt no longer
+// trusts the server. The same applies to client connections passed to Accept.
 func Dial(ctx context.Context, config *tls.Config, mode Mode, dial func(context.Context) (net.Conn, error)) (net.Conn, error) {
 	c, err := dial(ctx)
 	if err != nil || config == nil {
 		return c, err
 	}
-	if config.GetConfigForClient != nil { // a Store learns of the connection
+
+	if config.GetConfigForClient != nil { // let the Store track this connection
 		if config, err = config.GetConfigForClient(&tls.ClientHelloInfo{Conn: c}); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
+
 	t := tls.Client(c, config)
 	if err = t.HandshakeContext(ctx); err == nil {
 		return t, nil
 	}
 	_ = c.Close()
+
 	speaksTLS := errors.As(err, new(tls.AlertError)) || errors.As(err, new(*tls.CertificateVerificationError))
 	if mode == Both && ctx.Err() == nil && !speaksTLS {
 		return dial(ctx)

@@ -13,7 +13,6 @@ import (
 	"go.uber.org/zap"
 )
 
-// Which connections are made between two programs, by the mode of each.
 func TestModes(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -25,14 +24,21 @@ func TestModes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		client, server certs.Mode
-		name, want     string // the name that the client expects, and the connection
+		name, want     string // server name to verify, and the expected result
 	}{
-		{certs.Off, certs.Off, "n1", "plain"}, {certs.Off, certs.Both, "n1", "plain"}, {certs.Both, certs.Off, "n1", "plain"},
-		{certs.Both, certs.Both, "n1", "node n1"}, {certs.Both, certs.On, "n1", "node n1"}, {certs.On, certs.Both, "n1", "node n1"}, {certs.On, certs.On, "n1", "node n1"},
-		{certs.Off, certs.On, "n1", "refused"}, {certs.On, certs.Off, "n1", "refused"},
-		{certs.Both, certs.Both, "n2", "refused"}, // the other side supports TLS, so the connection must not be plain
+		{certs.Off, certs.Off, "n1", "plain"},
+		{certs.Off, certs.Both, "n1", "plain"},
+		{certs.Both, certs.Off, "n1", "plain"},
+		{certs.Both, certs.Both, "n1", "node n1"},
+		{certs.Both, certs.On, "n1", "node n1"},
+		{certs.On, certs.Both, "n1", "node n1"},
+		{certs.On, certs.On, "n1", "node n1"},
+		{certs.Off, certs.On, "n1", "refused"},
+		{certs.On, certs.Off, "n1", "refused"},
+		{certs.Both, certs.Both, "n2", "refused"}, // a verification failure must not fall back to plaintext
 	} {
 		t.Run(fmt.Sprintf("%s to %s, %s", c.client, c.server, c.name), func(t *testing.T) {
 			t.Parallel()
@@ -41,6 +47,7 @@ func TestModes(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer ln.Close()
+
 			accept, connect := store.Server(), store.Client(certs.Node, c.name)
 			if c.server == certs.Off {
 				accept = nil
@@ -48,6 +55,7 @@ func TestModes(t *testing.T) {
 			if c.client == certs.Off {
 				connect = nil
 			}
+
 			go func() {
 				for {
 					conn, err := ln.Accept()
@@ -65,6 +73,7 @@ func TestModes(t *testing.T) {
 						if err != nil || b[0] != 'x' {
 							return
 						}
+
 						what := "plain"
 						if e, ok := got.(encrypted); ok {
 							state := e.ConnectionState()
@@ -75,6 +84,7 @@ func TestModes(t *testing.T) {
 					}()
 				}
 			}()
+
 			conn, err := certs.Dial(context.Background(), connect, c.client, func(ctx context.Context) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
 			})
@@ -86,20 +96,21 @@ func TestModes(t *testing.T) {
 					got = string(b)
 				}
 			}
+
 			if got != c.want {
-				t.Errorf("got %s, %v, want %s", got, err, c.want)
+				t.Errorf("connection = %q (dial error: %v), want %q", got, err, c.want)
 			}
 		})
 	}
+
 	for mode, dir := range map[certs.Mode]string{"maybe": "x", certs.On: "", certs.Both: ""} {
 		if _, err := mode.Resolve(dir); err == nil {
-			t.Errorf("mode %q with the directory %q is accepted", mode, dir)
+			t.Errorf("Mode(%q).Resolve(%q) succeeded, want an error", mode, dir)
 		}
 	}
 	if m, err := certs.Mode("").Resolve("x"); m != certs.On || err != nil {
-		t.Errorf("with certificates, the mode is %q, %v, want on", m, err)
+		t.Errorf("default mode with certificates = %q, %v, want on, nil", m, err)
 	}
 }
 
-// encrypted is a connection with TLS.
 type encrypted interface{ ConnectionState() tls.ConnectionState }

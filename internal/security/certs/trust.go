@@ -14,9 +14,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// The cipher suites for TLS 1.2 and the key exchanges are those of Mozilla's "intermediate"
-// configuration (https://wiki.mozilla.org/Security/Server_Side_TLS). Go's defaults also have suites
-// with CBC.
+// The TLS 1.2 cipher suites and the key exchanges follow Mozilla's "intermediate" configuration
+// (https://wiki.mozilla.org/Security/Server_Side_TLS). Go's defaults would also allow CBC suites.
 var (
 	suites = []uint16{
 		tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
@@ -26,17 +25,19 @@ var (
 	curves = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256, tls.CurveP384}
 )
 
-// Server returns the configuration for a port of this program. Clients may send a certificate, and
-// Identify returns whose it is. A client whose certificate is not from a CA in ca.crt is refused.
+// Server returns a server configuration. Client certificates are optional, but are rejected unless
+// they were issued by a CA in ca.crt. Use Identify to find out who the client is.
 func (s *Store) Server() *tls.Config {
 	if s == nil {
 		return nil
 	}
+
 	return &tls.Config{Time: s.now, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		l := s.current.Load()
 		if s.isPublicOnly {
 			return s.server(l.public), nil
 		}
+
 		c := s.server(l.own)
 		c.ClientAuth = tls.VerifyClientCertIfGiven
 		c.ClientCAs = l.cas.roots
@@ -45,9 +46,9 @@ func (s *Store) Server() *tls.Config {
 	}}
 }
 
-// Public returns the configuration for the port of the balancer's clients, which gets public.crt if
-// that file exists. It asks for no client certificate, because browsers would then ask their users
-// for one.
+// Public returns the configuration for the balancer's client-facing port, which serves public.crt
+// if it exists. It does not request client certificates, since that would make browsers prompt the
+// user for one.
 func (s *Store) Public() *tls.Config {
 	if s == nil {
 		return nil
@@ -71,13 +72,14 @@ func (s *Store) server(p pair) *tls.Config {
 	}
 }
 
-// Client returns the configuration for connections to a node or a balancer with this name, or with
-// any name if it is "". The address of the server does not matter. The certificate of this program
-// is sent, if it has one.
+// Client returns a configuration for connecting to the named node or balancer, regardless of its
+// address. An empty name matches any server of that kind. We present our own certificate if we have
+// one.
 func (s *Store) Client(kind Kind, name string) *tls.Config {
 	if s == nil {
 		return nil
 	}
+
 	c := s.client(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 		_, err := verify(chain, opts)
 		if err == nil && !isFor(chain[0], kind, name) {
@@ -85,21 +87,22 @@ func (s *Store) Client(kind Kind, name string) *tls.Config {
 		}
 		return err
 	})
+
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		return &s.current.Load().own.certificate, nil
 	}
 	return c
 }
 
-// HostClient returns the configuration for connections to any server with this host name or IP
-// address. Its certificate must be from a CA in ca.crt or from one of the system's CAs. If s is nil,
-// only the system's CAs count. The server is asked for host (SNI), but its certificate may be for
-// one of the aliases instead.
+// HostClient returns a configuration for connecting to an arbitrary server by host name or IP
+// address. It trusts the system roots and, unless s is nil, the CAs in ca.crt. host is sent as the
+// SNI name, but a certificate for any of the aliases is also accepted.
 func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 	if s == nil {
 		s = &Store{now: time.Now}
 		s.current.Store(&loaded{cas: new(authorities)})
 	}
+
 	c := s.client(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 		opts.DNSName = host
 		for _, alias := range aliases {
@@ -107,14 +110,18 @@ func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 				opts.DNSName = alias
 			}
 		}
+
 		_, err := verify(chain, opts)
 		if err == nil {
 			return nil
 		}
+
+		// Fall back to the system roots.
 		opts.Roots = nil
 		if _, err := verify(chain, opts); err == nil {
 			return nil
 		}
+
 		if errors.As(err, new(x509.UnknownAuthorityError)) {
 			return fmt.Errorf("%w; add its CA to ca.crt in the certs directory, or to the system trust store", err)
 		}
@@ -124,19 +131,18 @@ func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 	return c
 }
 
-// checker returns an error unless the certificates of a peer are valid. opts has the CAs and the
-// time.
+// A verifyFunc verifies a peer's certificate chain using the roots and time in opts.
 type checker func(chain []*x509.Certificate, opts x509.VerifyOptions) error
 
-// checkClient is the check that package tls makes of a client's certificate.
+// verifyClient verifies a client certificate in the same way as package tls.
 func checkClient(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 	opts.KeyUsages = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	_, err := verify(chain, opts)
 	return err
 }
 
-// client returns a configuration that leaves the verification of the server to check, with the CAs
-// that are in ca.crt at that time.
+// clientConfig returns a configuration that verifies the server by calling check with the CAs that
+// are loaded at the time of the handshake.
 func (s *Store) client(check checker) *tls.Config {
 	c := &tls.Config{Time: s.now, InsecureSkipVerify: true, VerifyConnection: func(cs tls.ConnectionState) error {
 		if err := check(cs.PeerCertificates, x509.VerifyOptions{Roots: s.current.Load().cas.roots, CurrentTime: s.now()}); err != nil {
@@ -144,7 +150,9 @@ func (s *Store) client(check checker) *tls.Config {
 		}
 		return nil
 	}}
-	// Package tls calls GetConfigForClient only in servers, so Dial calls it for a client.
+
+	// Package tls only calls GetConfigForClient on the server side. For clients, our Dial calls it
+	// instead.
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		one := c.Clone()
 		one.VerifyConnection = s.track(hello.Conn, s.current.Load().cas, check, c.VerifyConnection)
@@ -153,8 +161,8 @@ func (s *Store) client(check checker) *tls.Config {
 	return c
 }
 
-// verify returns the paths from the first certificate of chain to opts.Roots, or to the system's CAs
-// if it is nil. The other certificates are intermediate ones.
+// verify returns the valid paths from chain[0] to opts.Roots, or to the system roots if that is
+// nil. The rest of the chain is used as intermediates.
 func verify(chain []*x509.Certificate, opts x509.VerifyOptions) ([][]*x509.Certificate, error) {
 	opts.Intermediates = x509.NewCertPool()
 	for _, c := range chain[1:] {
@@ -163,25 +171,26 @@ func verify(chain []*x509.Certificate, opts x509.VerifyOptions) ([][]*x509.Certi
 	return chain[0].Verify(opts)
 }
 
-// connection is an open connection whose peer has sent a certificate.
+// A connection records the certificates presented by the peer of an open connection.
 type connection struct {
 	raw      net.Conn
 	chain    []*x509.Certificate
 	check    checker
-	verified *authorities // the CAs of the last check
+	verified *authorities // the CAs that chain was last verified against
 }
 
-// track returns the VerifyConnection of a configuration that is only for the connection raw. The
-// result calls first, and then notes the connection for closeUntrusted.
+// track returns a VerifyConnection callback for a tls.Config that is dedicated to raw. The callback
+// runs verifyConn and then registers the connection for closeUntrusted.
 //
-// Only that configuration keeps the note alive. So the Store forgets a connection when its owner
-// does, however the owner closes it.
+// The Store only holds a weak reference to the record, which is kept alive by the tls.Config. It is
+// therefore garbage collected along with the connection, no matter how the connection is closed.
 func (s *Store) track(raw net.Conn, cas *authorities, check checker, first func(tls.ConnectionState) error) func(tls.ConnectionState) error {
 	c := &connection{raw: raw, check: check, verified: cas}
 	return func(cs tls.ConnectionState) error {
 		if err := first(cs); err != nil || len(cs.PeerCertificates) == 0 {
 			return err
 		}
+
 		c.chain = cs.PeerCertificates
 		key := weak.Make(c)
 		s.connections.Store(key, nil)
@@ -190,14 +199,15 @@ func (s *Store) track(raw net.Conn, cas *authorities, check checker, first func(
 	}
 }
 
-// closeUntrusted verifies the peers again that were verified with CAs other than cas, and closes
-// the connections of those that fail.
+// closeUntrusted re-verifies every peer that has not yet been checked against cas, and disconnects
+// those that fail.
 func (s *Store) closeUntrusted(cas *authorities) {
 	for key := range s.connections.Range {
 		c := key.(weak.Pointer[connection]).Value()
 		if c == nil || c.verified == cas {
 			continue
 		}
+
 		c.verified = cas
 		err := c.check(c.chain, x509.VerifyOptions{Roots: cas.roots, CurrentTime: s.now()})
 		if err != nil && c.raw.Close() == nil {
@@ -207,8 +217,8 @@ func (s *Store) closeUntrusted(cas *authorities) {
 	}
 }
 
-// Authorities returns the content of the ca.crt in use, so that a caller can notice a change. The
-// caller must not change the result.
+// Authorities returns the contents of the loaded ca.crt, which lets callers detect changes. The
+// result must not be modified.
 func (s *Store) Authorities() []byte {
 	if s == nil {
 		return nil

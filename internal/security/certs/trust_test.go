@@ -37,7 +37,7 @@ func writeFile(t *testing.T, path string, parts ...[]byte) {
 	}
 }
 
-// copyPair copies FROM.crt and FROM.key to TO.crt and TO.key.
+// copyPair copies a certificate and its key. The paths are given without extensions.
 func copyPair(t *testing.T, from, to string) {
 	t.Helper()
 	for _, ending := range []string{".crt", ".key"} {
@@ -45,8 +45,8 @@ func copyPair(t *testing.T, from, to string) {
 	}
 }
 
-// link connects with Dial to an echo server that uses Accept. It returns a function that reports
-// whether the connection works.
+// dialEcho uses Dial and Accept to set up a connection to an echo server. The returned function
+// reports whether the connection still works.
 func link(t *testing.T, client, server *tls.Config) (works func() bool) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -54,6 +54,7 @@ func link(t *testing.T, client, server *tls.Config) (works func() bool) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	go func() {
 		raw, err := ln.Accept()
 		if err != nil {
@@ -64,19 +65,23 @@ func link(t *testing.T, client, server *tls.Config) (works func() bool) {
 			_, _ = io.Copy(c, c)
 		}
 	}()
-	c, err := certs.Dial(t.Context(), client, certs.On, func(context.Context) (net.Conn, error) { return net.Dial("tcp", ln.Addr().String()) })
+
+	c, err := certs.Dial(t.Context(), client, certs.On, func(context.Context) (net.Conn, error) {
+		return net.Dial("tcp", ln.Addr().String())
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+
 	return func() bool {
-		_, _ = c.Write([]byte("x")) // Read fails, too
+		_, _ = c.Write([]byte("x")) // Read will report any error
 		_, err := c.Read(make([]byte, 1))
 		return err == nil
 	}
 }
 
-// When a CA leaves ca.crt, the connections that it vouched for end, and all others stay.
+// Removing a CA from ca.crt closes the connections that depended on it and leaves the others open.
 func TestWithdrawnCA(t *testing.T) {
 	t.Parallel()
 	good, stolen := issue(t, "n1", "n2"), issue(t, "n3")
@@ -88,47 +93,51 @@ func TestWithdrawnCA(t *testing.T) {
 	n2 := open(t, good+"/n2", certs.Node, atStart)
 	thief := open(t, stolen+"/n3", certs.Node, atStart)
 	port := n1.Server()
+
 	resuming := thief.Client(certs.Node, "n1")
 	resuming.GetConfigForClient = nil
 	resuming.ServerName = "n1"
 	resuming.ClientSessionCache = tls.NewLRUClientSessionCache(1)
 	if !link(t, resuming, port)() {
-		t.Fatal("the thief gets no session ticket")
+		t.Fatal("attacker could not connect to obtain a session ticket")
 	}
+
 	cases := []struct {
 		what  string
 		works func() bool
 		stays bool
 	}{
-		{"accepted from the thief", link(t, thief.Client(certs.Node, "n1"), port), false},
-		{"resumed by the thief", link(t, resuming, port), false},
-		{"dialed to the thief", link(t, n1.Client(certs.Node, "n3"), thief.Server()), false},
-		{"dialed to the thief's host", link(t, n1.HostClient("localhost"), thief.Public()), false},
+		{"accepted from the attacker", link(t, thief.Client(certs.Node, "n1"), port), false},
+		{"resumed by the attacker", link(t, resuming, port), false},
+		{"dialed to the attacker", link(t, n1.Client(certs.Node, "n3"), thief.Server()), false},
+		{"dialed to the attacker's host", link(t, n1.HostClient("localhost"), thief.Public()), false},
 		{"accepted from a good node", link(t, n2.Client(certs.Node, "n1"), port), true},
 		{"dialed to a good node", link(t, n1.Client(certs.Node, "n2"), n2.Server()), true},
 		{"accepted without a certificate", link(t, n2.HostClient("localhost"), port), true},
 	}
 	for _, c := range cases {
 		if !c.works() {
-			t.Fatalf("%s: the connection does not work at first", c.what)
+			t.Fatalf("%s: connection failed before the CA was removed", c.what)
 		}
 	}
-	runtime.GC() // must not make the Store forget an open connection
+
+	runtime.GC() // open connections must still be tracked after a collection
 	writeFile(t, good+"/n1/ca.crt", goodCA)
 	if err := n1.Reload(); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range cases {
 		if works := c.works(); works != c.stays {
-			t.Errorf("%s: the connection works = %t, want %t", c.what, works, c.stays)
+			t.Errorf("%s: connection open after removing the CA = %t, want %t", c.what, works, c.stays)
 		}
 	}
 	if _, _, err := connect(t, resuming, port); err == nil {
-		t.Error("the thief's session ticket is still accepted")
+		t.Error("the attacker's session ticket is still accepted")
 	}
 }
 
-// Files that cannot work replace nothing, and Reload names them.
+// Reload reports unusable files and keeps the working certificates.
 func TestBadFilesReplaceNothing(t *testing.T) {
 	t.Parallel()
 	for want, damage := range map[string]func(dir string){
@@ -143,25 +152,29 @@ func TestBadFilesReplaceNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		n2 := open(t, dir+"/n2", certs.Node, atStart)
+
 		damage(dir)
 		if err := n1.Reload(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Reload: %v, want %q", err, want)
 		}
 		if _, _, err := connect(t, n2.Client(certs.Node, "n1"), n1.Server()); err != nil {
-			t.Errorf("after the error %q: %v", want, err)
+			t.Errorf("connect after Reload failed with %q: %v", want, err)
 		}
 	}
 }
 
-// An expired public.crt replaces no valid one, and does not keep the other files from changing.
+// An expired public.crt neither replaces a valid one nor prevents the other files from being
+// reloaded.
 func TestExpiredPublicCertificate(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "lb:lb", "web=www.example.org")
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
 	lb := open(t, dir+"/lb", certs.Balancer, atStart)
+
 	again(t, dir, start.AddDate(0, 0, -366), false, "web=www.example.org")
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
 	again(t, dir, start, true, "lb:lb")
+
 	if err := lb.Reload(); err == nil || !strings.Contains(err.Error(), "public.crt: the certificate") {
 		t.Errorf("Reload: got %v, want an error about the certificate in public.crt", err)
 	}
@@ -169,25 +182,32 @@ func TestExpiredPublicCertificate(t *testing.T) {
 		t.Error(err)
 	}
 	if !slices.Equal(lb.Authorities(), readFile(t, dir+"/ca.crt")) {
-		t.Error("the new ca.crt is not in use")
+		t.Error("the new ca.crt was not loaded")
 	}
 }
 
-// sign returns a certificate for n1, or a CA, with its PEM text. Without a signer, it signs itself.
+// sign returns a new certificate and its PEM encoding. The certificate is a CA unless name is "n1",
+// and is self-signed if signer is nil.
 func sign(t *testing.T, name string, days int, signer *tls.Certificate) (*tls.Certificate, []byte) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, DNSNames: []string{name + ".node.dengine"}, IsCA: name != "n1", BasicConstraintsValid: true,
-		NotBefore: start.AddDate(-1, 0, 0), NotAfter: start.AddDate(0, 0, days),
+		Subject:               pkix.Name{CommonName: name},
+		DNSNames:              []string{name + ".node.dengine"},
+		IsCA:                  name != "n1",
+		BasicConstraintsValid: true,
+		NotBefore:             start.AddDate(-1, 0, 0),
+		NotAfter:              start.AddDate(0, 0, days),
 	}
 	own := &tls.Certificate{Leaf: template, PrivateKey: key}
 	if signer == nil {
 		signer = own
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, signer.Leaf, key.Public(), signer.PrivateKey)
 	if err != nil {
 		t.Fatal(err)
@@ -195,7 +215,8 @@ func sign(t *testing.T, name string, days int, signer *tls.Certificate) (*tls.Ce
 	return own, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-// The first expiry in a chain counts, whichever file has that certificate.
+// The warning refers to the first certificate in the chain to expire, no matter which file it is
+// in.
 func TestChainExpires(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -212,6 +233,7 @@ func TestChainExpires(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if c.isIssuingInCAFile {
 			rootText = append(rootText, issuingText...)
 		} else {
@@ -220,6 +242,7 @@ func TestChainExpires(t *testing.T) {
 		writeFile(t, dir+"/ca.crt", nextRoot, rootText)
 		writeFile(t, dir+"/node.crt", leafText)
 		writeFile(t, dir+"/node.key", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
+
 		want := `node.crt is valid until 2026-12-29T12:00:00Z, when the certificate "CN=` + c.first
 		if err := open(t, dir, certs.Node, atStart).Expiring(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: warning %v, want %q", c, err, want)
@@ -227,25 +250,28 @@ func TestChainExpires(t *testing.T) {
 	}
 }
 
-// Nodes share a certificate with a wildcard or with all names, in the files of a Kubernetes Secret.
+// Nodes can share one certificate from a Kubernetes Secret if it has a wildcard or lists all their
+// names.
 func TestSharedCertificate(t *testing.T) {
 	t.Parallel()
 	for host, includesN3 := range map[string]bool{"all=*.node.dengine": true, "all=n1.node.dengine,n2.node.dengine": false} {
 		dir, secret := issue(t, host), t.TempDir()
-		again(t, dir, start, false) // a renewal keeps the names
+		again(t, dir, start, false) // renewal must preserve the names
 		copyPair(t, dir+"/all/node", secret+"/tls")
 		writeFile(t, secret+"/ca.crt", readFile(t, dir+"/ca.crt"))
 		n1, err := certs.OpenAs(secret, certs.Node, "n1", atStart, zap.NewNop())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, seen, err := connect(t, n1.Client(certs.Node, "n2"), n1.Server())
 		kind, names := certs.Identify(&seen)
 		if err != nil || kind != certs.Node || !names.Include("n1") || names.Include("n3") != includesN3 {
 			t.Errorf("%s: the server sees %q %q, %v, want a node whose names include n1, and n3: %t", host, kind, names, err, includesN3)
 		}
+
 		if _, _, err := connect(t, n1.Client(certs.Balancer, "n1"), n1.Server()); err == nil {
-			t.Errorf("%s counts as a balancer", host)
+			t.Errorf("%s: node certificate was accepted as a balancer's", host)
 		}
 	}
 }

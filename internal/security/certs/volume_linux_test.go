@@ -12,16 +12,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// A key may have any mode on a volume where the mode cannot be changed.
+// A key's mode is not enforced on a read-only volume, where it cannot be changed.
 func TestReadOnlyVolume(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(issue(t, "n1"), "n1")
 	if err := os.Chmod(dir+"/node.key", 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	opened := make(chan error)
 	go func() {
-		runtime.LockOSThread() // the thread ends with this goroutine, and its mounts with the thread
+		// Never unlock, so that the thread and its mount namespace are destroyed when this
+		// goroutine exits.
+		runtime.LockOSThread()
 		if err := mountReadOnly(dir); err != nil {
 			close(opened)
 			return
@@ -29,9 +32,10 @@ func TestReadOnlyVolume(t *testing.T) {
 		_, err := certs.Open(dir, certs.Node, atStart, zap.NewNop())
 		opened <- err
 	}()
+
 	err, isMounted := <-opened
 	if !isMounted {
-		harness.Skip(t, "mounting needs root")
+		harness.Skip(t, "mounting requires root")
 	}
 	if err != nil {
 		t.Error(err)
