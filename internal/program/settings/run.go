@@ -54,66 +54,123 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
 	}
-	var ofProgram, ofCommand, operands []string
-	var flags []typedFlag
-	var cmd *cli.Command
-	for i := 1; i < len(args); i++ {
-		arg := args[i]
-		if arg == "--" {
-			operands = append(operands, args[i:]...)
-			break
-		}
-		if !strings.HasPrefix(arg, "-") || arg == "-" {
-			isFirstWord := cmd == nil && len(operands) == 0
-			if named := app.Command(arg); isFirstWord && named != nil {
-				cmd = named
-			} else {
-				operands = append(operands, arg)
-			}
-			continue
-		}
-		words := []string{arg}
-		name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		flag := lookup(name, app.Flags)
-		if flag == nil {
-			flag = commandFlag(name, cmd, app.Commands)
-		}
-		if flag != nil && !hasValue && i+1 < len(args) {
-			if !isBool(flag) {
-				i++
-				words = append(words, args[i])
-			} else if looksBoolean(args[i+1], cmd) {
-				return nil, fmt.Errorf("%s does not take a separate value; use %[1]s or %[1]s=false, or put -- before %q if it is an argument", arg, args[i+1])
-			}
-		}
-		isShort := !strings.HasPrefix(arg, "--") && !slices.Contains(cli.HelpFlag.Names(), name)
-		if flag == nil && isShort && cmd != nil && len(operands) > 0 {
-			return nil, fmt.Errorf("unknown flag %s for %q; put -- before arguments that start with a dash; %s", arg, cmd.Name, seeHelp(app, cmd))
-		}
-		if err := checkDuration(flag, words); err != nil {
-			return nil, fmt.Errorf("--%s %w; %s", name, err, seeHelp(app, cmd))
-		}
-		flags = append(flags, typedFlag{name, words})
+
+	line := commandLine{app: app}
+	if err := line.parse(args[1:]); err != nil {
+		return nil, err
 	}
-	for _, f := range flags {
-		commandHasIt := cmd != nil && lookup(f.name, cmd.Flags) != nil
-		switch {
-		case commandHasIt || lookup(f.name, app.Flags) == nil:
-			ofCommand = append(ofCommand, f.words...)
-		case cmd == nil || slices.Contains(shared, f.name):
-			ofProgram = append(ofProgram, f.words...)
+	appFlags, cmdFlags, err := line.splitFlags(shared)
+	if err != nil {
+		return nil, err
+	}
+
+	hoisted := slices.Concat(args[:1], appFlags)
+	if line.cmd != nil {
+		hoisted = append(hoisted, line.cmd.Name)
+	}
+	hoisted = append(hoisted, cmdFlags...)
+
+	if slices.ContainsFunc(line.flags, typedFlag.isHelp) {
+		// Drop the operands, or package cli would treat "put" in "kv put --help" as a help topic.
+		return hoisted, nil
+	}
+	return append(hoisted, line.operands...), nil
+}
+
+// A commandLine is a list of arguments split into a subcommand, flags and operands.
+type commandLine struct {
+	app      *cli.App
+	cmd      *cli.Command // nil if no subcommand has been seen
+	flags    []typedFlag
+	operands []string
+}
+
+// parse adds args, which must not include the program name, to l.
+func (l *commandLine) parse(args []string) error {
+	for len(args) > 0 {
+		switch arg := args[0]; {
+		case arg == "--":
+			l.operands = append(l.operands, args...)
+			return nil
+
+		case arg == "-" || !strings.HasPrefix(arg, "-"):
+			l.addPositional(arg)
+			args = args[1:]
+
 		default:
-			return nil, fmt.Errorf("--%s does not apply to %q; see %s --help", f.name, cmd.Name, app.Name)
+			f, err := l.parseFlag(arg, args[1:])
+			if err != nil {
+				return err
+			}
+			l.flags = append(l.flags, f)
+			args = args[len(f.words):]
 		}
 	}
-	if cmd != nil {
-		ofProgram = append(ofProgram, cmd.Name)
+	return nil
+}
+
+// addPositional records an argument that is not a flag. Only the first one can be a subcommand.
+func (l *commandLine) addPositional(arg string) {
+	first := l.cmd == nil && len(l.operands) == 0
+	if cmd := l.app.Command(arg); first && cmd != nil {
+		l.cmd = cmd
+		return
 	}
-	wantsHelp := slices.ContainsFunc(flags, func(f typedFlag) bool { return slices.Contains(cli.HelpFlag.Names(), f.name) })
-	if wantsHelp {
-		operands = nil // package cli would take "put" in "kv put --help" for an unknown help topic
+	l.operands = append(l.operands, arg)
+}
+
+// parseFlag parses the flag arg, taking its value from the start of rest if necessary.
+func (l *commandLine) parseFlag(arg string, rest []string) (typedFlag, error) {
+	name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	f := typedFlag{name: name, words: []string{arg}}
+
+	flag := lookup(name, l.app.Flags)
+	if flag == nil {
+		flag = commandFlag(name, l.cmd, l.app.Commands)
 	}
-	return slices.Concat(args[:1], ofProgram, ofCommand, operands), nil
+	if flag == nil {
+		// Leave unknown flags to package cli, unless this looks like an operand such as -5.
+		short := !strings.HasPrefix(arg, "--") && !f.isHelp()
+		if short && l.cmd != nil && len(l.operands) > 0 {
+			return f, fmt.Errorf("unknown flag %s for %q; put -- before arguments that start with a dash; %s",
+				arg, l.cmd.Name, seeHelp(l.app, l.cmd))
+		}
+		return f, nil
+	}
+
+	if !hasValue && len(rest) > 0 {
+		switch next := rest[0]; {
+		case !isBool(flag):
+			f.words = append(f.words, next)
+		case looksBoolean(next, l.cmd):
+			return f, fmt.Errorf("%s does not take a separate value; use %[1]s or %[1]s=false, "+
+				"or put -- before %q if it is an argument", arg, next)
+		}
+	}
+
+	if err := checkDuration(flag, f.words); err != nil {
+		return f, fmt.Errorf("--%s %w; %s", name, err, seeHelp(l.app, l.cmd))
+	}
+	return f, nil
+}
+
+// splitFlags separates the top-level flags from the subcommand's. Unknown flags are grouped with
+// the subcommand's.
+func (l *commandLine) splitFlags(shared []string) (appFlags, cmdFlags []string, err error) {
+	for _, f := range l.flags {
+		definedByApp := lookup(f.name, l.app.Flags) != nil
+		definedByCmd := l.cmd != nil && lookup(f.name, l.cmd.Flags) != nil
+
+		switch {
+		case definedByCmd || !definedByApp:
+			cmdFlags = append(cmdFlags, f.words...)
+		case l.cmd == nil || slices.Contains(shared, f.name):
+			appFlags = append(appFlags, f.words...)
+		default:
+			return nil, nil, fmt.Errorf("--%s does not apply to %q; see %s --help", f.name, l.cmd.Name, l.app.Name)
+		}
+	}
+	return appFlags, cmdFlags, nil
 }
 
 // seeHelp returns a hint that refers the user to cmd's help, or to the top-level help if cmd is
@@ -153,6 +210,8 @@ type typedFlag struct {
 	name  string
 	words []string
 }
+
+func (f typedFlag) isHelp() bool { return slices.Contains(cli.HelpFlag.Names(), f.name) }
 
 // commandFlag looks up one of cmd's flags by name. If cmd is nil because the subcommand has not
 // been seen yet, it searches all subcommands.
