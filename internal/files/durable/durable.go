@@ -50,17 +50,22 @@ func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 		return err
 	}
 
-	err = fill(f)
-	if err == nil {
-		err = f.Sync()
+	if err := fillAndRename(f, path, fill); err != nil {
+		_ = os.Remove(partial) // it may be using the last free space on the disk
+		return err
 	}
-	if err == nil {
-		err = Rename(partial, path)
+	return nil
+}
+
+// fillAndRename writes and syncs the partial file f, then renames it to path.
+func fillAndRename(f *os.File, path string, fill func(*os.File) error) error {
+	if err := fill(f); err != nil {
+		return err
 	}
-	if err != nil {
-		_ = os.Remove(partial) // it may occupy the last free space of the disk
+	if err := f.Sync(); err != nil {
+		return err
 	}
-	return err
+	return Rename(f.Name(), path)
 }
 
 // removeStale removes a partial file left behind by a crash. We can't reuse it, since it could be a
