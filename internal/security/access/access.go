@@ -136,10 +136,15 @@ func (t *Tokens) FindForRoute(authorization []byte) (*Token, error) {
 // CheckAdmin returns a problem unless the Authorization header grants the Admin permission.
 func (t *Tokens) CheckAdmin(authorization []byte) *protocol.Problem {
 	token, err := t.Find(authorization)
-	if err == nil {
-		err = token.Check(Admin, nil)
+	if err != nil {
+		return asProblem(err)
 	}
-	problem, _ := errors.AsType[*protocol.Problem](err) // nil if err is nil
+	return asProblem(token.Check(Admin, nil))
+}
+
+// asProblem returns the Problem in err's chain, or nil if there is none.
+func asProblem(err error) *protocol.Problem {
+	problem, _ := errors.AsType[*protocol.Problem](err)
 	return problem
 }
 

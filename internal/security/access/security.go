@@ -66,11 +66,14 @@ func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *
 	case settings.Certs != "" && settings.Kind == certs.Balancer:
 		s.Servers, err = certs.Open(settings.Certs, certs.Other, now, log)
 	}
-	if err == nil && settings.Tokens != "" {
-		s.Tokens, err = Open(settings.Tokens, now, log)
-	}
 	if err != nil {
 		return nil, err
+	}
+
+	if settings.Tokens != "" {
+		if s.Tokens, err = Open(settings.Tokens, now, log); err != nil {
+			return nil, err
+		}
 	}
 
 	_ = s.reload() // expired or not yet valid certificates are reported by Warnings
@@ -81,10 +84,10 @@ func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *
 // unusable.
 func Check(settings Settings) (warnings []string, err error) {
 	s, err := OpenSecurity(settings, time.Now, zap.NewNop())
-	if err == nil {
-		err = *s.unusable.Load()
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := *s.unusable.Load(); err != nil {
 		return nil, err
 	}
 	return s.Warnings(), nil

@@ -51,7 +51,8 @@ func ParseHost(s string) (Host, error) {
 	}
 	h.Name = program
 	if !hostName.MatchString(h.Name) {
-		return h, fmt.Errorf("%q: want NAME=ADDRESS,… for a node or lb:NAME=ADDRESS,… for a balancer, with a name of 1 to 64 letters, digits, dashes, underscores or dots", s)
+		return h, fmt.Errorf("%q: want NAME=ADDRESS,… for a node or lb:NAME=ADDRESS,… for a balancer, "+
+			"with a name of 1 to 64 letters, digits, dashes, underscores or dots", s)
 	}
 
 	for a := range strings.FieldsFuncSeq(addresses, func(r rune) bool { return r == ',' }) {
@@ -82,19 +83,14 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 
 	crtFile := filepath.Join(dir, "ca.crt")
 	keyFile := filepath.Join(dir, "ca.key")
-	var caKey []byte
-	cas, err := os.ReadFile(crtFile)
-	if err == nil {
-		caKey, err = os.ReadFile(keyFile)
-	} else if errors.Is(err, fs.ErrNotExist) {
-		cas, caKey, err = createCA(crtFile, keyFile, now)
-	}
+	cas, caKey, err := loadOrCreateCA(crtFile, keyFile, now)
 	if err != nil {
 		return nil, err
 	}
 	signer := findSigner(caKey, cas)
 	if signer == nil {
-		return nil, fmt.Errorf("%s is not the key of any certificate in %s; restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
+		return nil, fmt.Errorf("%s is not the key of any certificate in %s; "+
+			"restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
 	}
 
 	if newCA {
@@ -127,6 +123,21 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	// Write the key last, so that after a failure the next call still signs with a CA that every
 	// host trusts.
 	return hosts, write(pemFile{crtFile, cas}, pemFile{keyFile, caKey})
+}
+
+// loadOrCreateCA returns the contents of the CA's certificate and key files. If the certificate file
+// does not exist, it creates a new CA.
+func loadOrCreateCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err error) {
+	crt, err = os.ReadFile(crtFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return createCA(crtFile, keyFile, now)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+
+	key, err = os.ReadFile(keyFile)
+	return crt, key, err
 }
 
 // createCA creates a directory's initial CA and returns its certificate and key. The certificate is

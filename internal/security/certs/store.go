@@ -160,7 +160,8 @@ func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
 	}
 
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
-		paths, err := verify(chain, x509.VerifyOptions{Roots: cas.roots, CurrentTime: s.now(), KeyUsages: []x509.ExtKeyUsage{usage}})
+		opts := x509.VerifyOptions{Roots: cas.roots, CurrentTime: s.now(), KeyUsages: []x509.ExtKeyUsage{usage}}
+		paths, err := verify(chain, opts)
 		var invalid x509.CertificateInvalidError
 		if errors.As(err, &invalid) && invalid.Reason == x509.Expired {
 			return cas, own, notValidNow(file, invalid.Cert)
@@ -212,10 +213,13 @@ func (s *Store) loadPublic() (pair, error) {
 	}
 
 	p, chain, err := s.loadPair("public")
-	if err == nil && (s.now().Before(chain[0].NotBefore) || s.now().After(chain[0].NotAfter)) {
-		err = notValidNow(s.path("public.crt"), chain[0])
+	if err != nil {
+		return p, err
 	}
-	return p, err
+	if leaf := chain[0]; s.now().Before(leaf.NotBefore) || s.now().After(leaf.NotAfter) {
+		return p, notValidNow(s.path("public.crt"), leaf)
+	}
+	return p, nil
 }
 
 // loadPair loads NAME.crt and NAME.key, and also returns the parsed certificate chain.
@@ -251,7 +255,8 @@ func (s *Store) read(name string) ([]byte, error) {
 	path := s.path(name)
 	info, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; a balancer without nodes needs only public.crt and public.key; "+
+		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; "+
+			"a balancer without nodes needs only public.crt and public.key; "+
 			"in Kubernetes, use items in the Secret volume to rename files", err)
 	}
 

@@ -81,11 +81,14 @@ func (s *Store) Client(kind Kind, name string) *tls.Config {
 	}
 
 	c := s.client(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
-		_, err := verify(chain, opts)
-		if err == nil && !isFor(chain[0], kind, name) {
-			return fmt.Errorf("the server's certificate has the DNS names %q: want %s", chain[0].DNSNames, kind.dnsName(cmp.Or(name, "*")))
+		if _, err := verify(chain, opts); err != nil {
+			return err
 		}
-		return err
+		if !isFor(chain[0], kind, name) {
+			return fmt.Errorf("the server's certificate has the DNS names %q: want %s",
+				chain[0].DNSNames, kind.dnsName(cmp.Or(name, "*")))
+		}
+		return nil
 	})
 
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -145,7 +148,8 @@ func checkClient(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 // are loaded at the time of the handshake.
 func (s *Store) client(check checker) *tls.Config {
 	c := &tls.Config{Time: s.now, InsecureSkipVerify: true, VerifyConnection: func(cs tls.ConnectionState) error {
-		if err := check(cs.PeerCertificates, x509.VerifyOptions{Roots: s.current.Load().cas.roots, CurrentTime: s.now()}); err != nil {
+		opts := x509.VerifyOptions{Roots: s.current.Load().cas.roots, CurrentTime: s.now()}
+		if err := check(cs.PeerCertificates, opts); err != nil {
 			return &tls.CertificateVerificationError{UnverifiedCertificates: cs.PeerCertificates, Err: err}
 		}
 		return nil
@@ -184,7 +188,9 @@ type connection struct {
 //
 // The Store only holds a weak reference to the record, which is kept alive by the tls.Config. It is
 // therefore garbage collected along with the connection, no matter how the connection is closed.
-func (s *Store) track(raw net.Conn, cas *authorities, check checker, first func(tls.ConnectionState) error) func(tls.ConnectionState) error {
+func (s *Store) track(
+	raw net.Conn, cas *authorities, check checker, first func(tls.ConnectionState) error,
+) func(tls.ConnectionState) error {
 	c := &connection{raw: raw, check: check, verified: cas}
 	return func(cs tls.ConnectionState) error {
 		if err := first(cs); err != nil || len(cs.PeerCertificates) == 0 {
