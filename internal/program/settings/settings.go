@@ -197,7 +197,8 @@ func (s *Set) readFile() (map[string][]string, error) {
 	for _, k := range slices.Sorted(maps.Keys(doc)) {
 		e := s.named(k)
 		if e == nil {
-			return nil, fmt.Errorf("%s: unknown setting %q; see --help for the list (in the file, use _ instead of - and quote names that contain a dot)", s.file, k)
+			return nil, fmt.Errorf("%s: unknown setting %q; see --help for the list "+
+				"(in the file, use _ instead of - and quote names that contain a dot)", s.file, k)
 		}
 		if _, twice := out[e.Name]; twice {
 			return nil, fmt.Errorf("%s: %s is set twice, once with - and once with _; remove one", s.file, k)

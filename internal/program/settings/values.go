@@ -19,10 +19,11 @@ type value[T any] struct {
 
 func (v value[T]) Set(s string) error {
 	parsed, err := v.parse(s)
-	if err == nil {
-		*v.target = parsed
+	if err != nil {
+		return err
 	}
-	return err
+	*v.target = parsed
+	return nil
 }
 
 func (v value[T]) String() string {
@@ -141,10 +142,11 @@ func (l list[T]) Reset() { *l.target = nil }
 
 func (l list[T]) Set(s string) error {
 	v, err := l.parse(strings.TrimSpace(s))
-	if err == nil {
-		*l.target = append(*l.target, v...)
+	if err != nil {
+		return err
 	}
-	return err
+	*l.target = append(*l.target, v...)
+	return nil
 }
 
 func (l list[T]) String() string {
