@@ -72,9 +72,12 @@ func testStalledLogs(t *testing.T, accessLog string) {
 		t.Fatal(err)
 	}
 	log, _ := io.ReadAll(out)
-	if text := strings.Trim(string(log), "\x00"); strings.Count(text, `"/page"`) != served || !strings.Contains(text, "draining") {
-		t.Errorf("the log lacks requests or its last lines:\n%s", text)
+
+	text := strings.Trim(string(log), "\x00")
+	if got := strings.Count(text, `"/page"`); got != served {
+		t.Errorf("logged %d requests, want %d:\n%s", got, served, text)
 	}
+	wantOutput(t, text, "draining")
 }
 
 func TestFatalErrorEndsTheProgramWithAStalledLog(t *testing.T) {

@@ -75,8 +75,11 @@ func (m *manager) receive() string {
 		delete(m.store, name)
 	case "FDSTORE=1":
 		control, err := syscall.ParseSocketControlMessage(rights[:rightsLen])
-		if err != nil || len(control) != 1 {
-			m.t.Fatalf("no socket in the message %q: %v", message, err)
+		if err != nil {
+			m.t.Fatalf("parsing the control messages of %q: %v", message, err)
+		}
+		if len(control) != 1 {
+			m.t.Fatalf("%q has %d control messages, want 1", message, len(control))
 		}
 		files, err := syscall.ParseUnixRights(&control[0])
 		if err != nil {
@@ -105,10 +108,9 @@ func (m *manager) startAndStop(n int, args ...string) {
 
 	p.signal(m.t, syscall.SIGTERM)
 	m.awaitStored(n)
-	code, out := p.wait(m.t)
-	if code != 0 || !strings.Contains(out, `"accepting": true`) {
-		m.t.Fatalf("got exit %d, %q, want exit 0 after a drain that accepts connections", code, out)
-	}
+
+	// The balancer must keep accepting connections while it drains.
+	wantOutput(m.t, p.wantExit(m.t, 0), `"accepting": true`)
 }
 
 // startPrimary starts a backend that returns 200 for every path except /replica, and returns its
@@ -155,8 +157,10 @@ func TestRestartRefusesNoClient(t *testing.T) {
 			m.awaitStored(0)
 			for _, c := range clients {
 				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
-				if err != nil || resp.StatusCode != http.StatusOK {
-					t.Errorf("request to %s across the restart: got %v, %v, want 200", c.RemoteAddr(), resp, err)
+				if err != nil {
+					t.Errorf("request to %s during the restart: %v", c.RemoteAddr(), err)
+				} else if resp.StatusCode != http.StatusOK {
+					t.Errorf("request to %s during the restart: status = %d, want 200", c.RemoteAddr(), resp.StatusCode)
 				}
 			}
 		})
@@ -174,9 +178,7 @@ func TestRestartWithAProgramThatCannotStart(t *testing.T) {
 
 	broken := m.start(append(args, "--removed-setting")...)
 	m.awaitStored(0)
-	if code, out := broken.wait(t); code != 1 || !strings.Contains(out, "removed-setting") {
-		t.Errorf("got exit %d, %q, want exit 1 and an error that names the setting", code, out)
-	}
+	wantOutput(t, broken.wantExit(t, 1), "removed-setting")
 
 	for _, addr := range addrs {
 		// Poll, because a child forked by another test can hold the socket open until it calls
@@ -224,8 +226,8 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 			p.signal(t, syscall.SIGTERM)
 			const message = "still accepting connections"
 			if !tc.lingers {
-				if code, out := p.wait(t); code != 0 || strings.Contains(out, message) {
-					t.Errorf("exit code = %d, want 0 and no delay", code)
+				if out := p.wantExit(t, 0); strings.Contains(out, message) {
+					t.Errorf("balancer logged %q, want it to stop immediately", message)
 				}
 				return
 			}
@@ -236,8 +238,11 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 				t.Fatal(err)
 			}
 			resp.Body.Close()
-			if resp.StatusCode != http.StatusOK || !resp.Close {
-				t.Errorf("status = %d, Close = %t, want 200 and the end of the connection", resp.StatusCode, resp.Close)
+			if resp.StatusCode != http.StatusOK {
+				t.Errorf("status after SIGTERM = %d, want 200", resp.StatusCode)
+			}
+			if !resp.Close {
+				t.Error("response after SIGTERM is missing Connection: close")
 			}
 		})
 	}

@@ -2,11 +2,11 @@ package main
 
 import (
 	"io"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/internal/program/settings"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestFlagsAfterOperands(t *testing.T) {
@@ -33,8 +33,10 @@ func TestFlagsAfterOperands(t *testing.T) {
 	} {
 		args := strings.Fields(in)
 		got, err := settings.Hoist(args, newApp(args, io.Discard, io.Discard).cli, commandFlags...)
-		if err != nil || !slices.Equal(got, strings.Fields(want)) {
-			t.Errorf("%s: %q, %v, want %s", in, got, err, want)
+		if err != nil {
+			t.Errorf("Hoist(%q): %v", in, err)
+		} else if diff := cmp.Diff(strings.Fields(want), got); diff != "" {
+			t.Errorf("Hoist(%q) mismatch (-want +got):\n%s", in, diff)
 		}
 	}
 }

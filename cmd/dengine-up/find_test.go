@@ -128,9 +128,8 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{"copy", long, "link"} {
-		if out := u.fails("no dengine-up is running with --data-dir "+path(dir), "--data-dir", dir, "kill", "lb"); !strings.Contains(out, "--data-dir "+path("moved")+" ") {
-			t.Errorf("it does not list the running cluster: %s", out)
-		}
+		out := u.fails("no dengine-up is running with --data-dir "+path(dir), "--data-dir", dir, "kill", "lb")
+		wantContains(t, "list of running clusters", out, "--data-dir "+path("moved")+" ")
 	}
 
 	u.fails("the data directory was moved from", "--data-dir", "moved", "restart", "lb")
@@ -154,7 +153,8 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 		var line []string
 		// Poll, because a cluster may not respond in time on a busy machine.
 		harness.Until(t, "the cluster list to include port "+fmt.Sprint(port), func() bool {
-			line = described.FindStringSubmatch(u.fails("several clusters are running; select one with the flag shown below\n", "kill", "leader"))
+			out := u.fails("several clusters are running; select one with the flag shown below\n", "kill", "leader")
+			line = described.FindStringSubmatch(out)
 			return line != nil
 		})
 

@@ -18,6 +18,44 @@ func notStarted(t *testing.T) *harness.Launcher {
 	return harness.NewLauncher(t, harness.Programs(t))
 }
 
+// runCommand runs dengine-up with args, checks its exit code and returns its output.
+func runCommand(t *testing.T, p *harness.Launcher, wantCode int, args ...string) (stdout, stderr string) {
+	t.Helper()
+	stdout, stderr, code := p.Ask(args...)
+	if code != wantCode {
+		t.Errorf("%q: exit code = %d, want %d\nstdout: %s\nstderr: %s", args, code, wantCode, stdout, stderr)
+	}
+	return stdout, stderr
+}
+
+func wantContains(t *testing.T, what, got, want string) {
+	t.Helper()
+	if !strings.Contains(got, want) {
+		t.Errorf("%s = %q, want it to contain %q", what, got, want)
+	}
+}
+
+func wantPrefix(t *testing.T, what, got, want string) {
+	t.Helper()
+	if !strings.HasPrefix(got, want) {
+		t.Errorf("%s = %q, want prefix %q", what, got, want)
+	}
+}
+
+func wantEmpty(t *testing.T, what, got string) {
+	t.Helper()
+	if got != "" {
+		t.Errorf("%s = %q, want it to be empty", what, got)
+	}
+}
+
+func decodeJSON(t *testing.T, text string, v any) {
+	t.Helper()
+	if err := json.Unmarshal([]byte(text), v); err != nil {
+		t.Errorf("decoding %q: %v", text, err)
+	}
+}
+
 // status is the subset of the "status --json" output that the tests use.
 type status struct {
 	Leader   string
@@ -30,14 +68,20 @@ func statusOf(t *testing.T, p *harness.Launcher) status {
 	t.Helper()
 	out, errs, code := p.Ask("status", "--json")
 	var s status
-	if err := json.Unmarshal([]byte(out), &s); err != nil || (code == 0) != (s.Quorum.OK && s.Leader != "") {
-		t.Fatalf("status --json: got exit %d, %v, want JSON, and exit 0 exactly if there is a quorum and a leader:\n%s", code, err, errs)
+	if err := json.Unmarshal([]byte(out), &s); err != nil {
+		t.Fatalf("decoding the output of status --json: %v\n%s", err, errs)
+	}
+
+	if writable := s.Quorum.OK && s.Leader != ""; writable != (code == 0) {
+		t.Fatalf("status --json: exit code = %d with quorum %t and leader %q, want 0 if and only if it has both\n%s",
+			code, s.Quorum.OK, s.Leader, errs)
 	}
 	return s
 }
 
 // childPIDs returns the PID of the balancer, followed by the PIDs of the nodes.
 func pidsOf(t *testing.T, p *harness.Launcher) []int {
+	t.Helper()
 	s := statusOf(t, p)
 	out := []int{s.Balancer.PID}
 	for _, n := range s.Nodes {

@@ -27,13 +27,19 @@ func TestDetach(t *testing.T) {
 			break
 		}
 	}
-	if code != 0 || errs != "" || !strings.Contains(out, "3 nodes are ready after") || strings.Contains(out, "Ctrl-C") {
-		t.Fatalf("--detach: got exit %d, stdout %q, stderr %q, want exit 0, 3 ready nodes, no hint at Ctrl-C and an empty stderr", code, out, errs)
+	if code != 0 {
+		t.Fatalf("--detach: exit code = %d, want 0\nstdout: %s\nstderr: %s", code, out, errs)
 	}
 	t.Cleanup(func() { p.Ask("down") })
-	if out, errs, code := p.Ask("wait"); code != 0 || !strings.Contains(out, "is the leader in term") {
-		t.Errorf("wait: got exit %d, stdout %q, stderr %q, want exit 0 and the leader", code, out, errs)
+
+	wantEmpty(t, "--detach: stderr", errs)
+	wantContains(t, "--detach: stdout", out, "3 nodes are ready after")
+	if strings.Contains(out, "Ctrl-C") {
+		t.Errorf("--detach: stdout = %q, want no mention of Ctrl-C", out)
 	}
+
+	out, _ = runCommand(t, p, 0, "wait")
+	wantContains(t, "wait: stdout", out, "is the leader in term")
 
 	raw, _, _ := p.Ask("status", "--json")
 	var s struct{ Dir string }
@@ -47,9 +53,7 @@ func TestDetach(t *testing.T) {
 		return strings.Contains(string(log), "n2 was killed by `dengine-up kill n2`")
 	})
 
-	if out, errs, code := p.Ask("down"); code != 0 {
-		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
-	}
+	runCommand(t, p, 0, "down")
 	wantNothingLeft(t, p, pids)
 }
 
@@ -106,9 +110,12 @@ func TestRestoreFromStdinMakesCopy(t *testing.T) {
 func TestDetachedStartThatFails(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
-	out, errs, code := p.Ask("--detach", "--node-arg=--bogus")
-	if code != 1 || out != "" || strings.Count(errs, "dengine-up: ") != 1 {
-		t.Errorf("--detach with an unknown flag for the nodes: got exit %d, stdout %q, stderr %q, want exit 1 and one error, on stderr only", code, out, errs)
+
+	out, errs := runCommand(t, p, 1, "--detach", "--node-arg=--bogus")
+
+	wantEmpty(t, "stdout", out)
+	if got := strings.Count(errs, "dengine-up: "); got != 1 {
+		t.Errorf("got %d error messages, want 1:\n%s", got, errs)
 	}
 	wantNothingLeft(t, p, nil)
 }
@@ -148,18 +155,18 @@ func TestNetworkFaults(t *testing.T) {
 		"partition n1 n9": `"n9"`,
 		"slow n1 --by 0s": "must be greater than 0",
 	} {
-		if out, errs, code := p.Ask(strings.Fields(args)...); code != 1 || out != "" || !strings.Contains(errs, says) {
-			t.Errorf("%s: got exit %d, stdout %q, stderr %q, want exit 1 and %q on stderr only", args, code, out, errs, says)
-		}
+		out, errs := runCommand(t, p, 1, strings.Fields(args)...)
+		wantEmpty(t, args+": stdout", out)
+		wantContains(t, args+": stderr", errs, says)
 	}
 
-	if out, _, code := p.Ask("slow", "n1", "n2", "--by", "20ms"); code != 0 || !strings.HasPrefix(out, "each round trip to n1 and n2 takes 20ms longer\n") {
-		t.Errorf("slow: got exit %d, %q, want exit 0 and 20ms more for n1 and n2", code, out)
-	}
-	if out, _, _ := p.Ask("status"); !strings.Contains(out, "each round trip to n2 takes 20 ms longer") {
-		t.Errorf("status: got %q, want 20 ms more for each round trip to n2", out)
-	}
-	if out, _, code := p.Ask("heal"); code != 0 || strings.Contains(fmt.Sprint(p.Ask("status")), "longer") {
-		t.Errorf("heal: got exit %d, %q, want exit 0 and no delay in the status afterwards", code, out)
+	out, _ := runCommand(t, p, 0, "slow", "n1", "n2", "--by", "20ms")
+	wantPrefix(t, "slow: stdout", out, "each round trip to n1 and n2 takes 20ms longer\n")
+	out, _, _ = p.Ask("status")
+	wantContains(t, "status after slow", out, "each round trip to n2 takes 20 ms longer")
+
+	runCommand(t, p, 0, "heal")
+	if got := fmt.Sprint(p.Ask("status")); strings.Contains(got, "longer") {
+		t.Errorf("status after heal = %q, want no added latency", got)
 	}
 }

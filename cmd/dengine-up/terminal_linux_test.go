@@ -72,8 +72,11 @@ func TestTerminal(t *testing.T) {
 		if got := strings.Contains(text, red+"n2"); got != tt.colours {
 			t.Errorf("%s: coloured output = %t, want %t\n%q", tt.env, got, tt.colours, text)
 		}
-		if strings.Count(text, "\x1b[2J") != 1 || strings.Count(text, home) < 2 {
-			t.Errorf("it does not overwrite the previous status: %q", text)
+		if got := strings.Count(text, "\x1b[2J"); got != 1 {
+			t.Errorf("%s: screen was cleared %d times, want 1\n%q", tt.env, got, text)
+		}
+		if got := strings.Count(text, home); got < 2 {
+			t.Errorf("%s: cursor was reset %d times, want at least 2\n%q", tt.env, got, text)
 		}
 	}
 

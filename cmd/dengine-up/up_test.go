@@ -2,9 +2,7 @@ package main_test
 
 import (
 	"bufio"
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -41,9 +39,8 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 		return true
 	})
 	p.Wait()
-	if _, errs, code := p.Ask("status"); code != 1 || !strings.Contains(errs, "no dengine-up is running") {
-		t.Errorf("status afterwards: got exit %d, %q, want exit 1 because no dengine-up is running", code, errs)
-	}
+	_, errs := runCommand(t, p, 1, "status")
+	wantContains(t, "status after SIGKILL: stderr", errs, "no dengine-up is running")
 
 	// The next run can reuse the ports, and cleans up the leftover temporary directory.
 	left, _ := filepath.Glob(filepath.Join(p.Dir, "dengine-up-*"))
@@ -71,9 +68,7 @@ func TestSignalsEndEverything(t *testing.T) {
 				t.Errorf("exit code = %d, want 0; stderr: %q", code, p.Stderr)
 			}
 			wantNothingLeft(t, p, pids)
-			if p.Stderr.String() != "" {
-				t.Errorf("stderr: got %q, want nothing", p.Stderr)
-			}
+			wantEmpty(t, "stderr", p.Stderr.String())
 		})
 	}
 }
@@ -115,17 +110,19 @@ func TestDown(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	pids := pidsOf(t, p)
-	if out, errs, code := p.Ask("down"); code != 0 || out != "cluster stopped\n" {
-		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0 and that cluster stopped", code, out, errs)
+
+	if out, _ := runCommand(t, p, 0, "down"); out != "cluster stopped\n" {
+		t.Errorf("down: stdout = %q, want %q", out, "cluster stopped\n")
 	}
 	wantNothingLeft(t, p, pids)
 	if code := p.Wait(); code != 0 {
 		t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
 	}
-	_, errs, code := p.Ask("status")
-	if want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n", p.Offset, p.Path); code != 1 || !strings.HasPrefix(errs, want) {
-		t.Errorf("status after down: got exit %d, %q, want exit 1 and %q", code, errs, want)
-	}
+
+	_, errs := runCommand(t, p, 1, "status")
+	want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n",
+		p.Offset, p.Path)
+	wantPrefix(t, "status after down: stderr", errs, want)
 }
 
 // The cluster shuts down when its output pipe is closed, as in "dengine-up | head".
@@ -154,15 +151,20 @@ func TestFailoverIsOneLine(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	before := len(p.Stdout.String())
-	out, errs, code := p.Ask("kill", "leader")
-	leader, _, named := strings.Cut(out, " (pid ")
-	if code != 0 || !named || strings.Count(out, "\n") != 1 {
-		t.Errorf("kill leader: got exit %d, stdout %q, stderr %q, want exit 0 and one line with the name and the pid", code, out, errs)
+
+	out, _ := runCommand(t, p, 0, "kill", "leader")
+	leader, _, ok := strings.Cut(out, " (pid ")
+	if !ok {
+		t.Errorf("kill leader: stdout = %q, want the node's name and PID", out)
+	}
+	if got := strings.Count(out, "\n"); got != 1 {
+		t.Errorf("kill leader printed %d lines, want 1:\n%s", got, out)
 	}
 
 	// On a busy machine there may be several elections, and one that takes more than a second
 	// produces an extra event.
-	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] is the leader in term \d+; no leader for .+$`)
+	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; ` +
+		`(no leader yet\n[0-9:]+ )?n[1-3] is the leader in term \d+; no leader for .+$`)
 	harness.Until(t, "the failover event", func() bool { return event.MatchString(p.Stdout.String()[before:]) })
 	if n := strings.Count(p.Stdout.String()[before:], leader+" was killed"); n != 1 {
 		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.Stdout.String()[before:])
@@ -170,9 +172,11 @@ func TestFailoverIsOneLine(t *testing.T) {
 
 	// The output includes a command that restarts the node.
 	_, back, _ := strings.Cut(strings.TrimSpace(out), "start it again with: ")
-	if out, err := p.Shell(back).CombinedOutput(); err != nil || !bytes.HasPrefix(out, []byte(leader+" was started")) {
-		t.Errorf("%s: got %v, %s, want that %s was started", back, err, out, leader)
+	restarted, err := p.Shell(back).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", back, err, restarted)
 	}
+	wantPrefix(t, "output of "+back, string(restarted), leader+" was started")
 }
 
 func TestPastedCommandsWork(t *testing.T) {
@@ -198,7 +202,7 @@ func TestPastedCommandsWork(t *testing.T) {
 			// Poll, because the leader may not respond in time on a busy machine.
 			harness.Until(t, "the status to show a leader", works)
 		} else if !works() {
-			t.Errorf("%s: got %v, want success:\n%s", line, err, out)
+			t.Errorf("%s: got output %q and error %v, want output containing %q", line, out, err, row.want)
 		}
 	}
 }
@@ -217,9 +221,7 @@ func TestEventsAsJSON(t *testing.T) {
 	var kinds []string
 	for line := range strings.Lines(p.Stdout.String()) {
 		var e struct{ Event string }
-		if err := json.Unmarshal([]byte(line), &e); err != nil {
-			t.Errorf("%q: got %v, want a JSON event", line, err)
-		}
+		decodeJSON(t, line, &e)
 		if e.Event != "no_leader" {
 			kinds = append(kinds, e.Event)
 		}
@@ -241,9 +243,8 @@ func TestStatusAndLogs(t *testing.T) {
 			strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
 
-	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `node="n1"`) {
-		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
-	}
+	out, _ := runCommand(t, p, 0, "logs", "n1", "-n", "1")
+	wantContains(t, "logs: stdout", out, `node="n1"`)
 
 	watch := p.Command("status", "--watch")
 	seen := &harness.Buffer{}
@@ -270,41 +271,47 @@ func TestResultsForScripts(t *testing.T) {
 	harness.Until(t, "probes of n3 and the balancer to succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
 
 	for _, name := range []string{"n1", "n2"} {
-		out, errs, code := p.Ask("--json", "kill", name)
-		var done struct{ Message string }
-		if err := json.Unmarshal([]byte(out), &done); err != nil || code != 0 || !strings.HasPrefix(done.Message, name+" (pid ") {
-			t.Errorf("--json kill: got exit %d, stdout %q, stderr %q, want exit 0 and JSON that names %s and its pid", code, out, errs, name)
-		}
+		out, _ := runCommand(t, p, 0, "--json", "kill", name)
+		var result struct{ Message string }
+		decodeJSON(t, out, &result)
+		wantPrefix(t, "--json kill: message", result.Message, name+" (pid ")
 	}
 
-	out, errs, code := p.Ask("--json", "status")
+	// The cluster has now lost its majority.
+	out, errs := runCommand(t, p, 3, "--json", "status")
+	wantEmpty(t, "--json status: stderr", errs)
 	var s status
-	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Quorum.OK || code != 3 || errs != "" {
-		t.Errorf("--json status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and JSON without a quorum, on stdout only", code, out, errs)
+	decodeJSON(t, out, &s)
+	if s.Quorum.OK {
+		t.Error("--json status reports a quorum with 1 of 3 voters running")
 	}
-	if out, errs, code := p.Ask("status"); code != 3 || !strings.Contains(out, "1 of 3 voters running, no majority (2 needed)") || errs != "" {
-		t.Errorf("status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and that 1 of 3 voters run, on stdout only", code, out, errs)
-	}
-	if _, errs, code := p.Ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters running") {
-		t.Errorf("wait without a majority: got exit %d, %q, want exit 1 after 2s because 1 of 3 voters running", code, errs)
-	}
+
+	out, errs = runCommand(t, p, 3, "status")
+	wantContains(t, "status: stdout", out, "1 of 3 voters running, no majority (2 needed)")
+	wantEmpty(t, "status: stderr", errs)
+
+	_, errs = runCommand(t, p, 1, "wait", "--timeout", "2s")
+	wantContains(t, "wait: stderr", errs, "not ready after 2s (--timeout): ")
+	wantContains(t, "wait: stderr", errs, "1 of 3 voters running")
 	harness.Until(t, "probes of n3 and the balancer to fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
 
-	if _, errs, code := p.Ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
-		t.Errorf("partition without relays: got exit %d, %q, want exit 1 and a hint at --faults", code, errs)
-	}
+	_, errs = runCommand(t, p, 1, "partition", "n1")
+	wantContains(t, "partition without relays: stderr", errs, "start one with --faults")
 
 	waits := p.Command("wait", "--timeout", "1m")
 	if err := waits.Start(); err != nil {
 		t.Fatal(err)
 	}
+
+	out, _ = runCommand(t, p, 0, "logs", "-n", "1", "n3", "--json")
 	var line struct{ Process string }
-	if out, errs, code := p.Ask("logs", "-n", "1", "n3", "--json"); json.Unmarshal([]byte(out), &line) != nil || line.Process != "n3" || code != 0 {
-		t.Errorf("logs --json: got exit %d, stdout %q, stderr %q, want exit 0 and a JSON line of n3", code, out, errs)
+	decodeJSON(t, out, &line)
+	if line.Process != "n3" {
+		t.Errorf("logs --json: process = %q, want n3", line.Process)
 	}
-	if _, errs, code := p.Ask("start", "n1"); code != 0 {
-		t.Errorf("start: got exit %d, %q, want exit 0", code, errs)
-	}
+
+	// Restoring the majority unblocks the wait command.
+	runCommand(t, p, 0, "start", "n1")
 	if err := waits.Wait(); err != nil {
 		t.Errorf("wait: got %v, want exit 0", err)
 	}
@@ -316,9 +323,12 @@ func TestResultsForScripts(t *testing.T) {
 func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
-	_, errs, code := p.Ask()
-	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one:\n  .*dengine-up.* --port-offset \d+\nyour running clusters:\n`).MatchString(errs) {
-		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
+
+	_, errs := runCommand(t, p, 1)
+	advice := regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, ` +
+		`or start another one:\n  .*dengine-up.* --port-offset \d+\nyour running clusters:\n`)
+	if !advice.MatchString(errs) {
+		t.Errorf("second start: stderr = %q, want a match for %q", errs, advice)
 	}
 
 	p.Signal(syscall.SIGSTOP) // simulate Ctrl-Z
@@ -377,12 +387,13 @@ func TestClientsThatDisconnect(t *testing.T) {
 		}
 	}
 
-	if _, errs, code := p.Ask("restart", "n2"); code != 0 { // new lines for the clients that follow the logs
-		t.Errorf("restart: got exit %d, %q, want exit 0", code, errs)
-	}
+	// Restart a node to generate log lines for the clients that are following the logs.
+	runCommand(t, p, 0, "restart", "n2")
 	after := pidsOf(t, p)
-	if slices.Equal(before, after) || before[0] != after[0] || before[1] != after[1] || before[3] != after[3] {
-		t.Errorf("restart n2: got processes %v, then %v, want only the third to change", before, after)
+	for i, name := range []string{"lb", "n1", "n2", "n3"} {
+		if got, want := before[i] != after[i], name == "n2"; got != want {
+			t.Errorf("%s restarted = %t, want %t", name, got, want)
+		}
 	}
 
 	p.Down()
@@ -427,29 +438,34 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"--lb-bin", "/nowhere/lb"}, "--lb-bin /nowhere/lb"},
 		{[]string{"--socket", "/"}, "--socket /: "},
 	} {
-		out, errs, code := p.Ask(tc.args...)
-		if code != 1 || !strings.HasPrefix(errs, "dengine-up: ") || !strings.Contains(errs, tc.says) || out != "" {
-			t.Errorf("%q: got exit %d, want exit 1 and %q on stderr only\nstdout: %s\nstderr: %s", tc.args, code, tc.says, out, errs)
-		}
+		out, errs := runCommand(t, p, 1, tc.args...)
+
+		command := strings.Join(tc.args, " ")
+		wantEmpty(t, command+": stdout", out)
+		wantPrefix(t, command+": stderr", errs, "dengine-up: ")
+		wantContains(t, command+": stderr", errs, tc.says)
 	}
 }
 
 func TestHelp(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)
-	out, errs, code := p.Ask("--help")
-	if code != 0 || errs != "" {
-		t.Errorf("--help: got exit %d, %q, want exit 0 and an empty stderr", code, errs)
-	}
-	if out, errs, code := p.Ask("--version"); code != 0 || errs != "" || !strings.HasPrefix(out, "dengine-up version ") || !strings.Contains(out, runtime.Version()) {
-		t.Errorf("--version: got exit %d, stdout %q, stderr %q, want exit 0 and the versions of dengine-up and Go", code, out, errs)
-	}
 
-	for _, word := range []string{"--nodes", "--data-dir", "--port-offset", "--wait", "--log-level", "--json", "--lb", "--socket", "--node-arg", "status", "kill", "resume", "logs", "down"} {
+	out, errs := runCommand(t, p, 0, "--help")
+	wantEmpty(t, "--help: stderr", errs)
+	for _, word := range []string{
+		"--nodes", "--data-dir", "--port-offset", "--wait", "--log-level", "--json", "--lb", "--socket", "--node-arg",
+		"status", "kill", "resume", "logs", "down",
+	} {
 		if !strings.Contains(out, word) {
-			t.Errorf("--help does not name %s", word)
+			t.Errorf("--help does not mention %s", word)
 		}
 	}
+
+	out, errs = runCommand(t, p, 0, "--version")
+	wantEmpty(t, "--version: stderr", errs)
+	wantPrefix(t, "--version: stdout", out, "dengine-up version ")
+	wantContains(t, "--version: stdout", out, runtime.Version())
 }
 
 func TestFailedStartExitsWithOne(t *testing.T) {
@@ -466,8 +482,9 @@ func TestFailedStartExitsWithOne(t *testing.T) {
 		}
 	}
 
-	if errs := p.Stderr.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; last lines of output:\n(.*\n)*.*-bogus`).MatchString(errs) {
-		t.Errorf("stderr: got %q, want the node that exited and its last lines, with -bogus", errs)
+	want := regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; last lines of output:\n(.*\n)*.*-bogus`)
+	if got := p.Stderr.String(); !want.MatchString(got) {
+		t.Errorf("stderr = %q, want a match for %q", got, want)
 	}
 	wantNothingLeft(t, p, nil)
 }
@@ -483,9 +500,8 @@ func TestNohup(t *testing.T) {
 	p.AwaitReady()
 
 	p.Signal(syscall.SIGHUP)
-	if out, errs, code := p.Ask("restart", "n2"); code != 0 {
-		t.Errorf("after a hangup: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
-	}
+
+	runCommand(t, p, 0, "restart", "n2")
 	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(p.Stdout.String()) {
 		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", p.Stdout)
 	}

@@ -38,14 +38,21 @@ func TestJudge(t *testing.T) {
 // duplicated.
 func TestFailedCondition(t *testing.T) {
 	t.Parallel()
-	for value, want := range map[string]string{"1": "0 lost, 0 duplicated", "2": "0 lost, 1 duplicated", "0": "1 lost, 0 duplicated"} {
+	for value, want := range map[string]string{
+		"1": "0 lost, 0 duplicated",
+		"2": "0 lost, 1 duplicated",
+		"0": "1 lost, 0 duplicated",
+	} {
 		var c Counter
 		c.Note(noretry.Response{Status: 200, ETag: `"1"`}, nil)
 		c.Note(noretry.Response{Status: 412}, nil)
 
 		lost, doubled := c.Judge(value, uint64(value[0]-'0'))
-		if got := fmt.Sprintf("%d lost, %d duplicated", lost, doubled); got != want || !c.Ended {
-			t.Errorf("value %s: %s, want %s; ended %v", value, got, want, c.Ended)
+		if got := fmt.Sprintf("%d lost, %d duplicated", lost, doubled); got != want {
+			t.Errorf("Verify(%q) = %s, want %s", value, got, want)
+		}
+		if !c.Ended {
+			t.Error("counter was not retired after a failed precondition")
 		}
 	}
 }

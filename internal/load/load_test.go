@@ -13,6 +13,7 @@ import (
 
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // fakeStore is a key-value server that injects a fault into the 100th write.
@@ -108,8 +109,17 @@ func TestLoadFindsErrors(t *testing.T) {
 			if got != want {
 				t.Errorf("got %q, want %q; stats: %+v", got, want, f)
 			}
-			if f.Acked < 99 || f.Requests < f.Acked || f.Worst.Took == 0 || f.P99 < f.P50 {
-				t.Errorf("figures = %+v, want at least 99 acknowledged writes, and their latencies", f)
+			if f.Acked < 99 {
+				t.Errorf("Acked = %d, want at least 99", f.Acked)
+			}
+			if f.Requests < f.Acked {
+				t.Errorf("Requests = %d, want at least Acked (%d)", f.Requests, f.Acked)
+			}
+			if f.Worst.Took == 0 {
+				t.Error("latency of the slowest request = 0, want a positive duration")
+			}
+			if f.P99 < f.P50 {
+				t.Errorf("P99 = %v, want at least P50 (%v)", f.P99, f.P50)
 			}
 			if len(s.keys) > 0 {
 				t.Errorf("Stop did not delete these keys: %v", s.keys)
@@ -149,8 +159,22 @@ func TestPath(t *testing.T) {
 	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Readers: 2, Path: "/shop"})
 	harness.Until(t, "a hundred requests", func() bool { return requests.Load() >= 100 })
 	f, err := l.Stop(time.Minute)
+	if err != nil {
+		t.Fatalf("Stop: %v", err)
+	}
+
 	n := int(requests.Load())
-	if err != nil || f.Requests != n || f.Errors != n/10 || f.Reasons["GET: status 503"] != n/10 || f.Reasons["GET: status 200"] != n-n/10 || f.Worst.What != "GET" {
-		t.Errorf("Stop: got %v, %+v, want %d GET requests, a tenth of them errors with 503 and the rest 200", err, f, n)
+	if f.Requests != n {
+		t.Errorf("Requests = %d, want %d", f.Requests, n)
+	}
+	if f.Errors != n/10 {
+		t.Errorf("Errors = %d, want %d", f.Errors, n/10)
+	}
+	wantReasons := map[string]int{"GET: status 503": n / 10, "GET: status 200": n - n/10}
+	if diff := cmp.Diff(wantReasons, f.Reasons); diff != "" {
+		t.Errorf("Reasons mismatch (-want +got):\n%s", diff)
+	}
+	if f.Worst.What != "GET" {
+		t.Errorf("kind of the slowest request = %q, want GET", f.Worst.What)
 	}
 }

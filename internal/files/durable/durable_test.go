@@ -19,8 +19,10 @@ func must(t *testing.T, err error) {
 
 func wantContents(t *testing.T, path, want string) {
 	t.Helper()
-	if got, err := os.ReadFile(path); string(got) != want || err != nil {
-		t.Errorf("%s has %q (%v), want %q", path, got, err, want)
+	got, err := os.ReadFile(path)
+	must(t, err)
+	if string(got) != want {
+		t.Errorf("%s contains %q, want %q", path, got, want)
 	}
 }
 

@@ -37,7 +37,10 @@ func TestOutcomeOf(t *testing.T) {
 // A request must not fail just because the server has closed an idle connection.
 func TestClosedIdleConnection(t *testing.T) {
 	t.Parallel()
-	for name, start := range map[string]func(*httptest.Server){"plain": (*httptest.Server).Start, "tls": (*httptest.Server).StartTLS} {
+	for name, start := range map[string]func(*httptest.Server){
+		"plain": (*httptest.Server).Start,
+		"tls":   (*httptest.Server).StartTLS,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			conns := make(chan net.Conn, 1)
@@ -58,8 +61,12 @@ func TestClosedIdleConnection(t *testing.T) {
 			}
 
 			for range 20 {
-				if a, err := c.Do(http.MethodPut, "/", nil); err != nil || a.Status != 200 {
-					t.Fatalf("%+v, %v, want status 200", a, err)
+				resp, err := c.Do(http.MethodPut, "/", nil)
+				if err != nil {
+					t.Fatalf("PUT: %v", err)
+				}
+				if resp.Status != 200 {
+					t.Fatalf("PUT: status = %d, want 200", resp.Status)
 				}
 				if len(c.idle) != 1 {
 					t.Fatalf("got %d idle connections, want 1", len(c.idle))
@@ -81,7 +88,11 @@ func TestReasonHasNoAddress(t *testing.T) {
 	t.Parallel()
 	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // nothing listens on this port
 	_, err := c.Do(http.MethodGet, "/", nil)
-	if !errors.Is(err, ErrNotSent) || Reason(Response{}, err) != "connection refused" {
-		t.Errorf("request to a closed port: got %v with reason %q, want ErrNotSent and connection refused", err, Reason(Response{}, err))
+
+	if !errors.Is(err, ErrNotSent) {
+		t.Errorf("request to a closed port: error = %v, want ErrNotSent", err)
+	}
+	if got, want := Reason(Response{}, err), "connection refused"; got != want {
+		t.Errorf("Reason = %q, want %q", got, want)
 	}
 }

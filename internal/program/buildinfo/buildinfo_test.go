@@ -16,8 +16,11 @@ func TestVersionIsInTheChangelog(t *testing.T) {
 	}
 
 	newest := regexp.MustCompile(`(?m)^## (\S+)`).FindSubmatch(text)
-	if newest == nil || string(newest[1]) != Version() {
-		t.Errorf("the first heading of CHANGELOG.md is %q, want %s as in VERSION", newest, Version())
+	if newest == nil {
+		t.Fatal("CHANGELOG.md has no version heading")
+	}
+	if got := string(newest[1]); got != Version() {
+		t.Errorf("latest version in CHANGELOG.md = %q, want %q to match VERSION", got, Version())
 	}
 }
 

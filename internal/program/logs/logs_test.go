@@ -46,8 +46,11 @@ func TestStalledReader(t *testing.T) {
 			t.Fatal("dropped lines were not reported")
 		}
 		dropped := notices.All()[notices.Len()-1].ContextMap()["total"].(int64)
-		if written+dropped != lines || last != "9999" {
-			t.Errorf("%d lines are written and %d dropped, the last is %s; want %d, and 9999", written, dropped, last, lines)
+		if written+dropped != lines {
+			t.Errorf("got %d written and %d dropped lines, want %d in total", written, dropped, lines)
+		}
+		if last != "9999" {
+			t.Errorf("last line = %q, want 9999", last)
 		}
 	})
 }
@@ -61,7 +64,8 @@ func TestLogThatFails(t *testing.T) {
 		_ = r.CloseWithError(errors.New("disk full"))
 		q := &logs.Queue{To: w}
 		observed, notices := observer.New(zap.InfoLevel)
-		log := zap.New(zapcore.NewTee(observed, zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), q, zap.InfoLevel)))
+		queued := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), q, zap.InfoLevel)
+		log := zap.New(zapcore.NewTee(observed, queued))
 		q.Log, _ = logs.Summarise(log)
 
 		log.Info("lost")

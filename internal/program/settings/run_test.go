@@ -1,6 +1,7 @@
 package settings_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -32,8 +33,11 @@ func TestValueAfterBooleanFlag(t *testing.T) {
 		"t kv add k --new 1":       false,
 	} {
 		_, err := settings.Hoist(strings.Fields(args), app)
-		if (err != nil) != wantError || wantError && !strings.Contains(err.Error(), "does not take a separate value") {
-			t.Errorf("%s: got error %v, want an error: %v", args, err, wantError)
+		if !wantError && err != nil {
+			t.Errorf("Hoist(%q): %v", args, err)
+		}
+		if want := "does not take a separate value"; wantError && !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("Hoist(%q) = %v, want an error containing %q", args, err, want)
 		}
 	}
 }

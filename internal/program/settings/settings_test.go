@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/program/settings"
+	"github.com/google/go-cmp/cmp"
 	"github.com/urfave/cli/v2"
 )
 
@@ -89,8 +90,8 @@ func TestPrecedence(t *testing.T) {
 	}
 
 	want := config{name: "file", count: 3, on: true, wait: 4 * time.Second, size: 3 << 10, peers: []string{"x", "y"}}
-	if fmt.Sprint(c) != fmt.Sprint(want) {
-		t.Errorf("got %+v, want %+v", c, want)
+	if diff := cmp.Diff(want, c, cmp.AllowUnexported(config{})); diff != "" {
+		t.Errorf("config mismatch (-want +got):\n%s", diff)
 	}
 
 	for _, line := range []string{
@@ -108,21 +109,28 @@ func TestPrecedence(t *testing.T) {
 
 	// Loading the output of Print must reproduce the same settings.
 	again, _, err := load(t, nil, "--config", file(t, printed))
-	if err != nil || fmt.Sprint(again) != fmt.Sprint(c) {
-		t.Errorf("the printed file sets %+v (error %v), want %+v", again, err, c)
+	if err != nil {
+		t.Fatalf("loading the output of Print: %v", err)
+	}
+	if diff := cmp.Diff(c, again, cmp.AllowUnexported(config{})); diff != "" {
+		t.Errorf("config mismatch after a round trip (-want +got):\n%s", diff)
 	}
 }
 
 func TestListsFromFileAndEnvironment(t *testing.T) {
 	f := file(t, "peers = [\"f1\", {b = \"2\", a = 1}]\n")
 	c, _, err := load(t, nil, "--config", f)
-	if err != nil || fmt.Sprint(c.peers) != "[f1 a=1,b=2]" {
-		t.Errorf("peers from the file: got %q, %v, want [f1 a=1,b=2]", c.peers, err)
+	if err != nil {
+		t.Errorf("loading peers from the file: %v", err)
+	} else if diff := cmp.Diff([]string{"f1", "a=1,b=2"}, c.peers); diff != "" {
+		t.Errorf("peers from the file (-want +got):\n%s", diff)
 	}
 
 	c, _, err = load(t, map[string]string{"T_CONFIG": f, "T_PEERS": "e1; e2;"})
-	if err != nil || fmt.Sprint(c.peers) != "[e1 e2]" {
-		t.Errorf("peers from the environment: got %q, %v, want [e1 e2]", c.peers, err)
+	if err != nil {
+		t.Errorf("loading peers from the environment: %v", err)
+	} else if diff := cmp.Diff([]string{"e1", "e2"}, c.peers); diff != "" {
+		t.Errorf("peers from the environment (-want +got):\n%s", diff)
 	}
 }
 

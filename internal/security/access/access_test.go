@@ -80,18 +80,13 @@ func TestRights(t *testing.T) {
 		{"Bearer ", access.Read, "public/a", "-"},
 		{"Bearer sha256:", access.Read, "a", "unauthorized: unknown token"},
 	} {
-		got := ""
-		token, err := tokens.Find([]byte(c.header))
-		if err == nil {
-			err = token.Check(c.right, []byte(c.key))
-		}
+		token, err := authorize(tokens, c.header, c.right, c.key)
 		if err != nil {
-			got = codeOf(err) + ": " + err.Error()
-		} else {
-			got = token.Name
-		}
-		if !strings.HasPrefix(got, c.want) || err == nil && got != c.want {
-			t.Errorf("%q %s %q: %s, want %s", c.header, c.right, c.key, got, c.want)
+			if got := codeOf(err) + ": " + err.Error(); !strings.HasPrefix(got, c.want) {
+				t.Errorf("%s %q with header %q: got error %q, want %q", c.right, c.key, c.header, got, c.want)
+			}
+		} else if token.Name != c.want {
+			t.Errorf("%s %q with header %q: allowed as token %q, want %q", c.right, c.key, c.header, token.Name, c.want)
 		}
 	}
 
@@ -101,17 +96,32 @@ func TestRights(t *testing.T) {
 	}
 
 	now = now.Add(time.Second)
-	if _, err := tokens.Find([]byte("Bearer s1")); codeOf(err) != "unauthorized" || !strings.Contains(err.Error(), "shop was only valid until 2027-12-31") {
-		t.Errorf("after its last day: got %v, want unauthorized, with the last day", err)
+	_, err = tokens.Find([]byte("Bearer s1"))
+	if got := codeOf(err); got != "unauthorized" {
+		t.Errorf("expired token: error code = %q, want unauthorized", got)
+	}
+	if want := "shop was only valid until 2027-12-31"; !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("expired token: error = %v, want it to contain %q", err, want)
 	}
 
 	now = time.Date(2029, 1, 1, 0, 0, 0, 0, time.UTC)
 	if _, err := tokens.Find(nil); codeOf(err) != "unauthorized" {
 		t.Errorf("expired anonymous token: error = %v, want unauthorized", err)
 	}
-	if token, err := tokens.Find([]byte("Bearer s2")); err != nil || token.Name != "shop" {
-		t.Errorf("the new token of the same name: got %v, want token shop", err)
+	if token, err := tokens.Find([]byte("Bearer s2")); err != nil {
+		t.Errorf("replacement token: %v", err)
+	} else if token.Name != "shop" {
+		t.Errorf("replacement token: name = %q, want shop", token.Name)
 	}
+}
+
+// authorize looks up the token for an Authorization header and checks one of its permissions.
+func authorize(tokens *access.Tokens, header string, right access.Right, key string) (*access.Token, error) {
+	token, err := tokens.Find([]byte(header))
+	if err != nil {
+		return nil, err
+	}
+	return token, token.Check(right, []byte(key))
 }
 
 func TestNoFile(t *testing.T) {
@@ -152,8 +162,12 @@ func TestInvalidFiles(t *testing.T) {
 		"a SECRET(dng_hunter2) dng_hunter2 ": "line 1: the line contains a secret",
 	} {
 		_, _, err := open(t, text, time.Now)
-		if err == nil || !strings.Contains(err.Error(), "tokens: "+want) || strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%q: %v, want %q", text, err, want)
+		got := fmt.Sprint(err)
+		if !strings.Contains(got, "tokens: "+want) {
+			t.Errorf("file %q: error = %v, want it to contain %q", text, err, want)
+		}
+		if strings.Contains(got, "hunter2") {
+			t.Errorf("file %q: error leaks the secret: %v", text, err)
 		}
 	}
 }
@@ -168,8 +182,11 @@ func TestReload(t *testing.T) {
 
 	write(t, file, "b SECRET(b) raed:")
 	for range 2 {
-		if err := tokens.Reload(); err == nil || tokens.Hash() != hash {
-			t.Errorf("a file with an error is used: %v", err)
+		if err := tokens.Reload(); err == nil {
+			t.Error("Reload of an invalid file succeeded, want an error")
+		}
+		if got := tokens.Hash(); got != hash {
+			t.Errorf("Hash after a failed reload = %s, want %s", got, hash)
 		}
 	}
 	if _, err := tokens.Find([]byte("Bearer a")); err != nil {
@@ -177,8 +194,11 @@ func TestReload(t *testing.T) {
 	}
 
 	write(t, file, "b SECRET(b) read:")
-	if err := tokens.Reload(); err != nil || tokens.Hash() == hash {
-		t.Errorf("a new file is not used: %v", err)
+	if err := tokens.Reload(); err != nil {
+		t.Fatalf("Reload of a valid file: %v", err)
+	}
+	if tokens.Hash() == hash {
+		t.Error("Hash did not change after a successful reload")
 	}
 	if _, err := tokens.Find([]byte("Bearer a")); err == nil {
 		t.Error("a removed token is still valid")
@@ -188,19 +208,30 @@ func TestReload(t *testing.T) {
 func TestNew(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
-	if err != nil || len(secret) != 47 || !strings.HasPrefix(secret, "dng_") || strings.Contains(line, secret) {
-		t.Fatalf("New: got line %q, secret %q, %v, want a secret of 47 bytes that starts with dng_ and is not in the line", line, secret, err)
+	if err != nil {
+		t.Fatalf("New: %v", err)
+	}
+	if len(secret) != 47 {
+		t.Errorf("len(secret) = %d, want 47", len(secret))
+	}
+	if !strings.HasPrefix(secret, "dng_") {
+		t.Errorf("secret = %q, want prefix dng_", secret)
+	}
+	if strings.Contains(line, secret) {
+		t.Errorf("line %q contains the secret", line)
 	}
 
 	tokens, _, err := open(t, line, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if token, err := tokens.Find([]byte("Bearer " + secret)); err != nil || !token.Allows(access.Read, []byte("shop/a")) {
-		t.Errorf("Find with the new secret: got %+v, %v, want a token that may read shop/a", token, err)
+	if _, err := authorize(tokens, "Bearer "+secret, access.Read, "shop/a"); err != nil {
+		t.Errorf("reading shop/a with the new secret: %v", err)
 	}
 
-	for _, bad := range [][]string{{"shop", "raed:"}, {"a b"}, {""}, {"-", "read:"}, {"shop", "read:a b"}, {"shop", "read:a\nops"}, {"#shop"}} {
+	for _, bad := range [][]string{
+		{"shop", "raed:"}, {"a b"}, {""}, {"-", "read:"}, {"shop", "read:a b"}, {"shop", "read:a\nops"}, {"#shop"},
+	} {
 		if line, _, err := access.New(bad[0], bad[1:]...); err == nil {
 			t.Errorf("New(%q) = %q, want an error", bad, line)
 		}
@@ -214,12 +245,17 @@ func TestFindAllocatesNothing(t *testing.T) {
 	}
 
 	header, key := []byte("Bearer s1"), []byte("shop/a")
-	if n := testing.AllocsPerRun(1000, func() {
-		if token, err := tokens.Find(header); err != nil || !token.Allows(access.Read, key) {
-			t.Fatalf("Find: got error %v, want a token that may read the key", err)
+	allocs := testing.AllocsPerRun(1000, func() {
+		token, err := tokens.Find(header)
+		if err != nil {
+			t.Fatalf("Find: %v", err)
 		}
-	}); n != 0 {
-		t.Errorf("%v allocations for each request, want 0", n)
+		if !token.Allows(access.Read, key) {
+			t.Fatal("Allows(read, shop/a) = false, want true")
+		}
+	})
+	if allocs != 0 {
+		t.Errorf("got %v allocations per request, want 0", allocs)
 	}
 }
 

@@ -66,9 +66,17 @@ func TestOpenPortsWarn(t *testing.T) {
 		set.NoInsecureWarning = c.insecure
 
 		warnings, err := Check(set)
+		if err != nil {
+			t.Errorf("Check(%+v): %v", c, err)
+			continue
+		}
+
 		text := fmt.Sprint(warnings)
-		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "do not need a token") != c.isOpen {
-			t.Errorf("%+v: warnings %q, %v, want one about encryption: %t, one about tokens: %t", c, warnings, err, c.isPlain, c.isOpen)
+		if got := strings.Contains(text, "not encrypted"); got != c.isPlain {
+			t.Errorf("%+v: warned about encryption = %t, want %t; warnings: %q", c, got, c.isPlain, warnings)
+		}
+		if got := strings.Contains(text, "do not need a token"); got != c.isOpen {
+			t.Errorf("%+v: warned about tokens = %t, want %t; warnings: %q", c, got, c.isOpen, warnings)
 		}
 	}
 }
@@ -86,10 +94,13 @@ func TestUnusableFileIsAState(t *testing.T) {
 	for i, text := range []string{"typo", "typo", line("b")} {
 		writeLines(t, set.Tokens, text)
 		_ = s.reload()
-		_, err := Check(set)
+
 		isBroken := text == "typo"
-		if strings.Contains(fmt.Sprint(s.Problems()), set.Tokens) != isBroken || (err != nil) != isBroken {
-			t.Errorf("after reload %d: problems %q, and Check returns %v, want both to report the file: %t", i+1, s.Problems(), err, isBroken)
+		if got := strings.Contains(fmt.Sprint(s.Problems()), set.Tokens); got != isBroken {
+			t.Errorf("reload %d: tokens file reported = %t, want %t; problems: %q", i+1, got, isBroken, s.Problems())
+		}
+		if _, err := Check(set); (err != nil) != isBroken {
+			t.Errorf("reload %d: Check = %v, want error: %t", i+1, err, isBroken)
 		}
 	}
 }
@@ -109,7 +120,13 @@ func TestProof(t *testing.T) {
 	for _, c := range []struct {
 		balancer *Tokens
 		want     bool
-	}{{node, true}, {open(line("b"), line("c")), true}, {open("- - read:", line("c")), false}, {open("- - read:"), false}, {nil, false}} {
+	}{
+		{node, true},
+		{open(line("b"), line("c")), true},
+		{open("- - read:", line("c")), false},
+		{open("- - read:"), false},
+		{nil, false},
+	} {
 		if proof := c.balancer.Proof(); node.IsProof([]byte(proof)) != c.want {
 			t.Errorf("IsProof(%q) = %t, want %t", proof, !c.want, c.want)
 		}

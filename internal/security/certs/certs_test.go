@@ -6,17 +6,18 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -60,6 +61,17 @@ func open(t *testing.T, dir string, kind certs.Kind, now func() time.Time) *cert
 }
 
 func atStart() time.Time { return start }
+
+// checkError checks that err contains want or, if want is empty, that err is nil.
+func checkError(t *testing.T, what string, err error, want string) {
+	t.Helper()
+	if want == "" && err != nil {
+		t.Errorf("%s: unexpected error: %v", what, err)
+	}
+	if !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("%s: error = %v, want it to contain %q", what, err, want)
+	}
+}
 
 // connect performs a TLS handshake and returns the connection state on each side, along with any
 // error seen by the client.
@@ -107,13 +119,16 @@ func TestConnections(t *testing.T) {
 	store := func(dir, host string, kind certs.Kind) *certs.Store {
 		return open(t, filepath.Join(dir, host), kind, atStart)
 	}
-	n1, odd, lb, command, foreign := store(dir, "n1", certs.Node), store(dir, long, certs.Node), store(dir, "lb", certs.Balancer), store(dir, "", certs.Other), store(other, "n1", certs.Node)
+	n1, odd := store(dir, "n1", certs.Node), store(dir, long, certs.Node)
+	lb := store(dir, "lb", certs.Balancer)
+	command := store(dir, "", certs.Other)
+	foreign := store(other, "n1", certs.Node)
 
 	pair, err := tls.LoadX509KeyPair(filepath.Join(other, "n1", "node.crt"), filepath.Join(other, "n1", "node.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	stranger := []tls.Certificate{pair}
+	stranger := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}}
 
 	for _, c := range []struct {
 		what           string
@@ -132,17 +147,28 @@ func TestConnections(t *testing.T) {
 		{"CLI command", command.Client(certs.Node, "n1"), n1.Server(), certs.Other, "", ""},
 		{"browser by name", command.HostClient("n1.example.org"), n1.Server(), certs.Other, "", ""},
 		{"browser by address", command.HostClient("10.0.0.1"), n1.Server(), certs.Other, "", ""},
-		{"a browser with a wrong address", command.HostClient("10.0.0.2"), n1.Server(), "", "", "valid for 10.0.0.1, 127.0.0.1, ::1, not 10.0.0.2"},
-		{"a client certificate that is not from our CA", &tls.Config{InsecureSkipVerify: true, Certificates: stranger}, n1.Server(), "", "", "authority"},
-		{"the same for clients of the balancer", &tls.Config{InsecureSkipVerify: true, Certificates: stranger}, lb.Public(), certs.Other, "", ""},
+		{
+			"browser with wrong address", command.HostClient("10.0.0.2"), n1.Server(), "", "",
+			"valid for 10.0.0.1, 127.0.0.1, ::1, not 10.0.0.2",
+		},
+		{"untrusted client certificate", stranger, n1.Server(), "", "", "authority"},
+		{"untrusted client certificate on the public port", stranger, lb.Public(), certs.Other, "", ""},
 	} {
-		_, seen, err := connect(t, c.client, c.server)
-		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
-			t.Errorf("%s: %v, want %q", c.what, err, c.err)
-		}
-		if kind, name := certs.Identify(&seen); err == nil && (kind != c.kind || name.String() != c.name) {
-			t.Errorf("%s: the server sees a client %q %q, want %q %q", c.what, kind, name, c.kind, c.name)
-		}
+		t.Run(c.what, func(t *testing.T) {
+			_, seen, err := connect(t, c.client, c.server)
+			checkError(t, "connect", err, c.err)
+			if err != nil {
+				return
+			}
+
+			kind, names := certs.Identify(&seen)
+			if kind != c.kind {
+				t.Errorf("client kind = %q, want %q", kind, c.kind)
+			}
+			if names.String() != c.name {
+				t.Errorf("client name = %q, want %q", names, c.name)
+			}
+		})
 	}
 }
 
@@ -150,7 +176,8 @@ func TestConnections(t *testing.T) {
 func TestReload(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
-	node, lb := open(t, filepath.Join(dir, "n1"), certs.Node, atStart), open(t, filepath.Join(dir, "lb"), certs.Balancer, atStart)
+	node := open(t, filepath.Join(dir, "n1"), certs.Node, atStart)
+	lb := open(t, filepath.Join(dir, "lb"), certs.Balancer, atStart)
 	server, public, client := node.Server(), lb.Public(), lb.Client(certs.Node, "n1")
 
 	serial := func(server *tls.Config) string {
@@ -177,17 +204,18 @@ func TestReload(t *testing.T) {
 	move("n1/node.key", "n1/new.key")
 	move("n1/old.key", "n1/node.key")
 	for range 2 {
-		if err := node.Reload(); err == nil || !strings.Contains(err.Error(), "private key does not match") {
-			t.Errorf("a certificate with another key: got %v, want an error that the key does not match", err)
-		}
+		checkError(t, "Reload with a mismatched key", node.Reload(), "private key does not match")
 	}
 	if serial(server) != first {
 		t.Error("node switched to a certificate that does not match its key")
 	}
 
 	move("n1/new.key", "n1/node.key")
-	if err := node.Reload(); err != nil || serial(server) == first {
-		t.Errorf("the node still uses the old certificate: %v", err)
+	if err := node.Reload(); err != nil {
+		t.Errorf("Reload with the matching key: %v", err)
+	}
+	if serial(server) == first {
+		t.Error("node is still using the old certificate after a reload")
 	}
 
 	// The balancer starts serving public.crt to its clients once the file exists.
@@ -208,12 +236,20 @@ func TestNewCA(t *testing.T) {
 
 	step := func(newCA bool) (n2 *certs.Store) {
 		t.Helper()
-		if hosts, err := certs.Issue(dir, start, newCA); err != nil || len(hosts) != 2 {
-			t.Fatalf("Issue with a new CA: got %v, %v, want 2 hosts", hosts, err)
+		hosts, err := certs.Issue(dir, start, newCA)
+		if err != nil {
+			t.Fatalf("Issue(newCA=%t): %v", newCA, err)
+		}
+		if len(hosts) != 2 {
+			t.Fatalf("Issue(newCA=%t) = %v, want 2 hosts", newCA, hosts)
 		}
 
 		n2 = open(t, filepath.Join(dir, "n2"), certs.Node, atStart)
-		for _, pair := range [][2]*tls.Config{{n1.Client(certs.Node, "n2"), n2.Server()}, {n2.Client(certs.Node, "n1"), n1.Server()}, {n1.HostClient("10.0.0.2"), n2.Server()}} {
+		for _, pair := range [][2]*tls.Config{
+			{n1.Client(certs.Node, "n2"), n2.Server()},
+			{n2.Client(certs.Node, "n1"), n1.Server()},
+			{n1.HostClient("10.0.0.2"), n2.Server()},
+		} {
 			if _, _, err := connect(t, pair[0], pair[1]); err != nil {
 				t.Errorf("connecting hosts that are one rotation step apart: %v", err)
 			}
@@ -233,8 +269,11 @@ func TestNewCA(t *testing.T) {
 	}
 
 	renewed, added, replaced := authority(step(false)), authority(step(true)), authority(step(false))
-	if renewed != added || added == replaced {
-		t.Errorf("the new CA signs too early or never: %x %x %x", renewed, added, replaced)
+	if added != renewed {
+		t.Errorf("signer right after adding a CA = %x, want the old CA %x", added, renewed)
+	}
+	if replaced == added {
+		t.Errorf("signer after the next renewal is still %x, want the new CA", replaced)
 	}
 }
 
@@ -256,12 +295,9 @@ func TestExpiry(t *testing.T) {
 		{366, "node.crt is valid until 2027-12-24T12:00:00Z", "certificate has expired"},
 	} {
 		now = start.AddDate(0, 0, c.days)
-		if _, _, err := connect(t, client, server); (err == nil) != (c.fail == "") || err != nil && !strings.Contains(err.Error(), c.fail) {
-			t.Errorf("after %d days: %v, want %q", c.days, err, c.fail)
-		}
-		if err := n1.Expiring(); (err == nil) != (c.warning == "") || err != nil && !strings.Contains(err.Error(), c.warning) {
-			t.Errorf("after %d days: warning %v, want %q", c.days, err, c.warning)
-		}
+		_, _, err := connect(t, client, server)
+		checkError(t, fmt.Sprintf("connect after %d days", c.days), err, c.fail)
+		checkError(t, fmt.Sprintf("Expiring after %d days", c.days), n1.Expiring(), c.warning)
 	}
 
 	open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
@@ -284,14 +320,21 @@ func TestExpiry(t *testing.T) {
 	registry.MustRegister(security)
 
 	metrics, err := registry.Gather()
-	if err != nil || len(metrics) != 3 {
-		t.Fatalf("Gather: got %v, %v, want 3 metrics", metrics, err)
+	if err != nil {
+		t.Fatalf("Gather: %v", err)
+	}
+	if len(metrics) != 3 {
+		t.Fatalf("Gather = %v, want 3 metrics", metrics)
 	}
 
 	metrics = metrics[1:]                          // skip the warning count
 	for i, days := range []int{365, 365 - 366/3} { // expiry time, then renewal time
-		if leaf := metrics[i].Metric[1]; leaf.Label[0].GetValue() != "node.crt" || leaf.Gauge.GetValue() != float64(now.AddDate(0, 0, days).Unix()) {
-			t.Errorf("%s has %v, want the time in %d days", metrics[i].GetName(), leaf, days)
+		name, leaf := metrics[i].GetName(), metrics[i].Metric[1]
+		if got := leaf.Label[0].GetValue(); got != "node.crt" {
+			t.Errorf("%s: file label = %q, want node.crt", name, got)
+		}
+		if got, want := leaf.Gauge.GetValue(), float64(now.AddDate(0, 0, days).Unix()); got != want {
+			t.Errorf("%s = %.0f, want %.0f (%d days from now)", name, got, want, days)
 		}
 	}
 }
@@ -310,14 +353,10 @@ func TestExpiredCA(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(dir+"/n1/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, dir+"/n1/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return start.AddDate(0, 0, 1) })
-	if err := n1.Expiring(); err == nil || !strings.Contains(err.Error(), "ca.crt is valid until 2026-12-24T13:00:00Z") {
-		t.Errorf("Expiring: got warning %v, want one that names the end of ca.crt", err)
-	}
+	checkError(t, "Expiring", n1.Expiring(), "ca.crt is valid until 2026-12-24T13:00:00Z")
 }
 
 // In a volume managed by Kubernetes, a key with loose permissions is accepted with a warning that
@@ -332,9 +371,11 @@ func TestKeyInASecret(t *testing.T) {
 		}
 
 		core, logs := observer.New(zap.WarnLevel)
-		_, err := certs.Open(own, kind, atStart, zap.New(core))
-		if err != nil || logs.FilterMessageSnippet("defaultMode").Len() != 1 {
-			t.Errorf("%s: got %v and the warnings %v, want no error, and advice that names defaultMode", name, err, logs.All())
+		if _, err := certs.Open(own, kind, atStart, zap.New(core)); err != nil {
+			t.Errorf("Open(%s): %v", name, err)
+		}
+		if logs.FilterMessageSnippet("defaultMode").Len() != 1 {
+			t.Errorf("Open(%s) logged %v, want one warning that mentions defaultMode", name, logs.All())
 		}
 	}
 }
@@ -352,32 +393,67 @@ func TestExplainPermission(t *testing.T) {
 // Each error must identify the file and suggest a fix.
 func TestUnusableFiles(t *testing.T) {
 	t.Parallel()
+	otherCA := issue(t, "n1") + "/ca.crt"
 
 	for _, c := range []struct {
 		what   string
 		damage func(dir string) error
 		want   string
 	}{
-		{"no certificate", func(dir string) error { return os.Remove(dir + "/n1/node.crt") }, "n1/node.crt: no such file or directory: dengine-node certs creates"},
-		{"a key that others can read", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) }, "n1/node.key has mode 0644, but a key must be 0600 or 0640; run chmod 600 "},
-		{"such a key in a Secret", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o444) }, "set defaultMode: 0440"},
-		{"an empty ca.crt", func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) }, "n1/ca.crt: no PEM certificate found"},
-		{"the ca.crt of another CA", func(dir string) error { return os.Rename(issue(t, "n1")+"/ca.crt", dir+"/n1/ca.crt") }, "cannot verify the certificate against ca.crt"},
-		{"a certificate for a node and a balancer", func(dir string) error {
-			again(t, dir, start, false, "n1=lb.lb.dengine")
-			return nil
-		}, "no name that belongs to another kind of program"},
-		{"the certificate of a balancer", func(dir string) error {
-			return errors.Join(os.Rename(dir+"/lb/lb.crt", dir+"/n1/node.crt"), os.Rename(dir+"/lb/lb.key", dir+"/n1/node.key"))
-		}, `DNS names ["lb.lb.dengine" "localhost"]: want NAME.node.dengine or *.node.dengine`},
+		{
+			"missing certificate",
+			func(dir string) error { return os.Remove(dir + "/n1/node.crt") },
+			"n1/node.crt: no such file or directory: dengine-node certs creates",
+		},
+		{
+			"world-readable key",
+			func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) },
+			"n1/node.key has mode 0644, but a key must be 0600 or 0640; run chmod 600 ",
+		},
+		{
+			"world-readable key from a Secret",
+			func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o444) },
+			"set defaultMode: 0440",
+		},
+		{
+			"empty ca.crt",
+			func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) },
+			"n1/ca.crt: no PEM certificate found",
+		},
+		{
+			"ca.crt from another CA",
+			func(dir string) error { return os.Rename(otherCA, dir+"/n1/ca.crt") },
+			"cannot verify the certificate against ca.crt",
+		},
+		{
+			"certificate for both a node and a balancer",
+			func(dir string) error {
+				host := certs.Host{Kind: certs.Node, Name: "n1", Addresses: []string{"lb.lb.dengine"}}
+				_, err := certs.Issue(dir, start, false, host)
+				return err
+			},
+			"no name that belongs to another kind of program",
+		},
+		{
+			"balancer certificate on a node",
+			func(dir string) error {
+				return errors.Join(
+					os.Rename(dir+"/lb/lb.crt", dir+"/n1/node.crt"),
+					os.Rename(dir+"/lb/lb.key", dir+"/n1/node.key"),
+				)
+			},
+			`DNS names ["lb.lb.dengine" "localhost"]: want NAME.node.dengine or *.node.dengine`,
+		},
 	} {
-		dir := issue(t, "n1", "lb:lb")
-		if err := c.damage(dir); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := certs.Open(filepath.Join(dir, "n1"), certs.Node, atStart, zap.NewNop()); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v, want %q", c.what, err, c.want)
-		}
+		t.Run(c.what, func(t *testing.T) {
+			dir := issue(t, "n1", "lb:lb")
+			if err := c.damage(dir); err != nil {
+				t.Fatal(err)
+			}
+
+			_, err := certs.Open(filepath.Join(dir, "n1"), certs.Node, atStart, zap.NewNop())
+			checkError(t, "Open", err, c.want)
+		})
 	}
 }
 
@@ -394,8 +470,17 @@ func TestParseHost(t *testing.T) {
 		"":                           {},
 	} {
 		h, err := certs.ParseHost(in)
-		if invalid := want.Name == ""; (err != nil) != invalid || !invalid && (h.Kind != want.Kind || h.Name != want.Name || !slices.Equal(h.Addresses, want.Addresses)) {
-			t.Errorf("%q: got %+v, %v, want %+v (an error if that has no name)", in, h, err, want)
+		if wantErr := want.Name == ""; wantErr {
+			if err == nil {
+				t.Errorf("ParseHost(%q) = %+v, want an error", in, h)
+			}
+			continue
+		}
+
+		if err != nil {
+			t.Errorf("ParseHost(%q): %v", in, err)
+		} else if diff := cmp.Diff(want, h); diff != "" {
+			t.Errorf("ParseHost(%q) mismatch (-want +got):\n%s", in, diff)
 		}
 	}
 }
@@ -415,7 +500,11 @@ func TestKeysArePrivate(t *testing.T) {
 		}
 		return err
 	})
-	if err != nil || keys != 3 {
-		t.Errorf("the directory: got %d keys, %v, want 3 keys", keys, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if keys != 3 {
+		t.Errorf("found %d key files, want 3", keys)
 	}
 }

@@ -62,26 +62,7 @@ func TestModes(t *testing.T) {
 					if err != nil {
 						return
 					}
-					go func() {
-						defer conn.Close()
-						_ = conn.SetDeadline(time.Now().Add(time.Minute))
-						got, err := certs.Accept(conn, accept, c.server)
-						var b [1]byte
-						if err == nil {
-							_, err = io.ReadFull(got, b[:])
-						}
-						if err != nil || b[0] != 'x' {
-							return
-						}
-
-						what := "plain"
-						if e, ok := got.(encrypted); ok {
-							state := e.ConnectionState()
-							kind, name := certs.Identify(&state)
-							what = string(kind) + " " + name.String()
-						}
-						_, _ = io.WriteString(got, what)
-					}()
+					go serveIdentity(conn, accept, c.server)
 				}
 			}()
 
@@ -111,6 +92,30 @@ func TestModes(t *testing.T) {
 	if m, err := certs.Mode("").Resolve("x"); m != certs.On || err != nil {
 		t.Errorf("default mode with certificates = %q, %v, want on, nil", m, err)
 	}
+}
+
+// serveIdentity waits for the client to send "x", then replies with the client's identity, or with
+// "plain" if the connection is not encrypted.
+func serveIdentity(raw net.Conn, config *tls.Config, mode certs.Mode) {
+	defer raw.Close()
+	_ = raw.SetDeadline(time.Now().Add(time.Minute))
+
+	conn, err := certs.Accept(raw, config, mode)
+	if err != nil {
+		return
+	}
+	var b [1]byte
+	if _, err := io.ReadFull(conn, b[:]); err != nil || b[0] != 'x' {
+		return
+	}
+
+	reply := "plain"
+	if tc, ok := conn.(encrypted); ok {
+		state := tc.ConnectionState()
+		kind, names := certs.Identify(&state)
+		reply = string(kind) + " " + names.String()
+	}
+	_, _ = io.WriteString(conn, reply)
 }
 
 type encrypted interface{ ConnectionState() tls.ConnectionState }

@@ -9,12 +9,12 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"fmt"
 	"io"
 	"net"
 	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/internal/security/certs"
@@ -154,9 +154,7 @@ func TestBadFilesReplaceNothing(t *testing.T) {
 		n2 := open(t, dir+"/n2", certs.Node, atStart)
 
 		damage(dir)
-		if err := n1.Reload(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("Reload: %v, want %q", err, want)
-		}
+		checkError(t, "Reload", n1.Reload(), want)
 		if _, _, err := connect(t, n2.Client(certs.Node, "n1"), n1.Server()); err != nil {
 			t.Errorf("connect after Reload failed with %q: %v", want, err)
 		}
@@ -175,11 +173,9 @@ func TestExpiredPublicCertificate(t *testing.T) {
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
 	again(t, dir, start, true, "lb:lb")
 
-	if err := lb.Reload(); err == nil || !strings.Contains(err.Error(), "public.crt: the certificate") {
-		t.Errorf("Reload: got %v, want an error about the certificate in public.crt", err)
-	}
+	checkError(t, "Reload", lb.Reload(), "public.crt: the certificate")
 	if _, _, err := connect(t, lb.HostClient("www.example.org"), lb.Public()); err != nil {
-		t.Error(err)
+		t.Errorf("connect to the public port: %v", err)
 	}
 	if !slices.Equal(lb.Authorities(), readFile(t, dir+"/ca.crt")) {
 		t.Error("the new ca.crt was not loaded")
@@ -244,9 +240,7 @@ func TestChainExpires(t *testing.T) {
 		writeFile(t, dir+"/node.key", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
 
 		want := `node.crt is valid until 2026-12-29T12:00:00Z, when the certificate "CN=` + c.first
-		if err := open(t, dir, certs.Node, atStart).Expiring(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: warning %v, want %q", c, err, want)
-		}
+		checkError(t, fmt.Sprintf("Expiring with %+v", c), open(t, dir, certs.Node, atStart).Expiring(), want)
 	}
 }
 
@@ -265,9 +259,18 @@ func TestSharedCertificate(t *testing.T) {
 		}
 
 		_, seen, err := connect(t, n1.Client(certs.Node, "n2"), n1.Server())
+		if err != nil {
+			t.Errorf("%s: connect: %v", host, err)
+		}
+
 		kind, names := certs.Identify(&seen)
-		if err != nil || kind != certs.Node || !names.Include("n1") || names.Include("n3") != includesN3 {
-			t.Errorf("%s: the server sees %q %q, %v, want a node whose names include n1, and n3: %t", host, kind, names, err, includesN3)
+		if kind != certs.Node {
+			t.Errorf("%s: client kind = %q, want %q", host, kind, certs.Node)
+		}
+		for name, want := range map[string]bool{"n1": true, "n3": includesN3} {
+			if got := names.Include(name); got != want {
+				t.Errorf("%s: certificate valid for %s = %t, want %t", host, name, got, want)
+			}
 		}
 
 		if _, _, err := connect(t, n1.Client(certs.Balancer, "n1"), n1.Server()); err == nil {

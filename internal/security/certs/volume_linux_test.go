@@ -38,7 +38,7 @@ func TestReadOnlyVolume(t *testing.T) {
 		harness.Skip(t, "mounting requires root")
 	}
 	if err != nil {
-		t.Error(err)
+		t.Errorf("Open with a world-readable key: %v", err)
 	}
 }
 
