@@ -198,7 +198,7 @@ func TestPastedCommandsWork(t *testing.T) {
 			return err == nil && strings.Contains(string(out), row.want)
 		}
 
-		if row.name == "look" {
+		if row.name == "show status" {
 			// Poll, because the leader may not respond in time on a busy machine.
 			harness.Until(t, "the status to show a leader", works)
 		} else if !works() {
