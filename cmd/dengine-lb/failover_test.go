@@ -13,18 +13,18 @@ import (
 )
 
 // At the default consistency level, reads through the balancer survive the failure of any one node.
-func TestNoReadFailsInAFailover(t *testing.T) {
+func TestReadsSurviveNodeFailure(t *testing.T) {
 	t.Parallel()
 	// Elections can be slow on a busy machine. The hold timeout must still be shorter than the
 	// client's timeout, so that a read that no node serves is failed by the balancer.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
-	if a := c.Do("PUT", "http://"+c.Front+"/kv/a", "v"); a.Status != 200 {
-		t.Fatalf("PUT: got %+v, want 200", a)
+	if resp := c.Do("PUT", "http://"+c.Front+"/kv/a", "v"); resp.Status != 200 {
+		t.Fatalf("PUT: got %+v, want 200", resp)
 	}
 
 	for _, f := range []struct {
-		name  string
-		begin func() (end func())
+		name   string
+		inject func() (heal func())
 	}{
 		{"the leader is killed", func() func() {
 			p := c.Leader()
@@ -37,11 +37,11 @@ func TestNoReadFailsInAFailover(t *testing.T) {
 			return func() { p.Signal(syscall.SIGCONT) }
 		}},
 		{"a follower is partitioned", func() func() {
-			cut(c, c.Followers()[0])
+			isolate(c, c.Followers()[0])
 			return c.Net.Heal
 		}},
 		{"the leader is partitioned", func() func() {
-			cut(c, c.Leader())
+			isolate(c, c.Leader())
 			return c.Net.Heal
 		}},
 		{"the leader's disk hangs", func() func() {
@@ -49,31 +49,31 @@ func TestNoReadFailsInAFailover(t *testing.T) {
 		}},
 	} {
 		r := startReaders(c)
-		r.progress(100)
+		r.waitForReads(100)
 
-		end := f.begin()
+		heal := f.inject()
 		harness.Eventually(t, "a write to succeed", func() error {
-			if a, err := c.Try("PUT", "http://"+c.Front+"/kv/a", "v"); err != nil || a.Status != 200 {
-				return fmt.Errorf("%+v, %w", a, err)
+			if resp, err := c.Try("PUT", "http://"+c.Front+"/kv/a", "v"); err != nil || resp.Status != 200 {
+				return fmt.Errorf("%+v, %w", resp, err)
 			}
 			return nil
 		})
-		r.outlastTimeouts()
+		r.waitOutTimeouts()
 
-		end()
+		heal()
 		c.WaitReady()
-		r.progress(100)
+		r.waitForReads(100)
 
-		longest := r.end()
-		t.Logf("%s: the slowest of %d reads took %v", f.name, r.done.Load(), longest)
-		for _, what := range r.failed {
-			t.Errorf("%s: a read failed: %s", f.name, what)
+		slowest := r.close()
+		t.Logf("%s: the slowest of %d reads took %v", f.name, r.completed.Load(), slowest)
+		for _, failure := range r.failures {
+			t.Errorf("%s: a read failed: %s", f.name, failure)
 		}
 	}
 }
 
 // isolate partitions p from all other nodes, in both directions.
-func cut(c *harness.Cluster, p *harness.Process) {
+func isolate(c *harness.Cluster, p *harness.Process) {
 	for _, other := range c.Nodes {
 		if other != p {
 			c.Net.Sever(relay.Both(p.Name, other.Name)...)
@@ -83,14 +83,14 @@ func cut(c *harness.Cluster, p *harness.Process) {
 
 // readers is a group of clients that continuously read one key through the balancer.
 type readers struct {
-	c    *harness.Cluster
-	stop chan struct{}
-	wg   sync.WaitGroup
-	done atomic.Int64
+	c         *harness.Cluster
+	stop      chan struct{}
+	wg        sync.WaitGroup
+	completed atomic.Int64
 
-	mu      sync.Mutex
-	longest time.Duration
-	failed  []string
+	mu       sync.Mutex
+	slowest  time.Duration
+	failures []string
 }
 
 func startReaders(c *harness.Cluster) *readers {
@@ -113,27 +113,27 @@ func (r *readers) run() {
 		case <-tick:
 		}
 
-		began := time.Now()
-		a, err := r.c.Try("GET", "http://"+r.c.Front+"/kv/a", "")
-		took := time.Since(began)
-		r.done.Add(1)
+		startTime := time.Now()
+		resp, err := r.c.Try("GET", "http://"+r.c.Front+"/kv/a", "")
+		latency := time.Since(startTime)
+		r.completed.Add(1)
 
 		r.mu.Lock()
-		r.longest = max(r.longest, took)
-		if err != nil || a.Status >= 500 { // a node that has just started may return 404
-			r.failed = append(r.failed, fmt.Sprintf("after %v: %+v, %v", took, a, err))
+		r.slowest = max(r.slowest, latency)
+		if err != nil || resp.Status >= 500 { // a node that has just started may return 404
+			r.failures = append(r.failures, fmt.Sprintf("after %v: %+v, %v", latency, resp, err))
 		}
 		r.mu.Unlock()
 	}
 }
 
 // waitForReads blocks until n more reads have completed.
-func (r *readers) progress(n int64) {
+func (r *readers) waitForReads(n int64) {
 	r.c.T.Helper()
-	from := r.done.Load()
+	initial := r.completed.Load()
 	harness.Eventually(r.c.T, "more reads", func() error {
-		if now := r.done.Load(); now < from+n {
-			return fmt.Errorf("%d of %d reads completed", now-from, n)
+		if current := r.completed.Load(); current < initial+n {
+			return fmt.Errorf("%d of %d reads completed", current-initial, n)
 		}
 		return nil
 	})
@@ -141,11 +141,11 @@ func (r *readers) progress(n int64) {
 
 // waitOutTimeouts blocks until every timeout that a fault can trigger has expired. It waits for 500
 // reads, or for just 100 once ten seconds have passed.
-func (r *readers) outlastTimeouts() {
+func (r *readers) waitOutTimeouts() {
 	r.c.T.Helper()
-	from, began := r.done.Load(), time.Now()
+	initial, startTime := r.completed.Load(), time.Now()
 	harness.Eventually(r.c.T, "more reads", func() error {
-		if n := r.done.Load() - from; n < 100 || n < 500 && time.Since(began) < 10*time.Second {
+		if n := r.completed.Load() - initial; n < 100 || n < 500 && time.Since(startTime) < 10*time.Second {
 			return fmt.Errorf("only %d reads completed", n)
 		}
 		return nil
@@ -153,8 +153,8 @@ func (r *readers) outlastTimeouts() {
 }
 
 // close stops the readers and returns the latency of the slowest read.
-func (r *readers) end() time.Duration {
+func (r *readers) close() time.Duration {
 	close(r.stop)
 	r.wg.Wait()
-	return r.longest
+	return r.slowest
 }

@@ -16,7 +16,7 @@ import (
 
 // startWithBlockedOutput starts dengine-lb with stdout and stderr connected to a pipe that is
 // already full. It returns the command and the read end of the pipe.
-func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
+func startWithBlockedOutput(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	t.Helper()
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -27,14 +27,14 @@ func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	_, _ = w.Write(make([]byte, 1<<20))
 
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
-	cmd.Env = append(os.Environ(), asProgram+"=1")
+	cmd.Env = append(os.Environ(), runMainEnv+"=1")
 	cmd.Stdout = w
 	cmd.Stderr = w
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 
-	watchdog := time.AfterFunc(deadline, func() { _ = cmd.Process.Kill() })
+	watchdog := time.AfterFunc(testTimeout, func() { _ = cmd.Process.Kill() })
 	t.Cleanup(func() {
 		watchdog.Stop()
 		_ = cmd.Wait()
@@ -44,21 +44,21 @@ func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 }
 
 // A blocked log must not stall requests, and its backlog must be flushed before the process exits.
-func TestStalledLogs(t *testing.T) {
+func TestBlockedLogDoesNotStallRequests(t *testing.T) {
 	t.Parallel()
 	for _, accessLog := range []string{"stdout", "-"} {
-		t.Run(accessLog, func(t *testing.T) { testStalledLogs(t, accessLog) })
+		t.Run(accessLog, func(t *testing.T) { testBlockedLog(t, accessLog) })
 	}
 }
 
-func testStalledLogs(t *testing.T, accessLog string) {
+func testBlockedLog(t *testing.T, accessLog string) {
 	app := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer app.Close()
 	listen := freeAddr(t)
-	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0",
+	cmd, out := startWithBlockedOutput(t, "--listen", listen, "--admin-listen", "127.0.0.1:0",
 		"--access-log", accessLog, "--primary-path", "/primary", app.URL)
 
-	c := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
+	c := http.Client{Timeout: testTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	served := 0
 	harness.Until(t, "ten responses", func() bool {
 		if resp, err := c.Get("http://" + listen + "/page"); err == nil {
@@ -80,9 +80,9 @@ func testStalledLogs(t *testing.T, accessLog string) {
 	wantOutput(t, text, "draining")
 }
 
-func TestFatalErrorEndsTheProgramWithAStalledLog(t *testing.T) {
+func TestFatalErrorExitsDespiteBlockedLog(t *testing.T) {
 	t.Parallel()
-	cmd, _ := startStalled(t, "--nonsense")
+	cmd, _ := startWithBlockedOutput(t, "--nonsense")
 	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 1 {
 		t.Errorf("Wait = %v, want exit status 1", err)
 	}

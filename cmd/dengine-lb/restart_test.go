@@ -19,103 +19,103 @@ import (
 )
 
 // fakeSystemd implements the part of systemd that keeps listening sockets open across a restart.
-type manager struct {
+type fakeSystemd struct {
 	t      *testing.T
 	socket *net.UnixConn
 	store  map[string]*os.File // file descriptor store, keyed by name
 }
 
-func newManager(t *testing.T) *manager {
+func newFakeSystemd(t *testing.T) *fakeSystemd {
 	t.Helper()
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "notify"), Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	m := &manager{t: t, socket: socket, store: make(map[string]*os.File)}
+	sd := &fakeSystemd{t: t, socket: socket, store: make(map[string]*os.File)}
 	t.Cleanup(func() {
 		socket.Close()
-		for _, file := range m.store {
+		for _, file := range sd.store {
 			file.Close()
 		}
 	})
-	return m
+	return sd
 }
 
 // start starts dengine-lb and passes it the stored sockets.
-func (m *manager) start(args ...string) *process {
-	m.t.Helper()
+func (sd *fakeSystemd) start(args ...string) *process {
+	sd.t.Helper()
 	cmd := exec.Command("sh", append([]string{"-c", `LISTEN_PID=$$ exec "$0" "$@"`, os.Args[0]}, args...)...)
 	var names []string
-	for name, file := range m.store {
+	for name, file := range sd.store {
 		names = append(names, name)
 		cmd.ExtraFiles = append(cmd.ExtraFiles, file)
 	}
-	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+m.socket.LocalAddr().String(),
+	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+sd.socket.LocalAddr().String(),
 		fmt.Sprint("LISTEN_FDS=", len(names)), "LISTEN_FDNAMES="+strings.Join(names, ":"))
-	return launch(m.t, cmd)
+	return launch(sd.t, cmd)
 }
 
 // receive waits for the next sd_notify message, applies it to the store and returns it.
-func (m *manager) receive() string {
-	m.t.Helper()
-	text, rights := make([]byte, 4096), make([]byte, 64)
-	if err := m.socket.SetReadDeadline(time.Now().Add(deadline)); err != nil {
-		m.t.Fatal(err)
+func (sd *fakeSystemd) receive() string {
+	sd.t.Helper()
+	text, oob := make([]byte, 4096), make([]byte, 64)
+	if err := sd.socket.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
+		sd.t.Fatal(err)
 	}
-	n, rightsLen, _, _, err := m.socket.ReadMsgUnix(text, rights)
+	n, oobLen, _, _, err := sd.socket.ReadMsgUnix(text, oob)
 	if err != nil {
-		m.t.Fatalf("waiting for an sd_notify message (%d sockets stored): %v", len(m.store), err)
+		sd.t.Fatalf("waiting for an sd_notify message (%d sockets stored): %v", len(sd.store), err)
 	}
 
 	message := string(text[:n])
 	switch command, name, _ := strings.Cut(message, "\nFDNAME="); command {
 	case "FDSTOREREMOVE=1":
-		m.store[name].Close()
-		delete(m.store, name)
+		sd.store[name].Close()
+		delete(sd.store, name)
 	case "FDSTORE=1":
-		control, err := syscall.ParseSocketControlMessage(rights[:rightsLen])
+		control, err := syscall.ParseSocketControlMessage(oob[:oobLen])
 		if err != nil {
-			m.t.Fatalf("parsing the control messages of %q: %v", message, err)
+			sd.t.Fatalf("parsing the control messages of %q: %v", message, err)
 		}
 		if len(control) != 1 {
-			m.t.Fatalf("%q has %d control messages, want 1", message, len(control))
+			sd.t.Fatalf("%q has %d control messages, want 1", message, len(control))
 		}
 		files, err := syscall.ParseUnixRights(&control[0])
 		if err != nil {
-			m.t.Fatal(err)
+			sd.t.Fatal(err)
 		}
-		m.store[name] = os.NewFile(uintptr(files[0]), name)
+		sd.store[name] = os.NewFile(uintptr(files[0]), name)
 	}
 	return message
 }
 
 // waitForSockets processes messages until the store holds exactly n sockets.
-func (m *manager) awaitStored(n int) {
-	m.t.Helper()
-	for len(m.store) != n {
-		m.receive()
+func (sd *fakeSystemd) waitForSockets(n int) {
+	sd.t.Helper()
+	for len(sd.store) != n {
+		sd.receive()
 	}
 }
 
 // startAndStop starts a balancer, stops it once it is ready, and waits for it to store n sockets.
-func (m *manager) startAndStop(n int, args ...string) {
-	m.t.Helper()
-	p := m.start(args...)
-	for isReady := false; !isReady; {
-		isReady = strings.Contains(m.receive(), "READY=1")
+func (sd *fakeSystemd) startAndStop(n int, args ...string) {
+	sd.t.Helper()
+	p := sd.start(args...)
+	for ready := false; !ready; {
+		ready = strings.Contains(sd.receive(), "READY=1")
 	}
 
-	p.signal(m.t, syscall.SIGTERM)
-	m.awaitStored(n)
+	p.signal(sd.t, syscall.SIGTERM)
+	sd.waitForSockets(n)
 
 	// The balancer must keep accepting connections while it drains.
-	wantOutput(m.t, p.wantExit(m.t, 0), `"accepting": true`)
+	wantOutput(sd.t, p.wantExit(sd.t, 0), `"accepting": true`)
 }
 
 // startPrimary starts a backend that returns 200 for every path except /replica, and returns its
 // address.
-func primary(t *testing.T) string {
+func startPrimary(t *testing.T) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/replica" {
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -126,20 +126,20 @@ func primary(t *testing.T) string {
 }
 
 // Connections made to any of the ports during a systemd restart are served by the new process.
-func TestRestartRefusesNoClient(t *testing.T) {
+func TestRestartDoesNotRefuseConnections(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"http", "tcp"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			addrs := harness.FreePorts(t, 2)
-			args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", primary(t)}
+			args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", startPrimary(t)}
 			if mode == "tcp" {
 				addrs = append(addrs, freeAddr(t))
-				_, healthPort, _ := net.SplitHostPort(primary(t))
+				_, healthPort, _ := net.SplitHostPort(startPrimary(t))
 				args = append(args, "--tcp", "--listen-replicas", addrs[2], "--health-port", healthPort)
 			}
-			m := newManager(t)
-			m.startAndStop(len(addrs), args...)
+			sd := newFakeSystemd(t)
+			sd.startAndStop(len(addrs), args...)
 
 			var clients []net.Conn
 			for _, addr := range addrs {
@@ -148,13 +148,13 @@ func TestRestartRefusesNoClient(t *testing.T) {
 					t.Fatalf("connecting during the restart: %v", err)
 				}
 				defer c.Close()
-				_ = c.SetDeadline(time.Now().Add(deadline))
+				_ = c.SetDeadline(time.Now().Add(testTimeout))
 				fmt.Fprint(c, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
 				clients = append(clients, c)
 			}
 
-			m.start(args...)
-			m.awaitStored(0)
+			sd.start(args...)
+			sd.waitForSockets(0)
 			for _, c := range clients {
 				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 				if err != nil {
@@ -169,15 +169,15 @@ func TestRestartRefusesNoClient(t *testing.T) {
 
 // If the new process fails to start, connections are refused rather than left hanging, and the next
 // start succeeds.
-func TestRestartWithAProgramThatCannotStart(t *testing.T) {
+func TestFailedRestartClosesSockets(t *testing.T) {
 	t.Parallel()
 	addrs := harness.FreePorts(t, 2)
-	args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", primary(t)}
-	m := newManager(t)
-	m.startAndStop(2, args...)
+	args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", startPrimary(t)}
+	sd := newFakeSystemd(t)
+	sd.startAndStop(2, args...)
 
-	broken := m.start(append(args, "--removed-setting")...)
-	m.awaitStored(0)
+	broken := sd.start(append(args, "--removed-setting")...)
+	sd.waitForSockets(0)
 	wantOutput(t, broken.wantExit(t, 1), "removed-setting")
 
 	for _, addr := range addrs {
@@ -192,7 +192,7 @@ func TestRestartWithAProgramThatCannotStart(t *testing.T) {
 		})
 	}
 
-	m.startAndStop(2, args...)
+	sd.startAndStop(2, args...)
 }
 
 // In a Kubernetes pod, the balancer keeps accepting connections after SIGTERM, unless it listens on
@@ -217,10 +217,10 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 				"--primary-path", "/primary", backend.Listener.Addr().String())
 			cmd.Env = append(os.Environ(), "KUBERNETES_SERVICE_HOST="+tc.apiServer)
 			p := launch(t, cmd)
-			client := &http.Client{Timeout: deadline, Transport: &http.Transport{}}
+			client := &http.Client{Timeout: testTimeout, Transport: &http.Transport{}}
 			harness.Until(t, "the balancer to become ready", func() bool {
-				a, err := harness.Ask(client, http.MethodGet, "http://"+admin+"/readyz", "")
-				return err == nil && a.Status == http.StatusOK
+				resp, err := harness.Ask(client, http.MethodGet, "http://"+admin+"/readyz", "")
+				return err == nil && resp.Status == http.StatusOK
 			})
 
 			p.signal(t, syscall.SIGTERM)

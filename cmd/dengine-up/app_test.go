@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestFlagsAfterOperands(t *testing.T) {
+func TestFlagsMayFollowOperands(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
 		"up":                                   "up",
@@ -32,7 +32,7 @@ func TestFlagsAfterOperands(t *testing.T) {
 		"up bogus -f":                          "up -f bogus",
 	} {
 		args := strings.Fields(in)
-		got, err := settings.Hoist(args, newApp(args, io.Discard, io.Discard).cli, commandFlags...)
+		got, err := settings.Hoist(args, newApp(args, io.Discard, io.Discard).cli, sharedFlags...)
 		if err != nil {
 			t.Errorf("Hoist(%q): %v", in, err)
 		} else if diff := cmp.Diff(strings.Fields(want), got); diff != "" {

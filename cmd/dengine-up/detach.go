@@ -19,7 +19,7 @@ const (
 	// detachedEnv is set in the environment of the background process started by startDetached.
 	detachedEnv = "DENGINE_UP_DETACHED"
 	// readyFD is the file descriptor that the background process uses to signal readiness.
-	readyFile = 3
+	readyFD = 3
 )
 
 // errReported is returned when the background process fails to start and has already printed its
@@ -83,8 +83,8 @@ func closeInheritedOnExec(keep string) {
 
 	for _, file := range files {
 		fd, err := strconv.Atoi(file.Name())
-		isKept := strings.HasSuffix(keep, "/fd/"+file.Name())
-		if err == nil && fd > syscall.Stderr && !isKept {
+		kept := strings.HasSuffix(keep, "/fd/"+file.Name())
+		if err == nil && fd > syscall.Stderr && !kept {
 			syscall.CloseOnExec(fd)
 		}
 	}
@@ -93,15 +93,15 @@ func closeInheritedOnExec(keep string) {
 // detachFunc returns a function that redirects stdout and stderr to a file in logDir and then tells
 // the parent that the cluster is ready. It returns nil if this process was not started by
 // startDetached.
-func detachFunc() func(logs string) error {
+func detachFunc() func(logDir string) error {
 	if os.Getenv(detachedEnv) == "" {
 		return nil
 	}
 	os.Unsetenv(detachedEnv)
-	syscall.CloseOnExec(readyFile)
+	syscall.CloseOnExec(readyFD)
 
-	return func(logs string) error {
-		file, err := os.OpenFile(filepath.Join(logs, "dengine-up.log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	return func(logDir string) error {
+		file, err := os.OpenFile(filepath.Join(logDir, "dengine-up.log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 		if err != nil {
 			return fmt.Errorf("open the event log: %w", err)
 		}
@@ -113,7 +113,7 @@ func detachFunc() func(logs string) error {
 			}
 		}
 
-		ready := os.NewFile(readyFile, "ready")
+		ready := os.NewFile(readyFD, "ready")
 		defer ready.Close()
 		_, err = ready.Write([]byte{1})
 		return err

@@ -11,9 +11,9 @@ import (
 
 // With --public, other containers can reach the cluster by its service name, but arbitrary domains
 // are still rejected.
-func TestPublicByName(t *testing.T) {
+func TestPublicClusterAcceptsOnlyAllowedHosts(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t, "--public", "--allowed-hosts", "Store,kv.test.svc")
+	up := harness.Up(t, "--public", "--allowed-hosts", "Store,kv.test.svc")
 
 	for host, want := range map[string]int{
 		"dengine:8080":       http.StatusOK,
@@ -21,7 +21,7 @@ func TestPublicByName(t *testing.T) {
 		"kv.test.svc.":       http.StatusOK,
 		"dengine.example:80": http.StatusForbidden,
 	} {
-		req, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+p.Offset), strings.NewReader("b"))
+		req, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+up.Offset), strings.NewReader("b"))
 		if err != nil {
 			t.Fatal(err)
 		}

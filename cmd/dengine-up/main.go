@@ -36,7 +36,7 @@ func main() {
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	return settings.Run(ctx, newApp(args, stdout, stderr).cli, args, commandFlags...)
+	return settings.Run(ctx, newApp(args, stdout, stderr).cli, args, sharedFlags...)
 }
 
 // up starts a cluster and blocks until it stops or, with --detach, until it is ready.
@@ -59,9 +59,9 @@ func (a *app) up(c *cli.Context) error {
 	}
 
 	program.IgnoreBrokenPipe() // let launcher.Run stop the cluster if stdout is closed
-	ctx, now, stop := program.TwoStageContext(c.Context)
+	ctx, force, stop := program.TwoStageContext(c.Context)
 	defer stop()
-	a.config.SkipGrace = now
+	a.config.SkipGrace = force
 	return launcher.Run(ctx, a.config, a.stdout, log)
 }
 

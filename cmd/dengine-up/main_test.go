@@ -13,15 +13,15 @@ import (
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
 // newLauncher returns a launcher whose cluster has not been started.
-func notStarted(t *testing.T) *harness.Launcher {
+func newLauncher(t *testing.T) *harness.Launcher {
 	t.Helper()
 	return harness.NewLauncher(t, harness.Programs(t))
 }
 
 // runCommand runs dengine-up with args, checks its exit code and returns its output.
-func runCommand(t *testing.T, p *harness.Launcher, wantCode int, args ...string) (stdout, stderr string) {
+func runCommand(t *testing.T, up *harness.Launcher, wantCode int, args ...string) (stdout, stderr string) {
 	t.Helper()
-	stdout, stderr, code := p.Ask(args...)
+	stdout, stderr, code := up.Ask(args...)
 	if code != wantCode {
 		t.Errorf("%q: exit code = %d, want %d\nstdout: %s\nstderr: %s", args, code, wantCode, stdout, stderr)
 	}
@@ -64,34 +64,34 @@ type status struct {
 	Balancer struct{ PID int }
 }
 
-func statusOf(t *testing.T, p *harness.Launcher) status {
+func fetchStatus(t *testing.T, up *harness.Launcher) status {
 	t.Helper()
-	out, errs, code := p.Ask("status", "--json")
+	out, stderr, code := up.Ask("status", "--json")
 	var s status
 	if err := json.Unmarshal([]byte(out), &s); err != nil {
-		t.Fatalf("decoding the output of status --json: %v\n%s", err, errs)
+		t.Fatalf("decoding the output of status --json: %v\n%s", err, stderr)
 	}
 
 	if writable := s.Quorum.OK && s.Leader != ""; writable != (code == 0) {
 		t.Fatalf("status --json: exit code = %d with quorum %t and leader %q, want 0 if and only if it has both\n%s",
-			code, s.Quorum.OK, s.Leader, errs)
+			code, s.Quorum.OK, s.Leader, stderr)
 	}
 	return s
 }
 
 // childPIDs returns the PID of the balancer, followed by the PIDs of the nodes.
-func pidsOf(t *testing.T, p *harness.Launcher) []int {
+func childPIDs(t *testing.T, up *harness.Launcher) []int {
 	t.Helper()
-	s := statusOf(t, p)
-	out := []int{s.Balancer.PID}
+	s := fetchStatus(t, up)
+	pids := []int{s.Balancer.PID}
 	for _, n := range s.Nodes {
-		out = append(out, n.PID)
+		pids = append(pids, n.PID)
 	}
-	return out
+	return pids
 }
 
 // wantCleanedUp checks that the given processes have exited and that no temporary files remain.
-func wantNothingLeft(t *testing.T, p *harness.Launcher, pids []int) {
+func wantCleanedUp(t *testing.T, up *harness.Launcher, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
 		if harness.Lives(pid) {
@@ -99,7 +99,7 @@ func wantNothingLeft(t *testing.T, p *harness.Launcher, pids []int) {
 		}
 	}
 
-	filepath.WalkDir(p.Dir, func(path string, d os.DirEntry, err error) error {
+	filepath.WalkDir(up.Dir, func(path string, d os.DirEntry, err error) error {
 		if err == nil && !d.IsDir() || strings.Contains(path, "dengine-up-") {
 			t.Errorf("%s was not removed", path)
 		}

@@ -14,68 +14,68 @@ import (
 )
 
 // A script can start a cluster in the background, use it and shut it down.
-func TestDetach(t *testing.T) {
+func TestDetachRunsClusterInBackground(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
+	up := newLauncher(t)
 
-	var out, errs string
+	var out, stderr string
 	code := 1
 	for i := 0; i < 5 && code != 0; i++ { // retry in case another test grabs one of the ports
-		p.Offset = harness.LauncherOffset(t)
-		out, errs, code = p.Ask("--detach") // blocks until the background process closes stdout and stderr
-		if code != 0 && !strings.Contains(errs, "in use") {
+		up.Offset = harness.LauncherOffset(t)
+		out, stderr, code = up.Ask("--detach") // blocks until the background process closes stdout and stderr
+		if code != 0 && !strings.Contains(stderr, "in use") {
 			break
 		}
 	}
 	if code != 0 {
-		t.Fatalf("--detach: exit code = %d, want 0\nstdout: %s\nstderr: %s", code, out, errs)
+		t.Fatalf("--detach: exit code = %d, want 0\nstdout: %s\nstderr: %s", code, out, stderr)
 	}
-	t.Cleanup(func() { p.Ask("down") })
+	t.Cleanup(func() { up.Ask("down") })
 
-	wantEmpty(t, "--detach: stderr", errs)
+	wantEmpty(t, "--detach: stderr", stderr)
 	wantContains(t, "--detach: stdout", out, "3 nodes are ready after")
 	if strings.Contains(out, "Ctrl-C") {
 		t.Errorf("--detach: stdout = %q, want no mention of Ctrl-C", out)
 	}
 
-	out, _ = runCommand(t, p, 0, "wait")
+	out, _ = runCommand(t, up, 0, "wait")
 	wantContains(t, "wait: stdout", out, "is the leader in term")
 
-	raw, _, _ := p.Ask("status", "--json")
+	raw, _, _ := up.Ask("status", "--json")
 	var s struct{ Dir string }
 	if err := json.Unmarshal([]byte(raw), &s); err != nil {
 		t.Fatal(err)
 	}
-	pids := pidsOf(t, p)
-	p.Ask("kill", "n2")
+	pids := childPIDs(t, up)
+	up.Ask("kill", "n2")
 	harness.Until(t, "the kill to appear in the event log", func() bool {
 		log, _ := os.ReadFile(filepath.Join(s.Dir, "logs", "dengine-up.log"))
 		return strings.Contains(string(log), "n2 was killed by `dengine-up kill n2`")
 	})
 
-	runCommand(t, p, 0, "down")
-	wantNothingLeft(t, p, pids)
+	runCommand(t, up, 0, "down")
+	wantCleanedUp(t, up, pids)
 }
 
 // A lock held by the calling script must be released when the script exits, even though the cluster
 // keeps running.
-func TestDetachKeepsNoDescriptor(t *testing.T) {
+func TestDetachClosesInheritedDescriptors(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
+	up := newLauncher(t)
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer reader.Close()
 
-	cmd := p.Command("--detach", "--nodes", "1")
+	cmd := up.Command("--detach", "--nodes", "1")
 	cmd.ExtraFiles = []*os.File{writer, writer, nil, writer}
 	out, err := cmd.CombinedOutput()
 	writer.Close()
 	if err != nil {
 		t.Fatalf("--detach: %v: %s", err, out)
 	}
-	defer p.Ask("down")
+	defer up.Ask("down")
 
 	if err := reader.SetReadDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
@@ -90,13 +90,13 @@ func TestRestoreFromStdinMakesCopy(t *testing.T) {
 	const backup = `{"dengine_backup":1,"keys":1,"lineage":[{"cluster":"production","key":"production-key"}]}
 {"key":"colour","value":"blue"}`
 	dir := t.TempDir()
-	p := notStarted(t)
-	cmd := p.Command("--detach", "--nodes", "1", "--data-dir", dir, "--restore", "-")
+	up := newLauncher(t)
+	cmd := up.Command("--detach", "--nodes", "1", "--data-dir", dir, "--restore", "-")
 	cmd.Stdin = strings.NewReader(backup)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("--restore -: %v: %s", err, out)
 	}
-	defer p.Ask("down")
+	defer up.Ask("down")
 
 	identity, err := os.ReadFile(filepath.Join(dir, "n1", "node.json"))
 	if err != nil {
@@ -107,66 +107,66 @@ func TestRestoreFromStdinMakesCopy(t *testing.T) {
 	}
 }
 
-func TestDetachedStartThatFails(t *testing.T) {
+func TestDetachReportsStartupErrorOnce(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
+	up := newLauncher(t)
 
-	out, errs := runCommand(t, p, 1, "--detach", "--node-arg=--bogus")
+	out, stderr := runCommand(t, up, 1, "--detach", "--node-arg=--bogus")
 
 	wantEmpty(t, "stdout", out)
-	if got := strings.Count(errs, "dengine-up: "); got != 1 {
-		t.Errorf("got %d error messages, want 1:\n%s", got, errs)
+	if got := strings.Count(stderr, "dengine-up: "); got != 1 {
+		t.Errorf("got %d error messages, want 1:\n%s", got, stderr)
 	}
-	wantNothingLeft(t, p, nil)
+	wantCleanedUp(t, up, nil)
 }
 
 // If the cluster is stopped before it becomes ready, --detach must fail so that the calling script
 // does not carry on.
-func TestDetachedStartThatIsEnded(t *testing.T) {
+func TestDetachFailsIfStoppedBeforeReady(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
-	starting := make(chan int)
+	up := newLauncher(t)
+	exitCode := make(chan int)
 	go func() {
-		_, _, code := p.Ask("--detach", "--node-cmd=sleep 1h")
-		starting <- code
+		_, _, code := up.Ask("--detach", "--node-cmd=sleep 1h")
+		exitCode <- code
 	}()
 
 	harness.Until(t, "down to stop the cluster", func() bool {
-		out, _, _ := p.Ask("down")
+		out, _, _ := up.Ask("down")
 		return out == "cluster stopped\n"
 	})
 
-	if code := <-starting; code != 1 {
+	if code := <-exitCode; code != 1 {
 		t.Errorf("--detach: exit code = %d, want 1", code)
 	}
-	wantNothingLeft(t, p, nil)
+	wantCleanedUp(t, up, nil)
 }
 
 // The network fault commands only accept node names. See TestJSONOutputAndExitCodes for a cluster
 // without relays.
-func TestNetworkFaults(t *testing.T) {
+func TestNetworkFaultsCanBeInjectedAndHealed(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
-	p := harness.Up(t, "--faults")
+	up := harness.Up(t, "--faults")
 
-	for args, says := range map[string]string{
+	for args, wantErr := range map[string]string{
 		"partition":       "usage: partition NAME…",
 		"partition lb":    "lb is the balancer",
 		"partition n1 n9": `"n9"`,
 		"slow n1 --by 0s": "must be greater than 0",
 	} {
-		out, errs := runCommand(t, p, 1, strings.Fields(args)...)
+		out, stderr := runCommand(t, up, 1, strings.Fields(args)...)
 		wantEmpty(t, args+": stdout", out)
-		wantContains(t, args+": stderr", errs, says)
+		wantContains(t, args+": stderr", stderr, wantErr)
 	}
 
-	out, _ := runCommand(t, p, 0, "slow", "n1", "n2", "--by", "20ms")
+	out, _ := runCommand(t, up, 0, "slow", "n1", "n2", "--by", "20ms")
 	wantPrefix(t, "slow: stdout", out, "each round trip to n1 and n2 takes 20ms longer\n")
-	out, _, _ = p.Ask("status")
+	out, _, _ = up.Ask("status")
 	wantContains(t, "status after slow", out, "each round trip to n2 takes 20 ms longer")
 
-	runCommand(t, p, 0, "heal")
-	if got := fmt.Sprint(p.Ask("status")); strings.Contains(got, "longer") {
+	runCommand(t, up, 0, "heal")
+	if got := fmt.Sprint(up.Ask("status")); strings.Contains(got, "longer") {
 		t.Errorf("status after heal = %q, want no added latency", got)
 	}
 }

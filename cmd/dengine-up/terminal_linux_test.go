@@ -12,7 +12,7 @@ import (
 )
 
 // openTerminal returns a pseudo-terminal and a buffer that captures everything written to it.
-func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
+func openTerminal(t *testing.T) (tty *os.File, output *harness.Buffer) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
@@ -33,42 +33,42 @@ func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
 	}
 	t.Cleanup(func() { tty.Close() })
 
-	shown = &harness.Buffer{}
+	output = &harness.Buffer{}
 	go func() {
 		b := make([]byte, 4096)
 		for n, err := master.Read(b); err == nil; n, err = master.Read(b) {
-			shown.Write(b[:n])
+			output.Write(b[:n])
 		}
 	}()
-	return tty, shown
+	return tty, output
 }
 
 // On a terminal, "status --watch" uses colour and redraws the screen in place.
-func TestTerminal(t *testing.T) {
+func TestStatusWatchRedrawsTerminal(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
-	p.Ask("kill", "n2")
+	up := harness.Up(t)
+	up.Ask("kill", "n2")
 
 	const red, home = "\x1b[31m", "\x1b[H"
 	for _, tt := range []struct {
 		env     string
 		colours bool
 	}{{"NO_COLOR=", true}, {"NO_COLOR=1", false}} {
-		tty, shown := terminal(t)
-		watch := p.Command("status", "--watch")
+		tty, output := openTerminal(t)
+		watch := up.Command("status", "--watch")
 		watch.Env = append(watch.Env, "TERM=xterm", tt.env)
 		watch.Stdout = tty
 		if err := watch.Start(); err != nil {
 			t.Fatal(err)
 		}
 
-		harness.Until(t, "the status to refresh", func() bool { return strings.Count(shown.String(), "NAME ") >= 2 })
+		harness.Until(t, "the status to refresh", func() bool { return strings.Count(output.String(), "NAME ") >= 2 })
 		watch.Process.Signal(os.Interrupt)
 		if err := watch.Wait(); err != nil {
 			t.Error(err)
 		}
 
-		text := shown.String()
+		text := output.String()
 		if got := strings.Contains(text, red+"n2"); got != tt.colours {
 			t.Errorf("%s: coloured output = %t, want %t\n%q", tt.env, got, tt.colours, text)
 		}
@@ -80,7 +80,7 @@ func TestTerminal(t *testing.T) {
 		}
 	}
 
-	if out, _, _ := p.Ask("status"); strings.Contains(out, "\x1b") {
+	if out, _, _ := up.Ask("status"); strings.Contains(out, "\x1b") {
 		t.Errorf("status without a terminal = %q, want no escape sequences", out)
 	}
 }

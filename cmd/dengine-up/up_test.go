@@ -21,15 +21,15 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestKillNineLeavesNoProcess(t *testing.T) {
+func TestSIGKILLLeavesNoOrphans(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t, "--nodes", "5")
-	pids := pidsOf(t, p)
-	if _, errs, code := p.Ask("pause", "n2"); code != 0 { // paused processes must be killed too
-		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, errs)
+	up := harness.Up(t, "--nodes", "5")
+	pids := childPIDs(t, up)
+	if _, stderr, code := up.Ask("pause", "n2"); code != 0 { // paused processes must be killed too
+		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, stderr)
 	}
 
-	p.Signal(syscall.SIGKILL)
+	up.Signal(syscall.SIGKILL)
 	harness.Until(t, "all processes to exit", func() bool {
 		for _, pid := range pids {
 			if harness.Lives(pid) {
@@ -38,121 +38,121 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 		}
 		return true
 	})
-	p.Wait()
-	_, errs := runCommand(t, p, 1, "status")
-	wantContains(t, "status after SIGKILL: stderr", errs, "no dengine-up is running")
+	up.Wait()
+	_, stderr := runCommand(t, up, 1, "status")
+	wantContains(t, "status after SIGKILL: stderr", stderr, "no dengine-up is running")
 
 	// The next run can reuse the ports, and cleans up the leftover temporary directory.
-	left, _ := filepath.Glob(filepath.Join(p.Dir, "dengine-up-*"))
-	if len(left) != 1 {
-		t.Fatalf("temporary directories: got %v, want one", left)
+	leftovers, _ := filepath.Glob(filepath.Join(up.Dir, "dengine-up-*"))
+	if len(leftovers) != 1 {
+		t.Fatalf("temporary directories: got %v, want one", leftovers)
 	}
-	p.Start()
-	p.AwaitReady()
-	if _, err := os.Stat(left[0]); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("%s was not removed", left[0])
+	up.Start()
+	up.AwaitReady()
+	if _, err := os.Stat(leftovers[0]); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("%s was not removed", leftovers[0])
 	}
 }
 
-func TestSignalsEndEverything(t *testing.T) {
+func TestSignalsStopClusterCleanly(t *testing.T) {
 	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
 		t.Run(sig.String(), func(t *testing.T) {
 			t.Parallel()
 			harness.DefaultSignals(t)
-			p := harness.Up(t)
-			pids := pidsOf(t, p)
+			up := harness.Up(t)
+			pids := childPIDs(t, up)
 
-			p.Signal(sig)
-			if code := p.Wait(); code != 0 {
-				t.Errorf("exit code = %d, want 0; stderr: %q", code, p.Stderr)
+			up.Signal(sig)
+			if code := up.Wait(); code != 0 {
+				t.Errorf("exit code = %d, want 0; stderr: %q", code, up.Stderr)
 			}
-			wantNothingLeft(t, p, pids)
-			wantEmpty(t, "stderr", p.Stderr.String())
+			wantCleanedUp(t, up, pids)
+			wantEmpty(t, "stderr", up.Stderr.String())
 		})
 	}
 }
 
-func TestSecondCtrlCKillsAtOnce(t *testing.T) {
+func TestSecondCtrlCKillsImmediately(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t, "--node-cmd", harness.StubbornNode(t))
-	s := statusOf(t, p)
-	pids := pidsOf(t, p)
+	up := harness.Up(t, "--node-cmd", harness.StubbornNode(t))
+	s := fetchStatus(t, up)
+	pids := childPIDs(t, up)
 
-	asked := time.Now()
-	p.Signal(syscall.SIGTERM)
-	harness.Until(t, "shutdown to start", func() bool { return strings.Contains(p.Stdout.String(), " stopping\n") })
+	signalledAt := time.Now()
+	up.Signal(syscall.SIGTERM)
+	harness.Until(t, "shutdown to start", func() bool { return strings.Contains(up.Stdout.String(), " stopping\n") })
 
 	// Duplicate signals count as one. Both timeout(1) and a closing terminal send them. On a busy
 	// machine, it may already be too late for SIGTERM to be treated as a duplicate.
-	if time.Since(asked) < 800*time.Millisecond {
-		p.Signal(syscall.SIGTERM)
+	if time.Since(signalledAt) < 800*time.Millisecond {
+		up.Signal(syscall.SIGTERM)
 	}
-	p.Signal(syscall.SIGHUP)
+	up.Signal(syscall.SIGHUP)
 
 	harness.Until(t, "the balancer to exit", func() bool { return !harness.Lives(s.Balancer.PID) })
-	harness.Until(t, "the duplicate signal window to pass", func() bool { return time.Since(asked) > 1500*time.Millisecond })
+	harness.Until(t, "the duplicate signal window to pass", func() bool { return time.Since(signalledAt) > 1500*time.Millisecond })
 	if !harness.Lives(s.Nodes[1].PID) {
 		t.Error("a node that ignores SIGTERM was killed before the second Ctrl-C")
 	}
 
-	p.Signal(os.Interrupt)
-	if !harness.Within(8*time.Second, func() bool { return !p.Running() }) { // well within the 45s grace period
+	up.Signal(os.Interrupt)
+	if !harness.Within(8*time.Second, func() bool { return !up.Running() }) { // well within the 45s grace period
 		t.Fatal("dengine-up did not exit within 8s of the second Ctrl-C")
 	}
-	if code := p.Wait(); code != 0 {
+	if code := up.Wait(); code != 0 {
 		t.Errorf("second Ctrl-C: got exit %d, want exit 0", code)
 	}
-	wantNothingLeft(t, p, pids)
+	wantCleanedUp(t, up, pids)
 }
 
-func TestDown(t *testing.T) {
+func TestDownStopsCluster(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
-	pids := pidsOf(t, p)
+	up := harness.Up(t)
+	pids := childPIDs(t, up)
 
-	if out, _ := runCommand(t, p, 0, "down"); out != "cluster stopped\n" {
+	if out, _ := runCommand(t, up, 0, "down"); out != "cluster stopped\n" {
 		t.Errorf("down: stdout = %q, want %q", out, "cluster stopped\n")
 	}
-	wantNothingLeft(t, p, pids)
-	if code := p.Wait(); code != 0 {
+	wantCleanedUp(t, up, pids)
+	if code := up.Wait(); code != 0 {
 		t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
 	}
 
-	_, errs := runCommand(t, p, 1, "status")
+	_, stderr := runCommand(t, up, 1, "status")
 	want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n",
-		p.Offset, p.Path)
-	wantPrefix(t, "status after down: stderr", errs, want)
+		up.Offset, up.Path)
+	wantPrefix(t, "status after down: stderr", stderr, want)
 }
 
 // The cluster shuts down when its output pipe is closed, as in "dengine-up | head".
-func TestClosedOutput(t *testing.T) {
+func TestClosedStdoutStopsCluster(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
-	cmd := p.Command()
+	up := newLauncher(t)
+	cmd := up.Command()
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.StartCommand(cmd)
+	up.StartCommand(cmd)
 
 	lines := bufio.NewScanner(out)
 	for lines.Scan() && !strings.Contains(lines.Text(), "(or Ctrl-C here)") {
 	}
-	pids := pidsOf(t, p)
+	pids := childPIDs(t, up)
 
 	out.Close()
-	harness.Until(t, "a kill to trigger more output", func() bool { _, _, code := p.Ask("kill", "leader"); return code == 0 })
-	p.Wait()
-	wantNothingLeft(t, p, pids)
+	harness.Until(t, "a kill to trigger more output", func() bool { _, _, code := up.Ask("kill", "leader"); return code == 0 })
+	up.Wait()
+	wantCleanedUp(t, up, pids)
 }
 
-func TestFailoverIsOneLine(t *testing.T) {
+func TestFailoverIsReportedOnOneLine(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
-	before := len(p.Stdout.String())
+	up := harness.Up(t)
+	before := len(up.Stdout.String())
 
-	out, _ := runCommand(t, p, 0, "kill", "leader")
+	out, _ := runCommand(t, up, 0, "kill", "leader")
 	leader, _, ok := strings.Cut(out, " (pid ")
 	if !ok {
 		t.Errorf("kill leader: stdout = %q, want the node's name and PID", out)
@@ -165,23 +165,23 @@ func TestFailoverIsOneLine(t *testing.T) {
 	// produces an extra event.
 	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; ` +
 		`(no leader yet\n[0-9:]+ )?n[1-3] is the leader in term \d+; no leader for .+$`)
-	harness.Until(t, "the failover event", func() bool { return event.MatchString(p.Stdout.String()[before:]) })
-	if n := strings.Count(p.Stdout.String()[before:], leader+" was killed"); n != 1 {
-		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.Stdout.String()[before:])
+	harness.Until(t, "the failover event", func() bool { return event.MatchString(up.Stdout.String()[before:]) })
+	if n := strings.Count(up.Stdout.String()[before:], leader+" was killed"); n != 1 {
+		t.Errorf("got %d events about the killed leader, want 1: %s", n, up.Stdout.String()[before:])
 	}
 
 	// The output includes a command that restarts the node.
-	_, back, _ := strings.Cut(strings.TrimSpace(out), "start it again with: ")
-	restarted, err := p.Shell(back).CombinedOutput()
+	_, restartCmd, _ := strings.Cut(strings.TrimSpace(out), "start it again with: ")
+	restarted, err := up.Shell(restartCmd).CombinedOutput()
 	if err != nil {
-		t.Fatalf("%s: %v\n%s", back, err, restarted)
+		t.Fatalf("%s: %v\n%s", restartCmd, err, restarted)
 	}
-	wantPrefix(t, "output of "+back, string(restarted), leader+" was started")
+	wantPrefix(t, "output of "+restartCmd, string(restarted), leader+" was started")
 }
 
-func TestPastedCommandsWork(t *testing.T) {
+func TestSuggestedCommandsWork(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
+	up := harness.Up(t)
 
 	for _, row := range []struct{ name, want string }{
 		{"write", "200"},
@@ -190,11 +190,11 @@ func TestPastedCommandsWork(t *testing.T) {
 		{"crash the leader", "was killed"},
 		{"bring it back", "was started"},
 	} {
-		line := p.Row(row.name)
+		line := up.Row(row.name)
 		var out []byte
 		var err error
 		works := func() bool {
-			out, err = p.Shell(line).Output()
+			out, err = up.Shell(line).Output()
 			return err == nil && strings.Contains(string(out), row.want)
 		}
 
@@ -207,19 +207,19 @@ func TestPastedCommandsWork(t *testing.T) {
 	}
 }
 
-func TestEventsAsJSON(t *testing.T) {
+func TestEventsArePrintedAsJSON(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t, "--json")
+	up := harness.Up(t, "--json")
 
-	p.Ask("kill", "leader")
+	up.Ask("kill", "leader")
 	harness.Until(t, "a leader change", func() bool {
-		return !p.Running() || strings.Contains(p.Stdout.String(), `"event":"leader"`)
+		return !up.Running() || strings.Contains(up.Stdout.String(), `"event":"leader"`)
 	})
-	p.Ask("down")
-	p.Wait()
+	up.Ask("down")
+	up.Wait()
 
 	var kinds []string
-	for line := range strings.Lines(p.Stdout.String()) {
+	for line := range strings.Lines(up.Stdout.String()) {
 		var e struct{ Event string }
 		decodeJSON(t, line, &e)
 		if e.Event != "no_leader" {
@@ -234,25 +234,25 @@ func TestEventsAsJSON(t *testing.T) {
 	}
 }
 
-func TestStatusAndLogs(t *testing.T) {
+func TestStatusAndLogsShowRunningCluster(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
+	up := harness.Up(t)
 	harness.Until(t, "a status with a leader", func() bool { // a busy machine can briefly lose its leader
-		out, _, code := p.Ask("status")
+		out, _, code := up.Ask("status")
 		return code == 0 && strings.HasPrefix(out, "NAME ") &&
 			strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
 
-	out, _ := runCommand(t, p, 0, "logs", "n1", "-n", "1")
+	out, _ := runCommand(t, up, 0, "logs", "n1", "-n", "1")
 	wantContains(t, "logs: stdout", out, `node="n1"`)
 
-	watch := p.Command("status", "--watch")
-	seen := &harness.Buffer{}
-	watch.Stdout = seen
+	watch := up.Command("status", "--watch")
+	output := &harness.Buffer{}
+	watch.Stdout = output
 	if err := watch.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "the status to refresh", func() bool { return strings.Count(seen.String(), "NAME ") >= 2 })
+	harness.Until(t, "the status to refresh", func() bool { return strings.Count(output.String(), "NAME ") >= 2 })
 	watch.Process.Signal(os.Interrupt)
 	if err := watch.Wait(); err != nil {
 		t.Errorf("status --watch after Ctrl-C: got %v, want exit 0", err)
@@ -261,49 +261,49 @@ func TestStatusAndLogs(t *testing.T) {
 
 // --json works both before and after the subcommand, and the exit code of status indicates whether
 // the cluster is accepting writes.
-func TestResultsForScripts(t *testing.T) {
+func TestJSONOutputAndExitCodes(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
+	up := harness.Up(t)
 	probe := func(port int) int {
-		_, _, code := p.Ask("probe", fmt.Sprintf("localhost:%d", port+p.Offset))
+		_, _, code := up.Ask("probe", fmt.Sprintf("localhost:%d", port+up.Offset))
 		return code
 	}
 	harness.Until(t, "probes of n3 and the balancer to succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
 
 	for _, name := range []string{"n1", "n2"} {
-		out, _ := runCommand(t, p, 0, "--json", "kill", name)
+		out, _ := runCommand(t, up, 0, "--json", "kill", name)
 		var result struct{ Message string }
 		decodeJSON(t, out, &result)
 		wantPrefix(t, "--json kill: message", result.Message, name+" (pid ")
 	}
 
 	// The cluster has now lost its majority.
-	out, errs := runCommand(t, p, 3, "--json", "status")
-	wantEmpty(t, "--json status: stderr", errs)
+	out, stderr := runCommand(t, up, 3, "--json", "status")
+	wantEmpty(t, "--json status: stderr", stderr)
 	var s status
 	decodeJSON(t, out, &s)
 	if s.Quorum.OK {
 		t.Error("--json status reports a quorum with 1 of 3 voters running")
 	}
 
-	out, errs = runCommand(t, p, 3, "status")
+	out, stderr = runCommand(t, up, 3, "status")
 	wantContains(t, "status: stdout", out, "1 of 3 voters running, no majority (2 needed)")
-	wantEmpty(t, "status: stderr", errs)
+	wantEmpty(t, "status: stderr", stderr)
 
-	_, errs = runCommand(t, p, 1, "wait", "--timeout", "2s")
-	wantContains(t, "wait: stderr", errs, "not ready after 2s (--timeout): ")
-	wantContains(t, "wait: stderr", errs, "1 of 3 voters running")
+	_, stderr = runCommand(t, up, 1, "wait", "--timeout", "2s")
+	wantContains(t, "wait: stderr", stderr, "not ready after 2s (--timeout): ")
+	wantContains(t, "wait: stderr", stderr, "1 of 3 voters running")
 	harness.Until(t, "probes of n3 and the balancer to fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
 
-	_, errs = runCommand(t, p, 1, "partition", "n1")
-	wantContains(t, "partition without relays: stderr", errs, "start one with --faults")
+	_, stderr = runCommand(t, up, 1, "partition", "n1")
+	wantContains(t, "partition without relays: stderr", stderr, "start one with --faults")
 
-	waits := p.Command("wait", "--timeout", "1m")
-	if err := waits.Start(); err != nil {
+	waitCmd := up.Command("wait", "--timeout", "1m")
+	if err := waitCmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 
-	out, _ = runCommand(t, p, 0, "logs", "-n", "1", "n3", "--json")
+	out, _ = runCommand(t, up, 0, "logs", "-n", "1", "n3", "--json")
 	var line struct{ Process string }
 	decodeJSON(t, out, &line)
 	if line.Process != "n3" {
@@ -311,56 +311,56 @@ func TestResultsForScripts(t *testing.T) {
 	}
 
 	// Restoring the majority unblocks the wait command.
-	runCommand(t, p, 0, "start", "n1")
-	if err := waits.Wait(); err != nil {
+	runCommand(t, up, 0, "start", "n1")
+	if err := waitCmd.Wait(); err != nil {
 		t.Errorf("wait: got %v, want exit 0", err)
 	}
-	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := p.Ask("status"); return code == 0 })
+	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := up.Ask("status"); return code == 0 })
 }
 
 // Starting a second cluster on the same ports fails with an error that lists the first one. If
 // dengine-up is suspended, subcommands explain how to resume it.
-func TestSecondStartAndStoppedProcess(t *testing.T) {
+func TestPortConflictAndSuspendedLauncherAreExplained(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t)
+	up := harness.Up(t)
 
-	_, errs := runCommand(t, p, 1)
+	_, stderr := runCommand(t, up, 1)
 	advice := regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, ` +
 		`or start another one:\n  .*dengine-up.* --port-offset \d+\nyour running clusters:\n`)
-	if !advice.MatchString(errs) {
-		t.Errorf("second start: stderr = %q, want a match for %q", errs, advice)
+	if !advice.MatchString(stderr) {
+		t.Errorf("second start: stderr = %q, want a match for %q", stderr, advice)
 	}
 
-	p.Signal(syscall.SIGSTOP) // simulate Ctrl-Z
-	want := fmt.Sprintf("kill -CONT %d", p.PID())
+	up.Signal(syscall.SIGSTOP) // simulate Ctrl-Z
+	want := fmt.Sprintf("kill -CONT %d", up.PID())
 	harness.Until(t, "status to suggest kill -CONT", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		cmd := p.Command("status")
-		asked := exec.CommandContext(ctx, cmd.Path, cmd.Args[1:]...)
-		asked.Env = cmd.Env
-		out, err := asked.CombinedOutput()
+		cmd := up.Command("status")
+		statusCmd := exec.CommandContext(ctx, cmd.Path, cmd.Args[1:]...)
+		statusCmd.Env = cmd.Env
+		out, err := statusCmd.CombinedOutput()
 		return err != nil && strings.Contains(string(out), want)
 	})
 
-	p.Signal(syscall.SIGCONT)
-	p.Down()
+	up.Signal(syscall.SIGCONT)
+	up.Down()
 }
 
 // A client can disconnect from the control socket at any point without affecting the cluster.
-func TestClientsThatDisconnect(t *testing.T) {
+func TestClusterSurvivesControlClientDisconnects(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(harness.ShortTempDir(t), "socket")
-	p := harness.Up(t, "--socket", socket)
-	before := pidsOf(t, p)
+	up := harness.Up(t, "--socket", socket)
+	before := childPIDs(t, up)
 
-	follow := p.Command("logs", "-f")
-	seen := &harness.Buffer{}
-	follow.Stdout = seen
+	follow := up.Command("logs", "-f")
+	output := &harness.Buffer{}
+	follow.Stdout = output
 	if err := follow.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "a log line", func() bool { return strings.Contains(seen.String(), " info ") })
+	harness.Until(t, "a log line", func() bool { return strings.Contains(output.String(), " info ") })
 	follow.Process.Signal(os.Interrupt)
 	if err := follow.Wait(); err != nil {
 		t.Errorf("logs -f after Ctrl-C: got %v, want exit 0", err)
@@ -388,24 +388,24 @@ func TestClientsThatDisconnect(t *testing.T) {
 	}
 
 	// Restart a node to generate log lines for the clients that are following the logs.
-	runCommand(t, p, 0, "restart", "n2")
-	after := pidsOf(t, p)
+	runCommand(t, up, 0, "restart", "n2")
+	after := childPIDs(t, up)
 	for i, name := range []string{"lb", "n1", "n2", "n3"} {
 		if got, want := before[i] != after[i], name == "n2"; got != want {
 			t.Errorf("%s restarted = %t, want %t", name, got, want)
 		}
 	}
 
-	p.Down()
-	wantNothingLeft(t, p, after)
+	up.Down()
+	wantCleanedUp(t, up, after)
 }
 
-func TestInvalidCommandLines(t *testing.T) {
+func TestInvalidCommandLinesAreRejected(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
+	up := newLauncher(t)
 	for _, tc := range []struct {
-		args []string
-		says string
+		args    []string
+		wantErr string
 	}{
 		{[]string{"--nodes", "4"}, "4 nodes: must be 1, 3, 5 or 7"},
 		{[]string{"--lb", "nginx"}, `balancer "nginx"`},
@@ -438,21 +438,21 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"--lb-bin", "/nowhere/lb"}, "--lb-bin /nowhere/lb"},
 		{[]string{"--socket", "/"}, "--socket /: "},
 	} {
-		out, errs := runCommand(t, p, 1, tc.args...)
+		out, stderr := runCommand(t, up, 1, tc.args...)
 
 		command := strings.Join(tc.args, " ")
 		wantEmpty(t, command+": stdout", out)
-		wantPrefix(t, command+": stderr", errs, "dengine-up: ")
-		wantContains(t, command+": stderr", errs, tc.says)
+		wantPrefix(t, command+": stderr", stderr, "dengine-up: ")
+		wantContains(t, command+": stderr", stderr, tc.wantErr)
 	}
 }
 
-func TestHelp(t *testing.T) {
+func TestHelpAndVersionArePrinted(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
+	up := newLauncher(t)
 
-	out, errs := runCommand(t, p, 0, "--help")
-	wantEmpty(t, "--help: stderr", errs)
+	out, stderr := runCommand(t, up, 0, "--help")
+	wantEmpty(t, "--help: stderr", stderr)
 	for _, word := range []string{
 		"--nodes", "--data-dir", "--port-offset", "--wait", "--log-level", "--json", "--lb", "--socket", "--node-arg",
 		"status", "kill", "resume", "logs", "down",
@@ -462,47 +462,47 @@ func TestHelp(t *testing.T) {
 		}
 	}
 
-	out, errs = runCommand(t, p, 0, "--version")
-	wantEmpty(t, "--version: stderr", errs)
+	out, stderr = runCommand(t, up, 0, "--version")
+	wantEmpty(t, "--version: stderr", stderr)
 	wantPrefix(t, "--version: stdout", out, "dengine-up version ")
 	wantContains(t, "--version: stdout", out, runtime.Version())
 }
 
 func TestFailedStartExitsWithOne(t *testing.T) {
 	t.Parallel()
-	var p *harness.Launcher
+	var up *harness.Launcher
 	for range 5 { // retry in case another test grabs one of the ports
-		p = notStarted(t)
-		p.Start("--node-arg=--bogus")
-		if code := p.Wait(); code != 1 {
+		up = newLauncher(t)
+		up.Start("--node-arg=--bogus")
+		if code := up.Wait(); code != 1 {
 			t.Errorf("failed start: got exit %d, want exit 1", code)
 		}
-		if !strings.Contains(p.Stderr.String(), "in use") {
+		if !strings.Contains(up.Stderr.String(), "in use") {
 			break
 		}
 	}
 
 	want := regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; last lines of output:\n(.*\n)*.*-bogus`)
-	if got := p.Stderr.String(); !want.MatchString(got) {
+	if got := up.Stderr.String(); !want.MatchString(got) {
 		t.Errorf("stderr = %q, want a match for %q", got, want)
 	}
-	wantNothingLeft(t, p, nil)
+	wantCleanedUp(t, up, nil)
 }
 
 // Under nohup, the cluster keeps running after its terminal is closed.
-func TestNohup(t *testing.T) {
+func TestClusterSurvivesHangupUnderNohup(t *testing.T) {
 	t.Parallel()
-	p := notStarted(t)
-	plain := p.Command()
+	up := newLauncher(t)
+	plain := up.Command()
 	cmd := exec.Command("nohup", plain.Args...)
 	cmd.Env = plain.Env
-	p.StartCommand(cmd)
-	p.AwaitReady()
+	up.StartCommand(cmd)
+	up.AwaitReady()
 
-	p.Signal(syscall.SIGHUP)
+	up.Signal(syscall.SIGHUP)
 
-	runCommand(t, p, 0, "restart", "n2")
-	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(p.Stdout.String()) {
-		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", p.Stdout)
+	runCommand(t, up, 0, "restart", "n2")
+	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(up.Stdout.String()) {
+		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", up.Stdout)
 	}
 }

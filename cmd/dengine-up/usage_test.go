@@ -145,7 +145,7 @@ func TestDataDirectoryKeepsItsOffset(t *testing.T) {
 	s.expect(0, export+"; dengine-node kv get colour", "blue")
 }
 
-func TestStartSeveral(t *testing.T) {
+func TestStartAcceptsSeveralNames(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	s.up("")
@@ -158,7 +158,7 @@ func TestStartSeveral(t *testing.T) {
 	s.expect(1, "dengine-up stop", "use the down command")
 }
 
-func TestLogsOfStoppedCluster(t *testing.T) {
+func TestLogsWorkAfterClusterStops(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	s.up("--data-dir data")

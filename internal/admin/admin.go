@@ -69,8 +69,8 @@ type Client struct {
 // tlsConfig should be nil unless the admin port uses TLS.
 func At(target string, tlsConfig *tls.Config) *Client {
 	c := &Client{target: target, scheme: "http"}
-	isLocal := isDir(target)
-	if !isLocal && tlsConfig != nil {
+	local := isDir(target)
+	if !local && tlsConfig != nil {
 		c.scheme = "https"
 	}
 
@@ -78,7 +78,7 @@ func At(target string, tlsConfig *tls.Config) *Client {
 		DisableKeepAlives: true,
 		TLSClientConfig:   tlsConfig,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			if isLocal {
+			if local {
 				return Dial(ctx, target, Socket)
 			}
 			return new(net.Dialer).DialContext(ctx, "tcp", target)
@@ -121,8 +121,8 @@ func (c *Client) Transfer(ctx context.Context, to string, members any) error {
 // Backup streams a backup from the node. The caller must close the reader, which returns an error
 // if the backup is truncated. If stale is true, no quorum is required, but acknowledged writes may
 // be missing.
-func (c *Client) Backup(ctx context.Context, isStale bool) (io.ReadCloser, error) {
-	resp, err := c.send(ctx, http.MethodGet, fmt.Sprintf("%s?stale=%t", PathBackup, isStale))
+func (c *Client) Backup(ctx context.Context, stale bool) (io.ReadCloser, error) {
+	resp, err := c.send(ctx, http.MethodGet, fmt.Sprintf("%s?stale=%t", PathBackup, stale))
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ type Counter struct {
 	Key     string
 	Acked   uint64          // number of acknowledged increments
 	Outcome noretry.Outcome // outcome of the most recent increment
-	Ended   bool            // no further increments may be sent
+	Retired bool            // no further increments may be sent
 	etag    string
 }
 
@@ -36,13 +36,13 @@ func (c *Counter) Increment(client *noretry.Client, size int) (noretry.Response,
 }
 
 // Record updates the counter with the result of Increment.
-func (c *Counter) Note(r noretry.Response, err error) {
+func (c *Counter) Record(r noretry.Response, err error) {
 	c.Outcome = noretry.OutcomeOf(r, err)
-	c.Ended = c.Outcome == noretry.Unknown
+	c.Retired = c.Outcome == noretry.Unknown
 	switch {
 	case err == nil && r.Status == http.StatusPreconditionFailed:
 		c.Outcome = noretry.NotApplied
-		c.Ended = true
+		c.Retired = true
 	case c.Outcome == noretry.Acked:
 		c.Acked++
 		c.etag = r.ETag
@@ -51,7 +51,7 @@ func (c *Counter) Note(r noretry.Response, err error) {
 
 // Verify compares the key's final value with the acknowledged increments and returns how many were
 // lost or duplicated. writes is the number of times the key was written, or 0 if it does not exist.
-func (c *Counter) Judge(value string, writes uint64) (lost, doubled uint64) {
+func (c *Counter) Verify(value string, writes uint64) (lost, duplicated uint64) {
 	maxValid := c.Acked
 	if c.Outcome == noretry.Unknown {
 		maxValid++

@@ -22,8 +22,8 @@ import (
 
 const (
 	// requestTimeout must exceed the time for which a balancer or node can hold a write.
-	requestTimeout = 2 * time.Minute
-	valueBytes     = 100
+	requestTimeout    = 2 * time.Minute
+	defaultValueBytes = 100
 )
 
 // Profile describes the load to generate.
@@ -54,9 +54,9 @@ type Service interface {
 // Validate returns an error describing the first invalid field, if any.
 func (p Profile) Validate() error {
 	const maxClients = 10_000 // each client uses a connection
-	lacksWriters := p.Path == "" && p.Writers < 1
+	missingWriters := p.Path == "" && p.Writers < 1
 	switch {
-	case lacksWriters || p.Writers > maxClients:
+	case missingWriters || p.Writers > maxClients:
 		return fmt.Errorf("%d writers: must be between 1 and %d", p.Writers, maxClients)
 	case p.Readers < 0 || p.Readers > maxClients:
 		return fmt.Errorf("%d readers: must be between 0 and %d", p.Readers, maxClients)
@@ -69,16 +69,16 @@ func (p Profile) Validate() error {
 // Load is a running load generator.
 type Load struct {
 	Profile
-	client  noretry.Client
-	prefix  string
-	writers []*writer
-	burst   chan struct{} // wakes an idle writer so that it sends its next request early
-	stop    chan struct{}
-	ending  sync.Once
-	working sync.WaitGroup
+	client   noretry.Client
+	prefix   string
+	writers  []*writer
+	burst    chan struct{} // wakes an idle writer so that it sends its next request early
+	stop     chan struct{}
+	stopOnce sync.Once
+	wg       sync.WaitGroup
 
 	mu          sync.Mutex
-	second      Figures // since the last call to Sample
+	sample      Figures // since the last call to Sample
 	total       Figures
 	lastSuccess time.Time // time of the last successful write or, with Path, request
 }
@@ -100,10 +100,10 @@ const KeyPrefix = "dengine-up.load-"
 
 // Start starts generating load against addr, using TLS if tlsConfig is not nil. The caller must
 // eventually call Stop or StopClients.
-func Start(addr string, encryption *tls.Config, p Profile) *Load {
+func Start(addr string, tlsConfig *tls.Config, p Profile) *Load {
 	l := &Load{
 		Profile:     p,
-		client:      noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: encryption, Token: p.Token},
+		client:      noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: tlsConfig, Token: p.Token},
 		lastSuccess: time.Now(),
 		burst:       make(chan struct{}),
 		stop:        make(chan struct{}),
@@ -113,7 +113,7 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 	for i := range p.Writers {
 		w := &writer{}
 		l.writers = append(l.writers, w)
-		l.working.Go(func() { l.pace(i, p.Writers, l.burst, func() { l.write(i, w) }) })
+		l.wg.Go(func() { l.pace(i, p.Writers, l.burst, func() { l.write(i, w) }) })
 	}
 
 	read := l.read
@@ -124,7 +124,7 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 		read = l.getPath
 	}
 	for i := range p.Readers {
-		l.working.Go(func() { l.pace(i, p.Readers, nil, read) })
+		l.wg.Go(func() { l.pace(i, p.Readers, nil, read) })
 	}
 	return l
 }
@@ -150,8 +150,8 @@ func (l *Load) pace(client, clients int, extra <-chan struct{}, request func()) 
 	if l.Rate > 0 {
 		interval = time.Duration(l.Writers+l.Readers) * time.Second / time.Duration(l.Rate)
 	}
-	begin := time.Now().Add(time.Duration(client) * interval / time.Duration(clients))
-	next := time.After(time.Until(begin))
+	start := time.Now().Add(time.Duration(client) * interval / time.Duration(clients))
+	next := time.After(time.Until(start))
 
 	for {
 		select {
@@ -166,11 +166,11 @@ func (l *Load) pace(client, clients int, extra <-chan struct{}, request func()) 
 		}
 
 		request()
-		var pause time.Duration
+		var delay time.Duration
 		if interval > 0 {
-			pause = interval - time.Since(begin)%interval
+			delay = interval - time.Since(start)%interval
 		}
-		next = time.After(pause)
+		next = time.After(delay)
 	}
 }
 
@@ -180,35 +180,35 @@ func (l *Load) write(client int, w *writer) {
 		send = l.Service.Write
 	}
 
-	began := time.Now()
+	start := time.Now()
 	resp, err := send(&l.client)
-	took := time.Since(began)
+	latency := time.Since(start)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.total.Writes++
 	switch noretry.OutcomeOf(resp, err) {
 	case noretry.Acked:
-		l.noteSuccess(began.Add(took))
+		l.recordSuccess(start.Add(latency))
 		l.total.Acked++
 	case noretry.Unknown:
 		l.total.Unknown++
 	}
-	l.note(request("write", took, resp, err))
+	l.record(newRequest("write", latency, resp, err))
 }
 
 // increment increments w's current counter, creating a new one if necessary.
 func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
 	var c *Counter
-	if n := len(w.counters); n > 0 && !w.counters[n-1].Ended {
+	if n := len(w.counters); n > 0 && !w.counters[n-1].Retired {
 		c = w.counters[n-1]
 	} else {
 		c = &Counter{Key: fmt.Sprintf("%s%d-%d", l.prefix, client, n)}
 		w.counters = append(w.counters, c)
 	}
 
-	resp, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))
-	c.Note(resp, err)
+	resp, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, defaultValueBytes))
+	c.Record(resp, err)
 	if c.Outcome == noretry.Acked {
 		w.acked.Store(&acknowledgment{c.Key, c.Acked})
 	}
@@ -217,13 +217,13 @@ func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
 
 // readService sends one read using Profile.Service.
 func (l *Load) readService() {
-	began := time.Now()
+	start := time.Now()
 	resp, err := l.Service.Read(&l.client)
-	took := time.Since(began)
+	latency := time.Since(start)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.note(request("read", took, resp, err))
+	l.record(newRequest("read", latency, resp, err))
 }
 
 // read reads a random writer's counter. The read is counted as stale if it returns less than the
@@ -238,17 +238,17 @@ func (l *Load) read() {
 		return
 	}
 
-	began := time.Now()
+	start := time.Now()
 	resp, err := l.getKey(acked.key)
-	took := time.Since(began)
+	latency := time.Since(start)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isOld := resp.OK() && number(resp.Body) < acked.count
-	if err == nil && (isOld || resp.Code() == "key_not_found") {
+	stale := resp.OK() && parseCount(resp.Body) < acked.count
+	if err == nil && (stale || resp.Code() == "key_not_found") {
 		l.total.Stale++
 	}
-	l.note(request("read", took, resp, err))
+	l.record(newRequest("read", latency, resp, err))
 }
 
 func (l *Load) getKey(key string) (noretry.Response, error) {
@@ -257,9 +257,9 @@ func (l *Load) getKey(key string) (noretry.Response, error) {
 
 // getPath requests Profile.Path and records the response status.
 func (l *Load) getPath() {
-	began := time.Now()
+	start := time.Now()
 	resp, err := l.client.Do(http.MethodGet, l.Path, nil)
-	r := Request{What: "GET", Took: time.Since(began), ID: resp.ID}
+	r := Request{What: "GET", Took: time.Since(start), ID: resp.ID}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -270,20 +270,20 @@ func (l *Load) getPath() {
 	case resp.Status >= http.StatusBadRequest:
 		r.Failed = status
 	default:
-		l.second.count("GET: "+status, 1)
-		l.noteSuccess(began.Add(r.Took))
+		l.sample.count("GET: "+status, 1)
+		l.recordSuccess(start.Add(r.Took))
 	}
-	l.note(r)
+	l.record(r)
 }
 
-func number(body []byte) uint64 {
+func parseCount(body []byte) uint64 {
 	// Treat an invalid number as 0, which is lower than any value we write.
 	n, _ := strconv.ParseUint(strings.TrimRight(string(body), " "), 10, 64)
 	return n
 }
 
 // recordSuccess ends the current stall. l.mu must be held.
-func (l *Load) noteSuccess(now time.Time) {
+func (l *Load) recordSuccess(now time.Time) {
 	l.updateStall(now)
 	l.lastSuccess = now
 }
@@ -291,15 +291,15 @@ func (l *Load) noteSuccess(now time.Time) {
 // updateStall records the time since the last success if it is the longest in this sample. l.mu
 // must be held.
 func (l *Load) updateStall(now time.Time) {
-	if stall := now.Sub(l.lastSuccess); stall > l.second.Stall {
-		l.second.Stall = stall
-		l.second.Stalled = l.lastSuccess
+	if stall := now.Sub(l.lastSuccess); stall > l.sample.Stall {
+		l.sample.Stall = stall
+		l.sample.Stalled = l.lastSuccess
 	}
 }
 
 // newRequest builds a Request from the result of noretry.Client.Do.
-func request(what string, took time.Duration, resp noretry.Response, err error) Request {
-	r := Request{What: what, Took: took, ID: resp.ID}
+func newRequest(kind string, latency time.Duration, resp noretry.Response, err error) Request {
+	r := Request{What: kind, Took: latency, ID: resp.ID}
 	if err != nil || !resp.OK() {
 		r.Failed = noretry.Reason(resp, err)
 	}
@@ -307,13 +307,13 @@ func request(what string, took time.Duration, resp noretry.Response, err error) 
 }
 
 // record adds r to the current sample. l.mu must be held.
-func (l *Load) note(r Request) {
-	s := &l.second
+func (l *Load) record(r Request) {
+	s := &l.sample
 	if r.Failed != "" {
 		s.Errors++
 		s.count(r.What+": "+r.Failed, 1)
 	}
-	s.took = append(s.took, r.Took)
+	s.latencies = append(s.latencies, r.Took)
 	if r.Took > s.Worst.Took {
 		s.Worst = r
 	}
@@ -324,8 +324,8 @@ func (l *Load) Second() Figures {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.updateStall(time.Now())
-	s := l.second
-	l.second = Figures{}
+	s := l.sample
+	l.sample = Figures{}
 	s.summarize()
 	l.total.add(s)
 	return s
@@ -345,8 +345,8 @@ func (l *Load) Total() Figures {
 // StopClients stops sending requests and waits for those in flight to complete. It is safe to call
 // more than once.
 func (l *Load) End() {
-	l.ending.Do(func() { close(l.stop) })
-	l.working.Wait()
+	l.stopOnce.Do(func() { close(l.stop) })
+	l.wg.Wait()
 	l.client.Close()
 }
 
@@ -362,40 +362,40 @@ type Violation struct {
 
 // Check verifies every key that was written. read must return a key's value and write count, with a
 // count of 0 if the key does not exist. The clients must already be stopped.
-func (l *Load) Check(read func(key string) (value string, writes uint64, err error)) (found []Violation, err error) {
+func (l *Load) Check(read func(key string) (value string, writes uint64, err error)) (violations []Violation, err error) {
 	for _, w := range l.writers {
 		for _, c := range w.counters {
 			value, writes, err := read(c.Key)
 			if err != nil {
-				return found, err
+				return violations, err
 			}
-			if lost, doubled := c.Judge(value, writes); lost+doubled > 0 {
-				found = append(found, Violation{c.Key, c.Acked, strings.TrimRight(value, " "), writes, int(lost), int(doubled)})
+			if lost, duplicated := c.Verify(value, writes); lost+duplicated > 0 {
+				violations = append(violations, Violation{c.Key, c.Acked, strings.TrimRight(value, " "), writes, int(lost), int(duplicated)})
 			}
 		}
 	}
-	return found, nil
+	return violations, nil
 }
 
 // Stop stops the clients, then verifies and deletes the keys that they wrote. If a key cannot be
 // read within timeout, Stop abandons the verification and returns an error.
-func (l *Load) Stop(limit time.Duration) (Figures, error) {
+func (l *Load) Stop(timeout time.Duration) (Figures, error) {
 	l.End()
 	defer l.client.Close()
 	t := l.Total()
 	if t.Acked == 0 { // nothing can have been lost, and the cluster may not even exist
-		limit = 0
+		timeout = 0
 	}
-	end := time.Now().Add(limit)
+	deadline := time.Now().Add(timeout)
 
-	found, err := l.Check(func(key string) (string, uint64, error) {
-		resp, err := l.final(key, end)
+	violations, err := l.Check(func(key string) (string, uint64, error) {
+		resp, err := l.readFinal(key, deadline)
 		if err == nil && resp.OK() {
 			_, _ = l.client.Do(http.MethodDelete, "/kv/"+key, nil) // best effort
 		}
 		return string(resp.Body), resp.Writes, err
 	})
-	for _, v := range found {
+	for _, v := range violations {
 		t.Lost += v.Lost
 		t.Doubled += v.Doubled
 	}
@@ -407,13 +407,13 @@ func (l *Load) Stop(limit time.Duration) (Figures, error) {
 }
 
 // readFinal reads a key's final value, retrying until the deadline.
-func (l *Load) final(key string, end time.Time) (noretry.Response, error) {
+func (l *Load) readFinal(key string, deadline time.Time) (noretry.Response, error) {
 	for {
 		resp, err := l.getKey(key)
 		if err == nil && (resp.OK() || resp.Code() == "key_not_found") {
 			return resp, nil
 		}
-		if time.Now().After(end) {
+		if time.Now().After(deadline) {
 			return resp, errors.New(noretry.Reason(resp, err))
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -17,8 +17,8 @@ import (
 )
 
 // fakeStore is a key-value server that injects a fault into the 100th write.
-type store struct {
-	trick string
+type fakeStore struct {
+	fault string
 	mu    sync.Mutex
 	puts  int
 	keys  map[string]item
@@ -29,57 +29,57 @@ type item struct {
 	writes int
 }
 
-func (s *store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *fakeStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body) // a truncated body shows up as a wrong value
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	now, there := s.keys[r.URL.Path]
-	etag := fmt.Sprintf("%q", fmt.Sprint(now.writes))
+	current, exists := s.keys[r.URL.Path]
+	etag := fmt.Sprintf("%q", fmt.Sprint(current.writes))
 	switch {
 	case r.Method == http.MethodDelete:
 		delete(s.keys, r.URL.Path)
 		return
-	case r.Method == http.MethodGet && !there:
+	case r.Method == http.MethodGet && !exists:
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusNotFound)
 		io.WriteString(w, `{"error":"key_not_found"}`)
 		return
 	case r.Method == http.MethodGet:
-		w.Header().Set("Dengine-Writes", fmt.Sprint(now.writes))
-		io.WriteString(w, now.value)
+		w.Header().Set("Dengine-Writes", fmt.Sprint(current.writes))
+		io.WriteString(w, current.value)
 		return
-	case there && r.Header.Get("If-Match") != etag:
+	case exists && r.Header.Get("If-Match") != etag:
 		w.WriteHeader(http.StatusPreconditionFailed)
 		return
 	}
 
-	now = item{string(body), now.writes + 1}
+	current = item{string(body), current.writes + 1}
 	s.puts++
-	tricked := s.puts == 100
-	if tricked && s.trick == "twice" {
-		now.writes++
+	faulty := s.puts == 100
+	if faulty && s.fault == "twice" {
+		current.writes++
 	}
-	if !tricked || s.trick != "forget" {
-		s.keys[r.URL.Path] = now
+	if !faulty || s.fault != "forget" {
+		s.keys[r.URL.Path] = current
 	}
 
-	w.Header().Set("ETag", fmt.Sprintf("%q", fmt.Sprint(now.writes)))
+	w.Header().Set("ETag", fmt.Sprintf("%q", fmt.Sprint(current.writes)))
 	switch {
-	case !tricked:
-	case s.trick == "fail":
+	case !faulty:
+	case s.fault == "fail":
 		w.WriteHeader(http.StatusBadGateway)
-	case s.trick == "hang up":
+	case s.fault == "hang up":
 		panic(http.ErrAbortHandler)
-	case s.trick == "misreport":
+	case s.fault == "misreport":
 		w.Header().Set("Dengine-Outcome", "not-applied")
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
 }
 
-func TestLoadFindsErrors(t *testing.T) {
+func TestLoadDetectsLostAndDuplicateWrites(t *testing.T) {
 	t.Parallel()
-	for trick, want := range map[string]string{
+	for fault, want := range map[string]string{
 		"":          "errors false, lost false, twice false, consistent true",
 		"forget":    "errors true, lost true, twice false, consistent false",
 		"twice":     "errors false, lost false, twice true, consistent false",
@@ -87,9 +87,9 @@ func TestLoadFindsErrors(t *testing.T) {
 		"hang up":   "errors true, lost false, twice false, consistent true",
 		"misreport": "errors true, lost false, twice true, consistent false",
 	} {
-		t.Run(trick, func(t *testing.T) {
+		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
-			s := &store{trick: trick, keys: map[string]item{}}
+			s := &fakeStore{fault: fault, keys: map[string]item{}}
 			srv := httptest.NewServer(s)
 			defer srv.Close()
 
@@ -99,27 +99,27 @@ func TestLoadFindsErrors(t *testing.T) {
 				defer s.mu.Unlock()
 				return s.puts > 100
 			})
-			f, err := l.Stop(time.Minute)
+			stats, err := l.Stop(time.Minute)
 			if err != nil {
 				t.Fatal(err)
 			}
 
 			got := fmt.Sprintf("errors %t, lost %t, twice %t, consistent %t",
-				f.Errors > 0, f.Lost > 0, f.Doubled > 0, f.Consistent())
+				stats.Errors > 0, stats.Lost > 0, stats.Doubled > 0, stats.Consistent())
 			if got != want {
-				t.Errorf("got %q, want %q; stats: %+v", got, want, f)
+				t.Errorf("got %q, want %q; stats: %+v", got, want, stats)
 			}
-			if f.Acked < 99 {
-				t.Errorf("Acked = %d, want at least 99", f.Acked)
+			if stats.Acked < 99 {
+				t.Errorf("Acked = %d, want at least 99", stats.Acked)
 			}
-			if f.Requests < f.Acked {
-				t.Errorf("Requests = %d, want at least Acked (%d)", f.Requests, f.Acked)
+			if stats.Requests < stats.Acked {
+				t.Errorf("Requests = %d, want at least Acked (%d)", stats.Requests, stats.Acked)
 			}
-			if f.Worst.Took == 0 {
+			if stats.Worst.Took == 0 {
 				t.Error("latency of the slowest request = 0, want a positive duration")
 			}
-			if f.P99 < f.P50 {
-				t.Errorf("P99 = %v, want at least P50 (%v)", f.P99, f.P50)
+			if stats.P99 < stats.P50 {
+				t.Errorf("P99 = %v, want at least P50 (%v)", stats.P99, stats.P50)
 			}
 			if len(s.keys) > 0 {
 				t.Errorf("Stop did not delete these keys: %v", s.keys)
@@ -128,9 +128,9 @@ func TestLoadFindsErrors(t *testing.T) {
 	}
 }
 
-func TestBurst(t *testing.T) {
+func TestBurstBypassesRateLimit(t *testing.T) {
 	t.Parallel()
-	srv := httptest.NewServer(&store{keys: map[string]item{}})
+	srv := httptest.NewServer(&fakeStore{keys: map[string]item{}})
 	defer srv.Close()
 	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Writers: 200, Rate: 1})
 	defer l.End()
@@ -143,7 +143,7 @@ func TestBurst(t *testing.T) {
 }
 
 // With Profile.Path, the load works against any HTTP service and counts responses by status.
-func TestPath(t *testing.T) {
+func TestPathLoadCountsStatuses(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -158,23 +158,23 @@ func TestPath(t *testing.T) {
 
 	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Readers: 2, Path: "/shop"})
 	harness.Until(t, "a hundred requests", func() bool { return requests.Load() >= 100 })
-	f, err := l.Stop(time.Minute)
+	stats, err := l.Stop(time.Minute)
 	if err != nil {
 		t.Fatalf("Stop: %v", err)
 	}
 
 	n := int(requests.Load())
-	if f.Requests != n {
-		t.Errorf("Requests = %d, want %d", f.Requests, n)
+	if stats.Requests != n {
+		t.Errorf("Requests = %d, want %d", stats.Requests, n)
 	}
-	if f.Errors != n/10 {
-		t.Errorf("Errors = %d, want %d", f.Errors, n/10)
+	if stats.Errors != n/10 {
+		t.Errorf("Errors = %d, want %d", stats.Errors, n/10)
 	}
 	wantReasons := map[string]int{"GET: status 503": n / 10, "GET: status 200": n - n/10}
-	if diff := cmp.Diff(wantReasons, f.Reasons); diff != "" {
+	if diff := cmp.Diff(wantReasons, stats.Reasons); diff != "" {
 		t.Errorf("Reasons mismatch (-want +got):\n%s", diff)
 	}
-	if f.Worst.What != "GET" {
-		t.Errorf("kind of the slowest request = %q, want GET", f.Worst.What)
+	if stats.Worst.What != "GET" {
+		t.Errorf("kind of the slowest request = %q, want GET", stats.Worst.What)
 	}
 }

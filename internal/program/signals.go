@@ -11,13 +11,13 @@ import (
 // duplicateWindow is how long further signals are ignored after the first one. Duplicates are
 // common: timeout(1) signals both the process and its process group, and closing a terminal also
 // sends two signals.
-const duplicatePeriod = time.Second
+const duplicateWindow = time.Second
 
 // SignalContext returns a context that is cancelled by SIGINT or SIGTERM. A second signal kills the
 // process.
 func SignalContext() (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, func() { time.AfterFunc(duplicatePeriod, stop) })
+	context.AfterFunc(ctx, func() { time.AfterFunc(duplicateWindow, stop) })
 	return ctx, stop
 }
 
@@ -25,7 +25,7 @@ func SignalContext() (context.Context, context.CancelFunc) {
 // after a second signal. The first SIGINT, SIGTERM or SIGHUP cancels ctx. A second SIGINT or
 // SIGTERM closes force, at which point the caller should kill its children. Under nohup, SIGHUP is
 // ignored.
-func TwoStageContext(parent context.Context) (ctx context.Context, now <-chan struct{}, stop context.CancelFunc) {
+func TwoStageContext(parent context.Context) (ctx context.Context, force <-chan struct{}, stop context.CancelFunc) {
 	stopSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	first := stopSignals
 	if !signal.Ignored(syscall.SIGHUP) {
@@ -35,10 +35,10 @@ func TwoStageContext(parent context.Context) (ctx context.Context, now <-chan st
 
 	second := make(chan struct{})
 	context.AfterFunc(ctx, func() {
-		time.AfterFunc(duplicatePeriod, func() {
-			again := make(chan os.Signal, 1)
-			signal.Notify(again, stopSignals...)
-			<-again
+		time.AfterFunc(duplicateWindow, func() {
+			signals := make(chan os.Signal, 1)
+			signal.Notify(signals, stopSignals...)
+			<-signals
 			close(second)
 		})
 	})

@@ -26,7 +26,7 @@ type Sockets struct {
 }
 
 // listenFDsStart is the first file descriptor passed by systemd; see sd_listen_fds(3).
-const firstFile = 3
+const listenFDsStart = 3
 
 // InheritSockets takes over the sockets kept by the previous process and removes them from
 // systemd's store. Call it before anything else that can fail. That way, a failed start closes the
@@ -39,8 +39,8 @@ func InheritSockets() (*Sockets, error) {
 	}
 
 	for i, name := range names {
-		s.inherited[name] = os.NewFile(uintptr(firstFile+i), name)
-		if err := send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name); err != nil {
+		s.inherited[name] = os.NewFile(uintptr(listenFDsStart+i), name)
+		if err := notify(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name); err != nil {
 			return nil, fmt.Errorf("reclaim socket %s from systemd: %w", name, err)
 		}
 	}
@@ -82,26 +82,26 @@ func (s *Sockets) Listen(addr string) (ln net.Listener, err error) {
 
 // Keep hands the sockets to systemd so that the next process can inherit them. The listeners must
 // still be open. It returns false if the process is not running under systemd or an error occurs.
-func (s *Sockets) Keep() (isKept bool, err error) {
-	manager := os.Getenv("NOTIFY_SOCKET")
-	if manager == "" {
+func (s *Sockets) Keep() (kept bool, err error) {
+	notifySocket := os.Getenv("NOTIFY_SOCKET")
+	if notifySocket == "" {
 		return false, nil
 	}
 	for name, ln := range s.listeners {
-		err = errors.Join(err, store(manager, name, ln))
+		err = errors.Join(err, store(notifySocket, name, ln))
 	}
 	return err == nil, err
 }
 
 // store adds ln's socket to systemd's file descriptor store.
-func store(manager, name string, ln net.Listener) error {
+func store(notifySocket, name string, ln net.Listener) error {
 	raw, err := ln.(syscall.Conn).SyscallConn()
 	if err != nil {
 		return err
 	}
 	var sendErr error
 	err = raw.Control(func(fd uintptr) {
-		sendErr = send(manager, "FDSTORE=1\nFDNAME="+name, int(fd))
+		sendErr = notify(notifySocket, "FDSTORE=1\nFDNAME="+name, int(fd))
 	})
 	return cmp.Or(err, sendErr)
 }

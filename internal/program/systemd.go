@@ -37,13 +37,13 @@ func reportStatus(ctx context.Context, socket string, problem func() string) {
 	var reported string
 	for {
 		state := "READY=1\nSTATUS=ready"
-		if why := problem(); why != "" {
-			state = "STATUS=" + strings.ReplaceAll(why, "\n", " ")
+		if reason := problem(); reason != "" {
+			state = "STATUS=" + strings.ReplaceAll(reason, "\n", " ")
 		} else {
 			tick.Reset(time.Second) // startup is complete, so poll less often
 		}
 
-		if state != reported && send(socket, state) == nil {
+		if state != reported && notify(socket, state) == nil {
 			reported = state
 		}
 
@@ -56,7 +56,7 @@ func reportStatus(ctx context.Context, socket string, problem func() string) {
 }
 
 // notify sends an sd_notify message to systemd, along with any file descriptors.
-func send(socket, state string, files ...int) error {
+func notify(socket, state string, fds ...int) error {
 	// WriteMsgUnix requires an unconnected socket, so use an unnamed one instead of dialling.
 	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"})
 	if err != nil {
@@ -67,6 +67,6 @@ func send(socket, state string, files ...int) error {
 	if err := c.SetWriteDeadline(time.Now().Add(time.Second)); err != nil {
 		return err
 	}
-	_, _, err = c.WriteMsgUnix([]byte(state), unix.UnixRights(files...), &net.UnixAddr{Name: socket, Net: "unixgram"})
+	_, _, err = c.WriteMsgUnix([]byte(state), unix.UnixRights(fds...), &net.UnixAddr{Name: socket, Net: "unixgram"})
 	return err
 }

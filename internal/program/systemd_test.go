@@ -10,14 +10,14 @@ import (
 	"github.com/dengine/dengine/internal/program"
 )
 
-func TestReportStatus(t *testing.T) {
+func TestReportStatusSendsProblemThenReady(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	t.Setenv("NOTIFY_SOCKET", socket)
-	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
+	notifySocket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer manager.Close()
+	defer notifySocket.Close()
 
 	var ready atomic.Bool
 	stop := program.ReportStatus(func() string {
@@ -29,11 +29,11 @@ func TestReportStatus(t *testing.T) {
 	defer stop()
 
 	for _, want := range []string{"STATUS=waiting for n2", "READY=1\nSTATUS=ready"} {
-		if err := manager.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
+		if err := notifySocket.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 			t.Fatal(err)
 		}
 		got := make([]byte, 100)
-		n, err := manager.Read(got)
+		n, err := notifySocket.Read(got)
 		if string(got[:n]) != want {
 			t.Fatalf("sd_notify message = %q (error: %v), want %q", got[:n], err, want)
 		}

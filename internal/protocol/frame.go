@@ -32,7 +32,7 @@ const (
 
 // frameHeaderSize is the size of a frame's header, which holds the message length and the stream ID
 // as big-endian uint32s.
-const frameHeader = 8
+const frameHeaderSize = 8
 
 // ErrFrame is returned for a frame with an invalid length or stream ID.
 var ErrFrame = errors.New("invalid frame")
@@ -46,12 +46,12 @@ func AppendFrame(b []byte, stream uint32, message []byte) []byte {
 
 // NewFrameReader returns a reader whose buffer is large enough for ReadFrame.
 func NewFrameReader(r io.Reader) *bufio.Reader {
-	return bufio.NewReaderSize(r, frameHeader+MaxMessage)
+	return bufio.NewReaderSize(r, frameHeaderSize+MaxMessage)
 }
 
 // ReadFrame reads the next frame. The returned message is only valid until the next use of r.
 func ReadFrame(r *bufio.Reader) (stream uint32, message []byte, err error) {
-	header, err := r.Peek(frameHeader)
+	header, err := r.Peek(frameHeaderSize)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -62,19 +62,19 @@ func ReadFrame(r *bufio.Reader) (stream uint32, message []byte, err error) {
 		return 0, nil, ErrFrame
 	}
 
-	frame, err := r.Peek(frameHeader + int(length))
+	frame, err := r.Peek(frameHeaderSize + int(length))
 	if err != nil {
 		return 0, nil, err
 	}
 	_, err = r.Discard(len(frame))
-	return stream, frame[frameHeader:], err
+	return stream, frame[frameHeaderSize:], err
 }
 
 // HasFrame reports whether a complete frame is buffered, so that ReadFrame will not block.
 func HasFrame(r *bufio.Reader) bool {
-	if r.Buffered() < frameHeader {
+	if r.Buffered() < frameHeaderSize {
 		return false
 	}
-	header, _ := r.Peek(frameHeader) // cannot fail
-	return r.Buffered() >= frameHeader+int(binary.BigEndian.Uint32(header))
+	header, _ := r.Peek(frameHeaderSize) // cannot fail
+	return r.Buffered() >= frameHeaderSize+int(binary.BigEndian.Uint32(header))
 }

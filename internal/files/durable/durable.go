@@ -37,7 +37,7 @@ func WriteFile(path string, data []byte, perm fs.FileMode) error {
 // Concurrent calls for the same path fail, provided that the file system supports locking.
 func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 	partial := path + PartialSuffix
-	if err := removeLeft(partial); err != nil {
+	if err := removeStale(partial); err != nil {
 		return err
 	}
 
@@ -71,7 +71,7 @@ func fillAndRename(f *os.File, path string, fill func(*os.File) error) error {
 // removeStale removes a partial file left behind by a crash. We can't reuse it, since it could be a
 // link or have looser permissions. An error is returned only if another call is still writing the
 // file.
-func removeLeft(partial string) error {
+func removeStale(partial string) error {
 	f, err := os.OpenFile(partial, os.O_WRONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -91,14 +91,14 @@ func removeLeft(partial string) error {
 // claim locks a partial file until filelock.Close is called. Only the lock holder may rename or
 // remove the file, which prevents one writer from publishing another's incomplete file.
 func claim(f *os.File) error {
-	isLocked := errors.Is(filelock.Try(f), filelock.ErrLocked)
+	lockedByOther := errors.Is(filelock.Try(f), filelock.ErrLocked)
 	opened, err := f.Stat()
 	if err != nil {
 		return err
 	}
 
-	named, _ := os.Lstat(f.Name()) // on error, SameFile returns false
-	if isLocked || !os.SameFile(opened, named) {
+	atPath, _ := os.Lstat(f.Name()) // on error, SameFile returns false
+	if lockedByOther || !os.SameFile(opened, atPath) {
 		return fmt.Errorf("another process is writing %s; wait for it to finish", f.Name())
 	}
 	return nil
@@ -141,11 +141,11 @@ func MkdirAll(path string, perm fs.FileMode) error {
 	}
 	for {
 		path += "/.."
-		var above unix.Stat_t
-		if unix.Access(path, unix.W_OK) != nil || unix.Stat(path, &above) != nil {
+		var parentDir unix.Stat_t
+		if unix.Access(path, unix.W_OK) != nil || unix.Stat(path, &parentDir) != nil {
 			return nil // not writable, so we can't have created anything here
 		}
-		isRoot := above.Dev != dir.Dev || above.Ino == dir.Ino // dir is a mount point or /
+		isRoot := parentDir.Dev != dir.Dev || parentDir.Ino == dir.Ino // dir is a mount point or /
 		if isRoot {
 			return nil
 		}
@@ -153,7 +153,7 @@ func MkdirAll(path string, perm fs.FileMode) error {
 		if err := SyncDir(path); err != nil {
 			return err
 		}
-		dir = above
+		dir = parentDir
 	}
 }
 

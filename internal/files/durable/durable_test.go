@@ -48,7 +48,7 @@ func TestFailedWriteKeepsTheOldFile(t *testing.T) {
 }
 
 // A leftover partial file must not affect the new file's mode or redirect the write elsewhere.
-func TestWriteIgnoresWhatWasLeft(t *testing.T) {
+func TestWriteIgnoresStalePartialFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "key")
@@ -68,7 +68,7 @@ func TestWriteIgnoresWhatWasLeft(t *testing.T) {
 }
 
 // A backup can start while the previous one is still running. Their contents must not get mixed up.
-func TestOverlappingWriteIsRefused(t *testing.T) {
+func TestConcurrentWriteIsRejected(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
 

@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/internal/files/filelock"
 )
 
-func TestCloseReleasesALockThatAChildHasInherited(t *testing.T) {
+func TestCloseReleasesLockInheritedByChild(t *testing.T) {
 	dir := t.TempDir()
 	open := func() *os.File {
 		f, err := os.Open(dir)

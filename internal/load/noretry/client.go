@@ -45,9 +45,9 @@ type Client struct {
 
 type conn struct {
 	net.Conn
-	tcp  net.Conn // underlying connection, below any TLS layer
-	in   *bufio.Reader
-	used time.Time // when the last request completed
+	tcp      net.Conn // underlying connection, below any TLS layer
+	reader   *bufio.Reader
+	lastUsed time.Time // when the last request completed
 }
 
 // ErrNotSent is returned when no connection could be established, so no part of the request was
@@ -58,18 +58,18 @@ var ErrNotSent = errors.New("no connection")
 // names and values. If Do returns any error other than ErrNotSent, the server may still have
 // executed the request.
 func (c *Client) Do(method, path string, body []byte, headers ...string) (Response, error) {
-	cn, err := c.get()
+	cn, err := c.getConn()
 	if err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 
-	resp, isReusable, err := cn.exchange(c, method, path, body, headers)
-	if err != nil || !isReusable {
+	resp, reusable, err := cn.roundTrip(c, method, path, body, headers)
+	if err != nil || !reusable {
 		cn.Close()
 		return resp, err
 	}
 
-	cn.used = time.Now()
+	cn.lastUsed = time.Now()
 	c.mu.Lock()
 	c.idle = append(c.idle, cn)
 	c.mu.Unlock()
@@ -77,11 +77,11 @@ func (c *Client) Do(method, path string, body []byte, headers ...string) (Respon
 }
 
 // getConn returns a usable idle connection, or dials a new one.
-func (c *Client) get() (*conn, error) {
-	for cn := c.pop(); cn != nil; cn = c.pop() {
+func (c *Client) getConn() (*conn, error) {
+	for cn := c.popIdle(); cn != nil; cn = c.popIdle() {
 		// Skip connections that the server has closed, since using one would cause a spurious
 		// failure.
-		if time.Since(cn.used) < idleTimeout && !sock.IsClosed(cn.tcp) {
+		if time.Since(cn.lastUsed) < idleTimeout && !sock.IsClosed(cn.tcp) {
 			return cn, nil
 		}
 		cn.Close()
@@ -102,12 +102,12 @@ func (c *Client) get() (*conn, error) {
 		}
 		cn.Conn = t
 	}
-	cn.in = bufio.NewReader(cn)
+	cn.reader = bufio.NewReader(cn)
 	return cn, nil
 }
 
 // popIdle removes and returns the most recently used idle connection, or nil if there is none.
-func (c *Client) pop() *conn {
+func (c *Client) popIdle() *conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.idle) == 0 {
@@ -120,16 +120,16 @@ func (c *Client) pop() *conn {
 
 // Close closes the idle connections. Call it after the last request.
 func (c *Client) Close() {
-	for cn := c.pop(); cn != nil; cn = c.pop() {
+	for cn := c.popIdle(); cn != nil; cn = c.popIdle() {
 		cn.Close()
 	}
 }
 
 // roundTrip sends a request and reads the response. If err is nil, reusable reports whether the
 // connection can be kept alive.
-func (cn *conn) exchange(
+func (cn *conn) roundTrip(
 	c *Client, method, path string, body []byte, headers []string,
-) (r Response, isReusable bool, err error) {
+) (r Response, reusable bool, err error) {
 	req, err := http.NewRequest(method, "http://"+c.Addr+path, bytes.NewReader(body))
 	if err != nil {
 		return r, false, err
@@ -145,7 +145,7 @@ func (cn *conn) exchange(
 	if err := req.Write(cn); err != nil {
 		return r, false, err
 	}
-	resp, err := http.ReadResponse(cn.in, req)
+	resp, err := http.ReadResponse(cn.reader, req)
 	if err != nil {
 		return r, false, err
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestOutcomeOf(t *testing.T) {
+func TestClassify(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		r    Response
@@ -35,7 +35,7 @@ func TestOutcomeOf(t *testing.T) {
 }
 
 // A request must not fail just because the server has closed an idle connection.
-func TestClosedIdleConnection(t *testing.T) {
+func TestClosedIdleConnectionIsNotReused(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*httptest.Server){
 		"plain": (*httptest.Server).Start,
@@ -84,7 +84,7 @@ func TestClosedIdleConnection(t *testing.T) {
 	}
 }
 
-func TestReasonHasNoAddress(t *testing.T) {
+func TestReasonOmitsAddress(t *testing.T) {
 	t.Parallel()
 	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // nothing listens on this port
 	_, err := c.Do(http.MethodGet, "/", nil)

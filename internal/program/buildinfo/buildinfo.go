@@ -21,11 +21,11 @@ func Version() string { return strings.TrimSpace(version) }
 // by the Go toolchain, or "unknown". It returns "" in dengine's own binaries.
 func Program() string {
 	info, _ := debug.ReadBuildInfo()
-	return programOf(info)
+	return appVersion(info)
 }
 
 // appVersion implements AppVersion for the given build information, which may be nil.
-func programOf(info *debug.BuildInfo) string {
+func appVersion(info *debug.BuildInfo) string {
 	if info != nil && strings.HasPrefix(info.Path, "github.com/dengine/dengine/cmd/dengine-") {
 		return ""
 	}
@@ -51,19 +51,19 @@ func mainVersion(info *debug.BuildInfo) string {
 }
 
 // Join formats the application's version, if any, together with dengine's.
-func Join(program, dengine string) string {
-	if program == "" {
+func Join(app, dengine string) string {
+	if app == "" {
 		return dengine
 	}
-	return program + " on dengine " + dengine
+	return app + " on dengine " + dengine
 }
 
 // String returns the application, dengine and Go versions, formatted for --version.
 func String() string {
 	info, _ := debug.ReadBuildInfo()
 	platform := fmt.Sprintf("%s %s/%s", runtime.Version(), runtime.GOOS, runtime.GOARCH)
-	if program := programOf(info); program != "" {
-		return fmt.Sprintf("%s (%s)", Join(program, Version()), platform)
+	if app := appVersion(info); app != "" {
+		return fmt.Sprintf("%s (%s)", Join(app, Version()), platform)
 	}
 	return fmt.Sprintf("%s (commit %s, %s)", Version(), mainVersion(info), platform)
 }

@@ -24,7 +24,7 @@ func TestVersionIsInTheChangelog(t *testing.T) {
 	}
 }
 
-func TestVersionOfAProgram(t *testing.T) {
+func TestAppVersion(t *testing.T) {
 	t.Parallel()
 	commit := []debug.BuildSetting{{Key: "vcs.revision", Value: "0123456789abcdef"}}
 	for want, info := range map[string]*debug.BuildInfo{
@@ -33,7 +33,7 @@ func TestVersionOfAProgram(t *testing.T) {
 		"unknown":      nil,
 		"":             {Path: "github.com/dengine/dengine/cmd/dengine-node", Settings: commit},
 	} {
-		if got := programOf(info); got != want {
+		if got := appVersion(info); got != want {
 			t.Errorf("version = %q, want %q", got, want)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 
 // When a stalled reader resumes, it receives the most recent lines. Every earlier line is either
 // written or counted as dropped.
-func TestStalledReader(t *testing.T) {
+func TestStalledReaderDoesNotBlockWriters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
@@ -57,7 +57,7 @@ func TestStalledReader(t *testing.T) {
 
 // A write error is reported to the same log that just failed, which must not cause an infinite
 // loop.
-func TestLogThatFails(t *testing.T) {
+func TestWriteErrorIsReportedWithoutLooping(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
@@ -76,7 +76,7 @@ func TestLogThatFails(t *testing.T) {
 	})
 }
 
-func TestSummarise(t *testing.T) {
+func TestSummariseCollapsesRepeatedMessages(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		core, lines := observer.New(zap.DebugLevel)

@@ -14,7 +14,7 @@ import (
 
 const (
 	// maxQueueBytes limits the backlog. It is enough for about 15,000 access log lines.
-	queueBytes = 4 << 20
+	maxQueueBytes = 4 << 20
 	// ExitTimeout is how long to wait for logs to be flushed at exit.
 	ExitTimeout = 2 * time.Second
 )
@@ -27,9 +27,9 @@ type Queue struct {
 	// Summarise, or each failed write would trigger another.
 	Log *zap.Logger
 
-	lost    atomic.Int64
+	dropped atomic.Int64
 	mu      sync.Mutex
-	waiting []byte
+	pending []byte
 	done    chan struct{} // closed when the goroutine exits; nil if none is running
 }
 
@@ -39,11 +39,11 @@ type Queue struct {
 func (q *Queue) Write(lines []byte) (int, error) {
 	var old []byte
 	q.mu.Lock()
-	if len(q.waiting) > queueBytes {
-		old = q.waiting
-		q.waiting = nil
+	if len(q.pending) > maxQueueBytes {
+		old = q.pending
+		q.pending = nil
 	}
-	q.waiting = append(q.waiting, lines...)
+	q.pending = append(q.pending, lines...)
 	if q.done == nil {
 		q.done = make(chan struct{})
 		go q.run()
@@ -66,8 +66,8 @@ func (q *Queue) run() {
 func (q *Queue) take() []byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	lines := q.waiting
-	q.waiting = nil
+	lines := q.pending
+	q.pending = nil
 	if lines == nil {
 		close(q.done)
 		q.done = nil
@@ -77,7 +77,7 @@ func (q *Queue) take() []byte {
 
 func (q *Queue) drop(lines []byte, err error) {
 	if len(lines) > 0 {
-		total := q.lost.Add(int64(bytes.Count(lines, []byte("\n"))))
+		total := q.dropped.Add(int64(bytes.Count(lines, []byte("\n"))))
 		q.Log.Error("log lines were dropped; check the log's reader or its disk",
 			zap.Int64("total", total), zap.Error(err))
 	}

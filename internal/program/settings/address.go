@@ -65,7 +65,7 @@ func Endpoint(s string, parse func(string) (string, error), known ...string) (ma
 		if !slices.Contains(known, k) {
 			return nil, fmt.Errorf("unknown key %q: want %s", k, strings.Join(known, ", "))
 		}
-		if _, twice := out[k]; twice {
+		if _, dup := out[k]; dup {
 			return nil, fmt.Errorf("duplicate key %q", k)
 		}
 

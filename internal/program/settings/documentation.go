@@ -14,7 +14,7 @@ import (
 
 // docCommands returns the "completion", "man" and "describe" commands, which generate their output
 // from app's commands and flags.
-func documentation(app *cli.App) []*cli.Command {
+func docCommands(app *cli.App) []*cli.Command {
 	show := func(text string, err error) error {
 		_, writeErr := io.WriteString(app.Writer, text)
 		return errors.Join(err, writeErr)
@@ -29,7 +29,7 @@ func documentation(app *cli.App) []*cli.Command {
 		Name:   "man",
 		Usage:  "print the manual page",
 		Hidden: true,
-		Action: func(*cli.Context) error { return show(manual(app)) },
+		Action: func(*cli.Context) error { return show(manPage(app)) },
 	}, {
 		Name:   "describe",
 		Usage:  "print the commands and flags as JSON, for generating docs/reference",
@@ -41,22 +41,22 @@ func documentation(app *cli.App) []*cli.Command {
 }
 
 // flagSynopsis matches the bare list of flags that package cli puts at the top of the man page.
-var allFlags = regexp.MustCompile("(?s)\n```\n\\[--.*?```\n")
+var flagSynopsis = regexp.MustCompile("(?s)\n```\n\\[--.*?```\n")
 
 // summaryWithDetails matches the first line of a multi-line flag description.
 var summaryWithDetails = regexp.MustCompile(`(?m)^(\*\*--.*)\n(.)`)
 
 // manPage returns app's man page in roff format.
-func manual(app *cli.App) (string, error) {
+func manPage(app *cli.App) (string, error) {
 	text, err := app.ToMarkdown()
-	text = allFlags.ReplaceAllString(text, "")
+	text = flagSynopsis.ReplaceAllString(text, "")
 	text = summaryWithDetails.ReplaceAllString(text, "$1. $2")
 	text = strings.NewReplacer(`**="":`, "**:", ` (default: "")`, "").Replace(text)
 	return string(md2man.Render([]byte("% " + app.Name + " 8\n\n" + text))), err
 }
 
 // completionFlag is passed as the last argument when a shell requests completions.
-const askCompletions = "--generate-bash-completion"
+const completionFlag = "--generate-bash-completion"
 
 // The completion scripts run the command itself to obtain candidates. They replace a bare "--",
 // which would be parsed as the end of the flags, with "-", which also lists every flag.
@@ -69,7 +69,7 @@ _PROGRAM() {
 	--) words+=(-) ;;
 	-*) words+=("$cur") ;;
 	esac
-	mapfile -t COMPREPLY < <(compgen -W "$("${words[@]}" ` + askCompletions + ` 2>/dev/null)" -- "$cur")
+	mapfile -t COMPREPLY < <(compgen -W "$("${words[@]}" ` + completionFlag + ` 2>/dev/null)" -- "$cur")
 }
 complete -o default -F _PROGRAM PROGRAM
 `
@@ -81,7 +81,7 @@ _PROGRAM() {
 	--) asked+=(-) ;;
 	-*) asked+=("${words[CURRENT]}") ;;
 	esac
-	found=("${(@f)$("${asked[@]}" ` + askCompletions + ` 2>/dev/null)}")
+	found=("${(@f)$("${asked[@]}" ` + completionFlag + ` 2>/dev/null)}")
 	if [[ -n ${found[1]} ]]; then
 		compadd -- "${found[@]}"
 	else

@@ -19,7 +19,7 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 	useShortHelp()
 	app.HideHelpCommand = true
 	app.EnableBashCompletion = len(args) > 0
-	app.Commands = append(app.Commands, documentation(app)...)
+	app.Commands = append(app.Commands, docCommands(app)...)
 
 	app.ExitErrHandler = func(*cli.Context, error) {}
 	app.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
@@ -32,7 +32,7 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 		}
 	}
 
-	if !slices.Contains(args, askCompletions) { // don't validate a command line that is still being typed
+	if !slices.Contains(args, completionFlag) { // don't validate a command line that is still being typed
 		var err error
 		if args, err = Hoist(args, app, shared...); err != nil {
 			return err
@@ -70,7 +70,7 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	}
 	hoisted = append(hoisted, cmdFlags...)
 
-	if slices.ContainsFunc(line.flags, typedFlag.isHelp) {
+	if slices.ContainsFunc(line.flags, flagArg.isHelp) {
 		// Drop the operands, or package cli would treat "put" in "kv put --help" as a help topic.
 		return hoisted, nil
 	}
@@ -81,7 +81,7 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 type commandLine struct {
 	app      *cli.App
 	cmd      *cli.Command // nil if no subcommand has been seen
-	flags    []typedFlag
+	flags    []flagArg
 	operands []string
 }
 
@@ -120,11 +120,11 @@ func (l *commandLine) addPositional(arg string) {
 }
 
 // parseFlag parses the flag arg, taking its value from the start of rest if necessary.
-func (l *commandLine) parseFlag(arg string, rest []string) (typedFlag, error) {
+func (l *commandLine) parseFlag(arg string, rest []string) (flagArg, error) {
 	name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-	f := typedFlag{name: name, words: []string{arg}}
+	f := flagArg{name: name, words: []string{arg}}
 
-	flag := lookup(name, l.app.Flags)
+	flag := lookupFlag(name, l.app.Flags)
 	if flag == nil {
 		flag = commandFlag(name, l.cmd, l.app.Commands)
 	}
@@ -158,8 +158,8 @@ func (l *commandLine) parseFlag(arg string, rest []string) (typedFlag, error) {
 // the subcommand's.
 func (l *commandLine) splitFlags(shared []string) (appFlags, cmdFlags []string, err error) {
 	for _, f := range l.flags {
-		definedByApp := lookup(f.name, l.app.Flags) != nil
-		definedByCmd := l.cmd != nil && lookup(f.name, l.cmd.Flags) != nil
+		definedByApp := lookupFlag(f.name, l.app.Flags) != nil
+		definedByCmd := l.cmd != nil && lookupFlag(f.name, l.cmd.Flags) != nil
 
 		switch {
 		case definedByCmd || !definedByApp:
@@ -206,28 +206,28 @@ func checkDuration(flag cli.Flag, words []string) error {
 
 // A flagArg is one occurrence of a flag on the command line. It spans two words if the value is a
 // separate argument.
-type typedFlag struct {
+type flagArg struct {
 	name  string
 	words []string
 }
 
-func (f typedFlag) isHelp() bool { return slices.Contains(cli.HelpFlag.Names(), f.name) }
+func (f flagArg) isHelp() bool { return slices.Contains(cli.HelpFlag.Names(), f.name) }
 
 // commandFlag looks up one of cmd's flags by name. If cmd is nil because the subcommand has not
 // been seen yet, it searches all subcommands.
 func commandFlag(name string, cmd *cli.Command, all []*cli.Command) cli.Flag {
 	if cmd != nil {
-		return lookup(name, cmd.Flags)
+		return lookupFlag(name, cmd.Flags)
 	}
 	for _, c := range all {
-		if f := lookup(name, c.Flags); f != nil {
+		if f := lookupFlag(name, c.Flags); f != nil {
 			return f
 		}
 	}
 	return nil
 }
 
-func lookup(name string, flags []cli.Flag) cli.Flag {
+func lookupFlag(name string, flags []cli.Flag) cli.Flag {
 	for _, f := range flags {
 		if slices.Contains(f.Names(), name) {
 			return f

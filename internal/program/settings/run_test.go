@@ -10,7 +10,7 @@ import (
 )
 
 // A value after a boolean flag must not silently become an operand.
-func TestValueAfterBooleanFlag(t *testing.T) {
+func TestValueAfterBooleanFlagIsRejected(t *testing.T) {
 	t.Parallel()
 	app := &cli.App{
 		Flags:    settings.New("T", new(config).settings()).Flags(),

@@ -35,9 +35,9 @@ type Setting struct {
 
 // A Set is a collection of settings that are loaded together.
 type Set struct {
-	list   []*entry
-	file   string
-	prefix string
+	entries []*entry
+	file    string
+	prefix  string
 }
 
 type entry struct {
@@ -78,16 +78,16 @@ func isBoolValue(v any) bool {
 }
 
 // IsDefault reports whether the named setting was left unspecified.
-func (s *Set) IsDefault(name string) bool { return s.named(name).origin == "default" }
+func (s *Set) IsDefault(name string) bool { return s.lookup(name).origin == "default" }
 
 // Value returns the flag.Value for the named setting.
-func (s *Set) Value(name string) flag.Value { return s.named(name) }
+func (s *Set) Value(name string) flag.Value { return s.lookup(name) }
 
 // lookup returns the named setting, or nil if there is none. Dashes and underscores are
 // interchangeable.
-func (s *Set) named(name string) *entry {
-	for _, e := range s.list {
-		if key(e.Name) == key(name) {
+func (s *Set) lookup(name string) *entry {
+	for _, e := range s.entries {
+		if tomlKey(e.Name) == tomlKey(name) {
 			return e
 		}
 	}
@@ -98,36 +98,36 @@ func (s *Set) named(name string) *entry {
 // followed by an underscore.
 func New(prefix string, list []Setting) *Set {
 	s := &Set{prefix: prefix}
-	for _, one := range list {
-		s.list = append(s.list, &entry{Setting: one, origin: "default"})
+	for _, setting := range list {
+		s.entries = append(s.entries, &entry{Setting: setting, origin: "default"})
 	}
 	return s
 }
 
 // Add adds a setting and returns its flag. It fails if the setting's environment variable is
 // already in use.
-func (s *Set) Add(one Setting) (cli.Flag, error) {
+func (s *Set) Add(setting Setting) (cli.Flag, error) {
 	names := []string{ConfigFlag}
-	for _, e := range s.list {
+	for _, e := range s.entries {
 		names = append(names, e.Name)
 	}
 	for _, name := range names {
-		if s.env(name) == s.env(one.Name) {
-			return nil, fmt.Errorf("--%s and --%s would both use the environment variable %s", one.Name, name, s.env(name))
+		if s.envName(name) == s.envName(setting.Name) {
+			return nil, fmt.Errorf("--%s and --%s would both use the environment variable %s", setting.Name, name, s.envName(name))
 		}
 	}
 
-	e := &entry{Setting: one, origin: "default"}
-	s.list = append(s.list, e)
-	return s.flagOf(e), nil
+	e := &entry{Setting: setting, origin: "default"}
+	s.entries = append(s.entries, e)
+	return s.newFlag(e), nil
 }
 
 // envName returns the name of a setting's environment variable.
-func (s *Set) env(name string) string {
-	return s.prefix + "_" + strings.ToUpper(strings.ReplaceAll(key(name), ".", "_"))
+func (s *Set) envName(name string) string {
+	return s.prefix + "_" + strings.ToUpper(strings.ReplaceAll(tomlKey(name), ".", "_"))
 }
 
-func (s *Set) flagOf(e *entry) cli.Flag {
+func (s *Set) newFlag(e *entry) cli.Flag {
 	return &cli.GenericFlag{Name: e.Name, Category: e.Category, Usage: e.Usage, DefaultText: e.DefaultText, Value: e}
 }
 
@@ -136,8 +136,8 @@ func (s *Set) Flags() []cli.Flag {
 	out := []cli.Flag{&cli.GenericFlag{
 		Name: ConfigFlag, Usage: "read settings from a TOML `FILE`", Value: String(&s.file),
 	}}
-	for _, e := range s.list {
-		out = append(out, s.flagOf(e))
+	for _, e := range s.entries {
+		out = append(out, s.newFlag(e))
 	}
 	return out
 }
@@ -146,19 +146,19 @@ func (s *Set) Flags() []cli.Flag {
 // Empty environment variables are ignored. Call it once, after the command line has been parsed.
 func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 	if s.file == "" {
-		s.file, _ = lookupEnv(s.env(ConfigFlag))
+		s.file, _ = lookupEnv(s.envName(ConfigFlag))
 	}
 	fromFile, err := s.readFile()
 	if err != nil {
 		return err
 	}
 
-	for _, e := range s.list {
+	for _, e := range s.entries {
 		_, isList := e.Value.(resetter)
 		origin := s.file
 		values := fromFile[e.Name]
-		if v, ok := lookupEnv(s.env(e.Name)); ok && v != "" {
-			origin = "environment " + s.env(e.Name)
+		if v, ok := lookupEnv(s.envName(e.Name)); ok && v != "" {
+			origin = "environment " + s.envName(e.Name)
 			values = []string{v}
 			if isList {
 				values = strings.FieldsFunc(strings.TrimSpace(v), func(r rune) bool { return r == ';' })
@@ -170,13 +170,13 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 
 		// Package flag's scalar values implement flag.Getter. Assume that any other
 		// application-defined flag could be a list.
-		_, isSingle := e.Value.(flag.Getter)
-		mayRepeat := isList || (e.IsForeign && !isSingle)
-		if !mayRepeat && len(values) != 1 {
-			return fmt.Errorf("%s: %s: want a single value", origin, key(e.Name))
+		_, scalar := e.Value.(flag.Getter)
+		repeatable := isList || (e.IsForeign && !scalar)
+		if !repeatable && len(values) != 1 {
+			return fmt.Errorf("%s: %s: want a single value", origin, tomlKey(e.Name))
 		}
 		if err := e.set(origin, values); err != nil {
-			return fmt.Errorf("%s: %s: %w", origin, key(e.Name), err)
+			return fmt.Errorf("%s: %s: %w", origin, tomlKey(e.Name), err)
 		}
 	}
 	return nil
@@ -195,12 +195,12 @@ func (s *Set) readFile() (map[string][]string, error) {
 
 	out := make(map[string][]string)
 	for _, k := range slices.Sorted(maps.Keys(doc)) {
-		e := s.named(k)
+		e := s.lookup(k)
 		if e == nil {
 			return nil, fmt.Errorf("%s: unknown setting %q; see --help for the list "+
 				"(in the file, use _ instead of - and quote names that contain a dot)", s.file, k)
 		}
-		if _, twice := out[e.Name]; twice {
+		if _, dup := out[e.Name]; dup {
 			return nil, fmt.Errorf("%s: %s is set twice, once with - and once with _; remove one", s.file, k)
 		}
 		out[e.Name] = flatten(doc[k])
@@ -214,12 +214,12 @@ func flatten(v any) []string {
 	out := []string{}
 	switch v := v.(type) {
 	case []any:
-		for _, one := range v {
-			out = append(out, flatten(one)...)
+		for _, elem := range v {
+			out = append(out, flatten(elem)...)
 		}
 	case []map[string]any:
-		for _, one := range v {
-			out = append(out, flatten(one)...)
+		for _, elem := range v {
+			out = append(out, flatten(elem)...)
 		}
 	case map[string]any:
 		for _, k := range slices.Sorted(maps.Keys(v)) {
@@ -235,11 +235,11 @@ func flatten(v any) []string {
 // Print writes the current settings to w in TOML format, with a comment showing where each value
 // came from.
 func (s *Set) Print(w io.Writer) error {
-	for _, e := range s.list {
+	for _, e := range s.entries {
 		value := strings.ReplaceAll(e.String(), `", "`, "\",\n  \"") // one list element per line
-		line := key(e.Name) + " = " + value
+		line := tomlKey(e.Name) + " = " + value
 		if e.IsForeign {
-			line = "# " + key(e.Name) + " = (not shown)"
+			line = "# " + tomlKey(e.Name) + " = (not shown)"
 		}
 		if _, err := fmt.Fprintf(w, "%s # %s\n", line, e.origin); err != nil {
 			return err
@@ -249,4 +249,4 @@ func (s *Set) Print(w io.Writer) error {
 }
 
 // tomlKey returns the key used for a setting in the config file.
-func key(name string) string { return strings.ReplaceAll(name, "-", "_") }
+func tomlKey(name string) string { return strings.ReplaceAll(name, "-", "_") }

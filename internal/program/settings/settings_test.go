@@ -26,7 +26,7 @@ type config struct {
 }
 
 func (c *config) settings() []settings.Setting {
-	text := func(s string) (string, error) {
+	parsePeer := func(s string) (string, error) {
 		if s == "bad" {
 			return "", fmt.Errorf("%q is not a peer", s)
 		}
@@ -40,7 +40,7 @@ func (c *config) settings() []settings.Setting {
 		{Name: "on", Value: settings.Bool(&c.on)},
 		{Name: "wait-time", Value: settings.Duration(&c.wait)},
 		{Name: "size", Value: settings.Bytes(&c.size)},
-		{Name: "peers", Value: settings.List(&c.peers, text, func(s string) string { return s })},
+		{Name: "peers", Value: settings.List(&c.peers, parsePeer, func(s string) string { return s })},
 	}
 }
 
@@ -71,7 +71,7 @@ func load(t *testing.T, env map[string]string, args ...string) (config, string, 
 	return c, out.String(), nil
 }
 
-func file(t *testing.T, text string) string {
+func writeConfig(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "t.toml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -80,8 +80,8 @@ func file(t *testing.T, text string) string {
 	return path
 }
 
-func TestPrecedence(t *testing.T) {
-	f := file(t, "name = \"file\"\ncount = 2\nwait_time = \"2s\"\non = true\npeers = [\"f1\", {b = \"2\", a = 1}]\n")
+func TestFlagsOverrideEnvironmentAndFile(t *testing.T) {
+	f := writeConfig(t, "name = \"file\"\ncount = 2\nwait_time = \"2s\"\non = true\npeers = [\"f1\", {b = \"2\", a = 1}]\n")
 	env := map[string]string{"T_COUNT": "3", "T_WAIT_TIME": "3s", "T_SIZE": "3KiB"}
 
 	c, printed, err := load(t, env, "--config", f, "--wait-time", "4s", "--peers", "x", "--peers", "y")
@@ -108,17 +108,17 @@ func TestPrecedence(t *testing.T) {
 	}
 
 	// Loading the output of Print must reproduce the same settings.
-	again, _, err := load(t, nil, "--config", file(t, printed))
+	reloaded, _, err := load(t, nil, "--config", writeConfig(t, printed))
 	if err != nil {
 		t.Fatalf("loading the output of Print: %v", err)
 	}
-	if diff := cmp.Diff(c, again, cmp.AllowUnexported(config{})); diff != "" {
+	if diff := cmp.Diff(c, reloaded, cmp.AllowUnexported(config{})); diff != "" {
 		t.Errorf("config mismatch after a round trip (-want +got):\n%s", diff)
 	}
 }
 
 func TestListsFromFileAndEnvironment(t *testing.T) {
-	f := file(t, "peers = [\"f1\", {b = \"2\", a = 1}]\n")
+	f := writeConfig(t, "peers = [\"f1\", {b = \"2\", a = 1}]\n")
 	c, _, err := load(t, nil, "--config", f)
 	if err != nil {
 		t.Errorf("loading peers from the file: %v", err)
@@ -134,38 +134,38 @@ func TestListsFromFileAndEnvironment(t *testing.T) {
 	}
 }
 
-func TestMistakesAreNamed(t *testing.T) {
+func TestErrorsIdentifyInvalidSetting(t *testing.T) {
 	for _, c := range []struct {
-		file string
-		env  map[string]string
-		args []string
-		says []string
+		file    string
+		env     map[string]string
+		args    []string
+		wantErr []string
 	}{
-		{file: "nmae = \"x\"\n", says: []string{"nmae", "unknown setting"}},
-		{file: "count = \"two\"\n", says: []string{"count", `"two"`, "whole number"}},
-		{file: "wait_time = 5\n", says: []string{"wait_time", `"5"`, "300ms"}},
-		{file: "wait-time = \"1s\"\nwait_time = \"2s\"\n", says: []string{"wait_time", "twice"}},
-		{file: "a = \n", says: []string{"line 1"}},
-		{file: "count = [1, 2]\n", says: []string{"count", "single value"}},
-		{file: "count = []\n", says: []string{"count", "single value"}},
-		{file: "peers = [\"bad\"]\n", says: []string{"peers", "not a peer"}},
-		{env: map[string]string{"T_BIG": "-1"}, says: []string{"T_BIG", `"-1"`}},
-		{env: map[string]string{"T_SIZE": "3 apples"}, says: []string{"T_SIZE", "8MiB"}},
-		{env: map[string]string{"T_ON": "maybe"}, says: []string{"T_ON", "true or false"}},
-		{env: map[string]string{"T_CONFIG": "/no/such/file"}, says: []string{"/no/such/file"}},
-		{args: []string{"--count", "x"}, says: []string{"count", `"x"`, "number"}},
+		{file: "nmae = \"x\"\n", wantErr: []string{"nmae", "unknown setting"}},
+		{file: "count = \"two\"\n", wantErr: []string{"count", `"two"`, "whole number"}},
+		{file: "wait_time = 5\n", wantErr: []string{"wait_time", `"5"`, "300ms"}},
+		{file: "wait-time = \"1s\"\nwait_time = \"2s\"\n", wantErr: []string{"wait_time", "twice"}},
+		{file: "a = \n", wantErr: []string{"line 1"}},
+		{file: "count = [1, 2]\n", wantErr: []string{"count", "single value"}},
+		{file: "count = []\n", wantErr: []string{"count", "single value"}},
+		{file: "peers = [\"bad\"]\n", wantErr: []string{"peers", "not a peer"}},
+		{env: map[string]string{"T_BIG": "-1"}, wantErr: []string{"T_BIG", `"-1"`}},
+		{env: map[string]string{"T_SIZE": "3 apples"}, wantErr: []string{"T_SIZE", "8MiB"}},
+		{env: map[string]string{"T_ON": "maybe"}, wantErr: []string{"T_ON", "true or false"}},
+		{env: map[string]string{"T_CONFIG": "/no/such/file"}, wantErr: []string{"/no/such/file"}},
+		{args: []string{"--count", "x"}, wantErr: []string{"count", `"x"`, "number"}},
 	} {
 		args := c.args
 		if c.file != "" {
-			args = []string{"--config", file(t, c.file)}
+			args = []string{"--config", writeConfig(t, c.file)}
 		}
 
 		_, _, err := load(t, c.env, args...)
 		if err == nil {
-			t.Errorf("loading %+v succeeded, want an error containing %q", c, c.says)
+			t.Errorf("loading %+v succeeded, want an error containing %q", c, c.wantErr)
 			continue
 		}
-		for _, s := range c.says {
+		for _, s := range c.wantErr {
 			if !strings.Contains(err.Error(), s) {
 				t.Errorf("error = %q, want it to contain %q", err, s)
 			}
@@ -173,7 +173,7 @@ func TestMistakesAreNamed(t *testing.T) {
 	}
 }
 
-func TestEndpoint(t *testing.T) {
+func TestParseEndpoint(t *testing.T) {
 	t.Parallel()
 	for s, want := range map[string]string{
 		"id=a,raft=b":                  "map[id:a raft:b]",
@@ -210,12 +210,12 @@ func TestParseAddress(t *testing.T) {
 		}
 	}
 
-	for s, says := range map[string]string{
+	for s, wantErr := range map[string]string{
 		"https://a": "https is not supported", "http://a/api": "without a path", "http://a?x": "without a path",
 		"http://u@a": "without a path", "http://": "want HOST:PORT", "http://a:b": "want HOST:PORT",
 	} {
-		if got, err := settings.ParseAddress(s); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("ParseAddress(%q) = %q, %v, want an error containing %q", s, got, err, says)
+		if got, err := settings.ParseAddress(s); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("ParseAddress(%q) = %q, %v, want an error containing %q", s, got, err, wantErr)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func literal(v any) string {
 }
 
 // expecting wraps parse, replacing its errors with a description of the expected input.
-func wanted[T any](what string, parse func(string) (T, error)) func(string) (T, error) {
+func expecting[T any](what string, parse func(string) (T, error)) func(string) (T, error) {
 	return func(s string) (T, error) {
 		v, err := parse(s)
 		if err != nil {
@@ -67,35 +67,35 @@ func Parsed[T any](p *T, parse func(string) (T, error), format func(T) string) f
 
 // String returns a flag.Value that stores a string in p.
 func String[T ~string](p *T) flag.Value {
-	return Parsed(p, parseText, nil)
+	return Parsed(p, parseString, nil)
 }
 
 // Bool returns a flag.Value that stores a boolean in p.
 func Bool(p *bool) flag.Value {
-	return Parsed(p, wanted("true or false", strconv.ParseBool), nil)
+	return Parsed(p, expecting("true or false", strconv.ParseBool), nil)
 }
 
 // Int returns a flag.Value that stores an integer in p.
 func Int[T int | uint64](p *T) flag.Value {
 	parse := func(s string) (T, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
-		isUnsigned := T(0)-1 > 0
-		if n < 0 && isUnsigned {
+		unsigned := T(0)-1 > 0
+		if n < 0 && unsigned {
 			err = strconv.ErrRange
 		}
 		return T(n), err
 	}
-	return Parsed(p, wanted("a whole number", parse), nil)
+	return Parsed(p, expecting("a whole number", parse), nil)
 }
 
 // Duration returns a flag.Value that stores a duration, such as 300ms, in p.
 func Duration(p *time.Duration) flag.Value {
-	return Parsed(p, wanted("a duration such as 300ms or 10s", time.ParseDuration), time.Duration.String)
+	return Parsed(p, expecting("a duration such as 300ms or 10s", time.ParseDuration), time.Duration.String)
 }
 
 // Bytes returns a flag.Value that stores a byte size, such as 8MiB, 64KiB or 4096, in p.
 func Bytes[T int | int64](p *T) flag.Value {
-	return Parsed(p, wanted("a size such as 8MiB, 64KiB or 4096", parseBytes[T]), formatBytes[T])
+	return Parsed(p, expecting("a size such as 8MiB, 64KiB or 4096", parseBytes[T]), formatBytes[T])
 }
 
 var units = []struct {
@@ -150,11 +150,11 @@ func (l list[T]) Set(s string) error {
 }
 
 func (l list[T]) String() string {
-	texts := []string{} // TOML cannot represent a nil slice
+	elems := []string{} // TOML cannot represent a nil slice
 	for _, v := range *l.target {
-		texts = append(texts, l.format(v))
+		elems = append(elems, l.format(v))
 	}
-	return literal(texts)
+	return literal(elems)
 }
 
 // List returns a flag.Value that stores a list in p. The elements can be given as repeated flags, a
@@ -172,8 +172,8 @@ func ExpandedList[T any](p *[]T, parse func(string) ([]T, error), format func(T)
 }
 
 // Strings returns a flag.Value that stores a list of strings in p; see List.
-func Strings(p *[]string) flag.Value { return List(p, parseText, identity) }
+func Strings(p *[]string) flag.Value { return List(p, parseString, identity) }
 
-func parseText[T ~string](s string) (T, error) { return T(s), nil }
+func parseString[T ~string](s string) (T, error) { return T(s), nil }
 
 func identity(s string) string { return s }

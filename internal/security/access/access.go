@@ -32,28 +32,28 @@ func unauthorized(format string, args ...any) error {
 }
 
 // A Permission is a class of operations that a token can be allowed to perform.
-type Right string
+type Permission string
 
 // The available permissions. Read and Write are granted per key prefix, and neither implies the
 // other.
 const (
-	Read    Right = "read"
-	Write   Right = "write"
-	Route   Right = "route"   // call application routes under a path prefix
-	Admin   Right = "admin"   // change the membership and take backups
-	Session Right = "session" // open sessions and write on behalf of other clients, as a balancer does
+	Read    Permission = "read"
+	Write   Permission = "write"
+	Route   Permission = "route"   // call application routes under a path prefix
+	Admin   Permission = "admin"   // change the membership and take backups
+	Session Permission = "session" // open sessions and write on behalf of other clients, as a balancer does
 )
 
-func (r Right) hasPrefix() bool { return r == Read || r == Write || r == Route }
+func (p Permission) takesPrefix() bool { return p == Read || p == Write || p == Route }
 
 // A Token represents one line of the tokens file.
 type Token struct {
 	// Name need not be unique, since the old and new tokens share it during a rotation. It is
 	// Anonymous for requests without a token.
-	Name    string
-	rights  map[Right][]string // allowed prefixes; just "" for permissions that don't take one
-	expires time.Time          // zero if the token never expires
-	found   prometheus.Counter // number of times Find has returned this token
+	Name        string
+	permissions map[Permission][]string // allowed prefixes; just "" for permissions that don't take one
+	expires     time.Time               // zero if the token never expires
+	lookups     prometheus.Counter      // number of times Find has returned this token
 }
 
 // Anonymous is the token name used for unauthenticated requests.
@@ -64,11 +64,11 @@ var unrestricted = &Token{Name: Anonymous}
 
 // Allows reports whether the token has the given permission. For Read and Write, key is the key or
 // the prefix being listed. For Route, it is the path. It is ignored for other permissions.
-func (t *Token) Allows(right Right, key []byte) bool {
+func (t *Token) Allows(perm Permission, key []byte) bool {
 	if t == unrestricted {
 		return true
 	}
-	for _, prefix := range t.rights[right] {
+	for _, prefix := range t.permissions[perm] {
 		// Equivalent to bytes.HasPrefix, but avoids copying prefix.
 		if len(key) >= len(prefix) && string(key[:len(prefix)]) == prefix {
 			return true
@@ -78,14 +78,14 @@ func (t *Token) Allows(right Right, key []byte) bool {
 }
 
 // Check is like Allows but returns a *protocol.Problem if the permission is missing.
-func (t *Token) Check(right Right, key []byte) error {
-	if t.Allows(right, key) {
+func (t *Token) Check(perm Permission, key []byte) error {
+	if t.Allows(perm, key) {
 		return nil
 	}
 
-	missing := string(right)
-	if right.hasPrefix() {
-		missing = fmt.Sprintf("%s for %.100q", right, key)
+	missing := string(perm)
+	if perm.takesPrefix() {
+		missing = fmt.Sprintf("%s for %.100q", perm, key)
 	}
 	if t.Name == Anonymous {
 		return unauthorized("the request has no token but requires the permission %s; send Authorization: Bearer dng_…",
@@ -119,7 +119,7 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 			token.Name, lastDay)
 	}
 
-	token.found.Inc()
+	token.lookups.Inc()
 	return token, nil
 }
 
@@ -154,11 +154,11 @@ func asProblem(err error) *protocol.Problem {
 // optionally, the last day (UTC) on which the token is valid. A line of the form "- - PERMISSIONS"
 // applies to requests without a token.
 type Tokens struct {
-	path  string
-	now   func() time.Time
-	log   *zap.Logger
-	found *prometheus.CounterVec
-	table atomic.Pointer[table]
+	path    string
+	now     func() time.Time
+	log     *zap.Logger
+	lookups *prometheus.CounterVec
+	table   atomic.Pointer[table]
 }
 
 // secretPrefix is prepended to every secret so that scanners can recognise leaked ones.
@@ -180,7 +180,7 @@ type table struct {
 // Open loads the tokens file at path. The now function is used to check for expiry.
 func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	t := &Tokens{path: path, now: now, log: log.Named("access")}
-	t.found = prometheus.NewCounterVec(prometheus.CounterOpts{
+	t.lookups = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "dengine_token_checks_total",
 		Help: "Requests by token name; - counts requests without a token.",
 	}, []string{"token"})
@@ -203,7 +203,7 @@ func (t *Tokens) Reload() error {
 
 	if old := t.table.Load(); old == nil || old.hash != parsed.hash {
 		for _, token := range parsed.tokens {
-			token.found = t.found.WithLabelValues(token.Name)
+			token.lookups = t.lookups.WithLabelValues(token.Name)
 		}
 		t.table.Store(parsed)
 		t.log.Info("tokens loaded", zap.String("file", t.path),
@@ -250,10 +250,10 @@ func parse(text string) (*table, error) {
 		proofs: make(map[hash]bool),
 	}
 
-	lineOf := make(map[hash]int) // used to report duplicate hashes
-	number := 0
+	lineByHash := make(map[hash]int) // used to report duplicate hashes
+	lineNum := 0
 	for line := range strings.Lines(text) {
-		number++
+		lineNum++
 		fields := strings.Fields(line)
 		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
 			continue
@@ -261,14 +261,14 @@ func parse(text string) (*table, error) {
 
 		token, sum, err := parseLine(fields)
 		if err != nil {
-			return nil, fmt.Errorf("line %d: %w", number, err)
+			return nil, fmt.Errorf("line %d: %w", lineNum, err)
 		}
-		if lineOf[sum] != 0 {
+		if lineByHash[sum] != 0 {
 			return nil, fmt.Errorf("line %d has the same hash as line %d; delete one of them",
-				number, lineOf[sum])
+				lineNum, lineByHash[sum])
 		}
 
-		lineOf[sum] = number
+		lineByHash[sum] = lineNum
 		out.tokens[sum] = token
 		if token.Name != Anonymous {
 			proof := fmt.Sprintf("Balancer %x", sha256.Sum256(sum[:]))
@@ -277,13 +277,13 @@ func parse(text string) (*table, error) {
 		}
 	}
 
-	if len(lineOf) == 0 { // an editor may be in the middle of saving the file
+	if len(lineByHash) == 0 { // an editor may be in the middle of saving the file
 		return nil, errors.New("the file contains no tokens; generate one with dengine-node token")
 	}
 	return out, nil
 }
 
-var nameForm = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
+var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // parseLine parses a line's fields: name, hash, permissions and an optional expiry date.
 func parseLine(fields []string) (t *Token, sum hash, err error) {
@@ -293,8 +293,8 @@ func parseLine(fields []string) (t *Token, sum hash, err error) {
 			"generate a new line with dengine-node token")
 	}
 
-	t = &Token{Name: fields[0], rights: make(map[Right][]string)}
-	if !nameForm.MatchString(t.Name) {
+	t = &Token{Name: fields[0], permissions: make(map[Permission][]string)}
+	if !validName.MatchString(t.Name) {
 		return nil, sum, fmt.Errorf("name %q: want 1 to 64 letters, digits, dots, dashes or underscores", t.Name)
 	}
 
@@ -307,7 +307,7 @@ func parseLine(fields []string) (t *Token, sum hash, err error) {
 		return nil, sum, err
 	}
 
-	err = t.parseRights(fields[2:])
+	err = t.parsePermissions(fields[2:])
 	return t, sum, err
 }
 
@@ -332,14 +332,14 @@ func parseHash(name, field string) (hash, error) {
 }
 
 // parsePermissions parses a list of permissions, optionally followed by an expiry date.
-func (t *Token) parseRights(fields []string) error {
+func (t *Token) parsePermissions(fields []string) error {
 	for i, field := range fields {
 		lastDay, dateErr := time.Parse(time.DateOnly, field)
 		name, prefix, hasPrefix := strings.Cut(field, ":")
-		right := Right(name)
+		perm := Permission(name)
 		switch {
-		case hasPrefix && right.hasPrefix(), Right(field) == Admin, Right(field) == Session:
-			t.rights[right] = append(t.rights[right], prefix)
+		case hasPrefix && perm.takesPrefix(), Permission(field) == Admin, Permission(field) == Session:
+			t.permissions[perm] = append(t.permissions[perm], prefix)
 		case dateErr == nil && i == len(fields)-1:
 			t.expires = lastDay.AddDate(0, 0, 1)
 		default:
@@ -353,13 +353,13 @@ func (t *Token) parseRights(fields []string) error {
 // New generates a token and returns its line for the tokens file along with its secret, which is
 // not stored anywhere. permissions uses the same syntax as the file and may end with an expiry
 // date.
-func New(name string, rights ...string) (line, secret string, err error) {
+func New(name string, permissions ...string) (line, secret string, err error) {
 	var random [32]byte
 	_, _ = rand.Read(random[:]) // never returns an error
 	secret = secretPrefix + base64.RawURLEncoding.EncodeToString(random[:])
 
 	sum := sha256.Sum256([]byte(secret))
-	fields := append([]string{name, fmt.Sprintf("sha256:%x", sum)}, rights...)
+	fields := append([]string{name, fmt.Sprintf("sha256:%x", sum)}, permissions...)
 	line = strings.Join(fields, "  ")
 	if _, err := parse(line); err != nil {
 		return "", "", err

@@ -19,15 +19,15 @@ var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 
 // openTokens creates and opens a tokens file containing text, with each SECRET(x) replaced by the
 // hash of x.
-func open(t *testing.T, text string, now func() time.Time) (tokens *access.Tokens, file string, err error) {
+func openTokens(t *testing.T, text string, now func() time.Time) (tokens *access.Tokens, file string, err error) {
 	t.Helper()
 	file = filepath.Join(t.TempDir(), "tokens")
-	write(t, file, text)
+	writeTokens(t, file, text)
 	tokens, err = access.Open(file, now, zap.NewNop())
 	return tokens, file, err
 }
 
-func write(t *testing.T, file, text string) {
+func writeTokens(t *testing.T, file, text string) {
 	t.Helper()
 	for before, rest, ok := strings.Cut(text, "SECRET("); ok; before, rest, ok = strings.Cut(text, "SECRET(") {
 		secret, after, _ := strings.Cut(rest, ")")
@@ -38,7 +38,7 @@ func write(t *testing.T, file, text string) {
 	}
 }
 
-const example = `# name  sha256 of the secret  permissions  until
+const exampleTokens = `# name  sha256 of the secret  permissions  until
 shop  SECRET(s1)  read:shop/ write:shop/  2027-12-31
 shop  SECRET(s2)  read:shop/ write:shop/
 
@@ -47,17 +47,17 @@ lb    SECRET(l)   session
 -     -           read:public/            2028-12-31
 `
 
-func TestRights(t *testing.T) {
+func TestPermissionsAndExpiryAreEnforced(t *testing.T) {
 	t.Parallel()
 	now := start
-	tokens, _, err := open(t, example, func() time.Time { return now })
+	tokens, _, err := openTokens(t, exampleTokens, func() time.Time { return now })
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	for _, c := range []struct {
 		header string
-		right  access.Right
+		perm   access.Permission
 		key    string
 		want   string // token name on success, or a prefix of the error
 	}{
@@ -80,13 +80,13 @@ func TestRights(t *testing.T) {
 		{"Bearer ", access.Read, "public/a", "-"},
 		{"Bearer sha256:", access.Read, "a", "unauthorized: unknown token"},
 	} {
-		token, err := authorize(tokens, c.header, c.right, c.key)
+		token, err := authorize(tokens, c.header, c.perm, c.key)
 		if err != nil {
-			if got := codeOf(err) + ": " + err.Error(); !strings.HasPrefix(got, c.want) {
-				t.Errorf("%s %q with header %q: got error %q, want %q", c.right, c.key, c.header, got, c.want)
+			if got := errorCode(err) + ": " + err.Error(); !strings.HasPrefix(got, c.want) {
+				t.Errorf("%s %q with header %q: got error %q, want %q", c.perm, c.key, c.header, got, c.want)
 			}
 		} else if token.Name != c.want {
-			t.Errorf("%s %q with header %q: allowed as token %q, want %q", c.right, c.key, c.header, token.Name, c.want)
+			t.Errorf("%s %q with header %q: allowed as token %q, want %q", c.perm, c.key, c.header, token.Name, c.want)
 		}
 	}
 
@@ -97,7 +97,7 @@ func TestRights(t *testing.T) {
 
 	now = now.Add(time.Second)
 	_, err = tokens.Find([]byte("Bearer s1"))
-	if got := codeOf(err); got != "unauthorized" {
+	if got := errorCode(err); got != "unauthorized" {
 		t.Errorf("expired token: error code = %q, want unauthorized", got)
 	}
 	if want := "shop was only valid until 2027-12-31"; !strings.Contains(fmt.Sprint(err), want) {
@@ -105,7 +105,7 @@ func TestRights(t *testing.T) {
 	}
 
 	now = time.Date(2029, 1, 1, 0, 0, 0, 0, time.UTC)
-	if _, err := tokens.Find(nil); codeOf(err) != "unauthorized" {
+	if _, err := tokens.Find(nil); errorCode(err) != "unauthorized" {
 		t.Errorf("expired anonymous token: error = %v, want unauthorized", err)
 	}
 	if token, err := tokens.Find([]byte("Bearer s2")); err != nil {
@@ -116,30 +116,30 @@ func TestRights(t *testing.T) {
 }
 
 // authorize looks up the token for an Authorization header and checks one of its permissions.
-func authorize(tokens *access.Tokens, header string, right access.Right, key string) (*access.Token, error) {
+func authorize(tokens *access.Tokens, header string, perm access.Permission, key string) (*access.Token, error) {
 	token, err := tokens.Find([]byte(header))
 	if err != nil {
 		return nil, err
 	}
-	return token, token.Check(right, []byte(key))
+	return token, token.Check(perm, []byte(key))
 }
 
-func TestNoFile(t *testing.T) {
+func TestEverythingIsAllowedWithoutTokensFile(t *testing.T) {
 	t.Parallel()
 	token, err := (*access.Tokens)(nil).Find([]byte("Bearer x"))
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	for _, right := range []access.Right{access.Read, access.Write, access.Admin, access.Session} {
-		if !token.Allows(right, []byte("a")) {
-			t.Errorf("Allows(%s) = false, want true", right)
+	for _, perm := range []access.Permission{access.Read, access.Write, access.Admin, access.Session} {
+		if !token.Allows(perm, []byte("a")) {
+			t.Errorf("Allows(%s) = false, want true", perm)
 		}
 	}
 }
 
 // Errors must give the line number and a fix without revealing any secrets.
-func TestInvalidFiles(t *testing.T) {
+func TestInvalidTokensFilesAreRejected(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"":                                   "the file contains no tokens",
@@ -161,7 +161,7 @@ func TestInvalidFiles(t *testing.T) {
 		"a dng_hunter2 read:":                "line 1: the line contains a secret",
 		"a SECRET(dng_hunter2) dng_hunter2 ": "line 1: the line contains a secret",
 	} {
-		_, _, err := open(t, text, time.Now)
+		_, _, err := openTokens(t, text, time.Now)
 		got := fmt.Sprint(err)
 		if !strings.Contains(got, "tokens: "+want) {
 			t.Errorf("file %q: error = %v, want it to contain %q", text, err, want)
@@ -172,15 +172,15 @@ func TestInvalidFiles(t *testing.T) {
 	}
 }
 
-func TestReload(t *testing.T) {
+func TestReloadAppliesOnlyValidFiles(t *testing.T) {
 	t.Parallel()
-	tokens, file, err := open(t, "a SECRET(a) read:", time.Now)
+	tokens, file, err := openTokens(t, "a SECRET(a) read:", time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
 	hash := tokens.Hash()
 
-	write(t, file, "b SECRET(b) raed:")
+	writeTokens(t, file, "b SECRET(b) raed:")
 	for range 2 {
 		if err := tokens.Reload(); err == nil {
 			t.Error("Reload of an invalid file succeeded, want an error")
@@ -193,7 +193,7 @@ func TestReload(t *testing.T) {
 		t.Errorf("old token was rejected after a failed reload: %v", err)
 	}
 
-	write(t, file, "b SECRET(b) read:")
+	writeTokens(t, file, "b SECRET(b) read:")
 	if err := tokens.Reload(); err != nil {
 		t.Fatalf("Reload of a valid file: %v", err)
 	}
@@ -205,7 +205,7 @@ func TestReload(t *testing.T) {
 	}
 }
 
-func TestNew(t *testing.T) {
+func TestNewReturnsMatchingLineAndSecret(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
 	if err != nil {
@@ -221,7 +221,7 @@ func TestNew(t *testing.T) {
 		t.Errorf("line %q contains the secret", line)
 	}
 
-	tokens, _, err := open(t, line, time.Now)
+	tokens, _, err := openTokens(t, line, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -238,8 +238,8 @@ func TestNew(t *testing.T) {
 	}
 }
 
-func TestFindAllocatesNothing(t *testing.T) {
-	tokens, _, err := open(t, example, time.Now)
+func TestFindDoesNotAllocate(t *testing.T) {
+	tokens, _, err := openTokens(t, exampleTokens, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -282,7 +282,7 @@ func BenchmarkFind(b *testing.B) {
 }
 
 // errorCode returns err's API error code, or "" if it has none.
-func codeOf(err error) string {
+func errorCode(err error) string {
 	if p := (*protocol.Problem)(nil); errors.As(err, &p) {
 		return p.Code
 	}

@@ -39,9 +39,9 @@ type Security struct {
 	Tokens  *Tokens // nil if no token is required
 	API     API     // nodes only; set by package server before the node opens its other ports
 
-	settings Settings
-	log      *zap.Logger
-	unusable atomic.Pointer[error] // result of the last reload; points to nil on success
+	settings  Settings
+	log       *zap.Logger
+	reloadErr atomic.Pointer[error] // result of the last reload; points to nil on success
 }
 
 // API describes a node's HTTP API port. It is the zero value if the node does not serve the API.
@@ -87,7 +87,7 @@ func Check(settings Settings) (warnings []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := *s.unusable.Load(); err != nil {
+	if err := *s.reloadErr.Load(); err != nil {
 		return nil, err
 	}
 	return s.Warnings(), nil
@@ -103,7 +103,7 @@ func (s *Security) reload() error {
 	if s.Tokens != nil {
 		err = errors.Join(err, s.Tokens.Reload())
 	}
-	s.unusable.Store(&err)
+	s.reloadErr.Store(&err)
 	return errors.Join(err, s.Servers.Expiring())
 }
 
@@ -138,9 +138,9 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 			current = err.Error()
 		}
 
-		isLasting := current != "" && current == previous
-		isDue := current != logged || time.Since(loggedAt) >= reminderInterval
-		if isLasting && isDue {
+		persistent := current != "" && current == previous
+		due := current != logged || time.Since(loggedAt) >= reminderInterval
+		if persistent && due {
 			log.Warn("certificates or tokens need to be replaced", zap.String("error", current))
 			logged = current
 			loggedAt = time.Now()
@@ -171,6 +171,6 @@ func (s *Security) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(renewDesc, prometheus.GaugeValue, float64(e.RenewFrom.Unix()), e.File)
 	}
 	if s.Tokens != nil {
-		s.Tokens.found.Collect(out)
+		s.Tokens.lookups.Collect(out)
 	}
 }

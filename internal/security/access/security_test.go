@@ -14,7 +14,7 @@ import (
 
 // A persistent error is logged within 10s and then once a day. A transient error is not logged at
 // all.
-func TestWatch(t *testing.T) {
+func TestWatchLogsPersistentErrorsDaily(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
 		ctx, cancel := context.WithCancel(t.Context())

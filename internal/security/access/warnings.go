@@ -28,20 +28,20 @@ func (s *Security) Warnings() []string {
 
 // Problems is like Warnings but omits warnings about certificate expiry.
 func (s *Security) Problems() (out []string) {
-	if err := *s.unusable.Load(); err != nil {
+	if err := *s.reloadErr.Load(); err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") {
 			out = append(out, "a file is unusable, so its previous contents stay in use until it is fixed: "+line)
 		}
 	}
 
-	var exposed, unguarded []string
+	var exposed, unauthenticated []string
 	for _, port := range s.settings.Ports(s) {
 		if s.settings.NoInsecureWarning || port.Addr == "" || IsLoopback(port.Addr) {
 			continue
 		}
 		exposed = append(exposed, port.Setting)
 		if !port.IsGuarded {
-			unguarded = append(unguarded, port.Setting)
+			unauthenticated = append(unauthenticated, port.Setting)
 		}
 	}
 
@@ -50,8 +50,8 @@ func (s *Security) Problems() (out []string) {
 		out = append(out, "connections are not encrypted, and other hosts can reach "+strings.Join(exposed, " and ")+
 			"; create certificates with dengine-node certs"+orFirewall)
 	}
-	if len(unguarded) > 0 {
-		out = append(out, "clients on other hosts do not need a token at "+strings.Join(unguarded, " and ")+
+	if len(unauthenticated) > 0 {
+		out = append(out, "clients on other hosts do not need a token at "+strings.Join(unauthenticated, " and ")+
 			"; set tokens on nodes and balancers, "+
 			"without granting anonymous requests admin or write access to all keys"+orFirewall)
 	}

@@ -69,7 +69,7 @@ func identity(c *x509.Certificate) (kind Kind, names Names) {
 
 // identifies reports whether c is valid for the given kind and name. An empty name matches any
 // name.
-func isFor(c *x509.Certificate, kind Kind, name string) bool {
+func identifies(c *x509.Certificate, kind Kind, name string) bool {
 	k, names := identity(c)
 	return k == kind && (name == "" || names.Include(name))
 }

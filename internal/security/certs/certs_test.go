@@ -30,12 +30,12 @@ var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 func issue(t *testing.T, hosts ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	again(t, dir, start, false, hosts...)
+	issueAt(t, dir, start, false, hosts...)
 	return dir
 }
 
 // issueAt is like issue but uses an existing directory and the given time.
-func again(t *testing.T, dir string, now time.Time, newCA bool, hosts ...string) {
+func issueAt(t *testing.T, dir string, now time.Time, newCA bool, hosts ...string) {
 	t.Helper()
 	var parsed []certs.Host
 	for _, s := range hosts {
@@ -60,7 +60,7 @@ func open(t *testing.T, dir string, kind certs.Kind, now func() time.Time) *cert
 	return s
 }
 
-func atStart() time.Time { return start }
+func fixedClock() time.Time { return start }
 
 // checkError checks that err contains want or, if want is empty, that err is nil.
 func checkError(t *testing.T, what string, err error, want string) {
@@ -75,7 +75,7 @@ func checkError(t *testing.T, what string, err error, want string) {
 
 // connect performs a TLS handshake and returns the connection state on each side, along with any
 // error seen by the client.
-func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.ConnectionState, err error) {
+func connect(t *testing.T, client, server *tls.Config) (clientState, serverState tls.ConnectionState, err error) {
 	t.Helper()
 	l, err := tls.Listen("tcp", "127.0.0.1:0", server)
 	if err != nil {
@@ -105,30 +105,30 @@ func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.C
 	defer raw.Close()
 	c := tls.Client(raw, client)
 	if _, err := c.Read(make([]byte, 1)); err != nil {
-		return atClient, atServer, err
+		return clientState, serverState, err
 	}
 	return c.ConnectionState(), <-accepted, nil
 }
 
 // Nodes and balancers authenticate each other by name, regardless of their addresses.
-func TestConnections(t *testing.T) {
+func TestPeersAreAuthenticatedByName(t *testing.T) {
 	t.Parallel()
-	long := strings.Repeat("N", 61) + "_.x"
-	dir := issue(t, "n1=10.0.0.1,n1.example.org", long, "lb:lb=10.0.0.9")
+	longName := strings.Repeat("N", 61) + "_.x"
+	dir := issue(t, "n1=10.0.0.1,n1.example.org", longName, "lb:lb=10.0.0.9")
 	other := issue(t, "n1")
 	store := func(dir, host string, kind certs.Kind) *certs.Store {
-		return open(t, filepath.Join(dir, host), kind, atStart)
+		return open(t, filepath.Join(dir, host), kind, fixedClock)
 	}
-	n1, odd := store(dir, "n1", certs.Node), store(dir, long, certs.Node)
+	n1, longNamed := store(dir, "n1", certs.Node), store(dir, longName, certs.Node)
 	lb := store(dir, "lb", certs.Balancer)
 	command := store(dir, "", certs.Other)
-	foreign := store(other, "n1", certs.Node)
+	untrustedNode := store(other, "n1", certs.Node)
 
 	pair, err := tls.LoadX509KeyPair(filepath.Join(other, "n1", "node.crt"), filepath.Join(other, "n1", "node.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	stranger := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}}
+	untrustedClient := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}}
 
 	for _, c := range []struct {
 		what           string
@@ -137,13 +137,13 @@ func TestConnections(t *testing.T) {
 		name           string
 		err            string
 	}{
-		{"node to node", odd.Client(certs.Node, "n1"), n1.Server(), certs.Node, long, ""},
-		{"balancer to any node", lb.Client(certs.Node, ""), odd.Server(), certs.Balancer, "lb", ""},
-		{"wrong node name", n1.Client(certs.Node, "n1"), odd.Server(), "", "", "want n1.node.dengine"},
+		{"node to node", longNamed.Client(certs.Node, "n1"), n1.Server(), certs.Node, longName, ""},
+		{"balancer to any node", lb.Client(certs.Node, ""), longNamed.Server(), certs.Balancer, "lb", ""},
+		{"wrong node name", n1.Client(certs.Node, "n1"), longNamed.Server(), "", "", "want n1.node.dengine"},
 		{"name differs in case", n1.Client(certs.Node, "N1"), n1.Server(), "", "", "want N1.node.dengine"},
-		{"node instead of balancer", n1.Client(certs.Balancer, ""), odd.Server(), "", "", "want *.lb.dengine"},
-		{"server uses another CA", n1.Client(certs.Node, ""), foreign.Server(), "", "", "unknown authority"},
-		{"client uses another CA", foreign.HostClient("localhost"), n1.Server(), "", "", "authority"},
+		{"node instead of balancer", n1.Client(certs.Balancer, ""), longNamed.Server(), "", "", "want *.lb.dengine"},
+		{"server uses another CA", n1.Client(certs.Node, ""), untrustedNode.Server(), "", "", "unknown authority"},
+		{"client uses another CA", untrustedNode.HostClient("localhost"), n1.Server(), "", "", "authority"},
 		{"CLI command", command.Client(certs.Node, "n1"), n1.Server(), certs.Other, "", ""},
 		{"browser by name", command.HostClient("n1.example.org"), n1.Server(), certs.Other, "", ""},
 		{"browser by address", command.HostClient("10.0.0.1"), n1.Server(), certs.Other, "", ""},
@@ -151,17 +151,17 @@ func TestConnections(t *testing.T) {
 			"browser with wrong address", command.HostClient("10.0.0.2"), n1.Server(), "", "",
 			"valid for 10.0.0.1, 127.0.0.1, ::1, not 10.0.0.2",
 		},
-		{"untrusted client certificate", stranger, n1.Server(), "", "", "authority"},
-		{"untrusted client certificate on the public port", stranger, lb.Public(), certs.Other, "", ""},
+		{"untrusted client certificate", untrustedClient, n1.Server(), "", "", "authority"},
+		{"untrusted client certificate on the public port", untrustedClient, lb.Public(), certs.Other, "", ""},
 	} {
 		t.Run(c.what, func(t *testing.T) {
-			_, seen, err := connect(t, c.client, c.server)
+			_, state, err := connect(t, c.client, c.server)
 			checkError(t, "connect", err, c.err)
 			if err != nil {
 				return
 			}
 
-			kind, names := certs.Identify(&seen)
+			kind, names := certs.Identify(&state)
 			if kind != c.kind {
 				t.Errorf("client kind = %q, want %q", kind, c.kind)
 			}
@@ -173,23 +173,23 @@ func TestConnections(t *testing.T) {
 }
 
 // New connections use a replaced certificate, but only once the matching key is in place.
-func TestReload(t *testing.T) {
+func TestReloadPicksUpNewCertificate(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
-	node := open(t, filepath.Join(dir, "n1"), certs.Node, atStart)
-	lb := open(t, filepath.Join(dir, "lb"), certs.Balancer, atStart)
+	node := open(t, filepath.Join(dir, "n1"), certs.Node, fixedClock)
+	lb := open(t, filepath.Join(dir, "lb"), certs.Balancer, fixedClock)
 	server, public, client := node.Server(), lb.Public(), lb.Client(certs.Node, "n1")
 
 	serial := func(server *tls.Config) string {
 		t.Helper()
-		seen, _, err := connect(t, client, server)
+		state, _, err := connect(t, client, server)
 		if server == public {
-			seen, _, err = connect(t, lb.HostClient("www.example.org"), server)
+			state, _, err = connect(t, lb.HostClient("www.example.org"), server)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		return seen.PeerCertificates[0].SerialNumber.String()
+		return state.PeerCertificates[0].SerialNumber.String()
 	}
 	first := serial(server)
 	move := func(from, to string) {
@@ -200,7 +200,7 @@ func TestReload(t *testing.T) {
 	}
 
 	move("n1/node.key", "n1/old.key")
-	again(t, dir, start, false, "n1")
+	issueAt(t, dir, start, false, "n1")
 	move("n1/node.key", "n1/new.key")
 	move("n1/old.key", "n1/node.key")
 	for range 2 {
@@ -219,7 +219,7 @@ func TestReload(t *testing.T) {
 	}
 
 	// The balancer starts serving public.crt to its clients once the file exists.
-	again(t, dir, start, false, "web=www.example.org")
+	issueAt(t, dir, start, false, "web=www.example.org")
 	move("web/node.crt", "lb/public.crt")
 	move("web/node.key", "lb/public.key")
 	if err := lb.Reload(); err != nil {
@@ -229,10 +229,10 @@ func TestReload(t *testing.T) {
 }
 
 // At each step of a CA rotation, updated hosts can still talk to hosts that are one step behind.
-func TestNewCA(t *testing.T) {
+func TestCARotationKeepsHostsConnected(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "n2=10.0.0.2")
-	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, atStart)
+	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, fixedClock)
 
 	step := func(newCA bool) (n2 *certs.Store) {
 		t.Helper()
@@ -244,7 +244,7 @@ func TestNewCA(t *testing.T) {
 			t.Fatalf("Issue(newCA=%t) = %v, want 2 hosts", newCA, hosts)
 		}
 
-		n2 = open(t, filepath.Join(dir, "n2"), certs.Node, atStart)
+		n2 = open(t, filepath.Join(dir, "n2"), certs.Node, fixedClock)
 		for _, pair := range [][2]*tls.Config{
 			{n1.Client(certs.Node, "n2"), n2.Server()},
 			{n2.Client(certs.Node, "n1"), n1.Server()},
@@ -261,11 +261,11 @@ func TestNewCA(t *testing.T) {
 		return n2
 	}
 	authority := func(n2 *certs.Store) string {
-		seen, _, err := connect(t, n1.Client(certs.Node, ""), n2.Server())
+		state, _, err := connect(t, n1.Client(certs.Node, ""), n2.Server())
 		if err != nil {
 			t.Fatal(err)
 		}
-		return string(seen.PeerCertificates[0].AuthorityKeyId)
+		return string(state.PeerCertificates[0].AuthorityKeyId)
 	}
 
 	renewed, added, replaced := authority(step(false)), authority(step(true)), authority(step(false))
@@ -279,15 +279,15 @@ func TestNewCA(t *testing.T) {
 
 // An expired certificate makes connections fail until it is renewed, but is never fatal to the
 // process.
-func TestExpiry(t *testing.T) {
+func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
 	t.Parallel()
 	dir, now := issue(t, "n1"), start
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
 	client, server := n1.Client(certs.Node, "n1"), n1.Server()
 
 	for _, c := range []struct {
-		days          int
-		warning, fail string
+		days                 int
+		wantWarning, wantErr string
 	}{
 		{-1, "", ""}, // this host's clock is slow
 		{240, "", ""},
@@ -296,12 +296,12 @@ func TestExpiry(t *testing.T) {
 	} {
 		now = start.AddDate(0, 0, c.days)
 		_, _, err := connect(t, client, server)
-		checkError(t, fmt.Sprintf("connect after %d days", c.days), err, c.fail)
-		checkError(t, fmt.Sprintf("Expiring after %d days", c.days), n1.Expiring(), c.warning)
+		checkError(t, fmt.Sprintf("connect after %d days", c.days), err, c.wantErr)
+		checkError(t, fmt.Sprintf("Expiring after %d days", c.days), n1.Expiring(), c.wantWarning)
 	}
 
 	open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
-	again(t, dir, now, false, "n1")
+	issueAt(t, dir, now, false, "n1")
 	if err := n1.Reload(); err != nil {
 		t.Fatal(err)
 	}
@@ -340,7 +340,7 @@ func TestExpiry(t *testing.T) {
 }
 
 // A node can still start if its CA expires long before its own certificate does.
-func TestExpiredCA(t *testing.T) {
+func TestOpenToleratesExpiredCA(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1")
 	ca, err := tls.LoadX509KeyPair(dir+"/ca.crt", dir+"/ca.key")
@@ -361,17 +361,17 @@ func TestExpiredCA(t *testing.T) {
 
 // In a volume managed by Kubernetes, a key with loose permissions is accepted with a warning that
 // explains how to tighten them.
-func TestKeyInASecret(t *testing.T) {
+func TestReadableKeyInKubernetesSecretOnlyWarns(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
 	for name, kind := range map[string]certs.Kind{"n1": certs.Node, "lb": certs.Balancer} {
-		own := filepath.Join(dir, name)
-		if err := errors.Join(os.Chmod(own+"/"+string(kind)+".key", 0o644), os.Symlink(".", own+"/..data")); err != nil {
+		hostDir := filepath.Join(dir, name)
+		if err := errors.Join(os.Chmod(hostDir+"/"+string(kind)+".key", 0o644), os.Symlink(".", hostDir+"/..data")); err != nil {
 			t.Fatal(err)
 		}
 
 		core, logs := observer.New(zap.WarnLevel)
-		if _, err := certs.Open(own, kind, atStart, zap.New(core)); err != nil {
+		if _, err := certs.Open(hostDir, kind, fixedClock, zap.New(core)); err != nil {
 			t.Errorf("Open(%s): %v", name, err)
 		}
 		if logs.FilterMessageSnippet("defaultMode").Len() != 1 {
@@ -391,14 +391,14 @@ func TestExplainPermission(t *testing.T) {
 }
 
 // Each error must identify the file and suggest a fix.
-func TestUnusableFiles(t *testing.T) {
+func TestOpenRejectsUnusableFiles(t *testing.T) {
 	t.Parallel()
 	otherCA := issue(t, "n1") + "/ca.crt"
 
 	for _, c := range []struct {
-		what   string
-		damage func(dir string) error
-		want   string
+		what    string
+		corrupt func(dir string) error
+		want    string
 	}{
 		{
 			"missing certificate",
@@ -447,11 +447,11 @@ func TestUnusableFiles(t *testing.T) {
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			dir := issue(t, "n1", "lb:lb")
-			if err := c.damage(dir); err != nil {
+			if err := c.corrupt(dir); err != nil {
 				t.Fatal(err)
 			}
 
-			_, err := certs.Open(filepath.Join(dir, "n1"), certs.Node, atStart, zap.NewNop())
+			_, err := certs.Open(filepath.Join(dir, "n1"), certs.Node, fixedClock, zap.NewNop())
 			checkError(t, "Open", err, c.want)
 		})
 	}

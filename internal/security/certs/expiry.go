@@ -21,10 +21,10 @@ type Expiry struct {
 
 // maxWarningPeriod limits how far in advance we warn about expiry. Without it, warnings for a CA
 // would start years early.
-const earliestWarning = 180 * 24 * time.Hour
+const maxWarningPeriod = 180 * 24 * time.Hour
 
-func expiry(file string, c *x509.Certificate) Expiry {
-	warning := min(c.NotAfter.Sub(c.NotBefore)/3, earliestWarning)
+func newExpiry(file string, c *x509.Certificate) Expiry {
+	warning := min(c.NotAfter.Sub(c.NotBefore)/3, maxWarningPeriod)
 	return Expiry{
 		File:      file,
 		Subject:   c.Subject.String(),
@@ -41,8 +41,8 @@ func (s *Store) Expiries() []Expiry {
 	if s == nil || s.current.Load() == nil {
 		return nil
 	}
-	l := s.current.Load()
-	return slices.DeleteFunc([]Expiry{l.cas.expiry, l.own.expiry, l.public.expiry}, func(e Expiry) bool { return e.File == "" })
+	snap := s.current.Load()
+	return slices.DeleteFunc([]Expiry{snap.cas.expiry, snap.own.expiry, snap.public.expiry}, func(e Expiry) bool { return e.File == "" })
 }
 
 // Expiring returns an error listing any certificates that have expired or are about to.

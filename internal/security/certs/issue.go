@@ -38,19 +38,19 @@ type Host struct {
 }
 
 // validHostName matches member names that are safe to use as directory names.
-var hostName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
+var validHostName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
 
 // ParseHost parses NAME=ADDRESS,… as a node or lb:NAME=ADDRESS,… as a balancer. The addresses are
 // optional.
 func ParseHost(s string) (Host, error) {
 	h := Host{Kind: Node}
-	program, addresses, _ := strings.Cut(s, "=")
-	if name, ok := strings.CutPrefix(program, "lb:"); ok {
+	id, addresses, _ := strings.Cut(s, "=")
+	if name, ok := strings.CutPrefix(id, "lb:"); ok {
 		h.Kind = Balancer
-		program = name
+		id = name
 	}
-	h.Name = program
-	if !hostName.MatchString(h.Name) {
+	h.Name = id
+	if !validHostName.MatchString(h.Name) {
 		return h, fmt.Errorf("%q: want NAME=ADDRESS,… for a node or lb:NAME=ADDRESS,… for a balancer, "+
 			"with a name of 1 to 64 letters, digits, dashes, underscores or dots", s)
 	}
@@ -107,7 +107,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 			return nil, err
 		}
 		file := filepath.Join(dir, h.Name, string(h.Kind))
-		err = write(
+		err = writeFiles(
 			pemFile{filepath.Join(dir, h.Name, "ca.crt"), cas},
 			pemFile{file + ".key", key},
 			pemFile{file + ".crt", crt},
@@ -122,7 +122,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	}
 	// Write the key last, so that after a failure the next call still signs with a CA that every
 	// host trusts.
-	return hosts, write(pemFile{crtFile, cas}, pemFile{keyFile, caKey})
+	return hosts, writeFiles(pemFile{crtFile, cas}, pemFile{keyFile, caKey})
 }
 
 // loadOrCreateCA returns the contents of the CA's certificate and key files. If the certificate file
@@ -147,7 +147,7 @@ func createCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err erro
 	if err != nil {
 		return nil, nil, err
 	}
-	return crt, key, write(pemFile{keyFile, key}, pemFile{crtFile, crt})
+	return crt, key, writeFiles(pemFile{keyFile, key}, pemFile{crtFile, crt})
 }
 
 // issuedHosts returns the hosts that already have a certificate in dir.
@@ -155,7 +155,7 @@ func issuedHosts(dir string) (hosts []Host, err error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*", "*.crt"))
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		chain, parseErr := parse(text)
+		chain, parseErr := parseCertificates(text)
 		if err := cmp.Or(err, parseErr); err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
@@ -177,8 +177,8 @@ func issuedHosts(dir string) (hosts []Host, err error) {
 }
 
 // findSigner returns the certificate in pemData that matches key, or nil if there is none.
-func findSigner(key, text []byte) *tls.Certificate {
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+func findSigner(key, pemData []byte) *tls.Certificate {
+	for block, rest := pem.Decode(pemData); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := tls.X509KeyPair(pem.EncodeToMemory(block), key); err == nil {
 			return &c
 		}
@@ -219,7 +219,7 @@ func (h Host) template() *x509.Certificate {
 // sign generates a key and a certificate from the template c, and returns both in PEM format. If
 // signer is nil, the certificate is self-signed.
 func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tls.Certificate) (crt, key []byte, err error) {
-	own, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	privateKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -227,30 +227,30 @@ func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tl
 	c.NotBefore = now.Add(-day)
 	c.NotAfter = now.Add(lifetime)
 	if signer == nil {
-		signer = &tls.Certificate{Leaf: c, PrivateKey: own}
-	} else if ends := signer.Leaf.NotAfter; ends.Before(c.NotAfter) {
-		c.NotAfter = ends
+		signer = &tls.Certificate{Leaf: c, PrivateKey: privateKey}
+	} else if caExpiry := signer.Leaf.NotAfter; caExpiry.Before(c.NotAfter) {
+		c.NotAfter = caExpiry
 	}
-	der, err := x509.CreateCertificate(rand.Reader, c, signer.Leaf, own.Public(), signer.PrivateKey)
+	der, err := x509.CreateCertificate(rand.Reader, c, signer.Leaf, privateKey.Public(), signer.PrivateKey)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	secret, err := x509.MarshalPKCS8PrivateKey(own)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(privateKey)
 	crt = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
+	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 	return crt, key, err
 }
 
 // A pemFile is a certificate or key file to be written.
 type pemFile struct {
 	path string
-	text []byte
+	data []byte
 }
 
 // writeFiles durably writes files in order. They must all be in the same directory, which is
 // created if necessary. Keys are only readable by their owner.
-func write(files ...pemFile) error {
+func writeFiles(files ...pemFile) error {
 	if err := durable.MkdirAll(filepath.Dir(files[0].path), 0o755); err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func write(files ...pemFile) error {
 		if filepath.Ext(f.path) == ".key" {
 			mode = 0o600
 		}
-		if err := durable.WriteFile(f.path, f.text, mode); err != nil {
+		if err := durable.WriteFile(f.path, f.data, mode); err != nil {
 			return err
 		}
 	}

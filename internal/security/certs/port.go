@@ -72,7 +72,7 @@ type peekedConn struct {
 	data io.Reader // the peeked byte followed by the rest of the stream
 }
 
-func (b peekedConn) Read(p []byte) (int, error) { return b.data.Read(p) }
+func (c peekedConn) Read(p []byte) (int, error) { return c.data.Read(p) }
 
 // Dial opens a connection using dial and performs a TLS handshake. If mode is Both and the server
 // does not support TLS, it falls back to plaintext.

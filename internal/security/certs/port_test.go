@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestModes(t *testing.T) {
+func TestModesNegotiateTLSOrPlaintext(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n1, _ := certs.ParseHost("n1")
@@ -48,12 +48,12 @@ func TestModes(t *testing.T) {
 			}
 			defer ln.Close()
 
-			accept, connect := store.Server(), store.Client(certs.Node, c.name)
+			serverConfig, clientConfig := store.Server(), store.Client(certs.Node, c.name)
 			if c.server == certs.Off {
-				accept = nil
+				serverConfig = nil
 			}
 			if c.client == certs.Off {
-				connect = nil
+				clientConfig = nil
 			}
 
 			go func() {
@@ -62,11 +62,11 @@ func TestModes(t *testing.T) {
 					if err != nil {
 						return
 					}
-					go serveIdentity(conn, accept, c.server)
+					go serveIdentity(conn, serverConfig, c.server)
 				}
 			}()
 
-			conn, err := certs.Dial(context.Background(), connect, c.client, func(ctx context.Context) (net.Conn, error) {
+			conn, err := certs.Dial(context.Background(), clientConfig, c.client, func(ctx context.Context) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
 			})
 			got := "refused"
@@ -110,7 +110,7 @@ func serveIdentity(raw net.Conn, config *tls.Config, mode certs.Mode) {
 	}
 
 	reply := "plain"
-	if tc, ok := conn.(encrypted); ok {
+	if tc, ok := conn.(tlsConn); ok {
 		state := tc.ConnectionState()
 		kind, names := certs.Identify(&state)
 		reply = string(kind) + " " + names.String()
@@ -118,4 +118,4 @@ func serveIdentity(raw net.Conn, config *tls.Config, mode certs.Mode) {
 	_, _ = io.WriteString(conn, reply)
 }
 
-type encrypted interface{ ConnectionState() tls.ConnectionState }
+type tlsConn interface{ ConnectionState() tls.ConnectionState }

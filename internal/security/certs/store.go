@@ -33,30 +33,30 @@ type Store struct {
 	// A balancer that has public.crt can start without its own key pair, in which case ca.crt is
 	// optional too. We record this at startup because it is an error for the files to disappear
 	// later.
-	isPublicOnly, startedWithoutCA bool
+	publicOnly, startedWithoutCA bool
 
-	current     atomic.Pointer[loaded]
-	connections sync.Map // set of weak.Pointer[connection], one per peer that presented a certificate
-	warnOfMode  sync.Once
+	current         atomic.Pointer[snapshot]
+	connections     sync.Map // set of weak.Pointer[connection], one per peer that presented a certificate
+	modeWarningOnce sync.Once
 }
 
 // A snapshot holds the certificates that are currently in use.
-type loaded struct {
+type snapshot struct {
 	cas    *authorities
-	own    pair // empty for CLI commands
-	public pair // empty if there is no public.crt
+	own    keyPair // empty for CLI commands
+	public keyPair // empty if there is no public.crt
 }
 
 // authorities holds the parsed contents of ca.crt. It is only replaced when the file changes, so it
 // can be compared by pointer.
 type authorities struct {
-	text   []byte
-	roots  *x509.CertPool
-	expiry Expiry
+	pemData []byte
+	roots   *x509.CertPool
+	expiry  Expiry
 }
 
 // A keyPair is a certificate and its private key.
-type pair struct {
+type keyPair struct {
 	certificate tls.Certificate
 	expiry      Expiry
 }
@@ -80,8 +80,8 @@ func Open(dir string, kind Kind, now func() time.Time, log *zap.Logger) (*Store,
 // OpenAs is like Open but requires the certificate to be valid for name.
 func OpenAs(dir string, kind Kind, name string, now func() time.Time, log *zap.Logger) (*Store, error) {
 	s := &Store{dir: dir, kind: kind, name: name, now: now, log: log.Named("certs")}
-	s.isPublicOnly = kind == Balancer && s.has("public.crt") && !s.has("lb.crt") && !s.has("tls.crt")
-	s.startedWithoutCA = s.isPublicOnly && !s.has("ca.crt")
+	s.publicOnly = kind == Balancer && s.exists("public.crt") && !s.exists("lb.crt") && !s.exists("tls.crt")
+	s.startedWithoutCA = s.publicOnly && !s.exists("ca.crt")
 
 	cas, own, ownErr := s.loadOwn()
 	public, publicErr := s.loadPublic()
@@ -91,7 +91,7 @@ func OpenAs(dir string, kind Kind, name string, now func() time.Time, log *zap.L
 		}
 	}
 
-	s.use(&loaded{cas, own, public})
+	s.install(&snapshot{cas, own, public})
 	return s, nil
 }
 
@@ -102,7 +102,7 @@ func (s *Store) Reload() error {
 	cas, own, ownErr := s.loadOwn()
 	if ownErr == nil {
 		next.own = own
-		if !bytes.Equal(cas.text, next.cas.text) {
+		if !bytes.Equal(cas.pemData, next.cas.pemData) {
 			next.cas = cas
 		}
 	}
@@ -112,15 +112,15 @@ func (s *Store) Reload() error {
 		next.public = public
 	}
 
-	s.use(&next)
+	s.install(&next)
 	s.closeUntrusted(next.cas)
 	return errors.Join(ownErr, publicErr)
 }
 
 // install makes new connections use the certificates in snap.
-func (s *Store) use(l *loaded) {
+func (s *Store) install(snap *snapshot) {
 	before := s.Expiries()
-	s.current.Store(l)
+	s.current.Store(snap)
 	if after := s.Expiries(); !slices.Equal(before, after) {
 		s.log.Info("certificates loaded", zap.String("dir", s.dir), zap.Any("certificates", after))
 	}
@@ -138,13 +138,13 @@ func notValidNow(file string, c *x509.Certificate) error {
 }
 
 // loadOwn loads ca.crt and our own key pair, which have to be validated together.
-func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
-	if cas, err = s.loadAuthorities(); err != nil || s.kind == Other || s.isPublicOnly {
+func (s *Store) loadOwn() (cas *authorities, own keyPair, err error) {
+	if cas, err = s.loadAuthorities(); err != nil || s.kind == Other || s.publicOnly {
 		return cas, own, err
 	}
 
 	name := string(s.kind)
-	if !s.has(name+".crt") && s.has("tls.crt") {
+	if !s.exists(name+".crt") && s.exists("tls.crt") {
 		name = "tls" // the name used by Kubernetes Secrets
 	}
 	own, chain, err := s.loadPair(name)
@@ -153,7 +153,7 @@ func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
 	}
 
 	file := s.path(name + ".crt")
-	if !isFor(chain[0], s.kind, s.name) {
+	if !identifies(chain[0], s.kind, s.name) {
 		return nil, own, fmt.Errorf(
 			"%s has the DNS names %q: want %s or %s, and no name that belongs to another kind of program",
 			file, chain[0].DNSNames, s.kind.dnsName(cmp.Or(s.name, "NAME")), s.kind.dnsName("*"))
@@ -172,18 +172,18 @@ func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
 
 		// A path expires as soon as any of its certificates does, including those from ca.crt.
 		// Peers only need one valid path, so use the one that lasts longest.
-		var ends []*x509.Certificate
+		var firstToExpire []*x509.Certificate
 		for _, path := range paths {
-			ends = append(ends, slices.MinFunc(path, byExpiry))
+			firstToExpire = append(firstToExpire, slices.MinFunc(path, byExpiry))
 		}
-		own.expiry = expiry(own.expiry.File, slices.MaxFunc(ends, byExpiry))
+		own.expiry = newExpiry(own.expiry.File, slices.MaxFunc(firstToExpire, byExpiry))
 	}
 	return cas, own, nil
 }
 
 // loadAuthorities loads ca.crt.
 func (s *Store) loadAuthorities() (*authorities, error) {
-	if s.startedWithoutCA && !s.has("ca.crt") {
+	if s.startedWithoutCA && !s.exists("ca.crt") {
 		return &authorities{roots: x509.NewCertPool()}, nil
 	}
 
@@ -191,13 +191,13 @@ func (s *Store) loadAuthorities() (*authorities, error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := parse(text)
+	all, err := parseCertificates(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.path("ca.crt"), err)
 	}
 
 	// Rotation adds the new CA alongside the old one, so report the latest expiry.
-	cas := &authorities{text: text, roots: x509.NewCertPool(), expiry: expiry("ca.crt", slices.MaxFunc(all, byExpiry))}
+	cas := &authorities{pemData: text, roots: x509.NewCertPool(), expiry: newExpiry("ca.crt", slices.MaxFunc(all, byExpiry))}
 	for _, c := range all {
 		cas.roots.AddCert(c)
 	}
@@ -206,10 +206,10 @@ func (s *Store) loadAuthorities() (*authorities, error) {
 
 // loadPublic loads the key pair that a balancer presents to its clients. It returns an empty pair
 // if there is none.
-func (s *Store) loadPublic() (pair, error) {
-	hasPublic := s.kind == Balancer && s.has("public.crt")
-	if !hasPublic && !s.isPublicOnly {
-		return pair{}, nil
+func (s *Store) loadPublic() (keyPair, error) {
+	hasPublic := s.kind == Balancer && s.exists("public.crt")
+	if !hasPublic && !s.publicOnly {
+		return keyPair{}, nil
 	}
 
 	p, chain, err := s.loadPair("public")
@@ -223,7 +223,7 @@ func (s *Store) loadPublic() (pair, error) {
 }
 
 // loadPair loads NAME.crt and NAME.key, and also returns the parsed certificate chain.
-func (s *Store) loadPair(name string) (p pair, chain []*x509.Certificate, err error) {
+func (s *Store) loadPair(name string) (p keyPair, chain []*x509.Certificate, err error) {
 	crt, crtErr := s.read(name + ".crt")
 	key, keyErr := s.read(name + ".key")
 	if err := cmp.Or(crtErr, keyErr); err != nil {
@@ -231,20 +231,20 @@ func (s *Store) loadPair(name string) (p pair, chain []*x509.Certificate, err er
 	}
 
 	if p.certificate, err = tls.X509KeyPair(crt, key); err == nil {
-		chain, err = parse(crt)
+		chain, err = parseCertificates(crt)
 	}
 	if err != nil {
 		return p, nil, fmt.Errorf("%s with its key: %w", s.path(name+".crt"), err)
 	}
 
-	p.expiry = expiry(name+".crt", slices.MinFunc(chain, byExpiry))
+	p.expiry = newExpiry(name+".crt", slices.MinFunc(chain, byExpiry))
 	return p, chain, nil
 }
 
 func (s *Store) path(name string) string { return filepath.Join(s.dir, name) }
 
 // exists reports whether the named file exists, even if it is unreadable.
-func (s *Store) has(name string) bool {
+func (s *Store) exists(name string) bool {
 	_, err := os.Lstat(s.path(name))
 	return !errors.Is(err, fs.ErrNotExist)
 }
@@ -261,11 +261,11 @@ func (s *Store) read(name string) ([]byte, error) {
 	}
 
 	if mode := info.Mode().Perm(); filepath.Ext(path) == ".key" && mode&^0o640 != 0 {
-		if !isReadOnly(path) && !s.has(kubeletLink) {
+		if !isReadOnly(path) && !s.exists(kubeletLink) {
 			return nil, fmt.Errorf("%s has mode %04o, but a key must be 0600 or 0640; run chmod 600 %[1]s, or %[3]s",
 				path, mode, secretAdvice)
 		}
-		s.warnOfMode.Do(func() {
+		s.modeWarningOnce.Do(func() {
 			s.log.Warn("other users may be able to read a key on a read-only volume: "+secretAdvice,
 				zap.String("file", path), zap.Stringer("mode", mode))
 		})
@@ -299,8 +299,8 @@ func isReadOnly(path string) bool {
 }
 
 // parseCertificates parses the certificates in a PEM file. It returns an error if there are none.
-func parse(text []byte) (all []*x509.Certificate, err error) {
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+func parseCertificates(pemData []byte) (all []*x509.Certificate, err error) {
+	for block, rest := pem.Decode(pemData); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != "CERTIFICATE" {
 			continue
 		}

@@ -17,7 +17,7 @@ import (
 // The TLS 1.2 cipher suites and the key exchanges follow Mozilla's "intermediate" configuration
 // (https://wiki.mozilla.org/Security/Server_Side_TLS). Go's defaults would also allow CBC suites.
 var (
-	suites = []uint16{
+	cipherSuites = []uint16{
 		tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
 		tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
 		tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -33,15 +33,15 @@ func (s *Store) Server() *tls.Config {
 	}
 
 	return &tls.Config{Time: s.now, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		l := s.current.Load()
-		if s.isPublicOnly {
-			return s.server(l.public), nil
+		snap := s.current.Load()
+		if s.publicOnly {
+			return s.serverConfig(snap.public), nil
 		}
 
-		c := s.server(l.own)
+		c := s.serverConfig(snap.own)
 		c.ClientAuth = tls.VerifyClientCertIfGiven
-		c.ClientCAs = l.cas.roots
-		c.VerifyConnection = s.track(hello.Conn, l.cas, checkClient, func(tls.ConnectionState) error { return nil })
+		c.ClientCAs = snap.cas.roots
+		c.VerifyConnection = s.track(hello.Conn, snap.cas, verifyClient, func(tls.ConnectionState) error { return nil })
 		return c, nil
 	}}
 }
@@ -54,20 +54,20 @@ func (s *Store) Public() *tls.Config {
 		return nil
 	}
 	return &tls.Config{Time: s.now, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		l := s.current.Load()
-		if l.public.certificate.Leaf != nil {
-			return s.server(l.public), nil
+		snap := s.current.Load()
+		if snap.public.certificate.Leaf != nil {
+			return s.serverConfig(snap.public), nil
 		}
-		return s.server(l.own), nil
+		return s.serverConfig(snap.own), nil
 	}}
 }
 
-func (s *Store) server(p pair) *tls.Config {
+func (s *Store) serverConfig(p keyPair) *tls.Config {
 	return &tls.Config{
 		Time:             s.now,
 		NextProtos:       []string{"http/1.1"},
 		Certificates:     []tls.Certificate{p.certificate},
-		CipherSuites:     suites,
+		CipherSuites:     cipherSuites,
 		CurvePreferences: curves,
 	}
 }
@@ -80,11 +80,11 @@ func (s *Store) Client(kind Kind, name string) *tls.Config {
 		return nil
 	}
 
-	c := s.client(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
+	c := s.clientConfig(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 		if _, err := verify(chain, opts); err != nil {
 			return err
 		}
-		if !isFor(chain[0], kind, name) {
+		if !identifies(chain[0], kind, name) {
 			return fmt.Errorf("the server's certificate has the DNS names %q: want %s",
 				chain[0].DNSNames, kind.dnsName(cmp.Or(name, "*")))
 		}
@@ -103,10 +103,10 @@ func (s *Store) Client(kind Kind, name string) *tls.Config {
 func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 	if s == nil {
 		s = &Store{now: time.Now}
-		s.current.Store(&loaded{cas: new(authorities)})
+		s.current.Store(&snapshot{cas: new(authorities)})
 	}
 
-	c := s.client(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
+	c := s.clientConfig(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 		opts.DNSName = host
 		for _, alias := range aliases {
 			if chain[0].VerifyHostname(alias) == nil {
@@ -135,10 +135,10 @@ func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 }
 
 // A verifyFunc verifies a peer's certificate chain using the roots and time in opts.
-type checker func(chain []*x509.Certificate, opts x509.VerifyOptions) error
+type verifyFunc func(chain []*x509.Certificate, opts x509.VerifyOptions) error
 
 // verifyClient verifies a client certificate in the same way as package tls.
-func checkClient(chain []*x509.Certificate, opts x509.VerifyOptions) error {
+func verifyClient(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 	opts.KeyUsages = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	_, err := verify(chain, opts)
 	return err
@@ -146,7 +146,7 @@ func checkClient(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 
 // clientConfig returns a configuration that verifies the server by calling check with the CAs that
 // are loaded at the time of the handshake.
-func (s *Store) client(check checker) *tls.Config {
+func (s *Store) clientConfig(check verifyFunc) *tls.Config {
 	c := &tls.Config{Time: s.now, InsecureSkipVerify: true, VerifyConnection: func(cs tls.ConnectionState) error {
 		opts := x509.VerifyOptions{Roots: s.current.Load().cas.roots, CurrentTime: s.now()}
 		if err := check(cs.PeerCertificates, opts); err != nil {
@@ -158,9 +158,9 @@ func (s *Store) client(check checker) *tls.Config {
 	// Package tls only calls GetConfigForClient on the server side. For clients, our Dial calls it
 	// instead.
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		one := c.Clone()
-		one.VerifyConnection = s.track(hello.Conn, s.current.Load().cas, check, c.VerifyConnection)
-		return one, nil
+		perConn := c.Clone()
+		perConn.VerifyConnection = s.track(hello.Conn, s.current.Load().cas, check, c.VerifyConnection)
+		return perConn, nil
 	}
 	return c
 }
@@ -179,7 +179,7 @@ func verify(chain []*x509.Certificate, opts x509.VerifyOptions) ([][]*x509.Certi
 type connection struct {
 	raw      net.Conn
 	chain    []*x509.Certificate
-	check    checker
+	check    verifyFunc
 	verified *authorities // the CAs that chain was last verified against
 }
 
@@ -189,11 +189,11 @@ type connection struct {
 // The Store only holds a weak reference to the record, which is kept alive by the tls.Config. It is
 // therefore garbage collected along with the connection, no matter how the connection is closed.
 func (s *Store) track(
-	raw net.Conn, cas *authorities, check checker, first func(tls.ConnectionState) error,
+	raw net.Conn, cas *authorities, check verifyFunc, verifyConn func(tls.ConnectionState) error,
 ) func(tls.ConnectionState) error {
 	c := &connection{raw: raw, check: check, verified: cas}
 	return func(cs tls.ConnectionState) error {
-		if err := first(cs); err != nil || len(cs.PeerCertificates) == 0 {
+		if err := verifyConn(cs); err != nil || len(cs.PeerCertificates) == 0 {
 			return err
 		}
 
@@ -229,5 +229,5 @@ func (s *Store) Authorities() []byte {
 	if s == nil {
 		return nil
 	}
-	return s.current.Load().cas.text
+	return s.current.Load().cas.pemData
 }

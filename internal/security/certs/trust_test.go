@@ -40,14 +40,14 @@ func writeFile(t *testing.T, path string, parts ...[]byte) {
 // copyPair copies a certificate and its key. The paths are given without extensions.
 func copyPair(t *testing.T, from, to string) {
 	t.Helper()
-	for _, ending := range []string{".crt", ".key"} {
-		writeFile(t, to+ending, readFile(t, from+ending))
+	for _, ext := range []string{".crt", ".key"} {
+		writeFile(t, to+ext, readFile(t, from+ext))
 	}
 }
 
 // dialEcho uses Dial and Accept to set up a connection to an echo server. The returned function
 // reports whether the connection still works.
-func link(t *testing.T, client, server *tls.Config) (works func() bool) {
+func dialEcho(t *testing.T, client, server *tls.Config) (works func() bool) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -82,38 +82,38 @@ func link(t *testing.T, client, server *tls.Config) (works func() bool) {
 }
 
 // Removing a CA from ca.crt closes the connections that depended on it and leaves the others open.
-func TestWithdrawnCA(t *testing.T) {
+func TestRemovingCAClosesItsConnections(t *testing.T) {
 	t.Parallel()
 	good, stolen := issue(t, "n1", "n2"), issue(t, "n3")
 	goodCA := readFile(t, good+"/ca.crt")
 	for _, dir := range []string{good + "/n1", stolen + "/n3"} {
 		writeFile(t, dir+"/ca.crt", goodCA, readFile(t, stolen+"/ca.crt"))
 	}
-	n1 := open(t, good+"/n1", certs.Node, atStart)
-	n2 := open(t, good+"/n2", certs.Node, atStart)
-	thief := open(t, stolen+"/n3", certs.Node, atStart)
+	n1 := open(t, good+"/n1", certs.Node, fixedClock)
+	n2 := open(t, good+"/n2", certs.Node, fixedClock)
+	attacker := open(t, stolen+"/n3", certs.Node, fixedClock)
 	port := n1.Server()
 
-	resuming := thief.Client(certs.Node, "n1")
+	resuming := attacker.Client(certs.Node, "n1")
 	resuming.GetConfigForClient = nil
 	resuming.ServerName = "n1"
 	resuming.ClientSessionCache = tls.NewLRUClientSessionCache(1)
-	if !link(t, resuming, port)() {
+	if !dialEcho(t, resuming, port)() {
 		t.Fatal("attacker could not connect to obtain a session ticket")
 	}
 
 	cases := []struct {
-		what  string
-		works func() bool
-		stays bool
+		what     string
+		works    func() bool
+		wantOpen bool
 	}{
-		{"accepted from the attacker", link(t, thief.Client(certs.Node, "n1"), port), false},
-		{"resumed by the attacker", link(t, resuming, port), false},
-		{"dialed to the attacker", link(t, n1.Client(certs.Node, "n3"), thief.Server()), false},
-		{"dialed to the attacker's host", link(t, n1.HostClient("localhost"), thief.Public()), false},
-		{"accepted from a good node", link(t, n2.Client(certs.Node, "n1"), port), true},
-		{"dialed to a good node", link(t, n1.Client(certs.Node, "n2"), n2.Server()), true},
-		{"accepted without a certificate", link(t, n2.HostClient("localhost"), port), true},
+		{"accepted from the attacker", dialEcho(t, attacker.Client(certs.Node, "n1"), port), false},
+		{"resumed by the attacker", dialEcho(t, resuming, port), false},
+		{"dialed to the attacker", dialEcho(t, n1.Client(certs.Node, "n3"), attacker.Server()), false},
+		{"dialed to the attacker's host", dialEcho(t, n1.HostClient("localhost"), attacker.Public()), false},
+		{"accepted from a good node", dialEcho(t, n2.Client(certs.Node, "n1"), port), true},
+		{"dialed to a good node", dialEcho(t, n1.Client(certs.Node, "n2"), n2.Server()), true},
+		{"accepted without a certificate", dialEcho(t, n2.HostClient("localhost"), port), true},
 	}
 	for _, c := range cases {
 		if !c.works() {
@@ -128,8 +128,8 @@ func TestWithdrawnCA(t *testing.T) {
 	}
 
 	for _, c := range cases {
-		if works := c.works(); works != c.stays {
-			t.Errorf("%s: connection open after removing the CA = %t, want %t", c.what, works, c.stays)
+		if works := c.works(); works != c.wantOpen {
+			t.Errorf("%s: connection open after removing the CA = %t, want %t", c.what, works, c.wantOpen)
 		}
 	}
 	if _, _, err := connect(t, resuming, port); err == nil {
@@ -138,22 +138,22 @@ func TestWithdrawnCA(t *testing.T) {
 }
 
 // Reload reports unusable files and keeps the working certificates.
-func TestBadFilesReplaceNothing(t *testing.T) {
+func TestFailedReloadKeepsOldCertificates(t *testing.T) {
 	t.Parallel()
-	for want, damage := range map[string]func(dir string){
+	for want, corrupt := range map[string]func(dir string){
 		"want n1.node.dengine":   func(dir string) { copyPair(t, dir+"/n2/node", dir+"/n1/node") },
-		"until 2026-12-23":       func(dir string) { again(t, dir, start.AddDate(0, 0, -366), false, "n1") },
-		"valid from 2026-12-25":  func(dir string) { again(t, dir, start.AddDate(0, 0, 2), false, "n1") },
+		"until 2026-12-23":       func(dir string) { issueAt(t, dir, start.AddDate(0, 0, -366), false, "n1") },
+		"valid from 2026-12-25":  func(dir string) { issueAt(t, dir, start.AddDate(0, 0, 2), false, "n1") },
 		"cannot verify the cert": func(dir string) { writeFile(t, dir+"/n1/ca.crt", readFile(t, issue(t, "n1")+"/ca.crt")) },
 	} {
 		dir := issue(t, "n1", "n2")
-		n1, err := certs.OpenAs(dir+"/n1", certs.Node, "n1", atStart, zap.NewNop())
+		n1, err := certs.OpenAs(dir+"/n1", certs.Node, "n1", fixedClock, zap.NewNop())
 		if err != nil {
 			t.Fatal(err)
 		}
-		n2 := open(t, dir+"/n2", certs.Node, atStart)
+		n2 := open(t, dir+"/n2", certs.Node, fixedClock)
 
-		damage(dir)
+		corrupt(dir)
 		checkError(t, "Reload", n1.Reload(), want)
 		if _, _, err := connect(t, n2.Client(certs.Node, "n1"), n1.Server()); err != nil {
 			t.Errorf("connect after Reload failed with %q: %v", want, err)
@@ -163,15 +163,15 @@ func TestBadFilesReplaceNothing(t *testing.T) {
 
 // An expired public.crt neither replaces a valid one nor prevents the other files from being
 // reloaded.
-func TestExpiredPublicCertificate(t *testing.T) {
+func TestReloadSkipsExpiredPublicCertificate(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "lb:lb", "web=www.example.org")
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
-	lb := open(t, dir+"/lb", certs.Balancer, atStart)
+	lb := open(t, dir+"/lb", certs.Balancer, fixedClock)
 
-	again(t, dir, start.AddDate(0, 0, -366), false, "web=www.example.org")
+	issueAt(t, dir, start.AddDate(0, 0, -366), false, "web=www.example.org")
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
-	again(t, dir, start, true, "lb:lb")
+	issueAt(t, dir, start, true, "lb:lb")
 
 	checkError(t, "Reload", lb.Reload(), "public.crt: the certificate")
 	if _, _, err := connect(t, lb.HostClient("www.example.org"), lb.Public()); err != nil {
@@ -213,12 +213,12 @@ func sign(t *testing.T, name string, days int, signer *tls.Certificate) (*tls.Ce
 
 // The warning refers to the first certificate in the chain to expire, no matter which file it is
 // in.
-func TestChainExpires(t *testing.T) {
+func TestEarliestExpiryInChainIsReported(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		first                 string
 		rootDays, issuingDays int
-		isIssuingInCAFile     bool
+		issuerInCAFile        bool
 	}{{"issuing", 900, 5, false}, {"issuing", 900, 5, true}, {"root", 5, 900, false}} {
 		dir := t.TempDir()
 		_, nextRoot := sign(t, "next root", 2000, nil)
@@ -230,7 +230,7 @@ func TestChainExpires(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if c.isIssuingInCAFile {
+		if c.issuerInCAFile {
 			rootText = append(rootText, issuingText...)
 		} else {
 			leafText = append(leafText, issuingText...)
@@ -240,30 +240,30 @@ func TestChainExpires(t *testing.T) {
 		writeFile(t, dir+"/node.key", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
 
 		want := `node.crt is valid until 2026-12-29T12:00:00Z, when the certificate "CN=` + c.first
-		checkError(t, fmt.Sprintf("Expiring with %+v", c), open(t, dir, certs.Node, atStart).Expiring(), want)
+		checkError(t, fmt.Sprintf("Expiring with %+v", c), open(t, dir, certs.Node, fixedClock).Expiring(), want)
 	}
 }
 
 // Nodes can share one certificate from a Kubernetes Secret if it has a wildcard or lists all their
 // names.
-func TestSharedCertificate(t *testing.T) {
+func TestNodesCanShareCertificate(t *testing.T) {
 	t.Parallel()
 	for host, includesN3 := range map[string]bool{"all=*.node.dengine": true, "all=n1.node.dengine,n2.node.dengine": false} {
 		dir, secret := issue(t, host), t.TempDir()
-		again(t, dir, start, false) // renewal must preserve the names
+		issueAt(t, dir, start, false) // renewal must preserve the names
 		copyPair(t, dir+"/all/node", secret+"/tls")
 		writeFile(t, secret+"/ca.crt", readFile(t, dir+"/ca.crt"))
-		n1, err := certs.OpenAs(secret, certs.Node, "n1", atStart, zap.NewNop())
+		n1, err := certs.OpenAs(secret, certs.Node, "n1", fixedClock, zap.NewNop())
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		_, seen, err := connect(t, n1.Client(certs.Node, "n2"), n1.Server())
+		_, state, err := connect(t, n1.Client(certs.Node, "n2"), n1.Server())
 		if err != nil {
 			t.Errorf("%s: connect: %v", host, err)
 		}
 
-		kind, names := certs.Identify(&seen)
+		kind, names := certs.Identify(&state)
 		if kind != certs.Node {
 			t.Errorf("%s: client kind = %q, want %q", host, kind, certs.Node)
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // A key's mode is not enforced on a read-only volume, where it cannot be changed.
-func TestReadOnlyVolume(t *testing.T) {
+func TestKeyModeIsNotEnforcedOnReadOnlyVolume(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(issue(t, "n1"), "n1")
 	if err := os.Chmod(dir+"/node.key", 0o644); err != nil {
@@ -29,12 +29,12 @@ func TestReadOnlyVolume(t *testing.T) {
 			close(opened)
 			return
 		}
-		_, err := certs.Open(dir, certs.Node, atStart, zap.NewNop())
+		_, err := certs.Open(dir, certs.Node, fixedClock, zap.NewNop())
 		opened <- err
 	}()
 
-	err, isMounted := <-opened
-	if !isMounted {
+	err, mounted := <-opened
+	if !mounted {
 		harness.Skip(t, "mounting requires root")
 	}
 	if err != nil {

@@ -28,8 +28,8 @@ type Figures struct {
 	Doubled int // writes applied twice, or applied despite being reported as not applied
 	Stale   int // reads that missed a previously acknowledged write
 
-	took []time.Duration
-	p50s []time.Duration
+	latencies []time.Duration
+	p50s      []time.Duration
 }
 
 // Request describes a completed request.
@@ -41,48 +41,48 @@ type Request struct {
 }
 
 // Consistent reports whether there were no lost writes, duplicate writes or stale reads.
-func (f Figures) Consistent() bool { return f.Lost+f.Doubled+f.Stale == 0 }
+func (s Figures) Consistent() bool { return s.Lost+s.Doubled+s.Stale == 0 }
 
 // summarize computes a sample's request count and percentiles from its latencies.
-func (f *Figures) summarize() {
-	slices.Sort(f.took)
-	f.Requests = len(f.took)
-	f.P50 = quantile(f.took, 0.5)
-	f.P99 = quantile(f.took, 0.99)
-	f.took = nil
+func (s *Figures) summarize() {
+	slices.Sort(s.latencies)
+	s.Requests = len(s.latencies)
+	s.P50 = quantile(s.latencies, 0.5)
+	s.P99 = quantile(s.latencies, 0.99)
+	s.latencies = nil
 }
 
 // add merges a sample into the totals for the run.
-func (f *Figures) add(s Figures) {
-	f.Requests += s.Requests
-	f.Errors += s.Errors
-	for reason, n := range s.Reasons {
-		f.count(reason, n)
+func (s *Figures) add(sample Figures) {
+	s.Requests += sample.Requests
+	s.Errors += sample.Errors
+	for reason, n := range sample.Reasons {
+		s.count(reason, n)
 	}
 
-	f.p50s = append(f.p50s, s.P50)
-	f.P50 = quantile(slices.Sorted(slices.Values(f.p50s)), 0.5)
-	f.P99 = max(f.P99, s.P99)
+	s.p50s = append(s.p50s, sample.P50)
+	s.P50 = quantile(slices.Sorted(slices.Values(s.p50s)), 0.5)
+	s.P99 = max(s.P99, sample.P99)
 
-	if s.Stall > f.Stall {
-		f.Stall = s.Stall
-		f.Stalled = s.Stalled
+	if sample.Stall > s.Stall {
+		s.Stall = sample.Stall
+		s.Stalled = sample.Stalled
 	}
-	if s.Worst.Took > f.Worst.Took {
-		f.Worst = s.Worst
+	if sample.Worst.Took > s.Worst.Took {
+		s.Worst = sample.Worst
 	}
 }
 
-func (f *Figures) count(reason string, n int) {
-	if f.Reasons == nil {
-		f.Reasons = map[string]int{}
+func (s *Figures) count(reason string, n int) {
+	if s.Reasons == nil {
+		s.Reasons = map[string]int{}
 	}
-	f.Reasons[reason] += n
+	s.Reasons[reason] += n
 }
 
 // CommonReasons returns the keys of Reasons in descending order of frequency.
-func (f Figures) CommonReasons() []string {
-	return slices.SortedFunc(maps.Keys(f.Reasons), func(a, b string) int { return f.Reasons[b] - f.Reasons[a] })
+func (s Figures) CommonReasons() []string {
+	return slices.SortedFunc(maps.Keys(s.Reasons), func(a, b string) int { return s.Reasons[b] - s.Reasons[a] })
 }
 
 // quantile returns the q-quantile of sorted using the nearest-rank method, or 0 if sorted is empty.

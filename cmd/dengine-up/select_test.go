@@ -54,7 +54,7 @@ func (u user) command(args ...string) *exec.Cmd {
 }
 
 // wantSuccess runs dengine-up, checks that it succeeds and returns its output.
-func (u user) runs(args ...string) string {
+func (u user) wantSuccess(args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
 	if err != nil {
@@ -65,11 +65,11 @@ func (u user) runs(args ...string) string {
 
 // wantFailure runs dengine-up, checks that it fails with a message containing want, and returns its
 // output.
-func (u user) fails(words string, args ...string) string {
+func (u user) wantFailure(want string, args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
-	if err == nil || !strings.Contains(string(out), words) {
-		u.t.Errorf("%q as user %d: got %v, want an error containing %q\n%s", args, u.uid, err, words, out)
+	if err == nil || !strings.Contains(string(out), want) {
+		u.t.Errorf("%q as user %d: got %v, want an error containing %q\n%s", args, u.uid, err, want, out)
 	}
 	return string(out)
 }
@@ -101,7 +101,7 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	path := func(name string) string { return filepath.Join(u.dir, name) }
-	if out := u.fails("no dengine-up is running with user id", "status"); strings.Contains(out, "running clusters") {
+	if out := u.wantFailure("no dengine-up is running with user id", "status"); strings.Contains(out, "running clusters") {
 		t.Errorf("status without a cluster: got %q, want no list of running clusters", out)
 	}
 
@@ -111,7 +111,7 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{long, long + "/", path(long), "link", "link/", "link/../data"} {
-		u.runs("--data-dir", dir, "restart", "lb")
+		u.wantSuccess("--data-dir", dir, "restart", "lb")
 	}
 
 	harness.Until(t, "a leader", func() bool { return u.command("kill", "leader").Run() == nil })
@@ -128,19 +128,19 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{"copy", long, "link"} {
-		out := u.fails("no dengine-up is running with --data-dir "+path(dir), "--data-dir", dir, "kill", "lb")
+		out := u.wantFailure("no dengine-up is running with --data-dir "+path(dir), "--data-dir", dir, "kill", "lb")
 		wantContains(t, "list of running clusters", out, "--data-dir "+path("moved")+" ")
 	}
 
-	u.fails("the data directory was moved from", "--data-dir", "moved", "restart", "lb")
-	u.runs("--data-dir", "moved", "kill", "lb")
-	u.runs("down")
-	u.fails("no dengine-up is running", "status")
+	u.wantFailure("the data directory was moved from", "--data-dir", "moved", "restart", "lb")
+	u.wantSuccess("--data-dir", "moved", "kill", "lb")
+	u.wantSuccess("down")
+	u.wantFailure("no dengine-up is running", "status")
 }
 
 // When a user has several clusters, a command without a selector lists them and does nothing else.
 // Other users' clusters are off limits, although root can select one by its data directory.
-func TestCommandsOfSeveralClusters(t *testing.T) {
+func TestCommandsOnlyAffectSelectedCluster(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	first, second := u.up("--data-dir", "my data"), u.up()
@@ -148,13 +148,13 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 	for _, offset := range []string{first, second} {
 		port, _ := strconv.Atoi(offset)
 		port += 8080
-		described := regexp.MustCompile(fmt.Sprintf(`(?m)^  (--data-dir .*)  ports %d %d %d %d  since 20.*$`,
+		listEntry := regexp.MustCompile(fmt.Sprintf(`(?m)^  (--data-dir .*)  ports %d %d %d %d  since 20.*$`,
 			port, port+1, port+2, port+3))
 		var line []string
 		// Poll, because a cluster may not respond in time on a busy machine.
 		harness.Until(t, "the cluster list to include port "+fmt.Sprint(port), func() bool {
-			out := u.fails("several clusters are running; select one with the flag shown below\n", "kill", "leader")
-			line = described.FindStringSubmatch(out)
+			out := u.wantFailure("several clusters are running; select one with the flag shown below\n", "kill", "leader")
+			line = listEntry.FindStringSubmatch(out)
 			return line != nil
 		})
 
@@ -168,13 +168,13 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 	other, root := newUser(t), u
 	root.uid = 0
 	dir := filepath.Join(u.dir, "my data")
-	other.fails("no dengine-up is running with user id", "kill", "lb")
-	other.fails("permission denied", "--data-dir", dir, "down")
-	other.fails("no dengine-up is running with --port-offset", "--port-offset", first, "kill", "lb")
+	other.wantFailure("no dengine-up is running with user id", "kill", "lb")
+	other.wantFailure("permission denied", "--data-dir", dir, "down")
+	other.wantFailure("no dengine-up is running with --port-offset", "--port-offset", first, "kill", "lb")
 	if out, _ := root.command("--port-offset", first, "down").CombinedOutput(); strings.Contains(string(out), u.dir) {
 		t.Errorf("another user's clusters were listed for root: %s", out)
 	}
-	root.runs("--data-dir", dir, "restart", "lb")
+	root.wantSuccess("--data-dir", dir, "restart", "lb")
 
 	// After SIGKILL, a cluster no longer counts as running and can be restarted.
 	out, _ := u.command("--data-dir", dir, "status", "--json").Output() // exits non-zero during an election
@@ -194,24 +194,24 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 		harness.Until(t, "the killed processes to exit", func() bool { return !harness.Lives(p.PID) })
 	}
 
-	u.runs("restart", "lb")
-	u.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
-	root.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
-	u.runs("--data-dir", dir, "--port-offset", first, "--detach")
-	u.runs("--data-dir", dir, "down")
-	u.runs("down")
+	u.wantSuccess("restart", "lb")
+	u.wantFailure("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
+	root.wantFailure("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
+	u.wantSuccess("--data-dir", dir, "--port-offset", first, "--detach")
+	u.wantSuccess("--data-dir", dir, "down")
+	u.wantSuccess("down")
 
 	// The stale socket is only cleaned up once init has reaped the killed process.
 	harness.Until(t, "an empty socket directory", func() bool {
-		u.fails("no dengine-up is running", "status")
-		left, err := os.ReadDir(u.socketDir())
-		return err == nil && len(left) == 0
+		u.wantFailure("no dengine-up is running", "status")
+		leftovers, err := os.ReadDir(u.socketDir())
+		return err == nil && len(leftovers) == 0
 	})
 }
 
 // When several clusters race to start on the same ports, exactly one wins and the others report the
 // conflict.
-func TestStartsAtTheSameTime(t *testing.T) {
+func TestOnlyOneConcurrentStartSucceeds(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 
@@ -241,11 +241,11 @@ func TestStartsAtTheSameTime(t *testing.T) {
 	if ready != 1 {
 		t.Errorf("%d clusters are ready, want 1", ready)
 	}
-	u.runs("down")
+	u.wantSuccess("down")
 }
 
 // dengine-up must not trust a socket directory that was planted by another user.
-func TestSocketDirectoryOfAnotherUser(t *testing.T) {
+func TestAnotherUsersSocketDirectoryIsRejected(t *testing.T) {
 	t.Parallel()
 	u, other := newUser(t), newUser(t)
 	dir := u.socketDir()
@@ -259,7 +259,7 @@ func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	}
 
 	for _, command := range []string{"logs", "status"} {
-		u.fails("no dengine-up is running with user id", command)
+		u.wantFailure("no dengine-up is running with user id", command)
 	}
-	u.fails("socket directory "+dir+": must be owned by you", "--data-dir", "data")
+	u.wantFailure("socket directory "+dir+": must be owned by you", "--data-dir", "data")
 }
