@@ -370,7 +370,10 @@ func (l *Load) Check(read func(key string) (value string, writes uint64, err err
 				return violations, err
 			}
 			if lost, duplicated := c.Verify(value, writes); lost+duplicated > 0 {
-				violations = append(violations, Violation{c.Key, c.Acked, strings.TrimRight(value, " "), writes, int(lost), int(duplicated)})
+				violations = append(violations, Violation{
+					Key: c.Key, Acked: c.Acked, Value: strings.TrimRight(value, " "), Writes: writes,
+					Lost: int(lost), Doubled: int(duplicated),
+				})
 			}
 		}
 	}
