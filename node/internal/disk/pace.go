@@ -15,7 +15,8 @@ const (
 	maxPause    = 25 * time.Millisecond // pauses alone never throttle writes below 10 MB/s
 )
 
-// PauseAfter returns how long to pause for log appends after a large write of the given duration.
+// PauseAfter returns how long to pause after a large write of the given duration, to let log
+// appends through.
 func PauseAfter(elapsed time.Duration) time.Duration { return min(pauseFactor*elapsed, maxPause) }
 
 // pacedWriter is the writer returned by Paced.

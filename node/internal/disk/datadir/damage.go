@@ -24,9 +24,8 @@ const AdviceAfterLoss = "If the other members have a leader, move the directory 
 // Damaged wraps cause in an error that identifies the damaged file and suggests a fix. If cause
 // already wraps ErrDamaged, it is returned unchanged.
 //
-// A node never ignores damage unless it has another copy of the data. Forgetting an acknowledged
-// write or vote could make the whole cluster lose writes, whereas staying down only reduces
-// redundancy.
+// A node only tolerates damage if it has another copy of the data. Forgetting an acknowledged write
+// or vote could make the whole cluster lose writes, whereas staying down only reduces redundancy.
 func Damaged(dir, file string, cause error) error {
 	if errors.Is(cause, ErrDamaged) {
 		return cause
@@ -36,8 +35,9 @@ func Damaged(dir, file string, cause error) error {
 		ErrDamaged, file, cause, dir, AdviceAfterLoss)
 }
 
-// Unreadable returns the error for a file that could not be opened or read. If the operating system
-// denied access, the error suggests a fix. Anything else is reported as damage; see Damaged.
+// Unreadable returns the error for a file that could not be opened or read. For a system error
+// other than ENOENT or EIO, such as a permission error, it suggests a fix. Anything else is
+// reported as damage; see Damaged.
 func Unreadable(dir, file string, err error) error {
 	var errno syscall.Errno
 	denied := errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO

@@ -226,9 +226,9 @@ func (l *Log) Damaged(index uint64, cause error) error {
 // from the log. The term is zero if unknown.
 func (l *Log) End() (index, term uint64) { return l.end.last.index, l.end.last.term }
 
-// CatchUpEnd advances the end marker to the last log entry if a crash left it behind. This is
-// needed because raft acknowledges existing entries without storing them again. Call it after the
-// log has been verified.
+// CatchUpEnd advances the end marker to the last log entry if the marker is out of date after a
+// crash. This is needed because raft acknowledges existing entries without storing them again. Call
+// it after the log has been verified.
 func (l *Log) CatchUpEnd() error {
 	index, err := l.LastIndex()
 	if err != nil || index <= l.end.last.index {

@@ -29,8 +29,8 @@ const (
 	minLogBytes = 256 << 20
 	// minEntries is the corresponding lower bound for maxEntries.
 	minEntries = 8192
-	// stateBytesPerEntry scales maxEntries with the state size: one entry is allowed between
-	// snapshots for every this many bytes. Lowering it reduces disk writes but slows down restarts.
+	// stateBytesPerEntry is the ratio of the state size to maxEntries. Lowering it reduces disk
+	// writes but slows down restarts.
 	stateBytesPerEntry = 512
 	// minGrowth is the minimum log growth between snapshots, even when disk space is low.
 	minGrowth = 1 << 20
@@ -75,8 +75,8 @@ func (s *Store) isSlowToReplay() bool {
 }
 
 // snapshotMayNotFit reports whether the disk may soon be too full for the next snapshot, given the
-// number of bytes logged since the last one. In the worst case, the snapshot grows by that amount,
-// and the log grows by twice that amount while the snapshot is being written.
+// number of bytes logged since the last one. The snapshot can grow by at most that amount, and we
+// allow for the log growing by twice that amount while the snapshot is being written.
 func (s *Store) snapshotMayNotFit(since uint64) bool {
 	return s.Snapshots.latest().size+3*since+s.reserve > disk.Free(s.cfg.Dir.Path)
 }

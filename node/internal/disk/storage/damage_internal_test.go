@@ -258,8 +258,8 @@ func TestTruncatedLogCoveredBySnapshotOpensOrReportsDamage(t *testing.T) {
 	}
 }
 
-// A power failure can leave log.end behind the log. The next startup must bring it up to date, so
-// that later damage to the last entries is reported instead of being erased as a torn append.
+// A power failure can leave log.end out of date. The next startup must update it, so that later
+// damage to the last entries is reported instead of being erased as a torn append.
 func TestDamageIsDetectedAfterPowerFailure(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()

@@ -35,8 +35,9 @@ func (s *Store) hasDamageAfterSnapshot() bool {
 	return s.damage.entry.Load() > s.Snapshots.latest().index
 }
 
-// errSnapshotTooOld prevents raft from replacing a damaged entry with a snapshot that does not
-// cover it. The follower would discard its log, which may extend beyond that snapshot.
+// errSnapshotTooOld prevents raft from sending a snapshot in place of a damaged entry that the
+// snapshot does not cover. The follower would discard its log, which may extend beyond that
+// snapshot.
 var errSnapshotTooOld = errors.New("the snapshot ends before a damaged log entry; writing a new snapshot")
 
 // unreadableSnapshot returns the error for a snapshot file that could not be read. If the file is

@@ -43,7 +43,7 @@ type Config struct {
 	WrapLog func(LogDisk) LogDisk
 
 	// Raft returns the raft instance using the Store, or nil if it has not started yet. Until it
-	// has, StoreLogs is fully synchronous. Raft itself is nil if the Store is used without raft.
+	// has, StoreLogs is fully synchronous. Leave the field nil if the Store is used without raft.
 	Raft func() *raft.Raft
 	// OnRecovered is called when a stuck write finally completes or fails.
 	OnRecovered func(took time.Duration, write string)

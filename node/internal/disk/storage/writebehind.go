@@ -12,10 +12,10 @@ import (
 // disk. Writing and replicating in parallel means that a client waits for one fsync rather than two
 // in sequence (Ongaro's thesis, section 10.2.1).
 //
-// raft counts the leader's copy of an entry as soon as StoreLogs returns, which is now too early.
-// With two or more voters, however, nothing commits without a response from another voter, and
-// AwaitDurable delays those responses until the entries are on the leader's disk. A committed entry
-// is therefore still on a majority of disks.
+// raft counts the leader's copy of an entry as soon as StoreLogs returns, which is too early for a
+// queued entry. With two or more voters, however, nothing commits without a response from another
+// voter, and AwaitDurable delays those responses until the entries are on the leader's disk. A
+// committed entry is therefore still on a majority of disks.
 //
 // If the leader crashes before writing an entry, no client has been told that it succeeded. A
 // restarted node never becomes leader again in the same term, so the lost entry's index and term
@@ -49,8 +49,8 @@ func (b *writeBehind) add(logs []*raft.Log, write func([]*raft.Log) error) error
 	return nil
 }
 
-// run writes entries until the queue is empty. Entries that arrive during a write are batched into
-// the next one.
+// run writes entries until the queue is empty or a write fails. Entries that arrive during a write
+// are batched into the next one.
 func (b *writeBehind) run(write func([]*raft.Log) error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -12,8 +12,8 @@ type Sender uint8
 
 // Sender classes.
 const (
-	// Stranger is a sender with no proven connection to this cluster. This includes nodes from
-	// other clusters, even if their certificates come from the same CA.
+	// Stranger is a sender that has not proven any relationship to this cluster. This includes
+	// nodes from other clusters, even if their certificates come from the same CA.
 	Stranger Sender = 1 << iota
 	// Applicant is a node that is allowed to join and is reachable at the address it gave.
 	Applicant

@@ -51,7 +51,7 @@ func (p *Port) ConnectAt(ctx context.Context, kind byte, member string, addrs []
 }
 
 // firstSuccess calls try for each address concurrently and returns the first successful result. Any
-// later results are passed to discard.
+// later successes are passed to discard.
 func firstSuccess[T any](
 	ctx context.Context, addrs []string, try func(context.Context, string) (T, error), discard func(T),
 ) (first T, err error) {

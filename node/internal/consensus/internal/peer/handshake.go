@@ -94,7 +94,7 @@ func (p *Port) serverHandshake(c *inbound) (kind byte, from caller, err error) {
 		return 0, from, err
 	}
 	if !chal.NeedsKey {
-		// Ignore an unsolicited lineage, or a removed member could feed us hints or a malformed
+		// We didn't ask for the key. Don't let a removed member feed us hints or a malformed
 		// lineage.
 		creds.Lineage = nil
 	}

@@ -291,7 +291,7 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, v
 }
 
 // recordRelayed records a member's history as relayed by another member, provided that it is newer
-// than ours. Call save to persist it.
+// than, and consistent with, what we know. Call save to persist it.
 func (s *Incarnations) recordRelayed(member, name string, history incarnationHistory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -42,7 +42,7 @@ const readIndexIdleTimeout = time.Minute
 // to reach, since an address is not enough to identify either.
 type Hello struct {
 	Cluster     string `json:"cluster"`
-	From        string `json:"from"`        // caller's name, for logging
+	From        string `json:"from"`        // caller's node name
 	Member      string `json:"member"`      // caller's member ID
 	To          string `json:"to"`          // ID of the member being called
 	Incarnation string `json:"incarnation"` // random ID of the caller's current run
@@ -139,7 +139,8 @@ type Config struct {
 // that are far apart need more time for both.
 func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 2*heartbeat) }
 
-// Handlers serves the requests that depend on raft. They are supplied by package consensus.
+// Handlers holds the handlers for requests that depend on raft. They are supplied by package
+// consensus.
 type Handlers struct {
 	RPCs      map[string]Handler
 	ReadIndex map[byte]func(member string) ReadIndexResponse // keyed by stream kind

@@ -29,8 +29,8 @@ const (
 	// counts as progress. Small messages do not, since the kernel accepts them even when the
 	// network is down.
 	chunkBytes = 32 << 10
-	// maxBufferedChunks is the most chunks that we assume can still be in transit when a write
-	// returns. We wait an extra second for the response for each one.
+	// maxBufferedChunks caps the number of chunks assumed to be in transit when a write returns.
+	// Each one extends the wait for the response by a second.
 	maxBufferedChunks = 32
 )
 
