@@ -59,7 +59,7 @@ const maxLimitFactor = 10
 
 // NewDiskWatch returns a DiskWatch that calls onRecovered after each write that exceeded the time
 // limit.
-func NewDiskWatch(timeout time.Duration, onRecovered func(histogram time.Duration, write string)) *DiskWatch {
+func NewDiskWatch(timeout time.Duration, onRecovered func(took time.Duration, write string)) *DiskWatch {
 	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_fsync_duration_seconds",
 		Help:    "Time taken to write log entries, the term and votes, including fsync.",

@@ -99,7 +99,7 @@ func (d *testDir) handshake(member *testDir) error {
 }
 
 // checkHandshake checks that a handshake with member returns the wanted error.
-func (d *testDir) want(want error, desc string, member *testDir) {
+func (d *testDir) checkHandshake(want error, desc string, member *testDir) {
 	d.t.Helper()
 	if err := d.handshake(member); !errors.Is(err, want) {
 		d.t.Errorf("%s: handshake error = %v, want %v", desc, err, want)
@@ -118,18 +118,18 @@ func TestOlderCopyIsDetectedAfterManyRestarts(t *testing.T) {
 	newest := newTestDir(t)
 	older := newest.copy(0)
 	newest.start(1)
-	peer.want(nil, "first contact", newest)
+	peer.checkHandshake(nil, "first contact", newest)
 
 	for starts := range manyStarts {
 		older.start(1)
-		peer.want(ErrOlderCopy, fmt.Sprint("the copy after ", starts+1, " starts"), older)
+		peer.checkHandshake(ErrOlderCopy, fmt.Sprint("the copy after ", starts+1, " starts"), older)
 	}
 
 	newest.start(manyStarts)
 	if err := peer.record("m", "name", newest.history(), true); !errors.Is(err, errHistoryChanged) {
 		t.Errorf("a history without the known incarnation: error = %v, want %v", err, errHistoryChanged)
 	}
-	peer.want(nil, "the up-to-date directory after many starts", newest)
+	peer.checkHandshake(nil, "the up-to-date directory after many starts", newest)
 }
 
 // A peer that has missed many restarts cannot tell whether a relayed history extends the one that
@@ -140,7 +140,7 @@ func TestOlderCopyIsDetectedDespiteGapInRelayedHistory(t *testing.T) {
 	newest := newTestDir(t)
 	before := newest.copy(manyStarts)
 	newest.start(1)
-	peer.want(nil, "first contact", newest)
+	peer.checkHandshake(nil, "first contact", newest)
 
 	newest.start(manyStarts)
 	after := newest.copy(1)
@@ -155,9 +155,9 @@ func TestOlderCopyIsDetectedDespiteGapInRelayedHistory(t *testing.T) {
 		d.start(1)
 	}
 
-	misled.want(ErrOlderCopy, "a copy that another member has accepted", before)
-	peer.want(ErrOlderCopy, "a copy made while the peer was offline", after)
-	peer.want(nil, "the up-to-date directory", newest)
+	misled.checkHandshake(ErrOlderCopy, "a copy that another member has accepted", before)
+	peer.checkHandshake(ErrOlderCopy, "a copy made while the peer was offline", after)
+	peer.checkHandshake(nil, "the up-to-date directory", newest)
 }
 
 // A newly joined node must not store an incarnation that contradicts a hint, even after both nodes
@@ -175,9 +175,9 @@ func TestIncarnationHintSurvivesRestart(t *testing.T) {
 	}
 	joined.start(1)
 
-	joined.want(nil, "the copy", older)
-	joined.want(nil, "the up-to-date directory", newest)
-	joined.want(ErrOlderCopy, "the copy after the up-to-date directory", older)
+	joined.checkHandshake(nil, "the copy", older)
+	joined.checkHandshake(nil, "the up-to-date directory", newest)
+	joined.checkHandshake(ErrOlderCopy, "the copy after the up-to-date directory", older)
 }
 
 // Incarnation IDs are pruned once no member needs them. A peer with an outdated directory may still
@@ -186,7 +186,7 @@ func TestOldIncarnationsArePruned(t *testing.T) {
 	t.Parallel()
 	peer := newTestDir(t)
 	d := newTestDir(t)
-	peer.want(nil, "first contact", d)
+	peer.checkHandshake(nil, "first contact", d)
 
 	d.start(manyStarts)
 	if err := d.prune(); err != nil {
@@ -197,7 +197,7 @@ func TestOldIncarnationsArePruned(t *testing.T) {
 	if got, want := len(d.Stored.IDs), recentIncarnations+1; got != want {
 		t.Errorf("%d incarnation IDs remain after pruning, want %d", got, want)
 	}
-	peer.want(nil, "a directory that has forgotten the known incarnation", d)
+	peer.checkHandshake(nil, "a directory that has forgotten the known incarnation", d)
 }
 
 // A peer must be rejected if its incarnation cannot be saved, and the save must be retried on its
