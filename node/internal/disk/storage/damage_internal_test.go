@@ -178,7 +178,7 @@ func TestLogDamageIsDetectedOrHarmless(t *testing.T) {
 		}
 
 		for name, file := range files {
-			if name == "LOCK" || name == "node.json" { // covered by the tests in package node
+			if name == "LOCK" || name == "node.json" { // covered by test/e2e/damage_test.go
 				continue
 			}
 			t.Run(fmt.Sprint(kind, " ", name), func(t *testing.T) {

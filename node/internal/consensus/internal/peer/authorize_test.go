@@ -13,7 +13,7 @@ import (
 )
 
 // Every message must appear in the table in DESIGN.md, because that table drives
-// TestRightsAtTheRaftPort.
+// TestRaftPortEnforcesDocumentedPermissions.
 func TestEveryMessageIsDocumented(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("DESIGN.md")
