@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	minConcurrency = 4                     // with fewer calls in progress, each is sent alone
+	minConcurrency = 4                     // calls are sent alone while fewer than this many are in flight
 	maxBatchDelay  = 10 * time.Millisecond // how long a batch waits for the previous one
 	maxCallBytes   = 2 << 10               // larger calls are sent alone
 
@@ -25,7 +25,7 @@ const (
 type batcher struct {
 	format batchFormat
 	delay  time.Duration // maxBatchDelay, except in tests
-	active atomic.Int32  // calls in progress, whether batched or not
+	active atomic.Int32  // calls in flight, whether batched or not
 
 	mu       sync.Mutex
 	open     *batch          // nil if no calls are waiting
@@ -70,7 +70,8 @@ func (b *batcher) send(ctx context.Context, c *Client, r request) (response, err
 	first := firstAttempt{server: shared.server, start: start}
 	first.resp.silentSince = start
 
-	// The batch's watchdog enforces maxSilence, but any shorter limit is up to the call.
+	// The batch's watchdog enforces maxProgressLimit, so the call only has to enforce a shorter
+	// one.
 	limit := r.deadline.Sub(start)
 	if r.silence < maxSilence {
 		limit = r.silence
@@ -233,7 +234,7 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 		return // each call might be accepted on its own
 	}
 
-	// A status that is final for the batch must not end its calls, so it counts as no response.
+	// A non-retryable status for the batch must not fail its calls, so treat it as no response.
 	if !isRetried(resp.status) {
 		resp = response{delivery: resp.delivery}
 	}

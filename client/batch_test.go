@@ -100,7 +100,7 @@ func clientFor(t *testing.T, cfg client.Config) *client.Client {
 	return db
 }
 
-// roomyTimeout is the shortest timeout at which a write's first withdrawal gets a full second.
+// generousTimeout is the shortest timeout at which a write's first withdrawal gets a full second.
 const roomyTimeout = 8 * time.Second
 
 // stalledAddress returns a URL whose TLS handshake hangs until stop is called. A write that fails
@@ -120,7 +120,7 @@ func stalledAddress(t *testing.T) (url string, stop func()) {
 
 func isBatch(r *http.Request) bool { return r.URL.Path == "/kv/batch" || r.URL.Query().Has("partial") }
 
-// batchFixture is a single node behind a proxy that decides the fate of batches.
+// batchFixture is a single node behind a proxy that can inject faults into batches.
 type batchFixture struct {
 	*stage
 	node  *node.Node
@@ -159,7 +159,8 @@ func (f *batchFixture) clientAt(urls ...string) *client.Client {
 	return clientFor(f.t, client.Config{URLs: urls, Token: f.token, Timeout: harness.Patience})
 }
 
-// client returns a client whose batches meet the given fate. Its other requests are forwarded.
+// client returns a client whose proxy applies the given action to batches and forwards all other
+// requests.
 func (f *batchFixture) client(batches fate) *client.Client {
 	return f.clientAt(f.proxy(func(r *http.Request, _ string) fate {
 		if isBatch(r) {

@@ -72,7 +72,7 @@ func (writeFormat) combine(calls []*batchedCall) request {
 	}
 }
 
-// plainElement is like op.element for a plain PUT or DELETE, whose key never needs escaping. It
+// encodePlain is like op.encode for a plain PUT or DELETE, whose key never needs escaping. It
 // avoids base64 where it can, because nodes parse unescaped text without copying it.
 func plainElement(op Op) string {
 	if op.name != "put" || op.ttl != 0 || needsEscaping(op.value) {
@@ -118,8 +118,8 @@ func (writeFormat) split(resp response, calls []*batchedCall) error {
 	return nil
 }
 
-// scanPutResults decodes the response to n successful puts, exactly as nodes format it, and reports
-// false for anything else. It is faster than package json, for which all n callers would wait.
+// scanPutResults is a fast path that decodes the response to n successful puts, exactly as nodes
+// format it. It returns false for anything else. Speed matters because all n callers are waiting.
 func scanPutResults(body string, n int) ([]writeResult, bool) {
 	const success = "\n" + `{"status":200,"etag":"\"`
 
@@ -146,7 +146,7 @@ type writeResult struct {
 	Body     json.RawMessage `json:"body"`
 }
 
-// response returns the response that the write would have received alone, given the batch's.
+// response derives from the batch's response the one that the write would have received alone.
 func (w writeResult) response(resp response) response {
 	resp.status, resp.etag, resp.body = w.Status, w.ETag, w.Body
 	if w.Status == http.StatusOK {

@@ -68,21 +68,26 @@ type Config struct {
 	// URLs lists the balancers or nodes to connect to, each as HOST:PORT or a URL. It defaults to the
 	// comma-separated list in DENGINE_URL, or to 127.0.0.1:8080 if that is unset.
 	URLs []string
+
 	// Token is the access token's secret. It defaults to DENGINE_TOKEN.
 	Token string
+
 	// Certs is a directory containing ca.crt, whose CAs are trusted in addition to the system's. If
 	// set, addresses without a scheme use TLS. It defaults to DENGINE_CERTS unless Transport is set.
 	Certs string
+
 	// Transport, if set, is used to send requests, for example with a custom dialer or TLS
 	// configuration. It cannot be combined with Certs and must not retry requests. If it has a
 	// CloseIdleConnections method, the client calls it after a connection fails. The client cannot
 	// withdraw a pending write through a custom transport, so a write that times out while waiting for
 	// a leader fails with ErrOutcomeUnknown. A custom transport also disables batching.
 	Transport http.RoundTripper
+
 	// Timeout limits the total duration of a call, including retries. It defaults to 15 s, which is
 	// long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
 	// because the cluster only remembers them for 10.
 	Timeout time.Duration
+
 	// Consistency applies to Get, GetMany and List. It defaults to Linearizable, regardless of the
 	// cluster's default. Locks, registrations, watches and Wait are always linearizable.
 	Consistency Consistency
@@ -108,7 +113,7 @@ type Client struct {
 	urls        []string
 	token       string
 	transport   http.RoundTripper
-	unpooled    http.RoundTripper // is like transport but opens a new connection, if it can
+	unpooled    http.RoundTripper // like transport, but always opens a new connection unless the transport is custom
 	timeout     time.Duration
 	consistency Consistency
 	rotation    rotation
@@ -127,6 +132,7 @@ func New(cfg Config) (*Client, error) {
 		timeout:     cmp.Or(cfg.Timeout, defaultTimeout),
 		consistency: cmp.Or(cfg.Consistency, Linearizable),
 	}
+
 	switch {
 	case c.timeout < 0:
 		return nil, fmt.Errorf("timeout is %v: want a positive duration", c.timeout)
@@ -137,6 +143,7 @@ func New(cfg Config) (*Client, error) {
 	case cfg.Transport != nil && cfg.Certs != "":
 		return nil, errors.New("the Transport and Certs settings are mutually exclusive; configure the CAs in the transport")
 	}
+
 	scheme := "http://"
 	if c.transport == nil {
 		transport := newTransport()
@@ -148,6 +155,7 @@ func New(cfg Config) (*Client, error) {
 			transport.TLSClientConfig = &tls.Config{RootCAs: roots}
 			scheme = "https://"
 		}
+
 		unpooled := transport.Clone()
 		unpooled.DisableKeepAlives = true
 		c.transport = transport
@@ -156,6 +164,7 @@ func New(cfg Config) (*Client, error) {
 		c.writes = &batcher{format: writeFormat{}, delay: maxBatchDelay}
 		runtime.AddCleanup(c, (*http.Transport).CloseIdleConnections, transport)
 	}
+
 	addresses := cfg.URLs
 	if len(addresses) == 0 {
 		addresses = strings.Split(cmp.Or(os.Getenv("DENGINE_URL"), "127.0.0.1:8080"), ",")
@@ -170,6 +179,7 @@ func New(cfg Config) (*Client, error) {
 		}
 		c.urls = append(c.urls, text)
 	}
+
 	c.rotation.size = len(c.urls)
 	return c, nil
 }
@@ -182,7 +192,7 @@ func isServerURL(text string) bool {
 	return u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
-// readRoots returns the system's CAs and those in dir/ca.crt.
+// loadRootCAs returns a pool containing the system's CAs and those in dir/ca.crt.
 func readRoots(dir string) (*x509.CertPool, error) {
 	file := filepath.Join(dir, "ca.crt")
 	text, err := os.ReadFile(file)
@@ -192,6 +202,7 @@ func readRoots(dir string) (*x509.CertPool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("certs: %w", err)
 	}
+
 	roots, err := x509.SystemCertPool()
 	if err != nil {
 		roots = x509.NewCertPool()

@@ -35,18 +35,19 @@ func TestInvalidSettings(t *testing.T) {
 		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "mutually exclusive"},
 	} {
 		if _, err := client.New(c.cfg); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%+v: got %v, want an error with %q", c.cfg, err, c.want)
+			t.Errorf("New(%+v) = %v, want an error containing %q", c.cfg, err, c.want)
 		}
 	}
 }
 
-// A server that answers 200 to everything is not taken for a cluster.
+// A server that responds to everything with 200 must not be mistaken for a cluster.
 func TestForeignServer(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{"<html>", "{}"} {
 		db := connect(t, 0, func(*http.Request) (*http.Response, error) {
 			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body))}, nil
 		})
+
 		errs := map[string]error{}
 		_, errs["Get"] = db.Get(t.Context(), "a")
 		_, errs["Wait"] = db.Wait(t.Context(), "a", 0)
@@ -58,9 +59,10 @@ func TestForeignServer(t *testing.T) {
 			errs["Watch"] = err
 			break
 		}
+
 		for _, name := range []string{"Get", "Wait", "Put", "List", "Watch"} {
 			if err := errs[name]; err == nil || !strings.Contains(err.Error(), "check the url") {
-				t.Errorf("%s with the response %s: got %v, want advice to check the url", name, body, err)
+				t.Errorf("%s with response body %q: error = %v, want a hint to check the url", name, body, err)
 			}
 		}
 	}
@@ -78,12 +80,14 @@ func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
 		defer all.Reset()
 		return respond(http.StatusOK, fmt.Sprintf(`{"items":[%s{"key":"x","etag":"%d"}],"since":"s"}`, all.String(), etag))
 	})
+
 	var before, after runtime.MemStats
 	states := 0
 	for items, err := range db.Watch(t.Context(), "") {
 		if err != nil || len(items) != keys+1 {
 			t.Fatalf("got %d keys and the error %v, want %d keys", len(items), err, keys+1)
 		}
+
 		if states == 0 {
 			runtime.ReadMemStats(&before)
 		}
@@ -93,18 +97,20 @@ func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
 		states++
 	}
 	runtime.ReadMemStats(&after)
+
 	if each := (after.TotalAlloc - before.TotalAlloc) / changes; each > 100_000 {
-		t.Errorf("a change allocates %d bytes, limit is 100,000", each)
+		t.Errorf("Watch allocated %d bytes per change, want at most 100,000", each)
 	}
 }
 
-// The package, and the programs in its README and in the recipes, pass mypy --strict.
+// The Python package must pass mypy --strict, as must the examples in its README and the recipes.
 func TestPythonTypes(t *testing.T) {
 	t.Parallel()
 	mypy, err := harness.Find("mypy")
 	if err != nil {
 		harness.Skip(t, err)
 	}
+
 	readme, err := os.ReadFile("python/README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -113,6 +119,7 @@ func TestPythonTypes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	args := []string{"--strict", "--cache-dir", os.DevNull, "python/dengine"}
 	for i, block := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllSubmatch(append(readme, recipes...), -1) {
 		file := filepath.Join(t.TempDir(), fmt.Sprintf("program%d.py", i))
@@ -121,11 +128,12 @@ func TestPythonTypes(t *testing.T) {
 		}
 		args = append(args, file)
 	}
+
 	if out, err := exec.CommandContext(t.Context(), mypy, args...).CombinedOutput(); err != nil {
 		t.Errorf("mypy: %v\n%s", err, out)
 	}
 	if _, err := os.Stat("python/dengine/py.typed"); err != nil {
-		t.Errorf("mypy would ignore the types of the installed package: %v", err)
+		t.Errorf("py.typed is missing, so mypy would ignore the installed package's types: %v", err)
 	}
 }
 

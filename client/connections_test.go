@@ -16,11 +16,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// This file has the scenarios in which connections die or servers hang. TestScenarios runs them.
+// This file contains the scenarios with dead connections and hung servers. TestScenarios runs them.
 
-// A NAT loses its table: the open connections fall silent, and new ones work.
+// Simulate a NAT losing its table: existing connections stop responding, but new ones work.
 func deadIdleConnections(s *stage) {
-	var known sync.Map // the client's ends of the connections before the loss
+	var known sync.Map // client addresses seen before the NAT reset
 	var opened, wasted atomic.Int32
 	var isLost atomic.Bool
 	url := s.proxy(func(r *http.Request, _ string) fate {
@@ -34,26 +34,30 @@ func deadIdleConnections(s *stage) {
 		}
 		return forward
 	})
+
 	c := s.connect(url)
 	created := c.begin("wait-together @a")
 	harness.Until(s.t, "four connections", func() bool { return opened.Load() >= 4 })
 	s.do(s.put("@a", "1"))
 	created("ok")
+
 	isLost.Store(true)
 	c.want("add @a 1", "2")
 	c.want("get @a", "2")
 	if n := wasted.Load(); n != 1 {
-		s.t.Errorf("the client has tried %d dead connections, want 1", n)
+		s.t.Errorf("client tried %d dead connections, want 1", n)
 	}
 }
 
-// A write that never got past the handshake was not executed, and its connections are closed.
+// A write that never gets past the TLS handshake must be reported as not executed, and must not
+// leak connections.
 func hungHandshake(s *stage) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	defer ln.Close()
+
 	var accepted, closed atomic.Int32
 	go func() {
 		for {
@@ -69,24 +73,29 @@ func hungHandshake(s *stage) {
 			}()
 		}
 	}()
+
 	hung := "https://" + ln.Addr().String()
 	s.connectWith(client.Config{URLs: []string{hung}, Timeout: time.Second}).wantSoon("put @a 1", "unavailable")
 	s.connect(hung, s.url).want("put @a 1", "ok")
-	harness.Until(s.t, "the end of all handshakes", func() bool { return accepted.Load() > 0 && closed.Load() == accepted.Load() })
+	harness.Until(s.t, "the client to close all hung connections", func() bool {
+		return accepted.Load() > 0 && closed.Load() == accepted.Load()
+	})
 }
 
-// deadAddress returns an address that answers no SYN, because its listener's queue is full.
+// blackholeAddress returns an address that drops SYN packets because its accept queue is full.
 func deadAddress(t *testing.T) string {
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
+
+	// Shrink the backlog to a single connection, then fill it.
 	socket, err := ln.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = socket.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }) // room for one connection
+	_ = socket.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +107,8 @@ func deadAddress(t *testing.T) string {
 	return ln.Addr().String()
 }
 
-// For Go, see TestDialPassesDeadAddresses.
+// Neither a dead IP address nor a hung DNS lookup may stall the Python client. See
+// TestDialSkipsDeadAddresses for Go.
 func addressesOfAName(s *stage) {
 	port := func(address string) string { return address[strings.LastIndexByte(address, ':')+1:] }
 	c := s.connect("localhost:1")
@@ -117,6 +127,7 @@ func TestDialPassesDeadAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	refusing := harness.FreePorts(t, 1)[0]
@@ -125,12 +136,14 @@ func TestDialPassesDeadAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	if got, want := conn.RemoteAddr().String(), ln.Addr().String(); got != want {
 		t.Errorf("connected to %s, want %s", got, want)
 	}
 }
 
-// hangingPolls returns a proxy that serves all requests but those that wait for a change.
+// hungPollProxy starts a proxy that hangs on long polls and forwards everything else. It returns
+// the proxy's URL.
 func hangingPolls(s *stage) string {
 	return s.proxy(func(r *http.Request, _ string) fate {
 		if r.URL.Query().Has("wait") {
@@ -148,7 +161,7 @@ func watchAtAHungServer(s *stage) {
 	c.wantSoon("next", "@a=1")
 }
 
-// A caller waits again and again, each time for less than a poll takes.
+// Repeated waits must fail over from a hung server even if each is shorter than a long poll.
 func shortWaits(s *stage) {
 	s.do(s.put("@a", "1"))
 	c := s.connect(s.proxy(func(*http.Request, string) fate { return hang }), s.url)
@@ -165,6 +178,7 @@ func watchBehindAProxy(s *stage) {
 		fates = fates[1:]
 		return next
 	}))
+
 	c.want("watch @", "ok")
 	c.want("next", "")
 	s.do(s.put("@a", "1"))
@@ -178,10 +192,10 @@ func timeout(s *stage) {
 	c.wantSoon("put @a 1", "outcome unknown")
 	c.wantSoon("lock @a 3600 0", "unavailable")
 	c.wantSoon("lock @a 3600 1", "unavailable")
-	s.connect(hung).wantSoon("lock @a 3600 0", "unavailable") // whatever the timeout is
+	s.connect(hung).wantSoon("lock @a 3600 0", "unavailable") // even with a long client timeout
 }
 
-// Another thread ends a watch that waits for a change, or for the end of an outage.
+// Another thread can stop a watch, whether it is waiting for a change or stuck on a hung server.
 func endOfAWatch(s *stage) {
 	for _, url := range []string{s.url, hangingPolls(s)} {
 		c := s.connect(url)

@@ -16,9 +16,10 @@ import (
 
 // This file contains the scenarios with short deadlines and slow links. TestScenarios runs them.
 
-// A call that runs out of time neither moves the client nor closes its idle connections.
+// A single call that times out must not make the client switch addresses or close its idle
+// connections.
 func lateCaller(s *stage) {
-	var known sync.Map // the client's connections before the late call
+	var known sync.Map // client addresses seen so far
 	var opened, strays atomic.Int32
 	var isLate atomic.Bool
 	first := s.proxy(func(r *http.Request, body string) fate {
@@ -34,25 +35,29 @@ func lateCaller(s *stage) {
 		strays.Add(1)
 		return forward
 	})
+
 	c := s.connect(first, second)
 	created := c.begin("wait-together @a")
 	harness.Until(s.t, "four connections", func() bool { return opened.Load() >= 4 })
 	s.do(s.put("@a", "1"))
 	created("ok")
 	before := opened.Load()
+
 	isLate.Store(true)
 	c.want("wait-for @a 0 0.05", "error")
 	isLate.Store(false)
 	c.want("get @a", "1")
+
 	if n := strays.Load(); n != 0 {
-		s.t.Errorf("the second address got %d requests, want 0", n)
+		s.t.Errorf("second address received %d requests, want 0", n)
 	}
 	if n := opened.Load() - before; n != 0 {
 		s.t.Errorf("the client opened %d new connections, want 0", n)
 	}
 }
 
-// Calls that are too short to try a second address still leave a server that hangs.
+// The client must switch away from a hung server even if each call is too short to try a second
+// address.
 func shortCallsAtAHungServer(s *stage) {
 	var moved atomic.Bool
 	hung := s.proxy(func(*http.Request, string) fate { return hang })
@@ -60,6 +65,7 @@ func shortCallsAtAHungServer(s *stage) {
 		moved.Store(true)
 		return forward
 	})
+
 	c := s.connectWith(client.Config{URLs: []string{hung, second}, Timeout: 90 * time.Millisecond})
 	harness.Until(s.t, "a request at the second address", func() bool {
 		c.run(s.key("get @a"))
@@ -67,16 +73,17 @@ func shortCallsAtAHungServer(s *stage) {
 	})
 }
 
-// With only one address, a new connection gets all of the call's time.
+// If there is only one address, a new connection may use the call's entire timeout.
 func slowNewConnection(s *stage) {
 	url := s.proxy(func(*http.Request, string) fate {
 		<-time.After(2200 * time.Millisecond)
 		return http.StatusTeapot
 	})
-	s.connectWith(client.Config{URLs: []string{url}, Timeout: 4 * time.Second}).want("get @a", "refused ")
+	s.connectWith(client.Config{URLs: []string{url}, Timeout: 4 * time.Second}).want("get @a", "rejected ")
 }
 
-// The silence is too short to close the idle connections, but the retry must not use one.
+// The attempt times out too quickly for the client to close its idle connections, but the retry
+// must still use a new one.
 func shortCallOnADeadConnection(s *stage) {
 	var known sync.Map
 	var opened atomic.Int32
@@ -93,13 +100,15 @@ func shortCallOnADeadConnection(s *stage) {
 		}
 		return forward
 	})
+
 	c := s.connectWith(client.Config{URLs: []string{url}, Timeout: 1800 * time.Millisecond})
 	created := c.begin("wait-together @a")
 	harness.Until(s.t, "four connections", func() bool { return opened.Load() >= 4 })
 	s.do(s.put("@a", "1"))
 	created("ok")
+
 	isLost.Store(true)
-	c.want("get @a", "refused ")
+	c.want("get @a", "rejected ")
 }
 
 // An upload that takes more than half of the timeout is not restarted, even though the client's
@@ -108,12 +117,15 @@ func slowUpload(s *stage) {
 	harness.RequireSendQueueSize(s.t)
 	const uploadTime = 2500 * time.Millisecond
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096) })
+		return c.Control(func(fd uintptr) {
+			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096)
+		})
 	}}
 	ln, err := config.Listen(context.Background(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		const steps = 25
 		began := time.Now()
@@ -125,6 +137,7 @@ func slowUpload(s *stage) {
 	})}
 	go func() { _ = server.Serve(ln) }()
 	defer server.Close()
+
 	urls := []string{ln.Addr().String(), ln.Addr().String()}
-	s.connectWith(client.Config{URLs: urls, Timeout: 4 * time.Second}).want("put-bytes @a 200000", "refused ")
+	s.connectWith(client.Config{URLs: urls, Timeout: 4 * time.Second}).want("put-bytes @a 200000", "rejected ")
 }

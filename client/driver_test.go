@@ -20,11 +20,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// driver runs a command with one client, and returns the result as text. The words of commands and
-// results are escaped as in a query, and durations are seconds.
+// A driver runs a text command against a Go or Python client and returns the result as text. Words
+// in both are query-escaped, and durations are in seconds.
 type driver func(command string) string
 
-// newDriver starts a client that ends with the test.
+// A driverFactory starts a client that is shut down when the test finishes.
 type newDriver func(*testing.T, client.Config) driver
 
 func newPythonDriver(t *testing.T, cfg client.Config) driver {
@@ -39,20 +39,24 @@ func newPythonDriver(t *testing.T, cfg client.Config) driver {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Wait() })
+
 	replies := bufio.NewReader(stdout)
 	return func(command string) string {
 		fmt.Fprintln(stdin, command)
 		reply, err := replies.ReadString('\n')
 		if err != nil {
-			return "python has ended"
+			return "python exited"
 		}
 		return strings.TrimSuffix(reply, "\n")
 	}
 }
 
+// goDriver runs commands against the Go client. testdata/driver.py is its Python counterpart.
 type goDriver struct {
-	t          *testing.T
-	db         *client.Client
+	t  *testing.T
+	db *client.Client
+
+	// State carried over from earlier commands.
 	next       func() ([]client.Change, error, bool)
 	lock       *client.Lock
 	unregister func() error
@@ -71,6 +75,7 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 		for i, word := range strings.Fields(command) {
 			words[i], _ = url.QueryUnescape(word)
 		}
+
 		reply, err := d.run(t.Context(), words[0], words[1], words[2], words[3])
 		if err == nil {
 			return reply
@@ -91,7 +96,7 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 		case errors.Is(err, client.ErrLockLost):
 			return "lock lost"
 		case errors.As(err, &refusal):
-			return "refused " + refusal.Code
+			return "rejected " + refusal.Code
 		}
 		return "error"
 	}
@@ -114,6 +119,7 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		ctx, cancel := context.WithTimeout(ctx, seconds(third))
 		defer cancel()
 		return d.run(ctx, "wait", key, value, "")
+
 	case "last-error":
 		return d.lastErr.Error(), nil
 	case "failed-checks":
@@ -123,12 +129,14 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 			words = append(words, fmt.Sprint(check.Key, "=", check.ETag))
 		}
 		return strings.Join(words, " "), nil
+
 	case "wait-together":
 		err = together(func() error { return errorOf(d.db.Wait(ctx, key, 0)) })
 	case "count-together":
 		err = together(func() error { return d.countUnderLock(ctx, key) })
 	case "end-watch-after":
 		time.AfterFunc(seconds(key), d.endWatch)
+
 	case "list":
 		var items []client.Change
 		for it, err := range d.db.List(ctx, key) {
@@ -138,6 +146,7 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 			items = append(items, client.Change{Item: it})
 		}
 		return show(items), nil
+
 	case "add":
 		sum, err := d.db.AddWithTTL(ctx, key, number(value), seconds(third))
 		return fmt.Sprint(sum), err
@@ -150,6 +159,7 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 			return "ended", nil
 		}
 		return show(items), err
+
 	case "put":
 		_, err = d.db.Put(ctx, key, value, 0)
 	case "put-bytes":
@@ -162,12 +172,14 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		err = d.db.Delete(ctx, key)
 	case "delete-if":
 		_, err = d.db.Do(ctx, client.If(key, uint64(number(value))), client.Delete(key))
+
 	case "watch":
 		ctx, d.endWatch = context.WithCancel(ctx)
 		d.pull(sortedStates(d.db.Watch(ctx, key)))
 	case "changes":
 		ctx, d.endWatch = context.WithCancel(ctx)
 		d.pull(d.db.Changes(ctx, key))
+
 	case "lock":
 		d.lock, err = d.takeLock(ctx, key, seconds(value), seconds(third))
 	case "await-loss":
@@ -177,8 +189,10 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		}
 	case "release":
 		err = d.lock.Release()
+
 	case "register":
-		// Register blocks during an outage, where the call in Python returns.
+		// Unlike its Python counterpart, Register blocks during an outage, so run it in the
+		// background.
 		var registration *client.Registration
 		registered := make(chan error, 1)
 		go func() {
@@ -194,13 +208,14 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		}
 	case "unregister":
 		err = d.unregister()
+
 	default:
-		return "no command " + verb, nil
+		return "unknown command " + verb, nil
 	}
 	return "ok", err
 }
 
-// together calls work in four goroutines at once.
+// concurrently runs fn in four goroutines and returns their combined errors.
 func together(work func() error) error {
 	errs := make([]error, 4)
 	var all sync.WaitGroup
@@ -217,6 +232,7 @@ func (d *goDriver) countUnderLock(ctx context.Context, key string) error {
 		if err != nil {
 			return err
 		}
+
 		it, err := d.db.Get(ctx, key)
 		if err == nil || errors.Is(err, client.ErrNotFound) {
 			_, err = d.db.Put(ctx, key, fmt.Sprint(number(it.Value)+1), 0)
@@ -241,7 +257,7 @@ func (d *goDriver) pull(stream iter.Seq2[[]client.Change, error]) {
 	next, stop := iter.Pull2(stream)
 	d.next = next
 	d.t.Cleanup(func() {
-		if !d.t.Failed() { // otherwise a call of next may still run
+		if !d.t.Failed() { // after a failure, next may still be running
 			stop()
 		}
 	})
@@ -276,7 +292,7 @@ func seconds(text string) time.Duration {
 
 func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "%2F", "/") }
 
-// show returns KEY=VALUE for each item, or -KEY for a deleted one.
+// formatChanges formats each item as KEY=VALUE, or as -KEY if it was deleted.
 func show(items []client.Change) string {
 	var words []string
 	for _, it := range items {

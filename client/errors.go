@@ -12,17 +12,22 @@ import (
 var (
 	// ErrNotFound means that a key does not exist.
 	ErrNotFound = errors.New("the key does not exist")
+
 	// ErrConditionFailed means that a condition was not met and nothing was written. The Failed field
 	// of the accompanying Error lists the conditions that failed.
 	ErrConditionFailed = errors.New("a condition failed")
+
 	// ErrUnavailable means that no server handled the request before the timeout expired or the context
 	// was done. Nothing was written unless the error also matches ErrOutcomeUnknown.
 	ErrUnavailable = errors.New("the cluster is unavailable")
+
 	// ErrOutcomeUnknown accompanies ErrUnavailable when the write may have been executed or may yet be.
 	// Read the key before retrying a write that must not happen twice.
 	ErrOutcomeUnknown = errors.New("the outcome of the write is unknown")
+
 	// ErrLockHeld means that another client or goroutine holds the lock.
 	ErrLockHeld = errors.New("another client holds the lock")
+
 	// ErrLockLost means that the lock was lost before it was released, so another client may have
 	// acquired it.
 	ErrLockLost = errors.New("the lock was lost")
@@ -34,12 +39,12 @@ var errTooOld = errors.New("the position of the watch is too old")
 // errors that this package returns.
 type Error struct {
 	Status  int               // HTTP status code
-	Code    string            // such as "forbidden" (see docs/reference/errors.md); empty if the server is not dengine
+	Code    string            // see docs/reference/errors.md, e.g. "forbidden"; empty if the server is not dengine
 	Message string            // human-readable description
-	Failed  []FailedCondition // the failed conditions, for ErrConditionFailed
+	Failed  []FailedCondition // set for ErrConditionFailed
 }
 
-// FailedCondition describes a transaction condition that was not met.
+// FailedCheck describes a transaction check, such as [If] or [IfAbsent], that did not pass.
 type FailedCondition struct {
 	Key  string
 	ETag uint64 // the key's actual ETag, or 0 if it does not exist
@@ -61,18 +66,20 @@ func (e *Error) Is(target error) bool {
 	return false
 }
 
-// refusal returns the error in a response.
+// parseError converts an error response to an Error.
 func refusal(resp response) *Error {
 	var problem struct {
 		Error, Message string
 		Failed         []wireItem
 	}
-	_ = json.Unmarshal(resp.body, &problem) // the errors of a proxy are not JSON
+	_ = json.Unmarshal(resp.body, &problem) // a proxy's error page may not be JSON
+
 	e := &Error{Status: resp.status, Code: problem.Error}
 	e.Message = cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
 	if resp.isWithdrawn && e.Code == "client_left" { // the server's message would blame the caller
 		e.Message = "the server could not execute the write in time and dropped it; the cluster may have no leader"
 	}
+
 	for i, w := range problem.Failed {
 		it := w.item()
 		e.Failed = append(e.Failed, FailedCondition{Key: it.Key, ETag: it.ETag})
@@ -83,7 +90,7 @@ func refusal(resp response) *Error {
 	return e
 }
 
-// unexpected returns the error for a response that dengine would not send.
+// unexpectedResponse returns the error for a response that cannot have come from dengine.
 func unexpected(fault string) error {
 	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url", fault)
 }

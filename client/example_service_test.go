@@ -33,11 +33,13 @@ func runShop() error {
 	if err != nil {
 		return err
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
 	s := &shop{db: db}
-	s.settings.Store(&map[string]client.Item{}) // the defaults apply until the first state arrives
+	s.settings.Store(&map[string]client.Item{}) // use the defaults until the settings have loaded
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", s.greet)
 	mux.HandleFunc("POST /report", s.report)
@@ -50,11 +52,12 @@ func runShop() error {
 	if ctx.Err() == nil {
 		return err
 	}
+
 	// Let in-flight requests finish and release their locks.
 	return server.Shutdown(context.Background())
 }
 
-// followSettings keeps the settings up to date until ctx is done.
+// watchSettings keeps the settings up to date until ctx is done.
 func (s *shop) followSettings(ctx context.Context) error {
 	for items, err := range s.db.Watch(ctx, "shop/settings/") {
 		if err != nil {
@@ -72,6 +75,7 @@ func (s *shop) greet(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
+
 	greeting := "Hello"
 	if item, ok := (*s.settings.Load())["shop/settings/greeting"]; ok {
 		greeting = item.Value
@@ -90,6 +94,7 @@ func (s *shop) report(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer lock.Release()
+
 	now := time.Now().Format(time.RFC3339)
 	if _, err := s.db.Do(lock.Context, lock.Check(), client.Put("shop/report", now, 0)); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)

@@ -88,6 +88,7 @@ func ExampleClient_Do() {
 		client.Put("emails/alice@example.org", "alice", 0),
 		client.Add("user-count", 1),
 	)
+
 	var refusal *client.Error
 	switch {
 	case errors.Is(err, client.ErrConditionFailed) && errors.As(err, &refusal):
@@ -109,6 +110,7 @@ func ExampleIf() {
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			log.Fatal(err)
 		}
+
 		_, err = db.Do(ctx, client.If("guests", item.ETag), client.Put("guests", item.Value+"alice\n", 0))
 		if err == nil {
 			return
@@ -123,6 +125,7 @@ func ExampleIf() {
 func ExampleClient_Wait() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	item, err := db.Wait(ctx, "results/42", 0)
 	if err != nil {
 		log.Print(err)
@@ -136,6 +139,7 @@ func ExampleClient_Wait() {
 func ExampleClient_Watch() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	for flags, err := range db.Watch(ctx, "flags/") {
 		if err != nil {
 			log.Print("watch stopped: ", err)
@@ -152,7 +156,7 @@ func ExampleClient_Changes() {
 		}
 		for _, change := range changes {
 			if change.Deleted {
-				fmt.Println(change.Key, "has left")
+				fmt.Println(change.Key, "is gone")
 			} else {
 				fmt.Println(change.Key, "is at", change.Value)
 			}
@@ -164,6 +168,7 @@ func ExampleClient_Changes() {
 func ExampleClient_Lock() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
+
 	lock, err := db.Lock(ctx, "report", 10*time.Second)
 	if err != nil {
 		log.Print(err)
@@ -189,6 +194,7 @@ func ExampleClient_TryLock() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println("cleaning up")
 	if err := lock.Release(); errors.Is(err, client.ErrLockLost) {
 		log.Print("another process may have cleaned up at the same time: ", err)
@@ -200,12 +206,14 @@ func ExampleClient_TryLock() {
 func ExampleClient_Register() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	registration, err := db.Register(ctx, "services/web/a", "127.0.0.1:3000", 10*time.Second)
 	if err != nil {
 		log.Print(err)
 		return
 	}
 	defer registration.Release()
+
 	fmt.Println("registered")
 	<-ctx.Done()
 }

@@ -8,27 +8,28 @@ import (
 	"time"
 )
 
-// Percentages of the TTL, measured from when the last renewal was first sent.
+// These thresholds are percentages of the TTL, measured from when the last renewal was first sent.
 const (
 	renewAt = 33
 	loseAt  = 80
 )
 
-// outagePause is how long a blocking call waits before starting over during an outage.
+// outageBackoff is how long a blocking call waits before starting over during an outage.
 const outagePause = 250 * time.Millisecond
 
 var errReplaced = errors.New("the key expired or another client changed it")
 
-// lease is a key with a TTL that this client writes, renews and deletes: a lock or a registration. Its
-// writes are safe to retry. They carry no Idempotency-Key, so they keep working when the deduplication
-// table is full.
+// A lease is a key with a TTL that this client writes, renews and deletes. Locks and registrations
+// are built on it. Its writes are safe to retry without an Idempotency-Key, so they keep working
+// when the deduplication table is full.
 type lease struct {
 	client     *Client
 	key, value string
 	ttl        time.Duration
-	etag       uint64                    // of the last put that was acknowledged
-	isInDoubt  bool                      // a later put may have been executed
-	renewed    atomic.Pointer[time.Time] // when the last acknowledged put or renewal was first sent
+
+	etag      uint64                    // returned by the last acknowledged put
+	isInDoubt bool                      // a later put may have changed the ETag
+	renewed   atomic.Pointer[time.Time] // when the last acknowledged put or renewal was first sent
 }
 
 func (c *Client) newLease(key, value string, ttl time.Duration) (*lease, error) {
@@ -38,29 +39,29 @@ func (c *Client) newLease(key, value string, ttl time.Duration) (*lease, error) 
 	return &lease{client: c, key: key, value: value, ttl: ttl}, nil
 }
 
-// timeAt returns the time at which a percentage of the TTL has passed.
+// timeAt returns the time at which the given percentage of the TTL will have elapsed.
 func (l *lease) timeAt(percent time.Duration) time.Time {
 	return l.renewed.Load().Add(l.ttl / 100 * percent)
 }
 
-// request returns a request with the given deadline. Its limits leave time to renew the key at another
-// server if the first one hangs.
+// newRequest returns a request with the given deadline. Its progress limit is short enough for a
+// renewal to fail over from a hung server.
 func (l *lease) request(deadline time.Time) request {
 	return request{deadline: deadline, maxSilence: min(l.ttl/6, maxSilence)}
 }
 
-// get reads the key. A missing key has the ETag 0.
+// get reads the key. The item's ETag is 0 if the key does not exist.
 func (l *lease) get(ctx context.Context, deadline time.Time) (Item, error) {
 	return l.client.get(ctx, l.request(deadline), Linearizable, l.key)
 }
 
-// firstWriteDeadline returns the deadline for a write that takes the key: at most half of the TTL,
-// because a later response would leave no time for a renewal.
+// firstWriteDeadline returns the deadline for the write that acquires the key. It is capped at half
+// of the TTL, because a slower response would leave no time to renew.
 func (l *lease) firstWriteDeadline(deadline time.Time) time.Time {
 	return time.Now().Add(min(l.ttl/2, time.Until(deadline)))
 }
 
-// put writes the key if the conditions hold.
+// put writes the key if the conditions are met.
 func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) error {
 	sent := time.Now()
 	r := l.request(l.firstWriteDeadline(deadline))
@@ -70,21 +71,22 @@ func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) e
 		l.isInDoubt = l.isInDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
 		return err
 	}
+
 	l.etag = results[0].ETag
 	l.isInDoubt = false
 	l.renewed.Store(&sent)
 	return nil
 }
 
-// adopt takes over the key of a put whose response was lost, and restarts its TTL. Another put would
-// change the ETag, and so fail again if its response were lost too.
+// adopt claims the key written by a put whose response was lost, and resets its TTL. Repeating the
+// put would change the ETag, leaving us with the same problem if that response were lost too.
 func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) error {
 	l.etag = etag
 	return l.touch(ctx, l.firstWriteDeadline(deadline))
 }
 
-// touch restarts the TTL, if the key still has this client's ETag. The TTL counts from the first
-// attempt, because a response may belong to any of them.
+// touch resets the TTL if the key still has our ETag. The new TTL is measured from the first
+// attempt, since we can't tell which attempt took effect.
 func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
 	op := Op{name: "touch", key: l.key, ttl: l.ttl}
@@ -95,7 +97,8 @@ func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	return nil
 }
 
-// keep renews the key until ctx is done, and then returns nil. If the key is lost, it returns the reason.
+// keepAlive renews the key periodically. It returns nil when ctx is done, or an error if the key is
+// lost.
 func (l *lease) keep(ctx context.Context) error {
 	for sleep(ctx, time.Until(l.timeAt(renewAt))) {
 		if err := l.renew(ctx); err != nil && ctx.Err() == nil {
@@ -105,11 +108,13 @@ func (l *lease) keep(ctx context.Context) error {
 	return nil
 }
 
-// renew restarts the TTL. It tries until the key counts as lost, whatever the client's timeout is.
+// renew resets the TTL. It ignores the client's timeout and retries until the key is considered
+// lost.
 func (l *lease) renew(ctx context.Context) error {
 	deadline := l.timeAt(loseAt)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
+
 	for {
 		err := l.touch(ctx, deadline)
 		switch {
@@ -118,24 +123,27 @@ func (l *lease) renew(ctx context.Context) error {
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced
 		case !sleep(ctx, l.request(deadline).maxSilence/pausesPerLimit):
-			return fmt.Errorf("the key was not renewed in time: %v", err) // a loss must not match ErrUnavailable
+			// Don't wrap err, because a lost key must not match ErrUnavailable.
+			return fmt.Errorf("the key was not renewed in time: %v", err)
 		}
 	}
 }
 
-// remove deletes the key if it is this client's, and returns errReplaced if it is not. It reads the
-// key first, because a repeated deletion cannot tell a lost response from a lost key. If that read
-// fails, wasOwn is false.
+// remove deletes the key if we still own it, and returns errReplaced otherwise. It reads the key
+// first, because a retried delete fails the same way whether we lost the key or just the first
+// response. If the read fails, owned is false.
 func (l *lease) remove(ctx context.Context) (wasOwn bool, err error) {
 	deadline := time.Now().Add(l.cleanupTime())
 	it, err := l.get(ctx, deadline)
 	if err != nil {
 		return false, err
 	}
+
 	hasOwnETag := it.ETag == l.etag || l.isInDoubt
 	if it.ETag == 0 || it.Value != l.value || !hasOwnETag {
 		return false, errReplaced
 	}
+
 	_, err = l.client.transact(ctx, l.request(deadline), If(l.key, it.ETag), Delete(l.key))
 	if errors.Is(err, ErrConditionFailed) {
 		return true, nil
@@ -143,18 +151,18 @@ func (l *lease) remove(ctx context.Context) (wasOwn bool, err error) {
 	return true, err
 }
 
-// abandon deletes the key if this client may have written it. After an error, the key expires.
+// abandon deletes the key if we may have written it. If that fails, the key is left to expire.
 func (l *lease) abandon(ctx context.Context) {
 	if l.etag != 0 || l.isInDoubt {
 		_, _ = l.remove(ctx)
 	}
 }
 
-// cleanupTime returns how long the deletion of the key may take.
+// cleanupTimeout returns the time allowed for deleting the key.
 func (l *lease) cleanupTime() time.Duration { return min(l.client.timeout, 5*time.Second) }
 
-// withCleanupTime returns a context that is cancelled cleanupTime after ctx is. A put that is canceled
-// can still be executed, so only its response tells whether there is a key to delete.
+// withGracePeriod returns a context that outlives ctx by cleanupTimeout. A cancelled put can still
+// be executed, so we have to wait for its response to know whether there is a key to delete.
 func (l *lease) withCleanupTime(ctx context.Context) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	go func() {

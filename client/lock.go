@@ -20,6 +20,7 @@ type Lock struct {
 	// ETag is the ETag of the lock's key. It increases with each new holder, so it can be used as a
 	// fencing token. Systems that store it must keep all 64 bits.
 	ETag uint64
+
 	// Context is cancelled when the lock is released or lost. If it was lost, the cause is ErrLockLost.
 	// A lock is lost if its key changes or it goes unrenewed for 80% of the TTL. Time spent with the
 	// machine suspended may not count, so after a resume the loss may go unnoticed until the next
@@ -55,8 +56,8 @@ func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*
 	})
 }
 
-// lock acquires a lock using the given function, whose puts use late as their context and whose other
-// requests use ctx.
+// lock implements Lock and TryLock. The acquire function must use graceCtx for puts and ctx for all
+// other requests; see withGracePeriod.
 func (c *Client) lock(ctx context.Context, name string, ttl time.Duration, take func(l *lease, ctx, late context.Context) error) (*Lock, error) {
 	host, _ := os.Hostname() // purely informational
 	holder := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
@@ -64,6 +65,7 @@ func (c *Client) lock(ctx context.Context, name string, ttl time.Duration, take 
 	if err != nil {
 		return nil, err
 	}
+
 	late, cancel := l.withCleanupTime(ctx)
 	defer cancel()
 	err = take(l, ctx, late)
@@ -74,22 +76,26 @@ func (c *Client) lock(ctx context.Context, name string, ttl time.Duration, take 
 		l.abandon(late)
 		return nil, err
 	}
+
 	return hold(context.WithoutCancel(ctx), l), nil
 }
 
-// acquire writes the key once no other client has it.
+// acquire waits until no other client holds the key, then writes it.
 func (l *lease) acquire(ctx, late context.Context) error {
 	warned := time.Now()
-	var obstacle error // why the last complete try has failed
+	var obstacle error
 	for ctx.Err() == nil || obstacle == nil {
 		etag, err := l.try(ctx, late, defaultTimeout, defaultTimeout)
 		isHeld := errors.Is(err, ErrLockHeld)
 		if !isHeld && !errors.Is(err, ErrUnavailable) {
 			return err
 		}
+
+		// If ctx cut this attempt short, keep the previous error, which is more informative.
 		if isHeld || obstacle == nil || ctx.Err() == nil {
 			obstacle = err
 		}
+
 		if isHeld {
 			err = l.awaitChange(ctx, etag)
 		}
@@ -100,13 +106,15 @@ func (l *lease) acquire(ctx, late context.Context) error {
 			return err
 		}
 	}
+
 	if errors.Is(obstacle, ctx.Err()) {
 		return obstacle
 	}
 	return fmt.Errorf("%w: %w", ctx.Err(), obstacle)
 }
 
-// awaitChange blocks until the key has a different ETag. Unlike Client.Wait, it reports an outage.
+// waitForChange blocks until the key's ETag differs from etag. Unlike Client.Wait, it returns an
+// error during an outage.
 func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
 	for {
 		r := request{deadline: time.Now().Add(maxWait + 3*endlessSilence)}
@@ -117,8 +125,9 @@ func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
 	}
 }
 
-// try writes the key within a timeout, unless another client has it. It then returns ErrLockHeld and
-// the key's ETag. It gives up after readTimeout, unless a read has shown that the cluster works.
+// tryAcquire writes the key unless another client holds it, in which case it returns the key's ETag
+// and ErrLockHeld. The first read must succeed within readTimeout. Once that has shown that the
+// cluster is up, the full timeout applies.
 func (l *lease) try(ctx, late context.Context, readTimeout, timeout time.Duration) (etag uint64, err error) {
 	began := time.Now()
 	deadline := began.Add(readTimeout)
@@ -127,15 +136,17 @@ func (l *lease) try(ctx, late context.Context, readTimeout, timeout time.Duratio
 		if err != nil {
 			return 0, err
 		}
+
 		deadline = began.Add(timeout)
 		switch {
 		case it.ETag == 0:
 			err = l.put(late, deadline, IfAbsent(l.key))
-		case it.Value == l.value: // the response to a put was lost
+		case it.Value == l.value: // our put succeeded, but its response was lost
 			err = l.adopt(ctx, deadline, it.ETag)
 		default:
 			return it.ETag, fmt.Errorf("%w: %s has the value %.200q", ErrLockHeld, l.key, it.Value)
 		}
+
 		canRetry := errors.Is(err, ErrUnavailable) && time.Now().Before(deadline)
 		if !canRetry && !errors.Is(err, ErrConditionFailed) {
 			return 0, err
@@ -143,27 +154,33 @@ func (l *lease) try(ctx, late context.Context, readTimeout, timeout time.Duratio
 	}
 }
 
-// hold starts to renew a lock that was just taken.
+// newLock returns a Lock for a newly acquired lease and starts renewing it.
 func hold(ctx context.Context, l *lease) *Lock {
 	held, end := context.WithCancelCause(ctx)
 	lost := func(reason error) error { return fmt.Errorf("%w: %s: %w", ErrLockLost, l.key, reason) }
+
 	var renewals sync.WaitGroup
 	renewals.Go(func() {
 		if reason := l.keep(held); reason != nil {
 			end(lost(reason))
 		}
 	})
+
 	release := func() error {
-		isOverdue := time.Now().After(l.timeAt(loseAt)) // after a pause, keep may not have run yet
+		// If the process was paused, keepAlive may not have noticed the loss yet.
+		isOverdue := time.Now().After(l.timeAt(loseAt))
 		end(nil)
 		renewals.Wait()
+
 		wasOwn, err := l.remove(ctx)
 		switch {
 		case errors.Is(context.Cause(held), ErrLockLost):
 			return context.Cause(held)
 		case errors.Is(err, errReplaced) && (isOverdue || time.Now().Before(l.timeAt(100))):
 			return lost(errReplaced)
-		case errors.Is(err, errReplaced): // it has expired during an outage that began with this call
+		case errors.Is(err, errReplaced):
+			// We held the lock when Release was called, but it expired while we were trying to
+			// reach the cluster.
 			return nil
 		case isOverdue && !wasOwn:
 			return lost(errors.New("the key was not renewed in time"))
@@ -172,6 +189,7 @@ func hold(ctx context.Context, l *lease) *Lock {
 		}
 		return nil
 	}
+
 	return &Lock{ETag: l.etag, Context: held, lease: l, release: sync.OnceValue(release)}
 }
 

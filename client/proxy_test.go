@@ -61,7 +61,8 @@ func proxyAnswersWithdrawal(status int) func(*stage) {
 	}
 }
 
-// These statuses would settle a write that is in doubt if they came from dengine.
+// A proxy's own response must not settle a write that is in doubt, even if the same status from
+// dengine would.
 func proxyAnswersRetry(s *stage) {
 	for _, status := range []int{http.StatusOK, http.StatusConflict, http.StatusPreconditionFailed} {
 		proxy := s.interceptingProxy(respondWith(http.StatusBadGateway), respondWith(status))

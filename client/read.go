@@ -22,7 +22,7 @@ type Item struct {
 	ETag uint64
 }
 
-// wireItem is an item or a failed condition, as the HTTP API sends it. A missing key has no ETag.
+// wireItem is the JSON form of an item or a failed check. ETag is empty if the key does not exist.
 type wireItem struct {
 	Key, Value, ETag string
 	KeyBytes         []byte `json:"key_base64"`
@@ -37,14 +37,14 @@ func (w wireItem) item() Item {
 	}
 }
 
-// parseETag returns the number in an ETag, or 0 if it has none. A proxy that compresses responses
-// makes ETags weak.
+// parseETag returns an ETag's numeric value, or 0 if it has none. It accepts weak ETags, because
+// proxies add the W/ prefix when they compress a response.
 func parseETag(text string) uint64 {
 	etag, _ := strconv.ParseUint(strings.Trim(text, `W/"`), 10, 64)
 	return etag
 }
 
-// page is the response to a read of several keys.
+// page is the JSON response to a multi-key read.
 type page struct {
 	Items         []wireItem
 	Cursor, Since string
@@ -56,7 +56,7 @@ func (c *Client) Get(ctx context.Context, key string) (Item, error) {
 	return found(c.get(ctx, request{batcher: c.reads, op: Op{key: key}}, c.consistency, key))
 }
 
-// found turns the item of a missing key into ErrNotFound.
+// requireFound passes a read's result through, but returns ErrNotFound if the key does not exist.
 func found(it Item, err error) (Item, error) {
 	if err == nil && it.ETag == 0 {
 		return it, fmt.Errorf("%.100q: %w", it.Key, ErrNotFound)
@@ -71,10 +71,12 @@ func (c *Client) GetMany(ctx context.Context, keys ...string) (map[string]Item, 
 	if len(keys) == 0 {
 		return items, nil
 	}
+
 	read, err := c.read(ctx, request{}, c.consistency, keys...)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, w := range read {
 		if it := w.item(); it.ETag != 0 {
 			items[it.Key] = it
@@ -83,7 +85,7 @@ func (c *Client) GetMany(ctx context.Context, keys ...string) (map[string]Item, 
 	return items, nil
 }
 
-// get reads a key with the limits in r. A missing key has the ETag 0.
+// get reads a key using r's timeouts. The item's ETag is 0 if the key does not exist.
 func (c *Client) get(ctx context.Context, r request, level Consistency, key string) (Item, error) {
 	read, err := c.read(ctx, r, level, key)
 	if err != nil {
@@ -92,7 +94,7 @@ func (c *Client) get(ctx context.Context, r request, level Consistency, key stri
 	return read[0].item(), nil
 }
 
-// read returns an item for each distinct key, and at least one.
+// read returns one item per distinct key. On success, the result is never empty.
 func (c *Client) read(ctx context.Context, r request, level Consistency, keys ...string) ([]wireItem, error) {
 	resp, err := c.send(ctx, r.reading(level, keys))
 	if err != nil {
@@ -112,7 +114,7 @@ func (c *Client) read(ctx context.Context, r request, level Consistency, keys ..
 	return p.Items, nil
 }
 
-// reading returns r as a request that reads one or more keys.
+// asRead returns a copy of r that reads the given keys.
 func (r request) reading(level Consistency, keys []string) request {
 	encoded := make([]string, len(keys))
 	for i, key := range keys {
@@ -129,13 +131,15 @@ func (r request) reading(level Consistency, keys []string) request {
 // returns [ErrNotFound] if the key was deleted or expired. If etag is 0, Wait blocks until the key
 // exists. It keeps retrying through outages, and returns the context's error when ctx is done.
 func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error) {
-	// A poll cut short by the deadline cannot tell a hung server from an unchanged key, but a read can.
+	// If the deadline is near, start with a plain read. When a poll is cut short, we can't tell a
+	// hung server from an unchanged key.
 	if end, ok := ctx.Deadline(); ok && time.Until(end) < maxWait+2*endlessSilence {
 		it, err := c.get(ctx, request{deadline: end}, Linearizable, key)
 		if err == nil && it.ETag != etag {
 			return found(it, nil)
 		}
 	}
+
 	for {
 		it, err := c.waitOnce(ctx, request{isEndless: true}, key, etag)
 		if err != nil || it.ETag != etag {
@@ -144,12 +148,13 @@ func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error
 	}
 }
 
-// waitOnce waits for at most maxWait, with the limits in r. If nothing has changed, it returns an item
-// with the same ETag.
+// poll sends a single long poll using r's timeouts. If the key does not change within pollWait, the
+// returned item has the same ETag.
 func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint64) (Item, error) {
 	if key == "" {
 		return Item{}, errors.New("the key is empty; keys must be at least one byte long")
 	}
+
 	r.path = keyPath(key) + "?raw&wait=" + maxWait.String()
 	r.wait = maxWait
 	r.ifNoneMatch = etag
@@ -162,6 +167,7 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 	case resp.status == http.StatusNotModified:
 		return Item{Key: key, ETag: etag}, nil
 	}
+
 	it := Item{Key: key, Value: string(resp.body), ETag: parseETag(resp.etag)}
 	if it.ETag == 0 {
 		return Item{}, unexpected("no ETag")
@@ -170,7 +176,7 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 }
 
 // keyPath returns the URL path for key. Some proxies reject %2F, so slashes and dots are encoded
-// only if a proxy might otherwise normalize the path into that of a different key.
+// only if normalizing the path would change the key.
 func keyPath(key string) string {
 	escaped := "/kv/" + url.PathEscape(key)
 	plain := strings.ReplaceAll(escaped, "%2F", "/")
@@ -196,11 +202,13 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Item, error]
 				yield(Item{}, err)
 				return
 			}
+
 			for _, w := range p.Items {
 				if !yield(w.item(), nil) {
 					return
 				}
 			}
+
 			if p.Cursor == "" {
 				return
 			}

@@ -27,16 +27,19 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 	if err != nil {
 		return nil, err
 	}
+
 	// Without read permission, the put would succeed but every renewal would fail.
 	if _, err := c.get(ctx, request{isEndless: true}, Linearizable, key); err != nil {
 		return nil, err
 	}
+
 	late, cancel := l.withCleanupTime(ctx)
 	defer cancel()
 	if err := l.register(ctx, late); err != nil {
 		l.abandon(late)
 		return nil, err
 	}
+
 	kept, stop := context.WithCancel(context.WithoutCancel(ctx))
 	removed := make(chan error, 1)
 	go func() { removed <- l.keepRegistered(kept) }()
@@ -46,8 +49,8 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 	})}, nil
 }
 
-// register writes the key, retrying through outages until ctx is done. Its puts use late as their
-// context.
+// register writes the key, retrying through outages until ctx is done. The puts themselves use
+// graceCtx; see withGracePeriod.
 func (l *lease) register(ctx, late context.Context) error {
 	warned := time.Now()
 	for ctx.Err() == nil {
@@ -61,17 +64,21 @@ func (l *lease) register(ctx, late context.Context) error {
 	return ctx.Err()
 }
 
-// keepRegistered keeps a key that was just written present until ctx is done, and then deletes it.
+// keepRegistered renews a newly written key and rewrites it whenever it is lost. It deletes the key
+// when ctx is done.
 func (l *lease) keepRegistered(ctx context.Context) error {
 	late, cancel := l.withCleanupTime(ctx)
 	defer cancel()
+
 	var warned time.Time
-	for l.keep(ctx) != nil { // the next put repairs a loss, or finds its cause
+	for l.keep(ctx) != nil {
+		// The key was lost. Writing it again will either restore it or tell us what is wrong.
 		for err := l.register(ctx, late); err != nil && ctx.Err() == nil; err = l.register(ctx, late) {
 			warn(ctx, &warned, fmt.Errorf("register %q: %w", l.key, err))
 			sleep(ctx, l.ttl/100*renewAt)
 		}
 	}
+
 	if _, err := l.remove(late); err != nil && !errors.Is(err, errReplaced) {
 		return fmt.Errorf("%s will remain until it expires: %w", l.key, err)
 	}

@@ -12,34 +12,57 @@ import (
 	"time"
 )
 
-// DESIGN.md explains these limits.
+// Timeouts and retry limits. See DESIGN.md for the rationale.
 const (
-	maxWait         = 3 * time.Second        // duration of one long poll
-	minSilence      = 100 * time.Millisecond // lower bound on how long an attempt may go without progress
-	maxSilence      = 5 * time.Second        // upper bound on the same, for a first attempt
-	endlessSilence  = 3 * time.Second        // the same limit for an endless request, on top of its wait
-	maxWriteRetry   = 5 * time.Minute        // half of the default idempotency-window
-	firstPause      = 10 * time.Millisecond
-	pausesPerLimit  = 10              // pauses between attempts are capped at the silence limit divided by this
-	warningInterval = 5 * time.Second // between the warnings about an outage, and before the first one
+	// pollWait is how long the server may block on a single long poll.
+	maxWait = 3 * time.Second
+
+	// An attempt fails if it goes longer than its progress limit without making progress. These are
+	// the bounds on a request's initial limit, which doubles each time an attempt times out.
+	minSilence = 100 * time.Millisecond
+	maxSilence = 5 * time.Second
+
+	// blockingProgressLimit is the initial progress limit for requests that retry forever. A long
+	// poll's wait is added on top.
+	endlessSilence = 3 * time.Second
+
+	// maxWriteRetryTime limits how long a write is retried, so that the cluster can still deduplicate
+	// it. It is half of the default idempotency-window.
+	maxWriteRetry = 5 * time.Minute
+
+	// The delay between attempts starts at initialBackoff and doubles, up to the initial progress limit
+	// divided by backoffDivisor.
+	firstPause     = 10 * time.Millisecond
+	pausesPerLimit = 10
+
+	// warningInterval is how long an outage must last before it is logged, and how often the warning
+	// is repeated.
+	warningInterval = 5 * time.Second
 )
 
+// A request describes an HTTP API call and how to retry it.
 type request struct {
 	method         string // defaults to GET
-	path           string // with the query
-	body           string // JSON for a POST
+	path           string // includes the query string
+	body           string // JSON if the method is POST
 	isWrite        bool
-	idempotencyKey string            // the same for all attempts; may be empty
-	series         *series           // the source of idempotencyKey, if any
-	ifNoneMatch    uint64            // an ETag, or 0
-	wait           time.Duration     // how long the server may wait for a change
-	deadline       time.Time         // for all attempts; if zero, the client's timeout applies
-	isEndless      bool              // the request has no deadline and is retried until its context is done
-	maxSilence     time.Duration     // caps the first attempt's silence; defaults to maxSilence
-	silence        time.Duration     // how long the next attempt may go without progress
-	transport      http.RoundTripper // for the next attempt
-	batcher        *batcher          // if nil, the request is always sent alone
-	op             Op                // for batching: the key of a Get, or a plain PUT or DELETE
+	idempotencyKey string  // optional; shared by all attempts
+	series         *series // the series that generated idempotencyKey, if any
+	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
+
+	// Timeouts. withTimeouts fills in the defaults.
+	wait       time.Duration // how long a long poll may block on the server
+	deadline   time.Time     // covers all attempts; defaults to the client's timeout
+	isEndless  bool          // use no deadline, and retry until the context is done
+	maxSilence time.Duration // caps the initial progressLimit; defaults to the constant
+
+	// Settings for the next attempt, updated by the retry loop.
+	silence   time.Duration     // how long the attempt may go without progress
+	transport http.RoundTripper // Client.transport, or Client.unpooled to force a new connection
+
+	// Used for batching.
+	batcher *batcher // if nil, the request is always sent alone
+	op      Op       // a plain PUT or DELETE, or just the key for a Get
 }
 
 // size returns roughly how many bytes the request adds to a batch, before encoding.
@@ -53,13 +76,14 @@ type firstAttempt struct {
 	err    error
 }
 
+// A response is the result of one attempt, whether or not the server responded.
 type response struct {
 	delivery
-	status int // 0 if no complete response has arrived
+	status int // 0 if no complete response was received
 	header http.Header
 	etag   string
 	body   []byte
-	items  []wireItem // replaces the body of a batched read, which is already decoded
+	items  []wireItem // set instead of body for a batched read, which is already decoded
 }
 
 // fromDengine reports whether the response to a write came from a node or balancer, as opposed to
@@ -68,7 +92,7 @@ func (r response) fromDengine() bool {
 	return r.header.Get("Dengine-Index") != "" || r.header.Get("Dengine-Outcome") != ""
 }
 
-// call sends a request, and decodes the JSON of its response into result.
+// sendJSON is like send but decodes the JSON response into result.
 func (c *Client) call(ctx context.Context, r request, result any) error {
 	resp, err := c.send(ctx, r)
 	if err != nil {
@@ -80,27 +104,31 @@ func (c *Client) call(ctx context.Context, r request, result any) error {
 	return nil
 }
 
-// withLimits returns r with the limits that apply if it starts now. The first attempt gets half
-// of the time: enough for either of the two round trips that a new connection needs, while a server
-// that hangs still leaves time for another one.
+// withTimeouts returns a copy of r with the deadline and progress limit for a request that starts
+// now.
+//
+// The progress limit is half of the available time. That is enough for each of the two round trips
+// on a new connection, but still leaves time to fail over if the server hangs.
 func (c *Client) withLimits(ctx context.Context, r request) request {
 	if r.isEndless {
 		r.silence = endlessSilence
 		return r
 	}
+
 	if r.deadline.IsZero() {
 		r.deadline = time.Now().Add(c.timeout)
 	}
 	if end, ok := ctx.Deadline(); ok && r.wait == 0 && end.Before(r.deadline) {
 		r.deadline = end
 	}
+
 	r.maxSilence = cmp.Or(r.maxSilence, maxSilence)
 	r.silence = min(max((time.Until(r.deadline)-r.wait)/2, minSilence), r.maxSilence)
 	return r
 }
 
-// send tries each server in turn until one gives a definitive response. Any status other than 200 or
-// 304 is an error.
+// send executes a request, trying each server in turn until one gives a definitive response. Any
+// status other than 200 or 304 is returned as an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
 	r = c.withLimits(ctx, r)
 	if r.batcher != nil {
@@ -222,6 +250,7 @@ func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Durati
 	if time.Until(r.deadline) >= minTime { // checked afterwards, because a busy machine oversleeps
 		return ctx.Err() == nil
 	}
+
 	if end, ok := ctx.Deadline(); ok && !end.After(r.deadline) {
 		<-ctx.Done()
 	}
@@ -232,6 +261,7 @@ func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Durati
 // unavailable returns the error for a request that got no definitive response.
 func unavailable(ctx context.Context, last, doubt error) error {
 	cause := cmp.Or(doubt, last, ctx.Err())
+
 	// The message of a later refusal would say that the write was not executed, so only its code is shown.
 	if later, ok := errors.AsType[*Error](last); ok && doubt != nil && doubt != last {
 		cause = fmt.Errorf("%w; a retry got status %d %s", cause, later.Status, later.Code)
@@ -239,14 +269,16 @@ func unavailable(ctx context.Context, last, doubt error) error {
 	if ctx.Err() != nil && !errors.Is(cause, ctx.Err()) {
 		cause = fmt.Errorf("%w, after %w", ctx.Err(), cause)
 	}
+
 	if doubt != nil {
 		return fmt.Errorf("%w, and %w: %w", ErrUnavailable, ErrOutcomeUnknown, cause)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
 }
 
-// isRetried reports whether another attempt can get a better response than one with this status.
-// Proxies report their own trouble with 408, 429, 500 and further statuses from 520 on.
+// isRetryable reports whether an attempt that failed with the given status is worth retrying. A
+// status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500,
+// or 520 and above.
 func isRetried(status int) bool {
 	switch status {
 	case 0, http.StatusRequestTimeout, http.StatusTooManyRequests:
@@ -257,7 +289,7 @@ func isRetried(status int) bool {
 	return status >= http.StatusInternalServerError
 }
 
-// mayHaveExecuted reports whether an attempt that has failed may have executed its write.
+// mayHaveExecuted reports whether a write may have been executed even though its attempt failed.
 func mayHaveExecuted(resp response) bool {
 	if resp.status == 0 {
 		return !resp.isUnsent
@@ -268,17 +300,18 @@ func mayHaveExecuted(resp response) bool {
 	return resp.status >= http.StatusInternalServerError
 }
 
-// settlesWrite reports whether a refusal also holds for earlier attempts of the same write: the cluster
-// has stored it under the Idempotency-Key, or the write itself is invalid. For example, a 401 does not,
-// because the token may have expired in between.
+// settlesWrite reports whether a rejection also applies to earlier attempts of the same write. This
+// is true if the cluster stored the rejection under the Idempotency-Key or if the write itself is
+// invalid. It is not true of a 401, for example, because the token may have expired between
+// attempts.
 func settlesWrite(resp response) bool {
 	isReplayed := resp.header.Get("Idempotency-Replayed") == "true"
 	isStored := isReplayed || resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
 	return isStored || refusal(resp).Code == "bad_request"
 }
 
-// warn logs that a call is retrying through an outage, unless less than warningInterval has passed
-// since last.
+// logOutage warns that a call is retrying through an outage. It logs at most once per
+// warningInterval, using *last to track the previous warning.
 func warn(ctx context.Context, last *time.Time, err error) {
 	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
 		*last = time.Now()
@@ -286,7 +319,7 @@ func warn(ctx context.Context, last *time.Time, err error) {
 	}
 }
 
-// sleep waits for a duration, and reports whether ctx is still alive.
+// sleep blocks for d or until ctx is done. It returns false if ctx is done.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():

@@ -5,22 +5,23 @@ import (
 	"time"
 )
 
-// suspectSilence is how long calls must have waited for a server, without any of them being served,
-// before the client gives up on it.
+// hungThreshold is how long calls can wait on a server, without any of them being served, before
+// the client switches to the next one.
 const suspectSilence = time.Second
 
-// rotation tracks the address at which calls start. Addresses are indexes into Client.urls.
+// rotation tracks which address new calls try first. Addresses are indexes into Client.urls.
 type rotation struct {
 	size int
 
 	mu        sync.Mutex
 	current   int
-	hasServed bool          // since it became the current address
+	hasServed bool          // current has served a call since we switched to it
 	gaveUp    bool          // see failing
-	silence   time.Duration // how long calls have waited for it since it last served one
-	counted   time.Time     // waits before this time are already accounted for
+	silence   time.Duration // total time spent waiting on current since it last served a call
+	counted   time.Time     // waits up to this time have already been counted
 }
 
+// first returns the address that a new call should try first.
 func (r *rotation) first() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -42,8 +43,8 @@ func (r *rotation) failing() bool {
 	return r.gaveUp
 }
 
-// served records that address i served a call. The client switches to i if the call had to fail over
-// to it, or if the current address has not served anything yet.
+// recordServed records that address i served a call. The client switches to i if the call had to
+// fail over to it, or if the current address has not served anything yet.
 func (r *rotation) served(i int, hasFailedOver bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -52,14 +53,17 @@ func (r *rotation) served(i int, hasFailedOver bool) {
 	}
 }
 
-// failed records a failed attempt at address i, and reports whether it made the client move on. An
-// attempt that merely ran out of time only adds its wait to the silence. Overlapping waits count once.
+// recordFailure records a failed attempt at address i and reports whether the client switched
+// addresses as a result. Timeouts cause a switch only once they add up to hungThreshold.
+// Overlapping waits are counted once.
 func (r *rotation) failed(i int, ranOutOfTime bool, silentSince time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if i != r.current {
 		return false
 	}
+
 	if wait := min(time.Since(silentSince), time.Since(r.counted)); wait > 0 {
 		r.silence += wait
 		r.counted = time.Now()
@@ -67,6 +71,7 @@ func (r *rotation) failed(i int, ranOutOfTime bool, silentSince time.Time) bool 
 	if ranOutOfTime && r.silence < suspectSilence {
 		return false
 	}
+
 	r.moveTo((i+1)%r.size, false)
 	return true
 }

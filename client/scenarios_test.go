@@ -21,51 +21,51 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// scenarios is what both clients must do alike.
+// scenarios lists the behaviour that the Go and Python clients must have in common.
 var scenarios = map[string]func(*stage){
-	"keys":                            keys,
-	"keys that are no text":           keysThatAreNoText,
-	"dead first address":              deadFirstAddress,
-	"lost responses":                  lostResponses,
-	"many writes":                     manyWrites,
-	"quota after a loss":              quotaAfterALoss,
-	"write that is held":              writeThatIsHeld,
-	"response that is cut":            responseThatIsCut,
-	"short waits":                     shortWaits,
-	"refusal after a loss":            refusalAfterALoss,
-	"lost responses of a lock":        lostResponsesOfALock,
-	"lock that is held":               lockThatIsHeld,
-	"lock that is taken away":         lockThatIsTakenAway,
-	"lock that is cut off":            lockThatIsCutOff,
-	"registration":                    registration,
-	"long outage":                     longOutage,
-	"pages":                           pages,
-	"too_old":                         tooOld,
-	"wait for a key":                  waitForAKey,
-	"lock of threads":                 lockOfThreads,
-	"consistency":                     consistency,
-	"dead idle connections":           deadIdleConnections,
-	"hung TLS handshake":              hungHandshake,
-	"watch at a hung server":          watchAtAHungServer,
-	"watch behind a proxy":            watchBehindAProxy,
-	"timeout":                         timeout,
-	"end of a watch":                  endOfAWatch,
-	"counter that expires":            counterThatExpires,
-	"late caller":                     lateCaller,
-	"short calls at hung server":      shortCallsAtAHungServer,
-	"slow new connection":             slowNewConnection,
-	"slow upload":                     slowUpload,
-	"short call on a dead connection": shortCallOnADeadConnection,
-	"large write that is held":        largeWriteThatIsHeld,
-	"write that is not resent":        writeThatIsNotResent,
-	"value that is too large":         valueThatIsTooLarge,
-	"tokens and TLS":                  tokensAndTLS,
+	"basic operations work":              keys,
+	"binary keys round-trip":             keysThatAreNoText,
+	"dead addresses are skipped":         deadFirstAddress,
+	"retried writes execute once":        lostResponses,
+	"writes reuse series":                manyWrites,
+	"quota rejection settles write":      quotaAfterALoss,
+	"held write is withdrawn":            writeThatIsHeld,
+	"truncated response is retried":      responseThatIsCut,
+	"short waits fail over":              shortWaits,
+	"rejected retry stays in doubt":      refusalAfterALoss,
+	"leases survive lost responses":      lostResponsesOfALock,
+	"lock excludes other clients":        lockThatIsHeld,
+	"stolen lock is lost":                lockThatIsTakenAway,
+	"unrenewed lock is lost":             lockThatIsCutOff,
+	"deleted registration is restored":   registration,
+	"blocking calls survive outage":      longOutage,
+	"list and watch read all pages":      pages,
+	"watch resyncs after too_old":        tooOld,
+	"wait sees creation and deletion":    waitForAKey,
+	"lock excludes other threads":        lockOfThreads,
+	"reads specify consistency":          consistency,
+	"dead idle connections are closed":   deadIdleConnections,
+	"hung TLS handshake times out":       hungHandshake,
+	"watch fails over":                   watchAtAHungServer,
+	"watch retries proxy errors":         watchBehindAProxy,
+	"calls to hung server time out":      timeout,
+	"blocked watch can be stopped":       endOfAWatch,
+	"counter keeps its initial TTL":      counterThatExpires,
+	"one timeout does not switch server": lateCaller,
+	"short calls fail over":              shortCallsAtAHungServer,
+	"sole address gets full timeout":     slowNewConnection,
+	"slow upload is not restarted":       slowUpload,
+	"retry uses new connection":          shortCallOnADeadConnection,
+	"large held write is withdrawn":      largeWriteThatIsHeld,
+	"write is not silently resent":       writeThatIsNotResent,
+	"oversized value is rejected":        valueThatIsTooLarge,
+	"tokens and TLS are enforced":        tokensAndTLS,
 
-	"proxy answers withdrawal with 200": proxyAnswersWithdrawal(http.StatusOK),
-	"proxy answers withdrawal with 400": proxyAnswersWithdrawal(http.StatusBadRequest),
-	"proxy answers withdrawal with 499": proxyAnswersWithdrawal(499),
-	"proxy answers retry":               proxyAnswersRetry,
-	"wait paths":                        waitPaths,
+	"proxy's 200 after withdrawal is ignored": proxyAnswersWithdrawal(http.StatusOK),
+	"proxy's 400 after withdrawal is ignored": proxyAnswersWithdrawal(http.StatusBadRequest),
+	"proxy's 499 after withdrawal is ignored": proxyAnswersWithdrawal(499),
+	"proxy cannot settle write":               proxyAnswersRetry,
+	"wait escapes slashes only if needed":     waitPaths,
 }
 
 func TestScenarios(t *testing.T) {
@@ -74,6 +74,7 @@ func TestScenarios(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var count atomic.Int32
 	run := func(t *testing.T, newDriver newDriver, name string, scenario func(*stage)) {
 		t.Run(name, func(t *testing.T) {
@@ -82,25 +83,27 @@ func TestScenarios(t *testing.T) {
 			scenario(&stage{t: t, url: cluster.URL, prefix: prefix, newDriver: newDriver, other: other})
 		})
 	}
+
 	for language, newDriver := range map[string]newDriver{"Go": newGoDriver, "Python": newPythonDriver} {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()
 			if _, err := harness.Find("python3"); err != nil && language == "Python" {
 				harness.Skip(t, err)
 			}
+
 			for name, scenario := range scenarios {
 				run(t, newDriver, name, scenario)
 			}
 			if language == "Python" {
-				run(t, newDriver, "fork", fork)
-				run(t, newDriver, "writes after a fork", writesAfterAFork)
-				run(t, newDriver, "interrupt", interrupt)
-				run(t, newDriver, "pause", pause)
-				run(t, newDriver, "lock that is entered again", lockThatIsEnteredAgain)
-				run(t, newDriver, "addresses of a name", addressesOfAName)
-				run(t, newDriver, "types", pythonTypes)
-				run(t, newDriver, "gevent", func(s *stage) { greenThreads(s, "gevent") })
-				run(t, newDriver, "eventlet", func(s *stage) { greenThreads(s, "eventlet") })
+				run(t, newDriver, "client survives fork", fork)
+				run(t, newDriver, "forked writes are not deduplicated", writesAfterAFork)
+				run(t, newDriver, "interrupted lock leaves no key", interrupt)
+				run(t, newDriver, "write is not retried after suspend", pause)
+				run(t, newDriver, "lock cannot be reentered", lockThatIsEnteredAgain)
+				run(t, newDriver, "dial skips dead addresses", addressesOfAName)
+				run(t, newDriver, "arguments are validated", pythonTypes)
+				run(t, newDriver, "works with gevent", func(s *stage) { greenThreads(s, "gevent") })
+				run(t, newDriver, "works with eventlet", func(s *stage) { greenThreads(s, "eventlet") })
 			}
 		})
 	}
@@ -111,21 +114,24 @@ func keys(s *stage) {
 	c.want("get @a", "absent")
 	c.want("put-if @a 1 0", "ok")
 	c.want("put-if @a 2 0", "condition failed")
+
 	etag := fmt.Sprint(s.get("@a").ETag)
 	c.want("failed-checks", "@a="+etag)
 	c.want("put-if @b 1 "+etag, "condition failed")
 	c.want("failed-checks", "@b=0")
 	c.want("put-if @a x "+etag, "ok")
 	c.want("delete-if @a "+etag, "condition failed")
-	c.want("add @a 1", "refused not_a_number")
+
+	c.want("add @a 1", "rejected not_a_number")
 	c.want("add @n -7", "-7")
 	c.want("put @empty", "ok")
 	c.want("list @", "@a=x @empty= @n=-7")
 	c.want("get @empty", "")
 	c.want("get-many @n @missing @empty", "@empty= @n=-7")
+
 	c.want("delete @a", "ok")
 	c.want("delete-prefix @", "2")
-	c.want("put", "refused bad_request")
+	c.want("put", "rejected bad_request")
 }
 
 // Only the add that creates a counter sets its TTL.
@@ -135,6 +141,7 @@ func counterThatExpires(s *stage) {
 	c.want("add @permanent 1 1", "2")
 	c.want("add @long 1 3600", "1")
 	c.want("add @long 1 1", "2")
+
 	c.want("add @short 1 1", "1")
 	s.awaitValue("@short", "")
 	c.want("list @", "@long=2 @permanent=2")
@@ -148,18 +155,21 @@ func keysThatAreNoText(s *stage) {
 	c.want("get @"+odd, odd)
 	c.want("list @%FF", "@"+odd+"="+odd)
 	if got := s.get("@\xff/../a//b c?%+&\x00é").Value; escape(got) != odd {
-		s.t.Errorf("another client reads %q, want %s", got, odd)
+		s.t.Errorf("value read by another client = %q, want %s (query-escaped)", got, odd)
 	}
+
 	c.want("changes @%FF", "ok")
 	c.want("next", "@"+odd+"="+odd)
 	c.want("delete @"+odd, "ok")
 	c.want("next", "-@"+odd)
+
 	c.want("lock @"+odd+" 3600 0", "ok")
 	s.connect(s.url).want("lock @"+odd+" 3600 1", "lock held")
 	c.want("release", "ok")
 }
 
-// The client goes past addresses that refuse connections, fail or hang, and stays with the good one.
+// The client skips addresses that refuse connections, return errors or hang, and sticks with the
+// one that works.
 func deadFirstAddress(s *stage) {
 	var failures atomic.Int32
 	urls := []string{harness.FreePorts(s.t, 1)[0]}
@@ -169,18 +179,20 @@ func deadFirstAddress(s *stage) {
 			return f
 		}))
 	}
+
 	c := s.connect(append(urls, s.url)...)
 	c.want("put @a 1", "ok")
 	c.want("get @a", "1")
 	if n := failures.Load(); n != 4 {
-		s.t.Errorf("the broken addresses got %d requests, want 4", n)
+		s.t.Errorf("broken addresses received %d requests, want 4", n)
 	}
+
 	hung := s.proxy(func(*http.Request, string) fate { return hang })
 	s.connect(hung, s.url).want("get @a", "1")
 }
 
-// losingProxy loses the response to every other copy of each write, from the first one on. It passes
-// each request to look.
+// lossyProxy starts a proxy that drops the response to every other attempt of each write, starting
+// with the first. It calls inspect for every request.
 func losingProxy(s *stage, look func(r *http.Request, body string)) string {
 	copies := map[string]int{}
 	return s.proxy(func(r *http.Request, body string) fate {
@@ -194,7 +206,7 @@ func losingProxy(s *stage, look func(r *http.Request, body string)) string {
 	})
 }
 
-// Each result would be another one if the write were executed twice.
+// Every write is retried after a lost response. Executing it twice would change the results below.
 func lostResponses(s *stage) {
 	c := s.connect(losingProxy(s, func(*http.Request, string) {}))
 	c.want("put @a 0", "ok")
@@ -202,41 +214,42 @@ func lostResponses(s *stage) {
 	c.want("put-if @a 1 0", "ok")
 	c.want("add @n 5", "5")
 	c.want("get @n", "5")
+
 	s.do(s.put("@n", "text"))
-	c.want("add @n 1", "refused not_a_number")
-	c.want("put", "refused bad_request")
+	c.want("add @n 1", "rejected not_a_number")
+	c.want("put", "rejected bad_request")
 	c.want(fmt.Sprint("delete-if @a ", s.get("@a").ETag), "ok")
 	c.want("delete-prefix @", "1")
 }
 
-// A 401 says nothing about the copy that was sent before the token expired, nor does the 400 of a port
-// that wants TLS. After a 507 that the cluster has not stored, a copy that is
-// still on its way can find room.
+// These rejections say nothing about an earlier attempt whose response was lost. A 401 may mean
+// that the token has since expired, and a 400 may come from a port that expects TLS. After a 507
+// that the cluster did not store, a delayed attempt could still fit within the quota.
 func refusalAfterALoss(s *stage) {
 	for _, refusal := range []fate{http.StatusUnauthorized, http.StatusBadRequest, http.StatusInsufficientStorage} {
 		c := s.connect(s.proxy(firstThen(loseResponse, refusal)))
 		c.want("put @a 1", "outcome unknown")
 		if message := c.run("last-error"); strings.Contains(message, proxyRefusal) {
-			s.t.Errorf("the error %q says both that the outcome is unknown and that the write was not applied", message)
+			s.t.Errorf("error %q claims that the write was not applied, but its outcome is unknown", message)
 		}
-		c.want("put @a 2", "refused ")
+		c.want("put @a 2", "rejected ")
 	}
 }
 
-// A server without a leader holds a write for longer than an attempt waits. That leaves no doubt, so a
-// later refusal decides the write.
+// Without a leader, a server holds a write for longer than an attempt waits. The client withdraws
+// the write, so it is not in doubt and a later rejection is final.
 func writeThatIsHeld(s *stage) {
 	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
-	s.connectWith(client.Config{URLs: []string{url}, Timeout: 12 * time.Second}).want("put @a 1", "refused ")
+	s.connectWith(client.Config{URLs: []string{url}, Timeout: 12 * time.Second}).want("put @a 1", "rejected ")
 }
 
 func largeWriteThatIsHeld(s *stage) {
 	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
-	s.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second}).want("put-bytes @a 500000", "refused ")
+	s.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second}).want("put-bytes @a 500000", "rejected ")
 }
 
-// net/http resends some requests after a reused connection breaks. The refusal of such a copy would hide
-// that the first one was executed.
+// net/http resends some requests when a reused connection breaks. If it resent a write, a rejection
+// of the duplicate would hide the fact that the original was executed.
 func writeThatIsNotResent(s *stage) {
 	for _, write := range []string{"delete @a", "put @a", "put @a 1", "add @n 1"} {
 		decide := firstThen(loseResponse, http.StatusUnauthorized)
@@ -246,17 +259,18 @@ func writeThatIsNotResent(s *stage) {
 			}
 			return decide(r, body)
 		}))
+
 		c.want("get @missing", "absent")
 		c.want(write, "outcome unknown")
 	}
 }
 
-// The server responds before it has read the body.
+// The client must see the rejection even though the server sends it before reading the body.
 func valueThatIsTooLarge(s *stage) {
-	s.connect(s.url).want("put-bytes @a 2000000", "refused too_large")
+	s.connect(s.url).want("put-bytes @a 2000000", "rejected too_large")
 }
 
-// The beginning of a response is no response.
+// A truncated response is treated like a lost one.
 func responseThatIsCut(s *stage) {
 	s.connect(s.proxy(firstThen(cutResponse, forward))).want("add @n 1", "1")
 }
@@ -265,12 +279,13 @@ func lostResponsesOfALock(s *stage) {
 	var renewals atomic.Int32
 	url := losingProxy(s, func(r *http.Request, body string) {
 		if r.Header.Get("Idempotency-Key") != "" {
-			s.t.Errorf("%s has an Idempotency-Key, so it would fail if their table were full", body)
+			s.t.Errorf("request %s has an Idempotency-Key, so it would fail if the deduplication table were full", body)
 		}
 		if strings.Contains(body, "touch") {
 			renewals.Add(1)
 		}
 	})
+
 	c := s.connect(url)
 	c.want("register @web up 3600", "ok")
 	s.awaitValue("@web", "up")
@@ -279,7 +294,7 @@ func lostResponsesOfALock(s *stage) {
 
 	c.want("lock @a 15 0", "ok")
 	before := renewals.Load()
-	harness.Until(s.t, "a repeated renewal", func() bool { return renewals.Load() >= before+2 })
+	harness.Until(s.t, "a renewal to be retried", func() bool { return renewals.Load() >= before+2 })
 	c.want("release", "ok")
 	s.wantAbsent("locks/@a")
 }
@@ -293,13 +308,16 @@ func lockThatIsHeld(s *stage) {
 		}
 		return forward
 	}))
+
 	holder.want("lock @a 3600 0", "ok")
 	waiter.want("lock @a 3600 0", "lock held")
 	taken := waiter.begin("lock @a 3600 3600")
-	harness.Until(s.t, "a wait for the lock", func() bool { return waits.Load() > 0 })
+	harness.Until(s.t, "the second client to block on the lock", func() bool { return waits.Load() > 0 })
+
 	holder.want("put-locked @by holder", "ok")
 	holder.want("release", "ok")
 	taken("ok")
+
 	holder.want("release", "ok")
 	holder.want("put-locked @by holder", "condition failed")
 	waiter.want("put-locked @by waiter", "ok")
@@ -316,14 +334,16 @@ func waitForAKey(s *stage) {
 	deleted("absent")
 }
 
-// Four threads of one client each add 1 five times, with a read and a write that only the lock guards.
+// Four threads share a client. Each increments a counter five times, using a read-modify-write that
+// is protected only by the lock.
 func lockOfThreads(s *stage) {
 	c := s.connect(s.url)
 	c.want("count-together @n", "ok")
 	c.want("get @n", "20")
 }
 
-// The cluster's default may be "eventual". This proxy refuses each read that a lagging node could serve.
+// Clients must not rely on the cluster's default consistency, which may be "eventual". The proxy
+// rejects any read that a lagging node would be allowed to serve.
 func consistency(s *stage) {
 	url := s.proxy(func(r *http.Request, _ string) fate {
 		query := r.URL.Query()
@@ -332,12 +352,14 @@ func consistency(s *stage) {
 		}
 		return http.StatusTeapot
 	})
+
 	strict := s.connect(url)
 	strict.want("get @a", "absent")
 	strict.want("list @", "")
+
 	weak := s.connectWith(client.Config{URLs: []string{url}, Consistency: client.Eventual})
-	weak.want("get @a", "refused ")
-	weak.want("list @", "refused ")
+	weak.want("get @a", "rejected ")
+	weak.want("list @", "rejected ")
 	weak.want("watch @", "ok")
 	weak.want("next", "")
 	weak.want("lock @a 3600 0", "ok")
@@ -345,7 +367,8 @@ func consistency(s *stage) {
 	s.wantAbsent("locks/@a")
 }
 
-// A Lock of Python stands for one acquisition. Go has no statement that could enter it again.
+// A Python Lock represents a single acquisition, so only one with statement can enter it. Go has no
+// equivalent.
 func lockThatIsEnteredAgain(s *stage) {
 	c := s.connect(s.url)
 	c.want("lock @a 3600 0", "ok")
@@ -385,15 +408,16 @@ func lockThatIsTakenAway(s *stage) {
 	c.want("put-locked @a 1", "condition failed")
 	c.want("release", "lock lost")
 	if got := s.get("locks/@between-renewals").Value; got != "thief" {
-		s.t.Errorf("after the release, the next holder's key has %q, want thief", got)
+		s.t.Errorf("lock value after the former holder's release = %q, want thief", got)
 	}
+
 	c.want("lock @at-a-renewal 3 60", "ok")
 	s.do(client.Delete(s.key("locks/@at-a-renewal")))
 	c.want("await-loss", "ok")
 	c.want("release", "lock lost")
 }
 
-// A lock without renewals is lost, even if its key still exists.
+// A lock that cannot be renewed is lost, even if its key still exists.
 func lockThatIsCutOff(s *stage) {
 	c := s.connect(s.proxy(func(_ *http.Request, body string) fate {
 		if strings.Contains(body, "touch") {
@@ -416,7 +440,8 @@ func registration(s *stage) {
 	s.wantAbsent("@web")
 }
 
-// Requests fail after their timeout, while watches, waits for a lock and registrations go on.
+// During an outage, ordinary calls time out, but watches, blocked lock calls and registrations keep
+// retrying.
 func longOutage(s *stage) {
 	var isDown atomic.Bool
 	var all []*atomic.Int32
@@ -432,20 +457,25 @@ func longOutage(s *stage) {
 		})
 		return s.connectWith(client.Config{URLs: []string{url}, Timeout: 2 * time.Second})
 	}
+
 	watcher, waiter, service, reader := connect(), connect(), connect(), connect()
 	watcher.want("watch @flags/", "ok")
 	watcher.want("next", "")
+
 	isDown.Store(true)
 	changed := watcher.begin("next")
 	locked := waiter.begin("lock @a 3600 3600")
 	service.want("register @web up 3", "ok")
+
 	s.connectWith(client.Config{URLs: []string{refuseOnce(s.t)}, Timeout: 2 * time.Second}).want("put @a 1", "unavailable")
 	reader.want("get @a", "unavailable")
 	reader.want("lock @b 3600 0", "unavailable")
-	// These calls have taken three timeouts.
+
+	// By now, the outage has lasted three times the clients' timeout.
 	for _, failures := range all[:3] {
-		harness.Until(s.t, "attempts beyond the timeout", func() bool { return failures.Load() >= 8 })
+		harness.Until(s.t, "retries to continue past the timeout", func() bool { return failures.Load() >= 8 })
 	}
+
 	s.do(s.put("@flags/a", "1"))
 	isDown.Store(false)
 	changed("@flags/a=1")
@@ -455,8 +485,9 @@ func longOutage(s *stage) {
 	service.want("unregister", "ok")
 }
 
-// refuseOnce returns a server that refuses one write and then stops listening. If it kept refusing, the
-// outcome would be unknown whenever the deadline passed during the last attempt.
+// rejectOnce starts a server that rejects one write and then stops listening, and returns its URL.
+// If it kept responding, the deadline could expire in the middle of an attempt and leave the
+// outcome unknown.
 func refuseOnce(t *testing.T) string {
 	server := httptest.NewUnstartedServer(nil)
 	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -470,7 +501,8 @@ func refuseOnce(t *testing.T) string {
 	return server.URL
 }
 
-// A list has all pages. A watch shows no state that mixes pages, and later reads only changes.
+// A list must return every page. A watch must yield a consistent state even if keys change between
+// pages, and read only the changes from then on.
 func pages(s *stage) {
 	var puts []client.Op
 	var items []string
@@ -479,6 +511,7 @@ func pages(s *stage) {
 		items = append(items, fmt.Sprint("@", i, "=x"))
 	}
 	s.do(puts...)
+
 	var reads, fullReads atomic.Int32
 	c := s.connect(s.proxy(func(r *http.Request, _ string) fate {
 		if query := r.URL.Query(); query.Has("since") && query.Get("since") == "" {
@@ -491,17 +524,20 @@ func pages(s *stage) {
 		}
 		return forward
 	}))
+
 	c.want("list @", strings.Join(items, " "))
 	c.want("changes @", "ok")
 	c.want("next", "@1000=y "+strings.Join(items[1:len(items)-1], " ")+" @2099=y")
 	s.do(s.put("@1500", "z"), client.Delete(s.key("@1400")), client.Delete(s.key("@never")))
 	c.want("next", "-@1400 @1500=z")
+
 	if n := fullReads.Load(); n != 1 {
-		s.t.Errorf("the watch has read all keys %d times, want once", n)
+		s.t.Errorf("watch read all keys %d times, want once", n)
 	}
 }
 
-// After too_old, a watch finds the keys that were deleted meanwhile, and reports only differences.
+// After a too_old error, a watch must report only what changed, including keys that were deleted in
+// the meantime.
 func tooOld(s *stage) {
 	s.do(s.put("@a", "1"), s.put("@b", "1"), s.put("@c", "1"))
 	url := s.proxy(func(r *http.Request, _ string) fate {
@@ -511,11 +547,13 @@ func tooOld(s *stage) {
 		}
 		return forward
 	})
+
 	states, changes := s.connect(url), s.connect(url)
 	states.want("watch @", "ok")
 	states.want("next", "@a=1 @b=1 @c=1")
 	changes.want("changes @", "ok")
 	changes.want("next", "@a=1 @b=1 @c=1")
+
 	s.do(client.Delete(s.key("@a")), s.put("@b", "2"))
 	states.want("next", "@b=2 @c=1")
 	changes.want("next", "-@a @b=2")
@@ -523,11 +561,12 @@ func tooOld(s *stage) {
 
 func tokensAndTLS(s *stage) {
 	dir := s.t.TempDir()
-	for _, ca := range []string{"ours", "foreign"} {
+	for _, ca := range []string{"trusted", "untrusted"} {
 		if _, err := certs.Issue(filepath.Join(dir, ca), time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
 			s.t.Fatal(err)
 		}
 	}
+
 	line, secret, err := access.New("shop", "read:shop/", "write:shop/", "read:locks/", "write:locks/")
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, "tokens"), []byte(line), 0o600)
@@ -535,8 +574,9 @@ func tokensAndTLS(s *stage) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	ports := harness.FreePorts(s.t, 3)
-	ours := filepath.Join(dir, "ours", "n1")
+	ours := filepath.Join(dir, "trusted", "n1")
 	n, err := node.Open(node.Config{
 		ID: "n1", DataDir: filepath.Join(dir, "data"), Certs: ours, Tokens: filepath.Join(dir, "tokens"), KVAPI: true,
 		InitialCluster: []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1], Health: ports[2]}},
@@ -551,13 +591,14 @@ func tokensAndTLS(s *stage) {
 	c.want("put shop/a 1", "ok")
 	c.want("lock a 3600 0", "ok")
 	c.want("release", "ok")
-	c.want("put other 1", "refused forbidden")
+	c.want("put other 1", "rejected forbidden")
 	c.want("watch other", "ok")
-	c.want("next", "refused forbidden")
-	s.connectWith(client.Config{URLs: urls, Certs: ours, Token: "dng_wrong"}).want("lock a 3600 3600", "refused unauthorized")
+	c.want("next", "rejected forbidden")
 
-	// A certificate that is not trusted is no outage, so it ends even a watch.
-	c = s.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "foreign", "n1"), Token: secret})
+	s.connectWith(client.Config{URLs: urls, Certs: ours, Token: "dng_wrong"}).want("lock a 3600 3600", "rejected unauthorized")
+
+	// An untrusted certificate is not treated as an outage, so even a watch fails.
+	c = s.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "untrusted", "n1"), Token: secret})
 	c.want("watch shop/", "ok")
 	c.want("next", "error")
 	if message := c.run("last-error"); !strings.Contains(message, "DENGINE_CERTS") {
@@ -565,8 +606,8 @@ func tokensAndTLS(s *stage) {
 	}
 }
 
-// Servers such as gunicorn fork after the client was made, and their workers end with sys.exit, which
-// leaves the parent's with statements.
+// Servers such as gunicorn fork after the client is created. Their workers call sys.exit, which
+// unwinds any with blocks inherited from the parent. This must not release the parent's keys.
 func fork(s *stage) {
 	s.do(s.put("@a", "1"), s.put("@b", "2"))
 	c := s.connect(s.url)
@@ -578,12 +619,14 @@ func fork(s *stage) {
 	c.want("release", "ok")
 }
 
-// greenThreads runs testdata/green.py with the system's Python, which has the distribution's packages.
+// worksWithGreenThreads runs testdata/green.py. It uses the system Python so that it can import the
+// distribution's packages.
 func greenThreads(s *stage, library string) {
 	const python = "/usr/bin/python3"
 	if err := exec.Command(python, "-c", "import "+library).Run(); err != nil {
 		harness.Skip(s.t, library, "is not installed: run .ci/install as root")
 	}
+
 	decide := firstThen(holdWrite, forward)
 	url := s.proxy(func(r *http.Request, body string) fate {
 		if !isWrite(r) {
@@ -591,21 +634,24 @@ func greenThreads(s *stage, library string) {
 		}
 		return decide(r, body)
 	})
+
 	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, s.prefix)
 	cmd.Env = append(harness.QuietEnv(s.t.TempDir()), "PYTHONPATH=python")
+
 	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
 		s.t.Errorf("green.py: got error %v, want none and no output:\n%s", err, out)
 	}
 }
 
-// For Go, see TestWriteIsNotRepeatedAfterAPause.
+// This is the Python version of TestWriteIsNotRetriedAfterLongPause.
 func pause(s *stage) {
 	s.connect(losingProxy(s, func(*http.Request, string) {})).want("put-with-pause @a 1", "outcome unknown")
 }
 
-// Ctrl-C during the put of a lock leaves no key. For Go, see TestCanceledPutLeavesNoKey.
+// Pressing Ctrl-C while a lock is being written must not leave its key behind. See
+// TestCanceledPutLeavesNoKey for Go.
 func interrupt(s *stage) {
 	puts := 0
 	c := s.connect(s.proxy(func(_ *http.Request, body string) fate {
@@ -618,6 +664,7 @@ func interrupt(s *stage) {
 		}
 		return forward
 	}))
+
 	c.want("lock-and-interrupt @a", "interrupted")
 	s.wantAbsent("locks/@a")
 }

@@ -6,8 +6,8 @@ import (
 	"unsafe"
 )
 
-// unacknowledged returns how many of the bytes written to c the peer has not acknowledged yet, or 0 if
-// that is unknown.
+// unackedBytes returns the number of bytes written to c that the peer has not yet acknowledged, or
+// 0 if it cannot be determined.
 func unacknowledged(c net.Conn) int {
 	socket, ok := c.(syscall.Conn)
 	if !ok {
@@ -17,7 +17,8 @@ func unacknowledged(c net.Conn) int {
 	if err != nil {
 		return 0
 	}
-	var n int32 // stays 0 after an error
+
+	var n int32 // remains 0 on error
 	_ = raw.Control(func(fd uintptr) {
 		_, _, _ = syscall.Syscall(syscall.SYS_IOCTL, fd, syscall.TIOCOUTQ, uintptr(unsafe.Pointer(&n)))
 	})

@@ -4,5 +4,5 @@ package client
 
 import "net"
 
-// unacknowledged returns 0, because the send queue is only inspected on Linux.
+// unackedBytes always returns 0, because we only inspect the send queue on Linux.
 func unacknowledged(net.Conn) int { return 0 }

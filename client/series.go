@@ -13,7 +13,7 @@ import (
 // in a series, so a series must have at most one write in flight.
 type series struct {
 	id        string
-	number    uint64          // of the last write
+	number    uint64          // incremented for each write
 	batchDone <-chan struct{} // set by the batcher if the current write joins a batch
 }
 
@@ -44,8 +44,8 @@ type reservation struct {
 // write.
 var idleSeries seriesPool
 
-// take returns a series for ops: one that is reserved for any of their keys, or else the one that
-// was used last, or a new one.
+// get returns a series for ops. It prefers one that is reserved for any of their keys, then the
+// most recently used one, and otherwise creates a new one.
 func (p *seriesPool) take(ops []Op) *series {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -71,12 +71,12 @@ func (p *seriesPool) take(ops []Op) *series {
 	return s
 }
 
-// put returns a series to the pool after its write has finished with err. That includes an unknown
-// outcome, so that an outage does not create new series: the next write makes the cluster refuse late
-// copies.
+// put returns a series to the pool after its write has finished with err. The series is reused even
+// if the outcome is unknown, so that an outage does not create new series. This is safe because the
+// next write makes the cluster reject any delayed duplicates.
 func (p *seriesPool) put(s *series, ops []Op, err error) {
 	if refused, ok := errors.AsType[*Error](err); ok && refused.Code == "idempotency_key_reused" {
-		return // a clone of this process uses the series too
+		return // discard the series, since a clone of this process is also using it
 	}
 	batchDone := s.batchDone
 	s.batchDone = nil
@@ -102,6 +102,7 @@ func overlap(a, b []Op) bool {
 	return false
 }
 
+// covers reports whether op applies to key.
 func (op Op) covers(key string) bool {
 	if op.name == "delete_prefix" {
 		return strings.HasPrefix(key, op.key)

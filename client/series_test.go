@@ -13,15 +13,16 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// sentWrite is a write as a proxy has seen it.
+// sentWrite is a write recorded by a proxy.
 type sentWrite struct{ key, body string }
 
-// sendTo sends a copy of the write to a cluster, and returns the status.
+// sendTo sends the write to url and returns the status, or 0 if the request fails.
 func (w sentWrite) sendTo(t *testing.T, url string) int {
 	t.Helper()
 	req, _ := http.NewRequest(http.MethodPost, url+"/kv/txn", strings.NewReader(w.body))
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("Idempotency-Key", w.key)
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return 0
@@ -30,7 +31,8 @@ func (w sentWrite) sendTo(t *testing.T, url string) int {
 	return resp.StatusCode
 }
 
-// recordingProxy returns the address of a proxy, and a function that returns the writes so far.
+// recordingProxy starts a proxy and returns its URL, along with a function that lists the writes it
+// has seen.
 func recordingProxy(s *stage) (url string, writes func() []sentWrite) {
 	var mu sync.Mutex
 	var seen []sentWrite
@@ -42,6 +44,7 @@ func recordingProxy(s *stage) (url string, writes func() []sentWrite) {
 		}
 		return forward
 	})
+
 	return url, func() []sentWrite {
 		mu.Lock()
 		defer mu.Unlock()
@@ -49,7 +52,8 @@ func recordingProxy(s *stage) (url string, writes func() []sentWrite) {
 	}
 }
 
-// The writes of one caller take few records in the cluster, and late copies of them change nothing.
+// Sequential writes should use few deduplication records, and delayed duplicates must have no
+// effect.
 func manyWrites(s *stage) {
 	const count = 100
 	url, writes := recordingProxy(s)
@@ -57,22 +61,25 @@ func manyWrites(s *stage) {
 	for i := 1; i <= count; i++ {
 		c.want("add @n 1", fmt.Sprint(i))
 	}
+
 	records := map[string]bool{}
 	for _, w := range writes() {
 		rest, _ := strings.CutPrefix(w.key, "dengine-series:")
 		id, _, _ := strings.Cut(rest, ":")
 		records[id] = true
 		if status := w.sendTo(s.t, s.url); status != http.StatusOK && status != http.StatusUnprocessableEntity {
-			s.t.Errorf("a late copy got status %d, want 200 or 422", status)
+			s.t.Errorf("status of a delayed duplicate = %d, want 200 or 422", status)
 		}
 	}
+
 	c.want("get @n", fmt.Sprint(count))
-	if len(records) > count/2 { // the scenarios for Go share the series of one process
+	// The limit is generous because the Go scenarios run in parallel and share one pool of series.
+	if len(records) > count/2 {
 		s.t.Errorf("%d writes took %d records, want one for each concurrent write", count, len(records))
 	}
 }
 
-// The cluster stores a refusal by the quota, so it also decides a write of which a copy was lost.
+// The cluster stores quota rejections, so they are final even if an earlier attempt was lost.
 func quotaAfterALoss(s *stage) {
 	ports := harness.FreePorts(s.t, 2)
 	n, err := node.Open(node.Config{
@@ -84,18 +91,20 @@ func quotaAfterALoss(s *stage) {
 	}
 	s.t.Cleanup(func() { _ = n.Close() })
 	s.url = "http://" + ports[1]
-	harness.Until(s.t, "the quota and series to apply", func() bool {
+
+	harness.Until(s.t, "the node to enforce the quota and series", func() bool {
 		series := "dengine-series:" + rand.Text()
 		const body = `{"then":[{"put":"a","value":"1"},{"add":"n","by":1}]}`
 		isFull := sentWrite{series + ":2", body}.sendTo(s.t, s.url) == http.StatusInsufficientStorage
 		return isFull && sentWrite{series + ":1", body}.sendTo(s.t, s.url) == http.StatusUnprocessableEntity
 	})
+
 	for _, loss := range []fate{loseRequest, loseResponse} {
-		s.connect(s.proxy(firstThen(loss, forward))).want("put @b 1", "refused quota_exceeded")
+		s.connect(s.proxy(firstThen(loss, forward))).want("put @b 1", "rejected quota_exceeded")
 	}
 }
 
-// A child process sends the same writes as its parent, and none of them counts as a retry.
+// When a forked child sends the same writes as its parent, they must not be mistaken for retries.
 func writesAfterAFork(s *stage) {
 	c := s.connect(s.url)
 	c.want("add @n 1", "1")

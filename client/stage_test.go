@@ -19,17 +19,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// stage is what one scenario has for one language. In commands, results and keys, @ stands for a
-// prefix that no other scenario uses.
+// A fixture is the environment for running one scenario in one language. In commands, results and
+// keys, @ expands to a prefix that is unique to the scenario.
 type stage struct {
 	t         *testing.T
-	url       string // of the cluster's balancer
+	url       string // the balancer's URL
 	prefix    string
 	newDriver newDriver
-	other     *client.Client // for the changes that other clients make
+	other     *client.Client // reads and writes independently of the client under test
 }
 
-// subject is a client under test.
+// testClient is a client under test.
 type subject struct {
 	stage *stage
 	run   driver
@@ -37,7 +37,7 @@ type subject struct {
 
 func (s *stage) key(name string) string { return strings.ReplaceAll(name, "@", s.prefix) }
 
-// connect starts a client with these addresses.
+// connect starts a client for the given addresses.
 func (s *stage) connect(urls ...string) subject { return s.connectWith(client.Config{URLs: urls}) }
 
 func (s *stage) connectWith(cfg client.Config) subject {
@@ -45,7 +45,7 @@ func (s *stage) connectWith(cfg client.Config) subject {
 	return subject{s, s.newDriver(s.t, cfg)}
 }
 
-// do executes a transaction of another client.
+// do runs a transaction using f.other.
 func (s *stage) do(ops ...client.Op) {
 	s.t.Helper()
 	if _, err := s.other.Do(s.t.Context(), ops...); err != nil {
@@ -55,7 +55,7 @@ func (s *stage) do(ops ...client.Op) {
 
 func (s *stage) put(key, value string) client.Op { return client.Put(s.key(key), value, 0) }
 
-// get reads a key as another client. A missing key has the ETag 0.
+// get reads a key using f.other. The item's ETag is 0 if the key does not exist.
 func (s *stage) get(key string) client.Item {
 	s.t.Helper()
 	it, err := s.other.Get(s.t.Context(), s.key(key))
@@ -73,20 +73,20 @@ func (s *stage) awaitValue(key, value string) {
 func (s *stage) wantAbsent(key string) {
 	s.t.Helper()
 	if it := s.get(key); it.ETag != 0 {
-		s.t.Errorf("%s has the value %q, want no such key", it.Key, it.Value)
+		s.t.Errorf("key %s exists with value %q, want it to be absent", it.Key, it.Value)
 	}
 }
 
-// want runs a command, and checks its result.
+// want runs a command and checks its result.
 func (c subject) want(command, result string) {
 	c.stage.t.Helper()
 	c.begin(command)(result)
 }
 
-// wantSoon is want for a command that must not take ten seconds.
+// wantSoon is like want but also checks that the command finishes within ten seconds.
 func (c subject) wantSoon(command, result string) {
 	c.stage.t.Helper()
-	c.want("ping", "ok") // the start of Python does not count
+	c.want("ping", "ok") // exclude Python's startup time
 	began := time.Now()
 	c.want(command, result)
 	if took := time.Since(began); took >= 10*time.Second {
@@ -94,43 +94,46 @@ func (c subject) wantSoon(command, result string) {
 	}
 }
 
-// begin starts a command, and returns a function that waits for its result and checks it.
+// start runs a command in the background. The returned function waits for the result and checks it.
 func (c subject) begin(command string) (want func(result string)) {
 	replies := make(chan string, 1)
 	go func() { replies <- c.run(c.stage.key(command)) }()
+
 	return func(result string) {
 		t := c.stage.t
 		t.Helper()
 		select {
 		case got := <-replies:
 			if want := c.stage.key(result); got != want {
-				t.Fatalf("%s: got %.300q, want %.300q", command, got, want)
+				t.Fatalf("command %q returned %.300q, want %.300q", command, got, want)
 			}
 		case <-time.After(harness.Patience):
-			t.Fatalf("%s: no result after %v, want %.300q", command, harness.Patience, result)
+			t.Fatalf("command %q did not return within %v, want %.300q", command, harness.Patience, result)
 		}
 	}
 }
 
-// fate is what a proxy does with a request. Any other value is a status that the proxy responds with.
+// An action tells a test proxy what to do with a request. Any value other than the constants below
+// is an HTTP status to respond with.
 type fate int
 
 const (
 	forward      fate = iota
-	loseRequest       // close the connection
-	loseResponse      // forward the request, and close the connection
+	loseRequest       // close the connection without forwarding
+	loseResponse      // forward, then close the connection
 	hang              // never respond
-	holdResponse      // forward the request, and never respond
-	cutResponse       // forward the request, and close the connection within the headers of the response
-	holdWrite         // refuse the request once the client has closed its sending half
+	holdResponse      // forward, but never respond
+	cutResponse       // forward, then close the connection partway through the response headers
+	holdWrite         // reject the request once the client half-closes the connection
 )
 
-// isWrite reports whether a request is one of the clients' writes.
+// isWrite reports whether r is a transaction, PUT or DELETE.
 func isWrite(r *http.Request) bool {
 	return r.URL.Path == "/kv/txn" || r.Method == http.MethodPut || r.Method == http.MethodDelete
 }
 
-// firstThen returns the decisions of a proxy that treats only its first request differently.
+// firstThen returns a proxy callback that applies first to the first request and rest to all
+// others.
 func firstThen(first, rest fate) func(*http.Request, string) fate {
 	return func(*http.Request, string) fate {
 		now := first
@@ -139,15 +142,17 @@ func firstThen(first, rest fate) func(*http.Request, string) fate {
 	}
 }
 
-// proxyRefusal is the message of the statuses that a proxy responds with.
+// proxyErrorMessage is the message in the responses that a test proxy generates itself.
 const proxyRefusal = "the write was not applied"
 
-// proxy returns the address of a proxy to the cluster. It calls decide for one request at a time, with
-// its body. decide may change the request.
+// proxy starts a fault-injecting proxy in front of the cluster and returns its URL. It calls decide
+// to choose an action for each request. The calls are serialised, and decide may modify the
+// request.
 func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 	target, _ := url.Parse(s.url)
 	cluster := httputil.NewSingleHostReverseProxy(target)
 	cluster.ErrorLog = log.New(io.Discard, "", 0)
+
 	var mu sync.Mutex
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -155,6 +160,7 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 		mu.Lock()
 		decided := decide(r, string(body))
 		mu.Unlock()
+
 		switch decided {
 		case forward:
 			cluster.ServeHTTP(w, r)
@@ -183,8 +189,10 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 			_, _ = io.WriteString(w, `{"message":"`+proxyRefusal+`"}`)
 			return
 		}
+
 		panic(http.ErrAbortHandler)
 	}))
+
 	s.t.Cleanup(func() {
 		server.CloseClientConnections()
 		server.Close()

@@ -18,11 +18,12 @@ import (
 	"github.com/dengine/dengine/client"
 )
 
-// These tests run in virtual time, so a function stands in for the cluster.
+// roundTripFunc is a fake cluster for tests that run in virtual time and so cannot use the network.
 type transport func(*http.Request) (*http.Response, error)
 
 func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
+// fakeClient returns a client with two addresses, a:1 and b:1, whose requests are handled by f.
 func connect(t *testing.T, timeout time.Duration, f transport) *client.Client {
 	db, err := client.New(client.Config{URLs: []string{"a:1", "b:1"}, Transport: f, Timeout: timeout})
 	if err != nil {
@@ -40,7 +41,7 @@ func respond(status int, body string) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// respondAfter responds after a delay, unless the client gives up.
+// respondAfter responds with 200 after a delay, unless the request is cancelled first.
 func respondAfter(r *http.Request, delay time.Duration, body string) (*http.Response, error) {
 	select {
 	case <-r.Context().Done():
@@ -53,12 +54,17 @@ func respondAfter(r *http.Request, delay time.Duration, body string) (*http.Resp
 const written = `{"results":[{"etag":"\"7\""}]}`
 
 func TestTimeForRetries(t *testing.T) {
-	// A write that outlasted the cluster's memory of its Idempotency-Key could be executed twice.
+	// A write could be executed twice if it were retried after the cluster had forgotten its
+	// Idempotency-Key.
 	for timeout, want := range map[time.Duration]time.Duration{0: 15 * time.Second, time.Hour: 5 * time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
-			db := connect(t, timeout, func(*http.Request) (*http.Response, error) { return respond(http.StatusGatewayTimeout, "") })
+			db := connect(t, timeout, func(*http.Request) (*http.Response, error) {
+				return respond(http.StatusGatewayTimeout, "")
+			})
+
 			began := time.Now()
 			err := db.Delete(t.Context(), "a")
+
 			if took := time.Since(began); !errors.Is(err, client.ErrUnavailable) || took < want || took > want+time.Second {
 				t.Errorf("timeout %v: got %v after %v, want ErrUnavailable after %v", timeout, err, took, want)
 			}
@@ -66,7 +72,8 @@ func TestTimeForRetries(t *testing.T) {
 	}
 }
 
-// The process is paused during its first attempt, until the cluster has forgotten the Idempotency-Key.
+// Simulate a process that is paused during its first attempt for so long that the cluster forgets
+// the Idempotency-Key.
 func TestWriteIsNotRepeatedAfterAPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		attempts := 0
@@ -75,6 +82,7 @@ func TestWriteIsNotRepeatedAfterAPause(t *testing.T) {
 			<-time.After(10 * time.Minute)
 			return nil, io.ErrUnexpectedEOF
 		})
+
 		if _, err := db.Do(t.Context(), client.Add("a", 1)); !errors.Is(err, client.ErrUnavailable) || attempts != 1 {
 			t.Errorf("got %v after %d attempts, want ErrUnavailable after 1", err, attempts)
 		}
@@ -90,6 +98,7 @@ func TestSlowClusterTakesWrites(t *testing.T) {
 	})
 }
 
+// slowReader returns one byte every 4 s.
 type slowReader struct {
 	ctx  context.Context
 	from io.Reader
@@ -104,7 +113,7 @@ func (r slowReader) Read(p []byte) (int, error) {
 	}
 }
 
-// A response whose bytes keep arriving is not given up before the timeout, but then it is.
+// A download that keeps making progress is limited only by the call's timeout.
 func TestSlowDownload(t *testing.T) {
 	for timeout, want := range map[time.Duration]error{time.Hour: nil, time.Minute: client.ErrUnavailable} {
 		synctest.Test(t, func(t *testing.T) {
@@ -112,8 +121,10 @@ func TestSlowDownload(t *testing.T) {
 				body := slowReader{r.Context(), strings.NewReader(`{"items":[{"key":"a","etag":"1"}]}`)}
 				return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}, nil
 			})
+
 			began := time.Now()
 			_, err := db.Get(t.Context(), "a")
+
 			if took := time.Since(began); !errors.Is(err, want) || took > timeout {
 				t.Errorf("timeout %v: got %v after %v, want %v", timeout, err, took, want)
 			}
@@ -132,6 +143,7 @@ func TestCallsEndInTime(t *testing.T) {
 	register := func(ctx context.Context, db *client.Client) error {
 		return errorOf(db.Register(ctx, "a", "", time.Minute))
 	}
+
 	const contextTime = time.Minute
 	for _, c := range []struct {
 		name          string
@@ -153,8 +165,10 @@ func TestCallsEndInTime(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), contextTime)
 			defer cancel()
+
 			began := time.Now()
 			err := c.call(ctx, connect(t, c.timeout, hangForever))
+
 			if took := time.Since(began); !errors.Is(err, c.wantErr) || took != c.want {
 				t.Errorf("%s with the timeout %v: got %q after %v, want %q after %v", c.name, c.timeout, err, took, c.wantErr, c.want)
 			}
@@ -172,19 +186,22 @@ func TestWatchLeavesAHungServer(t *testing.T) {
 			}
 			return respond(http.StatusOK, `{"items":[{"key":"k","etag":"1","value":"`+r.URL.Host+`"}],"since":"s"}`)
 		})
+
 		began := time.Now()
 		for items, err := range db.Watch(t.Context(), "") {
 			if err != nil || items["k"].Value == "b:1" {
 				break
 			}
 		}
+
 		if took := time.Since(began).Round(time.Second); took != 6*time.Second {
-			t.Errorf("the watch has left the server after %v, want 6s", took)
+			t.Errorf("watch failed over from the hung server after %v, want 6s", took)
 		}
 	})
 }
 
-// A service passes on the contexts of its requests, which are canceled before an attempt would fail.
+// Services often pass in their own requests' contexts, which may be cancelled before an attempt
+// times out. The client must still switch away from a hung server.
 func TestCanceledCallsLeaveAHungServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
@@ -193,6 +210,7 @@ func TestCanceledCallsLeaveAHungServer(t *testing.T) {
 			}
 			return respond(http.StatusOK, written)
 		})
+
 		for _, want := range []error{context.Canceled, nil} {
 			ctx, cancel := context.WithCancel(t.Context())
 			timer := time.AfterFunc(2*time.Second, cancel)
@@ -205,7 +223,8 @@ func TestCanceledCallsLeaveAHungServer(t *testing.T) {
 	})
 }
 
-// Calls that are too short to fail over on their own add up to a silence that moves the client.
+// Each call is too short to fail over by itself, but their waits add up until the client switches
+// servers.
 func TestShortCallsLeaveAHungServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 50*time.Millisecond, func(r *http.Request) (*http.Response, error) {
@@ -214,17 +233,20 @@ func TestShortCallsLeaveAHungServer(t *testing.T) {
 			}
 			return respond(http.StatusOK, written)
 		})
+
 		failures := 0
 		for failures < 100 && db.Delete(t.Context(), "a") != nil {
 			failures++
 		}
+
 		if failures != 20 {
-			t.Errorf("%d calls of 50ms failed, want 20", failures)
+			t.Errorf("%d calls timed out before the client switched servers, want 20", failures)
 		}
 	})
 }
 
-// The next address is dead, and the first one takes longer than many concurrent callers allow.
+// Concurrent calls whose deadlines are shorter than the server's latency must not make the client
+// switch to the next address, which is dead.
 func TestLateCallersKeepTheServer(t *testing.T) {
 	for _, limit := range []time.Duration{time.Microsecond, 50 * time.Millisecond, 300 * time.Millisecond, 550 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
@@ -235,12 +257,14 @@ func TestLateCallersKeepTheServer(t *testing.T) {
 				}
 				return respondAfter(r, latency, written)
 			})
+
 			for range 10 {
 				_ = together(func() error {
 					ctx, cancel := context.WithTimeout(t.Context(), limit)
 					defer cancel()
 					return db.Delete(ctx, "a")
 				})
+
 				began := time.Now()
 				if err := db.Delete(t.Context(), "a"); err != nil || time.Since(began) != latency {
 					t.Fatalf("after calls of %v: got %v after %v, want success after %v", limit, err, time.Since(began), latency)
@@ -250,29 +274,32 @@ func TestLateCallersKeepTheServer(t *testing.T) {
 	}
 }
 
-// The next address may be dead, so a wait that finds no change must not move the client there.
+// A wait that expires without seeing a change must not make the client switch addresses, since the
+// next one may be dead.
 func TestEndOfAWaitKeepsTheServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host != "a:1" {
-				t.Errorf("the client has moved to %s", r.URL.Host)
+				t.Errorf("client switched to %s, want it to stay on a:1", r.URL.Host)
 			}
 			if r.URL.Query().Has("wait") {
 				return hangForever(r)
 			}
 			return respond(http.StatusOK, `{"items":[{"key":"a","etag":"1"}]}`)
 		})
+
 		for range 2 {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			if _, err := db.Wait(ctx, "a", 1); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("got %v, want the end of the context", err)
+				t.Errorf("Wait error = %v, want context.DeadlineExceeded", err)
 			}
 			cancel()
 		}
 	})
 }
 
-// Each attempt takes a while to be refused. The timeout must not cut off the last one.
+// The server takes 20 ms to reject each attempt. The deadline must never interrupt the last
+// attempt, or the outcome would be unknown.
 func TestRefusedWriteHasAKnownOutcome(t *testing.T) {
 	for timeout := time.Second; timeout < 3*time.Second; timeout += 7 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {
@@ -284,6 +311,7 @@ func TestRefusedWriteHasAKnownOutcome(t *testing.T) {
 				}
 				return resp, err
 			})
+
 			if err := db.Delete(t.Context(), "a"); !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrOutcomeUnknown) {
 				t.Fatalf("timeout %v: got %q, want only ErrUnavailable", timeout, err)
 			}
@@ -291,15 +319,16 @@ func TestRefusedWriteHasAKnownOutcome(t *testing.T) {
 	}
 }
 
-// lockServer has one key. Its writes take a while, and are executed even if the client gives up.
+// lockServer is a fake server that stores a single key. Writes take writeLatency and are executed
+// even if the client gives up.
 type lockServer struct {
 	writeTime time.Duration
 	began     time.Time
 
 	mu       sync.Mutex
-	value    string // in base64
+	value    string // base64-encoded
 	isDown   bool
-	renewals []time.Duration // since began
+	renewals []time.Duration // relative to start
 }
 
 var valueField = regexp.MustCompile(`"value_base64":"(.*?)"`)
@@ -309,6 +338,7 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 	s.mu.Lock()
 	isDown, value := s.isDown, s.value
 	s.mu.Unlock()
+
 	switch {
 	case isDown:
 		return respondAfter(r, time.Hour, "")
@@ -317,6 +347,7 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 	case r.URL.Path == "/kv/get":
 		return respond(http.StatusOK, `{"items":[{"etag":"7","value_base64":"`+value+`"}]}`)
 	}
+
 	time.AfterFunc(s.writeTime-time.Nanosecond, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -333,7 +364,7 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 	return respondAfter(r, s.writeTime, written)
 }
 
-// A caller that waits for a lock is not held to the 5 s in which TryLock must read the key.
+// TryLock must read the key within 5 s, but that limit does not apply to Lock.
 func TestSlowClusterGivesLocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
@@ -341,11 +372,12 @@ func TestSlowClusterGivesLocks(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+
 		lock, err := db.Lock(ctx, "a", time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = lock.Release() // this server forgets the key
+		_ = lock.Release() // fails because the fake server doesn't store the key
 	})
 }
 
@@ -356,16 +388,19 @@ func TestLockTimes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		time.AfterFunc(70*time.Second, func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.isDown = true
 		})
 		<-lock.Context.Done()
+
 		if want := []time.Duration{34 * time.Second, 67 * time.Second}; !slices.Equal(s.renewals, want) {
 			t.Errorf("renewals after %v, want %v", s.renewals, want)
 		}
-		// The TTL counts from the request of the last renewal, after 66 s, and not from its response.
+		// The TTL is measured from when the last renewal was sent, at 66 s, rather than from its
+		// response.
 		if lost, expiry := time.Since(s.began), lock.Expiry().Sub(s.began); lost != 146*time.Second || expiry != 166*time.Second {
 			t.Errorf("lost after %v with an expiry after %v, want 2m26s and 2m46s", lost, expiry)
 		}
@@ -375,7 +410,8 @@ func TestLockTimes(t *testing.T) {
 	})
 }
 
-// A lock that was renewed in time is not lost because the cluster is down at its release.
+// If a lock was renewed in time, Release must not report it as lost just because the cluster is
+// down.
 func TestReleaseInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &lockServer{writeTime: time.Millisecond}
@@ -383,6 +419,7 @@ func TestReleaseInAnOutage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s.isDown = true
 		if err := lock.Release(); !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrLockLost) {
 			t.Errorf("Release = %v, want only ErrUnavailable", err)
@@ -399,12 +436,14 @@ func TestCanceledPutLeavesNoKey(t *testing.T) {
 			s := &lockServer{writeTime: time.Second}
 			ctx, cancel := context.WithTimeout(t.Context(), s.writeTime/2)
 			defer cancel()
+
 			call(ctx, connect(t, 0, s.roundTrip))
 			<-time.After(time.Minute)
+
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if s.value != "" {
-				t.Errorf("%s has left its key behind", name)
+				t.Errorf("%s left its key behind after being cancelled", name)
 			}
 		})
 	}

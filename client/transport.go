@@ -17,16 +17,17 @@ const (
 	// connectTimeout limits a dial or TLS handshake, which net/http continues even after the request is
 	// cancelled.
 	connectTimeout = 10 * time.Second
-	// addressDelay is the head start of one address of a name over the next (RFC 8305, section 5).
+
+	// dialStagger is the delay between dials to a host's IP addresses (RFC 8305, section 5).
 	addressDelay = 250 * time.Millisecond
 )
 
-// smallBody is the size up to which the progress of a request body is not tracked, because wrapping it
-// costs a system call.
+// maxUntrackedBody is the size of the largest request body that is sent without tracking progress.
+// Wrapping the body costs an extra system call.
 const smallBody = 16 << 10
 
-// newTransport returns the default transport. It speaks only HTTP/1.1, so a connection carries one
-// request at a time, which withdrawing a write depends on.
+// newTransport returns the default transport. It only speaks HTTP/1.1, because withdrawing a write
+// requires a connection that carries one request at a time.
 func newTransport() *http.Transport {
 	return &http.Transport{
 		DialContext:         dial,
@@ -36,11 +37,12 @@ func newTransport() *http.Transport {
 	}
 }
 
-// dial connects to the address of a host that responds first. Package net would spend seconds on each
-// dead address, which is more than an attempt has.
+// dial connects to whichever of the host's IP addresses responds first. net.Dialer would spend
+// several seconds on each dead address, by which time the attempt would have timed out.
 func dial(ctx context.Context, network, hostPort string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {
 		return nil, err
@@ -49,6 +51,7 @@ func dial(ctx context.Context, network, hostPort string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var addresses []string
 	for _, ip := range ips {
 		addresses = append(addresses, net.JoinHostPort(ip.String(), port))
@@ -60,14 +63,15 @@ func dial(ctx context.Context, network, hostPort string) (net.Conn, error) {
 	return &conn{TCPConn: c.(*net.TCPConn)}, nil
 }
 
-// conn is a connection of the default transport.
+// conn is the connection type used by the default transport.
 type conn struct {
 	*net.TCPConn
-	isHalfClosed atomic.Bool // a write was withdrawn on it
+	isHalfClosed atomic.Bool // set when a write is withdrawn
 }
 
-// dialFirst dials each address once the previous one has failed or has had addressDelay, and returns
-// the first connection, or else the first error. The other dials are cancelled with ctx.
+// dialFirst dials the addresses in parallel and returns the first connection established, or the
+// first error if they all fail. Each dial starts when the previous one fails or after dialStagger.
+// The caller should cancel ctx to abort the remaining dials.
 func dialFirst(ctx context.Context, network string, addresses []string) (net.Conn, error) {
 	type result struct {
 		conn net.Conn
@@ -76,6 +80,7 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 	results := make(chan result)
 	returned := make(chan struct{})
 	defer close(returned)
+
 	dialOne := func(address string) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		select {
@@ -86,6 +91,7 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 			}
 		}
 	}
+
 	var firstErr error
 	for started, failed := 0, 0; failed < len(addresses); {
 		var next <-chan time.Time
@@ -94,6 +100,7 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 			started++
 			next = time.After(addressDelay)
 		}
+
 		select {
 		case <-next:
 		case r := <-results:
@@ -111,15 +118,19 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 func (c *Client) attempt(parent context.Context, server string, r request) (response, error) {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
+
 	w := &watchdog{cancel: cancel, deadline: r.deadline, silence: r.silence, wait: r.wait, canWithdraw: r.idempotencyKey != ""}
 	if len(c.urls) == 1 {
-		w.silence = max(r.silence, r.maxSilence) // a new connection to the only address leaves nothing else to save time for
+		// There is no other address to fail over to, so give a new connection the full limit.
+		w.silence = max(r.silence, r.maxSilence)
 	}
+
 	resp, err := c.exchange(httptrace.WithClientTrace(ctx, w.start(r.silence)), server, r, w.progress)
 	resp.delivery = w.stop()
+
 	switch {
 	case resp.gotStale && resp.isUnsent:
-		return c.attempt(parent, server, r) // net/http has now discarded that connection
+		return c.attempt(parent, server, r) // net/http has discarded the stale connection
 	case err != nil && (context.Cause(ctx) == errSilent || resp.isWithdrawn):
 		return resp, errSilent
 	case resp.isWithdrawn && !resp.fromDengine():
@@ -131,16 +142,18 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 	return resp, refusal(resp)
 }
 
-// exchange sends a request and reads the response. It calls progress as the bodies are transferred.
+// roundTrip sends a request and reads the whole response, calling progress as the bodies are
+// transferred.
 func (c *Client) exchange(ctx context.Context, server string, r request, progress func()) (response, error) {
 	req, err := http.NewRequestWithContext(ctx, r.method, server+r.path, strings.NewReader(r.body))
 	if err != nil {
 		return response{}, err
 	}
-	req.GetBody = nil // otherwise net/http resends a write, and hides that it was sent
+	req.GetBody = nil // stop net/http from silently resending a write
 	if len(r.body) > smallBody {
 		req.Body = io.NopCloser(progressReader{req.Body, progress})
 	}
+
 	if r.method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -153,11 +166,13 @@ func (c *Client) exchange(ctx context.Context, server string, r request, progres
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
+
 	resp, err := r.transport.RoundTrip(req)
 	if err != nil {
 		return response{}, err
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(progressReader{resp.Body, progress})
 	if err != nil {
 		return response{}, err
@@ -165,6 +180,7 @@ func (c *Client) exchange(ctx context.Context, server string, r request, progres
 	return response{status: resp.StatusCode, header: resp.Header, etag: resp.Header.Get("Etag"), body: body}, nil
 }
 
+// progressReader is an io.Reader that calls progress before each read.
 type progressReader struct {
 	from     io.Reader
 	progress func()

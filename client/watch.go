@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// restartPause keeps a watch from reading all keys in a tight loop, if each position is too old.
+// resyncDelay keeps a watch from rereading all keys in a tight loop if it keeps getting too_old
+// errors.
 const restartPause = 100 * time.Millisecond
 
 // Watch returns an iterator that yields all keys with the given prefix, first immediately and then
@@ -47,15 +48,16 @@ func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Change,
 	}
 }
 
-// watcher keeps a copy of the keys with a prefix.
+// A watcher maintains a local copy of the keys under a prefix.
 type watcher struct {
 	client *Client
 	prefix string
 	items  map[string]Item
-	since  string // position of items; empty if all keys must be read
+	since  string // position to resume from; if empty, all keys are read
 }
 
-// follow yields the changes for the first state and for each one that differs, and finally an error.
+// run yields the initial keys and then each non-empty set of changes. It returns after yielding an
+// error or when yield returns false.
 func (w *watcher) follow(ctx context.Context, yield func([]Change, error) bool) {
 	isFirst := true
 	for {
@@ -70,6 +72,7 @@ func (w *watcher) follow(ctx context.Context, yield func([]Change, error) bool) 
 			yield(nil, err)
 			return
 		}
+
 		changed := w.apply(updates)
 		if (isFirst || len(changed) > 0) && !yield(changed, nil) {
 			return
@@ -78,14 +81,16 @@ func (w *watcher) follow(ctx context.Context, yield func([]Change, error) bool) 
 	}
 }
 
-// readRound reads pages until they lead from items to a newer state, and returns their keys.
+// fetchUpdates reads pages until it reaches a consistent state, and returns the updates to apply to
+// w.items. Deleted keys have an ETag of 0.
 func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 	updates := map[string]Item{}
 	if w.since == "" {
 		for key := range w.items {
-			updates[key] = Item{Key: key} // deleted, unless a page has it
+			updates[key] = Item{Key: key} // assume deleted unless it appears in a page
 		}
 	}
+
 	mayWait := w.since != ""
 	for {
 		r := request{isEndless: true}
@@ -94,6 +99,7 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 			r.wait = maxWait
 			r.path += "&wait=" + maxWait.String()
 		}
+
 		var p page
 		if err := w.client.call(ctx, r, &p); err != nil {
 			return nil, err
@@ -101,6 +107,7 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 		if p.Since == "" {
 			return nil, unexpected("no position")
 		}
+
 		for _, wire := range p.Items {
 			it := wire.item()
 			updates[it.Key] = it
@@ -113,20 +120,21 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 	}
 }
 
-// apply updates the copy, and returns the updates that have changed it, in byte order.
+// apply applies updates to the local copy and returns those that changed it, sorted by key.
 func (w *watcher) apply(updates map[string]Item) (changed []Change) {
 	for key, it := range updates {
 		old, existed := w.items[key]
 		switch {
 		case it.ETag == 0 && existed:
 			delete(w.items, key)
-		case it.ETag != 0 && it != old: // after a restore, the same ETag can have another value
+		case it.ETag != 0 && it != old: // compare values too, since a restore can reuse an ETag
 			w.items[key] = it
 		default:
 			continue
 		}
 		changed = append(changed, Change{Item: it, Deleted: it.ETag == 0})
 	}
+
 	slices.SortFunc(changed, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
 	return changed
 }

@@ -11,31 +11,35 @@ import (
 )
 
 const (
-	// A write is withdrawn when a quarter of its attempt's time is left, but within these limits. A
-	// balancer checks for withdrawals every 100 ms.
+	// A write is withdrawn when its attempt has a quarter of its time left, clamped to this range.
+	// Balancers check for withdrawals every 100 ms.
 	minWithdrawLead = 150 * time.Millisecond
 	maxWithdrawLead = time.Second
+
 	// minWithdrawTime is the shortest attempt that leaves time for a withdrawal.
 	minWithdrawTime = minWithdrawLead * 3 / 2
-	// uploadCheck is how often a watchdog checks on a request that has not been delivered yet.
+
+	// uploadCheckInterval is how often the watchdog checks progress until the request has been
+	// delivered.
 	uploadCheck = 50 * time.Millisecond
 )
 
 var errSilent = errors.New("no response in time")
 
-// watchdog cancels an attempt at its deadline, or when it stops making progress. Shortly before that,
-// it withdraws a write by closing the sending half of the connection: a server that is still holding
-// the write then drops it and says so. DESIGN.md explains why this is safe.
+// A watchdog cancels an attempt when it reaches its deadline or stops making progress. If the
+// attempt is a write, the watchdog withdraws it shortly beforehand by half-closing the connection.
+// A server that is still holding the write then drops it and responds with not-applied. See
+// DESIGN.md for why this is safe.
 type watchdog struct {
 	cancel   context.CancelCauseFunc
-	deadline time.Time // zero if there is none
+	deadline time.Time // zero means no deadline
 
 	mu sync.Mutex
 	delivery
 	timer       *time.Timer
 	silence     time.Duration // how long the attempt may go without progress
-	wait        time.Duration // extra time until the response starts, for a long poll
-	socket      net.Conn      // without TLS; nil until the request has a usable connection
+	wait        time.Duration // extra time allowed for a long poll's response to start
+	socket      net.Conn      // underlying connection, without TLS; nil until we have a usable one
 	queued      int           // unacknowledged bytes at the last check
 	isWritten   bool
 	canWithdraw bool
@@ -43,16 +47,17 @@ type watchdog struct {
 
 // delivery describes how far an attempt got.
 type delivery struct {
-	isUnsent    bool // the request cannot have left this process; false if the transport does not tell
-	gotStale    bool // the transport picked a connection on which an earlier write was withdrawn
-	isWithdrawn bool
-	silentSince time.Time // in the future while a long poll is waiting
+	isUnsent    bool      // definitely not sent; false if the transport doesn't support tracing
+	gotStale    bool      // the transport picked a connection that an earlier write had half-closed
+	isWithdrawn bool      // the watchdog half-closed the connection
+	silentSince time.Time // when the attempt last made progress, plus any long poll wait
 }
 
-// start starts the timer and returns the hooks that report progress. If the request is sent on a
-// reused connection, reusedSilence becomes the silence limit.
+// start starts the timer and returns the trace hooks that report progress. If the request is sent
+// on a reused connection, the progress limit changes to reusedLimit.
 func (w *watchdog) start(reusedSilence time.Duration) *httptrace.ClientTrace {
 	w.update(func() { w.timer = time.AfterFunc(min(uploadCheck, time.Until(w.end())), w.check) })
+
 	return &httptrace.ClientTrace{
 		GetConn:      func(string) { w.update(func() { w.isUnsent = w.socket == nil }) },
 		DNSDone:      func(httptrace.DNSDoneInfo) { w.progress() },
@@ -68,11 +73,11 @@ func (w *watchdog) start(reusedSilence time.Duration) *httptrace.ClientTrace {
 	}
 }
 
-// update records progress and calls change with the lock held.
+// update records progress and calls fn with w.mu held.
 func (w *watchdog) update(change func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.isWithdrawn { // the response to a withdrawal does not make up for the wait
+	if !w.isWithdrawn { // a response to a withdrawal doesn't count as progress
 		w.silentSince = time.Now().Add(w.wait)
 	}
 	change()
@@ -80,7 +85,7 @@ func (w *watchdog) update(change func()) {
 
 func (w *watchdog) progress() { w.update(func() {}) }
 
-// use records the connection that the transport picked.
+// gotConn records the connection that the transport picked.
 func (w *watchdog) use(info httptrace.GotConnInfo, reusedSilence time.Duration) {
 	c := info.Conn
 	if secured, ok := c.(*tls.Conn); ok {
@@ -90,6 +95,7 @@ func (w *watchdog) use(info httptrace.GotConnInfo, reusedSilence time.Duration) 
 		w.gotStale = true
 		return
 	}
+
 	w.socket = c
 	w.isUnsent = false
 	if info.Reused {
@@ -97,7 +103,7 @@ func (w *watchdog) use(info httptrace.GotConnInfo, reusedSilence time.Duration) 
 	}
 }
 
-// end returns when the attempt fails unless it makes progress.
+// expiry returns the time at which the attempt will fail if it makes no further progress.
 func (w *watchdog) end() time.Time {
 	end := w.silentSince.Add(w.silence)
 	if !w.deadline.IsZero() && w.deadline.Before(end) {
@@ -106,11 +112,14 @@ func (w *watchdog) end() time.Time {
 	return end
 }
 
-// check cancels the attempt or withdraws its write if it is time to, and schedules the next check.
+// check runs when the timer fires. It cancels the attempt or withdraws its write if either is due,
+// and schedules the next check.
 func (w *watchdog) check() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// The kernel buffers seconds of an upload on a slow link, so writes alone do not show progress.
+
+	// On a slow link, the kernel can buffer several seconds of an upload, so watch the send queue
+	// for progress too.
 	queued := unacknowledged(w.socket)
 	if w.queued > 0 && queued != w.queued {
 		w.silentSince = time.Now().Add(w.wait)
@@ -121,6 +130,7 @@ func (w *watchdog) check() {
 	total := w.end().Sub(w.silentSince)
 	lead := min(max(total/4, minWithdrawLead), maxWithdrawLead)
 	own, isOwn := w.socket.(*conn)
+
 	switch {
 	case left <= 0:
 		w.cancel(errSilent)
@@ -139,7 +149,7 @@ func (w *watchdog) check() {
 	}
 }
 
-// stop stops the watchdog and returns what it knows about the attempt.
+// stop stops the watchdog and returns how far the attempt got.
 func (w *watchdog) stop() delivery {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -15,14 +15,15 @@ import (
 
 // Op is a condition or a write in a transaction. See [Client.Do].
 type Op struct {
-	name  string // of the key's field in POST /kv/txn: "key" for a condition, or the kind of write
+	name  string // JSON field that holds the key: "key" for a condition, otherwise the type of write
 	key   string
-	value string // of a put
+	value string // only for puts
 	ttl   time.Duration
-	rest  string // the JSON of any other field, after a comma
+	rest  string // any other JSON fields, with a leading comma
 }
 
-// element returns the operation as JSON. Package json would take a tenth of the CPU time of a write.
+// encode returns op as a JSON object for POST /kv/txn. It avoids encoding/json, which would account
+// for a tenth of a write's CPU time.
 func (op Op) element() string {
 	fields := op.rest
 	if op.name == "put" {
@@ -140,23 +141,27 @@ func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
 	return results, err
 }
 
-// isPlain reports whether op can be sent as a plain PUT or DELETE. Proxies rewrite or reject paths that
-// are long or contain escapes, "//" or "..", so such keys need a transaction. So does an empty value.
+// isPlain reports whether op can be sent as a plain PUT or DELETE. Proxies may rewrite or reject
+// paths that are long or contain escapes, "//" or "..", so such keys are sent in a transaction, as
+// are empty values.
 func (op Op) isPlain() bool {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/-_.:@"
 	p := "/kv/" + op.key
 	return (op.value != "" || op.name == "delete") && len(p) <= 1024 && strings.Trim(p, safe) == "" && path.Clean(p) == p
 }
 
-// writePlain sends op as a PUT or DELETE, which costs client and server less than a transaction.
+// writePlain sends op as a PUT or DELETE, which is cheaper than a transaction for both client and
+// server.
 func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, error) {
 	r.op = op
 	r.method = strings.ToUpper(op.name)
 	r.path = "/kv/" + op.key
-	r.body = cmp.Or(op.value, "{}") // net/http, also in a proxy, silently resends a write without a body
+	// Always send a body. Otherwise net/http, here or in a proxy, may silently resend the write.
+	r.body = cmp.Or(op.value, "{}")
 	if op.ttl != 0 {
 		r.path += "?ttl=" + url.QueryEscape(op.ttl.String())
 	}
+
 	resp, err := c.send(ctx, r)
 	if err != nil {
 		return nil, err
@@ -167,14 +172,15 @@ func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, er
 	return []Result{{Key: op.key, ETag: parseETag(resp.etag)}}, nil
 }
 
-// transact sends a transaction with the idempotency key and the limits in r.
+// transact executes ops as a transaction, using r's idempotency key and timeouts.
 func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, error) {
 	r.isWrite = true
 	if len(ops) == 1 && ops[0].isPlain() {
 		return c.writePlain(ctx, r, ops[0])
 	}
+
 	var conditions, writes []string
-	var keys []string // of the writes
+	var keys []string // one per write
 	for _, op := range ops {
 		switch {
 		case op.name == "":
@@ -186,9 +192,11 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 			keys = append(keys, op.key)
 		}
 	}
+
 	r.method = http.MethodPost
 	r.path = "/kv/txn"
 	r.body = `{"if":[` + strings.Join(conditions, ",") + `],"then":[` + strings.Join(writes, ",") + `]}`
+
 	var body struct {
 		Results []struct {
 			ETag    string
@@ -202,6 +210,7 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 	if len(body.Results) != len(keys) {
 		return nil, unexpected("wrong number of results")
 	}
+
 	results := make([]Result, len(keys))
 	for i, w := range body.Results {
 		results[i] = Result{Key: keys[i], ETag: parseETag(w.ETag), Sum: w.Sum, Deleted: w.Deleted}

@@ -15,8 +15,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// net/http returns a connection to its pool even after a write was withdrawn on it. The next write must
-// neither count as sent on that connection nor blame the server for it.
+// net/http returns a connection to its pool even after a withdrawal has half-closed it. If the next
+// write picks that connection, it must not count as sent or as a server failure.
 func TestHalfClosedConnectionIsSkipped(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int32
@@ -26,51 +26,56 @@ func TestHalfClosedConnectionIsSkipped(t *testing.T) {
 			return
 		}
 		conn, _, _ := http.NewResponseController(w).Hijack()
-		t.Cleanup(func() { conn.Close() }) // until then, the client cannot tell that it is unusable
+		t.Cleanup(func() { conn.Close() }) // keep it open so that net/http reuses it
 		_, _ = io.Copy(io.Discard, conn)
 		_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nDengine-Index: 7\r\nContent-Length: 2\r\n\r\n{}")
 	}))
 	defer server.Close()
+
 	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		t.Error("the client moved to the second address")
+		t.Error("client switched to the second address, want it to stay on the first")
 	}))
 	defer other.Close()
 	db, err := client.New(client.Config{URLs: []string{server.URL, other.URL}, Timeout: 6 * time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := db.Put(t.Context(), "a", "1", 0); err != nil {
-		t.Fatalf("the write that was withdrawn too late: %v", err)
+		t.Fatalf("first Put = %v, want success because it was withdrawn too late", err)
 	}
+
 	_, err = db.Put(t.Context(), "a", "2", 0)
 	if refusal, ok := errors.AsType[*client.Error](err); !ok || refusal.Status != http.StatusUnauthorized {
-		t.Errorf("the next write: got %v, want status 401", err)
+		t.Errorf("second Put = %v, want status 401", err)
 	}
 }
 
-// A Client has no Close, so one that is dropped must not hold on to its connections.
+// Client has no Close method, so its connections must be closed when it is garbage collected.
 func TestDroppedClientClosesItsConnections(t *testing.T) {
 	var isClosed atomic.Bool
 	server := httptest.NewUnstartedServer(http.NotFoundHandler())
 	server.Config.ConnState = func(_ net.Conn, state http.ConnState) { isClosed.Store(state == http.StateClosed) }
 	server.Start()
 	defer server.Close()
+
 	db, err := client.New(client.Config{URLs: []string{server.URL}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = db.Delete(t.Context(), "a")
+
 	began := time.Now()
 	harness.Until(t, "the connection to close", func() bool {
 		runtime.GC()
 		return isClosed.Load()
 	})
 	if took := time.Since(began); took > 20*time.Second {
-		t.Errorf("the connection was closed after %v, want long before the idle timeout", took)
+		t.Errorf("connection closed after %v, want at most 20s (well before the idle timeout)", took)
 	}
 }
 
-// Only keys that no proxy would rewrite or reject are sent in the URL.
+// A key is sent in the URL only if no proxy would rewrite or reject it.
 func TestPlainWrites(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]string{
@@ -82,12 +87,13 @@ func TestPlainWrites(t *testing.T) {
 		}
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
 			if got := r.Method + " " + r.URL.RequestURI(); got != want {
-				t.Errorf("key %q: sent %s, want %s", key, got, want)
+				t.Errorf("Put(%q) sent %s, want %s", key, got, want)
 			}
 			return respond(http.StatusOK, written)
 		})
+
 		if _, err := db.Put(t.Context(), key, "1", time.Minute); err != nil {
-			t.Errorf("key %q: %v", key, err)
+			t.Errorf("Put(%q): %v", key, err)
 		}
 	}
 }
