@@ -1,4 +1,4 @@
-"""Uses the client under gevent or eventlet, for greenThreads in scenarios_test.go."""
+"""Tests the client under gevent or eventlet. Run by worksWithGreenThreads in scenarios_test.go."""
 
 import sys
 
@@ -11,7 +11,7 @@ import dengine
 
 db = dengine.Client(url)
 db.get(prefix)  # leaves an idle connection
-if library == "gevent":  # after the client was created, as with gunicorn --preload
+if library == "gevent":  # patch after creating the client, as gunicorn --preload does
     from gevent import monkey
     monkey.patch_all()
 
@@ -23,29 +23,31 @@ import time
 
 # The proxy holds this write until it is withdrawn.
 writer = threading.Thread(target=db.add, args=[prefix + "n"])
-began = time.monotonic()
+start = time.monotonic()
 writer.start()
 time.sleep(0.01)
-assert time.monotonic() - began < 3, "the write blocked all threads"
+assert time.monotonic() - start < 3, "the write blocked all threads"
 writer.join()
-assert db.get(prefix + "n").text == "1"
+counter = db.get(prefix + "n")
+assert counter, "the counter was not created"
+assert counter.text == "1", f"counter = {counter.text}, want 1"
 
-# The pause between two attempts yields.
-ran = []
+# The backoff between attempts must yield to other threads.
+ran: list[bool] = []
 threading.Timer(0.05, ran.append, [True]).start()
 dengine._stop.NEVER.sleep(0.3)
-assert ran, "a pause blocked all threads"
+assert ran, "the backoff blocked all threads"
 
-# Calls that the library's own timeout interrupts still leave a server that hangs.
+# The client must switch away from a hung server even if the library's own timeout interrupts every call.
 Timeout = sys.modules[library].Timeout
 with socket.create_server(("127.0.0.1", 0)) as hung:
-    two = dengine.Client([f"127.0.0.1:{hung.getsockname()[1]}", url])
+    failover_db = dengine.Client([f"127.0.0.1:{hung.getsockname()[1]}", url])
     item = None
     for _ in range(20):
         with Timeout(0.4, False):
-            item = two.get(prefix + "n")
+            item = failover_db.get(prefix + "n")
             break
-    assert item, "the client stayed at the server that hangs"
+    assert item, "the client did not switch away from the hung server"
 
 # A forked process does not keep its parent's lock alive.
 parent = os.fork()
@@ -58,7 +60,10 @@ if parent == 0:
         os._exit(0)
     db.put(prefix + "child", str(child))
     os._exit(0)
-child = int(db.wait(prefix + "child").text)
+
+child_pid = db.wait(prefix + "child")
+assert child_pid, "the child's PID was not stored"
+child = int(child_pid.text)
 try:
     db.lock(prefix, wait=20).release()
 finally:

@@ -11,7 +11,7 @@ import time
 from typing import Any, Iterable, Iterator, Literal, Mapping
 from urllib.parse import urlencode
 
-from ._cluster import DEFAULT_TIMEOUT, ENDLESS_SILENCE, MAX_WAIT, Cluster, Limits, log
+from ._cluster import BLOCKING_PROGRESS_LIMIT, DEFAULT_TIMEOUT, POLL_WAIT, Cluster, Limits, log
 from ._connection import Server
 from ._errors import Unavailable
 from ._lease import Lease
@@ -52,6 +52,7 @@ class Client:
         url = url or os.environ.get("DENGINE_URL") or "127.0.0.1:8080"
         token = token or os.environ.get("DENGINE_TOKEN", "")
         certs = certs or os.environ.get("DENGINE_CERTS")
+
         if not isinstance(token, str):
             raise TypeError(f"token is {type(token).__name__}: want str")
         token = token.strip()
@@ -61,6 +62,7 @@ class Client:
             raise ValueError(f"consistency is {consistency!r}: want 'linearizable' or 'eventual'")
         if isinstance(url, bytes) or not isinstance(url, Iterable):
             raise TypeError(f"url is {type(url).__name__}: want str or a list of str, such as 'lb1:8080,lb2:8080'")
+
         addresses = url.split(",") if isinstance(url, str) else url
         self._cluster = Cluster([Server(address, certs) for address in addresses], token, to_timeout(timeout))
         self._consistency = consistency
@@ -75,7 +77,8 @@ class Client:
             raise TypeError(f"keys is {type(keys).__name__}: want a list of keys")
         return self._cluster.read(keys, Limits(), self._consistency)
 
-    def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None, if_absent: bool = False) -> int:
+    def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None,
+            if_absent: bool = False) -> int:
         """Stores a value and returns its ETag.
 
         The key expires after ttl, which must be at least a second, or never if ttl is None or 0. If etag is
@@ -140,7 +143,8 @@ class Client:
         """
         query: dict[str, Any] = {"prefix": to_bytes(prefix, "prefix")}
         while True:
-            page = self._cluster.call(f"/kv?limit=1000&consistency={self._consistency}&{urlencode(query)}", "items", Limits())
+            path = f"/kv?limit=1000&consistency={self._consistency}&{urlencode(query)}"
+            page = self._cluster.send_json(path, "items", Limits())
             yield from map(to_item, page["items"])
             if "cursor" not in page:
                 return
@@ -156,16 +160,18 @@ class Client:
         name = to_key(key)
         if not name:
             raise ValueError("the key is empty; keys must be at least one byte long")
-        limits = Limits(is_endless=True, stop=Stop(time.monotonic() + seconds))
+
+        limits = Limits(retry_forever=True, stop=Stop(time.monotonic() + seconds))
         etag = to_int(etag, "etag")
+
         try:
-            # A poll cut short by the timeout cannot tell a hung server from an unchanged key, but a
-            # read can.
-            if seconds < MAX_WAIT + 2 * ENDLESS_SILENCE:
-                item = self._cluster.read([name], Limits(deadline=limits.stop.at)).get(name)
+            # If the timeout is short, start with a plain read. When a poll is cut short, we can't tell a hung
+            # server from an unchanged key.
+            if seconds < POLL_WAIT + 2 * BLOCKING_PROGRESS_LIMIT:
+                item = self._cluster.read([name], Limits(deadline=limits.stop.deadline)).get(name)
                 if (item.etag if item else 0) != etag:
                     return item
-            return self._cluster.await_change(name, etag, limits)
+            return self._cluster.wait_for_change(name, etag, limits)
         except (Stopped, Unavailable):
             raise TimeoutError(f"no change to {name!r} was seen within {seconds} s") from None
 
@@ -211,6 +217,7 @@ class Client:
         seconds = math.inf if wait is None else to_seconds(wait, "wait")
         holder = f"process {os.getpid()} on {socket.gethostname()} ({secrets.token_hex(16)})"
         lease = Lease(self._cluster, b"locks/" + to_bytes(name, "name"), holder, ttl)
+
         try:
             lease.acquire(seconds)
             return Lock(lease)

@@ -11,34 +11,34 @@ import time
 from typing import Any, Iterable, Mapping, NamedTuple, Sequence
 from urllib.parse import quote
 
-from ._connection import MIN_WITHDRAW_LEAD, Attempt, Server, Silent, Watchdog
+from ._connection import MIN_WITHDRAW_LEAD, Attempt, AttemptTimeout, Server, Watchdog
 from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
 from ._stop import NEVER, Stop
-from ._values import Data, Item, parse_etag, parse_object, to_base64, to_bytes, to_check, to_element, to_item
+from ._values import Data, Item, encode_check, encode_op, parse_etag, parse_object, to_base64, to_bytes, to_item
 
 log = logging.getLogger("dengine")
 
-# client/DESIGN.md explains these limits, which are the same as in the client for Go.
+# These limits match the Go client's and are in seconds. See client/DESIGN.md for the rationale.
 DEFAULT_TIMEOUT = 15.0
-MAX_WAIT = 3.0  # duration of one long poll
-MAX_SILENCE = 5.0  # how long a first attempt may go without progress, at most
-ENDLESS_SILENCE = 3.0  # the same limit for a request without a deadline, on top of its wait
-_MIN_SILENCE = 0.1
-_SUSPECT_SILENCE = 1.0  # how long calls wait for a server, with none served, before the client gives up on it
-_MAX_WRITE_RETRY = 300.0  # half of the default idempotency-window
-_WARNING_INTERVAL = 5.0  # between the warnings about an outage, and before the first one
+POLL_WAIT = 3.0  # how long the server may block on a single long poll
+MAX_PROGRESS_LIMIT = 5.0  # the longest that a first attempt may go without progress
+BLOCKING_PROGRESS_LIMIT = 3.0  # initial progress limit for requests that retry forever, excluding the poll wait
+_MIN_PROGRESS_LIMIT = 0.1
+_HUNG_THRESHOLD = 1.0  # switch servers once calls have waited this long without any being served
+_MAX_WRITE_RETRY_TIME = 300.0  # half of the default idempotency-window
+_WARNING_INTERVAL = 5.0  # how long an outage lasts before it is logged, and how often the warning repeats
 
-_STORED = (409, 412)  # refusals that the cluster stores under the Idempotency-Key
+_STORED_STATUSES = (409, 412)  # rejections that the cluster stores under the Idempotency-Key
 
 
 class Limits(NamedTuple):
     """Deadlines and timeouts for a request and its attempts."""
 
-    deadline: float | None = None  # for all attempts, in time.monotonic; if None, the client's timeout applies
-    is_endless: bool = False  # the request has no deadline and is retried until stop is set
-    stop: Stop = NEVER  # makes the request raise Stopped
-    wait: float = 0  # how long the server may wait for a change
-    silence: float = MAX_SILENCE  # an upper limit for the silence of the first attempt
+    deadline: float | None = None  # time.monotonic value covering all attempts; defaults to the client's timeout
+    retry_forever: bool = False  # use no deadline, and retry until stop is set
+    stop: Stop = NEVER  # once this is set, the request raises Stopped
+    wait: float = 0  # how long a long poll may block on the server
+    max_progress_limit: float = MAX_PROGRESS_LIMIT  # caps the first attempt's progress limit
 
 
 class OutageLog:
@@ -54,7 +54,7 @@ class OutageLog:
 
 
 class _Rotation:
-    """Tracks the server at which calls start, by its index.
+    """Tracks the index of the server that new calls try first.
 
     There is no lock, because one would not survive a fork or gevent's patching. At worst, a race between
     threads sends a call to the wrong server first.
@@ -63,40 +63,48 @@ class _Rotation:
     def __init__(self, size: int):
         self._size = size
         self.current = 0
-        self._has_served = False  # since it became the current server
-        self._silence = 0.0  # how long calls have waited for it since it last served one
-        self._counted = time.monotonic()  # earlier waits are already accounted for
+        self._served = False  # the current server has served a call since we switched to it
+        self._waited = 0.0  # total time spent waiting on it since it last served a call
+        self._counted_until = time.monotonic()  # waits up to this time have already been counted
 
-    def served(self, index: int, has_failed_over: bool) -> None:
-        """Switches to a server that served a call, if the call failed over or the current one has not served any."""
-        if index == self.current or has_failed_over or not self._has_served:
-            self._move_to(index, has_served=True)
+    def record_served(self, index: int, failed_over: bool) -> None:
+        """Records that a server served a call.
 
-    def waited(self, index: int, since: float) -> bool:
-        """Records a call's wait, and reports whether the server now counts as silent. Overlapping waits count once."""
+        The client switches to that server if the call had to fail over to it, or if the current server has
+        not served anything yet.
+        """
+        if index == self.current or failed_over or not self._served:
+            self._switch_to(index, served=True)
+
+    def record_wait(self, index: int, since: float) -> bool:
+        """Records a call's wait and returns whether the server is now considered hung.
+
+        Overlapping waits are counted once.
+        """
         if index != self.current:
             return False
+
         now = time.monotonic()
-        wait = now - max(since, self._counted)
+        wait = now - max(since, self._counted_until)
         if wait > 0:
-            self._counted = now
-            self._silence += wait
-        return self._silence >= _SUSPECT_SILENCE
+            self._counted_until = now
+            self._waited += wait
+        return self._waited >= _HUNG_THRESHOLD
 
-    def leave(self, index: int) -> None:
-        """Moves on from a server, unless another call already has."""
+    def switch_from(self, index: int) -> None:
+        """Switches from the given server to the next one, unless another call already has."""
         if index == self.current:
-            self._move_to((index + 1) % self._size, has_served=False)
+            self._switch_to((index + 1) % self._size, served=False)
 
-    def _move_to(self, index: int, has_served: bool) -> None:
+    def _switch_to(self, index: int, served: bool) -> None:
         self.current = index
-        self._has_served = has_served
-        self._silence = 0
-        self._counted = time.monotonic()
+        self._served = served
+        self._waited = 0
+        self._counted_until = time.monotonic()
 
 
 class Cluster:
-    """The servers of a client."""
+    """Sends requests to a cluster, retrying and failing over between its servers."""
 
     def __init__(self, servers: Sequence[Server], token: str, timeout: float):
         self.timeout = timeout
@@ -105,140 +113,160 @@ class Cluster:
         self._headers = {"Authorization": "Bearer " + token} if token else {}
 
     def read(self, keys: Iterable[Data], limits: Limits, consistency: str = "linearizable") -> dict[str, Item]:
-        """Returns those of the keys that exist."""
+        """Reads the given keys, omitting any that do not exist."""
         names = [to_base64(key) for key in keys]
         if not names:
             return {}
-        page = self.call("/kv/get?consistency=" + consistency, "items", limits, {"keys_base64": names})
+        page = self.send_json("/kv/get?consistency=" + consistency, "items", limits, {"keys_base64": names})
         return {item.key: item for item in map(to_item, page["items"]) if item.etag}
 
-    def await_change(self, key: str, etag: int, limits: Limits) -> Item | None:
-        """Blocks until a key's ETag changes and returns its item, or None if it is gone. limits apply to each poll."""
-        path = f"{_key_path(key)}?raw&wait={MAX_WAIT}s"
+    def wait_for_change(self, key: str, etag: int, limits: Limits) -> Item | None:
+        """Blocks until a key's ETag changes and returns its item, or None if the key is gone.
+
+        The limits apply to each poll separately.
+        """
+        path = f"{_key_path(key)}?raw&wait={POLL_WAIT}s"
         headers = {"If-None-Match": f'"{etag}"'} if etag else {}
+
         while True:
-            deadline = time.monotonic() + MAX_WAIT + 3 * ENDLESS_SILENCE
+            deadline = time.monotonic() + POLL_WAIT + 3 * BLOCKING_PROGRESS_LIMIT
             try:
-                response = self.send(path, limits._replace(deadline=deadline, wait=MAX_WAIT), None, headers)
+                response = self.send(path, limits._replace(deadline=deadline, wait=POLL_WAIT), None, headers)
             except Error as error:
                 if error.code != "key_not_found":
                     raise
                 if etag:
                     return None
                 continue
+
             if response.status == 304:
                 continue
             item = Item(key, response.body, parse_etag(response.headers.get("ETag", "")))
             if not item.etag:
-                raise _unexpected(response)
+                raise _unexpected_response(response)
             if item.etag != etag:
                 return item
 
     def transact(self, writes: Iterable[Mapping[str, Any]], checks: Iterable[Mapping[str, Any]],
                  limits: Limits, headers: Mapping[str, str] | None = None) -> list[dict[str, int]]:
-        body = {"if": [to_check(c) for c in checks], "then": [to_element(w) for w in writes]}
-        results = self.call("/kv/txn", "results", limits, body, headers)["results"]
+        body = {"if": [encode_check(c) for c in checks], "then": [encode_op(w) for w in writes]}
+        results = self.send_json("/kv/txn", "results", limits, body, headers)["results"]
         return [{name: int(str(value).strip('"')) for name, value in result.items()} for result in results]
 
-    def call(self, path: str, field: str, limits: Limits, body: Any = None, headers: Mapping[str, str] | None = None) -> dict[str, Any]:
-        """Sends a request, and returns the JSON of its response, which must have a field."""
+    def send_json(self, path: str, field: str, limits: Limits, body: Any = None,
+                  headers: Mapping[str, str] | None = None) -> dict[str, Any]:
+        """Like send, but encodes and decodes JSON. Raises Error if the response is missing the given field."""
         response = self.send(path, limits, None if body is None else json.dumps(body).encode(), headers or {})
         fields = parse_object(response.body)
         if field not in fields:
-            raise _unexpected(response)
+            raise _unexpected_response(response)
         return fields
 
     def send(self, path: str, limits: Limits, body: bytes | None, headers: Mapping[str, str]) -> Attempt:
         """Tries each server in turn until one gives a definitive response."""
         is_write = path == "/kv/txn"
-        began = time.time()  # the wall clock keeps running while the host sleeps
+        start = time.time()  # the wall clock keeps running while the host is suspended
         headers = {**self._headers, **headers}
-        deadline, silence = self._first_limits(limits)
-        pause = 0.01
-        max_pause = silence / 10
-        min_time = max_pause  # the least time that makes another attempt worthwhile
+        deadline, progress_limit = self._initial_limits(limits)
+        backoff = 0.01
+        max_backoff = progress_limit / 10
+        min_attempt_time = max_backoff  # don't start an attempt with less time than this
+
         outage = OutageLog()
-        doubt: Error | None = None  # of the last attempt that may have executed the write
-        untrusted = 0  # attempts in a row that have met a bad certificate
-        has_asked_again = False
+        doubt_error: Error | None = None  # from the last attempt that may have executed the write
+        cert_failures = 0  # consecutive attempts that failed certificate verification
+        quota_retried = False
         needs_new_connection = False
-        has_failed_over = False
+        failed_over = False
         index = self._rotation.current
+
         while True:
             server = self._servers[index]
-            # A new connection to the only server leaves nothing else to save time for.
-            is_only_server = len(self._servers) == 1 and not limits.is_endless
-            watchdog = Watchdog(max(silence, limits.silence) if is_only_server else silence, silence, deadline, limits.stop)
+            # If there is no other server to fail over to, give a new connection the full limit.
+            is_only_server = len(self._servers) == 1 and not limits.retry_forever
+            new_connection_limit = max(progress_limit, limits.max_progress_limit) if is_only_server else progress_limit
+            watchdog = Watchdog(new_connection_limit, progress_limit, deadline, limits.stop)
             try:
                 attempt = server.attempt(path, body, headers, limits.wait, watchdog, needs_new_connection)
-            except BaseException:  # the caller may have a shorter timeout of its own, such as gevent.Timeout
-                if self._rotation.waited(index, watchdog.silent_since):
-                    self._leave(index, has_lost_connection=True)
+            except BaseException:  # the caller may enforce a shorter timeout, such as gevent.Timeout
+                if self._rotation.record_wait(index, watchdog.waiting_since):
+                    self._switch_from(index, connection_lost=True)
                 raise
-            if not _is_retried(attempt.status):
-                self._rotation.served(index, has_failed_over)
-                if doubt and not attempt.from_dengine:
+
+            if not _is_retryable(attempt.status):
+                self._rotation.record_served(index, failed_over)
+                if doubt_error and not attempt.from_dengine:
                     # A proxy cannot know the outcome of the earlier attempt.
-                    raise _unavailable(_to_error(server.url, attempt), doubt)
+                    raise _unavailable(_to_error(server.url, attempt), doubt_error)
             if attempt.status in (200, 304):
                 return attempt
+
+            # The attempt failed. Decide whether the failure is final.
             error = _to_error(server.url, attempt)
             if is_write and _may_have_executed(attempt):
-                doubt = error
-            untrusted = untrusted + 1 if isinstance(attempt.failure, ssl.SSLCertVerificationError) else 0
-            if not _is_retried(attempt.status) or untrusted == len(self._servers):
-                if not doubt or _settles_write(attempt, error):
+                doubt_error = error
+            cert_failures = cert_failures + 1 if isinstance(attempt.failure, ssl.SSLCertVerificationError) else 0
+            if not _is_retryable(attempt.status) or cert_failures == len(self._servers):
+                if not doubt_error or _settles_write(attempt, error):
                     raise error from attempt.failure
-                # In a series, a quota rejection is stored, so one more attempt shows whether it is
-                # final.
-                if attempt.status != 507 or has_asked_again:
+                # The cluster stores quota rejections for writes in a series, so retry once to find out
+                # whether this one is final.
+                if attempt.status != 507 or quota_retried:
                     break
-                has_asked_again = True
-            # Running out of time may be the caller's fault, so on its own it only moves this call.
-            ran_out_of_time = isinstance(attempt.failure, Silent) or attempt.is_withdrawn
-            is_servers_fault = not ran_out_of_time or self._rotation.waited(index, watchdog.silent_since)
-            if is_servers_fault:
-                self._leave(index, has_lost_connection=attempt.failure is not None)
-            needs_new_connection = not is_servers_fault  # the idle connections are kept, but they may be dead
+                quota_retried = True
+
+            # Fail over. A timeout may just mean that the caller's deadline is too short, so it doesn't
+            # necessarily switch the whole client.
+            timed_out = isinstance(attempt.failure, AttemptTimeout) or attempt.withdrawn
+            server_failed = not timed_out or self._rotation.record_wait(index, watchdog.waiting_since)
+            if server_failed:
+                self._switch_from(index, connection_lost=attempt.failure is not None)
+            needs_new_connection = not server_failed  # the idle connections are kept, but they may be dead
             index = (index + 1) % len(self._servers)
-            has_failed_over = True
-            if ran_out_of_time:
-                silence *= 2  # the cluster may only be slow
-            if attempt.is_withdrawn:
-                min_time = max(min_time, 2 * MIN_WITHDRAW_LEAD)  # the next attempt may have to be withdrawn too
-            if limits.is_endless:
-                silence = min(silence, 2 * MAX_SILENCE)
+            failed_over = True
+
+            if timed_out:
+                progress_limit *= 2  # the cluster may just be slow
+            if attempt.withdrawn:
+                # Leave enough time to withdraw the next attempt too.
+                min_attempt_time = max(min_attempt_time, 2 * MIN_WITHDRAW_LEAD)
+            if limits.retry_forever:
+                progress_limit = min(progress_limit, 2 * MAX_PROGRESS_LIMIT)
                 outage.warn(error)
-            limits.stop.sleep(min(pause, deadline - time.monotonic()))
-            # An attempt that is cut off immediately would only turn a refused write into one with an unknown
-            # outcome. This is checked after the pause, because a busy machine oversleeps.
-            is_last = deadline - time.monotonic() < min_time
-            if is_last:
+
+            limits.stop.sleep(min(backoff, deadline - time.monotonic()))
+            # Don't start an attempt just before the deadline, since cutting it short would leave a rejected
+            # write in doubt. Check after sleeping, because a busy machine can oversleep.
+            out_of_time = deadline - time.monotonic() < min_attempt_time
+            if out_of_time:
                 limits.stop.sleep(deadline - time.monotonic())
             limits.stop.check()
-            pause = min(2 * pause, max_pause)
-            may_be_forgotten = is_write and time.time() - began > _MAX_WRITE_RETRY  # as after a pause of this process
-            if is_last or may_be_forgotten:
+            backoff = min(2 * backoff, max_backoff)
+
+            # The cluster eventually forgets the idempotency key, for example while this process is paused.
+            write_too_old = is_write and time.time() - start > _MAX_WRITE_RETRY_TIME
+            if out_of_time or write_too_old:
                 break
-        raise _unavailable(error, doubt) from attempt.failure
 
-    def _first_limits(self, limits: Limits) -> tuple[float, float]:
-        """Returns the deadline and the silence limit for a request that starts now.
+        raise _unavailable(error, doubt_error) from attempt.failure
 
-        The first attempt gets half of the time: enough for either of the two round trips that a new connection
-        needs, while a server that hangs still leaves time for another one.
+    def _initial_limits(self, limits: Limits) -> tuple[float, float]:
+        """Returns the deadline and progress limit for a request that starts now.
+
+        The progress limit is half of the available time. That is enough for each of the two round trips on a
+        new connection, but still leaves time to fail over if the server hangs.
         """
-        if limits.is_endless:
-            return math.inf, ENDLESS_SILENCE
+        if limits.retry_forever:
+            return math.inf, BLOCKING_PROGRESS_LIMIT
         now = time.monotonic()
         deadline = now + self.timeout if limits.deadline is None else limits.deadline
-        return deadline, min(max((deadline - now - limits.wait) / 2, _MIN_SILENCE), limits.silence)
+        return deadline, min(max((deadline - now - limits.wait) / 2, _MIN_PROGRESS_LIMIT), limits.max_progress_limit)
 
-    def _leave(self, index: int, has_lost_connection: bool) -> None:
-        """Moves the whole client on from a server that has failed."""
-        self._rotation.leave(index)
-        # What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
-        if has_lost_connection:
+    def _switch_from(self, index: int, connection_lost: bool) -> None:
+        """Switches the whole client away from a failed server."""
+        self._rotation.switch_from(index)
+        # Whatever broke this connection, such as a NAT losing its table, probably broke the idle ones too.
+        if connection_lost:
             for server in self._servers:
                 server.close_idle()
 
@@ -246,8 +274,8 @@ class Cluster:
 def _key_path(key: str) -> str:
     """Returns the URL path for a key.
 
-    Some proxies reject %2F, so slashes and dots are encoded only if a proxy might otherwise
-    normalize the path into that of a different key.
+    Some proxies reject %2F, so slashes and dots are encoded only if normalizing the path would change the
+    key.
     """
     escaped = "/kv/" + quote(to_bytes(key), safe="")
     plain = escaped.replace("%2F", "/")
@@ -256,39 +284,41 @@ def _key_path(key: str) -> str:
     return plain
 
 
-def _is_retried(status: int) -> bool:
-    """Reports whether another attempt can get a better response than one with this status, or with none.
+def _is_retryable(status: int) -> bool:
+    """Returns whether an attempt that failed with the given status is worth retrying.
 
-    Proxies report their own trouble with 408, 429, 500 and further statuses from 520 on.
+    A status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500, or 520
+    and above.
     """
     return status in (0, 408, 429) or (status >= 500 and status not in (501, 505, 507))
 
 
 def _may_have_executed(attempt: Attempt) -> bool:
     if attempt.failure is not None:
-        return attempt.is_sent
+        return attempt.sent
     outcome: str = attempt.headers.get("Dengine-Outcome", "")
     return outcome != "not-applied" if outcome else attempt.status >= 500
 
 
 def _settles_write(attempt: Attempt, error: Error) -> bool:
-    """Reports whether a refusal also holds for earlier attempts of the same write."""
-    is_replayed: bool = attempt.headers.get("Idempotency-Replayed") == "true"
-    return is_replayed or attempt.status in _STORED or error.code == "bad_request"
+    """Returns whether a rejection also applies to earlier attempts of the same write."""
+    replayed: bool = attempt.headers.get("Idempotency-Replayed") == "true"
+    return replayed or attempt.status in _STORED_STATUSES or error.code == "bad_request"
 
 
-def _unavailable(last: Error, doubt: Error | None) -> Unavailable:
+def _unavailable(last: Error, doubt_error: Error | None) -> Unavailable:
     """Returns the error for a request that got no definitive response."""
-    if doubt is None:
+    if doubt_error is None:
         return Unavailable(f"the cluster is unavailable: {last}", last.status, last.code)
-    message = f"the cluster is unavailable, and the outcome of the write is unknown: {doubt}"
-    # The message of a later refusal would say that the write was not executed, so only its code is shown.
-    if last is not doubt and last.status:
+
+    message = f"the cluster is unavailable, and the outcome of the write is unknown: {doubt_error}"
+    # Omit a later rejection's message, which would wrongly claim that the write was not executed.
+    if last is not doubt_error and last.status:
         message += f"; a retry got status {last.status} {last.code}"
-    return OutcomeUnknown(message, doubt.status, doubt.code)
+    return OutcomeUnknown(message, doubt_error.status, doubt_error.code)
 
 
-def _unexpected(response: Attempt) -> Error:
+def _unexpected_response(response: Attempt) -> Error:
     return Error(f"unexpected response ({response.body[:100]!r}): the server may not be dengine; check the url")
 
 
@@ -297,12 +327,14 @@ def _to_error(url: str, attempt: Attempt) -> Error:
         return Error(f"{url}: {attempt.failure}; for a private CA, set DENGINE_CERTS to the directory that contains its ca.crt")
     if attempt.failure is not None:
         return Error(f"{url}: {attempt.failure}")
+
     fields = parse_object(attempt.body)
     message = f"{url}: {fields.get('message') or f'status {attempt.status}'}"
     code = fields.get("error")
-    if attempt.is_withdrawn and code == "client_left":  # the server's message would blame the caller
+    if attempt.withdrawn and code == "client_left":  # the server's message would blame the caller
         message = f"{url}: the server could not execute the write in time and dropped it; the cluster may have no leader"
     if code != "precondition_failed":
         return Error(message, attempt.status, code if isinstance(code, str) else "")
+
     failed = [FailedCheck(item.key, item.etag) for item in map(to_item, fields.get("failed", []))]
     return ConditionFailed(message + "".join(f" (key {check.key[:100]!r})" for check in failed[:3]), failed)

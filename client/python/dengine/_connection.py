@@ -1,4 +1,4 @@
-"""Sends one attempt of a request to one server. No step of it can block for longer than the caller allows."""
+"""Sends a single attempt to a single server, without ever blocking for longer than the caller allows."""
 
 from __future__ import annotations
 
@@ -25,35 +25,35 @@ if sys.platform == "linux":
     import fcntl
     import termios
 
-_MAX_IDLE = 30.0  # of a connection
-_ADDRESS_DELAY = 0.25  # the head start of one address of a name over the next (RFC 8305, section 5)
-_STOP_CHECK = 0.25  # how often a blocked attempt looks at its Stop
-_UPLOAD_CHECK = 0.05  # how often it checks on a request that has not been delivered yet
+_IDLE_TIMEOUT = 30.0  # idle connections older than this are not reused
+_DIAL_STAGGER = 0.25  # delay between dials to a host's IP addresses (RFC 8305, section 5)
+_STOP_CHECK_INTERVAL = 0.25  # how often a blocked attempt checks for cancellation
+_UPLOAD_CHECK_INTERVAL = 0.05  # how often progress is checked until the request has been delivered
 
-# A write is withdrawn when a quarter of its attempt's time is left, but within these limits.
+# A write is withdrawn when its attempt has a quarter of its time left, clamped to this range.
 MIN_WITHDRAW_LEAD = 0.15
 _MAX_WITHDRAW_LEAD = 1.0
 
 _T = TypeVar("_T")
 
 
-class Silent(OSError):
-    """An attempt has run out of time."""
+class AttemptTimeout(OSError):
+    """An attempt reached its deadline or stopped making progress."""
 
 
 class Watchdog:
-    """Aborts an attempt at a deadline, after a time without progress, or when its Stop is set.
+    """Aborts an attempt when it reaches its deadline, stops making progress or is cancelled.
 
-    Shortly before a write runs out of time, the watchdog withdraws it by closing the sending half of the
-    connection. A node or a balancer that is still holding the write then drops it and says so. If the
-    client simply disconnected, the outcome would be unknown.
+    Shortly before a write times out, the watchdog withdraws it by half-closing the connection. A node or
+    balancer that is still holding the write then drops it and responds with not-applied. If the client simply
+    disconnected, the outcome would be unknown.
     """
 
-    def __init__(self, silence: float, reused_silence: float, deadline: float, stop: Stop):
-        self.silent_since = time.monotonic()  # in the future while a long poll is waiting
-        self.is_withdrawn = False
-        self._silence = silence
-        self._reused_silence = reused_silence
+    def __init__(self, progress_limit: float, reused_limit: float, deadline: float, stop: Stop):
+        self.waiting_since = time.monotonic()  # when the attempt last made progress, plus any long poll wait
+        self.withdrawn = False
+        self._progress_limit = progress_limit
+        self._reused_limit = reused_limit
         self._deadline = deadline
         self._stop = stop
         self._pid = os.getpid()
@@ -61,28 +61,28 @@ class Watchdog:
         self._queued = 0  # unacknowledged bytes at the last check
 
     def reuse(self) -> None:
-        """Switches to the silence limit for a reused connection."""
-        self._silence = self._reused_silence
+        """Switches to the progress limit for a reused connection."""
+        self._progress_limit = self._reused_limit
 
     def progress(self) -> None:
-        if not self.is_withdrawn:  # the response to a withdrawal does not make up for the wait
-            self.silent_since = time.monotonic() + self._wait
+        if not self.withdrawn:  # a response to a withdrawal doesn't count as progress
+            self.waiting_since = time.monotonic() + self._wait
 
-    def _end(self) -> float:
-        return min(self.silent_since + self._silence, self._deadline)
+    def _expiry(self) -> float:
+        return min(self.waiting_since + self._progress_limit, self._deadline)
 
     def next_timeout(self) -> float:
-        """Returns how long the next system call may block. Raises Silent or Stopped if the attempt must end."""
+        """Returns how long the next system call may block, or raises AttemptTimeout or Stopped."""
         now = time.monotonic()
-        until_stop = self._stop.at - now
+        until_stop = self._stop.deadline - now
         self._stop.check()
-        if now >= self._end():
-            raise Silent("no response in time")
-        return min(self._end() - now, until_stop, _STOP_CHECK)
+        if now >= self._expiry():
+            raise AttemptTimeout("no response in time")
+        return min(self._expiry() - now, until_stop, _STOP_CHECK_INTERVAL)
 
-    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any, withdraws: bool = False) -> _T:
-        """Calls an operation of a socket until it succeeds."""
-        limit = _UPLOAD_CHECK
+    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any, can_withdraw: bool = False) -> _T:
+        """Calls a blocking socket operation, using short timeouts so that we can check on the attempt in between."""
+        limit = _UPLOAD_CHECK_INTERVAL
         while True:
             sock.settimeout(min(self.next_timeout(), limit))
             try:
@@ -92,38 +92,43 @@ class Watchdog:
             except socket.timeout:
                 pass
             finally:
-                if os.getpid() != self._pid:  # under gevent, a call in progress survives a fork
+                if os.getpid() != self._pid:  # under gevent, in-flight calls survive a fork
                     raise ConnectionAbortedError("the connection belongs to the parent process")
-            # The kernel buffers seconds of an upload on a slow link, so sends alone do not show progress.
-            queued = _unacknowledged(sock)
+
+            # On a slow link, the kernel can buffer several seconds of an upload, so watch the send queue for
+            # progress too.
+            queued = _unacked_bytes(sock)
             if self._queued and queued != self._queued:
                 self.progress()
             self._queued = queued
+
             if queued:
-                limit = _UPLOAD_CHECK
-            elif withdraws:
+                limit = _UPLOAD_CHECK_INTERVAL
+            elif can_withdraw:
                 limit = self._withdraw_if_due(sock)
             else:
                 limit = math.inf
 
-    def await_response(self, sock: socket.socket, buffer: Any, wait: float, withdraws: bool) -> int:
-        """Receives the start of a response, for which the server may take wait seconds more than usual."""
+    def wait_for_response(self, sock: socket.socket, buffer: Any, wait: float, can_withdraw: bool) -> int:
+        """Receives the first bytes of a response, allowing an extra wait seconds for a long poll."""
         self._wait = wait
         self.progress()
-        count = self.run(sock, sock.recv_into, buffer, withdraws=withdraws)
+        count = self.run(sock, sock.recv_into, buffer, can_withdraw=can_withdraw)
         self._wait = 0
         self.progress()
         return count
 
     def _withdraw_if_due(self, sock: socket.socket) -> float:
-        """Withdraws the write if it is time to, and returns the time until the next check."""
-        total = self._end() - self.silent_since
-        if self.is_withdrawn or total < 1.5 * MIN_WITHDRAW_LEAD:
+        """Withdraws the write if the attempt is about to time out. Returns the time until the next check."""
+        total = self._expiry() - self.waiting_since
+        if self.withdrawn or total < 1.5 * MIN_WITHDRAW_LEAD:
             return math.inf
-        left = self._end() - min(max(total / 4, MIN_WITHDRAW_LEAD), _MAX_WITHDRAW_LEAD) - time.monotonic()
-        if left > 0:
-            return left
-        self.is_withdrawn = True
+
+        remaining = self._expiry() - min(max(total / 4, MIN_WITHDRAW_LEAD), _MAX_WITHDRAW_LEAD) - time.monotonic()
+        if remaining > 0:
+            return remaining
+
+        self.withdrawn = True
         # SSLSocket.shutdown would also turn off TLS.
         with socket.fromfd(sock.fileno(), sock.family, socket.SOCK_STREAM) as plain:
             plain.shutdown(socket.SHUT_WR)
@@ -131,12 +136,14 @@ class Watchdog:
 
 
 class Attempt(NamedTuple):
-    is_sent: bool  # the request may have left this process
-    failure: Exception | None = None  # why no complete response has arrived
+    """The result of sending a request once."""
+
+    sent: bool  # the server may have received the request
+    failure: Exception | None = None  # set if no complete response was received
     status: int = 0
     headers: http.client.HTTPMessage = http.client.HTTPMessage()
     body: bytes = b""
-    is_withdrawn: bool = False  # the response has arrived after a withdrawal
+    withdrawn: bool = False  # the response arrived after the write was withdrawn
 
     @property
     def from_dengine(self) -> bool:
@@ -148,32 +155,37 @@ class Attempt(NamedTuple):
 
 
 class Server:
-    """One address, with its idle connections."""
+    """A server address and its pool of idle connections."""
 
     def __init__(self, address: str, certs: str | os.PathLike[str] | None):
         if not isinstance(address, str):
             raise TypeError(f"a url is {type(address).__name__}: want str, such as 'lb1:8080'")
+
         self.url = address.strip().rstrip("/")
         if "://" not in self.url:
             self.url = ("https://" if certs else "http://") + self.url
         parts = urlsplit(self.url)
-        is_plain = self.url.isascii() and self.url.isprintable() and not any(c in self.url for c in ",?#@ ")
-        if not parts.hostname or parts.scheme not in ("http", "https") or not is_plain:
+        valid_chars = self.url.isascii() and self.url.isprintable() and not any(c in self.url for c in ",?#@ ")
+        if not parts.hostname or parts.scheme not in ("http", "https") or not valid_chars:
             raise ValueError(f"url {address!r}: want a single HOST:PORT or an http or https URL")
+
         self._host = parts.hostname
         self._port = parts.port or (443 if parts.scheme == "https" else 80)
         self._authority = parts.netloc
         self._path = parts.path
         self._ca = _read_ca(certs) if certs and parts.scheme == "https" else None
         self._tls = _new_context(self._ca) if parts.scheme == "https" else None
-        self._idle: collections.deque[_Idle] = collections.deque()
+        self._idle: collections.deque[_IdleConnection] = collections.deque()
         weakref.finalize(self, _close_all, self._idle)
 
     def attempt(self, path: str, body: bytes | None, headers: Mapping[str, str], wait: float, watchdog: Watchdog,
                 needs_new_connection: bool) -> Attempt:
-        """Sends a request once: a GET, or a POST of JSON. The server may take wait seconds more than usual."""
+        """Sends a request once, as a JSON POST if it has a body and as a GET otherwise.
+
+        wait is the extra time allowed for a long poll, in seconds.
+        """
         unsent = memoryview(self._encode(path, body, headers))
-        is_sent = False
+        sent = False
         with contextlib.ExitStack() as on_failure:
             try:
                 sock = None if needs_new_connection else self._take_idle()
@@ -182,20 +194,22 @@ class Server:
                 else:
                     sock = self._connect(watchdog)
                 on_failure.callback(sock.close)
-                is_sent = True
+
+                sent = True
                 while unsent:
                     unsent = unsent[watchdog.run(sock, sock.send, unsent):]
-                response, text = _Reader(sock, watchdog, wait, "Idempotency-Key" in headers).read_response()
+                response, response_body = _ResponseReader(sock, watchdog, wait, "Idempotency-Key" in headers).read_response()
             except (OSError, http.client.HTTPException) as error:
-                return Attempt(is_sent, error)
-            if not response.will_close and not watchdog.is_withdrawn:
-                on_failure.pop_all()
-                self._idle.append(_Idle(sock, os.getpid(), socket.socket, time.monotonic()))
+                return Attempt(sent, error)
 
-        attempt = Attempt(True, None, response.status, response.headers, text, watchdog.is_withdrawn)
-        if attempt.is_withdrawn and not attempt.from_dengine:
+            if not response.will_close and not watchdog.withdrawn:
+                on_failure.pop_all()
+                self._idle.append(_IdleConnection(sock, os.getpid(), socket.socket, time.monotonic()))
+
+        attempt = Attempt(True, None, response.status, response.headers, response_body, watchdog.withdrawn)
+        if attempt.withdrawn and not attempt.from_dengine:
             # A proxy mistook the half-close for a disconnect, possibly after forwarding the write.
-            return Attempt(True, Silent("no response in time"))
+            return Attempt(True, AttemptTimeout("no response in time"))
         return attempt
 
     def close_idle(self) -> None:
@@ -212,13 +226,14 @@ class Server:
     def _take_idle(self) -> socket.socket | None:
         while True:
             try:
-                sock, pid, kind, since = self._idle.pop()
+                sock, pid, socket_type, since = self._idle.pop()
             except IndexError:
                 return None
-            # After a fork, two processes would read each other's responses.
-            # A socket from before gevent patched its class would block all greenlets.
-            is_usable = pid == os.getpid() and kind is socket.socket
-            if is_usable and time.monotonic() - since < _MAX_IDLE and _is_open(sock):
+
+            # Skip sockets inherited through a fork, or two processes would read each other's responses. Also
+            # skip those created before gevent's monkey-patching, which would block all greenlets.
+            usable = pid == os.getpid() and socket_type is socket.socket
+            if usable and time.monotonic() - since < _IDLE_TIMEOUT and _is_open(sock):
                 return sock
             sock.close()
 
@@ -227,12 +242,13 @@ class Server:
         watchdog.progress()
         sock = _connect_first(addresses, watchdog)
         watchdog.progress()
+
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls:
-                if not isinstance(self._tls, ssl.SSLContext):  # gevent has patched ssl since
+                if not isinstance(self._tls, ssl.SSLContext):  # gevent patched ssl after the context was created
                     self._tls = _new_context(self._ca)
-                sock.settimeout(_STOP_CHECK)  # eventlet would otherwise keep the socket non-blocking
+                sock.settimeout(_STOP_CHECK_INTERVAL)  # eventlet would otherwise keep the socket non-blocking
                 sock = self._tls.wrap_socket(sock, server_hostname=self._host, do_handshake_on_connect=False)
                 watchdog.run(sock, sock.do_handshake)
         except BaseException:
@@ -241,35 +257,35 @@ class Server:
         return sock
 
 
-class _Idle(NamedTuple):
+class _IdleConnection(NamedTuple):
     sock: socket.socket
-    pid: int  # of the process that has opened it
-    kind: type  # what socket.socket was at the time
+    pid: int  # the process that opened the socket
+    socket_type: type  # used to detect later monkey-patching of socket.socket
     since: float
 
 
-class _Reader(io.RawIOBase):
-    """Reads one response under a watchdog. http.client.HTTPResponse takes it in place of a socket."""
+class _ResponseReader(io.RawIOBase):
+    """A socket stand-in for http.client.HTTPResponse that reads one response under a watchdog."""
 
-    def __init__(self, sock: socket.socket, watchdog: Watchdog, wait: float, withdraws: bool):
+    def __init__(self, sock: socket.socket, watchdog: Watchdog, wait: float, can_withdraw: bool):
         self._sock = sock
         self._watchdog = watchdog
         self._wait = wait
-        self._withdraws = withdraws
-        self._has_started = False
-        self._has_ended = False
+        self._can_withdraw = can_withdraw
+        self._started = False
+        self._eof = False
 
     def read_response(self) -> tuple[http.client.HTTPResponse, bytes]:
         """Returns the response and its body."""
         try:
             with http.client.HTTPResponse(cast(socket.socket, self)) as response:
                 response.begin()
-                if self._has_ended:  # http.client takes the end of the connection for the end of the headers
+                if self._eof:  # http.client treats EOF as the end of the headers
                     raise ConnectionError("the connection closed in the middle of the response headers")
                 return response, response.read()
         except (OSError, http.client.HTTPException) as error:
-            if self._watchdog.is_withdrawn:  # a proxy may respond to that by closing the connection
-                raise Silent("no response in time") from error
+            if self._watchdog.withdrawn:  # a proxy may react to the half-close by disconnecting
+                raise AttemptTimeout("no response in time") from error
             raise
 
     def makefile(self, mode: str) -> io.BufferedReader:
@@ -279,12 +295,12 @@ class _Reader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        if self._has_started:
+        if self._started:
             count = self._watchdog.run(self._sock, self._sock.recv_into, buffer)
         else:
-            count = self._watchdog.await_response(self._sock, buffer, self._wait, self._withdraws)
-        self._has_started = True
-        self._has_ended = count == 0
+            count = self._watchdog.wait_for_response(self._sock, buffer, self._wait, self._can_withdraw)
+        self._started = True
+        self._eof = count == 0
         return count
 
 
@@ -302,22 +318,22 @@ def _new_context(ca: str | None) -> ssl.SSLContext:
     return context
 
 
-def _unacknowledged(sock: socket.socket) -> int:
-    """Returns how many of the bytes sent the peer has not acknowledged yet, or 0 if that is unknown."""
+def _unacked_bytes(sock: socket.socket) -> int:
+    """Returns the number of sent bytes that the peer has not yet acknowledged, or 0 if it cannot be determined."""
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
             return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     return 0
 
 
-def _close_all(idle: collections.deque[_Idle]) -> None:
-    with contextlib.suppress(IndexError):  # other threads take connections meanwhile
+def _close_all(idle: collections.deque[_IdleConnection]) -> None:
+    with contextlib.suppress(IndexError):  # other threads may be popping connections too
         while True:
             idle.pop().sock.close()
 
 
 def _is_open(sock: socket.socket) -> bool:
-    """Reports whether the server has neither closed an idle connection nor written to it."""
+    """Returns whether an idle connection is still usable, meaning that the server has not closed it or sent data."""
     sock.setblocking(False)
     try:
         sock.recv(1)
@@ -329,9 +345,10 @@ def _is_open(sock: socket.socket) -> bool:
 
 
 def _resolve(host: str, port: int, watchdog: Watchdog) -> Sequence[Any]:
-    """Returns the results of getaddrinfo. That function has no timeout, so a thread calls it for a name."""
+    """Resolves a host. Names are looked up in a separate thread, because getaddrinfo has no timeout."""
     with contextlib.suppress(socket.gaierror):
         return socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+
     results: queue.Queue[Sequence[Any] | OSError] = queue.Queue()
 
     def look_up() -> None:
@@ -344,6 +361,7 @@ def _resolve(host: str, port: int, watchdog: Watchdog) -> Sequence[Any]:
         threading.Thread(target=look_up, name="dengine DNS", daemon=True).start()
     except RuntimeError:  # an atexit function cannot start threads
         look_up()
+
     while True:
         with contextlib.suppress(queue.Empty):
             result = results.get(timeout=watchdog.next_timeout())
@@ -353,26 +371,27 @@ def _resolve(host: str, port: int, watchdog: Watchdog) -> Sequence[Any]:
 
 
 def _connect_first(addresses: Sequence[Any], watchdog: Watchdog) -> socket.socket:
-    """Connects to the address that responds first.
+    """Dials the addresses in parallel and returns the first connection established.
 
-    Each address gets its turn once the previous one has failed, or has had its head start.
+    Each dial starts when the previous one fails or after _DIAL_STAGGER.
     """
-    waiting = collections.deque(addresses)
+    pending = collections.deque(addresses)
     failure = OSError("the name has no address")
     next_start = 0.0
+
     with selectors.DefaultSelector() as selector:
         try:
-            while waiting or selector.get_map():
+            while pending or selector.get_map():
                 timeout = watchdog.next_timeout()
                 try:
-                    if waiting and time.monotonic() >= next_start:
-                        next_start = time.monotonic() + _ADDRESS_DELAY
-                        selector.register(_begin_connection(waiting.popleft()), selectors.EVENT_WRITE)
-                    if waiting:
+                    if pending and time.monotonic() >= next_start:
+                        next_start = time.monotonic() + _DIAL_STAGGER
+                        selector.register(_start_connect(pending.popleft()), selectors.EVENT_WRITE)
+                    if pending:
                         timeout = min(timeout, next_start - time.monotonic())
                     for key, _ in selector.select(timeout):
                         selector.unregister(key.fileobj)
-                        return _finish_connection(cast(socket.socket, key.fileobj))
+                        return _finish_connect(cast(socket.socket, key.fileobj))
                 except OSError as error:
                     failure = error
                     next_start = 0
@@ -382,9 +401,9 @@ def _connect_first(addresses: Sequence[Any], watchdog: Watchdog) -> socket.socke
                 cast(socket.socket, key.fileobj).close()
 
 
-def _begin_connection(address: Any) -> socket.socket:
-    family, kind, protocol, _, target = address
-    sock = socket.socket(family, kind, protocol)
+def _start_connect(address: Any) -> socket.socket:
+    family, socket_type, protocol, _, target = address
+    sock = socket.socket(family, socket_type, protocol)
     try:
         sock.setblocking(False)
         with contextlib.suppress(BlockingIOError):
@@ -395,9 +414,9 @@ def _begin_connection(address: Any) -> socket.socket:
     return sock
 
 
-def _finish_connection(sock: socket.socket) -> socket.socket:
-    number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-    if number:
+def _finish_connect(sock: socket.socket) -> socket.socket:
+    errno = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if errno:
         sock.close()
-        raise OSError(number, os.strerror(number))
+        raise OSError(errno, os.strerror(errno))
     return sock

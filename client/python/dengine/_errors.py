@@ -1,4 +1,4 @@
-"""The exceptions of the package."""
+"""Exceptions raised by the client."""
 
 from __future__ import annotations
 

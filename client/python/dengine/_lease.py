@@ -8,25 +8,25 @@ import os
 import time
 from typing import Any, Mapping
 
-from ._cluster import DEFAULT_TIMEOUT, MAX_SILENCE, Cluster, Limits, OutageLog
+from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
 from ._stop import NEVER, ProcessStop, Stop, Stopped
 from ._values import Data, Duration, Item, to_bytes, to_key, to_seconds
 
 # Fractions of the TTL, measured from when the last renewal was first sent.
-RENEW_AT = 0.33
-LOSE_AT = 0.8
+RENEW_FRACTION = 0.33
+LOST_FRACTION = 0.8
 
-REPLACED = "the key expired or another client changed it"
+REPLACED_REASON = "the key expired or another client changed it"
 
-_OUTAGE_PAUSE = 0.25  # before a wait for a lock begins again
+_OUTAGE_BACKOFF = 0.25  # delay before retrying a lock during an outage
 
 
 class Lease:
-    """A key with a TTL that this client writes, renews and deletes: a lock or a registration.
+    """A key with a TTL that this client writes, renews and deletes.
 
-    Its writes are safe to retry. They carry no Idempotency-Key, so they keep working when the deduplication
-    table is full. Deadlines are time.monotonic values.
+    Its writes are safe to retry without an Idempotency-Key, so they keep working when the deduplication table
+    is full. Deadlines are time.monotonic values.
     """
 
     def __init__(self, cluster: Cluster, key: Data, value: Data, ttl: Duration):
@@ -34,34 +34,35 @@ class Lease:
         self.ttl = to_seconds(ttl, "ttl")
         if not 1 <= self.ttl < math.inf:
             raise ValueError(f"ttl of {self.key!r} is {ttl}: want at least 1 second")
-        self.etag = 0  # of the last put that was acknowledged
-        self.stop = ProcessStop()  # ends the renewals
+
+        self.etag = 0  # returned by the last acknowledged put
+        self.stop = ProcessStop()  # set to stop renewing
         self._cluster = cluster
         self._value = to_bytes(value, "value")
-        self._is_in_doubt = False  # a later put may have been executed
-        self._renewed = 0.0  # when the last acknowledged put or renewal was first sent
+        self._in_doubt = False  # a later put may have changed the ETag
+        self._renewed_at = 0.0  # when the last acknowledged put or renewal was first sent
 
-    def is_in_own_process(self) -> bool:
-        """Reports whether this process has made the lease. A forked one must leave the key to its parent."""
+    def in_owner_process(self) -> bool:
+        """Returns whether this process created the lease. A forked child must not touch its parent's key."""
         return self.stop.pid == os.getpid()
 
     def is_released(self) -> bool:
-        return self.is_in_own_process() and self.stop.is_set()
+        return self.in_owner_process() and self.stop.is_set()
 
-    def time_until(self, part: float) -> float:
-        """Returns the time until a part of the TTL has passed."""
-        return self._renewed + self.ttl * part - time.monotonic()
+    def time_until(self, fraction: float) -> float:
+        """Returns the number of seconds until the given fraction of the TTL has elapsed."""
+        return self._renewed_at + self.ttl * fraction - time.monotonic()
 
     def cleanup_deadline(self) -> float:
-        """Returns the deadline for a deletion of the key that begins now."""
+        """Returns the deadline for deleting the key, starting from now."""
         return time.monotonic() + min(self._cluster.timeout, 5)
 
     def _limits(self, deadline: float, stop: Stop = NEVER) -> Limits:
-        """Returns limits that leave time to renew the key at another server if the first one hangs."""
-        return Limits(deadline=deadline, stop=stop, silence=min(self.ttl / 6, MAX_SILENCE))
+        """Returns limits that are short enough for a renewal to fail over from a hung server."""
+        return Limits(deadline=deadline, stop=stop, max_progress_limit=min(self.ttl / 6, MAX_PROGRESS_LIMIT))
 
     def _first_write_deadline(self, deadline: float) -> float:
-        """Limits a write that takes the key to half of the TTL, to leave time for a renewal."""
+        """Caps the deadline for acquiring the key at half of the TTL, to leave time to renew it."""
         return min(deadline, time.monotonic() + self.ttl / 2)
 
     def get(self, deadline: float, stop: Stop = NEVER) -> Item | None:
@@ -69,59 +70,66 @@ class Lease:
 
     def put(self, deadline: float, *checks: Mapping[str, Any]) -> None:
         sent = time.monotonic()
-        was_in_doubt = self._is_in_doubt
-        self._is_in_doubt = True
+        was_in_doubt = self._in_doubt
+        self._in_doubt = True
+
         write = {"put": self.key, "value": self._value, "ttl": self.ttl}
         try:
             results = self._cluster.transact([write], checks, self._limits(self._first_write_deadline(deadline)))
         except Error as error:
             # A retried put fails its check if the first attempt was executed.
-            self._is_in_doubt = was_in_doubt or isinstance(error, (OutcomeUnknown, ConditionFailed))
+            self._in_doubt = was_in_doubt or isinstance(error, (OutcomeUnknown, ConditionFailed))
             raise
+
         self.etag = results[0]["etag"]
-        self._is_in_doubt = False
-        self._renewed = sent
+        self._in_doubt = False
+        self._renewed_at = sent
 
     def acquire(self, wait: float) -> None:
-        """Writes the key once no other client has it. The first attempt always runs to completion, however short
-        wait is.
+        """Waits until no other client holds the key, then writes it.
+
+        The first attempt always runs to completion, even if it takes longer than wait.
         """
-        waiting = Stop(time.monotonic() + wait)
+        stop = Stop(time.monotonic() + wait)
         outage = OutageLog()
-        obstacle = self._try(min(self._cluster.timeout, MAX_SILENCE), self._cluster.timeout, NEVER)
+        last_error = self._try_acquire(min(self._cluster.timeout, MAX_PROGRESS_LIMIT), self._cluster.timeout, NEVER)
+
         with contextlib.suppress(Stopped):
-            while obstacle and not waiting.is_set():
+            while last_error and not stop.is_set():
                 try:
-                    if isinstance(obstacle, LockHeld):
-                        self._cluster.await_change(self.key, obstacle.failed[0].etag, Limits(stop=waiting))
+                    if isinstance(last_error, LockHeld):
+                        self._cluster.wait_for_change(self.key, last_error.failed[0].etag, Limits(stop=stop))
                     else:
-                        outage.warn(obstacle)
-                        waiting.sleep(_OUTAGE_PAUSE)
-                    obstacle = self._try(DEFAULT_TIMEOUT, DEFAULT_TIMEOUT, waiting)
+                        outage.warn(last_error)
+                        stop.sleep(_OUTAGE_BACKOFF)
+                    last_error = self._try_acquire(DEFAULT_TIMEOUT, DEFAULT_TIMEOUT, stop)
                 except Unavailable as error:
-                    obstacle = error
-        if obstacle:
-            raise obstacle
+                    last_error = error
 
-    def _try(self, read_timeout: float, timeout: float, waiting: Stop) -> LockHeld | Unavailable | None:
-        """Writes the key within a timeout, or returns why it could not.
+        if last_error:
+            raise last_error
 
-        It gives up after read_timeout, unless a read has shown that the cluster works. waiting aborts a
-        read immediately. A write gets the cleanup time on top, because it can still be executed.
+    def _try_acquire(self, read_timeout: float, timeout: float, stop: Stop) -> LockHeld | Unavailable | None:
+        """Tries to write the key. Returns None on success, or the error that prevented it.
+
+        The first read must succeed within read_timeout. Once that has shown that the cluster is up, the full
+        timeout applies. stop aborts a read immediately, but a write is given a grace period because it could
+        still be executed.
         """
-        began = time.monotonic()
-        deadline = began + read_timeout
+        start = time.monotonic()
+        deadline = start + read_timeout
         while True:
             try:
-                item = self.get(deadline, waiting)
+                item = self.get(deadline, stop)
             except Unavailable as error:
                 return error
             if item and item.value != self._value:
                 holder = item.value[:200].decode(errors="replace")
                 return LockHeld(f"another client holds {self.key}: {holder!r}", [FailedCheck(self.key, item.etag)])
-            deadline = began + timeout
+
+            deadline = start + timeout
             try:
-                self._take(item, min(deadline, max(waiting.at, self.cleanup_deadline())))
+                self._create_or_adopt(item, min(deadline, max(stop.deadline, self.cleanup_deadline())))
                 return None
             except ConditionFailed:
                 pass
@@ -129,12 +137,13 @@ class Lease:
                 if time.monotonic() >= deadline:
                     return error
 
-    def _take(self, own: Item | None, deadline: float) -> None:
-        """Creates the key, or takes over that of a put whose response was lost."""
-        if own:
-            self.etag = own.etag
-            self._renewed = self._touch(self._first_write_deadline(deadline), NEVER)
+    def _create_or_adopt(self, existing: Item | None, deadline: float) -> None:
+        """Creates the key, or adopts the one written by an earlier put whose response was lost."""
+        if existing:
+            self.etag = existing.etag
+            self._renewed_at = self._touch(self._first_write_deadline(deadline), NEVER)
             return
+
         check = {"key": self.key, "exists": False}
         try:
             self.put(deadline, check)
@@ -148,50 +157,54 @@ class Lease:
             raise
 
     def _touch(self, deadline: float, stop: Stop) -> float:
-        """Restarts the TTL if the key still has this client's ETag, and returns when the TTL began at the earliest."""
+        """Resets the TTL if the key still has our ETag. Returns the earliest time at which the new TTL can have started."""
         sent = time.monotonic()
         check = {"key": self.key, "etag": self.etag}
         self._cluster.transact([{"touch": self.key, "ttl": self.ttl}], [check], self._limits(deadline, stop))
         return sent
 
-    def keep(self) -> str:
-        """Renews the key until stop is set, and then returns "". If the key is lost, it returns the reason."""
-        pause = self.time_until(RENEW_AT)
+    def keep_alive(self) -> str:
+        """Renews the key periodically. Returns "" when stop is set, or the reason if the key is lost."""
+        delay = self.time_until(RENEW_FRACTION)
         failure = ""
-        while self.stop.sleep(pause):
-            remaining = self.time_until(LOSE_AT)
+        while self.stop.sleep(delay):
+            remaining = self.time_until(LOST_FRACTION)
             if remaining <= 0:
                 return "the key was not renewed in time" + failure
+
             try:
                 sent = self._touch(time.monotonic() + remaining, self.stop)
             except Stopped:
                 break
             except ConditionFailed:
-                return "" if self.stop.is_set() else REPLACED  # release may have deleted the key
+                return "" if self.stop.is_set() else REPLACED_REASON  # release may have deleted the key
             except Error as error:
                 failure = f": {error}"
-                pause = min(self.ttl / 60, MAX_SILENCE / 10)
+                delay = min(self.ttl / 60, MAX_PROGRESS_LIMIT / 10)
                 continue
-            if self.time_until(LOSE_AT) > 0:  # a lock that has counted as lost stays lost
-                self._renewed = sent
+
+            if self.time_until(LOST_FRACTION) > 0:  # a late renewal must not revive a lock that is already considered lost
+                self._renewed_at = sent
             failure = ""
-            pause = self.time_until(RENEW_AT)
+            delay = self.time_until(RENEW_FRACTION)
         return ""
 
     def remove(self, deadline: float) -> bool:
-        """Deletes the key if it is this client's, and reports whether it was.
+        """Deletes the key if we still own it, and returns whether we did.
 
-        It reads the key first, because a repeated deletion cannot tell a lost response from a lost key.
+        It reads the key first, because a retried delete fails the same way whether we lost the key or just
+        the first response.
         """
         item = self.get(deadline)
-        if item is None or item.value != self._value or (item.etag != self.etag and not self._is_in_doubt):
+        if item is None or item.value != self._value or (item.etag != self.etag and not self._in_doubt):
             return False
+
         with contextlib.suppress(ConditionFailed):
             self._cluster.transact([{"delete": self.key}], [{"key": self.key, "etag": item.etag}], self._limits(deadline))
         return True
 
     def abandon(self, deadline: float) -> None:
-        """Deletes the key if this client may have written it. After an error, the key expires."""
-        if self.is_in_own_process() and (self.etag or self._is_in_doubt):
+        """Deletes the key if we may have written it. If that fails, the key is left to expire."""
+        if self.in_owner_process() and (self.etag or self._in_doubt):
             with contextlib.suppress(Error):
                 self.remove(deadline)

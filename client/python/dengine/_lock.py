@@ -1,4 +1,4 @@
-"""Locks and registrations, each with the thread that renews its key."""
+"""Locks and registrations, whose keys are renewed by background threads."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from typing import Any, Callable
 
 from ._cluster import DEFAULT_TIMEOUT, log
 from ._errors import Error, LockLost
-from ._lease import LOSE_AT, RENEW_AT, REPLACED, Lease
+from ._lease import LOST_FRACTION, RENEW_FRACTION, REPLACED_REASON, Lease
 
 
-def _start_thread(lease: Lease, name: str, keep: Callable[[], None]) -> threading.Thread:
+def _start_thread(lease: Lease, name: str, keep_alive: Callable[[], None]) -> threading.Thread:
     def run() -> None:
-        keep()
-        # Under gevent, the thread survives a fork but threading forgets it, and exiting would print a traceback.
-        if not lease.is_in_own_process():
+        keep_alive()
+        # Under gevent, this thread survives a fork but the threading module loses track of it. Block forever,
+        # because exiting would print a traceback.
+        if not lease.in_owner_process():
             threading.Event().wait()
 
     thread = threading.Thread(target=run, name=name, daemon=True)
@@ -38,22 +39,22 @@ class Lock:
         self.etag: int = lease.etag
         self.check: dict[str, Any] = {"key": lease.key, "etag": lease.etag}
         self._lease = lease
-        self._loss = ""  # why the lock was lost
+        self._lost_reason = ""  # empty unless the lock was lost
         self._entered = threading.Lock()  # acquired by the first with statement and never released
         self._released = threading.Lock()  # acquired by the first release() and never released
-        self._thread = _start_thread(lease, "dengine lock", self._keep)
+        self._thread = _start_thread(lease, "dengine lock", self._keep_alive)
 
-    def _keep(self) -> None:
-        reason = self._lease.keep()
+    def _keep_alive(self) -> None:
+        reason = self._lease.keep_alive()
         if reason:
-            self._loss = reason
+            self._lost_reason = reason
 
     @property
     def lost(self) -> bool:
         """True if the key changed or went unrenewed for 80% of its TTL. Long jobs should check this periodically."""
-        if not self._loss and not self._lease.is_released() and self._lease.time_until(LOSE_AT) <= 0:
-            self._loss = "the key was not renewed in time"
-        return bool(self._loss)
+        if not self._lost_reason and not self._lease.is_released() and self._lease.time_until(LOST_FRACTION) <= 0:
+            self._lost_reason = "the key was not renewed in time"
+        return bool(self._lost_reason)
 
     def release(self) -> None:
         """Stops renewing the lock and deletes its key, within 5 s or the client's timeout, whichever is shorter.
@@ -62,39 +63,44 @@ class Lock:
         warning and leaves the key to expire. Subsequent calls, and calls from a forked process, do nothing.
         """
         lease = self._lease
-        if not lease.is_in_own_process() or not self._released.acquire(blocking=False):
+        if not lease.in_owner_process() or not self._released.acquire(blocking=False):
             return
+
         deadline = lease.cleanup_deadline()
         was_lost = self.lost
         lease.stop.set()
         self._thread.join(deadline - time.monotonic())
+
         try:
-            # After its TTL, the key may be missing because of an outage that began with this call.
+            # If the TTL has elapsed by now, the key may have expired while we were trying to reach the
+            # cluster. That doesn't count as losing the lock.
             if not lease.remove(deadline) and not was_lost and lease.time_until(1) > 0:
-                self._loss = REPLACED
+                self._lost_reason = REPLACED_REASON
         except Error as error:
             log.warning("%r will remain until it expires: %s", lease.key, error)
-        if self._loss:
-            raise LockLost(f"the lock was lost: {lease.key}: {self._loss}")
+
+        if self._lost_reason:
+            raise LockLost(f"the lock was lost: {lease.key}: {self._lost_reason}")
 
     def __enter__(self) -> Lock:
         """Raises LockLost if the lock is already lost, or RuntimeError if the block would not have exclusive
         access.
         """
         key = self._lease.key
-        if not self._lease.is_in_own_process():
+        if not self._lease.in_owner_process():
             raise RuntimeError(f"{key} belongs to the process that acquired it; call lock() after the fork")
         if not self._entered.acquire(blocking=False) or self._released.locked():
             raise RuntimeError(f"this Lock for {key} was already entered or released; write 'with db.lock(name):' each time")
+
         if self.lost:
             self.release()
         return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
+    def __exit__(self, exc_type: object, *_: object) -> None:
         try:
             self.release()
         except LockLost as error:
-            if kind is None:
+            if exc_type is None:
                 raise
             log.warning("%s", error)  # let the block's own exception propagate
 
@@ -104,20 +110,23 @@ class Registration:
 
     def __init__(self, lease: Lease):
         self._lease = lease
-        self._thread = _start_thread(lease, "dengine registration", self._keep)
+        self._thread = _start_thread(lease, "dengine registration", self._keep_alive)
 
-    def _keep(self) -> None:
+    def _keep_alive(self) -> None:
         lease = self._lease
         if lease.etag:
-            lease.keep()
+            lease.keep_alive()
+
         while not lease.stop.is_set():
             try:
                 lease.put(time.monotonic() + DEFAULT_TIMEOUT)
-                lease.keep()
+                lease.keep_alive()
             except Error as error:
                 log.warning("cannot register %r, retrying: %s", lease.key, error)
-                lease.stop.sleep(min(lease.ttl * RENEW_AT, 5))
-        lease.abandon(lease.cleanup_deadline())  # here, because a put can outlast the wait of release
+                lease.stop.sleep(min(lease.ttl * RENEW_FRACTION, 5))
+
+        # Clean up here rather than in release(), which may time out while a put is still in flight.
+        lease.abandon(lease.cleanup_deadline())
 
     def release(self) -> None:
         """Stops renewing the key and deletes it, within 5 s or the client's timeout, whichever is shorter.
@@ -126,7 +135,7 @@ class Registration:
         process, do nothing.
         """
         lease = self._lease
-        if not lease.is_in_own_process() or lease.stop.is_set():
+        if not lease.in_owner_process() or lease.stop.is_set():
             return
         lease.stop.set()
         self._thread.join(lease.cleanup_deadline() - time.monotonic())

@@ -9,12 +9,13 @@ from typing import Iterator
 
 from ._errors import Error
 
-# The idle series of each process, each with its ID and the number of its last write. They are not tied
-# to a Client, so they are reused even if an application creates a Client for each write. No lock is
-# needed because setdefault, pop and append are atomic.
+# Maps a PID to that process's idle series, as (series ID, last write number) pairs. The pool is global so
+# that series are reused even if an application creates a Client for each write. No lock is needed because
+# setdefault, pop and append are atomic.
 _idle: dict[int, list[tuple[str, int]]] = {}
 
-# The process id also covers a fork that runs no hooks, and the hook covers a process id that is used again.
+# A child must not use its parent's series. Keying by PID handles forks that skip the hooks, and this hook
+# handles PID reuse.
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_idle.clear)
 
@@ -33,12 +34,13 @@ def next_key() -> Iterator[str]:
     except IndexError:
         series, number = secrets.token_urlsafe(16), 0
     number += 1
-    is_used_by_clone = False
+
+    used_by_clone = False
     try:
         yield f"dengine-series:{series}:{number}:{secrets.token_hex(6)}"
     except Error as error:
-        is_used_by_clone = error.code == "idempotency_key_reused"
+        used_by_clone = error.code == "idempotency_key_reused"
         raise
     finally:
-        if not is_used_by_clone:
+        if not used_by_clone:
             idle.append((series, number))

@@ -1,4 +1,4 @@
-"""Interrupts a request or a pause, either from another thread or at a deadline."""
+"""Cancellation of requests and sleeps, either from another thread or at a deadline."""
 
 from __future__ import annotations
 
@@ -14,34 +14,34 @@ class Stopped(Exception):
 
 
 class Stop:
-    """A flag that any thread can set, and that sets itself at a time of time.monotonic.
+    """A cancellation flag that any thread can set. It is also set once its time.monotonic deadline passes.
 
-    Unlike threading.Event.set, set never blocks, so a signal handler may call it. It wakes only the
-    thread that went to sleep last.
+    Unlike threading.Event.set, set() never blocks, so it is safe to call from a signal handler. It only wakes
+    the thread that called sleep() most recently.
     """
 
-    def __init__(self, at: float = math.inf):
-        self.at = at
-        self._gate = threading.Lock()  # set releases it, which wakes the thread that sleeps
+    def __init__(self, deadline: float = math.inf):
+        self.deadline = deadline
+        self._gate = threading.Lock()  # released by set() to wake the sleeping thread
 
     def set(self) -> None:
-        self.at = -math.inf
+        self.deadline = -math.inf
         with contextlib.suppress(RuntimeError):  # nobody is sleeping
             self._gate.release()
 
     def is_set(self) -> bool:
-        return time.monotonic() >= self.at
+        return time.monotonic() >= self.deadline
 
     def check(self) -> None:
         if self.is_set():
             raise Stopped
 
     def sleep(self, seconds: float) -> bool:
-        """Waits for some time or until the flag is set, and reports whether it is still not set."""
-        gate = threading.Lock()  # a lock from before gevent's patching would block all greenlets
+        """Sleeps for the given time or until the flag is set. Returns False if the flag is set."""
+        gate = threading.Lock()  # a lock created before gevent's monkey-patching would block all greenlets
         gate.acquire()
         self._gate = gate
-        gate.acquire(timeout=max(min(seconds, self.at - time.monotonic()), 0))
+        gate.acquire(timeout=max(min(seconds, self.deadline - time.monotonic()), 0))
         return not self.is_set()
 
 

@@ -1,4 +1,4 @@
-"""Converts arguments to the JSON of the HTTP API, and its responses to items."""
+"""Conversions between Python values and the HTTP API's JSON."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def to_bytes(data: Data, name: str = "key") -> bytes:
 
 
 def to_key(data: Data) -> str:
-    """Returns a key as an Item has it."""
+    """Normalizes a key to the str form used in Item.key."""
     return to_bytes(data).decode(errors="surrogateescape")
 
 
@@ -54,7 +54,7 @@ def to_seconds(duration: Duration, name: str) -> float:
         duration = duration.total_seconds()
     if isinstance(duration, bool) or not isinstance(duration, (int, float)):
         raise TypeError(f"{name} is {type(duration).__name__}: want a number of seconds, or a timedelta")
-    if not duration >= 0:  # also NaN
+    if not duration >= 0:  # also rejects NaN
         raise ValueError(f"{name} is {duration} seconds: want a non-negative duration")
     return duration
 
@@ -72,40 +72,41 @@ def to_int(number: int, name: str) -> int:
     return number
 
 
-def to_element(step: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a check or a write as POST /kv/txn takes it."""
-    if not isinstance(step, Mapping):
-        raise TypeError(f"a write or a check is {type(step).__name__}: want txn([write, write], check, check) with dicts")
-    element: dict[str, Any] = {}
-    for name, value in step.items():
+def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
+    """Converts a check or write to its JSON form for POST /kv/txn."""
+    if not isinstance(op, Mapping):
+        raise TypeError(f"a write or a check is {type(op).__name__}: want txn([write, write], check, check) with dicts")
+
+    encoded: dict[str, Any] = {}
+    for name, value in op.items():
         if name in _BYTE_FIELDS:
-            element[name + "_base64"] = to_base64(value, "value" if name == "value" else "key")
+            encoded[name + "_base64"] = to_base64(value, "value" if name == "value" else "key")
         elif name == "etag" and to_int(value, name) == 0:
-            element["exists"] = False
+            encoded["exists"] = False
         elif name == "etag":
-            element[name] = str(value)
+            encoded[name] = str(value)
         elif name == "by":
-            element[name] = to_int(value, name)
+            encoded[name] = to_int(value, name)
         elif name == "ttl":
             seconds = 0 if value is None else to_seconds(value, name)
             if seconds:
-                element[name] = f"{seconds:.3f}s"
+                encoded[name] = f"{seconds:.3f}s"
         else:
-            element[name] = value
-    return element
+            encoded[name] = value
+    return encoded
 
 
-def to_check(check: Mapping[str, Any]) -> dict[str, Any]:
-    """Like to_element, but rejects fields that a check cannot have, under the names that the caller used."""
-    element = to_element(check)
+def encode_check(check: Mapping[str, Any]) -> dict[str, Any]:
+    """Like encode_op, but rejects fields that are invalid in a check, so that the error uses the caller's field names."""
+    encoded = encode_op(check)
     for name in check:
         if name not in ("key", "etag", "exists"):
             raise ValueError(f"a check cannot have the field {name!r}: want 'key' with either 'etag' or 'exists'")
-    return element
+    return encoded
 
 
 def to_item(fields: Mapping[str, Any]) -> Item:
-    """Returns an item or a failed check of a response. A missing key has the ETag 0."""
+    """Decodes an item or failed check from a response. Its etag is 0 if the key does not exist."""
     return Item(to_key(_field(fields, "key")), _field(fields, "value"), parse_etag(fields.get("etag", "0")))
 
 
@@ -114,7 +115,10 @@ def _field(fields: Mapping[str, Any], name: str) -> bytes:
 
 
 def parse_etag(text: str) -> int:
-    """Returns the number in an ETag, or 0 if it has none. A proxy that compresses responses makes ETags weak."""
+    """Returns an ETag's numeric value, or 0 if it has none.
+
+    Weak ETags are accepted, because proxies add the W/ prefix when they compress a response.
+    """
     digits = text.strip('W/"')
     return int(digits) if digits.isdecimal() else 0
 

@@ -1,16 +1,16 @@
-"""Follows the keys with a prefix."""
+"""Watches the keys under a prefix."""
 
 from __future__ import annotations
 
 from typing import Callable, Iterator, TypeVar
 from urllib.parse import urlencode
 
-from ._cluster import MAX_WAIT, Cluster, Limits
+from ._cluster import POLL_WAIT, Cluster, Limits
 from ._errors import Error
 from ._stop import Stop, Stopped
 from ._values import Item, to_bytes, to_item
 
-_RESTART_PAUSE = 0.1  # before a watch reads all keys again
+_RESYNC_DELAY = 0.1  # delay before rereading all keys after a too_old error
 
 _T = TypeVar("_T")
 
@@ -23,13 +23,13 @@ class Watch(Iterator[_T]):
     the read. When used in a with statement, it is closed on exit.
     """
 
-    def __init__(self, cluster: Cluster, prefix: bytes, show: Callable[[dict[str, Item], list[Item]], _T]):
+    def __init__(self, cluster: Cluster, prefix: bytes, make_result: Callable[[dict[str, Item], list[Item]], _T]):
         self._cluster = cluster
         self._prefix = prefix
-        self._show = show  # makes an element from all keys and those that have changed
+        self._make_result = make_result  # builds the value to yield from all items and the changed ones
         self._items: dict[str, Item] = {}
-        self._since = ""  # position of the items; empty if all keys must be read
-        self._is_first = True
+        self._since = ""  # position to resume from; if empty, all keys are read
+        self._first = True
         self._stop = Stop()
 
     def close(self) -> None:
@@ -48,33 +48,36 @@ class Watch(Iterator[_T]):
     def __next__(self) -> _T:
         while not self._stop.is_set():
             try:
-                updates, since = self._read_round()
+                updates, since = self._fetch_updates()
             except Stopped:
                 break
             except Error as error:
                 if error.code != "too_old":
                     raise
                 self._since = ""
-                self._stop.sleep(_RESTART_PAUSE)
+                self._stop.sleep(_RESYNC_DELAY)
                 continue
+
             changed = self._apply(updates)
             self._since = since
-            if changed or self._is_first:
-                self._is_first = False
-                return self._show(self._items, changed)
+            if changed or self._first:
+                self._first = False
+                return self._make_result(self._items, changed)
         raise StopIteration
 
-    def _read_round(self) -> tuple[dict[str, Item], str]:
-        """Reads pages until they lead to one state, and returns their keys and the position of that state."""
+    def _fetch_updates(self) -> tuple[dict[str, Item], str]:
+        """Reads pages until it reaches a consistent state. Returns the updates and the new position."""
         since = self._since
-        # Without a position, a key is deleted unless a page has it.
+        # When rereading all keys, assume that a key was deleted unless it appears in a page.
         updates = {} if since else {key: Item(key, b"", 0) for key in self._items}
-        wait = MAX_WAIT if since else 0
+        wait = POLL_WAIT if since else 0
+
         while True:
             path = "/kv?consistency=linearizable&" + urlencode({"prefix": self._prefix, "since": since})
             if wait:
                 path += f"&wait={wait}s"
-            page = self._cluster.call(path, "since", Limits(is_endless=True, stop=self._stop, wait=wait))
+            page = self._cluster.send_json(path, "since", Limits(retry_forever=True, stop=self._stop, wait=wait))
+
             updates.update((item.key, item) for item in map(to_item, page["items"]))
             since = str(page["since"])
             if not page["more"]:
@@ -82,7 +85,7 @@ class Watch(Iterator[_T]):
             wait = 0
 
     def _apply(self, updates: dict[str, Item]) -> list[Item]:
-        """Updates the copy, and returns the updates that have changed it, in byte order."""
+        """Applies updates to the local copy and returns those that changed it, sorted by key."""
         changed = [item for key, item in updates.items() if item != self._items.get(key, Item(key, b"", 0))]
         changed.sort(key=lambda item: to_bytes(item.key))
         for item in changed:
