@@ -466,6 +466,7 @@ func TestConcurrentCallsShareRequests(t *testing.T) {
 }
 
 func checkReadAfterWrite(t *testing.T, db *client.Client, key, value string) {
+	t.Helper()
 	etag, err := db.Put(t.Context(), key, value, 0)
 	if err != nil {
 		t.Errorf("Put(%q): %v", key, err)

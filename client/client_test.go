@@ -84,8 +84,11 @@ func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
 	var before, after runtime.MemStats
 	states := 0
 	for items, err := range db.Watch(t.Context(), "") {
-		if err != nil || len(items) != keys+1 {
-			t.Fatalf("got %d keys and the error %v, want %d keys", len(items), err, keys+1)
+		if err != nil {
+			t.Fatalf("Watch: %v", err)
+		}
+		if len(items) != keys+1 {
+			t.Fatalf("Watch yielded %d keys, want %d", len(items), keys+1)
 		}
 
 		if states == 0 {
@@ -140,7 +143,10 @@ func TestPythonTypes(t *testing.T) {
 func TestVersionOfThePythonModule(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("python/pyproject.toml")
-	if want := fmt.Sprintf("version = %q\n", buildinfo.Version()); err != nil || !strings.Contains(string(text), want) {
-		t.Errorf("python/pyproject.toml lacks the line %q (error: %v)", want, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := fmt.Sprintf("version = %q\n", buildinfo.Version()); !strings.Contains(string(text), want) {
+		t.Errorf("python/pyproject.toml does not contain the line %q", want)
 	}
 }

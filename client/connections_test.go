@@ -84,6 +84,7 @@ func hungHandshake(s *stage) {
 
 // blackholeAddress returns an address that drops SYN packets because its accept queue is full.
 func deadAddress(t *testing.T) string {
+	t.Helper()
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
@@ -169,7 +170,10 @@ func shortWaits(s *stage) {
 }
 
 func watchBehindAProxy(s *stage) {
-	fates := []fate{forward, http.StatusTooManyRequests, http.StatusBadGateway, http.StatusInternalServerError, http.StatusRequestTimeout, 522}
+	fates := []fate{
+		forward, http.StatusTooManyRequests, http.StatusBadGateway,
+		http.StatusInternalServerError, http.StatusRequestTimeout, 522,
+	}
 	c := s.connect(s.proxy(func(*http.Request, string) fate {
 		if len(fates) == 0 {
 			return forward

@@ -28,7 +28,9 @@ type driver func(command string) string
 type newDriver func(*testing.T, client.Config) driver
 
 func newPythonDriver(t *testing.T, cfg client.Config) driver {
-	// -B writes no files into the checkout, and -S hides all packages but the standard library.
+	t.Helper()
+
+	// -B keeps bytecode files out of the checkout, and -S hides everything but the standard library.
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-S", "-W", "error", "testdata/driver.py",
 		strings.Join(cfg.URLs, ","), cfg.Token, cfg.Certs, fmt.Sprint(cfg.Timeout.Seconds()), string(cfg.Consistency))
 	cmd.Env = append(harness.QuietEnv(t.TempDir()), "PYTHONPATH=python")
@@ -65,11 +67,8 @@ type goDriver struct {
 }
 
 func newGoDriver(t *testing.T, cfg client.Config) driver {
-	db, err := client.New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	d := &goDriver{t: t, db: db}
+	t.Helper()
+	d := &goDriver{t: t, db: clientFor(t, cfg)}
 	return func(command string) string {
 		var words [4]string
 		for i, word := range strings.Fields(command) {
@@ -77,29 +76,34 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 		}
 
 		reply, err := d.run(t.Context(), words[0], words[1], words[2], words[3])
-		if err == nil {
-			return reply
+		if err != nil {
+			d.lastErr = err
+			return describeError(err)
 		}
-		d.lastErr = err
-		var refusal *client.Error
-		switch {
-		case errors.Is(err, client.ErrNotFound):
-			return "absent"
-		case errors.Is(err, client.ErrLockHeld):
-			return "lock held"
-		case errors.Is(err, client.ErrOutcomeUnknown):
-			return "outcome unknown"
-		case errors.Is(err, client.ErrConditionFailed):
-			return "condition failed"
-		case errors.Is(err, client.ErrUnavailable):
-			return "unavailable"
-		case errors.Is(err, client.ErrLockLost):
-			return "lock lost"
-		case errors.As(err, &refusal):
-			return "rejected " + refusal.Code
-		}
-		return "error"
+		return reply
 	}
+}
+
+// describeError returns a driver's result for a command that failed with err.
+func describeError(err error) string {
+	var refusal *client.Error
+	switch {
+	case errors.Is(err, client.ErrNotFound):
+		return "absent"
+	case errors.Is(err, client.ErrLockHeld):
+		return "lock held"
+	case errors.Is(err, client.ErrOutcomeUnknown):
+		return "outcome unknown"
+	case errors.Is(err, client.ErrConditionFailed):
+		return "condition failed"
+	case errors.Is(err, client.ErrUnavailable):
+		return "unavailable"
+	case errors.Is(err, client.ErrLockLost):
+		return "lock lost"
+	case errors.As(err, &refusal):
+		return "rejected " + refusal.Code
+	}
+	return "error"
 }
 
 func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (string, error) {

@@ -245,7 +245,8 @@ func writeThatIsHeld(s *stage) {
 
 func largeWriteThatIsHeld(s *stage) {
 	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
-	s.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second}).want("put-bytes @a 500000", "rejected ")
+	c := s.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second})
+	c.want("put-bytes @a 500000", "rejected ")
 }
 
 // net/http resends some requests when a reused connection breaks. If it resent a write, a rejection
@@ -390,7 +391,10 @@ func pythonTypes(s *stage) {
 		{`db.put("@a", "", etag="7")`, "TypeError: etag is str: want int"},
 		{`db.add("@a", 0.5)`, "TypeError: by is float: want int"},
 		{`db.txn([{"touch": "@a", "ttl": 60}])`, "[{}]"},
-		{`db.txn([], {"key": "@a", "value": "1"})`, "ValueError: a check cannot have the field 'value': want 'key' with either 'etag' or 'exists'"},
+		{
+			`db.txn([], {"key": "@a", "value": "1"})`,
+			"ValueError: a check cannot have the field 'value': want 'key' with either 'etag' or 'exists'",
+		},
 		{`db.get_many("@a")`, "TypeError: keys is str: want a list of keys"},
 		{`db.watch(None)`, "TypeError: prefix is NoneType: want str or bytes"},
 		{`db.lock("@a", wait=True)`, "TypeError: wait is bool: want a number of seconds, or a timedelta"},
@@ -467,7 +471,8 @@ func longOutage(s *stage) {
 	locked := waiter.begin("lock @a 3600 3600")
 	service.want("register @web up 3", "ok")
 
-	s.connectWith(client.Config{URLs: []string{refuseOnce(s.t)}, Timeout: 2 * time.Second}).want("put @a 1", "unavailable")
+	rejected := s.connectWith(client.Config{URLs: []string{refuseOnce(s.t)}, Timeout: 2 * time.Second})
+	rejected.want("put @a 1", "unavailable")
 	reader.want("get @a", "unavailable")
 	reader.want("lock @b 3600 0", "unavailable")
 
@@ -562,16 +567,17 @@ func tooOld(s *stage) {
 func tokensAndTLS(s *stage) {
 	dir := s.t.TempDir()
 	for _, ca := range []string{"trusted", "untrusted"} {
-		if _, err := certs.Issue(filepath.Join(dir, ca), time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
+		host := certs.Host{Kind: certs.Node, Name: "n1"}
+		if _, err := certs.Issue(filepath.Join(dir, ca), time.Now(), false, host); err != nil {
 			s.t.Fatal(err)
 		}
 	}
 
 	line, secret, err := access.New("shop", "read:shop/", "write:shop/", "read:locks/", "write:locks/")
-	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, "tokens"), []byte(line), 0o600)
-	}
 	if err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "tokens"), []byte(line), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
 
@@ -595,7 +601,8 @@ func tokensAndTLS(s *stage) {
 	c.want("watch other", "ok")
 	c.want("next", "rejected forbidden")
 
-	s.connectWith(client.Config{URLs: urls, Certs: ours, Token: "dng_wrong"}).want("lock a 3600 3600", "rejected unauthorized")
+	c = s.connectWith(client.Config{URLs: urls, Certs: ours, Token: "dng_wrong"})
+	c.want("lock a 3600 3600", "rejected unauthorized")
 
 	// An untrusted certificate is not treated as an outage, so even a watch fails.
 	c = s.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "untrusted", "n1"), Token: secret})
@@ -640,8 +647,12 @@ func greenThreads(s *stage, library string) {
 	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, s.prefix)
 	cmd.Env = append(harness.QuietEnv(s.t.TempDir()), "PYTHONPATH=python")
 
-	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
-		s.t.Errorf("green.py: got error %v, want none and no output:\n%s", err, out)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("green.py: %v\n%s", err, out)
+	}
+	if len(out) > 0 {
+		s.t.Errorf("green.py printed unexpected output:\n%s", out)
 	}
 }
 

@@ -75,7 +75,7 @@ func manyWrites(s *stage) {
 	c.want("get @n", fmt.Sprint(count))
 	// The limit is generous because the Go scenarios run in parallel and share one pool of series.
 	if len(records) > count/2 {
-		s.t.Errorf("%d writes took %d records, want one for each concurrent write", count, len(records))
+		s.t.Errorf("%d writes used %d deduplication records, want at most %d", count, len(records), count/2)
 	}
 }
 

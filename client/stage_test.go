@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"log"
 	"net/http"
@@ -67,7 +68,7 @@ func (s *stage) get(key string) client.Item {
 
 func (s *stage) awaitValue(key, value string) {
 	s.t.Helper()
-	harness.Until(s.t, "the value of "+key, func() bool { return s.get(key).Value == value })
+	harness.Until(s.t, fmt.Sprintf("%s to have the value %q", key, value), func() bool { return s.get(key).Value == value })
 }
 
 func (s *stage) wantAbsent(key string) {

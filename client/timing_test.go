@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/google/go-cmp/cmp"
 )
 
 // roundTripFunc is a fake cluster for tests that run in virtual time and so cannot use the network.
@@ -25,11 +25,8 @@ func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f
 
 // fakeClient returns a client with two addresses, a:1 and b:1, whose requests are handled by f.
 func connect(t *testing.T, timeout time.Duration, f transport) *client.Client {
-	db, err := client.New(client.Config{URLs: []string{"a:1", "b:1"}, Transport: f, Timeout: timeout})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return db
+	t.Helper()
+	return clientFor(t, client.Config{URLs: []string{"a:1", "b:1"}, Transport: f, Timeout: timeout})
 }
 
 func respond(status int, body string) (*http.Response, error) {
@@ -65,8 +62,11 @@ func TestTimeForRetries(t *testing.T) {
 			began := time.Now()
 			err := db.Delete(t.Context(), "a")
 
-			if took := time.Since(began); !errors.Is(err, client.ErrUnavailable) || took < want || took > want+time.Second {
-				t.Errorf("timeout %v: got %v after %v, want ErrUnavailable after %v", timeout, err, took, want)
+			if !errors.Is(err, client.ErrUnavailable) {
+				t.Errorf("timeout %v: Delete = %v, want ErrUnavailable", timeout, err)
+			}
+			if took := time.Since(began); took < want || took > want+time.Second {
+				t.Errorf("timeout %v: Delete gave up after %v, want %v to %v", timeout, took, want, want+time.Second)
 			}
 		})
 	}
@@ -83,8 +83,11 @@ func TestWriteIsNotRepeatedAfterAPause(t *testing.T) {
 			return nil, io.ErrUnexpectedEOF
 		})
 
-		if _, err := db.Do(t.Context(), client.Add("a", 1)); !errors.Is(err, client.ErrUnavailable) || attempts != 1 {
-			t.Errorf("got %v after %d attempts, want ErrUnavailable after 1", err, attempts)
+		if _, err := db.Do(t.Context(), client.Add("a", 1)); !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("Do = %v, want ErrUnavailable", err)
+		}
+		if attempts != 1 {
+			t.Errorf("write was sent %d times, want once", attempts)
 		}
 	})
 }
@@ -93,7 +96,7 @@ func TestSlowClusterTakesWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) { return respondAfter(r, 8*time.Second, written) })
 		if _, err := db.Put(t.Context(), "a", "1", 0); err != nil {
-			t.Error(err)
+			t.Errorf("Put with 8s latency: %v", err)
 		}
 	})
 }
@@ -125,8 +128,11 @@ func TestSlowDownload(t *testing.T) {
 			began := time.Now()
 			_, err := db.Get(t.Context(), "a")
 
-			if took := time.Since(began); !errors.Is(err, want) || took > timeout {
-				t.Errorf("timeout %v: got %v after %v, want %v", timeout, err, took, want)
+			if !errors.Is(err, want) {
+				t.Errorf("timeout %v: Get error = %v, want %v", timeout, err, want)
+			}
+			if took := time.Since(began); took > timeout {
+				t.Errorf("Get took %v, want at most %v", took, timeout)
 			}
 		})
 	}
@@ -169,8 +175,11 @@ func TestCallsEndInTime(t *testing.T) {
 			began := time.Now()
 			err := c.call(ctx, connect(t, c.timeout, hangForever))
 
-			if took := time.Since(began); !errors.Is(err, c.wantErr) || took != c.want {
-				t.Errorf("%s with the timeout %v: got %q after %v, want %q after %v", c.name, c.timeout, err, took, c.wantErr, c.want)
+			if !errors.Is(err, c.wantErr) {
+				t.Errorf("%s with timeout %v: error = %v, want %v", c.name, c.timeout, err, c.wantErr)
+			}
+			if took := time.Since(began); took != c.want {
+				t.Errorf("%s with timeout %v returned after %v, want %v", c.name, c.timeout, took, c.want)
 			}
 		})
 	}
@@ -189,7 +198,10 @@ func TestWatchLeavesAHungServer(t *testing.T) {
 
 		began := time.Now()
 		for items, err := range db.Watch(t.Context(), "") {
-			if err != nil || items["k"].Value == "b:1" {
+			if err != nil {
+				t.Fatalf("Watch: %v", err)
+			}
+			if items["k"].Value == "b:1" {
 				break
 			}
 		}
@@ -211,11 +223,11 @@ func TestCanceledCallsLeaveAHungServer(t *testing.T) {
 			return respond(http.StatusOK, written)
 		})
 
-		for _, want := range []error{context.Canceled, nil} {
+		for i, want := range []error{context.Canceled, nil} {
 			ctx, cancel := context.WithCancel(t.Context())
 			timer := time.AfterFunc(2*time.Second, cancel)
 			if err := db.Delete(ctx, "a"); !errors.Is(err, want) {
-				t.Errorf("got %v, want %v", err, want)
+				t.Errorf("call %d: Delete = %v, want %v", i+1, err, want)
 			}
 			timer.Stop()
 			cancel()
@@ -248,7 +260,8 @@ func TestShortCallsLeaveAHungServer(t *testing.T) {
 // Concurrent calls whose deadlines are shorter than the server's latency must not make the client
 // switch to the next address, which is dead.
 func TestLateCallersKeepTheServer(t *testing.T) {
-	for _, limit := range []time.Duration{time.Microsecond, 50 * time.Millisecond, 300 * time.Millisecond, 550 * time.Millisecond} {
+	limits := []time.Duration{time.Microsecond, 50 * time.Millisecond, 300 * time.Millisecond, 550 * time.Millisecond}
+	for _, limit := range limits {
 		synctest.Test(t, func(t *testing.T) {
 			const latency = 600 * time.Millisecond
 			db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
@@ -266,8 +279,11 @@ func TestLateCallersKeepTheServer(t *testing.T) {
 				})
 
 				began := time.Now()
-				if err := db.Delete(t.Context(), "a"); err != nil || time.Since(began) != latency {
-					t.Fatalf("after calls of %v: got %v after %v, want success after %v", limit, err, time.Since(began), latency)
+				if err := db.Delete(t.Context(), "a"); err != nil {
+					t.Fatalf("Delete after calls with a %v timeout: %v", limit, err)
+				}
+				if took := time.Since(began); took != latency {
+					t.Fatalf("Delete after calls with a %v timeout took %v, want %v", limit, took, latency)
 				}
 			}
 		})
@@ -312,8 +328,12 @@ func TestRefusedWriteHasAKnownOutcome(t *testing.T) {
 				return resp, err
 			})
 
-			if err := db.Delete(t.Context(), "a"); !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrOutcomeUnknown) {
-				t.Fatalf("timeout %v: got %q, want only ErrUnavailable", timeout, err)
+			err := db.Delete(t.Context(), "a")
+			if !errors.Is(err, client.ErrUnavailable) {
+				t.Fatalf("timeout %v: Delete = %v, want ErrUnavailable", timeout, err)
+			}
+			if errors.Is(err, client.ErrOutcomeUnknown) {
+				t.Fatalf("timeout %v: Delete = %v, want a known outcome", timeout, err)
 			}
 		})
 	}
@@ -396,13 +416,16 @@ func TestLockTimes(t *testing.T) {
 		})
 		<-lock.Context.Done()
 
-		if want := []time.Duration{34 * time.Second, 67 * time.Second}; !slices.Equal(s.renewals, want) {
-			t.Errorf("renewals after %v, want %v", s.renewals, want)
+		if diff := cmp.Diff([]time.Duration{34 * time.Second, 67 * time.Second}, s.renewals); diff != "" {
+			t.Errorf("renewal times (-want +got):\n%s", diff)
 		}
 		// The TTL is measured from when the last renewal was sent, at 66 s, rather than from its
 		// response.
-		if lost, expiry := time.Since(s.began), lock.Expiry().Sub(s.began); lost != 146*time.Second || expiry != 166*time.Second {
-			t.Errorf("lost after %v with an expiry after %v, want 2m26s and 2m46s", lost, expiry)
+		if got, want := time.Since(s.began), 146*time.Second; got != want {
+			t.Errorf("lock was lost after %v, want %v", got, want)
+		}
+		if got, want := lock.Expiry().Sub(s.began), 166*time.Second; got != want {
+			t.Errorf("lock expires after %v, want %v", got, want)
 		}
 		if err := lock.Release(); !errors.Is(err, client.ErrLockLost) {
 			t.Errorf("Release = %v, want ErrLockLost", err)
@@ -421,8 +444,13 @@ func TestReleaseInAnOutage(t *testing.T) {
 		}
 
 		s.isDown = true
-		if err := lock.Release(); !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrLockLost) {
-			t.Errorf("Release = %v, want only ErrUnavailable", err)
+		err = lock.Release()
+
+		if !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("Release = %v, want ErrUnavailable", err)
+		}
+		if errors.Is(err, client.ErrLockLost) {
+			t.Errorf("Release = %v, want an error that does not match ErrLockLost", err)
 		}
 	})
 }
