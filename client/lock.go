@@ -58,7 +58,9 @@ func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*
 
 // lock implements Lock and TryLock. The acquire function must use graceCtx for puts and ctx for all
 // other requests; see withGracePeriod.
-func (c *Client) lock(ctx context.Context, name string, ttl time.Duration, take func(l *lease, ctx, late context.Context) error) (*Lock, error) {
+func (c *Client) lock(
+	ctx context.Context, name string, ttl time.Duration, take func(l *lease, ctx, late context.Context) error,
+) (*Lock, error) {
 	host, _ := os.Hostname() // purely informational
 	holder := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
 	l, err := c.newLease("locks/"+name, holder, ttl)

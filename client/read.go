@@ -194,12 +194,13 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Item, error]
 		query := "prefix=" + url.QueryEscape(prefix)
 		for {
 			var p page
-			err := c.call(ctx, request{path: "/kv?limit=1000&consistency=" + string(c.consistency) + "&" + query}, &p)
-			if err == nil && p.Items == nil {
-				err = unexpected("no items")
-			}
-			if err != nil {
+			r := request{path: "/kv?limit=1000&consistency=" + string(c.consistency) + "&" + query}
+			if err := c.call(ctx, r, &p); err != nil {
 				yield(Item{}, err)
+				return
+			}
+			if p.Items == nil {
+				yield(Item{}, unexpected("no items"))
 				return
 			}
 

@@ -119,7 +119,13 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
 
-	w := &watchdog{cancel: cancel, deadline: r.deadline, silence: r.silence, wait: r.wait, canWithdraw: r.idempotencyKey != ""}
+	w := &watchdog{
+		cancel:      cancel,
+		deadline:    r.deadline,
+		silence:     r.silence,
+		wait:        r.wait,
+		canWithdraw: r.idempotencyKey != "",
+	}
 	if len(c.urls) == 1 {
 		// There is no other address to fail over to, so give a new connection the full limit.
 		w.silence = max(r.silence, r.maxSilence)
