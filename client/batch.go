@@ -68,13 +68,13 @@ func (b *batcher) send(ctx context.Context, c *Client, r request) (response, err
 		r.series.batchDone = shared.done
 	}
 	first := firstAttempt{server: shared.server, start: start}
-	first.resp.silentSince = start
+	first.resp.waitingSince = start
 
 	// The batch's watchdog enforces maxProgressLimit, so the call only has to enforce a shorter
 	// one.
 	limit := r.deadline.Sub(start)
-	if r.silence < maxSilence {
-		limit = r.silence
+	if r.progressLimit < maxProgressLimit {
+		limit = r.progressLimit
 	}
 	overdue := time.NewTimer(limit)
 	defer overdue.Stop()
@@ -82,10 +82,10 @@ func (b *batcher) send(ctx context.Context, c *Client, r request) (response, err
 	select {
 	case <-overdue.C:
 		defer b.leave(shared, call)
-		first.err = errSilent
+		first.err = errAttemptTimeout
 		return c.hedge(ctx, shared, call, &first)
 	case <-ctx.Done():
-		first.resp.isUnsent = b.leave(shared, call)
+		first.resp.unsent = b.leave(shared, call)
 		first.err = context.Cause(ctx)
 		return c.sendAlone(ctx, r, &first)
 	case <-shared.done:
@@ -104,7 +104,7 @@ func (b *batcher) send(ctx context.Context, c *Client, r request) (response, err
 
 // canBatch reports whether a call is small, has time to wait for others and is not being traced.
 func canBatch(ctx context.Context, r request) bool {
-	return r.size() <= maxCallBytes && r.silence >= minWithdrawTime &&
+	return r.size() <= maxCallBytes && r.progressLimit >= minWithdrawTime &&
 		ctx.Err() == nil && httptrace.ContextClientTrace(ctx) == nil
 }
 
@@ -216,7 +216,7 @@ func (b *batcher) run(ctx context.Context, c *Client, shared *batch, previous <-
 func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 	r := b.format.combine(shared.calls)
 	r.transport = c.transport
-	r.silence = maxSilence
+	r.progressLimit = maxProgressLimit
 	for _, call := range shared.calls {
 		if call.deadline.After(r.deadline) {
 			r.deadline = call.deadline
@@ -227,15 +227,15 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 	switch {
 	case err == nil:
 		if err = b.format.split(resp, shared.calls); err == nil {
-			c.rotation.served(shared.server, false)
+			c.rotation.recordServed(shared.server, false)
 			return
 		}
-	case !isRetried(resp.status) && !mayHaveExecuted(resp):
+	case !isRetryable(resp.status) && !mayHaveExecuted(resp):
 		return // each call might be accepted on its own
 	}
 
 	// A non-retryable status for the batch must not fail its calls, so treat it as no response.
-	if !isRetried(resp.status) {
+	if !isRetryable(resp.status) {
 		resp = response{delivery: resp.delivery}
 	}
 	for _, call := range shared.calls {

@@ -101,7 +101,7 @@ func clientFor(t *testing.T, cfg client.Config) *client.Client {
 }
 
 // generousTimeout is the shortest timeout at which a write's first withdrawal gets a full second.
-const roomyTimeout = 8 * time.Second
+const generousTimeout = 8 * time.Second
 
 // stalledAddress returns a URL whose TLS handshake hangs until stop is called. A write that fails
 // over to it waits out its deadline unsent. Otherwise it would keep retrying, and its outcome would
@@ -122,7 +122,7 @@ func isBatch(r *http.Request) bool { return r.URL.Path == "/kv/batch" || r.URL.Q
 
 // batchFixture is a single node behind a proxy that can inject faults into batches.
 type batchFixture struct {
-	*stage
+	*fixture
 	node  *node.Node
 	token string       // may access the keys under ok/
 	alone atomic.Int32 // requests other than batches that reached the proxy
@@ -149,7 +149,7 @@ func newBatchFixture(t *testing.T, cfg node.Config) *batchFixture {
 	}
 	t.Cleanup(func() { _ = n.Close() })
 
-	f := &batchFixture{stage: &stage{t: t, url: "http://" + ports[1]}, node: n, token: secret}
+	f := &batchFixture{fixture: &fixture{t: t, url: "http://" + ports[1]}, node: n, token: secret}
 	f.other = f.clientAt(f.url)
 	f.do(f.put("ok/text", "text"))
 	return f
@@ -161,8 +161,8 @@ func (f *batchFixture) clientAt(urls ...string) *client.Client {
 
 // client returns a client whose proxy applies the given action to batches and forwards all other
 // requests.
-func (f *batchFixture) client(batches fate) *client.Client {
-	return f.clientAt(f.proxy(func(r *http.Request, _ string) fate {
+func (f *batchFixture) client(batches action) *client.Client {
+	return f.clientAt(f.proxy(func(r *http.Request, _ string) action {
 		if isBatch(r) {
 			return batches
 		}
@@ -175,7 +175,7 @@ func (f *batchFixture) client(batches fate) *client.Client {
 // requests hang, so only the batch can produce results.
 func (f *batchFixture) gatedClient() (db *client.Client, arrived <-chan struct{}, resume func()) {
 	reached, gate := make(chan struct{}), make(chan struct{})
-	batches := f.proxy(func(r *http.Request, _ string) fate {
+	batches := f.proxy(func(r *http.Request, _ string) action {
 		if !isBatch(r) {
 			return hang
 		}
@@ -183,7 +183,7 @@ func (f *batchFixture) gatedClient() (db *client.Client, arrived <-chan struct{}
 		<-gate
 		return forward
 	})
-	retries := f.proxy(func(*http.Request, string) fate {
+	retries := f.proxy(func(*http.Request, string) action {
 		f.alone.Add(1)
 		return hang
 	})
@@ -221,7 +221,7 @@ func TestBatchedWritesAreIndependent(t *testing.T) {
 		"1", "forbidden", "not_a_number", "bad_request", "bad_request", "precondition_failed", "ok", "ok", "2")
 	f.wantAlone(0)
 	f.wantAbsent("ok/text")
-	f.awaitValue(binary, binary)
+	f.waitForValue(binary, binary)
 }
 
 func TestBatchedReadsAreIndependent(t *testing.T) {
@@ -243,11 +243,11 @@ func TestBatchedReadsAreIndependent(t *testing.T) {
 func TestCallsSurviveFailedBatch(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		fate      fate
+		action    action
 		forbidden string // the result of a forbidden write
 	}{
-		"lost request":       {loseRequest, "unknown"},
-		"lost response":      {loseResponse, "unknown"},
+		"lost request":       {dropRequest, "unknown"},
+		"lost response":      {dropResponse, "unknown"},
 		"malformed response": {http.StatusOK, "unknown"},
 		"no leader":          {http.StatusServiceUnavailable, "forbidden"},
 		"too large":          {http.StatusRequestEntityTooLarge, "forbidden"},
@@ -256,7 +256,7 @@ func TestCallsSurviveFailedBatch(t *testing.T) {
 			t.Parallel()
 			f, ctx := newBatchFixture(t, node.Config{}), t.Context()
 
-			results := sendBatch(t, f.client(tt.fate),
+			results := sendBatch(t, f.client(tt.action),
 				adder(ctx, "ok/n"),
 				adder(ctx, "secret"),
 				writer(ctx, client.Put("ok/a", "1", time.Hour)),
@@ -358,7 +358,7 @@ func TestIneligibleCallsAreSentAlone(t *testing.T) {
 	f.wantAlone(3)
 }
 
-func TestBatchWithFullQuota(t *testing.T) {
+func TestQuotaAppliesToEachBatchedWrite(t *testing.T) {
 	t.Parallel()
 	f, ctx := newBatchFixture(t, node.Config{MaxDataBytes: 1 << 20}), t.Context()
 	n := 0
@@ -380,7 +380,7 @@ func TestBatchWithFullQuota(t *testing.T) {
 }
 
 // This test is not parallel, because other tests would take series from the process-wide pool.
-func TestBatchWithFullDeduplicationTable(t *testing.T) {
+func TestFullDedupTableRejectsOnlyNewSeriesInBatch(t *testing.T) {
 	c := harness.Start(t, harness.Options{Nodes: 1, NoLB: true, NodeEnv: []string{"GOMEMLIMIT=200MiB"}})
 	url := "http://" + c.Nodes[0].HTTP
 	db := clientFor(t, client.Config{URLs: []string{url}})
@@ -400,7 +400,7 @@ func TestBatchWithFullDeduplicationTable(t *testing.T) {
 	// Only the first write's series already has a record.
 	stalled, _ := stalledAddress(t)
 	stalling := clientFor(t, client.Config{URLs: []string{url, stalled}})
-	ctx, cancel := context.WithTimeout(t.Context(), roomyTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), generousTimeout)
 	defer cancel()
 	results := sendBatch(t, stalling, writer(ctx, client.Put("known", "2", 0)), adder(ctx, "new"))
 	wantResults(t, results, "ok", "unavailable")
@@ -490,7 +490,7 @@ func TestBatchedWritesAreWithdrawnDuringOutage(t *testing.T) {
 
 	stalled, stop := stalledAddress(t)
 	db := clientFor(t, client.Config{URLs: []string{c.Front, stalled}, Timeout: harness.Patience})
-	short, cancel := context.WithTimeout(t.Context(), roomyTimeout)
+	short, cancel := context.WithTimeout(t.Context(), generousTimeout)
 	defer cancel()
 	results := sendBatch(t, db, adder(short, "n"), adder(t.Context(), "n"))
 	wantResults(t, results[:1], "unavailable")

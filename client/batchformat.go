@@ -23,7 +23,7 @@ func (f readFormat) combine(calls []*batchedCall) request {
 		keys[i] = call.op.key
 	}
 
-	r := request{}.reading(f.level, keys)
+	r := request{}.asRead(f.level, keys)
 	r.path += "&partial"
 	return r
 }
@@ -31,7 +31,7 @@ func (f readFormat) combine(calls []*batchedCall) request {
 func (readFormat) split(resp response, calls []*batchedCall) error {
 	var p page
 	if err := json.Unmarshal(resp.body, &p); err != nil {
-		return unexpected("no JSON")
+		return unexpectedResponse("no JSON")
 	}
 
 	byKey := make(map[string][]wireItem, len(p.Items))
@@ -56,7 +56,7 @@ func (writeFormat) combine(calls []*batchedCall) request {
 		// The form must match the call's own request, or a retry would count as a different write.
 		object := call.body
 		if call.method != http.MethodPost {
-			object = plainElement(call.op)
+			object = encodePlain(call.op)
 		}
 		parts = append(parts, opening, call.idempotencyKey, `",`, object[1:])
 		opening = `,{"idempotency_key":"`
@@ -74,9 +74,9 @@ func (writeFormat) combine(calls []*batchedCall) request {
 
 // encodePlain is like op.encode for a plain PUT or DELETE, whose key never needs escaping. It
 // avoids base64 where it can, because nodes parse unescaped text without copying it.
-func plainElement(op Op) string {
+func encodePlain(op Op) string {
 	if op.name != "put" || op.ttl != 0 || needsEscaping(op.value) {
-		return op.element()
+		return op.encode()
 	}
 	return `{"put":"` + op.key + `","value":"` + op.value + `"}`
 }
@@ -96,12 +96,12 @@ func (writeFormat) split(resp response, calls []*batchedCall) error {
 		var body struct{ Results []writeResult }
 		body.Results = make([]writeResult, 0, len(calls))
 		if err := json.Unmarshal(resp.body, &body); err != nil {
-			return unexpected("no JSON")
+			return unexpectedResponse("no JSON")
 		}
 		results = body.Results
 	}
 	if len(results) != len(calls) {
-		return unexpected("wrong number of results")
+		return unexpectedResponse("wrong number of results")
 	}
 
 	for i, call := range calls {
@@ -109,10 +109,10 @@ func (writeFormat) split(resp response, calls []*batchedCall) error {
 		switch {
 		case own.status == http.StatusOK:
 			call.resp = own
-		case isRetried(own.status) && !mayHaveExecuted(own):
+		case isRetryable(own.status) && !mayHaveExecuted(own):
 			// The write has to wait, for example for a held key. The server itself is healthy.
 		default:
-			call.resp, call.err = own, refusal(own)
+			call.resp, call.err = own, parseError(own)
 		}
 	}
 	return nil

@@ -20,7 +20,7 @@ func TestBatchedPutsPreserveValues(t *testing.T) {
 		callers = append(callers, writer(t.Context(), f.put(fmt.Sprint("ok/", i), value)))
 	}
 
-	for _, batches := range []fate{forward, loseResponse} {
+	for _, batches := range []action{forward, dropResponse} {
 		results := sendBatch(t, f.client(batches), callers...)
 		for i, want := range values {
 			wantResults(t, results[i:i+1], "ok")

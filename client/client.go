@@ -148,7 +148,7 @@ func New(cfg Config) (*Client, error) {
 	if c.transport == nil {
 		transport := newTransport()
 		if dir := cmp.Or(cfg.Certs, os.Getenv("DENGINE_CERTS")); dir != "" {
-			roots, err := readRoots(dir)
+			roots, err := loadRootCAs(dir)
 			if err != nil {
 				return nil, err
 			}
@@ -170,32 +170,32 @@ func New(cfg Config) (*Client, error) {
 		addresses = strings.Split(cmp.Or(os.Getenv("DENGINE_URL"), "127.0.0.1:8080"), ",")
 	}
 	for _, address := range addresses {
-		text := strings.TrimRight(strings.TrimSpace(address), "/")
-		if !strings.Contains(text, "://") {
-			text = scheme + text
+		rawURL := strings.TrimRight(strings.TrimSpace(address), "/")
+		if !strings.Contains(rawURL, "://") {
+			rawURL = scheme + rawURL
 		}
-		if !isServerURL(text) {
+		if !isServerURL(rawURL) {
 			return nil, fmt.Errorf("url %q: want a single HOST:PORT or an http or https URL", address)
 		}
-		c.urls = append(c.urls, text)
+		c.urls = append(c.urls, rawURL)
 	}
 
 	c.rotation.size = len(c.urls)
 	return c, nil
 }
 
-func isServerURL(text string) bool {
-	u, err := url.Parse(text)
-	if err != nil || strings.ContainsAny(text, ",?#@") {
+func isServerURL(rawURL string) bool {
+	u, err := url.Parse(rawURL)
+	if err != nil || strings.ContainsAny(rawURL, ",?#@") {
 		return false
 	}
 	return u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
 // loadRootCAs returns a pool containing the system's CAs and those in dir/ca.crt.
-func readRoots(dir string) (*x509.CertPool, error) {
+func loadRootCAs(dir string) (*x509.CertPool, error) {
 	file := filepath.Join(dir, "ca.crt")
-	text, err := os.ReadFile(file)
+	pem, err := os.ReadFile(file)
 	if errors.Is(err, syscall.ENOTDIR) {
 		return nil, fmt.Errorf("certs: %s is a file; specify the directory that contains ca.crt", dir)
 	}
@@ -207,7 +207,7 @@ func readRoots(dir string) (*x509.CertPool, error) {
 	if err != nil {
 		roots = x509.NewCertPool()
 	}
-	if !roots.AppendCertsFromPEM(text) {
+	if !roots.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("certs: no PEM certificate found in %s", file)
 	}
 	return roots, nil

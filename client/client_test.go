@@ -18,9 +18,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestInvalidSettings(t *testing.T) {
+func TestNewRejectsInvalidConfig(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		cfg  client.Config
 		want string
 	}{
@@ -34,17 +34,17 @@ func TestInvalidSettings(t *testing.T) {
 		{client.Config{Certs: "client.go"}, "specify the directory"},
 		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "mutually exclusive"},
 	} {
-		if _, err := client.New(c.cfg); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("New(%+v) = %v, want an error containing %q", c.cfg, err, c.want)
+		if _, err := client.New(tt.cfg); err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("New(%+v) = %v, want an error containing %q", tt.cfg, err, tt.want)
 		}
 	}
 }
 
 // A server that responds to everything with 200 must not be mistaken for a cluster.
-func TestForeignServer(t *testing.T) {
+func TestNonDengineServerIsDetected(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{"<html>", "{}"} {
-		db := connect(t, 0, func(*http.Request) (*http.Response, error) {
+		db := fakeClient(t, 0, func(*http.Request) (*http.Response, error) {
 			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body))}, nil
 		})
 
@@ -68,14 +68,14 @@ func TestForeignServer(t *testing.T) {
 	}
 }
 
-func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
+func TestWatchDoesNotCopyAllKeysOnChange(t *testing.T) {
 	const keys, changes = 20_000, 100
 	all := strings.Builder{}
 	for i := range keys {
 		fmt.Fprintf(&all, `{"key":"%d","etag":"1"},`, i)
 	}
 	etag := 1
-	db := connect(t, 0, func(*http.Request) (*http.Response, error) {
+	db := fakeClient(t, 0, func(*http.Request) (*http.Response, error) {
 		etag++
 		defer all.Reset()
 		return respond(http.StatusOK, fmt.Sprintf(`{"items":[%s{"key":"x","etag":"%d"}],"since":"s"}`, all.String(), etag))
@@ -101,13 +101,13 @@ func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 
-	if each := (after.TotalAlloc - before.TotalAlloc) / changes; each > 100_000 {
-		t.Errorf("Watch allocated %d bytes per change, want at most 100,000", each)
+	if perChange := (after.TotalAlloc - before.TotalAlloc) / changes; perChange > 100_000 {
+		t.Errorf("Watch allocated %d bytes per change, want at most 100,000", perChange)
 	}
 }
 
 // The Python package must pass mypy --strict, as must the examples in its README and the recipes.
-func TestPythonTypes(t *testing.T) {
+func TestPythonClientPassesMypy(t *testing.T) {
 	t.Parallel()
 	mypy, err := harness.Find("mypy")
 	if err != nil {
@@ -140,7 +140,7 @@ func TestPythonTypes(t *testing.T) {
 	}
 }
 
-func TestVersionOfThePythonModule(t *testing.T) {
+func TestPythonPackageVersionMatchesBuild(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("python/pyproject.toml")
 	if err != nil {

@@ -18,103 +18,103 @@ import (
 
 // A single call that times out must not make the client switch addresses or close its idle
 // connections.
-func lateCaller(s *stage) {
+func oneTimeoutDoesNotSwitchServer(f *fixture) {
 	var known sync.Map // client addresses seen so far
-	var opened, strays atomic.Int32
-	var isLate atomic.Bool
-	first := s.proxy(func(r *http.Request, body string) fate {
-		if isLate.Load() {
+	var opened, strayRequests atomic.Int32
+	var hanging atomic.Bool
+	first := f.proxy(func(r *http.Request, body string) action {
+		if hanging.Load() {
 			return hang
 		}
-		if _, isKnown := known.LoadOrStore(r.RemoteAddr, true); !isKnown {
+		if _, seen := known.LoadOrStore(r.RemoteAddr, true); !seen {
 			opened.Add(1)
 		}
 		return forward
 	})
-	second := s.proxy(func(*http.Request, string) fate {
-		strays.Add(1)
+	second := f.proxy(func(*http.Request, string) action {
+		strayRequests.Add(1)
 		return forward
 	})
 
-	c := s.connect(first, second)
-	created := c.begin("wait-together @a")
-	harness.Until(s.t, "four connections", func() bool { return opened.Load() >= 4 })
-	s.do(s.put("@a", "1"))
+	c := f.connect(first, second)
+	created := c.start("wait-together @a")
+	harness.Until(f.t, "four connections", func() bool { return opened.Load() >= 4 })
+	f.do(f.put("@a", "1"))
 	created("ok")
 	before := opened.Load()
 
-	isLate.Store(true)
+	hanging.Store(true)
 	c.want("wait-for @a 0 0.05", "error")
-	isLate.Store(false)
+	hanging.Store(false)
 	c.want("get @a", "1")
 
-	if n := strays.Load(); n != 0 {
-		s.t.Errorf("second address received %d requests, want 0", n)
+	if n := strayRequests.Load(); n != 0 {
+		f.t.Errorf("second address received %d requests, want 0", n)
 	}
 	if n := opened.Load() - before; n != 0 {
-		s.t.Errorf("the client opened %d new connections, want 0", n)
+		f.t.Errorf("the client opened %d new connections, want 0", n)
 	}
 }
 
 // The client must switch away from a hung server even if each call is too short to try a second
 // address.
-func shortCallsAtAHungServer(s *stage) {
-	var moved atomic.Bool
-	hung := s.proxy(func(*http.Request, string) fate { return hang })
-	second := s.proxy(func(*http.Request, string) fate {
-		moved.Store(true)
+func shortCallsFailOver(f *fixture) {
+	var switched atomic.Bool
+	hung := f.proxy(func(*http.Request, string) action { return hang })
+	second := f.proxy(func(*http.Request, string) action {
+		switched.Store(true)
 		return forward
 	})
 
-	c := s.connectWith(client.Config{URLs: []string{hung, second}, Timeout: 90 * time.Millisecond})
-	harness.Until(s.t, "a request at the second address", func() bool {
-		c.run(s.key("get @a"))
-		return moved.Load()
+	c := f.connectWith(client.Config{URLs: []string{hung, second}, Timeout: 90 * time.Millisecond})
+	harness.Until(f.t, "a request at the second address", func() bool {
+		c.run(f.key("get @a"))
+		return switched.Load()
 	})
 }
 
 // If there is only one address, a new connection may use the call's entire timeout.
-func slowNewConnection(s *stage) {
-	url := s.proxy(func(*http.Request, string) fate {
+func soleAddressGetsFullTimeout(f *fixture) {
+	url := f.proxy(func(*http.Request, string) action {
 		<-time.After(2200 * time.Millisecond)
 		return http.StatusTeapot
 	})
-	s.connectWith(client.Config{URLs: []string{url}, Timeout: 4 * time.Second}).want("get @a", "rejected ")
+	f.connectWith(client.Config{URLs: []string{url}, Timeout: 4 * time.Second}).want("get @a", "rejected ")
 }
 
 // The attempt times out too quickly for the client to close its idle connections, but the retry
 // must still use a new one.
-func shortCallOnADeadConnection(s *stage) {
+func retryUsesNewConnection(f *fixture) {
 	var known sync.Map
 	var opened atomic.Int32
-	var isLost atomic.Bool
-	url := s.proxy(func(r *http.Request, _ string) fate {
-		_, isKnown := known.LoadOrStore(r.RemoteAddr, true)
+	var natReset atomic.Bool
+	url := f.proxy(func(r *http.Request, _ string) action {
+		_, seen := known.LoadOrStore(r.RemoteAddr, true)
 		switch {
-		case isLost.Load() && isKnown:
+		case natReset.Load() && seen:
 			return hang
-		case isLost.Load():
+		case natReset.Load():
 			return http.StatusTeapot
-		case !isKnown:
+		case !seen:
 			opened.Add(1)
 		}
 		return forward
 	})
 
-	c := s.connectWith(client.Config{URLs: []string{url}, Timeout: 1800 * time.Millisecond})
-	created := c.begin("wait-together @a")
-	harness.Until(s.t, "four connections", func() bool { return opened.Load() >= 4 })
-	s.do(s.put("@a", "1"))
+	c := f.connectWith(client.Config{URLs: []string{url}, Timeout: 1800 * time.Millisecond})
+	created := c.start("wait-together @a")
+	harness.Until(f.t, "four connections", func() bool { return opened.Load() >= 4 })
+	f.do(f.put("@a", "1"))
 	created("ok")
 
-	isLost.Store(true)
+	natReset.Store(true)
 	c.want("get @a", "rejected ")
 }
 
 // An upload that takes more than half of the timeout is not restarted, even though the client's
 // kernel accepts all of it immediately.
-func slowUpload(s *stage) {
-	harness.RequireSendQueueSize(s.t)
+func slowUploadIsNotRestarted(f *fixture) {
+	harness.RequireSendQueueSize(f.t)
 	const uploadTime = 2500 * time.Millisecond
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) {
@@ -123,14 +123,14 @@ func slowUpload(s *stage) {
 	}}
 	ln, err := config.Listen(context.Background(), "tcp", "127.0.0.1:0")
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		const steps = 25
-		began := time.Now()
+		start := time.Now()
 		for i := range time.Duration(steps) {
-			<-time.After(time.Until(began.Add(uploadTime * (i + 1) / steps)))
+			<-time.After(time.Until(start.Add(uploadTime * (i + 1) / steps)))
 			_, _ = io.CopyN(io.Discard, r.Body, r.ContentLength/steps+1)
 		}
 		w.WriteHeader(http.StatusTeapot)
@@ -139,5 +139,5 @@ func slowUpload(s *stage) {
 	defer server.Close()
 
 	urls := []string{ln.Addr().String(), ln.Addr().String()}
-	s.connectWith(client.Config{URLs: urls, Timeout: 4 * time.Second}).want("put-bytes @a 200000", "rejected ")
+	f.connectWith(client.Config{URLs: urls, Timeout: 4 * time.Second}).want("put-bytes @a 200000", "rejected ")
 }

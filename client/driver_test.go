@@ -25,7 +25,7 @@ import (
 type driver func(command string) string
 
 // A driverFactory starts a client that is shut down when the test finishes.
-type newDriver func(*testing.T, client.Config) driver
+type driverFactory func(*testing.T, client.Config) driver
 
 func newPythonDriver(t *testing.T, cfg client.Config) driver {
 	t.Helper()
@@ -62,7 +62,7 @@ type goDriver struct {
 	next       func() ([]client.Change, error, bool)
 	lock       *client.Lock
 	unregister func() error
-	endWatch   context.CancelFunc
+	stopWatch  context.CancelFunc
 	lastErr    error
 }
 
@@ -86,7 +86,7 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 
 // describeError returns a driver's result for a command that failed with err.
 func describeError(err error) string {
-	var refusal *client.Error
+	var rejection *client.Error
 	switch {
 	case errors.Is(err, client.ErrNotFound):
 		return "absent"
@@ -100,13 +100,13 @@ func describeError(err error) string {
 		return "unavailable"
 	case errors.Is(err, client.ErrLockLost):
 		return "lock lost"
-	case errors.As(err, &refusal):
-		return "rejected " + refusal.Code
+	case errors.As(err, &rejection):
+		return "rejected " + rejection.Code
 	}
 	return "error"
 }
 
-func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (string, error) {
+func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (string, error) {
 	var err error
 	switch verb {
 	case "ping":
@@ -114,32 +114,32 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		it, err := d.db.Get(ctx, key)
 		return escape(it.Value), err
 	case "get-many":
-		items, err := d.db.GetMany(ctx, key, value, third)
-		return show(sorted(items)), err
+		items, err := d.db.GetMany(ctx, key, value, extra)
+		return formatChanges(sortedChanges(items)), err
 	case "wait":
-		it, err := d.db.Wait(ctx, key, uint64(number(value)))
+		it, err := d.db.Wait(ctx, key, uint64(parseInt(value)))
 		return escape(it.Value), err
 	case "wait-for":
-		ctx, cancel := context.WithTimeout(ctx, seconds(third))
+		ctx, cancel := context.WithTimeout(ctx, parseSeconds(extra))
 		defer cancel()
 		return d.run(ctx, "wait", key, value, "")
 
 	case "last-error":
 		return d.lastErr.Error(), nil
 	case "failed-checks":
-		refusal, _ := errors.AsType[*client.Error](d.lastErr)
+		rejection, _ := errors.AsType[*client.Error](d.lastErr)
 		var words []string
-		for _, check := range refusal.Failed {
+		for _, check := range rejection.Failed {
 			words = append(words, fmt.Sprint(check.Key, "=", check.ETag))
 		}
 		return strings.Join(words, " "), nil
 
 	case "wait-together":
-		err = together(func() error { return errorOf(d.db.Wait(ctx, key, 0)) })
+		err = concurrently(func() error { return onlyErr(d.db.Wait(ctx, key, 0)) })
 	case "count-together":
-		err = together(func() error { return d.countUnderLock(ctx, key) })
+		err = concurrently(func() error { return d.countUnderLock(ctx, key) })
 	case "end-watch-after":
-		time.AfterFunc(seconds(key), d.endWatch)
+		time.AfterFunc(parseSeconds(key), d.stopWatch)
 
 	case "list":
 		var items []client.Change
@@ -149,10 +149,10 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 			}
 			items = append(items, client.Change{Item: it})
 		}
-		return show(items), nil
+		return formatChanges(items), nil
 
 	case "add":
-		sum, err := d.db.AddWithTTL(ctx, key, number(value), seconds(third))
+		sum, err := d.db.AddWithTTL(ctx, key, parseInt(value), parseSeconds(extra))
 		return fmt.Sprint(sum), err
 	case "delete-prefix":
 		deleted, err := d.db.DeletePrefix(ctx, key)
@@ -162,30 +162,30 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		if errors.Is(err, context.Canceled) {
 			return "ended", nil
 		}
-		return show(items), err
+		return formatChanges(items), err
 
 	case "put":
 		_, err = d.db.Put(ctx, key, value, 0)
 	case "put-bytes":
-		_, err = d.db.Put(ctx, key, strings.Repeat("x", int(number(value))), 0)
+		_, err = d.db.Put(ctx, key, strings.Repeat("x", int(parseInt(value))), 0)
 	case "put-if":
-		_, err = d.db.Do(ctx, client.If(key, uint64(number(third))), client.Put(key, value, 0))
+		_, err = d.db.Do(ctx, client.If(key, uint64(parseInt(extra))), client.Put(key, value, 0))
 	case "put-locked":
 		_, err = d.db.Do(ctx, d.lock.Check(), client.Put(key, value, 0))
 	case "delete":
 		err = d.db.Delete(ctx, key)
 	case "delete-if":
-		_, err = d.db.Do(ctx, client.If(key, uint64(number(value))), client.Delete(key))
+		_, err = d.db.Do(ctx, client.If(key, uint64(parseInt(value))), client.Delete(key))
 
 	case "watch":
-		ctx, d.endWatch = context.WithCancel(ctx)
+		ctx, d.stopWatch = context.WithCancel(ctx)
 		d.pull(sortedStates(d.db.Watch(ctx, key)))
 	case "changes":
-		ctx, d.endWatch = context.WithCancel(ctx)
+		ctx, d.stopWatch = context.WithCancel(ctx)
 		d.pull(d.db.Changes(ctx, key))
 
 	case "lock":
-		d.lock, err = d.takeLock(ctx, key, seconds(value), seconds(third))
+		d.lock, err = d.acquireLock(ctx, key, parseSeconds(value), parseSeconds(extra))
 	case "await-loss":
 		<-d.lock.Context.Done()
 		if cause := context.Cause(d.lock.Context); !errors.Is(cause, client.ErrLockLost) {
@@ -201,7 +201,7 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		registered := make(chan error, 1)
 		go func() {
 			var err error
-			registration, err = d.db.Register(ctx, key, value, seconds(third))
+			registration, err = d.db.Register(ctx, key, value, parseSeconds(extra))
 			registered <- err
 		}()
 		d.unregister = func() error {
@@ -220,13 +220,13 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 }
 
 // concurrently runs fn in four goroutines and returns their combined errors.
-func together(work func() error) error {
+func concurrently(fn func() error) error {
 	errs := make([]error, 4)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range errs {
-		all.Go(func() { errs[i] = work() })
+		wg.Go(func() { errs[i] = fn() })
 	}
-	all.Wait()
+	wg.Wait()
 	return errors.Join(errs...)
 }
 
@@ -239,7 +239,7 @@ func (d *goDriver) countUnderLock(ctx context.Context, key string) error {
 
 		it, err := d.db.Get(ctx, key)
 		if err == nil || errors.Is(err, client.ErrNotFound) {
-			_, err = d.db.Put(ctx, key, fmt.Sprint(number(it.Value)+1), 0)
+			_, err = d.db.Put(ctx, key, fmt.Sprint(parseInt(it.Value)+1), 0)
 		}
 		if err := errors.Join(err, lock.Release()); err != nil {
 			return err
@@ -248,7 +248,7 @@ func (d *goDriver) countUnderLock(ctx context.Context, key string) error {
 	return nil
 }
 
-func (d *goDriver) takeLock(ctx context.Context, name string, ttl, wait time.Duration) (*client.Lock, error) {
+func (d *goDriver) acquireLock(ctx context.Context, name string, ttl, wait time.Duration) (*client.Lock, error) {
 	if wait == 0 {
 		return d.db.TryLock(ctx, name, ttl)
 	}
@@ -270,26 +270,26 @@ func (d *goDriver) pull(stream iter.Seq2[[]client.Change, error]) {
 func sortedStates(states iter.Seq2[map[string]client.Item, error]) iter.Seq2[[]client.Change, error] {
 	return func(yield func([]client.Change, error) bool) {
 		for items, err := range states {
-			if !yield(sorted(items), err) {
+			if !yield(sortedChanges(items), err) {
 				return
 			}
 		}
 	}
 }
 
-func sorted(items map[string]client.Item) (list []client.Change) {
+func sortedChanges(items map[string]client.Item) (list []client.Change) {
 	for _, key := range slices.Sorted(maps.Keys(items)) {
 		list = append(list, client.Change{Item: items[key]})
 	}
 	return list
 }
 
-func number(text string) int64 {
+func parseInt(text string) int64 {
 	n, _ := strconv.ParseInt(text, 10, 64)
 	return n
 }
 
-func seconds(text string) time.Duration {
+func parseSeconds(text string) time.Duration {
 	d, _ := time.ParseDuration(text + "s")
 	return d
 }
@@ -297,7 +297,7 @@ func seconds(text string) time.Duration {
 func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "%2F", "/") }
 
 // formatChanges formats each item as KEY=VALUE, or as -KEY if it was deleted.
-func show(items []client.Change) string {
+func formatChanges(items []client.Change) string {
 	var words []string
 	for _, it := range items {
 		if it.Deleted {

@@ -38,14 +38,14 @@ var errTooOld = errors.New("the position of the watch is too old")
 // Error is returned when a server rejects a request. Use [errors.As] to extract an *Error from the
 // errors that this package returns.
 type Error struct {
-	Status  int               // HTTP status code
-	Code    string            // see docs/reference/errors.md, e.g. "forbidden"; empty if the server is not dengine
-	Message string            // human-readable description
-	Failed  []FailedCondition // set for ErrConditionFailed
+	Status  int           // HTTP status code
+	Code    string        // see docs/reference/errors.md, e.g. "forbidden"; empty if the server is not dengine
+	Message string        // human-readable description
+	Failed  []FailedCheck // set for ErrConditionFailed
 }
 
 // FailedCheck describes a transaction check, such as [If] or [IfAbsent], that did not pass.
-type FailedCondition struct {
+type FailedCheck struct {
 	Key  string
 	ETag uint64 // the key's actual ETag, or 0 if it does not exist
 }
@@ -67,22 +67,22 @@ func (e *Error) Is(target error) bool {
 }
 
 // parseError converts an error response to an Error.
-func refusal(resp response) *Error {
-	var problem struct {
+func parseError(resp response) *Error {
+	var body struct {
 		Error, Message string
 		Failed         []wireItem
 	}
-	_ = json.Unmarshal(resp.body, &problem) // a proxy's error page may not be JSON
+	_ = json.Unmarshal(resp.body, &body) // a proxy's error page may not be JSON
 
-	e := &Error{Status: resp.status, Code: problem.Error}
-	e.Message = cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
-	if resp.isWithdrawn && e.Code == "client_left" { // the server's message would blame the caller
+	e := &Error{Status: resp.status, Code: body.Error}
+	e.Message = cmp.Or(body.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
+	if resp.withdrawn && e.Code == "client_left" { // the server's message would blame the caller
 		e.Message = "the server could not execute the write in time and dropped it; the cluster may have no leader"
 	}
 
-	for i, w := range problem.Failed {
+	for i, w := range body.Failed {
 		it := w.item()
-		e.Failed = append(e.Failed, FailedCondition{Key: it.Key, ETag: it.ETag})
+		e.Failed = append(e.Failed, FailedCheck{Key: it.Key, ETag: it.ETag})
 		if i < 3 {
 			e.Message += fmt.Sprintf(" (key %.100q)", it.Key)
 		}
@@ -91,6 +91,6 @@ func refusal(resp response) *Error {
 }
 
 // unexpectedResponse returns the error for a response that cannot have come from dengine.
-func unexpected(fault string) error {
-	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url", fault)
+func unexpectedResponse(reason string) error {
+	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url", reason)
 }

@@ -46,7 +46,7 @@ func runShop() error {
 	server := &http.Server{Addr: "127.0.0.1:3000", Handler: mux}
 
 	failed := make(chan error, 2)
-	go func() { failed <- s.followSettings(ctx) }()
+	go func() { failed <- s.watchSettings(ctx) }()
 	go func() { failed <- server.ListenAndServe() }()
 	err = <-failed
 	if ctx.Err() == nil {
@@ -58,7 +58,7 @@ func runShop() error {
 }
 
 // watchSettings keeps the settings up to date until ctx is done.
-func (s *shop) followSettings(ctx context.Context) error {
+func (s *shop) watchSettings(ctx context.Context) error {
 	for items, err := range s.db.Watch(ctx, "shop/settings/") {
 		if err != nil {
 			return err

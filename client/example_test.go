@@ -89,10 +89,10 @@ func ExampleClient_Do() {
 		client.Add("user-count", 1),
 	)
 
-	var refusal *client.Error
+	var rejection *client.Error
 	switch {
-	case errors.Is(err, client.ErrConditionFailed) && errors.As(err, &refusal):
-		for _, failed := range refusal.Failed {
+	case errors.Is(err, client.ErrConditionFailed) && errors.As(err, &rejection):
+		for _, failed := range rejection.Failed {
 			fmt.Println(failed.Key, "is taken")
 		}
 	case err != nil:

@@ -18,24 +18,24 @@ func TestRejectedBatchDoesNotSwitchAddress(t *testing.T) {
 	t.Parallel()
 	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
 	healthy := f.proxy(firstThen(http.StatusServiceUnavailable, forward))
-	var strays atomic.Int32
-	next := f.proxy(func(*http.Request, string) fate {
-		strays.Add(1)
+	var strayRequests atomic.Int32
+	next := f.proxy(func(*http.Request, string) action {
+		strayRequests.Add(1)
 		return forward
 	})
 
 	results := sendBatch(t, f.clientAt(healthy, next), adder(ctx, "ok/a"), adder(ctx, "ok/b"))
 
 	wantResults(t, results, "1", "1")
-	if got := strays.Load(); got != 0 {
+	if got := strayRequests.Load(); got != 0 {
 		t.Errorf("requests to the next address = %d, want 0", got)
 	}
 }
 
-func TestBatchedWritesLeaveUnavailableServer(t *testing.T) {
+func TestBatchedWritesFailOverFromUnavailableServer(t *testing.T) {
 	t.Parallel()
 	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
-	unavailable := f.proxy(func(*http.Request, string) fate { return http.StatusServiceUnavailable })
+	unavailable := f.proxy(func(*http.Request, string) action { return http.StatusServiceUnavailable })
 
 	results := sendBatch(t, f.clientAt(unavailable, f.url), adder(ctx, "ok/a"), adder(ctx, "secret"))
 

@@ -10,12 +10,12 @@ import (
 
 // These thresholds are percentages of the TTL, measured from when the last renewal was first sent.
 const (
-	renewAt = 33
-	loseAt  = 80
+	renewPercent = 33
+	lostPercent  = 80
 )
 
 // outageBackoff is how long a blocking call waits before starting over during an outage.
-const outagePause = 250 * time.Millisecond
+const outageBackoff = 250 * time.Millisecond
 
 var errReplaced = errors.New("the key expired or another client changed it")
 
@@ -28,8 +28,8 @@ type lease struct {
 	ttl        time.Duration
 
 	etag      uint64                    // returned by the last acknowledged put
-	isInDoubt bool                      // a later put may have changed the ETag
-	renewed   atomic.Pointer[time.Time] // when the last acknowledged put or renewal was first sent
+	inDoubt   bool                      // a later put may have changed the ETag
+	renewedAt atomic.Pointer[time.Time] // when the last acknowledged put or renewal was first sent
 }
 
 func (c *Client) newLease(key, value string, ttl time.Duration) (*lease, error) {
@@ -41,18 +41,18 @@ func (c *Client) newLease(key, value string, ttl time.Duration) (*lease, error) 
 
 // timeAt returns the time at which the given percentage of the TTL will have elapsed.
 func (l *lease) timeAt(percent time.Duration) time.Time {
-	return l.renewed.Load().Add(l.ttl / 100 * percent)
+	return l.renewedAt.Load().Add(l.ttl / 100 * percent)
 }
 
 // newRequest returns a request with the given deadline. Its progress limit is short enough for a
 // renewal to fail over from a hung server.
-func (l *lease) request(deadline time.Time) request {
-	return request{deadline: deadline, maxSilence: min(l.ttl/6, maxSilence)}
+func (l *lease) newRequest(deadline time.Time) request {
+	return request{deadline: deadline, maxProgressLimit: min(l.ttl/6, maxProgressLimit)}
 }
 
 // get reads the key. The item's ETag is 0 if the key does not exist.
 func (l *lease) get(ctx context.Context, deadline time.Time) (Item, error) {
-	return l.client.get(ctx, l.request(deadline), Linearizable, l.key)
+	return l.client.get(ctx, l.newRequest(deadline), Linearizable, l.key)
 }
 
 // firstWriteDeadline returns the deadline for the write that acquires the key. It is capped at half
@@ -64,17 +64,17 @@ func (l *lease) firstWriteDeadline(deadline time.Time) time.Time {
 // put writes the key if the conditions are met.
 func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) error {
 	sent := time.Now()
-	r := l.request(l.firstWriteDeadline(deadline))
+	r := l.newRequest(l.firstWriteDeadline(deadline))
 	results, err := l.client.transact(ctx, r, append(conditions, Put(l.key, l.value, l.ttl))...)
 	if err != nil {
 		// A retried put fails its condition if the first attempt was executed.
-		l.isInDoubt = l.isInDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
+		l.inDoubt = l.inDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
 		return err
 	}
 
 	l.etag = results[0].ETag
-	l.isInDoubt = false
-	l.renewed.Store(&sent)
+	l.inDoubt = false
+	l.renewedAt.Store(&sent)
 	return nil
 }
 
@@ -90,17 +90,17 @@ func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) erro
 func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
 	op := Op{name: "touch", key: l.key, ttl: l.ttl}
-	if _, err := l.client.transact(ctx, l.request(deadline), If(l.key, l.etag), op); err != nil {
+	if _, err := l.client.transact(ctx, l.newRequest(deadline), If(l.key, l.etag), op); err != nil {
 		return err
 	}
-	l.renewed.Store(&sent)
+	l.renewedAt.Store(&sent)
 	return nil
 }
 
 // keepAlive renews the key periodically. It returns nil when ctx is done, or an error if the key is
 // lost.
-func (l *lease) keep(ctx context.Context) error {
-	for sleep(ctx, time.Until(l.timeAt(renewAt))) {
+func (l *lease) keepAlive(ctx context.Context) error {
+	for sleep(ctx, time.Until(l.timeAt(renewPercent))) {
 		if err := l.renew(ctx); err != nil && ctx.Err() == nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func (l *lease) keep(ctx context.Context) error {
 // renew resets the TTL. It ignores the client's timeout and retries until the key is considered
 // lost.
 func (l *lease) renew(ctx context.Context) error {
-	deadline := l.timeAt(loseAt)
+	deadline := l.timeAt(lostPercent)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 
@@ -122,7 +122,7 @@ func (l *lease) renew(ctx context.Context) error {
 			return nil
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced
-		case !sleep(ctx, l.request(deadline).maxSilence/pausesPerLimit):
+		case !sleep(ctx, l.newRequest(deadline).maxProgressLimit/backoffDivisor):
 			// Don't wrap err, because a lost key must not match ErrUnavailable.
 			return fmt.Errorf("the key was not renewed in time: %v", err)
 		}
@@ -132,19 +132,19 @@ func (l *lease) renew(ctx context.Context) error {
 // remove deletes the key if we still own it, and returns errReplaced otherwise. It reads the key
 // first, because a retried delete fails the same way whether we lost the key or just the first
 // response. If the read fails, owned is false.
-func (l *lease) remove(ctx context.Context) (wasOwn bool, err error) {
-	deadline := time.Now().Add(l.cleanupTime())
+func (l *lease) remove(ctx context.Context) (owned bool, err error) {
+	deadline := time.Now().Add(l.cleanupTimeout())
 	it, err := l.get(ctx, deadline)
 	if err != nil {
 		return false, err
 	}
 
-	hasOwnETag := it.ETag == l.etag || l.isInDoubt
-	if it.ETag == 0 || it.Value != l.value || !hasOwnETag {
+	etagMatches := it.ETag == l.etag || l.inDoubt
+	if it.ETag == 0 || it.Value != l.value || !etagMatches {
 		return false, errReplaced
 	}
 
-	_, err = l.client.transact(ctx, l.request(deadline), If(l.key, it.ETag), Delete(l.key))
+	_, err = l.client.transact(ctx, l.newRequest(deadline), If(l.key, it.ETag), Delete(l.key))
 	if errors.Is(err, ErrConditionFailed) {
 		return true, nil
 	}
@@ -153,25 +153,25 @@ func (l *lease) remove(ctx context.Context) (wasOwn bool, err error) {
 
 // abandon deletes the key if we may have written it. If that fails, the key is left to expire.
 func (l *lease) abandon(ctx context.Context) {
-	if l.etag != 0 || l.isInDoubt {
+	if l.etag != 0 || l.inDoubt {
 		_, _ = l.remove(ctx)
 	}
 }
 
 // cleanupTimeout returns the time allowed for deleting the key.
-func (l *lease) cleanupTime() time.Duration { return min(l.client.timeout, 5*time.Second) }
+func (l *lease) cleanupTimeout() time.Duration { return min(l.client.timeout, 5*time.Second) }
 
 // withGracePeriod returns a context that outlives ctx by cleanupTimeout. A cancelled put can still
 // be executed, so we have to wait for its response to know whether there is a key to delete.
-func (l *lease) withCleanupTime(ctx context.Context) (context.Context, context.CancelFunc) {
-	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
+func (l *lease) withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	go func() {
 		select {
 		case <-ctx.Done():
-			sleep(late, l.cleanupTime())
+			sleep(graceCtx, l.cleanupTimeout())
 			cancel()
-		case <-late.Done():
+		case <-graceCtx.Done():
 		}
 	}()
-	return late, cancel
+	return graceCtx, cancel
 }

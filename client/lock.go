@@ -50,8 +50,8 @@ func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Loc
 // the lock. It returns [ErrUnavailable] after the client's timeout, or after just 5 s if it cannot even
 // read the lock's key.
 func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
-	return c.lock(ctx, name, ttl, func(l *lease, ctx, late context.Context) error {
-		_, err := l.try(ctx, late, min(c.timeout, maxSilence), c.timeout)
+	return c.lock(ctx, name, ttl, func(l *lease, ctx, graceCtx context.Context) error {
+		_, err := l.tryAcquire(ctx, graceCtx, min(c.timeout, maxProgressLimit), c.timeout)
 		return err
 	})
 }
@@ -59,7 +59,7 @@ func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*
 // lock implements Lock and TryLock. The acquire function must use graceCtx for puts and ctx for all
 // other requests; see withGracePeriod.
 func (c *Client) lock(
-	ctx context.Context, name string, ttl time.Duration, take func(l *lease, ctx, late context.Context) error,
+	ctx context.Context, name string, ttl time.Duration, acquire func(l *lease, ctx, graceCtx context.Context) error,
 ) (*Lock, error) {
 	host, _ := os.Hostname() // purely informational
 	holder := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
@@ -68,59 +68,59 @@ func (c *Client) lock(
 		return nil, err
 	}
 
-	late, cancel := l.withCleanupTime(ctx)
+	graceCtx, cancel := l.withGracePeriod(ctx)
 	defer cancel()
-	err = take(l, ctx, late)
+	err = acquire(l, ctx, graceCtx)
 	if err == nil && ctx.Err() != nil {
 		err = fmt.Errorf("%w: %w", ErrUnavailable, ctx.Err())
 	}
 	if err != nil {
-		l.abandon(late)
+		l.abandon(graceCtx)
 		return nil, err
 	}
 
-	return hold(context.WithoutCancel(ctx), l), nil
+	return newLock(context.WithoutCancel(ctx), l), nil
 }
 
 // acquire waits until no other client holds the key, then writes it.
-func (l *lease) acquire(ctx, late context.Context) error {
-	warned := time.Now()
-	var obstacle error
-	for ctx.Err() == nil || obstacle == nil {
-		etag, err := l.try(ctx, late, defaultTimeout, defaultTimeout)
-		isHeld := errors.Is(err, ErrLockHeld)
-		if !isHeld && !errors.Is(err, ErrUnavailable) {
+func (l *lease) acquire(ctx, graceCtx context.Context) error {
+	lastWarning := time.Now()
+	var lastErr error
+	for ctx.Err() == nil || lastErr == nil {
+		etag, err := l.tryAcquire(ctx, graceCtx, defaultTimeout, defaultTimeout)
+		held := errors.Is(err, ErrLockHeld)
+		if !held && !errors.Is(err, ErrUnavailable) {
 			return err
 		}
 
 		// If ctx cut this attempt short, keep the previous error, which is more informative.
-		if isHeld || obstacle == nil || ctx.Err() == nil {
-			obstacle = err
+		if held || lastErr == nil || ctx.Err() == nil {
+			lastErr = err
 		}
 
-		if isHeld {
-			err = l.awaitChange(ctx, etag)
+		if held {
+			err = l.waitForChange(ctx, etag)
 		}
 		if errors.Is(err, ErrUnavailable) {
-			warn(ctx, &warned, err)
-			sleep(ctx, outagePause)
+			logOutage(ctx, &lastWarning, err)
+			sleep(ctx, outageBackoff)
 		} else if err != nil {
 			return err
 		}
 	}
 
-	if errors.Is(obstacle, ctx.Err()) {
-		return obstacle
+	if errors.Is(lastErr, ctx.Err()) {
+		return lastErr
 	}
-	return fmt.Errorf("%w: %w", ctx.Err(), obstacle)
+	return fmt.Errorf("%w: %w", ctx.Err(), lastErr)
 }
 
 // waitForChange blocks until the key's ETag differs from etag. Unlike Client.Wait, it returns an
 // error during an outage.
-func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
+func (l *lease) waitForChange(ctx context.Context, etag uint64) error {
 	for {
-		r := request{deadline: time.Now().Add(maxWait + 3*endlessSilence)}
-		it, err := l.client.waitOnce(ctx, r, l.key, etag)
+		r := request{deadline: time.Now().Add(pollWait + 3*blockingProgressLimit)}
+		it, err := l.client.poll(ctx, r, l.key, etag)
 		if err != nil || it.ETag != etag {
 			return err
 		}
@@ -130,19 +130,19 @@ func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
 // tryAcquire writes the key unless another client holds it, in which case it returns the key's ETag
 // and ErrLockHeld. The first read must succeed within readTimeout. Once that has shown that the
 // cluster is up, the full timeout applies.
-func (l *lease) try(ctx, late context.Context, readTimeout, timeout time.Duration) (etag uint64, err error) {
-	began := time.Now()
-	deadline := began.Add(readTimeout)
+func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout time.Duration) (etag uint64, err error) {
+	start := time.Now()
+	deadline := start.Add(readTimeout)
 	for {
 		it, err := l.get(ctx, deadline)
 		if err != nil {
 			return 0, err
 		}
 
-		deadline = began.Add(timeout)
+		deadline = start.Add(timeout)
 		switch {
 		case it.ETag == 0:
-			err = l.put(late, deadline, IfAbsent(l.key))
+			err = l.put(graceCtx, deadline, IfAbsent(l.key))
 		case it.Value == l.value: // our put succeeded, but its response was lost
 			err = l.adopt(ctx, deadline, it.ETag)
 		default:
@@ -157,34 +157,34 @@ func (l *lease) try(ctx, late context.Context, readTimeout, timeout time.Duratio
 }
 
 // newLock returns a Lock for a newly acquired lease and starts renewing it.
-func hold(ctx context.Context, l *lease) *Lock {
-	held, end := context.WithCancelCause(ctx)
+func newLock(ctx context.Context, l *lease) *Lock {
+	lockCtx, cancel := context.WithCancelCause(ctx)
 	lost := func(reason error) error { return fmt.Errorf("%w: %s: %w", ErrLockLost, l.key, reason) }
 
 	var renewals sync.WaitGroup
 	renewals.Go(func() {
-		if reason := l.keep(held); reason != nil {
-			end(lost(reason))
+		if reason := l.keepAlive(lockCtx); reason != nil {
+			cancel(lost(reason))
 		}
 	})
 
 	release := func() error {
 		// If the process was paused, keepAlive may not have noticed the loss yet.
-		isOverdue := time.Now().After(l.timeAt(loseAt))
-		end(nil)
+		overdue := time.Now().After(l.timeAt(lostPercent))
+		cancel(nil)
 		renewals.Wait()
 
-		wasOwn, err := l.remove(ctx)
+		owned, err := l.remove(ctx)
 		switch {
-		case errors.Is(context.Cause(held), ErrLockLost):
-			return context.Cause(held)
-		case errors.Is(err, errReplaced) && (isOverdue || time.Now().Before(l.timeAt(100))):
+		case errors.Is(context.Cause(lockCtx), ErrLockLost):
+			return context.Cause(lockCtx)
+		case errors.Is(err, errReplaced) && (overdue || time.Now().Before(l.timeAt(100))):
 			return lost(errReplaced)
 		case errors.Is(err, errReplaced):
 			// We held the lock when Release was called, but it expired while we were trying to
 			// reach the cluster.
 			return nil
-		case isOverdue && !wasOwn:
+		case overdue && !owned:
 			return lost(errors.New("the key was not renewed in time"))
 		case err != nil:
 			return fmt.Errorf("%s will remain until it expires: %w", l.key, err)
@@ -192,7 +192,7 @@ func hold(ctx context.Context, l *lease) *Lock {
 		return nil
 	}
 
-	return &Lock{ETag: l.etag, Context: held, lease: l, release: sync.OnceValue(release)}
+	return &Lock{ETag: l.etag, Context: lockCtx, lease: l, release: sync.OnceValue(release)}
 }
 
 // Check returns a condition for [Client.Do] that is met only if this client still holds the lock.

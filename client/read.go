@@ -53,11 +53,11 @@ type page struct {
 
 // Get reads a key. If the key does not exist, it returns [ErrNotFound] and an item whose ETag is 0.
 func (c *Client) Get(ctx context.Context, key string) (Item, error) {
-	return found(c.get(ctx, request{batcher: c.reads, op: Op{key: key}}, c.consistency, key))
+	return requireFound(c.get(ctx, request{batcher: c.reads, op: Op{key: key}}, c.consistency, key))
 }
 
 // requireFound passes a read's result through, but returns ErrNotFound if the key does not exist.
-func found(it Item, err error) (Item, error) {
+func requireFound(it Item, err error) (Item, error) {
 	if err == nil && it.ETag == 0 {
 		return it, fmt.Errorf("%.100q: %w", it.Key, ErrNotFound)
 	}
@@ -72,12 +72,12 @@ func (c *Client) GetMany(ctx context.Context, keys ...string) (map[string]Item, 
 		return items, nil
 	}
 
-	read, err := c.read(ctx, request{}, c.consistency, keys...)
+	wireItems, err := c.read(ctx, request{}, c.consistency, keys...)
 	if err != nil {
 		return nil, err
 	}
 
-	for _, w := range read {
+	for _, w := range wireItems {
 		if it := w.item(); it.ETag != 0 {
 			items[it.Key] = it
 		}
@@ -87,16 +87,16 @@ func (c *Client) GetMany(ctx context.Context, keys ...string) (map[string]Item, 
 
 // get reads a key using r's timeouts. The item's ETag is 0 if the key does not exist.
 func (c *Client) get(ctx context.Context, r request, level Consistency, key string) (Item, error) {
-	read, err := c.read(ctx, r, level, key)
+	items, err := c.read(ctx, r, level, key)
 	if err != nil {
 		return Item{}, err
 	}
-	return read[0].item(), nil
+	return items[0].item(), nil
 }
 
 // read returns one item per distinct key. On success, the result is never empty.
 func (c *Client) read(ctx context.Context, r request, level Consistency, keys ...string) ([]wireItem, error) {
-	resp, err := c.send(ctx, r.reading(level, keys))
+	resp, err := c.send(ctx, r.asRead(level, keys))
 	if err != nil {
 		return nil, err
 	}
@@ -106,16 +106,16 @@ func (c *Client) read(ctx context.Context, r request, level Consistency, keys ..
 
 	var p page
 	if err := json.Unmarshal(resp.body, &p); err != nil {
-		return nil, unexpected("no JSON")
+		return nil, unexpectedResponse("no JSON")
 	}
 	if len(p.Items) == 0 {
-		return nil, unexpected("no item")
+		return nil, unexpectedResponse("no item")
 	}
 	return p.Items, nil
 }
 
 // asRead returns a copy of r that reads the given keys.
-func (r request) reading(level Consistency, keys []string) request {
+func (r request) asRead(level Consistency, keys []string) request {
 	encoded := make([]string, len(keys))
 	for i, key := range keys {
 		encoded[i] = toBase64(key)
@@ -133,30 +133,30 @@ func (r request) reading(level Consistency, keys []string) request {
 func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error) {
 	// If the deadline is near, start with a plain read. When a poll is cut short, we can't tell a
 	// hung server from an unchanged key.
-	if end, ok := ctx.Deadline(); ok && time.Until(end) < maxWait+2*endlessSilence {
-		it, err := c.get(ctx, request{deadline: end}, Linearizable, key)
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < pollWait+2*blockingProgressLimit {
+		it, err := c.get(ctx, request{deadline: deadline}, Linearizable, key)
 		if err == nil && it.ETag != etag {
-			return found(it, nil)
+			return requireFound(it, nil)
 		}
 	}
 
 	for {
-		it, err := c.waitOnce(ctx, request{isEndless: true}, key, etag)
+		it, err := c.poll(ctx, request{retryForever: true}, key, etag)
 		if err != nil || it.ETag != etag {
-			return found(it, err)
+			return requireFound(it, err)
 		}
 	}
 }
 
 // poll sends a single long poll using r's timeouts. If the key does not change within pollWait, the
 // returned item has the same ETag.
-func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint64) (Item, error) {
+func (c *Client) poll(ctx context.Context, r request, key string, etag uint64) (Item, error) {
 	if key == "" {
 		return Item{}, errors.New("the key is empty; keys must be at least one byte long")
 	}
 
-	r.path = keyPath(key) + "?raw&wait=" + maxWait.String()
-	r.wait = maxWait
+	r.path = keyPath(key) + "?raw&wait=" + pollWait.String()
+	r.wait = pollWait
 	r.ifNoneMatch = etag
 	resp, err := c.send(ctx, r)
 	switch {
@@ -170,7 +170,7 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 
 	it := Item{Key: key, Value: string(resp.body), ETag: parseETag(resp.etag)}
 	if it.ETag == 0 {
-		return Item{}, unexpected("no ETag")
+		return Item{}, unexpectedResponse("no ETag")
 	}
 	return it, nil
 }
@@ -195,12 +195,12 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Item, error]
 		for {
 			var p page
 			r := request{path: "/kv?limit=1000&consistency=" + string(c.consistency) + "&" + query}
-			if err := c.call(ctx, r, &p); err != nil {
+			if err := c.sendJSON(ctx, r, &p); err != nil {
 				yield(Item{}, err)
 				return
 			}
 			if p.Items == nil {
-				yield(Item{}, unexpected("no items"))
+				yield(Item{}, unexpectedResponse("no items"))
 				return
 			}
 

@@ -29,20 +29,20 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 	}
 
 	// Without read permission, the put would succeed but every renewal would fail.
-	if _, err := c.get(ctx, request{isEndless: true}, Linearizable, key); err != nil {
+	if _, err := c.get(ctx, request{retryForever: true}, Linearizable, key); err != nil {
 		return nil, err
 	}
 
-	late, cancel := l.withCleanupTime(ctx)
+	graceCtx, cancel := l.withGracePeriod(ctx)
 	defer cancel()
-	if err := l.register(ctx, late); err != nil {
-		l.abandon(late)
+	if err := l.register(ctx, graceCtx); err != nil {
+		l.abandon(graceCtx)
 		return nil, err
 	}
 
-	kept, stop := context.WithCancel(context.WithoutCancel(ctx))
+	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	removed := make(chan error, 1)
-	go func() { removed <- l.keepRegistered(kept) }()
+	go func() { removed <- l.keepRegistered(renewCtx) }()
 	return &Registration{release: sync.OnceValue(func() error {
 		stop()
 		return <-removed
@@ -51,15 +51,15 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 
 // register writes the key, retrying through outages until ctx is done. The puts themselves use
 // graceCtx; see withGracePeriod.
-func (l *lease) register(ctx, late context.Context) error {
-	warned := time.Now()
+func (l *lease) register(ctx, graceCtx context.Context) error {
+	lastWarning := time.Now()
 	for ctx.Err() == nil {
-		err := l.put(late, time.Now().Add(defaultTimeout))
+		err := l.put(graceCtx, time.Now().Add(defaultTimeout))
 		if ctx.Err() == nil && !errors.Is(err, ErrUnavailable) {
 			return err
 		}
-		warn(ctx, &warned, err)
-		sleep(ctx, outagePause)
+		logOutage(ctx, &lastWarning, err)
+		sleep(ctx, outageBackoff)
 	}
 	return ctx.Err()
 }
@@ -67,19 +67,19 @@ func (l *lease) register(ctx, late context.Context) error {
 // keepRegistered renews a newly written key and rewrites it whenever it is lost. It deletes the key
 // when ctx is done.
 func (l *lease) keepRegistered(ctx context.Context) error {
-	late, cancel := l.withCleanupTime(ctx)
+	graceCtx, cancel := l.withGracePeriod(ctx)
 	defer cancel()
 
-	var warned time.Time
-	for l.keep(ctx) != nil {
+	var lastWarning time.Time
+	for l.keepAlive(ctx) != nil {
 		// The key was lost. Writing it again will either restore it or tell us what is wrong.
-		for err := l.register(ctx, late); err != nil && ctx.Err() == nil; err = l.register(ctx, late) {
-			warn(ctx, &warned, fmt.Errorf("register %q: %w", l.key, err))
-			sleep(ctx, l.ttl/100*renewAt)
+		for err := l.register(ctx, graceCtx); err != nil && ctx.Err() == nil; err = l.register(ctx, graceCtx) {
+			logOutage(ctx, &lastWarning, fmt.Errorf("register %q: %w", l.key, err))
+			sleep(ctx, l.ttl/100*renewPercent)
 		}
 	}
 
-	if _, err := l.remove(late); err != nil && !errors.Is(err, errReplaced) {
+	if _, err := l.remove(graceCtx); err != nil && !errors.Is(err, errReplaced) {
 		return fmt.Errorf("%s will remain until it expires: %w", l.key, err)
 	}
 	return nil

@@ -15,25 +15,25 @@ import (
 // Timeouts and retry limits. See DESIGN.md for the rationale.
 const (
 	// pollWait is how long the server may block on a single long poll.
-	maxWait = 3 * time.Second
+	pollWait = 3 * time.Second
 
 	// An attempt fails if it goes longer than its progress limit without making progress. These are
 	// the bounds on a request's initial limit, which doubles each time an attempt times out.
-	minSilence = 100 * time.Millisecond
-	maxSilence = 5 * time.Second
+	minProgressLimit = 100 * time.Millisecond
+	maxProgressLimit = 5 * time.Second
 
 	// blockingProgressLimit is the initial progress limit for requests that retry forever. A long
 	// poll's wait is added on top.
-	endlessSilence = 3 * time.Second
+	blockingProgressLimit = 3 * time.Second
 
 	// maxWriteRetryTime limits how long a write is retried, so that the cluster can still deduplicate
 	// it. It is half of the default idempotency-window.
-	maxWriteRetry = 5 * time.Minute
+	maxWriteRetryTime = 5 * time.Minute
 
 	// The delay between attempts starts at initialBackoff and doubles, up to the initial progress limit
 	// divided by backoffDivisor.
-	firstPause     = 10 * time.Millisecond
-	pausesPerLimit = 10
+	initialBackoff = 10 * time.Millisecond
+	backoffDivisor = 10
 
 	// warningInterval is how long an outage must last before it is logged, and how often the warning
 	// is repeated.
@@ -51,14 +51,14 @@ type request struct {
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
 
 	// Timeouts. withTimeouts fills in the defaults.
-	wait       time.Duration // how long a long poll may block on the server
-	deadline   time.Time     // covers all attempts; defaults to the client's timeout
-	isEndless  bool          // use no deadline, and retry until the context is done
-	maxSilence time.Duration // caps the initial progressLimit; defaults to the constant
+	wait             time.Duration // how long a long poll may block on the server
+	deadline         time.Time     // covers all attempts; defaults to the client's timeout
+	retryForever     bool          // use no deadline, and retry until the context is done
+	maxProgressLimit time.Duration // caps the initial progressLimit; defaults to the constant
 
 	// Settings for the next attempt, updated by the retry loop.
-	silence   time.Duration     // how long the attempt may go without progress
-	transport http.RoundTripper // Client.transport, or Client.unpooled to force a new connection
+	progressLimit time.Duration     // how long the attempt may go without progress
+	transport     http.RoundTripper // Client.transport, or Client.unpooled to force a new connection
 
 	// Used for batching.
 	batcher *batcher // if nil, the request is always sent alone
@@ -93,13 +93,13 @@ func (r response) fromDengine() bool {
 }
 
 // sendJSON is like send but decodes the JSON response into result.
-func (c *Client) call(ctx context.Context, r request, result any) error {
+func (c *Client) sendJSON(ctx context.Context, r request, result any) error {
 	resp, err := c.send(ctx, r)
 	if err != nil {
 		return err
 	}
 	if err := json.Unmarshal(resp.body, result); err != nil {
-		return unexpected("no JSON")
+		return unexpectedResponse("no JSON")
 	}
 	return nil
 }
@@ -109,28 +109,28 @@ func (c *Client) call(ctx context.Context, r request, result any) error {
 //
 // The progress limit is half of the available time. That is enough for each of the two round trips
 // on a new connection, but still leaves time to fail over if the server hangs.
-func (c *Client) withLimits(ctx context.Context, r request) request {
-	if r.isEndless {
-		r.silence = endlessSilence
+func (c *Client) withTimeouts(ctx context.Context, r request) request {
+	if r.retryForever {
+		r.progressLimit = blockingProgressLimit
 		return r
 	}
 
 	if r.deadline.IsZero() {
 		r.deadline = time.Now().Add(c.timeout)
 	}
-	if end, ok := ctx.Deadline(); ok && r.wait == 0 && end.Before(r.deadline) {
-		r.deadline = end
+	if ctxDeadline, ok := ctx.Deadline(); ok && r.wait == 0 && ctxDeadline.Before(r.deadline) {
+		r.deadline = ctxDeadline
 	}
 
-	r.maxSilence = cmp.Or(r.maxSilence, maxSilence)
-	r.silence = min(max((time.Until(r.deadline)-r.wait)/2, minSilence), r.maxSilence)
+	r.maxProgressLimit = cmp.Or(r.maxProgressLimit, maxProgressLimit)
+	r.progressLimit = min(max((time.Until(r.deadline)-r.wait)/2, minProgressLimit), r.maxProgressLimit)
 	return r
 }
 
 // send executes a request, trying each server in turn until one gives a definitive response. Any
 // status other than 200 or 304 is returned as an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
-	r = c.withLimits(ctx, r)
+	r = c.withTimeouts(ctx, r)
 	if r.batcher != nil {
 		return r.batcher.send(ctx, c, r)
 	}
@@ -140,22 +140,22 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 // sendAlone is the retry loop for a request whose limits are set. If first is not nil, it takes the
 // place of the first attempt, so nothing is sent if its result is definitive.
 func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) (response, error) {
-	i, began := c.rotation.first(), time.Now()
+	i, start := c.rotation.first(), time.Now()
 	if first != nil {
-		i, began = first.server, first.start
+		i, start = first.server, first.start
 	}
 
 	// The wall clock keeps running while the host sleeps.
-	mayBeForgotten := func() bool { return r.isWrite && time.Since(began.Round(0)) > maxWriteRetry }
+	mayBeForgotten := func() bool { return r.isWrite && time.Since(start.Round(0)) > maxWriteRetryTime }
 
-	maxPause := r.silence / pausesPerLimit
+	maxPause := r.progressLimit / backoffDivisor
 	minTime := maxPause // the least time that makes another attempt worthwhile
-	warned := began
+	lastWarning := start
 	untrusted := 0 // attempts in a row that have met a bad certificate
 	hasAskedAgain := false
 	var last, doubt error // of the last attempt, and of the last one that may have executed the write
 	r.transport = c.transport
-	for pause := firstPause; first != nil || ctx.Err() == nil; pause = min(2*pause, maxPause) {
+	for pause := initialBackoff; first != nil || ctx.Err() == nil; pause = min(2*pause, maxPause) {
 		var resp response
 		var err error
 		batched := first != nil
@@ -166,11 +166,11 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 			resp, err = c.attempt(ctx, c.urls[i], r)
 		}
 
-		if !isRetried(resp.status) {
-			c.rotation.served(i, last != nil)
+		if !isRetryable(resp.status) {
+			c.rotation.recordServed(i, last != nil)
 		}
-		if doubt != nil && !isRetried(resp.status) && !resp.fromDengine() {
-			last = refusal(resp)
+		if doubt != nil && !isRetryable(resp.status) && !resp.fromDengine() {
+			last = parseError(resp)
 			break // a proxy cannot know the outcome of the earlier attempt
 		}
 		if err == nil {
@@ -187,7 +187,7 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 		if r.isWrite && mayHaveExecuted(resp) {
 			doubt = err
 		}
-		if !isRetried(resp.status) || untrusted == len(c.urls) {
+		if !isRetryable(resp.status) || untrusted == len(c.urls) {
 			if doubt == nil || settlesWrite(resp) {
 				return resp, err
 			}
@@ -200,7 +200,7 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 
 		// A server that rejects a batch may only be waiting for an election, and would have held a
 		// lone write. Stay with it, because the next address may be the leader that has just hung.
-		if batched && r.isWrite && resp.fromDengine() && !resp.isWithdrawn {
+		if batched && r.isWrite && resp.fromDengine() && !resp.withdrawn {
 			c.rotation.markFailing()
 			if !pauseBeforeRetry(ctx, r, 0, minTime) || mayBeForgotten() {
 				break
@@ -209,8 +209,8 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 		}
 
 		// Running out of time may be the caller's fault, so on its own it only moves this call.
-		ranOutOfTime := errors.Is(err, errSilent) || resp.isWithdrawn || ctx.Err() != nil
-		hasMoved := c.rotation.failed(i, ranOutOfTime, resp.silentSince)
+		timedOut := errors.Is(err, errAttemptTimeout) || resp.withdrawn || ctx.Err() != nil
+		hasMoved := c.rotation.recordFailure(i, timedOut, resp.waitingSince)
 		i = (i + 1) % len(c.urls)
 		// What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
 		r.transport = c.transport
@@ -219,21 +219,21 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 		} else if resp.status == 0 {
 			r.transport = c.unpooled
 		}
-		if ranOutOfTime {
-			r.silence *= 2 // the cluster may only be slow
+		if timedOut {
+			r.progressLimit *= 2 // the cluster may only be slow
 		}
-		if resp.isWithdrawn {
+		if resp.withdrawn {
 			minTime = max(minTime, 2*minWithdrawLead) // the next attempt may have to be withdrawn too
 		}
-		if r.isEndless {
-			r.silence = min(r.silence, 2*maxSilence)
-			warn(ctx, &warned, err)
+		if r.retryForever {
+			r.progressLimit = min(r.progressLimit, 2*maxProgressLimit)
+			logOutage(ctx, &lastWarning, err)
 		}
 		if !pauseBeforeRetry(ctx, r, pause, minTime) || mayBeForgotten() {
 			break
 		}
 	}
-	if r.isEndless {
+	if r.retryForever {
 		return response{}, ctx.Err()
 	}
 	return response{}, unavailable(ctx, last, doubt)
@@ -243,7 +243,7 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 // waits for the deadline. An attempt that is cut off immediately would only turn a write that was
 // refused into one with an unknown outcome.
 func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Duration) bool {
-	if r.isEndless {
+	if r.retryForever {
 		return sleep(ctx, pause)
 	}
 	sleep(ctx, min(pause, time.Until(r.deadline)))
@@ -251,7 +251,7 @@ func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Durati
 		return ctx.Err() == nil
 	}
 
-	if end, ok := ctx.Deadline(); ok && !end.After(r.deadline) {
+	if ctxDeadline, ok := ctx.Deadline(); ok && !ctxDeadline.After(r.deadline) {
 		<-ctx.Done()
 	}
 	sleep(ctx, time.Until(r.deadline))
@@ -279,7 +279,7 @@ func unavailable(ctx context.Context, last, doubt error) error {
 // isRetryable reports whether an attempt that failed with the given status is worth retrying. A
 // status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500,
 // or 520 and above.
-func isRetried(status int) bool {
+func isRetryable(status int) bool {
 	switch status {
 	case 0, http.StatusRequestTimeout, http.StatusTooManyRequests:
 		return true
@@ -292,7 +292,7 @@ func isRetried(status int) bool {
 // mayHaveExecuted reports whether a write may have been executed even though its attempt failed.
 func mayHaveExecuted(resp response) bool {
 	if resp.status == 0 {
-		return !resp.isUnsent
+		return !resp.unsent
 	}
 	if outcome := resp.header.Get("Dengine-Outcome"); outcome != "" {
 		return outcome != "not-applied"
@@ -305,14 +305,14 @@ func mayHaveExecuted(resp response) bool {
 // invalid. It is not true of a 401, for example, because the token may have expired between
 // attempts.
 func settlesWrite(resp response) bool {
-	isReplayed := resp.header.Get("Idempotency-Replayed") == "true"
-	isStored := isReplayed || resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
-	return isStored || refusal(resp).Code == "bad_request"
+	replayed := resp.header.Get("Idempotency-Replayed") == "true"
+	stored := replayed || resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
+	return stored || parseError(resp).Code == "bad_request"
 }
 
 // logOutage warns that a call is retrying through an outage. It logs at most once per
 // warningInterval, using *last to track the previous warning.
-func warn(ctx context.Context, last *time.Time, err error) {
+func logOutage(ctx context.Context, last *time.Time, err error) {
 	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
 		*last = time.Now()
 		slog.WarnContext(ctx, "dengine request failed, retrying", "error", err)

@@ -7,18 +7,18 @@ import (
 
 // hungThreshold is how long calls can wait on a server, without any of them being served, before
 // the client switches to the next one.
-const suspectSilence = time.Second
+const hungThreshold = time.Second
 
 // rotation tracks which address new calls try first. Addresses are indexes into Client.urls.
 type rotation struct {
 	size int
 
-	mu        sync.Mutex
-	current   int
-	hasServed bool          // current has served a call since we switched to it
-	gaveUp    bool          // see failing
-	silence   time.Duration // total time spent waiting on current since it last served a call
-	counted   time.Time     // waits up to this time have already been counted
+	mu           sync.Mutex
+	current      int
+	served       bool          // current has served a call since we switched to it
+	gaveUp       bool          // see failing
+	waited       time.Duration // total time spent waiting on current since it last served a call
+	countedUntil time.Time     // waits up to this time have already been counted
 }
 
 // first returns the address that a new call should try first.
@@ -45,18 +45,18 @@ func (r *rotation) failing() bool {
 
 // recordServed records that address i served a call. The client switches to i if the call had to
 // fail over to it, or if the current address has not served anything yet.
-func (r *rotation) served(i int, hasFailedOver bool) {
+func (r *rotation) recordServed(i int, failedOver bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if i == r.current || hasFailedOver || !r.hasServed {
-		r.moveTo(i, true)
+	if i == r.current || failedOver || !r.served {
+		r.switchTo(i, true)
 	}
 }
 
 // recordFailure records a failed attempt at address i and reports whether the client switched
 // addresses as a result. Timeouts cause a switch only once they add up to hungThreshold.
 // Overlapping waits are counted once.
-func (r *rotation) failed(i int, ranOutOfTime bool, silentSince time.Time) bool {
+func (r *rotation) recordFailure(i int, timedOut bool, waitingSince time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -64,22 +64,22 @@ func (r *rotation) failed(i int, ranOutOfTime bool, silentSince time.Time) bool 
 		return false
 	}
 
-	if wait := min(time.Since(silentSince), time.Since(r.counted)); wait > 0 {
-		r.silence += wait
-		r.counted = time.Now()
+	if wait := min(time.Since(waitingSince), time.Since(r.countedUntil)); wait > 0 {
+		r.waited += wait
+		r.countedUntil = time.Now()
 	}
-	if ranOutOfTime && r.silence < suspectSilence {
+	if timedOut && r.waited < hungThreshold {
 		return false
 	}
 
-	r.moveTo((i+1)%r.size, false)
+	r.switchTo((i+1)%r.size, false)
 	return true
 }
 
-func (r *rotation) moveTo(i int, hasServed bool) {
+func (r *rotation) switchTo(i int, served bool) {
 	r.current = i
-	r.hasServed = hasServed
-	r.gaveUp = !hasServed
-	r.silence = 0
-	r.counted = time.Now()
+	r.served = served
+	r.gaveUp = !served
+	r.waited = 0
+	r.countedUntil = time.Now()
 }

@@ -22,50 +22,50 @@ import (
 )
 
 // scenarios lists the behaviour that the Go and Python clients must have in common.
-var scenarios = map[string]func(*stage){
-	"basic operations work":              keys,
-	"binary keys round-trip":             keysThatAreNoText,
-	"dead addresses are skipped":         deadFirstAddress,
-	"retried writes execute once":        lostResponses,
-	"writes reuse series":                manyWrites,
-	"quota rejection settles write":      quotaAfterALoss,
-	"held write is withdrawn":            writeThatIsHeld,
-	"truncated response is retried":      responseThatIsCut,
-	"short waits fail over":              shortWaits,
-	"rejected retry stays in doubt":      refusalAfterALoss,
-	"leases survive lost responses":      lostResponsesOfALock,
-	"lock excludes other clients":        lockThatIsHeld,
-	"stolen lock is lost":                lockThatIsTakenAway,
-	"unrenewed lock is lost":             lockThatIsCutOff,
-	"deleted registration is restored":   registration,
-	"blocking calls survive outage":      longOutage,
-	"list and watch read all pages":      pages,
-	"watch resyncs after too_old":        tooOld,
-	"wait sees creation and deletion":    waitForAKey,
-	"lock excludes other threads":        lockOfThreads,
-	"reads specify consistency":          consistency,
-	"dead idle connections are closed":   deadIdleConnections,
-	"hung TLS handshake times out":       hungHandshake,
-	"watch fails over":                   watchAtAHungServer,
-	"watch retries proxy errors":         watchBehindAProxy,
-	"calls to hung server time out":      timeout,
-	"blocked watch can be stopped":       endOfAWatch,
-	"counter keeps its initial TTL":      counterThatExpires,
-	"one timeout does not switch server": lateCaller,
-	"short calls fail over":              shortCallsAtAHungServer,
-	"sole address gets full timeout":     slowNewConnection,
-	"slow upload is not restarted":       slowUpload,
-	"retry uses new connection":          shortCallOnADeadConnection,
-	"large held write is withdrawn":      largeWriteThatIsHeld,
-	"write is not silently resent":       writeThatIsNotResent,
-	"oversized value is rejected":        valueThatIsTooLarge,
-	"tokens and TLS are enforced":        tokensAndTLS,
+var scenarios = map[string]func(*fixture){
+	"basic operations work":              basicOperationsWork,
+	"binary keys round-trip":             binaryKeysRoundTrip,
+	"dead addresses are skipped":         deadAddressesAreSkipped,
+	"retried writes execute once":        retriedWritesExecuteOnce,
+	"writes reuse series":                writesReuseSeries,
+	"quota rejection settles write":      quotaRejectionSettlesWrite,
+	"held write is withdrawn":            heldWriteIsWithdrawn,
+	"truncated response is retried":      truncatedResponseIsRetried,
+	"short waits fail over":              shortWaitsFailOver,
+	"rejected retry stays in doubt":      rejectedRetryStaysInDoubt,
+	"leases survive lost responses":      leasesSurviveLostResponses,
+	"lock excludes other clients":        lockExcludesOtherClients,
+	"stolen lock is lost":                stolenLockIsLost,
+	"unrenewed lock is lost":             unrenewedLockIsLost,
+	"deleted registration is restored":   deletedRegistrationIsRestored,
+	"blocking calls survive outage":      blockingCallsSurviveOutage,
+	"list and watch read all pages":      listAndWatchReadAllPages,
+	"watch resyncs after too_old":        watchResyncsAfterTooOld,
+	"wait sees creation and deletion":    waitSeesCreationAndDeletion,
+	"lock excludes other threads":        lockExcludesOtherThreads,
+	"reads specify consistency":          readsSpecifyConsistency,
+	"dead idle connections are closed":   deadIdleConnectionsAreClosed,
+	"hung TLS handshake times out":       hungHandshakeTimesOut,
+	"watch fails over":                   watchFailsOver,
+	"watch retries proxy errors":         watchRetriesProxyErrors,
+	"calls to hung server time out":      callsToHungServerTimeOut,
+	"blocked watch can be stopped":       blockedWatchCanBeStopped,
+	"counter keeps its initial TTL":      counterKeepsInitialTTL,
+	"one timeout does not switch server": oneTimeoutDoesNotSwitchServer,
+	"short calls fail over":              shortCallsFailOver,
+	"sole address gets full timeout":     soleAddressGetsFullTimeout,
+	"slow upload is not restarted":       slowUploadIsNotRestarted,
+	"retry uses new connection":          retryUsesNewConnection,
+	"large held write is withdrawn":      largeHeldWriteIsWithdrawn,
+	"write is not silently resent":       writeIsNotSilentlyResent,
+	"oversized value is rejected":        oversizedValueIsRejected,
+	"tokens and TLS are enforced":        tokensAndTLSAreEnforced,
 
 	"proxy's 200 after withdrawal is ignored": proxyAnswersWithdrawal(http.StatusOK),
 	"proxy's 400 after withdrawal is ignored": proxyAnswersWithdrawal(http.StatusBadRequest),
 	"proxy's 499 after withdrawal is ignored": proxyAnswersWithdrawal(499),
-	"proxy cannot settle write":               proxyAnswersRetry,
-	"wait escapes slashes only if needed":     waitPaths,
+	"proxy cannot settle write":               proxyCannotSettleWrite,
+	"wait escapes slashes only if needed":     waitEscapesSlashesOnlyIfNeeded,
 }
 
 func TestScenarios(t *testing.T) {
@@ -76,15 +76,15 @@ func TestScenarios(t *testing.T) {
 	}
 
 	var count atomic.Int32
-	run := func(t *testing.T, newDriver newDriver, name string, scenario func(*stage)) {
+	run := func(t *testing.T, newDriver driverFactory, name string, scenario func(*fixture)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			prefix := fmt.Sprintf("s%d/", count.Add(1))
-			scenario(&stage{t: t, url: cluster.URL, prefix: prefix, newDriver: newDriver, other: other})
+			scenario(&fixture{t: t, url: cluster.URL, prefix: prefix, newDriver: newDriver, other: other})
 		})
 	}
 
-	for language, newDriver := range map[string]newDriver{"Go": newGoDriver, "Python": newPythonDriver} {
+	for language, newDriver := range map[string]driverFactory{"Go": newGoDriver, "Python": newPythonDriver} {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()
 			if _, err := harness.Find("python3"); err != nil && language == "Python" {
@@ -95,27 +95,27 @@ func TestScenarios(t *testing.T) {
 				run(t, newDriver, name, scenario)
 			}
 			if language == "Python" {
-				run(t, newDriver, "client survives fork", fork)
-				run(t, newDriver, "forked writes are not deduplicated", writesAfterAFork)
-				run(t, newDriver, "interrupted lock leaves no key", interrupt)
-				run(t, newDriver, "write is not retried after suspend", pause)
-				run(t, newDriver, "lock cannot be reentered", lockThatIsEnteredAgain)
-				run(t, newDriver, "dial skips dead addresses", addressesOfAName)
-				run(t, newDriver, "arguments are validated", pythonTypes)
-				run(t, newDriver, "works with gevent", func(s *stage) { greenThreads(s, "gevent") })
-				run(t, newDriver, "works with eventlet", func(s *stage) { greenThreads(s, "eventlet") })
+				run(t, newDriver, "client survives fork", clientSurvivesFork)
+				run(t, newDriver, "forked writes are not deduplicated", forkedWritesAreNotDeduplicated)
+				run(t, newDriver, "interrupted lock leaves no key", interruptedLockLeavesNoKey)
+				run(t, newDriver, "write is not retried after suspend", writeIsNotRetriedAfterSuspend)
+				run(t, newDriver, "lock cannot be reentered", lockCannotBeReentered)
+				run(t, newDriver, "dial skips dead addresses", dialSkipsDeadAddresses)
+				run(t, newDriver, "arguments are validated", argumentsAreValidated)
+				run(t, newDriver, "works with gevent", func(f *fixture) { worksWithGreenThreads(f, "gevent") })
+				run(t, newDriver, "works with eventlet", func(f *fixture) { worksWithGreenThreads(f, "eventlet") })
 			}
 		})
 	}
 }
 
-func keys(s *stage) {
-	c := s.connect(s.url)
+func basicOperationsWork(f *fixture) {
+	c := f.connect(f.url)
 	c.want("get @a", "absent")
 	c.want("put-if @a 1 0", "ok")
 	c.want("put-if @a 2 0", "condition failed")
 
-	etag := fmt.Sprint(s.get("@a").ETag)
+	etag := fmt.Sprint(f.get("@a").ETag)
 	c.want("failed-checks", "@a="+etag)
 	c.want("put-if @b 1 "+etag, "condition failed")
 	c.want("failed-checks", "@b=0")
@@ -135,102 +135,102 @@ func keys(s *stage) {
 }
 
 // Only the add that creates a counter sets its TTL.
-func counterThatExpires(s *stage) {
-	c := s.connect(s.url)
+func counterKeepsInitialTTL(f *fixture) {
+	c := f.connect(f.url)
 	c.want("add @permanent 1", "1")
 	c.want("add @permanent 1 1", "2")
 	c.want("add @long 1 3600", "1")
 	c.want("add @long 1 1", "2")
 
 	c.want("add @short 1 1", "1")
-	s.awaitValue("@short", "")
+	f.waitForValue("@short", "")
 	c.want("list @", "@long=2 @permanent=2")
 	c.want("add @short 1 1", "1")
 }
 
-func keysThatAreNoText(s *stage) {
-	c := s.connect(s.url)
-	odd := escape("\xff/../a//b c?%+&\x00é")
-	c.want("put @"+odd+" "+odd, "ok")
-	c.want("get @"+odd, odd)
-	c.want("list @%FF", "@"+odd+"="+odd)
-	if got := s.get("@\xff/../a//b c?%+&\x00é").Value; escape(got) != odd {
-		s.t.Errorf("value read by another client = %q, want %s (query-escaped)", got, odd)
+func binaryKeysRoundTrip(f *fixture) {
+	c := f.connect(f.url)
+	binary := escape("\xff/../a//b c?%+&\x00é")
+	c.want("put @"+binary+" "+binary, "ok")
+	c.want("get @"+binary, binary)
+	c.want("list @%FF", "@"+binary+"="+binary)
+	if got := f.get("@\xff/../a//b c?%+&\x00é").Value; escape(got) != binary {
+		f.t.Errorf("value read by another client = %q, want %s (query-escaped)", got, binary)
 	}
 
 	c.want("changes @%FF", "ok")
-	c.want("next", "@"+odd+"="+odd)
-	c.want("delete @"+odd, "ok")
-	c.want("next", "-@"+odd)
+	c.want("next", "@"+binary+"="+binary)
+	c.want("delete @"+binary, "ok")
+	c.want("next", "-@"+binary)
 
-	c.want("lock @"+odd+" 3600 0", "ok")
-	s.connect(s.url).want("lock @"+odd+" 3600 1", "lock held")
+	c.want("lock @"+binary+" 3600 0", "ok")
+	f.connect(f.url).want("lock @"+binary+" 3600 1", "lock held")
 	c.want("release", "ok")
 }
 
 // The client skips addresses that refuse connections, return errors or hang, and sticks with the
 // one that works.
-func deadFirstAddress(s *stage) {
+func deadAddressesAreSkipped(f *fixture) {
 	var failures atomic.Int32
-	urls := []string{harness.FreePorts(s.t, 1)[0]}
-	for _, f := range []fate{loseRequest, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout} {
-		urls = append(urls, s.proxy(func(*http.Request, string) fate {
+	urls := []string{harness.FreePorts(f.t, 1)[0]}
+	for _, act := range []action{dropRequest, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout} {
+		urls = append(urls, f.proxy(func(*http.Request, string) action {
 			failures.Add(1)
-			return f
+			return act
 		}))
 	}
 
-	c := s.connect(append(urls, s.url)...)
+	c := f.connect(append(urls, f.url)...)
 	c.want("put @a 1", "ok")
 	c.want("get @a", "1")
 	if n := failures.Load(); n != 4 {
-		s.t.Errorf("broken addresses received %d requests, want 4", n)
+		f.t.Errorf("broken addresses received %d requests, want 4", n)
 	}
 
-	hung := s.proxy(func(*http.Request, string) fate { return hang })
-	s.connect(hung, s.url).want("get @a", "1")
+	hung := f.proxy(func(*http.Request, string) action { return hang })
+	f.connect(hung, f.url).want("get @a", "1")
 }
 
 // lossyProxy starts a proxy that drops the response to every other attempt of each write, starting
 // with the first. It calls inspect for every request.
-func losingProxy(s *stage, look func(r *http.Request, body string)) string {
-	copies := map[string]int{}
-	return s.proxy(func(r *http.Request, body string) fate {
-		look(r, body)
+func lossyProxy(f *fixture, inspect func(r *http.Request, body string)) string {
+	attempts := map[string]int{}
+	return f.proxy(func(r *http.Request, body string) action {
+		inspect(r, body)
 		write := r.Method + r.URL.Path + body
-		copies[write]++
-		if isWrite(r) && copies[write]%2 == 1 {
-			return loseResponse
+		attempts[write]++
+		if isWrite(r) && attempts[write]%2 == 1 {
+			return dropResponse
 		}
 		return forward
 	})
 }
 
 // Every write is retried after a lost response. Executing it twice would change the results below.
-func lostResponses(s *stage) {
-	c := s.connect(losingProxy(s, func(*http.Request, string) {}))
+func retriedWritesExecuteOnce(f *fixture) {
+	c := f.connect(lossyProxy(f, func(*http.Request, string) {}))
 	c.want("put @a 0", "ok")
 	c.want("delete @a", "ok")
 	c.want("put-if @a 1 0", "ok")
 	c.want("add @n 5", "5")
 	c.want("get @n", "5")
 
-	s.do(s.put("@n", "text"))
+	f.do(f.put("@n", "text"))
 	c.want("add @n 1", "rejected not_a_number")
 	c.want("put", "rejected bad_request")
-	c.want(fmt.Sprint("delete-if @a ", s.get("@a").ETag), "ok")
+	c.want(fmt.Sprint("delete-if @a ", f.get("@a").ETag), "ok")
 	c.want("delete-prefix @", "1")
 }
 
 // These rejections say nothing about an earlier attempt whose response was lost. A 401 may mean
 // that the token has since expired, and a 400 may come from a port that expects TLS. After a 507
 // that the cluster did not store, a delayed attempt could still fit within the quota.
-func refusalAfterALoss(s *stage) {
-	for _, refusal := range []fate{http.StatusUnauthorized, http.StatusBadRequest, http.StatusInsufficientStorage} {
-		c := s.connect(s.proxy(firstThen(loseResponse, refusal)))
+func rejectedRetryStaysInDoubt(f *fixture) {
+	for _, rejection := range []action{http.StatusUnauthorized, http.StatusBadRequest, http.StatusInsufficientStorage} {
+		c := f.connect(f.proxy(firstThen(dropResponse, rejection)))
 		c.want("put @a 1", "outcome unknown")
-		if message := c.run("last-error"); strings.Contains(message, proxyRefusal) {
-			s.t.Errorf("error %q claims that the write was not applied, but its outcome is unknown", message)
+		if message := c.run("last-error"); strings.Contains(message, proxyErrorMessage) {
+			f.t.Errorf("error %q claims that the write was not applied, but its outcome is unknown", message)
 		}
 		c.want("put @a 2", "rejected ")
 	}
@@ -238,23 +238,23 @@ func refusalAfterALoss(s *stage) {
 
 // Without a leader, a server holds a write for longer than an attempt waits. The client withdraws
 // the write, so it is not in doubt and a later rejection is final.
-func writeThatIsHeld(s *stage) {
-	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
-	s.connectWith(client.Config{URLs: []string{url}, Timeout: 12 * time.Second}).want("put @a 1", "rejected ")
+func heldWriteIsWithdrawn(f *fixture) {
+	url := f.proxy(firstThen(holdWrite, http.StatusUnauthorized))
+	f.connectWith(client.Config{URLs: []string{url}, Timeout: 12 * time.Second}).want("put @a 1", "rejected ")
 }
 
-func largeWriteThatIsHeld(s *stage) {
-	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
-	c := s.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second})
+func largeHeldWriteIsWithdrawn(f *fixture) {
+	url := f.proxy(firstThen(holdWrite, http.StatusUnauthorized))
+	c := f.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second})
 	c.want("put-bytes @a 500000", "rejected ")
 }
 
 // net/http resends some requests when a reused connection breaks. If it resent a write, a rejection
 // of the duplicate would hide the fact that the original was executed.
-func writeThatIsNotResent(s *stage) {
+func writeIsNotSilentlyResent(f *fixture) {
 	for _, write := range []string{"delete @a", "put @a", "put @a 1", "add @n 1"} {
-		decide := firstThen(loseResponse, http.StatusUnauthorized)
-		c := s.connect(s.proxy(func(r *http.Request, body string) fate {
+		decide := firstThen(dropResponse, http.StatusUnauthorized)
+		c := f.connect(f.proxy(func(r *http.Request, body string) action {
 			if !isWrite(r) {
 				return forward
 			}
@@ -267,43 +267,43 @@ func writeThatIsNotResent(s *stage) {
 }
 
 // The client must see the rejection even though the server sends it before reading the body.
-func valueThatIsTooLarge(s *stage) {
-	s.connect(s.url).want("put-bytes @a 2000000", "rejected too_large")
+func oversizedValueIsRejected(f *fixture) {
+	f.connect(f.url).want("put-bytes @a 2000000", "rejected too_large")
 }
 
 // A truncated response is treated like a lost one.
-func responseThatIsCut(s *stage) {
-	s.connect(s.proxy(firstThen(cutResponse, forward))).want("add @n 1", "1")
+func truncatedResponseIsRetried(f *fixture) {
+	f.connect(f.proxy(firstThen(truncateResponse, forward))).want("add @n 1", "1")
 }
 
-func lostResponsesOfALock(s *stage) {
+func leasesSurviveLostResponses(f *fixture) {
 	var renewals atomic.Int32
-	url := losingProxy(s, func(r *http.Request, body string) {
+	url := lossyProxy(f, func(r *http.Request, body string) {
 		if r.Header.Get("Idempotency-Key") != "" {
-			s.t.Errorf("request %s has an Idempotency-Key, so it would fail if the deduplication table were full", body)
+			f.t.Errorf("request %s has an Idempotency-Key, so it would fail if the deduplication table were full", body)
 		}
 		if strings.Contains(body, "touch") {
 			renewals.Add(1)
 		}
 	})
 
-	c := s.connect(url)
+	c := f.connect(url)
 	c.want("register @web up 3600", "ok")
-	s.awaitValue("@web", "up")
+	f.waitForValue("@web", "up")
 	c.want("unregister", "ok")
-	s.wantAbsent("@web")
+	f.wantAbsent("@web")
 
 	c.want("lock @a 15 0", "ok")
 	before := renewals.Load()
-	harness.Until(s.t, "a renewal to be retried", func() bool { return renewals.Load() >= before+2 })
+	harness.Until(f.t, "a renewal to be retried", func() bool { return renewals.Load() >= before+2 })
 	c.want("release", "ok")
-	s.wantAbsent("locks/@a")
+	f.wantAbsent("locks/@a")
 }
 
-func lockThatIsHeld(s *stage) {
+func lockExcludesOtherClients(f *fixture) {
 	var waits atomic.Int32
-	holder := s.connect(s.url)
-	waiter := s.connect(s.proxy(func(r *http.Request, _ string) fate {
+	holder := f.connect(f.url)
+	waiter := f.connect(f.proxy(func(r *http.Request, _ string) action {
 		if r.URL.Query().Has("wait") {
 			waits.Add(1)
 		}
@@ -312,12 +312,12 @@ func lockThatIsHeld(s *stage) {
 
 	holder.want("lock @a 3600 0", "ok")
 	waiter.want("lock @a 3600 0", "lock held")
-	taken := waiter.begin("lock @a 3600 3600")
-	harness.Until(s.t, "the second client to block on the lock", func() bool { return waits.Load() > 0 })
+	acquired := waiter.start("lock @a 3600 3600")
+	harness.Until(f.t, "the second client to block on the lock", func() bool { return waits.Load() > 0 })
 
 	holder.want("put-locked @by holder", "ok")
 	holder.want("release", "ok")
-	taken("ok")
+	acquired("ok")
 
 	holder.want("release", "ok")
 	holder.want("put-locked @by holder", "condition failed")
@@ -325,28 +325,28 @@ func lockThatIsHeld(s *stage) {
 	waiter.want("release", "ok")
 }
 
-func waitForAKey(s *stage) {
-	c := s.connect(s.url)
-	created := c.begin("wait @a 0")
-	s.do(s.put("@a", "\xff"))
+func waitSeesCreationAndDeletion(f *fixture) {
+	c := f.connect(f.url)
+	created := c.start("wait @a 0")
+	f.do(f.put("@a", "\xff"))
 	created("%FF")
-	deleted := c.begin(fmt.Sprint("wait @a ", s.get("@a").ETag))
-	s.do(client.Delete(s.key("@a")))
+	deleted := c.start(fmt.Sprint("wait @a ", f.get("@a").ETag))
+	f.do(client.Delete(f.key("@a")))
 	deleted("absent")
 }
 
 // Four threads share a client. Each increments a counter five times, using a read-modify-write that
 // is protected only by the lock.
-func lockOfThreads(s *stage) {
-	c := s.connect(s.url)
+func lockExcludesOtherThreads(f *fixture) {
+	c := f.connect(f.url)
 	c.want("count-together @n", "ok")
 	c.want("get @n", "20")
 }
 
 // Clients must not rely on the cluster's default consistency, which may be "eventual". The proxy
 // rejects any read that a lagging node would be allowed to serve.
-func consistency(s *stage) {
-	url := s.proxy(func(r *http.Request, _ string) fate {
+func readsSpecifyConsistency(f *fixture) {
+	url := f.proxy(func(r *http.Request, _ string) action {
 		query := r.URL.Query()
 		if r.URL.Path == "/kv/txn" || query.Has("wait") || query.Get("consistency") == "linearizable" {
 			return forward
@@ -354,24 +354,24 @@ func consistency(s *stage) {
 		return http.StatusTeapot
 	})
 
-	strict := s.connect(url)
+	strict := f.connect(url)
 	strict.want("get @a", "absent")
 	strict.want("list @", "")
 
-	weak := s.connectWith(client.Config{URLs: []string{url}, Consistency: client.Eventual})
+	weak := f.connectWith(client.Config{URLs: []string{url}, Consistency: client.Eventual})
 	weak.want("get @a", "rejected ")
 	weak.want("list @", "rejected ")
 	weak.want("watch @", "ok")
 	weak.want("next", "")
 	weak.want("lock @a 3600 0", "ok")
 	weak.want("release", "ok")
-	s.wantAbsent("locks/@a")
+	f.wantAbsent("locks/@a")
 }
 
 // A Python Lock represents a single acquisition, so only one with statement can enter it. Go has no
 // equivalent.
-func lockThatIsEnteredAgain(s *stage) {
-	c := s.connect(s.url)
+func lockCannotBeReentered(f *fixture) {
+	c := f.connect(f.url)
 	c.want("lock @a 3600 0", "ok")
 	c.want("enter-in-threads", "rejected rejected rejected rejected")
 	c.want("enter", "rejected")
@@ -380,8 +380,8 @@ func lockThatIsEnteredAgain(s *stage) {
 	c.want("enter", "rejected")
 }
 
-func pythonTypes(s *stage) {
-	c := s.connect(s.url)
+func argumentsAreValidated(f *fixture) {
+	c := f.connect(f.url)
 	for _, step := range [][2]string{
 		{`db.put("@a", b"\xff\x00", ttl=datetime.timedelta(hours=1)) > 0`, "True"},
 		{`db.get("@a").value`, `b'\xff\x00'`},
@@ -401,29 +401,29 @@ func pythonTypes(s *stage) {
 		{`db.lock("@a", wait=-1)`, "ValueError: wait is -1 seconds: want a non-negative duration"},
 		{`dengine.Client(timeout=0)`, "ValueError: timeout is 0: want a positive duration, or None for no limit"},
 	} {
-		c.want("evaluate "+escape(s.key(step[0])), step[1])
+		c.want("evaluate "+escape(f.key(step[0])), step[1])
 	}
 }
 
-func lockThatIsTakenAway(s *stage) {
-	c := s.connect(s.url)
+func stolenLockIsLost(f *fixture) {
+	c := f.connect(f.url)
 	c.want("lock @between-renewals 3600 0", "ok")
-	s.do(s.put("locks/@between-renewals", "thief"))
+	f.do(f.put("locks/@between-renewals", "thief"))
 	c.want("put-locked @a 1", "condition failed")
 	c.want("release", "lock lost")
-	if got := s.get("locks/@between-renewals").Value; got != "thief" {
-		s.t.Errorf("lock value after the former holder's release = %q, want thief", got)
+	if got := f.get("locks/@between-renewals").Value; got != "thief" {
+		f.t.Errorf("lock value after the former holder's release = %q, want thief", got)
 	}
 
 	c.want("lock @at-a-renewal 3 60", "ok")
-	s.do(client.Delete(s.key("locks/@at-a-renewal")))
+	f.do(client.Delete(f.key("locks/@at-a-renewal")))
 	c.want("await-loss", "ok")
 	c.want("release", "lock lost")
 }
 
 // A lock that cannot be renewed is lost, even if its key still exists.
-func lockThatIsCutOff(s *stage) {
-	c := s.connect(s.proxy(func(_ *http.Request, body string) fate {
+func unrenewedLockIsLost(f *fixture) {
+	c := f.connect(f.proxy(func(_ *http.Request, body string) action {
 		if strings.Contains(body, "touch") {
 			return hang
 		}
@@ -434,58 +434,58 @@ func lockThatIsCutOff(s *stage) {
 	c.want("release", "lock lost")
 }
 
-func registration(s *stage) {
-	c := s.connect(s.url)
+func deletedRegistrationIsRestored(f *fixture) {
+	c := f.connect(f.url)
 	c.want("register @web up 3", "ok")
-	s.awaitValue("@web", "up")
-	s.do(client.Delete(s.key("@web")))
-	s.awaitValue("@web", "up")
+	f.waitForValue("@web", "up")
+	f.do(client.Delete(f.key("@web")))
+	f.waitForValue("@web", "up")
 	c.want("unregister", "ok")
-	s.wantAbsent("@web")
+	f.wantAbsent("@web")
 }
 
 // During an outage, ordinary calls time out, but watches, blocked lock calls and registrations keep
 // retrying.
-func longOutage(s *stage) {
-	var isDown atomic.Bool
-	var all []*atomic.Int32
-	connect := func() subject {
+func blockingCallsSurviveOutage(f *fixture) {
+	var down atomic.Bool
+	var failureCounts []*atomic.Int32
+	connect := func() testClient {
 		failures := new(atomic.Int32)
-		all = append(all, failures)
-		url := s.proxy(func(*http.Request, string) fate {
-			if !isDown.Load() {
+		failureCounts = append(failureCounts, failures)
+		url := f.proxy(func(*http.Request, string) action {
+			if !down.Load() {
 				return forward
 			}
 			failures.Add(1)
 			return http.StatusServiceUnavailable
 		})
-		return s.connectWith(client.Config{URLs: []string{url}, Timeout: 2 * time.Second})
+		return f.connectWith(client.Config{URLs: []string{url}, Timeout: 2 * time.Second})
 	}
 
 	watcher, waiter, service, reader := connect(), connect(), connect(), connect()
 	watcher.want("watch @flags/", "ok")
 	watcher.want("next", "")
 
-	isDown.Store(true)
-	changed := watcher.begin("next")
-	locked := waiter.begin("lock @a 3600 3600")
+	down.Store(true)
+	changed := watcher.start("next")
+	locked := waiter.start("lock @a 3600 3600")
 	service.want("register @web up 3", "ok")
 
-	rejected := s.connectWith(client.Config{URLs: []string{refuseOnce(s.t)}, Timeout: 2 * time.Second})
+	rejected := f.connectWith(client.Config{URLs: []string{rejectOnce(f.t)}, Timeout: 2 * time.Second})
 	rejected.want("put @a 1", "unavailable")
 	reader.want("get @a", "unavailable")
 	reader.want("lock @b 3600 0", "unavailable")
 
 	// By now, the outage has lasted three times the clients' timeout.
-	for _, failures := range all[:3] {
-		harness.Until(s.t, "retries to continue past the timeout", func() bool { return failures.Load() >= 8 })
+	for _, failures := range failureCounts[:3] {
+		harness.Until(f.t, "retries to continue past the timeout", func() bool { return failures.Load() >= 8 })
 	}
 
-	s.do(s.put("@flags/a", "1"))
-	isDown.Store(false)
+	f.do(f.put("@flags/a", "1"))
+	down.Store(false)
 	changed("@flags/a=1")
 	locked("ok")
-	s.awaitValue("@web", "up")
+	f.waitForValue("@web", "up")
 	waiter.want("release", "ok")
 	service.want("unregister", "ok")
 }
@@ -493,7 +493,7 @@ func longOutage(s *stage) {
 // rejectOnce starts a server that rejects one write and then stops listening, and returns its URL.
 // If it kept responding, the deadline could expire in the middle of an attempt and leave the
 // outcome unknown.
-func refuseOnce(t *testing.T) string {
+func rejectOnce(t *testing.T) string {
 	server := httptest.NewUnstartedServer(nil)
 	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		server.Listener.Close()
@@ -508,23 +508,23 @@ func refuseOnce(t *testing.T) string {
 
 // A list must return every page. A watch must yield a consistent state even if keys change between
 // pages, and read only the changes from then on.
-func pages(s *stage) {
+func listAndWatchReadAllPages(f *fixture) {
 	var puts []client.Op
 	var items []string
 	for i := 1000; i < 2100; i++ {
-		puts = append(puts, s.put(fmt.Sprint("@", i), "x"))
+		puts = append(puts, f.put(fmt.Sprint("@", i), "x"))
 		items = append(items, fmt.Sprint("@", i, "=x"))
 	}
-	s.do(puts...)
+	f.do(puts...)
 
 	var reads, fullReads atomic.Int32
-	c := s.connect(s.proxy(func(r *http.Request, _ string) fate {
+	c := f.connect(f.proxy(func(r *http.Request, _ string) action {
 		if query := r.URL.Query(); query.Has("since") && query.Get("since") == "" {
 			fullReads.Add(1)
 		}
 		if r.URL.Query().Has("since") && reads.Add(1) == 2 {
-			if _, err := s.other.Do(r.Context(), s.put("@1000", "y"), s.put("@2099", "y")); err != nil {
-				s.t.Error(err)
+			if _, err := f.other.Do(r.Context(), f.put("@1000", "y"), f.put("@2099", "y")); err != nil {
+				f.t.Error(err)
 			}
 		}
 		return forward
@@ -533,19 +533,19 @@ func pages(s *stage) {
 	c.want("list @", strings.Join(items, " "))
 	c.want("changes @", "ok")
 	c.want("next", "@1000=y "+strings.Join(items[1:len(items)-1], " ")+" @2099=y")
-	s.do(s.put("@1500", "z"), client.Delete(s.key("@1400")), client.Delete(s.key("@never")))
+	f.do(f.put("@1500", "z"), client.Delete(f.key("@1400")), client.Delete(f.key("@never")))
 	c.want("next", "-@1400 @1500=z")
 
 	if n := fullReads.Load(); n != 1 {
-		s.t.Errorf("watch read all keys %d times, want once", n)
+		f.t.Errorf("watch read all keys %d times, want once", n)
 	}
 }
 
 // After a too_old error, a watch must report only what changed, including keys that were deleted in
 // the meantime.
-func tooOld(s *stage) {
-	s.do(s.put("@a", "1"), s.put("@b", "1"), s.put("@c", "1"))
-	url := s.proxy(func(r *http.Request, _ string) fate {
+func watchResyncsAfterTooOld(f *fixture) {
+	f.do(f.put("@a", "1"), f.put("@b", "1"), f.put("@c", "1"))
+	url := f.proxy(func(r *http.Request, _ string) action {
 		if query := r.URL.Query(); query.Get("since") != "" {
 			query.Set("since", "forgotten")
 			r.URL.RawQuery = query.Encode()
@@ -553,47 +553,47 @@ func tooOld(s *stage) {
 		return forward
 	})
 
-	states, changes := s.connect(url), s.connect(url)
+	states, changes := f.connect(url), f.connect(url)
 	states.want("watch @", "ok")
 	states.want("next", "@a=1 @b=1 @c=1")
 	changes.want("changes @", "ok")
 	changes.want("next", "@a=1 @b=1 @c=1")
 
-	s.do(client.Delete(s.key("@a")), s.put("@b", "2"))
+	f.do(client.Delete(f.key("@a")), f.put("@b", "2"))
 	states.want("next", "@b=2 @c=1")
 	changes.want("next", "-@a @b=2")
 }
 
-func tokensAndTLS(s *stage) {
-	dir := s.t.TempDir()
+func tokensAndTLSAreEnforced(f *fixture) {
+	dir := f.t.TempDir()
 	for _, ca := range []string{"trusted", "untrusted"} {
 		host := certs.Host{Kind: certs.Node, Name: "n1"}
 		if _, err := certs.Issue(filepath.Join(dir, ca), time.Now(), false, host); err != nil {
-			s.t.Fatal(err)
+			f.t.Fatal(err)
 		}
 	}
 
 	line, secret, err := access.New("shop", "read:shop/", "write:shop/", "read:locks/", "write:locks/")
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "tokens"), []byte(line), 0o600); err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 
-	ports := harness.FreePorts(s.t, 3)
-	ours := filepath.Join(dir, "trusted", "n1")
+	ports := harness.FreePorts(f.t, 3)
+	certDir := filepath.Join(dir, "trusted", "n1")
 	n, err := node.Open(node.Config{
-		ID: "n1", DataDir: filepath.Join(dir, "data"), Certs: ours, Tokens: filepath.Join(dir, "tokens"), KVAPI: true,
+		ID: "n1", DataDir: filepath.Join(dir, "data"), Certs: certDir, Tokens: filepath.Join(dir, "tokens"), KVAPI: true,
 		InitialCluster: []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1], Health: ports[2]}},
 	}, nil)
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { _ = n.Close() })
+	f.t.Cleanup(func() { _ = n.Close() })
 	urls := []string{strings.Replace(ports[1], "127.0.0.1", "localhost", 1)}
 
-	c := s.connectWith(client.Config{URLs: urls, Certs: ours, Token: secret})
+	c := f.connectWith(client.Config{URLs: urls, Certs: certDir, Token: secret})
 	c.want("put shop/a 1", "ok")
 	c.want("lock a 3600 0", "ok")
 	c.want("release", "ok")
@@ -601,23 +601,23 @@ func tokensAndTLS(s *stage) {
 	c.want("watch other", "ok")
 	c.want("next", "rejected forbidden")
 
-	c = s.connectWith(client.Config{URLs: urls, Certs: ours, Token: "dng_wrong"})
+	c = f.connectWith(client.Config{URLs: urls, Certs: certDir, Token: "dng_wrong"})
 	c.want("lock a 3600 3600", "rejected unauthorized")
 
 	// An untrusted certificate is not treated as an outage, so even a watch fails.
-	c = s.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "untrusted", "n1"), Token: secret})
+	c = f.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "untrusted", "n1"), Token: secret})
 	c.want("watch shop/", "ok")
 	c.want("next", "error")
 	if message := c.run("last-error"); !strings.Contains(message, "DENGINE_CERTS") {
-		s.t.Errorf("the error %q does not mention DENGINE_CERTS", message)
+		f.t.Errorf("the error %q does not mention DENGINE_CERTS", message)
 	}
 }
 
 // Servers such as gunicorn fork after the client is created. Their workers call sys.exit, which
 // unwinds any with blocks inherited from the parent. This must not release the parent's keys.
-func fork(s *stage) {
-	s.do(s.put("@a", "1"), s.put("@b", "2"))
-	c := s.connect(s.url)
+func clientSurvivesFork(f *fixture) {
+	f.do(f.put("@a", "1"), f.put("@b", "2"))
+	c := f.connect(f.url)
 	c.want("get-after-fork @a @b", "ok")
 	c.want("lock @a 3600 0", "ok")
 	c.want("register @web up 3600", "ok")
@@ -628,44 +628,44 @@ func fork(s *stage) {
 
 // worksWithGreenThreads runs testdata/green.py. It uses the system Python so that it can import the
 // distribution's packages.
-func greenThreads(s *stage, library string) {
+func worksWithGreenThreads(f *fixture, library string) {
 	const python = "/usr/bin/python3"
 	if err := exec.Command(python, "-c", "import "+library).Run(); err != nil {
-		harness.Skip(s.t, library, "is not installed: run .ci/install as root")
+		harness.Skip(f.t, library, "is not installed: run .ci/install as root")
 	}
 
 	decide := firstThen(holdWrite, forward)
-	url := s.proxy(func(r *http.Request, body string) fate {
+	url := f.proxy(func(r *http.Request, body string) action {
 		if !isWrite(r) {
 			return forward
 		}
 		return decide(r, body)
 	})
 
-	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(f.t.Context(), harness.Patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, s.prefix)
-	cmd.Env = append(harness.QuietEnv(s.t.TempDir()), "PYTHONPATH=python")
+	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, f.prefix)
+	cmd.Env = append(harness.QuietEnv(f.t.TempDir()), "PYTHONPATH=python")
 
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		s.t.Fatalf("green.py: %v\n%s", err, out)
+		f.t.Fatalf("green.py: %v\n%s", err, out)
 	}
 	if len(out) > 0 {
-		s.t.Errorf("green.py printed unexpected output:\n%s", out)
+		f.t.Errorf("green.py printed unexpected output:\n%s", out)
 	}
 }
 
 // This is the Python version of TestWriteIsNotRetriedAfterLongPause.
-func pause(s *stage) {
-	s.connect(losingProxy(s, func(*http.Request, string) {})).want("put-with-pause @a 1", "outcome unknown")
+func writeIsNotRetriedAfterSuspend(f *fixture) {
+	f.connect(lossyProxy(f, func(*http.Request, string) {})).want("put-with-pause @a 1", "outcome unknown")
 }
 
 // Pressing Ctrl-C while a lock is being written must not leave its key behind. See
 // TestCanceledPutLeavesNoKey for Go.
-func interrupt(s *stage) {
+func interruptedLockLeavesNoKey(f *fixture) {
 	puts := 0
-	c := s.connect(s.proxy(func(_ *http.Request, body string) fate {
+	c := f.connect(f.proxy(func(_ *http.Request, body string) action {
 		if !strings.Contains(body, "put_base64") {
 			return forward
 		}
@@ -677,5 +677,5 @@ func interrupt(s *stage) {
 	}))
 
 	c.want("lock-and-interrupt @a", "interrupted")
-	s.wantAbsent("locks/@a")
+	f.wantAbsent("locks/@a")
 }

@@ -8,7 +8,7 @@ import (
 
 // unackedBytes returns the number of bytes written to c that the peer has not yet acknowledged, or
 // 0 if it cannot be determined.
-func unacknowledged(c net.Conn) int {
+func unackedBytes(c net.Conn) int {
 	socket, ok := c.(syscall.Conn)
 	if !ok {
 		return 0

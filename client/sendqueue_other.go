@@ -5,4 +5,4 @@ package client
 import "net"
 
 // unackedBytes always returns 0, because we only inspect the send queue on Linux.
-func unacknowledged(net.Conn) int { return 0 }
+func unackedBytes(net.Conn) int { return 0 }

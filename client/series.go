@@ -46,7 +46,7 @@ var idleSeries seriesPool
 
 // get returns a series for ops. It prefers one that is reserved for any of their keys, then the
 // most recently used one, and otherwise creates a new one.
-func (p *seriesPool) take(ops []Op) *series {
+func (p *seriesPool) get(ops []Op) *series {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -75,7 +75,7 @@ func (p *seriesPool) take(ops []Op) *series {
 // if the outcome is unknown, so that an outage does not create new series. This is safe because the
 // next write makes the cluster reject any delayed duplicates.
 func (p *seriesPool) put(s *series, ops []Op, err error) {
-	if refused, ok := errors.AsType[*Error](err); ok && refused.Code == "idempotency_key_reused" {
+	if rejection, ok := errors.AsType[*Error](err); ok && rejection.Code == "idempotency_key_reused" {
 		return // discard the series, since a clone of this process is also using it
 	}
 	batchDone := s.batchDone

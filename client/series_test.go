@@ -33,10 +33,10 @@ func (w sentWrite) sendTo(t *testing.T, url string) int {
 
 // recordingProxy starts a proxy and returns its URL, along with a function that lists the writes it
 // has seen.
-func recordingProxy(s *stage) (url string, writes func() []sentWrite) {
+func recordingProxy(f *fixture) (url string, writes func() []sentWrite) {
 	var mu sync.Mutex
 	var seen []sentWrite
-	url = s.proxy(func(r *http.Request, body string) fate {
+	url = f.proxy(func(r *http.Request, body string) action {
 		mu.Lock()
 		defer mu.Unlock()
 		if key := r.Header.Get("Idempotency-Key"); key != "" {
@@ -54,10 +54,10 @@ func recordingProxy(s *stage) (url string, writes func() []sentWrite) {
 
 // Sequential writes should use few deduplication records, and delayed duplicates must have no
 // effect.
-func manyWrites(s *stage) {
+func writesReuseSeries(f *fixture) {
 	const count = 100
-	url, writes := recordingProxy(s)
-	c := s.connect(url)
+	url, writes := recordingProxy(f)
+	c := f.connect(url)
 	for i := 1; i <= count; i++ {
 		c.want("add @n 1", fmt.Sprint(i))
 	}
@@ -67,46 +67,46 @@ func manyWrites(s *stage) {
 		rest, _ := strings.CutPrefix(w.key, "dengine-series:")
 		id, _, _ := strings.Cut(rest, ":")
 		records[id] = true
-		if status := w.sendTo(s.t, s.url); status != http.StatusOK && status != http.StatusUnprocessableEntity {
-			s.t.Errorf("status of a delayed duplicate = %d, want 200 or 422", status)
+		if status := w.sendTo(f.t, f.url); status != http.StatusOK && status != http.StatusUnprocessableEntity {
+			f.t.Errorf("status of a delayed duplicate = %d, want 200 or 422", status)
 		}
 	}
 
 	c.want("get @n", fmt.Sprint(count))
 	// The limit is generous because the Go scenarios run in parallel and share one pool of series.
 	if len(records) > count/2 {
-		s.t.Errorf("%d writes used %d deduplication records, want at most %d", count, len(records), count/2)
+		f.t.Errorf("%d writes used %d deduplication records, want at most %d", count, len(records), count/2)
 	}
 }
 
 // The cluster stores quota rejections, so they are final even if an earlier attempt was lost.
-func quotaAfterALoss(s *stage) {
-	ports := harness.FreePorts(s.t, 2)
+func quotaRejectionSettlesWrite(f *fixture) {
+	ports := harness.FreePorts(f.t, 2)
 	n, err := node.Open(node.Config{
-		ID: "n1", DataDir: filepath.Join(s.t.TempDir(), "data"), KVAPI: true, MaxDataBytes: 1,
+		ID: "n1", DataDir: filepath.Join(f.t.TempDir(), "data"), KVAPI: true, MaxDataBytes: 1,
 		InitialCluster: []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1]}},
 	}, nil)
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { _ = n.Close() })
-	s.url = "http://" + ports[1]
+	f.t.Cleanup(func() { _ = n.Close() })
+	f.url = "http://" + ports[1]
 
-	harness.Until(s.t, "the node to enforce the quota and series", func() bool {
+	harness.Until(f.t, "the node to enforce the quota and series", func() bool {
 		series := "dengine-series:" + rand.Text()
 		const body = `{"then":[{"put":"a","value":"1"},{"add":"n","by":1}]}`
-		isFull := sentWrite{series + ":2", body}.sendTo(s.t, s.url) == http.StatusInsufficientStorage
-		return isFull && sentWrite{series + ":1", body}.sendTo(s.t, s.url) == http.StatusUnprocessableEntity
+		full := sentWrite{series + ":2", body}.sendTo(f.t, f.url) == http.StatusInsufficientStorage
+		return full && sentWrite{series + ":1", body}.sendTo(f.t, f.url) == http.StatusUnprocessableEntity
 	})
 
-	for _, loss := range []fate{loseRequest, loseResponse} {
-		s.connect(s.proxy(firstThen(loss, forward))).want("put @b 1", "rejected quota_exceeded")
+	for _, loss := range []action{dropRequest, dropResponse} {
+		f.connect(f.proxy(firstThen(loss, forward))).want("put @b 1", "rejected quota_exceeded")
 	}
 }
 
 // When a forked child sends the same writes as its parent, they must not be mistaken for retries.
-func writesAfterAFork(s *stage) {
-	c := s.connect(s.url)
+func forkedWritesAreNotDeduplicated(f *fixture) {
+	c := f.connect(f.url)
 	c.want("add @n 1", "1")
 	c.want("add-after-fork @n 20", "ok")
 	c.want("get @n", "41")

@@ -19,12 +19,12 @@ const (
 	connectTimeout = 10 * time.Second
 
 	// dialStagger is the delay between dials to a host's IP addresses (RFC 8305, section 5).
-	addressDelay = 250 * time.Millisecond
+	dialStagger = 250 * time.Millisecond
 )
 
 // maxUntrackedBody is the size of the largest request body that is sent without tracking progress.
 // Wrapping the body costs an extra system call.
-const smallBody = 16 << 10
+const maxUntrackedBody = 16 << 10
 
 // newTransport returns the default transport. It only speaks HTTP/1.1, because withdrawing a write
 // requires a connection that carries one request at a time.
@@ -66,7 +66,7 @@ func dial(ctx context.Context, network, hostPort string) (net.Conn, error) {
 // conn is the connection type used by the default transport.
 type conn struct {
 	*net.TCPConn
-	isHalfClosed atomic.Bool // set when a write is withdrawn
+	halfClosed atomic.Bool // set when a write is withdrawn
 }
 
 // dialFirst dials the addresses in parallel and returns the first connection established, or the
@@ -78,14 +78,14 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 		err  error
 	}
 	results := make(chan result)
-	returned := make(chan struct{})
-	defer close(returned)
+	done := make(chan struct{})
+	defer close(done)
 
 	dialOne := func(address string) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		select {
 		case results <- result{conn, err}:
-		case <-returned:
+		case <-done:
 			if err == nil {
 				conn.Close()
 			}
@@ -98,7 +98,7 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 		if started < len(addresses) {
 			go dialOne(addresses[started])
 			started++
-			next = time.After(addressDelay)
+			next = time.After(dialStagger)
 		}
 
 		select {
@@ -120,43 +120,43 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 	defer cancel(nil)
 
 	w := &watchdog{
-		cancel:      cancel,
-		deadline:    r.deadline,
-		silence:     r.silence,
-		wait:        r.wait,
-		canWithdraw: r.idempotencyKey != "",
+		cancel:        cancel,
+		deadline:      r.deadline,
+		progressLimit: r.progressLimit,
+		wait:          r.wait,
+		canWithdraw:   r.idempotencyKey != "",
 	}
 	if len(c.urls) == 1 {
 		// There is no other address to fail over to, so give a new connection the full limit.
-		w.silence = max(r.silence, r.maxSilence)
+		w.progressLimit = max(r.progressLimit, r.maxProgressLimit)
 	}
 
-	resp, err := c.exchange(httptrace.WithClientTrace(ctx, w.start(r.silence)), server, r, w.progress)
+	resp, err := c.roundTrip(httptrace.WithClientTrace(ctx, w.start(r.progressLimit)), server, r, w.progress)
 	resp.delivery = w.stop()
 
 	switch {
-	case resp.gotStale && resp.isUnsent:
+	case resp.staleConn && resp.unsent:
 		return c.attempt(parent, server, r) // net/http has discarded the stale connection
-	case err != nil && (context.Cause(ctx) == errSilent || resp.isWithdrawn):
-		return resp, errSilent
-	case resp.isWithdrawn && !resp.fromDengine():
+	case err != nil && (context.Cause(ctx) == errAttemptTimeout || resp.withdrawn):
+		return resp, errAttemptTimeout
+	case resp.withdrawn && !resp.fromDengine():
 		// A proxy mistook the half-close for a disconnect, possibly after forwarding the write.
-		return response{delivery: resp.delivery}, errSilent
+		return response{delivery: resp.delivery}, errAttemptTimeout
 	case err != nil, resp.status == http.StatusOK, resp.status == http.StatusNotModified:
 		return resp, err
 	}
-	return resp, refusal(resp)
+	return resp, parseError(resp)
 }
 
 // roundTrip sends a request and reads the whole response, calling progress as the bodies are
 // transferred.
-func (c *Client) exchange(ctx context.Context, server string, r request, progress func()) (response, error) {
+func (c *Client) roundTrip(ctx context.Context, server string, r request, progress func()) (response, error) {
 	req, err := http.NewRequestWithContext(ctx, r.method, server+r.path, strings.NewReader(r.body))
 	if err != nil {
 		return response{}, err
 	}
 	req.GetBody = nil // stop net/http from silently resending a write
-	if len(r.body) > smallBody {
+	if len(r.body) > maxUntrackedBody {
 		req.Body = io.NopCloser(progressReader{req.Body, progress})
 	}
 
@@ -188,11 +188,11 @@ func (c *Client) exchange(ctx context.Context, server string, r request, progres
 
 // progressReader is an io.Reader that calls progress before each read.
 type progressReader struct {
-	from     io.Reader
+	reader   io.Reader
 	progress func()
 }
 
 func (r progressReader) Read(p []byte) (int, error) {
 	r.progress()
-	return r.from.Read(p)
+	return r.reader.Read(p)
 }

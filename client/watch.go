@@ -12,7 +12,7 @@ import (
 
 // resyncDelay keeps a watch from rereading all keys in a tight loop if it keeps getting too_old
 // errors.
-const restartPause = 100 * time.Millisecond
+const resyncDelay = 100 * time.Millisecond
 
 // Watch returns an iterator that yields all keys with the given prefix, first immediately and then
 // after each change. Each map is a consistent snapshot, but intermediate states may be skipped. Only
@@ -27,7 +27,7 @@ const restartPause = 100 * time.Millisecond
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[map[string]Item, error] {
 	return func(yield func(map[string]Item, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		w.follow(ctx, func(_ []Change, err error) bool { return yield(w.items, err) })
+		w.run(ctx, func(_ []Change, err error) bool { return yield(w.items, err) })
 	}
 }
 
@@ -44,7 +44,7 @@ type Change struct {
 func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Change, error] {
 	return func(yield func([]Change, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		w.follow(ctx, yield)
+		w.run(ctx, yield)
 	}
 }
 
@@ -58,13 +58,13 @@ type watcher struct {
 
 // run yields the initial keys and then each non-empty set of changes. It returns after yielding an
 // error or when yield returns false.
-func (w *watcher) follow(ctx context.Context, yield func([]Change, error) bool) {
-	isFirst := true
+func (w *watcher) run(ctx context.Context, yield func([]Change, error) bool) {
+	first := true
 	for {
-		updates, err := w.readRound(ctx)
+		updates, err := w.fetchUpdates(ctx)
 		if errors.Is(err, errTooOld) {
 			w.since = ""
-			sleep(ctx, restartPause)
+			sleep(ctx, resyncDelay)
 			continue
 		}
 		if err != nil {
@@ -74,16 +74,16 @@ func (w *watcher) follow(ctx context.Context, yield func([]Change, error) bool) 
 		}
 
 		changed := w.apply(updates)
-		if (isFirst || len(changed) > 0) && !yield(changed, nil) {
+		if (first || len(changed) > 0) && !yield(changed, nil) {
 			return
 		}
-		isFirst = false
+		first = false
 	}
 }
 
 // fetchUpdates reads pages until it reaches a consistent state, and returns the updates to apply to
 // w.items. Deleted keys have an ETag of 0.
-func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
+func (w *watcher) fetchUpdates(ctx context.Context) (map[string]Item, error) {
 	updates := map[string]Item{}
 	if w.since == "" {
 		for key := range w.items {
@@ -91,21 +91,21 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 		}
 	}
 
-	mayWait := w.since != ""
+	longPoll := w.since != ""
 	for {
-		r := request{isEndless: true}
+		r := request{retryForever: true}
 		r.path = "/kv?consistency=linearizable&prefix=" + url.QueryEscape(w.prefix) + "&since=" + url.QueryEscape(w.since)
-		if mayWait {
-			r.wait = maxWait
-			r.path += "&wait=" + maxWait.String()
+		if longPoll {
+			r.wait = pollWait
+			r.path += "&wait=" + pollWait.String()
 		}
 
 		var p page
-		if err := w.client.call(ctx, r, &p); err != nil {
+		if err := w.client.sendJSON(ctx, r, &p); err != nil {
 			return nil, err
 		}
 		if p.Since == "" {
-			return nil, unexpected("no position")
+			return nil, unexpectedResponse("no position")
 		}
 
 		for _, wire := range p.Items {
@@ -116,7 +116,7 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 		if !p.More {
 			return updates, nil
 		}
-		mayWait = false
+		longPoll = false
 	}
 }
 

@@ -21,10 +21,10 @@ const (
 
 	// uploadCheckInterval is how often the watchdog checks progress until the request has been
 	// delivered.
-	uploadCheck = 50 * time.Millisecond
+	uploadCheckInterval = 50 * time.Millisecond
 )
 
-var errSilent = errors.New("no response in time")
+var errAttemptTimeout = errors.New("no response in time")
 
 // A watchdog cancels an attempt when it reaches its deadline or stops making progress. If the
 // attempt is a write, the watchdog withdraws it shortly beforehand by half-closing the connection.
@@ -36,34 +36,34 @@ type watchdog struct {
 
 	mu sync.Mutex
 	delivery
-	timer       *time.Timer
-	silence     time.Duration // how long the attempt may go without progress
-	wait        time.Duration // extra time allowed for a long poll's response to start
-	socket      net.Conn      // underlying connection, without TLS; nil until we have a usable one
-	queued      int           // unacknowledged bytes at the last check
-	isWritten   bool
-	canWithdraw bool
+	timer         *time.Timer
+	progressLimit time.Duration // how long the attempt may go without progress
+	wait          time.Duration // extra time allowed for a long poll's response to start
+	socket        net.Conn      // underlying connection, without TLS; nil until we have a usable one
+	queued        int           // unacknowledged bytes at the last check
+	written       bool
+	canWithdraw   bool
 }
 
 // delivery describes how far an attempt got.
 type delivery struct {
-	isUnsent    bool      // definitely not sent; false if the transport doesn't support tracing
-	gotStale    bool      // the transport picked a connection that an earlier write had half-closed
-	isWithdrawn bool      // the watchdog half-closed the connection
-	silentSince time.Time // when the attempt last made progress, plus any long poll wait
+	unsent       bool      // definitely not sent; false if the transport doesn't support tracing
+	staleConn    bool      // the transport picked a connection that an earlier write had half-closed
+	withdrawn    bool      // the watchdog half-closed the connection
+	waitingSince time.Time // when the attempt last made progress, plus any long poll wait
 }
 
 // start starts the timer and returns the trace hooks that report progress. If the request is sent
 // on a reused connection, the progress limit changes to reusedLimit.
-func (w *watchdog) start(reusedSilence time.Duration) *httptrace.ClientTrace {
-	w.update(func() { w.timer = time.AfterFunc(min(uploadCheck, time.Until(w.end())), w.check) })
+func (w *watchdog) start(reusedLimit time.Duration) *httptrace.ClientTrace {
+	w.update(func() { w.timer = time.AfterFunc(min(uploadCheckInterval, time.Until(w.expiry())), w.check) })
 
 	return &httptrace.ClientTrace{
-		GetConn:      func(string) { w.update(func() { w.isUnsent = w.socket == nil }) },
+		GetConn:      func(string) { w.update(func() { w.unsent = w.socket == nil }) },
 		DNSDone:      func(httptrace.DNSDoneInfo) { w.progress() },
 		ConnectDone:  func(string, string, error) { w.progress() },
-		GotConn:      func(info httptrace.GotConnInfo) { w.update(func() { w.use(info, reusedSilence) }) },
-		WroteRequest: func(httptrace.WroteRequestInfo) { w.update(func() { w.isWritten = true }) },
+		GotConn:      func(info httptrace.GotConnInfo) { w.update(func() { w.gotConn(info, reusedLimit) }) },
+		WroteRequest: func(httptrace.WroteRequestInfo) { w.update(func() { w.written = true }) },
 		GotFirstResponseByte: func() {
 			w.update(func() {
 				w.canWithdraw = false // the connection may soon belong to another request
@@ -74,42 +74,42 @@ func (w *watchdog) start(reusedSilence time.Duration) *httptrace.ClientTrace {
 }
 
 // update records progress and calls fn with w.mu held.
-func (w *watchdog) update(change func()) {
+func (w *watchdog) update(fn func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.isWithdrawn { // a response to a withdrawal doesn't count as progress
-		w.silentSince = time.Now().Add(w.wait)
+	if !w.withdrawn { // a response to a withdrawal doesn't count as progress
+		w.waitingSince = time.Now().Add(w.wait)
 	}
-	change()
+	fn()
 }
 
 func (w *watchdog) progress() { w.update(func() {}) }
 
 // gotConn records the connection that the transport picked.
-func (w *watchdog) use(info httptrace.GotConnInfo, reusedSilence time.Duration) {
+func (w *watchdog) gotConn(info httptrace.GotConnInfo, reusedLimit time.Duration) {
 	c := info.Conn
-	if secured, ok := c.(*tls.Conn); ok {
-		c = secured.NetConn()
+	if tlsConn, ok := c.(*tls.Conn); ok {
+		c = tlsConn.NetConn()
 	}
-	if own, ok := c.(*conn); ok && own.isHalfClosed.Load() {
-		w.gotStale = true
+	if tcpConn, ok := c.(*conn); ok && tcpConn.halfClosed.Load() {
+		w.staleConn = true
 		return
 	}
 
 	w.socket = c
-	w.isUnsent = false
+	w.unsent = false
 	if info.Reused {
-		w.silence = reusedSilence
+		w.progressLimit = reusedLimit
 	}
 }
 
 // expiry returns the time at which the attempt will fail if it makes no further progress.
-func (w *watchdog) end() time.Time {
-	end := w.silentSince.Add(w.silence)
-	if !w.deadline.IsZero() && w.deadline.Before(end) {
+func (w *watchdog) expiry() time.Time {
+	expiry := w.waitingSince.Add(w.progressLimit)
+	if !w.deadline.IsZero() && w.deadline.Before(expiry) {
 		return w.deadline
 	}
-	return end
+	return expiry
 }
 
 // check runs when the timer fires. It cancels the attempt or withdraws its write if either is due,
@@ -120,32 +120,32 @@ func (w *watchdog) check() {
 
 	// On a slow link, the kernel can buffer several seconds of an upload, so watch the send queue
 	// for progress too.
-	queued := unacknowledged(w.socket)
+	queued := unackedBytes(w.socket)
 	if w.queued > 0 && queued != w.queued {
-		w.silentSince = time.Now().Add(w.wait)
+		w.waitingSince = time.Now().Add(w.wait)
 	}
 	w.queued = queued
 
-	left := time.Until(w.end())
-	total := w.end().Sub(w.silentSince)
+	remaining := time.Until(w.expiry())
+	total := w.expiry().Sub(w.waitingSince)
 	lead := min(max(total/4, minWithdrawLead), maxWithdrawLead)
-	own, isOwn := w.socket.(*conn)
+	tcpConn, canHalfClose := w.socket.(*conn)
 
 	switch {
-	case left <= 0:
-		w.cancel(errSilent)
-	case !w.isWritten || queued > 0:
-		w.timer.Reset(min(left, uploadCheck))
-	case !w.canWithdraw || !isOwn || total < minWithdrawTime:
-		w.timer.Reset(left)
-	case left > lead:
-		w.timer.Reset(left - lead)
+	case remaining <= 0:
+		w.cancel(errAttemptTimeout)
+	case !w.written || queued > 0:
+		w.timer.Reset(min(remaining, uploadCheckInterval))
+	case !w.canWithdraw || !canHalfClose || total < minWithdrawTime:
+		w.timer.Reset(remaining)
+	case remaining > lead:
+		w.timer.Reset(remaining - lead)
 	default:
 		w.canWithdraw = false
-		w.isWithdrawn = true
-		own.isHalfClosed.Store(true)
-		_ = own.CloseWrite() // if the connection is broken, the attempt fails anyway
-		w.timer.Reset(left)
+		w.withdrawn = true
+		tcpConn.halfClosed.Store(true)
+		_ = tcpConn.CloseWrite() // if the connection is broken, the attempt fails anyway
+		w.timer.Reset(remaining)
 	}
 }
 

@@ -15,17 +15,17 @@ import (
 
 // Op is a condition or a write in a transaction. See [Client.Do].
 type Op struct {
-	name  string // JSON field that holds the key: "key" for a condition, otherwise the type of write
-	key   string
-	value string // only for puts
-	ttl   time.Duration
-	rest  string // any other JSON fields, with a leading comma
+	name        string // JSON field that holds the key: "key" for a condition, otherwise the type of write
+	key         string
+	value       string // only for puts
+	ttl         time.Duration
+	extraFields string // any other JSON fields, with a leading comma
 }
 
 // encode returns op as a JSON object for POST /kv/txn. It avoids encoding/json, which would account
 // for a tenth of a write's CPU time.
-func (op Op) element() string {
-	fields := op.rest
+func (op Op) encode() string {
+	fields := op.extraFields
 	if op.name == "put" {
 		fields = `,"value_base64":"` + toBase64(op.value) + `"`
 	}
@@ -50,9 +50,9 @@ type Result struct {
 // even after [ErrNotFound].
 func If(key string, etag uint64) Op {
 	if etag == 0 {
-		return Op{name: "key", key: key, rest: `,"exists":false`}
+		return Op{name: "key", key: key, extraFields: `,"exists":false`}
 	}
-	return Op{name: "key", key: key, rest: `,"etag":"` + strconv.FormatUint(etag, 10) + `"`}
+	return Op{name: "key", key: key, extraFields: `,"etag":"` + strconv.FormatUint(etag, 10) + `"`}
 }
 
 // IfAbsent returns a condition that the key does not exist. It requires read permission on the key.
@@ -78,7 +78,7 @@ func Add(key string, n int64) Op { return AddWithTTL(key, n, 0) }
 // AddWithTTL is like [Add], but if it creates the key, the key expires after ttl, which must be at
 // least a second, or never if ttl is 0. An existing key keeps its TTL or stays permanent.
 func AddWithTTL(key string, n int64, ttl time.Duration) Op {
-	return Op{name: "add", key: key, ttl: ttl, rest: `,"by":` + strconv.FormatInt(n, 10)}
+	return Op{name: "add", key: key, ttl: ttl, extraFields: `,"by":` + strconv.FormatInt(n, 10)}
 }
 
 // Put stores a value and returns its ETag. The key expires after ttl, which must be at least a second,
@@ -135,7 +135,7 @@ func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
 // For bulk imports, pass hundreds of writes to each call. This uses far less CPU time per write than
 // calling [Client.Put] for each one.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
-	s := idleSeries.take(ops)
+	s := idleSeries.get(ops)
 	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey(), series: s, batcher: c.writes}, ops...)
 	idleSeries.put(s, ops, err)
 	return results, err
@@ -167,7 +167,7 @@ func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, er
 		return nil, err
 	}
 	if resp.header.Get("Dengine-Index") == "" {
-		return nil, unexpected("no Dengine-Index header")
+		return nil, unexpectedResponse("no Dengine-Index header")
 	}
 	return []Result{{Key: op.key, ETag: parseETag(resp.etag)}}, nil
 }
@@ -186,9 +186,9 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 		case op.name == "":
 			return nil, errors.New("an Op is empty; create it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
 		case op.name == "key":
-			conditions = append(conditions, op.element())
+			conditions = append(conditions, op.encode())
 		default:
-			writes = append(writes, op.element())
+			writes = append(writes, op.encode())
 			keys = append(keys, op.key)
 		}
 	}
@@ -204,11 +204,11 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 			Deleted int
 		}
 	}
-	if err := c.call(ctx, r, &body); err != nil {
+	if err := c.sendJSON(ctx, r, &body); err != nil {
 		return nil, err
 	}
 	if len(body.Results) != len(keys) {
-		return nil, unexpected("wrong number of results")
+		return nil, unexpectedResponse("wrong number of results")
 	}
 
 	results := make([]Result, len(keys))

@@ -46,16 +46,16 @@ func TestHalfClosedConnectionIsSkipped(t *testing.T) {
 	}
 
 	_, err = db.Put(t.Context(), "a", "2", 0)
-	if refusal, ok := errors.AsType[*client.Error](err); !ok || refusal.Status != http.StatusUnauthorized {
+	if rejection, ok := errors.AsType[*client.Error](err); !ok || rejection.Status != http.StatusUnauthorized {
 		t.Errorf("second Put = %v, want status 401", err)
 	}
 }
 
 // Client has no Close method, so its connections must be closed when it is garbage collected.
-func TestDroppedClientClosesItsConnections(t *testing.T) {
-	var isClosed atomic.Bool
+func TestGarbageCollectedClientClosesConnections(t *testing.T) {
+	var closed atomic.Bool
 	server := httptest.NewUnstartedServer(http.NotFoundHandler())
-	server.Config.ConnState = func(_ net.Conn, state http.ConnState) { isClosed.Store(state == http.StateClosed) }
+	server.Config.ConnState = func(_ net.Conn, state http.ConnState) { closed.Store(state == http.StateClosed) }
 	server.Start()
 	defer server.Close()
 
@@ -65,18 +65,18 @@ func TestDroppedClientClosesItsConnections(t *testing.T) {
 	}
 	_ = db.Delete(t.Context(), "a")
 
-	began := time.Now()
+	start := time.Now()
 	harness.Until(t, "the connection to close", func() bool {
 		runtime.GC()
-		return isClosed.Load()
+		return closed.Load()
 	})
-	if took := time.Since(began); took > 20*time.Second {
+	if took := time.Since(start); took > 20*time.Second {
 		t.Errorf("connection closed after %v, want at most 20s (well before the idle timeout)", took)
 	}
 }
 
 // A key is sent in the URL only if no proxy would rewrite or reject it.
-func TestPlainWrites(t *testing.T) {
+func TestOnlySafeKeysAreSentInURL(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]string{
 		"users/a.b:7": "PUT /kv/users/a.b:7?ttl=1m0s", "txn": "PUT /kv/txn?ttl=1m0s",
@@ -85,11 +85,11 @@ func TestPlainWrites(t *testing.T) {
 		if want == "" {
 			want = "POST /kv/txn"
 		}
-		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
+		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if got := r.Method + " " + r.URL.RequestURI(); got != want {
 				t.Errorf("Put(%q) sent %s, want %s", key, got, want)
 			}
-			return respond(http.StatusOK, written)
+			return respond(http.StatusOK, writeResponse)
 		})
 
 		if _, err := db.Put(t.Context(), key, "1", time.Minute); err != nil {

@@ -22,90 +22,90 @@ import (
 
 // A fixture is the environment for running one scenario in one language. In commands, results and
 // keys, @ expands to a prefix that is unique to the scenario.
-type stage struct {
+type fixture struct {
 	t         *testing.T
 	url       string // the balancer's URL
 	prefix    string
-	newDriver newDriver
+	newDriver driverFactory
 	other     *client.Client // reads and writes independently of the client under test
 }
 
 // testClient is a client under test.
-type subject struct {
-	stage *stage
-	run   driver
+type testClient struct {
+	fixture *fixture
+	run     driver
 }
 
-func (s *stage) key(name string) string { return strings.ReplaceAll(name, "@", s.prefix) }
+func (f *fixture) key(name string) string { return strings.ReplaceAll(name, "@", f.prefix) }
 
 // connect starts a client for the given addresses.
-func (s *stage) connect(urls ...string) subject { return s.connectWith(client.Config{URLs: urls}) }
+func (f *fixture) connect(urls ...string) testClient { return f.connectWith(client.Config{URLs: urls}) }
 
-func (s *stage) connectWith(cfg client.Config) subject {
+func (f *fixture) connectWith(cfg client.Config) testClient {
 	cfg.Timeout = cmp.Or(cfg.Timeout, harness.Patience)
-	return subject{s, s.newDriver(s.t, cfg)}
+	return testClient{f, f.newDriver(f.t, cfg)}
 }
 
 // do runs a transaction using f.other.
-func (s *stage) do(ops ...client.Op) {
-	s.t.Helper()
-	if _, err := s.other.Do(s.t.Context(), ops...); err != nil {
-		s.t.Fatal(err)
+func (f *fixture) do(ops ...client.Op) {
+	f.t.Helper()
+	if _, err := f.other.Do(f.t.Context(), ops...); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
-func (s *stage) put(key, value string) client.Op { return client.Put(s.key(key), value, 0) }
+func (f *fixture) put(key, value string) client.Op { return client.Put(f.key(key), value, 0) }
 
 // get reads a key using f.other. The item's ETag is 0 if the key does not exist.
-func (s *stage) get(key string) client.Item {
-	s.t.Helper()
-	it, err := s.other.Get(s.t.Context(), s.key(key))
+func (f *fixture) get(key string) client.Item {
+	f.t.Helper()
+	it, err := f.other.Get(f.t.Context(), f.key(key))
 	if err != nil && !errors.Is(err, client.ErrNotFound) {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return it
 }
 
-func (s *stage) awaitValue(key, value string) {
-	s.t.Helper()
-	harness.Until(s.t, fmt.Sprintf("%s to have the value %q", key, value), func() bool { return s.get(key).Value == value })
+func (f *fixture) waitForValue(key, value string) {
+	f.t.Helper()
+	harness.Until(f.t, fmt.Sprintf("%s to have the value %q", key, value), func() bool { return f.get(key).Value == value })
 }
 
-func (s *stage) wantAbsent(key string) {
-	s.t.Helper()
-	if it := s.get(key); it.ETag != 0 {
-		s.t.Errorf("key %s exists with value %q, want it to be absent", it.Key, it.Value)
+func (f *fixture) wantAbsent(key string) {
+	f.t.Helper()
+	if it := f.get(key); it.ETag != 0 {
+		f.t.Errorf("key %s exists with value %q, want it to be absent", it.Key, it.Value)
 	}
 }
 
 // want runs a command and checks its result.
-func (c subject) want(command, result string) {
-	c.stage.t.Helper()
-	c.begin(command)(result)
+func (c testClient) want(command, result string) {
+	c.fixture.t.Helper()
+	c.start(command)(result)
 }
 
 // wantSoon is like want but also checks that the command finishes within ten seconds.
-func (c subject) wantSoon(command, result string) {
-	c.stage.t.Helper()
+func (c testClient) wantSoon(command, result string) {
+	c.fixture.t.Helper()
 	c.want("ping", "ok") // exclude Python's startup time
-	began := time.Now()
+	start := time.Now()
 	c.want(command, result)
-	if took := time.Since(began); took >= 10*time.Second {
-		c.stage.t.Errorf("%s took %v, want less than 10s", command, took)
+	if took := time.Since(start); took >= 10*time.Second {
+		c.fixture.t.Errorf("%s took %v, want less than 10s", command, took)
 	}
 }
 
 // start runs a command in the background. The returned function waits for the result and checks it.
-func (c subject) begin(command string) (want func(result string)) {
+func (c testClient) start(command string) (want func(result string)) {
 	replies := make(chan string, 1)
-	go func() { replies <- c.run(c.stage.key(command)) }()
+	go func() { replies <- c.run(c.fixture.key(command)) }()
 
 	return func(result string) {
-		t := c.stage.t
+		t := c.fixture.t
 		t.Helper()
 		select {
 		case got := <-replies:
-			if want := c.stage.key(result); got != want {
+			if want := c.fixture.key(result); got != want {
 				t.Fatalf("command %q returned %.300q, want %.300q", command, got, want)
 			}
 		case <-time.After(harness.Patience):
@@ -116,16 +116,16 @@ func (c subject) begin(command string) (want func(result string)) {
 
 // An action tells a test proxy what to do with a request. Any value other than the constants below
 // is an HTTP status to respond with.
-type fate int
+type action int
 
 const (
-	forward      fate = iota
-	loseRequest       // close the connection without forwarding
-	loseResponse      // forward, then close the connection
-	hang              // never respond
-	holdResponse      // forward, but never respond
-	cutResponse       // forward, then close the connection partway through the response headers
-	holdWrite         // reject the request once the client half-closes the connection
+	forward          action = iota
+	dropRequest             // close the connection without forwarding
+	dropResponse            // forward, then close the connection
+	hang                    // never respond
+	holdResponse            // forward, but never respond
+	truncateResponse        // forward, then close the connection partway through the response headers
+	holdWrite               // reject the request once the client half-closes the connection
 )
 
 // isWrite reports whether r is a transaction, PUT or DELETE.
@@ -135,22 +135,22 @@ func isWrite(r *http.Request) bool {
 
 // firstThen returns a proxy callback that applies first to the first request and rest to all
 // others.
-func firstThen(first, rest fate) func(*http.Request, string) fate {
-	return func(*http.Request, string) fate {
-		now := first
+func firstThen(first, rest action) func(*http.Request, string) action {
+	return func(*http.Request, string) action {
+		current := first
 		first = rest
-		return now
+		return current
 	}
 }
 
 // proxyErrorMessage is the message in the responses that a test proxy generates itself.
-const proxyRefusal = "the write was not applied"
+const proxyErrorMessage = "the write was not applied"
 
 // proxy starts a fault-injecting proxy in front of the cluster and returns its URL. It calls decide
 // to choose an action for each request. The calls are serialised, and decide may modify the
 // request.
-func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
-	target, _ := url.Parse(s.url)
+func (f *fixture) proxy(decide func(r *http.Request, body string) action) string {
+	target, _ := url.Parse(f.url)
 	cluster := httputil.NewSingleHostReverseProxy(target)
 	cluster.ErrorLog = log.New(io.Discard, "", 0)
 
@@ -159,19 +159,19 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 		body, _ := io.ReadAll(r.Body)
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		mu.Lock()
-		decided := decide(r, string(body))
+		act := decide(r, string(body))
 		mu.Unlock()
 
-		switch decided {
+		switch act {
 		case forward:
 			cluster.ServeHTTP(w, r)
 			return
-		case loseResponse:
+		case dropResponse:
 			cluster.ServeHTTP(httptest.NewRecorder(), r)
 		case holdResponse:
 			cluster.ServeHTTP(httptest.NewRecorder(), r)
 			<-r.Context().Done()
-		case cutResponse:
+		case truncateResponse:
 			cluster.ServeHTTP(httptest.NewRecorder(), r)
 			conn, _, _ := http.NewResponseController(w).Hijack()
 			_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Ty")
@@ -179,22 +179,22 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 			return
 		case hang:
 			<-r.Context().Done()
-		case loseRequest:
+		case dropRequest:
 		case holdWrite:
 			<-r.Context().Done()
-			decided = http.StatusServiceUnavailable
+			act = http.StatusServiceUnavailable
 			fallthrough
 		default:
 			w.Header().Set("Dengine-Outcome", "not-applied")
-			w.WriteHeader(int(decided))
-			_, _ = io.WriteString(w, `{"message":"`+proxyRefusal+`"}`)
+			w.WriteHeader(int(act))
+			_, _ = io.WriteString(w, `{"message":"`+proxyErrorMessage+`"}`)
 			return
 		}
 
 		panic(http.ErrAbortHandler)
 	}))
 
-	s.t.Cleanup(func() {
+	f.t.Cleanup(func() {
 		server.CloseClientConnections()
 		server.Close()
 	})
