@@ -238,9 +238,10 @@ func (d *goDriver) countUnderLock(ctx context.Context, key string) error {
 		}
 
 		it, err := d.db.Get(ctx, key)
-		if err == nil || errors.Is(err, client.ErrNotFound) {
-			_, err = d.db.Put(ctx, key, fmt.Sprint(parseInt(it.Value)+1), 0)
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
+			return errors.Join(err, lock.Release())
 		}
+		_, err = d.db.Put(ctx, key, fmt.Sprint(parseInt(it.Value)+1), 0)
 		if err := errors.Join(err, lock.Release()); err != nil {
 			return err
 		}

@@ -94,7 +94,9 @@ func TestWriteIsNotRetriedAfterLongPause(t *testing.T) {
 
 func TestWriteSucceedsOnSlowCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) { return respondAfter(r, 8*time.Second, writeResponse) })
+		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
+			return respondAfter(r, 8*time.Second, writeResponse)
+		})
 		if _, err := db.Put(t.Context(), "a", "1", 0); err != nil {
 			t.Errorf("Put with 8s latency: %v", err)
 		}
