@@ -47,7 +47,7 @@ func (l *lease) timeAt(percent time.Duration) time.Time {
 // newRequest returns a request with the given deadline. Its progress limit is short enough for a
 // renewal to fail over from a hung server.
 func (l *lease) newRequest(deadline time.Time) request {
-	return request{deadline: deadline, maxProgressLimit: min(l.ttl/6, maxProgressLimit)}
+	return request{deadline: deadline, progressLimitCap: min(l.ttl/6, maxProgressLimit)}
 }
 
 // get reads the key. The item's ETag is 0 if the key does not exist.
@@ -122,7 +122,7 @@ func (l *lease) renew(ctx context.Context) error {
 			return nil
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced
-		case !sleep(ctx, l.newRequest(deadline).maxProgressLimit/backoffDivisor):
+		case !sleep(ctx, l.newRequest(deadline).progressLimitCap/backoffDivisor):
 			// Don't wrap err, because a lost key must not match ErrUnavailable.
 			return fmt.Errorf("the key was not renewed in time: %v", err)
 		}

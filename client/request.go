@@ -3,11 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/json"
-	"errors"
-	"fmt"
-	"log/slog"
 	"net/http"
 	"time"
 )
@@ -17,8 +13,8 @@ const (
 	// pollWait is how long the server may block on a single long poll.
 	pollWait = 3 * time.Second
 
-	// An attempt fails if it goes longer than its progress limit without making progress. These are
-	// the bounds on a request's initial limit, which doubles each time an attempt times out.
+	// The progress limit is how long an attempt may stall before it times out. It starts within
+	// these bounds and doubles after each timeout.
 	minProgressLimit = 100 * time.Millisecond
 	maxProgressLimit = 5 * time.Second
 
@@ -50,11 +46,11 @@ type request struct {
 	series         *series // the series that generated idempotencyKey, if any
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
 
-	// Timeouts. withTimeouts fills in the defaults.
+	// Timeout settings. Defaults are applied by withTimeouts.
 	wait             time.Duration // how long a long poll may block on the server
 	deadline         time.Time     // covers all attempts; defaults to the client's timeout
 	retryForever     bool          // use no deadline, and retry until the context is done
-	maxProgressLimit time.Duration // caps the initial progressLimit; defaults to the constant
+	progressLimitCap time.Duration // caps the initial progressLimit; defaults to maxProgressLimit
 
 	// Settings for the next attempt, updated by the retry loop.
 	progressLimit time.Duration     // how long the attempt may go without progress
@@ -104,8 +100,7 @@ func (c *Client) sendJSON(ctx context.Context, r request, result any) error {
 	return nil
 }
 
-// withTimeouts returns a copy of r with the deadline and progress limit for a request that starts
-// now.
+// withTimeouts returns a copy of r with its deadline and progress limit set, measured from now.
 //
 // The progress limit is half of the available time. That is enough for each of the two round trips
 // on a new connection, but still leaves time to fail over if the server hangs.
@@ -122,8 +117,8 @@ func (c *Client) withTimeouts(ctx context.Context, r request) request {
 		r.deadline = ctxDeadline
 	}
 
-	r.maxProgressLimit = cmp.Or(r.maxProgressLimit, maxProgressLimit)
-	r.progressLimit = min(max((time.Until(r.deadline)-r.wait)/2, minProgressLimit), r.maxProgressLimit)
+	r.progressLimitCap = cmp.Or(r.progressLimitCap, maxProgressLimit)
+	r.progressLimit = min(max((time.Until(r.deadline)-r.wait)/2, minProgressLimit), r.progressLimitCap)
 	return r
 }
 
@@ -137,193 +132,45 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 	return c.sendAlone(ctx, r, nil)
 }
 
-// sendAlone is the retry loop for a request whose limits are set. If first is not nil, it takes the
-// place of the first attempt, so nothing is sent if its result is definitive.
+// sendAlone runs the retry loop for a single request, whose timeouts must already be set. If the request
+// was first sent in a batch, first holds the result of that attempt and the loop continues from there.
 func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) (response, error) {
-	i, start := c.rotation.first(), time.Now()
-	if first != nil {
-		i, start = first.server, first.start
-	}
+	rt := newRetrier(c, r, first)
 
-	// The wall clock keeps running while the host sleeps.
-	mayBeForgotten := func() bool { return r.isWrite && time.Since(start.Round(0)) > maxWriteRetryTime }
-
-	maxPause := r.progressLimit / backoffDivisor
-	minTime := maxPause // the least time that makes another attempt worthwhile
-	lastWarning := start
-	untrusted := 0 // attempts in a row that have met a bad certificate
-	hasAskedAgain := false
-	var last, doubt error // of the last attempt, and of the last one that may have executed the write
-	r.transport = c.transport
-	for pause := initialBackoff; first != nil || ctx.Err() == nil; pause = min(2*pause, maxPause) {
+	// Process the batch's result even if ctx is done, because it may reveal a write's outcome.
+	for batched := first != nil; batched || ctx.Err() == nil; batched = false {
 		var resp response
 		var err error
-		batched := first != nil
 		if batched {
 			resp, err = first.resp, first.err
-			first = nil
 		} else {
-			resp, err = c.attempt(ctx, c.urls[i], r)
+			resp, err = c.attempt(ctx, c.urls[rt.server], rt.req)
 		}
 
-		if !isRetryable(resp.status) {
-			c.rotation.recordServed(i, last != nil)
-		}
-		if doubt != nil && !isRetryable(resp.status) && !resp.fromDengine() {
-			last = parseError(resp)
-			break // a proxy cannot know the outcome of the earlier attempt
-		}
-		if err == nil {
+		switch rt.evaluate(resp, err) {
+		case verdictSuccess:
 			return resp, nil
-		}
-		err = fmt.Errorf("%s: %w", c.urls[i], err)
-		if errors.As(err, new(*tls.CertificateVerificationError)) {
-			err = fmt.Errorf("%w; for a private CA, set DENGINE_CERTS to the directory that contains its ca.crt", err)
-			untrusted++
-		} else {
-			untrusted = 0
-		}
-		last = err
-		if r.isWrite && mayHaveExecuted(resp) {
-			doubt = err
-		}
-		if !isRetryable(resp.status) || untrusted == len(c.urls) {
-			if doubt == nil || settlesWrite(resp) {
-				return resp, err
-			}
-			// In a series, a quota rejection is stored, so one more attempt shows whether it is final.
-			if resp.status != http.StatusInsufficientStorage || hasAskedAgain {
-				break
-			}
-			hasAskedAgain = true
+		case verdictFailure:
+			return resp, rt.lastErr
+		case verdictUnknown:
+			return response{}, rt.finalError(ctx)
 		}
 
-		// A server that rejects a batch may only be waiting for an election, and would have held a
-		// lone write. Stay with it, because the next address may be the leader that has just hung.
-		if batched && r.isWrite && resp.fromDengine() && !resp.withdrawn {
+		delay := rt.nextBackoff()
+		batchRejected := batched && r.isWrite && resp.fromDengine() && !resp.withdrawn
+		if batchRejected {
+			// The server may just be waiting for an election, in which case it will hold an unbatched
+			// write. Retry there immediately, because the next address may be the leader that hung.
 			c.rotation.markFailing()
-			if !pauseBeforeRetry(ctx, r, 0, minTime) || mayBeForgotten() {
-				break
-			}
-			continue
+			delay = 0
+		} else {
+			rt.failOver(ctx, resp)
 		}
 
-		// Running out of time may be the caller's fault, so on its own it only moves this call.
-		timedOut := errors.Is(err, errAttemptTimeout) || resp.withdrawn || ctx.Err() != nil
-		hasMoved := c.rotation.recordFailure(i, timedOut, resp.waitingSince)
-		i = (i + 1) % len(c.urls)
-		// What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
-		r.transport = c.transport
-		if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && hasMoved && resp.status == 0 {
-			pool.CloseIdleConnections()
-		} else if resp.status == 0 {
-			r.transport = c.unpooled
-		}
-		if timedOut {
-			r.progressLimit *= 2 // the cluster may only be slow
-		}
-		if resp.withdrawn {
-			minTime = max(minTime, 2*minWithdrawLead) // the next attempt may have to be withdrawn too
-		}
-		if r.retryForever {
-			r.progressLimit = min(r.progressLimit, 2*maxProgressLimit)
-			logOutage(ctx, &lastWarning, err)
-		}
-		if !pauseBeforeRetry(ctx, r, pause, minTime) || mayBeForgotten() {
+		if !rt.waitToRetry(ctx, delay) || rt.writeTooOld() {
 			break
 		}
 	}
-	if r.retryForever {
-		return response{}, ctx.Err()
-	}
-	return response{}, unavailable(ctx, last, doubt)
-}
 
-// pauseBeforeRetry pauses, and reports whether another attempt would have at least minTime. If not, it
-// waits for the deadline. An attempt that is cut off immediately would only turn a write that was
-// refused into one with an unknown outcome.
-func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Duration) bool {
-	if r.retryForever {
-		return sleep(ctx, pause)
-	}
-	sleep(ctx, min(pause, time.Until(r.deadline)))
-	if time.Until(r.deadline) >= minTime { // checked afterwards, because a busy machine oversleeps
-		return ctx.Err() == nil
-	}
-
-	if ctxDeadline, ok := ctx.Deadline(); ok && !ctxDeadline.After(r.deadline) {
-		<-ctx.Done()
-	}
-	sleep(ctx, time.Until(r.deadline))
-	return false
-}
-
-// unavailable returns the error for a request that got no definitive response.
-func unavailable(ctx context.Context, last, doubt error) error {
-	cause := cmp.Or(doubt, last, ctx.Err())
-
-	// The message of a later refusal would say that the write was not executed, so only its code is shown.
-	if later, ok := errors.AsType[*Error](last); ok && doubt != nil && doubt != last {
-		cause = fmt.Errorf("%w; a retry got status %d %s", cause, later.Status, later.Code)
-	}
-	if ctx.Err() != nil && !errors.Is(cause, ctx.Err()) {
-		cause = fmt.Errorf("%w, after %w", ctx.Err(), cause)
-	}
-
-	if doubt != nil {
-		return fmt.Errorf("%w, and %w: %w", ErrUnavailable, ErrOutcomeUnknown, cause)
-	}
-	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
-}
-
-// isRetryable reports whether an attempt that failed with the given status is worth retrying. A
-// status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500,
-// or 520 and above.
-func isRetryable(status int) bool {
-	switch status {
-	case 0, http.StatusRequestTimeout, http.StatusTooManyRequests:
-		return true
-	case http.StatusNotImplemented, http.StatusHTTPVersionNotSupported, http.StatusInsufficientStorage:
-		return false
-	}
-	return status >= http.StatusInternalServerError
-}
-
-// mayHaveExecuted reports whether a write may have been executed even though its attempt failed.
-func mayHaveExecuted(resp response) bool {
-	if resp.status == 0 {
-		return !resp.unsent
-	}
-	if outcome := resp.header.Get("Dengine-Outcome"); outcome != "" {
-		return outcome != "not-applied"
-	}
-	return resp.status >= http.StatusInternalServerError
-}
-
-// settlesWrite reports whether a rejection also applies to earlier attempts of the same write. This
-// is true if the cluster stored the rejection under the Idempotency-Key or if the write itself is
-// invalid. It is not true of a 401, for example, because the token may have expired between
-// attempts.
-func settlesWrite(resp response) bool {
-	replayed := resp.header.Get("Idempotency-Replayed") == "true"
-	stored := replayed || resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
-	return stored || parseError(resp).Code == "bad_request"
-}
-
-// logOutage warns that a call is retrying through an outage. It logs at most once per
-// warningInterval, using *last to track the previous warning.
-func logOutage(ctx context.Context, last *time.Time, err error) {
-	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
-		*last = time.Now()
-		slog.WarnContext(ctx, "dengine request failed, retrying", "error", err)
-	}
-}
-
-// sleep blocks for d or until ctx is done. It returns false if ctx is done.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
+	return response{}, rt.finalError(ctx)
 }

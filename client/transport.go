@@ -128,7 +128,7 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 	}
 	if len(c.urls) == 1 {
 		// There is no other address to fail over to, so give a new connection the full limit.
-		w.progressLimit = max(r.progressLimit, r.maxProgressLimit)
+		w.progressLimit = max(r.progressLimit, r.progressLimitCap)
 	}
 
 	resp, err := c.roundTrip(httptrace.WithClientTrace(ctx, w.start(r.progressLimit)), server, r, w.progress)

@@ -1,0 +1,259 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"time"
+)
+
+// A retrier holds the state of one request's retry loop; see Client.sendAlone.
+type retrier struct {
+	client *Client
+	start  time.Time // when the first attempt started
+
+	// Settings for the next attempt.
+	req            request
+	server         int // index into Client.urls
+	backoff        time.Duration
+	maxBackoff     time.Duration
+	minAttemptTime time.Duration // don't start an attempt with less time than this
+
+	// Results of the attempts so far.
+	lastErr      error
+	doubtErr     error // from the last attempt that may have executed the write
+	certFailures int   // consecutive attempts that failed certificate verification
+	quotaRetried bool  // already retried once after a 507
+	lastWarning  time.Time
+}
+
+// newRetrier returns the initial state for r. first is nil unless r was already sent in a batch.
+func newRetrier(c *Client, r request, first *firstAttempt) retrier {
+	server, start := c.rotation.first(), time.Now()
+	if first != nil {
+		server, start = first.server, first.start
+	}
+
+	r.transport = c.transport
+	maxBackoff := r.progressLimit / backoffDivisor
+	return retrier{
+		client:         c,
+		start:          start,
+		req:            r,
+		server:         server,
+		backoff:        initialBackoff,
+		maxBackoff:     maxBackoff,
+		minAttemptTime: maxBackoff,
+		lastWarning:    start,
+	}
+}
+
+// A verdict tells the retry loop how to proceed after an attempt.
+type verdict int
+
+const (
+	verdictRetry verdict = iota
+	verdictSuccess
+	verdictFailure // the request definitely failed
+	verdictUnknown // the write is in doubt, and retrying will not settle it
+)
+
+// evaluate records the result of an attempt and decides how to proceed.
+func (rt *retrier) evaluate(resp response, err error) verdict {
+	retryable := isRetryable(resp.status)
+	if !retryable {
+		failedOver := rt.lastErr != nil
+		rt.client.rotation.recordServed(rt.server, failedOver)
+
+		// A proxy can't know whether an earlier attempt was executed, so don't trust even a 200.
+		if rt.doubtErr != nil && !resp.fromDengine() {
+			rt.lastErr = parseError(resp)
+			return verdictUnknown
+		}
+	}
+	if err == nil {
+		return verdictSuccess
+	}
+
+	rt.recordError(resp, err)
+	allUntrusted := rt.certFailures == len(rt.client.urls)
+	switch {
+	case retryable && !allUntrusted:
+		return verdictRetry
+	case rt.doubtErr == nil || settlesWrite(resp):
+		return verdictFailure
+	case resp.status == http.StatusInsufficientStorage && !rt.quotaRetried:
+		// The cluster stores quota rejections for writes in a series, so retry once to find out
+		// whether this one is final.
+		rt.quotaRetried = true
+		return verdictRetry
+	default:
+		return verdictUnknown
+	}
+}
+
+// recordError saves a failed attempt's error and notes whether it leaves a write in doubt.
+func (rt *retrier) recordError(resp response, err error) {
+	err = fmt.Errorf("%s: %w", rt.client.urls[rt.server], err)
+	if errors.As(err, new(*tls.CertificateVerificationError)) {
+		err = fmt.Errorf("%w; for a private CA, set DENGINE_CERTS to the directory that contains its ca.crt", err)
+		rt.certFailures++
+	} else {
+		rt.certFailures = 0
+	}
+
+	rt.lastErr = err
+	if rt.req.isWrite && mayHaveExecuted(resp) {
+		rt.doubtErr = err
+	}
+}
+
+// failOver points the next attempt at the next server, and adjusts its connection and timeouts
+// according to how the last attempt failed.
+func (rt *retrier) failOver(ctx context.Context, resp response) {
+	c, r := rt.client, &rt.req
+
+	// A timeout may just mean that the caller's deadline is too short, so it doesn't necessarily
+	// switch the whole client.
+	timedOut := errors.Is(rt.lastErr, errAttemptTimeout) || resp.withdrawn || ctx.Err() != nil
+	switched := c.rotation.recordFailure(rt.server, timedOut, resp.waitingSince)
+	rt.server = (rt.server + 1) % len(c.urls)
+
+	// Whatever broke this connection, such as a NAT losing its table, probably broke the idle ones
+	// too. Close them if the whole client switched, and otherwise just bypass them.
+	r.transport = c.transport
+	if resp.status == 0 {
+		if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && switched {
+			pool.CloseIdleConnections()
+		} else {
+			r.transport = c.unpooled
+		}
+	}
+
+	if timedOut {
+		r.progressLimit *= 2 // the cluster may just be slow
+	}
+	if resp.withdrawn {
+		// Leave enough time to withdraw the next attempt too.
+		rt.minAttemptTime = max(rt.minAttemptTime, 2*minWithdrawLead)
+	}
+	if r.retryForever {
+		r.progressLimit = min(r.progressLimit, 2*maxProgressLimit)
+		logOutage(ctx, &rt.lastWarning, rt.lastErr)
+	}
+}
+
+// nextBackoff returns the delay before the next attempt, which doubles on each call up to maxBackoff.
+func (rt *retrier) nextBackoff() time.Duration {
+	delay := rt.backoff
+	rt.backoff = min(2*delay, rt.maxBackoff)
+	return delay
+}
+
+// waitToRetry sleeps for delay and reports whether there is still time for another attempt. If there
+// isn't, it blocks until the deadline. We avoid starting an attempt just before the deadline, since
+// cutting it short would leave a rejected write in doubt.
+func (rt *retrier) waitToRetry(ctx context.Context, delay time.Duration) bool {
+	if rt.req.retryForever {
+		return sleep(ctx, delay)
+	}
+
+	// Check the remaining time after sleeping, because a busy machine can oversleep.
+	deadline := rt.req.deadline
+	sleep(ctx, min(delay, time.Until(deadline)))
+	if time.Until(deadline) >= rt.minAttemptTime {
+		return ctx.Err() == nil
+	}
+
+	// If ctx expires by the deadline, wait for it so that the final error includes ctx.Err().
+	if ctxDeadline, ok := ctx.Deadline(); ok && !ctxDeadline.After(deadline) {
+		<-ctx.Done()
+	}
+	sleep(ctx, time.Until(deadline))
+	return false
+}
+
+// writeTooOld reports whether the request is a write that is no longer safe to retry, because the
+// cluster may have forgotten its idempotency key.
+func (rt *retrier) writeTooOld() bool {
+	// Round(0) selects the wall clock, which keeps running while the host is suspended.
+	return rt.req.isWrite && time.Since(rt.start.Round(0)) > maxWriteRetryTime
+}
+
+// finalError returns the error for a request that never received a definitive response.
+func (rt *retrier) finalError(ctx context.Context) error {
+	if rt.req.retryForever {
+		return ctx.Err()
+	}
+
+	inDoubt := rt.doubtErr != nil
+	cause := cmp.Or(rt.doubtErr, rt.lastErr, ctx.Err())
+	if rejection, ok := errors.AsType[*Error](rt.lastErr); ok && inDoubt && rt.doubtErr != rt.lastErr {
+		// Omit the rejection's message, which would wrongly claim that the write was not executed.
+		cause = fmt.Errorf("%w; a retry got status %d %s", cause, rejection.Status, rejection.Code)
+	}
+	if ctx.Err() != nil && !errors.Is(cause, ctx.Err()) {
+		cause = fmt.Errorf("%w, after %w", ctx.Err(), cause)
+	}
+
+	if inDoubt {
+		return fmt.Errorf("%w, and %w: %w", ErrUnavailable, ErrOutcomeUnknown, cause)
+	}
+	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
+}
+
+// isRetryable reports whether an attempt that failed with the given status is worth retrying. A
+// status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500,
+// or 520 and above.
+func isRetryable(status int) bool {
+	switch status {
+	case 0, http.StatusRequestTimeout, http.StatusTooManyRequests:
+		return true
+	case http.StatusNotImplemented, http.StatusHTTPVersionNotSupported, http.StatusInsufficientStorage:
+		return false
+	}
+	return status >= http.StatusInternalServerError
+}
+
+// mayHaveExecuted reports whether a write may have been executed even though its attempt failed.
+func mayHaveExecuted(resp response) bool {
+	if resp.status == 0 {
+		return !resp.unsent
+	}
+	if outcome := resp.header.Get("Dengine-Outcome"); outcome != "" {
+		return outcome != "not-applied"
+	}
+	return resp.status >= http.StatusInternalServerError
+}
+
+// settlesWrite reports whether a rejection also applies to earlier attempts of the same write. This
+// is true if the cluster stored the rejection under the Idempotency-Key or if the write itself is
+// invalid. It is not true of a 401, for example, because the token may have expired between
+// attempts.
+func settlesWrite(resp response) bool {
+	replayed := resp.header.Get("Idempotency-Replayed") == "true"
+	stored := replayed || resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
+	return stored || parseError(resp).Code == "bad_request"
+}
+
+// logOutage warns that a call is retrying through an outage. It logs at most once per
+// warningInterval, using *last to track the previous warning.
+func logOutage(ctx context.Context, last *time.Time, err error) {
+	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
+		*last = time.Now()
+		slog.WarnContext(ctx, "dengine request failed, retrying", "error", err)
+	}
+}
+
+// sleep blocks for d or until ctx is done. It returns false if ctx is done.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
