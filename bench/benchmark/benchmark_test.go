@@ -29,8 +29,8 @@ var (
 	weak   = benchmark.Key{System: "ours", What: "weak", Connections: 64}
 )
 
-// A ratio compares two figures of the same round, since a slow machine slows both down. The ratio
-// of the medians would be different here.
+// Ratios are computed per round so that a temporary slowdown affects both sides equally. With this
+// data, dividing the medians would give a different answer.
 func TestRatiosAreTakenWithinRounds(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book
@@ -38,35 +38,38 @@ func TestRatiosAreTakenWithinRounds(t *testing.T) {
 		b.Record(round+1, strong, benchmark.Sample{PerSecond: pair[0]})
 		b.Record(round+1, weak, benchmark.Sample{PerSecond: pair[1]})
 	}
+
 	v := only(t, b.Judge([]benchmark.Promise{{What: "x", Of: strong, To: weak, Figure: benchmark.PerSecond, AtLeast: 0.9}}))
 	if v.Median != 0.9 || v.Lowest != 0.5 || v.Highest != 0.9 || v.Rounds != 3 || !v.Met || !v.Ratio {
 		t.Errorf("Judge: got %+v, want a ratio that is met, with median 0.9 and range 0.5 to 0.9 in 3 rounds", v)
 	}
 }
 
-// If other processes take half of the CPU time in a round, there are half as many requests, but
-// each needs as much CPU time as before.
+// If other processes take half of the CPU, throughput is halved but the CPU time per request stays
+// the same.
 func TestRatiosByCPUTime(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book
 	b.Record(1, strong, benchmark.Sample{PerSecond: 50, LoadCores: 0.5, ServerCores: 0.5})
 	b.Record(1, weak, benchmark.Sample{PerSecond: 100, LoadCores: 0.5, ServerCores: 1.5})
+
 	v := only(t, b.Judge([]benchmark.Promise{{Of: strong, To: weak, Figure: benchmark.PerSecond}}))
 	if v.Median != 0.5 || v.PerCPU != 1 {
 		t.Errorf("Judge: got %+v, want median 0.5, and 1 per CPU", v)
 	}
 }
 
-// A round with only one of the two figures has no ratio.
 func TestRatiosNeedBoth(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book
 	b.Record(1, strong, benchmark.Sample{PerSecond: 10})
 	b.Record(2, weak, benchmark.Sample{PerSecond: 20})
+
 	p := benchmark.Promise{Of: strong, To: weak, Figure: benchmark.PerSecond}
 	if got := b.Judge([]benchmark.Promise{p}); len(got) != 0 {
-		t.Errorf("Judge without a pair of samples: got %+v, want no verdict", got)
+		t.Errorf("verdicts for samples from different rounds = %+v, want none", got)
 	}
+
 	b.Record(2, strong, benchmark.Sample{PerSecond: 5})
 	if v := only(t, b.Judge([]benchmark.Promise{p})); v.Median != 0.25 || v.Rounds != 1 {
 		t.Errorf("Judge: got %+v, want median 0.25 of 1 round", v)
@@ -77,6 +80,7 @@ func TestLimits(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book
 	b.Record(1, strong, benchmark.Sample{Max: 15})
+
 	for _, tt := range []struct {
 		least, most float64
 		met         bool
@@ -95,7 +99,7 @@ func TestLimits(t *testing.T) {
 func only(t *testing.T, verdicts []benchmark.Verdict) benchmark.Verdict {
 	t.Helper()
 	if len(verdicts) != 1 {
-		t.Fatalf("%d verdicts, want 1: %+v", len(verdicts), verdicts)
+		t.Fatalf("got %d verdicts, want 1: %+v", len(verdicts), verdicts)
 	}
 	return verdicts[0]
 }
@@ -107,13 +111,14 @@ func TestRowsAreMedians(t *testing.T) {
 		b.Record(round+1, strong, s)
 	}
 	b.Record(1, weak, benchmark.Sample{PerSecond: 4})
+
 	rows := b.Rows()
 	if len(rows) != 2 || rows[0].Key != strong || rows[0].PerSecond != 3 || rows[0].P99 != 8 || rows[1].PerSecond != 4 {
 		t.Errorf("Rows: got %+v, want two: the strong one with 3/s and p99 8, then one with 4/s", rows)
 	}
 }
 
-// If the median left out a figure, that figure would look as if it had not been measured.
+// A field that is missing from Sample.floats would silently be reported as not measured.
 func TestMediansHaveEveryFigure(t *testing.T) {
 	t.Parallel()
 	var s benchmark.Sample
@@ -125,8 +130,10 @@ func TestMediansHaveEveryFigure(t *testing.T) {
 			f.SetInt(3)
 		}
 	}
+
 	var b benchmark.Book
 	b.Record(1, strong, s)
+
 	got := reflect.ValueOf(b.Rows()[0].Sample)
 	for i := range got.NumField() {
 		if f := got.Field(i); f.CanFloat() && f.Float() != 1.235 || f.CanInt() && f.Int() != 3 {
@@ -135,12 +142,12 @@ func TestMediansHaveEveryFigure(t *testing.T) {
 	}
 }
 
-// Only responses within the window count.
 func TestMeasureCountsTheWindow(t *testing.T) {
 	t.Parallel()
 	var answered, early atomic.Int64
 	w := benchmark.Window{WarmUp: 100 * time.Millisecond, Length: time.Second}
 	warm := time.Now().Add(w.WarmUp)
+
 	s, _, err := w.Measure(meter.New(os.Getpid()), benchmark.Clients(4, func(int) func() error {
 		return func() error {
 			<-time.After(5 * time.Millisecond)
@@ -154,11 +161,12 @@ func TestMeasureCountsTheWindow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if s.Requests == 0 || s.P50 < 5 || math.Abs(s.PerSecond-float64(s.Requests)) > 1e-6 {
 		t.Errorf("Measure: got %+v, want some requests, as many per second, and a median of at least 5 ms", s)
 	}
 	if int64(s.Requests) > answered.Load()-early.Load() {
-		t.Errorf("%d of %d requests count, although %d of them ended during the warm-up", s.Requests, answered.Load(), early.Load())
+		t.Errorf("counted %d of %d requests, but %d completed during the warm-up", s.Requests, answered.Load(), early.Load())
 	}
 }
 
@@ -166,6 +174,7 @@ func TestMeasureFailsWithARequest(t *testing.T) {
 	t.Parallel()
 	boom := errors.New("boom")
 	w := benchmark.Window{Length: time.Hour}
+
 	_, _, err := w.Measure(meter.New(), benchmark.Clients(2, func(n int) func() error {
 		return func() error {
 			if n == 1 {
@@ -175,6 +184,7 @@ func TestMeasureFailsWithARequest(t *testing.T) {
 			return nil
 		}
 	}))
+
 	if !errors.Is(err, boom) {
 		t.Errorf("Measure with a failing request: got %v, want %v", err, boom)
 	}
@@ -189,6 +199,7 @@ func TestTables(t *testing.T) {
 		Versions: map[string]string{"wrk": "4.1", "etcd": "3.7"}, Rows: b.Rows(), Problems: []string{"round 2, etcd: gone"}, Absent: []string{"no caddy here"}, Ratios: b.Judge([]benchmark.Promise{
 			{What: "slow", Of: strong, Figure: benchmark.Max, AtMost: 15},
 		})}
+
 	out := r.Provenance() + r.Tables()
 	for _, want := range []string{
 		"|slow          |30 ms (≤15) **missed**|\n",
@@ -198,7 +209,7 @@ func TestTables(t *testing.T) {
 		"\n**Not measured:** no caddy here\n",
 	} {
 		if !strings.Contains(out, want) {
-			t.Errorf("no %q in:\n%s", want, out)
+			t.Errorf("report does not contain %q:\n%s", want, out)
 		}
 	}
 }
@@ -209,6 +220,7 @@ func TestSavedIsLoaded(t *testing.T) {
 	var b benchmark.Book
 	b.Record(1, strong, benchmark.Sample{PerSecond: 1000, P999: 3.5, CPUMicros: 17.5})
 	want := benchmark.Result{Command: "make it", Rows: b.Rows(), Absent: []string{"caddy"}}
+
 	if err := stats.Save(file, want); err != nil {
 		t.Fatal(err)
 	}

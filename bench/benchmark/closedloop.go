@@ -8,37 +8,38 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Stream is a closed loop over HTTP: a fixed number of requests is in flight, and each response is
-// followed by another request.
+// A Stream describes a closed-loop HTTP load. It keeps a fixed number of requests in flight by
+// sending a new one after each response.
 type Stream struct {
-	Servers     []string // HOST:PORT; the connections use them in turn
+	Servers     []string // HOST:PORT addresses, assigned to connections round robin
 	Connections int
-	InFlight    int // requests in flight over all connections; more than one for each connection are pipelined (RFC 9112, section 9.3.2)
-	MinBody     int // a response with a shorter body is an error, in bytes
+	InFlight    int // total requests in flight; pipelined if more than Connections (RFC 9112, section 9.3.2)
+	MinBody     int // minimum size of a valid response body, in bytes
 
-	// Next appends a complete request for this server to out.
+	// Next appends a complete request for the given server to out.
 	Next func(server string, out []byte) []byte
 }
 
-// OpenStream has the connections of a Stream. One thread serves all of them, so that the load takes
-// little CPU time from the servers on the same machine.
+// A Generator sends a Stream's requests. It drives all of its connections from one thread, to leave
+// as much CPU as possible for servers on the same machine.
 type OpenStream struct {
 	Stream
 	conns []*conn
 	poll  poller
 
 	out      []byte
-	sent     [][]time.Time // by connection: when each request in flight was sent
-	inFlight int           // requests
+	sent     [][]time.Time // send times of the in-flight requests, per connection
+	inFlight int           // total across all connections
 	took     []time.Duration
 }
 
-// Open connects to the servers. Close must follow.
+// Open connects to the servers. The caller must close the returned Generator.
 func (s Stream) Open() (*OpenStream, error) {
 	o := &OpenStream{Stream: s, sent: make([][]time.Time, s.Connections)}
 	if err := o.poll.open(s.Connections); err != nil {
 		return nil, err
 	}
+
 	for i := range s.Connections {
 		c, err := o.poll.dial(o.server(i), i)
 		if err != nil {
@@ -50,8 +51,7 @@ func (s Stream) Open() (*OpenStream, error) {
 	return o, nil
 }
 
-// Once opens the connections, sends as many requests as can be in flight, waits for the responses,
-// and closes the connections.
+// Once calls Generator.Once on a temporary set of connections.
 func (s Stream) Once() error {
 	o, err := s.Open()
 	if err != nil {
@@ -71,16 +71,17 @@ func (o *OpenStream) Close() {
 	o.poll.close()
 }
 
-// Once sends as many requests as the stream has in flight, and waits for their responses.
+// Once sends a single batch of InFlight requests and waits for the responses.
 func (o *OpenStream) Once() error {
-	_, err := o.Run(Span{}) // is already over
+	_, err := o.Run(Span{}) // the zero Span has already expired
 	return err
 }
 
-// Run is a Load. At the end of the span it waits for the requests in flight.
+// Run implements Load. Once s expires, it waits for outstanding requests before returning.
 func (o *OpenStream) Run(s Span) (took []time.Duration, err error) {
 	done := make(chan struct{})
-	go func() { // the thread ends with this goroutine, because the goroutine never unlocks it
+	// The goroutine never unlocks its thread, so the thread is terminated when it returns.
+	go func() {
 		defer close(done)
 		runtime.LockOSThread()
 		err = o.loop(s)
@@ -101,6 +102,7 @@ func (o *OpenStream) loop(s Span) error {
 			return err
 		}
 	}
+
 	for last := time.Now(); o.inFlight > 0; {
 		ready, err := o.poll.wait(time.Second)
 		if err != nil {
@@ -111,6 +113,7 @@ func (o *OpenStream) loop(s Span) error {
 		} else if now.Sub(last) > harness.Patience {
 			return fmt.Errorf("%d requests have had no response for %v", o.inFlight, harness.Patience)
 		}
+
 		for _, e := range ready {
 			if err := o.serve(e, s); err != nil {
 				return err
@@ -131,20 +134,21 @@ func (o *OpenStream) send(conn, n int, now time.Time) error {
 	return o.push(conn, o.out)
 }
 
-// push sends as much as the kernel takes. The rest follows as soon as there is room.
+// write sends as much of out as the kernel accepts. The rest is sent when the socket becomes
+// writable again.
 func (o *OpenStream) push(conn int, out []byte) error {
 	c := o.conns[conn]
 	watched := len(c.unsent) > 0
 	if err := c.send(out); err != nil {
 		return err
 	}
+
 	if watch := len(c.unsent) > 0; watch != watched {
 		return o.poll.watchWrites(c, conn, watch)
 	}
 	return nil
 }
 
-// serve handles an event of a connection.
 func (o *OpenStream) serve(e pollEvent, s Span) error {
 	conn := int(e.Fd)
 	if e.Events&pollWritable != 0 {
@@ -152,6 +156,7 @@ func (o *OpenStream) serve(e pollEvent, s Span) error {
 			return err
 		}
 	}
+
 	if e.Events&^pollWritable == 0 {
 		return nil
 	}
@@ -163,6 +168,7 @@ func (o *OpenStream) receive(conn int, s Span) error {
 	c := o.conns[conn]
 	rest, err := c.receive(o.poll.buf)
 	now, answered := time.Now(), 0
+
 	for err == nil && len(rest) > 0 {
 		var complete bool
 		if complete, rest, err = c.take(rest, o.MinBody); !complete || err != nil {
@@ -171,6 +177,7 @@ func (o *OpenStream) receive(conn int, s Span) error {
 		if answered == len(o.sent[conn]) {
 			return errUnexpected
 		}
+
 		if s.Counts(now) {
 			o.took = append(o.took, now.Sub(o.sent[conn][answered]))
 		}
@@ -179,6 +186,7 @@ func (o *OpenStream) receive(conn int, s Span) error {
 	if err != nil || answered == 0 {
 		return err
 	}
+
 	o.sent[conn] = append(o.sent[conn][:0], o.sent[conn][answered:]...)
 	o.inFlight -= answered
 	if s.Over(now) {

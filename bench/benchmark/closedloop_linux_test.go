@@ -20,7 +20,7 @@ const (
 	testResponse = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nabc"
 )
 
-// serve starts a server that handles each connection with handle.
+// serve starts a TCP server that calls handle for each connection.
 func serve(t *testing.T, handle func(net.Conn)) (addr string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -28,6 +28,7 @@ func serve(t *testing.T, handle func(net.Conn)) (addr string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
+
 	go func() {
 		for {
 			conn, err := ln.Accept()
@@ -41,7 +42,7 @@ func serve(t *testing.T, handle func(net.Conn)) (addr string) {
 	return ln.Addr().String()
 }
 
-// always sends the same response to every request.
+// respondWith returns a handler that sends the same response to every request.
 func always(response string) func(net.Conn) {
 	return func(conn net.Conn) {
 		request := make([]byte, len(testRequest))
@@ -56,7 +57,7 @@ func always(response string) func(net.Conn) {
 	}
 }
 
-// openTestStream returns a load with four connections to a server.
+// openTestStream returns a Generator that sends request to addr over four connections.
 func openTestStream(t *testing.T, addr string, request []byte) *OpenStream {
 	t.Helper()
 	o, err := Stream{
@@ -70,7 +71,8 @@ func openTestStream(t *testing.T, addr string, request []byte) *OpenStream {
 	return o
 }
 
-// Only responses within the window count, and no request is in flight at the end.
+// Responses outside the measurement window must not be counted, and no request may be left in
+// flight.
 func TestStreamCountsResponses(t *testing.T) {
 	t.Parallel()
 	var asked, answered atomic.Int64
@@ -87,23 +89,25 @@ func TestStreamCountsResponses(t *testing.T) {
 			answered.Add(1)
 		}
 	})
+
 	w := Window{WarmUp: 50 * time.Millisecond, Length: 200 * time.Millisecond}
 	sample, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if n := int64(sample.Requests); n == 0 || n >= asked.Load() || sample.P50 <= 0 {
 		t.Errorf("%d of %d requests count, want some of them, and none of the warm-up; p50 %v ms", n, asked.Load(), sample.P50)
 	}
 	harness.Eventually(t, "a response to every request", func() error {
 		if asked.Load() != answered.Load() {
-			return fmt.Errorf("%d of %d", answered.Load(), asked.Load())
+			return fmt.Errorf("answered %d of %d requests", answered.Load(), asked.Load())
 		}
 		return nil
 	})
 }
 
-// A request that is longer than the kernel's buffer arrives complete.
+// A request that does not fit in the socket buffer must still arrive intact.
 func TestStreamSendsLongRequests(t *testing.T) {
 	t.Parallel()
 	long := bytes.Repeat([]byte("0123"), 1<<20)
@@ -122,6 +126,7 @@ func TestStreamSendsLongRequests(t *testing.T) {
 			}
 		}
 	})
+
 	w := Window{Length: time.Millisecond}
 	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, long).Run); err != nil || complete.Load() < 4 {
 		t.Errorf("%d requests arrived complete, want at least one on each connection; %v", complete.Load(), err)
@@ -140,7 +145,7 @@ func TestStreamFailsWithARequest(t *testing.T) {
 		w := Window{Length: time.Hour}
 		_, _, err := w.Measure(meter.New(), openTestStream(t, serve(t, always(response)), []byte(testRequest)).Run)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.40q: %v, want %q", response, err, want)
+			t.Errorf("response %.40q: error = %v, want it to contain %q", response, err, want)
 		}
 	}
 }
@@ -150,20 +155,20 @@ func TestStreamFailsWithAConnection(t *testing.T) {
 	w := Window{Length: time.Hour}
 	addr := serve(t, func(conn net.Conn) { conn.Close() })
 	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
-		t.Error("want an error if the server closes its connections")
+		t.Error("Measure succeeded even though the server closed its connections")
 	}
+
 	if err := (Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}).Once(); err == nil || !strings.Contains(err.Error(), "connect") {
 		t.Errorf("without a server: got %v, want an error about connecting", err)
 	}
 }
 
-// A response can arrive in pieces of any size.
 func TestConnTakesPieces(t *testing.T) {
 	t.Parallel()
 	text := "HTTP/1.1 200 OK\r\nServer: x\r\nContent-Length: 5\r\n\r\nhello"
 	for size := 1; size <= len(text); size++ {
 		c := &conn{rest: -1}
-		for range 2 { // responses
+		for range 2 { // two responses on the same connection
 			completed := 0
 			for piece := range slices.Chunk([]byte(text), size) {
 				complete, following, err := c.take(piece, 5)
@@ -174,6 +179,7 @@ func TestConnTakesPieces(t *testing.T) {
 					completed++
 				}
 			}
+
 			if completed != 1 || c.rest != -1 {
 				t.Errorf("pieces of %d B: complete %d times, %d B are missing", size, completed, c.rest)
 			}

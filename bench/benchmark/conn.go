@@ -12,19 +12,19 @@ import (
 	"github.com/dengine/dengine/internal/network/sock"
 )
 
-// conn is the client's side of an HTTP connection. Go's runtime does not know the socket, because
-// its poller may report events up to a millisecond late when there are few of them.
+// A conn is the client side of an HTTP connection. It bypasses Go's network poller, which can
+// report events up to a millisecond late under light load.
 type conn struct {
 	fd     int
-	head   []byte // the beginning of the current response's head, until the head is complete
-	rest   int    // bytes of the current response's body that are still missing; -1 until the head is complete
-	unsent []byte // bytes of requests that the kernel had no room for
+	head   []byte // partial headers of the current response
+	rest   int    // body bytes left to read, or -1 while reading headers
+	unsent []byte // request bytes that did not fit in the socket buffer
 }
 
 func (c *conn) close() { _ = syscall.Close(c.fd) }
 
-// send sends as much as the kernel takes, and keeps the rest in c.unsent. The argument may be
-// c.unsent itself.
+// send writes as much as the kernel accepts and saves the rest in c.unsent. It is safe to pass
+// c.unsent as the argument.
 func (c *conn) send(requests []byte) error {
 	n, err := sock.Send(uintptr(c.fd), requests)
 	if err != nil && err != syscall.EAGAIN {
@@ -34,7 +34,7 @@ func (c *conn) send(requests []byte) error {
 	return nil
 }
 
-// receive reads what has arrived, up to the size of buf. If nothing has arrived, the result is empty.
+// receive does a non-blocking read into buf. It returns an empty slice if no data is available.
 func (c *conn) receive(buf []byte) ([]byte, error) {
 	n, err := sock.Receive(uintptr(c.fd), buf)
 	switch {
@@ -48,9 +48,8 @@ func (c *conn) receive(buf []byte) ([]byte, error) {
 	return buf[:n], nil
 }
 
-// take reads b as the continuation of the current response. It reports whether the response is now
-// complete, and returns the bytes of b that follow the response. The body must have at least
-// minBody bytes.
+// consume feeds b to the response parser. It reports whether the current response is complete and
+// returns any bytes left over. It is an error for the body to be smaller than minBody.
 func (c *conn) take(b []byte, minBody int) (complete bool, following []byte, err error) {
 	if c.rest < 0 {
 		head := b
@@ -62,14 +61,18 @@ func (c *conn) take(b []byte, minBody int) (complete bool, following []byte, err
 		if end < 0 {
 			return false, nil, c.keep(head)
 		}
+
 		if c.rest, err = bodyLength(head[:end]); err != nil {
 			return false, nil, err
 		}
 		if c.rest < minBody {
 			return false, nil, fmt.Errorf("the response's body has %d B, want at least %d", c.rest, minBody)
 		}
-		b, c.head = head[end+len("\r\n\r\n"):], c.head[:0] // b is read before c.head is written again
+
+		// b may alias c.header, but it is consumed before the next write to that buffer.
+		b, c.head = head[end+len("\r\n\r\n"):], c.head[:0]
 	}
+
 	if len(b) < c.rest {
 		c.rest -= len(b)
 		return false, nil, nil
@@ -78,10 +81,10 @@ func (c *conn) take(b []byte, minBody int) (complete bool, following []byte, err
 	return true, b, nil
 }
 
-// errUnexpected reports a server that sends more responses than it got requests.
+// errUnsolicited is returned if the server sends more responses than there were requests.
 var errUnexpected = errors.New("the server sent bytes that belong to no request")
 
-// keep stores an incomplete head until more of it arrives.
+// bufferHeader saves partial headers until the rest arrives.
 func (c *conn) keep(head []byte) error {
 	const longest = 16 << 10
 	if len(head) > longest {
@@ -93,13 +96,14 @@ func (c *conn) keep(head []byte) error {
 	return nil
 }
 
-// bodyLength returns the Content-Length of a successful response. The argument is the head without
-// the empty line.
+// bodyLength returns the Content-Length of a successful response. header must not include the
+// terminating blank line.
 func bodyLength(head []byte) (int, error) {
 	first, fields, _ := bytes.Cut(head, []byte("\r\n"))
 	if !bytes.HasPrefix(first, []byte("HTTP/1.1 200")) {
 		return 0, fmt.Errorf("the request failed: %s", first)
 	}
+
 	for len(fields) > 0 {
 		var line []byte
 		line, fields, _ = bytes.Cut(fields, []byte("\r\n"))

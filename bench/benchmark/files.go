@@ -7,14 +7,13 @@ import (
 	"path/filepath"
 )
 
-// Files has the texts of the tables and charts that are generated from stored results, by the name
-// of their file.
+// Files maps the names of generated tables and charts to their contents.
 type Files map[string]string
 
-// generatedMark is the first line of each file. It is a comment in Markdown and in SVG.
+// generatedHeader is prepended to every file. It is a valid comment in both Markdown and SVG.
 const generatedMark = `<!-- Generated from the stored results by "make redraw". Do not edit. -->` + "\n\n"
 
-// Write writes the files into a directory, and marks them as generated.
+// Write writes the files to dir, marking them as generated.
 func (f Files) Write(dir string) error {
 	var errs []error
 	for name, text := range f {
@@ -23,7 +22,7 @@ func (f Files) Write(dir string) error {
 	return errors.Join(errs...)
 }
 
-// Check returns an error if a file in the directory is missing or has another text.
+// Check returns an error if any of the files is missing from dir or out of date.
 func (f Files) Check(dir string) error {
 	var errs []error
 	for name, want := range f {

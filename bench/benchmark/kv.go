@@ -5,14 +5,14 @@ import (
 	"math/rand/v2"
 )
 
-// Value is a value with 256 B, which JSON does not change.
+// Value is a 256-byte value that needs no escaping in JSON.
 const (
 	eighth = "01234567" + "89abcdef" + "01234567" + "89abcdef"
 	Value  = eighth + eighth + eighth + eighth + eighth + eighth + eighth + eighth
 )
 
-// Keys has the keys of most measurements, with 8 B each. They are computed in advance, because that
-// takes longer than to send one.
+// Keys holds the 8-byte keys used by most benchmarks. They are precomputed because formatting a key
+// takes longer than sending it.
 var Keys = func() (all [1000]string) {
 	for n := range all {
 		all[n] = fmt.Sprintf("key%05d", n)
@@ -20,10 +20,10 @@ var Keys = func() (all [1000]string) {
 	return all
 }()
 
-// RandomKey returns one of Keys.
+// RandomKey returns a random element of Keys.
 func RandomKey() string { return Keys[rand.IntN(len(Keys))] }
 
-// Get returns the stream with requests to dengine that read random keys, whose values must be there.
+// Get returns a copy of s that reads random keys from dengine. The keys must already exist.
 func (s Stream) Get(query string) Stream {
 	s.MinBody = len(Value)
 	s.Next = func(server string, out []byte) []byte {
@@ -32,7 +32,7 @@ func (s Stream) Get(query string) Stream {
 	return s
 }
 
-// Put returns the stream with requests to dengine that write a value.
+// Put returns a copy of s that writes value to dengine, calling key to choose each key.
 func (s Stream) Put(value string, key func() string) Stream {
 	rest := fmt.Sprintf("\r\nContent-Length: %d\r\n\r\n%s", len(value), value)
 	s.Next = func(server string, out []byte) []byte {
@@ -41,13 +41,13 @@ func (s Stream) Put(value string, key func() string) Stream {
 	return s
 }
 
-// AppendHead completes a head that has a method and a path. rest begins with the end of the line
-// "Host".
+// AppendHeaders appends the HTTP version, the Host header and rest to out, which must end with a
+// method and path. rest must start with the CRLF that terminates the Host header.
 func AppendHead(out []byte, server, rest string) []byte {
 	return append(append(append(out, " HTTP/1.1\r\nHost: "...), server...), rest...)
 }
 
-// Fill writes n keys to the leader of a cluster, or to its balancer.
+// Fill writes n keys to server, which should be the leader or a balancer.
 func Fill(server string, n int, value string, key func(i int) string) error {
 	const batch = 1000
 	for first := 0; first < n; first += batch {

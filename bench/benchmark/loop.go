@@ -10,28 +10,31 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// Load sends requests until the span is over, and returns the latency of each request that counts.
-// The loads of this package are closed loops: each client sends a request, waits for the response,
-// and sends the next request. An error stops the measurement, since a failed request says nothing
-// about speed.
+// A Load sends requests until the span expires and returns the latencies of those that completed
+// within it.
+//
+// All loads in this package are closed-loop: each client waits for a response before sending its
+// next request. Any error aborts the measurement, since the latency of a failed request is
+// meaningless.
 type Load func(Span) ([]time.Duration, error)
 
-// Span is the time between the start and the end of a measurement. The warm-up is before its start.
+// A Span is the time interval being measured. It excludes the warm-up.
 type Span struct{ from, to time.Time }
 
-// Counts reports whether a response at this time is part of the measurement.
+// Contains reports whether t falls within the span.
 func (s Span) Counts(then time.Time) bool { return !then.Before(s.from) && then.Before(s.to) }
 
-// Over reports whether clients must stop sending requests.
+// Expired reports whether the span has passed, in which case clients must stop sending requests.
 func (s Span) Over(now time.Time) bool { return !now.Before(s.to) }
 
-// Clients returns a load with n clients, each in a goroutine of its own. The function each returns
-// a client's function for sending one request.
+// Clients returns a Load that runs n clients in separate goroutines. It calls newClient once per
+// client to get a function that sends a single request.
 func Clients(n int, each func(client int) func() error) Load {
 	return func(s Span) ([]time.Duration, error) {
 		took, errs := make([][]time.Duration, n), make([]error, n)
 		var clients sync.WaitGroup
-		var failed atomic.Bool // one client has failed, so that the others stop
+		var failed atomic.Bool // tells the other clients to stop
+
 		for i := range n {
 			request := each(i)
 			clients.Go(func() {
@@ -48,28 +51,32 @@ func Clients(n int, each func(client int) func() error) Load {
 				}
 			})
 		}
+
 		clients.Wait()
 		return slices.Concat(took...), cmp.Or(errs...)
 	}
 }
 
-// Window has the durations of a measurement.
+// A Window specifies the timing of a measurement.
 type Window struct {
-	WarmUp time.Duration // how long the load runs before the measurement
-	Length time.Duration // how long the measurement takes
+	WarmUp time.Duration // how long to run the load before measuring
+	Length time.Duration // how long to measure
 }
 
-// Measure runs a load, and returns its figures, and what the load and the servers used.
+// Measure runs load and returns its statistics, along with the resources used by the load generator
+// and the servers.
 func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Use, error) {
 	s := Span{from: time.Now().Add(w.WarmUp)}
 	s.to = s.from.Add(w.Length)
+
 	var took []time.Duration
 	var failure error
-	done := make(chan struct{}) // closed before the end of the span only after a failure
+	done := make(chan struct{}) // closed early only if the load fails
 	go func() {
 		defer close(done)
 		took, failure = load(s)
 	}()
+
 	wait := func(until time.Time) {
 		select {
 		case <-done:
@@ -82,6 +89,7 @@ func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Use, error) {
 	if err := cmp.Or(failure, err); err != nil {
 		return Sample{}, use, err
 	}
+
 	sample := NewSample(took).With(use)
 	sample.PerSecond = float64(sample.Requests) / w.Length.Seconds()
 	return sample, use, nil

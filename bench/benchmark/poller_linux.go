@@ -16,18 +16,21 @@ type pollEvent = syscall.EpollEvent
 // pollWritable is set in pollEvent.Events if the connection can accept more data.
 const pollWritable = syscall.EPOLLOUT
 
-// poller waits for sockets with a precision of microseconds. All calls must come from one thread.
+// A poller waits for socket events with microsecond precision. It must be used from a single
+// thread.
 type poller struct {
 	fd     int
 	events []syscall.EpollEvent
-	buf    []byte // for received bytes
+	buf    []byte // receive buffer
 }
 
 func (p *poller) open(connections int) error {
-	const timerSlack, nanosecond = 29, 1 // PR_SET_TIMERSLACK in prctl(2): how late the kernel may wake this thread
+	// PR_SET_TIMERSLACK limits how late the kernel may wake this thread; see prctl(2).
+	const timerSlack, nanosecond = 29, 1
 	if _, _, e := syscall.RawSyscall(syscall.SYS_PRCTL, timerSlack, nanosecond, 0); e != 0 {
 		return os.NewSyscallError("prctl", e)
 	}
+
 	fd, err := syscall.EpollCreate1(syscall.EPOLL_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("epoll_create1", err)
@@ -36,12 +39,13 @@ func (p *poller) open(connections int) error {
 	return nil
 }
 
-// dial opens a connection whose events have this number as their Fd.
+// dial connects to addr. Events for the new connection have their Fd field set to id.
 func (p *poller) dial(addr string, number int) (*conn, error) {
 	c, err := dialConn(addr)
 	if err != nil {
 		return nil, fmt.Errorf("connection %d to %s: %w", number, addr, err)
 	}
+
 	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(number)}
 	if err := syscall.EpollCtl(p.fd, syscall.EPOLL_CTL_ADD, c.fd, &event); err != nil {
 		c.close()
@@ -50,7 +54,7 @@ func (p *poller) dial(addr string, number int) (*conn, error) {
 	return c, nil
 }
 
-// watchWrites starts or stops reporting that the kernel has room for more bytes.
+// watchWrites enables or disables writability events for c.
 func (p *poller) watchWrites(c *conn, number int, watch bool) error {
 	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(number)}
 	if watch {
@@ -59,10 +63,12 @@ func (p *poller) watchWrites(c *conn, number int, watch bool) error {
 	return os.NewSyscallError("epoll_ctl", syscall.EpollCtl(p.fd, syscall.EPOLL_CTL_MOD, c.fd, &event))
 }
 
-// wait waits for events, but not longer than limit. It returns no events at the end of that time,
-// and after a signal.
+// wait blocks until there are events to return. It returns none if limit elapses or a signal
+// interrupts it.
 func (p *poller) wait(limit time.Duration) ([]syscall.EpollEvent, error) {
-	const epollPwait2 = 441 // since Linux 5.11, the same number on all architectures; epoll_wait counts in milliseconds
+	// epoll_wait only has millisecond resolution. epoll_pwait2 was added in Linux 5.11 and has the
+	// same number on all architectures.
+	const epollPwait2 = 441
 	timeout := syscall.NsecToTimespec(int64(max(limit, 0)))
 	n, _, e := syscall.Syscall6(epollPwait2, uintptr(p.fd), uintptr(unsafe.Pointer(&p.events[0])), uintptr(len(p.events)),
 		uintptr(unsafe.Pointer(&timeout)), 0, 0)
@@ -81,7 +87,7 @@ func (p *poller) close() {
 	}
 }
 
-// dialConn connects to an IPv4 address with a port.
+// dialConn connects to addr, which must be an IPv4 address and port.
 func dialConn(addr string) (*conn, error) {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
@@ -91,6 +97,7 @@ func dialConn(addr string) (*conn, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("socket", err)
 	}
+
 	c := &conn{fd: fd, rest: -1}
 	err = errors.Join(
 		os.NewSyscallError("connect", syscall.Connect(fd, &syscall.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()})),

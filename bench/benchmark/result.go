@@ -13,34 +13,34 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// Promise is a limit for one figure, or for the ratio of the same figure in two measurements.
+// A Target specifies the acceptable range for a metric, either in absolute terms or relative to a
+// baseline.
 type Promise struct {
-	What    string // for people
+	What    string // shown in reports
 	Of      Key
 	Figure  Figure
-	To      Key     // if set, the limit is for the figure of Of divided by that of To
-	AtLeast float64 // 0: no limit
-	AtMost  float64 // 0: no limit
+	To      Key     // if set, the bounds apply to the ratio of Subject to Baseline
+	AtLeast float64 // zero means no lower bound
+	AtMost  float64 // zero means no upper bound
 }
 
-// Verdict is the result of comparing a promise with the measurements.
+// A Verdict is the result of checking the measurements against a Target.
 type Verdict struct {
 	What        string  `json:"what"`
 	Connections int     `json:"connections,omitempty"`
 	Figure      Figure  `json:"figure"`
-	Ratio       bool    `json:"ratio"`                         // the values are ratios, not figures
-	Median      float64 `json:"median"`                        // of all rounds; each ratio is from one round
-	PerCPU      float64 `json:"median_per_cpu_time,omitempty"` // the ratio of the figure PerCPU
+	Ratio       bool    `json:"ratio"`                         // the values are relative to a baseline
+	Median      float64 `json:"median"`                        // median of the per-round values
+	PerCPU      float64 `json:"median_per_cpu_time,omitempty"` // median ratio for the PerCPU metric
 	Lowest      float64 `json:"lowest"`
 	Highest     float64 `json:"highest"`
 	Rounds      int     `json:"rounds"`
 	AtLeast     float64 `json:"at_least,omitempty"`
 	AtMost      float64 `json:"at_most,omitempty"`
-	Met         bool    `json:"met"` // also true if there is no limit
+	Met         bool    `json:"met"` // always true if there are no bounds
 }
 
-// Judge compares the measurements with the promises. It skips promises about things that were not
-// measured.
+// Evaluate checks the recorded samples against targets, skipping any target that was not measured.
 func (b *Book) Judge(promises []Promise) []Verdict {
 	var out []Verdict
 	for _, p := range promises {
@@ -48,6 +48,7 @@ func (b *Book) Judge(promises []Promise) []Verdict {
 		if len(values) == 0 {
 			continue
 		}
+
 		v := Verdict{
 			What: p.What, Connections: p.Of.Connections, Figure: p.Figure, Ratio: p.To != Key{},
 			Median: stats.Quantile(values, 0.5), Lowest: stats.Quantile(values, 0), Highest: stats.Quantile(values, 1),
@@ -63,13 +64,14 @@ func (b *Book) Judge(promises []Promise) []Verdict {
 	return out
 }
 
-// values returns the figure or the ratio of a promise in each round. Both figures of a ratio are
-// from the same round: if the machine was slow for some time, it was slow for both.
+// values returns the target's value in each round. Ratios are computed within a round so that a
+// temporary slowdown of the machine affects both sides.
 func (b *Book) values(p Promise) []float64 {
 	of := b.find(p.Of)
 	if of == nil {
 		return nil
 	}
+
 	var out []float64
 	for _, r := range of.rounds {
 		v := r.get(p.Figure)
@@ -83,7 +85,7 @@ func (b *Book) values(p Promise) []float64 {
 	return out
 }
 
-// figure returns a figure of a round, or NaN if the round does not have it.
+// metric returns the value recorded for k in the given round, or NaN if there is none.
 func (b *Book) figure(k Key, round int, f Figure) float64 {
 	if s, ok := b.Find(round, k); ok {
 		return s.get(f)
@@ -91,20 +93,20 @@ func (b *Book) figure(k Key, round int, f Figure) float64 {
 	return math.NaN()
 }
 
-// Result has the results of one run. It is saved as JSON.
+// A Result is the output of one benchmark run. It is stored as JSON.
 type Result struct {
 	Date     time.Time         `json:"date"`
 	Command  string            `json:"command"`
 	Machine  Machine           `json:"machine"`
-	Versions map[string]string `json:"versions,omitempty"` // versions of the programs that dengine is compared with
-	Seconds  int               `json:"seconds"`            // length of each measurement
+	Versions map[string]string `json:"versions,omitempty"` // versions of the competing systems
+	Seconds  int               `json:"seconds"`            // duration of each measurement
 	Ratios   []Verdict         `json:"ratios"`
 	Rows     []Row             `json:"rows"`
-	Problems []string          `json:"problems,omitempty"` // reasons why something could not be measured
-	Absent   []string          `json:"absent,omitempty"`   // programs that are not installed and so were not measured
+	Problems []string          `json:"problems,omitempty"` // errors from failed measurements
+	Absent   []string          `json:"absent,omitempty"`   // programs skipped because they are not installed
 }
 
-// ReadResult reads a result from a file that Save has written.
+// ReadResult reads a Result from a file written by stats.Save.
 func ReadResult(file string) (r Result, err error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -116,7 +118,8 @@ func ReadResult(file string) (r Result, err error) {
 	return r, nil
 }
 
-// Provenance returns, as Markdown, how the figures were measured and what could not be measured.
+// Provenance returns a Markdown note that says how the results were obtained and what could not be
+// measured.
 func (r Result) Provenance() string {
 	out := fmt.Sprintf("`%s`. %s.\n", r.Command, r.Machine.Caption(r.Date.Format(time.DateOnly)))
 	for _, what := range r.Absent {
@@ -134,15 +137,15 @@ type Machine struct {
 	Cores    int    `json:"cores"`
 	Kernel   string `json:"kernel"`
 	Go       string `json:"go"`
-	Revision string `json:"revision"` // see revision
+	Revision string `json:"revision"` // last commit that changed the code
 }
 
-// Caption returns a line that says where figures of a date come from.
+// Caption returns a one-line summary of the revision, date and hardware.
 func (m Machine) Caption(date string) string {
 	return fmt.Sprintf("Revision %s, %s, %d cores (%s)", m.Revision, date, m.Cores, m.CPU)
 }
 
-// ThisMachine describes the current machine.
+// CurrentMachine describes the machine that the program is running on.
 func ThisMachine() Machine {
 	return Machine{
 		CPU: cpuModel(), Cores: runtime.NumCPU(), Go: runtime.Version(),
@@ -151,14 +154,15 @@ func ThisMachine() Machine {
 	}
 }
 
-// revision returns the last commit that changed more than results and documents, with "-dirty" if
-// such files have changed since. The parts of a long measurement therefore name the same revision,
-// although their results are committed in between.
+// revision returns the last commit that changed the code, with a "-dirty" suffix if there are
+// uncommitted changes. It ignores results and docs, so a long benchmark can be run and committed in
+// stages without changing the revision.
 func revision() string {
 	git := func(args ...string) ([]byte, error) {
 		code := []string{"--", ":/", ":(top,exclude)bench/results", ":(top,exclude)*.md"}
 		return exec.Command("git", append(args, code...)...).Output()
 	}
+
 	rev := firstLine(git("log", "-1", "--abbrev=12", "--format=%h"))
 	differs, err := git("status", "--porcelain", "--untracked-files=no")
 	if rev != "" && (err != nil || len(differs) > 0) {

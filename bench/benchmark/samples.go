@@ -1,6 +1,6 @@
-// Package benchmark has the common parts of the programs in bench. It sends requests in a closed
-// loop, describes the machine, and turns rounds of measurements into medians, ratios, tables and
-// charts. The programs in bench decide what to measure, and which limits the results must meet.
+// Package benchmark contains code shared by the programs under bench. It generates closed-loop
+// load, records details of the machine, and summarises repeated measurements as medians, ratios,
+// tables and charts. The choice of workloads and targets is left to the callers.
 package benchmark
 
 import (
@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// Sample has the figures of one measurement. Figures that were not measured are zero.
+// A Sample holds the results of one measurement. Metrics that were not measured are zero.
 type Sample struct {
 	Requests    int     `json:"requests,omitempty"`
 	PerSecond   float64 `json:"per_second,omitempty"` // requests per second
@@ -21,23 +21,23 @@ type Sample struct {
 	P99         float64 `json:"p99_ms,omitempty"`
 	P999        float64 `json:"p999_ms,omitempty"`
 	Max         float64 `json:"max_ms,omitempty"`
-	LoadCores   float64 `json:"load_cores,omitempty"`   // CPU time of the load, in cores
-	ServerCores float64 `json:"server_cores,omitempty"` // CPU time of all servers, in cores
-	OtherCores  float64 `json:"other_cores,omitempty"`  // CPU time of all other processes, in cores
+	LoadCores   float64 `json:"load_cores,omitempty"`   // cores used by the load generator
+	ServerCores float64 `json:"server_cores,omitempty"` // cores used by the servers
+	OtherCores  float64 `json:"other_cores,omitempty"`  // cores used by all other processes
 	Stolen      float64 `json:"stolen_percent,omitempty"`
 
-	// CPU time and memory of the server that is compared with others. The other servers are the
-	// same for all.
+	// CPU and memory usage of the server under test, excluding any servers that are common to all
+	// the systems being compared.
 	CPUMicros float64 `json:"cpu_us_per_request,omitempty"`
 	RSS       float64 `json:"rss_mib,omitempty"`
 
-	Written float64 `json:"written_bytes_per_second,omitempty"` // to disks, by all servers
-	Flushes float64 `json:"flushes_per_second,omitempty"`       // cache flushes of all disks
+	Written float64 `json:"written_bytes_per_second,omitempty"` // total disk writes by the servers
+	Flushes float64 `json:"flushes_per_second,omitempty"`       // cache flushes across all disks
 
-	KeyBytes float64 `json:"bytes_per_key,omitempty"` // memory per key, without the key and the value themselves
+	KeyBytes float64 `json:"bytes_per_key,omitempty"` // memory overhead per key, excluding the key and value
 }
 
-// floats returns pointers to all figures except the number of requests.
+// floats returns pointers to every field except Requests.
 func (s *Sample) floats() []*float64 {
 	return []*float64{
 		&s.PerSecond, &s.P50, &s.P99, &s.P999, &s.Max, &s.LoadCores, &s.ServerCores, &s.OtherCores, &s.Stolen,
@@ -45,7 +45,7 @@ func (s *Sample) floats() []*float64 {
 	}
 }
 
-// NewSample returns the sample for requests with these latencies.
+// NewSample computes a Sample from request latencies.
 func NewSample(took ...[]time.Duration) Sample {
 	all := slices.Concat(took...)
 	if len(all) == 0 {
@@ -56,14 +56,14 @@ func NewSample(took ...[]time.Duration) Sample {
 	return Sample{Requests: len(all), P50: ms(0.5), P99: ms(0.99), P999: ms(0.999), Max: ms(1)}
 }
 
-// With returns the sample together with the CPU time and the disk writes of the measurement.
+// WithUsage returns a copy of s with the CPU and disk usage filled in from u.
 func (s Sample) With(u meter.Use) Sample {
 	s.LoadCores, s.ServerCores, s.OtherCores, s.Stolen = u.Load, u.Servers, u.Others, u.Stolen
 	s.Written, s.Flushes = u.Written, u.Flushes
 	return s
 }
 
-// String returns the most important figures, for people who watch the measurement.
+// String returns a short summary for progress logs.
 func (s Sample) String() string {
 	cores := fmt.Sprintf("cores: load %.2f, servers %.2f, others %.2f", s.LoadCores, s.ServerCores, s.OtherCores)
 	if s.KeyBytes != 0 {
@@ -72,13 +72,14 @@ func (s Sample) String() string {
 	if s.Requests == 0 {
 		return cores
 	}
+
 	if s.CPUMicros > 0 {
 		cores = fmt.Sprintf("%.1f µs of CPU a request, %.0f MiB, %s", s.CPUMicros, s.RSS, cores)
 	}
 	return fmt.Sprintf("%.0f/s, p50 %.2f ms, p99 %.2f ms, max %.2f ms, %s", s.PerSecond, s.P50, s.P99, s.Max, cores)
 }
 
-// rounded returns the sample with three decimal places. More would only be noise.
+// rounded returns s rounded to three decimal places. Any further digits are just noise.
 func (s Sample) rounded() Sample {
 	for _, v := range s.floats() {
 		*v = thousandths(*v)
@@ -88,21 +89,21 @@ func (s Sample) rounded() Sample {
 
 func thousandths(v float64) float64 { return math.Round(1000*v) / 1000 }
 
-// Figure is the name of a figure in a Sample.
+// A Metric identifies one of the values in a Sample.
 type Figure string
 
-// The names of the figures in the results files.
+// Metric names, as they appear in the result files.
 const (
 	PerSecond Figure = "requests/s"
 	P99       Figure = "p99 ms"
 	Max       Figure = "max ms"
 	KeyBytes  Figure = "memory B/key"
-	PerCPU    Figure = "requests/CPU s" // CPU time of the load and of the servers together
+	PerCPU    Figure = "requests/CPU s" // includes both load generator and server CPU time
 	CPUMicros Figure = "CPU µs/request"
 	RSS       Figure = "RSS MiB"
 )
 
-// get returns the figure with this name, or NaN if the name is unknown.
+// get returns the value of the given metric, or NaN if the metric is unknown.
 func (s Sample) get(f Figure) float64 {
 	switch f {
 	case PerSecond:
@@ -123,7 +124,7 @@ func (s Sample) get(f Figure) float64 {
 	return math.NaN()
 }
 
-// median returns a sample with the median of each figure.
+// median returns the field-by-field median of samples.
 func median(samples []Sample) (out Sample) {
 	var requests []int
 	values := make([][]float64, len(out.floats()))
@@ -133,6 +134,7 @@ func median(samples []Sample) (out Sample) {
 			values[i] = append(values[i], *v)
 		}
 	}
+
 	out.Requests = stats.Quantile(requests, 0.5)
 	for i, v := range out.floats() {
 		*v = stats.Quantile(values[i], 0.5)
@@ -145,7 +147,7 @@ type Key struct {
 	System      string `json:"system"`
 	What        string `json:"what"`
 	At          string `json:"at,omitempty"`
-	Connections int    `json:"connections,omitempty"` // each has one request in flight
+	Connections int    `json:"connections,omitempty"` // one request in flight per connection
 }
 
 // String implements fmt.Stringer.
@@ -160,24 +162,24 @@ func (k Key) String() string {
 	return s
 }
 
-// Row holds the median of each figure across the rounds of one key.
+// A Row holds the median results for one key across all rounds.
 type Row struct {
 	Key
 	Sample
 }
 
-// series holds the samples of one key.
+// A series holds all the samples recorded for one key.
 type series struct {
 	Key
 	rounds []roundSample
 }
 
 type roundSample struct {
-	round int // from 1
+	round int // starts at 1
 	Sample
 }
 
-// Book collects the samples of all rounds. A round has at most one sample for each key.
+// A Recorder collects samples over multiple rounds, at most one per key in each round.
 type Book struct {
 	rows []*series
 }
@@ -201,7 +203,7 @@ func (b *Book) find(k Key) *series {
 	return nil
 }
 
-// Find returns the sample of a key in a round, and whether there is one.
+// Find returns the sample recorded for k in the given round, if any.
 func (b *Book) Find(round int, k Key) (Sample, bool) {
 	if row := b.find(k); row != nil {
 		for _, r := range row.rounds {

@@ -7,12 +7,13 @@ import (
 	"unicode/utf8"
 )
 
-// AlignedTable returns a Markdown table that is also legible as text, or "" if there are no rows.
-// Each row has as many cells as the head.
+// AlignedTable returns a Markdown table, padded so that it is also readable as plain text. It
+// returns "" if there are no rows. Every row must be the same length as header.
 func AlignedTable(head []string, rows [][]string) string {
 	if len(rows) == 0 {
 		return ""
 	}
+
 	widths := make([]int, len(head))
 	rule := make([]string, len(head))
 	for i, name := range head {
@@ -22,6 +23,7 @@ func AlignedTable(head []string, rows [][]string) string {
 		}
 		rule[i] = strings.Repeat("-", widths[i])
 	}
+
 	var b strings.Builder
 	for _, cells := range slices.Concat([][]string{head, rule}, rows) {
 		line := ""
@@ -33,13 +35,13 @@ func AlignedTable(head []string, rows [][]string) string {
 	return b.String()
 }
 
-// Cell is a text, and the names of its row and its column.
+// A Cell is a table entry, identified by its row and column headings.
 type Cell struct {
 	Row, Column, Text string
 }
 
-// CrossTable arranges cells as an AlignedTable, with rows and columns in the order in which they
-// first occur. corner is the heading above the names of the rows.
+// PivotTable arranges cells into an AlignedTable, with rows and columns in order of first
+// appearance. corner is the text for the top left cell.
 func CrossTable(corner string, cells []Cell) string {
 	var columns []string
 	for _, c := range cells {
@@ -47,6 +49,7 @@ func CrossTable(corner string, cells []Cell) string {
 			columns = append(columns, c.Column)
 		}
 	}
+
 	var rows [][]string
 	for _, c := range cells {
 		i := slices.IndexFunc(rows, func(row []string) bool { return row[0] == c.Row })
@@ -57,10 +60,11 @@ func CrossTable(corner string, cells []Cell) string {
 		}
 		rows[i][1+slices.Index(columns, c.Column)] = c.Text
 	}
+
 	return AlignedTable(slices.Concat([]string{corner}, columns), rows)
 }
 
-// Tables returns a table of the ratios, and one of the requests per second and their p99.
+// Tables returns two tables: one for the ratios, and one for throughput and p99 latency.
 func (r Result) Tables() string {
 	var cells []Cell
 	for _, row := range r.Rows {
@@ -71,7 +75,7 @@ func (r Result) Tables() string {
 	return VerdictTable("ratio (target)", r.Ratios) + "\n" + CrossTable(SpeedHeading, cells)
 }
 
-// VerdictTable returns the medians and their targets, with a column for each number of connections.
+// VerdictTable returns a table of medians and their targets, with one column per connection count.
 func VerdictTable(corner string, verdicts []Verdict) string {
 	var cells []Cell
 	for _, v := range verdicts {
@@ -80,8 +84,8 @@ func VerdictTable(corner string, verdicts []Verdict) string {
 	return CrossTable(corner, cells)
 }
 
-// ClientsHeading returns the heading for figures with n requests in flight. n is 0 for figures that
-// do not depend on clients.
+// ClientsHeading returns the column heading for n concurrent clients. Pass 0 for results that do
+// not depend on the number of clients.
 func ClientsHeading(n int) string {
 	switch n {
 	case 0:
@@ -92,7 +96,7 @@ func ClientsHeading(n int) string {
 	return fmt.Sprintf("%d clients", n)
 }
 
-// text returns the median and its target.
+// text formats the median and its target for a table cell.
 func (v Verdict) text() string {
 	text := Short(v.Median)
 	if v.Ratio {
@@ -100,6 +104,7 @@ func (v Verdict) text() string {
 	} else if _, unit, ok := strings.Cut(string(v.Figure), " "); ok {
 		text += " " + unit
 	}
+
 	if v.AtLeast > 0 {
 		text += fmt.Sprintf(" (≥%v)", v.AtLeast)
 	}
@@ -112,15 +117,15 @@ func (v Verdict) text() string {
 	return text
 }
 
-// SpeedHeading explains the result of Speed.
+// SpeedHeading is the table heading for values formatted by Sample.Speed.
 const SpeedHeading = "requests/s (p99 in ms)"
 
-// Speed returns the requests per second and their p99, for a table.
+// Speed formats the throughput and p99 latency for a table cell.
 func (s Sample) Speed() string {
 	return fmt.Sprintf("%.0f (%s)", s.PerSecond, Short(s.P99))
 }
 
-// Short formats a figure with one decimal place, or with none from 10 on.
+// FormatNumber formats v with one decimal place if it is below 10, and as an integer otherwise.
 func Short(v float64) string {
 	if v >= 10 {
 		return fmt.Sprintf("%.0f", v)

@@ -15,13 +15,14 @@ func TestCrossTable(t *testing.T) {
 		{Row: "b", Column: "y", Text: "2"},
 		{Row: "a", Column: "y", Text: "3"},
 	})
+
 	want := "|what|x   |y|\n|----|----|-|\n|a   |1 µs|3|\n|b   |    |2|\n"
 	if got != want {
-		t.Errorf("got\n%swant\n%s", got, want)
+		t.Errorf("PivotTable returned:\n%swant:\n%s", got, want)
 	}
 }
 
-// Each panel has its own scale, only zero has no bar, and texts may contain any character.
+// Panels are scaled independently, every non-zero value gets a visible bar, and text is escaped.
 func TestChart(t *testing.T) {
 	t.Parallel()
 	chart := benchmark.Chart{Title: "a < b", Panels: []benchmark.Panel{
@@ -29,6 +30,7 @@ func TestChart(t *testing.T) {
 		{Title: "not measured"},
 		{Title: "second", Bars: []benchmark.Bar{{Value: 2}, {Value: 0}}},
 	}}
+
 	var image struct {
 		Texts []string `xml:"text"`
 		Bars  []struct {
@@ -38,6 +40,7 @@ func TestChart(t *testing.T) {
 	if err := xml.Unmarshal([]byte(chart.SVG()), &image); err != nil {
 		t.Fatal(err)
 	}
+
 	var widths []int
 	for _, bar := range image.Bars {
 		widths = append(widths, bar.Width)
@@ -55,16 +58,18 @@ func TestCheckFindsOtherFiles(t *testing.T) {
 	dir := t.TempDir()
 	files := benchmark.Files{"a.md": "5 times"}
 	if err := files.Check(dir); err == nil {
-		t.Error("no error for a missing file")
+		t.Error("Check succeeded with a missing file, want an error")
 	}
+
 	if err := files.Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	if err := files.Check(dir); err != nil {
 		t.Error(err)
 	}
+
 	files["a.md"] = "6 times"
 	if err := files.Check(dir); err == nil {
-		t.Error("no error for a file with another text")
+		t.Error("Check succeeded with a stale file, want an error")
 	}
 }

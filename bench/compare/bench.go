@@ -10,16 +10,16 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// bench has the results of a part.
+// A bench runs a suite's measurements and collects the results.
 type bench struct {
 	window benchmark.Window
-	round  int // from 1
+	round  int // starts at 1
 	book   benchmark.Book
 
-	failures []string // measurements of the current group that failed, with the reasons
+	failures []string // errors from the current group's measurements
 }
 
-// fail records a failed measurement. The other measurements of the group continue.
+// fail records a failed measurement without aborting the rest of the group.
 func (b *bench) fail(t harness.T, k benchmark.Key, err error) {
 	t.Helper()
 	line := fmt.Sprintf("%v: %v", k, err)
@@ -27,28 +27,29 @@ func (b *bench) fail(t harness.T, k benchmark.Key, err error) {
 	t.Errorf("*** NOT MEASURED: %s", line)
 }
 
-// cluster is a system that is measured.
+// A cluster is a system under test.
 type cluster interface {
 	pids() []int
-	// steady returns an error if the leader has changed since the previous call.
+	// checkLeader returns an error if the leader has changed since the previous call.
 	steady(harness.T) error
 }
 
-// request is a load with open connections, and the name of its measurement.
+// A measurement is a named load that is connected and ready to run.
 type request struct {
 	benchmark.Key
 	benchmark.Load
 	close func()
 }
 
-// way is a way to send n requests at the same time to a cluster.
+// A variant is one of the setups being compared: a cluster, and a function that prepares a load of
+// n concurrent requests for it.
 type way struct {
 	cluster cluster
 	load    func(n int) request
 }
 
-// inTurn measures the ways one after the other with n requests in flight. Each round begins with
-// another one.
+// measureEach measures each variant in turn with n requests in flight. The order is rotated every
+// round.
 func (b *bench) inTurn(t harness.T, n int, ways ...way) {
 	t.Helper()
 	for i := range ways {
@@ -73,7 +74,7 @@ func (b *bench) record(t harness.T, k benchmark.Key, s benchmark.Sample) {
 	t.Logf("%v: %v", k, s)
 }
 
-// open connects the stream, and returns it as the load of a measurement.
+// open connects s and wraps it in a measurement.
 func open(t harness.T, k benchmark.Key, s benchmark.Stream) request {
 	t.Helper()
 	o, err := s.Open()
@@ -83,7 +84,7 @@ func open(t harness.T, k benchmark.Key, s benchmark.Stream) request {
 	return request{k, o.Run, o.Close}
 }
 
-// executable returns the path of this program, which also has the commands for servers.
+// executable returns the path of the current binary, so that servers can be run as its subcommands.
 func executable(t harness.T) string {
 	t.Helper()
 	self, err := os.Executable()

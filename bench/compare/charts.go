@@ -7,14 +7,14 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// series is a bar that occurs in each panel of a chart.
+// A series describes a bar that appears in every panel of a chart.
 type series struct {
 	label  string
 	key    benchmark.Key
 	isOurs bool
 }
 
-// speedPanel returns a panel with the requests per second of the series that were measured.
+// throughputPanel returns a panel showing the throughput of each series that was measured.
 func speedPanel(r benchmark.Result, title string, all []series) benchmark.Panel {
 	panel := benchmark.Panel{Title: title}
 	for _, s := range all {
@@ -29,7 +29,7 @@ func speedPanel(r benchmark.Result, title string, all []series) benchmark.Panel 
 	return panel
 }
 
-// findRow returns the row with a key, or nil if it was not measured.
+// findRow returns the row for k, or nil if it was not measured.
 func findRow(r benchmark.Result, k benchmark.Key) *benchmark.Row {
 	i := slices.IndexFunc(r.Rows, func(row benchmark.Row) bool { return row.Key == k })
 	if i < 0 {
@@ -38,7 +38,7 @@ func findRow(r benchmark.Result, k benchmark.Key) *benchmark.Row {
 	return &r.Rows[i]
 }
 
-// The labels of dengine's bars. The first says that a figure bypasses the balancer.
+// Labels for dengine's bars. They make it clear which results bypass the balancer.
 const (
 	directLabel   = "dengine, without balancer"
 	balancedLabel = "dengine, through balancer"

@@ -25,8 +25,9 @@ const (
 	etcdFastest  = "etcd, fastest setup"
 )
 
-// clientPart compares our Go client, through the balancer, with etcd's client at its leader. Unlike
-// the other parts, it includes all the CPU time that a Go program spends on a call to dengine.
+// clientSuite compares our Go client, through the balancer, with etcd's client at its leader.
+// Unlike the other suites, it includes all the CPU time that a Go program spends on a call to
+// dengine.
 func clientPart() part {
 	p := part{
 		name: "clients", seconds: 3, promises: clientPromises,
@@ -47,7 +48,7 @@ func clientPromises() (promises []benchmark.Promise) {
 	return promises
 }
 
-// promises returns the ratios to report for n goroutines. Those that weren't measured are ignored.
+// targets returns the ratios to report for n goroutines. Those that weren't measured are ignored.
 func (op clientOp) promises(n int) []benchmark.Promise {
 	ratio := func(what, of, to string, atLeast float64) benchmark.Promise {
 		return benchmark.Promise{

@@ -7,14 +7,14 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// dengine is a cluster of nodes.
+// dengine is a running dengine cluster.
 type dengine struct {
 	*harness.Cluster
 	leader   *harness.Process
-	follower *harness.Process // nil in a cluster with one node
+	follower *harness.Process // nil in a single-node cluster
 }
 
-// startDengine starts a cluster, and writes all keys.
+// startDengine starts a cluster and populates it with benchmark.Keys.
 func startDengine(t harness.T, o harness.Options) *dengine {
 	t.Helper()
 	d := &dengine{Cluster: harness.Start(t, o)}
@@ -30,7 +30,7 @@ func (d *dengine) findLeader() {
 	}
 }
 
-// fill writes n keys, and waits until all nodes have them.
+// fill writes n keys and waits for them to reach every node.
 func (d *dengine) fill(n int, value string, key func(i int) string) {
 	d.T.Helper()
 	if err := benchmark.Fill(d.leader.HTTP, n, value, key); err != nil {
@@ -51,7 +51,7 @@ func (d *dengine) steady(harness.T) error {
 	return nil
 }
 
-// balanced is a cluster whose balancer is measured too.
+// withBalancer wraps a cluster so that the balancer's resource usage is also counted.
 type balanced struct{ *dengine }
 
 func (b balanced) pids() []int { return append(b.dengine.pids(), b.LB.PID()) }

@@ -20,27 +20,29 @@ import (
 	"go.uber.org/zap"
 )
 
-// etcd is a cluster of three members, each a process of this program.
+// etcd is a three-member etcd cluster. Each member runs this binary in a subprocess.
 type etcd struct {
 	members  []*harness.Process
-	ctx      context.Context // of all requests; ends with the cluster
+	ctx      context.Context // used for all requests; cancelled at shutdown
 	admin    *clientv3.Client
-	leader   string // HOST:PORT for clients
+	leader   string // client address, as HOST:PORT
 	follower string
 }
 
-// startEtcd starts a cluster, and writes all keys.
+// startEtcd starts a cluster and populates it with benchmark.Keys.
 func startEtcd(t harness.T) *etcd {
 	t.Helper()
 	self := executable(t)
 	const size = 3
 	ctx, cancel := context.WithCancel(context.Background())
 	e := &etcd{ctx: ctx}
+
 	dir, ports := t.TempDir(), harness.FreePorts(t, 2*size)
 	var initial []string
 	for i := range size {
 		initial = append(initial, fmt.Sprintf("etcd%d=http://%s", i+1, ports[size+i]))
 	}
+
 	for i := range size {
 		name := fmt.Sprintf("etcd%d", i+1)
 		p := harness.Foreign(t, dir, self, []string{
@@ -50,7 +52,8 @@ func startEtcd(t harness.T) *etcd {
 		p.Name, p.HTTP = name, ports[i]
 		e.members = append(e.members, p)
 	}
-	t.Cleanup(cancel) // before the members end, so that no client tries them again
+	t.Cleanup(cancel) // runs before the members are stopped, so that clients don't keep retrying
+
 	e.admin = e.client(t, ports[:size]...)
 	e.awaitLeader(t)
 	harness.Eventually(t, "all keys in etcd", func() error { return e.fill(t) })
@@ -66,7 +69,8 @@ func (e *etcd) awaitLeader(t harness.T) {
 	harness.Eventually(t, "etcd's members to agree on a leader", e.findLeader)
 }
 
-// findLeader returns an error if the members do not agree on a leader.
+// findLeader updates e.leader and e.follower. It returns an error if the members do not agree on a
+// leader.
 func (e *etcd) findLeader() error {
 	leader, follower := "", ""
 	var term uint64
@@ -86,6 +90,7 @@ func (e *etcd) findLeader() error {
 		}
 		term = s.RaftTerm
 	}
+
 	if leader == "" {
 		return errors.New("no member is the leader")
 	}
@@ -103,18 +108,18 @@ func (e *etcd) steady(t harness.T) error {
 	return nil
 }
 
-// client returns a client of etcd, which sends its requests to these members in turn.
+// client returns an etcd client that balances requests round robin across addresses.
 func (e *etcd) client(t harness.T, addresses ...string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{Endpoints: addresses, Logger: zap.NewNop(), Context: e.ctx})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = c.Close() }) // the error is always that the context has ended
+	t.Cleanup(func() { _ = c.Close() }) // always reports a cancelled context
 	return c
 }
 
-// fill writes all keys, and waits until all members have them.
+// fill writes benchmark.Keys and waits for them to reach every member.
 func (e *etcd) fill(t harness.T) error {
 	t.Helper()
 	for n := range benchmark.Keys {
@@ -122,6 +127,7 @@ func (e *etcd) fill(t harness.T) error {
 			return err
 		}
 	}
+
 	for _, addr := range addresses(e.members) { // a linearizable read waits for all earlier writes
 		if _, err := e.client(t, addr).Get(e.ctx, benchmark.Keys[0]); err != nil {
 			return err
@@ -130,11 +136,11 @@ func (e *etcd) fill(t harness.T) error {
 	return nil
 }
 
-// etcdClients is the number of clients that share the load over HTTP/2. Of 1, 4, 16 and 64 clients,
-// 4 need the least CPU time.
+// etcdClients is the number of HTTP/2 clients that share the load. We tried 1, 4, 16 and 64, and 4
+// used the least CPU.
 const etcdClients = 4
 
-// read returns a load of k.Connections reads in flight.
+// read prepares a load of k.Connections concurrent reads.
 func (e *etcd) read(t harness.T, k benchmark.Key, options ...clientv3.OpOption) request {
 	t.Helper()
 	servers := map[string][]string{atLeader: {e.leader}, atFollower: {e.follower}, atAll: addresses(e.members)}[k.At]
@@ -147,7 +153,7 @@ func (e *etcd) read(t harness.T, k benchmark.Key, options ...clientv3.OpOption) 
 	})
 }
 
-// write returns a load of k.Connections writes in flight at the leader.
+// write prepares a load of k.Connections concurrent writes to the leader.
 func (e *etcd) write(t harness.T, k benchmark.Key) request {
 	t.Helper()
 	return e.load(t, k, []string{e.leader}, func(c *clientv3.Client) error {
@@ -156,28 +162,30 @@ func (e *etcd) write(t harness.T, k benchmark.Key) request {
 	})
 }
 
-// load returns a load that calls send for each request.
+// load prepares a load that calls send for each request.
 func (e *etcd) load(t harness.T, k benchmark.Key, servers []string, send func(*clientv3.Client) error) request {
 	t.Helper()
 	var clients []*clientv3.Client
 	for range min(etcdClients, k.Connections) {
 		clients = append(clients, e.client(t, servers...))
 	}
+
 	each := func(worker int) func() error {
 		c := clients[worker%len(clients)]
 		return func() error { return send(c) }
 	}
 	return request{k, benchmark.Clients(k.Connections, each), func() {
 		for _, c := range clients {
-			_ = c.Close() // see client
+			_ = c.Close() // always reports a cancelled context
 		}
 	}}
 }
 
-// memberCommand makes this program one member of an etcd cluster.
+// memberCommand is the subcommand that runs an etcd member.
 const memberCommand = "etcd-member"
 
-// runMember runs a member until SIGTERM. Except for its flags, it has etcd's default settings.
+// runMember runs an etcd member until it receives SIGTERM. Settings that have no flag keep etcd's
+// defaults.
 func runMember(args []string, stderr io.Writer) int {
 	cfg := embed.NewConfig()
 	var client, peer, advertised string
@@ -195,9 +203,11 @@ func runMember(args []string, stderr io.Writer) int {
 	if err := f.Parse(args); err != nil {
 		return 2
 	}
+
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = httpURL(client), httpURL(client)
 	cfg.ListenPeerUrls = httpURL(peer)
 	cfg.AdvertisePeerUrls = httpURL(cmp.Or(advertised, peer))
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	if err := serveMember(ctx, cfg); err != nil {
@@ -213,6 +223,7 @@ func serveMember(ctx context.Context, cfg *embed.Config) error {
 		return err
 	}
 	defer e.Close()
+
 	select {
 	case <-ctx.Done():
 		return nil
@@ -221,5 +232,5 @@ func serveMember(ctx context.Context, cfg *embed.Config) error {
 	}
 }
 
-// httpURL returns an address in the format of etcd's settings, without TLS.
+// httpURL converts addr to the URL list that etcd's config expects, using plain HTTP.
 func httpURL(addr string) []url.URL { return []url.URL{{Scheme: "http", Host: addr}} }

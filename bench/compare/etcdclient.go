@@ -18,11 +18,12 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// clientCommand makes this program an adapter for "make failover". It takes the requests of that
-// load, and makes one call of etcd's own client for each. It adds no retry and no deadline.
+// clientCommand is the subcommand that runs an HTTP adapter for "make failover". The adapter
+// translates each request into a single call to the official etcd client, without adding retries or
+// deadlines.
 const clientCommand = "etcd-client"
 
-// runClient runs the adapter until a signal ends the process.
+// runClient runs the adapter until the process is killed.
 func runClient(args []string, stderr io.Writer) int {
 	f := flag.NewFlagSet(clientCommand, flag.ContinueOnError)
 	f.SetOutput(stderr)
@@ -31,22 +32,24 @@ func runClient(args []string, stderr io.Writer) int {
 	if err := f.Parse(args); err != nil {
 		return 2
 	}
+
 	err := serveClient(*listen, strings.Split(*endpoints, ","))
 	fmt.Fprintf(stderr, "%s: %v\n", clientCommand, err)
 	return 1
 }
 
-// serveClient returns only after an error.
+// serveClient serves the adapter on the listen address. It always returns a non-nil error.
 func serveClient(listen string, endpoints []string) error {
 	const reconnectDelay = 100 * time.Millisecond
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints,
 		Logger:    zap.NewNop(),
-		// gRPC allows no shorter time between two pings. It also uses the timeout as TCP_USER_TIMEOUT,
-		// so the client leaves a dead host after a second. Without these settings, it would stay there.
+		// This is the shortest ping interval that gRPC allows. The timeout is also used as
+		// TCP_USER_TIMEOUT, so the client gives up on a dead host after a second instead of staying
+		// connected to it.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: time.Second,
-		// By default, the client would return to a restarted member only after some seconds.
+		// With the default backoff, reconnecting to a restarted member takes several seconds.
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: reconnectDelay, Multiplier: 1, MaxDelay: reconnectDelay},
 			MinConnectTimeout: time.Second,
@@ -56,6 +59,7 @@ func serveClient(listen string, endpoints []string) error {
 		return err
 	}
 	defer client.Close()
+
 	a := etcdAdapter{client}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /kv/{key}", a.get)
@@ -63,10 +67,11 @@ func serveClient(listen string, endpoints []string) error {
 	return http.ListenAndServe(listen, mux)
 }
 
-// etcdAdapter serves the part of dengine's API that package load uses. An ETag is a revision.
+// etcdAdapter implements the subset of dengine's API that the load generator uses, with etcd
+// revisions as ETags.
 type etcdAdapter struct{ kv clientv3.KV }
 
-// get reads a key, linearizably.
+// get performs a linearizable read.
 func (a etcdAdapter) get(w http.ResponseWriter, r *http.Request) {
 	resp, err := a.kv.Get(r.Context(), r.PathValue("key"))
 	switch {
@@ -75,11 +80,12 @@ func (a etcdAdapter) get(w http.ResponseWriter, r *http.Request) {
 	case len(resp.Kvs) == 0:
 		writeProblem(w, http.StatusNotFound, "key_not_found")
 	default:
-		_, _ = w.Write(resp.Kvs[0].Value) // the load notices a broken connection
+		_, _ = w.Write(resp.Kvs[0].Value) // the client will notice a broken connection
 	}
 }
 
-// put writes a key. The response to an error has no Dengine-Outcome, so its outcome is unknown.
+// put writes a key. Error responses omit the Dengine-Outcome header, so the client treats the
+// outcome as unknown.
 func (a etcdAdapter) put(w http.ResponseWriter, r *http.Request) {
 	key := r.PathValue("key")
 	value, err := io.ReadAll(r.Body)
@@ -87,6 +93,7 @@ func (a etcdAdapter) put(w http.ResponseWriter, r *http.Request) {
 		writeProblem(w, http.StatusBadRequest, err.Error())
 		return
 	}
+
 	var conditions []clientv3.Cmp
 	if r.Header.Get("If-None-Match") == "*" {
 		conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision(key), "=", 0))
@@ -94,6 +101,7 @@ func (a etcdAdapter) put(w http.ResponseWriter, r *http.Request) {
 	if revision, err := strconv.ParseInt(r.Header.Get("If-Match"), 10, 64); err == nil {
 		conditions = append(conditions, clientv3.Compare(clientv3.ModRevision(key), "=", revision))
 	}
+
 	resp, err := a.kv.Txn(r.Context()).If(conditions...).Then(clientv3.OpPut(key, string(value))).Commit()
 	switch {
 	case err != nil:
@@ -107,11 +115,12 @@ func (a etcdAdapter) put(w http.ResponseWriter, r *http.Request) {
 
 var connectionAddresses = regexp.MustCompile(` [\d.:]+->[\d.:]+`)
 
-// withoutAddresses returns the text of an error in a form in which equal reasons can be counted.
+// withoutAddresses strips the connection addresses from err's message so that similar errors can be
+// grouped.
 func withoutAddresses(err error) string { return connectionAddresses.ReplaceAllString(err.Error(), "") }
 
 func writeProblem(w http.ResponseWriter, status int, code string) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(protocol.Problem{Code: code}) // the load notices a broken connection
+	_ = json.NewEncoder(w).Encode(protocol.Problem{Code: code}) // the client will notice a broken connection
 }

@@ -14,14 +14,16 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// issueCertificate creates a certificate with a P-256 key for all proxies, from the CA in dir or a
-// new one, and returns its directory. HAProxy reads the certificate and the key from one file.
+// issueCertificate issues a P-256 certificate for the proxies and returns the directory that
+// contains it. It uses the CA in dir, creating one if necessary.
 func issueCertificate(t harness.T, dir string) string {
 	t.Helper()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
 		t.Fatal(err)
 	}
 	dir = filepath.Join(dir, "lb")
+
+	// HAProxy expects the certificate and key in a single file.
 	var both []byte
 	for _, name := range []string{"lb.crt", "lb.key"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
@@ -36,7 +38,7 @@ func issueCertificate(t harness.T, dir string) string {
 	return dir
 }
 
-// tlsConn is a client's connection with TLS. It repeats the request of a workload.
+// A tlsConn is a TLS client connection that sends the same request repeatedly.
 type tlsConn struct {
 	*tls.Conn
 	request  []byte
@@ -50,7 +52,7 @@ func (w workload) dialTLS(addr string) (*tlsConn, error) {
 	return &tlsConn{Conn: c, request: []byte(w.request(addr)), minBody: w.minBody, in: bufio.NewReader(c)}, err
 }
 
-// roundTrip sends the request, and reads its response.
+// roundTrip sends the request and validates the response.
 func (c *tlsConn) roundTrip() error {
 	if _, err := c.Write(c.request); err != nil {
 		return err
@@ -59,7 +61,7 @@ func (c *tlsConn) roundTrip() error {
 		return err
 	}
 	if c.response.StatusCode() != fasthttp.StatusOK || len(c.response.Body()) < c.minBody {
-		return fmt.Errorf("the response is not the expected one: %.200q", c.response.String())
+		return fmt.Errorf("unexpected response: %.200q", c.response.String())
 	}
 	return nil
 }
@@ -75,6 +77,7 @@ func (w workload) openTLS(t harness.T, k benchmark.Key, addr string, n int) requ
 		}
 		conns[i] = c
 	}
+
 	return request{k, benchmark.Clients(n, func(i int) func() error { return conns[i].roundTrip }), func() {
 		for _, c := range conns {
 			_ = c.Close()

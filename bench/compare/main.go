@@ -1,7 +1,8 @@
-// Command compare compares dengine with other systems: its reads and writes with those of etcd,
-// and its balancer with other proxies. "make bench" runs it from the root of the
-// repository. It is a module of its own, so that dengine does not depend on etcd. "make failover"
-// therefore runs etcd's members and client as subcommands of this program.
+// Command compare benchmarks dengine's reads and writes against etcd, and its balancer against
+// other proxies. "make bench" runs it from the repository root.
+//
+// It is a separate module so that dengine does not depend on etcd. For the same reason, it provides
+// the etcd server and client for "make failover" as subcommands.
 package main
 
 import (
@@ -34,7 +35,7 @@ func main() {
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// options has the values of the flags.
+// options holds the command-line flags.
 type options struct {
 	seconds int
 	runs    int
@@ -45,13 +46,14 @@ type options struct {
 	keys    string
 }
 
-// maxSeconds limits the length of a measurement: the harness stops programs that take longer than
-// harness.Patience.
+// maxSeconds caps the duration of a measurement, because the harness kills programs that exceed its
+// timeout.
 const maxSeconds = int(harness.Patience / time.Second / 2)
 
 func parse(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("compare", flag.ContinueOnError)
-	f.IntVar(&o.seconds, "seconds", 0, "length of each measurement; 0: 5 for reads and for many keys, 3 for writes and clients, 2 for proxies")
+	f.IntVar(&o.seconds, "seconds", 0,
+		"length of each measurement; 0: 5 for reads and for many keys, 3 for writes and clients, 2 for proxies")
 	f.IntVar(&o.runs, "runs", 5, "number of rounds; each round measures everything once, and the results are medians")
 	f.StringVar(&o.only, "only", "", "what to measure, separated by commas; empty: everything")
 	f.BoolVar(&o.limits, "limits", false, "exit with an error if a target is missed")
@@ -61,6 +63,7 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
+
 	if o.redraw && o.only != "" {
 		return o, errors.New("--redraw writes all tables: leave --only out")
 	}
@@ -80,16 +83,18 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if err != nil {
 			return nil, err
 		}
+
 		chosen, err := choose(o.only, parts(sizes))
 		return func(p *harness.Program) error {
-			debug.SetGCPercent(400) // the load takes less CPU time from the servers; etcd's client gains most
+			// Collect garbage less often to leave more CPU for the servers. This mostly benefits
+			// etcd's client.
+			debug.SetGCPercent(400)
 			return measureAll(p, o, chosen, stdout)
 		}, err
 	})
 }
 
-// measureAll measures the parts one after the other. After an error in one part, it continues with
-// the next one.
+// measureAll runs each suite in turn, continuing even if one fails.
 func measureAll(p *harness.Program, o options, chosen []part, stdout io.Writer) error {
 	var errs []error
 	for _, part := range chosen {
@@ -104,8 +109,7 @@ func measureAll(p *harness.Program, o options, chosen []part, stdout io.Writer) 
 	return errors.Join(errs...)
 }
 
-// verdict returns an error if something could not be measured, and with --limits also if a target
-// is missed.
+// checkResult returns an error if a measurement failed or, with --limits, if a target was missed.
 func verdict(o options, r benchmark.Result) error {
 	bad := r.Problems
 	if o.limits {
@@ -115,13 +119,14 @@ func verdict(o options, r benchmark.Result) error {
 			}
 		}
 	}
+
 	if len(bad) > 0 {
 		return fmt.Errorf("not measured, or over a limit:\n  %s", strings.Join(bad, "\n  "))
 	}
 	return nil
 }
 
-// command returns the make command for the same measurements.
+// command returns the make command that reproduces this run.
 func (o options) command() string {
 	out := "make bench"
 	if o.seconds > 0 {

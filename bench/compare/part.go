@@ -16,38 +16,41 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// part is a subject with its own results, tables and chart in bench/results.
+// A suite is a set of related benchmarks with its own results, tables and chart in bench/results.
 type part struct {
-	name     string // also the name of the files
+	name     string // also the base name of the result files
 	intro    string // Markdown that precedes the tables; may be empty
-	seconds  int    // default length of each measurement
+	seconds  int    // default duration of each measurement
 	groups   []group
-	partial  bool // some groups are left out, so that the results do not replace the complete ones
+	partial  bool // only some groups were selected, so don't overwrite the full results
 	promises func() []benchmark.Promise
-	// look returns the versions of the other programs, and which of them are missing.
+
+	// versions returns the versions of the competing systems and lists any that are not installed.
 	look   func() (versions map[string]string, absent []string)
-	tables func(benchmark.Result) string          // as Markdown
-	chart  func(benchmark.Result) benchmark.Chart // nil: the part has no chart
+	tables func(benchmark.Result) string          // renders the results as Markdown
+	chart  func(benchmark.Result) benchmark.Chart // nil if the suite has no chart
 }
 
-// serverCapacity introduces the parts that compare our load generator with etcd's full client.
+// serverCapacityIntro introduces the suites that compare our load generator with etcd's full
+// client.
 const serverCapacity = "**Server capacity.** dengine is driven by a minimal load generator and etcd by its Go client. " +
 	"For what a Go program gets, see [the client comparison](clients.md).\n\n"
 
-// group is a set of measurements that share their servers. Each round starts new servers.
+// A group is a set of measurements that run against the same servers. Fresh servers are started for
+// each round.
 type group struct {
 	name string
 	run  func(*bench, harness.T)
 }
 
-// parts returns all parts in the order of measurement. sizes are the numbers of keys for the part
-// scale.
+// suites returns all the suites in the order they are run. sizes lists the key counts for the scale
+// suite.
 func parts(sizes []int) []part {
 	return []part{readPart(), writePart(), clientPart(), transactionPart(), proxyPart(), scalePart(sizes)}
 }
 
-// choose returns the parts and groups that are named in list, separated by commas. An empty list
-// chooses everything.
+// selectSuites returns the suites and groups named in a comma-separated list, or all of them if the
+// list is empty.
 func choose(list string, all []part) ([]part, error) {
 	type unit struct {
 		name string
@@ -60,15 +63,19 @@ func choose(list string, all []part) ([]part, error) {
 			units = append(units, unit{g.name, i})
 		}
 	}
+
 	wanted, err := cmdline.Choose(list, units, func(u unit) string { return u.name })
 	if err != nil {
 		return nil, err
 	}
+
 	var out []part
 	for i, p := range all {
 		if !slices.Contains(wanted, unit{p.name, i}) {
 			p.partial = true
-			p.groups = slices.DeleteFunc(slices.Clone(p.groups), func(g group) bool { return !slices.Contains(wanted, unit{g.name, i}) })
+			p.groups = slices.DeleteFunc(slices.Clone(p.groups), func(g group) bool {
+				return !slices.Contains(wanted, unit{g.name, i})
+			})
 		}
 		if len(p.groups) > 0 {
 			out = append(out, p)
@@ -77,12 +84,13 @@ func choose(list string, all []part) ([]part, error) {
 	return out, nil
 }
 
-// measure runs all groups in each round, one after the other.
+// measure runs each of the suite's groups once per round.
 func (part part) measure(p *harness.Program, o options) benchmark.Result {
 	seconds := o.seconds
 	if seconds == 0 {
 		seconds = part.seconds
 	}
+
 	result := benchmark.Result{
 		Date: time.Now().UTC().Truncate(time.Second), Command: o.command(), Machine: benchmark.ThisMachine(), Seconds: seconds,
 	}
@@ -90,6 +98,7 @@ func (part part) measure(p *harness.Program, o options) benchmark.Result {
 	for _, what := range result.Absent {
 		p.Logf("*** NOT MEASURED: %s", what)
 	}
+
 	b := &bench{window: benchmark.Window{WarmUp: time.Second, Length: time.Duration(seconds) * time.Second}}
 	for b.round = 1; b.round <= o.runs; b.round++ {
 		for _, g := range part.groups {
@@ -101,13 +110,14 @@ func (part part) measure(p *harness.Program, o options) benchmark.Result {
 			}
 		}
 	}
+
 	result.Rows, result.Ratios = b.book.Rows(), b.book.Judge(part.promises())
 	return result
 }
 
-// reasons returns one line for each failed measurement, and one for the problem that ended the
-// group, if it is another one. The other lines of a problem, such as a log, have already been
-// printed.
+// summarizeFailures returns one line per failed measurement, plus one for the error that aborted
+// the group unless it is a duplicate. Only the first line of each message is kept, since the rest
+// (such as a log) has already been printed.
 func reasons(problem string, failures []string) (out []string) {
 	if problem != "" && (len(failures) == 0 || !strings.HasSuffix(problem, failures[0])) {
 		failures = append([]string{problem}, failures...)
@@ -119,12 +129,12 @@ func reasons(problem string, failures []string) (out []string) {
 	return out
 }
 
-// page returns the tables of a result, with a heading.
+// page renders r as a Markdown page.
 func (part part) page(r benchmark.Result) string {
 	return "# make bench: " + part.name + "\n\n" + part.intro + r.Provenance() + "\n" + part.tables(r)
 }
 
-// generate returns the tables and the chart of a result.
+// generate renders the page and chart for r.
 func (part part) generate(r benchmark.Result) benchmark.Files {
 	files := benchmark.Files{part.name + ".md": part.page(r)}
 	if part.chart != nil {
@@ -135,7 +145,7 @@ func (part part) generate(r benchmark.Result) benchmark.Files {
 	return files
 }
 
-// file returns the path of the results. Partial results have a file of their own.
+// file returns the path of the result file. Partial results are stored separately.
 func (part part) file(o options) string {
 	if part.partial {
 		return filepath.Join(o.out, part.name+".some.json")
@@ -153,7 +163,7 @@ func (part part) report(o options, r benchmark.Result, stdout io.Writer) error {
 	return nil
 }
 
-// redraw writes the tables and the chart of the stored results, if there are any.
+// redraw regenerates the page and chart from the stored results, if there are any.
 func (part part) redraw(o options) error {
 	r, err := benchmark.ReadResult(part.file(o))
 	if errors.Is(err, fs.ErrNotExist) {

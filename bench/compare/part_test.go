@@ -9,13 +9,13 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// --only chooses parts by their own name, or by the names of their groups.
 func TestChooseParts(t *testing.T) {
 	t.Parallel()
 	all := []part{
 		{name: "a", groups: []group{{name: "a1"}, {name: "a2"}}},
 		{name: "b", groups: []group{{name: "b1"}, {name: "b2"}}},
 	}
+
 	for list, want := range map[string]string{
 		"":         "a: a1 a2; b: b1 b2",
 		"b":        "b: b1 b2",
@@ -26,8 +26,9 @@ func TestChooseParts(t *testing.T) {
 	} {
 		chosen, err := choose(list, all)
 		if err != nil {
-			t.Errorf("%q: %v", list, err)
+			t.Errorf("selectSuites(%q): %v", list, err)
 		}
+
 		var got []string
 		for _, p := range chosen {
 			line := p.name
@@ -41,27 +42,29 @@ func TestChooseParts(t *testing.T) {
 			got = append(got, line)
 		}
 		if text := strings.Join(got, "; "); text != want {
-			t.Errorf("%q: %s, want %s", list, text, want)
+			t.Errorf("selectSuites(%q) = %q, want %q", list, text, want)
 		}
 	}
+
 	if len(all[0].groups) != 2 || all[0].groups[1].name != "a2" {
-		t.Errorf("choose has changed its argument: %+v", all[0].groups)
+		t.Errorf("selectSuites modified its argument: %+v", all[0].groups)
 	}
+
 	if _, err := choose("a,c", all); err == nil || !strings.Contains(err.Error(), `unknown name "c": want one of a, a1, a2, b, b1, b2`) {
 		t.Errorf("choose with an unknown name: got %v, want an error that names it and lists all parts", err)
 	}
 }
 
-// No two parts or groups have the same name.
 func TestNamesOfParts(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}
 	note := func(name string) {
 		if seen[name] {
-			t.Errorf("the name %s occurs twice", name)
+			t.Errorf("duplicate suite or group name %q", name)
 		}
 		seen[name] = true
 	}
+
 	for _, p := range parts([]int{1000}) {
 		note(p.name)
 		for _, g := range p.groups {
@@ -70,7 +73,7 @@ func TestNamesOfParts(t *testing.T) {
 	}
 }
 
-// The tables and charts in the repository show the stored results.
+// The checked-in tables and charts must match the stored results.
 func TestFilesShowTheResults(t *testing.T) {
 	t.Parallel()
 	o := options{out: filepath.Join("..", "results")}
@@ -85,7 +88,7 @@ func TestFilesShowTheResults(t *testing.T) {
 	}
 }
 
-// Partial results do not replace the results that bench/README.md shows.
+// A partial run must not overwrite the results shown in bench/README.md.
 func TestFilesOfResults(t *testing.T) {
 	t.Parallel()
 	o := options{out: "results"}
@@ -98,7 +101,8 @@ func TestFilesOfResults(t *testing.T) {
 	}
 }
 
-// Each failed measurement is reported once, as well as the problem that ended the group.
+// The summary lists every failed measurement and the error that aborted the group, without
+// duplicates.
 func TestReasons(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -113,7 +117,7 @@ func TestReasons(t *testing.T) {
 		{"warm up", []string{"a"}, "warm up; a"},
 	} {
 		if got := strings.Join(reasons(tt.problem, tt.failures), "; "); got != tt.want {
-			t.Errorf("%q, %q: %q, want %q", tt.problem, tt.failures, got, tt.want)
+			t.Errorf("summarizeFailures(%q, %q) = %q, want %q", tt.problem, tt.failures, got, tt.want)
 		}
 	}
 }

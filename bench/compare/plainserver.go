@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// plainCommand makes this program a trivial HTTP server, which responds to all requests for
-// plainPath with 16 bytes.
+// plainCommand is the subcommand that runs a minimal HTTP server. The server responds to plainPath
+// with a 16-byte body.
 const (
 	plainCommand = "plain-server"
 	plainPath    = "/16"
@@ -26,6 +26,7 @@ func runPlain(args []string, stderr io.Writer) int {
 	if err := f.Parse(args); err != nil {
 		return 2
 	}
+
 	l, err := listenPlain(*listen)
 	if err == nil {
 		err = l.run()
@@ -34,27 +35,28 @@ func runPlain(args []string, stderr io.Writer) int {
 	return 1
 }
 
-// plainLoop serves all connections in one thread, with one read and one write for each request, so
-// that the servers behind the proxies take little CPU time from them. It knows only what proxies
-// send: requests with a Content-Length or without a body.
+// A plainServer is a backend that leaves as much CPU as possible for the proxies. It runs on a
+// single thread and does one read and one write per request. It only supports what the proxies
+// send, so a request with a body must have a Content-Length.
 type plainLoop struct {
 	addr           string
 	poll, listener int
 	conns          map[int32]*plainConn
 }
 
-// listenPlain opens the port.
+// listenPlain returns a plainServer listening on addr.
 func listenPlain(addr string) (*plainLoop, error) {
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	defer ln.Close() // File returns a copy
+	defer ln.Close() // File duplicates the descriptor
 	f, err := ln.(*net.TCPListener).File()
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
+
 	l := &plainLoop{addr: ln.Addr().String(), conns: make(map[int32]*plainConn)}
 	if l.listener, err = unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0); err != nil {
 		return nil, fmt.Errorf("duplicate the listener: %w", err)
@@ -62,6 +64,7 @@ func listenPlain(addr string) (*plainLoop, error) {
 	if err := unix.SetNonblock(l.listener, true); err != nil {
 		return nil, err
 	}
+
 	if l.poll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return nil, fmt.Errorf("epoll_create1: %w", err)
 	}
@@ -72,7 +75,7 @@ func (l *plainLoop) watch(fd int) error {
 	return unix.EpollCtl(l.poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)})
 }
 
-// run serves until there is an error.
+// run serves requests until an error occurs.
 func (l *plainLoop) run() error {
 	events := make([]unix.EpollEvent, 128)
 	for {
@@ -80,6 +83,7 @@ func (l *plainLoop) run() error {
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("epoll_wait: %w", err)
 		}
+
 		for _, e := range events[:max(n, 0)] {
 			if int(e.Fd) == l.listener {
 				l.accept()
@@ -95,7 +99,7 @@ func (l *plainLoop) run() error {
 func (l *plainLoop) accept() {
 	fd, _, err := unix.Accept4(l.listener, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 	if err != nil {
-		return // the client has closed the connection
+		return // the client has already disconnected
 	}
 	if unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) != nil || l.watch(fd) != nil {
 		_ = unix.Close(fd)
@@ -104,11 +108,11 @@ func (l *plainLoop) accept() {
 	l.conns[int32(fd)] = &plainConn{fd: fd}
 }
 
-// plainConn is the connection of a client.
+// A plainConn is a client connection to a plainServer.
 type plainConn struct {
 	fd   int
-	in   [16 << 10]byte // incomplete requests
-	have int            // bytes of in
+	in   [16 << 10]byte // read buffer
+	have int            // number of bytes in the read buffer
 	out  []byte
 }
 
@@ -119,8 +123,8 @@ var (
 	plainNotFound = []byte("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
 )
 
-// serve responds to the complete requests that have arrived, and reports whether the connection
-// stays open.
+// serve responds to every complete request received so far. It reports whether the connection
+// should stay open.
 func (c *plainConn) serve() bool {
 	n, err := unix.Read(c.fd, c.in[c.have:])
 	if err == unix.EAGAIN || err == unix.EINTR {
@@ -130,6 +134,7 @@ func (c *plainConn) serve() bool {
 		return false
 	}
 	c.have += n
+
 	done := 0
 	c.out = c.out[:0]
 	for {
@@ -140,6 +145,7 @@ func (c *plainConn) serve() bool {
 		if size == 0 {
 			break
 		}
+
 		done += size
 		if string(path) == plainPath || string(path) == plainHealth {
 			c.out = append(c.out, plainFound...)
@@ -148,30 +154,33 @@ func (c *plainConn) serve() bool {
 		}
 	}
 	c.have = copy(c.in[:], c.in[done:c.have])
+
 	if len(c.out) == 0 {
 		return true
 	}
-	n, err = unix.Write(c.fd, c.out) // short enough for the kernel to take it at once
+	n, err = unix.Write(c.fd, c.out) // small enough to fit in the socket buffer
 	return err == nil && n == len(c.out)
 }
 
-// readPlain returns the path and the size of the request at the beginning of in. The size is 0 if
-// the request is incomplete.
+// parseRequest returns the path and size of the first request in the buffer. The size is 0 if the
+// request is incomplete.
 func readPlain(in []byte) (path []byte, size int, err error) {
 	end := bytes.Index(in, []byte("\r\n\r\n"))
 	if end < 0 {
 		return nil, 0, nil
 	}
+
 	line, fields, _ := bytes.Cut(in[:end], []byte("\r\n"))
 	_, line, _ = bytes.Cut(line, []byte(" "))
 	path, _, _ = bytes.Cut(line, []byte(" "))
 	size = end + len("\r\n\r\n")
+
 	const length = "content-length"
 	for len(fields) > 0 {
 		var field []byte
 		field, fields, _ = bytes.Cut(fields, []byte("\r\n"))
 		name, value, _ := bytes.Cut(field, []byte(":"))
-		if len(name) != len(length) || !bytes.EqualFold(name, []byte(length)) { // the length of most names differs
+		if len(name) != len(length) || !bytes.EqualFold(name, []byte(length)) { // the length check is a fast path
 			continue
 		}
 		n, err := strconv.ParseUint(string(bytes.TrimSpace(value)), 10, 31)
@@ -180,6 +189,7 @@ func readPlain(in []byte) (path []byte, size int, err error) {
 		}
 		size += int(n)
 	}
+
 	if len(in) < size {
 		return nil, 0, nil
 	}

@@ -10,14 +10,15 @@ import (
 	"time"
 )
 
-// startPlain starts a trivial server, and returns a connection to it.
+// startPlain starts a plainServer and connects to it.
 func startPlain(t *testing.T) net.Conn {
 	t.Helper()
 	l, err := listenPlain("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	go func() { _ = l.run() }() // until the process ends
+	go func() { _ = l.run() }() // runs until the process exits
+
 	c, err := net.Dial("tcp", l.addr)
 	if err != nil {
 		t.Fatal(err)
@@ -29,14 +30,13 @@ func startPlain(t *testing.T) net.Conn {
 	return c
 }
 
-// A request can arrive in pieces of any size, and together with the next one.
 func TestPlainServerFindsTheEndOfARequest(t *testing.T) {
 	t.Parallel()
 	post := "POST /16 HTTP/1.1\r\nHost: x\r\ncontent-length: 4\r\n\r\nGET "
 	for name, pieces := range map[string][]string{
-		"three requests at once": {strings.Repeat(post, 3)},
-		"single bytes":           strings.Split(strings.Repeat(post, 3), ""),
-		"the body later":         {post[:len(post)-4], "GET " + post + post[:len(post)-2], "T "},
+		"pipelined requests":   {strings.Repeat(post, 3)},
+		"one byte at a time":   strings.Split(strings.Repeat(post, 3), ""),
+		"body sent separately": {post[:len(post)-4], "GET " + post + post[:len(post)-2], "T "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -46,6 +46,7 @@ func TestPlainServerFindsTheEndOfARequest(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			r := bufio.NewReader(c)
 			for range 3 {
 				resp, err := http.ReadResponse(r, nil)

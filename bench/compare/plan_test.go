@@ -8,7 +8,6 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// No ratio occurs twice, and no target is lost.
 func TestReadTargets(t *testing.T) {
 	t.Parallel()
 	targets, seen := 0, map[string]bool{}
@@ -18,16 +17,17 @@ func TestReadTargets(t *testing.T) {
 		}
 		name := benchmark.Key{What: p.What, Connections: p.Of.Connections}.String()
 		if seen[name] {
-			t.Errorf("%s occurs twice", name)
+			t.Errorf("duplicate ratio %q", name)
 		}
 		seen[name] = true
 	}
+
 	if want := 2*len(readers) + 1; targets != want {
-		t.Errorf("%d targets, want %d", targets, want)
+		t.Errorf("got %d targets, want %d", targets, want)
 	}
 }
 
-// bench/README.md names these sizes.
+// These sizes are documented in bench/README.md.
 func TestSizes(t *testing.T) {
 	t.Parallel()
 	if value, key := len(benchmark.Value), len(benchmark.RandomKey()); value != 256 || key != 8 {

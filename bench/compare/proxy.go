@@ -11,16 +11,17 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// The servers behind the proxies.
+// The kinds of backend that the proxies are tested with.
 const (
 	plainServers = "three plain servers"
 	threeNodes   = "three nodes"
 )
 
-// proxyConnections are the numbers of connections. Each has one request in flight.
+// proxyConnections lists the connection counts to measure. Each connection has one request in
+// flight.
 var proxyConnections = []int{1, 16, 64, 256, 1024}
 
-// workload is a request that is repeated.
+// A workload describes a request to send repeatedly, and the backends that serve it.
 type workload struct {
 	group   string
 	what    string
@@ -28,7 +29,7 @@ type workload struct {
 	method  string
 	path    string
 	body    string
-	minBody int // of the response, in bytes
+	minBody int // minimum response body size, in bytes
 	tls     bool
 }
 
@@ -47,7 +48,7 @@ func (w workload) key(system string, n int) benchmark.Key {
 	return benchmark.Key{System: system, What: w.what, At: w.servers, Connections: n}
 }
 
-// request returns the request for the server at addr.
+// request returns the raw HTTP request to send to addr.
 func (w workload) request(addr string) string {
 	head := w.method + " " + w.path + " HTTP/1.1\r\nHost: " + addr + "\r\n"
 	if w.method != http.MethodGet {
@@ -56,7 +57,7 @@ func (w workload) request(addr string) string {
 	return head + "\r\n" + w.body
 }
 
-// connections returns the numbers of connections that are measured.
+// connections returns the connection counts to measure for w.
 func (w workload) connections() []int {
 	if w.tls {
 		return []int{64, 256}
@@ -82,7 +83,7 @@ func proxyPart() part {
 	return p
 }
 
-// lookForProxies returns the versions of the installed proxies, and which ones are missing.
+// proxyVersions returns the versions of the installed proxies and lists any that are missing.
 func lookForProxies() (versions map[string]string, absent []string) {
 	versions = map[string]string{}
 	for _, r := range rivals() {
@@ -96,31 +97,33 @@ func lookForProxies() (versions map[string]string, absent []string) {
 	return versions, absent
 }
 
-// noProxy is the name of the load that is sent directly to a server. It shows what the load
-// generator and the machine can do.
+// noProxy labels the baseline in which requests go straight to a backend. It shows the limits of
+// the load generator and the machine.
 const noProxy = "no proxy"
 
-// usualConnections is the number of connections with which everything is measured. With other
-// numbers, only the balancer and HAProxy are, so that the whole part takes less than 15 minutes.
+// defaultConnections is the connection count at which every proxy is measured. To keep the suite
+// under 15 minutes, the other counts only cover dengine-lb and HAProxy.
 const usualConnections = 64
 
-// compareProxies measures a workload through all installed proxies. For each number of connections,
-// they are measured one after the other, and each round begins with another one.
+// compareProxies measures w through every installed proxy. The proxies run back to back for each
+// connection count, and their order is rotated every round.
 func compareProxies(b *bench, t harness.T, w workload) {
 	t.Helper()
 	s, servers := w.start(t)
 	var all []running
 	for _, p := range w.proxies() {
-		if path, err := p.path(t); err == nil { // otherwise, the results already say that it is missing
+		if path, err := p.path(t); err == nil { // missing proxies have already been reported
 			r := p.start(t, path, s)
 			harness.Eventually(t, "correct responses from "+p.name, func() error { return w.try(r.addr) })
 			all = append(all, r)
 		}
 	}
+
 	direct := running{proxy: proxy{name: noProxy}, addr: s.Backends[0].HTTP}
 	if s.Leader != "" {
 		direct.addr = s.Leader
 	}
+
 	for _, n := range w.connections() {
 		turn := rotated(all, b.round)
 		if n != usualConnections {
@@ -134,7 +137,8 @@ func compareProxies(b *bench, t harness.T, w workload) {
 	}
 }
 
-// try sends enough requests that every server has responded.
+// probe checks that the proxy at addr works. Without TLS, it sends enough requests to reach every
+// backend.
 func (w workload) try(addr string) error {
 	if w.tls {
 		c, err := w.dialTLS(addr)
@@ -144,6 +148,7 @@ func (w workload) try(addr string) error {
 		defer c.Close()
 		return c.roundTrip()
 	}
+
 	for range 6 {
 		if err := w.stream(addr, 1).Once(); err != nil {
 			return err
@@ -152,7 +157,7 @@ func (w workload) try(addr string) error {
 	return nil
 }
 
-// rotated returns the proxies in the order of a round.
+// rotated returns the proxies in the order to use for the given round.
 func rotated(all []running, round int) []running {
 	if len(all) == 0 {
 		return nil
@@ -161,7 +166,7 @@ func rotated(all []running, round int) []running {
 	return slices.Concat(all[k:], all[:k])
 }
 
-// open connects to a proxy with n connections.
+// open opens n connections to a proxy.
 func (w workload) open(t harness.T, r running, n int) request {
 	t.Helper()
 	if w.tls {
@@ -170,17 +175,19 @@ func (w workload) open(t harness.T, r running, n int) request {
 	return open(t, w.key(r.name, n), w.stream(r.addr, n))
 }
 
-// measureProxy records the requests through a proxy, and its CPU time and memory.
+// measureProxy records a proxy's throughput, latency, CPU time and memory usage.
 func (b *bench) measureProxy(t harness.T, r running, servers []int, w workload, n int) {
 	t.Helper()
 	load := w.open(t, r, n)
 	defer load.close()
+
 	s, use, err := b.window.Measure(meter.New(slices.Concat(r.pids, servers)...), load.Load)
-	rss, failed := meter.Resident(r.pids...) // while all connections are open
+	rss, failed := meter.Resident(r.pids...) // must be read while the connections are still open
 	if err := errors.Join(err, failed); err != nil {
 		b.fail(t, load.Key, err)
 		return
 	}
+
 	for i := range r.pids {
 		s.CPUMicros += 1e6 * use.Each[i] / s.PerSecond
 	}
@@ -188,7 +195,7 @@ func (b *bench) measureProxy(t harness.T, r running, servers []int, w workload, 
 	b.record(t, load.Key, s)
 }
 
-// start starts the servers of a workload, and returns their process ids.
+// start starts the workload's backends and returns their addresses and PIDs.
 func (w workload) start(t harness.T) (s site, pids []int) {
 	t.Helper()
 	if w.servers == threeNodes {
@@ -202,6 +209,7 @@ func (w workload) start(t harness.T) (s site, pids []int) {
 		}
 		return s, d.pids()
 	}
+
 	for i, addr := range harness.FreePorts(t, 3) {
 		p := harness.Foreign(t, t.TempDir(), executable(t), []string{plainCommand, "--listen", addr})
 		p.Name = fmt.Sprintf("s%d", i+1)
@@ -215,7 +223,7 @@ func (w workload) start(t harness.T) (s site, pids []int) {
 	return s, pids
 }
 
-// target is the lowest ratio of the balancer's requests/s to those of another proxy.
+// A minRatio is a lower bound on the balancer's throughput relative to another proxy.
 type target struct {
 	group       string
 	rival       string
@@ -229,6 +237,7 @@ func targets() (out []target) {
 			out = append(out, target{group, rival, n, atLeast})
 		}
 	}
+
 	for _, group := range []string{"node-get", "node-put"} {
 		add(group, haproxy, 0.9, 1, 16)
 		add(group, haproxy, 1.1, 64, 256, 1024)
@@ -239,7 +248,8 @@ func targets() (out []target) {
 	return out
 }
 
-// ratio returns the ratio of a figure of the balancer to that of another proxy.
+// ratio returns a Target, with no bounds set, that compares the balancer with another proxy on one
+// metric.
 func (w workload) ratio(r proxy, f benchmark.Figure, n int) benchmark.Promise {
 	return benchmark.Promise{
 		What: fmt.Sprintf("%s from %s: %s, %s / %s", w.what, w.servers, f, ours, r.people),
@@ -247,7 +257,7 @@ func (w workload) ratio(r proxy, f benchmark.Figure, n int) benchmark.Promise {
 	}
 }
 
-// proxyPromises returns all ratios, with their targets.
+// proxyTargets returns the ratios to report for the proxy suite.
 func proxyPromises() (out []benchmark.Promise) {
 	limits := targets()
 	for _, w := range workloads() {
@@ -266,8 +276,8 @@ func proxyPromises() (out []benchmark.Promise) {
 	return out
 }
 
-// proxyTables returns the ratios of requests per second, and the figures of all proxies with the
-// usual number of connections.
+// proxyTables renders the throughput ratios, followed by each proxy's results at
+// defaultConnections.
 func proxyTables(r benchmark.Result) string {
 	var ratios []benchmark.Verdict
 	for _, rival := range rivals() {
@@ -281,6 +291,7 @@ func proxyTables(r benchmark.Result) string {
 			}
 		}
 	}
+
 	var speeds, costs []benchmark.Cell
 	for _, w := range workloads() {
 		for _, p := range w.proxies() {
@@ -293,6 +304,7 @@ func proxyTables(r benchmark.Result) string {
 			costs = append(costs, benchmark.Cell{Row: w.group, Column: p.name, Text: cost})
 		}
 	}
+
 	return benchmark.VerdictTable("requests/s of dengine-lb / other proxy (target)", ratios) +
 		fmt.Sprintf("\nWith %d clients:\n\n", usualConnections) +
 		benchmark.CrossTable(benchmark.SpeedHeading, speeds) + "\n" +

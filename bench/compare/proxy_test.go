@@ -11,30 +11,30 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// Each target belongs to exactly one ratio. A target for a workload that does not exist would never
-// be checked.
+// A target that referred to a nonexistent workload would silently go unchecked.
 func TestProxyTargets(t *testing.T) {
 	t.Parallel()
 	seen, limited := map[string]bool{}, 0
 	for _, p := range proxyPromises() {
 		name := fmt.Sprintf("%s, %d", p.What, p.Of.Connections)
 		if seen[name] {
-			t.Errorf("%s occurs twice", name)
+			t.Errorf("duplicate ratio %q", name)
 		}
 		seen[name] = true
 		if p.AtLeast > 0 || p.AtMost > 0 {
 			limited++
 		}
 	}
+
 	if limited != len(targets()) {
-		t.Errorf("%d ratios have a target, but there are %d targets", limited, len(targets()))
+		t.Errorf("%d ratios have a target, want %d", limited, len(targets()))
 	}
 }
 
-// Each round begins with another proxy.
 func TestRotated(t *testing.T) {
 	t.Parallel()
 	all := []running{{addr: "a"}, {addr: "b"}, {addr: "c"}}
+
 	var got []string
 	for round := 1; round <= 3; round++ {
 		order := ""
@@ -43,53 +43,57 @@ func TestRotated(t *testing.T) {
 		}
 		got = append(got, order)
 	}
+
 	if fmt.Sprint(got) != "[bca cab abc]" {
-		t.Errorf("rotated: got %v, want [bca cab abc]", got)
+		t.Errorf("order in each round = %v, want [bca cab abc]", got)
 	}
 	if got := rotated(nil, 1); len(got) != 0 {
-		t.Errorf("without proxies: got %v, want none", got)
+		t.Errorf("rotated(nil) = %v, want an empty slice", got)
 	}
 }
 
-// Servers understand the requests of all workloads.
 func TestWorkloads(t *testing.T) {
 	t.Parallel()
 	for _, w := range workloads() {
 		got := make(chan string, 1)
 		s := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
-			body, _ := io.ReadAll(r.Body) // compared below
+			body, _ := io.ReadAll(r.Body) // a short read fails the comparison below
 			got <- r.Method + " " + r.URL.Path + " " + string(body)
 			fmt.Fprint(out, benchmark.Value)
 		}))
 		defer s.Close()
+
 		if err := w.stream(s.Listener.Addr().String(), 1).Once(); err != nil {
 			t.Fatalf("%s: %v", w.what, err)
 		}
 		if sent, want := <-got, w.method+" "+w.path+" "+w.body; sent != want {
-			t.Errorf("%s: %q, want %q", w.what, sent, want)
+			t.Errorf("%s: server received %q, want %q", w.what, sent, want)
 		}
 	}
 }
 
-// The configurations contain all servers, and send writes to the leader, if there is one.
+// Each config must list every backend, and route writes to the leader if there is one.
 func TestConfigurations(t *testing.T) {
 	t.Parallel()
 	s := site{Listen: "127.0.0.1:1", Backends: []server{{"n1", "127.0.0.1:11", "127.0.0.1:21"}, {"n2", "127.0.0.1:12", "127.0.0.1:22"}}}
+
 	for _, p := range rivals() {
 		for _, leader := range []string{"", "127.0.0.1:12"} {
 			s.Leader = leader
 			text, err := render(p.config, s)
 			if err != nil {
-				t.Errorf("%s: %v", p.name, err)
+				t.Errorf("rendering the %s config: %v", p.name, err)
 			}
+
 			for _, want := range []string{"127.0.0.1:1", "127.0.0.1:11", "127.0.0.1:12"} {
 				if !strings.Contains(text, want) {
-					t.Errorf("%s, leader %q: %s is missing in\n%s", p.name, leader, want, text)
+					t.Errorf("%s, leader %q: config does not contain %s:\n%s", p.name, leader, want, text)
 				}
 			}
+
 			mark := map[string]string{haproxy: "use_backend leader", nginx: "upstream leader", caddy: "@write"}[p.name]
 			if routed := strings.Contains(text, mark); routed != (leader != "") {
-				t.Errorf("%s, leader %q: contains %q: got %t, want %t", p.name, leader, mark, routed, !routed)
+				t.Errorf("%s, leader %q: config contains %q = %t, want %t", p.name, leader, mark, routed, !routed)
 			}
 		}
 	}
@@ -105,15 +109,16 @@ func TestProxyTables(t *testing.T) {
 		var b benchmark.Book
 		b.Record(1, w.key(haproxy, 64), benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1})
 		b.Record(1, w.key(ours, 64), benchmark.Sample{PerSecond: perSecond, CPUMicros: 18, P50: 1, P99: 2, P999: 3, RSS: 25, LoadCores: 1, ServerCores: 1})
+
 		out := proxyTables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(proxyPromises())})
 		for _, want := range []string{want, fmt.Sprintf("|%.0f (2.0)|100 (2.0)|", perSecond), "|18 (25)|20 (15)|"} {
 			if !strings.Contains(out, want) {
-				t.Errorf("%q is missing in\n%s", want, out)
+				t.Errorf("tables do not contain %q:\n%s", want, out)
 			}
 		}
 		for _, never := range []string{"node-put", "Caddy", "16 clients"} {
 			if strings.Contains(out, never) {
-				t.Errorf("%q was not measured, but is in\n%s", never, out)
+				t.Errorf("tables mention %q, which was not measured:\n%s", never, out)
 			}
 		}
 	}

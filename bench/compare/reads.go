@@ -7,10 +7,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// readers are the numbers of reads in flight.
+// readerCounts lists the numbers of concurrent reads to measure.
 var readers = [...]int{64, 256}
 
-// Where requests are sent.
+// The endpoints that requests can be sent to.
 const (
 	atLeader   = "the leader"
 	atFollower = "a follower"
@@ -18,7 +18,7 @@ const (
 	atBalancer = "the balancer"
 )
 
-// readPart compares reads with those of etcd.
+// readSuite benchmarks reads against etcd.
 func readPart() part {
 	return part{
 		name: "reads", intro: serverCapacity, seconds: 5, groups: []group{{"levels", measureReads}}, promises: readPromises,
@@ -27,12 +27,14 @@ func readPart() part {
 	}
 }
 
-// measureReads compares the consistency levels with each other and with those of etcd. Both systems
-// run all the time, because an idle one needs little CPU time.
+// measureReads compares dengine's consistency levels with each other and with etcd's. Both clusters
+// stay up throughout, since an idle one uses very little CPU.
 func measureReads(b *bench, t harness.T) {
 	d := startDengine(t, harness.Options{})
 	e := startEtcd(t)
-	// A connection for each read, or as many connections as etcd's clients have.
+
+	// Measure dengine both with one connection per read and with the same number of connections as
+	// etcd.
 	at := func(level, at string) way {
 		return way{d, func(n int) request { return d.read(t, readKey(level, at, n), level, n) }}
 	}
@@ -46,15 +48,17 @@ func measureReads(b *bench, t harness.T) {
 	}
 	through := at("linearizable", atBalancer)
 	through.cluster = balanced{d}
+
 	for _, n := range readers {
 		b.inTurn(t, n, at("eventual", atFollower), at("linearizable", atFollower), multiplexed("eventual", atFollower),
 			etcds("serializable", atFollower, clientv3.WithSerializable()))
 		b.inTurn(t, n, at("eventual", atLeader), at("linearizable", atLeader), etcds("linearizable", atLeader))
-		b.inTurn(t, n, at("eventual", atAll), at("linearizable", atAll), multiplexed("linearizable", atAll), etcds("linearizable", atAll), through)
+		b.inTurn(t, n, at("eventual", atAll), at("linearizable", atAll), multiplexed("linearizable", atAll),
+			etcds("linearizable", atAll), through)
 	}
 }
 
-// read returns a load of k.Connections reads in flight.
+// read prepares a load of k.Connections concurrent reads.
 func (d *dengine) read(t harness.T, k benchmark.Key, level string, connections int) request {
 	t.Helper()
 	return open(t, k, benchmark.Stream{Servers: d.servers(k.At), Connections: connections, InFlight: k.Connections}.Get("?consistency="+level))
@@ -84,13 +88,13 @@ func etcdKey(level, at string, n int) benchmark.Key {
 	return benchmark.Key{System: "etcd", What: level, At: at, Connections: n}
 }
 
-// readPromises returns the ratios of the part, with their targets.
+// readTargets returns the ratios to report for the read suite.
 func readPromises() (out []benchmark.Promise) {
 	for _, n := range readers {
 		ratio := func(what string, of, to benchmark.Key, atLeast float64) {
 			out = append(out, benchmark.Promise{What: what, Of: of, To: to, Figure: benchmark.PerSecond, AtLeast: atLeast})
 		}
-		at256 := func(atLeast float64) float64 { // a target only for 256 reads in flight
+		at256 := func(atLeast float64) float64 { // applies the bound only at 256 concurrent reads
 			if n == 256 {
 				return atLeast
 			}
@@ -98,18 +102,22 @@ func readPromises() (out []benchmark.Promise) {
 		}
 		linearizable := func(at string) benchmark.Key { return readKey("linearizable", at, n) }
 		eventual := func(at string) benchmark.Key { return readKey("eventual", at, n) }
+
 		etcds := etcdKey("linearizable", atAll, n)
 		ratio("linearizable / eventual, at a follower", linearizable(atFollower), eventual(atFollower), 0.5)
 		ratio("linearizable / eventual, at the leader", linearizable(atLeader), eventual(atLeader), 0.7)
 		ratio("linearizable / eventual, at all three", linearizable(atAll), eventual(atAll), 0)
 		ratio("linearizable / etcd's linearizable, at all three", linearizable(atAll), etcds, at256(2))
-		ratio("linearizable, over as many connections as etcd's / etcd's linearizable, at all three", multiplexedKey("linearizable", atAll, n), etcds, 0)
+		ratio("linearizable, over as many connections as etcd's / etcd's linearizable, at all three",
+			multiplexedKey("linearizable", atAll, n), etcds, 0)
 		ratio("linearizable, through the balancer / etcd's linearizable, at all three", linearizable(atBalancer), etcds, 0)
 		ratio("linearizable, through the balancer / at all three", linearizable(atBalancer), linearizable(atAll), 0)
 		ratio("linearizable / etcd's linearizable, at the leader", linearizable(atLeader), etcdKey("linearizable", atLeader, n), 0)
+
 		serializable := etcdKey("serializable", atFollower, n)
 		ratio("eventual / etcd's serializable, at a follower", eventual(atFollower), serializable, 0)
-		ratio("eventual, over as many connections as etcd's / etcd's serializable, at a follower", multiplexedKey("eventual", atFollower, n), serializable, 0)
+		ratio("eventual, over as many connections as etcd's / etcd's serializable, at a follower",
+			multiplexedKey("eventual", atFollower, n), serializable, 0)
 	}
 	return out
 }

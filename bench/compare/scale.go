@@ -16,23 +16,23 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// scaleSizes are the default numbers of keys. 10 million keys need 2 GiB of memory, and some
-// minutes to be written.
+// defaultKeyCounts is the default for --keys. A run with 10 million keys needs 2 GiB of memory and
+// takes several minutes to load.
 const scaleSizes = "1000,1000000"
 
-// oneNodeFrom is the number of keys from which a cluster has only one node, with short values, so
-// that its memory suffices.
+// singleNodeThreshold is the key count at which we switch to a single node and small values, so
+// that the data fits in memory.
 const oneNodeFrom = 5_000_000
 
-// Flags of nodes that never take a snapshot, and additional flags of nodes that take a snapshot
-// every few seconds. Only programs built with the tag faults have them. The long disk timeout keeps
-// the leader in place while a write to the disk is slow, so that the figures include such writes.
+// noSnapshots disables snapshots, and adding frequentSnapshots triggers one every few seconds.
+// These flags require the "faults" build tag. The long disk timeout stops the leader from stepping
+// down during a slow disk write, so that such writes show up in the results.
 var (
 	noSnapshots   = []string{"--disk-timeout", "30s", "--snapshot-threshold", "1000000000", "--snapshot-bytes", "1024GiB"}
 	manySnapshots = []string{"--snapshot-threshold", "64", "--snapshot-interval", "3s"}
 )
 
-// scalePart measures clusters with many keys.
+// scaleSuite measures how a cluster performs with a large number of keys.
 func scalePart(sizes []int) part {
 	var groups []group
 	for _, n := range sizes {
@@ -46,7 +46,7 @@ func scalePart(sizes []int) part {
 	}
 }
 
-// parseSizes parses numbers of keys that are separated by commas.
+// parseSizes parses a comma-separated list of key counts.
 func parseSizes(list string) (out []int, err error) {
 	for word := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(word)
@@ -62,7 +62,7 @@ func scaleKey(what string, n int) benchmark.Key {
 	return benchmark.Key{System: "dengine", What: fmt.Sprintf("%s, %d keys", what, n)}
 }
 
-// The measurements for each number of keys.
+// Names of the measurements taken at each key count.
 const (
 	memoryWritten     = "memory beside key and value, after they were written"
 	memoryRestored    = "memory beside key and value, restored"
@@ -77,10 +77,13 @@ func measureKeys(b *bench, t harness.T, n int) {
 	s := startScale(t, n)
 	base := s.heap(s.leader)
 	s.fill(n, s.value, s.scattered)
-	syscall.Sync() // otherwise the kernel would write these data during the next measurement
+	syscall.Sync() // flush now so that writeback doesn't disturb the next measurement
+
 	b.recordMemory(t, s, memoryWritten, s.leader, base)
 	b.record(t, scaleKey(writesAlone, n), s.write(func() bool { return false }, 2*b.window.Length))
 	b.record(t, scaleKey(restartLog, n), s.restart(s.victim()))
+
+	// Restart the cluster with snapshots enabled.
 	for _, p := range s.Nodes {
 		p.Kill()
 	}
@@ -89,12 +92,14 @@ func measureKeys(b *bench, t harness.T, n int) {
 	}
 	s.WaitReady()
 	s.findLeader()
+
 	b.record(t, scaleKey(writesInSnapshots, n), s.write(s.snapshots(2), harness.Patience))
 	b.record(t, scaleKey(snapshotTook, n), took(s.metric(s.leader, "dengine_node_snapshot_seconds")))
+
 	victim := s.victim()
 	harness.Eventually(t, "a snapshot of "+victim.Name, func() error {
 		if s.snapshot(victim) == 0 {
-			return errors.New("there is none")
+			return errors.New("no snapshot yet")
 		}
 		return nil
 	})
@@ -107,12 +112,12 @@ func (b *bench) recordMemory(t harness.T, s *scaled, what string, p *harness.Pro
 	b.record(t, scaleKey(what, s.keys), benchmark.Sample{KeyBytes: perKey})
 }
 
-// took returns the sample of something that was measured once.
+// durationSample returns a Sample consisting of a single duration.
 func took(seconds float64) benchmark.Sample {
 	return benchmark.NewSample([]time.Duration{time.Duration(seconds * float64(time.Second))})
 }
 
-// scaled is a cluster with many keys.
+// A scaleCluster is a cluster that holds a large number of keys.
 type scaled struct {
 	*dengine
 	keys  int
@@ -131,7 +136,7 @@ func startScale(t harness.T, n int) *scaled {
 	return s
 }
 
-// victim returns the node to restart: a follower, if there is one.
+// victim returns the node to restart, preferring a follower.
 func (s *scaled) victim() *harness.Process {
 	if s.follower != nil {
 		return s.follower
@@ -139,18 +144,19 @@ func (s *scaled) victim() *harness.Process {
 	return s.leader
 }
 
-// scattered returns a key for i from 0 on. Each key occurs once, and they are not sorted.
+// shuffledKey returns the ith key in a pseudo-random permutation of all the keys.
 func (s *scaled) scattered(i int) string {
 	const prime = 2654435761
 	return fmt.Sprintf("key%08d", uint64(i)*prime%uint64(s.keys))
 }
 
-// restart kills a node, and measures how long it takes from its next start until it is ready.
+// restart kills and restarts p, and measures how long it takes to become ready.
 func (s *scaled) restart(p *harness.Process) benchmark.Sample {
 	s.T.Helper()
 	p.Kill()
 	began := time.Now()
 	p.Start()
+
 	for {
 		a, err := s.Try(http.MethodGet, "http://"+p.Health+healthcheck.PathReady, "")
 		if err == nil && a.Status == http.StatusOK {
@@ -163,7 +169,8 @@ func (s *scaled) restart(p *harness.Process) benchmark.Sample {
 	}
 }
 
-// scalePromises returns the figures of the part. A million keys have targets.
+// scaleTargets returns the metrics to report for the scale suite. The bounds only apply at one
+// million keys.
 func scalePromises(sizes []int) (out []benchmark.Promise) {
 	for _, n := range sizes {
 		add := func(what string, f benchmark.Figure, atMost float64) {
@@ -173,6 +180,7 @@ func scalePromises(sizes []int) (out []benchmark.Promise) {
 			k := scaleKey(what, n)
 			out = append(out, benchmark.Promise{What: k.What, Of: k, Figure: f, AtMost: atMost})
 		}
+
 		add(memoryWritten, benchmark.KeyBytes, 150)
 		add(memoryRestored, benchmark.KeyBytes, 150)
 		add(writesAlone, benchmark.Max, 0)
@@ -184,12 +192,13 @@ func scalePromises(sizes []int) (out []benchmark.Promise) {
 	return out
 }
 
-// write sends writes at a steady rate until done returns true, but not longer than limit.
+// write sends writes at a steady rate until done returns true or limit elapses.
 func (s *scaled) write(done func() bool, limit time.Duration) benchmark.Sample {
 	s.T.Helper()
 	var total load.Figures
 	use, err := meter.New(s.pids()...).Over(func() {
-		l := load.Start(s.leader.HTTP, nil, load.Profile{Writers: 32, Rate: 1600}) // two cores have time left for a snapshot
+		// At this rate, a two-core machine still has enough spare CPU to take a snapshot.
+		l := load.Start(s.leader.HTTP, nil, load.Profile{Writers: 32, Rate: 1600})
 		harness.Within(limit, done)
 		l.End()
 		total = l.Total()
@@ -200,6 +209,7 @@ func (s *scaled) write(done func() bool, limit time.Duration) benchmark.Sample {
 	if err != nil {
 		s.T.Fatal(err)
 	}
+
 	ms := func(d time.Duration) float64 { return d.Seconds() * 1000 }
 	return benchmark.Sample{
 		Requests: total.Writes, PerSecond: float64(total.Writes) / use.Took.Seconds(),
@@ -207,12 +217,11 @@ func (s *scaled) write(done func() bool, limit time.Duration) benchmark.Sample {
 	}.With(use)
 }
 
-// snapshots returns a function that reports whether the leader has completed n snapshots since this
-// call.
+// watchSnapshots returns a function that reports whether the leader has completed n more snapshots.
 func (s *scaled) snapshots(n int) func() bool {
 	last, seen := s.snapshot(s.leader), 0
 	return func() bool {
-		time.Sleep(50 * time.Millisecond) // reading the metrics also takes CPU time
+		time.Sleep(50 * time.Millisecond) // poll slowly, since scraping metrics costs CPU
 		if now := s.snapshot(s.leader); now != last {
 			last, seen = now, seen+1
 		}
@@ -220,21 +229,21 @@ func (s *scaled) snapshots(n int) func() bool {
 	}
 }
 
-// snapshot returns the index of a node's newest snapshot, or 0 if the node does not respond.
+// snapshotIndex returns the index of p's latest snapshot, or 0 if p does not respond.
 func (s *scaled) snapshot(p *harness.Process) float64 {
-	index, _ := s.Metric(p, "dengine_node_snapshot_index") // the callers ask again
+	index, _ := s.Metric(p, "dengine_node_snapshot_index") // callers retry
 	return index
 }
 
-// heap returns the size of a node's live objects. Reads of many keys create garbage until the
-// garbage collector has run twice.
+// liveHeap returns the size of p's live heap. To get a current value, it generates garbage with
+// large reads until two GC cycles have completed.
 func (s *scaled) heap(p *harness.Process) float64 {
 	s.T.Helper()
 	const cycles = "go_gc_duration_seconds_count"
 	first, began := s.metric(p, cycles), time.Now()
 	for s.metric(p, cycles) < first+2 {
 		if time.Since(began) > 2*harness.Patience {
-			s.T.Fatalf("the garbage collector of %s does not run", p.Name)
+			s.T.Fatalf("timed out waiting for garbage collection on %s", p.Name)
 		}
 		for range 20 {
 			if a, err := s.Try(http.MethodGet, "http://"+p.HTTP+"/kv?limit=1000&consistency=eventual", ""); err != nil || a.Status != http.StatusOK {
@@ -242,6 +251,7 @@ func (s *scaled) heap(p *harness.Process) float64 {
 			}
 		}
 	}
+
 	return s.metric(p, "go_gc_heap_live_bytes")
 }
 

@@ -14,7 +14,7 @@ import (
 // txnClients is the number of requests in flight.
 const txnClients = 64
 
-// The measurements of the part, all at the leader.
+// Result keys for the transaction suite. All requests go directly to the leader.
 var (
 	plainPut    = writeKey("dengine, PUT", atLeader, txnClients)
 	txnOfOnePut = writeKey("dengine, transaction of one put", atLeader, txnClients)
@@ -23,7 +23,7 @@ var (
 	etcdTxn     = writeKey("etcd, one check and two puts", atLeader, txnClients)
 )
 
-// transactionPart compares transactions and routes with PUT, and with the transactions of etcd.
+// transactionSuite compares transactions and routes with plain PUTs and with etcd's transactions.
 func transactionPart() part {
 	return part{
 		name: "transactions", intro: serverCapacity, seconds: 3, groups: []group{{"txns", measureTransactions}},
@@ -46,7 +46,8 @@ func measureTransactions(b *bench, t harness.T) {
 	stream := func(n int) benchmark.Stream {
 		return benchmark.Stream{Servers: []string{d.leader.HTTP}, Connections: n, InFlight: n}
 	}
-	// The requests are made in advance, so that the load needs as little time for them as for a PUT.
+
+	// Build the requests up front so that they are as cheap to generate as a PUT.
 	post := func(k benchmark.Key, build func(key, other string) (path, body string)) way {
 		return way{d, func(n int) request {
 			var requests [len(benchmark.Keys)][]byte
@@ -55,12 +56,14 @@ func measureTransactions(b *bench, t harness.T) {
 				rest := "\r\nContent-Type: application/json\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n" + body
 				requests[i] = benchmark.AppendHead([]byte("POST "+path), d.leader.HTTP, rest)
 			}
+
 			s := stream(n)
 			s.Next = func(_ string, out []byte) []byte { return append(out, requests[rand.IntN(len(requests))]...) }
 			return open(t, k, s)
 		}}
 	}
 	put := func(key string) string { return fmt.Sprintf(`{"put":%q,"value":%q}`, key, benchmark.Value) }
+
 	b.inTurn(t, txnClients,
 		way{d, func(n int) request { return open(t, plainPut, stream(n).Put(benchmark.Value, benchmark.RandomKey)) }},
 		post(txnOfOnePut, func(key, _ string) (string, string) { return "/kv/txn", `{"then":[` + put(key) + `]}` }),
@@ -72,12 +75,12 @@ func measureTransactions(b *bench, t harness.T) {
 	)
 }
 
-// keyPair returns the key with a number, and another one.
+// keyPair returns the ith key and a second, different key.
 func keyPair(i int) (key, other string) {
 	return benchmark.Keys[i], benchmark.Keys[(i+len(benchmark.Keys)/2)%len(benchmark.Keys)]
 }
 
-// checkAndPut sends a transaction that checks that a key exists, and writes two keys.
+// checkAndPut runs a transaction that writes two keys if the first one exists.
 func (e *etcd) checkAndPut(c *clientv3.Client) error {
 	key, other := keyPair(rand.IntN(len(benchmark.Keys)))
 	r, err := c.Txn(e.ctx).

@@ -6,13 +6,13 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 )
 
-// writers are the numbers of writes in flight.
+// writerCounts lists the numbers of concurrent writes to measure.
 var writers = [...]int{1, 16, 64, 256, 1000}
 
-// logStores are the log formats of dengine.
+// logStores lists the --log-store values to measure.
 var logStores = [...]string{"bolt", "wal"}
 
-// writePart compares durable writes with those of etcd.
+// writeSuite benchmarks durable writes against etcd.
 func writePart() part {
 	return part{
 		name: "writes", intro: serverCapacity, seconds: 3, groups: []group{{"durable", measureWrites}}, promises: writePromises,
@@ -20,7 +20,7 @@ func writePart() part {
 	}
 }
 
-// lookForWriters returns the version of etcd, which is part of this program.
+// etcdVersion returns the version of etcd that is linked into this binary.
 func lookForWriters() (versions map[string]string, absent []string) {
 	return map[string]string{"etcd": version.Version}, nil
 }
@@ -31,9 +31,8 @@ func writeKey(system, at string, n int) benchmark.Key {
 
 func storeSystem(store string) string { return "dengine, " + store }
 
-// measureWrites measures all systems one right after the other for each number of writes in flight,
-// because a disk that others use too can be three times as fast at one time as at another. All
-// systems run all the time.
+// measureWrites keeps all the clusters running and measures them back to back at each concurrency
+// level, because the speed of a shared disk can vary by a factor of three over time.
 func measureWrites(b *bench, t harness.T) {
 	e := startEtcd(t)
 	ways := []way{{e, func(n int) request { return e.write(t, writeKey("etcd", atLeader, n)) }}}
@@ -45,7 +44,8 @@ func measureWrites(b *bench, t harness.T) {
 	}
 }
 
-// storeWays starts a cluster with a log store. It is measured at the leader and through the balancer.
+// storeVariants starts a cluster with the given log store. It returns one variant that writes
+// directly to the leader and one that goes through the balancer.
 func storeWays(t harness.T, store string) []way {
 	d := startDengine(t, harness.Options{NodeArgs: []string{"--log-store", store}})
 	write := func(at, addr string) func(n int) request {
@@ -54,23 +54,24 @@ func storeWays(t harness.T, store string) []way {
 			return open(t, writeKey(storeSystem(store), at, n), s.Put(benchmark.Value, benchmark.RandomKey))
 		}
 	}
+
 	return []way{
 		{d, write(atLeader, d.leader.HTTP)},
 		{balanced{d}, write(atBalancer, d.Front)},
 	}
 }
 
-// bestStore is the faster log store, which has the targets.
+// bestStore is the faster of the log stores. It is the one that must meet etcdTargets.
 const bestStore = "wal"
 
-// Targets by the number of writes in flight: the ratio to etcd, and of writes through the
-// balancer to those at the leader.
+// Minimum throughput ratios, keyed by the number of concurrent writes. etcdTargets is relative to
+// etcd, and balancerTargets is relative to writing directly to the leader.
 var (
 	etcdTargets     = map[int]float64{1: 1.3, 256: 2.8}
 	balancerTargets = map[int]float64{256: 0.75}
 )
 
-// writePromises returns the ratios of the part, with their targets.
+// writeTargets returns the ratios to report for the write suite.
 func writePromises() (out []benchmark.Promise) {
 	add := func(what string, of, to func(n int) benchmark.Key, f benchmark.Figure, targets map[int]float64) {
 		for _, n := range writers {
@@ -80,11 +81,13 @@ func writePromises() (out []benchmark.Promise) {
 	key := func(system, at string) func(int) benchmark.Key {
 		return func(n int) benchmark.Key { return writeKey(system, at, n) }
 	}
+
 	etcd, best := key("etcd", atLeader), key(storeSystem(bestStore), atLeader)
 	add("writes, bolt / etcd", key(storeSystem("bolt"), atLeader), etcd, benchmark.PerSecond, nil)
 	add("writes, "+bestStore+" / etcd", best, etcd, benchmark.PerSecond, etcdTargets)
 	for _, store := range logStores {
-		add("writes, "+store+", through the balancer / at the leader", key(storeSystem(store), atBalancer), key(storeSystem(store), atLeader), benchmark.PerSecond, balancerTargets)
+		add("writes, "+store+", through the balancer / at the leader",
+			key(storeSystem(store), atBalancer), key(storeSystem(store), atLeader), benchmark.PerSecond, balancerTargets)
 	}
 	add("writes, wal / bolt", key(storeSystem("wal"), atLeader), key(storeSystem("bolt"), atLeader), benchmark.PerSecond, nil)
 	add("p99 of writes, "+bestStore+" / etcd", best, etcd, benchmark.P99, nil)

@@ -16,9 +16,10 @@ func TestWriteTables(t *testing.T) {
 		var b benchmark.Book
 		b.Record(1, writeKey("etcd", atLeader, 256), benchmark.Sample{PerSecond: 100, LoadCores: 1, ServerCores: 1})
 		b.Record(1, writeKey(storeSystem("wal"), atLeader, 256), benchmark.Sample{PerSecond: perSecond, LoadCores: 1})
+
 		out := writePart().tables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(writePromises())})
 		if !strings.Contains(out, want) {
-			t.Errorf("%q is missing in\n%s", want, out)
+			t.Errorf("tables do not contain %q:\n%s", want, out)
 		}
 	}
 }
@@ -31,6 +32,7 @@ func TestWriteTargets(t *testing.T) {
 			found++
 		}
 	}
+
 	if want := len(etcdTargets) + 2*len(balancerTargets); found != want {
 		t.Errorf("%d ratios have a target, want %d", found, want)
 	}

@@ -1,9 +1,8 @@
-// Command failover measures what clients see when something breaks: dengine, and
-// etcd and the proxies that are installed, side by side. It is run by "make failover", from
-// the repository's root. It exits with 1 where a request through dengine failed,
-// or an acknowledged write was lost or executed twice.
+// Command failover measures how failures affect clients, comparing dengine with etcd and any
+// installed proxies. "make failover" runs it from the repository root. It exits with status 1 if a
+// request through dengine fails, or if an acknowledged write is lost or executed twice.
 //
-// With --hostile, it measures what other clients see of a hostile client ("make hostile").
+// With --hostile ("make hostile"), it instead measures how a hostile client affects other clients.
 package main
 
 import (
@@ -26,10 +25,10 @@ func main() {
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// defaultRivalKills keeps the whole run short.
+// defaultRivalKills is low to keep the total run time down.
 const defaultRivalKills = 5
 
-// options are what the command line says.
+// options holds the command-line flags.
 type options struct {
 	kills      int
 	rivalKills int
@@ -46,12 +45,14 @@ type options struct {
 func parse(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("failover", flag.ContinueOnError)
 	f.IntVar(&o.kills, "kills", 0, "attempts for each fault; 0: as many as each one has by default")
-	f.IntVar(&o.rivalKills, "rival-kills", defaultRivalKills, "attempts for each fault, at most, with all fronts except dengine and dengine-tls")
+	f.IntVar(&o.rivalKills, "rival-kills", defaultRivalKills,
+		"attempts for each fault, at most, with all fronts except dengine and dengine-tls")
 	f.DurationVar(&o.lasts, "lasts", 0, "longest time before a fault is removed; 0: as long as each one lasts by default")
 	f.StringVar(&o.faults, "fault", "", "faults to cause, separated by commas; empty: all")
 	f.StringVar(&o.fronts, "front", "", "what to measure through, separated by commas; empty: all")
 	f.BoolVar(&o.limits, "limits", false, "fail also where a stall is over its limit")
-	f.BoolVar(&o.hostile, "hostile", false, "measure what other clients see while one client tries to use up a resource, instead of faults")
+	f.BoolVar(&o.hostile, "hostile", false,
+		"measure what other clients see while one client tries to use up a resource, instead of faults")
 	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
 	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
 	f.StringVar(&o.root, "root", ".", "directory of the repository, for etcd and the configurations of proxies")
@@ -64,6 +65,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if err != nil {
 			return nil, err
 		}
+
 		if o.redraw {
 			return func(*harness.Program) error { return redraw(o.out) }, nil
 		}
@@ -75,13 +77,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// measure runs every setup, one after the other, and stores its row. A row that could not be
-// measured is only printed, so that it replaces no figures.
+// measure runs each setup in turn and stores the results. Failed measurements are printed but not
+// stored, so they never overwrite good data.
 func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.Writer) error {
 	stored, err := readResults[failover.Row](o.out, failoverName)
 	if err != nil {
 		return err
 	}
+
 	from := newOrigin(o)
 	var rows []failover.Row
 	for _, s := range setups {
@@ -91,6 +94,7 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 			rows = append(rows, failover.Unmeasured(s, err.Error()))
 			continue
 		}
+
 		row := one(p, s, control(stored, s.Front, from))
 		rows = append(rows, row)
 		if row.Problem != "" {
@@ -101,18 +105,20 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 			return err
 		}
 	}
+
 	if err := failover.WriteTable(stdout, rows); err != nil {
 		return fmt.Errorf("write the table: %w", err)
 	}
 	fmt.Fprintf(stdout, "\nStored in %s\n", stored.file)
+
 	if bad := verdict(setups, rows, o.limits); len(bad) > 0 {
 		return fmt.Errorf("not as promised:\n  %s", strings.Join(bad, "\n  "))
 	}
 	return nil
 }
 
-// control returns the row without a fault through a proxy, or nil if there is none of this machine
-// and this revision.
+// findControl returns the frontend's fault-free baseline, or nil if none has been recorded for this
+// machine and revision.
 func control(stored *results[failover.Row], f failover.Front, from origin) *failover.Row {
 	found := stored.find(failover.Control, f.Name)
 	if found == nil || found.Origin.Machine != from.Machine {
@@ -121,11 +127,11 @@ func control(stored *results[failover.Row], f failover.Front, from origin) *fail
 	return &found.Figures
 }
 
-// handshakeTime is how much longer the median stall may be with TLS, because connections to a new
-// leader begin with a handshake.
+// handshakeTime is added to the median stall limit when TLS is enabled, since connecting to a new
+// leader then requires a handshake.
 const handshakeTime = 20 * time.Millisecond
 
-// limit returns the longest acceptable stall of a setup.
+// stallLimit returns the longest acceptable stall for s.
 func limit(s failover.Setup) failover.Limit {
 	l := s.Fault.Limit
 	if s.Front.TLS && l.P50 > 0 {
@@ -134,27 +140,28 @@ func limit(s failover.Setup) failover.Limit {
 	return l
 }
 
-// one measures one setup, and compares it with its limits and with the control, which may be nil.
+// measureSetup measures s and checks the result against its limits. control may be nil.
 func one(p *harness.Program, s failover.Setup, control *failover.Row) failover.Row {
 	var row failover.Row
 	problem := p.Run(s.Fault.Name+" through "+s.Front.Name, func(p *harness.Program) {
 		row = failover.Measure(p, s)
 		if why := judge(s, row); why != "" {
-			p.Errorf("%s", why) // the logs are kept then
+			p.Errorf("%s", why) // failing the run preserves its logs
 		}
 	})
 	if row.Attempts == 0 {
-		line, _, _ := strings.Cut(problem, "\n") // the rest, a log perhaps, was printed
+		line, _, _ := strings.Cut(problem, "\n") // the full message has already been printed
 		return failover.Unmeasured(s, line)
 	}
-	if !s.Front.Rival() { // the limits are dengine's own
+
+	if !s.Front.Rival() { // the limits only apply to dengine
 		row.Compare(limit(s), control)
 	}
 	return row
 }
 
-// judge returns what is wrong with a row: a lost write with any front, and any failed request
-// with dengine alone.
+// checkRow returns a description of what went wrong, or "" if the row is acceptable. Lost writes
+// are never acceptable, but failed requests only count against dengine.
 func judge(s failover.Setup, r failover.Row) string {
 	if r.Lost > 0 || (!s.Front.Rival() && r.Bad()) {
 		return fmt.Sprintf("%s through %s: failed %d writes and %d reads, lost %d, doubled %d%s",
@@ -184,12 +191,13 @@ func verdict(setups []failover.Setup, rows []failover.Row, limits bool) (bad []s
 	return bad
 }
 
-// command is how to run the same again.
+// command returns the make command that reproduces this run.
 func command(o options) string {
 	out := "make failover"
 	if o.hostile {
 		out = "make hostile"
 	}
+
 	if o.kills > 0 {
 		out += fmt.Sprintf(" KILLS=%d", o.kills)
 	}
@@ -208,8 +216,7 @@ func command(o options) string {
 	return out
 }
 
-// plan is what to measure, in which order: one fault through all fronts, then the
-// next.
+// plan returns the setups to measure, ordered by fault and then by frontend.
 func plan(o options) ([]failover.Setup, error) {
 	if o.kills < 0 || o.rivalKills < 1 {
 		return nil, fmt.Errorf("--kills %d, --rival-kills %d: want at least 0, and at least 1", o.kills, o.rivalKills)
@@ -222,6 +229,7 @@ func plan(o options) ([]failover.Setup, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
+
 	var out []failover.Setup
 	for _, fault := range faults {
 		if fault.Extra && o.faults == "" {
@@ -240,19 +248,21 @@ func plan(o options) ([]failover.Setup, error) {
 			})
 		}
 	}
+
 	if len(out) == 0 {
-		return nil, fmt.Errorf("nothing to measure: other fronts than dengine are measured only with faults that need no help from the nodes")
+		return nil, fmt.Errorf(
+			"nothing to measure: other fronts than dengine are measured only with faults that need no help from the nodes")
 	}
 	return out, nil
 }
 
-// clients returns a load of 400 writes and 100 reads per second.
+// loadProfile returns a load of 400 writes and 100 reads per second.
 //
-// etcd reports a write that was lost with its leader only after 7 s. Within a second, all clients
-// would wait for such a write, and the stall would seem to last as long. So etcd has more clients,
-// each of which sends less often.
+// When its leader fails, etcd takes 7 s to report that a write was dropped. Within a second, every
+// client would be blocked on such a write, making the stall appear to last the full 7 s. To avoid
+// this, we give etcd more clients that each send less often.
 func clients(front failover.Front) load.Profile {
-	const etcdInterval = 10 // seconds between two requests of a client
+	const etcdInterval = 10 // seconds between each client's requests
 	p := failover.Clients(400, 100)
 	if front.IsEtcd {
 		p.Writers *= etcdInterval

@@ -18,12 +18,14 @@ func TestPlan(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var out []string
 		for _, s := range setups {
 			out = append(out, s.Fault.Name+"/"+s.Front.Name)
 		}
 		return strings.Join(out, " ")
 	}
+
 	if got, want := names("--fault", "rolling,kill-leader", "--front", "caddy,dengine"), "kill-leader/dengine kill-leader/caddy rolling/dengine"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -57,6 +59,7 @@ func TestAttempts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i, s := range setups {
 			if s.Attempts != want[i] {
 				t.Errorf("%s: %s: %d attempts, want %d", args, s.Front.Name, s.Attempts, want[i])

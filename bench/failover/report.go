@@ -10,11 +10,11 @@ import (
 	"github.com/dengine/dengine/test/failover"
 )
 
-// unknownRevision is shown for rows that were measured outside a git repository, or before rows had
-// a revision.
+// unknownRevision is shown for rows that were measured outside a git repository or before we
+// started recording revisions.
 const unknownRevision = "unknown"
 
-// cells returns the date and the revision, for a table.
+// cells returns the date and revision as table cells.
 func (o origin) cells() []string {
 	return []string{o.Date, cmp.Or(o.Machine.Revision, unknownRevision)}
 }
@@ -24,6 +24,7 @@ func failoverPage(r *results[failover.Row]) string {
 		"fault", "through", "attempts", "failed writes", "failed reads", "lost", "doubled",
 		"median stall", "longest stall", "slowest request", "date", "revision",
 	}
+
 	var rows [][]string
 	for _, fault := range failover.Faults() {
 		for _, found := range r.ofFault(fault.Name) {
@@ -40,6 +41,7 @@ func failoverPage(r *results[failover.Row]) string {
 			rows = append(rows, append(row, found.Origin.cells()...))
 		}
 	}
+
 	return "# make failover\n\n## When the leader fails\n\n" +
 		"Each cell has the median stall, and the mean number of failed requests for each fault.\n\n" + overview(r) +
 		"\n## All faults\n\nTimes are in ms. Failures are sums of all attempts. " +
@@ -47,7 +49,7 @@ func failoverPage(r *results[failover.Row]) string {
 		benchmark.AlignedTable(head, rows)
 }
 
-// leaderFaults are the faults of the overview and of the chart.
+// leaderFaults lists the faults shown in the overview table and the chart.
 var leaderFaults = []struct{ name, title string }{
 	{"kill-leader", "The leader is killed"},
 	{"term-leader", "The leader shuts down"},
@@ -55,12 +57,13 @@ var leaderFaults = []struct{ name, title string }{
 	{"dead-host", "The leader's host dies"},
 }
 
-// overview returns a table with a row for each front, and a column for each fault of the leader.
+// overview returns a table with one row per frontend and one column per leader fault.
 func overview(r *results[failover.Row]) string {
 	head := []string{"through"}
 	for _, fault := range leaderFaults {
 		head = append(head, strings.ToLower(fault.title))
 	}
+
 	var rows [][]string
 	for _, front := range failover.Fronts() {
 		row := []string{front.Label}
@@ -77,7 +80,8 @@ func overview(r *results[failover.Row]) string {
 	return benchmark.AlignedTable(head, rows)
 }
 
-// failedPerAttempt returns the mean number of failed writes and reads, and that number for people.
+// failedPerAttempt returns the mean number of failed requests per attempt, both as a number and
+// formatted for display.
 func failedPerAttempt(r failover.Row) (mean float64, text string) {
 	mean = float64(r.Failed+r.FailedReads+r.StaleReads) / float64(r.Attempts)
 	if mean == 0 {
@@ -86,7 +90,7 @@ func failedPerAttempt(r failover.Row) (mean float64, text string) {
 	return mean, benchmark.Short(mean)
 }
 
-// missed marks a row that is over one of its limits.
+// missedMarker flags a row that exceeds one of its limits.
 const missed = " **missed**"
 
 func failoverChart(r *results[failover.Row]) benchmark.Chart {
@@ -104,6 +108,7 @@ func failoverChart(r *results[failover.Row]) benchmark.Chart {
 		}
 		chart.Panels = append(chart.Panels, stalls, failures)
 	}
+
 	chart.Notes = origins(shown)
 	return chart
 }
@@ -124,6 +129,7 @@ func hostilePage(r *results[attackFigures]) string {
 			rows = append(rows, append(row, found.Origin.cells()...))
 		}
 	}
+
 	return "# make hostile\n\nRequests of the other clients during the attack, and their p99 in ms.\n\n" +
 		benchmark.AlignedTable(head, rows)
 }
@@ -142,15 +148,15 @@ func hostileChart(r *results[attackFigures]) benchmark.Chart {
 	return chart
 }
 
-// bar returns the bar of the front with a name.
+// newBar returns a chart bar for the named frontend.
 func bar(front string, value float64, text string) benchmark.Bar {
 	fronts := failover.Fronts()
 	i := slices.IndexFunc(fronts, func(f failover.Front) bool { return f.Name == front })
 	return benchmark.Bar{Label: fronts[i].Label, Value: value, Text: text, IsOurs: !fronts[i].Rival()}
 }
 
-// origins returns a line with the revision and the date of the records. If the records differ in
-// these, each fault has lines of its own, which name the fronts.
+// footnotes returns chart notes giving the revision and date of the records. If these are the same
+// for all records, it returns a single line. Otherwise it breaks them down by fault and frontend.
 func origins[F any](records []record[F]) []string {
 	type source struct{ fault, caption string }
 	var captions []string
@@ -166,10 +172,12 @@ func origins[F any](records []record[F]) []string {
 		}
 		fronts[s] = append(fronts[s], r.Front)
 	}
+
 	captions = slices.Compact(captions)
 	if len(captions) == 1 {
 		return captions
 	}
+
 	var lines []string
 	for _, s := range sources {
 		lines = append(lines, fmt.Sprintf("%s: %s through %s", s.caption, s.fault, strings.Join(fronts[s], ", ")))

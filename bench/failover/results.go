@@ -15,46 +15,47 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// The names of the files of results, without their extensions.
+// Base names of the result files.
 const (
 	failoverName = "failover"
 	hostileName  = "hostile"
 )
 
-// origin says how a row was measured. Each row has its own, because long runs are done in parts.
+// An origin records when, where and how a row was measured. It is stored per row because long runs
+// are done in stages.
 type origin struct {
 	Date    string            `json:"date"`
 	Command string            `json:"command,omitempty"`
 	Machine benchmark.Machine `json:"machine"`
-	Version string            `json:"version,omitempty"` // of the proxy, unless it is dengine-lb
+	Version string            `json:"version,omitempty"` // version of the third-party frontend, if any
 }
 
-// newOrigin returns the origin of rows that are measured now.
+// newOrigin returns the origin for the current run.
 func newOrigin(o options) origin {
 	return origin{Date: time.Now().UTC().Format(time.DateOnly), Command: command(o), Machine: benchmark.ThisMachine()}
 }
 
-// record has the figures of one fault or attack through one proxy.
+// A record holds the results for one fault or attack on one frontend.
 type record[F any] struct {
-	Fault   string `json:"fault"` // as in --fault
-	Front   string `json:"front"` // as in --front
+	Fault   string `json:"fault"` // name accepted by --fault
+	Front   string `json:"front"` // name accepted by --front
 	Origin  origin `json:"origin"`
 	Figures F      `json:"figures"`
 }
 
-// results has the newest record of each fault and proxy.
+// results holds the latest record for each combination of fault and frontend.
 type results[F any] struct {
 	file    string
 	records []record[F]
 }
 
-// readResults reads the results with a name from a directory. Without a file, they are empty.
+// readResults loads the named results from dir. A missing file is treated as empty.
 func readResults[F any](dir, name string) (*results[F], error) {
 	r := &results[F]{file: filepath.Join(dir, name+".json")}
 	return r, r.read()
 }
 
-// read replaces the records with those in the file, if it exists.
+// read reloads the records from the file, if it exists.
 func (r *results[F]) read() error {
 	text, err := os.ReadFile(r.file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -63,6 +64,7 @@ func (r *results[F]) read() error {
 	if err != nil {
 		return err
 	}
+
 	r.records = nil
 	if err := json.Unmarshal(text, &r.records); err != nil {
 		return fmt.Errorf("%s: %w", r.file, err)
@@ -74,7 +76,7 @@ func (r *results[F]) index(fault, front string) int {
 	return slices.IndexFunc(r.records, func(old record[F]) bool { return old.Fault == fault && old.Front == front })
 }
 
-// find returns the record of a fault and a proxy, or nil.
+// find returns the record for the given fault and frontend, or nil if there is none.
 func (r *results[F]) find(fault, front string) *record[F] {
 	i := r.index(fault, front)
 	if i < 0 {
@@ -83,7 +85,7 @@ func (r *results[F]) find(fault, front string) *record[F] {
 	return &r.records[i]
 }
 
-// ofFault returns the records of a fault, in the order of the proxies.
+// forFault returns the records for a fault, in the same order as failover.Frontends.
 func (r *results[F]) ofFault(fault string) []record[F] {
 	var out []record[F]
 	for _, front := range failover.Fronts() {
@@ -94,24 +96,26 @@ func (r *results[F]) ofFault(fault string) []record[F] {
 	return out
 }
 
-// store replaces the record of the same fault and proxy, and keeps all others. It writes the file,
-// the tables and the charts at once, so that an interrupted run keeps its finished rows.
+// store adds a record, replacing any earlier one for the same fault and frontend. It updates the
+// file, tables and charts immediately so that completed rows survive an interrupted run.
 func (r *results[F]) store(newest record[F]) error {
-	if err := r.read(); err != nil { // another run may have stored rows meanwhile
+	if err := r.read(); err != nil { // another run may have updated the file
 		return err
 	}
+
 	if i := r.index(newest.Fault, newest.Front); i >= 0 {
 		r.records[i] = newest
 	} else {
 		r.records = append(r.records, newest)
 	}
+
 	if err := stats.Save(r.file, r.records); err != nil {
 		return err
 	}
 	return redraw(filepath.Dir(r.file))
 }
 
-// redraw writes the tables and charts of the results in a directory.
+// redraw regenerates the tables and charts in dir.
 func redraw(dir string) error {
 	files, err := generate(dir)
 	if err != nil {
@@ -120,7 +124,7 @@ func redraw(dir string) error {
 	return files.Write(dir)
 }
 
-// generate returns the tables and charts of the results in a directory.
+// generate renders the tables and charts for the results stored in dir.
 func generate(dir string) (benchmark.Files, error) {
 	faults, err := readResults[failover.Row](dir, failoverName)
 	if err != nil {
@@ -130,6 +134,7 @@ func generate(dir string) (benchmark.Files, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return benchmark.Files{
 		failoverName + ".md":  failoverPage(faults),
 		failoverName + ".svg": failoverChart(faults).SVG(),

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/test/failover"
 )
 
-// A run replaces its own rows, and keeps those of other runs with their revisions.
+// A run only replaces the rows that it measured. Other rows are kept, along with their revisions.
 func TestRunsAreMerged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -29,6 +29,7 @@ func TestRunsAreMerged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, name := range []string{"failover.json", "failover.md", "failover.svg"} {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
@@ -36,13 +37,13 @@ func TestRunsAreMerged(t *testing.T) {
 		}
 		for revision, want := range map[string]bool{"rev-kept": true, "rev-replaced": false, "rev-newest": true} {
 			if got := strings.Contains(string(text), revision); got != want {
-				t.Errorf("%s contains %s: %t, want %t", name, revision, got, want)
+				t.Errorf("%s contains %q = %t, want %t", name, revision, got, want)
 			}
 		}
 	}
 }
 
-// The tables and charts in the repository show the stored results.
+// The checked-in tables and charts must match the stored results.
 func TestFilesShowTheResults(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join("..", "results")
@@ -61,11 +62,12 @@ func TestLimitWithTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, s := range setups {
 		row := failover.Row{StallP50: 41}
 		row.Compare(limit(s), nil)
 		if isOver := len(row.Over) > 0; isOver == s.Front.TLS {
-			t.Errorf("%s: a median of 41 ms is over the limit: %t, want %t", s.Front.Name, isOver, !isOver)
+			t.Errorf("%s: limit exceeded by a 41 ms median stall = %t, want %t", s.Front.Name, isOver, !isOver)
 		}
 	}
 }

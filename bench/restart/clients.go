@@ -13,18 +13,19 @@ import (
 )
 
 const (
-	arrivalInterval = 10 * time.Millisecond // between two new clients
-	uploadBytes     = 20                    // of an upload that ends within the drain timeout
+	arrivalInterval = 10 * time.Millisecond // how often a new client connects
+	uploadBytes     = 20                    // small enough to finish within the drain timeout
 	uploadPause     = 100 * time.Millisecond
 )
 
-// ask sends a request on a new connection, so that net/http does not repeat it.
+// doRequest sends a request on a new connection so that net/http won't retry it.
 func ask(method, url, body string, headers ...string) (harness.Answer, error) {
 	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	return harness.Ask(client, method, url, body, headers...)
 }
 
-// arrivals are clients that each connect and send one write, whether or not earlier ones still wait.
+// An openLoopLoad starts new clients at a fixed rate, even if earlier ones are still waiting. Each
+// client connects and sends a single write.
 type arrivals struct {
 	stopped chan struct{}
 	running sync.WaitGroup
@@ -56,6 +57,7 @@ func (a *arrivals) write(addr string) {
 	began := time.Now()
 	response, err := ask(http.MethodPut, "http://"+addr+"/kv/arrival", "x")
 	took := time.Since(began)
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.requests++
@@ -65,7 +67,7 @@ func (a *arrivals) write(addr string) {
 	}
 }
 
-// stop waits for the last clients, adds all to r, and returns the time of the slowest.
+// stop waits for outstanding requests, adds the totals to r, and returns the highest latency.
 func (a *arrivals) stop(r *result) time.Duration {
 	close(a.stopped)
 	a.running.Wait()
@@ -74,7 +76,7 @@ func (a *arrivals) stop(r *result) time.Duration {
 	return a.slowest
 }
 
-// longRequests are a WebSocket, a waiting read and a slow upload.
+// longRequests tracks three long-running requests: a WebSocket, a long poll and a slow upload.
 type longRequests struct {
 	addr     string
 	socket   net.Conn
@@ -82,11 +84,11 @@ type longRequests struct {
 	running  sync.WaitGroup
 
 	isUploaded bool
-	isAnswered bool // the last waiting read has a response
+	isAnswered bool // the long poll saw the new value
 }
 
-// openLongRequests returns when the three requests are in progress. If isEndless is true, the upload
-// goes on until the upgrade is over.
+// openLongRequests starts the three requests and returns once they are in flight. If endless is
+// true, the upload continues until the upgrade is complete.
 func openLongRequests(t harness.T, addr string, isEndless bool) *longRequests {
 	l := &longRequests{addr: addr, upgraded: make(chan struct{})}
 	dial := func(request string) net.Conn {
@@ -95,26 +97,30 @@ func openLongRequests(t harness.T, addr string, isEndless bool) *longRequests {
 			t.Fatal(err)
 		}
 		_ = c.SetDeadline(time.Now().Add(harness.Patience)) // fails only if the connection is closed
-		_, _ = io.WriteString(c, request)                   // a failure shows in the response
+		_, _ = io.WriteString(c, request)                   // errors surface when we read the response
 		return c
 	}
+
 	l.socket = dial("GET /echo HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
 		"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n")
 	if status := readStatus(l.socket); status != http.StatusSwitchingProtocols {
 		t.Fatalf("open a WebSocket: status %d, want 101", status)
 	}
+
 	written, err := ask(http.MethodPut, "http://"+addr+"/kv/watched", "before")
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.running.Go(func() { l.watch(written.Header.Get("ETag")) })
+
 	upload := dial("PUT /kv/upload HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n")
 	l.running.Go(func() { l.upload(upload, isEndless) })
-	time.Sleep(3 * uploadPause) // the requests reach the nodes
+
+	time.Sleep(3 * uploadPause) // give the requests time to reach the nodes
 	return l
 }
 
-// readStatus returns the status of a response, or 0 if there is none.
+// readStatus reads a response from c and returns its status code, or 0 on error.
 func readStatus(c net.Conn) int {
 	response, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
@@ -123,7 +129,8 @@ func readStatus(c net.Conn) int {
 	return response.StatusCode
 }
 
-// watch waits for a change of the watched key, and asks again after each 304, as clients do.
+// watch long-polls the watched key until it changes. Like a real client, it polls again after each
+// 304.
 func (l *longRequests) watch(etag string) {
 	for {
 		response, err := ask(http.MethodGet, "http://"+l.addr+"/kv/watched?wait=30s", "", "If-None-Match: "+etag)
@@ -134,11 +141,11 @@ func (l *longRequests) watch(etag string) {
 	}
 }
 
-// upload sends a body byte by byte.
+// upload sends a request body one byte at a time.
 func (l *longRequests) upload(c net.Conn, isEndless bool) {
 	defer c.Close()
 	for sent := 0; sent < uploadBytes || isEndless; sent++ {
-		_, _ = io.WriteString(c, "1\r\nx\r\n") // a failure shows in the response
+		_, _ = io.WriteString(c, "1\r\nx\r\n") // errors surface when we read the response
 		time.Sleep(uploadPause)
 		select {
 		case <-l.upgraded:
@@ -146,14 +153,15 @@ func (l *longRequests) upload(c net.Conn, isEndless bool) {
 		default:
 		}
 	}
+
 	_, _ = io.WriteString(c, "0\r\n\r\n")
 	l.isUploaded = readStatus(c) == http.StatusOK
 }
 
-// finish ends the requests after the upgrade, and adds them to r.
+// finish completes the requests after an upgrade and records in r which of them survived.
 func (l *longRequests) finish(r *result) {
 	close(l.upgraded)
-	_, _ = ask(http.MethodPut, "http://"+l.addr+"/kv/watched", "after") // a failure shows in the waiting read
+	_, _ = ask(http.MethodPut, "http://"+l.addr+"/kv/watched", "after") // if this fails, so will the long poll
 	l.running.Wait()
 	if l.isAnswered {
 		r.reads++
@@ -161,8 +169,9 @@ func (l *longRequests) finish(r *result) {
 	if l.isUploaded {
 		r.uploads++
 	}
+
 	defer l.socket.Close()
-	_, _ = io.WriteString(l.socket, "x") // a failure shows in the echo
+	_, _ = io.WriteString(l.socket, "x") // errors surface in the Read below
 	if _, err := l.socket.Read(make([]byte, 1)); err == nil {
 		r.sockets++
 	}

@@ -1,9 +1,9 @@
-// Command restart measures what clients see while the balancer is upgraded as docs/operating/maintenance.md
-// describes, and the same for a reload of HAProxy. Each upgrade happens under load, with a WebSocket,
-// a waiting read and a slow upload open. "make restart" runs it. The harness plays the part of
-// systemd, so the time that systemd itself takes to start a program is not included.
+// Command restart measures how clients are affected by upgrading the balancer as described in
+// docs/operating/maintenance.md, and compares this with reloading HAProxy. Each upgrade happens
+// under load, with a WebSocket, a long poll and a slow upload in flight. The harness stands in for
+// systemd, so systemd's own start-up overhead is not included. Run it with "make restart".
 //
-// The exit code is 1 if a short request through dengine-lb has failed, or has waited too long.
+// It exits with status 1 if a short request through dengine-lb fails or takes too long.
 package main
 
 import (
@@ -21,10 +21,11 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// maxWait is the longest time that a short request through dengine-lb may take.
+// maxWait is the highest acceptable latency for a short request through dengine-lb.
 const maxWait = 1500 * time.Millisecond
 
-// endlessEvery is how many upgrades have one upload that outlasts the drain timeout.
+// endlessUploadEvery controls how often an upload runs past the drain timeout: once in this many
+// upgrades.
 const endlessEvery = 10
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
@@ -39,6 +40,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if *upgrades < 1 {
 			return nil, fmt.Errorf("--upgrades %d: must be at least 1", *upgrades)
 		}
+
 		return func(p *harness.Program) error {
 			c := harness.Prepare(p, harness.Options{Bank: true})
 			c.LB.KeepPort()
@@ -46,6 +48,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 				process.Start()
 			}
 			c.WaitReady()
+
 			results := []result{measure(p, dengine(c), *upgrades)}
 			if rival, err := haproxy(c); err != nil {
 				p.Logf("*** NOT MEASURED: HAProxy: %v", err)
@@ -57,14 +60,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// result is what the clients of one balancer have seen in all upgrades.
+// A result summarises what one balancer's clients saw across all upgrades.
 type result struct {
 	name     string
-	requests int             // short ones
-	failures []string        // of short requests
-	waits    []time.Duration // for each upgrade, the longest time that a short request took
+	requests int             // number of short requests
+	failures []string        // errors from short requests
+	waits    []time.Duration // latency of the slowest short request in each upgrade
 
-	// In how many upgrades each kind of long request has ended well, or is still open.
+	// The number of upgrades that each kind of long-running request survived.
 	uploads, reads, sockets int
 }
 
@@ -81,11 +84,13 @@ func measure(t harness.T, b balancer, upgrades int) result {
 		r.waits = append(r.waits, max(slowest, keepAlive.Second().Worst.Took))
 		t.Logf("%s, upgrade %d: the slowest short request took %v", b.name, i+1, r.waits[i].Round(time.Millisecond))
 	}
+
 	total, err := keepAlive.Stop(harness.Patience)
 	if err != nil || !total.Consistent() {
 		t.Errorf("%s: %d writes lost, %d doubled, %d reads stale, error of the check: %v",
 			b.name, total.Lost, total.Doubled, total.Stale, err)
 	}
+
 	r.requests += total.Requests
 	for reason, n := range total.Reasons {
 		r.failures = append(r.failures, slices.Repeat([]string{reason}, n)...)
@@ -93,7 +98,8 @@ func measure(t harness.T, b balancer, upgrades int) result {
 	return r
 }
 
-// report prints a table. It returns an error if the first result, that of dengine-lb, is over a limit.
+// report prints the results as a table. It returns an error if dengine-lb, which must come first,
+// exceeded a limit.
 func report(w io.Writer, results []result) error {
 	var rows [][]string
 	for _, r := range results {
@@ -109,6 +115,7 @@ func report(w io.Writer, results []result) error {
 		"balancer", "failed short requests", "longest wait, median", "longest wait, worst",
 		"waiting reads answered", "uploads completed", "WebSockets still open",
 	}, rows))
+
 	ours := results[0]
 	if len(ours.failures) > 0 {
 		slices.Sort(ours.failures)

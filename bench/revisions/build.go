@@ -8,21 +8,22 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The builds that are compared.
+// Names of the builds being compared.
 const (
 	oldBuild = "old"
-	oldAgain = "old again" // a copy of the same files, so that it shares no more memory with the old build than the new one does
+	oldAgain = "old again" // a separate copy, so that it doesn't share memory pages with the old build
 	newBuild = "new"
 )
 
-// program is a build in a directory.
+// A buildDir is a directory containing one build's binaries.
 type program struct{ name, dir string }
 
-// build builds the programs of a revision and of this directory, in the same way.
+// buildAll compiles the base revision and the working tree with identical flags.
 func build(p *harness.Program, base string) ([]program, error) {
 	dir := p.TempDir()
 	tree := filepath.Join(dir, "tree")
 	out := []program{{oldBuild, filepath.Join(dir, "old")}, {oldAgain, filepath.Join(dir, "again")}, {newBuild, filepath.Join(dir, "new")}}
+
 	if err := command("git", "worktree", "add", "--quiet", "--detach", tree, base); err != nil {
 		return nil, err
 	}
@@ -31,16 +32,19 @@ func build(p *harness.Program, base string) ([]program, error) {
 			p.Errorf("%v", err)
 		}
 	})
-	// Without paths in the programs, Go reuses what it has compiled for another directory.
+
+	// With -trimpath, the two directories can share build cache entries.
 	compile := []string{"build", "-trimpath", "-buildvcs=false", "-o"}
 	p.Logf("building %s", base)
 	if err := command("go", append(append([]string{"-C", tree}, compile...), out[0].dir+"/", "./cmd/...")...); err != nil {
 		return nil, err
 	}
+
 	p.Logf("building the present tree")
 	if err := command("go", append(compile, out[2].dir+"/", "./cmd/...")...); err != nil {
 		return nil, err
 	}
+
 	return out, command("cp", "-R", out[0].dir, out[1].dir)
 }
 

@@ -1,10 +1,10 @@
-// Command revisions compares the speed of the programs in this directory with that of an earlier
-// revision. It runs the old build twice at the same time as the new one, and measures all three in
-// alternation, so that the noise of the machine is visible next to the difference. "make compare"
-// runs it from the root of the repository. For "make upgrade", it checks instead that a running
-// cluster can be upgraded from that revision.
+// Command revisions compares the performance of the working tree with an earlier revision. It runs
+// two copies of the old build alongside the new one and interleaves their measurements, so that a
+// real difference can be told apart from noise. It exits with status 1 if any metric has regressed.
+// "make compare" runs it from the repository root.
 //
-// The exit code is 1 if a figure is worse than before.
+// With --upgrade ("make upgrade"), it instead checks that a running cluster can be upgraded from
+// that revision.
 package main
 
 import (
@@ -24,8 +24,8 @@ import (
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
 const (
-	minRounds = 3 // rounds that are measured even if the time is over
-	idleEvery = 3 // the memory of idle connections is measured before one of so many rounds
+	minRounds = 3 // run at least this many rounds, even if time runs out
+	idleEvery = 3 // rounds between measurements of idle connection memory
 )
 
 func run(args []string, stdout, stderr io.Writer) int {
@@ -37,12 +37,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
+
 		if *base == "" {
 			return nil, errors.New("no revision to compare with: set BASE=REVISION")
 		}
 		if *seconds < 1 || *seconds > 3600 {
 			return nil, fmt.Errorf("--seconds %d: must be from 1 to 3600", *seconds)
 		}
+
 		if *upgrades {
 			return func(p *harness.Program) error { return upgrade(p, *base, stdout) }, nil
 		}
@@ -51,13 +53,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// compare measures until the end, and prints the result.
+// compare benchmarks the builds until the deadline and prints the results.
 func compare(p *harness.Program, base string, end time.Time, stdout io.Writer) error {
-	debug.SetGCPercent(400) // so that the load takes less CPU time from the servers
+	debug.SetGCPercent(400) // leave more CPU for the servers
 	builds, err := build(p, base)
 	if err != nil {
 		return err
 	}
+
 	var f figures
 	var problems []string
 	measure := func(name string, what func(harness.T, []program)) {
@@ -65,6 +68,7 @@ func compare(p *harness.Program, base string, end time.Time, stdout io.Writer) e
 			problems = append(problems, name+": "+problem)
 		}
 	}
+
 	for last := time.Duration(0); f.rounds < minRounds || time.Now().Add(last).Before(end); {
 		began := time.Now()
 		if f.rounds%idleEvery == 0 {
@@ -77,17 +81,21 @@ func compare(p *harness.Program, base string, end time.Time, stdout io.Writer) e
 		last = time.Since(began)
 		p.Logf("round %d took %.0f s, %.0f s are left", f.rounds, last.Seconds(), max(time.Until(end).Seconds(), 0))
 	}
+
 	lines := f.lines()
 	table, worse := report(lines)
-	fmt.Fprintf(stdout, "\nold: %s, new: the present tree. Medians of %d turns in %d rounds. CPU time is per request.\n\n%s\n", base, f.turn, f.rounds, table)
+	fmt.Fprintf(stdout, "\nold: %s, new: the present tree. Medians of %d turns in %d rounds. CPU time is per request.\n\n%s\n",
+		base, f.turn, f.rounds, table)
 	for _, problem := range problems {
 		fmt.Fprintf(stdout, "- not measured: %s\n", problem)
 	}
+
 	if want := 5*len(workloads()) + 2; len(lines) < want {
 		return fmt.Errorf("no result: only %d of %d figures could be measured", len(lines), want)
 	}
 	if worse > 0 {
-		return fmt.Errorf("worse than before: %d of the figures; if they are close to what is allowed, measure again for longer", worse)
+		return fmt.Errorf("worse than before: %d of the figures; if they are close to what is allowed, measure again for longer",
+			worse)
 	}
 	fmt.Fprintln(stdout, "The new build is as fast as before.")
 	return nil

@@ -12,14 +12,14 @@ import (
 
 const (
 	connections = 64
-	pipelined   = 16 // pipelined requests in flight on each connection
-	turns       = 4  // measurements of each build in a round, for every kind of request
+	pipelined   = 16 // requests in flight per connection when pipelining
+	turns       = 4  // how often each build and workload is measured in a round
 )
 
-// window is short, so that the noise of the machine hardly changes between the builds.
+// window is kept short so that all the builds see roughly the same background noise.
 var window = benchmark.Window{WarmUp: 20 * time.Millisecond, Length: 200 * time.Millisecond}
 
-// workload is a kind of request.
+// A workload is a type of request to benchmark.
 type workload struct {
 	name     string
 	inFlight int // requests in flight on each connection
@@ -29,8 +29,8 @@ type workload struct {
 
 const eventual = "?consistency=eventual"
 
-// workloads returns all kinds of requests. By default, reads are linearizable, and wait for other
-// nodes. Eventual reads do not wait, so that the HTTP servers have a larger part in their time.
+// workloads returns the workloads to benchmark. Reads are linearizable by default and have to wait
+// for other nodes. Eventual reads don't, which makes them more sensitive to HTTP server overhead.
 func workloads() []workload {
 	return []workload{
 		{name: "GET", inFlight: 1},
@@ -48,20 +48,20 @@ func (w workload) stream(servers []string) benchmark.Stream {
 	return s.Get(w.query)
 }
 
-// Where requests are sent, and which processes a figure is about.
+// These labels identify where requests are sent and which processes are measured.
 const (
 	atBalancer     = "the balancer"
 	atNodes        = "the nodes"
 	behindBalancer = "the nodes behind the balancer"
 )
 
-// idle is the name of the measurement of idle connections.
+// idleWorkload labels the measurement of idle connection memory.
 const idle = "1000 idle connections"
 
-// figures has the results of all rounds.
+// results accumulates the samples from all rounds.
 type figures struct {
 	rounds int
-	turn   int // counted over all rounds
+	turn   int // not reset between rounds
 	book   benchmark.Book
 }
 
@@ -69,20 +69,20 @@ func key(build, what, at string) benchmark.Key {
 	return benchmark.Key{System: build, What: what, At: at, Connections: connections}
 }
 
-// cluster is a running build.
+// A cluster is a set of processes running one of the builds.
 type cluster struct {
 	*harness.Cluster
 	build string
 }
 
-// stream has open connections for one kind of request.
+// A stream holds the open connections for one workload on one cluster.
 type stream struct {
 	*benchmark.OpenStream
 	cluster
 	what, at string
 }
 
-// start runs a cluster of each build.
+// startClusters starts one cluster per build.
 func start(t harness.T, builds []program) (all []cluster) {
 	t.Helper()
 	for _, b := range builds {
@@ -93,10 +93,11 @@ func start(t harness.T, builds []program) (all []cluster) {
 	return all
 }
 
-// round starts all builds, and measures them in turn.
+// runRound starts a cluster for each build and measures them in turn.
 func (f *figures) round(t harness.T, builds []program) {
 	f.rounds++
 	all := start(t, builds)
+
 	var streams []stream
 	for _, at := range []string{atBalancer, atNodes} {
 		for _, w := range workloads() {
@@ -107,17 +108,18 @@ func (f *figures) round(t harness.T, builds []program) {
 			}
 		}
 	}
+
 	for range turns {
 		f.turn++
 		for first := 0; first < len(streams); first += len(all) {
-			for i := range all { // another build begins in each turn
+			for i := range all { // rotate the order of the builds every turn
 				f.sample(streams[first+(f.turn+i)%len(all)])
 			}
 		}
 	}
 }
 
-// fill writes all keys, and waits until all nodes have them.
+// fill writes benchmark.Keys and waits for them to reach every node.
 func (c cluster) fill() {
 	c.T.Helper()
 	if err := benchmark.Fill(c.Front, len(benchmark.Keys), benchmark.Value, func(i int) string { return benchmark.Keys[i] }); err != nil {
@@ -128,7 +130,7 @@ func (c cluster) fill() {
 	}
 }
 
-// open connects to servers, and waits for a response to each of the first requests in flight.
+// open connects s and warms it up with one batch of requests.
 func (c cluster) open(s benchmark.Stream) *benchmark.OpenStream {
 	c.T.Helper()
 	o, err := s.Open()
@@ -141,7 +143,8 @@ func (c cluster) open(s benchmark.Stream) *benchmark.OpenStream {
 	return o
 }
 
-// servers returns the addresses for requests. Without the balancer, writes go to the leader.
+// servers returns the addresses to send requests to. Writes that bypass the balancer go to the
+// leader.
 func (c cluster) servers(at string, write bool) []string {
 	switch {
 	case at == atBalancer:
@@ -166,18 +169,20 @@ func pids(all []*harness.Process) (out []int) {
 	return out
 }
 
-// sample measures one kind of request to one build.
+// measure records one sample for s.
 func (f *figures) sample(s stream) {
 	found, use, err := window.Measure(meter.New(append(pids(s.Nodes), s.LB.PID())...), s.Run)
 	if err != nil {
 		s.T.Fatalf("%s, %s at %s: %v", s.build, s.what, s.at, err)
 	}
+
 	perSecond := found.PerSecond
 	micros := func(cores float64) float64 { return 1e6 * cores / perSecond }
 	balancer := use.Each[len(s.Nodes)]
 	nodes := micros(use.Servers - balancer)
-	// Other programs take time from the load and from the servers. The figure is an estimate for a
-	// machine without other programs.
+
+	// Other processes compete with the benchmark for CPU, so scale the throughput to estimate what
+	// a quiet machine would achieve.
 	available := 1 - use.Others/float64(runtime.NumCPU()) - use.Stolen/100
 	found = benchmark.Sample{PerSecond: perSecond / available, CPUMicros: nodes}
 	if s.at == atBalancer {
@@ -187,27 +192,32 @@ func (f *figures) sample(s stream) {
 	f.book.Record(f.turn, key(s.build, s.what, s.at), found)
 }
 
-// idle measures how much resident memory the balancer and the nodes need for idle keep-alive
-// connections.
+// measureIdle measures the resident memory that idle keep-alive connections use in the balancer and
+// the nodes.
 func (f *figures) idle(t harness.T, builds []program) {
-	const setting = "GOGC"                           // the environment of this process is that of the programs
-	if err := os.Setenv(setting, "10"); err != nil { // so that there is little garbage in the memory
+	// Make the servers collect aggressively so that garbage doesn't inflate the result. They
+	// inherit our environment.
+	const setting = "GOGC"
+	if err := os.Setenv(setting, "10"); err != nil {
 		t.Fatal(err)
 	}
 	all := start(t, builds)
 	if err := os.Unsetenv(setting); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range all {
 		f.idleAt(c, atBalancer, c.LB)
 		f.idleAt(c, atNodes, c.Nodes...)
 	}
 }
 
-// idleAt opens connections to processes. Each connection has some requests, because a server may
-// treat the first ones in another way.
+// measureIdleAt opens connections to servers and records how much their memory grows. It sends
+// several requests on each connection, since a server may treat the first few differently.
 func (f *figures) idleAt(c cluster, at string, servers ...*harness.Process) {
-	const requests, batch, first, most = 5, 100, 500, 3000 // the first connections also cause growth that does not depend on their number
+	// Take the baseline with some connections already open, to exclude one-time allocations.
+	const requests, batch, first, most = 5, 100, 500, 3000
+
 	var before int
 	for n := 0; ; n += batch {
 		if n == first || n == most {
@@ -221,6 +231,7 @@ func (f *figures) idleAt(c cluster, at string, servers ...*harness.Process) {
 			}
 			before = rss
 		}
+
 		o := c.open(benchmark.Stream{Servers: addresses(servers), Connections: batch, InFlight: batch}.Get(eventual))
 		defer o.Close()
 		for range requests - 1 {

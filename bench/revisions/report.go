@@ -9,26 +9,26 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// A figure may be worse than before by this share, or by as much as the two old builds differ if
-// that is more. Memory depends on when the garbage collector runs.
+// A metric may regress by this fraction or by the difference between the two old builds, whichever
+// is larger. Memory gets more slack because it depends on GC timing.
 const (
 	allowedTime   = 0.07
 	allowedMemory = 0.25
 )
 
-// line compares one figure of the builds.
+// A comparison shows how one metric differs between the builds.
 type line struct {
-	what     string  // the requests, or the idle connections
-	at       string  // where they are sent
-	figure   string  // with its unit
-	old, new float64 // medians of all turns
-	ratio    float64 // new / old, from the ratios to both old builds in each turn
-	again    float64 // old again / old
-	higher   bool    // a higher value is better
-	allowed  float64 // by which share the new build may be worse
+	what     string
+	at       string  // where the requests were sent
+	figure   string  // name and unit
+	old, new float64 // medians across all turns
+	ratio    float64 // new / old, averaged over both copies of the old build
+	again    float64 // ratio between the two copies of the old build
+	higher   bool
+	allowed  float64 // acceptable regression, as a fraction
 }
 
-// isWorse reports whether the new build is worse than before.
+// regressed reports whether the new build is worse by more than the tolerance.
 func (l line) isWorse() bool {
 	if l.higher {
 		return 1-l.ratio > l.allowed
@@ -36,14 +36,16 @@ func (l line) isWorse() bool {
 	return l.ratio-1 > l.allowed
 }
 
-// lines returns all figures that have been measured. The largest difference between the two old
-// builds applies to all figures: with so many of them, a difference of this size is probably noise.
+// comparisons returns a comparison for every metric that was measured. The largest difference
+// between the two old builds sets the noise floor for all metrics of the same kind, because with so
+// many metrics a difference that size is likely to occur by chance.
 func (f *figures) lines() (out []line) {
 	medians := map[benchmark.Key]benchmark.Sample{}
 	for _, r := range f.book.Rows() {
 		medians[r.Key] = r.Sample
 	}
-	// The largest difference for each kind of figure, which is named by what it allows.
+
+	// Track the noise for time and memory separately, keyed by their default tolerances.
 	noise := map[float64]float64{allowedTime: allowedTime, allowedMemory: allowedMemory}
 	add := func(what, at, of, name string, figure benchmark.Figure, allowed float64, value func(benchmark.Sample) float64) {
 		old, again, next := key(oldBuild, what, of), key(oldAgain, what, of), key(newBuild, what, of)
@@ -58,6 +60,7 @@ func (f *figures) lines() (out []line) {
 			out = append(out, l)
 		}
 	}
+
 	perSecond := func(s benchmark.Sample) float64 { return s.PerSecond }
 	micros := func(s benchmark.Sample) float64 { return s.CPUMicros }
 	for _, at := range []string{atBalancer, atNodes} {
@@ -72,13 +75,14 @@ func (f *figures) lines() (out []line) {
 	for _, at := range []string{atBalancer, atNodes} {
 		add(idle, at, at, "memory, MiB", benchmark.RSS, allowedMemory, func(s benchmark.Sample) float64 { return s.RSS })
 	}
+
 	for i, l := range out {
 		out[i].allowed = noise[l.allowed]
 	}
 	return out
 }
 
-// report returns the lines as a Markdown table, and how many of them are worse than before.
+// report formats the comparisons as a Markdown table and counts the regressions.
 func report(lines []line) (table string, worse int) {
 	var cells [][]string
 	for _, l := range lines {
@@ -87,6 +91,7 @@ func report(lines []line) (table string, worse int) {
 			verdict = "**worse**"
 			worse++
 		}
+
 		digits := 1
 		if l.higher {
 			digits = 0
@@ -97,5 +102,6 @@ func report(lines []line) (table string, worse int) {
 			fmt.Sprintf("%.0f %%", 100*l.allowed), verdict,
 		})
 	}
+
 	return stats.Table([]string{"requests", "to", "figure", "old", "new", "new / old", "old again / old", "allowed", ""}, cells), worse
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// A build is as fast as before if it is slower by no more than 7 %, or by no more than the two old
-// builds differ.
+// A slowdown only counts as a regression if it exceeds both 7% and the difference between the two
+// old builds.
 func TestVerdict(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -31,6 +31,7 @@ func TestVerdict(t *testing.T) {
 				f.book.Record(turn, key(oldAgain, "PUT", atNodes), tt.again)
 				f.book.Record(turn, key(newBuild, "PUT", atNodes), tt.next)
 			}
+
 			table, worse := report(f.lines())
 			if worse != tt.worse || strings.Count(table, "**worse**") != tt.worse || strings.Count(table, "| PUT |") != 2 {
 				t.Errorf("%d figures are worse, want %d, in a table with 2 figures:\n%s", worse, tt.worse, table)

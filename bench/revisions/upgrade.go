@@ -11,16 +11,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// upgrade replaces the nodes of the old build by those of the new one, one after the other. One
-// node returns to the old build in between. Each node leads before it is replaced, and is killed
-// while it leads afterwards. Meanwhile, clients write and read through a balancer of each build.
-// All requests must succeed.
+// upgrade performs a rolling upgrade from the old build to the new one, rolling one node back along
+// the way. Each node is made the leader before it is replaced, and is then made the leader again
+// and killed. Throughout, clients read and write through both an old and a new balancer, and every
+// request must succeed.
 func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	builds, err := build(p, base)
 	if err != nil {
 		return err
 	}
 	before, after := builds[0], builds[2]
+
 	c := harness.Start(p, harness.Options{Programs: before.dir, LBArgs: []string{"--hold-timeout", "60s"}})
 	ports := harness.FreePorts(p, 2)
 	args := []string{"--listen", ports[0], "--admin-listen", ports[1]}
@@ -28,6 +29,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		args = append(args, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", n.Name, n.HTTP, n.Health))
 	}
 	harness.Foreign(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, "--hold-timeout", "60s"))
+
 	fronts := map[string]string{before.name: c.Front, after.name: ports[0]}
 	loads := make(map[string]*load.Load)
 	for name, front := range fronts {
@@ -35,14 +37,17 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		loads[name] = load.Start(front, nil, failover.Clients(200, 100))
 		p.Cleanup(loads[name].End)
 	}
+
 	progress := func(what string) {
 		for name, l := range loads {
 			failover.AwaitWrites(p, l, 200)
 			t := l.Total()
-			fmt.Fprintf(stdout, "%s; %s balancer so far: %d of %d requests failed, longest stall %v %v\n", what, name, t.Errors, t.Requests, t.Stall.Round(time.Millisecond), t.CommonReasons())
+			fmt.Fprintf(stdout, "%s; %s balancer so far: %d of %d requests failed, longest stall %v %v\n",
+				what, name, t.Errors, t.Requests, t.Stall.Round(time.Millisecond), t.CommonReasons())
 		}
 	}
 	progress("all nodes are old")
+
 	for _, step := range []struct {
 		node int
 		to   program
@@ -50,37 +55,40 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		n := c.Nodes[step.node]
 		lead(c, n)
 		if code := n.Stop(); code != 0 {
-			p.Errorf("%s exits with code %d", n.Name, code)
+			p.Errorf("%s exited with code %d, want 0", n.Name, code)
 		}
 		n.Use(step.to.dir)
 		n.Start()
 		c.WaitReady()
 		progress(n.Name + " was replaced by the " + step.to.name + " build")
+
 		lead(c, n)
 		n.Kill()
 		n.Start()
 		c.WaitReady()
 		progress(n.Name + " led and was killed")
 	}
+
 	for name, l := range loads {
 		l.End()
 		t, found := l.Total(), failover.CheckNodes(l, c)
 		if t.Errors+t.Stale+len(found) > 0 {
-			return fmt.Errorf("%s balancer: %d requests failed %v, %d reads were stale, wrong keys: %+v", name, t.Errors, t.CommonReasons(), t.Stale, found)
+			return fmt.Errorf("%s balancer: %d requests failed %v, %d reads were stale, wrong keys: %+v",
+				name, t.Errors, t.CommonReasons(), t.Stale, found)
 		}
 	}
 	fmt.Fprintln(stdout, "No request failed, and each write was executed once.")
 	return nil
 }
 
-// lead makes a node the leader.
+// makeLeader transfers leadership to n.
 func lead(c *harness.Cluster, n *harness.Process) {
-	harness.Eventually(c.T, n.Name+" to lead", func() error {
+	harness.Eventually(c.T, n.Name+" to become the leader", func() error {
 		leader := c.Leader()
 		if leader == n {
 			return nil
 		}
 		err := leader.Transfer(n.Name)
-		return fmt.Errorf("%s led, and transferred leadership: %w", leader.Name, err)
+		return fmt.Errorf("%s was still the leader (transfer error: %w)", leader.Name, err)
 	})
 }

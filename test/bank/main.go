@@ -1,8 +1,9 @@
-// Command bank is a dengine-node with routes of its own, for tests and measurements. The harness
-// builds it, and runs it with Options.Bank.
+// Command bank is a dengine-node with custom routes, for use in tests and benchmarks. The harness
+// builds and runs it when Options.Bank is set.
 //
-// A branch is a prefix of keys, and each of its keys is an account. An account without money has no
-// key, so transfers insert and delete keys. The sum of a branch is always 0.
+// A branch is a key prefix, and each key under it is an account. Accounts with a zero balance are
+// not stored, so transfers also create and delete keys. The balances in a branch always sum to
+// zero.
 package main
 
 import (
@@ -29,11 +30,11 @@ func main() {
 	})
 }
 
-// books is a handler's access to one branch. As the response, it shows what the handler has read
-// and written, by key. An empty value stands for a missing key.
+// A ledger gives a handler access to one branch and records the keys that it reads and writes. It
+// also serves as the response body. An empty value represents a missing key.
 type books struct {
 	Saw    map[string]string `json:"saw"`
-	SawAll bool              `json:"saw_all"` // the branch had no other keys
+	SawAll bool              `json:"saw_all"` // Read covers the entire branch
 	Wrote  map[string]string `json:"wrote,omitempty"`
 
 	tx     *node.Tx
@@ -74,22 +75,23 @@ func (b *books) marshal() []byte {
 	return text
 }
 
-// number returns 0 for an empty text.
+// parseInt parses a decimal integer, treating the empty string as 0.
 func number(text string) int {
 	n, _ := strconv.Atoi(text)
 	return n
 }
 
-// list responds with all accounts of a branch.
+// listAccounts responds with all the accounts in a branch.
 func list(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 	b := openBooks(tx, r)
 	b.readAll()
 	w.Write(b.marshal())
 }
 
-// write returns the handler for a change of a branch. The handler stores its response under the key
-// in the parameter "receipt", so that the writes of this key count the executions. If change
-// refuses, the status is 402, and the node must drop the receipt.
+// updateHandler returns a handler that applies change to a branch. The handler stores its response
+// under the key given by the "receipt" parameter, so that key's write count shows how many times
+// the request was executed. If change returns false, the handler responds with 402 and the node
+// must discard the receipt.
 func write(change func(*books, *http.Request) bool, delay time.Duration) func(*node.Tx, http.ResponseWriter, *http.Request) {
 	return func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 		b := openBooks(tx, r)
@@ -103,27 +105,30 @@ func write(change func(*books, *http.Request) bool, delay time.Duration) func(*n
 	}
 }
 
-// transfer moves "amount" between the accounts "from" and "to". It refuses to exceed "credit", if
-// that is set.
+// transfer moves "amount" from the "from" account to the "to" account. It fails if that would
+// exceed the optional "credit" limit.
 func transfer(b *books, r *http.Request) bool {
 	from := b.branch + r.FormValue("from")
 	to := b.branch + r.FormValue("to")
 	amount := number(r.FormValue("amount"))
+
 	left := b.balance(from) - amount
 	exceedsCredit := r.FormValue("credit") != "" && -left > number(r.FormValue("credit"))
 	if exceedsCredit || from == to {
 		return false
 	}
+
 	b.set(from, left)
 	b.set(to, b.balance(to)+amount)
 	return true
 }
 
-// closeDebts closes all accounts with debts, and charges the debts to the account "to". It finds
-// the accounts only by a scan, so its result depends on the check of that range.
+// closeDebts closes all overdrawn accounts and charges their debts to the "to" account. It only
+// reads the accounts through a scan, so it relies on conflict detection for ranges.
 func closeDebts(b *books, r *http.Request) bool {
 	to := b.branch + r.FormValue("to")
 	b.readAll()
+
 	left := number(b.Saw[to])
 	for key, value := range b.Saw {
 		if balance := number(value); balance < 0 && key != to {
@@ -135,23 +140,24 @@ func closeDebts(b *books, r *http.Request) bool {
 	return true
 }
 
-// swap replaces the value of a key by the body, and responds with the length of the old value. It
-// is the smallest route that reads and writes.
+// swap sets a key to the request body and responds with the length of the old value. It is a
+// minimal read-modify-write route.
 func swap(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
-	value, _ := io.ReadAll(r.Body) // the node has read the body already
+	value, _ := io.ReadAll(r.Body) // already buffered by the node
 	old, _ := tx.Get(r.PathValue("key"))
 	tx.Put(r.PathValue("key"), string(value))
 	io.WriteString(w, strconv.Itoa(len(old)))
 }
 
-// echo accepts the handshake of a WebSocket (RFC 6455, section 4.2.2), and then sends back all bytes
-// that it receives.
+// echo completes a WebSocket handshake (RFC 6455, section 4.2.2) and then echoes the raw bytes that
+// it receives.
 func echo(w http.ResponseWriter, r *http.Request) {
 	conn, in, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		return
 	}
 	defer conn.Close()
+
 	accept := sha1.Sum([]byte(r.Header.Get("Sec-WebSocket-Key") + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
 	io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
 		"Sec-WebSocket-Accept: "+base64.StdEncoding.EncodeToString(accept[:])+"\r\n\r\n")

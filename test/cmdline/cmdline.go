@@ -1,5 +1,5 @@
-// Package cmdline parses the command lines of the long tests and of the benchmarks, and runs them
-// as programs.
+// Package cmdline handles flags and exit codes for the long-running tests and benchmarks, which run
+// as standalone programs.
 package cmdline
 
 import (
@@ -13,13 +13,13 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Choose returns the elements of all whose names are in list, in the order of all. The names in
-// list are separated by commas. An empty list chooses all elements, and an unknown name is an
-// error.
+// Choose filters all down to the elements named in a comma-separated list, preserving their order.
+// An empty list selects everything, and an unknown name is an error.
 func Choose[E any](list string, all []E, name func(E) string) ([]E, error) {
 	if list == "" {
 		return all, nil
 	}
+
 	wanted := strings.Split(list, ",")
 	var out []E
 	var names []string
@@ -29,6 +29,7 @@ func Choose[E any](list string, all []E, name func(E) string) ([]E, error) {
 			out = append(out, e)
 		}
 	}
+
 	for _, w := range wanted {
 		if !slices.Contains(names, w) {
 			return nil, fmt.Errorf("unknown name %q: want one of %s", w, strings.Join(names, ", "))
@@ -37,7 +38,7 @@ func Choose[E any](list string, all []E, name func(E) string) ([]E, error) {
 	return out, nil
 }
 
-// ParseFlags parses the command line of a program that takes flags and no operands.
+// ParseFlags parses args and rejects any positional arguments.
 func ParseFlags(f *flag.FlagSet, args []string, stderr io.Writer) error {
 	f.SetOutput(stderr)
 	if err := f.Parse(args); err != nil {
@@ -49,9 +50,9 @@ func ParseFlags(f *flag.FlagSet, args []string, stderr io.Writer) error {
 	return nil
 }
 
-// Run runs a long test or a benchmark as a program, and returns its exit code. The function
-// prepare parses the command line and returns the work. The exit code is 2 if prepare fails, 0 after
-// --help, and otherwise that of harness.Main.
+// Run runs a standalone test or benchmark and returns its exit code. It calls prepare to parse the
+// command line, then runs the returned function under harness.Main. The exit code is 2 if prepare
+// fails and 0 for --help.
 func Run(name string, stderr io.Writer, prepare func() (work func(*harness.Program) error, err error)) int {
 	work, err := prepare()
 	switch {
@@ -61,6 +62,7 @@ func Run(name string, stderr io.Writer, prepare func() (work func(*harness.Progr
 		fmt.Fprintf(stderr, "%s: %v\n", name, err)
 		return 2
 	}
+
 	defer harness.Cleanup()
 	return harness.Main(stderr, func(p *harness.Program) {
 		if err := work(p); err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Run returns the exit code of a program, and the program prints the reason.
 func TestRun(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]struct {
@@ -35,6 +34,7 @@ func TestRun(t *testing.T) {
 			if *n == 3 {
 				return nil, errors.New("three is not allowed")
 			}
+
 			return func(*harness.Program) error {
 				if *n == 2 {
 					return errors.New("two is too many")
@@ -42,6 +42,7 @@ func TestRun(t *testing.T) {
 				return nil
 			}, nil
 		})
+
 		if code != want.code || !strings.Contains(stderr.String(), want.prints) || want.prints == "" && stderr.Len() > 0 {
 			t.Errorf("%s: exit %d, %q; want %+v", args, code, stderr.String(), want)
 		}
@@ -52,11 +53,13 @@ func TestChoose(t *testing.T) {
 	t.Parallel()
 	all := []string{"a", "b", "c"}
 	same := func(s string) string { return s }
+
 	for list, want := range map[string]string{"": "a b c", "c,a": "a c"} {
 		if got, err := cmdline.Choose(list, all, same); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("%q: got %v, %v, want %s", list, got, err, want)
 		}
 	}
+
 	if _, err := cmdline.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), `unknown name "x": want one of a, b, c`) {
 		t.Errorf("Choose with an unknown name: got %v, want an error that names it and lists a, b, c", err)
 	}

@@ -13,18 +13,18 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The keys of the load for test/bank.
+// The key space used by the bank workload.
 const (
 	accounts      = 200
 	accountPrefix = "account-"
 	receiptPrefix = "receipt-"
 )
 
-// bank is a load.Service for the routes of test/bank. Writers move money between random accounts.
-// Readers list all accounts, whose sum must be 0.
+// bank is a load.Service that exercises the routes in test/bank. Writers transfer money between
+// random accounts, and readers check that the balances sum to zero.
 type bank struct {
 	mu       sync.Mutex
-	outcomes []noretry.Outcome // by the number of the transfer's receipt
+	outcomes []noretry.Outcome // indexed by receipt number
 }
 
 // Write implements load.Service.
@@ -36,7 +36,8 @@ func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
 
 	from := rand.IntN(accounts)
 	to := (from + 1 + rand.IntN(accounts-1)) % accounts
-	path := fmt.Sprintf("/branches/%s/transfer?from=%d&to=%d&amount=%d&receipt=%s%d", accountPrefix, from, to, 1+rand.IntN(100), receiptPrefix, n)
+	path := fmt.Sprintf("/branches/%s/transfer?from=%d&to=%d&amount=%d&receipt=%s%d",
+		accountPrefix, from, to, 1+rand.IntN(100), receiptPrefix, n)
 	a, err := c.Do(http.MethodPost, path, nil)
 
 	b.mu.Lock()
@@ -45,7 +46,7 @@ func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
 	return a, err
 }
 
-// Read implements load.Service. A wrong sum is an error.
+// Read implements load.Service. It returns an error if the balances do not sum to zero.
 func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
 	a, err := c.Do(http.MethodGet, "/branches/"+accountPrefix, nil)
 	if err != nil || !a.OK() {
@@ -55,6 +56,7 @@ func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
 	if err := json.Unmarshal(a.Body, &branch); err != nil {
 		return a, err
 	}
+
 	sum := 0
 	for _, balance := range branch.Saw {
 		n, err := strconv.Atoi(balance)
@@ -69,12 +71,13 @@ func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
 	return a, nil
 }
 
-// check waits until all nodes have the same data, and compares the receipts with the outcomes of
-// the transfers. The load must have ended.
+// check waits for the nodes to converge and verifies that each transfer's receipt matches its
+// reported outcome. The load must be stopped first.
 func (b *bank) check(c *harness.Cluster) (found []load.Violation) {
 	c.T.Helper()
 	c.WaitSame()
 	receipts := c.Items(c.Leader(), receiptPrefix)
+
 	for n, outcome := range b.outcomes {
 		key := receiptPrefix + strconv.Itoa(n)
 		least, most := 0, 1
@@ -84,6 +87,7 @@ func (b *bank) check(c *harness.Cluster) (found []load.Violation) {
 		case noretry.NotApplied:
 			most = 0
 		}
+
 		if writes := receipts[key].Writes; writes < least || writes > most {
 			found = append(found, load.Violation{
 				Key: key, Acked: uint64(least), Writes: uint64(writes),

@@ -8,26 +8,28 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// probePause is the time between two writes of a diskProbe. It is shorter than any stall that is worth an explanation.
+// probeInterval is the delay between a diskProbe's writes. It is shorter than any stall worth
+// investigating.
 const probePause = 20 * time.Millisecond
 
-// diskProbe syncs a file of its own on the disk of the nodes again and again. If that takes as long as a stall of the
-// cluster at the same time, the disk has caused the stall, and not dengine.
+// A diskProbe repeatedly syncs a scratch file on the nodes' disk. If a cluster stall coincides with
+// an equally slow sync, the disk is to blame rather than dengine.
 type diskProbe struct {
 	mu    sync.Mutex
-	syncs []span // the last one has no end while it is in progress
+	syncs []span // the end time is zero for a sync that is still running
 }
 
-// span is a period of time.
+// A span is a time interval.
 type span struct{ from, to time.Time }
 
-// startDiskProbe probes the disk of a directory until t ends.
+// startDiskProbe probes the disk that contains dir until the test finishes.
 func startDiskProbe(t harness.T, dir string) *diskProbe {
 	t.Helper()
 	f, err := os.CreateTemp(dir, "disk-probe-")
 	if err != nil {
 		t.Fatalf("probe the disk: %v", err)
 	}
+
 	p := new(diskProbe)
 	ended := make(chan struct{})
 	var probing sync.WaitGroup
@@ -44,6 +46,7 @@ func startDiskProbe(t harness.T, dir string) *diskProbe {
 			}
 		}
 	})
+
 	t.Cleanup(func() {
 		close(ended)
 		probing.Wait()
@@ -52,7 +55,7 @@ func startDiskProbe(t harness.T, dir string) *diskProbe {
 	return p
 }
 
-// sync overwrites one block of a file, and records how long it takes to reach the disk.
+// sync overwrites one block of f and records how long it takes to reach the disk.
 func (p *diskProbe) sync(f *os.File) error {
 	p.mu.Lock()
 	p.syncs = append(p.syncs, span{from: time.Now()})
@@ -62,16 +65,18 @@ func (p *diskProbe) sync(f *os.File) error {
 		defer p.mu.Unlock()
 		p.syncs[len(p.syncs)-1].to = time.Now()
 	}()
+
 	if _, err := f.WriteAt(make([]byte, 4096), 0); err != nil {
 		return err
 	}
 	return harness.SyncData(f)
 }
 
-// longest returns the duration of the longest sync that overlaps a period.
+// longest returns the duration of the longest sync that overlaps the given span.
 func (p *diskProbe) longest(during span) (longest time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, s := range p.syncs {
 		if s.to.IsZero() {
 			s.to = time.Now()

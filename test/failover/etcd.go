@@ -18,11 +18,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// etcdModule is the directory of the module that has etcd's server and client, so that dengine does
-// not depend on them. Its program runs as a member, or as an adapter between the load and the client.
+// etcdModule is the directory of a separate module that keeps etcd out of dengine's dependencies.
+// Its binary can run either as an etcd member or as an adapter between the load generator and
+// etcd's client.
 const etcdModule = "bench/compare"
 
-// etcdVersion returns the version of etcd that etcdModule in a repository requires.
+// etcdVersion returns the etcd version required by etcdModule in the repository at root.
 func etcdVersion(root string) (string, error) {
 	out, err := exec.Command("go", "-C", filepath.Join(root, etcdModule), "list", "-m", "go.etcd.io/etcd/server/v3").Output()
 	if err != nil {
@@ -31,7 +32,8 @@ func etcdVersion(root string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// buildEtcd builds the program of etcdModule where "make bench" does, and returns its path.
+// buildEtcd builds etcdModule and returns the path of the binary. It uses the same path as "make
+// bench".
 func buildEtcd(t harness.T, root string) string {
 	t.Helper()
 	path, err := filepath.Abs(filepath.Join(root, "bin", "compare"))
@@ -44,14 +46,15 @@ func buildEtcd(t harness.T, root string) string {
 	return path
 }
 
-// etcd is a system of three members of etcd, and one client that knows all of them.
+// etcd implements system for a three-member etcd cluster, with one client connected to all the
+// members.
 type etcd struct {
 	t       harness.T
 	members []*harness.Process
 	net     *relay.Network // nil unless the fault needs relays
 }
 
-// startEtcd starts the members and the client. The load's address is that of the client's adapter.
+// startEtcd starts the members and the client adapter. The returned target points at the adapter.
 func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	t.Helper()
 	const size = 3
@@ -63,12 +66,14 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	for i, addr := range peerPorts {
 		initial = append(initial, etcdName(i)+"=http://"+addr)
 	}
+
 	e := &etcd{t: t}
 	if s.Fault.Needs.Relays {
-		e.net = relay.New(func(string) bool { return false }) // no fault with relays kills a member
+		e.net = relay.New(func(string) bool { return false }) // faults that use relays never kill a member
 		e.net.ReadCaller = etcdCallers(peerPorts)
 		t.Cleanup(e.net.Close)
 	}
+
 	for i := range size {
 		name := etcdName(i)
 		clientListen := e.listenBehind(name, relay.Clients, clientPorts[i])
@@ -76,15 +81,16 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 		args := []string{
 			"etcd-member", "--name", name, "--dir", filepath.Join(dir, name),
 			"--client", clientListen, "--peer", peerListen, "--advertise-peer", peerPorts[i], "--cluster", strings.Join(initial, ","),
-			"--log-level", "error", // otherwise, each slow request costs several lines
+			"--log-level", "error", // otherwise every slow request logs several lines
 		}
 		p := harness.Foreign(t, dir, program, append(args, s.Front.NodeArgs...))
-		t.Cleanup(p.Kill) // after SIGTERM, the last leader would try for seconds to hand over
+		t.Cleanup(p.Kill) // on SIGTERM, the last leader would spend seconds trying to hand over
 		p.Name = name
 		p.HTTP = clientListen
 		e.members = append(e.members, p)
 	}
 	e.leader()
+
 	addr := harness.FreePorts(t, 1)[0]
 	harness.Foreign(t, dir, program, []string{"etcd-client", "--listen", addr, "--endpoints", strings.Join(clientPorts, ",")})
 	return e, target{addr: addr, dir: dir}
@@ -92,8 +98,8 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 
 func etcdName(i int) string { return fmt.Sprintf("etcd%d", i+1) }
 
-// listenBehind returns the address on which a member listens for connections to addr. With relays, that
-// is another one.
+// listenBehind returns the address that a member should listen on to be reachable at addr. If
+// relays are enabled, it puts one on addr and returns a new address behind it.
 func (e *etcd) listenBehind(name, caller, addr string) string {
 	if e.net == nil {
 		return addr
@@ -103,8 +109,8 @@ func (e *etcd) listenBehind(name, caller, addr string) string {
 	return own
 }
 
-// etcdCallers returns a relay.Network.ReadCaller for members with these addresses. A member names its own
-// address in the head of each request that carries Raft messages.
+// etcdCallers returns a relay.Network.ReadCaller that identifies which member opened a connection.
+// It relies on members sending their own address in a header with every Raft request.
 func etcdCallers(peerPorts []string) func(*bufio.Reader) (string, error) {
 	return func(in *bufio.Reader) (string, error) {
 		var head []byte
@@ -115,6 +121,7 @@ func etcdCallers(peerPorts []string) func(*bufio.Reader) (string, error) {
 				return "", err
 			}
 		}
+
 		for i, addr := range peerPorts {
 			if bytes.Contains(head, []byte("X-Peerurls: http://"+addr+"\r\n")) {
 				return etcdName(i), nil
@@ -124,10 +131,11 @@ func etcdCallers(peerPorts []string) func(*bufio.Reader) (string, error) {
 	}
 }
 
-// prepare implements system. The victim is the leader.
+// prepare implements system. It always targets the leader.
 func (e *etcd) prepare(f Fault) (strike, heal func()) {
 	victim := e.leader()
 	strike = func() { f.Strike(&harness.Cluster{T: e.t, Nodes: e.members, Net: e.net}, victim) }
+
 	heal = func() {
 		switch {
 		case e.net != nil:
@@ -144,7 +152,7 @@ func (e *etcd) prepare(f Fault) (strike, heal func()) {
 	return strike, heal
 }
 
-// leader waits until all members report the same leader, and returns that member.
+// leader waits for the members to agree on a leader and returns it.
 func (e *etcd) leader() (leader *harness.Process) {
 	e.t.Helper()
 	harness.Eventually(e.t, "etcd's members to agree on a leader", func() error {
@@ -165,8 +173,9 @@ func (e *etcd) leader() (leader *harness.Process) {
 				leader = p
 			}
 		}
+
 		if leader == nil || len(leaders) > 1 {
-			return errors.New("they report no leader, or different ones")
+			return errors.New("there is no leader, or the members disagree")
 		}
 		return nil
 	})
@@ -192,6 +201,7 @@ func (e *etcd) check(l *load.Load) (found []load.Violation) {
 		harness.Eventually(e.t, "the keys of "+p.Name, func() error {
 			return callEtcd(p, "/v3/kv/range", etcdRange{Key: []byte(load.KeyPrefix), End: []byte(load.KeyPrefix + "\xff")}, &page)
 		})
+
 		items := map[string]harness.Item{}
 		for _, kv := range page.Kvs {
 			items[string(kv.Key)] = harness.Item{Value: string(kv.Value), Writes: kv.Version}
@@ -201,12 +211,13 @@ func (e *etcd) check(l *load.Load) (found []load.Violation) {
 	return found
 }
 
-// callEtcd sends a request to the JSON gateway of a member, and decodes the response.
+// callEtcd sends a request to a member's JSON gateway and decodes the response.
 func callEtcd(p *harness.Process, path string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
+
 	client := noretry.Client{Addr: p.HTTP, Timeout: harness.Patience}
 	defer client.Close()
 	resp, err := client.Do(http.MethodPost, path, body)

@@ -13,21 +13,22 @@ func TestCompare(t *testing.T) {
 	r := Row{StallP50: 50, StallMax: 120}
 	r.Compare(Limit{P50: 40 * time.Millisecond, Max: 200 * time.Millisecond}, nil)
 	if len(r.Over) != 1 || !strings.Contains(r.Over[0], "p50") {
-		t.Errorf("Compare with a median over its limit: got %q, want one excess, of p50", r.Over)
+		t.Errorf("median stall too long: exceeded limits = %q, want only the p50 limit", r.Over)
 	}
+
 	r = Row{StallMax: 120}
 	r.Compare(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 60})
 	if len(r.Over) != 1 {
-		t.Errorf("Compare with 60 ms above the control: got %q, want one excess", r.Over)
+		t.Errorf("stall 60 ms longer than the control: exceeded limits = %q, want exactly one", r.Over)
 	}
+
 	r = Row{StallMax: 120}
 	r.Compare(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 80})
 	if len(r.Over) != 0 {
-		t.Errorf("Compare with 40 ms above the control: got %q, want no excess", r.Over)
+		t.Errorf("stall 40 ms longer than the control: exceeded limits = %q, want none", r.Over)
 	}
 }
 
-// The table has the longest sync that overlaps the longest stall.
 func TestSyncBesideAStall(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -39,10 +40,12 @@ func TestSyncBesideAStall(t *testing.T) {
 		{stall: 300 * time.Millisecond, sync: probe.longest(between(1000, 1300))},
 		{stall: 20 * time.Millisecond, sync: time.Second},
 	}
+
 	var out strings.Builder
 	if err := WriteTable(&out, []Row{newRow(Setup{}, attempts, load.Figures{}, nil)}); err != nil {
 		t.Fatal(err)
 	}
+
 	if want := "| 300 ms | 280 ms |"; !strings.Contains(out.String(), want) {
 		t.Errorf("got\n%s\nwant the cells %q", out.String(), want)
 	}

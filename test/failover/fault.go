@@ -10,51 +10,54 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Fault is a fault that can be caused in a cluster, and removed.
+// A Fault is a failure that can be injected into a cluster and later healed.
 type Fault struct {
 	Name     string
-	What     string // description for people
-	Attempts int    // default number of attempts
+	What     string
+	Attempts int // default number of attempts
 	Limit    Limit
 	Scope    Scope
-	Extra    bool            // measure it only if the command line names it
-	Needs    harness.Options // options of the cluster; with Bank, the load uses the bank's routes
-	Lasts    time.Duration   // time between Strike and Heal
-	// FromHeal measures stalls from the start of Heal. It is for faults that leave no majority.
+	Extra    bool            // only measured when requested by name
+	Needs    harness.Options // cluster options; if Bank is set, the load uses the bank's routes
+	Lasts    time.Duration   // time between Inject and Heal
+
+	// MeasureFromHeal excludes the time before Heal is called from the stall. It is for faults that
+	// take down a majority.
 	FromHeal bool
 
-	Victim func(*harness.Cluster) *harness.Process // nil: the fault has no single victim
+	Victim func(*harness.Cluster) *harness.Process // nil if the fault does not target a single node
 	Strike func(*harness.Cluster, *harness.Process)
-	Heal   func(*harness.Cluster, *harness.Process) // returns when the cluster is complete again
+	Heal   func(*harness.Cluster, *harness.Process) // blocks until the cluster has fully recovered
 }
 
-// Scope says through which fronts a fault is measured. Each scope includes the previous one.
+// A Scope determines which frontends a fault is measured with.
 type Scope int
 
-// The scopes.
+// Each scope includes the ones before it.
 const (
-	OwnBalancer Scope = iota // only dengine-lb
-	AllProxies               // also with TLS, and through the proxies of other projects
-	// AllFronts is for faults whose Strike needs only the process or the links of the leader, so that it works with etcd.
+	OwnBalancer Scope = iota // dengine-lb only
+	AllProxies               // adds TLS and third-party proxies
+	// AllFrontends includes etcd, so the fault's Inject function may only act on the leader's
+	// process or network links.
 	AllFronts
 )
 
-// Limit is the longest stall that is acceptable. 0 means no limit.
+// A Limit specifies the longest acceptable stall. A zero field means no limit.
 type Limit struct {
 	P50, Max     time.Duration
-	AboveControl time.Duration // limit of how much longer the longest stall may be than that of the control
+	AboveControl time.Duration // how far the longest stall may exceed the control run's
 }
 
-// Control is the name of the control, in which no fault is caused.
+// Control is the name of the control run, which injects no fault.
 const Control = "none"
 
-// down is the time between the end of a process and its next start.
+// downtime is how long a stopped process stays down before it is restarted.
 const down = time.Second
 
-// majorityLimit is the longest acceptable stall after a majority runs again.
+// majorityLimit is the longest acceptable stall once a majority is back up.
 const majorityLimit = 500 * time.Millisecond
 
-// Faults returns all faults, the control first.
+// Faults returns all the faults, starting with the control.
 func Faults() []Fault {
 	silenceLimit := Limit{P50: 400 * time.Millisecond, Max: time.Second}
 	return append([]Fault{
@@ -78,12 +81,14 @@ func Faults() []Fault {
 			Victim: (*harness.Cluster).Leader, Strike: terminate, Heal: restart,
 		},
 		{
-			Name: "stop-leader", What: "SIGSTOP of the leader, SIGCONT after 10 s", Attempts: 20, Scope: AllFronts, Lasts: 10 * time.Second,
+			Name: "stop-leader", What: "SIGSTOP of the leader, SIGCONT after 10 s",
+			Attempts: 20, Scope: AllFronts, Lasts: 10 * time.Second,
 			Limit:  silenceLimit,
 			Victim: (*harness.Cluster).Leader, Strike: signal(syscall.SIGSTOP), Heal: resume,
 		},
 		{
-			Name: "dead-host", What: "the leader's host dies, and is back after 10 s", Attempts: 10, Scope: AllFronts, Lasts: 10 * time.Second,
+			Name: "dead-host", What: "the leader's host dies, and is back after 10 s",
+			Attempts: 10, Scope: AllFronts, Lasts: 10 * time.Second,
 			Limit:  silenceLimit,
 			Victim: (*harness.Cluster).Leader, Strike: killHost, Heal: restart,
 		},
@@ -98,7 +103,8 @@ func Faults() []Fault {
 			Victim: (*harness.Cluster).Leader, Strike: restartAlone, Heal: startAll,
 		},
 		{
-			Name: "majority-returns", What: "a majority returns after the leader and a follower were killed", Attempts: 20, Lasts: 2 * down, FromHeal: true,
+			Name: "majority-returns", What: "a majority returns after the leader and a follower were killed",
+			Attempts: 20, Lasts: 2 * down, FromHeal: true,
 			Limit:  Limit{P50: majorityLimit},
 			Victim: (*harness.Cluster).Leader, Strike: killTwo, Heal: startOneByOne,
 		},
@@ -113,7 +119,8 @@ func Faults() []Fault {
 			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{
-			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s", Attempts: 10, Scope: AllFronts, Lasts: 5 * time.Second,
+			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s",
+			Attempts: 10, Scope: AllFronts, Lasts: 5 * time.Second,
 			Limit: silenceLimit, Needs: harness.Options{Relays: true},
 			Victim: (*harness.Cluster).Leader, Strike: cutOff, Heal: reconnect,
 		},
@@ -130,28 +137,32 @@ func Faults() []Fault {
 	}, extras()...)
 }
 
-// extras returns faults that show the effect of a single mechanism.
+// optionalFaults returns faults that isolate the effect of a single mechanism.
 func extras() []Fault {
 	return []Fault{
 		{
-			Name: "mute-leader", What: "SIGKILL of a leader that has applied writes and sent no responses", Attempts: 10, Lasts: down, Extra: true,
+			Name: "mute-leader", What: "SIGKILL of a leader that has applied writes and sent no responses",
+			Attempts: 10, Lasts: down, Extra: true,
 			Needs:  harness.Options{Relays: true, Faults: true},
 			Victim: (*harness.Cluster).Leader, Strike: muteAndKill, Heal: restart,
 		},
 		{
-			Name: "million-keys", What: "control for backup: no fault, a million keys", Attempts: 5, Lasts: 5 * time.Second, Extra: true,
+			Name: "million-keys", What: "control for backup: no fault, a million keys",
+			Attempts: 5, Lasts: 5 * time.Second, Extra: true,
 			Needs:  harness.Options{Keys: 1_000_000},
 			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
 			Name: "backup", What: "backup of a million keys from the leader to the disk of its log", Attempts: 5, Extra: true,
 			Needs:  harness.Options{Keys: 1_000_000},
-			Victim: (*harness.Cluster).Leader, Strike: func(_ *harness.Cluster, p *harness.Process) { p.Backup() }, Heal: func(*harness.Cluster, *harness.Process) {},
+			Victim: (*harness.Cluster).Leader,
+			Strike: func(_ *harness.Cluster, p *harness.Process) { p.Backup() },
+			Heal:   func(*harness.Cluster, *harness.Process) {},
 		},
 	}
 }
 
-// Find returns the fault with a name.
+// Find returns the fault with the given name.
 func Find(name string) (Fault, error) {
 	var names []string
 	for _, f := range Faults() {
@@ -169,14 +180,15 @@ func kill(_ *harness.Cluster, p *harness.Process) { p.Kill() }
 
 func killHost(_ *harness.Cluster, p *harness.Process) { p.KillHost() }
 
-// restartAlone restarts the leader at once while a follower is down: the two others are needed for a majority.
+// restartWithFollowerDown kills a follower and then restarts the leader, so there is no majority
+// until the leader is back.
 func restartAlone(c *harness.Cluster, p *harness.Process) {
 	follower(c).Kill()
 	p.Kill()
 	p.Start()
 }
 
-// killTwo leaves one node of three.
+// killMajority kills p and a follower, leaving one of the three nodes running.
 func killTwo(c *harness.Cluster, p *harness.Process) {
 	follower(c).Kill()
 	p.Kill()
@@ -191,7 +203,8 @@ func startAll(c *harness.Cluster, _ *harness.Process) {
 	}
 }
 
-// startOneByOne starts the follower that was killed. When the cluster has a leader, it starts the former leader too.
+// startOneByOne restarts the killed follower, waits for an election, and then restarts the former
+// leader.
 func startOneByOne(c *harness.Cluster, old *harness.Process) {
 	for _, p := range c.Nodes {
 		if p != old && !p.Running() {
@@ -204,7 +217,7 @@ func startOneByOne(c *harness.Cluster, old *harness.Process) {
 
 func terminate(c *harness.Cluster, p *harness.Process) {
 	if code := p.Stop(); code != 0 {
-		c.T.Errorf("%s exits with code %d after SIGTERM", p.Name, code)
+		c.T.Errorf("%s exited with code %d after SIGTERM, want 0", p.Name, code)
 	}
 }
 
@@ -225,7 +238,7 @@ func restart(c *harness.Cluster, p *harness.Process) {
 	awaitComplete(c, p)
 }
 
-// awaitComplete waits until all nodes serve, and p has applied all writes.
+// waitForRecovery waits until every node is ready and p has caught up.
 func awaitComplete(c *harness.Cluster, p *harness.Process) {
 	c.WaitReady()
 	c.WaitCaughtUp(p)
@@ -238,7 +251,7 @@ func restartAll(c *harness.Cluster, _ *harness.Process) {
 	}
 }
 
-// resize changes the number of members to each size in turn.
+// resize returns a function that scales the cluster to each of the sizes in turn.
 func resize(sizes ...int) func(*harness.Cluster, *harness.Process) {
 	return func(c *harness.Cluster, _ *harness.Process) {
 		for _, n := range sizes {
@@ -255,27 +268,28 @@ func reconnect(c *harness.Cluster, p *harness.Process) {
 	awaitComplete(c, p)
 }
 
-// awaitOtherLeader waits until a node other than p leads. Otherwise, a fault without an effect would look harmless.
+// waitForNewLeader waits until a node other than p is the leader. This ensures that the fault
+// actually took effect.
 func awaitOtherLeader(c *harness.Cluster, p *harness.Process) {
-	harness.Eventually(c.T, "another leader than "+p.Name, func() error {
+	harness.Eventually(c.T, "a leader other than "+p.Name, func() error {
 		if c.Leader() == p {
-			return errors.New("it still leads: the fault has no effect")
+			return errors.New("the leader has not changed, so the fault had no effect")
 		}
 		return nil
 	})
 }
 
-// diskError makes the node's disk fail. The node must exit with code 1.
+// failDisk makes p's disk return errors and checks that p exits with status 1.
 func diskError(c *harness.Cluster, p *harness.Process) {
 	p.Fault("error")
-	harness.Eventually(c.T, p.Name+" to exit because its disk fails", func() error {
+	harness.Eventually(c.T, p.Name+" to exit after the disk failure", func() error {
 		if p.Running() {
-			return errors.New("it still runs")
+			return errors.New("still running")
 		}
 		return nil
 	})
 	if code := p.Wait(); code != 1 {
-		c.T.Errorf("%s exits with code %d when its disk fails, want 1", p.Name, code)
+		c.T.Errorf("%s exited with code %d after the disk failure, want 1", p.Name, code)
 	}
 }
 
@@ -292,15 +306,16 @@ func diskAnswers(c *harness.Cluster, p *harness.Process) {
 	awaitComplete(c, p)
 }
 
-// muteAndKill kills the leader after it has applied writes whose responses do not arrive. The balancer then repeats
-// these writes at a node that has applied them too.
+// muteAndKill drops the leader's responses, lets it apply a few writes, and then kills it. This
+// forces the balancer to retry writes that the next leader has already applied.
 func muteAndKill(c *harness.Cluster, p *harness.Process) {
 	c.Net.Sever(relay.Link{From: p.Name, To: relay.Clients})
 	before, err := c.Role(p)
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	harness.Eventually(c.T, "writes without a response", func() error {
+
+	harness.Eventually(c.T, "the muted leader to apply writes", func() error {
 		now, err := c.Role(p)
 		if err == nil && now.Applied < before.Applied+3 {
 			err = fmt.Errorf("applied %d, was at %d", now.Applied, before.Applied)

@@ -11,25 +11,27 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Front is the way from the clients to a cluster: dengine-lb, a proxy of another project, no proxy,
-// or etcd's client with a cluster of etcd.
-//
-// In Run, FILE stands for the path of the configuration, and DIR for a directory that the program may write to.
+// A Frontend describes how clients reach a cluster: through dengine-lb, through a third-party
+// proxy, directly, or through etcd's client in the case of an etcd cluster.
 type Front struct {
-	Name        string
-	What        string   // description for people
-	Label       string   // short description, for charts
-	Program     string   // the proxy of another project, if any
+	Name  string
+	What  string
+	Label string // short description, for charts
+
+	// These fields are only set for third-party proxies. In Args, FILE is replaced with the path of
+	// the config file and DIR with a writable directory.
+	Program     string
 	VersionArgs []string // arguments that print the version
-	File        string   // path of the configuration in the repository
-	Run         []string // arguments
-	NodeArgs    []string // more flags for every member of the cluster
-	TLS         bool     // all programs of the cluster use TLS, clients too
-	IsDirect    bool     // the clients connect to a follower, without a proxy
-	IsEtcd      bool
+	File        string   // relative to the repository root
+	Run         []string
+
+	NodeArgs []string // extra flags for every cluster member
+	TLS      bool     // use TLS on all connections, including from clients
+	IsDirect bool     // clients connect directly to a follower
+	IsEtcd   bool
 }
 
-// Fronts returns what "make failover" measures, dengine-lb first.
+// Frontends returns the frontends that "make failover" measures, starting with dengine-lb.
 func Fronts() []Front {
 	return []Front{
 		{Name: "dengine", What: "dengine-lb", Label: "dengine-lb"},
@@ -51,9 +53,11 @@ func Fronts() []Front {
 			File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
 		{Name: "etcd", What: "etcd and its client", Label: "etcd", IsEtcd: true},
-		// By default, both systems wait for a silent leader for up to a second. These two have a tenth of that.
+		// By default, both systems wait up to a second for an unresponsive leader. The next two
+		// entries reduce that to 100 ms.
 		{
-			Name: "etcd-100ms", What: "etcd and its client, election timeout of 100 ms", Label: "etcd, timeout 100 ms", IsEtcd: true,
+			Name: "etcd-100ms", What: "etcd and its client, election timeout of 100 ms",
+			Label: "etcd, timeout 100 ms", IsEtcd: true,
 			NodeArgs: []string{"--heartbeat-interval", "10", "--election-timeout", "100"},
 		},
 		{
@@ -63,13 +67,13 @@ func Fronts() []Front {
 	}
 }
 
-// Rival reports whether the front is a program of another project.
+// ThirdParty reports whether f is etcd or a third-party proxy.
 func (f Front) Rival() bool { return f.Program != "" || f.IsEtcd }
 
-// IsProxy reports whether the front is a proxy in front of dengine nodes with their default timeouts.
+// IsProxy reports whether f is a proxy for dengine nodes that use the default timeouts.
 func (f Front) IsProxy() bool { return !f.IsDirect && !f.IsEtcd && f.NodeArgs == nil }
 
-// Measures reports whether a fault is measured through the front.
+// Supports reports whether fault should be measured with this frontend.
 func (f Front) Measures(fault Fault) bool {
 	switch {
 	case f.TLS && fault.Needs.Relays: // see harness.Options.Relays
@@ -82,8 +86,8 @@ func (f Front) Measures(fault Fault) bool {
 	return true
 }
 
-// Version returns the version of a rival, or an error if it is not installed. It returns "" for
-// dengine. root is the directory of the repository.
+// Version returns the version of a third-party frontend, or an error if it is not installed. It
+// returns "" for dengine. root is the repository root.
 func (f Front) Version(root string) (string, error) {
 	switch {
 	case f.IsEtcd:
@@ -94,17 +98,20 @@ func (f Front) Version(root string) (string, error) {
 	return "", nil
 }
 
-// Start runs the proxy of another project until the test ends, and returns the address for clients. The configuration is
-// the file in the repository at root, with the ports of c. For dengine-lb, Start returns the address of c's balancer.
+// Start runs a third-party proxy for the duration of the test and returns its address. The config
+// file is read from the repository at root and rewritten to use c's ports. For dengine-lb, Start
+// just returns the address of c's balancer.
 func (f Front) Start(t harness.T, c *harness.Cluster, root string) string {
 	t.Helper()
 	if !f.Rival() {
 		return c.Front
 	}
+
 	path, err := harness.Find(f.Program)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := os.ReadFile(filepath.Join(root, f.File))
 	if err != nil {
 		t.Fatal(err)
@@ -114,6 +121,7 @@ func (f Front) Start(t harness.T, c *harness.Cluster, root string) string {
 	if err := os.WriteFile(file, WithPorts(text, c, addr), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	paths := strings.NewReplacer("FILE", file, "DIR", dir)
 	var args []string
 	for _, a := range f.Run {
@@ -126,7 +134,8 @@ func (f Front) Start(t harness.T, c *harness.Cluster, root string) string {
 
 var samplePort = regexp.MustCompile(`\b(808[0-3]|908[1-3]|1000[1-3])\b`)
 
-// WithPorts replaces the ports in a sample file by those of a cluster, and 8080 by the port of front.
+// WithPorts rewrites a sample config to use c's ports. Port 8080 is replaced with the port in
+// frontend.
 func WithPorts(text []byte, c *harness.Cluster, front string) []byte {
 	ports := map[string]string{"8080": port(front)}
 	for i, p := range c.Nodes {
@@ -139,7 +148,7 @@ func WithPorts(text []byte, c *harness.Cluster, front string) []byte {
 
 func port(addr string) string {
 	_, port, err := net.SplitHostPort(addr)
-	if err != nil { // the harness has created the address
+	if err != nil { // addresses from the harness are always valid
 		panic(err)
 	}
 	return port

@@ -11,10 +11,10 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// maxExamples limits Row.Examples.
+// maxExamples is the maximum length of Row.Examples.
 const maxExamples = 10
 
-// Row has the results for one fault and one front. Times are in milliseconds.
+// A Row holds the results for one fault on one frontend. Times are in milliseconds.
 type Row struct {
 	Name     string `json:"name"`  // name of the fault
 	Fault    string `json:"fault"` // description of the fault
@@ -25,27 +25,27 @@ type Row struct {
 	Failed      int            `json:"failed"` // failed writes
 	Reads       int            `json:"reads"`
 	FailedReads int            `json:"failed_reads"`
-	StaleReads  int            `json:"stale_reads"` // reads that did not return a write that was acknowledged before
-	Lost        int            `json:"lost"`        // acknowledged writes that a node lacks
-	Doubled     int            `json:"doubled"`     // writes that were applied twice, or although the response said otherwise
+	StaleReads  int            `json:"stale_reads"` // reads that missed a previously acknowledged write
+	Lost        int            `json:"lost"`        // acknowledged writes missing from a node
+	Doubled     int            `json:"doubled"`     // writes applied twice, or applied despite being rejected
 	Reasons     map[string]int `json:"reasons,omitempty"`
-	Examples    []string       `json:"examples,omitempty"` // keys with lost or doubled writes
+	Examples    []string       `json:"examples,omitempty"` // keys with lost or duplicated writes
 
 	StallP50  float64 `json:"stall_p50_ms"`
 	StallP99  float64 `json:"stall_p99_ms"`
 	StallMax  float64 `json:"stall_max_ms"`
-	SyncInMax float64 `json:"sync_in_max_ms"` // longest fdatasync of the tool's own file during that stall
+	SyncInMax float64 `json:"sync_in_max_ms"` // slowest disk probe during the longest stall
 	Slowest   float64 `json:"slowest_ms"`     // slowest request
-	BackP50   float64 `json:"back_p50_ms"`    // from the end of the fault until the cluster is complete
+	BackP50   float64 `json:"back_p50_ms"`    // time from healing the fault to full recovery
 	BackMax   float64 `json:"back_max_ms"`
 
-	Stolen float64 `json:"stolen_percent"` // processor time that the host gave to other virtual machines
+	Stolen float64 `json:"stolen_percent"` // CPU time that the hypervisor gave to other VMs
 
-	Over    []string `json:"over,omitempty"`    // limits that the row exceeds
-	Problem string   `json:"problem,omitempty"` // why the measurement was impossible
+	Over    []string `json:"over,omitempty"`    // limits that were exceeded
+	Problem string   `json:"problem,omitempty"` // why the measurement failed, if it did
 }
 
-// Unmeasured returns the row of a measurement that was impossible.
+// Unmeasured returns a placeholder row for a measurement that could not be completed.
 func Unmeasured(s Setup, problem string) Row {
 	return Row{Name: s.Fault.Name, Fault: s.Fault.What, Front: s.Front.What, Problem: problem}
 }
@@ -57,12 +57,14 @@ func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.V
 		Writes: total.Writes, Failed: failed, Reads: total.Requests - total.Writes, FailedReads: total.Errors - failed,
 		StaleReads: total.Stale, Reasons: total.Reasons, Slowest: ms(total.Worst.Took),
 	}
+
 	for i, v := range violations {
 		r.Lost, r.Doubled = r.Lost+v.Lost, r.Doubled+v.Doubled
 		if i < maxExamples {
 			r.Examples = append(r.Examples, fmt.Sprintf("%+v", v))
 		}
 	}
+
 	var stalls, backs []time.Duration
 	for _, a := range attempts {
 		stalls, backs = append(stalls, a.stall), append(backs, a.back)
@@ -70,6 +72,7 @@ func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.V
 			r.SyncInMax = ms(a.sync)
 		}
 	}
+
 	r.StallP50, r.StallP99, r.StallMax = ms(stats.Quantile(stalls, 0.5)), ms(stats.Quantile(stalls, 0.99)), ms(stats.Quantile(stalls, 1))
 	r.BackP50, r.BackMax = ms(stats.Quantile(backs, 0.5)), ms(stats.Quantile(backs, 1))
 	return r
@@ -79,14 +82,15 @@ func ms(d time.Duration) float64 {
 	return float64(d.Round(100*time.Microsecond)) / float64(time.Millisecond)
 }
 
-// Compare records the limits that the row exceeds. Without a control, it skips the limit that is relative to the
-// control.
+// CheckLimits records any exceeded limits in r.Exceeded. If control is nil, limit.AboveControl is
+// ignored.
 func (r *Row) Compare(limit Limit, control *Row) {
 	over := func(what string, got float64, limit time.Duration) {
 		if limit > 0 && got > ms(limit) {
 			r.Over = append(r.Over, fmt.Sprintf("stall %s is %v ms, the limit is %v ms", what, got, ms(limit)))
 		}
 	}
+
 	over("p50", r.StallP50, limit.P50)
 	over("max", r.StallMax, limit.Max)
 	if limit.AboveControl > 0 && control != nil {
@@ -94,18 +98,19 @@ func (r *Row) Compare(limit Limit, control *Row) {
 	}
 }
 
-// Bad reports whether a request failed, or a response was wrong.
+// HasErrors reports whether the measurement or any request failed, or any response was incorrect.
 func (r Row) Bad() bool {
 	return r.Problem != "" || r.Failed+r.FailedReads+r.StaleReads+r.Lost+r.Doubled > 0
 }
 
-// WriteTable writes the rows as a table in Markdown, with notes below it.
+// WriteTable writes rows as a Markdown table, followed by notes.
 func WriteTable(w io.Writer, rows []Row) error {
 	head := []string{"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled", "stall p50", "p99", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen"}
 	var cells [][]string
 	for _, r := range rows {
 		cells = append(cells, r.cells())
 	}
+
 	out := stats.Table(head, cells)
 	for _, r := range rows {
 		for _, note := range r.notes() {
@@ -120,6 +125,7 @@ func (r Row) cells() []string {
 	if r.Problem != "" {
 		return append([]string{r.Fault, r.Front, "not measured"}, make([]string, 12)...)
 	}
+
 	mark := ""
 	if len(r.Over) > 0 {
 		mark = " (over)"
@@ -132,7 +138,7 @@ func (r Row) cells() []string {
 		FormatMillis(r.Slowest), FormatMillis(r.BackP50), fmt.Sprintf("%.0f %%", r.Stolen))
 }
 
-// FormatMillis formats milliseconds for people.
+// FormatMillis formats a duration in milliseconds for display.
 func FormatMillis(ms float64) string {
 	if ms >= 1000 {
 		return fmt.Sprintf("%.2f s", ms/1000)
@@ -145,6 +151,7 @@ func (r Row) notes() []string {
 	if r.Problem != "" {
 		return append(out, r.Problem)
 	}
+
 	out = append(out, r.Over...)
 	for _, why := range slices.Sorted(maps.Keys(r.Reasons)) {
 		out = append(out, fmt.Sprintf("%d × %s", r.Reasons[why], why))

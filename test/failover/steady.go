@@ -21,49 +21,52 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// Busy describes a test of healthy clusters on a busy machine.
+// An Overload describes a test that runs healthy clusters on an overloaded machine.
 type Busy struct {
 	Loops  int           // number of busy loops
-	Calm   time.Duration // time before the loops in which the CPU use of an idle leader is measured; 0: skip this
-	Lasts  time.Duration // duration of the loops
-	Pause  time.Duration // for which each leader is stopped every 10 s during that time; 0: never
-	Writes int           // writes per second to one of two clusters; the other is idle
+	Calm   time.Duration // how long to measure the idle leader's CPU usage beforehand; zero to skip
+	Lasts  time.Duration // how long the busy loops run
+	Pause  time.Duration // if non-zero, suspend each leader for this long every 10 s
+	Writes int           // writes per second to one of the two clusters; the other stays idle
 
 	NodeArgs []string // additional flags for every node
 }
 
-// Steady has the results for one cluster.
+// An OverloadResult holds the results for one cluster.
 type Steady struct {
 	Cluster   string
 	Elections uint64        // number of new terms
-	Flaps     int           // how often a primary lost its lease while it still led, and so failed /primary
-	NotReady  []string      // responses of the balancer's /readyz other than 200
+	Flaps     int           // times a leader lost its lease and failed /primary without stepping down
+	NotReady  []string      // failed responses from the balancer's /readyz
 	Causes    []string      // log lines about elections
-	Cores     float64       // processors that the leader used before the loops, only for the idle cluster
+	Cores     float64       // the leader's CPU usage before the overload; idle cluster only
 	Stall     time.Duration // longest time without a successful write
 	Writes    int
-	Failed    int // writes and reads
+	Failed    int // includes both reads and writes
 }
 
-// electionLine is part of each log line about the cause of an election, or of a leader that steps down. The field has
-// the delay of the process's timers.
+// electionLogField appears in every log line that explains why an election started or a leader
+// stepped down. Its value is how late the process's timers fired.
 const electionLine = `"late":`
 
-// Measure runs an idle cluster, and one that gets writes, next to the loops. The loops have a session of their own:
-// Linux first divides processor time between sessions, so loops in the clusters' session would have no effect on them.
+// Measure runs two clusters alongside the busy loops, one idle and one receiving writes. The loops
+// run in a separate session because Linux divides CPU time between sessions first, so loops in the
+// same session would not starve the clusters.
 func (b Busy) Measure(t harness.T) []Steady {
 	t.Helper()
 	o := harness.Options{NodeArgs: b.NodeArgs}
 	idle, written := harness.Start(t, o), harness.Start(t, o)
 	out := []Steady{{Cluster: "idle"}, {Cluster: fmt.Sprintf("%d writes/s", b.Writes)}}
+
 	if b.Calm > 0 {
-		use, err := meter.New(idle.Leader().PID()).Over(func() { time.Sleep(b.Calm) }) // a measurement of fixed length
+		use, err := meter.New(idle.Leader().PID()).Over(func() { time.Sleep(b.Calm) })
 		if err != nil {
 			t.Fatal(err)
 		}
 		out[0].Cores = use.Servers
 		t.Logf("the idle leader uses %.1f %% of a processor", 100*use.Servers)
 	}
+
 	l := load.Start(written.Front, nil, Clients(b.Writes, 10))
 	t.Cleanup(l.End)
 	AwaitWrites(t, l, warmUp)
@@ -73,10 +76,12 @@ func (b Busy) Measure(t harness.T) []Steady {
 	for _, c := range clusters {
 		terms = append(terms, term(c))
 	}
-	l.Second() // what follows is measured
+
+	l.Second() // start a new measurement window
 	began := time.Now()
 	end := b.start(t)
 	t.Logf("%d loops for %v", b.Loops, b.Lasts)
+
 	var watchers sync.WaitGroup
 	for i, c := range clusters {
 		watchers.Go(func() { out[i].NotReady = watchReadiness(c, began.Add(b.Lasts)) })
@@ -85,6 +90,7 @@ func (b Busy) Measure(t harness.T) []Steady {
 	watchers.Wait()
 	out[1].Stall = l.Second().Stall
 	end()
+
 	for i, c := range clusters {
 		out[i].Elections = term(c) - terms[i]
 		out[i].Flaps = flaps(c, began)
@@ -96,7 +102,7 @@ func (b Busy) Measure(t harness.T) []Steady {
 	return out
 }
 
-// watchReadiness polls the balancer's /readyz until end, and returns the failures.
+// watchReadiness polls the balancer's /readyz until the deadline and returns any failures.
 func watchReadiness(c *harness.Cluster, end time.Time) (failures []string) {
 	for tick := time.Tick(100 * time.Millisecond); time.Now().Before(end); <-tick {
 		a, err := c.Try(http.MethodGet, "http://"+c.Admin+healthcheck.PathReady, "")
@@ -109,10 +115,11 @@ func watchReadiness(c *harness.Cluster, end time.Time) (failures []string) {
 	return failures
 }
 
-// pauseInterval is the time from one pause of the leaders to the next.
+// pauseInterval is how often the leaders are suspended.
 const pauseInterval = 10 * time.Second
 
-// pauseLeaders returns at end. Until then, it stops the present leaders for Busy.Pause again and again.
+// pauseLeaders blocks until the deadline, periodically suspending each cluster's current leader for
+// o.Pause.
 func (b Busy) pauseLeaders(clusters []*harness.Cluster, end time.Time) {
 	for next := time.Now(); b.Pause > 0 && next.Add(pauseInterval).Before(end); next = next.Add(pauseInterval) {
 		time.Sleep(time.Until(next))
@@ -126,7 +133,8 @@ func (b Busy) pauseLeaders(clusters []*harness.Cluster, end time.Time) {
 	time.Sleep(time.Until(end))
 }
 
-// flaps counts how often a node has logged since then that it still leads, but is no longer primary.
+// countFlaps returns how many times a node stopped being primary while remaining the leader,
+// according to the logs after the given time.
 func flaps(c *harness.Cluster, since time.Time) (count int) {
 	for _, p := range c.Nodes {
 		wasPrimary := false
@@ -134,7 +142,8 @@ func flaps(c *harness.Cluster, since time.Time) (count int) {
 			if !strings.Contains(l.text, "role changed") {
 				continue
 			}
-			fields := strings.ReplaceAll(l.text, " ", "") // only one format of the log has spaces
+
+			fields := strings.ReplaceAll(l.text, " ", "") // the log formats differ in their use of spaces
 			isPrimary := strings.Contains(fields, `"primary":true`)
 			if wasPrimary && !isPrimary && strings.Contains(fields, `"role":"leader"`) && l.at.After(since) {
 				count++
@@ -145,7 +154,7 @@ func flaps(c *harness.Cluster, since time.Time) (count int) {
 	return count
 }
 
-// term returns the newest term that a node knows.
+// highestTerm returns the highest term reported by any node.
 func term(c *harness.Cluster) (latest uint64) {
 	c.T.Helper()
 	c.WaitReady()
@@ -159,13 +168,15 @@ func term(c *harness.Cluster) (latest uint64) {
 	return latest
 }
 
-// causes returns the log lines about elections since then, sorted by time.
+// electionLogs returns the election-related lines logged after the given time, in chronological
+// order.
 func causes(c *harness.Cluster, since time.Time) (out []string) {
 	var lines []logLine
 	for _, p := range c.Nodes {
 		lines = append(lines, readLog(p.Name, p.Log())...)
 	}
 	slices.SortStableFunc(lines, func(a, b logLine) int { return a.at.Compare(b.at) })
+
 	for _, l := range lines {
 		if l.at.After(since) && strings.Contains(l.text, electionLine) {
 			out = append(out, l.text)
@@ -174,35 +185,38 @@ func causes(c *harness.Cluster, since time.Time) (out []string) {
 	return out
 }
 
-// spin is the argument with which a program that calls SpinIfAsked runs the loops.
+// spinFlag tells MaybeSpin to run the busy loops.
 const spin = "--spin="
 
-// start runs this program again, as the loops.
+// startLoops re-executes this program to run the busy loops.
 func (b Busy) start(t harness.T) (end func()) {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(self, spin+strconv.Itoa(b.Loops))
 	cmd.Env = append(os.Environ(), "GODEBUG=asyncpreemptoff=1") // the runtime must not preempt the loops
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	input, err := cmd.StdinPipe() // the loops end when this pipe is closed, also if this program is killed
+	input, err := cmd.StdinPipe() // the child exits when this pipe closes, even if we are killed
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	end = sync.OnceFunc(func() {
 		input.Close()
-		_ = cmd.Wait() // the exit code has no meaning
+		_ = cmd.Wait() // the exit status doesn't matter
 	})
 	t.Cleanup(end)
 	return end
 }
 
-// SpinIfAsked runs the loops, and does not return, if args say so. Programs that call Measure call it first.
+// MaybeSpin runs the busy loops if args requests them, in which case it never returns. Programs
+// that use Overload.Measure must call it at start-up.
 func SpinIfAsked(args []string) {
 	if len(args) != 1 || !strings.HasPrefix(args[0], spin) {
 		return
@@ -211,14 +225,16 @@ func SpinIfAsked(args []string) {
 	if err != nil {
 		panic(err)
 	}
-	debug.SetGCPercent(-1) // the garbage collector would wait for the loops
+
+	debug.SetGCPercent(-1) // a GC cycle would block waiting for the loops
 	runtime.GOMAXPROCS(n + 1)
 	for range n {
 		go func() {
-			for i := 0; i >= 0; i++ { // endless in practice
+			for i := 0; i >= 0; i++ { // effectively infinite
 			}
 		}()
 	}
+
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	os.Exit(0)
 }

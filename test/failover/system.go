@@ -10,24 +10,26 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// system is a running cluster of dengine or of etcd.
+// A system is a running dengine or etcd cluster.
 type system interface {
-	// prepare chooses the victim of a fault, and returns the steps of one attempt. heal returns when
-	// the cluster is complete again.
+	// prepare picks a victim and returns functions that inject and heal the fault. heal blocks
+	// until the cluster has fully recovered.
 	prepare(Fault) (strike, heal func())
-	// check compares the data of each member with the responses to a load that has ended.
+
+	// check verifies each member's data against the responses that the load received. The load must
+	// be stopped first.
 	check(*load.Load) []load.Violation
 }
 
-// target says how a system is measured.
+// A target describes where and how to send load to a system.
 type target struct {
-	addr    string       // for clients
-	tls     *tls.Config  // nil for plain connections
-	service load.Service // nil: the load uses /kv
-	dir     string       // on the disk of the members
+	addr    string       // address that clients connect to
+	tls     *tls.Config  // nil if TLS is disabled
+	service load.Service // if nil, the load uses /kv
+	dir     string       // a directory on the same disk as the members' data
 }
 
-// startSystem starts the system and the front of a setup.
+// startSystem starts the cluster and frontend described by s.
 func startSystem(t harness.T, s Setup) (system, target) {
 	t.Helper()
 	if s.Front.IsEtcd {
@@ -36,11 +38,11 @@ func startSystem(t harness.T, s Setup) (system, target) {
 	return startDengine(t, s)
 }
 
-// dengine is a system of dengine nodes.
+// dengine implements system for a dengine cluster.
 type dengine struct {
 	cluster *harness.Cluster
-	bank    *bank            // nil: the load uses /kv
-	entry   *harness.Process // the node to which the clients connect; nil behind a proxy
+	bank    *bank            // if nil, the load uses /kv
+	entry   *harness.Process // the node that clients connect to; nil if they use a proxy
 	settle  time.Duration    // see Setup.Settle
 }
 
@@ -51,6 +53,7 @@ func startDengine(t harness.T, s Setup) (*dengine, target) {
 	o.TLS = s.Front.TLS
 	o.NodeArgs = slices.Concat(o.NodeArgs, s.Front.NodeArgs)
 	c := harness.Start(t, o)
+
 	d := &dengine{cluster: c, settle: s.Settle}
 	to := target{tls: c.TLS, dir: filepath.Dir(c.Nodes[0].Dir)}
 	if s.Front.IsDirect {
@@ -79,15 +82,16 @@ func (d *dengine) prepare(f Fault) (strike, heal func()) {
 	return func() { f.Strike(c, victim) }, func() { f.Heal(c, victim) }
 }
 
-// spareEntry moves leadership away from the clients' node, so that this node survives the next fault.
-// The new leader then gets as much time to settle as one that follows a fault. In its first second,
-// followers would wait longer for it.
+// demoteEntryNode moves leadership away from the node that clients connect to, so that it survives
+// the next fault. It then lets the new leader settle for as long as it would after a fault, because
+// followers use a longer timeout during a leader's first second.
 func (d *dengine) spareEntry() {
 	c := d.cluster
 	if c.Leader() != d.entry {
 		return
 	}
-	harness.Eventually(c.T, "another leader than "+d.entry.Name, func() error {
+
+	harness.Eventually(c.T, "a leader other than "+d.entry.Name, func() error {
 		if c.Leader() != d.entry {
 			return nil
 		}

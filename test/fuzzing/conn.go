@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// patience is the time limit for a server to close a Conn. A correct server does not reach it, because it never has to
-// wait for data.
+// closeTimeout is how long a server has to close a Conn. A correct server never hits it, because
+// reads never block.
 const patience = 30 * time.Second
 
-// Conn is a connection in memory. Its peer has sent all its data, and then stays silent: a read after the last byte
-// returns a timeout at once, so that fuzz targets never wait for a server's timeout.
+// A Conn is an in-memory connection whose peer has sent all of its data and gone idle. Reading past
+// the end of the data times out immediately, so fuzz targets never have to wait for a real timeout.
 type Conn struct {
 	sent  []byte
 	ended chan struct{}
@@ -24,13 +24,13 @@ type Conn struct {
 	out  bytes.Buffer
 }
 
-// NewConn returns a connection from which the server reads in.
+// NewConn returns a Conn that delivers the given input to the server.
 func NewConn(in []byte) *Conn {
 	return &Conn{sent: in, rest: in, ended: make(chan struct{})}
 }
 
-// Answered waits until the server has closed the connection, and returns the data that it wrote. The test fails if the
-// server does not close the connection.
+// Output waits for the server to close the connection and returns everything that it wrote. It
+// fails the test if the connection stays open.
 func (c *Conn) Answered(t testing.TB) []byte {
 	t.Helper()
 	limit := time.NewTimer(patience)
@@ -39,10 +39,11 @@ func (c *Conn) Answered(t testing.TB) []byte {
 	case <-c.ended:
 	case <-limit.C:
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.closed() {
-		t.Fatalf("the server does not close the connection after %q and its response %q", c.sent, c.out.Bytes())
+		t.Fatalf("server did not close the connection; input %q, output %q", c.sent, c.out.Bytes())
 	}
 	return c.out.Bytes()
 }
@@ -66,6 +67,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	case len(c.rest) == 0:
 		return 0, os.ErrDeadlineExceeded
 	}
+
 	n := copy(p, c.rest)
 	c.rest = c.rest[n:]
 	return n, nil

@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// ReadRequest parses a request, and does not read the next one.
 func TestReadRequest(t *testing.T) {
 	t.Parallel()
 	const next = "GET /next HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -31,12 +30,13 @@ func TestReadRequest(t *testing.T) {
 		r := bufio.NewReader(strings.NewReader(in))
 		q, err := fuzzing.ReadRequest(r)
 		if !errors.Is(err, want.err) {
-			t.Errorf("%q: %v, want %v", in, err, want.err)
+			t.Errorf("ReadRequest(%q): error = %v, want %v", in, err, want.err)
 			continue
 		}
 		if err != nil {
 			continue
 		}
+
 		if q.Target != want.target || string(q.Body) != want.body || q.Host != "x" {
 			t.Errorf("%q: got %+v, want target %q, body %q and host x", in, q, want.target, want.body)
 		}
@@ -46,7 +46,7 @@ func TestReadRequest(t *testing.T) {
 	}
 }
 
-// recorder records only whether the test has failed.
+// fakeT is a testing.TB that records failures instead of reporting them.
 type recorder struct {
 	testing.TB
 	failed bool
@@ -55,13 +55,14 @@ type recorder struct {
 func (r *recorder) Helper()               {}
 func (r *recorder) Errorf(string, ...any) { r.failed = true }
 
-// Understood must fail if a server has parsed the body of a request as another request.
+// CheckRequests must fail if a server mistakes a request's body for another request.
 func TestUnderstoodDetectsASmuggledRequest(t *testing.T) {
 	t.Parallel()
 	in := []byte("PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 32\r\n\r\nGET /b HTTP/1.1\r\nHost: x\r\n\r\n....")
 	whole := fuzzing.Request{Method: "PUT", Target: "/a", Host: "x", Body: in[len(in)-32:]}
 	short := whole
 	short.Body = nil
+
 	for _, c := range []struct {
 		got  []fuzzing.Request
 		fail bool
@@ -72,7 +73,7 @@ func TestUnderstoodDetectsASmuggledRequest(t *testing.T) {
 	} {
 		r := new(recorder)
 		if fuzzing.Understood(r, in, c.got); r.failed != c.fail {
-			t.Errorf("%+v: failed %v, want %v", c.got, r.failed, c.fail)
+			t.Errorf("CheckRequests(%+v): failed = %v, want %v", c.got, r.failed, c.fail)
 		}
 	}
 }

@@ -1,5 +1,6 @@
-// Package fuzzing has helpers for the fuzz targets of several packages: a connection in memory, a strict reader of HTTP
-// as a reference, and the rules that every program's settings file must follow. Only tests import it.
+// Package fuzzing provides helpers shared by fuzz targets: an in-memory connection, a strict
+// reference parser for HTTP, and checks that apply to every program's settings file. It is only
+// imported by tests.
 package fuzzing
 
 import (
@@ -18,32 +19,34 @@ import (
 // ErrMalformed means that the data is not valid HTTP, as opposed to incomplete.
 var ErrMalformed = errors.New("not valid HTTP")
 
-// maxHead is the limit for the head of a request, in bytes.
+// maxHeaderBytes limits the size of a request's headers.
 const maxHead = 1 << 20
 
-// Request is an HTTP request as a reader has parsed it.
+// A Request is a parsed HTTP request.
 type Request struct {
 	Method string
 	Target string // path and query, or *
 	Host   string
-	Header http.Header // without Host
+	Header http.Header // excludes Host
 	Body   []byte
 }
 
-// ReadRequest reads one request with the parser of the standard library. An error
-// wraps ErrMalformed, or comes from the connection: io.EOF if there was no request, or io.ErrUnexpectedEOF if the
-// request was incomplete.
+// ReadRequest reads one request using the standard library's parser. If the request is invalid, the
+// error wraps ErrMalformed. Other errors come from the connection: io.EOF if there was no request,
+// or io.ErrUnexpectedEOF if it was truncated.
 func ReadRequest(r *bufio.Reader) (Request, error) {
 	head, err := readHead(r)
 	if err != nil {
 		return Request{}, err
 	}
+
 	method, rest, _ := strings.Cut(head, " ")
 	line, fields, _ := strings.Cut(rest, "\n")
 	i := strings.LastIndexByte(line, ' ')
 	if i <= 0 || strings.ContainsFunc(line[:i], func(c rune) bool { return c <= ' ' || c == 0x7f }) {
-		return Request{}, fmt.Errorf("%w: request line of %q", ErrMalformed, head)
+		return Request{}, fmt.Errorf("%w: bad request line in %q", ErrMalformed, head)
 	}
+
 	q := Request{Method: method, Target: pathOf(line[:i])}
 	parsed, err := http.ReadRequest(bufio.NewReader(strings.NewReader(method + " / " + line[i+1:] + "\n" + fields)))
 	if err != nil {
@@ -54,12 +57,13 @@ func ReadRequest(r *bufio.Reader) (Request, error) {
 	return q, err
 }
 
-// pathOf returns the path and query of a target, which may be a URL.
+// pathAndQuery returns the path and query of a request target, which may be an absolute URL.
 func pathOf(target string) string {
 	_, rest, ok := strings.Cut(target, "://")
 	if target[0] == '/' || !ok {
 		return target
 	}
+
 	_, path, ok := strings.Cut(rest, "/")
 	if host, query, asks := strings.Cut(rest, "?"); asks && !strings.Contains(host, "/") {
 		return "/?" + query
@@ -84,12 +88,12 @@ func readHead(r *bufio.Reader) (string, error) {
 		case line == "\r\n" || line == "\n":
 			return head.String(), nil
 		case head.Len() > maxHead:
-			return "", fmt.Errorf("%w: a head of more than %d bytes", ErrMalformed, maxHead)
+			return "", fmt.Errorf("%w: headers exceed %d bytes", ErrMalformed, maxHead)
 		}
 	}
 }
 
-// readBody reads the body that the head describes.
+// readBody reads a request body from r, using the framing specified by req's headers.
 func readBody(r *bufio.Reader, q *http.Request) ([]byte, error) {
 	if len(q.TransferEncoding) == 0 {
 		body, err := io.ReadAll(io.LimitReader(r, q.ContentLength))
@@ -98,13 +102,15 @@ func readBody(r *bufio.Reader, q *http.Request) ([]byte, error) {
 		}
 		return body, err
 	}
+
 	body, err := io.ReadAll(httputil.NewChunkedReader(r))
-	for line := "."; err == nil && line != "\r\n" && line != "\n"; { // the trailers, and the empty line after them
+	for line := "."; err == nil && line != "\r\n" && line != "\n"; { // skip the trailers and the final blank line
 		line, err = r.ReadString('\n')
 	}
 	if err == io.EOF { // the last chunk has arrived, so the body is complete (RFC 9112, section 8)
 		err = nil
 	}
+
 	var network net.Error
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &network) {
 		err = fmt.Errorf("%w: %w", ErrMalformed, err)
@@ -112,9 +118,9 @@ func readBody(r *bufio.Reader, q *http.Request) ([]byte, error) {
 	return body, err
 }
 
-// Understood checks that the requests that a server has accepted are those that ReadRequest finds in its input.
-// Otherwise, a proxy in front of the server could interpret the input differently. Requests after the first malformed
-// one are not compared.
+// CheckRequests verifies that a server parsed its input into the same requests as ReadRequest does.
+// Any difference means that a proxy in front of the server could interpret the input differently.
+// The comparison stops at the first malformed request.
 func Understood(t testing.TB, in []byte, got []Request) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(in))
@@ -124,7 +130,7 @@ func Understood(t testing.TB, in []byte, got []Request) {
 		case errors.Is(err, ErrMalformed):
 			return
 		case err != nil:
-			t.Errorf("%q: the server accepted request %d, which does not exist: %+v; %v", in, i, g, err)
+			t.Errorf("input %q: server accepted request %d (%+v), but the reference parser returned %v", in, i, g, err)
 			return
 		case g.Method != want.Method || g.Target != want.Target || !strings.EqualFold(g.Host, want.Host) || !bytes.Equal(g.Body, want.Body):
 			t.Errorf("%q: the server parsed request %d as %+v, want %+v", in, i, g, want)
@@ -133,7 +139,7 @@ func Understood(t testing.TB, in []byte, got []Request) {
 	}
 }
 
-// Answer is an HTTP response and its request.
+// A Response is an HTTP response, together with the request that it answers.
 type Answer struct {
 	To     Request
 	Status int
@@ -141,8 +147,8 @@ type Answer struct {
 	Body   []byte
 }
 
-// ReadAnswer reads the response to a request with this method, and skips interim responses. If the body is incomplete,
-// ReadAnswer returns the received part with the error.
+// ReadResponse reads the response to a request with the given method, skipping interim responses.
+// If the body is truncated, it returns the partial body along with the error.
 func ReadAnswer(r *bufio.Reader, method string) (Answer, error) {
 	for {
 		resp, err := http.ReadResponse(r, &http.Request{Method: method})
@@ -157,9 +163,11 @@ func ReadAnswer(r *bufio.Reader, method string) (Answer, error) {
 	}
 }
 
-// Answers parses out, the output of a server for the input in: it must consist of one valid response for each request,
-// in order. Answers returns the responses to requests that ReadRequest accepts. For the first malformed request, only
-// the head of the response is read, since the request may have been a HEAD. Later responses are ignored.
+// ParseResponses parses a server's output, which must contain one valid response per request in the
+// input, in order. It returns the responses to the requests that ReadRequest accepts.
+//
+// For the first malformed request, only the response headers are read, since it may have been a
+// HEAD request. Any later responses are ignored.
 func Answers(t testing.TB, in, out []byte) []Answer {
 	t.Helper()
 	sent, got := bufio.NewReader(bytes.NewReader(in)), bufio.NewReader(bytes.NewReader(out))
@@ -168,6 +176,7 @@ func Answers(t testing.TB, in, out []byte) []Answer {
 		if _, err := got.Peek(1); err != nil {
 			return all
 		}
+
 		q, errSent := ReadRequest(sent)
 		if errSent != nil {
 			q.Method = http.MethodHead
@@ -175,15 +184,17 @@ func Answers(t testing.TB, in, out []byte) []Answer {
 		a, err := ReadAnswer(got, q.Method)
 		switch {
 		case err != nil:
-			t.Errorf("%q: response %d of %q: %v", in, len(all)+1, out, err)
+			t.Errorf("input %q: cannot parse response %d in %q: %v", in, len(all)+1, out, err)
 			return all
 		case errSent != nil:
 			return all
 		}
+
 		a.To = q
 		all = append(all, a)
 		if q.Method == http.MethodHead && a.Status >= 400 {
-			return all // a server that rejects the head may send a body, and then closes the connection
+			// If the server rejected the headers, it may send a body before closing the connection.
+			return all
 		}
 	}
 }

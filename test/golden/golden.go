@@ -1,5 +1,5 @@
-// Package golden compares the output of a test with a golden file, whose text a person has reviewed.
-// "go test -update" writes the current output to the file.
+// Package golden compares test output with manually reviewed golden files. Run "go test -update" to
+// regenerate them.
 package golden
 
 import (
@@ -10,7 +10,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// Compare fails the test if got differs from the content of the file.
+// Compare fails the test if got differs from the contents of the file at path.
 func Compare(t testing.TB, path, got string) {
 	t.Helper()
 	if *update {
@@ -18,11 +18,12 @@ func Compare(t testing.TB, path, got string) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(path)
 	if err != nil {
-		t.Fatalf("%v; go test -update writes it", err)
+		t.Fatalf("%v; run go test -update to create it", err)
 	}
 	if got != string(want) {
-		t.Errorf("the output differs from %s, which go test -update rewrites; got:\n%s", path, got)
+		t.Errorf("output differs from %s (run go test -update to accept it); got:\n%s", path, got)
 	}
 }

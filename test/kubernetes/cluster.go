@@ -20,25 +20,27 @@ import (
 
 const (
 	manifestFile = "deploy/kubernetes/dengine.yaml"
-	// patience limits each wait. A pod's new address alone can be missing from DNS for 30 seconds.
+	// waitTimeout applies to every wait. It is generous because a pod's new address can take 30
+	// seconds just to appear in DNS.
 	patience = 5 * time.Minute
 )
 
-// cluster is one installation of the manifest, in a namespace of its own.
+// A cluster is an installation of the manifest in a dedicated namespace.
 type cluster struct {
 	p         *harness.Program
 	options   options
 	namespace string
-	token     string // secret for clients; empty without TLS and tokens
+	token     string // client token; empty unless TLS and tokens are enabled
 }
 
-// install applies the manifest in a new namespace that enforces the Pod Security level restricted,
-// and waits until all pods are ready.
+// install applies the manifest in a new namespace and waits for all pods to become ready. The
+// namespace enforces the "restricted" Pod Security level.
 func install(p *harness.Program, o options, isSecure bool) *cluster {
 	text, err := os.ReadFile(manifestFile)
 	if err != nil {
 		p.Fatal(err)
 	}
+
 	c := &cluster{p: p, options: o, namespace: "dengine-test-" + strings.ToLower(rand.Text()[:10])}
 	p.Cleanup(c.uninstall)
 	c.create(`{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": %q,
@@ -46,22 +48,26 @@ func install(p *harness.Program, o options, isSecure bool) *cluster {
 	if isSecure {
 		c.createSecrets()
 	}
+
 	c.input(adapt(string(text), o.image, isSecure), "apply", "--filename", "-")
 	c.awaitReady()
 	return c
 }
 
-// adapt edits the manifest as its comments tell users to.
+// customizeManifest edits the manifest the way a user would, following the instructions in its
+// comments.
 func adapt(manifest, image string, isSecure bool) string {
 	if isSecure {
 		manifest = strings.ReplaceAll(manifest, "  # DENGINE_", "  DENGINE_")
-	} else { // the load needs /kv, which a program on node.Main closes unless it has tokens
+	} else {
+		// The load needs /kv, which applications built on node.Main disable unless tokens are
+		// configured.
 		manifest = strings.Replace(manifest, "\ndata:\n", "\ndata:\n  DENGINE_KV_API: 'true'\n", 1)
 	}
 	return regexp.MustCompile(`(?m) image: .*$`).ReplaceAllLiteralString(manifest, " image: "+image)
 }
 
-// uninstall saves the logs after a failure, and deletes the namespace.
+// uninstall deletes the namespace, first saving the logs if the scenario failed.
 func (c *cluster) uninstall() {
 	if c.p.Failed() && !c.p.Halted() {
 		logs, _ := c.try("", "logs", "--selector", "app", "--prefix", "--tail", "500", "--ignore-errors")
@@ -73,13 +79,15 @@ func (c *cluster) uninstall() {
 	}
 }
 
-// createSecrets creates certificates and a token, and the Secrets that the manifest mounts.
+// createSecrets generates certificates and a token, and stores them in the Secrets that the
+// manifest mounts.
 func (c *cluster) createSecrets() {
 	dir := c.p.TempDir()
 	node := filepath.Join(harness.Programs(c.p), "dengine-node")
 	c.shell(`"$NODE" certs --out "$DIR" 'nodes=*.node.dengine' lb:lb=dengine && mkdir "$DIR/tokens" &&
 		"$NODE" token test read: write: >"$DIR/tokens/tokens" 2>"$DIR/secret"`, "NODE="+node, "DIR="+dir)
 	c.token = regexp.MustCompile(`dng_\S+`).FindString(c.shell(`cat "$DIR/secret"`, "DIR="+dir))
+
 	for name, folder := range map[string]string{"dengine-node-certs": "nodes", "dengine-lb-certs": "lb", "dengine-tokens": "tokens"} {
 		files := make(map[string][]byte)
 		paths, _ := filepath.Glob(filepath.Join(dir, folder, "*")) // the pattern is valid
@@ -90,16 +98,17 @@ func (c *cluster) createSecrets() {
 			}
 			files[filepath.Base(path)] = content
 		}
-		data, _ := json.Marshal(files) // a map of strings to bytes is always valid
+		data, _ := json.Marshal(files) // cannot fail for this type
 		c.create(`{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": %q}, "data": %s}`, name, data)
 	}
 }
 
-// execute runs a command to its end, and returns its standard output. The command has a process
-// group of its own, so that Ctrl-C does not interrupt the cleanup.
+// runScript runs a shell script and returns its standard output. The script gets its own process
+// group so that Ctrl-C does not interrupt cleanup.
 func execute(stdin string, env []string, script string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
 	defer cancel()
+
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", script, "sh"}, args...)...)
 	cmd.Env = append(os.Environ(), env...)
@@ -108,13 +117,14 @@ func execute(stdin string, env []string, script string, args ...string) (string,
 	cmd.Stderr = &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+
 	if err := cmd.Run(); err != nil {
 		return stdout.String(), fmt.Errorf("%s %q: %w: %s", script, args, err, &stderr)
 	}
 	return stdout.String(), nil
 }
 
-// must returns out. It ends the scenario after an error or an interrupt.
+// must returns out, or aborts the scenario if err is non-nil or the run was interrupted.
 func (c *cluster) must(out string, err error) string {
 	if err != nil || c.p.Halted() {
 		c.p.Fatalf("%v%.2000s", err, out)
@@ -122,39 +132,41 @@ func (c *cluster) must(out string, err error) string {
 	return out
 }
 
-// shell runs a command on this machine. The elements of env are NAME=value.
+// shell runs a script on the local machine. Each entry in env has the form NAME=value.
 func (c *cluster) shell(script string, env ...string) string {
 	return c.must(execute("", env, script))
 }
 
-// try runs kubectl in the namespace.
+// tryKubectl runs kubectl in the cluster's namespace.
 func (c *cluster) try(stdin string, args ...string) (string, error) {
 	where := []string{"--context", c.options.context, "--namespace", c.namespace}
 	return execute(stdin, nil, c.options.kubectl+` "$@"`, append(where, args...)...)
 }
 
-// input runs kubectl in the namespace, and ends the scenario if that fails.
-func (c *cluster) input(stdin string, args ...string) string { return c.must(c.try(stdin, args...)) }
+// kubectlWithInput is like tryKubectl but aborts the scenario on failure.
+func (c *cluster) input(stdin string, args ...string) string {
+	return c.must(c.try(stdin, args...))
+}
 
-// kubectl is input for commands that read nothing.
+// kubectl is like kubectlWithInput but provides no input.
 func (c *cluster) kubectl(args ...string) string { return c.input("", args...) }
 
-// create creates the object that a format and its arguments describe.
+// create creates a Kubernetes object from a printf-style manifest.
 func (c *cluster) create(format string, args ...any) {
 	c.input(fmt.Sprintf(format, args...), "create", "--filename", "-")
 }
 
-// get returns a field of an object.
+// get returns one field of a Kubernetes object, selected by JSONPath.
 func (c *cluster) get(object, field string) string {
 	return c.kubectl("get", object, "--output", "jsonpath={"+field+"}")
 }
 
-// node runs a command of dengine-node in the pod dengine-0.
+// nodeCommand runs a dengine-node subcommand in pod dengine-0.
 func (c *cluster) node(stdin string, args ...string) (string, error) {
 	return c.try(stdin, append([]string{"exec", "--stdin", "dengine-0", "--", "dengine-node"}, args...)...)
 }
 
-// await repeats check until it returns nil, and ends the scenario if that takes too long.
+// waitFor polls check until it returns nil, and aborts the scenario on timeout.
 func (c *cluster) await(what string, check func() error) {
 	end := time.Now().Add(patience)
 	for tick := time.Tick(time.Second); ; <-tick {
@@ -163,17 +175,18 @@ func (c *cluster) await(what string, check func() error) {
 			return
 		}
 		if time.Now().After(end) || c.p.Halted() {
-			c.p.Fatalf("waited in vain for %s: %v", what, err)
+			c.p.Fatalf("gave up waiting for %s: %v", what, err)
 		}
 	}
 }
 
-// members returns the members according to the leader.
+// members returns the membership as reported by the leader.
 func (c *cluster) members() (m healthcheck.Membership, err error) {
 	out, err := c.node("", "members", "--json")
 	if err != nil {
 		return m, err
 	}
+
 	if err := json.Unmarshal([]byte(out), &m); err != nil {
 		return m, err
 	}
@@ -189,19 +202,21 @@ func (c *cluster) leader() string {
 	return c.must(m.Leader.ID, err)
 }
 
-// awaitReady waits until all pods are ready, and the voters are exactly the nodes in these pods.
+// waitUntilReady waits until every pod is ready and the cluster has exactly one voter per node pod.
 func (c *cluster) awaitReady() {
 	replicas := c.get("statefulset/dengine", ".spec.replicas")
 	c.kubectl("rollout", "status", "statefulset/dengine", "--timeout", patience.String())
 	c.kubectl("rollout", "status", "deployment/dengine-lb", "--timeout", patience.String())
+
 	c.await(replicas+" voters", func() error {
 		m, err := c.members()
 		if err != nil {
 			return err
 		}
+
 		for _, member := range m.Members {
 			if !member.Voter || member.CaughtUp == nil || !*member.CaughtUp {
-				return fmt.Errorf("%s does not vote, or has not caught up", member.ID)
+				return fmt.Errorf("%s is not a voter or has not caught up", member.ID)
 			}
 		}
 		if fmt.Sprint(len(m.Members)) != replicas {

@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// loadPod runs "dengine-up load". It knows the address of the Service without DNS, like a client
-// that has looked it up before, so that the scenario dns tests the cluster and not the client.
+// loadPod is the manifest for a pod that runs "dengine-up load". The Service's address is
+// hard-coded, as if the client had cached it, so that the dns scenario tests the cluster rather
+// than the client.
 const loadPod = `
 apiVersion: v1
 kind: Pod
@@ -30,26 +31,27 @@ spec:
       secret: {secretName: dengine-lb-certs, optional: true, items: [{key: ca.crt, path: ca.crt}]}
 `
 
-// figures is a line that the load prints: for one second, or at its end for the whole time.
+// loadStats is one line of output from the load generator. Each line covers one second, except for
+// the last, which covers the whole run.
 type figures struct {
 	Requests int
 	Errors   int
 	Reasons  map[string]int
 	Stall    float64   `json:"stall_ms"`
 	Slowest  float64   `json:"max_ms"`
-	Writes   *struct { // only in the last line
+	Writes   *struct { // only set in the last line
 		Acknowledged, Lost, Doubled int
 		Stale                       int `json:"stale_reads"`
 	}
 }
 
-// String describes the figures of the last line.
+// String summarises the run. It must only be called on the last line.
 func (f figures) String() string {
 	return fmt.Sprintf("%d of %d requests failed; %d of %d writes lost, %d repeated; longest time without a write %.0f ms, slowest request %.0f ms",
 		f.Errors, f.Requests, f.Writes.Lost, f.Writes.Acknowledged, f.Writes.Doubled, f.Stall, f.Slowest)
 }
 
-// startLoad returns when the load is running.
+// startLoad starts the load generator and waits for it to make progress.
 func (c *cluster) startLoad() {
 	certs := ""
 	if c.token != "" {
@@ -59,7 +61,7 @@ func (c *cluster) startLoad() {
 	c.awaitProgress()
 }
 
-// loadLines returns the latest lines of the load, at most n.
+// recentStats parses up to n of the load generator's most recent output lines.
 func (c *cluster) loadLines(n int) (lines []figures, err error) {
 	out, err := c.try("", "logs", "load", "--tail", fmt.Sprint(n))
 	for line := range strings.Lines(out) {
@@ -68,21 +70,24 @@ func (c *cluster) loadLines(n int) (lines []figures, err error) {
 			lines = append(lines, f)
 		}
 	}
+
 	if err == nil && lines == nil {
-		err = fmt.Errorf("the load has printed no figures: %s", out)
+		err = fmt.Errorf("no statistics in the load generator's output: %s", out)
 	}
 	return lines, err
 }
 
-// awaitProgress waits for three seconds of the load, from now on, without an error or a stall.
+// waitForProgress waits until the load has run for another three consecutive seconds without an
+// error or stall.
 func (c *cluster) awaitProgress() {
 	const seconds = 3
 	good := 0
-	c.await("a load without errors", func() error {
+	c.await("the load to run without errors", func() error {
 		lines, err := c.loadLines(1)
 		if err != nil {
 			return err
 		}
+
 		good++
 		if f := lines[0]; f.Requests == 0 || f.Errors > 0 || f.Stall > 1000 {
 			good = 0
@@ -94,11 +99,14 @@ func (c *cluster) awaitProgress() {
 	})
 }
 
-// stopLoad ends the load, which then checks its writes, and returns the figures of the whole time.
+// stopLoad stops the load generator, waits for it to verify its writes, and returns the totals.
 func (c *cluster) stopLoad() (total figures) {
 	c.awaitProgress()
-	// A deadline that has passed causes SIGTERM. Unlike a deletion, it keeps the pod's log.
+
+	// Setting an expired deadline sends the pod a SIGTERM. Deleting it would too, but we would lose
+	// its log.
 	c.kubectl("patch", "pod/load", "--patch", `{"spec": {"activeDeadlineSeconds": 1}}`)
+
 	c.await("the result of the load", func() error {
 		lines, err := c.loadLines(2) // an error message may follow the result
 		for _, f := range lines {

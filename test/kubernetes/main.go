@@ -1,7 +1,6 @@
-// Command kubernetes tests deploy/kubernetes/dengine.yaml on a real Kubernetes cluster.
-// It installs the manifest in a new namespace, causes faults under a load
-// that checks every write, and deletes the namespace, also after Ctrl-C. Run it in the root of the
-// repository.
+// Command kubernetes tests deploy/kubernetes/dengine.yaml on a real Kubernetes cluster. It installs
+// the manifest in a new namespace and injects faults under load, verifying every write. The
+// namespace is deleted afterwards, even on Ctrl-C. Run it from the repository root.
 package main
 
 import (
@@ -15,7 +14,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// options are the flags. Commands are for the shell.
+// options holds the command-line flags. Those that specify commands are interpreted by the shell.
 type options struct {
 	kubectl, context, image string
 	kill, stopDNS, startDNS string
@@ -28,9 +27,11 @@ func main() {
 	flag.StringVar(&o.kubectl, "kubectl", "kubectl", "command that runs kubectl")
 	flag.StringVar(&o.stopDNS, "stop-dns", "", "command that stops the cluster's DNS; without it, the scenario dns is skipped")
 	flag.StringVar(&o.startDNS, "start-dns", "", "command that starts DNS again")
-	flag.StringVar(&o.kill, "kill", "", "command that kills the node in the pod $POD of $NAMESPACE; without it, the pod is deleted by force")
+	flag.StringVar(&o.kill, "kill", "",
+		"command that kills the node in the pod $POD of $NAMESPACE; without it, the pod is deleted by force")
 	only := flag.String("only", "", "names of scenarios, separated by commas; default: all")
 	flag.Parse()
+
 	os.Exit(harness.Main(os.Stdout, func(p *harness.Program) {
 		defer harness.Cleanup()
 		if o.context == "" || o.image == "" {
@@ -43,6 +44,7 @@ func main() {
 		if err != nil {
 			p.Fatal(err)
 		}
+
 		for _, s := range chosen {
 			if s.name == "dns" && o.stopDNS == "" {
 				p.Logf("dns: SKIPPED, NOT TESTED: give --stop-dns and --start-dns")
@@ -55,15 +57,18 @@ func main() {
 	}))
 }
 
-// choose returns the scenarios in a list of names, or all if the list is empty.
+// selectScenarios returns the scenarios named in a comma-separated list, or all of them if the list
+// is empty.
 func choose(list string) ([]scenario, error) {
 	if list == "" {
 		return scenarios, nil
 	}
+
 	var names []string
 	for _, s := range scenarios {
 		names = append(names, s.name)
 	}
+
 	var chosen []scenario
 	for name := range strings.SplitSeq(list, ",") {
 		i := slices.Index(names, name)
@@ -75,7 +80,7 @@ func choose(list string) ([]scenario, error) {
 	return chosen, nil
 }
 
-// test runs the scenario on an installation of its own, and prints what the clients have noticed.
+// test runs the scenario on a fresh installation and logs the impact on clients.
 func (s scenario) test(p *harness.Program, o options) {
 	began := time.Now()
 	c := install(p, o, s.isSecure)
@@ -83,6 +88,7 @@ func (s scenario) test(p *harness.Program, o options) {
 	if s.prepare != nil {
 		s.prepare(c)
 	}
+
 	c.startLoad()
 	began = time.Now()
 	s.run(c)
@@ -90,6 +96,7 @@ func (s scenario) test(p *harness.Program, o options) {
 	took := time.Since(began).Round(time.Second)
 	total := c.stopLoad()
 	p.Logf("took %v; %v", took, total)
+
 	if total.Errors > 0 && !s.mayFail {
 		p.Errorf("requests failed: %v", total.Reasons)
 	}

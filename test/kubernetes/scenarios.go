@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// scenario is something that happens to a cluster under load. No write may be lost or repeated, and
-// all pods must become ready again.
+// A scenario disrupts a cluster while it is under load. No write may be lost or duplicated, and all
+// pods must become ready again.
 type scenario struct {
 	name     string
-	prepare  func(*cluster) // runs before the load; may be nil
+	prepare  func(*cluster) // optional; runs before the load starts
 	run      func(*cluster)
-	mayFail  bool // requests may fail, because no majority runs for a while
-	isSecure bool // with TLS and tokens
+	mayFail  bool // failed requests are allowed because the majority is temporarily lost
+	isSecure bool // enable TLS and tokens
 }
 
 var scenarios = []scenario{
@@ -33,7 +33,8 @@ func deleteLeader(c *cluster) { c.kubectl("delete", "pod", c.leader()) }
 
 func restartNodes(c *cluster) { c.kubectl("rollout", "restart", "statefulset/dengine") }
 
-// restartBalancers does so three times, because only a few connections arrive at the critical time.
+// restartBalancers does three rolling restarts, since only a few connections arrive during the
+// critical window of each one.
 func restartBalancers(c *cluster) {
 	for range 3 {
 		old := strings.Fields(c.kubectl("get", "pods", "--selector", "component=lb", "--output", "name"))
@@ -42,13 +43,13 @@ func restartBalancers(c *cluster) {
 	}
 }
 
-// loseVolume deletes the leader's pod with its volume.
+// deleteLeaderVolume deletes the leader's pod along with its volume.
 func loseVolume(c *cluster) {
 	leader := c.leader()
 	c.kubectl("delete", "pvc/data-"+leader, "pod/"+leader)
 }
 
-// growAndShrink goes from three nodes to five and back. One of the nodes that leave is the leader.
+// growAndShrink scales from three nodes to five and back, removing the leader in the process.
 func growAndShrink(c *cluster) {
 	c.kubectl("scale", "statefulset/dengine", "--replicas", "5")
 	c.awaitReady()
@@ -60,11 +61,13 @@ func growAndShrink(c *cluster) {
 	c.kubectl("delete", "pvc", "data-dengine-3", "data-dengine-4")
 }
 
-// killLeaderWithoutDNS requires that writes go on before DNS is back.
+// killLeaderWithoutDNS checks that writes resume after a failover while DNS is down.
 func killLeaderWithoutDNS(c *cluster) {
-	const outage = 35 * time.Second // before the kill; longer than answers of DNS are usually kept
+	const outage = 35 * time.Second // long enough for typical DNS caches to expire before the kill
 	leader := c.leader()
-	c.p.Cleanup(func() { // also after a failure or an interrupt, so the command may run twice
+
+	// Restore DNS even if we fail or are interrupted. This means that the command may run twice.
+	c.p.Cleanup(func() {
 		if _, err := execute("", nil, c.options.startDNS); err != nil {
 			fmt.Fprintf(os.Stderr, "start DNS by hand: %v\n", err)
 		}
@@ -73,20 +76,23 @@ func killLeaderWithoutDNS(c *cluster) {
 	for end := time.Now().Add(outage); time.Now().Before(end); {
 		c.awaitProgress()
 	}
+
 	if c.options.kill == "" {
 		c.p.Logf("without KILL, the leader gets SIGTERM first, and may transfer its leadership")
 		c.kubectl("delete", "pod", leader, "--force", "--grace-period", "0")
 	} else {
 		c.shell(c.options.kill, "NAMESPACE="+c.namespace, "POD="+leader)
-		c.kubectl("wait", "pod/"+leader, "--for", "jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout", patience.String())
+		c.kubectl("wait", "pod/"+leader, "--for", "jsonpath={.status.containerStatuses[0].restartCount}=1",
+			"--timeout", patience.String())
 	}
+
 	c.awaitProgress()
 	c.shell(c.options.startDNS)
 }
 
 func deleteAllNodes(c *cluster) { c.kubectl("delete", "pods", "--selector", "component=node") }
 
-// restore follows docs/operating/kubernetes.md.
+// restore takes a backup and restores it as described in docs/operating/kubernetes.md.
 func restore(c *cluster) {
 	kv := func(args ...string) (string, error) {
 		return c.node("", append([]string{"kv", "--url", "dengine:8080"}, args...)...)
@@ -104,13 +110,14 @@ func restore(c *cluster) {
 	})
 	c.must(c.node(backup, "restore"))
 	c.awaitReady()
+
 	if value := strings.TrimSpace(c.must(kv("get", "colour", "--timeout", "1m"))); value != "saved" {
 		c.p.Errorf("value after the restore = %q, want %q", value, "saved")
 	}
 	c.p.Logf("restored after %v", time.Since(began).Round(time.Second))
 }
 
-// checkProtection requires that balancers and nodes reject clients without TLS or without a token.
+// checkSecurity checks that balancers and nodes reject clients that don't use TLS or have no token.
 func checkProtection(c *cluster) {
 	for _, tc := range []struct{ args, want string }{
 		{"--url dengine:8080", "https"},
@@ -119,13 +126,15 @@ func checkProtection(c *cluster) {
 	} {
 		_, err := c.node("", strings.Fields("kv put colour blue "+tc.args)...)
 		if err == nil || !strings.Contains(err.Error(), tc.want) {
-			c.p.Errorf("a write with %s: error = %v, want one about %s", tc.args, err, tc.want)
+			c.p.Errorf("kv put %s: error = %v, want it to mention %q", tc.args, err, tc.want)
 		}
 	}
+
 	c.must(c.node("", "doctor"))
 }
 
-// disturbAll makes each kind of connection anew: to a balancer, to a member, and to a node that joins.
+// forceReconnects forces new connections of every kind: to a balancer, to an existing member and to
+// a joining node.
 func disturbAll(c *cluster) {
 	c.kubectl("rollout", "restart", "deployment/dengine-lb")
 	c.kubectl("scale", "statefulset/dengine", "--replicas", "4")

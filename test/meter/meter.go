@@ -1,5 +1,5 @@
-// Package meter reads from Linux what processes use: CPU time, memory and disk writes. The long
-// tests and the benchmarks share it.
+// Package meter measures the CPU, memory and disk usage of processes on Linux. It is shared by the
+// long-running tests and the benchmarks.
 package meter
 
 import (
@@ -17,36 +17,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Meter measures the CPU time and the disk writes of the servers, and the CPU time of the load.
-// The load is the current process, with those of its child processes that have ended.
+// A Meter measures the CPU time and disk writes of a set of servers, and the CPU time of the load
+// generator. The load generator is taken to be the current process plus any children that have
+// exited.
 type Meter struct {
-	servers []int // process ids
+	servers []int // PIDs
 }
 
-// New returns a meter whose servers are the processes with these ids.
+// New returns a Meter for the servers with the given PIDs.
 func New(servers ...int) Meter { return Meter{servers: servers} }
 
-// reading has the counters of the machine and of the processes at one time.
+// A reading is a snapshot of the machine and process counters.
 type reading struct {
 	at      time.Time
-	load    time.Duration   // CPU time
+	load    time.Duration   // CPU time of the load generator
 	servers []time.Duration // CPU time of each server
-	written int64           // bytes that the servers have written to disks
-	flushes int64           // cache flushes of all disks
+	written int64           // bytes written to disk by the servers
+	flushes int64           // cache flushes across all disks
 	machine MachineTime
 }
 
-// Use has what was used between two readings. CPU time is in cores: 1 is one core that was busy the
-// whole time.
+// Usage describes the resources consumed between two readings. CPU usage is in cores, where 1 means
+// one fully busy core.
 type Use struct {
 	Took    time.Duration // time between the readings
-	Load    float64       // CPU time of the load
-	Servers float64       // CPU time of all servers
-	Each    []float64     // CPU time of each server, in the order of New
-	Others  float64       // CPU time of all other processes on this machine, which should be near 0
-	Stolen  float64       // CPU time that the host gave to other virtual machines, in percent of all cores
-	Written float64       // bytes per second that the servers wrote to disks
-	Flushes float64       // cache flushes per second of all disks, requested by any process
+	Load    float64       // cores used by the load generator
+	Servers float64       // cores used by all the servers combined
+	Each    []float64     // cores used by each server, in the order passed to New
+	Others  float64       // cores used by all other processes; should be close to 0
+	Stolen  float64       // percentage of total CPU time that the hypervisor gave to other VMs
+	Written float64       // bytes per second written to disk by the servers
+	Flushes float64       // cache flushes per second across all disks and processes
 }
 
 func (m Meter) read() (reading, error) {
@@ -54,10 +55,11 @@ func (m Meter) read() (reading, error) {
 	for _, pid := range m.servers {
 		t, err := processTime(pid)
 		if err != nil {
-			return r, fmt.Errorf("read the CPU time of process %d, which may have ended: %w", pid, err)
+			return r, fmt.Errorf("read the CPU time of process %d, which may have exited: %w", pid, err)
 		}
 		r.servers = append(r.servers, t)
 	}
+
 	var err error
 	if r.written, err = Written(m.servers...); err != nil {
 		return r, fmt.Errorf("read the bytes that were written: %w", err)
@@ -65,6 +67,7 @@ func (m Meter) read() (reading, error) {
 	if r.flushes, err = Flushes(); err != nil {
 		return r, fmt.Errorf("read the flushes of the disks: %w", err)
 	}
+
 	for _, who := range [...]int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
 		var own syscall.Rusage
 		if err := syscall.Getrusage(who, &own); err != nil {
@@ -75,7 +78,7 @@ func (m Meter) read() (reading, error) {
 	return r, nil
 }
 
-// since returns what was used between two readings.
+// since returns the usage between prev and r.
 func (r reading) since(then reading) Use {
 	passed := r.at.Sub(then.at).Seconds()
 	u := Use{
@@ -85,6 +88,7 @@ func (r reading) since(then reading) Use {
 		Written: float64(r.written-then.written) / passed,
 		Flushes: float64(r.flushes-then.flushes) / passed,
 	}
+
 	for i, t := range r.servers {
 		u.Each = append(u.Each, (t-then.servers[i]).Seconds()/passed)
 		u.Servers += u.Each[i]
@@ -93,7 +97,7 @@ func (r reading) since(then reading) Use {
 	return u
 }
 
-// Over measures from the call of wait until wait returns.
+// Measure calls fn and returns the resources used while it ran.
 func (m Meter) Over(wait func()) (Use, error) {
 	before, err := m.read()
 	if err != nil {
@@ -107,24 +111,25 @@ func (m Meter) Over(wait func()) (Use, error) {
 	return after.since(before), nil
 }
 
-// MachineTime is the time of all cores since the machine started, in clock ticks. It is zero if
+// MachineTime is the total CPU time across all cores since boot, in clock ticks. It is zero if
 // /proc/stat cannot be read.
 type MachineTime struct{ all, idle, stolen uint64 }
 
-// ReadMachineTime returns the current MachineTime. It uses these fields of proc_stat(5): user,
-// nice, system, idle, iowait, irq, softirq and steal. The guest time is already part of user and
-// nice.
+// ReadMachineTime returns the current MachineTime. It uses the user, nice, system, idle, iowait,
+// irq, softirq and steal fields from proc_stat(5). Guest time is already included in user and nice.
 func ReadMachineTime() (t MachineTime) {
 	const idle, wait, steal, fields = 3, 4, 7, 8
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return t
 	}
+
 	line, _, _ := strings.Cut(string(b), "\n")
 	words := strings.Fields(line)
 	if len(words) <= fields || words[0] != "cpu" {
 		return t
 	}
+
 	for i, w := range words[1 : fields+1] {
 		n, err := strconv.ParseUint(w, 10, 64)
 		if err != nil {
@@ -141,8 +146,7 @@ func ReadMachineTime() (t MachineTime) {
 	return t
 }
 
-// BusySince returns the share of the machine's time, from 0 to 1, in which its processes ran since
-// the earlier reading.
+// BusySince returns the machine's CPU utilisation since prev, as a fraction between 0 and 1.
 func (t MachineTime) BusySince(then MachineTime) float64 {
 	if t.all <= then.all {
 		return 0
@@ -150,8 +154,8 @@ func (t MachineTime) BusySince(then MachineTime) float64 {
 	return 1 - float64(t.idle-then.idle+t.stolen-then.stolen)/float64(t.all-then.all)
 }
 
-// StolenSince returns the share of the machine's time, in percent, that the host gave to other
-// virtual machines since the earlier reading. A high share explains most stalls.
+// StolenSince returns the percentage of CPU time that the hypervisor has given to other VMs since
+// prev. High steal time explains most stalls.
 func (t MachineTime) StolenSince(then MachineTime) float64 {
 	if t.all <= then.all {
 		return 0
@@ -159,8 +163,8 @@ func (t MachineTime) StolenSince(then MachineTime) float64 {
 	return 100 * float64(t.stolen-then.stolen) / float64(t.all-then.all)
 }
 
-// processTime returns the CPU time of all threads of a process, in user and in system mode. Unlike
-// /proc, the clock of a process counts nanoseconds.
+// processTime returns the user and system CPU time of a process, summed over its threads. It reads
+// the process's CPU clock, which has nanosecond resolution, unlike /proc.
 func processTime(pid int) (time.Duration, error) {
 	const scheduled = 2 // CPUCLOCK_SCHED in the kernel; clock_getcpuclockid(3) computes the same id
 	var t unix.Timespec
@@ -168,9 +172,9 @@ func processTime(pid int) (time.Duration, error) {
 	return time.Duration(t.Nano()), os.NewSyscallError("clock_gettime", err)
 }
 
-// processStat returns the fields of proc_pid_stat(5) from the third one on. The second field is the
-// name of the process in parentheses. The name can contain spaces and parentheses, so the fields
-// are split after the last one.
+// processStat returns the fields of proc_pid_stat(5), starting with the third. The second field is
+// the parenthesised process name, which may itself contain spaces and parentheses, so we skip to
+// the last closing parenthesis.
 func processStat(pid int) ([]string, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -179,8 +183,8 @@ func processStat(pid int) ([]string, error) {
 	return strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:])), nil
 }
 
-// WithChildren returns the id of a process and those of its running child processes. For example,
-// nginx works in child processes.
+// WithChildren returns pid followed by the PIDs of its running children. This is needed for servers
+// such as nginx that use worker processes.
 func WithChildren(pid int) ([]int, error) {
 	const parent = 1
 	if _, err := processStat(pid); err != nil {
@@ -190,6 +194,7 @@ func WithChildren(pid int) ([]int, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := []int{pid}
 	for _, e := range all {
 		child, err := strconv.Atoi(e.Name())
@@ -204,15 +209,16 @@ func WithChildren(pid int) ([]int, error) {
 	return out, nil
 }
 
-// Resident returns the resident memory of the processes, in bytes. Memory that several of them
-// share is counted several times.
+// Resident returns the total resident memory of the given processes, in bytes. Shared memory is
+// counted once per process.
 func Resident(pids ...int) (sum int, err error) {
-	const resident = 1 // see proc_pid_statm(5); the unit is pages
+	const resident = 1 // measured in pages; see proc_pid_statm(5)
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 		if err != nil {
 			return 0, err
 		}
+
 		words := strings.Fields(string(b))
 		if len(words) <= resident {
 			return 0, fmt.Errorf("/proc/%d/statm has only %d fields", pid, len(words))
@@ -226,14 +232,15 @@ func Resident(pids ...int) (sum int, err error) {
 	return sum, nil
 }
 
-// Written returns how many bytes the processes have written to disks so far. Data that was
-// overwritten in the page cache counts once.
+// BytesWritten returns the total number of bytes that the given processes have written to disk.
+// Data that is overwritten while still in the page cache is only counted once.
 func Written(pids ...int) (sum int64, err error) {
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
 		if err != nil {
 			return 0, err
 		}
+
 		_, rest, found := strings.Cut(string(b), "\nwrite_bytes: ")
 		line, _, _ := strings.Cut(rest, "\n")
 		n, err := strconv.ParseInt(line, 10, 64)
@@ -245,16 +252,16 @@ func Written(pids ...int) (sum int64, err error) {
 	return sum, nil
 }
 
-// Flushes returns how often the caches of this machine's disks have been flushed so far. Every
-// fsync flushes the cache, but several can share one flush. The result is 0 if the kernel does not
-// count flushes.
+// Flushes returns the total number of cache flushes on this machine's disks, or 0 if the kernel
+// does not count them. Every fsync requires a flush, but several can share one.
 func Flushes() (sum int64, err error) {
-	// Only real devices have this link. Without it, the flushes of partitions and of logical
-	// volumes would count twice.
+	// Only physical devices have this link. Matching on it avoids double-counting partitions and
+	// logical volumes.
 	disks, err := filepath.Glob("/sys/block/*/device")
 	if err != nil {
 		return 0, err
 	}
+
 	for _, d := range disks {
 		b, err := os.ReadFile(filepath.Join(filepath.Dir(d), "stat"))
 		if errors.Is(err, fs.ErrNotExist) { // the disk was removed
@@ -263,6 +270,7 @@ func Flushes() (sum int64, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		n, err := flushesIn(string(b))
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", d, err)
@@ -272,8 +280,8 @@ func Flushes() (sum int64, err error) {
 	return sum, nil
 }
 
-// flushesIn returns the number of flushes in a disk's statistics (Documentation/block/stat.rst in
-// Linux), or 0 for kernels before 5.5.
+// parseFlushes extracts the flush count from a disk's stat file (see Documentation/block/stat.rst
+// in the Linux source). It returns 0 on kernels older than 5.5.
 func flushesIn(stat string) (int64, error) {
 	const flushes = 15
 	words := strings.Fields(stat)

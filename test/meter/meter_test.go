@@ -13,26 +13,29 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// The meter sees CPU time both of the load and of the servers. Here, this process is both, and its
-// time is read in two ways. The test does not run in parallel, since child processes of other tests
-// would count as load, but not as servers.
+// This process acts as both the load generator and the server, so its CPU time is measured in two
+// ways that should roughly agree. The test can't run in parallel, because other tests' child
+// processes would count towards the load generator only.
 func TestMeterSeesCPUTime(t *testing.T) {
 	use, err := meter.New(os.Getpid()).Over(func() {
-		for end := cpuTime(t) + 200*time.Millisecond; cpuTime(t) < end; { // CPU time, since other processes may be busy
+		// Spin for a fixed amount of CPU time rather than wall time, in case the machine is busy.
+		for end := cpuTime(t) + 200*time.Millisecond; cpuTime(t) < end; {
 		}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if use.Load <= 0 || use.Servers < use.Load/2 || use.Servers > use.Load*2 {
 		t.Errorf("CPU use: got %+v, want some for the load, and half to twice as much for the servers", use)
 	}
+
 	if _, err := meter.New(1 << 24).Over(func() {}); err == nil {
-		t.Error("the meter returns no error for a process that does not exist")
+		t.Error("Measure succeeded for a nonexistent process, want an error")
 	}
 }
 
-// cpuTime returns the CPU time of this process so far.
+// cpuTime returns the CPU time that this process has used so far.
 func cpuTime(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage
@@ -42,7 +45,6 @@ func cpuTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// The CPU time of the load includes child processes that have ended.
 func TestMeterSeesChildren(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done")
@@ -51,13 +53,13 @@ func TestMeterSeesChildren(t *testing.T) {
 	if err := errors.Join(err, meterErr); err != nil {
 		t.Fatal(err)
 	}
+
 	took := child.ProcessState.UserTime()
 	if load := time.Duration(use.Load * float64(use.Took)); load < took {
-		t.Errorf("the load has %v of CPU time, but its child process alone took %v", load, took)
+		t.Errorf("load generator CPU time = %v, want at least the %v used by its child", load, took)
 	}
 }
 
-// WithChildren returns a process and its running child processes.
 func TestWithChildren(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("cat")
@@ -68,6 +70,7 @@ func TestWithChildren(t *testing.T) {
 	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	self := os.Getpid()
 	processes, err := meter.WithChildren(self)
 	if err != nil || processes[0] != self || !slices.Contains(processes, child.Process.Pid) {
@@ -76,6 +79,7 @@ func TestWithChildren(t *testing.T) {
 	if slices.Contains(processes, os.Getppid()) {
 		t.Error("the parent process is among the children")
 	}
+
 	if err := hold.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -85,18 +89,19 @@ func TestWithChildren(t *testing.T) {
 	if processes, err = meter.WithChildren(self); err != nil || slices.Contains(processes, child.Process.Pid) {
 		t.Errorf("WithChildren: got %v, %v, want a list without %d, which has ended", processes, err, child.Process.Pid)
 	}
+
 	if _, err := meter.WithChildren(1 << 30); err == nil {
-		t.Error("no error for a process that does not exist")
+		t.Error("WithChildren succeeded for a nonexistent process, want an error")
 	}
 }
 
-// Memory becomes resident when it is written.
 func TestResident(t *testing.T) {
 	const much = 64 << 20
 	before, err := meter.Resident(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	block := make([]byte, much)
 	for i := 0; i < much; i += 4096 {
 		block[i] = 1
@@ -109,13 +114,13 @@ func TestResident(t *testing.T) {
 	if err != nil || twice < after*3/2 {
 		t.Errorf("%d B for the process twice, %d B for once; error %v", twice, after, err)
 	}
+
 	if _, err := meter.Resident(1 << 30); err == nil {
-		t.Error("no error for a process that does not exist")
+		t.Error("Resident succeeded for a nonexistent process, want an error")
 	}
 }
 
-// Data that this process writes and syncs is counted in bytes and, on a disk with a cache, as a
-// flush.
+// A synced write shows up in the byte count and, if the disk has a cache, in the flush count.
 func TestWritten(t *testing.T) {
 	const much = 4 << 20
 	before, err := meter.Written(os.Getpid())
@@ -126,6 +131,7 @@ func TestWritten(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f, err := os.Create(filepath.Join(t.TempDir(), "much"))
 	if err != nil {
 		t.Fatal(err)
@@ -137,17 +143,20 @@ func TestWritten(t *testing.T) {
 	if err := f.Sync(); err != nil {
 		t.Fatal(err)
 	}
+
 	after, err := meter.Written(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := after - before; n != 0 && (n < much || n > 2*much) { // 0 if the directory is in memory
-		t.Errorf("%d B were counted, want %d", n, much)
+	if n := after - before; n != 0 && (n < much || n > 2*much) { // 0 on an in-memory file system
+		t.Errorf("BytesWritten increased by %d, want about %d", n, much)
 	}
+
 	if again, err := meter.Flushes(); err != nil || again < flushed {
 		t.Errorf("%d flushes after the sync, %d before; error %v, want no error and no decrease", again, flushed, err)
 	}
+
 	if _, err := meter.Written(1 << 30); err == nil {
-		t.Error("no error for a process that does not exist")
+		t.Error("BytesWritten succeeded for a nonexistent process, want an error")
 	}
 }

@@ -1,9 +1,10 @@
-// Command soak checks that a client can write at full speed for longer than the cluster remembers
-// idempotency keys. The writers add 1 to a counter, on nodes with 1 GiB of memory whose leader is
-// killed regularly. "make soak" runs it from the root of the repository, on ports of its own.
+// Command soak checks that a client can keep writing at full speed for longer than the cluster
+// retains idempotency keys. The writers increment a counter while the leader is killed
+// periodically, and each node is limited to 1 GiB of memory. "make soak" runs it from the
+// repository root. It does not use the default ports.
 //
-// The exit code is 1 if a write has failed, if the counter differs from the number of writes, or if
-// the memory has grown.
+// It exits with status 1 if a write fails, the counter does not match the number of writes, or
+// memory usage grows.
 package main
 
 import (
@@ -27,15 +28,16 @@ import (
 
 const (
 	counter = "counter"
-	// nodeMemory is the limit that a node chooses in a container of 1 GiB: nine tenths of it.
+	// nodeMemory is the limit that a node would set for itself in a 1 GiB container (90%).
 	nodeMemory = "GOMEMLIMIT=921MiB"
-	// maxGrowth is the limit for the peak of memory in the second half of a run, relative to the first.
+	// maxGrowth limits peak memory usage in the second half of a run, relative to the first half.
 	maxGrowth = 1.25
-	// minRounds is the number of rounds from which the growth is judged. Caches fill in the first ones.
+	// minRounds is the minimum number of rounds needed to check for growth, since caches are still
+	// filling up in the first few.
 	minRounds = 6
 )
 
-// options has the values of the flags.
+// options holds the command-line flags.
 type options struct {
 	isPython bool
 	isDirect bool
@@ -59,11 +61,12 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if o.rounds < 1 || o.round < 2*time.Second {
 			return nil, fmt.Errorf("--rounds %d, --round %v: want at least 1 and 2s", o.rounds, o.round)
 		}
+
 		return func(p *harness.Program) error { return soak(p, o, stdout) }, nil
 	})
 }
 
-// soak runs the writers and the rounds, and returns what has gone wrong.
+// soak runs the test and returns an error describing every problem that it found.
 func soak(t harness.T, o options, stdout io.Writer) error {
 	c := harness.Start(t, harness.Options{NoLB: o.isDirect, NodeEnv: []string{nodeMemory}})
 	urls := []string{c.Front}
@@ -74,6 +77,7 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	start := startGoroutines
 	if o.isPython {
 		start = startPython
@@ -82,14 +86,18 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	var nodePeaks, clientPeaks []int
-	var records, firstRecords float64 // the first writes to a new cluster may precede its series
+	// The first writes to a new cluster may be sent before a series is available, so use the first
+	// round's idempotency key count as a baseline.
+	var records, firstRecords float64
 	var before int64
 	began := time.Now()
 	for i := 1; i <= o.rounds && !w.hasEnded(); i++ {
 		nodePeak, clientPeak := runRound(c, w, o.round)
 		nodePeaks = append(nodePeaks, nodePeak)
 		clientPeaks = append(clientPeaks, clientPeak)
+
 		var count int64
 		count, err = readCounter(db)
 		if err == nil {
@@ -98,16 +106,19 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 		if err != nil {
 			break
 		}
+
 		fmt.Fprintf(stdout, "round %d: %d writes, %.0f idempotency keys, largest node %d MiB, writers %d MiB\n",
 			i, count-before, records, nodePeak>>20, clientPeak>>20)
 		before = count
 		firstRecords = cmp.Or(firstRecords, records)
 	}
+
 	acknowledged, writeErr := w.stop()
 	took := time.Since(began)
 	count, readErr := readCounter(db)
 	fmt.Fprintf(stdout, "%d writes acknowledged in %v (%.0f a second), and the counter is %d\n",
 		acknowledged, took.Round(time.Second), float64(acknowledged)/took.Seconds(), count)
+
 	errs := []error{err, writeErr, readErr, checkLevel("the largest node", nodePeaks), checkLevel("the writers", clientPeaks)}
 	if count != acknowledged {
 		errs = append(errs, fmt.Errorf("the counter is %d, want %d", count, acknowledged))
@@ -119,8 +130,8 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 	return errors.Join(errs...)
 }
 
-// runRound kills and restarts the leader in the middle of a round. It returns the peaks of the resident
-// memory of the largest node and of all writers, in bytes.
+// runRound runs one round, killing and restarting the leader halfway through. It returns the peak
+// resident memory, in bytes, of the largest node and of all the writers combined.
 func runRound(c *harness.Cluster, w *writers, length time.Duration) (nodePeak, clientPeak int) {
 	began := time.Now()
 	watchUntil := func(end time.Time) {
@@ -128,14 +139,15 @@ func runRound(c *harness.Cluster, w *writers, length time.Duration) (nodePeak, c
 			for _, p := range c.Nodes {
 				bytes, err := meter.Resident(p.PID())
 				if err != nil {
-					c.T.Fatalf("%s has ended: %v", p.Name, err)
+					c.T.Fatalf("%s exited unexpectedly: %v", p.Name, err)
 				}
 				nodePeak = max(nodePeak, bytes)
 			}
-			bytes, _ := meter.Resident(w.pids()...) // writers that have ended report their own error
+			bytes, _ := meter.Resident(w.pids()...) // writers that have exited report their own errors
 			clientPeak = max(clientPeak, bytes)
 		}
 	}
+
 	watchUntil(began.Add(length / 2))
 	leader := c.Leader()
 	leader.Kill()
@@ -153,7 +165,7 @@ func readCounter(db *client.Client) (int64, error) {
 	return strconv.ParseInt(it.Value, 10, 64)
 }
 
-// checkLevel returns an error if the peaks of memory, one for each round, have grown.
+// checkGrowth returns an error if memory usage grew during the run. peaks has one entry per round.
 func checkLevel(what string, peaks []int) error {
 	if len(peaks) < minRounds {
 		return nil

@@ -16,12 +16,13 @@ import (
 	"github.com/dengine/dengine/test/meter"
 )
 
-// writers add to the counter until they are stopped, or until one of them gets an error.
+// writers is a group of clients that increment the counter until they are stopped or one of them
+// fails.
 type writers struct {
 	count  int
 	pids   func() []int
-	cancel func()        // lets each writer end after its current write
-	ended  chan struct{} // closed when all have ended, and the next fields are set
+	cancel func()        // tells each writer to stop after its current write
+	ended  chan struct{} // closed once all writers have exited and the fields below are set
 
 	acknowledged int64
 	err          error
@@ -36,7 +37,7 @@ func (w *writers) hasEnded() bool {
 	}
 }
 
-// stop ends the writers, and returns the number of their acknowledged writes, and the first error.
+// stop stops the writers and returns the number of acknowledged writes and the first error.
 func (w *writers) stop() (int64, error) {
 	w.cancel()
 	<-w.ended
@@ -47,6 +48,7 @@ func (w *writers) stop() (int64, error) {
 func startGoroutines(db *client.Client, _ string) (*writers, error) {
 	running, cancel := context.WithCancel(context.Background())
 	w := &writers{count: 64, pids: func() []int { return []int{os.Getpid()} }, cancel: cancel, ended: make(chan struct{})}
+
 	var acknowledged atomic.Int64
 	var all sync.WaitGroup
 	errs := make([]error, w.count)
@@ -61,6 +63,7 @@ func startGoroutines(db *client.Client, _ string) (*writers, error) {
 			}
 		})
 	}
+
 	go func() {
 		defer close(w.ended)
 		all.Wait()
@@ -73,7 +76,8 @@ func startGoroutines(db *client.Client, _ string) (*writers, error) {
 //go:embed writers.py
 var pythonWriters string
 
-// startPython starts a Python process that forks into 8 writers. They end with their standard input.
+// startPython starts a Python process that forks into 8 writers. They exit when their standard
+// input is closed.
 func startPython(_ *client.Client, urls string) (*writers, error) {
 	const count = 8
 	cmd := exec.Command("python3", "-B", "-c", pythonWriters, urls, counter, strconv.Itoa(count))
@@ -88,11 +92,13 @@ func startPython(_ *client.Client, urls string) (*writers, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	w := &writers{count: count, cancel: func() { stdin.Close() }, ended: make(chan struct{})}
 	w.pids = func() []int {
-		pids, _ := meter.WithChildren(cmd.Process.Pid) // fails only after the end
+		pids, _ := meter.WithChildren(cmd.Process.Pid) // fails only if the process has exited
 		return pids
 	}
+
 	go func() {
 		defer close(w.ended)
 		if err := cmd.Wait(); err != nil {

@@ -1,5 +1,5 @@
-// Package stats summarises what the long tests and the benchmarks have measured: it computes
-// quantiles, and writes tables and JSON files. Charts, ratios and targets are in bench/benchmark.
+// Package stats computes quantiles and writes tables and JSON files for the long-running tests and
+// benchmarks. See bench/benchmark for charts, ratios and targets.
 package stats
 
 import (
@@ -13,9 +13,9 @@ import (
 	"strings"
 )
 
-// Quantile returns a quantile of the values by the nearest-rank method. q is from 0 to 1: 0.5 is
-// the median, and 1 the maximum. The median of two values is the lower one. Without values, the
-// result is zero.
+// Quantile returns the q-quantile of values using the nearest-rank method, so the median of two
+// values is the lower one. q ranges from 0 to 1, where 0.5 is the median and 1 is the maximum. If
+// values is empty, Quantile returns zero.
 func Quantile[V cmp.Ordered](values []V, q float64) V {
 	if len(values) == 0 {
 		return *new(V)
@@ -23,12 +23,12 @@ func Quantile[V cmp.Ordered](values []V, q float64) V {
 	return QuantileOfSorted(slices.Sorted(slices.Values(values)), q)
 }
 
-// QuantileOfSorted is Quantile for values that are sorted. There must be at least one.
+// QuantileOfSorted is like Quantile but requires a sorted, non-empty slice.
 func QuantileOfSorted[V any](sorted []V, q float64) V {
 	return sorted[max(int(math.Ceil(q*float64(len(sorted))))-1, 0)]
 }
 
-// Table returns a Markdown table. Rows may have fewer cells than the head.
+// Table returns a Markdown table. Rows may have fewer cells than the header.
 func Table(head []string, rows [][]string) string {
 	var b strings.Builder
 	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
@@ -40,8 +40,8 @@ func Table(head []string, rows [][]string) string {
 	return b.String()
 }
 
-// Save writes a result as JSON, with one line for each object in an array. It creates the file's
-// directory if necessary.
+// Save writes result to file as JSON, putting each object in an array on its own line. It creates
+// the parent directory if necessary.
 func Save(file string, result any) error {
 	b, err := json.MarshalIndent(result, "", "")
 	if err != nil {

@@ -15,10 +15,11 @@ func TestQuantile(t *testing.T) {
 			t.Errorf("%v: %d, want %d", q, got, want)
 		}
 	}
+
 	if got := stats.Quantile([]float64{4, 3}, 0.5); got != 3 {
-		t.Errorf("the median of 3 and 4 is %v, want the lower one", got)
+		t.Errorf("median of 3 and 4 = %v, want 3", got)
 	}
 	if got := stats.Quantile[float64](nil, 0.5); got != 0 {
-		t.Errorf("without values: %v, want 0", got)
+		t.Errorf("median of an empty slice = %v, want 0", got)
 	}
 }

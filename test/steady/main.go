@@ -1,10 +1,10 @@
-// Command steady checks that healthy clusters keep their leaders on an overloaded machine. Endless
-// loops, in a session of their own, compete for CPU time with two clusters: one is idle, and the
-// other executes writes. "make steady" runs it.
+// Command steady checks that healthy clusters keep their leaders on an overloaded machine. Busy
+// loops in a separate session compete for CPU with two clusters, one idle and one handling writes.
+// Run it with "make steady".
 //
-// The exit code is 1 if a cluster had more than one election, if a balancer failed /readyz, or if an
-// idle leader used too much CPU time. With --pause, each node may cost one election, and no request
-// may fail.
+// It exits with status 1 if a cluster has more than one election, a balancer fails /readyz, or the
+// idle leader uses too much CPU. With --pause, one election per node is allowed, but no request may
+// fail.
 package main
 
 import (
@@ -21,11 +21,11 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-// Limits for each cluster.
+// Per-cluster limits.
 const (
 	maxElections           = 1
-	maxElectionsWithPauses = 3    // each node learns of the pauses for itself
-	maxIdleCores           = 0.04 // CPU time of an idle leader, in cores
+	maxElectionsWithPauses = 3    // each node has to adapt to the pauses separately
+	maxIdleCores           = 0.04 // CPU usage of an idle leader
 )
 
 func main() {
@@ -39,25 +39,30 @@ func run(args []string, stdout, stderr io.Writer) int {
 		f := flag.NewFlagSet("steady", flag.ContinueOnError)
 		f.IntVar(&b.Loops, "loops", 30, "number of endless loops")
 		f.DurationVar(&b.Lasts, "for", 10*time.Minute, "how long the loops run")
-		f.DurationVar(&b.Calm, "calm", time.Minute, "how long to measure the CPU time of an idle leader before the loops start; 0: do not measure it")
+		f.DurationVar(&b.Calm, "calm", time.Minute,
+			"how long to measure the CPU time of an idle leader before the loops start; 0: do not measure it")
 		f.DurationVar(&b.Pause, "pause", 0, "stop each leader for this long, every 10 s")
 		f.IntVar(&b.Writes, "writes", 100, "writes per second to one of the two clusters")
-		f.Func("node-arg", "an additional argument for every node, such as --node-arg=--heartbeat-timeout=2s (can be repeated)", func(arg string) error {
-			b.NodeArgs = append(b.NodeArgs, arg)
-			return nil
-		})
+		f.Func("node-arg", "an additional argument for every node, such as --node-arg=--heartbeat-timeout=2s (can be repeated)",
+			func(arg string) error {
+				b.NodeArgs = append(b.NodeArgs, arg)
+				return nil
+			})
+
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
 		if b.Loops < 0 || b.Lasts <= 0 || b.Writes < 1 {
-			return nil, fmt.Errorf("--loops %d, --for %v, --writes %d: want at least 0 loops, and positive values for the others", b.Loops, b.Lasts, b.Writes)
+			return nil, fmt.Errorf("--loops %d, --for %v, --writes %d: want at least 0 loops, and positive values for the others",
+				b.Loops, b.Lasts, b.Writes)
 		}
+
 		return func(p *harness.Program) error { return report(stdout, b, b.Measure(p)) }, nil
 	})
 }
 
-// report prints a table and the causes of the elections. It returns an error if a result is over
-// its limit.
+// report prints the results and the cause of each election. It returns an error if any limit was
+// exceeded.
 func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 	var cells [][]string
 	var causes, bad []string
@@ -66,6 +71,7 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 		limit = maxElectionsWithPauses
 		fmt.Fprintf(w, "Each leader was stopped for %v, every 10 s.\n", b.Pause)
 	}
+
 	for _, r := range results {
 		row := []string{r.Cluster, fmt.Sprint(r.Elections), fmt.Sprint(r.Flaps), "", "", "", fmt.Sprint(len(r.NotReady))}
 		if r.Cores > 0 {
@@ -79,6 +85,7 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 		for _, c := range r.Causes {
 			causes = append(causes, r.Cluster+": "+c)
 		}
+
 		if r.Elections > limit {
 			bad = append(bad, fmt.Sprintf("%s: %d elections, limit is %d", r.Cluster, r.Elections, limit))
 		}
@@ -86,12 +93,15 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 			bad = append(bad, fmt.Sprintf("%s: %d requests failed, limit is 0", r.Cluster, r.Failed))
 		}
 		if len(r.NotReady) > 0 {
-			bad = append(bad, fmt.Sprintf("%s: the balancer failed /readyz %d times, first with %s", r.Cluster, len(r.NotReady), r.NotReady[0]))
+			bad = append(bad, fmt.Sprintf("%s: the balancer failed /readyz %d times, first with %s",
+				r.Cluster, len(r.NotReady), r.NotReady[0]))
 		}
 		if r.Cores > maxIdleCores {
-			bad = append(bad, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%", r.Cluster, 100*r.Cores, 100*maxIdleCores))
+			bad = append(bad, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%",
+				r.Cluster, 100*r.Cores, 100*maxIdleCores))
 		}
 	}
+
 	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", b.Loops, b.Lasts,
 		stats.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests", "failures of /readyz"}, cells),
 		strings.Join(append(causes, ""), "\n"))

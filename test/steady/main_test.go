@@ -13,19 +13,22 @@ func TestReport(t *testing.T) {
 	b := failover.Busy{Loops: 30, Lasts: 10 * time.Minute}
 	idle := failover.Steady{Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"}}
 	written := failover.Steady{Cluster: "100 writes/s", Writes: 60000, Stall: 1234 * time.Millisecond}
+
 	var out strings.Builder
 	if err := report(&out, b, []failover.Steady{idle, written}); err != nil {
 		t.Error(err)
 	}
 	for _, want := range []string{"| idle | 1 | 2 | 2.0 % |", "| 100 writes/s | 0 | 0 |  | 1.234s | 0, with 60000 writes |", "idle: n2: no heartbeat from the leader"} {
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("%q lacks %q", out.String(), want)
+			t.Errorf("report = %q, want it to contain %q", out.String(), want)
 		}
 	}
+
 	unready := failover.Steady{Cluster: "idle", NotReady: []string{"no leader is known"}}
 	if err := report(&out, b, []failover.Steady{unready}); err == nil || !strings.Contains(err.Error(), "no leader is known") {
-		t.Errorf("report: got %v, want an error with the response of /readyz", err)
+		t.Errorf("report error = %v, want it to include the /readyz response", err)
 	}
+
 	written.Elections, idle.Cores = 2, 0.05
 	err := report(&out, b, []failover.Steady{idle, written})
 	if err == nil || !strings.Contains(err.Error(), "100 writes/s: 2 elections") || !strings.Contains(err.Error(), "5.0 % of a core") {

@@ -32,6 +32,7 @@ func run(command []string) error {
 	if len(command) == 0 {
 		return errors.New("usage: tripwire COMMAND [ARGUMENT...]")
 	}
+
 	var w wires
 	for _, port := range defaultPorts {
 		_, err := w.listen("the default port", port)
@@ -43,6 +44,7 @@ func run(command []string) error {
 	if err != nil {
 		return err
 	}
+
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
@@ -51,6 +53,7 @@ func run(command []string) error {
 	for _, name := range []string{"http_proxy", "https_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY"} {
 		cmd.Env = append(cmd.Env, name+"=http://"+proxy)
 	}
+
 	err = cmd.Run()
 	return errors.Join(err, w.close())
 }
@@ -71,6 +74,7 @@ func (w *wires) listen(what string, port int) (string, error) {
 		return "", err
 	}
 	w.listeners = append(w.listeners, ln)
+
 	report := sync.OnceFunc(func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 
 const clientsEach = 3
 
-// Errors of clients by their cause. The end of a session is no error: every switchover ends the
-// sessions with the old primary.
+// Categories of client error. A closed session does not count as a failure, because every
+// switchover closes the sessions on the old primary.
 const (
 	refused  = "refused"
 	readOnly = "read-only"
@@ -23,31 +23,32 @@ const (
 	ended    = "session ended"
 )
 
-// balancer is a way to the primary, with the clients that use it.
+// A balancer is a proxy in front of the primary, together with its clients.
 type balancer struct {
 	name, addr string
-	pause      time.Duration  // sum of the longest pauses of all switchovers
-	seen       map[string]int // errors of all switchovers
+	pause      time.Duration  // sum of the longest stall in each switchover
+	seen       map[string]int // errors by category, across all switchovers
 
 	clients []*client
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }
 
-// client inserts a row every 20 ms, and connects again when its session ends.
+// A client inserts a row every 20 ms and reconnects whenever its session is closed.
 type client struct {
 	mu      sync.Mutex
-	last    time.Time // of the last insert
+	last    time.Time
 	longest time.Duration
 	errors  map[string]int
 }
 
-// connect starts the clients, and waits until each has inserted a row.
+// connect starts the clients and waits until each has inserted a row.
 func (b *balancer) connect(t harness.T) {
 	t.Helper()
 	ctx, stop := context.WithCancel(context.Background())
 	b.stop, b.clients = stop, nil
 	t.Cleanup(stop)
+
 	for range clientsEach {
 		c := &client{errors: make(map[string]int)}
 		b.clients = append(b.clients, c)
@@ -57,30 +58,32 @@ func (b *balancer) connect(t harness.T) {
 			}
 		})
 	}
+
 	harness.Eventually(t, "inserts through "+b.name, func() error { return b.awaitInserts(time.Time{}) })
 }
 
-// awaitInserts returns an error if a client has inserted no row since a time.
+// checkProgress returns an error unless every client has inserted a row since the given time.
 func (b *balancer) awaitInserts(since time.Time) error {
 	for i, c := range b.clients {
 		c.mu.Lock()
 		last := c.last
 		c.mu.Unlock()
 		if !last.After(since) {
-			return fmt.Errorf("client %d has inserted no row since %v", i+1, since)
+			return fmt.Errorf("client %d has not inserted a row since %v", i+1, since)
 		}
 	}
 	return nil
 }
 
-// disconnect waits until all clients insert again, and ends them. It returns the balancer's part of
-// a table row.
+// disconnect waits for all the clients to recover and then stops them. It returns their results as
+// table cells.
 func (b *balancer) disconnect(t harness.T) []string {
 	t.Helper()
 	since := time.Now().Add(time.Second)
 	harness.Eventually(t, "inserts through "+b.name+" after the switchover", func() error { return b.awaitInserts(since) })
 	b.stop()
 	b.running.Wait()
+
 	var longest time.Duration
 	errors := make(map[string]int)
 	if b.seen == nil {
@@ -94,10 +97,11 @@ func (b *balancer) disconnect(t harness.T) []string {
 		}
 	}
 	b.pause += longest
+
 	return []string{b.name, fmt.Sprintf("%.2f s", longest.Seconds()), fmt.Sprint(errors[refused]), fmt.Sprint(errors[readOnly]), fmt.Sprint(errors[notReady])}
 }
 
-// session connects, and inserts rows until there is an error.
+// runSession connects to addr and inserts rows until an error occurs.
 func (c *client) session(ctx context.Context, addr string) {
 	conn, err := pgx.Connect(ctx, urlOf(addr))
 	if err != nil {
@@ -105,11 +109,13 @@ func (c *client) session(ctx context.Context, addr string) {
 		return
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	for ctx.Err() == nil {
 		if _, err := conn.Exec(ctx, "INSERT INTO t VALUES (1)"); err != nil {
 			c.fail(ctx, err, ended)
 			return
 		}
+
 		now := time.Now()
 		c.mu.Lock()
 		if !c.last.IsZero() {
@@ -121,12 +127,13 @@ func (c *client) session(ctx context.Context, addr string) {
 	}
 }
 
-// fail counts an error, unless the clients are ending. cause is the cause unless PostgreSQL names
-// another one.
+// recordError counts err under the given cause, unless PostgreSQL's message indicates a more
+// specific one. Errors during shutdown are ignored.
 func (c *client) fail(ctx context.Context, err error, cause string) {
 	if ctx.Err() != nil {
 		return
 	}
+
 	switch text := err.Error(); {
 	case strings.Contains(text, "read-only"):
 		cause = readOnly

@@ -1,10 +1,12 @@
-// Command patroni measures how long clients cannot write to PostgreSQL while Patroni switches over
-// from one server to the other, and when the host of the primary dies: through "dengine-lb --tcp",
-// and through HAProxy with the settings that Patroni documents. "make patroni" runs it.
+// Command patroni measures how long PostgreSQL is unavailable for writes during a Patroni
+// switchover, and after the primary's host dies. It compares "dengine-lb --tcp" with HAProxy,
+// configured as in Patroni's documentation. Run it with "make patroni".
 //
-// The exit code is 1 if a client of dengine-lb was refused or got a read-only transaction, if its
-// wait during switchovers was not shorter than half of HAProxy's, or if it was longer than
-// HAProxy's when the host died.
+// It exits with status 1 unless all of the following hold for dengine-lb:
+//
+//   - No client is refused or gets a read-only transaction.
+//   - Switchovers stall clients for less than half as long as with HAProxy.
+//   - A dead host stalls clients for no longer than with HAProxy.
 package main
 
 import (
@@ -29,6 +31,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
+
 		return func(p *harness.Program) error {
 			if err := isolate(); err != nil {
 				return err
@@ -38,24 +41,26 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// compare switches over several times, lets the primary's host die, and prints what the clients of
-// each balancer saw.
+// compare performs several switchovers, kills the primary's host, and prints the impact on each
+// balancer's clients.
 func compare(t harness.T, stdout io.Writer, program string, switchovers int) error {
 	s := startServers(t, program)
 	balancers := []*balancer{{name: "dengine-lb", addr: startDengine(t, s)}, {name: "HAProxy", addr: startHAProxy(t, s)}}
 	ours, theirs := balancers[0], balancers[1]
 	fmt.Fprintf(stdout, "%d clients insert through each balancer.\n\n", clientsEach)
+
 	var rows [][]string
 	measure := func(event string, begin func()) {
 		for _, b := range balancers {
 			b.connect(t)
 		}
-		time.Sleep(time.Second) // a steady load before the event
+		time.Sleep(time.Second) // let the load stabilise
 		begin()
 		for _, b := range balancers {
 			rows = append(rows, append([]string{event}, b.disconnect(t)...))
 		}
 	}
+
 	for i := range switchovers {
 		from, to := s[0], s[1]
 		measure(fmt.Sprintf("%d: %s to %s", i+1, from.name, to.name), func() { from.switchOver(t, to) })
@@ -63,9 +68,11 @@ func compare(t harness.T, stdout io.Writer, program string, switchovers int) err
 		s[0], s[1] = to, from
 	}
 	ourSwitchovers, theirSwitchovers := ours.pause, theirs.pause
+
 	measure("host of "+s[0].name+" dies", func() { s[0].die(t) })
 	fmt.Fprint(stdout, stats.Table(
 		[]string{"event", "through", "longest time without an insert", "refused", "read-only", "starting or shutting down"}, rows))
+
 	if ours.seen[refused]+ours.seen[readOnly] > 0 || switchovers > 0 && 2*ourSwitchovers >= theirSwitchovers || ours.pause-ourSwitchovers > theirs.pause-theirSwitchovers {
 		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %v without inserts in switchovers and %v after the host's death; HAProxy: %v and %v",
 			ours.seen[refused], ours.seen[readOnly], ourSwitchovers, ours.pause-ourSwitchovers, theirSwitchovers, theirs.pause-theirSwitchovers)

@@ -9,9 +9,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// isolate runs this program again in a network namespace with a switch, to which server.start
-// connects the servers. Everything else runs in that namespace, which ends with its last process.
-// In the second run, isolate returns nil.
+// isolate re-executes this program in a new network namespace, with a bridge for server.start to
+// attach the servers to. Everything else runs in that namespace, which disappears when its last
+// process exits. In the re-executed process, isolate does nothing.
 func isolate() error {
 	const done = "PATRONI_ISOLATED=1"
 	if os.Getenv("PATRONI_ISOLATED") != "" {
@@ -20,6 +20,7 @@ func isolate() error {
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("only root can create the hosts: run make patroni as root")
 	}
+
 	unshare, err := harness.Find("unshare")
 	if err != nil {
 		return err
@@ -32,7 +33,7 @@ exec "$0" "$@"`
 	return syscall.Exec(unshare, append([]string{unshare, "--net", "sh", "-ec", script}, os.Args...), append(os.Environ(), done))
 }
 
-// start runs Patroni on a host of its own, which has a network address and process ids of its own.
+// start runs Patroni on a simulated host with its own IP address and PID namespace.
 func (s *server) start(t harness.T, dir, patroni, config string) {
 	t.Helper()
 	const script = `nsenter --target $PPID --net sh -ec "ip link add $0 type veth peer name eth0 netns $$; ip link set $0 master switch up"
@@ -41,15 +42,17 @@ ip addr add $1/24 dev eth0
 ip link set eth0 up
 shift
 exec "$@"`
+
 	s.host = harness.Foreign(t, dir, "unshare", []string{"--net", "sh", "-ec", script, s.name, s.ip,
 		"unshare", "--pid", "--ipc", "--mount-proc", "--fork", "--kill-child",
-		"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", "--pdeathsig=KILL", patroni, config}, "LC_ALL=C.UTF-8")
+		"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", "--pdeathsig=KILL",
+		patroni, config}, "LC_ALL=C.UTF-8")
 	s.host.Name = s.name
 	t.Cleanup(s.host.Kill) // unshare ignores SIGTERM
 }
 
-// die ends the host as a power failure does: other hosts receive no packet from it any more, not
-// even the end of a connection.
+// powerOff simulates a power failure. The host stops sending packets without even closing its
+// connections.
 func (s *server) die(t harness.T) {
 	t.Helper()
 	if out, err := exec.Command("ip", "link", "set", s.name, "down").CombinedOutput(); err != nil {

@@ -17,15 +17,15 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// server is a host with a PostgreSQL server under Patroni.
+// A server is a simulated host running PostgreSQL under Patroni.
 type server struct {
 	name, ip string
-	host     *harness.Process // all processes of the host end with this one
+	host     *harness.Process // killing this process kills everything on the host
 }
 
 const (
 	postgresPort = ":5432"
-	patroniPort  = ":8008" // its REST API, which is also the health port
+	patroniPort  = ":8008" // REST API, also used for health checks
 	etcdAddr     = "10.0.0.9:2379"
 )
 
@@ -51,8 +51,8 @@ postgresql:
     rewind: {username: rewinder, password: x}
 `))
 
-// startServers starts etcd and two PostgreSQL servers, of which the first is the primary, and
-// creates the table t.
+// startServers starts etcd and two PostgreSQL servers, and creates the test table. The first server
+// is the primary.
 func startServers(t harness.T, program string) [2]*server {
 	t.Helper()
 	path, err := exec.LookPath(program)
@@ -66,14 +66,16 @@ func startServers(t harness.T, program string) [2]*server {
 	if len(found) == 0 {
 		t.Fatal("PostgreSQL is not installed: install the Debian package postgresql")
 	}
+
 	dir, err := os.MkdirTemp("", "patroni-")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o755); err != nil { // for the user postgres
+	if err := os.Chmod(dir, 0o755); err != nil { // the postgres user needs access
 		t.Fatal(err)
 	}
+
 	startEtcd(t, filepath.Join(dir, "etcd"))
 	all := [2]*server{{name: "pg1", ip: "10.0.0.1"}, {name: "pg2", ip: "10.0.0.2"}}
 	for _, s := range all {
@@ -85,18 +87,22 @@ func startServers(t harness.T, program string) [2]*server {
 		if err := os.WriteFile(own+".yml", config.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := os.Mkdir(own, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if out, err := exec.Command("chown", "postgres:", own).CombinedOutput(); err != nil { // PostgreSQL does not run as root
+		// PostgreSQL refuses to run as root.
+		if out, err := exec.Command("chown", "postgres:", own).CombinedOutput(); err != nil {
 			t.Fatalf("chown %s: %v: %s", own, err, out)
 		}
+
 		s.start(t, own, path, own+".yml")
 		if s == all[0] {
 			harness.Eventually(t, "pg1 to be the primary", func() error { return s.expect("/primary", http.StatusOK) })
 		}
 	}
 	all[0].awaitReplica(t, all[1])
+
 	conn, err := pgx.Connect(context.Background(), urlOf(all[0].ip+postgresPort))
 	if err == nil {
 		_, err = conn.Exec(context.Background(), "CREATE TABLE t (a int)")
@@ -117,7 +123,9 @@ func startEtcd(t harness.T, dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	harness.Foreign(t, dir, path, []string{"--data-dir", dir, "--listen-client-urls", "http://" + etcdAddr, "--advertise-client-urls", "http://" + etcdAddr})
+
+	harness.Foreign(t, dir, path,
+		[]string{"--data-dir", dir, "--listen-client-urls", "http://" + etcdAddr, "--advertise-client-urls", "http://" + etcdAddr})
 	harness.AwaitPort(t, "etcd", etcdAddr)
 }
 
@@ -125,7 +133,7 @@ func urlOf(addr string) string {
 	return "postgres://postgres@" + addr + "/postgres?sslmode=disable&connect_timeout=60"
 }
 
-// expect returns an error unless Patroni answers path with this status.
+// checkStatus returns an error unless Patroni responds to path with the given status.
 func (s *server) expect(path string, status int) error {
 	r, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+s.ip+patroniPort+path, "")
 	if err != nil || r.Status != status {
@@ -134,16 +142,17 @@ func (s *server) expect(path string, status int) error {
 	return nil
 }
 
-// awaitReplica waits until s is the primary and r receives all its changes.
+// waitForReplica waits until s is the primary and r is streaming from it.
 func (s *server) awaitReplica(t harness.T, r *server) {
 	t.Helper()
 	harness.Eventually(t, r.name+" to follow "+s.name, func() error {
 		if err := s.expect("/primary", http.StatusOK); err != nil {
 			return err
 		}
-		if err := s.expect("/replica", http.StatusServiceUnavailable); err != nil { // 200 during a promotion
+		if err := s.expect("/replica", http.StatusServiceUnavailable); err != nil { // still 200 during promotion
 			return err
 		}
+
 		a, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+r.ip+patroniPort+"/patroni", "")
 		if err != nil || !strings.Contains(a.Body, `"streaming"`) {
 			return fmt.Errorf("%+v, %w", a, err)
@@ -152,7 +161,7 @@ func (s *server) awaitReplica(t harness.T, r *server) {
 	})
 }
 
-// switchOver makes to the primary.
+// switchOver asks Patroni to promote the given server in place of s.
 func (s *server) switchOver(t harness.T, to *server) {
 	t.Helper()
 	body, _ := json.Marshal(map[string]string{"leader": s.name, "candidate": to.name}) // cannot fail
@@ -174,7 +183,7 @@ func startDengine(t harness.T, servers [2]*server) string {
 	return ports[0]
 }
 
-// startHAProxy starts HAProxy with the settings of Patroni's documentation
+// startHAProxy starts HAProxy with the configuration from Patroni's documentation
 // (https://github.com/patroni/patroni/blob/master/haproxy.cfg).
 func startHAProxy(t harness.T, servers [2]*server) string {
 	t.Helper()
@@ -182,6 +191,7 @@ func startHAProxy(t harness.T, servers [2]*server) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	addr, dir := harness.FreePorts(t, 1)[0], t.TempDir()
 	config := `defaults
   mode tcp
@@ -203,6 +213,7 @@ listen primary
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	harness.Foreign(t, dir, path, []string{"-db", "-f", file})
 	harness.AwaitPort(t, "haproxy", addr)
 	return addr
