@@ -14,13 +14,16 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/meter"
 	"github.com/dengine/dengine/test/stats"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestSampleOfAllWorkers(t *testing.T) {
 	t.Parallel()
 	s := benchmark.NewSample([]time.Duration{3 * time.Millisecond}, nil, []time.Duration{time.Millisecond, 8 * time.Millisecond})
-	if s.Requests != 3 || s.P50 != 3 || s.P99 != 8 || s.P999 != 8 || s.Max != 8 {
-		t.Errorf("NewSample: got %+v, want 3 requests, a median of 3 ms, and 8 ms for p99, p99.9 and the maximum", s)
+
+	want := benchmark.Sample{Requests: 3, P50: 3, P99: 8, P999: 8, Max: 8}
+	if diff := cmp.Diff(want, s); diff != "" {
+		t.Errorf("NewSample mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -40,8 +43,13 @@ func TestRatiosAreTakenWithinRounds(t *testing.T) {
 	}
 
 	v := only(t, b.Judge([]benchmark.Promise{{What: "x", Of: strong, To: weak, Figure: benchmark.PerSecond, AtLeast: 0.9}}))
-	if v.Median != 0.9 || v.Lowest != 0.5 || v.Highest != 0.9 || v.Rounds != 3 || !v.Met || !v.Ratio {
-		t.Errorf("Judge: got %+v, want a ratio that is met, with median 0.9 and range 0.5 to 0.9 in 3 rounds", v)
+
+	want := benchmark.Verdict{
+		What: "x", Connections: 64, Figure: benchmark.PerSecond, Ratio: true,
+		Median: 0.9, Lowest: 0.5, Highest: 0.9, Rounds: 3, AtLeast: 0.9, Met: true,
+	}
+	if diff := cmp.Diff(want, v); diff != "" {
+		t.Errorf("verdict mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -54,8 +62,11 @@ func TestRatiosByCPUTime(t *testing.T) {
 	b.Record(1, weak, benchmark.Sample{PerSecond: 100, LoadCores: 0.5, ServerCores: 1.5})
 
 	v := only(t, b.Judge([]benchmark.Promise{{Of: strong, To: weak, Figure: benchmark.PerSecond}}))
-	if v.Median != 0.5 || v.PerCPU != 1 {
-		t.Errorf("Judge: got %+v, want median 0.5, and 1 per CPU", v)
+	if v.Median != 0.5 {
+		t.Errorf("throughput ratio = %v, want 0.5", v.Median)
+	}
+	if v.PerCPU != 1 {
+		t.Errorf("throughput ratio per CPU second = %v, want 1", v.PerCPU)
 	}
 }
 
@@ -71,8 +82,12 @@ func TestRatiosNeedBoth(t *testing.T) {
 	}
 
 	b.Record(2, strong, benchmark.Sample{PerSecond: 5})
-	if v := only(t, b.Judge([]benchmark.Promise{p})); v.Median != 0.25 || v.Rounds != 1 {
-		t.Errorf("Judge: got %+v, want median 0.25 of 1 round", v)
+	v := only(t, b.Judge([]benchmark.Promise{p}))
+	if v.Median != 0.25 {
+		t.Errorf("median ratio = %v, want 0.25", v.Median)
+	}
+	if v.Rounds != 1 {
+		t.Errorf("verdict is based on %d rounds, want 1", v.Rounds)
 	}
 }
 
@@ -90,8 +105,14 @@ func TestLimits(t *testing.T) {
 		{0, 15, true}, {0, 14.9, false},
 	} {
 		v := only(t, b.Judge([]benchmark.Promise{{Of: strong, Figure: benchmark.Max, AtLeast: tt.least, AtMost: tt.most}}))
-		if v.Met != tt.met || v.Ratio || v.Median != 15 {
-			t.Errorf("15 ms, at least %v, at most %v: got %+v, want median 15, no ratio, and Met %t", tt.least, tt.most, v, tt.met)
+		if v.Met != tt.met {
+			t.Errorf("15 ms with AtLeast=%v, AtMost=%v: Met = %t, want %t", tt.least, tt.most, v.Met, tt.met)
+		}
+		if v.Ratio {
+			t.Error("Ratio = true for a target with no baseline, want false")
+		}
+		if v.Median != 15 {
+			t.Errorf("median = %v, want 15", v.Median)
 		}
 	}
 }
@@ -112,9 +133,12 @@ func TestRowsAreMedians(t *testing.T) {
 	}
 	b.Record(1, weak, benchmark.Sample{PerSecond: 4})
 
-	rows := b.Rows()
-	if len(rows) != 2 || rows[0].Key != strong || rows[0].PerSecond != 3 || rows[0].P99 != 8 || rows[1].PerSecond != 4 {
-		t.Errorf("Rows: got %+v, want two: the strong one with 3/s and p99 8, then one with 4/s", rows)
+	want := []benchmark.Row{
+		{Key: strong, Sample: benchmark.Sample{PerSecond: 3, P99: 8}},
+		{Key: weak, Sample: benchmark.Sample{PerSecond: 4}},
+	}
+	if diff := cmp.Diff(want, b.Rows()); diff != "" {
+		t.Errorf("Rows mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -162,8 +186,14 @@ func TestMeasureCountsTheWindow(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if s.Requests == 0 || s.P50 < 5 || math.Abs(s.PerSecond-float64(s.Requests)) > 1e-6 {
-		t.Errorf("Measure: got %+v, want some requests, as many per second, and a median of at least 5 ms", s)
+	if s.Requests == 0 {
+		t.Error("no requests were counted")
+	}
+	if s.P50 < 5 {
+		t.Errorf("median latency = %v ms, want at least 5", s.P50)
+	}
+	if math.Abs(s.PerSecond-float64(s.Requests)) > 1e-6 {
+		t.Errorf("PerSecond = %v, want %d", s.PerSecond, s.Requests)
 	}
 	if int64(s.Requests) > answered.Load()-early.Load() {
 		t.Errorf("counted %d of %d requests, but %d completed during the warm-up", s.Requests, answered.Load(), early.Load())
@@ -193,12 +223,20 @@ func TestMeasureFailsWithARequest(t *testing.T) {
 func TestTables(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book
-	b.Record(1, strong, benchmark.Sample{Requests: 10, PerSecond: 1000, P50: 0.5, P99: 20, Max: 30, LoadCores: 0.5, ServerCores: 1.5, OtherCores: 0.25})
+	b.Record(1, strong, benchmark.Sample{
+		Requests: 10, PerSecond: 1000, P50: 0.5, P99: 20, Max: 30, LoadCores: 0.5, ServerCores: 1.5, OtherCores: 0.25,
+	})
 	r := benchmark.Result{
-		Date: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC), Command: "make it", Seconds: 5, Machine: benchmark.Machine{Cores: 2, Revision: "abc"},
-		Versions: map[string]string{"wrk": "4.1", "etcd": "3.7"}, Rows: b.Rows(), Problems: []string{"round 2, etcd: gone"}, Absent: []string{"no caddy here"}, Ratios: b.Judge([]benchmark.Promise{
-			{What: "slow", Of: strong, Figure: benchmark.Max, AtMost: 15},
-		})}
+		Date:     time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC),
+		Command:  "make it",
+		Seconds:  5,
+		Machine:  benchmark.Machine{Cores: 2, Revision: "abc"},
+		Versions: map[string]string{"wrk": "4.1", "etcd": "3.7"},
+		Rows:     b.Rows(),
+		Problems: []string{"round 2, etcd: gone"},
+		Absent:   []string{"no caddy here"},
+		Ratios:   b.Judge([]benchmark.Promise{{What: "slow", Of: strong, Figure: benchmark.Max, AtMost: 15}}),
+	}
 
 	out := r.Provenance() + r.Tables()
 	for _, want := range []string{
@@ -224,7 +262,12 @@ func TestSavedIsLoaded(t *testing.T) {
 	if err := stats.Save(file, want); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := benchmark.ReadResult(file); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("%+v, %v; want %+v", got, err, want)
+	got, err := benchmark.ReadResult(file)
+	if err != nil {
+		t.Fatalf("ReadResult: %v", err)
+	}
+
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("loaded result mismatch (-want +got):\n%s", diff)
 	}
 }

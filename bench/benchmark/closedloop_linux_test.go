@@ -96,8 +96,11 @@ func TestStreamCountsResponses(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if n := int64(sample.Requests); n == 0 || n >= asked.Load() || sample.P50 <= 0 {
-		t.Errorf("%d of %d requests count, want some of them, and none of the warm-up; p50 %v ms", n, asked.Load(), sample.P50)
+	if n := int64(sample.Requests); n == 0 || n >= asked.Load() {
+		t.Errorf("counted %d of %d requests, want some but not all, since the warm-up is excluded", n, asked.Load())
+	}
+	if sample.P50 <= 0 {
+		t.Errorf("median latency = %v ms, want more than 0", sample.P50)
 	}
 	harness.Eventually(t, "a response to every request", func() error {
 		if asked.Load() != answered.Load() {
@@ -128,8 +131,11 @@ func TestStreamSendsLongRequests(t *testing.T) {
 	})
 
 	w := Window{Length: time.Millisecond}
-	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, long).Run); err != nil || complete.Load() < 4 {
-		t.Errorf("%d requests arrived complete, want at least one on each connection; %v", complete.Load(), err)
+	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, long).Run); err != nil {
+		t.Fatalf("Measure: %v", err)
+	}
+	if got := complete.Load(); got < 4 {
+		t.Errorf("%d requests arrived intact, want at least 4 (one per connection)", got)
 	}
 }
 
@@ -158,8 +164,9 @@ func TestStreamFailsWithAConnection(t *testing.T) {
 		t.Error("Measure succeeded even though the server closed its connections")
 	}
 
-	if err := (Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}).Once(); err == nil || !strings.Contains(err.Error(), "connect") {
-		t.Errorf("without a server: got %v, want an error about connecting", err)
+	err := Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}.Once()
+	if err == nil || !strings.Contains(err.Error(), "connect") {
+		t.Errorf("Once with no server listening = %v, want a connect error", err)
 	}
 }
 
@@ -172,16 +179,22 @@ func TestConnTakesPieces(t *testing.T) {
 			completed := 0
 			for piece := range slices.Chunk([]byte(text), size) {
 				complete, following, err := c.take(piece, 5)
-				if err != nil || len(following) > 0 {
-					t.Fatalf("pieces of %d B: %v, and %q follows, want no error and nothing after it", size, err, following)
+				if err != nil {
+					t.Fatalf("chunk size %d: consume: %v", size, err)
+				}
+				if len(following) > 0 {
+					t.Fatalf("chunk size %d: leftover bytes = %q, want none", size, following)
 				}
 				if complete {
 					completed++
 				}
 			}
 
-			if completed != 1 || c.rest != -1 {
-				t.Errorf("pieces of %d B: complete %d times, %d B are missing", size, completed, c.rest)
+			if completed != 1 {
+				t.Errorf("chunk size %d: parsed %d responses, want 1", size, completed)
+			}
+			if c.rest != -1 {
+				t.Errorf("chunk size %d: remaining = %d after a complete response, want -1", size, c.rest)
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestCrossTable(t *testing.T) {
@@ -45,11 +46,14 @@ func TestChart(t *testing.T) {
 	for _, bar := range image.Bars {
 		widths = append(widths, bar.Width)
 	}
-	if want := []int{170, 85, 1, 170, 0}; !slices.Equal(widths, want) {
-		t.Errorf("widths of the bars = %v, want %v", widths, want)
+	if diff := cmp.Diff([]int{170, 85, 1, 170, 0}, widths); diff != "" {
+		t.Errorf("bar widths mismatch (-want +got):\n%s", diff)
 	}
-	if !slices.Contains(image.Texts, "a < b") || slices.Contains(image.Texts, "not measured") {
-		t.Errorf("texts = %q, want the title, and no empty panel", image.Texts)
+	if !slices.Contains(image.Texts, "a < b") {
+		t.Errorf("labels = %q, want them to include the title", image.Texts)
+	}
+	if slices.Contains(image.Texts, "not measured") {
+		t.Errorf("labels = %q, want the empty panel to be omitted", image.Texts)
 	}
 }
 
@@ -65,7 +69,7 @@ func TestCheckFindsOtherFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := files.Check(dir); err != nil {
-		t.Error(err)
+		t.Errorf("Check after Write: %v", err)
 	}
 
 	files["a.md"] = "6 times"

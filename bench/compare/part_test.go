@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -50,8 +49,9 @@ func TestChooseParts(t *testing.T) {
 		t.Errorf("selectSuites modified its argument: %+v", all[0].groups)
 	}
 
-	if _, err := choose("a,c", all); err == nil || !strings.Contains(err.Error(), `unknown name "c": want one of a, a1, a2, b, b1, b2`) {
-		t.Errorf("choose with an unknown name: got %v, want an error that names it and lists all parts", err)
+	const wantErr = `unknown name "c": want one of a, a1, a2, b, b1, b2`
+	if _, err := choose("a,c", all); err == nil || !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("selectSuites with an unknown name: error = %v, want it to contain %q", err, wantErr)
 	}
 }
 
@@ -95,8 +95,13 @@ func TestFilesOfResults(t *testing.T) {
 	for _, p := range parts([]int{1000}) {
 		partial := p
 		partial.partial = true
-		if complete := p.file(o); complete != filepath.Join("results", p.name+".json") || partial.file(o) == complete {
-			t.Errorf("files of a complete and a partial run: got %s and %s, want results/%s.json and another one", complete, partial.file(o), p.name)
+
+		want := filepath.Join("results", p.name+".json")
+		if got := p.file(o); got != want {
+			t.Errorf("result file for a full run = %q, want %q", got, want)
+		}
+		if partial.file(o) == want {
+			t.Errorf("a partial run would overwrite %s", want)
 		}
 	}
 }
@@ -129,7 +134,7 @@ func TestCommand(t *testing.T) {
 		"make bench SECONDS=1 RUNS=2 ONLY=proxy": {seconds: 1, runs: 2, only: "proxy"},
 	} {
 		if got := o.command(); got != want {
-			t.Errorf("%s, want %s", fmt.Sprintf("%q", got), want)
+			t.Errorf("command() = %q, want %q", got, want)
 		}
 	}
 }

@@ -53,8 +53,15 @@ func TestPlainServerFindsTheEndOfARequest(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if b, err := io.ReadAll(resp.Body); resp.StatusCode != 200 || len(b) != 16 || err != nil {
-					t.Errorf("response: got %d with %d B, %v, want 200 with 16 B", resp.StatusCode, len(b), err)
+				body, err := io.ReadAll(resp.Body)
+				if err != nil {
+					t.Fatalf("reading the body: %v", err)
+				}
+				if resp.StatusCode != http.StatusOK {
+					t.Errorf("status = %d, want 200", resp.StatusCode)
+				}
+				if len(body) != 16 {
+					t.Errorf("body length = %d, want 16", len(body))
 				}
 			}
 		})

@@ -30,8 +30,11 @@ func TestReadTargets(t *testing.T) {
 // These sizes are documented in bench/README.md.
 func TestSizes(t *testing.T) {
 	t.Parallel()
-	if value, key := len(benchmark.Value), len(benchmark.RandomKey()); value != 256 || key != 8 {
-		t.Errorf("values have %d B, want 256; keys have %d B, want 8", value, key)
+	if got := len(benchmark.Value); got != 256 {
+		t.Errorf("value size = %d, want 256", got)
+	}
+	if got := len(benchmark.RandomKey()); got != 8 {
+		t.Errorf("key size = %d, want 8", got)
 	}
 }
 
@@ -45,8 +48,11 @@ func TestBadFlags(t *testing.T) {
 		"extra":                 `"extra"`,
 	} {
 		var stderr strings.Builder
-		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 || !strings.Contains(stderr.String(), want) {
-			t.Errorf("%s: exit %d, %q; want 2 and %q", args, code, stderr.String(), want)
+		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 {
+			t.Errorf("%s: exit code = %d, want 2", args, code)
+		}
+		if !strings.Contains(stderr.String(), want) {
+			t.Errorf("%s: stderr = %q, want it to contain %q", args, stderr.String(), want)
 		}
 	}
 }

@@ -75,7 +75,10 @@ func TestWorkloads(t *testing.T) {
 // Each config must list every backend, and route writes to the leader if there is one.
 func TestConfigurations(t *testing.T) {
 	t.Parallel()
-	s := site{Listen: "127.0.0.1:1", Backends: []server{{"n1", "127.0.0.1:11", "127.0.0.1:21"}, {"n2", "127.0.0.1:12", "127.0.0.1:22"}}}
+	s := site{
+		Listen:   "127.0.0.1:1",
+		Backends: []server{{"n1", "127.0.0.1:11", "127.0.0.1:21"}, {"n2", "127.0.0.1:12", "127.0.0.1:22"}},
+	}
 
 	for _, p := range rivals() {
 		for _, leader := range []string{"", "127.0.0.1:12"} {
@@ -107,8 +110,10 @@ func TestProxyTables(t *testing.T) {
 		71: "|0.71 (≥0.7)|",
 	} {
 		var b benchmark.Book
-		b.Record(1, w.key(haproxy, 64), benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1})
-		b.Record(1, w.key(ours, 64), benchmark.Sample{PerSecond: perSecond, CPUMicros: 18, P50: 1, P99: 2, P999: 3, RSS: 25, LoadCores: 1, ServerCores: 1})
+		sample := benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1}
+		b.Record(1, w.key(haproxy, 64), sample)
+		sample.PerSecond, sample.CPUMicros, sample.RSS = perSecond, 18, 25
+		b.Record(1, w.key(ours, 64), sample)
 
 		out := proxyTables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(proxyPromises())})
 		for _, want := range []string{want, fmt.Sprintf("|%.0f (2.0)|100 (2.0)|", perSecond), "|18 (25)|20 (15)|"} {

@@ -4,6 +4,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestPlan(t *testing.T) {
@@ -26,21 +28,26 @@ func TestPlan(t *testing.T) {
 		return strings.Join(out, " ")
 	}
 
-	if got, want := names("--fault", "rolling,kill-leader", "--front", "caddy,dengine"), "kill-leader/dengine kill-leader/caddy rolling/dengine"; got != want {
-		t.Errorf("got %s, want %s", got, want)
+	for _, tt := range []struct{ args, want string }{
+		{"--fault rolling,kill-leader --front caddy,dengine", "kill-leader/dengine kill-leader/caddy rolling/dengine"},
+		{
+			"--fault kill-bank,dead-host --front etcd,dengine-node,haproxy-best",
+			"kill-bank/haproxy-best dead-host/dengine-node dead-host/haproxy-best dead-host/etcd",
+		},
+		{"--fault dead-host,cut-leader --front dengine-tls", "dead-host/dengine-tls"},
+		{"--fault mute-leader", "mute-leader/dengine"},
+	} {
+		if got := names(strings.Fields(tt.args)...); got != tt.want {
+			t.Errorf("plan for %q = %q, want %q", tt.args, got, tt.want)
+		}
 	}
-	if got := names(); strings.Contains(got, "mute-leader") || !strings.Contains(got, "disk-hang/dengine") {
-		t.Errorf("by default: got %s, want disk-hang/dengine and no mute-leader", got)
+
+	defaults := names()
+	if strings.Contains(defaults, "mute-leader") {
+		t.Errorf("default plan = %q, want it to exclude mute-leader", defaults)
 	}
-	if got, want := names("--fault", "kill-bank,dead-host", "--front", "etcd,dengine-node,haproxy-best"),
-		"kill-bank/haproxy-best dead-host/dengine-node dead-host/haproxy-best dead-host/etcd"; got != want {
-		t.Errorf("got %s, want %s", got, want)
-	}
-	if got, want := names("--fault", "dead-host,cut-leader", "--front", "dengine-tls"), "dead-host/dengine-tls"; got != want {
-		t.Errorf("with TLS: got %s, want %s", got, want)
-	}
-	if got := names("--fault", "mute-leader"); got != "mute-leader/dengine" {
-		t.Errorf("by name: got %s, want mute-leader/dengine", got)
+	if !strings.Contains(defaults, "disk-hang/dengine") {
+		t.Errorf("default plan = %q, want it to include disk-hang/dengine", defaults)
 	}
 }
 
@@ -60,10 +67,12 @@ func TestAttempts(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		for i, s := range setups {
-			if s.Attempts != want[i] {
-				t.Errorf("%s: %s: %d attempts, want %d", args, s.Front.Name, s.Attempts, want[i])
-			}
+		var got []int
+		for _, s := range setups {
+			got = append(got, s.Attempts)
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("%s: attempts per frontend mismatch (-want +got):\n%s", args, diff)
 		}
 	}
 }
@@ -79,8 +88,11 @@ func TestBadFlags(t *testing.T) {
 		"extra":                         `"extra"`,
 	} {
 		var stderr strings.Builder
-		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 || !strings.Contains(stderr.String(), want) {
-			t.Errorf("%s: exit %d, %q; want 2 and %q", args, code, stderr.String(), want)
+		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 {
+			t.Errorf("%s: exit code = %d, want 2", args, code)
+		}
+		if !strings.Contains(stderr.String(), want) {
+			t.Errorf("%s: stderr = %q, want it to contain %q", args, stderr.String(), want)
 		}
 	}
 }

@@ -11,17 +11,21 @@ import (
 // old builds.
 func TestVerdict(t *testing.T) {
 	t.Parallel()
+	sample := func(perSecond, cpuMicros float64) benchmark.Sample {
+		return benchmark.Sample{PerSecond: perSecond, CPUMicros: cpuMicros}
+	}
+
 	for name, tt := range map[string]struct {
-		again, next benchmark.Sample // requests/s and CPU time; 100 is the value of the old build
+		again, next benchmark.Sample // the old build scores 100 on both metrics
 		worse       int
 	}{
-		"equal":                           {benchmark.Sample{PerSecond: 100, CPUMicros: 100}, benchmark.Sample{PerSecond: 100, CPUMicros: 100}, 0},
-		"faster":                          {benchmark.Sample{PerSecond: 100, CPUMicros: 100}, benchmark.Sample{PerSecond: 200, CPUMicros: 50}, 0},
-		"a little slower":                 {benchmark.Sample{PerSecond: 100, CPUMicros: 100}, benchmark.Sample{PerSecond: 94, CPUMicros: 106}, 0},
-		"fewer requests":                  {benchmark.Sample{PerSecond: 100, CPUMicros: 100}, benchmark.Sample{PerSecond: 92, CPUMicros: 100}, 1},
-		"more CPU time":                   {benchmark.Sample{PerSecond: 100, CPUMicros: 100}, benchmark.Sample{PerSecond: 100, CPUMicros: 108}, 1},
-		"less than the old builds differ": {benchmark.Sample{PerSecond: 100, CPUMicros: 85}, benchmark.Sample{PerSecond: 90, CPUMicros: 105}, 0},
-		"more than the old builds differ": {benchmark.Sample{PerSecond: 110, CPUMicros: 100}, benchmark.Sample{PerSecond: 90, CPUMicros: 112}, 2},
+		"equal":                     {sample(100, 100), sample(100, 100), 0},
+		"faster":                    {sample(100, 100), sample(200, 50), 0},
+		"slightly slower":           {sample(100, 100), sample(94, 106), 0},
+		"lower throughput":          {sample(100, 100), sample(92, 100), 1},
+		"more CPU time":             {sample(100, 100), sample(100, 108), 1},
+		"slowdown within the noise": {sample(100, 85), sample(90, 105), 0},
+		"slowdown beyond the noise": {sample(110, 100), sample(90, 112), 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -33,8 +37,14 @@ func TestVerdict(t *testing.T) {
 			}
 
 			table, worse := report(f.lines())
-			if worse != tt.worse || strings.Count(table, "**worse**") != tt.worse || strings.Count(table, "| PUT |") != 2 {
-				t.Errorf("%d figures are worse, want %d, in a table with 2 figures:\n%s", worse, tt.worse, table)
+			if worse != tt.worse {
+				t.Errorf("got %d regressions, want %d:\n%s", worse, tt.worse, table)
+			}
+			if got := strings.Count(table, "**worse**"); got != tt.worse {
+				t.Errorf("table marks %d rows as worse, want %d:\n%s", got, tt.worse, table)
+			}
+			if got := strings.Count(table, "| PUT |"); got != 2 {
+				t.Errorf("table has %d PUT rows, want 2:\n%s", got, table)
 			}
 		})
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestRun(t *testing.T) {
@@ -43,8 +44,14 @@ func TestRun(t *testing.T) {
 			}, nil
 		})
 
-		if code != want.code || !strings.Contains(stderr.String(), want.prints) || want.prints == "" && stderr.Len() > 0 {
-			t.Errorf("%s: exit %d, %q; want %+v", args, code, stderr.String(), want)
+		if code != want.code {
+			t.Errorf("%s: exit code = %d, want %d", args, code, want.code)
+		}
+		if !strings.Contains(stderr.String(), want.prints) {
+			t.Errorf("%s: stderr = %q, want it to contain %q", args, stderr.String(), want.prints)
+		}
+		if want.prints == "" && stderr.Len() > 0 {
+			t.Errorf("%s: stderr = %q, want no output", args, stderr.String())
 		}
 	}
 }
@@ -55,12 +62,18 @@ func TestChoose(t *testing.T) {
 	same := func(s string) string { return s }
 
 	for list, want := range map[string]string{"": "a b c", "c,a": "a c"} {
-		if got, err := cmdline.Choose(list, all, same); err != nil || strings.Join(got, " ") != want {
-			t.Errorf("%q: got %v, %v, want %s", list, got, err, want)
+		got, err := cmdline.Choose(list, all, same)
+		if err != nil {
+			t.Errorf("Choose(%q): %v", list, err)
+			continue
+		}
+		if diff := cmp.Diff(strings.Fields(want), got); diff != "" {
+			t.Errorf("Choose(%q) mismatch (-want +got):\n%s", list, diff)
 		}
 	}
 
-	if _, err := cmdline.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), `unknown name "x": want one of a, b, c`) {
-		t.Errorf("Choose with an unknown name: got %v, want an error that names it and lists a, b, c", err)
+	const wantErr = `unknown name "x": want one of a, b, c`
+	if _, err := cmdline.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("Choose with an unknown name: error = %v, want it to contain %q", err, wantErr)
 	}
 }

@@ -47,6 +47,6 @@ func TestSyncBesideAStall(t *testing.T) {
 	}
 
 	if want := "| 300 ms | 280 ms |"; !strings.Contains(out.String(), want) {
-		t.Errorf("got\n%s\nwant the cells %q", out.String(), want)
+		t.Errorf("table does not contain %q:\n%s", want, out.String())
 	}
 }

@@ -18,8 +18,10 @@ func TestReadRequest(t *testing.T) {
 		err          error
 	}{
 		next: {target: "/next"},
-		"PUT /a%zz HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc" + next:                                   {target: "/a%zz", body: "abc"},
-		"PUT /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3;e\r\nabc\r\n0\r\nT: v\r\n\r\n" + next: {target: "/a", body: "abc"},
+		"PUT /a%zz HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc" + next: {target: "/a%zz", body: "abc"},
+		"PUT /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3;e\r\nabc\r\n0\r\nT: v\r\n\r\n" + next: {
+			target: "/a", body: "abc",
+		},
 		"":                          {err: io.EOF},
 		"GET / HTTP":                {err: io.ErrUnexpectedEOF},
 		"GET / /a HTTP/1.1\r\n\r\n": {err: fuzzing.ErrMalformed},
@@ -37,11 +39,22 @@ func TestReadRequest(t *testing.T) {
 			continue
 		}
 
-		if q.Target != want.target || string(q.Body) != want.body || q.Host != "x" {
-			t.Errorf("%q: got %+v, want target %q, body %q and host x", in, q, want.target, want.body)
+		if q.Target != want.target {
+			t.Errorf("ReadRequest(%q): target = %q, want %q", in, q.Target, want.target)
 		}
-		if rest, _ := io.ReadAll(r); string(rest) != next && len(rest) > 0 {
-			t.Errorf("%q: %q is left, want %q or nothing", in, rest, next)
+		if string(q.Body) != want.body {
+			t.Errorf("ReadRequest(%q): body = %q, want %q", in, q.Body, want.body)
+		}
+		if q.Host != "x" {
+			t.Errorf("ReadRequest(%q): host = %q, want %q", in, q.Host, "x")
+		}
+
+		wantRest := next
+		if in == next {
+			wantRest = ""
+		}
+		if rest, _ := io.ReadAll(r); string(rest) != wantRest {
+			t.Errorf("ReadRequest(%q): unread input = %q, want %q", in, rest, wantRest)
 		}
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"net/http/httputil"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // ErrMalformed means that the data is not valid HTTP, as opposed to incomplete.
@@ -97,10 +99,13 @@ func readHead(r *bufio.Reader) (string, error) {
 func readBody(r *bufio.Reader, q *http.Request) ([]byte, error) {
 	if len(q.TransferEncoding) == 0 {
 		body, err := io.ReadAll(io.LimitReader(r, q.ContentLength))
-		if err == nil && int64(len(body)) < q.ContentLength {
-			err = io.ErrUnexpectedEOF
+		if err != nil {
+			return body, err
 		}
-		return body, err
+		if int64(len(body)) < q.ContentLength {
+			return body, io.ErrUnexpectedEOF
+		}
+		return body, nil
 	}
 
 	body, err := io.ReadAll(httputil.NewChunkedReader(r))
@@ -132,11 +137,18 @@ func Understood(t testing.TB, in []byte, got []Request) {
 		case err != nil:
 			t.Errorf("input %q: server accepted request %d (%+v), but the reference parser returned %v", in, i, g, err)
 			return
-		case g.Method != want.Method || g.Target != want.Target || !strings.EqualFold(g.Host, want.Host) || !bytes.Equal(g.Body, want.Body):
-			t.Errorf("%q: the server parsed request %d as %+v, want %+v", in, i, g, want)
+		}
+
+		if diff := cmp.Diff(want.normalized(), g.normalized()); diff != "" {
+			t.Errorf("input %q: server parsed request %d incorrectly (-want +got):\n%s", in, i, diff)
 			return
 		}
 	}
+}
+
+// normalized returns r without the details on which two correct parsers may differ.
+func (r Request) normalized() Request {
+	return Request{Method: r.Method, Target: r.Target, Host: strings.ToLower(r.Host), Body: append([]byte{}, r.Body...)}
 }
 
 // A Response is an HTTP response, together with the request that it answers.

@@ -37,8 +37,14 @@ func (p Program) CheckFile(t testing.TB, text string, env map[string]string) {
 		t.Fatal(err)
 	}
 
-	if _, second, err := p.read(t, printed.String(), nil); err != nil || second != first {
-		t.Errorf("%q with %q results in\n%s\n--check prints\n%s\nwhich results in\n%s\n%v", text, env, first, printed.String(), second, err)
+	_, second, err := p.read(t, printed.String(), nil)
+	if err != nil {
+		t.Errorf("file %q, env %q: cannot load the output of --check: %v\n%s", text, env, err, &printed)
+		return
+	}
+	if second != first {
+		t.Errorf("file %q, env %q: settings changed after a round trip\ngot:  %s\nwant: %s\n--check printed:\n%s",
+			text, env, second, first, &printed)
 	}
 }
 

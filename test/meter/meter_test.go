@@ -26,8 +26,11 @@ func TestMeterSeesCPUTime(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if use.Load <= 0 || use.Servers < use.Load/2 || use.Servers > use.Load*2 {
-		t.Errorf("CPU use: got %+v, want some for the load, and half to twice as much for the servers", use)
+	if use.Load <= 0 {
+		t.Errorf("load generator CPU = %v cores, want more than 0", use.Load)
+	}
+	if use.Servers < use.Load/2 || use.Servers > use.Load*2 {
+		t.Errorf("server CPU = %v cores, want within a factor of 2 of %v", use.Servers, use.Load)
 	}
 
 	if _, err := meter.New(1 << 24).Over(func() {}); err == nil {
@@ -73,11 +76,17 @@ func TestWithChildren(t *testing.T) {
 
 	self := os.Getpid()
 	processes, err := meter.WithChildren(self)
-	if err != nil || processes[0] != self || !slices.Contains(processes, child.Process.Pid) {
-		t.Errorf("%v, %v; want %d first, and %d", processes, err, self, child.Process.Pid)
+	if err != nil {
+		t.Fatalf("WithChildren: %v", err)
+	}
+	if processes[0] != self {
+		t.Errorf("first PID = %d, want our own (%d)", processes[0], self)
+	}
+	if !slices.Contains(processes, child.Process.Pid) {
+		t.Errorf("PIDs = %v, want them to include child %d", processes, child.Process.Pid)
 	}
 	if slices.Contains(processes, os.Getppid()) {
-		t.Error("the parent process is among the children")
+		t.Errorf("PIDs = %v, want them to exclude parent %d", processes, os.Getppid())
 	}
 
 	if err := hold.Close(); err != nil {
@@ -86,8 +95,12 @@ func TestWithChildren(t *testing.T) {
 	if err := child.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if processes, err = meter.WithChildren(self); err != nil || slices.Contains(processes, child.Process.Pid) {
-		t.Errorf("WithChildren: got %v, %v, want a list without %d, which has ended", processes, err, child.Process.Pid)
+	processes, err = meter.WithChildren(self)
+	if err != nil {
+		t.Fatalf("WithChildren after the child exited: %v", err)
+	}
+	if slices.Contains(processes, child.Process.Pid) {
+		t.Errorf("PIDs = %v, want them to exclude exited child %d", processes, child.Process.Pid)
 	}
 
 	if _, err := meter.WithChildren(1 << 30); err == nil {
@@ -107,12 +120,19 @@ func TestResident(t *testing.T) {
 		block[i] = 1
 	}
 	after, err := meter.Resident(os.Getpid())
-	if err != nil || after-before < much/2 || after-before > 4*much {
-		t.Errorf("%d B more are resident (error %v) after %d B were written", after-before, err, len(block))
+	if err != nil {
+		t.Fatal(err)
 	}
+	if growth := after - before; growth < much/2 || growth > 4*much {
+		t.Errorf("resident memory grew by %d bytes, want about %d", growth, len(block))
+	}
+
 	twice, err := meter.Resident(os.Getpid(), os.Getpid())
-	if err != nil || twice < after*3/2 {
-		t.Errorf("%d B for the process twice, %d B for once; error %v", twice, after, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if twice < after*3/2 {
+		t.Errorf("Resident(pid, pid) = %d, want about %d", twice, 2*after)
 	}
 
 	if _, err := meter.Resident(1 << 30); err == nil {
@@ -152,8 +172,12 @@ func TestWritten(t *testing.T) {
 		t.Errorf("BytesWritten increased by %d, want about %d", n, much)
 	}
 
-	if again, err := meter.Flushes(); err != nil || again < flushed {
-		t.Errorf("%d flushes after the sync, %d before; error %v, want no error and no decrease", again, flushed, err)
+	flushesAfter, err := meter.Flushes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if flushesAfter < flushed {
+		t.Errorf("flush count after the sync = %d, want at least %d", flushesAfter, flushed)
 	}
 
 	if _, err := meter.Written(1 << 30); err == nil {

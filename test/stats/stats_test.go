@@ -12,7 +12,7 @@ func TestQuantile(t *testing.T) {
 	values := []time.Duration{3, 1, 2}
 	for q, want := range map[float64]time.Duration{0: 1, 0.5: 2, 0.99: 3, 1: 3} {
 		if got := stats.Quantile(values, q); got != want {
-			t.Errorf("%v: %d, want %d", q, got, want)
+			t.Errorf("Quantile(%d, %v) = %d, want %d", values, q, got, want)
 		}
 	}
 

@@ -11,14 +11,20 @@ import (
 func TestReport(t *testing.T) {
 	t.Parallel()
 	b := failover.Busy{Loops: 30, Lasts: 10 * time.Minute}
-	idle := failover.Steady{Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"}}
+	idle := failover.Steady{
+		Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"},
+	}
 	written := failover.Steady{Cluster: "100 writes/s", Writes: 60000, Stall: 1234 * time.Millisecond}
 
 	var out strings.Builder
 	if err := report(&out, b, []failover.Steady{idle, written}); err != nil {
-		t.Error(err)
+		t.Errorf("report failed for results within the limits: %v", err)
 	}
-	for _, want := range []string{"| idle | 1 | 2 | 2.0 % |", "| 100 writes/s | 0 | 0 |  | 1.234s | 0, with 60000 writes |", "idle: n2: no heartbeat from the leader"} {
+	for _, want := range []string{
+		"| idle | 1 | 2 | 2.0 % |",
+		"| 100 writes/s | 0 | 0 |  | 1.234s | 0, with 60000 writes |",
+		"idle: n2: no heartbeat from the leader",
+	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("report = %q, want it to contain %q", out.String(), want)
 		}
@@ -31,7 +37,12 @@ func TestReport(t *testing.T) {
 
 	written.Elections, idle.Cores = 2, 0.05
 	err := report(&out, b, []failover.Steady{idle, written})
-	if err == nil || !strings.Contains(err.Error(), "100 writes/s: 2 elections") || !strings.Contains(err.Error(), "5.0 % of a core") {
-		t.Errorf("report: got %v, want an error that names 2 elections and 5.0 %% of a core", err)
+	if err == nil {
+		t.Fatal("report succeeded for results over the limits, want an error")
+	}
+	for _, want := range []string{"100 writes/s: 2 elections", "5.0 % of a core"} {
+		if !strings.Contains(err.Error(), want) {
+			t.Errorf("report error = %q, want it to contain %q", err, want)
+		}
 	}
 }
