@@ -27,10 +27,11 @@ func (f Files) Check(dir string) error {
 	var errs []error
 	for name, want := range f {
 		got, err := os.ReadFile(filepath.Join(dir, name))
-		if err == nil && string(got) != generatedMark+want {
-			err = fmt.Errorf(`%s differs from the stored results: run "make redraw"`, name)
+		if err != nil {
+			errs = append(errs, err)
+		} else if string(got) != generatedMark+want {
+			errs = append(errs, fmt.Errorf(`%s differs from the stored results: run "make redraw"`, name))
 		}
-		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

@@ -146,10 +146,13 @@ func (e *etcd) read(t harness.T, k benchmark.Key, options ...clientv3.OpOption) 
 	servers := map[string][]string{atLeader: {e.leader}, atFollower: {e.follower}, atAll: addresses(e.members)}[k.At]
 	return e.load(t, k, servers, func(c *clientv3.Client) error {
 		r, err := c.Get(e.ctx, benchmark.RandomKey(), options...)
-		if err == nil && (len(r.Kvs) != 1 || len(r.Kvs[0].Value) != len(benchmark.Value)) {
-			err = fmt.Errorf("etcd found %d keys", len(r.Kvs))
+		if err != nil {
+			return err
 		}
-		return err
+		if len(r.Kvs) != 1 || len(r.Kvs[0].Value) != len(benchmark.Value) {
+			return fmt.Errorf("etcd found %d keys", len(r.Kvs))
+		}
+		return nil
 	})
 }
 

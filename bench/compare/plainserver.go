@@ -27,12 +27,17 @@ func runPlain(args []string, stderr io.Writer) int {
 		return 2
 	}
 
-	l, err := listenPlain(*listen)
-	if err == nil {
-		err = l.run()
-	}
-	fmt.Fprintf(stderr, "%s: %v\n", plainCommand, err)
+	fmt.Fprintf(stderr, "%s: %v\n", plainCommand, servePlain(*listen))
 	return 1
+}
+
+// servePlain runs a plainServer on addr. It always returns a non-nil error.
+func servePlain(addr string) error {
+	l, err := listenPlain(addr)
+	if err != nil {
+		return err
+	}
+	return l.run()
 }
 
 // A plainServer is a backend that leaves as much CPU as possible for the proxies. It runs on a

@@ -35,12 +35,30 @@ type workload struct {
 
 func workloads() []workload {
 	return []workload{
-		{group: "get-16", what: "GET 16 B", servers: plainServers, method: http.MethodGet, path: plainPath, minBody: 16},
-		{group: "https", what: "GET 16 B over HTTPS", servers: plainServers, method: http.MethodGet, path: plainPath, minBody: 16, tls: true},
-		{group: "node-get", what: "GET a key", servers: threeNodes, method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value)},
-		{group: "node-put", what: "PUT 256 B", servers: threeNodes, method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value},
-		{group: "node-get-tls", what: "GET a key, TLS on both sides", servers: threeNodes, method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value), tls: true},
-		{group: "node-put-tls", what: "PUT 256 B, TLS on both sides", servers: threeNodes, method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value, tls: true},
+		{
+			group: "get-16", what: "GET 16 B", servers: plainServers,
+			method: http.MethodGet, path: plainPath, minBody: 16,
+		},
+		{
+			group: "https", what: "GET 16 B over HTTPS", servers: plainServers, tls: true,
+			method: http.MethodGet, path: plainPath, minBody: 16,
+		},
+		{
+			group: "node-get", what: "GET a key", servers: threeNodes,
+			method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value),
+		},
+		{
+			group: "node-put", what: "PUT 256 B", servers: threeNodes,
+			method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value,
+		},
+		{
+			group: "node-get-tls", what: "GET a key, TLS on both sides", servers: threeNodes, tls: true,
+			method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value),
+		},
+		{
+			group: "node-put-tls", what: "PUT 256 B, TLS on both sides", servers: threeNodes, tls: true,
+			method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value,
+		},
 	}
 }
 

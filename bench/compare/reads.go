@@ -61,7 +61,8 @@ func measureReads(b *bench, t harness.T) {
 // read prepares a load of k.Connections concurrent reads.
 func (d *dengine) read(t harness.T, k benchmark.Key, level string, connections int) request {
 	t.Helper()
-	return open(t, k, benchmark.Stream{Servers: d.servers(k.At), Connections: connections, InFlight: k.Connections}.Get("?consistency="+level))
+	s := benchmark.Stream{Servers: d.servers(k.At), Connections: connections, InFlight: k.Connections}
+	return open(t, k, s.Get("?consistency="+level))
 }
 
 func (d *dengine) servers(at string) []string {

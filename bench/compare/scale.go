@@ -203,11 +203,11 @@ func (s *scaled) write(done func() bool, limit time.Duration) benchmark.Sample {
 		l.End()
 		total = l.Total()
 	})
-	if err == nil && total.Errors > 0 {
-		err = fmt.Errorf("writes failed: %v", total.Reasons)
-	}
 	if err != nil {
 		s.T.Fatal(err)
+	}
+	if total.Errors > 0 {
+		s.T.Fatalf("writes failed: %v", total.Reasons)
 	}
 
 	ms := func(d time.Duration) float64 { return d.Seconds() * 1000 }
@@ -246,8 +246,12 @@ func (s *scaled) heap(p *harness.Process) float64 {
 			s.T.Fatalf("timed out waiting for garbage collection on %s", p.Name)
 		}
 		for range 20 {
-			if a, err := s.Try(http.MethodGet, "http://"+p.HTTP+"/kv?limit=1000&consistency=eventual", ""); err != nil || a.Status != http.StatusOK {
-				s.T.Fatalf("%d, %v", a.Status, err)
+			a, err := s.Try(http.MethodGet, "http://"+p.HTTP+"/kv?limit=1000&consistency=eventual", "")
+			if err != nil {
+				s.T.Fatalf("listing keys on %s: %v", p.Name, err)
+			}
+			if a.Status != http.StatusOK {
+				s.T.Fatalf("listing keys on %s: status = %d, want 200", p.Name, a.Status)
 			}
 		}
 	}

@@ -87,8 +87,11 @@ func (e *etcd) checkAndPut(c *clientv3.Client) error {
 		If(clientv3.Compare(clientv3.Version(key), ">", 0)).
 		Then(clientv3.OpPut(key, benchmark.Value), clientv3.OpPut(other, benchmark.Value)).
 		Commit()
-	if err == nil && !r.Succeeded {
+	if err != nil {
+		return err
+	}
+	if !r.Succeeded {
 		return fmt.Errorf("etcd did not find the key %s", key)
 	}
-	return err
+	return nil
 }

@@ -86,9 +86,12 @@ func measure(t harness.T, b balancer, upgrades int) result {
 	}
 
 	total, err := keepAlive.Stop(harness.Patience)
-	if err != nil || !total.Consistent() {
-		t.Errorf("%s: %d writes lost, %d doubled, %d reads stale, error of the check: %v",
-			b.name, total.Lost, total.Doubled, total.Stale, err)
+	if err != nil {
+		t.Errorf("%s: verifying the writes: %v", b.name, err)
+	}
+	if !total.Consistent() {
+		t.Errorf("%s: got %d lost writes, %d duplicate writes and %d stale reads, want none",
+			b.name, total.Lost, total.Doubled, total.Stale)
 	}
 
 	r.requests += total.Requests

@@ -22,7 +22,11 @@ type program struct{ name, dir string }
 func build(p *harness.Program, base string) ([]program, error) {
 	dir := p.TempDir()
 	tree := filepath.Join(dir, "tree")
-	out := []program{{oldBuild, filepath.Join(dir, "old")}, {oldAgain, filepath.Join(dir, "again")}, {newBuild, filepath.Join(dir, "new")}}
+	out := []program{
+		{oldBuild, filepath.Join(dir, "old")},
+		{oldAgain, filepath.Join(dir, "again")},
+		{newBuild, filepath.Join(dir, "new")},
+	}
 
 	if err := command("git", "worktree", "add", "--quiet", "--detach", tree, base); err != nil {
 		return nil, err

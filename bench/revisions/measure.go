@@ -122,7 +122,8 @@ func (f *figures) round(t harness.T, builds []program) {
 // fill writes benchmark.Keys and waits for them to reach every node.
 func (c cluster) fill() {
 	c.T.Helper()
-	if err := benchmark.Fill(c.Front, len(benchmark.Keys), benchmark.Value, func(i int) string { return benchmark.Keys[i] }); err != nil {
+	err := benchmark.Fill(c.Front, len(benchmark.Keys), benchmark.Value, func(i int) string { return benchmark.Keys[i] })
+	if err != nil {
 		c.T.Fatalf("%s: %v", c.build, err)
 	}
 	for _, p := range c.Nodes {
@@ -134,10 +135,10 @@ func (c cluster) fill() {
 func (c cluster) open(s benchmark.Stream) *benchmark.OpenStream {
 	c.T.Helper()
 	o, err := s.Open()
-	if err == nil {
-		err = o.Once()
-	}
 	if err != nil {
+		c.T.Fatalf("%s: %v", c.build, err)
+	}
+	if err := o.Once(); err != nil {
 		c.T.Fatalf("%s: %v", c.build, err)
 	}
 	return o
@@ -226,7 +227,8 @@ func (f *figures) idleAt(c cluster, at string, servers ...*harness.Process) {
 				c.T.Fatal(err)
 			}
 			if n == most {
-				f.book.Record(f.rounds, key(c.build, idle, at), benchmark.Sample{RSS: float64(rss-before) / (1 << 20) * 1000 / (most - first)})
+				mibPer1000 := float64(rss-before) / (1 << 20) * 1000 / (most - first)
+				f.book.Record(f.rounds, key(c.build, idle, at), benchmark.Sample{RSS: mibPer1000})
 				return
 			}
 			before = rss

@@ -103,5 +103,6 @@ func report(lines []line) (table string, worse int) {
 		})
 	}
 
-	return stats.Table([]string{"requests", "to", "figure", "old", "new", "new / old", "old again / old", "allowed", ""}, cells), worse
+	header := []string{"requests", "to", "figure", "old", "new", "new / old", "old again / old", "allowed", ""}
+	return stats.Table(header, cells), worse
 }

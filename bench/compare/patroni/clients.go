@@ -98,7 +98,10 @@ func (b *balancer) disconnect(t harness.T) []string {
 	}
 	b.pause += longest
 
-	return []string{b.name, fmt.Sprintf("%.2f s", longest.Seconds()), fmt.Sprint(errors[refused]), fmt.Sprint(errors[readOnly]), fmt.Sprint(errors[notReady])}
+	return []string{
+		b.name, fmt.Sprintf("%.2f s", longest.Seconds()),
+		fmt.Sprint(errors[refused]), fmt.Sprint(errors[readOnly]), fmt.Sprint(errors[notReady]),
+	}
 }
 
 // runSession connects to addr and inserts rows until an error occurs.

@@ -73,9 +73,13 @@ func compare(t harness.T, stdout io.Writer, program string, switchovers int) err
 	fmt.Fprint(stdout, stats.Table(
 		[]string{"event", "through", "longest time without an insert", "refused", "read-only", "starting or shutting down"}, rows))
 
-	if ours.seen[refused]+ours.seen[readOnly] > 0 || switchovers > 0 && 2*ourSwitchovers >= theirSwitchovers || ours.pause-ourSwitchovers > theirs.pause-theirSwitchovers {
-		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %v without inserts in switchovers and %v after the host's death; HAProxy: %v and %v",
-			ours.seen[refused], ours.seen[readOnly], ourSwitchovers, ours.pause-ourSwitchovers, theirSwitchovers, theirs.pause-theirSwitchovers)
+	ourCrash, theirCrash := ours.pause-ourSwitchovers, theirs.pause-theirSwitchovers
+	sawErrors := ours.seen[refused]+ours.seen[readOnly] > 0
+	slowSwitchovers := switchovers > 0 && 2*ourSwitchovers >= theirSwitchovers
+	if sawErrors || slowSwitchovers || ourCrash > theirCrash {
+		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %v without inserts in switchovers "+
+			"and %v after the host's death; HAProxy: %v and %v",
+			ours.seen[refused], ours.seen[readOnly], ourSwitchovers, ourCrash, theirSwitchovers, theirCrash)
 	}
 	return nil
 }

@@ -56,9 +56,10 @@ postgresql:
 func startServers(t harness.T, program string) [2]*server {
 	t.Helper()
 	path, err := exec.LookPath(program)
-	if err == nil {
-		path, err = filepath.Abs(path)
+	if err != nil {
+		t.Fatal(err)
 	}
+	path, err = filepath.Abs(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +82,8 @@ func startServers(t harness.T, program string) [2]*server {
 	for _, s := range all {
 		own := filepath.Join(dir, s.name)
 		var config bytes.Buffer
-		if err := patroniConfig.Execute(&config, map[string]string{"Name": s.name, "IP": s.ip, "Etcd": etcdAddr, "Programs": found[len(found)-1], "Dir": own}); err != nil {
+		data := map[string]string{"Name": s.name, "IP": s.ip, "Etcd": etcdAddr, "Programs": found[len(found)-1], "Dir": own}
+		if err := patroniConfig.Execute(&config, data); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.WriteFile(own+".yml", config.Bytes(), 0o644); err != nil {
@@ -104,10 +106,10 @@ func startServers(t harness.T, program string) [2]*server {
 	all[0].awaitReplica(t, all[1])
 
 	conn, err := pgx.Connect(context.Background(), urlOf(all[0].ip+postgresPort))
-	if err == nil {
-		_, err = conn.Exec(context.Background(), "CREATE TABLE t (a int)")
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Exec(context.Background(), "CREATE TABLE t (a int)"); err != nil {
 		t.Fatal(err)
 	}
 	_ = conn.Close(context.Background())
@@ -136,8 +138,11 @@ func urlOf(addr string) string {
 // checkStatus returns an error unless Patroni responds to path with the given status.
 func (s *server) expect(path string, status int) error {
 	r, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+s.ip+patroniPort+path, "")
-	if err != nil || r.Status != status {
-		return fmt.Errorf("%s: status %d, want %d, %w", path, r.Status, status, err)
+	if err != nil {
+		return fmt.Errorf("GET %s: %w", path, err)
+	}
+	if r.Status != status {
+		return fmt.Errorf("GET %s: status = %d, want %d", path, r.Status, status)
 	}
 	return nil
 }
@@ -154,8 +159,11 @@ func (s *server) awaitReplica(t harness.T, r *server) {
 		}
 
 		a, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+r.ip+patroniPort+"/patroni", "")
-		if err != nil || !strings.Contains(a.Body, `"streaming"`) {
-			return fmt.Errorf("%+v, %w", a, err)
+		if err != nil {
+			return err
+		}
+		if !strings.Contains(a.Body, `"streaming"`) {
+			return fmt.Errorf("replica is not streaming yet: %s", a.Body)
 		}
 		return nil
 	})
@@ -166,8 +174,11 @@ func (s *server) switchOver(t harness.T, to *server) {
 	t.Helper()
 	body, _ := json.Marshal(map[string]string{"leader": s.name, "candidate": to.name}) // cannot fail
 	a, err := harness.Ask(http.DefaultClient, http.MethodPost, "http://"+s.ip+patroniPort+"/switchover", string(body))
-	if err != nil || a.Status != http.StatusOK {
-		t.Fatalf("Patroni rejects the switchover: %+v, %v", a, err)
+	if err != nil {
+		t.Fatalf("switchover: %v", err)
+	}
+	if a.Status != http.StatusOK {
+		t.Fatalf("switchover: status = %d, want 200; body: %s", a.Status, a.Body)
 	}
 }
 
