@@ -40,7 +40,8 @@ func buildEtcd(t harness.T, root string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command("go", "-C", filepath.Join(root, etcdModule), "build", "-o", path, ".").CombinedOutput(); err != nil {
+	cmd := exec.Command("go", "-C", filepath.Join(root, etcdModule), "build", "-o", path, ".")
+	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", etcdModule, err, out)
 	}
 	return path
@@ -199,7 +200,8 @@ func (e *etcd) check(l *load.Load) (found []load.Violation) {
 			}
 		}
 		harness.Eventually(e.t, "the keys of "+p.Name, func() error {
-			return callEtcd(p, "/v3/kv/range", etcdRange{Key: []byte(load.KeyPrefix), End: []byte(load.KeyPrefix + "\xff")}, &page)
+			allKeys := etcdRange{Key: []byte(load.KeyPrefix), End: []byte(load.KeyPrefix + "\xff")}
+			return callEtcd(p, "/v3/kv/range", allKeys, &page)
 		})
 
 		items := map[string]harness.Item{}

@@ -317,10 +317,13 @@ func muteAndKill(c *harness.Cluster, p *harness.Process) {
 
 	harness.Eventually(c.T, "the muted leader to apply writes", func() error {
 		now, err := c.Role(p)
-		if err == nil && now.Applied < before.Applied+3 {
-			err = fmt.Errorf("applied %d, was at %d", now.Applied, before.Applied)
+		if err != nil {
+			return err
 		}
-		return err
+		if now.Applied < before.Applied+3 {
+			return fmt.Errorf("applied index = %d, want at least %d", now.Applied, before.Applied+3)
+		}
+		return nil
 	})
 	p.Kill()
 }

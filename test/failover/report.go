@@ -73,8 +73,11 @@ func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.V
 		}
 	}
 
-	r.StallP50, r.StallP99, r.StallMax = ms(stats.Quantile(stalls, 0.5)), ms(stats.Quantile(stalls, 0.99)), ms(stats.Quantile(stalls, 1))
-	r.BackP50, r.BackMax = ms(stats.Quantile(backs, 0.5)), ms(stats.Quantile(backs, 1))
+	r.StallP50 = ms(stats.Quantile(stalls, 0.5))
+	r.StallP99 = ms(stats.Quantile(stalls, 0.99))
+	r.StallMax = ms(stats.Quantile(stalls, 1))
+	r.BackP50 = ms(stats.Quantile(backs, 0.5))
+	r.BackMax = ms(stats.Quantile(backs, 1))
 	return r
 }
 
@@ -105,7 +108,10 @@ func (r Row) Bad() bool {
 
 // WriteTable writes rows as a Markdown table, followed by notes.
 func WriteTable(w io.Writer, rows []Row) error {
-	head := []string{"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled", "stall p50", "p99", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen"}
+	head := []string{
+		"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled",
+		"stall p50", "p99", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen",
+	}
 	var cells [][]string
 	for _, r := range rows {
 		cells = append(cells, r.cells())

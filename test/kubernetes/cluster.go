@@ -88,7 +88,8 @@ func (c *cluster) createSecrets() {
 		"$NODE" token test read: write: >"$DIR/tokens/tokens" 2>"$DIR/secret"`, "NODE="+node, "DIR="+dir)
 	c.token = regexp.MustCompile(`dng_\S+`).FindString(c.shell(`cat "$DIR/secret"`, "DIR="+dir))
 
-	for name, folder := range map[string]string{"dengine-node-certs": "nodes", "dengine-lb-certs": "lb", "dengine-tokens": "tokens"} {
+	secretDirs := map[string]string{"dengine-node-certs": "nodes", "dengine-lb-certs": "lb", "dengine-tokens": "tokens"}
+	for name, folder := range secretDirs {
 		files := make(map[string][]byte)
 		paths, _ := filepath.Glob(filepath.Join(dir, folder, "*")) // the pattern is valid
 		for _, path := range paths {

@@ -47,7 +47,8 @@ type figures struct {
 
 // String summarises the run. It must only be called on the last line.
 func (f figures) String() string {
-	return fmt.Sprintf("%d of %d requests failed; %d of %d writes lost, %d repeated; longest time without a write %.0f ms, slowest request %.0f ms",
+	return fmt.Sprintf("%d of %d requests failed; %d of %d writes lost, %d repeated; "+
+		"longest time without a write %.0f ms, slowest request %.0f ms",
 		f.Errors, f.Requests, f.Writes.Lost, f.Writes.Acknowledged, f.Writes.Doubled, f.Stall, f.Slowest)
 }
 
@@ -71,10 +72,13 @@ func (c *cluster) loadLines(n int) (lines []figures, err error) {
 		}
 	}
 
-	if err == nil && lines == nil {
-		err = fmt.Errorf("no statistics in the load generator's output: %s", out)
+	if err != nil {
+		return lines, err
 	}
-	return lines, err
+	if lines == nil {
+		return nil, fmt.Errorf("no statistics in the load generator's output: %s", out)
+	}
+	return lines, nil
 }
 
 // waitForProgress waits until the load has run for another three consecutive seconds without an

@@ -100,7 +100,11 @@ func (s scenario) test(p *harness.Program, o options) {
 	if total.Errors > 0 && !s.mayFail {
 		p.Errorf("requests failed: %v", total.Reasons)
 	}
-	if w := total.Writes; w.Acknowledged == 0 || w.Lost+w.Doubled+w.Stale > 0 {
-		p.Errorf("writes: %+v", *w)
+	w := total.Writes
+	if w.Acknowledged == 0 {
+		p.Errorf("no writes were acknowledged")
+	}
+	if w.Lost+w.Doubled+w.Stale > 0 {
+		p.Errorf("got %d lost writes, %d duplicate writes and %d stale reads, want none", w.Lost, w.Doubled, w.Stale)
 	}
 }

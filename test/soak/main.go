@@ -100,9 +100,10 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 
 		var count int64
 		count, err = readCounter(db)
-		if err == nil {
-			records, err = c.Metric(c.Leader(), "dengine_node_idempotency_keys")
+		if err != nil {
+			break
 		}
+		records, err = c.Metric(c.Leader(), "dengine_node_idempotency_keys")
 		if err != nil {
 			break
 		}

@@ -103,7 +103,10 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 	}
 
 	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", b.Loops, b.Lasts,
-		stats.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests", "failures of /readyz"}, cells),
+		stats.Table([]string{
+			"cluster", "elections", "flaps of /primary", "CPU of the idle leader",
+			"longest stall of writes", "failed requests", "failures of /readyz",
+		}, cells),
 		strings.Join(append(causes, ""), "\n"))
 	if len(bad) > 0 {
 		return fmt.Errorf("over the limit:\n  %s", strings.Join(bad, "\n  "))
