@@ -17,7 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestSampleOfAllWorkers(t *testing.T) {
+func TestSampleCombinesAllWorkers(t *testing.T) {
 	t.Parallel()
 	s := benchmark.NewSample([]time.Duration{3 * time.Millisecond}, nil, []time.Duration{time.Millisecond, 8 * time.Millisecond})
 
@@ -28,24 +28,24 @@ func TestSampleOfAllWorkers(t *testing.T) {
 }
 
 var (
-	strong = benchmark.Key{System: "ours", What: "strong", Connections: 64}
-	weak   = benchmark.Key{System: "ours", What: "weak", Connections: 64}
+	strong = benchmark.Key{System: "ours", Workload: "strong", Connections: 64}
+	weak   = benchmark.Key{System: "ours", Workload: "weak", Connections: 64}
 )
 
 // Ratios are computed per round so that a temporary slowdown affects both sides equally. With this
 // data, dividing the medians would give a different answer.
-func TestRatiosAreTakenWithinRounds(t *testing.T) {
+func TestRatiosAreComputedPerRound(t *testing.T) {
 	t.Parallel()
-	var b benchmark.Book
+	var rec benchmark.Recorder
 	for round, pair := range [][2]float64{{90, 100}, {45, 50}, {50, 100}} {
-		b.Record(round+1, strong, benchmark.Sample{PerSecond: pair[0]})
-		b.Record(round+1, weak, benchmark.Sample{PerSecond: pair[1]})
+		rec.Record(round+1, strong, benchmark.Sample{PerSecond: pair[0]})
+		rec.Record(round+1, weak, benchmark.Sample{PerSecond: pair[1]})
 	}
 
-	v := only(t, b.Judge([]benchmark.Promise{{What: "x", Of: strong, To: weak, Figure: benchmark.PerSecond, AtLeast: 0.9}}))
+	v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{{Name: "x", Subject: strong, Baseline: weak, Metric: benchmark.PerSecond, AtLeast: 0.9}}))
 
 	want := benchmark.Verdict{
-		What: "x", Connections: 64, Figure: benchmark.PerSecond, Ratio: true,
+		Name: "x", Connections: 64, Metric: benchmark.PerSecond, Ratio: true,
 		Median: 0.9, Lowest: 0.5, Highest: 0.9, Rounds: 3, AtLeast: 0.9, Met: true,
 	}
 	if diff := cmp.Diff(want, v); diff != "" {
@@ -55,13 +55,13 @@ func TestRatiosAreTakenWithinRounds(t *testing.T) {
 
 // If other processes take half of the CPU, throughput is halved but the CPU time per request stays
 // the same.
-func TestRatiosByCPUTime(t *testing.T) {
+func TestPerCPURatioIgnoresCPUContention(t *testing.T) {
 	t.Parallel()
-	var b benchmark.Book
-	b.Record(1, strong, benchmark.Sample{PerSecond: 50, LoadCores: 0.5, ServerCores: 0.5})
-	b.Record(1, weak, benchmark.Sample{PerSecond: 100, LoadCores: 0.5, ServerCores: 1.5})
+	var rec benchmark.Recorder
+	rec.Record(1, strong, benchmark.Sample{PerSecond: 50, LoadCores: 0.5, ServerCores: 0.5})
+	rec.Record(1, weak, benchmark.Sample{PerSecond: 100, LoadCores: 0.5, ServerCores: 1.5})
 
-	v := only(t, b.Judge([]benchmark.Promise{{Of: strong, To: weak, Figure: benchmark.PerSecond}}))
+	v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{{Subject: strong, Baseline: weak, Metric: benchmark.PerSecond}}))
 	if v.Median != 0.5 {
 		t.Errorf("throughput ratio = %v, want 0.5", v.Median)
 	}
@@ -70,19 +70,19 @@ func TestRatiosByCPUTime(t *testing.T) {
 	}
 }
 
-func TestRatiosNeedBoth(t *testing.T) {
+func TestRatioSkipsRoundsWithMissingSample(t *testing.T) {
 	t.Parallel()
-	var b benchmark.Book
-	b.Record(1, strong, benchmark.Sample{PerSecond: 10})
-	b.Record(2, weak, benchmark.Sample{PerSecond: 20})
+	var rec benchmark.Recorder
+	rec.Record(1, strong, benchmark.Sample{PerSecond: 10})
+	rec.Record(2, weak, benchmark.Sample{PerSecond: 20})
 
-	p := benchmark.Promise{Of: strong, To: weak, Figure: benchmark.PerSecond}
-	if got := b.Judge([]benchmark.Promise{p}); len(got) != 0 {
+	target := benchmark.Target{Subject: strong, Baseline: weak, Metric: benchmark.PerSecond}
+	if got := rec.Evaluate([]benchmark.Target{target}); len(got) != 0 {
 		t.Errorf("verdicts for samples from different rounds = %+v, want none", got)
 	}
 
-	b.Record(2, strong, benchmark.Sample{PerSecond: 5})
-	v := only(t, b.Judge([]benchmark.Promise{p}))
+	rec.Record(2, strong, benchmark.Sample{PerSecond: 5})
+	v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{target}))
 	if v.Median != 0.25 {
 		t.Errorf("median ratio = %v, want 0.25", v.Median)
 	}
@@ -91,22 +91,22 @@ func TestRatiosNeedBoth(t *testing.T) {
 	}
 }
 
-func TestLimits(t *testing.T) {
+func TestTargetBoundsAreInclusive(t *testing.T) {
 	t.Parallel()
-	var b benchmark.Book
-	b.Record(1, strong, benchmark.Sample{Max: 15})
+	var rec benchmark.Recorder
+	rec.Record(1, strong, benchmark.Sample{Max: 15})
 
 	for _, tt := range []struct {
-		least, most float64
-		met         bool
+		atLeast, atMost float64
+		met             bool
 	}{
 		{0, 0, true},
 		{15, 0, true}, {15.1, 0, false},
 		{0, 15, true}, {0, 14.9, false},
 	} {
-		v := only(t, b.Judge([]benchmark.Promise{{Of: strong, Figure: benchmark.Max, AtLeast: tt.least, AtMost: tt.most}}))
+		v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{{Subject: strong, Metric: benchmark.Max, AtLeast: tt.atLeast, AtMost: tt.atMost}}))
 		if v.Met != tt.met {
-			t.Errorf("15 ms with AtLeast=%v, AtMost=%v: Met = %t, want %t", tt.least, tt.most, v.Met, tt.met)
+			t.Errorf("15 ms with AtLeast=%v, AtMost=%v: Met = %t, want %t", tt.atLeast, tt.atMost, v.Met, tt.met)
 		}
 		if v.Ratio {
 			t.Error("Ratio = true for a target with no baseline, want false")
@@ -117,7 +117,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-func only(t *testing.T, verdicts []benchmark.Verdict) benchmark.Verdict {
+func onlyVerdict(t *testing.T, verdicts []benchmark.Verdict) benchmark.Verdict {
 	t.Helper()
 	if len(verdicts) != 1 {
 		t.Fatalf("got %d verdicts, want 1: %+v", len(verdicts), verdicts)
@@ -127,23 +127,23 @@ func only(t *testing.T, verdicts []benchmark.Verdict) benchmark.Verdict {
 
 func TestRowsAreMedians(t *testing.T) {
 	t.Parallel()
-	var b benchmark.Book
+	var rec benchmark.Recorder
 	for round, s := range []benchmark.Sample{{PerSecond: 1, P99: 9}, {PerSecond: 5, P99: 7}, {PerSecond: 3, P99: 8}} {
-		b.Record(round+1, strong, s)
+		rec.Record(round+1, strong, s)
 	}
-	b.Record(1, weak, benchmark.Sample{PerSecond: 4})
+	rec.Record(1, weak, benchmark.Sample{PerSecond: 4})
 
 	want := []benchmark.Row{
 		{Key: strong, Sample: benchmark.Sample{PerSecond: 3, P99: 8}},
 		{Key: weak, Sample: benchmark.Sample{PerSecond: 4}},
 	}
-	if diff := cmp.Diff(want, b.Rows()); diff != "" {
+	if diff := cmp.Diff(want, rec.Rows()); diff != "" {
 		t.Errorf("Rows mismatch (-want +got):\n%s", diff)
 	}
 }
 
 // A field that is missing from Sample.floats would silently be reported as not measured.
-func TestMediansHaveEveryFigure(t *testing.T) {
+func TestMedianCoversEveryField(t *testing.T) {
 	t.Parallel()
 	var s benchmark.Sample
 	fields := reflect.ValueOf(&s).Elem()
@@ -155,10 +155,10 @@ func TestMediansHaveEveryFigure(t *testing.T) {
 		}
 	}
 
-	var b benchmark.Book
-	b.Record(1, strong, s)
+	var rec benchmark.Recorder
+	rec.Record(1, strong, s)
 
-	got := reflect.ValueOf(b.Rows()[0].Sample)
+	got := reflect.ValueOf(rec.Rows()[0].Sample)
 	for i := range got.NumField() {
 		if f := got.Field(i); f.CanFloat() && f.Float() != 1.235 || f.CanInt() && f.Int() != 3 {
 			t.Errorf("%s: got %v, want 1.235 for a float and 3 for an integer", got.Type().Field(i).Name, f)
@@ -166,17 +166,17 @@ func TestMediansHaveEveryFigure(t *testing.T) {
 	}
 }
 
-func TestMeasureCountsTheWindow(t *testing.T) {
+func TestMeasureExcludesWarmUp(t *testing.T) {
 	t.Parallel()
 	var answered, early atomic.Int64
-	w := benchmark.Window{WarmUp: 100 * time.Millisecond, Length: time.Second}
-	warm := time.Now().Add(w.WarmUp)
+	w := benchmark.Window{WarmUp: 100 * time.Millisecond, Duration: time.Second}
+	warmUpEnd := time.Now().Add(w.WarmUp)
 
 	s, _, err := w.Measure(meter.New(os.Getpid()), benchmark.Clients(4, func(int) func() error {
 		return func() error {
 			<-time.After(5 * time.Millisecond)
 			answered.Add(1)
-			if time.Now().Before(warm) {
+			if time.Now().Before(warmUpEnd) {
 				early.Add(1)
 			}
 			return nil
@@ -200,30 +200,30 @@ func TestMeasureCountsTheWindow(t *testing.T) {
 	}
 }
 
-func TestMeasureFailsWithARequest(t *testing.T) {
+func TestMeasureStopsOnRequestError(t *testing.T) {
 	t.Parallel()
-	boom := errors.New("boom")
-	w := benchmark.Window{Length: time.Hour}
+	errBoom := errors.New("boom")
+	w := benchmark.Window{Duration: time.Hour}
 
 	_, _, err := w.Measure(meter.New(), benchmark.Clients(2, func(n int) func() error {
 		return func() error {
 			if n == 1 {
-				return boom
+				return errBoom
 			}
 			<-time.After(time.Millisecond)
 			return nil
 		}
 	}))
 
-	if !errors.Is(err, boom) {
-		t.Errorf("Measure with a failing request: got %v, want %v", err, boom)
+	if !errors.Is(err, errBoom) {
+		t.Errorf("Measure with a failing request: got %v, want %v", err, errBoom)
 	}
 }
 
-func TestTables(t *testing.T) {
+func TestReportShowsResultsAndFailures(t *testing.T) {
 	t.Parallel()
-	var b benchmark.Book
-	b.Record(1, strong, benchmark.Sample{
+	var rec benchmark.Recorder
+	rec.Record(1, strong, benchmark.Sample{
 		Requests: 10, PerSecond: 1000, P50: 0.5, P99: 20, Max: 30, LoadCores: 0.5, ServerCores: 1.5, OtherCores: 0.25,
 	})
 	r := benchmark.Result{
@@ -232,10 +232,10 @@ func TestTables(t *testing.T) {
 		Seconds:  5,
 		Machine:  benchmark.Machine{Cores: 2, Revision: "abc"},
 		Versions: map[string]string{"wrk": "4.1", "etcd": "3.7"},
-		Rows:     b.Rows(),
+		Rows:     rec.Rows(),
 		Problems: []string{"round 2, etcd: gone"},
-		Absent:   []string{"no caddy here"},
-		Ratios:   b.Judge([]benchmark.Promise{{What: "slow", Of: strong, Figure: benchmark.Max, AtMost: 15}}),
+		Missing:  []string{"no caddy here"},
+		Ratios:   rec.Evaluate([]benchmark.Target{{Name: "slow", Subject: strong, Metric: benchmark.Max, AtMost: 15}}),
 	}
 
 	out := r.Provenance() + r.Tables()
@@ -252,12 +252,12 @@ func TestTables(t *testing.T) {
 	}
 }
 
-func TestSavedIsLoaded(t *testing.T) {
+func TestResultSurvivesSaveAndLoad(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "a", "b.json") // Save creates the directory
-	var b benchmark.Book
-	b.Record(1, strong, benchmark.Sample{PerSecond: 1000, P999: 3.5, CPUMicros: 17.5})
-	want := benchmark.Result{Command: "make it", Rows: b.Rows(), Absent: []string{"caddy"}}
+	var rec benchmark.Recorder
+	rec.Record(1, strong, benchmark.Sample{PerSecond: 1000, P999: 3.5, CPUMicros: 17.5})
+	want := benchmark.Result{Command: "make it", Rows: rec.Rows(), Missing: []string{"caddy"}}
 
 	if err := stats.Save(file, want); err != nil {
 		t.Fatal(err)

@@ -22,10 +22,10 @@ type Panel struct {
 
 // A Bar is a single value in a Panel.
 type Bar struct {
-	Label  string
-	Value  float64
-	Text   string // Value, formatted for display
-	IsOurs bool   // highlight the bar as a dengine result
+	Label     string
+	Value     float64
+	Text      string // Value, formatted for display
+	Highlight bool   // highlight the bar as a dengine result
 }
 
 // Layout dimensions, in pixels.
@@ -84,7 +84,7 @@ func (p Panel) draw(out *strings.Builder, x, y int) {
 			length = max(int(barWidth*bar.Value/highest), 1)
 		}
 		colour := grey
-		if bar.IsOurs {
+		if bar.Highlight {
 			colour = blue
 		}
 

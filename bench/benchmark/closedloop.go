@@ -22,100 +22,100 @@ type Stream struct {
 
 // A Generator sends a Stream's requests. It drives all of its connections from one thread, to leave
 // as much CPU as possible for servers on the same machine.
-type OpenStream struct {
+type Generator struct {
 	Stream
 	conns []*conn
 	poll  poller
 
-	out      []byte
-	sent     [][]time.Time // send times of the in-flight requests, per connection
-	inFlight int           // total across all connections
-	took     []time.Duration
+	out       []byte
+	sent      [][]time.Time // send times of the in-flight requests, per connection
+	inFlight  int           // total across all connections
+	latencies []time.Duration
 }
 
 // Open connects to the servers. The caller must close the returned Generator.
-func (s Stream) Open() (*OpenStream, error) {
-	o := &OpenStream{Stream: s, sent: make([][]time.Time, s.Connections)}
-	if err := o.poll.open(s.Connections); err != nil {
+func (s Stream) Open() (*Generator, error) {
+	g := &Generator{Stream: s, sent: make([][]time.Time, s.Connections)}
+	if err := g.poll.open(s.Connections); err != nil {
 		return nil, err
 	}
 
 	for i := range s.Connections {
-		c, err := o.poll.dial(o.server(i), i)
+		c, err := g.poll.dial(g.server(i), i)
 		if err != nil {
-			o.Close()
+			g.Close()
 			return nil, err
 		}
-		o.conns = append(o.conns, c)
+		g.conns = append(g.conns, c)
 	}
-	return o, nil
+	return g, nil
 }
 
 // Once calls Generator.Once on a temporary set of connections.
 func (s Stream) Once() error {
-	o, err := s.Open()
+	g, err := s.Open()
 	if err != nil {
 		return err
 	}
-	defer o.Close()
-	return o.Once()
+	defer g.Close()
+	return g.Once()
 }
 
-func (o *OpenStream) server(conn int) string { return o.Servers[conn%len(o.Servers)] }
+func (g *Generator) server(conn int) string { return g.Servers[conn%len(g.Servers)] }
 
 // Close closes the connections.
-func (o *OpenStream) Close() {
-	for _, c := range o.conns {
+func (g *Generator) Close() {
+	for _, c := range g.conns {
 		c.close()
 	}
-	o.poll.close()
+	g.poll.close()
 }
 
 // Once sends a single batch of InFlight requests and waits for the responses.
-func (o *OpenStream) Once() error {
-	_, err := o.Run(Span{}) // the zero Span has already expired
+func (g *Generator) Once() error {
+	_, err := g.Run(Span{}) // the zero Span has already expired
 	return err
 }
 
 // Run implements Load. Once s expires, it waits for outstanding requests before returning.
-func (o *OpenStream) Run(s Span) (took []time.Duration, err error) {
+func (g *Generator) Run(s Span) (latencies []time.Duration, err error) {
 	done := make(chan struct{})
 	// The goroutine never unlocks its thread, so the thread is terminated when it returns.
 	go func() {
 		defer close(done)
 		runtime.LockOSThread()
-		err = o.loop(s)
+		err = g.loop(s)
 	}()
 	<-done
-	return o.took, err
+	return g.latencies, err
 }
 
-func (o *OpenStream) loop(s Span) error {
-	o.took = o.took[:0]
-	for i := range o.conns {
-		n := o.InFlight / o.Connections
-		if i < o.InFlight%o.Connections {
+func (g *Generator) loop(s Span) error {
+	g.latencies = g.latencies[:0]
+	for i := range g.conns {
+		n := g.InFlight / g.Connections
+		if i < g.InFlight%g.Connections {
 			n++
 		}
-		o.sent[i] = o.sent[i][:0]
-		if err := o.send(i, n, time.Now()); err != nil {
+		g.sent[i] = g.sent[i][:0]
+		if err := g.send(i, n, time.Now()); err != nil {
 			return err
 		}
 	}
 
-	for last := time.Now(); o.inFlight > 0; {
-		ready, err := o.poll.wait(time.Second)
+	for lastEvent := time.Now(); g.inFlight > 0; {
+		ready, err := g.poll.wait(time.Second)
 		if err != nil {
 			return err
 		}
 		if now := time.Now(); len(ready) > 0 {
-			last = now
-		} else if now.Sub(last) > harness.Patience {
-			return fmt.Errorf("%d requests have had no response for %v", o.inFlight, harness.Patience)
+			lastEvent = now
+		} else if now.Sub(lastEvent) > harness.Patience {
+			return fmt.Errorf("%d requests have had no response for %v", g.inFlight, harness.Patience)
 		}
 
 		for _, e := range ready {
-			if err := o.serve(e, s); err != nil {
+			if err := g.handleEvent(e, s); err != nil {
 				return err
 			}
 		}
@@ -124,35 +124,35 @@ func (o *OpenStream) loop(s Span) error {
 }
 
 // send sends n requests with one system call.
-func (o *OpenStream) send(conn, n int, now time.Time) error {
-	o.out = append(o.out[:0], o.conns[conn].unsent...)
+func (g *Generator) send(conn, n int, now time.Time) error {
+	g.out = append(g.out[:0], g.conns[conn].unsent...)
 	for range n {
-		o.out = o.Next(o.server(conn), o.out)
-		o.sent[conn] = append(o.sent[conn], now)
+		g.out = g.Next(g.server(conn), g.out)
+		g.sent[conn] = append(g.sent[conn], now)
 	}
-	o.inFlight += n
-	return o.push(conn, o.out)
+	g.inFlight += n
+	return g.write(conn, g.out)
 }
 
 // write sends as much of out as the kernel accepts. The rest is sent when the socket becomes
 // writable again.
-func (o *OpenStream) push(conn int, out []byte) error {
-	c := o.conns[conn]
+func (g *Generator) write(conn int, out []byte) error {
+	c := g.conns[conn]
 	watched := len(c.unsent) > 0
 	if err := c.send(out); err != nil {
 		return err
 	}
 
 	if watch := len(c.unsent) > 0; watch != watched {
-		return o.poll.watchWrites(c, conn, watch)
+		return g.poll.watchWrites(c, conn, watch)
 	}
 	return nil
 }
 
-func (o *OpenStream) serve(e pollEvent, s Span) error {
+func (g *Generator) handleEvent(e pollEvent, s Span) error {
 	conn := int(e.Fd)
 	if e.Events&pollWritable != 0 {
-		if err := o.push(conn, o.conns[conn].unsent); err != nil {
+		if err := g.write(conn, g.conns[conn].unsent); err != nil {
 			return err
 		}
 	}
@@ -160,26 +160,26 @@ func (o *OpenStream) serve(e pollEvent, s Span) error {
 	if e.Events&^pollWritable == 0 {
 		return nil
 	}
-	return o.receive(conn, s)
+	return g.receive(conn, s)
 }
 
 // receive reads from a connection, and sends another request for each complete response.
-func (o *OpenStream) receive(conn int, s Span) error {
-	c := o.conns[conn]
-	rest, err := c.receive(o.poll.buf)
+func (g *Generator) receive(conn int, s Span) error {
+	c := g.conns[conn]
+	rest, err := c.receive(g.poll.buf)
 	now, answered := time.Now(), 0
 
 	for err == nil && len(rest) > 0 {
 		var complete bool
-		if complete, rest, err = c.take(rest, o.MinBody); !complete || err != nil {
+		if complete, rest, err = c.consume(rest, g.MinBody); !complete || err != nil {
 			break
 		}
-		if answered == len(o.sent[conn]) {
-			return errUnexpected
+		if answered == len(g.sent[conn]) {
+			return errUnsolicited
 		}
 
-		if s.Counts(now) {
-			o.took = append(o.took, now.Sub(o.sent[conn][answered]))
+		if s.Contains(now) {
+			g.latencies = append(g.latencies, now.Sub(g.sent[conn][answered]))
 		}
 		answered++
 	}
@@ -187,10 +187,10 @@ func (o *OpenStream) receive(conn int, s Span) error {
 		return err
 	}
 
-	o.sent[conn] = append(o.sent[conn][:0], o.sent[conn][answered:]...)
-	o.inFlight -= answered
-	if s.Over(now) {
+	g.sent[conn] = append(g.sent[conn][:0], g.sent[conn][answered:]...)
+	g.inFlight -= answered
+	if s.Expired(now) {
 		return nil
 	}
-	return o.send(conn, answered, now)
+	return g.send(conn, answered, now)
 }

@@ -43,7 +43,7 @@ func serve(t *testing.T, handle func(net.Conn)) (addr string) {
 }
 
 // respondWith returns a handler that sends the same response to every request.
-func always(response string) func(net.Conn) {
+func respondWith(response string) func(net.Conn) {
 	return func(conn net.Conn) {
 		request := make([]byte, len(testRequest))
 		for {
@@ -58,31 +58,31 @@ func always(response string) func(net.Conn) {
 }
 
 // openTestStream returns a Generator that sends request to addr over four connections.
-func openTestStream(t *testing.T, addr string, request []byte) *OpenStream {
+func openTestStream(t *testing.T, addr string, request []byte) *Generator {
 	t.Helper()
-	o, err := Stream{
+	g, err := Stream{
 		Servers: []string{addr}, Connections: 4, InFlight: 4, MinBody: 3,
 		Next: func(_ string, out []byte) []byte { return append(out, request...) },
 	}.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(o.Close)
-	return o
+	t.Cleanup(g.Close)
+	return g
 }
 
 // Responses outside the measurement window must not be counted, and no request may be left in
 // flight.
 func TestStreamCountsResponses(t *testing.T) {
 	t.Parallel()
-	var asked, answered atomic.Int64
+	var received, answered atomic.Int64
 	addr := serve(t, func(conn net.Conn) {
 		request := make([]byte, len(testRequest))
 		for {
 			if _, err := io.ReadFull(conn, request); err != nil {
 				return
 			}
-			asked.Add(1)
+			received.Add(1)
 			if _, err := io.WriteString(conn, testResponse); err != nil {
 				return
 			}
@@ -90,38 +90,38 @@ func TestStreamCountsResponses(t *testing.T) {
 		}
 	})
 
-	w := Window{WarmUp: 50 * time.Millisecond, Length: 200 * time.Millisecond}
+	w := Window{WarmUp: 50 * time.Millisecond, Duration: 200 * time.Millisecond}
 	sample, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	if n := int64(sample.Requests); n == 0 || n >= asked.Load() {
-		t.Errorf("counted %d of %d requests, want some but not all, since the warm-up is excluded", n, asked.Load())
+	if n := int64(sample.Requests); n == 0 || n >= received.Load() {
+		t.Errorf("counted %d of %d requests, want some but not all, since the warm-up is excluded", n, received.Load())
 	}
 	if sample.P50 <= 0 {
 		t.Errorf("median latency = %v ms, want more than 0", sample.P50)
 	}
 	harness.Eventually(t, "a response to every request", func() error {
-		if asked.Load() != answered.Load() {
-			return fmt.Errorf("answered %d of %d requests", answered.Load(), asked.Load())
+		if received.Load() != answered.Load() {
+			return fmt.Errorf("answered %d of %d requests", answered.Load(), received.Load())
 		}
 		return nil
 	})
 }
 
 // A request that does not fit in the socket buffer must still arrive intact.
-func TestStreamSendsLongRequests(t *testing.T) {
+func TestStreamSendsLargeRequests(t *testing.T) {
 	t.Parallel()
-	long := bytes.Repeat([]byte("0123"), 1<<20)
+	largeRequest := bytes.Repeat([]byte("0123"), 1<<20)
 	var complete atomic.Int64
 	addr := serve(t, func(conn net.Conn) {
-		request := make([]byte, len(long))
+		request := make([]byte, len(largeRequest))
 		for {
 			if _, err := io.ReadFull(conn, request); err != nil {
 				return
 			}
-			if bytes.Equal(request, long) {
+			if bytes.Equal(request, largeRequest) {
 				complete.Add(1)
 			}
 			if _, err := io.WriteString(conn, testResponse); err != nil {
@@ -130,8 +130,8 @@ func TestStreamSendsLongRequests(t *testing.T) {
 		}
 	})
 
-	w := Window{Length: time.Millisecond}
-	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, long).Run); err != nil {
+	w := Window{Duration: time.Millisecond}
+	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, largeRequest).Run); err != nil {
 		t.Fatalf("Measure: %v", err)
 	}
 	if got := complete.Load(); got < 4 {
@@ -139,7 +139,7 @@ func TestStreamSendsLongRequests(t *testing.T) {
 	}
 }
 
-func TestStreamFailsWithARequest(t *testing.T) {
+func TestStreamFailsOnBadResponse(t *testing.T) {
 	t.Parallel()
 	for response, want := range map[string]string{
 		"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n": "failed: HTTP/1.1 503",
@@ -148,17 +148,17 @@ func TestStreamFailsWithARequest(t *testing.T) {
 		strings.Repeat("x", 17<<10):                                     "longer than",
 		testResponse + testResponse:                                     "belong to no request",
 	} {
-		w := Window{Length: time.Hour}
-		_, _, err := w.Measure(meter.New(), openTestStream(t, serve(t, always(response)), []byte(testRequest)).Run)
+		w := Window{Duration: time.Hour}
+		_, _, err := w.Measure(meter.New(), openTestStream(t, serve(t, respondWith(response)), []byte(testRequest)).Run)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("response %.40q: error = %v, want it to contain %q", response, err, want)
 		}
 	}
 }
 
-func TestStreamFailsWithAConnection(t *testing.T) {
+func TestStreamFailsOnConnectionError(t *testing.T) {
 	t.Parallel()
-	w := Window{Length: time.Hour}
+	w := Window{Duration: time.Hour}
 	addr := serve(t, func(conn net.Conn) { conn.Close() })
 	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
 		t.Error("Measure succeeded even though the server closed its connections")
@@ -170,20 +170,20 @@ func TestStreamFailsWithAConnection(t *testing.T) {
 	}
 }
 
-func TestConnTakesPieces(t *testing.T) {
+func TestConnParsesFragmentedResponses(t *testing.T) {
 	t.Parallel()
 	text := "HTTP/1.1 200 OK\r\nServer: x\r\nContent-Length: 5\r\n\r\nhello"
 	for size := 1; size <= len(text); size++ {
-		c := &conn{rest: -1}
+		c := &conn{remaining: -1}
 		for range 2 { // two responses on the same connection
 			completed := 0
-			for piece := range slices.Chunk([]byte(text), size) {
-				complete, following, err := c.take(piece, 5)
+			for chunk := range slices.Chunk([]byte(text), size) {
+				complete, leftover, err := c.consume(chunk, 5)
 				if err != nil {
 					t.Fatalf("chunk size %d: consume: %v", size, err)
 				}
-				if len(following) > 0 {
-					t.Fatalf("chunk size %d: leftover bytes = %q, want none", size, following)
+				if len(leftover) > 0 {
+					t.Fatalf("chunk size %d: leftover bytes = %q, want none", size, leftover)
 				}
 				if complete {
 					completed++
@@ -193,8 +193,8 @@ func TestConnTakesPieces(t *testing.T) {
 			if completed != 1 {
 				t.Errorf("chunk size %d: parsed %d responses, want 1", size, completed)
 			}
-			if c.rest != -1 {
-				t.Errorf("chunk size %d: remaining = %d after a complete response, want -1", size, c.rest)
+			if c.remaining != -1 {
+				t.Errorf("chunk size %d: remaining = %d after a complete response, want -1", size, c.remaining)
 			}
 		}
 	}

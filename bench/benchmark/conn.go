@@ -15,10 +15,10 @@ import (
 // A conn is the client side of an HTTP connection. It bypasses Go's network poller, which can
 // report events up to a millisecond late under light load.
 type conn struct {
-	fd     int
-	head   []byte // partial headers of the current response
-	rest   int    // body bytes left to read, or -1 while reading headers
-	unsent []byte // request bytes that did not fit in the socket buffer
+	fd        int
+	header    []byte // partial headers of the current response
+	remaining int    // body bytes left to read, or -1 while reading headers
+	unsent    []byte // request bytes that did not fit in the socket buffer
 }
 
 func (c *conn) close() { _ = syscall.Close(c.fd) }
@@ -50,58 +50,58 @@ func (c *conn) receive(buf []byte) ([]byte, error) {
 
 // consume feeds b to the response parser. It reports whether the current response is complete and
 // returns any bytes left over. It is an error for the body to be smaller than minBody.
-func (c *conn) take(b []byte, minBody int) (complete bool, following []byte, err error) {
-	if c.rest < 0 {
-		head := b
-		if len(c.head) > 0 {
-			c.head = append(c.head, b...)
-			head = c.head
+func (c *conn) consume(b []byte, minBody int) (complete bool, leftover []byte, err error) {
+	if c.remaining < 0 {
+		header := b
+		if len(c.header) > 0 {
+			c.header = append(c.header, b...)
+			header = c.header
 		}
-		end := bytes.Index(head, []byte("\r\n\r\n"))
+		end := bytes.Index(header, []byte("\r\n\r\n"))
 		if end < 0 {
-			return false, nil, c.keep(head)
+			return false, nil, c.bufferHeader(header)
 		}
 
-		if c.rest, err = bodyLength(head[:end]); err != nil {
+		if c.remaining, err = bodyLength(header[:end]); err != nil {
 			return false, nil, err
 		}
-		if c.rest < minBody {
-			return false, nil, fmt.Errorf("the response's body has %d B, want at least %d", c.rest, minBody)
+		if c.remaining < minBody {
+			return false, nil, fmt.Errorf("the response's body has %d B, want at least %d", c.remaining, minBody)
 		}
 
 		// b may alias c.header, but it is consumed before the next write to that buffer.
-		b, c.head = head[end+len("\r\n\r\n"):], c.head[:0]
+		b, c.header = header[end+len("\r\n\r\n"):], c.header[:0]
 	}
 
-	if len(b) < c.rest {
-		c.rest -= len(b)
+	if len(b) < c.remaining {
+		c.remaining -= len(b)
 		return false, nil, nil
 	}
-	b, c.rest = b[c.rest:], -1
+	b, c.remaining = b[c.remaining:], -1
 	return true, b, nil
 }
 
 // errUnsolicited is returned if the server sends more responses than there were requests.
-var errUnexpected = errors.New("the server sent bytes that belong to no request")
+var errUnsolicited = errors.New("the server sent bytes that belong to no request")
 
 // bufferHeader saves partial headers until the rest arrives.
-func (c *conn) keep(head []byte) error {
-	const longest = 16 << 10
-	if len(head) > longest {
-		return fmt.Errorf("the head of a response is longer than %d B", longest)
+func (c *conn) bufferHeader(header []byte) error {
+	const maxHeaderBytes = 16 << 10
+	if len(header) > maxHeaderBytes {
+		return fmt.Errorf("the head of a response is longer than %d B", maxHeaderBytes)
 	}
-	if len(c.head) == 0 {
-		c.head = append(c.head, head...)
+	if len(c.header) == 0 {
+		c.header = append(c.header, header...)
 	}
 	return nil
 }
 
 // bodyLength returns the Content-Length of a successful response. header must not include the
 // terminating blank line.
-func bodyLength(head []byte) (int, error) {
-	first, fields, _ := bytes.Cut(head, []byte("\r\n"))
-	if !bytes.HasPrefix(first, []byte("HTTP/1.1 200")) {
-		return 0, fmt.Errorf("the request failed: %s", first)
+func bodyLength(header []byte) (int, error) {
+	statusLine, fields, _ := bytes.Cut(header, []byte("\r\n"))
+	if !bytes.HasPrefix(statusLine, []byte("HTTP/1.1 200")) {
+		return 0, fmt.Errorf("the request failed: %s", statusLine)
 	}
 
 	for len(fields) > 0 {

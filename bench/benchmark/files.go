@@ -11,13 +11,13 @@ import (
 type Files map[string]string
 
 // generatedHeader is prepended to every file. It is a valid comment in both Markdown and SVG.
-const generatedMark = `<!-- Generated from the stored results by "make redraw". Do not edit. -->` + "\n\n"
+const generatedHeader = `<!-- Generated from the stored results by "make redraw". Do not edit. -->` + "\n\n"
 
 // Write writes the files to dir, marking them as generated.
 func (f Files) Write(dir string) error {
 	var errs []error
 	for name, text := range f {
-		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(generatedMark+text), 0o644))
+		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(generatedHeader+text), 0o644))
 	}
 	return errors.Join(errs...)
 }
@@ -29,7 +29,7 @@ func (f Files) Check(dir string) error {
 		got, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
 			errs = append(errs, err)
-		} else if string(got) != generatedMark+want {
+		} else if string(got) != generatedHeader+want {
 			errs = append(errs, fmt.Errorf(`%s differs from the stored results: run "make redraw"`, name))
 		}
 	}

@@ -7,8 +7,8 @@ import (
 
 // Value is a 256-byte value that needs no escaping in JSON.
 const (
-	eighth = "01234567" + "89abcdef" + "01234567" + "89abcdef"
-	Value  = eighth + eighth + eighth + eighth + eighth + eighth + eighth + eighth
+	valueChunk = "01234567" + "89abcdef" + "01234567" + "89abcdef"
+	Value      = valueChunk + valueChunk + valueChunk + valueChunk + valueChunk + valueChunk + valueChunk + valueChunk
 )
 
 // Keys holds the 8-byte keys used by most benchmarks. They are precomputed because formatting a key
@@ -27,7 +27,7 @@ func RandomKey() string { return Keys[rand.IntN(len(Keys))] }
 func (s Stream) Get(query string) Stream {
 	s.MinBody = len(Value)
 	s.Next = func(server string, out []byte) []byte {
-		return AppendHead(append(append(append(out, "GET /kv/"...), RandomKey()...), query...), server, "\r\n\r\n")
+		return AppendHeaders(append(append(append(out, "GET /kv/"...), RandomKey()...), query...), server, "\r\n\r\n")
 	}
 	return s
 }
@@ -36,14 +36,14 @@ func (s Stream) Get(query string) Stream {
 func (s Stream) Put(value string, key func() string) Stream {
 	rest := fmt.Sprintf("\r\nContent-Length: %d\r\n\r\n%s", len(value), value)
 	s.Next = func(server string, out []byte) []byte {
-		return AppendHead(append(append(out, "PUT /kv/"...), key()...), server, rest)
+		return AppendHeaders(append(append(out, "PUT /kv/"...), key()...), server, rest)
 	}
 	return s
 }
 
 // AppendHeaders appends the HTTP version, the Host header and rest to out, which must end with a
 // method and path. rest must start with the CRLF that terminates the Host header.
-func AppendHead(out []byte, server, rest string) []byte {
+func AppendHeaders(out []byte, server, rest string) []byte {
 	return append(append(append(out, " HTTP/1.1\r\nHost: "...), server...), rest...)
 }
 

@@ -40,13 +40,13 @@ func (p *poller) open(connections int) error {
 }
 
 // dial connects to addr. Events for the new connection have their Fd field set to id.
-func (p *poller) dial(addr string, number int) (*conn, error) {
+func (p *poller) dial(addr string, id int) (*conn, error) {
 	c, err := dialConn(addr)
 	if err != nil {
-		return nil, fmt.Errorf("connection %d to %s: %w", number, addr, err)
+		return nil, fmt.Errorf("connection %d to %s: %w", id, addr, err)
 	}
 
-	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(number)}
+	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(id)}
 	if err := syscall.EpollCtl(p.fd, syscall.EPOLL_CTL_ADD, c.fd, &event); err != nil {
 		c.close()
 		return nil, os.NewSyscallError("epoll_ctl", err)
@@ -55,8 +55,8 @@ func (p *poller) dial(addr string, number int) (*conn, error) {
 }
 
 // watchWrites enables or disables writability events for c.
-func (p *poller) watchWrites(c *conn, number int, watch bool) error {
-	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(number)}
+func (p *poller) watchWrites(c *conn, id int, watch bool) error {
+	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(id)}
 	if watch {
 		event.Events |= syscall.EPOLLOUT
 	}
@@ -89,7 +89,7 @@ func (p *poller) close() {
 
 // dialConn connects to addr, which must be an IPv4 address and port.
 func dialConn(addr string) (*conn, error) {
-	to, err := netip.ParseAddrPort(addr)
+	addrPort, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return nil, err
 	}
@@ -98,9 +98,9 @@ func dialConn(addr string) (*conn, error) {
 		return nil, os.NewSyscallError("socket", err)
 	}
 
-	c := &conn{fd: fd, rest: -1}
+	c := &conn{fd: fd, remaining: -1}
 	err = errors.Join(
-		os.NewSyscallError("connect", syscall.Connect(fd, &syscall.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()})),
+		os.NewSyscallError("connect", syscall.Connect(fd, &syscall.SockaddrInet4{Port: int(addrPort.Port()), Addr: addrPort.Addr().As4()})),
 		os.NewSyscallError("TCP_NODELAY", syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_NODELAY, 1)),
 		os.NewSyscallError("non-blocking", syscall.SetNonblock(fd, true)),
 	)

@@ -15,20 +15,20 @@ import (
 
 // A Target specifies the acceptable range for a metric, either in absolute terms or relative to a
 // baseline.
-type Promise struct {
-	What    string // shown in reports
-	Of      Key
-	Figure  Figure
-	To      Key     // if set, the bounds apply to the ratio of Subject to Baseline
-	AtLeast float64 // zero means no lower bound
-	AtMost  float64 // zero means no upper bound
+type Target struct {
+	Name     string // shown in reports
+	Subject  Key
+	Metric   Metric
+	Baseline Key     // if set, the bounds apply to the ratio of Subject to Baseline
+	AtLeast  float64 // zero means no lower bound
+	AtMost   float64 // zero means no upper bound
 }
 
 // A Verdict is the result of checking the measurements against a Target.
 type Verdict struct {
-	What        string  `json:"what"`
+	Name        string  `json:"what"`
 	Connections int     `json:"connections,omitempty"`
-	Figure      Figure  `json:"figure"`
+	Metric      Metric  `json:"figure"`
 	Ratio       bool    `json:"ratio"`                         // the values are relative to a baseline
 	Median      float64 `json:"median"`                        // median of the per-round values
 	PerCPU      float64 `json:"median_per_cpu_time,omitempty"` // median ratio for the PerCPU metric
@@ -41,54 +41,54 @@ type Verdict struct {
 }
 
 // Evaluate checks the recorded samples against targets, skipping any target that was not measured.
-func (b *Book) Judge(promises []Promise) []Verdict {
-	var out []Verdict
-	for _, p := range promises {
-		values := b.values(p)
+func (r *Recorder) Evaluate(targets []Target) []Verdict {
+	var verdicts []Verdict
+	for _, target := range targets {
+		values := r.values(target)
 		if len(values) == 0 {
 			continue
 		}
 
 		v := Verdict{
-			What: p.What, Connections: p.Of.Connections, Figure: p.Figure, Ratio: p.To != Key{},
+			Name: target.Name, Connections: target.Subject.Connections, Metric: target.Metric, Ratio: target.Baseline != Key{},
 			Median: stats.Quantile(values, 0.5), Lowest: stats.Quantile(values, 0), Highest: stats.Quantile(values, 1),
-			Rounds: len(values), AtLeast: p.AtLeast, AtMost: p.AtMost,
+			Rounds: len(values), AtLeast: target.AtLeast, AtMost: target.AtMost,
 		}
-		if v.Ratio && p.Figure == PerSecond {
-			p.Figure = PerCPU
-			v.PerCPU = stats.Quantile(b.values(p), 0.5)
+		if v.Ratio && target.Metric == PerSecond {
+			target.Metric = PerCPU
+			v.PerCPU = stats.Quantile(r.values(target), 0.5)
 		}
-		v.Met = v.Median >= p.AtLeast && (p.AtMost == 0 || v.Median <= p.AtMost)
-		out = append(out, v)
+		v.Met = v.Median >= target.AtLeast && (target.AtMost == 0 || v.Median <= target.AtMost)
+		verdicts = append(verdicts, v)
 	}
-	return out
+	return verdicts
 }
 
 // values returns the target's value in each round. Ratios are computed within a round so that a
 // temporary slowdown of the machine affects both sides.
-func (b *Book) values(p Promise) []float64 {
-	of := b.find(p.Of)
-	if of == nil {
+func (r *Recorder) values(target Target) []float64 {
+	subject := r.find(target.Subject)
+	if subject == nil {
 		return nil
 	}
 
 	var out []float64
-	for _, r := range of.rounds {
-		v := r.get(p.Figure)
-		if p.To != (Key{}) {
-			v /= b.figure(p.To, r.round, p.Figure)
+	for _, sample := range subject.rounds {
+		v := sample.get(target.Metric)
+		if target.Baseline != (Key{}) {
+			v /= r.metric(target.Baseline, sample.round, target.Metric)
 		}
 		if !math.IsNaN(v) && !math.IsInf(v, 0) {
-			out = append(out, thousandths(v))
+			out = append(out, round3(v))
 		}
 	}
 	return out
 }
 
 // metric returns the value recorded for k in the given round, or NaN if there is none.
-func (b *Book) figure(k Key, round int, f Figure) float64 {
-	if s, ok := b.Find(round, k); ok {
-		return s.get(f)
+func (r *Recorder) metric(k Key, round int, m Metric) float64 {
+	if s, ok := r.Find(round, k); ok {
+		return s.get(m)
 	}
 	return math.NaN()
 }
@@ -103,7 +103,7 @@ type Result struct {
 	Ratios   []Verdict         `json:"ratios"`
 	Rows     []Row             `json:"rows"`
 	Problems []string          `json:"problems,omitempty"` // errors from failed measurements
-	Absent   []string          `json:"absent,omitempty"`   // programs skipped because they are not installed
+	Missing  []string          `json:"absent,omitempty"`   // programs skipped because they are not installed
 }
 
 // ReadResult reads a Result from a file written by stats.Save.
@@ -122,7 +122,7 @@ func ReadResult(file string) (r Result, err error) {
 // measured.
 func (r Result) Provenance() string {
 	out := fmt.Sprintf("`%s`. %s.\n", r.Command, r.Machine.Caption(r.Date.Format(time.DateOnly)))
-	for _, what := range r.Absent {
+	for _, what := range r.Missing {
 		out += "\n**Not measured:** " + what + "\n"
 	}
 	if len(r.Problems) > 0 {
@@ -146,7 +146,7 @@ func (m Machine) Caption(date string) string {
 }
 
 // CurrentMachine describes the machine that the program is running on.
-func ThisMachine() Machine {
+func CurrentMachine() Machine {
 	return Machine{
 		CPU: cpuModel(), Cores: runtime.NumCPU(), Go: runtime.Version(),
 		Kernel:   firstLine(os.ReadFile("/proc/sys/kernel/osrelease")),
@@ -159,13 +159,13 @@ func ThisMachine() Machine {
 // stages without changing the revision.
 func revision() string {
 	git := func(args ...string) ([]byte, error) {
-		code := []string{"--", ":/", ":(top,exclude)bench/results", ":(top,exclude)*.md"}
-		return exec.Command("git", append(args, code...)...).Output()
+		pathspec := []string{"--", ":/", ":(top,exclude)bench/results", ":(top,exclude)*.md"}
+		return exec.Command("git", append(args, pathspec...)...).Output()
 	}
 
 	rev := firstLine(git("log", "-1", "--abbrev=12", "--format=%h"))
-	differs, err := git("status", "--porcelain", "--untracked-files=no")
-	if rev != "" && (err != nil || len(differs) > 0) {
+	changes, err := git("status", "--porcelain", "--untracked-files=no")
+	if rev != "" && (err != nil || len(changes) > 0) {
 		rev += "-dirty"
 	}
 	return rev

@@ -46,8 +46,8 @@ func (s *Sample) floats() []*float64 {
 }
 
 // NewSample computes a Sample from request latencies.
-func NewSample(took ...[]time.Duration) Sample {
-	all := slices.Concat(took...)
+func NewSample(latencies ...[]time.Duration) Sample {
+	all := slices.Concat(latencies...)
 	if len(all) == 0 {
 		return Sample{}
 	}
@@ -57,7 +57,7 @@ func NewSample(took ...[]time.Duration) Sample {
 }
 
 // WithUsage returns a copy of s with the CPU and disk usage filled in from u.
-func (s Sample) With(u meter.Use) Sample {
+func (s Sample) WithUsage(u meter.Usage) Sample {
 	s.LoadCores, s.ServerCores, s.OtherCores, s.Stolen = u.Load, u.Servers, u.Others, u.Stolen
 	s.Written, s.Flushes = u.Written, u.Flushes
 	return s
@@ -82,30 +82,30 @@ func (s Sample) String() string {
 // rounded returns s rounded to three decimal places. Any further digits are just noise.
 func (s Sample) rounded() Sample {
 	for _, v := range s.floats() {
-		*v = thousandths(*v)
+		*v = round3(*v)
 	}
 	return s
 }
 
-func thousandths(v float64) float64 { return math.Round(1000*v) / 1000 }
+func round3(v float64) float64 { return math.Round(1000*v) / 1000 }
 
 // A Metric identifies one of the values in a Sample.
-type Figure string
+type Metric string
 
 // Metric names, as they appear in the result files.
 const (
-	PerSecond Figure = "requests/s"
-	P99       Figure = "p99 ms"
-	Max       Figure = "max ms"
-	KeyBytes  Figure = "memory B/key"
-	PerCPU    Figure = "requests/CPU s" // includes both load generator and server CPU time
-	CPUMicros Figure = "CPU µs/request"
-	RSS       Figure = "RSS MiB"
+	PerSecond Metric = "requests/s"
+	P99       Metric = "p99 ms"
+	Max       Metric = "max ms"
+	KeyBytes  Metric = "memory B/key"
+	PerCPU    Metric = "requests/CPU s" // includes both load generator and server CPU time
+	CPUMicros Metric = "CPU µs/request"
+	RSS       Metric = "RSS MiB"
 )
 
 // get returns the value of the given metric, or NaN if the metric is unknown.
-func (s Sample) get(f Figure) float64 {
-	switch f {
+func (s Sample) get(m Metric) float64 {
+	switch m {
 	case PerSecond:
 		return s.PerSecond
 	case P99:
@@ -145,16 +145,16 @@ func median(samples []Sample) (out Sample) {
 // Key identifies a measurement that is repeated in each round.
 type Key struct {
 	System      string `json:"system"`
-	What        string `json:"what"`
-	At          string `json:"at,omitempty"`
+	Workload    string `json:"what"`
+	Endpoint    string `json:"at,omitempty"`
 	Connections int    `json:"connections,omitempty"` // one request in flight per connection
 }
 
 // String implements fmt.Stringer.
 func (k Key) String() string {
-	s := k.System + ", " + k.What
-	if k.At != "" {
-		s += " at " + k.At
+	s := k.System + ", " + k.Workload
+	if k.Endpoint != "" {
+		s += " at " + k.Endpoint
 	}
 	if k.Connections > 0 {
 		s += fmt.Sprintf(", %d connections", k.Connections)
@@ -180,35 +180,35 @@ type roundSample struct {
 }
 
 // A Recorder collects samples over multiple rounds, at most one per key in each round.
-type Book struct {
+type Recorder struct {
 	rows []*series
 }
 
 // Record adds a sample.
-func (b *Book) Record(round int, k Key, s Sample) {
-	r := b.find(k)
-	if r == nil {
-		r = &series{Key: k}
-		b.rows = append(b.rows, r)
+func (r *Recorder) Record(round int, k Key, s Sample) {
+	entry := r.find(k)
+	if entry == nil {
+		entry = &series{Key: k}
+		r.rows = append(r.rows, entry)
 	}
-	r.rounds = append(r.rounds, roundSample{round, s.rounded()})
+	entry.rounds = append(entry.rounds, roundSample{round, s.rounded()})
 }
 
-func (b *Book) find(k Key) *series {
-	for _, r := range b.rows {
-		if r.Key == k {
-			return r
+func (r *Recorder) find(k Key) *series {
+	for _, entry := range r.rows {
+		if entry.Key == k {
+			return entry
 		}
 	}
 	return nil
 }
 
 // Find returns the sample recorded for k in the given round, if any.
-func (b *Book) Find(round int, k Key) (Sample, bool) {
-	if row := b.find(k); row != nil {
-		for _, r := range row.rounds {
-			if r.round == round {
-				return r.Sample, true
+func (r *Recorder) Find(round int, k Key) (Sample, bool) {
+	if row := r.find(k); row != nil {
+		for _, sample := range row.rounds {
+			if sample.round == round {
+				return sample.Sample, true
 			}
 		}
 	}
@@ -216,14 +216,14 @@ func (b *Book) Find(round int, k Key) (Sample, bool) {
 }
 
 // Rows returns a row for each key, in the order in which the keys were first recorded.
-func (b *Book) Rows() []Row {
+func (r *Recorder) Rows() []Row {
 	var out []Row
-	for _, r := range b.rows {
+	for _, entry := range r.rows {
 		var samples []Sample
-		for _, one := range r.rounds {
-			samples = append(samples, one.Sample)
+		for _, sample := range entry.rounds {
+			samples = append(samples, sample.Sample)
 		}
-		out = append(out, Row{r.Key, median(samples)})
+		out = append(out, Row{entry.Key, median(samples)})
 	}
 	return out
 }

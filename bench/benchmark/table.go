@@ -9,14 +9,14 @@ import (
 
 // AlignedTable returns a Markdown table, padded so that it is also readable as plain text. It
 // returns "" if there are no rows. Every row must be the same length as header.
-func AlignedTable(head []string, rows [][]string) string {
+func AlignedTable(header []string, rows [][]string) string {
 	if len(rows) == 0 {
 		return ""
 	}
 
-	widths := make([]int, len(head))
-	rule := make([]string, len(head))
-	for i, name := range head {
+	widths := make([]int, len(header))
+	rule := make([]string, len(header))
+	for i, name := range header {
 		widths[i] = max(utf8.RuneCountInString(name), 1)
 		for _, row := range rows {
 			widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
@@ -25,7 +25,7 @@ func AlignedTable(head []string, rows [][]string) string {
 	}
 
 	var b strings.Builder
-	for _, cells := range slices.Concat([][]string{head, rule}, rows) {
+	for _, cells := range slices.Concat([][]string{header, rule}, rows) {
 		line := ""
 		for i, cell := range cells {
 			line += fmt.Sprintf("|%-*s", widths[i], cell)
@@ -42,7 +42,7 @@ type Cell struct {
 
 // PivotTable arranges cells into an AlignedTable, with rows and columns in order of first
 // appearance. corner is the text for the top left cell.
-func CrossTable(corner string, cells []Cell) string {
+func PivotTable(corner string, cells []Cell) string {
 	var columns []string
 	for _, c := range cells {
 		if !slices.Contains(columns, c.Column) {
@@ -68,20 +68,20 @@ func CrossTable(corner string, cells []Cell) string {
 func (r Result) Tables() string {
 	var cells []Cell
 	for _, row := range r.Rows {
-		name := Key{System: row.System, What: row.What, At: row.At}.String()
+		name := Key{System: row.System, Workload: row.Workload, Endpoint: row.Endpoint}.String()
 		cells = append(cells, Cell{name, ClientsHeading(row.Connections), row.Speed()})
 	}
 	slices.SortStableFunc(cells, func(a, b Cell) int { return strings.Compare(a.Row, b.Row) })
-	return VerdictTable("ratio (target)", r.Ratios) + "\n" + CrossTable(SpeedHeading, cells)
+	return VerdictTable("ratio (target)", r.Ratios) + "\n" + PivotTable(SpeedHeading, cells)
 }
 
 // VerdictTable returns a table of medians and their targets, with one column per connection count.
 func VerdictTable(corner string, verdicts []Verdict) string {
 	var cells []Cell
 	for _, v := range verdicts {
-		cells = append(cells, Cell{v.What, ClientsHeading(v.Connections), v.text()})
+		cells = append(cells, Cell{v.Name, ClientsHeading(v.Connections), v.text()})
 	}
-	return CrossTable(corner, cells)
+	return PivotTable(corner, cells)
 }
 
 // ClientsHeading returns the column heading for n concurrent clients. Pass 0 for results that do
@@ -98,10 +98,10 @@ func ClientsHeading(n int) string {
 
 // text formats the median and its target for a table cell.
 func (v Verdict) text() string {
-	text := Short(v.Median)
+	text := FormatNumber(v.Median)
 	if v.Ratio {
 		text = fmt.Sprintf("%.2f", v.Median)
-	} else if _, unit, ok := strings.Cut(string(v.Figure), " "); ok {
+	} else if _, unit, ok := strings.Cut(string(v.Metric), " "); ok {
 		text += " " + unit
 	}
 
@@ -122,11 +122,11 @@ const SpeedHeading = "requests/s (p99 in ms)"
 
 // Speed formats the throughput and p99 latency for a table cell.
 func (s Sample) Speed() string {
-	return fmt.Sprintf("%.0f (%s)", s.PerSecond, Short(s.P99))
+	return fmt.Sprintf("%.0f (%s)", s.PerSecond, FormatNumber(s.P99))
 }
 
 // FormatNumber formats v with one decimal place if it is below 10, and as an integer otherwise.
-func Short(v float64) string {
+func FormatNumber(v float64) string {
 	if v >= 10 {
 		return fmt.Sprintf("%.0f", v)
 	}

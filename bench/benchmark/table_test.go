@@ -9,9 +9,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestCrossTable(t *testing.T) {
+func TestPivotTableAlignsCells(t *testing.T) {
 	t.Parallel()
-	got := benchmark.CrossTable("what", []benchmark.Cell{
+	got := benchmark.PivotTable("what", []benchmark.Cell{
 		{Row: "a", Column: "x", Text: "1 µs"},
 		{Row: "b", Column: "y", Text: "2"},
 		{Row: "a", Column: "y", Text: "3"},
@@ -24,7 +24,7 @@ func TestCrossTable(t *testing.T) {
 }
 
 // Panels are scaled independently, every non-zero value gets a visible bar, and text is escaped.
-func TestChart(t *testing.T) {
+func TestChartScalesBarsAndEscapesText(t *testing.T) {
 	t.Parallel()
 	chart := benchmark.Chart{Title: "a < b", Panels: []benchmark.Panel{
 		{Title: "first", Bars: []benchmark.Bar{{Value: 1000}, {Value: 500}, {Value: 1}}},
@@ -57,7 +57,7 @@ func TestChart(t *testing.T) {
 	}
 }
 
-func TestCheckFindsOtherFiles(t *testing.T) {
+func TestCheckDetectsMissingAndStaleFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	files := benchmark.Files{"a.md": "5 times"}

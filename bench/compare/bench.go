@@ -12,9 +12,9 @@ import (
 
 // A bench runs a suite's measurements and collects the results.
 type bench struct {
-	window benchmark.Window
-	round  int // starts at 1
-	book   benchmark.Book
+	window   benchmark.Window
+	round    int // starts at 1
+	recorder benchmark.Recorder
 
 	failures []string // errors from the current group's measurements
 }
@@ -31,11 +31,11 @@ func (b *bench) fail(t harness.T, k benchmark.Key, err error) {
 type cluster interface {
 	pids() []int
 	// checkLeader returns an error if the leader has changed since the previous call.
-	steady(harness.T) error
+	checkLeader(harness.T) error
 }
 
 // A measurement is a named load that is connected and ready to run.
-type request struct {
+type measurement struct {
 	benchmark.Key
 	benchmark.Load
 	close func()
@@ -43,45 +43,45 @@ type request struct {
 
 // A variant is one of the setups being compared: a cluster, and a function that prepares a load of
 // n concurrent requests for it.
-type way struct {
+type variant struct {
 	cluster cluster
-	load    func(n int) request
+	load    func(n int) measurement
 }
 
 // measureEach measures each variant in turn with n requests in flight. The order is rotated every
 // round.
-func (b *bench) inTurn(t harness.T, n int, ways ...way) {
+func (b *bench) measureEach(t harness.T, n int, variants ...variant) {
 	t.Helper()
-	for i := range ways {
-		w := ways[(b.round+i)%len(ways)]
-		b.measure(t, w.cluster, w.load(n))
+	for i := range variants {
+		v := variants[(b.round+i)%len(variants)]
+		b.measure(t, v.cluster, v.load(n))
 	}
 }
 
-func (b *bench) measure(t harness.T, c cluster, r request) {
+func (b *bench) measure(t harness.T, c cluster, m measurement) {
 	t.Helper()
-	defer r.close()
-	sample, _, err := b.window.Measure(meter.New(c.pids()...), r.Load)
-	if err := errors.Join(err, c.steady(t)); err != nil {
-		b.fail(t, r.Key, err)
+	defer m.close()
+	sample, _, err := b.window.Measure(meter.New(c.pids()...), m.Load)
+	if err := errors.Join(err, c.checkLeader(t)); err != nil {
+		b.fail(t, m.Key, err)
 		return
 	}
-	b.record(t, r.Key, sample)
+	b.record(t, m.Key, sample)
 }
 
 func (b *bench) record(t harness.T, k benchmark.Key, s benchmark.Sample) {
-	b.book.Record(b.round, k, s)
+	b.recorder.Record(b.round, k, s)
 	t.Logf("%v: %v", k, s)
 }
 
 // open connects s and wraps it in a measurement.
-func open(t harness.T, k benchmark.Key, s benchmark.Stream) request {
+func open(t harness.T, k benchmark.Key, s benchmark.Stream) measurement {
 	t.Helper()
-	o, err := s.Open()
+	gen, err := s.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return request{k, o.Run, o.Close}
+	return measurement{k, gen.Run, gen.Close}
 }
 
 // executable returns the path of the current binary, so that servers can be run as its subcommands.

@@ -9,13 +9,13 @@ import (
 
 // A series describes a bar that appears in every panel of a chart.
 type series struct {
-	label  string
-	key    benchmark.Key
-	isOurs bool
+	label     string
+	key       benchmark.Key
+	highlight bool
 }
 
 // throughputPanel returns a panel showing the throughput of each series that was measured.
-func speedPanel(r benchmark.Result, title string, all []series) benchmark.Panel {
+func throughputPanel(r benchmark.Result, title string, all []series) benchmark.Panel {
 	panel := benchmark.Panel{Title: title}
 	for _, s := range all {
 		row := findRow(r, s.key)
@@ -23,7 +23,7 @@ func speedPanel(r benchmark.Result, title string, all []series) benchmark.Panel 
 			continue
 		}
 		panel.Bars = append(panel.Bars, benchmark.Bar{
-			Label: s.label, Value: row.PerSecond, Text: fmt.Sprintf("%.0f", row.PerSecond), IsOurs: s.isOurs,
+			Label: s.label, Value: row.PerSecond, Text: fmt.Sprintf("%.0f", row.PerSecond), Highlight: s.highlight,
 		})
 	}
 	return panel
@@ -47,7 +47,7 @@ const (
 func writeChart(r benchmark.Result) benchmark.Chart {
 	chart := benchmark.Chart{Title: "Server capacity: durable writes per second (more is better)"}
 	for _, n := range []int{1, 16, 64, 256} {
-		chart.Panels = append(chart.Panels, speedPanel(r, benchmark.ClientsHeading(n), []series{
+		chart.Panels = append(chart.Panels, throughputPanel(r, benchmark.ClientsHeading(n), []series{
 			{directLabel, writeKey(storeSystem(bestStore), atLeader, n), true},
 			{balancedLabel, writeKey(storeSystem(bestStore), atBalancer, n), true},
 			{"etcd", writeKey("etcd", atLeader, n), false},
@@ -58,8 +58,8 @@ func writeChart(r benchmark.Result) benchmark.Chart {
 
 func readChart(r benchmark.Result) benchmark.Chart {
 	chart := benchmark.Chart{Title: "Server capacity: linearizable reads/s at three nodes (more is better)"}
-	for _, n := range readers {
-		chart.Panels = append(chart.Panels, speedPanel(r, benchmark.ClientsHeading(n), []series{
+	for _, n := range readerCounts {
+		chart.Panels = append(chart.Panels, throughputPanel(r, benchmark.ClientsHeading(n), []series{
 			{directLabel, readKey("linearizable", atAll, n), true},
 			{balancedLabel, readKey("linearizable", atBalancer, n), true},
 			{"etcd", etcdKey("linearizable", atAll, n), false},
@@ -70,17 +70,17 @@ func readChart(r benchmark.Result) benchmark.Chart {
 
 func proxyChart(r benchmark.Result) benchmark.Chart {
 	chart := benchmark.Chart{
-		Title: fmt.Sprintf("Requests per second through a proxy, %d clients (more is better)", usualConnections),
+		Title: fmt.Sprintf("Requests per second through a proxy, %d clients (more is better)", defaultConnections),
 	}
 	for _, w := range workloads() {
 		if w.tls { // not all proxies are measured with TLS
 			continue
 		}
-		all := []series{{"dengine-lb", w.key(ours, usualConnections), true}}
-		for _, rival := range rivals() {
-			all = append(all, series{rival.people, w.key(rival.name, usualConnections), false})
+		all := []series{{"dengine-lb", w.key(dengineLB, defaultConnections), true}}
+		for _, competitor := range competitors() {
+			all = append(all, series{competitor.displayName, w.key(competitor.name, defaultConnections), false})
 		}
-		chart.Panels = append(chart.Panels, speedPanel(r, w.what+", "+w.servers, all))
+		chart.Panels = append(chart.Panels, throughputPanel(r, w.name+", "+w.servers, all))
 	}
 	return chart
 }

@@ -41,7 +41,7 @@ var clientOps = []clientOp{
 }
 
 // clientLoad returns a load of k.Connections goroutines spread over n clients of the balancer.
-func (d *dengine) clientLoad(t harness.T, k benchmark.Key, n int, newCall dengineCaller) request {
+func (d *dengine) clientLoad(t harness.T, k benchmark.Key, n int, newCall dengineCaller) measurement {
 	t.Helper()
 	clients := make([]*client.Client, n)
 	for i := range clients {
@@ -53,18 +53,18 @@ func (d *dengine) clientLoad(t harness.T, k benchmark.Key, n int, newCall dengin
 	}
 
 	// A client closes its connections when it is garbage collected.
-	return request{k, callLoad(t, newCalls(k.Connections, clients, newCall)), runtime.GC}
+	return measurement{k, callLoad(t, newCalls(k.Connections, clients, newCall)), runtime.GC}
 }
 
 // clientLoad returns a load of k.Connections goroutines spread over n clients of the leader.
-func (e *etcd) clientLoad(t harness.T, k benchmark.Key, n int, newCall etcdCaller) request {
+func (e *etcd) clientLoad(t harness.T, k benchmark.Key, n int, newCall etcdCaller) measurement {
 	t.Helper()
 	clients := make([]*clientv3.Client, n)
 	for i := range clients {
 		clients[i] = e.client(t, e.leader)
 	}
 
-	return request{k, callLoad(t, newCalls(k.Connections, clients, newCall)), func() {
+	return measurement{k, callLoad(t, newCalls(k.Connections, clients, newCall)), func() {
 		for _, c := range clients {
 			_ = c.Close() // always reports a cancelled context
 		}

@@ -28,44 +28,44 @@ const (
 // clientSuite compares our Go client, through the balancer, with etcd's client at its leader.
 // Unlike the other suites, it includes all the CPU time that a Go program spends on a call to
 // dengine.
-func clientPart() part {
-	p := part{
-		name: "clients", seconds: 3, promises: clientPromises,
-		look: lookForWriters, tables: benchmark.Result.Tables,
+func clientSuite() suite {
+	s := suite{
+		name: "clients", seconds: 3, targets: clientTargets,
+		versions: etcdVersion, tables: benchmark.Result.Tables,
 	}
 	for _, op := range clientOps {
-		p.groups = append(p.groups, group{"client-" + op.name, op.measure})
+		s.groups = append(s.groups, group{"client-" + op.name, op.measure})
 	}
-	return p
+	return s
 }
 
-func clientPromises() (promises []benchmark.Promise) {
+func clientTargets() (targets []benchmark.Target) {
 	for _, op := range clientOps {
 		for _, n := range goroutineCounts {
-			promises = append(promises, op.promises(n)...)
+			targets = append(targets, op.targets(n)...)
 		}
 	}
-	return promises
+	return targets
 }
 
 // targets returns the ratios to report for n goroutines. Those that weren't measured are ignored.
-func (op clientOp) promises(n int) []benchmark.Promise {
-	ratio := func(what, of, to string, atLeast float64) benchmark.Promise {
-		return benchmark.Promise{
-			What: op.name + ", " + what, Of: op.key(of, n), To: op.key(to, n),
-			Figure: benchmark.PerSecond, AtLeast: atLeast,
+func (op clientOp) targets(n int) []benchmark.Target {
+	ratio := func(name, subject, baseline string, atLeast float64) benchmark.Target {
+		return benchmark.Target{
+			Name: op.name + ", " + name, Subject: op.key(subject, n), Baseline: op.key(baseline, n),
+			Metric: benchmark.PerSecond, AtLeast: atLeast,
 		}
 	}
 
 	throughput := ratio("one shared client / etcd", ourShared, etcdFastest, 0)
 	latency := ratio("p99 of one shared client / etcd", ourShared, etcdFastest, 0)
-	latency.Figure = benchmark.P99
+	latency.Metric = benchmark.P99
 	if op.hasTarget && n > 1 {
 		throughput.AtLeast = 3
 		latency.AtMost = 1
 	}
 
-	return []benchmark.Promise{
+	return []benchmark.Target{
 		throughput,
 		latency,
 		ratio("a client per goroutine / etcd", ourSeparate, etcdFastest, 0),
@@ -75,7 +75,7 @@ func (op clientOp) promises(n int) []benchmark.Promise {
 }
 
 func (op clientOp) key(setup string, goroutines int) benchmark.Key {
-	return benchmark.Key{System: setup, What: op.name, Connections: goroutines}
+	return benchmark.Key{System: setup, Workload: op.name, Connections: goroutines}
 }
 
 // measure runs one round of the operation in every setup.
@@ -85,22 +85,22 @@ func (op clientOp) measure(b *bench, t harness.T) {
 
 	e := startEtcd(t)
 	d := startDengine(t, harness.Options{})
-	ours := func(setup string, clients int, newCall dengineCaller) way {
-		return way{balanced{d}, func(n int) request { return d.clientLoad(t, op.key(setup, n), clients, newCall) }}
+	ours := func(setup string, clients int, newCall dengineCaller) variant {
+		return variant{withBalancer{d}, func(n int) measurement { return d.clientLoad(t, op.key(setup, n), clients, newCall) }}
 	}
-	theirs := func(setup string, clients int) way {
-		return way{e, func(n int) request { return e.clientLoad(t, op.key(setup, n), clients, op.etcd) }}
+	theirs := func(setup string, clients int) variant {
+		return variant{e, func(n int) measurement { return e.clientLoad(t, op.key(setup, n), clients, op.etcd) }}
 	}
 
 	for _, n := range goroutineCounts {
-		ways := []way{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
+		variants := []variant{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
 		if n > 1 && op.hasTarget {
-			ways = append(ways, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
+			variants = append(variants, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
 		}
 		if n > 1 {
-			ways = append(ways, ours(ourSeparate, n, op.dengine), theirs(etcdSeparate, n), theirs(etcdPooled, etcdClients))
+			variants = append(variants, ours(ourSeparate, n, op.dengine), theirs(etcdSeparate, n), theirs(etcdPooled, etcdClients))
 		}
-		b.inTurn(t, n, ways...)
+		b.measureEach(t, n, variants...)
 		op.recordFastestEtcd(b, n)
 	}
 }
@@ -109,12 +109,12 @@ func (op clientOp) measure(b *bench, t harness.T) {
 func (op clientOp) recordFastestEtcd(b *bench, goroutines int) {
 	var fastest benchmark.Sample
 	for _, setup := range []string{etcdShared, etcdPooled, etcdSeparate} {
-		if s, ok := b.book.Find(b.round, op.key(setup, goroutines)); ok && s.PerSecond > fastest.PerSecond {
+		if s, ok := b.recorder.Find(b.round, op.key(setup, goroutines)); ok && s.PerSecond > fastest.PerSecond {
 			fastest = s
 		}
 	}
 	if fastest.PerSecond > 0 {
-		b.book.Record(b.round, op.key(etcdFastest, goroutines), fastest)
+		b.recorder.Record(b.round, op.key(etcdFastest, goroutines), fastest)
 	}
 }
 

@@ -43,7 +43,7 @@ func (d *dengine) fill(n int, value string, key func(i int) string) {
 
 func (d *dengine) pids() []int { return pids(d.Nodes) }
 
-func (d *dengine) steady(harness.T) error {
+func (d *dengine) checkLeader(harness.T) error {
 	before := d.leader
 	if d.findLeader(); d.leader != before {
 		return fmt.Errorf("dengine's leader changed from %s to %s", before.Name, d.leader.Name)
@@ -52,9 +52,9 @@ func (d *dengine) steady(harness.T) error {
 }
 
 // withBalancer wraps a cluster so that the balancer's resource usage is also counted.
-type balanced struct{ *dengine }
+type withBalancer struct{ *dengine }
 
-func (b balanced) pids() []int { return append(b.dengine.pids(), b.LB.PID()) }
+func (b withBalancer) pids() []int { return append(b.dengine.pids(), b.LB.PID()) }
 
 func pids(all []*harness.Process) (out []int) {
 	for _, p := range all {

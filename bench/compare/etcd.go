@@ -55,16 +55,16 @@ func startEtcd(t harness.T) *etcd {
 	t.Cleanup(cancel) // runs before the members are stopped, so that clients don't keep retrying
 
 	e.admin = e.client(t, ports[:size]...)
-	e.awaitLeader(t)
+	e.waitForLeader(t)
 	harness.Eventually(t, "all keys in etcd", func() error { return e.fill(t) })
-	e.awaitLeader(t)
+	e.waitForLeader(t)
 	return e
 }
 
 func (e *etcd) pids() []int { return pids(e.members) }
 
-// awaitLeader waits until all members report the same leader.
-func (e *etcd) awaitLeader(t harness.T) {
+// waitForLeader waits until all members report the same leader.
+func (e *etcd) waitForLeader(t harness.T) {
 	t.Helper()
 	harness.Eventually(t, "etcd's members to agree on a leader", e.findLeader)
 }
@@ -98,10 +98,10 @@ func (e *etcd) findLeader() error {
 	return nil
 }
 
-func (e *etcd) steady(t harness.T) error {
+func (e *etcd) checkLeader(t harness.T) error {
 	t.Helper()
 	before := e.leader
-	e.awaitLeader(t)
+	e.waitForLeader(t)
 	if e.leader != before {
 		return fmt.Errorf("etcd's leader changed from %s to %s", before, e.leader)
 	}
@@ -141,9 +141,9 @@ func (e *etcd) fill(t harness.T) error {
 const etcdClients = 4
 
 // read prepares a load of k.Connections concurrent reads.
-func (e *etcd) read(t harness.T, k benchmark.Key, options ...clientv3.OpOption) request {
+func (e *etcd) read(t harness.T, k benchmark.Key, options ...clientv3.OpOption) measurement {
 	t.Helper()
-	servers := map[string][]string{atLeader: {e.leader}, atFollower: {e.follower}, atAll: addresses(e.members)}[k.At]
+	servers := map[string][]string{atLeader: {e.leader}, atFollower: {e.follower}, atAll: addresses(e.members)}[k.Endpoint]
 	return e.load(t, k, servers, func(c *clientv3.Client) error {
 		r, err := c.Get(e.ctx, benchmark.RandomKey(), options...)
 		if err != nil {
@@ -157,7 +157,7 @@ func (e *etcd) read(t harness.T, k benchmark.Key, options ...clientv3.OpOption) 
 }
 
 // write prepares a load of k.Connections concurrent writes to the leader.
-func (e *etcd) write(t harness.T, k benchmark.Key) request {
+func (e *etcd) write(t harness.T, k benchmark.Key) measurement {
 	t.Helper()
 	return e.load(t, k, []string{e.leader}, func(c *clientv3.Client) error {
 		_, err := c.Put(e.ctx, benchmark.RandomKey(), benchmark.Value)
@@ -166,18 +166,18 @@ func (e *etcd) write(t harness.T, k benchmark.Key) request {
 }
 
 // load prepares a load that calls send for each request.
-func (e *etcd) load(t harness.T, k benchmark.Key, servers []string, send func(*clientv3.Client) error) request {
+func (e *etcd) load(t harness.T, k benchmark.Key, servers []string, send func(*clientv3.Client) error) measurement {
 	t.Helper()
 	var clients []*clientv3.Client
 	for range min(etcdClients, k.Connections) {
 		clients = append(clients, e.client(t, servers...))
 	}
 
-	each := func(worker int) func() error {
+	newClient := func(worker int) func() error {
 		c := clients[worker%len(clients)]
 		return func() error { return send(c) }
 	}
-	return request{k, benchmark.Clients(k.Connections, each), func() {
+	return measurement{k, benchmark.Clients(k.Connections, newClient), func() {
 		for _, c := range clients {
 			_ = c.Close() // always reports a cancelled context
 		}

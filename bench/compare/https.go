@@ -24,15 +24,15 @@ func issueCertificate(t harness.T, dir string) string {
 	dir = filepath.Join(dir, "lb")
 
 	// HAProxy expects the certificate and key in a single file.
-	var both []byte
+	var bundle []byte
 	for _, name := range []string{"lb.crt", "lb.key"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		both = append(both, b...)
+		bundle = append(bundle, b...)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "haproxy.pem"), both, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "haproxy.pem"), bundle, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -67,7 +67,7 @@ func (c *tlsConn) roundTrip() error {
 }
 
 // openTLS connects n clients to a proxy.
-func (w workload) openTLS(t harness.T, k benchmark.Key, addr string, n int) request {
+func (w workload) openTLS(t harness.T, k benchmark.Key, addr string, n int) measurement {
 	t.Helper()
 	conns := make([]*tlsConn, n)
 	for i := range conns {
@@ -78,7 +78,7 @@ func (w workload) openTLS(t harness.T, k benchmark.Key, addr string, n int) requ
 		conns[i] = c
 	}
 
-	return request{k, benchmark.Clients(n, func(i int) func() error { return conns[i].roundTrip }), func() {
+	return measurement{k, benchmark.Clients(n, func(i int) func() error { return conns[i].roundTrip }), func() {
 		for _, c := range conns {
 			_ = c.Close()
 		}

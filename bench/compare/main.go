@@ -37,29 +37,29 @@ func main() {
 
 // options holds the command-line flags.
 type options struct {
-	seconds int
-	runs    int
-	only    string
-	limits  bool
-	redraw  bool
-	out     string
-	keys    string
+	seconds       int
+	runs          int
+	only          string
+	enforceLimits bool
+	redraw        bool
+	outDir        string
+	keys          string
 }
 
 // maxSeconds caps the duration of a measurement, because the harness kills programs that exceed its
 // timeout.
 const maxSeconds = int(harness.Patience / time.Second / 2)
 
-func parse(args []string, stderr io.Writer) (o options, err error) {
+func parseFlags(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("compare", flag.ContinueOnError)
 	f.IntVar(&o.seconds, "seconds", 0,
 		"length of each measurement; 0: 5 for reads and for many keys, 3 for writes and clients, 2 for proxies")
 	f.IntVar(&o.runs, "runs", 5, "number of rounds; each round measures everything once, and the results are medians")
 	f.StringVar(&o.only, "only", "", "what to measure, separated by commas; empty: everything")
-	f.BoolVar(&o.limits, "limits", false, "exit with an error if a target is missed")
+	f.BoolVar(&o.enforceLimits, "limits", false, "exit with an error if a target is missed")
 	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
-	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
-	f.StringVar(&o.keys, "keys", scaleSizes, "numbers of keys for the part scale, separated by commas")
+	f.StringVar(&o.outDir, "out", filepath.Join("bench", "results"), "directory for the results")
+	f.StringVar(&o.keys, "keys", defaultKeyCounts, "numbers of keys for the part scale, separated by commas")
 	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
@@ -75,7 +75,7 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 
 func run(args []string, stdout, stderr io.Writer) int {
 	return cmdline.Run("compare", stderr, func() (func(*harness.Program) error, error) {
-		o, err := parse(args, stderr)
+		o, err := parseFlags(args, stderr)
 		if err != nil {
 			return nil, err
 		}
@@ -84,7 +84,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 			return nil, err
 		}
 
-		chosen, err := choose(o.only, parts(sizes))
+		chosen, err := selectSuites(o.only, suites(sizes))
 		return func(p *harness.Program) error {
 			// Collect garbage less often to leave more CPU for the servers. This mostly benefits
 			// etcd's client.
@@ -95,33 +95,33 @@ func run(args []string, stdout, stderr io.Writer) int {
 }
 
 // measureAll runs each suite in turn, continuing even if one fails.
-func measureAll(p *harness.Program, o options, chosen []part, stdout io.Writer) error {
+func measureAll(p *harness.Program, o options, chosen []suite, stdout io.Writer) error {
 	var errs []error
-	for _, part := range chosen {
+	for _, s := range chosen {
 		if !o.redraw {
-			result := part.measure(p, o)
-			errs = append(errs, part.report(o, result, stdout), verdict(o, result))
+			result := s.measure(p, o)
+			errs = append(errs, s.report(o, result, stdout), checkResult(o, result))
 		}
-		if !part.partial {
-			errs = append(errs, part.redraw(o))
+		if !s.partial {
+			errs = append(errs, s.redraw(o))
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // checkResult returns an error if a measurement failed or, with --limits, if a target was missed.
-func verdict(o options, r benchmark.Result) error {
-	bad := r.Problems
-	if o.limits {
+func checkResult(o options, r benchmark.Result) error {
+	problems := r.Problems
+	if o.enforceLimits {
 		for _, v := range r.Ratios {
 			if !v.Met {
-				bad = append(bad, fmt.Sprintf("%s, %d connections: %v", v.What, v.Connections, v.Median))
+				problems = append(problems, fmt.Sprintf("%s, %d connections: %v", v.Name, v.Connections, v.Median))
 			}
 		}
 	}
 
-	if len(bad) > 0 {
-		return fmt.Errorf("not measured, or over a limit:\n  %s", strings.Join(bad, "\n  "))
+	if len(problems) > 0 {
+		return fmt.Errorf("not measured, or over a limit:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (o options) command() string {
 	if o.only != "" {
 		out += " ONLY=" + o.only
 	}
-	if o.keys != "" && o.keys != scaleSizes {
+	if o.keys != "" && o.keys != defaultKeyCounts {
 		out += " KEYS=" + o.keys
 	}
 	return out

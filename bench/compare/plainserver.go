@@ -33,24 +33,24 @@ func runPlain(args []string, stderr io.Writer) int {
 
 // servePlain runs a plainServer on addr. It always returns a non-nil error.
 func servePlain(addr string) error {
-	l, err := listenPlain(addr)
+	s, err := listenPlain(addr)
 	if err != nil {
 		return err
 	}
-	return l.run()
+	return s.run()
 }
 
 // A plainServer is a backend that leaves as much CPU as possible for the proxies. It runs on a
 // single thread and does one read and one write per request. It only supports what the proxies
 // send, so a request with a body must have a Content-Length.
-type plainLoop struct {
+type plainServer struct {
 	addr           string
 	poll, listener int
 	conns          map[int32]*plainConn
 }
 
 // listenPlain returns a plainServer listening on addr.
-func listenPlain(addr string) (*plainLoop, error) {
+func listenPlain(addr string) (*plainServer, error) {
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		return nil, err
@@ -62,38 +62,38 @@ func listenPlain(addr string) (*plainLoop, error) {
 	}
 	defer f.Close()
 
-	l := &plainLoop{addr: ln.Addr().String(), conns: make(map[int32]*plainConn)}
-	if l.listener, err = unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+	s := &plainServer{addr: ln.Addr().String(), conns: make(map[int32]*plainConn)}
+	if s.listener, err = unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0); err != nil {
 		return nil, fmt.Errorf("duplicate the listener: %w", err)
 	}
-	if err := unix.SetNonblock(l.listener, true); err != nil {
+	if err := unix.SetNonblock(s.listener, true); err != nil {
 		return nil, err
 	}
 
-	if l.poll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
+	if s.poll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return nil, fmt.Errorf("epoll_create1: %w", err)
 	}
-	return l, l.watch(l.listener)
+	return s, s.watch(s.listener)
 }
 
-func (l *plainLoop) watch(fd int) error {
-	return unix.EpollCtl(l.poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)})
+func (s *plainServer) watch(fd int) error {
+	return unix.EpollCtl(s.poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)})
 }
 
 // run serves requests until an error occurs.
-func (l *plainLoop) run() error {
+func (s *plainServer) run() error {
 	events := make([]unix.EpollEvent, 128)
 	for {
-		n, err := unix.EpollWait(l.poll, events, -1)
+		n, err := unix.EpollWait(s.poll, events, -1)
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("epoll_wait: %w", err)
 		}
 
 		for _, e := range events[:max(n, 0)] {
-			if int(e.Fd) == l.listener {
-				l.accept()
-			} else if !l.conns[e.Fd].serve() {
-				delete(l.conns, e.Fd)
+			if int(e.Fd) == s.listener {
+				s.accept()
+			} else if !s.conns[e.Fd].serve() {
+				delete(s.conns, e.Fd)
 				_ = unix.Close(int(e.Fd))
 			}
 		}
@@ -101,24 +101,24 @@ func (l *plainLoop) run() error {
 }
 
 // accept accepts one connection. If there are more, epoll reports the listener again.
-func (l *plainLoop) accept() {
-	fd, _, err := unix.Accept4(l.listener, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
+func (s *plainServer) accept() {
+	fd, _, err := unix.Accept4(s.listener, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 	if err != nil {
 		return // the client has already disconnected
 	}
-	if unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) != nil || l.watch(fd) != nil {
+	if unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) != nil || s.watch(fd) != nil {
 		_ = unix.Close(fd)
 		return
 	}
-	l.conns[int32(fd)] = &plainConn{fd: fd}
+	s.conns[int32(fd)] = &plainConn{fd: fd}
 }
 
 // A plainConn is a client connection to a plainServer.
 type plainConn struct {
-	fd   int
-	in   [16 << 10]byte // read buffer
-	have int            // number of bytes in the read buffer
-	out  []byte
+	fd       int
+	in       [16 << 10]byte // read buffer
+	buffered int            // number of bytes in the read buffer
+	out      []byte
 }
 
 const plainBody = "0123456789abcdef"
@@ -131,34 +131,34 @@ var (
 // serve responds to every complete request received so far. It reports whether the connection
 // should stay open.
 func (c *plainConn) serve() bool {
-	n, err := unix.Read(c.fd, c.in[c.have:])
+	n, err := unix.Read(c.fd, c.in[c.buffered:])
 	if err == unix.EAGAIN || err == unix.EINTR {
 		return true
 	}
 	if err != nil || n == 0 {
 		return false
 	}
-	c.have += n
+	c.buffered += n
 
-	done := 0
+	consumed := 0
 	c.out = c.out[:0]
 	for {
-		path, size, err := readPlain(c.in[done:c.have])
-		if err != nil || size == 0 && done == 0 && c.have == len(c.in) {
+		path, size, err := parseRequest(c.in[consumed:c.buffered])
+		if err != nil || size == 0 && consumed == 0 && c.buffered == len(c.in) {
 			return false
 		}
 		if size == 0 {
 			break
 		}
 
-		done += size
+		consumed += size
 		if string(path) == plainPath || string(path) == plainHealth {
 			c.out = append(c.out, plainFound...)
 		} else {
 			c.out = append(c.out, plainNotFound...)
 		}
 	}
-	c.have = copy(c.in[:], c.in[done:c.have])
+	c.buffered = copy(c.in[:], c.in[consumed:c.buffered])
 
 	if len(c.out) == 0 {
 		return true
@@ -169,7 +169,7 @@ func (c *plainConn) serve() bool {
 
 // parseRequest returns the path and size of the first request in the buffer. The size is 0 if the
 // request is incomplete.
-func readPlain(in []byte) (path []byte, size int, err error) {
+func parseRequest(in []byte) (path []byte, size int, err error) {
 	end := bytes.Index(in, []byte("\r\n\r\n"))
 	if end < 0 {
 		return nil, 0, nil
@@ -180,12 +180,12 @@ func readPlain(in []byte) (path []byte, size int, err error) {
 	path, _, _ = bytes.Cut(line, []byte(" "))
 	size = end + len("\r\n\r\n")
 
-	const length = "content-length"
+	const contentLength = "content-length"
 	for len(fields) > 0 {
 		var field []byte
 		field, fields, _ = bytes.Cut(fields, []byte("\r\n"))
 		name, value, _ := bytes.Cut(field, []byte(":"))
-		if len(name) != len(length) || !bytes.EqualFold(name, []byte(length)) { // the length check is a fast path
+		if len(name) != len(contentLength) || !bytes.EqualFold(name, []byte(contentLength)) { // the length check is a fast path
 			continue
 		}
 		n, err := strconv.ParseUint(string(bytes.TrimSpace(value)), 10, 31)

@@ -13,13 +13,13 @@ import (
 // startPlain starts a plainServer and connects to it.
 func startPlain(t *testing.T) net.Conn {
 	t.Helper()
-	l, err := listenPlain("127.0.0.1:0")
+	s, err := listenPlain("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	go func() { _ = l.run() }() // runs until the process exits
+	go func() { _ = s.run() }() // runs until the process exits
 
-	c, err := net.Dial("tcp", l.addr)
+	c, err := net.Dial("tcp", s.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,10 +30,10 @@ func startPlain(t *testing.T) net.Conn {
 	return c
 }
 
-func TestPlainServerFindsTheEndOfARequest(t *testing.T) {
+func TestPlainServerHandlesSplitAndPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	post := "POST /16 HTTP/1.1\r\nHost: x\r\ncontent-length: 4\r\n\r\nGET "
-	for name, pieces := range map[string][]string{
+	for name, chunks := range map[string][]string{
 		"pipelined requests":   {strings.Repeat(post, 3)},
 		"one byte at a time":   strings.Split(strings.Repeat(post, 3), ""),
 		"body sent separately": {post[:len(post)-4], "GET " + post + post[:len(post)-2], "T "},
@@ -41,7 +41,7 @@ func TestPlainServerFindsTheEndOfARequest(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := startPlain(t)
-			for _, p := range pieces {
+			for _, p := range chunks {
 				if _, err := io.WriteString(c, p); err != nil {
 					t.Fatal(err)
 				}

@@ -8,27 +8,27 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-func TestReadTargets(t *testing.T) {
+func TestReadTargetsAreCompleteAndUnique(t *testing.T) {
 	t.Parallel()
 	targets, seen := 0, map[string]bool{}
-	for _, p := range readPromises() {
+	for _, p := range readTargets() {
 		if p.AtLeast > 0 {
 			targets++
 		}
-		name := benchmark.Key{What: p.What, Connections: p.Of.Connections}.String()
+		name := benchmark.Key{Workload: p.Name, Connections: p.Subject.Connections}.String()
 		if seen[name] {
 			t.Errorf("duplicate ratio %q", name)
 		}
 		seen[name] = true
 	}
 
-	if want := 2*len(readers) + 1; targets != want {
+	if want := 2*len(readerCounts) + 1; targets != want {
 		t.Errorf("got %d targets, want %d", targets, want)
 	}
 }
 
 // These sizes are documented in bench/README.md.
-func TestSizes(t *testing.T) {
+func TestKeyAndValueSizesMatchDocs(t *testing.T) {
 	t.Parallel()
 	if got := len(benchmark.Value); got != 256 {
 		t.Errorf("value size = %d, want 256", got)
@@ -38,7 +38,7 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-func TestBadFlags(t *testing.T) {
+func TestInvalidFlagsAreRejected(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"--only nonsense":       `unknown name "nonsense": want one of reads, levels, writes`,

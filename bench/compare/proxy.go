@@ -24,7 +24,7 @@ var proxyConnections = []int{1, 16, 64, 256, 1024}
 // A workload describes a request to send repeatedly, and the backends that serve it.
 type workload struct {
 	group   string
-	what    string
+	name    string
 	servers string
 	method  string
 	path    string
@@ -36,43 +36,43 @@ type workload struct {
 func workloads() []workload {
 	return []workload{
 		{
-			group: "get-16", what: "GET 16 B", servers: plainServers,
+			group: "get-16", name: "GET 16 B", servers: plainServers,
 			method: http.MethodGet, path: plainPath, minBody: 16,
 		},
 		{
-			group: "https", what: "GET 16 B over HTTPS", servers: plainServers, tls: true,
+			group: "https", name: "GET 16 B over HTTPS", servers: plainServers, tls: true,
 			method: http.MethodGet, path: plainPath, minBody: 16,
 		},
 		{
-			group: "node-get", what: "GET a key", servers: threeNodes,
+			group: "node-get", name: "GET a key", servers: threeNodes,
 			method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value),
 		},
 		{
-			group: "node-put", what: "PUT 256 B", servers: threeNodes,
+			group: "node-put", name: "PUT 256 B", servers: threeNodes,
 			method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value,
 		},
 		{
-			group: "node-get-tls", what: "GET a key, TLS on both sides", servers: threeNodes, tls: true,
+			group: "node-get-tls", name: "GET a key, TLS on both sides", servers: threeNodes, tls: true,
 			method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value),
 		},
 		{
-			group: "node-put-tls", what: "PUT 256 B, TLS on both sides", servers: threeNodes, tls: true,
+			group: "node-put-tls", name: "PUT 256 B, TLS on both sides", servers: threeNodes, tls: true,
 			method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value,
 		},
 	}
 }
 
 func (w workload) key(system string, n int) benchmark.Key {
-	return benchmark.Key{System: system, What: w.what, At: w.servers, Connections: n}
+	return benchmark.Key{System: system, Workload: w.name, Endpoint: w.servers, Connections: n}
 }
 
 // request returns the raw HTTP request to send to addr.
 func (w workload) request(addr string) string {
-	head := w.method + " " + w.path + " HTTP/1.1\r\nHost: " + addr + "\r\n"
+	header := w.method + " " + w.path + " HTTP/1.1\r\nHost: " + addr + "\r\n"
 	if w.method != http.MethodGet {
-		head += fmt.Sprintf("Content-Length: %d\r\n", len(w.body))
+		header += fmt.Sprintf("Content-Length: %d\r\n", len(w.body))
 	}
-	return head + "\r\n" + w.body
+	return header + "\r\n" + w.body
 }
 
 // connections returns the connection counts to measure for w.
@@ -92,27 +92,27 @@ func (w workload) stream(addr string, connections int) benchmark.Stream {
 	}
 }
 
-// proxyPart compares the balancer with other proxies.
-func proxyPart() part {
-	p := part{name: "proxy", seconds: 2, promises: proxyPromises, look: lookForProxies, tables: proxyTables, chart: proxyChart}
+// proxySuite compares the balancer with other proxies.
+func proxySuite() suite {
+	s := suite{name: "proxy", seconds: 2, targets: proxyTargets, versions: proxyVersions, tables: proxyTables, chart: proxyChart}
 	for _, w := range workloads() {
-		p.groups = append(p.groups, group{w.group, func(b *bench, t harness.T) { compareProxies(b, t, w) }})
+		s.groups = append(s.groups, group{w.group, func(b *bench, t harness.T) { compareProxies(b, t, w) }})
 	}
-	return p
+	return s
 }
 
 // proxyVersions returns the versions of the installed proxies and lists any that are missing.
-func lookForProxies() (versions map[string]string, absent []string) {
+func proxyVersions() (versions map[string]string, missing []string) {
 	versions = map[string]string{}
-	for _, r := range rivals() {
-		v, err := harness.Version(r.name, r.version...)
+	for _, r := range competitors() {
+		v, err := harness.Version(r.name, r.versionArgs...)
 		if err != nil {
-			absent = append(absent, err.Error())
+			missing = append(missing, err.Error())
 			continue
 		}
 		versions[r.name] = v
 	}
-	return versions, absent
+	return versions, missing
 }
 
 // noProxy labels the baseline in which requests go straight to a backend. It shows the limits of
@@ -121,35 +121,35 @@ const noProxy = "no proxy"
 
 // defaultConnections is the connection count at which every proxy is measured. To keep the suite
 // under 15 minutes, the other counts only cover dengine-lb and HAProxy.
-const usualConnections = 64
+const defaultConnections = 64
 
 // compareProxies measures w through every installed proxy. The proxies run back to back for each
 // connection count, and their order is rotated every round.
 func compareProxies(b *bench, t harness.T, w workload) {
 	t.Helper()
 	s, servers := w.start(t)
-	var all []running
+	var all []runningProxy
 	for _, p := range w.proxies() {
 		if path, err := p.path(t); err == nil { // missing proxies have already been reported
 			r := p.start(t, path, s)
-			harness.Eventually(t, "correct responses from "+p.name, func() error { return w.try(r.addr) })
+			harness.Eventually(t, "correct responses from "+p.name, func() error { return w.probe(r.addr) })
 			all = append(all, r)
 		}
 	}
 
-	direct := running{proxy: proxy{name: noProxy}, addr: s.Backends[0].HTTP}
+	direct := runningProxy{proxy: proxy{name: noProxy}, addr: s.Backends[0].HTTP}
 	if s.Leader != "" {
 		direct.addr = s.Leader
 	}
 
 	for _, n := range w.connections() {
-		turn := rotated(all, b.round)
-		if n != usualConnections {
-			turn = slices.DeleteFunc(turn, func(r running) bool { return r.name != ours && r.name != haproxy })
+		order := rotated(all, b.round)
+		if n != defaultConnections {
+			order = slices.DeleteFunc(order, func(r runningProxy) bool { return r.name != dengineLB && r.name != haproxy })
 		} else if !w.tls {
-			turn = append(turn, direct)
+			order = append(order, direct)
 		}
-		for _, r := range turn {
+		for _, r := range order {
 			b.measureProxy(t, r, servers, w, n)
 		}
 	}
@@ -157,7 +157,7 @@ func compareProxies(b *bench, t harness.T, w workload) {
 
 // probe checks that the proxy at addr works. Without TLS, it sends enough requests to reach every
 // backend.
-func (w workload) try(addr string) error {
+func (w workload) probe(addr string) error {
 	if w.tls {
 		c, err := w.dialTLS(addr)
 		if err != nil {
@@ -176,7 +176,7 @@ func (w workload) try(addr string) error {
 }
 
 // rotated returns the proxies in the order to use for the given round.
-func rotated(all []running, round int) []running {
+func rotated(all []runningProxy, round int) []runningProxy {
 	if len(all) == 0 {
 		return nil
 	}
@@ -185,7 +185,7 @@ func rotated(all []running, round int) []running {
 }
 
 // open opens n connections to a proxy.
-func (w workload) open(t harness.T, r running, n int) request {
+func (w workload) open(t harness.T, r runningProxy, n int) measurement {
 	t.Helper()
 	if w.tls {
 		return w.openTLS(t, w.key(r.name, n), r.addr, n)
@@ -194,32 +194,32 @@ func (w workload) open(t harness.T, r running, n int) request {
 }
 
 // measureProxy records a proxy's throughput, latency, CPU time and memory usage.
-func (b *bench) measureProxy(t harness.T, r running, servers []int, w workload, n int) {
+func (b *bench) measureProxy(t harness.T, r runningProxy, servers []int, w workload, n int) {
 	t.Helper()
 	load := w.open(t, r, n)
 	defer load.close()
 
-	s, use, err := b.window.Measure(meter.New(slices.Concat(r.pids, servers)...), load.Load)
-	rss, failed := meter.Resident(r.pids...) // must be read while the connections are still open
-	if err := errors.Join(err, failed); err != nil {
+	s, usage, err := b.window.Measure(meter.New(slices.Concat(r.pids, servers)...), load.Load)
+	rss, rssErr := meter.Resident(r.pids...) // must be read while the connections are still open
+	if err := errors.Join(err, rssErr); err != nil {
 		b.fail(t, load.Key, err)
 		return
 	}
 
 	for i := range r.pids {
-		s.CPUMicros += 1e6 * use.Each[i] / s.PerSecond
+		s.CPUMicros += 1e6 * usage.PerServer[i] / s.PerSecond
 	}
 	s.RSS = float64(rss) / (1 << 20)
 	b.record(t, load.Key, s)
 }
 
 // start starts the workload's backends and returns their addresses and PIDs.
-func (w workload) start(t harness.T) (s site, pids []int) {
+func (w workload) start(t harness.T) (s proxyConfig, pids []int) {
 	t.Helper()
 	if w.servers == threeNodes {
 		d := startDengine(t, harness.Options{NoLB: true, TLS: w.tls})
 		for _, p := range d.Nodes {
-			s.Backends = append(s.Backends, server{p.Name, p.HTTP, p.Health})
+			s.Backends = append(s.Backends, backend{p.Name, p.HTTP, p.Health})
 		}
 		s.Leader = d.leader.HTTP
 		if w.tls {
@@ -232,7 +232,7 @@ func (w workload) start(t harness.T) (s site, pids []int) {
 		p := harness.Foreign(t, t.TempDir(), executable(t), []string{plainCommand, "--listen", addr})
 		p.Name = fmt.Sprintf("s%d", i+1)
 		harness.AwaitPort(t, p.Name, addr)
-		s.Backends = append(s.Backends, server{p.Name, addr, addr})
+		s.Backends = append(s.Backends, backend{p.Name, addr, addr})
 		pids = append(pids, p.PID())
 	}
 	if w.tls {
@@ -242,17 +242,17 @@ func (w workload) start(t harness.T) (s site, pids []int) {
 }
 
 // A minRatio is a lower bound on the balancer's throughput relative to another proxy.
-type target struct {
+type minRatio struct {
 	group       string
-	rival       string
+	competitor  string
 	connections int
 	atLeast     float64
 }
 
-func targets() (out []target) {
-	add := func(group, rival string, atLeast float64, connections ...int) {
+func minRatios() (out []minRatio) {
+	add := func(group, competitor string, atLeast float64, connections ...int) {
 		for _, n := range connections {
-			out = append(out, target{group, rival, n, atLeast})
+			out = append(out, minRatio{group, competitor, n, atLeast})
 		}
 	}
 
@@ -262,28 +262,28 @@ func targets() (out []target) {
 		add(group+"-tls", haproxy, 1, 64, 256)
 	}
 	add("get-16", haproxy, 0.7, 16, 64, 256, 1024)
-	add("get-16", caddy, 2, usualConnections)
+	add("get-16", caddy, 2, defaultConnections)
 	return out
 }
 
 // ratio returns a Target, with no bounds set, that compares the balancer with another proxy on one
 // metric.
-func (w workload) ratio(r proxy, f benchmark.Figure, n int) benchmark.Promise {
-	return benchmark.Promise{
-		What: fmt.Sprintf("%s from %s: %s, %s / %s", w.what, w.servers, f, ours, r.people),
-		Of:   w.key(ours, n), To: w.key(r.name, n), Figure: f,
+func (w workload) ratio(r proxy, metric benchmark.Metric, n int) benchmark.Target {
+	return benchmark.Target{
+		Name:    fmt.Sprintf("%s from %s: %s, %s / %s", w.name, w.servers, metric, dengineLB, r.displayName),
+		Subject: w.key(dengineLB, n), Baseline: w.key(r.name, n), Metric: metric,
 	}
 }
 
 // proxyTargets returns the ratios to report for the proxy suite.
-func proxyPromises() (out []benchmark.Promise) {
-	limits := targets()
+func proxyTargets() (out []benchmark.Target) {
+	limits := minRatios()
 	for _, w := range workloads() {
-		for _, r := range rivals() {
+		for _, r := range competitors() {
 			for _, n := range proxyConnections {
 				rate := w.ratio(r, benchmark.PerSecond, n)
 				for _, l := range limits {
-					if l.group == w.group && l.rival == r.name && l.connections == n {
+					if l.group == w.group && l.competitor == r.name && l.connections == n {
 						rate.AtLeast = l.atLeast
 					}
 				}
@@ -298,12 +298,12 @@ func proxyPromises() (out []benchmark.Promise) {
 // defaultConnections.
 func proxyTables(r benchmark.Result) string {
 	var ratios []benchmark.Verdict
-	for _, rival := range rivals() {
+	for _, competitor := range competitors() {
 		for _, w := range workloads() {
-			what := w.ratio(rival, benchmark.PerSecond, 0).What
+			name := w.ratio(competitor, benchmark.PerSecond, 0).Name
 			for _, v := range r.Ratios {
-				if v.What == what {
-					v.What = rival.people + ", " + w.group
+				if v.Name == name {
+					v.Name = competitor.displayName + ", " + w.group
 					ratios = append(ratios, v)
 				}
 			}
@@ -313,7 +313,7 @@ func proxyTables(r benchmark.Result) string {
 	var speeds, costs []benchmark.Cell
 	for _, w := range workloads() {
 		for _, p := range w.proxies() {
-			row := findRow(r, w.key(p.name, usualConnections))
+			row := findRow(r, w.key(p.name, defaultConnections))
 			if row == nil {
 				continue
 			}
@@ -324,7 +324,7 @@ func proxyTables(r benchmark.Result) string {
 	}
 
 	return benchmark.VerdictTable("requests/s of dengine-lb / other proxy (target)", ratios) +
-		fmt.Sprintf("\nWith %d clients:\n\n", usualConnections) +
-		benchmark.CrossTable(benchmark.SpeedHeading, speeds) + "\n" +
-		benchmark.CrossTable("µs of CPU per request (MiB of memory)", costs)
+		fmt.Sprintf("\nWith %d clients:\n\n", defaultConnections) +
+		benchmark.PivotTable(benchmark.SpeedHeading, speeds) + "\n" +
+		benchmark.PivotTable("µs of CPU per request (MiB of memory)", costs)
 }

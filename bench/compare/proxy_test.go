@@ -12,11 +12,11 @@ import (
 )
 
 // A target that referred to a nonexistent workload would silently go unchecked.
-func TestProxyTargets(t *testing.T) {
+func TestEachProxyTargetMatchesOneRatio(t *testing.T) {
 	t.Parallel()
 	seen, limited := map[string]bool{}, 0
-	for _, p := range proxyPromises() {
-		name := fmt.Sprintf("%s, %d", p.What, p.Of.Connections)
+	for _, p := range proxyTargets() {
+		name := fmt.Sprintf("%s, %d", p.Name, p.Subject.Connections)
 		if seen[name] {
 			t.Errorf("duplicate ratio %q", name)
 		}
@@ -26,14 +26,14 @@ func TestProxyTargets(t *testing.T) {
 		}
 	}
 
-	if limited != len(targets()) {
-		t.Errorf("%d ratios have a target, want %d", limited, len(targets()))
+	if limited != len(minRatios()) {
+		t.Errorf("%d ratios have a target, want %d", limited, len(minRatios()))
 	}
 }
 
-func TestRotated(t *testing.T) {
+func TestProxyOrderRotatesEachRound(t *testing.T) {
 	t.Parallel()
-	all := []running{{addr: "a"}, {addr: "b"}, {addr: "c"}}
+	all := []runningProxy{{addr: "a"}, {addr: "b"}, {addr: "c"}}
 
 	var got []string
 	for round := 1; round <= 3; round++ {
@@ -52,7 +52,7 @@ func TestRotated(t *testing.T) {
 	}
 }
 
-func TestWorkloads(t *testing.T) {
+func TestWorkloadsSendValidRequests(t *testing.T) {
 	t.Parallel()
 	for _, w := range workloads() {
 		got := make(chan string, 1)
@@ -64,23 +64,23 @@ func TestWorkloads(t *testing.T) {
 		defer s.Close()
 
 		if err := w.stream(s.Listener.Addr().String(), 1).Once(); err != nil {
-			t.Fatalf("%s: %v", w.what, err)
+			t.Fatalf("%s: %v", w.name, err)
 		}
 		if sent, want := <-got, w.method+" "+w.path+" "+w.body; sent != want {
-			t.Errorf("%s: server received %q, want %q", w.what, sent, want)
+			t.Errorf("%s: server received %q, want %q", w.name, sent, want)
 		}
 	}
 }
 
 // Each config must list every backend, and route writes to the leader if there is one.
-func TestConfigurations(t *testing.T) {
+func TestProxyConfigsListBackendsAndLeader(t *testing.T) {
 	t.Parallel()
-	s := site{
+	s := proxyConfig{
 		Listen:   "127.0.0.1:1",
-		Backends: []server{{"n1", "127.0.0.1:11", "127.0.0.1:21"}, {"n2", "127.0.0.1:12", "127.0.0.1:22"}},
+		Backends: []backend{{"n1", "127.0.0.1:11", "127.0.0.1:21"}, {"n2", "127.0.0.1:12", "127.0.0.1:22"}},
 	}
 
-	for _, p := range rivals() {
+	for _, p := range competitors() {
 		for _, leader := range []string{"", "127.0.0.1:12"} {
 			s.Leader = leader
 			text, err := render(p.config, s)
@@ -102,28 +102,28 @@ func TestConfigurations(t *testing.T) {
 	}
 }
 
-func TestProxyTables(t *testing.T) {
+func TestProxyTablesShowOnlyMeasuredResults(t *testing.T) {
 	t.Parallel()
 	w := workloads()[0]
 	for perSecond, want := range map[float64]string{
 		69: "|0.69 (≥0.7) **missed**|",
 		71: "|0.71 (≥0.7)|",
 	} {
-		var b benchmark.Book
+		var rec benchmark.Recorder
 		sample := benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1}
-		b.Record(1, w.key(haproxy, 64), sample)
+		rec.Record(1, w.key(haproxy, 64), sample)
 		sample.PerSecond, sample.CPUMicros, sample.RSS = perSecond, 18, 25
-		b.Record(1, w.key(ours, 64), sample)
+		rec.Record(1, w.key(dengineLB, 64), sample)
 
-		out := proxyTables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(proxyPromises())})
+		out := proxyTables(benchmark.Result{Rows: rec.Rows(), Ratios: rec.Evaluate(proxyTargets())})
 		for _, want := range []string{want, fmt.Sprintf("|%.0f (2.0)|100 (2.0)|", perSecond), "|18 (25)|20 (15)|"} {
 			if !strings.Contains(out, want) {
 				t.Errorf("tables do not contain %q:\n%s", want, out)
 			}
 		}
-		for _, never := range []string{"node-put", "Caddy", "16 clients"} {
-			if strings.Contains(out, never) {
-				t.Errorf("tables mention %q, which was not measured:\n%s", never, out)
+		for _, unwanted := range []string{"node-put", "Caddy", "16 clients"} {
+			if strings.Contains(out, unwanted) {
+				t.Errorf("tables mention %q, which was not measured:\n%s", unwanted, out)
 			}
 		}
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // readerCounts lists the numbers of concurrent reads to measure.
-var readers = [...]int{64, 256}
+var readerCounts = [...]int{64, 256}
 
 // The endpoints that requests can be sent to.
 const (
@@ -19,11 +19,11 @@ const (
 )
 
 // readSuite benchmarks reads against etcd.
-func readPart() part {
-	return part{
-		name: "reads", intro: serverCapacity, seconds: 5, groups: []group{{"levels", measureReads}}, promises: readPromises,
-		look:   func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
-		tables: benchmark.Result.Tables, chart: readChart,
+func readSuite() suite {
+	return suite{
+		name: "reads", intro: serverCapacityIntro, seconds: 5, groups: []group{{"levels", measureReads}}, targets: readTargets,
+		versions: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
+		tables:   benchmark.Result.Tables, chart: readChart,
 	}
 }
 
@@ -35,33 +35,33 @@ func measureReads(b *bench, t harness.T) {
 
 	// Measure dengine both with one connection per read and with the same number of connections as
 	// etcd.
-	at := func(level, at string) way {
-		return way{d, func(n int) request { return d.read(t, readKey(level, at, n), level, n) }}
+	at := func(level, at string) variant {
+		return variant{d, func(n int) measurement { return d.read(t, readKey(level, at, n), level, n) }}
 	}
-	multiplexed := func(level, at string) way {
-		return way{d, func(n int) request {
+	multiplexed := func(level, at string) variant {
+		return variant{d, func(n int) measurement {
 			return d.read(t, multiplexedKey(level, at, n), level, etcdClients*len(d.servers(at)))
 		}}
 	}
-	etcds := func(level, at string, options ...clientv3.OpOption) way {
-		return way{e, func(n int) request { return e.read(t, etcdKey(level, at, n), options...) }}
+	etcdAt := func(level, at string, options ...clientv3.OpOption) variant {
+		return variant{e, func(n int) measurement { return e.read(t, etcdKey(level, at, n), options...) }}
 	}
-	through := at("linearizable", atBalancer)
-	through.cluster = balanced{d}
+	viaBalancer := at("linearizable", atBalancer)
+	viaBalancer.cluster = withBalancer{d}
 
-	for _, n := range readers {
-		b.inTurn(t, n, at("eventual", atFollower), at("linearizable", atFollower), multiplexed("eventual", atFollower),
-			etcds("serializable", atFollower, clientv3.WithSerializable()))
-		b.inTurn(t, n, at("eventual", atLeader), at("linearizable", atLeader), etcds("linearizable", atLeader))
-		b.inTurn(t, n, at("eventual", atAll), at("linearizable", atAll), multiplexed("linearizable", atAll),
-			etcds("linearizable", atAll), through)
+	for _, n := range readerCounts {
+		b.measureEach(t, n, at("eventual", atFollower), at("linearizable", atFollower), multiplexed("eventual", atFollower),
+			etcdAt("serializable", atFollower, clientv3.WithSerializable()))
+		b.measureEach(t, n, at("eventual", atLeader), at("linearizable", atLeader), etcdAt("linearizable", atLeader))
+		b.measureEach(t, n, at("eventual", atAll), at("linearizable", atAll), multiplexed("linearizable", atAll),
+			etcdAt("linearizable", atAll), viaBalancer)
 	}
 }
 
 // read prepares a load of k.Connections concurrent reads.
-func (d *dengine) read(t harness.T, k benchmark.Key, level string, connections int) request {
+func (d *dengine) read(t harness.T, k benchmark.Key, level string, connections int) measurement {
 	t.Helper()
-	s := benchmark.Stream{Servers: d.servers(k.At), Connections: connections, InFlight: k.Connections}
+	s := benchmark.Stream{Servers: d.servers(k.Endpoint), Connections: connections, InFlight: k.Connections}
 	return open(t, k, s.Get("?consistency="+level))
 }
 
@@ -78,7 +78,7 @@ func (d *dengine) servers(at string) []string {
 }
 
 func readKey(level, at string, n int) benchmark.Key {
-	return benchmark.Key{System: "dengine", What: level, At: at, Connections: n}
+	return benchmark.Key{System: "dengine", Workload: level, Endpoint: at, Connections: n}
 }
 
 func multiplexedKey(level, at string, n int) benchmark.Key {
@@ -86,14 +86,14 @@ func multiplexedKey(level, at string, n int) benchmark.Key {
 }
 
 func etcdKey(level, at string, n int) benchmark.Key {
-	return benchmark.Key{System: "etcd", What: level, At: at, Connections: n}
+	return benchmark.Key{System: "etcd", Workload: level, Endpoint: at, Connections: n}
 }
 
 // readTargets returns the ratios to report for the read suite.
-func readPromises() (out []benchmark.Promise) {
-	for _, n := range readers {
-		ratio := func(what string, of, to benchmark.Key, atLeast float64) {
-			out = append(out, benchmark.Promise{What: what, Of: of, To: to, Figure: benchmark.PerSecond, AtLeast: atLeast})
+func readTargets() (out []benchmark.Target) {
+	for _, n := range readerCounts {
+		ratio := func(name string, subject, baseline benchmark.Key, atLeast float64) {
+			out = append(out, benchmark.Target{Name: name, Subject: subject, Baseline: baseline, Metric: benchmark.PerSecond, AtLeast: atLeast})
 		}
 		at256 := func(atLeast float64) float64 { // applies the bound only at 256 concurrent reads
 			if n == 256 {
@@ -104,14 +104,14 @@ func readPromises() (out []benchmark.Promise) {
 		linearizable := func(at string) benchmark.Key { return readKey("linearizable", at, n) }
 		eventual := func(at string) benchmark.Key { return readKey("eventual", at, n) }
 
-		etcds := etcdKey("linearizable", atAll, n)
+		etcdBaseline := etcdKey("linearizable", atAll, n)
 		ratio("linearizable / eventual, at a follower", linearizable(atFollower), eventual(atFollower), 0.5)
 		ratio("linearizable / eventual, at the leader", linearizable(atLeader), eventual(atLeader), 0.7)
 		ratio("linearizable / eventual, at all three", linearizable(atAll), eventual(atAll), 0)
-		ratio("linearizable / etcd's linearizable, at all three", linearizable(atAll), etcds, at256(2))
+		ratio("linearizable / etcd's linearizable, at all three", linearizable(atAll), etcdBaseline, at256(2))
 		ratio("linearizable, over as many connections as etcd's / etcd's linearizable, at all three",
-			multiplexedKey("linearizable", atAll, n), etcds, 0)
-		ratio("linearizable, through the balancer / etcd's linearizable, at all three", linearizable(atBalancer), etcds, 0)
+			multiplexedKey("linearizable", atAll, n), etcdBaseline, 0)
+		ratio("linearizable, through the balancer / etcd's linearizable, at all three", linearizable(atBalancer), etcdBaseline, 0)
 		ratio("linearizable, through the balancer / at all three", linearizable(atBalancer), linearizable(atAll), 0)
 		ratio("linearizable / etcd's linearizable, at the leader", linearizable(atLeader), etcdKey("linearizable", atLeader, n), 0)
 

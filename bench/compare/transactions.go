@@ -16,27 +16,27 @@ const txnClients = 64
 
 // Result keys for the transaction suite. All requests go directly to the leader.
 var (
-	plainPut    = writeKey("dengine, PUT", atLeader, txnClients)
-	txnOfOnePut = writeKey("dengine, transaction of one put", atLeader, txnClients)
-	swapRoute   = writeKey("dengine, route that reads and writes a key", atLeader, txnClients)
-	checkedTxn  = writeKey("dengine, one check and two puts", atLeader, txnClients)
-	etcdTxn     = writeKey("etcd, one check and two puts", atLeader, txnClients)
+	plainPut     = writeKey("dengine, PUT", atLeader, txnClients)
+	singlePutTxn = writeKey("dengine, transaction of one put", atLeader, txnClients)
+	swapRoute    = writeKey("dengine, route that reads and writes a key", atLeader, txnClients)
+	checkedTxn   = writeKey("dengine, one check and two puts", atLeader, txnClients)
+	etcdTxn      = writeKey("etcd, one check and two puts", atLeader, txnClients)
 )
 
 // transactionSuite compares transactions and routes with plain PUTs and with etcd's transactions.
-func transactionPart() part {
-	return part{
-		name: "transactions", intro: serverCapacity, seconds: 3, groups: []group{{"txns", measureTransactions}},
-		promises: transactionPromises, tables: benchmark.Result.Tables,
-		look: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
+func transactionSuite() suite {
+	return suite{
+		name: "transactions", intro: serverCapacityIntro, seconds: 3, groups: []group{{"txns", measureTransactions}},
+		targets: transactionTargets, tables: benchmark.Result.Tables,
+		versions: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
 	}
 }
 
-func transactionPromises() []benchmark.Promise {
-	return []benchmark.Promise{
-		{What: "transaction of one put / PUT", Of: txnOfOnePut, To: plainPut, Figure: benchmark.PerSecond, AtLeast: 0.75},
-		{What: "route that reads and writes a key / PUT", Of: swapRoute, To: plainPut, Figure: benchmark.PerSecond, AtLeast: 0.4},
-		{What: "one check and two puts, dengine / etcd", Of: checkedTxn, To: etcdTxn, Figure: benchmark.PerSecond, AtLeast: 2},
+func transactionTargets() []benchmark.Target {
+	return []benchmark.Target{
+		{Name: "transaction of one put / PUT", Subject: singlePutTxn, Baseline: plainPut, Metric: benchmark.PerSecond, AtLeast: 0.75},
+		{Name: "route that reads and writes a key / PUT", Subject: swapRoute, Baseline: plainPut, Metric: benchmark.PerSecond, AtLeast: 0.4},
+		{Name: "one check and two puts, dengine / etcd", Subject: checkedTxn, Baseline: etcdTxn, Metric: benchmark.PerSecond, AtLeast: 2},
 	}
 }
 
@@ -48,13 +48,13 @@ func measureTransactions(b *bench, t harness.T) {
 	}
 
 	// Build the requests up front so that they are as cheap to generate as a PUT.
-	post := func(k benchmark.Key, build func(key, other string) (path, body string)) way {
-		return way{d, func(n int) request {
+	post := func(k benchmark.Key, build func(key, other string) (path, body string)) variant {
+		return variant{d, func(n int) measurement {
 			var requests [len(benchmark.Keys)][]byte
 			for i := range requests {
 				path, body := build(keyPair(i))
 				rest := "\r\nContent-Type: application/json\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n" + body
-				requests[i] = benchmark.AppendHead([]byte("POST "+path), d.leader.HTTP, rest)
+				requests[i] = benchmark.AppendHeaders([]byte("POST "+path), d.leader.HTTP, rest)
 			}
 
 			s := stream(n)
@@ -64,14 +64,14 @@ func measureTransactions(b *bench, t harness.T) {
 	}
 	put := func(key string) string { return fmt.Sprintf(`{"put":%q,"value":%q}`, key, benchmark.Value) }
 
-	b.inTurn(t, txnClients,
-		way{d, func(n int) request { return open(t, plainPut, stream(n).Put(benchmark.Value, benchmark.RandomKey)) }},
-		post(txnOfOnePut, func(key, _ string) (string, string) { return "/kv/txn", `{"then":[` + put(key) + `]}` }),
+	b.measureEach(t, txnClients,
+		variant{d, func(n int) measurement { return open(t, plainPut, stream(n).Put(benchmark.Value, benchmark.RandomKey)) }},
+		post(singlePutTxn, func(key, _ string) (string, string) { return "/kv/txn", `{"then":[` + put(key) + `]}` }),
 		post(swapRoute, func(key, _ string) (string, string) { return "/swap/" + key, benchmark.Value }),
 		post(checkedTxn, func(key, other string) (string, string) {
 			return "/kv/txn", fmt.Sprintf(`{"if":[{"key":%q,"exists":true}],"then":[%s,%s]}`, key, put(key), put(other))
 		}),
-		way{e, func(int) request { return e.load(t, etcdTxn, []string{e.leader}, e.checkAndPut) }},
+		variant{e, func(int) measurement { return e.load(t, etcdTxn, []string{e.leader}, e.checkAndPut) }},
 	)
 }
 

@@ -7,26 +7,26 @@ import (
 )
 
 // writerCounts lists the numbers of concurrent writes to measure.
-var writers = [...]int{1, 16, 64, 256, 1000}
+var writerCounts = [...]int{1, 16, 64, 256, 1000}
 
 // logStores lists the --log-store values to measure.
 var logStores = [...]string{"bolt", "wal"}
 
 // writeSuite benchmarks durable writes against etcd.
-func writePart() part {
-	return part{
-		name: "writes", intro: serverCapacity, seconds: 3, groups: []group{{"durable", measureWrites}}, promises: writePromises,
-		look: lookForWriters, tables: benchmark.Result.Tables, chart: writeChart,
+func writeSuite() suite {
+	return suite{
+		name: "writes", intro: serverCapacityIntro, seconds: 3, groups: []group{{"durable", measureWrites}}, targets: writeTargets,
+		versions: etcdVersion, tables: benchmark.Result.Tables, chart: writeChart,
 	}
 }
 
 // etcdVersion returns the version of etcd that is linked into this binary.
-func lookForWriters() (versions map[string]string, absent []string) {
+func etcdVersion() (versions map[string]string, missing []string) {
 	return map[string]string{"etcd": version.Version}, nil
 }
 
 func writeKey(system, at string, n int) benchmark.Key {
-	return benchmark.Key{System: system, What: "writes", At: at, Connections: n}
+	return benchmark.Key{System: system, Workload: "writes", Endpoint: at, Connections: n}
 }
 
 func storeSystem(store string) string { return "dengine, " + store }
@@ -35,29 +35,29 @@ func storeSystem(store string) string { return "dengine, " + store }
 // level, because the speed of a shared disk can vary by a factor of three over time.
 func measureWrites(b *bench, t harness.T) {
 	e := startEtcd(t)
-	ways := []way{{e, func(n int) request { return e.write(t, writeKey("etcd", atLeader, n)) }}}
+	variants := []variant{{e, func(n int) measurement { return e.write(t, writeKey("etcd", atLeader, n)) }}}
 	for _, store := range logStores {
-		ways = append(ways, storeWays(t, store)...)
+		variants = append(variants, storeVariants(t, store)...)
 	}
-	for _, n := range writers {
-		b.inTurn(t, n, ways...)
+	for _, n := range writerCounts {
+		b.measureEach(t, n, variants...)
 	}
 }
 
 // storeVariants starts a cluster with the given log store. It returns one variant that writes
 // directly to the leader and one that goes through the balancer.
-func storeWays(t harness.T, store string) []way {
+func storeVariants(t harness.T, store string) []variant {
 	d := startDengine(t, harness.Options{NodeArgs: []string{"--log-store", store}})
-	write := func(at, addr string) func(n int) request {
-		return func(n int) request {
+	write := func(at, addr string) func(n int) measurement {
+		return func(n int) measurement {
 			s := benchmark.Stream{Servers: []string{addr}, Connections: n, InFlight: n}
 			return open(t, writeKey(storeSystem(store), at, n), s.Put(benchmark.Value, benchmark.RandomKey))
 		}
 	}
 
-	return []way{
+	return []variant{
 		{d, write(atLeader, d.leader.HTTP)},
-		{balanced{d}, write(atBalancer, d.Front)},
+		{withBalancer{d}, write(atBalancer, d.Front)},
 	}
 }
 
@@ -72,10 +72,10 @@ var (
 )
 
 // writeTargets returns the ratios to report for the write suite.
-func writePromises() (out []benchmark.Promise) {
-	add := func(what string, of, to func(n int) benchmark.Key, f benchmark.Figure, targets map[int]float64) {
-		for _, n := range writers {
-			out = append(out, benchmark.Promise{What: what, Of: of(n), To: to(n), Figure: f, AtLeast: targets[n]})
+func writeTargets() (out []benchmark.Target) {
+	add := func(name string, subject, baseline func(n int) benchmark.Key, metric benchmark.Metric, targets map[int]float64) {
+		for _, n := range writerCounts {
+			out = append(out, benchmark.Target{Name: name, Subject: subject(n), Baseline: baseline(n), Metric: metric, AtLeast: targets[n]})
 		}
 	}
 	key := func(system, at string) func(int) benchmark.Key {

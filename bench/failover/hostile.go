@@ -13,25 +13,25 @@ import (
 )
 
 // attackStats summarises how an attack affected the well-behaved clients.
-type attackFigures struct {
+type attackStats struct {
 	Requests  int     `json:"requests"`
 	Failed    int     `json:"failed"`
 	P99Before float64 `json:"p99_without_attack_ms"`
 	P99During float64 `json:"p99_ms"`
-	Over      string  `json:"over,omitempty"` // the limit that dengine-lb exceeded, if any
+	Exceeded  string  `json:"over,omitempty"` // the limit that dengine-lb exceeded, if any
 }
 
-func newAttackFigures(a failover.Attacked) attackFigures {
-	f := attackFigures{
+func newAttackStats(a failover.AttackResult) attackStats {
+	s := attackStats{
 		Requests:  a.During.Requests,
 		Failed:    a.During.Errors,
 		P99Before: float64(a.Before.P99.Microseconds()) / 1000,
 		P99During: float64(a.During.P99.Microseconds()) / 1000,
 	}
-	if !a.Front.Rival() { // the limits only apply to dengine
-		f.Over = a.Over()
+	if !a.Front.ThirdParty() { // the limits only apply to dengine
+		s.Exceeded = a.Exceeded()
 	}
-	return f
+	return s
 }
 
 // planAttacks returns a function that measures the attacks and proxies selected by --fault and
@@ -43,46 +43,46 @@ func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, err
 	}
 
 	proxies := slices.DeleteFunc(failover.Fronts(), func(f failover.Front) bool { return !f.IsProxy() })
-	fronts, err := cmdline.Choose(cmp.Or(o.fronts, "dengine,haproxy-best"), proxies, func(f failover.Front) string { return f.Name })
+	frontends, err := cmdline.Choose(cmp.Or(o.frontends, "dengine,haproxy-best"), proxies, func(f failover.Front) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
 
-	return func(p *harness.Program) error { return measureAttacks(p, o, attacks, fronts, stdout) }, nil
+	return func(p *harness.Program) error { return measureAttacks(p, o, attacks, frontends, stdout) }, nil
 }
 
 // measureAttacks runs the attacks against each proxy in turn and stores the results.
-func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, fronts []failover.Front, stdout io.Writer) error {
-	stored, err := readResults[attackFigures](o.out, hostileName)
+func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, frontends []failover.Front, stdout io.Writer) error {
+	stored, err := readResults[attackStats](o.outDir, hostileName)
 	if err != nil {
 		return err
 	}
 
-	from := newOrigin(o)
-	var all []failover.Attacked
-	var bad []string
-	for _, f := range fronts {
-		from.Version, err = f.Version(o.root)
+	runOrigin := newOrigin(o)
+	var all []failover.AttackResult
+	var problems []string
+	for _, f := range frontends {
+		runOrigin.Version, err = f.Version(o.root)
 		if err != nil {
-			bad = append(bad, f.What+": "+err.Error())
+			problems = append(problems, f.Description+": "+err.Error())
 			continue
 		}
 
-		var rows []failover.Attacked
+		var rows []failover.AttackResult
 		problem := p.Run(f.Name, func(p *harness.Program) {
 			rows = failover.MeasureAttacks(p, f, attacks, o.root)
 		})
 		if problem != "" {
-			bad = append(bad, f.What+": "+problem)
+			problems = append(problems, f.Description+": "+problem)
 		}
 
 		for _, row := range rows {
-			figures := newAttackFigures(row)
-			if figures.Over != "" {
-				bad = append(bad, fmt.Sprintf("%s through %s: %s", row.Attack.Name, f.What, figures.Over))
+			summary := newAttackStats(row)
+			if summary.Exceeded != "" {
+				problems = append(problems, fmt.Sprintf("%s through %s: %s", row.Attack.Name, f.Description, summary.Exceeded))
 			}
-			newest := record[attackFigures]{Fault: row.Attack.Name, Front: f.Name, Origin: from, Figures: figures}
-			if err := stored.store(newest); err != nil {
+			rec := record[attackStats]{Fault: row.Attack.Name, Frontend: f.Name, Origin: runOrigin, Stats: summary}
+			if err := stored.store(rec); err != nil {
 				return err
 			}
 		}
@@ -90,8 +90,8 @@ func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, fr
 	}
 
 	fmt.Fprintf(stdout, "%s\nStored in %s\n", failover.AttackTable(all), stored.file)
-	if len(bad) > 0 {
-		return fmt.Errorf("not as promised:\n  %s", strings.Join(bad, "\n  "))
+	if len(problems) > 0 {
+		return fmt.Errorf("not as promised:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
 }

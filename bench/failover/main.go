@@ -21,7 +21,7 @@ import (
 )
 
 func main() {
-	failover.AssistIfAsked(os.Args[1:])
+	failover.MaybeRunHelper(os.Args[1:])
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 
@@ -30,44 +30,44 @@ const defaultRivalKills = 5
 
 // options holds the command-line flags.
 type options struct {
-	kills      int
-	rivalKills int
-	lasts      time.Duration
-	faults     string
-	fronts     string
-	limits     bool
-	hostile    bool
-	redraw     bool
-	out        string
-	root       string
+	kills         int
+	rivalKills    int
+	maxDuration   time.Duration
+	faults        string
+	frontends     string
+	enforceLimits bool
+	hostile       bool
+	redraw        bool
+	outDir        string
+	root          string
 }
 
-func parse(args []string, stderr io.Writer) (o options, err error) {
+func parseFlags(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("failover", flag.ContinueOnError)
 	f.IntVar(&o.kills, "kills", 0, "attempts for each fault; 0: as many as each one has by default")
 	f.IntVar(&o.rivalKills, "rival-kills", defaultRivalKills,
 		"attempts for each fault, at most, with all fronts except dengine and dengine-tls")
-	f.DurationVar(&o.lasts, "lasts", 0, "longest time before a fault is removed; 0: as long as each one lasts by default")
+	f.DurationVar(&o.maxDuration, "lasts", 0, "longest time before a fault is removed; 0: as long as each one lasts by default")
 	f.StringVar(&o.faults, "fault", "", "faults to cause, separated by commas; empty: all")
-	f.StringVar(&o.fronts, "front", "", "what to measure through, separated by commas; empty: all")
-	f.BoolVar(&o.limits, "limits", false, "fail also where a stall is over its limit")
+	f.StringVar(&o.frontends, "front", "", "what to measure through, separated by commas; empty: all")
+	f.BoolVar(&o.enforceLimits, "limits", false, "fail also where a stall is over its limit")
 	f.BoolVar(&o.hostile, "hostile", false,
 		"measure what other clients see while one client tries to use up a resource, instead of faults")
 	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
-	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
+	f.StringVar(&o.outDir, "out", filepath.Join("bench", "results"), "directory for the results")
 	f.StringVar(&o.root, "root", ".", "directory of the repository, for etcd and the configurations of proxies")
 	return o, cmdline.ParseFlags(f, args, stderr)
 }
 
 func run(args []string, stdout, stderr io.Writer) int {
 	return cmdline.Run("failover", stderr, func() (func(*harness.Program) error, error) {
-		o, err := parse(args, stderr)
+		o, err := parseFlags(args, stderr)
 		if err != nil {
 			return nil, err
 		}
 
 		if o.redraw {
-			return func(*harness.Program) error { return redraw(o.out) }, nil
+			return func(*harness.Program) error { return redraw(o.outDir) }, nil
 		}
 		if o.hostile {
 			return planAttacks(o, stdout)
@@ -80,28 +80,28 @@ func run(args []string, stdout, stderr io.Writer) int {
 // measure runs each setup in turn and stores the results. Failed measurements are printed but not
 // stored, so they never overwrite good data.
 func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.Writer) error {
-	stored, err := readResults[failover.Row](o.out, failoverName)
+	stored, err := readResults[failover.Row](o.outDir, failoverName)
 	if err != nil {
 		return err
 	}
 
-	from := newOrigin(o)
+	runOrigin := newOrigin(o)
 	var rows []failover.Row
 	for _, s := range setups {
-		from.Version, err = s.Front.Version(o.root)
+		runOrigin.Version, err = s.Front.Version(o.root)
 		if err != nil {
-			p.Logf("*** NOT MEASURED: %s: %v", s.Front.What, err)
+			p.Logf("*** NOT MEASURED: %s: %v", s.Front.Description, err)
 			rows = append(rows, failover.Unmeasured(s, err.Error()))
 			continue
 		}
 
-		row := one(p, s, control(stored, s.Front, from))
+		row := measureSetup(p, s, findControl(stored, s.Front, runOrigin))
 		rows = append(rows, row)
 		if row.Problem != "" {
 			continue
 		}
-		newest := record[failover.Row]{Fault: s.Fault.Name, Front: s.Front.Name, Origin: from, Figures: row}
-		if err := stored.store(newest); err != nil {
+		rec := record[failover.Row]{Fault: s.Fault.Name, Frontend: s.Front.Name, Origin: runOrigin, Stats: row}
+		if err := stored.store(rec); err != nil {
 			return err
 		}
 	}
@@ -111,20 +111,20 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 	}
 	fmt.Fprintf(stdout, "\nStored in %s\n", stored.file)
 
-	if bad := verdict(setups, rows, o.limits); len(bad) > 0 {
-		return fmt.Errorf("not as promised:\n  %s", strings.Join(bad, "\n  "))
+	if problems := collectProblems(setups, rows, o.enforceLimits); len(problems) > 0 {
+		return fmt.Errorf("not as promised:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
 }
 
 // findControl returns the frontend's fault-free baseline, or nil if none has been recorded for this
 // machine and revision.
-func control(stored *results[failover.Row], f failover.Front, from origin) *failover.Row {
-	found := stored.find(failover.Control, f.Name)
-	if found == nil || found.Origin.Machine != from.Machine {
+func findControl(stored *results[failover.Row], f failover.Front, runOrigin origin) *failover.Row {
+	rec := stored.find(failover.Control, f.Name)
+	if rec == nil || rec.Origin.Machine != runOrigin.Machine {
 		return nil
 	}
-	return &found.Figures
+	return &rec.Stats
 }
 
 // handshakeTime is added to the median stall limit when TLS is enabled, since connecting to a new
@@ -132,7 +132,7 @@ func control(stored *results[failover.Row], f failover.Front, from origin) *fail
 const handshakeTime = 20 * time.Millisecond
 
 // stallLimit returns the longest acceptable stall for s.
-func limit(s failover.Setup) failover.Limit {
+func stallLimit(s failover.Setup) failover.Limit {
 	l := s.Fault.Limit
 	if s.Front.TLS && l.P50 > 0 {
 		l.P50 += handshakeTime
@@ -141,12 +141,12 @@ func limit(s failover.Setup) failover.Limit {
 }
 
 // measureSetup measures s and checks the result against its limits. control may be nil.
-func one(p *harness.Program, s failover.Setup, control *failover.Row) failover.Row {
+func measureSetup(p *harness.Program, s failover.Setup, control *failover.Row) failover.Row {
 	var row failover.Row
 	problem := p.Run(s.Fault.Name+" through "+s.Front.Name, func(p *harness.Program) {
 		row = failover.Measure(p, s)
-		if why := judge(s, row); why != "" {
-			p.Errorf("%s", why) // failing the run preserves its logs
+		if reason := checkRow(s, row); reason != "" {
+			p.Errorf("%s", reason) // failing the run preserves its logs
 		}
 	})
 	if row.Attempts == 0 {
@@ -154,41 +154,41 @@ func one(p *harness.Program, s failover.Setup, control *failover.Row) failover.R
 		return failover.Unmeasured(s, line)
 	}
 
-	if !s.Front.Rival() { // the limits only apply to dengine
-		row.Compare(limit(s), control)
+	if !s.Front.ThirdParty() { // the limits only apply to dengine
+		row.CheckLimits(stallLimit(s), control)
 	}
 	return row
 }
 
 // checkRow returns a description of what went wrong, or "" if the row is acceptable. Lost writes
 // are never acceptable, but failed requests only count against dengine.
-func judge(s failover.Setup, r failover.Row) string {
-	if r.Lost > 0 || (!s.Front.Rival() && r.Bad()) {
+func checkRow(s failover.Setup, r failover.Row) string {
+	if r.Lost > 0 || (!s.Front.ThirdParty() && r.Bad()) {
 		return fmt.Sprintf("%s through %s: failed %d writes and %d reads, lost %d, doubled %d%s",
-			r.Fault, r.Front, r.Failed, r.FailedReads, r.Lost, r.Doubled, because(r.Problem))
+			r.Fault, r.Front, r.Failed, r.FailedReads, r.Lost, r.Doubled, problemSuffix(r.Problem))
 	}
 	return ""
 }
 
-func because(problem string) string {
+func problemSuffix(problem string) string {
 	if problem == "" {
 		return ""
 	}
 	return "; not measured: " + problem
 }
 
-func verdict(setups []failover.Setup, rows []failover.Row, limits bool) (bad []string) {
+func collectProblems(setups []failover.Setup, rows []failover.Row, enforceLimits bool) (problems []string) {
 	for i, r := range rows {
-		if why := judge(setups[i], r); why != "" {
-			bad = append(bad, why)
+		if reason := checkRow(setups[i], r); reason != "" {
+			problems = append(problems, reason)
 		}
-		if limits {
-			for _, over := range r.Over {
-				bad = append(bad, fmt.Sprintf("%s through %s: %s", r.Fault, r.Front, over))
+		if enforceLimits {
+			for _, exceeded := range r.Exceeded {
+				problems = append(problems, fmt.Sprintf("%s through %s: %s", r.Fault, r.Front, exceeded))
 			}
 		}
 	}
-	return bad
+	return problems
 }
 
 // command returns the make command that reproduces this run.
@@ -204,14 +204,14 @@ func command(o options) string {
 	if o.rivalKills != defaultRivalKills {
 		out += fmt.Sprintf(" RIVAL_KILLS=%d", o.rivalKills)
 	}
-	if o.lasts > 0 {
-		out += fmt.Sprintf(" LASTS=%v", o.lasts)
+	if o.maxDuration > 0 {
+		out += fmt.Sprintf(" LASTS=%v", o.maxDuration)
 	}
 	if o.faults != "" {
 		out += " FAULT=" + o.faults
 	}
-	if o.fronts != "" {
-		out += " FRONT=" + o.fronts
+	if o.frontends != "" {
+		out += " FRONT=" + o.frontends
 	}
 	return out
 }
@@ -225,35 +225,35 @@ func plan(o options) ([]failover.Setup, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
-	fronts, err := cmdline.Choose(o.fronts, failover.Fronts(), func(f failover.Front) string { return f.Name })
+	frontends, err := cmdline.Choose(o.frontends, failover.Fronts(), func(f failover.Front) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
 
-	var out []failover.Setup
+	var setups []failover.Setup
 	for _, fault := range faults {
-		if fault.Extra && o.faults == "" {
+		if fault.Optional && o.faults == "" {
 			continue
 		}
-		if o.lasts > 0 {
-			fault.Lasts = min(fault.Lasts, o.lasts)
+		if o.maxDuration > 0 {
+			fault.Lasts = min(fault.Lasts, o.maxDuration)
 		}
-		for _, front := range fronts {
-			if !front.Measures(fault) {
+		for _, frontend := range frontends {
+			if !frontend.Supports(fault) {
 				continue
 			}
-			out = append(out, failover.Setup{
-				Fault: fault, Front: front, Attempts: attempts(o, fault, front),
-				Load: clients(front), Settle: failover.Settle, Root: o.root, FlushesDisk: true,
+			setups = append(setups, failover.Setup{
+				Fault: fault, Front: frontend, Attempts: attempts(o, fault, frontend),
+				Load: loadProfile(frontend), Settle: failover.SettleTime, Root: o.root, FlushDisk: true,
 			})
 		}
 	}
 
-	if len(out) == 0 {
+	if len(setups) == 0 {
 		return nil, fmt.Errorf(
 			"nothing to measure: other fronts than dengine are measured only with faults that need no help from the nodes")
 	}
-	return out, nil
+	return setups, nil
 }
 
 // loadProfile returns a load of 400 writes and 100 reads per second.
@@ -261,22 +261,22 @@ func plan(o options) ([]failover.Setup, error) {
 // When its leader fails, etcd takes 7 s to report that a write was dropped. Within a second, every
 // client would be blocked on such a write, making the stall appear to last the full 7 s. To avoid
 // this, we give etcd more clients that each send less often.
-func clients(front failover.Front) load.Profile {
+func loadProfile(frontend failover.Front) load.Profile {
 	const etcdInterval = 10 // seconds between each client's requests
 	p := failover.Clients(400, 100)
-	if front.IsEtcd {
+	if frontend.IsEtcd {
 		p.Writers *= etcdInterval
 		p.Readers *= etcdInterval
 	}
 	return p
 }
 
-func attempts(o options, fault failover.Fault, front failover.Front) int {
+func attempts(o options, fault failover.Fault, frontend failover.Front) int {
 	n := fault.Attempts
 	if o.kills > 0 {
 		n = o.kills
 	}
-	if front.Rival() || !front.IsProxy() {
+	if frontend.ThirdParty() || !frontend.IsProxy() {
 		n = min(n, o.rivalKills)
 	}
 	return n

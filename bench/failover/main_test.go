@@ -8,11 +8,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestPlan(t *testing.T) {
+func TestPlanSelectsSupportedFaultsAndFrontends(t *testing.T) {
 	t.Parallel()
 	names := func(args ...string) string {
 		t.Helper()
-		o, err := parse(args, io.Discard)
+		o, err := parseFlags(args, io.Discard)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -51,14 +51,14 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-func TestAttempts(t *testing.T) {
+func TestFlagsOverrideAttemptCounts(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string][]int{
 		"--fault kill-leader --front dengine,caddy":                           {50, 5},
 		"--fault kill-leader --front dengine,caddy --kills 3":                 {3, 3},
 		"--fault kill-leader --front dengine,caddy --kills 7 --rival-kills 2": {7, 2},
 	} {
-		o, err := parse(strings.Fields(args), io.Discard)
+		o, err := parseFlags(strings.Fields(args), io.Discard)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -77,7 +77,7 @@ func TestAttempts(t *testing.T) {
 	}
 }
 
-func TestBadFlags(t *testing.T) {
+func TestInvalidFlagsAreRejected(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"--fault nonsense":              `unknown name "nonsense": want one of none, kill-leader`,

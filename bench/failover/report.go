@@ -20,25 +20,25 @@ func (o origin) cells() []string {
 }
 
 func failoverPage(r *results[failover.Row]) string {
-	head := []string{
+	header := []string{
 		"fault", "through", "attempts", "failed writes", "failed reads", "lost", "doubled",
 		"median stall", "longest stall", "slowest request", "date", "revision",
 	}
 
 	var rows [][]string
 	for _, fault := range failover.Faults() {
-		for _, found := range r.ofFault(fault.Name) {
-			f := found.Figures
-			row := []string{found.Fault, found.Front}
+		for _, rec := range r.forFault(fault.Name) {
+			f := rec.Stats
+			row := []string{rec.Fault, rec.Frontend}
 			for _, n := range []int{f.Attempts, f.Failed, f.FailedReads + f.StaleReads, f.Lost, f.Doubled} {
 				row = append(row, fmt.Sprint(n))
 			}
 			longest := fmt.Sprintf("%.0f", f.StallMax)
-			if len(f.Over) > 0 {
-				longest += missed
+			if len(f.Exceeded) > 0 {
+				longest += missedMarker
 			}
 			row = append(row, fmt.Sprintf("%.0f", f.StallP50), longest, fmt.Sprintf("%.0f", f.Slowest))
-			rows = append(rows, append(row, found.Origin.cells()...))
+			rows = append(rows, append(row, rec.Origin.cells()...))
 		}
 	}
 
@@ -46,7 +46,7 @@ func failoverPage(r *results[failover.Row]) string {
 		"Each cell has the median stall, and the mean number of failed requests for each fault.\n\n" + overview(r) +
 		"\n## All faults\n\nTimes are in ms. Failures are sums of all attempts. " +
 		"\"missed\" means that the median or the longest stall is over its limit.\n\n" +
-		benchmark.AlignedTable(head, rows)
+		benchmark.AlignedTable(header, rows)
 }
 
 // leaderFaults lists the faults shown in the overview table and the chart.
@@ -59,25 +59,25 @@ var leaderFaults = []struct{ name, title string }{
 
 // overview returns a table with one row per frontend and one column per leader fault.
 func overview(r *results[failover.Row]) string {
-	head := []string{"through"}
+	header := []string{"through"}
 	for _, fault := range leaderFaults {
-		head = append(head, strings.ToLower(fault.title))
+		header = append(header, strings.ToLower(fault.title))
 	}
 
 	var rows [][]string
-	for _, front := range failover.Fronts() {
-		row := []string{front.Label}
+	for _, frontend := range failover.Fronts() {
+		row := []string{frontend.Label}
 		for _, fault := range leaderFaults {
 			cell := "not measured"
-			if found := r.find(fault.name, front.Name); found != nil {
-				_, failed := failedPerAttempt(found.Figures)
-				cell = failover.FormatMillis(found.Figures.StallP50) + ", " + failed
+			if rec := r.find(fault.name, frontend.Name); rec != nil {
+				_, failed := failedPerAttempt(rec.Stats)
+				cell = failover.FormatMillis(rec.Stats.StallP50) + ", " + failed
 			}
 			row = append(row, cell)
 		}
 		rows = append(rows, row)
 	}
-	return benchmark.AlignedTable(head, rows)
+	return benchmark.AlignedTable(header, rows)
 }
 
 // failedPerAttempt returns the mean number of failed requests per attempt, both as a number and
@@ -87,11 +87,11 @@ func failedPerAttempt(r failover.Row) (mean float64, text string) {
 	if mean == 0 {
 		return 0, "none"
 	}
-	return mean, benchmark.Short(mean)
+	return mean, benchmark.FormatNumber(mean)
 }
 
 // missedMarker flags a row that exceeds one of its limits.
-const missed = " **missed**"
+const missedMarker = " **missed**"
 
 func failoverChart(r *results[failover.Row]) benchmark.Chart {
 	chart := benchmark.Chart{Title: "What clients see when the leader fails, at 400 writes per second (less is better)"}
@@ -99,78 +99,78 @@ func failoverChart(r *results[failover.Row]) benchmark.Chart {
 	for _, fault := range leaderFaults {
 		stalls := benchmark.Panel{Title: fault.title + ": median time without a write"}
 		failures := benchmark.Panel{Title: fault.title + ": failed requests for each fault"}
-		for _, found := range r.ofFault(fault.name) {
-			f := found.Figures
+		for _, rec := range r.forFault(fault.name) {
+			f := rec.Stats
 			failed, failedText := failedPerAttempt(f)
-			stalls.Bars = append(stalls.Bars, bar(found.Front, f.StallP50, failover.FormatMillis(f.StallP50)))
-			failures.Bars = append(failures.Bars, bar(found.Front, failed, failedText))
-			shown = append(shown, found)
+			stalls.Bars = append(stalls.Bars, newBar(rec.Frontend, f.StallP50, failover.FormatMillis(f.StallP50)))
+			failures.Bars = append(failures.Bars, newBar(rec.Frontend, failed, failedText))
+			shown = append(shown, rec)
 		}
 		chart.Panels = append(chart.Panels, stalls, failures)
 	}
 
-	chart.Notes = origins(shown)
+	chart.Notes = footnotes(shown)
 	return chart
 }
 
-func hostilePage(r *results[attackFigures]) string {
-	head := []string{"attack", "through", "requests", "failed", "p99 without", "p99 during", "date", "revision"}
+func hostilePage(r *results[attackStats]) string {
+	header := []string{"attack", "through", "requests", "failed", "p99 without", "p99 during", "date", "revision"}
 	var rows [][]string
 	for _, attack := range failover.Attacks() {
-		for _, found := range r.ofFault(attack.Name) {
-			f := found.Figures
+		for _, rec := range r.forFault(attack.Name) {
+			f := rec.Stats
 			during := fmt.Sprintf("%.0f", f.P99During)
-			if f.Over != "" {
-				during += missed
+			if f.Exceeded != "" {
+				during += missedMarker
 			}
 			row := []string{
-				found.Fault, found.Front, fmt.Sprint(f.Requests), fmt.Sprint(f.Failed), fmt.Sprintf("%.0f", f.P99Before), during,
+				rec.Fault, rec.Frontend, fmt.Sprint(f.Requests), fmt.Sprint(f.Failed), fmt.Sprintf("%.0f", f.P99Before), during,
 			}
-			rows = append(rows, append(row, found.Origin.cells()...))
+			rows = append(rows, append(row, rec.Origin.cells()...))
 		}
 	}
 
 	return "# make hostile\n\nRequests of the other clients during the attack, and their p99 in ms.\n\n" +
-		benchmark.AlignedTable(head, rows)
+		benchmark.AlignedTable(header, rows)
 }
 
-func hostileChart(r *results[attackFigures]) benchmark.Chart {
+func hostileChart(r *results[attackStats]) benchmark.Chart {
 	chart := benchmark.Chart{Title: "p99 of the other clients while one client attacks (less is better)"}
 	for _, attack := range failover.Attacks() {
-		panel := benchmark.Panel{Title: attack.What}
-		for _, found := range r.ofFault(attack.Name) {
-			p99 := found.Figures.P99During
-			panel.Bars = append(panel.Bars, bar(found.Front, p99, failover.FormatMillis(p99)))
+		panel := benchmark.Panel{Title: attack.Description}
+		for _, rec := range r.forFault(attack.Name) {
+			p99 := rec.Stats.P99During
+			panel.Bars = append(panel.Bars, newBar(rec.Frontend, p99, failover.FormatMillis(p99)))
 		}
 		chart.Panels = append(chart.Panels, panel)
 	}
-	chart.Notes = origins(r.records)
+	chart.Notes = footnotes(r.records)
 	return chart
 }
 
 // newBar returns a chart bar for the named frontend.
-func bar(front string, value float64, text string) benchmark.Bar {
-	fronts := failover.Fronts()
-	i := slices.IndexFunc(fronts, func(f failover.Front) bool { return f.Name == front })
-	return benchmark.Bar{Label: fronts[i].Label, Value: value, Text: text, IsOurs: !fronts[i].Rival()}
+func newBar(frontend string, value float64, text string) benchmark.Bar {
+	frontends := failover.Fronts()
+	i := slices.IndexFunc(frontends, func(f failover.Front) bool { return f.Name == frontend })
+	return benchmark.Bar{Label: frontends[i].Label, Value: value, Text: text, Highlight: !frontends[i].ThirdParty()}
 }
 
 // footnotes returns chart notes giving the revision and date of the records. If these are the same
 // for all records, it returns a single line. Otherwise it breaks them down by fault and frontend.
-func origins[F any](records []record[F]) []string {
+func footnotes[S any](records []record[S]) []string {
 	type source struct{ fault, caption string }
 	var captions []string
 	var sources []source
-	fronts := map[source][]string{}
+	frontends := map[source][]string{}
 	for _, r := range records {
 		machine := r.Origin.Machine
 		machine.Revision = cmp.Or(machine.Revision, unknownRevision)
 		s := source{r.Fault, machine.Caption(r.Origin.Date)}
 		captions = append(captions, s.caption)
-		if fronts[s] == nil {
+		if frontends[s] == nil {
 			sources = append(sources, s)
 		}
-		fronts[s] = append(fronts[s], r.Front)
+		frontends[s] = append(frontends[s], r.Frontend)
 	}
 
 	captions = slices.Compact(captions)
@@ -180,7 +180,7 @@ func origins[F any](records []record[F]) []string {
 
 	var lines []string
 	for _, s := range sources {
-		lines = append(lines, fmt.Sprintf("%s: %s through %s", s.caption, s.fault, strings.Join(fronts[s], ", ")))
+		lines = append(lines, fmt.Sprintf("%s: %s through %s", s.caption, s.fault, strings.Join(frontends[s], ", ")))
 	}
 	return lines
 }

@@ -32,31 +32,31 @@ type origin struct {
 
 // newOrigin returns the origin for the current run.
 func newOrigin(o options) origin {
-	return origin{Date: time.Now().UTC().Format(time.DateOnly), Command: command(o), Machine: benchmark.ThisMachine()}
+	return origin{Date: time.Now().UTC().Format(time.DateOnly), Command: command(o), Machine: benchmark.CurrentMachine()}
 }
 
 // A record holds the results for one fault or attack on one frontend.
-type record[F any] struct {
-	Fault   string `json:"fault"` // name accepted by --fault
-	Front   string `json:"front"` // name accepted by --front
-	Origin  origin `json:"origin"`
-	Figures F      `json:"figures"`
+type record[S any] struct {
+	Fault    string `json:"fault"` // name accepted by --fault
+	Frontend string `json:"front"` // name accepted by --front
+	Origin   origin `json:"origin"`
+	Stats    S      `json:"figures"`
 }
 
 // results holds the latest record for each combination of fault and frontend.
-type results[F any] struct {
+type results[S any] struct {
 	file    string
-	records []record[F]
+	records []record[S]
 }
 
 // readResults loads the named results from dir. A missing file is treated as empty.
-func readResults[F any](dir, name string) (*results[F], error) {
-	r := &results[F]{file: filepath.Join(dir, name+".json")}
+func readResults[S any](dir, name string) (*results[S], error) {
+	r := &results[S]{file: filepath.Join(dir, name+".json")}
 	return r, r.read()
 }
 
 // read reloads the records from the file, if it exists.
-func (r *results[F]) read() error {
+func (r *results[S]) read() error {
 	text, err := os.ReadFile(r.file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -72,13 +72,13 @@ func (r *results[F]) read() error {
 	return nil
 }
 
-func (r *results[F]) index(fault, front string) int {
-	return slices.IndexFunc(r.records, func(old record[F]) bool { return old.Fault == fault && old.Front == front })
+func (r *results[S]) index(fault, frontend string) int {
+	return slices.IndexFunc(r.records, func(old record[S]) bool { return old.Fault == fault && old.Frontend == frontend })
 }
 
 // find returns the record for the given fault and frontend, or nil if there is none.
-func (r *results[F]) find(fault, front string) *record[F] {
-	i := r.index(fault, front)
+func (r *results[S]) find(fault, frontend string) *record[S] {
+	i := r.index(fault, frontend)
 	if i < 0 {
 		return nil
 	}
@@ -86,11 +86,11 @@ func (r *results[F]) find(fault, front string) *record[F] {
 }
 
 // forFault returns the records for a fault, in the same order as failover.Frontends.
-func (r *results[F]) ofFault(fault string) []record[F] {
-	var out []record[F]
-	for _, front := range failover.Fronts() {
-		if found := r.find(fault, front.Name); found != nil {
-			out = append(out, *found)
+func (r *results[S]) forFault(fault string) []record[S] {
+	var out []record[S]
+	for _, frontend := range failover.Fronts() {
+		if rec := r.find(fault, frontend.Name); rec != nil {
+			out = append(out, *rec)
 		}
 	}
 	return out
@@ -98,15 +98,15 @@ func (r *results[F]) ofFault(fault string) []record[F] {
 
 // store adds a record, replacing any earlier one for the same fault and frontend. It updates the
 // file, tables and charts immediately so that completed rows survive an interrupted run.
-func (r *results[F]) store(newest record[F]) error {
+func (r *results[S]) store(rec record[S]) error {
 	if err := r.read(); err != nil { // another run may have updated the file
 		return err
 	}
 
-	if i := r.index(newest.Fault, newest.Front); i >= 0 {
-		r.records[i] = newest
+	if i := r.index(rec.Fault, rec.Frontend); i >= 0 {
+		r.records[i] = rec
 	} else {
-		r.records = append(r.records, newest)
+		r.records = append(r.records, rec)
 	}
 
 	if err := stats.Save(r.file, r.records); err != nil {
@@ -130,7 +130,7 @@ func generate(dir string) (benchmark.Files, error) {
 	if err != nil {
 		return nil, err
 	}
-	attacks, err := readResults[attackFigures](dir, hostileName)
+	attacks, err := readResults[attackStats](dir, hostileName)
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,7 @@ import (
 func TestRunsAreMerged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	for _, run := range []struct{ front, revision string }{
+	for _, run := range []struct{ frontend, revision string }{
 		{"caddy", "rev-kept"}, {"dengine", "rev-replaced"}, {"dengine", "rev-newest"},
 	} {
 		stored, err := readResults[failover.Row](dir, failoverName)
@@ -22,7 +22,7 @@ func TestRunsAreMerged(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = stored.store(record[failover.Row]{
-			Fault: "kill-leader", Front: run.front, Figures: failover.Row{Attempts: 1},
+			Fault: "kill-leader", Frontend: run.frontend, Stats: failover.Row{Attempts: 1},
 			Origin: origin{Machine: benchmark.Machine{Revision: run.revision}},
 		})
 		if err != nil {
@@ -44,7 +44,7 @@ func TestRunsAreMerged(t *testing.T) {
 }
 
 // The checked-in tables and charts must match the stored results.
-func TestFilesShowTheResults(t *testing.T) {
+func TestGeneratedFilesAreUpToDate(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join("..", "results")
 	files, err := generate(dir)
@@ -56,18 +56,18 @@ func TestFilesShowTheResults(t *testing.T) {
 	}
 }
 
-func TestLimitWithTLS(t *testing.T) {
+func TestStallLimitIsHigherWithTLS(t *testing.T) {
 	t.Parallel()
-	setups, err := plan(options{faults: "kill-leader", fronts: "dengine,dengine-tls", rivalKills: 1})
+	setups, err := plan(options{faults: "kill-leader", frontends: "dengine,dengine-tls", rivalKills: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	for _, s := range setups {
 		row := failover.Row{StallP50: 41}
-		row.Compare(limit(s), nil)
-		if isOver := len(row.Over) > 0; isOver == s.Front.TLS {
-			t.Errorf("%s: limit exceeded by a 41 ms median stall = %t, want %t", s.Front.Name, isOver, !isOver)
+		row.CheckLimits(stallLimit(s), nil)
+		if exceeded := len(row.Exceeded) > 0; exceeded == s.Front.TLS {
+			t.Errorf("%s: limit exceeded by a 41 ms median stall = %t, want %t", s.Front.Name, exceeded, !exceeded)
 		}
 	}
 }

@@ -20,7 +20,7 @@ type balancer struct {
 
 // dengineBalancer returns c's own balancer, which is upgraded using the two commands from the
 // manual.
-func dengine(c *harness.Cluster) balancer {
+func dengineBalancer(c *harness.Cluster) balancer {
 	return balancer{name: "dengine-lb", addr: c.Front, upgrade: func() {
 		if out, err := c.LB.Command("--check"); err != nil {
 			c.T.Fatalf("dengine-lb --check: %v\n%s", err, out)
@@ -45,7 +45,7 @@ listen nodes
 
 // startHAProxy starts HAProxy in front of c. To upgrade it, we send the same signal as "systemctl
 // reload haproxy", which makes the master process re-execute the installed binary.
-func haproxy(c *harness.Cluster) (balancer, error) {
+func startHAProxy(c *harness.Cluster) (balancer, error) {
 	path, err := harness.Find("haproxy")
 	if err != nil {
 		return balancer{}, err
@@ -63,14 +63,14 @@ func haproxy(c *harness.Cluster) (balancer, error) {
 	}
 
 	p := harness.Foreign(c.T, dir, path, []string{"-W", "-db", "-f", file})
-	loads := func() int { return strings.Count(p.Log(), "Loading success") }
-	harness.Until(c.T, "HAProxy to start", func() bool { return loads() > 0 })
+	loadCount := func() int { return strings.Count(p.Log(), "Loading success") }
+	harness.Until(c.T, "HAProxy to start", func() bool { return loadCount() > 0 })
 
 	return balancer{name: "HAProxy", addr: addr, upgrade: func() {
-		before := loads()
+		before := loadCount()
 		harness.Until(c.T, "HAProxy to start a new worker", func() bool {
 			p.Signal(syscall.SIGUSR2) // a master that has just started can miss the signal
-			return harness.Within(2*time.Second, func() bool { return loads() > before })
+			return harness.Within(2*time.Second, func() bool { return loadCount() > before })
 		})
 	}}, nil
 }

@@ -15,20 +15,20 @@ import (
 const (
 	arrivalInterval = 10 * time.Millisecond // how often a new client connects
 	uploadBytes     = 20                    // small enough to finish within the drain timeout
-	uploadPause     = 100 * time.Millisecond
+	uploadInterval  = 100 * time.Millisecond
 )
 
 // doRequest sends a request on a new connection so that net/http won't retry it.
-func ask(method, url, body string, headers ...string) (harness.Answer, error) {
+func doRequest(method, url, body string, headers ...string) (harness.Answer, error) {
 	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	return harness.Ask(client, method, url, body, headers...)
 }
 
 // An openLoopLoad starts new clients at a fixed rate, even if earlier ones are still waiting. Each
 // client connects and sends a single write.
-type arrivals struct {
+type openLoopLoad struct {
 	stopped chan struct{}
-	running sync.WaitGroup
+	wg      sync.WaitGroup
 
 	mu       sync.Mutex
 	requests int
@@ -36,44 +36,44 @@ type arrivals struct {
 	slowest  time.Duration
 }
 
-func startArrivals(addr string) *arrivals {
-	a := &arrivals{stopped: make(chan struct{})}
-	a.running.Go(func() {
+func startOpenLoop(addr string) *openLoopLoad {
+	l := &openLoopLoad{stopped: make(chan struct{})}
+	l.wg.Go(func() {
 		tick := time.NewTicker(arrivalInterval)
 		defer tick.Stop()
 		for {
 			select {
 			case <-tick.C:
-				a.running.Go(func() { a.write(addr) })
-			case <-a.stopped:
+				l.wg.Go(func() { l.write(addr) })
+			case <-l.stopped:
 				return
 			}
 		}
 	})
-	return a
+	return l
 }
 
-func (a *arrivals) write(addr string) {
-	began := time.Now()
-	response, err := ask(http.MethodPut, "http://"+addr+"/kv/arrival", "x")
-	took := time.Since(began)
+func (l *openLoopLoad) write(addr string) {
+	start := time.Now()
+	resp, err := doRequest(http.MethodPut, "http://"+addr+"/kv/arrival", "x")
+	latency := time.Since(start)
 
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.requests++
-	a.slowest = max(a.slowest, took)
-	if err != nil || response.Status != http.StatusOK {
-		a.failures = append(a.failures, fmt.Sprintf("new connection: status %d, error %v", response.Status, err))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.requests++
+	l.slowest = max(l.slowest, latency)
+	if err != nil || resp.Status != http.StatusOK {
+		l.failures = append(l.failures, fmt.Sprintf("new connection: status %d, error %v", resp.Status, err))
 	}
 }
 
 // stop waits for outstanding requests, adds the totals to r, and returns the highest latency.
-func (a *arrivals) stop(r *result) time.Duration {
-	close(a.stopped)
-	a.running.Wait()
-	r.requests += a.requests
-	r.failures = append(r.failures, a.failures...)
-	return a.slowest
+func (l *openLoopLoad) stop(r *result) time.Duration {
+	close(l.stopped)
+	l.wg.Wait()
+	r.requests += l.requests
+	r.failures = append(r.failures, l.failures...)
+	return l.slowest
 }
 
 // longRequests tracks three long-running requests: a WebSocket, a long poll and a slow upload.
@@ -81,15 +81,15 @@ type longRequests struct {
 	addr     string
 	socket   net.Conn
 	upgraded chan struct{} // closed after the upgrade
-	running  sync.WaitGroup
+	wg       sync.WaitGroup
 
-	isUploaded bool
-	isAnswered bool // the long poll saw the new value
+	uploadOK bool
+	pollOK   bool // the long poll saw the new value
 }
 
 // openLongRequests starts the three requests and returns once they are in flight. If endless is
 // true, the upload continues until the upgrade is complete.
-func openLongRequests(t harness.T, addr string, isEndless bool) *longRequests {
+func openLongRequests(t harness.T, addr string, endless bool) *longRequests {
 	l := &longRequests{addr: addr, upgraded: make(chan struct{})}
 	dial := func(request string) net.Conn {
 		c, err := net.Dial("tcp", addr)
@@ -107,66 +107,66 @@ func openLongRequests(t harness.T, addr string, isEndless bool) *longRequests {
 		t.Fatalf("open a WebSocket: status %d, want 101", status)
 	}
 
-	written, err := ask(http.MethodPut, "http://"+addr+"/kv/watched", "before")
+	resp, err := doRequest(http.MethodPut, "http://"+addr+"/kv/watched", "before")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.running.Go(func() { l.watch(written.Header.Get("ETag")) })
+	l.wg.Go(func() { l.watch(resp.Header.Get("ETag")) })
 
 	upload := dial("PUT /kv/upload HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n")
-	l.running.Go(func() { l.upload(upload, isEndless) })
+	l.wg.Go(func() { l.upload(upload, endless) })
 
-	time.Sleep(3 * uploadPause) // give the requests time to reach the nodes
+	time.Sleep(3 * uploadInterval) // give the requests time to reach the nodes
 	return l
 }
 
 // readStatus reads a response from c and returns its status code, or 0 on error.
 func readStatus(c net.Conn) int {
-	response, err := http.ReadResponse(bufio.NewReader(c), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
 		return 0
 	}
-	return response.StatusCode
+	return resp.StatusCode
 }
 
 // watch long-polls the watched key until it changes. Like a real client, it polls again after each
 // 304.
 func (l *longRequests) watch(etag string) {
 	for {
-		response, err := ask(http.MethodGet, "http://"+l.addr+"/kv/watched?wait=30s", "", "If-None-Match: "+etag)
-		if err != nil || response.Status != http.StatusNotModified {
-			l.isAnswered = response.Status == http.StatusOK
+		resp, err := doRequest(http.MethodGet, "http://"+l.addr+"/kv/watched?wait=30s", "", "If-None-Match: "+etag)
+		if err != nil || resp.Status != http.StatusNotModified {
+			l.pollOK = resp.Status == http.StatusOK
 			return
 		}
 	}
 }
 
 // upload sends a request body one byte at a time.
-func (l *longRequests) upload(c net.Conn, isEndless bool) {
+func (l *longRequests) upload(c net.Conn, endless bool) {
 	defer c.Close()
-	for sent := 0; sent < uploadBytes || isEndless; sent++ {
+	for sent := 0; sent < uploadBytes || endless; sent++ {
 		_, _ = io.WriteString(c, "1\r\nx\r\n") // errors surface when we read the response
-		time.Sleep(uploadPause)
+		time.Sleep(uploadInterval)
 		select {
 		case <-l.upgraded:
-			isEndless = false
+			endless = false
 		default:
 		}
 	}
 
 	_, _ = io.WriteString(c, "0\r\n\r\n")
-	l.isUploaded = readStatus(c) == http.StatusOK
+	l.uploadOK = readStatus(c) == http.StatusOK
 }
 
 // finish completes the requests after an upgrade and records in r which of them survived.
 func (l *longRequests) finish(r *result) {
 	close(l.upgraded)
-	_, _ = ask(http.MethodPut, "http://"+l.addr+"/kv/watched", "after") // if this fails, so will the long poll
-	l.running.Wait()
-	if l.isAnswered {
-		r.reads++
+	_, _ = doRequest(http.MethodPut, "http://"+l.addr+"/kv/watched", "after") // if this fails, so will the long poll
+	l.wg.Wait()
+	if l.pollOK {
+		r.polls++
 	}
-	if l.isUploaded {
+	if l.uploadOK {
 		r.uploads++
 	}
 

@@ -26,7 +26,7 @@ const maxWait = 1500 * time.Millisecond
 
 // endlessUploadEvery controls how often an upload runs past the drain timeout: once in this many
 // upgrades.
-const endlessEvery = 10
+const endlessUploadEvery = 10
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
@@ -49,11 +49,11 @@ func run(args []string, stdout, stderr io.Writer) int {
 			}
 			c.WaitReady()
 
-			results := []result{measure(p, dengine(c), *upgrades)}
-			if rival, err := haproxy(c); err != nil {
+			results := []result{measure(p, dengineBalancer(c), *upgrades)}
+			if haproxy, err := startHAProxy(c); err != nil {
 				p.Logf("*** NOT MEASURED: HAProxy: %v", err)
 			} else {
-				results = append(results, measure(p, rival, *upgrades))
+				results = append(results, measure(p, haproxy, *upgrades))
 			}
 			return report(stdout, results)
 		}, nil
@@ -68,7 +68,7 @@ type result struct {
 	waits    []time.Duration // latency of the slowest short request in each upgrade
 
 	// The number of upgrades that each kind of long-running request survived.
-	uploads, reads, sockets int
+	uploads, polls, sockets int
 }
 
 // measure upgrades a balancer under load.
@@ -76,11 +76,11 @@ func measure(t harness.T, b balancer, upgrades int) result {
 	r := result{name: b.name}
 	keepAlive := load.Start(b.addr, nil, load.Profile{Writers: 16, Readers: 16, Rate: 1000})
 	for i := range upgrades {
-		arrivals := startArrivals(b.addr)
-		long := openLongRequests(t, b.addr, (i+1)%endlessEvery == 0)
+		openLoop := startOpenLoop(b.addr)
+		long := openLongRequests(t, b.addr, (i+1)%endlessUploadEvery == 0)
 		b.upgrade()
 		long.finish(&r)
-		slowest := arrivals.stop(&r)
+		slowest := openLoop.stop(&r)
 		r.waits = append(r.waits, max(slowest, keepAlive.Second().Worst.Took))
 		t.Logf("%s, upgrade %d: the slowest short request took %v", b.name, i+1, r.waits[i].Round(time.Millisecond))
 	}
@@ -107,11 +107,11 @@ func report(w io.Writer, results []result) error {
 	var rows [][]string
 	for _, r := range results {
 		slices.Sort(r.waits)
-		of := func(n int) string { return fmt.Sprintf("%d of %d", n, len(r.waits)) }
+		outOfTotal := func(n int) string { return fmt.Sprintf("%d of %d", n, len(r.waits)) }
 		rows = append(rows, []string{
 			r.name, fmt.Sprintf("%d of %d", len(r.failures), r.requests),
 			r.waits[len(r.waits)/2].Round(time.Millisecond).String(), slices.Max(r.waits).Round(time.Millisecond).String(),
-			of(r.reads), of(r.uploads), of(r.sockets),
+			outOfTotal(r.polls), outOfTotal(r.uploads), outOfTotal(r.sockets),
 		})
 	}
 	fmt.Fprint(w, stats.Table([]string{

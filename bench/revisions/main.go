@@ -33,7 +33,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		f := flag.NewFlagSet("revisions", flag.ContinueOnError)
 		base := f.String("base", "", "revision to compare with, such as HEAD~1")
 		seconds := f.Int("seconds", 720, fmt.Sprintf("total time, with building; at least %d rounds are measured", minRounds))
-		upgrades := f.Bool("upgrade", false, "upgrade a running cluster from that revision, instead of measuring")
+		testUpgrade := f.Bool("upgrade", false, "upgrade a running cluster from that revision, instead of measuring")
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
@@ -45,57 +45,57 @@ func run(args []string, stdout, stderr io.Writer) int {
 			return nil, fmt.Errorf("--seconds %d: must be from 1 to 3600", *seconds)
 		}
 
-		if *upgrades {
+		if *testUpgrade {
 			return func(p *harness.Program) error { return upgrade(p, *base, stdout) }, nil
 		}
-		end := time.Now().Add(time.Duration(*seconds) * time.Second)
-		return func(p *harness.Program) error { return compare(p, *base, end, stdout) }, nil
+		deadline := time.Now().Add(time.Duration(*seconds) * time.Second)
+		return func(p *harness.Program) error { return compare(p, *base, deadline, stdout) }, nil
 	})
 }
 
 // compare benchmarks the builds until the deadline and prints the results.
-func compare(p *harness.Program, base string, end time.Time, stdout io.Writer) error {
+func compare(p *harness.Program, base string, deadline time.Time, stdout io.Writer) error {
 	debug.SetGCPercent(400) // leave more CPU for the servers
-	builds, err := build(p, base)
+	builds, err := buildAll(p, base)
 	if err != nil {
 		return err
 	}
 
-	var f figures
+	var res results
 	var problems []string
-	measure := func(name string, what func(harness.T, []program)) {
-		if problem := p.Run(name, func(p *harness.Program) { what(p, builds) }); problem != "" {
+	measure := func(name string, fn func(harness.T, []buildDir)) {
+		if problem := p.Run(name, func(p *harness.Program) { fn(p, builds) }); problem != "" {
 			problems = append(problems, name+": "+problem)
 		}
 	}
 
-	for last := time.Duration(0); f.rounds < minRounds || time.Now().Add(last).Before(end); {
-		began := time.Now()
-		if f.rounds%idleEvery == 0 {
-			measure("idle connections", f.idle)
+	for last := time.Duration(0); res.rounds < minRounds || time.Now().Add(last).Before(deadline); {
+		start := time.Now()
+		if res.rounds%idleEvery == 0 {
+			measure("idle connections", res.measureIdle)
 		}
-		measure(fmt.Sprintf("round %d", f.rounds+1), f.round)
+		measure(fmt.Sprintf("round %d", res.rounds+1), res.runRound)
 		if len(problems) >= minRounds {
 			return fmt.Errorf("%d measurements failed:\n  %s", len(problems), strings.Join(problems, "\n  "))
 		}
-		last = time.Since(began)
-		p.Logf("round %d took %.0f s, %.0f s are left", f.rounds, last.Seconds(), max(time.Until(end).Seconds(), 0))
+		last = time.Since(start)
+		p.Logf("round %d took %.0f s, %.0f s are left", res.rounds, last.Seconds(), max(time.Until(deadline).Seconds(), 0))
 	}
 
-	lines := f.lines()
-	table, worse := report(lines)
+	comparisons := res.comparisons()
+	table, regressions := report(comparisons)
 	fmt.Fprintf(stdout, "\nold: %s, new: the present tree. Medians of %d turns in %d rounds. CPU time is per request.\n\n%s\n",
-		base, f.turn, f.rounds, table)
+		base, res.turn, res.rounds, table)
 	for _, problem := range problems {
 		fmt.Fprintf(stdout, "- not measured: %s\n", problem)
 	}
 
-	if want := 5*len(workloads()) + 2; len(lines) < want {
-		return fmt.Errorf("no result: only %d of %d figures could be measured", len(lines), want)
+	if want := 5*len(workloads()) + 2; len(comparisons) < want {
+		return fmt.Errorf("no result: only %d of %d figures could be measured", len(comparisons), want)
 	}
-	if worse > 0 {
+	if regressions > 0 {
 		return fmt.Errorf("worse than before: %d of the figures; if they are close to what is allowed, measure again for longer",
-			worse)
+			regressions)
 	}
 	fmt.Fprintln(stdout, "The new build is as fast as before.")
 	return nil

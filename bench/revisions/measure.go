@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	connections = 64
-	pipelined   = 16 // requests in flight per connection when pipelining
-	turns       = 4  // how often each build and workload is measured in a round
+	connections   = 64
+	pipelineDepth = 16 // requests in flight per connection when pipelining
+	turnsPerRound = 4  // how often each build and workload is measured in a round
 )
 
 // window is kept short so that all the builds see roughly the same background noise.
-var window = benchmark.Window{WarmUp: 20 * time.Millisecond, Length: 200 * time.Millisecond}
+var window = benchmark.Window{WarmUp: 20 * time.Millisecond, Duration: 200 * time.Millisecond}
 
 // A workload is a type of request to benchmark.
 type workload struct {
@@ -35,7 +35,7 @@ func workloads() []workload {
 	return []workload{
 		{name: "GET", inFlight: 1},
 		{name: "eventual GET", inFlight: 1, query: eventual},
-		{name: "pipelined eventual GETs", inFlight: pipelined, query: eventual},
+		{name: "pipelined eventual GETs", inFlight: pipelineDepth, query: eventual},
 		{name: "PUT", inFlight: 1, write: true},
 	}
 }
@@ -56,17 +56,17 @@ const (
 )
 
 // idleWorkload labels the measurement of idle connection memory.
-const idle = "1000 idle connections"
+const idleWorkload = "1000 idle connections"
 
 // results accumulates the samples from all rounds.
-type figures struct {
-	rounds int
-	turn   int // not reset between rounds
-	book   benchmark.Book
+type results struct {
+	rounds   int
+	turn     int // not reset between rounds
+	recorder benchmark.Recorder
 }
 
-func key(build, what, at string) benchmark.Key {
-	return benchmark.Key{System: build, What: what, At: at, Connections: connections}
+func key(build, workload, endpoint string) benchmark.Key {
+	return benchmark.Key{System: build, Workload: workload, Endpoint: endpoint, Connections: connections}
 }
 
 // A cluster is a set of processes running one of the builds.
@@ -77,13 +77,13 @@ type cluster struct {
 
 // A stream holds the open connections for one workload on one cluster.
 type stream struct {
-	*benchmark.OpenStream
+	*benchmark.Generator
 	cluster
-	what, at string
+	workload, endpoint string
 }
 
 // startClusters starts one cluster per build.
-func start(t harness.T, builds []program) (all []cluster) {
+func startClusters(t harness.T, builds []buildDir) (all []cluster) {
 	t.Helper()
 	for _, b := range builds {
 		c := cluster{harness.Start(t, harness.Options{Programs: b.dir}), b.name}
@@ -94,26 +94,26 @@ func start(t harness.T, builds []program) (all []cluster) {
 }
 
 // runRound starts a cluster for each build and measures them in turn.
-func (f *figures) round(t harness.T, builds []program) {
-	f.rounds++
-	all := start(t, builds)
+func (res *results) runRound(t harness.T, builds []buildDir) {
+	res.rounds++
+	all := startClusters(t, builds)
 
 	var streams []stream
-	for _, at := range []string{atBalancer, atNodes} {
+	for _, endpoint := range []string{atBalancer, atNodes} {
 		for _, w := range workloads() {
 			for _, c := range all {
-				o := c.open(w.stream(c.servers(at, w.write)))
-				defer o.Close()
-				streams = append(streams, stream{o, c, w.name, at})
+				gen := c.open(w.stream(c.servers(endpoint, w.write)))
+				defer gen.Close()
+				streams = append(streams, stream{gen, c, w.name, endpoint})
 			}
 		}
 	}
 
-	for range turns {
-		f.turn++
+	for range turnsPerRound {
+		res.turn++
 		for first := 0; first < len(streams); first += len(all) {
 			for i := range all { // rotate the order of the builds every turn
-				f.sample(streams[first+(f.turn+i)%len(all)])
+				res.measure(streams[first+(res.turn+i)%len(all)])
 			}
 		}
 	}
@@ -132,23 +132,23 @@ func (c cluster) fill() {
 }
 
 // open connects s and warms it up with one batch of requests.
-func (c cluster) open(s benchmark.Stream) *benchmark.OpenStream {
+func (c cluster) open(s benchmark.Stream) *benchmark.Generator {
 	c.T.Helper()
-	o, err := s.Open()
+	gen, err := s.Open()
 	if err != nil {
 		c.T.Fatalf("%s: %v", c.build, err)
 	}
-	if err := o.Once(); err != nil {
+	if err := gen.Once(); err != nil {
 		c.T.Fatalf("%s: %v", c.build, err)
 	}
-	return o
+	return gen
 }
 
 // servers returns the addresses to send requests to. Writes that bypass the balancer go to the
 // leader.
-func (c cluster) servers(at string, write bool) []string {
+func (c cluster) servers(endpoint string, write bool) []string {
 	switch {
-	case at == atBalancer:
+	case endpoint == atBalancer:
 		return []string{c.Front}
 	case write:
 		return []string{c.Leader().HTTP}
@@ -171,73 +171,73 @@ func pids(all []*harness.Process) (out []int) {
 }
 
 // measure records one sample for s.
-func (f *figures) sample(s stream) {
-	found, use, err := window.Measure(meter.New(append(pids(s.Nodes), s.LB.PID())...), s.Run)
+func (res *results) measure(s stream) {
+	sample, usage, err := window.Measure(meter.New(append(pids(s.Nodes), s.LB.PID())...), s.Run)
 	if err != nil {
-		s.T.Fatalf("%s, %s at %s: %v", s.build, s.what, s.at, err)
+		s.T.Fatalf("%s, %s at %s: %v", s.build, s.workload, s.endpoint, err)
 	}
 
-	perSecond := found.PerSecond
+	perSecond := sample.PerSecond
 	micros := func(cores float64) float64 { return 1e6 * cores / perSecond }
-	balancer := use.Each[len(s.Nodes)]
-	nodes := micros(use.Servers - balancer)
+	balancer := usage.PerServer[len(s.Nodes)]
+	nodes := micros(usage.Servers - balancer)
 
 	// Other processes compete with the benchmark for CPU, so scale the throughput to estimate what
 	// a quiet machine would achieve.
-	available := 1 - use.Others/float64(runtime.NumCPU()) - use.Stolen/100
-	found = benchmark.Sample{PerSecond: perSecond / available, CPUMicros: nodes}
-	if s.at == atBalancer {
-		found.CPUMicros = micros(balancer)
-		f.book.Record(f.turn, key(s.build, s.what, behindBalancer), benchmark.Sample{CPUMicros: nodes})
+	available := 1 - usage.Others/float64(runtime.NumCPU()) - usage.Stolen/100
+	sample = benchmark.Sample{PerSecond: perSecond / available, CPUMicros: nodes}
+	if s.endpoint == atBalancer {
+		sample.CPUMicros = micros(balancer)
+		res.recorder.Record(res.turn, key(s.build, s.workload, behindBalancer), benchmark.Sample{CPUMicros: nodes})
 	}
-	f.book.Record(f.turn, key(s.build, s.what, s.at), found)
+	res.recorder.Record(res.turn, key(s.build, s.workload, s.endpoint), sample)
 }
 
 // measureIdle measures the resident memory that idle keep-alive connections use in the balancer and
 // the nodes.
-func (f *figures) idle(t harness.T, builds []program) {
+func (res *results) measureIdle(t harness.T, builds []buildDir) {
 	// Make the servers collect aggressively so that garbage doesn't inflate the result. They
 	// inherit our environment.
-	const setting = "GOGC"
-	if err := os.Setenv(setting, "10"); err != nil {
+	const envVar = "GOGC"
+	if err := os.Setenv(envVar, "10"); err != nil {
 		t.Fatal(err)
 	}
-	all := start(t, builds)
-	if err := os.Unsetenv(setting); err != nil {
+	all := startClusters(t, builds)
+	if err := os.Unsetenv(envVar); err != nil {
 		t.Fatal(err)
 	}
 
 	for _, c := range all {
-		f.idleAt(c, atBalancer, c.LB)
-		f.idleAt(c, atNodes, c.Nodes...)
+		res.measureIdleAt(c, atBalancer, c.LB)
+		res.measureIdleAt(c, atNodes, c.Nodes...)
 	}
 }
 
 // measureIdleAt opens connections to servers and records how much their memory grows. It sends
 // several requests on each connection, since a server may treat the first few differently.
-func (f *figures) idleAt(c cluster, at string, servers ...*harness.Process) {
+func (res *results) measureIdleAt(c cluster, endpoint string, servers ...*harness.Process) {
 	// Take the baseline with some connections already open, to exclude one-time allocations.
-	const requests, batch, first, most = 5, 100, 500, 3000
+	const requests, batch, baselineConns, maxConns = 5, 100, 500, 3000
 
 	var before int
 	for n := 0; ; n += batch {
-		if n == first || n == most {
+		if n == baselineConns || n == maxConns {
 			rss, err := meter.Resident(pids(servers)...)
 			if err != nil {
 				c.T.Fatal(err)
 			}
-			if n == most {
-				mibPer1000 := float64(rss-before) / (1 << 20) * 1000 / (most - first)
-				f.book.Record(f.rounds, key(c.build, idle, at), benchmark.Sample{RSS: mibPer1000})
+			if n == maxConns {
+				mibPer1000 := float64(rss-before) / (1 << 20) * 1000 / (maxConns - baselineConns)
+				res.recorder.Record(res.rounds, key(c.build, idleWorkload, endpoint), benchmark.Sample{RSS: mibPer1000})
 				return
 			}
 			before = rss
 		}
 
-		o := c.open(benchmark.Stream{Servers: addresses(servers), Connections: batch, InFlight: batch}.Get(eventual))
-		defer o.Close()
+		gen := c.open(benchmark.Stream{Servers: addresses(servers), Connections: batch, InFlight: batch}.Get(eventual))
+		defer gen.Close()
 		for range requests - 1 {
-			if err := o.Once(); err != nil {
+			if err := gen.Once(); err != nil {
 				c.T.Fatalf("%s: %v", c.build, err)
 			}
 		}

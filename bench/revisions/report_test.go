@@ -9,15 +9,15 @@ import (
 
 // A slowdown only counts as a regression if it exceeds both 7% and the difference between the two
 // old builds.
-func TestVerdict(t *testing.T) {
+func TestReportFlagsOnlySignificantRegressions(t *testing.T) {
 	t.Parallel()
 	sample := func(perSecond, cpuMicros float64) benchmark.Sample {
 		return benchmark.Sample{PerSecond: perSecond, CPUMicros: cpuMicros}
 	}
 
 	for name, tt := range map[string]struct {
-		again, next benchmark.Sample // the old build scores 100 on both metrics
-		worse       int
+		oldCopy, newBuild benchmark.Sample // the old build scores 100 on both metrics
+		regressions       int
 	}{
 		"equal":                     {sample(100, 100), sample(100, 100), 0},
 		"faster":                    {sample(100, 100), sample(200, 50), 0},
@@ -29,19 +29,19 @@ func TestVerdict(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var f figures
+			var res results
 			for turn := range 3 {
-				f.book.Record(turn, key(oldBuild, "PUT", atNodes), benchmark.Sample{PerSecond: 100, CPUMicros: 100})
-				f.book.Record(turn, key(oldAgain, "PUT", atNodes), tt.again)
-				f.book.Record(turn, key(newBuild, "PUT", atNodes), tt.next)
+				res.recorder.Record(turn, key(oldBuild, "PUT", atNodes), benchmark.Sample{PerSecond: 100, CPUMicros: 100})
+				res.recorder.Record(turn, key(oldCopy, "PUT", atNodes), tt.oldCopy)
+				res.recorder.Record(turn, key(newBuild, "PUT", atNodes), tt.newBuild)
 			}
 
-			table, worse := report(f.lines())
-			if worse != tt.worse {
-				t.Errorf("got %d regressions, want %d:\n%s", worse, tt.worse, table)
+			table, regressions := report(res.comparisons())
+			if regressions != tt.regressions {
+				t.Errorf("got %d regressions, want %d:\n%s", regressions, tt.regressions, table)
 			}
-			if got := strings.Count(table, "**worse**"); got != tt.worse {
-				t.Errorf("table marks %d rows as worse, want %d:\n%s", got, tt.worse, table)
+			if got := strings.Count(table, "**worse**"); got != tt.regressions {
+				t.Errorf("table marks %d rows as worse, want %d:\n%s", got, tt.regressions, table)
 			}
 			if got := strings.Count(table, "| PUT |"); got != 2 {
 				t.Errorf("table has %d PUT rows, want 2:\n%s", got, table)

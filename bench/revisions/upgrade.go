@@ -16,7 +16,7 @@ import (
 // and killed. Throughout, clients read and write through both an old and a new balancer, and every
 // request must succeed.
 func upgrade(p *harness.Program, base string, stdout io.Writer) error {
-	builds, err := build(p, base)
+	builds, err := buildAll(p, base)
 	if err != nil {
 		return err
 	}
@@ -30,30 +30,30 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	}
 	harness.Foreign(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, "--hold-timeout", "60s"))
 
-	fronts := map[string]string{before.name: c.Front, after.name: ports[0]}
+	balancers := map[string]string{before.name: c.Front, after.name: ports[0]}
 	loads := make(map[string]*load.Load)
-	for name, front := range fronts {
-		failover.AwaitFront(p, front, nil)
-		loads[name] = load.Start(front, nil, failover.Clients(200, 100))
+	for name, addr := range balancers {
+		failover.WaitForFrontend(p, addr, nil)
+		loads[name] = load.Start(addr, nil, failover.Clients(200, 100))
 		p.Cleanup(loads[name].End)
 	}
 
-	progress := func(what string) {
+	progress := func(stage string) {
 		for name, l := range loads {
 			failover.AwaitWrites(p, l, 200)
 			t := l.Total()
 			fmt.Fprintf(stdout, "%s; %s balancer so far: %d of %d requests failed, longest stall %v %v\n",
-				what, name, t.Errors, t.Requests, t.Stall.Round(time.Millisecond), t.CommonReasons())
+				stage, name, t.Errors, t.Requests, t.Stall.Round(time.Millisecond), t.CommonReasons())
 		}
 	}
 	progress("all nodes are old")
 
 	for _, step := range []struct {
 		node int
-		to   program
+		to   buildDir
 	}{{0, after}, {1, after}, {1, before}, {1, after}, {2, after}} {
 		n := c.Nodes[step.node]
-		lead(c, n)
+		makeLeader(c, n)
 		if code := n.Stop(); code != 0 {
 			p.Errorf("%s exited with code %d, want 0", n.Name, code)
 		}
@@ -62,7 +62,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		c.WaitReady()
 		progress(n.Name + " was replaced by the " + step.to.name + " build")
 
-		lead(c, n)
+		makeLeader(c, n)
 		n.Kill()
 		n.Start()
 		c.WaitReady()
@@ -71,10 +71,10 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 
 	for name, l := range loads {
 		l.End()
-		t, found := l.Total(), failover.CheckNodes(l, c)
-		if t.Errors+t.Stale+len(found) > 0 {
+		t, violations := l.Total(), failover.CheckNodes(l, c)
+		if t.Errors+t.Stale+len(violations) > 0 {
 			return fmt.Errorf("%s balancer: %d requests failed %v, %d reads were stale, wrong keys: %+v",
-				name, t.Errors, t.CommonReasons(), t.Stale, found)
+				name, t.Errors, t.CommonReasons(), t.Stale, violations)
 		}
 	}
 	fmt.Fprintln(stdout, "No request failed, and each write was executed once.")
@@ -82,7 +82,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 }
 
 // makeLeader transfers leadership to n.
-func lead(c *harness.Cluster, n *harness.Process) {
+func makeLeader(c *harness.Cluster, n *harness.Process) {
 	harness.Eventually(c.T, n.Name+" to become the leader", func() error {
 		leader := c.Leader()
 		if leader == n {

@@ -22,9 +22,9 @@ import (
 func main() {
 	delay := flag.Duration("handler-delay", 0, "how long the bank's handlers sleep between their reads and their commit")
 	node.Main(func(n *node.Node) {
-		n.HandleTx("GET /branches/{branch}", list)
-		n.HandleTx("POST /branches/{branch}/transfer", write(transfer, *delay))
-		n.HandleTx("POST /branches/{branch}/close", write(closeDebts, *delay))
+		n.HandleTx("GET /branches/{branch}", listAccounts)
+		n.HandleTx("POST /branches/{branch}/transfer", updateHandler(transfer, *delay))
+		n.HandleTx("POST /branches/{branch}/close", updateHandler(closeDebts, *delay))
 		n.HandleTx("POST /swap/{key}", swap)
 		n.Handle("GET /echo", http.HandlerFunc(echo))
 	})
@@ -32,43 +32,43 @@ func main() {
 
 // A ledger gives a handler access to one branch and records the keys that it reads and writes. It
 // also serves as the response body. An empty value represents a missing key.
-type books struct {
-	Saw    map[string]string `json:"saw"`
-	SawAll bool              `json:"saw_all"` // Read covers the entire branch
-	Wrote  map[string]string `json:"wrote,omitempty"`
+type ledger struct {
+	Read    map[string]string `json:"saw"`
+	ReadAll bool              `json:"saw_all"` // Read covers the entire branch
+	Written map[string]string `json:"wrote,omitempty"`
 
 	tx     *node.Tx
 	branch string
 }
 
-func openBooks(tx *node.Tx, r *http.Request) *books {
-	return &books{Saw: map[string]string{}, Wrote: map[string]string{}, tx: tx, branch: r.PathValue("branch")}
+func newLedger(tx *node.Tx, r *http.Request) *ledger {
+	return &ledger{Read: map[string]string{}, Written: map[string]string{}, tx: tx, branch: r.PathValue("branch")}
 }
 
-func (b *books) balance(key string) int {
-	b.Saw[key], _ = b.tx.Get(key)
-	return number(b.Saw[key])
+func (l *ledger) balance(key string) int {
+	l.Read[key], _ = l.tx.Get(key)
+	return parseInt(l.Read[key])
 }
 
-func (b *books) readAll() {
-	b.SawAll = true
-	for key, value := range b.tx.Scan(b.branch, "") {
-		b.Saw[key] = value
+func (l *ledger) readAll() {
+	l.ReadAll = true
+	for key, value := range l.tx.Scan(l.branch, "") {
+		l.Read[key] = value
 	}
 }
 
-func (b *books) set(key string, balance int) {
+func (l *ledger) set(key string, balance int) {
 	if balance == 0 {
-		b.Wrote[key] = ""
-		b.tx.Delete(key)
+		l.Written[key] = ""
+		l.tx.Delete(key)
 		return
 	}
-	b.Wrote[key] = strconv.Itoa(balance)
-	b.tx.Put(key, b.Wrote[key])
+	l.Written[key] = strconv.Itoa(balance)
+	l.tx.Put(key, l.Written[key])
 }
 
-func (b *books) marshal() []byte {
-	text, err := json.Marshal(b)
+func (l *ledger) marshal() []byte {
+	text, err := json.Marshal(l)
 	if err != nil { // strings can always be marshalled
 		panic(err)
 	}
@@ -76,30 +76,30 @@ func (b *books) marshal() []byte {
 }
 
 // parseInt parses a decimal integer, treating the empty string as 0.
-func number(text string) int {
+func parseInt(text string) int {
 	n, _ := strconv.Atoi(text)
 	return n
 }
 
 // listAccounts responds with all the accounts in a branch.
-func list(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
-	b := openBooks(tx, r)
-	b.readAll()
-	w.Write(b.marshal())
+func listAccounts(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+	l := newLedger(tx, r)
+	l.readAll()
+	w.Write(l.marshal())
 }
 
 // updateHandler returns a handler that applies change to a branch. The handler stores its response
 // under the key given by the "receipt" parameter, so that key's write count shows how many times
 // the request was executed. If change returns false, the handler responds with 402 and the node
 // must discard the receipt.
-func write(change func(*books, *http.Request) bool, delay time.Duration) func(*node.Tx, http.ResponseWriter, *http.Request) {
+func updateHandler(change func(*ledger, *http.Request) bool, delay time.Duration) func(*node.Tx, http.ResponseWriter, *http.Request) {
 	return func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
-		b := openBooks(tx, r)
-		if !change(b, r) {
+		l := newLedger(tx, r)
+		if !change(l, r) {
 			w.WriteHeader(http.StatusPaymentRequired)
 		}
 		time.Sleep(delay)
-		response := b.marshal()
+		response := l.marshal()
 		tx.Put(r.FormValue("receipt"), string(response))
 		w.Write(response)
 	}
@@ -107,36 +107,36 @@ func write(change func(*books, *http.Request) bool, delay time.Duration) func(*n
 
 // transfer moves "amount" from the "from" account to the "to" account. It fails if that would
 // exceed the optional "credit" limit.
-func transfer(b *books, r *http.Request) bool {
-	from := b.branch + r.FormValue("from")
-	to := b.branch + r.FormValue("to")
-	amount := number(r.FormValue("amount"))
+func transfer(l *ledger, r *http.Request) bool {
+	from := l.branch + r.FormValue("from")
+	to := l.branch + r.FormValue("to")
+	amount := parseInt(r.FormValue("amount"))
 
-	left := b.balance(from) - amount
-	exceedsCredit := r.FormValue("credit") != "" && -left > number(r.FormValue("credit"))
+	remaining := l.balance(from) - amount
+	exceedsCredit := r.FormValue("credit") != "" && -remaining > parseInt(r.FormValue("credit"))
 	if exceedsCredit || from == to {
 		return false
 	}
 
-	b.set(from, left)
-	b.set(to, b.balance(to)+amount)
+	l.set(from, remaining)
+	l.set(to, l.balance(to)+amount)
 	return true
 }
 
 // closeDebts closes all overdrawn accounts and charges their debts to the "to" account. It only
 // reads the accounts through a scan, so it relies on conflict detection for ranges.
-func closeDebts(b *books, r *http.Request) bool {
-	to := b.branch + r.FormValue("to")
-	b.readAll()
+func closeDebts(l *ledger, r *http.Request) bool {
+	to := l.branch + r.FormValue("to")
+	l.readAll()
 
-	left := number(b.Saw[to])
-	for key, value := range b.Saw {
-		if balance := number(value); balance < 0 && key != to {
-			left += balance
-			b.set(key, 0)
+	remaining := parseInt(l.Read[to])
+	for key, value := range l.Read {
+		if balance := parseInt(value); balance < 0 && key != to {
+			remaining += balance
+			l.set(key, 0)
 		}
 	}
-	b.set(to, left)
+	l.set(to, remaining)
 	return true
 }
 

@@ -11,11 +11,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestRun(t *testing.T) {
+func TestRunReportsErrorsAndExitCodes(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]struct {
 		code   int
-		prints string
+		stderr string
 	}{
 		"--n 1":   {0, ""},
 		"--n 2":   {1, "two is too many"},
@@ -47,22 +47,22 @@ func TestRun(t *testing.T) {
 		if code != want.code {
 			t.Errorf("%s: exit code = %d, want %d", args, code, want.code)
 		}
-		if !strings.Contains(stderr.String(), want.prints) {
-			t.Errorf("%s: stderr = %q, want it to contain %q", args, stderr.String(), want.prints)
+		if !strings.Contains(stderr.String(), want.stderr) {
+			t.Errorf("%s: stderr = %q, want it to contain %q", args, stderr.String(), want.stderr)
 		}
-		if want.prints == "" && stderr.Len() > 0 {
+		if want.stderr == "" && stderr.Len() > 0 {
 			t.Errorf("%s: stderr = %q, want no output", args, stderr.String())
 		}
 	}
 }
 
-func TestChoose(t *testing.T) {
+func TestChooseFiltersByName(t *testing.T) {
 	t.Parallel()
 	all := []string{"a", "b", "c"}
-	same := func(s string) string { return s }
+	identity := func(s string) string { return s }
 
 	for list, want := range map[string]string{"": "a b c", "c,a": "a c"} {
-		got, err := cmdline.Choose(list, all, same)
+		got, err := cmdline.Choose(list, all, identity)
 		if err != nil {
 			t.Errorf("Choose(%q): %v", list, err)
 			continue
@@ -73,7 +73,7 @@ func TestChoose(t *testing.T) {
 	}
 
 	const wantErr = `unknown name "x": want one of a, b, c`
-	if _, err := cmdline.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), wantErr) {
+	if _, err := cmdline.Choose("a,x", all, identity); err == nil || !strings.Contains(err.Error(), wantErr) {
 		t.Errorf("Choose with an unknown name: error = %v, want it to contain %q", err, wantErr)
 	}
 }

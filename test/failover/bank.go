@@ -15,7 +15,7 @@ import (
 
 // The key space used by the bank workload.
 const (
-	accounts      = 200
+	numAccounts   = 200
 	accountPrefix = "account-"
 	receiptPrefix = "receipt-"
 )
@@ -34,66 +34,66 @@ func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
 	b.outcomes = append(b.outcomes, noretry.Pending)
 	b.mu.Unlock()
 
-	from := rand.IntN(accounts)
-	to := (from + 1 + rand.IntN(accounts-1)) % accounts
+	from := rand.IntN(numAccounts)
+	to := (from + 1 + rand.IntN(numAccounts-1)) % numAccounts
 	path := fmt.Sprintf("/branches/%s/transfer?from=%d&to=%d&amount=%d&receipt=%s%d",
 		accountPrefix, from, to, 1+rand.IntN(100), receiptPrefix, n)
-	a, err := c.Do(http.MethodPost, path, nil)
+	resp, err := c.Do(http.MethodPost, path, nil)
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.outcomes[n] = noretry.OutcomeOf(a, err)
-	return a, err
+	b.outcomes[n] = noretry.OutcomeOf(resp, err)
+	return resp, err
 }
 
 // Read implements load.Service. It returns an error if the balances do not sum to zero.
 func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
-	a, err := c.Do(http.MethodGet, "/branches/"+accountPrefix, nil)
-	if err != nil || !a.OK() {
-		return a, err
+	resp, err := c.Do(http.MethodGet, "/branches/"+accountPrefix, nil)
+	if err != nil || !resp.OK() {
+		return resp, err
 	}
 	var branch struct{ Saw map[string]string }
-	if err := json.Unmarshal(a.Body, &branch); err != nil {
-		return a, err
+	if err := json.Unmarshal(resp.Body, &branch); err != nil {
+		return resp, err
 	}
 
 	sum := 0
 	for _, balance := range branch.Saw {
 		n, err := strconv.Atoi(balance)
 		if err != nil {
-			return a, err
+			return resp, err
 		}
 		sum += n
 	}
 	if sum != 0 {
-		return a, fmt.Errorf("the sum of the accounts is %d, want 0", sum)
+		return resp, fmt.Errorf("the sum of the accounts is %d, want 0", sum)
 	}
-	return a, nil
+	return resp, nil
 }
 
 // check waits for the nodes to converge and verifies that each transfer's receipt matches its
 // reported outcome. The load must be stopped first.
-func (b *bank) check(c *harness.Cluster) (found []load.Violation) {
+func (b *bank) check(c *harness.Cluster) (violations []load.Violation) {
 	c.T.Helper()
 	c.WaitSame()
 	receipts := c.Items(c.Leader(), receiptPrefix)
 
 	for n, outcome := range b.outcomes {
 		key := receiptPrefix + strconv.Itoa(n)
-		least, most := 0, 1
+		minWrites, maxWrites := 0, 1
 		switch outcome {
 		case noretry.Acked:
-			least = 1
+			minWrites = 1
 		case noretry.NotApplied:
-			most = 0
+			maxWrites = 0
 		}
 
-		if writes := receipts[key].Writes; writes < least || writes > most {
-			found = append(found, load.Violation{
-				Key: key, Acked: uint64(least), Writes: uint64(writes),
-				Lost: max(least-writes, 0), Doubled: max(writes-most, 0),
+		if writes := receipts[key].Writes; writes < minWrites || writes > maxWrites {
+			violations = append(violations, load.Violation{
+				Key: key, Acked: uint64(minWrites), Writes: uint64(writes),
+				Lost: max(minWrites-writes, 0), Doubled: max(writes-maxWrites, 0),
 			})
 		}
 	}
-	return found
+	return violations
 }

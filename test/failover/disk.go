@@ -10,7 +10,7 @@ import (
 
 // probeInterval is the delay between a diskProbe's writes. It is shorter than any stall worth
 // investigating.
-const probePause = 20 * time.Millisecond
+const probeInterval = 20 * time.Millisecond
 
 // A diskProbe repeatedly syncs a scratch file on the nodes' disk. If a cluster stall coincides with
 // an equally slow sync, the disk is to blame rather than dengine.
@@ -20,7 +20,7 @@ type diskProbe struct {
 }
 
 // A span is a time interval.
-type span struct{ from, to time.Time }
+type span struct{ start, end time.Time }
 
 // startDiskProbe probes the disk that contains dir until the test finishes.
 func startDiskProbe(t harness.T, dir string) *diskProbe {
@@ -31,25 +31,25 @@ func startDiskProbe(t harness.T, dir string) *diskProbe {
 	}
 
 	p := new(diskProbe)
-	ended := make(chan struct{})
-	var probing sync.WaitGroup
-	probing.Go(func() {
+	done := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for {
 			if err := p.sync(f); err != nil {
 				t.Errorf("probe the disk: %v", err)
 				return
 			}
 			select {
-			case <-ended:
+			case <-done:
 				return
-			case <-time.After(probePause):
+			case <-time.After(probeInterval):
 			}
 		}
 	})
 
 	t.Cleanup(func() {
-		close(ended)
-		probing.Wait()
+		close(done)
+		wg.Wait()
 		f.Close()
 	})
 	return p
@@ -58,12 +58,12 @@ func startDiskProbe(t harness.T, dir string) *diskProbe {
 // sync overwrites one block of f and records how long it takes to reach the disk.
 func (p *diskProbe) sync(f *os.File) error {
 	p.mu.Lock()
-	p.syncs = append(p.syncs, span{from: time.Now()})
+	p.syncs = append(p.syncs, span{start: time.Now()})
 	p.mu.Unlock()
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.syncs[len(p.syncs)-1].to = time.Now()
+		p.syncs[len(p.syncs)-1].end = time.Now()
 	}()
 
 	if _, err := f.WriteAt(make([]byte, 4096), 0); err != nil {
@@ -78,11 +78,11 @@ func (p *diskProbe) longest(during span) (longest time.Duration) {
 	defer p.mu.Unlock()
 
 	for _, s := range p.syncs {
-		if s.to.IsZero() {
-			s.to = time.Now()
+		if s.end.IsZero() {
+			s.end = time.Now()
 		}
-		if s.from.Before(during.to) && s.to.After(during.from) {
-			longest = max(longest, s.to.Sub(s.from))
+		if s.start.Before(during.end) && s.end.After(during.start) {
+			longest = max(longest, s.end.Sub(s.start))
 		}
 	}
 	return longest

@@ -105,26 +105,26 @@ func (e *etcd) listenBehind(name, caller, addr string) string {
 	if e.net == nil {
 		return addr
 	}
-	own := harness.FreePorts(e.t, 1)[0]
-	e.net.Add(name, caller, addr, own)
-	return own
+	listenAddr := harness.FreePorts(e.t, 1)[0]
+	e.net.Add(name, caller, addr, listenAddr)
+	return listenAddr
 }
 
 // etcdCallers returns a relay.Network.ReadCaller that identifies which member opened a connection.
 // It relies on members sending their own address in a header with every Raft request.
 func etcdCallers(peerPorts []string) func(*bufio.Reader) (string, error) {
 	return func(in *bufio.Reader) (string, error) {
-		var head []byte
-		for !bytes.Contains(head, []byte("\r\n\r\n")) {
+		var header []byte
+		for !bytes.Contains(header, []byte("\r\n\r\n")) {
 			var err error
-			head, err = in.Peek(max(len(head)+1, in.Buffered()))
+			header, err = in.Peek(max(len(header)+1, in.Buffered()))
 			if err != nil {
 				return "", err
 			}
 		}
 
 		for i, addr := range peerPorts {
-			if bytes.Contains(head, []byte("X-Peerurls: http://"+addr+"\r\n")) {
+			if bytes.Contains(header, []byte("X-Peerurls: http://"+addr+"\r\n")) {
 				return etcdName(i), nil
 			}
 		}
@@ -133,9 +133,9 @@ func etcdCallers(peerPorts []string) func(*bufio.Reader) (string, error) {
 }
 
 // prepare implements system. It always targets the leader.
-func (e *etcd) prepare(f Fault) (strike, heal func()) {
+func (e *etcd) prepare(f Fault) (inject, heal func()) {
 	victim := e.leader()
-	strike = func() { f.Strike(&harness.Cluster{T: e.t, Nodes: e.members, Net: e.net}, victim) }
+	inject = func() { f.Inject(&harness.Cluster{T: e.t, Nodes: e.members, Net: e.net}, victim) }
 
 	heal = func() {
 		switch {
@@ -150,7 +150,7 @@ func (e *etcd) prepare(f Fault) (strike, heal func()) {
 			return callEtcd(victim, "/v3/kv/range", etcdRange{Key: []byte("any")}, new(any)) // a linearizable read
 		})
 	}
-	return strike, heal
+	return inject, heal
 }
 
 // leader waits for the members to agree on a leader and returns it.
@@ -190,7 +190,7 @@ type etcdRange struct {
 }
 
 // check implements system.
-func (e *etcd) check(l *load.Load) (found []load.Violation) {
+func (e *etcd) check(l *load.Load) (violations []load.Violation) {
 	e.t.Helper()
 	for _, p := range e.members {
 		var page struct {
@@ -208,9 +208,9 @@ func (e *etcd) check(l *load.Load) (found []load.Violation) {
 		for _, kv := range page.Kvs {
 			items[string(kv.Key)] = harness.Item{Value: string(kv.Value), Writes: kv.Version}
 		}
-		found = appendViolations(e.t, found, l, items)
+		violations = appendViolations(e.t, violations, l, items)
 	}
-	return found
+	return violations
 }
 
 // callEtcd sends a request to a member's JSON gateway and decodes the response.

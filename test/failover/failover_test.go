@@ -8,28 +8,28 @@ import (
 	"github.com/dengine/dengine/internal/load"
 )
 
-func TestCompare(t *testing.T) {
+func TestCheckLimitsRecordsExceededLimits(t *testing.T) {
 	t.Parallel()
 	r := Row{StallP50: 50, StallMax: 120}
-	r.Compare(Limit{P50: 40 * time.Millisecond, Max: 200 * time.Millisecond}, nil)
-	if len(r.Over) != 1 || !strings.Contains(r.Over[0], "p50") {
-		t.Errorf("median stall too long: exceeded limits = %q, want only the p50 limit", r.Over)
+	r.CheckLimits(Limit{P50: 40 * time.Millisecond, Max: 200 * time.Millisecond}, nil)
+	if len(r.Exceeded) != 1 || !strings.Contains(r.Exceeded[0], "p50") {
+		t.Errorf("median stall too long: exceeded limits = %q, want only the p50 limit", r.Exceeded)
 	}
 
 	r = Row{StallMax: 120}
-	r.Compare(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 60})
-	if len(r.Over) != 1 {
-		t.Errorf("stall 60 ms longer than the control: exceeded limits = %q, want exactly one", r.Over)
+	r.CheckLimits(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 60})
+	if len(r.Exceeded) != 1 {
+		t.Errorf("stall 60 ms longer than the control: exceeded limits = %q, want exactly one", r.Exceeded)
 	}
 
 	r = Row{StallMax: 120}
-	r.Compare(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 80})
-	if len(r.Over) != 0 {
-		t.Errorf("stall 40 ms longer than the control: exceeded limits = %q, want none", r.Over)
+	r.CheckLimits(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 80})
+	if len(r.Exceeded) != 0 {
+		t.Errorf("stall 40 ms longer than the control: exceeded limits = %q, want none", r.Exceeded)
 	}
 }
 
-func TestSyncBesideAStall(t *testing.T) {
+func TestTableShowsSlowestSyncDuringLongestStall(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	between := func(from, to time.Duration) span {

@@ -12,21 +12,21 @@ import (
 
 // A Fault is a failure that can be injected into a cluster and later healed.
 type Fault struct {
-	Name     string
-	What     string
-	Attempts int // default number of attempts
-	Limit    Limit
-	Scope    Scope
-	Extra    bool            // only measured when requested by name
-	Needs    harness.Options // cluster options; if Bank is set, the load uses the bank's routes
-	Lasts    time.Duration   // time between Inject and Heal
+	Name        string
+	Description string
+	Attempts    int // default number of attempts
+	Limit       Limit
+	Scope       Scope
+	Optional    bool            // only measured when requested by name
+	Needs       harness.Options // cluster options; if Bank is set, the load uses the bank's routes
+	Lasts       time.Duration   // time between Inject and Heal
 
 	// MeasureFromHeal excludes the time before Heal is called from the stall. It is for faults that
 	// take down a majority.
-	FromHeal bool
+	MeasureFromHeal bool
 
 	Victim func(*harness.Cluster) *harness.Process // nil if the fault does not target a single node
-	Strike func(*harness.Cluster, *harness.Process)
+	Inject func(*harness.Cluster, *harness.Process)
 	Heal   func(*harness.Cluster, *harness.Process) // blocks until the cluster has fully recovered
 }
 
@@ -35,11 +35,11 @@ type Scope int
 
 // Each scope includes the ones before it.
 const (
-	OwnBalancer Scope = iota // dengine-lb only
+	DengineOnly Scope = iota // dengine-lb only
 	AllProxies               // adds TLS and third-party proxies
 	// AllFrontends includes etcd, so the fault's Inject function may only act on the leader's
 	// process or network links.
-	AllFronts
+	AllFrontends
 )
 
 // A Limit specifies the longest acceptable stall. A zero field means no limit.
@@ -52,111 +52,111 @@ type Limit struct {
 const Control = "none"
 
 // downtime is how long a stopped process stays down before it is restarted.
-const down = time.Second
+const downtime = time.Second
 
 // majorityLimit is the longest acceptable stall once a majority is back up.
 const majorityLimit = 500 * time.Millisecond
 
 // Faults returns all the faults, starting with the control.
 func Faults() []Fault {
-	silenceLimit := Limit{P50: 400 * time.Millisecond, Max: time.Second}
+	unresponsiveLimit := Limit{P50: 400 * time.Millisecond, Max: time.Second}
 	return append([]Fault{
 		{
-			Name: Control, What: "control, no fault", Attempts: 20, Scope: AllFronts, Lasts: down,
-			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
+			Name: Control, Description: "control, no fault", Attempts: 20, Scope: AllFrontends, Lasts: downtime,
+			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
-			Name: "kill-leader", What: "SIGKILL of the leader", Attempts: 50, Scope: AllFronts, Lasts: down,
+			Name: "kill-leader", Description: "SIGKILL of the leader", Attempts: 50, Scope: AllFrontends, Lasts: downtime,
 			Limit:  Limit{P50: 40 * time.Millisecond, Max: 250 * time.Millisecond},
-			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
+			Victim: (*harness.Cluster).Leader, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "kill-bank", What: "SIGKILL of the leader, routes of a bank", Attempts: 20, Scope: AllProxies, Lasts: down,
+			Name: "kill-bank", Description: "SIGKILL of the leader, routes of a bank", Attempts: 20, Scope: AllProxies, Lasts: downtime,
 			Needs:  harness.Options{Bank: true},
-			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
+			Victim: (*harness.Cluster).Leader, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "term-leader", What: "SIGTERM of the leader", Attempts: 50, Scope: AllFronts, Lasts: down,
+			Name: "term-leader", Description: "SIGTERM of the leader", Attempts: 50, Scope: AllFrontends, Lasts: downtime,
 			Limit:  Limit{P50: 20 * time.Millisecond, Max: 150 * time.Millisecond},
-			Victim: (*harness.Cluster).Leader, Strike: terminate, Heal: restart,
+			Victim: (*harness.Cluster).Leader, Inject: terminate, Heal: restart,
 		},
 		{
-			Name: "stop-leader", What: "SIGSTOP of the leader, SIGCONT after 10 s",
-			Attempts: 20, Scope: AllFronts, Lasts: 10 * time.Second,
-			Limit:  silenceLimit,
-			Victim: (*harness.Cluster).Leader, Strike: signal(syscall.SIGSTOP), Heal: resume,
+			Name: "stop-leader", Description: "SIGSTOP of the leader, SIGCONT after 10 s",
+			Attempts: 20, Scope: AllFrontends, Lasts: 10 * time.Second,
+			Limit:  unresponsiveLimit,
+			Victim: (*harness.Cluster).Leader, Inject: signal(syscall.SIGSTOP), Heal: resume,
 		},
 		{
-			Name: "dead-host", What: "the leader's host dies, and is back after 10 s",
-			Attempts: 10, Scope: AllFronts, Lasts: 10 * time.Second,
-			Limit:  silenceLimit,
-			Victim: (*harness.Cluster).Leader, Strike: killHost, Heal: restart,
+			Name: "dead-host", Description: "the leader's host dies, and is back after 10 s",
+			Attempts: 10, Scope: AllFrontends, Lasts: 10 * time.Second,
+			Limit:  unresponsiveLimit,
+			Victim: (*harness.Cluster).Leader, Inject: killHost, Heal: restart,
 		},
 		{
-			Name: "kill-follower", What: "SIGKILL of a follower", Attempts: 20, Scope: AllProxies, Lasts: down,
+			Name: "kill-follower", Description: "SIGKILL of a follower", Attempts: 20, Scope: AllProxies, Lasts: downtime,
 			Limit:  Limit{AboveControl: 50 * time.Millisecond},
-			Victim: follower, Strike: kill, Heal: restart,
+			Victim: follower, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "restart-leader", What: "the leader restarts while another node is down", Attempts: 20, Lasts: down,
+			Name: "restart-leader", Description: "the leader restarts while another node is down", Attempts: 20, Lasts: downtime,
 			Limit:  Limit{P50: majorityLimit},
-			Victim: (*harness.Cluster).Leader, Strike: restartAlone, Heal: startAll,
+			Victim: (*harness.Cluster).Leader, Inject: restartWithFollowerDown, Heal: startAll,
 		},
 		{
-			Name: "majority-returns", What: "a majority returns after the leader and a follower were killed",
-			Attempts: 20, Lasts: 2 * down, FromHeal: true,
+			Name: "majority-returns", Description: "a majority returns after the leader and a follower were killed",
+			Attempts: 20, Lasts: 2 * downtime, MeasureFromHeal: true,
 			Limit:  Limit{P50: majorityLimit},
-			Victim: (*harness.Cluster).Leader, Strike: killTwo, Heal: startOneByOne,
+			Victim: (*harness.Cluster).Leader, Inject: killMajority, Heal: startOneByOne,
 		},
 		{
-			Name: "rolling", What: "every node restarted, one after the other", Attempts: 10,
+			Name: "rolling", Description: "every node restarted, one after the other", Attempts: 10,
 			Limit:  Limit{Max: 150 * time.Millisecond},
-			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: restartAll,
+			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: restartAll,
 		},
 		{
-			Name: "grow", What: "members added and removed: 1, 3, 5, 7 and 3 nodes", Attempts: 3,
+			Name: "grow", Description: "members added and removed: 1, 3, 5, 7 and 3 nodes", Attempts: 3,
 			Limit: Limit{P50: 150 * time.Millisecond}, Needs: harness.Options{Nodes: 1},
-			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
+			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{
-			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s",
-			Attempts: 10, Scope: AllFronts, Lasts: 5 * time.Second,
-			Limit: silenceLimit, Needs: harness.Options{Relays: true},
-			Victim: (*harness.Cluster).Leader, Strike: cutOff, Heal: reconnect,
+			Name: "cut-leader", Description: "leader cut off from followers and clients for 5 s",
+			Attempts: 10, Scope: AllFrontends, Lasts: 5 * time.Second,
+			Limit: unresponsiveLimit, Needs: harness.Options{Relays: true},
+			Victim: (*harness.Cluster).Leader, Inject: isolate, Heal: reconnect,
 		},
 		{
-			Name: "disk-error", What: "leader's log disk returns errors", Attempts: 10, Lasts: down,
+			Name: "disk-error", Description: "leader's log disk returns errors", Attempts: 10, Lasts: downtime,
 			Limit: Limit{P50: 100 * time.Millisecond, Max: time.Second}, Needs: harness.Options{Faults: true},
-			Victim: (*harness.Cluster).Leader, Strike: diskError, Heal: replaceDisk,
+			Victim: (*harness.Cluster).Leader, Inject: failDisk, Heal: replaceDisk,
 		},
 		{
-			Name: "disk-hang", What: "leader's log disk hangs, answers after 10 s", Attempts: 10, Lasts: 10 * time.Second,
+			Name: "disk-hang", Description: "leader's log disk hangs, answers after 10 s", Attempts: 10, Lasts: 10 * time.Second,
 			Limit: Limit{P50: 2500 * time.Millisecond, Max: 4 * time.Second}, Needs: harness.Options{Faults: true},
-			Victim: (*harness.Cluster).Leader, Strike: diskHang, Heal: diskAnswers,
+			Victim: (*harness.Cluster).Leader, Inject: hangDisk, Heal: resumeDisk,
 		},
-	}, extras()...)
+	}, optionalFaults()...)
 }
 
 // optionalFaults returns faults that isolate the effect of a single mechanism.
-func extras() []Fault {
+func optionalFaults() []Fault {
 	return []Fault{
 		{
-			Name: "mute-leader", What: "SIGKILL of a leader that has applied writes and sent no responses",
-			Attempts: 10, Lasts: down, Extra: true,
+			Name: "mute-leader", Description: "SIGKILL of a leader that has applied writes and sent no responses",
+			Attempts: 10, Lasts: downtime, Optional: true,
 			Needs:  harness.Options{Relays: true, Faults: true},
-			Victim: (*harness.Cluster).Leader, Strike: muteAndKill, Heal: restart,
+			Victim: (*harness.Cluster).Leader, Inject: muteAndKill, Heal: restart,
 		},
 		{
-			Name: "million-keys", What: "control for backup: no fault, a million keys",
-			Attempts: 5, Lasts: 5 * time.Second, Extra: true,
+			Name: "million-keys", Description: "control for backup: no fault, a million keys",
+			Attempts: 5, Lasts: 5 * time.Second, Optional: true,
 			Needs:  harness.Options{Keys: 1_000_000},
-			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
+			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
-			Name: "backup", What: "backup of a million keys from the leader to the disk of its log", Attempts: 5, Extra: true,
+			Name: "backup", Description: "backup of a million keys from the leader to the disk of its log", Attempts: 5, Optional: true,
 			Needs:  harness.Options{Keys: 1_000_000},
 			Victim: (*harness.Cluster).Leader,
-			Strike: func(_ *harness.Cluster, p *harness.Process) { p.Backup() },
+			Inject: func(_ *harness.Cluster, p *harness.Process) { p.Backup() },
 			Heal:   func(*harness.Cluster, *harness.Process) {},
 		},
 	}
@@ -182,14 +182,14 @@ func killHost(_ *harness.Cluster, p *harness.Process) { p.KillHost() }
 
 // restartWithFollowerDown kills a follower and then restarts the leader, so there is no majority
 // until the leader is back.
-func restartAlone(c *harness.Cluster, p *harness.Process) {
+func restartWithFollowerDown(c *harness.Cluster, p *harness.Process) {
 	follower(c).Kill()
 	p.Kill()
 	p.Start()
 }
 
 // killMajority kills p and a follower, leaving one of the three nodes running.
-func killTwo(c *harness.Cluster, p *harness.Process) {
+func killMajority(c *harness.Cluster, p *harness.Process) {
 	follower(c).Kill()
 	p.Kill()
 }
@@ -227,7 +227,7 @@ func signal(s syscall.Signal) func(*harness.Cluster, *harness.Process) {
 
 func resume(c *harness.Cluster, p *harness.Process) {
 	p.Signal(syscall.SIGCONT)
-	awaitComplete(c, p)
+	waitForRecovery(c, p)
 }
 
 func restart(c *harness.Cluster, p *harness.Process) {
@@ -235,11 +235,11 @@ func restart(c *harness.Cluster, p *harness.Process) {
 		c.Net.Heal()
 	}
 	p.Start()
-	awaitComplete(c, p)
+	waitForRecovery(c, p)
 }
 
 // waitForRecovery waits until every node is ready and p has caught up.
-func awaitComplete(c *harness.Cluster, p *harness.Process) {
+func waitForRecovery(c *harness.Cluster, p *harness.Process) {
 	c.WaitReady()
 	c.WaitCaughtUp(p)
 }
@@ -260,17 +260,17 @@ func resize(sizes ...int) func(*harness.Cluster, *harness.Process) {
 	}
 }
 
-func cutOff(c *harness.Cluster, p *harness.Process) { c.Net.Sever(c.Net.Around(p.Name)...) }
+func isolate(c *harness.Cluster, p *harness.Process) { c.Net.Sever(c.Net.Around(p.Name)...) }
 
 func reconnect(c *harness.Cluster, p *harness.Process) {
-	awaitOtherLeader(c, p)
+	waitForNewLeader(c, p)
 	c.Net.Heal()
-	awaitComplete(c, p)
+	waitForRecovery(c, p)
 }
 
 // waitForNewLeader waits until a node other than p is the leader. This ensures that the fault
 // actually took effect.
-func awaitOtherLeader(c *harness.Cluster, p *harness.Process) {
+func waitForNewLeader(c *harness.Cluster, p *harness.Process) {
 	harness.Eventually(c.T, "a leader other than "+p.Name, func() error {
 		if c.Leader() == p {
 			return errors.New("the leader has not changed, so the fault had no effect")
@@ -280,7 +280,7 @@ func awaitOtherLeader(c *harness.Cluster, p *harness.Process) {
 }
 
 // failDisk makes p's disk return errors and checks that p exits with status 1.
-func diskError(c *harness.Cluster, p *harness.Process) {
+func failDisk(c *harness.Cluster, p *harness.Process) {
 	p.Fault("error")
 	harness.Eventually(c.T, p.Name+" to exit after the disk failure", func() error {
 		if p.Running() {
@@ -298,12 +298,12 @@ func replaceDisk(c *harness.Cluster, p *harness.Process) {
 	restart(c, p)
 }
 
-func diskHang(_ *harness.Cluster, p *harness.Process) { p.Fault("hang") }
+func hangDisk(_ *harness.Cluster, p *harness.Process) { p.Fault("hang") }
 
-func diskAnswers(c *harness.Cluster, p *harness.Process) {
-	awaitOtherLeader(c, p)
+func resumeDisk(c *harness.Cluster, p *harness.Process) {
+	waitForNewLeader(c, p)
 	p.HealFaults()
-	awaitComplete(c, p)
+	waitForRecovery(c, p)
 }
 
 // muteAndKill drops the leader's responses, lets it apply a few writes, and then kills it. This

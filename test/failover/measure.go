@@ -24,12 +24,12 @@ import (
 
 // The measurement window extends from leadTime before a fault is injected until SettleTime after it
 // is healed.
-const lead, Settle = 100 * time.Millisecond, 2 * time.Second
+const leadTime, SettleTime = 100 * time.Millisecond, 2 * time.Second
 
 const (
-	warmUp        = 200 // minimum number of successful writes before the first fault
-	burst         = 24  // extra writes sent just before a fault, so that some are in flight
-	answerTimeout = 2 * time.Minute
+	warmUpWrites    = 200 // minimum number of successful writes before the first fault
+	burstWrites     = 24  // extra writes sent just before a fault, so that some are in flight
+	responseTimeout = 2 * time.Minute
 )
 
 // LoadProfile returns a load with the given numbers of writes and reads per second. Each client
@@ -49,14 +49,14 @@ type Setup struct {
 
 	// FlushDisk flushes dirty pages, such as freshly built binaries, before measuring. Otherwise
 	// the kernel would write them back mid-run, delaying every fsync by 200 ms or more.
-	FlushesDisk bool
+	FlushDisk bool
 }
 
 // An attempt holds the results of injecting a fault once.
 type attempt struct {
-	stall time.Duration // longest time without a successful write in the window
-	sync  time.Duration // slowest diskProbe sync during the stall
-	back  time.Duration // time from calling Heal until the cluster has fully recovered
+	stall    time.Duration // longest time without a successful write in the window
+	sync     time.Duration // slowest diskProbe sync during the stall
+	recovery time.Duration // time from calling Heal until the cluster has fully recovered
 }
 
 // Measure starts a cluster under load, injects the fault s.Attempts times, and verifies every key
@@ -73,24 +73,24 @@ func Measure(t harness.T, s Setup) Row {
 		}
 	})
 
-	sys, to := startSystem(t, s)
-	AwaitFront(t, to.addr, to.tls)
-	if s.FlushesDisk {
+	sys, tgt := startSystem(t, s)
+	WaitForFrontend(t, tgt.addr, tgt.tls)
+	if s.FlushDisk {
 		syscall.Sync()
 	}
 
-	disk := startDiskProbe(t, to.dir)
-	s.Load.Service = to.service
-	l = load.Start(to.addr, to.tls, s.Load)
-	AwaitWrites(t, l, max(warmUp, s.Load.Writers)) // readers need every writer's key to exist
+	disk := startDiskProbe(t, tgt.dir)
+	s.Load.Service = tgt.service
+	l = load.Start(tgt.addr, tgt.tls, s.Load)
+	AwaitWrites(t, l, max(warmUpWrites, s.Load.Writers)) // readers need every writer's key to exist
 
 	var attempts []attempt
 	cpu := meter.ReadMachineTime()
 	for i := range s.Attempts {
-		a := attemptOne(t, l, sys, disk, s.Fault, s.Settle)
+		a := runAttempt(t, l, sys, disk, s.Fault, s.Settle)
 		attempts = append(attempts, a)
 		t.Logf("attempt %d of %d: stall %v (longest fdatasync in it %v), recovery %v", i+1, s.Attempts,
-			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.back.Round(time.Millisecond))
+			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.recovery.Round(time.Millisecond))
 	}
 	stolen := meter.ReadMachineTime().StolenSince(cpu)
 
@@ -102,18 +102,18 @@ func Measure(t harness.T, s Setup) Row {
 
 // WaitForFrontend waits until a number of consecutive writes have succeeded. A proxy can take a
 // while to find the leader, and errors during that time should not count against it.
-func AwaitFront(t harness.T, addr string, encryption *tls.Config) {
+func WaitForFrontend(t harness.T, addr string, tlsConfig *tls.Config) {
 	t.Helper()
-	const inARow = 50
-	c := &noretry.Client{Addr: addr, TLS: encryption, Timeout: answerTimeout}
+	const wantStreak = 50
+	c := &noretry.Client{Addr: addr, TLS: tlsConfig, Timeout: responseTimeout}
 	defer c.Close()
 
-	good := 0
+	streak := 0
 	harness.Eventually(t, "writes through "+addr, func() error {
-		for ; good < inARow; good++ {
-			if a, err := c.Do(http.MethodPut, "/kv/warm-up", nil); noretry.OutcomeOf(a, err) != noretry.Acked {
-				good = 0
-				return fmt.Errorf("%s", noretry.Reason(a, err))
+		for ; streak < wantStreak; streak++ {
+			if resp, err := c.Do(http.MethodPut, "/kv/warm-up", nil); noretry.OutcomeOf(resp, err) != noretry.Acked {
+				streak = 0
+				return fmt.Errorf("%s", noretry.Reason(resp, err))
 			}
 		}
 		return nil
@@ -134,77 +134,77 @@ func AwaitWrites(t harness.T, l *load.Load, n int) {
 
 // CheckNodes waits for the running nodes to converge and verifies their data against the responses
 // that l received. It returns at most one violation per key. The load must be stopped first.
-func CheckNodes(l *load.Load, c *harness.Cluster) (found []load.Violation) {
+func CheckNodes(l *load.Load, c *harness.Cluster) (violations []load.Violation) {
 	c.T.Helper()
 	c.WaitSame()
 	for _, p := range c.Nodes {
 		if p.Running() {
-			found = appendViolations(c.T, found, l, c.Items(p, load.KeyPrefix))
+			violations = appendViolations(c.T, violations, l, c.Items(p, load.KeyPrefix))
 		}
 	}
-	return found
+	return violations
 }
 
 // appendViolations verifies one member's items against the responses that l received. It appends
 // any new violations, skipping keys that are already listed.
-func appendViolations(t harness.T, found []load.Violation, l *load.Load, items map[string]harness.Item) []load.Violation {
+func appendViolations(t harness.T, violations []load.Violation, l *load.Load, items map[string]harness.Item) []load.Violation {
 	t.Helper()
-	wrong, err := l.Check(func(key string) (string, uint64, error) { return items[key].Value, uint64(items[key].Writes), nil })
+	found, err := l.Check(func(key string) (string, uint64, error) { return items[key].Value, uint64(items[key].Writes), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	for _, v := range wrong {
-		if !slices.ContainsFunc(found, func(f load.Violation) bool { return f.Key == v.Key }) {
-			found = append(found, v)
+	for _, v := range found {
+		if !slices.ContainsFunc(violations, func(f load.Violation) bool { return f.Key == v.Key }) {
+			violations = append(violations, v)
 		}
 	}
-	return found
+	return violations
 }
 
 // runAttempt injects and heals the fault once.
-func attemptOne(t harness.T, l *load.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
-	strike, heal := sys.prepare(f)
+func runAttempt(t harness.T, l *load.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
+	inject, heal := sys.prepare(f)
 	l.Second() // start a new measurement window
-	time.Sleep(lead)
-	l.Burst(burst)
-	strike()
+	time.Sleep(leadTime)
+	l.Burst(burstWrites)
+	inject()
 	time.Sleep(f.Lasts)
 
 	start := time.Now()
 	heal()
-	a.back = time.Since(start)
+	a.recovery = time.Since(start)
 	time.Sleep(settle)
 
-	found := l.Second()
-	a.stall = found.Stall
-	a.sync = disk.longest(span{found.Stalled, found.Stalled.Add(found.Stall)})
-	if before := start.Sub(found.Stalled); f.FromHeal && before > 0 {
+	window := l.Second()
+	a.stall = window.Stall
+	a.sync = disk.longest(span{window.Stalled, window.Stalled.Add(window.Stall)})
+	if before := start.Sub(window.Stalled); f.MeasureFromHeal && before > 0 {
 		a.stall -= before
 	}
 
-	isOver := f.Limit.Max > 0 && a.stall > f.Limit.Max
-	if d, ok := sys.(*dengine); ok && isOver && d.cluster.LB != nil {
-		explain(t, d.cluster, found.Stalled, a.stall)
+	exceeded := f.Limit.Max > 0 && a.stall > f.Limit.Max
+	if d, ok := sys.(*dengine); ok && exceeded && d.cluster.LB != nil {
+		logStall(t, d.cluster, window.Stalled, a.stall)
 	}
 	return a
 }
 
 // logMargin is how much context logStall prints on either side of a stall.
-const around = 50 * time.Millisecond
+const logMargin = 50 * time.Millisecond
 
 // logStall prints the merged logs of all dengine processes from around the time of a stall.
-func explain(t harness.T, c *harness.Cluster, begin time.Time, length time.Duration) {
+func logStall(t harness.T, c *harness.Cluster, start time.Time, duration time.Duration) {
 	var lines []logLine
 	for _, p := range append(slices.Clone(c.Nodes), c.LB) {
 		if p != nil {
-			lines = append(lines, readLog(p.Name, p.Log())...)
+			lines = append(lines, parseLog(p.Name, p.Log())...)
 		}
 	}
 
 	const none = "No process logged anything, so there was no election. If fdatasync took as long, the disk has stalled."
 	t.Logf("a stall of %v, and the logs around it (0 is its start):\n%s",
-		length.Round(time.Millisecond), cmp.Or(window(lines, begin, begin.Add(length)), none))
+		duration.Round(time.Millisecond), cmp.Or(formatLogWindow(lines, start, start.Add(duration)), none))
 }
 
 // logLine is one line of a process's log.
@@ -216,7 +216,7 @@ type logLine struct {
 
 // parseLog parses log lines that are either JSON or start with a timestamp and a tab. Other lines
 // are skipped.
-func readLog(name, log string) []logLine {
+func parseLog(name, log string) []logLine {
 	var lines []logLine
 	for text := range strings.Lines(log) {
 		var stamp struct{ TS time.Time }
@@ -233,11 +233,11 @@ func readLog(name, log string) []logLine {
 
 // formatLogWindow formats the lines logged within logMargin of [from, to], with timestamps relative
 // to the start.
-func window(lines []logLine, from, to time.Time) string {
+func formatLogWindow(lines []logLine, from, to time.Time) string {
 	slices.SortStableFunc(lines, func(a, b logLine) int { return a.at.Compare(b.at) })
 	var out strings.Builder
 	for _, l := range lines {
-		if l.at.After(from.Add(-around)) && l.at.Before(to.Add(around)) {
+		if l.at.After(from.Add(-logMargin)) && l.at.Before(to.Add(logMargin)) {
 			fmt.Fprintf(&out, "%+8.1f ms %s %s\n", l.at.Sub(from).Seconds()*1000, l.name, l.text)
 		}
 	}

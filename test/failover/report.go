@@ -31,29 +31,29 @@ type Row struct {
 	Reasons     map[string]int `json:"reasons,omitempty"`
 	Examples    []string       `json:"examples,omitempty"` // keys with lost or duplicated writes
 
-	StallP50  float64 `json:"stall_p50_ms"`
-	StallP99  float64 `json:"stall_p99_ms"`
-	StallMax  float64 `json:"stall_max_ms"`
-	SyncInMax float64 `json:"sync_in_max_ms"` // slowest disk probe during the longest stall
-	Slowest   float64 `json:"slowest_ms"`     // slowest request
-	BackP50   float64 `json:"back_p50_ms"`    // time from healing the fault to full recovery
-	BackMax   float64 `json:"back_max_ms"`
+	StallP50        float64 `json:"stall_p50_ms"`
+	StallP99        float64 `json:"stall_p99_ms"`
+	StallMax        float64 `json:"stall_max_ms"`
+	SyncDuringStall float64 `json:"sync_in_max_ms"` // slowest disk probe during the longest stall
+	Slowest         float64 `json:"slowest_ms"`     // slowest request
+	RecoveryP50     float64 `json:"back_p50_ms"`    // time from healing the fault to full recovery
+	RecoveryMax     float64 `json:"back_max_ms"`
 
 	Stolen float64 `json:"stolen_percent"` // CPU time that the hypervisor gave to other VMs
 
-	Over    []string `json:"over,omitempty"`    // limits that were exceeded
-	Problem string   `json:"problem,omitempty"` // why the measurement failed, if it did
+	Exceeded []string `json:"over,omitempty"`    // limits that were exceeded
+	Problem  string   `json:"problem,omitempty"` // why the measurement failed, if it did
 }
 
 // Unmeasured returns a placeholder row for a measurement that could not be completed.
 func Unmeasured(s Setup, problem string) Row {
-	return Row{Name: s.Fault.Name, Fault: s.Fault.What, Front: s.Front.What, Problem: problem}
+	return Row{Name: s.Fault.Name, Fault: s.Fault.Description, Front: s.Front.Description, Problem: problem}
 }
 
 func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.Violation) Row {
 	failed := total.Writes - total.Acked
 	r := Row{
-		Name: s.Fault.Name, Fault: s.Fault.What, Front: s.Front.What, Attempts: len(attempts),
+		Name: s.Fault.Name, Fault: s.Fault.Description, Front: s.Front.Description, Attempts: len(attempts),
 		Writes: total.Writes, Failed: failed, Reads: total.Requests - total.Writes, FailedReads: total.Errors - failed,
 		StaleReads: total.Stale, Reasons: total.Reasons, Slowest: ms(total.Worst.Took),
 	}
@@ -65,19 +65,19 @@ func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.V
 		}
 	}
 
-	var stalls, backs []time.Duration
+	var stalls, recoveries []time.Duration
 	for _, a := range attempts {
-		stalls, backs = append(stalls, a.stall), append(backs, a.back)
+		stalls, recoveries = append(stalls, a.stall), append(recoveries, a.recovery)
 		if a.stall == slices.Max(stalls) {
-			r.SyncInMax = ms(a.sync)
+			r.SyncDuringStall = ms(a.sync)
 		}
 	}
 
 	r.StallP50 = ms(stats.Quantile(stalls, 0.5))
 	r.StallP99 = ms(stats.Quantile(stalls, 0.99))
 	r.StallMax = ms(stats.Quantile(stalls, 1))
-	r.BackP50 = ms(stats.Quantile(backs, 0.5))
-	r.BackMax = ms(stats.Quantile(backs, 1))
+	r.RecoveryP50 = ms(stats.Quantile(recoveries, 0.5))
+	r.RecoveryMax = ms(stats.Quantile(recoveries, 1))
 	return r
 }
 
@@ -87,17 +87,17 @@ func ms(d time.Duration) float64 {
 
 // CheckLimits records any exceeded limits in r.Exceeded. If control is nil, limit.AboveControl is
 // ignored.
-func (r *Row) Compare(limit Limit, control *Row) {
-	over := func(what string, got float64, limit time.Duration) {
+func (r *Row) CheckLimits(limit Limit, control *Row) {
+	check := func(what string, got float64, limit time.Duration) {
 		if limit > 0 && got > ms(limit) {
-			r.Over = append(r.Over, fmt.Sprintf("stall %s is %v ms, the limit is %v ms", what, got, ms(limit)))
+			r.Exceeded = append(r.Exceeded, fmt.Sprintf("stall %s is %v ms, the limit is %v ms", what, got, ms(limit)))
 		}
 	}
 
-	over("p50", r.StallP50, limit.P50)
-	over("max", r.StallMax, limit.Max)
+	check("p50", r.StallP50, limit.P50)
+	check("max", r.StallMax, limit.Max)
 	if limit.AboveControl > 0 && control != nil {
-		over("max", r.StallMax, limit.AboveControl+time.Duration(control.StallMax*float64(time.Millisecond)))
+		check("max", r.StallMax, limit.AboveControl+time.Duration(control.StallMax*float64(time.Millisecond)))
 	}
 }
 
@@ -108,7 +108,7 @@ func (r Row) Bad() bool {
 
 // WriteTable writes rows as a Markdown table, followed by notes.
 func WriteTable(w io.Writer, rows []Row) error {
-	head := []string{
+	header := []string{
 		"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled",
 		"stall p50", "p99", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen",
 	}
@@ -117,7 +117,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 		cells = append(cells, r.cells())
 	}
 
-	out := stats.Table(head, cells)
+	out := stats.Table(header, cells)
 	for _, r := range rows {
 		for _, note := range r.notes() {
 			out += fmt.Sprintf("\n- %s, %s: %s", r.Fault, r.Front, note)
@@ -133,15 +133,15 @@ func (r Row) cells() []string {
 	}
 
 	mark := ""
-	if len(r.Over) > 0 {
+	if len(r.Exceeded) > 0 {
 		mark = " (over)"
 	}
 	out := []string{r.Fault, r.Front}
 	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Doubled} {
 		out = append(out, fmt.Sprint(n))
 	}
-	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.SyncInMax),
-		FormatMillis(r.Slowest), FormatMillis(r.BackP50), fmt.Sprintf("%.0f %%", r.Stolen))
+	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.SyncDuringStall),
+		FormatMillis(r.Slowest), FormatMillis(r.RecoveryP50), fmt.Sprintf("%.0f %%", r.Stolen))
 }
 
 // FormatMillis formats a duration in milliseconds for display.
@@ -158,9 +158,9 @@ func (r Row) notes() []string {
 		return append(out, r.Problem)
 	}
 
-	out = append(out, r.Over...)
-	for _, why := range slices.Sorted(maps.Keys(r.Reasons)) {
-		out = append(out, fmt.Sprintf("%d × %s", r.Reasons[why], why))
+	out = append(out, r.Exceeded...)
+	for _, reason := range slices.Sorted(maps.Keys(r.Reasons)) {
+		out = append(out, fmt.Sprintf("%d × %s", r.Reasons[reason], reason))
 	}
 	if r.StaleReads > 0 {
 		out = append(out, fmt.Sprintf("%d reads did not return a write that was acknowledged before", r.StaleReads))

@@ -14,7 +14,7 @@ import (
 type system interface {
 	// prepare picks a victim and returns functions that inject and heal the fault. heal blocks
 	// until the cluster has fully recovered.
-	prepare(Fault) (strike, heal func())
+	prepare(Fault) (inject, heal func())
 
 	// check verifies each member's data against the responses that the load received. The load must
 	// be stopped first.
@@ -40,62 +40,62 @@ func startSystem(t harness.T, s Setup) (system, target) {
 
 // dengine implements system for a dengine cluster.
 type dengine struct {
-	cluster *harness.Cluster
-	bank    *bank            // if nil, the load uses /kv
-	entry   *harness.Process // the node that clients connect to; nil if they use a proxy
-	settle  time.Duration    // see Setup.Settle
+	cluster   *harness.Cluster
+	bank      *bank            // if nil, the load uses /kv
+	entryNode *harness.Process // the node that clients connect to; nil if they use a proxy
+	settle    time.Duration    // see Setup.Settle
 }
 
 func startDengine(t harness.T, s Setup) (*dengine, target) {
 	t.Helper()
 	o := s.Fault.Needs
-	o.NoLB = s.Front.Rival() || s.Front.IsDirect
+	o.NoLB = s.Front.ThirdParty() || s.Front.Direct
 	o.TLS = s.Front.TLS
 	o.NodeArgs = slices.Concat(o.NodeArgs, s.Front.NodeArgs)
 	c := harness.Start(t, o)
 
 	d := &dengine{cluster: c, settle: s.Settle}
-	to := target{tls: c.TLS, dir: filepath.Dir(c.Nodes[0].Dir)}
-	if s.Front.IsDirect {
-		d.entry = follower(c)
-		to.addr = d.entry.HTTP
+	tgt := target{tls: c.TLS, dir: filepath.Dir(c.Nodes[0].Dir)}
+	if s.Front.Direct {
+		d.entryNode = follower(c)
+		tgt.addr = d.entryNode.HTTP
 	} else {
-		to.addr = s.Front.Start(t, c, s.Root)
+		tgt.addr = s.Front.Start(t, c, s.Root)
 	}
 	if o.Bank {
 		d.bank = new(bank)
-		to.service = d.bank
+		tgt.service = d.bank
 	}
-	return d, to
+	return d, tgt
 }
 
 // prepare implements system.
-func (d *dengine) prepare(f Fault) (strike, heal func()) {
+func (d *dengine) prepare(f Fault) (inject, heal func()) {
 	c := d.cluster
-	if d.entry != nil {
-		d.spareEntry()
+	if d.entryNode != nil {
+		d.demoteEntryNode()
 	}
 	var victim *harness.Process
 	if f.Victim != nil {
 		victim = f.Victim(c)
 	}
-	return func() { f.Strike(c, victim) }, func() { f.Heal(c, victim) }
+	return func() { f.Inject(c, victim) }, func() { f.Heal(c, victim) }
 }
 
 // demoteEntryNode moves leadership away from the node that clients connect to, so that it survives
 // the next fault. It then lets the new leader settle for as long as it would after a fault, because
 // followers use a longer timeout during a leader's first second.
-func (d *dengine) spareEntry() {
+func (d *dengine) demoteEntryNode() {
 	c := d.cluster
-	if c.Leader() != d.entry {
+	if c.Leader() != d.entryNode {
 		return
 	}
 
-	harness.Eventually(c.T, "a leader other than "+d.entry.Name, func() error {
-		if c.Leader() != d.entry {
+	harness.Eventually(c.T, "a leader other than "+d.entryNode.Name, func() error {
+		if c.Leader() != d.entryNode {
 			return nil
 		}
-		return d.entry.Transfer(follower(c).Name)
+		return d.entryNode.Transfer(follower(c).Name)
 	})
 	c.WaitReady()
 	time.Sleep(d.settle)

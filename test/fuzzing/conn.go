@@ -11,46 +11,46 @@ import (
 
 // closeTimeout is how long a server has to close a Conn. A correct server never hits it, because
 // reads never block.
-const patience = 30 * time.Second
+const closeTimeout = 30 * time.Second
 
 // A Conn is an in-memory connection whose peer has sent all of its data and gone idle. Reading past
 // the end of the data times out immediately, so fuzz targets never have to wait for a real timeout.
 type Conn struct {
-	sent  []byte
-	ended chan struct{}
+	input []byte
+	done  chan struct{}
 
-	mu   sync.Mutex
-	rest []byte
-	out  bytes.Buffer
+	mu     sync.Mutex
+	unread []byte
+	out    bytes.Buffer
 }
 
 // NewConn returns a Conn that delivers the given input to the server.
 func NewConn(in []byte) *Conn {
-	return &Conn{sent: in, rest: in, ended: make(chan struct{})}
+	return &Conn{input: in, unread: in, done: make(chan struct{})}
 }
 
 // Output waits for the server to close the connection and returns everything that it wrote. It
 // fails the test if the connection stays open.
 func (c *Conn) Answered(t testing.TB) []byte {
 	t.Helper()
-	limit := time.NewTimer(patience)
-	defer limit.Stop()
+	timer := time.NewTimer(closeTimeout)
+	defer timer.Stop()
 	select {
-	case <-c.ended:
-	case <-limit.C:
+	case <-c.done:
+	case <-timer.C:
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.closed() {
-		t.Fatalf("server did not close the connection; input %q, output %q", c.sent, c.out.Bytes())
+		t.Fatalf("server did not close the connection; input %q, output %q", c.input, c.out.Bytes())
 	}
 	return c.out.Bytes()
 }
 
 func (c *Conn) closed() bool {
 	select {
-	case <-c.ended:
+	case <-c.done:
 		return true
 	default:
 		return false
@@ -64,12 +64,12 @@ func (c *Conn) Read(p []byte) (int, error) {
 	switch {
 	case c.closed():
 		return 0, net.ErrClosed
-	case len(c.rest) == 0:
+	case len(c.unread) == 0:
 		return 0, os.ErrDeadlineExceeded
 	}
 
-	n := copy(p, c.rest)
-	c.rest = c.rest[n:]
+	n := copy(p, c.unread)
+	c.unread = c.unread[n:]
 	return n, nil
 }
 
@@ -88,7 +88,7 @@ func (c *Conn) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.closed() {
-		close(c.ended)
+		close(c.done)
 	}
 	return nil
 }

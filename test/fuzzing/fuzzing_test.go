@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-func TestReadRequest(t *testing.T) {
+func TestReadRequestConsumesExactlyOneRequest(t *testing.T) {
 	t.Parallel()
 	const next = "GET /next HTTP/1.1\r\nHost: x\r\n\r\n"
 	for in, want := range map[string]struct {
@@ -30,7 +30,7 @@ func TestReadRequest(t *testing.T) {
 		"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n":    {err: fuzzing.ErrMalformed},
 	} {
 		r := bufio.NewReader(strings.NewReader(in))
-		q, err := fuzzing.ReadRequest(r)
+		req, err := fuzzing.ReadRequest(r)
 		if !errors.Is(err, want.err) {
 			t.Errorf("ReadRequest(%q): error = %v, want %v", in, err, want.err)
 			continue
@@ -39,14 +39,14 @@ func TestReadRequest(t *testing.T) {
 			continue
 		}
 
-		if q.Target != want.target {
-			t.Errorf("ReadRequest(%q): target = %q, want %q", in, q.Target, want.target)
+		if req.Target != want.target {
+			t.Errorf("ReadRequest(%q): target = %q, want %q", in, req.Target, want.target)
 		}
-		if string(q.Body) != want.body {
-			t.Errorf("ReadRequest(%q): body = %q, want %q", in, q.Body, want.body)
+		if string(req.Body) != want.body {
+			t.Errorf("ReadRequest(%q): body = %q, want %q", in, req.Body, want.body)
 		}
-		if q.Host != "x" {
-			t.Errorf("ReadRequest(%q): host = %q, want %q", in, q.Host, "x")
+		if req.Host != "x" {
+			t.Errorf("ReadRequest(%q): host = %q, want %q", in, req.Host, "x")
 		}
 
 		wantRest := next
@@ -60,33 +60,33 @@ func TestReadRequest(t *testing.T) {
 }
 
 // fakeT is a testing.TB that records failures instead of reporting them.
-type recorder struct {
+type fakeT struct {
 	testing.TB
 	failed bool
 }
 
-func (r *recorder) Helper()               {}
-func (r *recorder) Errorf(string, ...any) { r.failed = true }
+func (r *fakeT) Helper()               {}
+func (r *fakeT) Errorf(string, ...any) { r.failed = true }
 
 // CheckRequests must fail if a server mistakes a request's body for another request.
-func TestUnderstoodDetectsASmuggledRequest(t *testing.T) {
+func TestCheckRequestsDetectsSmuggling(t *testing.T) {
 	t.Parallel()
 	in := []byte("PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 32\r\n\r\nGET /b HTTP/1.1\r\nHost: x\r\n\r\n....")
-	whole := fuzzing.Request{Method: "PUT", Target: "/a", Host: "x", Body: in[len(in)-32:]}
-	short := whole
-	short.Body = nil
+	complete := fuzzing.Request{Method: "PUT", Target: "/a", Host: "x", Body: in[len(in)-32:]}
+	truncated := complete
+	truncated.Body = nil
 
 	for _, c := range []struct {
-		got  []fuzzing.Request
-		fail bool
+		got      []fuzzing.Request
+		wantFail bool
 	}{
-		{[]fuzzing.Request{whole}, false},
-		{[]fuzzing.Request{short, {Method: "GET", Target: "/b", Host: "x"}}, true},
-		{[]fuzzing.Request{whole, {Method: "GET", Target: "/b", Host: "x"}}, true},
+		{[]fuzzing.Request{complete}, false},
+		{[]fuzzing.Request{truncated, {Method: "GET", Target: "/b", Host: "x"}}, true},
+		{[]fuzzing.Request{complete, {Method: "GET", Target: "/b", Host: "x"}}, true},
 	} {
-		r := new(recorder)
-		if fuzzing.Understood(r, in, c.got); r.failed != c.fail {
-			t.Errorf("CheckRequests(%+v): failed = %v, want %v", c.got, r.failed, c.fail)
+		r := new(fakeT)
+		if fuzzing.Understood(r, in, c.got); r.failed != c.wantFail {
+			t.Errorf("CheckRequests(%+v): failed = %v, want %v", c.got, r.failed, c.wantFail)
 		}
 	}
 }

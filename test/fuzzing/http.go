@@ -22,7 +22,7 @@ import (
 var ErrMalformed = errors.New("not valid HTTP")
 
 // maxHeaderBytes limits the size of a request's headers.
-const maxHead = 1 << 20
+const maxHeaderBytes = 1 << 20
 
 // A Request is a parsed HTTP request.
 type Request struct {
@@ -37,37 +37,37 @@ type Request struct {
 // error wraps ErrMalformed. Other errors come from the connection: io.EOF if there was no request,
 // or io.ErrUnexpectedEOF if it was truncated.
 func ReadRequest(r *bufio.Reader) (Request, error) {
-	head, err := readHead(r)
+	header, err := readHeader(r)
 	if err != nil {
 		return Request{}, err
 	}
 
-	method, rest, _ := strings.Cut(head, " ")
+	method, rest, _ := strings.Cut(header, " ")
 	line, fields, _ := strings.Cut(rest, "\n")
 	i := strings.LastIndexByte(line, ' ')
 	if i <= 0 || strings.ContainsFunc(line[:i], func(c rune) bool { return c <= ' ' || c == 0x7f }) {
-		return Request{}, fmt.Errorf("%w: bad request line in %q", ErrMalformed, head)
+		return Request{}, fmt.Errorf("%w: bad request line in %q", ErrMalformed, header)
 	}
 
-	q := Request{Method: method, Target: pathOf(line[:i])}
+	req := Request{Method: method, Target: pathAndQuery(line[:i])}
 	parsed, err := http.ReadRequest(bufio.NewReader(strings.NewReader(method + " / " + line[i+1:] + "\n" + fields)))
 	if err != nil {
-		return q, fmt.Errorf("%w: %w", ErrMalformed, err)
+		return req, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
-	q.Host, q.Header = parsed.Host, parsed.Header
-	q.Body, err = readBody(r, parsed)
-	return q, err
+	req.Host, req.Header = parsed.Host, parsed.Header
+	req.Body, err = readBody(r, parsed)
+	return req, err
 }
 
 // pathAndQuery returns the path and query of a request target, which may be an absolute URL.
-func pathOf(target string) string {
+func pathAndQuery(target string) string {
 	_, rest, ok := strings.Cut(target, "://")
 	if target[0] == '/' || !ok {
 		return target
 	}
 
 	_, path, ok := strings.Cut(rest, "/")
-	if host, query, asks := strings.Cut(rest, "?"); asks && !strings.Contains(host, "/") {
+	if host, query, hasQuery := strings.Cut(rest, "?"); hasQuery && !strings.Contains(host, "/") {
 		return "/?" + query
 	}
 	if !ok {
@@ -76,33 +76,33 @@ func pathOf(target string) string {
 	return "/" + path
 }
 
-// readHead reads up to and including the first empty line.
-func readHead(r *bufio.Reader) (string, error) {
-	var head strings.Builder
+// readHeader reads up to and including the first empty line.
+func readHeader(r *bufio.Reader) (string, error) {
+	var header strings.Builder
 	for {
 		line, err := r.ReadString('\n')
-		head.WriteString(line)
+		header.WriteString(line)
 		switch {
-		case err == io.EOF && head.Len() > 0:
+		case err == io.EOF && header.Len() > 0:
 			return "", io.ErrUnexpectedEOF
 		case err != nil:
 			return "", err
 		case line == "\r\n" || line == "\n":
-			return head.String(), nil
-		case head.Len() > maxHead:
-			return "", fmt.Errorf("%w: headers exceed %d bytes", ErrMalformed, maxHead)
+			return header.String(), nil
+		case header.Len() > maxHeaderBytes:
+			return "", fmt.Errorf("%w: headers exceed %d bytes", ErrMalformed, maxHeaderBytes)
 		}
 	}
 }
 
 // readBody reads a request body from r, using the framing specified by req's headers.
-func readBody(r *bufio.Reader, q *http.Request) ([]byte, error) {
-	if len(q.TransferEncoding) == 0 {
-		body, err := io.ReadAll(io.LimitReader(r, q.ContentLength))
+func readBody(r *bufio.Reader, req *http.Request) ([]byte, error) {
+	if len(req.TransferEncoding) == 0 {
+		body, err := io.ReadAll(io.LimitReader(r, req.ContentLength))
 		if err != nil {
 			return body, err
 		}
-		if int64(len(body)) < q.ContentLength {
+		if int64(len(body)) < req.ContentLength {
 			return body, io.ErrUnexpectedEOF
 		}
 		return body, nil
@@ -116,8 +116,8 @@ func readBody(r *bufio.Reader, q *http.Request) ([]byte, error) {
 		err = nil
 	}
 
-	var network net.Error
-	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &network) {
+	var netErr net.Error
+	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &netErr) {
 		err = fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
 	return body, err
@@ -189,22 +189,22 @@ func Answers(t testing.TB, in, out []byte) []Answer {
 			return all
 		}
 
-		q, errSent := ReadRequest(sent)
-		if errSent != nil {
-			q.Method = http.MethodHead
+		req, reqErr := ReadRequest(sent)
+		if reqErr != nil {
+			req.Method = http.MethodHead
 		}
-		a, err := ReadAnswer(got, q.Method)
+		resp, err := ReadAnswer(got, req.Method)
 		switch {
 		case err != nil:
 			t.Errorf("input %q: cannot parse response %d in %q: %v", in, len(all)+1, out, err)
 			return all
-		case errSent != nil:
+		case reqErr != nil:
 			return all
 		}
 
-		a.To = q
-		all = append(all, a)
-		if q.Method == http.MethodHead && a.Status >= 400 {
+		resp.To = req
+		all = append(all, resp)
+		if req.Method == http.MethodHead && resp.Status >= 400 {
 			// If the server rejected the headers, it may send a body before closing the connection.
 			return all
 		}

@@ -22,7 +22,7 @@ const (
 	manifestFile = "deploy/kubernetes/dengine.yaml"
 	// waitTimeout applies to every wait. It is generous because a pod's new address can take 30
 	// seconds just to appear in DNS.
-	patience = 5 * time.Minute
+	waitTimeout = 5 * time.Minute
 )
 
 // A cluster is an installation of the manifest in a dedicated namespace.
@@ -35,7 +35,7 @@ type cluster struct {
 
 // install applies the manifest in a new namespace and waits for all pods to become ready. The
 // namespace enforces the "restricted" Pod Security level.
-func install(p *harness.Program, o options, isSecure bool) *cluster {
+func install(p *harness.Program, o options, secure bool) *cluster {
 	text, err := os.ReadFile(manifestFile)
 	if err != nil {
 		p.Fatal(err)
@@ -45,19 +45,19 @@ func install(p *harness.Program, o options, isSecure bool) *cluster {
 	p.Cleanup(c.uninstall)
 	c.create(`{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": %q,
 		"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}`, c.namespace)
-	if isSecure {
+	if secure {
 		c.createSecrets()
 	}
 
-	c.input(adapt(string(text), o.image, isSecure), "apply", "--filename", "-")
-	c.awaitReady()
+	c.kubectlWithInput(customizeManifest(string(text), o.image, secure), "apply", "--filename", "-")
+	c.waitUntilReady()
 	return c
 }
 
 // customizeManifest edits the manifest the way a user would, following the instructions in its
 // comments.
-func adapt(manifest, image string, isSecure bool) string {
-	if isSecure {
+func customizeManifest(manifest, image string, secure bool) string {
+	if secure {
 		manifest = strings.ReplaceAll(manifest, "  # DENGINE_", "  DENGINE_")
 	} else {
 		// The load needs /kv, which applications built on node.Main disable unless tokens are
@@ -70,11 +70,11 @@ func adapt(manifest, image string, isSecure bool) string {
 // uninstall deletes the namespace, first saving the logs if the scenario failed.
 func (c *cluster) uninstall() {
 	if c.p.Failed() && !c.p.Halted() {
-		logs, _ := c.try("", "logs", "--selector", "app", "--prefix", "--tail", "500", "--ignore-errors")
-		state, _ := c.try("", "get", "pods,pvc,events", "--output", "wide")
+		logs, _ := c.tryKubectl("", "logs", "--selector", "app", "--prefix", "--tail", "500", "--ignore-errors")
+		state, _ := c.tryKubectl("", "get", "pods,pvc,events", "--output", "wide")
 		c.p.Keep("pods", state+logs)
 	}
-	if _, err := c.try("", "delete", "namespace", c.namespace, "--ignore-not-found"); err != nil {
+	if _, err := c.tryKubectl("", "delete", "namespace", c.namespace, "--ignore-not-found"); err != nil {
 		fmt.Fprintf(os.Stderr, "delete the namespace %s by hand: %v\n", c.namespace, err)
 	}
 }
@@ -106,8 +106,8 @@ func (c *cluster) createSecrets() {
 
 // runScript runs a shell script and returns its standard output. The script gets its own process
 // group so that Ctrl-C does not interrupt cleanup.
-func execute(stdin string, env []string, script string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+func runScript(stdin string, env []string, script string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	defer cancel()
 
 	var stdout, stderr bytes.Buffer
@@ -135,26 +135,26 @@ func (c *cluster) must(out string, err error) string {
 
 // shell runs a script on the local machine. Each entry in env has the form NAME=value.
 func (c *cluster) shell(script string, env ...string) string {
-	return c.must(execute("", env, script))
+	return c.must(runScript("", env, script))
 }
 
 // tryKubectl runs kubectl in the cluster's namespace.
-func (c *cluster) try(stdin string, args ...string) (string, error) {
-	where := []string{"--context", c.options.context, "--namespace", c.namespace}
-	return execute(stdin, nil, c.options.kubectl+` "$@"`, append(where, args...)...)
+func (c *cluster) tryKubectl(stdin string, args ...string) (string, error) {
+	scopeArgs := []string{"--context", c.options.context, "--namespace", c.namespace}
+	return runScript(stdin, nil, c.options.kubectl+` "$@"`, append(scopeArgs, args...)...)
 }
 
 // kubectlWithInput is like tryKubectl but aborts the scenario on failure.
-func (c *cluster) input(stdin string, args ...string) string {
-	return c.must(c.try(stdin, args...))
+func (c *cluster) kubectlWithInput(stdin string, args ...string) string {
+	return c.must(c.tryKubectl(stdin, args...))
 }
 
 // kubectl is like kubectlWithInput but provides no input.
-func (c *cluster) kubectl(args ...string) string { return c.input("", args...) }
+func (c *cluster) kubectl(args ...string) string { return c.kubectlWithInput("", args...) }
 
 // create creates a Kubernetes object from a printf-style manifest.
 func (c *cluster) create(format string, args ...any) {
-	c.input(fmt.Sprintf(format, args...), "create", "--filename", "-")
+	c.kubectlWithInput(fmt.Sprintf(format, args...), "create", "--filename", "-")
 }
 
 // get returns one field of a Kubernetes object, selected by JSONPath.
@@ -163,19 +163,19 @@ func (c *cluster) get(object, field string) string {
 }
 
 // nodeCommand runs a dengine-node subcommand in pod dengine-0.
-func (c *cluster) node(stdin string, args ...string) (string, error) {
-	return c.try(stdin, append([]string{"exec", "--stdin", "dengine-0", "--", "dengine-node"}, args...)...)
+func (c *cluster) nodeCommand(stdin string, args ...string) (string, error) {
+	return c.tryKubectl(stdin, append([]string{"exec", "--stdin", "dengine-0", "--", "dengine-node"}, args...)...)
 }
 
 // waitFor polls check until it returns nil, and aborts the scenario on timeout.
-func (c *cluster) await(what string, check func() error) {
-	end := time.Now().Add(patience)
+func (c *cluster) waitFor(what string, check func() error) {
+	deadline := time.Now().Add(waitTimeout)
 	for tick := time.Tick(time.Second); ; <-tick {
 		err := check()
 		if err == nil {
 			return
 		}
-		if time.Now().After(end) || c.p.Halted() {
+		if time.Now().After(deadline) || c.p.Halted() {
 			c.p.Fatalf("gave up waiting for %s: %v", what, err)
 		}
 	}
@@ -183,7 +183,7 @@ func (c *cluster) await(what string, check func() error) {
 
 // members returns the membership as reported by the leader.
 func (c *cluster) members() (m healthcheck.Membership, err error) {
-	out, err := c.node("", "members", "--json")
+	out, err := c.nodeCommand("", "members", "--json")
 	if err != nil {
 		return m, err
 	}
@@ -204,12 +204,12 @@ func (c *cluster) leader() string {
 }
 
 // waitUntilReady waits until every pod is ready and the cluster has exactly one voter per node pod.
-func (c *cluster) awaitReady() {
+func (c *cluster) waitUntilReady() {
 	replicas := c.get("statefulset/dengine", ".spec.replicas")
-	c.kubectl("rollout", "status", "statefulset/dengine", "--timeout", patience.String())
-	c.kubectl("rollout", "status", "deployment/dengine-lb", "--timeout", patience.String())
+	c.kubectl("rollout", "status", "statefulset/dengine", "--timeout", waitTimeout.String())
+	c.kubectl("rollout", "status", "deployment/dengine-lb", "--timeout", waitTimeout.String())
 
-	c.await(replicas+" voters", func() error {
+	c.waitFor(replicas+" voters", func() error {
 		m, err := c.members()
 		if err != nil {
 			return err

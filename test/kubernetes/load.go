@@ -33,7 +33,7 @@ spec:
 
 // loadStats is one line of output from the load generator. Each line covers one second, except for
 // the last, which covers the whole run.
-type figures struct {
+type loadStats struct {
 	Requests int
 	Errors   int
 	Reasons  map[string]int
@@ -46,10 +46,10 @@ type figures struct {
 }
 
 // String summarises the run. It must only be called on the last line.
-func (f figures) String() string {
+func (s loadStats) String() string {
 	return fmt.Sprintf("%d of %d requests failed; %d of %d writes lost, %d repeated; "+
 		"longest time without a write %.0f ms, slowest request %.0f ms",
-		f.Errors, f.Requests, f.Writes.Lost, f.Writes.Acknowledged, f.Writes.Doubled, f.Stall, f.Slowest)
+		s.Errors, s.Requests, s.Writes.Lost, s.Writes.Acknowledged, s.Writes.Doubled, s.Stall, s.Slowest)
 }
 
 // startLoad starts the load generator and waits for it to make progress.
@@ -59,16 +59,16 @@ func (c *cluster) startLoad() {
 		certs = "/ca"
 	}
 	c.create(loadPod, c.get("service/dengine", ".spec.clusterIP"), c.options.image, certs, c.token)
-	c.awaitProgress()
+	c.waitForProgress()
 }
 
 // recentStats parses up to n of the load generator's most recent output lines.
-func (c *cluster) loadLines(n int) (lines []figures, err error) {
-	out, err := c.try("", "logs", "load", "--tail", fmt.Sprint(n))
+func (c *cluster) recentStats(n int) (lines []loadStats, err error) {
+	out, err := c.tryKubectl("", "logs", "load", "--tail", fmt.Sprint(n))
 	for line := range strings.Lines(out) {
-		var f figures
-		if json.Unmarshal([]byte(line), &f) == nil {
-			lines = append(lines, f)
+		var s loadStats
+		if json.Unmarshal([]byte(line), &s) == nil {
+			lines = append(lines, s)
 		}
 	}
 
@@ -83,20 +83,20 @@ func (c *cluster) loadLines(n int) (lines []figures, err error) {
 
 // waitForProgress waits until the load has run for another three consecutive seconds without an
 // error or stall.
-func (c *cluster) awaitProgress() {
+func (c *cluster) waitForProgress() {
 	const seconds = 3
-	good := 0
-	c.await("the load to run without errors", func() error {
-		lines, err := c.loadLines(1)
+	streak := 0
+	c.waitFor("the load to run without errors", func() error {
+		lines, err := c.recentStats(1)
 		if err != nil {
 			return err
 		}
 
-		good++
-		if f := lines[0]; f.Requests == 0 || f.Errors > 0 || f.Stall > 1000 {
-			good = 0
+		streak++
+		if s := lines[0]; s.Requests == 0 || s.Errors > 0 || s.Stall > 1000 {
+			streak = 0
 		}
-		if good <= seconds {
+		if streak <= seconds {
 			return fmt.Errorf("%d requests in the last second, errors: %v", lines[0].Requests, lines[0].Reasons)
 		}
 		return nil
@@ -104,18 +104,18 @@ func (c *cluster) awaitProgress() {
 }
 
 // stopLoad stops the load generator, waits for it to verify its writes, and returns the totals.
-func (c *cluster) stopLoad() (total figures) {
-	c.awaitProgress()
+func (c *cluster) stopLoad() (total loadStats) {
+	c.waitForProgress()
 
 	// Setting an expired deadline sends the pod a SIGTERM. Deleting it would too, but we would lose
 	// its log.
 	c.kubectl("patch", "pod/load", "--patch", `{"spec": {"activeDeadlineSeconds": 1}}`)
 
-	c.await("the result of the load", func() error {
-		lines, err := c.loadLines(2) // an error message may follow the result
-		for _, f := range lines {
-			if f.Writes != nil {
-				total = f
+	c.waitFor("the result of the load", func() error {
+		lines, err := c.recentStats(2) // an error message may follow the result
+		for _, s := range lines {
+			if s.Writes != nil {
+				total = s
 				return nil
 			}
 		}

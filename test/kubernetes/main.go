@@ -40,7 +40,7 @@ func main() {
 		if (o.stopDNS == "") != (o.startDNS == "") {
 			p.Fatal("give both --stop-dns and --start-dns, or neither")
 		}
-		chosen, err := choose(*only)
+		chosen, err := selectScenarios(*only)
 		if err != nil {
 			p.Fatal(err)
 		}
@@ -59,7 +59,7 @@ func main() {
 
 // selectScenarios returns the scenarios named in a comma-separated list, or all of them if the list
 // is empty.
-func choose(list string) ([]scenario, error) {
+func selectScenarios(list string) ([]scenario, error) {
 	if list == "" {
 		return scenarios, nil
 	}
@@ -82,22 +82,22 @@ func choose(list string) ([]scenario, error) {
 
 // test runs the scenario on a fresh installation and logs the impact on clients.
 func (s scenario) test(p *harness.Program, o options) {
-	began := time.Now()
-	c := install(p, o, s.isSecure)
-	p.Logf("ready after %v", time.Since(began).Round(time.Second))
+	start := time.Now()
+	c := install(p, o, s.secure)
+	p.Logf("ready after %v", time.Since(start).Round(time.Second))
 	if s.prepare != nil {
 		s.prepare(c)
 	}
 
 	c.startLoad()
-	began = time.Now()
+	start = time.Now()
 	s.run(c)
-	c.awaitReady()
-	took := time.Since(began).Round(time.Second)
+	c.waitUntilReady()
+	elapsed := time.Since(start).Round(time.Second)
 	total := c.stopLoad()
-	p.Logf("took %v; %v", took, total)
+	p.Logf("took %v; %v", elapsed, total)
 
-	if total.Errors > 0 && !s.mayFail {
+	if total.Errors > 0 && !s.allowErrors {
 		p.Errorf("requests failed: %v", total.Reasons)
 	}
 	w := total.Writes

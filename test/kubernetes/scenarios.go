@@ -10,23 +10,23 @@ import (
 // A scenario disrupts a cluster while it is under load. No write may be lost or duplicated, and all
 // pods must become ready again.
 type scenario struct {
-	name     string
-	prepare  func(*cluster) // optional; runs before the load starts
-	run      func(*cluster)
-	mayFail  bool // failed requests are allowed because the majority is temporarily lost
-	isSecure bool // enable TLS and tokens
+	name        string
+	prepare     func(*cluster) // optional; runs before the load starts
+	run         func(*cluster)
+	allowErrors bool // failed requests are allowed because the majority is temporarily lost
+	secure      bool // enable TLS and tokens
 }
 
 var scenarios = []scenario{
 	{name: "leader", run: deleteLeader},
 	{name: "restart-nodes", run: restartNodes},
 	{name: "restart-balancers", run: restartBalancers},
-	{name: "volume", run: loseVolume},
+	{name: "volume", run: deleteLeaderVolume},
 	{name: "scale", run: growAndShrink},
 	{name: "dns", run: killLeaderWithoutDNS},
-	{name: "all-nodes", run: deleteAllNodes, mayFail: true},
+	{name: "all-nodes", run: deleteAllNodes, allowErrors: true},
 	{name: "restore", prepare: restore, run: deleteLeader},
-	{name: "tls", prepare: checkProtection, run: disturbAll, isSecure: true},
+	{name: "tls", prepare: checkSecurity, run: forceReconnects, secure: true},
 }
 
 func deleteLeader(c *cluster) { c.kubectl("delete", "pod", c.leader()) }
@@ -39,12 +39,12 @@ func restartBalancers(c *cluster) {
 	for range 3 {
 		old := strings.Fields(c.kubectl("get", "pods", "--selector", "component=lb", "--output", "name"))
 		c.kubectl("rollout", "restart", "deployment/dengine-lb")
-		c.kubectl(append([]string{"wait", "--for", "delete", "--timeout", patience.String()}, old...)...)
+		c.kubectl(append([]string{"wait", "--for", "delete", "--timeout", waitTimeout.String()}, old...)...)
 	}
 }
 
 // deleteLeaderVolume deletes the leader's pod along with its volume.
-func loseVolume(c *cluster) {
+func deleteLeaderVolume(c *cluster) {
 	leader := c.leader()
 	c.kubectl("delete", "pvc/data-"+leader, "pod/"+leader)
 }
@@ -52,11 +52,11 @@ func loseVolume(c *cluster) {
 // growAndShrink scales from three nodes to five and back, removing the leader in the process.
 func growAndShrink(c *cluster) {
 	c.kubectl("scale", "statefulset/dengine", "--replicas", "5")
-	c.awaitReady()
-	c.must(c.node("", "transfer", "dengine-4"))
-	c.awaitProgress()
-	c.must(c.node("", "remove", "dengine-4"))
-	c.must(c.node("", "remove", "dengine-3"))
+	c.waitUntilReady()
+	c.must(c.nodeCommand("", "transfer", "dengine-4"))
+	c.waitForProgress()
+	c.must(c.nodeCommand("", "remove", "dengine-4"))
+	c.must(c.nodeCommand("", "remove", "dengine-3"))
 	c.kubectl("scale", "statefulset/dengine", "--replicas", "3")
 	c.kubectl("delete", "pvc", "data-dengine-3", "data-dengine-4")
 }
@@ -68,13 +68,13 @@ func killLeaderWithoutDNS(c *cluster) {
 
 	// Restore DNS even if we fail or are interrupted. This means that the command may run twice.
 	c.p.Cleanup(func() {
-		if _, err := execute("", nil, c.options.startDNS); err != nil {
+		if _, err := runScript("", nil, c.options.startDNS); err != nil {
 			fmt.Fprintf(os.Stderr, "start DNS by hand: %v\n", err)
 		}
 	})
 	c.shell(c.options.stopDNS)
-	for end := time.Now().Add(outage); time.Now().Before(end); {
-		c.awaitProgress()
+	for deadline := time.Now().Add(outage); time.Now().Before(deadline); {
+		c.waitForProgress()
 	}
 
 	if c.options.kill == "" {
@@ -83,10 +83,10 @@ func killLeaderWithoutDNS(c *cluster) {
 	} else {
 		c.shell(c.options.kill, "NAMESPACE="+c.namespace, "POD="+leader)
 		c.kubectl("wait", "pod/"+leader, "--for", "jsonpath={.status.containerStatuses[0].restartCount}=1",
-			"--timeout", patience.String())
+			"--timeout", waitTimeout.String())
 	}
 
-	c.awaitProgress()
+	c.waitForProgress()
 	c.shell(c.options.startDNS)
 }
 
@@ -95,49 +95,49 @@ func deleteAllNodes(c *cluster) { c.kubectl("delete", "pods", "--selector", "com
 // restore takes a backup and restores it as described in docs/operating/kubernetes.md.
 func restore(c *cluster) {
 	kv := func(args ...string) (string, error) {
-		return c.node("", append([]string{"kv", "--url", "dengine:8080"}, args...)...)
+		return c.nodeCommand("", append([]string{"kv", "--url", "dengine:8080"}, args...)...)
 	}
 	c.must(kv("put", "colour", "saved"))
-	backup := c.must(c.node("", "backup"))
+	backup := c.must(c.nodeCommand("", "backup"))
 	c.must(kv("put", "colour", "later"))
 
-	began := time.Now()
+	start := time.Now()
 	c.kubectl("patch", "configmap/dengine", "--patch", `{"data": {"DENGINE_INITIAL_CLUSTER_STATE": "existing"}}`)
 	c.kubectl("delete", "pvc,pods", "--selector", "app=dengine")
-	c.await("the new pod dengine-0", func() error {
-		_, err := c.node("", "members")
+	c.waitFor("the new pod dengine-0", func() error {
+		_, err := c.nodeCommand("", "members")
 		return err
 	})
-	c.must(c.node(backup, "restore"))
-	c.awaitReady()
+	c.must(c.nodeCommand(backup, "restore"))
+	c.waitUntilReady()
 
 	if value := strings.TrimSpace(c.must(kv("get", "colour", "--timeout", "1m"))); value != "saved" {
 		c.p.Errorf("value after the restore = %q, want %q", value, "saved")
 	}
-	c.p.Logf("restored after %v", time.Since(began).Round(time.Second))
+	c.p.Logf("restored after %v", time.Since(start).Round(time.Second))
 }
 
 // checkSecurity checks that balancers and nodes reject clients that don't use TLS or have no token.
-func checkProtection(c *cluster) {
+func checkSecurity(c *cluster) {
 	for _, tc := range []struct{ args, want string }{
 		{"--url dengine:8080", "https"},
 		{"--url 127.0.0.1:8081", "https"},
 		{"--url dengine:8080 --certs /certs", "token"},
 	} {
-		_, err := c.node("", strings.Fields("kv put colour blue "+tc.args)...)
+		_, err := c.nodeCommand("", strings.Fields("kv put colour blue "+tc.args)...)
 		if err == nil || !strings.Contains(err.Error(), tc.want) {
 			c.p.Errorf("kv put %s: error = %v, want it to mention %q", tc.args, err, tc.want)
 		}
 	}
 
-	c.must(c.node("", "doctor"))
+	c.must(c.nodeCommand("", "doctor"))
 }
 
 // forceReconnects forces new connections of every kind: to a balancer, to an existing member and to
 // a joining node.
-func disturbAll(c *cluster) {
+func forceReconnects(c *cluster) {
 	c.kubectl("rollout", "restart", "deployment/dengine-lb")
 	c.kubectl("scale", "statefulset/dengine", "--replicas", "4")
-	c.awaitReady()
+	c.waitUntilReady()
 	deleteLeader(c)
 }

@@ -39,15 +39,15 @@ type reading struct {
 
 // Usage describes the resources consumed between two readings. CPU usage is in cores, where 1 means
 // one fully busy core.
-type Use struct {
-	Took    time.Duration // time between the readings
-	Load    float64       // cores used by the load generator
-	Servers float64       // cores used by all the servers combined
-	Each    []float64     // cores used by each server, in the order passed to New
-	Others  float64       // cores used by all other processes; should be close to 0
-	Stolen  float64       // percentage of total CPU time that the hypervisor gave to other VMs
-	Written float64       // bytes per second written to disk by the servers
-	Flushes float64       // cache flushes per second across all disks and processes
+type Usage struct {
+	Elapsed   time.Duration // time between the readings
+	Load      float64       // cores used by the load generator
+	Servers   float64       // cores used by all the servers combined
+	PerServer []float64     // cores used by each server, in the order passed to New
+	Others    float64       // cores used by all other processes; should be close to 0
+	Stolen    float64       // percentage of total CPU time that the hypervisor gave to other VMs
+	Written   float64       // bytes per second written to disk by the servers
+	Flushes   float64       // cache flushes per second across all disks and processes
 }
 
 func (m Meter) read() (reading, error) {
@@ -61,7 +61,7 @@ func (m Meter) read() (reading, error) {
 	}
 
 	var err error
-	if r.written, err = Written(m.servers...); err != nil {
+	if r.written, err = BytesWritten(m.servers...); err != nil {
 		return r, fmt.Errorf("read the bytes that were written: %w", err)
 	}
 	if r.flushes, err = Flushes(); err != nil {
@@ -69,75 +69,75 @@ func (m Meter) read() (reading, error) {
 	}
 
 	for _, who := range [...]int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
-		var own syscall.Rusage
-		if err := syscall.Getrusage(who, &own); err != nil {
+		var rusage syscall.Rusage
+		if err := syscall.Getrusage(who, &rusage); err != nil {
 			return r, fmt.Errorf("read the CPU time of this process: %w", err)
 		}
-		r.load += time.Duration(own.Utime.Nano() + own.Stime.Nano())
+		r.load += time.Duration(rusage.Utime.Nano() + rusage.Stime.Nano())
 	}
 	return r, nil
 }
 
 // since returns the usage between prev and r.
-func (r reading) since(then reading) Use {
-	passed := r.at.Sub(then.at).Seconds()
-	u := Use{
-		Took:    r.at.Sub(then.at),
-		Load:    (r.load - then.load).Seconds() / passed,
-		Stolen:  r.machine.StolenSince(then.machine),
-		Written: float64(r.written-then.written) / passed,
-		Flushes: float64(r.flushes-then.flushes) / passed,
+func (r reading) since(prev reading) Usage {
+	seconds := r.at.Sub(prev.at).Seconds()
+	u := Usage{
+		Elapsed: r.at.Sub(prev.at),
+		Load:    (r.load - prev.load).Seconds() / seconds,
+		Stolen:  r.machine.StolenSince(prev.machine),
+		Written: float64(r.written-prev.written) / seconds,
+		Flushes: float64(r.flushes-prev.flushes) / seconds,
 	}
 
 	for i, t := range r.servers {
-		u.Each = append(u.Each, (t-then.servers[i]).Seconds()/passed)
-		u.Servers += u.Each[i]
+		u.PerServer = append(u.PerServer, (t-prev.servers[i]).Seconds()/seconds)
+		u.Servers += u.PerServer[i]
 	}
-	u.Others = max(r.machine.BusySince(then.machine)*float64(runtime.NumCPU())-u.Load-u.Servers, 0)
+	u.Others = max(r.machine.BusySince(prev.machine)*float64(runtime.NumCPU())-u.Load-u.Servers, 0)
 	return u
 }
 
 // Measure calls fn and returns the resources used while it ran.
-func (m Meter) Over(wait func()) (Use, error) {
+func (m Meter) Measure(fn func()) (Usage, error) {
 	before, err := m.read()
 	if err != nil {
-		return Use{}, err
+		return Usage{}, err
 	}
-	wait()
+	fn()
 	after, err := m.read()
 	if err != nil {
-		return Use{}, err
+		return Usage{}, err
 	}
 	return after.since(before), nil
 }
 
 // MachineTime is the total CPU time across all cores since boot, in clock ticks. It is zero if
 // /proc/stat cannot be read.
-type MachineTime struct{ all, idle, stolen uint64 }
+type MachineTime struct{ total, idle, stolen uint64 }
 
 // ReadMachineTime returns the current MachineTime. It uses the user, nice, system, idle, iowait,
 // irq, softirq and steal fields from proc_stat(5). Guest time is already included in user and nice.
 func ReadMachineTime() (t MachineTime) {
-	const idle, wait, steal, fields = 3, 4, 7, 8
+	const idle, iowait, steal, numFields = 3, 4, 7, 8
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return t
 	}
 
 	line, _, _ := strings.Cut(string(b), "\n")
-	words := strings.Fields(line)
-	if len(words) <= fields || words[0] != "cpu" {
+	fields := strings.Fields(line)
+	if len(fields) <= numFields || fields[0] != "cpu" {
 		return t
 	}
 
-	for i, w := range words[1 : fields+1] {
+	for i, w := range fields[1 : numFields+1] {
 		n, err := strconv.ParseUint(w, 10, 64)
 		if err != nil {
 			return MachineTime{}
 		}
-		t.all += n
+		t.total += n
 		switch i {
-		case idle, wait:
+		case idle, iowait:
 			t.idle += n
 		case steal:
 			t.stolen = n
@@ -147,28 +147,28 @@ func ReadMachineTime() (t MachineTime) {
 }
 
 // BusySince returns the machine's CPU utilisation since prev, as a fraction between 0 and 1.
-func (t MachineTime) BusySince(then MachineTime) float64 {
-	if t.all <= then.all {
+func (t MachineTime) BusySince(prev MachineTime) float64 {
+	if t.total <= prev.total {
 		return 0
 	}
-	return 1 - float64(t.idle-then.idle+t.stolen-then.stolen)/float64(t.all-then.all)
+	return 1 - float64(t.idle-prev.idle+t.stolen-prev.stolen)/float64(t.total-prev.total)
 }
 
 // StolenSince returns the percentage of CPU time that the hypervisor has given to other VMs since
 // prev. High steal time explains most stalls.
-func (t MachineTime) StolenSince(then MachineTime) float64 {
-	if t.all <= then.all {
+func (t MachineTime) StolenSince(prev MachineTime) float64 {
+	if t.total <= prev.total {
 		return 0
 	}
-	return 100 * float64(t.stolen-then.stolen) / float64(t.all-then.all)
+	return 100 * float64(t.stolen-prev.stolen) / float64(t.total-prev.total)
 }
 
 // processTime returns the user and system CPU time of a process, summed over its threads. It reads
 // the process's CPU clock, which has nanosecond resolution, unlike /proc.
 func processTime(pid int) (time.Duration, error) {
-	const scheduled = 2 // CPUCLOCK_SCHED in the kernel; clock_getcpuclockid(3) computes the same id
+	const cpuClockSched = 2 // CPUCLOCK_SCHED in the kernel; clock_getcpuclockid(3) computes the same id
 	var t unix.Timespec
-	err := unix.ClockGettime(int32(^pid<<3|scheduled), &t)
+	err := unix.ClockGettime(int32(^pid<<3|cpuClockSched), &t)
 	return time.Duration(t.Nano()), os.NewSyscallError("clock_gettime", err)
 }
 
@@ -186,44 +186,44 @@ func processStat(pid int) ([]string, error) {
 // WithChildren returns pid followed by the PIDs of its running children. This is needed for servers
 // such as nginx that use worker processes.
 func WithChildren(pid int) ([]int, error) {
-	const parent = 1
+	const ppidField = 1
 	if _, err := processStat(pid); err != nil {
 		return nil, err
 	}
-	all, err := os.ReadDir("/proc")
+	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, err
 	}
 
-	out := []int{pid}
-	for _, e := range all {
+	pids := []int{pid}
+	for _, e := range entries {
 		child, err := strconv.Atoi(e.Name())
 		if err != nil {
 			continue
 		}
-		words, err := processStat(child)
-		if err == nil && len(words) > parent && words[parent] == strconv.Itoa(pid) {
-			out = append(out, child)
+		fields, err := processStat(child)
+		if err == nil && len(fields) > ppidField && fields[ppidField] == strconv.Itoa(pid) {
+			pids = append(pids, child)
 		}
 	}
-	return out, nil
+	return pids, nil
 }
 
 // Resident returns the total resident memory of the given processes, in bytes. Shared memory is
 // counted once per process.
 func Resident(pids ...int) (sum int, err error) {
-	const resident = 1 // measured in pages; see proc_pid_statm(5)
+	const residentField = 1 // measured in pages; see proc_pid_statm(5)
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 		if err != nil {
 			return 0, err
 		}
 
-		words := strings.Fields(string(b))
-		if len(words) <= resident {
-			return 0, fmt.Errorf("/proc/%d/statm has only %d fields", pid, len(words))
+		fields := strings.Fields(string(b))
+		if len(fields) <= residentField {
+			return 0, fmt.Errorf("/proc/%d/statm has only %d fields", pid, len(fields))
 		}
-		pages, err := strconv.Atoi(words[resident])
+		pages, err := strconv.Atoi(fields[residentField])
 		if err != nil {
 			return 0, fmt.Errorf("/proc/%d/statm: %w", pid, err)
 		}
@@ -234,7 +234,7 @@ func Resident(pids ...int) (sum int, err error) {
 
 // BytesWritten returns the total number of bytes that the given processes have written to disk.
 // Data that is overwritten while still in the page cache is only counted once.
-func Written(pids ...int) (sum int64, err error) {
+func BytesWritten(pids ...int) (sum int64, err error) {
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
 		if err != nil {
@@ -271,7 +271,7 @@ func Flushes() (sum int64, err error) {
 			return 0, err
 		}
 
-		n, err := flushesIn(string(b))
+		n, err := parseFlushes(string(b))
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", d, err)
 		}
@@ -282,11 +282,11 @@ func Flushes() (sum int64, err error) {
 
 // parseFlushes extracts the flush count from a disk's stat file (see Documentation/block/stat.rst
 // in the Linux source). It returns 0 on kernels older than 5.5.
-func flushesIn(stat string) (int64, error) {
-	const flushes = 15
-	words := strings.Fields(stat)
-	if len(words) <= flushes {
+func parseFlushes(stat string) (int64, error) {
+	const flushesField = 15
+	fields := strings.Fields(stat)
+	if len(fields) <= flushesField {
 		return 0, nil
 	}
-	return strconv.ParseInt(words[flushes], 10, 64)
+	return strconv.ParseInt(fields[flushesField], 10, 64)
 }

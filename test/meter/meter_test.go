@@ -16,8 +16,8 @@ import (
 // This process acts as both the load generator and the server, so its CPU time is measured in two
 // ways that should roughly agree. The test can't run in parallel, because other tests' child
 // processes would count towards the load generator only.
-func TestMeterSeesCPUTime(t *testing.T) {
-	use, err := meter.New(os.Getpid()).Over(func() {
+func TestMeterMeasuresCPUTime(t *testing.T) {
+	usage, err := meter.New(os.Getpid()).Measure(func() {
 		// Spin for a fixed amount of CPU time rather than wall time, in case the machine is busy.
 		for end := cpuTime(t) + 200*time.Millisecond; cpuTime(t) < end; {
 		}
@@ -26,14 +26,14 @@ func TestMeterSeesCPUTime(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if use.Load <= 0 {
-		t.Errorf("load generator CPU = %v cores, want more than 0", use.Load)
+	if usage.Load <= 0 {
+		t.Errorf("load generator CPU = %v cores, want more than 0", usage.Load)
 	}
-	if use.Servers < use.Load/2 || use.Servers > use.Load*2 {
-		t.Errorf("server CPU = %v cores, want within a factor of 2 of %v", use.Servers, use.Load)
+	if usage.Servers < usage.Load/2 || usage.Servers > usage.Load*2 {
+		t.Errorf("server CPU = %v cores, want within a factor of 2 of %v", usage.Servers, usage.Load)
 	}
 
-	if _, err := meter.New(1 << 24).Over(func() {}); err == nil {
+	if _, err := meter.New(1 << 24).Measure(func() {}); err == nil {
 		t.Error("Measure succeeded for a nonexistent process, want an error")
 	}
 }
@@ -48,25 +48,25 @@ func cpuTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func TestMeterSeesChildren(t *testing.T) {
+func TestLoadCPUIncludesExitedChildren(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done")
 	var err error
-	use, meterErr := meter.New().Over(func() { err = child.Run() })
+	usage, meterErr := meter.New().Measure(func() { err = child.Run() })
 	if err := errors.Join(err, meterErr); err != nil {
 		t.Fatal(err)
 	}
 
-	took := child.ProcessState.UserTime()
-	if load := time.Duration(use.Load * float64(use.Took)); load < took {
-		t.Errorf("load generator CPU time = %v, want at least the %v used by its child", load, took)
+	childTime := child.ProcessState.UserTime()
+	if load := time.Duration(usage.Load * float64(usage.Elapsed)); load < childTime {
+		t.Errorf("load generator CPU time = %v, want at least the %v used by its child", load, childTime)
 	}
 }
 
-func TestWithChildren(t *testing.T) {
+func TestWithChildrenListsRunningChildren(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("cat")
-	hold, err := child.StdinPipe()
+	stdin, err := child.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestWithChildren(t *testing.T) {
 		t.Errorf("PIDs = %v, want them to exclude parent %d", processes, os.Getppid())
 	}
 
-	if err := hold.Close(); err != nil {
+	if err := stdin.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := child.Wait(); err != nil {
@@ -108,22 +108,22 @@ func TestWithChildren(t *testing.T) {
 	}
 }
 
-func TestResident(t *testing.T) {
-	const much = 64 << 20
+func TestResidentGrowsWhenMemoryIsTouched(t *testing.T) {
+	const size = 64 << 20
 	before, err := meter.Resident(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	block := make([]byte, much)
-	for i := 0; i < much; i += 4096 {
+	block := make([]byte, size)
+	for i := 0; i < size; i += 4096 {
 		block[i] = 1
 	}
 	after, err := meter.Resident(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if growth := after - before; growth < much/2 || growth > 4*much {
+	if growth := after - before; growth < size/2 || growth > 4*size {
 		t.Errorf("resident memory grew by %d bytes, want about %d", growth, len(block))
 	}
 
@@ -141,13 +141,13 @@ func TestResident(t *testing.T) {
 }
 
 // A synced write shows up in the byte count and, if the disk has a cache, in the flush count.
-func TestWritten(t *testing.T) {
-	const much = 4 << 20
-	before, err := meter.Written(os.Getpid())
+func TestDiskWritesAreCounted(t *testing.T) {
+	const size = 4 << 20
+	before, err := meter.BytesWritten(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	flushed, err := meter.Flushes()
+	flushesBefore, err := meter.Flushes()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,30 +157,30 @@ func TestWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if _, err := f.Write(make([]byte, much)); err != nil {
+	if _, err := f.Write(make([]byte, size)); err != nil {
 		t.Fatal(err)
 	}
 	if err := f.Sync(); err != nil {
 		t.Fatal(err)
 	}
 
-	after, err := meter.Written(os.Getpid())
+	after, err := meter.BytesWritten(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := after - before; n != 0 && (n < much || n > 2*much) { // 0 on an in-memory file system
-		t.Errorf("BytesWritten increased by %d, want about %d", n, much)
+	if n := after - before; n != 0 && (n < size || n > 2*size) { // 0 on an in-memory file system
+		t.Errorf("BytesWritten increased by %d, want about %d", n, size)
 	}
 
 	flushesAfter, err := meter.Flushes()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if flushesAfter < flushed {
-		t.Errorf("flush count after the sync = %d, want at least %d", flushesAfter, flushed)
+	if flushesAfter < flushesBefore {
+		t.Errorf("flush count after the sync = %d, want at least %d", flushesAfter, flushesBefore)
 	}
 
-	if _, err := meter.Written(1 << 30); err == nil {
+	if _, err := meter.BytesWritten(1 << 30); err == nil {
 		t.Error("BytesWritten succeeded for a nonexistent process, want an error")
 	}
 }

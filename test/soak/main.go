@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	counter = "counter"
+	counterKey = "counter"
 	// nodeMemory is the limit that a node would set for itself in a 1 GiB container (90%).
 	nodeMemory = "GOMEMLIMIT=921MiB"
 	// maxGrowth limits peak memory usage in the second half of a run, relative to the first half.
@@ -39,10 +39,10 @@ const (
 
 // options holds the command-line flags.
 type options struct {
-	isPython bool
-	isDirect bool
-	rounds   int
-	round    time.Duration
+	python        bool
+	direct        bool
+	rounds        int
+	roundDuration time.Duration
 }
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
@@ -51,15 +51,15 @@ func run(args []string, stdout, stderr io.Writer) int {
 	return cmdline.Run("soak", stderr, func() (func(*harness.Program) error, error) {
 		var o options
 		f := flag.NewFlagSet("soak", flag.ContinueOnError)
-		f.BoolVar(&o.isPython, "python", false, "write with 8 Python processes instead of 64 goroutines")
-		f.BoolVar(&o.isDirect, "direct", false, "write to the nodes instead of the balancer")
+		f.BoolVar(&o.python, "python", false, "write with 8 Python processes instead of 64 goroutines")
+		f.BoolVar(&o.direct, "direct", false, "write to the nodes instead of the balancer")
 		f.IntVar(&o.rounds, "rounds", 15, "number of rounds; the leader is killed in the middle of each")
-		f.DurationVar(&o.round, "round", time.Minute, "length of a round")
+		f.DurationVar(&o.roundDuration, "round", time.Minute, "length of a round")
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
-		if o.rounds < 1 || o.round < 2*time.Second {
-			return nil, fmt.Errorf("--rounds %d, --round %v: want at least 1 and 2s", o.rounds, o.round)
+		if o.rounds < 1 || o.roundDuration < 2*time.Second {
+			return nil, fmt.Errorf("--rounds %d, --round %v: want at least 1 and 2s", o.rounds, o.roundDuration)
 		}
 
 		return func(p *harness.Program) error { return soak(p, o, stdout) }, nil
@@ -68,9 +68,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 
 // soak runs the test and returns an error describing every problem that it found.
 func soak(t harness.T, o options, stdout io.Writer) error {
-	c := harness.Start(t, harness.Options{NoLB: o.isDirect, NodeEnv: []string{nodeMemory}})
+	c := harness.Start(t, harness.Options{NoLB: o.direct, NodeEnv: []string{nodeMemory}})
 	urls := []string{c.Front}
-	if o.isDirect {
+	if o.direct {
 		urls = []string{c.Nodes[0].HTTP, c.Nodes[1].HTTP, c.Nodes[2].HTTP}
 	}
 	db, err := client.New(client.Config{URLs: urls})
@@ -78,11 +78,11 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 		return err
 	}
 
-	start := startGoroutines
-	if o.isPython {
-		start = startPython
+	startWriters := startGoroutines
+	if o.python {
+		startWriters = startPython
 	}
-	w, err := start(db, strings.Join(urls, ","))
+	w, err := startWriters(db, strings.Join(urls, ","))
 	if err != nil {
 		return err
 	}
@@ -91,10 +91,10 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 	// The first writes to a new cluster may be sent before a series is available, so use the first
 	// round's idempotency key count as a baseline.
 	var records, firstRecords float64
-	var before int64
-	began := time.Now()
-	for i := 1; i <= o.rounds && !w.hasEnded(); i++ {
-		nodePeak, clientPeak := runRound(c, w, o.round)
+	var prevCount int64
+	start := time.Now()
+	for i := 1; i <= o.rounds && !w.finished(); i++ {
+		nodePeak, clientPeak := runRound(c, w, o.roundDuration)
 		nodePeaks = append(nodePeaks, nodePeak)
 		clientPeaks = append(clientPeaks, clientPeak)
 
@@ -109,18 +109,18 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 		}
 
 		fmt.Fprintf(stdout, "round %d: %d writes, %.0f idempotency keys, largest node %d MiB, writers %d MiB\n",
-			i, count-before, records, nodePeak>>20, clientPeak>>20)
-		before = count
+			i, count-prevCount, records, nodePeak>>20, clientPeak>>20)
+		prevCount = count
 		firstRecords = cmp.Or(firstRecords, records)
 	}
 
 	acknowledged, writeErr := w.stop()
-	took := time.Since(began)
+	elapsed := time.Since(start)
 	count, readErr := readCounter(db)
 	fmt.Fprintf(stdout, "%d writes acknowledged in %v (%.0f a second), and the counter is %d\n",
-		acknowledged, took.Round(time.Second), float64(acknowledged)/took.Seconds(), count)
+		acknowledged, elapsed.Round(time.Second), float64(acknowledged)/elapsed.Seconds(), count)
 
-	errs := []error{err, writeErr, readErr, checkLevel("the largest node", nodePeaks), checkLevel("the writers", clientPeaks)}
+	errs := []error{err, writeErr, readErr, checkGrowth("the largest node", nodePeaks), checkGrowth("the writers", clientPeaks)}
 	if count != acknowledged {
 		errs = append(errs, fmt.Errorf("the counter is %d, want %d", count, acknowledged))
 	}
@@ -133,10 +133,10 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 
 // runRound runs one round, killing and restarting the leader halfway through. It returns the peak
 // resident memory, in bytes, of the largest node and of all the writers combined.
-func runRound(c *harness.Cluster, w *writers, length time.Duration) (nodePeak, clientPeak int) {
-	began := time.Now()
-	watchUntil := func(end time.Time) {
-		for ; time.Now().Before(end) && !w.hasEnded(); time.Sleep(250 * time.Millisecond) {
+func runRound(c *harness.Cluster, w *writers, duration time.Duration) (nodePeak, clientPeak int) {
+	start := time.Now()
+	watchUntil := func(deadline time.Time) {
+		for ; time.Now().Before(deadline) && !w.finished(); time.Sleep(250 * time.Millisecond) {
 			for _, p := range c.Nodes {
 				bytes, err := meter.Resident(p.PID())
 				if err != nil {
@@ -149,25 +149,25 @@ func runRound(c *harness.Cluster, w *writers, length time.Duration) (nodePeak, c
 		}
 	}
 
-	watchUntil(began.Add(length / 2))
+	watchUntil(start.Add(duration / 2))
 	leader := c.Leader()
 	leader.Kill()
 	c.Leader()
 	leader.Start()
-	watchUntil(began.Add(length))
+	watchUntil(start.Add(duration))
 	return nodePeak, clientPeak
 }
 
 func readCounter(db *client.Client) (int64, error) {
-	it, err := db.Get(context.Background(), counter)
+	item, err := db.Get(context.Background(), counterKey)
 	if err != nil {
 		return 0, fmt.Errorf("read the counter: %w", err)
 	}
-	return strconv.ParseInt(it.Value, 10, 64)
+	return strconv.ParseInt(item.Value, 10, 64)
 }
 
 // checkGrowth returns an error if memory usage grew during the run. peaks has one entry per round.
-func checkLevel(what string, peaks []int) error {
+func checkGrowth(what string, peaks []int) error {
 	if len(peaks) < minRounds {
 		return nil
 	}

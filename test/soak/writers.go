@@ -22,15 +22,15 @@ type writers struct {
 	count  int
 	pids   func() []int
 	cancel func()        // tells each writer to stop after its current write
-	ended  chan struct{} // closed once all writers have exited and the fields below are set
+	done   chan struct{} // closed once all writers have exited and the fields below are set
 
 	acknowledged int64
 	err          error
 }
 
-func (w *writers) hasEnded() bool {
+func (w *writers) finished() bool {
 	select {
-	case <-w.ended:
+	case <-w.done:
 		return true
 	default:
 		return false
@@ -40,23 +40,23 @@ func (w *writers) hasEnded() bool {
 // stop stops the writers and returns the number of acknowledged writes and the first error.
 func (w *writers) stop() (int64, error) {
 	w.cancel()
-	<-w.ended
+	<-w.done
 	return w.acknowledged, w.err
 }
 
 // startGoroutines starts 64 goroutines that share a client.
 func startGoroutines(db *client.Client, _ string) (*writers, error) {
-	running, cancel := context.WithCancel(context.Background())
-	w := &writers{count: 64, pids: func() []int { return []int{os.Getpid()} }, cancel: cancel, ended: make(chan struct{})}
+	ctx, cancel := context.WithCancel(context.Background())
+	w := &writers{count: 64, pids: func() []int { return []int{os.Getpid()} }, cancel: cancel, done: make(chan struct{})}
 
 	var acknowledged atomic.Int64
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	errs := make([]error, w.count)
 	for i := range w.count {
-		all.Go(func() {
+		wg.Go(func() {
 			defer cancel()
-			for running.Err() == nil {
-				if _, errs[i] = db.Add(context.Background(), counter, 1); errs[i] != nil {
+			for ctx.Err() == nil {
+				if _, errs[i] = db.Add(context.Background(), counterKey, 1); errs[i] != nil {
 					return
 				}
 				acknowledged.Add(1)
@@ -65,8 +65,8 @@ func startGoroutines(db *client.Client, _ string) (*writers, error) {
 	}
 
 	go func() {
-		defer close(w.ended)
-		all.Wait()
+		defer close(w.done)
+		wg.Wait()
 		w.acknowledged = acknowledged.Load()
 		w.err = cmp.Or(errs...)
 	}()
@@ -80,7 +80,7 @@ var pythonWriters string
 // input is closed.
 func startPython(_ *client.Client, urls string) (*writers, error) {
 	const count = 8
-	cmd := exec.Command("python3", "-B", "-c", pythonWriters, urls, counter, strconv.Itoa(count))
+	cmd := exec.Command("python3", "-B", "-c", pythonWriters, urls, counterKey, strconv.Itoa(count))
 	cmd.Env = append(os.Environ(), "PYTHONPATH=client/python")
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout = &stdout
@@ -93,14 +93,14 @@ func startPython(_ *client.Client, urls string) (*writers, error) {
 		return nil, err
 	}
 
-	w := &writers{count: count, cancel: func() { stdin.Close() }, ended: make(chan struct{})}
+	w := &writers{count: count, cancel: func() { stdin.Close() }, done: make(chan struct{})}
 	w.pids = func() []int {
 		pids, _ := meter.WithChildren(cmd.Process.Pid) // fails only if the process has exited
 		return pids
 	}
 
 	go func() {
-		defer close(w.ended)
+		defer close(w.done)
 		if err := cmd.Wait(); err != nil {
 			w.err = fmt.Errorf("python3: %w: %s", err, &stderr)
 		}

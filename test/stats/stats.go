@@ -29,11 +29,11 @@ func QuantileOfSorted[V any](sorted []V, q float64) V {
 }
 
 // Table returns a Markdown table. Rows may have fewer cells than the header.
-func Table(head []string, rows [][]string) string {
+func Table(header []string, rows [][]string) string {
 	var b strings.Builder
 	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
-	line(head)
-	b.WriteString(strings.Repeat("|---", len(head)) + "|\n")
+	line(header)
+	b.WriteString(strings.Repeat("|---", len(header)) + "|\n")
 	for _, r := range rows {
 		line(r)
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/test/stats"
 )
 
-func TestQuantile(t *testing.T) {
+func TestQuantileUsesNearestRank(t *testing.T) {
 	t.Parallel()
 	values := []time.Duration{3, 1, 2}
 	for q, want := range map[float64]time.Duration{0: 1, 0.5: 2, 0.99: 3, 1: 3} {

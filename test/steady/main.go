@@ -29,47 +29,47 @@ const (
 )
 
 func main() {
-	failover.SpinIfAsked(os.Args[1:])
+	failover.MaybeSpin(os.Args[1:])
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 
 func run(args []string, stdout, stderr io.Writer) int {
 	return cmdline.Run("steady", stderr, func() (func(*harness.Program) error, error) {
-		var b failover.Busy
+		var overload failover.Overload
 		f := flag.NewFlagSet("steady", flag.ContinueOnError)
-		f.IntVar(&b.Loops, "loops", 30, "number of endless loops")
-		f.DurationVar(&b.Lasts, "for", 10*time.Minute, "how long the loops run")
-		f.DurationVar(&b.Calm, "calm", time.Minute,
+		f.IntVar(&overload.Loops, "loops", 30, "number of endless loops")
+		f.DurationVar(&overload.Duration, "for", 10*time.Minute, "how long the loops run")
+		f.DurationVar(&overload.IdleDuration, "calm", time.Minute,
 			"how long to measure the CPU time of an idle leader before the loops start; 0: do not measure it")
-		f.DurationVar(&b.Pause, "pause", 0, "stop each leader for this long, every 10 s")
-		f.IntVar(&b.Writes, "writes", 100, "writes per second to one of the two clusters")
+		f.DurationVar(&overload.Pause, "pause", 0, "stop each leader for this long, every 10 s")
+		f.IntVar(&overload.WriteRate, "writes", 100, "writes per second to one of the two clusters")
 		f.Func("node-arg", "an additional argument for every node, such as --node-arg=--heartbeat-timeout=2s (can be repeated)",
 			func(arg string) error {
-				b.NodeArgs = append(b.NodeArgs, arg)
+				overload.NodeArgs = append(overload.NodeArgs, arg)
 				return nil
 			})
 
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
-		if b.Loops < 0 || b.Lasts <= 0 || b.Writes < 1 {
+		if overload.Loops < 0 || overload.Duration <= 0 || overload.WriteRate < 1 {
 			return nil, fmt.Errorf("--loops %d, --for %v, --writes %d: want at least 0 loops, and positive values for the others",
-				b.Loops, b.Lasts, b.Writes)
+				overload.Loops, overload.Duration, overload.WriteRate)
 		}
 
-		return func(p *harness.Program) error { return report(stdout, b, b.Measure(p)) }, nil
+		return func(p *harness.Program) error { return report(stdout, overload, overload.Measure(p)) }, nil
 	})
 }
 
 // report prints the results and the cause of each election. It returns an error if any limit was
 // exceeded.
-func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
+func report(w io.Writer, overload failover.Overload, results []failover.OverloadResult) error {
 	var cells [][]string
-	var causes, bad []string
+	var causes, problems []string
 	limit := uint64(maxElections)
-	if b.Pause > 0 {
+	if overload.Pause > 0 {
 		limit = maxElectionsWithPauses
-		fmt.Fprintf(w, "Each leader was stopped for %v, every 10 s.\n", b.Pause)
+		fmt.Fprintf(w, "Each leader was stopped for %v, every 10 s.\n", overload.Pause)
 	}
 
 	for _, r := range results {
@@ -87,29 +87,29 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 		}
 
 		if r.Elections > limit {
-			bad = append(bad, fmt.Sprintf("%s: %d elections, limit is %d", r.Cluster, r.Elections, limit))
+			problems = append(problems, fmt.Sprintf("%s: %d elections, limit is %d", r.Cluster, r.Elections, limit))
 		}
-		if b.Pause > 0 && r.Failed > 0 {
-			bad = append(bad, fmt.Sprintf("%s: %d requests failed, limit is 0", r.Cluster, r.Failed))
+		if overload.Pause > 0 && r.Failed > 0 {
+			problems = append(problems, fmt.Sprintf("%s: %d requests failed, limit is 0", r.Cluster, r.Failed))
 		}
 		if len(r.NotReady) > 0 {
-			bad = append(bad, fmt.Sprintf("%s: the balancer failed /readyz %d times, first with %s",
+			problems = append(problems, fmt.Sprintf("%s: the balancer failed /readyz %d times, first with %s",
 				r.Cluster, len(r.NotReady), r.NotReady[0]))
 		}
 		if r.Cores > maxIdleCores {
-			bad = append(bad, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%",
+			problems = append(problems, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%",
 				r.Cluster, 100*r.Cores, 100*maxIdleCores))
 		}
 	}
 
-	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", b.Loops, b.Lasts,
+	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", overload.Loops, overload.Duration,
 		stats.Table([]string{
 			"cluster", "elections", "flaps of /primary", "CPU of the idle leader",
 			"longest stall of writes", "failed requests", "failures of /readyz",
 		}, cells),
 		strings.Join(append(causes, ""), "\n"))
-	if len(bad) > 0 {
-		return fmt.Errorf("over the limit:\n  %s", strings.Join(bad, "\n  "))
+	if len(problems) > 0 {
+		return fmt.Errorf("over the limit:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
 }

@@ -8,16 +8,16 @@ import (
 	"github.com/dengine/dengine/test/failover"
 )
 
-func TestReport(t *testing.T) {
+func TestReportPrintsResultsAndEnforcesLimits(t *testing.T) {
 	t.Parallel()
-	b := failover.Busy{Loops: 30, Lasts: 10 * time.Minute}
-	idle := failover.Steady{
+	overload := failover.Overload{Loops: 30, Duration: 10 * time.Minute}
+	idle := failover.OverloadResult{
 		Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"},
 	}
-	written := failover.Steady{Cluster: "100 writes/s", Writes: 60000, Stall: 1234 * time.Millisecond}
+	active := failover.OverloadResult{Cluster: "100 writes/s", Writes: 60000, Stall: 1234 * time.Millisecond}
 
 	var out strings.Builder
-	if err := report(&out, b, []failover.Steady{idle, written}); err != nil {
+	if err := report(&out, overload, []failover.OverloadResult{idle, active}); err != nil {
 		t.Errorf("report failed for results within the limits: %v", err)
 	}
 	for _, want := range []string{
@@ -30,13 +30,13 @@ func TestReport(t *testing.T) {
 		}
 	}
 
-	unready := failover.Steady{Cluster: "idle", NotReady: []string{"no leader is known"}}
-	if err := report(&out, b, []failover.Steady{unready}); err == nil || !strings.Contains(err.Error(), "no leader is known") {
+	unready := failover.OverloadResult{Cluster: "idle", NotReady: []string{"no leader is known"}}
+	if err := report(&out, overload, []failover.OverloadResult{unready}); err == nil || !strings.Contains(err.Error(), "no leader is known") {
 		t.Errorf("report error = %v, want it to include the /readyz response", err)
 	}
 
-	written.Elections, idle.Cores = 2, 0.05
-	err := report(&out, b, []failover.Steady{idle, written})
+	active.Elections, idle.Cores = 2, 0.05
+	err := report(&out, overload, []failover.OverloadResult{idle, active})
 	if err == nil {
 		t.Fatal("report succeeded for results over the limits, want an error")
 	}

@@ -12,34 +12,34 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-const clientsEach = 3
+const clientsPerBalancer = 3
 
 // Categories of client error. A closed session does not count as a failure, because every
 // switchover closes the sessions on the old primary.
 const (
-	refused  = "refused"
-	readOnly = "read-only"
-	notReady = "starting or shutting down"
-	ended    = "session ended"
+	refused       = "refused"
+	readOnly      = "read-only"
+	notReady      = "starting or shutting down"
+	sessionClosed = "session ended"
 )
 
 // A balancer is a proxy in front of the primary, together with its clients.
 type balancer struct {
-	name, addr string
-	pause      time.Duration  // sum of the longest stall in each switchover
-	seen       map[string]int // errors by category, across all switchovers
+	name, addr  string
+	totalStall  time.Duration  // sum of the longest stall in each switchover
+	errorCounts map[string]int // errors by category, across all switchovers
 
 	clients []*client
 	stop    context.CancelFunc
-	running sync.WaitGroup
+	wg      sync.WaitGroup
 }
 
 // A client inserts a row every 20 ms and reconnects whenever its session is closed.
 type client struct {
-	mu      sync.Mutex
-	last    time.Time
-	longest time.Duration
-	errors  map[string]int
+	mu           sync.Mutex
+	lastInsert   time.Time
+	longestStall time.Duration
+	errors       map[string]int
 }
 
 // connect starts the clients and waits until each has inserted a row.
@@ -49,26 +49,26 @@ func (b *balancer) connect(t harness.T) {
 	b.stop, b.clients = stop, nil
 	t.Cleanup(stop)
 
-	for range clientsEach {
+	for range clientsPerBalancer {
 		c := &client{errors: make(map[string]int)}
 		b.clients = append(b.clients, c)
-		b.running.Go(func() {
+		b.wg.Go(func() {
 			for ctx.Err() == nil {
-				c.session(ctx, b.addr)
+				c.runSession(ctx, b.addr)
 			}
 		})
 	}
 
-	harness.Eventually(t, "inserts through "+b.name, func() error { return b.awaitInserts(time.Time{}) })
+	harness.Eventually(t, "inserts through "+b.name, func() error { return b.checkProgress(time.Time{}) })
 }
 
 // checkProgress returns an error unless every client has inserted a row since the given time.
-func (b *balancer) awaitInserts(since time.Time) error {
+func (b *balancer) checkProgress(since time.Time) error {
 	for i, c := range b.clients {
 		c.mu.Lock()
-		last := c.last
+		lastInsert := c.lastInsert
 		c.mu.Unlock()
-		if !last.After(since) {
+		if !lastInsert.After(since) {
 			return fmt.Errorf("client %d has not inserted a row since %v", i+1, since)
 		}
 	}
@@ -80,51 +80,51 @@ func (b *balancer) awaitInserts(since time.Time) error {
 func (b *balancer) disconnect(t harness.T) []string {
 	t.Helper()
 	since := time.Now().Add(time.Second)
-	harness.Eventually(t, "inserts through "+b.name+" after the switchover", func() error { return b.awaitInserts(since) })
+	harness.Eventually(t, "inserts through "+b.name+" after the switchover", func() error { return b.checkProgress(since) })
 	b.stop()
-	b.running.Wait()
+	b.wg.Wait()
 
-	var longest time.Duration
+	var longestStall time.Duration
 	errors := make(map[string]int)
-	if b.seen == nil {
-		b.seen = make(map[string]int)
+	if b.errorCounts == nil {
+		b.errorCounts = make(map[string]int)
 	}
 	for _, c := range b.clients {
-		longest = max(longest, c.longest)
+		longestStall = max(longestStall, c.longestStall)
 		for cause, n := range c.errors {
 			errors[cause] += n
-			b.seen[cause] += n
+			b.errorCounts[cause] += n
 		}
 	}
-	b.pause += longest
+	b.totalStall += longestStall
 
 	return []string{
-		b.name, fmt.Sprintf("%.2f s", longest.Seconds()),
+		b.name, fmt.Sprintf("%.2f s", longestStall.Seconds()),
 		fmt.Sprint(errors[refused]), fmt.Sprint(errors[readOnly]), fmt.Sprint(errors[notReady]),
 	}
 }
 
 // runSession connects to addr and inserts rows until an error occurs.
-func (c *client) session(ctx context.Context, addr string) {
-	conn, err := pgx.Connect(ctx, urlOf(addr))
+func (c *client) runSession(ctx context.Context, addr string) {
+	conn, err := pgx.Connect(ctx, postgresURL(addr))
 	if err != nil {
-		c.fail(ctx, err, refused)
+		c.recordError(ctx, err, refused)
 		return
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
 
 	for ctx.Err() == nil {
 		if _, err := conn.Exec(ctx, "INSERT INTO t VALUES (1)"); err != nil {
-			c.fail(ctx, err, ended)
+			c.recordError(ctx, err, sessionClosed)
 			return
 		}
 
 		now := time.Now()
 		c.mu.Lock()
-		if !c.last.IsZero() {
-			c.longest = max(c.longest, now.Sub(c.last))
+		if !c.lastInsert.IsZero() {
+			c.longestStall = max(c.longestStall, now.Sub(c.lastInsert))
 		}
-		c.last = now
+		c.lastInsert = now
 		c.mu.Unlock()
 		time.Sleep(20 * time.Millisecond)
 	}
@@ -132,7 +132,7 @@ func (c *client) session(ctx context.Context, addr string) {
 
 // recordError counts err under the given cause, unless PostgreSQL's message indicates a more
 // specific one. Errors during shutdown are ignored.
-func (c *client) fail(ctx context.Context, err error, cause string) {
+func (c *client) recordError(ctx context.Context, err error, cause string) {
 	if ctx.Err() != nil {
 		return
 	}

@@ -47,15 +47,15 @@ func compare(t harness.T, stdout io.Writer, program string, switchovers int) err
 	s := startServers(t, program)
 	balancers := []*balancer{{name: "dengine-lb", addr: startDengine(t, s)}, {name: "HAProxy", addr: startHAProxy(t, s)}}
 	ours, theirs := balancers[0], balancers[1]
-	fmt.Fprintf(stdout, "%d clients insert through each balancer.\n\n", clientsEach)
+	fmt.Fprintf(stdout, "%d clients insert through each balancer.\n\n", clientsPerBalancer)
 
 	var rows [][]string
-	measure := func(event string, begin func()) {
+	measure := func(event string, trigger func()) {
 		for _, b := range balancers {
 			b.connect(t)
 		}
 		time.Sleep(time.Second) // let the load stabilise
-		begin()
+		trigger()
 		for _, b := range balancers {
 			rows = append(rows, append([]string{event}, b.disconnect(t)...))
 		}
@@ -64,22 +64,22 @@ func compare(t harness.T, stdout io.Writer, program string, switchovers int) err
 	for i := range switchovers {
 		from, to := s[0], s[1]
 		measure(fmt.Sprintf("%d: %s to %s", i+1, from.name, to.name), func() { from.switchOver(t, to) })
-		to.awaitReplica(t, from)
+		to.waitForReplica(t, from)
 		s[0], s[1] = to, from
 	}
-	ourSwitchovers, theirSwitchovers := ours.pause, theirs.pause
+	ourSwitchovers, theirSwitchovers := ours.totalStall, theirs.totalStall
 
-	measure("host of "+s[0].name+" dies", func() { s[0].die(t) })
+	measure("host of "+s[0].name+" dies", func() { s[0].powerOff(t) })
 	fmt.Fprint(stdout, stats.Table(
 		[]string{"event", "through", "longest time without an insert", "refused", "read-only", "starting or shutting down"}, rows))
 
-	ourCrash, theirCrash := ours.pause-ourSwitchovers, theirs.pause-theirSwitchovers
-	sawErrors := ours.seen[refused]+ours.seen[readOnly] > 0
+	ourCrash, theirCrash := ours.totalStall-ourSwitchovers, theirs.totalStall-theirSwitchovers
+	sawErrors := ours.errorCounts[refused]+ours.errorCounts[readOnly] > 0
 	slowSwitchovers := switchovers > 0 && 2*ourSwitchovers >= theirSwitchovers
 	if sawErrors || slowSwitchovers || ourCrash > theirCrash {
 		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %v without inserts in switchovers "+
 			"and %v after the host's death; HAProxy: %v and %v",
-			ours.seen[refused], ours.seen[readOnly], ourSwitchovers, ourCrash, theirSwitchovers, theirCrash)
+			ours.errorCounts[refused], ours.errorCounts[readOnly], ourSwitchovers, ourCrash, theirSwitchovers, theirCrash)
 	}
 	return nil
 }

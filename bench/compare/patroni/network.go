@@ -13,7 +13,7 @@ import (
 // attach the servers to. Everything else runs in that namespace, which disappears when its last
 // process exits. In the re-executed process, isolate does nothing.
 func isolate() error {
-	const done = "PATRONI_ISOLATED=1"
+	const isolatedEnv = "PATRONI_ISOLATED=1"
 	if os.Getenv("PATRONI_ISOLATED") != "" {
 		return nil
 	}
@@ -30,7 +30,7 @@ ip link add switch type bridge
 ip addr add 10.0.0.9/24 dev switch
 ip link set switch up
 exec "$0" "$@"`
-	return syscall.Exec(unshare, append([]string{unshare, "--net", "sh", "-ec", script}, os.Args...), append(os.Environ(), done))
+	return syscall.Exec(unshare, append([]string{unshare, "--net", "sh", "-ec", script}, os.Args...), append(os.Environ(), isolatedEnv))
 }
 
 // start runs Patroni on a simulated host with its own IP address and PID namespace.
@@ -53,7 +53,7 @@ exec "$@"`
 
 // powerOff simulates a power failure. The host stops sending packets without even closing its
 // connections.
-func (s *server) die(t harness.T) {
+func (s *server) powerOff(t harness.T) {
 	t.Helper()
 	if out, err := exec.Command("ip", "link", "set", s.name, "down").CombinedOutput(); err != nil {
 		t.Fatalf("take the link %s down: %v: %s", s.name, err, out)

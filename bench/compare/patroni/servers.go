@@ -63,8 +63,8 @@ func startServers(t harness.T, program string) [2]*server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is valid
-	if len(found) == 0 {
+	binDirs, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is valid
+	if len(binDirs) == 0 {
 		t.Fatal("PostgreSQL is not installed: install the Debian package postgresql")
 	}
 
@@ -78,34 +78,34 @@ func startServers(t harness.T, program string) [2]*server {
 	}
 
 	startEtcd(t, filepath.Join(dir, "etcd"))
-	all := [2]*server{{name: "pg1", ip: "10.0.0.1"}, {name: "pg2", ip: "10.0.0.2"}}
-	for _, s := range all {
-		own := filepath.Join(dir, s.name)
+	servers := [2]*server{{name: "pg1", ip: "10.0.0.1"}, {name: "pg2", ip: "10.0.0.2"}}
+	for _, s := range servers {
+		serverDir := filepath.Join(dir, s.name)
 		var config bytes.Buffer
-		data := map[string]string{"Name": s.name, "IP": s.ip, "Etcd": etcdAddr, "Programs": found[len(found)-1], "Dir": own}
+		data := map[string]string{"Name": s.name, "IP": s.ip, "Etcd": etcdAddr, "Programs": binDirs[len(binDirs)-1], "Dir": serverDir}
 		if err := patroniConfig.Execute(&config, data); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(own+".yml", config.Bytes(), 0o644); err != nil {
+		if err := os.WriteFile(serverDir+".yml", config.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
 		}
 
-		if err := os.Mkdir(own, 0o700); err != nil {
+		if err := os.Mkdir(serverDir, 0o700); err != nil {
 			t.Fatal(err)
 		}
 		// PostgreSQL refuses to run as root.
-		if out, err := exec.Command("chown", "postgres:", own).CombinedOutput(); err != nil {
-			t.Fatalf("chown %s: %v: %s", own, err, out)
+		if out, err := exec.Command("chown", "postgres:", serverDir).CombinedOutput(); err != nil {
+			t.Fatalf("chown %s: %v: %s", serverDir, err, out)
 		}
 
-		s.start(t, own, path, own+".yml")
-		if s == all[0] {
-			harness.Eventually(t, "pg1 to be the primary", func() error { return s.expect("/primary", http.StatusOK) })
+		s.start(t, serverDir, path, serverDir+".yml")
+		if s == servers[0] {
+			harness.Eventually(t, "pg1 to be the primary", func() error { return s.checkStatus("/primary", http.StatusOK) })
 		}
 	}
-	all[0].awaitReplica(t, all[1])
+	servers[0].waitForReplica(t, servers[1])
 
-	conn, err := pgx.Connect(context.Background(), urlOf(all[0].ip+postgresPort))
+	conn, err := pgx.Connect(context.Background(), postgresURL(servers[0].ip+postgresPort))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func startServers(t harness.T, program string) [2]*server {
 		t.Fatal(err)
 	}
 	_ = conn.Close(context.Background())
-	return all
+	return servers
 }
 
 func startEtcd(t harness.T, dir string) {
@@ -131,39 +131,39 @@ func startEtcd(t harness.T, dir string) {
 	harness.AwaitPort(t, "etcd", etcdAddr)
 }
 
-func urlOf(addr string) string {
+func postgresURL(addr string) string {
 	return "postgres://postgres@" + addr + "/postgres?sslmode=disable&connect_timeout=60"
 }
 
 // checkStatus returns an error unless Patroni responds to path with the given status.
-func (s *server) expect(path string, status int) error {
-	r, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+s.ip+patroniPort+path, "")
+func (s *server) checkStatus(path string, status int) error {
+	resp, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+s.ip+patroniPort+path, "")
 	if err != nil {
 		return fmt.Errorf("GET %s: %w", path, err)
 	}
-	if r.Status != status {
-		return fmt.Errorf("GET %s: status = %d, want %d", path, r.Status, status)
+	if resp.Status != status {
+		return fmt.Errorf("GET %s: status = %d, want %d", path, resp.Status, status)
 	}
 	return nil
 }
 
 // waitForReplica waits until s is the primary and r is streaming from it.
-func (s *server) awaitReplica(t harness.T, r *server) {
+func (s *server) waitForReplica(t harness.T, r *server) {
 	t.Helper()
 	harness.Eventually(t, r.name+" to follow "+s.name, func() error {
-		if err := s.expect("/primary", http.StatusOK); err != nil {
+		if err := s.checkStatus("/primary", http.StatusOK); err != nil {
 			return err
 		}
-		if err := s.expect("/replica", http.StatusServiceUnavailable); err != nil { // still 200 during promotion
+		if err := s.checkStatus("/replica", http.StatusServiceUnavailable); err != nil { // still 200 during promotion
 			return err
 		}
 
-		a, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+r.ip+patroniPort+"/patroni", "")
+		resp, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+r.ip+patroniPort+"/patroni", "")
 		if err != nil {
 			return err
 		}
-		if !strings.Contains(a.Body, `"streaming"`) {
-			return fmt.Errorf("replica is not streaming yet: %s", a.Body)
+		if !strings.Contains(resp.Body, `"streaming"`) {
+			return fmt.Errorf("replica is not streaming yet: %s", resp.Body)
 		}
 		return nil
 	})
@@ -173,12 +173,12 @@ func (s *server) awaitReplica(t harness.T, r *server) {
 func (s *server) switchOver(t harness.T, to *server) {
 	t.Helper()
 	body, _ := json.Marshal(map[string]string{"leader": s.name, "candidate": to.name}) // cannot fail
-	a, err := harness.Ask(http.DefaultClient, http.MethodPost, "http://"+s.ip+patroniPort+"/switchover", string(body))
+	resp, err := harness.Ask(http.DefaultClient, http.MethodPost, "http://"+s.ip+patroniPort+"/switchover", string(body))
 	if err != nil {
 		t.Fatalf("switchover: %v", err)
 	}
-	if a.Status != http.StatusOK {
-		t.Fatalf("switchover: status = %d, want 200; body: %s", a.Status, a.Body)
+	if resp.Status != http.StatusOK {
+		t.Fatalf("switchover: status = %d, want 200; body: %s", resp.Status, resp.Body)
 	}
 }
 

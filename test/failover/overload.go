@@ -22,18 +22,18 @@ import (
 )
 
 // An Overload describes a test that runs healthy clusters on an overloaded machine.
-type Busy struct {
-	Loops  int           // number of busy loops
-	Calm   time.Duration // how long to measure the idle leader's CPU usage beforehand; zero to skip
-	Lasts  time.Duration // how long the busy loops run
-	Pause  time.Duration // if non-zero, suspend each leader for this long every 10 s
-	Writes int           // writes per second to one of the two clusters; the other stays idle
+type Overload struct {
+	Loops        int           // number of busy loops
+	IdleDuration time.Duration // how long to measure the idle leader's CPU usage beforehand; zero to skip
+	Duration     time.Duration // how long the busy loops run
+	Pause        time.Duration // if non-zero, suspend each leader for this long every 10 s
+	WriteRate    int           // writes per second to one of the two clusters; the other stays idle
 
 	NodeArgs []string // additional flags for every node
 }
 
 // An OverloadResult holds the results for one cluster.
-type Steady struct {
+type OverloadResult struct {
 	Cluster   string
 	Elections uint64        // number of new terms
 	Flaps     int           // times a leader lost its lease and failed /primary without stepping down
@@ -47,69 +47,69 @@ type Steady struct {
 
 // electionLogField appears in every log line that explains why an election started or a leader
 // stepped down. Its value is how late the process's timers fired.
-const electionLine = `"late":`
+const electionLogField = `"late":`
 
 // Measure runs two clusters alongside the busy loops, one idle and one receiving writes. The loops
 // run in a separate session because Linux divides CPU time between sessions first, so loops in the
 // same session would not starve the clusters.
-func (b Busy) Measure(t harness.T) []Steady {
+func (o Overload) Measure(t harness.T) []OverloadResult {
 	t.Helper()
-	o := harness.Options{NodeArgs: b.NodeArgs}
-	idle, written := harness.Start(t, o), harness.Start(t, o)
-	out := []Steady{{Cluster: "idle"}, {Cluster: fmt.Sprintf("%d writes/s", b.Writes)}}
+	opts := harness.Options{NodeArgs: o.NodeArgs}
+	idle, active := harness.Start(t, opts), harness.Start(t, opts)
+	results := []OverloadResult{{Cluster: "idle"}, {Cluster: fmt.Sprintf("%d writes/s", o.WriteRate)}}
 
-	if b.Calm > 0 {
-		use, err := meter.New(idle.Leader().PID()).Over(func() { time.Sleep(b.Calm) })
+	if o.IdleDuration > 0 {
+		usage, err := meter.New(idle.Leader().PID()).Measure(func() { time.Sleep(o.IdleDuration) })
 		if err != nil {
 			t.Fatal(err)
 		}
-		out[0].Cores = use.Servers
-		t.Logf("the idle leader uses %.1f %% of a processor", 100*use.Servers)
+		results[0].Cores = usage.Servers
+		t.Logf("the idle leader uses %.1f %% of a processor", 100*usage.Servers)
 	}
 
-	l := load.Start(written.Front, nil, Clients(b.Writes, 10))
+	l := load.Start(active.Front, nil, Clients(o.WriteRate, 10))
 	t.Cleanup(l.End)
-	AwaitWrites(t, l, warmUp)
+	AwaitWrites(t, l, warmUpWrites)
 
-	clusters := []*harness.Cluster{idle, written}
+	clusters := []*harness.Cluster{idle, active}
 	var terms []uint64
 	for _, c := range clusters {
-		terms = append(terms, term(c))
+		terms = append(terms, highestTerm(c))
 	}
 
 	l.Second() // start a new measurement window
-	began := time.Now()
-	end := b.start(t)
-	t.Logf("%d loops for %v", b.Loops, b.Lasts)
+	start := time.Now()
+	stopLoops := o.startLoops(t)
+	t.Logf("%d loops for %v", o.Loops, o.Duration)
 
 	var watchers sync.WaitGroup
 	for i, c := range clusters {
-		watchers.Go(func() { out[i].NotReady = watchReadiness(c, began.Add(b.Lasts)) })
+		watchers.Go(func() { results[i].NotReady = watchReadiness(c, start.Add(o.Duration)) })
 	}
-	b.pauseLeaders(clusters, began.Add(b.Lasts))
+	o.pauseLeaders(clusters, start.Add(o.Duration))
 	watchers.Wait()
-	out[1].Stall = l.Second().Stall
-	end()
+	results[1].Stall = l.Second().Stall
+	stopLoops()
 
 	for i, c := range clusters {
-		out[i].Elections = term(c) - terms[i]
-		out[i].Flaps = flaps(c, began)
-		out[i].Causes = causes(c, began)
+		results[i].Elections = highestTerm(c) - terms[i]
+		results[i].Flaps = countFlaps(c, start)
+		results[i].Causes = electionLogs(c, start)
 	}
 	l.End()
 	total := l.Total()
-	out[1].Writes, out[1].Failed = total.Writes, total.Errors
-	return out
+	results[1].Writes, results[1].Failed = total.Writes, total.Errors
+	return results
 }
 
 // watchReadiness polls the balancer's /readyz until the deadline and returns any failures.
-func watchReadiness(c *harness.Cluster, end time.Time) (failures []string) {
-	for tick := time.Tick(100 * time.Millisecond); time.Now().Before(end); <-tick {
-		a, err := c.Try(http.MethodGet, "http://"+c.Admin+healthcheck.PathReady, "")
+func watchReadiness(c *harness.Cluster, deadline time.Time) (failures []string) {
+	for tick := time.Tick(100 * time.Millisecond); time.Now().Before(deadline); <-tick {
+		resp, err := c.Try(http.MethodGet, "http://"+c.Admin+healthcheck.PathReady, "")
 		if err != nil {
 			failures = append(failures, err.Error())
-		} else if a.Status != http.StatusOK {
-			failures = append(failures, a.Body)
+		} else if resp.Status != http.StatusOK {
+			failures = append(failures, resp.Body)
 		}
 	}
 	return failures
@@ -120,25 +120,25 @@ const pauseInterval = 10 * time.Second
 
 // pauseLeaders blocks until the deadline, periodically suspending each cluster's current leader for
 // o.Pause.
-func (b Busy) pauseLeaders(clusters []*harness.Cluster, end time.Time) {
-	for next := time.Now(); b.Pause > 0 && next.Add(pauseInterval).Before(end); next = next.Add(pauseInterval) {
+func (o Overload) pauseLeaders(clusters []*harness.Cluster, deadline time.Time) {
+	for next := time.Now(); o.Pause > 0 && next.Add(pauseInterval).Before(deadline); next = next.Add(pauseInterval) {
 		time.Sleep(time.Until(next))
 		for _, c := range clusters {
 			leader := c.Leader()
 			leader.Signal(syscall.SIGSTOP)
-			time.Sleep(b.Pause)
+			time.Sleep(o.Pause)
 			leader.Signal(syscall.SIGCONT)
 		}
 	}
-	time.Sleep(time.Until(end))
+	time.Sleep(time.Until(deadline))
 }
 
 // countFlaps returns how many times a node stopped being primary while remaining the leader,
 // according to the logs after the given time.
-func flaps(c *harness.Cluster, since time.Time) (count int) {
+func countFlaps(c *harness.Cluster, since time.Time) (count int) {
 	for _, p := range c.Nodes {
 		wasPrimary := false
-		for _, l := range readLog(p.Name, p.Log()) {
+		for _, l := range parseLog(p.Name, p.Log()) {
 			if !strings.Contains(l.text, "role changed") {
 				continue
 			}
@@ -155,7 +155,7 @@ func flaps(c *harness.Cluster, since time.Time) (count int) {
 }
 
 // highestTerm returns the highest term reported by any node.
-func term(c *harness.Cluster) (latest uint64) {
+func highestTerm(c *harness.Cluster) (latest uint64) {
 	c.T.Helper()
 	c.WaitReady()
 	for _, p := range c.Nodes {
@@ -170,15 +170,15 @@ func term(c *harness.Cluster) (latest uint64) {
 
 // electionLogs returns the election-related lines logged after the given time, in chronological
 // order.
-func causes(c *harness.Cluster, since time.Time) (out []string) {
+func electionLogs(c *harness.Cluster, since time.Time) (out []string) {
 	var lines []logLine
 	for _, p := range c.Nodes {
-		lines = append(lines, readLog(p.Name, p.Log())...)
+		lines = append(lines, parseLog(p.Name, p.Log())...)
 	}
-	slices.SortStableFunc(lines, func(a, b logLine) int { return a.at.Compare(b.at) })
+	slices.SortStableFunc(lines, func(a, o logLine) int { return a.at.Compare(o.at) })
 
 	for _, l := range lines {
-		if l.at.After(since) && strings.Contains(l.text, electionLine) {
+		if l.at.After(since) && strings.Contains(l.text, electionLogField) {
 			out = append(out, l.text)
 		}
 	}
@@ -186,17 +186,17 @@ func causes(c *harness.Cluster, since time.Time) (out []string) {
 }
 
 // spinFlag tells MaybeSpin to run the busy loops.
-const spin = "--spin="
+const spinFlag = "--spin="
 
 // startLoops re-executes this program to run the busy loops.
-func (b Busy) start(t harness.T) (end func()) {
+func (o Overload) startLoops(t harness.T) (stop func()) {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	cmd := exec.Command(self, spin+strconv.Itoa(b.Loops))
+	cmd := exec.Command(self, spinFlag+strconv.Itoa(o.Loops))
 	cmd.Env = append(os.Environ(), "GODEBUG=asyncpreemptoff=1") // the runtime must not preempt the loops
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	input, err := cmd.StdinPipe() // the child exits when this pipe closes, even if we are killed
@@ -207,21 +207,21 @@ func (b Busy) start(t harness.T) (end func()) {
 		t.Fatal(err)
 	}
 
-	end = sync.OnceFunc(func() {
+	stop = sync.OnceFunc(func() {
 		input.Close()
 		_ = cmd.Wait() // the exit status doesn't matter
 	})
-	t.Cleanup(end)
-	return end
+	t.Cleanup(stop)
+	return stop
 }
 
 // MaybeSpin runs the busy loops if args requests them, in which case it never returns. Programs
 // that use Overload.Measure must call it at start-up.
-func SpinIfAsked(args []string) {
-	if len(args) != 1 || !strings.HasPrefix(args[0], spin) {
+func MaybeSpin(args []string) {
+	if len(args) != 1 || !strings.HasPrefix(args[0], spinFlag) {
 		return
 	}
-	n, err := strconv.Atoi(strings.TrimPrefix(args[0], spin))
+	n, err := strconv.Atoi(strings.TrimPrefix(args[0], spinFlag))
 	if err != nil {
 		panic(err)
 	}

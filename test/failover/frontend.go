@@ -14,9 +14,9 @@ import (
 // A Frontend describes how clients reach a cluster: through dengine-lb, through a third-party
 // proxy, directly, or through etcd's client in the case of an etcd cluster.
 type Front struct {
-	Name  string
-	What  string
-	Label string // short description, for charts
+	Name        string
+	Description string
+	Label       string // short description, for charts
 
 	// These fields are only set for third-party proxies. In Args, FILE is replaced with the path of
 	// the config file and DIR with a writable directory.
@@ -27,60 +27,60 @@ type Front struct {
 
 	NodeArgs []string // extra flags for every cluster member
 	TLS      bool     // use TLS on all connections, including from clients
-	IsDirect bool     // clients connect directly to a follower
+	Direct   bool     // clients connect directly to a follower
 	IsEtcd   bool
 }
 
 // Frontends returns the frontends that "make failover" measures, starting with dengine-lb.
 func Fronts() []Front {
 	return []Front{
-		{Name: "dengine", What: "dengine-lb", Label: "dengine-lb"},
-		{Name: "dengine-tls", What: "dengine-lb, TLS on all connections", Label: "dengine-lb with TLS", TLS: true},
-		{Name: "dengine-node", What: "a follower, without a balancer", Label: "a follower, no balancer", IsDirect: true},
+		{Name: "dengine", Description: "dengine-lb", Label: "dengine-lb"},
+		{Name: "dengine-tls", Description: "dengine-lb, TLS on all connections", Label: "dengine-lb with TLS", TLS: true},
+		{Name: "dengine-node", Description: "a follower, without a balancer", Label: "a follower, no balancer", Direct: true},
 		{
-			Name: "haproxy-best", What: "HAProxy, our best configuration", Label: "HAProxy, best",
+			Name: "haproxy-best", Description: "HAProxy, our best configuration", Label: "HAProxy, best",
 			Program: "haproxy", VersionArgs: []string{"-v"},
 			File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"},
 		},
 		{
-			Name: "haproxy-plain", What: "HAProxy, plain configuration", Label: "HAProxy, plain",
+			Name: "haproxy-plain", Description: "HAProxy, plain configuration", Label: "HAProxy, plain",
 			Program: "haproxy", VersionArgs: []string{"-v"},
 			File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"},
 		},
 		{
-			Name: "caddy", What: "Caddy, lb_try_duration", Label: "Caddy",
+			Name: "caddy", Description: "Caddy, lb_try_duration", Label: "Caddy",
 			Program: "caddy", VersionArgs: []string{"version"},
 			File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
-		{Name: "etcd", What: "etcd and its client", Label: "etcd", IsEtcd: true},
+		{Name: "etcd", Description: "etcd and its client", Label: "etcd", IsEtcd: true},
 		// By default, both systems wait up to a second for an unresponsive leader. The next two
 		// entries reduce that to 100 ms.
 		{
-			Name: "etcd-100ms", What: "etcd and its client, election timeout of 100 ms",
+			Name: "etcd-100ms", Description: "etcd and its client, election timeout of 100 ms",
 			Label: "etcd, timeout 100 ms", IsEtcd: true,
 			NodeArgs: []string{"--heartbeat-interval", "10", "--election-timeout", "100"},
 		},
 		{
-			Name: "dengine-100ms", What: "dengine-lb, heartbeat timeout of 100 ms", Label: "dengine-lb, timeout 100 ms",
+			Name: "dengine-100ms", Description: "dengine-lb, heartbeat timeout of 100 ms", Label: "dengine-lb, timeout 100 ms",
 			NodeArgs: []string{"--heartbeat-timeout", "100ms"},
 		},
 	}
 }
 
 // ThirdParty reports whether f is etcd or a third-party proxy.
-func (f Front) Rival() bool { return f.Program != "" || f.IsEtcd }
+func (f Front) ThirdParty() bool { return f.Program != "" || f.IsEtcd }
 
 // IsProxy reports whether f is a proxy for dengine nodes that use the default timeouts.
-func (f Front) IsProxy() bool { return !f.IsDirect && !f.IsEtcd && f.NodeArgs == nil }
+func (f Front) IsProxy() bool { return !f.Direct && !f.IsEtcd && f.NodeArgs == nil }
 
 // Supports reports whether fault should be measured with this frontend.
-func (f Front) Measures(fault Fault) bool {
+func (f Front) Supports(fault Fault) bool {
 	switch {
 	case f.TLS && fault.Needs.Relays: // see harness.Options.Relays
 		return false
 	case !f.IsProxy():
-		return fault.Scope >= AllFronts
-	case f.Rival() || f.TLS:
+		return fault.Scope >= AllFrontends
+	case f.ThirdParty() || f.TLS:
 		return fault.Scope >= AllProxies
 	}
 	return true
@@ -92,7 +92,7 @@ func (f Front) Version(root string) (string, error) {
 	switch {
 	case f.IsEtcd:
 		return etcdVersion(root)
-	case f.Rival():
+	case f.ThirdParty():
 		return harness.Version(f.Program, f.VersionArgs...)
 	}
 	return "", nil
@@ -103,7 +103,7 @@ func (f Front) Version(root string) (string, error) {
 // just returns the address of c's balancer.
 func (f Front) Start(t harness.T, c *harness.Cluster, root string) string {
 	t.Helper()
-	if !f.Rival() {
+	if !f.ThirdParty() {
 		return c.Front
 	}
 
@@ -136,8 +136,8 @@ var samplePort = regexp.MustCompile(`\b(808[0-3]|908[1-3]|1000[1-3])\b`)
 
 // WithPorts rewrites a sample config to use c's ports. Port 8080 is replaced with the port in
 // frontend.
-func WithPorts(text []byte, c *harness.Cluster, front string) []byte {
-	ports := map[string]string{"8080": port(front)}
+func WithPorts(text []byte, c *harness.Cluster, frontend string) []byte {
+	ports := map[string]string{"8080": port(frontend)}
 	for i, p := range c.Nodes {
 		ports[strconv.Itoa(8081+i)] = port(p.Known.HTTP)
 		ports[strconv.Itoa(9081+i)] = port(p.Known.Raft)

@@ -8,9 +8,9 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-func TestChooseParts(t *testing.T) {
+func TestSuitesAreSelectedBySuiteOrGroupName(t *testing.T) {
 	t.Parallel()
-	all := []part{
+	all := []suite{
 		{name: "a", groups: []group{{name: "a1"}, {name: "a2"}}},
 		{name: "b", groups: []group{{name: "b1"}, {name: "b2"}}},
 	}
@@ -23,19 +23,19 @@ func TestChooseParts(t *testing.T) {
 		"b1,a1,a2": "a, partial: a1 a2; b, partial: b1",
 		"b,b1":     "b: b1 b2",
 	} {
-		chosen, err := choose(list, all)
+		chosen, err := selectSuites(list, all)
 		if err != nil {
 			t.Errorf("selectSuites(%q): %v", list, err)
 		}
 
 		var got []string
-		for _, p := range chosen {
-			line := p.name
-			if p.partial {
+		for _, s := range chosen {
+			line := s.name
+			if s.partial {
 				line += ", partial"
 			}
 			line += ":"
-			for _, g := range p.groups {
+			for _, g := range s.groups {
 				line += " " + g.name
 			}
 			got = append(got, line)
@@ -50,54 +50,54 @@ func TestChooseParts(t *testing.T) {
 	}
 
 	const wantErr = `unknown name "c": want one of a, a1, a2, b, b1, b2`
-	if _, err := choose("a,c", all); err == nil || !strings.Contains(err.Error(), wantErr) {
+	if _, err := selectSuites("a,c", all); err == nil || !strings.Contains(err.Error(), wantErr) {
 		t.Errorf("selectSuites with an unknown name: error = %v, want it to contain %q", err, wantErr)
 	}
 }
 
-func TestNamesOfParts(t *testing.T) {
+func TestSuiteAndGroupNamesAreUnique(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}
-	note := func(name string) {
+	checkUnique := func(name string) {
 		if seen[name] {
 			t.Errorf("duplicate suite or group name %q", name)
 		}
 		seen[name] = true
 	}
 
-	for _, p := range parts([]int{1000}) {
-		note(p.name)
-		for _, g := range p.groups {
-			note(g.name)
+	for _, s := range suites([]int{1000}) {
+		checkUnique(s.name)
+		for _, g := range s.groups {
+			checkUnique(g.name)
 		}
 	}
 }
 
 // The checked-in tables and charts must match the stored results.
-func TestFilesShowTheResults(t *testing.T) {
+func TestGeneratedFilesAreUpToDate(t *testing.T) {
 	t.Parallel()
-	o := options{out: filepath.Join("..", "results")}
-	for _, p := range parts([]int{1000}) {
-		r, err := benchmark.ReadResult(p.file(o))
+	o := options{outDir: filepath.Join("..", "results")}
+	for _, s := range suites([]int{1000}) {
+		r, err := benchmark.ReadResult(s.file(o))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := p.generate(r).Check(o.out); err != nil {
+		if err := s.generate(r).Check(o.outDir); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
 // A partial run must not overwrite the results shown in bench/README.md.
-func TestFilesOfResults(t *testing.T) {
+func TestPartialResultsAreStoredSeparately(t *testing.T) {
 	t.Parallel()
-	o := options{out: "results"}
-	for _, p := range parts([]int{1000}) {
-		partial := p
+	o := options{outDir: "results"}
+	for _, s := range suites([]int{1000}) {
+		partial := s
 		partial.partial = true
 
-		want := filepath.Join("results", p.name+".json")
-		if got := p.file(o); got != want {
+		want := filepath.Join("results", s.name+".json")
+		if got := s.file(o); got != want {
 			t.Errorf("result file for a full run = %q, want %q", got, want)
 		}
 		if partial.file(o) == want {
@@ -108,7 +108,7 @@ func TestFilesOfResults(t *testing.T) {
 
 // The summary lists every failed measurement and the error that aborted the group, without
 // duplicates.
-func TestReasons(t *testing.T) {
+func TestEachFailureIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		problem  string
@@ -121,13 +121,13 @@ func TestReasons(t *testing.T) {
 		{"*** NOT MEASURED: a, a line\nand its log", []string{"a, a line\nand its log"}, "a, a line"},
 		{"warm up", []string{"a"}, "warm up; a"},
 	} {
-		if got := strings.Join(reasons(tt.problem, tt.failures), "; "); got != tt.want {
+		if got := strings.Join(summarizeFailures(tt.problem, tt.failures), "; "); got != tt.want {
 			t.Errorf("summarizeFailures(%q, %q) = %q, want %q", tt.problem, tt.failures, got, tt.want)
 		}
 	}
 }
 
-func TestCommand(t *testing.T) {
+func TestMakeCommandReflectsOptions(t *testing.T) {
 	t.Parallel()
 	for want, o := range map[string]options{
 		"make bench RUNS=5":                      {runs: 5},

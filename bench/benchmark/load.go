@@ -19,62 +19,62 @@ import (
 type Load func(Span) ([]time.Duration, error)
 
 // A Span is the time interval being measured. It excludes the warm-up.
-type Span struct{ from, to time.Time }
+type Span struct{ start, end time.Time }
 
 // Contains reports whether t falls within the span.
-func (s Span) Counts(then time.Time) bool { return !then.Before(s.from) && then.Before(s.to) }
+func (s Span) Contains(t time.Time) bool { return !t.Before(s.start) && t.Before(s.end) }
 
 // Expired reports whether the span has passed, in which case clients must stop sending requests.
-func (s Span) Over(now time.Time) bool { return !now.Before(s.to) }
+func (s Span) Expired(now time.Time) bool { return !now.Before(s.end) }
 
 // Clients returns a Load that runs n clients in separate goroutines. It calls newClient once per
 // client to get a function that sends a single request.
-func Clients(n int, each func(client int) func() error) Load {
+func Clients(n int, newClient func(client int) func() error) Load {
 	return func(s Span) ([]time.Duration, error) {
-		took, errs := make([][]time.Duration, n), make([]error, n)
-		var clients sync.WaitGroup
+		latencies, errs := make([][]time.Duration, n), make([]error, n)
+		var wg sync.WaitGroup
 		var failed atomic.Bool // tells the other clients to stop
 
 		for i := range n {
-			request := each(i)
-			clients.Go(func() {
-				for start := time.Now(); !s.Over(start) && !failed.Load(); {
+			request := newClient(i)
+			wg.Go(func() {
+				for start := time.Now(); !s.Expired(start) && !failed.Load(); {
 					if errs[i] = request(); errs[i] != nil {
 						failed.Store(true)
 						return
 					}
 					end := time.Now()
-					if s.Counts(end) {
-						took[i] = append(took[i], end.Sub(start))
+					if s.Contains(end) {
+						latencies[i] = append(latencies[i], end.Sub(start))
 					}
 					start = end
 				}
 			})
 		}
 
-		clients.Wait()
-		return slices.Concat(took...), cmp.Or(errs...)
+		wg.Wait()
+		return slices.Concat(latencies...), cmp.Or(errs...)
 	}
 }
 
 // A Window specifies the timing of a measurement.
 type Window struct {
-	WarmUp time.Duration // how long to run the load before measuring
-	Length time.Duration // how long to measure
+	WarmUp   time.Duration // how long to run the load before measuring
+	Duration time.Duration // how long to measure
 }
 
 // Measure runs load and returns its statistics, along with the resources used by the load generator
 // and the servers.
-func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Use, error) {
-	s := Span{from: time.Now().Add(w.WarmUp)}
-	s.to = s.from.Add(w.Length)
+func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Usage, error) {
+	s := Span{start: time.Now().Add(w.WarmUp)}
+	s.end = s.start.Add(w.Duration)
 
-	var took []time.Duration
-	var failure error
+	var latencies []time.Duration
+	var loadErr error
 	done := make(chan struct{}) // closed early only if the load fails
 	go func() {
 		defer close(done)
-		took, failure = load(s)
+		latencies, loadErr = load(s)
 	}()
 
 	wait := func(until time.Time) {
@@ -83,14 +83,14 @@ func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Use, error) {
 		case <-time.After(time.Until(until)):
 		}
 	}
-	wait(s.from)
-	use, err := m.Over(func() { wait(s.to) })
+	wait(s.start)
+	usage, err := m.Measure(func() { wait(s.end) })
 	<-done
-	if err := cmp.Or(failure, err); err != nil {
-		return Sample{}, use, err
+	if err := cmp.Or(loadErr, err); err != nil {
+		return Sample{}, usage, err
 	}
 
-	sample := NewSample(took).With(use)
-	sample.PerSecond = float64(sample.Requests) / w.Length.Seconds()
-	return sample, use, nil
+	sample := NewSample(latencies).WithUsage(usage)
+	sample.PerSecond = float64(sample.Requests) / w.Duration.Seconds()
+	return sample, usage, nil
 }
