@@ -42,7 +42,9 @@ func TestRatiosAreComputedPerRound(t *testing.T) {
 		rec.Record(round+1, weak, benchmark.Sample{PerSecond: pair[1]})
 	}
 
-	v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{{Name: "x", Subject: strong, Baseline: weak, Metric: benchmark.PerSecond, AtLeast: 0.9}}))
+	v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{
+		{Name: "x", Subject: strong, Baseline: weak, Metric: benchmark.PerSecond, AtLeast: 0.9},
+	}))
 
 	want := benchmark.Verdict{
 		Name: "x", Connections: 64, Metric: benchmark.PerSecond, Ratio: true,
@@ -104,7 +106,9 @@ func TestTargetBoundsAreInclusive(t *testing.T) {
 		{15, 0, true}, {15.1, 0, false},
 		{0, 15, true}, {0, 14.9, false},
 	} {
-		v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{{Subject: strong, Metric: benchmark.Max, AtLeast: tt.atLeast, AtMost: tt.atMost}}))
+		v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{
+			{Subject: strong, Metric: benchmark.Max, AtLeast: tt.atLeast, AtMost: tt.atMost},
+		}))
 		if v.Met != tt.met {
 			t.Errorf("15 ms with AtLeast=%v, AtMost=%v: Met = %t, want %t", tt.atLeast, tt.atMost, v.Met, tt.met)
 		}

@@ -93,7 +93,9 @@ func etcdKey(level, at string, n int) benchmark.Key {
 func readTargets() (out []benchmark.Target) {
 	for _, n := range readerCounts {
 		ratio := func(name string, subject, baseline benchmark.Key, atLeast float64) {
-			out = append(out, benchmark.Target{Name: name, Subject: subject, Baseline: baseline, Metric: benchmark.PerSecond, AtLeast: atLeast})
+			out = append(out, benchmark.Target{
+				Name: name, Subject: subject, Baseline: baseline, Metric: benchmark.PerSecond, AtLeast: atLeast,
+			})
 		}
 		at256 := func(atLeast float64) float64 { // applies the bound only at 256 concurrent reads
 			if n == 256 {

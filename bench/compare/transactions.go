@@ -34,9 +34,18 @@ func transactionSuite() suite {
 
 func transactionTargets() []benchmark.Target {
 	return []benchmark.Target{
-		{Name: "transaction of one put / PUT", Subject: singlePutTxn, Baseline: plainPut, Metric: benchmark.PerSecond, AtLeast: 0.75},
-		{Name: "route that reads and writes a key / PUT", Subject: swapRoute, Baseline: plainPut, Metric: benchmark.PerSecond, AtLeast: 0.4},
-		{Name: "one check and two puts, dengine / etcd", Subject: checkedTxn, Baseline: etcdTxn, Metric: benchmark.PerSecond, AtLeast: 2},
+		{
+			Name:    "transaction of one put / PUT",
+			Subject: singlePutTxn, Baseline: plainPut, Metric: benchmark.PerSecond, AtLeast: 0.75,
+		},
+		{
+			Name:    "route that reads and writes a key / PUT",
+			Subject: swapRoute, Baseline: plainPut, Metric: benchmark.PerSecond, AtLeast: 0.4,
+		},
+		{
+			Name:    "one check and two puts, dengine / etcd",
+			Subject: checkedTxn, Baseline: etcdTxn, Metric: benchmark.PerSecond, AtLeast: 2,
+		},
 	}
 }
 

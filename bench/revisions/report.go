@@ -47,13 +47,23 @@ func (res *results) comparisons() (out []comparison) {
 
 	// Track the noise for time and memory separately, keyed by their default tolerances.
 	noise := map[float64]float64{timeTolerance: timeTolerance, memoryTolerance: memoryTolerance}
-	add := func(workload, endpoint, measured, name string, metric benchmark.Metric, tolerance float64, value func(benchmark.Sample) float64) {
-		oldKey, copyKey, newKey := key(oldBuild, workload, measured), key(oldCopy, workload, measured), key(newBuild, workload, measured)
+	add := func(workload, endpoint, measured, name string, metric benchmark.Metric, tolerance float64,
+		value func(benchmark.Sample) float64,
+	) {
+		oldKey := key(oldBuild, workload, measured)
+		copyKey := key(oldCopy, workload, measured)
+		newKey := key(newBuild, workload, measured)
+
 		v := res.recorder.Evaluate([]benchmark.Target{
-			{Subject: newKey, Baseline: oldKey, Metric: metric}, {Subject: newKey, Baseline: copyKey, Metric: metric}, {Subject: copyKey, Baseline: oldKey, Metric: metric},
+			{Subject: newKey, Baseline: oldKey, Metric: metric},
+			{Subject: newKey, Baseline: copyKey, Metric: metric},
+			{Subject: copyKey, Baseline: oldKey, Metric: metric},
 		})
 		if len(v) == 3 {
-			c := comparison{workload: workload, endpoint: endpoint, metric: name, old: value(medians[oldKey]), new: value(medians[newKey]), noise: v[2].Median}
+			c := comparison{
+				workload: workload, endpoint: endpoint, metric: name,
+				old: value(medians[oldKey]), new: value(medians[newKey]), noise: v[2].Median,
+			}
 			c.ratio, c.higherIsBetter = math.Sqrt(v[0].Median*v[1].Median), metric == benchmark.PerSecond
 			c.tolerance = tolerance
 			noise[tolerance] = max(noise[tolerance], math.Abs(c.noise-1))
@@ -73,7 +83,8 @@ func (res *results) comparisons() (out []comparison) {
 		}
 	}
 	for _, endpoint := range []string{atBalancer, atNodes} {
-		add(idleWorkload, endpoint, endpoint, "memory, MiB", benchmark.RSS, memoryTolerance, func(s benchmark.Sample) float64 { return s.RSS })
+		add(idleWorkload, endpoint, endpoint, "memory, MiB", benchmark.RSS, memoryTolerance,
+			func(s benchmark.Sample) float64 { return s.RSS })
 	}
 
 	for i, c := range out {

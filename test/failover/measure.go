@@ -120,7 +120,7 @@ func WaitForFrontend(t harness.T, addr string, tlsConfig *tls.Config) {
 	})
 }
 
-// AwaitWrites waits until n more writes have succeeded.
+// WaitForWrites waits until n more writes have succeeded.
 func AwaitWrites(t harness.T, l *load.Load, n int) {
 	t.Helper()
 	from := l.Total().Acked

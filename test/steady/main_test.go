@@ -31,12 +31,13 @@ func TestReportPrintsResultsAndEnforcesLimits(t *testing.T) {
 	}
 
 	unready := failover.OverloadResult{Cluster: "idle", NotReady: []string{"no leader is known"}}
-	if err := report(&out, overload, []failover.OverloadResult{unready}); err == nil || !strings.Contains(err.Error(), "no leader is known") {
+	err := report(&out, overload, []failover.OverloadResult{unready})
+	if err == nil || !strings.Contains(err.Error(), "no leader is known") {
 		t.Errorf("report error = %v, want it to include the /readyz response", err)
 	}
 
 	active.Elections, idle.Cores = 2, 0.05
-	err := report(&out, overload, []failover.OverloadResult{idle, active})
+	err = report(&out, overload, []failover.OverloadResult{idle, active})
 	if err == nil {
 		t.Fatal("report succeeded for results over the limits, want an error")
 	}
