@@ -1,5 +1,5 @@
-// Package browser tests the balancer's live page in a real browser. It is a module of its own, so that dengine does not
-// depend on the library that controls the browser. "go -C test/browser test" runs it.
+// Package browser tests the balancer's live page in a real browser. It is a separate module to keep
+// chromedp out of dengine's dependencies. Run it with "go -C test/browser test".
 package browser
 
 import (
@@ -27,63 +27,75 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// mostBytes is the limit for the data that the browser fetches during a test.
+// maxFetchedBytes is the most data that the browser may download during a test.
 const mostBytes = 200 << 10
 
-// The test makes each leader fail with a button of the page, while clients write. The page shows the next leader, no
-// write fails, and the browser reports no error.
+// Use the page's buttons to take down successive leaders under write load. The page must show each
+// new leader, with no failed writes or browser errors.
 func TestFailoverOnThePage(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
+
 	url, api := startUp(t)
 	wrote := writeOn(t, api)
 	b := open(t, chromium, url)
 	leader := b.leaderAfter("none")
-	b.waitFor(`document.querySelectorAll("svg path.write")[0].getAttribute("d").length > 60`) // wait for some seconds of data
+	// Wait for a few seconds of chart data.
+	b.waitFor(`document.querySelectorAll("svg path.write")[0].getAttribute("d").length > 60`)
 	b.shoot("before")
+
 	for _, button := range []string{"Cut off", "Pause", "Kill"} {
 		b.waitFor(`(window.clicked = window.shown = 0) === 0`)
 		b.do(chromedp.Click(fmt.Sprintf(`[aria-label="%s %s"]`, button, leader)))
 		next := b.leaderAfter(leader)
 		b.waitFor(`/` + next + ` took over from ` + leader + ` .*\. No request failed/.test(document.querySelector("#failover-text").textContent)`)
+
 		seen, err := chromedp.Run(b.ctx, chromedp.Evaluate[int](`window.shown - window.clicked`))
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%s: the page shows another leader, or none, %d ms after the click; the slowest write took %s", button, seen, b.text("#failover-figure"))
+		t.Logf("%s: headline changed %d ms after the click; the slowest write took %s",
+			button, seen, b.text("#failover-figure"))
 		if button == "Kill" {
 			b.shoot("after")
 		}
-		// The buttons also work with the keyboard.
+
+		// The buttons must also be usable from the keyboard.
 		b.do(chromedp.Focus(`[aria-label="Bring back `+leader+`"]`), chromedp.KeyEvent(kb.Enter))
 		b.waitFor(`document.querySelector("#subline").textContent.startsWith("All 3 nodes are serving")`)
 		leader = next
 	}
+
 	b.do(chromedp.Focus("#charts"), chromedp.KeyEvent(kb.ArrowLeft), chromedp.KeyEvent(kb.ArrowLeft))
 	b.waitFor(`!document.querySelector("#charts").getAttribute("aria-valuetext").startsWith("now")`)
 	b.do(chromedp.KeyEvent(kb.End))
 
 	b.do(dark(true))
 	b.shoot("dark")
+
 	b.do(dark(false), chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
 	b.waitFor(`document.documentElement.scrollWidth <= 390`)
-	b.waitFor(`document.querySelector("svg text.name").textContent.endsWith("→ ` + leader + `")`) // the newest event has a label, even if other events are close
-	b.waitFor(`[...document.querySelector("svg").querySelectorAll("text")].map(t => t.getBoundingClientRect()).every((a, i, all) =>
-		all.every((b, j) => i === j || !a.width || !b.width || a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top))`)
+	// The latest event must be labelled even when others are nearby, and labels must not overlap.
+	b.waitFor(`document.querySelector("svg text.name").textContent.endsWith("→ ` + leader + `")`)
+	b.waitFor(`[...document.querySelector("svg").querySelectorAll("text")]
+		.map(t => t.getBoundingClientRect())
+		.every((a, i, all) => all.every((b, j) => i === j || !a.width || !b.width ||
+			a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top))`)
 	b.shoot("phone")
+
 	if n := wrote.Load(); n == 0 {
 		t.Error("no write was acknowledged")
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, c := range b.errors {
-		t.Errorf("the browser reports: %s", c)
+		t.Errorf("browser error: %s", c)
 	}
 	if b.fetched == 0 || b.fetched > mostBytes {
-		t.Errorf("the browser has fetched %d bytes, want 1 to %d", b.fetched, mostBytes)
+		t.Errorf("browser fetched %d bytes, want between 1 and %d", b.fetched, mostBytes)
 	}
 }
 
@@ -139,22 +151,24 @@ func openCluster(t *testing.T) (b *browser, api string) {
 	return b, api
 }
 
-// The page of a balancer in front of a web application mentions no terms or nodes, and long values in requests do not break
-// the layout on a phone.
+// When the backend is an ordinary web application, the page must not mention Raft terms or nodes.
+// Long paths and headers must not break the mobile layout.
 func TestPageOfAnyService(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
+
 	service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/" {
-			time.Sleep(50 * time.Millisecond) // slow enough to be listed
+			time.Sleep(50 * time.Millisecond) // long enough to appear among the slow requests
 		}
 	}))
 	defer service.Close()
 	page, api := startBalancer(t, "--primary-path", "/primary", service.Listener.Addr().String())
-	harness.Eventually(t, "a long request", func() error {
+
+	harness.Eventually(t, "a request with a long URL to complete", func() error {
 		req, err := http.NewRequest(http.MethodGet, "http://"+api+"/"+strings.Repeat("long", 1500), nil)
 		if err != nil {
 			return err
@@ -166,31 +180,37 @@ func TestPageOfAnyService(t *testing.T) {
 		}
 		return resp.Body.Close()
 	})
+
 	b := open(t, chromium, page)
 	b.do(chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
 	b.waitFor(`document.querySelector("#slow").textContent.includes("longlong")`)
-	b.waitFor(`document.querySelector("#slow").scrollWidth <= document.querySelector("#slow").clientWidth && document.querySelector("#slow").textContent.length < 1000`)
+	b.waitFor(`document.querySelector("#slow").scrollWidth <= document.querySelector("#slow").clientWidth &&
+		document.querySelector("#slow").textContent.length < 1000`)
+
 	text := b.text("body")
 	for _, word := range []string{"undefined", "term", "node"} {
 		if strings.Contains(strings.ToLower(text), word) {
-			t.Errorf("the page shows %q, want it absent:\n%s", word, text)
+			t.Errorf("page unexpectedly contains %q:\n%s", word, text)
 		}
 	}
 	b.shoot("application")
-	b.waitFor(`document.querySelector("h1").textContent.endsWith(" is the leader") && !document.body.classList.contains("trouble")`)
+
+	b.waitFor(`document.querySelector("h1").textContent.endsWith(" is the leader") &&
+		!document.body.classList.contains("trouble")`)
 	service.Close()
 	b.waitFor(`document.querySelector("h1").textContent === "No leader" && document.body.classList.contains("trouble")`)
 }
 
-// The page of a balancer in front of databases shows connections instead of requests, and how many of them waited for the next
-// primary.
+// In TCP mode, the page counts connections instead of requests and shows how many were held during
+// a failover.
 func TestPageOfDatabases(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
-	var primary atomic.Int32 // the database that accepts writes; 0: there is none
+
+	var primary atomic.Int32 // number of the current primary, or zero if there is none
 	primary.Store(1)
 	args := []string{"--tcp"}
 	for i := range int32(2) {
@@ -200,13 +220,14 @@ func TestPageOfDatabases(t *testing.T) {
 			}
 		}))
 		defer health.Close()
-		server, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts the connections
+		server, err := net.Listen("tcp", "127.0.0.1:0") // no need to call Accept; the backlog is enough
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer server.Close()
 		args = append(args, fmt.Sprintf("id=pg%d,http=%s,health=%s", i+1, server.Addr(), health.Listener.Addr()))
 	}
+
 	page, api := startBalancer(t, args...)
 	connect := func() {
 		c, err := net.Dial("tcp", api)
@@ -218,30 +239,37 @@ func TestPageOfDatabases(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	b := open(t, chromium, page)
 	b.waitFor(`document.querySelector("h1").textContent === "pg1 is the primary"`)
 	connect()
 	b.waitFor(`document.querySelector("#nodes").textContent.includes("1 open connection")`)
+
 	primary.Store(0)
 	b.waitFor(`document.querySelector("h1").textContent === "No primary"`)
 	connect()
 	b.waitFor(`document.querySelector("#subline").textContent.endsWith("1 connection is waiting for a new primary.")`)
+
 	primary.Store(2)
-	b.waitFor(`/^pg2 took over from pg1 .*\. There was no primary for .* No new connection failed, 1 waited\.$/.test(document.querySelector("#failover-text").textContent)`)
+	b.waitFor(`/^pg2 took over from pg1 .*\. There was no primary for .* No new connection failed, 1 waited\.$/
+		.test(document.querySelector("#failover-text").textContent)`)
 	b.shoot("databases")
+
 	text := b.text("body")
 	for _, word := range []string{"undefined", "lead", "request", "node", "term "} {
 		if strings.Contains(strings.ToLower(text), word) {
-			t.Errorf("the page shows %q, want it absent:\n%s", word, text)
+			t.Errorf("page unexpectedly contains %q:\n%s", word, text)
 		}
 	}
 }
 
-// startBalancer runs dengine-lb until the test ends, and returns the addresses of its page and for clients.
+// startBalancer runs dengine-lb for the duration of the test. It returns the live page's URL and
+// the client address.
 func startBalancer(t *testing.T, args ...string) (page, api string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
-	balancer := exec.Command(filepath.Join(build(t), "dengine-lb"), append(args, "--listen", ports[0], "--admin-listen", ports[1])...)
+	balancer := exec.Command(filepath.Join(build(t), "dengine-lb"),
+		append(args, "--listen", ports[0], "--admin-listen", ports[1])...)
 	if err := balancer.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -249,7 +277,7 @@ func startBalancer(t *testing.T, args ...string) (page, api string) {
 	return "http://" + ports[1], ports[0]
 }
 
-// build builds the programs, and returns their directory.
+// buildPrograms builds the binaries and returns the directory that contains them.
 func build(t *testing.T) string {
 	t.Helper()
 	bin := t.TempDir()
@@ -261,7 +289,8 @@ func build(t *testing.T) string {
 	return bin
 }
 
-// startUp runs dengine-up until the test ends. It returns the printed address of the page, and the address for clients.
+// startLauncher runs dengine-up for the duration of the test. It returns the live page's URL, as
+// printed at startup, and the API's base URL.
 func startUp(t *testing.T) (page, api string) {
 	t.Helper()
 	up := harness.NewLauncher(t, build(t))
@@ -270,8 +299,8 @@ func startUp(t *testing.T) (page, api string) {
 	return strings.Fields(up.Row("live page"))[0], fmt.Sprintf("http://localhost:%d", 8080+up.Offset)
 }
 
-// writeOn starts clients that write until the test ends, and returns the number of acknowledged writes. A failed write
-// fails the test.
+// startWriters writes in the background until the test finishes, and returns a counter of
+// acknowledged writes. Any error fails the test.
 func writeOn(t *testing.T, api string) *atomic.Int64 {
 	t.Helper()
 	var wrote atomic.Int64
@@ -287,6 +316,7 @@ func writeOn(t *testing.T, api string) *atomic.Int64 {
 					t.Error(err)
 					return
 				}
+
 				resp, err := client.Do(req)
 				if ctx.Err() != nil {
 					return
@@ -300,18 +330,19 @@ func writeOn(t *testing.T, api string) *atomic.Int64 {
 			}
 		})
 	}
+
 	t.Cleanup(func() { stop(); clients.Wait() })
 	return &wrote
 }
 
-// browser is a browser tab that shows one page.
+// A browser controls a single Chromium tab.
 type browser struct {
 	t   *testing.T
 	ctx context.Context
 
 	mu      sync.Mutex
 	errors  []string
-	fetched int // bytes
+	fetched int
 }
 
 func open(t *testing.T, chromium, url string) *browser {
@@ -319,15 +350,17 @@ func open(t *testing.T, chromium, url string) *browser {
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.WindowSize(1280, 900),
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
 	if os.Geteuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // Chromium does not start as root without this option
+		options = append(options, chromedp.NoSandbox) // required when running as root
 	}
+
 	ctx, end := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(end)
 	ctx, end = chromedp.NewContext(ctx)
 	t.Cleanup(end)
-	b := &browser{t: t}
-	err := chromedp.Listen(ctx, func(e any) { // Listen starts the browser
 
+	b := &browser{t: t}
+	// Listen also launches the browser.
+	err := chromedp.Listen(ctx, func(e any) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		switch e := e.(type) {
@@ -344,11 +377,13 @@ func open(t *testing.T, chromium, url string) *browser {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b.ctx, end = context.WithTimeout(ctx, 2*harness.Patience)
 	t.Cleanup(end)
 	b.do(chromedp.Navigate(url))
 	b.waitFor(`addEventListener("click", () => window.clicked = Date.now(), true) === undefined`)
-	b.waitFor(`new MutationObserver(() => window.shown ||= Date.now()).observe(document.querySelector("h1"), {childList: true}) === undefined`)
+	b.waitFor(`new MutationObserver(() => window.shown ||= Date.now())
+		.observe(document.querySelector("h1"), {childList: true}) === undefined`)
 	return b
 }
 
@@ -359,7 +394,7 @@ func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// waitFor waits until an expression is true in the page.
+// waitFor waits until a JavaScript expression evaluates to true.
 func (b *browser) waitFor(expression string) {
 	b.t.Helper()
 	harness.Eventually(b.t, expression, func() error {
@@ -371,10 +406,11 @@ func (b *browser) waitFor(expression string) {
 	})
 }
 
-// leaderAfter waits until the page shows a leader other than the last one, and returns it.
+// waitForNewLeader waits until the page shows a leader other than previous, and returns its name.
 func (b *browser) leaderAfter(last string) string {
 	b.t.Helper()
-	b.waitFor(`/^n\d is the leader$/.test(document.querySelector("h1").textContent) && !document.querySelector("h1").textContent.startsWith("` + last + `")`)
+	b.waitFor(`/^n\d is the leader$/.test(document.querySelector("h1").textContent) &&
+		!document.querySelector("h1").textContent.startsWith("` + last + `")`)
 	return strings.TrimSuffix(b.text("h1"), " is the leader")
 }
 
@@ -387,7 +423,7 @@ func (b *browser) text(selector string) string {
 	return text
 }
 
-// dark makes the browser prefer dark or light pages.
+// setDarkMode returns an action that sets the browser's preferred colour scheme.
 func dark(is bool) chromedp.Action[chromedp.Void] {
 	scheme := "light"
 	if is {
@@ -399,13 +435,14 @@ func dark(is bool) chromedp.Action[chromedp.Void] {
 	})
 }
 
-// shoot saves a screenshot if PAGE_SHOTS names a directory.
+// screenshot saves a screenshot in the directory named by PAGE_SHOTS, if that variable is set.
 func (b *browser) shoot(name string) {
 	b.t.Helper()
 	dir := os.Getenv("PAGE_SHOTS")
 	if dir == "" {
 		return
 	}
+
 	png, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
 	if err != nil {
 		b.t.Fatal(err)

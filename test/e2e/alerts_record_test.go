@@ -17,37 +17,42 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// incident is a fault of a cluster that is scraped, and the alerts that must fire at the end of the recording.
+// An incident describes a fault to inject and the alerts that should be firing by the end of the
+// recording.
 type incident struct {
 	name    string
 	options harness.Options
 	writes  int // writes per second
-	disk    int // size in KiB of a small disk for n1; 0: no such disk
+	disk    int // if nonzero, n1 runs on a disk of this size
 	cause   func(c *harness.Cluster, r *recording)
 	fires   []string
 }
 
 var incidents = []incident{
-	{name: "the majority is lost", writes: 20, options: harness.Options{LBArgs: []string{"--hold-timeout", "5s"}}, cause: func(c *harness.Cluster, _ *recording) {
-		for _, p := range c.Followers() {
-			p.Kill()
-		}
-	}, fires: []string{"DengineNoLeader", "DengineDown", "DengineRequestsFail"}},
-	{name: "a follower lags, since the others do not reach it", writes: 50, options: harness.Options{Relays: true}, cause: func(c *harness.Cluster, _ *recording) {
-		c.Net.Sever(c.Net.Around(c.Followers()[0].Name)...)
-	}, fires: []string{"DengineFollowerLags"}},
+	{name: "the majority is lost", writes: 20, options: harness.Options{LBArgs: []string{"--hold-timeout", "5s"}},
+		cause: func(c *harness.Cluster, _ *recording) {
+			for _, p := range c.Followers() {
+				p.Kill()
+			}
+		}, fires: []string{"DengineNoLeader", "DengineDown", "DengineRequestsFail"}},
+	{name: "a follower lags, since the others do not reach it", writes: 50, options: harness.Options{Relays: true},
+		cause: func(c *harness.Cluster, _ *recording) {
+			c.Net.Sever(c.Net.Around(c.Followers()[0].Name)...)
+		}, fires: []string{"DengineFollowerLags"}},
 	{name: "a disk is slow", writes: 50, options: harness.Options{Faults: true}, cause: func(c *harness.Cluster, _ *recording) {
 		c.Followers()[0].Fault("slow 100ms")
 	}, fires: []string{"DengineDiskSlow"}},
 	{name: "a disk is nearly full", writes: 5, disk: 256 << 10, fires: []string{"DengineDiskNearlyFull"}},
-	{name: "the quota is nearly full", options: harness.Options{NodeArgs: []string{"--max-data-bytes", "1MiB"}}, cause: func(c *harness.Cluster, _ *recording) {
-		c.Put("large", strings.Repeat("v", 850<<10))
-	}, fires: []string{"DengineQuotaNearlyFull"}},
-	{name: "the table of idempotency keys is nearly full", options: harness.Options{NodeEnv: []string{"GOMEMLIMIT=64MiB"}}, cause: func(c *harness.Cluster, _ *recording) {
-		for i := range 5200 { // each takes 527 bytes of 4 MiB
-			c.Do("PUT", "http://"+c.Front+"/kv/a", "v", fmt.Sprintf("Idempotency-Key: %0255d", i))
-		}
-	}, fires: []string{"DengineTableNearlyFull"}},
+	{name: "the quota is nearly full", options: harness.Options{NodeArgs: []string{"--max-data-bytes", "1MiB"}},
+		cause: func(c *harness.Cluster, _ *recording) {
+			c.Put("large", strings.Repeat("v", 850<<10))
+		}, fires: []string{"DengineQuotaNearlyFull"}},
+	{name: "the table of idempotency keys is nearly full", options: harness.Options{NodeEnv: []string{"GOMEMLIMIT=64MiB"}},
+		cause: func(c *harness.Cluster, _ *recording) {
+			for i := range 5200 { // each entry uses 527 bytes of the 4 MiB table
+				c.Do("PUT", "http://"+c.Front+"/kv/a", "v", fmt.Sprintf("Idempotency-Key: %0255d", i))
+			}
+		}, fires: []string{"DengineTableNearlyFull"}},
 	{name: "the balancer has no backend", cause: func(c *harness.Cluster, _ *recording) {
 		for _, p := range c.Nodes {
 			p.Kill()
@@ -57,11 +62,11 @@ var incidents = []incident{
 		p := c.Followers()[0]
 		p.Kill()
 		p.Dir += "-new"
-		p.Settings(p.Name, p.Known) // the new settings do not name the other nodes
+		p.Settings(p.Name, p.Known) // omit the other nodes so that it forms its own cluster
 		p.Start()
 	}, fires: []string{"DengineTwoClusters", "DengineFollowerLags"}},
 	{name: "certificates expire soon", options: harness.Options{TLS: true}, cause: func(c *harness.Cluster, _ *recording) {
-		const age = 340 * 24 * time.Hour // of the 365 days for which certificates are valid
+		const age = 340 * 24 * time.Hour // certificates are valid for 365 days
 		c.Recertify(time.Now().Add(-age), false)
 	}, fires: []string{"DengineCertificateExpires"}},
 	{name: "a rolling restart", writes: 20, cause: func(c *harness.Cluster, r *recording) {
@@ -76,17 +81,18 @@ var incidents = []incident{
 }
 
 const (
-	scrapeEvery = 15 * time.Second // as in deploy/prometheus.yml
+	scrapeEvery = 15 * time.Second // matches deploy/prometheus.yml
 	scrapes     = 24
-	before      = 4 // number of scrapes before the fault
+	before      = 4
 )
 
-// TestRecordAlerts writes deploy/alerts_test.yml. Run it after a change of an alert, or of a metric that
-// an alert uses. If only some of its subtests run, the other recordings remain.
+// TestRecordAlerts regenerates deploy/alerts_test.yml. Run it after changing an alert or a metric
+// that an alert depends on. Existing recordings are kept for any subtests that are filtered out.
 func TestRecordAlerts(t *testing.T) {
 	if os.Getenv("DENGINE_TEST_RECORD_ALERTS") == "" {
-		t.Skip("this test takes six minutes and writes a file: CONTRIBUTING.md has its command")
+		t.Skip("takes six minutes and rewrites a file; see CONTRIBUTING.md for how to run it")
 	}
+
 	parts := make([]string, len(incidents))
 	t.Run("clusters", func(t *testing.T) {
 		for i, s := range incidents {
@@ -96,6 +102,7 @@ func TestRecordAlerts(t *testing.T) {
 			})
 		}
 	})
+
 	old, err := os.ReadFile("../../deploy/alerts_test.yml")
 	if err != nil {
 		t.Fatal(err)
@@ -107,6 +114,7 @@ func TestRecordAlerts(t *testing.T) {
 			parts[i] = beginPart(s.name) + part
 		}
 	}
+
 	head := "# Metrics from clusters with faults, and the alerts that must fire. TestRecordAlerts records this file again.\n" +
 		"rule_files: [alerts.yml]\nevaluation_interval: 15s\ntests:\n"
 	if err := os.WriteFile("../../deploy/alerts_test.yml", []byte(head+strings.Join(parts, "")), 0o644); err != nil {
@@ -114,7 +122,7 @@ func TestRecordAlerts(t *testing.T) {
 	}
 }
 
-// record runs a cluster with the fault, and returns the cluster's part of the file.
+// record reproduces the incident on a new cluster and returns its section of the test file.
 func (s incident) record(t *testing.T) string {
 	var disks *harness.SmallDisks
 	if s.disk > 0 {
@@ -128,30 +136,33 @@ func (s incident) record(t *testing.T) string {
 		p.Start()
 	}
 	c.WaitReady()
+
 	if s.writes > 0 {
 		t.Cleanup(load.Start(c.Front, nil, load.Profile{Writers: 8, Rate: s.writes}).End)
 	}
 	r := newRecording(t, c)
 	r.await(before)
+
 	if s.disk > 0 {
 		disks.Leave(c.Nodes[0].Dir, 1<<10)
 	}
 	if s.cause != nil {
 		s.cause(c, r)
 	}
+
 	r.wait()
 	return r.text(s)
 }
 
-// recording scrapes a cluster at fixed intervals.
+// A recording collects a cluster's metrics at regular intervals.
 type recording struct {
 	c     *harness.Cluster
-	names map[string]bool // metrics that an alert uses
+	names map[string]bool // metrics referenced by the alerts
 	began time.Time
 
 	mu     sync.Mutex
 	taken  int
-	values map[string][]string // by series; "": the series was missing
+	values map[string][]string // samples per series; a missing sample is ""
 	done   chan struct{}
 }
 
@@ -162,6 +173,7 @@ func newRecording(t *testing.T, c *harness.Cluster) *recording {
 			r.names[name] = true
 		}
 	}
+
 	go func() {
 		defer close(r.done)
 		tick := time.NewTicker(scrapeEvery)
@@ -173,18 +185,20 @@ func newRecording(t *testing.T, c *harness.Cluster) *recording {
 	return r
 }
 
-// take scrapes all processes.
+// scrapeAll records one set of samples from every process.
 func (r *recording) take() {
 	var now []series
 	for _, p := range r.c.All() {
 		now = append(now, scrape(r.c, p)...)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range now {
 		if !r.names[s.name] {
 			continue
 		}
+
 		var labels []string
 		for _, l := range slices.Sorted(maps.Keys(s.labels)) {
 			labels = append(labels, fmt.Sprintf("%s=%q", l, s.labels[l]))
@@ -193,11 +207,13 @@ func (r *recording) take() {
 		if r.values[id] == nil {
 			r.values[id] = make([]string, scrapes)
 		}
+
 		if v, err := strconv.ParseFloat(s.value, 64); err == nil {
-			if strings.HasSuffix(s.name, "_timestamp_seconds") { // promtool's clock begins at 0
+			if strings.HasSuffix(s.name, "_timestamp_seconds") { // promtool's clock starts at zero
 				v -= float64(r.began.Unix())
 			}
-			r.values[id][r.taken] = strconv.FormatFloat(math.Round(v*1000)/1000, 'f', -1, 64) // promtool would misread 1e+06+0x3
+			// Avoid exponents, because promtool would misparse a value such as 1e+06+0x3.
+			r.values[id][r.taken] = strconv.FormatFloat(math.Round(v*1000)/1000, 'f', -1, 64)
 		}
 	}
 	r.taken++
@@ -209,7 +225,7 @@ func (r *recording) count() int {
 	return r.taken
 }
 
-// await waits for more scrapes.
+// waitForScrapes waits for n more scrapes, or until the recording is finished.
 func (r *recording) await(more int) {
 	for until := r.count() + more; r.count() < until; {
 		select {
@@ -222,20 +238,22 @@ func (r *recording) await(more int) {
 
 func (r *recording) wait() { <-r.done }
 
-// beginPart returns the first line of a cluster's part of the file.
+// sectionHeader returns the first line of an incident's section in the test file.
 func beginPart(name string) string { return "  - name: " + name + "\n" }
 
-// text returns the recording in the format of "promtool test rules".
+// format renders the recording as input for "promtool test rules".
 func (r *recording) text(s incident) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s    interval: %v\n    input_series:\n", beginPart(s.name), scrapeEvery)
 	for _, id := range slices.Sorted(maps.Keys(r.values)) {
 		fmt.Fprintf(&b, "      - { series: '%s', values: '%s' }\n", id, short(r.values[id]))
 	}
+
 	end := (scrapes - 1) * scrapeEvery
 	b.WriteString("    promql_expr_test:\n")
 	if len(s.fires) == 0 {
-		fmt.Fprintf(&b, "      - { expr: 'count_over_time(ALERTS{alertstate=\"firing\"}[1h])', eval_time: %v, exp_samples: [] }\n", end)
+		fmt.Fprintf(&b,
+			"      - { expr: 'count_over_time(ALERTS{alertstate=\"firing\"}[1h])', eval_time: %v, exp_samples: [] }\n", end)
 		return b.String()
 	}
 	fmt.Fprintf(&b, "      - expr: 'group by (alertname) (ALERTS{alertstate=\"firing\"})'\n        eval_time: %v\n        exp_samples:\n", end)
@@ -245,8 +263,9 @@ func (r *recording) text(s incident) string {
 	return b.String()
 }
 
-// short writes values in the notation of promtool: 1+0x3 is 1 four times, and _ is a missing value. Prometheus marks
-// the first missing value as stale.
+// encodeSamples run-length encodes values in promtool's notation, where "1+0x3" means four samples
+// of 1 and "_" is a missing sample. Like Prometheus, it inserts a staleness marker when a series
+// disappears.
 func short(values []string) string {
 	var out []string
 	for i := 0; i < len(values); {
@@ -254,6 +273,7 @@ func short(values []string) string {
 		for i+n < len(values) && values[i+n] == values[i] {
 			n++
 		}
+
 		switch v := values[i]; {
 		case v == "" && i > 0:
 			out = append(out, "stale")

@@ -16,9 +16,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// All certificates, and then the CA, are replaced while clients write. The clock of one node is 12 hours behind, and the node moves
-// to another host, whose address is not in its certificate. No write fails. The last certificates expire before they are replaced,
-// and no process ends.
+// Rotate the certificates and the CA under load. No write may fail, even though one node's clock is
+// 12 hours slow and it moves to an address that is not in its certificate. Finally, let the
+// certificates expire before renewing them, which must not cause any process to exit.
 func TestCertificatesAreReplaced(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.3")
@@ -26,9 +26,11 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	w := startLoad(c, c.Front, 0)
 	n3 := c.Nodes[2]
 	heal := n3.Fault("clock -12h")
-	awaitStatus(c, n3, "to have the wrong time", func(s nodeStatus) bool { return time.Since(s.Now) > 11*time.Hour })
+	awaitStatus(c, n3, "to report the skewed clock", func(s nodeStatus) bool { return time.Since(s.Now) > 11*time.Hour })
+
 	for _, p := range []*harness.Process{c.Nodes[0], n3} {
-		issue(c, time.Now(), p != n3)    // first with a new CA, which signs the next certificates
+		// The first round creates a new CA, which signs the certificates in the second.
+		issue(c, time.Now(), p != n3)
 		if code := p.Stop(); code != 0 { // its next connections are checked with the new files
 			t.Errorf("%s exits with code %d, want 0", p.Name, code)
 		}
@@ -46,7 +48,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 
 	heal()
 
-	// A key that belongs to another certificate is not used.
+	// A private key that does not match the certificate is ignored.
 	n1 := c.Nodes[0]
 	key := filepath.Join(c.Certs, n1.Name, "node.key")
 	own, err := os.ReadFile(key)
@@ -60,12 +62,14 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	if err := os.WriteFile(key, other, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	harness.Eventually(t, "a log line about the wrong key", func() error {
 		if !strings.Contains(n1.Log(), "private key does not match public key") {
 			return fmt.Errorf("there is none")
 		}
 		return nil
 	})
+
 	w.progress(50)
 	if err := os.WriteFile(key, own, 0o600); err != nil {
 		t.Fatal(err)
@@ -73,7 +77,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	w.checkFailures(0)
 	w.checkWrites()
 
-	// These certificates are valid for a few seconds.
+	// Backdate the certificates so that they expire in a few seconds.
 	const lifetime = 365 * 24 * time.Hour
 	expires := time.Now().Add(6 * time.Second)
 	issue(c, expires.Add(-lifetime), false)
@@ -91,6 +95,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 		}
 		return err
 	})
+
 	c.Nodes[0].Kill()
 	c.Nodes[0].Start()
 	issue(c, time.Now(), false)
@@ -100,7 +105,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	}
 }
 
-// issue replaces the certificates, and waits until all programs use them.
+// rotateCerts reissues the certificates and waits for every process to load them.
 func issue(c *harness.Cluster, now time.Time, newCA bool) {
 	c.T.Helper()
 	c.Recertify(now, newCA)
@@ -109,7 +114,7 @@ func issue(c *harness.Cluster, now time.Time, newCA bool) {
 	}
 }
 
-// checkSerial waits until a program uses the certificate in its directory.
+// waitForCertReload waits until p serves the certificate that is currently on disk.
 func checkSerial(c *harness.Cluster, p *harness.Process) {
 	c.T.Helper()
 	name := string(certs.Node)
@@ -122,13 +127,14 @@ func checkSerial(c *harness.Cluster, p *harness.Process) {
 		if err != nil {
 			return err
 		}
+
 		conn, err := tls.Dial("tcp", p.HTTP, &tls.Config{InsecureSkipVerify: true})
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
 		if got := conn.ConnectionState().PeerCertificates[0].SerialNumber; got.Cmp(want.Leaf.SerialNumber) != 0 {
-			return fmt.Errorf("it uses %x, want %x", got, want.Leaf.SerialNumber)
+			return fmt.Errorf("serial number = %x, want %x", got, want.Leaf.SerialNumber)
 		}
 		return nil
 	})

@@ -15,8 +15,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// crashCounts returns how many suspicions and elections because of a crash the running nodes other than except have
-// counted.
+// crashCounts returns the total number of suspected crashes and crash-triggered elections on the
+// running nodes, ignoring except.
 func crashCounts(c *harness.Cluster, except *harness.Process) (suspicions, elections int) {
 	c.T.Helper()
 	for _, p := range c.Nodes {
@@ -33,8 +33,9 @@ func crashCounts(c *harness.Cluster, except *harness.Process) (suspicions, elect
 	return suspicions, elections
 }
 
-// crashElections returns the elections of crashCounts, but first waits for the wanted number. A node counts an election
-// after it has called it, and may have won it before.
+// waitForCrashElections waits for the number of crash-triggered elections to reach want, and
+// returns the final count. Waiting is necessary because a node can win an election before it
+// updates the counter.
 func crashElections(c *harness.Cluster, except *harness.Process, want int) (elections int) {
 	c.T.Helper()
 	harness.Within(harness.Patience, func() bool {
@@ -44,17 +45,19 @@ func crashElections(c *harness.Cluster, except *harness.Process, want int) (elec
 	return elections
 }
 
-// watchedLeader waits until all running followers watch the leader for a crash, and returns the leader and its term.
+// monitoredLeader waits until every running follower has a liveness connection to the leader, then
+// returns the leader and its term.
 func watchedLeader(c *harness.Cluster) (*harness.Process, uint64) {
 	c.T.Helper()
-	harness.Eventually(c.T, "all followers to watch their leader", func() error {
+	harness.Eventually(c.T, "all followers to monitor the leader", func() error {
 		for _, p := range c.Followers() {
 			if connected, err := c.Metric(p, "dengine_node_liveness_connected"); err != nil || connected != 1 {
-				return fmt.Errorf("%s does not: %w", p.Name, err)
+				return fmt.Errorf("%s has no liveness connection (error: %w)", p.Name, err)
 			}
 		}
 		return nil
 	})
+
 	leader := c.Leader()
 	return leader, roleOf(c, leader).Term
 }
@@ -68,7 +71,8 @@ func roleOf(c *harness.Cluster, p *harness.Process) healthcheck.Report {
 	return r
 }
 
-// nextPrimary waits until a node other than old is primary in a later term, and returns the node and its term.
+// waitForNewPrimary waits for a node other than old to become primary in a later term, and returns
+// that node and term.
 func nextPrimary(c *harness.Cluster, old *harness.Process, term uint64) (next *harness.Process, newTerm uint64) {
 	c.T.Helper()
 	harness.Eventually(c.T, fmt.Sprintf("a primary other than %s after term %d", old.Name, term), func() error {
@@ -81,7 +85,7 @@ func nextPrimary(c *harness.Cluster, old *harness.Process, term uint64) (next *h
 				return nil
 			}
 		}
-		return errors.New("there is none")
+		return errors.New("none elected yet")
 	})
 	return next, newTerm
 }
@@ -96,58 +100,69 @@ func hastyElections(c *harness.Cluster) (count int) {
 	return count
 }
 
-// A killed leader is replaced by exactly one election, which starts when the crash is detected, long before the
-// heartbeat timeout. Five nodes are the harder case, because four followers detect the crash.
+// Killing the leader must trigger exactly one election, as soon as the crash is detected and well
+// before the heartbeat timeout. Use five nodes to make this harder, since four followers all notice
+// the crash.
 func TestKilledLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "10s"}})
+
 	for range 2 {
 		leader, term := watchedLeader(c)
 		c.Put("a", "v")
 		_, before := crashCounts(c, leader)
 		hastyBefore := hastyElections(c)
+
 		leader.Kill()
 		_, next := nextPrimary(c, leader, term)
 		elections := crashElections(c, leader, before+1) - before
-		harness.Eventually(t, "one election in the next term, apart from hasty ones", func() error { // logs arrive late
+
+		// Poll, because log output can lag behind.
+		harness.Eventually(t, "one election in the next term, apart from hasty ones", func() error {
 			hasty := hastyElections(c) - hastyBefore
 			if elections < 1 || elections > 1+hasty || next > term+1+uint64(hasty) {
 				return fmt.Errorf("%d elections because of the crash (%d hasty), and term %d after %d", elections, hasty, next, term)
 			}
 			return nil
 		})
+
 		leader.Start()
 		c.WaitReady()
 	}
 }
 
-// The kernel keeps the connections and the port of a stopped leader open, so that the followers wait for the heartbeat
-// timeout, and detect no crash. When the old leader continues, it never reports that it is primary in its old term.
+// The kernel keeps a paused leader's sockets open, so the followers must wait for the heartbeat
+// timeout rather than detect a crash. Once resumed, the old leader must never claim to be primary
+// in its old term.
 func TestStoppedLeader(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true})
 	old, term := watchedLeader(c)
+
 	pause(t, old)
 	next, _ := nextPrimary(c, old, term)
 	old.Signal(syscall.SIGCONT)
+
 	for range 50 {
 		a := c.Do(http.MethodGet, "http://"+old.Health+"/primary", "")
 		if a.Status == http.StatusOK && a.Header.Get("Dengine-Term") == fmt.Sprint(term) {
-			t.Fatalf("%s was stopped and reports that it is primary in term %d, but %s leads", old.Name, term, next.Name)
+			t.Fatalf("resumed node %s claims to be primary in old term %d, but %s is the leader", old.Name, term, next.Name)
 		}
 	}
+
 	c.WaitReady()
 	if suspicions, elections := crashCounts(c, nil); suspicions != 0 || elections != 0 {
 		t.Errorf("%d suspicions and %d elections because of a crash, want none", suspicions, elections)
 	}
 }
 
-// On a busy machine, all processes of a cluster may stop for longer than the heartbeat timeout. When they continue, the
-// followers must not conclude that the leader hangs.
+// A busy machine can stall every node for longer than the heartbeat timeout. When they resume, the
+// followers must not mistake this for a hung leader.
 func TestAllNodesStopForAWhile(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "2s"}})
 	before := roleOf(c, c.Leader())
+
 	for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT} {
 		for _, p := range c.Nodes {
 			p.Signal(s)
@@ -156,33 +171,35 @@ func TestAllNodesStopForAWhile(t *testing.T) {
 			<-time.After(2500 * time.Millisecond)
 		}
 	}
+
 	c.WaitReady()
 	c.Put("a", "v")
 	if after := roleOf(c, c.Leader()); after.Term != before.Term {
-		t.Errorf("%s leads in term %d, before it was %s in term %d", after.ID, after.Term, before.ID, before.Term)
+		t.Errorf("leader is %s in term %d, want it to remain %s in term %d", after.ID, after.Term, before.ID, before.Term)
 	}
 }
 
-// pause stops a process, and returns when all its threads have stopped: on a busy machine, they run for some time after
-// the signal.
+// pause sends SIGSTOP and waits for all of p's threads to stop, which can take a while on a busy
+// machine.
 func pause(t *testing.T, p *harness.Process) {
 	t.Helper()
 	p.Signal(syscall.SIGSTOP)
 	harness.Eventually(t, p.Name+" to be stopped", func() error { return stopped(p) })
 }
 
-// stopped returns nil if all threads of a process are stopped.
+// checkStopped returns an error unless all of p's threads are stopped.
 func stopped(p *harness.Process) error {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.PID()))
 	if err != nil || len(threads) == 0 {
 		return fmt.Errorf("%s has no threads: %w", p.Name, err)
 	}
+
 	for _, thread := range threads {
 		b, err := os.ReadFile(thread)
 		if err != nil {
 			return err
 		}
-		_, rest, _ := strings.Cut(string(b), ") ") // after the program's name
+		_, rest, _ := strings.Cut(string(b), ") ") // the state follows the command name
 		if !strings.HasPrefix(rest, "T") {
 			return fmt.Errorf("a thread is in state %.1s", rest)
 		}

@@ -17,6 +17,7 @@ func flipBits(path string) error {
 	if err != nil {
 		return err
 	}
+
 	b := make([]byte, 64<<10)
 	n, _ := f.ReadAt(b, 0) // the file may be shorter
 	for at := 64; at < n; at += 64 {
@@ -26,8 +27,8 @@ func flipBits(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// A node with a damaged file exits with code 1, and its log names the file and what to do, without a panic. The other
-// nodes continue.
+// A node that finds a corrupt file must exit with code 1 instead of panicking, and log which file
+// is affected and how to recover. The rest of the cluster keeps working.
 func TestNodeWithDamagedFileExits(t *testing.T) {
 	t.Parallel()
 	for store, damaged := range map[string][]string{
@@ -39,6 +40,8 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 			c := harness.Start(t, harness.Options{NoLB: true, Faults: true, NodeArgs: []string{
 				"--log-store", store, "--snapshot-threshold", "30", "--snapshot-interval", "20ms", "--trailing-logs", "10",
 			}})
+
+			// Write until a follower has taken a snapshot.
 			p := c.Followers()[0]
 			for i := 0; ; i++ {
 				c.Put(fmt.Sprint("k", i), "v")
@@ -47,27 +50,30 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 				}
 			}
 			p.Kill()
+
 			for _, file := range damaged {
 				t.Run(strings.ReplaceAll(file, "/", " "), func(t *testing.T) {
 					damage(t, filepath.Join(p.Dir, filepath.FromSlash(file)))
 					p.Start()
-					name := filepath.Base(strings.TrimSuffix(file, "/*.wal")) // for a segment, the error names the directory
+					name := filepath.Base(strings.TrimSuffix(file, "/*.wal")) // segment errors only mention the directory
 					exitsWith(t, p, name, p.Dir, "the leader will send it the data", "In a single-node cluster")
 				})
 			}
+
 			c.Put("after", "v")
 		})
 	}
 }
 
-// damage damages all files that match pattern until t ends: it flips bits, or truncates a file that is too short for
-// that.
+// corruptFiles flips bits in every file that matches pattern, and also truncates very small files.
+// The originals are restored when the test finishes.
 func damage(t *testing.T, pattern string) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%s: got %q, %v, want at least one file", pattern, files, err)
 	}
+
 	for _, file := range files {
 		whole, err := os.ReadFile(file)
 		if err != nil {
@@ -78,6 +84,7 @@ func damage(t *testing.T, pattern string) {
 				t.Error(err)
 			}
 		})
+
 		if err := flipBits(file); err != nil {
 			t.Fatal(err)
 		}

@@ -11,8 +11,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// If an address opens more connections to a port than the program may open files, the program keeps running and serves the clients
-// of other addresses, over existing and over new connections. It logs only a few lines about it.
+// Flood each port with more connections from one address than the file descriptor limit allows. The
+// process must keep serving other clients on both new and existing connections, without spamming
+// its log.
 func TestFewDescriptors(t *testing.T) {
 	t.Parallel()
 	const files = 200
@@ -22,6 +23,7 @@ func TestFewDescriptors(t *testing.T) {
 	c.Put("k", "v")
 	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	leader, followers := c.Leader(), c.Followers()
+
 	for what, port := range map[string]struct {
 		of           *harness.Process
 		idle, active string
@@ -40,34 +42,39 @@ func TestFewDescriptors(t *testing.T) {
 			}
 			idle = append(idle, conn)
 		}
-		harness.Eventually(t, what+" to be short of connections", func() error {
+		harness.Eventually(t, what+" to reach its connection limit", func() error {
 			if log := port.of.Log(); !strings.Contains(log, "too many connections") || !strings.Contains(log, port.idle) {
-				return errors.New("its log does not mention it")
+				return errors.New("no warning logged yet")
 			}
 			return nil
 		})
+
 		for range 20 {
 			if a, err := c.Try(http.MethodGet, "http://"+port.active+"/kv/k", ""); err != nil || a.Status != http.StatusOK {
-				t.Fatalf("%s: over an existing connection: got %+v, %v, want 200", what, a, err)
+				t.Fatalf("flooding %s: GET on existing connection = %+v, %v; want status 200", what, a, err)
 			}
+
 			resp, err := withoutReuse.Get("http://" + port.active + "/kv/k")
 			if err != nil {
-				t.Fatalf("%s: %v", what, err)
+				t.Fatalf("flooding %s: GET on new connection: %v", what, err)
 			}
 			if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != http.StatusOK {
 				t.Fatalf("%s: got %v, %v, want 200", what, resp, err)
 			}
 			resp.Body.Close()
 		}
+
 		c.Put("k", "v")
 		for _, conn := range idle {
 			conn.Close()
 		}
 	}
+
 	for _, p := range c.All() {
 		if !p.Running() {
-			t.Errorf("%s has ended", p.Name)
+			t.Errorf("%s exited unexpectedly", p.Name)
 		}
+
 		lines := 0
 		for line := range strings.Lines(p.Log()) {
 			if strings.Contains(line, "connections") || strings.Contains(line, "too many open files") {
@@ -75,7 +82,7 @@ func TestFewDescriptors(t *testing.T) {
 			}
 		}
 		if lines >= 20 {
-			t.Errorf("%d lines about connections in the log of %s, want fewer than 20", lines, p.Name)
+			t.Errorf("found %d lines about connections in %s's log, want fewer than 20", lines, p.Name)
 		}
 	}
 }

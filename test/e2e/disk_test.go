@@ -15,10 +15,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// patient has settings that keep the leader on a busy machine.
+// stableLeaderArgs are node flags that prevent spurious elections on a busy machine.
 var patient = []string{"--heartbeat-timeout", "2s"}
 
-// nodeStatus has the fields of a node's /status that tests read.
+// nodeStatus is the subset of a node's /status response that these tests use.
 type nodeStatus struct {
 	healthcheck.Report
 	Now      time.Time
@@ -30,7 +30,7 @@ type nodeStatus struct {
 	Log struct{ Last uint64 }
 }
 
-// awaitStatus waits until the status of a node meets a condition.
+// waitForStatus waits until p's status satisfies cond.
 func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(nodeStatus) bool) {
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" "+what, func() error {
@@ -42,57 +42,60 @@ func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(no
 	})
 }
 
-// No write waits for a follower whose disk hangs. A leader whose disk hangs is replaced, reports why it does not lead,
-// and follows when the disk responds again.
+// A hung disk on a follower must not block writes. A leader with a hung disk must be replaced,
+// report the reason, and rejoin as a follower once the disk recovers.
 func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Faults: true})
 	w := startLoad(c, c.Front, 0)
 	w.progress(100)
+
 	follower := c.Followers()[0]
 	follower.Fault("hang")
-	awaitStatus(c, follower, "to report that its disk hangs", func(s nodeStatus) bool { return s.Disk.Stuck })
+	awaitStatus(c, follower, "to report a hung disk", func(s nodeStatus) bool { return s.Disk.Stuck })
 	w.progress(100)
 	follower.HealFaults()
 	c.WaitReady()
 	if n := w.Total(); n.Errors > 0 {
-		t.Errorf("writes failed while the disk of a follower hung: %+v", n)
+		t.Errorf("writes failed while a follower's disk was hung: %+v", n)
 	}
 
 	old := c.Leader()
 	term := roleOf(c, old).Term
 	old.Fault("hang")
 	nextPrimary(c, old, term)
-	awaitStatus(c, old, "to report that its disk hangs", func(s nodeStatus) bool {
+	awaitStatus(c, old, "to report a hung disk", func(s nodeStatus) bool {
 		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk is not responding")
 	})
 	if a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v"); a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("a write to the hung node: got %+v, want 503 with outcome not-applied", a)
 	}
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
-		t.Errorf("dengine_node_disk_stuck is %v, %v, want 1", stuck, err)
+		t.Errorf("dengine_node_disk_stuck = %v, %v; want 1", stuck, err)
 	}
 	w.progress(100)
+
 	old.HealFaults()
-	awaitStatus(c, old, "to follow", func(s nodeStatus) bool {
+	awaitStatus(c, old, "to become a follower", func(s nodeStatus) bool {
 		return s.Role == healthcheck.RoleFollower && s.Term > term && s.Leader.ID != "" && !s.Disk.Stuck && s.Disk.Stalls > 0
 	})
 	c.WaitReady()
 	w.progress(100)
+
 	w.checkFailures(1)
 	w.checkWrites()
 	for _, message := range []string{"disk is stalled", "disk is responding again"} {
 		if !strings.Contains(old.Log(), message) {
-			t.Errorf("the log of %s does not contain %q", old.Name, message)
+			t.Errorf("%s's log does not contain %q", old.Name, message)
 		}
 	}
 }
 
-// A node whose disk fails exits, and logs the file, the error and what to do. The second part covers the term, which
-// raft writes in an election: raft panics if it cannot write the term.
+// A node must exit on a disk error, after logging the file, the error and how to recover.
 func TestDiskFails(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, Faults: true})
+
 	for fault, message := range map[string]string{"error": "input/output error", "enospc": "free up space"} {
 		leader := c.Leader()
 		leader.Fault(fault)
@@ -103,12 +106,15 @@ func TestDiskFails(t *testing.T) {
 		c.WaitReady()
 	}
 
+	// Now fail the write that persists the term during an election. Left to itself, raft would
+	// panic.
 	c.Put("a", "v")
 	leader, followers := c.Leader(), c.Followers()
 	for _, p := range followers {
 		p.Fault("error")
 	}
 	leader.Kill()
+
 	var dead *harness.Process
 	harness.Eventually(t, "a candidate or a voter to exit", func() error {
 		for _, p := range followers {
@@ -117,34 +123,36 @@ func TestDiskFails(t *testing.T) {
 				return nil
 			}
 		}
-		return errors.New("both run")
+		return errors.New("both are still running")
 	})
 	exitsWith(t, dead, "cannot write to log", dead.Dir, "input/output error", "then restart the node")
+
 	for _, p := range followers {
 		p.HealFaults()
 	}
-	for _, p := range c.Nodes { // the second follower may have exited too
+	for _, p := range c.Nodes { // the other follower may also have exited
 		if !p.Running() {
 			p.Start()
 		}
 	}
 	c.WaitReady()
 	if a := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); strings.TrimSpace(a.Body) != `{"value":"v"}` {
-		t.Errorf("after all nodes were started again: got %+v, want the value v", a)
+		t.Errorf("GET after restart = %+v, want value \"v\"", a)
 	}
 }
 
-// exitsWith checks that a node exits with code 1, that its log since the last start contains all texts, and that it did
-// not panic.
+// wantFatalExit checks that p exits with code 1, without panicking, and that it logged each of
+// texts during its last run.
 func exitsWith(t *testing.T, p *harness.Process, texts ...string) {
 	t.Helper()
 	if code := p.Wait(); code != 1 {
-		t.Errorf("%s exits with code %d, want 1", p.Name, code)
+		t.Errorf("%s exited with code %d, want 1", p.Name, code)
 	}
+
 	log := p.RunLog()
 	for _, text := range texts {
 		if !strings.Contains(log, text) {
-			t.Errorf("the log of %s does not contain %q", p.Name, text)
+			t.Errorf("%s's log does not contain %q", p.Name, text)
 		}
 	}
 	if strings.Contains(log, "panic") || strings.Contains(log, "goroutine ") {
@@ -152,7 +160,6 @@ func exitsWith(t *testing.T, p *harness.Process, texts ...string) {
 	}
 }
 
-// Released programs do not contain the code that injects faults for tests.
 func TestFaultsAreNotBuiltIn(t *testing.T) {
 	t.Parallel()
 	const symbol = "readFaults"
@@ -165,7 +172,7 @@ func TestFaultsAreNotBuiltIn(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := bytes.Contains(program, []byte(symbol)); got != p.want {
-			t.Errorf("%s: contains %s: got %v, want %v", p.dir, symbol, got, p.want)
+			t.Errorf("dengine-node in %s: contains symbol %s = %v, want %v", p.dir, symbol, got, p.want)
 		}
 	}
 }

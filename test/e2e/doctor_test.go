@@ -11,33 +11,36 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// "dengine-node doctor" reports each problem that this test causes.
 func TestDoctor(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, Faults: true, NodeArgs: patient})
 	file := filepath.Join(t.TempDir(), "answers.json")
+
 	eventually := func(args []string, says ...string) {
 		t.Helper()
-		harness.Eventually(t, fmt.Sprintf("%v to say %q", args, says), func() error {
-			c.Put("secret", "confidential") // the latency of a disk is only known from writes
+		harness.Eventually(t, fmt.Sprintf("doctor %v to print %q", args, says), func() error {
+			c.Put("secret", "confidential") // disk latency is only measured on writes
 			cmd := exec.Command(filepath.Join(harness.FaultyPrograms(t), "dengine-node"), append([]string{"doctor"}, args...)...)
 			out, err := cmd.CombinedOutput()
 			for _, s := range says {
 				if !strings.Contains(strings.Join(strings.Fields(string(out)), " "), s) {
-					return fmt.Errorf("no %q in\n%s", s, out)
+					return fmt.Errorf("output does not contain %q:\n%s", s, out)
 				}
 			}
+
 			found := strings.Contains(string(out), " ! ") || strings.Contains(string(out), `"findings"`)
 			if found != (err != nil) {
-				return fmt.Errorf("the command ends with %v, and prints\n%s", err, out)
+				return fmt.Errorf("doctor returned %v, want it to fail if and only if it reports problems:\n%s", err, out)
 			}
 			return nil
 		})
 	}
+
 	leader, followers := c.Leader(), c.Followers()
 	ask := []string{"--at", leader.Health}
-	// On a busy machine, doctor may have findings about disks and timers.
-	eventually([]string{"--at", followers[0].Dir}, "members 3 of 3 serving; "+leader.Name+" is the leader", "addresses all reachable", "settings consistent across members")
+	// Don't require a clean report, since a busy machine can cause disk and timer warnings.
+	eventually([]string{"--at", followers[0].Dir},
+		"members 3 of 3 serving; "+leader.Name+" is the leader", "addresses all reachable", "settings consistent across members")
 
 	followers[1].Stop()
 	tokens := filepath.Join(t.TempDir(), "tokens")
@@ -47,15 +50,21 @@ func TestDoctor(t *testing.T) {
 	followers[1].StartWith("--max-value-bytes", "2MiB", "--tokens", tokens)
 	followers[0].Fault("slow 70ms")
 	followers[0].Fault("clock 1h")
-	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 ("+followers[1].Name, "! tokens differs: ", "none (",
+	eventually(append(ask, "--save", file),
+		"! max_value_bytes differs: ", "2097152 ("+followers[1].Name, "! tokens differs: ", "none (",
 		"! "+followers[0].Name+"'s disk is slow: log writes are taking ", "! "+followers[0].Name+"'s clock is 1h0m0s ahead of")
-	followers[1].Stop()
-	eventually(ask, "! "+followers[1].Name+" is not responding at "+followers[1].Health+": connection refused", "2 of 3 voters are up and have their data")
 
-	// A node of another cluster at a member's address is not taken for the member.
+	followers[1].Stop()
+	eventually(ask, "! "+followers[1].Name+" is not responding at "+followers[1].Health+": connection refused",
+		"2 of 3 voters are up and have their data")
+
+	// A node from another cluster that takes over a member's address must not be mistaken for that
+	// member.
 	ports := harness.FreePorts(t, 2)
-	other := exec.Command(filepath.Join(harness.FaultyPrograms(t), "dengine-node"), "--id", followers[1].Name, "--data-dir", t.TempDir(), "--raft-listen", ports[0], "--http-listen", ports[1],
-		"--health-listen", followers[1].Health, "--initial-cluster", "id="+followers[1].Name+",raft="+ports[0]+",http="+ports[1]+",health="+followers[1].Health)
+	other := exec.Command(filepath.Join(harness.FaultyPrograms(t), "dengine-node"),
+		"--id", followers[1].Name, "--data-dir", t.TempDir(), "--raft-listen", ports[0], "--http-listen", ports[1],
+		"--health-listen", followers[1].Health,
+		"--initial-cluster", "id="+followers[1].Name+",raft="+ports[0]+",http="+ports[1]+",health="+followers[1].Health)
 	if err := other.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -64,6 +73,7 @@ func TestDoctor(t *testing.T) {
 
 	eventually([]string{"--from", file}, "! max_value_bytes differs: ", "is slow")
 	eventually([]string{"--from", file, "--json"}, `"name": "settings", "findings": [ { "problem": "max_value_bytes differs: `)
+
 	text, err := os.ReadFile(file)
 	if err != nil || strings.Contains(string(text), "secret") || strings.Contains(string(text), "confidential") {
 		t.Errorf("read the file of answers: got error %v, want a file without secrets:\n%s", err, text)

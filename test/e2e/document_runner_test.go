@@ -20,26 +20,28 @@ var (
 	titled     = regexp.MustCompile(`^# (/[^\s,]+)`)
 	ports      = regexp.MustCompile(`(:|port )(808[0-38]|908[1-3]|1000[1-3])\b`)
 	assignment = regexp.MustCompile(`^(\w+)=\$\(`)
-	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // runs until the test ends
+	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // commands that run until the test finishes
 	killJob    = regexp.MustCompile(`^kill (-9 )?%(\d)`)
 	diagnosis  = regexp.MustCompile(`^dengine-node doctor\b`)
 	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|(bin/)?dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
 )
 
-// document is a document whose commands the test runs: on this machine with other ports, or on hosts of their own.
+// A document runs the commands shown in a Markdown page, either locally on remapped ports or on
+// simulated hosts.
 type document struct {
 	t        *testing.T
 	text     string
-	dir      string // working directory of the commands
+	dir      string // working directory for commands
 	programs string
-	offset   int                // offset of all ports
-	vars     []string           // variables that earlier commands have set, as NAME=value
-	jobs     []*harness.Process // the commands that ended with "&"
+	offset   int                // added to every port number
+	vars     []string           // NAME=value pairs set by earlier commands
+	jobs     []*harness.Process // background jobs started with "&"
 
-	hosts *hosts // nil: the commands run on this machine
+	hosts *hosts // if nil, commands run locally
 }
 
-// openDocument returns the files with these paths in the repository as one document.
+// openDocument concatenates the given files into one document. Paths are relative to the repository
+// root.
 func openDocument(t *testing.T, names ...string) *document {
 	var text []byte
 	for _, name := range names {
@@ -49,19 +51,24 @@ func openDocument(t *testing.T, names ...string) *document {
 		}
 		text = append(text, page...)
 	}
+
 	p := &document{t: t, text: string(text), dir: t.TempDir(), programs: harness.Programs(t), offset: harness.FreeOffset(t, 10, 8080, 9081, 10001)}
 	if err := os.Symlink(p.programs, filepath.Join(p.dir, "bin")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(p.dir, ".curlrc"), []byte("no-progress-meter"), 0o600); err != nil { // on a terminal, curl shows no progress for short responses
+
+	// Match what users see: on a terminal, curl hides its progress meter for short responses.
+	if err := os.WriteFile(filepath.Join(p.dir, ".curlrc"), []byte("no-progress-meter"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-// follow runs the commands of the document in order, and compares their output. A code block that begins with "# /path"
-// is a file, which is written on every host. In a console block, a command follows a prompt with the name of a host,
-// and its output follows the command. … matches any text.
+// run executes the document's commands in order and checks their output.
+//
+// In a console block, each command is preceded by a prompt, which may include a hostname, and
+// followed by its expected output, in which "…" matches any text. A code block that starts with "#
+// /path" is written to that path on every host.
 func (d *document) follow() {
 	for _, block := range codeBlock.FindAllStringSubmatch(d.text, -1) {
 		if block[1] == "console" {
@@ -72,7 +79,7 @@ func (d *document) follow() {
 	}
 }
 
-// here returns text with the ports that the test uses.
+// remapPorts replaces the default port numbers in text with the ones allocated to this test.
 func (d *document) here(text string) string {
 	if d.hosts != nil {
 		return text
@@ -84,12 +91,13 @@ func (d *document) here(text string) string {
 	})
 }
 
-// copyFile copies a file of the repository to the working directory, with the ports that the test uses.
+// copyFile copies a file from the repository into the working directory, remapping its ports.
 func (d *document) copyFile(name string) {
 	text, err := os.ReadFile(filepath.Join("../..", name))
 	if err != nil {
 		d.t.Fatal(err)
 	}
+
 	target := filepath.Join(d.dir, name)
 	if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
 		d.t.Fatal(err)
@@ -99,14 +107,15 @@ func (d *document) copyFile(name string) {
 	}
 }
 
-// console runs the commands of a console block.
+// runConsoleBlock runs each command in a console block.
 func (d *document) console(text string) {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	for i := 0; i < len(lines); {
 		typed := prompt.FindStringSubmatch(lines[i])
 		if typed == nil {
-			d.t.Fatalf("a console block does not begin with a command: %q", lines[i])
+			d.t.Fatalf("console block does not start with a command: %q", lines[i])
 		}
+
 		var seen []string
 		for i++; i < len(lines) && !prompt.MatchString(lines[i]); i++ {
 			seen = append(seen, lines[i])
@@ -115,7 +124,7 @@ func (d *document) console(text string) {
 	}
 }
 
-// shell returns a command for the shell of a host.
+// shell returns a command that runs in a shell on the given host.
 func (d *document) shell(host, command string) *exec.Cmd {
 	if d.hosts != nil {
 		return d.hosts.named(host).Command(command)
@@ -127,13 +136,18 @@ func (d *document) shell(host, command string) *exec.Cmd {
 
 func (d *document) env() []string {
 	return slices.Concat(os.Environ(), d.vars, []string{
-		"PATH=" + d.programs + ":" + os.Getenv("PATH"), "DENGINE_UP_PORT_OFFSET=" + strconv.Itoa(d.offset), "DENGINE_UP_SOCKET=" + filepath.Join(d.dir, "up.sock"), "TMPDIR=" + d.dir, "CURL_HOME=" + d.dir,
+		"PATH=" + d.programs + ":" + os.Getenv("PATH"),
+		"DENGINE_UP_PORT_OFFSET=" + strconv.Itoa(d.offset),
+		"DENGINE_UP_SOCKET=" + filepath.Join(d.dir, "up.sock"),
+		"TMPDIR=" + d.dir,
+		"CURL_HOME=" + d.dir,
 		"DENGINE_URL=" + d.here("localhost:8080"),
-		"DENGINE_LB_LISTEN=" + d.here("127.0.0.1:8080"), "DENGINE_LB_ADMIN_LISTEN=" + d.here("127.0.0.1:8088"),
+		"DENGINE_LB_LISTEN=" + d.here("127.0.0.1:8080"),
+		"DENGINE_LB_ADMIN_LISTEN=" + d.here("127.0.0.1:8088"),
 	})
 }
 
-// stay runs dengine-up until the test ends.
+// startLauncher runs dengine-up for the rest of the test.
 func (d *document) stay(host string, args ...string) *harness.Process {
 	args = append(args, calm...)
 	if d.hosts != nil {
@@ -142,7 +156,7 @@ func (d *document) stay(host string, args ...string) *harness.Process {
 	return harness.Foreign(d.t, d.dir, filepath.Join(d.programs, "dengine-up"), args, d.env()...)
 }
 
-// background starts a command as a job.
+// startJob runs a command in the background.
 func (d *document) background(host, command string) *harness.Process {
 	script := "exec " + d.here(command)
 	if d.hosts != nil {
@@ -151,7 +165,8 @@ func (d *document) background(host, command string) *harness.Process {
 	return harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...)
 }
 
-// enter runs a command and compares its output. A command that only reads is repeated until the output is as shown.
+// runCommand runs a command and checks its output against want. Read-only commands are retried
+// until the output matches.
 func (d *document) enter(host, command string, seen []string) {
 	if strings.Contains(command, "curl ") {
 		if _, err := harness.Find("curl"); err != nil {
@@ -165,7 +180,8 @@ func (d *document) enter(host, command string, seen []string) {
 	d.t.Logf("%s$ %s", host, command)
 	run := func() (string, error) {
 		out, err := d.shell(host, command).CombinedOutput()
-		if err == nil || diagnosis.MatchString(command) { // on a busy machine, doctor has findings, and fails
+		// Ignore doctor's exit code, since it may find problems on a busy machine.
+		if err == nil || diagnosis.MatchString(command) {
 			err = d.shows(string(out), seen)
 		}
 		if err != nil {
@@ -173,6 +189,7 @@ func (d *document) enter(host, command string, seen []string) {
 		}
 		return string(out), err
 	}
+
 	words := strings.Fields(command)
 	switch {
 	case assignment.MatchString(command):
@@ -182,15 +199,19 @@ func (d *document) enter(host, command string, seen []string) {
 			d.t.Fatalf("%s is %q, %v, want a value", name, value, err)
 		}
 		d.vars = append(d.vars, name+"="+string(value))
+
 	case words[0] == "systemctl":
 		d.hosts.systemctl(host, words[1:])
 	case words[0] == "apt":
 		d.hosts.apt(host, command)
+
 	case foreground.MatchString(command):
 		up := d.stay(host, strings.Fields(foreground.FindStringSubmatch(d.here(command))[1])...)
 		harness.Eventually(d.t, command, func() error { return d.shows(up.Log(), seen) })
+
 	case strings.HasSuffix(command, " &"):
 		d.jobs = append(d.jobs, d.background(host, strings.TrimSuffix(command, " &")))
+
 	case killJob.MatchString(command):
 		parts := killJob.FindStringSubmatch(command)
 		number, _ := strconv.Atoi(parts[2])
@@ -199,8 +220,10 @@ func (d *document) enter(host, command string, seen []string) {
 		} else {
 			d.jobs[number-1].Kill()
 		}
+
 	case question.MatchString(command):
-		harness.Eventually(d.t, "the output of a command", func() error { _, err := run(); return err })
+		harness.Eventually(d.t, "the documented output", func() error { _, err := run(); return err })
+
 	default:
 		out, err := run()
 		if err != nil {
@@ -210,26 +233,28 @@ func (d *document) enter(host, command string, seen []string) {
 	}
 }
 
-// shows returns an error if out lacks one of the lines. Of an HTTP response, the whole body must match.
+// matchOutput returns an error unless out contains the wanted lines in order. For an HTTP response,
+// the body must match in full.
 func (d *document) shows(out string, seen []string) error {
 	if i := slices.Index(seen, ""); i > 0 && strings.HasPrefix(seen[0], "HTTP/") {
 		head, body, _ := strings.Cut(out, "\r\n\r\n")
 		if !regexp.MustCompile(`(?s)^` + d.pattern(strings.Join(seen[i:], "\n")) + `\s*$`).MatchString(body) {
-			return fmt.Errorf("the body is not %q", seen[i+1:])
+			return fmt.Errorf("body does not match %q", seen[i+1:])
 		}
 		out, seen = head, seen[:i]
 	}
+
 	for _, line := range seen {
 		at := regexp.MustCompile(d.pattern(line)).FindStringIndex(out)
 		if at == nil {
-			return fmt.Errorf("the output lacks %q", line)
+			return fmt.Errorf("output does not contain %q", line)
 		}
 		out = out[at[1]:]
 	}
 	return nil
 }
 
-// pattern returns a regular expression for text as the document shows it.
+// pattern converts expected output from the document into a regular expression.
 func (d *document) pattern(text string) string {
 	return strings.Join(strings.Fields(strings.ReplaceAll(regexp.QuoteMeta(d.here(text)), "…", ".*")), `\s*`)
 }

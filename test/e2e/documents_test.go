@@ -12,13 +12,14 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Each message in the table of docs/operating/troubleshooting.md is in the source of the node.
+// Every message listed in docs/operating/troubleshooting.md must appear in the node's source code.
 func TestMessagesOfOperations(t *testing.T) {
 	t.Parallel()
 	doc, err := os.ReadFile("../../docs/operating/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var source strings.Builder
 	err = filepath.WalkDir("../../node", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
@@ -31,6 +32,7 @@ func TestMessagesOfOperations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, table, _ := strings.Cut(string(doc), "\n## Messages\n")
 	messages := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(table, -1)
 	if len(messages) == 0 {
@@ -38,12 +40,12 @@ func TestMessagesOfOperations(t *testing.T) {
 	}
 	for _, m := range messages {
 		if !strings.Contains(source.String(), m[1]) {
-			t.Errorf("%q is in docs/operating/troubleshooting.md, but not in the source of the node", m[1])
+			t.Errorf("docs/operating/troubleshooting.md lists %q, which does not appear in the node's source", m[1])
 		}
 	}
 }
 
-// The commands of README.md work as shown, from the first to the last, and so does its Python program.
+// TestREADME runs all the commands in README.md, followed by its Python example.
 func TestREADME(t *testing.T) {
 	t.Parallel()
 	p := openDocument(t, "README.md")
@@ -61,50 +63,51 @@ func TestREADME(t *testing.T) {
 	p.enter("", `python3 -c "$PROGRAM"`, []string{"visitor 1"})
 }
 
-// The commands of the tutorial work as shown, with the files that it names.
+// Run the tutorial using the configuration files that it refers to.
 func TestTutorial(t *testing.T) {
 	t.Parallel()
 	haproxy, err := harness.Find("haproxy")
 	if err != nil {
 		harness.Skip(t, err)
 	}
+
 	p := openDocument(t, "docs/tutorial.md")
 	p.text = strings.ReplaceAll(p.text, "$ haproxy ", "$ "+haproxy+" ")
 	for _, name := range []string{"testdata/n1.toml", "testdata/n2.toml", "testdata/n3.toml", "deploy/proxies/haproxy.cfg"} {
 		p.copyFile(name)
 	}
-	p.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"} // the leader changes only where the tutorial says so
+	// Use long timeouts so that the leader only changes when the tutorial expects it to.
+	p.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"}
 	p.follow()
 }
 
-// The commands of the guide to balancers work as shown.
 func TestGuideToBalancers(t *testing.T) {
 	t.Parallel()
 	openDocument(t, "docs/guides/balancers.md").follow()
 }
 
-// The commands of the guide to dengine-up work as shown.
 func TestGuideToLocalClusters(t *testing.T) {
 	t.Parallel()
 	openDocument(t, "docs/guides/local-cluster.md").follow()
 }
 
-// The commands of the pages for operators work as shown, one page after the other, on separate hosts.
+// TestOperations runs the commands in the operator guides, in order, on simulated hosts.
 func TestOperations(t *testing.T) {
 	t.Parallel()
 	p := openDocument(t, "docs/operating/install.md", "docs/operating/security.md", "docs/operating/monitoring.md",
 		"docs/operating/maintenance.md", "docs/operating/recovery.md")
 	p.hosts = openHosts(t, p.programs)
-	p.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # as a disk for the data would be")
+	p.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
 	p.follow()
 	checkFirewall(t, p.hosts)
 }
 
-// checkFirewall checks that a stranger can connect to no port on which a node or the balancer
-// listens. The hosts name these ports themselves, so a port that the document forgets fails the test.
+// checkFirewall verifies that an outside address cannot connect to any node or balancer port. It
+// asks the hosts which ports are open, so it also catches ports that the guide forgot to cover.
 func checkFirewall(t *testing.T, h *hosts) {
 	const stranger = "192.0.2.1"
 	h.run("desk", "ip address add "+stranger+"/32 dev eth0")
+
 	for host, address := range map[string]string{"n1": "10.0.0.1", "lb": "10.0.0.9"} {
 		h.run(host, "ip route add "+stranger+" dev eth0")
 		sockets, err := h.named(host).Command("ss --listening --tcp --numeric --no-header").Output()
@@ -112,17 +115,18 @@ func checkFirewall(t *testing.T, h *hosts) {
 		if err != nil || len(listening) < 2 {
 			t.Fatalf("%s listens on %q (%v), want at least two ports", host, sockets, err)
 		}
+
 		for _, port := range listening {
 			target := address + ":" + port[1]
 			curl := "curl --silent --max-time 30 " + target
-			const cannotConnect = "7" // the exit status of curl
-			h.run("desk", curl+"; test $? != "+cannotConnect+" # the own network can connect")
-			h.run("desk", curl+" --interface "+stranger+"; test $? = "+cannotConnect+" # a stranger cannot")
+			const cannotConnect = "7" // curl exit status
+			h.run("desk", curl+"; test $? != "+cannotConnect+" # must be reachable from the local network")
+			h.run("desk", curl+" --interface "+stranger+"; test $? = "+cannotConnect+" # must be blocked from outside")
 		}
 	}
 }
 
-// apiAt has, for each section of the reference that lists paths, the address that serves them.
+// sectionAddrs maps each section of the API reference to the address that serves its paths.
 var apiAt = map[string]string{
 	"Keys":                  "localhost:8081",
 	"Health port":           "localhost:10001",
@@ -136,7 +140,8 @@ var (
 	operand = regexp.MustCompile(`\{\w+\}`)
 )
 
-// The commands in the reference of the APIs have the responses that are shown, and each path allows the methods that are listed.
+// The examples in the API reference must produce the responses shown, and each path must allow
+// exactly the methods listed.
 func TestAPI(t *testing.T) {
 	t.Parallel()
 	for _, page := range []string{"api.md", "admin-api.md"} {
@@ -150,21 +155,25 @@ func TestAPI(t *testing.T) {
 func checkAPI(t *testing.T, p *document) {
 	for _, curl := range regexp.MustCompile(`(?m)^\$ curl .*\n.*$`).FindAllString(p.text, -1) {
 		if !strings.Contains(curl, "\nHTTP/1.1 ") && !strings.Contains(curl, " -o ") {
-			t.Errorf("the page shows no response to: %s", curl)
+			t.Errorf("example has no documented response: %s", curl)
 		}
 	}
+
 	p.follow()
+
 	heads := section.FindAllStringSubmatchIndex(p.text, -1)
 	for i, head := range heads {
 		end := len(p.text)
 		if i+1 < len(heads) {
 			end = heads[i+1][0]
 		}
+
 		name := p.text[head[2]:head[3]]
 		routes := route.FindAllStringSubmatch(p.text[head[1]:end], -1)
 		if (len(routes) > 0) != (apiAt[name] != "") {
-			t.Errorf("section %s lists %d paths, and apiAt has the address %q", name, len(routes), apiAt[name])
+			t.Errorf("section %q lists %d paths and its sectionAddrs entry is %q, want both or neither", name, len(routes), apiAt[name])
 		}
+
 		for _, r := range routes {
 			out, err := p.shell("", "curl -s -o /dev/null -w '%header{allow}' -X PATCH "+apiAt[name]+operand.ReplaceAllString(r[1], "x")).Output()
 			allowed, listed := strings.Split(string(out), ", "), strings.Split(r[2], ", ")

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// The Go files of docs/guides/go-service.md compile in a module of their own, and their test passes.
+// The Go files in docs/guides/go-service.md must compile as a separate module and pass their own
+// test.
 func TestEmbedding(t *testing.T) {
 	t.Parallel()
 	root, err := filepath.Abs("../..")
@@ -24,7 +25,8 @@ func TestEmbedding(t *testing.T) {
 		}
 		return string(text)
 	}
-	// The project's own requirements replace "go mod tidy", which needs the network.
+
+	// Reuse dengine's requirements instead of running "go mod tidy", which needs network access.
 	const module = "github.com/dengine/dengine"
 	requirements := strings.Replace(read("go.mod"), module, "signup", 1)
 	files := map[string]string{
@@ -34,22 +36,26 @@ func TestEmbedding(t *testing.T) {
 	for _, block := range regexp.MustCompile("(?s)```go\n(// (\\S+)\n.*?)```").FindAllStringSubmatch(read("docs/guides/go-service.md"), -1) {
 		files[block[2]] = block[1]
 	}
+
 	dir := t.TempDir()
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-v")
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("go test: %v\n%s", err, out)
 	}
-	// The program's message must have the usual format of package log, which a dependency changes.
+
+	// One of our dependencies changes the standard logger's format, so check that the application
+	// still gets the default.
 	for _, want := range []string{"--- PASS: Test", `\d/\d\d \S+ sending mail to ada@example.org`} {
 		if !regexp.MustCompile(want).Match(out) {
-			t.Errorf("the output of go test lacks %q:\n%s", want, out)
+			t.Errorf("go test output does not match %q:\n%s", want, out)
 		}
 	}
 }

@@ -11,20 +11,22 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A running cluster changes from plain connections to TLS, and back, as docs/operating/security.md describes it: the nodes one after the
-// other, then the balancer, and between the two steps the clients. No write fails, and none is lost.
+// Enable and then disable TLS on a live cluster, following docs/operating/security.md. Each step
+// restarts the nodes one by one and then the balancer, and clients switch over while both protocols
+// are accepted. No write may fail or be lost.
 func TestEncryptionRollout(t *testing.T) {
 	t.Parallel()
 	c := harness.Prepare(t, harness.Options{NodeArgs: patient, TLS: true})
 	lb, other := c.LB, c.TLS
-	c.TLS = nil // the clients begin without TLS
+	c.TLS = nil // clients start out on plaintext
 	lb.KeepPort()
 	for _, p := range c.All() {
-		p.Setenv() // no certificates
+		p.Setenv() // clear the TLS settings
 		p.Start()
 	}
 	c.WaitReady()
 	w := startLoad(c, c.Front, 0)
+
 	for _, mode := range []certs.Mode{certs.Both, certs.On, certs.Both, certs.Off} {
 		for _, p := range append(slices.Clone(c.Nodes), lb) {
 			if code := p.Stop(); code != 0 {
@@ -38,15 +40,18 @@ func TestEncryptionRollout(t *testing.T) {
 			p.Start()
 			c.WaitReady()
 			w.progress(50)
+
 			resp, err := http.Get("http://" + p.HTTP + "/kv/none")
 			if err != nil {
 				t.Fatal(err)
 			}
 			_ = resp.Body.Close()
 			if refused := resp.StatusCode == http.StatusBadRequest; refused != (mode == certs.On) {
-				t.Errorf("with tls=%s, %s responds to a plain request with status %d", mode, p.Name, resp.StatusCode)
+				t.Errorf("tls=%s: %s answered a plaintext request with status %d, want 400 if and only if tls=on",
+					mode, p.Name, resp.StatusCode)
 			}
 		}
+
 		switch mode {
 		case certs.Both:
 			w.checkFailures(0)
@@ -57,11 +62,12 @@ func TestEncryptionRollout(t *testing.T) {
 			writeByAPIPorts(t, c, filepath.Join(c.Certs, "lb"))
 		}
 	}
+
 	w.checkFailures(0)
 	w.checkWrites()
 }
 
-// writeByAPIPorts writes through another balancer, which knows only the API ports of the nodes.
+// writeViaAPIPorts sends a write through a second balancer that is only given the nodes' API ports.
 func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
@@ -70,7 +76,8 @@ func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 		args = append(args, p.HTTP)
 	}
 	balancer := harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
-	harness.Eventually(t, "a balancer that knows only the API ports to accept a write", func() error {
+
+	harness.Eventually(t, "the second balancer to accept a write", func() error {
 		a, err := c.Try(http.MethodPut, "http://"+ports[0]+"/kv/by-api-ports", "x")
 		if err == nil && a.Status != http.StatusOK {
 			err = fmt.Errorf("status %d: %s", a.Status, a.Body)

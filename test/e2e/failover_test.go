@@ -9,19 +9,19 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// shownElsewhere are faults of "make failover" that show nothing new here: controls, and faults that another fault or
-// test includes.
+// skippedFaults lists the "make failover" scenarios that would add no coverage here, because they
+// are either baselines or covered elsewhere.
 var shownElsewhere = []string{
 	"none", "million-keys",
-	"kill-leader",   // mute-leader
-	"kill-follower", // restart-leader, majority-returns
-	"term-leader",   // rolling
-	"dead-host",     // cut-leader
-	"disk-hang",     // TestLeaderWithHungDiskUnderLoad
+	"kill-leader",   // covered by mute-leader
+	"kill-follower", // covered by restart-leader and majority-returns
+	"term-leader",   // covered by rolling
+	"dead-host",     // covered by cut-leader
+	"disk-hang",     // covered by TestHungDiskDoesNotBlockCluster
 }
 
-// TestFaults causes each fault of "make failover" once. No request may fail, and no write may be lost or executed twice.
-// The length of the interruption does not matter here.
+// Inject each "make failover" fault once and check that no request fails and no write is lost or
+// duplicated. This test does not check how long recovery takes.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	for _, f := range failover.Faults() {
@@ -31,9 +31,10 @@ func TestFaults(t *testing.T) {
 		t.Run(f.Name, func(t *testing.T) {
 			t.Parallel()
 			f.Lasts, f.Needs.Keys = min(f.Lasts, 2*time.Second), min(f.Needs.Keys, 10_000)
+
 			row := measure(t, f, 1)
 			if row.Bad() {
-				t.Errorf("measure: got %+v, want a row that is not bad", row)
+				t.Errorf("got %+v, want no failed requests, stale reads, or lost or duplicated writes", row)
 			}
 			if row.Writes == 0 || row.Reads == 0 {
 				t.Errorf("too few requests: got %+v, want some writes and some reads", row)
@@ -42,8 +43,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// Without deduplication ids, a repeated write is executed again. The benchmark must report this. Otherwise, it would not
-// report a write that is executed twice in spite of its deduplication id.
+// Make sure that the benchmark can detect duplicate writes. With deduplication disabled, a write is
+// applied twice if the leader dies between applying it and responding.
 func TestFaultsSeeDoubledWrites(t *testing.T) {
 	t.Parallel()
 	f, err := failover.Find("mute-leader")
@@ -51,6 +52,7 @@ func TestFaultsSeeDoubledWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Needs.NodeEnv = []string{"DENGINE_FAULT_NO_DEDUPLICATION=1"}
+
 	if row := measure(t, f, 2); row.Doubled == 0 || row.Lost > 0 {
 		t.Errorf("the leader applied writes and died before it responded, and no deduplication id prevented a second execution: %+v", row)
 	}
@@ -59,9 +61,9 @@ func TestFaultsSeeDoubledWrites(t *testing.T) {
 func measure(t *testing.T, f failover.Fault, attempts int) failover.Row {
 	t.Helper()
 	load := failover.Clients(100, 25)
-	if harness.Race { // slow programs reject requests beyond their capacity
+	if harness.Race { // race builds are slow and would shed load
 		load = failover.Clients(50, 20)
 	}
-	f.Needs.LBArgs = append(f.Needs.LBArgs, "--hold-timeout", "50s") // an election may take long on a busy machine
+	f.Needs.LBArgs = append(f.Needs.LBArgs, "--hold-timeout", "50s") // elections can be slow on a busy machine
 	return failover.Measure(t, failover.Setup{Fault: f, Front: failover.Fronts()[0], Attempts: attempts, Load: load, Settle: 200 * time.Millisecond})
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// filler writes each value to a key of its own, and records the acknowledged writes.
+// A filler fills up disks by writing unique keys, and remembers which writes were acknowledged.
 type filler struct {
 	c     *harness.Cluster
-	bytes int      // length of a value
-	acked []string // keys
+	bytes int      // in bytes
+	acked []string // keys that were written successfully
 	tried int
 }
 
@@ -32,35 +32,36 @@ func (f *filler) write() harness.Answer {
 	return a
 }
 
-// until writes until done returns true. It fails after 256 MiB, which fill each disk of these tests.
+// writeUntil writes until done returns true. It gives up after 256 MiB, which is enough to fill any
+// disk in these tests.
 func (f *filler) until(what string, done func() bool) {
 	f.c.T.Helper()
 	for !done() {
 		if f.tried*f.bytes > 256<<20 {
-			f.c.T.Fatalf("after %d writes, of which %d were acknowledged, it is still not true that %s", f.tried, len(f.acked), what)
+			f.c.T.Fatalf("gave up after %d writes (%d acknowledged) while waiting until %s", f.tried, len(f.acked), what)
 		}
 		f.write()
 	}
 }
 
-// checkWrites checks that all nodes have all acknowledged writes.
+// checkWrites verifies that every acknowledged write is present on every node.
 func (f *filler) checkWrites() {
 	f.c.T.Helper()
 	if len(f.acked) == 0 {
 		f.c.T.Fatal("no write was acknowledged")
 	}
+
 	f.c.WaitSame()
 	for _, p := range f.c.Nodes {
 		has := f.c.Items(p, "fill")
 		for _, key := range f.acked {
 			if v := has[key].Value; v != f.value(key) {
-				f.c.T.Fatalf("the acknowledged write %s is lost on %s: the value has %d bytes", key, p.Name, len(v))
+				f.c.T.Fatalf("acknowledged write %s is missing or wrong on %s: got a %d-byte value", key, p.Name, len(v))
 			}
 		}
 	}
 }
 
-// running returns the number of running nodes.
 func running(c *harness.Cluster) (n int) {
 	for _, p := range c.Nodes {
 		if p.Running() {
@@ -70,14 +71,15 @@ func running(c *harness.Cluster) (n int) {
 	return n
 }
 
-// exitsWithFullDisk checks that a node exits, and that its log names the full directory and what to do.
+// wantDiskFullExit checks that p exits after logging which directory is full and how to recover.
 func exitsWithFullDisk(t *testing.T, p *harness.Process) {
 	t.Helper()
 	exitsWith(t, p, p.Dir, "MiB free", "free up space", "restart the node")
 }
 
-// A node whose disk is full exits. The other nodes continue, and the node receives all data when it is started with more
-// space. The log store is raft-wal, whose segments have a fixed size; TestFullDisksOfAllNodes uses bolt.
+// A node exits when its disk fills up, while the others keep serving. It catches up once it is
+// restarted with more space. This test uses raft-wal, which has fixed-size segments;
+// TestFullDisksLoseNoAcknowledgedWrites covers bolt.
 func TestFullDiskOfOneNode(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
@@ -88,26 +90,29 @@ func TestFullDiskOfOneNode(t *testing.T) {
 		p.Start()
 	}
 	c.WaitReady()
+
 	f := &filler{c: c, bytes: 512 << 10}
 	f.until("the node has exited", func() bool { return !full.Running() })
 	exitsWithFullDisk(t, full)
 	for range 5 {
 		if a := f.write(); a.Status != http.StatusOK {
-			t.Errorf("a write while the disk of one node is full: %+v", a)
+			t.Errorf("write with one full disk: got %+v, want status 200", a)
 		}
 	}
+
 	disks.Grow(full.Dir, 512<<10)
 	full.Start()
 	c.WaitReady()
 	f.checkWrites()
 }
 
-// When the disks of all nodes are full, writes fail with an error. With more space, all nodes have all acknowledged
-// writes.
+// Writes must fail when the whole cluster runs out of disk space. Once space is added, every node
+// must have every acknowledged write.
 func TestFullDisksOfAllNodes(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
-	c := harness.Prepare(t, harness.Options{NodeArgs: []string{"--log-store", "bolt"}, LBArgs: []string{"--hold-timeout", "1s"}}) // the first segment of raft-wal would not fit
+	// Use bolt, because even one raft-wal segment would not fit.
+	c := harness.Prepare(t, harness.Options{NodeArgs: []string{"--log-store", "bolt"}, LBArgs: []string{"--hold-timeout", "1s"}})
 	for i, p := range c.Nodes {
 		disks.Mount(p.Dir, (8+i)<<10)
 	}
@@ -115,10 +120,12 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 		p.Start()
 	}
 	c.WaitReady()
+
 	f := &filler{c: c, bytes: 64 << 10}
 	f.until("a majority has exited", func() bool { return running(c) < 2 })
-	// The first write may still reach the last leader, so that its outcome is unknown.
-	harness.Eventually(t, "a write to be rejected while two disks of three are full", func() error {
+
+	// Poll, because the first write may still reach the old leader and have an unknown outcome.
+	harness.Eventually(t, "a write to be rejected while two of the three disks are full", func() error {
 		a := f.write()
 		if a.Status == http.StatusOK {
 			t.Fatalf("a minority acknowledged a write: %+v", a)
@@ -128,6 +135,7 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 		}
 		return nil
 	})
+
 	for _, p := range c.Nodes {
 		if !p.Running() {
 			exitsWithFullDisk(t, p)
@@ -139,7 +147,9 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 	}
 	c.WaitReady()
 	f.checkWrites()
-	harness.Eventually(t, "a write after the disks have grown", func() error { // on a busy machine, there may be no leader for longer than the hold-timeout
+
+	// Retry, because on a busy machine an election can take longer than the hold timeout.
+	harness.Eventually(t, "a write after the disks have grown", func() error {
 		if a := f.write(); a.Status != http.StatusOK {
 			return fmt.Errorf("%+v", a)
 		}
@@ -147,8 +157,8 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 	})
 }
 
-// If the disk has space for the log but not for snapshots, the node accepts writes, logs the failed snapshots, and
-// retries them. It deletes incomplete snapshots.
+// If there is space for the log but not for snapshots, the node must keep accepting writes. Failed
+// snapshots are logged, cleaned up and retried.
 func TestFullDiskUnderASnapshot(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
@@ -162,6 +172,7 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 		p.Start()
 	}
 	c.WaitReady()
+
 	f := &filler{c: c, bytes: 16 << 10}
 	tries := func() int { return strings.Count(p.Log(), "failed to take snapshot") }
 	f.until("snapshots have failed twice", func() bool { return len(f.acked) > 60 && tries() >= 2 })
@@ -171,15 +182,18 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 	if log := p.Log(); !strings.Contains(log, "free up space") || !strings.Contains(log, directory) {
 		t.Error("the log does not name the directory that needs space")
 	}
+
 	if p.Stop() != 0 {
 		t.Error("the exit code is not 0")
 	}
-	if left, _ := filepath.Glob(filepath.Join(directory, "*")); len(left) > 1 { // an early snapshot may have fitted
-		t.Errorf("incomplete snapshots: got %q, want at most one file", left)
+	if left, _ := filepath.Glob(filepath.Join(directory, "*")); len(left) > 1 { // an early snapshot may have been small enough
+		t.Errorf("snapshot directory contains %q, want at most one entry", left)
 	}
-	p.Start() // with the same space as before
+
+	p.Start() // the disk is still full
 	c.WaitReady()
 	f.checkWrites()
+
 	disks.Grow(directory, 64<<10)
 	harness.Eventually(t, "a snapshot of all data", func() error {
 		var s struct {
@@ -191,6 +205,7 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 		}
 		return nil
 	})
+
 	p.Kill()
 	p.Start()
 	c.WaitReady()

@@ -20,22 +20,23 @@ import (
 
 var setting = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
 
-// hosts are the hosts of docs/operating/install.md, each with its own network address and files. The files of the package are
-// installed on them.
+// hosts simulates the machines in docs/operating/install.md. Each has its own IP address and file
+// system, with the dengine package installed.
 type hosts struct {
 	t     *testing.T
 	all   map[string]*harness.Host
-	units map[string]*unit // by "HOST NAME"
+	units map[string]*unit // keyed by "<host> <unit>"
 }
 
-// unit is a service of a host.
+// A unit is a simulated systemd service.
 type unit struct {
 	*harness.Process
-	manager *net.UnixConn // receives the messages of the program for systemd (sd_notify)
+	manager *net.UnixConn // receives the process's sd_notify messages
 }
 
-// openHosts creates the hosts with the files of this machine and of the package. If DENGINE_TEST_ROOT names the root
-// directory of another system with the package installed, the hosts have its files, and run its systemd.
+// startHosts creates hosts from the local file system and installs the package on them. If
+// DENGINE_TEST_ROOT points to a system image that already has the package, the hosts boot systemd
+// from that image instead.
 func openHosts(t *testing.T, programs string) *hosts {
 	if _, err := harness.Find("nft"); err != nil {
 		harness.Skip(t, err)
@@ -43,17 +44,21 @@ func openHosts(t *testing.T, programs string) *hosts {
 	h := &hosts{t: t, units: make(map[string]*unit), all: harness.Hosts(t, os.Getenv("DENGINE_TEST_ROOT"), map[string]string{
 		"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3", "n4": "10.0.0.4", "lb": "10.0.0.9", "desk": "10.0.0.99",
 	})}
+
 	installed := filepath.Join(t.TempDir(), "installed")
 	if os.Getenv("DENGINE_TEST_ROOT") == "" {
 		if out, err := exec.Command("../../deploy/package/layout.sh", installed, programs).CombinedOutput(); err != nil {
 			t.Fatalf("layout.sh: %v\n%s", err, out)
 		}
 	}
+
 	for _, host := range h.all {
-		h.write(host, "/root/.curlrc", "no-progress-meter") // on a terminal, curl shows no progress for short responses
+		// Match what users see: on a terminal, curl hides its progress meter for short responses.
+		h.write(host, "/root/.curlrc", "no-progress-meter")
 		if os.Getenv("DENGINE_TEST_ROOT") != "" {
 			continue
 		}
+
 		if out, err := exec.Command("cp", "-R", installed+"/.", host.Path("/")).CombinedOutput(); err != nil {
 			t.Fatalf("copy the installed files: %v\n%s", err, out)
 		}
@@ -62,13 +67,13 @@ func openHosts(t *testing.T, programs string) *hosts {
 			t.Fatal(err)
 		}
 		if out, err := host.Command(string(script)).CombinedOutput(); err != nil {
-			t.Fatalf("run the package's script: %v\n%s", err, out)
+			t.Fatalf("preinstall.sh: %v\n%s", err, out)
 		}
 	}
 	return h
 }
 
-// named returns the host with this name. Commands without a host run on "desk".
+// get returns the named host. An empty name selects "desk", the operator's workstation.
 func (h *hosts) named(name string) *harness.Host {
 	if name == "" {
 		name = "desk"
@@ -76,7 +81,7 @@ func (h *hosts) named(name string) *harness.Host {
 	return h.all[name]
 }
 
-// write writes a file on a host.
+// writeFile writes a file on host, creating parent directories as needed.
 func (h *hosts) write(host *harness.Host, path, text string) {
 	at := host.Path(path)
 	if err := errors.Join(os.MkdirAll(filepath.Dir(at), 0o755), os.WriteFile(at, []byte(text), 0o644)); err != nil {
@@ -84,19 +89,19 @@ func (h *hosts) write(host *harness.Host, path, text string) {
 	}
 }
 
-// file writes a file on every host.
+// writeFileOnAll writes the same file on every host.
 func (h *hosts) file(path, text string) {
 	for _, host := range h.all {
 		h.write(host, path, text)
 	}
 }
 
-// apt checks the command that installs the package. It runs the command only on hosts with another system: elsewhere,
-// openHosts has installed the package.
+// apt verifies the documented install command. It only runs the command when using a system image,
+// since otherwise startHosts has already installed the files.
 func (h *hosts) apt(host, command string) {
 	want := "apt install ./dengine_" + buildinfo.Version() + "_amd64.deb"
 	if command != want {
-		h.t.Errorf("docs/operating/install.md has %q, want %q", command, want)
+		h.t.Errorf("install command in docs/operating/install.md = %q, want %q", command, want)
 	}
 	if os.Getenv("DENGINE_TEST_ROOT") == "" {
 		return
@@ -104,19 +109,20 @@ func (h *hosts) apt(host, command string) {
 	h.run(host, command)
 }
 
-// run runs a command on a host, which must succeed.
+// run runs a command on host and fails the test on error.
 func (h *hosts) run(host, command string) {
 	if out, err := h.named(host).Command(command).CombinedOutput(); err != nil {
 		h.t.Fatalf("%s$ %s: %v\n%s", host, command, err, out)
 	}
 }
 
-// systemctl runs a command of systemctl, or does the same without systemd.
+// systemctl runs a systemctl command, or emulates it if the hosts do not run systemd.
 func (h *hosts) systemctl(host string, words []string) {
 	if os.Getenv("DENGINE_TEST_ROOT") != "" {
 		h.run(host, "systemctl "+strings.Join(words, " "))
 		return
 	}
+
 	verb := slices.DeleteFunc(slices.Clone(words), func(w string) bool { return strings.HasPrefix(w, "--") })
 	name := verb[1]
 	u := h.units[host+" "+name]
@@ -124,6 +130,7 @@ func (h *hosts) systemctl(host string, words []string) {
 		u = &unit{}
 		h.units[host+" "+name] = u
 	}
+
 	switch verb[0] {
 	case "enable", "start":
 		u.start(h.t, h.all[host], name)
@@ -133,21 +140,24 @@ func (h *hosts) systemctl(host string, words []string) {
 	case "restart":
 		u.Stop()
 		u.start(h.t, h.all[host], name)
-	case "reload": // takes effect a moment after the signal, sooner than a person types the next command
+	case "reload":
+		// Reloading is asynchronous. A person would never type fast enough to notice, but we have
+		// to wait.
 		reloads := func() int { return strings.Count(u.Log(), "settings reloaded") }
 		before := reloads()
 		u.Signal(syscall.SIGHUP)
 		harness.Until(h.t, "the reload of "+name, func() bool { return reloads() > before })
 		return
 	default:
-		h.t.Fatalf("systemctl %s: the test does not simulate this command", words)
+		h.t.Fatalf("systemctl %s is not supported by the emulation", words)
 	}
+
 	if !slices.Contains(words, "--no-block") {
 		u.awaitReady(h.t)
 	}
 }
 
-// start runs the program in the unit's file, as the user in that file.
+// start runs the unit's ExecStart command as the user specified in the unit file.
 func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 	file, err := os.ReadFile(host.Path("/usr/lib/systemd/system/" + name + ".service"))
 	if err != nil {
@@ -157,6 +167,7 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 	for _, s := range setting.FindAllStringSubmatch(string(file), -1) {
 		set[s[1]] = s[2]
 	}
+
 	for key, in := range map[string]string{"StateDirectory": "/var/lib/", "LogsDirectory": "/var/log/"} {
 		if set[key] == "" {
 			continue
@@ -166,9 +177,10 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 			t.Fatalf("%s: %v\n%s", script, err, out)
 		}
 	}
+
 	socket := "/run/" + name + ".notify"
 	if u.manager != nil {
-		_ = u.manager.Close() // messages of the previous run do not count
+		_ = u.manager.Close() // discard messages from the previous run
 	}
 	_ = os.Remove(host.Path(socket))
 	if u.manager, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: host.Path(socket), Net: "unixgram"}); err != nil {
@@ -177,6 +189,7 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 	if err := os.Chmod(host.Path(socket), 0o666); err != nil {
 		t.Fatal(err)
 	}
+
 	if u.Process != nil {
 		u.Start()
 		return
@@ -185,13 +198,14 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 	u.Process = host.Run(t, set["User"], strings.Fields(set["ExecStart"]), "NOTIFY_SOCKET="+socket)
 }
 
-// awaitReady waits until the program reports to systemd that it is ready.
+// waitReady waits for the process to send READY=1.
 func (u *unit) awaitReady(t *testing.T) {
 	message := make([]byte, 4096)
 	harness.Eventually(t, u.Name+" to be ready", func() error {
 		if !u.Running() {
-			t.Fatalf("%s has ended:\n%s", u.Name, u.Log())
+			t.Fatalf("%s exited:\n%s", u.Name, u.Log())
 		}
+
 		if err := u.manager.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
 			return err
 		}

@@ -9,13 +9,15 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The same line on each empty host forms a cluster and grows it, and its nodes take a backup back.
+// Running the same command line on every host must be enough to form a cluster, grow it and restore
+// it from a backup.
 func TestOneLineOnEachHost(t *testing.T) {
 	t.Parallel()
-	// The host "other" must find itself by its address.
+	// The host named "other" has to identify itself by IP address.
 	addrs := map[string]string{"d-0": "10.0.0.1", "d-1": "10.0.0.2", "other": "10.0.0.3", "d-3": "10.0.0.4"}
 	h := &hosts{t: t, all: harness.Hosts(t, "", addrs)}
 	h.file("/etc/hosts", "10.0.0.1 d-0.nodes\n10.0.0.2 d-1.nodes\n10.0.0.3 d-2.nodes\n10.0.0.4 d-3.nodes\n")
+
 	program, err := os.ReadFile(harness.Programs(t) + "/dengine-node")
 	if err != nil {
 		t.Fatal(err)
@@ -25,6 +27,7 @@ func TestOneLineOnEachHost(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	nodes := make(map[string]*harness.Process)
 	start := func(name string, env ...string) {
 		nodes[name] = h.all[name].Run(t, "root", []string{"dengine-node", "--cluster", "d-{0..2}.nodes"}, env...)
@@ -33,11 +36,12 @@ func TestOneLineOnEachHost(t *testing.T) {
 		t.Helper()
 		harness.Eventually(t, command, func() error {
 			if out, _ := h.all[name].Command("dengine-node " + command).CombinedOutput(); !strings.Contains(string(out), want) {
-				return fmt.Errorf("the output lacks %q:\n%s", want, out)
+				return fmt.Errorf("output does not contain %q:\n%s", want, out)
 			}
 			return nil
 		})
 	}
+
 	for name := range addrs {
 		start(name)
 	}

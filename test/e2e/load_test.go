@@ -8,16 +8,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// clients write and read at an address until End is called.
+// A workload sends writes and reads in the background until it is stopped.
 type clients struct {
 	*load.Load
 	c *harness.Cluster
 }
 
-// writers is the number of clients that write, and the limit of writes in flight.
+// numWriters is the number of concurrent writers, and therefore the maximum number of in-flight
+// writes.
 const writers = 16
 
-// startLoad starts clients that send 250 requests per second.
+// startLoad starts a workload of 250 requests per second.
 func startLoad(c *harness.Cluster, front string, readers int) *clients {
 	return startClients(c, front, load.Profile{Writers: writers, Readers: readers, Rate: 250})
 }
@@ -28,30 +29,31 @@ func startClients(c *harness.Cluster, front string, p load.Profile) *clients {
 	return l
 }
 
-// progress waits until n more writes have been acknowledged.
+// waitForWrites waits until n more writes have been acknowledged.
 func (l *clients) progress(n int) {
 	l.c.T.Helper()
 	failover.AwaitWrites(l.c.T, l.Load, n)
 }
 
-// checkWrites stops the load, and checks that every running node has each acknowledged write, and executed none twice.
+// checkWrites stops the workload and verifies that every running node has all acknowledged writes
+// and applied none of them twice.
 func (l *clients) checkWrites() {
 	l.c.T.Helper()
 	l.End()
 	if found := failover.CheckNodes(l.Load, l.c); len(found) > 0 {
-		l.c.T.Errorf("%+v", found)
+		l.c.T.Errorf("found lost or duplicated writes: %+v", found)
 	}
 }
 
-// Failed writes by their outcome, as the nodes report it.
+// These patterns classify failed writes by their reported outcome.
 var (
 	unknownOutcome = regexp.MustCompile(`^write: 50[24] [a-z_]+ unknown$`)
 	notApplied     = regexp.MustCompile(`^write: 503 [a-z_]+ not-applied$`)
 )
 
-// checkFailures stops the load, and checks that all failed writes were in flight to one of the nodes that failed, and
-// that no client's connection broke. A write may reach a dying process twice, because the kernel closes the connections
-// of the process one by one.
+// checkFailures stops the workload and verifies that no client connection broke and that the only
+// failures were writes in flight to a failed node. It allows two failures per writer and node: the
+// kernel closes a dying process's connections one at a time, so a writer can reach it twice.
 func (l *clients) checkFailures(failedNodes int) {
 	l.c.T.Helper()
 	l.End()
@@ -61,7 +63,7 @@ func (l *clients) checkFailures(failedNodes int) {
 	}
 	for reason := range n.Reasons {
 		if !unknownOutcome.MatchString(reason) {
-			l.c.T.Errorf("a client got: %s", reason)
+			l.c.T.Errorf("unexpected client error: %s", reason)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-// Package e2e tests the real programs together, with real processes, sockets and disks.
+// Package e2e contains end-to-end tests that use real processes, sockets and disks.
 package e2e
 
 import (

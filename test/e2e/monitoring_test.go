@@ -18,7 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// series is one line of a scrape, with the labels that Prometheus adds according to deploy/prometheus.yml.
+// A series is one scraped sample, including the target labels configured in deploy/prometheus.yml.
 type series struct {
 	name   string
 	labels map[string]string
@@ -30,16 +30,18 @@ var (
 	label   = regexp.MustCompile(`(\w+)="([^"]*)"`)
 )
 
-// scrape returns the series that Prometheus has after it has scraped a node or the balancer.
+// scrape returns the series that Prometheus would store after scraping p.
 func scrape(c *harness.Cluster, p *harness.Process) []series {
 	add := map[string]string{"job": "dengine-node", "cluster": "main", "instance": p.Name}
 	if p == c.LB {
 		add["job"] = "dengine-lb"
 	}
+
 	a, err := c.Try(http.MethodGet, "http://"+p.Health+"/metrics", "")
 	if err != nil || a.Status != http.StatusOK {
 		return []series{{"up", add, "0"}}
 	}
+
 	out := []series{{"up", add, "1"}}
 	for _, line := range scraped.FindAllStringSubmatch(a.Body, -1) {
 		labels := maps.Clone(add)
@@ -51,7 +53,7 @@ func scrape(c *harness.Cluster, p *harness.Process) []series {
 	return out
 }
 
-// alerts is the part of deploy/alerts.yml that the tests read.
+// alertsFile is the subset of deploy/alerts.yml that these tests use.
 type alerts struct {
 	Groups []struct {
 		Rules []struct {
@@ -84,8 +86,8 @@ var (
 	operators = []string{"and", "or", "unless"}
 )
 
-// lacks returns an error if expr, or the template text beside it, uses a metric or a label that no series has. It
-// parses only the parts of PromQL that deploy/ uses.
+// validateQuery returns an error if expr or its accompanying template refers to a metric or label
+// that is not in all. It only understands the subset of PromQL used in deploy/.
 func lacks(all []series, expr, text string) error {
 	expr = span.ReplaceAllString(expr, "")
 	expr = stringArg.ReplaceAllString(expr, "")
@@ -96,16 +98,18 @@ func lacks(all []series, expr, text string) error {
 	for _, m := range shown.FindAllStringSubmatch(text, -1) {
 		labels = append(labels, m[1])
 	}
+
 	known, metrics := make(map[string]bool), 0
 	for _, m := range selector.FindAllStringSubmatch(grouping.ReplaceAllString(expr, " "), -1) {
 		if m[3] != "" || slices.Contains(operators, m[1]) {
-			continue // a function or an operator
+			continue // function or operator, not a metric
 		}
 		metrics++
 		of := slices.DeleteFunc(slices.Clone(all), func(s series) bool { return s.name != m[1] })
 		if len(of) == 0 {
 			return fmt.Errorf("there is no metric %s", m[1])
 		}
+
 		for _, want := range matcher.FindAllStringSubmatch(m[2], -1) {
 			value := regexp.MustCompile("^(?:" + strings.ReplaceAll(want[3], "$cluster", "main") + ")$")
 			if !slices.ContainsFunc(of, func(s series) bool { return value.MatchString(s.labels[want[1]]) }) {
@@ -116,6 +120,7 @@ func lacks(all []series, expr, text string) error {
 			known[l] = true
 		}
 	}
+
 	if metrics == 0 {
 		return errors.New("the expression has no metric")
 	}
@@ -127,7 +132,7 @@ func lacks(all []series, expr, text string) error {
 	return nil
 }
 
-// panel is the part of a panel in deploy/dashboard.json that the tests read.
+// panel is the subset of a deploy/dashboard.json panel that these tests use.
 type panel struct {
 	Title, Description string
 	Targets            []struct{ Expr, LegendFormat string }
@@ -146,16 +151,18 @@ func readPanels(t *testing.T) []panel {
 	return dashboard.Panels
 }
 
-// A scraped cluster has all metrics and labels that the files in deploy/ use, and each alert has a runbook.
+// Every metric and label used in deploy/ must be exported by a real cluster, and every alert must
+// link to a runbook.
 func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Bank: true})
 	c.Put("a", "v")
-	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // a route has metrics from its first request on
+	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // route metrics only appear after the first request
 	var all []series
 	for _, p := range c.All() {
 		all = append(all, scrape(c, p)...)
 	}
+
 	for _, panel := range readPanels(t) {
 		for _, target := range panel.Targets {
 			if err := lacks(all, target.Expr, target.LegendFormat); err != nil {
@@ -163,15 +170,18 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 			}
 		}
 	}
+
 	for _, rule := range readAlerts(t).Groups[0].Rules {
 		if err := lacks(all, rule.Expr, rule.Annotations["summary"]); err != nil {
-			t.Errorf("%s: %v", rule.Alert, err)
+			t.Errorf("alert %s: %v", rule.Alert, err)
 		}
-		// TestLinksInThePackage checks that the section exists.
+		// TestPackagedLinksResolve checks that the section exists.
 		if runbook := rule.Annotations["runbook"]; !strings.HasSuffix(runbook, "#"+strings.ToLower(rule.Alert)) {
-			t.Errorf("the runbook of %s is %q, want a section with the name of the alert", rule.Alert, runbook)
+			t.Errorf("%s: runbook = %q, want a link to a section named after the alert", rule.Alert, runbook)
 		}
 	}
+
+	// Make sure that validateQuery catches mistakes.
 	for wrong, says := range map[string]string{
 		`rate(dengine_node_no_total[1m])`:                "no metric dengine_node_no_total",
 		`sum by (color) (dengine_node_keys)`:             "no label color",
@@ -179,20 +189,21 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 		`up == 1 or max by (instance) (dengine_missing)`: "no metric dengine_missing",
 	} {
 		if err := lacks(all, wrong, ""); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v, want %q", wrong, err, says)
+			t.Errorf("validateQuery(%s) = %v, want an error containing %q", wrong, err, says)
 		}
 	}
 }
 
-// For each alert, the dashboard has a panel that names the alert, and shows one of its metrics.
+// Every alert needs a dashboard panel that mentions it and plots one of its metrics.
 func TestEachAlertHasAPanel(t *testing.T) {
 	t.Parallel()
 	metric := regexp.MustCompile(`\b(?:dengine_\w+|up)\b`)
 	panels := readPanels(t)
+
 	for _, rule := range readAlerts(t).Groups[0].Rules {
 		i := slices.IndexFunc(panels, func(p panel) bool { return strings.Contains(p.Description, "Alert: "+rule.Alert+".") })
 		if i < 0 {
-			t.Errorf("no panel names the alert %s in its description", rule.Alert)
+			t.Errorf("no panel description mentions alert %s", rule.Alert)
 			continue
 		}
 		shown := metric.FindString(panels[i].Targets[0].Expr)
@@ -202,8 +213,9 @@ func TestEachAlertHasAPanel(t *testing.T) {
 	}
 }
 
-// shortLifetime tests the alert for a certificate that is valid for 15 minutes: it fires in the last third of that time.
-// It also tests that an unreachable leader, a security warning and a silent member fire an alert only if they last.
+// alertTimingTests is a promtool test file. It checks that the expiry alert fires during the last
+// third of a 15-minute certificate's lifetime, and that the alerts for an unreachable leader, a
+// security warning and an unresponsive member only fire if the condition persists.
 const shortLifetime = `
 rule_files: [%s/alerts.yml]
 evaluation_interval: 1m
@@ -237,8 +249,8 @@ tests:
       - { expr: 'count(ALERTS{alertname="DengineMemberGone"})', eval_time: 12m, exp_samples: [{ labels: '{}', value: 1 }] }
 `
 
-// promtool checks the rules, the queries of the dashboard, and that the alerts fire for recorded metrics of clusters
-// with faults. During a rolling restart, no alert fires.
+// Use promtool to validate the alert rules and dashboard queries, and to replay the recorded
+// incidents. Each fault must fire the expected alerts, and a rolling restart must fire none.
 func TestAlerts(t *testing.T) {
 	t.Parallel()
 	promtool, err := harness.Find("promtool")
@@ -249,20 +261,24 @@ func TestAlerts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	queries := "groups:\n- name: dashboard\n  rules:\n"
 	for _, panel := range readPanels(t) {
 		for i, target := range panel.Targets {
-			queries += fmt.Sprintf("  - { record: panel, labels: { is: %q }, expr: %q }\n", fmt.Sprint(panel.Title, i), expandVariables(target.Expr))
+			queries += fmt.Sprintf("  - { record: panel, labels: { is: %q }, expr: %q }\n",
+				fmt.Sprint(panel.Title, i), expandVariables(target.Expr))
 		}
 	}
 	file := filepath.Join(t.TempDir(), "dashboard.yml")
 	if err := os.WriteFile(file, []byte(queries), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	renewal := filepath.Join(t.TempDir(), "renewal.yml")
 	if err := os.WriteFile(renewal, fmt.Appendf(nil, shortLifetime, deploy), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, args := range [][]string{{"check", "config", "prometheus.yml"}, {"check", "rules", file}, {"test", "rules", "alerts_test.yml", renewal}} {
 		cmd := exec.Command(promtool, args...)
 		cmd.Dir = deploy

@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// nodeFile has the settings of a sample file that are about addresses.
+// nodeFile holds the address-related settings from a sample config file.
 type nodeFile struct {
 	ID             string `toml:"id"`
 	DataDir        string `toml:"data_dir"`
@@ -28,7 +28,7 @@ type nodeFile struct {
 	} `toml:"initial_cluster"`
 }
 
-// nodeFiles reads n1.toml, n2.toml and n3.toml.
+// readNodeFiles parses n1.toml, n2.toml and n3.toml.
 func nodeFiles(t *testing.T) []nodeFile {
 	t.Helper()
 	var out []nodeFile
@@ -42,34 +42,37 @@ func nodeFiles(t *testing.T) []nodeFile {
 	return out
 }
 
-// The listen addresses of each node are those in its own entry of initial_cluster, which is the same in all files.
+// All the sample files must have the same initial_cluster, and each node must listen on the
+// addresses in its own entry.
 func TestNodeFilesAgree(t *testing.T) {
 	t.Parallel()
 	files := nodeFiles(t)
+
 	for i, f := range files {
 		if !slices.Equal(f.InitialCluster, files[0].InitialCluster) {
 			t.Errorf("initial_cluster of n%d.toml differs from that of n1.toml", i+1)
 		}
 		if len(f.InitialCluster) != 3 {
-			t.Fatalf("n%d.toml names %d nodes, want 3", i+1, len(f.InitialCluster))
+			t.Fatalf("n%d.toml lists %d nodes, want 3", i+1, len(f.InitialCluster))
 		}
+
 		own := f.InitialCluster[i]
 		if own.ID != f.ID || own.HTTP != f.HTTPListen || own.Health != f.HealthListen || own.Raft != f.RaftListen {
 			t.Errorf("the listen addresses in n%d.toml differ from those in its initial_cluster: %+v", i+1, f)
 		}
 		if f.DataDir != "data/"+f.ID {
-			t.Errorf("data_dir of n%d.toml is %q, want data/%s", i+1, f.DataDir, f.ID)
+			t.Errorf("n%d.toml: data_dir = %q, want data/%s", i+1, f.DataDir, f.ID)
 		}
 	}
 }
 
-// --check prints all settings and the source of each.
 func TestNodeFileCheck(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-node"), "--config", "testdata/n1.toml", "--check")
 	cmd.Dir, cmd.Env = filepath.Dir(testdata), harness.QuietEnv(t.TempDir())
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
+
 	got, err := cmd.Output()
 	if err != nil || stderr.Len() > 0 {
 		t.Fatalf("dengine-node --check: got %v, want no error and an empty stderr:\n%s", err, stderr.String())

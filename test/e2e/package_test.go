@@ -12,7 +12,6 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// After a shell has read a program's completion script, it completes the program's commands and flags.
 func TestCompletion(t *testing.T) {
 	t.Parallel()
 	programs := harness.Programs(t)
@@ -28,13 +27,14 @@ func TestCompletion(t *testing.T) {
 		script := `source <("$1" completion bash); COMP_WORDS=("${@:2}"); COMP_CWORD=$(($# - 2)); "_$1"; echo "${COMPREPLY[@]}"`
 		cmd := exec.Command("bash", append([]string{"-c", script, "bash", words[0]}, words...)...)
 		cmd.Env = append(harness.QuietEnv(t.TempDir()), "PATH="+programs+":"+os.Getenv("PATH"))
+
 		if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.offers {
-			t.Errorf("%s<Tab>: %q, %v; want %s", c.typed, out, err, c.offers)
+			t.Errorf("completion for %q = %q, %v; want %q", c.typed, out, err, c.offers)
 		}
 	}
 }
 
-// The packages contain the licence of every library that the programs use.
+// The OS packages must include the licence of every linked library.
 func TestLicences(t *testing.T) {
 	t.Parallel()
 	programs, root := harness.Programs(t), t.TempDir()
@@ -45,6 +45,7 @@ func TestLicences(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
 		info, err := buildinfo.ReadFile(filepath.Join(programs, program))
 		if err != nil || len(info.Deps) == 0 {
@@ -52,19 +53,20 @@ func TestLicences(t *testing.T) {
 		}
 		for _, library := range info.Deps {
 			if !strings.Contains(string(text), "==== "+library.Path+"@"+library.Version+": ") {
-				t.Errorf("%s contains %s, whose licence is missing", program, library.Path)
+				t.Errorf("%s links %s, but its licence is missing from the package", program, library.Path)
 			}
 		}
 	}
 }
 
-// The programs accept the environment variables of the containers in the compose file.
+// Every environment variable in compose.yaml must be recognised by the container's program.
 func TestComposeFile(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/container/compose.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var file struct {
 		Services map[string]struct {
 			Command     []string
@@ -77,13 +79,15 @@ func TestComposeFile(t *testing.T) {
 	if len(file.Services) != 4 {
 		t.Fatalf("compose file: got %d services, want 4", len(file.Services))
 	}
+
 	for name, s := range file.Services {
 		program := s.Command[0]
 		cmd := exec.Command(filepath.Join(harness.Programs(t), program), "--check")
-		cmd.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_DATA_DIR=/data") // as in the image
+		cmd.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_DATA_DIR=/data") // normally set by the image
 		for key, value := range s.Environment {
 			cmd.Env = append(cmd.Env, key+"="+value)
 		}
+
 		out, err := cmd.CombinedOutput()
 		if err != nil {
 			t.Errorf("%s: %v\n%s", name, err, out)
@@ -94,29 +98,32 @@ func TestComposeFile(t *testing.T) {
 	}
 }
 
-// Each setting in the manifest for Kubernetes reaches one of the programs, also those for TLS and
-// tokens. The command test/kubernetes tests the rest of the file.
+// Every setting in the Kubernetes manifest, including the commented-out TLS and token settings,
+// must be recognised by one of the programs. test/kubernetes covers the rest of the manifest.
 func TestManifestSettings(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/kubernetes/dengine.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var configMap struct{ Data map[string]string } // the first object
+	var configMap struct{ Data map[string]string } // first object in the file
 	if err := yaml.Unmarshal([]byte(strings.ReplaceAll(string(text), "  # DENGINE_", "  DENGINE_")), &configMap); err != nil {
 		t.Fatal(err)
 	}
-	env := append(harness.QuietEnv(t.TempDir()), "DENGINE_ID=dengine-0") // instead of the pod's host name
+
+	env := append(harness.QuietEnv(t.TempDir()), "DENGINE_ID=dengine-0") // normally taken from the pod's hostname
 	for name, value := range configMap.Data {
 		env = append(env, name+"="+value)
 	}
+
 	var output string
 	for _, program := range []string{"dengine-node", "dengine-lb"} {
 		cmd := exec.Command(filepath.Join(harness.Programs(t), program), "--check")
 		cmd.Env = env
-		out, _ := cmd.CombinedOutput() // fails after it has printed the settings, because the Secrets are missing
+		out, _ := cmd.CombinedOutput() // prints the settings, then fails because the Secrets are missing
 		output += string(out)
 	}
+
 	if got, want := strings.Count(output, "# environment"), len(configMap.Data)+1; got != want {
 		t.Errorf("settings from the environment = %d, want %d:\n%s", got, want, output)
 	}

@@ -13,17 +13,23 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// sample is a configuration for a proxy of another project.
+// A proxyConfig describes a sample configuration for a third-party proxy.
 type sample struct {
 	failover.Front
-	// isTuned: the proxy's own error responses state the outcome of a write, it retries reads, and it sends all methods
-	// except reads to the leader. The plain configuration does none of this.
+
+	// tuned is true if the proxy reports a write's outcome in its own error responses, retries
+	// reads and sends all other methods to the leader. The plain configuration does none of these.
 	isTuned bool
-	// repeatsWrites: the proxy adds an Idempotency-Key to writes and retries all requests, so that none fails.
+
+	// retriesWrites is true if the proxy adds an Idempotency-Key to writes and retries every
+	// request, so that clients see no failures.
 	repeatsWrites bool
-	// closesClients: if a node breaks a connection during a request, the proxy closes the client's connection without a
-	// response, unless the request was the first on this connection. HAProxy has no setting for this.
+
+	// closesClients is true if the proxy hangs up on the client without responding when a node
+	// drops a request, unless it was the first request on the connection. This cannot be turned off
+	// in HAProxy.
 	closesClients bool
+
 	// hidesMembers is true if the proxy blocks /primary, which lists the members' addresses.
 	hidesMembers bool
 }
@@ -49,7 +55,7 @@ const (
 	testdata   = repository + "/testdata"
 )
 
-// TestProxies checks what docs/guides/balancers.md promises about other proxies, with our sample configurations.
+// Run each sample configuration and verify the claims that docs/guides/balancers.md makes about it.
 func TestProxies(t *testing.T) {
 	t.Parallel()
 	for _, s := range samples {
@@ -57,14 +63,17 @@ func TestProxies(t *testing.T) {
 			t.Parallel()
 			s.skipIfMissing(t)
 			if s.repeatsWrites {
-				t.Run("writes are repeated only with a key", func(t *testing.T) { repeatsWritesSafely(t, s) })
+				t.Run("writes are only retried with an idempotency key", func(t *testing.T) { repeatsWritesSafely(t, s) })
 			} else {
 				t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
 			}
-			// The leader changes only in failsOver, and the nodes check Host as they do under dengine-up.
+
+			// Keep the leader stable until checkFailover, and validate the Host header as
+			// dengine-up's nodes do.
 			args := slices.Concat(patient, []string{"--allowed-hosts", "localhost"})
 			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: args})
 			front := s.Start(t, c, repository)
+
 			writeAndRead(c, front)
 			everyNodeReads(c, front)
 			passesUnchanged(c, front)
@@ -80,11 +89,11 @@ func TestProxies(t *testing.T) {
 	}
 }
 
-// Three nodes with the settings in testdata elect a leader and replicate.
+// Three nodes started from the config files in testdata must elect a leader and replicate a write.
 func TestNodeFilesStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports and the client
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used for its ports and HTTP client
 	for _, p := range c.Nodes {
 		text, err := os.ReadFile(filepath.Join(testdata, p.Name+".toml"))
 		if err != nil {
@@ -96,6 +105,7 @@ func TestNodeFilesStart(t *testing.T) {
 		}
 		harness.Foreign(t, dir, filepath.Join(harness.Programs(t), "dengine-node"), []string{"--config", file})
 	}
+
 	harness.Eventually(t, "one primary and two replicas", func() error {
 		got := map[string]int{}
 		for _, p := range c.Nodes {
@@ -107,34 +117,38 @@ func TestNodeFilesStart(t *testing.T) {
 				got[fmt.Sprintf("%s %d", path, a.Status)]++
 			}
 		}
+
 		want := map[string]int{"/primary 200": 1, "/primary 503": 2, "/replica 200": 2, "/replica 503": 1}
 		if fmt.Sprint(got) != fmt.Sprint(want) { // fmt sorts the keys of maps
 			return fmt.Errorf("got %v, want %v", got, want)
 		}
 		return nil
 	})
-	harness.Eventually(t, "a write", func() error {
+
+	harness.Eventually(t, "a node to accept a write", func() error {
 		var last harness.Answer
-		for _, p := range c.Nodes { // followers reject the write
+		for _, p := range c.Nodes { // only the leader will accept it
 			if last = c.Do(http.MethodPut, "http://"+p.HTTP+"/kv/username", "alice"); last.Status == http.StatusOK {
 				return nil
 			}
 		}
-		return fmt.Errorf("%+v", last)
+		return fmt.Errorf("last response: %+v", last)
 	})
+
 	for _, p := range c.Nodes {
 		becomes(c, http.MethodGet, "http://"+p.HTTP+"/kv/username", "", http.StatusOK, `{"value":"alice"}`)
 		if _, err := os.Stat(filepath.Join(dir, "data", p.Name)); err != nil {
-			t.Errorf("the data directory of %s is not where its settings say: %v", p.Name, err)
+			t.Errorf("%s did not create its configured data directory: %v", p.Name, err)
 		}
 	}
 }
 
-// becomes repeats a request until the response has the status and, unless want is empty, the body: a proxy that has
-// just started may not know the leader yet, and a follower may lag by some milliseconds.
+// waitForResponse retries a request until it returns the given status and, if want is not empty,
+// that body. Retries are needed because a newly started proxy may not have found the leader yet,
+// and followers can lag by a few milliseconds.
 func becomes(c *harness.Cluster, method, url, body string, status int, want string) {
 	c.T.Helper()
-	harness.Eventually(c.T, fmt.Sprintf("%s %s to give %d %s", method, url, status, want), func() error {
+	harness.Eventually(c.T, fmt.Sprintf("%s %s to return %d %s", method, url, status, want), func() error {
 		a, err := c.Try(method, url, body)
 		if err == nil && (a.Status != status || want != "" && strings.TrimSpace(a.Body) != want) {
 			err = fmt.Errorf("%d %s", a.Status, a.Body)
@@ -147,6 +161,7 @@ func writeAndRead(c *harness.Cluster, front string) {
 	c.T.Helper()
 	const key = "/kv/username"
 	becomes(c, http.MethodPost, "http://"+front+"/kv", `{"key":"username","value":"alice"}`, http.StatusOK, "{}")
+
 	at := []string{front}
 	for _, p := range c.Nodes {
 		at = append(at, p.HTTP)
@@ -154,13 +169,14 @@ func writeAndRead(c *harness.Cluster, front string) {
 	for _, addr := range at {
 		becomes(c, http.MethodGet, "http://"+addr+key, "", http.StatusOK, `{"value":"alice"}`)
 	}
+
 	becomes(c, http.MethodDelete, "http://"+front+key, "", http.StatusOK, "{}")
 	for _, addr := range at {
 		becomes(c, http.MethodGet, "http://"+addr+key, "", http.StatusNotFound, "")
 	}
 }
 
-// everyNodeReads checks that the proxy sends reads to all nodes.
+// checkReadsAreBalanced verifies that the proxy spreads reads across all nodes.
 func everyNodeReads(c *harness.Cluster, front string) {
 	c.T.Helper()
 	seen := map[string]bool{}
@@ -171,19 +187,21 @@ func everyNodeReads(c *harness.Cluster, front string) {
 		}
 		seen[a.Header.Get("Dengine-Node")] = true
 		if !seen["n1"] || !seen["n2"] || !seen["n3"] {
-			return fmt.Errorf("so far from %v", seen)
+			return fmt.Errorf("only got responses from %v", seen)
 		}
 		return nil
 	})
 }
 
-// passesUnchanged checks that the proxy forwards the longest value, and a key that looks like a path to normalise.
+// checkPassthrough verifies that the proxy forwards a maximum-size value intact and does not
+// normalise keys that look like paths.
 func passesUnchanged(c *harness.Cluster, front string) {
 	c.T.Helper()
 	const path = "/kv/a%2Fb%20c//d/./../e%3F%25"
 	value := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
 	leader := c.Leader().HTTP
-	for _, way := range [][2]string{{front, leader}, {leader, front}} { // write at one address, read at the other
+
+	for _, way := range [][2]string{{front, leader}, {leader, front}} { // write to one address and read from the other
 		value = way[0] + value[len(way[0]):]
 		becomes(c, http.MethodPut, "http://"+way[0]+path, value, http.StatusOK, "{}")
 		harness.Eventually(c.T, "the value at "+way[1], func() error {
@@ -196,7 +214,8 @@ func passesUnchanged(c *harness.Cluster, front string) {
 	}
 }
 
-// ignoresTLSUpgrade checks that the proxy serves a read with the headers of Apache HttpClient 5.4.
+// checkTLSUpgradeIgnored verifies that the proxy serves a read with the upgrade headers sent by
+// Apache HttpClient 5.4.
 func ignoresTLSUpgrade(c *harness.Cluster, front string) {
 	c.T.Helper()
 	a := c.Do(http.MethodGet, "http://"+front+"/kv/nothing", "", "Connection: Upgrade", "Upgrade: TLS/1.2")
@@ -205,11 +224,12 @@ func ignoresTLSUpgrade(c *harness.Cluster, front string) {
 	}
 }
 
-// otherMethodsGoToLeader checks that the proxy treats PATCH, which the nodes do not know, as a write.
+// checkUnknownMethodGoesToLeader verifies that the proxy treats PATCH, which the nodes do not
+// support, as a write.
 func otherMethodsGoToLeader(c *harness.Cluster, front string) {
 	c.T.Helper()
 	leader := c.Leader()
-	for range 6 { // enough for round-robin to reach another node
+	for range 6 { // enough for round robin to hit a follower
 		a := c.Do(http.MethodPatch, "http://"+front+"/kv/x", "x")
 		if a.Status != http.StatusMethodNotAllowed || a.Header.Get("Dengine-Node") != leader.Name {
 			c.T.Errorf("PATCH: %d from %q, want 405 from the leader %s", a.Status, a.Header.Get("Dengine-Node"), leader.Name)
@@ -217,23 +237,27 @@ func otherMethodsGoToLeader(c *harness.Cluster, front string) {
 	}
 }
 
-// failsOver kills the leader under load. Writes must succeed again, and all nodes must have each acknowledged write,
-// executed once. Behind a tuned proxy no read may fail, and each error must state the outcome of the write.
+// checkFailover kills the leader under load and verifies that writes resume and that every node
+// applied each acknowledged write exactly once. With a tuned proxy, reads must never fail and every
+// error must report the write's outcome.
 func failsOver(c *harness.Cluster, s sample, front string) {
 	c.T.Helper()
 	l := startLoad(c, front, 1)
 	l.progress(20)
+
 	leader := c.Leader()
 	leader.Kill()
 	l.progress(20)
 	leader.Start()
 	c.WaitReady()
 	l.progress(20)
+
 	l.checkWrites()
 	n := l.Total()
 	if s.repeatsWrites && n.Errors > 0 {
 		c.T.Errorf("requests failed: %v", n.Reasons)
 	}
+
 	if !s.isTuned {
 		return
 	}
@@ -245,7 +269,7 @@ func failsOver(c *harness.Cluster, s sample, front string) {
 			c.T.Errorf("a read failed: %s", reason)
 		}
 		if !unknownOutcome.MatchString(reason) && !notApplied.MatchString(reason) {
-			c.T.Errorf("a client got: %s", reason)
+			c.T.Errorf("client error does not report the write's outcome: %s", reason)
 		}
 	}
 }

@@ -17,18 +17,20 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// sendsWritesOnce checks that the proxy sends a write only once if the node breaks the connection after it has received
-// the write: the node may have applied it. The other nodes would accept a second one.
+// checkWritesNotRetried verifies that the proxy does not retry a write when the node drops the
+// connection after receiving it, since the write may have been applied. The other fake nodes would
+// accept a retry.
 func sendsWritesOnce(t *testing.T, s sample) {
 	t.Helper()
-	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	nodes := startScriptedNodes(t, c)
 	front := "http://" + s.Start(t, c, repository)
 	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	withReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{}}
 	defer withReuse.CloseIdleConnections()
+
 	for _, client := range []*http.Client{withoutReuse, withReuse} {
-		// Wait until the proxy knows the nodes, and has connections to them that it can reuse.
+		// Wait until the proxy has discovered the nodes and has reusable connections to them.
 		for _, method := range []string{http.MethodGet, http.MethodPut} {
 			harness.Eventually(t, method+" through the proxy", func() error {
 				status, _, err := request(client, method, front+"/ready")
@@ -42,12 +44,13 @@ func sendsWritesOnce(t *testing.T, s sample) {
 	}
 }
 
-// repeatsWritesSafely checks that the proxy repeats a write with the same key, and that it sends a write only once after it
-// has used up its keys.
+// checkWritesRetriedSafely verifies that the proxy retries a write with the same idempotency key,
+// and stops retrying writes once it runs out of keys.
 func repeatsWritesSafely(t *testing.T, s sample) {
 	t.Helper()
-	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	nodes := startScriptedNodes(t, c)
+
 	text, err := os.ReadFile(filepath.Join(repository, s.File))
 	if err != nil {
 		t.Fatal(err)
@@ -74,14 +77,15 @@ func repeatsWritesSafely(t *testing.T, s sample) {
 	}
 }
 
-// breakRequests sends a write of each kind, and then a read. Each first attempt reaches a node that breaks the
-// connection.
+// checkDroppedRequests sends a write with each method, followed by a read. The nodes drop the first
+// attempt of every request.
 func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Client, front string, reuses bool) {
 	t.Helper()
 	writes := []string{http.MethodPost, http.MethodPut, http.MethodDelete}
 	if s.isTuned {
 		writes = append(writes, http.MethodPatch)
 	}
+
 	for _, method := range writes {
 		nodes.reset()
 		status, outcome, err := request(client, method, front+"/kv/x")
@@ -89,13 +93,15 @@ func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Cl
 			t.Errorf("%s was sent %d times (%v), want once, to /kv/x", method, len(seen), seen)
 		}
 		switch {
-		case err != nil && s.closesClients && reuses: // the client knows that the outcome is unknown
+		case err != nil && s.closesClients && reuses:
+			// A closed connection also tells the client that the outcome is unknown.
 		case err != nil:
 			t.Errorf("%s: got %v, want a response", method, err)
 		case status != http.StatusBadGateway || s.isTuned && outcome != "unknown":
 			t.Errorf("the response to %s is %d, outcome %q; want 502, unknown", method, status, outcome)
 		}
 	}
+
 	if !s.isTuned {
 		return
 	}
@@ -105,7 +111,8 @@ func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Cl
 	}
 }
 
-// request sends a request, with a body unless it is a GET.
+// doRequest sends a request and returns its status and Dengine-Outcome header. Every method except
+// GET includes a body.
 func request(client *http.Client, method, url string) (status int, outcome string, err error) {
 	var body io.Reader
 	if method != http.MethodGet {
@@ -115,6 +122,7 @@ func request(client *http.Client, method, url string) (status int, outcome strin
 	if err != nil {
 		return 0, "", err
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return 0, "", err
@@ -124,14 +132,15 @@ func request(client *http.Client, method, url string) (status int, outcome strin
 	return resp.StatusCode, resp.Header.Get("Dengine-Outcome"), err
 }
 
-// scriptedNodes replace three nodes. All report that they lead, so that each would accept a repeated write. The first
-// request after a reset is read, and then its connection is broken. Requests for /ready always succeed.
+// fakeNodes stands in for three nodes that all claim to be the leader, so any of them would accept
+// a retried write. They read the first request after each reset and then drop the connection.
+// Requests for /ready always succeed.
 type scriptedNodes struct {
 	mu   sync.Mutex
-	seen []string // "METHOD /path" and any Idempotency-Key of the requests since the last reset
+	seen []string // method, path and Idempotency-Key of each request since the last reset
 }
 
-// startScriptedNodes serves at the addresses of c's nodes until the test ends.
+// startFakeNodes listens on the addresses of c's nodes for the duration of the test.
 func startScriptedNodes(t *testing.T, c *harness.Cluster) *scriptedNodes {
 	t.Helper()
 	s := &scriptedNodes{}
@@ -139,9 +148,9 @@ func startScriptedNodes(t *testing.T, c *harness.Cluster) *scriptedNodes {
 		serve(t, p.Health, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Dengine-Node", p.Name) })
 		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Dengine-Node", p.Name)
-			_, _ = io.Copy(io.Discard, r.Body) // a body that ends early is fine too
+			_, _ = io.Copy(io.Discard, r.Body) // truncated bodies are fine
 			if r.URL.Path != "/ready" && s.isFirst(r.Method+" "+r.URL.Path+r.Header.Get("Idempotency-Key")) {
-				panic(http.ErrAbortHandler) // closes the connection without a response
+				panic(http.ErrAbortHandler) // drop the connection without responding
 			}
 		})
 	}
@@ -155,7 +164,7 @@ func (s *scriptedNodes) isFirst(request string) bool {
 	return len(s.seen) == 1
 }
 
-// reset forgets the requests so far, and returns them.
+// reset returns the recorded requests and clears the list.
 func (s *scriptedNodes) reset() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,13 +173,14 @@ func (s *scriptedNodes) reset() []string {
 	return seen
 }
 
-// serve runs an HTTP server at addr until the test ends.
+// serve runs an HTTP server on addr for the duration of the test.
 func serve(t *testing.T, addr string, handler http.HandlerFunc) {
 	t.Helper()
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	srv := httptest.NewUnstartedServer(handler)
 	srv.Listener.Close()
 	srv.Listener = ln

@@ -10,10 +10,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// slowRead is a read whose first attempt gets no response for as long as the longest long poll.
+// A slowRead is a read whose first attempt stalls for the maximum long poll duration.
 type slowRead struct {
 	target     string
-	aborts     bool // the node then closes the connection instead of responding with 304
+	aborts     bool // drop the connection afterwards instead of returning 304
 	wantStatus int  // 200 means that the proxy retried the read
 }
 
@@ -45,7 +45,8 @@ func waitsOnlyForLongPolls(t *testing.T, s sample) {
 			slowRead{target: "/kv/node-hangs", wantStatus: http.StatusOK},
 		)
 	}
-	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
+
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	startSlowNodes(t, c, reads)
 	front := "http://" + s.Start(t, c, repository)
 	becomes(c, http.MethodGet, front+"/ready", "", http.StatusOK, "")
@@ -72,6 +73,7 @@ func startSlowNodes(t *testing.T, c *harness.Cluster, reads []slowRead) {
 	for _, read := range reads {
 		pending.Store(read.target, read)
 	}
+
 	for _, p := range c.Nodes {
 		serve(t, p.Health, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Dengine-Node", p.Name) })
 		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {

@@ -17,17 +17,19 @@ var (
 	killedNode = regexp.MustCompile(`(n\d).* was killed`)
 )
 
-// The recipes of docs/guides/recipes.md work as printed, all at once. The nodes are the recipe in Go. The
-// leader is killed before the last command of each recipe, while the other recipes go on.
+// Run all the recipes in docs/guides/recipes.md concurrently, on a cluster built from the Go
+// recipe. The leader is killed just before each recipe's last command, while the other recipes are
+// still running.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/guides/recipes.md")
-	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // the port of shop.py
+	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // remap shop.py's port
 	module, err := filepath.Abs("../../client/python")
 	if err != nil {
 		t.Fatal(err)
 	}
 	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1"}
+
 	for _, block := range codeBlock.FindAllStringSubmatch(doc.text, -1) {
 		name := scriptName.FindStringSubmatch(block[2])
 		if name == nil {
@@ -37,13 +39,15 @@ func TestRecipes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	build := exec.Command("go", "build", "-ldflags=-s -w", "-o", filepath.Join(doc.dir, "mailer"), filepath.Join(doc.dir, "main.go"))
+
+	build := exec.Command("go", "build", "-ldflags=-s -w",
+		"-o", filepath.Join(doc.dir, "mailer"), filepath.Join(doc.dir, "main.go"))
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build main.go: %v\n%s", err, out)
 	}
 	doc.enter("", "dengine-up --node-cmd ./mailer --node-arg=--kv-api", []string{"3 nodes are ready"})
 
-	oneFault := make(chan struct{}, 1) // the cluster survives one dead node
+	oneFault := make(chan struct{}, 1) // the cluster can only tolerate one dead node at a time
 	for _, text := range strings.Split(doc.text, "\n## ")[1:] {
 		title, _, _ := strings.Cut(text, "\n")
 		t.Run(title, func(t *testing.T) {
@@ -51,6 +55,7 @@ func TestRecipes(t *testing.T) {
 			if _, err := harness.Find("python3"); err != nil {
 				harness.Skip(t, err)
 			}
+
 			recipe := *doc
 			recipe.t = t
 			last := strings.LastIndex(text, "\n$ ") + 1
@@ -64,7 +69,9 @@ func TestRecipes(t *testing.T) {
 			if killed == nil {
 				t.Fatalf("kill the leader: %v\n%s", err, out)
 			}
-			defer recipe.enter("", "dengine-up start "+string(killed[1]), nil) // also after a failure, for the other recipes
+
+			// Restart the node even if this recipe fails, since the others need it.
+			defer recipe.enter("", "dengine-up start "+string(killed[1]), nil)
 			recipe.text = "```console\n" + text[last:]
 			recipe.follow()
 		})

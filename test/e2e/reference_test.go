@@ -20,8 +20,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The tests of this file generate three pages of docs/reference from the programs, and fail if a
-// page is stale. "make reference" rewrites the pages.
+// These tests generate three pages in docs/reference from the programs and fail if the checked-in
+// copies are out of date. Run "make reference" to update them.
 
 const generatedNotice = "<!-- Generated from the programs by \"make reference\". Do not edit. -->\n\n"
 
@@ -66,7 +66,9 @@ func describe(t *testing.T, program string) (doc settings.CommandDoc) {
 	if err := json.Unmarshal(output(t, program, "describe"), &doc); err != nil {
 		t.Fatalf("%s describe: %v", program, err)
 	}
-	doc.Flags = slices.DeleteFunc(doc.Flags, func(f settings.FlagDoc) bool { return f.Names[0] == "help" || f.Names[0] == "version" })
+	doc.Flags = slices.DeleteFunc(doc.Flags, func(f settings.FlagDoc) bool {
+		return f.Names[0] == "help" || f.Names[0] == "version"
+	})
 	return doc
 }
 
@@ -81,7 +83,8 @@ func output(t *testing.T, program string, args ...string) []byte {
 	return out
 }
 
-// Every help screen fits a terminal, and every flag that takes a value has a real placeholder.
+// Help output must fit in a terminal, and every flag that takes a value needs a descriptive
+// placeholder.
 func TestReferenceOfHelpIsScannable(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
@@ -89,6 +92,7 @@ func TestReferenceOfHelpIsScannable(t *testing.T) {
 		for _, command := range describe(t, program).Commands {
 			screens += string(output(t, program, command.Name, "--help"))
 		}
+
 		for line := range strings.SplitSeq(screens, "\n") {
 			if utf8.RuneCountInString(line) > 100 || strings.Contains(line, " VALUE  ") {
 				t.Errorf("%s: line is over 100 columns or lacks a placeholder:\n%s", program, line)
@@ -97,7 +101,7 @@ func TestReferenceOfHelpIsScannable(t *testing.T) {
 	}
 }
 
-// plain returns text so that Markdown shows it unchanged, also in a table.
+// escapeMarkdown escapes text so that it renders literally, even inside a table.
 var plain = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`, "$", `\$`).Replace
 
 // sentence capitalises a summary and adds a full stop.
@@ -112,7 +116,7 @@ func writeFlag(page *strings.Builder, names string, f settings.FlagDoc) {
 	fmt.Fprintf(page, "| %s | %s | %s |\n", names, preset, strings.TrimSpace(sentence(f.Summary)+" "+plain(f.Details)))
 }
 
-// synopsis returns a flag with its placeholder.
+// synopsis formats a flag and its placeholder as inline code.
 func synopsis(f settings.FlagDoc) string {
 	return "`" + strings.TrimSpace("--"+f.Names[0]+" "+f.Placeholder) + "`"
 }
@@ -124,11 +128,12 @@ func TestReferenceOfSettings(t *testing.T) {
 	for _, program := range []string{"dengine-node", "dengine-lb"} {
 		fmt.Fprintf(&page, "\n## %s\n\n| setting and flag | default | description |\n|---|---|---|\n", program)
 		for _, f := range describe(t, program).Flags {
-			if name := f.Names[0]; name != "config" && name != "check" { // the introduction covers these
+			if name := f.Names[0]; name != "config" && name != "check" { // already covered by the introduction
 				writeFlag(&page, "`"+strings.ReplaceAll(name, "-", "_")+"`<br>"+synopsis(f), f)
 			}
 		}
 	}
+
 	golden.Compare(t, "../../docs/reference/settings.md", page.String())
 }
 
@@ -145,11 +150,13 @@ func TestReferenceOfCommands(t *testing.T) {
 		} else {
 			fmt.Fprintf(&page, "\nIts flags are listed under [settings](settings.md#%s).\n", program)
 		}
+
 		var links []string
 		for _, command := range doc.Commands {
 			links = append(links, fmt.Sprintf("[%s](#%s-%[1]s)", command.Name, program))
 		}
 		fmt.Fprintf(&page, "\nCommands: %s.\n", strings.Join(links, ", "))
+
 		for _, command := range doc.Commands {
 			fmt.Fprintf(&page, "\n### %s %s\n", program, command.Name)
 			if command.UsageText == "" {
@@ -163,10 +170,11 @@ func TestReferenceOfCommands(t *testing.T) {
 			writeFlags(&page, command.Flags)
 		}
 	}
+
 	golden.Compare(t, "../../docs/reference/commands.md", page.String())
 }
 
-// writeDescription writes what a program or a command does, and how it is called.
+// writeDescription writes the summary, usage and description of a program or subcommand.
 func writeDescription(page *strings.Builder, doc settings.CommandDoc) {
 	fmt.Fprintf(page, "\n%s\n\n```text\n%s\n```\n", sentence(doc.Summary), doc.UsageText)
 	for paragraph := range strings.SplitSeq(doc.Description, "\n\n") {
@@ -182,6 +190,7 @@ func writeFlags(page *strings.Builder, flags []settings.FlagDoc) {
 	if len(flags) == 0 {
 		return
 	}
+
 	page.WriteString("\n| flag | default | description |\n|---|---|---|\n")
 	for _, f := range flags {
 		names := synopsis(f)
@@ -192,7 +201,7 @@ func writeFlags(page *strings.Builder, flags []settings.FlagDoc) {
 	}
 }
 
-// family is a metric with all its series.
+// A family describes a metric and the labels used by its series.
 type family struct {
 	kind, meaning string
 	labels        map[string]bool
@@ -200,14 +209,15 @@ type family struct {
 
 var (
 	familyText = regexp.MustCompile(`(?m)^# HELP (dengine_\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)*)`)
-	// metricInSource matches the name of a metric where the code defines it, with or without its prefix.
+	// metricDefinitionRE matches a metric's name, with or without its prefix, at the point where it
+	// is defined.
 	metricInSource = regexp.MustCompile(`(?i)(?:\b(?:counter|gauge)\(|\bName: +|NewDesc\()"((?:dengine_)?[a-z]+(?:_[a-z0-9]+)+)"`)
 )
 
-// families are metrics by their names.
+// families maps metric names to their descriptions.
 type families map[string]family
 
-// add adds the metrics that a health port or an admin port serves.
+// add scrapes a health or admin port and records the metrics that it finds.
 func (all families) add(c *harness.Cluster, address string) {
 	metrics := c.Do(http.MethodGet, "http://"+address+"/metrics", "").Body
 	for _, m := range familyText.FindAllStringSubmatch(metrics, -1) {
@@ -215,7 +225,7 @@ func (all families) add(c *harness.Cluster, address string) {
 			all[m[1]] = family{kind: m[3], meaning: m[2], labels: make(map[string]bool)}
 		}
 		for _, l := range label.FindAllStringSubmatch(m[4], -1) {
-			if l[1] != "le" { // the buckets of a histogram
+			if l[1] != "le" { // skip the histogram bucket label
 				all[m[1]].labels["`"+l[1]+"`"] = true
 			}
 		}
@@ -242,15 +252,18 @@ func TestReferenceOfMetrics(t *testing.T) {
 	}
 	withTokens := []string{"--tokens", tokens}
 	c := harness.Start(t, harness.Options{NodeArgs: slices.Concat(patient, withTokens), LBArgs: withTokens, TLS: true, Bank: true})
+
 	c.Put("a", "v")
-	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // a route has metrics from its first request on
+	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // route metrics only appear after the first request
+
 	ofNodes, ofBalancer := make(families), make(families)
 	for _, n := range c.Nodes {
 		ofNodes.add(c, n.Health)
 	}
-	c.Do(http.MethodDelete, "http://"+c.LB.Health+"/drain?backend=n1", "") // the balancer checks a token
+	c.Do(http.MethodDelete, "http://"+c.LB.Health+"/drain?backend=n1", "") // trigger a token check in the balancer
 	ofBalancer.add(c, c.LB.Health)
 	ofBalancer.add(c, usedTCPBalancer(t, c))
+
 	var page strings.Builder
 	page.WriteString(generatedNotice + metricsIntroduction)
 	ofNodes.write(&page, "Nodes")
@@ -259,19 +272,20 @@ func TestReferenceOfMetrics(t *testing.T) {
 
 	for name, file := range metricsInSource(t) {
 		if !strings.Contains(page.String(), name+"`") {
-			t.Errorf("%s defines the metric %s, which the cluster of this test does not serve", file, name)
+			t.Errorf("%s defines metric %s, but the test cluster does not export it", file, name)
 		}
 	}
 }
 
-// usedTCPBalancer starts a balancer with --tcp, and returns its admin address once it has counted a
-// connection.
+// startTCPBalancer starts a balancer in TCP mode, waits for it to record a connection and returns
+// its admin address.
 func usedTCPBalancer(t *testing.T, c *harness.Cluster) string {
 	addresses := harness.FreePorts(t, 2)
 	listen, admin := addresses[0], addresses[1]
 	leader := c.Leader()
 	args := []string{"--tcp", "--listen", listen, "--admin-listen", admin, "http=" + leader.HTTP + ",health=" + leader.Health}
 	harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
+
 	harness.Until(t, "a closed connection", func() bool {
 		if conn, err := net.Dial("tcp", listen); err == nil {
 			_ = conn.Close()
@@ -282,7 +296,7 @@ func usedTCPBalancer(t *testing.T, c *harness.Cluster) string {
 	return admin
 }
 
-// metricsInSource returns the file that defines each metric of the programs.
+// metricsInSource maps each metric defined in the source code to the file that defines it.
 func metricsInSource(t *testing.T) map[string]string {
 	files := make(map[string]string)
 	for _, dir := range []string{"../../node", "../../lb", "../../internal"} {

@@ -16,8 +16,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The web application of docs/guides/recipes.md, and the example of package client, follow their settings,
-// count, respect a lock, and end cleanly at SIGTERM.
+// The web application in docs/guides/recipes.md and its counterpart in the Go client's example must
+// pick up settings changes, count visitors, respect a lock and exit cleanly on SIGTERM.
 func TestShops(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{})
@@ -25,11 +25,13 @@ func TestShops(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for language, command := range map[string]func(t *testing.T, port string) *exec.Cmd{"Go": goShop, "Python": pythonShop} {
 		t.Run(language, func(t *testing.T) {
 			if _, err := db.DeletePrefix(t.Context(), "shop/"); err != nil {
 				t.Fatal(err)
 			}
+
 			address := harness.FreePorts(t, 1)[0]
 			_, port, _ := net.SplitHostPort(address)
 			shop := command(t, port)
@@ -44,7 +46,7 @@ func TestShops(t *testing.T) {
 			_ = shop.Process.Signal(syscall.SIGTERM)
 			defer time.AfterFunc(harness.Patience, func() { _ = shop.Process.Kill() }).Stop()
 			if err := shop.Wait(); err != nil {
-				t.Errorf("after SIGTERM: %v, want the exit status 0", err)
+				t.Errorf("application exited with %v on SIGTERM, want status 0", err)
 			}
 		})
 	}
@@ -65,11 +67,14 @@ func visitShop(t *testing.T, db *client.Client, url string) {
 			return strings.HasPrefix(string(body), want)
 		})
 	}
+
 	await(http.MethodGet, "/", "Hello, visitor 2\n")
+
 	if _, err := db.Put(t.Context(), "shop/settings/greeting", "Welcome", 0); err != nil {
 		t.Fatal(err)
 	}
 	await(http.MethodGet, "/", "Welcome, visitor")
+
 	lock, err := db.Lock(t.Context(), "shop/report", time.Hour)
 	if err != nil {
 		t.Fatal(err)
@@ -87,6 +92,7 @@ func goShop(t *testing.T, port string) *exec.Cmd {
 		t.Fatal(err)
 	}
 	source := strings.NewReplacer("package client_test", "package main", "func Example()", "func main()", "3000", port).Replace(string(text))
+
 	program := filepath.Join(t.TempDir(), "shop")
 	if err := os.WriteFile(program+".go", []byte(source), 0o600); err != nil {
 		t.Fatal(err)
@@ -102,6 +108,7 @@ func pythonShop(t *testing.T, port string) *exec.Cmd {
 	if err != nil {
 		harness.Skip(t, err)
 	}
+
 	for _, block := range codeBlock.FindAllStringSubmatch(openDocument(t, "docs/guides/recipes.md").text, -1) {
 		if strings.HasPrefix(block[2], "# shop.py\n") {
 			return exec.CommandContext(t.Context(), python, "-B", "-c", strings.ReplaceAll(block[2], "8000", port))

@@ -9,24 +9,27 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A leader without a majority exits on SIGTERM, and responds to the write in flight.
+// A leader that has lost its majority must still exit on SIGTERM and respond to in-flight writes.
 func TestStopWithoutMajority(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "3s"}}) // so that it still leads when it is stopped
+	// Use a long timeout so that the node is still the leader when we stop it.
+	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "3s"}})
 	c.Put("a", "v")
 	leader, followers := c.Leader(), c.Followers()
 	for _, p := range followers {
 		pause(t, p)
 	}
+
 	wrote := make(chan harness.Answer, 1)
 	go func() {
 		a, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
 		if err != nil {
-			t.Errorf("the write in flight: got %v, want a response", err)
+			t.Errorf("in-flight write: got %v, want a response", err)
 		}
 		wrote <- a
 	}()
 	awaitStatus(c, leader, "to have the write in its log", func(s nodeStatus) bool { return s.Log.Last > s.Commit })
+
 	for _, p := range followers {
 		p.Kill()
 	}
@@ -38,8 +41,9 @@ func TestStopWithoutMajority(t *testing.T) {
 	}
 }
 
-// A leader that is stopped commits the entries in its log before it transfers leadership. After a transfer, their outcome
-// would be unknown. Only the next leader has these entries so far: the disks of the other followers are slow.
+// On shutdown, the leader must commit its pending entries before transferring leadership, or their
+// outcome would be unknown. We slow down all but one follower so that only the successor has those
+// entries at first.
 func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, Faults: true, NodeArgs: patient})
@@ -47,23 +51,26 @@ func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 	for _, p := range c.Followers()[1:] {
 		p.Fault("slow 50ms")
 	}
-	w := startClients(c, leader.HTTP, load.Profile{Writers: writers}) // without pauses, so that writes are in flight
+
+	w := startClients(c, leader.HTTP, load.Profile{Writers: writers}) // unthrottled, to keep writes in flight
 	w.progress(100)
 	if code := leader.Stop(); code != 0 {
 		t.Errorf("stop of the leader: got exit code %d, want 0", code)
 	}
 	w.End()
+
 	rejected := 0
 	for reason, n := range w.Total().Reasons {
 		if strings.Contains(reason, "shutting_down") {
 			rejected += n
 		}
 		if strings.HasPrefix(reason, "write: 5") && !notApplied.MatchString(reason) {
-			t.Errorf("a client got: %s, want only errors with outcome not-applied", reason)
+			t.Errorf("client error = %q, want outcome not-applied", reason)
 		}
 	}
 	if rejected == 0 {
 		t.Error("no write was rejected while the leader was stopping")
 	}
+
 	w.checkWrites()
 }

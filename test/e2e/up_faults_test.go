@@ -12,13 +12,14 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// While the leader is cut off and then killed, clients see no error, and no write is lost. A client on the side of the
-// old leader is told that there is no leader.
+// Partitioning and then killing the leader must not cause client errors or lost writes. A client on
+// the isolated side of the partition is told that there is no leader.
 func TestUpFaultsUnderLoad(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
 	u := startUp(t, "--faults")
 	u.pasted("write")
+
 	load := u.Command("load", "--json", "--rate", "200")
 	var seen harness.Buffer
 	load.Stdout, load.Stderr = &seen, &seen
@@ -30,21 +31,23 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	out := u.run("partition leader")
 	m := regexp.MustCompile(`^(n\d) is cut off from .*, the balancer and all clients\nto connect from that side, use (\S+)\n`).FindStringSubmatch(out)
 	if m == nil {
-		t.Fatalf("partition leader: got %q, want the node that is cut off and an address on its side", out)
+		t.Fatalf("partition leader printed %q, want the isolated node's name and address", out)
 	}
 	u.AwaitLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d is the leader|no leader yet)`)
-	harness.Eventually(t, "a node that is cut off to report that it knows no leader", func() error {
+
+	harness.Eventually(t, "the isolated node to report no_leader", func() error {
 		if got := u.sh("curl -s -m 5 " + m[2] + "/kv/username || true"); !strings.Contains(got, "no_leader") {
 			return fmt.Errorf("the response is %s", got)
 		}
 		return nil
 	})
 	if got := u.sh("curl -s '" + m[2] + "/kv/username?consistency=eventual'"); !strings.Contains(got, "alice") {
-		t.Errorf("an eventual read at %s: got %s, want alice", m[1], got)
+		t.Errorf("eventually consistent read from %s = %s, want alice", m[1], got)
 	}
 	if got := u.pasted("write"); !strings.Contains(got, "200 OK") {
 		t.Errorf("a write through the balancer: got %s, want 200 OK", got)
 	}
+
 	u.run("heal")
 	harness.Eventually(t, "the node to serve again", func() error {
 		if got := u.run("status"); strings.Contains(got, "not ready") || strings.Contains(got, "cut off") {
@@ -52,6 +55,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		}
 		return nil
 	})
+
 	u.run("kill leader")
 	u.AwaitLine(`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`)
 	harness.Eventually(t, "the load to report the killed leader", func() error {
@@ -60,12 +64,14 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		}
 		return nil
 	})
+
 	if err := load.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	if err := load.Wait(); err != nil {
-		t.Errorf("load during the faults: got %v, want exit 0\n%s", err, seen.String())
+		t.Errorf("dengine-up load failed: %v\n%s", err, seen.String())
 	}
+
 	lines := strings.Split(strings.TrimSpace(seen.String()), "\n")
 	var total struct {
 		Requests, Errors int
@@ -77,16 +83,17 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	u.Down()
 }
 
-// TestUpDemo checks the demonstration: behind dengine-lb, no request fails, and no write is lost.
+// The demo must show that no requests fail and no writes are lost behind dengine-lb.
 func TestUpDemo(t *testing.T) {
 	t.Parallel()
 	out, err := harness.NewLauncher(t, harness.Programs(t)).Command("demo", "--kills", "1").CombinedOutput()
 	if err != nil {
-		t.Fatalf("demo: got %v, want exit 0\n%s", err, out)
+		t.Fatalf("dengine-up demo failed: %v\n%s", err, out)
 	}
+
 	for _, line := range []string{`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`, `failed +0\b.*`, `acknowledged writes lost +0\b.*`, `applied twice +0\b.*`} {
 		if !regexp.MustCompile(`(?m)` + line).Match(out) {
-			t.Errorf("no %s in\n%s", line, out)
+			t.Errorf("demo output does not match %q:\n%s", line, out)
 		}
 	}
 }

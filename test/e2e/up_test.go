@@ -13,22 +13,22 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// up is a running dengine-up whose commands must succeed.
+// upCluster wraps a running dengine-up with helpers that fail the test if a command fails.
 type up struct {
 	*harness.Launcher
 	t *testing.T
 }
 
-// calm has the same setting as patient, as an argument for dengine-up.
+// stableLeaderUpArgs is the dengine-up equivalent of stableLeaderArgs.
 var calm = []string{"--node-arg=--heartbeat-timeout=2s"}
 
-// startUp runs dengine-up with calm nodes, and waits until they are ready.
+// startUpCluster starts dengine-up with stableLeaderUpArgs and waits for the cluster to be ready.
 func startUp(t *testing.T, args ...string) up {
 	t.Helper()
 	return up{harness.Up(t, append(args, calm...)...), t}
 }
 
-// restart ends the cluster, and runs dengine-up again with other arguments.
+// restart shuts the cluster down and starts it again with new arguments.
 func (u up) restart(args ...string) {
 	u.t.Helper()
 	u.Down()
@@ -36,27 +36,28 @@ func (u up) restart(args ...string) {
 	u.AwaitReady()
 }
 
-// pasted runs the command in a row of the table.
+// runExample runs one of the example commands that dengine-up prints at startup.
 func (u up) pasted(name string) string {
 	u.t.Helper()
 	return u.sh(u.Row(name))
 }
 
-// eventually repeats a command of dengine-up until its output contains all texts.
+// waitForOutput reruns a dengine-up subcommand until its output contains all of texts.
 func (u up) eventually(args string, texts ...string) {
 	u.t.Helper()
 	harness.Eventually(u.t, fmt.Sprintf("%q from %s", texts, args), func() error {
 		out := u.run(args)
 		for _, text := range texts {
 			if !strings.Contains(out, text) {
-				return fmt.Errorf("no %q in:\n%s", text, out)
+				return fmt.Errorf("output does not contain %q:\n%s", text, out)
 			}
 		}
 		return nil
 	})
 }
 
-// noLeader is the exit code of "status" while no node leads, which may happen on a busy machine.
+// exitNoLeader is the exit code of "dengine-up status" when there is no leader, which can happen on
+// a busy machine.
 const noLeader = 3
 
 // sh runs a shell command.
@@ -65,7 +66,7 @@ func (u up) sh(command string) string {
 	return u.output(u.Shell(command))
 }
 
-// output runs a command that must succeed, and returns its output.
+// output runs cmd and returns its output. It fails the test on any error other than exitNoLeader.
 func (u up) output(cmd *exec.Cmd) string {
 	u.t.Helper()
 	out, err := cmd.CombinedOutput()
@@ -75,14 +76,14 @@ func (u up) output(cmd *exec.Cmd) string {
 	return string(out)
 }
 
-// run runs a command of dengine-up.
+// run runs a dengine-up subcommand and returns its output.
 func (u up) run(args string) string {
 	u.t.Helper()
 	return u.output(u.Command(strings.Fields(args)...))
 }
 
-// TestUpMembers changes the members of a cluster with dengine-up. The next start finds the same members. Then another
-// cluster starts from a backup.
+// Change a cluster's membership with dengine-up, check that it survives a restart, and then start a
+// new cluster from a backup.
 func TestUpMembers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -93,25 +94,29 @@ func TestUpMembers(t *testing.T) {
 		t.Helper()
 		for _, text := range texts {
 			if !strings.Contains(out, text) {
-				t.Errorf("no %q in:\n%s", text, out)
+				t.Errorf("output does not contain %q:\n%s", text, out)
 			}
 		}
 	}
-	has(u.run("add"), "n2 may join the cluster", "n2 was started with an empty data directory", "n2 has caught up and is now a voter")
+
+	has(u.run("add"),
+		"n2 may join the cluster", "n2 was started with an empty data directory", "n2 has caught up and is now a voter")
 	u.eventually("status", "2 of 2 voters running", "n1: its settings list only itself")
 	has(u.run("add n4"), "n4 has caught up and is now a voter")
-	cmd := u.Command("add") // dengine-up finishes the change after this client has disconnected
+
+	// The change must complete even if the client that requested it disconnects.
+	cmd := u.Command("add")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	u.AwaitLine("n3 may join the cluster")
 	_ = cmd.Process.Signal(os.Interrupt)
-	_ = cmd.Wait() // an error, unless the change was finished before the signal
+	_ = cmd.Wait() // fails unless the change finished before the signal
 	u.AwaitLine("n3 has caught up and is now a voter")
 	u.eventually("status", "4 of 4 voters running, 3 needed for a majority")
 
-	u.run("pause n1") // dengine-up sends requests to n1 first, which does not respond
-	u.run("wait")     // until another node leads
+	u.run("pause n1") // dengine-up tries n1 first, so it will have to fall back
+	u.run("wait")     // for a new leader
 	has(u.run("remove n4"), "n4 was removed")
 	u.run("resume n1")
 	has(u.run("add n4"), "n4 has caught up and is now a voter")
@@ -119,14 +124,17 @@ func TestUpMembers(t *testing.T) {
 	has(u.run("remove n1"), "n1 was removed from the cluster", "was stopped", filepath.Join(data, "n1"))
 	u.eventually("status", "3 of 3 voters running, 2 needed for a majority")
 	has(u.run("replace n2"), "was stopped", "the old data directory of n2 is now ", "n2 has caught up and is now a voter")
+
 	u.run("kill n3")
 	if err := os.RemoveAll(filepath.Join(data, "n3")); err != nil {
 		t.Fatal(err)
 	}
 	has(u.run("start n3"), "n3 was started")
 	u.eventually("status", "3 of 3 voters running")
+
 	u.restart("--nodes", "5", "--data-dir", data)
 	u.eventually("status", "5 of 5 voters running", "n1 ", "n2 ", "n3 ", "n4 ", "n5 ")
+
 	has(u.sh(fmt.Sprintf("%s/dengine-node backup --at %s/n2 --out %s/backup", harness.Programs(t), data, dir)), ": 1 key\n")
 	u.restart("--nodes", "1", "--restore", filepath.Join(dir, "backup"))
 	harness.Eventually(t, "the restored value", func() error {
@@ -138,7 +146,8 @@ func TestUpMembers(t *testing.T) {
 	u.Down()
 }
 
-// With --tls, all ports require TLS, and the printed commands work, behind each balancer.
+// With --tls, every port must require TLS and the printed example commands must work with either
+// balancer.
 func TestUpTLS(t *testing.T) {
 	t.Parallel()
 	for _, balancer := range []string{"dengine", "haproxy"} {
@@ -149,15 +158,17 @@ func TestUpTLS(t *testing.T) {
 			if out := u.pasted("read"); !strings.Contains(out, `{"value":"alice"}`) {
 				t.Errorf("read: got %s, want the value alice", out)
 			}
+
 			address := regexp.MustCompile(`localhost:\d+`).FindString(u.Row("read"))
 			if out := u.sh("curl -s http://" + address + "/kv/username || true"); strings.Contains(out, "alice") || balancer == "dengine" && !strings.Contains(out, "https_only") {
 				t.Errorf("without TLS: got %s, want no value, and https_only from dengine's balancer", out)
 			}
+
 			if out := u.run("add"); !strings.Contains(out, "n2 has caught up and is now a voter") {
-				t.Errorf("add: got %s, want that n2 has caught up and is now a voter", out)
+				t.Errorf("add did not report that n2 became a voter:\n%s", out)
 			}
 			if out := u.run("load --for 1s"); !strings.Contains(out, "all applied exactly once") {
-				t.Errorf("load: got %s, want that each write is there once", out)
+				t.Errorf("load did not report that all writes were applied exactly once:\n%s", out)
 			}
 			u.Down()
 		})

@@ -11,19 +11,21 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// These variables make a node that was built with Options.Faults behave like one of two versions.
-// Only the newer one has the command for the names of members, which "dengine-node add" needs.
+// These environment settings make a node built with Options.Faults emulate one of two versions.
+// Only the newer version supports the log command for member names, which "dengine-node add"
+// requires.
 const (
 	olderVersion = "DENGINE_FAULT_VERSION=older"
 	newerVersion = "DENGINE_FAULT_VERSION=newer"
 )
 
-// All nodes of a cluster are upgraded, one after the other, while clients write. "add" is rejected for as long as some
-// member runs the older version, whichever node leads, and succeeds afterwards. No write fails.
+// Upgrade the nodes one at a time under load, without failing any writes. Regardless of which node
+// is the leader, "add" must be rejected until every member has been upgraded.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Faults: true, NodeEnv: []string{olderVersion}, NodeArgs: patient, Guests: []string{"n4"}})
 	w := startLoad(c, c.Front, 0)
+
 	for i, p := range c.Nodes {
 		for _, leader := range []*harness.Process{c.Nodes[0], c.Nodes[2]} {
 			transfer(c, leader)
@@ -40,7 +42,8 @@ func TestRollingUpgrade(t *testing.T) {
 	c.AddMember("n4", func() []*harness.Process { return c.Nodes })
 	w.progress(50)
 
-	// From now on, the older version cannot read the data. It joins no cluster, and does not start as a member.
+	// The older version can no longer read the data, so it can neither join nor restart as an
+	// existing member.
 	joiner, member := c.Guests[0], c.Followers()[0]
 	joiner.Settings("n4", append(c.Known(), joiner.Known)...)
 	joiner.Setenv(olderVersion)
@@ -52,6 +55,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return err
 	})
+
 	member.Stop()
 	member.Setenv(olderVersion)
 	member.Start()
@@ -59,6 +63,7 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Errorf("%s runs the older version on newer data, and exits with code %d", member.Name, code)
 	}
 	w.progress(50)
+
 	for _, p := range []*harness.Process{member, joiner} {
 		p.Stop()
 		p.Setenv(newerVersion)
@@ -70,46 +75,49 @@ func TestRollingUpgrade(t *testing.T) {
 	w.checkWrites()
 }
 
-// votesAgain waits until a node that joined with an empty directory is a voter.
+// waitForVoter waits for a newly joined node to catch up and become a voter.
 func votesAgain(c *harness.Cluster, p *harness.Process) {
 	c.T.Helper()
-	harness.Eventually(c.T, p.Name+" to be a voter again", func() error {
+	harness.Eventually(c.T, p.Name+" to become a voter", func() error {
 		var m healthcheck.Membership
 		if err := c.Ask(c.Leader(), healthcheck.PathMembers, harness.Patience, &m); err != nil {
 			return err
 		}
+
 		for _, one := range m.Members {
 			if one.ID == p.Name && one.Voter && one.CaughtUp != nil && *one.CaughtUp {
 				r, err := c.Role(p)
 				if err != nil || !r.Ready {
-					return fmt.Errorf("%+v, %w", r, err)
+					return fmt.Errorf("node is not ready: %+v (error: %w)", r, err)
 				}
 				return nil
 			}
 		}
-		return fmt.Errorf("%+v", m)
+		return fmt.Errorf("membership is %+v", m)
 	})
 }
 
-// transfer makes a node the leader.
+// transferLeadership makes the given node the leader.
 func transfer(c *harness.Cluster, to *harness.Process) {
 	c.T.Helper()
-	harness.Eventually(c.T, to.Name+" to lead", func() error {
+	harness.Eventually(c.T, to.Name+" to become the leader", func() error {
 		if c.Leader() == to {
 			return nil
 		}
 		err := admin.At(to.Dir, nil).Transfer(c.T.(*testing.T).Context(), to.Name, nil)
-		return errors.Join(errors.New("leadership was transferred"), err)
+		return errors.Join(errors.New("transfer requested but not yet confirmed"), err)
 	})
 }
 
-// addIsRejected checks that no member can be added, and that the error names exactly the members of the older version.
+// checkAddRejected verifies that adding a member fails with an error that lists exactly the nodes
+// in older.
 func addIsRejected(c *harness.Cluster, older []*harness.Process) {
 	c.T.Helper()
 	var names []string
 	for _, p := range older {
 		names = append(names, p.Name+" is running an older version")
 	}
+
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
 		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
 		var refused *admin.Error

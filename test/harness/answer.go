@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Answer is an HTTP response with its whole body.
+// Response is an HTTP response whose body has been read in full.
 type Answer struct {
 	Status int
 	Header http.Header
@@ -18,11 +18,11 @@ type Answer struct {
 // Code returns the error code in the body, such as "no_leader", or "" if there is none.
 func (a Answer) Code() string {
 	var e struct{ Error string }
-	_ = json.Unmarshal([]byte(a.Body), &e) // without JSON there is no code
+	_ = json.Unmarshal([]byte(a.Body), &e) // non-JSON bodies have no error code
 	return e.Error
 }
 
-// Ask sends a request and reads the response. Each header is "Name: value".
+// Do sends a request and reads the entire response. Headers are given in the form "Name: value".
 func Ask(client *http.Client, method, url, body string, headers ...string) (Answer, error) {
 	req, err := http.NewRequest(method, url, strings.NewReader(body))
 	if err != nil {
@@ -33,11 +33,13 @@ func Ask(client *http.Client, method, url, body string, headers ...string) (Answ
 		req.Header.Add(name, value)
 	}
 	req.Host = cmp.Or(req.Header.Get("Host"), req.Host)
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return Answer{}, err
 	}
 	defer resp.Body.Close()
+
 	b, err := io.ReadAll(resp.Body)
 	return Answer{resp.StatusCode, resp.Header, string(b)}, err
 }

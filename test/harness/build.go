@@ -14,48 +14,50 @@ import (
 	"github.com/dengine/dengine/internal/files/filelock"
 )
 
-// module is the module with the programs, in cmd and test/bank.
+// module is the import path of the module that contains the programs under test.
 const module = "github.com/dengine/dengine"
 
-// builder gives a test binary or a benchmark its own copy of the programs.
+// A builder compiles the programs once and keeps a private copy of them for this process.
 type builder struct {
-	name string // of the build directory
+	name string // subdirectory of bin/harness
 	tags []string
+
 	once sync.Once
 	dir  string
 	err  error
 }
 
-// Two builds: as released, and with the build tag faults.
+// The programs can be built with or without fault injection.
 var (
 	shipped = &builder{name: "shipped"}
 	faulty  = &builder{name: "faults", tags: []string{"faults"}}
 )
 
-// Programs builds the programs, once for each process, and returns their directory.
+// Programs returns the directory that contains the compiled programs, building them on first use.
 func Programs(t T) string {
 	t.Helper()
 	return shipped.programs(t)
 }
 
-// FaultyPrograms returns the directory of the programs built with the tag faults. Their nodes read faults from a file
-// in the data directory (node/internal/disk/storage/faults.go), and have flags that only tests need
-// (node/internal/command/settings_faults.go).
+// FaultyPrograms is like Programs but builds with the "faults" tag. In that build, nodes read the
+// faults to inject from a file in their data directory (see node/internal/disk/storage/faults.go)
+// and accept test-only flags (see node/internal/command/settings_faults.go).
 func FaultyPrograms(t T) string {
 	t.Helper()
 	return faulty.programs(t)
 }
 
-// StubbornNode returns a command for dengine-up --node-cmd: a dengine node whose process does not end at SIGTERM.
+// StubbornNodeCommand is like NodeCommand, but the process does not exit on SIGTERM.
 func StubbornNode(t T) string {
 	t.Helper()
 	return `sh -c 'trap "" TERM; ` + NodeCommand(t) + `; exec sleep 1h'`
 }
 
-// NodeCommand returns a command for dengine-up --node-cmd that runs a dengine node.
+// NodeCommand returns a value for dengine-up's --node-cmd flag that runs dengine-node.
 func NodeCommand(t T) string {
 	t.Helper()
-	return filepath.Join(Programs(t), "dengine-node") + " --id {id} --data-dir {dir} --raft-listen {raft} --http-listen {http} --health-listen {health}"
+	return filepath.Join(Programs(t), "dengine-node") +
+		" --id {id} --data-dir {dir} --raft-listen {raft} --http-listen {http} --health-listen {health}"
 }
 
 func (b *builder) programs(t T) string {
@@ -67,8 +69,9 @@ func (b *builder) programs(t T) string {
 	return b.dir
 }
 
-// compile builds in bin/harness of the module, so that all test packages share the linked programs. It returns a copy,
-// because a later build may have other sources.
+// compile builds the programs in bin/harness, which all test packages share to avoid relinking. It
+// returns a temporary copy of that directory, since a later build from different sources could
+// overwrite the original.
 func (b *builder) compile() (string, error) {
 	root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", module).Output()
 	if err != nil {
@@ -82,6 +85,7 @@ func (b *builder) compile() (string, error) {
 	if err := os.MkdirAll(built, 0o755); err != nil {
 		return "", err
 	}
+
 	lock, err := os.Open(built)
 	if err != nil {
 		return "", err
@@ -90,29 +94,34 @@ func (b *builder) compile() (string, error) {
 	if err := filelock.Wait(lock); err != nil {
 		return "", fmt.Errorf("lock %s: %w", built, err)
 	}
-	// Without debug information, linking takes half as long.
+
+	// Omitting debug information halves the link time.
 	args := append([]string{"build", "-o", built + "/", "-ldflags=-w", "-tags", strings.Join(b.tags, ",")}, flags...)
 	build := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...)
 	build.Env = userEnv
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w\n%s", err, out)
 	}
+
 	dir, err := os.MkdirTemp(tempDir, "dengine-bin-")
 	if err != nil {
 		return "", err
 	}
-	// A separate process copies the files. If this process did, a program that it starts at the same time would inherit
-	// a descriptor that is open for writing, and the kernel would refuse to run the copy (golang.org/issue/22315).
+	// Copy the files in a subprocess. If we wrote them ourselves, a concurrently forked child could
+	// inherit a writable descriptor, and the kernel would refuse to execute the file. See
+	// golang.org/issue/22315.
 	if out, err := exec.Command("cp", "-R", built+"/.", dir).CombinedOutput(); err != nil {
 		return "", errors.Join(fmt.Errorf("copy the programs: %w\n%s", err, out), os.RemoveAll(dir))
 	}
 	return dir, nil
 }
 
-// tempDir holds the copies. It is read at the start, because a test may set TMPDIR to a directory of its own.
+// tempDir is where the programs are copied to. It is captured at startup because tests may change
+// TMPDIR.
 var tempDir = os.TempDir()
 
-// Cleanup deletes the copies. A program that uses Main calls Cleanup before it exits.
+// Cleanup deletes this process's copies of the programs. Commands that use Main should call it
+// before exiting.
 func Cleanup() {
 	for _, b := range []*builder{shipped, faulty} {
 		b.once.Do(func() { b.err = errors.New("the built programs have been deleted") })
@@ -122,8 +131,8 @@ func Cleanup() {
 	}
 }
 
-// Find returns the path of a program that is not part of dengine. It also looks in /usr/sbin, which may be missing in
-// PATH.
+// LookPath returns the path of a third-party program. It falls back to /usr/sbin, which is not
+// always in PATH.
 func Find(program string) (string, error) {
 	for _, name := range []string{program, "/usr/sbin/" + program} {
 		if path, err := exec.LookPath(name); err == nil {
@@ -133,13 +142,15 @@ func Find(program string) (string, error) {
 	return "", fmt.Errorf("%s is not installed: run .ci/install as root", program)
 }
 
-// Version returns the first line that a program prints when it runs with args, on either output. The exit code does not
-// matter: wrk prints its version and fails. The error is not nil if the program is not installed or prints nothing.
+// Version runs program with args and returns the first line of its combined output. The exit code
+// is ignored because wrk fails after printing its version. Version returns an error if the program
+// is not installed or prints nothing.
 func Version(program string, args ...string) (string, error) {
 	path, err := Find(program)
 	if err != nil {
 		return "", err
 	}
+
 	out, err := exec.Command(path, args...).CombinedOutput()
 	line, _, _ := strings.Cut(string(out), "\n")
 	if line = strings.TrimSpace(line); line == "" {
@@ -148,20 +159,20 @@ func Version(program string, args ...string) (string, error) {
 	return line, nil
 }
 
-// Foreign runs any program in dir until the test ends. Its environment is QuietEnv and env, whose elements are
-// NAME=value.
+// StartProcess starts an arbitrary program in dir and stops it when the test finishes. The
+// NAME=value pairs in env are added to the environment returned by CleanEnv.
 func Foreign(t T, dir, path string, args []string, env ...string) *Process {
 	t.Helper()
 	p := &Process{Name: filepath.Base(path), t: t, path: path, args: args, dir: dir, env: append(QuietEnv(dir), env...)}
 	p.Start()
 	t.Cleanup(func() {
-		p.end(syscall.SIGTERM) // nginx also ends its workers on SIGTERM
+		p.end(syscall.SIGTERM) // lets nginx shut down its workers too
 		p.showLog()
 	})
 	return p
 }
 
-// AwaitPort waits until a program listens on an address.
+// WaitForPort waits until addr accepts TCP connections.
 func AwaitPort(t T, what, addr string) {
 	t.Helper()
 	Eventually(t, what+" to listen on "+addr, func() error {

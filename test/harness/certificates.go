@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-// certify gives each program a certificate, and tells it to use TLS.
+// enableTLS issues a certificate for each process and configures the process to use it.
 func (c *Cluster) certify(dir string) {
 	c.T.Helper()
 	var hosts []certs.Host
@@ -21,6 +21,7 @@ func (c *Cluster) certify(dir string) {
 		hosts = append(hosts, certs.Host{Kind: kind, Name: p.Name})
 		p.Setenv(prefix+"CERTS="+filepath.Join(dir, p.Name), prefix+"TLS="+string(certs.Both))
 	}
+
 	_, err := certs.Issue(dir, time.Now(), false, hosts...)
 	if err == nil {
 		c.Certs = dir
@@ -32,7 +33,8 @@ func (c *Cluster) certify(dir string) {
 	c.TLS = c.store.HostClient("localhost")
 }
 
-// Recertify replaces all certificates, like "dengine-node certs" at the time now. The programs notice within 10 seconds.
+// RotateCerts reissues all certificates as if "dengine-node certs" had been run at the given time.
+// Running processes pick them up within 10 seconds.
 func (c *Cluster) Recertify(now time.Time, newCA bool) {
 	c.T.Helper()
 	_, err := certs.Issue(c.Certs, now, newCA)

@@ -6,24 +6,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// KillHost ends the program as the death of its host does: no connection is closed or refused, and
-// packets to the program get no response. The next Start resets the connections, as a host does that
-// has booted again.
+// KillHost kills the process in a way that simulates a host failure: packets go unanswered, and
+// connections are neither closed nor refused. The next call to Start resets the old connections, as
+// a rebooted host would.
 //
-// KillHost needs no privileges. It keeps copies of the program's TCP sockets open, and makes them drop
-// all packets of IPv4. Unlike a dead host, such a socket repeats data that was not yet acknowledged.
+// It works by holding duplicates of the process's TCP sockets open and making them drop all IPv4
+// packets, which does not require privileges. Unlike a real dead host, these sockets still
+// retransmit unacknowledged data.
 func (p *Process) KillHost() {
 	p.t.Helper()
 	p.t.Cleanup(p.resetSockets)
-	p.Signal(syscall.SIGSTOP) // so that the program opens no more sockets
+	p.Signal(syscall.SIGSTOP) // prevent it from opening more sockets
 	err := p.silenceSockets()
 	p.Kill()
 	if err != nil {
-		p.t.Fatalf("silence the sockets of %s: %v", p.Name, err)
+		p.t.Fatalf("blackhole %s's sockets: %v", p.Name, err)
 	}
 }
 
-// resetSockets closes the sockets that KillHost has kept.
+// resetSockets closes the sockets held open by KillHost.
 func (p *Process) resetSockets() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

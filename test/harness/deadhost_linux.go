@@ -9,13 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// silenceSockets waits until the program has stopped, and then silences copies of its TCP sockets.
+// blackholeSockets waits for SIGSTOP to take effect, then duplicates the process's TCP sockets and
+// makes them drop all incoming packets.
 func (p *Process) silenceSockets() error {
 	pid := p.PID()
 	var info unix.Siginfo
 	if err := unix.Waitid(unix.P_PID, pid, &info, unix.WSTOPPED|unix.WNOWAIT, nil); err != nil {
-		return fmt.Errorf("wait until it stops: %w", err)
+		return fmt.Errorf("wait for process to stop: %w", err)
 	}
+
 	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 	if err != nil {
 		return err
@@ -25,19 +27,22 @@ func (p *Process) silenceSockets() error {
 		return fmt.Errorf("open the process: %w", err)
 	}
 	defer unix.Close(process)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, file := range files {
-		number, _ := strconv.Atoi(file.Name()) // the directory has only numbers
+		number, _ := strconv.Atoi(file.Name()) // entries are always numeric
 		fd, err := unix.PidfdGetfd(process, number, 0)
 		if err != nil {
 			return fmt.Errorf("copy descriptor %d: %w", number, err)
 		}
-		protocol, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL) // 0 for other files
+
+		protocol, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL) // zero for non-sockets
 		if protocol != unix.IPPROTO_TCP && protocol != unix.IPPROTO_MPTCP {
 			unix.Close(fd)
 			continue
 		}
+
 		p.silenced = append(p.silenced, fd)
 		if protocol == unix.IPPROTO_MPTCP {
 			err = p.replaceListener(fd)
@@ -51,13 +56,15 @@ func (p *Process) silenceSockets() error {
 	return nil
 }
 
-// replaceListener puts a silent TCP socket in the place of a listener for Multipath TCP. Go creates
-// such listeners by default, and they lack the options of silence. The caller holds the lock.
+// replaceListener replaces a Multipath TCP listener with a blackholed plain TCP one. Go's listeners
+// use Multipath TCP by default, but it does not support the socket options that blackhole needs.
+// p.mu must be held.
 func (p *Process) replaceListener(old int) error {
 	addr, err := unix.Getsockname(old)
 	if err != nil {
 		return err
 	}
+
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -66,6 +73,7 @@ func (p *Process) replaceListener(old int) error {
 	if err := errors.Join(silence(fd), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)); err != nil {
 		return err
 	}
+
 	if err := unix.Shutdown(old, unix.SHUT_RDWR); err != nil {
 		return fmt.Errorf("stop listening: %w", err)
 	}
@@ -75,9 +83,12 @@ func (p *Process) replaceListener(old int) error {
 	return unix.Listen(fd, 1)
 }
 
-// silence makes a TCP socket drop all packets, never time out, and reset its connection at the end.
+// blackhole configures a TCP socket to drop all incoming packets, never time out, and send a reset
+// when it is closed.
 func silence(fd int) error {
-	const highestTTL = 255 // packets are sent with 64; unlike a socket filter, this limit needs no root
+	// Packets are sent with a TTL of 64, so requiring a higher one drops them all. Unlike a socket
+	// filter, this works without root.
+	const highestTTL = 255
 	return errors.Join(
 		unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, highestTTL),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0),

@@ -12,15 +12,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// echoAt is an environment variable. If it has an address, this test binary is an echo server there.
+// echoAddrEnv is the environment variable that makes the test binary run an echo server on the
+// given address.
 const echoAt = "HARNESS_TEST_ECHO"
 
-// After a plain SIGKILL, the kernel would close the connection and refuse new ones at once.
+// With a plain SIGKILL, the kernel would immediately close the connection and refuse new ones.
 func TestDeadHostIsSilent(t *testing.T) {
 	if addr := os.Getenv(echoAt); addr != "" {
 		serveEcho(t, addr)
 	}
 	t.Parallel()
+
 	addr := harness.FreePorts(t, 1)[0]
 	p := harness.Foreign(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAt+"="+addr)
 	harness.AwaitPort(t, "the echo server", addr)
@@ -29,6 +31,7 @@ func TestDeadHostIsSilent(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	echo := func(limit time.Duration) error {
 		_, writeErr := conn.Write([]byte{1})
 		deadlineErr := conn.SetReadDeadline(time.Now().Add(limit))
@@ -42,16 +45,16 @@ func TestDeadHostIsSilent(t *testing.T) {
 	p.KillHost()
 	const silence = 50 * time.Millisecond
 	if err := echo(silence); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("an open connection: got %v, want a timeout", err)
+		t.Errorf("echo on existing connection: got %v, want a timeout", err)
 	}
 	if _, err := net.DialTimeout("tcp", addr, silence); !os.IsTimeout(err) {
-		t.Errorf("a new connection: got %v, want a timeout", err)
+		t.Errorf("dial: got %v, want a timeout", err)
 	}
 
 	p.Start()
 	harness.AwaitPort(t, "the echo server", addr)
 	if err := echo(harness.Patience); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("an open connection after the restart: got %v, want a reset", err)
+		t.Errorf("echo on old connection after restart: got %v, want ECONNRESET", err)
 	}
 }
 
@@ -65,6 +68,6 @@ func serveEcho(t *testing.T, addr string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		go func() { _, _ = io.Copy(conn, conn) }() // ends with the connection
+		go func() { _, _ = io.Copy(conn, conn) }()
 	}
 }

@@ -9,17 +9,17 @@ import (
 	"testing"
 )
 
-// Directory has the files of a directory by their relative paths. Zeros at the end of a file are stored as a length,
-// because a segment of raft-wal has 64 MiB and is mostly unwritten.
+// Directory is an in-memory copy of a directory tree, keyed by relative path. Trailing zeros are
+// trimmed from each file because raft-wal segments are 64 MiB and mostly empty.
 type Directory map[string]DirFile
 
-// DirFile has a file's bytes without the zeros at its end, and its full size.
+// DirFile holds a file's contents, with trailing zeros trimmed, and its original size.
 type DirFile struct {
 	Data []byte
 	Size int64
 }
 
-// ReadDir reads all files in a directory and its subdirectories.
+// ReadDir recursively reads all the files in dir.
 func ReadDir(t testing.TB, dir string) Directory {
 	t.Helper()
 	out := make(Directory)
@@ -38,7 +38,7 @@ func ReadDir(t testing.TB, dir string) Directory {
 	return out
 }
 
-// Write writes the files to a directory.
+// Write recreates the files under dir.
 func (f Directory) Write(t testing.TB, dir string) {
 	t.Helper()
 	for name, file := range f {
@@ -49,12 +49,13 @@ func (f Directory) Write(t testing.TB, dir string) {
 	}
 }
 
-// FlipBit flips one bit of a file.
+// FlipBit inverts one bit of the byte at the given file offset.
 func FlipBit(path string, at int64, bit int) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
+
 	b := make([]byte, 1)
 	if _, err := f.ReadAt(b, at); err != nil {
 		return errors.Join(err, f.Close())

@@ -16,6 +16,7 @@ import (
 // namespace if it can. Variables that configure the tests themselves start with DENGINE_TEST_.
 func Test(m interface{ Run() int }) int {
 	EnterNamespace()
+
 	for _, variable := range userEnv {
 		if affectsPrograms(variable) {
 			name, _, _ := strings.Cut(variable, "=")
@@ -24,6 +25,7 @@ func Test(m interface{ Run() int }) int {
 	}
 	os.Setenv("DENGINE_TEST_SOCKET_SUFFIX", SocketSuffix)
 	syscall.Umask(0o022)
+
 	defer Cleanup()
 	return m.Run()
 }

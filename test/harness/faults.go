@@ -10,15 +10,15 @@ import (
 	"sync"
 )
 
-// faultList has the active faults of a node built with Options.Faults, one on each line of the file "fault" in its data
-// directory (node/internal/disk/storage/faults.go).
+// faultList tracks the faults injected into a node. They are written, one per line, to a file named
+// "fault" in the node's data directory; see node/internal/disk/storage/faults.go.
 type faultList struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-// Fault adds a fault to a node built with Options.Faults, such as "hang" or "error" for its disk. heal removes this
-// fault.
+// InjectFault injects a fault, such as "hang" or "error" for the disk, and returns a function that
+// removes it. It requires Options.Faults.
 func (p *Process) Fault(what string) (heal func()) {
 	p.t.Helper()
 	p.changeFaults(func(lines []string) []string { return append(lines, what) })
@@ -32,10 +32,10 @@ func (p *Process) Fault(what string) (heal func()) {
 	}
 }
 
-// HealFaults removes all faults of the node.
+// HealFaults removes all injected faults.
 func (p *Process) HealFaults() { p.changeFaults(func([]string) []string { return nil }) }
 
-// Faulty reports whether the node has a fault.
+// Faulty reports whether any injected fault is active.
 func (p *Process) Faulty() bool {
 	p.faults.mu.Lock()
 	defer p.faults.mu.Unlock()
@@ -48,11 +48,12 @@ func (p *Process) changeFaults(change func(lines []string) []string) {
 	defer p.faults.mu.Unlock()
 	p.faults.lines = change(p.faults.lines)
 	if err := p.writeFaults(); err != nil {
-		p.t.Fatalf("faults %q in %s: %v", p.faults.lines, p.Name, err)
+		p.t.Fatalf("write faults %q for %s: %v", p.faults.lines, p.Name, err)
 	}
 }
 
-// SwapData calls change to replace the data directory of a process that does not run. The node keeps its faults.
+// SwapData calls change to replace the node's data directory, preserving any injected faults. The
+// node must not be running.
 func (p *Process) SwapData(change func(dir string) error) {
 	p.t.Helper()
 	p.changeFaults(func(lines []string) []string {
@@ -63,7 +64,7 @@ func (p *Process) SwapData(change func(dir string) error) {
 	})
 }
 
-// writeFaults replaces the file by a rename, so that the node never reads a part of it.
+// writeFaults replaces the fault file atomically so that the node never sees a partial write.
 func (p *Process) writeFaults() error {
 	file := filepath.Join(p.Dir, "fault")
 	if len(p.faults.lines) == 0 {
@@ -72,6 +73,7 @@ func (p *Process) writeFaults() error {
 		}
 		return nil
 	}
+
 	half := p.Dir + ".fault"
 	if err := os.WriteFile(half, []byte(strings.Join(p.faults.lines, "\n")), 0o600); err != nil {
 		return err

@@ -1,5 +1,6 @@
-// Package harness runs clusters of the real programs for tests and benchmarks. It builds the programs, assigns ports
-// and directories, sends signals by process id, and stops everything at the end.
+// Package harness runs clusters of real dengine processes for tests and benchmarks. It builds the
+// binaries, allocates ports and directories, signals processes by PID and cleans everything up
+// afterwards.
 package harness
 
 import (
@@ -17,73 +18,86 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-// Patience is the time limit for conditions that must become true. It is long, so that a busy machine does not reach
-// it.
+// WaitTimeout is how long tests wait for a condition to become true. It is deliberately generous to
+// avoid flakes on busy machines.
 const Patience = 60 * time.Second
 
-// Options describe the cluster to start.
+// Options configures a test cluster.
 type Options struct {
-	Nodes    int      // 0: 3 nodes
-	NoLB     bool     // start no balancer
-	NodeArgs []string // more flags for every node
-	NodeEnv  []string // more environment for every node, as NAME=value
-	LBArgs   []string // more flags for the balancer
-	Keys     int      // initial number of keys, of 100 bytes each
-	Files    int      // limit of open files for each program; 0: the limit of this process
-	// Faults builds the programs with the tag faults: tests can cause faults in the nodes (see Fault), and the nodes
-	// have flags that only tests need (node/internal/command/settings_faults.go).
+	Nodes    int      // defaults to 3
+	NoLB     bool     // don't start a balancer
+	NodeArgs []string // extra flags for every node
+	NodeEnv  []string // extra NAME=value environment variables for every node
+	LBArgs   []string // extra flags for the balancer
+	Keys     int      // number of 100-byte entries to preload
+	Files    int      // per process; if zero, the limit is inherited
+
+	// Faults builds the programs with the "faults" tag, which enables Process.InjectFault and the
+	// test-only flags in node/internal/command/settings_faults.go.
 	Faults bool
-	// Bank runs test/bank instead of dengine-node. It has routes of its own, and /kv is open.
+
+	// Bank runs test/bank instead of dengine-node. It serves application routes in addition to /kv.
 	Bank bool
-	// TLS gives certificates to all programs. They accept TLS and plain connections, and use TLS between each other.
+
+	// TLS issues a certificate to every process. The processes use TLS to talk to each other, but
+	// still accept plaintext connections.
 	TLS bool
-	// Relays routes all connections to nodes, also those of the balancer, through a relay.Network, which can cut and
-	// delay them.
-	// It does not work with TLS, because a relay reads the name of the calling node from each connection.
+
+	// Relays routes all connections to the nodes, including the balancer's, through a relay.Network
+	// so that they can be cut or delayed. It cannot be combined with TLS, because the relays
+	// inspect each connection to identify the calling node.
 	Relays bool
-	// Guests names additional node processes that are not members. Each has ports of its own. With Relays, its
-	// addresses lead nowhere until Network.Redirect is called. Process.Settings configures a guest.
+
+	// Guests lists the names of extra nodes that are allocated ports but are not cluster members.
+	// Use Process.Configure to set them up. If Relays is set, a guest is unreachable until
+	// Network.Redirect is called.
 	Guests []string
-	// Programs is the directory of the programs to run, which may be of another revision. Empty: those of this revision.
+
+	// Programs is the directory containing the binaries to run, which may be from a different
+	// revision. If empty, they are built from the current source.
 	Programs string
-	// NewDisk returns the disk for a node's data directory. nil: all nodes use a temporary directory.
+
+	// NewDisk creates the disk for a node's data directory. If nil, a temporary directory is used.
 	NewDisk func(T) Disk
 }
 
-// Disk is a file system that belongs to one node, such as that of package powerdisk.
+// A Disk is a file system dedicated to one node. See package powerdisk for an implementation.
 type Disk interface {
-	Path() string // where it is mounted
+	Path() string // returns the mount point
 }
 
-// Cluster is a running cluster.
+// A Cluster is a set of node processes and an optional balancer.
 type Cluster struct {
 	T      T
 	Nodes  []*Process
 	Guests []*Process
-	Net    *relay.Network // nil without Options.Relays
-	LB     *Process       // nil with Options.NoLB
-	Front  string         // the balancer's host:port
-	Admin  string         // the balancer's admin address, host:port
-	TLS    *tls.Config    // for clients of the balancer; nil without Options.TLS
-	Certs  string         // directory of certs.Issue; empty without Options.TLS
-	client *http.Client
-	store  *certs.Store // the CAs for TLS
+	Net    *relay.Network // nil unless Options.Relays is set
+	LB     *Process       // nil if Options.NoLB is set
+	Front  string         // the balancer's client-facing host:port
+	Admin  string         // the balancer's admin host:port
+	TLS    *tls.Config    // client configuration; nil unless Options.TLS is set
+	Certs  string         // certificate directory; empty unless Options.TLS is set
 
-	removed []*Process // former members, which have ended
+	client *http.Client
+	store  *certs.Store // provides the trusted CAs
+
+	removed []*Process // nodes that were removed from the cluster and stopped
 }
 
-// Start starts a cluster and waits until it serves: all nodes follow one leader, and the balancer is ready.
+// Start starts a cluster and waits until all nodes agree on a leader and the balancer is ready.
 func Start(t T, o Options) *Cluster {
 	t.Helper()
 	c := Prepare(t, o)
 	if o.Keys > 0 {
 		c.Nodes[0].fill(o.Keys)
 	}
+
 	for _, p := range c.All() {
 		if !slices.Contains(c.Guests, p) {
 			p.Start()
 		}
 	}
+
 	c.WaitReady()
 	if o.Keys > 0 {
 		c.waitVoters()
@@ -91,15 +105,18 @@ func Start(t T, o Options) *Cluster {
 	return c
 }
 
-// Prepare creates the processes of a cluster, and starts none.
+// Prepare sets up a cluster without starting any of its processes.
 func Prepare(t T, o Options) *Cluster {
 	t.Helper()
 	if o.Nodes == 0 {
 		o.Nodes = 3
 	}
-	if Race { // the programs are about ten times slower, so an election may take longer than the default hold-timeout
+	if Race {
+		// The race detector slows everything down about tenfold, so an election can exceed the
+		// default hold timeout.
 		o.LBArgs = append([]string{"--hold-timeout", "40s"}, o.LBArgs...)
 	}
+
 	build := shipped
 	if o.Faults {
 		build = faulty
@@ -113,10 +130,12 @@ func Prepare(t T, o Options) *Cluster {
 		program = "bank"
 		o.NodeArgs = append([]string{"--kv-api"}, o.NodeArgs...)
 	}
+
 	c := &Cluster{T: t, client: &http.Client{
 		Timeout:   Patience,
 		Transport: &http.Transport{MaxIdleConnsPerHost: 64},
 	}}
+
 	ports := FreePorts(t, 3*o.Nodes+2)
 	dir := t.TempDir()
 	add := func(name string, ports []string) *Process {
@@ -138,6 +157,7 @@ func Prepare(t T, o Options) *Cluster {
 		c.Guests = append(c.Guests, add(name, FreePorts(t, 3)))
 	}
 	c.assignAddresses(t, o)
+
 	var backends []string
 	for _, p := range c.Nodes {
 		backends = append(backends, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", p.Name, p.Known.HTTP, p.Known.Health))
@@ -150,17 +170,19 @@ func Prepare(t T, o Options) *Cluster {
 		c.LB = &Process{Name: "lb", HTTP: c.Front, Health: c.Admin, t: t, path: filepath.Join(bin, "dengine-lb")}
 		c.LB.args = append([]string{"--listen", c.Front, "--admin-listen", c.Admin}, append(backends, o.LBArgs...)...)
 	}
+
 	for _, p := range c.All() {
 		p.files = o.Files
 	}
 	if o.TLS {
 		c.certify(filepath.Join(dir, "certs"))
 	}
+
 	t.Cleanup(c.end)
 	return c
 }
 
-// end kills all processes, and prints their logs if the test has failed.
+// shutdown kills all processes and prints their logs if the test failed.
 func (c *Cluster) end() {
 	c.client.CloseIdleConnections()
 	for _, p := range append(c.All(), c.removed...) {
@@ -175,11 +197,12 @@ func (c *Cluster) end() {
 	}
 }
 
-// Addresses are the addresses under which other nodes, clients and the balancer know a node.
+// Addresses holds a node's name and the addresses at which peers, clients and the balancer reach
+// it.
 type Addresses struct{ Name, Raft, HTTP, Health string }
 
-// assignAddresses sets the known addresses of all nodes: those on which they listen, or with Options.Relays those of
-// the relays.
+// assignAddresses sets each node's advertised addresses. These are its listen addresses, or its
+// relays' addresses if Options.Relays is set.
 func (c *Cluster) assignAddresses(t T, o Options) {
 	t.Helper()
 	all := slices.Concat(c.Nodes, c.Guests)
@@ -189,13 +212,15 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 		}
 		return
 	}
+
 	if o.TLS {
-		t.Fatal("Options.Relays does not work with Options.TLS: a relay cannot read which node calls")
+		t.Fatal("Options.Relays cannot be combined with Options.TLS: relays would be unable to identify the calling node")
 	}
 	ports := FreePorts(t, 3*len(all))
 	c.Net = relay.New(func(node string) bool {
 		return slices.ContainsFunc(all, func(p *Process) bool { return p.Name == node && p.wasKilled() })
 	})
+
 	for i, p := range all {
 		p.Known = Addresses{p.Name, ports[3*i], ports[3*i+1], ports[3*i+2]}
 		to := Addresses{Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
@@ -208,7 +233,7 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 	}
 }
 
-// Known returns the known addresses of all nodes.
+// Advertised returns every node's advertised addresses.
 func (c *Cluster) Known() []Addresses {
 	var out []Addresses
 	for _, p := range c.Nodes {
@@ -226,7 +251,8 @@ func (c *Cluster) All() []*Process {
 	return all
 }
 
-// Leader waits until a node answers /primary with 200, and returns the node with the newest term that does.
+// Leader waits for a node to report that it is the primary, and returns it. If several do, the one
+// with the highest term wins.
 func (c *Cluster) Leader() *Process {
 	c.T.Helper()
 	var leader *Process
@@ -241,6 +267,7 @@ func (c *Cluster) Leader() *Process {
 				leader, term = p, r.Term
 			}
 		}
+
 		if leader == nil {
 			return fmt.Errorf("no node is primary")
 		}
@@ -249,7 +276,7 @@ func (c *Cluster) Leader() *Process {
 	return leader
 }
 
-// Followers returns the running nodes except the leader.
+// Followers returns all running nodes other than the leader.
 func (c *Cluster) Followers() []*Process {
 	c.T.Helper()
 	leader := c.Leader()
@@ -262,15 +289,16 @@ func (c *Cluster) Followers() []*Process {
 	return out
 }
 
-// WaitReady waits until all running nodes follow one leader, and the balancer is ready if it runs.
+// WaitReady waits until all running nodes agree on a leader and the balancer, if running, is ready.
 func (c *Cluster) WaitReady() {
 	c.T.Helper()
-	Eventually(c.T, "a cluster that serves", func() error {
+	Eventually(c.T, "the cluster to be ready", func() error {
 		leader := ""
 		if !slices.ContainsFunc(c.Nodes, (*Process).Running) {
 			lines := strings.Split(strings.TrimSpace(c.Nodes[0].Log()), "\n")
-			c.T.Fatalf("no node runs; last log line of %s: %s", c.Nodes[0].Name, lines[len(lines)-1])
+			c.T.Fatalf("no nodes are running; %s's last log line: %s", c.Nodes[0].Name, lines[len(lines)-1])
 		}
+
 		for _, p := range c.Nodes {
 			if !p.Running() {
 				continue
@@ -280,22 +308,23 @@ func (c *Cluster) WaitReady() {
 				return err
 			}
 			if !r.Ready || r.Leader.ID == "" || (leader != "" && r.Leader.ID != leader) {
-				return fmt.Errorf("%+v", r)
+				return fmt.Errorf("node is not ready or disagrees about the leader: %+v", r)
 			}
 			leader = r.Leader.ID
 		}
+
 		if c.LB == nil || !c.LB.Running() {
 			return nil
 		}
 		if a, err := c.Try("GET", "http://"+c.Admin+healthcheck.PathReady, ""); err != nil || a.Status != 200 {
-			return fmt.Errorf("balancer: %+v, %w", a, err)
+			return fmt.Errorf("balancer is not ready: %+v, %w", a, err)
 		}
 		return nil
 	})
 }
 
-// Within polls done until it returns true, and reports whether that happened within the limit. The pauses grow with the
-// wait, because a poll often costs requests to several programs.
+// Within reports whether done returns true before the timeout expires. It polls with backoff, since
+// each call to done often queries several processes.
 func Within(limit time.Duration, done func() bool) bool {
 	const minPause, maxPause = 10 * time.Millisecond, 50 * time.Millisecond
 	began := time.Now()
@@ -309,7 +338,8 @@ func Within(limit time.Duration, done func() bool) bool {
 	return true
 }
 
-// Eventually polls check until it returns nil. After Patience, the test fails with the last error.
+// Eventually polls check until it returns nil. If that takes longer than WaitTimeout, it fails the
+// test with the last error.
 func Eventually(t T, what string, check func() error) {
 	t.Helper()
 	var err error

@@ -1,7 +1,7 @@
 package harness
 
-// Hold starts do in a goroutine, and returns when do has called middle. middle, and so do, block until release is
-// called.
+// Suspend runs fn in a new goroutine and returns once fn has called block. That call blocks until
+// release is called, which in turn waits for fn to return.
 func Hold(do func(middle func() error)) (release func()) {
 	begun, released, ended := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	go func() {

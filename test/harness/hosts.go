@@ -11,40 +11,46 @@ import (
 	"testing"
 )
 
-// Host is a network namespace with a host name and a file system of its own, in which a test runs commands as on another machine. The
-// file system starts as a copy-on-write view of this machine's files, or of another root directory.
+// A Host simulates a separate machine, with its own network namespace, hostname and file system.
+// The file system is a copy-on-write view of the local root directory or of another system image.
 type Host struct {
 	Name string
-	pid  int      // of a process inside the host, which ends with the test
-	join []string // flags of nsenter that select the namespaces
+	pid  int      // process that keeps the namespaces alive during the test
+	join []string // nsenter flags for entering the namespaces
 }
 
 //go:embed host.sh
 var hostScript string
 
-// HostGroup is the prefix of the cgroups of hosts that run systemd. The caller of the test removes these cgroups.
+// CgroupPrefix is the name prefix of the cgroups created for hosts that run systemd. The script
+// that runs the test is responsible for removing them.
 const HostGroup = "dengine-test-"
 
-// Hosts creates hosts on an isolated network, 10.0.0.0/24. addrs has their addresses by name. The hosts are removed
-// when the test ends. root is the root directory of another system, whose systemd is started; if root is "", the hosts
-// have this machine's files and no systemd. Only root can create hosts: the test is skipped for other users.
+// StartHosts creates hosts on an isolated 10.0.0.0/24 network and removes them when the test
+// finishes. addrs maps hostnames to IP addresses.
+//
+// If root is set, each host boots systemd from the system image in that directory. Otherwise, the
+// hosts see the local machine's files and do not run systemd. The test is skipped unless it is
+// running as root.
 func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host {
 	t.Helper()
 	if out, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
 		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, out))
 	}
+
 	up := regexp.MustCompile(`(?m)^up (\d+)$`)
 	hold := func(name string, args ...string) (pid int) {
 		p := Foreign(t, "/", "unshare", args)
 		p.Name = name
-		t.Cleanup(p.Kill) // also ends the programs that it has started
+		t.Cleanup(p.Kill) // also kills its children
+
 		Eventually(t, name, func() error {
 			if !p.Running() {
-				t.Fatalf("%s: %s", name, p.Log())
+				t.Fatalf("%s exited: %s", name, p.Log())
 			}
 			output := up.FindStringSubmatch(p.Log())
 			if output == nil {
-				return errors.New("it is not ready")
+				return errors.New("not ready yet")
 			}
 			var err error
 			pid, err = strconv.Atoi(output[1])
@@ -52,8 +58,11 @@ func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host 
 		})
 		return pid
 	}
-	pid := hold("switch", "--net", "sh", "-c", "ip link add switch type bridge && ip link set switch up && echo up $$ && exec sleep infinity")
+
+	pid := hold("switch", "--net", "sh", "-c",
+		"ip link add switch type bridge && ip link set switch up && echo up $$ && exec sleep infinity")
 	wire := &Host{Name: "switch", pid: pid, join: []string{"--net"}}
+
 	out := make(map[string]*Host)
 	for name, addr := range addrs {
 		h := &Host{Name: name, join: []string{"--net", "--mount", "--uts", "--root"}}
@@ -64,10 +73,12 @@ func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host 
 			h.join = append(h.join, "--pid", "--cgroup", "--ipc")
 		}
 		out[name] = h
+
 		for _, step := range []*exec.Cmd{
 			wire.command("ip", "link", "add", "to-"+name, "type", "veth", "peer", "name", "eth0", "netns", strconv.Itoa(h.pid)),
 			wire.command("ip", "link", "set", "to-"+name, "master", "switch", "up"),
-			h.command("sh", "-c", "hostname "+name+" && ip link set lo up && ip link set eth0 up && ip addr add "+addr+"/24 dev eth0"),
+			h.command("sh", "-c", "hostname "+name+
+				" && ip link set lo up && ip link set eth0 up && ip addr add "+addr+"/24 dev eth0"),
 		} {
 			if output, err := step.CombinedOutput(); err != nil {
 				t.Fatalf("%v: %v\n%s", step.Args, err, output)
@@ -77,7 +88,7 @@ func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host 
 	return out
 }
 
-// enter returns the arguments with which nsenter runs a command on the host.
+// nsenterArgs returns the nsenter arguments for running command on the host.
 func (h *Host) enter(command ...string) []string {
 	return slices.Concat([]string{"--target", strconv.Itoa(h.pid)}, h.join, []string{"--"}, command)
 }
@@ -88,13 +99,13 @@ func (h *Host) command(words ...string) *exec.Cmd {
 	return cmd
 }
 
-// Path returns the path on this machine of a file on the host.
+// Path translates a path on the host into one that the test process can open.
 func (h *Host) Path(name string) string { return fmt.Sprintf("/proc/%d/root%s", h.pid, name) }
 
-// Command returns a shell command that runs on the host in /root.
+// Command returns a command that runs a shell script in the host's /root directory.
 func (h *Host) Command(text string) *exec.Cmd { return h.command("sh", "-c", "cd /root && "+text) }
 
-// Run runs a program on the host as the given user until the test ends.
+// Run starts a program on the host as the given user and stops it when the test finishes.
 func (h *Host) Run(t testing.TB, user string, command []string, env ...string) *Process {
 	t.Helper()
 	as := []string{"setpriv", "--reuid", user, "--regid", user, "--init-groups", "--pdeathsig", "KILL", "--"}

@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// keptPort is a listening socket that stays open between the runs of a program.
+// An inheritedSocket is a listening socket that stays open across process restarts.
 type keptPort struct {
 	socket *os.File
-	env    []string // tells the program about the socket, see sd_listen_fds(3)
+	env    []string // describes the socket to the process; see sd_listen_fds(3)
 }
 
-// KeepPort keeps the port of the balancer open between its runs, as systemd does during a restart: clients that connect meanwhile
-// wait, and are not refused. Call it before Start.
+// KeepPort holds the balancer's listening socket open across restarts, as systemd does, so that new
+// connections are queued instead of refused. It must be called before Start.
 func (p *Process) KeepPort() {
 	p.t.Helper()
 	ln, err := net.Listen("tcp", p.HTTP)
@@ -29,17 +29,20 @@ func (p *Process) KeepPort() {
 		p.t.Fatal(err)
 	}
 	p.t.Cleanup(func() { socket.Close() })
+
 	path := filepath.Join(p.t.TempDir(), "notify")
 	notifications, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		p.t.Fatal(err)
 	}
 	p.t.Cleanup(func() { notifications.Close() })
-	go func() { _, _ = io.Copy(io.Discard, notifications) }() // the program waits if nothing reads them
+	go func() { _, _ = io.Copy(io.Discard, notifications) }() // drain the socket, or the sender would block
+
 	p.port = &keptPort{socket, []string{"NOTIFY_SOCKET=" + path, "LISTEN_FDS=1", "LISTEN_FDNAMES=" + strings.ReplaceAll(p.HTTP, ":", "/")}}
 }
 
-// command returns a command that runs a program with the port. A shell sets LISTEN_PID, since it has the program's process id.
+// command returns a command that passes the socket to a program. It uses a shell to set LISTEN_PID,
+// since the shell's PID is preserved across exec.
 func (k *keptPort) command(path string, args, env []string) *exec.Cmd {
 	cmd := exec.Command("/bin/sh", append([]string{"-c", `LISTEN_PID=$$ exec "$0" "$@"`, path}, args...)...)
 	cmd.Env = env

@@ -12,28 +12,28 @@ import (
 	"syscall"
 )
 
-// Launcher runs dengine-up, and its commands for the same cluster. It has ports and a temporary
-// directory of its own, which stay the same when it is started again.
+// A Launcher runs dengine-up and its subcommands against a single cluster. It has its own ports and
+// temporary directory, which are reused across restarts.
 type Launcher struct {
-	Path   string  // of the program dengine-up
-	Dir    string  // its TMPDIR
-	Offset int     // its --port-offset
-	Stdout *Buffer // of the last start
-	Stderr *Buffer // of the last start
+	Path   string  // path to the dengine-up binary
+	Dir    string  // passed as TMPDIR
+	Offset int     // passed as --port-offset
+	Stdout *Buffer // output from the most recent run
+	Stderr *Buffer // error output from the most recent run
 
 	t    T
 	cmd  *exec.Cmd
-	done chan struct{} // closed when cmd has ended
+	done chan struct{} // closed when cmd exits
 }
 
-// NewLauncher returns a Launcher for the programs in a directory, and starts nothing.
+// NewLauncher returns an unstarted Launcher that uses the binaries in the given directory.
 func NewLauncher(t T, programs string) *Launcher {
 	t.Helper()
 	return &Launcher{Path: filepath.Join(programs, "dengine-up"), Dir: ShortTempDir(t), Offset: LauncherOffset(t), t: t}
 }
 
-// Up starts dengine-up, and waits until its cluster is ready. If another program takes a port
-// meanwhile, Up tries other ports.
+// Up starts dengine-up and waits for the cluster to be ready. It retries on different ports if
+// another process grabs one of them first.
 func Up(t T, args ...string) *Launcher {
 	t.Helper()
 	for range 5 {
@@ -43,21 +43,22 @@ func Up(t T, args ...string) *Launcher {
 			return l
 		}
 		if !strings.Contains(l.Stderr.String(), "in use") {
-			t.Fatalf("dengine-up ended: %s", l.Stderr)
+			t.Fatalf("dengine-up exited: %s", l.Stderr)
 		}
 	}
-	t.Fatal("ports are taken again and again")
+
+	t.Fatal("dengine-up failed with a port conflict on every attempt")
 	return nil
 }
 
-// LauncherOffset returns a port offset at which the ports of a launcher's cluster are free. They
-// are reserved as by FreePorts.
+// LauncherOffset reserves all the ports that dengine-up needs and returns the corresponding port
+// offset. See FreePorts for how long the reservation lasts.
 func LauncherOffset(t T) int {
 	t.Helper()
 	return FreeOffset(t, 9, 8080, 9080, 10000)
 }
 
-// ShortTempDir is T.TempDir with a path that is short enough for a Unix socket.
+// ShortTempDir is like T.TempDir, but returns a path that is short enough for a Unix socket.
 func ShortTempDir(t T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "up-")
@@ -68,12 +69,13 @@ func ShortTempDir(t T) string {
 	return dir
 }
 
-// Command returns a command of dengine-up for this cluster.
+// Command returns a dengine-up command that targets this cluster.
 func (l *Launcher) Command(args ...string) *exec.Cmd {
 	return l.inEnvironment(exec.Command(l.Path, slices.Concat(args, []string{"--port-offset", fmt.Sprint(l.Offset)})...))
 }
 
-// Shell returns a command that runs a line, such as one that dengine-up has printed, in a shell.
+// Shell returns a command that runs line in a shell, for example to try a command printed by
+// dengine-up.
 func (l *Launcher) Shell(line string) *exec.Cmd {
 	return l.inEnvironment(exec.Command("sh", "-c", line))
 }
@@ -83,7 +85,7 @@ func (l *Launcher) inEnvironment(cmd *exec.Cmd) *exec.Cmd {
 	return cmd
 }
 
-// Ask runs a command of dengine-up for this cluster, and returns its output and its exit code.
+// Run runs a dengine-up subcommand against this cluster and returns its output and exit code.
 func (l *Launcher) Ask(args ...string) (stdout, stderr string, code int) {
 	l.t.Helper()
 	cmd := l.Command(args...)
@@ -95,14 +97,15 @@ func (l *Launcher) Ask(args ...string) (stdout, stderr string, code int) {
 	return out.String(), errs.String(), cmd.ProcessState.ExitCode()
 }
 
-// Start starts dengine-up, and does not wait for its cluster. It is killed when the test ends.
+// Start starts dengine-up without waiting for the cluster to be ready. The process is killed when
+// the test finishes.
 func (l *Launcher) Start(args ...string) {
 	l.t.Helper()
 	l.StartCommand(l.Command(args...))
 }
 
-// StartCommand is Start for a result of Command that the caller has changed. If the command has a
-// standard output already, Stdout stays empty.
+// StartCommand is like Start, but takes a command that the caller obtained from Command and
+// customised. If cmd.Stdout is already set, l.Stdout remains empty.
 func (l *Launcher) StartCommand(cmd *exec.Cmd) {
 	l.t.Helper()
 	stdout, stderr := &Buffer{}, &Buffer{}
@@ -114,40 +117,43 @@ func (l *Launcher) StartCommand(cmd *exec.Cmd) {
 	if err := cmd.Start(); err != nil {
 		l.t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = cmd.Wait() // the process state has the exit code
+		_ = cmd.Wait() // the exit code is available from ProcessState
 	}()
 	l.t.Cleanup(func() {
-		_ = cmd.Process.Kill() // fails if the test has ended the process
+		_ = cmd.Process.Kill() // it may already have exited
 		<-done
 		if l.t.Failed() {
 			l.t.Logf("stdout of dengine-up:\n%s\nstderr:\n%s", stdout, stderr)
 		}
 	})
+
 	l.Stdout, l.Stderr = stdout, stderr
 	l.cmd, l.done = cmd, done
 }
 
-// AwaitReady waits until the cluster is ready. It fails if dengine-up ends instead.
+// WaitReady waits for the cluster to be ready. It fails the test if dengine-up exits first.
 func (l *Launcher) AwaitReady() {
 	l.t.Helper()
 	if !l.becomesReady() {
-		l.t.Fatalf("dengine-up ended: %s", l.Stderr)
+		l.t.Fatalf("dengine-up exited: %s", l.Stderr)
 	}
 }
 
-// becomesReady waits until the cluster is ready or dengine-up has ended, and reports whether it runs.
+// waitReadyOrExit waits until the cluster is ready or dengine-up exits. It reports whether
+// dengine-up is still running.
 func (l *Launcher) becomesReady() bool {
 	l.t.Helper()
-	Until(l.t, "dengine-up to be ready or to end", func() bool {
+	Until(l.t, "dengine-up to become ready or exit", func() bool {
 		return !l.Running() || strings.Contains(l.Stdout.String(), " ready after ")
 	})
 	return l.Running()
 }
 
-// AwaitLine waits until dengine-up has printed a line that matches a pattern, and returns the line.
+// WaitForLine waits for dengine-up to print a line that matches pattern, and returns that line.
 func (l *Launcher) AwaitLine(pattern string) string {
 	l.t.Helper()
 	re := regexp.MustCompile("(?m)^.*" + pattern + ".*$")
@@ -155,23 +161,23 @@ func (l *Launcher) AwaitLine(pattern string) string {
 	return re.FindString(l.Stdout.String())
 }
 
-// Row returns the command or the address in a row of the table that dengine-up prints when its
-// cluster is ready.
+// Row returns the command or address from the named row of the table that dengine-up prints at
+// startup.
 func (l *Launcher) Row(name string) string {
 	l.t.Helper()
 	start := "  " + name + "  "
 	return strings.TrimSpace(strings.TrimPrefix(l.AwaitLine("^"+start), start))
 }
 
-// PID returns the process id of dengine-up.
+// PID returns dengine-up's process ID.
 func (l *Launcher) PID() int { return l.cmd.Process.Pid }
 
-// Signal sends a signal to dengine-up, unless it has ended.
+// Signal sends s to dengine-up if it is still running.
 func (l *Launcher) Signal(s os.Signal) {
-	_ = l.cmd.Process.Signal(s) // fails only after the end
+	_ = l.cmd.Process.Signal(s) // only fails if the process has exited
 }
 
-// Running reports whether dengine-up, which must have been started, has not ended.
+// Running reports whether dengine-up is still running. It must not be called before Start.
 func (l *Launcher) Running() bool {
 	select {
 	case <-l.done:
@@ -181,25 +187,25 @@ func (l *Launcher) Running() bool {
 	}
 }
 
-// Wait waits until dengine-up ends, and returns its exit code, or -1 if a signal ended it.
+// Wait waits for dengine-up to exit and returns its exit code, or -1 if it was killed by a signal.
 func (l *Launcher) Wait() int {
 	l.t.Helper()
 	hasEnded := func() bool { return !l.Running() }
 	if !Within(Patience, hasEnded) {
-		l.Signal(syscall.SIGQUIT) // to see its goroutines
+		l.Signal(syscall.SIGQUIT) // dump its goroutine stacks
 		Within(Patience, hasEnded)
-		l.t.Fatal("dengine-up does not end")
+		l.t.Fatal("timed out waiting for dengine-up to exit")
 	}
 	return l.cmd.ProcessState.ExitCode()
 }
 
-// Down ends the cluster with the command down, and checks that the command and dengine-up succeed.
+// Down runs "dengine-up down" and checks that both it and the original process exit successfully.
 func (l *Launcher) Down() {
 	l.t.Helper()
 	if _, stderr, code := l.Ask("down"); code != 0 {
-		l.t.Fatalf("down: got exit %d, %q, want exit 0", code, stderr)
+		l.t.Fatalf("dengine-up down exited with code %d, want 0; stderr: %q", code, stderr)
 	}
 	if code := l.Wait(); code != 0 {
-		l.t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
+		l.t.Errorf("dengine-up exited with code %d on shutdown, want 0", code)
 	}
 }

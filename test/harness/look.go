@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// Until polls is until it returns true.
+// Until is like Eventually but takes a boolean condition.
 func Until(t T, what string, is func() bool) {
 	t.Helper()
 	Eventually(t, what, func() error {
@@ -18,19 +18,19 @@ func Until(t T, what string, is func() bool) {
 	})
 }
 
-// Lives reports whether any thread of a process is left. The first thread of a process that exits
-// may become a zombie while others still hold its sockets and locks.
+// Alive reports whether a process has any threads left. While a process is exiting, its main thread
+// can be a zombie even though other threads still hold its sockets and locks.
 func Lives(pid int) bool {
 	return pid != 0 && syscall.Kill(pid, 0) == nil && !exited(pid)
 }
 
-// Buffer collects the output of a process. It may be read while the process writes.
+// A Buffer collects a process's output. It is safe for concurrent use.
 type Buffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-// Write appends p.
+// Write implements io.Writer.
 func (b *Buffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -17,21 +17,25 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 )
 
-// Resize adds or removes members of a running cluster until it has n, and returns when all of them vote. It removes
-// leaders first. The balancer has to find the new members by itself. Resize does not work with Options.Relays.
+// Resize grows or shrinks a running cluster to n members and waits until they are all voters. When
+// shrinking, it always removes the current leader. The balancer is left to discover new members by
+// itself. Resize cannot be used with Options.Relays.
 func (c *Cluster) Resize(n int) {
 	c.T.Helper()
 	for len(c.Nodes) > n {
 		c.remove(c.Leader())
 	}
+
 	var added []*Process
 	for len(c.Nodes) < n {
 		added = append(added, c.add())
 	}
-	for _, p := range added { // start them after all were added, so that each knows all addresses
+	// Start the new nodes only after adding them all, so that each one is given every address.
+	for _, p := range added {
 		p.Settings(p.Name, c.Known()...)
 		p.Start()
 	}
+
 	Eventually(c.T, fmt.Sprintf("%d voters", n), func() error {
 		r, err := c.Role(c.Leader())
 		voters := 0
@@ -41,14 +45,14 @@ func (c *Cluster) Resize(n int) {
 			}
 		}
 		if err != nil || voters != n || len(r.Members) != n {
-			return fmt.Errorf("%+v, %w", r.Members, err)
+			return fmt.Errorf("members are %+v (error: %w)", r.Members, err)
 		}
 		return nil
 	})
 	c.WaitReady()
 }
 
-// add adds a member under the lowest free name, and does not start it.
+// add adds a member with the lowest unused name, but does not start it.
 func (c *Cluster) add() *Process {
 	c.T.Helper()
 	like, ports := c.Nodes[0], FreePorts(c.T, 3)
@@ -59,18 +63,20 @@ func (c *Cluster) add() *Process {
 		}
 	}
 	p.Known = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
+
 	c.AddMember(p.Name, c.leaders)
 	c.Nodes = append(c.Nodes, p)
 	return p
 }
 
-// remove removes a member from the cluster, stops it, and deletes its directory.
+// remove removes p from the cluster, stops it and deletes its data directory.
 func (c *Cluster) remove(p *Process) {
 	c.T.Helper()
 	c.RemoveMember(p.Name, c.leaders)
 	if code := p.Stop(); code != 0 {
-		c.T.Errorf("%s was removed from the cluster; its exit code after SIGTERM is %d", p.Name, code)
+		c.T.Errorf("removed node %s exited with code %d on SIGTERM, want 0", p.Name, code)
 	}
+
 	if err := os.RemoveAll(p.Dir); err != nil {
 		c.T.Fatal(err)
 	}
@@ -80,8 +86,8 @@ func (c *Cluster) remove(p *Process) {
 
 func (c *Cluster) leaders() []*Process { return []*Process{c.Leader()} }
 
-// AddMember allows a node with an empty directory to join. It sends the request to the nodes that by returns, until one
-// accepts it.
+// AddMember allows the named node to join with an empty data directory. It tries each of the nodes
+// returned by targets until one accepts the request.
 func (c *Cluster) AddMember(name string, by func() []*Process) {
 	c.T.Helper()
 	c.change("the cluster to add "+name, "is_member", by, func(ctx context.Context, a *admin.Client) error {
@@ -89,7 +95,8 @@ func (c *Cluster) AddMember(name string, by func() []*Process) {
 	})
 }
 
-// RemoveMember removes a member. It sends the request to the nodes that by returns, until one accepts it.
+// RemoveMember removes the named member. It tries each of the nodes returned by targets until one
+// accepts the request.
 func (c *Cluster) RemoveMember(name string, by func() []*Process) {
 	c.T.Helper()
 	c.change("the cluster to remove "+name, "not_a_member", by, func(ctx context.Context, a *admin.Client) error {
@@ -97,19 +104,19 @@ func (c *Cluster) RemoveMember(name string, by func() []*Process) {
 	})
 }
 
-// Transfer sends the node a request to transfer leadership to another node.
+// Transfer asks p to transfer leadership to the named node.
 func (p *Process) Transfer(to string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), changeTime)
 	defer cancel()
 	return admin.At(p.Dir, nil).Transfer(ctx, to, nil)
 }
 
-// change calls do for one node after the other, until one makes the change, or rejects it with the code done because it
-// was made before.
+// changeMembership calls do on each target in turn until one succeeds. An error with doneCode means
+// that the change has already been made, and counts as success.
 func (c *Cluster) change(what, done string, by func() []*Process, do func(context.Context, *admin.Client) error) {
 	c.T.Helper()
 	Eventually(c.T, what, func() error {
-		err := errors.New("no node runs")
+		err := errors.New("no nodes are running")
 		for _, p := range by() {
 			ctx, cancel := context.WithTimeout(context.Background(), changeTime)
 			err = do(ctx, admin.At(p.Dir, nil))
@@ -123,10 +130,11 @@ func (c *Cluster) change(what, done string, by func() []*Process, do func(contex
 	})
 }
 
-// changeTime is the time limit for one request to change the members.
+// adminTimeout is the timeout for a single membership change or leadership transfer.
 const changeTime = 10 * time.Second
 
-// fill makes a node bootstrap a cluster with this number of keys, of 100 bytes each.
+// preload sets up the node to bootstrap a cluster that contains the given number of 100-byte
+// entries.
 func (p *Process) fill(keys int) {
 	p.t.Helper()
 	lines, w := io.Pipe()
@@ -138,14 +146,15 @@ func (p *Process) fill(keys int) {
 		w.CloseWithError(b.Flush())
 	}()
 	defer lines.Close()
+
 	cmd := exec.Command(p.path, append([]string{"restore"}, p.args...)...)
 	cmd.Env, cmd.Stdin = p.env, lines
 	if out, err := cmd.CombinedOutput(); err != nil {
-		p.t.Fatalf("fill %s: %v: %s", p.Name, err, out)
+		p.t.Fatalf("preload %s: %v: %s", p.Name, err, out)
 	}
 }
 
-// Backup writes a backup from a node to the disk of its log, and returns how long that took.
+// Backup writes a backup to the same disk as the node's log and returns how long it took.
 func (p *Process) Backup() time.Duration {
 	p.t.Helper()
 	began := time.Now()
@@ -156,10 +165,10 @@ func (p *Process) Backup() time.Duration {
 	return time.Since(began)
 }
 
-// waitVoters waits until every node votes.
+// waitForVoters waits until every node is a voter.
 func (c *Cluster) waitVoters() {
 	c.T.Helper()
-	Eventually(c.T, "every node to vote", func() error {
+	Eventually(c.T, "every node to become a voter", func() error {
 		for _, p := range c.Nodes {
 			if r, err := c.Role(p); err != nil || !r.Ready || r.Role == healthcheck.RoleLearner {
 				return errors.Join(err, fmt.Errorf("%s: %s", p.Name, r.Role))

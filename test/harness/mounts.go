@@ -8,12 +8,14 @@ import (
 	"syscall"
 )
 
-// namespaceVariable is set in the environment of a process that EnterNamespace has started.
+// namespaceEnv is the environment variable that marks a process as having been re-executed by
+// EnterNamespace.
 const namespaceVariable = "DENGINE_TEST_NAMESPACE"
 
-// EnterNamespace starts this program again in a mount namespace of its own, so that no disk stays
-// mounted if the program is killed. Test calls it, and a command calls it first in main. It returns in
-// that namespace, or at once if this user cannot create one.
+// EnterNamespace re-executes the current program in a private mount namespace, so that no mounts
+// are leaked if it is killed. It does nothing if the program is already in that namespace or is not
+// permitted to create one. Test calls it automatically; commands should call it at the start of
+// main.
 func EnterNamespace() {
 	if os.Getenv(namespaceVariable) != "" {
 		return
@@ -22,36 +24,40 @@ func EnterNamespace() {
 	if err != nil {
 		return
 	}
+
 	failed := make(chan struct{})
 	go func() {
 		defer close(failed)
-		runtime.LockOSThread() // only this thread is in the namespace, and it ends with the goroutine
+		// Only this thread enters the namespace. Leave it locked so that it exits with the
+		// goroutine.
+		runtime.LockOSThread()
 		if unshareMounts() != nil {
 			return
 		}
-		_ = syscall.Exec(self, os.Args, append(os.Environ(), namespaceVariable+"=1")) // returns only if it fails
+		_ = syscall.Exec(self, os.Args, append(os.Environ(), namespaceVariable+"=1")) // only returns on failure
 	}()
 	<-failed
 }
 
-// SmallDisks mounts small file systems in memory on directories of a test. Only root can mount them: the test is
-// skipped for other users.
+// SmallDisks mounts small in-memory file systems for tests that need to fill a disk. Such tests are
+// skipped unless they run as root.
 type SmallDisks struct {
 	t     Skipper
 	paths []string
 }
 
-// NewSmallDisks must be called before the test starts programs that use the disks: cleanups run in reverse order, and a
-// file system can be unmounted only after these programs have ended.
+// NewSmallDisks returns an empty set of disks. Call it before starting any process that uses them:
+// cleanups run in reverse order, and a disk cannot be unmounted until those processes have exited.
 func NewSmallDisks(t Skipper) *SmallDisks {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		Skip(t, "a test with a full disk mounts a small file system, and only root may do that")
+		Skip(t, "full-disk tests must run as root to mount a file system")
 	}
 	if os.Getenv(namespaceVariable) == "" {
-		Skip(t, "a test with a full disk needs a mount namespace, which this machine does not allow, or TestMain does not call harness.Test")
+		Skip(t, "full-disk tests need a mount namespace; either this machine forbids them or TestMain does not call harness.Test")
 	}
-	t.TempDir() // create it first, so that it is deleted after the disks are unmounted
+
+	t.TempDir() // register its cleanup first so that it runs after unmounting
 	d := &SmallDisks{t: t}
 	t.Cleanup(d.unmount)
 	return d
@@ -59,15 +65,16 @@ func NewSmallDisks(t Skipper) *SmallDisks {
 
 func size(kib int) string { return fmt.Sprintf("size=%dk", kib) }
 
-// Mount creates a directory, and mounts a file system of kib KiB on it.
+// Mount creates the directory at path and mounts a file system of the given size on it.
 func (d *SmallDisks) Mount(path string, kib int) {
 	d.t.Helper()
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		d.t.Fatal(err)
 	}
+
 	err := mountTmpfs(path, size(kib))
 	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) {
-		Skip(d.t, "a test with a full disk mounts a small file system, which this machine does not allow:", err)
+		Skip(d.t, "full-disk tests need to mount a file system, which this machine does not allow:", err)
 	}
 	if err != nil {
 		d.t.Fatal("mount a small file system: ", err)
@@ -75,7 +82,7 @@ func (d *SmallDisks) Mount(path string, kib int) {
 	d.paths = append(d.paths, path)
 }
 
-// Grow sets the size of a disk to kib KiB.
+// Resize changes a disk's size, which is given in KiB.
 func (d *SmallDisks) Grow(path string, kib int) {
 	d.t.Helper()
 	d.remount(path, size(kib))
@@ -109,14 +116,14 @@ func (d *SmallDisks) stat(path string) (st syscall.Statfs_t) {
 	return st
 }
 
-// UseUpInodes leaves a disk no inode for another file.
+// ExhaustInodes lowers a disk's inode limit so that no more files can be created.
 func (d *SmallDisks) UseUpInodes(path string) {
 	d.t.Helper()
 	st := d.stat(path)
 	d.remount(path, fmt.Sprint("nr_inodes=", st.Files-st.Ffree))
 }
 
-// Leave shrinks a disk so that kib KiB are free.
+// LeaveFree shrinks a disk until only the given number of KiB is free.
 func (d *SmallDisks) Leave(path string, kib int) {
 	d.t.Helper()
 	st := d.stat(path)

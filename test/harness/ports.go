@@ -23,8 +23,8 @@ func FreePorts(t T, n int) []string {
 	return addrs
 }
 
-// FreeOffset returns an offset such that n ports from each base plus offset are free. They are reserved as by
-// FreePorts.
+// FreeOffset finds an offset such that, for each base, the n ports starting at base+offset are
+// free. It reserves them in the same way as FreePorts.
 func FreeOffset(t T, n int, bases ...int) int {
 	t.Helper()
 	lowest, highest := slices.Min(bases), slices.Max(bases)+n
@@ -35,7 +35,7 @@ func FreeOffset(t T, n int, bases ...int) int {
 			return offset
 		}
 	}
-	t.Fatalf("find free ports %v, %d of each, at an offset: %v", bases, n, err)
+	t.Fatalf("find a free offset for base ports %v (%d ports each): %v", bases, n, err)
 	return 0
 }
 

@@ -8,10 +8,10 @@ import (
 	"github.com/dengine/dengine/internal/network/freeport"
 )
 
-// Ports at an offset are free, and no other caller gets them before the test ends.
 func TestOffsetIsReserved(t *testing.T) {
 	t.Parallel()
 	offset := FreeOffset(t, 3, 8080, 9080)
+
 	for _, base := range []int{8080, 9080} {
 		for port := base + offset; port < base+offset+3; port++ {
 			if _, _, err := freeport.Reserve(port); err == nil {

@@ -14,53 +14,57 @@ import (
 	"time"
 )
 
-// Process is a program that the harness runs.
+// A Process is a restartable child process managed by the harness.
 type Process struct {
 	Name   string
-	HTTP   string // address of a node's HTTP API, or of the balancer
-	Health string // address of a node's health port, or of the balancer's admin port
+	HTTP   string // node's API address, or the balancer's client address
+	Health string // node's health address, or the balancer's admin address
 	Raft   string
-	Dir    string    // data directory of a node
-	Disk   Disk      // the disk that has Dir; nil without Options.NewDisk
-	Known  Addresses // known addresses of a node
+	Dir    string    // node's data directory
+	Disk   Disk      // disk containing Dir; nil unless Options.NewDisk is set
+	Known  Addresses // where others reach the node
 
+	// How to start the process.
 	t     T
 	path  string
 	args  []string
-	extra []string // Options.NodeArgs, which Settings keeps
-	env   []string // nil: the environment of this process
-	dir   string   // working directory; empty: that of this process
+	extra []string // from Options.NodeArgs; preserved by Configure
+	env   []string // if nil, the environment is inherited
+	dir   string   // if empty, the working directory is inherited
 
-	files int       // limit of open files; 0: the limit of this process
-	port  *keptPort // nil without KeepPort
+	files int       // if zero, the limit is inherited
+	port  *keptPort // set by KeepPort
 
+	// State of the current or most recent run.
 	mu     sync.Mutex
 	cmd    *exec.Cmd
 	done   chan struct{}
 	log    bytes.Buffer
-	run    int  // offset in log at which the last run begins
-	killed bool // it was sent SIGKILL, and not started since
+	run    int  // offset in log of this run's output
+	killed bool // SIGKILL was sent since the last start
 
-	silenced []int // descriptors of the sockets that KillHost keeps open
+	silenced []int // socket descriptors held open by KillHost
 
 	faults faultList
 }
 
-// Setenv replaces the additional environment variables of a node, as NAME=value, from its next start on.
+// Setenv replaces the process's extra environment variables with the given NAME=value pairs. It
+// takes effect at the next start.
 func (p *Process) Setenv(vars ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.env = append(os.Environ(), vars...)
 }
 
-// Use replaces the program by the one in another directory with the same name, from its next start on.
+// UsePrograms switches to the binary of the same name in another directory. It takes effect at the
+// next start.
 func (p *Process) Use(programs string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.path = filepath.Join(programs, filepath.Base(p.path))
 }
 
-// Start starts the program. It may have run before.
+// Start starts or restarts the process.
 func (p *Process) Start() {
 	p.t.Helper()
 	p.resetSockets()
@@ -69,8 +73,10 @@ func (p *Process) Start() {
 	if h, ok := p.t.(halter); ok && h.Halted() {
 		return
 	}
+
 	cmd := exec.Command(p.path, p.args...)
-	if p.files > 0 { // a process can only set its own limit, so a shell sets it first
+	if p.files > 0 {
+		// A process can only set its own limit, so wrap the command in a shell.
 		cmd = exec.Command("/bin/sh", append([]string{"-c", `ulimit -n "$0" && exec "$@"`, strconv.Itoa(p.files), p.path}, p.args...)...)
 	}
 	cmd.Env = p.env
@@ -81,24 +87,27 @@ func (p *Process) Start() {
 	w := &tee{p: p}
 	cmd.Stdout, cmd.Stderr = w, w
 	cmd.SysProcAttr = childAttr()
+
 	started, done, began := make(chan error, 1), make(chan struct{}), p.log.Len()
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // Linux sends Pdeathsig when the thread that started the program ends
+		// Keep this thread alive, because Linux sends Pdeathsig as soon as the parent thread exits.
+		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
 		started <- err
 		if err == nil {
-			_ = cmd.Wait() // the process state has the exit code
+			_ = cmd.Wait() // the exit code is available from ProcessState
 		}
 	}()
+
 	if err := <-started; err != nil {
 		p.t.Fatalf("start %s: %v", p.Name, err)
 	}
 	p.cmd, p.done, p.run, p.killed = cmd, done, began, false
 }
 
-// tee appends a program's output to its log.
+// logWriter appends a process's output to its log.
 type tee struct{ p *Process }
 
 func (w *tee) Write(b []byte) (int, error) {
@@ -107,24 +116,24 @@ func (w *tee) Write(b []byte) (int, error) {
 	return w.p.log.Write(b)
 }
 
-// raceReport begins a report of the race detector.
+// raceReport is the first line of a race detector report.
 const raceReport = "WARNING: DATA RACE"
 
-// Log returns everything that the program has printed.
+// Log returns the process's output from all runs.
 func (p *Process) Log() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.log.String()
 }
 
-// RunLog returns what the program has printed since its last start.
+// RunLog returns the process's output since it was last started.
 func (p *Process) RunLog() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return string(p.log.Bytes()[p.run:])
 }
 
-// showLog prints the program's log if the test has failed.
+// showLog prints the process's log if the test failed.
 func (p *Process) showLog() {
 	if !p.t.Failed() {
 		return
@@ -136,7 +145,7 @@ func (p *Process) showLog() {
 	p.t.Logf("log of %s:\n%s", p.Name, p.Log())
 }
 
-// Running reports whether the program was started and has not ended.
+// Running reports whether the process has been started and has not yet exited.
 func (p *Process) Running() bool {
 	_, done := p.current()
 	if done == nil {
@@ -156,23 +165,23 @@ func (p *Process) current() (*exec.Cmd, chan struct{}) {
 	return p.cmd, p.done
 }
 
-// PID returns the process id of the program, which must have been started.
+// PID returns the process ID. It must not be called before Start.
 func (p *Process) PID() int {
 	cmd, _ := p.current()
 	return cmd.Process.Pid
 }
 
-// Signal sends a signal to the running program.
+// Signal sends s to the process if it is running.
 func (p *Process) Signal(s syscall.Signal) {
 	p.mu.Lock()
 	p.killed = p.killed || s == syscall.SIGKILL
 	p.mu.Unlock()
 	if cmd, _ := p.current(); p.Running() {
-		_ = cmd.Process.Signal(s) // the process may just have ended
+		_ = cmd.Process.Signal(s) // it may have just exited
 	}
 }
 
-// Kill ends the program with SIGKILL and waits for it.
+// Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() { p.end(syscall.SIGKILL) }
 
 func (p *Process) wasKilled() bool {
@@ -181,7 +190,7 @@ func (p *Process) wasKilled() bool {
 	return p.killed
 }
 
-// Stop ends the program with SIGTERM, waits for it, and returns its exit code.
+// Stop sends SIGTERM, waits for the process to exit and returns its exit code.
 func (p *Process) Stop() int {
 	p.t.Helper()
 	p.end(syscall.SIGTERM)
@@ -194,18 +203,19 @@ func (p *Process) end(s syscall.Signal) {
 	if done == nil {
 		return
 	}
+
 	p.Signal(s)
 	select {
 	case <-done:
 	case <-time.After(Patience):
 		cmd, _ := p.current()
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // also ends the programs that it has started
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // kill the whole process group
 		<-done
-		p.t.Errorf("%s did not end within %v of %v", p.Name, Patience, s)
+		p.t.Errorf("%s did not exit within %v of signal %q", p.Name, Patience, s)
 	}
 }
 
-// Wait waits until the program ends by itself, and returns its exit code, or -1 if a signal ended it.
+// Wait waits for the process to exit and returns its exit code, or -1 if it was killed by a signal.
 func (p *Process) Wait() int {
 	p.t.Helper()
 	cmd, done := p.current()
@@ -213,12 +223,12 @@ func (p *Process) Wait() int {
 	case <-done:
 		return cmd.ProcessState.ExitCode()
 	case <-time.After(Patience):
-		p.t.Fatalf("%s has not ended; its log:\n%s", p.Name, p.Log())
+		p.t.Fatalf("timed out waiting for %s to exit; log:\n%s", p.Name, p.Log())
 		return -1
 	}
 }
 
-// StartWith starts the program with additional flags for this run.
+// StartWith is like Start but passes extra flags for this run only.
 func (p *Process) StartWith(flags ...string) {
 	p.t.Helper()
 	usual := p.args
@@ -227,7 +237,8 @@ func (p *Process) StartWith(flags ...string) {
 	p.args = usual
 }
 
-// Command runs a subcommand of the program with the same settings, and returns its output.
+// Command runs a subcommand with the process's flags and environment, and returns its combined
+// output.
 func (p *Process) Command(name string, flags ...string) (string, error) {
 	p.mu.Lock()
 	cmd := exec.Command(p.path, slices.Concat([]string{name}, p.args, flags)...)
@@ -237,7 +248,7 @@ func (p *Process) Command(name string, flags ...string) (string, error) {
 	return string(out), err
 }
 
-// Settings sets a node's name and the members of its initial cluster. They take effect at the next start.
+// Configure sets a node's name and initial cluster members. It takes effect at the next start.
 func (p *Process) Settings(name string, members ...Addresses) {
 	args := []string{"--id", name, "--data-dir", p.Dir, "--http-listen", p.HTTP, "--health-listen", p.Health, "--raft-listen", p.Raft}
 	for _, a := range members {

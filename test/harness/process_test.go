@@ -16,10 +16,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// parentOf is an environment variable. If it names a directory, this test binary starts a child there and waits.
+// parentDirEnv is the environment variable that makes the test binary start a child in the given
+// directory and then block.
 const parentOf = "HARNESS_TEST_PARENT"
 
-// The kernel kills a child when its parent is killed.
 func TestChildrenDieWithTheirParent(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux kills a child when its parent exits")
@@ -29,27 +29,30 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 		select {}
 	}
 	t.Parallel()
+
 	dir := t.TempDir()
 	parent := exec.Command(os.Args[0], "-test.run", "^TestChildrenDieWithTheirParent$")
 	parent.Env = append(os.Environ(), parentOf+"="+dir)
 	if err := parent.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	pid := 0
-	harness.Eventually(t, "the child", func() error {
+	harness.Eventually(t, "the child to write its PID", func() error {
 		b, err := os.ReadFile(filepath.Join(dir, "child"))
 		if err == nil {
 			pid, err = strconv.Atoi(strings.TrimSpace(string(b)))
 		}
 		return err
 	})
+
 	if err := parent.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = parent.Wait() // the error says that the parent was killed
-	harness.Eventually(t, "the child's end", func() error {
+	_ = parent.Wait() // fails because we killed it
+	harness.Eventually(t, "the child to exit", func() error {
 		if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("signal 0 gives %w", err)
+			return fmt.Errorf("kill(pid, 0) = %w, want ESRCH", err)
 		}
 		return nil
 	})
@@ -69,20 +72,21 @@ func TestProgramFailsAndCleansUp(t *testing.T) {
 		if problem != "broke at 7" || p.Failed() {
 			t.Errorf("failed part: got problem %q, outer failed %t, want \"broke at 7\" and false", problem, p.Failed())
 		}
-		p.Errorf("so it fails")
+		p.Errorf("deliberate failure")
 	})
+
 	if code != 1 || strings.Join(order, " ") != "inner outer" {
 		t.Errorf("failed program: got code %d, clean-ups %v, want code 1 and inner before outer", code, order)
 	}
 	if !strings.Contains(out.String(), "part: broke at 7") {
-		t.Errorf("printed %q, want \"part: broke at 7\"", out.String())
+		t.Errorf("output = %q, want it to contain \"part: broke at 7\"", out.String())
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("%s is still there: %v", dir, err)
+		t.Errorf("temporary directory %s was not removed (Stat error: %v)", dir, err)
 	}
 }
 
-// After SIGTERM, Main ends the processes and returns, even if the body never returns.
+// On SIGTERM, Main must stop its child processes and return even if the body is blocked.
 func TestProgramInterrupted(t *testing.T) {
 	started := make(chan *harness.Process, 1)
 	forever := make(chan struct{})
@@ -95,18 +99,21 @@ func TestProgramInterrupted(t *testing.T) {
 			<-forever
 		})
 	})
+
 	p1 := <-started
 	if code != 130 || p1.Running() {
 		t.Errorf("interrupted program: got code %d, the child runs: %t, want 130 and false", code, p1.Running())
 	}
+
 	p1.Start()
 	if p1.Running() {
 		p1.Kill()
-		t.Error("something was started after the interrupt")
+		t.Error("Start launched a process after the interrupt")
 	}
 }
 
-// Programs print their version on stdout or stderr, and some exit with an error.
+// Programs may print their version to either stdout or stderr, and some exit with an error
+// afterwards.
 func TestVersion(t *testing.T) {
 	t.Parallel()
 	for script, want := range map[string]string{
@@ -115,13 +122,14 @@ func TestVersion(t *testing.T) {
 		"echo ' four'; exit 1": "four",
 	} {
 		if got, err := harness.Version("sh", "-c", script); err != nil || got != want {
-			t.Errorf("%s: %q, %v; want %q", script, got, err, want)
+			t.Errorf("Version(%q) = %q, %v; want %q", script, got, err, want)
 		}
 	}
+
 	if _, err := harness.Version("sh", "-c", "exit 1"); err == nil || !strings.Contains(err.Error(), "prints nothing") {
-		t.Errorf("a program that prints nothing: got %v, want an error that says so", err)
+		t.Errorf("Version of a silent program: got %v, want a \"prints nothing\" error", err)
 	}
 	if _, err := harness.Version("no-such-program"); err == nil || !strings.Contains(err.Error(), "no-such-program is not installed") {
-		t.Errorf("a program that is not installed: got %v, want an error that says so", err)
+		t.Errorf("Version of a missing program: got %v, want a \"not installed\" error", err)
 	}
 }

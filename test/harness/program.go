@@ -12,7 +12,7 @@ import (
 	"syscall"
 )
 
-// T is the part of testing.TB that the harness uses. Tests, benchmarks and Program implement it.
+// T is the subset of testing.TB that the harness needs. It is also implemented by Program.
 type T interface {
 	Helper()
 	Logf(format string, args ...any)
@@ -24,37 +24,40 @@ type T interface {
 	TempDir() string
 }
 
-// keeper is a T that stores the logs of processes elsewhere than in its own output.
+// logSaver is optionally implemented by a T that saves process logs instead of printing them.
 type keeper interface{ Keep(name, text string) }
 
-// halter is a T that can forbid new processes while its body still runs.
+// halter is optionally implemented by a T that can be interrupted, after which no new processes may
+// be started.
 type halter interface{ Halted() bool }
 
-// Program is a T for programs that are not tests. Cleanups run when its body has ended, has failed, or is interrupted.
+// Program implements T for standalone commands. Its cleanups run when the body returns, fails or is
+// interrupted.
 type Program struct {
 	out    io.Writer
 	name   string
-	parent *Program // nil for the Program of Main
+	parent *Program // nil at the top level
 
 	mu       sync.Mutex
-	problem  string // the first error; "": none
+	problem  string // first error reported, if any
 	cleanups []func()
 	halted   bool
-	logs     string // directory with the logs of processes; "": not created yet
+	logs     string // directory for process logs, created lazily
 }
 
 var _ T = (*Program)(nil)
 
-// Main runs body, which can use the harness as a test does, and returns the exit code: 0, 1 if body failed, or 130
-// after SIGINT or SIGTERM. Errors and logs go to out.
+// Main runs body, which can use the harness just like a test, and returns an exit code: 0 on
+// success, 1 on failure, or 130 after SIGINT or SIGTERM. Errors and logs are written to out.
 func Main(out io.Writer, body func(*Program)) int {
 	p := &Program{out: out}
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
+
 	done := make(chan struct{})
 	go func() {
-		defer close(done) // deferred, because Fatal ends the goroutine
+		defer close(done) // must be deferred because Fatal calls Goexit
 		body(p)
 	}()
 	select {
@@ -63,8 +66,9 @@ func Main(out io.Writer, body func(*Program)) int {
 		fmt.Fprintf(out, "%v: stopping all processes\n", s)
 		p.halt()
 		p.cleanup()
-		return 130 // body runs until this process exits, but can start no process any more
+		return 130 // body is still running, but can no longer start processes
 	}
+
 	p.cleanup()
 	if p.Failed() {
 		return 1
@@ -72,17 +76,19 @@ func Main(out io.Writer, body func(*Program)) int {
 	return 0
 }
 
-// Run runs body with a Program of its own, like testing.T.Run. It returns the first error of body, or "". Such an error
-// does not make p fail.
+// Run runs body with a child Program and returns its first error message, or "" if it succeeds.
+// Unlike with testing.T.Run, a failure does not propagate to the parent.
 func (p *Program) Run(name string, body func(*Program)) (problem string) {
 	sub := &Program{out: p.out, name: name, parent: p}
-	p.Cleanup(sub.cleanup) // needed after an interrupt; otherwise sub.cleanup has run before
+	p.Cleanup(sub.cleanup) // in case we are interrupted; otherwise a no-op
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		body(sub)
 	}()
 	<-done
+
 	sub.cleanup()
 	return sub.problem
 }
@@ -93,7 +99,7 @@ func (p *Program) halt() {
 	p.halted = true
 }
 
-// Halted reports whether new processes are forbidden.
+// Halted reports whether the program has been interrupted and must not start new processes.
 func (p *Program) Halted() bool {
 	if p.parent != nil && p.parent.Halted() {
 		return true
@@ -103,7 +109,7 @@ func (p *Program) Halted() bool {
 	return p.halted
 }
 
-// cleanup runs the registered functions, the last one first.
+// cleanup runs the registered functions in reverse order.
 func (p *Program) cleanup() {
 	for {
 		p.mu.Lock()
@@ -125,10 +131,10 @@ func (p *Program) Cleanup(f func()) {
 	p.cleanups = append(p.cleanups, f)
 }
 
-// Helper implements T. It does nothing, because a program prints no line numbers.
+// Helper implements T. It is a no-op, since Program does not print line numbers.
 func (p *Program) Helper() {}
 
-// Logf implements T. It prints nothing after an interrupt.
+// Logf implements T. Output is suppressed after an interrupt.
 func (p *Program) Logf(format string, args ...any) {
 	if p.Halted() {
 		return
@@ -174,6 +180,7 @@ func (p *Program) TempDir() string {
 	if p.Halted() {
 		runtime.Goexit()
 	}
+
 	dir, err := os.MkdirTemp("", "dengine-")
 	if err != nil {
 		p.Fatal(err)
@@ -186,11 +193,13 @@ func (p *Program) TempDir() string {
 	return dir
 }
 
-// Keep writes the log of a process into a directory that is not deleted, and prints the name of the directory.
+// SaveLog writes a process's log to a directory that survives cleanup. The directory's path is
+// printed on first use.
 func (p *Program) Keep(name, text string) {
 	if p.Halted() {
 		return
 	}
+
 	dir, err := p.logDir()
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, name+".log"), []byte(text), 0o600)
@@ -200,14 +209,14 @@ func (p *Program) Keep(name, text string) {
 	}
 }
 
-// logDir returns the directory for logs. The first call creates it and prints its name.
+// logDir returns the log directory, creating it and printing its path on first use.
 func (p *Program) logDir() (string, error) {
 	p.mu.Lock()
 	dir, err := p.logs, error(nil)
 	if dir == "" {
 		dir, err = os.MkdirTemp("", "dengine-logs-")
 		p.logs = dir
-		defer p.Logf("the logs of the processes are in %s", dir)
+		defer p.Logf("process logs are in %s", dir)
 	}
 	p.mu.Unlock()
 	return dir, err

@@ -2,5 +2,6 @@
 
 package harness
 
-// Race reports whether tests run with the race detector. The programs are then built with it too.
+// Race reports whether the race detector is enabled. If so, the programs under test are built with
+// it too.
 const Race = false

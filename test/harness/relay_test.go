@@ -13,11 +13,12 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
-// When a connection ends because its node died, the relay refuses new connections at that moment. Crash detection
-// depends on this to tell a dead node from a broken connection.
+// By the time a relay closes a connection to a dead node, it must already be refusing new ones.
+// Crash detection relies on this to distinguish a dead node from a broken connection.
 func TestRelayRefusesBeforeItHangsUp(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Relays: true, NoLB: true})
+
 	for _, p := range c.Followers() {
 		known := p.Known.HTTP
 		conn, err := net.Dial("tcp", known)
@@ -25,19 +26,21 @@ func TestRelayRefusesBeforeItHangsUp(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		// A response shows that the connection has reached the node.
+
+		// Do a round trip to make sure that the relay has connected to the node.
 		if _, err := io.WriteString(conn, "GET /kv/a HTTP/1.1\r\nHost: n\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := conn.Read(make([]byte, 4096)); err != nil {
 			t.Fatal(err)
 		}
+
 		p.Kill()
 		if _, err := conn.Read(make([]byte, 1)); err == nil {
-			t.Fatal("a dead node has sent data")
+			t.Fatal("read succeeded after the node was killed, want an error")
 		}
 		if again, err := net.Dial("tcp", known); !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Errorf("the port of %s, which is dead: %v, want a refused connection", p.Name, err)
+			t.Errorf("dial killed node %s: got %v, want ECONNREFUSED", p.Name, err)
 			if err == nil {
 				again.Close()
 			}

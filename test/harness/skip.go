@@ -6,15 +6,16 @@ import (
 	"os"
 )
 
-// Skipper is a T whose test can be skipped.
+// Skipper is a T that supports skipping.
 type Skipper interface {
 	T
 	Name() string
 	Skip(args ...any)
 }
 
-// Skip skips a test because this machine lacks a program or a right. go test shows that only with
-// -v, so Skip also appends a line to the file DENGINE_TEST_SKIPS, which "make test" prints.
+// Skip skips a test because a required program or privilege is missing. Since go test only reports
+// skips with -v, it also appends the reason to the file named by DENGINE_TEST_SKIPS, which "make
+// test" prints.
 func Skip(t Skipper, reason ...any) {
 	t.Helper()
 	text := fmt.Sprintln(reason...)

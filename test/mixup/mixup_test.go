@@ -1,4 +1,4 @@
-// Package mixup tests that no client gets a byte of the response to another client.
+// Package mixup tests that a client never receives any part of a response meant for another client.
 package mixup
 
 import (
@@ -27,26 +27,28 @@ import (
 	"go.uber.org/zap"
 )
 
-// tagMark begins each tag. The number of the connection and that of the request follow.
+// tagPrefix marks the start of a tag. It is followed by the connection number and the request
+// number.
 const tagMark = "~"
 
-// kind is a kind of request. In all texts, TAG stands for the tag of the request.
+// A requestKind is a template for a request and its expected response. "TAG" is replaced by the
+// request's unique tag.
 type kind struct {
-	head     string // without Host and the empty line
+	head     string // method, target and any headers other than Host
 	body     string
 	status   int
-	want     string // the body of the response; for an error status, a part of it
-	isBroken bool   // the response never ends properly
+	want     string // expected body, or a substring of it for error responses
+	isBroken bool   // the response is expected to be cut short
 }
 
 var (
 	long  = strings.Repeat("TAG", longTags)
 	kinds = map[string]kind{
 		"write":       {head: "PUT /kv/TAG", body: "TAG", status: 200, want: "{}\n"},
-		"long write":  {head: "PUT /kv/TAG", body: long, status: 200, want: "{}\n"},
+		"large write": {head: "PUT /kv/TAG", body: long, status: 200, want: "{}\n"},
 		"read":        {head: "GET /kv/TAG", status: 404, want: "not_found"},
-		"waiting":     {head: "GET /kv/TAG?wait=20ms", status: 404, want: "not_found"},
-		"refused":     {head: "PUT /kv/TAG?TAG=1", body: long, status: 400, want: "TAG"},
+		"long poll":   {head: "GET /kv/TAG?wait=20ms", status: 404, want: "not_found"},
+		"rejected":    {head: "PUT /kv/TAG?TAG=1", body: long, status: 400, want: "TAG"},
 		"transaction": {head: "POST /tx/TAG", body: "TAG", status: 200, want: "TAG"},
 		"download":    {head: "GET /file/TAG", status: 200, want: long},
 		"head":        {head: "HEAD /file/TAG", status: 200},
@@ -60,11 +62,13 @@ var (
 	kindNames = slices.Sorted(maps.Keys(kinds))
 )
 
-// request returns the bytes of a request. Its body may be in chunks.
+// request serialises a request with the given tag, randomly choosing whether to use chunked
+// encoding.
 func (k kind) request(tag string) string {
 	line, fields, _ := strings.Cut(strings.ReplaceAll(k.head, "TAG", tag)+"\r\n", "\r\n")
 	head := line + " HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: " + tag[1:] + "\r\n" + fields
 	body := strings.ReplaceAll(k.body, "TAG", tag)
+
 	switch {
 	case body == "":
 		return head + "\r\n"
@@ -74,7 +78,7 @@ func (k kind) request(tag string) string {
 	return fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", head, len(body), body)
 }
 
-// traffic sends requests, and checks the responses.
+// traffic generates random requests and verifies the responses.
 type traffic struct {
 	t     *testing.T
 	addrs []string
@@ -82,30 +86,33 @@ type traffic struct {
 
 	mu          sync.Mutex
 	connections int
-	correct     map[string]int // responses, by kind
+	correct     map[string]int // number of correct responses per request kind
 }
 
-// converse sends a pipeline over a new connection. It may break the pipeline off, or close its half
-// of the connection. Faults may end the connection at any time.
+// runConnection sends pipelined requests on a new connection, sometimes truncating them or
+// half-closing the connection. Injected faults can break the connection at any point.
 func (tr *traffic) converse() {
 	tr.mu.Lock()
 	tr.connections++
 	prefix := fmt.Sprintf("%s%06d.", tagMark, tr.connections)
 	tr.mu.Unlock()
+
 	c, err := net.Dial("tcp", tr.addrs[rand.N(len(tr.addrs))])
 	if err != nil {
 		return
 	}
 	defer c.Close()
-	if rand.N(4) == 0 { // handshakes are slow under the race detector
+	if rand.N(4) == 0 { // use TLS sparingly, as handshakes are slow under the race detector
 		c = tls.Client(c, tr.tls)
 	}
+
 	var names []string
 	var pipeline string
 	for i := range 1 + rand.N(5) {
 		names = append(names, kindNames[rand.N(len(kindNames))])
 		pipeline += kinds[names[i]].request(fmt.Sprint(prefix, i))
 	}
+
 	ending := rand.N(6)
 	if ending == 0 {
 		pipeline = pipeline[:rand.N(len(pipeline))]
@@ -116,29 +123,33 @@ func (tr *traffic) converse() {
 			_ = c.(interface{ CloseWrite() error }).CloseWrite()
 		}
 	}()
-	if ending == 2 { // the client leaves before the last response
+	if ending == 2 { // disconnect without reading the last response
 		names = names[:len(names)-1]
 	}
+
 	var received bytes.Buffer
 	in := bufio.NewReader(io.TeeReader(c, &received))
 	for i, name := range names {
-		// The time is shorter than the idle timeout, which would hide a lost request.
+		// This must be shorter than the server's idle timeout, which would otherwise mask a lost
+		// request.
 		_ = c.SetDeadline(time.Now().Add(harness.Patience))
 		if !tr.check(in, name, fmt.Sprint(prefix, i), ending == 0) {
 			break
 		}
 	}
-	// A chunk or the end of the connection may split a tag.
+
+	// Look for other connections' tags, allowing for tags that are cut short by a chunk boundary or
+	// EOF.
 	for _, rest := range strings.Split(received.String(), tagMark)[1:] {
 		got, _, _ := strings.Cut(tagMark+rest[:min(len(rest), len(prefix)-1)], "\r")
 		if !strings.HasPrefix(prefix, got) {
-			tr.t.Errorf("connection %s has received the tag %s after the requests %q", prefix, got, names)
+			tr.t.Errorf("connection %s received another connection's tag %s after requests %q", prefix, got, names)
 			return
 		}
 	}
 }
 
-// check reads and checks a response, and reports whether another one may follow.
+// check reads and verifies one response. It reports whether more responses can follow.
 func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) bool {
 	k := kinds[name]
 	method, _, _ := strings.Cut(k.head, " ")
@@ -146,14 +157,16 @@ func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) b
 	if err != nil {
 		hasEnded := errors.As(err, new(*net.OpError)) || errors.Is(err, io.ErrUnexpectedEOF)
 		if !hasEnded || errors.Is(err, os.ErrDeadlineExceeded) {
-			tr.t.Errorf("%s %s: %v", name, tag, err)
+			tr.t.Errorf("read response to %s request %s: %v", name, tag, err)
 		}
 		return false
 	}
+
 	body, err := io.ReadAll(resp.Body)
 	want := strings.ReplaceAll(k.want, "TAG", tag)
 	gotTag := resp.Header.Get("Tag")
 	isFault := gotTag == "" && (resp.StatusCode >= 500 || (mayBeCutOff && resp.StatusCode == 400))
+
 	var isRight bool
 	switch {
 	case isFault:
@@ -172,6 +185,7 @@ func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) b
 	if !isRight {
 		tr.t.Errorf("%s %s: got status %d, %v and the body %.80q, %v", name, tag, resp.StatusCode, resp.Header, body, err)
 	}
+
 	if (err != nil) == k.isBroken {
 		tr.mu.Lock()
 		tr.correct[name]++
@@ -180,7 +194,7 @@ func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) b
 	return isRight && err == nil && !resp.Close
 }
 
-// awaitEachKind blocks until each kind of request has had some more correct responses.
+// waitForEachKind waits until every kind of request has received two more correct responses.
 func (tr *traffic) awaitEachKind() {
 	tr.mu.Lock()
 	clear(tr.correct)
@@ -192,11 +206,13 @@ func (tr *traffic) awaitEachKind() {
 	})
 }
 
-// startBalancer runs a balancer in this process, which has TLS towards the nodes, and returns its address.
+// startBalancer starts an in-process balancer that connects to the nodes over TLS, and returns its
+// address.
 func startBalancer(t *testing.T, c *harness.Cluster) string {
 	if _, err := certs.Issue(c.Certs, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg := lb.DefaultConfig()
 	cfg.Listen = "127.0.0.1:0"
 	cfg.AdminListen = "127.0.0.1:0"
@@ -206,6 +222,7 @@ func startBalancer(t *testing.T, c *harness.Cluster) string {
 	for _, p := range c.Nodes {
 		cfg.Backends = append(cfg.Backends, lb.Backend{ID: p.Name, HTTP: p.HTTP, Health: p.Health})
 	}
+
 	b, err := lb.New(cfg, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
@@ -216,8 +233,8 @@ func startBalancer(t *testing.T, c *harness.Cluster) string {
 	return b.Addr()
 }
 
-// Clients send all kinds of requests to the balancer and to the nodes, while leaders are killed. Each
-// response that arrives is the one to its request, or an error. No connection gets another one's tag.
+// Send a mix of requests to the balancer and the nodes while killing leaders. Every response must
+// either match its request or be an error, and no connection may see another connection's tag.
 func TestNoClientGetsAnothersBytes(t *testing.T) {
 	programs := t.TempDir()
 	self, err := os.Executable()
@@ -227,12 +244,14 @@ func TestNoClientGetsAnothersBytes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := harness.Start(t, harness.Options{Programs: programs, NoLB: true, TLS: true, NodeArgs: []string{"--kv-api"}})
 	front := startBalancer(t, c)
 	tr := &traffic{t: t, addrs: slices.Repeat([]string{front}, 6), tls: c.TLS, correct: make(map[string]int)}
 	for _, p := range c.Nodes {
 		tr.addrs = append(tr.addrs, p.HTTP)
 	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -244,6 +263,7 @@ func TestNoClientGetsAnothersBytes(t *testing.T) {
 			}
 		})
 	}
+
 	for range 2 {
 		tr.awaitEachKind()
 		leader := c.Leader()
@@ -252,6 +272,7 @@ func TestNoClientGetsAnothersBytes(t *testing.T) {
 		c.WaitReady()
 	}
 	tr.awaitEachKind()
+
 	stop()
 	clients.Wait()
 	t.Logf("%d connections", tr.connections)

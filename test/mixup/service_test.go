@@ -15,7 +15,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// TestMain lets the test binary be the program of the nodes, which so have the race detector too.
+// TestMain lets the test binary double as dengine-node, so that the nodes also run under the race
+// detector.
 func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) == "dengine-node" {
 		node.Main(setup)
@@ -24,15 +25,17 @@ func TestMain(m *testing.M) {
 	os.Exit(harness.Test(m))
 }
 
-// longTags is how many tags a long body has. It is streamed by the node and by the balancer.
+// largeBodyTags is the number of tags in a large body. It is high enough that both the node and the
+// balancer stream the body.
 const longTags = 8000
 
-// forged returns a response that a route writes where no response belongs.
+// forgedResponse returns a raw HTTP response for a handler to write after its real one.
 func forged(tag string) string {
 	return fmt.Sprintf("HTTP/1.1 200 OK\r\nTag: %s\r\nContent-Length: %d\r\n\r\n%s", tag, len(tag), tag)
 }
 
-// setup adds routes that put the tag of the request into all that they write. Most of them misbehave.
+// registerRoutes registers handlers that include the request's tag in everything they write. Most
+// of them misbehave on purpose.
 func setup(n *node.Node) {
 	route := func(name string, h func(w http.ResponseWriter, r *http.Request, tag string)) {
 		n.Handle("/"+name+"/{tag}", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -40,6 +43,7 @@ func setup(n *node.Node) {
 			h(w, r, r.PathValue("tag"))
 		}))
 	}
+
 	route("file", func(w http.ResponseWriter, r *http.Request, tag string) {
 		http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(strings.Repeat(tag, longTags)))
 	})
@@ -48,11 +52,12 @@ func setup(n *node.Node) {
 			panic(http.ErrAbortHandler)
 		}
 	})
+
 	route("surplus", func(w http.ResponseWriter, _ *http.Request, tag string) {
 		w.Header().Set("Content-Length", strconv.Itoa(len(tag)))
 		_, _ = io.WriteString(w, tag)
 		w.(http.Flusher).Flush()
-		<-time.After(50 * time.Millisecond) // the balancer gives the connection to another client
+		<-time.After(50 * time.Millisecond) // give the balancer time to reuse the connection for another client
 		_, _ = io.WriteString(w, forged(tag))
 	})
 	route("nothing", func(w http.ResponseWriter, _ *http.Request, tag string) {
@@ -69,9 +74,10 @@ func setup(n *node.Node) {
 		panic(http.ErrAbortHandler)
 	})
 	route("late", func(w http.ResponseWriter, r *http.Request, tag string) {
-		go func() { _, _ = io.Copy(io.Discard, r.Body) }() // outlives the request
+		go func() { _, _ = io.Copy(io.Discard, r.Body) }() // keeps reading after the handler returns
 		_, _ = io.WriteString(w, tag)
 	})
+
 	n.HandleTx("POST /tx/{tag}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 		tx.Put(r.PathValue("tag"), "")
 		w.Header().Set("Tag", r.PathValue("tag"))

@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// docs/reference lists every path and every error code in the source of dengine-node and dengine-lb, and no other error codes.
-// Those that only balancers see are in the notes on the design of the API instead.
+// docs/reference must list every path and error code used by dengine-node and dengine-lb, and no
+// obsolete codes. Those that only the balancer sees are documented in httpapi/DESIGN.md instead.
 func TestCodesAndPathsAreDocumented(t *testing.T) {
 	t.Parallel()
 	doc := ""
@@ -26,6 +26,7 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 		}
 		doc += string(text)
 	}
+
 	var files []*ast.File
 	packages := list(t)
 	for _, p := range packages {
@@ -44,10 +45,11 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 			files = append(files, f)
 		}
 	}
+
 	codes, paths := codesAndPaths(files)
 	for code := range codes {
 		if !strings.Contains(doc, "`"+code+"`") {
-			t.Errorf("docs/reference lacks the error code %s", code)
+			t.Errorf("error code %s is not documented in docs/reference", code)
 		}
 	}
 	for path := range paths {
@@ -55,15 +57,17 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 			path += "`"
 		}
 		if !strings.Contains(doc, "`"+path) {
-			t.Errorf("docs/reference lacks the path %s", path)
+			t.Errorf("path %s is not documented in docs/reference", path)
 		}
 	}
+
 	rows := regexp.MustCompile("(?m)^\\| (?:\\d{3} )?\\| `(\\w+)` \\|").FindAllStringSubmatch(doc, -1)
 	for _, row := range rows {
 		if !codes[row[1]] {
 			t.Errorf("docs/reference lists the error code %s, which no program returns", row[1])
 		}
 	}
+
 	if len(rows) == 0 || len(paths) == 0 {
 		t.Errorf("found %d error codes in docs/reference and %d paths in the source", len(rows), len(paths))
 	}
@@ -72,20 +76,24 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 var (
 	pathText = regexp.MustCompile(`^/[a-z]+([/-][a-z]*)*$`)
 	codeText = regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
-	codeName = regexp.MustCompile(`^[cC]ode($|[A-Z])`) // names of variables with an error code: code, Code, codeBehind
+	codeName = regexp.MustCompile(`^[cC]ode($|[A-Z])`) // matches identifiers such as code, Code and codeBehind
 	errorIn  = regexp.MustCompile(`^\{"error":"(\w+)"`)
 )
 
-// codesAndPaths returns the string literals that are paths, and those that are error codes. A literal is an error code if it becomes
-// the value of a field, parameter, result, variable or constant whose name is "code" or starts with it.
+// codesAndPaths extracts error codes and URL paths from the string literals in files. A literal
+// counts as an error code if it is assigned to a field, parameter, result, variable or constant
+// whose name starts with the word "code".
 func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 	codes, paths = make(map[string]bool), make(map[string]bool)
-	positions := make(map[string][]int) // for each function or type: the positions of its parameters or fields for error codes
+	// positions maps each function or type to the indexes of its error code parameters or fields.
+	positions := make(map[string][]int)
 	each := func(look func(ast.Node)) {
 		for _, f := range files {
 			ast.Inspect(f, func(n ast.Node) bool { look(n); return true })
 		}
 	}
+
+	// First pass: find the declarations that take an error code.
 	each(func(n ast.Node) {
 		switch n := n.(type) {
 		case *ast.FuncDecl:
@@ -96,7 +104,8 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 			}
 		}
 	})
-	// give adds the values at these positions to the error codes.
+
+	// addCodes records the values at the given indexes as error codes.
 	give := func(places []int, values []ast.Expr) {
 		for _, i := range places {
 			if i < len(values) && codeText.MatchString(text(values[i])) {
@@ -104,6 +113,8 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 			}
 		}
 	}
+
+	// Second pass: collect the literals.
 	each(func(n ast.Node) {
 		switch n := n.(type) {
 		case *ast.BasicLit:
@@ -112,6 +123,7 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 			} else if m := errorIn.FindStringSubmatch(s); m != nil {
 				codes[m[1]] = true
 			}
+
 		case *ast.FuncDecl:
 			results := codePositions(n.Type.Results)
 			ast.Inspect(n, func(n ast.Node) bool {
@@ -120,24 +132,29 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 				}
 				return true
 			})
+
 		case *ast.CallExpr:
 			give(positions[name(n.Fun)], n.Args)
+
 		case *ast.AssignStmt:
 			for i, to := range n.Lhs {
 				if codeName.MatchString(name(to)) {
 					give([]int{i}, n.Rhs)
 				}
 			}
+
 		case *ast.ValueSpec:
 			for i, to := range n.Names {
 				if codeName.MatchString(to.Name) {
 					give([]int{i}, n.Values)
 				}
 			}
+
 		case *ast.KeyValueExpr:
 			if codeName.MatchString(name(n.Key)) {
 				give([]int{0}, []ast.Expr{n.Value})
 			}
+
 		case *ast.CompositeLit:
 			of, rows := n.Type, []ast.Expr{n}
 			if list, ok := n.Type.(*ast.ArrayType); ok {
@@ -157,11 +174,13 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 	return codes, paths
 }
 
-// codePositions returns the positions of the parameters, results or fields whose names say that they have an error code.
+// codePositions returns the indexes of the parameters, results or fields that hold an error code,
+// judging by their names.
 func codePositions(list *ast.FieldList) (places []int) {
 	if list == nil {
 		return nil
 	}
+
 	i := 0
 	for _, f := range list.List {
 		for _, n := range f.Names {
@@ -177,7 +196,7 @@ func codePositions(list *ast.FieldList) (places []int) {
 	return places
 }
 
-// name returns the last part of a name: c for a.b.c.
+// baseName returns the last element of a qualified name, such as "c" for a.b.c.
 func name(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.Ident:
@@ -188,7 +207,7 @@ func name(e ast.Expr) string {
 	return ""
 }
 
-// text returns the value of a string literal.
+// stringValue returns the value of e if it is a string literal, or "" otherwise.
 func text(e ast.Expr) string {
 	if l, ok := e.(*ast.BasicLit); ok && l.Kind == token.STRING {
 		s, err := strconv.Unquote(l.Value)

@@ -20,7 +20,8 @@ var (
 
 	goFile      = regexp.MustCompile(`\b[\w/]+\.go\b`)
 	projectPath = regexp.MustCompile(`^(?:bench|client|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`)
-	// goName matches names with a capital letter, such as Open, kv.Machine and takeUnread().
+	// goNameRE matches identifiers that contain a capital letter, such as Open and kv.Machine,
+	// optionally followed by arguments.
 	goName     = regexp.MustCompile(`^((?:\w+\.)*[A-Za-z]*[A-Z][a-z]\w*(?:\.\w+)*)(?:\(.*\))?$`)
 	ourCommand = regexp.MustCompile(`\bdengine-(?:node|lb|up) [^|;&\n` + "`" + `]*`)
 	flagName   = regexp.MustCompile(`(?:^| )--(\w[\w-]*)`)
@@ -29,18 +30,18 @@ var (
 	makeTarget = regexp.MustCompile("(?:`|\\$ )make ([a-z][\\w-]*)")
 )
 
-// foreignNames are names that documents use, and that the tree does not have: those of other
-// programs and libraries, and files that only a run creates.
+// externalNames lists names that the docs may mention even though they are not in the repository.
+// They either belong to other projects or refer to files created at run time.
 var foreignNames = strings.Fields(`--data-binary --preload post_fork EarlyHints MemoryMax dengine-nodes
 	lb/backendcount_test.go bench/results/chaos.jsonl bench/results/reads.some.json`)
 
-// tree has the documents of the project, and what they can name.
+// repoIndex holds the project's Markdown files and everything that they can refer to.
 type tree struct {
 	root      fs.FS
-	documents map[string]string // by path
-	goFiles   string            // the path of each file, between a slash and a newline
+	documents map[string]string // keyed by path
+	goFiles   string            // one path per line, each with a leading slash
 	makefiles string
-	words     map[string]bool // of all other files, without the comments of Go code
+	words     map[string]bool // words found in non-Markdown files, excluding Go comments
 }
 
 func readTree(t *testing.T) *tree {
@@ -52,10 +53,12 @@ func readTree(t *testing.T) *tree {
 		if entry.IsDir() && slices.Contains([]string{".git", "bin", "dist", "results"}, entry.Name()) {
 			return fs.SkipDir
 		}
+
 		r.addWords(entry.Name())
 		if !entry.Type().IsRegular() {
 			return nil
 		}
+
 		text, err := fs.ReadFile(r.root, file)
 		switch path.Ext(file) {
 		case "":
@@ -101,12 +104,12 @@ func (r *tree) hasFile(name string) bool {
 	return err == nil
 }
 
-// hasSetting reports whether the code has a name, or the flag for a key or a variable of this name.
+// hasSetting reports whether name appears in the code, either verbatim or converted to a flag name.
 func (r *tree) hasSetting(name string) bool {
 	return r.words[name] || r.words[strings.ReplaceAll(strings.ToLower(name), "_", "-")]
 }
 
-// firstGroups returns the first group of each match.
+// firstGroups returns the first capture group of every match.
 func firstGroups(pattern *regexp.Regexp, text string) (groups []string) {
 	for _, match := range pattern.FindAllStringSubmatch(text, -1) {
 		groups = append(groups, match[1])
@@ -114,21 +117,23 @@ func firstGroups(pattern *regexp.Regexp, text string) (groups []string) {
 	return groups
 }
 
-// The files, packages, functions, settings and make targets that documents name exist.
+// Every file, package, function, setting and make target mentioned in the docs must exist.
 func TestDocumentsNameWhatExists(t *testing.T) {
 	t.Parallel()
 	r := readTree(t)
+
 	for file, text := range r.documents {
 		if strings.HasPrefix(text, "<!-- Generated") {
-			continue // the programs have printed these names themselves
+			continue // generated from the programs' own output
 		}
 		check := func(kind, name string, exists bool) {
 			if !exists && !slices.Contains(foreignNames, name) {
-				t.Errorf("%s names the %s %s, which does not exist", file, kind, name)
+				t.Errorf("%s mentions %s %s, which does not exist", file, kind, name)
 			}
 		}
+
 		for _, name := range goFile.FindAllString(text, -1) {
-			isPrinted := strings.Contains(text, "```go\n// "+name+"\n") // the document has the file itself
+			isPrinted := strings.Contains(text, "```go\n// "+name+"\n") // the file is listed in the document itself
 			check("file", name, isPrinted || strings.Contains(r.goFiles, "/"+name+"\n"))
 		}
 		for _, name := range firstGroups(makeTarget, text) {
@@ -137,6 +142,7 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 		for _, name := range firstGroups(variable, text) {
 			check("variable", "DENGINE_"+name, r.words["DENGINE_"+name] || r.hasSetting(name))
 		}
+
 		commands := ourCommand.FindAllString(text, -1)
 		for _, code := range firstGroups(quoted, block.ReplaceAllString(text, "")) {
 			if strings.HasPrefix(code, "--") {
@@ -146,7 +152,7 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 				check("path", code, r.hasFile(code) || r.hasFile(path.Join(path.Dir(file), code)))
 			}
 			for _, name := range firstGroups(setting, code) {
-				metric := strings.TrimPrefix(name, "dengine_lb_") // the code adds this prefix
+				metric := strings.TrimPrefix(name, "dengine_lb_") // the prefix is added at run time
 				check("setting, metric or error code", name, r.hasSetting(name) || r.words[metric])
 			}
 			for _, name := range firstGroups(goName, code) {
@@ -155,13 +161,15 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 				}
 			}
 		}
+
 		for _, name := range firstGroups(flagName, strings.Join(commands, " ")) {
 			check("flag", "--"+name, r.words[name])
 		}
 	}
 }
 
-// docs/internals/upstream.md describes the versions of the libraries in go.mod. After an upgrade, check whether its statements are still true.
+// docs/internals/upstream.md describes specific library versions. This test is a reminder to review
+// it after upgrading a dependency.
 func TestUpstreamHasCurrentVersions(t *testing.T) {
 	t.Parallel()
 	doc, err := os.ReadFile("../../docs/internals/upstream.md")
@@ -172,13 +180,14 @@ func TestUpstreamHasCurrentVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found := version.FindAllStringSubmatch(string(doc), -1)
 	for _, m := range found {
 		if !strings.Contains(strings.ToLower(string(mod)), strings.ToLower(m[1])) {
-			t.Errorf("docs/internals/upstream.md describes %s, but go.mod has another version: check the statements, and correct the version", m[1])
+			t.Errorf("docs/internals/upstream.md describes %s, but go.mod has a different version; review and update the page", m[1])
 		}
 	}
 	if len(found) == 0 {
-		t.Error("docs/internals/upstream.md names no version")
+		t.Error("found no library versions in docs/internals/upstream.md")
 	}
 }

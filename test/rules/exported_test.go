@@ -13,14 +13,14 @@ import (
 	"testing"
 )
 
-// isPublic reports whether a package is meant for other programs.
+// isPublic reports whether p is part of the public API.
 func isPublic(p pkg) bool {
 	isTool := strings.HasPrefix(p.ImportPath, module+"test/") || strings.HasPrefix(p.ImportPath, module+"bench/")
 	return !isTool && p.Name != "main" && !strings.Contains(p.ImportPath+"/", "/internal/")
 }
 
-// Other programs can name the types of everything that they can use. No exported function, field or variable has a type
-// that is not exported, or that is from an internal package.
+// Exported functions, fields and variables must not use unexported or internal types, because
+// callers would have no way to refer to them.
 func TestExportedTypesHaveNames(t *testing.T) {
 	t.Parallel()
 	for _, p := range list(t) {
@@ -28,6 +28,7 @@ func TestExportedTypesHaveNames(t *testing.T) {
 		if !isPublic(p) {
 			continue
 		}
+
 		for _, name := range p.GoFiles {
 			file := filepath.Join(p.Dir, name)
 			fset := token.NewFileSet()
@@ -36,41 +37,44 @@ func TestExportedTypesHaveNames(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, bad := range nameless(f) {
-				t.Errorf("%s/%s:%d: other programs cannot name the type %s", path, name, fset.Position(bad.Pos()).Line, types.ExprString(bad))
+				t.Errorf("%s/%s:%d: public API uses unexported or internal type %s",
+					path, name, fset.Position(bad.Pos()).Line, types.ExprString(bad))
 			}
 		}
 	}
 }
 
-// Each [Name] in a public package's documentation is a link to something that exists.
+// Every doc link in a public package must point to a symbol that exists.
 func TestDocumentationLinks(t *testing.T) {
 	t.Parallel()
-	broken := regexp.MustCompile(`\[\*?[A-Za-z.]*[A-Z]\w*\]`) // go doc prints a link without its brackets
+	broken := regexp.MustCompile(`\[\*?[A-Za-z.]*[A-Z]\w*\]`) // go doc strips the brackets from valid links
 	for _, p := range list(t) {
 		if !isPublic(p) {
 			continue
 		}
+
 		out, err := exec.Command("go", "doc", "-all", p.ImportPath).Output()
 		if err != nil {
 			t.Fatalf("go doc %s: %v", p.ImportPath, err)
 		}
 		for _, link := range broken.FindAll(out, -1) {
-			t.Errorf("the documentation of package %s links to %s, which does not exist", p.Name, link)
+			t.Errorf("package %s has a broken doc link: %s", p.Name, link)
 		}
 	}
 }
 
-// nameless returns the types in the exported declarations of a file that other programs cannot name.
+// inaccessibleTypes returns the unexported or internal types used by f's exported declarations.
 func nameless(f *ast.File) (out []ast.Expr) {
-	internal := make(map[string]bool) // by the name of the package in this file
+	internal := make(map[string]bool) // keyed by local import name
 	for _, spec := range f.Imports {
-		path, _ := strconv.Unquote(spec.Path.Value) // the parser has read it
+		path, _ := strconv.Unquote(spec.Path.Value) // already validated by the parser
 		name := path[strings.LastIndexByte(path, '/')+1:]
 		if spec.Name != nil {
 			name = spec.Name.Name
 		}
 		internal[name] = strings.Contains(path, "/internal/")
 	}
+
 	var check func(ast.Node) bool
 	check = func(n ast.Node) bool {
 		switch n := n.(type) {
@@ -79,16 +83,19 @@ func nameless(f *ast.File) (out []ast.Expr) {
 				out = append(out, n)
 			}
 			return false
+
 		case *ast.Ident:
 			if !n.IsExported() && types.Universe.Lookup(n.Name) == nil {
 				out = append(out, n)
 			}
-		case *ast.Field: // of an interface or a function; only its type matters
+
+		case *ast.Field: // interface method, parameter or result; ignore its name
 			ast.Inspect(n.Type, check)
 			return false
+
 		case *ast.StructType:
 			for _, field := range n.Fields.List {
-				exported := isExported(field.Type) // an embedded field has the name of its type
+				exported := isExported(field.Type) // embedded fields are named after their type
 				if len(field.Names) > 0 {
 					exported = field.Names[0].IsExported()
 				}
@@ -100,6 +107,7 @@ func nameless(f *ast.File) (out []ast.Expr) {
 		}
 		return true
 	}
+
 	for _, d := range f.Decls {
 		switch d := d.(type) {
 		case *ast.FuncDecl:
@@ -124,7 +132,7 @@ func nameless(f *ast.File) (out []ast.Expr) {
 	return out
 }
 
-// isExported reports whether the type that an expression names or points to is exported.
+// isExported reports whether e is an exported type or a pointer to one.
 func isExported(e ast.Expr) bool {
 	if p, ok := e.(*ast.StarExpr); ok {
 		e = p.X

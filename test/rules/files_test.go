@@ -9,11 +9,13 @@ import (
 	"testing"
 )
 
-// eachFile calls visit with the path, from the root of the repository, and the text of every file that people write.
+// eachFile calls visit for every text file in the repository, skipping generated directories. Paths
+// are relative to the repository root.
 func eachFile(t *testing.T, visit func(file string, text []byte)) {
 	t.Helper()
 	root := os.DirFS("../..")
 	generated := []string{".git", "bin", "dist", "data", "bench/results"}
+
 	err := fs.WalkDir(root, ".", func(file string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -23,6 +25,7 @@ func eachFile(t *testing.T, visit func(file string, text []byte)) {
 		case entry.IsDir() || file == ".git" || file == "LICENSE": // .git is a file in a worktree
 			return nil
 		}
+
 		text, err := fs.ReadFile(root, file)
 		if !bytes.Contains(text, []byte{0}) {
 			visit(file, text)

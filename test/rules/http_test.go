@@ -7,40 +7,42 @@ import (
 	"testing"
 )
 
-// httpRules forbid code in the programs. docs/internals/upstream.md describes the behaviour of fasthttp.
+// httpRules lists patterns that are banned from production code. See docs/internals/upstream.md for
+// background on fasthttp.
 var httpRules = []struct {
 	forbidden *regexp.Regexp
-	example   string // of what the expression finds
-	except    string // the only directory where the code may be
+	example   string // sample code that the pattern must match
+	except    string // directory that is exempt from the rule
 	why       string
 }{
 	{regexp.MustCompile(`\b(fast)?http\.Server\{|\bAccept4\(`), "fasthttp.Server{}", "internal/http/httpserver",
-		"package httpserver makes the HTTP servers, with limits and strict validation"},
+		"use package httpserver, which enforces limits and strict validation"},
 	{regexp.MustCompile(`http\.ReadRequest|Request\.(Header\.)?Read\(`), "http.ReadRequest(r)", "internal/http/httpserver",
-		"package httpserver validates each request that it reads"},
+		"use package httpserver, which validates every request"},
 	{regexp.MustCompile(`(?i)\.(epoll(create|wait|ctl)|kqueue|kevent)`), "unix.EpollWait(fd, events, -1)", "",
-		"connections wait in Go's poller, each in a goroutine"},
+		"use a goroutine per connection and leave polling to the Go runtime"},
 	{regexp.MustCompile(`\.(PostBody|PostArgs|FormValue|MultipartForm)\(|[rR]eq(uest)?\.Body\w*\(\)`), "ctx.PostBody()", "",
 		"fasthttp would read a streamed body of any length into memory: use Exchange.Buffer"},
 	{regexp.MustCompile(`\bfast\.(Shutdown|Serve\(|ListenAndServe)|ShutdownWithContext`), "s.fast.Shutdown()", "",
 		"fasthttp closes idle connections while requests arrive: use httpserver.Server.Shutdown"},
 	{regexp.MustCompile(`fasthttp\.(Do\w*\(|(Host|Pipeline|LB)?Client\{)`), "fasthttp.HostClient{}", "",
-		"the clients of fasthttp repeat requests, and do not tell whether a request was sent: use package pool"},
+		"fasthttp's clients retry requests and do not report whether a request was sent: use package pool"},
 }
 
 func TestUseOfHTTP(t *testing.T) {
 	inPrograms := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http1|mux|httpserver|protocol|sock)|healthcheck)/`)
 	for _, rule := range httpRules {
 		if !rule.forbidden.MatchString(rule.example) {
-			t.Errorf("%s does not find %s", rule.forbidden, rule.example)
+			t.Errorf("pattern %s does not match %s", rule.forbidden, rule.example)
 		}
+
 		eachFile(t, func(file string, text []byte) {
 			isCode := path.Ext(file) == ".go" && !strings.HasSuffix(file, "_test.go")
 			if !isCode || !inPrograms.MatchString(file) || path.Dir(file) == rule.except {
 				return
 			}
 			if found := rule.forbidden.Find(text); found != nil {
-				t.Errorf("%s has %q: %s", file, found, rule.why)
+				t.Errorf("%s contains %q: %s", file, found, rule.why)
 			}
 		})
 	}

@@ -12,15 +12,16 @@ import (
 )
 
 var (
-	// relativeLink matches a link or a picture whose address has no scheme.
+	// relativeLinkRE matches a link or image whose URL has no scheme.
 	relativeLink = regexp.MustCompile(`(?:\]\(|src=")([^):"]+)[)"]`)
-	// installedLink matches the address of a document on a host with the package.
+	// installedLinkRE matches the URL of a document installed by the OS package.
 	installedLink = regexp.MustCompile(`file:///usr/share/doc/dengine/(\S+)`)
 	heading       = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInAnchor   = regexp.MustCompile(`[^\pL\pN _-]`)
 )
 
-// Each link in a document leads to a file of the repository, and to a heading if it names one.
+// Every relative link in the docs must point to an existing file, and any anchor must match a
+// heading.
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	root := os.DirFS("../..")
@@ -31,8 +32,8 @@ func TestLinks(t *testing.T) {
 	})
 }
 
-// The same holds among the documents that the package installs, and for the addresses of these
-// documents in the alerts and the systemd units.
+// Links must also resolve within the documents installed by the OS package. This includes links
+// from the alert rules and systemd units.
 func TestLinksInThePackage(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -40,6 +41,7 @@ func TestLinksInThePackage(t *testing.T) {
 	if err != nil {
 		t.Fatalf("documents.sh: %v\n%s", err, out)
 	}
+
 	installed := os.DirFS(dir)
 	addresses := 0
 	eachFile(t, func(file string, text []byte) {
@@ -55,12 +57,13 @@ func TestLinksInThePackage(t *testing.T) {
 			checkTarget(t, installed, file, target)
 		}
 	})
+
 	if addresses == 0 {
-		t.Error("no file in deploy/ has the address of an installed document")
+		t.Error("found no links to installed documents in deploy/")
 	}
 }
 
-// checkLinks checks the relative links in the text of a Markdown file.
+// checkLinks verifies the relative links in a Markdown file.
 func checkLinks(t *testing.T, root fs.FS, file, text string) {
 	t.Helper()
 	for _, target := range firstGroups(relativeLink, block.ReplaceAllString(text, "")) {
@@ -71,8 +74,8 @@ func checkLinks(t *testing.T, root fs.FS, file, text string) {
 	}
 }
 
-// checkTarget checks that root has the target of a link in the file source. The target is a path,
-// with or without "#" and an anchor.
+// checkTarget verifies that target, a path with an optional "#anchor", exists under root. source is
+// the file that contains the link.
 func checkTarget(t *testing.T, root fs.FS, source, target string) {
 	t.Helper()
 	file, anchor, hasAnchor := strings.Cut(target, "#")
@@ -80,6 +83,7 @@ func checkTarget(t *testing.T, root fs.FS, source, target string) {
 		t.Errorf("%s links to %s, which does not exist", source, file)
 		return
 	}
+
 	if !hasAnchor {
 		return
 	}
@@ -89,7 +93,7 @@ func checkTarget(t *testing.T, root fs.FS, source, target string) {
 	}
 }
 
-// anchorsOf returns the anchors that GitHub gives the headings of a Markdown text.
+// headingAnchors returns the anchors that GitHub generates for a Markdown document's headings.
 func anchorsOf(text string) (anchors []string) {
 	for _, title := range firstGroups(heading, block.ReplaceAllString(text, "")) {
 		title = notInAnchor.ReplaceAllString(strings.ToLower(title), "")

@@ -13,8 +13,8 @@ import (
 	"github.com/dengine/dengine/node"
 )
 
-// If an argument is missing, such as the context, a public function returns an error or panics with a message. It does not
-// dereference a nil pointer somewhere inside.
+// When a required argument such as the context is nil, public functions must return an error or
+// panic with a helpful message instead of dereferencing it.
 func TestMissingArguments(t *testing.T) {
 	t.Parallel()
 	balanced := lb.DefaultConfig()
@@ -26,17 +26,21 @@ func TestMissingArguments(t *testing.T) {
 	defer b.Close()
 	local := launcher.DefaultConfig()
 	local.Socket = filepath.Join(t.TempDir(), "s")
+
+	// Arguments of these types get valid values, and all others are left zero.
 	given := make(map[reflect.Type]reflect.Value)
 	for _, v := range []any{"n1", []byte("a"), 1, balanced, local, launcher.DefaultLoadConfig()} {
 		given[reflect.TypeOf(v)] = reflect.ValueOf(v)
 	}
-	given[reflect.TypeFor[io.Writer]()] = reflect.ValueOf(io.Discard) // also for functions that pass it to package fmt
+	given[reflect.TypeFor[io.Writer]()] = reflect.ValueOf(io.Discard) // some functions pass the writer straight to fmt
+
 	call := func(what string, f reflect.Value) {
 		defer func() {
 			if p, inside := recover().(runtime.Error); inside {
-				t.Errorf("%s: got the runtime error %v, want a message that names the mistake", what, p)
+				t.Errorf("%s panicked with %v, want a message that explains the misuse", what, p)
 			}
 		}()
+
 		args := make([]reflect.Value, f.Type().NumIn())
 		for i := range args {
 			of := f.Type().In(i)
@@ -50,6 +54,7 @@ func TestMissingArguments(t *testing.T) {
 			f.Call(args)
 		}
 	}
+
 	methods := func(v any) {
 		of := reflect.ValueOf(v)
 		for i := range of.NumMethod() {
@@ -58,11 +63,18 @@ func TestMissingArguments(t *testing.T) {
 			}
 		}
 	}
+
 	methods(b)
 	for what, f := range map[string]any{
-		"node.Open":     node.Open,
-		"launcher.Demo": launcher.Demo, "launcher.Load": launcher.Load, "launcher.Logs": launcher.Logs,
-		"launcher.Run": launcher.Run, "launcher.SendCommand": launcher.SendCommand, "launcher.Status": launcher.Status, "launcher.Wait": launcher.Wait, "launcher.Watch": launcher.Watch,
+		"node.Open":            node.Open,
+		"launcher.Demo":        launcher.Demo,
+		"launcher.Load":        launcher.Load,
+		"launcher.Logs":        launcher.Logs,
+		"launcher.Run":         launcher.Run,
+		"launcher.SendCommand": launcher.SendCommand,
+		"launcher.Status":      launcher.Status,
+		"launcher.Wait":        launcher.Wait,
+		"launcher.Watch":       launcher.Watch,
 	} {
 		call(what, reflect.ValueOf(f))
 	}
