@@ -22,14 +22,16 @@ func (c *Cluster) certify(dir string) {
 		p.Setenv(prefix+"CERTS="+filepath.Join(dir, p.Name), prefix+"TLS="+string(certs.Both))
 	}
 
-	_, err := certs.Issue(dir, time.Now(), false, hosts...)
-	if err == nil {
-		c.Certs = dir
-		c.store, err = certs.Open(filepath.Join(dir, c.Nodes[0].Name), certs.Node, time.Now, zap.NewNop())
+	if _, err := certs.Issue(dir, time.Now(), false, hosts...); err != nil {
+		c.T.Fatal(err)
 	}
+	c.Certs = dir
+
+	store, err := certs.Open(filepath.Join(dir, c.Nodes[0].Name), certs.Node, time.Now, zap.NewNop())
 	if err != nil {
 		c.T.Fatal(err)
 	}
+	c.store = store
 	c.TLS = c.store.HostClient("localhost")
 }
 
@@ -37,11 +39,10 @@ func (c *Cluster) certify(dir string) {
 // Running processes pick them up within 10 seconds.
 func (c *Cluster) Recertify(now time.Time, newCA bool) {
 	c.T.Helper()
-	_, err := certs.Issue(c.Certs, now, newCA)
-	if err == nil {
-		err = c.store.Reload()
+	if _, err := certs.Issue(c.Certs, now, newCA); err != nil {
+		c.T.Fatal(err)
 	}
-	if err != nil {
+	if err := c.store.Reload(); err != nil {
 		c.T.Fatal(err)
 	}
 }

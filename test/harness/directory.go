@@ -43,7 +43,12 @@ func (f Directory) Write(t testing.TB, dir string) {
 	t.Helper()
 	for name, file := range f {
 		path := filepath.Join(dir, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, file.Data, 0o644), os.Truncate(path, file.Size)); err != nil {
+		err := errors.Join(
+			os.MkdirAll(filepath.Dir(path), 0o755),
+			os.WriteFile(path, file.Data, 0o644),
+			os.Truncate(path, file.Size),
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

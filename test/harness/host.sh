@@ -1,5 +1,7 @@
-# Turns this process into a host for a test (see hosts.go). The host sees the files below $1, and keeps its changes in memory.
-# $2 is the name of a cgroup. If it is set, systemd runs on the host.
+# Sets up a simulated host for a test; see hosts.go.
+#
+# $1 is the host's root directory. It is mounted copy-on-write, with changes kept in memory.
+# $2 is an optional cgroup name. If it is set, the host boots systemd in that cgroup.
 set -e
 root=$1 group=${2:-}
 
@@ -9,36 +11,36 @@ mount -t overlay -o "lowerdir=$root,upperdir=/mnt/changes,workdir=/mnt/work" ove
 mount --rbind /dev /mnt/root/dev
 for dir in run tmp; do mount -t tmpfs tmpfs /mnt/root/$dir; done
 
-# The process that keeps the namespaces alive prints its process id outside them.
-stay='read -r pid _ </proc/self/stat
+# The process that keeps the namespaces alive reports its PID as seen from outside them.
+save_pid='read -r pid _ </proc/self/stat
 cd /mnt/root'
-enter='pivot_root . mnt
+enter_root='pivot_root . mnt
 umount -l /mnt
 echo "up $pid"'
 
 if [ -z "$group" ]; then
-	exec sh -ec "$stay
+	exec sh -ec "$save_pid
 mount --rbind /proc proc
 mount --rbind /sys sys
-$enter
+$enter_root
 exec sleep infinity"
 fi
 
 hierarchies=$(awk '$3 == "cgroup2" || $4 ~ /name=systemd/ {print $2, $3, $4}' /proc/mounts)
-echo "$hierarchies" | while read -r at _; do
-	mkdir -p "$at/$group"
-	echo $$ >"$at/$group/cgroup.procs"
+echo "$hierarchies" | while read -r mountpoint _; do
+	mkdir -p "$mountpoint/$group"
+	echo $$ >"$mountpoint/$group/cgroup.procs"
 done
 export hierarchies
-exec unshare --pid --fork --kill-child --cgroup sh -ec "$stay"'
+exec unshare --pid --fork --kill-child --cgroup sh -ec "$save_pid"'
 mount -t proc proc proc
 mount --bind proc/sys proc/sys
 mount -o remount,bind,ro proc/sys
 mount -t sysfs -o ro sysfs sys
 mount -t tmpfs tmpfs sys/fs/cgroup
-echo "$hierarchies" | while read -r at type options; do
-	mkdir -p ".$at"
-	mount -t "$type" -o "$options" cgroup ".$at"
+echo "$hierarchies" | while read -r mountpoint type options; do
+	mkdir -p ".$mountpoint"
+	mount -t "$type" -o "$options" cgroup ".$mountpoint"
 done
-'"$enter
+'"$enter_root
 exec env -i container=dengine-test PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --log-target=journal"

@@ -38,7 +38,11 @@ func (p *Process) KeepPort() {
 	p.t.Cleanup(func() { notifications.Close() })
 	go func() { _, _ = io.Copy(io.Discard, notifications) }() // drain the socket, or the sender would block
 
-	p.port = &keptPort{socket, []string{"NOTIFY_SOCKET=" + path, "LISTEN_FDS=1", "LISTEN_FDNAMES=" + strings.ReplaceAll(p.HTTP, ":", "/")}}
+	p.port = &keptPort{socket, []string{
+		"NOTIFY_SOCKET=" + path,
+		"LISTEN_FDS=1",
+		"LISTEN_FDNAMES=" + strings.ReplaceAll(p.HTTP, ":", "/"),
+	}}
 }
 
 // command returns a command that passes the socket to a program. It uses a shell to set LISTEN_PID,

@@ -56,7 +56,10 @@ func (c *Cluster) Resize(n int) {
 func (c *Cluster) add() *Process {
 	c.T.Helper()
 	like, ports := c.Nodes[0], FreePorts(c.T, 3)
-	p := &Process{HTTP: ports[0], Health: ports[1], Raft: ports[2], t: c.T, path: like.path, env: like.env, extra: like.extra, files: like.files}
+	p := &Process{
+		HTTP: ports[0], Health: ports[1], Raft: ports[2],
+		t: c.T, path: like.path, env: like.env, extra: like.extra, files: like.files,
+	}
 	for i := 1; p.Name == ""; i++ {
 		if name := fmt.Sprintf("n%d", i); !slices.ContainsFunc(c.Nodes, func(o *Process) bool { return o.Name == name }) {
 			p.Name, p.Dir = name, filepath.Join(filepath.Dir(like.Dir), name)

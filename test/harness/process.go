@@ -77,7 +77,8 @@ func (p *Process) Start() {
 	cmd := exec.Command(p.path, p.args...)
 	if p.files > 0 {
 		// A process can only set its own limit, so wrap the command in a shell.
-		cmd = exec.Command("/bin/sh", append([]string{"-c", `ulimit -n "$0" && exec "$@"`, strconv.Itoa(p.files), p.path}, p.args...)...)
+		const script = `ulimit -n "$0" && exec "$@"`
+		cmd = exec.Command("/bin/sh", append([]string{"-c", script, strconv.Itoa(p.files), p.path}, p.args...)...)
 	}
 	cmd.Env = p.env
 	if p.port != nil {
@@ -250,7 +251,9 @@ func (p *Process) Command(name string, flags ...string) (string, error) {
 
 // Configure sets a node's name and initial cluster members. It takes effect at the next start.
 func (p *Process) Settings(name string, members ...Addresses) {
-	args := []string{"--id", name, "--data-dir", p.Dir, "--http-listen", p.HTTP, "--health-listen", p.Health, "--raft-listen", p.Raft}
+	args := []string{
+		"--id", name, "--data-dir", p.Dir, "--http-listen", p.HTTP, "--health-listen", p.Health, "--raft-listen", p.Raft,
+	}
 	for _, a := range members {
 		args = append(args, "--initial-cluster", fmt.Sprintf("id=%s,raft=%s,http=%s,health=%s", a.Name, a.Raft, a.HTTP, a.Health))
 	}

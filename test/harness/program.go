@@ -201,10 +201,11 @@ func (p *Program) Keep(name, text string) {
 	}
 
 	dir, err := p.logDir()
-	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, name+".log"), []byte(text), 0o600)
-	}
 	if err != nil {
+		p.Errorf("save the log of %s: %v", name, err)
+		return
+	}
+	if err := os.WriteFile(filepath.Join(dir, name+".log"), []byte(text), 0o600); err != nil {
 		p.Errorf("save the log of %s: %v", name, err)
 	}
 }
