@@ -51,7 +51,8 @@ func TestFailoverOnThePage(t *testing.T) {
 		b.waitFor(`(window.clicked = window.shown = 0) === 0`)
 		b.do(chromedp.Click(fmt.Sprintf(`[aria-label="%s %s"]`, button, leader)))
 		next := b.leaderAfter(leader)
-		b.waitFor(`/` + next + ` took over from ` + leader + ` .*\. No request failed/.test(document.querySelector("#failover-text").textContent)`)
+		b.waitFor(`/` + next + ` took over from ` + leader + ` .*\. No request failed/` +
+			`.test(document.querySelector("#failover-text").textContent)`)
 
 		seen, err := chromedp.Run(b.ctx, chromedp.Evaluate[int](`window.shown - window.clicked`))
 		if err != nil {
@@ -321,11 +322,15 @@ func writeOn(t *testing.T, api string) *atomic.Int64 {
 				if ctx.Err() != nil {
 					return
 				}
-				if err != nil || resp.StatusCode != http.StatusOK {
-					t.Errorf("a write: got %v, %+v, want 200", err, resp)
+				if err != nil {
+					t.Errorf("background write failed: %v", err)
 					return
 				}
 				_ = resp.Body.Close()
+				if resp.StatusCode != http.StatusOK {
+					t.Errorf("background write: status = %d, want 200", resp.StatusCode)
+					return
+				}
 				wrote.Add(1)
 			}
 		})
@@ -430,7 +435,9 @@ func dark(is bool) chromedp.Action[chromedp.Void] {
 		scheme = "dark"
 	}
 	return chromedp.Func(func(ctx context.Context, t *chromedp.Target) error {
-		_, err := cdp.Call(ctx, t, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
+		_, err := cdp.Call(ctx, t, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{
+			Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}},
+		})
 		return err
 	})
 }

@@ -167,7 +167,13 @@ type recording struct {
 }
 
 func newRecording(t *testing.T, c *harness.Cluster) *recording {
-	r := &recording{c: c, began: time.Now(), names: make(map[string]bool), values: make(map[string][]string), done: make(chan struct{})}
+	r := &recording{
+		c:      c,
+		began:  time.Now(),
+		names:  make(map[string]bool),
+		values: make(map[string][]string),
+		done:   make(chan struct{}),
+	}
 	for _, rule := range readAlerts(t).Groups[0].Rules {
 		for _, name := range regexp.MustCompile(`dengine_\w+|up`).FindAllString(rule.Expr, -1) {
 			r.names[name] = true
@@ -256,7 +262,8 @@ func (r *recording) text(s incident) string {
 			"      - { expr: 'count_over_time(ALERTS{alertstate=\"firing\"}[1h])', eval_time: %v, exp_samples: [] }\n", end)
 		return b.String()
 	}
-	fmt.Fprintf(&b, "      - expr: 'group by (alertname) (ALERTS{alertstate=\"firing\"})'\n        eval_time: %v\n        exp_samples:\n", end)
+	b.WriteString("      - expr: 'group by (alertname) (ALERTS{alertstate=\"firing\"})'\n")
+	fmt.Fprintf(&b, "        eval_time: %v\n        exp_samples:\n", end)
 	for _, name := range s.fires {
 		fmt.Fprintf(&b, "          - { labels: '{alertname=%q}', value: 1 }\n", name)
 	}

@@ -31,8 +31,12 @@ func TestPeerThatIsAwayIsNotTriedInVain(t *testing.T) {
 	awaitLog("member is not responding")
 	away.Start()
 	awaitLog("member is responding again")
-	if log := leader.Log(); strings.Count(log, "member is ") != 2 || strings.Contains(log, "failed to contact") {
-		t.Error("the leader logs more than these two lines")
+	log := leader.Log()
+	if n := strings.Count(log, "member is "); n != 2 {
+		t.Errorf("leader logged %d member status changes, want 2", n)
+	}
+	if strings.Contains(log, "failed to contact") {
+		t.Error(`leader logged "failed to contact", want it suppressed`)
 	}
 
 	c.WaitReady()

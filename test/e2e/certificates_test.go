@@ -31,9 +31,9 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	for _, p := range []*harness.Process{c.Nodes[0], n3} {
 		// The first round creates a new CA, which signs the certificates in the second.
 		issue(c, time.Now(), p != n3)
-		if code := p.Stop(); code != 0 { // its next connections are checked with the new files
-			t.Errorf("%s exits with code %d, want 0", p.Name, code)
-		}
+
+		// Restart the node so that its connections are verified against the new files.
+		stopCleanly(t, p)
 		if p == n3 {
 			for _, address := range []*string{&p.HTTP, &p.Health, &p.Raft} {
 				*address = strings.Replace(*address, "127.0.0.1", "127.0.0.3", 1)
@@ -63,11 +63,8 @@ func TestCertificatesAreReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	harness.Eventually(t, "a log line about the wrong key", func() error {
-		if !strings.Contains(n1.Log(), "private key does not match public key") {
-			return fmt.Errorf("there is none")
-		}
-		return nil
+	harness.Until(t, "the key mismatch to be logged", func() bool {
+		return strings.Contains(n1.Log(), "private key does not match public key")
 	})
 
 	w.progress(50)
@@ -100,8 +97,14 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	c.Nodes[0].Start()
 	issue(c, time.Now(), false)
 	c.WaitReady()
-	if a, err := (&noretry.Client{Addr: c.Front, TLS: c.TLS, Timeout: harness.Patience}).Do(http.MethodPut, "/kv/renewed", nil); err != nil || a.Status != http.StatusOK {
-		t.Errorf("PUT with the new certificates: got %+v, %v, want 200", a, err)
+
+	client := &noretry.Client{Addr: c.Front, TLS: c.TLS, Timeout: harness.Patience}
+	a, err := client.Do(http.MethodPut, "/kv/renewed", nil)
+	if err != nil {
+		t.Fatalf("PUT after renewal: %v", err)
+	}
+	if a.Status != http.StatusOK {
+		t.Errorf("PUT after renewal: status = %d, want 200", a.Status)
 	}
 }
 

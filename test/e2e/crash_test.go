@@ -120,8 +120,11 @@ func TestKilledLeaderIsReplaced(t *testing.T) {
 		// Poll, because log output can lag behind.
 		harness.Eventually(t, "one election in the next term, apart from hasty ones", func() error {
 			hasty := hastyElections(c) - hastyBefore
-			if elections < 1 || elections > 1+hasty || next > term+1+uint64(hasty) {
-				return fmt.Errorf("%d elections because of the crash (%d hasty), and term %d after %d", elections, hasty, next, term)
+			if elections < 1 || elections > 1+hasty {
+				return fmt.Errorf("crash triggered %d elections, want 1 plus at most %d hasty ones", elections, hasty)
+			}
+			if maxTerm := term + 1 + uint64(hasty); next > maxTerm {
+				return fmt.Errorf("new term = %d, want at most %d", next, maxTerm)
 			}
 			return nil
 		})
@@ -151,8 +154,12 @@ func TestStoppedLeader(t *testing.T) {
 	}
 
 	c.WaitReady()
-	if suspicions, elections := crashCounts(c, nil); suspicions != 0 || elections != 0 {
-		t.Errorf("%d suspicions and %d elections because of a crash, want none", suspicions, elections)
+	suspicions, elections := crashCounts(c, nil)
+	if suspicions != 0 {
+		t.Errorf("suspected crashes = %d, want 0", suspicions)
+	}
+	if elections != 0 {
+		t.Errorf("crash-triggered elections = %d, want 0", elections)
 	}
 }
 

@@ -70,8 +70,11 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 func damage(t *testing.T, pattern string) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
-	if err != nil || len(files) == 0 {
-		t.Fatalf("%s: got %q, %v, want at least one file", pattern, files, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(files) == 0 {
+		t.Fatalf("no files match %s", pattern)
 	}
 
 	for _, file := range files {
@@ -88,8 +91,8 @@ func damage(t *testing.T, pattern string) {
 		if err := flipBits(file); err != nil {
 			t.Fatal(err)
 		}
-		if info, err := os.Stat(file); err != nil || info.Size() < 200 {
-			if err := os.Truncate(file, info.Size()/2); err != nil {
+		if len(whole) < 200 {
+			if err := os.Truncate(file, int64(len(whole)/2)); err != nil {
 				t.Fatal(err)
 			}
 		}

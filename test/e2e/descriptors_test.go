@@ -58,8 +58,11 @@ func TestFewDescriptors(t *testing.T) {
 			if err != nil {
 				t.Fatalf("flooding %s: GET on new connection: %v", what, err)
 			}
-			if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != http.StatusOK {
-				t.Fatalf("%s: got %v, %v, want 200", what, resp, err)
+			if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+				t.Fatalf("flooding %s: read body on new connection: %v", what, err)
+			}
+			if resp.StatusCode != http.StatusOK {
+				t.Fatalf("flooding %s: GET on new connection: status = %d, want 200", what, resp.StatusCode)
 			}
 			resp.Body.Close()
 		}

@@ -35,8 +35,11 @@ func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(no
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" "+what, func() error {
 		var s nodeStatus
-		if err := c.Ask(p, healthcheck.PathStatus, harness.Patience, &s); err != nil || !is(s) {
-			return fmt.Errorf("%+v, %w", s, err)
+		if err := c.Ask(p, healthcheck.PathStatus, harness.Patience, &s); err != nil {
+			return err
+		}
+		if !is(s) {
+			return fmt.Errorf("status is %+v", s)
 		}
 		return nil
 	})
@@ -67,9 +70,8 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	awaitStatus(c, old, "to report a hung disk", func(s nodeStatus) bool {
 		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk is not responding")
 	})
-	if a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v"); a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("a write to the hung node: got %+v, want 503 with outcome not-applied", a)
-	}
+	a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v")
+	wantOutcome(t, "write to the hung node", a, http.StatusServiceUnavailable, "not-applied")
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
 		t.Errorf("dengine_node_disk_stuck = %v, %v; want 1", stuck, err)
 	}

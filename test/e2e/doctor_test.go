@@ -75,7 +75,12 @@ func TestDoctor(t *testing.T) {
 	eventually([]string{"--from", file, "--json"}, `"name": "settings", "findings": [ { "problem": "max_value_bytes differs: `)
 
 	text, err := os.ReadFile(file)
-	if err != nil || strings.Contains(string(text), "secret") || strings.Contains(string(text), "confidential") {
-		t.Errorf("read the file of answers: got error %v, want a file without secrets:\n%s", err, text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, data := range []string{"secret", "confidential"} {
+		if strings.Contains(string(text), data) {
+			t.Errorf("saved report contains user data %q:\n%s", data, text)
+		}
 	}
 }

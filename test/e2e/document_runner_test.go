@@ -23,7 +23,8 @@ var (
 	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // commands that run until the test finishes
 	killJob    = regexp.MustCompile(`^kill (-9 )?%(\d)`)
 	diagnosis  = regexp.MustCompile(`^dengine-node doctor\b`)
-	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|(bin/)?dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
+	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|` +
+		`(bin/)?dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
 )
 
 // A document runs the commands shown in a Markdown page, either locally on remapped ports or on
@@ -52,7 +53,13 @@ func openDocument(t *testing.T, names ...string) *document {
 		text = append(text, page...)
 	}
 
-	p := &document{t: t, text: string(text), dir: t.TempDir(), programs: harness.Programs(t), offset: harness.FreeOffset(t, 10, 8080, 9081, 10001)}
+	p := &document{
+		t:        t,
+		text:     string(text),
+		dir:      t.TempDir(),
+		programs: harness.Programs(t),
+		offset:   harness.FreeOffset(t, 10, 8080, 9081, 10001),
+	}
 	if err := os.Symlink(p.programs, filepath.Join(p.dir, "bin")); err != nil {
 		t.Fatal(err)
 	}
@@ -195,8 +202,11 @@ func (d *document) enter(host, command string, seen []string) {
 	case assignment.MatchString(command):
 		name := assignment.FindStringSubmatch(command)[1]
 		value, err := d.shell(host, command+`; printf %s "$`+name+`"`).Output()
-		if err != nil || len(value) == 0 {
-			d.t.Fatalf("%s is %q, %v, want a value", name, value, err)
+		if err != nil {
+			d.t.Fatalf("%s: %v", command, err)
+		}
+		if len(value) == 0 {
+			d.t.Fatalf("$%s is empty after running %s", name, command)
 		}
 		d.vars = append(d.vars, name+"="+string(value))
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // Every message listed in docs/operating/troubleshooting.md must appear in the node's source code.
@@ -111,9 +112,12 @@ func checkFirewall(t *testing.T, h *hosts) {
 	for host, address := range map[string]string{"n1": "10.0.0.1", "lb": "10.0.0.9"} {
 		h.run(host, "ip route add "+stranger+" dev eth0")
 		sockets, err := h.named(host).Command("ss --listening --tcp --numeric --no-header").Output()
+		if err != nil {
+			t.Fatalf("list sockets on %s: %v", host, err)
+		}
 		listening := regexp.MustCompile(`:(\d+) `).FindAllStringSubmatch(string(sockets), -1)
-		if err != nil || len(listening) < 2 {
-			t.Fatalf("%s listens on %q (%v), want at least two ports", host, sockets, err)
+		if len(listening) < 2 {
+			t.Fatalf("%s listens on %q, want at least two ports", host, sockets)
 		}
 
 		for _, port := range listening {
@@ -175,12 +179,17 @@ func checkAPI(t *testing.T, p *document) {
 		}
 
 		for _, r := range routes {
-			out, err := p.shell("", "curl -s -o /dev/null -w '%header{allow}' -X PATCH "+apiAt[name]+operand.ReplaceAllString(r[1], "x")).Output()
+			url := apiAt[name] + operand.ReplaceAllString(r[1], "x")
+			out, err := p.shell("", "curl -s -o /dev/null -w '%header{allow}' -X PATCH "+url).Output()
+			if err != nil {
+				t.Errorf("PATCH %s: %v", url, err)
+				continue
+			}
 			allowed, listed := strings.Split(string(out), ", "), strings.Split(r[2], ", ")
 			slices.Sort(allowed)
 			slices.Sort(listed)
-			if err != nil || !slices.Equal(allowed, listed) {
-				t.Errorf("%s allows %q, and the page lists %q (%v)", r[1], allowed, listed, err)
+			if diff := cmp.Diff(listed, allowed); diff != "" {
+				t.Errorf("methods for %s (-documented +allowed):\n%s", r[1], diff)
 			}
 		}
 	}

@@ -33,7 +33,8 @@ func TestEmbedding(t *testing.T) {
 		"go.mod": requirements + fmt.Sprintf("require %s v0.0.0\nreplace %[1]s => %q\n", module, root),
 		"go.sum": read("go.sum"),
 	}
-	for _, block := range regexp.MustCompile("(?s)```go\n(// (\\S+)\n.*?)```").FindAllStringSubmatch(read("docs/guides/go-service.md"), -1) {
+	goFileRE := regexp.MustCompile("(?s)```go\n(// (\\S+)\n.*?)```")
+	for _, block := range goFileRE.FindAllStringSubmatch(read("docs/guides/go-service.md"), -1) {
 		files[block[2]] = block[1]
 	}
 

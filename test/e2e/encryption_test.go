@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"fmt"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -29,9 +28,7 @@ func TestEncryptionRollout(t *testing.T) {
 
 	for _, mode := range []certs.Mode{certs.Both, certs.On, certs.Both, certs.Off} {
 		for _, p := range append(slices.Clone(c.Nodes), lb) {
-			if code := p.Stop(); code != 0 {
-				t.Errorf("%s exits with code %d, want 0", p.Name, code)
-			}
+			stopCleanly(t, p)
 			prefix := "DENGINE_"
 			if p == lb {
 				prefix = "DENGINE_LB_"
@@ -79,12 +76,10 @@ func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 
 	harness.Eventually(t, "the second balancer to accept a write", func() error {
 		a, err := c.Try(http.MethodPut, "http://"+ports[0]+"/kv/by-api-ports", "x")
-		if err == nil && a.Status != http.StatusOK {
-			err = fmt.Errorf("status %d: %s", a.Status, a.Body)
+		if err != nil {
+			return err
 		}
-		return err
+		return matchStatus(a, http.StatusOK)
 	})
-	if code := balancer.Stop(); code != 0 {
-		t.Errorf("the balancer exits with code %d, want 0", code)
-	}
+	stopCleanly(t, balancer)
 }

@@ -36,8 +36,11 @@ func TestFaults(t *testing.T) {
 			if row.Bad() {
 				t.Errorf("got %+v, want no failed requests, stale reads, or lost or duplicated writes", row)
 			}
-			if row.Writes == 0 || row.Reads == 0 {
-				t.Errorf("too few requests: got %+v, want some writes and some reads", row)
+			if row.Writes == 0 {
+				t.Error("no writes were sent")
+			}
+			if row.Reads == 0 {
+				t.Error("no reads were sent")
 			}
 		})
 	}
@@ -53,8 +56,12 @@ func TestFaultsSeeDoubledWrites(t *testing.T) {
 	}
 	f.Needs.NodeEnv = []string{"DENGINE_FAULT_NO_DEDUPLICATION=1"}
 
-	if row := measure(t, f, 2); row.Doubled == 0 || row.Lost > 0 {
-		t.Errorf("the leader applied writes and died before it responded, and no deduplication id prevented a second execution: %+v", row)
+	row := measure(t, f, 2)
+	if row.Doubled == 0 {
+		t.Errorf("no duplicate writes detected with deduplication disabled: %+v", row)
+	}
+	if row.Lost > 0 {
+		t.Errorf("lost writes = %d, want 0", row.Lost)
 	}
 }
 
@@ -65,5 +72,11 @@ func measure(t *testing.T, f failover.Fault, attempts int) failover.Row {
 		load = failover.Clients(50, 20)
 	}
 	f.Needs.LBArgs = append(f.Needs.LBArgs, "--hold-timeout", "50s") // elections can be slow on a busy machine
-	return failover.Measure(t, failover.Setup{Fault: f, Front: failover.Fronts()[0], Attempts: attempts, Load: load, Settle: 200 * time.Millisecond})
+	return failover.Measure(t, failover.Setup{
+		Fault:    f,
+		Front:    failover.Fronts()[0],
+		Attempts: attempts,
+		Load:     load,
+		Settle:   200 * time.Millisecond,
+	})
 }

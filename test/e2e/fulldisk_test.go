@@ -112,7 +112,10 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	// Use bolt, because even one raft-wal segment would not fit.
-	c := harness.Prepare(t, harness.Options{NodeArgs: []string{"--log-store", "bolt"}, LBArgs: []string{"--hold-timeout", "1s"}})
+	c := harness.Prepare(t, harness.Options{
+		NodeArgs: []string{"--log-store", "bolt"},
+		LBArgs:   []string{"--hold-timeout", "1s"},
+	})
 	for i, p := range c.Nodes {
 		disks.Mount(p.Dir, (8+i)<<10)
 	}
@@ -130,10 +133,7 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 		if a.Status == http.StatusOK {
 			t.Fatalf("a minority acknowledged a write: %+v", a)
 		}
-		if a.Status != http.StatusServiceUnavailable {
-			return fmt.Errorf("%+v", a)
-		}
-		return nil
+		return matchStatus(a, http.StatusServiceUnavailable)
 	})
 
 	for _, p := range c.Nodes {
@@ -150,10 +150,7 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 
 	// Retry, because on a busy machine an election can take longer than the hold timeout.
 	harness.Eventually(t, "a write after the disks have grown", func() error {
-		if a := f.write(); a.Status != http.StatusOK {
-			return fmt.Errorf("%+v", a)
-		}
-		return nil
+		return matchStatus(f.write(), http.StatusOK)
 	})
 }
 
@@ -179,13 +176,13 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 	if len(f.acked) != f.tried {
 		t.Errorf("%d of %d writes were acknowledged, want all", len(f.acked), f.tried)
 	}
-	if log := p.Log(); !strings.Contains(log, "free up space") || !strings.Contains(log, directory) {
-		t.Error("the log does not name the directory that needs space")
+	for _, want := range []string{"free up space", directory} {
+		if !strings.Contains(p.Log(), want) {
+			t.Errorf("log does not contain %q", want)
+		}
 	}
 
-	if p.Stop() != 0 {
-		t.Error("the exit code is not 0")
-	}
+	stopCleanly(t, p)
 	if left, _ := filepath.Glob(filepath.Join(directory, "*")); len(left) > 1 { // an early snapshot may have been small enough
 		t.Errorf("snapshot directory contains %q, want at most one entry", left)
 	}
@@ -200,8 +197,11 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 			Snapshot struct{ Index, Bytes int64 }
 		}
 		a := c.Do(http.MethodGet, "http://"+p.Health+"/status", "")
-		if err := json.Unmarshal([]byte(a.Body), &s); err != nil || s.Snapshot.Bytes < int64(len(f.acked)*f.bytes) {
-			return fmt.Errorf("%+v, %w", s, err)
+		if err := json.Unmarshal([]byte(a.Body), &s); err != nil {
+			return err
+		}
+		if want := int64(len(f.acked) * f.bytes); s.Snapshot.Bytes < want {
+			return fmt.Errorf("snapshot size = %d, want at least %d", s.Snapshot.Bytes, want)
 		}
 		return nil
 	})

@@ -210,9 +210,12 @@ func (u *unit) awaitReady(t *testing.T) {
 			return err
 		}
 		n, err := u.manager.Read(message)
-		if err == nil && !strings.Contains(string(message[:n]), "READY=1") {
-			err = errors.New(string(message[:n]))
+		if err != nil {
+			return err
 		}
-		return err
+		if got := string(message[:n]); !strings.Contains(got, "READY=1") {
+			return fmt.Errorf("got notification %q, want READY=1", got)
+		}
+		return nil
 	})
 }

@@ -58,8 +58,15 @@ func (l *clients) checkFailures(failedNodes int) {
 	l.c.T.Helper()
 	l.End()
 	n := l.Total()
-	if n.Unknown != n.Writes-n.Acked || n.Unknown > 2*failedNodes*writers || n.Stale > 0 {
-		l.c.T.Errorf("more writes failed than were in flight when %d nodes failed: %+v", failedNodes, n)
+
+	if failed := n.Writes - n.Acked; n.Unknown != failed {
+		l.c.T.Errorf("%d of %d failed writes had an unknown outcome, want all of them: %+v", n.Unknown, failed, n)
+	}
+	if limit := 2 * failedNodes * writers; n.Unknown > limit {
+		l.c.T.Errorf("%d writes had an unknown outcome after %d node failures, want at most %d", n.Unknown, failedNodes, limit)
+	}
+	if n.Stale > 0 {
+		l.c.T.Errorf("stale reads = %d, want 0", n.Stale)
 	}
 	for reason := range n.Reasons {
 		if !unknownOutcome.MatchString(reason) {

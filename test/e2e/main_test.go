@@ -2,6 +2,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"testing"
 
@@ -9,3 +10,30 @@ import (
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
+
+// stopCleanly sends SIGTERM to p and checks that it exits successfully.
+func stopCleanly(t *testing.T, p *harness.Process) {
+	t.Helper()
+	if code := p.Stop(); code != 0 {
+		t.Errorf("%s exited with code %d on SIGTERM, want 0", p.Name, code)
+	}
+}
+
+// matchStatus returns an error unless resp has the wanted status code.
+func matchStatus(resp harness.Answer, want int) error {
+	if resp.Status != want {
+		return fmt.Errorf("status = %d, want %d; body: %.200s", resp.Status, want, resp.Body)
+	}
+	return nil
+}
+
+// wantOutcome checks a failed write's status code and Dengine-Outcome header.
+func wantOutcome(t *testing.T, desc string, resp harness.Answer, status int, outcome string) {
+	t.Helper()
+	if err := matchStatus(resp, status); err != nil {
+		t.Errorf("%s: %v", desc, err)
+	}
+	if got := resp.Header.Get("Dengine-Outcome"); got != outcome {
+		t.Errorf("%s: outcome = %q, want %q", desc, got, outcome)
+	}
+}

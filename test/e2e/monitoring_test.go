@@ -64,16 +64,20 @@ type alerts struct {
 	}
 }
 
-func readAlerts(t *testing.T) (a alerts) {
+func readAlerts(t *testing.T) (file alerts) {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/alerts.yml")
-	if err == nil {
-		err = yaml.Unmarshal(text, &a)
+	if err != nil {
+		t.Fatal(err)
 	}
-	if err != nil || len(a.Groups) == 0 {
-		t.Fatalf("alert rules: got %d groups, %v, want at least one group", len(a.Groups), err)
+
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		t.Fatalf("parse alerts.yml: %v", err)
 	}
-	return a
+	if len(file.Groups) == 0 {
+		t.Fatal("alerts.yml has no rule groups")
+	}
+	return file
 }
 
 var (
@@ -142,11 +146,15 @@ func readPanels(t *testing.T) []panel {
 	t.Helper()
 	var dashboard struct{ Panels []panel }
 	text, err := os.ReadFile("../../deploy/dashboard.json")
-	if err == nil {
-		err = json.Unmarshal(text, &dashboard)
+	if err != nil {
+		t.Fatal(err)
 	}
-	if err != nil || len(dashboard.Panels) == 0 {
-		t.Fatalf("dashboard: got %d panels, %v, want at least one panel", len(dashboard.Panels), err)
+
+	if err := json.Unmarshal(text, &dashboard); err != nil {
+		t.Fatalf("parse dashboard.json: %v", err)
+	}
+	if len(dashboard.Panels) == 0 {
+		t.Fatal("dashboard.json has no panels")
 	}
 	return dashboard.Panels
 }
@@ -279,7 +287,11 @@ func TestAlerts(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, args := range [][]string{{"check", "config", "prometheus.yml"}, {"check", "rules", file}, {"test", "rules", "alerts_test.yml", renewal}} {
+	for _, args := range [][]string{
+		{"check", "config", "prometheus.yml"},
+		{"check", "rules", file},
+		{"test", "rules", "alerts_test.yml", renewal},
+	} {
 		cmd := exec.Command(promtool, args...)
 		cmd.Dir = deploy
 		if out, err := cmd.CombinedOutput(); err != nil {

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"testing"
 
 	"github.com/BurntSushi/toml"
 	"github.com/dengine/dengine/test/golden"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // nodeFile holds the address-related settings from a sample config file.
@@ -49,16 +49,18 @@ func TestNodeFilesAgree(t *testing.T) {
 	files := nodeFiles(t)
 
 	for i, f := range files {
-		if !slices.Equal(f.InitialCluster, files[0].InitialCluster) {
-			t.Errorf("initial_cluster of n%d.toml differs from that of n1.toml", i+1)
+		if diff := cmp.Diff(files[0].InitialCluster, f.InitialCluster); diff != "" {
+			t.Errorf("initial_cluster (-n1.toml +n%d.toml):\n%s", i+1, diff)
 		}
 		if len(f.InitialCluster) != 3 {
 			t.Fatalf("n%d.toml lists %d nodes, want 3", i+1, len(f.InitialCluster))
 		}
 
 		own := f.InitialCluster[i]
-		if own.ID != f.ID || own.HTTP != f.HTTPListen || own.Health != f.HealthListen || own.Raft != f.RaftListen {
-			t.Errorf("the listen addresses in n%d.toml differ from those in its initial_cluster: %+v", i+1, f)
+		want := []string{own.ID, own.HTTP, own.Health, own.Raft}
+		got := []string{f.ID, f.HTTPListen, f.HealthListen, f.RaftListen}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("n%d.toml: ID and addresses (-initial_cluster +node settings):\n%s", i+1, diff)
 		}
 		if f.DataDir != "data/"+f.ID {
 			t.Errorf("n%d.toml: data_dir = %q, want data/%s", i+1, f.DataDir, f.ID)
@@ -74,8 +76,11 @@ func TestNodeFileCheck(t *testing.T) {
 	cmd.Stderr = &stderr
 
 	got, err := cmd.Output()
-	if err != nil || stderr.Len() > 0 {
-		t.Fatalf("dengine-node --check: got %v, want no error and an empty stderr:\n%s", err, stderr.String())
+	if err != nil {
+		t.Fatalf("dengine-node --check: %v\n%s", err, stderr.String())
+	}
+	if stderr.Len() > 0 {
+		t.Fatalf("dengine-node --check wrote to stderr:\n%s", stderr.String())
 	}
 	golden.Compare(t, filepath.Join(testdata, "n1.check.golden"), string(got))
 }

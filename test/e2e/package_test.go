@@ -48,8 +48,11 @@ func TestLicences(t *testing.T) {
 
 	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
 		info, err := buildinfo.ReadFile(filepath.Join(programs, program))
-		if err != nil || len(info.Deps) == 0 {
-			t.Fatalf("%s has no list of libraries: %v", program, err)
+		if err != nil {
+			t.Fatalf("read %s's build info: %v", program, err)
+		}
+		if len(info.Deps) == 0 {
+			t.Fatalf("%s's build info lists no dependencies", program)
 		}
 		for _, library := range info.Deps {
 			if !strings.Contains(string(text), "==== "+library.Path+"@"+library.Version+": ") {
@@ -92,8 +95,12 @@ func TestComposeFile(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v\n%s", name, err, out)
 		}
-		if from := strings.Count(string(out), "# environment"); from != len(s.Environment)+map[string]int{"dengine-node": 1}[program] {
-			t.Errorf("%s takes %d settings from its environment, and is given %d:\n%s", name, from, len(s.Environment), out)
+		want := len(s.Environment)
+		if program == "dengine-node" {
+			want++ // DENGINE_DATA_DIR
+		}
+		if got := strings.Count(string(out), "# environment"); got != want {
+			t.Errorf("%s read %d settings from the environment, want %d:\n%s", name, got, want, out)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // A proxyConfig describes a sample configuration for a third-party proxy.
@@ -35,11 +36,42 @@ type sample struct {
 }
 
 var samples = []sample{
-	{Front: failover.Front{Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"}}, closesClients: true},
-	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true, hidesMembers: true},
-	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
-	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
-	{Front: failover.Front{Name: "envoy", Program: "envoy", File: "deploy/proxies/envoy.yaml", Run: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"}}, isTuned: true},
+	{
+		Front: failover.Front{
+			Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg",
+			Run: []string{"-f", "FILE"},
+		},
+		closesClients: true,
+	},
+	{
+		Front: failover.Front{
+			Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg",
+			Run: []string{"-f", "FILE"},
+		},
+		repeatsWrites: true,
+		hidesMembers:  true,
+	},
+	{
+		Front: failover.Front{
+			Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf",
+			Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"},
+		},
+		isTuned: true,
+	},
+	{
+		Front: failover.Front{
+			Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile",
+			Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
+		},
+		isTuned: true,
+	},
+	{
+		Front: failover.Front{
+			Name: "envoy", Program: "envoy", File: "deploy/proxies/envoy.yaml",
+			Run: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"},
+		},
+		isTuned: true,
+	},
 }
 
 // skipIfMissing skips the test unless the proxy is installed.
@@ -119,8 +151,8 @@ func TestNodeFilesStart(t *testing.T) {
 		}
 
 		want := map[string]int{"/primary 200": 1, "/primary 503": 2, "/replica 200": 2, "/replica 503": 1}
-		if fmt.Sprint(got) != fmt.Sprint(want) { // fmt sorts the keys of maps
-			return fmt.Errorf("got %v, want %v", got, want)
+		if diff := cmp.Diff(want, got); diff != "" {
+			return fmt.Errorf("health check results (-want +got):\n%s", diff)
 		}
 		return nil
 	})
@@ -150,10 +182,16 @@ func becomes(c *harness.Cluster, method, url, body string, status int, want stri
 	c.T.Helper()
 	harness.Eventually(c.T, fmt.Sprintf("%s %s to return %d %s", method, url, status, want), func() error {
 		a, err := c.Try(method, url, body)
-		if err == nil && (a.Status != status || want != "" && strings.TrimSpace(a.Body) != want) {
-			err = fmt.Errorf("%d %s", a.Status, a.Body)
+		if err != nil {
+			return err
 		}
-		return err
+		if err := matchStatus(a, status); err != nil {
+			return err
+		}
+		if got := strings.TrimSpace(a.Body); want != "" && got != want {
+			return fmt.Errorf("body = %q, want %q", got, want)
+		}
+		return nil
 	})
 }
 
@@ -206,10 +244,16 @@ func passesUnchanged(c *harness.Cluster, front string) {
 		becomes(c, http.MethodPut, "http://"+way[0]+path, value, http.StatusOK, "{}")
 		harness.Eventually(c.T, "the value at "+way[1], func() error {
 			a, err := c.Try(http.MethodGet, "http://"+way[1]+path, "", "Accept: application/octet-stream")
-			if err == nil && (a.Status != http.StatusOK || a.Body != value) {
-				err = fmt.Errorf("%d, %d bytes", a.Status, len(a.Body))
+			if err != nil {
+				return err
 			}
-			return err
+			if err := matchStatus(a, http.StatusOK); err != nil {
+				return err
+			}
+			if a.Body != value {
+				return fmt.Errorf("the %d bytes read differ from the %d bytes written", len(a.Body), len(value))
+			}
+			return nil
 		})
 	}
 }
@@ -231,8 +275,11 @@ func otherMethodsGoToLeader(c *harness.Cluster, front string) {
 	leader := c.Leader()
 	for range 6 { // enough for round robin to hit a follower
 		a := c.Do(http.MethodPatch, "http://"+front+"/kv/x", "x")
-		if a.Status != http.StatusMethodNotAllowed || a.Header.Get("Dengine-Node") != leader.Name {
-			c.T.Errorf("PATCH: %d from %q, want 405 from the leader %s", a.Status, a.Header.Get("Dengine-Node"), leader.Name)
+		if a.Status != http.StatusMethodNotAllowed {
+			c.T.Errorf("PATCH: status = %d, want 405", a.Status)
+		}
+		if got := a.Header.Get("Dengine-Node"); got != leader.Name {
+			c.T.Errorf("PATCH was routed to %q, want leader %s", got, leader.Name)
 		}
 	}
 }
@@ -262,7 +309,7 @@ func failsOver(c *harness.Cluster, s sample, front string) {
 		return
 	}
 	if n.Unknown > 2*writers {
-		c.T.Errorf("more writes have an unknown outcome than were in flight: %+v", n)
+		c.T.Errorf("%d writes had an unknown outcome, want at most %d", n.Unknown, 2*writers)
 	}
 	for reason := range n.Reasons {
 		if strings.HasPrefix(reason, "read: ") {

@@ -9,12 +9,12 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // checkWritesNotRetried verifies that the proxy does not retry a write when the node drops the
@@ -34,10 +34,13 @@ func sendsWritesOnce(t *testing.T, s sample) {
 		for _, method := range []string{http.MethodGet, http.MethodPut} {
 			harness.Eventually(t, method+" through the proxy", func() error {
 				status, _, err := request(client, method, front+"/ready")
-				if err == nil && status != http.StatusOK {
-					err = fmt.Errorf("status %d", status)
+				if err != nil {
+					return err
 				}
-				return err
+				if status != http.StatusOK {
+					return fmt.Errorf("status = %d, want 200", status)
+				}
+				return nil
 			})
 		}
 		breakRequests(t, s, nodes, client, front, client == withReuse)
@@ -66,14 +69,20 @@ func repeatsWritesSafely(t *testing.T, s sample) {
 	answer := c.Do(http.MethodPut, url, strings.Repeat("x", 100_000), "Connection: close") // see closesClients
 	seen := nodes.reset()
 	isRepeated := len(seen) == 2 && seen[0] == seen[1] && seen[0] != "PUT /kv/x"
-	if answer.Status != http.StatusOK || !isRepeated {
-		t.Errorf("a write of 100 kB: got %d, and the nodes received %v; want 200, and the same key twice", answer.Status, seen)
+	if answer.Status != http.StatusOK {
+		t.Errorf("100 kB write: status = %d, want 200", answer.Status)
+	}
+	if !isRepeated {
+		t.Errorf("100 kB write: nodes received %q, want two attempts with the same idempotency key", seen)
 	}
 
 	answer = c.Do(http.MethodPut, url, "x")
 	seen = nodes.reset()
-	if outcome := answer.Header.Get("Dengine-Outcome"); outcome != "unknown" || !slices.Equal(seen, []string{"PUT /kv/x"}) {
-		t.Errorf("a write beyond the limit: got the outcome %q, and the nodes received %v; want unknown, and one write without a key", outcome, seen)
+	if outcome := answer.Header.Get("Dengine-Outcome"); outcome != "unknown" {
+		t.Errorf("write after running out of keys: outcome = %q, want unknown", outcome)
+	}
+	if diff := cmp.Diff([]string{"PUT /kv/x"}, seen); diff != "" {
+		t.Errorf("requests received after running out of keys (-want +got):\n%s", diff)
 	}
 }
 
@@ -89,16 +98,18 @@ func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Cl
 	for _, method := range writes {
 		nodes.reset()
 		status, outcome, err := request(client, method, front+"/kv/x")
-		if seen := nodes.reset(); len(seen) != 1 || seen[0] != method+" /kv/x" {
-			t.Errorf("%s was sent %d times (%v), want once, to /kv/x", method, len(seen), seen)
+		if diff := cmp.Diff([]string{method + " /kv/x"}, nodes.reset()); diff != "" {
+			t.Errorf("%s: requests received by the nodes (-want +got):\n%s", method, diff)
 		}
 		switch {
 		case err != nil && s.closesClients && reuses:
 			// A closed connection also tells the client that the outcome is unknown.
 		case err != nil:
 			t.Errorf("%s: got %v, want a response", method, err)
-		case status != http.StatusBadGateway || s.isTuned && outcome != "unknown":
-			t.Errorf("the response to %s is %d, outcome %q; want 502, unknown", method, status, outcome)
+		case status != http.StatusBadGateway:
+			t.Errorf("%s: status = %d, want 502", method, status)
+		case s.isTuned && outcome != "unknown":
+			t.Errorf("%s: outcome = %q, want unknown", method, outcome)
 		}
 	}
 
@@ -106,8 +117,13 @@ func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Cl
 		return
 	}
 	status, _, err := request(client, http.MethodGet, front+"/kv/x")
-	if seen := nodes.reset(); err != nil || status != http.StatusOK || len(seen) != 2 {
-		t.Errorf("a node broke the connection of a read: got %d (%v), and the nodes received %v; want 200 from the second attempt", status, err, seen)
+	if err != nil {
+		t.Errorf("dropped read: %v", err)
+	} else if status != http.StatusOK {
+		t.Errorf("dropped read: status = %d, want 200 from the retry", status)
+	}
+	if seen := nodes.reset(); len(seen) != 2 {
+		t.Errorf("dropped read: nodes received %q, want two attempts", seen)
 	}
 }
 

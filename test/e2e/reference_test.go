@@ -94,8 +94,11 @@ func TestReferenceOfHelpIsScannable(t *testing.T) {
 		}
 
 		for line := range strings.SplitSeq(screens, "\n") {
-			if utf8.RuneCountInString(line) > 100 || strings.Contains(line, " VALUE  ") {
-				t.Errorf("%s: line is over 100 columns or lacks a placeholder:\n%s", program, line)
+			if width := utf8.RuneCountInString(line); width > 100 {
+				t.Errorf("%s: help line is %d columns wide, want at most 100:\n%s", program, width, line)
+			}
+			if strings.Contains(line, " VALUE  ") {
+				t.Errorf("%s: flag uses the generic VALUE placeholder:\n%s", program, line)
 			}
 		}
 	}
@@ -211,7 +214,9 @@ var (
 	familyText = regexp.MustCompile(`(?m)^# HELP (dengine_\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)*)`)
 	// metricDefinitionRE matches a metric's name, with or without its prefix, at the point where it
 	// is defined.
-	metricInSource = regexp.MustCompile(`(?i)(?:\b(?:counter|gauge)\(|\bName: +|NewDesc\()"((?:dengine_)?[a-z]+(?:_[a-z0-9]+)+)"`)
+	metricInSource = regexp.MustCompile(
+		`(?i)(?:\b(?:counter|gauge)\(|\bName: +|NewDesc\()"((?:dengine_)?[a-z]+(?:_[a-z0-9]+)+)"`,
+	)
 )
 
 // families maps metric names to their descriptions.
@@ -251,7 +256,12 @@ func TestReferenceOfMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	withTokens := []string{"--tokens", tokens}
-	c := harness.Start(t, harness.Options{NodeArgs: slices.Concat(patient, withTokens), LBArgs: withTokens, TLS: true, Bank: true})
+	c := harness.Start(t, harness.Options{
+		NodeArgs: slices.Concat(patient, withTokens),
+		LBArgs:   withTokens,
+		TLS:      true,
+		Bank:     true,
+	})
 
 	c.Put("a", "v")
 	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // route metrics only appear after the first request

@@ -91,7 +91,14 @@ func goShop(t *testing.T, port string) *exec.Cmd {
 	if err != nil {
 		t.Fatal(err)
 	}
-	source := strings.NewReplacer("package client_test", "package main", "func Example()", "func main()", "3000", port).Replace(string(text))
+	source := strings.NewReplacer(
+		"package client_test",
+		"package main",
+		"func Example()",
+		"func main()",
+		"3000",
+		port,
+	).Replace(string(text))
 
 	program := filepath.Join(t.TempDir(), "shop")
 	if err := os.WriteFile(program+".go", []byte(source), 0o600); err != nil {

@@ -33,12 +33,8 @@ func TestStopWithoutMajority(t *testing.T) {
 	for _, p := range followers {
 		p.Kill()
 	}
-	if code := leader.Stop(); code != 0 {
-		t.Errorf("stop without a majority: got exit code %d, want 0", code)
-	}
-	if a := <-wrote; a.Status != http.StatusGatewayTimeout || a.Header.Get("Dengine-Outcome") != "unknown" {
-		t.Errorf("the write in flight: got %+v, want 504 with outcome unknown", a)
-	}
+	stopCleanly(t, leader)
+	wantOutcome(t, "in-flight write", <-wrote, http.StatusGatewayTimeout, "unknown")
 }
 
 // On shutdown, the leader must commit its pending entries before transferring leadership, or their
@@ -54,9 +50,7 @@ func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 
 	w := startClients(c, leader.HTTP, load.Profile{Writers: writers}) // unthrottled, to keep writes in flight
 	w.progress(100)
-	if code := leader.Stop(); code != 0 {
-		t.Errorf("stop of the leader: got exit code %d, want 0", code)
-	}
+	stopCleanly(t, leader)
 	w.End()
 
 	rejected := 0

@@ -29,7 +29,10 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	harness.Until(t, "a second of load", func() bool { return strings.Contains(seen.String(), "requests") })
 
 	out := u.run("partition leader")
-	m := regexp.MustCompile(`^(n\d) is cut off from .*, the balancer and all clients\nto connect from that side, use (\S+)\n`).FindStringSubmatch(out)
+	partitionRE := regexp.MustCompile(
+		`^(n\d) is cut off from .*, the balancer and all clients\nto connect from that side, use (\S+)\n`,
+	)
+	m := partitionRE.FindStringSubmatch(out)
 	if m == nil {
 		t.Fatalf("partition leader printed %q, want the isolated node's name and address", out)
 	}
@@ -77,8 +80,20 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		Requests, Errors int
 		Writes           struct{ Acknowledged, Lost, Doubled int }
 	}
-	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil || total.Errors > 0 || total.Writes.Acknowledged == 0 || total.Writes.Lost+total.Writes.Doubled > 0 {
-		t.Errorf("total of the load: got %v, %+v, want acknowledged writes, no errors, and none lost or doubled:\n%s", err, total, seen.String())
+	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil {
+		t.Fatalf("parse load summary: %v\n%s", err, seen.String())
+	}
+	if total.Errors > 0 {
+		t.Errorf("failed requests = %d, want 0:\n%s", total.Errors, seen.String())
+	}
+	if total.Writes.Acknowledged == 0 {
+		t.Error("no writes were acknowledged")
+	}
+	if total.Writes.Lost > 0 {
+		t.Errorf("lost writes = %d, want 0", total.Writes.Lost)
+	}
+	if total.Writes.Doubled > 0 {
+		t.Errorf("duplicated writes = %d, want 0", total.Writes.Doubled)
 	}
 	u.Down()
 }
@@ -91,7 +106,12 @@ func TestUpDemo(t *testing.T) {
 		t.Fatalf("dengine-up demo failed: %v\n%s", err, out)
 	}
 
-	for _, line := range []string{`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`, `failed +0\b.*`, `acknowledged writes lost +0\b.*`, `applied twice +0\b.*`} {
+	for _, line := range []string{
+		`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`,
+		`failed +0\b.*`,
+		`acknowledged writes lost +0\b.*`,
+		`applied twice +0\b.*`,
+	} {
 		if !regexp.MustCompile(`(?m)` + line).Match(out) {
 			t.Errorf("demo output does not match %q:\n%s", line, out)
 		}

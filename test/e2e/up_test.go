@@ -160,8 +160,12 @@ func TestUpTLS(t *testing.T) {
 			}
 
 			address := regexp.MustCompile(`localhost:\d+`).FindString(u.Row("read"))
-			if out := u.sh("curl -s http://" + address + "/kv/username || true"); strings.Contains(out, "alice") || balancer == "dengine" && !strings.Contains(out, "https_only") {
-				t.Errorf("without TLS: got %s, want no value, and https_only from dengine's balancer", out)
+			out := u.sh("curl -s http://" + address + "/kv/username || true")
+			if strings.Contains(out, "alice") {
+				t.Errorf("plaintext read returned the value, want it rejected: %s", out)
+			}
+			if balancer == "dengine" && !strings.Contains(out, "https_only") {
+				t.Errorf("plaintext read = %q, want an https_only error", out)
 			}
 
 			if out := u.run("add"); !strings.Contains(out, "n2 has caught up and is now a voter") {

@@ -32,9 +32,7 @@ func TestRollingUpgrade(t *testing.T) {
 			addIsRejected(c, c.Nodes[i:])
 			w.progress(50)
 		}
-		if code := p.Stop(); code != 0 {
-			t.Errorf("%s exits with code %d, want 0", p.Name, code)
-		}
+		stopCleanly(t, p)
 		p.Setenv(newerVersion)
 		p.Start()
 		c.WaitReady()
@@ -50,17 +48,23 @@ func TestRollingUpgrade(t *testing.T) {
 	joiner.Start()
 	harness.Eventually(t, "n4 to be rejected", func() error {
 		r, err := c.Role(joiner)
-		if err == nil && !strings.Contains(r.Reason, "n4 is running an older version") {
-			err = errors.New(r.Reason)
+		if err != nil {
+			return err
 		}
-		return err
+		if want := "n4 is running an older version"; !strings.Contains(r.Reason, want) {
+			return fmt.Errorf("reason = %q, want it to contain %q", r.Reason, want)
+		}
+		return nil
 	})
 
 	member.Stop()
 	member.Setenv(olderVersion)
 	member.Start()
-	if code := member.Wait(); code == 0 || !strings.Contains(member.RunLog(), "data directory "+member.Dir+": cannot read log entry") {
-		t.Errorf("%s runs the older version on newer data, and exits with code %d", member.Name, code)
+	if member.Wait() == 0 {
+		t.Errorf("downgraded node %s exited with code 0, want a failure", member.Name)
+	}
+	if want := "data directory " + member.Dir + ": cannot read log entry"; !strings.Contains(member.RunLog(), want) {
+		t.Errorf("downgraded node %s did not log %q", member.Name, want)
 	}
 	w.progress(50)
 
@@ -121,11 +125,14 @@ func addIsRejected(c *harness.Cluster, older []*harness.Process) {
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
 		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
 		var refused *admin.Error
-		if err == nil || !errors.As(err, &refused) || refused.Code == "old_versions" && !strings.Contains(err.Error(), ": "+strings.Join(names, ", ")+"; ") {
-			c.T.Fatalf("older members: %q; add n4: %v", names, err)
+		if !errors.As(err, &refused) {
+			c.T.Fatalf("Add(n4) = %v, want it rejected because %q", err, names)
 		}
-		if refused.Code != "old_versions" { // a busy machine may have lost its leader
-			return err
+		if refused.Code != "old_versions" {
+			return err // on a busy machine, there may briefly be no leader
+		}
+		if want := ": " + strings.Join(names, ", ") + "; "; !strings.Contains(err.Error(), want) {
+			c.T.Fatalf("Add(n4) = %v, want an error containing %q", err, want)
 		}
 		return nil
 	})

@@ -40,9 +40,10 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 	pid := 0
 	harness.Eventually(t, "the child to write its PID", func() error {
 		b, err := os.ReadFile(filepath.Join(dir, "child"))
-		if err == nil {
-			pid, err = strconv.Atoi(strings.TrimSpace(string(b)))
+		if err != nil {
+			return err
 		}
+		pid, err = strconv.Atoi(strings.TrimSpace(string(b)))
 		return err
 	})
 
@@ -69,14 +70,20 @@ func TestProgramFailsAndCleansUp(t *testing.T) {
 			p.Cleanup(func() { order = append(order, "inner") })
 			p.Fatalf("broke at %d", 7)
 		})
-		if problem != "broke at 7" || p.Failed() {
-			t.Errorf("failed part: got problem %q, outer failed %t, want \"broke at 7\" and false", problem, p.Failed())
+		if want := "broke at 7"; problem != want {
+			t.Errorf("Run() = %q, want %q", problem, want)
+		}
+		if p.Failed() {
+			t.Error("a failure inside Run also failed the parent Program")
 		}
 		p.Errorf("deliberate failure")
 	})
 
-	if code != 1 || strings.Join(order, " ") != "inner outer" {
-		t.Errorf("failed program: got code %d, clean-ups %v, want code 1 and inner before outer", code, order)
+	if code != 1 {
+		t.Errorf("exit code = %d, want 1", code)
+	}
+	if got, want := strings.Join(order, " "), "inner outer"; got != want {
+		t.Errorf("cleanup order = %q, want %q", got, want)
 	}
 	if !strings.Contains(out.String(), "part: broke at 7") {
 		t.Errorf("output = %q, want it to contain \"part: broke at 7\"", out.String())
@@ -101,8 +108,11 @@ func TestProgramInterrupted(t *testing.T) {
 	})
 
 	p1 := <-started
-	if code != 130 || p1.Running() {
-		t.Errorf("interrupted program: got code %d, the child runs: %t, want 130 and false", code, p1.Running())
+	if code != 130 {
+		t.Errorf("exit code = %d, want 130", code)
+	}
+	if p1.Running() {
+		t.Error("child is still running after Main returned")
 	}
 
 	p1.Start()
@@ -129,7 +139,8 @@ func TestVersion(t *testing.T) {
 	if _, err := harness.Version("sh", "-c", "exit 1"); err == nil || !strings.Contains(err.Error(), "prints nothing") {
 		t.Errorf("Version of a silent program: got %v, want a \"prints nothing\" error", err)
 	}
-	if _, err := harness.Version("no-such-program"); err == nil || !strings.Contains(err.Error(), "no-such-program is not installed") {
+	_, err := harness.Version("no-such-program")
+	if err == nil || !strings.Contains(err.Error(), "no-such-program is not installed") {
 		t.Errorf("Version of a missing program: got %v, want a \"not installed\" error", err)
 	}
 }

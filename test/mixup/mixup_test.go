@@ -183,7 +183,8 @@ func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) b
 		isRight = false
 	}
 	if !isRight {
-		tr.t.Errorf("%s %s: got status %d, %v and the body %.80q, %v", name, tag, resp.StatusCode, resp.Header, body, err)
+		tr.t.Errorf("%s request %s: got status %d, body %.80q, read error %v, headers %v; want status %d, body %.80q",
+			name, tag, resp.StatusCode, body, err, resp.Header, k.status, want)
 	}
 
 	if (err != nil) == k.isBroken {
@@ -238,10 +239,10 @@ func startBalancer(t *testing.T, c *harness.Cluster) string {
 func TestNoClientGetsAnothersBytes(t *testing.T) {
 	programs := t.TempDir()
 	self, err := os.Executable()
-	if err == nil {
-		err = os.Symlink(self, filepath.Join(programs, "dengine-node"))
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(self, filepath.Join(programs, "dengine-node")); err != nil {
 		t.Fatal(err)
 	}
 

@@ -18,8 +18,12 @@ import (
 func TestCodesAndPathsAreDocumented(t *testing.T) {
 	t.Parallel()
 	doc := ""
-	for _, file := range []string{"../../docs/reference/api.md", "../../docs/reference/admin-api.md", "../../docs/reference/errors.md",
-		"../../node/internal/httpapi/DESIGN.md"} {
+	for _, file := range []string{
+		"../../docs/reference/api.md",
+		"../../docs/reference/admin-api.md",
+		"../../docs/reference/errors.md",
+		"../../node/internal/httpapi/DESIGN.md",
+	} {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -68,8 +72,11 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 		}
 	}
 
-	if len(rows) == 0 || len(paths) == 0 {
-		t.Errorf("found %d error codes in docs/reference and %d paths in the source", len(rows), len(paths))
+	if len(rows) == 0 {
+		t.Error("found no error codes in docs/reference")
+	}
+	if len(paths) == 0 {
+		t.Error("found no paths in the source")
 	}
 }
 

@@ -19,7 +19,9 @@ var (
 	version = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
 
 	goFile      = regexp.MustCompile(`\b[\w/]+\.go\b`)
-	projectPath = regexp.MustCompile(`^(?:bench|client|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`)
+	projectPath = regexp.MustCompile(
+		`^(?:bench|client|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`,
+	)
 	// goNameRE matches identifiers that contain a capital letter, such as Open and kv.Machine,
 	// optionally followed by arguments.
 	goName     = regexp.MustCompile(`^((?:\w+\.)*[A-Za-z]*[A-Z][a-z]\w*(?:\.\w+)*)(?:\(.*\))?$`)

@@ -68,7 +68,10 @@ var importRules = []rule{
 		"the state machine must be deterministic, so it cannot use the clock, I/O or Raft"},
 	{"node/internal/disk/datadir", []string{raft, module + "node/internal/kv", "net"},
 		"the data directory is opened before Raft starts, and by commands that do not run Raft"},
-	{"node/internal/disk/storage", []string{module + "node/internal/kv", module + "node/internal/consensus/internal/membership", "net"}, "it stores log entries without knowing what they mean (the state machine) or where they come from (the transport)"},
+	{"node/internal/disk/storage", []string{
+		module + "node/internal/kv", module + "node/internal/consensus/internal/membership", "net",
+	},
+		"storage treats log entries as opaque and does not care where they came from"},
 	{"lb", []string{module + "node", module + "launcher", module + "internal/program/settings", raft, cliLib},
 		"the balancer treats nodes as plain HTTP addresses so that it works with any service"},
 	{"lb/internal/stream", []string{module + "internal/http/httpserver", module + "lb/internal/proxy"},
@@ -77,7 +80,11 @@ var importRules = []rule{
 		"benchmarks reuse the test harness and faults, so shared code belongs in test"},
 	{"test/chaos/history", []string{module, raft, "net", "os"},
 		"it is shared by the workload and the checker, so it must not depend on either"},
-	{"test/chaos/checker", []string{module + "test/harness", module + "internal/load/noretry", module + "test/chaos/nemesis", module + "test/chaos/workload", "net", "os"}, "the checker is a pure function, so that tests are tables of histories"},
+	{"test/chaos/checker", []string{
+		module + "test/harness", module + "internal/load/noretry",
+		module + "test/chaos/nemesis", module + "test/chaos/workload", "net", "os",
+	},
+		"the checker is a pure function, which allows table-driven tests"},
 	{"test/chaos/nemesis", []string{module + "test/chaos/checker", module + "test/chaos/workload"},
 		"faults must be independent of client behaviour"},
 	{"test/chaos/workload", []string{module + "test/chaos/nemesis"},
@@ -86,18 +93,31 @@ var importRules = []rule{
 		"the harness runs the real binaries, as users do"},
 	{"lb/internal/policy", []string{module, raft, "go.uber.org/zap", "net", "os", "sync"},
 		"decisions are pure functions, which allows table-driven tests"},
-	{"launcher", []string{module + "node", module + "lb", module + "internal/program/settings", module + "test/harness", raft, cliLib}, "the launcher knows nodes and the balancer only as programs, so that it can start HAProxy instead of the balancer"},
+	{"launcher", []string{
+		module + "node", module + "lb", module + "internal/program/settings", module + "test/harness", raft, cliLib,
+	},
+		"the launcher treats nodes and the balancer as external programs so that it can substitute HAProxy"},
 	{"launcher/internal/plan", []string{module, "os", "time"},
 		"a plan is a pure function of its input, so that tests can compare whole plans"},
-	{"launcher/internal/process", []string{module + "healthcheck", module + "internal", module + "launcher/internal/monitor", module + "launcher/internal/report"}, "it starts and stops programs of any kind"},
-	{"launcher/internal/monitor", []string{module + "launcher/internal/cluster", module + "launcher/internal/clusterdir", "os"}, "events follow from what is observed, and not from how the cluster was started"},
+	{"launcher/internal/process", []string{
+		module + "healthcheck", module + "internal",
+		module + "launcher/internal/monitor", module + "launcher/internal/report",
+	},
+		"it manages arbitrary processes"},
+	{"launcher/internal/monitor", []string{
+		module + "launcher/internal/cluster", module + "launcher/internal/clusterdir", "os",
+	},
+		"events are derived from observations, not from how the cluster was started"},
 	{"launcher/internal/control", []string{module + "launcher/internal/cluster", module + "launcher/internal/clusterdir"},
 		"subcommands reach the running dengine-up only through its socket"},
 	{"cmd", []string{"github.com/hanwen/go-fuse"},
 		"FUSE is only for power failure tests"},
 	{"cmd/dengine-node", []string{module + "lb", module + "launcher", module + "cmd", module + "test", module + "bench"},
 		"each binary must link only its own component"},
-	{"cmd/dengine-lb", []string{module + "node", module + "launcher", module + "cmd", module + "test", module + "bench", raft}, "a program contains its own package and no other"},
+	{"cmd/dengine-lb", []string{
+		module + "node", module + "launcher", module + "cmd", module + "test", module + "bench", raft,
+	},
+		"each binary must link only its own component"},
 	{"cmd/dengine-up", []string{module + "node", module + "lb", module + "cmd", module + "test", module + "bench", raft},
 		"each binary must link only its own component"},
 }
@@ -124,7 +144,9 @@ func TestImports(t *testing.T) {
 	for _, r := range importRules {
 		found := false
 		for _, p := range packages {
-			if p.ImportPath != module+r.directory && (r.directory == "node/internal/kv" || !strings.HasPrefix(p.ImportPath, module+r.directory+"/")) {
+			// The rule for kv does not extend to its subpackages.
+			inSubtree := r.directory != "node/internal/kv" && strings.HasPrefix(p.ImportPath, module+r.directory+"/")
+			if p.ImportPath != module+r.directory && !inSubtree {
 				continue
 			}
 			found = true
@@ -218,7 +240,9 @@ func TestRulesFindDependencies(t *testing.T) {
 	}
 }
 
-var goList = sync.OnceValues(exec.Command("go", "list", "-json=ImportPath,Name,Dir,GoFiles,Imports,Deps,TestImports,XTestImports", module+"...").Output)
+var goList = sync.OnceValues(
+	exec.Command("go", "list", "-json=ImportPath,Name,Dir,GoFiles,Imports,Deps,TestImports,XTestImports", module+"...").Output,
+)
 
 // listPackages returns every package in the module.
 func list(t *testing.T) []pkg {
