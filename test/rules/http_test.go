@@ -30,7 +30,7 @@ var httpRules = []struct {
 }
 
 func TestUseOfHTTP(t *testing.T) {
-	inPrograms := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http1|mux|httpserver|protocol|sock)|healthcheck)/`)
+	inPrograms := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http|protocol|network/sock)|healthcheck)/`)
 	for _, rule := range httpRules {
 		if !rule.forbidden.MatchString(rule.example) {
 			t.Errorf("pattern %s does not match %s", rule.forbidden, rule.example)
