@@ -28,40 +28,40 @@ import (
 )
 
 // maxFetchedBytes is the most data that the browser may download during a test.
-const mostBytes = 200 << 10
+const maxFetchedBytes = 200 << 10
 
 // Use the page's buttons to take down successive leaders under write load. The page must show each
 // new leader, with no failed writes or browser errors.
-func TestFailoverOnThePage(t *testing.T) {
+func TestPageShowsFailover(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
 
-	url, api := startUp(t)
-	wrote := writeOn(t, api)
-	b := open(t, chromium, url)
-	leader := b.leaderAfter("none")
+	url, api := startLauncher(t)
+	acked := startWriters(t, api)
+	b := openBrowser(t, chromium, url)
+	leader := b.waitForNewLeader("none")
 	// Wait for a few seconds of chart data.
 	b.waitFor(`document.querySelectorAll("svg path.write")[0].getAttribute("d").length > 60`)
-	b.shoot("before")
+	b.screenshot("before")
 
 	for _, button := range []string{"Cut off", "Pause", "Kill"} {
 		b.waitFor(`(window.clicked = window.shown = 0) === 0`)
 		b.do(chromedp.Click(fmt.Sprintf(`[aria-label="%s %s"]`, button, leader)))
-		next := b.leaderAfter(leader)
+		next := b.waitForNewLeader(leader)
 		b.waitFor(`/` + next + ` took over from ` + leader + ` .*\. No request failed/` +
 			`.test(document.querySelector("#failover-text").textContent)`)
 
-		seen, err := chromedp.Run(b.ctx, chromedp.Evaluate[int](`window.shown - window.clicked`))
+		delayMillis, err := chromedp.Run(b.ctx, chromedp.Evaluate[int](`window.shown - window.clicked`))
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Logf("%s: headline changed %d ms after the click; the slowest write took %s",
-			button, seen, b.text("#failover-figure"))
+			button, delayMillis, b.text("#failover-figure"))
 		if button == "Kill" {
-			b.shoot("after")
+			b.screenshot("after")
 		}
 
 		// The buttons must also be usable from the keyboard.
@@ -74,10 +74,10 @@ func TestFailoverOnThePage(t *testing.T) {
 	b.waitFor(`!document.querySelector("#charts").getAttribute("aria-valuetext").startsWith("now")`)
 	b.do(chromedp.KeyEvent(kb.End))
 
-	b.do(dark(true))
-	b.shoot("dark")
+	b.do(setDarkMode(true))
+	b.screenshot("dark")
 
-	b.do(dark(false), chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
+	b.do(setDarkMode(false), chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
 	b.waitFor(`document.documentElement.scrollWidth <= 390`)
 	// The latest event must be labelled even when others are nearby, and labels must not overlap.
 	b.waitFor(`document.querySelector("svg text.name").textContent.endsWith("→ ` + leader + `")`)
@@ -85,9 +85,9 @@ func TestFailoverOnThePage(t *testing.T) {
 		.map(t => t.getBoundingClientRect())
 		.every((a, i, all) => all.every((b, j) => i === j || !a.width || !b.width ||
 			a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top))`)
-	b.shoot("phone")
+	b.screenshot("phone")
 
-	if n := wrote.Load(); n == 0 {
+	if n := acked.Load(); n == 0 {
 		t.Error("no write was acknowledged")
 	}
 	b.mu.Lock()
@@ -95,8 +95,8 @@ func TestFailoverOnThePage(t *testing.T) {
 	for _, c := range b.errors {
 		t.Errorf("browser error: %s", c)
 	}
-	if b.fetched == 0 || b.fetched > mostBytes {
-		t.Errorf("browser fetched %d bytes, want between 1 and %d", b.fetched, mostBytes)
+	if b.fetchedBytes == 0 || b.fetchedBytes > maxFetchedBytes {
+		t.Errorf("browser fetched %d bytes, want between 1 and %d", b.fetchedBytes, maxFetchedBytes)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestLatencyChartShowsIsolatedRequest(t *testing.T) {
 		const hits = document.elementsFromPoint(box.x + box.width / 2, box.y + box.height / 2);
 		return box.width >= 4 && hits.includes(shape);
 	})`)
-	b.shoot("isolated")
+	b.screenshot("isolated")
 }
 
 func TestPageExplainsMissingMajority(t *testing.T) {
@@ -132,7 +132,7 @@ func TestPageExplainsMissingMajority(t *testing.T) {
 	b.waitFor(`document.querySelector("#subline").textContent.includes("needs a majority: 2 of its 3 voters")`)
 	b.waitFor(`document.querySelector("#nodes").textContent.includes("Not ready")`)
 	b.waitFor(`document.querySelector('[aria-label="Bring back n3"]').hidden`)
-	b.shoot("minority")
+	b.screenshot("minority")
 
 	press("Bring back n1")
 	b.waitFor(`document.querySelector("#subline").textContent.startsWith("2 of 3 nodes are serving. Term")`)
@@ -146,15 +146,15 @@ func openCluster(t *testing.T) (b *browser, api string) {
 		t.Skipf("NOT TESTED: %v", err)
 	}
 
-	page, api := startUp(t)
-	b = open(t, chromium, page)
+	page, api := startLauncher(t)
+	b = openBrowser(t, chromium, page)
 	b.waitFor(`document.querySelector("#subline").textContent.startsWith("All 3 nodes are serving")`)
 	return b, api
 }
 
 // When the backend is an ordinary web application, the page must not mention Raft terms or nodes.
 // Long paths and headers must not break the mobile layout.
-func TestPageOfAnyService(t *testing.T) {
+func TestPageOmitsRaftDetailsForOtherServices(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
 	if err != nil {
@@ -182,7 +182,7 @@ func TestPageOfAnyService(t *testing.T) {
 		return resp.Body.Close()
 	})
 
-	b := open(t, chromium, page)
+	b := openBrowser(t, chromium, page)
 	b.do(chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
 	b.waitFor(`document.querySelector("#slow").textContent.includes("longlong")`)
 	b.waitFor(`document.querySelector("#slow").scrollWidth <= document.querySelector("#slow").clientWidth &&
@@ -194,7 +194,7 @@ func TestPageOfAnyService(t *testing.T) {
 			t.Errorf("page unexpectedly contains %q:\n%s", word, text)
 		}
 	}
-	b.shoot("application")
+	b.screenshot("application")
 
 	b.waitFor(`document.querySelector("h1").textContent.endsWith(" is the leader") &&
 		!document.body.classList.contains("trouble")`)
@@ -204,7 +204,7 @@ func TestPageOfAnyService(t *testing.T) {
 
 // In TCP mode, the page counts connections instead of requests and shows how many were held during
 // a failover.
-func TestPageOfDatabases(t *testing.T) {
+func TestPageShowsConnectionsInTCPMode(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
 	if err != nil {
@@ -241,7 +241,7 @@ func TestPageOfDatabases(t *testing.T) {
 		}
 	}
 
-	b := open(t, chromium, page)
+	b := openBrowser(t, chromium, page)
 	b.waitFor(`document.querySelector("h1").textContent === "pg1 is the primary"`)
 	connect()
 	b.waitFor(`document.querySelector("#nodes").textContent.includes("1 open connection")`)
@@ -254,7 +254,7 @@ func TestPageOfDatabases(t *testing.T) {
 	primary.Store(2)
 	b.waitFor(`/^pg2 took over from pg1 .*\. There was no primary for .* No new connection failed, 1 waited\.$/
 		.test(document.querySelector("#failover-text").textContent)`)
-	b.shoot("databases")
+	b.screenshot("databases")
 
 	text := b.text("body")
 	for _, word := range []string{"undefined", "lead", "request", "node", "term "} {
@@ -269,7 +269,7 @@ func TestPageOfDatabases(t *testing.T) {
 func startBalancer(t *testing.T, args ...string) (page, api string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
-	balancer := exec.Command(filepath.Join(build(t), "dengine-lb"),
+	balancer := exec.Command(filepath.Join(buildPrograms(t), "dengine-lb"),
 		append(args, "--listen", ports[0], "--admin-listen", ports[1])...)
 	if err := balancer.Start(); err != nil {
 		t.Fatal(err)
@@ -279,12 +279,12 @@ func startBalancer(t *testing.T, args ...string) (page, api string) {
 }
 
 // buildPrograms builds the binaries and returns the directory that contains them.
-func build(t *testing.T) string {
+func buildPrograms(t *testing.T) string {
 	t.Helper()
 	bin := t.TempDir()
-	build := exec.Command("go", "build", "-o", bin, "./cmd/...")
-	build.Dir = filepath.Join("..", "..")
-	if out, err := build.CombinedOutput(); err != nil {
+	cmd := exec.Command("go", "build", "-o", bin, "./cmd/...")
+	cmd.Dir = filepath.Join("..", "..")
+	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
 	return bin
@@ -292,9 +292,9 @@ func build(t *testing.T) string {
 
 // startLauncher runs dengine-up for the duration of the test. It returns the live page's URL, as
 // printed at startup, and the API's base URL.
-func startUp(t *testing.T) (page, api string) {
+func startLauncher(t *testing.T) (page, api string) {
 	t.Helper()
-	up := harness.NewLauncher(t, build(t))
+	up := harness.NewLauncher(t, buildPrograms(t))
 	up.Start("--faults")
 	up.AwaitReady()
 	return strings.Fields(up.Row("live page"))[0], fmt.Sprintf("http://localhost:%d", 8080+up.Offset)
@@ -302,11 +302,11 @@ func startUp(t *testing.T) (page, api string) {
 
 // startWriters writes in the background until the test finishes, and returns a counter of
 // acknowledged writes. Any error fails the test.
-func writeOn(t *testing.T, api string) *atomic.Int64 {
+func startWriters(t *testing.T, api string) *atomic.Int64 {
 	t.Helper()
-	var wrote atomic.Int64
+	var acked atomic.Int64
 	var clients sync.WaitGroup
-	ctx, stop := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(context.Background())
 	for i := range 4 {
 		clients.Go(func() {
 			client := &http.Client{Transport: new(http.Transport)}
@@ -331,13 +331,13 @@ func writeOn(t *testing.T, api string) *atomic.Int64 {
 					t.Errorf("background write: status = %d, want 200", resp.StatusCode)
 					return
 				}
-				wrote.Add(1)
+				acked.Add(1)
 			}
 		})
 	}
 
-	t.Cleanup(func() { stop(); clients.Wait() })
-	return &wrote
+	t.Cleanup(func() { cancel(); clients.Wait() })
+	return &acked
 }
 
 // A browser controls a single Chromium tab.
@@ -345,12 +345,12 @@ type browser struct {
 	t   *testing.T
 	ctx context.Context
 
-	mu      sync.Mutex
-	errors  []string
-	fetched int
+	mu           sync.Mutex
+	errors       []string
+	fetchedBytes int
 }
 
-func open(t *testing.T, chromium, url string) *browser {
+func openBrowser(t *testing.T, chromium, url string) *browser {
 	t.Helper()
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.WindowSize(1280, 900),
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
@@ -358,10 +358,10 @@ func open(t *testing.T, chromium, url string) *browser {
 		options = append(options, chromedp.NoSandbox) // required when running as root
 	}
 
-	ctx, end := chromedp.NewExecAllocator(context.Background(), options...)
-	t.Cleanup(end)
-	ctx, end = chromedp.NewContext(ctx)
-	t.Cleanup(end)
+	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
+	t.Cleanup(cancel)
+	ctx, cancel = chromedp.NewContext(ctx)
+	t.Cleanup(cancel)
 
 	b := &browser{t: t}
 	// Listen also launches the browser.
@@ -376,15 +376,15 @@ func open(t *testing.T, chromium, url string) *browser {
 		case *log.EventEntryAdded:
 			b.errors = append(b.errors, e.Entry.Text+" "+e.Entry.URL)
 		case *network.EventDataReceived:
-			b.fetched += int(e.DataLength)
+			b.fetchedBytes += int(e.DataLength)
 		}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	b.ctx, end = context.WithTimeout(ctx, 2*harness.Patience)
-	t.Cleanup(end)
+	b.ctx, cancel = context.WithTimeout(ctx, 2*harness.Patience)
+	t.Cleanup(cancel)
 	b.do(chromedp.Navigate(url))
 	b.waitFor(`addEventListener("click", () => window.clicked = Date.now(), true) === undefined`)
 	b.waitFor(`new MutationObserver(() => window.shown ||= Date.now())
@@ -403,8 +403,8 @@ func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
 func (b *browser) waitFor(expression string) {
 	b.t.Helper()
 	harness.Eventually(b.t, expression, func() error {
-		is, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool](expression))
-		if err != nil || is {
+		ok, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool](expression))
+		if err != nil || ok {
 			return err
 		}
 		return fmt.Errorf("the page shows:\n%s", b.text("body"))
@@ -412,10 +412,10 @@ func (b *browser) waitFor(expression string) {
 }
 
 // waitForNewLeader waits until the page shows a leader other than previous, and returns its name.
-func (b *browser) leaderAfter(last string) string {
+func (b *browser) waitForNewLeader(previous string) string {
 	b.t.Helper()
 	b.waitFor(`/^n\d is the leader$/.test(document.querySelector("h1").textContent) &&
-		!document.querySelector("h1").textContent.startsWith("` + last + `")`)
+		!document.querySelector("h1").textContent.startsWith("` + previous + `")`)
 	return strings.TrimSuffix(b.text("h1"), " is the leader")
 }
 
@@ -429,9 +429,9 @@ func (b *browser) text(selector string) string {
 }
 
 // setDarkMode returns an action that sets the browser's preferred colour scheme.
-func dark(is bool) chromedp.Action[chromedp.Void] {
+func setDarkMode(dark bool) chromedp.Action[chromedp.Void] {
 	scheme := "light"
-	if is {
+	if dark {
 		scheme = "dark"
 	}
 	return chromedp.Func(func(ctx context.Context, t *chromedp.Target) error {
@@ -443,7 +443,7 @@ func dark(is bool) chromedp.Action[chromedp.Void] {
 }
 
 // screenshot saves a screenshot in the directory named by PAGE_SHOTS, if that variable is set.
-func (b *browser) shoot(name string) {
+func (b *browser) screenshot(name string) {
 	b.t.Helper()
 	dir := os.Getenv("PAGE_SHOTS")
 	if dir == "" {

@@ -20,70 +20,70 @@ import (
 // An incident describes a fault to inject and the alerts that should be firing by the end of the
 // recording.
 type incident struct {
-	name    string
-	options harness.Options
-	writes  int // writes per second
-	disk    int // if nonzero, n1 runs on a disk of this size
-	cause   func(c *harness.Cluster, r *recording)
-	fires   []string
+	name       string
+	options    harness.Options
+	writeRate  int // writes per second
+	diskKiB    int // if nonzero, n1 runs on a disk of this size
+	inject     func(c *harness.Cluster, r *recording)
+	wantAlerts []string
 }
 
 var incidents = []incident{
-	{name: "the majority is lost", writes: 20, options: harness.Options{LBArgs: []string{"--hold-timeout", "5s"}},
-		cause: func(c *harness.Cluster, _ *recording) {
+	{name: "the majority is lost", writeRate: 20, options: harness.Options{LBArgs: []string{"--hold-timeout", "5s"}},
+		inject: func(c *harness.Cluster, _ *recording) {
 			for _, p := range c.Followers() {
 				p.Kill()
 			}
-		}, fires: []string{"DengineNoLeader", "DengineDown", "DengineRequestsFail"}},
-	{name: "a follower lags, since the others do not reach it", writes: 50, options: harness.Options{Relays: true},
-		cause: func(c *harness.Cluster, _ *recording) {
+		}, wantAlerts: []string{"DengineNoLeader", "DengineDown", "DengineRequestsFail"}},
+	{name: "a follower lags, since the others do not reach it", writeRate: 50, options: harness.Options{Relays: true},
+		inject: func(c *harness.Cluster, _ *recording) {
 			c.Net.Sever(c.Net.Around(c.Followers()[0].Name)...)
-		}, fires: []string{"DengineFollowerLags"}},
-	{name: "a disk is slow", writes: 50, options: harness.Options{Faults: true}, cause: func(c *harness.Cluster, _ *recording) {
+		}, wantAlerts: []string{"DengineFollowerLags"}},
+	{name: "a disk is slow", writeRate: 50, options: harness.Options{Faults: true}, inject: func(c *harness.Cluster, _ *recording) {
 		c.Followers()[0].Fault("slow 100ms")
-	}, fires: []string{"DengineDiskSlow"}},
-	{name: "a disk is nearly full", writes: 5, disk: 256 << 10, fires: []string{"DengineDiskNearlyFull"}},
+	}, wantAlerts: []string{"DengineDiskSlow"}},
+	{name: "a disk is nearly full", writeRate: 5, diskKiB: 256 << 10, wantAlerts: []string{"DengineDiskNearlyFull"}},
 	{name: "the quota is nearly full", options: harness.Options{NodeArgs: []string{"--max-data-bytes", "1MiB"}},
-		cause: func(c *harness.Cluster, _ *recording) {
+		inject: func(c *harness.Cluster, _ *recording) {
 			c.Put("large", strings.Repeat("v", 850<<10))
-		}, fires: []string{"DengineQuotaNearlyFull"}},
+		}, wantAlerts: []string{"DengineQuotaNearlyFull"}},
 	{name: "the table of idempotency keys is nearly full", options: harness.Options{NodeEnv: []string{"GOMEMLIMIT=64MiB"}},
-		cause: func(c *harness.Cluster, _ *recording) {
+		inject: func(c *harness.Cluster, _ *recording) {
 			for i := range 5200 { // each entry uses 527 bytes of the 4 MiB table
 				c.Do("PUT", "http://"+c.Front+"/kv/a", "v", fmt.Sprintf("Idempotency-Key: %0255d", i))
 			}
-		}, fires: []string{"DengineTableNearlyFull"}},
-	{name: "the balancer has no backend", cause: func(c *harness.Cluster, _ *recording) {
+		}, wantAlerts: []string{"DengineTableNearlyFull"}},
+	{name: "the balancer has no backend", inject: func(c *harness.Cluster, _ *recording) {
 		for _, p := range c.Nodes {
 			p.Kill()
 		}
-	}, fires: []string{"DengineNoBackend", "DengineNoLeader", "DengineDown"}},
-	{name: "two clusters have a leader", writes: 20, cause: func(c *harness.Cluster, _ *recording) {
+	}, wantAlerts: []string{"DengineNoBackend", "DengineNoLeader", "DengineDown"}},
+	{name: "two clusters have a leader", writeRate: 20, inject: func(c *harness.Cluster, _ *recording) {
 		p := c.Followers()[0]
 		p.Kill()
 		p.Dir += "-new"
 		p.Settings(p.Name, p.Known) // omit the other nodes so that it forms its own cluster
 		p.Start()
-	}, fires: []string{"DengineTwoClusters", "DengineFollowerLags"}},
-	{name: "certificates expire soon", options: harness.Options{TLS: true}, cause: func(c *harness.Cluster, _ *recording) {
+	}, wantAlerts: []string{"DengineTwoClusters", "DengineFollowerLags"}},
+	{name: "certificates expire soon", options: harness.Options{TLS: true}, inject: func(c *harness.Cluster, _ *recording) {
 		const age = 340 * 24 * time.Hour // certificates are valid for 365 days
-		c.Recertify(time.Now().Add(-age), false)
-	}, fires: []string{"DengineCertificateExpires"}},
-	{name: "a rolling restart", writes: 20, cause: func(c *harness.Cluster, r *recording) {
+		c.RotateCerts(time.Now().Add(-age), false)
+	}, wantAlerts: []string{"DengineCertificateExpires"}},
+	{name: "a rolling restart", writeRate: 20, inject: func(c *harness.Cluster, r *recording) {
 		for _, p := range append(c.Nodes, c.LB) {
 			p.Stop()
-			r.await(2)
+			r.waitForScrapes(2)
 			p.Start()
 			c.WaitReady()
-			r.await(1)
+			r.waitForScrapes(1)
 		}
 	}},
 }
 
 const (
-	scrapeEvery = 15 * time.Second // matches deploy/prometheus.yml
-	scrapes     = 24
-	before      = 4
+	scrapeInterval     = 15 * time.Second // matches deploy/prometheus.yml
+	totalScrapes       = 24
+	scrapesBeforeFault = 4
 )
 
 // TestRecordAlerts regenerates deploy/alerts_test.yml. Run it after changing an alert or a metric
@@ -95,10 +95,10 @@ func TestRecordAlerts(t *testing.T) {
 
 	parts := make([]string, len(incidents))
 	t.Run("clusters", func(t *testing.T) {
-		for i, s := range incidents {
-			t.Run(s.name, func(t *testing.T) {
+		for i, inc := range incidents {
+			t.Run(inc.name, func(t *testing.T) {
 				t.Parallel()
-				parts[i] = s.record(t)
+				parts[i] = inc.record(t)
 			})
 		}
 	})
@@ -107,69 +107,69 @@ func TestRecordAlerts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, s := range incidents {
+	for i, inc := range incidents {
 		if parts[i] == "" {
-			_, part, _ := strings.Cut(string(old), beginPart(s.name))
+			_, part, _ := strings.Cut(string(old), sectionHeader(inc.name))
 			part, _, _ = strings.Cut(part, "  - name: ")
-			parts[i] = beginPart(s.name) + part
+			parts[i] = sectionHeader(inc.name) + part
 		}
 	}
 
-	head := "# Metrics from clusters with faults, and the alerts that must fire. TestRecordAlerts records this file again.\n" +
+	header := "# Metrics from clusters with faults, and the alerts that must fire. TestRecordAlerts records this file again.\n" +
 		"rule_files: [alerts.yml]\nevaluation_interval: 15s\ntests:\n"
-	if err := os.WriteFile("../../deploy/alerts_test.yml", []byte(head+strings.Join(parts, "")), 0o644); err != nil {
+	if err := os.WriteFile("../../deploy/alerts_test.yml", []byte(header+strings.Join(parts, "")), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // record reproduces the incident on a new cluster and returns its section of the test file.
-func (s incident) record(t *testing.T) string {
+func (inc incident) record(t *testing.T) string {
 	var disks *harness.SmallDisks
-	if s.disk > 0 {
+	if inc.diskKiB > 0 {
 		disks = harness.NewSmallDisks(t)
 	}
-	c := harness.Prepare(t, s.options)
-	if s.disk > 0 {
-		disks.Mount(c.Nodes[0].Dir, s.disk)
+	c := harness.Prepare(t, inc.options)
+	if inc.diskKiB > 0 {
+		disks.Mount(c.Nodes[0].Dir, inc.diskKiB)
 	}
 	for _, p := range c.All() {
 		p.Start()
 	}
 	c.WaitReady()
 
-	if s.writes > 0 {
-		t.Cleanup(load.Start(c.Front, nil, load.Profile{Writers: 8, Rate: s.writes}).End)
+	if inc.writeRate > 0 {
+		t.Cleanup(load.Start(c.Front, nil, load.Profile{Writers: 8, Rate: inc.writeRate}).End)
 	}
 	r := newRecording(t, c)
-	r.await(before)
+	r.waitForScrapes(scrapesBeforeFault)
 
-	if s.disk > 0 {
+	if inc.diskKiB > 0 {
 		disks.Leave(c.Nodes[0].Dir, 1<<10)
 	}
-	if s.cause != nil {
-		s.cause(c, r)
+	if inc.inject != nil {
+		inc.inject(c, r)
 	}
 
 	r.wait()
-	return r.text(s)
+	return r.format(inc)
 }
 
 // A recording collects a cluster's metrics at regular intervals.
 type recording struct {
 	c     *harness.Cluster
 	names map[string]bool // metrics referenced by the alerts
-	began time.Time
+	start time.Time
 
-	mu     sync.Mutex
-	taken  int
-	values map[string][]string // samples per series; a missing sample is ""
-	done   chan struct{}
+	mu         sync.Mutex
+	numScrapes int
+	values     map[string][]string // samples per series; a missing sample is ""
+	done       chan struct{}
 }
 
 func newRecording(t *testing.T, c *harness.Cluster) *recording {
 	r := &recording{
 		c:      c,
-		began:  time.Now(),
+		start:  time.Now(),
 		names:  make(map[string]bool),
 		values: make(map[string][]string),
 		done:   make(chan struct{}),
@@ -182,9 +182,9 @@ func newRecording(t *testing.T, c *harness.Cluster) *recording {
 
 	go func() {
 		defer close(r.done)
-		tick := time.NewTicker(scrapeEvery)
+		tick := time.NewTicker(scrapeInterval)
 		defer tick.Stop()
-		for r.take(); r.count() < scrapes; r.take() {
+		for r.scrapeAll(); r.count() < totalScrapes; r.scrapeAll() {
 			<-tick.C
 		}
 	}()
@@ -192,15 +192,15 @@ func newRecording(t *testing.T, c *harness.Cluster) *recording {
 }
 
 // scrapeAll records one set of samples from every process.
-func (r *recording) take() {
-	var now []series
+func (r *recording) scrapeAll() {
+	var current []series
 	for _, p := range r.c.All() {
-		now = append(now, scrape(r.c, p)...)
+		current = append(current, scrape(r.c, p)...)
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, s := range now {
+	for _, s := range current {
 		if !r.names[s.name] {
 			continue
 		}
@@ -211,29 +211,29 @@ func (r *recording) take() {
 		}
 		id := s.name + "{" + strings.Join(labels, ",") + "}"
 		if r.values[id] == nil {
-			r.values[id] = make([]string, scrapes)
+			r.values[id] = make([]string, totalScrapes)
 		}
 
 		if v, err := strconv.ParseFloat(s.value, 64); err == nil {
 			if strings.HasSuffix(s.name, "_timestamp_seconds") { // promtool's clock starts at zero
-				v -= float64(r.began.Unix())
+				v -= float64(r.start.Unix())
 			}
 			// Avoid exponents, because promtool would misparse a value such as 1e+06+0x3.
-			r.values[id][r.taken] = strconv.FormatFloat(math.Round(v*1000)/1000, 'f', -1, 64)
+			r.values[id][r.numScrapes] = strconv.FormatFloat(math.Round(v*1000)/1000, 'f', -1, 64)
 		}
 	}
-	r.taken++
+	r.numScrapes++
 }
 
 func (r *recording) count() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.taken
+	return r.numScrapes
 }
 
 // waitForScrapes waits for n more scrapes, or until the recording is finished.
-func (r *recording) await(more int) {
-	for until := r.count() + more; r.count() < until; {
+func (r *recording) waitForScrapes(n int) {
+	for until := r.count() + n; r.count() < until; {
 		select {
 		case <-r.done:
 			return
@@ -245,26 +245,26 @@ func (r *recording) await(more int) {
 func (r *recording) wait() { <-r.done }
 
 // sectionHeader returns the first line of an incident's section in the test file.
-func beginPart(name string) string { return "  - name: " + name + "\n" }
+func sectionHeader(name string) string { return "  - name: " + name + "\n" }
 
 // format renders the recording as input for "promtool test rules".
-func (r *recording) text(s incident) string {
+func (r *recording) format(inc incident) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s    interval: %v\n    input_series:\n", beginPart(s.name), scrapeEvery)
+	fmt.Fprintf(&b, "%s    interval: %v\n    input_series:\n", sectionHeader(inc.name), scrapeInterval)
 	for _, id := range slices.Sorted(maps.Keys(r.values)) {
-		fmt.Fprintf(&b, "      - { series: '%s', values: '%s' }\n", id, short(r.values[id]))
+		fmt.Fprintf(&b, "      - { series: '%s', values: '%s' }\n", id, encodeSamples(r.values[id]))
 	}
 
-	end := (scrapes - 1) * scrapeEvery
+	end := (totalScrapes - 1) * scrapeInterval
 	b.WriteString("    promql_expr_test:\n")
-	if len(s.fires) == 0 {
+	if len(inc.wantAlerts) == 0 {
 		fmt.Fprintf(&b,
 			"      - { expr: 'count_over_time(ALERTS{alertstate=\"firing\"}[1h])', eval_time: %v, exp_samples: [] }\n", end)
 		return b.String()
 	}
 	b.WriteString("      - expr: 'group by (alertname) (ALERTS{alertstate=\"firing\"})'\n")
 	fmt.Fprintf(&b, "        eval_time: %v\n        exp_samples:\n", end)
-	for _, name := range s.fires {
+	for _, name := range inc.wantAlerts {
 		fmt.Fprintf(&b, "          - { labels: '{alertname=%q}', value: 1 }\n", name)
 	}
 	return b.String()
@@ -273,7 +273,7 @@ func (r *recording) text(s incident) string {
 // encodeSamples run-length encodes values in promtool's notation, where "1+0x3" means four samples
 // of 1 and "_" is a missing sample. Like Prometheus, it inserts a staleness marker when a series
 // disappears.
-func short(values []string) string {
+func encodeSamples(values []string) string {
 	var out []string
 	for i := 0; i < len(values); {
 		n := 1

@@ -11,12 +11,12 @@ import (
 // Raft backs off for up to ten seconds between failed replication attempts, which would delay a
 // returning peer's catch-up. To avoid this, the leader suspends replication until the peer answers
 // a heartbeat. It logs once when the peer goes down and once when it comes back.
-func TestPeerThatIsAwayIsNotTriedInVain(t *testing.T) {
+func TestReplicationPausesWhilePeerIsDown(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: patient})
-	leader, away := c.Leader(), c.Followers()[0]
+	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: stableLeaderArgs})
+	leader, follower := c.Leader(), c.Followers()[0]
 
-	away.Kill()
+	follower.Kill()
 	for i := range 100 { // each write would otherwise trigger an attempt
 		c.Put(fmt.Sprint("k", i), "v")
 	}
@@ -24,13 +24,13 @@ func TestPeerThatIsAwayIsNotTriedInVain(t *testing.T) {
 		t.Errorf("leader tried to replicate to a dead node %d times, want at most 2", n)
 	}
 
-	awaitLog := func(message string) {
+	waitForLog := func(message string) {
 		t.Helper()
 		harness.Until(t, "the leader to log "+message, func() bool { return strings.Contains(leader.Log(), message) })
 	}
-	awaitLog("member is not responding")
-	away.Start()
-	awaitLog("member is responding again")
+	waitForLog("member is not responding")
+	follower.Start()
+	waitForLog("member is responding again")
 	log := leader.Log()
 	if n := strings.Count(log, "member is "); n != 2 {
 		t.Errorf("leader logged %d member status changes, want 2", n)

@@ -19,18 +19,18 @@ import (
 // Rotate the certificates and the CA under load. No write may fail, even though one node's clock is
 // 12 hours slow and it moves to an address that is not in its certificate. Finally, let the
 // certificates expire before renewing them, which must not cause any process to exit.
-func TestCertificatesAreReplaced(t *testing.T) {
+func TestCertificatesRotateWithoutDowntime(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.3")
-	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Faults: true})
+	c := harness.Start(t, harness.Options{NodeArgs: stableLeaderArgs, TLS: true, Faults: true})
 	w := startLoad(c, c.Front, 0)
 	n3 := c.Nodes[2]
 	heal := n3.Fault("clock -12h")
-	awaitStatus(c, n3, "to report the skewed clock", func(s nodeStatus) bool { return time.Since(s.Now) > 11*time.Hour })
+	waitForStatus(c, n3, "to report the skewed clock", func(s nodeStatus) bool { return time.Since(s.Now) > 11*time.Hour })
 
 	for _, p := range []*harness.Process{c.Nodes[0], n3} {
 		// The first round creates a new CA, which signs the certificates in the second.
-		issue(c, time.Now(), p != n3)
+		rotateCerts(c, time.Now(), p != n3)
 
 		// Restart the node so that its connections are verified against the new files.
 		stopCleanly(t, p)
@@ -43,7 +43,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 		}
 		p.Start()
 		c.WaitReady()
-		w.progress(50)
+		w.waitForWrites(50)
 	}
 
 	heal()
@@ -51,15 +51,15 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	// A private key that does not match the certificate is ignored.
 	n1 := c.Nodes[0]
 	key := filepath.Join(c.Certs, n1.Name, "node.key")
-	own, err := os.ReadFile(key)
+	ownKey, err := os.ReadFile(key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := os.ReadFile(filepath.Join(c.Certs, c.Nodes[1].Name, "node.key"))
+	otherKey, err := os.ReadFile(filepath.Join(c.Certs, c.Nodes[1].Name, "node.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(key, other, 0o600); err != nil {
+	if err := os.WriteFile(key, otherKey, 0o600); err != nil {
 		t.Fatal(err)
 	}
 
@@ -67,8 +67,8 @@ func TestCertificatesAreReplaced(t *testing.T) {
 		return strings.Contains(n1.Log(), "private key does not match public key")
 	})
 
-	w.progress(50)
-	if err := os.WriteFile(key, own, 0o600); err != nil {
+	w.waitForWrites(50)
+	if err := os.WriteFile(key, ownKey, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w.checkFailures(0)
@@ -77,8 +77,8 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	// Backdate the certificates so that they expire in a few seconds.
 	const lifetime = 365 * 24 * time.Hour
 	expires := time.Now().Add(6 * time.Second)
-	issue(c, expires.Add(-lifetime), false)
-	awaitStatus(c, n1, "to warn before its certificate expires", func(s nodeStatus) bool {
+	rotateCerts(c, expires.Add(-lifetime), false)
+	waitForStatus(c, n1, "to warn before its certificate expires", func(s nodeStatus) bool {
 		return strings.Contains(fmt.Sprint(s.Warnings), "node.crt is valid until "+expires.UTC().Format(time.RFC3339))
 	})
 	harness.Eventually(t, "the certificates to expire", func() error {
@@ -95,30 +95,30 @@ func TestCertificatesAreReplaced(t *testing.T) {
 
 	c.Nodes[0].Kill()
 	c.Nodes[0].Start()
-	issue(c, time.Now(), false)
+	rotateCerts(c, time.Now(), false)
 	c.WaitReady()
 
 	client := &noretry.Client{Addr: c.Front, TLS: c.TLS, Timeout: harness.Patience}
-	a, err := client.Do(http.MethodPut, "/kv/renewed", nil)
+	resp, err := client.Do(http.MethodPut, "/kv/renewed", nil)
 	if err != nil {
 		t.Fatalf("PUT after renewal: %v", err)
 	}
-	if a.Status != http.StatusOK {
-		t.Errorf("PUT after renewal: status = %d, want 200", a.Status)
+	if resp.Status != http.StatusOK {
+		t.Errorf("PUT after renewal: status = %d, want 200", resp.Status)
 	}
 }
 
 // rotateCerts reissues the certificates and waits for every process to load them.
-func issue(c *harness.Cluster, now time.Time, newCA bool) {
+func rotateCerts(c *harness.Cluster, now time.Time, newCA bool) {
 	c.T.Helper()
-	c.Recertify(now, newCA)
+	c.RotateCerts(now, newCA)
 	for _, p := range c.All() {
-		checkSerial(c, p)
+		waitForCertReload(c, p)
 	}
 }
 
 // waitForCertReload waits until p serves the certificate that is currently on disk.
-func checkSerial(c *harness.Cluster, p *harness.Process) {
+func waitForCertReload(c *harness.Cluster, p *harness.Process) {
 	c.T.Helper()
 	name := string(certs.Node)
 	if p == c.LB {

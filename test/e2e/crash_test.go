@@ -36,7 +36,7 @@ func crashCounts(c *harness.Cluster, except *harness.Process) (suspicions, elect
 // waitForCrashElections waits for the number of crash-triggered elections to reach want, and
 // returns the final count. Waiting is necessary because a node can win an election before it
 // updates the counter.
-func crashElections(c *harness.Cluster, except *harness.Process, want int) (elections int) {
+func waitForCrashElections(c *harness.Cluster, except *harness.Process, want int) (elections int) {
 	c.T.Helper()
 	harness.Within(harness.Patience, func() bool {
 		_, elections = crashCounts(c, except)
@@ -47,7 +47,7 @@ func crashElections(c *harness.Cluster, except *harness.Process, want int) (elec
 
 // monitoredLeader waits until every running follower has a liveness connection to the leader, then
 // returns the leader and its term.
-func watchedLeader(c *harness.Cluster) (*harness.Process, uint64) {
+func monitoredLeader(c *harness.Cluster) (*harness.Process, uint64) {
 	c.T.Helper()
 	harness.Eventually(c.T, "all followers to monitor the leader", func() error {
 		for _, p := range c.Followers() {
@@ -59,10 +59,10 @@ func watchedLeader(c *harness.Cluster) (*harness.Process, uint64) {
 	})
 
 	leader := c.Leader()
-	return leader, roleOf(c, leader).Term
+	return leader, mustRole(c, leader).Term
 }
 
-func roleOf(c *harness.Cluster, p *harness.Process) healthcheck.Report {
+func mustRole(c *harness.Cluster, p *harness.Process) healthcheck.Report {
 	c.T.Helper()
 	r, err := c.Role(p)
 	if err != nil {
@@ -73,7 +73,7 @@ func roleOf(c *harness.Cluster, p *harness.Process) healthcheck.Report {
 
 // waitForNewPrimary waits for a node other than old to become primary in a later term, and returns
 // that node and term.
-func nextPrimary(c *harness.Cluster, old *harness.Process, term uint64) (next *harness.Process, newTerm uint64) {
+func waitForNewPrimary(c *harness.Cluster, old *harness.Process, term uint64) (next *harness.Process, newTerm uint64) {
 	c.T.Helper()
 	harness.Eventually(c.T, fmt.Sprintf("a primary other than %s after term %d", old.Name, term), func() error {
 		for _, p := range c.Nodes {
@@ -108,14 +108,14 @@ func TestKilledLeaderIsReplaced(t *testing.T) {
 	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "10s"}})
 
 	for range 2 {
-		leader, term := watchedLeader(c)
+		leader, term := monitoredLeader(c)
 		c.Put("a", "v")
 		_, before := crashCounts(c, leader)
 		hastyBefore := hastyElections(c)
 
 		leader.Kill()
-		_, next := nextPrimary(c, leader, term)
-		elections := crashElections(c, leader, before+1) - before
+		_, next := waitForNewPrimary(c, leader, term)
+		elections := waitForCrashElections(c, leader, before+1) - before
 
 		// Poll, because log output can lag behind.
 		harness.Eventually(t, "one election in the next term, apart from hasty ones", func() error {
@@ -137,18 +137,18 @@ func TestKilledLeaderIsReplaced(t *testing.T) {
 // The kernel keeps a paused leader's sockets open, so the followers must wait for the heartbeat
 // timeout rather than detect a crash. Once resumed, the old leader must never claim to be primary
 // in its old term.
-func TestStoppedLeader(t *testing.T) {
+func TestPausedLeaderIsReplacedAfterTimeout(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true})
-	old, term := watchedLeader(c)
+	old, term := monitoredLeader(c)
 
 	pause(t, old)
-	next, _ := nextPrimary(c, old, term)
+	next, _ := waitForNewPrimary(c, old, term)
 	old.Signal(syscall.SIGCONT)
 
 	for range 50 {
-		a := c.Do(http.MethodGet, "http://"+old.Health+"/primary", "")
-		if a.Status == http.StatusOK && a.Header.Get("Dengine-Term") == fmt.Sprint(term) {
+		resp := c.Do(http.MethodGet, "http://"+old.Health+"/primary", "")
+		if resp.Status == http.StatusOK && resp.Header.Get("Dengine-Term") == fmt.Sprint(term) {
 			t.Fatalf("resumed node %s claims to be primary in old term %d, but %s is the leader", old.Name, term, next.Name)
 		}
 	}
@@ -165,10 +165,10 @@ func TestStoppedLeader(t *testing.T) {
 
 // A busy machine can stall every node for longer than the heartbeat timeout. When they resume, the
 // followers must not mistake this for a hung leader.
-func TestAllNodesStopForAWhile(t *testing.T) {
+func TestPausingAllNodesDoesNotTriggerElection(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "2s"}})
-	before := roleOf(c, c.Leader())
+	before := mustRole(c, c.Leader())
 
 	for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT} {
 		for _, p := range c.Nodes {
@@ -181,7 +181,7 @@ func TestAllNodesStopForAWhile(t *testing.T) {
 
 	c.WaitReady()
 	c.Put("a", "v")
-	if after := roleOf(c, c.Leader()); after.Term != before.Term {
+	if after := mustRole(c, c.Leader()); after.Term != before.Term {
 		t.Errorf("leader is %s in term %d, want it to remain %s in term %d", after.ID, after.Term, before.ID, before.Term)
 	}
 }
@@ -191,11 +191,11 @@ func TestAllNodesStopForAWhile(t *testing.T) {
 func pause(t *testing.T, p *harness.Process) {
 	t.Helper()
 	p.Signal(syscall.SIGSTOP)
-	harness.Eventually(t, p.Name+" to be stopped", func() error { return stopped(p) })
+	harness.Eventually(t, p.Name+" to be stopped", func() error { return checkStopped(p) })
 }
 
 // checkStopped returns an error unless all of p's threads are stopped.
-func stopped(p *harness.Process) error {
+func checkStopped(p *harness.Process) error {
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.PID()))
 	if err != nil || len(threads) == 0 {
 		return fmt.Errorf("%s has no threads: %w", p.Name, err)

@@ -16,7 +16,7 @@ import (
 )
 
 // stableLeaderArgs are node flags that prevent spurious elections on a busy machine.
-var patient = []string{"--heartbeat-timeout", "2s"}
+var stableLeaderArgs = []string{"--heartbeat-timeout", "2s"}
 
 // nodeStatus is the subset of a node's /status response that these tests use.
 type nodeStatus struct {
@@ -31,14 +31,14 @@ type nodeStatus struct {
 }
 
 // waitForStatus waits until p's status satisfies cond.
-func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(nodeStatus) bool) {
+func waitForStatus(c *harness.Cluster, p *harness.Process, what string, cond func(nodeStatus) bool) {
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" "+what, func() error {
 		var s nodeStatus
 		if err := c.Ask(p, healthcheck.PathStatus, harness.Patience, &s); err != nil {
 			return err
 		}
-		if !is(s) {
+		if !cond(s) {
 			return fmt.Errorf("status is %+v", s)
 		}
 		return nil
@@ -47,16 +47,16 @@ func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(no
 
 // A hung disk on a follower must not block writes. A leader with a hung disk must be replaced,
 // report the reason, and rejoin as a follower once the disk recovers.
-func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
+func TestHungDiskDoesNotBlockCluster(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Faults: true})
 	w := startLoad(c, c.Front, 0)
-	w.progress(100)
+	w.waitForWrites(100)
 
 	follower := c.Followers()[0]
 	follower.Fault("hang")
-	awaitStatus(c, follower, "to report a hung disk", func(s nodeStatus) bool { return s.Disk.Stuck })
-	w.progress(100)
+	waitForStatus(c, follower, "to report a hung disk", func(s nodeStatus) bool { return s.Disk.Stuck })
+	w.waitForWrites(100)
 	follower.HealFaults()
 	c.WaitReady()
 	if n := w.Total(); n.Errors > 0 {
@@ -64,25 +64,25 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	}
 
 	old := c.Leader()
-	term := roleOf(c, old).Term
+	term := mustRole(c, old).Term
 	old.Fault("hang")
-	nextPrimary(c, old, term)
-	awaitStatus(c, old, "to report a hung disk", func(s nodeStatus) bool {
+	waitForNewPrimary(c, old, term)
+	waitForStatus(c, old, "to report a hung disk", func(s nodeStatus) bool {
 		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk is not responding")
 	})
-	a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v")
-	wantOutcome(t, "write to the hung node", a, http.StatusServiceUnavailable, "not-applied")
+	resp := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v")
+	wantOutcome(t, "write to the hung node", resp, http.StatusServiceUnavailable, "not-applied")
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
 		t.Errorf("dengine_node_disk_stuck = %v, %v; want 1", stuck, err)
 	}
-	w.progress(100)
+	w.waitForWrites(100)
 
 	old.HealFaults()
-	awaitStatus(c, old, "to become a follower", func(s nodeStatus) bool {
+	waitForStatus(c, old, "to become a follower", func(s nodeStatus) bool {
 		return s.Role == healthcheck.RoleFollower && s.Term > term && s.Leader.ID != "" && !s.Disk.Stuck && s.Disk.Stalls > 0
 	})
 	c.WaitReady()
-	w.progress(100)
+	w.waitForWrites(100)
 
 	w.checkFailures(1)
 	w.checkWrites()
@@ -94,7 +94,7 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 }
 
 // A node must exit on a disk error, after logging the file, the error and how to recover.
-func TestDiskFails(t *testing.T) {
+func TestNodeExitsOnDiskError(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, Faults: true})
 
@@ -102,7 +102,7 @@ func TestDiskFails(t *testing.T) {
 		leader := c.Leader()
 		leader.Fault(fault)
 		c.Put("a", fault)
-		exitsWith(t, leader, "cannot write to log", leader.Dir, message, "then restart the node")
+		wantFatalExit(t, leader, "cannot write to log", leader.Dir, message, "then restart the node")
 		leader.HealFaults()
 		leader.Start()
 		c.WaitReady()
@@ -127,7 +127,7 @@ func TestDiskFails(t *testing.T) {
 		}
 		return errors.New("both are still running")
 	})
-	exitsWith(t, dead, "cannot write to log", dead.Dir, "input/output error", "then restart the node")
+	wantFatalExit(t, dead, "cannot write to log", dead.Dir, "input/output error", "then restart the node")
 
 	for _, p := range followers {
 		p.HealFaults()
@@ -138,14 +138,14 @@ func TestDiskFails(t *testing.T) {
 		}
 	}
 	c.WaitReady()
-	if a := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); strings.TrimSpace(a.Body) != `{"value":"v"}` {
-		t.Errorf("GET after restart = %+v, want value \"v\"", a)
+	if resp := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); strings.TrimSpace(resp.Body) != `{"value":"v"}` {
+		t.Errorf("GET after restart = %+v, want value \"v\"", resp)
 	}
 }
 
 // wantFatalExit checks that p exits with code 1, without panicking, and that it logged each of
 // texts during its last run.
-func exitsWith(t *testing.T, p *harness.Process, texts ...string) {
+func wantFatalExit(t *testing.T, p *harness.Process, texts ...string) {
 	t.Helper()
 	if code := p.Wait(); code != 1 {
 		t.Errorf("%s exited with code %d, want 1", p.Name, code)
@@ -162,7 +162,7 @@ func exitsWith(t *testing.T, p *harness.Process, texts ...string) {
 	}
 }
 
-func TestFaultsAreNotBuiltIn(t *testing.T) {
+func TestReleaseBuildOmitsFaultInjection(t *testing.T) {
 	t.Parallel()
 	const symbol = "readFaults"
 	for _, p := range []struct {

@@ -11,18 +11,18 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestDoctor(t *testing.T) {
+func TestDoctorReportsInjectedProblems(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{NoLB: true, Faults: true, NodeArgs: patient})
+	c := harness.Start(t, harness.Options{NoLB: true, Faults: true, NodeArgs: stableLeaderArgs})
 	file := filepath.Join(t.TempDir(), "answers.json")
 
-	eventually := func(args []string, says ...string) {
+	waitForReport := func(args []string, want ...string) {
 		t.Helper()
-		harness.Eventually(t, fmt.Sprintf("doctor %v to print %q", args, says), func() error {
+		harness.Eventually(t, fmt.Sprintf("doctor %v to print %q", args, want), func() error {
 			c.Put("secret", "confidential") // disk latency is only measured on writes
 			cmd := exec.Command(filepath.Join(harness.FaultyPrograms(t), "dengine-node"), append([]string{"doctor"}, args...)...)
 			out, err := cmd.CombinedOutput()
-			for _, s := range says {
+			for _, s := range want {
 				if !strings.Contains(strings.Join(strings.Fields(string(out)), " "), s) {
 					return fmt.Errorf("output does not contain %q:\n%s", s, out)
 				}
@@ -37,9 +37,9 @@ func TestDoctor(t *testing.T) {
 	}
 
 	leader, followers := c.Leader(), c.Followers()
-	ask := []string{"--at", leader.Health}
+	atLeader := []string{"--at", leader.Health}
 	// Don't require a clean report, since a busy machine can cause disk and timer warnings.
-	eventually([]string{"--at", followers[0].Dir},
+	waitForReport([]string{"--at", followers[0].Dir},
 		"members 3 of 3 serving; "+leader.Name+" is the leader", "addresses all reachable", "settings consistent across members")
 
 	followers[1].Stop()
@@ -50,12 +50,12 @@ func TestDoctor(t *testing.T) {
 	followers[1].StartWith("--max-value-bytes", "2MiB", "--tokens", tokens)
 	followers[0].Fault("slow 70ms")
 	followers[0].Fault("clock 1h")
-	eventually(append(ask, "--save", file),
+	waitForReport(append(atLeader, "--save", file),
 		"! max_value_bytes differs: ", "2097152 ("+followers[1].Name, "! tokens differs: ", "none (",
 		"! "+followers[0].Name+"'s disk is slow: log writes are taking ", "! "+followers[0].Name+"'s clock is 1h0m0s ahead of")
 
 	followers[1].Stop()
-	eventually(ask, "! "+followers[1].Name+" is not responding at "+followers[1].Health+": connection refused",
+	waitForReport(atLeader, "! "+followers[1].Name+" is not responding at "+followers[1].Health+": connection refused",
 		"2 of 3 voters are up and have their data")
 
 	// A node from another cluster that takes over a member's address must not be mistaken for that
@@ -69,10 +69,10 @@ func TestDoctor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _, _ = other.Process.Kill(), other.Wait() }()
-	eventually(ask, "! there are two clusters: one on ", "and one on "+followers[1].Name+" (")
+	waitForReport(atLeader, "! there are two clusters: one on ", "and one on "+followers[1].Name+" (")
 
-	eventually([]string{"--from", file}, "! max_value_bytes differs: ", "is slow")
-	eventually([]string{"--from", file, "--json"}, `"name": "settings", "findings": [ { "problem": "max_value_bytes differs: `)
+	waitForReport([]string{"--from", file}, "! max_value_bytes differs: ", "is slow")
+	waitForReport([]string{"--from", file, "--json"}, `"name": "settings", "findings": [ { "problem": "max_value_bytes differs: `)
 
 	text, err := os.ReadFile(file)
 	if err != nil {

@@ -15,15 +15,15 @@ import (
 )
 
 var (
-	codeBlock  = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
-	prompt     = regexp.MustCompile(`^(\w*)\$ (.*)$`)
-	titled     = regexp.MustCompile(`^# (/[^\s,]+)`)
-	ports      = regexp.MustCompile(`(:|port )(808[0-38]|908[1-3]|1000[1-3])\b`)
-	assignment = regexp.MustCompile(`^(\w+)=\$\(`)
-	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // commands that run until the test finishes
-	killJob    = regexp.MustCompile(`^kill (-9 )?%(\d)`)
-	diagnosis  = regexp.MustCompile(`^dengine-node doctor\b`)
-	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|` +
+	codeBlockRE  = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
+	promptRE     = regexp.MustCompile(`^(\w*)\$ (.*)$`)
+	fileHeaderRE = regexp.MustCompile(`^# (/[^\s,]+)`)
+	portRE       = regexp.MustCompile(`(:|port )(808[0-38]|908[1-3]|1000[1-3])\b`)
+	assignmentRE = regexp.MustCompile(`^(\w+)=\$\(`)
+	foregroundRE = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // commands that run until the test finishes
+	killJobRE    = regexp.MustCompile(`^kill (-9 )?%(\d)`)
+	doctorRE     = regexp.MustCompile(`^dengine-node doctor\b`)
+	readOnlyRE   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|` +
 		`(bin/)?dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
 )
 
@@ -53,22 +53,22 @@ func openDocument(t *testing.T, names ...string) *document {
 		text = append(text, page...)
 	}
 
-	p := &document{
+	d := &document{
 		t:        t,
 		text:     string(text),
 		dir:      t.TempDir(),
 		programs: harness.Programs(t),
 		offset:   harness.FreeOffset(t, 10, 8080, 9081, 10001),
 	}
-	if err := os.Symlink(p.programs, filepath.Join(p.dir, "bin")); err != nil {
+	if err := os.Symlink(d.programs, filepath.Join(d.dir, "bin")); err != nil {
 		t.Fatal(err)
 	}
 
 	// Match what users see: on a terminal, curl hides its progress meter for short responses.
-	if err := os.WriteFile(filepath.Join(p.dir, ".curlrc"), []byte("no-progress-meter"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(d.dir, ".curlrc"), []byte("no-progress-meter"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return p
+	return d
 }
 
 // run executes the document's commands in order and checks their output.
@@ -76,23 +76,23 @@ func openDocument(t *testing.T, names ...string) *document {
 // In a console block, each command is preceded by a prompt, which may include a hostname, and
 // followed by its expected output, in which "…" matches any text. A code block that starts with "#
 // /path" is written to that path on every host.
-func (d *document) follow() {
-	for _, block := range codeBlock.FindAllStringSubmatch(d.text, -1) {
+func (d *document) run() {
+	for _, block := range codeBlockRE.FindAllStringSubmatch(d.text, -1) {
 		if block[1] == "console" {
-			d.console(block[2])
-		} else if path := titled.FindStringSubmatch(block[2]); path != nil {
-			d.hosts.file(path[1], block[2])
+			d.runConsoleBlock(block[2])
+		} else if path := fileHeaderRE.FindStringSubmatch(block[2]); path != nil {
+			d.hosts.writeFileOnAll(path[1], block[2])
 		}
 	}
 }
 
 // remapPorts replaces the default port numbers in text with the ones allocated to this test.
-func (d *document) here(text string) string {
+func (d *document) remapPorts(text string) string {
 	if d.hosts != nil {
 		return text
 	}
-	return ports.ReplaceAllStringFunc(text, func(port string) string {
-		parts := ports.FindStringSubmatch(port)
+	return portRE.ReplaceAllStringFunc(text, func(port string) string {
+		parts := portRE.FindStringSubmatch(port)
 		n, _ := strconv.Atoi(parts[2])
 		return parts[1] + strconv.Itoa(n+d.offset)
 	})
@@ -109,34 +109,34 @@ func (d *document) copyFile(name string) {
 	if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
 		d.t.Fatal(err)
 	}
-	if err := os.WriteFile(target, []byte(d.here(string(text))), 0o600); err != nil {
+	if err := os.WriteFile(target, []byte(d.remapPorts(string(text))), 0o600); err != nil {
 		d.t.Fatal(err)
 	}
 }
 
 // runConsoleBlock runs each command in a console block.
-func (d *document) console(text string) {
+func (d *document) runConsoleBlock(text string) {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	for i := 0; i < len(lines); {
-		typed := prompt.FindStringSubmatch(lines[i])
-		if typed == nil {
+		match := promptRE.FindStringSubmatch(lines[i])
+		if match == nil {
 			d.t.Fatalf("console block does not start with a command: %q", lines[i])
 		}
 
-		var seen []string
-		for i++; i < len(lines) && !prompt.MatchString(lines[i]); i++ {
-			seen = append(seen, lines[i])
+		var want []string
+		for i++; i < len(lines) && !promptRE.MatchString(lines[i]); i++ {
+			want = append(want, lines[i])
 		}
-		d.enter(typed[1], typed[2], seen)
+		d.runCommand(match[1], match[2], want)
 	}
 }
 
 // shell returns a command that runs in a shell on the given host.
 func (d *document) shell(host, command string) *exec.Cmd {
 	if d.hosts != nil {
-		return d.hosts.named(host).Command(command)
+		return d.hosts.get(host).Command(command)
 	}
-	cmd := exec.Command("/bin/sh", "-c", d.here(command))
+	cmd := exec.Command("/bin/sh", "-c", d.remapPorts(command))
 	cmd.Dir, cmd.Env = d.dir, d.env()
 	return cmd
 }
@@ -148,33 +148,33 @@ func (d *document) env() []string {
 		"DENGINE_UP_SOCKET=" + filepath.Join(d.dir, "up.sock"),
 		"TMPDIR=" + d.dir,
 		"CURL_HOME=" + d.dir,
-		"DENGINE_URL=" + d.here("localhost:8080"),
-		"DENGINE_LB_LISTEN=" + d.here("127.0.0.1:8080"),
-		"DENGINE_LB_ADMIN_LISTEN=" + d.here("127.0.0.1:8088"),
+		"DENGINE_URL=" + d.remapPorts("localhost:8080"),
+		"DENGINE_LB_LISTEN=" + d.remapPorts("127.0.0.1:8080"),
+		"DENGINE_LB_ADMIN_LISTEN=" + d.remapPorts("127.0.0.1:8088"),
 	})
 }
 
 // startLauncher runs dengine-up for the rest of the test.
-func (d *document) stay(host string, args ...string) *harness.Process {
-	args = append(args, calm...)
+func (d *document) startLauncher(host string, args ...string) *harness.Process {
+	args = append(args, stableLeaderUpArgs...)
 	if d.hosts != nil {
-		return d.hosts.named(host).Run(d.t, "root", append([]string{"env", "--chdir=/root", "dengine-up"}, args...))
+		return d.hosts.get(host).Run(d.t, "root", append([]string{"env", "--chdir=/root", "dengine-up"}, args...))
 	}
 	return harness.Foreign(d.t, d.dir, filepath.Join(d.programs, "dengine-up"), args, d.env()...)
 }
 
 // startJob runs a command in the background.
-func (d *document) background(host, command string) *harness.Process {
-	script := "exec " + d.here(command)
+func (d *document) startJob(host, command string) *harness.Process {
+	script := "exec " + d.remapPorts(command)
 	if d.hosts != nil {
-		return d.hosts.named(host).Run(d.t, "root", []string{"env", "--chdir=/root", "sh", "-c", script})
+		return d.hosts.get(host).Run(d.t, "root", []string{"env", "--chdir=/root", "sh", "-c", script})
 	}
 	return harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...)
 }
 
 // runCommand runs a command and checks its output against want. Read-only commands are retried
 // until the output matches.
-func (d *document) enter(host, command string, seen []string) {
+func (d *document) runCommand(host, command string, want []string) {
 	if strings.Contains(command, "curl ") {
 		if _, err := harness.Find("curl"); err != nil {
 			harness.Skip(d.t, err)
@@ -188,8 +188,8 @@ func (d *document) enter(host, command string, seen []string) {
 	run := func() (string, error) {
 		out, err := d.shell(host, command).CombinedOutput()
 		// Ignore doctor's exit code, since it may find problems on a busy machine.
-		if err == nil || diagnosis.MatchString(command) {
-			err = d.shows(string(out), seen)
+		if err == nil || doctorRE.MatchString(command) {
+			err = d.matchOutput(string(out), want)
 		}
 		if err != nil {
 			err = fmt.Errorf("%s$ %s: %w\n%s", host, command, err, out)
@@ -199,8 +199,8 @@ func (d *document) enter(host, command string, seen []string) {
 
 	words := strings.Fields(command)
 	switch {
-	case assignment.MatchString(command):
-		name := assignment.FindStringSubmatch(command)[1]
+	case assignmentRE.MatchString(command):
+		name := assignmentRE.FindStringSubmatch(command)[1]
 		value, err := d.shell(host, command+`; printf %s "$`+name+`"`).Output()
 		if err != nil {
 			d.t.Fatalf("%s: %v", command, err)
@@ -215,15 +215,15 @@ func (d *document) enter(host, command string, seen []string) {
 	case words[0] == "apt":
 		d.hosts.apt(host, command)
 
-	case foreground.MatchString(command):
-		up := d.stay(host, strings.Fields(foreground.FindStringSubmatch(d.here(command))[1])...)
-		harness.Eventually(d.t, command, func() error { return d.shows(up.Log(), seen) })
+	case foregroundRE.MatchString(command):
+		up := d.startLauncher(host, strings.Fields(foregroundRE.FindStringSubmatch(d.remapPorts(command))[1])...)
+		harness.Eventually(d.t, command, func() error { return d.matchOutput(up.Log(), want) })
 
 	case strings.HasSuffix(command, " &"):
-		d.jobs = append(d.jobs, d.background(host, strings.TrimSuffix(command, " &")))
+		d.jobs = append(d.jobs, d.startJob(host, strings.TrimSuffix(command, " &")))
 
-	case killJob.MatchString(command):
-		parts := killJob.FindStringSubmatch(command)
+	case killJobRE.MatchString(command):
+		parts := killJobRE.FindStringSubmatch(command)
 		number, _ := strconv.Atoi(parts[2])
 		if parts[1] == "" {
 			d.jobs[number-1].Stop()
@@ -231,7 +231,7 @@ func (d *document) enter(host, command string, seen []string) {
 			d.jobs[number-1].Kill()
 		}
 
-	case question.MatchString(command):
+	case readOnlyRE.MatchString(command):
 		harness.Eventually(d.t, "the documented output", func() error { _, err := run(); return err })
 
 	default:
@@ -245,26 +245,26 @@ func (d *document) enter(host, command string, seen []string) {
 
 // matchOutput returns an error unless out contains the wanted lines in order. For an HTTP response,
 // the body must match in full.
-func (d *document) shows(out string, seen []string) error {
-	if i := slices.Index(seen, ""); i > 0 && strings.HasPrefix(seen[0], "HTTP/") {
-		head, body, _ := strings.Cut(out, "\r\n\r\n")
-		if !regexp.MustCompile(`(?s)^` + d.pattern(strings.Join(seen[i:], "\n")) + `\s*$`).MatchString(body) {
-			return fmt.Errorf("body does not match %q", seen[i+1:])
+func (d *document) matchOutput(out string, want []string) error {
+	if i := slices.Index(want, ""); i > 0 && strings.HasPrefix(want[0], "HTTP/") {
+		headers, body, _ := strings.Cut(out, "\r\n\r\n")
+		if !regexp.MustCompile(`(?s)^` + d.pattern(strings.Join(want[i:], "\n")) + `\s*$`).MatchString(body) {
+			return fmt.Errorf("body does not match %q", want[i+1:])
 		}
-		out, seen = head, seen[:i]
+		out, want = headers, want[:i]
 	}
 
-	for _, line := range seen {
-		at := regexp.MustCompile(d.pattern(line)).FindStringIndex(out)
-		if at == nil {
+	for _, line := range want {
+		loc := regexp.MustCompile(d.pattern(line)).FindStringIndex(out)
+		if loc == nil {
 			return fmt.Errorf("output does not contain %q", line)
 		}
-		out = out[at[1]:]
+		out = out[loc[1]:]
 	}
 	return nil
 }
 
 // pattern converts expected output from the document into a regular expression.
 func (d *document) pattern(text string) string {
-	return strings.Join(strings.Fields(strings.ReplaceAll(regexp.QuoteMeta(d.here(text)), "…", ".*")), `\s*`)
+	return strings.Join(strings.Fields(strings.ReplaceAll(regexp.QuoteMeta(d.remapPorts(text)), "…", ".*")), `\s*`)
 }

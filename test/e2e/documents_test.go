@@ -14,7 +14,7 @@ import (
 )
 
 // Every message listed in docs/operating/troubleshooting.md must appear in the node's source code.
-func TestMessagesOfOperations(t *testing.T) {
+func TestTroubleshootingMessagesExistInSource(t *testing.T) {
 	t.Parallel()
 	doc, err := os.ReadFile("../../docs/operating/troubleshooting.md")
 	if err != nil {
@@ -49,8 +49,8 @@ func TestMessagesOfOperations(t *testing.T) {
 // TestREADME runs all the commands in README.md, followed by its Python example.
 func TestREADME(t *testing.T) {
 	t.Parallel()
-	p := openDocument(t, "README.md")
-	p.follow()
+	doc := openDocument(t, "README.md")
+	doc.run()
 
 	if _, err := harness.Find("python3"); err != nil {
 		harness.Skip(t, err)
@@ -59,59 +59,59 @@ func TestREADME(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	program := regexp.MustCompile("(?s)```python\n(.*?)```").FindStringSubmatch(p.text)[1]
-	p.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1", "PROGRAM=" + program}
-	p.enter("", `python3 -c "$PROGRAM"`, []string{"visitor 1"})
+	program := regexp.MustCompile("(?s)```python\n(.*?)```").FindStringSubmatch(doc.text)[1]
+	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1", "PROGRAM=" + program}
+	doc.runCommand("", `python3 -c "$PROGRAM"`, []string{"visitor 1"})
 }
 
 // Run the tutorial using the configuration files that it refers to.
-func TestTutorial(t *testing.T) {
+func TestTutorialCommandsWork(t *testing.T) {
 	t.Parallel()
 	haproxy, err := harness.Find("haproxy")
 	if err != nil {
 		harness.Skip(t, err)
 	}
 
-	p := openDocument(t, "docs/tutorial.md")
-	p.text = strings.ReplaceAll(p.text, "$ haproxy ", "$ "+haproxy+" ")
+	doc := openDocument(t, "docs/tutorial.md")
+	doc.text = strings.ReplaceAll(doc.text, "$ haproxy ", "$ "+haproxy+" ")
 	for _, name := range []string{"testdata/n1.toml", "testdata/n2.toml", "testdata/n3.toml", "deploy/proxies/haproxy.cfg"} {
-		p.copyFile(name)
+		doc.copyFile(name)
 	}
 	// Use long timeouts so that the leader only changes when the tutorial expects it to.
-	p.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"}
-	p.follow()
+	doc.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"}
+	doc.run()
 }
 
-func TestGuideToBalancers(t *testing.T) {
+func TestBalancerGuideCommandsWork(t *testing.T) {
 	t.Parallel()
-	openDocument(t, "docs/guides/balancers.md").follow()
+	openDocument(t, "docs/guides/balancers.md").run()
 }
 
-func TestGuideToLocalClusters(t *testing.T) {
+func TestLocalClusterGuideCommandsWork(t *testing.T) {
 	t.Parallel()
-	openDocument(t, "docs/guides/local-cluster.md").follow()
+	openDocument(t, "docs/guides/local-cluster.md").run()
 }
 
 // TestOperations runs the commands in the operator guides, in order, on simulated hosts.
 func TestOperations(t *testing.T) {
 	t.Parallel()
-	p := openDocument(t, "docs/operating/install.md", "docs/operating/security.md", "docs/operating/monitoring.md",
+	doc := openDocument(t, "docs/operating/install.md", "docs/operating/security.md", "docs/operating/monitoring.md",
 		"docs/operating/maintenance.md", "docs/operating/recovery.md")
-	p.hosts = openHosts(t, p.programs)
-	p.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
-	p.follow()
-	checkFirewall(t, p.hosts)
+	doc.hosts = startHosts(t, doc.programs)
+	doc.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
+	doc.run()
+	checkFirewall(t, doc.hosts)
 }
 
 // checkFirewall verifies that an outside address cannot connect to any node or balancer port. It
 // asks the hosts which ports are open, so it also catches ports that the guide forgot to cover.
 func checkFirewall(t *testing.T, h *hosts) {
-	const stranger = "192.0.2.1"
-	h.run("desk", "ip address add "+stranger+"/32 dev eth0")
+	const outsideIP = "192.0.2.1"
+	h.run("desk", "ip address add "+outsideIP+"/32 dev eth0")
 
 	for host, address := range map[string]string{"n1": "10.0.0.1", "lb": "10.0.0.9"} {
-		h.run(host, "ip route add "+stranger+" dev eth0")
-		sockets, err := h.named(host).Command("ss --listening --tcp --numeric --no-header").Output()
+		h.run(host, "ip route add "+outsideIP+" dev eth0")
+		sockets, err := h.get(host).Command("ss --listening --tcp --numeric --no-header").Output()
 		if err != nil {
 			t.Fatalf("list sockets on %s: %v", host, err)
 		}
@@ -125,13 +125,13 @@ func checkFirewall(t *testing.T, h *hosts) {
 			curl := "curl --silent --max-time 30 " + target
 			const cannotConnect = "7" // curl exit status
 			h.run("desk", curl+"; test $? != "+cannotConnect+" # must be reachable from the local network")
-			h.run("desk", curl+" --interface "+stranger+"; test $? = "+cannotConnect+" # must be blocked from outside")
+			h.run("desk", curl+" --interface "+outsideIP+"; test $? = "+cannotConnect+" # must be blocked from outside")
 		}
 	}
 }
 
 // sectionAddrs maps each section of the API reference to the address that serves its paths.
-var apiAt = map[string]string{
+var sectionAddrs = map[string]string{
 	"Keys":                  "localhost:8081",
 	"Health port":           "localhost:10001",
 	"Balancer's admin port": "localhost:8088",
@@ -139,14 +139,14 @@ var apiAt = map[string]string{
 }
 
 var (
-	section = regexp.MustCompile(`(?m)^## (.*)$`)
-	route   = regexp.MustCompile("(?m)^\\| `(/[^`]*)` \\| ([A-Z, ]+) \\|")
-	operand = regexp.MustCompile(`\{\w+\}`)
+	sectionRE   = regexp.MustCompile(`(?m)^## (.*)$`)
+	routeRE     = regexp.MustCompile("(?m)^\\| `(/[^`]*)` \\| ([A-Z, ]+) \\|")
+	pathParamRE = regexp.MustCompile(`\{\w+\}`)
 )
 
 // The examples in the API reference must produce the responses shown, and each path must allow
 // exactly the methods listed.
-func TestAPI(t *testing.T) {
+func TestAPIMatchesReference(t *testing.T) {
 	t.Parallel()
 	for _, page := range []string{"api.md", "admin-api.md"} {
 		t.Run(page, func(t *testing.T) {
@@ -156,31 +156,31 @@ func TestAPI(t *testing.T) {
 	}
 }
 
-func checkAPI(t *testing.T, p *document) {
-	for _, curl := range regexp.MustCompile(`(?m)^\$ curl .*\n.*$`).FindAllString(p.text, -1) {
+func checkAPI(t *testing.T, doc *document) {
+	for _, curl := range regexp.MustCompile(`(?m)^\$ curl .*\n.*$`).FindAllString(doc.text, -1) {
 		if !strings.Contains(curl, "\nHTTP/1.1 ") && !strings.Contains(curl, " -o ") {
 			t.Errorf("example has no documented response: %s", curl)
 		}
 	}
 
-	p.follow()
+	doc.run()
 
-	heads := section.FindAllStringSubmatchIndex(p.text, -1)
-	for i, head := range heads {
-		end := len(p.text)
-		if i+1 < len(heads) {
-			end = heads[i+1][0]
+	headings := sectionRE.FindAllStringSubmatchIndex(doc.text, -1)
+	for i, heading := range headings {
+		end := len(doc.text)
+		if i+1 < len(headings) {
+			end = headings[i+1][0]
 		}
 
-		name := p.text[head[2]:head[3]]
-		routes := route.FindAllStringSubmatch(p.text[head[1]:end], -1)
-		if (len(routes) > 0) != (apiAt[name] != "") {
-			t.Errorf("section %q lists %d paths and its sectionAddrs entry is %q, want both or neither", name, len(routes), apiAt[name])
+		name := doc.text[heading[2]:heading[3]]
+		routes := routeRE.FindAllStringSubmatch(doc.text[heading[1]:end], -1)
+		if (len(routes) > 0) != (sectionAddrs[name] != "") {
+			t.Errorf("section %q lists %d paths and its sectionAddrs entry is %q, want both or neither", name, len(routes), sectionAddrs[name])
 		}
 
 		for _, r := range routes {
-			url := apiAt[name] + operand.ReplaceAllString(r[1], "x")
-			out, err := p.shell("", "curl -s -o /dev/null -w '%header{allow}' -X PATCH "+url).Output()
+			url := sectionAddrs[name] + pathParamRE.ReplaceAllString(r[1], "x")
+			out, err := doc.shell("", "curl -s -o /dev/null -w '%header{allow}' -X PATCH "+url).Output()
 			if err != nil {
 				t.Errorf("PATCH %s: %v", url, err)
 				continue

@@ -13,10 +13,10 @@ import (
 // Enable and then disable TLS on a live cluster, following docs/operating/security.md. Each step
 // restarts the nodes one by one and then the balancer, and clients switch over while both protocols
 // are accepted. No write may fail or be lost.
-func TestEncryptionRollout(t *testing.T) {
+func TestTLSCanBeToggledWithoutDowntime(t *testing.T) {
 	t.Parallel()
-	c := harness.Prepare(t, harness.Options{NodeArgs: patient, TLS: true})
-	lb, other := c.LB, c.TLS
+	c := harness.Prepare(t, harness.Options{NodeArgs: stableLeaderArgs, TLS: true})
+	lb, nextTLS := c.LB, c.TLS
 	c.TLS = nil // clients start out on plaintext
 	lb.KeepPort()
 	for _, p := range c.All() {
@@ -36,14 +36,14 @@ func TestEncryptionRollout(t *testing.T) {
 			p.Setenv(prefix+"CERTS="+filepath.Join(c.Certs, p.Name), prefix+"TLS="+string(mode))
 			p.Start()
 			c.WaitReady()
-			w.progress(50)
+			w.waitForWrites(50)
 
 			resp, err := http.Get("http://" + p.HTTP + "/kv/none")
 			if err != nil {
 				t.Fatal(err)
 			}
 			_ = resp.Body.Close()
-			if refused := resp.StatusCode == http.StatusBadRequest; refused != (mode == certs.On) {
+			if rejected := resp.StatusCode == http.StatusBadRequest; rejected != (mode == certs.On) {
 				t.Errorf("tls=%s: %s answered a plaintext request with status %d, want 400 if and only if tls=on",
 					mode, p.Name, resp.StatusCode)
 			}
@@ -53,10 +53,10 @@ func TestEncryptionRollout(t *testing.T) {
 		case certs.Both:
 			w.checkFailures(0)
 			w.checkWrites()
-			c.TLS, other = other, c.TLS
+			c.TLS, nextTLS = nextTLS, c.TLS
 			w = startLoad(c, c.Front, 0)
 		case certs.On:
-			writeByAPIPorts(t, c, filepath.Join(c.Certs, "lb"))
+			writeViaAPIPorts(t, c, filepath.Join(c.Certs, "lb"))
 		}
 	}
 
@@ -65,7 +65,7 @@ func TestEncryptionRollout(t *testing.T) {
 }
 
 // writeViaAPIPorts sends a write through a second balancer that is only given the nodes' API ports.
-func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
+func writeViaAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
 	args := []string{"--listen", ports[0], "--admin-listen", ports[1], "--certs", certs, "--tls", "both"}
@@ -75,11 +75,11 @@ func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 	balancer := harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
 
 	harness.Eventually(t, "the second balancer to accept a write", func() error {
-		a, err := c.Try(http.MethodPut, "http://"+ports[0]+"/kv/by-api-ports", "x")
+		resp, err := c.Try(http.MethodPut, "http://"+ports[0]+"/kv/by-api-ports", "x")
 		if err != nil {
 			return err
 		}
-		return matchStatus(a, http.StatusOK)
+		return matchStatus(resp, http.StatusOK)
 	})
 	stopCleanly(t, balancer)
 }

@@ -11,7 +11,7 @@ import (
 
 // skippedFaults lists the "make failover" scenarios that would add no coverage here, because they
 // are either baselines or covered elsewhere.
-var shownElsewhere = []string{
+var skippedFaults = []string{
 	"none", "million-keys",
 	"kill-leader",   // covered by mute-leader
 	"kill-follower", // covered by restart-leader and majority-returns
@@ -22,10 +22,10 @@ var shownElsewhere = []string{
 
 // Inject each "make failover" fault once and check that no request fails and no write is lost or
 // duplicated. This test does not check how long recovery takes.
-func TestFaults(t *testing.T) {
+func TestFaultsAreInvisibleToClients(t *testing.T) {
 	t.Parallel()
 	for _, f := range failover.Faults() {
-		if slices.Contains(shownElsewhere, f.Name) {
+		if slices.Contains(skippedFaults, f.Name) {
 			continue
 		}
 		t.Run(f.Name, func(t *testing.T) {
@@ -48,7 +48,7 @@ func TestFaults(t *testing.T) {
 
 // Make sure that the benchmark can detect duplicate writes. With deduplication disabled, a write is
 // applied twice if the leader dies between applying it and responding.
-func TestFaultsSeeDoubledWrites(t *testing.T) {
+func TestFailoverBenchmarkDetectsDuplicateWrites(t *testing.T) {
 	t.Parallel()
 	f, err := failover.Find("mute-leader")
 	if err != nil {

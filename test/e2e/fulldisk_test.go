@@ -13,32 +13,32 @@ import (
 
 // A filler fills up disks by writing unique keys, and remembers which writes were acknowledged.
 type filler struct {
-	c     *harness.Cluster
-	bytes int      // in bytes
-	acked []string // keys that were written successfully
-	tried int
+	c         *harness.Cluster
+	valueSize int      // in bytes
+	acked     []string // keys that were written successfully
+	attempts  int
 }
 
-func (f *filler) value(key string) string { return key + strings.Repeat(".", f.bytes) }
+func (f *filler) value(key string) string { return key + strings.Repeat(".", f.valueSize) }
 
 func (f *filler) write() harness.Answer {
 	f.c.T.Helper()
-	key := fmt.Sprint("fill", f.tried)
-	f.tried++
-	a := f.c.Do(http.MethodPut, "http://"+f.c.Front+"/kv/"+key, f.value(key))
-	if a.Status == http.StatusOK {
+	key := fmt.Sprint("fill", f.attempts)
+	f.attempts++
+	resp := f.c.Do(http.MethodPut, "http://"+f.c.Front+"/kv/"+key, f.value(key))
+	if resp.Status == http.StatusOK {
 		f.acked = append(f.acked, key)
 	}
-	return a
+	return resp
 }
 
 // writeUntil writes until done returns true. It gives up after 256 MiB, which is enough to fill any
 // disk in these tests.
-func (f *filler) until(what string, done func() bool) {
+func (f *filler) writeUntil(what string, done func() bool) {
 	f.c.T.Helper()
 	for !done() {
-		if f.tried*f.bytes > 256<<20 {
-			f.c.T.Fatalf("gave up after %d writes (%d acknowledged) while waiting until %s", f.tried, len(f.acked), what)
+		if f.attempts*f.valueSize > 256<<20 {
+			f.c.T.Fatalf("gave up after %d writes (%d acknowledged) while waiting until %s", f.attempts, len(f.acked), what)
 		}
 		f.write()
 	}
@@ -53,16 +53,16 @@ func (f *filler) checkWrites() {
 
 	f.c.WaitSame()
 	for _, p := range f.c.Nodes {
-		has := f.c.Items(p, "fill")
+		items := f.c.Items(p, "fill")
 		for _, key := range f.acked {
-			if v := has[key].Value; v != f.value(key) {
+			if v := items[key].Value; v != f.value(key) {
 				f.c.T.Fatalf("acknowledged write %s is missing or wrong on %s: got a %d-byte value", key, p.Name, len(v))
 			}
 		}
 	}
 }
 
-func running(c *harness.Cluster) (n int) {
+func countRunning(c *harness.Cluster) (n int) {
 	for _, p := range c.Nodes {
 		if p.Running() {
 			n++
@@ -72,15 +72,15 @@ func running(c *harness.Cluster) (n int) {
 }
 
 // wantDiskFullExit checks that p exits after logging which directory is full and how to recover.
-func exitsWithFullDisk(t *testing.T, p *harness.Process) {
+func wantDiskFullExit(t *testing.T, p *harness.Process) {
 	t.Helper()
-	exitsWith(t, p, p.Dir, "MiB free", "free up space", "restart the node")
+	wantFatalExit(t, p, p.Dir, "MiB free", "free up space", "restart the node")
 }
 
 // A node exits when its disk fills up, while the others keep serving. It catches up once it is
 // restarted with more space. This test uses raft-wal, which has fixed-size segments;
 // TestFullDisksLoseNoAcknowledgedWrites covers bolt.
-func TestFullDiskOfOneNode(t *testing.T) {
+func TestClusterSurvivesOneFullDisk(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	c := harness.Prepare(t, harness.Options{NodeArgs: []string{"--log-store", "wal"}})
@@ -91,12 +91,12 @@ func TestFullDiskOfOneNode(t *testing.T) {
 	}
 	c.WaitReady()
 
-	f := &filler{c: c, bytes: 512 << 10}
-	f.until("the node has exited", func() bool { return !full.Running() })
-	exitsWithFullDisk(t, full)
+	f := &filler{c: c, valueSize: 512 << 10}
+	f.writeUntil("the node has exited", func() bool { return !full.Running() })
+	wantDiskFullExit(t, full)
 	for range 5 {
-		if a := f.write(); a.Status != http.StatusOK {
-			t.Errorf("write with one full disk: got %+v, want status 200", a)
+		if resp := f.write(); resp.Status != http.StatusOK {
+			t.Errorf("write with one full disk: got %+v, want status 200", resp)
 		}
 	}
 
@@ -108,7 +108,7 @@ func TestFullDiskOfOneNode(t *testing.T) {
 
 // Writes must fail when the whole cluster runs out of disk space. Once space is added, every node
 // must have every acknowledged write.
-func TestFullDisksOfAllNodes(t *testing.T) {
+func TestFullDisksLoseNoAcknowledgedWrites(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	// Use bolt, because even one raft-wal segment would not fit.
@@ -124,21 +124,21 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 	}
 	c.WaitReady()
 
-	f := &filler{c: c, bytes: 64 << 10}
-	f.until("a majority has exited", func() bool { return running(c) < 2 })
+	f := &filler{c: c, valueSize: 64 << 10}
+	f.writeUntil("a majority has exited", func() bool { return countRunning(c) < 2 })
 
 	// Poll, because the first write may still reach the old leader and have an unknown outcome.
 	harness.Eventually(t, "a write to be rejected while two of the three disks are full", func() error {
-		a := f.write()
-		if a.Status == http.StatusOK {
-			t.Fatalf("a minority acknowledged a write: %+v", a)
+		resp := f.write()
+		if resp.Status == http.StatusOK {
+			t.Fatalf("a minority acknowledged a write: %+v", resp)
 		}
-		return matchStatus(a, http.StatusServiceUnavailable)
+		return matchStatus(resp, http.StatusServiceUnavailable)
 	})
 
 	for _, p := range c.Nodes {
 		if !p.Running() {
-			exitsWithFullDisk(t, p)
+			wantDiskFullExit(t, p)
 		}
 		disks.Grow(p.Dir, 128<<10)
 		if !p.Running() {
@@ -156,7 +156,7 @@ func TestFullDisksOfAllNodes(t *testing.T) {
 
 // If there is space for the log but not for snapshots, the node must keep accepting writes. Failed
 // snapshots are logged, cleaned up and retried.
-func TestFullDiskUnderASnapshot(t *testing.T) {
+func TestFullSnapshotDiskDoesNotBlockWrites(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	c := harness.Prepare(t, harness.Options{Nodes: 1, Faults: true, NodeArgs: []string{
@@ -170,11 +170,11 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 	}
 	c.WaitReady()
 
-	f := &filler{c: c, bytes: 16 << 10}
-	tries := func() int { return strings.Count(p.Log(), "failed to take snapshot") }
-	f.until("snapshots have failed twice", func() bool { return len(f.acked) > 60 && tries() >= 2 })
-	if len(f.acked) != f.tried {
-		t.Errorf("%d of %d writes were acknowledged, want all", len(f.acked), f.tried)
+	f := &filler{c: c, valueSize: 16 << 10}
+	failures := func() int { return strings.Count(p.Log(), "failed to take snapshot") }
+	f.writeUntil("snapshots have failed twice", func() bool { return len(f.acked) > 60 && failures() >= 2 })
+	if len(f.acked) != f.attempts {
+		t.Errorf("%d of %d writes were acknowledged, want all", len(f.acked), f.attempts)
 	}
 	for _, want := range []string{"free up space", directory} {
 		if !strings.Contains(p.Log(), want) {
@@ -196,11 +196,11 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 		var s struct {
 			Snapshot struct{ Index, Bytes int64 }
 		}
-		a := c.Do(http.MethodGet, "http://"+p.Health+"/status", "")
-		if err := json.Unmarshal([]byte(a.Body), &s); err != nil {
+		resp := c.Do(http.MethodGet, "http://"+p.Health+"/status", "")
+		if err := json.Unmarshal([]byte(resp.Body), &s); err != nil {
 			return err
 		}
-		if want := int64(len(f.acked) * f.bytes); s.Snapshot.Bytes < want {
+		if want := int64(len(f.acked) * f.valueSize); s.Snapshot.Bytes < want {
 			return fmt.Errorf("snapshot size = %d, want at least %d", s.Snapshot.Bytes, want)
 		}
 		return nil

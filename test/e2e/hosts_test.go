@@ -18,7 +18,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-var setting = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
+var unitSettingRE = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
 
 // hosts simulates the machines in docs/operating/install.md. Each has its own IP address and file
 // system, with the dengine package installed.
@@ -31,13 +31,13 @@ type hosts struct {
 // A unit is a simulated systemd service.
 type unit struct {
 	*harness.Process
-	manager *net.UnixConn // receives the process's sd_notify messages
+	notifyConn *net.UnixConn // receives the process's sd_notify messages
 }
 
 // startHosts creates hosts from the local file system and installs the package on them. If
 // DENGINE_TEST_ROOT points to a system image that already has the package, the hosts boot systemd
 // from that image instead.
-func openHosts(t *testing.T, programs string) *hosts {
+func startHosts(t *testing.T, programs string) *hosts {
 	if _, err := harness.Find("nft"); err != nil {
 		harness.Skip(t, err)
 	}
@@ -54,7 +54,7 @@ func openHosts(t *testing.T, programs string) *hosts {
 
 	for _, host := range h.all {
 		// Match what users see: on a terminal, curl hides its progress meter for short responses.
-		h.write(host, "/root/.curlrc", "no-progress-meter")
+		h.writeFile(host, "/root/.curlrc", "no-progress-meter")
 		if os.Getenv("DENGINE_TEST_ROOT") != "" {
 			continue
 		}
@@ -74,7 +74,7 @@ func openHosts(t *testing.T, programs string) *hosts {
 }
 
 // get returns the named host. An empty name selects "desk", the operator's workstation.
-func (h *hosts) named(name string) *harness.Host {
+func (h *hosts) get(name string) *harness.Host {
 	if name == "" {
 		name = "desk"
 	}
@@ -82,17 +82,17 @@ func (h *hosts) named(name string) *harness.Host {
 }
 
 // writeFile writes a file on host, creating parent directories as needed.
-func (h *hosts) write(host *harness.Host, path, text string) {
-	at := host.Path(path)
-	if err := errors.Join(os.MkdirAll(filepath.Dir(at), 0o755), os.WriteFile(at, []byte(text), 0o644)); err != nil {
+func (h *hosts) writeFile(host *harness.Host, path, text string) {
+	localPath := host.Path(path)
+	if err := errors.Join(os.MkdirAll(filepath.Dir(localPath), 0o755), os.WriteFile(localPath, []byte(text), 0o644)); err != nil {
 		h.t.Fatal(err)
 	}
 }
 
 // writeFileOnAll writes the same file on every host.
-func (h *hosts) file(path, text string) {
+func (h *hosts) writeFileOnAll(path, text string) {
 	for _, host := range h.all {
-		h.write(host, path, text)
+		h.writeFile(host, path, text)
 	}
 }
 
@@ -111,7 +111,7 @@ func (h *hosts) apt(host, command string) {
 
 // run runs a command on host and fails the test on error.
 func (h *hosts) run(host, command string) {
-	if out, err := h.named(host).Command(command).CombinedOutput(); err != nil {
+	if out, err := h.get(host).Command(command).CombinedOutput(); err != nil {
 		h.t.Fatalf("%s$ %s: %v\n%s", host, command, err, out)
 	}
 }
@@ -153,7 +153,7 @@ func (h *hosts) systemctl(host string, words []string) {
 	}
 
 	if !slices.Contains(words, "--no-block") {
-		u.awaitReady(h.t)
+		u.waitReady(h.t)
 	}
 }
 
@@ -163,27 +163,27 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	set := make(map[string]string)
-	for _, s := range setting.FindAllStringSubmatch(string(file), -1) {
-		set[s[1]] = s[2]
+	settings := make(map[string]string)
+	for _, s := range unitSettingRE.FindAllStringSubmatch(string(file), -1) {
+		settings[s[1]] = s[2]
 	}
 
-	for key, in := range map[string]string{"StateDirectory": "/var/lib/", "LogsDirectory": "/var/log/"} {
-		if set[key] == "" {
+	for key, parent := range map[string]string{"StateDirectory": "/var/lib/", "LogsDirectory": "/var/log/"} {
+		if settings[key] == "" {
 			continue
 		}
-		script := fmt.Sprintf("mkdir -p %[1]s && chown -R %[2]s: %[1]s", in+set[key], set["User"])
+		script := fmt.Sprintf("mkdir -p %[1]s && chown -R %[2]s: %[1]s", parent+settings[key], settings["User"])
 		if out, err := host.Command(script).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%s", script, err, out)
 		}
 	}
 
 	socket := "/run/" + name + ".notify"
-	if u.manager != nil {
-		_ = u.manager.Close() // discard messages from the previous run
+	if u.notifyConn != nil {
+		_ = u.notifyConn.Close() // discard messages from the previous run
 	}
 	_ = os.Remove(host.Path(socket))
-	if u.manager, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: host.Path(socket), Net: "unixgram"}); err != nil {
+	if u.notifyConn, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: host.Path(socket), Net: "unixgram"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Chmod(host.Path(socket), 0o666); err != nil {
@@ -194,22 +194,22 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 		u.Start()
 		return
 	}
-	t.Cleanup(func() { _ = u.manager.Close() })
-	u.Process = host.Run(t, set["User"], strings.Fields(set["ExecStart"]), "NOTIFY_SOCKET="+socket)
+	t.Cleanup(func() { _ = u.notifyConn.Close() })
+	u.Process = host.Run(t, settings["User"], strings.Fields(settings["ExecStart"]), "NOTIFY_SOCKET="+socket)
 }
 
 // waitReady waits for the process to send READY=1.
-func (u *unit) awaitReady(t *testing.T) {
+func (u *unit) waitReady(t *testing.T) {
 	message := make([]byte, 4096)
 	harness.Eventually(t, u.Name+" to be ready", func() error {
 		if !u.Running() {
 			t.Fatalf("%s exited:\n%s", u.Name, u.Log())
 		}
 
-		if err := u.manager.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
+		if err := u.notifyConn.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
 			return err
 		}
-		n, err := u.manager.Read(message)
+		n, err := u.notifyConn.Read(message)
 		if err != nil {
 			return err
 		}

@@ -24,9 +24,9 @@ func TestImportFromEtcd(t *testing.T) {
 	doc := openDocument(t, "docs/guides/etcd.md")
 	doc.vars = []string{"EXPORT=" + string(export)}
 	doc.text = strings.Replace(doc.text, "etcdctl get '' --prefix -w json", `echo "$EXPORT"`, 1)
-	doc.follow()
+	doc.run()
 
-	db, err := client.New(client.Config{URLs: []string{doc.here("localhost:8080")}})
+	db, err := client.New(client.Config{URLs: []string{doc.remapPorts("localhost:8080")}})
 	if err != nil {
 		t.Fatal(err)
 	}

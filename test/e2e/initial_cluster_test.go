@@ -11,12 +11,12 @@ import (
 
 // Running the same command line on every host must be enough to form a cluster, grow it and restore
 // it from a backup.
-func TestOneLineOnEachHost(t *testing.T) {
+func TestSameCommandOnEveryHostFormsCluster(t *testing.T) {
 	t.Parallel()
 	// The host named "other" has to identify itself by IP address.
 	addrs := map[string]string{"d-0": "10.0.0.1", "d-1": "10.0.0.2", "other": "10.0.0.3", "d-3": "10.0.0.4"}
 	h := &hosts{t: t, all: harness.Hosts(t, "", addrs)}
-	h.file("/etc/hosts", "10.0.0.1 d-0.nodes\n10.0.0.2 d-1.nodes\n10.0.0.3 d-2.nodes\n10.0.0.4 d-3.nodes\n")
+	h.writeFileOnAll("/etc/hosts", "10.0.0.1 d-0.nodes\n10.0.0.2 d-1.nodes\n10.0.0.3 d-2.nodes\n10.0.0.4 d-3.nodes\n")
 
 	program, err := os.ReadFile(harness.Programs(t) + "/dengine-node")
 	if err != nil {
@@ -32,7 +32,7 @@ func TestOneLineOnEachHost(t *testing.T) {
 	start := func(name string, env ...string) {
 		nodes[name] = h.all[name].Run(t, "root", []string{"dengine-node", "--cluster", "d-{0..2}.nodes"}, env...)
 	}
-	await := func(name, command, want string) {
+	waitForOutput := func(name, command, want string) {
 		t.Helper()
 		harness.Eventually(t, command, func() error {
 			if out, _ := h.all[name].Command("dengine-node " + command).CombinedOutput(); !strings.Contains(string(out), want) {
@@ -45,12 +45,12 @@ func TestOneLineOnEachHost(t *testing.T) {
 	for name := range addrs {
 		start(name)
 	}
-	await("d-3", "doctor", "4 of 4 serving")
+	waitForOutput("d-3", "doctor", "4 of 4 serving")
 	h.run("d-3", "dengine-node kv put colour blue")
 	h.run("d-0", "dengine-node backup >backup")
-	await("d-0", "restore <backup", "never overwrites data")
+	waitForOutput("d-0", "restore <backup", "never overwrites data")
 	nodes["d-3"].Stop()
-	await("d-0", "doctor", "dengine-node remove d-3")
+	waitForOutput("d-0", "doctor", "dengine-node remove d-3")
 
 	delete(addrs, "d-3")
 	for name := range addrs {
@@ -60,7 +60,7 @@ func TestOneLineOnEachHost(t *testing.T) {
 		h.run(name, "rm -r /var/lib/dengine")
 		start(name, "DENGINE_INITIAL_CLUSTER_STATE=existing")
 	}
-	await("d-0", "members", "run restore on d-0")
+	waitForOutput("d-0", "members", "run restore on d-0")
 	h.run("d-0", "dengine-node restore <backup")
-	await("other", "kv get colour", "blue")
+	waitForOutput("other", "kv get colour", "blue")
 }

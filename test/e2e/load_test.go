@@ -9,68 +9,68 @@ import (
 )
 
 // A workload sends writes and reads in the background until it is stopped.
-type clients struct {
+type workload struct {
 	*load.Load
 	c *harness.Cluster
 }
 
 // numWriters is the number of concurrent writers, and therefore the maximum number of in-flight
 // writes.
-const writers = 16
+const numWriters = 16
 
 // startLoad starts a workload of 250 requests per second.
-func startLoad(c *harness.Cluster, front string, readers int) *clients {
-	return startClients(c, front, load.Profile{Writers: writers, Readers: readers, Rate: 250})
+func startLoad(c *harness.Cluster, frontend string, readers int) *workload {
+	return startWorkload(c, frontend, load.Profile{Writers: numWriters, Readers: readers, Rate: 250})
 }
 
-func startClients(c *harness.Cluster, front string, p load.Profile) *clients {
-	l := &clients{load.Start(front, c.TLS, p), c}
-	c.T.Cleanup(l.End)
-	return l
+func startWorkload(c *harness.Cluster, frontend string, p load.Profile) *workload {
+	w := &workload{load.Start(frontend, c.TLS, p), c}
+	c.T.Cleanup(w.End)
+	return w
 }
 
 // waitForWrites waits until n more writes have been acknowledged.
-func (l *clients) progress(n int) {
-	l.c.T.Helper()
-	failover.AwaitWrites(l.c.T, l.Load, n)
+func (w *workload) waitForWrites(n int) {
+	w.c.T.Helper()
+	failover.AwaitWrites(w.c.T, w.Load, n)
 }
 
 // checkWrites stops the workload and verifies that every running node has all acknowledged writes
 // and applied none of them twice.
-func (l *clients) checkWrites() {
-	l.c.T.Helper()
-	l.End()
-	if found := failover.CheckNodes(l.Load, l.c); len(found) > 0 {
-		l.c.T.Errorf("found lost or duplicated writes: %+v", found)
+func (w *workload) checkWrites() {
+	w.c.T.Helper()
+	w.End()
+	if found := failover.CheckNodes(w.Load, w.c); len(found) > 0 {
+		w.c.T.Errorf("found lost or duplicated writes: %+v", found)
 	}
 }
 
 // These patterns classify failed writes by their reported outcome.
 var (
-	unknownOutcome = regexp.MustCompile(`^write: 50[24] [a-z_]+ unknown$`)
-	notApplied     = regexp.MustCompile(`^write: 503 [a-z_]+ not-applied$`)
+	unknownOutcomeRE = regexp.MustCompile(`^write: 50[24] [a-z_]+ unknown$`)
+	notAppliedRE     = regexp.MustCompile(`^write: 503 [a-z_]+ not-applied$`)
 )
 
 // checkFailures stops the workload and verifies that no client connection broke and that the only
 // failures were writes in flight to a failed node. It allows two failures per writer and node: the
 // kernel closes a dying process's connections one at a time, so a writer can reach it twice.
-func (l *clients) checkFailures(failedNodes int) {
-	l.c.T.Helper()
-	l.End()
-	n := l.Total()
+func (w *workload) checkFailures(failedNodes int) {
+	w.c.T.Helper()
+	w.End()
+	stats := w.Total()
 
-	if failed := n.Writes - n.Acked; n.Unknown != failed {
-		l.c.T.Errorf("%d of %d failed writes had an unknown outcome, want all of them: %+v", n.Unknown, failed, n)
+	if failed := stats.Writes - stats.Acked; stats.Unknown != failed {
+		w.c.T.Errorf("%d of %d failed writes had an unknown outcome, want all of them: %+v", stats.Unknown, failed, stats)
 	}
-	if limit := 2 * failedNodes * writers; n.Unknown > limit {
-		l.c.T.Errorf("%d writes had an unknown outcome after %d node failures, want at most %d", n.Unknown, failedNodes, limit)
+	if limit := 2 * failedNodes * numWriters; stats.Unknown > limit {
+		w.c.T.Errorf("%d writes had an unknown outcome after %d node failures, want at most %d", stats.Unknown, failedNodes, limit)
 	}
-	if n.Stale > 0 {
-		l.c.T.Errorf("stale reads = %d, want 0", n.Stale)
+	if stats.Stale > 0 {
+		w.c.T.Errorf("stale reads = %d, want 0", stats.Stale)
 	}
-	for reason := range n.Reasons {
-		if !unknownOutcome.MatchString(reason) {
-			l.c.T.Errorf("unexpected client error: %s", reason)
+	for reason := range stats.Reasons {
+		if !unknownOutcomeRE.MatchString(reason) {
+			w.c.T.Errorf("unexpected client error: %s", reason)
 		}
 	}
 }

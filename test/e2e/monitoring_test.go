@@ -26,26 +26,26 @@ type series struct {
 }
 
 var (
-	scraped = regexp.MustCompile(`(?m)^(\w+)(?:\{(.*)\})? (\S+)$`)
-	label   = regexp.MustCompile(`(\w+)="([^"]*)"`)
+	sampleRE = regexp.MustCompile(`(?m)^(\w+)(?:\{(.*)\})? (\S+)$`)
+	labelRE  = regexp.MustCompile(`(\w+)="([^"]*)"`)
 )
 
 // scrape returns the series that Prometheus would store after scraping p.
 func scrape(c *harness.Cluster, p *harness.Process) []series {
-	add := map[string]string{"job": "dengine-node", "cluster": "main", "instance": p.Name}
+	targetLabels := map[string]string{"job": "dengine-node", "cluster": "main", "instance": p.Name}
 	if p == c.LB {
-		add["job"] = "dengine-lb"
+		targetLabels["job"] = "dengine-lb"
 	}
 
-	a, err := c.Try(http.MethodGet, "http://"+p.Health+"/metrics", "")
-	if err != nil || a.Status != http.StatusOK {
-		return []series{{"up", add, "0"}}
+	resp, err := c.Try(http.MethodGet, "http://"+p.Health+"/metrics", "")
+	if err != nil || resp.Status != http.StatusOK {
+		return []series{{"up", targetLabels, "0"}}
 	}
 
-	out := []series{{"up", add, "1"}}
-	for _, line := range scraped.FindAllStringSubmatch(a.Body, -1) {
-		labels := maps.Clone(add)
-		for _, l := range label.FindAllStringSubmatch(line[2], -1) {
+	out := []series{{"up", targetLabels, "1"}}
+	for _, line := range sampleRE.FindAllStringSubmatch(resp.Body, -1) {
+		labels := maps.Clone(targetLabels)
+		for _, l := range labelRE.FindAllStringSubmatch(line[2], -1) {
 			labels[l[1]] = l[2]
 		}
 		out = append(out, series{line[1], labels, line[3]})
@@ -54,7 +54,7 @@ func scrape(c *harness.Cluster, p *harness.Process) []series {
 }
 
 // alertsFile is the subset of deploy/alerts.yml that these tests use.
-type alerts struct {
+type alertsFile struct {
 	Groups []struct {
 		Rules []struct {
 			Alert       string
@@ -64,7 +64,7 @@ type alerts struct {
 	}
 }
 
-func readAlerts(t *testing.T) (file alerts) {
+func readAlerts(t *testing.T) (file alertsFile) {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/alerts.yml")
 	if err != nil {
@@ -81,46 +81,46 @@ func readAlerts(t *testing.T) (file alerts) {
 }
 
 var (
-	span      = regexp.MustCompile(`\[\$?\w+\]`)
-	stringArg = regexp.MustCompile(`, "[^"]*"`)
-	grouping  = regexp.MustCompile(`\b(?:by|without|on) ?\(([^)]*)\)`)
-	selector  = regexp.MustCompile(`([a-z_]+)(?:\{([^}]*)\})?( *\()?`)
-	matcher   = regexp.MustCompile(`(\w+)(=~|=)"([^"]*)"`)
-	shown     = regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`)
-	operators = []string{"and", "or", "unless"}
+	rangeRE         = regexp.MustCompile(`\[\$?\w+\]`)
+	stringArgRE     = regexp.MustCompile(`, "[^"]*"`)
+	groupingRE      = regexp.MustCompile(`\b(?:by|without|on) ?\(([^)]*)\)`)
+	selectorRE      = regexp.MustCompile(`([a-z_]+)(?:\{([^}]*)\})?( *\()?`)
+	matcherRE       = regexp.MustCompile(`(\w+)(=~|=)"([^"]*)"`)
+	templateLabelRE = regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`)
+	operators       = []string{"and", "or", "unless"}
 )
 
 // validateQuery returns an error if expr or its accompanying template refers to a metric or label
 // that is not in all. It only understands the subset of PromQL used in deploy/.
-func lacks(all []series, expr, text string) error {
-	expr = span.ReplaceAllString(expr, "")
-	expr = stringArg.ReplaceAllString(expr, "")
+func validateQuery(all []series, expr, template string) error {
+	expr = rangeRE.ReplaceAllString(expr, "")
+	expr = stringArgRE.ReplaceAllString(expr, "")
 	var labels []string
-	for _, m := range grouping.FindAllStringSubmatch(expr, -1) {
+	for _, m := range groupingRE.FindAllStringSubmatch(expr, -1) {
 		labels = append(labels, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
 	}
-	for _, m := range shown.FindAllStringSubmatch(text, -1) {
+	for _, m := range templateLabelRE.FindAllStringSubmatch(template, -1) {
 		labels = append(labels, m[1])
 	}
 
 	known, metrics := make(map[string]bool), 0
-	for _, m := range selector.FindAllStringSubmatch(grouping.ReplaceAllString(expr, " "), -1) {
+	for _, m := range selectorRE.FindAllStringSubmatch(groupingRE.ReplaceAllString(expr, " "), -1) {
 		if m[3] != "" || slices.Contains(operators, m[1]) {
 			continue // function or operator, not a metric
 		}
 		metrics++
-		of := slices.DeleteFunc(slices.Clone(all), func(s series) bool { return s.name != m[1] })
-		if len(of) == 0 {
+		matching := slices.DeleteFunc(slices.Clone(all), func(s series) bool { return s.name != m[1] })
+		if len(matching) == 0 {
 			return fmt.Errorf("there is no metric %s", m[1])
 		}
 
-		for _, want := range matcher.FindAllStringSubmatch(m[2], -1) {
+		for _, want := range matcherRE.FindAllStringSubmatch(m[2], -1) {
 			value := regexp.MustCompile("^(?:" + strings.ReplaceAll(want[3], "$cluster", "main") + ")$")
-			if !slices.ContainsFunc(of, func(s series) bool { return value.MatchString(s.labels[want[1]]) }) {
+			if !slices.ContainsFunc(matching, func(s series) bool { return value.MatchString(s.labels[want[1]]) }) {
 				return fmt.Errorf("%s never has %s", m[1], want[0])
 			}
 		}
-		for l := range of[0].labels {
+		for l := range matching[0].labels {
 			known[l] = true
 		}
 	}
@@ -161,9 +161,9 @@ func readPanels(t *testing.T) []panel {
 
 // Every metric and label used in deploy/ must be exported by a real cluster, and every alert must
 // link to a runbook.
-func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
+func TestDashboardAndAlertsUseExistingMetrics(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Bank: true})
+	c := harness.Start(t, harness.Options{NodeArgs: stableLeaderArgs, TLS: true, Bank: true})
 	c.Put("a", "v")
 	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // route metrics only appear after the first request
 	var all []series
@@ -173,14 +173,14 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 
 	for _, panel := range readPanels(t) {
 		for _, target := range panel.Targets {
-			if err := lacks(all, target.Expr, target.LegendFormat); err != nil {
+			if err := validateQuery(all, target.Expr, target.LegendFormat); err != nil {
 				t.Errorf("panel %q: %v", panel.Title, err)
 			}
 		}
 	}
 
 	for _, rule := range readAlerts(t).Groups[0].Rules {
-		if err := lacks(all, rule.Expr, rule.Annotations["summary"]); err != nil {
+		if err := validateQuery(all, rule.Expr, rule.Annotations["summary"]); err != nil {
 			t.Errorf("alert %s: %v", rule.Alert, err)
 		}
 		// TestPackagedLinksResolve checks that the section exists.
@@ -190,14 +190,14 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 	}
 
 	// Make sure that validateQuery catches mistakes.
-	for wrong, says := range map[string]string{
+	for query, want := range map[string]string{
 		`rate(dengine_node_no_total[1m])`:                "no metric dengine_node_no_total",
 		`sum by (color) (dengine_node_keys)`:             "no label color",
 		`dengine_lb_requests_total{code="6xx"}`:          "never has",
 		`up == 1 or max by (instance) (dengine_missing)`: "no metric dengine_missing",
 	} {
-		if err := lacks(all, wrong, ""); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("validateQuery(%s) = %v, want an error containing %q", wrong, err, says)
+		if err := validateQuery(all, query, ""); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("validateQuery(%s) = %v, want an error containing %q", query, err, want)
 		}
 	}
 }
@@ -214,9 +214,9 @@ func TestEachAlertHasAPanel(t *testing.T) {
 			t.Errorf("no panel description mentions alert %s", rule.Alert)
 			continue
 		}
-		shown := metric.FindString(panels[i].Targets[0].Expr)
-		if !slices.Contains(metric.FindAllString(rule.Expr, -1), shown) {
-			t.Errorf("panel %q shows %s, which the alert %s does not use", panels[i].Title, shown, rule.Alert)
+		plotted := metric.FindString(panels[i].Targets[0].Expr)
+		if !slices.Contains(metric.FindAllString(rule.Expr, -1), plotted) {
+			t.Errorf("panel %q shows %s, which the alert %s does not use", panels[i].Title, plotted, rule.Alert)
 		}
 	}
 }
@@ -224,7 +224,7 @@ func TestEachAlertHasAPanel(t *testing.T) {
 // alertTimingTests is a promtool test file. It checks that the expiry alert fires during the last
 // third of a 15-minute certificate's lifetime, and that the alerts for an unreachable leader, a
 // security warning and an unresponsive member only fire if the condition persists.
-const shortLifetime = `
+const alertTimingTests = `
 rule_files: [%s/alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -259,7 +259,7 @@ tests:
 
 // Use promtool to validate the alert rules and dashboard queries, and to replay the recorded
 // incidents. Each fault must fire the expected alerts, and a rolling restart must fire none.
-func TestAlerts(t *testing.T) {
+func TestAlertsFireOnRecordedIncidents(t *testing.T) {
 	t.Parallel()
 	promtool, err := harness.Find("promtool")
 	if err != nil {
@@ -282,15 +282,15 @@ func TestAlerts(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	renewal := filepath.Join(t.TempDir(), "renewal.yml")
-	if err := os.WriteFile(renewal, fmt.Appendf(nil, shortLifetime, deploy), 0o600); err != nil {
+	timingFile := filepath.Join(t.TempDir(), "renewal.yml")
+	if err := os.WriteFile(timingFile, fmt.Appendf(nil, alertTimingTests, deploy), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
 	for _, args := range [][]string{
 		{"check", "config", "prometheus.yml"},
 		{"check", "rules", file},
-		{"test", "rules", "alerts_test.yml", renewal},
+		{"test", "rules", "alerts_test.yml", timingFile},
 	} {
 		cmd := exec.Command(promtool, args...)
 		cmd.Dir = deploy

@@ -29,7 +29,7 @@ type nodeFile struct {
 }
 
 // readNodeFiles parses n1.toml, n2.toml and n3.toml.
-func nodeFiles(t *testing.T) []nodeFile {
+func readNodeFiles(t *testing.T) []nodeFile {
 	t.Helper()
 	var out []nodeFile
 	for i := range 3 {
@@ -44,9 +44,9 @@ func nodeFiles(t *testing.T) []nodeFile {
 
 // All the sample files must have the same initial_cluster, and each node must listen on the
 // addresses in its own entry.
-func TestNodeFilesAgree(t *testing.T) {
+func TestSampleConfigsAreConsistent(t *testing.T) {
 	t.Parallel()
-	files := nodeFiles(t)
+	files := readNodeFiles(t)
 
 	for i, f := range files {
 		if diff := cmp.Diff(files[0].InitialCluster, f.InitialCluster); diff != "" {
@@ -68,7 +68,7 @@ func TestNodeFilesAgree(t *testing.T) {
 	}
 }
 
-func TestNodeFileCheck(t *testing.T) {
+func TestCheckFlagPrintsSettingsAndSources(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-node"), "--config", "testdata/n1.toml", "--check")
 	cmd.Dir, cmd.Env = filepath.Dir(testdata), harness.QuietEnv(t.TempDir())

@@ -12,10 +12,10 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-func TestCompletion(t *testing.T) {
+func TestBashCompletesCommandsAndFlags(t *testing.T) {
 	t.Parallel()
 	programs := harness.Programs(t)
-	for _, c := range []struct{ typed, offers string }{
+	for _, c := range []struct{ input, want string }{
 		{"dengine-node mem", "members"},
 		{"dengine-node backup --o", "--out"},
 		{"dengine-node --raft-l", "--raft-listen"},
@@ -23,19 +23,19 @@ func TestCompletion(t *testing.T) {
 		{"dengine-up restart", "restart"},
 		{"dengine-up logs n1 --fol", "--follow"},
 	} {
-		words := strings.Fields(c.typed)
+		words := strings.Fields(c.input)
 		script := `source <("$1" completion bash); COMP_WORDS=("${@:2}"); COMP_CWORD=$(($# - 2)); "_$1"; echo "${COMPREPLY[@]}"`
 		cmd := exec.Command("bash", append([]string{"-c", script, "bash", words[0]}, words...)...)
 		cmd.Env = append(harness.QuietEnv(t.TempDir()), "PATH="+programs+":"+os.Getenv("PATH"))
 
-		if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.offers {
-			t.Errorf("completion for %q = %q, %v; want %q", c.typed, out, err, c.offers)
+		if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.want {
+			t.Errorf("completion for %q = %q, %v; want %q", c.input, out, err, c.want)
 		}
 	}
 }
 
 // The OS packages must include the licence of every linked library.
-func TestLicences(t *testing.T) {
+func TestPackageIncludesAllLicences(t *testing.T) {
 	t.Parallel()
 	programs, root := harness.Programs(t), t.TempDir()
 	if out, err := exec.Command("../../deploy/package/layout.sh", root, programs).CombinedOutput(); err != nil {
@@ -63,7 +63,7 @@ func TestLicences(t *testing.T) {
 }
 
 // Every environment variable in compose.yaml must be recognised by the container's program.
-func TestComposeFile(t *testing.T) {
+func TestComposeSettingsAreRecognised(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/container/compose.yaml")
 	if err != nil {
@@ -107,7 +107,7 @@ func TestComposeFile(t *testing.T) {
 
 // Every setting in the Kubernetes manifest, including the commented-out TLS and token settings,
 // must be recognised by one of the programs. test/kubernetes covers the rest of the manifest.
-func TestManifestSettings(t *testing.T) {
+func TestKubernetesSettingsAreRecognised(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/kubernetes/dengine.yaml")
 	if err != nil {

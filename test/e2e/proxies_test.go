@@ -15,16 +15,16 @@ import (
 )
 
 // A proxyConfig describes a sample configuration for a third-party proxy.
-type sample struct {
+type proxyConfig struct {
 	failover.Front
 
 	// tuned is true if the proxy reports a write's outcome in its own error responses, retries
 	// reads and sends all other methods to the leader. The plain configuration does none of these.
-	isTuned bool
+	tuned bool
 
 	// retriesWrites is true if the proxy adds an Idempotency-Key to writes and retries every
 	// request, so that clients see no failures.
-	repeatsWrites bool
+	retriesWrites bool
 
 	// closesClients is true if the proxy hangs up on the client without responding when a node
 	// drops a request, unless it was the first request on the connection. This cannot be turned off
@@ -35,7 +35,7 @@ type sample struct {
 	hidesMembers bool
 }
 
-var samples = []sample{
+var proxyConfigs = []proxyConfig{
 	{
 		Front: failover.Front{
 			Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg",
@@ -48,7 +48,7 @@ var samples = []sample{
 			Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg",
 			Run: []string{"-f", "FILE"},
 		},
-		repeatsWrites: true,
+		retriesWrites: true,
 		hidesMembers:  true,
 	},
 	{
@@ -56,73 +56,73 @@ var samples = []sample{
 			Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf",
 			Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"},
 		},
-		isTuned: true,
+		tuned: true,
 	},
 	{
 		Front: failover.Front{
 			Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile",
 			Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
-		isTuned: true,
+		tuned: true,
 	},
 	{
 		Front: failover.Front{
 			Name: "envoy", Program: "envoy", File: "deploy/proxies/envoy.yaml",
 			Run: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"},
 		},
-		isTuned: true,
+		tuned: true,
 	},
 }
 
 // skipIfMissing skips the test unless the proxy is installed.
-func (s sample) skipIfMissing(t *testing.T) {
+func (pc proxyConfig) skipIfMissing(t *testing.T) {
 	t.Helper()
-	if _, err := harness.Find(s.Program); err != nil {
-		harness.Skip(t, s.Program, "is not in PATH; .ci/install installs every proxy except Envoy")
+	if _, err := harness.Find(pc.Program); err != nil {
+		harness.Skip(t, pc.Program, "is not in PATH; .ci/install installs every proxy except Envoy")
 	}
 }
 
 const (
-	repository = "../.."
-	testdata   = repository + "/testdata"
+	repoRoot = "../.."
+	testdata = repoRoot + "/testdata"
 )
 
 // Run each sample configuration and verify the claims that docs/guides/balancers.md makes about it.
-func TestProxies(t *testing.T) {
+func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 	t.Parallel()
-	for _, s := range samples {
-		t.Run(s.Name, func(t *testing.T) {
+	for _, proxy := range proxyConfigs {
+		t.Run(proxy.Name, func(t *testing.T) {
 			t.Parallel()
-			s.skipIfMissing(t)
-			if s.repeatsWrites {
-				t.Run("writes are only retried with an idempotency key", func(t *testing.T) { repeatsWritesSafely(t, s) })
+			proxy.skipIfMissing(t)
+			if proxy.retriesWrites {
+				t.Run("writes are only retried with an idempotency key", func(t *testing.T) { checkWritesRetriedSafely(t, proxy) })
 			} else {
-				t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
+				t.Run("writes are sent once", func(t *testing.T) { checkWritesNotRetried(t, proxy) })
 			}
 
 			// Keep the leader stable until checkFailover, and validate the Host header as
 			// dengine-up's nodes do.
-			args := slices.Concat(patient, []string{"--allowed-hosts", "localhost"})
+			args := slices.Concat(stableLeaderArgs, []string{"--allowed-hosts", "localhost"})
 			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: args})
-			front := s.Start(t, c, repository)
+			frontend := proxy.Start(t, c, repoRoot)
 
-			writeAndRead(c, front)
-			everyNodeReads(c, front)
-			passesUnchanged(c, front)
-			ignoresTLSUpgrade(c, front)
-			if s.hidesMembers {
-				becomes(c, http.MethodGet, "http://"+front+"/primary", "", http.StatusNotFound, "")
+			checkWriteAndRead(c, frontend)
+			checkReadsAreBalanced(c, frontend)
+			checkPassthrough(c, frontend)
+			checkTLSUpgradeIgnored(c, frontend)
+			if proxy.hidesMembers {
+				waitForResponse(c, http.MethodGet, "http://"+frontend+"/primary", "", http.StatusNotFound, "")
 			}
-			if s.isTuned {
-				otherMethodsGoToLeader(c, front)
+			if proxy.tuned {
+				checkUnknownMethodGoesToLeader(c, frontend)
 			}
-			failsOver(c, s, front)
+			checkFailover(c, proxy, frontend)
 		})
 	}
 }
 
 // Three nodes started from the config files in testdata must elect a leader and replicate a write.
-func TestNodeFilesStart(t *testing.T) {
+func TestSampleConfigsFormCluster(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used for its ports and HTTP client
@@ -142,11 +142,11 @@ func TestNodeFilesStart(t *testing.T) {
 		got := map[string]int{}
 		for _, p := range c.Nodes {
 			for _, path := range []string{"/primary", "/replica"} {
-				a, err := c.Try(http.MethodGet, "http://"+p.Health+path, "")
+				resp, err := c.Try(http.MethodGet, "http://"+p.Health+path, "")
 				if err != nil {
 					return err
 				}
-				got[fmt.Sprintf("%s %d", path, a.Status)]++
+				got[fmt.Sprintf("%s %d", path, resp.Status)]++
 			}
 		}
 
@@ -168,7 +168,7 @@ func TestNodeFilesStart(t *testing.T) {
 	})
 
 	for _, p := range c.Nodes {
-		becomes(c, http.MethodGet, "http://"+p.HTTP+"/kv/username", "", http.StatusOK, `{"value":"alice"}`)
+		waitForResponse(c, http.MethodGet, "http://"+p.HTTP+"/kv/username", "", http.StatusOK, `{"value":"alice"}`)
 		if _, err := os.Stat(filepath.Join(dir, "data", p.Name)); err != nil {
 			t.Errorf("%s did not create its configured data directory: %v", p.Name, err)
 		}
@@ -178,52 +178,52 @@ func TestNodeFilesStart(t *testing.T) {
 // waitForResponse retries a request until it returns the given status and, if want is not empty,
 // that body. Retries are needed because a newly started proxy may not have found the leader yet,
 // and followers can lag by a few milliseconds.
-func becomes(c *harness.Cluster, method, url, body string, status int, want string) {
+func waitForResponse(c *harness.Cluster, method, url, body string, status int, want string) {
 	c.T.Helper()
 	harness.Eventually(c.T, fmt.Sprintf("%s %s to return %d %s", method, url, status, want), func() error {
-		a, err := c.Try(method, url, body)
+		resp, err := c.Try(method, url, body)
 		if err != nil {
 			return err
 		}
-		if err := matchStatus(a, status); err != nil {
+		if err := matchStatus(resp, status); err != nil {
 			return err
 		}
-		if got := strings.TrimSpace(a.Body); want != "" && got != want {
+		if got := strings.TrimSpace(resp.Body); want != "" && got != want {
 			return fmt.Errorf("body = %q, want %q", got, want)
 		}
 		return nil
 	})
 }
 
-func writeAndRead(c *harness.Cluster, front string) {
+func checkWriteAndRead(c *harness.Cluster, frontend string) {
 	c.T.Helper()
 	const key = "/kv/username"
-	becomes(c, http.MethodPost, "http://"+front+"/kv", `{"key":"username","value":"alice"}`, http.StatusOK, "{}")
+	waitForResponse(c, http.MethodPost, "http://"+frontend+"/kv", `{"key":"username","value":"alice"}`, http.StatusOK, "{}")
 
-	at := []string{front}
+	addrs := []string{frontend}
 	for _, p := range c.Nodes {
-		at = append(at, p.HTTP)
+		addrs = append(addrs, p.HTTP)
 	}
-	for _, addr := range at {
-		becomes(c, http.MethodGet, "http://"+addr+key, "", http.StatusOK, `{"value":"alice"}`)
+	for _, addr := range addrs {
+		waitForResponse(c, http.MethodGet, "http://"+addr+key, "", http.StatusOK, `{"value":"alice"}`)
 	}
 
-	becomes(c, http.MethodDelete, "http://"+front+key, "", http.StatusOK, "{}")
-	for _, addr := range at {
-		becomes(c, http.MethodGet, "http://"+addr+key, "", http.StatusNotFound, "")
+	waitForResponse(c, http.MethodDelete, "http://"+frontend+key, "", http.StatusOK, "{}")
+	for _, addr := range addrs {
+		waitForResponse(c, http.MethodGet, "http://"+addr+key, "", http.StatusNotFound, "")
 	}
 }
 
 // checkReadsAreBalanced verifies that the proxy spreads reads across all nodes.
-func everyNodeReads(c *harness.Cluster, front string) {
+func checkReadsAreBalanced(c *harness.Cluster, frontend string) {
 	c.T.Helper()
 	seen := map[string]bool{}
 	harness.Eventually(c.T, "reads from n1, n2 and n3", func() error {
-		a, err := c.Try(http.MethodGet, "http://"+front+"/kv/nothing", "")
+		resp, err := c.Try(http.MethodGet, "http://"+frontend+"/kv/nothing", "")
 		if err != nil {
 			return err
 		}
-		seen[a.Header.Get("Dengine-Node")] = true
+		seen[resp.Header.Get("Dengine-Node")] = true
 		if !seen["n1"] || !seen["n2"] || !seen["n3"] {
 			return fmt.Errorf("only got responses from %v", seen)
 		}
@@ -233,25 +233,25 @@ func everyNodeReads(c *harness.Cluster, front string) {
 
 // checkPassthrough verifies that the proxy forwards a maximum-size value intact and does not
 // normalise keys that look like paths.
-func passesUnchanged(c *harness.Cluster, front string) {
+func checkPassthrough(c *harness.Cluster, frontend string) {
 	c.T.Helper()
 	const path = "/kv/a%2Fb%20c//d/./../e%3F%25"
 	value := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
 	leader := c.Leader().HTTP
 
-	for _, way := range [][2]string{{front, leader}, {leader, front}} { // write to one address and read from the other
-		value = way[0] + value[len(way[0]):]
-		becomes(c, http.MethodPut, "http://"+way[0]+path, value, http.StatusOK, "{}")
-		harness.Eventually(c.T, "the value at "+way[1], func() error {
-			a, err := c.Try(http.MethodGet, "http://"+way[1]+path, "", "Accept: application/octet-stream")
+	for _, addrs := range [][2]string{{frontend, leader}, {leader, frontend}} { // write to one address and read from the other
+		value = addrs[0] + value[len(addrs[0]):]
+		waitForResponse(c, http.MethodPut, "http://"+addrs[0]+path, value, http.StatusOK, "{}")
+		harness.Eventually(c.T, "the value at "+addrs[1], func() error {
+			resp, err := c.Try(http.MethodGet, "http://"+addrs[1]+path, "", "Accept: application/octet-stream")
 			if err != nil {
 				return err
 			}
-			if err := matchStatus(a, http.StatusOK); err != nil {
+			if err := matchStatus(resp, http.StatusOK); err != nil {
 				return err
 			}
-			if a.Body != value {
-				return fmt.Errorf("the %d bytes read differ from the %d bytes written", len(a.Body), len(value))
+			if resp.Body != value {
+				return fmt.Errorf("the %d bytes read differ from the %d bytes written", len(resp.Body), len(value))
 			}
 			return nil
 		})
@@ -260,25 +260,25 @@ func passesUnchanged(c *harness.Cluster, front string) {
 
 // checkTLSUpgradeIgnored verifies that the proxy serves a read with the upgrade headers sent by
 // Apache HttpClient 5.4.
-func ignoresTLSUpgrade(c *harness.Cluster, front string) {
+func checkTLSUpgradeIgnored(c *harness.Cluster, frontend string) {
 	c.T.Helper()
-	a := c.Do(http.MethodGet, "http://"+front+"/kv/nothing", "", "Connection: Upgrade", "Upgrade: TLS/1.2")
-	if a.Status != http.StatusNotFound {
-		c.T.Errorf("a read that offers a TLS upgrade: status = %d, want 404", a.Status)
+	resp := c.Do(http.MethodGet, "http://"+frontend+"/kv/nothing", "", "Connection: Upgrade", "Upgrade: TLS/1.2")
+	if resp.Status != http.StatusNotFound {
+		c.T.Errorf("a read that offers a TLS upgrade: status = %d, want 404", resp.Status)
 	}
 }
 
 // checkUnknownMethodGoesToLeader verifies that the proxy treats PATCH, which the nodes do not
 // support, as a write.
-func otherMethodsGoToLeader(c *harness.Cluster, front string) {
+func checkUnknownMethodGoesToLeader(c *harness.Cluster, frontend string) {
 	c.T.Helper()
 	leader := c.Leader()
 	for range 6 { // enough for round robin to hit a follower
-		a := c.Do(http.MethodPatch, "http://"+front+"/kv/x", "x")
-		if a.Status != http.StatusMethodNotAllowed {
-			c.T.Errorf("PATCH: status = %d, want 405", a.Status)
+		resp := c.Do(http.MethodPatch, "http://"+frontend+"/kv/x", "x")
+		if resp.Status != http.StatusMethodNotAllowed {
+			c.T.Errorf("PATCH: status = %d, want 405", resp.Status)
 		}
-		if got := a.Header.Get("Dengine-Node"); got != leader.Name {
+		if got := resp.Header.Get("Dengine-Node"); got != leader.Name {
 			c.T.Errorf("PATCH was routed to %q, want leader %s", got, leader.Name)
 		}
 	}
@@ -287,35 +287,35 @@ func otherMethodsGoToLeader(c *harness.Cluster, front string) {
 // checkFailover kills the leader under load and verifies that writes resume and that every node
 // applied each acknowledged write exactly once. With a tuned proxy, reads must never fail and every
 // error must report the write's outcome.
-func failsOver(c *harness.Cluster, s sample, front string) {
+func checkFailover(c *harness.Cluster, proxy proxyConfig, frontend string) {
 	c.T.Helper()
-	l := startLoad(c, front, 1)
-	l.progress(20)
+	w := startLoad(c, frontend, 1)
+	w.waitForWrites(20)
 
 	leader := c.Leader()
 	leader.Kill()
-	l.progress(20)
+	w.waitForWrites(20)
 	leader.Start()
 	c.WaitReady()
-	l.progress(20)
+	w.waitForWrites(20)
 
-	l.checkWrites()
-	n := l.Total()
-	if s.repeatsWrites && n.Errors > 0 {
-		c.T.Errorf("requests failed: %v", n.Reasons)
+	w.checkWrites()
+	stats := w.Total()
+	if proxy.retriesWrites && stats.Errors > 0 {
+		c.T.Errorf("requests failed: %v", stats.Reasons)
 	}
 
-	if !s.isTuned {
+	if !proxy.tuned {
 		return
 	}
-	if n.Unknown > 2*writers {
-		c.T.Errorf("%d writes had an unknown outcome, want at most %d", n.Unknown, 2*writers)
+	if stats.Unknown > 2*numWriters {
+		c.T.Errorf("%d writes had an unknown outcome, want at most %d", stats.Unknown, 2*numWriters)
 	}
-	for reason := range n.Reasons {
+	for reason := range stats.Reasons {
 		if strings.HasPrefix(reason, "read: ") {
 			c.T.Errorf("a read failed: %s", reason)
 		}
-		if !unknownOutcome.MatchString(reason) && !notApplied.MatchString(reason) {
+		if !unknownOutcomeRE.MatchString(reason) && !notAppliedRE.MatchString(reason) {
 			c.T.Errorf("client error does not report the write's outcome: %s", reason)
 		}
 	}

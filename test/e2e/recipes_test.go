@@ -13,14 +13,14 @@ import (
 )
 
 var (
-	scriptName = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
-	killedNode = regexp.MustCompile(`(n\d).* was killed`)
+	scriptNameRE = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
+	killedNodeRE = regexp.MustCompile(`(n\d).* was killed`)
 )
 
 // Run all the recipes in docs/guides/recipes.md concurrently, on a cluster built from the Go
 // recipe. The leader is killed just before each recipe's last command, while the other recipes are
 // still running.
-func TestRecipes(t *testing.T) {
+func TestRecipesSurviveFailover(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/guides/recipes.md")
 	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // remap shop.py's port
@@ -30,12 +30,12 @@ func TestRecipes(t *testing.T) {
 	}
 	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1"}
 
-	for _, block := range codeBlock.FindAllStringSubmatch(doc.text, -1) {
-		name := scriptName.FindStringSubmatch(block[2])
+	for _, block := range codeBlockRE.FindAllStringSubmatch(doc.text, -1) {
+		name := scriptNameRE.FindStringSubmatch(block[2])
 		if name == nil {
 			continue
 		}
-		if err := os.WriteFile(filepath.Join(doc.dir, name[1]), []byte(doc.here(block[2])), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(doc.dir, name[1]), []byte(doc.remapPorts(block[2])), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -45,9 +45,9 @@ func TestRecipes(t *testing.T) {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build main.go: %v\n%s", err, out)
 	}
-	doc.enter("", "dengine-up --node-cmd ./mailer --node-arg=--kv-api", []string{"3 nodes are ready"})
+	doc.runCommand("", "dengine-up --node-cmd ./mailer --node-arg=--kv-api", []string{"3 nodes are ready"})
 
-	oneFault := make(chan struct{}, 1) // the cluster can only tolerate one dead node at a time
+	faultSem := make(chan struct{}, 1) // the cluster can only tolerate one dead node at a time
 	for _, text := range strings.Split(doc.text, "\n## ")[1:] {
 		title, _, _ := strings.Cut(text, "\n")
 		t.Run(title, func(t *testing.T) {
@@ -60,20 +60,20 @@ func TestRecipes(t *testing.T) {
 			recipe.t = t
 			last := strings.LastIndex(text, "\n$ ") + 1
 			recipe.text = text[:last] + "```\n"
-			recipe.follow()
+			recipe.run()
 
-			oneFault <- struct{}{}
-			defer func() { <-oneFault }()
+			faultSem <- struct{}{}
+			defer func() { <-faultSem }()
 			out, err := recipe.shell("", "dengine-up wait && dengine-up kill leader").CombinedOutput()
-			killed := killedNode.FindSubmatch(out)
+			killed := killedNodeRE.FindSubmatch(out)
 			if killed == nil {
 				t.Fatalf("kill the leader: %v\n%s", err, out)
 			}
 
 			// Restart the node even if this recipe fails, since the others need it.
-			defer recipe.enter("", "dengine-up start "+string(killed[1]), nil)
+			defer recipe.runCommand("", "dengine-up start "+string(killed[1]), nil)
 			recipe.text = "```console\n" + text[last:]
-			recipe.follow()
+			recipe.run()
 		})
 	}
 }

@@ -85,7 +85,7 @@ func output(t *testing.T, program string, args ...string) []byte {
 
 // Help output must fit in a terminal, and every flag that takes a value needs a descriptive
 // placeholder.
-func TestReferenceOfHelpIsScannable(t *testing.T) {
+func TestReferenceHelpFitsTerminal(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
 		screens := string(output(t, program, "--help"))
@@ -105,18 +105,18 @@ func TestReferenceOfHelpIsScannable(t *testing.T) {
 }
 
 // escapeMarkdown escapes text so that it renders literally, even inside a table.
-var plain = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`, "$", `\$`).Replace
+var escapeMarkdown = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`, "$", `\$`).Replace
 
 // sentence capitalises a summary and adds a full stop.
-func sentence(s string) string { return plain(strings.ToUpper(s[:1])+s[1:]) + "." }
+func sentence(s string) string { return escapeMarkdown(strings.ToUpper(s[:1])+s[1:]) + "." }
 
 // writeFlag writes a flag's table row. names is the first cell.
 func writeFlag(page *strings.Builder, names string, f settings.FlagDoc) {
-	preset := strings.TrimPrefix(f.Default, "[]")
-	if preset != "" && !strings.Contains(preset, " ") && !slices.Contains([]string{"any", "never"}, preset) {
-		preset = "`" + preset + "`"
+	defaultValue := strings.TrimPrefix(f.Default, "[]")
+	if defaultValue != "" && !strings.Contains(defaultValue, " ") && !slices.Contains([]string{"any", "never"}, defaultValue) {
+		defaultValue = "`" + defaultValue + "`"
 	}
-	fmt.Fprintf(page, "| %s | %s | %s |\n", names, preset, strings.TrimSpace(sentence(f.Summary)+" "+plain(f.Details)))
+	fmt.Fprintf(page, "| %s | %s | %s |\n", names, defaultValue, strings.TrimSpace(sentence(f.Summary)+" "+escapeMarkdown(f.Details)))
 }
 
 // synopsis formats a flag and its placeholder as inline code.
@@ -124,7 +124,7 @@ func synopsis(f settings.FlagDoc) string {
 	return "`" + strings.TrimSpace("--"+f.Names[0]+" "+f.Placeholder) + "`"
 }
 
-func TestReferenceOfSettings(t *testing.T) {
+func TestReferenceSettingsAreUpToDate(t *testing.T) {
 	t.Parallel()
 	var page strings.Builder
 	page.WriteString(generatedNotice + settingsIntroduction)
@@ -140,7 +140,7 @@ func TestReferenceOfSettings(t *testing.T) {
 	golden.Compare(t, "../../docs/reference/settings.md", page.String())
 }
 
-func TestReferenceOfCommands(t *testing.T) {
+func TestReferenceCommandsAreUpToDate(t *testing.T) {
 	t.Parallel()
 	var page strings.Builder
 	page.WriteString(generatedNotice + commandsIntroduction)
@@ -184,7 +184,7 @@ func writeDescription(page *strings.Builder, doc settings.CommandDoc) {
 		if examples, ok := strings.CutPrefix(paragraph, "    "); ok {
 			fmt.Fprintf(page, "\n```text\n%s\n```\n", strings.ReplaceAll(examples, "\n    ", "\n"))
 		} else if paragraph != "" {
-			fmt.Fprintf(page, "\n%s\n", plain(paragraph))
+			fmt.Fprintf(page, "\n%s\n", escapeMarkdown(paragraph))
 		}
 	}
 }
@@ -206,15 +206,15 @@ func writeFlags(page *strings.Builder, flags []settings.FlagDoc) {
 
 // A family describes a metric and the labels used by its series.
 type family struct {
-	kind, meaning string
-	labels        map[string]bool
+	kind, help string
+	labels     map[string]bool
 }
 
 var (
-	familyText = regexp.MustCompile(`(?m)^# HELP (dengine_\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)*)`)
+	familyRE = regexp.MustCompile(`(?m)^# HELP (dengine_\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)*)`)
 	// metricDefinitionRE matches a metric's name, with or without its prefix, at the point where it
 	// is defined.
-	metricInSource = regexp.MustCompile(
+	metricDefinitionRE = regexp.MustCompile(
 		`(?i)(?:\b(?:counter|gauge)\(|\bName: +|NewDesc\()"((?:dengine_)?[a-z]+(?:_[a-z0-9]+)+)"`,
 	)
 )
@@ -225,11 +225,11 @@ type families map[string]family
 // add scrapes a health or admin port and records the metrics that it finds.
 func (all families) add(c *harness.Cluster, address string) {
 	metrics := c.Do(http.MethodGet, "http://"+address+"/metrics", "").Body
-	for _, m := range familyText.FindAllStringSubmatch(metrics, -1) {
-		if _, isKnown := all[m[1]]; !isKnown {
-			all[m[1]] = family{kind: m[3], meaning: m[2], labels: make(map[string]bool)}
+	for _, m := range familyRE.FindAllStringSubmatch(metrics, -1) {
+		if _, ok := all[m[1]]; !ok {
+			all[m[1]] = family{kind: m[3], help: m[2], labels: make(map[string]bool)}
 		}
-		for _, l := range label.FindAllStringSubmatch(m[4], -1) {
+		for _, l := range labelRE.FindAllStringSubmatch(m[4], -1) {
 			if l[1] != "le" { // skip the histogram bucket label
 				all[m[1]].labels["`"+l[1]+"`"] = true
 			}
@@ -245,11 +245,11 @@ func (all families) write(page *strings.Builder, title string) {
 		if len(f.labels) > 0 {
 			shape += " by " + strings.Join(slices.Sorted(maps.Keys(f.labels)), ", ")
 		}
-		fmt.Fprintf(page, "| `%s` | %s | %s |\n", name, shape, plain(f.meaning))
+		fmt.Fprintf(page, "| `%s` | %s | %s |\n", name, shape, escapeMarkdown(f.help))
 	}
 }
 
-func TestReferenceOfMetrics(t *testing.T) {
+func TestReferenceMetricsAreUpToDate(t *testing.T) {
 	t.Parallel()
 	tokens := filepath.Join(t.TempDir(), "tokens")
 	if err := os.WriteFile(tokens, []byte("- - read: write: admin session route:/\n"), 0o600); err != nil {
@@ -257,7 +257,7 @@ func TestReferenceOfMetrics(t *testing.T) {
 	}
 	withTokens := []string{"--tokens", tokens}
 	c := harness.Start(t, harness.Options{
-		NodeArgs: slices.Concat(patient, withTokens),
+		NodeArgs: slices.Concat(stableLeaderArgs, withTokens),
 		LBArgs:   withTokens,
 		TLS:      true,
 		Bank:     true,
@@ -266,18 +266,18 @@ func TestReferenceOfMetrics(t *testing.T) {
 	c.Put("a", "v")
 	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // route metrics only appear after the first request
 
-	ofNodes, ofBalancer := make(families), make(families)
+	nodeMetrics, lbMetrics := make(families), make(families)
 	for _, n := range c.Nodes {
-		ofNodes.add(c, n.Health)
+		nodeMetrics.add(c, n.Health)
 	}
 	c.Do(http.MethodDelete, "http://"+c.LB.Health+"/drain?backend=n1", "") // trigger a token check in the balancer
-	ofBalancer.add(c, c.LB.Health)
-	ofBalancer.add(c, usedTCPBalancer(t, c))
+	lbMetrics.add(c, c.LB.Health)
+	lbMetrics.add(c, startTCPBalancer(t, c))
 
 	var page strings.Builder
 	page.WriteString(generatedNotice + metricsIntroduction)
-	ofNodes.write(&page, "Nodes")
-	ofBalancer.write(&page, "The balancer")
+	nodeMetrics.write(&page, "Nodes")
+	lbMetrics.write(&page, "The balancer")
 	golden.Compare(t, "../../docs/reference/metrics.md", page.String())
 
 	for name, file := range metricsInSource(t) {
@@ -289,7 +289,7 @@ func TestReferenceOfMetrics(t *testing.T) {
 
 // startTCPBalancer starts a balancer in TCP mode, waits for it to record a connection and returns
 // its admin address.
-func usedTCPBalancer(t *testing.T, c *harness.Cluster) string {
+func startTCPBalancer(t *testing.T, c *harness.Cluster) string {
 	addresses := harness.FreePorts(t, 2)
 	listen, admin := addresses[0], addresses[1]
 	leader := c.Leader()
@@ -315,7 +315,7 @@ func metricsInSource(t *testing.T) map[string]string {
 				return err
 			}
 			text, err := os.ReadFile(path)
-			for _, m := range metricInSource.FindAllStringSubmatch(string(text), -1) {
+			for _, m := range metricDefinitionRE.FindAllStringSubmatch(string(text), -1) {
 				files[m[1]] = path
 			}
 			return err

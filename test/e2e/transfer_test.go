@@ -10,7 +10,7 @@ import (
 )
 
 // A leader that has lost its majority must still exit on SIGTERM and respond to in-flight writes.
-func TestStopWithoutMajority(t *testing.T) {
+func TestLeaderShutsDownWithoutMajority(t *testing.T) {
 	t.Parallel()
 	// Use a long timeout so that the node is still the leader when we stop it.
 	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "3s"}})
@@ -20,36 +20,36 @@ func TestStopWithoutMajority(t *testing.T) {
 		pause(t, p)
 	}
 
-	wrote := make(chan harness.Answer, 1)
+	response := make(chan harness.Answer, 1)
 	go func() {
-		a, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
+		resp, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
 		if err != nil {
 			t.Errorf("in-flight write: got %v, want a response", err)
 		}
-		wrote <- a
+		response <- resp
 	}()
-	awaitStatus(c, leader, "to have the write in its log", func(s nodeStatus) bool { return s.Log.Last > s.Commit })
+	waitForStatus(c, leader, "to have the write in its log", func(s nodeStatus) bool { return s.Log.Last > s.Commit })
 
 	for _, p := range followers {
 		p.Kill()
 	}
 	stopCleanly(t, leader)
-	wantOutcome(t, "in-flight write", <-wrote, http.StatusGatewayTimeout, "unknown")
+	wantOutcome(t, "in-flight write", <-response, http.StatusGatewayTimeout, "unknown")
 }
 
 // On shutdown, the leader must commit its pending entries before transferring leadership, or their
 // outcome would be unknown. We slow down all but one follower so that only the successor has those
 // entries at first.
-func TestTransferDecidesWhatIsInFlight(t *testing.T) {
+func TestShutdownCommitsInFlightWritesBeforeTransfer(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, Faults: true, NodeArgs: patient})
+	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, Faults: true, NodeArgs: stableLeaderArgs})
 	leader := c.Leader()
 	for _, p := range c.Followers()[1:] {
 		p.Fault("slow 50ms")
 	}
 
-	w := startClients(c, leader.HTTP, load.Profile{Writers: writers}) // unthrottled, to keep writes in flight
-	w.progress(100)
+	w := startWorkload(c, leader.HTTP, load.Profile{Writers: numWriters}) // unthrottled, to keep writes in flight
+	w.waitForWrites(100)
 	stopCleanly(t, leader)
 	w.End()
 
@@ -58,7 +58,7 @@ func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 		if strings.Contains(reason, "shutting_down") {
 			rejected += n
 		}
-		if strings.HasPrefix(reason, "write: 5") && !notApplied.MatchString(reason) {
+		if strings.HasPrefix(reason, "write: 5") && !notAppliedRE.MatchString(reason) {
 			t.Errorf("client error = %q, want outcome not-applied", reason)
 		}
 	}

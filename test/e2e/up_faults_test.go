@@ -14,19 +14,19 @@ import (
 
 // Partitioning and then killing the leader must not cause client errors or lost writes. A client on
 // the isolated side of the partition is told that there is no leader.
-func TestUpFaultsUnderLoad(t *testing.T) {
+func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
-	u := startUp(t, "--faults")
-	u.pasted("write")
+	u := startUpCluster(t, "--faults")
+	u.runExample("write")
 
 	load := u.Command("load", "--json", "--rate", "200")
-	var seen harness.Buffer
-	load.Stdout, load.Stderr = &seen, &seen
+	var loadOutput harness.Buffer
+	load.Stdout, load.Stderr = &loadOutput, &loadOutput
 	if err := load.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "a second of load", func() bool { return strings.Contains(seen.String(), "requests") })
+	harness.Until(t, "a second of load", func() bool { return strings.Contains(loadOutput.String(), "requests") })
 
 	out := u.run("partition leader")
 	partitionRE := regexp.MustCompile(
@@ -47,7 +47,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	if got := u.sh("curl -s '" + m[2] + "/kv/username?consistency=eventual'"); !strings.Contains(got, "alice") {
 		t.Errorf("eventually consistent read from %s = %s, want alice", m[1], got)
 	}
-	if got := u.pasted("write"); !strings.Contains(got, "200 OK") {
+	if got := u.runExample("write"); !strings.Contains(got, "200 OK") {
 		t.Errorf("a write through the balancer: got %s, want 200 OK", got)
 	}
 
@@ -62,8 +62,8 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	u.run("kill leader")
 	u.AwaitLine(`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`)
 	harness.Eventually(t, "the load to report the killed leader", func() error {
-		if !strings.Contains(seen.String(), "killed (SIGKILL)") {
-			return fmt.Errorf("%s", seen.String())
+		if !strings.Contains(loadOutput.String(), "killed (SIGKILL)") {
+			return fmt.Errorf("%s", loadOutput.String())
 		}
 		return nil
 	})
@@ -72,19 +72,19 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := load.Wait(); err != nil {
-		t.Errorf("dengine-up load failed: %v\n%s", err, seen.String())
+		t.Errorf("dengine-up load failed: %v\n%s", err, loadOutput.String())
 	}
 
-	lines := strings.Split(strings.TrimSpace(seen.String()), "\n")
+	lines := strings.Split(strings.TrimSpace(loadOutput.String()), "\n")
 	var total struct {
 		Requests, Errors int
 		Writes           struct{ Acknowledged, Lost, Doubled int }
 	}
 	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil {
-		t.Fatalf("parse load summary: %v\n%s", err, seen.String())
+		t.Fatalf("parse load summary: %v\n%s", err, loadOutput.String())
 	}
 	if total.Errors > 0 {
-		t.Errorf("failed requests = %d, want 0:\n%s", total.Errors, seen.String())
+		t.Errorf("failed requests = %d, want 0:\n%s", total.Errors, loadOutput.String())
 	}
 	if total.Writes.Acknowledged == 0 {
 		t.Error("no writes were acknowledged")
@@ -99,7 +99,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 }
 
 // The demo must show that no requests fail and no writes are lost behind dengine-lb.
-func TestUpDemo(t *testing.T) {
+func TestUpDemoReportsNoFailures(t *testing.T) {
 	t.Parallel()
 	out, err := harness.NewLauncher(t, harness.Programs(t)).Command("demo", "--kills", "1").CombinedOutput()
 	if err != nil {

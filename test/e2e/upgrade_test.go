@@ -23,14 +23,14 @@ const (
 // is the leader, "add" must be rejected until every member has been upgraded.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{Faults: true, NodeEnv: []string{olderVersion}, NodeArgs: patient, Guests: []string{"n4"}})
+	c := harness.Start(t, harness.Options{Faults: true, NodeEnv: []string{olderVersion}, NodeArgs: stableLeaderArgs, Guests: []string{"n4"}})
 	w := startLoad(c, c.Front, 0)
 
 	for i, p := range c.Nodes {
 		for _, leader := range []*harness.Process{c.Nodes[0], c.Nodes[2]} {
-			transfer(c, leader)
-			addIsRejected(c, c.Nodes[i:])
-			w.progress(50)
+			transferLeadership(c, leader)
+			checkAddRejected(c, c.Nodes[i:])
+			w.waitForWrites(50)
 		}
 		stopCleanly(t, p)
 		p.Setenv(newerVersion)
@@ -38,7 +38,7 @@ func TestRollingUpgrade(t *testing.T) {
 		c.WaitReady()
 	}
 	c.AddMember("n4", func() []*harness.Process { return c.Nodes })
-	w.progress(50)
+	w.waitForWrites(50)
 
 	// The older version can no longer read the data, so it can neither join nor restart as an
 	// existing member.
@@ -66,21 +66,21 @@ func TestRollingUpgrade(t *testing.T) {
 	if want := "data directory " + member.Dir + ": cannot read log entry"; !strings.Contains(member.RunLog(), want) {
 		t.Errorf("downgraded node %s did not log %q", member.Name, want)
 	}
-	w.progress(50)
+	w.waitForWrites(50)
 
 	for _, p := range []*harness.Process{member, joiner} {
 		p.Stop()
 		p.Setenv(newerVersion)
 		p.Start()
 	}
-	votesAgain(c, joiner)
+	waitForVoter(c, joiner)
 	c.WaitReady()
 	w.checkFailures(0)
 	w.checkWrites()
 }
 
 // waitForVoter waits for a newly joined node to catch up and become a voter.
-func votesAgain(c *harness.Cluster, p *harness.Process) {
+func waitForVoter(c *harness.Cluster, p *harness.Process) {
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" to become a voter", func() error {
 		var m healthcheck.Membership
@@ -88,8 +88,8 @@ func votesAgain(c *harness.Cluster, p *harness.Process) {
 			return err
 		}
 
-		for _, one := range m.Members {
-			if one.ID == p.Name && one.Voter && one.CaughtUp != nil && *one.CaughtUp {
+		for _, member := range m.Members {
+			if member.ID == p.Name && member.Voter && member.CaughtUp != nil && *member.CaughtUp {
 				r, err := c.Role(p)
 				if err != nil || !r.Ready {
 					return fmt.Errorf("node is not ready: %+v (error: %w)", r, err)
@@ -102,7 +102,7 @@ func votesAgain(c *harness.Cluster, p *harness.Process) {
 }
 
 // transferLeadership makes the given node the leader.
-func transfer(c *harness.Cluster, to *harness.Process) {
+func transferLeadership(c *harness.Cluster, to *harness.Process) {
 	c.T.Helper()
 	harness.Eventually(c.T, to.Name+" to become the leader", func() error {
 		if c.Leader() == to {
@@ -115,7 +115,7 @@ func transfer(c *harness.Cluster, to *harness.Process) {
 
 // checkAddRejected verifies that adding a member fails with an error that lists exactly the nodes
 // in older.
-func addIsRejected(c *harness.Cluster, older []*harness.Process) {
+func checkAddRejected(c *harness.Cluster, older []*harness.Process) {
 	c.T.Helper()
 	var names []string
 	for _, p := range older {
@@ -124,11 +124,11 @@ func addIsRejected(c *harness.Cluster, older []*harness.Process) {
 
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
 		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
-		var refused *admin.Error
-		if !errors.As(err, &refused) {
+		var adminErr *admin.Error
+		if !errors.As(err, &adminErr) {
 			c.T.Fatalf("Add(n4) = %v, want it rejected because %q", err, names)
 		}
-		if refused.Code != "old_versions" {
+		if adminErr.Code != "old_versions" {
 			return err // on a busy machine, there may briefly be no leader
 		}
 		if want := ": " + strings.Join(names, ", ") + "; "; !strings.Contains(err.Error(), want) {

@@ -24,53 +24,53 @@ import (
 )
 
 // wheelPrefix is the key prefix being watched. See checker.WheelStep for the write pattern.
-const wheel = "wheel/"
+const wheelPrefix = "wheel/"
 
 // watchChecker validates the states reported by watchers and remembers each watcher's latest one.
-type sightings struct {
-	t          *testing.T
-	isRestored atomic.Bool
-	tooOld     atomic.Int64 // number of 410 responses received by the Go watchers
+type watchChecker struct {
+	t        *testing.T
+	restored atomic.Bool
+	tooOld   atomic.Int64 // number of 410 responses received by the Go watchers
 
 	mu       sync.Mutex
 	count    int
-	watchers []sighting
+	watchers []watcherState
 }
 
-type sighting struct {
+type watcherState struct {
 	values         map[string]string
 	steps, expired int
-	hasGoneBack    bool
+	rewound        bool
 }
 
 // observe records a watcher's state and fails the test if the cluster could never have been in it.
 // Each watcher may go back in time once, after the restore.
-func (s *sightings) note(watcher int, values map[string]string) {
-	steps, expired, err := checker.WheelState(wheel, values)
+func (wc *watchChecker) observe(watcher int, values map[string]string) {
+	steps, expired, err := checker.WheelState(wheelPrefix, values)
 	if err != nil {
-		s.t.Errorf("watcher %d: %v", watcher, err)
+		wc.t.Errorf("watcher %d: %v", watcher, err)
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	last := s.watchers[watcher]
-	goesBack := steps < last.steps || expired < last.expired
-	if goesBack && (last.hasGoneBack || !s.isRestored.Load()) {
-		s.t.Errorf("watcher %d went back in time: saw %v after %v", watcher, values, last.values)
+	wc.mu.Lock()
+	defer wc.mu.Unlock()
+	last := wc.watchers[watcher]
+	regressed := steps < last.steps || expired < last.expired
+	if regressed && (last.rewound || !wc.restored.Load()) {
+		wc.t.Errorf("watcher %d went back in time: saw %v after %v", watcher, values, last.values)
 	}
 
-	s.count++
-	s.watchers[watcher] = sighting{values, steps, expired, last.hasGoneBack || goesBack}
+	wc.count++
+	wc.watchers[watcher] = watcherState{values, steps, expired, last.rewound || regressed}
 }
 
 // waitForAll waits until every watcher's latest state satisfies cond.
-func (s *sightings) await(what string, passes func(sighting) bool) {
-	s.t.Helper()
-	harness.Eventually(s.t, "all watchers to see "+what, func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		for i, last := range s.watchers {
-			if !passes(last) {
+func (wc *watchChecker) waitForAll(what string, cond func(watcherState) bool) {
+	wc.t.Helper()
+	harness.Eventually(wc.t, "all watchers to see "+what, func() error {
+		wc.mu.Lock()
+		defer wc.mu.Unlock()
+		for i, last := range wc.watchers {
+			if !cond(last) {
 				return fmt.Errorf("watcher %d last saw %v", i, last.values)
 			}
 		}
@@ -79,10 +79,10 @@ func (s *sightings) await(what string, passes func(sighting) bool) {
 }
 
 // RoundTrip implements http.RoundTripper and counts 410 responses.
-func (s *sightings) RoundTrip(r *http.Request) (*http.Response, error) {
+func (wc *watchChecker) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := watcherTransport.RoundTrip(r)
 	if err == nil && resp.StatusCode == http.StatusGone {
-		s.tooOld.Add(1)
+		wc.tooOld.Add(1)
 	}
 	return resp, err
 }
@@ -90,13 +90,13 @@ func (s *sightings) RoundTrip(r *http.Request) (*http.Response, error) {
 var watcherTransport = &http.Transport{MaxIdleConnsPerHost: 100}
 
 // watchInGo runs one watcher using the Go client until ctx is cancelled.
-func (s *sightings) watchInGo(ctx context.Context, watcher int, urls []string) error {
-	c, err := client.New(client.Config{URLs: urls, Transport: s})
+func (wc *watchChecker) watchInGo(ctx context.Context, watcher int, urls []string) error {
+	c, err := client.New(client.Config{URLs: urls, Transport: wc})
 	if err != nil {
 		return err
 	}
 
-	for items, err := range c.Watch(ctx, wheel) {
+	for items, err := range c.Watch(ctx, wheelPrefix) {
 		if err != nil {
 			return err
 		}
@@ -104,7 +104,7 @@ func (s *sightings) watchInGo(ctx context.Context, watcher int, urls []string) e
 		for key, it := range items {
 			values[key] = it.Value
 		}
-		s.note(watcher, values)
+		wc.observe(watcher, values)
 	}
 	return errors.New("Watch returned without an error")
 }
@@ -127,13 +127,13 @@ for pair in json.loads(sys.argv[2]).items():
 `
 
 // watchInPython runs one Python watcher for each entry in urls until ctx is cancelled.
-func (s *sightings) watchInPython(ctx context.Context, python string, urls map[int][]string) error {
+func (wc *watchChecker) watchInPython(ctx context.Context, python string, urls map[int][]string) error {
 	argument, err := json.Marshal(urls)
 	if err != nil {
 		return err
 	}
 
-	cmd := exec.CommandContext(ctx, python, "-B", "-c", pythonWatchers, wheel, string(argument))
+	cmd := exec.CommandContext(ctx, python, "-B", "-c", pythonWatchers, wheelPrefix, string(argument))
 	cmd.Dir = "../../client/python"
 	cmd.Env = []string{} // ignore the user's proxy and other settings
 	cmd.Stderr = os.Stderr
@@ -154,18 +154,18 @@ func (s *sightings) watchInPython(ctx context.Context, python string, urls map[i
 			_ = cmd.Process.Kill() // it may already have exited
 			return errors.Join(err, cmd.Wait())
 		}
-		s.note(line.Watcher, line.Values)
+		wc.observe(line.Watcher, line.Values)
 	}
 }
 
 // startWatchers runs a mix of Go and Python watchers for the duration of the test. Each one
 // connects to the balancer, all nodes or a single node.
-func startWatchers(t *testing.T, c *harness.Cluster, python string, count int) *sightings {
-	s := &sightings{t: t, watchers: make([]sighting, count)}
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
+func startWatchers(t *testing.T, c *harness.Cluster, python string, count int) *watchChecker {
+	wc := &watchChecker{t: t, watchers: make([]watcherState, count)}
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
 	run := func(watch func(context.Context) error) {
-		running.Go(func() {
+		wg.Go(func() {
 			if err := watch(t.Context()); t.Context().Err() == nil {
 				t.Errorf("watcher stopped early: %v", err)
 			}
@@ -174,37 +174,37 @@ func startWatchers(t *testing.T, c *harness.Cluster, python string, count int) *
 
 	nodes := []string{c.Nodes[0].HTTP, c.Nodes[1].HTTP, c.Nodes[2].HTTP}
 	choices := [][]string{{c.Front}, nodes, nodes[:1], nodes[1:2], nodes[2:]}
-	inPython := map[int][]string{}
+	pythonURLs := map[int][]string{}
 	for watcher := range count {
 		urls := choices[watcher%len(choices)]
 		if watcher%2 == 0 {
-			inPython[watcher] = urls
+			pythonURLs[watcher] = urls
 			continue
 		}
-		run(func(ctx context.Context) error { return s.watchInGo(ctx, watcher, urls) })
+		run(func(ctx context.Context) error { return wc.watchInGo(ctx, watcher, urls) })
 	}
-	run(func(ctx context.Context) error { return s.watchInPython(ctx, python, inPython) })
-	return s
+	run(func(ctx context.Context) error { return wc.watchInPython(ctx, python, pythonURLs) })
+	return wc
 }
 
 // turnWheel performs the given number of checker.WheelStep transactions and returns the last step
 // number.
 func turnWheel(t *testing.T, c *client.Client, steps int) (n int) {
 	t.Helper()
-	pace := time.NewTicker(25 * time.Millisecond)
-	defer pace.Stop()
+	ticker := time.NewTicker(25 * time.Millisecond)
+	defer ticker.Stop()
 
 	for range steps {
-		<-pace.C
-		counter, err := c.Get(t.Context(), wheel+checker.WheelCounter)
+		<-ticker.C
+		counter, err := c.Get(t.Context(), wheelPrefix+checker.WheelCounter)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			t.Fatal(err)
 		}
 		n, _ = strconv.Atoi(counter.Value) // zero before the first step
 		n++
 
-		put, deleted, lease := checker.WheelStep(wheel, n)
-		ops := []client.Op{client.If(wheel+checker.WheelCounter, counter.ETag), client.Delete(deleted)}
+		put, deleted, lease := checker.WheelStep(wheelPrefix, n)
+		ops := []client.Op{client.If(wheelPrefix+checker.WheelCounter, counter.ETag), client.Delete(deleted)}
 		for _, key := range put {
 			ops = append(ops, client.Put(key, strconv.Itoa(n), 0))
 		}
@@ -261,25 +261,27 @@ func TestWatchersSeeOnlyRealStates(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s := startWatchers(t, c, python, count)
-	awaitStep := func(n int) { s.await(fmt.Sprint("step ", n), func(last sighting) bool { return last.steps == n }) }
-	awaitStep(turnWheel(t, writer, 10))
+	wc := startWatchers(t, c, python, count)
+	waitForStep := func(n int) {
+		wc.waitForAll(fmt.Sprint("step ", n), func(last watcherState) bool { return last.steps == n })
+	}
+	waitForStep(turnWheel(t, writer, 10))
 	c.Leader().Backup()
 
 	for range count / 10 {
 		leader := c.Leader()
 		turnWheel(t, writer, 15)
-		var killing sync.WaitGroup
-		killing.Go(leader.Kill)
+		var wg sync.WaitGroup
+		wg.Go(leader.Kill)
 		turnWheel(t, writer, 15)
-		killing.Wait()
+		wg.Wait()
 		leader.Start()
 		c.WaitReady()
 	}
 
 	// Force a follower to catch up from a snapshot.
 	follower := c.Followers()[0]
-	awaitStep(turnWheel(t, writer, 1))
+	waitForStep(turnWheel(t, writer, 1))
 	follower.Kill()
 	missed := logStatus(c, c.Leader()).Last
 	harness.Until(t, "the other nodes to compact the entries that the follower missed", func() bool {
@@ -289,20 +291,20 @@ func TestWatchersSeeOnlyRealStates(t *testing.T) {
 		})
 	})
 
-	tooOld := s.tooOld.Load()
+	tooOld := wc.tooOld.Load()
 	follower.Start()
-	awaitStep(turnWheel(t, writer, 10))
-	if s.tooOld.Load() == tooOld {
+	waitForStep(turnWheel(t, writer, 10))
+	if wc.tooOld.Load() == tooOld {
 		t.Error("no watcher received too_old from the node that installed a snapshot")
 	}
 
-	s.isRestored.Store(true)
+	wc.restored.Store(true)
 	restoreBackup(t, c)
 	last := turnWheel(t, writer, 10)
 	final := map[string]string{}
 	harness.Until(t, "all leases to expire", func() bool {
 		clear(final)
-		for it, err := range writer.List(t.Context(), wheel) {
+		for it, err := range writer.List(t.Context(), wheelPrefix) {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -310,12 +312,12 @@ func TestWatchersSeeOnlyRealStates(t *testing.T) {
 		}
 		return !strings.Contains(fmt.Sprint(final), "lease")
 	})
-	s.await(fmt.Sprint(final), func(last sighting) bool { return maps.Equal(last.values, final) })
+	wc.waitForAll(fmt.Sprint(final), func(last watcherState) bool { return maps.Equal(last.values, final) })
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	wc.mu.Lock()
+	defer wc.mu.Unlock()
 	t.Logf("%d watchers saw %d states, up to step %d of the restored cluster; Go watchers received too_old %d times",
-		count, s.count, last, s.tooOld.Load())
+		count, wc.count, last, wc.tooOld.Load())
 }
 
 // logStatus returns a node's first and last log index, or zeros if the node does not respond.
@@ -339,14 +341,14 @@ func BenchmarkOneChange(b *testing.B) {
 	}
 	received := 0
 	read := func(query string) {
-		a := c.Do("GET", list+query, "")
+		resp := c.Do("GET", list+query, "")
 		page.Cursor = ""
-		if err := json.Unmarshal([]byte(a.Body), &page); err != nil || a.Status != http.StatusOK {
-			b.Fatalf("list with query %q failed: body %.200s, decoding error %v", query, a.Body, err)
+		if err := json.Unmarshal([]byte(resp.Body), &page); err != nil || resp.Status != http.StatusOK {
+			b.Fatalf("list with query %q failed: body %.200s, decoding error %v", query, resp.Body, err)
 		}
-		var head strings.Builder
-		_ = a.Header.Write(&head) // writing to a strings.Builder cannot fail
-		received += len("HTTP/1.1 200 OK\r\n\r\n") + head.Len() + len(a.Body)
+		var headers strings.Builder
+		_ = resp.Header.Write(&headers) // writing to a strings.Builder cannot fail
+		received += len("HTTP/1.1 200 OK\r\n\r\n") + headers.Len() + len(resp.Body)
 	}
 
 	// measure returns the node's CPU time in µs and the number of bytes received, averaged over the
@@ -378,10 +380,10 @@ func BenchmarkOneChange(b *testing.B) {
 	read("&since=" + page.Since)
 
 	changeCPU, changeBytes := measure(b.N, func() {
-		var writing sync.WaitGroup
-		writing.Go(write)
+		var wg sync.WaitGroup
+		wg.Go(write)
 		read("&wait=25s&since=" + page.Since)
-		writing.Wait()
+		wg.Wait()
 		if len(page.Items) != 1 {
 			b.Fatalf("got %d changes, want 1", len(page.Items))
 		}

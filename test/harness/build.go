@@ -29,14 +29,14 @@ type builder struct {
 
 // The programs can be built with or without fault injection.
 var (
-	shipped = &builder{name: "shipped"}
-	faulty  = &builder{name: "faults", tags: []string{"faults"}}
+	releaseBuild = &builder{name: "shipped"}
+	faultsBuild  = &builder{name: "faults", tags: []string{"faults"}}
 )
 
 // Programs returns the directory that contains the compiled programs, building them on first use.
 func Programs(t T) string {
 	t.Helper()
-	return shipped.programs(t)
+	return releaseBuild.programs(t)
 }
 
 // FaultyPrograms is like Programs but builds with the "faults" tag. In that build, nodes read the
@@ -44,7 +44,7 @@ func Programs(t T) string {
 // and accept test-only flags (see node/internal/command/settings_faults.go).
 func FaultyPrograms(t T) string {
 	t.Helper()
-	return faulty.programs(t)
+	return faultsBuild.programs(t)
 }
 
 // StubbornNodeCommand is like NodeCommand, but the process does not exit on SIGTERM.
@@ -81,22 +81,22 @@ func (b *builder) compile() (string, error) {
 	if Race {
 		name, flags = name+"-race", []string{"-race"}
 	}
-	built := filepath.Join(strings.TrimSpace(string(root)), "bin", "harness", name)
-	if err := os.MkdirAll(built, 0o755); err != nil {
+	buildDir := filepath.Join(strings.TrimSpace(string(root)), "bin", "harness", name)
+	if err := os.MkdirAll(buildDir, 0o755); err != nil {
 		return "", err
 	}
 
-	lock, err := os.Open(built)
+	lock, err := os.Open(buildDir)
 	if err != nil {
 		return "", err
 	}
 	defer filelock.Close(lock)
 	if err := filelock.Wait(lock); err != nil {
-		return "", fmt.Errorf("lock %s: %w", built, err)
+		return "", fmt.Errorf("lock %s: %w", buildDir, err)
 	}
 
 	// Omitting debug information halves the link time.
-	args := append([]string{"build", "-o", built + "/", "-ldflags=-w", "-tags", strings.Join(b.tags, ",")}, flags...)
+	args := append([]string{"build", "-o", buildDir + "/", "-ldflags=-w", "-tags", strings.Join(b.tags, ",")}, flags...)
 	build := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...)
 	build.Env = userEnv
 	if out, err := build.CombinedOutput(); err != nil {
@@ -110,7 +110,7 @@ func (b *builder) compile() (string, error) {
 	// Copy the files in a subprocess. If we wrote them ourselves, a concurrently forked child could
 	// inherit a writable descriptor, and the kernel would refuse to execute the file. See
 	// golang.org/issue/22315.
-	if out, err := exec.Command("cp", "-R", built+"/.", dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("cp", "-R", buildDir+"/.", dir).CombinedOutput(); err != nil {
 		return "", errors.Join(fmt.Errorf("copy the programs: %w\n%s", err, out), os.RemoveAll(dir))
 	}
 	return dir, nil
@@ -123,7 +123,7 @@ var tempDir = os.TempDir()
 // Cleanup deletes this process's copies of the programs. Commands that use Main should call it
 // before exiting.
 func Cleanup() {
-	for _, b := range []*builder{shipped, faulty} {
+	for _, b := range []*builder{releaseBuild, faultsBuild} {
 		b.once.Do(func() { b.err = errors.New("the built programs have been deleted") })
 		if b.dir != "" {
 			os.RemoveAll(b.dir)
@@ -163,10 +163,10 @@ func Version(program string, args ...string) (string, error) {
 // NAME=value pairs in env are added to the environment returned by CleanEnv.
 func Foreign(t T, dir, path string, args []string, env ...string) *Process {
 	t.Helper()
-	p := &Process{Name: filepath.Base(path), t: t, path: path, args: args, dir: dir, env: append(QuietEnv(dir), env...)}
+	p := &Process{Name: filepath.Base(path), t: t, path: path, args: args, workDir: dir, env: append(QuietEnv(dir), env...)}
 	p.Start()
 	t.Cleanup(func() {
-		p.end(syscall.SIGTERM) // lets nginx shut down its workers too
+		p.signalAndWait(syscall.SIGTERM) // lets nginx shut down its workers too
 		p.showLog()
 	})
 	return p

@@ -10,7 +10,7 @@ import (
 )
 
 // enableTLS issues a certificate for each process and configures the process to use it.
-func (c *Cluster) certify(dir string) {
+func (c *Cluster) enableTLS(dir string) {
 	c.T.Helper()
 	var hosts []certs.Host
 	for _, p := range c.All() {
@@ -37,7 +37,7 @@ func (c *Cluster) certify(dir string) {
 
 // RotateCerts reissues all certificates as if "dengine-node certs" had been run at the given time.
 // Running processes pick them up within 10 seconds.
-func (c *Cluster) Recertify(now time.Time, newCA bool) {
+func (c *Cluster) RotateCerts(now time.Time, newCA bool) {
 	c.T.Helper()
 	if _, err := certs.Issue(c.Certs, now, newCA); err != nil {
 		c.T.Fatal(err)

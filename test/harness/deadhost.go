@@ -17,7 +17,7 @@ func (p *Process) KillHost() {
 	p.t.Helper()
 	p.t.Cleanup(p.resetSockets)
 	p.Signal(syscall.SIGSTOP) // prevent it from opening more sockets
-	err := p.silenceSockets()
+	err := p.blackholeSockets()
 	p.Kill()
 	if err != nil {
 		p.t.Fatalf("blackhole %s's sockets: %v", p.Name, err)
@@ -28,8 +28,8 @@ func (p *Process) KillHost() {
 func (p *Process) resetSockets() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, fd := range p.silenced {
+	for _, fd := range p.blackholed {
 		unix.Close(fd)
 	}
-	p.silenced = nil
+	p.blackholed = nil
 }

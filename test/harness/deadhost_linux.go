@@ -11,7 +11,7 @@ import (
 
 // blackholeSockets waits for SIGSTOP to take effect, then duplicates the process's TCP sockets and
 // makes them drop all incoming packets.
-func (p *Process) silenceSockets() error {
+func (p *Process) blackholeSockets() error {
 	pid := p.PID()
 	var info unix.Siginfo
 	if err := unix.Waitid(unix.P_PID, pid, &info, unix.WSTOPPED|unix.WNOWAIT, nil); err != nil {
@@ -22,19 +22,19 @@ func (p *Process) silenceSockets() error {
 	if err != nil {
 		return err
 	}
-	process, err := unix.PidfdOpen(pid, 0)
+	pidfd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return fmt.Errorf("open the process: %w", err)
 	}
-	defer unix.Close(process)
+	defer unix.Close(pidfd)
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, file := range files {
-		number, _ := strconv.Atoi(file.Name()) // entries are always numeric
-		fd, err := unix.PidfdGetfd(process, number, 0)
+		targetFD, _ := strconv.Atoi(file.Name()) // entries are always numeric
+		fd, err := unix.PidfdGetfd(pidfd, targetFD, 0)
 		if err != nil {
-			return fmt.Errorf("copy descriptor %d: %w", number, err)
+			return fmt.Errorf("copy descriptor %d: %w", targetFD, err)
 		}
 
 		protocol, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL) // zero for non-sockets
@@ -43,14 +43,14 @@ func (p *Process) silenceSockets() error {
 			continue
 		}
 
-		p.silenced = append(p.silenced, fd)
+		p.blackholed = append(p.blackholed, fd)
 		if protocol == unix.IPPROTO_MPTCP {
 			err = p.replaceListener(fd)
 		} else {
-			err = silence(fd)
+			err = blackhole(fd)
 		}
 		if err != nil {
-			return fmt.Errorf("descriptor %d: %w", number, err)
+			return fmt.Errorf("descriptor %d: %w", targetFD, err)
 		}
 	}
 	return nil
@@ -69,8 +69,8 @@ func (p *Process) replaceListener(old int) error {
 	if err != nil {
 		return err
 	}
-	p.silenced = append(p.silenced, fd)
-	if err := errors.Join(silence(fd), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)); err != nil {
+	p.blackholed = append(p.blackholed, fd)
+	if err := errors.Join(blackhole(fd), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)); err != nil {
 		return err
 	}
 
@@ -85,12 +85,12 @@ func (p *Process) replaceListener(old int) error {
 
 // blackhole configures a TCP socket to drop all incoming packets, never time out, and send a reset
 // when it is closed.
-func silence(fd int) error {
+func blackhole(fd int) error {
 	// Packets are sent with a TTL of 64, so requiring a higher one drops them all. Unlike a socket
 	// filter, this works without root.
-	const highestTTL = 255
+	const maxTTL = 255
 	return errors.Join(
-		unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, highestTTL),
+		unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, maxTTL),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0),
 		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0),
 		unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}),

@@ -14,17 +14,17 @@ import (
 
 // echoAddrEnv is the environment variable that makes the test binary run an echo server on the
 // given address.
-const echoAt = "HARNESS_TEST_ECHO"
+const echoAddrEnv = "HARNESS_TEST_ECHO"
 
 // With a plain SIGKILL, the kernel would immediately close the connection and refuse new ones.
 func TestDeadHostIsSilent(t *testing.T) {
-	if addr := os.Getenv(echoAt); addr != "" {
+	if addr := os.Getenv(echoAddrEnv); addr != "" {
 		serveEcho(t, addr)
 	}
 	t.Parallel()
 
 	addr := harness.FreePorts(t, 1)[0]
-	p := harness.Foreign(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAt+"="+addr)
+	p := harness.Foreign(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAddrEnv+"="+addr)
 	harness.AwaitPort(t, "the echo server", addr)
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -32,9 +32,9 @@ func TestDeadHostIsSilent(t *testing.T) {
 	}
 	defer conn.Close()
 
-	echo := func(limit time.Duration) error {
+	echo := func(timeout time.Duration) error {
 		_, writeErr := conn.Write([]byte{1})
-		deadlineErr := conn.SetReadDeadline(time.Now().Add(limit))
+		deadlineErr := conn.SetReadDeadline(time.Now().Add(timeout))
 		_, readErr := conn.Read(make([]byte, 1))
 		return errors.Join(writeErr, deadlineErr, readErr)
 	}
@@ -43,11 +43,11 @@ func TestDeadHostIsSilent(t *testing.T) {
 	}
 
 	p.KillHost()
-	const silence = 50 * time.Millisecond
-	if err := echo(silence); !errors.Is(err, os.ErrDeadlineExceeded) {
+	const timeout = 50 * time.Millisecond
+	if err := echo(timeout); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("echo on existing connection: got %v, want a timeout", err)
 	}
-	if _, err := net.DialTimeout("tcp", addr, silence); !os.IsTimeout(err) {
+	if _, err := net.DialTimeout("tcp", addr, timeout); !os.IsTimeout(err) {
 		t.Errorf("dial: got %v, want a timeout", err)
 	}
 

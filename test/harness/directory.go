@@ -39,9 +39,9 @@ func ReadDir(t testing.TB, dir string) Directory {
 }
 
 // Write recreates the files under dir.
-func (f Directory) Write(t testing.TB, dir string) {
+func (d Directory) Write(t testing.TB, dir string) {
 	t.Helper()
-	for name, file := range f {
+	for name, file := range d {
 		path := filepath.Join(dir, name)
 		err := errors.Join(
 			os.MkdirAll(filepath.Dir(path), 0o755),
@@ -55,17 +55,17 @@ func (f Directory) Write(t testing.TB, dir string) {
 }
 
 // FlipBit inverts one bit of the byte at the given file offset.
-func FlipBit(path string, at int64, bit int) error {
+func FlipBit(path string, offset int64, bit int) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 
 	b := make([]byte, 1)
-	if _, err := f.ReadAt(b, at); err != nil {
+	if _, err := f.ReadAt(b, offset); err != nil {
 		return errors.Join(err, f.Close())
 	}
 	b[0] ^= 1 << bit
-	_, err = f.WriteAt(b, at)
+	_, err = f.WriteAt(b, offset)
 	return errors.Join(err, f.Close())
 }

@@ -19,12 +19,12 @@ type faultList struct {
 
 // InjectFault injects a fault, such as "hang" or "error" for the disk, and returns a function that
 // removes it. It requires Options.Faults.
-func (p *Process) Fault(what string) (heal func()) {
+func (p *Process) Fault(fault string) (heal func()) {
 	p.t.Helper()
-	p.changeFaults(func(lines []string) []string { return append(lines, what) })
+	p.updateFaults(func(lines []string) []string { return append(lines, fault) })
 	return func() {
-		p.changeFaults(func(lines []string) []string {
-			if i := slices.Index(lines, what); i >= 0 {
+		p.updateFaults(func(lines []string) []string {
+			if i := slices.Index(lines, fault); i >= 0 {
 				lines = slices.Delete(lines, i, i+1)
 			}
 			return lines
@@ -33,7 +33,7 @@ func (p *Process) Fault(what string) (heal func()) {
 }
 
 // HealFaults removes all injected faults.
-func (p *Process) HealFaults() { p.changeFaults(func([]string) []string { return nil }) }
+func (p *Process) HealFaults() { p.updateFaults(func([]string) []string { return nil }) }
 
 // Faulty reports whether any injected fault is active.
 func (p *Process) Faulty() bool {
@@ -42,7 +42,7 @@ func (p *Process) Faulty() bool {
 	return len(p.faults.lines) > 0
 }
 
-func (p *Process) changeFaults(change func(lines []string) []string) {
+func (p *Process) updateFaults(change func(lines []string) []string) {
 	p.t.Helper()
 	p.faults.mu.Lock()
 	defer p.faults.mu.Unlock()
@@ -56,7 +56,7 @@ func (p *Process) changeFaults(change func(lines []string) []string) {
 // node must not be running.
 func (p *Process) SwapData(change func(dir string) error) {
 	p.t.Helper()
-	p.changeFaults(func(lines []string) []string {
+	p.updateFaults(func(lines []string) []string {
 		if err := change(p.Dir); err != nil {
 			p.t.Fatalf("replace the data directory of %s: %v", p.Name, err)
 		}
@@ -74,9 +74,9 @@ func (p *Process) writeFaults() error {
 		return nil
 	}
 
-	half := p.Dir + ".fault"
-	if err := os.WriteFile(half, []byte(strings.Join(p.faults.lines, "\n")), 0o600); err != nil {
+	tmp := p.Dir + ".fault"
+	if err := os.WriteFile(tmp, []byte(strings.Join(p.faults.lines, "\n")), 0o600); err != nil {
 		return err
 	}
-	return os.Rename(half, file)
+	return os.Rename(tmp, file)
 }

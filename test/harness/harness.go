@@ -89,7 +89,7 @@ func Start(t T, o Options) *Cluster {
 	t.Helper()
 	c := Prepare(t, o)
 	if o.Keys > 0 {
-		c.Nodes[0].fill(o.Keys)
+		c.Nodes[0].preload(o.Keys)
 	}
 
 	for _, p := range c.All() {
@@ -100,7 +100,7 @@ func Start(t T, o Options) *Cluster {
 
 	c.WaitReady()
 	if o.Keys > 0 {
-		c.waitVoters()
+		c.waitForVoters()
 	}
 	return c
 }
@@ -117,9 +117,9 @@ func Prepare(t T, o Options) *Cluster {
 		o.LBArgs = append([]string{"--hold-timeout", "40s"}, o.LBArgs...)
 	}
 
-	build := shipped
+	build := releaseBuild
 	if o.Faults {
-		build = faulty
+		build = faultsBuild
 	}
 	bin := o.Programs
 	if bin == "" {
@@ -138,14 +138,14 @@ func Prepare(t T, o Options) *Cluster {
 
 	ports := FreePorts(t, 3*o.Nodes+2)
 	dir := t.TempDir()
-	add := func(name string, ports []string) *Process {
+	newNode := func(name string, ports []string) *Process {
 		return &Process{
 			Name: name, HTTP: ports[0], Health: ports[1], Raft: ports[2], Dir: filepath.Join(dir, name),
-			t: t, path: filepath.Join(bin, program), env: append(os.Environ(), o.NodeEnv...), extra: o.NodeArgs,
+			t: t, path: filepath.Join(bin, program), env: append(os.Environ(), o.NodeEnv...), extraArgs: o.NodeArgs,
 		}
 	}
 	for i := range o.Nodes {
-		c.Nodes = append(c.Nodes, add(fmt.Sprintf("n%d", i+1), ports[3*i:]))
+		c.Nodes = append(c.Nodes, newNode(fmt.Sprintf("n%d", i+1), ports[3*i:]))
 	}
 	if o.NewDisk != nil {
 		for _, p := range c.Nodes {
@@ -154,7 +154,7 @@ func Prepare(t T, o Options) *Cluster {
 		}
 	}
 	for _, name := range o.Guests {
-		c.Guests = append(c.Guests, add(name, FreePorts(t, 3)))
+		c.Guests = append(c.Guests, newNode(name, FreePorts(t, 3)))
 	}
 	c.assignAddresses(t, o)
 
@@ -172,18 +172,18 @@ func Prepare(t T, o Options) *Cluster {
 	}
 
 	for _, p := range c.All() {
-		p.files = o.Files
+		p.maxOpenFiles = o.Files
 	}
 	if o.TLS {
-		c.certify(filepath.Join(dir, "certs"))
+		c.enableTLS(filepath.Join(dir, "certs"))
 	}
 
-	t.Cleanup(c.end)
+	t.Cleanup(c.shutdown)
 	return c
 }
 
 // shutdown kills all processes and prints their logs if the test failed.
-func (c *Cluster) end() {
+func (c *Cluster) shutdown() {
 	c.client.CloseIdleConnections()
 	for _, p := range append(c.All(), c.removed...) {
 		p.Kill()
@@ -223,13 +223,13 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 
 	for i, p := range all {
 		p.Known = Addresses{p.Name, ports[3*i], ports[3*i+1], ports[3*i+2]}
-		to := Addresses{Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
+		target := Addresses{Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
 		if i >= len(c.Nodes) {
-			to = Addresses{}
+			target = Addresses{}
 		}
-		c.Net.Add(p.Name, "", p.Known.Raft, to.Raft)
-		c.Net.Add(p.Name, relay.Clients, p.Known.HTTP, to.HTTP)
-		c.Net.Add(p.Name, relay.Probers, p.Known.Health, to.Health)
+		c.Net.Add(p.Name, "", p.Known.Raft, target.Raft)
+		c.Net.Add(p.Name, relay.Clients, p.Known.HTTP, target.HTTP)
+		c.Net.Add(p.Name, relay.Probers, p.Known.Health, target.Health)
 	}
 }
 
@@ -316,8 +316,8 @@ func (c *Cluster) WaitReady() {
 		if c.LB == nil || !c.LB.Running() {
 			return nil
 		}
-		if a, err := c.Try("GET", "http://"+c.Admin+healthcheck.PathReady, ""); err != nil || a.Status != 200 {
-			return fmt.Errorf("balancer is not ready: %+v, %w", a, err)
+		if resp, err := c.Try("GET", "http://"+c.Admin+healthcheck.PathReady, ""); err != nil || resp.Status != 200 {
+			return fmt.Errorf("balancer is not ready: %+v, %w", resp, err)
 		}
 		return nil
 	})
@@ -325,15 +325,15 @@ func (c *Cluster) WaitReady() {
 
 // Within reports whether done returns true before the timeout expires. It polls with backoff, since
 // each call to done often queries several processes.
-func Within(limit time.Duration, done func() bool) bool {
-	const minPause, maxPause = 10 * time.Millisecond, 50 * time.Millisecond
-	began := time.Now()
+func Within(timeout time.Duration, done func() bool) bool {
+	const minInterval, maxInterval = 10 * time.Millisecond, 50 * time.Millisecond
+	start := time.Now()
 	for !done() {
-		waited := time.Since(began)
-		if waited > limit {
+		waited := time.Since(start)
+		if waited > timeout {
 			return false
 		}
-		time.Sleep(min(max(waited/10, minPause), maxPause))
+		time.Sleep(min(max(waited/10, minInterval), maxInterval))
 	}
 	return true
 }

@@ -14,9 +14,9 @@ import (
 // A Host simulates a separate machine, with its own network namespace, hostname and file system.
 // The file system is a copy-on-write view of the local root directory or of another system image.
 type Host struct {
-	Name string
-	pid  int      // process that keeps the namespaces alive during the test
-	join []string // nsenter flags for entering the namespaces
+	Name    string
+	pid     int      // process that keeps the namespaces alive during the test
+	nsFlags []string // nsenter flags for entering the namespaces
 }
 
 //go:embed host.sh
@@ -24,7 +24,7 @@ var hostScript string
 
 // CgroupPrefix is the name prefix of the cgroups created for hosts that run systemd. The script
 // that runs the test is responsible for removing them.
-const HostGroup = "dengine-test-"
+const CgroupPrefix = "dengine-test-"
 
 // StartHosts creates hosts on an isolated 10.0.0.0/24 network and removes them when the test
 // finishes. addrs maps hostnames to IP addresses.
@@ -34,12 +34,12 @@ const HostGroup = "dengine-test-"
 // running as root.
 func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host {
 	t.Helper()
-	if out, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
-		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, out))
+	if hosts, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
+		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, hosts))
 	}
 
-	up := regexp.MustCompile(`(?m)^up (\d+)$`)
-	hold := func(name string, args ...string) (pid int) {
+	readyRE := regexp.MustCompile(`(?m)^up (\d+)$`)
+	startNamespace := func(name string, args ...string) (pid int) {
 		p := Foreign(t, "/", "unshare", args)
 		p.Name = name
 		t.Cleanup(p.Kill) // also kills its children
@@ -48,53 +48,53 @@ func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host 
 			if !p.Running() {
 				t.Fatalf("%s exited: %s", name, p.Log())
 			}
-			output := up.FindStringSubmatch(p.Log())
-			if output == nil {
+			out := readyRE.FindStringSubmatch(p.Log())
+			if out == nil {
 				return errors.New("not ready yet")
 			}
 			var err error
-			pid, err = strconv.Atoi(output[1])
+			pid, err = strconv.Atoi(out[1])
 			return err
 		})
 		return pid
 	}
 
-	pid := hold("switch", "--net", "sh", "-c",
+	pid := startNamespace("switch", "--net", "sh", "-c",
 		"ip link add switch type bridge && ip link set switch up && echo up $$ && exec sleep infinity")
-	wire := &Host{Name: "switch", pid: pid, join: []string{"--net"}}
+	bridge := &Host{Name: "switch", pid: pid, nsFlags: []string{"--net"}}
 
-	out := make(map[string]*Host)
+	hosts := make(map[string]*Host)
 	for name, addr := range addrs {
-		h := &Host{Name: name, join: []string{"--net", "--mount", "--uts", "--root"}}
+		h := &Host{Name: name, nsFlags: []string{"--net", "--mount", "--uts", "--root"}}
 		if root == "" {
-			h.pid = hold(name, "--net", "--mount", "--uts", "sh", "-c", hostScript, "sh", "/")
+			h.pid = startNamespace(name, "--net", "--mount", "--uts", "sh", "-c", hostScript, "sh", "/")
 		} else {
-			h.pid = hold(name, "--net", "--mount", "--uts", "--ipc", "sh", "-c", hostScript, "sh", root, HostGroup+name)
-			h.join = append(h.join, "--pid", "--cgroup", "--ipc")
+			h.pid = startNamespace(name, "--net", "--mount", "--uts", "--ipc", "sh", "-c", hostScript, "sh", root, CgroupPrefix+name)
+			h.nsFlags = append(h.nsFlags, "--pid", "--cgroup", "--ipc")
 		}
-		out[name] = h
+		hosts[name] = h
 
 		for _, step := range []*exec.Cmd{
-			wire.command("ip", "link", "add", "to-"+name, "type", "veth", "peer", "name", "eth0", "netns", strconv.Itoa(h.pid)),
-			wire.command("ip", "link", "set", "to-"+name, "master", "switch", "up"),
+			bridge.command("ip", "link", "add", "to-"+name, "type", "veth", "peer", "name", "eth0", "netns", strconv.Itoa(h.pid)),
+			bridge.command("ip", "link", "set", "to-"+name, "master", "switch", "up"),
 			h.command("sh", "-c", "hostname "+name+
 				" && ip link set lo up && ip link set eth0 up && ip addr add "+addr+"/24 dev eth0"),
 		} {
-			if output, err := step.CombinedOutput(); err != nil {
-				t.Fatalf("%v: %v\n%s", step.Args, err, output)
+			if out, err := step.CombinedOutput(); err != nil {
+				t.Fatalf("%v: %v\n%s", step.Args, err, out)
 			}
 		}
 	}
-	return out
+	return hosts
 }
 
 // nsenterArgs returns the nsenter arguments for running command on the host.
-func (h *Host) enter(command ...string) []string {
-	return slices.Concat([]string{"--target", strconv.Itoa(h.pid)}, h.join, []string{"--"}, command)
+func (h *Host) nsenterArgs(command ...string) []string {
+	return slices.Concat([]string{"--target", strconv.Itoa(h.pid)}, h.nsFlags, []string{"--"}, command)
 }
 
-func (h *Host) command(words ...string) *exec.Cmd {
-	cmd := exec.Command("nsenter", h.enter(words...)...)
+func (h *Host) command(args ...string) *exec.Cmd {
+	cmd := exec.Command("nsenter", h.nsenterArgs(args...)...)
 	cmd.Dir, cmd.Env = "/", append(QuietEnv("/root"), hostEnv...)
 	return cmd
 }
@@ -108,8 +108,8 @@ func (h *Host) Command(text string) *exec.Cmd { return h.command("sh", "-c", "cd
 // Run starts a program on the host as the given user and stops it when the test finishes.
 func (h *Host) Run(t testing.TB, user string, command []string, env ...string) *Process {
 	t.Helper()
-	as := []string{"setpriv", "--reuid", user, "--regid", user, "--init-groups", "--pdeathsig", "KILL", "--"}
-	p := Foreign(t, "/", "nsenter", h.enter(append(as, command...)...), slices.Concat([]string{"HOME=/root"}, hostEnv, env)...)
+	asUser := []string{"setpriv", "--reuid", user, "--regid", user, "--init-groups", "--pdeathsig", "KILL", "--"}
+	p := Foreign(t, "/", "nsenter", h.nsenterArgs(append(asUser, command...)...), slices.Concat([]string{"HOME=/root"}, hostEnv, env)...)
 	p.Name = command[0] + " on " + h.Name
 	return p
 }

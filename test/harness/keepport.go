@@ -10,7 +10,7 @@ import (
 )
 
 // An inheritedSocket is a listening socket that stays open across process restarts.
-type keptPort struct {
+type inheritedSocket struct {
 	socket *os.File
 	env    []string // describes the socket to the process; see sd_listen_fds(3)
 }
@@ -38,7 +38,7 @@ func (p *Process) KeepPort() {
 	p.t.Cleanup(func() { notifications.Close() })
 	go func() { _, _ = io.Copy(io.Discard, notifications) }() // drain the socket, or the sender would block
 
-	p.port = &keptPort{socket, []string{
+	p.socket = &inheritedSocket{socket, []string{
 		"NOTIFY_SOCKET=" + path,
 		"LISTEN_FDS=1",
 		"LISTEN_FDNAMES=" + strings.ReplaceAll(p.HTTP, ":", "/"),
@@ -47,10 +47,10 @@ func (p *Process) KeepPort() {
 
 // command returns a command that passes the socket to a program. It uses a shell to set LISTEN_PID,
 // since the shell's PID is preserved across exec.
-func (k *keptPort) command(path string, args, env []string) *exec.Cmd {
+func (s *inheritedSocket) command(path string, args, env []string) *exec.Cmd {
 	cmd := exec.Command("/bin/sh", append([]string{"-c", `LISTEN_PID=$$ exec "$0" "$@"`, path}, args...)...)
 	cmd.Env = env
-	cmd.Env = append(cmd.Environ(), k.env...)
-	cmd.ExtraFiles = []*os.File{k.socket}
+	cmd.Env = append(cmd.Environ(), s.env...)
+	cmd.ExtraFiles = []*os.File{s.socket}
 	return cmd
 }

@@ -39,7 +39,7 @@ func Up(t T, args ...string) *Launcher {
 	for range 5 {
 		l := NewLauncher(t, Programs(t))
 		l.Start(args...)
-		if l.becomesReady() {
+		if l.waitReadyOrExit() {
 			return l
 		}
 		if !strings.Contains(l.Stderr.String(), "in use") {
@@ -71,16 +71,16 @@ func ShortTempDir(t T) string {
 
 // Command returns a dengine-up command that targets this cluster.
 func (l *Launcher) Command(args ...string) *exec.Cmd {
-	return l.inEnvironment(exec.Command(l.Path, slices.Concat(args, []string{"--port-offset", fmt.Sprint(l.Offset)})...))
+	return l.withEnv(exec.Command(l.Path, slices.Concat(args, []string{"--port-offset", fmt.Sprint(l.Offset)})...))
 }
 
 // Shell returns a command that runs line in a shell, for example to try a command printed by
 // dengine-up.
 func (l *Launcher) Shell(line string) *exec.Cmd {
-	return l.inEnvironment(exec.Command("sh", "-c", line))
+	return l.withEnv(exec.Command("sh", "-c", line))
 }
 
-func (l *Launcher) inEnvironment(cmd *exec.Cmd) *exec.Cmd {
+func (l *Launcher) withEnv(cmd *exec.Cmd) *exec.Cmd {
 	cmd.Env = append(QuietEnv(l.Dir), "TMPDIR="+l.Dir, "XDG_RUNTIME_DIR=")
 	return cmd
 }
@@ -138,14 +138,14 @@ func (l *Launcher) StartCommand(cmd *exec.Cmd) {
 // WaitReady waits for the cluster to be ready. It fails the test if dengine-up exits first.
 func (l *Launcher) AwaitReady() {
 	l.t.Helper()
-	if !l.becomesReady() {
+	if !l.waitReadyOrExit() {
 		l.t.Fatalf("dengine-up exited: %s", l.Stderr)
 	}
 }
 
 // waitReadyOrExit waits until the cluster is ready or dengine-up exits. It reports whether
 // dengine-up is still running.
-func (l *Launcher) becomesReady() bool {
+func (l *Launcher) waitReadyOrExit() bool {
 	l.t.Helper()
 	Until(l.t, "dengine-up to become ready or exit", func() bool {
 		return !l.Running() || strings.Contains(l.Stdout.String(), " ready after ")
@@ -165,8 +165,8 @@ func (l *Launcher) AwaitLine(pattern string) string {
 // startup.
 func (l *Launcher) Row(name string) string {
 	l.t.Helper()
-	start := "  " + name + "  "
-	return strings.TrimSpace(strings.TrimPrefix(l.AwaitLine("^"+start), start))
+	prefix := "  " + name + "  "
+	return strings.TrimSpace(strings.TrimPrefix(l.AwaitLine("^"+prefix), prefix))
 }
 
 // PID returns dengine-up's process ID.
@@ -190,10 +190,10 @@ func (l *Launcher) Running() bool {
 // Wait waits for dengine-up to exit and returns its exit code, or -1 if it was killed by a signal.
 func (l *Launcher) Wait() int {
 	l.t.Helper()
-	hasEnded := func() bool { return !l.Running() }
-	if !Within(Patience, hasEnded) {
+	stopped := func() bool { return !l.Running() }
+	if !Within(Patience, stopped) {
 		l.Signal(syscall.SIGQUIT) // dump its goroutine stacks
-		Within(Patience, hasEnded)
+		Within(Patience, stopped)
 		l.t.Fatal("timed out waiting for dengine-up to exit")
 	}
 	return l.cmd.ProcessState.ExitCode()

@@ -55,14 +55,14 @@ func (c *Cluster) Resize(n int) {
 // add adds a member with the lowest unused name, but does not start it.
 func (c *Cluster) add() *Process {
 	c.T.Helper()
-	like, ports := c.Nodes[0], FreePorts(c.T, 3)
+	template, ports := c.Nodes[0], FreePorts(c.T, 3)
 	p := &Process{
 		HTTP: ports[0], Health: ports[1], Raft: ports[2],
-		t: c.T, path: like.path, env: like.env, extra: like.extra, files: like.files,
+		t: c.T, path: template.path, env: template.env, extraArgs: template.extraArgs, maxOpenFiles: template.maxOpenFiles,
 	}
 	for i := 1; p.Name == ""; i++ {
 		if name := fmt.Sprintf("n%d", i); !slices.ContainsFunc(c.Nodes, func(o *Process) bool { return o.Name == name }) {
-			p.Name, p.Dir = name, filepath.Join(filepath.Dir(like.Dir), name)
+			p.Name, p.Dir = name, filepath.Join(filepath.Dir(template.Dir), name)
 		}
 	}
 	p.Known = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
@@ -91,41 +91,41 @@ func (c *Cluster) leaders() []*Process { return []*Process{c.Leader()} }
 
 // AddMember allows the named node to join with an empty data directory. It tries each of the nodes
 // returned by targets until one accepts the request.
-func (c *Cluster) AddMember(name string, by func() []*Process) {
+func (c *Cluster) AddMember(name string, targets func() []*Process) {
 	c.T.Helper()
-	c.change("the cluster to add "+name, "is_member", by, func(ctx context.Context, a *admin.Client) error {
+	c.changeMembership("the cluster to add "+name, "is_member", targets, func(ctx context.Context, a *admin.Client) error {
 		return a.Add(ctx, name, nil)
 	})
 }
 
 // RemoveMember removes the named member. It tries each of the nodes returned by targets until one
 // accepts the request.
-func (c *Cluster) RemoveMember(name string, by func() []*Process) {
+func (c *Cluster) RemoveMember(name string, targets func() []*Process) {
 	c.T.Helper()
-	c.change("the cluster to remove "+name, "not_a_member", by, func(ctx context.Context, a *admin.Client) error {
+	c.changeMembership("the cluster to remove "+name, "not_a_member", targets, func(ctx context.Context, a *admin.Client) error {
 		return a.Remove(ctx, name, nil)
 	})
 }
 
 // Transfer asks p to transfer leadership to the named node.
 func (p *Process) Transfer(to string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), changeTime)
+	ctx, cancel := context.WithTimeout(context.Background(), adminTimeout)
 	defer cancel()
 	return admin.At(p.Dir, nil).Transfer(ctx, to, nil)
 }
 
 // changeMembership calls do on each target in turn until one succeeds. An error with doneCode means
 // that the change has already been made, and counts as success.
-func (c *Cluster) change(what, done string, by func() []*Process, do func(context.Context, *admin.Client) error) {
+func (c *Cluster) changeMembership(what, doneCode string, targets func() []*Process, do func(context.Context, *admin.Client) error) {
 	c.T.Helper()
 	Eventually(c.T, what, func() error {
 		err := errors.New("no nodes are running")
-		for _, p := range by() {
-			ctx, cancel := context.WithTimeout(context.Background(), changeTime)
+		for _, p := range targets() {
+			ctx, cancel := context.WithTimeout(context.Background(), adminTimeout)
 			err = do(ctx, admin.At(p.Dir, nil))
 			cancel()
-			var refused *admin.Error
-			if err == nil || errors.As(err, &refused) && refused.Code == done {
+			var adminErr *admin.Error
+			if err == nil || errors.As(err, &adminErr) && adminErr.Code == doneCode {
 				return nil
 			}
 		}
@@ -134,11 +134,11 @@ func (c *Cluster) change(what, done string, by func() []*Process, do func(contex
 }
 
 // adminTimeout is the timeout for a single membership change or leadership transfer.
-const changeTime = 10 * time.Second
+const adminTimeout = 10 * time.Second
 
 // preload sets up the node to bootstrap a cluster that contains the given number of 100-byte
 // entries.
-func (p *Process) fill(keys int) {
+func (p *Process) preload(keys int) {
 	p.t.Helper()
 	lines, w := io.Pipe()
 	go func() {
@@ -160,16 +160,16 @@ func (p *Process) fill(keys int) {
 // Backup writes a backup to the same disk as the node's log and returns how long it took.
 func (p *Process) Backup() time.Duration {
 	p.t.Helper()
-	began := time.Now()
+	start := time.Now()
 	cmd := exec.Command(p.path, "backup", "--at", p.Dir, "--out", filepath.Join(filepath.Dir(p.Dir), "backup"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		p.t.Fatalf("back up %s: %v: %s", p.Name, err, out)
 	}
-	return time.Since(began)
+	return time.Since(start)
 }
 
 // waitForVoters waits until every node is a voter.
-func (c *Cluster) waitVoters() {
+func (c *Cluster) waitForVoters() {
 	c.T.Helper()
 	Eventually(c.T, "every node to become a voter", func() error {
 		for _, p := range c.Nodes {

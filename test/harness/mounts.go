@@ -10,14 +10,14 @@ import (
 
 // namespaceEnv is the environment variable that marks a process as having been re-executed by
 // EnterNamespace.
-const namespaceVariable = "DENGINE_TEST_NAMESPACE"
+const namespaceEnv = "DENGINE_TEST_NAMESPACE"
 
 // EnterNamespace re-executes the current program in a private mount namespace, so that no mounts
 // are leaked if it is killed. It does nothing if the program is already in that namespace or is not
 // permitted to create one. Test calls it automatically; commands should call it at the start of
 // main.
 func EnterNamespace() {
-	if os.Getenv(namespaceVariable) != "" {
+	if os.Getenv(namespaceEnv) != "" {
 		return
 	}
 	self, err := os.Executable()
@@ -34,7 +34,7 @@ func EnterNamespace() {
 		if unshareMounts() != nil {
 			return
 		}
-		_ = syscall.Exec(self, os.Args, append(os.Environ(), namespaceVariable+"=1")) // only returns on failure
+		_ = syscall.Exec(self, os.Args, append(os.Environ(), namespaceEnv+"=1")) // only returns on failure
 	}()
 	<-failed
 }
@@ -53,7 +53,7 @@ func NewSmallDisks(t Skipper) *SmallDisks {
 	if os.Geteuid() != 0 {
 		Skip(t, "full-disk tests must run as root to mount a file system")
 	}
-	if os.Getenv(namespaceVariable) == "" {
+	if os.Getenv(namespaceEnv) == "" {
 		Skip(t, "full-disk tests need a mount namespace; either this machine forbids them or TestMain does not call harness.Test")
 	}
 
@@ -63,7 +63,7 @@ func NewSmallDisks(t Skipper) *SmallDisks {
 	return d
 }
 
-func size(kib int) string { return fmt.Sprintf("size=%dk", kib) }
+func sizeOption(kib int) string { return fmt.Sprintf("size=%dk", kib) }
 
 // Mount creates the directory at path and mounts a file system of the given size on it.
 func (d *SmallDisks) Mount(path string, kib int) {
@@ -72,7 +72,7 @@ func (d *SmallDisks) Mount(path string, kib int) {
 		d.t.Fatal(err)
 	}
 
-	err := mountTmpfs(path, size(kib))
+	err := mountTmpfs(path, sizeOption(kib))
 	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) {
 		Skip(d.t, "full-disk tests need to mount a file system, which this machine does not allow:", err)
 	}
@@ -85,7 +85,7 @@ func (d *SmallDisks) Mount(path string, kib int) {
 // Resize changes a disk's size, which is given in KiB.
 func (d *SmallDisks) Grow(path string, kib int) {
 	d.t.Helper()
-	d.remount(path, size(kib))
+	d.remount(path, sizeOption(kib))
 }
 
 // remount changes a disk's limits, or skips the test if the kernel ignores such changes.
@@ -105,7 +105,7 @@ func (d *SmallDisks) canResize() bool {
 	path := d.t.TempDir()
 	d.Mount(path, 64)
 	before := d.stat(path).Blocks
-	return remountTmpfs(path, size(128)) == nil && d.stat(path).Blocks > before
+	return remountTmpfs(path, sizeOption(128)) == nil && d.stat(path).Blocks > before
 }
 
 func (d *SmallDisks) stat(path string) (st syscall.Statfs_t) {

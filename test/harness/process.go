@@ -25,25 +25,25 @@ type Process struct {
 	Known  Addresses // where others reach the node
 
 	// How to start the process.
-	t     T
-	path  string
-	args  []string
-	extra []string // from Options.NodeArgs; preserved by Configure
-	env   []string // if nil, the environment is inherited
-	dir   string   // if empty, the working directory is inherited
+	t         T
+	path      string
+	args      []string
+	extraArgs []string // from Options.NodeArgs; preserved by Configure
+	env       []string // if nil, the environment is inherited
+	workDir   string   // if empty, the working directory is inherited
 
-	files int       // if zero, the limit is inherited
-	port  *keptPort // set by KeepPort
+	maxOpenFiles int              // if zero, the limit is inherited
+	socket       *inheritedSocket // set by KeepPort
 
 	// State of the current or most recent run.
-	mu     sync.Mutex
-	cmd    *exec.Cmd
-	done   chan struct{}
-	log    bytes.Buffer
-	run    int  // offset in log of this run's output
-	killed bool // SIGKILL was sent since the last start
+	mu        sync.Mutex
+	cmd       *exec.Cmd
+	done      chan struct{}
+	log       bytes.Buffer
+	runOffset int  // offset in log of this run's output
+	killed    bool // SIGKILL was sent since the last start
 
-	silenced []int // socket descriptors held open by KillHost
+	blackholed []int // socket descriptors held open by KillHost
 
 	faults faultList
 }
@@ -75,21 +75,21 @@ func (p *Process) Start() {
 	}
 
 	cmd := exec.Command(p.path, p.args...)
-	if p.files > 0 {
+	if p.maxOpenFiles > 0 {
 		// A process can only set its own limit, so wrap the command in a shell.
 		const script = `ulimit -n "$0" && exec "$@"`
-		cmd = exec.Command("/bin/sh", append([]string{"-c", script, strconv.Itoa(p.files), p.path}, p.args...)...)
+		cmd = exec.Command("/bin/sh", append([]string{"-c", script, strconv.Itoa(p.maxOpenFiles), p.path}, p.args...)...)
 	}
 	cmd.Env = p.env
-	if p.port != nil {
-		cmd = p.port.command(p.path, p.args, p.env)
+	if p.socket != nil {
+		cmd = p.socket.command(p.path, p.args, p.env)
 	}
-	cmd.Dir = p.dir
-	w := &tee{p: p}
+	cmd.Dir = p.workDir
+	w := &logWriter{p: p}
 	cmd.Stdout, cmd.Stderr = w, w
 	cmd.SysProcAttr = childAttr()
 
-	started, done, began := make(chan error, 1), make(chan struct{}), p.log.Len()
+	started, done, logOffset := make(chan error, 1), make(chan struct{}), p.log.Len()
 	go func() {
 		defer close(done)
 		// Keep this thread alive, because Linux sends Pdeathsig as soon as the parent thread exits.
@@ -105,13 +105,13 @@ func (p *Process) Start() {
 	if err := <-started; err != nil {
 		p.t.Fatalf("start %s: %v", p.Name, err)
 	}
-	p.cmd, p.done, p.run, p.killed = cmd, done, began, false
+	p.cmd, p.done, p.runOffset, p.killed = cmd, done, logOffset, false
 }
 
 // logWriter appends a process's output to its log.
-type tee struct{ p *Process }
+type logWriter struct{ p *Process }
 
-func (w *tee) Write(b []byte) (int, error) {
+func (w *logWriter) Write(b []byte) (int, error) {
 	w.p.mu.Lock()
 	defer w.p.mu.Unlock()
 	return w.p.log.Write(b)
@@ -131,7 +131,7 @@ func (p *Process) Log() string {
 func (p *Process) RunLog() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return string(p.log.Bytes()[p.run:])
+	return string(p.log.Bytes()[p.runOffset:])
 }
 
 // showLog prints the process's log if the test failed.
@@ -139,8 +139,8 @@ func (p *Process) showLog() {
 	if !p.t.Failed() {
 		return
 	}
-	if k, ok := p.t.(keeper); ok {
-		k.Keep(p.Name, p.Log())
+	if saver, ok := p.t.(logSaver); ok {
+		saver.Keep(p.Name, p.Log())
 		return
 	}
 	p.t.Logf("log of %s:\n%s", p.Name, p.Log())
@@ -183,7 +183,7 @@ func (p *Process) Signal(s syscall.Signal) {
 }
 
 // Kill sends SIGKILL and waits for the process to exit.
-func (p *Process) Kill() { p.end(syscall.SIGKILL) }
+func (p *Process) Kill() { p.signalAndWait(syscall.SIGKILL) }
 
 func (p *Process) wasKilled() bool {
 	p.mu.Lock()
@@ -194,12 +194,12 @@ func (p *Process) wasKilled() bool {
 // Stop sends SIGTERM, waits for the process to exit and returns its exit code.
 func (p *Process) Stop() int {
 	p.t.Helper()
-	p.end(syscall.SIGTERM)
+	p.signalAndWait(syscall.SIGTERM)
 	cmd, _ := p.current()
 	return cmd.ProcessState.ExitCode()
 }
 
-func (p *Process) end(s syscall.Signal) {
+func (p *Process) signalAndWait(s syscall.Signal) {
 	_, done := p.current()
 	if done == nil {
 		return
@@ -232,10 +232,10 @@ func (p *Process) Wait() int {
 // StartWith is like Start but passes extra flags for this run only.
 func (p *Process) StartWith(flags ...string) {
 	p.t.Helper()
-	usual := p.args
-	p.args = slices.Concat(usual, flags)
+	saved := p.args
+	p.args = slices.Concat(saved, flags)
 	p.Start()
-	p.args = usual
+	p.args = saved
 }
 
 // Command runs a subcommand with the process's flags and environment, and returns its combined
@@ -244,7 +244,7 @@ func (p *Process) Command(name string, flags ...string) (string, error) {
 	p.mu.Lock()
 	cmd := exec.Command(p.path, slices.Concat([]string{name}, p.args, flags)...)
 	p.mu.Unlock()
-	cmd.Env, cmd.Dir = p.env, p.dir
+	cmd.Env, cmd.Dir = p.env, p.workDir
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -259,5 +259,5 @@ func (p *Process) Settings(name string, members ...Addresses) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.args = append(args, p.extra...)
+	p.args = append(args, p.extraArgs...)
 }

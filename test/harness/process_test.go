@@ -18,13 +18,13 @@ import (
 
 // parentDirEnv is the environment variable that makes the test binary start a child in the given
 // directory and then block.
-const parentOf = "HARNESS_TEST_PARENT"
+const parentDirEnv = "HARNESS_TEST_PARENT"
 
 func TestChildrenDieWithTheirParent(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux kills a child when its parent exits")
 	}
-	if dir := os.Getenv(parentOf); dir != "" {
+	if dir := os.Getenv(parentDirEnv); dir != "" {
 		harness.Foreign(t, dir, "/bin/sh", []string{"-c", "echo $$ >child; exec sleep 600"})
 		select {}
 	}
@@ -32,7 +32,7 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 
 	dir := t.TempDir()
 	parent := exec.Command(os.Args[0], "-test.run", "^TestChildrenDieWithTheirParent$")
-	parent.Env = append(os.Environ(), parentOf+"="+dir)
+	parent.Env = append(os.Environ(), parentDirEnv+"="+dir)
 	if err := parent.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -59,19 +59,19 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 	})
 }
 
-func TestProgramFailsAndCleansUp(t *testing.T) {
+func TestFailedProgramRunsCleanups(t *testing.T) {
 	var out bytes.Buffer
 	var order []string
 	var dir string
 	code := harness.Main(&out, func(p *harness.Program) {
 		p.Cleanup(func() { order = append(order, "outer") })
-		problem := p.Run("part", func(p *harness.Program) {
+		failure := p.Run("part", func(p *harness.Program) {
 			dir = p.TempDir()
 			p.Cleanup(func() { order = append(order, "inner") })
 			p.Fatalf("broke at %d", 7)
 		})
-		if want := "broke at 7"; problem != want {
-			t.Errorf("Run() = %q, want %q", problem, want)
+		if want := "broke at 7"; failure != want {
+			t.Errorf("Run() = %q, want %q", failure, want)
 		}
 		if p.Failed() {
 			t.Error("a failure inside Run also failed the parent Program")
@@ -94,7 +94,7 @@ func TestProgramFailsAndCleansUp(t *testing.T) {
 }
 
 // On SIGTERM, Main must stop its child processes and return even if the body is blocked.
-func TestProgramInterrupted(t *testing.T) {
+func TestInterruptStopsChildProcesses(t *testing.T) {
 	started := make(chan *harness.Process, 1)
 	forever := make(chan struct{})
 	code := harness.Main(&bytes.Buffer{}, func(p *harness.Program) {
@@ -107,24 +107,24 @@ func TestProgramInterrupted(t *testing.T) {
 		})
 	})
 
-	p1 := <-started
+	child := <-started
 	if code != 130 {
 		t.Errorf("exit code = %d, want 130", code)
 	}
-	if p1.Running() {
+	if child.Running() {
 		t.Error("child is still running after Main returned")
 	}
 
-	p1.Start()
-	if p1.Running() {
-		p1.Kill()
+	child.Start()
+	if child.Running() {
+		child.Kill()
 		t.Error("Start launched a process after the interrupt")
 	}
 }
 
 // Programs may print their version to either stdout or stderr, and some exit with an error
 // afterwards.
-func TestVersion(t *testing.T) {
+func TestVersionReturnsFirstLineOfOutput(t *testing.T) {
 	t.Parallel()
 	for script, want := range map[string]string{
 		"echo one; echo two":   "one",

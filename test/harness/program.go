@@ -25,7 +25,7 @@ type T interface {
 }
 
 // logSaver is optionally implemented by a T that saves process logs instead of printing them.
-type keeper interface{ Keep(name, text string) }
+type logSaver interface{ Keep(name, text string) }
 
 // halter is optionally implemented by a T that can be interrupted, after which no new processes may
 // be started.
@@ -39,10 +39,10 @@ type Program struct {
 	parent *Program // nil at the top level
 
 	mu       sync.Mutex
-	problem  string // first error reported, if any
+	failure  string // first error reported, if any
 	cleanups []func()
 	halted   bool
-	logs     string // directory for process logs, created lazily
+	logPath  string // directory for process logs, created lazily
 }
 
 var _ T = (*Program)(nil)
@@ -78,7 +78,7 @@ func Main(out io.Writer, body func(*Program)) int {
 
 // Run runs body with a child Program and returns its first error message, or "" if it succeeds.
 // Unlike with testing.T.Run, a failure does not propagate to the parent.
-func (p *Program) Run(name string, body func(*Program)) (problem string) {
+func (p *Program) Run(name string, body func(*Program)) (failure string) {
 	sub := &Program{out: p.out, name: name, parent: p}
 	p.Cleanup(sub.cleanup) // in case we are interrupted; otherwise a no-op
 
@@ -90,7 +90,7 @@ func (p *Program) Run(name string, body func(*Program)) (problem string) {
 	<-done
 
 	sub.cleanup()
-	return sub.problem
+	return sub.failure
 }
 
 func (p *Program) halt() {
@@ -139,18 +139,18 @@ func (p *Program) Logf(format string, args ...any) {
 	if p.Halted() {
 		return
 	}
-	where := ""
+	prefix := ""
 	if p.name != "" {
-		where = p.name + ": "
+		prefix = p.name + ": "
 	}
-	fmt.Fprintf(p.out, "%s%s\n", where, strings.TrimSuffix(fmt.Sprintf(format, args...), "\n"))
+	fmt.Fprintf(p.out, "%s%s\n", prefix, strings.TrimSuffix(fmt.Sprintf(format, args...), "\n"))
 }
 
 // Errorf implements T.
 func (p *Program) Errorf(format string, args ...any) {
 	p.mu.Lock()
-	if p.problem == "" {
-		p.problem = fmt.Sprintf(format, args...)
+	if p.failure == "" {
+		p.failure = fmt.Sprintf(format, args...)
 	}
 	p.mu.Unlock()
 	p.Logf(format, args...)
@@ -172,7 +172,7 @@ func (p *Program) Fatalf(format string, args ...any) {
 func (p *Program) Failed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.problem != ""
+	return p.failure != ""
 }
 
 // TempDir implements T.
@@ -213,10 +213,10 @@ func (p *Program) Keep(name, text string) {
 // logDir returns the log directory, creating it and printing its path on first use.
 func (p *Program) logDir() (string, error) {
 	p.mu.Lock()
-	dir, err := p.logs, error(nil)
+	dir, err := p.logPath, error(nil)
 	if dir == "" {
 		dir, err = os.MkdirTemp("", "dengine-logs-")
-		p.logs = dir
+		p.logPath = dir
 		defer p.Logf("process logs are in %s", dir)
 	}
 	p.mu.Unlock()

@@ -15,13 +15,13 @@ func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
 // By the time a relay closes a connection to a dead node, it must already be refusing new ones.
 // Crash detection relies on this to distinguish a dead node from a broken connection.
-func TestRelayRefusesBeforeItHangsUp(t *testing.T) {
+func TestRelayStopsListeningBeforeClosingConnections(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Relays: true, NoLB: true})
 
 	for _, p := range c.Followers() {
-		known := p.Known.HTTP
-		conn, err := net.Dial("tcp", known)
+		addr := p.Known.HTTP
+		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -39,10 +39,10 @@ func TestRelayRefusesBeforeItHangsUp(t *testing.T) {
 		if _, err := conn.Read(make([]byte, 1)); err == nil {
 			t.Fatal("read succeeded after the node was killed, want an error")
 		}
-		if again, err := net.Dial("tcp", known); !errors.Is(err, syscall.ECONNREFUSED) {
+		if newConn, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("dial killed node %s: got %v, want ECONNREFUSED", p.Name, err)
 			if err == nil {
-				again.Close()
+				newConn.Close()
 			}
 		}
 	}

@@ -32,13 +32,13 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 	}
 
 	var files []*ast.File
-	packages := list(t)
+	packages := listPackages(t)
 	for _, p := range packages {
-		served := func(program pkg) bool {
+		linksPackage := func(program pkg) bool {
 			return (program.ImportPath == module+"cmd/dengine-node" || program.ImportPath == module+"cmd/dengine-lb") &&
 				slices.Contains(program.Deps, p.ImportPath)
 		}
-		if !strings.HasPrefix(p.ImportPath, module) || !slices.ContainsFunc(packages, served) {
+		if !strings.HasPrefix(p.ImportPath, module) || !slices.ContainsFunc(packages, linksPackage) {
 			continue
 		}
 		for _, file := range p.GoFiles {
@@ -81,10 +81,10 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 }
 
 var (
-	pathText = regexp.MustCompile(`^/[a-z]+([/-][a-z]*)*$`)
-	codeText = regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
-	codeName = regexp.MustCompile(`^[cC]ode($|[A-Z])`) // matches identifiers such as code, Code and codeBehind
-	errorIn  = regexp.MustCompile(`^\{"error":"(\w+)"`)
+	pathRE      = regexp.MustCompile(`^/[a-z]+([/-][a-z]*)*$`)
+	errorCodeRE = regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
+	codeIdentRE = regexp.MustCompile(`^[cC]ode($|[A-Z])`) // matches identifiers such as code, Code and codeBehind
+	errorJSONRE = regexp.MustCompile(`^\{"error":"(\w+)"`)
 )
 
 // codesAndPaths extracts error codes and URL paths from the string literals in files. A literal
@@ -94,14 +94,14 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 	codes, paths = make(map[string]bool), make(map[string]bool)
 	// positions maps each function or type to the indexes of its error code parameters or fields.
 	positions := make(map[string][]int)
-	each := func(look func(ast.Node)) {
+	walk := func(visit func(ast.Node)) {
 		for _, f := range files {
-			ast.Inspect(f, func(n ast.Node) bool { look(n); return true })
+			ast.Inspect(f, func(n ast.Node) bool { visit(n); return true })
 		}
 	}
 
 	// First pass: find the declarations that take an error code.
-	each(func(n ast.Node) {
+	walk(func(n ast.Node) {
 		switch n := n.(type) {
 		case *ast.FuncDecl:
 			positions[n.Name.Name] = append(positions[n.Name.Name], codePositions(n.Type.Params)...)
@@ -113,21 +113,21 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 	})
 
 	// addCodes records the values at the given indexes as error codes.
-	give := func(places []int, values []ast.Expr) {
-		for _, i := range places {
-			if i < len(values) && codeText.MatchString(text(values[i])) {
-				codes[text(values[i])] = true
+	addCodes := func(indexes []int, values []ast.Expr) {
+		for _, i := range indexes {
+			if i < len(values) && errorCodeRE.MatchString(stringValue(values[i])) {
+				codes[stringValue(values[i])] = true
 			}
 		}
 	}
 
 	// Second pass: collect the literals.
-	each(func(n ast.Node) {
+	walk(func(n ast.Node) {
 		switch n := n.(type) {
 		case *ast.BasicLit:
-			if s := text(n); pathText.MatchString(s) {
+			if s := stringValue(n); pathRE.MatchString(s) {
 				paths[s] = true
-			} else if m := errorIn.FindStringSubmatch(s); m != nil {
+			} else if m := errorJSONRE.FindStringSubmatch(s); m != nil {
 				codes[m[1]] = true
 			}
 
@@ -135,45 +135,45 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 			results := codePositions(n.Type.Results)
 			ast.Inspect(n, func(n ast.Node) bool {
 				if r, ok := n.(*ast.ReturnStmt); ok {
-					give(results, r.Results)
+					addCodes(results, r.Results)
 				}
 				return true
 			})
 
 		case *ast.CallExpr:
-			give(positions[name(n.Fun)], n.Args)
+			addCodes(positions[baseName(n.Fun)], n.Args)
 
 		case *ast.AssignStmt:
-			for i, to := range n.Lhs {
-				if codeName.MatchString(name(to)) {
-					give([]int{i}, n.Rhs)
+			for i, lhs := range n.Lhs {
+				if codeIdentRE.MatchString(baseName(lhs)) {
+					addCodes([]int{i}, n.Rhs)
 				}
 			}
 
 		case *ast.ValueSpec:
-			for i, to := range n.Names {
-				if codeName.MatchString(to.Name) {
-					give([]int{i}, n.Values)
+			for i, lhs := range n.Names {
+				if codeIdentRE.MatchString(lhs.Name) {
+					addCodes([]int{i}, n.Values)
 				}
 			}
 
 		case *ast.KeyValueExpr:
-			if codeName.MatchString(name(n.Key)) {
-				give([]int{0}, []ast.Expr{n.Value})
+			if codeIdentRE.MatchString(baseName(n.Key)) {
+				addCodes([]int{0}, []ast.Expr{n.Value})
 			}
 
 		case *ast.CompositeLit:
-			of, rows := n.Type, []ast.Expr{n}
+			typ, rows := n.Type, []ast.Expr{n}
 			if list, ok := n.Type.(*ast.ArrayType); ok {
-				of, rows = list.Elt, n.Elts
+				typ, rows = list.Elt, n.Elts
 			}
-			places := positions[name(of)]
-			if s, ok := of.(*ast.StructType); ok {
-				places = codePositions(s.Fields)
+			indexes := positions[baseName(typ)]
+			if s, ok := typ.(*ast.StructType); ok {
+				indexes = codePositions(s.Fields)
 			}
 			for _, row := range rows {
 				if row, ok := row.(*ast.CompositeLit); ok {
-					give(places, row.Elts)
+					addCodes(indexes, row.Elts)
 				}
 			}
 		}
@@ -183,7 +183,7 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 
 // codePositions returns the indexes of the parameters, results or fields that hold an error code,
 // judging by their names.
-func codePositions(list *ast.FieldList) (places []int) {
+func codePositions(list *ast.FieldList) (indexes []int) {
 	if list == nil {
 		return nil
 	}
@@ -191,8 +191,8 @@ func codePositions(list *ast.FieldList) (places []int) {
 	i := 0
 	for _, f := range list.List {
 		for _, n := range f.Names {
-			if codeName.MatchString(n.Name) && name(f.Type) == "string" {
-				places = append(places, i)
+			if codeIdentRE.MatchString(n.Name) && baseName(f.Type) == "string" {
+				indexes = append(indexes, i)
 			}
 			i++
 		}
@@ -200,11 +200,11 @@ func codePositions(list *ast.FieldList) (places []int) {
 			i++
 		}
 	}
-	return places
+	return indexes
 }
 
 // baseName returns the last element of a qualified name, such as "c" for a.b.c.
-func name(e ast.Expr) string {
+func baseName(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.Ident:
 		return e.Name
@@ -215,7 +215,7 @@ func name(e ast.Expr) string {
 }
 
 // stringValue returns the value of e if it is a string literal, or "" otherwise.
-func text(e ast.Expr) string {
+func stringValue(e ast.Expr) string {
 	if l, ok := e.(*ast.BasicLit); ok && l.Kind == token.STRING {
 		s, err := strconv.Unquote(l.Value)
 		if err == nil {

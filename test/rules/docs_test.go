@@ -13,32 +13,32 @@ import (
 )
 
 var (
-	word    = regexp.MustCompile(`\w+(?:-\w+)*`)
-	quoted  = regexp.MustCompile("`([^`\n]+)`")
-	block   = regexp.MustCompile("(?ms)^ *```.*?^ *```")
-	version = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
+	wordRE       = regexp.MustCompile(`\w+(?:-\w+)*`)
+	inlineCodeRE = regexp.MustCompile("`([^`\n]+)`")
+	codeBlockRE  = regexp.MustCompile("(?ms)^ *```.*?^ *```")
+	versionRE    = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
 
-	goFile      = regexp.MustCompile(`\b[\w/]+\.go\b`)
-	projectPath = regexp.MustCompile(
+	goFileRE      = regexp.MustCompile(`\b[\w/]+\.go\b`)
+	projectPathRE = regexp.MustCompile(
 		`^(?:bench|client|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`,
 	)
 	// goNameRE matches identifiers that contain a capital letter, such as Open and kv.Machine,
 	// optionally followed by arguments.
-	goName     = regexp.MustCompile(`^((?:\w+\.)*[A-Za-z]*[A-Z][a-z]\w*(?:\.\w+)*)(?:\(.*\))?$`)
-	ourCommand = regexp.MustCompile(`\bdengine-(?:node|lb|up) [^|;&\n` + "`" + `]*`)
-	flagName   = regexp.MustCompile(`(?:^| )--(\w[\w-]*)`)
-	setting    = regexp.MustCompile(`^([a-z]+(?:[-_][a-z]+)+)(?: = .*)?$`)
-	variable   = regexp.MustCompile(`\bDENGINE_(\w+)`)
-	makeTarget = regexp.MustCompile("(?:`|\\$ )make ([a-z][\\w-]*)")
+	goNameRE     = regexp.MustCompile(`^((?:\w+\.)*[A-Za-z]*[A-Z][a-z]\w*(?:\.\w+)*)(?:\(.*\))?$`)
+	commandRE    = regexp.MustCompile(`\bdengine-(?:node|lb|up) [^|;&\n` + "`" + `]*`)
+	flagRE       = regexp.MustCompile(`(?:^| )--(\w[\w-]*)`)
+	settingRE    = regexp.MustCompile(`^([a-z]+(?:[-_][a-z]+)+)(?: = .*)?$`)
+	envVarRE     = regexp.MustCompile(`\bDENGINE_(\w+)`)
+	makeTargetRE = regexp.MustCompile("(?:`|\\$ )make ([a-z][\\w-]*)")
 )
 
 // externalNames lists names that the docs may mention even though they are not in the repository.
 // They either belong to other projects or refer to files created at run time.
-var foreignNames = strings.Fields(`--data-binary --preload post_fork EarlyHints MemoryMax dengine-nodes
+var externalNames = strings.Fields(`--data-binary --preload post_fork EarlyHints MemoryMax dengine-nodes
 	lb/backendcount_test.go bench/results/chaos.jsonl bench/results/reads.some.json`)
 
 // repoIndex holds the project's Markdown files and everything that they can refer to.
-type tree struct {
+type repoIndex struct {
 	root      fs.FS
 	documents map[string]string // keyed by path
 	goFiles   string            // one path per line, each with a leading slash
@@ -46,8 +46,8 @@ type tree struct {
 	words     map[string]bool // words found in non-Markdown files, excluding Go comments
 }
 
-func readTree(t *testing.T) *tree {
-	r := &tree{root: os.DirFS("../.."), documents: make(map[string]string), words: make(map[string]bool)}
+func indexRepo(t *testing.T) *repoIndex {
+	r := &repoIndex{root: os.DirFS("../.."), documents: make(map[string]string), words: make(map[string]bool)}
 	err := fs.WalkDir(r.root, ".", func(file string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -83,7 +83,7 @@ func readTree(t *testing.T) *tree {
 	return r
 }
 
-func (r *tree) addCode(text []byte) {
+func (r *repoIndex) addCode(text []byte) {
 	var s scanner.Scanner
 	s.Init(token.NewFileSet().AddFile("", -1, len(text)), text, nil, 0)
 	for {
@@ -95,19 +95,19 @@ func (r *tree) addCode(text []byte) {
 	}
 }
 
-func (r *tree) addWords(text string) {
-	for _, w := range word.FindAllString(text, -1) {
+func (r *repoIndex) addWords(text string) {
+	for _, w := range wordRE.FindAllString(text, -1) {
 		r.words[w] = true
 	}
 }
 
-func (r *tree) hasFile(name string) bool {
+func (r *repoIndex) hasFile(name string) bool {
 	_, err := fs.Stat(r.root, path.Clean(name))
 	return err == nil
 }
 
 // hasSetting reports whether name appears in the code, either verbatim or converted to a flag name.
-func (r *tree) hasSetting(name string) bool {
+func (r *repoIndex) hasSetting(name string) bool {
 	return r.words[name] || r.words[strings.ReplaceAll(strings.ToLower(name), "_", "-")]
 }
 
@@ -120,51 +120,51 @@ func firstGroups(pattern *regexp.Regexp, text string) (groups []string) {
 }
 
 // Every file, package, function, setting and make target mentioned in the docs must exist.
-func TestDocumentsNameWhatExists(t *testing.T) {
+func TestDocsHaveNoStaleReferences(t *testing.T) {
 	t.Parallel()
-	r := readTree(t)
+	r := indexRepo(t)
 
 	for file, text := range r.documents {
 		if strings.HasPrefix(text, "<!-- Generated") {
 			continue // generated from the programs' own output
 		}
 		check := func(kind, name string, exists bool) {
-			if !exists && !slices.Contains(foreignNames, name) {
+			if !exists && !slices.Contains(externalNames, name) {
 				t.Errorf("%s mentions %s %s, which does not exist", file, kind, name)
 			}
 		}
 
-		for _, name := range goFile.FindAllString(text, -1) {
-			isPrinted := strings.Contains(text, "```go\n// "+name+"\n") // the file is listed in the document itself
-			check("file", name, isPrinted || strings.Contains(r.goFiles, "/"+name+"\n"))
+		for _, name := range goFileRE.FindAllString(text, -1) {
+			inline := strings.Contains(text, "```go\n// "+name+"\n") // the file is listed in the document itself
+			check("file", name, inline || strings.Contains(r.goFiles, "/"+name+"\n"))
 		}
-		for _, name := range firstGroups(makeTarget, text) {
+		for _, name := range firstGroups(makeTargetRE, text) {
 			check("make target", name, strings.Contains(r.makefiles, "\n"+name+":"))
 		}
-		for _, name := range firstGroups(variable, text) {
+		for _, name := range firstGroups(envVarRE, text) {
 			check("variable", "DENGINE_"+name, r.words["DENGINE_"+name] || r.hasSetting(name))
 		}
 
-		commands := ourCommand.FindAllString(text, -1)
-		for _, code := range firstGroups(quoted, block.ReplaceAllString(text, "")) {
+		commands := commandRE.FindAllString(text, -1)
+		for _, code := range firstGroups(inlineCodeRE, codeBlockRE.ReplaceAllString(text, "")) {
 			if strings.HasPrefix(code, "--") {
 				commands = append(commands, code)
 			}
-			if projectPath.MatchString(code) {
+			if projectPathRE.MatchString(code) {
 				check("path", code, r.hasFile(code) || r.hasFile(path.Join(path.Dir(file), code)))
 			}
-			for _, name := range firstGroups(setting, code) {
+			for _, name := range firstGroups(settingRE, code) {
 				metric := strings.TrimPrefix(name, "dengine_lb_") // the prefix is added at run time
 				check("setting, metric or error code", name, r.hasSetting(name) || r.words[metric])
 			}
-			for _, name := range firstGroups(goName, code) {
+			for _, name := range firstGroups(goNameRE, code) {
 				for part := range strings.SplitSeq(name, ".") {
 					check("Go name", name, r.words[part])
 				}
 			}
 		}
 
-		for _, name := range firstGroups(flagName, strings.Join(commands, " ")) {
+		for _, name := range firstGroups(flagRE, strings.Join(commands, " ")) {
 			check("flag", "--"+name, r.words[name])
 		}
 	}
@@ -172,7 +172,7 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 
 // docs/internals/upstream.md describes specific library versions. This test is a reminder to review
 // it after upgrading a dependency.
-func TestUpstreamHasCurrentVersions(t *testing.T) {
+func TestUpstreamDocMatchesGoMod(t *testing.T) {
 	t.Parallel()
 	doc, err := os.ReadFile("../../docs/internals/upstream.md")
 	if err != nil {
@@ -183,7 +183,7 @@ func TestUpstreamHasCurrentVersions(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	found := version.FindAllStringSubmatch(string(doc), -1)
+	found := versionRE.FindAllStringSubmatch(string(doc), -1)
 	for _, m := range found {
 		if !strings.Contains(strings.ToLower(string(mod)), strings.ToLower(m[1])) {
 			t.Errorf("docs/internals/upstream.md describes %s, but go.mod has a different version; review and update the page", m[1])

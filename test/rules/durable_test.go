@@ -8,20 +8,20 @@ import (
 )
 
 // unsyncedCallRE matches calls that create, replace or rename a file without syncing it.
-var unsynced = regexp.MustCompile(`\b(os|ioutil|unix|syscall)\.(Rename\w*|WriteFile|Create)\(`)
+var unsyncedCallRE = regexp.MustCompile(`\b(os|ioutil|unix|syscall)\.(Rename\w*|WriteFile|Create)\(`)
 
 // unsyncedAllowed lists the files that may each contain one unsynced call, along with the reason.
-var unsyncedPlaces = map[string]string{
+var unsyncedAllowed = map[string]string{
 	"internal/files/durable/durable.go":      "it syncs the directories",
 	"node/internal/disk/raftlog/walfiler.go": "if a power failure undoes the removal of a segment, the next start repeats it",
 }
 
 // Production code must use package durable for any file that has to survive a power failure.
-func TestFilesAreDurable(t *testing.T) {
+func TestFilesAreWrittenDurably(t *testing.T) {
 	t.Parallel()
 	for _, example := range []string{"os.Rename(a, b)", "os.WriteFile(a, b, 0)", "os.Create(a)", "unix.Renameat2("} {
-		if !unsynced.MatchString(example) {
-			t.Errorf("pattern %s does not match %s", unsynced, example)
+		if !unsyncedCallRE.MatchString(example) {
+			t.Errorf("pattern %s does not match %s", unsyncedCallRE, example)
 		}
 	}
 
@@ -32,15 +32,15 @@ func TestFilesAreDurable(t *testing.T) {
 		if !isCode || isTool {
 			return
 		}
-		for _, call := range unsynced.FindAll(text, -1) {
+		for _, call := range unsyncedCallRE.FindAll(text, -1) {
 			calls[file]++
-			if unsyncedPlaces[file] == "" || calls[file] > 1 {
+			if unsyncedAllowed[file] == "" || calls[file] > 1 {
 				t.Errorf("%s calls %s…), which is not safe against power failures; use internal/files/durable", file, call)
 			}
 		}
 	})
 
-	for file := range unsyncedPlaces {
+	for file := range unsyncedAllowed {
 		if calls[file] == 0 {
 			t.Errorf("%s no longer contains an unsynced call; remove it from unsyncedAllowed", file)
 		}

@@ -21,9 +21,9 @@ func isPublic(p pkg) bool {
 
 // Exported functions, fields and variables must not use unexported or internal types, because
 // callers would have no way to refer to them.
-func TestExportedTypesHaveNames(t *testing.T) {
+func TestPublicAPIUsesOnlyPublicTypes(t *testing.T) {
 	t.Parallel()
-	for _, p := range list(t) {
+	for _, p := range listPackages(t) {
 		path := strings.TrimPrefix(p.ImportPath, module)
 		if !isPublic(p) {
 			continue
@@ -36,7 +36,7 @@ func TestExportedTypesHaveNames(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, bad := range nameless(f) {
+			for _, bad := range inaccessibleTypes(f) {
 				t.Errorf("%s/%s:%d: public API uses unexported or internal type %s",
 					path, name, fset.Position(bad.Pos()).Line, types.ExprString(bad))
 			}
@@ -45,10 +45,10 @@ func TestExportedTypesHaveNames(t *testing.T) {
 }
 
 // Every doc link in a public package must point to a symbol that exists.
-func TestDocumentationLinks(t *testing.T) {
+func TestGoDocLinksResolve(t *testing.T) {
 	t.Parallel()
 	broken := regexp.MustCompile(`\[\*?[A-Za-z.]*[A-Z]\w*\]`) // go doc strips the brackets from valid links
-	for _, p := range list(t) {
+	for _, p := range listPackages(t) {
 		if !isPublic(p) {
 			continue
 		}
@@ -64,7 +64,7 @@ func TestDocumentationLinks(t *testing.T) {
 }
 
 // inaccessibleTypes returns the unexported or internal types used by f's exported declarations.
-func nameless(f *ast.File) (out []ast.Expr) {
+func inaccessibleTypes(f *ast.File) (out []ast.Expr) {
 	internal := make(map[string]bool) // keyed by local import name
 	for _, spec := range f.Imports {
 		path, _ := strconv.Unquote(spec.Path.Value) // already validated by the parser

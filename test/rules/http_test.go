@@ -13,7 +13,7 @@ var httpRules = []struct {
 	forbidden *regexp.Regexp
 	example   string // sample code that the pattern must match
 	except    string // directory that is exempt from the rule
-	why       string
+	reason    string
 }{
 	{regexp.MustCompile(`\b(fast)?http\.Server\{|\bAccept4\(`), "fasthttp.Server{}", "internal/http/httpserver",
 		"use package httpserver, which enforces limits and strict validation"},
@@ -29,8 +29,8 @@ var httpRules = []struct {
 		"fasthttp's clients retry requests and do not report whether a request was sent: use package pool"},
 }
 
-func TestUseOfHTTP(t *testing.T) {
-	inPrograms := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http|protocol|network/sock)|healthcheck)/`)
+func TestNoBannedHTTPCalls(t *testing.T) {
+	productionRE := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http|protocol|network/sock)|healthcheck)/`)
 	for _, rule := range httpRules {
 		if !rule.forbidden.MatchString(rule.example) {
 			t.Errorf("pattern %s does not match %s", rule.forbidden, rule.example)
@@ -38,11 +38,11 @@ func TestUseOfHTTP(t *testing.T) {
 
 		eachFile(t, func(file string, text []byte) {
 			isCode := path.Ext(file) == ".go" && !strings.HasSuffix(file, "_test.go")
-			if !isCode || !inPrograms.MatchString(file) || path.Dir(file) == rule.except {
+			if !isCode || !productionRE.MatchString(file) || path.Dir(file) == rule.except {
 				return
 			}
 			if found := rule.forbidden.Find(text); found != nil {
-				t.Errorf("%s contains %q: %s", file, found, rule.why)
+				t.Errorf("%s contains %q: %s", file, found, rule.reason)
 			}
 		})
 	}

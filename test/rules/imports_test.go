@@ -21,13 +21,13 @@ const (
 
 // An importRule bans the packages under a directory from depending on certain other packages, even
 // transitively.
-type rule struct {
+type importRule struct {
 	directory string
-	never     []string // import path prefixes
-	why       string
+	forbidden []string // import path prefixes
+	reason    string
 }
 
-var importRules = []rule{
+var importRules = []importRule{
 	{"internal/protocol", []string{module, raft, cliLib},
 		"it is shared by the nodes and the balancer, so it must not depend on either"},
 	{"healthcheck", []string{module, raft, cliLib},
@@ -48,15 +48,15 @@ var importRules = []rule{
 		"it is shared by the nodes and the balancer, so it must not depend on either"},
 	{"internal/network/relay", []string{module, raft, cliLib},
 		"it forwards bytes for tests and dengine-up --faults, regardless of how the nodes were started"},
-	{"internal/http/httpserver", programs,
+	{"internal/http/httpserver", programPackages,
 		"it is shared by the nodes and the balancer, so it must not depend on either"},
-	{"internal/security/certs", programs,
+	{"internal/security/certs", programPackages,
 		"it is shared by all the programs, so it must not depend on any of them"},
-	{"internal/security/access", programs,
+	{"internal/security/access", programPackages,
 		"it is shared by the nodes and the balancer, so it must not depend on either"},
-	{"internal/http/mux", programs,
+	{"internal/http/mux", programPackages,
 		"it is shared by the nodes and the balancer, so it must not depend on either"},
-	{"internal/load", programs,
+	{"internal/load", programPackages,
 		"it uses only the HTTP API, so that dengine-up and the failover tests can share it"},
 	{"internal/program/settings", []string{module, raft},
 		"it is shared by all the programs, so it must not depend on any of them"},
@@ -124,7 +124,7 @@ var importRules = []rule{
 
 // programPackages lists the packages that implement the programs, and the libraries that only they
 // may use.
-var programs = []string{module + "node", module + "lb", module + "launcher", module + "healthcheck", raft, cliLib}
+var programPackages = []string{module + "node", module + "lb", module + "launcher", module + "healthcheck", raft, cliLib}
 
 type pkg struct {
 	ImportPath string
@@ -139,7 +139,7 @@ type pkg struct {
 
 func TestImports(t *testing.T) {
 	t.Parallel()
-	packages := list(t)
+	packages := listPackages(t)
 
 	for _, r := range importRules {
 		found := false
@@ -150,8 +150,8 @@ func TestImports(t *testing.T) {
 				continue
 			}
 			found = true
-			for _, dep := range r.broken(p) {
-				t.Errorf("%s depends on %s: %s", strings.TrimPrefix(p.ImportPath, module), dep, r.why)
+			for _, dep := range r.violations(p) {
+				t.Errorf("%s depends on %s: %s", strings.TrimPrefix(p.ImportPath, module), dep, r.reason)
 			}
 		}
 
@@ -164,9 +164,9 @@ func TestImports(t *testing.T) {
 // Some of our workarounds rely on the internals of a specific hashicorp/raft version; see
 // node/internal/consensus/DESIGN.md. Confining the library to two directories limits the impact of
 // an upgrade, and lets people work on the rest of the node without knowing Raft.
-func TestRaftStaysBehindConsensus(t *testing.T) {
+func TestOnlyConsensusAndDiskImportRaft(t *testing.T) {
 	t.Parallel()
-	for _, p := range list(t) {
+	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, module)
 		if strings.HasPrefix(name+"/", "node/internal/consensus/") || strings.HasPrefix(name+"/", "node/internal/disk/") {
 			continue
@@ -180,9 +180,9 @@ func TestRaftStaysBehindConsensus(t *testing.T) {
 }
 
 // importRules does not apply to test files, and many packages under test/ contain nothing else.
-func TestTestFilesImportNoBenchmark(t *testing.T) {
+func TestTestsDoNotImportBenchmarks(t *testing.T) {
 	t.Parallel()
-	for _, p := range list(t) {
+	for _, p := range listPackages(t) {
 		if strings.HasPrefix(p.ImportPath, module+"bench/") {
 			continue
 		}
@@ -194,9 +194,9 @@ func TestTestFilesImportNoBenchmark(t *testing.T) {
 	}
 }
 
-func TestPublicPackagesSuffice(t *testing.T) {
+func TestExamplesImportOnlyPublicPackages(t *testing.T) {
 	t.Parallel()
-	for _, p := range list(t) {
+	for _, p := range listPackages(t) {
 		isInternal := func(d string) bool { return d == raft || strings.HasPrefix(d, module+"internal/") }
 		if i := slices.IndexFunc(p.Imports, isInternal); i >= 0 && strings.HasPrefix(p.ImportPath, module+"examples/") {
 			t.Errorf("%s imports %s, which is not public; export what it needs from package node", p.ImportPath, p.Imports[i])
@@ -207,19 +207,19 @@ func TestPublicPackagesSuffice(t *testing.T) {
 // violations returns the dependencies of p that break the rule. Packages under the rule's directory
 // may always depend on each other, and on protocol, dial and filelock. Standard library packages
 // only count if they are imported directly.
-func (r rule) broken(p pkg) []string {
+func (r importRule) violations(p pkg) []string {
 	var out []string
-	for _, never := range r.never {
+	for _, forbidden := range r.forbidden {
 		deps := p.Deps
-		if !strings.Contains(never, ".") {
+		if !strings.Contains(forbidden, ".") {
 			deps = p.Imports
 		}
 		for _, d := range deps {
-			own := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
+			sameTree := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
 			isCommon := d == module+"internal/protocol" ||
 				d == module+"internal/network/dial" ||
 				d == module+"internal/files/filelock"
-			if !own && !isCommon && strings.HasPrefix(d+"/", strings.TrimSuffix(never, "/")+"/") {
+			if !sameTree && !isCommon && strings.HasPrefix(d+"/", strings.TrimSuffix(forbidden, "/")+"/") {
 				out = append(out, d)
 			}
 		}
@@ -227,14 +227,14 @@ func (r rule) broken(p pkg) []string {
 	return out
 }
 
-func TestRulesFindDependencies(t *testing.T) {
+func TestImportRulesDetectViolations(t *testing.T) {
 	t.Parallel()
 	for _, r := range importRules {
-		for _, never := range r.never {
-			bad := strings.TrimSuffix(never, "/")
+		for _, forbidden := range r.forbidden {
+			bad := strings.TrimSuffix(forbidden, "/")
 			p := pkg{ImportPath: module + r.directory, Imports: []string{bad}, Deps: []string{bad}}
-			if len(r.broken(p)) == 0 {
-				t.Errorf("rule for %s did not detect an import of %s", r.directory, never)
+			if len(r.violations(p)) == 0 {
+				t.Errorf("rule for %s did not detect an import of %s", r.directory, forbidden)
 			}
 		}
 	}
@@ -245,7 +245,7 @@ var goList = sync.OnceValues(
 )
 
 // listPackages returns every package in the module.
-func list(t *testing.T) []pkg {
+func listPackages(t *testing.T) []pkg {
 	t.Helper()
 	out, err := goList()
 	if err != nil {

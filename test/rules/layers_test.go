@@ -25,9 +25,9 @@ var layers = map[string][]string{
 	"launcher": {"plan", "process", "report", "clusterdir", "monitor", "control", "cluster"},
 }
 
-func TestLayers(t *testing.T) {
+func TestPackagesImportOnlyLowerLayers(t *testing.T) {
 	t.Parallel()
-	for _, p := range list(t) {
+	for _, p := range listPackages(t) {
 		program, name, internal := strings.Cut(strings.TrimPrefix(p.ImportPath, module), "/internal/")
 		names, known := layers[program]
 		if !internal || !known {
@@ -41,7 +41,7 @@ func TestLayers(t *testing.T) {
 		}
 
 		for _, d := range p.Imports {
-			if imported, own := strings.CutPrefix(d, module+program+"/internal/"); own && slices.Index(names, imported) >= position {
+			if imported, ok := strings.CutPrefix(d, module+program+"/internal/"); ok && slices.Index(names, imported) >= position {
 				t.Errorf("%s/internal/%s imports %s, which comes after it in layers", program, name, imported)
 			}
 		}

@@ -13,16 +13,16 @@ import (
 
 var (
 	// relativeLinkRE matches a link or image whose URL has no scheme.
-	relativeLink = regexp.MustCompile(`(?:\]\(|src=")([^):"]+)[)"]`)
+	relativeLinkRE = regexp.MustCompile(`(?:\]\(|src=")([^):"]+)[)"]`)
 	// installedLinkRE matches the URL of a document installed by the OS package.
-	installedLink = regexp.MustCompile(`file:///usr/share/doc/dengine/(\S+)`)
-	heading       = regexp.MustCompile(`(?m)^#+ (.*)$`)
-	notInAnchor   = regexp.MustCompile(`[^\pL\pN _-]`)
+	installedLinkRE = regexp.MustCompile(`file:///usr/share/doc/dengine/(\S+)`)
+	headingRE       = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	nonAnchorCharRE = regexp.MustCompile(`[^\pL\pN _-]`)
 )
 
 // Every relative link in the docs must point to an existing file, and any anchor must match a
 // heading.
-func TestLinks(t *testing.T) {
+func TestMarkdownLinksResolve(t *testing.T) {
 	t.Parallel()
 	root := os.DirFS("../..")
 	eachFile(t, func(file string, text []byte) {
@@ -34,7 +34,7 @@ func TestLinks(t *testing.T) {
 
 // Links must also resolve within the documents installed by the OS package. This includes links
 // from the alert rules and systemd units.
-func TestLinksInThePackage(t *testing.T) {
+func TestPackagedLinksResolve(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	out, err := exec.Command("../../deploy/package/documents.sh", dir).CombinedOutput()
@@ -43,7 +43,7 @@ func TestLinksInThePackage(t *testing.T) {
 	}
 
 	installed := os.DirFS(dir)
-	addresses := 0
+	numLinks := 0
 	eachFile(t, func(file string, text []byte) {
 		_, err := fs.Stat(installed, file)
 		if err == nil && path.Ext(file) == ".md" {
@@ -52,13 +52,13 @@ func TestLinksInThePackage(t *testing.T) {
 		if !strings.HasPrefix(file, "deploy/") {
 			return
 		}
-		for _, target := range firstGroups(installedLink, string(text)) {
-			addresses++
+		for _, target := range firstGroups(installedLinkRE, string(text)) {
+			numLinks++
 			checkTarget(t, installed, file, target)
 		}
 	})
 
-	if addresses == 0 {
+	if numLinks == 0 {
 		t.Error("found no links to installed documents in deploy/")
 	}
 }
@@ -66,7 +66,7 @@ func TestLinksInThePackage(t *testing.T) {
 // checkLinks verifies the relative links in a Markdown file.
 func checkLinks(t *testing.T, root fs.FS, file, text string) {
 	t.Helper()
-	for _, target := range firstGroups(relativeLink, block.ReplaceAllString(text, "")) {
+	for _, target := range firstGroups(relativeLinkRE, codeBlockRE.ReplaceAllString(text, "")) {
 		if strings.HasPrefix(target, "#") {
 			target = path.Base(file) + target
 		}
@@ -88,15 +88,15 @@ func checkTarget(t *testing.T, root fs.FS, source, target string) {
 		return
 	}
 	text, err := fs.ReadFile(root, file)
-	if err != nil || !slices.Contains(anchorsOf(string(text)), anchor) {
+	if err != nil || !slices.Contains(headingAnchors(string(text)), anchor) {
 		t.Errorf("%s links to %s, but that file has no such heading", source, target)
 	}
 }
 
 // headingAnchors returns the anchors that GitHub generates for a Markdown document's headings.
-func anchorsOf(text string) (anchors []string) {
-	for _, title := range firstGroups(heading, block.ReplaceAllString(text, "")) {
-		title = notInAnchor.ReplaceAllString(strings.ToLower(title), "")
+func headingAnchors(text string) (anchors []string) {
+	for _, title := range firstGroups(headingRE, codeBlockRE.ReplaceAllString(text, "")) {
+		title = nonAnchorCharRE.ReplaceAllString(strings.ToLower(title), "")
 		anchors = append(anchors, strings.ReplaceAll(title, " ", "-"))
 	}
 	return anchors

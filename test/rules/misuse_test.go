@@ -15,37 +15,37 @@ import (
 
 // When a required argument such as the context is nil, public functions must return an error or
 // panic with a helpful message instead of dereferencing it.
-func TestMissingArguments(t *testing.T) {
+func TestNilArgumentsAreNotDereferenced(t *testing.T) {
 	t.Parallel()
-	balanced := lb.DefaultConfig()
-	balanced.Listen, balanced.AdminListen = "127.0.0.1:0", "127.0.0.1:0"
-	b, err := lb.New(balanced, nil)
+	lbConfig := lb.DefaultConfig()
+	lbConfig.Listen, lbConfig.AdminListen = "127.0.0.1:0", "127.0.0.1:0"
+	b, err := lb.New(lbConfig, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	local := launcher.DefaultConfig()
-	local.Socket = filepath.Join(t.TempDir(), "s")
+	launcherConfig := launcher.DefaultConfig()
+	launcherConfig.Socket = filepath.Join(t.TempDir(), "s")
 
 	// Arguments of these types get valid values, and all others are left zero.
-	given := make(map[reflect.Type]reflect.Value)
-	for _, v := range []any{"n1", []byte("a"), 1, balanced, local, launcher.DefaultLoadConfig()} {
-		given[reflect.TypeOf(v)] = reflect.ValueOf(v)
+	validArgs := make(map[reflect.Type]reflect.Value)
+	for _, v := range []any{"n1", []byte("a"), 1, lbConfig, launcherConfig, launcher.DefaultLoadConfig()} {
+		validArgs[reflect.TypeOf(v)] = reflect.ValueOf(v)
 	}
-	given[reflect.TypeFor[io.Writer]()] = reflect.ValueOf(io.Discard) // some functions pass the writer straight to fmt
+	validArgs[reflect.TypeFor[io.Writer]()] = reflect.ValueOf(io.Discard) // some functions pass the writer straight to fmt
 
 	call := func(what string, f reflect.Value) {
 		defer func() {
-			if p, inside := recover().(runtime.Error); inside {
+			if p, ok := recover().(runtime.Error); ok {
 				t.Errorf("%s panicked with %v, want a message that explains the misuse", what, p)
 			}
 		}()
 
 		args := make([]reflect.Value, f.Type().NumIn())
 		for i := range args {
-			of := f.Type().In(i)
-			if args[i] = given[of]; !args[i].IsValid() {
-				args[i] = reflect.Zero(of)
+			typ := f.Type().In(i)
+			if args[i] = validArgs[typ]; !args[i].IsValid() {
+				args[i] = reflect.Zero(typ)
 			}
 		}
 		if f.Type().IsVariadic() {
@@ -55,16 +55,16 @@ func TestMissingArguments(t *testing.T) {
 		}
 	}
 
-	methods := func(v any) {
-		of := reflect.ValueOf(v)
-		for i := range of.NumMethod() {
-			if name := of.Type().Method(i).Name; name != "Close" && name != "Collect" {
-				call(fmt.Sprintf("%T.%s", v, name), of.Method(i))
+	callMethods := func(v any) {
+		value := reflect.ValueOf(v)
+		for i := range value.NumMethod() {
+			if name := value.Type().Method(i).Name; name != "Close" && name != "Collect" {
+				call(fmt.Sprintf("%T.%s", v, name), value.Method(i))
 			}
 		}
 	}
 
-	methods(b)
+	callMethods(b)
 	for what, f := range map[string]any{
 		"node.Open":            node.Open,
 		"launcher.Demo":        launcher.Demo,

@@ -20,20 +20,20 @@ import (
 // checkWritesNotRetried verifies that the proxy does not retry a write when the node drops the
 // connection after receiving it, since the write may have been applied. The other fake nodes would
 // accept a retry.
-func sendsWritesOnce(t *testing.T, s sample) {
+func checkWritesNotRetried(t *testing.T, proxy proxyConfig) {
 	t.Helper()
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
-	nodes := startScriptedNodes(t, c)
-	front := "http://" + s.Start(t, c, repository)
-	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
-	withReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{}}
-	defer withReuse.CloseIdleConnections()
+	nodes := startFakeNodes(t, c)
+	frontend := "http://" + proxy.Start(t, c, repoRoot)
+	noKeepAlive := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	keepAlive := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{}}
+	defer keepAlive.CloseIdleConnections()
 
-	for _, client := range []*http.Client{withoutReuse, withReuse} {
+	for _, client := range []*http.Client{noKeepAlive, keepAlive} {
 		// Wait until the proxy has discovered the nodes and has reusable connections to them.
 		for _, method := range []string{http.MethodGet, http.MethodPut} {
 			harness.Eventually(t, method+" through the proxy", func() error {
-				status, _, err := request(client, method, front+"/ready")
+				status, _, err := doRequest(client, method, frontend+"/ready")
 				if err != nil {
 					return err
 				}
@@ -43,42 +43,42 @@ func sendsWritesOnce(t *testing.T, s sample) {
 				return nil
 			})
 		}
-		breakRequests(t, s, nodes, client, front, client == withReuse)
+		checkDroppedRequests(t, proxy, nodes, client, frontend, client == keepAlive)
 	}
 }
 
 // checkWritesRetriedSafely verifies that the proxy retries a write with the same idempotency key,
 // and stops retrying writes once it runs out of keys.
-func repeatsWritesSafely(t *testing.T, s sample) {
+func checkWritesRetriedSafely(t *testing.T, proxy proxyConfig) {
 	t.Helper()
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
-	nodes := startScriptedNodes(t, c)
+	nodes := startFakeNodes(t, c)
 
-	text, err := os.ReadFile(filepath.Join(repository, s.File))
+	text, err := os.ReadFile(filepath.Join(repoRoot, proxy.File))
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	s.File = "few-keys.cfg"
+	proxy.File = "few-keys.cfg"
 	text = bytes.Replace(text, []byte("lt 8000"), []byte("lt 1"), 1)
-	if err := os.WriteFile(filepath.Join(dir, s.File), text, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, proxy.File), text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	url := "http://" + s.Start(t, c, dir) + "/kv/x"
+	url := "http://" + proxy.Start(t, c, dir) + "/kv/x"
 
-	answer := c.Do(http.MethodPut, url, strings.Repeat("x", 100_000), "Connection: close") // see closesClients
+	resp := c.Do(http.MethodPut, url, strings.Repeat("x", 100_000), "Connection: close") // see closesClients
 	seen := nodes.reset()
-	isRepeated := len(seen) == 2 && seen[0] == seen[1] && seen[0] != "PUT /kv/x"
-	if answer.Status != http.StatusOK {
-		t.Errorf("100 kB write: status = %d, want 200", answer.Status)
+	retried := len(seen) == 2 && seen[0] == seen[1] && seen[0] != "PUT /kv/x"
+	if resp.Status != http.StatusOK {
+		t.Errorf("100 kB write: status = %d, want 200", resp.Status)
 	}
-	if !isRepeated {
+	if !retried {
 		t.Errorf("100 kB write: nodes received %q, want two attempts with the same idempotency key", seen)
 	}
 
-	answer = c.Do(http.MethodPut, url, "x")
+	resp = c.Do(http.MethodPut, url, "x")
 	seen = nodes.reset()
-	if outcome := answer.Header.Get("Dengine-Outcome"); outcome != "unknown" {
+	if outcome := resp.Header.Get("Dengine-Outcome"); outcome != "unknown" {
 		t.Errorf("write after running out of keys: outcome = %q, want unknown", outcome)
 	}
 	if diff := cmp.Diff([]string{"PUT /kv/x"}, seen); diff != "" {
@@ -88,35 +88,35 @@ func repeatsWritesSafely(t *testing.T, s sample) {
 
 // checkDroppedRequests sends a write with each method, followed by a read. The nodes drop the first
 // attempt of every request.
-func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Client, front string, reuses bool) {
+func checkDroppedRequests(t *testing.T, proxy proxyConfig, nodes *fakeNodes, client *http.Client, frontend string, keepAlive bool) {
 	t.Helper()
 	writes := []string{http.MethodPost, http.MethodPut, http.MethodDelete}
-	if s.isTuned {
+	if proxy.tuned {
 		writes = append(writes, http.MethodPatch)
 	}
 
 	for _, method := range writes {
 		nodes.reset()
-		status, outcome, err := request(client, method, front+"/kv/x")
+		status, outcome, err := doRequest(client, method, frontend+"/kv/x")
 		if diff := cmp.Diff([]string{method + " /kv/x"}, nodes.reset()); diff != "" {
 			t.Errorf("%s: requests received by the nodes (-want +got):\n%s", method, diff)
 		}
 		switch {
-		case err != nil && s.closesClients && reuses:
+		case err != nil && proxy.closesClients && keepAlive:
 			// A closed connection also tells the client that the outcome is unknown.
 		case err != nil:
 			t.Errorf("%s: got %v, want a response", method, err)
 		case status != http.StatusBadGateway:
 			t.Errorf("%s: status = %d, want 502", method, status)
-		case s.isTuned && outcome != "unknown":
+		case proxy.tuned && outcome != "unknown":
 			t.Errorf("%s: outcome = %q, want unknown", method, outcome)
 		}
 	}
 
-	if !s.isTuned {
+	if !proxy.tuned {
 		return
 	}
-	status, _, err := request(client, http.MethodGet, front+"/kv/x")
+	status, _, err := doRequest(client, http.MethodGet, frontend+"/kv/x")
 	if err != nil {
 		t.Errorf("dropped read: %v", err)
 	} else if status != http.StatusOK {
@@ -129,7 +129,7 @@ func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Cl
 
 // doRequest sends a request and returns its status and Dengine-Outcome header. Every method except
 // GET includes a body.
-func request(client *http.Client, method, url string) (status int, outcome string, err error) {
+func doRequest(client *http.Client, method, url string) (status int, outcome string, err error) {
 	var body io.Reader
 	if method != http.MethodGet {
 		body = strings.NewReader("body")
@@ -151,41 +151,41 @@ func request(client *http.Client, method, url string) (status int, outcome strin
 // fakeNodes stands in for three nodes that all claim to be the leader, so any of them would accept
 // a retried write. They read the first request after each reset and then drop the connection.
 // Requests for /ready always succeed.
-type scriptedNodes struct {
+type fakeNodes struct {
 	mu   sync.Mutex
 	seen []string // method, path and Idempotency-Key of each request since the last reset
 }
 
 // startFakeNodes listens on the addresses of c's nodes for the duration of the test.
-func startScriptedNodes(t *testing.T, c *harness.Cluster) *scriptedNodes {
+func startFakeNodes(t *testing.T, c *harness.Cluster) *fakeNodes {
 	t.Helper()
-	s := &scriptedNodes{}
+	f := &fakeNodes{}
 	for _, p := range c.Nodes {
 		serve(t, p.Health, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Dengine-Node", p.Name) })
 		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Dengine-Node", p.Name)
 			_, _ = io.Copy(io.Discard, r.Body) // truncated bodies are fine
-			if r.URL.Path != "/ready" && s.isFirst(r.Method+" "+r.URL.Path+r.Header.Get("Idempotency-Key")) {
+			if r.URL.Path != "/ready" && f.record(r.Method+" "+r.URL.Path+r.Header.Get("Idempotency-Key")) {
 				panic(http.ErrAbortHandler) // drop the connection without responding
 			}
 		})
 	}
-	return s
+	return f
 }
 
-func (s *scriptedNodes) isFirst(request string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.seen = append(s.seen, request)
-	return len(s.seen) == 1
+func (f *fakeNodes) record(request string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.seen = append(f.seen, request)
+	return len(f.seen) == 1
 }
 
 // reset returns the recorded requests and clears the list.
-func (s *scriptedNodes) reset() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	seen := s.seen
-	s.seen = nil
+func (f *fakeNodes) reset() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	seen := f.seen
+	f.seen = nil
 	return seen
 }
 

@@ -8,10 +8,10 @@ import (
 )
 
 // Until is like Eventually but takes a boolean condition.
-func Until(t T, what string, is func() bool) {
+func Until(t T, what string, cond func() bool) {
 	t.Helper()
 	Eventually(t, what, func() error {
-		if is() {
+		if cond() {
 			return nil
 		}
 		return errors.New("not yet")

@@ -26,20 +26,20 @@ func TestProxiesWaitOnlyForLongPolls(t *testing.T) {
 		t.Skip("waits for the longest long poll")
 	}
 	var proxies sync.WaitGroup
-	for _, s := range samples {
-		proxies.Go(func() { t.Run(s.Name, func(t *testing.T) { waitsOnlyForLongPolls(t, s) }) })
+	for _, proxy := range proxyConfigs {
+		proxies.Go(func() { t.Run(proxy.Name, func(t *testing.T) { checkLongPollTimeouts(t, proxy) }) })
 	}
 	proxies.Wait()
 }
 
-func waitsOnlyForLongPolls(t *testing.T, s sample) {
-	s.skipIfMissing(t)
+func checkLongPollTimeouts(t *testing.T, proxy proxyConfig) {
+	proxy.skipIfMissing(t)
 	wait := "wait=" + protocol.MaxWait.String()
 	reads := []slowRead{
 		{target: "/kv/unchanged?" + wait, wantStatus: http.StatusNotModified},
 		{target: "/kv?prefix=a&" + wait + "&limit=1", wantStatus: http.StatusNotModified},
 	}
-	if s.isTuned || s.repeatsWrites {
+	if proxy.tuned || proxy.retriesWrites {
 		reads = append(reads,
 			slowRead{target: "/kv/node-dies?" + wait, aborts: true, wantStatus: http.StatusOK},
 			slowRead{target: "/kv/node-hangs", wantStatus: http.StatusOK},
@@ -48,15 +48,15 @@ func waitsOnlyForLongPolls(t *testing.T, s sample) {
 
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	startSlowNodes(t, c, reads)
-	front := "http://" + s.Start(t, c, repository)
-	becomes(c, http.MethodGet, front+"/ready", "", http.StatusOK, "")
+	frontend := "http://" + proxy.Start(t, c, repoRoot)
+	waitForResponse(c, http.MethodGet, frontend+"/ready", "", http.StatusOK, "")
 
 	// Without keep-alive, the client never retries a request itself.
 	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	var requests sync.WaitGroup
 	for _, read := range reads {
 		requests.Go(func() {
-			status, _, err := request(client, http.MethodGet, front+read.target)
+			status, _, err := doRequest(client, http.MethodGet, frontend+read.target)
 			if err != nil || status != read.wantStatus {
 				t.Errorf("GET %s: status = %d (%v), want %d", read.target, status, err, read.wantStatus)
 			}
@@ -77,8 +77,8 @@ func startSlowNodes(t *testing.T, c *harness.Cluster, reads []slowRead) {
 	for _, p := range c.Nodes {
 		serve(t, p.Health, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Dengine-Node", p.Name) })
 		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {
-			read, isFirst := pending.LoadAndDelete(r.RequestURI)
-			if !isFirst {
+			read, ok := pending.LoadAndDelete(r.RequestURI)
+			if !ok {
 				return
 			}
 			select {

@@ -20,8 +20,8 @@ func flipBits(path string) error {
 
 	b := make([]byte, 64<<10)
 	n, _ := f.ReadAt(b, 0) // the file may be shorter
-	for at := 64; at < n; at += 64 {
-		b[at] ^= 0x10
+	for offset := 64; offset < n; offset += 64 {
+		b[offset] ^= 0x10
 	}
 	_, err = f.WriteAt(b[:n], 0)
 	return errors.Join(err, f.Close())
@@ -29,9 +29,9 @@ func flipBits(path string) error {
 
 // A node that finds a corrupt file must exit with code 1 instead of panicking, and log which file
 // is affected and how to recover. The rest of the cluster keeps working.
-func TestNodeWithDamagedFileExits(t *testing.T) {
+func TestNodeExitsOnCorruptFile(t *testing.T) {
 	t.Parallel()
-	for store, damaged := range map[string][]string{
+	for store, patterns := range map[string][]string{
 		"bolt": {"raft.db", "node.json", "starts.json", "log.end", "snapshots/*/state.bin"},
 		"wal":  {"wal/*.wal", "wal/meta.json", "snapshots/*/meta.json"},
 	} {
@@ -51,12 +51,12 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 			}
 			p.Kill()
 
-			for _, file := range damaged {
+			for _, file := range patterns {
 				t.Run(strings.ReplaceAll(file, "/", " "), func(t *testing.T) {
-					damage(t, filepath.Join(p.Dir, filepath.FromSlash(file)))
+					corruptFiles(t, filepath.Join(p.Dir, filepath.FromSlash(file)))
 					p.Start()
 					name := filepath.Base(strings.TrimSuffix(file, "/*.wal")) // segment errors only mention the directory
-					exitsWith(t, p, name, p.Dir, "the leader will send it the data", "In a single-node cluster")
+					wantFatalExit(t, p, name, p.Dir, "the leader will send it the data", "In a single-node cluster")
 				})
 			}
 
@@ -67,7 +67,7 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 
 // corruptFiles flips bits in every file that matches pattern, and also truncates very small files.
 // The originals are restored when the test finishes.
-func damage(t *testing.T, pattern string) {
+func corruptFiles(t *testing.T, pattern string) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
 	if err != nil {
@@ -78,12 +78,12 @@ func damage(t *testing.T, pattern string) {
 	}
 
 	for _, file := range files {
-		whole, err := os.ReadFile(file)
+		original, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() {
-			if err := os.WriteFile(file, whole, 0o600); err != nil {
+			if err := os.WriteFile(file, original, 0o600); err != nil {
 				t.Error(err)
 			}
 		})
@@ -91,8 +91,8 @@ func damage(t *testing.T, pattern string) {
 		if err := flipBits(file); err != nil {
 			t.Fatal(err)
 		}
-		if len(whole) < 200 {
-			if err := os.Truncate(file, int64(len(whole)/2)); err != nil {
+		if len(original) < 200 {
+			if err := os.Truncate(file, int64(len(original)/2)); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -18,7 +18,7 @@ import (
 
 // The web application in docs/guides/recipes.md and its counterpart in the Go client's example must
 // pick up settings changes, count visitors, respect a lock and exit cleanly on SIGTERM.
-func TestShops(t *testing.T) {
+func TestExampleAppsWork(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{})
 	db, err := client.New(client.Config{URLs: []string{c.Front}, Timeout: harness.Patience})
@@ -53,7 +53,7 @@ func TestShops(t *testing.T) {
 }
 
 func visitShop(t *testing.T, db *client.Client, url string) {
-	await := func(method, path, want string) {
+	waitForBody := func(method, path, want string) {
 		t.Helper()
 		harness.Until(t, "the response "+want, func() bool {
 			req, _ := http.NewRequestWithContext(t.Context(), method, url+path, nil)
@@ -68,22 +68,22 @@ func visitShop(t *testing.T, db *client.Client, url string) {
 		})
 	}
 
-	await(http.MethodGet, "/", "Hello, visitor 2\n")
+	waitForBody(http.MethodGet, "/", "Hello, visitor 2\n")
 
 	if _, err := db.Put(t.Context(), "shop/settings/greeting", "Welcome", 0); err != nil {
 		t.Fatal(err)
 	}
-	await(http.MethodGet, "/", "Welcome, visitor")
+	waitForBody(http.MethodGet, "/", "Welcome, visitor")
 
 	lock, err := db.Lock(t.Context(), "shop/report", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	await(http.MethodPost, "/report", "a report is being written")
+	waitForBody(http.MethodPost, "/report", "a report is being written")
 	if err := lock.Release(); err != nil {
 		t.Fatal(err)
 	}
-	await(http.MethodPost, "/report", "the report is written")
+	waitForBody(http.MethodPost, "/report", "the report is written")
 }
 
 func goShop(t *testing.T, port string) *exec.Cmd {
@@ -116,7 +116,7 @@ func pythonShop(t *testing.T, port string) *exec.Cmd {
 		harness.Skip(t, err)
 	}
 
-	for _, block := range codeBlock.FindAllStringSubmatch(openDocument(t, "docs/guides/recipes.md").text, -1) {
+	for _, block := range codeBlockRE.FindAllStringSubmatch(openDocument(t, "docs/guides/recipes.md").text, -1) {
 		if strings.HasPrefix(block[2], "# shop.py\n") {
 			return exec.CommandContext(t.Context(), python, "-B", "-c", strings.ReplaceAll(block[2], "8000", port))
 		}

@@ -14,18 +14,18 @@ import (
 // Flood each port with more connections from one address than the file descriptor limit allows. The
 // process must keep serving other clients on both new and existing connections, without spamming
 // its log.
-func TestFewDescriptors(t *testing.T) {
+func TestConnectionFloodDoesNotBlockOtherClients(t *testing.T) {
 	t.Parallel()
 	const files = 200
 	c := harness.Start(t, harness.Options{Files: files})
 	harness.RequireAddress(t, "127.0.0.2")
-	hostile := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	c.Put("k", "v")
-	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	noKeepAlive := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	leader, followers := c.Leader(), c.Followers()
 
 	for what, port := range map[string]struct {
-		of           *harness.Process
+		process      *harness.Process
 		idle, active string
 	}{
 		"a node's API":              {leader, leader.HTTP, leader.HTTP},
@@ -36,25 +36,25 @@ func TestFewDescriptors(t *testing.T) {
 	} {
 		var idle []net.Conn
 		for range files + 50 {
-			conn, err := hostile.Dial("tcp", port.idle)
+			conn, err := attacker.Dial("tcp", port.idle)
 			if err != nil {
 				t.Fatalf("%s: %v", what, err)
 			}
 			idle = append(idle, conn)
 		}
 		harness.Eventually(t, what+" to reach its connection limit", func() error {
-			if log := port.of.Log(); !strings.Contains(log, "too many connections") || !strings.Contains(log, port.idle) {
+			if log := port.process.Log(); !strings.Contains(log, "too many connections") || !strings.Contains(log, port.idle) {
 				return errors.New("no warning logged yet")
 			}
 			return nil
 		})
 
 		for range 20 {
-			if a, err := c.Try(http.MethodGet, "http://"+port.active+"/kv/k", ""); err != nil || a.Status != http.StatusOK {
-				t.Fatalf("flooding %s: GET on existing connection = %+v, %v; want status 200", what, a, err)
+			if resp, err := c.Try(http.MethodGet, "http://"+port.active+"/kv/k", ""); err != nil || resp.Status != http.StatusOK {
+				t.Fatalf("flooding %s: GET on existing connection = %+v, %v; want status 200", what, resp, err)
 			}
 
-			resp, err := withoutReuse.Get("http://" + port.active + "/kv/k")
+			resp, err := noKeepAlive.Get("http://" + port.active + "/kv/k")
 			if err != nil {
 				t.Fatalf("flooding %s: GET on new connection: %v", what, err)
 			}

@@ -16,9 +16,9 @@ type Answer struct {
 }
 
 // Code returns the error code in the body, such as "no_leader", or "" if there is none.
-func (a Answer) Code() string {
+func (r Answer) Code() string {
 	var e struct{ Error string }
-	_ = json.Unmarshal([]byte(a.Body), &e) // non-JSON bodies have no error code
+	_ = json.Unmarshal([]byte(r.Body), &e) // non-JSON bodies have no error code
 	return e.Error
 }
 

@@ -29,44 +29,44 @@ import (
 
 // tagPrefix marks the start of a tag. It is followed by the connection number and the request
 // number.
-const tagMark = "~"
+const tagPrefix = "~"
 
 // A requestKind is a template for a request and its expected response. "TAG" is replaced by the
 // request's unique tag.
-type kind struct {
-	head     string // method, target and any headers other than Host
-	body     string
-	status   int
-	want     string // expected body, or a substring of it for error responses
-	isBroken bool   // the response is expected to be cut short
+type requestKind struct {
+	head      string // method, target and any headers other than Host
+	body      string
+	status    int
+	want      string // expected body, or a substring of it for error responses
+	truncated bool   // the response is expected to be cut short
 }
 
 var (
-	long  = strings.Repeat("TAG", longTags)
-	kinds = map[string]kind{
+	largeBody = strings.Repeat("TAG", largeBodyTags)
+	kinds     = map[string]requestKind{
 		"write":       {head: "PUT /kv/TAG", body: "TAG", status: 200, want: "{}\n"},
-		"large write": {head: "PUT /kv/TAG", body: long, status: 200, want: "{}\n"},
+		"large write": {head: "PUT /kv/TAG", body: largeBody, status: 200, want: "{}\n"},
 		"read":        {head: "GET /kv/TAG", status: 404, want: "not_found"},
 		"long poll":   {head: "GET /kv/TAG?wait=20ms", status: 404, want: "not_found"},
-		"rejected":    {head: "PUT /kv/TAG?TAG=1", body: long, status: 400, want: "TAG"},
+		"rejected":    {head: "PUT /kv/TAG?TAG=1", body: largeBody, status: 400, want: "TAG"},
 		"transaction": {head: "POST /tx/TAG", body: "TAG", status: 200, want: "TAG"},
-		"download":    {head: "GET /file/TAG", status: 200, want: long},
+		"download":    {head: "GET /file/TAG", status: 200, want: largeBody},
 		"head":        {head: "HEAD /file/TAG", status: 200},
-		"echo":        {head: "POST /echo/TAG", body: long, status: 200, want: long},
+		"echo":        {head: "POST /echo/TAG", body: largeBody, status: 200, want: largeBody},
 		"surplus":     {head: "GET /surplus/TAG", status: 200, want: "TAG"},
 		"no content":  {head: "GET /nothing/TAG", status: 204},
-		"late read":   {head: "POST /late/TAG", body: long, status: 200, want: "TAG"},
-		"short":       {head: "GET /short/TAG", status: 200, want: "TAG", isBroken: true},
-		"panic":       {head: "GET /panic/TAG", status: 200, want: long, isBroken: true},
+		"late read":   {head: "POST /late/TAG", body: largeBody, status: 200, want: "TAG"},
+		"short":       {head: "GET /short/TAG", status: 200, want: "TAG", truncated: true},
+		"panic":       {head: "GET /panic/TAG", status: 200, want: largeBody, truncated: true},
 	}
 	kindNames = slices.Sorted(maps.Keys(kinds))
 )
 
 // request serialises a request with the given tag, randomly choosing whether to use chunked
 // encoding.
-func (k kind) request(tag string) string {
-	line, fields, _ := strings.Cut(strings.ReplaceAll(k.head, "TAG", tag)+"\r\n", "\r\n")
-	head := line + " HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: " + tag[1:] + "\r\n" + fields
+func (k requestKind) request(tag string) string {
+	line, headers, _ := strings.Cut(strings.ReplaceAll(k.head, "TAG", tag)+"\r\n", "\r\n")
+	head := line + " HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: " + tag[1:] + "\r\n" + headers
 	body := strings.ReplaceAll(k.body, "TAG", tag)
 
 	switch {
@@ -91,10 +91,10 @@ type traffic struct {
 
 // runConnection sends pipelined requests on a new connection, sometimes truncating them or
 // half-closing the connection. Injected faults can break the connection at any point.
-func (tr *traffic) converse() {
+func (tr *traffic) runConnection() {
 	tr.mu.Lock()
 	tr.connections++
-	prefix := fmt.Sprintf("%s%06d.", tagMark, tr.connections)
+	prefix := fmt.Sprintf("%s%06d.", tagPrefix, tr.connections)
 	tr.mu.Unlock()
 
 	c, err := net.Dial("tcp", tr.addrs[rand.N(len(tr.addrs))])
@@ -113,17 +113,17 @@ func (tr *traffic) converse() {
 		pipeline += kinds[names[i]].request(fmt.Sprint(prefix, i))
 	}
 
-	ending := rand.N(6)
-	if ending == 0 {
+	closeMode := rand.N(6)
+	if closeMode == 0 {
 		pipeline = pipeline[:rand.N(len(pipeline))]
 	}
 	go func() {
 		_, _ = io.WriteString(c, pipeline)
-		if ending <= 1 {
+		if closeMode <= 1 {
 			_ = c.(interface{ CloseWrite() error }).CloseWrite()
 		}
 	}()
-	if ending == 2 { // disconnect without reading the last response
+	if closeMode == 2 { // disconnect without reading the last response
 		names = names[:len(names)-1]
 	}
 
@@ -133,15 +133,15 @@ func (tr *traffic) converse() {
 		// This must be shorter than the server's idle timeout, which would otherwise mask a lost
 		// request.
 		_ = c.SetDeadline(time.Now().Add(harness.Patience))
-		if !tr.check(in, name, fmt.Sprint(prefix, i), ending == 0) {
+		if !tr.check(in, name, fmt.Sprint(prefix, i), closeMode == 0) {
 			break
 		}
 	}
 
 	// Look for other connections' tags, allowing for tags that are cut short by a chunk boundary or
 	// EOF.
-	for _, rest := range strings.Split(received.String(), tagMark)[1:] {
-		got, _, _ := strings.Cut(tagMark+rest[:min(len(rest), len(prefix)-1)], "\r")
+	for _, rest := range strings.Split(received.String(), tagPrefix)[1:] {
+		got, _, _ := strings.Cut(tagPrefix+rest[:min(len(rest), len(prefix)-1)], "\r")
 		if !strings.HasPrefix(prefix, got) {
 			tr.t.Errorf("connection %s received another connection's tag %s after requests %q", prefix, got, names)
 			return
@@ -150,13 +150,13 @@ func (tr *traffic) converse() {
 }
 
 // check reads and verifies one response. It reports whether more responses can follow.
-func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) bool {
+func (tr *traffic) check(in *bufio.Reader, name, tag string, maybeTruncated bool) bool {
 	k := kinds[name]
 	method, _, _ := strings.Cut(k.head, " ")
 	resp, err := http.ReadResponse(in, &http.Request{Method: method})
 	if err != nil {
-		hasEnded := errors.As(err, new(*net.OpError)) || errors.Is(err, io.ErrUnexpectedEOF)
-		if !hasEnded || errors.Is(err, os.ErrDeadlineExceeded) {
+		closed := errors.As(err, new(*net.OpError)) || errors.Is(err, io.ErrUnexpectedEOF)
+		if !closed || errors.Is(err, os.ErrDeadlineExceeded) {
 			tr.t.Errorf("read response to %s request %s: %v", name, tag, err)
 		}
 		return false
@@ -165,38 +165,38 @@ func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) b
 	body, err := io.ReadAll(resp.Body)
 	want := strings.ReplaceAll(k.want, "TAG", tag)
 	gotTag := resp.Header.Get("Tag")
-	isFault := gotTag == "" && (resp.StatusCode >= 500 || (mayBeCutOff && resp.StatusCode == 400))
+	isFault := gotTag == "" && (resp.StatusCode >= 500 || (maybeTruncated && resp.StatusCode == 400))
 
-	var isRight bool
+	var ok bool
 	switch {
 	case isFault:
 		return err == nil && !resp.Close
 	case resp.StatusCode != k.status || (gotTag != "" && gotTag != tag):
 	case k.status >= 400:
-		isRight = err != nil || strings.Contains(string(body), want)
+		ok = err != nil || strings.Contains(string(body), want)
 	case err != nil:
-		isRight = strings.HasPrefix(want, string(body)) && !errors.Is(err, os.ErrDeadlineExceeded)
+		ok = strings.HasPrefix(want, string(body)) && !errors.Is(err, os.ErrDeadlineExceeded)
 	default:
-		isRight = string(body) == want && !k.isBroken
+		ok = string(body) == want && !k.truncated
 	}
-	if name == "head" && resp.ContentLength != int64(len(tag)*longTags) {
-		isRight = false
+	if name == "head" && resp.ContentLength != int64(len(tag)*largeBodyTags) {
+		ok = false
 	}
-	if !isRight {
+	if !ok {
 		tr.t.Errorf("%s request %s: got status %d, body %.80q, read error %v, headers %v; want status %d, body %.80q",
 			name, tag, resp.StatusCode, body, err, resp.Header, k.status, want)
 	}
 
-	if (err != nil) == k.isBroken {
+	if (err != nil) == k.truncated {
 		tr.mu.Lock()
 		tr.correct[name]++
 		tr.mu.Unlock()
 	}
-	return isRight && err == nil && !resp.Close
+	return ok && err == nil && !resp.Close
 }
 
 // waitForEachKind waits until every kind of request has received two more correct responses.
-func (tr *traffic) awaitEachKind() {
+func (tr *traffic) waitForEachKind() {
 	tr.mu.Lock()
 	clear(tr.correct)
 	tr.mu.Unlock()
@@ -228,15 +228,15 @@ func startBalancer(t *testing.T, c *harness.Cluster) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var running sync.WaitGroup
-	running.Go(func() { _ = b.Run(t.Context()) })
-	t.Cleanup(running.Wait)
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = b.Run(t.Context()) })
+	t.Cleanup(wg.Wait)
 	return b.Addr()
 }
 
 // Send a mix of requests to the balancer and the nodes while killing leaders. Every response must
 // either match its request or be an error, and no connection may see another connection's tag.
-func TestNoClientGetsAnothersBytes(t *testing.T) {
+func TestResponsesNeverLeakBetweenClients(t *testing.T) {
 	programs := t.TempDir()
 	self, err := os.Executable()
 	if err != nil {
@@ -247,34 +247,34 @@ func TestNoClientGetsAnothersBytes(t *testing.T) {
 	}
 
 	c := harness.Start(t, harness.Options{Programs: programs, NoLB: true, TLS: true, NodeArgs: []string{"--kv-api"}})
-	front := startBalancer(t, c)
-	tr := &traffic{t: t, addrs: slices.Repeat([]string{front}, 6), tls: c.TLS, correct: make(map[string]int)}
+	lbAddr := startBalancer(t, c)
+	tr := &traffic{t: t, addrs: slices.Repeat([]string{lbAddr}, 6), tls: c.TLS, correct: make(map[string]int)}
 	for _, p := range c.Nodes {
 		tr.addrs = append(tr.addrs, p.HTTP)
 	}
 
-	ctx, stop := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(t.Context())
 	var clients sync.WaitGroup
 	defer clients.Wait()
-	defer stop()
+	defer cancel()
 	for range 8 {
 		clients.Go(func() {
-			for pace := time.Tick(100 * time.Millisecond); ctx.Err() == nil && !t.Failed(); <-pace {
-				tr.converse()
+			for tick := time.Tick(100 * time.Millisecond); ctx.Err() == nil && !t.Failed(); <-tick {
+				tr.runConnection()
 			}
 		})
 	}
 
 	for range 2 {
-		tr.awaitEachKind()
+		tr.waitForEachKind()
 		leader := c.Leader()
 		leader.Kill()
 		leader.Start()
 		c.WaitReady()
 	}
-	tr.awaitEachKind()
+	tr.waitForEachKind()
 
-	stop()
+	cancel()
 	clients.Wait()
 	t.Logf("%d connections", tr.connections)
 }
