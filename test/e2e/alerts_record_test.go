@@ -167,6 +167,7 @@ type recording struct {
 }
 
 func newRecording(t *testing.T, c *harness.Cluster) *recording {
+	t.Helper()
 	r := &recording{
 		c:      c,
 		start:  time.Now(),

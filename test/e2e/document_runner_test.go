@@ -44,6 +44,7 @@ type document struct {
 // openDocument concatenates the given files into one document. Paths are relative to the repository
 // root.
 func openDocument(t *testing.T, names ...string) *document {
+	t.Helper()
 	var text []byte
 	for _, name := range names {
 		page, err := os.ReadFile(filepath.Join("../..", name))
@@ -77,6 +78,7 @@ func openDocument(t *testing.T, names ...string) *document {
 // followed by its expected output, in which "…" matches any text. A code block that starts with "#
 // /path" is written to that path on every host.
 func (d *document) run() {
+	d.t.Helper()
 	for _, block := range codeBlockRE.FindAllStringSubmatch(d.text, -1) {
 		if block[1] == "console" {
 			d.runConsoleBlock(block[2])
@@ -100,6 +102,7 @@ func (d *document) remapPorts(text string) string {
 
 // copyFile copies a file from the repository into the working directory, remapping its ports.
 func (d *document) copyFile(name string) {
+	d.t.Helper()
 	text, err := os.ReadFile(filepath.Join("../..", name))
 	if err != nil {
 		d.t.Fatal(err)
@@ -116,6 +119,7 @@ func (d *document) copyFile(name string) {
 
 // runConsoleBlock runs each command in a console block.
 func (d *document) runConsoleBlock(text string) {
+	d.t.Helper()
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	for i := 0; i < len(lines); {
 		match := promptRE.FindStringSubmatch(lines[i])
@@ -175,6 +179,7 @@ func (d *document) startJob(host, command string) *harness.Process {
 // runCommand runs a command and checks its output against want. Read-only commands are retried
 // until the output matches.
 func (d *document) runCommand(host, command string, want []string) {
+	d.t.Helper()
 	if strings.Contains(command, "curl ") {
 		if _, err := harness.Find("curl"); err != nil {
 			harness.Skip(d.t, err)

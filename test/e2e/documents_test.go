@@ -175,7 +175,8 @@ func checkAPI(t *testing.T, doc *document) {
 		name := doc.text[heading[2]:heading[3]]
 		routes := routeRE.FindAllStringSubmatch(doc.text[heading[1]:end], -1)
 		if (len(routes) > 0) != (sectionAddrs[name] != "") {
-			t.Errorf("section %q lists %d paths and its sectionAddrs entry is %q, want both or neither", name, len(routes), sectionAddrs[name])
+			t.Errorf("section %q lists %d paths and its sectionAddrs entry is %q, want both or neither",
+				name, len(routes), sectionAddrs[name])
 		}
 
 		for _, r := range routes {

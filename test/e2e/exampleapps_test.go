@@ -87,6 +87,7 @@ func visitShop(t *testing.T, db *client.Client, url string) {
 }
 
 func goShop(t *testing.T, port string) *exec.Cmd {
+	t.Helper()
 	text, err := os.ReadFile("../../client/example_service_test.go")
 	if err != nil {
 		t.Fatal(err)
@@ -111,6 +112,7 @@ func goShop(t *testing.T, port string) *exec.Cmd {
 }
 
 func pythonShop(t *testing.T, port string) *exec.Cmd {
+	t.Helper()
 	python, err := harness.Find("python3")
 	if err != nil {
 		harness.Skip(t, err)

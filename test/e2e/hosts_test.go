@@ -38,6 +38,7 @@ type unit struct {
 // DENGINE_TEST_ROOT points to a system image that already has the package, the hosts boot systemd
 // from that image instead.
 func startHosts(t *testing.T, programs string) *hosts {
+	t.Helper()
 	if _, err := harness.Find("nft"); err != nil {
 		harness.Skip(t, err)
 	}
@@ -83,6 +84,7 @@ func (h *hosts) get(name string) *harness.Host {
 
 // writeFile writes a file on host, creating parent directories as needed.
 func (h *hosts) writeFile(host *harness.Host, path, text string) {
+	h.t.Helper()
 	localPath := host.Path(path)
 	if err := errors.Join(os.MkdirAll(filepath.Dir(localPath), 0o755), os.WriteFile(localPath, []byte(text), 0o644)); err != nil {
 		h.t.Fatal(err)
@@ -91,6 +93,7 @@ func (h *hosts) writeFile(host *harness.Host, path, text string) {
 
 // writeFileOnAll writes the same file on every host.
 func (h *hosts) writeFileOnAll(path, text string) {
+	h.t.Helper()
 	for _, host := range h.all {
 		h.writeFile(host, path, text)
 	}
@@ -99,6 +102,7 @@ func (h *hosts) writeFileOnAll(path, text string) {
 // apt verifies the documented install command. It only runs the command when using a system image,
 // since otherwise startHosts has already installed the files.
 func (h *hosts) apt(host, command string) {
+	h.t.Helper()
 	want := "apt install ./dengine_" + buildinfo.Version() + "_amd64.deb"
 	if command != want {
 		h.t.Errorf("install command in docs/operating/install.md = %q, want %q", command, want)
@@ -111,6 +115,7 @@ func (h *hosts) apt(host, command string) {
 
 // run runs a command on host and fails the test on error.
 func (h *hosts) run(host, command string) {
+	h.t.Helper()
 	if out, err := h.get(host).Command(command).CombinedOutput(); err != nil {
 		h.t.Fatalf("%s$ %s: %v\n%s", host, command, err, out)
 	}
@@ -118,6 +123,7 @@ func (h *hosts) run(host, command string) {
 
 // systemctl runs a systemctl command, or emulates it if the hosts do not run systemd.
 func (h *hosts) systemctl(host string, words []string) {
+	h.t.Helper()
 	if os.Getenv("DENGINE_TEST_ROOT") != "" {
 		h.run(host, "systemctl "+strings.Join(words, " "))
 		return
@@ -159,6 +165,7 @@ func (h *hosts) systemctl(host string, words []string) {
 
 // start runs the unit's ExecStart command as the user specified in the unit file.
 func (u *unit) start(t *testing.T, host *harness.Host, name string) {
+	t.Helper()
 	file, err := os.ReadFile(host.Path("/usr/lib/systemd/system/" + name + ".service"))
 	if err != nil {
 		t.Fatal(err)
@@ -200,6 +207,7 @@ func (u *unit) start(t *testing.T, host *harness.Host, name string) {
 
 // waitReady waits for the process to send READY=1.
 func (u *unit) waitReady(t *testing.T) {
+	t.Helper()
 	message := make([]byte, 4096)
 	harness.Eventually(t, u.Name+" to be ready", func() error {
 		if !u.Running() {

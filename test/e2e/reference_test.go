@@ -290,6 +290,7 @@ func TestReferenceMetricsAreUpToDate(t *testing.T) {
 // startTCPBalancer starts a balancer in TCP mode, waits for it to record a connection and returns
 // its admin address.
 func startTCPBalancer(t *testing.T, c *harness.Cluster) string {
+	t.Helper()
 	addresses := harness.FreePorts(t, 2)
 	listen, admin := addresses[0], addresses[1]
 	leader := c.Leader()
@@ -308,6 +309,7 @@ func startTCPBalancer(t *testing.T, c *harness.Cluster) string {
 
 // metricsInSource maps each metric defined in the source code to the file that defines it.
 func metricsInSource(t *testing.T) map[string]string {
+	t.Helper()
 	files := make(map[string]string)
 	for _, dir := range []string{"../../node", "../../lb", "../../internal"} {
 		err := filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {

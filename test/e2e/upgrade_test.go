@@ -23,7 +23,12 @@ const (
 // is the leader, "add" must be rejected until every member has been upgraded.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{Faults: true, NodeEnv: []string{olderVersion}, NodeArgs: stableLeaderArgs, Guests: []string{"n4"}})
+	c := harness.Start(t, harness.Options{
+		Faults:   true,
+		NodeEnv:  []string{olderVersion},
+		NodeArgs: stableLeaderArgs,
+		Guests:   []string{"n4"},
+	})
 	w := startLoad(c, c.Front, 0)
 
 	for i, p := range c.Nodes {

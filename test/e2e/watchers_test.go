@@ -161,6 +161,7 @@ func (wc *watchChecker) watchInPython(ctx context.Context, python string, urls m
 // startWatchers runs a mix of Go and Python watchers for the duration of the test. Each one
 // connects to the balancer, all nodes or a single node.
 func startWatchers(t *testing.T, c *harness.Cluster, python string, count int) *watchChecker {
+	t.Helper()
 	wc := &watchChecker{t: t, watchers: make([]watcherState, count)}
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)

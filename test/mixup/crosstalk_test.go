@@ -210,6 +210,7 @@ func (tr *traffic) waitForEachKind() {
 // startBalancer starts an in-process balancer that connects to the nodes over TLS, and returns its
 // address.
 func startBalancer(t *testing.T, c *harness.Cluster) string {
+	t.Helper()
 	if _, err := certs.Issue(c.Certs, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
 		t.Fatal(err)
 	}

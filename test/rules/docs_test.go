@@ -47,6 +47,7 @@ type repoIndex struct {
 }
 
 func indexRepo(t *testing.T) *repoIndex {
+	t.Helper()
 	r := &repoIndex{root: os.DirFS("../.."), documents: make(map[string]string), words: make(map[string]bool)}
 	err := fs.WalkDir(r.root, ".", func(file string, entry fs.DirEntry, err error) error {
 		if err != nil {

@@ -70,8 +70,7 @@ var importRules = []importRule{
 		"the data directory is opened before Raft starts, and by commands that do not run Raft"},
 	{"node/internal/disk/storage", []string{
 		module + "node/internal/kv", module + "node/internal/consensus/internal/membership", "net",
-	},
-		"storage treats log entries as opaque and does not care where they came from"},
+	}, "storage treats log entries as opaque and does not care where they came from"},
 	{"lb", []string{module + "node", module + "launcher", module + "internal/program/settings", raft, cliLib},
 		"the balancer treats nodes as plain HTTP addresses so that it works with any service"},
 	{"lb/internal/stream", []string{module + "internal/http/httpserver", module + "lb/internal/proxy"},
@@ -83,8 +82,7 @@ var importRules = []importRule{
 	{"test/chaos/checker", []string{
 		module + "test/harness", module + "internal/load/noretry",
 		module + "test/chaos/nemesis", module + "test/chaos/workload", "net", "os",
-	},
-		"the checker is a pure function, which allows table-driven tests"},
+	}, "the checker is a pure function, which allows table-driven tests"},
 	{"test/chaos/nemesis", []string{module + "test/chaos/checker", module + "test/chaos/workload"},
 		"faults must be independent of client behaviour"},
 	{"test/chaos/workload", []string{module + "test/chaos/nemesis"},
@@ -95,19 +93,16 @@ var importRules = []importRule{
 		"decisions are pure functions, which allows table-driven tests"},
 	{"launcher", []string{
 		module + "node", module + "lb", module + "internal/program/settings", module + "test/harness", raft, cliLib,
-	},
-		"the launcher treats nodes and the balancer as external programs so that it can substitute HAProxy"},
+	}, "the launcher treats nodes and the balancer as external programs so that it can substitute HAProxy"},
 	{"launcher/internal/plan", []string{module, "os", "time"},
 		"a plan is a pure function of its input, so that tests can compare whole plans"},
 	{"launcher/internal/process", []string{
 		module + "healthcheck", module + "internal",
 		module + "launcher/internal/monitor", module + "launcher/internal/report",
-	},
-		"it manages arbitrary processes"},
+	}, "it manages arbitrary processes"},
 	{"launcher/internal/monitor", []string{
 		module + "launcher/internal/cluster", module + "launcher/internal/clusterdir", "os",
-	},
-		"events are derived from observations, not from how the cluster was started"},
+	}, "events are derived from observations, not from how the cluster was started"},
 	{"launcher/internal/control", []string{module + "launcher/internal/cluster", module + "launcher/internal/clusterdir"},
 		"subcommands reach the running dengine-up only through its socket"},
 	{"cmd", []string{"github.com/hanwen/go-fuse"},
@@ -116,8 +111,7 @@ var importRules = []importRule{
 		"each binary must link only its own component"},
 	{"cmd/dengine-lb", []string{
 		module + "node", module + "launcher", module + "cmd", module + "test", module + "bench", raft,
-	},
-		"each binary must link only its own component"},
+	}, "each binary must link only its own component"},
 	{"cmd/dengine-up", []string{module + "node", module + "lb", module + "cmd", module + "test", module + "bench", raft},
 		"each binary must link only its own component"},
 }
