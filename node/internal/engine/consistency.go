@@ -17,8 +17,8 @@ const (
 	// Linearizable reads see every write that any node acknowledged before the read started
 	// (Herlihy and Wing, 1990). They do not depend on clocks.
 	Linearizable
-	// Lease is treated as Linearizable. We don't use leader leases, because they would delay
-	// failover after a crash.
+	// Lease is treated as Linearizable. Reads never rely on a leader lease, because that would
+	// delay failover after a crash.
 	Lease
 	// Eventual reads see this node's committed state, which may be stale. Use
 	// ReadOptions.MaxStaleness to limit its age.

@@ -42,8 +42,9 @@ type DedupID struct {
 	// record, which does store ErrQuotaExceeded.
 	Key []byte
 
-	// Scope gives each client its own namespace for keys, and could be the client's credentials,
-	// for example. Only a hash of it is stored. All keys with an empty Scope share one namespace.
+	// Scope gives each client its own namespace for keys. For example, it can be set to the
+	// client's credentials. Only a hash of it is stored. All keys with an empty Scope share one
+	// namespace.
 	Scope []byte
 }
 

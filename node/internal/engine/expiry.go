@@ -17,10 +17,10 @@ const (
 	maxTickInterval = 900 * time.Millisecond
 )
 
-// expireKeys proposes ticks while the leader is idle. Only log entries advance the cluster clock,
-// so without ticks, keys would stay readable after their TTL. It only does so if some key has a TTL
-// or a deduplication table is nearly full. It also logs nearly full tables, and runs until the node
-// stops.
+// expireKeys proposes ticks on an idle leader, as long as some key has a TTL or a deduplication
+// table is nearly full. Only log entries advance the cluster clock, so a key stays readable past
+// its TTL until an entry removes it. expireKeys also logs nearly full tables, and runs until the
+// node stops.
 func (n *Node) expireKeys() {
 	reported := make(map[Table]bool)
 	for clock.Sleep(n.Context(), minTickInterval) {
@@ -33,7 +33,7 @@ func (n *Node) expireKeys() {
 	}
 }
 
-// needsTick reports whether this node is the leader and must log an entry for keys or records to
+// needsTick reports whether this node is the leader and must append an entry for keys or records to
 // expire on time. tableFull is true if a table has been reported as nearly full and has not yet
 // recovered.
 func (n *Node) needsTick(tableFull bool) bool {

@@ -7,7 +7,7 @@ type Limits struct {
 	MaxSessions    uint64
 	SessionTimeout uint64 // idle timeout, in nanoseconds of cluster time
 	MaxKeys        uint64 // maximum number of idempotency keys
-	MaxKeyBytes    uint64 // maximum value of Usage.KeyBytes
+	MaxKeyBytes    uint64 // limit on Usage.KeyBytes and, separately, on session responses
 	KeyWindow      uint64 // how long an idempotency key is kept, in nanoseconds of cluster time
 }
 

@@ -34,8 +34,8 @@ func continueCounter(counter, microseconds uint64) uint64 {
 }
 
 // Import adds a key from another cluster to a new cluster's initial state, assigning a revision if
-// the item has none. it.Writes must be at least 1. If the key already exists, Import does nothing
-// and returns false.
+// the item has none. The item's Writes field must be at least 1. If the key already exists, Import
+// does nothing and returns false.
 func (m *Machine) Import(key []byte, it Item) bool {
 	if _, found := m.Get(key); found {
 		return false

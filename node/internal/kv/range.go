@@ -8,8 +8,7 @@ type Range struct {
 	Last     string // optional inclusive upper bound; only used with IsPrefix
 }
 
-// Bounds returns r as the half-open interval [from, to). An empty to means that there is no upper
-// bound.
+// Bounds returns r as the half-open interval [from, to). If there is no upper bound, to is "".
 func (r Range) Bounds() (from, to string) {
 	if !r.IsPrefix {
 		return r.Key, r.Key + "\x00"

@@ -14,7 +14,7 @@ import (
 // encoding, which lets them copy records verbatim.
 type record string
 
-// newRecord encodes key and it as a record. The key and value are copied.
+// newRecord encodes a key and its item as a record. The key and value are copied.
 func newRecord(key []byte, it Item) record {
 	// Allocate the exact size, because the record pins its whole backing array.
 	length := uvarintLen(uint64(len(key))) + len(key) +

@@ -62,7 +62,7 @@ func (items Items) Scan(prefix, start string, limit, maxBytes int, visit func(ke
 	return visitPage(items.All(prefix, start), limit, maxBytes, visit)
 }
 
-// visitPage calls visit for the first page of all, applying the limits described for Scan.
+// visitPage calls visit for the first page of a sequence, applying the limits described for Scan.
 func visitPage(all iter.Seq2[string, Item], limit, maxBytes int, visit func(string, Item)) (next string, more bool) {
 	visited := 0
 	for key, it := range all {

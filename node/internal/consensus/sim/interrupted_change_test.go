@@ -26,9 +26,9 @@ func (c *cluster) crashBeforeDelivery(leader, follower int) {
 // voter had received the entry, the cluster would be stuck: that voter would not call an election,
 // and would refuse to vote because its log is longer.
 //
-// The transport prevents this by withholding the entry (see transport/memberchange.go).
-// Without that workaround this test only fails intermittently, because the leader
-// usually disconnects from the removed voter before raft sends the entry.
+// The transport prevents this by withholding the entry (see transport/memberchange.go). Without
+// that workaround this test would only fail intermittently, because the leader usually disconnects
+// from the removed voter before raft sends the entry.
 func TestClusterSurvivesLeaderCrashDuringRemoval(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: wan}, func(c *cluster) {

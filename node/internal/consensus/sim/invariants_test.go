@@ -17,8 +17,8 @@ import (
 type invariant string
 
 // Raft's invariants, from figures 2 and 3 of the paper and chapter 4 of Ongaro's thesis. Each is
-// checked at the earliest point where it could be violated, because it would take more rare faults
-// for clients to notice.
+// checked at the earliest point where it could be violated, because a violation only becomes
+// visible to clients after further, unlikely faults.
 const (
 	oneVote            invariant = "a node votes at most once per term"
 	voteOnDisk         invariant = "a vote is on disk before it is counted"

@@ -19,12 +19,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A probe reports everything that one process stores, sends and applies to the invariant checker.
-// It implements consensus.Probe.
+// A probe tells the invariant checker what one process stores, sends and applies. It implements
+// consensus.Probe.
 type probe struct {
 	invariants *invariants
 	process    *process
-	onEvent    func(event) // calls cluster.onEvent, which may block for a fault; don't hold the lock
+	onEvent    func(event) // may block while a fault is injected; invariants.mu must not be held
 
 	// Set by WrapLog.
 	dir    *datadir.Dir

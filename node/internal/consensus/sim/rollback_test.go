@@ -16,8 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// manyStarts is more than twice the number of incarnations that a node sends to its peers by
-// default.
+// manyStarts is more than twice the number of incarnations that a node sends to its peers without
+// being asked.
 const manyStarts = 34
 
 // startRepeatedly starts and kills the node on host manyStarts times.

@@ -133,8 +133,8 @@ func TestLeadershipStabilisesWithSlowDisks(t *testing.T) {
 	}
 }
 
-// All disks are equally slow, but the followers store in one write what took the leader two. The
-// leader must not conclude that they are faster and step aside.
+// All disks are equally slow, but the followers need only one write for entries that the leader
+// stored in two. The leader must not conclude that they are faster and step aside.
 func TestLeaderStaysIfAllDisksAreEquallySlow(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
@@ -328,7 +328,8 @@ func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
 	})
 }
 
-// makeLeaderStepAside slows down the leader's disk until it goes silent, and returns its host.
+// makeLeaderStepAside slows down the leader's disk and returns the leader's host once it has gone
+// silent.
 func (c *cluster) makeLeaderStepAside() int {
 	c.t.Helper()
 	old := c.leader()

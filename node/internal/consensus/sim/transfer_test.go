@@ -124,7 +124,7 @@ func TestTransferFallsBackToHealthyFollower(t *testing.T) {
 		hung := c.followers()[0]
 		healthy := c.followers()[1]
 		c.cut(leader, healthy)
-		c.put(leader, "a", nil) // give hung the longer log so that it is tried first
+		c.put(leader, "a", nil) // the follower with the longer log is tried first
 		time.Sleep(10 * ms)
 		c.heal()
 
@@ -172,8 +172,8 @@ func TestBusyLeaderTransfersToSlowFollower(t *testing.T) {
 	}
 }
 
-// raft doesn't contact the target until in-flight writes are on disk. This wait must not force the
-// old leader into an election, or a removal that keeps being retried would starve writes.
+// raft doesn't ask the target to take over until in-flight writes are on disk. This wait must not
+// force the old leader into an election, or a removal that keeps being retried would starve writes.
 func TestTransferWaitsForASlowWrite(t *testing.T) {
 	t.Parallel()
 	longDiskTimeout := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }

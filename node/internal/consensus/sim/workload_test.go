@@ -210,8 +210,8 @@ func (c *client) ensureSession() bool {
 	return c.session != engine.SessionID{}
 }
 
-// prepare builds a write that has no callback. Some are sent in a batch, like writes from a
-// balancer.
+// prepare builds a write that has no callback. Some of these writes are sent in a batch, as if they
+// came from a balancer.
 func (c *client) prepare(w *write, req engine.Write) preparedWrite {
 	batched := c.oneIn(4)
 	return preparedWrite{w, req.DedupID, func(n *engine.Node) (engine.Result, error) {
