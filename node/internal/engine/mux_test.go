@@ -3,10 +3,12 @@ package engine_test
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -171,8 +173,12 @@ func TestCloseDrainsMuxConnections(t *testing.T) {
 			t.Errorf("response during shutdown = %q, want status 200 or a Dengine-Outcome header", payload)
 		}
 	}
-	if _, err := idle.Read(make([]byte, 1)); err == nil {
+
+	switch _, err := idle.Read(make([]byte, 1)); {
+	case err == nil:
 		t.Error("idle connection received data, want it to be closed")
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		t.Error("read from the idle connection timed out, want the connection to be closed")
 	}
 }
 
