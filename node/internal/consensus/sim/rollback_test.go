@@ -282,7 +282,7 @@ func (c *cluster) revertLeader() (leader int, followers []int) {
 }
 
 // A reverted leader must stop without taking any other node down, even if no new leader has been
-// elected. The transport's conflict tests cover the messages it sends from an earlier term.
+// elected. transport/conflict_internal_test.go covers its messages from an earlier term.
 func TestRevertedLeaderDoesNotStopOtherNodes(t *testing.T) {
 	t.Parallel()
 	for name, reconnect := range map[string]func(c *cluster, reverted int, healthy []int){
