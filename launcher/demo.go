@@ -30,8 +30,8 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	}
 
 	if cfg.NodeCommand != "" {
-		cfg.NodeArgs = append(slices.Clone(cfg.NodeArgs), "--kv-api")
 		// The load generator needs /kv. Exposing it is harmless because the data is temporary.
+		cfg.NodeArgs = append(slices.Clone(cfg.NodeArgs), "--kv-api")
 	}
 	cfg.DataDir = ""
 	cfg.Restore = ""

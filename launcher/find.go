@@ -78,8 +78,8 @@ func findByDir(ctx context.Context, dir string) []string {
 	return found
 }
 
-// withClient calls fn with a client for the selected cluster, and adds a suggested fix to any
-// error.
+// withClient calls fn with a client for the selected cluster, and passes any error through
+// explain.
 func (c Config) withClient(ctx context.Context, fn func(*control.Client) error) error {
 	client, err := c.client(ctx)
 	if err != nil {
@@ -88,8 +88,8 @@ func (c Config) withClient(ctx context.Context, fn func(*control.Client) error) 
 	return c.explain(ctx, fn(client))
 }
 
-// explain adds a suggested fix to err. If the cluster could not be found, it also lists the running
-// ones.
+// explain adds advice to err if the command was interrupted or no cluster could be selected. In the
+// latter case, it also lists the running clusters. Other errors are returned unchanged.
 func (c Config) explain(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):

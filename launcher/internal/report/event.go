@@ -16,7 +16,7 @@ const (
 	EventLeader           EventKind = "leader"    // a leader was elected or re-elected
 	EventNoLeader         EventKind = "no_leader" // a failover is taking longer than expected
 	EventExit             EventKind = "exit"      // a process exited
-	EventStart            EventKind = "start"     // a process was restarted
+	EventStart            EventKind = "start"     // a process was restarted or added
 	EventPause            EventKind = "pause"
 	EventResume           EventKind = "resume"
 	EventPartition        EventKind = "partition"     // a node was cut off

@@ -7,7 +7,7 @@ import (
 )
 
 // IDHeader carries the ID that identifies a request to the client, balancer and backend. If the
-// client supplies an ID, it is preserved.
+// client supplies a valid ID, it is preserved.
 const IDHeader = "X-Request-Id"
 
 const maxIDLength = 128

@@ -151,9 +151,11 @@ func Decide(s Situation) Verdict {
 	case s.HasAlternative:
 		return RetryOther
 	case !a.Sent, a.Kind == TimedOut:
-		return Hold // never sent or failing over, but no other backend is available yet
+		return Hold // the request was never sent or is failing over, and has nowhere to go yet
 	case a.Kind == Broken && !s.HeldBefore:
-		return Hold // allow for several backends failing in turn, but don't retry forever
+		// Several backends can fail in a row, so wait for one to recover. Do this only once, in
+		// case the read itself is what breaks them.
+		return Hold
 	}
 	return Fail
 }

@@ -37,8 +37,8 @@ type Server struct {
 	Open   connlimit.Shares       // client connections, including held ones
 	Closed *prometheus.CounterVec // closed connections, by backend and reason
 
-	// These count the connections forwarded from the primary port, forwarded from the replica port,
-	// and never given a backend.
+	// Totals since startup. ToPrimary and ToReplicas count forwarded connections by the port they
+	// arrived on, and Failed counts those that never reached a backend.
 	ToPrimary, ToReplicas, Failed atomic.Uint64
 
 	ctx       context.Context   // cancelling it closes all connections

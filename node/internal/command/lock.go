@@ -179,7 +179,7 @@ func runLocked(ctx context.Context, killNow <-chan struct{}, lock *client.Lock, 
 	}
 }
 
-// absolute returns a path that stays valid if the command changes its directory.
+// absPath makes path absolute if possible, so that it stays valid if the command changes directory.
 func absPath(path string) string {
 	if abs, err := filepath.Abs(path); err == nil {
 		return abs

@@ -89,7 +89,7 @@ var errorMappings = []errorMapping{
 // errNoMemory is returned when the memory budget for large responses is exhausted.
 var errNoMemory = errors.New("not enough memory for a large response")
 
-// Reject returns the response for a client error. It is for requests that had no effect.
+// Reject returns the response for a client error. The request must not have changed anything.
 func (a *API) Reject(err error) Response {
 	var problem *protocol.Problem
 	switch {

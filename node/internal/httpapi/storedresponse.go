@@ -28,7 +28,7 @@ func (s StoredResponse) Response(index uint64) Response {
 }
 
 // fill copies s into out. Any Dengine- headers set by the handler are dropped, because balancers
-// rely on them.
+// trust those headers to come from the node.
 func (s StoredResponse) fill(out *fasthttp.Response) {
 	out.SetStatusCode(s.Status())
 	out.SetBodyString(s.Split(func(name, value string) {
