@@ -132,7 +132,7 @@ func TestMuxRejectsMismatchedResponses(t *testing.T) {
 			}
 
 			s := bal.Status().Session
-			wantAtLeast(t, "writes in doubt", s.WritesInDoubt, 1)
+			wantAtLeast(t, "unanswered writes", s.UnansweredWrites, 1)
 			wantAtLeast(t, "replays", s.Replays, 1)
 		})
 	}

@@ -40,7 +40,7 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 			dc.checkExecutedOnce(t, "/kv/a", 2)
 
 			s := bal.Status()
-			wantEqual(t, "writes in doubt", s.Session.WritesInDoubt, 1)
+			wantEqual(t, "unanswered writes", s.Session.UnansweredWrites, 1)
 			wantAtLeast(t, "replays", s.Session.Replays, 1)
 			wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
 			wantEqual(t, "unknown outcomes", s.Requests.WritesInDoubt, 0)
@@ -130,7 +130,7 @@ func TestLeaderChangeAbortsHungWrites(t *testing.T) {
 
 			s := bal.Status().Session
 			wantEqual(t, "aborted connections", s.AbortedConnections, 20)
-			wantEqual(t, "writes in doubt", s.WritesInDoubt, 20)
+			wantEqual(t, "unanswered writes", s.UnansweredWrites, 20)
 			wantEqual(t, "sequence numbers in use", s.InFlight, 0)
 		})
 	}
@@ -208,7 +208,7 @@ func TestElectionDoesNotAbortWritesUnnecessarily(t *testing.T) {
 			dc.checkExecutedOnce(t, "/kv/a", 1)
 			s := bal.Status().Session
 			wantEqual(t, "aborted connections", s.AbortedConnections, 0)
-			wantEqual(t, "writes in doubt", s.WritesInDoubt, 0)
+			wantEqual(t, "unanswered writes", s.UnansweredWrites, 0)
 		})
 	}
 }
@@ -340,7 +340,7 @@ func TestFailedReplayReportsUnknownOutcome(t *testing.T) {
 			wantEqual(t, "number of Dengine-Outcome headers", len(resp.header.Values("Dengine-Outcome")), 1)
 
 			s := bal.Status().Session
-			wantEqual(t, "writes in doubt", s.WritesInDoubt, 1)
+			wantEqual(t, "unanswered writes", s.UnansweredWrites, 1)
 			wantEqual(t, "sequence numbers in use", s.InFlight, 0)
 		})
 	}
@@ -385,7 +385,7 @@ func TestDisconnectCancelsReplay(t *testing.T) {
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	eventually(t, "the write to be held", func() bool {
 		s := bal.Status()
-		return s.Held.Now == 1 && s.Session.WritesInDoubt == 1 && s.Leader == ""
+		return s.Held.Now == 1 && s.Session.UnansweredWrites == 1 && s.Leader == ""
 	})
 
 	_ = conn.Close()
@@ -411,7 +411,7 @@ func TestHalfClosedClientIsToldOutcomeIsUnknown(t *testing.T) {
 
 	conn := dial(t, bal.Addr())
 	write(t, conn, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	eventually(t, "the write to be held", func() bool { s := bal.Status(); return s.Held.Now == 1 && s.Session.WritesInDoubt == 1 })
+	eventually(t, "the write to be held", func() bool { s := bal.Status(); return s.Held.Now == 1 && s.Session.UnansweredWrites == 1 })
 	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	wantEqual(t, "session state", s.State, "open")
 	wantEqual(t, "sequence numbers in use", s.InFlight, 0)
 	wantEqual(t, "replays", s.Replays, 0)
-	wantEqual(t, "writes in doubt", s.WritesInDoubt, 0)
+	wantEqual(t, "unanswered writes", s.UnansweredWrites, 0)
 }
 
 // Clients cannot open, renew or close sessions through the balancer.

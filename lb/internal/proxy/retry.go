@@ -116,7 +116,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	x.sent = x.sent || result.Sent
 	x.dedup.inDoubt = situation.InDoubt()
 	if x.dedup.inDoubt && !situation.InDoubtBefore {
-		x.proxy.Traffic.InterruptedWrites.Add(1)
+		x.proxy.Traffic.UnansweredWrites.Add(1)
 	}
 
 	leaderLost := x.dedup.inDoubt && result.Uncertain() && situation.HasSeq && result.Kind != policy.TimedOut

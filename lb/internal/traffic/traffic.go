@@ -32,10 +32,10 @@ type Traffic struct {
 	slowest     [2]atomic.Pointer[Record]
 	Retries     [policy.Fail]atomic.Uint64 // indexed by verdict
 
-	UnknownOutcomes   atomic.Uint64 // writes reported to the client as having an unknown outcome
-	InterruptedWrites atomic.Uint64 // writes that were ever in doubt, even if a replay resolved them
-	Replays           atomic.Uint64 // retries of writes in doubt
-	ReadFailovers     atomic.Uint64 // reads moved off a backend that could no longer serve them
+	UnknownOutcomes  atomic.Uint64 // writes reported to the client as having an unknown outcome
+	UnansweredWrites atomic.Uint64 // writes that were ever in doubt, even if a replay resolved them
+	Replays          atomic.Uint64 // retries of writes in doubt
+	ReadFailovers    atomic.Uint64 // reads moved off a backend that could no longer serve them
 }
 
 // New returns a Traffic with the access log disabled.
