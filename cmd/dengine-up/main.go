@@ -58,7 +58,7 @@ func (a *app) up(c *cli.Context) error {
 		}
 	}
 
-	program.IgnoreBrokenPipe() // let launcher.Run stop the cluster if stdout is closed
+	program.IgnoreBrokenPipe() // let launcher.Run stop the cluster if the reader of stdout exits
 	ctx, force, stop := program.TwoStageContext(c.Context)
 	defer stop()
 	a.config.SkipGrace = force

@@ -65,8 +65,8 @@ type Client struct {
 }
 
 // NewClient returns a client for the node at target, which is either a local data directory or the
-// node's admin-listen address (HOST:PORT). The health port also works for read-only requests.
-// tlsConfig should be nil unless the admin port uses TLS.
+// node's admin-listen address (HOST:PORT). The health port also works for listing members and
+// fetching the status. tlsConfig should be nil unless the admin port uses TLS.
 func At(target string, tlsConfig *tls.Config) *Client {
 	c := &Client{target: target, scheme: "http"}
 	local := isDir(target)

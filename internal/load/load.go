@@ -80,7 +80,7 @@ type Load struct {
 	mu          sync.Mutex
 	sample      Figures // since the last call to Sample
 	total       Figures
-	lastSuccess time.Time // time of the last successful write or, with Path, request
+	lastSuccess time.Time // when a write (or a GET, if Path is set) last succeeded
 }
 
 // A writer repeatedly increments a counter, switching to a new one whenever the outcome of a write

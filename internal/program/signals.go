@@ -14,7 +14,7 @@ import (
 const duplicateWindow = time.Second
 
 // SignalContext returns a context that is cancelled by SIGINT or SIGTERM. A second signal kills the
-// process.
+// process, unless it arrives within duplicateWindow.
 func SignalContext() (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, func() { time.AfterFunc(duplicateWindow, stop) })
@@ -45,8 +45,9 @@ func TwoStageContext(parent context.Context) (ctx context.Context, force <-chan 
 	return ctx, second, stop
 }
 
-// IgnoreBrokenPipe makes writes to a closed stdout or stderr return EPIPE instead of killing the
-// process. This lets the process outlive whatever is reading its output, such as tee or journald.
+// IgnoreBrokenPipe makes writes to a broken pipe on stdout or stderr return EPIPE instead of
+// killing the process. This lets the process outlive whatever is reading its output, such as tee or
+// journald.
 //
 // The signals are discarded, since they don't say which descriptor was closed. We avoid
 // signal.Ignore because child processes would inherit it.

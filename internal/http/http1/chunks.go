@@ -15,8 +15,8 @@ const (
 	// maxOverhead limits the bytes spent on chunk sizes, extensions and trailers, which no other
 	// limit covers.
 	maxOverhead = 16 << 10
-	// overheadPerChunk is the extra overhead allowed for each chunk, on top of one byte per byte of
-	// data.
+	// overheadPerChunk is credited back for each chunk, along with the size of its data, so that
+	// large bodies do not reach maxOverhead.
 	overheadPerChunk = 128
 )
 

@@ -120,8 +120,8 @@ func (x *Exchange) AbortBody() {
 }
 
 // Buffer reads up to limit bytes of the body into x.Body and reports whether the body is complete.
-// Memory is charged against Limits.MemoryBytes as the data arrives. Use ReadProblem to convert an
-// error to a response.
+// It reads nothing if Content-Length exceeds limit. Memory is charged against Limits.MemoryBytes as
+// the data arrives. Use ReadProblem to convert an error to a response.
 func (x *Exchange) Buffer(limit int) (complete bool, err error) {
 	if x.body.complete.Load() || x.Head.Length > limit {
 		return x.body.complete.Load(), nil

@@ -40,9 +40,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 		n := c.head.Scan(c.unread[:min(len(p), len(c.unread))])
 		return c.takeUnread(p[:n]), nil
 	case c.phase == phaseIdle && c.wasSuspended:
-		// A single change can resume thousands of requests and leave their connections idle.
-		// Restart ServeConn, because fasthttp only avoids holding a buffer while waiting for the
-		// first request.
+		// A single write can resume thousands of requests and leave their connections idle.
+		// fasthttp holds on to a buffer while it waits for any request but the first, so restart
+		// ServeConn to free it.
 		c.wasSuspended = false
 		c.afterClose = c.serveRequests
 		return 0, io.EOF

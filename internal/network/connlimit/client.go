@@ -12,7 +12,7 @@ import (
 
 // Client holds a Listener's state for one connection.
 type Client struct {
-	idleSince atomic.Int64 // timestamp when the connection became idle, or one of busy and gone
+	idleSince atomic.Int64 // timestamp when the connection became idle, or the sentinel busy or gone
 	index     int          // index in Listener.clients
 	from      netip.Addr
 	owner     Holder

@@ -100,7 +100,7 @@ func (l *Listener) Open() int {
 func (l *Listener) Evicted() uint64 { return l.evicted.Load() }
 
 // Accept implements net.Listener. It retries temporary errors, so it only fails if the listener is
-// closed or permanently broken.
+// closed or permanently broken, or its deadline expires.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
@@ -173,8 +173,8 @@ func (l *Listener) Admit(c *Client, owner Holder, from netip.Addr) bool {
 	}
 }
 
-// canWait reports whether Admit may wait for a connection to become evictable on behalf of the
-// given address. Waiting blocks the accept queue for everyone, so the address with the most
+// canWait reports whether Admit may hold a new connection from the given address until another one
+// can be evicted. Waiting blocks the accept queue for everyone, so the address with the most
 // connections can only wait for minIdle once per waitInterval.
 func (l *Listener) canWait(from netip.Addr, now time.Time) bool {
 	if !l.shares.isHeaviest(from) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Conn is a net.Conn with cheap deadlines. It supports one reader and one writer at a time, and
-// each deadline may only be set by the goroutine using that direction.
+// Conn is a net.Conn with cheap deadlines. It supports one reader and one writer at a time. Only
+// the reader may set the read deadline, and only the writer the write deadline.
 type Conn struct {
 	net.Conn
 	socket                      *socket       // nil if Conn is not a TCP connection

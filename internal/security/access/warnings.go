@@ -26,7 +26,7 @@ func (s *Security) Warnings() []string {
 	return out
 }
 
-// Problems is like Warnings but omits warnings about certificate expiry.
+// Problems is like Warnings but omits the renewal reminders from certs.Store.Expiring.
 func (s *Security) Problems() (out []string) {
 	if err := *s.reloadErr.Load(); err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Expiry describes when a certificate file expires, which is when the first certificate in its
-// chain does.
+// Expiry describes when a certificate file expires. For a chain, this is the earliest expiry of any
+// of its certificates.
 type Expiry struct {
 	File    string    `json:"file"`
 	Subject string    `json:"subject"` // subject of the first certificate to expire

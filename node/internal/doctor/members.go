@@ -23,7 +23,7 @@ type cluster struct {
 	leaderName string
 
 	newest     *engine.Status // status of the member with the newest data; nil if no member responded
-	members    []Response     // as listed by leader, or by newest if leader is nil
+	members    []Response     // from leader.Members, or newest.Members if leader is nil
 	nonMembers []Response     // nodes that responded but are not members
 	voters     int            // total voters, including lost ones; 0 if unknown
 	running    int            // voters that responded and still have their data
@@ -239,8 +239,8 @@ func (c cluster) describeQuorum() string {
 	return fmt.Sprintf("At least %d of %d voters are up and have their data; writes require %d.", c.running, c.voters, c.voters/2+1)
 }
 
-// lostMajorityFix returns the advice for a cluster that has lost its majority. mayReturn indicates
-// that the unresponsive members would restore the majority if they still have their data.
+// lostMajorityFix returns the advice for a cluster that has lost its majority. mayReturn is true if
+// restarting the unresponsive members could restore it, assuming that they still have their data.
 func (c cluster) lostMajorityFix(mayReturn bool) string {
 	steps := ""
 	if mayReturn {
