@@ -156,7 +156,7 @@ func newBatchFixture(t *testing.T, cfg node.Config) *batchFixture {
 }
 
 func (f *batchFixture) clientAt(urls ...string) *client.Client {
-	return clientFor(f.t, client.Config{URLs: urls, Token: f.token, Timeout: harness.Patience})
+	return clientFor(f.t, client.Config{URLs: urls, Token: f.token, Timeout: harness.WaitTimeout})
 }
 
 // client returns a client whose proxy applies the given action to batches and forwards all other
@@ -438,8 +438,8 @@ func TestConcurrentCallsShareRequests(t *testing.T) {
 	certs := filepath.Join(c.Certs, follower.Name)
 
 	for name, cfg := range map[string]client.Config{
-		"balancer":          {URLs: []string{c.Front}},
-		"balancer with TLS": {URLs: []string{c.Front}, Certs: certs},
+		"balancer":          {URLs: []string{c.Frontend}},
+		"balancer with TLS": {URLs: []string{c.Frontend}, Certs: certs},
 		"follower":          {URLs: []string{follower.HTTP}},
 		"follower with TLS": {URLs: []string{follower.HTTP}, Certs: certs},
 	} {
@@ -489,7 +489,7 @@ func TestBatchedWritesAreWithdrawnDuringOutage(t *testing.T) {
 	})
 
 	stalled, stop := stalledAddress(t)
-	db := clientFor(t, client.Config{URLs: []string{c.Front, stalled}, Timeout: harness.Patience})
+	db := clientFor(t, client.Config{URLs: []string{c.Frontend, stalled}, Timeout: harness.WaitTimeout})
 	short, cancel := context.WithTimeout(t.Context(), generousTimeout)
 	defer cancel()
 	results := sendBatch(t, db, adder(short, "n"), adder(t.Context(), "n"))

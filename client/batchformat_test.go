@@ -36,7 +36,7 @@ func TestBatchedPutsPreserveValues(t *testing.T) {
 func TestScanPutResultsMatchesNodeFormat(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 1})
-	body := c.Do(http.MethodPost, "http://"+c.Front+"/kv/batch", `{"writes":[
+	body := c.Do(http.MethodPost, "http://"+c.Frontend+"/kv/batch", `{"writes":[
 		{"idempotency_key":"1","put":"a","value":"1"},
 		{"idempotency_key":"2","put":"b","value":"2"}]}`).Body
 

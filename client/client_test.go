@@ -109,7 +109,7 @@ func TestWatchDoesNotCopyAllKeysOnChange(t *testing.T) {
 // The Python package must pass mypy --strict, as must the examples in its README and the recipes.
 func TestPythonClientPassesMypy(t *testing.T) {
 	t.Parallel()
-	mypy, err := harness.Find("mypy")
+	mypy, err := harness.LookPath("mypy")
 	if err != nil {
 		harness.Skip(t, err)
 	}

@@ -33,7 +33,7 @@ func newPythonDriver(t *testing.T, cfg client.Config) driver {
 	// -B keeps bytecode files out of the checkout, and -S hides everything but the standard library.
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-S", "-W", "error", "testdata/driver.py",
 		strings.Join(cfg.URLs, ","), cfg.Token, cfg.Certs, fmt.Sprint(cfg.Timeout.Seconds()), string(cfg.Consistency))
-	cmd.Env = append(harness.QuietEnv(t.TempDir()), "PYTHONPATH=python")
+	cmd.Env = append(harness.CleanEnv(t.TempDir()), "PYTHONPATH=python")
 	cmd.Stderr = t.Output()
 	stdin, _ := cmd.StdinPipe()
 	stdout, _ := cmd.StdoutPipe()

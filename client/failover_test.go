@@ -29,7 +29,7 @@ var leaderFaults = flag.Int("faults", 2, "number of leader kills and pauses duri
 func TestSharedClientSurvivesLeaderFaults(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{})
-	db := clientFor(t, client.Config{URLs: []string{c.Front}, Timeout: harness.Patience})
+	db := clientFor(t, client.Config{URLs: []string{c.Frontend}, Timeout: harness.WaitTimeout})
 	w := &sharedWorkload{t: t, db: db, start: time.Now(), adds: map[string]int{}}
 	unbatched := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{})
 
@@ -57,7 +57,7 @@ func TestSharedClientSurvivesLeaderFaults(t *testing.T) {
 
 func balancerMetrics(t *testing.T, c *harness.Cluster) map[string]float64 {
 	t.Helper()
-	metrics, err := c.Metrics(c.LB, harness.Patience)
+	metrics, err := c.Metrics(c.LB, harness.WaitTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -197,7 +197,7 @@ func (w *sharedWorkload) checkHistory() {
 		},
 	}
 	for key, history := range byKey {
-		if got := porcupine.CheckOperationsTimeout(model, history, harness.Patience); got != porcupine.Ok {
+		if got := porcupine.CheckOperationsTimeout(model, history, harness.WaitTimeout); got != porcupine.Ok {
 			w.t.Errorf("linearizability of %s = %v, want %v", key, got, porcupine.Ok)
 		}
 	}

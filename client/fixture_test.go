@@ -42,7 +42,7 @@ func (f *fixture) key(name string) string { return strings.ReplaceAll(name, "@",
 func (f *fixture) connect(urls ...string) testClient { return f.connectWith(client.Config{URLs: urls}) }
 
 func (f *fixture) connectWith(cfg client.Config) testClient {
-	cfg.Timeout = cmp.Or(cfg.Timeout, harness.Patience)
+	cfg.Timeout = cmp.Or(cfg.Timeout, harness.WaitTimeout)
 	return testClient{f, f.newDriver(f.t, cfg)}
 }
 
@@ -108,8 +108,8 @@ func (c testClient) start(command string) (want func(result string)) {
 			if want := c.fixture.key(result); got != want {
 				t.Fatalf("command %q returned %.300q, want %.300q", command, got, want)
 			}
-		case <-time.After(harness.Patience):
-			t.Fatalf("command %q did not return within %v, want %.300q", command, harness.Patience, result)
+		case <-time.After(harness.WaitTimeout):
+			t.Fatalf("command %q did not return within %v, want %.300q", command, harness.WaitTimeout, result)
 		}
 	}
 }

@@ -70,7 +70,7 @@ var scenarios = map[string]func(*fixture){
 
 func TestScenarios(t *testing.T) {
 	cluster := nodetest.Start(t, nil)
-	other, err := client.New(client.Config{URLs: []string{cluster.URL}, Timeout: harness.Patience})
+	other, err := client.New(client.Config{URLs: []string{cluster.URL}, Timeout: harness.WaitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestScenarios(t *testing.T) {
 	for language, newDriver := range map[string]driverFactory{"Go": newGoDriver, "Python": newPythonDriver} {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()
-			if _, err := harness.Find("python3"); err != nil && language == "Python" {
+			if _, err := harness.LookPath("python3"); err != nil && language == "Python" {
 				harness.Skip(t, err)
 			}
 
@@ -642,10 +642,10 @@ func worksWithGreenThreads(f *fixture, library string) {
 		return decide(r, body)
 	})
 
-	ctx, cancel := context.WithTimeout(f.t.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(f.t.Context(), harness.WaitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, f.prefix)
-	cmd.Env = append(harness.QuietEnv(f.t.TempDir()), "PYTHONPATH=python")
+	cmd.Env = append(harness.CleanEnv(f.t.TempDir()), "PYTHONPATH=python")
 
 	out, err := cmd.CombinedOutput()
 	if err != nil {

@@ -52,7 +52,7 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 	}
 	statuses := primary.String() + ", " + replica.String()
 	if replica.isServerError() {
-		return Report{}, NoRole(statuses)
+		return Report{}, NoRoleError(statuses)
 	}
 	follower := Report{Role: RoleFollower, Replica: true, Ready: true, Reason: statuses}
 
@@ -70,9 +70,9 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 	case primary.StatusCode == http.StatusServiceUnavailable, primary.StatusCode == http.StatusPartialContent:
 		return follower, nil
 	case primary.isServerError():
-		return Report{}, NoRole(statuses)
+		return Report{}, NoRoleError(statuses)
 	}
-	return Report{}, fmt.Errorf("%w: %w", NoRole(primary.String()), ErrNoPrimaryPath)
+	return Report{}, fmt.Errorf("%w: %w", NoRoleError(primary.String()), ErrNoPrimaryPath)
 }
 
 // explainNoRole returns the NoRoleError for a backend without a working replica path, with the most likely
@@ -80,11 +80,11 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 func explainNoRole(primary response, statuses string) error {
 	switch {
 	case primary.StatusCode == http.StatusNotFound:
-		return fmt.Errorf("%w: %w", NoRole(primary.String()), ErrNoPrimaryPath)
+		return fmt.Errorf("%w: %w", NoRoleError(primary.String()), ErrNoPrimaryPath)
 	case primary.isServerError() && primary.StatusCode != http.StatusServiceUnavailable:
-		return NoRole(statuses)
+		return NoRoleError(statuses)
 	}
-	return fmt.Errorf("%w: %w", NoRole(statuses), ErrNoReplicaPath)
+	return fmt.Errorf("%w: %w", NoRoleError(statuses), ErrNoReplicaPath)
 }
 
 // getReplica sends a check to the given replica path.

@@ -23,7 +23,7 @@ func TestKilledProcessCanBeStarted(t *testing.T) {
 		before := c.process(name)
 		message := c.do("kill", name)
 		wantContains(t, "output of kill", message, "start "+name)
-		if harness.Lives(before.PID) {
+		if harness.Alive(before.PID) {
 			t.Errorf("%s is still running after kill", name)
 		}
 		killed := c.process(name)
@@ -58,12 +58,12 @@ func TestStopAndRestartAreGraceful(t *testing.T) {
 		c.do("restart", name)
 		after := c.process(name)
 		wantNewProcess(t, before, after)
-		if harness.Lives(before.PID) {
+		if harness.Alive(before.PID) {
 			t.Errorf("the old %s process (pid %d) is still running after restart", name, before.PID)
 		}
 
 		c.do("stop", name)
-		if harness.Lives(after.PID) {
+		if harness.Alive(after.PID) {
 			t.Errorf("%s is still running after stop", name)
 		}
 		stopped := c.process(name)
@@ -107,7 +107,7 @@ func TestPausedProcessCanBeResumedOrStopped(t *testing.T) {
 		if message := c.do(action, name); strings.Contains(message, "SIGKILL") {
 			t.Errorf("%s of paused %s printed %q, want no fallback to SIGKILL", action, name, message)
 		}
-		if harness.Lives(pid) {
+		if harness.Alive(pid) {
 			t.Errorf("paused process %s is still alive after %s", name, action)
 		}
 	}

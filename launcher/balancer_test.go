@@ -19,7 +19,7 @@ import (
 
 func TestHAProxyServesWritesAfterFailover(t *testing.T) {
 	t.Parallel()
-	haproxy, err := harness.Find("haproxy")
+	haproxy, err := harness.LookPath("haproxy")
 	if err != nil {
 		harness.Skip(t, err)
 	}
@@ -48,7 +48,7 @@ func TestHAProxyServesWritesAfterFailover(t *testing.T) {
 	})
 
 	// HAProxy may have retried a batch, so it must not claim that a rejected write was never applied.
-	resp, err := harness.Ask(http.DefaultClient, "POST", "http://"+s.Balancer.HTTP+"/kv/batch", `{"writes":[{}]}`)
+	resp, err := harness.Do(http.DefaultClient, "POST", "http://"+s.Balancer.HTTP+"/kv/batch", `{"writes":[{}]}`)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
-		columns = append(columns, report.DemoColumn{Title: title, Figures: total})
+		columns = append(columns, report.DemoColumn{Title: title, Stats: total})
 		fmt.Fprintln(out)
 	}
 
@@ -77,7 +77,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 // runDemo runs the demo against a fresh cluster and returns the client statistics.
 func runDemo(
 	ctx context.Context, cfg Config, p load.Profile, kills int, out io.Writer, log *zap.Logger,
-) (total load.Figures, err error) {
+) (total load.Stats, err error) {
 	text := cfg.text(out)
 	ready := make(chan *report.Status, 1)
 	cfg.onEvent = func(e report.Event) {
@@ -114,11 +114,11 @@ func runDemo(
 // killUnderLoad repeatedly kills the leader while generating load, and returns the client statistics.
 func killUnderLoad(
 	ctx context.Context, cfg Config, s *report.Status, p load.Profile, kills int, out io.Writer,
-) (load.Figures, error) {
+) (load.Stats, error) {
 	tlsConfig, tlsErr := clientTLS(s.Certs, "")
 	client, findErr := cfg.client(ctx)
 	if err := errors.Join(tlsErr, findErr); err != nil {
-		return load.Figures{}, err
+		return load.Stats{}, err
 	}
 
 	clients := load.Start(s.ClientAddr(), tlsConfig, p)
@@ -143,7 +143,7 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 	}
 
 	sleep()
-	clients.Second() // discard the stats collected before the kill
+	clients.Sample() // discard the stats collected before the kill
 
 	s, err := client.Status(ctx)
 	if err != nil {
@@ -157,7 +157,7 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 	}
 
 	sleep()
-	if err := report.WriteFaultResult(out, clients.Second()); err != nil {
+	if err := report.WriteFaultResult(out, clients.Sample()); err != nil {
 		return err
 	}
 

@@ -88,7 +88,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 
 	clients := load.Start(addr, tlsConfig, l.profile())
 	err = pollStatus(ctx, status, func(prev, cur report.Status) error {
-		stats := clients.Second()
+		stats := clients.Sample()
 		changes := report.Changes(prev, cur)
 		if cfg.JSON {
 			return report.EncodeLoad(out, time.Now(), 0, stats, changes)

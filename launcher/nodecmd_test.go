@@ -86,7 +86,7 @@ func TestNodeCommandRunsWebApplication(t *testing.T) {
 	harness.Until(t, "the application is paused", isPaused)
 	c.do("resume", "n1")
 	c.do("stop", "n1")
-	if harness.Lives(pid) { // it would still be holding the port
+	if harness.Alive(pid) { // it would still be holding the port
 		t.Error("the application is still running after stop")
 	}
 

@@ -48,7 +48,7 @@ func pids(s report.Status) []int {
 func wantCleanedUp(t *testing.T, cfg launcher.Config, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
-		if harness.Lives(pid) {
+		if harness.Alive(pid) {
 			t.Errorf("process %d is still running after shutdown", pid)
 		}
 	}
@@ -323,7 +323,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) {
-		cfg.NodeCommand = harness.StubbornNode(t)
+		cfg.NodeCommand = harness.StubbornNodeCommand(t)
 		cfg.Grace = 300 * time.Millisecond
 	})
 

@@ -173,7 +173,7 @@ func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
 				case <-t.Context().Done():
 				}
 			case 100, 200:
-				ctx.SetStatusCode(protocol.StatusSendAlone)
+				ctx.SetStatusCode(protocol.StatusDeclined)
 			case 0:
 				hangUp(ctx)
 			}

@@ -51,7 +51,7 @@ func (b *Balancer) ExpectSuccessor() { b.hasSuccessor.Store(true) }
 func (b *Balancer) drain() error {
 	b.server.Drain()
 	b.admin.Drain()
-	b.proxy.IsStopping.Store(true)
+	b.proxy.Stopping.Store(true)
 	hasSuccessor := b.hasSuccessor.Load()
 	b.log.Info("draining", zap.Int64("in_flight", b.traffic.InFlight.Load()),
 		zap.Int64("held", b.proxy.Queue.Requests.Used()), zap.Bool("accepting", hasSuccessor))
@@ -65,7 +65,7 @@ func (b *Balancer) drain() error {
 
 	b.closePorts()
 	b.waitForConns(ctx, allConns)
-	_ = b.server.AwaitTunnels(ctx) // closeConns deals with any that remain
+	_ = b.server.WaitForTunnels(ctx) // closeConns deals with any that remain
 	return b.closeConns(responseGrace)
 }
 
@@ -88,7 +88,7 @@ func (b *Balancer) handOver(ctx context.Context) {
 	defer cancel()
 	b.waitForConns(ctx, func(opened time.Time) bool {
 		short := opened.After(cutoff) && time.Since(closedAt) < shortRequestTimeout
-		return short || b.proxy.LastWrites.Load() > 0
+		return short || b.proxy.DrainWrites.Load() > 0
 	})
 }
 

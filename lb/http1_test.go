@@ -57,7 +57,7 @@ func recordingBackend(t testing.TB, rawResponse string) (addr string, requests c
 const okResponse = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 func withSmallLimits(cfg lb.Config) lb.Config {
-	cfg.Limits.HeaderBytes, cfg.Limits.BodyBytes, lb.Tune(&cfg).BufferBody = 4096, 1024, 512
+	cfg.Limits.HeaderBytes, cfg.Limits.BodyBytes, lb.Tune(&cfg).MaxBufferedBody = 4096, 1024, 512
 	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = 2*time.Second, 2*time.Second
 	return cfg
 }

@@ -96,7 +96,7 @@ func TestUploadsUseAtMostHalfOfConnections(t *testing.T) {
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
 	cfg := config(n)
-	cfg.BackendConns, lb.Tune(&cfg).BufferBody = 4, 10
+	cfg.BackendConns, lb.Tune(&cfg).MaxBufferedBody = 4, 10
 	bal := startBalancer(t, cfg)
 	bal.waitForView(t, 1, "n1")
 	c := client(t)
@@ -190,7 +190,7 @@ func TestPerClientLimitsApplyBehindProxy(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	cfg := config(nodes...)
-	lb.Tune(&cfg).HoldRequests, cfg.TrustedProxies = 4, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	lb.Tune(&cfg).MaxHeldRequests, cfg.TrustedProxies = 4, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	bal := startBalancer(t, cfg)
 	bal.waitForView(t, 3, "")
 

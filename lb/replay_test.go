@@ -85,7 +85,7 @@ func TestWriteRejectsMismatchedResponses(t *testing.T) {
 			}})
 
 			cfg := config(dc.nodes...)
-			lb.Tune(&cfg).MuxFrom = 0 // TestMuxRejectsMismatchedResponses covers muxes
+			lb.Tune(&cfg).MuxThreshold = 0 // TestMuxRejectsMismatchedResponses covers muxes
 			bal := dc.startBalancer(t, cfg)
 
 			wantOK(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), "/kv/a")
@@ -113,7 +113,7 @@ func TestLeaderChangeAbortsHungWrites(t *testing.T) {
 			}
 
 			cfg := config(dc.nodes...)
-			cfg.BackendTimeout, lb.Tune(&cfg).MuxFrom = 10*waitTimeout, 0 // one connection per write
+			cfg.BackendTimeout, lb.Tune(&cfg).MuxThreshold = 10*waitTimeout, 0 // one connection per write
 			bal := dc.startBalancer(t, cfg)
 
 			var pending []<-chan response
@@ -173,7 +173,7 @@ func TestElectionDoesNotAbortWritesUnnecessarily(t *testing.T) {
 	}{
 		"no sequence number": {func(*lb.Config) {}, false, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) }},
 		"streamed": {
-			func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) },
+			func(cfg *lb.Config) { lb.Tune(cfg).MaxBufferedBody = 0 }, true, func(dc *dedupCluster) { dc.nodes[1].becomeLeader(3) },
 		},
 		"leader re-elected": {func(*lb.Config) {}, true, func(dc *dedupCluster) { dc.nodes[0].becomeLeader(3) }},
 		"briefly leaderless": {
@@ -219,7 +219,7 @@ func TestUnnumberedWriteInDoubtIsNotReplayed(t *testing.T) {
 		config  func(*lb.Config)
 		cluster func(*dedupCluster)
 	}{
-		"streamed": {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*dedupCluster) {}},
+		"streamed": {func(cfg *lb.Config) { lb.Tune(cfg).MaxBufferedBody = 1 }, func(*dedupCluster) {}},
 		"no deduplication": {func(*lb.Config) {}, func(dc *dedupCluster) {
 			for _, n := range dc.nodes {
 				n.update(func(r *healthcheck.Report) { r.Deduplicates = false })

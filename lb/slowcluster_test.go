@@ -146,7 +146,7 @@ func TestReadsFailOverQuicklyFromUnresponsiveNode(t *testing.T) {
 			dc := startDedupCluster(t)
 			network := addRelays(t, dc.nodes[1])
 			cfg := configWithDefaultTimeouts(dc.nodes...)
-			lb.Tune(&cfg).MuxFrom = muxFrom
+			lb.Tune(&cfg).MuxThreshold = muxFrom
 
 			c := client(t)
 			eventually(t, "reads to fail over within 600ms", func() bool {

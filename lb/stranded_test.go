@@ -57,7 +57,7 @@ func startTakeover(t *testing.T) *takeover {
 		{ID: "new", HTTP: newAddr, Health: health(&s.newStatus)},
 	}
 	lb.Tune(&cfg).StrandedTimeout = time.Millisecond
-	lb.Tune(&cfg).BufferBody = 1024
+	lb.Tune(&cfg).MaxBufferedBody = 1024
 	s.testBalancer = startBalancer(t, cfg)
 	t.Cleanup(s.release)
 	s.waitForView(t, 1, "old")

@@ -105,7 +105,7 @@ func TestLargeBodiesRoundTrip(t *testing.T) {
 	n.becomeLeader(1)
 	n.setHandler(func(ctx *fasthttp.RequestCtx) { ctx.SetBody(ctx.PostBody()) })
 	cfg := config(n)
-	lb.Tune(&cfg).BufferBody = 64 << 10
+	lb.Tune(&cfg).MaxBufferedBody = 64 << 10
 	cfg.Limits.BodyBytes = 2 << 20
 	bal := startBalancer(t, cfg)
 	bal.waitForView(t, 1, "n1")
@@ -160,7 +160,7 @@ func TestRequestBodyIsStreamed(t *testing.T) {
 	})
 
 	cfg := serviceConfig(t, addr)
-	lb.Tune(&cfg).BufferBody = 4
+	lb.Tune(&cfg).MaxBufferedBody = 4
 	bal := startBalancer(t, cfg)
 	bal.waitForView(t, 1, addr)
 
@@ -201,7 +201,7 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 	})
 
 	cfg := serviceConfig(t, addr)
-	lb.Tune(&cfg).BufferBody = 4
+	lb.Tune(&cfg).MaxBufferedBody = 4
 	bal := startBalancer(t, cfg)
 	bal.waitForView(t, 1, addr)
 

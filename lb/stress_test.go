@@ -194,7 +194,7 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 			dc.elect(dc.nodes[randN(3)], uint64(3+round))
 		case 1:
 			cfg.BackendConns, cfg.Limits.HeaderBytes = []int{4, 8, 1024}[randN(3)], []int{4096, 16 << 10}[randN(2)]
-			lb.Tune(&cfg).MuxFrom = randN(3)
+			lb.Tune(&cfg).MuxThreshold = randN(3)
 			if err := bal.Reload(sameListeners(bal, cfg)); err != nil {
 				t.Error(err)
 			}

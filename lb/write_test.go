@@ -180,7 +180,7 @@ func TestHoldQueueIsBounded(t *testing.T) {
 			t.Parallel()
 			nodes := startNodes(t)
 			cfg := config(nodes...)
-			lb.Tune(&cfg).HoldRequests, lb.Tune(&cfg).HoldBytes = limit.requests, limit.bytes
+			lb.Tune(&cfg).MaxHeldRequests, lb.Tune(&cfg).MaxHeldBytes = limit.requests, limit.bytes
 			bal := startBalancer(t, cfg)
 			bal.waitForView(t, 3, "")
 

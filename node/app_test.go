@@ -200,7 +200,7 @@ func TestProfilesRequireAdminPermission(t *testing.T) {
 
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		resp, err := harness.Ask(socketClient, "GET", url+"cpu", "")
+		resp, err := harness.Do(socketClient, "GET", url+"cpu", "")
 		if err != nil {
 			t.Errorf("CPU profile over the socket: %v", err)
 			return
@@ -246,7 +246,7 @@ func TestOpenWithClusterUsesStandardPorts(t *testing.T) {
 
 	wantBody(t, "POST on the standard HTTP port", send(t, "POST", "http://"+host+":8081/count"), "1")
 	metrics := send(t, "GET", "http://"+host+":10001/metrics")
-	wantBodyContains(t, "metrics on the standard health port", metrics, `program_version="`+buildinfo.Program()+`"`)
+	wantBodyContains(t, "metrics on the standard health port", metrics, `program_version="`+buildinfo.AppVersion()+`"`)
 
 	if _, err := node.Open(node.Config{Cluster: "n1:9081"}, nil); err == nil || !strings.HasPrefix(err.Error(), "cluster: ") {
 		t.Errorf("Open with a port in Cluster = %v, want an error about the cluster setting", err)

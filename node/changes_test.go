@@ -13,7 +13,7 @@ import (
 func TestWatchReadsOnlyChanges(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, func(*node.Node) {})
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.WaitTimeout)
 	defer cancel()
 
 	steps := []struct {

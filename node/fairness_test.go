@@ -90,7 +90,7 @@ func addVisit(c *nodetest.Cluster, writer int) error {
 		})
 	}
 
-	resp, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
+	resp, err := harness.Do(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
 	if err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 	cfg := lb.DefaultConfig()
 	cfg.Listen = "127.0.0.1:0"
 	cfg.AdminListen = "127.0.0.1:0"
-	cfg.HoldTimeout = harness.Patience
+	cfg.HoldTimeout = harness.WaitTimeout
 	cfg.Backends = nil
 	for _, m := range members {
 		cfg.Backends = append(cfg.Backends, lb.Backend{ID: m.ID, HTTP: m.HTTP, Health: m.Health})
@@ -162,7 +162,7 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 		// Retry, because the first request may arrive before the log entry that enables freeing
 		// responses.
 		harness.Eventually(t, "the node to free the response to "+path, func() error {
-			resp, err := harness.Ask(http.DefaultClient, "POST", lbURL+path, body)
+			resp, err := harness.Do(http.DefaultClient, "POST", lbURL+path, body)
 			if err != nil {
 				return err
 			}
@@ -180,12 +180,12 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 func TestMultipartRetryIgnoresBoundary(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, setupCounter)
-	post := func(item string) harness.Answer {
+	post := func(item string) harness.Response {
 		var body bytes.Buffer
 		form := multipart.NewWriter(&body) // chooses a random boundary
 		_ = form.WriteField("item", item)  // writing to a buffer cannot fail
 		_ = form.Close()
-		resp, err := harness.Ask(http.DefaultClient, "POST", url+"/count", body.String(),
+		resp, err := harness.Do(http.DefaultClient, "POST", url+"/count", body.String(),
 			"Content-Type: "+form.FormDataContentType(), "Idempotency-Key: order-1")
 		if err != nil {
 			t.Fatal(err)

@@ -234,7 +234,7 @@ func TestOutcomeIsAccurateWithMiddleware(t *testing.T) {
 
 	for name, want := range cases {
 		t.Run(name, func(t *testing.T) {
-			resp, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/"+name, "body")
+			resp, err := harness.Do(http.DefaultClient, "POST", c.URL+"/"+name, "body")
 			if err != nil {
 				t.Fatalf("POST: %v", err)
 			}

@@ -148,7 +148,7 @@ func sendRaw(t *testing.T, addr, request string) (net.Conn, *bufio.Reader) {
 	}
 	t.Cleanup(func() { c.Close() })
 
-	c.SetDeadline(time.Now().Add(harness.Patience))
+	c.SetDeadline(time.Now().Add(harness.WaitTimeout))
 	io.WriteString(c, request)
 	return c, bufio.NewReader(c)
 }

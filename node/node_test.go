@@ -56,9 +56,9 @@ func setupCounter(n *node.Node) {
 }
 
 // send sends a request with no body. It is safe to call from any goroutine.
-func send(t *testing.T, method, url string, headers ...string) harness.Answer {
+func send(t *testing.T, method, url string, headers ...string) harness.Response {
 	t.Helper()
-	resp, err := harness.Ask(http.DefaultClient, method, url, "", headers...)
+	resp, err := harness.Do(http.DefaultClient, method, url, "", headers...)
 	if err != nil {
 		t.Error(err)
 	}
@@ -67,35 +67,35 @@ func send(t *testing.T, method, url string, headers ...string) harness.Answer {
 
 // wantStatus checks the response's status. Like the helpers below, it prefixes a failure with what,
 // which describes the request, and lets the test continue.
-func wantStatus(t *testing.T, what string, resp harness.Answer, want int) {
+func wantStatus(t *testing.T, what string, resp harness.Response, want int) {
 	t.Helper()
 	if resp.Status != want {
 		t.Errorf("%s: status = %d, want %d; body: %.200q", what, resp.Status, want, resp.Body)
 	}
 }
 
-func wantCode(t *testing.T, what string, resp harness.Answer, want string) {
+func wantCode(t *testing.T, what string, resp harness.Response, want string) {
 	t.Helper()
 	if got := resp.Code(); got != want {
 		t.Errorf("%s: error code = %q, want %q (status %d)", what, got, want, resp.Status)
 	}
 }
 
-func wantHeader(t *testing.T, what string, resp harness.Answer, name, want string) {
+func wantHeader(t *testing.T, what string, resp harness.Response, name, want string) {
 	t.Helper()
 	if got := resp.Header.Get(name); got != want {
 		t.Errorf("%s: %s header = %q, want %q (status %d)", what, name, got, want, resp.Status)
 	}
 }
 
-func wantBody(t *testing.T, what string, resp harness.Answer, want string) {
+func wantBody(t *testing.T, what string, resp harness.Response, want string) {
 	t.Helper()
 	if resp.Body != want {
 		t.Errorf("%s: body = %.200q, want %q (status %d)", what, resp.Body, want, resp.Status)
 	}
 }
 
-func wantBodyContains(t *testing.T, what string, resp harness.Answer, want string) {
+func wantBodyContains(t *testing.T, what string, resp harness.Response, want string) {
 	t.Helper()
 	if !strings.Contains(resp.Body, want) {
 		t.Errorf("%s: body = %.500q, want it to contain %q (status %d)", what, resp.Body, want, resp.Status)
@@ -281,7 +281,7 @@ func TestOrdinaryRoutesRunOnceAndCanStream(t *testing.T) {
 	})
 
 	largeBody := strings.Repeat("x", 100_000)
-	resp, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", largeBody)
+	resp, err := harness.Do(http.DefaultClient, "POST", c.URL+"/echo", largeBody)
 	if err != nil {
 		t.Fatalf("POST /echo: %v", err)
 	}

@@ -37,7 +37,7 @@ func openCluster(t *testing.T, size int, name string) []node.Member {
 	}
 
 	harness.Until(t, "the cluster to accept a write", func() bool {
-		resp, err := harness.Ask(http.DefaultClient, "PUT", "http://"+members[0].HTTP+"/kv/name", name)
+		resp, err := harness.Do(http.DefaultClient, "PUT", "http://"+members[0].HTTP+"/kv/name", name)
 		return err == nil && resp.Status == http.StatusOK
 	})
 	return members

@@ -27,7 +27,7 @@ var (
 
 	// ErrOutcomeUnknown means that the writes may still be applied: the context was done during the
 	// commit, or this node stopped or lost contact with its cluster.
-	ErrUnknown = consensus.ErrUnknown
+	ErrOutcomeUnknown = consensus.ErrOutcomeUnknown
 
 	// ErrInvalid accompanies ErrNotApplied when retrying cannot help: the transaction exceeds a limit,
 	// uses an invalid key or TTL, writes in a View, or adds to a value that is not a number.
@@ -56,7 +56,7 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	var onCommit []func() // callbacks registered by the most recent run of f
 	result, err := n.engine.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 		err := f(&Tx{tx})
-		onCommit = tx.OnCommitFunctions()
+		onCommit = tx.CommitHooks()
 		return err
 	})
 

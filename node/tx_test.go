@@ -170,13 +170,13 @@ func TestOnCommitIsSkippedIfOutcomeUnknown(t *testing.T) {
 			next.ServeHTTP(w, r.WithContext(cancelable(r.Context())))
 		}))
 	})
-	post := func(key string) harness.Answer { return send(t, "POST", url+"/"+key, "Idempotency-Key: "+key) }
+	post := func(key string) harness.Response { return send(t, "POST", url+"/"+key, "Idempotency-Key: "+key) }
 
 	for name, outcomeUnknown := range map[string]func(key string) bool{
 		"Update": func(key string) bool {
 			ctx := cancelable(t.Context())
 			err := n.Update(ctx, func(tx *node.Tx) error { write(ctx, tx, key); return nil })
-			return errors.Is(err, node.ErrUnknown)
+			return errors.Is(err, node.ErrOutcomeUnknown)
 		},
 		"route": func(key string) bool { return post(key).Header.Get("Dengine-Outcome") == "unknown" },
 	} {

@@ -110,8 +110,8 @@ func (g *Generator) loop(s Span) error {
 		}
 		if now := time.Now(); len(ready) > 0 {
 			lastEvent = now
-		} else if now.Sub(lastEvent) > harness.Patience {
-			return fmt.Errorf("%d requests have had no response for %v", g.inFlight, harness.Patience)
+		} else if now.Sub(lastEvent) > harness.WaitTimeout {
+			return fmt.Errorf("%d requests have had no response for %v", g.inFlight, harness.WaitTimeout)
 		}
 
 		for _, e := range ready {

@@ -45,7 +45,7 @@ func (d *dengine) clientLoad(t harness.T, k benchmark.Key, n int, newCall dengin
 	t.Helper()
 	clients := make([]*client.Client, n)
 	for i := range clients {
-		db, err := client.New(client.Config{URLs: []string{d.Front}})
+		db, err := client.New(client.Config{URLs: []string{d.Frontend}})
 		if err != nil {
 			t.Fatal(err)
 		}

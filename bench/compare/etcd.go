@@ -45,7 +45,7 @@ func startEtcd(t harness.T) *etcd {
 
 	for i := range size {
 		name := fmt.Sprintf("etcd%d", i+1)
-		p := harness.Foreign(t, dir, self, []string{
+		p := harness.StartProcess(t, dir, self, []string{
 			memberCommand, "--name", name, "--dir", filepath.Join(dir, name),
 			"--client", ports[i], "--peer", ports[size+i], "--cluster", strings.Join(initial, ","),
 		})
@@ -75,7 +75,7 @@ func (e *etcd) findLeader() error {
 	leader, follower := "", ""
 	var term uint64
 	for _, p := range e.members {
-		ctx, cancel := context.WithTimeout(e.ctx, harness.Patience)
+		ctx, cancel := context.WithTimeout(e.ctx, harness.WaitTimeout)
 		s, err := e.admin.Status(ctx, p.HTTP)
 		cancel()
 		switch {

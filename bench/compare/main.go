@@ -48,7 +48,7 @@ type options struct {
 
 // maxSeconds caps the duration of a measurement, because the harness kills programs that exceed its
 // timeout.
-const maxSeconds = int(harness.Patience / time.Second / 2)
+const maxSeconds = int(harness.WaitTimeout / time.Second / 2)
 
 func parseFlags(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("compare", flag.ContinueOnError)

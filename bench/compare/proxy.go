@@ -229,9 +229,9 @@ func (w workload) start(t harness.T) (s proxyConfig, pids []int) {
 	}
 
 	for i, addr := range harness.FreePorts(t, 3) {
-		p := harness.Foreign(t, t.TempDir(), executable(t), []string{plainCommand, "--listen", addr})
+		p := harness.StartProcess(t, t.TempDir(), executable(t), []string{plainCommand, "--listen", addr})
 		p.Name = fmt.Sprintf("s%d", i+1)
-		harness.AwaitPort(t, p.Name, addr)
+		harness.WaitForPort(t, p.Name, addr)
 		s.Backends = append(s.Backends, backend{p.Name, addr, addr})
 		pids = append(pids, p.PID())
 	}

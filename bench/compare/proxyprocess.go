@@ -109,7 +109,7 @@ func (p proxy) path(t harness.T) (string, error) {
 	if p.versionArgs == nil {
 		return filepath.Join(harness.Programs(t), "dengine-lb"), nil
 	}
-	return harness.Find(p.name)
+	return harness.LookPath(p.name)
 }
 
 type runningProxy struct {
@@ -136,9 +136,9 @@ func (p proxy) start(t harness.T, path string, cfg proxyConfig) runningProxy {
 		}
 	}
 
-	process := harness.Foreign(t, dir, path, p.args(cfg, dir, config))
+	process := harness.StartProcess(t, dir, path, p.args(cfg, dir, config))
 	process.Name = p.name
-	harness.AwaitPort(t, p.name, cfg.Listen)
+	harness.WaitForPort(t, p.name, cfg.Listen)
 
 	r := runningProxy{proxy: p, addr: cfg.Listen, pids: []int{process.PID()}}
 	if p.forks {

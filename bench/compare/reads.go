@@ -72,7 +72,7 @@ func (d *dengine) servers(at string) []string {
 	case atFollower:
 		return []string{d.follower.HTTP}
 	case atBalancer:
-		return []string{d.Front}
+		return []string{d.Frontend}
 	}
 	return addresses(d.Nodes)
 }

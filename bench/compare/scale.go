@@ -93,7 +93,7 @@ func measureKeys(b *bench, t harness.T, n int) {
 	s.WaitReady()
 	s.findLeader()
 
-	b.record(t, scaleKey(writesDuringSnapshots, n), s.write(s.watchSnapshots(2), harness.Patience))
+	b.record(t, scaleKey(writesDuringSnapshots, n), s.write(s.watchSnapshots(2), harness.WaitTimeout))
 	b.record(t, scaleKey(snapshotDuration, n), durationSample(s.metric(s.leader, "dengine_node_snapshot_seconds")))
 
 	victim := s.victim()
@@ -162,7 +162,7 @@ func (s *scaleCluster) restart(p *harness.Process) benchmark.Sample {
 		if err == nil && resp.Status == http.StatusOK {
 			return durationSample(time.Since(start).Seconds())
 		}
-		if time.Since(start) > 5*harness.Patience {
+		if time.Since(start) > 5*harness.WaitTimeout {
 			s.T.Fatalf("%s is not ready after %v: %+v, %v", p.Name, time.Since(start), resp, err)
 		}
 		time.Sleep(5 * time.Millisecond)
@@ -195,12 +195,12 @@ func scaleTargets(sizes []int) (out []benchmark.Target) {
 // write sends writes at a steady rate until done returns true or limit elapses.
 func (s *scaleCluster) write(done func() bool, limit time.Duration) benchmark.Sample {
 	s.T.Helper()
-	var total load.Figures
+	var total load.Stats
 	usage, err := meter.New(s.pids()...).Measure(func() {
 		// At this rate, a two-core machine still has enough spare CPU to take a snapshot.
 		l := load.Start(s.leader.HTTP, nil, load.Profile{Writers: 32, Rate: 1600})
 		harness.Within(limit, done)
-		l.End()
+		l.StopClients()
 		total = l.Total()
 	})
 	if err != nil {
@@ -213,7 +213,7 @@ func (s *scaleCluster) write(done func() bool, limit time.Duration) benchmark.Sa
 	ms := func(d time.Duration) float64 { return d.Seconds() * 1000 }
 	return benchmark.Sample{
 		Requests: total.Writes, PerSecond: float64(total.Writes) / usage.Elapsed.Seconds(),
-		P50: ms(total.P50), P99: ms(total.P99), Max: ms(total.Worst.Took),
+		P50: ms(total.P50), P99: ms(total.P99), Max: ms(total.Slowest.Latency),
 	}.WithUsage(usage)
 }
 
@@ -242,7 +242,7 @@ func (s *scaleCluster) liveHeap(p *harness.Process) float64 {
 	const cycles = "go_gc_duration_seconds_count"
 	first, start := s.metric(p, cycles), time.Now()
 	for s.metric(p, cycles) < first+2 {
-		if time.Since(start) > 2*harness.Patience {
+		if time.Since(start) > 2*harness.WaitTimeout {
 			s.T.Fatalf("timed out waiting for garbage collection on %s", p.Name)
 		}
 		for range 20 {

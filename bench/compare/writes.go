@@ -57,7 +57,7 @@ func storeVariants(t harness.T, store string) []variant {
 
 	return []variant{
 		{d, write(atLeader, d.leader.HTTP)},
-		{withBalancer{d}, write(atBalancer, d.Front)},
+		{withBalancer{d}, write(atBalancer, d.Frontend)},
 	}
 }
 

@@ -28,7 +28,7 @@ func newAttackStats(a failover.AttackResult) attackStats {
 		P99Before: float64(a.Before.P99.Microseconds()) / 1000,
 		P99During: float64(a.During.P99.Microseconds()) / 1000,
 	}
-	if !a.Front.ThirdParty() { // the limits only apply to dengine
+	if !a.Frontend.ThirdParty() { // the limits only apply to dengine
 		s.Exceeded = a.Exceeded()
 	}
 	return s
@@ -42,8 +42,8 @@ func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, err
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
 
-	proxies := slices.DeleteFunc(failover.Fronts(), func(f failover.Front) bool { return !f.IsProxy() })
-	frontends, err := cmdline.Choose(cmp.Or(o.frontends, "dengine,haproxy-best"), proxies, func(f failover.Front) string { return f.Name })
+	proxies := slices.DeleteFunc(failover.Frontends(), func(f failover.Frontend) bool { return !f.IsProxy() })
+	frontends, err := cmdline.Choose(cmp.Or(o.frontends, "dengine,haproxy-best"), proxies, func(f failover.Frontend) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
@@ -52,7 +52,7 @@ func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, err
 }
 
 // measureAttacks runs the attacks against each proxy in turn and stores the results.
-func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, frontends []failover.Front, stdout io.Writer) error {
+func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, frontends []failover.Frontend, stdout io.Writer) error {
 	stored, err := readResults[attackStats](o.outDir, hostileName)
 	if err != nil {
 		return err

@@ -88,19 +88,19 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 	runOrigin := newOrigin(o)
 	var rows []failover.Row
 	for _, s := range setups {
-		runOrigin.Version, err = s.Front.Version(o.root)
+		runOrigin.Version, err = s.Frontend.Version(o.root)
 		if err != nil {
-			p.Logf("*** NOT MEASURED: %s: %v", s.Front.Description, err)
+			p.Logf("*** NOT MEASURED: %s: %v", s.Frontend.Description, err)
 			rows = append(rows, failover.Unmeasured(s, err.Error()))
 			continue
 		}
 
-		row := measureSetup(p, s, findControl(stored, s.Front, runOrigin))
+		row := measureSetup(p, s, findControl(stored, s.Frontend, runOrigin))
 		rows = append(rows, row)
 		if row.Problem != "" {
 			continue
 		}
-		rec := record[failover.Row]{Fault: s.Fault.Name, Frontend: s.Front.Name, Origin: runOrigin, Stats: row}
+		rec := record[failover.Row]{Fault: s.Fault.Name, Frontend: s.Frontend.Name, Origin: runOrigin, Stats: row}
 		if err := stored.store(rec); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 
 // findControl returns the frontend's fault-free baseline, or nil if none has been recorded for this
 // machine and revision.
-func findControl(stored *results[failover.Row], f failover.Front, runOrigin origin) *failover.Row {
+func findControl(stored *results[failover.Row], f failover.Frontend, runOrigin origin) *failover.Row {
 	rec := stored.find(failover.Control, f.Name)
 	if rec == nil || rec.Origin.Machine != runOrigin.Machine {
 		return nil
@@ -134,7 +134,7 @@ const handshakeTime = 20 * time.Millisecond
 // stallLimit returns the longest acceptable stall for s.
 func stallLimit(s failover.Setup) failover.Limit {
 	l := s.Fault.Limit
-	if s.Front.TLS && l.P50 > 0 {
+	if s.Frontend.TLS && l.P50 > 0 {
 		l.P50 += handshakeTime
 	}
 	return l
@@ -143,7 +143,7 @@ func stallLimit(s failover.Setup) failover.Limit {
 // measureSetup measures s and checks the result against its limits. control may be nil.
 func measureSetup(p *harness.Program, s failover.Setup, control *failover.Row) failover.Row {
 	var row failover.Row
-	problem := p.Run(s.Fault.Name+" through "+s.Front.Name, func(p *harness.Program) {
+	problem := p.Run(s.Fault.Name+" through "+s.Frontend.Name, func(p *harness.Program) {
 		row = failover.Measure(p, s)
 		if reason := checkRow(s, row); reason != "" {
 			p.Errorf("%s", reason) // failing the run preserves its logs
@@ -154,7 +154,7 @@ func measureSetup(p *harness.Program, s failover.Setup, control *failover.Row) f
 		return failover.Unmeasured(s, line)
 	}
 
-	if !s.Front.ThirdParty() { // the limits only apply to dengine
+	if !s.Frontend.ThirdParty() { // the limits only apply to dengine
 		row.CheckLimits(stallLimit(s), control)
 	}
 	return row
@@ -163,9 +163,9 @@ func measureSetup(p *harness.Program, s failover.Setup, control *failover.Row) f
 // checkRow returns a description of what went wrong, or "" if the row is acceptable. Lost writes
 // are never acceptable, but failed requests only count against dengine.
 func checkRow(s failover.Setup, r failover.Row) string {
-	if r.Lost > 0 || (!s.Front.ThirdParty() && r.Bad()) {
+	if r.Lost > 0 || (!s.Frontend.ThirdParty() && r.HasErrors()) {
 		return fmt.Sprintf("%s through %s: failed %d writes and %d reads, lost %d, doubled %d%s",
-			r.Fault, r.Front, r.Failed, r.FailedReads, r.Lost, r.Doubled, problemSuffix(r.Problem))
+			r.Fault, r.Frontend, r.Failed, r.FailedReads, r.Lost, r.Duplicated, problemSuffix(r.Problem))
 	}
 	return ""
 }
@@ -184,7 +184,7 @@ func collectProblems(setups []failover.Setup, rows []failover.Row, enforceLimits
 		}
 		if enforceLimits {
 			for _, exceeded := range r.Exceeded {
-				problems = append(problems, fmt.Sprintf("%s through %s: %s", r.Fault, r.Front, exceeded))
+				problems = append(problems, fmt.Sprintf("%s through %s: %s", r.Fault, r.Frontend, exceeded))
 			}
 		}
 	}
@@ -225,7 +225,7 @@ func plan(o options) ([]failover.Setup, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
-	frontends, err := cmdline.Choose(o.frontends, failover.Fronts(), func(f failover.Front) string { return f.Name })
+	frontends, err := cmdline.Choose(o.frontends, failover.Frontends(), func(f failover.Frontend) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
@@ -236,14 +236,14 @@ func plan(o options) ([]failover.Setup, error) {
 			continue
 		}
 		if o.maxDuration > 0 {
-			fault.Lasts = min(fault.Lasts, o.maxDuration)
+			fault.Duration = min(fault.Duration, o.maxDuration)
 		}
 		for _, frontend := range frontends {
 			if !frontend.Supports(fault) {
 				continue
 			}
 			setups = append(setups, failover.Setup{
-				Fault: fault, Front: frontend, Attempts: attempts(o, fault, frontend),
+				Fault: fault, Frontend: frontend, Attempts: attempts(o, fault, frontend),
 				Load: loadProfile(frontend), Settle: failover.SettleTime, Root: o.root, FlushDisk: true,
 			})
 		}
@@ -261,9 +261,9 @@ func plan(o options) ([]failover.Setup, error) {
 // When its leader fails, etcd takes 7 s to report that a write was dropped. Within a second, every
 // client would be blocked on such a write, making the stall appear to last the full 7 s. To avoid
 // this, we give etcd more clients that each send less often.
-func loadProfile(frontend failover.Front) load.Profile {
+func loadProfile(frontend failover.Frontend) load.Profile {
 	const etcdInterval = 10 // seconds between each client's requests
-	p := failover.Clients(400, 100)
+	p := failover.LoadProfile(400, 100)
 	if frontend.IsEtcd {
 		p.Writers *= etcdInterval
 		p.Readers *= etcdInterval
@@ -271,7 +271,7 @@ func loadProfile(frontend failover.Front) load.Profile {
 	return p
 }
 
-func attempts(o options, fault failover.Fault, frontend failover.Front) int {
+func attempts(o options, fault failover.Fault, frontend failover.Frontend) int {
 	n := fault.Attempts
 	if o.kills > 0 {
 		n = o.kills

@@ -23,7 +23,7 @@ func TestPlanSelectsSupportedFaultsAndFrontends(t *testing.T) {
 
 		var out []string
 		for _, s := range setups {
-			out = append(out, s.Fault.Name+"/"+s.Front.Name)
+			out = append(out, s.Fault.Name+"/"+s.Frontend.Name)
 		}
 		return strings.Join(out, " ")
 	}

@@ -30,7 +30,7 @@ func failoverPage(r *results[failover.Row]) string {
 		for _, rec := range r.forFault(fault.Name) {
 			f := rec.Stats
 			row := []string{rec.Fault, rec.Frontend}
-			for _, n := range []int{f.Attempts, f.Failed, f.FailedReads + f.StaleReads, f.Lost, f.Doubled} {
+			for _, n := range []int{f.Attempts, f.Failed, f.FailedReads + f.StaleReads, f.Lost, f.Duplicated} {
 				row = append(row, fmt.Sprint(n))
 			}
 			longest := fmt.Sprintf("%.0f", f.StallMax)
@@ -65,7 +65,7 @@ func overview(r *results[failover.Row]) string {
 	}
 
 	var rows [][]string
-	for _, frontend := range failover.Fronts() {
+	for _, frontend := range failover.Frontends() {
 		row := []string{frontend.Label}
 		for _, fault := range leaderFaults {
 			cell := "not measured"
@@ -150,8 +150,8 @@ func hostileChart(r *results[attackStats]) benchmark.Chart {
 
 // newBar returns a chart bar for the named frontend.
 func newBar(frontend string, value float64, text string) benchmark.Bar {
-	frontends := failover.Fronts()
-	i := slices.IndexFunc(frontends, func(f failover.Front) bool { return f.Name == frontend })
+	frontends := failover.Frontends()
+	i := slices.IndexFunc(frontends, func(f failover.Frontend) bool { return f.Name == frontend })
 	return benchmark.Bar{Label: frontends[i].Label, Value: value, Text: text, Highlight: !frontends[i].ThirdParty()}
 }
 

@@ -88,7 +88,7 @@ func (r *results[S]) find(fault, frontend string) *record[S] {
 // forFault returns the records for a fault, in the same order as failover.Frontends.
 func (r *results[S]) forFault(fault string) []record[S] {
 	var out []record[S]
-	for _, frontend := range failover.Fronts() {
+	for _, frontend := range failover.Frontends() {
 		if rec := r.find(fault, frontend.Name); rec != nil {
 			out = append(out, *rec)
 		}

@@ -66,8 +66,8 @@ func TestStallLimitIsHigherWithTLS(t *testing.T) {
 	for _, s := range setups {
 		row := failover.Row{StallP50: 41}
 		row.CheckLimits(stallLimit(s), nil)
-		if exceeded := len(row.Exceeded) > 0; exceeded == s.Front.TLS {
-			t.Errorf("%s: limit exceeded by a 41 ms median stall = %t, want %t", s.Front.Name, exceeded, !exceeded)
+		if exceeded := len(row.Exceeded) > 0; exceeded == s.Frontend.TLS {
+			t.Errorf("%s: limit exceeded by a 41 ms median stall = %t, want %t", s.Frontend.Name, exceeded, !exceeded)
 		}
 	}
 }

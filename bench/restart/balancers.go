@@ -21,7 +21,7 @@ type balancer struct {
 // dengineBalancer returns c's own balancer, which is upgraded using the two commands from the
 // manual.
 func dengineBalancer(c *harness.Cluster) balancer {
-	return balancer{name: "dengine-lb", addr: c.Front, upgrade: func() {
+	return balancer{name: "dengine-lb", addr: c.Frontend, upgrade: func() {
 		if out, err := c.LB.Command("--check"); err != nil {
 			c.T.Fatalf("dengine-lb --check: %v\n%s", err, out)
 		}
@@ -46,7 +46,7 @@ listen nodes
 // startHAProxy starts HAProxy in front of c. To upgrade it, we send the same signal as "systemctl
 // reload haproxy", which makes the master process re-execute the installed binary.
 func startHAProxy(c *harness.Cluster) (balancer, error) {
-	path, err := harness.Find("haproxy")
+	path, err := harness.LookPath("haproxy")
 	if err != nil {
 		return balancer{}, err
 	}
@@ -62,7 +62,7 @@ func startHAProxy(c *harness.Cluster) (balancer, error) {
 		return balancer{}, err
 	}
 
-	p := harness.Foreign(c.T, dir, path, []string{"-W", "-db", "-f", file})
+	p := harness.StartProcess(c.T, dir, path, []string{"-W", "-db", "-f", file})
 	loadCount := func() int { return strings.Count(p.Log(), "Loading success") }
 	harness.Until(c.T, "HAProxy to start", func() bool { return loadCount() > 0 })
 

@@ -19,9 +19,9 @@ const (
 )
 
 // doRequest sends a request on a new connection so that net/http won't retry it.
-func doRequest(method, url, body string, headers ...string) (harness.Answer, error) {
-	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
-	return harness.Ask(client, method, url, body, headers...)
+func doRequest(method, url, body string, headers ...string) (harness.Response, error) {
+	client := &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	return harness.Do(client, method, url, body, headers...)
 }
 
 // An openLoopLoad starts new clients at a fixed rate, even if earlier ones are still waiting. Each
@@ -96,8 +96,8 @@ func openLongRequests(t harness.T, addr string, endless bool) *longRequests {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = c.SetDeadline(time.Now().Add(harness.Patience)) // fails only if the connection is closed
-		_, _ = io.WriteString(c, request)                   // errors surface when we read the response
+		_ = c.SetDeadline(time.Now().Add(harness.WaitTimeout)) // fails only if the connection is closed
+		_, _ = io.WriteString(c, request)                      // errors surface when we read the response
 		return c
 	}
 

@@ -81,17 +81,17 @@ func measure(t harness.T, b balancer, upgrades int) result {
 		b.upgrade()
 		long.finish(&r)
 		slowest := openLoop.stop(&r)
-		r.waits = append(r.waits, max(slowest, keepAlive.Second().Worst.Took))
+		r.waits = append(r.waits, max(slowest, keepAlive.Sample().Slowest.Latency))
 		t.Logf("%s, upgrade %d: the slowest short request took %v", b.name, i+1, r.waits[i].Round(time.Millisecond))
 	}
 
-	total, err := keepAlive.Stop(harness.Patience)
+	total, err := keepAlive.Stop(harness.WaitTimeout)
 	if err != nil {
 		t.Errorf("%s: verifying the writes: %v", b.name, err)
 	}
 	if !total.Consistent() {
 		t.Errorf("%s: got %d lost writes, %d duplicate writes and %d stale reads, want none",
-			b.name, total.Lost, total.Doubled, total.Stale)
+			b.name, total.Lost, total.Duplicated, total.Stale)
 	}
 
 	r.requests += total.Requests

@@ -122,7 +122,7 @@ func (res *results) runRound(t harness.T, builds []buildDir) {
 // fill writes benchmark.Keys and waits for them to reach every node.
 func (c cluster) fill() {
 	c.T.Helper()
-	err := benchmark.Fill(c.Front, len(benchmark.Keys), benchmark.Value, func(i int) string { return benchmark.Keys[i] })
+	err := benchmark.Fill(c.Frontend, len(benchmark.Keys), benchmark.Value, func(i int) string { return benchmark.Keys[i] })
 	if err != nil {
 		c.T.Fatalf("%s: %v", c.build, err)
 	}
@@ -149,7 +149,7 @@ func (c cluster) open(s benchmark.Stream) *benchmark.Generator {
 func (c cluster) servers(endpoint string, write bool) []string {
 	switch {
 	case endpoint == atBalancer:
-		return []string{c.Front}
+		return []string{c.Frontend}
 	case write:
 		return []string{c.Leader().HTTP}
 	}

@@ -28,19 +28,19 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	for _, n := range c.Nodes {
 		args = append(args, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", n.Name, n.HTTP, n.Health))
 	}
-	harness.Foreign(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, "--hold-timeout", "60s"))
+	harness.StartProcess(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, "--hold-timeout", "60s"))
 
-	balancers := map[string]string{before.name: c.Front, after.name: ports[0]}
+	balancers := map[string]string{before.name: c.Frontend, after.name: ports[0]}
 	loads := make(map[string]*load.Load)
 	for name, addr := range balancers {
 		failover.WaitForFrontend(p, addr, nil)
-		loads[name] = load.Start(addr, nil, failover.Clients(200, 100))
-		p.Cleanup(loads[name].End)
+		loads[name] = load.Start(addr, nil, failover.LoadProfile(200, 100))
+		p.Cleanup(loads[name].StopClients)
 	}
 
 	progress := func(stage string) {
 		for name, l := range loads {
-			failover.AwaitWrites(p, l, 200)
+			failover.WaitForWrites(p, l, 200)
 			t := l.Total()
 			fmt.Fprintf(stdout, "%s; %s balancer so far: %d of %d requests failed, longest stall %v %v\n",
 				stage, name, t.Errors, t.Requests, t.Stall.Round(time.Millisecond), t.CommonReasons())
@@ -57,7 +57,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		if code := n.Stop(); code != 0 {
 			p.Errorf("%s exited with code %d, want 0", n.Name, code)
 		}
-		n.Use(step.to.dir)
+		n.UsePrograms(step.to.dir)
 		n.Start()
 		c.WaitReady()
 		progress(n.Name + " was replaced by the " + step.to.name + " build")
@@ -70,7 +70,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	}
 
 	for name, l := range loads {
-		l.End()
+		l.StopClients()
 		t, violations := l.Total(), failover.CheckNodes(l, c)
 		if t.Errors+t.Stale+len(violations) > 0 {
 			return fmt.Errorf("%s balancer: %d requests failed %v, %d reads were stale, wrong keys: %+v",

@@ -18,7 +18,7 @@ func TestReadsSurviveNodeFailure(t *testing.T) {
 	// Elections can be slow on a busy machine. The hold timeout must still be shorter than the
 	// client's timeout, so that a read that no node serves is failed by the balancer.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
-	if resp := c.Do("PUT", "http://"+c.Front+"/kv/a", "v"); resp.Status != 200 {
+	if resp := c.Do("PUT", "http://"+c.Frontend+"/kv/a", "v"); resp.Status != 200 {
 		t.Fatalf("PUT: got %+v, want 200", resp)
 	}
 
@@ -45,7 +45,7 @@ func TestReadsSurviveNodeFailure(t *testing.T) {
 			return c.Net.Heal
 		}},
 		{"the leader's disk hangs", func() func() {
-			return c.Leader().Fault("hang")
+			return c.Leader().InjectFault("hang")
 		}},
 	} {
 		r := startReaders(c)
@@ -53,7 +53,7 @@ func TestReadsSurviveNodeFailure(t *testing.T) {
 
 		heal := f.inject()
 		harness.Eventually(t, "a write to succeed", func() error {
-			if resp, err := c.Try("PUT", "http://"+c.Front+"/kv/a", "v"); err != nil || resp.Status != 200 {
+			if resp, err := c.Try("PUT", "http://"+c.Frontend+"/kv/a", "v"); err != nil || resp.Status != 200 {
 				return fmt.Errorf("%+v, %w", resp, err)
 			}
 			return nil
@@ -114,7 +114,7 @@ func (r *readers) run() {
 		}
 
 		startTime := time.Now()
-		resp, err := r.c.Try("GET", "http://"+r.c.Front+"/kv/a", "")
+		resp, err := r.c.Try("GET", "http://"+r.c.Frontend+"/kv/a", "")
 		latency := time.Since(startTime)
 		r.completed.Add(1)
 

@@ -18,7 +18,7 @@ func FuzzConfig(f *testing.F) {
 
 	file := filepath.Join(f.TempDir(), "lb.toml")
 	f.Fuzz(func(t *testing.T, text string) {
-		p := fuzzing.Program{Prefix: "DENGINE_LB", File: file, Fresh: func() ([]settings.Setting, func() string) {
+		p := fuzzing.Program{Prefix: "DENGINE_LB", File: file, NewSettings: func() ([]settings.Setting, func() string) {
 			o := newOptions()
 			return o.list(), func() string { return fmt.Sprintf("%+v %v", *o, o.cfg.Validate()) }
 		}}

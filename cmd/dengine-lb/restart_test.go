@@ -220,7 +220,7 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 			p := launch(t, cmd)
 			client := &http.Client{Timeout: testTimeout, Transport: &http.Transport{}}
 			harness.Until(t, "the balancer to become ready", func() bool {
-				resp, err := harness.Ask(client, http.MethodGet, "http://"+admin+"/readyz", "")
+				resp, err := harness.Do(client, http.MethodGet, "http://"+admin+"/readyz", "")
 				return err == nil && resp.Status == http.StatusOK
 			})
 

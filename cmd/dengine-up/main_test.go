@@ -21,7 +21,7 @@ func newLauncher(t *testing.T) *harness.Launcher {
 // runCommand runs dengine-up with args, checks its exit code and returns its output.
 func runCommand(t *testing.T, up *harness.Launcher, wantCode int, args ...string) (stdout, stderr string) {
 	t.Helper()
-	stdout, stderr, code := up.Ask(args...)
+	stdout, stderr, code := up.Run(args...)
 	if code != wantCode {
 		t.Errorf("%q: exit code = %d, want %d\nstdout: %s\nstderr: %s", args, code, wantCode, stdout, stderr)
 	}
@@ -66,7 +66,7 @@ type status struct {
 
 func fetchStatus(t *testing.T, up *harness.Launcher) status {
 	t.Helper()
-	out, stderr, code := up.Ask("status", "--json")
+	out, stderr, code := up.Run("status", "--json")
 	var s status
 	if err := json.Unmarshal([]byte(out), &s); err != nil {
 		t.Fatalf("decoding the output of status --json: %v\n%s", err, stderr)
@@ -94,7 +94,7 @@ func childPIDs(t *testing.T, up *harness.Launcher) []int {
 func wantCleanedUp(t *testing.T, up *harness.Launcher, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
-		if harness.Lives(pid) {
+		if harness.Alive(pid) {
 			t.Errorf("process %d is still running", pid)
 		}
 	}

@@ -22,7 +22,7 @@ func TestDetachRunsClusterInBackground(t *testing.T) {
 	code := 1
 	for i := 0; i < 5 && code != 0; i++ { // retry in case another test grabs one of the ports
 		up.Offset = harness.LauncherOffset(t)
-		out, stderr, code = up.Ask("--detach") // blocks until the background process closes stdout and stderr
+		out, stderr, code = up.Run("--detach") // blocks until the background process closes stdout and stderr
 		if code != 0 && !strings.Contains(stderr, "in use") {
 			break
 		}
@@ -30,7 +30,7 @@ func TestDetachRunsClusterInBackground(t *testing.T) {
 	if code != 0 {
 		t.Fatalf("--detach: exit code = %d, want 0\nstdout: %s\nstderr: %s", code, out, stderr)
 	}
-	t.Cleanup(func() { up.Ask("down") })
+	t.Cleanup(func() { up.Run("down") })
 
 	wantEmpty(t, "--detach: stderr", stderr)
 	wantContains(t, "--detach: stdout", out, "3 nodes are ready after")
@@ -41,13 +41,13 @@ func TestDetachRunsClusterInBackground(t *testing.T) {
 	out, _ = runCommand(t, up, 0, "wait")
 	wantContains(t, "wait: stdout", out, "is the leader in term")
 
-	raw, _, _ := up.Ask("status", "--json")
+	raw, _, _ := up.Run("status", "--json")
 	var s struct{ Dir string }
 	if err := json.Unmarshal([]byte(raw), &s); err != nil {
 		t.Fatal(err)
 	}
 	pids := childPIDs(t, up)
-	up.Ask("kill", "n2")
+	up.Run("kill", "n2")
 	harness.Until(t, "the kill to appear in the event log", func() bool {
 		log, _ := os.ReadFile(filepath.Join(s.Dir, "logs", "dengine-up.log"))
 		return strings.Contains(string(log), "n2 was killed by `dengine-up kill n2`")
@@ -75,9 +75,9 @@ func TestDetachClosesInheritedDescriptors(t *testing.T) {
 	if err != nil {
 		t.Fatalf("--detach: %v: %s", err, out)
 	}
-	defer up.Ask("down")
+	defer up.Run("down")
 
-	if err := reader.SetReadDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := reader.SetReadDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(reader); err != nil {
@@ -96,7 +96,7 @@ func TestRestoreFromStdinMakesCopy(t *testing.T) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("--restore -: %v: %s", err, out)
 	}
-	defer up.Ask("down")
+	defer up.Run("down")
 
 	identity, err := os.ReadFile(filepath.Join(dir, "n1", "node.json"))
 	if err != nil {
@@ -127,12 +127,12 @@ func TestDetachFailsIfStoppedBeforeReady(t *testing.T) {
 	up := newLauncher(t)
 	exitCode := make(chan int)
 	go func() {
-		_, _, code := up.Ask("--detach", "--node-cmd=sleep 1h")
+		_, _, code := up.Run("--detach", "--node-cmd=sleep 1h")
 		exitCode <- code
 	}()
 
 	harness.Until(t, "down to stop the cluster", func() bool {
-		out, _, _ := up.Ask("down")
+		out, _, _ := up.Run("down")
 		return out == "cluster stopped\n"
 	})
 
@@ -162,11 +162,11 @@ func TestNetworkFaultsCanBeInjectedAndHealed(t *testing.T) {
 
 	out, _ := runCommand(t, up, 0, "slow", "n1", "n2", "--by", "20ms")
 	wantPrefix(t, "slow: stdout", out, "each round trip to n1 and n2 takes 20ms longer\n")
-	out, _, _ = up.Ask("status")
+	out, _, _ = up.Run("status")
 	wantContains(t, "status after slow", out, "each round trip to n2 takes 20 ms longer")
 
 	runCommand(t, up, 0, "heal")
-	if got := fmt.Sprint(up.Ask("status")); strings.Contains(got, "longer") {
+	if got := fmt.Sprint(up.Run("status")); strings.Contains(got, "longer") {
 		t.Errorf("status after heal = %q, want no added latency", got)
 	}
 }

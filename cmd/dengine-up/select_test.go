@@ -191,7 +191,7 @@ func TestCommandsOnlyAffectSelectedCluster(t *testing.T) {
 
 	syscall.Kill(s.PID, syscall.SIGKILL)
 	for _, p := range append(s.Nodes, s.Balancer, s.process) {
-		harness.Until(t, "the killed processes to exit", func() bool { return !harness.Lives(p.PID) })
+		harness.Until(t, "the killed processes to exit", func() bool { return !harness.Alive(p.PID) })
 	}
 
 	u.wantSuccess("restart", "lb")

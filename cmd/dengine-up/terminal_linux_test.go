@@ -47,7 +47,7 @@ func openTerminal(t *testing.T) (tty *os.File, output *harness.Buffer) {
 func TestStatusWatchRedrawsTerminal(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
-	up.Ask("kill", "n2")
+	up.Run("kill", "n2")
 
 	const red, home = "\x1b[31m", "\x1b[H"
 	for _, tt := range []struct {
@@ -80,7 +80,7 @@ func TestStatusWatchRedrawsTerminal(t *testing.T) {
 		}
 	}
 
-	if out, _, _ := up.Ask("status"); strings.Contains(out, "\x1b") {
+	if out, _, _ := up.Run("status"); strings.Contains(out, "\x1b") {
 		t.Errorf("status without a terminal = %q, want no escape sequences", out)
 	}
 }

@@ -25,14 +25,14 @@ func TestSIGKILLLeavesNoOrphans(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, "--nodes", "5")
 	pids := childPIDs(t, up)
-	if _, stderr, code := up.Ask("pause", "n2"); code != 0 { // paused processes must be killed too
+	if _, stderr, code := up.Run("pause", "n2"); code != 0 { // paused processes must be killed too
 		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, stderr)
 	}
 
 	up.Signal(syscall.SIGKILL)
 	harness.Until(t, "all processes to exit", func() bool {
 		for _, pid := range pids {
-			if harness.Lives(pid) {
+			if harness.Alive(pid) {
 				return false
 			}
 		}
@@ -48,7 +48,7 @@ func TestSIGKILLLeavesNoOrphans(t *testing.T) {
 		t.Fatalf("temporary directories: got %v, want one", leftovers)
 	}
 	up.Start()
-	up.AwaitReady()
+	up.WaitReady()
 	if _, err := os.Stat(leftovers[0]); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("%s was not removed", leftovers[0])
 	}
@@ -75,7 +75,7 @@ func TestSignalsStopClusterCleanly(t *testing.T) {
 
 func TestSecondCtrlCKillsImmediately(t *testing.T) {
 	t.Parallel()
-	up := harness.Up(t, "--node-cmd", harness.StubbornNode(t))
+	up := harness.Up(t, "--node-cmd", harness.StubbornNodeCommand(t))
 	s := fetchStatus(t, up)
 	pids := childPIDs(t, up)
 
@@ -90,9 +90,9 @@ func TestSecondCtrlCKillsImmediately(t *testing.T) {
 	}
 	up.Signal(syscall.SIGHUP)
 
-	harness.Until(t, "the balancer to exit", func() bool { return !harness.Lives(s.Balancer.PID) })
+	harness.Until(t, "the balancer to exit", func() bool { return !harness.Alive(s.Balancer.PID) })
 	harness.Until(t, "the duplicate signal window to pass", func() bool { return time.Since(signalledAt) > 1500*time.Millisecond })
-	if !harness.Lives(s.Nodes[1].PID) {
+	if !harness.Alive(s.Nodes[1].PID) {
 		t.Error("a node that ignores SIGTERM was killed before the second Ctrl-C")
 	}
 
@@ -142,7 +142,7 @@ func TestClosedStdoutStopsCluster(t *testing.T) {
 	pids := childPIDs(t, up)
 
 	out.Close()
-	harness.Until(t, "a kill to trigger more output", func() bool { _, _, code := up.Ask("kill", "leader"); return code == 0 })
+	harness.Until(t, "a kill to trigger more output", func() bool { _, _, code := up.Run("kill", "leader"); return code == 0 })
 	up.Wait()
 	wantCleanedUp(t, up, pids)
 }
@@ -211,11 +211,11 @@ func TestEventsArePrintedAsJSON(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, "--json")
 
-	up.Ask("kill", "leader")
+	up.Run("kill", "leader")
 	harness.Until(t, "a leader change", func() bool {
 		return !up.Running() || strings.Contains(up.Stdout.String(), `"event":"leader"`)
 	})
-	up.Ask("down")
+	up.Run("down")
 	up.Wait()
 
 	var kinds []string
@@ -238,7 +238,7 @@ func TestStatusAndLogsShowRunningCluster(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	harness.Until(t, "a status with a leader", func() bool { // a busy machine can briefly lose its leader
-		out, _, code := up.Ask("status")
+		out, _, code := up.Run("status")
 		return code == 0 && strings.HasPrefix(out, "NAME ") &&
 			strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
@@ -265,7 +265,7 @@ func TestJSONOutputAndExitCodes(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	probe := func(port int) int {
-		_, _, code := up.Ask("probe", fmt.Sprintf("localhost:%d", port+up.Offset))
+		_, _, code := up.Run("probe", fmt.Sprintf("localhost:%d", port+up.Offset))
 		return code
 	}
 	harness.Until(t, "probes of n3 and the balancer to succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
@@ -315,7 +315,7 @@ func TestJSONOutputAndExitCodes(t *testing.T) {
 	if err := waitCmd.Wait(); err != nil {
 		t.Errorf("wait: got %v, want exit 0", err)
 	}
-	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := up.Ask("status"); return code == 0 })
+	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := up.Run("status"); return code == 0 })
 }
 
 // Starting a second cluster on the same ports fails with an error that lists the first one. If
@@ -497,7 +497,7 @@ func TestClusterSurvivesHangupUnderNohup(t *testing.T) {
 	cmd := exec.Command("nohup", plain.Args...)
 	cmd.Env = plain.Env
 	up.StartCommand(cmd)
-	up.AwaitReady()
+	up.WaitReady()
 
 	up.Signal(syscall.SIGHUP)
 

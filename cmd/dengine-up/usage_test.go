@@ -24,7 +24,7 @@ func newSession(t *testing.T) *session {
 	t.Helper()
 	dir := harness.ShortTempDir(t)
 	suffix := "-" + filepath.Base(dir)
-	s := &session{t: t, dir: dir, env: append(harness.QuietEnv(dir),
+	s := &session{t: t, dir: dir, env: append(harness.CleanEnv(dir),
 		"TMPDIR="+dir,
 		"PATH="+harness.Programs(t)+":"+os.Getenv("PATH"),
 		"DENGINE_TEST_SOCKET_SUFFIX="+suffix,

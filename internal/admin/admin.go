@@ -67,7 +67,7 @@ type Client struct {
 // NewClient returns a client for the node at target, which is either a local data directory or the
 // node's admin-listen address (HOST:PORT). The health port also works for listing members and
 // fetching the status. tlsConfig should be nil unless the admin port uses TLS.
-func At(target string, tlsConfig *tls.Config) *Client {
+func NewClient(target string, tlsConfig *tls.Config) *Client {
 	c := &Client{target: target, scheme: "http"}
 	local := isDir(target)
 	if !local && tlsConfig != nil {
@@ -99,23 +99,23 @@ func isDir(target string) bool {
 
 // Members lists the cluster's members.
 func (c *Client) Members(ctx context.Context, members any) error {
-	return c.Ask(ctx, http.MethodGet, PathMembers, members)
+	return c.Do(ctx, http.MethodGet, PathMembers, members)
 }
 
 // Add allows a node with an empty data directory to join under the given name.
 func (c *Client) Add(ctx context.Context, name string, members any) error {
-	return c.Ask(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name), members)
+	return c.Do(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name), members)
 }
 
 // Remove removes the named member from the cluster.
 func (c *Client) Remove(ctx context.Context, name string, members any) error {
-	return c.Ask(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name), members)
+	return c.Do(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name), members)
 }
 
 // Transfer transfers leadership to the named member. If to is empty, the leader picks the most
 // up-to-date member.
 func (c *Client) Transfer(ctx context.Context, to string, members any) error {
-	return c.Ask(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to), members)
+	return c.Do(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to), members)
 }
 
 // Backup streams a backup from the node. The caller must close the reader, which returns an error
@@ -133,7 +133,7 @@ func (c *Client) Backup(ctx context.Context, stale bool) (io.ReadCloser, error) 
 const maxResponseBytes = 1 << 20
 
 // Do sends a request and decodes the JSON response into result, which may be nil.
-func (c *Client) Ask(ctx context.Context, method, path string, result any) error {
+func (c *Client) Do(ctx context.Context, method, path string, result any) error {
 	resp, err := c.send(ctx, method, path)
 	if err != nil {
 		return err

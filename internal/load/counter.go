@@ -37,7 +37,7 @@ func (c *Counter) Increment(client *noretry.Client, size int) (noretry.Response,
 
 // Record updates the counter with the result of Increment.
 func (c *Counter) Record(r noretry.Response, err error) {
-	c.Outcome = noretry.OutcomeOf(r, err)
+	c.Outcome = noretry.Classify(r, err)
 	c.Retired = c.Outcome == noretry.Unknown
 	switch {
 	case err == nil && r.Status == http.StatusPreconditionFailed:

@@ -78,8 +78,8 @@ type Load struct {
 	wg       sync.WaitGroup
 
 	mu          sync.Mutex
-	sample      Figures // since the last call to Sample
-	total       Figures
+	sample      Stats // since the last call to Sample
+	total       Stats
 	lastSuccess time.Time // when a write (or a GET, if Path is set) last succeeded
 }
 
@@ -187,7 +187,7 @@ func (l *Load) write(client int, w *writer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.total.Writes++
-	switch noretry.OutcomeOf(resp, err) {
+	switch noretry.Classify(resp, err) {
 	case noretry.Acked:
 		l.recordSuccess(start.Add(latency))
 		l.total.Acked++
@@ -259,19 +259,19 @@ func (l *Load) getKey(key string) (noretry.Response, error) {
 func (l *Load) getPath() {
 	start := time.Now()
 	resp, err := l.client.Do(http.MethodGet, l.Path, nil)
-	r := Request{What: "GET", Took: time.Since(start), ID: resp.ID}
+	r := Request{Kind: "GET", Latency: time.Since(start), ID: resp.ID}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	status := fmt.Sprintf("status %d", resp.Status)
 	switch {
 	case err != nil:
-		r.Failed = noretry.Reason(resp, err)
+		r.Failure = noretry.Reason(resp, err)
 	case resp.Status >= http.StatusBadRequest:
-		r.Failed = status
+		r.Failure = status
 	default:
 		l.sample.count("GET: "+status, 1)
-		l.recordSuccess(start.Add(r.Took))
+		l.recordSuccess(start.Add(r.Latency))
 	}
 	l.record(r)
 }
@@ -293,15 +293,15 @@ func (l *Load) recordSuccess(now time.Time) {
 func (l *Load) updateStall(now time.Time) {
 	if stall := now.Sub(l.lastSuccess); stall > l.sample.Stall {
 		l.sample.Stall = stall
-		l.sample.Stalled = l.lastSuccess
+		l.sample.StallStart = l.lastSuccess
 	}
 }
 
 // newRequest builds a Request from the result of noretry.Client.Do.
 func newRequest(kind string, latency time.Duration, resp noretry.Response, err error) Request {
-	r := Request{What: kind, Took: latency, ID: resp.ID}
+	r := Request{Kind: kind, Latency: latency, ID: resp.ID}
 	if err != nil || !resp.OK() {
-		r.Failed = noretry.Reason(resp, err)
+		r.Failure = noretry.Reason(resp, err)
 	}
 	return r
 }
@@ -309,23 +309,23 @@ func newRequest(kind string, latency time.Duration, resp noretry.Response, err e
 // record adds r to the current sample. l.mu must be held.
 func (l *Load) record(r Request) {
 	s := &l.sample
-	if r.Failed != "" {
+	if r.Failure != "" {
 		s.Errors++
-		s.count(r.What+": "+r.Failed, 1)
+		s.count(r.Kind+": "+r.Failure, 1)
 	}
-	s.latencies = append(s.latencies, r.Took)
-	if r.Took > s.Worst.Took {
-		s.Worst = r
+	s.latencies = append(s.latencies, r.Latency)
+	if r.Latency > s.Slowest.Latency {
+		s.Slowest = r
 	}
 }
 
 // Sample returns the statistics collected since the previous call.
-func (l *Load) Second() Figures {
+func (l *Load) Sample() Stats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.updateStall(time.Now())
 	s := l.sample
-	l.sample = Figures{}
+	l.sample = Stats{}
 	s.summarize()
 	l.total.add(s)
 	return s
@@ -333,8 +333,8 @@ func (l *Load) Second() Figures {
 
 // Total returns the statistics for the run so far, excluding the results of Check. It also starts a
 // new sample.
-func (l *Load) Total() Figures {
-	l.Second()
+func (l *Load) Total() Stats {
+	l.Sample()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := l.total
@@ -344,7 +344,7 @@ func (l *Load) Total() Figures {
 
 // StopClients stops sending requests and waits for those in flight to complete. It is safe to call
 // more than once.
-func (l *Load) End() {
+func (l *Load) StopClients() {
 	l.stopOnce.Do(func() { close(l.stop) })
 	l.wg.Wait()
 	l.client.Close()
@@ -353,11 +353,11 @@ func (l *Load) End() {
 // A Violation describes a key whose final value is inconsistent with the responses that its writer
 // received.
 type Violation struct {
-	Key           string
-	Acked         uint64 // acknowledged increments
-	Value         string
-	Writes        uint64 // number of writes to the key, according to the cluster
-	Lost, Doubled int    // number of increments lost or duplicated
+	Key              string
+	Acked            uint64 // acknowledged increments
+	Value            string
+	Writes           uint64 // number of writes to the key, according to the cluster
+	Lost, Duplicated int    // number of increments lost or duplicated
 }
 
 // Check verifies every key that was written. read must return a key's value and write count, with a
@@ -372,7 +372,7 @@ func (l *Load) Check(read func(key string) (value string, writes uint64, err err
 			if lost, duplicated := c.Verify(value, writes); lost+duplicated > 0 {
 				violations = append(violations, Violation{
 					Key: c.Key, Acked: c.Acked, Value: strings.TrimRight(value, " "), Writes: writes,
-					Lost: int(lost), Doubled: int(duplicated),
+					Lost: int(lost), Duplicated: int(duplicated),
 				})
 			}
 		}
@@ -382,8 +382,8 @@ func (l *Load) Check(read func(key string) (value string, writes uint64, err err
 
 // Stop stops the clients, then verifies and deletes the keys that they wrote. If a key cannot be
 // read within timeout, Stop abandons the verification and returns an error.
-func (l *Load) Stop(timeout time.Duration) (Figures, error) {
-	l.End()
+func (l *Load) Stop(timeout time.Duration) (Stats, error) {
+	l.StopClients()
 	defer l.client.Close()
 	t := l.Total()
 	if t.Acked == 0 { // nothing can have been lost, and the cluster may not even exist
@@ -400,7 +400,7 @@ func (l *Load) Stop(timeout time.Duration) (Figures, error) {
 	})
 	for _, v := range violations {
 		t.Lost += v.Lost
-		t.Doubled += v.Doubled
+		t.Duplicated += v.Duplicated
 	}
 
 	if err != nil && t.Acked > 0 {

@@ -105,7 +105,7 @@ func TestLoadDetectsLostAndDuplicateWrites(t *testing.T) {
 			}
 
 			got := fmt.Sprintf("errors %t, lost %t, twice %t, consistent %t",
-				stats.Errors > 0, stats.Lost > 0, stats.Doubled > 0, stats.Consistent())
+				stats.Errors > 0, stats.Lost > 0, stats.Duplicated > 0, stats.Consistent())
 			if got != want {
 				t.Errorf("got %q, want %q; stats: %+v", got, want, stats)
 			}
@@ -115,7 +115,7 @@ func TestLoadDetectsLostAndDuplicateWrites(t *testing.T) {
 			if stats.Requests < stats.Acked {
 				t.Errorf("Requests = %d, want at least Acked (%d)", stats.Requests, stats.Acked)
 			}
-			if stats.Worst.Took == 0 {
+			if stats.Slowest.Latency == 0 {
 				t.Error("latency of the slowest request = 0, want a positive duration")
 			}
 			if stats.P99 < stats.P50 {
@@ -133,7 +133,7 @@ func TestBurstBypassesRateLimit(t *testing.T) {
 	srv := httptest.NewServer(&fakeStore{keys: map[string]item{}})
 	defer srv.Close()
 	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Writers: 200, Rate: 1})
-	defer l.End()
+	defer l.StopClients()
 
 	// At one request per second, fewer than 100 writes would be sent before this times out.
 	harness.Until(t, "500 acknowledged writes", func() bool {
@@ -174,7 +174,7 @@ func TestPathLoadCountsStatuses(t *testing.T) {
 	if diff := cmp.Diff(wantReasons, stats.Reasons); diff != "" {
 		t.Errorf("Reasons mismatch (-want +got):\n%s", diff)
 	}
-	if stats.Worst.What != "GET" {
-		t.Errorf("kind of the slowest request = %q, want GET", stats.Worst.What)
+	if stats.Slowest.Kind != "GET" {
+		t.Errorf("kind of the slowest request = %q, want GET", stats.Slowest.Kind)
 	}
 }

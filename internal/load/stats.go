@@ -8,25 +8,25 @@ import (
 )
 
 // Stats summarises what the clients observed during one sample (usually a second) or a whole run.
-type Figures struct {
+type Stats struct {
 	Requests int
 	Errors   int
 	Reasons  map[string]int // error counts by reason; with Profile.Path, also response counts by status
 	P50, P99 time.Duration  // for a whole run, the median P50 and the highest P99 across its samples
-	Worst    Request
+	Slowest  Request
 
 	// Stall is the longest gap between successful writes or, with Profile.Path, between successful
 	// requests.
-	Stall   time.Duration
-	Stalled time.Time
+	Stall      time.Duration
+	StallStart time.Time
 
 	// The following fields are only set for a whole run.
-	Writes  int
-	Acked   int // acknowledged writes
-	Unknown int // failed writes that may still have been applied
-	Lost    int // acknowledged writes that are missing
-	Doubled int // writes applied twice, or applied despite being reported as not applied
-	Stale   int // reads that missed a previously acknowledged write
+	Writes     int
+	Acked      int // acknowledged writes
+	Unknown    int // failed writes that may still have been applied
+	Lost       int // acknowledged writes that are missing
+	Duplicated int // writes applied twice, or applied despite being reported as not applied
+	Stale      int // reads that missed a previously acknowledged write
 
 	latencies []time.Duration
 	p50s      []time.Duration
@@ -34,17 +34,17 @@ type Figures struct {
 
 // Request describes a completed request.
 type Request struct {
-	What   string // "write", "read" or, with Profile.Path, "GET"
-	Took   time.Duration
-	Failed string // why the request failed; empty on success
-	ID     string // request ID in the balancer's log, if known
+	Kind    string // "write", "read" or, with Profile.Path, "GET"
+	Latency time.Duration
+	Failure string // why the request failed; empty on success
+	ID      string // request ID in the balancer's log, if known
 }
 
 // Consistent reports whether there were no lost writes, duplicate writes or stale reads.
-func (s Figures) Consistent() bool { return s.Lost+s.Doubled+s.Stale == 0 }
+func (s Stats) Consistent() bool { return s.Lost+s.Duplicated+s.Stale == 0 }
 
 // summarize computes a sample's request count and percentiles from its latencies.
-func (s *Figures) summarize() {
+func (s *Stats) summarize() {
 	slices.Sort(s.latencies)
 	s.Requests = len(s.latencies)
 	s.P50 = quantile(s.latencies, 0.5)
@@ -53,7 +53,7 @@ func (s *Figures) summarize() {
 }
 
 // add merges a sample into the totals for the run.
-func (s *Figures) add(sample Figures) {
+func (s *Stats) add(sample Stats) {
 	s.Requests += sample.Requests
 	s.Errors += sample.Errors
 	for reason, n := range sample.Reasons {
@@ -66,14 +66,14 @@ func (s *Figures) add(sample Figures) {
 
 	if sample.Stall > s.Stall {
 		s.Stall = sample.Stall
-		s.Stalled = sample.Stalled
+		s.StallStart = sample.StallStart
 	}
-	if sample.Worst.Took > s.Worst.Took {
-		s.Worst = sample.Worst
+	if sample.Slowest.Latency > s.Slowest.Latency {
+		s.Slowest = sample.Slowest
 	}
 }
 
-func (s *Figures) count(reason string, n int) {
+func (s *Stats) count(reason string, n int) {
 	if s.Reasons == nil {
 		s.Reasons = map[string]int{}
 	}
@@ -81,7 +81,7 @@ func (s *Figures) count(reason string, n int) {
 }
 
 // CommonReasons returns the keys of Reasons in descending order of frequency.
-func (s Figures) CommonReasons() []string {
+func (s Stats) CommonReasons() []string {
 	return slices.SortedFunc(maps.Keys(s.Reasons), func(a, b string) int { return s.Reasons[b] - s.Reasons[a] })
 }
 

@@ -27,7 +27,7 @@ const (
 	//
 	// An application route that cannot deduplicate requests uses the same status to decline a
 	// sequence number. The balancer then resends the request without one.
-	StatusSendAlone = fasthttp.StatusMisdirectedRequest
+	StatusDeclined = fasthttp.StatusMisdirectedRequest
 )
 
 // frameHeaderSize is the size of a frame's header, which holds the message length and the stream ID

@@ -34,7 +34,7 @@ const maxFetchedBytes = 200 << 10
 // new leader, with no failed writes or browser errors.
 func TestPageShowsFailover(t *testing.T) {
 	t.Parallel()
-	chromium, err := harness.Find("chromium")
+	chromium, err := harness.LookPath("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
@@ -104,7 +104,7 @@ func TestLatencyChartShowsIsolatedRequest(t *testing.T) {
 	t.Parallel()
 	b, api := openCluster(t)
 
-	if _, err := harness.Ask(http.DefaultClient, http.MethodPut, api+"/kv/a", "x"); err != nil {
+	if _, err := harness.Do(http.DefaultClient, http.MethodPut, api+"/kv/a", "x"); err != nil {
 		t.Fatal(err)
 	}
 
@@ -141,7 +141,7 @@ func TestPageExplainsMissingMajority(t *testing.T) {
 // openCluster starts a cluster and opens its live page. It also returns the API's base URL.
 func openCluster(t *testing.T) (b *browser, api string) {
 	t.Helper()
-	chromium, err := harness.Find("chromium")
+	chromium, err := harness.LookPath("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
@@ -156,7 +156,7 @@ func openCluster(t *testing.T) (b *browser, api string) {
 // Long paths and headers must not break the mobile layout.
 func TestPageOmitsRaftDetailsForOtherServices(t *testing.T) {
 	t.Parallel()
-	chromium, err := harness.Find("chromium")
+	chromium, err := harness.LookPath("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
@@ -206,7 +206,7 @@ func TestPageOmitsRaftDetailsForOtherServices(t *testing.T) {
 // a failover.
 func TestPageShowsConnectionsInTCPMode(t *testing.T) {
 	t.Parallel()
-	chromium, err := harness.Find("chromium")
+	chromium, err := harness.LookPath("chromium")
 	if err != nil {
 		t.Skipf("NOT TESTED: %v", err)
 	}
@@ -296,7 +296,7 @@ func startLauncher(t *testing.T) (page, api string) {
 	t.Helper()
 	up := harness.NewLauncher(t, buildPrograms(t))
 	up.Start("--faults")
-	up.AwaitReady()
+	up.WaitReady()
 	return strings.Fields(up.Row("live page"))[0], fmt.Sprintf("http://localhost:%d", 8080+up.Offset)
 }
 
@@ -383,7 +383,7 @@ func openBrowser(t *testing.T, chromium, url string) *browser {
 		t.Fatal(err)
 	}
 
-	b.ctx, cancel = context.WithTimeout(ctx, 2*harness.Patience)
+	b.ctx, cancel = context.WithTimeout(ctx, 2*harness.WaitTimeout)
 	t.Cleanup(cancel)
 	b.do(chromedp.Navigate(url))
 	b.waitFor(`addEventListener("click", () => window.clicked = Date.now(), true) === undefined`)

@@ -182,7 +182,7 @@ func TestLeakInRealProcessIsDetected(t *testing.T) {
 		// fast the machine is. Starting halfway keeps us below the per-client limit of about 200
 		// connections under ulimit -n 1024.
 		for ; opened < 6*(samples-minSamples/2); opened++ {
-			conn, err := net.Dial("tcp", c.Front)
+			conn, err := net.Dial("tcp", c.Frontend)
 			if err != nil {
 				t.Fatal(err)
 			}

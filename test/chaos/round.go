@@ -122,7 +122,7 @@ func Run(t harness.T, c *harness.Cluster, s Setup) Row {
 // targets returns the balancer followed by the nodes. Clients bypass the relays when connecting to
 // a node, so they can reach it even when it is partitioned from its peers.
 func targets(c *harness.Cluster, p workload.Profile) []workload.Target {
-	out := []workload.Target{{Name: "lb", Addr: c.Front, Clients: p.BalancerClients}}
+	out := []workload.Target{{Name: "lb", Addr: c.Frontend, Clients: p.BalancerClients}}
 	for _, n := range c.Nodes {
 		out = append(out, workload.Target{Name: n.Name, Addr: n.HTTP, Clients: p.ClientsPerNode})
 	}

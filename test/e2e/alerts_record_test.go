@@ -37,10 +37,10 @@ var incidents = []incident{
 		}, wantAlerts: []string{"DengineNoLeader", "DengineDown", "DengineRequestsFail"}},
 	{name: "a follower lags, since the others do not reach it", writeRate: 50, options: harness.Options{Relays: true},
 		inject: func(c *harness.Cluster, _ *recording) {
-			c.Net.Sever(c.Net.Around(c.Followers()[0].Name)...)
+			c.Net.Sever(c.Net.NodeLinks(c.Followers()[0].Name)...)
 		}, wantAlerts: []string{"DengineFollowerLags"}},
 	{name: "a disk is slow", writeRate: 50, options: harness.Options{Faults: true}, inject: func(c *harness.Cluster, _ *recording) {
-		c.Followers()[0].Fault("slow 100ms")
+		c.Followers()[0].InjectFault("slow 100ms")
 	}, wantAlerts: []string{"DengineDiskSlow"}},
 	{name: "a disk is nearly full", writeRate: 5, diskKiB: 256 << 10, wantAlerts: []string{"DengineDiskNearlyFull"}},
 	{name: "the quota is nearly full", options: harness.Options{NodeArgs: []string{"--max-data-bytes", "1MiB"}},
@@ -50,7 +50,7 @@ var incidents = []incident{
 	{name: "the table of idempotency keys is nearly full", options: harness.Options{NodeEnv: []string{"GOMEMLIMIT=64MiB"}},
 		inject: func(c *harness.Cluster, _ *recording) {
 			for i := range 5200 { // each entry uses 527 bytes of the 4 MiB table
-				c.Do("PUT", "http://"+c.Front+"/kv/a", "v", fmt.Sprintf("Idempotency-Key: %0255d", i))
+				c.Do("PUT", "http://"+c.Frontend+"/kv/a", "v", fmt.Sprintf("Idempotency-Key: %0255d", i))
 			}
 		}, wantAlerts: []string{"DengineTableNearlyFull"}},
 	{name: "the balancer has no backend", inject: func(c *harness.Cluster, _ *recording) {
@@ -62,7 +62,7 @@ var incidents = []incident{
 		p := c.Followers()[0]
 		p.Kill()
 		p.Dir += "-new"
-		p.Settings(p.Name, p.Known) // omit the other nodes so that it forms its own cluster
+		p.Configure(p.Name, p.Advertised) // omit the other nodes so that it forms its own cluster
 		p.Start()
 	}, wantAlerts: []string{"DengineTwoClusters", "DengineFollowerLags"}},
 	{name: "certificates expire soon", options: harness.Options{TLS: true}, inject: func(c *harness.Cluster, _ *recording) {
@@ -138,13 +138,13 @@ func (inc incident) record(t *testing.T) string {
 	c.WaitReady()
 
 	if inc.writeRate > 0 {
-		t.Cleanup(load.Start(c.Front, nil, load.Profile{Writers: 8, Rate: inc.writeRate}).End)
+		t.Cleanup(load.Start(c.Frontend, nil, load.Profile{Writers: 8, Rate: inc.writeRate}).StopClients)
 	}
 	r := newRecording(t, c)
 	r.waitForScrapes(scrapesBeforeFault)
 
 	if inc.diskKiB > 0 {
-		disks.Leave(c.Nodes[0].Dir, 1<<10)
+		disks.LeaveFree(c.Nodes[0].Dir, 1<<10)
 	}
 	if inc.inject != nil {
 		inc.inject(c, r)

@@ -40,5 +40,5 @@ func TestReplicationPausesWhilePeerIsDown(t *testing.T) {
 	}
 
 	c.WaitReady()
-	c.WaitSame()
+	c.WaitConverged()
 }

@@ -23,9 +23,9 @@ func TestCertificatesRotateWithoutDowntime(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.3")
 	c := harness.Start(t, harness.Options{NodeArgs: stableLeaderArgs, TLS: true, Faults: true})
-	w := startLoad(c, c.Front, 0)
+	w := startLoad(c, c.Frontend, 0)
 	n3 := c.Nodes[2]
-	heal := n3.Fault("clock -12h")
+	heal := n3.InjectFault("clock -12h")
 	waitForStatus(c, n3, "to report the skewed clock", func(s nodeStatus) bool { return time.Since(s.Now) > 11*time.Hour })
 
 	for _, p := range []*harness.Process{c.Nodes[0], n3} {
@@ -38,8 +38,8 @@ func TestCertificatesRotateWithoutDowntime(t *testing.T) {
 			for _, address := range []*string{&p.HTTP, &p.Health, &p.Raft} {
 				*address = strings.Replace(*address, "127.0.0.1", "127.0.0.3", 1)
 			}
-			p.Known = harness.Addresses{Name: p.Name, Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
-			p.Settings(p.Name, c.Known()...)
+			p.Advertised = harness.Addresses{Name: p.Name, Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
+			p.Configure(p.Name, c.Advertised()...)
 		}
 		p.Start()
 		c.WaitReady()
@@ -82,7 +82,7 @@ func TestCertificatesRotateWithoutDowntime(t *testing.T) {
 		return strings.Contains(fmt.Sprint(s.Warnings), "node.crt is valid until "+expires.UTC().Format(time.RFC3339))
 	})
 	harness.Eventually(t, "the certificates to expire", func() error {
-		conn, err := tls.Dial("tcp", c.Front, c.TLS)
+		conn, err := tls.Dial("tcp", c.Frontend, c.TLS)
 		if err == nil {
 			_ = conn.Close()
 			return errors.New("they are still valid")
@@ -98,7 +98,7 @@ func TestCertificatesRotateWithoutDowntime(t *testing.T) {
 	rotateCerts(c, time.Now(), false)
 	c.WaitReady()
 
-	client := &noretry.Client{Addr: c.Front, TLS: c.TLS, Timeout: harness.Patience}
+	client := &noretry.Client{Addr: c.Frontend, TLS: c.TLS, Timeout: harness.WaitTimeout}
 	resp, err := client.Do(http.MethodPut, "/kv/renewed", nil)
 	if err != nil {
 		t.Fatalf("PUT after renewal: %v", err)

@@ -38,7 +38,7 @@ func crashCounts(c *harness.Cluster, except *harness.Process) (suspicions, elect
 // updates the counter.
 func waitForCrashElections(c *harness.Cluster, except *harness.Process, want int) (elections int) {
 	c.T.Helper()
-	harness.Within(harness.Patience, func() bool {
+	harness.Within(harness.WaitTimeout, func() bool {
 		_, elections = crashCounts(c, except)
 		return elections >= want
 	})

@@ -35,7 +35,7 @@ func waitForStatus(c *harness.Cluster, p *harness.Process, what string, cond fun
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" "+what, func() error {
 		var s nodeStatus
-		if err := c.Ask(p, healthcheck.PathStatus, harness.Patience, &s); err != nil {
+		if err := c.GetJSON(p, healthcheck.PathStatus, harness.WaitTimeout, &s); err != nil {
 			return err
 		}
 		if !cond(s) {
@@ -50,11 +50,11 @@ func waitForStatus(c *harness.Cluster, p *harness.Process, what string, cond fun
 func TestHungDiskDoesNotBlockCluster(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Faults: true})
-	w := startLoad(c, c.Front, 0)
+	w := startLoad(c, c.Frontend, 0)
 	w.waitForWrites(100)
 
 	follower := c.Followers()[0]
-	follower.Fault("hang")
+	follower.InjectFault("hang")
 	waitForStatus(c, follower, "to report a hung disk", func(s nodeStatus) bool { return s.Disk.Stuck })
 	w.waitForWrites(100)
 	follower.HealFaults()
@@ -65,7 +65,7 @@ func TestHungDiskDoesNotBlockCluster(t *testing.T) {
 
 	old := c.Leader()
 	term := mustRole(c, old).Term
-	old.Fault("hang")
+	old.InjectFault("hang")
 	waitForNewPrimary(c, old, term)
 	waitForStatus(c, old, "to report a hung disk", func(s nodeStatus) bool {
 		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk is not responding")
@@ -100,7 +100,7 @@ func TestNodeExitsOnDiskError(t *testing.T) {
 
 	for fault, message := range map[string]string{"error": "input/output error", "enospc": "free up space"} {
 		leader := c.Leader()
-		leader.Fault(fault)
+		leader.InjectFault(fault)
 		c.Put("a", fault)
 		wantFatalExit(t, leader, "cannot write to log", leader.Dir, message, "then restart the node")
 		leader.HealFaults()
@@ -113,7 +113,7 @@ func TestNodeExitsOnDiskError(t *testing.T) {
 	c.Put("a", "v")
 	leader, followers := c.Leader(), c.Followers()
 	for _, p := range followers {
-		p.Fault("error")
+		p.InjectFault("error")
 	}
 	leader.Kill()
 

@@ -48,8 +48,8 @@ func TestDoctorReportsInjectedProblems(t *testing.T) {
 		t.Fatal(err)
 	}
 	followers[1].StartWith("--max-value-bytes", "2MiB", "--tokens", tokens)
-	followers[0].Fault("slow 70ms")
-	followers[0].Fault("clock 1h")
+	followers[0].InjectFault("slow 70ms")
+	followers[0].InjectFault("clock 1h")
 	waitForReport(append(atLeader, "--save", file),
 		"! max_value_bytes differs: ", "2097152 ("+followers[1].Name, "! tokens differs: ", "none (",
 		"! "+followers[0].Name+"'s disk is slow: log writes are taking ", "! "+followers[0].Name+"'s clock is 1h0m0s ahead of")

@@ -164,7 +164,7 @@ func (d *document) startLauncher(host string, args ...string) *harness.Process {
 	if d.hosts != nil {
 		return d.hosts.get(host).Run(d.t, "root", append([]string{"env", "--chdir=/root", "dengine-up"}, args...))
 	}
-	return harness.Foreign(d.t, d.dir, filepath.Join(d.programs, "dengine-up"), args, d.env()...)
+	return harness.StartProcess(d.t, d.dir, filepath.Join(d.programs, "dengine-up"), args, d.env()...)
 }
 
 // startJob runs a command in the background.
@@ -173,7 +173,7 @@ func (d *document) startJob(host, command string) *harness.Process {
 	if d.hosts != nil {
 		return d.hosts.get(host).Run(d.t, "root", []string{"env", "--chdir=/root", "sh", "-c", script})
 	}
-	return harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...)
+	return harness.StartProcess(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...)
 }
 
 // runCommand runs a command and checks its output against want. Read-only commands are retried
@@ -181,7 +181,7 @@ func (d *document) startJob(host, command string) *harness.Process {
 func (d *document) runCommand(host, command string, want []string) {
 	d.t.Helper()
 	if strings.Contains(command, "curl ") {
-		if _, err := harness.Find("curl"); err != nil {
+		if _, err := harness.LookPath("curl"); err != nil {
 			harness.Skip(d.t, err)
 		}
 	}

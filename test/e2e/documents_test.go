@@ -52,7 +52,7 @@ func TestREADME(t *testing.T) {
 	doc := openDocument(t, "README.md")
 	doc.run()
 
-	if _, err := harness.Find("python3"); err != nil {
+	if _, err := harness.LookPath("python3"); err != nil {
 		harness.Skip(t, err)
 	}
 	module, err := filepath.Abs("../../client/python")
@@ -67,7 +67,7 @@ func TestREADME(t *testing.T) {
 // Run the tutorial using the configuration files that it refers to.
 func TestTutorialCommandsWork(t *testing.T) {
 	t.Parallel()
-	haproxy, err := harness.Find("haproxy")
+	haproxy, err := harness.LookPath("haproxy")
 	if err != nil {
 		harness.Skip(t, err)
 	}

@@ -24,7 +24,7 @@ func TestTLSCanBeToggledWithoutDowntime(t *testing.T) {
 		p.Start()
 	}
 	c.WaitReady()
-	w := startLoad(c, c.Front, 0)
+	w := startLoad(c, c.Frontend, 0)
 
 	for _, mode := range []certs.Mode{certs.Both, certs.On, certs.Both, certs.Off} {
 		for _, p := range append(slices.Clone(c.Nodes), lb) {
@@ -54,7 +54,7 @@ func TestTLSCanBeToggledWithoutDowntime(t *testing.T) {
 			w.checkFailures(0)
 			w.checkWrites()
 			c.TLS, nextTLS = nextTLS, c.TLS
-			w = startLoad(c, c.Front, 0)
+			w = startLoad(c, c.Frontend, 0)
 		case certs.On:
 			writeViaAPIPorts(t, c, filepath.Join(c.Certs, "lb"))
 		}
@@ -72,7 +72,7 @@ func writeViaAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 	for _, p := range c.Nodes {
 		args = append(args, p.HTTP)
 	}
-	balancer := harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
+	balancer := harness.StartProcess(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
 
 	harness.Eventually(t, "the second balancer to accept a write", func() error {
 		resp, err := c.Try(http.MethodPut, "http://"+ports[0]+"/kv/by-api-ports", "x")

@@ -21,7 +21,7 @@ import (
 func TestExampleAppsWork(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{})
-	db, err := client.New(client.Config{URLs: []string{c.Front}, Timeout: harness.Patience})
+	db, err := client.New(client.Config{URLs: []string{c.Frontend}, Timeout: harness.WaitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func TestExampleAppsWork(t *testing.T) {
 			address := harness.FreePorts(t, 1)[0]
 			_, port, _ := net.SplitHostPort(address)
 			shop := command(t, port)
-			shop.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_URL="+c.Front, "PYTHONPATH=../../client/python")
+			shop.Env = append(harness.CleanEnv(t.TempDir()), "DENGINE_URL="+c.Frontend, "PYTHONPATH=../../client/python")
 			shop.Stderr = t.Output()
 			if err := shop.Start(); err != nil {
 				t.Fatal(err)
@@ -44,7 +44,7 @@ func TestExampleAppsWork(t *testing.T) {
 			visitShop(t, db, "http://"+address)
 
 			_ = shop.Process.Signal(syscall.SIGTERM)
-			defer time.AfterFunc(harness.Patience, func() { _ = shop.Process.Kill() }).Stop()
+			defer time.AfterFunc(harness.WaitTimeout, func() { _ = shop.Process.Kill() }).Stop()
 			if err := shop.Wait(); err != nil {
 				t.Errorf("application exited with %v on SIGTERM, want status 0", err)
 			}
@@ -113,7 +113,7 @@ func goShop(t *testing.T, port string) *exec.Cmd {
 
 func pythonShop(t *testing.T, port string) *exec.Cmd {
 	t.Helper()
-	python, err := harness.Find("python3")
+	python, err := harness.LookPath("python3")
 	if err != nil {
 		harness.Skip(t, err)
 	}

@@ -30,10 +30,10 @@ func TestFaultsAreInvisibleToClients(t *testing.T) {
 		}
 		t.Run(f.Name, func(t *testing.T) {
 			t.Parallel()
-			f.Lasts, f.Needs.Keys = min(f.Lasts, 2*time.Second), min(f.Needs.Keys, 10_000)
+			f.Duration, f.Options.Keys = min(f.Duration, 2*time.Second), min(f.Options.Keys, 10_000)
 
 			row := measure(t, f, 1)
-			if row.Bad() {
+			if row.HasErrors() {
 				t.Errorf("got %+v, want no failed requests, stale reads, or lost or duplicated writes", row)
 			}
 			if row.Writes == 0 {
@@ -54,10 +54,10 @@ func TestFailoverBenchmarkDetectsDuplicateWrites(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Needs.NodeEnv = []string{"DENGINE_FAULT_NO_DEDUPLICATION=1"}
+	f.Options.NodeEnv = []string{"DENGINE_FAULT_NO_DEDUPLICATION=1"}
 
 	row := measure(t, f, 2)
-	if row.Doubled == 0 {
+	if row.Duplicated == 0 {
 		t.Errorf("no duplicate writes detected with deduplication disabled: %+v", row)
 	}
 	if row.Lost > 0 {
@@ -67,14 +67,14 @@ func TestFailoverBenchmarkDetectsDuplicateWrites(t *testing.T) {
 
 func measure(t *testing.T, f failover.Fault, attempts int) failover.Row {
 	t.Helper()
-	load := failover.Clients(100, 25)
+	load := failover.LoadProfile(100, 25)
 	if harness.Race { // race builds are slow and would shed load
-		load = failover.Clients(50, 20)
+		load = failover.LoadProfile(50, 20)
 	}
-	f.Needs.LBArgs = append(f.Needs.LBArgs, "--hold-timeout", "50s") // elections can be slow on a busy machine
+	f.Options.LBArgs = append(f.Options.LBArgs, "--hold-timeout", "50s") // elections can be slow on a busy machine
 	return failover.Measure(t, failover.Setup{
 		Fault:    f,
-		Front:    failover.Fronts()[0],
+		Frontend: failover.Frontends()[0],
 		Attempts: attempts,
 		Load:     load,
 		Settle:   200 * time.Millisecond,

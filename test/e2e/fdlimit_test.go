@@ -17,11 +17,11 @@ import (
 func TestConnectionFloodDoesNotBlockOtherClients(t *testing.T) {
 	t.Parallel()
 	const files = 200
-	c := harness.Start(t, harness.Options{Files: files})
+	c := harness.Start(t, harness.Options{MaxOpenFiles: files})
 	harness.RequireAddress(t, "127.0.0.2")
 	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	c.Put("k", "v")
-	noKeepAlive := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	noKeepAlive := &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	leader, followers := c.Leader(), c.Followers()
 
 	for what, port := range map[string]struct {
@@ -31,8 +31,8 @@ func TestConnectionFloodDoesNotBlockOtherClients(t *testing.T) {
 		"a node's API":              {leader, leader.HTTP, leader.HTTP},
 		"a node's health port":      {followers[0], followers[0].Health, followers[0].HTTP},
 		"a node's raft port":        {followers[1], followers[1].Raft, followers[1].HTTP},
-		"the balancer's port":       {c.LB, c.Front, c.Front},
-		"the balancer's admin port": {c.LB, c.Admin, c.Front},
+		"the balancer's port":       {c.LB, c.Frontend, c.Frontend},
+		"the balancer's admin port": {c.LB, c.Admin, c.Frontend},
 	} {
 		var idle []net.Conn
 		for range files + 50 {

@@ -21,11 +21,11 @@ type filler struct {
 
 func (f *filler) value(key string) string { return key + strings.Repeat(".", f.valueSize) }
 
-func (f *filler) write() harness.Answer {
+func (f *filler) write() harness.Response {
 	f.c.T.Helper()
 	key := fmt.Sprint("fill", f.attempts)
 	f.attempts++
-	resp := f.c.Do(http.MethodPut, "http://"+f.c.Front+"/kv/"+key, f.value(key))
+	resp := f.c.Do(http.MethodPut, "http://"+f.c.Frontend+"/kv/"+key, f.value(key))
 	if resp.Status == http.StatusOK {
 		f.acked = append(f.acked, key)
 	}
@@ -51,7 +51,7 @@ func (f *filler) checkWrites() {
 		f.c.T.Fatal("no write was acknowledged")
 	}
 
-	f.c.WaitSame()
+	f.c.WaitConverged()
 	for _, p := range f.c.Nodes {
 		items := f.c.Items(p, "fill")
 		for _, key := range f.acked {
@@ -100,7 +100,7 @@ func TestClusterSurvivesOneFullDisk(t *testing.T) {
 		}
 	}
 
-	disks.Grow(full.Dir, 512<<10)
+	disks.Resize(full.Dir, 512<<10)
 	full.Start()
 	c.WaitReady()
 	f.checkWrites()
@@ -140,7 +140,7 @@ func TestFullDisksLoseNoAcknowledgedWrites(t *testing.T) {
 		if !p.Running() {
 			wantDiskFullExit(t, p)
 		}
-		disks.Grow(p.Dir, 128<<10)
+		disks.Resize(p.Dir, 128<<10)
 		if !p.Running() {
 			p.Start()
 		}
@@ -191,7 +191,7 @@ func TestFullSnapshotDiskDoesNotBlockWrites(t *testing.T) {
 	c.WaitReady()
 	f.checkWrites()
 
-	disks.Grow(directory, 64<<10)
+	disks.Resize(directory, 64<<10)
 	harness.Eventually(t, "a snapshot of all data", func() error {
 		var s struct {
 			Snapshot struct{ Index, Bytes int64 }

@@ -39,10 +39,10 @@ type unit struct {
 // from that image instead.
 func startHosts(t *testing.T, programs string) *hosts {
 	t.Helper()
-	if _, err := harness.Find("nft"); err != nil {
+	if _, err := harness.LookPath("nft"); err != nil {
 		harness.Skip(t, err)
 	}
-	h := &hosts{t: t, units: make(map[string]*unit), all: harness.Hosts(t, os.Getenv("DENGINE_TEST_ROOT"), map[string]string{
+	h := &hosts{t: t, units: make(map[string]*unit), all: harness.StartHosts(t, os.Getenv("DENGINE_TEST_ROOT"), map[string]string{
 		"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3", "n4": "10.0.0.4", "lb": "10.0.0.9", "desk": "10.0.0.99",
 	})}
 

@@ -13,7 +13,7 @@ import (
 // The test replaces etcdctl with output recorded from etcd 3.4, so etcd need not be installed.
 func TestImportFromEtcd(t *testing.T) {
 	t.Parallel()
-	if _, err := harness.Find("jq"); err != nil {
+	if _, err := harness.LookPath("jq"); err != nil {
 		harness.Skip(t, err)
 	}
 	export, err := os.ReadFile("testdata/etcdctl-get.json")

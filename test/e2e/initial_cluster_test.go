@@ -15,7 +15,7 @@ func TestSameCommandOnEveryHostFormsCluster(t *testing.T) {
 	t.Parallel()
 	// The host named "other" has to identify itself by IP address.
 	addrs := map[string]string{"d-0": "10.0.0.1", "d-1": "10.0.0.2", "other": "10.0.0.3", "d-3": "10.0.0.4"}
-	h := &hosts{t: t, all: harness.Hosts(t, "", addrs)}
+	h := &hosts{t: t, all: harness.StartHosts(t, "", addrs)}
 	h.writeFileOnAll("/etc/hosts", "10.0.0.1 d-0.nodes\n10.0.0.2 d-1.nodes\n10.0.0.3 d-2.nodes\n10.0.0.4 d-3.nodes\n")
 
 	program, err := os.ReadFile(harness.Programs(t) + "/dengine-node")

@@ -25,21 +25,21 @@ func startLoad(c *harness.Cluster, frontend string, readers int) *workload {
 
 func startWorkload(c *harness.Cluster, frontend string, p load.Profile) *workload {
 	w := &workload{load.Start(frontend, c.TLS, p), c}
-	c.T.Cleanup(w.End)
+	c.T.Cleanup(w.StopClients)
 	return w
 }
 
 // waitForWrites waits until n more writes have been acknowledged.
 func (w *workload) waitForWrites(n int) {
 	w.c.T.Helper()
-	failover.AwaitWrites(w.c.T, w.Load, n)
+	failover.WaitForWrites(w.c.T, w.Load, n)
 }
 
 // checkWrites stops the workload and verifies that every running node has all acknowledged writes
 // and applied none of them twice.
 func (w *workload) checkWrites() {
 	w.c.T.Helper()
-	w.End()
+	w.StopClients()
 	if found := failover.CheckNodes(w.Load, w.c); len(found) > 0 {
 		w.c.T.Errorf("found lost or duplicated writes: %+v", found)
 	}
@@ -56,7 +56,7 @@ var (
 // kernel closes a dying process's connections one at a time, so a writer can reach it twice.
 func (w *workload) checkFailures(failedNodes int) {
 	w.c.T.Helper()
-	w.End()
+	w.StopClients()
 	stats := w.Total()
 
 	if failed := stats.Writes - stats.Acked; stats.Unknown != failed {

@@ -20,7 +20,7 @@ func stopCleanly(t *testing.T, p *harness.Process) {
 }
 
 // matchStatus returns an error unless resp has the wanted status code.
-func matchStatus(resp harness.Answer, want int) error {
+func matchStatus(resp harness.Response, want int) error {
 	if resp.Status != want {
 		return fmt.Errorf("status = %d, want %d; body: %.200s", resp.Status, want, resp.Body)
 	}
@@ -28,7 +28,7 @@ func matchStatus(resp harness.Answer, want int) error {
 }
 
 // wantOutcome checks a failed write's status code and Dengine-Outcome header.
-func wantOutcome(t *testing.T, desc string, resp harness.Answer, status int, outcome string) {
+func wantOutcome(t *testing.T, desc string, resp harness.Response, status int, outcome string) {
 	t.Helper()
 	if err := matchStatus(resp, status); err != nil {
 		t.Errorf("%s: %v", desc, err)

@@ -261,7 +261,7 @@ tests:
 // incidents. Each fault must fire the expected alerts, and a rolling restart must fire none.
 func TestAlertsFireOnRecordedIncidents(t *testing.T) {
 	t.Parallel()
-	promtool, err := harness.Find("promtool")
+	promtool, err := harness.LookPath("promtool")
 	if err != nil {
 		harness.Skip(t, err)
 	}
@@ -323,7 +323,7 @@ tests:
 
 func TestDashboardTilesHaveValuesWithoutLeaderOrTraffic(t *testing.T) {
 	t.Parallel()
-	promtool, err := harness.Find("promtool")
+	promtool, err := harness.LookPath("promtool")
 	if err != nil {
 		harness.Skip(t, err)
 	}

@@ -71,7 +71,7 @@ func TestSampleConfigsAreConsistent(t *testing.T) {
 func TestCheckFlagPrintsSettingsAndSources(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-node"), "--config", "testdata/n1.toml", "--check")
-	cmd.Dir, cmd.Env = filepath.Dir(testdata), harness.QuietEnv(t.TempDir())
+	cmd.Dir, cmd.Env = filepath.Dir(testdata), harness.CleanEnv(t.TempDir())
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 

@@ -26,7 +26,7 @@ func TestBashCompletesCommandsAndFlags(t *testing.T) {
 		words := strings.Fields(c.input)
 		script := `source <("$1" completion bash); COMP_WORDS=("${@:2}"); COMP_CWORD=$(($# - 2)); "_$1"; echo "${COMPREPLY[@]}"`
 		cmd := exec.Command("bash", append([]string{"-c", script, "bash", words[0]}, words...)...)
-		cmd.Env = append(harness.QuietEnv(t.TempDir()), "PATH="+programs+":"+os.Getenv("PATH"))
+		cmd.Env = append(harness.CleanEnv(t.TempDir()), "PATH="+programs+":"+os.Getenv("PATH"))
 
 		if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.want {
 			t.Errorf("completion for %q = %q, %v; want %q", c.input, out, err, c.want)
@@ -86,7 +86,7 @@ func TestComposeSettingsAreRecognised(t *testing.T) {
 	for name, s := range file.Services {
 		program := s.Command[0]
 		cmd := exec.Command(filepath.Join(harness.Programs(t), program), "--check")
-		cmd.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_DATA_DIR=/data") // normally set by the image
+		cmd.Env = append(harness.CleanEnv(t.TempDir()), "DENGINE_DATA_DIR=/data") // normally set by the image
 		for key, value := range s.Environment {
 			cmd.Env = append(cmd.Env, key+"="+value)
 		}
@@ -118,7 +118,7 @@ func TestKubernetesSettingsAreRecognised(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	env := append(harness.QuietEnv(t.TempDir()), "DENGINE_ID=dengine-0") // normally taken from the pod's hostname
+	env := append(harness.CleanEnv(t.TempDir()), "DENGINE_ID=dengine-0") // normally taken from the pod's hostname
 	for name, value := range configMap.Data {
 		env = append(env, name+"="+value)
 	}

@@ -16,7 +16,7 @@ import (
 
 // A proxyConfig describes a sample configuration for a third-party proxy.
 type proxyConfig struct {
-	failover.Front
+	failover.Frontend
 
 	// tuned is true if the proxy reports a write's outcome in its own error responses, retries
 	// reads and sends all other methods to the leader. The plain configuration does none of these.
@@ -37,38 +37,38 @@ type proxyConfig struct {
 
 var proxyConfigs = []proxyConfig{
 	{
-		Front: failover.Front{
-			Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg",
-			Run: []string{"-f", "FILE"},
+		Frontend: failover.Frontend{
+			Name: "haproxy-plain", Program: "haproxy", ConfigFile: "testdata/haproxy.cfg",
+			Args: []string{"-f", "FILE"},
 		},
 		closesClients: true,
 	},
 	{
-		Front: failover.Front{
-			Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg",
-			Run: []string{"-f", "FILE"},
+		Frontend: failover.Frontend{
+			Name: "haproxy-best", Program: "haproxy", ConfigFile: "deploy/proxies/haproxy.cfg",
+			Args: []string{"-f", "FILE"},
 		},
 		retriesWrites: true,
 		hidesMembers:  true,
 	},
 	{
-		Front: failover.Front{
-			Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf",
-			Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"},
+		Frontend: failover.Frontend{
+			Name: "nginx", Program: "nginx", ConfigFile: "deploy/proxies/nginx.conf",
+			Args: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"},
 		},
 		tuned: true,
 	},
 	{
-		Front: failover.Front{
-			Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile",
-			Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
+		Frontend: failover.Frontend{
+			Name: "caddy", Program: "caddy", ConfigFile: "deploy/proxies/Caddyfile",
+			Args: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
 		tuned: true,
 	},
 	{
-		Front: failover.Front{
-			Name: "envoy", Program: "envoy", File: "deploy/proxies/envoy.yaml",
-			Run: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"},
+		Frontend: failover.Frontend{
+			Name: "envoy", Program: "envoy", ConfigFile: "deploy/proxies/envoy.yaml",
+			Args: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"},
 		},
 		tuned: true,
 	},
@@ -77,7 +77,7 @@ var proxyConfigs = []proxyConfig{
 // skipIfMissing skips the test unless the proxy is installed.
 func (pc proxyConfig) skipIfMissing(t *testing.T) {
 	t.Helper()
-	if _, err := harness.Find(pc.Program); err != nil {
+	if _, err := harness.LookPath(pc.Program); err != nil {
 		harness.Skip(t, pc.Program, "is not in PATH; .ci/install installs every proxy except Envoy")
 	}
 }
@@ -135,7 +135,7 @@ func TestSampleConfigsFormCluster(t *testing.T) {
 		if err := os.WriteFile(file, failover.WithPorts(text, c, p.HTTP), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		harness.Foreign(t, dir, filepath.Join(harness.Programs(t), "dengine-node"), []string{"--config", file})
+		harness.StartProcess(t, dir, filepath.Join(harness.Programs(t), "dengine-node"), []string{"--config", file})
 	}
 
 	harness.Eventually(t, "one primary and two replicas", func() error {
@@ -158,7 +158,7 @@ func TestSampleConfigsFormCluster(t *testing.T) {
 	})
 
 	harness.Eventually(t, "a node to accept a write", func() error {
-		var last harness.Answer
+		var last harness.Response
 		for _, p := range c.Nodes { // only the leader will accept it
 			if last = c.Do(http.MethodPut, "http://"+p.HTTP+"/kv/username", "alice"); last.Status == http.StatusOK {
 				return nil

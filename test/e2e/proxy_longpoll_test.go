@@ -52,7 +52,7 @@ func checkLongPollTimeouts(t *testing.T, proxy proxyConfig) {
 	waitForResponse(c, http.MethodGet, frontend+"/ready", "", http.StatusOK, "")
 
 	// Without keep-alive, the client never retries a request itself.
-	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	var requests sync.WaitGroup
 	for _, read := range reads {
 		requests.Go(func() {

@@ -25,8 +25,8 @@ func checkWritesNotRetried(t *testing.T, proxy proxyConfig) {
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	nodes := startFakeNodes(t, c)
 	frontend := "http://" + proxy.Start(t, c, repoRoot)
-	noKeepAlive := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
-	keepAlive := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{}}
+	noKeepAlive := &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	keepAlive := &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{}}
 	defer keepAlive.CloseIdleConnections()
 
 	for _, client := range []*http.Client{noKeepAlive, keepAlive} {
@@ -54,14 +54,14 @@ func checkWritesRetriedSafely(t *testing.T, proxy proxyConfig) {
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	nodes := startFakeNodes(t, c)
 
-	text, err := os.ReadFile(filepath.Join(repoRoot, proxy.File))
+	text, err := os.ReadFile(filepath.Join(repoRoot, proxy.ConfigFile))
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	proxy.File = "few-keys.cfg"
+	proxy.ConfigFile = "few-keys.cfg"
 	text = bytes.Replace(text, []byte("lt 8000"), []byte("lt 1"), 1)
-	if err := os.WriteFile(filepath.Join(dir, proxy.File), text, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, proxy.ConfigFile), text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	url := "http://" + proxy.Start(t, c, dir) + "/kv/x"

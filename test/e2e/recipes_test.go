@@ -52,7 +52,7 @@ func TestRecipesSurviveFailover(t *testing.T) {
 		title, _, _ := strings.Cut(text, "\n")
 		t.Run(title, func(t *testing.T) {
 			t.Parallel()
-			if _, err := harness.Find("python3"); err != nil {
+			if _, err := harness.LookPath("python3"); err != nil {
 				harness.Skip(t, err)
 			}
 

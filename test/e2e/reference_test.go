@@ -75,7 +75,7 @@ func describe(t *testing.T, program string) (doc settings.CommandDoc) {
 func output(t *testing.T, program string, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command(filepath.Join(harness.Programs(t), program), args...)
-	cmd.Env = harness.QuietEnv(t.TempDir())
+	cmd.Env = harness.CleanEnv(t.TempDir())
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("%s %s: %v", program, args, err)
@@ -295,7 +295,7 @@ func startTCPBalancer(t *testing.T, c *harness.Cluster) string {
 	listen, admin := addresses[0], addresses[1]
 	leader := c.Leader()
 	args := []string{"--tcp", "--listen", listen, "--admin-listen", admin, "http=" + leader.HTTP + ",health=" + leader.Health}
-	harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
+	harness.StartProcess(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
 
 	harness.Until(t, "a closed connection", func() bool {
 		if conn, err := net.Dial("tcp", listen); err == nil {

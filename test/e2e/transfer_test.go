@@ -20,7 +20,7 @@ func TestLeaderShutsDownWithoutMajority(t *testing.T) {
 		pause(t, p)
 	}
 
-	response := make(chan harness.Answer, 1)
+	response := make(chan harness.Response, 1)
 	go func() {
 		resp, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
 		if err != nil {
@@ -45,13 +45,13 @@ func TestShutdownCommitsInFlightWritesBeforeTransfer(t *testing.T) {
 	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, Faults: true, NodeArgs: stableLeaderArgs})
 	leader := c.Leader()
 	for _, p := range c.Followers()[1:] {
-		p.Fault("slow 50ms")
+		p.InjectFault("slow 50ms")
 	}
 
 	w := startWorkload(c, leader.HTTP, load.Profile{Writers: numWriters}) // unthrottled, to keep writes in flight
 	w.waitForWrites(100)
 	stopCleanly(t, leader)
-	w.End()
+	w.StopClients()
 
 	rejected := 0
 	for reason, n := range w.Total().Reasons {

@@ -36,7 +36,7 @@ func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 	if m == nil {
 		t.Fatalf("partition leader printed %q, want the isolated node's name and address", out)
 	}
-	u.AwaitLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d is the leader|no leader yet)`)
+	u.WaitForLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d is the leader|no leader yet)`)
 
 	harness.Eventually(t, "the isolated node to report no_leader", func() error {
 		if got := u.sh("curl -s -m 5 " + m[2] + "/kv/username || true"); !strings.Contains(got, "no_leader") {
@@ -60,7 +60,7 @@ func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 	})
 
 	u.run("kill leader")
-	u.AwaitLine(`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`)
+	u.WaitForLine(`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`)
 	harness.Eventually(t, "the load to report the killed leader", func() error {
 		if !strings.Contains(loadOutput.String(), "killed (SIGKILL)") {
 			return fmt.Errorf("%s", loadOutput.String())

@@ -33,7 +33,7 @@ func (u upCluster) restart(args ...string) {
 	u.t.Helper()
 	u.Down()
 	u.Start(append(args, stableLeaderUpArgs...)...)
-	u.AwaitReady()
+	u.WaitReady()
 }
 
 // runExample runs one of the example commands that dengine-up prints at startup.
@@ -109,10 +109,10 @@ func TestUpChangesMembership(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	u.AwaitLine("n3 may join the cluster")
+	u.WaitForLine("n3 may join the cluster")
 	_ = cmd.Process.Signal(os.Interrupt)
 	_ = cmd.Wait() // fails unless the change finished before the signal
-	u.AwaitLine("n3 has caught up and is now a voter")
+	u.WaitForLine("n3 has caught up and is now a voter")
 	u.waitForOutput("status", "4 of 4 voters running, 3 needed for a majority")
 
 	u.run("pause n1") // dengine-up tries n1 first, so it will have to fall back

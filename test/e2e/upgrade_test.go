@@ -29,7 +29,7 @@ func TestRollingUpgrade(t *testing.T) {
 		NodeArgs: stableLeaderArgs,
 		Guests:   []string{"n4"},
 	})
-	w := startLoad(c, c.Front, 0)
+	w := startLoad(c, c.Frontend, 0)
 
 	for i, p := range c.Nodes {
 		for _, leader := range []*harness.Process{c.Nodes[0], c.Nodes[2]} {
@@ -48,7 +48,7 @@ func TestRollingUpgrade(t *testing.T) {
 	// The older version can no longer read the data, so it can neither join nor restart as an
 	// existing member.
 	joiner, member := c.Guests[0], c.Followers()[0]
-	joiner.Settings("n4", append(c.Known(), joiner.Known)...)
+	joiner.Configure("n4", append(c.Advertised(), joiner.Advertised)...)
 	joiner.Setenv(olderVersion)
 	joiner.Start()
 	harness.Eventually(t, "n4 to be rejected", func() error {
@@ -89,7 +89,7 @@ func waitForVoter(c *harness.Cluster, p *harness.Process) {
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" to become a voter", func() error {
 		var m healthcheck.Membership
-		if err := c.Ask(c.Leader(), healthcheck.PathMembers, harness.Patience, &m); err != nil {
+		if err := c.GetJSON(c.Leader(), healthcheck.PathMembers, harness.WaitTimeout, &m); err != nil {
 			return err
 		}
 
@@ -113,7 +113,7 @@ func transferLeadership(c *harness.Cluster, to *harness.Process) {
 		if c.Leader() == to {
 			return nil
 		}
-		err := admin.At(to.Dir, nil).Transfer(c.T.(*testing.T).Context(), to.Name, nil)
+		err := admin.NewClient(to.Dir, nil).Transfer(c.T.(*testing.T).Context(), to.Name, nil)
 		return errors.Join(errors.New("transfer requested but not yet confirmed"), err)
 	})
 }
@@ -128,7 +128,7 @@ func checkAddRejected(c *harness.Cluster, older []*harness.Process) {
 	}
 
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
-		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
+		err := admin.NewClient(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
 		var adminErr *admin.Error
 		if !errors.As(err, &adminErr) {
 			c.T.Fatalf("Add(n4) = %v, want it rejected because %q", err, names)

@@ -174,7 +174,7 @@ func startWatchers(t *testing.T, c *harness.Cluster, python string, count int) *
 	}
 
 	nodes := []string{c.Nodes[0].HTTP, c.Nodes[1].HTTP, c.Nodes[2].HTTP}
-	choices := [][]string{{c.Front}, nodes, nodes[:1], nodes[1:2], nodes[2:]}
+	choices := [][]string{{c.Frontend}, nodes, nodes[:1], nodes[1:2], nodes[2:]}
 	pythonURLs := map[int][]string{}
 	for watcher := range count {
 		urls := choices[watcher%len(choices)]
@@ -244,7 +244,7 @@ func restoreBackup(t *testing.T, c *harness.Cluster) {
 // every ten watchers.
 func TestWatchersSeeOnlyRealStates(t *testing.T) {
 	t.Parallel()
-	python, err := harness.Find("python3")
+	python, err := harness.LookPath("python3")
 	if err != nil {
 		harness.Skip(t, err)
 	}
@@ -257,7 +257,7 @@ func TestWatchersSeeOnlyRealStates(t *testing.T) {
 		"--log-store", "bolt",
 		"--snapshot-threshold", "20", "--snapshot-interval", "200ms", "--trailing-logs", "20",
 	}})
-	writer, err := client.New(client.Config{URLs: []string{c.Front}, Timeout: harness.Patience})
+	writer, err := client.New(client.Config{URLs: []string{c.Frontend}, Timeout: harness.WaitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -324,7 +324,7 @@ func TestWatchersSeeOnlyRealStates(t *testing.T) {
 // logStatus returns a node's first and last log index, or zeros if the node does not respond.
 func logStatus(c *harness.Cluster, p *harness.Process) (log struct{ First, Last uint64 }) {
 	status := struct{ Log any }{&log}
-	_ = c.Ask(p, "/status", harness.Patience, &status)
+	_ = c.GetJSON(p, "/status", harness.WaitTimeout, &status)
 	return log
 }
 

@@ -42,7 +42,7 @@ func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.outcomes[n] = noretry.OutcomeOf(resp, err)
+	b.outcomes[n] = noretry.Classify(resp, err)
 	return resp, err
 }
 
@@ -75,7 +75,7 @@ func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
 // reported outcome. The load must be stopped first.
 func (b *bank) check(c *harness.Cluster) (violations []load.Violation) {
 	c.T.Helper()
-	c.WaitSame()
+	c.WaitConverged()
 	receipts := c.Items(c.Leader(), receiptPrefix)
 
 	for n, outcome := range b.outcomes {
@@ -91,7 +91,7 @@ func (b *bank) check(c *harness.Cluster) (violations []load.Violation) {
 		if writes := receipts[key].Writes; writes < minWrites || writes > maxWrites {
 			violations = append(violations, load.Violation{
 				Key: key, Acked: uint64(minWrites), Writes: uint64(writes),
-				Lost: max(minWrites-writes, 0), Doubled: max(writes-maxWrites, 0),
+				Lost: max(minWrites-writes, 0), Duplicated: max(writes-maxWrites, 0),
 			})
 		}
 	}

@@ -69,7 +69,7 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	}
 
 	e := &etcd{t: t}
-	if s.Fault.Needs.Relays {
+	if s.Fault.Options.Relays {
 		e.net = relay.New(func(string) bool { return false }) // faults that use relays never kill a member
 		e.net.ReadCaller = etcdCallers(peerPorts)
 		t.Cleanup(e.net.Close)
@@ -84,7 +84,7 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 			"--client", clientListen, "--peer", peerListen, "--advertise-peer", peerPorts[i], "--cluster", strings.Join(initial, ","),
 			"--log-level", "error", // otherwise every slow request logs several lines
 		}
-		p := harness.Foreign(t, dir, program, append(args, s.Front.NodeArgs...))
+		p := harness.StartProcess(t, dir, program, append(args, s.Frontend.NodeArgs...))
 		t.Cleanup(p.Kill) // on SIGTERM, the last leader would spend seconds trying to hand over
 		p.Name = name
 		p.HTTP = clientListen
@@ -93,7 +93,7 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	e.leader()
 
 	addr := harness.FreePorts(t, 1)[0]
-	harness.Foreign(t, dir, program, []string{"etcd-client", "--listen", addr, "--endpoints", strings.Join(clientPorts, ",")})
+	harness.StartProcess(t, dir, program, []string{"etcd-client", "--listen", addr, "--endpoints", strings.Join(clientPorts, ",")})
 	return e, target{addr: addr, dir: dir}
 }
 
@@ -220,7 +220,7 @@ func callEtcd(p *harness.Process, path string, request, response any) error {
 		return err
 	}
 
-	client := noretry.Client{Addr: p.HTTP, Timeout: harness.Patience}
+	client := noretry.Client{Addr: p.HTTP, Timeout: harness.WaitTimeout}
 	defer client.Close()
 	resp, err := client.Do(http.MethodPost, path, body)
 	if err != nil {

@@ -42,7 +42,7 @@ func TestTableShowsSlowestSyncDuringLongestStall(t *testing.T) {
 	}
 
 	var out strings.Builder
-	if err := WriteTable(&out, []Row{newRow(Setup{}, attempts, load.Figures{}, nil)}); err != nil {
+	if err := WriteTable(&out, []Row{newRow(Setup{}, attempts, load.Stats{}, nil)}); err != nil {
 		t.Fatal(err)
 	}
 

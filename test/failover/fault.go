@@ -18,8 +18,8 @@ type Fault struct {
 	Limit       Limit
 	Scope       Scope
 	Optional    bool            // only measured when requested by name
-	Needs       harness.Options // cluster options; if Bank is set, the load uses the bank's routes
-	Lasts       time.Duration   // time between Inject and Heal
+	Options     harness.Options // cluster options; if Bank is set, the load uses the bank's routes
+	Duration    time.Duration   // time between Inject and Heal
 
 	// MeasureFromHeal excludes the time before Heal is called from the stall. It is for faults that
 	// take down a majority.
@@ -62,49 +62,49 @@ func Faults() []Fault {
 	unresponsiveLimit := Limit{P50: 400 * time.Millisecond, Max: time.Second}
 	return append([]Fault{
 		{
-			Name: Control, Description: "control, no fault", Attempts: 20, Scope: AllFrontends, Lasts: downtime,
+			Name: Control, Description: "control, no fault", Attempts: 20, Scope: AllFrontends, Duration: downtime,
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
-			Name: "kill-leader", Description: "SIGKILL of the leader", Attempts: 50, Scope: AllFrontends, Lasts: downtime,
+			Name: "kill-leader", Description: "SIGKILL of the leader", Attempts: 50, Scope: AllFrontends, Duration: downtime,
 			Limit:  Limit{P50: 40 * time.Millisecond, Max: 250 * time.Millisecond},
 			Victim: (*harness.Cluster).Leader, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "kill-bank", Description: "SIGKILL of the leader, routes of a bank", Attempts: 20, Scope: AllProxies, Lasts: downtime,
-			Needs:  harness.Options{Bank: true},
-			Victim: (*harness.Cluster).Leader, Inject: kill, Heal: restart,
+			Name: "kill-bank", Description: "SIGKILL of the leader, routes of a bank", Attempts: 20, Scope: AllProxies, Duration: downtime,
+			Options: harness.Options{Bank: true},
+			Victim:  (*harness.Cluster).Leader, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "term-leader", Description: "SIGTERM of the leader", Attempts: 50, Scope: AllFrontends, Lasts: downtime,
+			Name: "term-leader", Description: "SIGTERM of the leader", Attempts: 50, Scope: AllFrontends, Duration: downtime,
 			Limit:  Limit{P50: 20 * time.Millisecond, Max: 150 * time.Millisecond},
 			Victim: (*harness.Cluster).Leader, Inject: terminate, Heal: restart,
 		},
 		{
 			Name: "stop-leader", Description: "SIGSTOP of the leader, SIGCONT after 10 s",
-			Attempts: 20, Scope: AllFrontends, Lasts: 10 * time.Second,
+			Attempts: 20, Scope: AllFrontends, Duration: 10 * time.Second,
 			Limit:  unresponsiveLimit,
 			Victim: (*harness.Cluster).Leader, Inject: signal(syscall.SIGSTOP), Heal: resume,
 		},
 		{
 			Name: "dead-host", Description: "the leader's host dies, and is back after 10 s",
-			Attempts: 10, Scope: AllFrontends, Lasts: 10 * time.Second,
+			Attempts: 10, Scope: AllFrontends, Duration: 10 * time.Second,
 			Limit:  unresponsiveLimit,
 			Victim: (*harness.Cluster).Leader, Inject: killHost, Heal: restart,
 		},
 		{
-			Name: "kill-follower", Description: "SIGKILL of a follower", Attempts: 20, Scope: AllProxies, Lasts: downtime,
+			Name: "kill-follower", Description: "SIGKILL of a follower", Attempts: 20, Scope: AllProxies, Duration: downtime,
 			Limit:  Limit{AboveControl: 50 * time.Millisecond},
 			Victim: follower, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "restart-leader", Description: "the leader restarts while another node is down", Attempts: 20, Lasts: downtime,
+			Name: "restart-leader", Description: "the leader restarts while another node is down", Attempts: 20, Duration: downtime,
 			Limit:  Limit{P50: majorityLimit},
 			Victim: (*harness.Cluster).Leader, Inject: restartWithFollowerDown, Heal: startAll,
 		},
 		{
 			Name: "majority-returns", Description: "a majority returns after the leader and a follower were killed",
-			Attempts: 20, Lasts: 2 * downtime, MeasureFromHeal: true,
+			Attempts: 20, Duration: 2 * downtime, MeasureFromHeal: true,
 			Limit:  Limit{P50: majorityLimit},
 			Victim: (*harness.Cluster).Leader, Inject: killMajority, Heal: startOneByOne,
 		},
@@ -115,23 +115,23 @@ func Faults() []Fault {
 		},
 		{
 			Name: "grow", Description: "members added and removed: 1, 3, 5, 7 and 3 nodes", Attempts: 3,
-			Limit: Limit{P50: 150 * time.Millisecond}, Needs: harness.Options{Nodes: 1},
+			Limit: Limit{P50: 150 * time.Millisecond}, Options: harness.Options{Nodes: 1},
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{
 			Name: "cut-leader", Description: "leader cut off from followers and clients for 5 s",
-			Attempts: 10, Scope: AllFrontends, Lasts: 5 * time.Second,
-			Limit: unresponsiveLimit, Needs: harness.Options{Relays: true},
+			Attempts: 10, Scope: AllFrontends, Duration: 5 * time.Second,
+			Limit: unresponsiveLimit, Options: harness.Options{Relays: true},
 			Victim: (*harness.Cluster).Leader, Inject: isolate, Heal: reconnect,
 		},
 		{
-			Name: "disk-error", Description: "leader's log disk returns errors", Attempts: 10, Lasts: downtime,
-			Limit: Limit{P50: 100 * time.Millisecond, Max: time.Second}, Needs: harness.Options{Faults: true},
+			Name: "disk-error", Description: "leader's log disk returns errors", Attempts: 10, Duration: downtime,
+			Limit: Limit{P50: 100 * time.Millisecond, Max: time.Second}, Options: harness.Options{Faults: true},
 			Victim: (*harness.Cluster).Leader, Inject: failDisk, Heal: replaceDisk,
 		},
 		{
-			Name: "disk-hang", Description: "leader's log disk hangs, answers after 10 s", Attempts: 10, Lasts: 10 * time.Second,
-			Limit: Limit{P50: 2500 * time.Millisecond, Max: 4 * time.Second}, Needs: harness.Options{Faults: true},
+			Name: "disk-hang", Description: "leader's log disk hangs, answers after 10 s", Attempts: 10, Duration: 10 * time.Second,
+			Limit: Limit{P50: 2500 * time.Millisecond, Max: 4 * time.Second}, Options: harness.Options{Faults: true},
 			Victim: (*harness.Cluster).Leader, Inject: hangDisk, Heal: resumeDisk,
 		},
 	}, optionalFaults()...)
@@ -142,22 +142,22 @@ func optionalFaults() []Fault {
 	return []Fault{
 		{
 			Name: "mute-leader", Description: "SIGKILL of a leader that has applied writes and sent no responses",
-			Attempts: 10, Lasts: downtime, Optional: true,
-			Needs:  harness.Options{Relays: true, Faults: true},
-			Victim: (*harness.Cluster).Leader, Inject: muteAndKill, Heal: restart,
+			Attempts: 10, Duration: downtime, Optional: true,
+			Options: harness.Options{Relays: true, Faults: true},
+			Victim:  (*harness.Cluster).Leader, Inject: muteAndKill, Heal: restart,
 		},
 		{
 			Name: "million-keys", Description: "control for backup: no fault, a million keys",
-			Attempts: 5, Lasts: 5 * time.Second, Optional: true,
-			Needs:  harness.Options{Keys: 1_000_000},
-			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
+			Attempts: 5, Duration: 5 * time.Second, Optional: true,
+			Options: harness.Options{Keys: 1_000_000},
+			Inject:  func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
 			Name: "backup", Description: "backup of a million keys from the leader to the disk of its log", Attempts: 5, Optional: true,
-			Needs:  harness.Options{Keys: 1_000_000},
-			Victim: (*harness.Cluster).Leader,
-			Inject: func(_ *harness.Cluster, p *harness.Process) { p.Backup() },
-			Heal:   func(*harness.Cluster, *harness.Process) {},
+			Options: harness.Options{Keys: 1_000_000},
+			Victim:  (*harness.Cluster).Leader,
+			Inject:  func(_ *harness.Cluster, p *harness.Process) { p.Backup() },
+			Heal:    func(*harness.Cluster, *harness.Process) {},
 		},
 	}
 }
@@ -260,7 +260,7 @@ func resize(sizes ...int) func(*harness.Cluster, *harness.Process) {
 	}
 }
 
-func isolate(c *harness.Cluster, p *harness.Process) { c.Net.Sever(c.Net.Around(p.Name)...) }
+func isolate(c *harness.Cluster, p *harness.Process) { c.Net.Sever(c.Net.NodeLinks(p.Name)...) }
 
 func reconnect(c *harness.Cluster, p *harness.Process) {
 	waitForNewLeader(c, p)
@@ -281,7 +281,7 @@ func waitForNewLeader(c *harness.Cluster, p *harness.Process) {
 
 // failDisk makes p's disk return errors and checks that p exits with status 1.
 func failDisk(c *harness.Cluster, p *harness.Process) {
-	p.Fault("error")
+	p.InjectFault("error")
 	harness.Eventually(c.T, p.Name+" to exit after the disk failure", func() error {
 		if p.Running() {
 			return errors.New("still running")
@@ -298,7 +298,7 @@ func replaceDisk(c *harness.Cluster, p *harness.Process) {
 	restart(c, p)
 }
 
-func hangDisk(_ *harness.Cluster, p *harness.Process) { p.Fault("hang") }
+func hangDisk(_ *harness.Cluster, p *harness.Process) { p.InjectFault("hang") }
 
 func resumeDisk(c *harness.Cluster, p *harness.Process) {
 	waitForNewLeader(c, p)

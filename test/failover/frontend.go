@@ -13,7 +13,7 @@ import (
 
 // A Frontend describes how clients reach a cluster: through dengine-lb, through a third-party
 // proxy, directly, or through etcd's client in the case of an etcd cluster.
-type Front struct {
+type Frontend struct {
 	Name        string
 	Description string
 	Label       string // short description, for charts
@@ -22,8 +22,8 @@ type Front struct {
 	// the config file and DIR with a writable directory.
 	Program     string
 	VersionArgs []string // arguments that print the version
-	File        string   // relative to the repository root
-	Run         []string
+	ConfigFile  string   // relative to the repository root
+	Args        []string
 
 	NodeArgs []string // extra flags for every cluster member
 	TLS      bool     // use TLS on all connections, including from clients
@@ -32,25 +32,25 @@ type Front struct {
 }
 
 // Frontends returns the frontends that "make failover" measures, starting with dengine-lb.
-func Fronts() []Front {
-	return []Front{
+func Frontends() []Frontend {
+	return []Frontend{
 		{Name: "dengine", Description: "dengine-lb", Label: "dengine-lb"},
 		{Name: "dengine-tls", Description: "dengine-lb, TLS on all connections", Label: "dengine-lb with TLS", TLS: true},
 		{Name: "dengine-node", Description: "a follower, without a balancer", Label: "a follower, no balancer", Direct: true},
 		{
 			Name: "haproxy-best", Description: "HAProxy, our best configuration", Label: "HAProxy, best",
 			Program: "haproxy", VersionArgs: []string{"-v"},
-			File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"},
+			ConfigFile: "deploy/proxies/haproxy.cfg", Args: []string{"-f", "FILE"},
 		},
 		{
 			Name: "haproxy-plain", Description: "HAProxy, plain configuration", Label: "HAProxy, plain",
 			Program: "haproxy", VersionArgs: []string{"-v"},
-			File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"},
+			ConfigFile: "testdata/haproxy.cfg", Args: []string{"-f", "FILE"},
 		},
 		{
 			Name: "caddy", Description: "Caddy, lb_try_duration", Label: "Caddy",
 			Program: "caddy", VersionArgs: []string{"version"},
-			File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
+			ConfigFile: "deploy/proxies/Caddyfile", Args: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
 		{Name: "etcd", Description: "etcd and its client", Label: "etcd", IsEtcd: true},
 		// By default, both systems wait up to a second for an unresponsive leader. The next two
@@ -68,15 +68,15 @@ func Fronts() []Front {
 }
 
 // ThirdParty reports whether f is etcd or a third-party proxy.
-func (f Front) ThirdParty() bool { return f.Program != "" || f.IsEtcd }
+func (f Frontend) ThirdParty() bool { return f.Program != "" || f.IsEtcd }
 
 // IsProxy reports whether f is a proxy for dengine nodes that use the default timeouts.
-func (f Front) IsProxy() bool { return !f.Direct && !f.IsEtcd && f.NodeArgs == nil }
+func (f Frontend) IsProxy() bool { return !f.Direct && !f.IsEtcd && f.NodeArgs == nil }
 
 // Supports reports whether fault should be measured with this frontend.
-func (f Front) Supports(fault Fault) bool {
+func (f Frontend) Supports(fault Fault) bool {
 	switch {
-	case f.TLS && fault.Needs.Relays: // see harness.Options.Relays
+	case f.TLS && fault.Options.Relays: // see harness.Options.Relays
 		return false
 	case !f.IsProxy():
 		return fault.Scope >= AllFrontends
@@ -88,7 +88,7 @@ func (f Front) Supports(fault Fault) bool {
 
 // Version returns the version of a third-party frontend, or an error if it is not installed. It
 // returns "" for dengine. root is the repository root.
-func (f Front) Version(root string) (string, error) {
+func (f Frontend) Version(root string) (string, error) {
 	switch {
 	case f.IsEtcd:
 		return etcdVersion(root)
@@ -101,34 +101,34 @@ func (f Front) Version(root string) (string, error) {
 // Start runs a third-party proxy for the duration of the test and returns its address. The config
 // file is read from the repository at root and rewritten to use c's ports. For dengine-lb, Start
 // just returns the address of c's balancer.
-func (f Front) Start(t harness.T, c *harness.Cluster, root string) string {
+func (f Frontend) Start(t harness.T, c *harness.Cluster, root string) string {
 	t.Helper()
 	if !f.ThirdParty() {
-		return c.Front
+		return c.Frontend
 	}
 
-	path, err := harness.Find(f.Program)
+	path, err := harness.LookPath(f.Program)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	text, err := os.ReadFile(filepath.Join(root, f.File))
+	text, err := os.ReadFile(filepath.Join(root, f.ConfigFile))
 	if err != nil {
 		t.Fatal(err)
 	}
 	addr, dir := harness.FreePorts(t, 1)[0], t.TempDir()
-	file := filepath.Join(dir, filepath.Base(f.File))
+	file := filepath.Join(dir, filepath.Base(f.ConfigFile))
 	if err := os.WriteFile(file, WithPorts(text, c, addr), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
 	paths := strings.NewReplacer("FILE", file, "DIR", dir)
 	var args []string
-	for _, a := range f.Run {
+	for _, a := range f.Args {
 		args = append(args, paths.Replace(a))
 	}
-	harness.Foreign(t, dir, path, args)
-	harness.AwaitPort(t, f.Program, addr)
+	harness.StartProcess(t, dir, path, args)
+	harness.WaitForPort(t, f.Program, addr)
 	return addr
 }
 
@@ -139,9 +139,9 @@ var samplePort = regexp.MustCompile(`\b(808[0-3]|908[1-3]|1000[1-3])\b`)
 func WithPorts(text []byte, c *harness.Cluster, frontend string) []byte {
 	ports := map[string]string{"8080": port(frontend)}
 	for i, p := range c.Nodes {
-		ports[strconv.Itoa(8081+i)] = port(p.Known.HTTP)
-		ports[strconv.Itoa(9081+i)] = port(p.Known.Raft)
-		ports[strconv.Itoa(10001+i)] = port(p.Known.Health)
+		ports[strconv.Itoa(8081+i)] = port(p.Advertised.HTTP)
+		ports[strconv.Itoa(9081+i)] = port(p.Advertised.Raft)
+		ports[strconv.Itoa(10001+i)] = port(p.Advertised.Health)
 	}
 	return samplePort.ReplaceAllFunc(text, func(b []byte) []byte { return []byte(ports[string(b)]) })
 }

@@ -34,14 +34,14 @@ const (
 
 // LoadProfile returns a load with the given numbers of writes and reads per second. Each client
 // sends one request per second, so stalls shorter than that do not affect the rate.
-func Clients(writes, reads int) load.Profile {
+func LoadProfile(writes, reads int) load.Profile {
 	return load.Profile{Writers: writes, Readers: reads, Rate: writes + reads}
 }
 
 // Setup describes a measurement.
 type Setup struct {
 	Fault    Fault
-	Front    Front
+	Frontend Frontend
 	Attempts int
 	Load     load.Profile
 	Settle   time.Duration // how long to keep measuring after Heal; use SettleTime for comparable results
@@ -69,7 +69,7 @@ func Measure(t harness.T, s Setup) Row {
 	// for responses.
 	t.Cleanup(func() {
 		if l != nil {
-			l.End()
+			l.StopClients()
 		}
 	})
 
@@ -82,7 +82,7 @@ func Measure(t harness.T, s Setup) Row {
 	disk := startDiskProbe(t, tgt.dir)
 	s.Load.Service = tgt.service
 	l = load.Start(tgt.addr, tgt.tls, s.Load)
-	AwaitWrites(t, l, max(warmUpWrites, s.Load.Writers)) // readers need every writer's key to exist
+	WaitForWrites(t, l, max(warmUpWrites, s.Load.Writers)) // readers need every writer's key to exist
 
 	var attempts []attempt
 	cpu := meter.ReadMachineTime()
@@ -94,7 +94,7 @@ func Measure(t harness.T, s Setup) Row {
 	}
 	stolen := meter.ReadMachineTime().StolenSince(cpu)
 
-	l.End()
+	l.StopClients()
 	row := newRow(s, attempts, l.Total(), sys.check(l))
 	row.Stolen = math.Round(10*stolen) / 10
 	return row
@@ -111,7 +111,7 @@ func WaitForFrontend(t harness.T, addr string, tlsConfig *tls.Config) {
 	streak := 0
 	harness.Eventually(t, "writes through "+addr, func() error {
 		for ; streak < wantStreak; streak++ {
-			if resp, err := c.Do(http.MethodPut, "/kv/warm-up", nil); noretry.OutcomeOf(resp, err) != noretry.Acked {
+			if resp, err := c.Do(http.MethodPut, "/kv/warm-up", nil); noretry.Classify(resp, err) != noretry.Acked {
 				streak = 0
 				return fmt.Errorf("%s", noretry.Reason(resp, err))
 			}
@@ -121,7 +121,7 @@ func WaitForFrontend(t harness.T, addr string, tlsConfig *tls.Config) {
 }
 
 // WaitForWrites waits until n more writes have succeeded.
-func AwaitWrites(t harness.T, l *load.Load, n int) {
+func WaitForWrites(t harness.T, l *load.Load, n int) {
 	t.Helper()
 	from := l.Total().Acked
 	harness.Eventually(t, "writes to succeed", func() error {
@@ -136,7 +136,7 @@ func AwaitWrites(t harness.T, l *load.Load, n int) {
 // that l received. It returns at most one violation per key. The load must be stopped first.
 func CheckNodes(l *load.Load, c *harness.Cluster) (violations []load.Violation) {
 	c.T.Helper()
-	c.WaitSame()
+	c.WaitConverged()
 	for _, p := range c.Nodes {
 		if p.Running() {
 			violations = appendViolations(c.T, violations, l, c.Items(p, load.KeyPrefix))
@@ -165,27 +165,27 @@ func appendViolations(t harness.T, violations []load.Violation, l *load.Load, it
 // runAttempt injects and heals the fault once.
 func runAttempt(t harness.T, l *load.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
 	inject, heal := sys.prepare(f)
-	l.Second() // start a new measurement window
+	l.Sample() // start a new measurement window
 	time.Sleep(leadTime)
 	l.Burst(burstWrites)
 	inject()
-	time.Sleep(f.Lasts)
+	time.Sleep(f.Duration)
 
 	start := time.Now()
 	heal()
 	a.recovery = time.Since(start)
 	time.Sleep(settle)
 
-	window := l.Second()
+	window := l.Sample()
 	a.stall = window.Stall
-	a.sync = disk.longest(span{window.Stalled, window.Stalled.Add(window.Stall)})
-	if before := start.Sub(window.Stalled); f.MeasureFromHeal && before > 0 {
+	a.sync = disk.longest(span{window.StallStart, window.StallStart.Add(window.Stall)})
+	if before := start.Sub(window.StallStart); f.MeasureFromHeal && before > 0 {
 		a.stall -= before
 	}
 
 	exceeded := f.Limit.Max > 0 && a.stall > f.Limit.Max
 	if d, ok := sys.(*dengine); ok && exceeded && d.cluster.LB != nil {
-		logStall(t, d.cluster, window.Stalled, a.stall)
+		logStall(t, d.cluster, window.StallStart, a.stall)
 	}
 	return a
 }

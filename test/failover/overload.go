@@ -67,9 +67,9 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 		t.Logf("the idle leader uses %.1f %% of a processor", 100*usage.Servers)
 	}
 
-	l := load.Start(active.Front, nil, Clients(o.WriteRate, 10))
-	t.Cleanup(l.End)
-	AwaitWrites(t, l, warmUpWrites)
+	l := load.Start(active.Frontend, nil, LoadProfile(o.WriteRate, 10))
+	t.Cleanup(l.StopClients)
+	WaitForWrites(t, l, warmUpWrites)
 
 	clusters := []*harness.Cluster{idle, active}
 	var terms []uint64
@@ -77,7 +77,7 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 		terms = append(terms, highestTerm(c))
 	}
 
-	l.Second() // start a new measurement window
+	l.Sample() // start a new measurement window
 	start := time.Now()
 	stopLoops := o.startLoops(t)
 	t.Logf("%d loops for %v", o.Loops, o.Duration)
@@ -88,7 +88,7 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 	}
 	o.pauseLeaders(clusters, start.Add(o.Duration))
 	watchers.Wait()
-	results[1].Stall = l.Second().Stall
+	results[1].Stall = l.Sample().Stall
 	stopLoops()
 
 	for i, c := range clusters {
@@ -96,7 +96,7 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 		results[i].Flaps = countFlaps(c, start)
 		results[i].Causes = electionLogs(c, start)
 	}
-	l.End()
+	l.StopClients()
 	total := l.Total()
 	results[1].Writes, results[1].Failed = total.Writes, total.Errors
 	return results

@@ -18,7 +18,7 @@ const maxExamples = 10
 type Row struct {
 	Name     string `json:"name"`  // name of the fault
 	Fault    string `json:"fault"` // description of the fault
-	Front    string `json:"front"`
+	Frontend string `json:"front"`
 	Attempts int    `json:"attempts"`
 
 	Writes      int            `json:"writes"`
@@ -27,7 +27,7 @@ type Row struct {
 	FailedReads int            `json:"failed_reads"`
 	StaleReads  int            `json:"stale_reads"` // reads that missed a previously acknowledged write
 	Lost        int            `json:"lost"`        // acknowledged writes missing from a node
-	Doubled     int            `json:"doubled"`     // writes applied twice, or applied despite being rejected
+	Duplicated  int            `json:"doubled"`     // writes applied twice, or applied despite being rejected
 	Reasons     map[string]int `json:"reasons,omitempty"`
 	Examples    []string       `json:"examples,omitempty"` // keys with lost or duplicated writes
 
@@ -47,19 +47,19 @@ type Row struct {
 
 // Unmeasured returns a placeholder row for a measurement that could not be completed.
 func Unmeasured(s Setup, problem string) Row {
-	return Row{Name: s.Fault.Name, Fault: s.Fault.Description, Front: s.Front.Description, Problem: problem}
+	return Row{Name: s.Fault.Name, Fault: s.Fault.Description, Frontend: s.Frontend.Description, Problem: problem}
 }
 
-func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.Violation) Row {
+func newRow(s Setup, attempts []attempt, total load.Stats, violations []load.Violation) Row {
 	failed := total.Writes - total.Acked
 	r := Row{
-		Name: s.Fault.Name, Fault: s.Fault.Description, Front: s.Front.Description, Attempts: len(attempts),
+		Name: s.Fault.Name, Fault: s.Fault.Description, Frontend: s.Frontend.Description, Attempts: len(attempts),
 		Writes: total.Writes, Failed: failed, Reads: total.Requests - total.Writes, FailedReads: total.Errors - failed,
-		StaleReads: total.Stale, Reasons: total.Reasons, Slowest: ms(total.Worst.Took),
+		StaleReads: total.Stale, Reasons: total.Reasons, Slowest: ms(total.Slowest.Latency),
 	}
 
 	for i, v := range violations {
-		r.Lost, r.Doubled = r.Lost+v.Lost, r.Doubled+v.Doubled
+		r.Lost, r.Duplicated = r.Lost+v.Lost, r.Duplicated+v.Duplicated
 		if i < maxExamples {
 			r.Examples = append(r.Examples, fmt.Sprintf("%+v", v))
 		}
@@ -102,8 +102,8 @@ func (r *Row) CheckLimits(limit Limit, control *Row) {
 }
 
 // HasErrors reports whether the measurement or any request failed, or any response was incorrect.
-func (r Row) Bad() bool {
-	return r.Problem != "" || r.Failed+r.FailedReads+r.StaleReads+r.Lost+r.Doubled > 0
+func (r Row) HasErrors() bool {
+	return r.Problem != "" || r.Failed+r.FailedReads+r.StaleReads+r.Lost+r.Duplicated > 0
 }
 
 // WriteTable writes rows as a Markdown table, followed by notes.
@@ -120,7 +120,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 	out := stats.Table(header, cells)
 	for _, r := range rows {
 		for _, note := range r.notes() {
-			out += fmt.Sprintf("\n- %s, %s: %s", r.Fault, r.Front, note)
+			out += fmt.Sprintf("\n- %s, %s: %s", r.Fault, r.Frontend, note)
 		}
 	}
 	_, err := io.WriteString(w, out+"\n")
@@ -129,15 +129,15 @@ func WriteTable(w io.Writer, rows []Row) error {
 
 func (r Row) cells() []string {
 	if r.Problem != "" {
-		return append([]string{r.Fault, r.Front, "not measured"}, make([]string, 12)...)
+		return append([]string{r.Fault, r.Frontend, "not measured"}, make([]string, 12)...)
 	}
 
 	mark := ""
 	if len(r.Exceeded) > 0 {
 		mark = " (over)"
 	}
-	out := []string{r.Fault, r.Front}
-	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Doubled} {
+	out := []string{r.Fault, r.Frontend}
+	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Duplicated} {
 		out = append(out, fmt.Sprint(n))
 	}
 	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.SyncDuringStall),

@@ -32,7 +32,7 @@ type target struct {
 // startSystem starts the cluster and frontend described by s.
 func startSystem(t harness.T, s Setup) (system, target) {
 	t.Helper()
-	if s.Front.IsEtcd {
+	if s.Frontend.IsEtcd {
 		return startEtcd(t, s)
 	}
 	return startDengine(t, s)
@@ -48,19 +48,19 @@ type dengine struct {
 
 func startDengine(t harness.T, s Setup) (*dengine, target) {
 	t.Helper()
-	o := s.Fault.Needs
-	o.NoLB = s.Front.ThirdParty() || s.Front.Direct
-	o.TLS = s.Front.TLS
-	o.NodeArgs = slices.Concat(o.NodeArgs, s.Front.NodeArgs)
+	o := s.Fault.Options
+	o.NoLB = s.Frontend.ThirdParty() || s.Frontend.Direct
+	o.TLS = s.Frontend.TLS
+	o.NodeArgs = slices.Concat(o.NodeArgs, s.Frontend.NodeArgs)
 	c := harness.Start(t, o)
 
 	d := &dengine{cluster: c, settle: s.Settle}
 	tgt := target{tls: c.TLS, dir: filepath.Dir(c.Nodes[0].Dir)}
-	if s.Front.Direct {
+	if s.Frontend.Direct {
 		d.entryNode = follower(c)
 		tgt.addr = d.entryNode.HTTP
 	} else {
-		tgt.addr = s.Front.Start(t, c, s.Root)
+		tgt.addr = s.Frontend.Start(t, c, s.Root)
 	}
 	if o.Bank {
 		d.bank = new(bank)

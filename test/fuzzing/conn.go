@@ -31,7 +31,7 @@ func NewConn(in []byte) *Conn {
 
 // Output waits for the server to close the connection and returns everything that it wrote. It
 // fails the test if the connection stays open.
-func (c *Conn) Answered(t testing.TB) []byte {
+func (c *Conn) Output(t testing.TB) []byte {
 	t.Helper()
 	timer := time.NewTimer(closeTimeout)
 	defer timer.Stop()

@@ -85,7 +85,7 @@ func TestCheckRequestsDetectsSmuggling(t *testing.T) {
 		{[]fuzzing.Request{complete, {Method: "GET", Target: "/b", Host: "x"}}, true},
 	} {
 		r := new(fakeT)
-		if fuzzing.Understood(r, in, c.got); r.failed != c.wantFail {
+		if fuzzing.CheckRequests(r, in, c.got); r.failed != c.wantFail {
 			t.Errorf("CheckRequests(%+v): failed = %v, want %v", c.got, r.failed, c.wantFail)
 		}
 	}

@@ -126,7 +126,7 @@ func readBody(r *bufio.Reader, req *http.Request) ([]byte, error) {
 // CheckRequests verifies that a server parsed its input into the same requests as ReadRequest does.
 // Any difference means that a proxy in front of the server could interpret the input differently.
 // The comparison stops at the first malformed request.
-func Understood(t testing.TB, in []byte, got []Request) {
+func CheckRequests(t testing.TB, in []byte, got []Request) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(in))
 	for i, g := range got {
@@ -152,26 +152,26 @@ func (r Request) normalized() Request {
 }
 
 // A Response is an HTTP response, together with the request that it answers.
-type Answer struct {
-	To     Request
-	Status int
-	Header http.Header
-	Body   []byte
+type Response struct {
+	Request Request
+	Status  int
+	Header  http.Header
+	Body    []byte
 }
 
 // ReadResponse reads the response to a request with the given method, skipping interim responses.
 // If the body is truncated, it returns the partial body along with the error.
-func ReadAnswer(r *bufio.Reader, method string) (Answer, error) {
+func ReadResponse(r *bufio.Reader, method string) (Response, error) {
 	for {
 		resp, err := http.ReadResponse(r, &http.Request{Method: method})
 		if err != nil {
-			return Answer{}, err
+			return Response{}, err
 		}
 		body, err := io.ReadAll(resp.Body)
 		if err == nil && resp.StatusCode < 200 && resp.StatusCode != http.StatusSwitchingProtocols {
 			continue
 		}
-		return Answer{Status: resp.StatusCode, Header: resp.Header, Body: body}, err
+		return Response{Status: resp.StatusCode, Header: resp.Header, Body: body}, err
 	}
 }
 
@@ -180,10 +180,10 @@ func ReadAnswer(r *bufio.Reader, method string) (Answer, error) {
 //
 // For the first malformed request, only the response headers are read, since it may have been a
 // HEAD request. Any later responses are ignored.
-func Answers(t testing.TB, in, out []byte) []Answer {
+func ParseResponses(t testing.TB, in, out []byte) []Response {
 	t.Helper()
 	sent, got := bufio.NewReader(bytes.NewReader(in)), bufio.NewReader(bytes.NewReader(out))
-	var all []Answer
+	var all []Response
 	for {
 		if _, err := got.Peek(1); err != nil {
 			return all
@@ -193,7 +193,7 @@ func Answers(t testing.TB, in, out []byte) []Answer {
 		if reqErr != nil {
 			req.Method = http.MethodHead
 		}
-		resp, err := ReadAnswer(got, req.Method)
+		resp, err := ReadResponse(got, req.Method)
 		switch {
 		case err != nil:
 			t.Errorf("input %q: cannot parse response %d in %q: %v", in, len(all)+1, out, err)
@@ -202,7 +202,7 @@ func Answers(t testing.TB, in, out []byte) []Answer {
 			return all
 		}
 
-		resp.To = req
+		resp.Request = req
 		all = append(all, resp)
 		if req.Method == http.MethodHead && resp.Status >= 400 {
 			// If the server rejected the headers, it may send a body before closing the connection.

@@ -16,7 +16,7 @@ type Program struct {
 
 	// NewSettings returns the program's settings at their default values, and a function that
 	// formats their current values.
-	Fresh func() (list []settings.Setting, dump func() string)
+	NewSettings func() (list []settings.Setting, dump func() string)
 }
 
 // CheckFile loads settings from a file containing text and from the variables in env. If loading
@@ -54,7 +54,7 @@ func (p Program) read(t testing.TB, text string, env map[string]string) (*settin
 		t.Fatal(err)
 	}
 
-	list, dump := p.Fresh()
+	list, dump := p.NewSettings()
 	set := settings.New(p.Prefix, list)
 	err := set.Load(func(name string) (string, bool) {
 		if name == p.Prefix+"_CONFIG" {

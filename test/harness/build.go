@@ -48,7 +48,7 @@ func FaultyPrograms(t T) string {
 }
 
 // StubbornNodeCommand is like NodeCommand, but the process does not exit on SIGTERM.
-func StubbornNode(t T) string {
+func StubbornNodeCommand(t T) string {
 	t.Helper()
 	return `sh -c 'trap "" TERM; ` + NodeCommand(t) + `; exec sleep 1h'`
 }
@@ -133,7 +133,7 @@ func Cleanup() {
 
 // LookPath returns the path of a third-party program. It falls back to /usr/sbin, which is not
 // always in PATH.
-func Find(program string) (string, error) {
+func LookPath(program string) (string, error) {
 	for _, name := range []string{program, "/usr/sbin/" + program} {
 		if path, err := exec.LookPath(name); err == nil {
 			return path, nil
@@ -146,7 +146,7 @@ func Find(program string) (string, error) {
 // is ignored because wrk fails after printing its version. Version returns an error if the program
 // is not installed or prints nothing.
 func Version(program string, args ...string) (string, error) {
-	path, err := Find(program)
+	path, err := LookPath(program)
 	if err != nil {
 		return "", err
 	}
@@ -161,9 +161,9 @@ func Version(program string, args ...string) (string, error) {
 
 // StartProcess starts an arbitrary program in dir and stops it when the test finishes. The
 // NAME=value pairs in env are added to the environment returned by CleanEnv.
-func Foreign(t T, dir, path string, args []string, env ...string) *Process {
+func StartProcess(t T, dir, path string, args []string, env ...string) *Process {
 	t.Helper()
-	p := &Process{Name: filepath.Base(path), t: t, path: path, args: args, workDir: dir, env: append(QuietEnv(dir), env...)}
+	p := &Process{Name: filepath.Base(path), t: t, path: path, args: args, workDir: dir, env: append(CleanEnv(dir), env...)}
 	p.Start()
 	t.Cleanup(func() {
 		p.signalAndWait(syscall.SIGTERM) // lets nginx shut down its workers too
@@ -173,7 +173,7 @@ func Foreign(t T, dir, path string, args []string, env ...string) *Process {
 }
 
 // WaitForPort waits until addr accepts TCP connections.
-func AwaitPort(t T, what, addr string) {
+func WaitForPort(t T, what, addr string) {
 	t.Helper()
 	Eventually(t, what+" to listen on "+addr, func() error {
 		conn, err := net.Dial("tcp", addr)

@@ -24,8 +24,8 @@ func TestDeadHostIsSilent(t *testing.T) {
 	t.Parallel()
 
 	addr := harness.FreePorts(t, 1)[0]
-	p := harness.Foreign(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAddrEnv+"="+addr)
-	harness.AwaitPort(t, "the echo server", addr)
+	p := harness.StartProcess(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAddrEnv+"="+addr)
+	harness.WaitForPort(t, "the echo server", addr)
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +38,7 @@ func TestDeadHostIsSilent(t *testing.T) {
 		_, readErr := conn.Read(make([]byte, 1))
 		return errors.Join(writeErr, deadlineErr, readErr)
 	}
-	if err := echo(harness.Patience); err != nil {
+	if err := echo(harness.WaitTimeout); err != nil {
 		t.Fatal(err)
 	}
 
@@ -52,8 +52,8 @@ func TestDeadHostIsSilent(t *testing.T) {
 	}
 
 	p.Start()
-	harness.AwaitPort(t, "the echo server", addr)
-	if err := echo(harness.Patience); !errors.Is(err, syscall.ECONNRESET) {
+	harness.WaitForPort(t, "the echo server", addr)
+	if err := echo(harness.WaitTimeout); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("echo on old connection after restart: got %v, want ECONNRESET", err)
 	}
 }

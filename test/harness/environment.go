@@ -49,9 +49,9 @@ func affectsPrograms(variable string) bool {
 	return isProxy || slices.Contains([]string{"KUBERNETES_SERVICE_HOST", "NOTIFY_SOCKET", "GOMEMLIMIT"}, name)
 }
 
-// QuietEnv returns this process's environment without dengine and proxy settings, and with dir as
+// CleanEnv returns this process's environment without dengine and proxy settings, and with dir as
 // the home directory.
-func QuietEnv(dir string) []string {
+func CleanEnv(dir string) []string {
 	env := slices.DeleteFunc(os.Environ(), affectsPrograms)
 	return append(env, "HOME="+dir, "XDG_DATA_HOME="+dir, "XDG_CONFIG_HOME="+dir)
 }

@@ -19,7 +19,7 @@ type faultList struct {
 
 // InjectFault injects a fault, such as "hang" or "error" for the disk, and returns a function that
 // removes it. It requires Options.Faults.
-func (p *Process) Fault(fault string) (heal func()) {
+func (p *Process) InjectFault(fault string) (heal func()) {
 	p.t.Helper()
 	p.updateFaults(func(lines []string) []string { return append(lines, fault) })
 	return func() {

@@ -20,17 +20,17 @@ import (
 
 // WaitTimeout is how long tests wait for a condition to become true. It is deliberately generous to
 // avoid flakes on busy machines.
-const Patience = 60 * time.Second
+const WaitTimeout = 60 * time.Second
 
 // Options configures a test cluster.
 type Options struct {
-	Nodes    int      // defaults to 3
-	NoLB     bool     // don't start a balancer
-	NodeArgs []string // extra flags for every node
-	NodeEnv  []string // extra NAME=value environment variables for every node
-	LBArgs   []string // extra flags for the balancer
-	Keys     int      // number of 100-byte entries to preload
-	Files    int      // per process; if zero, the limit is inherited
+	Nodes        int      // defaults to 3
+	NoLB         bool     // don't start a balancer
+	NodeArgs     []string // extra flags for every node
+	NodeEnv      []string // extra NAME=value environment variables for every node
+	LBArgs       []string // extra flags for the balancer
+	Keys         int      // number of 100-byte entries to preload
+	MaxOpenFiles int      // per process; if zero, the limit is inherited
 
 	// Faults builds the programs with the "faults" tag, which enables Process.InjectFault and the
 	// test-only flags in node/internal/command/settings_faults.go.
@@ -68,15 +68,15 @@ type Disk interface {
 
 // A Cluster is a set of node processes and an optional balancer.
 type Cluster struct {
-	T      T
-	Nodes  []*Process
-	Guests []*Process
-	Net    *relay.Network // nil unless Options.Relays is set
-	LB     *Process       // nil if Options.NoLB is set
-	Front  string         // the balancer's client-facing host:port
-	Admin  string         // the balancer's admin host:port
-	TLS    *tls.Config    // client configuration; nil unless Options.TLS is set
-	Certs  string         // certificate directory; empty unless Options.TLS is set
+	T        T
+	Nodes    []*Process
+	Guests   []*Process
+	Net      *relay.Network // nil unless Options.Relays is set
+	LB       *Process       // nil if Options.NoLB is set
+	Frontend string         // the balancer's client-facing host:port
+	Admin    string         // the balancer's admin host:port
+	TLS      *tls.Config    // client configuration; nil unless Options.TLS is set
+	Certs    string         // certificate directory; empty unless Options.TLS is set
 
 	client *http.Client
 	store  *certs.Store // provides the trusted CAs
@@ -132,7 +132,7 @@ func Prepare(t T, o Options) *Cluster {
 	}
 
 	c := &Cluster{T: t, client: &http.Client{
-		Timeout:   Patience,
+		Timeout:   WaitTimeout,
 		Transport: &http.Transport{MaxIdleConnsPerHost: 64},
 	}}
 
@@ -160,19 +160,19 @@ func Prepare(t T, o Options) *Cluster {
 
 	var backends []string
 	for _, p := range c.Nodes {
-		backends = append(backends, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", p.Name, p.Known.HTTP, p.Known.Health))
+		backends = append(backends, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", p.Name, p.Advertised.HTTP, p.Advertised.Health))
 	}
 	for _, p := range c.Nodes {
-		p.Settings(p.Name, c.Known()...)
+		p.Configure(p.Name, c.Advertised()...)
 	}
 	if !o.NoLB {
-		c.Front, c.Admin = ports[3*o.Nodes], ports[3*o.Nodes+1]
-		c.LB = &Process{Name: "lb", HTTP: c.Front, Health: c.Admin, t: t, path: filepath.Join(bin, "dengine-lb")}
-		c.LB.args = append([]string{"--listen", c.Front, "--admin-listen", c.Admin}, append(backends, o.LBArgs...)...)
+		c.Frontend, c.Admin = ports[3*o.Nodes], ports[3*o.Nodes+1]
+		c.LB = &Process{Name: "lb", HTTP: c.Frontend, Health: c.Admin, t: t, path: filepath.Join(bin, "dengine-lb")}
+		c.LB.args = append([]string{"--listen", c.Frontend, "--admin-listen", c.Admin}, append(backends, o.LBArgs...)...)
 	}
 
 	for _, p := range c.All() {
-		p.maxOpenFiles = o.Files
+		p.maxOpenFiles = o.MaxOpenFiles
 	}
 	if o.TLS {
 		c.enableTLS(filepath.Join(dir, "certs"))
@@ -208,7 +208,7 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 	all := slices.Concat(c.Nodes, c.Guests)
 	if !o.Relays {
 		for _, p := range all {
-			p.Known = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
+			p.Advertised = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
 		}
 		return
 	}
@@ -222,22 +222,22 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 	})
 
 	for i, p := range all {
-		p.Known = Addresses{p.Name, ports[3*i], ports[3*i+1], ports[3*i+2]}
+		p.Advertised = Addresses{p.Name, ports[3*i], ports[3*i+1], ports[3*i+2]}
 		target := Addresses{Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
 		if i >= len(c.Nodes) {
 			target = Addresses{}
 		}
-		c.Net.Add(p.Name, "", p.Known.Raft, target.Raft)
-		c.Net.Add(p.Name, relay.Clients, p.Known.HTTP, target.HTTP)
-		c.Net.Add(p.Name, relay.Probers, p.Known.Health, target.Health)
+		c.Net.Add(p.Name, "", p.Advertised.Raft, target.Raft)
+		c.Net.Add(p.Name, relay.Clients, p.Advertised.HTTP, target.HTTP)
+		c.Net.Add(p.Name, relay.Probers, p.Advertised.Health, target.Health)
 	}
 }
 
 // Advertised returns every node's advertised addresses.
-func (c *Cluster) Known() []Addresses {
+func (c *Cluster) Advertised() []Addresses {
 	var out []Addresses
 	for _, p := range c.Nodes {
-		out = append(out, p.Known)
+		out = append(out, p.Advertised)
 	}
 	return out
 }
@@ -343,7 +343,7 @@ func Within(timeout time.Duration, done func() bool) bool {
 func Eventually(t T, what string, check func() error) {
 	t.Helper()
 	var err error
-	if !Within(Patience, func() bool { err = check(); return err == nil }) {
-		t.Fatalf("waited %v for %s: %v", Patience, what, err)
+	if !Within(WaitTimeout, func() bool { err = check(); return err == nil }) {
+		t.Fatalf("waited %v for %s: %v", WaitTimeout, what, err)
 	}
 }

@@ -32,7 +32,7 @@ const CgroupPrefix = "dengine-test-"
 // If root is set, each host boots systemd from the system image in that directory. Otherwise, the
 // hosts see the local machine's files and do not run systemd. The test is skipped unless it is
 // running as root.
-func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host {
+func StartHosts(t testing.TB, root string, addrs map[string]string) map[string]*Host {
 	t.Helper()
 	if hosts, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
 		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, hosts))
@@ -40,7 +40,7 @@ func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host 
 
 	readyRE := regexp.MustCompile(`(?m)^up (\d+)$`)
 	startNamespace := func(name string, args ...string) (pid int) {
-		p := Foreign(t, "/", "unshare", args)
+		p := StartProcess(t, "/", "unshare", args)
 		p.Name = name
 		t.Cleanup(p.Kill) // also kills its children
 
@@ -95,7 +95,7 @@ func (h *Host) nsenterArgs(command ...string) []string {
 
 func (h *Host) command(args ...string) *exec.Cmd {
 	cmd := exec.Command("nsenter", h.nsenterArgs(args...)...)
-	cmd.Dir, cmd.Env = "/", append(QuietEnv("/root"), hostEnv...)
+	cmd.Dir, cmd.Env = "/", append(CleanEnv("/root"), hostEnv...)
 	return cmd
 }
 
@@ -109,7 +109,7 @@ func (h *Host) Command(text string) *exec.Cmd { return h.command("sh", "-c", "cd
 func (h *Host) Run(t testing.TB, user string, command []string, env ...string) *Process {
 	t.Helper()
 	asUser := []string{"setpriv", "--reuid", user, "--regid", user, "--init-groups", "--pdeathsig", "KILL", "--"}
-	p := Foreign(t, "/", "nsenter", h.nsenterArgs(append(asUser, command...)...), slices.Concat([]string{"HOME=/root"}, hostEnv, env)...)
+	p := StartProcess(t, "/", "nsenter", h.nsenterArgs(append(asUser, command...)...), slices.Concat([]string{"HOME=/root"}, hostEnv, env)...)
 	p.Name = command[0] + " on " + h.Name
 	return p
 }

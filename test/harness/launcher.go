@@ -81,12 +81,12 @@ func (l *Launcher) Shell(line string) *exec.Cmd {
 }
 
 func (l *Launcher) withEnv(cmd *exec.Cmd) *exec.Cmd {
-	cmd.Env = append(QuietEnv(l.Dir), "TMPDIR="+l.Dir, "XDG_RUNTIME_DIR=")
+	cmd.Env = append(CleanEnv(l.Dir), "TMPDIR="+l.Dir, "XDG_RUNTIME_DIR=")
 	return cmd
 }
 
 // Run runs a dengine-up subcommand against this cluster and returns its output and exit code.
-func (l *Launcher) Ask(args ...string) (stdout, stderr string, code int) {
+func (l *Launcher) Run(args ...string) (stdout, stderr string, code int) {
 	l.t.Helper()
 	cmd := l.Command(args...)
 	var out, errs bytes.Buffer
@@ -113,7 +113,7 @@ func (l *Launcher) StartCommand(cmd *exec.Cmd) {
 		cmd.Stdout = stdout
 	}
 	cmd.Stderr = stderr
-	cmd.WaitDelay = Patience
+	cmd.WaitDelay = WaitTimeout
 	if err := cmd.Start(); err != nil {
 		l.t.Fatal(err)
 	}
@@ -136,7 +136,7 @@ func (l *Launcher) StartCommand(cmd *exec.Cmd) {
 }
 
 // WaitReady waits for the cluster to be ready. It fails the test if dengine-up exits first.
-func (l *Launcher) AwaitReady() {
+func (l *Launcher) WaitReady() {
 	l.t.Helper()
 	if !l.waitReadyOrExit() {
 		l.t.Fatalf("dengine-up exited: %s", l.Stderr)
@@ -154,7 +154,7 @@ func (l *Launcher) waitReadyOrExit() bool {
 }
 
 // WaitForLine waits for dengine-up to print a line that matches pattern, and returns that line.
-func (l *Launcher) AwaitLine(pattern string) string {
+func (l *Launcher) WaitForLine(pattern string) string {
 	l.t.Helper()
 	re := regexp.MustCompile("(?m)^.*" + pattern + ".*$")
 	Until(l.t, "dengine-up to print "+pattern, func() bool { return re.MatchString(l.Stdout.String()) })
@@ -166,7 +166,7 @@ func (l *Launcher) AwaitLine(pattern string) string {
 func (l *Launcher) Row(name string) string {
 	l.t.Helper()
 	prefix := "  " + name + "  "
-	return strings.TrimSpace(strings.TrimPrefix(l.AwaitLine("^"+prefix), prefix))
+	return strings.TrimSpace(strings.TrimPrefix(l.WaitForLine("^"+prefix), prefix))
 }
 
 // PID returns dengine-up's process ID.
@@ -191,9 +191,9 @@ func (l *Launcher) Running() bool {
 func (l *Launcher) Wait() int {
 	l.t.Helper()
 	stopped := func() bool { return !l.Running() }
-	if !Within(Patience, stopped) {
+	if !Within(WaitTimeout, stopped) {
 		l.Signal(syscall.SIGQUIT) // dump its goroutine stacks
-		Within(Patience, stopped)
+		Within(WaitTimeout, stopped)
 		l.t.Fatal("timed out waiting for dengine-up to exit")
 	}
 	return l.cmd.ProcessState.ExitCode()
@@ -202,7 +202,7 @@ func (l *Launcher) Wait() int {
 // Down runs "dengine-up down" and checks that both it and the original process exit successfully.
 func (l *Launcher) Down() {
 	l.t.Helper()
-	if _, stderr, code := l.Ask("down"); code != 0 {
+	if _, stderr, code := l.Run("down"); code != 0 {
 		l.t.Fatalf("dengine-up down exited with code %d, want 0; stderr: %q", code, stderr)
 	}
 	if code := l.Wait(); code != 0 {

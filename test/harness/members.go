@@ -32,7 +32,7 @@ func (c *Cluster) Resize(n int) {
 	}
 	// Start the new nodes only after adding them all, so that each one is given every address.
 	for _, p := range added {
-		p.Settings(p.Name, c.Known()...)
+		p.Configure(p.Name, c.Advertised()...)
 		p.Start()
 	}
 
@@ -65,7 +65,7 @@ func (c *Cluster) add() *Process {
 			p.Name, p.Dir = name, filepath.Join(filepath.Dir(template.Dir), name)
 		}
 	}
-	p.Known = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
+	p.Advertised = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
 
 	c.AddMember(p.Name, c.leaders)
 	c.Nodes = append(c.Nodes, p)
@@ -111,7 +111,7 @@ func (c *Cluster) RemoveMember(name string, targets func() []*Process) {
 func (p *Process) Transfer(to string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), adminTimeout)
 	defer cancel()
-	return admin.At(p.Dir, nil).Transfer(ctx, to, nil)
+	return admin.NewClient(p.Dir, nil).Transfer(ctx, to, nil)
 }
 
 // changeMembership calls do on each target in turn until one succeeds. An error with doneCode means
@@ -122,7 +122,7 @@ func (c *Cluster) changeMembership(what, doneCode string, targets func() []*Proc
 		err := errors.New("no nodes are running")
 		for _, p := range targets() {
 			ctx, cancel := context.WithTimeout(context.Background(), adminTimeout)
-			err = do(ctx, admin.At(p.Dir, nil))
+			err = do(ctx, admin.NewClient(p.Dir, nil))
 			cancel()
 			var adminErr *admin.Error
 			if err == nil || errors.As(err, &adminErr) && adminErr.Code == doneCode {

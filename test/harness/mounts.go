@@ -83,7 +83,7 @@ func (d *SmallDisks) Mount(path string, kib int) {
 }
 
 // Resize changes a disk's size, which is given in KiB.
-func (d *SmallDisks) Grow(path string, kib int) {
+func (d *SmallDisks) Resize(path string, kib int) {
 	d.t.Helper()
 	d.remount(path, sizeOption(kib))
 }
@@ -117,17 +117,17 @@ func (d *SmallDisks) stat(path string) (st syscall.Statfs_t) {
 }
 
 // ExhaustInodes lowers a disk's inode limit so that no more files can be created.
-func (d *SmallDisks) UseUpInodes(path string) {
+func (d *SmallDisks) ExhaustInodes(path string) {
 	d.t.Helper()
 	st := d.stat(path)
 	d.remount(path, fmt.Sprint("nr_inodes=", st.Files-st.Ffree))
 }
 
 // LeaveFree shrinks a disk until only the given number of KiB is free.
-func (d *SmallDisks) Leave(path string, kib int) {
+func (d *SmallDisks) LeaveFree(path string, kib int) {
 	d.t.Helper()
 	st := d.stat(path)
-	d.Grow(path, int(int64(st.Blocks-st.Bfree)*int64(st.Bsize)>>10)+kib)
+	d.Resize(path, int(int64(st.Blocks-st.Bfree)*int64(st.Bsize)>>10)+kib)
 }
 
 func (d *SmallDisks) unmount() {

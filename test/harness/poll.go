@@ -20,7 +20,7 @@ func Until(t T, what string, cond func() bool) {
 
 // Alive reports whether a process has any threads left. While a process is exiting, its main thread
 // can be a zombie even though other threads still hold its sockets and locks.
-func Lives(pid int) bool {
+func Alive(pid int) bool {
 	return pid != 0 && syscall.Kill(pid, 0) == nil && !exited(pid)
 }
 

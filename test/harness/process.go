@@ -16,13 +16,13 @@ import (
 
 // A Process is a restartable child process managed by the harness.
 type Process struct {
-	Name   string
-	HTTP   string // node's API address, or the balancer's client address
-	Health string // node's health address, or the balancer's admin address
-	Raft   string
-	Dir    string    // node's data directory
-	Disk   Disk      // disk containing Dir; nil unless Options.NewDisk is set
-	Known  Addresses // where others reach the node
+	Name       string
+	HTTP       string // node's API address, or the balancer's client address
+	Health     string // node's health address, or the balancer's admin address
+	Raft       string
+	Dir        string    // node's data directory
+	Disk       Disk      // disk containing Dir; nil unless Options.NewDisk is set
+	Advertised Addresses // where others reach the node
 
 	// How to start the process.
 	t         T
@@ -58,7 +58,7 @@ func (p *Process) Setenv(vars ...string) {
 
 // UsePrograms switches to the binary of the same name in another directory. It takes effect at the
 // next start.
-func (p *Process) Use(programs string) {
+func (p *Process) UsePrograms(programs string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.path = filepath.Join(programs, filepath.Base(p.path))
@@ -140,7 +140,7 @@ func (p *Process) showLog() {
 		return
 	}
 	if saver, ok := p.t.(logSaver); ok {
-		saver.Keep(p.Name, p.Log())
+		saver.SaveLog(p.Name, p.Log())
 		return
 	}
 	p.t.Logf("log of %s:\n%s", p.Name, p.Log())
@@ -208,11 +208,11 @@ func (p *Process) signalAndWait(s syscall.Signal) {
 	p.Signal(s)
 	select {
 	case <-done:
-	case <-time.After(Patience):
+	case <-time.After(WaitTimeout):
 		cmd, _ := p.current()
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // kill the whole process group
 		<-done
-		p.t.Errorf("%s did not exit within %v of signal %q", p.Name, Patience, s)
+		p.t.Errorf("%s did not exit within %v of signal %q", p.Name, WaitTimeout, s)
 	}
 }
 
@@ -223,7 +223,7 @@ func (p *Process) Wait() int {
 	select {
 	case <-done:
 		return cmd.ProcessState.ExitCode()
-	case <-time.After(Patience):
+	case <-time.After(WaitTimeout):
 		p.t.Fatalf("timed out waiting for %s to exit; log:\n%s", p.Name, p.Log())
 		return -1
 	}
@@ -250,7 +250,7 @@ func (p *Process) Command(name string, flags ...string) (string, error) {
 }
 
 // Configure sets a node's name and initial cluster members. It takes effect at the next start.
-func (p *Process) Settings(name string, members ...Addresses) {
+func (p *Process) Configure(name string, members ...Addresses) {
 	args := []string{
 		"--id", name, "--data-dir", p.Dir, "--http-listen", p.HTTP, "--health-listen", p.Health, "--raft-listen", p.Raft,
 	}

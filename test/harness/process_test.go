@@ -25,7 +25,7 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 		harness.Skip(t, "only Linux kills a child when its parent exits")
 	}
 	if dir := os.Getenv(parentDirEnv); dir != "" {
-		harness.Foreign(t, dir, "/bin/sh", []string{"-c", "echo $$ >child; exec sleep 600"})
+		harness.StartProcess(t, dir, "/bin/sh", []string{"-c", "echo $$ >child; exec sleep 600"})
 		select {}
 	}
 	t.Parallel()
@@ -99,7 +99,7 @@ func TestInterruptStopsChildProcesses(t *testing.T) {
 	forever := make(chan struct{})
 	code := harness.Main(&bytes.Buffer{}, func(p *harness.Program) {
 		p.Run("part", func(p *harness.Program) {
-			started <- harness.Foreign(p, p.TempDir(), "/bin/sleep", []string{"600"})
+			started <- harness.StartProcess(p, p.TempDir(), "/bin/sleep", []string{"600"})
 			if err := syscall.Kill(os.Getpid(), syscall.SIGTERM); err != nil {
 				t.Error(err)
 			}

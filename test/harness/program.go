@@ -25,7 +25,7 @@ type T interface {
 }
 
 // logSaver is optionally implemented by a T that saves process logs instead of printing them.
-type logSaver interface{ Keep(name, text string) }
+type logSaver interface{ SaveLog(name, text string) }
 
 // halter is optionally implemented by a T that can be interrupted, after which no new processes may
 // be started.
@@ -195,7 +195,7 @@ func (p *Program) TempDir() string {
 
 // SaveLog writes a process's log to a directory that survives cleanup. The directory's path is
 // printed on first use.
-func (p *Program) Keep(name, text string) {
+func (p *Program) SaveLog(name, text string) {
 	if p.Halted() {
 		return
 	}

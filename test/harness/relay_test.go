@@ -20,7 +20,7 @@ func TestRelayStopsListeningBeforeClosingConnections(t *testing.T) {
 	c := harness.Start(t, harness.Options{Relays: true, NoLB: true})
 
 	for _, p := range c.Followers() {
-		addr := p.Known.HTTP
+		addr := p.Advertised.HTTP
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)

@@ -2,7 +2,7 @@ package harness
 
 // Suspend runs fn in a new goroutine and returns once fn has called block. That call blocks until
 // release is called, which in turn waits for fn to return.
-func Hold(fn func(block func() error)) (release func()) {
+func Suspend(fn func(block func() error)) (release func()) {
 	blocked, released, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)

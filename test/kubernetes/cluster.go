@@ -72,7 +72,7 @@ func (c *cluster) uninstall() {
 	if c.p.Failed() && !c.p.Halted() {
 		logs, _ := c.tryKubectl("", "logs", "--selector", "app", "--prefix", "--tail", "500", "--ignore-errors")
 		state, _ := c.tryKubectl("", "get", "pods,pvc,events", "--output", "wide")
-		c.p.Keep("pods", state+logs)
+		c.p.SaveLog("pods", state+logs)
 	}
 	if _, err := c.tryKubectl("", "delete", "namespace", c.namespace, "--ignore-not-found"); err != nil {
 		fmt.Fprintf(os.Stderr, "delete the namespace %s by hand: %v\n", c.namespace, err)

@@ -132,7 +132,7 @@ func (tr *traffic) runConnection() {
 	for i, name := range names {
 		// This must be shorter than the server's idle timeout, which would otherwise mask a lost
 		// request.
-		_ = c.SetDeadline(time.Now().Add(harness.Patience))
+		_ = c.SetDeadline(time.Now().Add(harness.WaitTimeout))
 		if !tr.check(in, name, fmt.Sprint(prefix, i), closeMode == 0) {
 			break
 		}

@@ -63,7 +63,7 @@ func (c *cluster) connect() {
 
 // put sends a write to p without retrying.
 func (c *clients) put(p node, key, value string) noretry.Outcome {
-	return noretry.OutcomeOf(c.byNode[p].Do(http.MethodPut, "/kv/"+key, []byte(value)))
+	return noretry.Classify(c.byNode[p].Do(http.MethodPut, "/kv/"+key, []byte(value)))
 }
 
 // startWriter starts a goroutine that calls write with a new number at most once per interval,
@@ -176,7 +176,7 @@ func (c *cluster) startAndCheck(nodes ...node) {
 func (c *cluster) checkLargeValue(p node) {
 	c.t.Helper()
 	url := "http://" + p.HTTP + "/kv/" + cmp.Or(c.clients.largeKey, "none") + "?raw"
-	var resp harness.Answer
+	var resp harness.Response
 	c.waitFor(p.Name+" to serve a read", func() bool {
 		resp, _ = c.Try(http.MethodGet, url, "") // on error, the status is 0
 		return resp.Status == http.StatusOK || resp.Status == http.StatusNotFound

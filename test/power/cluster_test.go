@@ -99,14 +99,14 @@ func (c *cluster) wantRunning(p node) {
 // unexpectedly.
 func (c *cluster) waitFor(what string, done func() bool) {
 	c.t.Helper()
-	ok := harness.Within(harness.Patience, func() bool {
+	ok := harness.Within(harness.WaitTimeout, func() bool {
 		for p := range c.started {
 			c.wantRunning(p)
 		}
 		return done()
 	})
 	if !ok {
-		c.t.Fatalf("timed out after %v waiting for %s", harness.Patience, what)
+		c.t.Fatalf("timed out after %v waiting for %s", harness.WaitTimeout, what)
 	}
 }
 

@@ -50,8 +50,8 @@ func TestCertsSurvivePowerCut(t *testing.T) {
 			oldCA, _ := os.ReadFile(filepath.Join(dir, "ca.crt")) // empty if there is no CA yet
 
 			disk.FreezeAt(".", step)
-			p := harness.Foreign(t, t.TempDir(), program, append([]string{"certs", "--out", dir}, tt.args...))
-			harness.Within(harness.Patience, func() bool { return disk.Frozen() || !p.Running() })
+			p := harness.StartProcess(t, t.TempDir(), program, append([]string{"certs", "--out", dir}, tt.args...))
+			harness.Within(harness.WaitTimeout, func() bool { return disk.Frozen() || !p.Running() })
 			p.Kill()
 			if !disk.Frozen() {
 				wantDurable(t, disk, dir)
@@ -98,8 +98,8 @@ func TestLauncherSurvivesPowerCut(t *testing.T) {
 	url := fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+up.Offset)
 
 	up.Start("--data-dir", dir, "--nodes", "1")
-	up.AwaitReady()
-	if resp, err := harness.Ask(http.DefaultClient, http.MethodPut, url, "1"); resp.Status != http.StatusOK {
+	up.WaitReady()
+	if resp, err := harness.Do(http.DefaultClient, http.MethodPut, url, "1"); resp.Status != http.StatusOK {
 		t.Fatalf("PUT before the power cut = %+v, %v; want status 200", resp, err)
 	}
 
@@ -118,10 +118,10 @@ func TestLauncherSurvivesPowerCut(t *testing.T) {
 	disk.Cut(powerdisk.Loss{})
 
 	up.Start("--data-dir", dir)
-	up.AwaitReady()
-	up.AwaitLine("stop the cluster") // printed last, after the node list
+	up.WaitReady()
+	up.WaitForLine("stop the cluster") // printed last, after the node list
 
-	resp, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
+	resp, err := harness.Do(http.DefaultClient, http.MethodGet, url, "")
 	if resp.Status != http.StatusOK {
 		t.Errorf("GET after the power cut = %+v, %v; want status 200", resp, err)
 	}

@@ -168,7 +168,7 @@ func (c *cluster) fetchLogRange(p node) logRange {
 		Log      logRange
 		Snapshot struct{ Index uint64 }
 	}
-	_ = c.Ask(p, "/status", time.Second, &status)
+	_ = c.GetJSON(p, "/status", time.Second, &status)
 	return logRange{status.Log.First, max(status.Log.Last, status.Snapshot.Index)}
 }
 
@@ -278,13 +278,13 @@ func restoreOnRunningNode(c *cluster) {
 			n.StartWith("--initial-cluster-state", "existing")
 		}
 		c.waitFor("the admin socket", func() bool {
-			err := admin.At(p.Dir, nil).Members(c.t.Context(), nil)
+			err := admin.NewClient(p.Dir, nil).Members(c.t.Context(), nil)
 			return err == nil
 		})
 	}
 	startRestore := func() *harness.Process {
 		program := filepath.Join(harness.FaultyPrograms(c.t), "dengine-node")
-		return harness.Foreign(c.t, c.t.TempDir(), program, []string{"restore", "--data-dir", p.Dir, backupPath(p)})
+		return harness.StartProcess(c.t, c.t.TempDir(), program, []string{"restore", "--data-dir", p.Dir, backupPath(p)})
 	}
 
 	startWaiting()

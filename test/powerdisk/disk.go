@@ -88,7 +88,7 @@ func mount(t harness.T) (*Disk, error) {
 		// When another test forks, the child holds copies of our file descriptors until it execs,
 		// which keeps the mount busy. Unmount gives up after about 100 ms, so retry it.
 		err := server.Unmount()
-		for deadline := time.Now().Add(harness.Patience); err != nil && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(harness.WaitTimeout); err != nil && time.Now().Before(deadline); {
 			err = server.Unmount()
 		}
 		if err != nil {

@@ -83,7 +83,7 @@ func TestFreezeAtBlocksSelectedOperation(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Within(harness.Patience, d.Frozen)
+	harness.Within(harness.WaitTimeout, d.Frozen)
 	_ = cmd.Process.Kill() // if the shell has already exited, the check below fails
 	_ = cmd.Wait()
 	d.Thaw()

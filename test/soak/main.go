@@ -69,7 +69,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 // soak runs the test and returns an error describing every problem that it found.
 func soak(t harness.T, o options, stdout io.Writer) error {
 	c := harness.Start(t, harness.Options{NoLB: o.direct, NodeEnv: []string{nodeMemory}})
-	urls := []string{c.Front}
+	urls := []string{c.Frontend}
 	if o.direct {
 		urls = []string{c.Nodes[0].HTTP, c.Nodes[1].HTTP, c.Nodes[2].HTTP}
 	}
@@ -127,7 +127,7 @@ func soak(t harness.T, o options, stdout io.Writer) error {
 	if records > firstRecords+float64(w.count) {
 		errs = append(errs, fmt.Errorf("the cluster has %.0f idempotency keys for %d writers", records, w.count))
 	}
-	c.WaitSame()
+	c.WaitConverged()
 	return errors.Join(errs...)
 }
 

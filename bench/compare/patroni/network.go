@@ -21,7 +21,7 @@ func isolate() error {
 		return fmt.Errorf("only root can create the hosts: run make patroni as root")
 	}
 
-	unshare, err := harness.Find("unshare")
+	unshare, err := harness.LookPath("unshare")
 	if err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ ip link set eth0 up
 shift
 exec "$@"`
 
-	s.host = harness.Foreign(t, dir, "unshare", []string{"--net", "sh", "-ec", script, s.name, s.ip,
+	s.host = harness.StartProcess(t, dir, "unshare", []string{"--net", "sh", "-ec", script, s.name, s.ip,
 		"unshare", "--pid", "--ipc", "--mount-proc", "--fork", "--kill-child",
 		"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", "--pdeathsig=KILL",
 		patroni, config}, "LC_ALL=C.UTF-8")

@@ -121,14 +121,14 @@ func startEtcd(t harness.T, dir string) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	path, err := harness.Find("etcd")
+	path, err := harness.LookPath("etcd")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	harness.Foreign(t, dir, path,
+	harness.StartProcess(t, dir, path,
 		[]string{"--data-dir", dir, "--listen-client-urls", "http://" + etcdAddr, "--advertise-client-urls", "http://" + etcdAddr})
-	harness.AwaitPort(t, "etcd", etcdAddr)
+	harness.WaitForPort(t, "etcd", etcdAddr)
 }
 
 func postgresURL(addr string) string {
@@ -137,7 +137,7 @@ func postgresURL(addr string) string {
 
 // checkStatus returns an error unless Patroni responds to path with the given status.
 func (s *server) checkStatus(path string, status int) error {
-	resp, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+s.ip+patroniPort+path, "")
+	resp, err := harness.Do(http.DefaultClient, http.MethodGet, "http://"+s.ip+patroniPort+path, "")
 	if err != nil {
 		return fmt.Errorf("GET %s: %w", path, err)
 	}
@@ -158,7 +158,7 @@ func (s *server) waitForReplica(t harness.T, r *server) {
 			return err
 		}
 
-		resp, err := harness.Ask(http.DefaultClient, http.MethodGet, "http://"+r.ip+patroniPort+"/patroni", "")
+		resp, err := harness.Do(http.DefaultClient, http.MethodGet, "http://"+r.ip+patroniPort+"/patroni", "")
 		if err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ func (s *server) waitForReplica(t harness.T, r *server) {
 func (s *server) switchOver(t harness.T, to *server) {
 	t.Helper()
 	body, _ := json.Marshal(map[string]string{"leader": s.name, "candidate": to.name}) // cannot fail
-	resp, err := harness.Ask(http.DefaultClient, http.MethodPost, "http://"+s.ip+patroniPort+"/switchover", string(body))
+	resp, err := harness.Do(http.DefaultClient, http.MethodPost, "http://"+s.ip+patroniPort+"/switchover", string(body))
 	if err != nil {
 		t.Fatalf("switchover: %v", err)
 	}
@@ -189,8 +189,8 @@ func startDengine(t harness.T, servers [2]*server) string {
 	for _, s := range servers {
 		args = append(args, s.ip+postgresPort)
 	}
-	harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
-	harness.AwaitPort(t, "dengine-lb", ports[0])
+	harness.StartProcess(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
+	harness.WaitForPort(t, "dengine-lb", ports[0])
 	return ports[0]
 }
 
@@ -198,7 +198,7 @@ func startDengine(t harness.T, servers [2]*server) string {
 // (https://github.com/patroni/patroni/blob/master/haproxy.cfg).
 func startHAProxy(t harness.T, servers [2]*server) string {
 	t.Helper()
-	path, err := harness.Find("haproxy")
+	path, err := harness.LookPath("haproxy")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -225,7 +225,7 @@ listen primary
 		t.Fatal(err)
 	}
 
-	harness.Foreign(t, dir, path, []string{"-db", "-f", file})
-	harness.AwaitPort(t, "haproxy", addr)
+	harness.StartProcess(t, dir, path, []string{"-db", "-f", file})
+	harness.WaitForPort(t, "haproxy", addr)
 	return addr
 }

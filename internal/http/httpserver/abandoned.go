@@ -27,7 +27,7 @@ var ErrClientGone = closingProblem(fasthttp.StatusServiceUnavailable, "client_le
 // Call it before executing a write that had to wait. It is safe to call from any goroutine and
 // rarely needs a system call on a busy connection.
 func (c *Conn) CheckClient() error {
-	if c.dataIsStale() && c.HasLeft() {
+	if c.dataIsStale() && c.ClientGone() {
 		return ErrClientGone
 	}
 	return nil
@@ -81,5 +81,5 @@ func (b *bodyReader) isAbandoned() bool {
 		return false
 	}
 	b.delayed = b.delayed || b.total > maxUnstalledBytes || x.conn.dataIsStale()
-	return b.delayed && x.conn.HasLeft()
+	return b.delayed && x.conn.ClientGone()
 }

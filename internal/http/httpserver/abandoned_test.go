@@ -126,7 +126,7 @@ func TestWriteIsServedAfterImmediateHalfClose(t *testing.T) {
 	harness.RequireArrivalTimes(t)
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
-			for !x.Conn().HasLeft() {
+			for !x.Conn().ClientGone() {
 				runtime.Gosched()
 			}
 			respond(x, fmt.Sprint("error ", x.BufferAll()))

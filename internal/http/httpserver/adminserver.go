@@ -14,7 +14,7 @@ import (
 )
 
 // AdminConfig configures a health or admin port.
-type OperatorConfig struct {
+type AdminConfig struct {
 	Conns     int           // see Limits
 	Hosts     http1.Hosts   // see Limits
 	TLS       *tls.Config   // if nil, TLS is disabled
@@ -24,7 +24,7 @@ type OperatorConfig struct {
 
 // NewAdmin returns a Server for a health or admin port, which only accepts small request bodies.
 // Use it with an AdminHandler.
-func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server {
+func NewAdmin(ln net.Listener, c AdminConfig, log *zap.Logger) *Server {
 	limits := DefaultLimits()
 	limits.BodyBytes = 1 << 10
 	limits.Conns = c.Conns
@@ -46,13 +46,13 @@ func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server
 
 // AdminHandler adapts a fasthttp.RequestHandler to Handler. It buffers the whole request body
 // first.
-type OperatorHandler fasthttp.RequestHandler
+type AdminHandler fasthttp.RequestHandler
 
 // Serve implements Handler.
-func (h OperatorHandler) Serve(x *Exchange) {
+func (h AdminHandler) Serve(x *Exchange) {
 	err := x.BufferAll()
 	if problem, ok := errors.AsType[*protocol.Problem](err); ok {
-		x.Refuse(problem)
+		x.Reject(problem)
 		return
 	}
 	x.ctx.Request.SetBody(x.Body)
@@ -61,4 +61,4 @@ func (h OperatorHandler) Serve(x *Exchange) {
 }
 
 // AddErrorHeaders implements Handler.
-func (OperatorHandler) AddErrorHeaders(*Exchange, bool) {}
+func (AdminHandler) AddErrorHeaders(*Exchange, bool) {}

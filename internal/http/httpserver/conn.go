@@ -236,11 +236,11 @@ func (c *Conn) CloseSoon() { _ = c.socket.Close() }
 
 // ClientGone reports whether the client has closed the connection. A half-close counts too, since
 // we can't tell the two apart and HTTP clients have no need to half-close.
-func (c *Conn) HasLeft() bool { return c.socket.PeerClosed() }
+func (c *Conn) ClientGone() bool { return c.socket.PeerClosed() }
 
 // CancelOnDisconnect returns a context that is cancelled within a second of the client
 // disconnecting.
-func (c *Conn) WhileOpen(parent context.Context) (context.Context, context.CancelFunc) {
+func (c *Conn) CancelOnDisconnect(parent context.Context) (context.Context, context.CancelFunc) {
 	const minInterval, maxInterval = 100 * time.Millisecond, time.Second
 	ctx, cancel := context.WithCancel(parent)
 
@@ -249,7 +249,7 @@ func (c *Conn) WhileOpen(parent context.Context) (context.Context, context.Cance
 		time.AfterFunc(interval, func() {
 			switch {
 			case ctx.Err() != nil:
-			case c.HasLeft():
+			case c.ClientGone():
 				cancel()
 			default:
 				checkAfter(min(2*interval, maxInterval))

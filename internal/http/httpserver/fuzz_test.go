@@ -36,7 +36,7 @@ func FuzzServer(f *testing.F) {
 	s := startServer(f, smallLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if _, err := x.Buffer(1 << 20); err != nil {
-				x.Refuse(httpserver.ReadProblem(err, new(smallLimits())))
+				x.Reject(httpserver.ReadProblem(err, new(smallLimits())))
 				return
 			}
 
@@ -68,9 +68,9 @@ func FuzzServer(f *testing.F) {
 
 		mu.Lock()
 		defer mu.Unlock()
-		fuzzing.Understood(t, in, got)
-		for i, resp := range fuzzing.Answers(t, in, out) {
-			hasBody := resp.To.Method != http.MethodHead
+		fuzzing.CheckRequests(t, in, got)
+		for i, resp := range fuzzing.ParseResponses(t, in, out) {
+			hasBody := resp.Request.Method != http.MethodHead
 			if accepted := i < len(got); accepted {
 				if resp.Status != http.StatusOK {
 					t.Errorf("%q: accepted request %d: status = %d, want 200", in, i, resp.Status)

@@ -105,7 +105,7 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 	// If part of the body is unread, a normal close would reset the connection, so we have to
 	// linger.
 	large := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscardBytes
-	bodyUnread := !x.body.complete.Load() && (large || x.IsLast())
+	bodyUnread := !x.body.complete.Load() && (large || x.CloseRequested())
 	if bodyUnread || x.conn.aborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
 		x.conn.closeAfterResponse()
 	}

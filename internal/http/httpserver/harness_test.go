@@ -110,7 +110,7 @@ func (h *testHandler) Serve(x *httpserver.Exchange) {
 		panic("deliberate panic")
 	default:
 		if p, failed := errors.AsType[*protocol.Problem](x.BufferAll()); failed {
-			x.Refuse(p)
+			x.Reject(p)
 			h.AddErrorHeaders(x, false)
 			return
 		}
@@ -153,7 +153,7 @@ func (s *testServer) dialFrom(t testing.TB, host byte) *client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return &client{t, c.(*net.TCPConn), bufio.NewReader(c)}
@@ -182,7 +182,7 @@ func (c *client) sendParts(parts ...string) {
 // readBody reads a 200 response and returns its body.
 func (c *client) readBody() string {
 	c.t.Helper()
-	resp, err := fuzzing.ReadAnswer(c.in, "GET")
+	resp, err := fuzzing.ReadResponse(c.in, "GET")
 	if err != nil {
 		c.t.Fatalf("reading response: %v", err)
 	}
@@ -209,7 +209,7 @@ func (c *client) readAll() string {
 // wantStatus reads a response, checks its status and returns its body.
 func (c *client) wantStatus(what string, want int) string {
 	c.t.Helper()
-	resp, err := fuzzing.ReadAnswer(c.in, "GET")
+	resp, err := fuzzing.ReadResponse(c.in, "GET")
 	if err != nil {
 		c.t.Errorf("%s: reading response: %v", what, err)
 	} else if resp.Status != want {
@@ -254,7 +254,7 @@ func wantContains(t testing.TB, what, got string, substrings ...string) {
 
 // checkBody reads a response and returns an error unless its body is want.
 func checkBody(in *bufio.Reader, want string) error {
-	resp, err := fuzzing.ReadAnswer(in, "GET")
+	resp, err := fuzzing.ReadResponse(in, "GET")
 	if err != nil {
 		return fmt.Errorf("reading response: %w", err)
 	}
@@ -265,7 +265,7 @@ func checkBody(in *bufio.Reader, want string) error {
 }
 
 func (s *testServer) shutdown() error {
-	ctx, cancel := context.WithTimeout(context.Background(), harness.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), harness.WaitTimeout)
 	defer cancel()
 	return s.Shutdown(ctx)
 }
@@ -276,7 +276,7 @@ func (s *testServer) unblock(body string) {
 	select {
 	case <-s.blocked:
 		s.release <- body
-	case <-time.After(harness.Patience):
+	case <-time.After(harness.WaitTimeout):
 		s.t.Fatal("timed out waiting for a /wait request to reach the handler")
 	}
 }

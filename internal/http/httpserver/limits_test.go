@@ -263,7 +263,7 @@ func TestStalledConnectionsCannotExhaustMemory(t *testing.T) {
 		c := s.dial(t)
 		c.send(putHead + "60000\r\n\r\n" + repeat("x", 59999))
 		go func() {
-			if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err == nil {
+			if a, err := fuzzing.ReadResponse(c.in, "PUT"); err == nil {
 				refused <- a.Status
 			}
 		}()

@@ -128,7 +128,7 @@ func TestInvalidProxyHeaderIsRejected(t *testing.T) {
 
 func TestProxyHeaderFromHAProxyIsAccepted(t *testing.T) {
 	t.Parallel()
-	binary, err := harness.Find("haproxy")
+	binary, err := harness.LookPath("haproxy")
 	if err != nil {
 		harness.Skip(t, err)
 	}
@@ -143,10 +143,10 @@ func TestProxyHeaderFromHAProxyIsAccepted(t *testing.T) {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	harness.Foreign(t, dir, binary, []string{"-f", file})
+	harness.StartProcess(t, dir, binary, []string{"-f", file})
 
 	for _, port := range ports {
-		harness.AwaitPort(t, "HAProxy", port)
+		harness.WaitForPort(t, "HAProxy", port)
 		c := (&testServer{addr: port}).dial(t)
 		c.send(echoGet)
 		c.wantBodies(c.LocalAddr().String())

@@ -239,7 +239,7 @@ func (s *Server) HasConn(match func(opened time.Time) bool) (found bool) {
 
 // WaitForTunnels waits until all remaining connections have closed or ctx is done. Call it after
 // Shutdown.
-func (s *Server) AwaitTunnels(ctx context.Context) error {
+func (s *Server) WaitForTunnels(ctx context.Context) error {
 	return waitWhile(ctx, func() bool { return s.open.Load() > 0 })
 }
 

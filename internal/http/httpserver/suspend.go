@@ -42,7 +42,7 @@ func (x *Exchange) IsResumed() bool { return x.resumed }
 
 // resume calls wait for a suspended request and then hands the connection back to fasthttp.
 func (c *Conn) resume(wait func(context.Context)) {
-	ctx, cancel := c.WhileOpen(context.Background())
+	ctx, cancel := c.CancelOnDisconnect(context.Background())
 	wait(ctx)
 	cancel()
 

@@ -65,7 +65,7 @@ func startTLS(t testing.TB, configure func(*testServer)) (*testServer, func() *t
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = c.Close() })
-		if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+		if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		return c

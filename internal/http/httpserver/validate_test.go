@@ -28,12 +28,12 @@ func startAdminServer(t *testing.T, l httpserver.Limits) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := httpserver.NewForOperators(ln, httpserver.OperatorConfig{Conns: l.Conns}, zap.NewNop())
+	srv := httpserver.NewAdmin(ln, httpserver.AdminConfig{Conns: l.Conns}, zap.NewNop())
 	srv.SetLimits(l)
 
 	done := make(chan error, 1)
 	go func() {
-		done <- srv.Serve(httpserver.OperatorHandler(func(ctx *fasthttp.RequestCtx) {
+		done <- srv.Serve(httpserver.AdminHandler(func(ctx *fasthttp.RequestCtx) {
 			ctx.SetBodyString("served " + string(ctx.Path()) + " " + string(ctx.PostBody()))
 		}))
 	}()

@@ -105,7 +105,7 @@ func (call *Call) Send(request []byte) {
 
 // Wait blocks until the call completes or the timeout expires, and reports whether it completed. It
 // may be called again after a timeout.
-func (call *Call) Await(timeout time.Duration) bool {
+func (call *Call) Wait(timeout time.Duration) bool {
 	call.timer.Reset(timeout)
 	select {
 	case call.err = <-call.done:
@@ -219,7 +219,7 @@ func (c *Client) Close() {
 }
 
 // Pending returns the number of calls waiting for a response.
-func (c *Client) Waiting() int {
+func (c *Client) Pending() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.pending

@@ -88,7 +88,7 @@ func roundTrip(c *mux.Client, message string, timeout time.Duration) error {
 	}
 
 	call.Send([]byte(message))
-	call.Await(timeout)
+	call.Wait(timeout)
 	got, err := call.Finish()
 	if err != nil {
 		return err

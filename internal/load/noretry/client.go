@@ -152,12 +152,12 @@ func (cn *conn) roundTrip(
 	defer resp.Body.Close()
 
 	r = Response{
-		Status:   resp.StatusCode,
-		Type:     resp.Header.Get("Content-Type"),
-		Outcome:  resp.Header.Get(protocol.HeaderOutcome),
-		ETag:     resp.Header.Get("Etag"),
-		ID:       resp.Header.Get("X-Request-Id"),
-		Replayed: resp.Header.Get(protocol.HeaderReplayed) == "true",
+		Status:      resp.StatusCode,
+		ContentType: resp.Header.Get("Content-Type"),
+		Outcome:     resp.Header.Get(protocol.HeaderOutcome),
+		ETag:        resp.Header.Get("Etag"),
+		ID:          resp.Header.Get("X-Request-Id"),
+		Replayed:    resp.Header.Get(protocol.HeaderReplayed) == "true",
 	}
 	r.Writes, _ = strconv.ParseUint(resp.Header.Get(protocol.HeaderWrites), 10, 64) // 0 if the header is missing
 	r.Body, err = io.ReadAll(resp.Body)
@@ -166,14 +166,14 @@ func (cn *conn) roundTrip(
 
 // Response holds the parts of an HTTP response that are of interest to load generators.
 type Response struct {
-	Status   int
-	Type     string
-	Outcome  string // Dengine-Outcome header
-	ETag     string
-	Writes   uint64 // number of writes to the key, from the Dengine-Writes header
-	ID       string // X-Request-Id header; also appears in the balancer's access log
-	Replayed bool   // the write was a duplicate, according to the Idempotency-Replayed header
-	Body     []byte
+	Status      int
+	ContentType string
+	Outcome     string // Dengine-Outcome header
+	ETag        string
+	Writes      uint64 // number of writes to the key, from the Dengine-Writes header
+	ID          string // X-Request-Id header; also appears in the balancer's access log
+	Replayed    bool   // the write was a duplicate, according to the Idempotency-Replayed header
+	Body        []byte
 }
 
 // OK reports whether the status is 2xx.
@@ -182,7 +182,7 @@ func (r Response) OK() bool { return r.Status >= 200 && r.Status < 300 }
 // Code returns the error code from the response's JSON body, or "no code" if there is none.
 func (r Response) Code() string {
 	code := protocol.ParseProblem(r.Body).Code
-	if r.Type != "application/json" || code == "" {
+	if r.ContentType != "application/json" || code == "" {
 		return "no code"
 	}
 	return code
@@ -200,7 +200,7 @@ const (
 )
 
 // Classify returns the outcome of a write, given the results of Client.Do.
-func OutcomeOf(r Response, err error) Outcome {
+func Classify(r Response, err error) Outcome {
 	switch {
 	case err == nil && r.OK():
 		return Acked

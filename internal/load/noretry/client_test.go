@@ -28,7 +28,7 @@ func TestClassify(t *testing.T) {
 		{err: io.EOF, want: Unknown},
 		{err: fmt.Errorf("%w: refused", ErrNotSent), want: NotApplied},
 	} {
-		if got := OutcomeOf(tt.r, tt.err); got != tt.want {
+		if got := Classify(tt.r, tt.err); got != tt.want {
 			t.Errorf("Classify(%+v, %v) = %d, want %d", tt.r, tt.err, got, tt.want)
 		}
 	}

@@ -15,11 +15,11 @@ type Client struct {
 	idleSince atomic.Int64 // timestamp when the connection became idle, or the sentinel busy or gone
 	index     int          // index in Listener.clients
 	from      netip.Addr
-	owner     Holder
+	owner     Owner
 }
 
 // RemoteIP returns the IP address of c's peer, or the zero value if it has none.
-func AddressOf(c net.Conn) netip.Addr {
+func RemoteIP(c net.Conn) netip.Addr {
 	from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
 	return from.Addr()
 }
@@ -34,7 +34,7 @@ func ClientFor(c net.Conn) *Client {
 }
 
 // An Owner serves a connection and closes it when it is evicted.
-type Holder interface {
+type Owner interface {
 	// CloseSoon closes the connection or tells its goroutine to do so. The connection may already
 	// be closed.
 	CloseSoon()

@@ -139,14 +139,14 @@ func (l *Listener) warn(event string, err error) {
 		}
 		hint += ", or have clients keep fewer idle connections"
 		l.log.Warn(event, zap.Error(err), zap.Int("open", l.Open()), zap.Uint64("closed", l.Evicted()),
-			zap.Int("files", Files()), zap.String("remedy", hint))
+			zap.Int("files", FileLimit()), zap.String("remedy", hint))
 	}
 }
 
 // Admit starts tracking a new connection until Release is called. At the limit, it evicts an idle
 // connection to make room. If there is none, it returns false and the caller must refuse and close
 // the new connection.
-func (l *Listener) Admit(c *Client, owner Holder, from netip.Addr) bool {
+func (l *Listener) Admit(c *Client, owner Owner, from netip.Addr) bool {
 	c.owner = owner
 	c.from = clientKey(from)
 

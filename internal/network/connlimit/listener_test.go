@@ -315,7 +315,7 @@ func TestOneAddressCannotStarveOthers(t *testing.T) {
 func TestConnectionLimitFitsFileLimit(t *testing.T) {
 	t.Parallel()
 	for files, want := range map[int]int{300: 164, 1024: 555, 65536: 56320, 1 << 30: 1<<30 - 1024 - 1<<27} {
-		if got := ForClients(files); got != want {
+		if got := MaxClientConns(files); got != want {
 			t.Errorf("MaxClientConns(%d) = %d, want %d", files, got, want)
 		}
 	}
@@ -326,7 +326,7 @@ func TestConnectionLimitFitsFileLimit(t *testing.T) {
 		{100, -3, 1, 1},
 	} {
 		core, logs := observer.New(zapcore.DebugLevel)
-		if got := Fit(tc.requested, tc.available, "max-connections", zap.New(core)); got != tc.want {
+		if got := Clamp(tc.requested, tc.available, "max-connections", zap.New(core)); got != tc.want {
 			t.Errorf("Clamp(%d, %d) = %d, want %d", tc.requested, tc.available, got, tc.want)
 		}
 		if got := logs.Len(); got != tc.wantWarnings {

@@ -38,7 +38,7 @@ func (s *Shares) TryAcquire(client netip.Addr, n, limit int64) bool {
 }
 
 // UsedBy returns the number of units that client holds.
-func (s *Shares) Of(client netip.Addr) int64 {
+func (s *Shares) UsedBy(client netip.Addr) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.byClient[clientKey(client)]

@@ -37,7 +37,7 @@ func TestEagerRetriesUnansweredSYN(t *testing.T) {
 	}
 	defer first.Close()
 
-	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.WaitTimeout)
 	defer cancel()
 	dialed := make(chan error, 1)
 	go func() {

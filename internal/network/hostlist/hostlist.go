@@ -90,7 +90,7 @@ func Parse(text string) ([]string, error) {
 // Extend is like Parse but continues the range past its end. text must be valid for Parse. Extend
 // returns nil unless text is a single range of host names, since the IP addresses next to a
 // cluster's often belong to unrelated machines.
-func Continued(text string) []string {
+func Extend(text string) []string {
 	hosts := expandRange(strings.ToLower(strings.TrimSpace(text)), maxEntries)
 	if hosts == nil || !isHostName(hosts[0]) {
 		return nil

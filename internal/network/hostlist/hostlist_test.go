@@ -73,13 +73,13 @@ func TestExpandKeepsSchemesAndPorts(t *testing.T) {
 
 func TestExtendRequiresSingleHostNameRange(t *testing.T) {
 	t.Parallel()
-	got := hostlist.Continued("D-{1..2}.nodes")
+	got := hostlist.Extend("D-{1..2}.nodes")
 	if want := []string{"d-1.nodes", "d-2.nodes", "d-3.nodes"}; len(got) < 3 || !slices.Equal(got[:3], want) {
 		t.Errorf("Extend = %q, want prefix %q", got, want)
 	}
 
 	for _, text := range []string{"n1,n2", "n{1..2},m", "m,n{1..2}", "10.0.0.{1..3}", "fd00::{1..3}"} {
-		if got := hostlist.Continued(text); got != nil {
+		if got := hostlist.Extend(text); got != nil {
 			t.Errorf("Extend(%q) returned %d hosts, want none", text, len(got))
 		}
 	}
@@ -109,7 +109,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("hosts changed in a round trip (-want +got):\n%s", diff)
 		}
 
-		extended := hostlist.Continued(text)
+		extended := hostlist.Extend(text)
 		if extended != nil && !slices.Equal(extended[:len(hosts)], hosts) {
 			t.Fatalf("Extend = %q, want prefix %q", extended, hosts)
 		}

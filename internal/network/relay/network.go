@@ -94,7 +94,7 @@ func (n *Network) addHeld(l Link, delta int) {
 // Isolate severs all of a node's links. heal resets their connections before restoring them, so the
 // blocked data is never delivered.
 func (n *Network) Isolate(node string) (heal func()) {
-	restore := n.Sever(n.Around(node)...)
+	restore := n.Sever(n.NodeLinks(node)...)
 	return func() {
 		for _, r := range n.allRelays() {
 			r.resetConns(node)
@@ -122,7 +122,7 @@ func (n *Network) addFault(f *fault) (heal func()) {
 }
 
 // NodeLinks returns all links to and from node, including those to Clients and Probers.
-func (n *Network) Around(node string) []Link {
+func (n *Network) NodeLinks(node string) []Link {
 	out := append(Both(node, Clients), Both(node, Probers)...)
 	for _, r := range n.allRelays() {
 		out = append(out, Both(node, r.destination().node)...)
@@ -150,7 +150,7 @@ func (n *Network) Redirect(addr, node, target string) (heal func()) {
 }
 
 // SetFaults replaces all current faults with the given severed and slow links.
-func (n *Network) Become(cut []Link, slow map[Link]time.Duration) {
+func (n *Network) SetFaults(cut []Link, slow map[Link]time.Duration) {
 	n.updateFaults(func() {
 		n.faults = []*fault{{links: cut, cut: true}}
 		for l, delay := range slow {
@@ -160,7 +160,7 @@ func (n *Network) Become(cut []Link, slow map[Link]time.Duration) {
 }
 
 // Heal removes all faults.
-func (n *Network) Heal() { n.Become(nil, nil) }
+func (n *Network) Heal() { n.SetFaults(nil, nil) }
 
 // Remove closes all of node's relays.
 func (n *Network) Remove(node string) {

@@ -76,12 +76,12 @@ func TestSlowLinkAddsLatency(t *testing.T) {
 	t.Parallel()
 	n := relay.New(neverDying)
 	c := dialEchoServer(t, n)
-	if _, err := roundTrip(c, harness.Patience); err != nil {
+	if _, err := roundTrip(c, harness.WaitTimeout); err != nil {
 		t.Fatal(err)
 	}
 
 	heal := n.Slow(200*time.Millisecond, relay.Both("n", relay.Clients)...)
-	took, err := roundTrip(c, harness.Patience)
+	took, err := roundTrip(c, harness.WaitTimeout)
 	if err != nil {
 		t.Fatalf("round trip on a slow link: %v", err)
 	}
@@ -91,7 +91,7 @@ func TestSlowLinkAddsLatency(t *testing.T) {
 
 	heal()
 	harness.Eventually(t, "a fast round trip after healing", func() error {
-		took, err := roundTrip(c, harness.Patience)
+		took, err := roundTrip(c, harness.WaitTimeout)
 		if err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func TestLossyLinkStallsAndResets(t *testing.T) {
 	c := dialEchoServer(t, n)
 
 	heal := n.Lossy(relay.Link{relay.Clients, "n"})
-	took, err := roundTrip(c, harness.Patience)
+	took, err := roundTrip(c, harness.WaitTimeout)
 	if err != nil {
 		t.Errorf("round trip on a lossy link: %v", err)
 	}
@@ -121,12 +121,12 @@ func TestLossyLinkStallsAndResets(t *testing.T) {
 	other := relay.New(neverDying)
 	other.SetRandom(func() float64 { return relay.ResetChance / 2 })
 	c = dialEchoServer(t, other)
-	if _, err := roundTrip(c, harness.Patience); err != nil {
+	if _, err := roundTrip(c, harness.WaitTimeout); err != nil {
 		t.Fatal(err)
 	}
 
 	other.Lossy(relay.Link{"n", relay.Clients})
-	if _, err := roundTrip(c, harness.Patience); err == nil {
+	if _, err := roundTrip(c, harness.WaitTimeout); err == nil {
 		t.Error("the connection was not reset")
 	}
 }
@@ -137,7 +137,7 @@ func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 	n := relay.New(neverDying)
 	c := dialEchoServer(t, n)
 
-	healFirst := n.Sever(n.Around("n")...)
+	healFirst := n.Sever(n.NodeLinks("n")...)
 	healSecond := n.Sever(relay.Link{relay.Clients, "n"})
 	healFirst()
 	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
@@ -145,7 +145,7 @@ func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 	}
 
 	healSecond()
-	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
@@ -154,7 +154,7 @@ func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 
 	n.Heal()
 	healSecond() // has no effect after Heal
-	if _, err := roundTrip(c, harness.Patience); err != nil {
+	if _, err := roundTrip(c, harness.WaitTimeout); err != nil {
 		t.Error(err)
 	}
 }
@@ -178,7 +178,7 @@ func TestDialledBlocksOnlyOutgoingConnections(t *testing.T) {
 
 		heal()
 		if tc.blocked { // drain the data that was held back
-			if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+			if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
@@ -200,7 +200,7 @@ func TestIsolateLosesData(t *testing.T) {
 	}
 
 	heal()
-	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	b, err := io.ReadAll(c)
@@ -264,7 +264,7 @@ func TestRedirectSwitchesTarget(t *testing.T) {
 
 	heal := n.Redirect(addr, "other", listeners[1].Addr().String())
 	wantServer("b")
-	if err := first.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := first.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(first); errors.Is(err, os.ErrDeadlineExceeded) {

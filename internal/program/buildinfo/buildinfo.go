@@ -19,7 +19,7 @@ func Version() string { return strings.TrimSpace(version) }
 
 // AppVersion returns the version of the embedding application, which is the tag or commit recorded
 // by the Go toolchain, or "unknown". It returns "" in dengine's own binaries.
-func Program() string {
+func AppVersion() string {
 	info, _ := debug.ReadBuildInfo()
 	return appVersion(info)
 }

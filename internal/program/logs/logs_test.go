@@ -86,7 +86,7 @@ func TestSummariseCollapsesRepeatedMessages(t *testing.T) {
 			log.Named("part").With(zap.Int("context", 1)).Warn("equal", zap.Error(os.ErrClosed))
 			log.Info("similar", zap.Int("port", i))
 			log.Debug("debug")
-			logs.Complete(log.With(zap.Int("context", 1))).Info("complete")
+			logs.Unfiltered(log.With(zap.Int("context", 1))).Info("complete")
 		}
 		log.Warn("equal", zap.Error(os.ErrExist))
 

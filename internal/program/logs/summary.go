@@ -26,7 +26,7 @@ func Summarise(log *zap.Logger) (summarised *zap.Logger, flush func()) {
 }
 
 // Unfiltered undoes Summarise, returning a logger that never suppresses messages.
-func Complete(summarised *zap.Logger) *zap.Logger {
+func Unfiltered(summarised *zap.Logger) *zap.Logger {
 	return summarised.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return c.(filter).Core }))
 }
 

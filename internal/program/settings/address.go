@@ -55,7 +55,7 @@ func parseURL(s string, schemes ...string) (string, error) {
 
 // ParseEndpoint parses a string such as "id=n1,http=HOST:PORT" into a map, rejecting keys that are
 // not listed in known. Every value other than id is an address and is passed through parse.
-func Endpoint(s string, parse func(string) (string, error), known ...string) (map[string]string, error) {
+func ParseEndpoint(s string, parse func(string) (string, error), known ...string) (map[string]string, error) {
 	out := make(map[string]string)
 	for part := range strings.SplitSeq(s, ",") {
 		k, v, ok := strings.Cut(strings.TrimSpace(part), "=")

@@ -24,7 +24,7 @@ func FuzzSettings(f *testing.F) {
 		if !utf8.ValidString(name) || !utf8.ValidString(peers) {
 			return // TOML cannot represent invalid UTF-8
 		}
-		p := fuzzing.Program{Prefix: "T", File: file, Fresh: func() ([]settings.Setting, func() string) {
+		p := fuzzing.Program{Prefix: "T", File: file, NewSettings: func() ([]settings.Setting, func() string) {
 			c := new(config)
 			return c.settings(), func() string { return fmt.Sprintf("%+v", *c) }
 		}}

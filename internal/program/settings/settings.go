@@ -30,7 +30,7 @@ type Setting struct {
 
 	// AppDefined marks a setting defined by an application that embeds a node. Print omits its
 	// value, which could be a secret.
-	IsForeign bool
+	AppDefined bool
 }
 
 // A Set is a collection of settings that are loaded together.
@@ -171,7 +171,7 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 		// Package flag's scalar values implement flag.Getter. Assume that any other
 		// application-defined flag could be a list.
 		_, scalar := e.Value.(flag.Getter)
-		repeatable := isList || (e.IsForeign && !scalar)
+		repeatable := isList || (e.AppDefined && !scalar)
 		if !repeatable && len(values) != 1 {
 			return fmt.Errorf("%s: %s: want a single value", origin, tomlKey(e.Name))
 		}
@@ -238,7 +238,7 @@ func (s *Set) Print(w io.Writer) error {
 	for _, e := range s.entries {
 		value := strings.ReplaceAll(e.String(), `", "`, "\",\n  \"") // one list element per line
 		line := tomlKey(e.Name) + " = " + value
-		if e.IsForeign {
+		if e.AppDefined {
 			line = "# " + tomlKey(e.Name) + " = (not shown)"
 		}
 		if _, err := fmt.Fprintf(w, "%s # %s\n", line, e.origin); err != nil {

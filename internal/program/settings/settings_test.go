@@ -184,7 +184,7 @@ func TestParseEndpoint(t *testing.T) {
 		"id=a,id=b":                    "duplicate key",
 		"x=1":                          "unknown key",
 	} {
-		f, err := settings.Endpoint(s, settings.ParseAddress, "id", "raft")
+		f, err := settings.ParseEndpoint(s, settings.ParseAddress, "id", "raft")
 		if got := fmt.Sprint(f, err); !strings.Contains(got, want) {
 			t.Errorf("ParseEndpoint(%q) = %s, want it to contain %q", s, got, want)
 		}

@@ -214,7 +214,7 @@ func (t *Tokens) Reload() error {
 
 // Required reports whether anonymous clients are denied both admin access and unrestricted write
 // access.
-func (t *Tokens) AreRequired() bool {
+func (t *Tokens) Required() bool {
 	if t == nil {
 		return false
 	}

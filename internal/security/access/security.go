@@ -26,7 +26,7 @@ type Settings struct {
 	// is supplied by package lb or package engine.
 	Ports func(*Security) []Port
 	// ExtraWarnings returns any warnings that are specific to the node or balancer.
-	Others func(*Security) []string
+	ExtraWarnings func(*Security) []string
 }
 
 // Security holds a process's certificates and the tokens that it accepts from clients.
@@ -46,9 +46,9 @@ type Security struct {
 
 // API describes a node's HTTP API port. It is the zero value if the node does not serve the API.
 type API struct {
-	Listen string        // host:port
-	Hosts  http1.Hosts   // Host header values accepted on all of the node's HTTP ports
-	Plain  func() uint64 // returns the number of unencrypted connections accepted so far
+	Listen         string        // host:port
+	Hosts          http1.Hosts   // Host header values accepted on all of the node's HTTP ports
+	PlaintextConns func() uint64 // returns the number of unencrypted connections accepted so far
 }
 
 // OpenSecurity loads the certificates and tokens. The now function is used to check for expiry.

@@ -13,7 +13,7 @@ type Port struct {
 	Addr    string // empty if the port is disabled
 	// RequiresAuth is true if a client that connects over TLS must also present a token or a node
 	// certificate.
-	IsGuarded bool
+	RequiresAuth bool
 }
 
 // Warnings returns the issues that need an operator's attention, each in the form "problem:
@@ -40,7 +40,7 @@ func (s *Security) Problems() (out []string) {
 			continue
 		}
 		exposed = append(exposed, port.Setting)
-		if !port.IsGuarded {
+		if !port.RequiresAuth {
 			unauthenticated = append(unauthenticated, port.Setting)
 		}
 	}
@@ -55,7 +55,7 @@ func (s *Security) Problems() (out []string) {
 			"; set tokens on nodes and balancers, "+
 			"without granting anonymous requests admin or write access to all keys"+orFirewall)
 	}
-	return append(out, s.settings.Others(s)...)
+	return append(out, s.settings.ExtraWarnings(s)...)
 }
 
 // LogProblems logs the result of Problems. Call it once, after the listen addresses are known.

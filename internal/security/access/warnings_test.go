@@ -17,8 +17,8 @@ import (
 func nodeSettings(t *testing.T, addr string, lines ...string) Settings {
 	t.Helper()
 	settings := Settings{
-		Kind: certs.Node, Name: "n1", Others: func(*Security) []string { return nil },
-		Ports: func(s *Security) []Port { return []Port{{"listen", addr, s.Tokens.AreRequired()}} },
+		Kind: certs.Node, Name: "n1", ExtraWarnings: func(*Security) []string { return nil },
+		Ports: func(s *Security) []Port { return []Port{{"listen", addr, s.Tokens.Required()}} },
 	}
 	if len(lines) > 0 {
 		settings.Tokens = filepath.Join(t.TempDir(), "tokens")

@@ -31,7 +31,7 @@ type Names []string
 
 // Contains reports whether the certificate is valid for name. It does not use host name matching,
 // because member names can contain characters that are not allowed in host names.
-func (n Names) Include(name string) bool {
+func (n Names) Contains(name string) bool {
 	return slices.Contains(n, name) || slices.Contains(n, "*")
 }
 
@@ -71,5 +71,5 @@ func identity(c *x509.Certificate) (kind Kind, names Names) {
 // name.
 func identifies(c *x509.Certificate, kind Kind, name string) bool {
 	k, names := identity(c)
-	return k == kind && (name == "" || names.Include(name))
+	return k == kind && (name == "" || names.Contains(name))
 }

@@ -312,7 +312,7 @@ func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	security, err := access.OpenSecurity(access.Settings{
 		Certs: filepath.Join(dir, "n1"), Kind: certs.Node,
-		Ports: func(*access.Security) []access.Port { return nil }, Others: func(*access.Security) []string { return nil },
+		Ports: func(*access.Security) []access.Port { return nil }, ExtraWarnings: func(*access.Security) []string { return nil },
 	}, func() time.Time { return now }, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)

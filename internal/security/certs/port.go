@@ -39,7 +39,7 @@ func (m Mode) Resolve(dir string) (Mode, error) {
 const RecordType = 0x16
 
 // ErrPlaintext is returned when a client connects without TLS to a port that requires it.
-var ErrPlain = errors.New("the connection is not encrypted, and this port accepts only TLS")
+var ErrPlaintext = errors.New("the connection is not encrypted, and this port accepts only TLS")
 
 // Accept peeks at the first byte of an incoming connection and performs a handshake if the client
 // is using TLS. Otherwise it returns the plaintext connection, along with ErrPlaintext if mode is
@@ -57,7 +57,7 @@ func Accept(c net.Conn, config *tls.Config, mode Mode) (net.Conn, error) {
 
 	if first[0] != RecordType {
 		if mode == On {
-			return c, ErrPlain
+			return c, ErrPlaintext
 		}
 		return c, nil
 	}

@@ -268,7 +268,7 @@ func TestNodesCanShareCertificate(t *testing.T) {
 			t.Errorf("%s: client kind = %q, want %q", host, kind, certs.Node)
 		}
 		for name, want := range map[string]bool{"n1": true, "n3": includesN3} {
-			if got := names.Include(name); got != want {
+			if got := names.Contains(name); got != want {
 				t.Errorf("%s: certificate valid for %s = %t, want %t", host, name, got, want)
 			}
 		}

@@ -190,7 +190,7 @@ func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name s
 			return errors.New("no node is ready")
 		}
 
-		client := admin.At(p.Node(nodes[i].Name).DataDir, nil)
+		client := admin.NewClient(p.Node(nodes[i].Name).DataDir, nil)
 		err := change(client, ctx, name, nil)
 		var problem *admin.Error
 		isClientError := errors.As(err, &problem) && problem.Status < http.StatusInternalServerError

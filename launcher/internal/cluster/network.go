@@ -90,7 +90,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 		}
 		c.faults[name] = f
 	}
-	c.relays.Become(c.faults.links(p.Names()))
+	c.relays.SetFaults(c.faults.links(p.Names()))
 
 	if action == "heal" {
 		return "the network of " + joinWords(names) + " has no faults", nil

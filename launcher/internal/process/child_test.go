@@ -65,7 +65,7 @@ func TestSignalsReachWrappedProgram(t *testing.T) {
 			graceful := make(chan bool, 1)
 			go func() { graceful <- run.Stop(time.Minute, nil) }()
 			harness.Until(t, "the program is stopping and its wrapper has exited", func() bool {
-				return run.Exited.Err() != nil || (exists(dir, "stopping") && !harness.Lives(run.PID))
+				return run.Exited.Err() != nil || (exists(dir, "stopping") && !harness.Alive(run.PID))
 			})
 			if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 				t.Fatal(err)
@@ -77,7 +77,7 @@ func TestSignalsReachWrappedProgram(t *testing.T) {
 			if !exists(dir, "saved") {
 				t.Error("the program did not get to finish its SIGTERM handler")
 			}
-			if harness.Lives(pid) {
+			if harness.Alive(pid) {
 				t.Error("the program is still running after Stop")
 			}
 		})
@@ -89,7 +89,7 @@ func TestSignalsReachWrappedProgram(t *testing.T) {
 			if run.Stop(100*time.Millisecond, nil) {
 				t.Error("Stop = true, want false once the grace period has expired")
 			}
-			if harness.Lives(pid) {
+			if harness.Alive(pid) {
 				t.Error("the program is still running after Stop")
 			}
 		})
@@ -99,7 +99,7 @@ func TestSignalsReachWrappedProgram(t *testing.T) {
 			run, dir, pid := startWrapped(t, prefix)
 
 			run.Kill(Killed)
-			if harness.Lives(pid) {
+			if harness.Alive(pid) {
 				t.Error("the program is still running after Kill")
 			}
 			if exists(dir, "stopping") {

@@ -11,13 +11,13 @@ import (
 // A DemoColumn holds the demo's results for one balancer.
 type DemoColumn struct {
 	Title string
-	load.Figures
+	load.Stats
 }
 
 // WriteFaultResult summarises how a single fault affected the clients.
-func WriteFaultResult(w io.Writer, stats load.Figures) error {
+func WriteFaultResult(w io.Writer, stats load.Stats) error {
 	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n",
-		stats.Requests, formatFailures(stats.Errors), FormatDuration(stats.Worst.Took))
+		stats.Requests, formatFailures(stats.Errors), FormatDuration(stats.Slowest.Latency))
 	return err
 }
 
@@ -30,7 +30,7 @@ func WriteDemo(w io.Writer, columns []DemoColumn) error {
 
 	for _, c := range columns {
 		width := max(12, len(c.Title)+2)
-		cells := []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Worst.Took), FormatDuration(c.Stall), c.Lost, c.Doubled}
+		cells := []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Slowest.Latency), FormatDuration(c.Stall), c.Lost, c.Duplicated}
 		for i, cell := range cells {
 			rows[i] += fmt.Sprintf("%*v", width, cell)
 		}

@@ -19,9 +19,9 @@ const LoadHeader = "TIME      REQUESTS  ERRORS       P50       P99       MAX    
 const maxReasons = 3
 
 // WriteLoad writes the client statistics for one second, followed by any changes in the cluster.
-func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Figures, changes []string) error {
+func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Stats, changes []string) error {
 	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), stats.Requests, stats.Errors,
-		FormatDuration(stats.P50), FormatDuration(stats.P99), FormatDuration(stats.Worst.Took), FormatDuration(stats.Stall))
+		FormatDuration(stats.P50), FormatDuration(stats.P99), FormatDuration(stats.Slowest.Latency), FormatDuration(stats.Stall))
 	if stats.Errors > 0 {
 		line = t.paint(line, color.FgRed)
 	}
@@ -30,9 +30,9 @@ func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Figures, changes 
 	b.WriteString(line + "\n")
 	if len(changes) > 0 {
 		fmt.Fprintf(&b, "          %s\n", strings.Join(changes, "; "))
-		if stats.Worst.Took > 0 {
+		if stats.Slowest.Latency > 0 {
 			fmt.Fprintf(&b, "          slowest request: a %s, %s, %s\n",
-				stats.Worst.What, FormatDuration(stats.Worst.Took), formatResult(stats.Worst))
+				stats.Slowest.Kind, FormatDuration(stats.Slowest.Latency), formatResult(stats.Slowest))
 		}
 	}
 	writeReasons(&b, stats)
@@ -43,8 +43,8 @@ func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Figures, changes 
 
 func formatResult(r load.Request) string {
 	out := "succeeded"
-	if r.Failed != "" {
-		out = "failed: " + r.Failed
+	if r.Failure != "" {
+		out = "failed: " + r.Failure
 	}
 	if r.ID != "" { // lets the user look up the request in the balancer's live page or log
 		out += "; id " + r.ID
@@ -52,7 +52,7 @@ func formatResult(r load.Request) string {
 	return out
 }
 
-func writeReasons(b *bytes.Buffer, stats load.Figures) {
+func writeReasons(b *bytes.Buffer, stats load.Stats) {
 	reasons := stats.CommonReasons()
 	for _, reason := range reasons[:min(len(reasons), maxReasons)] {
 		fmt.Fprintf(b, "          %d × %s\n", stats.Reasons[reason], reason)
@@ -60,7 +60,7 @@ func writeReasons(b *bytes.Buffer, stats load.Figures) {
 }
 
 // WriteLoadTotal writes the summary at the end of a load test.
-func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats load.Figures) error {
+func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats load.Stats) error {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", stats.Requests, FormatDuration(elapsed), formatFailures(stats.Errors))
 	writeReasons(&b, stats)
@@ -70,7 +70,7 @@ func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats load.Figu
 		success = "a success"
 	}
 	fmt.Fprintf(&b, "slowest request: a %s, %s; longest time without %s: %s\n",
-		stats.Worst.What, FormatDuration(stats.Worst.Took), success, FormatDuration(stats.Stall))
+		stats.Slowest.Kind, FormatDuration(stats.Slowest.Latency), success, FormatDuration(stats.Stall))
 
 	switch {
 	case stats.Writes == 0:
@@ -79,7 +79,7 @@ func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats load.Figu
 	default:
 		verdict := t.paint("all applied exactly once", color.FgGreen)
 		if !stats.Consistent() {
-			counts := fmt.Sprintf("%d lost, %d duplicated, %d not seen by later reads", stats.Lost, stats.Doubled, stats.Stale)
+			counts := fmt.Sprintf("%d lost, %d duplicated, %d not seen by later reads", stats.Lost, stats.Duplicated, stats.Stale)
 			verdict = t.paint(counts, color.FgRed)
 		}
 		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", stats.Acked, verdict)
@@ -121,7 +121,7 @@ type loadWrites struct {
 
 // EncodeLoad writes load statistics as a line of JSON. elapsed is zero for the per-second records
 // and positive for the final summary.
-func EncodeLoad(w io.Writer, now time.Time, elapsed time.Duration, stats load.Figures, changes []string) error {
+func EncodeLoad(w io.Writer, now time.Time, elapsed time.Duration, stats load.Stats, changes []string) error {
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	line := loadLine{
 		Time:     now,
@@ -131,12 +131,12 @@ func EncodeLoad(w io.Writer, now time.Time, elapsed time.Duration, stats load.Fi
 		Reasons:  stats.Reasons,
 		P50:      ms(stats.P50),
 		P99:      ms(stats.P99),
-		Max:      ms(stats.Worst.Took),
+		Max:      ms(stats.Slowest.Latency),
 		Stall:    ms(stats.Stall),
 		Changes:  changes,
 	}
 	if stats.Writes > 0 {
-		line.Writes = &loadWrites{stats.Acked, stats.Lost, stats.Doubled, stats.Stale}
+		line.Writes = &loadWrites{stats.Acked, stats.Lost, stats.Duplicated, stats.Stale}
 	}
 
 	return json.NewEncoder(w).Encode(line)

@@ -35,7 +35,7 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 		return
 	}
 
-	v := &viewer{page: p, addr: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxQueuedFrames)}
+	v := &viewer{page: p, addr: connlimit.RemoteIP(ctx.Conn()), frames: make(chan []byte, maxQueuedFrames)}
 	if !p.addViewer(v) {
 		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "too_many_viewers",
 			"this page is open in too many browsers; close one of them").Write(ctx)

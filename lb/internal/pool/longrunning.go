@@ -48,7 +48,7 @@ func (p *Pool) AtLongRunningLimit() bool {
 
 // ClientAtLongRunningLimit is like AtLongRunningLimit but counts only the given client's requests.
 func (p *Pool) ClientAtLongRunningLimit(client netip.Addr) bool {
-	return p.longRunning.Of(client) >= p.longRunningLimit()
+	return p.longRunning.UsedBy(client) >= p.longRunningLimit()
 }
 
 // TryEvict reports whether one of client's long-running responses must be aborted because another
@@ -58,7 +58,7 @@ func (p *Pool) TryEvict(client netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if p.numOpen() < p.limits.Open || p.longRunning.Of(client) <= p.longRunningLimit() {
+	if p.numOpen() < p.limits.Open || p.longRunning.UsedBy(client) <= p.longRunningLimit() {
 		return false
 	}
 	i := slices.IndexFunc(p.waiters, func(w waiter) bool { return w.client != client && !w.evicting })

@@ -31,7 +31,7 @@ func idleBackend(t *testing.T) string {
 
 // testLimits returns limits that allow the given number of connections, all of which may be idle.
 func testLimits(conns int) Limits {
-	return Limits{Open: conns, Idle: conns, IdleFor: time.Minute, BufferSize: 4096}
+	return Limits{Open: conns, Idle: conns, IdleTimeout: time.Minute, BufferSize: 4096}
 }
 
 func newTestPool(addr string, limits Limits) *Pool {
@@ -208,7 +208,7 @@ func TestAbortWritesKeepsUnboundConnections(t *testing.T) {
 // The pool should dial once per request, but no more than maxDials at a time.
 func TestPoolLimitsConcurrentDials(t *testing.T) {
 	t.Parallel()
-	limits := Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}
+	limits := Limits{Open: 10 * maxDials, Idle: 1, IdleTimeout: time.Minute, BufferSize: 4096}
 	dials := make(chan func(), limits.Open) // dials do not start until the test runs them
 	p := New(idleBackend(t), limits, func(run func()) { dials <- run }, zap.NewNop())
 	defer p.Close()
@@ -271,7 +271,7 @@ func TestHandshakeSurvivesRequestTimeout(t *testing.T) {
 	backend.StartTLS()
 	defer backend.Close()
 
-	limits := Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096, ConnectTimeout: time.Minute}
+	limits := Limits{Open: 4, Idle: 4, IdleTimeout: time.Minute, BufferSize: 4096, ConnectTimeout: time.Minute}
 	p := newTestPool(backend.Listener.Addr().String(), limits)
 	defer p.Close()
 	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()

@@ -32,8 +32,8 @@ type HoldQueue struct {
 
 // tryAcquire reserves space in the queue for a request and reports whether it succeeded.
 func (q *HoldQueue) tryAcquire(client netip.Addr, size int, settings *Settings) bool {
-	if q.Requests.TryAcquire(client, 1, int64(settings.HoldRequests)) {
-		if q.Bytes.TryAcquire(client, int64(size), int64(settings.HoldBytes)) {
+	if q.Requests.TryAcquire(client, 1, int64(settings.MaxHeldRequests)) {
+		if q.Bytes.TryAcquire(client, int64(size), int64(settings.MaxHeldBytes)) {
 			return true
 		}
 		q.Requests.Release(client, 1)
@@ -149,7 +149,7 @@ func (x *exchange) backoff() time.Duration {
 // checkClient returns waitReady if the client is still connected. Otherwise it counts the request
 // as dropped and returns waitClientGone, and the caller must not send it.
 func (x *exchange) checkClient() waitResult {
-	if x.client.Conn().HasLeft() {
+	if x.client.Conn().ClientGone() {
 		x.proxy.Queue.Dropped.Add(1)
 		return waitClientGone
 	}

@@ -45,7 +45,7 @@ func (x *exchange) waitedMillis() uint64 {
 // during a long poll. While the listener is still open, each poll is first allowed to run for
 // pollCheckInterval. Clients poll again immediately, so they would otherwise spin.
 func (x *exchange) checkStopping(now time.Time) error {
-	if x.pollWait == 0 || x.cutPollShort || !x.proxy.IsStopping.Load() {
+	if x.pollWait == 0 || x.cutPollShort || !x.proxy.Stopping.Load() {
 		return nil
 	}
 	if !x.client.IsClosing() && now.Sub(x.record.Start) < pollCheckInterval {

@@ -24,7 +24,7 @@ func (x *exchange) chooseMux() *pool.Mux {
 	backend := x.attempt.backend
 	// Held requests qualify regardless of load, because they reach a new leader in a burst, before
 	// we have any connections to it.
-	worthwhile := backend.InFlight.Load() >= int64(x.settings.MuxFrom) || x.holding.holds > 0
+	worthwhile := backend.InFlight.Load() >= int64(x.settings.MuxThreshold) || x.holding.holds > 0
 	smallWrite := x.hasSeq() && len(x.client.Body) <= message.MaxSmallRequest
 
 	switch {
@@ -68,7 +68,7 @@ func (x *exchange) sendMuxed() (result policy.Attempt, usedMux bool) {
 	if x.isRead {
 		abortErr = x.awaitMuxedRead(chosen)
 	} else {
-		call.Await(time.Until(x.attempt.deadline))
+		call.Wait(time.Until(x.attempt.deadline))
 	}
 
 	frame, err := call.Finish()
@@ -85,7 +85,7 @@ func (x *exchange) sendMuxed() (result policy.Attempt, usedMux bool) {
 	}
 
 	switch {
-	case err == nil && x.buffers.response.Status != protocol.StatusSendAlone:
+	case err == nil && x.buffers.response.Status != protocol.StatusDeclined:
 		chosen.Responses.Add(1)
 		return x.responded(), true
 	case err == nil, x.isRead:
@@ -107,7 +107,7 @@ func (x *exchange) awaitMuxedRead(m *pool.Mux) error {
 	responses := m.Responses.Load()
 	respondedAt := x.attempt.start
 	for now := x.attempt.start; ; {
-		if x.buffers.call.Await(min(x.nextCheck(now), x.attempt.deadline.Sub(now))) {
+		if x.buffers.call.Wait(min(x.nextCheck(now), x.attempt.deadline.Sub(now))) {
 			return nil
 		}
 

@@ -40,7 +40,7 @@ func (x *exchange) canUseSeq() bool {
 // seqDeclined reports whether a route rejected the write because it cannot deduplicate. Nodes
 // signal this with the same status that they use for a request that does not fit on a mux.
 func (x *exchange) seqDeclined(result policy.Attempt) bool {
-	rejected := result.Kind == policy.Responded && result.Status == protocol.StatusSendAlone && !result.Decided
+	rejected := result.Kind == policy.Responded && result.Status == protocol.StatusDeclined && !result.Decided
 	return x.isRoute && x.hasSeq() && rejected
 }
 

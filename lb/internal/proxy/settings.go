@@ -16,16 +16,16 @@ type Settings struct {
 	// MuxThreshold is the number of in-flight requests to a node at which the balancer starts using
 	// that node's muxes. A lone request is faster on a dedicated connection. If zero, muxes are
 	// disabled.
-	MuxFrom int
+	MuxThreshold int
 
 	// MaxBufferedBody is the size in bytes of the largest request body that is buffered for
 	// retries. A body is streamed instead if it is larger, or if buffering it would exceed
 	// Limits.MemoryBytes.
-	BufferBody int
+	MaxBufferedBody int
 
-	HoldTimeout  time.Duration
-	HoldRequests int // limit on requests waiting for a backend
-	HoldBytes    int // limit on the total size of held requests
+	HoldTimeout     time.Duration
+	MaxHeldRequests int // limit on requests waiting for a backend
+	MaxHeldBytes    int // limit on the total size of held requests
 
 	ConnectTimeout time.Duration
 	BackendTimeout time.Duration

@@ -74,7 +74,7 @@ func (r *Registry) startLookups() {
 
 		r.wg.Go(func() {
 			for {
-				ips, err := cfg.LookUp(ctx, "ip", host)
+				ips, err := cfg.Lookup(ctx, "ip", host)
 				if ctx.Err() != nil {
 					return
 				}

@@ -33,7 +33,7 @@ func (r *Registry) RequestLeader(
 	if err != nil {
 		return resp, err
 	}
-	if !be.Pool.BindToLeader(conn, v.Epoch) {
+	if !be.Pool.BindToLeader(conn, v.LeaderEpoch) {
 		be.Pool.Put(conn)
 		return resp, pool.ErrNewLeader
 	}

@@ -269,7 +269,7 @@ func TestLeaderGapLastsUntilWritesAreAccepted(t *testing.T) {
 		{1, false, 2, 5, 2},
 		{0, false, 3, 6, 0}, // direct handover with no gap
 	} {
-		next := &View{LeaderIndex: c.leader, LeaderPending: c.pending, Epoch: c.epoch}
+		next := &View{LeaderIndex: c.leader, LeaderPending: c.pending, LeaderEpoch: c.epoch}
 		next.recordTakeover(v, start.Add(time.Duration(i+1)*time.Second))
 		v = next
 

@@ -14,7 +14,7 @@ const ackDelay = 100 * time.Millisecond
 // MarkDelivered acknowledges the response to a write that will not be retried, so that the cluster
 // can discard it. Otherwise the response is stored until the slot is reused, which could take a
 // long time. MarkDelivered must be called before Sequence.Release.
-func (m *Keeper) MarkDelivered(seq Sequence) {
+func (m *Manager) MarkDelivered(seq Sequence) {
 	s := seq.session
 	if s == nil {
 		return

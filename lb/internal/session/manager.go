@@ -71,7 +71,7 @@ const (
 
 // A Manager keeps a session open as long as there is a leader that supports sequence numbers.
 // Sessions are cluster-wide, so they survive leader changes, but not a balancer restart.
-type Keeper struct {
+type Manager struct {
 	registry *routing.Registry
 	log      *zap.Logger
 	wake     chan struct{}           // wakes Run
@@ -89,8 +89,8 @@ type Keeper struct {
 }
 
 // New returns a Manager for the cluster that registry tracks.
-func New(registry *routing.Registry, log *zap.Logger) *Keeper {
-	return &Keeper{
+func New(registry *routing.Registry, log *zap.Logger) *Manager {
+	return &Manager{
 		registry: registry,
 		log:      log,
 		state:    None,
@@ -100,7 +100,7 @@ func New(registry *routing.Registry, log *zap.Logger) *Keeper {
 }
 
 // wakeUp makes Run check for work immediately.
-func (m *Keeper) wakeUp() {
+func (m *Manager) wakeUp() {
 	select {
 	case m.wake <- struct{}{}:
 	default:
@@ -108,14 +108,14 @@ func (m *Keeper) wakeUp() {
 }
 
 // setState updates the state and wakes any waiting writes.
-func (m *Keeper) setState(s State) {
+func (m *Manager) setState(s State) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.setStateLocked(s)
 }
 
 // setStateLocked is like setState but requires m.mu to be held.
-func (m *Keeper) setStateLocked(s State) {
+func (m *Manager) setStateLocked(s State) {
 	if s == m.state {
 		return
 	}
@@ -127,13 +127,13 @@ func (m *Keeper) setStateLocked(s State) {
 }
 
 // broadcastLocked wakes all writes that are waiting for a session. m.mu must be held.
-func (m *Keeper) broadcastLocked() {
+func (m *Manager) broadcastLocked() {
 	close(m.changed)
 	m.changed = make(chan struct{})
 }
 
 // shortenWait makes writes give up on a session no later than failureGracePeriod from now.
-func (m *Keeper) shortenWait() {
+func (m *Manager) shortenWait() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if deadline := time.Now().Add(failureGracePeriod); deadline.Before(m.waitDeadline) {
@@ -145,7 +145,7 @@ func (m *Keeper) shortenWait() {
 // WaitState tells a write how to proceed after Acquire found no session. If open is true, a session
 // has been opened since. Otherwise the caller should wait on changed until deadline or, if changed
 // is nil, send the write without a sequence number.
-func (m *Keeper) WaitState() (open bool, changed <-chan struct{}, deadline time.Time) {
+func (m *Manager) WaitState() (open bool, changed <-chan struct{}, deadline time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
@@ -160,7 +160,7 @@ func (m *Keeper) WaitState() (open bool, changed <-chan struct{}, deadline time.
 	return false, nil, time.Time{}
 }
 
-func (m *Keeper) setCurrent(s *session) {
+func (m *Manager) setCurrent(s *session) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.current.Store(s)
@@ -169,7 +169,7 @@ func (m *Keeper) setCurrent(s *session) {
 
 // MarkExpired discards seq's session, which the cluster no longer recognises, and makes Run open a
 // new one. Further calls for the same session have no effect.
-func (m *Keeper) MarkExpired(seq Sequence) {
+func (m *Manager) MarkExpired(seq Sequence) {
 	defer seq.session.invalidate()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -184,7 +184,7 @@ func (m *Keeper) MarkExpired(seq Sequence) {
 // ClusterChanged discards the session when the balancer switches to a different cluster. The new
 // cluster may have inherited the old one's state, so the session's writes must not be replayed
 // there.
-func (m *Keeper) NewCluster() {
+func (m *Manager) ClusterChanged() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if s := m.current.Swap(nil); s != nil {
@@ -196,7 +196,7 @@ func (m *Keeper) NewCluster() {
 
 // Run keeps a session open until ctx is done and then closes it, after which writes must not use
 // it. If closing takes longer than closeTimeout, the session is left to expire.
-func (m *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
+func (m *Manager) Run(ctx context.Context, closeTimeout time.Duration) {
 	for ctx.Err() == nil {
 		view := m.registry.View()
 		delay := m.step(ctx, view)
@@ -213,7 +213,7 @@ func (m *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
 }
 
 // Status returns the state, the number of open sessions and the number of slots in use.
-func (m *Keeper) Report() (state State, open, inUse int) {
+func (m *Manager) Status() (state State, open, inUse int) {
 	m.mu.Lock()
 	state = m.state
 	m.mu.Unlock()
@@ -224,7 +224,7 @@ func (m *Keeper) Report() (state State, open, inUse int) {
 }
 
 // step opens or renews the session if it is time to, and returns how long Run can sleep.
-func (m *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
+func (m *Manager) step(ctx context.Context, view *routing.View) time.Duration {
 	const idle = time.Minute // any change wakes Run sooner
 
 	leader := view.Leader()
@@ -234,9 +234,9 @@ func (m *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 			m.setState(None)
 		}
 		return idle
-	case view.Epoch != m.epoch:
+	case view.LeaderEpoch != m.epoch:
 		// Try a new leader immediately, regardless of what the old one said.
-		m.epoch = view.Epoch
+		m.epoch = view.LeaderEpoch
 		m.opening = schedule{}
 	}
 
@@ -256,8 +256,8 @@ func (m *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 
 // open asks the cluster for a new session. A failed request may leave an orphaned session behind,
 // which will eventually expire.
-func (m *Keeper) open(ctx context.Context, view *routing.View) {
-	state, _, _ := m.Report()
+func (m *Manager) open(ctx context.Context, view *routing.View) {
+	state, _, _ := m.Status()
 	if state != Refused {
 		m.setState(Opening)
 	}
@@ -289,7 +289,7 @@ func (m *Keeper) open(ctx context.Context, view *routing.View) {
 }
 
 // send sends an open, renew or close request to view's leader.
-func (m *Keeper) send(
+func (m *Manager) send(
 	ctx context.Context, view *routing.View, method, id string, timeout time.Duration,
 	delivered ...uint64,
 ) (routing.Response, error) {
@@ -313,7 +313,7 @@ func isRefusal(resp routing.Response) bool {
 }
 
 // renew keeps s alive and acknowledges delivered responses.
-func (m *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
+func (m *Manager) renew(ctx context.Context, view *routing.View, s *session) {
 	interval := s.timeout / 3 // leaves time to retry before the session expires
 	delivered := s.pendingAcks()
 	resp, err := m.send(ctx, view, fasthttp.MethodPut, s.id, min(requestTimeout, interval), delivered...)
@@ -331,7 +331,7 @@ func (m *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 }
 
 // close closes the session so that the cluster can free it without waiting for it to expire.
-func (m *Keeper) close(timeout time.Duration) {
+func (m *Manager) close(timeout time.Duration) {
 	s := m.current.Swap(nil)
 	view := m.registry.View()
 	if s == nil || !view.Deduplicates(view.Leader()) {

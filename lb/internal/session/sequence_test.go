@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-func newTestManager(slots uint64) *Keeper {
-	m := new(Keeper)
+func newTestManager(slots uint64) *Manager {
+	m := new(Manager)
 	m.current.Store(&session{slots: slots})
 	return m
 }
@@ -48,7 +48,7 @@ func TestConcurrentAcquireRelease(t *testing.T) {
 	}
 	wg.Wait()
 
-	if _, _, inUse := m.Report(); inUse != 0 {
+	if _, _, inUse := m.Status(); inUse != 0 {
 		t.Errorf("%d slots are in use, want none", inUse)
 	}
 }

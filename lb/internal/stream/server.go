@@ -142,7 +142,7 @@ func (s *Server) Wait() { s.running.Wait() }
 
 // serveConn forwards one client connection and records why it closed.
 func (s *Server) serveConn(client *net.TCPConn, toReplica bool) {
-	clientAddr := connlimit.AddressOf(client)
+	clientAddr := connlimit.RemoteIP(client)
 	var l *link
 	var backendName string
 	reason := TooMany

@@ -34,7 +34,7 @@ func newAccessLog(errorLog *zap.Logger) *AccessLog {
 }
 
 // SetFile directs the log to f and closes the previous file. A nil f disables the log.
-func (a *AccessLog) Use(f *os.File) {
+func (a *AccessLog) SetFile(f *os.File) {
 	_ = a.queue.Sync()
 	old := a.file.Swap(f)
 	if old != nil && old != os.Stdout {

@@ -20,7 +20,7 @@ func Dial(t *testing.T, addr string) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return c

@@ -25,7 +25,7 @@ func StartSingleWithLogger(tb testing.TB, log *zap.Logger, opts ...func(*engine.
 	tb.Helper()
 	cfg := SingleNodeConfig(tb)
 	ports := server.Config{Listen: "127.0.0.1:0", HealthListen: "127.0.0.1:0"}
-	cfg.ReadTimeout = harness.Patience
+	cfg.ReadTimeout = harness.WaitTimeout
 	for _, opt := range opts {
 		opt(&cfg)
 	}
@@ -65,17 +65,17 @@ func StartSingleWithClient(t *testing.T, opts ...func(*engine.Config)) *Client {
 
 // NewClient returns a client for s.
 func NewClient(t *testing.T, s *server.Server) *Client {
-	return &Client{s, t, &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}}
+	return &Client{s, t, &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}}
 }
 
 // Do sends a request to path, which is either an API path or an absolute URL. Each header has the
 // form "Name: value".
-func (c *Client) Do(method, path, body string, headers ...string) harness.Answer {
+func (c *Client) Do(method, path, body string, headers ...string) harness.Response {
 	c.T.Helper()
 	if !strings.HasPrefix(path, "http://") {
 		path = "http://" + c.Addr() + path
 	}
-	resp, err := harness.Ask(c.HTTP, method, path, body, headers...)
+	resp, err := harness.Do(c.HTTP, method, path, body, headers...)
 	if err != nil {
 		c.T.Fatal(err)
 	}

@@ -39,7 +39,7 @@ func ApplyCluster(
 	// Only extend the pattern if there are enough initial members. Otherwise, losing one or two
 	// disks could bootstrap a second cluster alongside the nodes that joined later.
 	const minInitialMembers = 3
-	if all := hostlist.Continued(spec); all != nil && len(listed) >= minInitialMembers {
+	if all := hostlist.Extend(spec); all != nil && len(listed) >= minInitialMembers {
 		hosts = all[:max(len(listed), consensus.MaxMembers)]
 	}
 

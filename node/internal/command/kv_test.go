@@ -161,7 +161,7 @@ func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {
 	put := start(t, c.URL, "kv", "put", "interrupted")
 	_, _ = put.stdin.Write(make([]byte, 512<<10)) // exceeds the pipe buffer, so this blocks until put is reading
 	_ = put.cmd.Process.Signal(syscall.SIGTERM)
-	defer time.AfterFunc(harness.Patience, func() { _ = put.cmd.Process.Kill() }).Stop()
+	defer time.AfterFunc(harness.WaitTimeout, func() { _ = put.cmd.Process.Kill() }).Stop()
 	put.wantExit(1, "")
 	start(t, c.URL, "kv", "get", "interrupted").wantExit(2, "")
 }

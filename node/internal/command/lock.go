@@ -152,7 +152,7 @@ func runLocked(ctx context.Context, killNow <-chan struct{}, lock *client.Lock, 
 	}
 
 	select {
-	case <-group.LeaderEnded():
+	case <-group.LeaderDone():
 	case <-ctx.Done():
 	case <-lock.Context.Done():
 	}
@@ -163,7 +163,7 @@ func runLocked(ctx context.Context, killNow <-chan struct{}, lock *client.Lock, 
 	lost := lock.Context.Done()
 	for {
 		select {
-		case <-group.Ended():
+		case <-group.Done():
 			return group.Status(), nil
 		case <-lost:
 			lost = nil

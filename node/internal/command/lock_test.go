@@ -69,7 +69,7 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 		}
 		_ = holder.cmd.Process.Signal(signal)
 
-		harness.Until(t, "the command's child to exit", func() bool { return !harness.Lives(child) })
+		harness.Until(t, "the command's child to exit", func() bool { return !harness.Alive(child) })
 		if signal == syscall.SIGKILL {
 			holder.wantExit(-1, "")
 			continue
@@ -89,7 +89,7 @@ func testLockTerminalSignals(t *testing.T, c *nodetest.Cluster) {
 		_ = holder.cmd.Process.Signal(signal)
 	}
 	holder.stdin.Close()
-	harness.Until(t, "the lock process to exit", func() bool { return !harness.Lives(holder.cmd.Process.Pid) })
+	harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
 	holder.wantExit(7, "")
 }
 
@@ -98,7 +98,7 @@ func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	pid, _ := strconv.Atoi(holder.line())
 
 	harness.Until(t, "the command to exit", func() bool {
-		if !harness.Lives(pid) {
+		if !harness.Alive(pid) {
 			return true
 		}
 		_ = holder.cmd.Process.Signal(syscall.SIGTERM)
@@ -111,13 +111,13 @@ func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 // timeout(1) makes itself a process group leader, so it would escape our signals if it were not the
 // leader already.
 func testLockCommandCallsSetpgid(t *testing.T, c *nodetest.Cluster) {
-	if _, err := harness.Find("timeout"); err != nil {
+	if _, err := harness.LookPath("timeout"); err != nil {
 		harness.Skip(t, err)
 	}
 	holder := start(t, c.URL, "lock", "own", "--", "timeout", "100", "sh", "-c", "echo $$; exec sleep 100")
 	child, _ := strconv.Atoi(holder.line())
 	_ = holder.cmd.Process.Kill()
-	harness.Until(t, "timeout's child to exit", func() bool { return !harness.Lives(child) })
+	harness.Until(t, "timeout's child to exit", func() bool { return !harness.Alive(child) })
 }
 
 // A child that outlives the command receives SIGTERM, and the lock is held until it exits.

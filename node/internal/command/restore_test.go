@@ -77,7 +77,7 @@ func (n singleNode) start(t *testing.T, extraFlags ...string) {
 		if _, err := os.Stat(filepath.Join(n.dir, admin.KVSocket)); err != nil {
 			return err
 		}
-		return admin.At(n.dir, nil).Members(ctx, nil)
+		return admin.NewClient(n.dir, nil).Members(ctx, nil)
 	})
 }
 

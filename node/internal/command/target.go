@@ -83,7 +83,7 @@ func newAdminClient(c *cli.Context, p purpose) (*admin.Client, error) {
 		tlsConfig = store.Client(certs.Node, "")
 	}
 
-	client := admin.At(at, tlsConfig)
+	client := admin.NewClient(at, tlsConfig)
 	client.Token = os.Getenv("DENGINE_TOKEN")
 	return client, nil
 }
@@ -138,7 +138,7 @@ func probeLocalNodes(ctx context.Context, healthAddrs []string) (first localNode
 	for _, addr := range healthAddrs {
 		n := localNode{healthAddr: addr}
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-		err := admin.At(addr, nil).Ask(ctx, http.MethodGet, healthcheck.PathStatus, &n)
+		err := admin.NewClient(addr, nil).Do(ctx, http.MethodGet, healthcheck.PathStatus, &n)
 		cancel()
 		if err != nil || n.DataDir == "" {
 			continue

@@ -56,7 +56,7 @@ func withoutHeader(jsonBackup string) string {
 func restoreCluster(t *testing.T, n int, backup []byte, configure ...func(*engine.Config)) *cluster {
 	t.Helper()
 	c := newCluster(t, n, append(configure, clustertest.Timeouts10s)...)
-	if _, err := recovery.Restore(c.Configs[0], bytes.NewReader(backup), clustertest.Quiet(t)); err != nil {
+	if _, err := recovery.Restore(c.Configs[0], bytes.NewReader(backup), clustertest.QuietLogger(t)); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -137,7 +137,7 @@ func TestBackupIsConsistentDuringWrites(t *testing.T) {
 	backup := c.backup(l)
 	r := restoreCluster(t, 3, backup)
 	r.startAll()
-	r.SameState()
+	r.WaitForSameState()
 	if diff := cmp.Diff(withoutHeader(toJSON(t, backup)), withoutHeader(toJSON(t, r.backup(1)))); diff != "" {
 		t.Errorf("restored keys differ from the backup (-want +got):\n%s", diff)
 	}
@@ -164,7 +164,7 @@ func TestStaleBackupWorksWithoutQuorum(t *testing.T) {
 	c.Stop(1)
 	c.Start(0)
 
-	node := admin.At(c.Configs[0].DataDir, nil)
+	node := admin.NewClient(c.Configs[0].DataDir, nil)
 	if _, err := node.Backup(t.Context(), false); err == nil || !strings.Contains(err.Error(), "--stale") {
 		t.Errorf("ordinary backup: error = %v, want one that suggests --stale", err)
 	}
@@ -271,7 +271,7 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 	cfg := newCluster(t, 1).Configs[0]
 	wantRejected := func(what string, backup []byte) {
 		t.Helper()
-		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrBadBackup) {
+		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.QuietLogger(t)); !errors.Is(err, recovery.ErrBadBackup) {
 			t.Errorf("%s: Restore error = %v, want ErrBadBackup", what, err)
 		}
 	}
@@ -299,11 +299,11 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 	}
 	wantRejected("unrelated JSON", []byte(`{"name":"a"}`))
 
-	if _, err := recovery.Restore(cfg, bytes.NewReader(jsonBackup), clustertest.Quiet(t)); err != nil {
+	if _, err := recovery.Restore(cfg, bytes.NewReader(jsonBackup), clustertest.QuietLogger(t)); err != nil {
 		t.Errorf("restore a valid backup after the rejected ones: %v", err)
 	}
 
-	_, err := recovery.Restore(cfg, bytes.NewReader(valid), clustertest.Quiet(t))
+	_, err := recovery.Restore(cfg, bytes.NewReader(valid), clustertest.QuietLogger(t))
 	wantErrorContains(t, "Restore into a non-empty directory", err, "already in use by a node")
 }
 
@@ -314,7 +314,7 @@ func TestBackupFailsIfNodeStops(t *testing.T) {
 		c.Put(0, fmt.Sprint("k", k), strings.Repeat("v", 1<<20))
 	}
 
-	stream, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context(), false)
+	stream, err := admin.NewClient(c.Configs[0].DataDir, nil).Backup(t.Context(), false)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -77,7 +77,7 @@ func (c *cluster) wipe(i int) {
 // remove removes member i, sending the request to node via.
 func (c *cluster) remove(i, via int) {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(c.T.Context(), harness.Patience)
+	ctx, cancel := context.WithTimeout(c.T.Context(), harness.WaitTimeout)
 	defer cancel()
 	if err := c.Nodes[via].Group.RemoveMember(ctx, c.Configs[i].ID); err != nil {
 		c.T.Fatal(err)

@@ -30,8 +30,8 @@ type components struct {
 	reads     *readindex.Reader  // determines the log index that a read must wait for
 
 	// Leadership and membership.
-	elections *election.Elections // handles failovers and leadership transfers
-	roster    *roster.Roster      // adds, promotes and removes members
+	elections    *election.Elections  // handles failovers and leadership transfers
+	reconfigurer *roster.Reconfigurer // adds, promotes and removes members
 
 	// Callbacks for Group.port and Group.role, which are created before Raft starts.
 	// Set by wireCallbacks.
@@ -79,7 +79,7 @@ func (g *Group) createComponents(c *components) {
 		MustHoldWrites: c.store.MustHoldWrites,
 		CheckFormat: func(format uint64) error {
 			// We can't use a method value here because c.roster is still nil.
-			return c.roster.CheckFormat(format)
+			return c.reconfigurer.CheckFormat(format)
 		},
 		MaxBytes: g.cfg.MaxEntryBytes,
 		Log:      g.log.Named("proposer"),
@@ -115,8 +115,8 @@ func (g *Group) createComponents(c *components) {
 		Port:         g.port,
 		Tasks:        &g.tasks,
 		Closing:      g.draining.Load,
-		OnAsk:        g.wakeMonitor,
-		Log:          g.log,
+		OnLeaderPoll: g.wakeMonitor,
+		Logger:       g.log,
 		PeerProgress: g.peerProgress,
 		CheckFitness: raftGate{g, c}.Check,
 		IsWriting:    c.store.Disk.IsWriting,
@@ -125,20 +125,20 @@ func (g *Group) createComponents(c *components) {
 	})
 
 	// This comes last because membership changes need both the proposer and elections.
-	c.roster = roster.New(roster.Config{
-		Replica:      c.replica,
-		Timeouts:     timeouts,
-		Joiner:       g.joiner,
-		Port:         g.port,
-		PeerProgress: g.peerProgress,
-		Elections:    c.elections,
-		Proposer:     c.proposer,
-		StaysLearner: g.cfg.Learner,
-		WriteTimeout: g.cfg.WriteTimeout,
-		Role:         g.role,
-		Log:          g.log,
-		MemoryBytes:  g.cfg.MemoryBytes,
-		MaxDataBytes: uint64(g.cfg.MaxDataBytes),
+	c.reconfigurer = roster.New(roster.Config{
+		Replica:          c.replica,
+		Timeouts:         timeouts,
+		Joiner:           g.joiner,
+		Port:             g.port,
+		PeerProgress:     g.peerProgress,
+		Elections:        c.elections,
+		Proposer:         c.proposer,
+		PermanentLearner: g.cfg.Learner,
+		WriteTimeout:     g.cfg.WriteTimeout,
+		Role:             g.role,
+		Logger:           g.log,
+		MemoryBytes:      g.cfg.MemoryBytes,
+		MaxDataBytes:     uint64(g.cfg.MaxDataBytes),
 	})
 }
 
@@ -146,7 +146,7 @@ func (g *Group) createComponents(c *components) {
 // components.
 func (c *components) wireCallbacks() {
 	// The port dispatches requests from other members to these handlers.
-	handlers := c.roster.Handlers()
+	handlers := c.reconfigurer.Handlers()
 	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(c.elections.HandleSupport)
 	handlers[election.StoppingRPC.Name] = election.StoppingRPC.HandledBy(c.elections.HandleStopping)
 	handlers[election.ConnectedRPC.Name] = election.ConnectedRPC.HandledBy(c.elections.HandleConnected)
@@ -167,8 +167,8 @@ func (c *components) wireCallbacks() {
 		LeaderUnreachable:   c.reads.LeaderUnreachable,
 		CheckFitness:        c.checkFitness,
 		SlowestWrite:        c.store.Disk.SlowestInTerm,
-		Transferring:        c.transport.IsHandingOver,
-		ElectionRequestedAt: c.elections.AskedAt,
+		Transferring:        c.transport.IsTransferring,
+		ElectionRequestedAt: c.elections.PolledAt,
 		IncomingSnapshot:    c.transport.IncomingSnapshot.Load,
 		OnRoleChange:        c.elections.Wake,
 	}

@@ -22,7 +22,7 @@ func TestOpenRejectsUnusableDataDir(t *testing.T) {
 	c := startCluster(t, 3)
 	wantRejected := func(what string, cfg engine.Config, want ...string) {
 		t.Helper()
-		n, err := clustertest.Open(cfg, clustertest.Quiet(t))
+		n, err := clustertest.Open(cfg, clustertest.QuietLogger(t))
 		if err == nil {
 			n.Close()
 			t.Errorf("%s: Open succeeded, want an error", what)
@@ -131,7 +131,7 @@ func TestNodeStopsWhenFilesDisappear(t *testing.T) {
 				c.Put(0, fmt.Sprint("k", i), "v")
 			}
 			harness.Eventually(t, "a complete snapshot", func() error {
-				if s := c.Nodes[0].Status().Snapshot; s.Took == "" { // can't use Index, which is set as soon as the files exist
+				if s := c.Nodes[0].Status().Snapshot; s.Duration == "" { // can't use Index, which is set as soon as the files exist
 					return fmt.Errorf("snapshot status: %+v", s)
 				}
 				return nil
@@ -144,7 +144,7 @@ func TestNodeStopsWhenFilesDisappear(t *testing.T) {
 
 			select {
 			case <-n.Done():
-			case <-time.After(harness.Patience):
+			case <-time.After(harness.WaitTimeout):
 				t.Fatal("node is still running after losing its files, want it to stop")
 			}
 			wantErrorContains(t, "stopped node", n.Err(), s.missing, dir)
@@ -260,7 +260,7 @@ func TestCorruptFileIsDetectedOrHarmless(t *testing.T) {
 				}
 
 				c.Configs[0] = cfg
-				s, err := clustertest.Serve(cfg, clustertest.Quiet(t))
+				s, err := clustertest.Serve(cfg, clustertest.QuietLogger(t))
 				if err != nil {
 					rejected++
 					wantName := filepath.Base(path)
@@ -269,7 +269,7 @@ func TestCorruptFileIsDetectedOrHarmless(t *testing.T) {
 					}
 					desc := fmt.Sprintf("start with corrupt %s (%s)", name, corruption)
 					wantErrorIs(t, desc, err, datadir.ErrDamaged)
-					wantErrorContains(t, desc, err, wantName, cfg.DataDir, datadir.AdviceAfterLoss)
+					wantErrorContains(t, desc, err, wantName, cfg.DataDir, datadir.DataLossAdvice)
 					return
 				}
 

@@ -35,7 +35,7 @@
 //  2. It takes an immutable view with State.Items. If it has a deduplication id, it then calls
 //     State.StoredResult. In the opposite order, it could see an earlier copy's changes but miss its result.
 //  3. If there is no stored result, it runs its function against the view.
-//  4. It calls Commit with a kv.Txn that has IsOptimistic set and contains its changes, plus a check for each
+//  4. It calls Commit with a kv.Txn that has Optimistic set and contains its changes, plus a check for each
 //     range it read. The state machine executes the changes only if all the checks still hold. Otherwise the
 //     result is kv.StatusConflict, and the transaction is retried with a KeyLock until Config.WriteTimeout expires.
 //

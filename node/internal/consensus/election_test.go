@@ -165,7 +165,7 @@ func TestTimeoutNowOnLeaderPreservesWrites(t *testing.T) {
 	newLeader := c.Leader()
 	wantStatus(t, "PUT after TimeoutNow", c.Do("PUT", c.API(newLeader, "/kv/b"), "v"), 200)
 	wantBody(t, "GET after TimeoutNow", c.Do("GET", c.API(newLeader, "/kv/a"), ""), `{"value":"v"}`)
-	c.SameState()
+	c.WaitForSameState()
 }
 
 // A leader that is paused during a transfer may send its TimeoutNow after another node has taken

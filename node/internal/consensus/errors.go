@@ -15,7 +15,7 @@ var (
 	// sequence number.
 	ErrNotApplied = outcome.ErrNotApplied
 	// ErrOutcomeUnknown means that the write may have been executed, or may be executed later.
-	ErrUnknown = outcome.ErrUnknown
+	ErrOutcomeUnknown = outcome.ErrOutcomeUnknown
 )
 
 // NotApplied returns an error that wraps both ErrNotApplied and cause.
@@ -26,12 +26,12 @@ func Unknown(cause error) error { return outcome.Unknown(cause) }
 
 // Reasons for rejecting a request.
 var (
-	ErrNotLeader  = outcome.ErrNotLeader  // the request must go to the leader; see Group.Report
-	ErrNoLeader   = outcome.ErrNoLeader   // there is no leader, or it cannot reach a majority; retry shortly
-	ErrOverloaded = outcome.ErrOverloaded // too many writes are queued; retry later
-	ErrKeyShare   = outcome.ErrKeyShare   // the client holds too many idempotency keys
-	ErrClosed     = outcome.ErrClosed     // Close or Drain was called; use another node
-	ErrStarting   = outcome.ErrStarting   // the node is not serving requests yet
+	ErrNotLeader        = outcome.ErrNotLeader        // the request must go to the leader; see Group.Report
+	ErrNoLeader         = outcome.ErrNoLeader         // there is no leader, or it cannot reach a majority; retry shortly
+	ErrOverloaded       = outcome.ErrOverloaded       // too many writes are queued; retry later
+	ErrKeyShareExceeded = outcome.ErrKeyShareExceeded // the client holds too many idempotency keys
+	ErrClosed           = outcome.ErrClosed           // Close or Drain was called; use another node
+	ErrStarting         = outcome.ErrStarting         // the node is not serving requests yet
 
 	// ErrBehind means that this node did not apply the requested log index in time. Retry, or use
 	// another node.
@@ -51,10 +51,10 @@ var (
 var (
 	// ErrDiskStalled means that a log write has been in flight for longer than Config.DiskTimeout,
 	// or that the leader is stepping aside because of such writes.
-	ErrDiskStuck = storage.ErrDiskStuck
+	ErrDiskStalled = storage.ErrDiskStuck
 	// ErrNoSpace means that the log cannot grow until a snapshot or compaction frees up disk space.
 	// If the disk fills up while neither is running, the append fails and the node stops.
-	ErrNoRoom = storage.ErrNoRoom
+	ErrNoSpace = storage.ErrNoSpace
 )
 
 // ErrHasData means that Restore was called on a node that is not empty.

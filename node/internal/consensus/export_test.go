@@ -25,7 +25,7 @@ import (
 
 // HoldSnapshot simulates a snapshot that stays in progress until release is called.
 func (g *Group) HoldSnapshot() (release func()) {
-	return harness.Hold(func(take func() error) { g.components().store.Snapshot(g.ctx, take) })
+	return harness.Suspend(func(take func() error) { g.components().store.Snapshot(g.ctx, take) })
 }
 
 // Demote turns a voter into a learner.
@@ -61,7 +61,7 @@ func (g *Group) Follow(leader *Group, term uint64) {
 
 // FreezeRaftState blocks raft's state transitions until release is called.
 func (g *Group) FreezeRaftState() (release func()) {
-	return harness.Hold(func(wait func() error) {
+	return harness.Suspend(func(wait func() error) {
 		g.components().transport.CallElection(0, func() bool {
 			_ = wait()
 			return false
@@ -210,7 +210,7 @@ func (g *Group) AsFakePeer() FakePeer {
 		ID:          identity.Member,
 		Name:        g.cfg.ID,
 		Incarnation: g.joiner.Incarnation,
-		Address:     g.joiner.Own.Address(),
+		Address:     g.joiner.Local.Address(),
 		port:        g.port,
 	}
 }
@@ -258,10 +258,10 @@ func (f FakePeer) Send(t *testing.T, to *Group, message string) error {
 	id := to.dir.Identity().Member
 	switch {
 	case message == "Q":
-		_, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{}, harness.Patience)
+		_, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{}, harness.WaitTimeout)
 		return err
 	case message == peer.Join || message == peer.Grow:
-		resp, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{Join: f.Address}, harness.Patience)
+		resp, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{Join: f.Address}, harness.WaitTimeout)
 		if resp.Refused != "" {
 			return errors.New(resp.Refused)
 		}

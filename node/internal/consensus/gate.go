@@ -39,7 +39,7 @@ func (gate raftGate) WritingFor() time.Duration { return gate.components.store.D
 // checkFitness returns an error if the disk has stalled or failed, or if this node is stepping
 // aside.
 func (c *components) checkFitness() error {
-	return cmp.Or(c.store.Disk.Check(), c.transport.CheckGivingWay())
+	return cmp.Or(c.store.Disk.Check(), c.transport.CheckSteppingAside())
 }
 
 func (gate raftGate) checkSuccessor() error {
@@ -58,7 +58,7 @@ func (g *Group) rejectIfBlocked(c *components, wasBlocked bool) bool {
 		return false
 	}
 
-	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
+	if errors.Is(cause, ErrDiskStalled) && !wasBlocked {
 		g.log.Error("disk is stalled; suspending heartbeats so that another node can become leader",
 			zap.String("log", c.store.Path()), zap.Uint64("term", c.raft.CurrentTerm()), zap.Error(cause))
 	}

@@ -137,7 +137,7 @@ func (g *Group) openPort() error {
 		PeerProgress:     g.peerProgress,
 		HeartbeatTimeout: g.cfg.HeartbeatTimeout,
 		TLS:              g.security.Certs != nil,
-		NeedsToken:       g.security.Tokens.AreRequired,
+		NeedsToken:       g.security.Tokens.Required,
 		HasRoutes:        g.cfg.HasRoutes,
 		ReadOnly:         g.readOnly.Load,
 		Successor:        g.successorCluster,
@@ -147,16 +147,16 @@ func (g *Group) openPort() error {
 
 	joinerCfg := roster.JoinerConfig{
 		Dir:           g.dir,
-		Own:           membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
+		Local:         membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
 		Incarnation:   incarnation,
 		Ctx:           g.ctx,
 		ListedNodes:   slices.Concat(initialMembers, attributes(g.cfg.FutureMembers)),
 		InitialCount:  len(initialMembers),
 		Timeout:       g.cfg.RPCTimeout,
 		SetWaitReason: g.role.SetWaitReason,
-		Log:           g.log,
+		Logger:        g.log,
 		MayBootstrap:  g.cfg.InitialClusterState != StateExisting,
-		Roster:        lateBound(g, func(c *components) *roster.Roster { return c.roster }),
+		Reconfigurer:  lateBound(g, func(c *components) *roster.Reconfigurer { return c.reconfigurer }),
 	}
 	g.joiner, err = roster.NewJoiner(joinerCfg, peer.Config{
 		Network:      g.cfg.Network,
@@ -169,7 +169,7 @@ func (g *Group) openPort() error {
 		Incarnations: incarnations,
 		Memory:       g.cfg.MemoryBytes,
 		OnRaftDial: func(member string, reply peer.HelloReply) {
-			g.peerProgress.NoteHandshake(raft.ServerID(member), reply.Format, reply.Memory)
+			g.peerProgress.RecordHandshake(raft.ServerID(member), reply.Format, reply.Memory)
 		},
 		OnOlderCopy: g.rejectDataDir,
 		OnSuccessor: g.handleSuccessor,
@@ -249,7 +249,7 @@ func (g *Group) joinAndMonitor() error {
 	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, c.replica.Others, func() bool { return g.role.Report().Ready }) })
 	c.elections.Run(g.ctx) // does not block
 	c.reads.Start()
-	g.tasks.Go(func() { c.roster.Run(g.ctx) })
+	g.tasks.Go(func() { c.reconfigurer.Run(g.ctx) })
 	g.tasks.Go(func() { c.store.TakeSnapshots(g.ctx, g.fsm.Index.Load) })
 
 	g.monitor(c)

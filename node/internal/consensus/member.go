@@ -25,17 +25,17 @@ func (g *Group) Members() healthcheck.Membership {
 		state := healthcheck.MemberState{Member: m}
 		if r.Role == healthcheck.RoleLeader {
 			id := raft.ServerID(m.Member)
-			caughtUp := c.roster.IsCaughtUp(id, r.Term, healthcheck.DefaultMaxLag)
+			caughtUp := c.reconfigurer.IsCaughtUp(id, r.Term, healthcheck.DefaultMaxLag)
 			state.CaughtUp = &caughtUp
 			if !m.Voter {
-				state.CatchUpPercent = c.roster.LastStatus(m.Member).CatchUpPercent
+				state.CatchUpPercent = c.reconfigurer.LastStatus(m.Member).CatchUpPercent
 			}
 		}
 		out.Members = append(out.Members, state)
 	}
 
 	if c != nil {
-		out.MayJoin = c.roster.NamesThatMayJoin()
+		out.MayJoin = c.reconfigurer.JoinableNames()
 	}
 	return out
 }
@@ -47,7 +47,7 @@ func (g *Group) Members() healthcheck.Membership {
 // The error wraps ErrNotLeader if ctx is done before a leader is found, or ErrOutcomeUnknown if the
 // change may still take effect. Use ChangeCode to distinguish between errors.
 func (g *Group) AddMember(ctx context.Context, name string) error {
-	if err := input.CheckName(name); err != nil {
+	if err := input.Name(name); err != nil {
 		return err
 	}
 	return g.changeMembers(ctx, roster.Change{Add: name})
@@ -60,7 +60,7 @@ func (g *Group) AddMember(ctx context.Context, name string) error {
 // In addition to the errors that AddMember returns, it can fail with the ChangeCode not_a_member,
 // last_voter or no_majority.
 func (g *Group) RemoveMember(ctx context.Context, name string) error {
-	if err := input.CheckName(name); err != nil {
+	if err := input.Name(name); err != nil {
 		return err
 	}
 	return g.changeMembers(ctx, roster.Change{Remove: name})
@@ -81,7 +81,7 @@ func (g *Group) TransferLeadership(ctx context.Context, name string) error {
 func ChangeCode(err error) string { return roster.ChangeCode(err) }
 
 func (g *Group) changeMembers(ctx context.Context, change roster.Change) error {
-	if err := input.CheckContext(ctx); err != nil {
+	if err := input.Context(ctx); err != nil {
 		return err
 	}
 
@@ -98,8 +98,8 @@ func (g *Group) changeMembers(ctx context.Context, change roster.Change) error {
 	stop := context.AfterFunc(g.ctx, cancel) // a stopping node will never find a leader
 	defer stop()
 
-	err := c.roster.RequestChange(ctx, change)
-	if g.ctx.Err() != nil && errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnknown) {
+	err := c.reconfigurer.RequestChange(ctx, change)
+	if g.ctx.Err() != nil && errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrOutcomeUnknown) {
 		return ErrClosed
 	}
 	return err

@@ -98,6 +98,6 @@ func (g *Group) startTerm(c *components) bool {
 
 	// A majority stored the command, so there was no newer leader when we proposed it.
 	c.reads.MarkFresh(start)
-	c.roster.CheckNow()
+	c.reconfigurer.CheckNow()
 	return true
 }

@@ -105,7 +105,7 @@ func TestFollowerRejectsInvalidMessages(t *testing.T) {
 			for i := range 20 {
 				c.Put(l, fmt.Sprint("k", i), "v")
 			}
-			c.SameState()
+			c.WaitForSameState()
 
 			term, last, want := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex(), c.Hash(f)
 			for _, m := range badMessages(t, c.Nodes[from].Group.RPCHeader(), c.Nodes[l].Group.RPCHeader(), term, last) {
@@ -128,7 +128,7 @@ func TestFollowerRejectsInvalidMessages(t *testing.T) {
 			c.Start(f)
 			c.Leader()
 			c.Put(l, "after", "v")
-			c.SameState()
+			c.WaitForSameState()
 			c.wantStillPrimary(l, term)
 		})
 	}

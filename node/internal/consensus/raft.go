@@ -135,8 +135,8 @@ func (g *Group) startRaftOnStore(c *components, cfg *raft.Config, initialMembers
 		HeartbeatTimeout:     g.cfg.HeartbeatTimeout,
 		IsDraining:           g.draining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
-		OnSlowerThanMajority: c.store.Disk.NoteFasterMajority,
-		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // raft's lease takes up two of the six
+		OnSlowerThanMajority: c.store.Disk.ReportFasterMajority,
+		StepAsideTimeout:     6 * g.cfg.HeartbeatTimeout, // raft's lease takes up two of the six
 		// c.elections is still nil, but it is set before peers can connect.
 		OnCandidate: func(id raft.ServerID) { c.elections.AwaitCandidate(id) },
 		OnConflict:  g.rejectDataDir,
@@ -147,7 +147,7 @@ func (g *Group) startRaftOnStore(c *components, cfg *raft.Config, initialMembers
 		return errors.Join(err, c.transport.Close())
 	}
 	if err := g.newRaft(c, cfg); err != nil {
-		err = fmt.Errorf("start raft from %s: %w; do not delete the directory. %s", g.dir.Path, err, datadir.AdviceAfterLoss)
+		err = fmt.Errorf("start raft from %s: %w; do not delete the directory. %s", g.dir.Path, err, datadir.DataLossAdvice)
 		return errors.Join(err, c.transport.Close())
 	}
 
@@ -160,7 +160,7 @@ func (g *Group) startRaftOnStore(c *components, cfg *raft.Config, initialMembers
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
 		case raft.LeaderObservation, raft.RaftState:
-			c.transport.Observe()
+			c.transport.StateChangeBarrier()
 			c.elections.Observe(o)
 		}
 		c.replica.Changed.Notify()
@@ -212,7 +212,7 @@ func (g *Group) bootstrap(c *components, cfg *raft.Config, initialMembers member
 		}
 	}
 
-	return g.dir.Change(func(i *datadir.Identity) { i.Joined = true })
+	return g.dir.Update(func(i *datadir.Identity) { i.Joined = true })
 }
 
 // newRaft calls raft.NewRaft on a separate goroutine, because storage.Store.StableStore calls

@@ -44,7 +44,7 @@ func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 		c.Stop(i)
 		// Use long timeouts, since we are going to delay responses.
 		cfg := &c.Configs[i]
-		clustertest.Timeouts(cfg, 10*time.Second)
+		clustertest.SetTimeouts(cfg, 10*time.Second)
 		cfg.RPCTimeout = 20 * time.Second
 	}
 	relays := c.addRelays()
@@ -173,7 +173,7 @@ func TestFollowerRejectsReadIndexFromOldTerm(t *testing.T) {
 	old := c.Leader()
 	next, follower := c.Others(old)[0], c.Others(old)[1]
 	c.Put(old, "k", "old")
-	c.SameState()
+	c.WaitForSameState()
 
 	defer c.Nodes[follower].Group.HoldApply()()
 	defer relays.Heal()

@@ -74,7 +74,7 @@ func (c *cluster) startBehindRelays(r relays) {
 		c.Start(i)
 	}
 	for _, addr := range r.addrs {
-		harness.AwaitPort(c.T, "a relay", addr)
+		harness.WaitForPort(c.T, "a relay", addr)
 	}
 }
 

@@ -33,7 +33,7 @@ func (c *cluster) restoreOn(i int, saved []byte) error {
 	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
 		c.T.Fatal(err)
 	}
-	return admin.At(dir, nil).Ask(c.T.Context(), http.MethodPost, admin.PathRestore, nil)
+	return admin.NewClient(dir, nil).Do(c.T.Context(), http.MethodPost, admin.PathRestore, nil)
 }
 
 // A running node only restores a backup if all the nodes are empty.
@@ -99,7 +99,7 @@ func TestSingleNodeRejectsOverwriteAndDiscardsPartialRestore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = offline.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
+	err = offline.WriteInitialState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
 	dir.Close()
 	if err != nil {
 		t.Fatal(err)
@@ -123,6 +123,6 @@ func TestRestoreDetectsRunningMembersOverTLS(t *testing.T) {
 	cfg.DataDir = t.TempDir()
 	c.Stop(3)
 
-	_, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t))
-	wantErrorIs(t, "Restore while members are running", err, recovery.ErrMemberAnswers)
+	_, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.QuietLogger(t))
+	wantErrorIs(t, "Restore while members are running", err, recovery.ErrMemberRunning)
 }

@@ -27,7 +27,7 @@ func TestSingleNodeCloseWaitsForInFlightWrites(t *testing.T) {
 		wg.Go(func() {
 			for { // until the node is closed
 				_, err := clustertest.Put(context.Background(), n, fmt.Append(nil, "k", i), []byte("v"), engine.Condition{})
-				if errors.Is(err, consensus.ErrUnknown) {
+				if errors.Is(err, consensus.ErrOutcomeUnknown) {
 					unknown.Add(1)
 				}
 				if err != nil {
@@ -63,7 +63,7 @@ func TestCloseDuringStartStopsRaft(t *testing.T) {
 	c.Stop(0)
 
 	for i := range 10 {
-		n, err := engine.New(c.Configs[0], clustertest.Quiet(t))
+		n, err := engine.New(c.Configs[0], clustertest.QuietLogger(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -110,7 +110,7 @@ func TestCloseAbortsBlockedReads(t *testing.T) {
 		if !errors.Is(err, consensus.ErrClosed) {
 			t.Errorf("read interrupted by Close: error = %v, want ErrClosed", err)
 		}
-	case <-time.After(harness.Patience):
+	case <-time.After(harness.WaitTimeout):
 		t.Error("read is still blocked after Close")
 	}
 }

@@ -20,8 +20,8 @@ func writeWithRetry(t *testing.T, n *engine.Node, w engine.Write) error {
 	t.Helper()
 	for start := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		_, err := n.Do(t.Context(), w)
-		retryable := errors.Is(err, consensus.ErrNoRoom) || errors.Is(err, consensus.ErrNoLeader)
-		if !retryable || time.Since(start) > harness.Patience {
+		retryable := errors.Is(err, consensus.ErrNoSpace) || errors.Is(err, consensus.ErrNoLeader)
+		if !retryable || time.Since(start) > harness.WaitTimeout {
 			return err
 		}
 	}
@@ -147,7 +147,7 @@ func TestNodeReclaimsSpaceOnFullDisk(t *testing.T) {
 		}
 
 		c.Stop(0)
-		disks.Leave(c.Configs[0].DataDir, 6<<10)
+		disks.LeaveFree(c.Configs[0].DataDir, 6<<10)
 		for range 2 { // the bbolt file only shrinks at startup
 			c.Start(0)
 			c.Leader()
@@ -173,7 +173,7 @@ func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
 		c.Start(i)
 	}
 	c.Settle()
-	disks.Leave(c.Configs[small].DataDir, 3<<10)
+	disks.LeaveFree(c.Configs[small].DataDir, 3<<10)
 	write := func(l int) error {
 		_, err := clustertest.Put(t.Context(), c.Nodes[l], []byte("k"), make([]byte, 1000), engine.Condition{})
 		return err
@@ -192,7 +192,7 @@ func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
 		before := c.Nodes[small].Group.LastIndex()
 		err := write(leader)
 		if leader == small {
-			wantErrorIs(t, "write while the leader is low on space", err, consensus.ErrNoRoom, consensus.ErrNotApplied)
+			wantErrorIs(t, "write while the leader is low on space", err, consensus.ErrNoSpace, consensus.ErrNotApplied)
 		} else if err != nil {
 			t.Errorf("write while a follower is low on space: %v", err)
 		}
@@ -204,7 +204,7 @@ func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
 		if err := write(leader); err != nil {
 			t.Errorf("leader n%d: write after the snapshot finished: %v", leader+1, err)
 		}
-		c.SameState()
+		c.WaitForSameState()
 	}
 }
 

@@ -90,7 +90,7 @@ func (r rejection) explain(dir string) error {
 		`Otherwise, stop all nodes and run "dengine-node recover" on the one whose data you want to keep`
 	if r.OlderCopy {
 		advice = "Move this directory aside, put the newest copy in its place and restart the node. " +
-			"If there is no newer copy, or it is also rejected, keep the directory. " + datadir.AdviceAfterLoss
+			"If there is no newer copy, or it is also rejected, keep the directory. " + datadir.DataLossAdvice
 	}
 
 	return fmt.Errorf("data directory %s: %w: %s. This is recorded in %s and applies to every later start. %s",

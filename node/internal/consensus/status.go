@@ -13,9 +13,9 @@ import (
 type Status struct {
 	RaftAddr       string               // host:port of the Raft listener
 	InitialCluster []healthcheck.Member // as configured on this node
-	IsRunning      bool                 // whether Raft has started
+	Running        bool                 // whether Raft has started
 	Voters         int                  // includes lost voters that are being replaced
-	TimersLate     string               // longest timer delay in the last minute, if any
+	TimerDelay     string               // longest timer delay in the last minute, if any
 	LeaderTimeout  string               // how long followers currently wait before replacing an unresponsive leader
 	Disk           DiskStatus
 	Log            LogStatus
@@ -26,8 +26,8 @@ type Status struct {
 type DiskStatus struct {
 	// Stalled is true if the current write has exceeded the disk timeout. A stalled node does not
 	// send heartbeats.
-	Stuck    bool   `json:"stuck"`
-	StuckFor string `json:"stuck_for,omitempty"` // how long that write has been in flight
+	Stalled    bool   `json:"stuck"`
+	StalledFor string `json:"stuck_for,omitempty"` // how long that write has been in flight
 	// Stalls is the number of completed writes that have exceeded the disk timeout since the node
 	// started.
 	Stalls uint64 `json:"stalls"`
@@ -37,8 +37,8 @@ type DiskStatus struct {
 
 	// MedianWrite and MaxWrite summarise the latency of the last 128 log writes, including fsync.
 	// They only cover the last 5 minutes, and are empty if there were no writes in that time.
-	Write      string `json:"write,omitempty"`
-	WriteWorst string `json:"write_worst,omitempty"`
+	MedianWrite string `json:"write,omitempty"`
+	MaxWrite    string `json:"write_worst,omitempty"`
 }
 
 // LogStatus describes the log on disk.
@@ -59,7 +59,7 @@ type SnapshotStatus struct {
 	Bytes int64  `json:"bytes"`
 	// Duration is how long it took to write the snapshot or receive it from the leader. It is empty
 	// if the snapshot predates this process.
-	Took string `json:"took,omitempty"`
+	Duration string `json:"took,omitempty"`
 }
 
 // Status returns the node's Raft and disk status. It reads from the disk unless the disk is
@@ -71,21 +71,21 @@ func (g *Group) Status() Status {
 		return s
 	}
 
-	s.IsRunning = true
+	s.Running = true
 	s.Voters = len(c.replica.Voters())
 	s.Log = LogStatus{Store: string(g.cfg.LogStore), Bytes: c.store.Bytes()}
-	s.TimersLate = formatDuration(c.elections.TimerDelay())
+	s.TimerDelay = formatDuration(c.elections.TimerDelay())
 	s.LeaderTimeout = formatDuration(c.transport.LeaderTimeout())
 
 	median, worst := c.store.Disk.Recent()
 	s.Disk = DiskStatus{
-		Stalls:     c.store.Disk.Stalls(),
-		Write:      formatDuration(median),
-		WriteWorst: formatDuration(worst),
-		StuckFor:   formatDuration(c.store.Disk.StuckFor()),
+		Stalls:      c.store.Disk.Stalls(),
+		MedianWrite: formatDuration(median),
+		MaxWrite:    formatDuration(worst),
+		StalledFor:  formatDuration(c.store.Disk.StuckFor()),
 	}
-	s.Disk.Stuck = s.Disk.StuckFor != ""
-	if s.Disk.Stuck {
+	s.Disk.Stalled = s.Disk.StalledFor != ""
+	if s.Disk.Stalled {
 		return s // the calls below would hang too
 	}
 
@@ -94,10 +94,10 @@ func (g *Group) Status() Status {
 	s.Log.Last, _ = c.store.LastIndex()
 	if list, err := c.store.Snapshots.List(); err == nil && len(list) > 0 {
 		s.Snapshot = SnapshotStatus{
-			Index: list[0].Index,
-			Term:  list[0].Term,
-			Bytes: list[0].Size,
-			Took:  formatDuration(c.store.Snapshots.LastDuration()),
+			Index:    list[0].Index,
+			Term:     list[0].Term,
+			Bytes:    list[0].Size,
+			Duration: formatDuration(c.store.Snapshots.LastDuration()),
 		}
 	}
 

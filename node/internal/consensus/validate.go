@@ -48,7 +48,7 @@ func (c Config) Validate() error {
 	if err := c.validateMembers(); err != nil {
 		return err
 	}
-	return input.CheckListen("raft", c.RaftListen)
+	return input.ListenAddr("raft", c.RaftListen)
 }
 
 func (c Config) validateNames() error {
@@ -56,7 +56,7 @@ func (c Config) validateNames() error {
 		return errors.New("id is missing; set either cluster, or id and initial-cluster; " +
 			"for a single node, use --cluster localhost --data-dir data")
 	}
-	if err := input.CheckName(c.ID); err != nil {
+	if err := input.Name(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)
 	}
 
@@ -84,7 +84,7 @@ func (c Config) validateMembers() error {
 
 	seen := make(map[string]string) // maps each address and id to the member that uses it
 	for _, m := range c.InitialCluster {
-		if err := input.CheckName(m.ID); err != nil {
+		if err := input.Name(m.ID); err != nil {
 			return fmt.Errorf("initial cluster: %w", err)
 		}
 		if _, ok := seen["id "+m.ID]; ok {

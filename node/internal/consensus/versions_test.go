@@ -118,7 +118,7 @@ func TestFollowerRejectsEntryFromNewerVersion(t *testing.T) {
 	l := c.Leader()
 	f := c.Others(l)[0]
 	c.Put(l, "a", "1")
-	c.SameState()
+	c.WaitForSameState()
 
 	term, last := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex()
 	entry := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 0, 1), &kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest + 1})
@@ -143,5 +143,5 @@ func TestFollowerRejectsEntryFromNewerVersion(t *testing.T) {
 
 	c.Leader()
 	c.Put(l, "a", "2")
-	c.SameState()
+	c.WaitForSameState()
 }

@@ -73,7 +73,7 @@ func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, err
 func (g *Group) checkKeyShare(cmd *kv.Command) error {
 	c := g.running.Load()
 	if len(cmd.ID.Key) > 0 && c != nil && c.raft.State() == raft.Leader && g.fsm.ExceedsShare(&cmd.ID) {
-		return ErrKeyShare
+		return ErrKeyShareExceeded
 	}
 	return nil
 }
@@ -154,7 +154,7 @@ func (g *Group) NewKeyLock() KeyLock { return KeyLock{group: g} }
 
 // RecordConflict chooses the keys for the next Acquire and returns the one that caused the
 // conflict. res is the result of txn, and elapsed is how long it took to run and commit.
-func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, elapsed time.Duration) (key string) {
+func (l *KeyLock) RecordConflict(txn *kv.Txn, res *kv.Result, elapsed time.Duration) (key string) {
 	l.keys = forward.LockKeys(txn, res.FailedCheck())
 	l.contender.RecordConflict(txn, elapsed)
 	return l.keys[0]

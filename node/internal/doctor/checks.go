@@ -125,14 +125,14 @@ func (rs Responses) checkDisks() Check {
 
 	for _, m := range rs.withStatus() {
 		d := m.Status.Disk
-		median := parseDuration(d.Write)
-		worst := parseDuration(d.WriteWorst)
+		median := parseDuration(d.MedianWrite)
+		worst := parseDuration(d.MaxWrite)
 		timeout := parseDuration(m.Status.Settings["disk-timeout"])
 		slowest = max(slowest, median)
 
 		switch {
-		case d.Stuck:
-			c.addFinding(fmt.Sprintf("%s's disk is stalled: a write has been pending for %s", m.ID, d.StuckFor),
+		case d.Stalled:
+			c.addFinding(fmt.Sprintf("%s's disk is stalled: a write has been pending for %s", m.ID, d.StalledFor),
 				"Until the write completes, the node does not send heartbeats or vote, which leaves leadership to another node.",
 				"Check the kernel log (dmesg) for disk errors and replace the disk.")
 		case median > maxWriteLatency:

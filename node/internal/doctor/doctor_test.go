@@ -37,7 +37,7 @@ func healthyCluster(size int) doctor.Responses {
 			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimersLate: "1.2ms", DataDir: "/var/lib/dengine",
 			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
 			Tables:   map[engine.Table]float64{engine.TableKeys: 0.59, engine.TableSessions: 0.01, engine.TableResponses: 0},
-			Disk:     consensus.DiskStatus{Free: 40 << 30, Size: 100 << 30, Write: "312µs", WriteWorst: "4ms"},
+			Disk:     consensus.DiskStatus{Free: 40 << 30, Size: 100 << 30, MedianWrite: "312µs", MaxWrite: "4ms"},
 			Settings: map[string]string{"heartbeat-timeout": "1s", "disk-timeout": "1s", "max-value-bytes": "1048576"},
 		}
 		if i == 0 {
@@ -212,9 +212,9 @@ func TestFindingsMatchGoldenFile(t *testing.T) {
 		}, 1},
 		{"one clock is skewed", 3, func(m []doctor.Response) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
 		{"disks are slow, stalled or full", 3, func(m []doctor.Response) {
-			m[0].Status.Disk.Write, m[0].Status.Disk.Free = "52.3ms", 2<<30
-			m[1].Status.Disk.Stuck, m[1].Status.Disk.StuckFor = true, "3.1s"
-			m[2].Status.Disk.WriteWorst = "700ms"
+			m[0].Status.Disk.MedianWrite, m[0].Status.Disk.Free = "52.3ms", 2<<30
+			m[1].Status.Disk.Stalled, m[1].Status.Disk.StalledFor = true, "3.1s"
+			m[2].Status.Disk.MaxWrite = "700ms"
 		}, 4},
 		{"one host is overloaded", 3, func(m []doctor.Response) {
 			m[2].Status.TimersLate = "730.4ms"

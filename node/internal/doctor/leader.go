@@ -21,7 +21,7 @@ func FromLeader(ctx context.Context, m healthcheck.Membership) healthcheck.Membe
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	var fromLeader healthcheck.Membership
-	err := admin.At(m.Leader.Health, nil).Members(ctx, &fromLeader)
+	err := admin.NewClient(m.Leader.Health, nil).Members(ctx, &fromLeader)
 	if err != nil || fromLeader.Cluster != m.Cluster {
 		return m
 	}

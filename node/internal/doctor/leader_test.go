@@ -27,7 +27,7 @@ func fakeHealthPort(t *testing.T, respond func(r *http.Request) (int, any)) (add
 
 // membersAt fetches the membership from the node at addr.
 func membersAt(t *testing.T, addr string) (m healthcheck.Membership, err error) {
-	err = admin.At(addr, nil).Members(t.Context(), &m)
+	err = admin.NewClient(addr, nil).Members(t.Context(), &m)
 	return m, err
 }
 

@@ -21,7 +21,7 @@ import (
 func compareReplicas(t *testing.T, c *clustertest.Cluster, healthy ...string) (check doctor.Check) {
 	t.Helper()
 	harness.Eventually(t, "a comparison of all replicas", func() error {
-		responses := doctor.Collect(t.Context(), admin.At(c.Member(0).Health, nil), c.Nodes[0].Group.Members(), harness.Patience)
+		responses := doctor.Collect(t.Context(), admin.NewClient(c.Member(0).Health, nil), c.Nodes[0].Group.Members(), harness.WaitTimeout)
 		checks := doctor.Examine(responses)
 		check = checks[slices.IndexFunc(checks, func(c doctor.Check) bool { return c.Name == "replicas" })]
 

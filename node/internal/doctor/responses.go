@@ -52,7 +52,7 @@ func Collect(ctx context.Context, node *admin.Client, m healthcheck.Membership, 
 	clientFor := func(member healthcheck.Member) *admin.Client {
 		switch {
 		case member.Health != "":
-			return admin.At(member.Health, nil)
+			return admin.NewClient(member.Health, nil)
 		case member.ID == initial.Node:
 			return node
 		}
@@ -155,7 +155,7 @@ func fetchStatus(ctx context.Context, node *admin.Client, query string) (*engine
 		return nil, errors.New("no health address is known for this node")
 	}
 	s := new(engine.Status)
-	err := node.Ask(ctx, http.MethodGet, healthcheck.PathStatus+query, s)
+	err := node.Do(ctx, http.MethodGet, healthcheck.PathStatus+query, s)
 	return s, err
 }
 

@@ -16,7 +16,7 @@ import (
 func TestAdminPortExplainsRejections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	client := admin.At(c.Configs[0].DataDir, nil)
+	client := admin.NewClient(c.Configs[0].DataDir, nil)
 
 	for _, tc := range []struct {
 		change         func(context.Context, string, any) error

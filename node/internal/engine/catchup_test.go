@@ -35,7 +35,7 @@ func TestHTTPReadsFailUntilNodeCatchesUp(t *testing.T) {
 	}
 
 	// Reuse one connection so that the later requests take the fast path.
-	client := &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience}
+	client := &http.Client{Transport: &http.Transport{}, Timeout: harness.WaitTimeout}
 	defer client.CloseIdleConnections()
 	for range 3 {
 		resp, err := client.Get(c.API(0, "/kv/s/a?consistency=eventual"))

@@ -82,7 +82,7 @@ func TestLateDuplicateDoesNotUndoNewerWrites(t *testing.T) {
 	}
 
 	_, err = write(1, "old")
-	wantErrorIs(t, "retry of the first write", err, engine.ErrResponseDropped, consensus.ErrUnknown)
+	wantErrorIs(t, "retry of the first write", err, engine.ErrResponseDropped, consensus.ErrOutcomeUnknown)
 	if errors.Is(err, consensus.ErrNotApplied) {
 		t.Errorf("retry of the first write: error %q must not wrap ErrNotApplied", err)
 	}
@@ -142,7 +142,7 @@ func TestIdleSessionExpires(t *testing.T) {
 
 	id := engine.DedupID{Session: idle.ID, Sequence: 1}
 	_, err = n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte("late"), DedupID: id})
-	wantErrorIs(t, "writing in the expired session", err, engine.ErrSessionUnknown, consensus.ErrUnknown)
+	wantErrorIs(t, "writing in the expired session", err, engine.ErrSessionUnknown, consensus.ErrOutcomeUnknown)
 	err = n.RenewSession(t.Context(), idle.ID)
 	wantErrorIs(t, "renewing the expired session", err, engine.ErrSessionUnknown, consensus.ErrNotApplied)
 

@@ -37,13 +37,13 @@ func (t Table) Advice() (consequence, fix string) {
 
 // fillRatios returns the fraction of each table that is in use.
 func (n *Node) fillRatios() map[Table]float64 {
-	fill := n.state.Fill()
+	fill := n.state.FillRatios()
 	return map[Table]float64{TableKeys: fill.Keys, TableSessions: fill.Sessions, TableResponses: fill.Responses}
 }
 
 // hasNearlyFullTable reports whether any table has reached NearlyFull.
 func (n *Node) hasNearlyFullTable() bool {
-	fill := n.state.Fill()
+	fill := n.state.FillRatios()
 	return max(fill.Keys, fill.Sessions, fill.Responses) >= NearlyFull
 }
 

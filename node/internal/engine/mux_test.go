@@ -27,7 +27,7 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 		c.T.Fatal(err)
 	}
 	c.T.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
 		c.T.Fatal(err)
 	}
 
@@ -119,8 +119,8 @@ func TestMuxServesSessionWrites(t *testing.T) {
 	if _, err := conn.Write(frame(0, upgradeRequest)); err != nil {
 		t.Fatal(err)
 	}
-	if _, resp := c.readMuxResponse(r); resp.Status != protocol.StatusSendAlone {
-		t.Errorf("upgrade request inside a mux: got %+v, want status %d", resp, protocol.StatusSendAlone)
+	if _, resp := c.readMuxResponse(r); resp.Status != protocol.StatusDeclined {
+		t.Errorf("upgrade request inside a mux: got %+v, want status %d", resp, protocol.StatusDeclined)
 	}
 
 	follower := c.Others(leader)[0]
@@ -160,8 +160,8 @@ func TestCloseDrainsMuxConnections(t *testing.T) {
 
 	start := time.Now()
 	c.Stop(leader)
-	if elapsed := time.Since(start); elapsed > harness.Patience/2 {
-		t.Errorf("Close took %v, want at most %v", elapsed, harness.Patience/2)
+	if elapsed := time.Since(start); elapsed > harness.WaitTimeout/2 {
+		t.Errorf("Close took %v, want at most %v", elapsed, harness.WaitTimeout/2)
 	}
 
 	for {
@@ -238,12 +238,12 @@ func TestMuxOnlyServesSmallReads(t *testing.T) {
 		"GET /kv/short HTTP/1.1":                                     200,
 		"GET /kv/none HTTP/1.1":                                      404,
 		"GET /kv/short?a HTTP/1.1":                                   400,
-		"GET /kv/long HTTP/1.1":                                      protocol.StatusSendAlone,
-		"GET /kv/escaped HTTP/1.1":                                   protocol.StatusSendAlone,
-		"GET /kv HTTP/1.1":                                           protocol.StatusSendAlone,
-		"HEAD /kv/short HTTP/1.1":                                    protocol.StatusSendAlone,
-		"GET /kv/short HTTP/1.1\r\nDengine-Min-Index: 1000000":       protocol.StatusSendAlone,
-		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": protocol.StatusSendAlone,
+		"GET /kv/long HTTP/1.1":                                      protocol.StatusDeclined,
+		"GET /kv/escaped HTTP/1.1":                                   protocol.StatusDeclined,
+		"GET /kv HTTP/1.1":                                           protocol.StatusDeclined,
+		"HEAD /kv/short HTTP/1.1":                                    protocol.StatusDeclined,
+		"GET /kv/short HTTP/1.1\r\nDengine-Min-Index: 1000000":       protocol.StatusDeclined,
+		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": protocol.StatusDeclined,
 	} {
 		if _, err := conn.Write(frame(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
 			t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 // WaitReady waits until the node can serve requests, either as the leader or as a follower that has
 // caught up. If ctx is done or the node stops first, the error explains why it is not ready.
 func (n *Node) WaitReady(ctx context.Context) error {
-	if err := input.CheckContext(ctx); err != nil {
+	if err := input.Context(ctx); err != nil {
 		return err
 	}
 

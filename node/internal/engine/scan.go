@@ -128,7 +128,7 @@ func checkKeys(keys [][]byte) error {
 	}
 
 	for i, key := range keys {
-		if err := input.CheckKey(key); err != nil {
+		if err := input.Key(key); err != nil {
 			return fmt.Errorf("key number %d: %w", i+1, err)
 		}
 	}

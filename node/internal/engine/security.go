@@ -28,13 +28,13 @@ func (c Config) securitySettings(httpListen string) access.Settings {
 		NoInsecureWarning: c.NoInsecureWarning,
 		Kind:              certs.Node,
 		Name:              c.ID,
-		Others:            plaintextWarnings,
+		ExtraWarnings:     plaintextWarnings,
 		// The health port is omitted because it is read-only and does not expose any keys.
 		Ports: func(s *access.Security) []access.Port {
 			return []access.Port{
-				{Setting: "http-listen", Addr: cmp.Or(s.API.Listen, httpListen), IsGuarded: s.Tokens.AreRequired()},
-				{Setting: "admin-listen", Addr: c.AdminListen, IsGuarded: s.Tokens.AreRequired()},
-				{Setting: "raft-listen", Addr: c.RaftListen, IsGuarded: true},
+				{Setting: "http-listen", Addr: cmp.Or(s.API.Listen, httpListen), RequiresAuth: s.Tokens.Required()},
+				{Setting: "admin-listen", Addr: c.AdminListen, RequiresAuth: s.Tokens.Required()},
+				{Setting: "raft-listen", Addr: c.RaftListen, RequiresAuth: true},
 			}
 		},
 	}
@@ -48,8 +48,8 @@ func plaintextWarnings(s *access.Security) []string {
 	}
 
 	plain := uint64(0)
-	if s.API.Plain != nil {
-		plain = s.API.Plain()
+	if s.API.PlaintextConns != nil {
+		plain = s.API.PlaintextConns()
 	}
 	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network. "+
 		"Plaintext connections to the HTTP API since startup: %d. Update the clients that still use http://, then set tls to on", plain)}

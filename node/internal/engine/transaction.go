@@ -26,7 +26,7 @@ const retryDelay = 10 * time.Millisecond
 // with a check for each read. If another write has changed anything that f read, the state machine
 // reports a conflict and f is run again.
 func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
-	if err := cmp.Or(input.CheckContext(ctx), id.validate()); err != nil {
+	if err := cmp.Or(input.Context(ctx), id.validate()); err != nil {
 		return Result{}, consensus.NotApplied(err)
 	}
 	if id.Sequence != 0 { // writes with a sequence number are not forwarded; see Do
@@ -36,7 +36,7 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 	}
 
 	u := update{node: n, f: f, lock: n.Group.NewKeyLock()}
-	u.command = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}
+	u.command = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Optimistic: true}}
 	id.addTo(&u.command, request)
 	faultDropDedupID(&u.command)
 
@@ -64,7 +64,7 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 		// Queue for the contended key at the leader, so that the same transactions don't conflict
 		// again.
 		conflicts.Count++
-		conflicts.lastKey = u.lock.NoteConflict(u.command.Txn, &res, time.Since(start))
+		conflicts.lastKey = u.lock.RecordConflict(u.command.Txn, &res, time.Since(start))
 		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
 		remaining := time.Until(deadline)
 		if remaining <= 0 {

@@ -28,7 +28,7 @@ func TestWriteWaitingForLeaderIsDroppedOnDisconnect(t *testing.T) {
 		cfg.DataDir = t.TempDir()
 		cfg.RaftListen = m.Raft
 		cfg.InitialCluster = members
-		cfg.WriteTimeout = 2 * harness.Patience
+		cfg.WriteTimeout = 2 * harness.WaitTimeout
 		s, err := server.Open(cfg, server.Config{Listen: "127.0.0.1:0", Connections: 10}, nil)
 		if err != nil {
 			t.Fatal(err)

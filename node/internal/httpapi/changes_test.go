@@ -15,7 +15,7 @@ import (
 
 // parseChanges decodes a response to GET /kv?since=. It returns a summary such as "a=1 -b more" and
 // the next position.
-func parseChanges(t *testing.T, resp harness.Answer) (text, since string) {
+func parseChanges(t *testing.T, resp harness.Response) (text, since string) {
 	t.Helper()
 	var page struct {
 		Items []struct {

@@ -92,13 +92,13 @@ func TestFullDedupTableRejectsOnlyNewIDs(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
 	session := openSession(c)
-	put := func(headers ...string) harness.Answer { return c.Do("PUT", "/kv/a", "v", headers...) }
+	put := func(headers ...string) harness.Response { return c.Do("PUT", "/kv/a", "v", headers...) }
 	if resp := put("Idempotency-Key: first"); resp.Status != 200 {
 		t.Fatalf("first PUT: status = %d, want 200", resp.Status)
 	}
 
 	const other = "Authorization: Basic other" // the first client has used up its share
-	for name, resp := range map[string]harness.Answer{
+	for name, resp := range map[string]harness.Response{
 		"session": c.Do("POST", protocol.PathSession, "", "Dengine-Session: new"),
 		"key":     put(other, "Idempotency-Key: second"),
 		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),

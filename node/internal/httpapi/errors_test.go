@@ -23,7 +23,7 @@ func TestFailedReadReportsCause(t *testing.T) {
 		"too_stale":          engine.ErrTooStale,
 	} {
 		resp := a.Fail(fmt.Errorf("%w: the details", cause), false)
-		got := harness.Answer{Status: resp.Status, Body: string(resp.Body)}
+		got := harness.Response{Status: resp.Status, Body: string(resp.Body)}
 		wantError(t, cause.Error(), got, http.StatusServiceUnavailable, code)
 		wantBodyContains(t, cause.Error(), got, "the details")
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // wantStatus checks a response's status code. desc describes the request in failure messages.
-func wantStatus(t *testing.T, desc string, resp harness.Answer, want int) {
+func wantStatus(t *testing.T, desc string, resp harness.Response, want int) {
 	t.Helper()
 	if resp.Status != want {
 		t.Errorf("%s: status = %d (%.300s), want %d", desc, resp.Status, resp.Body, want)
@@ -20,7 +20,7 @@ func wantStatus(t *testing.T, desc string, resp harness.Answer, want int) {
 }
 
 // wantError checks a response's status and error code.
-func wantError(t *testing.T, desc string, resp harness.Answer, status int, code string) {
+func wantError(t *testing.T, desc string, resp harness.Response, status int, code string) {
 	t.Helper()
 	wantStatus(t, desc, resp, status)
 	if got := resp.Code(); got != code {
@@ -28,28 +28,28 @@ func wantError(t *testing.T, desc string, resp harness.Answer, status int, code 
 	}
 }
 
-func wantBody(t *testing.T, desc string, resp harness.Answer, want string) {
+func wantBody(t *testing.T, desc string, resp harness.Response, want string) {
 	t.Helper()
 	if diff := cmp.Diff(want, resp.Body); diff != "" {
 		t.Errorf("%s: body (-want +got):\n%s", desc, diff)
 	}
 }
 
-func wantBodyContains(t *testing.T, desc string, resp harness.Answer, want string) {
+func wantBodyContains(t *testing.T, desc string, resp harness.Response, want string) {
 	t.Helper()
 	if !strings.Contains(resp.Body, want) {
 		t.Errorf("%s: body = %.500s, want it to contain %q", desc, resp.Body, want)
 	}
 }
 
-func wantHeader(t *testing.T, desc string, resp harness.Answer, header, want string) {
+func wantHeader(t *testing.T, desc string, resp harness.Response, header, want string) {
 	t.Helper()
 	if got := resp.Header.Get(header); got != want {
 		t.Errorf("%s: %s = %q, want %q", desc, header, got, want)
 	}
 }
 
-func wantHeaderPresent(t *testing.T, desc string, resp harness.Answer, header string) {
+func wantHeaderPresent(t *testing.T, desc string, resp harness.Response, header string) {
 	t.Helper()
 	if resp.Header.Get(header) == "" {
 		t.Errorf("%s: missing %s header", desc, header)
@@ -57,7 +57,7 @@ func wantHeaderPresent(t *testing.T, desc string, resp harness.Answer, header st
 }
 
 // decodeOK decodes the JSON body of a 200 response into v. Any other response is a fatal error.
-func decodeOK(t *testing.T, resp harness.Answer, v any) {
+func decodeOK(t *testing.T, resp harness.Response, v any) {
 	t.Helper()
 	if resp.Status != 200 {
 		t.Fatalf("status = %d (%s), want 200", resp.Status, resp.Body)

@@ -50,7 +50,7 @@ func (a *API) serveLongPoll(x *httpserver.Exchange, r *request, opts engine.Read
 	switch {
 	case err != nil:
 		return a.Reject(err)
-	case x.IsInFrame():
+	case x.IsMuxed():
 		return sendAlone
 	case x.Head.HasBody():
 		return a.Reject(protocol.BadRequest("a read with the wait parameter must not have a body"))

@@ -13,12 +13,12 @@ import (
 )
 
 // startLongPoll sends a GET request in the background and returns once the node has suspended it.
-func startLongPoll(c *clustertest.Client, path string, headers ...string) <-chan harness.Answer {
+func startLongPoll(c *clustertest.Client, path string, headers ...string) <-chan harness.Response {
 	c.T.Helper()
 	before := c.API.LongPolls()
-	done := make(chan harness.Answer, 1)
+	done := make(chan harness.Response, 1)
 	go func() {
-		resp, err := harness.Ask(c.HTTP, "GET", "http://"+c.Addr()+path, "", headers...)
+		resp, err := harness.Do(c.HTTP, "GET", "http://"+c.Addr()+path, "", headers...)
 		if err != nil {
 			resp.Body = err.Error()
 		}
@@ -76,7 +76,7 @@ func TestLongPollIgnoresUnrelatedWrites(t *testing.T) {
 		c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails because p is not a number
 		c.Do(tt.method, "/kv/"+tt.key, "new")
 
-		for _, resp := range []harness.Answer{<-first, <-second} {
+		for _, resp := range []harness.Response{<-first, <-second} {
 			wantStatus(t, name, resp, tt.status)
 			wantBodyContains(t, name, resp, tt.want)
 		}
@@ -169,7 +169,7 @@ func TestKeyExpiresAfterTTL(t *testing.T) {
 
 	c.Do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
 	ttl, _ := time.ParseDuration(c.Do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
-	if ttl < time.Hour-harness.Patience || ttl > time.Hour {
+	if ttl < time.Hour-harness.WaitTimeout || ttl > time.Hour {
 		t.Errorf("Dengine-TTL = %v, want about 1h", ttl)
 	}
 	wantBodyContains(t, "GET /kv", c.Do("GET", "/kv", ""), `"ttl":"3`)

@@ -40,7 +40,7 @@ func TestResponsesAreCounted(t *testing.T) {
 			headers = []string{tt.header}
 		}
 
-		resp, err := harness.Ask(http.DefaultClient, method, "http://"+s.Addr()+path, tt.body, headers...)
+		resp, err := harness.Do(http.DefaultClient, method, "http://"+s.Addr()+path, tt.body, headers...)
 		if err != nil {
 			t.Errorf("%s: %v", tt.request, err)
 			continue

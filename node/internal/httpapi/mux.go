@@ -129,7 +129,7 @@ func (b *muxBatch) serve(stream uint32) {
 const maxMuxTxnBytes = protocol.MaxMessage / 16
 
 // sendAlone tells the balancer to resend a multiplexed request on a dedicated connection.
-var sendAlone = Response{Status: protocol.StatusSendAlone}
+var sendAlone = Response{Status: protocol.StatusDeclined}
 
 // add queues a write, first flushing the batch if it is full.
 func (b *muxBatch) add(stream uint32, w engine.Write) error {
@@ -162,7 +162,7 @@ func (b *muxBatch) executeWrites() {
 func (b *muxBatch) send(stream uint32) {
 	b.buf = b.frames.TakeResponse(b.buf)
 	if len(b.buf) > protocol.MaxMessage { // can happen if an error message quotes a large request
-		b.frames.Exchange().Response.SetStatusCode(protocol.StatusSendAlone)
+		b.frames.Exchange().Response.SetStatusCode(protocol.StatusDeclined)
 		b.buf = b.frames.TakeResponse(b.buf)
 	}
 	b.requests.Respond(stream, b.buf)

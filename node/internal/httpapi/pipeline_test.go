@@ -98,13 +98,13 @@ func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	responses := fuzzing.Answers(t, []byte(in.String()), out)
+	responses := fuzzing.ParseResponses(t, []byte(in.String()), out)
 	if len(responses) != len(want) {
 		t.Fatalf("sent %d requests but got %d responses", len(want), len(responses))
 	}
 	for i, resp := range responses {
-		desc := fmt.Sprintf("request %d (%s %s)", i, resp.To.Method, resp.To.Target)
-		if want[i] == "" && resp.To.Method != "HEAD" {
+		desc := fmt.Sprintf("request %d (%s %s)", i, resp.Request.Method, resp.Request.Target)
+		if want[i] == "" && resp.Request.Method != "HEAD" {
 			if resp.Status < 400 {
 				t.Errorf("%s: status = %d, want an error", desc, resp.Status)
 			}

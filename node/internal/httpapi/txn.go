@@ -77,7 +77,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		if name != "etag" {
 			keys++
 			c.Range.Key = string(text)
-			return input.CheckKey(text)
+			return input.Key(text)
 		}
 
 		conditions++
@@ -215,7 +215,7 @@ type txnResult struct {
 // txnResponse returns the HTTP status and body for a transaction that the state machine has
 // processed.
 func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
-	numbers := kv.Numbers(result.Response)
+	numbers := kv.DecodeTxnResponse(result.Response)
 	if result.Failed {
 		return http.StatusPreconditionFailed, failedChecksBody(t, numbers)
 	}

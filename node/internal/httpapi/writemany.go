@@ -140,7 +140,7 @@ func batchError(items []*batchItem) error {
 	var cause error
 	mayBeApplied := false
 	for _, item := range items {
-		if errors.Is(item.Err, consensus.ErrUnknown) && item.Result.Index == 0 {
+		if errors.Is(item.Err, consensus.ErrOutcomeUnknown) && item.Result.Index == 0 {
 			return item.Err
 		}
 		if item.Result.Index != 0 {
@@ -161,7 +161,7 @@ func batchError(items []*batchItem) error {
 // affect other writes.
 func isSpecificToWrite(err error) bool {
 	return errors.Is(err, engine.ErrBadInput) || errors.Is(err, engine.ErrTooLarge) ||
-		errors.Is(err, consensus.ErrHeld) || errors.Is(err, consensus.ErrKeyShare)
+		errors.Is(err, consensus.ErrHeld) || errors.Is(err, consensus.ErrKeyShareExceeded)
 }
 
 // batchResponse returns the response to an executed batch, with one result per line.
@@ -319,7 +319,7 @@ func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
 	if !isPut && !isDelete {
 		return errMalformedBatchWrite
 	}
-	if err := input.CheckKey(w.Key); err != nil {
+	if err := input.Key(w.Key); err != nil {
 		return err
 	}
 	return r.token.Check(access.Write, w.Key)

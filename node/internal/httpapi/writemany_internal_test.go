@@ -18,7 +18,7 @@ func TestFailedBatchReportsTrueOutcome(t *testing.T) {
 	}
 	applied := item(7, nil)
 	reused := item(7, consensus.Unknown(engine.ErrKeyReused))
-	overShare := item(0, consensus.NotApplied(consensus.ErrKeyShare))
+	overShare := item(0, consensus.NotApplied(consensus.ErrKeyShareExceeded))
 	rejected := item(0, consensus.NotApplied(consensus.ErrNotLeader))
 	lost := item(0, consensus.Unknown(consensus.ErrClosed))
 
@@ -28,15 +28,15 @@ func TestFailedBatchReportsTrueOutcome(t *testing.T) {
 	}{
 		"individual failures":    {[]*batchItem{applied, reused, overShare}, nil},
 		"all rejected":           {[]*batchItem{rejected, overShare}, consensus.ErrNotApplied},
-		"applied, then rejected": {[]*batchItem{applied, rejected}, consensus.ErrUnknown},
-		"rejected, then applied": {[]*batchItem{rejected, applied}, consensus.ErrUnknown},
-		"one lost":               {[]*batchItem{rejected, lost, rejected}, consensus.ErrUnknown},
+		"applied, then rejected": {[]*batchItem{applied, rejected}, consensus.ErrOutcomeUnknown},
+		"rejected, then applied": {[]*batchItem{rejected, applied}, consensus.ErrOutcomeUnknown},
+		"one lost":               {[]*batchItem{rejected, lost, rejected}, consensus.ErrOutcomeUnknown},
 	} {
 		err := batchError(tt.items)
 		if !errors.Is(err, tt.want) {
 			t.Errorf("%s: error = %v, want %v", name, err, tt.want)
 		}
-		if errors.Is(err, consensus.ErrUnknown) && errors.Is(err, consensus.ErrNotApplied) {
+		if errors.Is(err, consensus.ErrOutcomeUnknown) && errors.Is(err, consensus.ErrNotApplied) {
 			t.Errorf("%s: error = %v, want only one outcome", name, err)
 		}
 	}

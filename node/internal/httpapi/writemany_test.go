@@ -26,7 +26,7 @@ func batchBody(writes ...string) string {
 }
 
 // batchResults summarises each result of a batch, as in "412 precondition_failed replayed".
-func batchResults(t *testing.T, resp harness.Answer) (summaries []string) {
+func batchResults(t *testing.T, resp harness.Response) (summaries []string) {
 	t.Helper()
 	var body struct {
 		Results []struct {
@@ -48,14 +48,14 @@ func batchResults(t *testing.T, resp harness.Answer) (summaries []string) {
 	return summaries
 }
 
-func wantResults(t *testing.T, resp harness.Answer, want ...string) {
+func wantResults(t *testing.T, resp harness.Response, want ...string) {
 	t.Helper()
 	if diff := cmp.Diff(want, batchResults(t, resp)); diff != "" {
 		t.Errorf("results (-want +got):\n%s", diff)
 	}
 }
 
-func wantNotApplied(t *testing.T, resp harness.Answer, status int) {
+func wantNotApplied(t *testing.T, resp harness.Response, status int) {
 	t.Helper()
 	wantStatus(t, "batch", resp, status)
 	wantHeader(t, "batch", resp, protocol.HeaderOutcome, "not-applied")
@@ -230,7 +230,7 @@ func TestBatchIsDeclinedOnMux(t *testing.T) {
 	batch := batchBody(`"delete":"a"`)
 	request := fmt.Appendf(nil, "POST /kv/batch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
 	if got := sendFrame(t, clustertest.StartSingle(t), request); got != nil {
-		t.Errorf("response = %q, want status %d", got, protocol.StatusSendAlone)
+		t.Errorf("response = %q, want status %d", got, protocol.StatusDeclined)
 	}
 }
 

@@ -21,8 +21,8 @@ var (
 // MaxKeyBytes is the maximum length of a key.
 const MaxKeyBytes = 4 << 10
 
-// CheckKey returns an error if key is empty or too long.
-func CheckKey(key []byte) error {
+// Key returns an error if key is empty or too long.
+func Key(key []byte) error {
 	if len(key) == 0 {
 		return fmt.Errorf("key: %w: it is empty", ErrBadInput)
 	}
@@ -32,9 +32,9 @@ func CheckKey(key []byte) error {
 	return nil
 }
 
-// CheckContext returns an error if ctx is nil, which would otherwise cause a panic when it is first
+// Context returns an error if ctx is nil, which would otherwise cause a panic when it is first
 // used.
-func CheckContext(ctx context.Context) error {
+func Context(ctx context.Context) error {
 	if ctx == nil {
 		return fmt.Errorf("context: %w: the context is nil", ErrBadInput)
 	}
@@ -44,17 +44,17 @@ func CheckContext(ctx context.Context) error {
 // namePattern matches valid node names, which must be safe to use in HTTP headers and paths.
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
-// CheckName returns an error if name is not a valid node name.
-func CheckName(name string) error {
+// Name returns an error if name is not a valid node name.
+func Name(name string) error {
 	if !namePattern.MatchString(name) {
 		return fmt.Errorf("name %q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", name, ErrBadInput)
 	}
 	return nil
 }
 
-// CheckListen returns an error unless addr is a host:port or is empty, meaning disabled. The host
+// ListenAddr returns an error unless addr is a host:port or is empty, meaning disabled. The host
 // may be omitted. label identifies the port in the error.
-func CheckListen(label, addr string) error {
+func ListenAddr(label, addr string) error {
 	_, port, _ := net.SplitHostPort(addr) // the port is empty if addr is invalid
 	if addr != "" && port == "" {
 		return fmt.Errorf("%s listen address %q: want host:port", label, addr)

@@ -454,7 +454,7 @@ func TestFullTableRejectsNewIdempotencyKeys(t *testing.T) {
 // entry normally removes.
 func TestExpiredIdempotencyKeysFreeSpace(t *testing.T) {
 	const numKeys = 5000
-	long := strings.Repeat("k", kv.MaxIDKeyBytes)
+	long := strings.Repeat("k", kv.MaxIdempotencyKeyBytes)
 	f := newFixture(t, func(l *kv.Limits) { l.MaxKeys, l.MaxKeyBytes = 1e6, numKeys*(16+256+4) })
 	for i := range numKeys {
 		f.wantResult(withIdempotencyKey(put("a", "v"), fmt.Sprintf("%04d", i)), kv.StatusOK, false)
@@ -464,11 +464,11 @@ func TestExpiredIdempotencyKeysFreeSpace(t *testing.T) {
 	f.advance(keyWindow)
 	cmds := make([]kv.Command, 4000)
 	for i := range cmds {
-		cmds[i] = withIdempotencyKey(put("a", "v"), fmt.Sprintf("%0*d", kv.MaxIDKeyBytes, i))
+		cmds[i] = withIdempotencyKey(put("a", "v"), fmt.Sprintf("%0*d", kv.MaxIdempotencyKeyBytes, i))
 	}
 	e := kv.Entry{Term: f.term, Elapsed: f.elapsed, Commands: cmds}
 
-	capacity := numKeys * (16 + 256 + 4) / (16 + 256 + kv.MaxIDKeyBytes)
+	capacity := numKeys * (16 + 256 + 4) / (16 + 256 + kv.MaxIdempotencyKeyBytes)
 	for i, r := range f.m.Apply(f.m.Index()+1, f.term, &e, nil) {
 		want := kv.StatusOK
 		if i >= capacity {

@@ -105,7 +105,7 @@ func (g *generator) write() kv.Command {
 }
 
 func (g *generator) txn(key string) kv.Command {
-	t := &kv.Txn{IsOptimistic: g.rnd.IntN(2) == 0, Checksum: 1, Response: make([]byte, g.rnd.IntN(600))}
+	t := &kv.Txn{Optimistic: g.rnd.IntN(2) == 0, Checksum: 1, Response: make([]byte, g.rnd.IntN(600))}
 	if g.rnd.IntN(2) == 0 {
 		t.Checks = []kv.Check{{
 			Range:   kv.Range{Key: key, IsPrefix: g.rnd.IntN(2) == 0},

@@ -146,7 +146,7 @@ func TestDecodeEntryRejectsCorruption(t *testing.T) {
 	wantRejected("an entry from a development build", []byte{4, 1, 0, 0})
 	wantRejected("an unknown condition", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
 	wantRejected("an unknown kind of deduplication ID", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
-	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIDKeyBytes+1)
+	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIdempotencyKeyBytes+1)
 	wantRejected("an oversized idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
 }
 

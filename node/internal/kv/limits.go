@@ -60,7 +60,7 @@ func (m *Machine) startTerm(l Limits) {
 
 // FillRatios reports how full each table is, from 0 to 1, including expired records that have not
 // been removed yet. A full table rejects new records.
-type Fill struct {
+type FillRatios struct {
 	Sessions  float64
 	Responses float64 // large responses stored in sessions
 	Keys      float64 // idempotency keys, by count or by size, whichever is closer to its limit
@@ -75,11 +75,11 @@ func (m *Machine) Bytes() uint64 {
 }
 
 // FillRatios reports how full the deduplication tables are.
-func (m *Machine) Fill() Fill {
+func (m *Machine) FillRatios() FillRatios {
 	l := m.Limits()
 	ratio := func(used, limit uint64) float64 { return min(1, float64(used)/float64(max(1, limit))) }
 	t := &m.idempotency
-	return Fill{
+	return FillRatios{
 		Sessions:  ratio(uint64(m.sessions.Len()), l.MaxSessions),
 		Responses: ratio(uint64(m.responseBytes), l.MaxKeyBytes),
 		Keys:      max(ratio(uint64(t.records.Len()), l.MaxKeys), ratio(t.bytes, l.MaxKeyBytes)),

@@ -197,7 +197,7 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	f.wantResult(large(2+kv.Slots), kv.StatusOK, false)
 	deliver(2, 900) // a stale report must not free a newer response in the same slot
 	f.wantResult(large(3), kv.StatusFull, false)
-	if fill := f.m.Fill(); fill.Responses != 1 {
+	if fill := f.m.FillRatios(); fill.Responses != 1 {
 		t.Errorf("fill ratios = %+v, want Responses to be 1", fill)
 	}
 

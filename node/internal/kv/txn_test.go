@@ -10,7 +10,7 @@ import (
 )
 
 func optimistic(response string, changes ...kv.Change) kv.Command {
-	txn := &kv.Txn{IsOptimistic: true, Checksum: 1, Response: []byte(response), Changes: changes}
+	txn := &kv.Txn{Optimistic: true, Checksum: 1, Response: []byte(response), Changes: changes}
 	return kv.Command{Op: kv.OpTxn, Txn: txn}
 }
 
@@ -125,17 +125,17 @@ func TestTxnResponseReportsChecksAndResults(t *testing.T) {
 	f := newFixture(t)
 	rev := f.apply(put("p/a", "")).Rev
 	c := optimistic("", change(kv.ChangeAdd, "n", "", -7), change(kv.ChangeDeletePrefix, "p/", "", 0))
-	c.Txn.IsOptimistic = false
+	c.Txn.Optimistic = false
 
 	c.Txn.Checks = []kv.Check{{Range: kv.Range{Key: "none"}}, {Range: kv.Range{Key: "p/a"}}}
 	res := f.wantResult(c, kv.StatusPrecondition, false)
-	if diff := cmp.Diff([]int64{1, int64(rev)}, kv.Numbers(res.Response)); diff != "" {
+	if diff := cmp.Diff([]int64{1, int64(rev)}, kv.DecodeTxnResponse(res.Response)); diff != "" {
 		t.Errorf("response to a failed check (-want +got):\n%s", diff)
 	}
 
 	c.Txn.Checks = nil
 	res = f.wantResult(c, kv.StatusOK, false)
-	if diff := cmp.Diff([]int64{-7, 1}, kv.Numbers(res.Response)); diff != "" {
+	if diff := cmp.Diff([]int64{-7, 1}, kv.DecodeTxnResponse(res.Response)); diff != "" {
 		t.Errorf("response to a successful transaction (-want +got):\n%s", diff)
 	}
 }

@@ -23,10 +23,10 @@ const minConns = 64
 // not completed their handshake. It allows 1/64 of the node's memory limit, subject to the open
 // file limit.
 func OtherConns(memory uint64) int {
-	return min(int(max(minConns, memory/64/connBytes)), connlimit.ForOthers(connlimit.Files()))
+	return min(int(max(minConns, memory/64/connBytes)), connlimit.MaxAuxConns(connlimit.FileLimit()))
 }
 
 // AdminConns is like OtherConns, but for the admin port and each Unix socket in the data directory.
 func AdminConns(memory uint64) int {
-	return min(OtherConns(memory), connlimit.ForAdmins(connlimit.Files()))
+	return min(OtherConns(memory), connlimit.MaxAdminConns(connlimit.FileLimit()))
 }

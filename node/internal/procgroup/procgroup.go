@@ -232,10 +232,10 @@ func (g *Group) reap() (leaderExited bool) {
 }
 
 // LeaderDone returns a channel that is closed when the command itself has exited.
-func (g *Group) LeaderEnded() <-chan struct{} { return g.leaderDone }
+func (g *Group) LeaderDone() <-chan struct{} { return g.leaderDone }
 
 // Done returns a channel that is closed when every process in the group has exited.
-func (g *Group) Ended() <-chan struct{} { return g.done }
+func (g *Group) Done() <-chan struct{} { return g.done }
 
 // Status returns the command's exit status once it has exited. If it was killed by a signal, the
 // status is 128 plus the signal number, as in a shell.

@@ -23,7 +23,7 @@ type app struct {
 }
 
 // errHasSequence tells the balancer to resend a write without a sequence number.
-var errHasSequence = protocol.NewProblem(protocol.StatusSendAlone, "not_once",
+var errHasSequence = protocol.NewProblem(protocol.StatusDeclined, "not_once",
 	"this route cannot deduplicate retries; send the request without "+protocol.HeaderSequence)
 
 // Serve implements httpapi.App.
@@ -56,7 +56,7 @@ func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
 		ProtoMajor: 1,
 		ProtoMinor: 1,
 		Header:     make(http.Header, len(h.Fields)),
-		Close:      x.IsLast(),
+		Close:      x.CloseRequested(),
 		RemoteAddr: x.Conn().RemoteAddr().String(),
 		TLS:        x.Conn().TLS(),
 	}

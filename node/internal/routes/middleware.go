@@ -40,7 +40,7 @@ var (
 	errMiddlewareAborted = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
 		"this route's middleware aborted the request; nothing was written")
 	errResponseDropped = fmt.Errorf("%w: this route's middleware did not pass on the handler's response",
-		consensus.ErrUnknown)
+		consensus.ErrOutcomeUnknown)
 )
 
 // A chain tracks a call as it passes through the route's middleware. Middleware can invoke the next

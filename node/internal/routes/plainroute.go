@@ -49,7 +49,7 @@ type responseStart struct {
 // servePlain handles a request for an ordinary route.
 func (a *app) servePlain(r httpapi.AppRequest, req *http.Request) {
 	x := r.Exchange
-	ctx, cancel := x.Conn().WhileOpen(a.node.Context())
+	ctx, cancel := x.Conn().CancelOnDisconnect(a.node.Context())
 	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
 	body := newRequestBody(x, r.API.Limits().BodyBytes)
 	req.Body = http.NoBody

@@ -200,7 +200,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 			tx.Discard()
 		}
 		tx.Response = encoded
-		onCommit = tx.OnCommitFunctions()
+		onCommit = tx.CommitHooks()
 		return nil
 	})
 

@@ -48,19 +48,19 @@ func (s *Server) openAdmin(log *zap.Logger) error {
 		return errors.Join(err, socket.Close())
 	}
 
-	config := httpserver.OperatorConfig{Conns: memlimit.AdminConns(cfg.MemoryBytes)}
-	servers := []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}
+	config := httpserver.AdminConfig{Conns: memlimit.AdminConns(cfg.MemoryBytes)}
+	servers := []*httpserver.Server{httpserver.NewAdmin(socket, config, log)}
 	security := n.Security()
 	if port != nil {
 		config.Hosts = security.API.Hosts // not needed for the socket, which browsers cannot reach
 		config.TLS = security.Certs.Server()
 		config.Mode = security.TLS
-		servers = append(servers, httpserver.NewForOperators(port, config, log))
+		servers = append(servers, httpserver.NewAdmin(port, config, log))
 	}
 
 	s.admin = &adminServer{node: n, servers: servers}
 	routes := fasthttpadaptor.NewFastHTTPHandler(s.admin.routes())
-	handler := httpserver.OperatorHandler(onlyAdmins(security.Tokens, routes))
+	handler := httpserver.AdminHandler(onlyAdmins(security.Tokens, routes))
 	for _, server := range servers {
 		s.serve("admin", server, handler)
 	}

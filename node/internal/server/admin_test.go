@@ -31,7 +31,7 @@ func TestAdminPortRequiresAdminPermission(t *testing.T) {
 	clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Tokens, c.AdminListen = file, addr })
 
 	for secret, want := range map[string]int{"": 401, secrets[1]: 403, secrets[0]: 0} {
-		c := admin.At(addr, nil)
+		c := admin.NewClient(addr, nil)
 		c.Token = secret
 		err := c.Members(t.Context(), nil)
 		status := 0
@@ -47,7 +47,7 @@ func TestAdminPortRequiresAdminPermission(t *testing.T) {
 	}
 
 	var first net.Conn
-	for i := range connlimit.ForAdmins(connlimit.Files()) + 1 {
+	for i := range connlimit.MaxAdminConns(connlimit.FileLimit()) + 1 {
 		c := clustertest.Dial(t, addr)
 		if i > 0 {
 			continue
@@ -89,7 +89,7 @@ func TestAdminPortRespectsTLSMode(t *testing.T) {
 	for mode, code := range map[certs.Mode]string{certs.Both: "", certs.On: "https_only"} {
 		addr := harness.FreePorts(t, 1)[0]
 		c := clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
-		if err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
+		if err := admin.NewClient(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
 			t.Errorf("tls=%s: Members over TLS: %v", mode, err)
 		}
 		if resp := c.Do("GET", "http://"+addr+"/members", ""); resp.Code() != code {
@@ -102,7 +102,7 @@ func TestAdminPortRespectsTLSMode(t *testing.T) {
 			t.Errorf("tls=%s: warned about one plaintext connection = %v, want %v; warnings: %s", mode, got, want, warnings)
 		}
 
-		err := admin.At(addr, nil).Members(t.Context(), nil)
+		err := admin.NewClient(addr, nil).Members(t.Context(), nil)
 		if want := addr + " requires TLS; add --certs"; mode == certs.On && !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("Members without TLS = %v, want %q", err, want)
 		}

@@ -65,7 +65,7 @@ func (c Config) Validate() error {
 	if c.Connections < 0 {
 		return fmt.Errorf("max connections is %d: must be at least 1, or 0 to derive it from the memory limit", c.Connections)
 	}
-	return cmp.Or(input.CheckListen("HTTP", c.Listen), input.CheckListen("health", c.HealthListen))
+	return cmp.Or(input.ListenAddr("HTTP", c.Listen), input.ListenAddr("health", c.HealthListen))
 }
 
 // A Server is a node together with its HTTP listeners. Use Open to create one.
@@ -160,7 +160,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	if healthLn != nil {
 		// Always allow plaintext here, because Kubernetes probes and cloud load balancers don't
 		// have certificates.
-		s.health = httpserver.NewForOperators(healthLn, httpserver.OperatorConfig{
+		s.health = httpserver.NewAdmin(healthLn, httpserver.AdminConfig{
 			Conns: memlimit.OtherConns(nodeConfig.MemoryBytes),
 			Hosts: cfg.AllowedHosts,
 			TLS:   tlsConfig,
@@ -175,12 +175,12 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	if apiLn != nil {
 		limits := httpapi.DefaultLimits(nodeConfig)
 		limits.Hosts = cfg.AllowedHosts
-		fdLimit := connlimit.ForClients(connlimit.Files())
+		fdLimit := connlimit.MaxClientConns(connlimit.FileLimit())
 		conns := cfg.Connections
 		if conns == 0 {
 			conns = defaultConns(nodeConfig.MemoryBytes, tlsConfig != nil, log)
 		}
-		limits.Conns = connlimit.Fit(conns, fdLimit, "max-connections", log)
+		limits.Conns = connlimit.Clamp(conns, fdLimit, "max-connections", log)
 
 		s.apiServer = s.API.NewServer(apiLn, httpserver.Config{
 			Limits:    limits,
@@ -188,7 +188,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 			TLS:       tlsConfig,
 			TLSOnly:   security.TLS == certs.On,
 		}, log.Named("api"))
-		security.API.Plain = func() uint64 { return s.apiServer.Stats().Plain }
+		security.API.PlaintextConns = func() uint64 { return s.apiServer.Stats().Plain }
 		s.serve("HTTP", s.apiServer, s.API)
 	}
 
@@ -200,7 +200,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	}
 	if s.health != nil {
 		handler := healthHandler(s.Node, log.Named("health"), uncheckedCollector{s.Metrics})
-		s.serve("health", s.health, httpserver.OperatorHandler(handler.Serve))
+		s.serve("health", s.health, httpserver.AdminHandler(handler.Serve))
 	}
 	return s.openAdmin(log.Named("admin"))
 }
@@ -323,7 +323,7 @@ func (s *Server) close() error {
 		errs = append(errs, s.socket.Close())
 	}
 	if s.apiServer != nil {
-		await(s.apiServer.AwaitTunnels)
+		await(s.apiServer.WaitForTunnels)
 		errs = append(errs, s.apiServer.Close())
 	}
 

@@ -74,8 +74,8 @@ func Await(ctx context.Context, cond func() bool, signals ...*Signal) bool {
 	return true
 }
 
-// AwaitFor is like Await but with a timeout.
-func AwaitFor(ctx context.Context, timeout time.Duration, cond func() bool, signals ...*Signal) bool {
+// AwaitTimeout is like Await but with a timeout.
+func AwaitTimeout(ctx context.Context, timeout time.Duration, cond func() bool, signals ...*Signal) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return Await(ctx, cond, signals...)

@@ -21,14 +21,14 @@ func TestAwaitWakesOnAnySignal(t *testing.T) {
 		}()
 
 		start := time.Now()
-		if !AwaitFor(t.Context(), time.Minute, func() bool { return changes.Load() == 2 }, &first, &second) {
+		if !AwaitTimeout(t.Context(), time.Minute, func() bool { return changes.Load() == 2 }, &first, &second) {
 			t.Error("wait timed out even though the condition became true")
 		}
 		if elapsed := time.Since(start); elapsed != 2*time.Second {
 			t.Errorf("wait took %v, want 2s", elapsed)
 		}
 
-		if AwaitFor(t.Context(), time.Minute, func() bool { return false }, &first) {
+		if AwaitTimeout(t.Context(), time.Minute, func() bool { return false }, &first) {
 			t.Error("wait succeeded even though the condition was never true")
 		}
 		if n := first.count.Load() + second.count.Load(); n != 0 {
@@ -52,7 +52,7 @@ func TestAwaitDoesNotLoseWakeups(t *testing.T) {
 			return checks > 1
 		}
 
-		if !AwaitFor(t.Context(), time.Second, cond, &s) {
+		if !AwaitTimeout(t.Context(), time.Second, cond, &s) {
 			t.Error("wait timed out: the notification sent during the first check was lost")
 		}
 	})

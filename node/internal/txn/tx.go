@@ -183,7 +183,7 @@ func (tx *Tx) OnCommit(f func()) {
 }
 
 // CommitHooks returns the functions registered with OnCommit, in order.
-func (tx *Tx) OnCommitFunctions() []func() { return tx.onCommit }
+func (tx *Tx) CommitHooks() []func() { return tx.onCommit }
 
 // CheckTTL returns an error if ttl is out of range.
 func CheckTTL(ttl time.Duration) error {
@@ -231,7 +231,7 @@ func (s *sizeLimiter) addChange(c *kv.Change) error {
 	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // an empty prefix is allowed, and deletes every key
 		return nil
 	}
-	return cmp.Or(input.CheckKey(c.Key), s.checkKeyBytes())
+	return cmp.Or(input.Key(c.Key), s.checkKeyBytes())
 }
 
 // ErrTooManyKeys is returned when a transaction writes more than kv.MaxTxnKeys keys.

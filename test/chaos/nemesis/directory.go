@@ -95,7 +95,7 @@ func (c *Cluster) logIndexes(p *harness.Process) (last, committed uint64) {
 		Log      struct{ Last uint64 }
 		Snapshot struct{ Index uint64 }
 	}
-	if c.Ask(p, "/status", requestTimeout, &s) != nil {
+	if c.GetJSON(p, "/status", requestTimeout, &s) != nil {
 		return 0, 0
 	}
 	return max(s.Log.Last, s.Snapshot.Index), s.Commit

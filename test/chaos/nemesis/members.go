@@ -80,7 +80,7 @@ func (c *Cluster) agreedMembers(nodes []*harness.Process) (string, error) {
 
 	for _, p := range nodes {
 		var m healthcheck.Membership
-		if err := c.Ask(p, healthcheck.PathMembers, requestTimeout, &m); err != nil {
+		if err := c.GetJSON(p, healthcheck.PathMembers, requestTimeout, &m); err != nil {
 			return "", fmt.Errorf("fetching members from %s: %w", p.Name, err)
 		}
 
@@ -100,7 +100,7 @@ func (c *Cluster) agreedMembers(nodes []*harness.Process) (string, error) {
 func (c *Cluster) raftAddr(p *harness.Process) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return cmp.Or(c.moved[p], p.Known.Raft)
+	return cmp.Or(c.moved[p], p.Advertised.Raft)
 }
 
 func formatMember(name, id, raft string, voter bool) string {
@@ -166,10 +166,10 @@ func grow(c *Cluster, r *Random) (string, func()) {
 
 	var undoRedirect []func()
 	for _, p := range added {
-		p.Settings(p.Name, append(c.Known(), p.Known)...)
+		p.Configure(p.Name, append(c.Advertised(), p.Advertised)...)
 		p.SwapData(emptyDir)
 		c.AddMember(p.Name, c.running)
-		undoRedirect = append(undoRedirect, c.redirect(p.Known, p.Name, p))
+		undoRedirect = append(undoRedirect, c.redirect(p.Advertised, p.Name, p))
 		c.startJoiningGuest(p)
 	}
 	c.waitForMembership()
@@ -275,12 +275,12 @@ func runCopy(c *Cluster, r *Random) (string, func()) {
 		return "opened no copy of " + p.Name + ", because some nodes do not know of its last run", func() {}
 	}
 
-	list, where := c.Known(), "with the same settings"
+	list, where := c.Advertised(), "with the same settings"
 	if r.IntN(2) == 0 {
-		list, where = c.addressesWith(p, g.Known), "as its new address"
+		list, where = c.addressesWith(p, g.Advertised), "as its new address"
 	}
-	undoRedirect := c.redirect(g.Known, p.Name, g)
-	g.Settings(p.Name, list...)
+	undoRedirect := c.redirect(g.Advertised, p.Name, g)
+	g.Configure(p.Name, list...)
 	g.Start()
 
 	return "opened a copy of " + p.Name + " elsewhere, " + where, func() {
@@ -296,7 +296,7 @@ func relocate(c *Cluster, r *Random) (string, func()) {
 	move := func(to harness.Addresses, reroute func()) {
 		bringUp := c.keepDown(p)
 		reroute()
-		p.Settings(p.Name, c.addressesWith(p, to)...)
+		p.Configure(p.Name, c.addressesWith(p, to)...)
 		c.mu.Lock()
 		c.moved[p] = to.Raft
 		c.mu.Unlock()
@@ -304,12 +304,12 @@ func relocate(c *Cluster, r *Random) (string, func()) {
 	}
 
 	var reopenOld, closeNew func()
-	elsewhere := c.guest(guestElsewhere).Known
-	move(elsewhere, func() { reopenOld, closeNew = c.redirect(p.Known, p.Name, nil), c.redirect(elsewhere, p.Name, p) })
+	elsewhere := c.guest(guestElsewhere).Advertised
+	move(elsewhere, func() { reopenOld, closeNew = c.redirect(p.Advertised, p.Name, nil), c.redirect(elsewhere, p.Name, p) })
 
 	return "moved " + p.Name, func() {
 		c.waitForMembership()
-		move(p.Known, func() {
+		move(p.Advertised, func() {
 			closeNew()
 			reopenOld()
 		})
@@ -319,7 +319,7 @@ func relocate(c *Cluster, r *Random) (string, func()) {
 
 // addressesWith returns the addresses of all nodes, substituting the given ones for p's.
 func (c *Cluster) addressesWith(p *harness.Process, to harness.Addresses) []harness.Addresses {
-	list := c.Known()
+	list := c.Advertised()
 	for i := range list {
 		if list[i].Name == p.Name {
 			list[i] = harness.Addresses{Name: p.Name, Raft: to.Raft, HTTP: to.HTTP, Health: to.Health}
@@ -338,10 +338,10 @@ const foreignWritesPerFault = 5
 func runForeignNode(c *Cluster, r *Random) (string, func()) {
 	p, g := c.Nodes[r.IntN(len(c.Nodes))], c.guest(guestForeign)
 	bringUp := c.keepDown(p)
-	undoRedirect := c.redirect(p.Known, p.Name, g)
+	undoRedirect := c.redirect(p.Advertised, p.Name, g)
 
 	g.Dir = filepath.Join(filepath.Dir(p.Dir), guestForeign+"-"+p.Name)
-	g.Settings(p.Name, p.Known)
+	g.Configure(p.Name, p.Advertised)
 	g.Start()
 	c.checkAndWriteForeign(g, foreignWritesPerFault)
 

@@ -26,7 +26,7 @@ func cutTwoWay(c *Cluster, r *Random) (string, func()) {
 		victim = followers[r.IntN(len(followers))]
 	}
 	if variant < 2 {
-		return withLeader(leader, "cut "+victim+" off from all"), c.Net.Sever(c.Net.Around(victim)...)
+		return withLeader(leader, "cut "+victim+" off from all"), c.Net.Sever(c.Net.NodeLinks(victim)...)
 	}
 
 	group, others := []string{victim}, c.namesExcept(victim)

@@ -136,7 +136,7 @@ func clockJump(c *Cluster, r *Random) (string, func()) {
 	for _, p := range victims {
 		offset := jumps[r.IntN(len(jumps))]
 		desc = append(desc, fmt.Sprintf("%s by %v", p.Name, offset))
-		heals = append(heals, p.Fault(fmt.Sprintf("clock %v", offset)))
+		heals = append(heals, p.InjectFault(fmt.Sprintf("clock %v", offset)))
 	}
 
 	return "clock jumps: " + strings.Join(desc, ", "), func() {
@@ -157,8 +157,8 @@ func healAll(heals []func()) {
 
 // idempotentWrite sends a write with an idempotency key through the balancer. It returns the zero
 // value if there is no response.
-func (c *Cluster) idempotentWrite(key string) harness.Answer {
-	resp, _ := c.Try(http.MethodPut, "http://"+c.Front+"/kv/"+key, "once", "Idempotency-Key: "+key)
+func (c *Cluster) idempotentWrite(key string) harness.Response {
+	resp, _ := c.Try(http.MethodPut, "http://"+c.Frontend+"/kv/"+key, "once", "Idempotency-Key: "+key)
 	return resp
 }
 
@@ -166,13 +166,13 @@ func (c *Cluster) idempotentWrite(key string) harness.Answer {
 func diskSlow(c *Cluster, r *Random) (string, func()) {
 	p := c.leaderOrRandom(r)
 	spec := fmt.Sprintf("slow %v", r.between(5*ms, 100*ms).Round(ms))
-	return "disk of " + p.Name + ": " + spec, p.Fault(spec)
+	return "disk of " + p.Name + ": " + spec, p.InjectFault(spec)
 }
 
 // diskHang blocks log writes on one node until the fault is healed.
 func diskHang(c *Cluster, r *Random) (string, func()) {
 	p := c.leaderOrRandom(r)
-	return "disk of " + p.Name + " hangs", p.Fault("hang")
+	return "disk of " + p.Name + " hangs", p.InjectFault("hang")
 }
 
 // exitTimeout is how long to wait for a node to exit after its disk fails. It might not exit at
@@ -188,7 +188,7 @@ func diskFails(spec string) func(*Cluster, *Random) (string, func()) {
 		c.diskFailed[p] = true
 		c.mu.Unlock()
 
-		heal := p.Fault(spec)
+		heal := p.InjectFault(spec)
 		desc := fmt.Sprintf("disk of %s: %s", p.Name, spec)
 		if !harness.Within(exitTimeout, func() bool { return !p.Running() }) {
 			desc += ", but the node wrote nothing"

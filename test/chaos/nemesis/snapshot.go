@@ -97,6 +97,6 @@ type logStatus struct {
 // fetchLogStatus returns the status of p's log, or the zero value if p does not respond.
 func (c *Cluster) fetchLogStatus(p *harness.Process) logStatus {
 	var s struct{ Log logStatus }
-	_ = c.Ask(p, "/status", requestTimeout, &s) // on error, s keeps its zero value
+	_ = c.GetJSON(p, "/status", requestTimeout, &s) // on error, s keeps its zero value
 	return s.Log
 }

@@ -71,7 +71,7 @@ func slowDisks(c *Cluster, r *Random) (string, func()) {
 	spec := fmt.Sprintf("slow %v", r.between(300*ms, 2000*ms).Round(ms))
 	var heals []func()
 	for _, p := range c.members() {
-		heals = append(heals, p.Fault(spec))
+		heals = append(heals, p.InjectFault(spec))
 	}
 	return "disks of all nodes: " + spec, func() { healAll(heals) }
 }
@@ -82,7 +82,7 @@ func slowLinks(c *Cluster, r *Random) (string, func()) {
 	delay := r.between(100*ms, 150*ms).Round(ms)
 	var all []relay.Link
 	for _, p := range c.members() {
-		all = append(all, c.Net.Around(p.Name)...)
+		all = append(all, c.Net.NodeLinks(p.Name)...)
 	}
 	return fmt.Sprintf("delayed all links by %v", delay), c.Net.Slow(delay, all...)
 }

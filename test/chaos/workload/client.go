@@ -112,7 +112,7 @@ func (c *client) write(o history.Op, headers ...string) history.Op {
 // recordWrite sets o's result from the response and adds it to the history, unless the write was
 // rejected.
 func (c *client) recordWrite(o history.Op, resp noretry.Response, err error) history.Op {
-	switch outcome := noretry.OutcomeOf(resp, err); {
+	switch outcome := noretry.Classify(resp, err); {
 	case outcome == noretry.Acked:
 		o.Result, o.ETag, o.Writes = history.OK, resp.ETag, resp.Writes
 	case decided(resp, err):
@@ -163,7 +163,7 @@ func (c *client) sendUntilDecided(o *history.Op, target *endpoint, method, path 
 		o.Call = call
 
 		lost := !inDoubt && err == nil && c.oneIn(dropResponseOneIn)
-		switch rejected := !inDoubt && noretry.OutcomeOf(resp, err) == noretry.NotApplied; {
+		switch rejected := !inDoubt && noretry.Classify(resp, err) == noretry.NotApplied; {
 		case lost: // retry
 		case rejected, decided(resp, err):
 			return resp, err

@@ -96,7 +96,7 @@ func (c *dedupClient) retry(p pendingRetry) bool {
 		resp, err := c.send(&o, target, http.MethodPut, "/kv/"+o.Key, p.headers...)
 		o.ETag, o.Writes, o.Replayed = resp.ETag, resp.Writes, resp.Replayed
 
-		switch outcome := noretry.OutcomeOf(resp, err); {
+		switch outcome := noretry.Classify(resp, err); {
 		case outcome == noretry.Acked:
 		case err == nil && resp.Code() == "session_unknown":
 			o.Result = history.Failed

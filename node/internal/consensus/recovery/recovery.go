@@ -34,7 +34,7 @@ import (
 )
 
 // ErrBadBackup means that the input is not a backup, or is incomplete or corrupt.
-var ErrBadBackup = backup.ErrBad
+var ErrBadBackup = backup.ErrInvalid
 
 var errNilReader = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
 
@@ -101,7 +101,7 @@ func RestoreCopy(cfg engine.Config, src io.Reader, log *zap.Logger) (Restored, e
 }
 
 func restore(cfg engine.Config, src io.Reader, asCopy bool, log *zap.Logger) (Restored, error) {
-	if err := input.CheckName(cfg.ID); err != nil {
+	if err := input.Name(cfg.ID); err != nil {
 		return Restored{}, err
 	}
 	attrs := configuredAttributes(cfg)
@@ -122,7 +122,7 @@ func restore(cfg engine.Config, src io.Reader, asCopy bool, log *zap.Logger) (Re
 	if d.HasNode() {
 		return Restored{}, fmt.Errorf("data directory %s is already in use by a node; empty it or use another directory", d.Path)
 	}
-	foreign, err := d.ForeignEntry()
+	foreign, err := d.UnrelatedEntry()
 	if err != nil {
 		return Restored{}, err
 	}
@@ -184,7 +184,7 @@ func createCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, s
 		if _, err := peer.OpenIncarnations(next.File(peer.IncarnationsFile), datadir.RandomID()); err != nil {
 			return err
 		}
-		return offline.WriteFirstState(next, m, attrs, log)
+		return offline.WriteInitialState(next, m, attrs, log)
 	})
 }
 
@@ -208,7 +208,7 @@ type Survivor struct {
 	Index, Term uint64
 	Time        time.Time // when the leader logged the last entry; zero if unknown
 	Keys        int
-	GivenUp     []consensus.Member // the other members, which will not be part of the new cluster
+	Abandoned   []consensus.Member // the other members, which will not be part of the new cluster
 
 	cfg     engine.Config
 	log     *zap.Logger
@@ -260,7 +260,7 @@ func (s *Survivor) open() error {
 	}
 	for _, m := range s.members {
 		if m.ID != identity.Member {
-			s.GivenUp = append(s.GivenUp, consensus.Member{ID: m.Name, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health})
+			s.Abandoned = append(s.Abandoned, consensus.Member{ID: m.Name, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health})
 		}
 	}
 	return nil
@@ -285,7 +285,7 @@ func (s *Survivor) loadState() error {
 	if len(snapshots) > 0 {
 		s.Index = snapshots[0].Index
 		s.Term = snapshots[0].Term
-		s.members = replica.ServersOf(snapshots[0].Configuration)
+		s.members = replica.ParseConfiguration(snapshots[0].Configuration)
 	}
 	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
 		return err
@@ -305,7 +305,7 @@ func (s *Survivor) loadState() error {
 		}
 		switch entry.Type {
 		case raft.LogConfiguration:
-			s.members = replica.ServersOf(raft.DecodeConfiguration(entry.Data))
+			s.members = replica.ParseConfiguration(raft.DecodeConfiguration(entry.Data))
 		case raft.LogCommand:
 			state.Apply(&entry)
 		}
@@ -323,11 +323,11 @@ func (s *Survivor) loadState() error {
 // CheckMembersDown returns an error wrapping ErrMemberRunning if any node with data responds at an
 // old member's address. Such a node is either that member or the result of an earlier recovery. The
 // addresses come from both the log and the settings, and the error lists every node found.
-func (s *Survivor) Reachable(ctx context.Context) error {
-	if err := input.CheckContext(ctx); err != nil {
+func (s *Survivor) CheckMembersDown(ctx context.Context) error {
+	if err := input.Context(ctx); err != nil {
 		return err
 	}
-	running, err := runningNodes(ctx, s.cfg, s.GivenUp)
+	running, err := runningNodes(ctx, s.cfg, s.Abandoned)
 	for _, n := range running {
 		err = errors.Join(err, n.asError())
 	}
@@ -341,7 +341,7 @@ type runningNode struct {
 }
 
 func (n runningNode) asError() error {
-	return fmt.Errorf("%w: %s is responding at %s with data from cluster %s", ErrMemberAnswers, n.Name, n.addr, n.Cluster)
+	return fmt.Errorf("%w: %s is responding at %s with data from cluster %s", ErrMemberRunning, n.Name, n.addr, n.Cluster)
 }
 
 // runningNodes queries the initial cluster's nodes, plus those listed in others, and returns the
@@ -395,7 +395,7 @@ func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Mem
 
 // ErrMemberRunning means that a node with data is running at an old member's address, so the old
 // cluster must not be replaced.
-var ErrMemberAnswers = errors.New("a member of the old cluster or its successor is still running")
+var ErrMemberRunning = errors.New("a member of the old cluster or its successor is still running")
 
 // Recover bootstraps a new cluster from the survivor's data, with this data directory as its sole
 // member, and returns the cluster id. Old members that come back later cannot join with their old
@@ -404,7 +404,7 @@ func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
 	if s.closed { // another process may be using the directory by now
 		return "", fmt.Errorf("data directory %s has been closed; open it again", s.dir.Path)
 	}
-	if err := s.Reachable(ctx); err != nil {
+	if err := s.CheckMembersDown(ctx); err != nil {
 		return "", err
 	}
 

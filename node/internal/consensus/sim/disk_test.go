@@ -54,10 +54,10 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		c.wantContains("reason", r.Reason, "the disk is not responding")
 
 		disk := n.Status().Disk
-		if !disk.Stuck {
+		if !disk.Stalled {
 			c.t.Error("Disk.Stuck = false while the disk is hung, want true")
 		}
-		if disk.StuckFor == "" {
+		if disk.StalledFor == "" {
 			c.t.Error("Disk.StuckFor is empty while the disk is hung, want a duration")
 		}
 		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, consensus.ErrNotApplied) {
@@ -68,14 +68,14 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		c.settle(maxRaftTimeout)
 
 		disk = n.Status().Disk
-		if disk.Stuck {
+		if disk.Stalled {
 			c.t.Error("Disk.Stuck = true after the disk recovered, want false")
 		}
 		if disk.Stalls == 0 {
 			c.t.Error("Disk.Stalls = 0 after the disk recovered, want at least 1")
 		}
 		for _, result := range results {
-			if err := <-result; err != nil && !errors.Is(err, consensus.ErrUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
+			if err := <-result; err != nil && !errors.Is(err, consensus.ErrOutcomeUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
 				c.t.Errorf("in-flight write returned %v, want nil, ErrUnknown or ErrNotApplied", err)
 			}
 		}
@@ -92,7 +92,7 @@ func TestQueuedWritesAreRejectedWhenDiskHangs(t *testing.T) {
 
 		err := c.awaitResult(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
 		c.wantError(err, consensus.ErrNotApplied)
-		c.wantError(err, consensus.ErrDiskStuck)
+		c.wantError(err, consensus.ErrDiskStalled)
 
 		c.hosts[0].diskHung.Store(false)
 		c.mustWrite(resumeLimit, "after the disk recovered")
@@ -114,7 +114,7 @@ func TestCloseReturnsDespiteHungDisk(t *testing.T) {
 		if err == nil || strings.Count(err.Error(), "the disk is stalled") != 1 {
 			c.t.Errorf("Close = %v, want an error that mentions the stalled disk exactly once", err)
 		}
-		if err := <-written; !errors.Is(err, consensus.ErrUnknown) {
+		if err := <-written; !errors.Is(err, consensus.ErrOutcomeUnknown) {
 			c.t.Errorf("in-flight write returned %v, want ErrUnknown", err)
 		}
 	})

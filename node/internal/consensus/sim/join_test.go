@@ -264,7 +264,7 @@ func TestInterruptedFirstStartIsResumed(t *testing.T) {
 			c.invariants.waive(committedRetained, logMatching, equalEntries, equalStates, termOnDisk, appliedInOrder)
 			dir, err := datadir.Open(c.dataDir(last), nodeName(last), "")
 			c.must(err)
-			err = dir.Change(func(i *datadir.Identity) { i.Joined = false })
+			err = dir.Update(func(i *datadir.Identity) { i.Joined = false })
 			c.must(errors.Join(err, dir.Close()))
 
 			c.start(last)
@@ -416,7 +416,7 @@ func TestJoinFromUnknownAddressIsRejected(t *testing.T) {
 		join := fmt.Sprintf("new %s %s - -", nodeName(c.followers()[0]), claimed.Addr())
 		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
 		c.must(err)
-		if !resp.Leads {
+		if !resp.IsLeader {
 			c.t.Error("the responding node does not claim to be the leader")
 		}
 		c.wantContains("rejection", resp.Refused, "is already a member")

@@ -80,7 +80,7 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 			{(*consensus.Group).RemoveMember, "n 9", engine.ErrBadInput, "bad_request", "letters"},
 			{(*consensus.Group).RemoveMember, nodeName(follower), membership.ErrNoMajority, "no_majority", nodeName(down)},
 			{(*consensus.Group).RemoveMember, nodeName(leader), membership.ErrNoMajority, "no_majority", nodeName(down)},
-			{(*consensus.Group).AddMember, nodeName(follower), roster.ErrIsMember, "is_member", nodeName(follower)},
+			{(*consensus.Group).AddMember, nodeName(follower), roster.ErrAlreadyMember, "is_member", nodeName(follower)},
 		} {
 			leaderErr := tc.change(c.node(leader).Group, c.changeContext(), tc.id)
 			c.wantError(leaderErr, tc.want, tc.text)

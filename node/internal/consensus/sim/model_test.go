@@ -256,7 +256,7 @@ func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
 	}
 
 	switch {
-	case want == kv.StatusPrecondition && c.Op == kv.OpTxn && c.Txn.IsOptimistic:
+	case want == kv.StatusPrecondition && c.Op == kv.OpTxn && c.Txn.Optimistic:
 		violated(serializable, "entry %d committed transaction %d despite a conflicting write", res.Index, parseTag(c))
 	case want != res.Status:
 		violated(conditionRespected, "write %d in entry %d has status %d, want %d", parseTag(c), res.Index, res.Status, want)
@@ -299,7 +299,7 @@ func (m *model) call(w *write, host int, send func() (engine.Result, error)) (re
 		w.rejected = !w.inDoubt
 
 		switch {
-		case err != nil && notApplied == errors.Is(err, consensus.ErrUnknown):
+		case err != nil && notApplied == errors.Is(err, consensus.ErrOutcomeUnknown):
 			violated(correctError, "%s returned %q, which must be either not applied or unknown", nodeName(host), err)
 		case w.rejected && len(w.results) > 0:
 			violated(correctError, "%s returned %q, but entry %d executed the write", nodeName(host), err, w.results[0].Index)

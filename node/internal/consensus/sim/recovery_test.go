@@ -52,8 +52,8 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		if s.Keys != keys {
 			c.t.Errorf("survivor has %d keys, want %d", s.Keys, keys)
 		}
-		if len(s.GivenUp) != 2 {
-			c.t.Errorf("abandoned members = %v, want 2 members", s.GivenUp)
+		if len(s.Abandoned) != 2 {
+			c.t.Errorf("abandoned members = %v, want 2 members", s.Abandoned)
 		}
 		if s.Index < last.Index {
 			c.t.Errorf("survivor's index = %d, want at least %d", s.Index, last.Index)
@@ -136,7 +136,7 @@ func TestUnsafeRecoveriesAreRejected(t *testing.T) {
 		first, err := recovery.OpenSurvivor(cfg, nil)
 		c.must(err)
 		_, err = first.Recover(ctx)
-		c.wantError(err, recovery.ErrMemberAnswers, "n3 is responding at")
+		c.wantError(err, recovery.ErrMemberRunning, "n3 is responding at")
 
 		c.kill(2)
 		cluster, err := first.Recover(ctx)
@@ -149,7 +149,7 @@ func TestUnsafeRecoveriesAreRejected(t *testing.T) {
 		second, err := recovery.OpenSurvivor(c.prepareProcess(1), nil)
 		c.must(err)
 		_, err = second.Recover(ctx)
-		c.wantError(err, recovery.ErrMemberAnswers, cluster)
+		c.wantError(err, recovery.ErrMemberRunning, cluster)
 		c.must(second.Close())
 	})
 }
@@ -261,7 +261,7 @@ func TestTrialRestoreDoesNotAffectLiveCluster(t *testing.T) {
 		// Restoring under a member's name would supersede the live cluster.
 		trial := c.relocate(0)
 		_, err := recovery.Restore(c.prepareProcess(trial), bytes.NewReader(saved), nil)
-		c.wantError(err, recovery.ErrMemberAnswers, "Stop the old nodes first")
+		c.wantError(err, recovery.ErrMemberRunning, "Stop the old nodes first")
 
 		cfg := &c.hosts[trial].config
 		cfg.ID = "trial"

@@ -83,7 +83,7 @@ func TestFollowerCatchesUpAfterLogCompaction(t *testing.T) {
 		c.awaitEqualStates(catchUpLimit)
 		// raft-wal can still read deleted entries from its last segment, so no snapshot is sent
 		// with that store.
-		if s := c.node(behind).Status(); s.Log.Store == "bolt" && s.Snapshot.Took == "" {
+		if s := c.node(behind).Status(); s.Log.Store == "bolt" && s.Snapshot.Duration == "" {
 			c.t.Errorf("snapshot status = %+v, want it to include a duration", s.Snapshot)
 		}
 

@@ -337,7 +337,7 @@ func (c *cluster) makeLeaderStepAside() int {
 	for range 2 {
 		c.put(old, "k", nil)
 	}
-	if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStuck) {
+	if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStalled) {
 		c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStuck", err)
 	}
 	return old

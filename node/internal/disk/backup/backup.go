@@ -35,7 +35,7 @@ const magicPrefix = "dengine backup "
 const gzipMagic = "\x1f\x8b"
 
 // ErrInvalid is returned if the input is truncated, damaged or not a backup at all.
-var ErrBad = errors.New("not a complete backup")
+var ErrInvalid = errors.New("not a complete backup")
 
 // Info describes a backup.
 type Info struct {
@@ -97,16 +97,16 @@ func Open(r io.Reader) (*Reader, error) {
 	}
 
 	if bytes.HasPrefix(header, []byte(gzipMagic)) {
-		return nil, fmt.Errorf("%w: it is compressed with gzip; decompress it first with gunzip", ErrBad)
+		return nil, fmt.Errorf("%w: it is compressed with gzip; decompress it first with gunzip", ErrInvalid)
 	}
 	if !bytes.HasPrefix(header, []byte(magicPrefix)) {
 		return nil, fmt.Errorf("%w: it does not start with a dengine backup header; to import other data, "+
-			`convert it to one JSON object per line, such as {"key":"a","value":"1"}`, ErrBad)
+			`convert it to one JSON object per line, such as {"key":"a","value":"1"}`, ErrInvalid)
 	}
 
 	info, found := bytes.CutPrefix(header, []byte(magic))
 	if !found || err != nil || json.Unmarshal(info, &b.Info) != nil {
-		return nil, fmt.Errorf("%w: its first line is not a backup header that this version can read", ErrBad)
+		return nil, fmt.Errorf("%w: its first line is not a backup header that this version can read", ErrInvalid)
 	}
 
 	b.sum.Write(header)
@@ -122,7 +122,7 @@ func (b *Reader) Read(p []byte) (int, error) {
 		case !errors.Is(err, io.EOF):
 			return 0, err
 		case !bytes.Equal(tail, b.sum.Sum(nil)):
-			return 0, fmt.Errorf("%w: checksum mismatch; the file is truncated or damaged", ErrBad)
+			return 0, fmt.Errorf("%w: checksum mismatch; the file is truncated or damaged", ErrInvalid)
 		}
 		return 0, io.EOF
 	}

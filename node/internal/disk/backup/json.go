@@ -74,28 +74,28 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 			break
 		}
 		if err != nil {
-			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrBad, n, err)
+			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrInvalid, n, err)
 		}
 
 		if n == 1 && json.Unmarshal(raw, &header) == nil && header.Format != 0 {
 			if header.Format != 1 {
 				return nil, Info{}, fmt.Errorf("%w: it uses JSON format %d, but this version only reads format 1",
-					ErrBad, header.Format)
+					ErrInvalid, header.Format)
 			}
 			continue
 		}
 
 		if err := putJSON(m, raw); err != nil {
-			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrBad, n, err)
+			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrInvalid, n, err)
 		}
 	}
 
 	if header.Format != 0 && header.Keys != m.Len() {
 		return nil, Info{}, fmt.Errorf("%w: it contains %d keys but its first line says %d, "+
-			`so it was truncated or edited; if you edited it, set "keys" to %d in that line`, ErrBad, m.Len(), header.Keys, m.Len())
+			`so it was truncated or edited; if you edited it, set "keys" to %d in that line`, ErrInvalid, m.Len(), header.Keys, m.Len())
 	}
 	if (header.Index|header.Term)>>counterBits != 0 {
-		return nil, Info{}, fmt.Errorf("%w: the index or term in its first line is too large; remove that line", ErrBad)
+		return nil, Info{}, fmt.Errorf("%w: the index or term in its first line is too large; remove that line", ErrInvalid)
 	}
 
 	// As with a binary backup, the new cluster's log continues from this entry.
@@ -135,7 +135,7 @@ func putJSON(m *kv.Machine, raw []byte) error {
 	if key == nil || it.Value == nil {
 		return errors.New("expected a key and a value")
 	}
-	if err := input.CheckKey(key); err != nil {
+	if err := input.Key(key); err != nil {
 		return err
 	}
 

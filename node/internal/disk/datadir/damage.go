@@ -15,7 +15,7 @@ var ErrDamaged = errors.New("a data file is damaged")
 
 // DataLossAdvice tells the operator how to recover from an unusable data directory. It covers all
 // cluster sizes, because a node with a damaged directory may not know the membership.
-const AdviceAfterLoss = "If the other members have a leader, move the directory aside and start the node with an empty one; " +
+const DataLossAdvice = "If the other members have a leader, move the directory aside and start the node with an empty one; " +
 	"the leader will send it the data. " +
 	"In a single-node cluster, or without a majority, an empty node cannot fetch the data, so " +
 	`run "dengine-node recover" on the member with the newest data. ` +
@@ -32,7 +32,7 @@ func Damaged(dir, file string, cause error) error {
 	}
 	return fmt.Errorf("%w: %s: %w; stopping to avoid losing acknowledged writes. "+
 		"Check the disk, and do not delete the data directory %s. %s",
-		ErrDamaged, file, cause, dir, AdviceAfterLoss)
+		ErrDamaged, file, cause, dir, DataLossAdvice)
 }
 
 // Unreadable returns the error for a file that could not be opened or read. For a system error

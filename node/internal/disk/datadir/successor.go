@@ -45,7 +45,7 @@ func (d *Dir) BecomeNewCluster(
 
 	err = fill(next)
 	if err == nil {
-		err = next.Change(SuccessorOf(predecessors))
+		err = next.Update(SuccessorOf(predecessors))
 	}
 	if err := errors.Join(err, next.Close()); err != nil {
 		_ = os.RemoveAll(path) // reclaim the space in case the disk is full

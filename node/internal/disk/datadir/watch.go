@@ -79,7 +79,7 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 		default:
 			return fmt.Errorf("files are missing from data directory %s (%w); stopping to avoid losing acknowledged writes. "+
 				"Put back whatever was removed, moved or unmounted, then restart the node. "+
-				"If the files are lost, keep what is left. %s", w.path, err, AdviceAfterLoss)
+				"If the files are lost, keep what is left. %s", w.path, err, DataLossAdvice)
 		}
 	}
 	return nil

@@ -38,7 +38,7 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	disks.Leave(dir, 3<<10) // too little for a copy of the four remaining entries
+	disks.LeaveFree(dir, 3<<10) // too little for a copy of the four remaining entries
 	if b, err = openBolt(path, true, hclog.NewNullLogger()); err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +68,7 @@ func TestBoltReserveCoversAppendAndCompaction(t *testing.T) {
 
 	for last := uint64(2); last <= 12; last++ {
 		for removed := uint64(1); removed < last; removed++ {
-			disks.Leave(dir, 8<<10)
+			disks.LeaveFree(dir, 8<<10)
 			b, err := openBolt(path, false, hclog.NewNullLogger())
 			must(t, err)
 			store := func(index uint64) error {
@@ -78,7 +78,7 @@ func TestBoltReserveCoversAppendAndCompaction(t *testing.T) {
 				must(t, store(index))
 			}
 
-			disks.Leave(dir, int(2*entry+b.ReserveBytes(entry))>>10) // same reserve as storage.Store
+			disks.LeaveFree(dir, int(2*entry+b.ReserveBytes(entry))>>10) // same reserve as storage.Store
 			if err := store(last); err != nil {
 				t.Fatalf("append entry %d: %v", last, err)
 			}

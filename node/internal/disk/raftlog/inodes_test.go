@@ -24,7 +24,7 @@ func TestErrorsReportInodeExhaustion(t *testing.T) {
 	}
 	defer dir.Close()
 
-	disks.UseUpInodes(path)
+	disks.ExhaustInodes(path)
 	_, errLog := raftlog.Open(dir, hclog.NewNullLogger())
 	_, errDir := datadir.Open(filepath.Join(path, "n2"), "n2", raftlog.WAL)
 	errFile := datadir.WriteJSON(dir.File("small.json"), 1)

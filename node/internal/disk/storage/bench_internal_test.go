@@ -43,7 +43,7 @@ func BenchmarkCheckLog(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			if err := errors.Join(s.Close(), dir.Change(func(i *datadir.Identity) { i.Joined = true })); err != nil {
+			if err := errors.Join(s.Close(), dir.Update(func(i *datadir.Identity) { i.Joined = true })); err != nil {
 				b.Fatal(err)
 			}
 

@@ -43,7 +43,7 @@ const (
 )
 
 // ErrNoSpace is returned when the log cannot accept more entries until a snapshot has been written.
-var ErrNoRoom = errors.New("the disk is nearly full: the log cannot grow until a snapshot is written")
+var ErrNoSpace = errors.New("the disk is nearly full: the log cannot grow until a snapshot is written")
 
 // maxGrowth returns the number of bytes by which the log can grow before another snapshot is due.
 func (s *Store) maxGrowth() uint64 {
@@ -150,7 +150,7 @@ func (s *Store) belowReserve() bool {
 // LowOnSpace reports whether the log must stop growing until a snapshot or segment deletion frees
 // some disk space. If neither is in progress, it returns false and the log is allowed to fill the
 // disk.
-func (s *Store) LacksRoom() bool {
+func (s *Store) LowOnSpace() bool {
 	return (s.snapshotting.Load() > 0 || s.files.IsFreeingSpace()) && s.belowReserve()
 }
 
@@ -159,7 +159,7 @@ func (s *Store) LacksRoom() bool {
 // followers still accept entries, since they may need them to learn the commit index.
 func (s *Store) MustHoldWrites() bool {
 	needsSnapshotFirst := s.snapshotOverdue.Load() && s.snapshotDue(0) && s.belowReserve()
-	return needsSnapshotFirst || s.LacksRoom()
+	return needsSnapshotFirst || s.LowOnSpace()
 }
 
 // TakeSnapshots takes snapshots as they become due until ctx is done. It replaces raft's own

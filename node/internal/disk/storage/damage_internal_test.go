@@ -104,7 +104,7 @@ func writeStore(t *testing.T, kind, path string) {
 func closeAsJoined(t *testing.T, s *Store) {
 	t.Helper()
 	must(t, s.Close())
-	must(t, s.cfg.Dir.Change(func(i *datadir.Identity) { i.Joined = true }))
+	must(t, s.cfg.Dir.Update(func(i *datadir.Identity) { i.Joined = true }))
 	must(t, s.cfg.Dir.Close())
 }
 

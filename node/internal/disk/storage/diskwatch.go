@@ -79,7 +79,7 @@ func NewDiskWatch(timeout time.Duration, onRecovered func(took time.Duration, wr
 // longer log. So once slow writes add up to two disk timeouts within a window of maxLimitFactor
 // disk timeouts, ReportFasterMajority returns an error wrapping ErrDiskStuck, and the leader must
 // step aside.
-func (w *DiskWatch) NoteFasterMajority() error {
+func (w *DiskWatch) ReportFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
 
 	var stalled time.Duration

@@ -49,7 +49,7 @@ func TestDiskWatchDetectsStuckWrites(t *testing.T) {
 		write(time.Second, true)
 		write(time.Minute, true)
 		write(maxLimitFactor*time.Second, true)
-		_ = w.NoteFasterMajority()
+		_ = w.ReportFasterMajority()
 		write(time.Second-1, false)
 
 		// Push the slow writes out of the ring buffer.

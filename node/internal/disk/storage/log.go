@@ -173,8 +173,8 @@ func (s *Store) queueOrAppend(logs []*raft.Log) error {
 // track updates the cache and the log size for a newly appended entry.
 func (s *Store) track(l *raft.Log) {
 	s.cache.add(l)
-	grew := s.size.add(l.Index, uint64(entryBytes(l)))
-	if grew {
+	crossedStep := s.size.add(l.Index, uint64(entryBytes(l)))
+	if crossedStep {
 		s.checkForSnapshot()
 	}
 }

@@ -277,8 +277,8 @@ const (
 func (p *Proposer) awaitSpace() error {
 	for start := time.Now(); p.cfg.MustHoldWrites(); {
 		if time.Since(start) > spaceTimeout {
-			p.RejectQueued(storage.ErrNoRoom)
-			return storage.ErrNoRoom
+			p.RejectQueued(storage.ErrNoSpace)
+			return storage.ErrNoSpace
 		}
 		if !clock.Sleep(p.stopCtx, spacePollInterval) {
 			return outcome.ErrClosed

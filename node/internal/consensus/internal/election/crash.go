@@ -52,7 +52,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 			live = e.checkForCrash(ctx, &livenessConn{process: peer.Process{Member: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
-			e.cfg.Log.Debug("cannot open a liveness connection to the leader", zap.String("leader", name), zap.Error(err))
+			e.cfg.Logger.Debug("cannot open a liveness connection to the leader", zap.String("leader", name), zap.Error(err))
 			e.sleepUntilWake(ctx, redialDelay)
 		}
 

@@ -98,7 +98,7 @@ type Transport interface {
 
 	// IsTransferring reports whether this leader has sent a TimeoutNow that could still trigger an
 	// election.
-	IsHandingOver(term uint64) bool
+	IsTransferring(term uint64) bool
 }
 
 // Config configures Elections. Package consensus supplies the callbacks.
@@ -109,7 +109,7 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *syncs.WaitGroup
-	Log          *zap.Logger
+	Logger       *zap.Logger
 
 	// CheckFitness returns an error while the node must stay out of Raft, for example because its
 	// disk is stalled or has failed, or it is stepping aside. It is the transport's Gate.Check.
@@ -121,7 +121,7 @@ type Config struct {
 	Closing func() bool
 	// OnLeaderPoll is called when this node, as the leader, sends a poll request. Doing so gives up
 	// its lease.
-	OnAsk func()
+	OnLeaderPoll func()
 	// HasCaughtUp reports whether this node has, at some point since it started, applied all
 	// committed entries. It is provided by package readindex.
 	HasCaughtUp func() bool

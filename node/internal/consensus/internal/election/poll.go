@@ -53,7 +53,7 @@ func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, 
 // PolledAt returns when this node last polled the voters for an election, or the zero time if it
 // never has. If a leader's request had to wait for a connection, this is when it was actually sent,
 // since heartbeats may have overtaken it.
-func (e *Elections) AskedAt() time.Time { return *e.polledAt.Load() }
+func (e *Elections) PolledAt() time.Time { return *e.polledAt.Load() }
 
 // requestSupport arranges for a voter's next response to be sent on responses, which must have
 // buffer space for it. Concurrent polls share their requests, so a slow voter receives only one per
@@ -67,10 +67,10 @@ func (e *Elections) requestSupport(ctx context.Context, key requestKey, req Supp
 
 	e.cfg.Tasks.Go(func() {
 		sentAt := clock.Now()
-		resp, err := SupportRPC.CallAfter(ctx, e.cfg.Port, voter, req, func() {
+		resp, err := SupportRPC.CallWithHook(ctx, e.cfg.Port, voter, req, func() {
 			if req.Rank.IsLeader {
 				e.polledAt.Store(new(clock.Now()))
-				e.cfg.OnAsk()
+				e.cfg.OnLeaderPoll()
 			}
 		})
 		resp.Rank.ID = voter

@@ -25,6 +25,6 @@ func (e *Elections) restartRaftTimer() {
 	raised := cfg
 	raised.HeartbeatTimeout++
 	if err := errors.Join(e.raft.ReloadConfig(raised), e.raft.ReloadConfig(cfg)); err != nil {
-		e.cfg.Log.Warn("failed to restart raft's election timer", zap.Error(err))
+		e.cfg.Logger.Warn("failed to restart raft's election timer", zap.Error(err))
 	}
 }

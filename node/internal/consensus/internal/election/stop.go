@@ -40,7 +40,7 @@ func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) 
 	}
 
 	start := time.Now()
-	log := e.cfg.Log.With(zap.Uint64("term", e.raft.CurrentTerm()))
+	log := e.cfg.Logger.With(zap.Uint64("term", e.raft.CurrentTerm()))
 	if err := e.cfg.CheckFitness(); err != nil {
 		log.Warn(failed, zap.Error(err))
 		return
@@ -70,7 +70,7 @@ func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) 
 		// voter is still writing its vote to disk.
 		term := e.raft.CurrentTerm()
 		state := e.replica.FSM
-		syncs.AwaitFor(ctx, commitTimeout, func() bool { return state.Term.Load() >= term }, &state.Advanced)
+		syncs.AwaitTimeout(ctx, commitTimeout, func() bool { return state.Term.Load() >= term }, &state.Advanced)
 		successor := e.replica.NameOf(e.replica.Leader())
 		log.Info("leadership transferred", zap.String("to", successor), zap.Duration("took", time.Since(start)))
 	case errors.Is(ctx.Err(), context.Canceled):

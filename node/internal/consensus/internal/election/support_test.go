@@ -123,7 +123,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 			return resp, nil
 		}
 		handlers := &peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}}
-		port := openPort(t, fakeNode{id: v.id}, harness.Patience, handlers)
+		port := openPort(t, fakeNode{id: v.id}, harness.WaitTimeout, handlers)
 		addrs[v.id] = []string{port.Addr().String()}
 		ids = append(ids, v.id)
 		count[v.behaviour]++
@@ -131,7 +131,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 
 	// Make the poll wait for every supporter so that the result doesn't depend on timing.
 	needed := max(membership.Majority(len(others)+1)-1, count[supports])
-	timeout := harness.Patience
+	timeout := harness.WaitTimeout
 	mustTimeOut := count[hangs] > 0 && count[supports] < needed
 	if mustTimeOut {
 		timeout = 200 * time.Millisecond
@@ -145,7 +145,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 
 	start := time.Now()
 	supporters := e.poll(t.Context(), start, ids, needed, SupportRequest{Rank: self})
-	if time.Since(start) >= harness.Patience {
+	if time.Since(start) >= harness.WaitTimeout {
 		t.Error("poll blocked on a hung voter whose support was not needed")
 	}
 	return supporters

@@ -104,7 +104,7 @@ func (e *Elections) stillHolds(s *Suspicion) bool {
 
 	// A crashed leader's final appends may still be in a socket buffer. They would change our rank,
 	// so wait until raft has drained those connections.
-	hasUnreadAppends := s.isCrash && e.cfg.Port.HasRaftStreamsOf(s.Leader)
+	hasUnreadAppends := s.isCrash && e.cfg.Port.HasRaftStreamsFrom(s.Leader)
 	return !hasUnreadAppends
 }
 
@@ -137,5 +137,5 @@ func (e *Elections) followedLeader() string {
 // logFor returns a logger annotated with the suspicion's leader, term and cause.
 func (e *Elections) logFor(s Suspicion) *zap.Logger {
 	leader := e.replica.NameOf(raft.ServerID(s.Leader.Member))
-	return e.cfg.Log.With(zap.String("leader", leader), zap.Uint64("term", s.Term), zap.NamedError("cause", s.cause))
+	return e.cfg.Logger.With(zap.String("leader", leader), zap.Uint64("term", s.Term), zap.NamedError("cause", s.cause))
 }

@@ -66,7 +66,7 @@ func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 
 		tried[target] = true
 		if err = e.transferTo(ctx, target, prepare); err != nil {
-			e.cfg.Log.Warn("transfer target did not take over as leader", zap.Error(err))
+			e.cfg.Logger.Warn("transfer target did not take over as leader", zap.Error(err))
 		}
 	}
 }
@@ -172,7 +172,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
-			transferring := e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm())
+			transferring := e.cfg.Transport.IsTransferring(e.raft.CurrentTerm())
 			// If slow writes are delaying the TimeoutNow, waiting for raft's timeout is quicker
 			// than holding an election.
 			blockedOnWrites := needsAbort && targetExited != nil && !transferring && e.raft.State() == raft.Leader
@@ -229,7 +229,7 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 		e.suspect(e.newSuspicion("", clock.Now(), cause))
 	}
 	hasLeader := func() bool { return e.replica.Leader() != "" }
-	syncs.AwaitFor(ctx, abortWaitFactor*e.timeouts.Election, hasLeader, &e.replica.Changed)
+	syncs.AwaitTimeout(ctx, abortWaitFactor*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
 // checkTarget verifies that target is fit to take over and returns a liveness connection to it. It

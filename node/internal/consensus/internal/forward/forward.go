@@ -98,7 +98,7 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 		}
 
 		hasNewLeader := func() bool { return f.cfg.Replica.Leader() != leader }
-		syncs.AwaitFor(ctx, backoff, hasNewLeader, &f.cfg.Replica.Changed)
+		syncs.AwaitTimeout(ctx, backoff, hasNewLeader, &f.cfg.Replica.Changed)
 		if ctx.Err() != nil {
 			err = outcome.NoLeader(context.Cause(ctx))
 			return res, unknownIfInDoubt(outcome.NotApplied(err), inDoubt)
@@ -170,7 +170,7 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	switch {
 	case len(logged) > 0:
 		o = <-logged
-	case len(rejected) > 0 && errors.Is(o.Err, outcome.ErrUnknown):
+	case len(rejected) > 0 && errors.Is(o.Err, outcome.ErrOutcomeUnknown):
 		o = <-rejected
 	}
 	return o.Result, o.Err
@@ -209,5 +209,5 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 
 // Drain blocks until all Commit calls have returned or the timeout expires.
 func (f *Forwarder) Drain(timeout time.Duration) {
-	syncs.AwaitFor(f.cfg.Ctx, timeout, func() bool { return f.inFlight.Load() == 0 }, &f.idle)
+	syncs.AwaitTimeout(f.cfg.Ctx, timeout, func() bool { return f.inFlight.Load() == 0 }, &f.idle)
 }

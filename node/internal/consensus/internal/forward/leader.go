@@ -38,7 +38,7 @@ type Reply struct {
 // rejectionCauses lists the errors that callers need to distinguish. They are sent by index, so add
 // new ones at the end.
 var rejectionCauses = []error{
-	outcome.ErrOverloaded, outcome.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded,
+	outcome.ErrOverloaded, outcome.ErrKeyShareExceeded, storage.ErrNoSpace, context.Canceled, context.DeadlineExceeded,
 }
 
 // A rejectionError reports that the leader did not execute a write.
@@ -78,7 +78,7 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken)
 	switch {
 	case err == nil && res.Status != kv.StatusLate:
 		return Reply{Index: res.Index}
-	case errors.Is(err, outcome.ErrUnknown):
+	case errors.Is(err, outcome.ErrOutcomeUnknown):
 		return Reply{}
 	case err == nil, errors.Is(err, outcome.ErrNotLeader), errors.Is(err, outcome.ErrNoLeader),
 		errors.Is(err, outcome.ErrClosed), errors.Is(err, outcome.ErrOutOfService):
@@ -148,7 +148,7 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 	syncs.Await(s.conn.ctx, decided, &r.Changed, &r.FSM.Advanced)
 
 	*index = r.Raft.CommitIndex()
-	leaderTerm, ok := r.Leading()
+	leaderTerm, ok := r.LeaderTerm()
 	if !ok || leaderTerm != term || s.f.cfg.CheckWritable() != nil {
 		return outcome.ErrNotLeader
 	}

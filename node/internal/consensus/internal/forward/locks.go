@@ -177,7 +177,7 @@ func (q *lockQueues) release(token LockToken) {
 // firstLockedCheck returns the index of the first check in txn whose key has a queue, or -1 if
 // there is none. Transactions that are read-only or would not be retried are exempt from waiting.
 func (q *lockQueues) firstLockedCheck(txn *kv.Txn) int {
-	if txn == nil || !txn.IsOptimistic || len(txn.Changes) == 0 {
+	if txn == nil || !txn.Optimistic || len(txn.Changes) == 0 {
 		return -1
 	}
 	q.mu.Lock()

@@ -111,10 +111,10 @@ func (s *State) Usage() kv.Usage {
 }
 
 // Fill returns how full the session and idempotency key tables are.
-func (s *State) Fill() kv.Fill {
+func (s *State) FillRatios() kv.FillRatios {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.machine.Fill()
+	return s.machine.FillRatios()
 }
 
 // Bytes returns the approximate memory usage of the whole state.

@@ -226,7 +226,7 @@ func TestCheckHello(t *testing.T) {
 		{"from an empty directory", self, membership.Hello{From: membership.Self{ID: "m2"}, To: "m1"}, "", membership.ErrOtherCluster},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			adopt, err := membership.Receive(tc.self, tc.hello)
+			adopt, err := membership.CheckHello(tc.self, tc.hello)
 			if !errors.Is(err, tc.want) {
 				t.Errorf("CheckHello() error = %v, want %v", err, tc.want)
 			}

@@ -32,7 +32,7 @@ type Hello struct {
 // If self doesn't belong to a cluster yet, it joins the caller's. In that case adopt is the
 // cluster's id, which the node must persist before responding. This is safe because a cluster only
 // knows a directory's id if that directory is one of its members.
-func Receive(self Self, h Hello) (adopt string, err error) {
+func CheckHello(self Self, h Hello) (adopt string, err error) {
 	switch {
 	case h.From.Cluster != self.Cluster && h.From.Cluster != "" && self.Cluster != "":
 		return "", fmt.Errorf("%w: %s belongs to cluster %s but %s belongs to cluster %s",

@@ -66,7 +66,7 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 		"a member can answer for another": func(r *rules) {
 			r.checkHello = func(self membership.Self, h membership.Hello) (string, error) {
 				h.To = self.ID
-				return membership.Receive(self, h)
+				return membership.CheckHello(self, h)
 			}
 		},
 		"a majority can bootstrap a cluster": func(r *rules) {

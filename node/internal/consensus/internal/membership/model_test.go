@@ -31,7 +31,7 @@ type rules struct {
 
 func allRules() rules {
 	return rules{
-		checkHello: membership.Receive,
+		checkHello: membership.CheckHello,
 		firstStep: func(self membership.Directory, responses map[string]membership.Directory) (membership.Step, string) {
 			return membership.FirstStep(self, responses, true)
 		},

@@ -26,7 +26,7 @@ func OpenStore(d *datadir.Dir, log *zap.Logger, onFailure func(error)) (*storage
 // WriteInitialState converts m from another cluster's state into the initial state of a new
 // cluster, and writes it to the empty directory d. The directory becomes the sole member, with the
 // given attributes.
-func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, log *zap.Logger) (err error) {
+func WriteInitialState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, log *zap.Logger) (err error) {
 	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
 
 	s, err := OpenStore(d, log, func(error) {})

@@ -9,19 +9,19 @@ import (
 
 // Every write error wraps exactly one of these.
 var (
-	ErrNotApplied = errors.New("the write was not applied")
-	ErrUnknown    = errors.New("the outcome of the write is unknown")
+	ErrNotApplied     = errors.New("the write was not applied")
+	ErrOutcomeUnknown = errors.New("the outcome of the write is unknown")
 )
 
 // Reasons for rejecting a request.
 var (
-	ErrNotLeader  = errors.New("this node is not the leader")
-	ErrNoLeader   = errors.New("no leader is known")
-	ErrOverloaded = errors.New("too many writes are waiting")
-	ErrKeyShare   = errors.New("the deduplication table is nearly full, and this client holds the most idempotency keys")
-	ErrClosed     = errors.New("the node is shutting down")
-	ErrStarting   = errors.New("the node is starting")
-	ErrBehind     = errors.New("timed out waiting for the node to apply the requested index")
+	ErrNotLeader        = errors.New("this node is not the leader")
+	ErrNoLeader         = errors.New("no leader is known")
+	ErrOverloaded       = errors.New("too many writes are waiting")
+	ErrKeyShareExceeded = errors.New("the deduplication table is nearly full, and this client holds the most idempotency keys")
+	ErrClosed           = errors.New("the node is shutting down")
+	ErrStarting         = errors.New("the node is starting")
+	ErrBehind           = errors.New("timed out waiting for the node to apply the requested index")
 	// ErrLeaderUnreachable means that the node is receiving the leader's appends but cannot connect
 	// to it.
 	ErrLeaderUnreachable = errors.New("the node cannot connect to the leader")
@@ -34,7 +34,7 @@ var (
 func NotApplied(cause error) error { return fmt.Errorf("%w: %w", ErrNotApplied, cause) }
 
 // Unknown returns an error that wraps both ErrOutcomeUnknown and cause.
-func Unknown(cause error) error { return fmt.Errorf("%w: %w", ErrUnknown, cause) }
+func Unknown(cause error) error { return fmt.Errorf("%w: %w", ErrOutcomeUnknown, cause) }
 
 // NoLeader returns an error that wraps both ErrNoLeader and cause. It is also used when the local
 // raft is still the leader but cannot write or reach a majority.

@@ -125,9 +125,9 @@ func hashToken(token string) string { return prove(token, acceptorProof) }
 func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	c := challenge{Nonce: newNonce()}
 	identity := p.Node.Identity()
-	key := identity.KeyOf(h.Cluster)
+	key := identity.KeyFor(h.Cluster)
 
-	_, rejection := membership.Receive(p.Node.Self(), h.membership())
+	_, rejection := membership.CheckHello(p.Node.Self(), h.membership())
 	c.Successor = p.successorFor(h, identity)
 	if c.Successor != nil && rejection == nil {
 		rejection = fmt.Errorf("%w has superseded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
@@ -174,7 +174,7 @@ func (p *Port) successorFor(h Hello, identity datadir.Identity) *Succession {
 // cannot succeed.
 func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
 	identity := p.Node.Identity()
-	key := identity.KeyOf(h.Cluster)
+	key := identity.KeyFor(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
 	creds := credentials{Proof: prove(key, callerProof, transcript...), ProcessToken: p.processTokenFor(h.To)}
 
@@ -205,7 +205,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 // authenticate verifies that the caller knows the key for the cluster in its hello, and returns
 // that key.
 func (p *Port) authenticate(c challenge, creds credentials, kind byte, h Hello, raw []byte) (key string, err error) {
-	key = p.Node.Identity().KeyOf(h.Cluster)
+	key = p.Node.Identity().KeyFor(h.Cluster)
 	if c.NeedsKey && len(creds.Lineage) > 0 && creds.Lineage[0].Cluster == h.Cluster {
 		key = creds.Lineage[0].Key
 	}

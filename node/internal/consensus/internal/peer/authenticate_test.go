@@ -108,7 +108,7 @@ func TestHandshakeChecksClusterAndKey(t *testing.T) {
 			if successor != tt.successor {
 				t.Errorf("successor reported to the caller = %q, want %q", successor, tt.successor)
 			}
-			if tt.acceptor == nil && a.Node.Identity().KeyOf("c") != "k" {
+			if tt.acceptor == nil && a.Node.Identity().KeyFor("c") != "k" {
 				t.Error("the new node did not receive the cluster key")
 			}
 		})
@@ -134,7 +134,7 @@ func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 		if !errors.Is(err, want) {
 			t.Errorf("handshake error = %v, want %v", err, want)
 		}
-		if gotKey, wantKey := a.Node.Identity().KeyOf("c") != "", want == nil; gotKey != wantKey {
+		if gotKey, wantKey := a.Node.Identity().KeyFor("c") != "", want == nil; gotKey != wantKey {
 			t.Errorf("acceptor received the key = %v, want %v", gotKey, wantKey)
 		}
 	}

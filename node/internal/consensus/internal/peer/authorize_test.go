@@ -48,7 +48,7 @@ func (f *fakeNode) remove(member string) { f.removed.Store(member, true) }
 func wantClosed(t *testing.T, c net.Conn) {
 	t.Helper()
 	defer c.Close()
-	_ = c.SetReadDeadline(time.Now().Add(harness.Patience)) // fails if c is already closed
+	_ = c.SetReadDeadline(time.Now().Add(harness.WaitTimeout)) // fails if c is already closed
 
 	n, err := io.Copy(io.Discard, c)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -101,7 +101,7 @@ func TestRemovedNodeCannotSwitchStreamKind(t *testing.T) {
 	t.Parallel()
 	a, b := openPortPair(t)
 	a.Node.(*fakeNode).remove("b")
-	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
+	if !b.Refill(t.Context(), []string{"a"}, harness.WaitTimeout) {
 		t.Fatal("Refill failed to open a spare connection")
 	}
 
@@ -118,7 +118,7 @@ func TestRemovedNodeCannotSwitchStreamKind(t *testing.T) {
 func TestSpareConnectionsAreReused(t *testing.T) {
 	t.Parallel()
 	a, b := openPortPair(t)
-	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
+	if !b.Refill(t.Context(), []string{"a"}, harness.WaitTimeout) {
 		t.Fatal("Refill failed to open a spare connection")
 	}
 
@@ -134,7 +134,7 @@ func TestSpareConnectionsAreReused(t *testing.T) {
 		}
 	}
 
-	dialled, err := b.Dial("a", harness.Patience)
+	dialled, err := b.Dial("a", harness.WaitTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +145,7 @@ func TestSpareConnectionsAreReused(t *testing.T) {
 	}
 	defer accepted.Close()
 
-	if !a.HasRaftStreamsOf(Process{"b", "2"}) {
+	if !a.HasRaftStreamsFrom(Process{"b", "2"}) {
 		t.Error("HasRaftStreamsFrom = false after raft took over a spare connection, want true")
 	}
 }

@@ -30,7 +30,7 @@ type DiscoveryResponse struct {
 	Incarnation string            `json:"incarnation"`
 	Names       []string          `json:"names"`             // member names from the node's settings
 	Refused     string            `json:"refused,omitempty"` // human-readable reason for not admitting the caller
-	Leads       bool              `json:"leads,omitempty"`
+	IsLeader    bool              `json:"leads,omitempty"`
 	LeaderAddr  string            `json:"leader,omitempty"`     // leader's Raft address, if Join was sent to a non-leader
 	Format      uint64            `json:"format"`               // newest state format that the node can read
 	Proof       string            `json:"proof,omitempty"`      // see KnowsKey
@@ -52,7 +52,7 @@ func (r DiscoveryResponse) SignedBy(key, cluster, nonce string) DiscoveryRespons
 
 // KnowsKey reports whether a response returned by Port.Discover proves that its sender knows the
 // given cluster's key.
-func (r DiscoveryResponse) Knows(key, cluster string) bool {
+func (r DiscoveryResponse) KnowsKey(key, cluster string) bool {
 	return validProof(r.Proof, key, discoveryProof, r.nonce, cluster, r.Member, r.Incarnation, r.Address)
 }
 
@@ -79,7 +79,7 @@ func (p *Port) Discover(
 
 	if tlsConn, ok := conn.(*tls.Conn); ok {
 		state := tlsConn.ConnectionState()
-		if _, certNames := certs.Identify(&state); !certNames.Include(resp.Name) {
+		if _, certNames := certs.Identify(&state); !certNames.Contains(resp.Name) {
 			return resp, fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s",
 				addr, resp.Name, certNames)
 		}

@@ -71,7 +71,7 @@ func FuzzRaftPort(f *testing.F) {
 
 		conn := fuzzing.NewConn(in)
 		go p.handle(&inbound{Conn: conn, raw: conn, port: p})
-		responses := bytes.NewReader(conn.Answered(t))
+		responses := bytes.NewReader(conn.Output(t))
 		if responses.Len() == 0 {
 			return
 		}
@@ -140,7 +140,7 @@ func FuzzMember(f *testing.F) {
 			p.serve(c, kind, caller{Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Incarnation: "r"}, Member})
 			c.Close()
 		}()
-		checkResponses(t, kind, in, conn.Answered(t))
+		checkResponses(t, kind, in, conn.Output(t))
 	})
 }
 
@@ -236,7 +236,7 @@ func FuzzBriefAnswers(f *testing.F) {
 			}
 		}
 
-		requests := conn.Answered(t)
+		requests := conn.Output(t)
 		if want := len(in) / responseBytes; len(got) != want {
 			t.Fatalf("input %q: client read %d responses, want %d", in, len(got), want)
 		}

@@ -46,7 +46,7 @@ func (p *Port) beginHandshake(from netip.Addr) (stepTimeout time.Duration, done 
 // serverHandshake authenticates an inbound connection and returns its stream kind. Discovery
 // requests are also answered here.
 func (p *Port) serverHandshake(c *inbound) (kind byte, from caller, err error) {
-	stepTimeout, done := p.beginHandshake(connlimit.AddressOf(c.raw))
+	stepTimeout, done := p.beginHandshake(connlimit.RemoteIP(c.raw))
 	defer done()
 	// SetDeadline only fails on a closed connection, which the next step will report.
 	resetDeadline := func() { _ = c.SetDeadline(time.Now().Add(stepTimeout)) }
@@ -79,7 +79,7 @@ func (p *Port) serverHandshake(c *inbound) (kind byte, from caller, err error) {
 
 	hello := from.hello
 	chal, rejection := p.challenge(kind, hello, raw)
-	if certNames != nil && !certNames.Include(hello.From) {
+	if certNames != nil && !certNames.Contains(hello.From) {
 		rejection = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certNames, hello.From)
 		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(rejection))
 		chal = challenge{Error: rejection.Error()}
@@ -223,7 +223,7 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (verified bool, err error
 		switch {
 		case err != nil:
 			err = fmt.Errorf("%s is not responding at its address %s: %w", h.From, addr, err)
-		case !resp.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
+		case !resp.KnowsKey(p.Node.Identity().KeyFor(h.Cluster), h.Cluster):
 			err = fmt.Errorf("%s has the address %s, but a different node is answering there: %w", h.From, addr, ErrNoKey)
 		case resp.Member != h.Member:
 			err = fmt.Errorf("%s has the address %s, but member %s is answering there instead of member %s",

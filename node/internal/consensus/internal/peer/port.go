@@ -226,7 +226,7 @@ func (p *Port) Serve() {
 			}
 
 			in := &inbound{Conn: c, raw: c, port: p}
-			if !p.ln.Admit(&in.limit, in, connlimit.AddressOf(c)) {
+			if !p.ln.Admit(&in.limit, in, connlimit.RemoteIP(c)) {
 				c.Close()
 				continue
 			}
@@ -426,7 +426,7 @@ func (p *Port) register(c *inbound, group streamGroup) error {
 // HasRaftStreamsFrom reports whether peer has an open raft connection to this node. An empty Member
 // or Incarnation acts as a wildcard. Anything that raft received on connections that have since
 // closed is already in the log.
-func (p *Port) HasRaftStreamsOf(peer Process) bool {
+func (p *Port) HasRaftStreamsFrom(peer Process) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 

@@ -117,7 +117,7 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 	if f.lineage == nil {
 		f.lineage = lineage
 	}
-	_, err := membership.Receive(f.Self(), h)
+	_, err := membership.CheckHello(f.Self(), h)
 	return err
 }
 
@@ -171,7 +171,7 @@ func TestRaftStreamsAreTrackedUntilClosed(t *testing.T) {
 	anyIncarnation := Process{Member: peer.Member}
 	check := func(when string, from Process, want bool) {
 		t.Helper()
-		if got := a.HasRaftStreamsOf(from); got != want {
+		if got := a.HasRaftStreamsFrom(from); got != want {
 			t.Errorf("%s: HasRaftStreamsFrom(%+v) = %v, want %v", when, from, got, want)
 		}
 	}
@@ -226,7 +226,7 @@ func TestMemberWithWrongCertificateIsRejected(t *testing.T) {
 	_, err := n1.connectTo(t.Context(), StreamLiveness, "n3", open("n3", "n2").Addr().String())
 	wantErrorContaining(t, "connecting to an impostor", err, "want n3.node.dengine")
 
-	_, err = n1.Discover(t.Context(), open("n3", "n2").Addr().String(), DiscoveryRequest{}, harness.Patience)
+	_, err = n1.Discover(t.Context(), open("n3", "n2").Addr().String(), DiscoveryRequest{}, harness.WaitTimeout)
 	wantErrorContaining(t, "discovering an impostor", err, "claims to be n3, but its certificate is for node n2")
 
 	const warning = "the caller's certificate is for node n2, but the caller claims to be n3"

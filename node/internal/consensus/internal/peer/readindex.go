@@ -221,7 +221,7 @@ func (c *ReadIndexClient) DialError(peer string) error {
 }
 
 // CloseAllExcept closes the connections to all but the given peers.
-func (c *ReadIndexClient) Keep(peers ...string) {
+func (c *ReadIndexClient) CloseAllExcept(peers ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for peer, link := range c.links {
@@ -237,5 +237,5 @@ func (c *ReadIndexClient) Close() {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
-	c.Keep()
+	c.CloseAllExcept()
 }

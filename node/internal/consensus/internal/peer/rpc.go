@@ -47,12 +47,12 @@ func (r RPC[Req, Resp]) HandledBy(handle func(from membership.Self, req Req) (Re
 // only the text of its error is preserved. If ctx is done first, the response is drained in the
 // background so that the connection can be reused.
 func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (Resp, error) {
-	return r.CallAfter(ctx, p, to, req, func() {})
+	return r.CallWithHook(ctx, p, to, req, func() {})
 }
 
 // CallWithHook is like Call but runs beforeSend after obtaining a connection, just before sending
 // the request.
-func (r RPC[Req, Resp]) CallAfter(
+func (r RPC[Req, Resp]) CallWithHook(
 	ctx context.Context, p *Port, to string, req Req, beforeSend func(),
 ) (result Resp, err error) {
 	c, err := p.awaitSpare(ctx, to)

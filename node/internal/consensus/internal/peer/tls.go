@@ -35,7 +35,7 @@ var errTLSOff = errors.New("the caller uses TLS, but TLS is off on this node")
 // the peer sees little more than a closed connection. Other errors are ignored, as restarts and
 // port scans are routine.
 func (p *Port) logTLSMismatch(remote string, err error) {
-	wrongMode := errors.Is(err, certs.ErrPlain) || errors.Is(err, errTLSOff)
+	wrongMode := errors.Is(err, certs.ErrPlaintext) || errors.Is(err, errTLSOff)
 	switch {
 	case wrongMode:
 		p.tlsLog.Warn("TLS mismatch on the Raft port; give all nodes the same tls and certs settings",

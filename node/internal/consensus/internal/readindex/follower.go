@@ -90,7 +90,7 @@ func (f *follower) requestIndex(leader raft.ServerID, round *Round) (zero peer.R
 	f.response = response
 	f.mu.Unlock()
 
-	f.client.Keep(string(leader))
+	f.client.CloseAllExcept(string(leader))
 	for {
 		if err := r.LeaderUnreachable(); err != nil {
 			return zero, err

@@ -46,7 +46,7 @@ func (l *leader) Run(round *Round) {
 	round.Index = claim.index
 
 	requestID, confirmed := l.startRound(claim)
-	l.client.Keep(claim.voters...)
+	l.client.CloseAllExcept(claim.voters...)
 	for {
 		for _, voter := range claim.voters {
 			l.client.Send(voter, requestID)
@@ -60,7 +60,7 @@ func (l *leader) Run(round *Round) {
 		case <-time.After(resendInterval):
 		}
 
-		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.expired() {
+		if term, ok := r.Replica.LeaderTerm(); !ok || term != claim.term || round.expired() {
 			round.Err = errNotConfirmed
 			return
 		}
@@ -110,10 +110,10 @@ type commitClaim struct {
 // leadership both before and after reading the values to make sure that they are all from the same
 // term.
 func (r *Reader) claimCommit() (c commitClaim, ok bool) {
-	c.term, ok = r.Replica.Leading()
+	c.term, ok = r.Replica.LeaderTerm()
 	c.index = r.Replica.Raft.CommitIndex()
 	c.voters, c.needed = r.Replica.OtherVoters()
-	term, stillLeader := r.Replica.Leading()
+	term, stillLeader := r.Replica.LeaderTerm()
 	return c, ok && stillLeader && term == c.term
 }
 

@@ -61,7 +61,7 @@ func (c *reachability) run() {
 			c.failed.Store(new(leader))
 		}
 		if following {
-			c.client.Keep(string(leader))
+			c.client.CloseAllExcept(string(leader))
 			c.client.Send(string(leader), requestID)
 		}
 	}

@@ -26,7 +26,7 @@ type Replica struct {
 // LeaderTerm returns the current term and reports whether this node is the leader and has applied a
 // command from that term. Only then does its commit index cover every write acknowledged by earlier
 // leaders (Ongaro's thesis, 6.4).
-func (r *Replica) Leading() (term uint64, ok bool) {
+func (r *Replica) LeaderTerm() (term uint64, ok bool) {
 	// raft steps down before moving to a newer term, so if the term is the same before and after we
 	// read the state, we are the leader for that term.
 	term = r.Raft.CurrentTerm()
@@ -59,7 +59,7 @@ func (r *Replica) FollowedLeader() (leader raft.ServerID, ok bool) {
 
 // Members returns the latest configuration in this node's log, whether or not it is committed.
 func (r *Replica) Members() membership.Configuration {
-	return ServersOf(r.Raft.GetConfiguration().Configuration())
+	return ParseConfiguration(r.Raft.GetConfiguration().Configuration())
 }
 
 // HasMember reports whether id is a member according to this node's log. It is cheaper than
@@ -111,7 +111,7 @@ func (r *Replica) NameOf(id raft.ServerID) string {
 }
 
 // ParseConfiguration converts a raft configuration to a membership.Configuration.
-func ServersOf(members raft.Configuration) membership.Configuration {
+func ParseConfiguration(members raft.Configuration) membership.Configuration {
 	out := make(membership.Configuration, 0, len(members.Servers))
 	for _, s := range members.Servers {
 		attrs, err := membership.ParseAddress(string(s.ID), string(s.Address))

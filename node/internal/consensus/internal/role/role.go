@@ -48,7 +48,7 @@ type Config struct {
 	HeartbeatTimeout time.Duration
 	TLS              bool // whether the node accepts encrypted connections
 
-	NeedsToken func() bool // see access.Tokens.AreRequired
+	NeedsToken func() bool // see access.Tokens.Required
 	HasRoutes  func() bool // for healthcheck.Report.Routes; may be nil
 	ReadOnly   func() bool // reports whether the node is rejecting writes because it is stopping
 	// Successor returns the id of the cluster that is proven to have superseded ours, or "" if

@@ -20,9 +20,9 @@ import (
 
 // Errors returned by membership changes. Package membership defines several more.
 var (
-	ErrIsMember     = errors.New("the node is already a member")
-	ErrNotRestored  = errors.New("cannot restore the backup")
-	ErrTooManyNames = errors.New("too many member names (limit 10,000); reuse the name of a former member")
+	ErrAlreadyMember = errors.New("the node is already a member")
+	ErrNotRestored   = errors.New("cannot restore the backup")
+	ErrTooManyNames  = errors.New("too many member names (limit 10,000); reuse the name of a former member")
 )
 
 // A Change is an operator's request to change the membership or the leader. It can be submitted to
@@ -49,7 +49,7 @@ var changeCodes = []struct {
 }{
 	{input.ErrBadInput, "bad_request"},
 	{membership.ErrNotMember, "not_a_member"},
-	{ErrIsMember, "is_member"},
+	{ErrAlreadyMember, "is_member"},
 	{membership.ErrLastVoter, "last_voter"},
 	{membership.ErrNoMajority, "no_majority"},
 	{membership.ErrNotSettled, "change_under_way"},
@@ -59,7 +59,7 @@ var changeCodes = []struct {
 	{election.ErrCannotLead, "cannot_lead"},
 	{outcome.ErrNotLeader, "no_leader"},
 	{outcome.ErrStarting, "starting"},
-	{outcome.ErrUnknown, "outcome_unknown"},
+	{outcome.ErrOutcomeUnknown, "outcome_unknown"},
 	{outcome.ErrClosed, "shutting_down"},
 	{outcome.ErrOutOfService, "out_of_service"},
 }
@@ -76,10 +76,10 @@ func ChangeCode(err error) string {
 
 // RequestChange submits a change to the leader and blocks until it is committed, retrying if the
 // leader changes. See changeCodes for the possible errors.
-func (r *Roster) RequestChange(ctx context.Context, req Change) error {
+func (r *Reconfigurer) RequestChange(ctx context.Context, req Change) error {
 	for {
 		err := r.sendToLeader(ctx, req)
-		if !errors.Is(err, outcome.ErrNotLeader) || errors.Is(err, outcome.ErrUnknown) {
+		if !errors.Is(err, outcome.ErrNotLeader) || errors.Is(err, outcome.ErrOutcomeUnknown) {
 			return err
 		}
 		if !clock.Sleep(ctx, leaderRetryDelay) {
@@ -90,7 +90,7 @@ func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 
 // sendToLeader submits a change to the current leader, which may be this node. The caller can retry
 // if the error is exactly outcome.ErrNotLeader.
-func (r *Roster) sendToLeader(ctx context.Context, req Change) error {
+func (r *Reconfigurer) sendToLeader(ctx context.Context, req Change) error {
 	leader, ok := r.Replica.OtherLeader()
 	if !ok {
 		return r.changeAsLeader(ctx, req)
@@ -128,7 +128,7 @@ func (e leaderError) Error() string { return e.text }
 func (e leaderError) Unwrap() error { return e.cause }
 
 // handleChange handles a change forwarded by another node.
-func (r *Roster) handleChange(_ membership.Self, req Change) (changeResponse, error) {
+func (r *Reconfigurer) handleChange(_ membership.Self, req Change) (changeResponse, error) {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.WriteTimeout)
 	defer cancel()
 	if err := r.changeAsLeader(ctx, req); err != nil {
@@ -139,21 +139,21 @@ func (r *Roster) handleChange(_ membership.Self, req Change) (changeResponse, er
 
 // changeAsLeader carries out a change. It returns outcome.ErrNotLeader if this node is not the
 // leader.
-func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
+func (r *Reconfigurer) changeAsLeader(ctx context.Context, req Change) error {
 	if err := r.Role.OutOfService(); err != nil {
 		return err
 	}
-	if _, isLeader := r.Replica.Leading(); !isLeader {
+	if _, isLeader := r.Replica.LeaderTerm(); !isLeader {
 		return outcome.ErrNotLeader
 	}
 
 	switch {
 	case req.Add != "":
 		if len(r.Replica.Members().Named(req.Add)) > 0 {
-			return fmt.Errorf("%s: %w", req.Add, ErrIsMember)
+			return fmt.Errorf("%s: %w", req.Add, ErrAlreadyMember)
 		}
 		return r.setNameAllowed(ctx, req.Add, true)
-	case req.Remove == r.Joiner.Own.Name:
+	case req.Remove == r.Joiner.Local.Name:
 		if _, err := r.surveyMembers(ctx).Removal(req.Remove); !errors.Is(err, membership.ErrIsLeader) {
 			return err
 		}
@@ -174,7 +174,7 @@ const settleTime = time.Second
 // remove removes every member with the given name and bars new nodes from joining under it. The
 // name is not barred if any remaining member is running an older version, because removing a dead
 // member must not have to wait for an upgrade.
-func (r *Roster) remove(ctx context.Context, name string) error {
+func (r *Reconfigurer) remove(ctx context.Context, name string) error {
 	recorded := false
 	for { // two members can share a name during a replacement
 		change, err := r.change(ctx, func(s membership.State) (membership.Change, error) {
@@ -200,7 +200,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			return err
 		}
 
-		r.Log.Info("member removed", zap.Stringer("change", change))
+		r.Logger.Info("member removed", zap.Stringer("change", change))
 		if len(r.Replica.Members().Named(name)) == 0 {
 			break
 		}
@@ -212,7 +212,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 	// Try again, since the removed member may have been the last one running an older version.
 	err := r.setNameAllowed(ctx, name, false)
 	if errors.Is(err, ErrOldVersions) {
-		r.Log.Warn("the removed member can rejoin under the same name if its data directory is emptied",
+		r.Logger.Warn("the removed member can rejoin under the same name if its data directory is emptied",
 			zap.String("name", name), zap.Error(err))
 		return nil
 	}
@@ -221,7 +221,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 
 // transfer hands leadership to the named member, or to the best voter if to is empty. It is not
 // cancelled if the client disconnects.
-func (r *Roster) transfer(to string) error {
+func (r *Reconfigurer) transfer(to string) error {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.WriteTimeout)
 	defer cancel()
 
@@ -256,7 +256,7 @@ func (r *Roster) transfer(to string) error {
 
 // checkRemoved asks all known members whether this node is still in the cluster, and takes it out
 // of service if not. Only a leader in our term or later is trusted.
-func (r *Roster) checkRemoved(ctx context.Context) {
+func (r *Reconfigurer) checkRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()
 
@@ -269,7 +269,7 @@ func (r *Roster) checkRemoved(ctx context.Context) {
 
 		reason := fmt.Sprintf("it was removed from the cluster (reported by leader %s in term %d); stop it. "+
 			"To rejoin, add %s, empty its data directory %s and restart it",
-			status.Name, status.Term, r.Joiner.Own.Name, dir)
+			status.Name, status.Term, r.Joiner.Local.Name, dir)
 		if status.NameTaken {
 			reason = fmt.Sprintf("%s has been replaced by another data directory (reported by leader %s in term %d); "+
 				"delete this directory, or empty it to join as a new member",
@@ -281,7 +281,7 @@ func (r *Roster) checkRemoved(ctx context.Context) {
 
 // IsCaughtUp reports whether a member has responded recently and is at most maxLag entries behind.
 // It is only meaningful on the leader.
-func (r *Roster) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
+func (r *Reconfigurer) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
 	if id == r.Replica.Self {
 		return true
 	}

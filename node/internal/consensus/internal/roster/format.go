@@ -18,7 +18,7 @@ var ErrOldVersions = errors.New("not every member can read this command")
 
 // CheckFormat returns an error if the state has not yet been upgraded to the given format. The
 // error wraps ErrOldVersions and lists the members that are blocking the upgrade.
-func (r *Roster) CheckFormat(format uint64) error {
+func (r *Reconfigurer) CheckFormat(format uint64) error {
 	if r.Replica.FSM.Format.Load() >= format {
 		return nil
 	}
@@ -32,7 +32,7 @@ func (r *Roster) CheckFormat(format uint64) error {
 // membersBlockingFormat returns a description of each member that is not known to support format.
 // That includes members that haven't responded to this leader recently, since their version is
 // unknown. allResponsive is false if there are any of those.
-func (r *Roster) membersBlockingFormat(format uint64) (behind []string, allResponsive bool) {
+func (r *Reconfigurer) membersBlockingFormat(format uint64) (behind []string, allResponsive bool) {
 	term := r.Replica.Raft.CurrentTerm()
 	allResponsive = true
 	for _, m := range r.Replica.Members() {
@@ -54,9 +54,9 @@ func (r *Roster) membersBlockingFormat(format uint64) (behind []string, allRespo
 // upgradeFormat upgrades the state to the newest format that all members, including learners, can
 // read. It blocks membership changes while it runs, because a new member might be running an older
 // version.
-func (r *Roster) upgradeFormat(ctx context.Context) {
+func (r *Reconfigurer) upgradeFormat(ctx context.Context) {
 	current := r.Replica.FSM.Format.Load()
-	if _, isLeader := r.Replica.Leading(); !isLeader || current >= kv.ReadableFormat {
+	if _, isLeader := r.Replica.LeaderTerm(); !isLeader || current >= kv.ReadableFormat {
 		return
 	}
 
@@ -81,8 +81,8 @@ func (r *Roster) upgradeFormat(ctx context.Context) {
 	// Don't use a deadline. Once the command might be in the log, we can't let an older version
 	// join until we know the outcome.
 	if _, err := r.Proposer.Propose(r.Joiner.Ctx, &kv.Command{Op: kv.OpFormat, Format: next}); err != nil {
-		r.Log.Info("failed to upgrade the state format", zap.Uint64("format", next), zap.Error(err))
+		r.Logger.Info("failed to upgrade the state format", zap.Uint64("format", next), zap.Error(err))
 		return
 	}
-	r.Log.Info("upgraded the state format; older versions can no longer read it", zap.Uint64("format", next))
+	r.Logger.Info("upgraded the state format; older versions can no longer read it", zap.Uint64("format", next))
 }

@@ -33,7 +33,7 @@ type Joiner struct {
 // JoinerConfig configures a Joiner. Package consensus supplies the callbacks.
 type JoinerConfig struct {
 	Dir           *datadir.Dir
-	Own           membership.Server       // this node's entry in the configuration
+	Local         membership.Server       // this node's entry in the configuration
 	ListedNodes   []membership.Attributes // all nodes in the settings, including this one
 	InitialCount  int                     // ListedNodes[:InitialCount] bootstrap the cluster; the rest join later
 	MayBootstrap  bool                    // if false, an empty directory can only join an existing cluster
@@ -41,8 +41,8 @@ type JoinerConfig struct {
 	Ctx           context.Context         // cancelled when the node stops
 	Timeout       time.Duration           // applies to each step of a discovery request
 	SetWaitReason func(string)            // tells operators what this node is waiting for
-	Roster        func() *Roster          // returns nil until raft has started
-	Log           *zap.Logger
+	Reconfigurer  func() *Reconfigurer    // returns nil until raft has started
+	Logger        *zap.Logger
 }
 
 // NewJoiner returns a Joiner for a data directory. It also opens the Raft port, because the two
@@ -78,20 +78,20 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		Member:      self.ID,
 		Name:        self.Name,
 		Incarnation: j.Incarnation,
-		Address:     j.Own.Address(),
+		Address:     j.Local.Address(),
 		Names:       j.initialNames(),
 		Format:      kv.ReadableFormat,
 	}
 
-	if r := j.Roster(); r != nil {
+	if r := j.Reconfigurer(); r != nil {
 		resp.Applied = r.Replica.FSM.Index.Load() // read first, so that Members is at least as recent
 		resp.Members = make(map[string]string)
 		for _, m := range r.Replica.Members() {
 			resp.Members[m.ID] = m.Name
 		}
 
-		if _, isLeader := r.Replica.Leading(); isLeader && req.Join != "" {
-			resp.Leads = true
+		if _, isLeader := r.Replica.LeaderTerm(); isLeader && req.Join != "" {
+			resp.IsLeader = true
 			resp.Refused = r.recordApplicant(req.Join)
 		}
 		if id, ok := r.Replica.OtherLeader(); ok && req.Join != "" {
@@ -115,9 +115,9 @@ func (j *Joiner) initialNames() (names []string) {
 // non-empty. Until raft has started, a directory that has joined a cluster is assumed to have a
 // non-empty log.
 func (j *Joiner) Self() membership.Self {
-	self := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
+	self := membership.Self{ID: j.Local.ID, Name: j.Local.Name}
 	empty := !j.Identity().Joined
-	if r := j.Roster(); r != nil {
+	if r := j.Reconfigurer(); r != nil {
 		empty = r.Replica.Raft.LastIndex() == 0
 	}
 	if !empty {
@@ -128,7 +128,7 @@ func (j *Joiner) Self() membership.Self {
 
 // members returns the members according to the local log, or nil if raft hasn't started yet.
 func (j *Joiner) members() membership.Configuration {
-	if r := j.Roster(); r != nil {
+	if r := j.Reconfigurer(); r != nil {
 		return r.Replica.Members()
 	}
 	return nil
@@ -185,7 +185,7 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 
 		j.SetWaitReason(reason)
 		if reason != logged {
-			j.Log.Info("waiting for peers", zap.String("phase", reason))
+			j.Logger.Info("waiting for peers", zap.String("phase", reason))
 			logged = reason
 		}
 
@@ -223,7 +223,7 @@ func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, reason stri
 func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 	names := make(map[string]string) // address -> name
 	for _, m := range j.ListedNodes {
-		if m.Name != j.Own.Name {
+		if m.Name != j.Local.Name {
 			names[m.Raft] = m.Name
 		}
 	}
@@ -232,7 +232,7 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 	addrs := slices.Collect(maps.Keys(names))
 	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{Join: join}, j.Timeout, func(addr string, resp peer.DiscoveryResponse) {
 		if resp.Name != names[addr] {
-			j.Log.Warn("unexpected node at a peer's address; check the addresses in the settings",
+			j.Logger.Warn("unexpected node at a peer's address; check the addresses in the settings",
 				zap.String("expected", names[addr]), zap.String("found", resp.Name))
 			return
 		}
@@ -244,7 +244,7 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 // bootstrap creates a cluster consisting of this node and the other initial members in peers. It
 // does nothing if another cluster has admitted this node in the meantime.
 func (j *Joiner) bootstrap(peers map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
-	members := membership.Configuration{j.Own}
+	members := membership.Configuration{j.Local}
 	for _, m := range j.ListedNodes[:j.InitialCount] {
 		resp, ok := peers[m.Name]
 		if !ok {
@@ -267,14 +267,14 @@ func (j *Joiner) bootstrap(peers map[string]peer.DiscoveryResponse) (membership.
 	}
 
 	j.bootstrapped = true
-	err := j.Dir.Change(func(id *datadir.Identity) {
+	err := j.Dir.Update(func(id *datadir.Identity) {
 		id.Cluster = cluster
 		id.Key = datadir.NewKey()
 	})
 	if err != nil {
 		return nil, err
 	}
-	j.Log.Info("bootstrapped a new cluster", zap.String("cluster", cluster), zap.Int("members", len(members)))
+	j.Logger.Info("bootstrapped a new cluster", zap.String("cluster", cluster), zap.Int("members", len(members)))
 	return members, nil
 }
 
@@ -284,14 +284,14 @@ func (j *Joiner) bootstrap(peers map[string]peer.DiscoveryResponse) (membership.
 func (j *Joiner) requestJoin() (rejection peer.DiscoveryResponse) {
 	reachedLeader := false
 	handle := func(_ string, resp peer.DiscoveryResponse) {
-		reachedLeader = reachedLeader || resp.Leads
-		if resp.Leads && resp.Refused != "" {
+		reachedLeader = reachedLeader || resp.IsLeader
+		if resp.IsLeader && resp.Refused != "" {
 			rejection = resp
 		}
 	}
 
 	var leaders []string
-	for name, resp := range j.discover(j.Own.Address()) {
+	for name, resp := range j.discover(j.Local.Address()) {
 		handle(name, resp)
 		if resp.LeaderAddr != "" && !slices.Contains(leaders, resp.LeaderAddr) {
 			leaders = append(leaders, resp.LeaderAddr)
@@ -299,7 +299,7 @@ func (j *Joiner) requestJoin() (rejection peer.DiscoveryResponse) {
 	}
 
 	if !reachedLeader { // the leader may have joined after our settings were written
-		j.Port.DiscoverEach(j.Ctx, leaders, peer.DiscoveryRequest{Join: j.Own.Address()}, j.Timeout, handle)
+		j.Port.DiscoverEach(j.Ctx, leaders, peer.DiscoveryRequest{Join: j.Local.Address()}, j.Timeout, handle)
 	}
 	return rejection
 }
@@ -311,13 +311,13 @@ func (j *Joiner) requestJoin() (rejection peer.DiscoveryResponse) {
 func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
 	if lineage != nil && !j.peerKnowsKey(lineage[0]) {
 		return fmt.Errorf("%w: %s offered a key for cluster %s to %s, but none of the nodes in %s's settings has that key",
-			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Own.Name, j.Own.Name)
+			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Local.Name, j.Local.Name)
 	}
 
 	j.mu.Lock()
 	defer j.mu.Unlock()
 
-	adopt, err := membership.Receive(j.Self(), h)
+	adopt, err := membership.CheckHello(j.Self(), h)
 	own := j.Identity().Cluster
 	switch {
 	case err != nil || adopt == "":
@@ -325,14 +325,14 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 	case adopt == own: // we already received the key on an earlier connection
 	case j.bootstrapped:
 		return fmt.Errorf("%w: %s has just bootstrapped cluster %s, but %s belongs to cluster %s",
-			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
-	case j.Port.HasRaftStreamsOf(peer.Process{}):
+			membership.ErrOtherCluster, j.Local.Name, own, h.From.Name, adopt)
+	case j.Port.HasRaftStreamsFrom(peer.Process{}):
 		return fmt.Errorf("%w: members of cluster %s are connected to %s, but %s belongs to cluster %s",
-			membership.ErrOtherCluster, own, j.Own.Name, h.From.Name, adopt)
+			membership.ErrOtherCluster, own, j.Local.Name, h.From.Name, adopt)
 	case lineage == nil:
-		return fmt.Errorf("%w: %s now belongs to cluster %s", membership.ErrOtherCluster, j.Own.Name, own)
+		return fmt.Errorf("%w: %s now belongs to cluster %s", membership.ErrOtherCluster, j.Local.Name, own)
 	default:
-		err := j.Dir.Change(func(id *datadir.Identity) {
+		err := j.Dir.Update(func(id *datadir.Identity) {
 			id.Cluster = adopt
 			id.Key = lineage[0].Key
 			id.Generation = lineage[0].Generation
@@ -341,7 +341,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 		if err != nil {
 			return err
 		}
-		j.Log.Info("joined a cluster", zap.String("cluster", adopt))
+		j.Logger.Info("joined a cluster", zap.String("cluster", adopt))
 	}
 
 	select {
@@ -355,7 +355,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 // check, anyone could hand us a key.
 func (j *Joiner) peerKnowsKey(c datadir.Predecessor) bool {
 	for _, resp := range j.discover("") {
-		if resp.Knows(c.Key, c.Cluster) {
+		if resp.KnowsKey(c.Key, c.Cluster) {
 			return true
 		}
 	}

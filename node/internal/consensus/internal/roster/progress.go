@@ -14,13 +14,13 @@ import (
 
 // Status is a member's response to statusRPC.
 type Status struct {
-	Name           string `json:"name"`
-	IsLeader       bool   `json:"leads"`   // whether the member is the primary
-	LeaderID       string `json:"follows"` // the leader it is receiving appends from, if any
-	Term           uint64 `json:"term"`
-	Applied        uint64 `json:"applied"`
-	StaysLearner   bool   `json:"learner"`                    // must not be promoted
-	CatchUpPercent *int   `json:"catch_up_percent,omitempty"` // see healthcheck.Report
+	Name             string `json:"name"`
+	IsLeader         bool   `json:"leads"`   // whether the member is the primary
+	LeaderID         string `json:"follows"` // the leader it is receiving appends from, if any
+	Term             uint64 `json:"term"`
+	Applied          uint64 `json:"applied"`
+	PermanentLearner bool   `json:"learner"`                    // must not be promoted
+	CatchUpPercent   *int   `json:"catch_up_percent,omitempty"` // see healthcheck.Report
 	// Members lists the member ids according to the responder's log.
 	Members   []string `json:"members"`
 	NameTaken bool     `json:"taken"` // the caller's name now belongs to a different member
@@ -29,15 +29,15 @@ type Status struct {
 var statusRPC = peer.RPC[struct{}, Status]{Name: "progress", ResponseField: "progress"}
 
 // handleStatus returns this node's status to another member.
-func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) {
+func (r *Reconfigurer) handleStatus(from membership.Self, _ struct{}) (Status, error) {
 	report := r.Role.Report()
 	status := Status{
-		Name:           r.Joiner.Own.Name,
-		IsLeader:       report.Primary,
-		Term:           report.Term,
-		Applied:        report.Applied,
-		StaysLearner:   r.StaysLearner,
-		CatchUpPercent: report.CatchUpPercent,
+		Name:             r.Joiner.Local.Name,
+		IsLeader:         report.Primary,
+		Term:             report.Term,
+		Applied:          report.Applied,
+		PermanentLearner: r.PermanentLearner,
+		CatchUpPercent:   report.CatchUpPercent,
 	}
 	if report.Following {
 		status.LeaderID = string(r.Replica.Leader())
@@ -53,7 +53,7 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 }
 
 // fetchStatus requests a member's status. ok is false if the member doesn't respond.
-func (r *Roster) fetchStatus(ctx context.Context, m membership.Server) (s Status, ok bool) {
+func (r *Reconfigurer) fetchStatus(ctx context.Context, m membership.Server) (s Status, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
 
@@ -70,14 +70,14 @@ func (r *Roster) fetchStatus(ctx context.Context, m membership.Server) (s Status
 
 // LastStatus returns the status most recently reported by a member, or the zero value if there is
 // none. If the last request failed, only CatchUpPercent is set.
-func (r *Roster) LastStatus(id string) Status {
+func (r *Reconfigurer) LastStatus(id string) Status {
 	stored, _ := r.statuses.Load(id)
 	status, _ := stored.(Status)
 	return status
 }
 
 // surveyMembers queries every member's progress and returns the leader's view of the cluster.
-func (r *Roster) surveyMembers(ctx context.Context) membership.State {
+func (r *Reconfigurer) surveyMembers(ctx context.Context) membership.State {
 	self := string(r.Replica.Self)
 	members := r.Replica.Members()
 	term := r.Replica.Raft.CurrentTerm()
@@ -138,7 +138,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 			s.Following[m.ID] = following
 			s.Gone[m.ID] = gone
 			s.CaughtUp[m.ID] = caughtUp
-			s.PermanentLearners[m.ID] = following && status.StaysLearner
+			s.PermanentLearners[m.ID] = following && status.PermanentLearner
 		})
 	}
 
@@ -150,7 +150,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 // within an election timeout. If so, it is safe to promote: should the majority depend on it, the
 // cluster won't stall for any longer than it does during an election (Ongaro's thesis, section
 // 4.2.1). If not, we try again in the next round.
-func (r *Roster) awaitCatchUp(ctx context.Context, m membership.Server, term uint64) bool {
+func (r *Reconfigurer) awaitCatchUp(ctx context.Context, m membership.Server, term uint64) bool {
 	target := r.Replica.Raft.LastIndex()
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
@@ -174,7 +174,7 @@ const moveGracePeriod = 3 * time.Second
 
 // nodeAt finds out which node is running at the given addresses. It prefers a response from member,
 // falls back to any other node's, and returns the zero value if nobody responds.
-func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.DiscoveryResponse) {
+func (r *Reconfigurer) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.DiscoveryResponse) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -193,12 +193,12 @@ func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string)
 // applicant has already proved that it knows the cluster key. If m still responds at its old
 // address, we go by what it says there. Otherwise it must have been unresponsive for
 // moveGracePeriod.
-func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Server) bool {
+func (r *Reconfigurer) hasMoved(ctx context.Context, term uint64, m, to membership.Server) bool {
 	switch {
 	case m.Attributes == to.Attributes:
 		return false
 	case m.ID == string(r.Replica.Self):
-		return to.Attributes == r.Joiner.Own.Attributes
+		return to.Attributes == r.Joiner.Local.Attributes
 	}
 
 	lastAddr := cmp.Or(r.Port.LastLocation(m.ID).Addr, m.Raft)
@@ -210,14 +210,14 @@ func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Ser
 
 // silentFor returns the time since m last responded or this node became the leader, whichever is
 // more recent.
-func (r *Roster) silentFor(m membership.Server, term uint64) time.Duration {
+func (r *Reconfigurer) silentFor(m membership.Server, term uint64) time.Duration {
 	lastAck := r.PeerProgress.LastAck(raft.ServerID(m.ID), term)
 	return time.Since(clock.Later(lastAck, r.Elections.ElectedAt()))
 }
 
 // isGone reports whether a node with a different data directory is responding at m's addresses
 // instead of m.
-func (r *Roster) isGone(ctx context.Context, m membership.Server) bool {
+func (r *Reconfigurer) isGone(ctx context.Context, m membership.Server) bool {
 	found := r.nodeAt(ctx, m.ID, r.Joiner.addresses(m)...).Member
 	return found != "" && found != m.ID
 }

@@ -10,8 +10,8 @@ import (
 
 // adjustQuota updates the replicated quota to reflect the leader's settings and the voters' memory
 // limits.
-func (r *Roster) adjustQuota(ctx context.Context) {
-	if _, isLeader := r.Replica.Leading(); !isLeader {
+func (r *Reconfigurer) adjustQuota(ctx context.Context) {
+	if _, isLeader := r.Replica.LeaderTerm(); !isLeader {
 		return
 	}
 
@@ -33,6 +33,6 @@ func (r *Roster) adjustQuota(ctx context.Context) {
 	defer cancel()
 	// If this fails, the next membership check will retry.
 	if _, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpQuota, Quota: next}); err == nil {
-		r.Log.Info("set the data quota", zap.Uint64("max_data_bytes", next.MaxDataBytes), zap.Uint64("smallest_memory_limit", memory))
+		r.Logger.Info("set the data quota", zap.Uint64("max_data_bytes", next.MaxDataBytes), zap.Uint64("smallest_memory_limit", memory))
 	}
 }

@@ -34,7 +34,7 @@ const restoreTimeout = 45 * time.Second
 // Restore can never overwrite data, because the usual bootstrap rule applies: this node must be the
 // first initial member, and all initial members must report that they are empty.
 func (j *Joiner) Restore(asCopy bool) error {
-	if first := slices.Min(j.initialNames()); first != j.Own.Name {
+	if first := slices.Min(j.initialNames()); first != j.Local.Name {
 		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
 
@@ -80,14 +80,14 @@ func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 		info.Lineage = nil
 	}
 	lineage := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
-	if err := offline.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
+	if err := offline.WriteInitialState(j.Dir, state, j.Local.Attributes, j.Logger); err != nil {
 		return fmt.Errorf("write the state: %w", err)
 	}
-	if err := j.Dir.Change(datadir.SuccessorOf(lineage)); err != nil {
+	if err := j.Dir.Update(datadir.SuccessorOf(lineage)); err != nil {
 		return err
 	}
 
-	j.Log.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))
+	j.Logger.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))
 	j.admitted <- struct{}{} // can't block, since no cluster has admitted this node
 	return nil
 }

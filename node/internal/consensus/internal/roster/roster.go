@@ -35,7 +35,7 @@ const (
 
 // A Roster makes membership changes while this node is the leader. At other times, it watches for
 // this node's own removal.
-type Roster struct {
+type Reconfigurer struct {
 	Config
 	changeLock chan struct{} // semaphore held while changing the membership or state format
 	wakeup     chan struct{} // wakes Run for an immediate check
@@ -58,22 +58,22 @@ type Config struct {
 	Elections    *election.Elections
 	Proposer     *batch.Proposer
 
-	StaysLearner bool   // never promote this node to a voter
-	MemoryBytes  uint64 // this node's memory limit in bytes
-	MaxDataBytes uint64 // quota to set as leader; if zero, it is derived from the voters' memory
-	WriteTimeout time.Duration
+	PermanentLearner bool   // never promote this node to a voter
+	MemoryBytes      uint64 // this node's memory limit in bytes
+	MaxDataBytes     uint64 // quota to set as leader; if zero, it is derived from the voters' memory
+	WriteTimeout     time.Duration
 
-	Role *role.Reporter
-	Log  *zap.Logger
+	Role   *role.Reporter
+	Logger *zap.Logger
 }
 
 // New returns a Roster for a running raft. Call Run to start it.
-func New(cfg Config) *Roster {
-	return &Roster{Config: cfg, changeLock: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
+func New(cfg Config) *Reconfigurer {
+	return &Reconfigurer{Config: cfg, changeLock: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
 }
 
 // Handlers returns the RPC handlers that this package serves to other members.
-func (r *Roster) Handlers() map[string]peer.Handler {
+func (r *Reconfigurer) Handlers() map[string]peer.Handler {
 	return map[string]peer.Handler{
 		statusRPC.Name: statusRPC.HandledBy(r.handleStatus),
 		changeRPC.Name: changeRPC.HandledBy(r.handleChange),
@@ -81,7 +81,7 @@ func (r *Roster) Handlers() map[string]peer.Handler {
 }
 
 // Run periodically checks the members and makes any necessary changes. It returns when ctx is done.
-func (r *Roster) Run(ctx context.Context) {
+func (r *Reconfigurer) Run(ctx context.Context) {
 	tick := time.NewTicker(memberCheckInterval)
 	defer tick.Stop()
 
@@ -117,8 +117,8 @@ func (r *Roster) Run(ctx context.Context) {
 // announceAddresses sends this member's addresses to the leader if they differ from those in the
 // configuration. If our log is empty, it also repeats the join request, since the leader that
 // admitted us may have died before replicating that entry.
-func (r *Roster) announceAddresses() {
-	own := r.Joiner.Own
+func (r *Reconfigurer) announceAddresses() {
+	own := r.Joiner.Local
 	listed, isMember := r.Replica.Members().Find(own.ID)
 	upToDate := isMember && listed.Attributes == own.Attributes
 	unlisted := !isMember && r.Replica.Raft.LastIndex() > 0 // removed, or still receiving the log
@@ -126,19 +126,19 @@ func (r *Roster) announceAddresses() {
 		return
 	}
 
-	if _, isLeader := r.Replica.Leading(); isLeader {
+	if _, isLeader := r.Replica.LeaderTerm(); isLeader {
 		r.applicants.Store(own.Name, applicant{own, kv.ReadableFormat, clock.Now()})
 		return
 	}
 	if leader := r.Joiner.requestJoin(); leader.Refused != "" {
-		r.Log.Info("the leader refused to admit this node",
+		r.Logger.Info("the leader refused to admit this node",
 			zap.String("leader", leader.Name), zap.String("reason", leader.Refused))
 	}
 }
 
 // recordApplicant handles a request to the leader from an empty node that wants to join, or from a
 // member whose addresses have changed. If the request is rejected, it returns the reason.
-func (r *Roster) recordApplicant(address string) (rejection string) {
+func (r *Reconfigurer) recordApplicant(address string) (rejection string) {
 	s, err := membership.ParseServer(address)
 	if err != nil {
 		return err.Error()
@@ -187,7 +187,7 @@ func (r *Roster) recordApplicant(address string) (rejection string) {
 }
 
 // CheckNow triggers a membership check without waiting for the next tick.
-func (r *Roster) CheckNow() {
+func (r *Reconfigurer) CheckNow() {
 	select {
 	case r.wakeup <- struct{}{}:
 	default:
@@ -196,8 +196,8 @@ func (r *Roster) CheckNow() {
 
 // makeNextChange makes the change recommended by membership.Next, if any, and reports whether it
 // made one.
-func (r *Roster) makeNextChange(ctx context.Context) bool {
-	term, isLeader := r.Replica.Leading()
+func (r *Reconfigurer) makeNextChange(ctx context.Context) bool {
+	term, isLeader := r.Replica.LeaderTerm()
 	if !isLeader || r.isSteady(term) {
 		return false
 	}
@@ -208,7 +208,7 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 		return membership.Next(s), nil
 	})
 
-	log := r.Log.With(zap.Stringer("change", change), zap.Uint64("term", term))
+	log := r.Logger.With(zap.Stringer("change", change), zap.Uint64("term", term))
 	switch {
 	case change.Action == membership.None:
 		return false
@@ -223,7 +223,7 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 // isSteady reports whether we can tell, without sending any requests, that no change is needed.
 // That is the case when there are no applicants and every member is responsive and is either a
 // voter or a permanent learner.
-func (r *Roster) isSteady(term uint64) bool {
+func (r *Reconfigurer) isSteady(term uint64) bool {
 	if len(r.currentApplicants()) > 0 {
 		return false
 	}
@@ -231,7 +231,7 @@ func (r *Roster) isSteady(term uint64) bool {
 	for _, m := range r.Replica.Members() {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
-		mayBePromoted := !m.Voter && (!last.StaysLearner || last.Term != term)
+		mayBePromoted := !m.Voter && (!last.PermanentLearner || last.Term != term)
 		unresponsive := id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat
 		if mayBePromoted || unresponsive {
 			return false
@@ -242,8 +242,8 @@ func (r *Roster) isSteady(term uint64) bool {
 
 // change carries out the change chosen by decide, if any, and returns it once it is committed.
 // Calls are serialised, so decide always sees the current membership.
-func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
-	term, isLeader := r.Replica.Leading()
+func (r *Reconfigurer) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
+	term, isLeader := r.Replica.LeaderTerm()
 	if !isLeader {
 		return membership.Change{}, outcome.ErrNotLeader
 	}
@@ -266,7 +266,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	if change.Action == membership.Remove {
 		r.PeerProgress.Forget(raft.ServerID(change.Server.ID))
 	}
-	if termNow, isLeader := r.Replica.Leading(); !isLeader || termNow != term {
+	if termNow, isLeader := r.Replica.LeaderTerm(); !isLeader || termNow != term {
 		return change, outcome.Unknown(errors.New("this node lost leadership during the change"))
 	}
 	return change, nil
@@ -274,7 +274,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 
 // commit submits a change to raft and waits for it to be committed. raft won't accept it until the
 // previous change has been committed.
-func (r *Roster) commit(ctx context.Context, change membership.Change) error {
+func (r *Reconfigurer) commit(ctx context.Context, change membership.Change) error {
 	id := raft.ServerID(change.Server.ID)
 	address := raft.ServerAddress(change.Server.Address())
 	enqueueTimeout := r.Port.Timeout / 2
@@ -310,7 +310,7 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 
 // nameAllowed reports whether a node may join under an unused name. The name must either have been
 // added explicitly, or be in our settings and not have been removed.
-func (r *Roster) nameAllowed(name string) bool {
+func (r *Reconfigurer) nameAllowed(name string) bool {
 	if allowed, recorded := r.Replica.FSM.NameAllowed(name); recorded {
 		return allowed
 	}
@@ -318,7 +318,7 @@ func (r *Roster) nameAllowed(name string) bool {
 }
 
 // JoinableNames returns a sorted list of the unused names under which a node may join.
-func (r *Roster) NamesThatMayJoin() []string {
+func (r *Reconfigurer) JoinableNames() []string {
 	names := r.Replica.FSM.AddedNames()
 	members := r.Replica.Members()
 	for _, s := range r.Joiner.ListedNodes {
@@ -335,7 +335,7 @@ func (r *Roster) NamesThatMayJoin() []string {
 // hasExpectedAddr reports whether the applicant's address matches the one listed for its name in
 // our settings or the configuration. An unused name that was added explicitly may join from any
 // address, unless it extends the cluster's name pattern (such as n4 for n{1..3}).
-func (r *Roster) hasExpectedAddr(applicant membership.Server) bool {
+func (r *Reconfigurer) hasExpectedAddr(applicant membership.Server) bool {
 	named := r.Replica.Members().Named(applicant.Name)
 	added, _ := r.Replica.FSM.NameAllowed(applicant.Name)
 	if added && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
@@ -350,7 +350,7 @@ func (r *Roster) hasExpectedAddr(applicant membership.Server) bool {
 // setNameAllowed records in the log whether nodes may join under name. If some member can't read
 // that type of entry, it returns an error wrapping ErrOldVersions. Before giving up, it allows up
 // to a heartbeat timeout for members to respond and the format to be upgraded.
-func (r *Roster) setNameAllowed(ctx context.Context, name string, allowed bool) error {
+func (r *Reconfigurer) setNameAllowed(ctx context.Context, name string, allowed bool) error {
 	start := clock.Now()
 	for {
 		res, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpMemberName, Key: []byte(name), Allowed: allowed})
@@ -383,7 +383,7 @@ const joinRequestTTL = 3 * time.Second
 
 // currentApplicants returns the applicants whose requests haven't expired and that can read the
 // current state format.
-func (r *Roster) currentApplicants() (out []membership.Server) {
+func (r *Reconfigurer) currentApplicants() (out []membership.Server) {
 	for _, v := range r.applicants.Range {
 		a := v.(applicant)
 		if time.Since(a.requestedAt) <= joinRequestTTL && a.format >= r.Replica.FSM.Format.Load() {

@@ -17,7 +17,7 @@ import (
 // Excludes implements peer.Node. We only trust our own log while we are the leader or are following
 // a known member. Otherwise, the membership may have changed while we were out of contact.
 func (j *Joiner) Excludes(id string) bool {
-	r := j.Roster()
+	r := j.Reconfigurer()
 	if r == nil || r.Replica.HasMember(raft.ServerID(id)) {
 		return false
 	}
@@ -39,7 +39,7 @@ func (j *Joiner) IsMember(caller membership.Self, key string) bool {
 // may be the only node we can form a majority with.
 func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	members := j.members()
-	r := j.Roster()
+	r := j.Reconfigurer()
 	nodes := slices.Clone(j.ListedNodes)
 	for _, m := range members {
 		nodes = append(nodes, m.Attributes)
@@ -59,7 +59,7 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	j.Port.DiscoverEach(ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
 		witness, _ := members.Find(resp.Member)
 		switch {
-		case len(resp.Members) == 0 || resp.Name == caller.Name || !resp.Knows(key, caller.Cluster):
+		case len(resp.Members) == 0 || resp.Name == caller.Name || !resp.KnowsKey(key, caller.Cluster):
 		case resp.Members[caller.ID] == caller.Name:
 			listed = true
 			cancel()
@@ -76,7 +76,7 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 // our log. A node that has been offline needs this check, because a removed node still knows the
 // cluster key.
 func (j *Joiner) WasRemoved(member string) (removed bool) {
-	r := j.Roster()
+	r := j.Reconfigurer()
 	if r == nil {
 		return false
 	}
@@ -84,7 +84,7 @@ func (j *Joiner) WasRemoved(member string) (removed bool) {
 	members := r.Replica.Members()
 	var addrs []string
 	for _, m := range members {
-		if m.ID != member && m.ID != j.Own.ID {
+		if m.ID != member && m.ID != j.Local.ID {
 			addrs = append(addrs, j.addresses(m)...)
 		}
 	}
@@ -92,7 +92,7 @@ func (j *Joiner) WasRemoved(member string) (removed bool) {
 	own := j.Identity()
 	lastIndex := r.Replica.Raft.LastIndex()
 	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
-		newer := resp.Applied > lastIndex && resp.Cluster == own.Cluster && resp.Knows(own.Key, own.Cluster)
+		newer := resp.Applied > lastIndex && resp.Cluster == own.Cluster && resp.KnowsKey(own.Key, own.Cluster)
 		if newer && resp.Members[member] == "" {
 			removed = true
 		}
@@ -103,7 +103,7 @@ func (j *Joiner) WasRemoved(member string) (removed bool) {
 // isRemoved reports whether name belonged to a member in the past but no longer does. After a
 // restart, the removal may not be applied until there is a leader, so we also check the names of
 // past peers. r is nil if raft hasn't started yet.
-func (r *Roster) isRemoved(name string) bool {
+func (r *Reconfigurer) isRemoved(name string) bool {
 	if r == nil || len(r.Replica.Members()) == 0 || len(r.Replica.Members().Named(name)) > 0 {
 		return false
 	}
@@ -116,7 +116,7 @@ func (r *Roster) isRemoved(name string) bool {
 // identify classifies the sender of a request to join or change addresses. Anyone can send such a
 // request, so we call back the address it gives and check that the node there reports the same
 // identity. If the sender is neither a member nor eligible to join, reason explains why.
-func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, reason string) {
+func (r *Reconfigurer) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, reason string) {
 	found := r.nodeAt(ctx, s.ID, s.Raft)
 	own := r.Joiner.Identity()
 	m, listed := r.Replica.Members().Find(s.ID)
@@ -126,7 +126,7 @@ func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer
 		return peer.Stranger, 0, fmt.Sprintf("%s is not responding at its own raft address %s", s.Name, s.Raft)
 	case found.Cluster != "" && found.Cluster != own.Cluster:
 		return peer.Stranger, 0, fmt.Sprintf("%s belongs to cluster %s; empty its data directory", s.Name, found.Cluster)
-	case listed && m.Name == s.Name && found.Knows(own.Key, own.Cluster):
+	case listed && m.Name == s.Name && found.KnowsKey(own.Key, own.Cluster):
 		return peer.Member, found.Format, ""
 	case listed:
 		return peer.Stranger, 0, fmt.Sprintf("%s has been admitted but has not received the cluster key yet", s.Name)

@@ -112,7 +112,7 @@ func FuzzRaftRPC(f *testing.F) {
 
 		conn := fuzzing.NewConn(bytes.Clone(in))
 		stream.conns <- conn
-		conn.Answered(t)
+		conn.Output(t)
 
 		select {
 		case req := <-bad:

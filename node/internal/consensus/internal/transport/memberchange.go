@@ -24,7 +24,7 @@ func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log
 	configs := make([]membership.Configuration, len(entries))
 	for i, e := range entries {
 		if e.Type == raft.LogConfiguration {
-			configs[i] = replica.ServersOf(raft.DecodeConfiguration(e.Data))
+			configs[i] = replica.ParseConfiguration(raft.DecodeConfiguration(e.Data))
 		}
 	}
 

@@ -243,7 +243,7 @@ type handshake struct {
 
 // RecordHandshake records a peer's state format and memory limit. It must be called for every new
 // connection before anything is sent on it.
-func (p *PeerProgress) NoteHandshake(peer raft.ServerID, format, memory uint64) {
+func (p *PeerProgress) RecordHandshake(peer raft.ServerID, format, memory uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.handshakes[peer] = handshake{format, memory}

@@ -46,7 +46,7 @@ func (p *pipeline) watch() {
 		case f := <-p.inner.Consumer():
 			failed := f.Error() != nil || !f.Response().Success
 			if f.Error() != nil {
-				p.t.losses.record(p.id, f.Request().Term, f.Start(), f.Error(), p.t.cfg.GiveWayFor)
+				p.t.losses.record(p.id, f.Request().Term, f.Start(), f.Error(), p.t.cfg.StepAsideTimeout)
 			} else if p.record(f) != nil {
 				return
 			}
@@ -119,7 +119,7 @@ func (p *pipeline) send(req *raft.AppendEntriesRequest, resp *raft.AppendEntries
 	sent := clock.Now()
 	f, err := p.inner.AppendEntries(req, resp)
 	if err != nil {
-		p.t.losses.record(p.id, req.Term, sent, err, p.t.cfg.GiveWayFor)
+		p.t.losses.record(p.id, req.Term, sent, err, p.t.cfg.StepAsideTimeout)
 	}
 	return f, err
 }

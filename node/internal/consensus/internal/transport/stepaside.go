@@ -30,7 +30,7 @@ type stepAsideState struct {
 // stepAside makes this node step aside for the given term. It is a no-op if the node is already
 // stepping aside.
 func (t *Transport) stepAside(term uint64, cause error) {
-	if t.CheckGivingWay() == nil {
+	if t.CheckSteppingAside() == nil {
 		t.steppedAside.Store(&stepAsideState{term, clock.Now(), cause})
 	}
 }
@@ -41,13 +41,13 @@ func (t *Transport) stepAside(term uint64, cause error) {
 //
 // The node resumes when the term changes. It also resumes after Config.StepAsideTimeout, provided
 // that it is no longer the leader, because other nodes may have failed and the cluster may need it.
-func (t *Transport) CheckGivingWay() error {
+func (t *Transport) CheckSteppingAside() error {
 	s := t.steppedAside.Load()
 	if s == nil {
 		return nil
 	}
 	r := t.cfg.Raft()
-	if r.CurrentTerm() != s.term || (r.State() != raft.Leader && time.Since(s.since) >= t.cfg.GiveWayFor) {
+	if r.CurrentTerm() != s.term || (r.State() != raft.Leader && time.Since(s.since) >= t.cfg.StepAsideTimeout) {
 		return nil
 	}
 	return s.cause

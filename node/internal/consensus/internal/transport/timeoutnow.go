@@ -57,7 +57,7 @@ func (t *Transport) EndCandidacy(timeout time.Duration) bool {
 // StateChangeBarrier must be called from a raft observer's filter whenever raft's state or leader
 // changes. The filter runs on the goroutine that made the change, so this blocks raft until
 // sendToRaft has withdrawn any message based on the old state.
-func (t *Transport) Observe() {
+func (t *Transport) StateChangeBarrier() {
 	t.stateMu.Lock()
 	defer t.stateMu.Unlock()
 }
@@ -137,7 +137,7 @@ func (t *Transport) TimeoutNow(
 	}()
 
 	done := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
-	inTime := syncs.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, done, &t.Changed)
+	inTime := syncs.AwaitTimeout(context.Background(), t.cfg.HeartbeatTimeout, done, &t.Changed)
 	if len(result) > 0 {
 		return <-result
 	}
@@ -157,7 +157,7 @@ type sentTransfer struct {
 // If so, the voters may elect the peer even though they can still hear from us, and we may not find
 // out right away. If the term doesn't change, the transfer expires after twice
 // Config.HeartbeatTimeout, which is when raft abandons it.
-func (t *Transport) IsHandingOver(term uint64) bool {
+func (t *Transport) IsTransferring(term uint64) bool {
 	last := t.lastTransfer.Load()
 	return last != nil && last.term == term && time.Since(last.sent) < 2*t.cfg.HeartbeatTimeout
 }

@@ -109,7 +109,7 @@ type Config struct {
 	// StepAsideTimeout is how long the other nodes have to replace a leader that steps aside. It is
 	// also how long a leader keeps trying to get entries through to a peer that only responds to
 	// heartbeats.
-	GiveWayFor time.Duration
+	StepAsideTimeout time.Duration
 
 	// OnCandidate, if non-nil, is called on the first vote request for each newer term. It is
 	// provided by package election.
@@ -126,7 +126,7 @@ type Config struct {
 type Log interface {
 	GetLog(index uint64, l *raft.Log) error
 	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error
-	LacksRoom() bool
+	LowOnSpace() bool
 	SnapshotEnd() (index, term uint64)
 }
 
@@ -328,7 +328,7 @@ func (t *Transport) IsUnreachable(id raft.ServerID) bool {
 
 // recordReplication records whether an append or snapshot reached the peer.
 func (t *Transport) recordReplication(id raft.ServerID, term uint64, sent time.Time, err error) {
-	t.losses.record(id, term, sent, err, t.cfg.GiveWayFor)
+	t.losses.record(id, term, sent, err, t.cfg.StepAsideTimeout)
 	if err != nil {
 		t.failures.Store(id, replicationFailure{term, clock.Now()})
 	} else if _, hadFailed := t.failures.LoadAndDelete(id); hadFailed {

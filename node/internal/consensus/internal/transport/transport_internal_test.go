@@ -18,7 +18,7 @@ import (
 func TestNothingIsSentWhileDiskIsStalled(t *testing.T) {
 	t.Parallel()
 	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
-	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
+	defer harness.Suspend(func(write func() error) { _ = disk.Do("hang", write) })()
 	for disk.StuckFor() == 0 { // spin until the clock advances
 	}
 	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Gate: disk, MaxBytes: 1}}
@@ -212,7 +212,7 @@ func TestRPCsAreRejectedWhileDiskIsStalled(t *testing.T) {
 			return false, (<-responses).Error
 		}
 
-		release := harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })
+		release := harness.Suspend(func(write func() error) { _ = disk.Do("hang", write) })
 		start := time.Now()
 		if _, err := offer(); !errors.Is(err, storage.ErrDiskStuck) {
 			t.Errorf("RPC during a disk stall returned %v, want ErrDiskStuck", err)
