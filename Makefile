@@ -42,11 +42,11 @@ QUICK = $(filter-out $(shell $(GO) list $(SLOW)),$(shell $(GO) list ./...))
 
 # The README's walk-through, the checks that keep the docs current, and the main simulator scenarios.
 ESSENTIAL_PACKAGES := ./test/e2e ./test/rules ./node/internal/consensus/sim
-ESSENTIAL := TestREADME TestReferenceOfSettings TestReferenceOfCommands TestReferenceOfMetrics \
-	TestImports TestLayers TestLinks TestDocumentsNameWhatExists TestRunPatternsMatchExistingTests \
-	TestKilledLeaderStallsBriefly TestSilentLeaderStallsBriefly TestStoppedLeaderStallsBriefly TestMajorityElectsAtOnce \
-	TestRepeatedWriteGetsItsResult TestForwardingAcrossLeaders TestLinearizableReads TestLeaderWithHungDiskIsDeposed \
-	TestRestartKeepsIdentityAndData TestEmptiedNodeComesBack TestRecoverFromLostMajority TestFenceOutlastsARestart
+ESSENTIAL := TestREADME TestReferenceSettingsAreUpToDate TestReferenceCommandsAreUpToDate TestReferenceMetricsAreUpToDate \
+	TestImports TestPackagesImportOnlyLowerLayers TestMarkdownLinksResolve TestDocsHaveNoStaleReferences TestRunPatternsMatchExistingTests \
+	TestWritesResumeQuicklyAfterLeaderCrash TestSilentLeaderIsReplacedQuickly TestWritesContinueDuringLeaderShutdown TestMajorityElectsLeaderImmediately \
+	TestRetriedWriteReturnsOriginalResult TestForwardedWritesSurviveLeadershipTransfers TestLinearizableReadsAreFreshAndBatched TestLeaderWithHungDiskIsDeposed \
+	TestRestartKeepsIdentityAndData TestWipedNodeRejoinsAsVoter TestRecoverFromLostMajority TestFenceSurvivesRestart
 ESSENTIAL_PATTERN := '^($(subst $() ,|,$(ESSENTIAL)))$$'
 
 # Tests that cannot run on this machine append a NOT TESTED line to this file.
@@ -88,7 +88,7 @@ fuzz: ## run every fuzz target for FUZZTIME (10s), then the membership model
 	$(if $(FUZZ),,$(GO) test -count=1 ./node/internal/consensus/internal/membership -runs 100000)
 
 reference: ## regenerate the command, setting and metric pages in docs/reference
-	@$(GOTEST) -run=TestReferenceOf ./test/e2e -update
+	@$(GOTEST) -run=TestReference ./test/e2e -update
 
 lint: ## check formatting, run the linters and check the macOS build
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "run gofmt -w on: $$unformatted"; exit 1; }

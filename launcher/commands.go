@@ -11,7 +11,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/report"
 )

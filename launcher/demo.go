@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/report"
@@ -76,8 +76,8 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 
 // runDemo runs the demo against a fresh cluster and returns the client statistics.
 func runDemo(
-	ctx context.Context, cfg Config, p load.Profile, kills int, out io.Writer, log *zap.Logger,
-) (total load.Stats, err error) {
+	ctx context.Context, cfg Config, p loadgen.Profile, kills int, out io.Writer, log *zap.Logger,
+) (total loadgen.Stats, err error) {
 	text := cfg.text(out)
 	ready := make(chan *report.Status, 1)
 	cfg.onEvent = func(e report.Event) {
@@ -113,15 +113,15 @@ func runDemo(
 
 // killUnderLoad repeatedly kills the leader while generating load, and returns the client statistics.
 func killUnderLoad(
-	ctx context.Context, cfg Config, s *report.Status, p load.Profile, kills int, out io.Writer,
-) (load.Stats, error) {
+	ctx context.Context, cfg Config, s *report.Status, p loadgen.Profile, kills int, out io.Writer,
+) (loadgen.Stats, error) {
 	tlsConfig, tlsErr := clientTLS(s.Certs, "")
 	client, findErr := cfg.client(ctx)
 	if err := errors.Join(tlsErr, findErr); err != nil {
-		return load.Stats{}, err
+		return loadgen.Stats{}, err
 	}
 
-	clients := load.Start(s.ClientAddr(), tlsConfig, p)
+	clients := loadgen.Start(s.ClientAddr(), tlsConfig, p)
 	var err error
 	for range kills {
 		if err = killLeader(ctx, client, clients, out); err != nil {
@@ -134,7 +134,7 @@ func killUnderLoad(
 }
 
 // killLeader kills the leader, prints the impact on the clients and restarts the node.
-func killLeader(ctx context.Context, client *control.Client, clients *load.Load, out io.Writer) error {
+func killLeader(ctx context.Context, client *control.Client, clients *loadgen.Load, out io.Writer) error {
 	sleep := func() {
 		select {
 		case <-time.After(demoDelay):

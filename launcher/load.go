@@ -12,8 +12,8 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/report"
 )
@@ -40,8 +40,8 @@ type LoadConfig struct {
 // DefaultLoadConfig returns a load that even a small machine can handle.
 func DefaultLoadConfig() LoadConfig { return LoadConfig{Writers: 8, Readers: 8, Rate: 1000} }
 
-func (l LoadConfig) profile() load.Profile {
-	return load.Profile{Writers: l.Writers, Readers: l.Readers, Rate: l.Rate, Path: l.Path, Token: l.Token}
+func (l LoadConfig) profile() loadgen.Profile {
+	return loadgen.Profile{Writers: l.Writers, Readers: l.Readers, Rate: l.Rate, Path: l.Path, Token: l.Token}
 }
 
 // ErrInconsistent indicates that an acknowledged write was lost, applied twice or not seen by a
@@ -86,7 +86,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		}
 	}
 
-	clients := load.Start(addr, tlsConfig, l.profile())
+	clients := loadgen.Start(addr, tlsConfig, l.profile())
 	err = pollStatus(ctx, status, func(prev, cur report.Status) error {
 		stats := clients.Sample()
 		changes := report.Changes(prev, cur)
@@ -164,7 +164,7 @@ func (l LoadConfig) checkKVAPI(addr string, tlsConfig *tls.Config, command strin
 	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, TLS: tlsConfig, Token: l.Token}
 	defer client.Close()
 
-	resp, err := client.Do(http.MethodGet, "/kv/"+load.KeyPrefix, nil)
+	resp, err := client.Do(http.MethodGet, "/kv/"+loadgen.KeyPrefix, nil)
 	if err == nil && resp.Code() == "key_not_found" {
 		return nil
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/lb/internal/stream"
+	"github.com/dengine/dengine/lb/internal/tcpproxy"
 )
 
 // In TCP mode, the TCP proxy serves the clients. The HTTP server is still created and owns the
@@ -15,8 +15,8 @@ import (
 // modes.
 
 // tcpSettings returns the settings for the TCP proxy.
-func (c *Config) tcpSettings() stream.Settings {
-	return stream.Settings{
+func (c *Config) tcpSettings() tcpproxy.Settings {
+	return tcpproxy.Settings{
 		Conns:          c.Limits.Conns,
 		BackendConns:   c.BackendConns,
 		HoldTimeout:    c.HoldTimeout,

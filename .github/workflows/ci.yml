@@ -48,4 +48,4 @@ jobs:
       - name: Follow the README's walk-through
         run: go test -v -run='^TestREADME$' ./test/e2e
       - name: Test a service with nodetest
-        run: go test -v -run='^TestWaitingReadsSurviveTheLeader$' ./node
+        run: go test -v -run='^TestLongPollsSurviveLeaderRestarts$' ./node

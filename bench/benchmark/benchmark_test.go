@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 	"github.com/dengine/dengine/test/stats"
 	"github.com/google/go-cmp/cmp"
 )
@@ -176,7 +176,7 @@ func TestMeasureExcludesWarmUp(t *testing.T) {
 	w := benchmark.Window{WarmUp: 100 * time.Millisecond, Duration: time.Second}
 	warmUpEnd := time.Now().Add(w.WarmUp)
 
-	s, _, err := w.Measure(meter.New(os.Getpid()), benchmark.Clients(4, func(int) func() error {
+	s, _, err := w.Measure(procstat.New(os.Getpid()), benchmark.Clients(4, func(int) func() error {
 		return func() error {
 			<-time.After(5 * time.Millisecond)
 			answered.Add(1)
@@ -209,7 +209,7 @@ func TestMeasureStopsOnRequestError(t *testing.T) {
 	errBoom := errors.New("boom")
 	w := benchmark.Window{Duration: time.Hour}
 
-	_, _, err := w.Measure(meter.New(), benchmark.Clients(2, func(n int) func() error {
+	_, _, err := w.Measure(procstat.New(), benchmark.Clients(2, func(n int) func() error {
 		return func() error {
 			if n == 1 {
 				return errBoom

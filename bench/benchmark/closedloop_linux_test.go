@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 const (
@@ -91,7 +91,7 @@ func TestStreamCountsResponses(t *testing.T) {
 	})
 
 	w := Window{WarmUp: 50 * time.Millisecond, Duration: 200 * time.Millisecond}
-	sample, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run)
+	sample, _, err := w.Measure(procstat.New(), openTestStream(t, addr, []byte(testRequest)).Run)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +131,7 @@ func TestStreamSendsLargeRequests(t *testing.T) {
 	})
 
 	w := Window{Duration: time.Millisecond}
-	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, largeRequest).Run); err != nil {
+	if _, _, err := w.Measure(procstat.New(), openTestStream(t, addr, largeRequest).Run); err != nil {
 		t.Fatalf("Measure: %v", err)
 	}
 	if got := complete.Load(); got < 4 {
@@ -149,7 +149,7 @@ func TestStreamFailsOnBadResponse(t *testing.T) {
 		testResponse + testResponse:                                     "belong to no request",
 	} {
 		w := Window{Duration: time.Hour}
-		_, _, err := w.Measure(meter.New(), openTestStream(t, serve(t, respondWith(response)), []byte(testRequest)).Run)
+		_, _, err := w.Measure(procstat.New(), openTestStream(t, serve(t, respondWith(response)), []byte(testRequest)).Run)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("response %.40q: error = %v, want it to contain %q", response, err, want)
 		}
@@ -160,7 +160,7 @@ func TestStreamFailsOnConnectionError(t *testing.T) {
 	t.Parallel()
 	w := Window{Duration: time.Hour}
 	addr := serve(t, func(conn net.Conn) { conn.Close() })
-	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
+	if _, _, err := w.Measure(procstat.New(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
 		t.Error("Measure succeeded even though the server closed its connections")
 	}
 

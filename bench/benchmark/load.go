@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // A Load sends requests until the span expires and returns the latencies of those that completed
@@ -65,7 +65,7 @@ type Window struct {
 
 // Measure runs load and returns its statistics, along with the resources used by the load generator
 // and the servers.
-func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Usage, error) {
+func (w Window) Measure(m procstat.Meter, load Load) (Sample, procstat.Usage, error) {
 	s := Span{start: time.Now().Add(w.WarmUp)}
 	s.end = s.start.Add(w.Duration)
 

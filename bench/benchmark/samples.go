@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 	"github.com/dengine/dengine/test/stats"
 )
 
@@ -57,7 +57,7 @@ func NewSample(latencies ...[]time.Duration) Sample {
 }
 
 // WithUsage returns a copy of s with the CPU and disk usage filled in from u.
-func (s Sample) WithUsage(u meter.Usage) Sample {
+func (s Sample) WithUsage(u procstat.Usage) Sample {
 	s.LoadCores, s.ServerCores, s.OtherCores, s.Stolen = u.Load, u.Servers, u.Others, u.Stolen
 	s.Written, s.Flushes = u.Written, u.Flushes
 	return s

@@ -7,7 +7,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // A bench runs a suite's measurements and collects the results.
@@ -61,7 +61,7 @@ func (b *bench) measureEach(t harness.T, n int, variants ...variant) {
 func (b *bench) measure(t harness.T, c cluster, m measurement) {
 	t.Helper()
 	defer m.close()
-	sample, _, err := b.window.Measure(meter.New(c.pids()...), m.Load)
+	sample, _, err := b.window.Measure(procstat.New(c.pids()...), m.Load)
 	if err := errors.Join(err, c.checkLeader(t)); err != nil {
 		b.fail(t, m.Key, err)
 		return

@@ -8,7 +8,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // The kinds of backend that the proxies are tested with.
@@ -199,8 +199,8 @@ func (b *bench) measureProxy(t harness.T, r runningProxy, servers []int, w workl
 	load := w.open(t, r, n)
 	defer load.close()
 
-	s, usage, err := b.window.Measure(meter.New(slices.Concat(r.pids, servers)...), load.Load)
-	rss, rssErr := meter.Resident(r.pids...) // must be read while the connections are still open
+	s, usage, err := b.window.Measure(procstat.New(slices.Concat(r.pids, servers)...), load.Load)
+	rss, rssErr := procstat.Resident(r.pids...) // must be read while the connections are still open
 	if err := errors.Join(err, rssErr); err != nil {
 		b.fail(t, load.Key, err)
 		return

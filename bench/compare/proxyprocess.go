@@ -8,7 +8,7 @@ import (
 	"text/template"
 
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // proxyConfig is the data passed to a proxy's config template.
@@ -142,7 +142,7 @@ func (p proxy) start(t harness.T, path string, cfg proxyConfig) runningProxy {
 
 	r := runningProxy{proxy: p, addr: cfg.Listen, pids: []int{process.PID()}}
 	if p.forks {
-		pids, err := meter.WithChildren(process.PID())
+		pids, err := procstat.WithChildren(process.PID())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,9 +11,9 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // defaultKeyCounts is the default for --keys. A run with 10 million keys needs 2 GiB of memory and
@@ -195,10 +195,10 @@ func scaleTargets(sizes []int) (out []benchmark.Target) {
 // write sends writes at a steady rate until done returns true or limit elapses.
 func (s *scaleCluster) write(done func() bool, limit time.Duration) benchmark.Sample {
 	s.T.Helper()
-	var total load.Stats
-	usage, err := meter.New(s.pids()...).Measure(func() {
+	var total loadgen.Stats
+	usage, err := procstat.New(s.pids()...).Measure(func() {
 		// At this rate, a two-core machine still has enough spare CPU to take a snapshot.
-		l := load.Start(s.leader.HTTP, nil, load.Profile{Writers: 32, Rate: 1600})
+		l := loadgen.Start(s.leader.HTTP, nil, loadgen.Profile{Writers: 32, Rate: 1600})
 		harness.Within(limit, done)
 		l.StopClients()
 		total = l.Total()

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
@@ -261,7 +261,7 @@ func plan(o options) ([]failover.Setup, error) {
 // When its leader fails, etcd takes 7 s to report that a write was dropped. Within a second, every
 // client would be blocked on such a write, making the stall appear to last the full 7 s. To avoid
 // this, we give etcd more clients that each send less often.
-func loadProfile(frontend failover.Frontend) load.Profile {
+func loadProfile(frontend failover.Frontend) loadgen.Profile {
 	const etcdInterval = 10 // seconds between each client's requests
 	p := failover.LoadProfile(400, 100)
 	if frontend.IsEtcd {

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/dengine/dengine/test/stats"
@@ -74,7 +74,7 @@ type result struct {
 // measure upgrades a balancer under load.
 func measure(t harness.T, b balancer, upgrades int) result {
 	r := result{name: b.name}
-	keepAlive := load.Start(b.addr, nil, load.Profile{Writers: 16, Readers: 16, Rate: 1000})
+	keepAlive := loadgen.Start(b.addr, nil, loadgen.Profile{Writers: 16, Readers: 16, Rate: 1000})
 	for i := range upgrades {
 		openLoop := startOpenLoop(b.addr)
 		long := openLongRequests(t, b.addr, (i+1)%endlessUploadEvery == 0)

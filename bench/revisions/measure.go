@@ -7,7 +7,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 const (
@@ -172,7 +172,7 @@ func pids(all []*harness.Process) (out []int) {
 
 // measure records one sample for s.
 func (res *results) measure(s stream) {
-	sample, usage, err := window.Measure(meter.New(append(pids(s.Nodes), s.LB.PID())...), s.Run)
+	sample, usage, err := window.Measure(procstat.New(append(pids(s.Nodes), s.LB.PID())...), s.Run)
 	if err != nil {
 		s.T.Fatalf("%s, %s at %s: %v", s.build, s.workload, s.endpoint, err)
 	}
@@ -222,7 +222,7 @@ func (res *results) measureIdleAt(c cluster, endpoint string, servers ...*harnes
 	var before int
 	for n := 0; ; n += batch {
 		if n == baselineConns || n == maxConns {
-			rss, err := meter.Resident(pids(servers)...)
+			rss, err := procstat.Resident(pids(servers)...)
 			if err != nil {
 				c.T.Fatal(err)
 			}

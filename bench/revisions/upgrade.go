@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -31,10 +31,10 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	harness.StartProcess(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, "--hold-timeout", "60s"))
 
 	balancers := map[string]string{before.name: c.Frontend, after.name: ports[0]}
-	loads := make(map[string]*load.Load)
+	loads := make(map[string]*loadgen.Load)
 	for name, addr := range balancers {
 		failover.WaitForFrontend(p, addr, nil)
-		loads[name] = load.Start(addr, nil, failover.LoadProfile(200, 100))
+		loads[name] = loadgen.Start(addr, nil, failover.LoadProfile(200, 100))
 		p.Cleanup(loads[name].StopClients)
 	}
 

@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/test/powerdisk"
 )
 
-// The power fault is tested separately because it requires FUSE. See test/power for cuts at
+// The power fault is tested separately because it requires FUSE. See test/powerloss for cuts at
 // specific file operations.
 func TestRoundWithPowerCutsPasses(t *testing.T) {
 	t.Parallel()

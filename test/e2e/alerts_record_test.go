@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -138,7 +138,7 @@ func (inc incident) record(t *testing.T) string {
 	c.WaitReady()
 
 	if inc.writeRate > 0 {
-		t.Cleanup(load.Start(c.Frontend, nil, load.Profile{Writers: 8, Rate: inc.writeRate}).StopClients)
+		t.Cleanup(loadgen.Start(c.Frontend, nil, loadgen.Profile{Writers: 8, Rate: inc.writeRate}).StopClients)
 	}
 	r := newRecording(t, c)
 	r.waitForScrapes(scrapesBeforeFault)

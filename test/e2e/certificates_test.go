@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/test/harness"
 )

@@ -3,14 +3,14 @@ package e2e
 import (
 	"regexp"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
 
 // A workload sends writes and reads in the background until it is stopped.
 type workload struct {
-	*load.Load
+	*loadgen.Load
 	c *harness.Cluster
 }
 
@@ -20,11 +20,11 @@ const numWriters = 16
 
 // startLoad starts a workload of 250 requests per second.
 func startLoad(c *harness.Cluster, frontend string, readers int) *workload {
-	return startWorkload(c, frontend, load.Profile{Writers: numWriters, Readers: readers, Rate: 250})
+	return startWorkload(c, frontend, loadgen.Profile{Writers: numWriters, Readers: readers, Rate: 250})
 }
 
-func startWorkload(c *harness.Cluster, frontend string, p load.Profile) *workload {
-	w := &workload{load.Start(frontend, c.TLS, p), c}
+func startWorkload(c *harness.Cluster, frontend string, p loadgen.Profile) *workload {
+	w := &workload{loadgen.Start(frontend, c.TLS, p), c}
 	c.T.Cleanup(w.StopClients)
 	return w
 }

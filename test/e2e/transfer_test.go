@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -48,7 +48,7 @@ func TestShutdownCommitsInFlightWritesBeforeTransfer(t *testing.T) {
 		p.InjectFault("slow 50ms")
 	}
 
-	w := startWorkload(c, leader.HTTP, load.Profile{Writers: numWriters}) // unthrottled, to keep writes in flight
+	w := startWorkload(c, leader.HTTP, loadgen.Profile{Writers: numWriters}) // unthrottled, to keep writes in flight
 	w.waitForWrites(100)
 	stopCleanly(t, leader)
 	w.StopClients()

@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"sync"
 
-	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -20,14 +20,14 @@ const (
 	receiptPrefix = "receipt-"
 )
 
-// bank is a load.Service that exercises the routes in test/bank. Writers transfer money between
+// bank is a loadgen.Service that exercises the routes in test/bank. Writers transfer money between
 // random accounts, and readers check that the balances sum to zero.
 type bank struct {
 	mu       sync.Mutex
 	outcomes []noretry.Outcome // indexed by receipt number
 }
 
-// Write implements load.Service.
+// Write implements loadgen.Service.
 func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
 	b.mu.Lock()
 	n := len(b.outcomes)
@@ -46,7 +46,7 @@ func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
 	return resp, err
 }
 
-// Read implements load.Service. It returns an error if the balances do not sum to zero.
+// Read implements loadgen.Service. It returns an error if the balances do not sum to zero.
 func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
 	resp, err := c.Do(http.MethodGet, "/branches/"+accountPrefix, nil)
 	if err != nil || !resp.OK() {
@@ -73,7 +73,7 @@ func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
 
 // check waits for the nodes to converge and verifies that each transfer's receipt matches its
 // reported outcome. The load must be stopped first.
-func (b *bank) check(c *harness.Cluster) (violations []load.Violation) {
+func (b *bank) check(c *harness.Cluster) (violations []loadgen.Violation) {
 	c.T.Helper()
 	c.WaitConverged()
 	receipts := c.Items(c.Leader(), receiptPrefix)
@@ -89,7 +89,7 @@ func (b *bank) check(c *harness.Cluster) (violations []load.Violation) {
 		}
 
 		if writes := receipts[key].Writes; writes < minWrites || writes > maxWrites {
-			violations = append(violations, load.Violation{
+			violations = append(violations, loadgen.Violation{
 				Key: key, Acked: uint64(minWrites), Writes: uint64(writes),
 				Lost: max(minWrites-writes, 0), Duplicated: max(writes-maxWrites, 0),
 			})

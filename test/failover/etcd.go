@@ -12,8 +12,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -190,7 +190,7 @@ type etcdRange struct {
 }
 
 // check implements system.
-func (e *etcd) check(l *load.Load) (violations []load.Violation) {
+func (e *etcd) check(l *loadgen.Load) (violations []loadgen.Violation) {
 	e.t.Helper()
 	for _, p := range e.members {
 		var page struct {
@@ -200,7 +200,7 @@ func (e *etcd) check(l *load.Load) (violations []load.Violation) {
 			}
 		}
 		harness.Eventually(e.t, "the keys of "+p.Name, func() error {
-			allKeys := etcdRange{Key: []byte(load.KeyPrefix), End: []byte(load.KeyPrefix + "\xff")}
+			allKeys := etcdRange{Key: []byte(loadgen.KeyPrefix), End: []byte(loadgen.KeyPrefix + "\xff")}
 			return callEtcd(p, "/v3/kv/range", allKeys, &page)
 		})
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 )
 
 func TestCheckLimitsRecordsExceededLimits(t *testing.T) {
@@ -42,7 +42,7 @@ func TestTableShowsSlowestSyncDuringLongestStall(t *testing.T) {
 	}
 
 	var out strings.Builder
-	if err := WriteTable(&out, []Row{newRow(Setup{}, attempts, load.Stats{}, nil)}); err != nil {
+	if err := WriteTable(&out, []Row{newRow(Setup{}, attempts, loadgen.Stats{}, nil)}); err != nil {
 		t.Fatal(err)
 	}
 

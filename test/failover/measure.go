@@ -16,10 +16,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // The measurement window extends from leadTime before a fault is injected until SettleTime after it
@@ -34,8 +34,8 @@ const (
 
 // LoadProfile returns a load with the given numbers of writes and reads per second. Each client
 // sends one request per second, so stalls shorter than that do not affect the rate.
-func LoadProfile(writes, reads int) load.Profile {
-	return load.Profile{Writers: writes, Readers: reads, Rate: writes + reads}
+func LoadProfile(writes, reads int) loadgen.Profile {
+	return loadgen.Profile{Writers: writes, Readers: reads, Rate: writes + reads}
 }
 
 // Setup describes a measurement.
@@ -43,7 +43,7 @@ type Setup struct {
 	Fault    Fault
 	Frontend Frontend
 	Attempts int
-	Load     load.Profile
+	Load     loadgen.Profile
 	Settle   time.Duration // how long to keep measuring after Heal; use SettleTime for comparable results
 	Root     string        // repository root; only needed for third-party frontends
 
@@ -64,7 +64,7 @@ type attempt struct {
 // against limits is up to the caller.
 func Measure(t harness.T, s Setup) Row {
 	t.Helper()
-	var l *load.Load
+	var l *loadgen.Load
 	// Register this first so that it runs after the processes have exited and doesn't block waiting
 	// for responses.
 	t.Cleanup(func() {
@@ -81,18 +81,18 @@ func Measure(t harness.T, s Setup) Row {
 
 	disk := startDiskProbe(t, tgt.dir)
 	s.Load.Service = tgt.service
-	l = load.Start(tgt.addr, tgt.tls, s.Load)
+	l = loadgen.Start(tgt.addr, tgt.tls, s.Load)
 	WaitForWrites(t, l, max(warmUpWrites, s.Load.Writers)) // readers need every writer's key to exist
 
 	var attempts []attempt
-	cpu := meter.ReadMachineTime()
+	cpu := procstat.ReadMachineTime()
 	for i := range s.Attempts {
 		a := runAttempt(t, l, sys, disk, s.Fault, s.Settle)
 		attempts = append(attempts, a)
 		t.Logf("attempt %d of %d: stall %v (longest fdatasync in it %v), recovery %v", i+1, s.Attempts,
 			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.recovery.Round(time.Millisecond))
 	}
-	stolen := meter.ReadMachineTime().StolenSince(cpu)
+	stolen := procstat.ReadMachineTime().StolenSince(cpu)
 
 	l.StopClients()
 	row := newRow(s, attempts, l.Total(), sys.check(l))
@@ -121,7 +121,7 @@ func WaitForFrontend(t harness.T, addr string, tlsConfig *tls.Config) {
 }
 
 // WaitForWrites waits until n more writes have succeeded.
-func WaitForWrites(t harness.T, l *load.Load, n int) {
+func WaitForWrites(t harness.T, l *loadgen.Load, n int) {
 	t.Helper()
 	from := l.Total().Acked
 	harness.Eventually(t, "writes to succeed", func() error {
@@ -134,12 +134,12 @@ func WaitForWrites(t harness.T, l *load.Load, n int) {
 
 // CheckNodes waits for the running nodes to converge and verifies their data against the responses
 // that l received. It returns at most one violation per key. The load must be stopped first.
-func CheckNodes(l *load.Load, c *harness.Cluster) (violations []load.Violation) {
+func CheckNodes(l *loadgen.Load, c *harness.Cluster) (violations []loadgen.Violation) {
 	c.T.Helper()
 	c.WaitConverged()
 	for _, p := range c.Nodes {
 		if p.Running() {
-			violations = appendViolations(c.T, violations, l, c.Items(p, load.KeyPrefix))
+			violations = appendViolations(c.T, violations, l, c.Items(p, loadgen.KeyPrefix))
 		}
 	}
 	return violations
@@ -147,7 +147,7 @@ func CheckNodes(l *load.Load, c *harness.Cluster) (violations []load.Violation) 
 
 // appendViolations verifies one member's items against the responses that l received. It appends
 // any new violations, skipping keys that are already listed.
-func appendViolations(t harness.T, violations []load.Violation, l *load.Load, items map[string]harness.Item) []load.Violation {
+func appendViolations(t harness.T, violations []loadgen.Violation, l *loadgen.Load, items map[string]harness.Item) []loadgen.Violation {
 	t.Helper()
 	found, err := l.Check(func(key string) (string, uint64, error) { return items[key].Value, uint64(items[key].Writes), nil })
 	if err != nil {
@@ -155,7 +155,7 @@ func appendViolations(t harness.T, violations []load.Violation, l *load.Load, it
 	}
 
 	for _, v := range found {
-		if !slices.ContainsFunc(violations, func(f load.Violation) bool { return f.Key == v.Key }) {
+		if !slices.ContainsFunc(violations, func(f loadgen.Violation) bool { return f.Key == v.Key }) {
 			violations = append(violations, v)
 		}
 	}
@@ -163,7 +163,7 @@ func appendViolations(t harness.T, violations []load.Violation, l *load.Load, it
 }
 
 // runAttempt injects and heals the fault once.
-func runAttempt(t harness.T, l *load.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
+func runAttempt(t harness.T, l *loadgen.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
 	inject, heal := sys.prepare(f)
 	l.Sample() // start a new measurement window
 	time.Sleep(leadTime)

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // An Overload describes a test that runs healthy clusters on an overloaded machine.
@@ -59,7 +59,7 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 	results := []OverloadResult{{Cluster: "idle"}, {Cluster: fmt.Sprintf("%d writes/s", o.WriteRate)}}
 
 	if o.IdleDuration > 0 {
-		usage, err := meter.New(idle.Leader().PID()).Measure(func() { time.Sleep(o.IdleDuration) })
+		usage, err := procstat.New(idle.Leader().PID()).Measure(func() { time.Sleep(o.IdleDuration) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 		t.Logf("the idle leader uses %.1f %% of a processor", 100*usage.Servers)
 	}
 
-	l := load.Start(active.Frontend, nil, LoadProfile(o.WriteRate, 10))
+	l := loadgen.Start(active.Frontend, nil, LoadProfile(o.WriteRate, 10))
 	t.Cleanup(l.StopClients)
 	WaitForWrites(t, l, warmUpWrites)
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/stats"
 )
 
@@ -50,7 +50,7 @@ func Unmeasured(s Setup, problem string) Row {
 	return Row{Name: s.Fault.Name, Fault: s.Fault.Description, Frontend: s.Frontend.Description, Problem: problem}
 }
 
-func newRow(s Setup, attempts []attempt, total load.Stats, violations []load.Violation) Row {
+func newRow(s Setup, attempts []attempt, total loadgen.Stats, violations []loadgen.Violation) Row {
 	failed := total.Writes - total.Acked
 	r := Row{
 		Name: s.Fault.Name, Fault: s.Fault.Description, Frontend: s.Frontend.Description, Attempts: len(attempts),

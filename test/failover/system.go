@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -18,15 +18,15 @@ type system interface {
 
 	// check verifies each member's data against the responses that the load received. The load must
 	// be stopped first.
-	check(*load.Load) []load.Violation
+	check(*loadgen.Load) []loadgen.Violation
 }
 
 // A target describes where and how to send load to a system.
 type target struct {
-	addr    string       // address that clients connect to
-	tls     *tls.Config  // nil if TLS is disabled
-	service load.Service // if nil, the load uses /kv
-	dir     string       // a directory on the same disk as the members' data
+	addr    string          // address that clients connect to
+	tls     *tls.Config     // nil if TLS is disabled
+	service loadgen.Service // if nil, the load uses /kv
+	dir     string          // a directory on the same disk as the members' data
 }
 
 // startSystem starts the cluster and frontend described by s.
@@ -102,7 +102,7 @@ func (d *dengine) demoteEntryNode() {
 }
 
 // check implements system.
-func (d *dengine) check(l *load.Load) []load.Violation {
+func (d *dengine) check(l *loadgen.Load) []loadgen.Violation {
 	if d.bank != nil {
 		return d.bank.check(d.cluster)
 	}

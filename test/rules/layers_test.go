@@ -11,13 +11,13 @@ import (
 // ones, and can break only the later ones.
 var layers = map[string][]string{
 	"node": {
-		"clock", "syncs", "input", "memlimit", "procgroup", "kv", "consensus/internal/membership", "disk",
+		"clock", "syncs", "validate", "memlimit", "procgroup", "kv", "consensus/internal/membership", "disk",
 		"consensus/internal/outcome", "consensus/internal/hclogzap", // everything up to here is a leaf package
 		"kvjson", "disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
-		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/replica",
+		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/raftstate",
 		"consensus/internal/transport", "consensus/internal/peer",
 		"consensus/internal/batch", "consensus/internal/readindex", "consensus/internal/election", "consensus/internal/role",
-		"consensus/internal/roster", "consensus/internal/forward", "consensus",
+		"consensus/internal/reconfig", "consensus/internal/forward", "consensus",
 		"txn", "tasks", "engine", "httpapi", "routes", "server",
 		"consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
 	},

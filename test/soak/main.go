@@ -23,7 +23,7 @@ import (
 	"github.com/dengine/dengine/client"
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 const (
@@ -138,13 +138,13 @@ func runRound(c *harness.Cluster, w *writers, duration time.Duration) (nodePeak,
 	watchUntil := func(deadline time.Time) {
 		for ; time.Now().Before(deadline) && !w.finished(); time.Sleep(250 * time.Millisecond) {
 			for _, p := range c.Nodes {
-				bytes, err := meter.Resident(p.PID())
+				bytes, err := procstat.Resident(p.PID())
 				if err != nil {
 					c.T.Fatalf("%s exited unexpectedly: %v", p.Name, err)
 				}
 				nodePeak = max(nodePeak, bytes)
 			}
-			bytes, _ := meter.Resident(w.pids()...) // writers that have exited report their own errors
+			bytes, _ := procstat.Resident(w.pids()...) // writers that have exited report their own errors
 			clientPeak = max(clientPeak, bytes)
 		}
 	}

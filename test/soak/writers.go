@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/dengine/dengine/client"
-	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/procstat"
 )
 
 // writers is a group of clients that increment the counter until they are stopped or one of them
@@ -95,7 +95,7 @@ func startPython(_ *client.Client, urls string) (*writers, error) {
 
 	w := &writers{count: count, cancel: func() { stdin.Close() }, done: make(chan struct{})}
 	w.pids = func() []int {
-		pids, _ := meter.WithChildren(cmd.Process.Pid) // fails only if the process has exited
+		pids, _ := procstat.WithChildren(cmd.Process.Pid) // fails only if the process has exited
 		return pids
 	}
 

@@ -5,17 +5,17 @@ import (
 	"io"
 	"strings"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 )
 
 // A DemoColumn holds the demo's results for one balancer.
 type DemoColumn struct {
 	Title string
-	load.Stats
+	loadgen.Stats
 }
 
 // WriteFaultResult summarises how a single fault affected the clients.
-func WriteFaultResult(w io.Writer, stats load.Stats) error {
+func WriteFaultResult(w io.Writer, stats loadgen.Stats) error {
 	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n",
 		stats.Requests, formatFailures(stats.Errors), FormatDuration(stats.Slowest.Latency))
 	return err

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/fatih/color"
 )
 
@@ -19,7 +19,7 @@ const LoadHeader = "TIME      REQUESTS  ERRORS       P50       P99       MAX    
 const maxReasons = 3
 
 // WriteLoad writes the client statistics for one second, followed by any changes in the cluster.
-func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Stats, changes []string) error {
+func (t Text) WriteLoad(w io.Writer, now time.Time, stats loadgen.Stats, changes []string) error {
 	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), stats.Requests, stats.Errors,
 		FormatDuration(stats.P50), FormatDuration(stats.P99), FormatDuration(stats.Slowest.Latency), FormatDuration(stats.Stall))
 	if stats.Errors > 0 {
@@ -41,7 +41,7 @@ func (t Text) WriteLoad(w io.Writer, now time.Time, stats load.Stats, changes []
 	return err
 }
 
-func formatResult(r load.Request) string {
+func formatResult(r loadgen.Request) string {
 	out := "succeeded"
 	if r.Failure != "" {
 		out = "failed: " + r.Failure
@@ -52,7 +52,7 @@ func formatResult(r load.Request) string {
 	return out
 }
 
-func writeReasons(b *bytes.Buffer, stats load.Stats) {
+func writeReasons(b *bytes.Buffer, stats loadgen.Stats) {
 	reasons := stats.CommonReasons()
 	for _, reason := range reasons[:min(len(reasons), maxReasons)] {
 		fmt.Fprintf(b, "          %d × %s\n", stats.Reasons[reason], reason)
@@ -60,7 +60,7 @@ func writeReasons(b *bytes.Buffer, stats load.Stats) {
 }
 
 // WriteLoadTotal writes the summary at the end of a load test.
-func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats load.Stats) error {
+func (t Text) WriteLoadTotal(w io.Writer, elapsed time.Duration, stats loadgen.Stats) error {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", stats.Requests, FormatDuration(elapsed), formatFailures(stats.Errors))
 	writeReasons(&b, stats)
@@ -121,7 +121,7 @@ type loadWrites struct {
 
 // EncodeLoad writes load statistics as a line of JSON. elapsed is zero for the per-second records
 // and positive for the final summary.
-func EncodeLoad(w io.Writer, now time.Time, elapsed time.Duration, stats load.Stats, changes []string) error {
+func EncodeLoad(w io.Writer, now time.Time, elapsed time.Duration, stats loadgen.Stats, changes []string) error {
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	line := loadLine{
 		Time:     now,

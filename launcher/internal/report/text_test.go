@@ -8,7 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/test/golden"
 )
@@ -170,13 +170,13 @@ func TestWriteEvent(t *testing.T) {
 // This covers the load command's output before, during and after a failover.
 func TestLoadOutputMatchesGoldenFiles(t *testing.T) {
 	t.Parallel()
-	steady := load.Stats{Requests: 1000, P50: 900e3, P99: 2100e3, Slowest: load.Request{Kind: "read", Latency: 5e6}, Stall: 6e6}
-	failover := load.Stats{
-		Requests: 990, P50: 900e3, P99: 38e6, Slowest: load.Request{Kind: "write", Latency: 41e6, ID: "9f3ac04bd2e1f00a"}, Stall: 40e6,
+	steady := loadgen.Stats{Requests: 1000, P50: 900e3, P99: 2100e3, Slowest: loadgen.Request{Kind: "read", Latency: 5e6}, Stall: 6e6}
+	failover := loadgen.Stats{
+		Requests: 990, P50: 900e3, P99: 38e6, Slowest: loadgen.Request{Kind: "write", Latency: 41e6, ID: "9f3ac04bd2e1f00a"}, Stall: 40e6,
 	}
-	outage := load.Stats{
+	outage := loadgen.Stats{
 		Requests: 12, Errors: 5, Reasons: map[string]int{"write: 503 no_leader not-applied": 4, "read: 503 no_leader": 1},
-		P50: 900e3, P99: 10e9, Slowest: load.Request{Kind: "write", Latency: 10e9, Failure: "503 no_leader not-applied"}, Stall: 1e9,
+		P50: 900e3, P99: 10e9, Slowest: loadgen.Request{Kind: "write", Latency: 10e9, Failure: "503 no_leader not-applied"}, Stall: 1e9,
 	}
 
 	before, after := healthyStatus(), healthyStatus()
@@ -186,9 +186,9 @@ func TestLoadOutputMatchesGoldenFiles(t *testing.T) {
 
 	total, inconsistent := failover, outage
 	total.Writes, total.Acked, inconsistent.Writes, inconsistent.Acked, inconsistent.Lost = 500, 500, 12, 7, 2
-	path := load.Stats{
+	path := loadgen.Stats{
 		Requests: 100, Errors: 1, Reasons: map[string]int{"GET: status 200": 99, "GET: status 503": 1},
-		P50: 900e3, P99: 2100e3, Slowest: load.Request{Kind: "GET", Latency: 5e6}, Stall: 6e6,
+		P50: 900e3, P99: 2100e3, Slowest: loadgen.Request{Kind: "GET", Latency: 5e6}, Stall: 6e6,
 	}
 
 	var b, raw bytes.Buffer

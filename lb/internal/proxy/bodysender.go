@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
-	"github.com/dengine/dengine/lb/internal/message"
+	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/valyala/fasthttp"
 )
@@ -17,7 +17,7 @@ import (
 // Large request bodies are therefore sent from a separate goroutine while the exchange reads the
 // response.
 
-type copyBuffer [message.MaxSmallResponse]byte
+type copyBuffer [httpmsg.MaxSmallResponse]byte
 
 var copyBufferPool = sync.Pool{New: func() any { return new(copyBuffer) }}
 

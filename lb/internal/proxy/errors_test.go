@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 )
 
 // A timeout error should say which timeout expired and which setting controls it.
@@ -25,7 +25,7 @@ func TestTimeoutErrorMessage(t *testing.T) {
 		"5s (half of the remaining --hold-timeout)":      {attempt: early, settings: &Settings{BackendTimeout: 300 * s}},
 	} {
 		x.attempt.err = os.ErrDeadlineExceeded
-		got := x.attemptProblem(policy.Attempt{Kind: policy.TimedOut}).Message
+		got := x.attemptProblem(retry.Attempt{Kind: retry.TimedOut}).Message
 		if !strings.Contains(got, "within "+want) {
 			t.Errorf("message = %q, want the text %q", got, want)
 		}

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/pool"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/valyala/fasthttp"
 )
 
@@ -24,17 +24,17 @@ import (
 //   - If the backend hangs or a dial times out, reads are steered away from it.
 //
 // It also fills in some fields of result; see reportResponse.
-func (x *exchange) reportAttempt(result *policy.Attempt) {
+func (x *exchange) reportAttempt(result *retry.Attempt) {
 	registry := x.proxy.Registry
 	backend := x.attempt.backend
 	err := x.attempt.err
 
 	if x.isAppRequest {
-		backend.Outlier.RecordResult(result.Kind != policy.Responded || result.Status >= fasthttp.StatusBadRequest)
+		backend.Outlier.RecordResult(result.Kind != retry.Responded || result.Status >= fasthttp.StatusBadRequest)
 	}
 
 	switch result.Kind {
-	case policy.Unreachable:
+	case retry.Unreachable:
 		x.record.Held += time.Since(x.attempt.start) // waiting for a connection counts as hold time
 		switch {
 		case isAnyOf(err, pool.ErrBusy, errLongRunningLimit, pool.ErrClosed, pool.ErrNewLeader):
@@ -50,7 +50,7 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 				backend.Outlier.MarkHung(x.attempt.responses)
 			}
 		}
-	case policy.Broken, policy.TimedOut:
+	case retry.Broken, retry.TimedOut:
 		if isAnyOf(err, errCannotServe, errStranded, errDraining) { // the registry already knows the cause
 			return
 		}
@@ -59,14 +59,14 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 		if errors.Is(err, errBackendHung) {
 			backend.Outlier.MarkHung(x.attempt.responses)
 		}
-	case policy.Responded:
+	case retry.Responded:
 		x.reportResponse(result)
 	}
 }
 
 // reportResponse is the part of reportAttempt that handles responses. It also sets the fields of
 // result that depend on the error code in the body.
-func (x *exchange) reportResponse(result *policy.Attempt) {
+func (x *exchange) reportResponse(result *retry.Attempt) {
 	registry := x.proxy.Registry
 	backend := x.attempt.backend
 
@@ -117,7 +117,7 @@ var errNotLeader = errors.New("it rejected a write because it is not currently t
 
 // checkSessionExpired handles a 409 response if it says that the cluster no longer has our session,
 // in which case this attempt was not executed.
-func (x *exchange) checkSessionExpired(result *policy.Attempt) {
+func (x *exchange) checkSessionExpired(result *retry.Attempt) {
 	if protocol.ParseProblem(x.attempt.body).Code != protocol.CodeSessionUnknown {
 		return
 	}

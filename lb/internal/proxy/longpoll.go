@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 )
 
 // A long poll is a node API read that blocks until something changes. It always uses a dedicated
@@ -21,9 +21,9 @@ const pollCheckInterval = 400 * time.Millisecond
 var errDraining = errors.New("the balancer is draining")
 
 // parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
-func parsePollWait(api policy.API, target []byte) time.Duration {
+func parsePollWait(api retry.API, target []byte) time.Duration {
 	_, query, _ := bytes.Cut(target, []byte("?"))
-	isRead := api == policy.APIKey || api == policy.APIScan
+	isRead := api == retry.APIKey || api == retry.APIScan
 	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
 		return 0
 	}

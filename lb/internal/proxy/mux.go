@@ -6,9 +6,9 @@ import (
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/message"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/pool"
+	"github.com/dengine/dengine/lb/internal/retry"
 )
 
 // A mux multiplexes concurrent requests over a single connection to a node. If it closes, every
@@ -25,10 +25,10 @@ func (x *exchange) chooseMux() *pool.Mux {
 	// Held requests qualify regardless of load, because they reach a new leader in a burst, before
 	// we have any connections to it.
 	worthwhile := backend.InFlight.Load() >= int64(x.settings.MuxThreshold) || x.holding.holds > 0
-	smallWrite := x.hasSeq() && len(x.client.Body) <= message.MaxSmallRequest
+	smallWrite := x.hasSeq() && len(x.client.Body) <= httpmsg.MaxSmallRequest
 
 	switch {
-	case !worthwhile, x.isRoute, x.pollWait > 0, x.api == policy.APIBatch:
+	case !worthwhile, x.isRoute, x.pollWait > 0, x.api == retry.APIBatch:
 		return nil
 	case x.isKeyRead() && x.client.Head.Length == http1.Unframed && !x.isUpgrade():
 		return &backend.Pool.ReadMux
@@ -41,7 +41,7 @@ func (x *exchange) chooseMux() *pool.Mux {
 // sendMuxed tries to send the request on a mux. usedMux is false if no mux was available, the node
 // declined the request, or a read failed. None of these executes a write, and the caller must
 // continue the attempt on a dedicated connection.
-func (x *exchange) sendMuxed() (result policy.Attempt, usedMux bool) {
+func (x *exchange) sendMuxed() (result retry.Attempt, usedMux bool) {
 	chosen := x.chooseMux()
 	if chosen == nil {
 		return result, false

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
 )
 
@@ -23,7 +23,7 @@ func TestPickBackendForWrite(t *testing.T) {
 		v := &routing.View{Nodes: []routing.Node{leader}}
 		x := exchange{settings: new(Settings)}
 		if tt.canUseSeq {
-			x.api = policy.APIWrite
+			x.api = retry.APIWrite
 		}
 		x.dedup.inDoubt = tt.inDoubt
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/message"
+	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/valyala/fasthttp"
 )
 
@@ -24,7 +24,7 @@ func (x *exchange) forwardResponse() (streamed bool) {
 	response := &x.buffers.response
 	x.record.Status = response.Status
 	x.record.Operations = response.Operations
-	response.CopyTo(&x.client.Response.Header, message.Overrides{
+	response.CopyTo(&x.client.Response.Header, httpmsg.Overrides{
 		HasSequence: x.hasSeq(),
 		InDoubt:     x.dedup.inDoubt,
 		ID:          x.buffers.request.ID,
@@ -123,7 +123,7 @@ func (x *exchange) copyBody(w io.Writer) error {
 	case readErr == io.EOF:
 		return nil
 	case readErr == http1.ErrBadChunks:
-		return fmt.Errorf("%w: chunk", message.ErrBadResponse)
+		return fmt.Errorf("%w: chunk", httpmsg.ErrBadResponse)
 	}
 	return readErr
 }

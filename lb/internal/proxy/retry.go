@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/dengine/dengine/lb/internal/traffic"
 )
@@ -63,7 +63,7 @@ func (x *exchange) tryBackends() bool {
 		}
 
 		verdict := x.decide(result)
-		if verdict == policy.Forward {
+		if verdict == retry.Forward {
 			return true
 		}
 
@@ -72,7 +72,7 @@ func (x *exchange) tryBackends() bool {
 
 		// Don't retry a write after the client has disconnected, or it could overwrite the client's
 		// next write. For delayed retries, hold does this check.
-		retryNow := verdict == policy.RetrySame || verdict == policy.RetryOther
+		retryNow := verdict == retry.RetrySame || verdict == retry.RetryOther
 		if !x.isRead && retryNow && x.checkClient() == waitClientGone {
 			x.failWait(waitClientGone)
 			return false
@@ -80,16 +80,16 @@ func (x *exchange) tryBackends() bool {
 
 		// RetrySame and RetryOther are safe for writes: one that was sent but never answered can
 		// only yield Replay or Fail.
-		needsNewConn = verdict == policy.RetrySame
+		needsNewConn = verdict == retry.RetrySame
 		switch verdict { // RetrySame needs no case because the backend is unchanged
-		case policy.RetryOther:
+		case retry.RetryOther:
 			backend = x.pickAlternative()
-		case policy.Hold:
+		case retry.Hold:
 			x.releaseSeq() // not executed, so free the slot for other writes while we wait
 			backend = nil
-		case policy.Replay: // keep the sequence number so that the next leader can deduplicate
+		case retry.Replay: // keep the sequence number so that the next leader can deduplicate
 			backend = nil
-		case policy.Fail:
+		case retry.Fail:
 			x.failAttempt(result)
 			return false
 		}
@@ -99,9 +99,9 @@ func (x *exchange) tryBackends() bool {
 
 // decide returns what to do after an attempt. It also updates the state that later attempts depend
 // on: whether the request has been sent, whether the write is in doubt, and the hold deadline.
-func (x *exchange) decide(result policy.Attempt) policy.Verdict {
+func (x *exchange) decide(result retry.Attempt) retry.Verdict {
 	lostTwice := x.recordLoss(result)
-	situation := policy.Situation{
+	situation := retry.Situation{
 		Class:         x.record.Class,
 		Attempt:       result,
 		CanResend:     x.upload == nil || !result.Sent,
@@ -119,7 +119,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 		x.proxy.Traffic.UnansweredWrites.Add(1)
 	}
 
-	leaderLost := x.dedup.inDoubt && result.Uncertain() && situation.HasSeq && result.Kind != policy.TimedOut
+	leaderLost := x.dedup.inDoubt && result.Uncertain() && situation.HasSeq && result.Kind != retry.TimedOut
 	if leaderLost && !x.holding.extended {
 		// Restart the hold timeout, since the wait for a new leader only starts now. Do this at
 		// most once, or a backend that drops every response could keep the write alive forever. A
@@ -130,7 +130,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	}
 
 	if result.Succeeded() { // fast path: avoid reading the clock and picking an alternative
-		return policy.Forward
+		return retry.Forward
 	}
 
 	deadline := x.holding.holdDeadline
@@ -139,7 +139,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	}
 	situation.HasAlternative = x.pickAlternative() != nil
 	situation.HasTime = time.Now().Before(deadline)
-	return policy.Decide(situation)
+	return retry.Decide(situation)
 }
 
 // A loss identifies a node on which a request was lost, meaning that the connection broke after the
@@ -153,8 +153,8 @@ type loss struct {
 // request has now been lost on a second node, in which case its handler may be crashing them. We
 // count nodes rather than attempts because a dying node can lose the same request on several
 // connections.
-func (x *exchange) recordLoss(result policy.Attempt) bool {
-	if !x.isRoute || !result.Sent || result.Kind != policy.Broken {
+func (x *exchange) recordLoss(result retry.Attempt) bool {
+	if !x.isRoute || !result.Sent || result.Kind != retry.Broken {
 		return false
 	}
 	latest := loss{x.attempt.backend, x.dedup.term}
@@ -166,14 +166,14 @@ func (x *exchange) recordLoss(result policy.Attempt) bool {
 const maxLoggedAttempts = 8
 
 // recordFailedAttempt adds the attempt and the reason it failed to the access log entry.
-func (x *exchange) recordFailedAttempt(result policy.Attempt) {
+func (x *exchange) recordFailedAttempt(result retry.Attempt) {
 	if len(x.record.Tries) == maxLoggedAttempts {
 		return
 	}
 
 	code := protocol.ParseProblem(x.attempt.body).Code
 	cause := strings.TrimSpace(fmt.Sprintf("it returned %d %s", result.Status, code))
-	if result.Kind != policy.Responded {
+	if result.Kind != retry.Responded {
 		cause = x.attemptProblem(result).Message
 	}
 	x.record.Tries = append(x.record.Tries, traffic.FailedAttempt{

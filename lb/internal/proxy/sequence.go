@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/session"
 )
 
@@ -39,8 +39,8 @@ func (x *exchange) canUseSeq() bool {
 
 // seqDeclined reports whether a route rejected the write because it cannot deduplicate. Nodes
 // signal this with the same status that they use for a request that does not fit on a mux.
-func (x *exchange) seqDeclined(result policy.Attempt) bool {
-	rejected := result.Kind == policy.Responded && result.Status == protocol.StatusDeclined && !result.Decided
+func (x *exchange) seqDeclined(result retry.Attempt) bool {
+	rejected := result.Kind == retry.Responded && result.Status == protocol.StatusDeclined && !result.Decided
 	return x.isRoute && x.hasSeq() && rejected
 }
 

@@ -4,14 +4,14 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 )
 
 // Settings configures how requests are handled. A request keeps the Settings it started with. See
 // lb.Config for the user-configurable fields.
 type Settings struct {
 	Limits    httpserver.Limits
-	ReadPaths policy.ReadPaths
+	ReadPaths retry.ReadPaths
 
 	// MuxThreshold is the number of in-flight requests to a node at which the balancer starts using
 	// that node's muxes. A lone request is faster on a dedicated connection. If zero, muxes are

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/message"
+	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/valyala/fasthttp"
 )
@@ -45,7 +45,7 @@ func (r *Registry) RequestLeader(
 		request.Set(fasthttp.HeaderAuthorization, proof)
 	}
 
-	var header message.Response
+	var header httpmsg.Response
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer func() {
 		open := stop()
@@ -55,9 +55,9 @@ func (r *Registry) RequestLeader(
 	if err := conn.RoundTrip(request, &header, deadline); err != nil {
 		return resp, err
 	}
-	if header.Length < 0 || header.Length > message.MaxSmallResponse {
+	if header.Length < 0 || header.Length > httpmsg.MaxSmallResponse {
 		return resp, fmt.Errorf("%w: its length is unknown or exceeds %d bytes",
-			message.ErrBadResponse, message.MaxSmallResponse)
+			httpmsg.ErrBadResponse, httpmsg.MaxSmallResponse)
 	}
 
 	resp = Response{Status: header.Status, Body: make([]byte, header.Length)}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -19,7 +19,7 @@ import (
 const StatusClientGone = 499
 
 // Traffic collects request metrics and logs failures. Its two-element arrays are indexed by
-// policy.Class.
+// retry.Class.
 type Traffic struct {
 	log    *zap.Logger
 	Access *AccessLog
@@ -30,7 +30,7 @@ type Traffic struct {
 	Duration    [2]prometheus.Histogram
 	maxDuration [2]atomic.Int64 // in nanoseconds; reset by Slowest
 	slowest     [2]atomic.Pointer[Record]
-	Retries     [policy.Fail]atomic.Uint64 // indexed by verdict
+	Retries     [retry.Fail]atomic.Uint64 // indexed by verdict
 
 	UnknownOutcomes  atomic.Uint64 // writes reported to the client as having an unknown outcome
 	UnansweredWrites atomic.Uint64 // writes that were ever in doubt, even if a replay resolved them
@@ -45,7 +45,7 @@ func New(log *zap.Logger) *Traffic {
 		t.Duration[c] = prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:        "dengine_lb_request_duration_seconds",
 			Help:        "Time from receiving the request headers to the end of the response, including time spent waiting for a backend.",
-			ConstLabels: prometheus.Labels{"class": policy.Class(c).String()},
+			ConstLabels: prometheus.Labels{"class": retry.Class(c).String()},
 			Buckets:     prometheus.ExponentialBuckets(0.0001, 2.5, 14),
 		})
 	}
@@ -54,7 +54,7 @@ func New(log *zap.Logger) *Traffic {
 
 // A Record describes one request for the metrics and access log.
 type Record struct {
-	Class      policy.Class
+	Class      retry.Class
 	Status     int
 	Bytes      int64 // size of the response body
 	Start      time.Time
@@ -137,7 +137,7 @@ func (t *Traffic) recordIfSlowest(r *Record) {
 
 // Slowest returns the duration of the slowest request in class c since the previous call. It also
 // returns the request's Record, or nil if it took less than slowThreshold.
-func (t *Traffic) Slowest(c policy.Class) (time.Duration, *Record) {
+func (t *Traffic) Slowest(c retry.Class) (time.Duration, *Record) {
 	maxDuration := t.maxDuration[c].Swap(0)
 	return time.Duration(maxDuration), t.slowest[c].Swap(nil)
 }

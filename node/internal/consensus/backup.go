@@ -7,7 +7,7 @@ import (
 	"io"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
-	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
@@ -92,7 +92,7 @@ func (g *Group) applyWholeLog(c *components) (*kv.View, error) {
 // set, the new cluster is unrelated to the original. All errors have the ChangeCode not_restored.
 func (g *Group) Restore(asCopy bool) error {
 	if err := g.joiner.Restore(asCopy); err != nil {
-		return fmt.Errorf("%w: %w", roster.ErrNotRestored, err)
+		return fmt.Errorf("%w: %w", reconfig.ErrNotRestored, err)
 	}
 	return nil
 }

@@ -5,10 +5,10 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/forward"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/readindex"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
-	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/hashicorp/raft"
@@ -20,7 +20,7 @@ import (
 type components struct {
 	// Raft itself.
 	raft      *raft.Raft
-	replica   *replica.Replica     // the other components' view of raft and the state machine
+	replica   *raftstate.Replica   // the other components' view of raft and the state machine
 	store     *storage.Store       // stores the log and snapshots
 	transport *transport.Transport // sends and receives Raft messages
 
@@ -30,8 +30,8 @@ type components struct {
 	reads     *readindex.Reader  // determines the log index that a read must wait for
 
 	// Leadership and membership.
-	elections    *election.Elections  // handles failovers and leadership transfers
-	reconfigurer *roster.Reconfigurer // adds, promotes and removes members
+	elections    *election.Elections    // handles failovers and leadership transfers
+	reconfigurer *reconfig.Reconfigurer // adds, promotes and removes members
 
 	// Callbacks for Group.port and Group.role, which are created before Raft starts.
 	// Set by wireCallbacks.
@@ -78,7 +78,7 @@ func (g *Group) createComponents(c *components) {
 	c.proposer = batch.New(c.raft, batch.Config{
 		MustHoldWrites: c.store.MustHoldWrites,
 		CheckFormat: func(format uint64) error {
-			// We can't use a method value here because c.roster is still nil.
+			// We can't use a method value here because c.reconfigurer is still nil.
 			return c.reconfigurer.CheckFormat(format)
 		},
 		MaxBytes: g.cfg.MaxEntryBytes,
@@ -125,7 +125,7 @@ func (g *Group) createComponents(c *components) {
 	})
 
 	// This comes last because membership changes need both the proposer and elections.
-	c.reconfigurer = roster.New(roster.Config{
+	c.reconfigurer = reconfig.New(reconfig.Config{
 		Replica:          c.replica,
 		Timeouts:         timeouts,
 		Joiner:           g.joiner,

@@ -3,7 +3,7 @@ package consensus
 import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
-	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 )
 
@@ -58,4 +58,4 @@ var (
 )
 
 // ErrHasData means that Restore was called on a node that is not empty.
-var ErrHasData = roster.ErrHasData
+var ErrHasData = reconfig.ErrHasData

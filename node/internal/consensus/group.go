@@ -12,13 +12,13 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
-	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/syncs"
+	"github.com/dengine/dengine/node/internal/validate"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -40,7 +40,7 @@ type Group struct {
 	fsm          *fsm.FSM                // replicated state machine
 	port         *peer.Port              // Raft port and connections to other nodes
 	peerProgress *transport.PeerProgress // tracks when we last heard from each peer
-	joiner       *roster.Joiner          // bootstraps or joins a cluster
+	joiner       *reconfig.Joiner        // bootstraps or joins a cluster
 	role         *role.Reporter          // reports the node's role and readiness
 
 	// running holds Raft and the components that depend on it. It is nil until Raft starts and
@@ -122,7 +122,7 @@ func (g *Group) openPort() error {
 	}
 
 	self, _ := g.cfg.Member(g.cfg.ID)
-	input.WarnIfUnreachable(g.log, "raft-listen", g.cfg.RaftListen, self.Raft)
+	validate.WarnIfUnreachable(g.log, "raft-listen", g.cfg.RaftListen, self.Raft)
 
 	initialMembers := attributes(g.cfg.InitialCluster)
 	reported := initialMembers // reported as the members until Raft starts
@@ -145,7 +145,7 @@ func (g *Group) openPort() error {
 		Log:              g.log,
 	})
 
-	joinerCfg := roster.JoinerConfig{
+	joinerCfg := reconfig.JoinerConfig{
 		Dir:           g.dir,
 		Local:         membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
 		Incarnation:   incarnation,
@@ -156,9 +156,9 @@ func (g *Group) openPort() error {
 		SetWaitReason: g.role.SetWaitReason,
 		Logger:        g.log,
 		MayBootstrap:  g.cfg.InitialClusterState != StateExisting,
-		Reconfigurer:  lateBound(g, func(c *components) *roster.Reconfigurer { return c.reconfigurer }),
+		Reconfigurer:  lateBound(g, func(c *components) *reconfig.Reconfigurer { return c.reconfigurer }),
 	}
-	g.joiner, err = roster.NewJoiner(joinerCfg, peer.Config{
+	g.joiner, err = reconfig.NewJoiner(joinerCfg, peer.Config{
 		Network:      g.cfg.Network,
 		Certs:        g.security.Certs,
 		TLS:          g.security.TLS,

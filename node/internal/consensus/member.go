@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
-	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
+	"github.com/dengine/dengine/node/internal/validate"
 	"github.com/hashicorp/raft"
 )
 
@@ -47,10 +47,10 @@ func (g *Group) Members() healthcheck.Membership {
 // The error wraps ErrNotLeader if ctx is done before a leader is found, or ErrOutcomeUnknown if the
 // change may still take effect. Use ChangeCode to distinguish between errors.
 func (g *Group) AddMember(ctx context.Context, name string) error {
-	if err := input.Name(name); err != nil {
+	if err := validate.Name(name); err != nil {
 		return err
 	}
-	return g.changeMembers(ctx, roster.Change{Add: name})
+	return g.changeMembers(ctx, reconfig.Change{Add: name})
 }
 
 // RemoveMember removes a member and waits for the change to commit. If the member is the leader, it
@@ -60,10 +60,10 @@ func (g *Group) AddMember(ctx context.Context, name string) error {
 // In addition to the errors that AddMember returns, it can fail with the ChangeCode not_a_member,
 // last_voter or no_majority.
 func (g *Group) RemoveMember(ctx context.Context, name string) error {
-	if err := input.Name(name); err != nil {
+	if err := validate.Name(name); err != nil {
 		return err
 	}
-	return g.changeMembers(ctx, roster.Change{Remove: name})
+	return g.changeMembers(ctx, reconfig.Change{Remove: name})
 }
 
 // TransferLeadership transfers leadership to the named member, or to the voter with the longest log
@@ -73,15 +73,15 @@ func (g *Group) RemoveMember(ctx context.Context, name string) error {
 // the member is a learner, is down or unresponsive, is missing log entries, or cannot connect to a
 // majority.
 func (g *Group) TransferLeadership(ctx context.Context, name string) error {
-	return g.changeMembers(ctx, roster.Change{TransferTo: name})
+	return g.changeMembers(ctx, reconfig.Change{TransferTo: name})
 }
 
 // ChangeCode returns the machine-readable code for a membership change error, such as
 // "not_a_member". It returns "internal" if the error has no code.
-func ChangeCode(err error) string { return roster.ChangeCode(err) }
+func ChangeCode(err error) string { return reconfig.ChangeCode(err) }
 
-func (g *Group) changeMembers(ctx context.Context, change roster.Change) error {
-	if err := input.Context(ctx); err != nil {
+func (g *Group) changeMembers(ctx context.Context, change reconfig.Change) error {
+	if err := validate.Context(ctx); err != nil {
 		return err
 	}
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/hclogzap"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/storage"
@@ -151,7 +151,7 @@ func (g *Group) startRaftOnStore(c *components, cfg *raft.Config, initialMembers
 		return errors.Join(err, c.transport.Close())
 	}
 
-	c.replica = &replica.Replica{Raft: c.raft, FSM: g.fsm, Self: cfg.LocalID}
+	c.replica = &raftstate.Replica{Raft: c.raft, FSM: g.fsm, Self: cfg.LocalID}
 	g.createComponents(c)
 	c.wireCallbacks()
 

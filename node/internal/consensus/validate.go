@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // Validate returns an error describing the first invalid setting, including its value and the
@@ -48,7 +48,7 @@ func (c Config) Validate() error {
 	if err := c.validateMembers(); err != nil {
 		return err
 	}
-	return input.ListenAddr("raft", c.RaftListen)
+	return validate.ListenAddr("raft", c.RaftListen)
 }
 
 func (c Config) validateNames() error {
@@ -56,7 +56,7 @@ func (c Config) validateNames() error {
 		return errors.New("id is missing; set either cluster, or id and initial-cluster; " +
 			"for a single node, use --cluster localhost --data-dir data")
 	}
-	if err := input.Name(c.ID); err != nil {
+	if err := validate.Name(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)
 	}
 
@@ -84,7 +84,7 @@ func (c Config) validateMembers() error {
 
 	seen := make(map[string]string) // maps each address and id to the member that uses it
 	for _, m := range c.InitialCluster {
-		if err := input.Name(m.ID); err != nil {
+		if err := validate.Name(m.ID); err != nil {
 			return fmt.Errorf("initial cluster: %w", err)
 		}
 		if _, ok := seen["id "+m.ID]; ok {

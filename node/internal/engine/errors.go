@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // A request can fail with these errors as well as the ones in package consensus. Errors from writes
@@ -21,10 +21,10 @@ var (
 	// ErrContended means that a transaction kept conflicting with other writes until it timed out.
 	ErrContended = errors.New("the transaction kept conflicting with other writes")
 	// ErrBadInput means that an argument is invalid. The message says which one.
-	ErrBadInput = input.ErrBadInput
+	ErrBadInput = validate.ErrBadInput
 	// ErrTooLarge means that a key, value or list exceeds its limit. The message gives the size and
 	// the limit.
-	ErrTooLarge = input.ErrTooLarge
+	ErrTooLarge = validate.ErrTooLarge
 )
 
 // These errors are returned when a write is rejected because of its deduplication ID.

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus"
-	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // WaitReady waits until the node can serve requests, either as the leader or as a follower that has
 // caught up. If ctx is done or the node stops first, the error explains why it is not ready.
 func (n *Node) WaitReady(ctx context.Context) error {
-	if err := input.Context(ctx); err != nil {
+	if err := validate.Context(ctx); err != nil {
 		return err
 	}
 

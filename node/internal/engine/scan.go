@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // MaxReadKeys is the maximum number of keys returned by a call to Scan or GetMany.
@@ -128,7 +128,7 @@ func checkKeys(keys [][]byte) error {
 	}
 
 	for i, key := range keys {
-		if err := input.Key(key); err != nil {
+		if err := validate.Key(key); err != nil {
 			return fmt.Errorf("key number %d: %w", i+1, err)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // retryDelay is how long awaitLinearizable sleeps between attempts.
@@ -26,7 +26,7 @@ const retryDelay = 10 * time.Millisecond
 // with a check for each read. If another write has changed anything that f read, the state machine
 // reports a conflict and f is run again.
 func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
-	if err := cmp.Or(input.Context(ctx), id.validate()); err != nil {
+	if err := cmp.Or(validate.Context(ctx), id.validate()); err != nil {
 		return Result{}, consensus.NotApplied(err)
 	}
 	if id.Sequence != 0 { // writes with a sequence number are not forwarded; see Do

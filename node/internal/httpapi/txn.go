@@ -10,9 +10,9 @@ import (
 
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/kvjson"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // decodeTxn parses the body of POST /kv/txn and checks the client's permissions.
@@ -77,7 +77,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		if name != "etag" {
 			keys++
 			c.Range.Key = string(text)
-			return input.Key(text)
+			return validate.Key(text)
 		}
 
 		conditions++

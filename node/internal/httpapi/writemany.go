@@ -15,9 +15,9 @@ import (
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/kvjson"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // Size limits for POST /kv/batch.
@@ -319,7 +319,7 @@ func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
 	if !isPut && !isDelete {
 		return errMalformedBatchWrite
 	}
-	if err := input.Key(w.Key); err != nil {
+	if err := validate.Key(w.Key); err != nil {
 		return err
 	}
 	return r.token.Check(access.Write, w.Key)

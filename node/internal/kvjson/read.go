@@ -1,6 +1,6 @@
 // Package kvjson reads and writes the JSON representation of keys and values used in the API and in
 // backups. JSON strings must be valid UTF-8, so binary data is base64-encoded in a field whose name
-// ends in _base64. Errors wrap input.ErrBadInput.
+// ends in _base64. Errors wrap validate.ErrBadInput.
 package kvjson
 
 import (
@@ -13,7 +13,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // An Object decodes a JSON object one field at a time. It is stricter than encoding/json in that
@@ -31,7 +31,7 @@ type Object struct {
 // consume the field's value with Value or Values. Fields that are not listed in known are rejected.
 func EachField(data []byte, known []string, read func(o *Object, name string) error) error {
 	if !utf8.Valid(data) {
-		return fmt.Errorf("body: %w: not UTF-8; send binary data in a field whose name ends in _base64", input.ErrBadInput)
+		return fmt.Errorf("body: %w: not UTF-8; send binary data in a field whose name ends in _base64", validate.ErrBadInput)
 	}
 
 	o := &Object{data: data, rest: data}
@@ -61,9 +61,9 @@ func (o *Object) Fields(label string, known []string, read func(o *Object, name 
 		i := slices.Index(known, string(name))
 		switch {
 		case i < 0:
-			return fmt.Errorf("%s: %w: unknown field %q: want %s", label, input.ErrBadInput, name, strings.Join(known, ", "))
+			return fmt.Errorf("%s: %w: unknown field %q: want %s", label, validate.ErrBadInput, name, strings.Join(known, ", "))
 		case seen&(1<<i) != 0:
-			return fmt.Errorf("%s: %w: given twice", name, input.ErrBadInput)
+			return fmt.Errorf("%s: %w: given twice", name, validate.ErrBadInput)
 		}
 		seen |= 1 << i
 		return read(o, known[i])
@@ -131,7 +131,7 @@ func (o *Object) Value(name string) ([]byte, error) {
 
 	value, err := base64.StdEncoding.Strict().DecodeString(string(text))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w: not base64: %w", name, input.ErrBadInput, err)
+		return nil, fmt.Errorf("%s: %w: not base64: %w", name, validate.ErrBadInput, err)
 	}
 	return value, nil
 }
@@ -162,7 +162,7 @@ func (o *Object) text(name string) ([]byte, error) {
 	if strings.ContainsRune(text, utf8.RuneError) &&
 		!bytes.ContainsRune(encoded, utf8.RuneError) &&
 		!bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
-		return nil, fmt.Errorf("%s: %w: unpaired surrogate (RFC 8259, 8.2)", name, input.ErrBadInput)
+		return nil, fmt.Errorf("%s: %w: unpaired surrogate (RFC 8259, 8.2)", name, validate.ErrBadInput)
 	}
 	return []byte(text), nil
 }
@@ -230,8 +230,8 @@ func (o *Object) unexpected(name, want string) error {
 	// Try checks the syntax itself. Rescanning the body for each bad value would take quadratic time.
 	if !o.trying {
 		if err := json.Unmarshal(o.data, new(json.RawMessage)); err != nil {
-			return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, input.ErrBadInput, want, err)
+			return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, validate.ErrBadInput, want, err)
 		}
 	}
-	return fmt.Errorf("%s: %w: must be %s", name, input.ErrBadInput, want)
+	return fmt.Errorf("%s: %w: must be %s", name, validate.ErrBadInput, want)
 }

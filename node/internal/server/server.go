@@ -20,10 +20,10 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/httpapi"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/memlimit"
 	"github.com/dengine/dengine/node/internal/routes"
 	"github.com/dengine/dengine/node/internal/tasks"
+	"github.com/dengine/dengine/node/internal/validate"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -65,7 +65,7 @@ func (c Config) Validate() error {
 	if c.Connections < 0 {
 		return fmt.Errorf("max connections is %d: must be at least 1, or 0 to derive it from the memory limit", c.Connections)
 	}
-	return cmp.Or(input.ListenAddr("HTTP", c.Listen), input.ListenAddr("health", c.HealthListen))
+	return cmp.Or(validate.ListenAddr("HTTP", c.Listen), validate.ListenAddr("health", c.HealthListen))
 }
 
 // A Server is a node together with its HTTP listeners. Use Open to create one.
@@ -149,8 +149,8 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.AllowedHosts}
 	nodeConfig := s.Node.Config()
 	self, _ := nodeConfig.Member(nodeConfig.ID)
-	input.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
-	input.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
+	validate.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
+	validate.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
 
 	healthLn, err := listen(cfg.HealthListen, "health")
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/validate"
 )
 
 // maxTxnKeyBytes limits the total size of the keys and range bounds in a transaction.
@@ -188,7 +188,7 @@ func (tx *Tx) CommitHooks() []func() { return tx.onCommit }
 // CheckTTL returns an error if ttl is out of range.
 func CheckTTL(ttl time.Duration) error {
 	if ttl < time.Second || ttl > kv.MaxTTL {
-		return fmt.Errorf("ttl: %w: %v: want a duration from 1s to 8760h", input.ErrBadInput, ttl)
+		return fmt.Errorf("ttl: %w: %v: want a duration from 1s to 8760h", validate.ErrBadInput, ttl)
 	}
 	return nil
 }
@@ -227,22 +227,22 @@ func (s *sizeLimiter) addChange(c *kv.Change) error {
 		return ErrTooManyKeys
 	case s.valueBytes > s.maxValueBytes:
 		return fmt.Errorf("transaction: %w: its values exceed %d bytes; split the transaction or raise max-value-bytes",
-			input.ErrTooLarge, s.maxValueBytes)
+			validate.ErrTooLarge, s.maxValueBytes)
 	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // an empty prefix is allowed, and deletes every key
 		return nil
 	}
-	return cmp.Or(input.Key(c.Key), s.checkKeyBytes())
+	return cmp.Or(validate.Key(c.Key), s.checkKeyBytes())
 }
 
 // ErrTooManyKeys is returned when a transaction writes more than kv.MaxTxnKeys keys.
 var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, counting those under deleted prefixes; "+
 	"use smaller transactions, and for a large prefix, list its keys and delete them in pages",
-	input.ErrTooLarge, kv.MaxTxnKeys)
+	validate.ErrTooLarge, kv.MaxTxnKeys)
 
 func (s *sizeLimiter) checkKeyBytes() error {
 	if s.keyBytes > maxTxnKeyBytes {
 		return fmt.Errorf("transaction: %w: its keys exceed %d bytes; use fewer keys per transaction",
-			input.ErrTooLarge, maxTxnKeyBytes)
+			validate.ErrTooLarge, maxTxnKeyBytes)
 	}
 	return nil
 }
@@ -251,7 +251,7 @@ func (s *sizeLimiter) checkKeyBytes() error {
 func Check(t *kv.Txn, maxValueBytes int) error {
 	if len(t.Checks) > kv.MaxTxnKeys {
 		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges; read fewer per transaction",
-			input.ErrTooLarge, kv.MaxTxnKeys)
+			validate.ErrTooLarge, kv.MaxTxnKeys)
 	}
 
 	s := sizeLimiter{maxValueBytes: maxValueBytes}

@@ -9,7 +9,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/test/chaos/history"
 )
 

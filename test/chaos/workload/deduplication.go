@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/test/chaos/checker"
 	"github.com/dengine/dengine/test/chaos/history"
 )

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/test/chaos/checker"
 	"github.com/dengine/dengine/test/chaos/history"
 	"github.com/dengine/dengine/test/harness"

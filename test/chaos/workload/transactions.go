@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/test/chaos/history"
 )
 

@@ -21,14 +21,14 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/memlimit"
+	"github.com/dengine/dengine/node/internal/validate"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -101,7 +101,7 @@ func RestoreCopy(cfg engine.Config, src io.Reader, log *zap.Logger) (Restored, e
 }
 
 func restore(cfg engine.Config, src io.Reader, asCopy bool, log *zap.Logger) (Restored, error) {
-	if err := input.Name(cfg.ID); err != nil {
+	if err := validate.Name(cfg.ID); err != nil {
 		return Restored{}, err
 	}
 	attrs := configuredAttributes(cfg)
@@ -285,7 +285,7 @@ func (s *Survivor) loadState() error {
 	if len(snapshots) > 0 {
 		s.Index = snapshots[0].Index
 		s.Term = snapshots[0].Term
-		s.members = replica.ParseConfiguration(snapshots[0].Configuration)
+		s.members = raftstate.ParseConfiguration(snapshots[0].Configuration)
 	}
 	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
 		return err
@@ -305,7 +305,7 @@ func (s *Survivor) loadState() error {
 		}
 		switch entry.Type {
 		case raft.LogConfiguration:
-			s.members = replica.ParseConfiguration(raft.DecodeConfiguration(entry.Data))
+			s.members = raftstate.ParseConfiguration(raft.DecodeConfiguration(entry.Data))
 		case raft.LogCommand:
 			state.Apply(&entry)
 		}
@@ -324,7 +324,7 @@ func (s *Survivor) loadState() error {
 // old member's address. Such a node is either that member or the result of an earlier recovery. The
 // addresses come from both the log and the settings, and the error lists every node found.
 func (s *Survivor) CheckMembersDown(ctx context.Context) error {
-	if err := input.Context(ctx); err != nil {
+	if err := validate.Context(ctx); err != nil {
 		return err
 	}
 	running, err := runningNodes(ctx, s.cfg, s.Abandoned)

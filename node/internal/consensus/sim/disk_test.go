@@ -55,10 +55,10 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 
 		disk := n.Status().Disk
 		if !disk.Stalled {
-			c.t.Error("Disk.Stuck = false while the disk is hung, want true")
+			c.t.Error("Disk.Stalled = false while the disk is hung, want true")
 		}
 		if disk.StalledFor == "" {
-			c.t.Error("Disk.StuckFor is empty while the disk is hung, want a duration")
+			c.t.Error("Disk.StalledFor is empty while the disk is hung, want a duration")
 		}
 		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, consensus.ErrNotApplied) {
 			c.t.Errorf("write on the hung node returned %v, want ErrNotApplied", err)
@@ -69,14 +69,14 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 
 		disk = n.Status().Disk
 		if disk.Stalled {
-			c.t.Error("Disk.Stuck = true after the disk recovered, want false")
+			c.t.Error("Disk.Stalled = true after the disk recovered, want false")
 		}
 		if disk.Stalls == 0 {
 			c.t.Error("Disk.Stalls = 0 after the disk recovered, want at least 1")
 		}
 		for _, result := range results {
 			if err := <-result; err != nil && !errors.Is(err, consensus.ErrOutcomeUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
-				c.t.Errorf("in-flight write returned %v, want nil, ErrUnknown or ErrNotApplied", err)
+				c.t.Errorf("in-flight write returned %v, want nil, ErrOutcomeUnknown or ErrNotApplied", err)
 			}
 		}
 	})
@@ -115,7 +115,7 @@ func TestCloseReturnsDespiteHungDisk(t *testing.T) {
 			c.t.Errorf("Close = %v, want an error that mentions the stalled disk exactly once", err)
 		}
 		if err := <-written; !errors.Is(err, consensus.ErrOutcomeUnknown) {
-			c.t.Errorf("in-flight write returned %v, want ErrUnknown", err)
+			c.t.Errorf("in-flight write returned %v, want ErrOutcomeUnknown", err)
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/google/go-cmp/cmp"
 )
@@ -80,7 +80,7 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 			{(*consensus.Group).RemoveMember, "n 9", engine.ErrBadInput, "bad_request", "letters"},
 			{(*consensus.Group).RemoveMember, nodeName(follower), membership.ErrNoMajority, "no_majority", nodeName(down)},
 			{(*consensus.Group).RemoveMember, nodeName(leader), membership.ErrNoMajority, "no_majority", nodeName(down)},
-			{(*consensus.Group).AddMember, nodeName(follower), roster.ErrAlreadyMember, "is_member", nodeName(follower)},
+			{(*consensus.Group).AddMember, nodeName(follower), reconfig.ErrAlreadyMember, "is_member", nodeName(follower)},
 		} {
 			leaderErr := tc.change(c.node(leader).Group, c.changeContext(), tc.id)
 			c.wantError(leaderErr, tc.want, tc.text)
@@ -90,7 +90,7 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 			if fmt.Sprint(leaderErr) != fmt.Sprint(followerErr) {
 				c.t.Errorf("leader returned %q but follower returned %q, want identical errors", leaderErr, followerErr)
 			}
-			if code := roster.ChangeCode(followerErr); code != tc.code {
+			if code := reconfig.ChangeCode(followerErr); code != tc.code {
 				c.t.Errorf("code for %q = %s, want %s", followerErr, code, tc.code)
 			}
 		}

@@ -338,7 +338,7 @@ func (c *cluster) makeLeaderStepAside() int {
 		c.put(old, "k", nil)
 	}
 	if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStalled) {
-		c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStuck", err)
+		c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStalled", err)
 	}
 	return old
 }

@@ -96,7 +96,7 @@ type Config struct {
 	MustHoldWrites func() bool
 	// CheckFormat returns an error if the state has not been upgraded to format yet, in which case
 	// some members may be unable to decode the operations it introduced. It is supplied by
-	// roster.Roster.
+	// reconfig.Reconfigurer.
 	CheckFormat func(format uint64) error
 
 	MaxBytes int // size limit for the commands in one entry; a larger command gets its own entry

@@ -27,7 +27,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
@@ -103,7 +103,7 @@ type Transport interface {
 
 // Config configures Elections. Package consensus supplies the callbacks.
 type Config struct {
-	Replica      *replica.Replica
+	Replica      *raftstate.Replica
 	Timeouts     Timeouts
 	Transport    Transport
 	PeerProgress *transport.PeerProgress
@@ -142,7 +142,7 @@ type Elections struct {
 	// Set by New and never modified.
 	cfg      Config
 	timeouts Timeouts
-	replica  *replica.Replica
+	replica  *raftstate.Replica
 	raft     *raft.Raft
 	self     raft.ServerID
 

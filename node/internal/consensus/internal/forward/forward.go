@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/syncs"
@@ -29,7 +29,7 @@ const (
 
 // Config holds a Forwarder's dependencies. The callbacks are supplied by consensus.Group.
 type Config struct {
-	Replica   *replica.Replica
+	Replica   *raftstate.Replica
 	Port      *peer.Port
 	Transport *transport.Transport
 	Tasks     *syncs.WaitGroup

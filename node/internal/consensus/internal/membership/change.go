@@ -8,7 +8,7 @@ import (
 )
 
 // State is the leader's view of the cluster, from which it decides on the next membership change.
-// All maps are keyed by member id. Package roster supplies the callbacks.
+// All maps are keyed by member id. Package reconfig supplies the callbacks.
 type State struct {
 	Self   string // the leader's member id
 	Latest Configuration

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
@@ -43,7 +43,7 @@ type Reader struct {
 
 // Config holds a Reader's settings and dependencies.
 type Config struct {
-	Replica      *replica.Replica
+	Replica      *raftstate.Replica
 	Transport    *transport.Transport
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port

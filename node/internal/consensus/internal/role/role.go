@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/raft"
@@ -62,7 +62,7 @@ type Config struct {
 // Components holds the dependencies that a Reporter needs once raft is running. They are supplied
 // by package consensus.
 type Components struct {
-	Replica *replica.Replica
+	Replica *raftstate.Replica
 	// HasCaughtUp reports whether the node has caught up with the leader since it started.
 	HasCaughtUp func() bool
 	// LeaderUnreachable returns an error if the node cannot connect to the leader; see

@@ -7,7 +7,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/hashicorp/raft"
 )
 
@@ -24,7 +24,7 @@ func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log
 	configs := make([]membership.Configuration, len(entries))
 	for i, e := range entries {
 		if e.Type == raft.LogConfiguration {
-			configs[i] = replica.ParseConfiguration(raft.DecodeConfiguration(e.Data))
+			configs[i] = raftstate.ParseConfiguration(raft.DecodeConfiguration(e.Data))
 		}
 	}
 

@@ -1,0 +1,83 @@
+package httpmsg
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/valyala/fasthttp"
+)
+
+// Each case maps a backend's response headers to what the client should receive. On its own,
+// fasthttp would accept all the rejected responses and keep only the last Content-Encoding.
+func TestResponseHeadersAreForwardedOrRejected(t *testing.T) {
+	t.Parallel()
+	const ok = "HTTP/1.1 200 OK\r\n"
+	const rejected = ""
+
+	for in, want := range map[string]string{
+		ok + "x-b: 1\r\nX-A: 2\r\nx-b: 3\r\nContent-Length: 0\r\n":                     ok + "Content-Length: 0\r\nx-b: 1\r\nX-A: 2\r\nx-b: 3\r\n",
+		ok + "Content-Encoding: gzip\r\ncontent-encoding: br\r\nContent-Length: 0\r\n": ok + "Content-Encoding: gzip, br\r\nContent-Length: 0\r\n",
+		ok + "Set-Cookie: a=b\r\nSet-Cookie: a=c\r\nConnection: close, X\r\nX: 1\r\n":  ok + "Set-Cookie: a=b\r\nSet-Cookie: a=c\r\n",
+		"HTTP/1.0 299 Well Done\r\n":  "HTTP/1.1 299 Well Done\r\n",
+		ok + "A: b\r\n c\r\n":         rejected,
+		ok + "A: b\nC: d\r\n":         rejected,
+		ok + "Content-Length : 1\r\n": rejected,
+		ok + "A B: c\r\n":             rejected,
+		ok + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n": rejected,
+		"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n":        rejected,
+		"HTTP/2.0 200 OK\r\n":     rejected,
+		"HTTP/1.1 600 OK\r\n":     rejected,
+		"HTTP/1.1 099 OK\r\n":     rejected,
+		"HTTP/1.1 000 OK\r\n":     rejected,
+		"HTTP/1.1  000\r\n":       rejected,
+		"HTTP/1.1 200 O\x01K\r\n": rejected,
+	} {
+		var r Response
+		err := r.Read(bufio.NewReader(strings.NewReader(in+"\r\n")), Expectation{}, nil)
+		if want == rejected {
+			if !errors.Is(err, ErrBadResponse) {
+				t.Errorf("%q: error = %v, want ErrBadResponse", in, err)
+			}
+			continue
+		}
+		if err != nil {
+			t.Errorf("Read(%q): %v", in, err)
+			continue
+		}
+
+		var out fasthttp.ResponseHeader
+		out.DisableNormalizing()
+		r.CopyTo(&out, Overrides{})
+		got := regexp.MustCompile("Date: .*\r\n").ReplaceAllString(out.String(), "")
+		if got != want+"\r\n" {
+			t.Errorf("%q was forwarded as %q, want %q", in, got, want+"\r\n")
+		}
+	}
+}
+
+func FuzzResponseHead(f *testing.F) {
+	f.Add([]byte("HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close, X\r\nX: y\r\n\r\n"))
+	f.Add([]byte("HTTP/1.0 304 \r\nTransfer-Encoding: chunked\r\n\r\n"))
+
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var r Response
+		if err := r.Read(bufio.NewReader(bytes.NewReader(b)), Expectation{}, nil); err != nil {
+			return
+		}
+
+		if r.Status < 200 || r.Status > 599 {
+			t.Errorf("%q: Status = %d, want 200 to 599", b, r.Status)
+		}
+		if r.Length < http1.Unframed {
+			t.Errorf("%q: Length = %d, want a byte count, Chunked or Unframed", b, r.Length)
+		}
+		if r.Length == http1.Unframed && r.KeepAlive {
+			t.Errorf("%q: KeepAlive = true for an unframed body, want false", b)
+		}
+	})
+}

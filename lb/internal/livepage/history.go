@@ -1,0 +1,212 @@
+package livepage
+
+import (
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/traffic"
+)
+
+const (
+	maxSamples   = 300 // five minutes
+	maxEvents    = 50
+	maxSlow      = 20
+	maxTextBytes = 200
+)
+
+// state is a snapshot of what the page displays. Times are in Unix milliseconds and durations are
+// in milliseconds.
+type state struct {
+	At       int64   `json:"at"`
+	Kind     string  `json:"kind"`   // kind of service, as in /status
+	Leader   string  `json:"leader"` // the node that accepts writes, if any
+	Term     uint64  `json:"term"`
+	Since    int64   `json:"since"` // when the most recent leader started accepting writes, or zero
+	Gap      float64 `json:"gap"`   // length of the leaderless period before Since
+	Draining bool    `json:"draining"`
+	Waiting  int64   `json:"waiting"` // requests or TCP connections waiting for a backend
+	Voters   int     `json:"voters"`  // zero if no node has reported the membership
+	Nodes    []node  `json:"nodes"`
+	Events   []event `json:"events,omitempty"` // events since the previous state
+	Sample   *sample `json:"sample,omitempty"` // nil for updates between samples
+
+	// Slow lists the slowest requests in the sample. As an exception, their durations are in
+	// nanoseconds.
+	Slow []traffic.Record `json:"slow,omitempty"`
+}
+
+// node describes one backend.
+type node struct {
+	backend *routing.Backend // stable identity, since Name can change with the first report
+
+	Name     string `json:"name"`
+	Role     string `json:"role"`
+	IsLeader bool   `json:"leads"`
+	State    string `json:"state"`
+	Reason   string `json:"reason,omitempty"`
+	Applied  uint64 `json:"applied"`
+	Requests uint64 `json:"requests"` // total since the balancer started
+	Streams  int64  `json:"streams"`  // open client connections in TCP mode
+}
+
+// A sample summarises about one second of traffic. Durations are in milliseconds.
+//
+// In TCP mode it counts new connections instead of operations. Reads is then the number of
+// connections to replicas, Writes the number to the primary, and Errors the number that never
+// reached a backend.
+type sample struct {
+	At           int64   `json:"at"` // end of the sampling interval
+	Span         int64   `json:"span"`
+	Reads        uint64  `json:"reads"`
+	Writes       uint64  `json:"writes"`
+	Errors       uint64  `json:"errors"` // responses with status 5xx
+	SlowestRead  float64 `json:"slowest_read"`
+	SlowestWrite float64 `json:"slowest_write"`
+	Held         uint64  `json:"held"`    // requests or TCP connections that waited for a backend
+	Replays      uint64  `json:"replays"` // retries of writes in doubt
+}
+
+// An event records a change in the cluster.
+type event struct {
+	At   int64  `json:"at"`
+	Kind string `json:"kind"`           // leader, down, up, joined or left
+	Node string `json:"node,omitempty"` // the affected node, or the new leader
+
+	// For leader events, these fields give the previous leader, the new term and the time spent
+	// without a leader.
+	From   string  `json:"from,omitempty"`
+	Term   uint64  `json:"term,omitempty"`
+	Gap    float64 `json:"gap,omitempty"`
+	Reason string  `json:"reason,omitempty"`
+}
+
+// counters is a snapshot of the balancer's counters.
+type counters struct {
+	at            time.Time
+	operations    [2]uint64        // indexed by retry.Class
+	slowest       [2]time.Duration // maximum since the previous snapshot
+	slow          [2]*traffic.Record
+	errors        uint64
+	held, replays uint64
+}
+
+// history stores the last few minutes of samples, events and slow requests.
+type history struct {
+	prev       counters // as of the last sample
+	lastLeader string
+	up         map[string]bool // whether each node is up; absent if it never has been
+	samples    []sample
+	events     []event
+	slow       []traffic.Record
+}
+
+// addSample records and returns a sample covering the time since the previous one.
+func (h *history) addSample(cur counters) *sample {
+	prev := h.prev
+	h.prev = cur
+
+	s := sample{
+		At:           cur.at.UnixMilli(),
+		Span:         cur.at.Sub(prev.at).Milliseconds(),
+		Reads:        cur.operations[retry.Read] - prev.operations[retry.Read],
+		Writes:       cur.operations[retry.Write] - prev.operations[retry.Write],
+		Errors:       cur.errors - prev.errors,
+		Held:         cur.held - prev.held,
+		Replays:      cur.replays - prev.replays,
+		SlowestRead:  milliseconds(cur.slowest[retry.Read]),
+		SlowestWrite: milliseconds(cur.slowest[retry.Write]),
+	}
+	h.samples = appendBounded(h.samples, s, maxSamples)
+	return &s
+}
+
+// addSlowest records and returns a sample's slowest requests.
+func (h *history) addSlowest(cur counters) (out []traffic.Record) {
+	for _, s := range cur.slow {
+		if s != nil {
+			s.Trace = truncate(s.Trace)
+			s.Path = truncate(s.Path)
+			out = append(out, *s)
+			h.slow = appendBounded(h.slow, *s, maxSlow)
+		}
+	}
+	return out
+}
+
+// truncate shortens a client-supplied string, which could be very long. The access log contains the
+// full text.
+func truncate(text string) string {
+	if len(text) <= maxTextBytes {
+		return text
+	}
+	return text[:maxTextBytes] + "…"
+}
+
+// addEvents records and returns the events that occurred between two states.
+func (h *history) addEvents(prev, cur state) (events []event) {
+	missing := make(map[string]bool) // nodes in prev that have not yet been found in cur
+	for _, n := range prev.Nodes {
+		name := n.Name
+		if i := slices.IndexFunc(cur.Nodes, func(o node) bool { return o.backend != nil && o.backend == n.backend }); i >= 0 {
+			name = cur.Nodes[i].Name
+		}
+		missing[name] = true
+	}
+
+	for _, n := range cur.Nodes {
+		known := missing[n.Name]
+		delete(missing, n.Name)
+		wasUp, wasEverUp := h.up[n.Name]
+		switch {
+		case !known && prev.At > 0:
+			events = append(events, event{Kind: "joined", Node: n.Name})
+		case n.State == string(routing.StateDown) && wasUp:
+			h.up[n.Name] = false
+			events = append(events, event{Kind: "down", Node: n.Name, Reason: n.Reason})
+		case n.State == string(routing.StateUp) && !wasUp:
+			h.up[n.Name] = true
+			if wasEverUp {
+				events = append(events, event{Kind: "up", Node: n.Name})
+			}
+		}
+	}
+
+	for _, n := range prev.Nodes {
+		if missing[n.Name] {
+			events = append(events, event{Kind: "left", Node: n.Name})
+			delete(h.up, n.Name)
+		}
+	}
+
+	if cur.Since != prev.Since {
+		e := event{Kind: "leader", Node: cur.Leader, From: h.lastLeader, Term: cur.Term}
+		if h.lastLeader != "" {
+			e.Gap = cur.Gap
+		}
+		events = append(events, e)
+	}
+	if cur.Leader != "" {
+		h.lastLeader = cur.Leader
+	}
+
+	for i := range events {
+		events[i].At = cur.At
+		h.events = appendBounded(h.events, events[i], maxEvents)
+	}
+	return events
+}
+
+// appendBounded appends item to list, dropping the oldest element if the length would exceed limit.
+func appendBounded[T any](list []T, item T, limit int) []T {
+	if len(list) == limit {
+		list = slices.Delete(list, 0, 1)
+	}
+	return append(list, item)
+}
+
+// milliseconds converts d to milliseconds, rounded to two decimal places.
+func milliseconds(d time.Duration) float64 {
+	return float64(d.Round(10*time.Microsecond)) / float64(time.Millisecond)
+}

@@ -1,0 +1,117 @@
+package livepage
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestStateChangesProduceEvents(t *testing.T) {
+	t.Parallel()
+	nodes := func(states ...string) (out []node) {
+		for i, s := range states {
+			if s != "" {
+				out = append(out, node{Name: fmt.Sprint("n", i+1), State: s, Reason: "why"})
+			}
+		}
+		return out
+	}
+
+	h := history{up: make(map[string]bool)}
+	prev := state{}
+	for i, c := range []struct {
+		cur  state
+		want []event
+	}{
+		// Neither the balancer nor the nodes produce events while starting up.
+		{state{Nodes: nodes("unchecked", "unchecked")}, nil},
+		{state{Nodes: nodes("down", "unready")}, nil},
+		{
+			state{Nodes: nodes("up", "up"), Leader: "n1", Since: 1, Term: 2, Gap: 9},
+			[]event{{At: 3, Kind: "leader", Node: "n1", Term: 2}},
+		},
+		{
+			state{Nodes: nodes("down", "up"), Since: 1, Term: 2},
+			[]event{{At: 4, Kind: "down", Node: "n1", Reason: "why"}},
+		},
+		{
+			state{Nodes: nodes("down", "up"), Leader: "n2", Since: 4, Term: 3, Gap: 30},
+			[]event{{At: 5, Kind: "leader", Node: "n2", From: "n1", Term: 3, Gap: 30}},
+		},
+		{state{Nodes: nodes("down", "unready"), Leader: "n2", Since: 4, Term: 3}, nil},
+		{
+			state{Nodes: nodes("up", "up", "up"), Leader: "n2", Since: 4, Term: 3},
+			[]event{{At: 7, Kind: "up", Node: "n1"}, {At: 7, Kind: "joined", Node: "n3"}},
+		},
+		{
+			state{Nodes: nodes("", "up", "up"), Leader: "n2", Since: 4, Term: 3},
+			[]event{{At: 8, Kind: "left", Node: "n1"}},
+		},
+		{
+			state{Nodes: nodes("", "up", "up"), Leader: "n2", Since: 8, Term: 4, Gap: 2},
+			[]event{{At: 9, Kind: "leader", Node: "n2", From: "n2", Term: 4, Gap: 2}},
+		},
+	} {
+		c.cur.At = int64(i + 1)
+		if diff := cmp.Diff(c.want, h.addEvents(prev, c.cur)); diff != "" {
+			t.Errorf("step %d: events mismatch (-want +got):\n%s", i+1, diff)
+		}
+		prev = c.cur
+	}
+
+	if len(h.events) != 7 {
+		t.Errorf("history contains %d events, want 7", len(h.events))
+	}
+}
+
+func TestSamplesRecordCounterDeltas(t *testing.T) {
+	t.Parallel()
+	start := time.Now()
+	h := history{prev: counters{at: start, held: 1}}
+	cur := counters{at: start.Add(time.Second), held: 3, errors: 1}
+	cur.operations[retry.Write], cur.slowest[retry.Write] = 4, 5*time.Millisecond
+
+	want := sample{At: cur.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
+	if diff := cmp.Diff(want, *h.addSample(cur)); diff != "" {
+		t.Errorf("sample mismatch (-want +got):\n%s", diff)
+	}
+
+	for range 2 * maxSamples {
+		h.addSample(cur)
+	}
+	if len(h.samples) != maxSamples {
+		t.Errorf("history contains %d samples, want %d", len(h.samples), maxSamples)
+	}
+}
+
+// A viewer that stops reading must be disconnected without holding up the others.
+func TestSlowViewerIsDropped(t *testing.T) {
+	t.Parallel()
+	p := &Page{viewers: make(map[*viewer]struct{})}
+	slow := &viewer{page: p, frames: make(chan []byte, maxQueuedFrames)}
+	fast := &viewer{page: p, frames: make(chan []byte, maxQueuedFrames)}
+	if !p.addViewer(slow) || !p.addViewer(fast) {
+		t.Fatal("addViewer rejected one of the first two viewers")
+	}
+
+	for i := range maxQueuedFrames + 1 {
+		p.mu.Lock()
+		for w := range p.viewers {
+			w.send([]byte("x"))
+		}
+		p.mu.Unlock()
+		if _, ok := <-fast.frames; !ok {
+			t.Fatalf("the fast viewer was dropped after %d messages", i)
+		}
+	}
+
+	if _, ok := p.viewers[slow]; ok {
+		t.Error("the slow viewer was not dropped")
+	}
+	if len(p.viewers) != 1 {
+		t.Errorf("%d viewers remain, want 1", len(p.viewers))
+	}
+}

@@ -1,0 +1,208 @@
+// Package livepage serves the live page on the balancer's admin port. The page shows the leader, the
+// nodes' progress and the last few minutes of traffic. Each viewer receives this history and
+// subsequent updates over one event stream. The page's buttons send commands to the launcher that
+// runs the nodes, if there is one.
+package livepage
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/lb/internal/proxy"
+	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/tcpproxy"
+	"go.uber.org/zap"
+)
+
+const (
+	sampleInterval = time.Second
+
+	// reportDelay is how long we wait for the nodes to report their progress before taking a
+	// sample. They are all queried at the same time, since a node with an older report would appear
+	// to be lagging.
+	reportDelay = 20 * time.Millisecond
+
+	// maxViewers is the maximum number of event streams.
+	maxViewers = 32
+
+	// maxQueuedFrames is how many messages can be queued for a slow viewer before it is
+	// disconnected.
+	maxQueuedFrames = 8
+)
+
+// Page serves the live page. A single goroutine, Run, takes the samples for all viewers.
+type Page struct {
+	proxy     *proxy.Proxy
+	server    *httpserver.Server // serves HTTP clients
+	Stream    *tcpproxy.Server   // serves clients in TCP mode; must be set before calling Run
+	version   string
+	localOnly bool // the port is reachable only from this machine
+	control   Control
+	log       *zap.Logger
+
+	mu          sync.Mutex
+	history     history
+	current     state
+	viewers     map[*viewer]struct{}
+	viewerSlots connlimit.Shares // enforces maxViewers
+	closed      bool
+}
+
+// New returns the live page for a balancer. addr is the address of its admin port.
+func New(p *proxy.Proxy, clients *httpserver.Server, addr, version string, c Control, log *zap.Logger) *Page {
+	page := &Page{
+		proxy:     p,
+		server:    clients,
+		version:   version,
+		localOnly: access.IsLoopback(addr),
+		control:   c,
+		log:       log,
+		history:   history{prev: counters{at: time.Now()}, up: make(map[string]bool)},
+		viewers:   make(map[*viewer]struct{}),
+	}
+	page.update(false)
+	return page
+}
+
+// Run takes samples until ctx is done, and then closes all event streams.
+func (p *Page) Run(ctx context.Context) {
+	defer p.closeViewers()
+
+	tick := time.Tick(sampleInterval)
+	var reported <-chan time.Time // fires when the nodes have had time to report
+	changed := p.update(false)
+	for {
+		select {
+		case <-changed:
+			changed = p.update(false)
+		case <-tick:
+			if !p.hasViewers() {
+				changed = p.update(true)
+				continue
+			}
+			p.proxy.Registry.CheckAll()
+			reported = time.After(reportDelay)
+		case <-reported:
+			changed = p.update(true)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (p *Page) hasViewers() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.viewers) > 0
+}
+
+// update records the current state, optionally takes a sample, and broadcasts any changes to the
+// viewers. It returns a channel that is closed the next time the routing changes.
+func (p *Page) update(takeSample bool) <-chan struct{} {
+	now := time.Now()
+	v := p.proxy.Registry.View()
+	conditions := p.proxy.Registry.Conditions(v)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	prev := p.current
+	p.current = newState(v, conditions)
+	p.current.At = now.UnixMilli()
+	p.current.Draining = p.server.IsDraining()
+	p.current.Waiting = p.proxy.Queue.Requests.Used()
+	p.current.Events = p.history.addEvents(prev, p.current)
+	if takeSample {
+		c := p.readCounters(now)
+		p.current.Sample = p.history.addSample(c)
+		p.current.Slow = p.history.addSlowest(c)
+	}
+
+	changed := takeSample || len(p.current.Events) > 0 || prev.Leader != p.current.Leader
+	if len(p.viewers) > 0 && changed {
+		f := encodeFrame("message", p.current)
+		for viewer := range p.viewers {
+			viewer.send(f)
+		}
+	}
+	return v.Changed
+}
+
+// readCounters takes a snapshot of the balancer's counters.
+func (p *Page) readCounters(now time.Time) counters {
+	t := p.proxy.Traffic
+	c := counters{at: now, held: p.proxy.Queue.Total.Load(), replays: t.Replays.Load()}
+	for class := range t.Responses {
+		c.operations[class] = t.Operations[class].Load()
+		c.errors += t.Responses[class][5].Load() // status 5xx
+		c.slowest[class], c.slow[class] = t.Slowest(retry.Class(class))
+	}
+
+	if s := p.Stream; s != nil {
+		c.operations[retry.Read] = s.ToReplicas.Load()
+		c.operations[retry.Write] = s.ToPrimary.Load()
+		c.errors = s.Failed.Load()
+	}
+	return c
+}
+
+// newState converts a View to the form that the page displays.
+func newState(v *routing.View, conditions []routing.Condition) state {
+	s := state{Kind: v.Kind(), Term: v.Term}
+	if !v.LeaderSince.IsZero() {
+		s.Since = v.LeaderSince.UnixMilli()
+		s.Gap = milliseconds(v.LeaderGap)
+	}
+
+	for i, n := range v.Nodes {
+		isLeader := i == v.LeaderIndex && !v.LeaderPending
+		name := n.Backend.Name()
+		hasSameName := func(other routing.Node) bool { return other.Backend != n.Backend && other.Backend.Name() == name }
+		if slices.ContainsFunc(v.Nodes, hasSameName) { // for example, if they belong to different clusters
+			name = n.HTTP
+		}
+
+		if isLeader {
+			s.Leader = name
+		}
+		if n.Up {
+			s.Voters = max(s.Voters, countVoters(n))
+		}
+		s.Nodes = append(s.Nodes, node{
+			backend:  n.Backend,
+			Name:     name,
+			Role:     string(n.Role),
+			IsLeader: isLeader,
+			State:    string(conditions[i].State),
+			Reason:   conditions[i].Reason,
+			Applied:  n.Applied,
+			Requests: n.Backend.Requests.Load(),
+			Streams:  n.Backend.Streams.Load(),
+		})
+	}
+	return s
+}
+
+// countVoters returns the number of voters in the membership that n reports.
+func countVoters(n routing.Node) int {
+	voters := 0
+	for _, m := range n.Members {
+		if m.Voter {
+			voters++
+		}
+	}
+	return voters
+}
+
+// encodeFrame encodes v as a server-sent event. For "message" events, v is a state.
+func encodeFrame(event string, v any) []byte {
+	return fmt.Appendf(nil, "event: %s\ndata: %s\n\n", event, protocol.MustJSON(v))
+}

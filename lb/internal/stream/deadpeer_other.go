@@ -1,7 +1,0 @@
-//go:build !linux
-
-package stream
-
-// hasDeadPeer is not implemented on this platform. The kernel closes dead connections after a few
-// minutes.
-func (l *link) hasDeadPeer() bool { return false }

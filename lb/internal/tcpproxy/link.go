@@ -1,0 +1,227 @@
+package tcpproxy
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/internal/network/sock"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"golang.org/x/sys/unix"
+)
+
+// A link pairs a client connection with its backend connection.
+type link struct {
+	backend         *routing.Backend
+	toReplica       bool
+	client, server  *net.TCPConn
+	start           time.Time
+	committed       atomic.Bool // awaitBackend has succeeded, so the client can no longer be moved
+	backendSentLast atomic.Bool // the most recent data came from the backend
+
+	released bool // the backend has finished sending; guarded by Server.mu
+
+	once                sync.Once
+	reason              string // why the link was closed; the first reason wins
+	closedAfterResponse bool   // value of backendSentLast when the link was closed
+}
+
+// established reports whether the link has been open for more than a second. Only then does a close
+// suggest that the backend is shutting down, since a short-lived connection could be a failed
+// login.
+func (l *link) established() bool { return time.Since(l.start) > time.Second }
+
+// setCloseReason records why the link is closing. Only the first call has any effect.
+func (l *link) setCloseReason(reason string) {
+	l.once.Do(func() {
+		l.reason = reason
+		l.closedAfterResponse = l.backendSentLast.Load()
+		if reason == ByBackend && l.established() {
+			l.backend.LastClose.Store(new(time.Now())) // keep the monotonic reading, which never goes backwards
+		}
+	})
+}
+
+// close closes both connections. If the link is not yet committed, it leaves the client connection
+// open so that it can be moved to another backend.
+func (l *link) close(reason string) {
+	l.setCloseReason(reason)
+	_ = l.server.Close()
+	if l.committed.Load() {
+		_ = l.client.Close()
+	}
+}
+
+// remove unregisters a closed link.
+func (s *Server) remove(l *link) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.links[l]() // cancel the context.AfterFunc
+	delete(s.links, l)
+}
+
+// release frees l's connection slot once the backend has finished sending.
+//
+// If l was the backend's last established link, the backend may be shutting down, so new
+// connections are held long enough for a health check to be likely to notice. They are held longer
+// if the backend itself closed one of the links, since not every health endpoint reports a
+// shutdown.
+//
+// A close by the client also counts if the primary sent the last message, since that may have been
+// an error. A client that disconnects normally sends a final message of its own.
+func (s *Server) release(l *link) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	l.released = true
+	l.backend.Streams.Add(-1)
+	l.backend.Outlier.RecordResult(l.reason == ByBackend && !l.established())
+
+	mayFollowError := !l.toReplica && l.closedAfterResponse
+	suggestsShutdown := l.reason == ByBackend || mayFollowError
+	if !l.established() || !suggestsShutdown {
+		return
+	}
+	for other := range s.links {
+		if other.backend == l.backend && other.established() && !other.released {
+			return
+		}
+	}
+
+	delay := retryInterval
+	if lastClose := l.backend.LastClose.Load(); lastClose != nil && time.Since(*lastClose) < time.Second {
+		delay = time.Second / 2
+	}
+	s.avoidUntil[l.backend] = time.Now().Add(delay)
+	s.registry.CheckNow(l.backend)
+}
+
+// awaitBackend waits for the first byte from the backend. It returns an error if the backend closes
+// the connection or stops being the primary first. The client can then be moved to another backend,
+// because at most a PostgreSQL startup message has been forwarded, and that has no effect until it
+// is answered.
+//
+// If the client sends anything else first, awaitBackend returns immediately, unless the backend has
+// just closed an established connection. In that case it waits briefly, because a crashing process
+// closes its connections before its listening port.
+func (l *link) awaitBackend() error {
+	var first [maxStartupBytes]byte
+	sent := 0
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		n, err := peek(l.client, first[:])
+		if isStartupMessage(first[:n]) {
+			sent, _ = l.server.Write(first[:n])
+		} else if !errors.Is(err, os.ErrDeadlineExceeded) {
+			deadline := time.Now()
+			if lastClose := l.backend.LastClose.Load(); lastClose != nil {
+				deadline = lastClose.Add(retryInterval)
+			}
+			_ = l.server.SetReadDeadline(deadline)
+		}
+	})
+
+	_, err := peek(l.server, make([]byte, 1))
+	_ = l.client.SetReadDeadline(time.Now()) // interrupt the goroutine's peek
+	wg.Wait()
+	_ = l.client.SetReadDeadline(time.Time{})
+	_ = l.server.SetReadDeadline(time.Time{})
+
+	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+
+	l.committed.Store(true)
+	_, err = io.ReadFull(l.client, first[:sent]) // consume the peeked bytes that were already forwarded
+	return err
+}
+
+// maxStartupBytes is the size of the largest startup message that we recognise.
+const maxStartupBytes = 1 << 10
+
+// isStartupMessage reports whether p is a PostgreSQL client's first message, which consists of a
+// length followed by either protocol version 3.x or an encryption request. Cancel requests
+// (0x04d2162e) are excluded because they are never answered.
+func isStartupMessage(p []byte) bool {
+	if len(p) < 8 || int(binary.BigEndian.Uint32(p)) != len(p) {
+		return false
+	}
+	isVersion3 := p[4] == 0 && p[5] == 3
+	isEncryptionRequest := p[4] == 4 && p[5] == 0xd2 && p[7] != 0x2e
+	return isVersion3 || isEncryptionRequest
+}
+
+// clientGone reports whether a client has given up waiting for a backend. A client that sent data
+// and then half-closed its connection may still be expecting a response.
+func clientGone(client *net.TCPConn) bool {
+	if !sock.IsClosed(client) {
+		return false
+	}
+	first := make([]byte, maxStartupBytes)
+	n, _ := peek(client, first)
+	return n == 0 || isStartupMessage(first[:n])
+}
+
+// peek is like Read but does not consume the data.
+func peek(c *net.TCPConn, p []byte) (n int, err error) {
+	raw, _ := c.SyscallConn() // fails only for a nil connection
+	rawErr := raw.Read(func(fd uintptr) bool {
+		n, _, err = unix.Recvfrom(int(fd), p, unix.MSG_PEEK|unix.MSG_DONTWAIT) // file descriptors fit in an int
+		return err != unix.EAGAIN
+	})
+	if n == 0 && err == nil {
+		err = io.EOF
+	}
+	return max(n, 0), cmp.Or(rawErr, err)
+}
+
+// relay copies data in both directions until both are done, and returns the reason that the link
+// was closed.
+func (s *Server) relay(l *link) string {
+	var wg sync.WaitGroup
+	wg.Go(func() { l.forward(l.server, l.client, ByClient) })
+	l.forward(l.client, l.server, ByBackend)
+	s.release(l)
+	wg.Wait()
+
+	l.close(ByBackend)
+	s.remove(l)
+	return l.reason
+}
+
+// forward copies from src to dst until either is closed, propagating a half-close. It uses a buffer
+// because, for small messages, that takes a third less CPU than the splice(2) call that io.Copy
+// would use.
+func (l *link) forward(dst, src *net.TCPConn, reason string) {
+	_, err := io.CopyBuffer(struct{ io.Writer }{dst}, trackingReader{l, src}, make([]byte, 16<<10))
+	l.setCloseReason(reason)
+	if err != nil {
+		l.close(reason)
+		return
+	}
+
+	if err := dst.CloseWrite(); err != nil {
+		l.close(reason)
+	}
+}
+
+// A trackingReader reads from one side of a link and records which side sent data most recently.
+type trackingReader struct {
+	link *link
+	src  *net.TCPConn
+}
+
+// Read implements io.Reader.
+func (r trackingReader) Read(p []byte) (int, error) {
+	n, err := r.src.Read(p)
+	if n > 0 {
+		r.link.backendSentLast.Store(r.src == r.link.server)
+	}
+	return n, err
+}

@@ -1,0 +1,62 @@
+package tcpproxy
+
+import (
+	"net"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/routing"
+)
+
+// A crashing backend closes its connections first, and may accept a new one before it stops
+// listening. The new client's first bytes must not be sent there, or they would be lost.
+func TestBackendCrashDoesNotLoseClientData(t *testing.T) {
+	backend := new(routing.Backend)
+	(&link{backend: backend, start: time.Now().Add(-time.Minute)}).setCloseReason(ByBackend)
+	lastClose := backend.LastClose.Load()
+	if lastClose == nil {
+		t.Fatal("LastClose is nil after the backend closed an established connection")
+	}
+	later := lastClose.Add(time.Hour) // make the test independent of machine speed
+	backend.LastClose.Store(&later)
+
+	client, clientSide := tcpPair(t)
+	serverSide, server := tcpPair(t)
+	if _, err := client.Write([]byte("?")); err != nil {
+		t.Fatal(err)
+	}
+
+	done := make(chan error, 1)
+	go func() { done <- (&link{backend: backend, client: clientSide, server: serverSide}).awaitBackend() }()
+	select {
+	case err := <-done:
+		t.Fatalf("awaitBackend returned %v immediately, want it to hold back the client's data", err)
+	case <-time.After(20 * time.Millisecond):
+	}
+
+	_ = server.Close()
+	if <-done == nil {
+		t.Error("awaitBackend succeeded after the backend closed the connection, want an error")
+	}
+}
+
+// tcpPair returns both ends of a TCP connection.
+func tcpPair(t *testing.T) (a, b *net.TCPConn) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+
+	dialled, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	accepted, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = dialled.Close(), accepted.Close() })
+	return dialled.(*net.TCPConn), accepted.(*net.TCPConn)
+}

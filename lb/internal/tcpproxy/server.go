@@ -1,0 +1,312 @@
+// Package tcpproxy forwards TCP connections to the primary or replicas of a service such as
+// PostgreSQL, holding them while no backend is available. It relies on package routing for health
+// checks, and parses nothing but PostgreSQL's startup message.
+package tcpproxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/network/dial"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+)
+
+// Settings configures a Server's limits.
+type Settings struct {
+	Conns          int           // maximum client connections, including held ones
+	BackendConns   int           // maximum connections per backend; any more are held
+	HoldTimeout    time.Duration // how long a connection may wait for a backend
+	ConnectTimeout time.Duration // timeout for each dial
+}
+
+// A Server forwards TCP connections. Run must be running for as long as Serve is.
+type Server struct {
+	Open   connlimit.Shares       // client connections, including held ones
+	Closed *prometheus.CounterVec // closed connections, by backend and reason
+
+	// Totals since startup. ToPrimary and ToReplicas count forwarded connections by the port they
+	// arrived on, and Failed counts those that never reached a backend.
+	ToPrimary, ToReplicas, Failed atomic.Uint64
+
+	ctx       context.Context   // cancelling it closes all connections
+	waiting   *connlimit.Shares // connections waiting for a backend or its first response
+	totalHeld *atomic.Uint64    // connections held since startup
+	registry  *routing.Registry
+	settings  atomic.Pointer[Settings]
+	log       *zap.Logger
+
+	running sync.WaitGroup // one goroutine per client
+
+	mu         sync.Mutex
+	opened     map[net.Conn]time.Time         // accept time of each open client connection
+	links      map[*link]func() bool          // values are the stop functions from context.AfterFunc
+	avoidUntil map[*routing.Backend]time.Time // backends that may be shutting down, and when to try them again
+}
+
+// Reasons for closing a connection.
+const (
+	ByClient    = "client"      // closed by the client
+	ByBackend   = "backend"     // closed by the backend
+	NotPrimary  = "not_primary" // the backend is no longer the primary
+	Unreachable = "unreachable" // the client or backend host stopped acknowledging data
+	NoBackend   = "no_backend"  // the hold timeout expired
+	TooMany     = "too_many"    // the client connection limit was reached
+	Shutdown    = "shutdown"    // the balancer shut down
+)
+
+// New returns a Server that closes all its connections when ctx is done. The Server counts the
+// connections that are currently waiting for a backend in waiting, and keeps a running total of
+// held connections in totalHeld.
+func New(ctx context.Context, registry *routing.Registry, settings Settings,
+	waiting *connlimit.Shares, totalHeld *atomic.Uint64, log *zap.Logger,
+) *Server {
+	s := &Server{
+		ctx:        ctx,
+		waiting:    waiting,
+		totalHeld:  totalHeld,
+		registry:   registry,
+		log:        log,
+		opened:     map[net.Conn]time.Time{},
+		links:      map[*link]func() bool{},
+		avoidUntil: map[*routing.Backend]time.Time{},
+	}
+
+	s.Closed = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "dengine_lb_connections_closed_total",
+		Help: "Closed TCP connections, by backend (empty if there was none) and reason.",
+	}, []string{"backend", "reason"})
+	s.Configure(settings)
+	return s
+}
+
+// Configure updates the limits. Connections that are already being held keep their original
+// timeout.
+func (s *Server) Configure(settings Settings) { s.settings.Store(&settings) }
+
+// Serve accepts connections on ln and forwards them to the primary or the replicas. It returns when
+// ln is closed, leaving existing connections open; see Wait.
+func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
+	listener := connlimit.New(ln, connlimit.Unbounded, s.log) // used only for its handling of accept(2) errors
+	defer listener.Close()
+
+	for {
+		c, err := listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("accept connections: %w", err)
+		}
+
+		s.mu.Lock()
+		s.opened[c] = time.Now()
+		s.mu.Unlock()
+		s.running.Go(func() {
+			s.serveConn(c.(*net.TCPConn), toReplicas)
+			_ = c.Close() // may already be closed
+			s.mu.Lock()
+			delete(s.opened, c)
+			s.mu.Unlock()
+		})
+	}
+}
+
+// HasConn reports whether there is an open client connection whose accept time satisfies matches.
+func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, opened := range s.opened {
+		if matches(opened) {
+			return true
+		}
+	}
+	return false
+}
+
+// Wait blocks until all connections have closed. It must not be called until every call to Serve
+// has returned.
+func (s *Server) Wait() { s.running.Wait() }
+
+// serveConn forwards one client connection and records why it closed.
+func (s *Server) serveConn(client *net.TCPConn, toReplica bool) {
+	clientAddr := connlimit.RemoteIP(client)
+	var l *link
+	var backendName string
+	reason := TooMany
+	if s.Open.TryAcquire(clientAddr, 1, int64(s.settings.Load().Conns)) {
+		defer s.Open.Release(clientAddr, 1)
+		l, reason = s.connect(client, clientAddr, toReplica)
+	}
+
+	switch {
+	case l != nil:
+		if toReplica {
+			s.ToReplicas.Add(1)
+		} else {
+			s.ToPrimary.Add(1)
+		}
+		backendName = l.backend.Name()
+		reason = s.relay(l)
+	case reason == TooMany, reason == NoBackend:
+		s.Failed.Add(1)
+	}
+	s.Closed.WithLabelValues(backendName, reason).Inc()
+}
+
+// retryInterval is the delay between attempts to connect to a backend, and between health checks
+// while there is no primary.
+const retryInterval = 100 * time.Millisecond
+
+// Run closes connections to former primaries and dead hosts, and speeds up the health checks while
+// there is no primary. It returns when the context passed to New is done.
+func (s *Server) Run() {
+	for s.ctx.Err() == nil {
+		view := s.registry.View()
+		s.mu.Lock()
+		for l := range s.links {
+			if !l.toReplica && view.FormerPrimary(l.backend) {
+				l.close(NotPrimary)
+			} else if l.hasDeadPeer() {
+				l.close(Unreachable)
+			}
+		}
+		s.mu.Unlock()
+
+		wait := time.Second
+		if view.Leader() == nil {
+			wait = retryInterval
+			s.registry.CheckAll()
+		}
+		select {
+		case <-view.Changed:
+		case <-time.After(wait):
+		case <-s.ctx.Done():
+		}
+	}
+}
+
+// connect links client to a backend, holding it until one is available. On failure, it returns nil
+// and the reason for closing the connection.
+func (s *Server) connect(client *net.TCPConn, clientAddr netip.Addr, toReplica bool) (*link, string) {
+	settings := s.settings.Load()
+	// Keepalives detect a dead host within 10 s if the connection is idle. hasDeadPeer covers
+	// active connections.
+	dialer := net.Dialer{
+		Timeout:         settings.ConnectTimeout,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 5},
+	}
+
+	deadline := time.Now().Add(settings.HoldTimeout)
+	s.waiting.TryAcquire(clientAddr, 1, math.MaxInt64)
+	defer s.waiting.Release(clientAddr, 1)
+
+	held := false
+	var unreachable []*routing.Backend // failed dials since the last wait
+	for {
+		view := s.registry.View()
+		backend := s.reserve(view, toReplica, unreachable)
+		if backend != nil {
+			backend.Requests.Add(1)
+			c, err := dial.Once(s.ctx, &dialer, backend.Pool.Addr)
+			if err == nil {
+				l := &link{backend: backend, toReplica: toReplica, client: client, server: c.(*net.TCPConn), start: time.Now()}
+				s.mu.Lock()
+				s.links[l] = context.AfterFunc(s.ctx, func() { l.close(Shutdown) })
+				s.mu.Unlock()
+				if l.awaitBackend() == nil {
+					return l, ""
+				}
+				l.close(ByBackend)
+				s.release(l)
+				s.remove(l)
+			}
+
+			backend.Errors.Add(1)
+			s.registry.CheckNow(backend)
+			// If the dial failed, move on to the next backend. If only awaitBackend failed, the
+			// client could be to blame, so wait first.
+			if err != nil {
+				backend.Streams.Add(-1)
+				s.registry.CheckPort(backend)
+				unreachable = append(unreachable, backend)
+				refused := errors.Is(err, syscall.ECONNREFUSED) // a refusal is immediate, so ignore the deadline
+				if (refused || time.Now().Before(deadline)) && !clientGone(client) {
+					continue
+				}
+			}
+		}
+
+		remaining := time.Until(deadline)
+		if remaining <= 0 {
+			return nil, NoBackend
+		}
+		if !held {
+			held = true
+			s.totalHeld.Add(1)
+		}
+
+		select {
+		case <-view.Changed:
+		case <-time.After(min(remaining, retryInterval)):
+		case <-s.ctx.Done():
+			return nil, Shutdown
+		}
+		if clientGone(client) {
+			return nil, ByClient
+		}
+		unreachable = nil
+	}
+}
+
+// reserve picks a backend for a new connection and takes one of its connection slots. It skips the
+// backends in unreachable, and returns nil if the connection must be held.
+func (s *Server) reserve(view *routing.View, toReplica bool, unreachable []*routing.Backend) (best *routing.Backend) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	now := time.Now()
+	maps.DeleteFunc(s.avoidUntil, func(_ *routing.Backend, deadline time.Time) bool { return now.After(deadline) })
+	settings := s.settings.Load()
+	isAvailable := func(be *routing.Backend) bool {
+		return now.After(s.avoidUntil[be]) && !slices.Contains(unreachable, be)
+	}
+	isBetter := func(a, b *routing.Backend) bool {
+		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
+	}
+
+	if toReplica {
+		// Use round robin to break ties between the least busy replicas.
+		turn := int(s.registry.RoundRobin.Next(1) % routing.MaxBackends)
+		for i := range view.Readers {
+			node := view.Nodes[view.Readers[(i+turn)%len(view.Readers)]]
+			isCandidate := !node.Primary && !node.Unreachable && isAvailable(node.Backend)
+			if isCandidate && (best == nil || isBetter(node.Backend, best)) {
+				best = node.Backend
+			}
+		}
+	}
+
+	// The replica port falls back to the primary if no replica is available.
+	if leader := view.Leader(); best == nil && leader != nil && isAvailable(leader) {
+		best = leader
+	}
+
+	if best == nil || best.Streams.Load() >= int64(settings.BackendConns) {
+		return nil
+	}
+	best.Streams.Add(1)
+	return best
+}

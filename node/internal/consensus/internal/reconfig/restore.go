@@ -1,0 +1,93 @@
+package reconfig
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"go.uber.org/zap"
+)
+
+// ErrHasData is returned when a restore would overwrite an existing cluster.
+var ErrHasData = errors.New(
+	"this node or another already belongs to a cluster, and restore never overwrites data; " +
+		"see Restoring in docs/operating/recovery.md")
+
+// restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
+// addresses for 30 s.
+const restoreTimeout = 45 * time.Second
+
+// Restore bootstraps a cluster from admin.BackupFile in the data directory. This node starts as the
+// only member, and the others join as usual. If asCopy is set, the new cluster is unrelated to the
+// one that was backed up.
+//
+// Restore can never overwrite data, because the usual bootstrap rule applies: this node must be the
+// first initial member, and all initial members must report that they are empty.
+func (j *Joiner) Restore(asCopy bool) error {
+	if first := slices.Min(j.initialNames()); first != j.Local.Name {
+		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
+	}
+
+	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
+	defer cancel()
+	for {
+		step, reason, _ := j.firstStep(true)
+		switch {
+		case step == membership.Bootstrap:
+			return j.bootstrapFromBackup(asCopy)
+		case step == membership.Join:
+			return ErrHasData
+		case !clock.Sleep(ctx, time.Second):
+			return errors.New(reason)
+		}
+	}
+}
+
+// bootstrapFromBackup writes the state from the backup, then commits the restore by writing the
+// directory's identity. If we crash in between, the directory still counts as empty; see
+// storage.RemoveInterruptedRestore.
+func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.Identity().Cluster != "" {
+		return ErrHasData
+	}
+
+	file, err := os.Open(j.Dir.File(admin.BackupFile))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	state, info, err := backup.ReadState(file)
+	if err != nil {
+		return err
+	}
+
+	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
+		return err
+	}
+	if asCopy {
+		info.Lineage = nil
+	}
+	lineage := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
+	if err := offline.WriteInitialState(j.Dir, state, j.Local.Attributes, j.Logger); err != nil {
+		return fmt.Errorf("write the state: %w", err)
+	}
+	if err := j.Dir.Update(datadir.SuccessorOf(lineage)); err != nil {
+		return err
+	}
+
+	j.Logger.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))
+	j.admitted <- struct{}{} // can't block, since no cluster has admitted this node
+	return nil
+}
