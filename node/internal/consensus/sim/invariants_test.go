@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"hash/crc32"
+	"hash/maphash"
 	"maps"
 	"slices"
 	"sync"
@@ -519,7 +520,18 @@ func (l *ledger) compare(m *member, state *kv.View) {
 	if state.Index() == 0 {
 		return
 	}
-	if want := l.states[state.Index()]; want == nil || want.Hash() != state.Hash() {
+	if want := l.states[state.Index()]; want == nil || fingerprint(want) != fingerprint(state) {
 		l.violated(equalStates, "the state of %s at entry %d differs from the reference state", m.name, state.Index())
 	}
+}
+
+var fingerprintSeed = maphash.MakeSeed()
+
+// fingerprint is like kv.View.Hash but much faster, which matters because scenarios with megabytes
+// of state compare it many times.
+func fingerprint(state *kv.View) uint64 {
+	var h maphash.Hash
+	h.SetSeed(fingerprintSeed)
+	_, _ = state.WriteTo(&h) // writing to a hash never fails
+	return h.Sum64()
 }
