@@ -48,7 +48,7 @@ func TestPageIsSmallAndSelfContained(t *testing.T) {
 		t.Errorf("total page size = %d bytes, want at most 200 KiB", total)
 	}
 
-	for _, path := range []string{"/static/page.js", "/..%2fpage.go", "/page.go"} {
+	for _, path := range []string{"/static/page.js", "/..%2flivepage.go", "/livepage.go"} {
 		if resp := do(t, c, "GET", admin+path, ""); resp.status != 404 {
 			t.Errorf("%s: got %+v, want 404", path, resp)
 		}

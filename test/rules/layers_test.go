@@ -21,7 +21,7 @@ var layers = map[string][]string{
 		"txn", "tasks", "engine", "httpapi", "routes", "server",
 		"consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
 	},
-	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "page"},
+	"lb":       {"retry", "httpmsg", "pool", "traffic", "routing", "tcpproxy", "session", "proxy", "livepage"},
 	"launcher": {"plan", "process", "report", "clusterdir", "monitor", "control", "cluster"},
 }
 

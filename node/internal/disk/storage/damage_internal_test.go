@@ -178,7 +178,7 @@ func TestLogDamageIsDetectedOrHarmless(t *testing.T) {
 		}
 
 		for name, file := range files {
-			if name == "LOCK" || name == "node.json" { // test/e2e/damage_test.go covers node.json
+			if name == "LOCK" || name == "node.json" { // test/e2e/corruption_test.go covers node.json
 				continue
 			}
 			t.Run(fmt.Sprint(kind, " ", name), func(t *testing.T) {

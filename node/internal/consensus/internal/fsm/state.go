@@ -110,7 +110,7 @@ func (s *State) Usage() kv.Usage {
 	return s.machine.Usage()
 }
 
-// Fill returns how full the session and idempotency key tables are.
+// FillRatios returns how full the session and idempotency key tables are.
 func (s *State) FillRatios() kv.FillRatios {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

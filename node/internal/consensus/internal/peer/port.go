@@ -249,7 +249,7 @@ type inbound struct {
 	responding atomic.Bool // an RPC is in progress; see Port.Recheck
 }
 
-// CloseSoon implements connlimit.Holder. A connection that is still in its handshake can be evicted
+// CloseSoon implements connlimit.Owner. A connection that is still in its handshake can be evicted
 // to make room for a new one.
 func (c *inbound) CloseSoon() { c.raw.Close() }
 
