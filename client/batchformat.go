@@ -146,7 +146,7 @@ type writeResult struct {
 	Body     json.RawMessage `json:"body"`
 }
 
-// response derives from the batch's response the one that the write would have received alone.
+// response converts the batch's response into the one that this write would have received alone.
 func (w writeResult) response(resp response) response {
 	resp.status, resp.etag, resp.body = w.Status, w.ETag, w.Body
 	if w.Status == http.StatusOK {

@@ -73,7 +73,7 @@ func shortCallsFailOver(f *fixture) {
 	})
 }
 
-// If there is only one address, a new connection may use the call's entire timeout.
+// If there is only one address, a new connection may use the call's entire timeout, up to 5 s.
 func soleAddressGetsFullTimeout(f *fixture) {
 	url := f.proxy(func(*http.Request, string) action {
 		<-time.After(2200 * time.Millisecond)

@@ -102,8 +102,8 @@ func (c *Client) sendJSON(ctx context.Context, r request, result any) error {
 
 // withTimeouts returns a copy of r with its deadline and progress limit set, measured from now.
 //
-// The progress limit is half of the available time. That is enough for each of the two round trips
-// on a new connection, but still leaves time to fail over if the server hangs.
+// Within its bounds, the progress limit is half of the available time. That is enough for each of
+// the two round trips on a new connection, but still leaves time to fail over if the server hangs.
 func (c *Client) withTimeouts(ctx context.Context, r request) request {
 	if r.retryForever {
 		r.progressLimit = blockingProgressLimit

@@ -207,8 +207,8 @@ func (rt *retrier) finalError(ctx context.Context) error {
 }
 
 // isRetryable reports whether an attempt that failed with the given status is worth retrying. A
-// status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500,
-// or 520 and above.
+// status of 0 means that there was no complete response. Besides the usual gateway errors, proxies
+// report their own failures as 408, 429, 500, or 520 and above.
 func isRetryable(status int) bool {
 	switch status {
 	case 0, http.StatusRequestTimeout, http.StatusTooManyRequests:

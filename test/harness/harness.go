@@ -49,8 +49,8 @@ type Options struct {
 	Relays bool
 
 	// Guests lists the names of extra nodes that are allocated ports but are not cluster members.
-	// Use Process.Configure to set them up. If Relays is set, a guest is unreachable until
-	// Network.Redirect is called.
+	// Use Process.Configure to set them up. If Relays is set, a guest's advertised addresses are
+	// unreachable until Network.Redirect is called.
 	Guests []string
 
 	// Programs is the directory containing the binaries to run, which may be from a different
@@ -75,7 +75,7 @@ type Cluster struct {
 	LB       *Process       // nil if Options.NoLB is set
 	Frontend string         // the balancer's client-facing host:port
 	Admin    string         // the balancer's admin host:port
-	TLS      *tls.Config    // client configuration; nil unless Options.TLS is set
+	TLS      *tls.Config    // for the balancer's clients; nil unless Options.TLS is set
 	Certs    string         // certificate directory; empty unless Options.TLS is set
 
 	client *http.Client

@@ -39,9 +39,9 @@ type Process struct {
 	mu        sync.Mutex
 	cmd       *exec.Cmd
 	done      chan struct{}
-	log       bytes.Buffer
-	runOffset int  // offset in log of this run's output
-	killed    bool // SIGKILL was sent since the last start
+	log       bytes.Buffer // output from all runs
+	runOffset int          // offset in log of this run's output
+	killed    bool         // SIGKILL was sent since the last start
 
 	blackholed []int // socket descriptors held open by KillHost
 

@@ -1,7 +1,7 @@
 package harness
 
-// Suspend runs fn in a new goroutine and returns once fn has called block. That call blocks until
-// release is called, which in turn waits for fn to return.
+// Suspend runs fn in a new goroutine and returns once fn has called block. Calling release
+// unblocks fn and waits for it to return.
 func Suspend(fn func(block func() error)) (release func()) {
 	blocked, released, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	go func() {

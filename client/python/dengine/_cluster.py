@@ -253,8 +253,8 @@ class Cluster:
     def _initial_limits(self, limits: Limits) -> tuple[float, float]:
         """Returns the deadline and progress limit for a request that starts now.
 
-        The progress limit is half of the available time. That is enough for each of the two round trips on a
-        new connection, but still leaves time to fail over if the server hangs.
+        Within its bounds, the progress limit is half of the available time. That is enough for each of the two
+        round trips on a new connection, but still leaves time to fail over if the server hangs.
         """
         if limits.retry_forever:
             return math.inf, BLOCKING_PROGRESS_LIMIT
@@ -287,8 +287,8 @@ def _key_path(key: str) -> str:
 def _is_retryable(status: int) -> bool:
     """Returns whether an attempt that failed with the given status is worth retrying.
 
-    A status of 0 means that there was no response. Proxies report their own failures as 408, 429, 500, or 520
-    and above.
+    A status of 0 means that there was no complete response. Besides the usual gateway errors, proxies report
+    their own failures as 408, 429, 500, or 520 and above.
     """
     return status in (0, 408, 429) or (status >= 500 and status not in (501, 505, 507))
 

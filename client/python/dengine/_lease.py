@@ -190,7 +190,7 @@ class Lease:
         return ""
 
     def remove(self, deadline: float) -> bool:
-        """Deletes the key if we still own it, and returns whether we did.
+        """Deletes the key if we still own it, and returns whether we owned it.
 
         It reads the key first, because a retried delete fails the same way whether we lost the key or just
         the first response.

@@ -97,7 +97,10 @@ def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def encode_check(check: Mapping[str, Any]) -> dict[str, Any]:
-    """Like encode_op, but rejects fields that are invalid in a check, so that the error uses the caller's field names."""
+    """Like encode_op, but rejects fields that are invalid in a check.
+
+    Doing this here lets the error use the caller's field names rather than the encoded ones.
+    """
     encoded = encode_op(check)
     for name in check:
         if name not in ("key", "etag", "exists"):
