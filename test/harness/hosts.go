@@ -34,8 +34,8 @@ const CgroupPrefix = "dengine-test-"
 // running as root.
 func StartHosts(t testing.TB, root string, addrs map[string]string) map[string]*Host {
 	t.Helper()
-	if hosts, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
-		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, hosts))
+	if out, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
+		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, out))
 	}
 
 	readyRE := regexp.MustCompile(`(?m)^up (\d+)$`)
@@ -48,12 +48,12 @@ func StartHosts(t testing.TB, root string, addrs map[string]string) map[string]*
 			if !p.Running() {
 				t.Fatalf("%s exited: %s", name, p.Log())
 			}
-			out := readyRE.FindStringSubmatch(p.Log())
-			if out == nil {
+			match := readyRE.FindStringSubmatch(p.Log())
+			if match == nil {
 				return errors.New("not ready yet")
 			}
 			var err error
-			pid, err = strconv.Atoi(out[1])
+			pid, err = strconv.Atoi(match[1])
 			return err
 		})
 		return pid
