@@ -16,8 +16,9 @@ type Port struct {
 	RequiresAuth bool
 }
 
-// Warnings returns the issues that need an operator's attention, each in the form "problem:
-// details".
+// Warnings returns the issues that need an operator's attention. Each has the form "problem; fix",
+// which the doctor command splits at the first "; ". A warning about an unusable file includes a
+// fix only if the underlying error suggests one.
 func (s *Security) Warnings() []string {
 	out := s.Problems()
 	if err := s.Servers.Expiring(); err != nil {

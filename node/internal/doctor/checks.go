@@ -279,7 +279,7 @@ func (rs Responses) checkSecurity() Check {
 	c := Check{Name: "security", Summary: "no warnings"}
 	warnings := rs.groupBy(func(m Response) []string { return m.Status.Warnings })
 	for _, w := range slices.Sorted(maps.Keys(warnings)) {
-		problem, fix, _ := strings.Cut(w, ": ")
+		problem, fix, _ := strings.Cut(w, "; ")
 		c.addFinding(strings.Join(warnings[w], " and ")+": "+problem, "", fix)
 	}
 	return c

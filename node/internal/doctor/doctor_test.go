@@ -222,9 +222,9 @@ func TestFindingsMatchGoldenFile(t *testing.T) {
 		}, 1},
 		{"settings differ", 3, func(m []doctor.Response) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
 		{"ports are unprotected and a certificate is expiring", 3, func(m []doctor.Response) {
-			open := "connections are not encrypted: create certificates"
+			open := "connections are not encrypted; create certificates"
 			m[0].Status.Warnings = []string{open}
-			m[1].Status.Warnings = []string{open, "/etc/dengine/certs/node.crt is valid until 2026-12-31T00:00:00Z: replace the file"}
+			m[1].Status.Warnings = []string{open, "/etc/dengine/certs/node.crt is valid until 2026-12-31T00:00:00Z; replace the file"}
 		}, 2},
 		{"members without health ports", 3, func(m []doctor.Response) {
 			withoutHealthPorts(m)
@@ -277,6 +277,30 @@ func TestFindingsMatchGoldenFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	golden.Compare(t, "testdata/answers.json", string(text)+"\n")
+}
+
+func TestSecurityWarningsAreSplitIntoProblemAndFix(t *testing.T) {
+	t.Parallel()
+	for warning, want := range map[string]string{
+		"no encryption; create certificates":     "no encryption → create certificates",
+		"unusable file: no tokens; generate one": "unusable file: no tokens → generate one",
+		"unusable file: permission denied":       "unusable file: permission denied",
+		"no token; set tokens; see the log":      "no token → set tokens; see the log",
+	} {
+		rs := healthyCluster(3)
+		rs.Members[0].Status.Warnings = []string{warning}
+		checks := slices.DeleteFunc(doctor.Examine(rs), func(c doctor.Check) bool { return c.Name != "security" })
+
+		var out strings.Builder
+		if err := doctor.Print(&out, checks); err != nil {
+			t.Fatal(err)
+		}
+
+		want = "security ! n1: " + want
+		if got := strings.Join(strings.Fields(out.String()), " "); got != want {
+			t.Errorf("report for warning %q = %q, want %q", warning, got, want)
+		}
+	}
 }
 
 // A saved file may come from an untrusted source, so any terminal escape sequences in it must not

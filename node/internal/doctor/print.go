@@ -26,7 +26,9 @@ func Print(out io.Writer, checks []Check) error {
 			if f.Consequence != "" {
 				b.WriteString(wrap(f.Consequence))
 			}
-			b.WriteString(wrap("→ " + f.Fix))
+			if f.Fix != "" {
+				b.WriteString(wrap("→ " + f.Fix))
+			}
 		}
 	}
 

@@ -51,6 +51,7 @@ func plaintextWarnings(s *access.Security) []string {
 	if s.API.PlaintextConns != nil {
 		plain = s.API.PlaintextConns()
 	}
-	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network. "+
-		"Plaintext connections to the HTTP API since startup: %d. Update the clients that still use http://, then set tls to on", plain)}
+	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network "+
+		"(plaintext connections to the HTTP API since startup: %d); "+
+		"update the clients that still use http://, then set tls to on", plain)}
 }

@@ -98,7 +98,7 @@ func TestAdminPortRespectsTLSMode(t *testing.T) {
 
 		c.Do("GET", "/kv/a", "")
 		warnings := fmt.Sprint(c.Node.Status().Warnings)
-		if got, want := strings.Contains(warnings, "since startup: 1."), mode == certs.Both; got != want {
+		if got, want := strings.Contains(warnings, "since startup: 1); update"), mode == certs.Both; got != want {
 			t.Errorf("tls=%s: warned about one plaintext connection = %v, want %v; warnings: %s", mode, got, want, warnings)
 		}
 
